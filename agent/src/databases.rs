@@ -7,7 +7,7 @@ use std::{
 
 use scp_model::{
     Kind, Level, NodeId, Op, Report, ResourceId, ResourceKey, Unit,
-    database::{Database, DatabaseStatus, MemberPhase},
+    database::{Database, DatabaseStatus, Durability, MemberPhase},
     endpoint::{Endpoint, Endpoints, Place},
     holding::Holding,
     network::node::NetNumber,
@@ -130,6 +130,12 @@ fn endpoint(
         engine: database.engine,
         term: status.term,
         primary: status.primary.and_then(place),
+        handing_over: status.former.filter(|_| status.is_planned).and_then(place),
+        witnesses: status
+            .confirmed()
+            .filter(|_| database.durability != Durability::Local)
+            .filter_map(place)
+            .collect(),
         replicas: replicas.filter_map(|(node, _)| place(*node)).collect(),
         follows,
         doors,

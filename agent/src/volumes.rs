@@ -64,9 +64,10 @@ impl Round<'_> {
     fn head(&mut self, (id, epoch): (ResourceId, Epoch), volume: &Volume, status: &VolumeStatus) {
         match self.world.heads.get(&(id, epoch)).map(|fact| &fact.run) {
             // Its writes may still be on their way to a copy: only the next epoch cuts them off.
-            Some(HeadRun::Lost | HeadRun::Closed) => self.tell(Report::HeadLost { volume: id, epoch }),
+            Some(HeadRun::Lost) => self.tell(Report::HeadLost { volume: id, epoch }),
+            Some(HeadRun::Closed) => self.tell(Report::HeadClosed { volume: id, epoch }),
             Some(HeadRun::Running(sync)) if sync.revision == status.revision => {
-                if !is_known(sync, status) {
+                if !is_known(sync, status) && !scp_mutant::on("lost-copy-awaited") {
                     let HeadSync { revision, lost, level, .. } = sync.clone();
                     self.tell(Report::VolumeSync { volume: id, epoch, revision, lost, level });
                 }

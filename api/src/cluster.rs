@@ -93,6 +93,8 @@ pub struct LiveNode {
     pub disks_mib_free: BTreeMap<u32, u64>,
     /// How far its server's clock is ahead of the city's time; 0 when it is good.
     pub clock_ahead_s: Option<i64>,
+    /// Heads of volumes there that run the program from before an upgrade.
+    pub old_heads: u64,
 }
 
 impl LiveNode {

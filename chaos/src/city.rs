@@ -29,6 +29,9 @@ pub const SOON: Duration = Duration::from_secs(90);
 const ANSWER_WITHIN: Duration = Duration::from_secs(2);
 const API_PORT: u16 = 8443;
 pub const MESH_PORT: u16 = 7600;
+/// Where clients are, among the servers' names and on their network.
+pub const CLIENTS: &str = "clients";
+pub const CLIENTS_ADDRESS: &str = "10.77.0.1";
 
 /// What clients need to talk to the city.
 #[derive(Debug, Clone, Default)]
@@ -99,7 +102,7 @@ impl City {
     /// Clients have an address of their own on the servers' bridge.
     fn join_the_network(&self) -> Result<()> {
         let network = format!("scp-{}-net", self.servers.run.id);
-        let words = ["-n", &network, "address", "add", "10.77.0.1/24", "dev", "br0"];
+        let words = ["-n", &network, "address", "add", &format!("{CLIENTS_ADDRESS}/24"), "dev", "br0"];
         scp_servers::run(Command::new("ip").args(words))
     }
 
@@ -124,8 +127,27 @@ impl City {
         if let Some(mib) = self.disk_mib {
             let mut mount = self.server(name)?.command("mount")?;
             scp_servers::run(mount.args(["-t", "tmpfs", "-o", &format!("size={mib}m"), "tmpfs", DATA_DIR]))?;
+            // Guests are judged by their console logs, which libvirt gives up at the first write that fails.
+            let mut mount = self.server(name)?.command("mount")?;
+            scp_servers::run(mount.args([
+                "--mkdir",
+                "-t",
+                "tmpfs",
+                "tmpfs",
+                &format!("{DATA_DIR}/compute/vms"),
+            ]))?;
         }
         self.spawn_scpd(name)
+    }
+
+    /// Of a data directory of limited size, up to that limit.
+    pub fn resize_disk(&self, name: &str, mib: u64) -> Result<()> {
+        let mib = mib.min(self.disk_mib.context("the city has no disk_mib")?);
+        scp_servers::run(self.server(name)?.command("mount")?.args([
+            "-o",
+            &format!("remount,size={mib}m"),
+            DATA_DIR,
+        ]))
     }
 
     /// Waits until `scpd` answers its root.
@@ -299,7 +321,8 @@ impl City {
         (most - least > APPLIED_APART_MAX).then(|| format!("applied indexes are {applied:?}"))
     }
 
-    fn log(&self, name: &str) -> String {
+    /// A server's `scpd.log`.
+    pub fn log(&self, name: &str) -> String {
         fs::read_to_string(self.servers.run.dir.join(name).join("scpd.log")).unwrap_or_default()
     }
 

@@ -21,7 +21,7 @@ use serde::Deserialize;
 pub use self::{aside::find_alone, session::Session};
 use crate::{
     city::{City, SOON},
-    history::Micros,
+    history::{Micros, seconds},
 };
 
 const NAME: &str = "rows";
@@ -90,8 +90,9 @@ pub fn supply(city: &City, engine: Engine) -> Result<Database> {
     })
     .context("the database does not become ready")?;
     let node = city.local(asked)?;
-    let statement = "CREATE TABLE numbers (n bigint)";
-    city.runtime.block_on(database.numbers(&node, statement)).context("its table cannot be made")?;
+    for statement in ["CREATE TABLE numbers (n bigint)", "CREATE TABLE visits (n bigint)"] {
+        city.runtime.block_on(database.numbers(&node, statement)).context("its table cannot be made")?;
+    }
     Ok(database)
 }
 
@@ -99,6 +100,15 @@ fn find(city: &City, asked: &str) -> Option<v1::Database> {
     let found =
         city.ask(asked, |client| async move { client.get_resource::<v1::Database>(NAME, None).await });
     found.ok().map(|database| database.spec)
+}
+
+/// Whether both replicas follow the primary and have everything.
+pub fn whole(city: &City) -> Result<()> {
+    let members =
+        city.members.keys().find_map(|name| find(city, name)).context("nobody knows the database")?.members;
+    let level = members.iter().filter(|member| member.confirmed && member.phase == "following").count();
+    anyhow::ensure!(level == 2, "the members of the database are {members:?}");
+    Ok(())
 }
 
 /// What engines wrote, in a server's directory.
@@ -112,6 +122,28 @@ pub fn logs(dir: &Path) -> Vec<PathBuf> {
 pub fn primary(city: &City) -> Option<String> {
     let mut alive = city.members.keys().filter(|name| city.is_alive(name));
     alive.find_map(|name| find(city, name)?.primary).map(|node| node.name)
+}
+
+/// Answers that lack a row of which a client had been told, when they were asked for, that it is safe.
+pub fn old_answers(answers: &[Row], told: &[Row]) -> Option<String> {
+    if answers.is_empty() {
+        return Some("nobody was told what is in the database".into());
+    }
+    let is_old = |(greatest, asked_at): &&Row| {
+        // One client writes them, in order.
+        let known = told.partition_point(|(_, told_at)| told_at < asked_at);
+        told[..known].last().is_some_and(|(number, _)| number > greatest)
+    };
+    let old: Vec<_> = answers.iter().filter(is_old).collect();
+    let (_, first) = old.first()?;
+    let (_, last) = old.last()?;
+    Some(format!(
+        "{} of {} answers of the database are old, between {:.2} and {:.2}",
+        old.len(),
+        answers.len(),
+        seconds(*first),
+        seconds(*last)
+    ))
 }
 
 /// Rows that are lost or there twice; or why nobody can tell.
@@ -171,5 +203,13 @@ mod tests {
         assert!(wrong[0].contains("1 of 2 rows"), "{wrong:?}");
         assert!(wrong[1].contains("1 rows are there more than once"), "{wrong:?}");
         assert_eq!(judge(&[1], &[]), ["no row was ever said to be safe"]);
+    }
+
+    #[test]
+    fn an_answer_is_old_when_it_lacks_what_was_safe_before_the_question() {
+        let told = [(1, 10), (2, 20)];
+        assert_eq!(old_answers(&[(0, 10), (1, 20), (1, 11), (2, 21), (3, 21)], &told), None);
+        assert!(old_answers(&[(0, 11), (1, 20)], &told).is_some_and(|it| it.starts_with("1 of 2 answers")));
+        assert!(old_answers(&[], &told).is_some());
     }
 }

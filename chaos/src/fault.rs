@@ -4,6 +4,8 @@
 //! taking one back leaves another alone; they are held by [`crate::delay`]. Only links between servers are met: clients reach every node, and
 //! learn from it what it can do without the others. The exception is `unplug`, which takes everything.
 
+mod databases;
+
 use std::{
     fs,
     io::Write,
@@ -15,10 +17,10 @@ use std::{
 use anyhow::{Context, Result, bail};
 use rustix::process::Signal;
 use scp_client::v1::QuotaSet;
-use scp_servers::{pause, wait_until};
+use scp_servers::{Part, pause, wait_until};
 
 use crate::{
-    city::{City, DATA_DIR},
+    city::{CLIENTS, CLIENTS_ADDRESS, City, DATA_DIR},
     copies,
     delay::{Delay, Late},
     disk, operator,
@@ -42,8 +44,18 @@ pub fn inject(city: &mut City, step: &Step, targets: &[String], peers: &[String]
     match step.fault {
         Fault::Renumber => return operator::renumber(city, targets).map(|()| None),
         Fault::LoseForGood => return operator::lose(city, targets).map(|()| None),
+        Fault::Reinstall => return release::reinstall(city, targets).map(Some),
+        Fault::PowerCut if step.replica_behind_ms > 0 => {
+            let lag = Duration::from_millis(step.replica_behind_ms);
+            return databases::lose_primary_with_lag(city, &targets[0], lag).map(Some);
+        }
         _ => {}
     }
+    inject_each(city, step, targets, peers)
+}
+
+/// Faults that are done to one server after the other.
+fn inject_each(city: &mut City, step: &Step, targets: &[String], peers: &[String]) -> Result<Option<String>> {
     for name in targets {
         match step.fault {
             Fault::Kill => city.signal(name, Signal::KILL)?,
@@ -77,6 +89,10 @@ pub fn inject(city: &mut City, step: &Step, targets: &[String], peers: &[String]
             }
             Fault::Freeze => city.server(name)?.set_frozen(true)?,
             Fault::FillDisk => fill_disk(city, name)?,
+            Fault::FillDatabase => databases::fill_all(city, name)?,
+            Fault::Crash => signal(city, name, (step.part()?, Signal::KILL))?,
+            Fault::Hang => signal(city, name, (step.part()?, Signal::STOP))?,
+            Fault::Drain => drop(city.ask(name, |client| async move { client.drain_node(name).await })?),
             Fault::Join => city.join(name)?,
             Fault::Leave => city.leave(name)?,
             Fault::Cordon => city.set_cordoned(name, true)?,
@@ -84,12 +100,19 @@ pub fn inject(city: &mut City, step: &Step, targets: &[String], peers: &[String]
             Fault::RestartVms => vms::restart(city, name)?,
             Fault::Upgrade => release::replace(city, name, Release::Today)?,
             Fault::Downgrade => release::replace(city, name, Release::Released)?,
-            Fault::Corrupt | Fault::Clock | Fault::Renumber | Fault::LoseForGood => {
+            Fault::Corrupt | Fault::Clock | Fault::Renumber | Fault::LoseForGood | Fault::Reinstall => {
                 unreachable!("it was carried out above")
             }
         }
     }
-    Ok(None)
+    Ok(step.process.clone())
+}
+
+fn signal(city: &City, name: &str, (part, signal): (Part, Signal)) -> Result<()> {
+    match city.server(name)?.signal(part, signal)? {
+        0 => bail!("no such process runs on {name}"),
+        _ => Ok(()),
+    }
 }
 
 /// Makes it undone: the servers are as they were, whatever the city makes of it. Says what is worth telling.
@@ -112,8 +135,13 @@ pub fn take_back(city: &mut City, step: &Step, targets: &[String]) -> Result<Opt
             }
             Fault::Delay => city.delays.remove(name).map_or(Ok(()), |delay| delay.end(city.server(name)?))?,
             Fault::FillDisk => {
-                fs::remove_file(filler(city, name)?).context("the filler cannot be removed")?
+                fs::remove_file(filler(city, name)?).context("the filler cannot be removed")?;
+                city.resize_disk(name, u64::MAX)?;
             }
+            // They may have been ended meanwhile.
+            Fault::Hang => drop(city.server(name)?.signal(step.part()?, Signal::CONT)?),
+            Fault::Drain => city.set_cordoned(name, false)?,
+            Fault::FillDatabase => databases::empty_all(city, name)?,
             Fault::Corrupt => replace(city, name)?,
             Fault::PutBack => match two_others(city, name).filter(|_| step.without_others) {
                 Some((behind, complete)) => copies::put_back_without(city, name, (&behind, &complete))?,
@@ -130,13 +158,20 @@ pub fn take_back(city: &mut City, step: &Step, targets: &[String]) -> Result<Opt
             | Fault::RestartVms
             | Fault::Upgrade
             | Fault::Renumber
-            | Fault::LoseForGood => {}
+            | Fault::LoseForGood
+            | Fault::Crash
+            | Fault::Reinstall => {}
         }
     }
     if let (Fault::PowerCut, Some(seconds)) = (step.fault, step.shift_s) {
         city.shift_clocks(targets, seconds)?;
     }
-    // All begin before the first is waited for: a majority comes up together or not at all.
+    start_again(city, step, targets)?;
+    Ok((!notes.is_empty()).then(|| notes.join("; ")))
+}
+
+/// All begin before the first is waited for: a majority comes up together or not at all.
+fn start_again(city: &mut City, step: &Step, targets: &[String]) -> Result<()> {
     for name in targets {
         match step.fault {
             Fault::Kill | Fault::Terminate => city.spawn_scpd(name)?,
@@ -161,10 +196,15 @@ pub fn take_back(city: &mut City, step: &Step, targets: &[String]) -> Result<Opt
             | Fault::Upgrade
             | Fault::Downgrade
             | Fault::Renumber
-            | Fault::LoseForGood => {}
+            | Fault::LoseForGood
+            | Fault::Crash
+            | Fault::Hang
+            | Fault::Drain
+            | Fault::Reinstall
+            | Fault::FillDatabase => {}
         }
     }
-    Ok((!notes.is_empty()).then(|| notes.join("; ")))
+    Ok(())
 }
 
 /// In a city of three: the other two, always in the same order.
@@ -220,6 +260,9 @@ fn hold(city: &mut City, step: &Step, name: &str, peers: &[String]) -> Result<()
 
 /// Where the other ends of the server's links to `peers` are.
 fn others<'a>(city: &'a City, name: &str, peers: &[String]) -> Result<Vec<&'a str>> {
+    if peers == [CLIENTS] {
+        return Ok(vec![CLIENTS_ADDRESS]);
+    }
     let servers = peers.iter().filter(|peer| *peer != name).map(|peer| city.server(peer));
     let addresses: Vec<_> =
         servers.map(|server| server.map(|server| server.address.as_str())).collect::<Result<_>>()?;
@@ -244,10 +287,17 @@ fn takes_changes(city: &City, name: &str) -> String {
     }
 }
 
-/// To the last byte.
+/// It lies in memory, so a large one is made smaller first.
 fn fill_disk(city: &City, name: &str) -> Result<()> {
-    let path = filler(city, name)?;
-    let mut file = fs::File::create(&path).context("the filler cannot be made")?;
+    let disk = rustix::fs::statvfs(city.server(name)?.path(DATA_DIR)?)?;
+    let used_mib = ((disk.f_blocks - disk.f_bfree) * disk.f_frsize) >> 20;
+    city.resize_disk(name, used_mib + 128)?;
+    fill(&filler(city, name)?)
+}
+
+/// To the last byte.
+fn fill(path: &Path) -> Result<()> {
+    let mut file = fs::File::create(path).context("the filler cannot be made")?;
     let mut length = 1 << 20;
     while length > 0 {
         match file.write_all(&vec![0; length]) {

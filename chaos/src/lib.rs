@@ -14,7 +14,10 @@
 //! - Every acknowledged creation is on every node once; one without an answer at most once.
 //! - All nodes end healthy, at the same applied index, holding the same.
 //! - After each fault that is waited for, and at the end, the city is healthy within 90 s and takes changes.
-//! - Each row of the database that a client was told is safe is there once at the end, and no row twice.
+//! - Each row of the database that a client was told is safe is there once at the end, and no row twice. Every answer to a
+//!   client has the rows that were safe before it asked.
+//! - With `records = true` the first guest writes to its disk all the time. Every copy ends with every record that it was told is
+//!   safe, and with none that a guest wrote after it was replaced.
 //! - Each VM ends running, once, where the city says. None ever runs on two servers with one epoch.
 //! - No node goes back behind a term in which it led, also when it was started again.
 //! - No request is refused without a reason that the scenario gives (a 4xx is one too many).
@@ -44,7 +47,7 @@
 //!
 //! [[step]]                        # in order
 //! fault = "kill"                  # see below
-//! target = "leader"               # leader, follower, random, all, majority, vm_node, primary, each, or a server's name
+//! target = "leader"               # leader, follower, random, all, majority, vm_node, primary, each, … or a server's name
 //! after_ms = 1000                 # pause before it
 //! for_ms = 0                      # taken back after so long
 //! repeat = 1                      # each repetition chooses its target anew
@@ -69,6 +72,11 @@
 //! | `lose` | the same, by chance: `percent` of them | rules removed |
 //! | `delay` | the same held for `delay_ms`, and by chance up to `jitter_ms` longer, so that they overtake each other | what is held goes on its way |
 //! | `fill_disk` | a file takes all space (needs `disk_mib`) | file removed |
+//! | `fill_database` | the same on the disks of databases' members | file removed |
+//! | `crash` | SIGKILL for each `process` of a kind: `head`, `gate`, `copy`, `proxy`, `engine` or `sandbox` | |
+//! | `hang` | SIGSTOP for them | SIGCONT |
+//! | `drain` | the primary's node is drained; clients that connect for each transaction may see no error | uncordoned |
+//! | `reinstall` | `scpd` is a new file and is restarted; heads, gates and proxies have to be replaced | |
 //! | `slow_disk` | `scpd` may write `writes_per_s` times a second | as before |
 //! | `corrupt` | stopped, a byte of `file` flipped, started | if it refused to start: removed from the city, emptied, joined anew |
 //! | `clock` | the wall clock is `shift_s` seconds ahead from then on (0: right again); of all, the clients' too | |
@@ -81,7 +89,9 @@
 //! | `downgrade` | the released one in place of today's | today's again |
 //!
 //! `each` meets all nodes one after the other, `majority` more than half at once, the leader among them.
-//! `peers` is a target too; without it a link is one to any node that is not met itself.
+//! `primary_and_leader` meets the servers of both, or, where they are one, that and another.
+//! `copy_node` has a copy of the first VM's disk, and not the VM. A `power_cut` of the primary may have a `replica_behind_ms`.
+//! `peers` is a target too, or `clients`; without it a link is one to any node that is not met itself.
 //! A `power_cut` may have a `shift_s`, too: the clock when the server is on again. A restart storm
 //! is a `kill` with `repeat`, a short `for_ms` and `settle = false`. Unknown fields are refused.
 //!
@@ -115,6 +125,7 @@ mod run;
 pub mod scenario;
 mod seen;
 mod vms;
+mod volume;
 mod watch;
 pub mod workload;
 

@@ -18,8 +18,10 @@ use std::{
 use anyhow::{Context, Result};
 use rustix::process::Signal;
 
+use scp_servers::{Part, pause, wait_until};
+
 use crate::{
-    city::City,
+    city::{City, SOON},
     history::{Micros, seconds},
     run::Options,
     scenario::Scenario,
@@ -142,6 +144,38 @@ pub fn moves(
         }
     };
     vms.iter().filter(is_new).map(tell).collect()
+}
+
+/// Installs the same program as a new file, as an upgrade does, and restarts `scpd` on these servers. The processes that outlive it
+/// have to be replaced, heads in order.
+pub fn reinstall(city: &mut City, servers: &[String]) -> Result<String> {
+    let processes = |city: &City| {
+        let parts = [Part::Head, Part::Gate, Part::Proxy];
+        let of_each = city.servers.servers.iter().flat_map(|server| parts.map(|part| server.pids_of(part)));
+        of_each.flatten().flatten().collect::<BTreeSet<u32>>()
+    };
+    let forced = |city: &City| {
+        servers.iter().map(|name| city.log(name).matches("not closed in order").count()).sum::<usize>()
+    };
+    let (old, forced_before) = (processes(city), forced(city));
+    let new = city.programs.today.with_extension("new");
+    fs::copy(&city.programs.today, &new).and_then(|_| fs::rename(&new, &city.programs.today))?;
+    for name in servers {
+        replace(city, name, Release::Today)?;
+        city.wait_for_scpd(name)?;
+    }
+    let mut warning = None;
+    let replaced = wait_until(SOON, || {
+        pause(std::time::Duration::from_millis(100));
+        let mut warnings =
+            servers.iter().flat_map(|name| city.status(name)).flat_map(|status| status.warnings);
+        warning = warning.take().or_else(|| warnings.find(|warning| warning.code == "old_volume_heads"));
+        processes(city).is_disjoint(&old).then_some(())
+    });
+    replaced.context("processes of the earlier program go on")?;
+    anyhow::ensure!(forced(city) == forced_before, "a head was ended by force");
+    let said = warning.map(|warning| format!("; meanwhile status said: {}", warning.message));
+    Ok(format!("{} processes were replaced{}", old.len(), said.unwrap_or_default()))
 }
 
 #[cfg(test)]

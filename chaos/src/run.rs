@@ -1,6 +1,7 @@
 //! Plays a scenario: build, load, steps, calm, verdict.
 
 mod alone;
+mod data;
 mod targets;
 
 use std::{
@@ -18,7 +19,7 @@ use scp_client::{
     v1::{Consistency, EventQuery, LIMIT_MAX, ListQuery},
 };
 use scp_model::Timestamp;
-use scp_servers::{pause, wait_until};
+use scp_servers::{pause, records::RecordWatch, wait_until};
 
 use crate::{
     city::{City, SOON},
@@ -32,6 +33,7 @@ use crate::{
     scenario::{Fault, Scenario, Step, Target},
     seen::{self, Sources},
     vms::{self, VmWatch},
+    volume,
     watch::{self, Watch},
     workload::Workload,
 };
@@ -70,6 +72,7 @@ pub fn play(path: &Path, options: &Options) -> Result<Played> {
         wall_ms: u64::try_from(wall_ms.as_millis()).context("the clock is far in the future")?,
         random: StdRng::seed_from_u64(options.seed),
         vms: None,
+        records: None,
         vms_seen: 0,
         database: None,
         rows: Vec::new(),
@@ -144,6 +147,8 @@ struct Run {
     random: StdRng,
     /// Only where there are VMs.
     vms: Option<VmWatch>,
+    /// Only where a guest writes them.
+    records: Option<RecordWatch>,
     /// Only where there is one.
     database: Option<Database>,
     /// Rows of it that were said to be safe.
@@ -169,7 +174,8 @@ impl Run {
             let guest = options.guest.as_ref();
             let guest =
                 guest.context("VMs boot from an image: --guest FILE; `cargo xtask guest` builds one")?;
-            vms::supply(&self.city, guest, scenario.city.vms)?;
+            vms::supply(&self.city, guest, &scenario.city)?;
+            self.records = scenario.city.records.then(|| volume::watch(&self.city)).transpose()?;
             self.vms = Some(VmWatch::start(&self.city, self.clock));
         }
         if let Some(engine) = scenario.city.database {
@@ -201,10 +207,13 @@ impl Run {
         if self.vms.is_some() {
             self.violations.extend(vms::verdict(&self.city));
         }
+        self.judge_records()?;
         self.rows = load.rows();
+        let answers = load.greatest();
         let (history, registers) = load.end()?;
         if let Some(database) = &self.database {
             self.violations.extend(database::verdict(&self.city, database, &self.rows));
+            self.violations.extend(database::old_answers(&answers, &self.rows));
             self.violations.extend(self.lost_alone(database));
         }
         self.talk("clients have ended; what each node holds is compared");
@@ -215,7 +224,7 @@ impl Run {
     fn calm(&mut self) -> Result<Micros> {
         let mut trouble = None;
         let calm = wait_until(SOON, || {
-            trouble = self.city.trouble();
+            trouble = self.city.trouble().or_else(|| self.missing_copy());
             if trouble.is_some() {
                 pause(LOOK_EVERY);
             }
@@ -273,6 +282,7 @@ impl Run {
         if let Some(neighbour) = neighbour {
             self.write_alone(&neighbour);
         }
+        self.visit_during_drain(step, &targets);
         pause(Duration::from_millis(step.for_ms));
         let last_note = fault::take_back(&mut self.city, step, &targets)
             .with_context(|| format!("{word} cannot be taken back"))?;
@@ -285,7 +295,7 @@ impl Run {
         }
         let healthy = match step.settle {
             true => {
-                let healthy = self.settle(word);
+                let healthy = self.settle_with_data(load, word);
                 self.talk(&format!("healthy again after {word}"));
                 healthy
             }
@@ -295,7 +305,7 @@ impl Run {
         let declared = self.declared(at, &ids);
         let is_replaced = matches!(step.fault, Fault::Upgrade | Fault::Downgrade);
         let moved = if step.vms_stay || is_replaced { self.moved(step) } else { None };
-        let notes = [note.or(last_note), moved];
+        let notes = [note.or(last_note), moved, self.guest_pause(at)];
         let note =
             Some(notes.into_iter().flatten().collect::<Vec<_>>().join("; ")).filter(|it| !it.is_empty());
         let restarted = self.vms.as_ref().and_then(|vms| vms.restarted(at));

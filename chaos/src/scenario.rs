@@ -1,10 +1,15 @@
 //! A scenario: what is played, as its TOML file says it. The format is documented at the crate's root.
 
+mod words;
+
 use std::path::Path;
 
-use crate::database::Engine;
 use anyhow::{Context, Result, bail};
+use scp_servers::Part;
 use serde::Deserialize;
+
+pub use self::words::{Fault, Target, Way};
+use crate::database::Engine;
 
 /// A whole scenario.
 #[derive(Debug, Clone, PartialEq, Eq, Deserialize)]
@@ -33,6 +38,8 @@ pub struct CityPlan {
     pub disk_mib: Option<u64>,
     /// Real virtual machines: v1, v2, …
     pub vms: usize,
+    /// The first of them writes records to its disk all the time.
+    pub records: bool,
     /// A real database, written to all the time.
     pub database: Option<Engine>,
     /// All servers begin with the released `scpd`: for `upgrade`.
@@ -41,7 +48,7 @@ pub struct CityPlan {
 
 impl Default for CityPlan {
     fn default() -> Self {
-        Self { nodes: 3, spare: 0, disk_mib: None, vms: 0, database: None, released: false }
+        Self { nodes: 3, spare: 0, disk_mib: None, vms: 0, records: false, database: None, released: false }
     }
 }
 
@@ -77,149 +84,6 @@ impl Default for Load {
     }
 }
 
-/// What goes wrong, or is done to the city.
-#[derive(Debug, Clone, Copy, PartialEq, Eq, Deserialize)]
-#[serde(rename_all = "snake_case")]
-pub enum Fault {
-    Kill,
-    Terminate,
-    Pause,
-    PowerCut,
-    Unplug,
-    Cut,
-    Lose,
-    Delay,
-    FillDisk,
-    Corrupt,
-    SlowDisk,
-    Freeze,
-    Clock,
-    Join,
-    Leave,
-    PutBack,
-    Clone,
-    Cordon,
-    Uncordon,
-    RestartVms,
-    Upgrade,
-    Downgrade,
-    Renumber,
-    LoseForGood,
-}
-
-impl Fault {
-    /// As the scenario writes it.
-    pub fn word(self) -> &'static str {
-        match self {
-            Self::Kill => "kill",
-            Self::Terminate => "terminate",
-            Self::Pause => "pause",
-            Self::PowerCut => "power_cut",
-            Self::Unplug => "unplug",
-            Self::Cut => "cut",
-            Self::Lose => "lose",
-            Self::Delay => "delay",
-            Self::FillDisk => "fill_disk",
-            Self::Corrupt => "corrupt",
-            Self::SlowDisk => "slow_disk",
-            Self::Freeze => "freeze",
-            Self::Clock => "clock",
-            Self::Join => "join",
-            Self::Leave => "leave",
-            Self::PutBack => "put_back",
-            Self::Clone => "clone",
-            Self::Cordon => "cordon",
-            Self::Uncordon => "uncordon",
-            Self::RestartVms => "restart_vms",
-            Self::Upgrade => "upgrade",
-            Self::Downgrade => "downgrade",
-            Self::Renumber => "renumber",
-            Self::LoseForGood => "lose_for_good",
-        }
-    }
-
-    /// Whether there is nothing to take back.
-    pub fn is_final(self) -> bool {
-        match self {
-            Self::Clock
-            | Self::Join
-            | Self::Leave
-            | Self::Cordon
-            | Self::Uncordon
-            | Self::RestartVms
-            | Self::Upgrade
-            | Self::Renumber
-            | Self::LoseForGood => true,
-            Self::Kill
-            | Self::Terminate
-            | Self::Pause
-            | Self::PowerCut
-            | Self::Unplug
-            | Self::Cut
-            | Self::Lose
-            | Self::Delay
-            | Self::FillDisk
-            | Self::Corrupt
-            | Self::SlowDisk
-            | Self::Freeze
-            | Self::PutBack
-            | Self::Clone
-            | Self::Downgrade => false,
-        }
-    }
-}
-
-/// Whom it meets: found out when the step begins.
-#[derive(Debug, Clone, PartialEq, Eq, Deserialize)]
-#[serde(from = "String")]
-pub enum Target {
-    Leader,
-    /// A node that does not lead, by chance.
-    Follower,
-    /// Any node, by chance.
-    Random,
-    /// All at once.
-    All,
-    /// More than half of the nodes at once, the leader among them.
-    Majority,
-    /// The one that runs the first VM.
-    VmNode,
-    /// The one that takes the database's writes.
-    Primary,
-    /// All, one after the other.
-    Each,
-    /// The server of this name: n1, n2, …
-    Named(String),
-}
-
-impl From<String> for Target {
-    fn from(word: String) -> Self {
-        match word.as_str() {
-            "leader" => Self::Leader,
-            "follower" => Self::Follower,
-            "random" => Self::Random,
-            "all" => Self::All,
-            "majority" => Self::Majority,
-            "vm_node" => Self::VmNode,
-            "primary" => Self::Primary,
-            "each" => Self::Each,
-            _ => Self::Named(word),
-        }
-    }
-}
-
-/// Which packets of the target's links.
-#[derive(Debug, Clone, Copy, Default, PartialEq, Eq, Deserialize)]
-#[serde(rename_all = "snake_case")]
-pub enum Way {
-    #[default]
-    Both,
-    /// Those that it would receive.
-    In,
-    /// Those that it sends.
-    Out,
-}
-
 /// One step.
 #[derive(Debug, Clone, PartialEq, Eq, Deserialize)]
 #[serde(deny_unknown_fields)]
@@ -248,6 +112,11 @@ pub struct Step {
     /// `power_cut`: `scpd` ends so long before the server does.
     #[serde(default)]
     pub scpd_first_ms: u64,
+    /// `power_cut` of the primary: one replica has got nothing from it for so long. The other one has to take over.
+    #[serde(default)]
+    pub replica_behind_ms: u64,
+    /// `crash`, `hang`: which processes of the server.
+    pub process: Option<String>,
     /// `put_back`: at a moment when too few others are there.
     #[serde(default)]
     pub without_others: bool,
@@ -274,6 +143,13 @@ pub struct Step {
     /// No VM may be started anew by it.
     #[serde(default)]
     pub vms_stay: bool,
+}
+
+impl Step {
+    /// The processes that it meets.
+    pub fn part(&self) -> Result<Part> {
+        Part::from_word(self.process.as_deref().context("process is needed")?)
+    }
 }
 
 fn after_ms_default() -> u64 {
@@ -365,17 +241,41 @@ impl Scenario {
         if step.without_others && (step.fault != Fault::PutBack || self.city.nodes != 3) {
             bail!("without_others is for put_back in a city of three nodes");
         }
+        if matches!(step.fault, Fault::Crash | Fault::Hang) {
+            step.part()?;
+        } else if step.process.is_some() {
+            bail!("process is for crash and hang");
+        }
+        self.check_needs(step)
+    }
+
+    /// Whether the city has what the step is done to.
+    fn check_needs(&self, step: &Step) -> Result<()> {
+        if step.replica_behind_ms > 0 && (step.fault, &step.target) != (Fault::PowerCut, &Target::Primary) {
+            bail!("replica_behind_ms is for a power_cut of the primary");
+        }
+        if step.fault == Fault::Drain && step.target != Target::Primary {
+            bail!("it is for the primary");
+        }
         if self.city.vms == 0 && step.vms_back_ms.is_some() {
             bail!("there is no VM: give the city vms");
         }
         if step.fault.is_final() && step.for_ms > 0 {
             bail!("it is not taken back: no for_ms");
         }
-        if (step.target == Target::VmNode || step.vms_stay) && self.city.vms == 0 {
+        if (matches!(step.target, Target::VmNode | Target::CopyNode) || step.vms_stay || self.city.records)
+            && self.city.vms == 0
+        {
             bail!("there is no VM: give the city vms");
         }
-        if step.target == Target::Primary && self.city.database.is_none() {
+        let is_about_database = matches!(step.target, Target::Primary | Target::PrimaryAndLeader)
+            || step.fault == Fault::FillDatabase;
+        if is_about_database && self.city.database.is_none() {
             bail!("there is no database: give the city one");
+        }
+        if step.target == Target::Clients || (step.peers == Some(Target::Clients) && step.fault != Fault::Cut)
+        {
+            bail!("clients are peers of a cut");
         }
         if matches!(step.fault, Fault::Upgrade | Fault::Downgrade) && !self.city.released {
             bail!("there is no other release: let the city begin released");

@@ -80,18 +80,26 @@ fn place(record: &Record, name: &str) -> Option<usize> {
 /// A step's fault as a person sees it; none: nothing goes wrong by it.
 pub fn kind(step: &Step) -> Option<Seen> {
     Some(match (step.fault, step.way) {
-        (Fault::Kill | Fault::Terminate | Fault::Upgrade | Fault::Downgrade, _) => Seen::Crash,
-        (Fault::Pause | Fault::Freeze, _) => Seen::Pause,
+        (
+            Fault::Kill
+            | Fault::Terminate
+            | Fault::Crash
+            | Fault::Reinstall
+            | Fault::Upgrade
+            | Fault::Downgrade,
+            _,
+        ) => Seen::Crash,
+        (Fault::Pause | Fault::Freeze | Fault::Hang, _) => Seen::Pause,
         (Fault::PowerCut, _) => Seen::Power,
         (Fault::Unplug, _) | (Fault::Cut, Way::Both) => Seen::Partition,
         (Fault::Cut, Way::In | Way::Out) => Seen::OneWay,
         (Fault::Lose, _) => Seen::Lossy,
         (Fault::Delay, _) => Seen::Slow,
-        (Fault::FillDisk, _) => Seen::DiskFull,
+        (Fault::FillDisk | Fault::FillDatabase, _) => Seen::DiskFull,
         (Fault::SlowDisk, _) => Seen::DiskStall,
         (Fault::Corrupt | Fault::PutBack, _) => Seen::Damage,
         (Fault::Clock, _) => Seen::Clock,
-        (Fault::Join | Fault::Leave | Fault::Clone | Fault::Cordon | Fault::Uncordon, _)
+        (Fault::Join | Fault::Leave | Fault::Clone | Fault::Drain | Fault::Cordon | Fault::Uncordon, _)
         | (Fault::RestartVms | Fault::Renumber | Fault::LoseForGood, _) => return None,
     })
 }

@@ -3,7 +3,7 @@
 //! Two processes of one VM at once are counted only while both can run: a server that is frozen has a
 //! process that does nothing. When it thaws, its copy runs until its node has looked into the state and
 //! removed it: that is measured as `ran_twice`, and judged only when it does not end. What keeps data whole
-//! meanwhile is fencing where data is held (root disks are local, so these VMs share none).
+//! meanwhile is fencing where data is held: see [`crate::volume`].
 //!
 //! Fencing tells copies apart by their epochs. Two that run with the same one on two servers are therefore wrong at
 //! any time, as in `sim/`.
@@ -21,16 +21,17 @@ use std::{
 };
 
 use anyhow::{Context, Result, bail};
+use data_encoding::BASE64;
 use scp_client::{
     client::{Client, Upload},
     v1::{ImageUpload, ListQuery, Visibility, VmCreate, VmPhase, Volume},
 };
-use scp_servers::{VmProcess, pause, vm_processes, wait_until};
+use scp_servers::{VmProcess, pause, records::RECORDER, vm_processes, wait_until};
 
 use crate::{
     city::{City, SOON},
     history::{Clock, Micros},
-    scenario::Step,
+    scenario::{CityPlan, Step},
 };
 
 /// How often the process table is read: a tenth of what starting a VM takes.
@@ -40,7 +41,7 @@ const IMAGE: &str = "guest";
 const FLAVOR: &str = "tiny";
 
 /// Has the city take in the image and run so many VMs of it: v1, v2, …
-pub fn supply(city: &City, guest: &Path, count: usize) -> Result<()> {
+pub fn supply(city: &City, guest: &Path, plan: &CityPlan) -> Result<()> {
     let asked = city.members.keys().next().context("there is no city")?.clone();
     let about = ImageUpload { name: IMAGE.into(), visibility: Visibility::Public, ..ImageUpload::default() };
     let order = Upload { id: Client::new_image_id(), about, file: guest.to_owned() };
@@ -48,11 +49,12 @@ pub fn supply(city: &City, guest: &Path, count: usize) -> Result<()> {
         &asked,
         |client| async move { client.with_deadline(SOON).upload_image(&order, |_, _| {}).await },
     )?;
-    for number in 1..=count {
+    for number in 1..=plan.vms {
         let order = VmCreate {
             name: format!("v{number}"),
             flavor: FLAVOR.into(),
             image: IMAGE.into(),
+            user_data_base64: (plan.records && number == 1).then(|| BASE64.encode(RECORDER.as_bytes())),
             ..VmCreate::default()
         };
         city.ask(&asked, |client| async move { client.with_deadline(SOON).create_vm(&order).await })?;

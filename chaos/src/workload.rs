@@ -78,6 +78,8 @@ struct Shared {
     database: Option<Database>,
     /// Rows of it that were said to be safe.
     rows: Mutex<Vec<Row>>,
+    /// The greatest number in it, as clients were told, and when they asked.
+    greatest: Mutex<Vec<Row>>,
 }
 
 /// Nothing panics while it holds one of these locks, so what is inside is whole.
@@ -110,6 +112,7 @@ impl Workload {
             registers: Mutex::default(),
             database,
             rows: Mutex::default(),
+            greatest: Mutex::default(),
         });
         let network = File::open(city.network()).context("the servers' network cannot be opened")?;
         let inside = Arc::clone(&shared);
@@ -146,6 +149,11 @@ impl Workload {
         lock(&self.shared.rows).clone()
     }
 
+    /// The greatest number in the database, as readers were told, and when they asked.
+    pub fn greatest(&self) -> Vec<Row> {
+        lock(&self.shared.greatest).clone()
+    }
+
     /// Ends the clients when their requests are answered, and gives what they saw, with the registers.
     pub fn end(mut self) -> Result<(History, Vec<String>)> {
         self.shared.stop.store(true, Ordering::Relaxed);
@@ -178,7 +186,10 @@ impl Shared {
         let creators = (0..self.load.creators).map(|at| tokio::spawn(Arc::clone(self).creator(at)));
         let ballast = (0..self.load.ballast).map(|_| tokio::spawn(Arc::clone(self).ballast()));
         let rows = self.database.clone().map(|database| tokio::spawn(Arc::clone(self).rows(database)));
-        for ended in join_all(lanes.chain(creators).chain(ballast).chain(rows).collect::<Vec<_>>()).await {
+        let reads = (0..3)
+            .filter_map(|node| Some(tokio::spawn(Arc::clone(self).row_reader(self.database.clone()?, node))));
+        let all: Vec<_> = lanes.chain(creators).chain(ballast).chain(rows).chain(reads).collect();
+        for ended in join_all(all).await {
             ended.expect("clients do not panic");
         }
     }

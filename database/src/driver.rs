@@ -33,6 +33,7 @@ use tokio::{
 use crate::{
     backup::{BackupNodes, Vaults},
     engine,
+    lease::Lease,
     member::{self, Tells},
     paths::Paths,
     place::Place,
@@ -121,6 +122,15 @@ impl Databases {
         proxy::tell(&self.config.paths.run, endpoints).await
     }
 
+    /// Renews the leases of primaries here. The endpoints have everything that the city had decided at that moment.
+    pub fn renew_leases(&self, endpoints: &Endpoints, as_of: tokio::time::Instant) {
+        for (id, _) in endpoints.databases.iter().filter(|(_, endpoint)| endpoint.is_served_by(self.me())) {
+            if let Err(error) = Lease::of(&self.config.paths.run, *id).renew_by_city(as_of) {
+                tracing::debug!(database = %id, %error, "its member is not here yet");
+            }
+        }
+    }
+
     /// A connection to a database's primary, as a client has it.
     pub async fn open(&self, id: ResourceId) -> io::Result<UnixStream> {
         proxy::open(&self.config.paths.run, id, Wanted::Write).await
@@ -152,9 +162,6 @@ impl Databases {
         let _turn = self.proxy.lock().await;
         make_dir(&paths.run)?;
         let (pid, log) = (paths.run.join("proxy.pid"), paths.run.join("proxy.log"));
-        if process::find(&pid).is_some() {
-            return Ok(());
-        }
         let config = proxy::Config {
             run: paths.run.clone(),
             identity: identity.clone(),
@@ -163,7 +170,12 @@ impl Databases {
         };
         let mut command = Command::new(program);
         command.arg(PROXY).arg(serde_json::to_string(&config)?);
-        process::start(&mut command, &pid, &log)?;
+        if process::runs(&pid, &command) {
+            return Ok(());
+        }
+        // One of an earlier release.
+        process::kill(&pid).await?;
+        process::start(&command, &pid, &log)?;
         let up = async {
             while UnixStream::connect(paths.proxy_socket()).await.is_err() {
                 if process::find(&pid).is_none() {

@@ -179,6 +179,16 @@ pub(crate) fn read_end(path: &Path, bytes_max: u64) -> io::Result<Vec<u8>> {
     Ok(end)
 }
 
+/// Writes a file of settings whole or not at all. A full disk must not leave it empty: that would mean to wait for no replica.
+pub(crate) fn write_settings(path: PathBuf, text: impl AsRef<[u8]>) -> io::Result<()> {
+    if fs::read(&path).is_ok_and(|before| before == text.as_ref()) {
+        return Ok(());
+    }
+    let half = path.with_extension("new");
+    fs::write(&half, text)?;
+    fs::rename(half, path)
+}
+
 pub(crate) fn open_to_all(dir: &Path) -> io::Result<()> {
     fs::set_permissions(dir, fs::Permissions::from_mode(0o755))
 }

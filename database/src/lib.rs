@@ -12,6 +12,7 @@
 //!
 //! # Guarantees
 //! - What a client was told is safe is on the primary and a confirmed replica: see `scp_state::apply::database`.
+//! - A primary that may have been replaced answers no client: see `lease`.
 //! - Members and proxy go on when `scpd` ends, and a new one finds them.
 //!
 //! # Failure paths
@@ -20,8 +21,10 @@
 //! - A former primary comes back: what it has that nobody was told of is taken back, or it is copied anew.
 
 mod backup;
+mod clients;
 pub mod driver;
 mod engine;
+mod lease;
 mod mariadb;
 mod member;
 pub mod paths;

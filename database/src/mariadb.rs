@@ -45,7 +45,7 @@ use self::{
     replica::Replica,
     sessions::Waits,
 };
-use crate::engine::{ADMIN, Engine, LOOK_EVERY, LeftOver, Log, Mode, Recovery, Seen, Site};
+use crate::engine::{ADMIN, Engine, LOOK_EVERY, LeftOver, Log, Mode, Recovery, Seen, Site, write_settings};
 
 const PORT: u16 = 3306;
 const DATA: &str = "/data/my";
@@ -194,7 +194,7 @@ impl MariaDb {
                 let too_many =
                     || io::Error::other("it had too many primaries; export it, and import it anew");
                 let next = Identity::after(signed).ok_or_else(too_many)?;
-                fs::write(&kept, next.0.to_string())?;
+                write_settings(kept, next.0.to_string())?;
                 let begin = [
                     format!("SET server_id = {}, enforce_storage_engine = NULL", next.0),
                     format!(
@@ -374,7 +374,7 @@ impl Engine for MariaDb {
                 (format!("any of {}", words.join(" ")), nodes.clone())
             }
         };
-        fs::write(self.site.data.join("conf/asked"), text)?;
+        write_settings(self.site.data.join("conf/asked"), text)?;
         let names: Vec<String> = nodes.into_iter().map(confirmer).collect();
         self.know_confirmers(&names).await?;
         self.dismiss(&names).await?;

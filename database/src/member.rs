@@ -15,21 +15,20 @@
 
 mod lead;
 
-use std::{
-    fs, io,
-    sync::Arc,
-    time::{Duration, SystemTime, UNIX_EPOCH},
-};
+use std::{fs, io, sync::Arc, time::Duration};
 
-use scp_drivers::disk::{make_dir, replace};
+use scp_drivers::{
+    disk::{make_dir, replace},
+    process,
+};
 use scp_model::{
-    Fact, NodeId, Timestamp,
+    Fact, Timestamp,
     database::{self, Position, Restore},
     fact::{MemberFact, MemberRun},
     followers::{Followers, Wanted},
     op::{EnsureMember, Role},
 };
-use scp_sandbox::{Sandbox, USER};
+use scp_sandbox::{Root, Sandbox, USER};
 use tokio::{
     sync::{mpsc, watch},
     task::JoinHandle,
@@ -47,8 +46,6 @@ use crate::{
 const LOOK_EVERY: Duration = Duration::from_millis(250);
 /// While something is awaited.
 const HURRY: Duration = Duration::from_millis(20);
-/// Minutes until each replica had its turn.
-const TURNS: u64 = 60;
 const PAUSE: Duration = Duration::from_secs(1);
 /// A replica that does not follow a primary that is there has something that it should not have.
 const DIVERGED_AFTER: Duration = Duration::from_secs(15);
@@ -118,12 +115,6 @@ pub(crate) async fn run(
     }
 }
 
-/// After an update replicas start again in different minutes, so that one of them is there.
-fn is_turn_of(node: NodeId) -> bool {
-    let minute = SystemTime::now().duration_since(UNIX_EPOCH).unwrap_or_default().as_secs() / 60;
-    minute % TURNS == node.0 % TURNS
-}
-
 fn is_same_role(a: &Role, b: &Role) -> bool {
     std::mem::discriminant(a) == std::mem::discriminant(b)
 }
@@ -144,6 +135,8 @@ struct Member {
     bringing: Option<JoinHandle<()>>,
     /// A program makes its data, or did when the turn was broken off.
     is_making: bool,
+    /// A start of the engine may have been broken off before its process was noted.
+    may_have_strays: bool,
     begun: Instant,
     site: Option<Site>,
     engine: Option<Arc<dyn Engine>>,
@@ -164,6 +157,7 @@ impl Member {
             restart_since: None,
             bringing: None,
             is_making: false,
+            may_have_strays: true,
             begun: Instant::now(),
             site: None,
             engine: None,
@@ -179,6 +173,10 @@ impl Member {
         if !engine.is_running() {
             self.check_version(order.engine).await?;
         }
+        self.place.lease().set_grantee(match order.role {
+            Role::Replica { of, is_needed } => is_needed.then_some(of),
+            Role::Primary { .. } | Role::Halted => None,
+        })?;
         match &order.role {
             Role::Primary { is_new, acks, confirmed, others, may_be_alone } => {
                 self.make_primary(&*engine, order, *is_new).await?;
@@ -217,6 +215,7 @@ impl Member {
     }
 
     async fn start(&mut self, engine: &dyn Engine, (order, mode): (&EnsureMember, Mode)) -> io::Result<()> {
+        self.may_have_strays = true;
         engine.start(mode).await?;
         self.keep(|note| note.restarts = order.restarts)
     }
@@ -244,9 +243,12 @@ impl Member {
             first_id,
             memory_mib: order.resources.memory_mib,
             vcpus: order.resources.vcpus,
+            root: Root::of_node(),
             data: data.clone(),
         };
-        if self.is_making {
+        let engine_pid = self.place.running().join("engine.pid");
+        let has_strays = std::mem::take(&mut self.may_have_strays) && process::find(&engine_pid).is_none();
+        if self.is_making || has_strays {
             // It may still be at it: it ends with the sandbox.
             self.place.sandboxes.remove(&sandbox.name).await?;
             self.is_making = false;
@@ -262,7 +264,7 @@ impl Member {
                 name: sandbox.name,
                 data,
                 owner,
-                pid: self.place.running().join("engine.pid"),
+                pid: engine_pid,
                 log: dir.join("engine.log"),
                 me: self.place.me,
                 resources: order.resources,
@@ -385,7 +387,7 @@ impl Member {
             let timeline = seen.position.timeline;
             self.keep(|note| note.timeline = note.timeline.max(timeline))?;
             let is_asked = self.note().restarts < order.restarts;
-            if is_asked || self.is_outdated() && is_turn_of(self.place.me) {
+            if is_asked || self.is_outdated() && self.place.is_turn_to_restart() {
                 tracing::info!(database = %self.place.database, is_asked, "its engine is started anew");
                 engine.stop().await?;
                 return Ok(MemberRun::Starting);
@@ -439,6 +441,9 @@ impl Member {
             // What is here may be all that is left.
             engine.reach().await?;
         }
+        if scp_mutant::on("copy-begins-late") {
+            tokio::time::sleep(DIVERGED_AFTER * 2).await;
+        }
         self.keep(|note| note.is_made = false)?;
         engine.stop().await?;
         self.is_making = true;
@@ -456,8 +461,7 @@ impl Member {
     }
 
     async fn halt(&mut self, engine: &dyn Engine, order: &EnsureMember) -> io::Result<MemberRun> {
-        self.place.admit("write", false)?;
-        self.place.admit("follow", false)?;
+        self.close_to_clients().await?;
         if !self.note().is_made {
             return Ok(MemberRun::Starting);
         }
@@ -469,7 +473,7 @@ impl Member {
         }
         engine.follow(false).await?;
         let seen = engine.look().await?;
-        if seen.is_following || !seen.is_replica {
+        if seen.is_following || !seen.is_replica || self.place.lease().is_granted() {
             return Ok(MemberRun::Starting);
         }
         // Once more: what was on its way when it ended to follow is in.

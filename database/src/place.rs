@@ -4,6 +4,7 @@ use std::{
     collections::BTreeSet,
     fs, io,
     path::{Path, PathBuf},
+    time::UNIX_EPOCH,
 };
 
 use scp_drivers::disk::replace;
@@ -11,7 +12,7 @@ use scp_model::{Epoch, NodeId, ResourceId};
 use scp_sandbox::Sandboxes;
 use serde::{Deserialize, Serialize};
 
-use crate::{backup::Vaults, paths::Paths};
+use crate::{backup::Vaults, lease::Lease, paths::Paths};
 
 const LOG_BYTES_MAX: u64 = 16 << 20;
 
@@ -71,6 +72,19 @@ impl Place {
 
     pub(crate) fn running(&self) -> PathBuf {
         self.paths.running(self.database)
+    }
+
+    pub(crate) fn lease(&self) -> Lease {
+        Lease::of(&self.paths.run, self.database)
+    }
+
+    /// After an update of an engine, servers take turns to restart their members, a minute each. They begin in its first
+    /// half, and have finished before the next one begins.
+    pub(crate) fn is_turn_to_restart(&self) -> bool {
+        let seconds = UNIX_EPOCH.elapsed().unwrap_or_default().as_secs();
+        let nodes = self.vaults.nodes.borrow();
+        let turn = (seconds / 60).checked_rem(nodes.up.len() as u64);
+        seconds % 60 < 30 && turn.is_some_and(|turn| nodes.up[turn as usize].node == self.me)
     }
 
     /// Lets clients in, or replicas; or nobody.

@@ -32,6 +32,7 @@ use tokio_postgres::{Client, Config, NoTls, SimpleQueryMessage};
 
 use crate::engine::{
     ADMIN, Engine, LOOK_EVERY, LeftOver, Log, Mode, Recovery, Seen, Site, UPSTREAM_PORT, read_end,
+    write_settings,
 };
 
 /// Debian's packages have each major version in a place of its own.
@@ -300,7 +301,7 @@ impl Engine for Postgres {
         if fs::read_to_string(&path).is_ok_and(|before| before == text) {
             return Ok(());
         }
-        fs::write(path, text)?;
+        write_settings(path, text)?;
         self.query("SELECT pg_reload_conf()").await.map(drop)
     }
 

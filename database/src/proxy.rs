@@ -7,7 +7,7 @@
 //!   scpctl db connect ──▶ API ──▶ proxy's socket ──────────────┘
 //! ```
 //! Whoever comes while there is no primary waits for one, for [`WAITS_FOR`] at most. Who is connected to a member that is not
-//! the primary any more is cut off: what it would be told there is old.
+//! the primary any more is cut off, unless that one hands over in order and lets its clients finish.
 
 use std::{
     collections::BTreeMap,
@@ -38,6 +38,7 @@ use tokio::{
 
 use crate::{
     engine::UPSTREAM_PORT,
+    lease::Lease,
     paths::{proxy_socket, running},
     reach::{self, Stream, Wanted, Way},
 };
@@ -90,6 +91,7 @@ pub async fn run(config: Config) -> io::Result<()> {
     let way = Way { run, identity, me, gate_port };
     let proxy = Arc::new(Proxy { way, known: watch::Sender::default() });
     tokio::spawn(proxy.clone().keep_doors());
+    tokio::spawn(proxy.clone().keep_leases());
     loop {
         let (stream, _) = listener.accept().await?;
         let proxy = proxy.clone();
@@ -117,6 +119,23 @@ impl Proxy {
                 self.serve((id, wanted.parse()?), stream).await
             }
             _ => Err(io::Error::other("nobody understands what it wants")),
+        }
+    }
+
+    /// Renews the leases of primaries on this node while the city does not.
+    async fn keep_leases(self: Arc<Self>) {
+        loop {
+            let (endpoints, way) = (self.known.borrow().clone(), &self.way);
+            let here = endpoints.databases.iter().filter(|(_, endpoint)| endpoint.is_served_by(way.me));
+            let renewals = here.map(|(id, endpoint)| async move {
+                if let Err(error) =
+                    Lease::of(&way.run, *id).renew_by_witnesses(way, &endpoint.witnesses).await
+                {
+                    tracing::debug!(database = %id, %error, "no replica confirms the primary");
+                }
+            });
+            futures::future::join_all(renewals.collect::<Vec<_>>()).await;
+            sleep(LOOK_EVERY).await;
         }
     }
 
@@ -188,13 +207,17 @@ impl Proxy {
     ) -> io::Result<()> {
         let late = |_| io::Error::other("there is no primary");
         let (way, mut member) = timeout(WAITS_FOR, self.find(id, wanted)).await.map_err(late)?;
-        let mut known = self.known.subscribe();
-        let is_over =
-            known.wait_for(|endpoints| endpoints.databases.get(&id).is_none_or(|it| !way.leads(it)));
         tokio::select! {
             done = tokio::io::copy_bidirectional(&mut client, &mut member) => done.map(drop),
-            _ = is_over => Ok(()),
+            () = self.end_of(id, way) => Ok(()),
         }
+    }
+
+    /// Waits until that member is not the right one any more.
+    async fn end_of(&self, id: ResourceId, way: Leads) {
+        let is_over =
+            |endpoints: &Arc<Endpoints>| endpoints.databases.get(&id).is_none_or(|it| !way.leads(it));
+        drop(self.known.subscribe().wait_for(is_over).await);
     }
 
     /// Until there is one.
@@ -203,7 +226,11 @@ impl Proxy {
             let endpoints = self.known.borrow().clone();
             let endpoint = endpoints.databases.get(&id);
             for way in endpoint.into_iter().flat_map(|endpoint| Leads::all(endpoint, wanted)) {
-                match timeout(CONNECT_WITHIN, self.way.reach(id, (way.place(), wanted))).await {
+                let reached = tokio::select! {
+                    reached = timeout(CONNECT_WITHIN, self.way.reach(id, (way.place(), wanted))) => reached,
+                    () = self.end_of(id, way) => break,
+                };
+                match reached {
                     Ok(Ok(member)) => return (way, member),
                     Ok(Err(error)) => tracing::debug!(database = %id, %error, "a member is not reached"),
                     Err(_) => {}
@@ -240,7 +267,10 @@ impl Leads {
 
     fn leads(self, endpoint: &Endpoint) -> bool {
         match self {
-            Self::ToPrimary(place, term) => endpoint.primary == Some(place) && endpoint.term == term,
+            Self::ToPrimary(place, term) => {
+                endpoint.primary == Some(place) && endpoint.term == term
+                    || endpoint.handing_over == Some(place)
+            }
             Self::ToReplica(place) => endpoint.replicas.contains(&place),
             Self::Upstream(place) => endpoint.follows == Some(place),
         }

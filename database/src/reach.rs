@@ -14,11 +14,11 @@ use scp_model::{NodeId, ResourceId, endpoint::Place};
 use scp_network::namespace::Namespace;
 use scp_volume::gate;
 use tokio::{
-    io::AsyncWriteExt,
+    io::{AsyncReadExt, AsyncWriteExt},
     net::{TcpSocket, TcpStream},
 };
 
-use crate::{backup::vault, engine::COPY_PORT, paths::running};
+use crate::{backup::vault, clients::Connection, engine::COPY_PORT, lease::Lease, paths::running};
 
 pub(crate) use gate::Stream;
 
@@ -68,7 +68,12 @@ impl gate::Others for Members {
     async fn open(&self, wanted: &str) -> io::Result<Box<dyn Stream>> {
         let database = |id: &str| id.parse().map_err(|_| io::Error::other("this is no database"));
         match wanted.split(' ').collect::<Vec<_>>()[..] {
-            ["member", id, wanted] => Ok(Box::new(here(&self.run, database(id)?, wanted.parse()?).await?)),
+            ["member", id, wanted] => here(&self.run, database(id)?, wanted.parse()?).await,
+            ["lease", id, primary] => {
+                let primary = primary.parse().map_err(|_| io::Error::other("this is no node"))?;
+                Lease::of(&self.run, database(id)?).grant(primary)?;
+                Ok(Box::new(tokio::io::empty()))
+            }
             ["vault", id, ref words @ ..] => Ok(Box::new(vault::open(&self.vault, database(id)?, words)?)),
             _ => Err(io::Error::other("nobody understands what it wants")),
         }
@@ -76,8 +81,32 @@ impl gate::Others for Members {
 }
 
 /// The member on this node, if it is what is wanted.
-pub(crate) async fn here(run: &Path, id: ResourceId, wanted: Wanted) -> io::Result<TcpStream> {
+async fn here(run: &Path, id: ResourceId, wanted: Wanted) -> io::Result<Box<dyn Stream>> {
     let dir = running(run, id);
+    let engine = engine(&dir, wanted);
+    Ok(match wanted {
+        Wanted::Write => Box::new(Connection::open(&dir, Lease::of(run, id), engine).await?),
+        Wanted::Follow if scp_mutant::on("replicas-not-awaited") => Box::new(in_batches(engine.await?)),
+        Wanted::Read | Wanted::Follow | Wanted::Copy => Box::new(engine.await?),
+    })
+}
+
+/// Part of a seeded bug: what the engine sends is passed on late.
+fn in_batches(engine: TcpStream) -> impl Stream {
+    let (mut from, to) = engine.into_split();
+    let (late, mut held) = tokio::io::duplex(1 << 20);
+    tokio::spawn(async move {
+        let mut batch = vec![0; 4 << 20];
+        while let Ok(length @ 1..) = from.read(&mut batch).await {
+            tokio::time::sleep(std::time::Duration::from_millis(50)).await;
+            held.write_all(&batch[..length]).await?;
+        }
+        io::Result::Ok(())
+    });
+    tokio::io::join(late, to)
+}
+
+async fn engine(dir: &Path, wanted: Wanted) -> io::Result<TcpStream> {
     let is_ready = match wanted {
         Wanted::Read => true,
         Wanted::Write => dir.join("write").exists(),
@@ -124,7 +153,7 @@ impl Way {
         (place, wanted): (Place, Wanted),
     ) -> io::Result<Box<dyn Stream>> {
         if place.node == self.me {
-            return Ok(Box::new(here(&self.run, id, wanted).await?));
+            return here(&self.run, id, wanted).await;
         }
         self.ask(place, &format!("member {id} {}", wanted.word())).await
     }

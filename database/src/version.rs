@@ -57,6 +57,34 @@ fn judge(engine: Engine, (data, has): (Option<&str>, Option<&str>), me: NodeId) 
 mod tests {
     use super::*;
 
+    /// What the package's check says to a line of apt's plan, on a server with a member of that version.
+    fn apt_may(line: &str, version: &str) -> bool {
+        let data = tempfile::tempdir().unwrap();
+        let member = data.path().join("databases/shop/7");
+        std::fs::create_dir_all(&member).unwrap();
+        crate::place::Note { version: version.into(), ..Default::default() }.write(&member).unwrap();
+        let mut check = std::process::Command::new("sh");
+        check.args(["-c", r#"echo "$0" | ../debian/check-engines"#, line]);
+        check.env("SCPD_FLAGS", format!("--zone cellar --data-dir {}", data.path().display()));
+        check.output().unwrap().status.success()
+    }
+
+    #[test]
+    fn apt_leaves_the_major_version_that_members_need() {
+        let cases = [
+            ("postgresql-15 15.8-0 < 15.9-0 /a.deb", "15", true),
+            ("postgresql-15 15.8-0 > - **REMOVE**", "15", false),
+            ("postgresql-15 15.8-0 > - **REMOVE**", "10.11", true),
+            ("mariadb-server-core 1:10.11.6-0 < 1:10.11.9-0 /a.deb", "10.11", true),
+            ("mariadb-server-core 1:10.11.6-0 < 1:11.8.2-1 /a.deb", "10.11", false),
+            ("mariadb-server-core 1:10.11.6-0 > - **REMOVE**", "10.11", false),
+            ("mariadb-server-core 1:10.11.6-0 < 1:11.8.2-1 /a.deb", "15", true),
+        ];
+        for (line, version, may) in cases {
+            assert_eq!(apt_may(line, version), may, "{line} beside {version}");
+        }
+    }
+
     #[test]
     fn data_is_touched_by_its_own_major_version_alone() {
         let judge = |data, has| judge(Engine::Mysql, (data, has), NodeId(1));

@@ -1,8 +1,9 @@
 //! Processes that outlive `scpd`: found again by the file that names them.
 
 use std::{
-    fs, io,
-    os::unix::process::CommandExt,
+    fs,
+    io::{self, Write},
+    os::unix::{ffi::OsStrExt, fs::MetadataExt, process::CommandExt},
     path::Path,
     process::{Command, Stdio},
     time::Duration,
@@ -22,14 +23,39 @@ fn began(pid: u32) -> Option<u64> {
     (!rest.starts_with(['Z', 'X'])).then(|| rest.split(' ').nth(19)?.parse().ok()).flatten()
 }
 
-/// Starts a program that goes on by itself, and notes in `file` who it is.
-pub fn start(command: &mut Command, file: &Path, log: &Path) -> io::Result<()> {
+/// Starts a program that goes on by itself, and notes in `file` who it is. Of `command`, program and arguments count.
+///
+/// It runs only once it is noted. Otherwise a crash in between would leave a process that nobody finds, and that holds the
+/// files and ports which the next one needs.
+pub fn start(command: &Command, file: &Path, log: &Path) -> io::Result<()> {
     let log = fs::File::options().create(true).append(true).open(log)?;
-    let child = command.stdin(Stdio::null()).stdout(log.try_clone()?).stderr(log).process_group(0).spawn()?;
-    note(child.id(), file)?;
+    let mut shell = Command::new("sh");
+    shell.args(["-c", r#"read -r noted && exec "$@" </dev/null"#, "sh"]);
+    shell.arg(command.get_program()).args(command.get_args());
+    let mut child =
+        shell.stdin(Stdio::piped()).stdout(log.try_clone()?).stderr(log).process_group(0).spawn()?;
+    let mut input = child.stdin.take().expect("its input is a pipe");
+    let noted = note(child.id(), file);
     // While we live it is our child, and somebody has to ask how it ended.
-    std::thread::spawn(move || drop({ child }.wait()));
-    Ok(())
+    std::thread::spawn(move || drop(child.wait()));
+    noted?;
+    input.write_all(b"\n")
+}
+
+/// Whether a process runs another file than the one that is installed at `program` now, as after an upgrade.
+pub fn is_outdated(pid: Pid, program: &Path) -> bool {
+    let file = |path: &Path| fs::metadata(path).ok().map(|file| (file.dev(), file.ino()));
+    let running = file(format!("/proc/{}/exe", pid.as_raw_nonzero()).as_ref());
+    running.zip(file(program)).is_some_and(|(running, installed)| running != installed)
+}
+
+/// Whether the process that a file names lives, and is what `command` would start now.
+pub fn runs(file: &Path, command: &Command) -> bool {
+    let Some(pid) = find(file) else { return false };
+    let line = fs::read(format!("/proc/{}/cmdline", pid.as_raw_nonzero())).unwrap_or_default();
+    let arguments = line.strip_suffix(&[0]).unwrap_or_default().split(|byte| *byte == 0).skip(1);
+    arguments.eq(command.get_args().map(OsStrExt::as_bytes))
+        && !is_outdated(pid, command.get_program().as_ref())
 }
 
 /// Notes in `file` who a process is.
@@ -54,6 +80,11 @@ pub async fn kill(file: &Path) -> io::Result<()> {
     let Some(pid) = find(file) else { return Ok(()) };
     // Gone already is as good.
     let _ = kill_process(pid, Signal::KILL);
+    wait_for_end(file).await
+}
+
+/// Waits for a process that is ending.
+pub async fn wait_for_end(file: &Path) -> io::Result<()> {
     let gone = async {
         while find(file).is_some() {
             tokio::time::sleep(LOOK_EVERY).await;
@@ -61,5 +92,29 @@ pub async fn kill(file: &Path) -> io::Result<()> {
     };
     tokio::time::timeout(GONE_WITHIN, gone)
         .await
-        .map_err(|_| io::Error::other(format!("process {pid:?} does not end")))
+        .map_err(|_| io::Error::other(format!("the process of {} does not end", file.display())))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[tokio::test]
+    async fn a_process_is_outdated_by_other_arguments_and_by_a_new_program() {
+        let dir = tempfile::tempdir().unwrap();
+        let [program, file, log] = ["sleep", "pid", "log"].map(|name| dir.path().join(name));
+        let install =
+            || assert!(Command::new("install").arg("/bin/sleep").arg(&program).status().unwrap().success());
+        install();
+        let mut command = Command::new(&program);
+        start(command.arg("60"), &file, &log).unwrap();
+        while !runs(&file, &command) {
+            assert!(find(&file).is_some(), "it ended");
+            tokio::time::sleep(LOOK_EVERY).await;
+        }
+        assert!(!runs(&file, Command::new(&program).arg("61")));
+        install();
+        assert!(!runs(&file, &command));
+        kill(&file).await.unwrap();
+    }
 }

@@ -26,12 +26,25 @@ pub struct Endpoint {
     pub term: Epoch,
     /// None: whoever comes waits for one.
     pub primary: Option<Place>,
+    /// A primary that hands over in order: it takes no new clients, and those that it has may finish.
+    #[serde(default)]
+    pub handing_over: Option<Place>,
+    /// Members that have to stop following the primary before another one is chosen.
+    #[serde(default)]
+    pub witnesses: Vec<Place>,
     /// Who may be read from.
     pub replicas: Vec<Place>,
     /// Whom the member on this node follows.
     pub follows: Option<Place>,
     /// Behind which routers of this node it is reached, and by which addresses.
     pub doors: BTreeSet<(NetNumber, IpAddr)>,
+}
+
+impl Endpoint {
+    /// Whether the member on that node has clients who write.
+    pub fn is_served_by(&self, node: NodeId) -> bool {
+        self.primary.or(self.handing_over).is_some_and(|place| place.node == node)
+    }
 }
 
 /// A node with a member.

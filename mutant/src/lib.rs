@@ -124,6 +124,27 @@ pub const OF_NETWORKS: &[Mutation] = &[
     ),
 ];
 
+/// Those that show with real disks and engines: `cargo xtask mutants demo` plays them (docs/mutations.md).
+pub const OF_DATA: &[Mutation] = &[
+    m("old-head-served", "volume/src/copy.rs", "A copy takes writes of any head."),
+    m(
+        "silent-server-awaited",
+        "volume/src/head/link.rs",
+        "A head does not ask whether a silent server lives.",
+    ),
+    m("lost-copy-awaited", "agent/src/volumes.rs", "The city is not told of a copy that is lost."),
+    m("death-noticed-late", "scheduler/src/health.rs", "A node is declared down after ten seconds."),
+    m("primary-never-replaced", "scheduler/src/databases.rs", "A database waits for its lost primary."),
+    m("replicas-not-awaited", "database/src/member/lead.rs", "Commits do not wait for replicas, which lag."),
+    m("copy-begins-late", "database/src/member.rs", "A new member waits half a minute before it copies."),
+    m(
+        "row-repeated",
+        "xtask/src/demo/writer.sh",
+        "After a broken connection the client repeats its last row.",
+    ),
+    m("lease-never-ends", "database/src/lease.rs", "A primary that is cut off goes on answering."),
+];
+
 /// Whether this bug is the one that is active.
 #[cfg(not(feature = "seeded"))]
 #[inline(always)]
@@ -143,7 +164,7 @@ pub fn on(name: &str) -> bool {
 /// Makes one bug active for the rest of the process; false: there is none of that name.
 #[cfg(feature = "seeded")]
 pub fn select(name: &str) -> bool {
-    let known = ALL.iter().chain(OF_NETWORKS).find(|mutation| mutation.name == name);
+    let known = ALL.iter().chain(OF_NETWORKS).chain(OF_DATA).find(|mutation| mutation.name == name);
     known.is_some_and(|mutation| SELECTED.set(mutation.name).is_ok())
 }
 
@@ -156,18 +177,20 @@ mod tests {
     #[test]
     fn every_bug_has_a_name_of_its_own_and_is_where_it_says() {
         let root = std::path::Path::new(env!("CARGO_MANIFEST_DIR")).join("..");
-        let all = || ALL.iter().chain(OF_NETWORKS);
+        let all = || ALL.iter().chain(OF_NETWORKS).chain(OF_DATA);
         let names: BTreeSet<_> = all().map(|mutation| mutation.name).collect();
         assert_eq!(names.len(), all().count());
         for mutation in all() {
             let text = std::fs::read_to_string(root.join(mutation.place)).expect("the file is there");
-            assert!(text.contains(&format!("scp_mutant::on(\"{}\")", mutation.name)), "{}", mutation.name);
+            let name = mutation.name;
+            let switches = [format!("scp_mutant::on(\"{name}\")"), format!("\"$SCPD_SEEDED_BUG\" = {name} ")];
+            assert!(switches.iter().any(|switch| text.contains(switch)), "{name}");
         }
     }
 
     #[test]
     #[cfg(not(feature = "seeded"))]
     fn no_bug_is_active_in_a_build_that_did_not_ask_for_them() {
-        assert!(ALL.iter().chain(OF_NETWORKS).all(|mutation| !on(mutation.name)));
+        assert!(ALL.iter().chain(OF_NETWORKS).chain(OF_DATA).all(|mutation| !on(mutation.name)));
     }
 }

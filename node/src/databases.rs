@@ -5,7 +5,10 @@ use std::{sync::Arc, time::Duration};
 use scp_agent::databases::{endpoints, has_same_endpoints};
 use scp_database::{Databases, reach::Members};
 use scp_volume::{Volumes, gate};
-use tokio::time::{Instant, timeout};
+use tokio::{
+    sync::watch,
+    time::{Instant, timeout},
+};
 use tokio_util::sync::CancellationToken;
 
 use crate::machine::Published;
@@ -23,6 +26,7 @@ pub fn behind_gate(volumes: &scp_volume::Paths) -> Box<dyn gate::Others> {
 pub async fn keep(
     (databases, volumes): (Arc<Databases>, Option<Arc<Volumes>>),
     published: Published,
+    mut fresh: watch::Receiver<Option<Instant>>,
     stop: CancellationToken,
 ) {
     let me = databases.me();
@@ -30,16 +34,22 @@ pub async fn keep(
     let mut told = published.state();
     let mut tell_at = Instant::now();
     while !stop.is_cancelled() {
+        // In this order: the state is at least as new as the confirmation.
+        let confirmed_at = *fresh.borrow();
         let state = published.state();
         let is_used = !(state.databases.is_empty() && told.databases.is_empty());
         if is_used && (!has_same_endpoints(&told, &state) || tell_at <= Instant::now()) {
+            let endpoints = endpoints(&state, me);
+            if let Some(at) = confirmed_at {
+                databases.renew_leases(&endpoints, at);
+            }
             let gate = async {
                 match &volumes {
                     Some(volumes) => volumes.ensure_gate().await,
                     None => Ok(()),
                 }
             };
-            match gate.await.and(databases.tell(&endpoints(&state, me)).await) {
+            match gate.await.and(databases.tell(&endpoints).await) {
                 Ok(()) => tell_at = Instant::now() + LOOK_EVERY,
                 Err(error) => tracing::warn!(%error, "databases are not reached through this server"),
             }
@@ -47,6 +57,7 @@ pub async fn keep(
         }
         tokio::select! {
             _ = timeout(LOOK_EVERY, applied.changed()) => {}
+            Ok(()) = fresh.changed() => tell_at = Instant::now(),
             () = stop.cancelled() => {}
         }
     }

@@ -39,6 +39,8 @@ pub struct Measured {
     pub disk_mib_free: u64,
     /// Of disks that were added for volumes.
     pub disks_mib_free: BTreeMap<DiskId, u64>,
+    /// Heads of volumes that run the program from before an upgrade.
+    pub old_heads: usize,
 }
 
 /// Looks at the server.
@@ -81,7 +83,8 @@ impl Facts {
     }
 
     fn tell(&self, gossip: &Gossip, uptime_s: u64) {
-        let Measured { load_percent, memory_mib_free, disk_mib_free, disks_mib_free } = (self.measure)();
+        let Measured { load_percent, memory_mib_free, disk_mib_free, disks_mib_free, old_heads } =
+            (self.measure)();
         let disk_step = disk_step_mib(disk_mib_free);
         let gauges = [
             (live::UPTIME, uptime_s),
@@ -97,21 +100,23 @@ impl Facts {
             tracing::error!(%error, "what is free on disks cannot be told");
         }
         let software = gossip.set_fact(live::SOFTWARE, SOFTWARE);
+        let old_heads = gossip.set_fact(live::OLD_HEADS, old_heads.to_string());
         let gauges = gauges.map(|(key, value)| gossip.set_gauge(key, value.to_string()));
-        for error in gauges.into_iter().chain([software, clock]).filter_map(Result::err) {
+        for error in gauges.into_iter().chain([software, clock, old_heads]).filter_map(Result::err) {
             tracing::error!(%error, "a fact cannot be told");
         }
     }
 }
 
 /// Of this server, with the volume that a directory is on.
-pub fn of_server(data_dir: PathBuf) -> Measure {
+pub fn of_server(data_dir: PathBuf, volumes: Option<Arc<scp_volume::Volumes>>) -> Measure {
     Arc::new(move || Measured {
         load_percent: load_percent(),
         memory_mib_free: memory_mib_free(),
         disk_mib_free: rustix::fs::statvfs(&data_dir)
             .map_or(0, |volume| volume.f_bavail.saturating_mul(volume.f_frsize) >> 20),
         disks_mib_free: scp_volume::disks::free_mib(&data_dir.join("disks")),
+        old_heads: volumes.as_ref().map_or(0, |volumes| volumes.old_heads().len()),
     })
 }
 

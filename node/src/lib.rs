@@ -66,4 +66,5 @@ pub mod server_checks;
 pub mod service;
 pub mod treaty;
 pub mod volume_backups;
+mod volumes;
 pub mod wire;

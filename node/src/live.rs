@@ -21,6 +21,7 @@ pub const DISK: &str = "disk_mib_free";
 pub const DISKS: &str = "disks_mib_free";
 /// How far the server's clock is ahead of the city's time; 0 when it is good.
 pub const CLOCK: &str = "clock_ahead_s";
+pub const OLD_HEADS: &str = "old_heads";
 
 struct Heard {
     facts: Arc<Facts>,
@@ -80,6 +81,7 @@ impl LiveNodes {
                 disk_mib_free: number(facts, DISK),
                 disks_mib_free: facts.get(DISKS).map(|text| disks_in(text)).unwrap_or_default(),
                 clock_ahead_s: facts.get(CLOCK).and_then(|seconds| seconds.parse().ok()),
+                old_heads: number(facts, OLD_HEADS).unwrap_or(0),
             };
             (*node, live)
         });

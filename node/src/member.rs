@@ -40,6 +40,7 @@ use crate::{
     server_checks,
     service::NodeService,
     volume_backups::VolumeBackups,
+    volumes,
 };
 
 /// What a member is started from.
@@ -163,7 +164,7 @@ async fn start_core(
         disk: Arc::new(disk),
         engines: start.server.engines.clone(),
         clock,
-        measure: facts::of_server(start.config.data_dir.clone()),
+        measure: facts::of_server(start.config.data_dir.clone(), start.server.engines.volumes.clone()),
         ask_kernel: server_checks::by_tcp(),
         listens: {
             let mesh = mesh.clone();
@@ -254,7 +255,10 @@ fn open_doors(start: &Start, core: &Core, cluster: &Arc<dyn Cluster>, opening: O
     if let Some(databases) = &start.server.engines.databases {
         let (databases, volumes) = (databases.clone(), start.server.engines.volumes.clone());
         let published = core.proposer.published.clone();
-        core.spawn(databases::keep((databases, volumes), published, stop.clone()));
+        core.spawn(databases::keep((databases, volumes), published, core.fresh.clone(), stop.clone()));
+    }
+    if let Some(volumes) = start.server.engines.volumes.clone() {
+        core.spawn(volumes::keep(volumes, core.proposer.published.clone(), core.fresh.clone(), stop.clone()));
     }
     let renewal = Renewal {
         proposer: core.proposer.clone(),

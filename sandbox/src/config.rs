@@ -34,6 +34,7 @@ fn mount(to: &str, (kind, from): (&str, &str), options: &[&str]) -> Value {
 fn mounts(sandbox: &Sandbox) -> Vec<Value> {
     let memory = format!("size={}m", (sandbox.memory_mib / 4).max(64));
     let bind = ["bind", "ro", "nosuid", "nodev", "private"];
+    let tree = &sandbox.root.tree;
     let mut mounts = vec![
         mount("/proc", ("proc", "proc"), &["nosuid", "noexec", "nodev"]),
         mount("/dev", ("tmpfs", "tmpfs"), &["nosuid", "strictatime", "mode=755", "size=64k"]),
@@ -47,7 +48,7 @@ fn mounts(sandbox: &Sandbox) -> Vec<Value> {
         mount("/tmp", ("tmpfs", "tmpfs"), &["nosuid", "nodev", "mode=1777", &memory]),
         mount("/var/tmp", ("tmpfs", "tmpfs"), &["nosuid", "nodev", "mode=1777", "size=16m"]),
         mount("/run", ("tmpfs", "tmpfs"), &["nosuid", "nodev", "mode=1777", "size=16m"]),
-        mount("/usr", ("bind", "/usr"), &bind),
+        mount("/usr", ("bind", &tree.join("usr").to_string_lossy()), &bind),
         // Whatever the administrator put there is not for tenants.
         mount("/usr/local", ("tmpfs", "tmpfs"), &["ro", "size=4k"]),
         mount("/sys/fs/cgroup", ("cgroup", "cgroup"), &["ro", "nosuid", "noexec", "nodev"]),
@@ -57,8 +58,12 @@ fn mounts(sandbox: &Sandbox) -> Vec<Value> {
             &["bind", "rw", "nosuid", "nodev", "private"],
         ),
     ];
-    let pieces = PIECES.iter().map(|piece| format!("/etc/{piece}")).filter(|piece| Path::new(piece).exists());
-    mounts.extend(pieces.map(|piece| mount(&piece, ("bind", &piece), &bind)));
+    for piece in PIECES {
+        let from = tree.join("etc").join(piece);
+        if from.exists() {
+            mounts.push(mount(&format!("/etc/{piece}"), ("bind", &from.to_string_lossy()), &bind));
+        }
+    }
     mounts
 }
 

@@ -30,6 +30,8 @@ use rustix::process::{Pid, Signal, kill_process};
 use scp_drivers::{disk::make_dir, process};
 use tokio::process::Command;
 
+pub use self::root::Root;
+
 /// So many user ids each sandbox has.
 pub const IDS: u32 = 1 << 16;
 /// Who a program is inside. Never root: PostgreSQL refuses to be that, mapped or not.
@@ -47,6 +49,7 @@ pub struct Sandbox {
     pub first_id: u32,
     pub memory_mib: u64,
     pub vcpus: u64,
+    pub root: Root,
     /// A directory of the node that is `/data` inside: all that lasts.
     pub data: PathBuf,
 }

@@ -8,6 +8,20 @@ use std::{
 
 use crate::USER;
 
+/// Where the programs of a sandbox come from.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub struct Root {
+    /// A system with all its programs below `usr`, `sh` and `sleep` among them. That and a few files of its `etc` are seen.
+    pub tree: PathBuf,
+}
+
+impl Root {
+    /// The packages that are installed on the node.
+    pub fn of_node() -> Self {
+        Self { tree: "/".into() }
+    }
+}
+
 /// With the modes that runc gives to what is mounted there.
 const DIRECTORIES: [(&str, u32); 12] = [
     ("data", 0o755),

@@ -37,7 +37,8 @@ pub(crate) fn databases<'a>(round: &Round<'a>, board: &mut Board<'a>, room: usiz
             break;
         }
         let Some(database) = state.spec_of::<Database>(*id) else { continue };
-        let is_planned = replacement(round, (*id, database, status));
+        let is_planned =
+            replacement(round, (*id, database, status)).filter(|_| !scp_mutant::on("primary-never-replaced"));
         let replace = |is_planned| {
             Command::ReplacePrimary(ReplacePrimary { database: *id, is_planned, basis: status.revision })
         };

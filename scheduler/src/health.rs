@@ -95,7 +95,9 @@ fn is_enough(state: &State, view: &View, Suspicion { node: gone, evidence }: &Su
     if scp_mutant::on("evidence-not-required") {
         return true;
     }
-    if evidence.leader_silence_ms < SILENCE_LEADER_MS {
+    if evidence.leader_silence_ms
+        < SILENCE_LEADER_MS * if scp_mutant::on("death-noticed-late") { 5 } else { 1 }
+    {
         return false;
     }
     let counts = |observer: &NodeId| state.nodes.get(observer).is_some_and(Node::is_up);

@@ -6,6 +6,7 @@
 //!   everything, then the old one goes. A node that comes back sooner needs to be told only what was written meanwhile.
 //! - The same goes for copies on a disk that is being removed from its node, or has been missing or failing for [`REBUILD_MS`].
 //!   If no other node takes one, another disk of the same node does: the old copy goes first then, as there is one on a node.
+//! - A volume with more copies than it is to have loses one, once enough others have everything.
 //! - A volume that finds no place keeps what it has. `status` counts those.
 
 use std::collections::BTreeSet;
@@ -55,7 +56,7 @@ impl Leaving {
 pub(crate) fn volumes<'a>(round: &Round<'a>, board: &mut Board<'a>, room: usize) -> Vec<Command> {
     let state = round.state;
     let leaving = Leaving::of(round);
-    let mut due: BTreeSet<ResourceId> = state.derived.volumes_short.iter().copied().collect();
+    let mut due: BTreeSet<ResourceId> = state.derived.volumes_to_adjust.iter().copied().collect();
     for (node, disk) in &leaving.disks {
         due.extend(state.copies_on(*node, *disk).map(|(volume, _)| volume));
     }
@@ -122,7 +123,18 @@ fn next_step<'a>(
         disk.is_some_and(|disk| moves_within(round.state, (id, volume), (**node, disk)))
     };
     let left = left.or_else(|| status.replicas.keys().find(gives_way));
-    left.map(|node| assign(*node, false))
+    let has_enough = there >= usize::from(volume.replicas) && staying > usize::from(volume.replicas);
+    let left = left.copied().or_else(|| least_useful(round, status).filter(|_| has_enough));
+    left.map(|node| assign(node, false))
+}
+
+/// The copy to go when there are too many: a stale one first, then one that cannot be reached; the one beside the head last.
+fn least_useful(round: &Round<'_>, status: &VolumeStatus) -> Option<NodeId> {
+    let least = status.replicas.iter().min_by_key(|(node, replica)| {
+        let is_there = round.state.is_there(**node, replica) && !round.is_suspected(**node);
+        (replica.is_in_sync, is_there, status.head.is_some_and(|head| head.node == **node))
+    });
+    least.map(|(node, _)| *node)
 }
 
 /// Whether a copy is lost with its disk, or finds room on another one of the same node.

@@ -7,7 +7,7 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use scp_model::{
     Command, DiskId, Epoch, Rejection, Report, ResourceId, Timestamp,
-    command::{AddDisk, CreateResource, RemoveDisk},
+    command::{AddDisk, ChangeResource, CreateResource, RemoveDisk},
     disk::DiskSeen,
     resource::Spec,
     volume::{Contents, Volume, VolumeStatus},
@@ -136,4 +136,20 @@ fn copies_on_a_missing_disk_are_made_anew_when_that_lasts() {
     replicas.get_mut(&n1).expect("it is there").is_in_sync = false;
     let refused = remove(&mut town, "n2", FIRST);
     assert!(matches!(refused, Err(Rejection::DiskNeeded { is_faulty: true, .. })), "{refused:?}");
+}
+
+#[test]
+fn a_volume_gets_more_copies_and_fewer_as_its_owner_says() {
+    let mut town = city(&["n1", "n2", "n3"]);
+    for replicas in [3, 1, 2] {
+        let (resource, volume) = town.state.each::<Volume>().next().expect("it is there");
+        let change = ChangeResource {
+            id: DATA,
+            basis: resource.generation,
+            spec: Spec::Volume(Volume { replicas, ..*volume }),
+        };
+        town.lead(Command::ChangeResource(Box::new(change))).expect("there is room");
+        settle(&mut town);
+        assert_eq!([copies(&town).len(), status(&town).in_sync().count()], [usize::from(replicas); 2]);
+    }
 }

@@ -42,8 +42,8 @@ pub struct Derived {
     pub copies_missing: OrdSet<(ImageId, NodeId)>,
     /// Whole copies on nodes where nothing stands on them.
     pub copies_idle: OrdSet<(ImageId, NodeId)>,
-    /// Volumes that have fewer replicas than they are to have.
-    pub volumes_short: OrdSet<ResourceId>,
+    /// Volumes that have fewer or more replicas than they are to have.
+    pub volumes_to_adjust: OrdSet<ResourceId>,
     pub resources: ResourceIndex,
 }
 
@@ -210,9 +210,9 @@ pub(crate) fn settle_replicas(state: &mut State, id: ResourceId) {
     let status = state.volumes.get(&id);
     let has = status.map_or(0, |status| status.replicas.len());
     // Of what is lost nothing can be copied.
-    match has < wanted && !status.is_some_and(VolumeStatus::is_lost) {
-        true => state.derived.volumes_short.insert(id),
-        false => state.derived.volumes_short.remove(&id),
+    match has != wanted && !status.is_some_and(VolumeStatus::is_lost) {
+        true => state.derived.volumes_to_adjust.insert(id),
+        false => state.derived.volumes_to_adjust.remove(&id),
     };
 }
 

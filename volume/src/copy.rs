@@ -69,6 +69,9 @@ impl Turn {
 }
 
 fn export(epoch: Epoch) -> String {
+    if scp_mutant::on("old-head-served") {
+        return NODE.into();
+    }
     epoch.0.to_string()
 }
 
@@ -265,7 +268,7 @@ impl Copies {
             .arg(blockdev(order, dir, [cache_of(&place::dir_of_file(dir))?, cache_of(dir)?]).to_string())
             .arg("--nbd-server")
             .arg(format!("addr.type=unix,addr.path={}", socket.display()));
-        process::start(&mut command, &pid, &running.join("copy.log"))?;
+        process::start(&command, &pid, &running.join("copy.log"))?;
         let up = async {
             while !(monitor.exists() && socket.exists()) {
                 if process::find(&pid).is_none() {
@@ -378,7 +381,7 @@ pub fn export_of(epoch: Epoch) -> String {
 
 /// Whether a head may write to the copy here.
 pub fn admits(paths: &Paths, volume: ResourceId, head: (NodeId, Epoch)) -> bool {
-    served(paths, volume) == Some(Serves { node: head.0, epoch: head.1 })
+    served(paths, volume) == Some(Serves { node: head.0, epoch: head.1 }) || scp_mutant::on("old-head-served")
 }
 
 #[cfg(test)]

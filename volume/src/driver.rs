@@ -1,6 +1,8 @@
 //! Carries out what a node is to do for volumes: keeps copies and heads as ordered, and says what is there. Everything that it
 //! starts goes on without it, and is found again.
 
+mod upgrade;
+
 use std::{
     collections::BTreeSet,
     fs, io,
@@ -65,6 +67,16 @@ struct LastHead {
     ended: Option<Ended>,
 }
 
+impl LastHead {
+    fn read(paths: &Paths, volume: ResourceId) -> Option<Self> {
+        let text = fs::read_to_string(paths.volume(volume).join("head")).ok()?;
+        let mut words = text.split_whitespace();
+        let epoch = Epoch(words.next()?.parse().ok()?);
+        let ended = words.next().map(|how| if how == "closed" { Ended::InOrder } else { Ended::ByForce });
+        Some(Self { epoch, ended })
+    }
+}
+
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 enum Ended {
     InOrder,
@@ -78,6 +90,8 @@ pub struct Volumes {
     disks: Disks,
     /// Held while the gate is looked for and started.
     gate: tokio::sync::Mutex<()>,
+    /// Shared by ops on heads; held alone while one is replaced after an upgrade.
+    heads: tokio::sync::RwLock<()>,
     facts: mpsc::Sender<Fact>,
     events: Mutex<Option<mpsc::Receiver<Fact>>>,
 }
@@ -91,6 +105,7 @@ impl Volumes {
             config,
             copies,
             gate: tokio::sync::Mutex::default(),
+            heads: tokio::sync::RwLock::default(),
             facts,
             events: Mutex::new(Some(events)),
         });
@@ -140,11 +155,7 @@ impl Volumes {
     }
 
     fn last_head(&self, volume: ResourceId) -> Option<LastHead> {
-        let text = fs::read_to_string(self.paths().volume(volume).join("head")).ok()?;
-        let mut words = text.split_whitespace();
-        let epoch = Epoch(words.next()?.parse().ok()?);
-        let ended = words.next().map(|how| if how == "closed" { Ended::InOrder } else { Ended::ByForce });
-        Some(LastHead { epoch, ended })
+        LastHead::read(self.paths(), volume)
     }
 
     fn note_head(&self, volume: ResourceId, LastHead { epoch, ended }: LastHead) -> io::Result<()> {
@@ -184,13 +195,19 @@ impl Volumes {
     fn follow(&self, volume: ResourceId, epoch: Epoch) {
         let (facts, socket) = (self.facts.clone(), self.paths().head_socket(volume));
         let fact = move |run| Fact::Head(HeadFact { volume, epoch, run });
-        let pid = self.head_pid(volume);
+        let (pid, paths) = (self.head_pid(volume), self.paths().clone());
         tokio::spawn(async move {
             let hear = |said: orders::Said| drop(facts.try_send(fact(HeadRun::Running(said.sync))));
             let _ = orders::follow(&socket, hear).await;
-            if process::find(&pid).is_none() {
-                // A hint: one that was closed is gone from the agent's mind already.
-                let _ = facts.send(fact(HeadRun::Lost)).await;
+            // Its sockets close a moment before it is gone.
+            if process::wait_for_end(&pid).await.is_ok() {
+                let closed = LastHead { epoch, ended: Some(Ended::InOrder) };
+                let run = if LastHead::read(&paths, volume) == Some(closed) {
+                    HeadRun::Closed
+                } else {
+                    HeadRun::Lost
+                };
+                let _ = facts.send(fact(run)).await;
             }
         });
     }
@@ -201,10 +218,6 @@ impl Volumes {
         let _turn = self.gate.lock().await;
         make_dir(run)?;
         let pid = run.join("gate.pid");
-        if process::find(&pid).is_some() {
-            return Ok(());
-        }
-        let _ = fs::remove_file(&socket);
         let mut command = Command::new(&self.config.program);
         command
             .arg(GATE)
@@ -212,8 +225,26 @@ impl Volumes {
             .arg(&self.paths().data)
             .arg(&self.config.identity)
             .arg(self.config.gate.to_string());
-        process::start(&mut command, &pid, &run.join("gate.log"))?;
+        if process::runs(&pid, &command) {
+            return Ok(());
+        }
+        // One of an earlier release, or at an earlier address.
+        process::kill(&pid).await?;
+        let _ = fs::remove_file(&socket);
+        process::start(&command, &pid, &run.join("gate.log"))?;
         until_up(&socket, &pid, &run.join("gate.log")).await
+    }
+
+    /// Starts the gate again if it has ended, and tells of copies whose processes have: guests may be waiting for either.
+    pub async fn supervise(&self) -> io::Result<()> {
+        let volumes = volumes_in(&self.paths().run)?;
+        for volume in &volumes {
+            let running = self.paths().running(*volume);
+            if running.join("serves").exists() && process::find(&running.join("copy.pid")).is_none() {
+                self.replica_facts(*volume)?.into_iter().for_each(|fact| drop(self.facts.try_send(fact)));
+            }
+        }
+        if volumes.is_empty() { Ok(()) } else { self.ensure_gate().await }
     }
 
     async fn ensure_replica(&self, order: &EnsureReplica) -> Result<Vec<Fact>, DriverError> {
@@ -231,6 +262,7 @@ impl Volumes {
         let (volume, epoch) = (order.volume, order.epoch);
         let doing = format!("opening volume {volume}");
         let failed = |error: io::Error| disk_error(&doing, &error);
+        let _turn = self.heads.read().await;
         match self.last_head(volume) {
             Some(newest) if newest.epoch > epoch => {
                 return Err(DriverError::Fenced { doing, got: epoch.0, granted: newest.epoch.0 });
@@ -271,13 +303,14 @@ impl Volumes {
         let mut command = Command::new(&self.config.program);
         command.arg(HEAD).arg(serde_json::to_string(&config)?);
         let (pid, log) = (self.head_pid(volume), running.join("head.log"));
-        process::start(&mut command, &pid, &log)?;
+        process::start(&command, &pid, &log)?;
         until_up(&socket, &pid, &log).await
     }
 
     async fn remove_head(&self, volume: ResourceId, epoch: Epoch) -> Result<Vec<Fact>, DriverError> {
         let doing = format!("closing volume {volume}");
         let gone = vec![Fact::UnitGone { unit: Unit::Head(volume) }];
+        let _turn = self.heads.read().await;
         let Some(LastHead { epoch: newest, ended }) = self.last_head(volume) else { return Ok(gone) };
         if newest > epoch {
             return Err(DriverError::Fenced { doing, got: epoch.0, granted: newest.0 });
@@ -285,11 +318,7 @@ impl Volumes {
         let failed = |error: io::Error| disk_error(&doing, &error);
         let ended = match ended {
             Some(ended) => ended,
-            None => {
-                let ended = self.end_head(volume).await.map_err(failed)?;
-                self.note_head(volume, LastHead { epoch: newest, ended: Some(ended) }).map_err(failed)?;
-                ended
-            }
+            None => self.end_head(volume, newest).await.map_err(failed)?,
         };
         Ok(match ended {
             Ended::InOrder => vec![Fact::Head(HeadFact { volume, epoch: newest, run: HeadRun::Closed })],
@@ -297,21 +326,20 @@ impl Volumes {
         })
     }
 
-    async fn end_head(&self, volume: ResourceId) -> io::Result<Ended> {
+    async fn end_head(&self, volume: ResourceId, epoch: Epoch) -> io::Result<Ended> {
         let pid = self.head_pid(volume);
         let closed = match process::find(&pid) {
             Some(_) => orders::close(&self.paths().head_socket(volume), CLOSED_WITHIN).await,
             None => Err(io::Error::other("it ended before")),
         };
+        // Noted before its process ends, or that would be taken for a crash.
+        let note = |ended| self.note_head(volume, LastHead { epoch, ended: Some(ended) });
+        let closed = closed.and_then(|()| note(Ended::InOrder));
         process::kill(&pid).await?;
         let _ = fs::remove_file(self.paths().guest_socket(volume));
-        Ok(match closed {
-            Ok(()) => Ended::InOrder,
-            Err(error) => {
-                tracing::warn!(%volume, %error, "a volume is not closed in order");
-                Ended::ByForce
-            }
-        })
+        let Err(error) = closed else { return Ok(Ended::InOrder) };
+        tracing::warn!(%volume, %error, "a volume is not closed in order");
+        note(Ended::ByForce).map(|()| Ended::ByForce)
     }
 }
 

@@ -38,6 +38,10 @@ pub enum Task {
     Mutants {
         json: bool,
     },
+    /// Spoils these figures of the demo by seeded bugs; none: all.
+    MutantsDemo {
+        figures: Vec<String>,
+    },
     /// Builds the binaries as a server gets them.
     Release,
     /// Makes Debian packages.
@@ -106,6 +110,7 @@ cargo xtask chaos [--short] [--json] [NAME]...   scenarios of faults on a real c
 cargo xtask nightly [--json] [NAME]...   doctests, fuzz, guest, and a real city upgraded from the released programs
 cargo xtask nightly --list           what else belongs to it
 cargo xtask mutants [--json]         seeded bugs, one at a time: which of them the simulator finds
+cargo xtask mutants demo [FIGURE]...   the figures of the demo, each with a seeded bug that spoils it
 cargo xtask release                  builds scpd and scpctl as a server gets them, and prints their paths
 cargo xtask package [--quick]        Debian packages of both; quickly: of the programs that tests use
 cargo xtask sim --seeds A..B         whole cities under many seeds; all words go to scp-sim
@@ -154,6 +159,9 @@ pub fn parse(words: &[String]) -> Result<Task> {
         ["nightly", ref words @ ..] => Task::Nightly(chaos(words)?),
         ["mutants"] => Task::Mutants { json: false },
         ["mutants", "--json"] => Task::Mutants { json: true },
+        ["mutants", "demo", ref names @ ..] => {
+            Task::MutantsDemo { figures: names.iter().map(ToString::to_string).collect() }
+        }
         ["release"] => Task::Release,
         ["package"] => Task::Package { is_quick: false },
         ["package", "--quick"] => Task::Package { is_quick: true },

@@ -48,6 +48,11 @@ pub fn use_programs_of_tests() {
 /// Compiles `scpd`, `scpctl` and `scp-chaos`, and says where they are. `SCP_BINARIES` names a directory with others, for
 /// example of a release, that are used as they are.
 pub fn build_binaries() -> Result<Binaries> {
+    build_binaries_with(&[])
+}
+
+/// The same with further options for cargo.
+pub fn build_binaries_with(options: &[&str]) -> Result<Binaries> {
     if let Some(dir) = std::env::var_os("SCP_BINARIES").map(PathBuf::from) {
         return binaries_in(&dir);
     }
@@ -55,7 +60,7 @@ pub fn build_binaries() -> Result<Binaries> {
         true => &["--workspace", "--bins", "--tests"],
         false => &["--package", "scp-node", "--package", "scp-cli", "--package", "scp-chaos", "--bins"],
     };
-    run(cargo(&["build", "--locked"]).args(selected))?;
+    run(cargo(&["build", "--locked"]).args(selected).args(options))?;
     binaries_in(&target_dir()?.join("debug"))
 }
 

@@ -16,8 +16,16 @@ use crate::{
 };
 
 /// The simulator plays these faults with every seed, so on real servers once a night is enough.
-const SIMULATED: [&str; 6] =
-    ["asymmetric-partition", "late-packets", "leader-kill", "pause", "restart-storm", "slow-disk"];
+const SIMULATED: [&str; 8] = [
+    "asymmetric-partition",
+    "frozen-node",
+    "power-cut",
+    "late-packets",
+    "leader-kill",
+    "pause",
+    "restart-storm",
+    "slow-disk",
+];
 
 /// The short run of the others, which belongs to the tests.
 pub fn smoke() -> Result<()> {
@@ -29,6 +37,15 @@ pub fn smoke() -> Result<()> {
 /// What the tests leave out.
 pub fn simulated() -> Result<()> {
     chaos(&Chaos { short: true, json: false, names: SIMULATED.map(str::to_owned).to_vec() })
+}
+
+/// Those whose short form leaves faults out.
+pub fn long() -> Result<()> {
+    chaos(&Chaos {
+        short: false,
+        json: false,
+        names: ["database", "mysql", "volume", "volume-full"].map(str::to_owned).to_vec(),
+    })
 }
 
 /// Plays the named scenarios, or all there are.

@@ -56,6 +56,7 @@ fn run(task: Task) -> Result<()> {
         Task::Nightly(options) => nightly::nightly(&options),
         Task::NightlyList => nightly::list(),
         Task::Mutants { json } => mutants::mutants(json),
+        Task::MutantsDemo { figures } => demo::seeded::check(&figures),
         Task::Release => release::release(),
         Task::Package { is_quick } => package::package(is_quick),
         Task::Sim { words } => release::sim(&words),

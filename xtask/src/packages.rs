@@ -38,6 +38,8 @@ pub enum Step {
     BesideEtcd,
     /// Measuring databases beside Patroni.
     BesidePatroni,
+    /// Measuring volumes beside QEMU's quorum.
+    BesideQuorum,
     /// Measuring beside serf.
     BesideSerf,
     /// Opening pages in tests.
@@ -58,6 +60,7 @@ const TABLE: &[(Step, &str, &str)] = &[
     (Step::BesidePatroni, "haproxy", "finds Patroni's primary"),
     (Step::BesidePatroni, "patroni", "the peer that databases are measured beside"),
     (Step::BesidePatroni, "python3-etcd", "Patroni's way to etcd"),
+    (Step::BesideQuorum, "fio", "writes to volumes and to their peers"),
     (Step::BesideSerf, "iproute2", "the benchmark's own network"),
     (Step::BesideSerf, "nftables", "counts both sides' bytes, and loses packets"),
     (Step::BesideSerf, "serf", "the peer that gossip is measured beside"),

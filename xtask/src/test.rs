@@ -15,7 +15,10 @@ use scp_servers::now;
 use crate::{
     args,
     cargo::{self, cargo},
-    demo::{self, City},
+    demo::{
+        self, City,
+        interruptions::{self, Extent},
+    },
     fuzz,
     packages::{self, Step},
     progress, verify,
@@ -32,6 +35,7 @@ const STEPS: &[TestStep] = &[
     ("tests", tests),
     ("openapi", || crate::openapi::check().map(|()| ONE_PASSED)),
     ("chaos", || crate::chaos::smoke().map(|()| ONE_PASSED)),
+    ("interruptions", || interruptions::check(Extent::Sample).map(|()| ONE_PASSED)),
     ("cities", || {
         demo::demo(args::Demo { part: args::Part::Cities, ..args::Demo::default() }).map(|()| ONE_PASSED)
     }),
@@ -46,6 +50,8 @@ const NIGHTLY: &[TestStep] = &[
     ("guest", || crate::guest::check().map(|()| ONE_PASSED)),
     ("debian", || crate::debian::first_day().map(|()| ONE_PASSED)),
     ("simulated-chaos", || crate::chaos::simulated().map(|()| ONE_PASSED)),
+    ("long-chaos", || crate::chaos::long().map(|()| ONE_PASSED)),
+    ("all-interruptions", || interruptions::check(Extent::All).map(|()| ONE_PASSED)),
     ("restart", || {
         demo::demo(args::Demo { part: args::Part::Restart, ..args::Demo::default() }).map(|()| ONE_PASSED)
     }),

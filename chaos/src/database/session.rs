@@ -14,7 +14,8 @@ use tokio_postgres::{Config, NoTls, SimpleQueryMessage};
 
 use super::{Engine, NAME};
 
-const CONNECTED_WITHIN: Duration = Duration::from_secs(5);
+/// Longer than the proxy holds a new client.
+const CONNECTED_WITHIN: Duration = Duration::from_secs(12);
 const ANSWERS_WITHIN: Duration = Duration::from_secs(20);
 const BUFFER_BYTES: usize = 64 << 10;
 

@@ -18,8 +18,10 @@ const CONFIRMED_WITHIN: Duration = Duration::from_secs(1);
 impl Run {
     /// A client on the server of the primary, which is connected before that is cut off.
     pub(super) fn neighbour(&self, step: &Step, targets: &[String]) -> Option<Session> {
-        let database =
-            self.database.as_ref().filter(|_| step.fault == Fault::Cut && self.lone_row_at.is_none())?;
+        let database = self
+            .database
+            .as_ref()
+            .filter(|_| step.fault == Fault::Cut && step.peers.is_none() && self.lone_row_at.is_none())?;
         let node = self.city.local(targets.first()?).ok()?;
         self.city.runtime.block_on(database.connect(&node)).ok()
     }

@@ -6,10 +6,10 @@ use scp_servers::wait_until;
 
 use super::Run;
 use crate::{
-    city::{City, SOON},
+    city::{CLIENTS, City, SOON},
     database,
     scenario::Target,
-    vms,
+    vms, volume,
 };
 
 impl Run {
@@ -42,6 +42,18 @@ impl Run {
                 let node = wait_until(SOON, || database::primary(&self.city));
                 vec![node.context("nobody says who takes the database's writes")?]
             }
+            Target::PrimaryAndLeader => {
+                let primary = wait_until(SOON, || database::primary(&self.city));
+                let primary = primary.context("nobody says who takes the database's writes")?;
+                let mut others = members.into_iter().filter(|name| *name != primary);
+                let leader = led(&self.city)?;
+                let second = others.find(|name| leader == primary || *name == leader);
+                std::iter::once(primary).chain(second).collect()
+            }
+            Target::CopyNode => {
+                vec![wait_until(SOON, || volume::copy_node(&self.city)).context("there is no other copy")?]
+            }
+            Target::Clients => vec![CLIENTS.into()],
             Target::Majority => {
                 let leader = led(&self.city)?;
                 let count = members.len() / 2 + 1;

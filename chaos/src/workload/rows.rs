@@ -1,4 +1,4 @@
-//! A client that writes numbered rows to a database, one transaction each.
+//! Clients of a database: one writes numbered rows, one transaction each; others ask for the greatest number.
 
 use std::{sync::Arc, time::Duration};
 
@@ -9,6 +9,9 @@ use crate::database::{Database, Session};
 
 /// Longer than a failover: then the client asks through another node.
 const WRITTEN_WITHIN: Duration = Duration::from_secs(4);
+/// Then the writer tries the next node: this one may be cut off.
+const CONNECTED_WITHIN: Duration = Duration::from_secs(2);
+const READ_EVERY: Duration = Duration::from_millis(100);
 
 impl Shared {
     pub(super) async fn rows(self: Arc<Self>, database: Database) {
@@ -21,12 +24,40 @@ impl Shared {
         }
     }
 
+    /// It stays with one node, whatever happens there: the one that is cut off is where an answer could be old.
+    pub(super) async fn row_reader(self: Arc<Self>, database: Database, node: usize) {
+        while !self.is_over() {
+            let client = lock(&self.nodes).get(node).map(|(_, client)| client.clone());
+            let token = self.token.lock().await.clone();
+            if let Some(client) = client
+                && let Ok(console) = client.with_token(&token).connect_database(&database.id, None).await
+                && let Ok(session) = database.session(console).await
+            {
+                self.read(&session).await;
+            }
+            tokio::time::sleep(READ_EVERY).await;
+        }
+    }
+
+    /// Until the connection breaks.
+    async fn read(&self, session: &Session) {
+        while !self.is_over() {
+            let asked_at = self.clock.now();
+            let greatest = session.ask("SELECT coalesce(max(n), 0) FROM numbers".into());
+            let Ok(answer) = greatest.await else { return };
+            lock(&self.greatest).extend(answer.first().map(|number| (*number, asked_at)));
+            tokio::time::sleep(READ_EVERY).await;
+        }
+    }
+
     async fn session(&self, database: &Database) -> Option<Session> {
         let id = &database.id;
         let connect =
             |client: scp_client::client::Client, _| async move { client.connect_database(id, None).await };
         match self.ask(connect).await.0 {
-            Outcome::Answered(console) => database.session(console).await.ok(),
+            Outcome::Answered(console) => {
+                timeout(CONNECTED_WITHIN, database.session(console)).await.ok()?.ok()
+            }
             Outcome::Refused(_) | Outcome::Unknown | Outcome::NotSent => None,
         }
     }

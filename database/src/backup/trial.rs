@@ -53,6 +53,7 @@ async fn try_it(
     // The log to apply needs room beside what there is.
     storage::ensure(image, site.resources.disk_mib * 3 / 2, (data, owner)).await?;
     let sandbox = Sandbox {
+        root: scp_sandbox::Root::of_node(),
         name: NAME.into(),
         first_id: FIRST_ID,
         memory_mib: site.resources.memory_mib,

@@ -6,7 +6,7 @@ use scp_drivers::disk::make_dir;
 
 use super::{DATA, PORT, SOCKET, identity::Identity};
 use crate::{
-    engine::{Site, open_to_all},
+    engine::{Site, open_to_all, write_settings},
     tls,
 };
 
@@ -70,7 +70,7 @@ pub(super) fn write(site: &Site) -> io::Result<()> {
     if tls::certificate_file(&conf).exists() {
         text.push_str("ssl_cert = /data/conf/tls.crt\nssl_key = /data/conf/tls.key\n");
     }
-    fs::write(conf.join("my.cnf"), text)
+    write_settings(conf.join("my.cnf"), text)
 }
 
 /// How much of its log of transactions a member keeps. A replica that was away for longer is copied anew.

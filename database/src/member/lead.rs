@@ -5,7 +5,7 @@ use std::io;
 use scp_model::{
     database::Backup,
     fact::MemberRun,
-    followers::{Followers, Look, News, Wanted},
+    followers::{Asked, Followers, Look, News, Wanted},
     op::EnsureMember,
 };
 use tokio::time::{Duration, Instant};
@@ -13,6 +13,7 @@ use tokio::time::{Duration, Instant};
 use super::Member;
 use crate::{
     backup::{self, Keeper},
+    clients,
     engine::{Engine, Seen},
 };
 
@@ -32,15 +33,17 @@ impl Member {
         let Seen { position, followers, .. } = engine.look().await?;
         let look = Look { now: self.now(), position: position.offset, followers };
         let has_followers = !look.followers.is_empty() || wanted.others.is_empty();
-        if self.is_to_restart(order, has_followers) {
-            self.place.admit("write", false)?;
-            self.place.admit("follow", false)?;
+        let all_follow = wanted.others.iter().all(|node| look.followers.contains_key(node));
+        let is_update_due = all_follow && self.is_outdated() && self.place.is_turn_to_restart();
+        if self.is_to_restart(order, has_followers) || is_update_due {
+            tracing::info!(database = %self.place.database, is_update_due, "its primary is started anew");
+            self.close_to_clients().await?;
             engine.stop().await?;
             return Ok(MemberRun::Starting);
         }
         let followers = self.followers(engine);
         if let Some(asked) = followers.ask(wanted, &look) {
-            engine.ask(&asked).await?;
+            engine.ask(if scp_mutant::on("replicas-not-awaited") { &Asked::Nobody } else { &asked }).await?;
             followers.told(asked, look.now);
         }
         let News { level, lost } = followers.news(wanted, &look);
@@ -56,20 +59,21 @@ impl Member {
         self.keep(|note| note.timeline = note.timeline.max(position.timeline))?;
         let (backup, late) = self.back_up(order, wanted);
         let late = late.map(|why| format!("its backup needs attention: {why}"));
-        let updated = self.is_outdated().then(|| match wanted.others.is_empty() {
-            true => {
-                "it runs the version from before the last update, until its server is restarted".to_owned()
-            }
-            false => {
-                format!(
-                    "it runs the version from before the last update: scpctl db switchover {}",
-                    order.name()
-                )
-            }
+        let updated = (self.is_outdated() && !all_follow).then(|| {
+            "it runs the version from before the last update, until all replicas follow it".to_owned()
         });
         let warning =
             self.watch_disk(engine, order).await?.or_else(|| self.warning.clone()).or(late).or(updated);
         Ok(MemberRun::Serving { settled: self.settled, warning, level, lost, backup })
+    }
+
+    /// Takes no new clients and lets those finish that it has. Their commits need replicas, so these are shut out last.
+    pub(super) async fn close_to_clients(&self) -> io::Result<()> {
+        if self.place.running().join("write").exists() {
+            self.place.admit("write", false)?;
+            clients::let_finish(&self.place.running()).await;
+        }
+        self.place.admit("follow", false)
     }
 
     /// Of those who follow this member.

@@ -7,7 +7,7 @@ use scp_model::followers::Asked;
 
 use super::{OWNERS, PORT, Postgres};
 use crate::{
-    engine::{ADMIN, Mode, UPSTREAM_PORT, open_to_all},
+    engine::{ADMIN, Mode, UPSTREAM_PORT, open_to_all, write_settings},
     tls,
 };
 
@@ -55,14 +55,14 @@ impl Postgres {
             ("include_if_exists", "/data/conf/guard.conf".into()),
         ];
         let text: String = settings.iter().map(|(name, value)| format!("{name} = '{value}'\n")).collect();
-        fs::write(dir.join("postgresql.conf"), text)?;
-        fs::write(dir.join("pg_ident.conf"), "")?;
+        write_settings(dir.join("postgresql.conf"), text)?;
+        write_settings(dir.join("pg_ident.conf"), "")?;
         fs::File::options().create(true).append(true).open(dir.join("guard.conf"))?;
         let admin = format!("local all {ADMIN} scram-sha-256\nhost all {ADMIN} 127.0.0.1/32 scram-sha-256\n");
         let backups = format!("local replication {ADMIN} scram-sha-256\n");
         let replicas = format!("host replication {ADMIN} 127.0.0.1/32 scram-sha-256\n");
         let users = format!("host all +{OWNERS} 127.0.0.1/32 scram-sha-256\n");
-        fs::write(dir.join("pg_hba.conf"), [admin, backups, replicas, users].concat())?;
+        write_settings(dir.join("pg_hba.conf"), [admin, backups, replicas, users].concat())?;
         self.write_tls()?;
         let follows = mode == Mode::Replica { follows: true };
         // A replica that becomes the primary confirms nothing before it was told who does.
@@ -88,7 +88,7 @@ impl Postgres {
         let is_on = tls::certificate_file(&self.conf()).exists();
         let files = "ssl_cert_file = '/data/conf/tls.crt'\nssl_key_file = '/data/conf/tls.key'\n";
         let text = if is_on { format!("ssl = on\n{files}") } else { "ssl = off\n".into() };
-        fs::write(self.conf().join("tls.conf"), text)
+        write_settings(self.conf().join("tls.conf"), text)
     }
 
     pub(super) fn write_role(&self, follows: bool, asked: &Asked) -> io::Result<()> {
@@ -110,10 +110,6 @@ impl Postgres {
             }
         };
         let text = format!("primary_conninfo = '{upstream}'\nsynchronous_standby_names = '{names}'\n");
-        let path = self.conf().join("role.conf");
-        match fs::read_to_string(&path).is_ok_and(|before| before == text) {
-            true => Ok(()),
-            false => fs::write(path, text),
-        }
+        write_settings(self.conf().join("role.conf"), text)
     }
 }

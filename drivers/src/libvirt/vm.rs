@@ -34,6 +34,9 @@ use crate::{
 const POWER_BUTTON_PAUSE: Duration = Duration::from_secs(3);
 /// How often a stopping guest is looked at.
 const STOP_POLL: Duration = Duration::from_millis(200);
+/// Together longer than the second that QEMU waits before it tries a disk's socket again.
+const RESUME_TRIES: u32 = 15;
+const RESUME_PAUSE: Duration = Duration::from_millis(100);
 
 /// Where libvirt looks for it.
 const UEFI: &str = "/usr/share/qemu/firmware";
@@ -62,9 +65,8 @@ impl Libvirt {
             Some((record, state)) => match state {
                 State::Running => self.adopt(&doing, order, record).await?,
                 State::Paused => {
-                    let vm = order.vm;
-                    self.config.connections.connect(vm).await?;
-                    self.link.run(&doing, move |connect| domain::resume(connect, vm)).await?;
+                    self.config.connections.connect(order.vm).await?;
+                    self.resume(&doing, order.vm).await?;
                     self.adopt(&doing, order, record).await?;
                 }
                 State::Dead => {
@@ -75,6 +77,18 @@ impl Libvirt {
             },
         }
         self.told(&doing, order.vm).await
+    }
+
+    /// QEMU connects to a new head in the background, and pauses the guest again until it has.
+    async fn resume(&self, doing: &str, vm: VmId) -> Result<(), DriverError> {
+        for _ in 0..RESUME_TRIES {
+            self.link.run(doing, move |connect| domain::resume(connect, vm)).await?;
+            tokio::time::sleep(RESUME_PAUSE).await;
+            if !matches!(self.find_own(doing, vm).await?, Some((_, State::Paused))) {
+                break;
+            }
+        }
+        Ok(())
     }
 
     /// Gives a guest that runs the devices that it is to have now, and takes note of the generation. Reboots are not taken

@@ -69,7 +69,7 @@ fn take(change: &mut Change<'_>, node: NodeId, report: &Report) {
             change.volume_synced((*volume, (node, *epoch)), *revision, (lost, level));
         }
         Report::HeadLost { volume, epoch } => change.head_lost(*volume, (node, *epoch)),
-        Report::HeadClosed { volume, epoch } => change.head_closed(*volume, *epoch),
+        Report::HeadClosed { volume, epoch } => change.head_closed(*volume, (node, *epoch)),
         Report::Member(fact) => change.member_seen(node, fact),
         Report::Engines(engines) => {
             let clip =

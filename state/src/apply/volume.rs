@@ -172,7 +172,7 @@ impl Change<'_> {
     pub(super) fn end_volume(&mut self, id: ResourceId) {
         self.drop_contents(id);
         self.state.volumes.remove(&id);
-        self.state.derived.volumes_short.remove(&id);
+        self.state.derived.volumes_to_adjust.remove(&id);
     }
 
     /// What was asked for is `volume` from now on, and was `before`.
@@ -305,12 +305,14 @@ impl Change<'_> {
         }
     }
 
-    /// The last head ended in order: replicas in sync are equal.
-    pub(super) fn head_closed(&mut self, id: ResourceId, epoch: Epoch) {
+    /// The last head ended in order: replicas in sync are equal. If it is still needed, as after an upgrade, there is a new one.
+    pub(super) fn head_closed(&mut self, id: ResourceId, (node, epoch): (NodeId, Epoch)) {
         let Some(status) = self.state.volumes.get_mut(&id) else { return };
-        if status.epoch == epoch && status.head.is_none() && status.contents == Contents::MayDiffer {
+        let is_last = status.epoch == epoch && status.head.is_none_or(|head| head.node == node);
+        if is_last && status.contents == Contents::MayDiffer {
             status.contents = Contents::Equal;
         }
+        self.head_lost(id, (node, epoch));
     }
 
     /// A node came or went: volumes that it has a part of may be opened now, or have to be elsewhere.

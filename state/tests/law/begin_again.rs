@@ -55,7 +55,7 @@ fn check(backup: &State) {
     assert!(state.volumes.values().all(|volume| volume.is_lost()));
     assert!(state.databases.values().all(|database| database.is_lost()));
     assert!(state.images.values().all(|image| image.replicas.is_empty()));
-    assert!(state.derived.volumes_short.is_empty(), "nobody makes empty copies of what is lost");
+    assert!(state.derived.volumes_to_adjust.is_empty(), "nobody makes empty copies of what is lost");
     // What the first level made gets a volume when it starts again.
     if backup.level == Level::FIRST {
         assert!(state.vms.keys().eq(&state.file_disks));

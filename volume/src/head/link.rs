@@ -224,7 +224,7 @@ async fn watch(mut ping: Option<Box<dyn Stream>>, under_way: &UnderWay) -> io::R
         if age > STUCK_AFTER {
             return Err(io::Error::other(format!("it owes an answer for {} s", age.as_secs())));
         }
-        if let Some(ping) = &mut ping {
+        if let Some(ping) = ping.as_mut().filter(|_| !scp_mutant::on("silent-server-awaited")) {
             let asked = async {
                 ping.write_u8(b'?').await?;
                 ping.flush().await?;

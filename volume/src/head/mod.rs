@@ -43,6 +43,8 @@ const COPY_BYTES_A_SECOND: u64 = 64 << 20;
 const COPY_EVERY: Duration = Duration::from_millis(20);
 /// Events that are taken together.
 const TOGETHER_MAX: usize = 256;
+/// Whoever closes a head gets its answer, notes it, and ends the process. If that one has crashed, it ends by itself.
+const ENDS_AFTER: Duration = Duration::from_secs(2);
 
 /// What the process is started with.
 #[derive(Debug, Clone, Serialize, Deserialize)]
@@ -109,12 +111,24 @@ struct Head {
     kept: HashMap<Ticket, Kept>,
     asked: HashMap<Ticket, (Answers, u64)>,
     said: watch::Sender<Said>,
-    /// Answered when everything is flushed.
-    closing: Option<(Ticket, oneshot::Sender<()>)>,
+    closing: Option<Closing>,
+}
+
+/// A head that closes takes no new requests, finishes those that it has, and flushes: then its copies are equal.
+struct Closing {
+    /// None while requests are under way.
+    flush: Option<Ticket>,
+    done: oneshot::Sender<()>,
 }
 
 /// Runs until it is closed.
 pub async fn run(config: Config) -> io::Result<()> {
+    serve(config).await?;
+    tokio::time::sleep(ENDS_AFTER).await;
+    Ok(())
+}
+
+async fn serve(config: Config) -> io::Result<()> {
     let (events, mut happened) = mpsc::unbounded_channel();
     let paths = Paths { data: config.data.clone(), run: config.run.clone() };
     let (said, heard) = watch::channel(Said::new(&config));
@@ -185,6 +199,8 @@ impl Head {
                 self.core.answered(node, ticket, result);
             }
             Event::Compared { node, differing } => self.core.compared(node, differing),
+            // QEMU repeats it with the next head.
+            Event::Asked { .. } if self.closing.is_some() => {}
             Event::Asked { command, bytes, answers, handle } => {
                 let ticket = self.core.guest(command);
                 if let Command::Write(range) = command {
@@ -196,10 +212,7 @@ impl Head {
                 self.order(&order);
                 self.order = Some(order);
             }
-            Event::Close(done) => {
-                let ticket = self.core.guest(Command::Flush);
-                self.closing = Some((ticket, done));
-            }
+            Event::Close(done) => self.closing = Some(Closing { flush: None, done }),
         }
         self.act()
     }
@@ -258,6 +271,12 @@ impl Head {
                 Action::Disconnect { node } => drop(self.senders.remove(&node)),
             }
         }
+        if let Some(Closing { flush: flush @ None, .. }) = &mut self.closing
+            && self.asked.is_empty()
+        {
+            *flush = Some(self.core.guest(Command::Flush));
+            return self.act();
+        }
         is_over
     }
 
@@ -277,8 +296,10 @@ impl Head {
     }
 
     fn answer(&mut self, ticket: Ticket, result: Result<(), Errno>) -> bool {
-        if let Some((_, done)) = self.closing.take_if(|(closing, _)| *closing == ticket) {
-            let _ = done.send(());
+        if let Some(Closing { done, .. }) = self.closing.take_if(|closing| closing.flush == Some(ticket)) {
+            if result.is_ok() {
+                let _ = done.send(());
+            }
             return true;
         }
         let Some((answers, handle)) = self.asked.remove(&ticket) else { return false };

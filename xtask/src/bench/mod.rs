@@ -66,6 +66,7 @@ fn beside(bench: &str) -> &'static [Step] {
     match bench {
         "gossip" => &[Step::BesideSerf],
         "kv" => &[Step::BesideEtcd],
+        "volume" => &[Step::Servers, Step::BesideQuorum],
         _ => &[],
     }
 }

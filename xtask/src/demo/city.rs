@@ -20,6 +20,9 @@ pub const SOON: Duration = Duration::from_secs(90);
 /// Where `scpd` listens for root on each server, as it does by default.
 const SOCKET: &str = "/run/scp/scpd.sock";
 
+/// In the directory of a run: the seeded bug that its programs have.
+const SEEDED_BUG: &str = "seeded-bug";
+
 /// Servers with the software on them.
 #[derive(Debug)]
 pub struct City {
@@ -48,6 +51,11 @@ impl City {
         let kept = Run::all()?.into_iter().find(Run::is_kept);
         let run = kept.context("no city was kept. Make one with: cargo xtask demo --keep")?;
         Ok(Self { servers: Servers::open(run)?, pids: BTreeMap::new() })
+    }
+
+    /// Whatever is started from now on has this bug.
+    pub fn seed_bug(&self, bug: &str) -> Result<()> {
+        fs::write(self.servers.run.dir.join(SEEDED_BUG), bug).context("the seeded bug cannot be noted")
     }
 
     pub fn bin(&self) -> PathBuf {
@@ -86,7 +94,9 @@ impl City {
     /// Ends `scpd` on a server by a signal; everything else there goes on.
     pub fn end_scpd(&mut self, name: &str, signal: &str) -> Result<()> {
         let pid = self.pids.remove(name).with_context(|| format!("scpd does not run on {name}"))?;
-        super::restart::end(pid, signal)
+        super::restart::end(pid, signal)?;
+        // Its last thread holds the lock that the next one needs.
+        scp_servers::run(&mut self.command(name, &["flock", "--wait", "60", "/var/lib/scp/lock", "true"])?)
     }
 
     /// The same for all servers at once.
@@ -143,6 +153,9 @@ fn command_on(server: &Server, dir: &Path, words: &[&str]) -> Result<Command> {
     command.env("PATH", format!("{}:{path}", dir.join("bin").display()));
     // Each server's root has contexts of its own.
     command.env("SCP_CONFIG", server.disks().join("scpctl.toml"));
+    if let Ok(bug) = fs::read_to_string(dir.join(SEEDED_BUG)) {
+        command.env("SCPD_SEEDED_BUG", bug);
+    }
     Ok(command)
 }
 
@@ -164,7 +177,7 @@ fn start_on(server: &mut Server, dir: &Path) -> Result<u32> {
         &zone,
     ];
     let mut command = command_on(server, dir, &words)?;
-    let pid = server.spawn("scpd", &mut command)?;
+    let pid = server.spawn("scpd", command.env("NO_COLOR", "1"))?;
     let socket = server.path(SOCKET)?;
     // The one of a process that was killed would be taken for its own.
     let _ = fs::remove_file(&socket);
@@ -178,6 +191,6 @@ fn start_on(server: &mut Server, dir: &Path) -> Result<u32> {
 
 fn log_end(disks: &Path) -> String {
     let text = fs::read_to_string(disks.join("scpd.log")).unwrap_or_default();
-    let lines: Vec<_> = text.lines().collect();
+    let lines: Vec<_> = text.lines().filter(|line| !line.contains("method=GET")).collect();
     lines[lines.len().saturating_sub(15)..].join("\n")
 }

@@ -32,9 +32,8 @@ pub const ROWS: usize = 600;
 const WRITTEN_WITHIN: Duration = Duration::from_secs(90);
 
 pub fn play(city: &mut City, timeline: &mut Timeline, measures: &mut Measures) -> Result<()> {
-    measures.postgres = play_engine(city, timeline, "postgres")?;
-    measures.mysql = play_engine(city, timeline, "mysql")?;
-    Ok(())
+    play_engine(city, timeline, ("postgres", &mut measures.postgres))?;
+    play_engine(city, timeline, ("mysql", &mut measures.mysql))
 }
 
 /// A database as a client sees it.
@@ -217,8 +216,15 @@ fn rows(told: &Path) -> Vec<u64> {
     fs::read_to_string(told).unwrap_or_default().lines().filter_map(|line| line.parse().ok()).collect()
 }
 
-fn play_engine(city: &mut City, timeline: &mut Timeline, engine: &'static str) -> Result<DatabaseMeasures> {
-    let mut measures = DatabaseMeasures::default();
+/// An engine, and what is measured of it.
+type Measured<'a> = (&'static str, &'a mut DatabaseMeasures);
+
+/// A new database loses its primary under a client. Gives it, the client's server, and the rows that were acknowledged.
+pub(super) fn lose_primary(
+    city: &mut City,
+    timeline: &mut Timeline,
+    (engine, measures): Measured<'_>,
+) -> Result<(Shop, &'static str, Vec<u64>)> {
     let begun = now();
     let shop = Shop::create(city, engine)?;
     let at =
@@ -234,28 +240,47 @@ fn play_engine(city: &mut City, timeline: &mut Timeline, engine: &'static str) -
     let killed_at =
         timeline.reached(format!("{engine}: {ROWS} rows; kill -9 for everything on {}", shop.primary));
     city.servers.get(shop.primary)?.kill_everything()?;
-    let back = writer.until(next_run, 1, WRITTEN_WITHIN)?;
+    let back = writer.until(next_run, 1, WRITTEN_WITHIN);
+    measures.acked_rows = Some(rows(&writer.told).len() as u64);
+    let back = back?;
     measures.failover_s = Some(seconds(back - killed_at));
     timeline.reached_at(back, format!("{engine}: the first row after that is safe"));
     writer.until(next_run, ROWS, WRITTEN_WITHIN)?;
     let told = writer.end()?;
-    audit(city, (&shop, witness), told.clone(), &mut measures)?;
+    audit(city, (&shop, witness), told.clone(), measures)?;
     timeline
         .reached(format!("{engine}: {} rows were said to be safe", measures.acked_rows.unwrap_or_default()));
+    Ok((shop, witness, told))
+}
+
+fn play_engine(city: &mut City, timeline: &mut Timeline, (engine, measures): Measured<'_>) -> Result<()> {
+    let (shop, witness, told) = lose_primary(city, timeline, (engine, measures))?;
     city.start(shop.primary)?;
     shop.clone().wait_whole(city, witness)?;
     timeline.reached(format!("{engine}: {} is back, and follows the new primary", shop.primary));
     city.scpctl(witness, &["db", "restart", &shop.name, "--wait"])?;
-    audit(city, (&shop, witness), told.clone(), &mut measures)?;
+    audit(city, (&shop, witness), told.clone(), measures)?;
     timeline.reached(format!("{engine}: its engines were started anew, and it has the same rows"));
     if engine == "postgres" {
         greet_from_outside(city, &shop, witness)?;
         timeline.reached(format!("{engine}: it is reached from outside, until it is private again"));
+        serve_without_scpd(city, &shop, witness)?;
+        timeline.reached(format!("{engine}: it takes writes while scpd runs on no server"));
     }
     measures.unrestored_rows = Some(undo_mistake(city, (&shop, witness), told)?);
     timeline.reached(format!("{engine}: a deleted table is back in a database of the moment before"));
     city.scpctl(witness, &["db", "delete", &shop.name, "--yes"])?;
-    Ok(measures)
+    Ok(())
+}
+
+/// A city that cannot agree demotes nobody.
+fn serve_without_scpd(city: &mut City, shop: &Shop, witness: &str) -> Result<()> {
+    SERVERS.into_iter().try_for_each(|server| city.end_scpd(server, "KILL"))?;
+    // Longer than the primary's last lease from the city.
+    pause(Duration::from_secs(3));
+    shop.query(city, witness, "CREATE TABLE meanwhile (n bigint)")?;
+    SERVERS.into_iter().try_for_each(|server| city.start_scpd(server))?;
+    shop.clone().wait_whole(city, witness)
 }
 
 /// A client that is in none of the project's networks.

@@ -16,8 +16,10 @@
 mod cities;
 mod city;
 pub mod database;
+pub mod interruptions;
 mod network;
 mod restart;
+pub mod seeded;
 mod timeline;
 mod volume;
 mod watch;

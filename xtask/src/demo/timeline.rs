@@ -186,6 +186,15 @@ impl Measures {
         broken.collect()
     }
 
+    /// The value of a figure, if it was measured and misses its goal or breaks its promise.
+    pub fn missed(&self, figure: &str) -> Option<String> {
+        if let Some((_, value, goal)) = self.goals().into_iter().find(|(name, ..)| *name == figure) {
+            return (value? > goal?).then_some(value?.to_string());
+        }
+        let (_, value, _, is_kept) = self.promises().into_iter().find(|(name, ..)| *name == figure)?;
+        (!is_kept(value?)).then_some(value?.to_string())
+    }
+
     fn goals(&self) -> [(&'static str, Option<f64>, Option<f64>); 14] {
         [
             ("ready_s", self.ready_s, Some(READY_S_MAX)),

@@ -3,25 +3,19 @@
 //!
 //! ```text
 //!   a copy's server is killed ─▶ the guest pauses and goes on ─▶ the server is back, its copy is made level
-//!   a second disk comes, grows, goes and is put back to a snapshot ─▶ the guest runs on
 //!   the VM's server stands still ─▶ the VM runs elsewhere, with its disk ─▶ the old server wakes, and can write nothing
+//!   a second disk comes, grows, goes and is put back to a snapshot ─▶ the guest runs on
 //! ```
 //! What counts is read from the guests' own words, which stand on the servers' disks, and from the disk itself at the end.
 
-use std::{
-    collections::{BTreeMap, BTreeSet},
-    fs,
-    path::PathBuf,
-    sync::{
-        Arc, Mutex, PoisonError,
-        atomic::{AtomicBool, Ordering},
-    },
-    thread::JoinHandle,
-    time::{Duration, Instant},
-};
+use std::{fs, time::Duration};
 
 use anyhow::{Context, Result, bail};
-use scp_servers::{now, pause, wait_until};
+use scp_servers::{
+    pause,
+    records::{RECORDER, RecordWatch},
+    wait_until,
+};
 use serde_json::Value;
 
 use super::{
@@ -32,118 +26,50 @@ use super::{
     watch::ProcessWatch,
 };
 
-const RECORDER: &str = include_str!("recorder.sh");
 /// Records before the first server dies, between the two, and after.
-const RECORDS: [u64; 3] = [450, 200, 450];
-/// A record takes some 20 ms under emulation, on an idle machine.
-const RECORDED_WITHIN: Duration = Duration::from_secs(150);
+const RECORDS: [usize; 3] = [450, 200, 450];
 /// How long the old server is given to write something.
 const AWAKE: Duration = Duration::from_secs(8);
-const LOOK_EVERY: Duration = Duration::from_millis(10);
 
-/// A record as the guest told it: its number, and the run that wrote it.
-type Record = (u64, String);
-
-/// What the guests said, from all servers' disks.
-fn told(consoles: &[PathBuf]) -> (Vec<Record>, BTreeMap<String, u64>) {
-    let (mut records, mut begins) = (Vec::new(), BTreeMap::new());
-    let logs = consoles.iter().flat_map(|dir| fs::read_dir(dir).into_iter().flatten().flatten());
-    for log in logs {
-        let text = fs::read(log.path().join("console.log")).unwrap_or_default();
-        for line in String::from_utf8_lossy(&text).lines() {
-            match line.split_whitespace().collect::<Vec<_>>()[..] {
-                ["record", number, run] => {
-                    records.extend(number.parse().ok().map(|number| (number, run.to_owned())))
-                }
-                ["recorder", run, "begins", "behind", last] => {
-                    begins.extend(last.parse().ok().map(|last| (run.to_owned(), last)));
-                }
-                _ => {}
-            }
-        }
-    }
-    (records, begins)
+/// The VM that writes records.
+pub(super) struct Ledger {
+    id: String,
+    pub(super) home: &'static str,
+    pub(super) records: RecordWatch,
 }
 
-/// Looks at the highest number all the time.
-struct RecordWatch {
-    seen: Arc<Mutex<Vec<(Instant, u64)>>>,
-    stop: Arc<AtomicBool>,
-    thread: JoinHandle<()>,
-}
-
-impl RecordWatch {
-    fn start(consoles: Vec<PathBuf>) -> Self {
-        let (seen, stop) = (Arc::<Mutex<Vec<(Instant, u64)>>>::default(), Arc::<AtomicBool>::default());
-        let (notes, ended) = (seen.clone(), stop.clone());
-        let thread = std::thread::spawn(move || {
-            let mut last = 0;
-            while !ended.load(Ordering::Relaxed) {
-                let highest = told(&consoles).0.iter().map(|(number, _)| *number).max().unwrap_or(0);
-                if highest > last {
-                    last = highest;
-                    notes.lock().unwrap_or_else(PoisonError::into_inner).push((now(), highest));
-                }
-                pause(LOOK_EVERY);
-            }
-        });
-        Self { seen, stop, thread }
-    }
-
-    fn notes(&self) -> Vec<(Instant, u64)> {
-        self.seen.lock().unwrap_or_else(PoisonError::into_inner).clone()
-    }
-
-    fn highest(&self) -> u64 {
-        self.notes().last().map_or(0, |(_, number)| *number)
-    }
-
-    fn until(&self, number: u64) -> Result<()> {
-        let reached = wait_until(RECORDED_WITHIN, || (self.highest() >= number).then_some(()));
-        reached.with_context(|| {
-            format!("the guest wrote {} records, and should have written {number}", self.highest())
-        })
-    }
-
-    /// The longest time without a new record, of those that end after the moment.
-    fn longest_pause(&self, since: Instant) -> Duration {
-        let notes = self.notes();
-        let pauses =
-            notes.windows(2).filter(|pair| pair[1].0 > since).map(|pair| pair[1].0 - pair[0].0.max(since));
-        pauses.max().unwrap_or(Duration::MAX)
-    }
-
-    fn end(self) {
-        self.stop.store(true, Ordering::Relaxed);
-        self.thread.join().expect("a watch does not panic");
+impl Ledger {
+    pub(super) fn create(city: &City, script: &str) -> Result<Self> {
+        fs::write(city.share().join("recorder.sh"), script).context("the recorder cannot be written")?;
+        let create = ["vm", "create", "ledger", "--image", "guest", "--flavor", "tiny", "--keypair", "me"];
+        let vm = city.ask("n1", &[&create[..], &["--user-data", "recorder.sh", "--wait"]].concat())?;
+        let id = vm["id"].as_str().context("vm create told no id")?.to_owned();
+        Ok(Self { home: server(&node_of(&vm))?, records: RecordWatch::start(&city.servers, &id)?, id })
     }
 }
 
 pub fn play(city: &mut City, timeline: &mut Timeline, measures: &mut Measures) -> Result<()> {
-    fs::write(city.share().join("recorder.sh"), RECORDER).context("the recorder cannot be written")?;
-    let create = ["vm", "create", "ledger", "--image", "guest", "--flavor", "tiny", "--keypair", "me"];
-    let vm = city.ask("n1", &[&create[..], &["--user-data", "recorder.sh", "--wait"]].concat())?;
-    let id = vm["id"].as_str().context("vm create told no id")?.to_owned();
-    let home = server(&node_of(&vm))?;
-    let consoles: Vec<PathBuf> =
-        city.servers.servers.iter().map(|it| it.disks().join("var/lib/scp/compute/vms").join(&id)).collect();
-    let records = RecordWatch::start(consoles.clone());
-    timeline.reached(format!("VM ledger runs on {home}, and writes numbered records to its disk"));
-    records.until(RECORDS[0])?;
-    let copy = lose_a_copy(city, (timeline, measures), &records, home)?;
-    let before = records.highest();
-    records.until(before + RECORDS[1])?;
-    timeline.reached(format!("{RECORDS_WORD} {} with both copies", records.highest()));
-    second_disk(city, timeline, home)?;
-    lose_the_server(city, (timeline, measures), (&id, home, copy))?;
-    let before = records.highest();
-    records.until(before + RECORDS[2])?;
-    wake(city, timeline, home)?;
-    records.end();
-    audit(city, (timeline, measures), (&consoles, copy))
+    lose_servers(city, timeline, measures)?;
+    second_disk(city, timeline, "n1")?;
+    // It would keep a processor busy for the rest of the demo.
+    city.scpctl("n1", &["vm", "stop", "ledger", "--wait"]).map(drop)
 }
 
-const RECORDS_WORD: &str = "the guest is at record";
+/// All that is measured.
+pub(super) fn lose_servers(city: &mut City, timeline: &mut Timeline, measures: &mut Measures) -> Result<()> {
+    let Ledger { id, home, records } = Ledger::create(city, RECORDER)?;
+    timeline.reached(format!("VM ledger runs on {home}, and writes numbered records to its disk"));
+    records.wait_for(RECORDS[0])?;
+    let copy = lose_a_copy(city, (timeline, measures), &records, home);
+    measures.volume_acked_records = Some(records.count() as u64);
+    let copy = copy?;
+    records.wait_for(RECORDS[1])?;
+    timeline.reached(format!("the guest is at record {} with both copies", records.count()));
+    lose_the_server(city, (timeline, measures), (&id, home, copy))?;
+    records.wait_for(RECORDS[2])?;
+    wake(city, timeline, home)?;
+    audit(city, (timeline, measures), (&records, copy))
+}
 
 fn server(name: &str) -> Result<&'static str> {
     SERVERS.into_iter().find(|server| *server == name).with_context(|| format!("{name} is no server"))
@@ -169,8 +95,8 @@ fn lose_a_copy(
     let copy = server(both.iter().find(|name| *name != home).context("no copy is on another server")?)?;
     let killed_at = timeline.reached(format!("kill -9 for everything on {copy}, which has the other copy"));
     city.servers.get(copy)?.kill_everything()?;
-    records.until(records.highest() + 100)?;
-    let gap = records.longest_pause(killed_at);
+    records.wait_for(100)?;
+    let gap = records.acknowledged().longest_pause(killed_at).context("no record was written")?;
     measures.replica_pause_s = Some(seconds(gap));
     timeline.reached(format!("the guest goes on after {:.2} s, with one copy", gap.as_secs_f64()));
     city.start(copy)?;
@@ -262,34 +188,20 @@ fn wake(city: &mut City, timeline: &mut Timeline, home: &'static str) -> Result<
 fn audit(
     city: &City,
     (timeline, measures): (&mut Timeline, &mut Measures),
-    (consoles, witness): (&[PathBuf], &str),
+    (records, witness): (&RecordWatch, &str),
 ) -> Result<()> {
-    let (acknowledged, begins) = told(consoles);
+    let acknowledged = records.acknowledged();
     let dump = "dd if=/dev/vda bs=512 skip=1000000 count=20000 2>/dev/null | tr -d '\\000'";
     let said =
         wait_until(SOON, || city.scpctl(witness, &["vm", "ssh", "-i", "me.key", "root@ledger", dump]).ok());
     let said = said.context("nobody can log in at ledger")?;
-    let on_disk: BTreeMap<u64, &str> = said
-        .lines()
-        .filter_map(|line| line.split_once(' '))
-        .filter_map(|(number, run)| Some((number.parse().ok()?, run)))
-        .collect();
-    let acknowledged: BTreeSet<Record> = acknowledged.into_iter().collect();
-    let lost = acknowledged.iter().filter(|(number, run)| on_disk.get(number) != Some(&run.as_str()));
-    // A run ends where the next one begins: what it has on the disk behind that came too late.
-    let late = on_disk.iter().filter(|(number, run)| {
-        let ends =
-            begins.iter().filter(|(other, begin)| other.as_str() != **run && begins.get(**run) < Some(begin));
-        ends.map(|(_, begin)| *begin).min().is_some_and(|end| **number > end)
-    });
-    measures.volume_acked_records = Some(acknowledged.len() as u64);
-    measures.volume_lost_records = Some(lost.count() as u64);
-    measures.old_epoch_writes = Some(late.count() as u64);
+    let (damage, count) = (acknowledged.compare(said.as_bytes()), acknowledged.records.len());
+    measures.volume_acked_records = Some(count as u64);
+    measures.volume_lost_records = Some(damage.lost);
+    measures.old_epoch_writes = Some(damage.late);
     timeline.reached(format!(
-        "the disk has {} records; the guests were told of {}, in {} runs",
-        on_disk.len(),
-        acknowledged.len(),
-        begins.len()
+        "the disk is compared with {count} records that {} runs of the guest were told of",
+        acknowledged.runs.len()
     ));
     Ok(())
 }

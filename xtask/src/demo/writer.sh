@@ -8,6 +8,9 @@ run=0
 while [ ! -e "stop-$name" ]; do
     run=$((run + 1))
     rows=$(seq $((run * 1000000 + 1)) $((run * 1000000 + 50000)) | sed 's/.*/INSERT INTO numbers VALUES (&) RETURNING n;/')
+    if [ "$SCPD_SEEDED_BUG" = row-repeated ] && [ $run -gt 1 ]; then
+        rows="INSERT INTO numbers VALUES ($(tail -n 1 "rows-$name")); $rows"
+    fi
     case $engine in
         postgres)
             echo "$rows" | stdbuf -oL psql -qAt -v ON_ERROR_STOP=1 -h "$address" -p "$port" -U "$name" "$name"

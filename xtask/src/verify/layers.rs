@@ -18,7 +18,7 @@ const MAY_USE: &[(&str, &[&str])] = &[
     ("scp-network", &["scp-model"]),
     ("scp-volume", &["scp-mutant", "scp-model", "scp-mesh", "scp-drivers"]),
     ("scp-sandbox", &["scp-drivers"]),
-    ("scp-database", &["scp-model", "scp-drivers", "scp-sandbox", "scp-network", "scp-volume"]),
+    ("scp-database", &["scp-mutant", "scp-model", "scp-drivers", "scp-sandbox", "scp-network", "scp-volume"]),
     ("scp-client", &["scp-model"]),
     ("scp-api", &["scp-model", "scp-codec", "scp-state", "scp-client"]),
     (

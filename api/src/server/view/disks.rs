@@ -17,6 +17,18 @@ const FULL_PERCENT: u64 = 97;
 /// A copy is made within that time, unless it is large or there is no room.
 const COPIED_MS: u64 = 60_000;
 
+fn old_heads(state: &State, seen: &Seen, out: &mut Warnings) {
+    let count: u64 =
+        state.nodes_up().filter_map(|node| seen.live.get(&node.id)).map(|live| live.old_heads).sum();
+    if count > 0 {
+        let message =
+            format!("{} still served by the program from before the upgrade", plural(count, "volume"));
+        let remedy =
+            "Wait: each changes over when all its copies are current. See which are not: scpctl volume list";
+        out.add("old_volume_heads", message, remedy);
+    }
+}
+
 pub(super) fn warn(state: &State, seen: &Seen, out: &mut Warnings) {
     let nodes = state.nodes_up().filter_map(|node| {
         let percent = percent_full(seen.live.get(&node.id)?.disk_mib_free?, node.profile.capacity.disk_mib);
@@ -34,6 +46,7 @@ pub(super) fn warn(state: &State, seen: &Seen, out: &mut Warnings) {
         }
     }
     state.disks.iter().for_each(|((node, id), disk)| added_disk(state, (*node, *id, disk), seen, out));
+    old_heads(state, seen, out);
     let (mut lost, mut gone, mut few) = (Vec::new(), Vec::new(), Vec::new());
     for volume in state.resources_of(Kind::Volume) {
         match copies(state, volume) {

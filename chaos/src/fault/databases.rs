@@ -1,0 +1,73 @@
+//! Faults that meet the members of databases.
+
+use std::{
+    fs,
+    os::unix::fs::MetadataExt,
+    path::{Path, PathBuf},
+    time::Duration,
+};
+
+use anyhow::{Context, Result, ensure};
+use scp_servers::{pause, wait_until};
+
+use super::{fill, nft};
+use crate::{
+    city::{City, MESH_PORT, SOON},
+    database,
+};
+
+/// Where a node mounts what its members keep, each in a directory of its own.
+const DATABASES: &str = "/run/scp/databases";
+
+/// The primary's server loses power while one replica lags. That one would win a tie, and must not take over.
+pub fn lose_primary_with_lag(city: &mut City, primary: &str, lag: Duration) -> Result<String> {
+    let replicas = city.members.iter().filter(|(name, _)| *name != primary);
+    let behind = replicas.max_by_key(|(_, id)| *id).context("there is no replica")?.0.clone();
+    let rules = format!(
+        "add table inet lag; add chain inet lag input {{ type filter hook input priority 0; }}; \
+         add rule inet lag input tcp sport {MESH_PORT} drop"
+    );
+    nft(city, &behind, &rules)?;
+    pause(lag);
+    city.servers.get(primary)?.kill_everything()?;
+    nft(city, &behind, "delete table inet lag")?;
+    let next = wait_until(SOON, || database::primary(city).filter(|next| next != primary));
+    let next = next.context("nobody takes over")?;
+    ensure!(next != behind, "{behind} was behind, and took over");
+    Ok(format!("{behind} was behind; {next} took over"))
+}
+
+/// Takes all space that members have.
+pub fn fill_all(city: &City, name: &str) -> Result<()> {
+    let disks = disks(city, name)?;
+    ensure!(!disks.is_empty(), "no member of a database is on {name}");
+    disks.iter().try_for_each(|filler| fill(filler))
+}
+
+/// Gives it back.
+pub fn empty_all(city: &City, name: &str) -> Result<()> {
+    for filler in disks(city, name)? {
+        match fs::remove_file(&filler) {
+            // A member that was replaced meanwhile has a new disk.
+            Err(error) if error.kind() != std::io::ErrorKind::NotFound => {
+                return Err(error).with_context(|| format!("{} cannot be removed", filler.display()));
+            }
+            Ok(()) | Err(_) => {}
+        }
+    }
+    Ok(())
+}
+
+/// Otherwise the file would fill the machine's own disk.
+fn is_mounted(dir: &Path) -> bool {
+    let device = |path: &Path| fs::metadata(path).map(|it| it.dev()).ok();
+    device(dir).is_some() && device(dir) != dir.parent().and_then(device)
+}
+
+/// What takes the space, one file for each member.
+fn disks(city: &City, name: &str) -> Result<Vec<PathBuf>> {
+    let databases = city.server(name)?.path(DATABASES)?;
+    let entries = fs::read_dir(&databases).context("the server has no databases")?;
+    let mounted = entries.flatten().map(|entry| entry.path().join("data"));
+    Ok(mounted.filter(|data| is_mounted(data)).map(|data| data.join("chaos-filler")).collect())
+}

@@ -1,0 +1,84 @@
+//! What a run waits for and judges where there is a database, or a guest that writes records.
+
+use std::time::Duration;
+
+use anyhow::{Context, Result, ensure};
+use scp_servers::{now, pause, wait_until};
+
+use super::{LOOK_EVERY, Run};
+use crate::{
+    city::SOON,
+    database,
+    history::Micros,
+    scenario::{Fault, Step},
+    volume,
+    workload::Workload,
+};
+
+impl Run {
+    /// Why the next fault would meet data that has not recovered from the last one.
+    pub(super) fn missing_copy(&self) -> Option<String> {
+        let of_volume = self.records.as_ref().and_then(|_| volume::whole(&self.city).err());
+        let of_database = || self.database.as_ref().and_then(|_| database::whole(&self.city).err());
+        of_volume.or_else(of_database).map(|error| error.to_string())
+    }
+
+    /// Until rows and records are acknowledged again, and the city is healthy.
+    pub(super) fn settle_with_data(&mut self, load: &Workload, after: &str) -> Option<Micros> {
+        // More than one: the first may have been on its way before the fault.
+        let rows = load.rows().len() + 2;
+        if self.database.is_some() && wait_until(SOON, || (load.rows().len() >= rows).then_some(())).is_none()
+        {
+            self.violations
+                .push(format!("the database takes no row within {} s after {after}", SOON.as_secs()));
+        }
+        if let Some(Err(error)) = self.records.as_ref().map(|records| records.wait_for(10)) {
+            self.violations.push(format!("after {after}: {error}"));
+        }
+        self.settle(after)
+    }
+
+    /// The longest time since then for which the guest wrote nothing.
+    pub(super) fn guest_pause(&self, since: Micros) -> Option<String> {
+        let since = now() - Duration::from_micros(self.clock.now() - since);
+        let pause = self.records.as_ref()?.acknowledged().longest_pause(since)?;
+        Some(format!("no record for {} ms", pause.as_millis()))
+    }
+
+    pub(super) fn judge_records(&mut self) -> Result<()> {
+        let Some(records) = &self.records else { return Ok(()) };
+        self.talk(&format!("each copy is compared with {} records", records.count()));
+        // On a busy machine a head may connect anew at any time, which cuts readers off.
+        let read = || volume::verdict(&self.city, records);
+        let wrong = wait_until(SOON, || read().map_err(|_| pause(LOOK_EVERY)).ok());
+        self.violations.extend(wrong.map_or_else(read, Ok)?);
+        Ok(())
+    }
+
+    /// Clients that connect for each transaction, as web applications do, see no error while the primary is handed over.
+    pub(super) fn visit_during_drain(&mut self, step: &Step, drained: &[String]) {
+        if step.fault == Fault::Drain
+            && let Err(error) = self.visit(drained)
+        {
+            self.violations.push(format!("a client during the drain: {error:#}"));
+        }
+    }
+
+    fn visit(&self, drained: &[String]) -> Result<()> {
+        let (database, begun) = (self.database.as_ref().context("there is no database")?, now());
+        let visit = async |name: &String| {
+            let session = database.connect(&self.city.local(name)?).await?;
+            session.ask("BEGIN".into()).await?;
+            session.ask("INSERT INTO visits VALUES (1)".into()).await?;
+            tokio::time::sleep(Duration::from_millis(300)).await;
+            session.ask("COMMIT".into()).await
+        };
+        while database::primary(&self.city).is_none_or(|primary| drained.contains(&primary)) {
+            ensure!(begun.elapsed() < SOON, "the primary stays");
+            self.city
+                .runtime
+                .block_on(futures::future::try_join_all(self.city.members.keys().map(&visit)))?;
+        }
+        Ok(())
+    }
+}

@@ -1,0 +1,53 @@
+//! The disk of the first VM, to which its guest writes records, and the verdict on them.
+
+use anyhow::{Context, Result, ensure};
+use scp_client::v1::{Resource, Volume};
+use scp_servers::records::{AREA, Damage, RecordWatch, read_copy};
+
+use crate::{city::City, vms};
+
+fn find(city: &City) -> Result<Resource<Volume>> {
+    let ask =
+        |name: &String| city.ask(name, |client| async move { client.get_resource("v1", None).await }).ok();
+    city.members.keys().find_map(ask).context("nobody knows the VM's disk")
+}
+
+/// Follows the guest from its first record on.
+pub fn watch(city: &City) -> Result<RecordWatch> {
+    let vm = find(city)?.spec.vm.context("the disk belongs to no VM")?;
+    let records = RecordWatch::start(&city.servers, &vm.id)?;
+    records.wait_for(1)?;
+    Ok(records)
+}
+
+/// A server with a copy, other than the VM's.
+pub fn copy_node(city: &City) -> Option<String> {
+    let home = vms::node(city)?;
+    find(city).ok()?.spec.replicas.into_iter().map(|copy| copy.node.name).find(|name| *name != home)
+}
+
+/// The volume, if all its copies are current.
+pub fn whole(city: &City) -> Result<Resource<Volume>> {
+    let volume = find(city)?;
+    let current = volume.spec.replicas.iter().filter(|copy| copy.in_sync && copy.up).count();
+    ensure!(
+        current == usize::from(volume.spec.wanted_replicas),
+        "{current} copies of the VM's disk are current"
+    );
+    Ok(volume)
+}
+
+/// What is wrong with each copy.
+pub fn verdict(city: &City, records: &RecordWatch) -> Result<Vec<String>> {
+    let (acknowledged, mut wrong) = (records.acknowledged(), Vec::new());
+    let volume = whole(city)?;
+    for server in volume.spec.replicas.iter().map(|copy| &copy.node.name) {
+        let Damage { lost, late } = acknowledged.compare(&read_copy(city.server(server)?, &volume.id, AREA)?);
+        if lost + late > 0 {
+            wrong.push(format!(
+                "the copy on {server} lacks {lost} acknowledged records, and has {late} of a replaced guest"
+            ));
+        }
+    }
+    Ok(wrong)
+}

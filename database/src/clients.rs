@@ -1,0 +1,114 @@
+//! Connections of clients to the primary on this node. They carry answers only while it holds its [lease](crate::lease), and a
+//! primary that stops in order waits for them.
+
+use std::{
+    fs, io,
+    path::Path,
+    pin::Pin,
+    task::{Context, Poll, ready},
+    time::Duration,
+};
+
+use rustix::fs::{FlockOperation, flock};
+use tokio::{
+    io::{AsyncRead, AsyncWrite, ReadBuf},
+    net::TcpStream,
+    time::{Instant, Sleep, sleep},
+};
+
+use crate::{
+    engine::LOOK_EVERY,
+    lease::{Lease, since_boot},
+};
+
+/// Without a lease answers are held for so long, as an election may be all that is the matter. Then the client is cut off.
+const HELD_FOR: Duration = Duration::from_secs(3);
+/// Enough for a request of a web application. New clients wait meanwhile.
+const FINISHED_WITHIN: Duration = Duration::from_secs(2);
+
+/// Connections pass through two processes, the proxy and the gate. Each holds this lock, shared.
+fn lock(running: &Path, how: FlockOperation) -> io::Result<fs::File> {
+    let file = fs::File::create(running.join("clients"))?;
+    flock(&file, how)?;
+    Ok(file)
+}
+
+/// Waits until all clients have left, for a while.
+pub(crate) async fn let_finish(running: &Path) {
+    let until = Instant::now() + FINISHED_WITHIN;
+    while lock(running, FlockOperation::NonBlockingLockExclusive).is_err() && Instant::now() < until {
+        sleep(LOOK_EVERY).await;
+    }
+}
+
+pub(crate) struct Connection {
+    engine: TcpStream,
+    lease: Lease,
+    /// Until then the lease need not be read again.
+    leased_until: Duration,
+    pause: Pin<Box<Sleep>>,
+    _lock: fs::File,
+}
+
+impl Connection {
+    pub(crate) async fn open(
+        running: &Path,
+        lease: Lease,
+        connect: impl Future<Output = io::Result<TcpStream>>,
+    ) -> io::Result<Self> {
+        let leased_until = lease.end();
+        if leased_until <= since_boot() {
+            return Err(no_lease());
+        }
+        let lock = lock(running, FlockOperation::NonBlockingLockShared)?;
+        Ok(Self {
+            engine: connect.await?,
+            lease,
+            leased_until,
+            pause: Box::pin(sleep(Duration::ZERO)),
+            _lock: lock,
+        })
+    }
+}
+
+fn no_lease() -> io::Error {
+    io::Error::other("neither the city nor a replica confirms that the member here is the primary")
+}
+
+impl AsyncRead for Connection {
+    fn poll_read(
+        mut self: Pin<&mut Self>,
+        context: &mut Context<'_>,
+        to: &mut ReadBuf<'_>,
+    ) -> Poll<io::Result<()>> {
+        while self.leased_until <= since_boot() {
+            // A connection without an answer on its way loses nothing by staying open.
+            ready!(self.engine.poll_peek(context, &mut ReadBuf::new(&mut [0])))?;
+            ready!(self.pause.as_mut().poll(context));
+            self.leased_until = self.lease.end();
+            if since_boot().saturating_sub(self.leased_until) > HELD_FOR {
+                return Poll::Ready(Err(no_lease()));
+            }
+            self.pause.as_mut().reset(Instant::now() + LOOK_EVERY);
+        }
+        Pin::new(&mut self.engine).poll_read(context, to)
+    }
+}
+
+impl AsyncWrite for Connection {
+    fn poll_write(
+        mut self: Pin<&mut Self>,
+        context: &mut Context<'_>,
+        bytes: &[u8],
+    ) -> Poll<io::Result<usize>> {
+        Pin::new(&mut self.engine).poll_write(context, bytes)
+    }
+
+    fn poll_flush(mut self: Pin<&mut Self>, context: &mut Context<'_>) -> Poll<io::Result<()>> {
+        Pin::new(&mut self.engine).poll_flush(context)
+    }
+
+    fn poll_shutdown(mut self: Pin<&mut Self>, context: &mut Context<'_>) -> Poll<io::Result<()>> {
+        Pin::new(&mut self.engine).poll_shutdown(context)
+    }
+}

@@ -1,0 +1,148 @@
+//! A primary answers its clients only while it holds a lease: proof that no other member has taken over. Without it, one that is
+//! cut off or has stood still would answer reads with old data. Writes need no lease: no confirmed member acknowledges them.
+//!
+//! ```text
+//!   the city   scpd is up to date, and the state names this member       a node is declared down later than a lease ends
+//!   a witness  a confirmed member still follows it; the proxy asks       it takes part in no failover until the lease ends
+//! ```
+//! Either suffices, so a primary serves on without `scpd`, and in a city without a majority. Leases are files beside the member,
+//! as `scpd`, proxy and gate are separate processes. Their times count from the server's boot, and never leave the server.
+
+use std::{
+    fs, io,
+    path::{Path, PathBuf},
+    time::Duration,
+};
+
+use rustix::time::{ClockId, clock_gettime};
+use scp_drivers::disk::replace;
+use scp_model::{NodeId, ResourceId, endpoint::Place};
+
+use crate::{paths::running, reach::Way};
+
+/// Less than the silence after which the leader declares a node down.
+const LASTS: Duration = Duration::from_secs(2);
+/// Witnesses are asked when less is left. The city renews it each second, so as a rule they are not.
+const RENEW_BELOW: Duration = Duration::from_millis(700);
+
+const BY_CITY: &str = "lease-by-city";
+const BY_WITNESS: &str = "lease-by-witness";
+/// On a witness: when the last lease ends that it gave, and whom it gives them.
+const GRANTED: &str = "lease-granted";
+const GRANTED_TO: &str = "lease-granted-to";
+
+pub(crate) fn since_boot() -> Duration {
+    Duration::try_from(clock_gettime(ClockId::Boottime)).expect("the server booted in the past")
+}
+
+/// The leases of the member on this node: those that it holds, and those that it gives.
+pub(crate) struct Lease {
+    database: ResourceId,
+    dir: PathBuf,
+}
+
+impl Lease {
+    pub(crate) fn of(run: &Path, database: ResourceId) -> Self {
+        Self { database, dir: running(run, database) }
+    }
+
+    fn read(&self, name: &str) -> Duration {
+        let text = fs::read_to_string(self.dir.join(name)).unwrap_or_default();
+        Duration::from_millis(text.parse().unwrap_or(0))
+    }
+
+    fn write(&self, name: &str, begins: Duration) -> io::Result<()> {
+        replace(&self.dir.join(name), (begins + LASTS).as_millis().to_string().as_bytes())
+    }
+
+    /// When the one ends that it holds.
+    pub(crate) fn end(&self) -> Duration {
+        if scp_mutant::on("lease-never-ends") {
+            return Duration::MAX;
+        }
+        self.read(BY_CITY).max(self.read(BY_WITNESS))
+    }
+
+    /// The city had no later primary at that moment.
+    pub(crate) fn renew_by_city(&self, at: tokio::time::Instant) -> io::Result<()> {
+        self.write(BY_CITY, since_boot().saturating_sub(at.elapsed()))
+    }
+
+    /// Asks them, if it ends soon. Without any there is no successor, or the owner accepts that a failover loses something.
+    pub(crate) async fn renew_by_witnesses(&self, way: &Way, witnesses: &[Place]) -> io::Result<()> {
+        let asked_at = since_boot();
+        if self.end() > asked_at + RENEW_BELOW {
+            return Ok(());
+        }
+        if !witnesses.is_empty() {
+            let request = format!("lease {} {}", self.database, way.me);
+            let answers = witnesses.iter().map(|witness| Box::pin(way.ask(*witness, &request)));
+            tokio::time::timeout(RENEW_BELOW, futures::future::select_ok(answers)).await??;
+        }
+        self.write(BY_WITNESS, asked_at)
+    }
+
+    fn grantee(&self) -> Option<NodeId> {
+        fs::read_to_string(self.dir.join(GRANTED_TO)).ok()?.parse().ok()
+    }
+
+    /// Says whose witness this member is from now on.
+    pub(crate) fn set_grantee(&self, primary: Option<NodeId>) -> io::Result<()> {
+        if self.grantee() == primary {
+            return Ok(());
+        }
+        replace(
+            &self.dir.join(GRANTED_TO),
+            primary.map(|node| node.to_string()).unwrap_or_default().as_bytes(),
+        )
+    }
+
+    /// What a witness does when it is asked.
+    pub(crate) fn grant(&self, primary: NodeId) -> io::Result<()> {
+        let check = || match self.grantee() == Some(primary) {
+            true => Ok(()),
+            false => Err(io::Error::other("the member here does not follow that primary")),
+        };
+        check()?;
+        self.write(GRANTED, since_boot())?;
+        // It may have halted in between, and not have seen this grant.
+        check()
+    }
+
+    /// Whether a primary may still hold one that this member gave.
+    pub(crate) fn is_granted(&self) -> bool {
+        self.read(GRANTED) > since_boot()
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    fn lease(dir: &tempfile::TempDir) -> Lease {
+        Lease { database: ResourceId::from_u128(1), dir: dir.path().into() }
+    }
+
+    #[test]
+    fn a_witness_grants_leases_to_its_primary_alone_and_stays_bound_by_them() {
+        let dir = tempfile::tempdir().unwrap();
+        let lease = lease(&dir);
+        lease.set_grantee(Some(NodeId(1))).unwrap();
+        assert!(lease.grant(NodeId(2)).is_err() && !lease.is_granted());
+        let asked_at = since_boot();
+        lease.grant(NodeId(1)).unwrap();
+        lease.set_grantee(None).unwrap();
+        assert!(lease.grant(NodeId(1)).is_err());
+        assert!(lease.read(GRANTED).as_millis() >= (asked_at + LASTS).as_millis());
+    }
+
+    #[test]
+    fn a_lease_counts_from_the_confirmation_and_not_from_its_arrival() {
+        let dir = tempfile::tempdir().unwrap();
+        let (lease, before) = (lease(&dir), since_boot());
+        lease.renew_by_city(tokio::time::Instant::now() - LASTS).unwrap();
+        assert!(lease.end() <= since_boot());
+        lease.renew_by_city(tokio::time::Instant::now()).unwrap();
+        assert!(lease.end() > before);
+    }
+}

@@ -1,0 +1,64 @@
+//! The platform's processes on a server, by what they do: for faults that meet one kind and spare the others.
+
+use std::fs;
+
+use anyhow::{Context, Result};
+use rustix::process::{Pid, Signal, kill_process};
+
+use crate::Server;
+
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum Part {
+    Scpd,
+    Head,
+    Gate,
+    Copy,
+    Proxy,
+    Engine,
+    /// The first process of a sandbox: all others in it end with it.
+    Sandbox,
+}
+
+impl Part {
+    /// As scenarios write it.
+    pub fn from_word(word: &str) -> Result<Self> {
+        let all = [Self::Head, Self::Gate, Self::Copy, Self::Proxy, Self::Engine, Self::Sandbox];
+        let found = all.into_iter().find(|part| format!("{part:?}").eq_ignore_ascii_case(word));
+        found.with_context(|| format!("{word:?} is no process: head, gate, copy, proxy, engine or sandbox"))
+    }
+
+    fn of(pid: u32) -> Option<Self> {
+        let read = |file: &str| fs::read_to_string(format!("/proc/{pid}/{file}")).ok();
+        let line = read("cmdline")?;
+        match (read("comm")?.trim(), line.split('\0').nth(1).unwrap_or_default()) {
+            ("scpd", "volume-head") => Some(Self::Head),
+            ("scpd", "volume-gate") => Some(Self::Gate),
+            ("scpd", "database-proxy") => Some(Self::Proxy),
+            ("scpd", _) => Some(Self::Scpd),
+            ("qemu-storage-da", _) => Some(Self::Copy),
+            ("postgres" | "mariadbd", _) => Some(Self::Engine),
+            _ => {
+                let is_first = |line: &str| line.starts_with("NSpid:") && line.ends_with("\t1");
+                read("status")?.lines().any(is_first).then_some(Self::Sandbox)
+            }
+        }
+    }
+}
+
+impl Server {
+    /// Its processes of that kind.
+    pub fn pids_of(&self, part: Part) -> Result<Vec<u32>> {
+        Ok(self.pids()?.into_iter().filter(|pid| Part::of(*pid) == Some(part)).collect())
+    }
+
+    /// Sends them a signal, and says how many there were.
+    pub fn signal(&self, part: Part, signal: Signal) -> Result<usize> {
+        let pids = self.pids_of(part)?.into_iter().filter_map(|pid| Pid::from_raw(pid.try_into().ok()?));
+        Ok(pids.filter(|pid| kill_process(*pid, signal).is_ok()).count())
+    }
+
+    /// The same with SIGKILL.
+    pub fn kill(&self, part: Part) -> Result<usize> {
+        self.signal(part, Signal::KILL)
+    }
+}

@@ -1,0 +1,179 @@
+//! A guest that writes numbered records to its disk and prints each number once it is safe there, and the comparison of what
+//! it printed with what is on the disk. Each start of the guest is a *run*, which signs its records.
+
+use std::{
+    collections::{BTreeMap, BTreeSet},
+    fs,
+    io::{BufRead, BufReader},
+    path::PathBuf,
+    sync::{Arc, Mutex, MutexGuard, PoisonError},
+    time::{Duration, Instant},
+};
+
+use anyhow::{Context, Result};
+
+use crate::{Server, Servers, now, pause, run, wait_until};
+
+/// The guest's user data.
+pub const RECORDER: &str = include_str!("recorder.sh");
+/// Where on its disk the records are, as the script has it: offset and length in bytes.
+pub const AREA: (u64, u64) = (1_000_000 * 512, 100_000 * 512);
+/// A record takes some 20 ms under emulation, and a start of the guest ten seconds, on an idle machine.
+const NEXT_WITHIN: Duration = Duration::from_secs(90);
+const LOOK_EVERY: Duration = Duration::from_millis(10);
+/// Of a run's signature. A shorter one is the rest of a line that was cut.
+const SIGNATURE_BYTES: usize = 8;
+
+/// What the guest has printed.
+#[derive(Debug, Clone, Default)]
+pub struct Acknowledged {
+    /// Number and run.
+    pub records: BTreeSet<(u64, String)>,
+    /// Each run, with the last number that it found on the disk.
+    pub runs: BTreeMap<String, u64>,
+    /// When each record was seen.
+    pub times: Vec<Instant>,
+}
+
+/// What is wrong with a disk.
+#[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
+pub struct Damage {
+    /// Records that were acknowledged and are not there.
+    pub lost: u64,
+    /// Records that a run wrote after the next one had begun.
+    pub late: u64,
+}
+
+impl Acknowledged {
+    fn take(&mut self, line: &str) -> Option<()> {
+        match line.split_whitespace().collect::<Vec<_>>()[..] {
+            ["record", number, run] if run.len() == SIGNATURE_BYTES => {
+                self.records.insert((number.parse().ok()?, run.into())).then(|| self.times.push(now()))
+            }
+            ["recorder", run, "begins", "behind", last] => {
+                self.runs.insert(run.into(), last.parse().ok()?).map(drop)
+            }
+            _ => None,
+        }
+    }
+
+    /// `disk` is the records' area, read after these were acknowledged.
+    pub fn compare(&self, disk: &[u8]) -> Damage {
+        let disk = String::from_utf8_lossy(disk);
+        let lines = disk.lines().filter_map(|line| line.rsplit('\0').next()?.split_once(' '));
+        let there: BTreeMap<u64, &str> =
+            lines.filter_map(|(number, run)| Some((number.parse().ok()?, run))).collect();
+        let lost = self.records.iter().filter(|(number, run)| there.get(number) != Some(&run.as_str()));
+        let late = there.iter().filter(|(number, run)| {
+            self.runs
+                .get(**run)
+                .is_some_and(|own| self.runs.values().any(|next| own < next && next < *number))
+        });
+        Damage { lost: lost.count() as u64, late: late.count() as u64 }
+    }
+
+    /// The longest time without a new record, of those that end after the moment.
+    pub fn longest_pause(&self, since: Instant) -> Option<Duration> {
+        self.times.windows(2).filter(|pair| pair[1] > since).map(|pair| pair[1] - pair[0].max(since)).max()
+    }
+}
+
+/// Follows the VM's console logs on all servers, until it is dropped. A server deletes its log when the VM has left.
+#[derive(Debug)]
+pub struct RecordWatch(Arc<Mutex<Acknowledged>>);
+
+fn lock(seen: &Mutex<Acknowledged>) -> MutexGuard<'_, Acknowledged> {
+    seen.lock().unwrap_or_else(PoisonError::into_inner)
+}
+
+impl RecordWatch {
+    pub fn start(servers: &Servers, vm: &str) -> Result<Self> {
+        let inside = format!("/var/lib/scp/compute/vms/{vm}");
+        let mut dirs = Vec::new();
+        for server in &servers.servers {
+            // A data directory in memory is seen from inside only; one on disk is also there after a power cut.
+            let outside = server.disks().join(&inside[1..]);
+            let is_on_disk = server.disks().join("var/lib/scp/identity").exists();
+            dirs.push(if is_on_disk { outside } else { server.path(&inside)? });
+        }
+        let seen = Arc::<Mutex<Acknowledged>>::default();
+        let shared = Arc::downgrade(&seen);
+        std::thread::spawn(move || {
+            let mut logs = Logs::default();
+            while let Some(seen) = shared.upgrade() {
+                logs.read(&dirs, &mut lock(&seen));
+                pause(LOOK_EVERY);
+            }
+        });
+        Ok(Self(seen))
+    }
+
+    pub fn acknowledged(&self) -> Acknowledged {
+        lock(&self.0).clone()
+    }
+
+    pub fn count(&self) -> usize {
+        lock(&self.0).records.len()
+    }
+
+    /// Waits for so many further records.
+    pub fn wait_for(&self, further: usize) -> Result<()> {
+        let before = self.count();
+        for count in before..before + further {
+            let next = wait_until(NEXT_WITHIN, || (self.count() > count).then_some(()));
+            next.with_context(|| format!("the guest has written {count} records, and writes no more"))?;
+        }
+        Ok(())
+    }
+}
+
+/// Open logs, each with the line that is not complete yet.
+#[derive(Default)]
+struct Logs(BTreeMap<PathBuf, (BufReader<fs::File>, Vec<u8>)>);
+
+impl Logs {
+    fn read(&mut self, dirs: &[PathBuf], seen: &mut Acknowledged) {
+        for placement in dirs.iter().flat_map(fs::read_dir).flatten().flatten() {
+            let path = placement.path().join("console.log");
+            if let Ok(file) = fs::File::open(&path) {
+                self.0.entry(path).or_insert_with(|| (BufReader::new(file), Vec::new()));
+            }
+        }
+        for (log, line) in self.0.values_mut() {
+            while log.read_until(b'\n', line).is_ok() && line.ends_with(b"\n") {
+                seen.take(&String::from_utf8_lossy(&std::mem::take(line)));
+            }
+        }
+    }
+}
+
+/// Bytes of the copy that a server has of an open volume, read from the copy itself and not through its head.
+pub fn read_copy(server: &Server, volume: &str, (offset, size): (u64, u64)) -> Result<Vec<u8>> {
+    let dir = format!("/run/scp/volumes/{volume}");
+    let serves = fs::read_to_string(server.path(&dir)?.join("serves")).context("the copy is not served")?;
+    let export = serves.split(' ').next().unwrap_or_default();
+    let from = format!(
+        "driver=raw,offset={offset},size={size},file.driver=nbd,file.path={dir}/copy.nbd,file.export={export}"
+    );
+    let to = server.disks().join("copy.raw");
+    run(server.command("qemu-img")?.args(["convert", "--image-opts", &from]).arg(&to))?;
+    fs::read(to).context("what was read of the copy is gone")
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn missing_records_are_lost_and_those_of_a_replaced_run_are_late() {
+        let mut seen = Acknowledged::default();
+        let console = "recorder aaaaaaaa begins behind 0\nrecord 1 aaaaaaaa\nrecord 2 aaa\n\
+                       recorder bbbbbbbb begins behind 1\nrecord 2 bbbbbbbb";
+        for line in console.lines() {
+            seen.take(line);
+        }
+        assert_eq!(seen.compare(b"1 aaaaaaaa\n\0\x002 bbbbbbbb\n\0"), Damage::default());
+        assert_eq!(seen.compare(b"2 bbbbbbbb\n"), Damage { lost: 1, late: 0 });
+        assert_eq!(seen.compare(b"1 aaaaaaaa\n2 aaaaaaaa\n"), Damage { lost: 1, late: 1 });
+    }
+}

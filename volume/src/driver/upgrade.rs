@@ -1,0 +1,34 @@
+//! Heads outlive `scpd`, so after an upgrade they run the program from before it. Each is closed in order, and the city grants a
+//! new one. Its copies stay in sync, and its guest waits meanwhile.
+
+use std::io;
+
+use scp_drivers::process;
+use scp_model::ResourceId;
+
+use super::Volumes;
+use crate::{head::orders, paths::volumes_in};
+
+impl Volumes {
+    /// Volumes whose heads here run another program than the installed one.
+    pub fn old_heads(&self) -> Vec<ResourceId> {
+        let is_old = |head| process::is_outdated(head, &self.config.program);
+        let mut volumes = volumes_in(&self.paths().run).unwrap_or_default();
+        volumes.retain(|volume| {
+            self.paths().head_socket(*volume).exists()
+                && process::find(&self.head_pid(*volume)).is_some_and(is_old)
+        });
+        volumes
+    }
+
+    /// Closes the head, unless it is waiting for a copy. Only for a node that reaches the city: the guest needs the next grant.
+    pub async fn replace_head(&self, volume: ResourceId) -> io::Result<()> {
+        let _turn = self.heads.write().await;
+        let said = orders::ask(&self.paths().head_socket(volume)).await?;
+        if said.sync.is_ready && said.sync.lost.is_empty() {
+            tracing::info!(%volume, release = said.software, "a head from before the upgrade is replaced");
+            self.end_head(volume, said.epoch).await?;
+        }
+        Ok(())
+    }
+}

@@ -1,0 +1,269 @@
+//! Every operation on a volume survives kill -9 of any process that takes part, at any step, and nobody has to mend anything.
+//!
+//! A *step* is the beginning or the end of an op on some server, as its `scpd` logs it. A *round* takes a volume through all
+//! operations, and in each of them kills one kind of process at the same step. Afterwards the operation has to complete, with
+//! the right bytes in every copy. Meanwhile the guest writes records to its root disk, whose processes are killed too.
+
+use std::{
+    fs,
+    io::{Read, Seek, SeekFrom},
+    process::Stdio,
+    time::Duration,
+};
+
+use anyhow::{Context, Result, ensure};
+use scp_servers::{
+    Options, Part, now, pause,
+    records::{AREA, Damage, RECORDER, read_copy},
+    run,
+};
+use serde_json::Value;
+
+use super::{
+    City, SERVERS,
+    city::SOON,
+    timeline::{Measures, Timeline},
+    volume::Ledger,
+};
+use crate::{cargo, guest, progress};
+
+const PARTS: [Part; 4] = [Part::Scpd, Part::Head, Part::Copy, Part::Gate];
+/// What is typed after `scpctl volume`, in this order. `N` is the number of the round.
+const OPERATIONS: [&str; 9] = [
+    "create dataN --size 8MiB --vm ledger",
+    "resize dataN 16MiB",
+    "replicas dataN 3",
+    "snapshot dataN snapshotN",
+    "replicas dataN 2",
+    "detach dataN",
+    "revert dataN snapshotN",
+    "attach dataN ledger",
+    "delete otherN",
+];
+/// So much at the beginning of the volume is written and compared.
+const PATTERN_BYTES: u64 = 1 << 20;
+/// An operation whose command has returned has no further step after so long without one.
+const QUIET: Duration = Duration::from_millis(500);
+
+/// Which combinations are played.
+#[derive(Debug, Clone, Copy)]
+pub enum Extent {
+    /// Each operation once, with processes and steps in turn.
+    Sample,
+    All,
+}
+
+pub fn check(extent: Extent) -> Result<()> {
+    let mut city = City::build(&cargo::build_binaries()?, &guest::image()?, &Options::default())?;
+    let played = play(&mut city, extent);
+    if played.is_err() {
+        for server in SERVERS {
+            eprintln!("--- the end of scpd.log on {server}\n{}", city.log_end(server));
+        }
+    }
+    city.servers.end().and(played)
+}
+
+fn play(city: &mut City, extent: Extent) -> Result<()> {
+    let timeline = &mut Timeline::begin();
+    super::found(city, timeline, &mut Measures::default())?;
+    super::supply(city, timeline)?;
+    // At full speed it would take a processor, and run out of room.
+    let ledger = Ledger::create(city, &RECORDER.replace("at=$((at + 1))", "sleep 0.1; at=$((at + 1))"))?;
+    ledger.records.wait_for(1)?;
+    let mut test = Test { city, ledger, round: 0, kills: 0, pattern: 0, in_snapshot: 0 };
+    match extent {
+        Extent::Sample => test.play_round(|operation| (PARTS[operation % PARTS.len()], operation % 3))?,
+        Extent::All => {
+            for part in PARTS {
+                test.play_all_steps(part)?;
+            }
+        }
+    }
+    let acknowledged = test.ledger.records.acknowledged();
+    for copy in retry(|| test.read_copies("ledger", AREA))? {
+        let damage = acknowledged.compare(&copy);
+        ensure!(damage == Damage::default(), "the guest's root disk: {damage:?}");
+    }
+    ensure!(acknowledged.runs.len() == 1, "the guest was started anew");
+    ensure!(test.kills > 0, "no step was seen in the logs");
+    progress!(
+        "{} kills in {} rounds; none of {} records is lost",
+        test.kills,
+        test.round,
+        acknowledged.records.len()
+    );
+    Ok(())
+}
+
+/// Tries until it works, for a while.
+fn retry<T>(mut attempt: impl FnMut() -> Result<T>) -> Result<T> {
+    let begun = now();
+    loop {
+        match attempt() {
+            Err(_) if begun.elapsed() < SOON => pause(Duration::from_millis(200)),
+            outcome => return outcome,
+        }
+    }
+}
+
+struct Test<'a> {
+    city: &'a mut City,
+    ledger: Ledger,
+    round: usize,
+    kills: usize,
+    /// The byte that the volume is filled with, and its snapshot.
+    pattern: u8,
+    in_snapshot: u8,
+}
+
+impl Test<'_> {
+    /// Until no operation has so many steps.
+    fn play_all_steps(&mut self, part: Part) -> Result<()> {
+        for step in 0.. {
+            let before = self.kills;
+            self.play_round(|_| (part, step))?;
+            if self.kills == before {
+                break;
+            }
+        }
+        Ok(())
+    }
+
+    /// `victim` says for each operation who is killed at which step.
+    fn play_round(&mut self, victim: impl Fn(usize) -> (Part, usize)) -> Result<()> {
+        (self.round, self.pattern) = (self.round + 1, 0);
+        self.volume("create otherN --size 8MiB")?;
+        pause(QUIET * 2);
+        for (index, operation) in OPERATIONS.into_iter().enumerate() {
+            let (part, step) = victim(index);
+            let played = self.interrupt(operation, (part, step)).and_then(|()| self.verify(operation));
+            played.with_context(|| format!("volume {operation}, with {part:?} killed at step {step}"))?;
+        }
+        self.volume("detach dataN")?;
+        self.volume("delete dataN")?;
+        self.city.scpctl("n1", &["image", "delete", &format!("snapshot{}", self.round)])?;
+        retry(|| {
+            let servers = self.city.servers.servers.iter();
+            let copies =
+                servers.map(|server| Ok(server.pids_of(Part::Copy)?.len())).sum::<Result<usize>>()?;
+            ensure!(copies == 2, "{copies} copies are left, and the root disk has two");
+            Ok(())
+        })
+    }
+
+    fn command(&self, operation: &str) -> Result<std::process::Command> {
+        let line = format!("scpctl volume {operation} --wait --timeout 90 --output json")
+            .replace('N', &self.round.to_string());
+        self.city.command("n1", &line.split(' ').collect::<Vec<_>>())
+    }
+
+    fn volume(&self, operation: &str) -> Result<String> {
+        scp_servers::output(&mut self.command(operation)?)
+    }
+
+    fn interrupt(&mut self, operation: &str, (part, step): (Part, usize)) -> Result<()> {
+        let mut steps = Steps::follow(self.city)?;
+        let mut typed = self.command(operation)?.stdin(Stdio::null()).stdout(Stdio::null()).spawn()?;
+        let mut active_at = now();
+        while steps.on.len() <= step && active_at.elapsed() < QUIET {
+            if steps.read()? || typed.try_wait()?.is_none() {
+                active_at = now();
+            }
+            pause(Duration::from_millis(1));
+        }
+        if let Some(server) = steps.on.get(step) {
+            let server = if part == Part::Head { self.ledger.home } else { server };
+            self.kill(server, part)?;
+            progress!("volume {operation}: {part:?} on {server} killed at step {step}");
+        }
+        // A snapshot is read through these processes. If it breaks off it says so, and is typed again.
+        if !typed.wait()?.success() {
+            ensure!(operation.starts_with("snapshot"), "the command failed");
+            let name = format!("snapshot{}", self.round);
+            retry(|| self.city.scpctl("n1", &["image", "show", &name]).or_else(|_| self.volume(operation)))?;
+        }
+        Ok(())
+    }
+
+    fn kill(&mut self, server: &str, part: Part) -> Result<()> {
+        self.kills += 1;
+        if part != Part::Scpd {
+            return self.city.servers.get(server)?.kill(part).map(drop);
+        }
+        self.city.end_scpd(server, "KILL")?;
+        self.city.start_scpd(server)
+    }
+
+    /// The guest goes on, every copy has what it should, and the volume takes a write.
+    fn verify(&mut self, operation: &str) -> Result<()> {
+        self.ledger.records.wait_for(2)?;
+        retry(|| self.whole("ledger"))?;
+        match operation.split(' ').next() {
+            Some("snapshot") => self.in_snapshot = self.pattern,
+            Some("revert") => self.pattern = self.in_snapshot,
+            _ => {}
+        }
+        let (id, volume) = retry(|| self.whole("dataN"))?;
+        if volume["vm"].is_null() {
+            return Ok(());
+        }
+        for copy in retry(|| self.read_copies("dataN", (0, PATTERN_BYTES)))? {
+            ensure!(copy == vec![self.pattern; PATTERN_BYTES as usize], "a copy lacks what was written");
+        }
+        self.pattern += 1;
+        let head = format!("nbd+unix:///disk?socket=/run/scp/volumes/{id}/guest.sock");
+        let write = format!("write -P {} 0 {PATTERN_BYTES}", self.pattern);
+        let words = ["timeout", "30", "qemu-io", "-f", "raw", "-c", &write, &head];
+        retry(|| run(&mut self.city.command(self.ledger.home, &words)?))
+    }
+
+    /// The volume with its id, if it has exactly the copies that it should, all current.
+    fn whole(&self, name: &str) -> Result<(String, Value)> {
+        let volume: Value = serde_json::from_str(&self.volume(&format!("show {name}"))?)?;
+        let copies = volume["replicas"].as_array().context("a volume has copies")?;
+        let are_current = copies.iter().all(|copy| copy["in_sync"] == true && copy["up"] == true);
+        ensure!(are_current && volume["wanted_replicas"] == copies.len(), "it is not whole: {volume}");
+        Ok((volume["id"].as_str().context("a volume has an id")?.to_owned(), volume))
+    }
+
+    fn read_copies(&self, name: &str, area: (u64, u64)) -> Result<Vec<Vec<u8>>> {
+        let (id, volume) = self.whole(name)?;
+        let copies = volume["replicas"].as_array().context("a volume has copies")?;
+        let servers = self.city.servers.servers.iter();
+        let holders = servers.filter(|server| copies.iter().any(|copy| copy["node"]["name"] == server.name));
+        holders.map(|server| read_copy(server, &id, area)).collect()
+    }
+}
+
+/// Steps as the servers' logs show them.
+struct Steps {
+    logs: Vec<(&'static str, fs::File)>,
+    /// On which server each was.
+    on: Vec<&'static str>,
+}
+
+impl Steps {
+    fn follow(city: &City) -> Result<Self> {
+        let mut logs = Vec::new();
+        for server in SERVERS {
+            let mut log = fs::File::open(city.servers.run.dir.join(server).join("scpd.log"))?;
+            log.seek(SeekFrom::End(0))?;
+            logs.push((server, log));
+        }
+        Ok(Self { logs, on: Vec::new() })
+    }
+
+    /// Whether there are new ones.
+    fn read(&mut self) -> Result<bool> {
+        let before = self.on.len();
+        for (server, log) in &mut self.logs {
+            let mut text = String::new();
+            log.read_to_string(&mut text)?;
+            let steps =
+                text.lines().filter(|line| line.contains("carrying out") || line.contains("carried out"));
+            self.on.extend(steps.map(|_| *server));
+        }
+        Ok(self.on.len() > before)
+    }
+}

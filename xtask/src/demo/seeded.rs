@@ -1,0 +1,81 @@
+//! `cargo xtask mutants demo`: the demo's figures about volumes and databases are measured, for each goes wrong with a seeded bug.
+
+use anyhow::{Result, ensure};
+use scp_servers::Options;
+
+use super::{
+    City, database,
+    timeline::{Measures, Timeline},
+    volume,
+};
+use crate::{
+    cargo, guest,
+    packages::{self, Step},
+    progress,
+};
+
+/// Each figure, and the bug that has to spoil it.
+const FIGURES: [(&str, &str); 14] = [
+    ("volume_acked_records", "lost-copy-awaited"),
+    ("volume_lost_records", "missing-forgotten"),
+    ("old_epoch_writes", "old-head-served"),
+    ("replica_pause_s", "silent-server-awaited"),
+    ("vm_restarted_s", "death-noticed-late"),
+    ("pg_create_s", "copy-begins-late"),
+    ("pg_acked_rows", "primary-never-replaced"),
+    ("pg_lost_rows", "replicas-not-awaited"),
+    ("pg_doubled_rows", "row-repeated"),
+    ("pg_failover_s", "death-noticed-late"),
+    ("mysql_acked_rows", "primary-never-replaced"),
+    ("mysql_lost_rows", "replicas-not-awaited"),
+    ("mysql_doubled_rows", "row-repeated"),
+    ("mysql_failover_s", "death-noticed-late"),
+];
+
+/// Plays the named figures, or all, each on a new city.
+pub fn check(names: &[String]) -> Result<()> {
+    let known = FIGURES.map(|(figure, _)| figure);
+    for name in names {
+        ensure!(
+            known.contains(&name.as_str()),
+            "{name:?} is no such figure; there are: {}",
+            known.join(", ")
+        );
+    }
+    packages::install(&[Step::Build, Step::Servers])?;
+    let (binaries, guest) =
+        (cargo::build_binaries_with(&["--features", "scp-node/mutations"])?, guest::image()?);
+    let mut unchanged = Vec::new();
+    for (figure, bug) in
+        FIGURES.into_iter().filter(|(figure, _)| names.is_empty() || names.iter().any(|it| it == figure))
+    {
+        progress!("=== {figure} with {bug}");
+        let mut city = City::build(&binaries, &guest, &Options::default())?;
+        city.seed_bug(bug)?;
+        let mut measures = Measures::default();
+        if let Err(error) = measure(&mut city, figure, &mut measures) {
+            progress!("the demo stops here: {error:#}");
+        }
+        city.servers.end()?;
+        match measures.missed(figure) {
+            Some(value) => println!("{figure:<22} {value:>8}  with {bug}"),
+            None => unchanged.push(figure),
+        }
+    }
+    ensure!(unchanged.is_empty(), "these do not show their seeded bug: {}", unchanged.join(", "));
+    Ok(())
+}
+
+/// The part of the demo in which the figure is measured.
+fn measure(city: &mut City, figure: &str, measures: &mut Measures) -> Result<()> {
+    let timeline = &mut Timeline::begin();
+    super::found(city, timeline, measures)?;
+    super::supply(city, timeline)?;
+    let engine = match figure.split('_').next() {
+        Some("pg") => ("postgres", &mut measures.postgres),
+        Some("mysql") => ("mysql", &mut measures.mysql),
+        _ => return volume::lose_servers(city, timeline, measures),
+    };
+    database::create_guests(city)?;
+    database::lose_primary(city, timeline, engine).map(drop)
+}

@@ -67,7 +67,7 @@ impl Round<'_> {
             Some(HeadRun::Lost) => self.tell(Report::HeadLost { volume: id, epoch }),
             Some(HeadRun::Closed) => self.tell(Report::HeadClosed { volume: id, epoch }),
             Some(HeadRun::Running(sync)) if sync.revision == status.revision => {
-                if !is_known(sync, status) && !scp_mutant::on("lost-copy-awaited") {
+                if !is_known(sync, status) && (sync.lost.is_empty() || !scp_mutant::on("lost-copy-awaited")) {
                     let HeadSync { revision, lost, level, .. } = sync.clone();
                     self.tell(Report::VolumeSync { volume: id, epoch, revision, lost, level });
                 }

@@ -63,7 +63,7 @@ mod tests {
         let member = data.path().join("databases/shop/7");
         std::fs::create_dir_all(&member).unwrap();
         crate::place::Note { version: version.into(), ..Default::default() }.write(&member).unwrap();
-        let mut check = std::process::Command::new("sh");
+        let mut check = Command::new("sh");
         check.args(["-c", r#"echo "$0" | ../debian/check-engines"#, line]);
         check.env("SCPD_FLAGS", format!("--zone cellar --data-dir {}", data.path().display()));
         check.output().unwrap().status.success()

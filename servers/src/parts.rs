@@ -57,6 +57,11 @@ impl Server {
         Ok(pids.filter(|pid| kill_process(*pid, signal).is_ok()).count())
     }
 
+    /// The same with SIGCONT.
+    pub fn wake(&self, part: Part) -> Result<usize> {
+        self.signal(part, Signal::CONT)
+    }
+
     /// The same with SIGKILL.
     pub fn kill(&self, part: Part) -> Result<usize> {
         self.signal(part, Signal::KILL)

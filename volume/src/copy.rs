@@ -69,9 +69,6 @@ impl Turn {
 }
 
 fn export(epoch: Epoch) -> String {
-    if scp_mutant::on("old-head-served") {
-        return NODE.into();
-    }
     epoch.0.to_string()
 }
 
@@ -100,6 +97,9 @@ pub(crate) async fn cut_off(paths: &Paths, volume: ResourceId, monitor: &mut Mon
     match fs::remove_file(paths.running(volume).join("serves")) {
         Err(error) if error.kind() != io::ErrorKind::NotFound => return Err(error),
         Ok(()) | Err(_) => {}
+    }
+    if scp_mutant::on("old-head-served") {
+        return Ok(());
     }
     end_exports(monitor, HEAD).await
 }
@@ -381,7 +381,7 @@ pub fn export_of(epoch: Epoch) -> String {
 
 /// Whether a head may write to the copy here.
 pub fn admits(paths: &Paths, volume: ResourceId, head: (NodeId, Epoch)) -> bool {
-    served(paths, volume) == Some(Serves { node: head.0, epoch: head.1 }) || scp_mutant::on("old-head-served")
+    served(paths, volume) == Some(Serves { node: head.0, epoch: head.1 })
 }
 
 #[cfg(test)]

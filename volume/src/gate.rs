@@ -248,6 +248,9 @@ impl Gate {
 
     /// Whatever the head sent before, on another connection, is carried out or dropped when this returns.
     async fn admit(&self, volume: ResourceId, head: (NodeId, Epoch)) -> io::Result<()> {
+        if scp_mutant::on("old-head-served") {
+            return Ok(());
+        }
         let paths = &self.config.paths;
         self.check(volume, head)?;
         if let Some(before) = self.passing().remove(&volume) {

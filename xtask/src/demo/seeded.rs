@@ -59,7 +59,10 @@ pub fn check(names: &[String]) -> Result<()> {
         city.servers.end()?;
         match measures.missed(figure) {
             Some(value) => println!("{figure:<22} {value:>8}  with {bug}"),
-            None => unchanged.push(figure),
+            None => {
+                progress!("all that was measured: {measures:?}");
+                unchanged.push(figure);
+            }
         }
     }
     ensure!(unchanged.is_empty(), "these do not show their seeded bug: {}", unchanged.join(", "));

@@ -12,8 +12,8 @@ use std::{fs, time::Duration};
 
 use anyhow::{Context, Result, bail};
 use scp_servers::{
-    pause,
-    records::{RECORDER, RecordWatch},
+    Part, pause,
+    records::{AREA, RECORDER, RecordWatch, read_copy},
     wait_until,
 };
 use serde_json::Value;
@@ -29,7 +29,7 @@ use super::{
 /// Records before the first server dies, between the two, and after.
 const RECORDS: [usize; 3] = [450, 200, 450];
 /// How long the old server is given to write something.
-const AWAKE: Duration = Duration::from_secs(8);
+const AWAKE: Duration = Duration::from_secs(5);
 
 /// The VM that writes records.
 pub(super) struct Ledger {
@@ -178,24 +178,36 @@ fn lose_the_server(
 
 /// The old server goes on where it stood. Its guest does not know that it has a successor.
 fn wake(city: &mut City, timeline: &mut Timeline, home: &'static str) -> Result<()> {
+    // First: the kernel hangs up on stopped processes whose parent ends.
+    for part in [Part::Copy, Part::Gate, Part::Head] {
+        city.servers.get(home)?.wake(part)?;
+    }
+    // scpd would end the guest at once. Without it, nothing but the copies' refusal stands in the way.
+    city.end_scpd(home, "KILL")?;
     city.servers.get(home)?.set_frozen(false)?;
     timeline.reached(format!("{home} wakes, its old guest too"));
     pause(AWAKE);
-    Ok(())
+    if city.servers.get(home)?.pids_of(Part::Head)?.is_empty() {
+        bail!("the old head has ended, so nobody tried to write");
+    }
+    city.start_scpd(home)?;
+    let is_back = || (city.ask(home, &["node", "show", home]).ok()?["phase"] == "up").then_some(());
+    wait_until(SOON, is_back).with_context(|| format!("{home} does not come back"))
 }
 
 /// What is on the disk, and what the guests were told.
 fn audit(
-    city: &City,
+    city: &mut City,
     (timeline, measures): (&mut Timeline, &mut Measures),
     (records, witness): (&RecordWatch, &str),
 ) -> Result<()> {
     let acknowledged = records.acknowledged();
-    let dump = "dd if=/dev/vda bs=512 skip=1000000 count=20000 2>/dev/null | tr -d '\\000'";
-    let said =
-        wait_until(SOON, || city.scpctl(witness, &["vm", "ssh", "-i", "me.key", "root@ledger", dump]).ok());
-    let said = said.context("nobody can log in at ledger")?;
-    let (damage, count) = (acknowledged.compare(said.as_bytes()), acknowledged.records.len());
+    // Not through the guest, which would answer from its own memory.
+    let volume = city.ask(witness, &["volume", "show", "ledger"])?;
+    let id = volume["id"].as_str().context("volume show told no id")?;
+    let server = city.servers.get(witness)?;
+    let disk = wait_until(SOON, || read_copy(server, id, AREA).ok()).context("the copy cannot be read")?;
+    let (damage, count) = (acknowledged.compare(&disk), acknowledged.records.len());
     measures.volume_acked_records = Some(count as u64);
     measures.volume_lost_records = Some(damage.lost);
     measures.old_epoch_writes = Some(damage.late);

@@ -32,7 +32,7 @@ async fn change(city: &City, thing: &str, (tag, body): (Option<&str>, Value)) ->
 #[tokio::test]
 async fn whatever_has_a_name_can_be_labelled_and_found_by_it() {
     let (city, things) = with_things().await;
-    for thing in things {
+    for thing in things.into_iter().chain(["users/member", "flavors/small", "departments/default"]) {
         let labels = json!({ "labels": { "team": "water", "env": " Old Town " } });
         let labelled = change(&city, thing, (None, labels)).await.ok();
         assert_eq!(labelled["labels"], json!({ "team": "water", "env": "Old Town" }), "{thing}");
@@ -65,8 +65,10 @@ async fn things_are_made_with_labels_and_labelled_by_those_who_may_change_them()
         let ask = city.by("reader", Method::PATCH, &format!("/v1/{thing}"));
         ask.json(json!({ "labels": labels })).send().await.problem("forbidden");
     }
-    let ask = city.by("member", Method::PATCH, "/v1/nodes/n1").json(json!({ "labels": labels }));
-    assert_eq!(ask.send().await.status, 403);
+    for thing in ["nodes/n1", "users/member", "flavors/small", "departments/default"] {
+        let ask = city.by("member", Method::PATCH, &format!("/v1/{thing}")).json(json!({ "labels": labels }));
+        assert_eq!(ask.send().await.status, 403, "{thing}");
+    }
 
     // A floating address that is only labelled goes on leading to its VM.
     city.post("member", "/v1/floating-ips", json!({ "name": "front", "vm": "db" })).await.ok();

@@ -4,6 +4,7 @@ use scp_client::v1;
 
 use crate::{
     app::App,
+    commands::label,
     error::Result,
     output::{fields, table},
 };
@@ -13,7 +14,9 @@ use crate::{
 pub enum Command {
     /// All departments
     #[command(visible_alias = "ls")]
-    List,
+    List(label::Filter),
+    /// Set labels of a department, or take them away: team=water owner=
+    Label(label::Set),
     /// Everything about a department
     #[command(visible_aliases = ["get", "info"])]
     Show {
@@ -39,9 +42,14 @@ pub enum Command {
 pub async fn run(command: &Command, app: &App) -> Result<()> {
     let client = app.client().await?;
     match command {
-        Command::List => {
+        Command::Label(order) => label::set(app, ("departments", None), order, show).await,
+        Command::List(label) => {
             let departments = app
-                .all(v1::ListQuery::default(), |query| client.list_departments(query), |it| &it.name)
+                .all(
+                    label.of(v1::ListQuery::default()),
+                    |query| client.list_departments(query),
+                    |it| &it.name,
+                )
                 .await?;
             app.out.data(&departments, |departments| {
                 table(
@@ -65,5 +73,6 @@ pub async fn run(command: &Command, app: &App) -> Result<()> {
 }
 
 fn show(it: &v1::Department) -> String {
-    fields([("name", it.name.clone()), ("id", it.id.clone()), ("created", it.created_at.to_string())])
+    let about = [("name", it.name.clone()), ("id", it.id.clone()), ("created", it.created_at.to_string())];
+    fields(about.into_iter().chain(label::row(&it.labels)))
 }

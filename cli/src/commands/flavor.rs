@@ -4,6 +4,7 @@ use scp_client::v1;
 
 use crate::{
     app::App,
+    commands::label,
     error::Result,
     output::{fields, mib, table},
     quantity,
@@ -18,7 +19,9 @@ use crate::{
 pub enum Command {
     /// All flavors
     #[command(visible_alias = "ls")]
-    List,
+    List(label::Filter),
+    /// Set labels of a flavor, or take them away: team=water owner=
+    Label(label::Set),
     /// Everything about a flavor
     #[command(visible_aliases = ["get", "info"])]
     Show {
@@ -56,9 +59,11 @@ pub enum Command {
 pub async fn run(command: &Command, app: &App) -> Result<()> {
     let client = app.client().await?;
     match command {
-        Command::List => {
-            let flavors =
-                app.all(v1::ListQuery::default(), |query| client.list_flavors(query), |it| &it.name).await?;
+        Command::Label(order) => label::set(app, ("flavors", None), order, show).await,
+        Command::List(label) => {
+            let flavors = app
+                .all(label.of(v1::ListQuery::default()), |query| client.list_flavors(query), |it| &it.name)
+                .await?;
             app.out.data(&flavors, |flavors| rows(flavors))
         }
         Command::Show { name } => {
@@ -101,7 +106,7 @@ fn rows(flavors: &[v1::Flavor]) -> String {
 }
 
 fn show(it: &v1::Flavor) -> String {
-    fields([
+    let about = [
         ("name", it.name.clone()),
         ("id", it.id.clone()),
         ("vcpus", it.resources.vcpus.to_string()),
@@ -109,5 +114,6 @@ fn show(it: &v1::Flavor) -> String {
         ("disk", mib(it.resources.disk_mib)),
         ("nested", if it.nested_virtualisation { "yes" } else { "no" }.into()),
         ("created", it.created_at.to_string()),
-    ])
+    ];
+    fields(about.into_iter().chain(label::row(&it.labels)))
 }

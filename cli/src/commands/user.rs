@@ -7,6 +7,7 @@ use scp_client::v1;
 
 use crate::{
     app::App,
+    commands::label,
     error::{CliError, Result},
     output::{Out, fields, table},
     terminal,
@@ -24,7 +25,9 @@ use crate::{
 pub enum Command {
     /// All users
     #[command(visible_alias = "ls")]
-    List,
+    List(label::Filter),
+    /// Set labels of a user, or take them away: team=water owner=
+    Label(label::Set),
     /// Everything about a user
     #[command(visible_aliases = ["get", "info"])]
     Show(Name),
@@ -158,10 +161,12 @@ fn grant(text: &str) -> std::result::Result<v1::Grant, String> {
 
 pub async fn run(command: &Command, app: &App) -> Result<()> {
     match command {
-        Command::List => {
+        Command::Label(order) => label::set(app, ("users", None), order, show).await,
+        Command::List(label) => {
             let client = app.client().await?;
-            let users =
-                app.all(v1::ListQuery::default(), |query| client.list_users(query), |it| &it.name).await?;
+            let users = app
+                .all(label.of(v1::ListQuery::default()), |query| client.list_users(query), |it| &it.name)
+                .await?;
             app.out.data(&users, |users| rows(users))
         }
         Command::Show(Name { name }) => app.out.data(&app.client().await?.get_user(name).await?, show),
@@ -311,14 +316,15 @@ fn rows(users: &[v1::User]) -> String {
 fn show(it: &v1::User) -> String {
     let grants =
         it.grants.iter().map(|grant| format!("{} in {}", project_role_name(grant.role), grant.project));
-    fields([
+    let about = [
         ("name", it.name.clone()),
         ("id", it.id.clone()),
         ("city roles", city_roles(it)),
         ("grants", grants.collect::<Vec<_>>().join("\n")),
         ("enabled", if it.enabled { "yes" } else { "no" }.into()),
         ("created", it.created_at.to_string()),
-    ])
+    ];
+    fields(about.into_iter().chain(label::row(&it.labels)))
 }
 
 #[cfg(test)]

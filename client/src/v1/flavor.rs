@@ -1,5 +1,7 @@
 //! Flavors: named sizes.
 
+use std::collections::BTreeMap;
+
 use serde::{Deserialize, Serialize};
 use utoipa::ToSchema;
 
@@ -13,6 +15,9 @@ pub struct Flavor {
     /// Whether VMs made with it can run virtual machines themselves.
     #[serde(default)]
     pub nested_virtualisation: bool,
+    /// By what users sort it.
+    #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
+    pub labels: BTreeMap<String, String>,
     pub created_at: Time,
 }
 

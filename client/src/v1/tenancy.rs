@@ -11,6 +11,9 @@ use super::{Reference, Resources, Time};
 pub struct Department {
     pub id: String,
     pub name: String,
+    /// By what users sort it.
+    #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
+    pub labels: BTreeMap<String, String>,
     pub created_at: Time,
 }
 

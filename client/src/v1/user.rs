@@ -1,5 +1,7 @@
 //! Users and what they may do.
 
+use std::collections::BTreeMap;
+
 use serde::{Deserialize, Serialize};
 use utoipa::ToSchema;
 
@@ -61,6 +63,9 @@ pub struct User {
     pub city_roles: Vec<CityRole>,
     pub grants: Vec<Grant>,
     pub enabled: bool,
+    /// By what users sort it.
+    #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
+    pub labels: BTreeMap<String, String>,
     pub created_at: Time,
 }
 
@@ -89,6 +94,9 @@ pub struct UserUpdate {
     /// Refuse every access token signed until now.
     #[serde(default)]
     pub revoke_tokens: bool,
+    /// Those that are not named stay. `null` takes one away.
+    #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
+    pub labels: BTreeMap<String, Option<String>>,
 }
 
 /// A new password; every access token signed until now is refused from then on.

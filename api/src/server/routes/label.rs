@@ -105,3 +105,39 @@ pub(crate) async fn server(
     set(&mut call, Subject::Node(id), &body).await?;
     node::shown(&call, id)
 }
+
+/// Set labels of a flavor, or take them away.
+#[utoipa::path(patch, path = "/v1/flavors/{flavor}", tag = "flavors", request_body = v1::LabelsChange,
+    operation_id = "label_flavor", params(("flavor", description = "id or name")),
+    responses(
+        (status = 200, body = v1::Flavor),
+        (status = "default", body = Problem, content_type = "application/problem+json")))]
+pub(crate) async fn flavor(
+    mut call: Call,
+    Path(flavor): Path<String>,
+    Body(body): Body<v1::LabelsChange>,
+) -> Answer {
+    call.may(Action::FlavorManage, Scope::City)?;
+    let id = call.state.find_flavor(&flavor).ok_or_else(|| Problem::not_found("flavor", &flavor))?.id;
+    set(&mut call, Subject::Flavor(id), &body).await?;
+    let flavor = call.made(call.state.flavors.get(&id))?;
+    call.one(Subject::Flavor(id), &view::flavor(&call.state, flavor))
+}
+
+/// Set labels of a department, or take them away.
+#[utoipa::path(patch, path = "/v1/departments/{department}", tag = "tenancy", request_body = v1::LabelsChange,
+    operation_id = "label_department", params(("department", description = "id or name")),
+    responses(
+        (status = 200, body = v1::Department),
+        (status = "default", body = Problem, content_type = "application/problem+json")))]
+pub(crate) async fn department(
+    mut call: Call,
+    Path(department): Path<String>,
+    Body(body): Body<v1::LabelsChange>,
+) -> Answer {
+    call.may(Action::DepartmentManage, Scope::City)?;
+    let id = call.find_department(&department)?.id;
+    set(&mut call, Subject::Department(id), &body).await?;
+    let department = call.made(call.state.departments.get(&id))?;
+    call.one(Subject::Department(id), &view::department(&call.state, department))
+}

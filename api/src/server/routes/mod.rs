@@ -72,7 +72,7 @@ fn city() -> OpenApiRouter<Server> {
 fn tenancy() -> OpenApiRouter<Server> {
     OpenApiRouter::new()
         .routes(routes!(project::list_departments, project::create_department))
-        .routes(routes!(project::show_department, project::delete_department))
+        .routes(routes!(project::show_department, project::delete_department, label::department))
         .routes(routes!(project::list, project::create))
         .routes(routes!(project::show, project::delete, label::project))
         .routes(routes!(project::show_quota, project::set_quota))
@@ -98,7 +98,7 @@ fn compute() -> OpenApiRouter<Server> {
         .routes(routes!(keypair::list, keypair::create))
         .routes(routes!(keypair::show, keypair::delete, label::keypair))
         .routes(routes!(flavor::list, flavor::create))
-        .routes(routes!(flavor::show, flavor::delete))
+        .routes(routes!(flavor::show, flavor::delete, label::flavor))
         .routes(routes!(image::list))
         .routes(routes!(pull::piece))
         .routes(routes!(image::show, image::upload, image::delete, label::image))

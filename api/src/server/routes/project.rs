@@ -28,7 +28,7 @@ pub(crate) async fn list_departments(call: Call, Params(query): Params<v1::ListQ
     call.may(Action::DepartmentRead, Scope::City)?;
     let filter: Filter<DepartmentId, NoPhase> = Filter::new(&call, &query, ByProject::No)?;
     let keep = |it: &Department| filter.keeps(Subject::Department(it.id), &it.name, None);
-    call.ok(&filter.page(&call.state.departments, keep, view::department))
+    call.ok(&filter.page(&call.state.departments, keep, |it| view::department(&call.state, it)))
 }
 
 /// One department.
@@ -40,7 +40,7 @@ pub(crate) async fn list_departments(call: Call, Params(query): Params<v1::ListQ
 pub(crate) async fn show_department(call: Call, Path(department): Path<String>) -> Answer {
     call.may(Action::DepartmentRead, Scope::City)?;
     let department = call.find_department(&department)?;
-    call.one(Subject::Department(department.id), &view::department(department))
+    call.one(Subject::Department(department.id), &view::department(&call.state, department))
 }
 
 /// A new department.
@@ -56,7 +56,7 @@ pub(crate) async fn create_department(mut call: Call, Body(body): Body<v1::Depar
     invalid.finish()?;
     let id = valid(id);
     call.commit(Command::CreateDepartment(CreateDepartment { id, name: valid(name) })).await?;
-    call.created(&view::department(call.made(call.state.departments.get(&id))?))
+    call.created(&view::department(&call.state, call.made(call.state.departments.get(&id))?))
 }
 
 /// Delete a department that has no projects.

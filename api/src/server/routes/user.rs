@@ -20,6 +20,7 @@ use crate::{
         body::{Body, Params},
         call::{Answer, Call},
         invalid::{Invalid, valid},
+        labels,
         page::{ByProject, Filter, NoPhase},
         view,
     },
@@ -36,9 +37,10 @@ fn find<'a>(call: &'a Call, text: &str) -> Result<&'a User, Problem> {
 /// As much of a user as the asker may see: a project's manager sees who the user is, and their role there.
 fn shown(call: &Call, id: UserId) -> Answer {
     let user = call.made(call.state.users.get(&id))?;
-    let mut view = view::user(user);
+    let mut view = view::user(&call.state, user);
     if !call.allowed(Action::UserRead, Scope::User(id)) {
         view.city_roles.clear();
+        view.labels.clear();
         view.grants.retain(|grant| {
             let project: Result<ProjectId, _> = grant.project.parse();
             project.is_ok_and(|project| call.allowed(Action::GrantManage, Scope::Project(project)))
@@ -91,7 +93,7 @@ pub(crate) async fn list(call: Call, Params(query): Params<v1::ListQuery>) -> An
     call.ok(&filter.page(
         &call.state.users,
         |user| filter.keeps(Subject::User(user.id), &user.name, None),
-        view::user,
+        |user| view::user(&call.state, user),
     ))
 }
 
@@ -129,10 +131,10 @@ pub(crate) async fn create(mut call: Call, Body(body): Body<v1::UserCreate>) -> 
     let city_roles = city_roles(&body.city_roles);
     let command = CreateUser { id, name: valid(name), password_hash, city_roles, grants };
     call.commit(Command::CreateUser(command)).await?;
-    call.created(&view::user(call.made(call.state.users.get(&id))?))
+    call.created(&view::user(&call.state, call.made(call.state.users.get(&id))?))
 }
 
-/// Change a user's city roles, enable or disable them, or end their access tokens. What is not given
+/// Change a user's city roles or labels, enable or disable them, or end their access tokens. What is not given
 /// stays.
 #[utoipa::path(patch, path = "/v1/users/{user}", tag = "users", request_body = v1::UserUpdate,
     params(("user", description = "id or name")),
@@ -145,10 +147,13 @@ pub(crate) async fn update(
     Body(body): Body<v1::UserUpdate>,
 ) -> Answer {
     let id = find(&call, &user)?.id;
-    if body.city_roles.is_some() || body.enabled.is_some() {
+    if body.city_roles.is_some() || body.enabled.is_some() || !body.labels.is_empty() {
         call.may(Action::UserManage, Scope::City)?;
     }
     call.may(Action::TokensRevoke, Scope::User(id))?;
+    let mut invalid = Invalid::default();
+    call.labels = labels::changes(&body.labels, &mut invalid);
+    invalid.finish()?;
     let command = UpdateUser {
         city_roles: body.city_roles.as_deref().map(city_roles),
         enabled: body.enabled,

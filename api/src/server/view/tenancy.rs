@@ -11,10 +11,11 @@ use scp_state::State;
 use super::{labels_of, node_reference, project_reference, resources};
 use crate::{server::fingerprint, v1};
 
-pub(crate) fn department(department: &Department) -> v1::Department {
+pub(crate) fn department(state: &State, department: &Department) -> v1::Department {
     v1::Department {
         id: department.id.to_string(),
         name: department.name.to_string(),
+        labels: labels_of(state, Subject::Department(department.id)),
         created_at: department.created_at.into(),
     }
 }
@@ -83,7 +84,7 @@ pub(crate) fn grants(user: &User) -> (Vec<v1::CityRole>, Vec<v1::Grant>) {
     (user.city_roles.iter().copied().map(city_role).collect(), user.grants.iter().map(grant).collect())
 }
 
-pub(crate) fn user(user: &User) -> v1::User {
+pub(crate) fn user(state: &State, user: &User) -> v1::User {
     let (city_roles, grants) = grants(user);
     v1::User {
         id: user.id.to_string(),
@@ -91,6 +92,7 @@ pub(crate) fn user(user: &User) -> v1::User {
         city_roles,
         grants,
         enabled: user.enabled,
+        labels: labels_of(state, Subject::User(user.id)),
         created_at: user.created_at.into(),
     }
 }
@@ -128,6 +130,7 @@ pub(crate) fn flavor(state: &State, flavor: &Flavor) -> v1::Flavor {
         name: flavor.name.to_string(),
         resources: resources(flavor.resources),
         nested_virtualisation: state.nesting.contains(&Subject::Flavor(flavor.id)),
+        labels: labels_of(state, Subject::Flavor(flavor.id)),
         created_at: flavor.created_at.into(),
     }
 }

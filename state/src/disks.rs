@@ -108,6 +108,13 @@ impl State {
         self.rooms_on(node).map_or_else(|| self.free(node).disk_mib, |rooms| rooms.system_mib)
     }
 
+    /// What is free on one disk of a node; none: on its system disk.
+    pub(crate) fn free_on(&self, node: &Node, disk: Option<DiskId>) -> u64 {
+        let Some(id) = disk else { return self.free_on_system(node) };
+        let offered = self.disks.get(&(node.id, id)).map_or(0, |disk| self.offered_on(disk));
+        offered.saturating_sub(self.promised_on(node.id, id))
+    }
+
     /// On which disk of a node a copy is made; none: on its system disk.
     pub(crate) fn disk_for(&self, node: NodeId, size_mib: u64) -> Option<DiskId> {
         self.rooms_on(self.nodes.get(&node)?)?.choose(size_mib)

@@ -122,15 +122,6 @@ impl Change<'_> {
         if volume.size_mib >= size_mib {
             return Ok(());
         }
-        let growth = Resources { disk_mib: size_mib - volume.size_mib, ..Resources::default() };
-        let copies = self.state.volumes.get(&id).into_iter().flat_map(|status| status.replicas.keys());
-        let lacks = copies.filter_map(|node| self.state.nodes.get(node)).find_map(|node| {
-            let obstacle = feasibility::shortage(growth, feasibility::Room::of(self.state, node))?;
-            Some(format!("{} {obstacle}", node.profile.name))
-        });
-        if let Some(why) = lacks {
-            return Err(Rejection::NoRoom { what: format!("the disk of vm {}", vm.spec.name), why });
-        }
         let before = Spec::Volume(volume);
         let draft = Draft { id, project: Some(vm.spec.project), before: Some(&before) };
         let spec = resources::complete(self.state, &draft, Spec::Volume(Volume { size_mib, ..volume }))?;

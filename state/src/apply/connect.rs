@@ -3,7 +3,8 @@
 //! ```text
 //!   project's first VM ─▶ network, subnets, router with a way out, security group: all named `default`
 //!   each VM            ─▶ a port, named as the VM; on request a group of its own and a floating address
-//!   VM deleted         ─▶ what was made for it goes; ports and volumes that somebody made by hand stay, without a VM
+//!   VM deleted         ─▶ what was made for it goes; ports and volumes that somebody made by hand stay, without a VM;
+//!                         so does its floating address, unless that still leads to this VM alone
 //! ```
 //! Ids follow from those of the VM and the project, so that every node makes the same.
 
@@ -234,6 +235,12 @@ impl Change<'_> {
         let mut made = self.made_for(vm);
         // Who uses others goes first: kinds are listed after those that they use.
         made.sort_by_key(|key| std::cmp::Reverse(key.kind));
+        let (kept, made): (Vec<_>, Vec<_>) = made.into_iter().partition(|key| self.outlives(*key, vm));
+        for key in kept {
+            let resource = self.state.resources.get_mut(&key).expect(INDEXED);
+            Arc::make_mut(resource).made_for = None;
+            self.state.derived.resources.made_for.remove(&(vm, key));
+        }
         for key in made {
             self.release(key);
             self.drop_resource(key);
@@ -250,6 +257,15 @@ impl Change<'_> {
         for (key, volume) in left {
             self.respec(key, Spec::Volume(Volume { vm: None, ..volume }));
         }
+    }
+
+    /// Whether it is a floating address that was taken from the VM, or leads to others too.
+    fn outlives(&self, key: ResourceKey, vm: VmId) -> bool {
+        let floating = self.state.resources.get(&key).and_then(|it| FloatingIp::of(&it.spec));
+        let Some(floating) = floating else { return false };
+        let ports = floating.port.into_iter().chain(floating.forwards.iter().map(|forward| forward.port));
+        let leads_to: BTreeSet<_> = ports.map(|port| self.state.spec_of::<Port>(port)?.vm).collect();
+        leads_to != BTreeSet::from([Some(vm)])
     }
 
     /// Nothing that somebody else made refers to it any more.

@@ -51,7 +51,27 @@ pub(super) fn volume(state: &State, draft: &Draft<'_>, asked: Volume) -> Result<
     }
     let disk_mib = asked.size_mib - before.map_or(0, |before| before.size_mib);
     quota_suffices(state, draft.project, Resources { disk_mib, ..Resources::default() })?;
+    has_room_to_grow(state, draft.id, disk_mib)?;
     Ok(asked)
+}
+
+/// Each copy grows on the disk where it is.
+fn has_room_to_grow(state: &State, id: ResourceId, growth_mib: u64) -> Result<(), Rejection> {
+    let copies = state.volumes.get(&id).into_iter().flat_map(|status| &status.replicas);
+    let lacks: Vec<String> = copies
+        .filter_map(|(node, replica)| {
+            let node = state.nodes.get(node)?;
+            let free = state.free_on(node, replica.disk);
+            let name = &node.profile.name;
+            (free < growth_mib).then(|| format!("the disk of its copy on {name} has {free} MiB left"))
+        })
+        .collect();
+    let volume = state.resources.get(&ResourceKey { kind: Kind::Volume, id });
+    let Some(volume) = volume.filter(|_| !lacks.is_empty()) else { return Ok(()) };
+    Err(Rejection::NoRoom {
+        what: format!("volume {}", volume.name),
+        why: format!("it would grow by {growth_mib} MiB, and {}", lacks.join(", and ")),
+    })
 }
 
 fn image_fits(state: &State, project: Option<ProjectId>, asked: &Volume) -> Result<(), Rejection> {

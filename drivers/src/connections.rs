@@ -16,6 +16,8 @@ pub struct Tap {
     pub port: ResourceId,
     /// Name of the interface.
     pub name: String,
+    /// The largest packet that fits into a tunnel between servers, in bytes.
+    pub mtu: u32,
 }
 
 #[async_trait]

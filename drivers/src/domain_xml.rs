@@ -44,8 +44,6 @@ use crate::{
 /// Name of the export that a head serves to its guest.
 pub const EXPORT: &str = "disk";
 
-/// What is left of 1,500 bytes behind a VXLAN header.
-const GUEST_MTU: &str = "1450";
 /// Disks and cards that a guest can get while it runs, beyond those that it starts with. Each port costs the guest a little
 /// of its start.
 const SPARE_PORTS: usize = 8;
@@ -221,16 +219,16 @@ fn network_cards(xml: &mut Xml, order: &EnsureVm, taps: &[Tap]) -> io::Result<()
         .cards
         .iter()
         .filter_map(|card| Some((card, tap_of(card)?)))
-        .try_for_each(|(card, tap)| network_card(xml, &mac_text(card.mac), &tap.name))
+        .try_for_each(|(card, tap)| network_card(xml, &mac_text(card.mac), (&tap.name, Some(tap.mtu))))
 }
 
-fn network_card(xml: &mut Xml, mac: &str, tap: &str) -> io::Result<()> {
+fn network_card(xml: &mut Xml, mac: &str, (tap, mtu): (&str, Option<u32>)) -> io::Result<()> {
     node(xml, "interface", &[("type", "ethernet")], |xml| {
         leaf(xml, "mac", &[("address", mac)])?;
         // It is there already, and moves behind its router once it is open.
         leaf(xml, "target", &[("dev", tap), ("managed", "no")])?;
         leaf(xml, "model", &[("type", "virtio")])?;
-        leaf(xml, "mtu", &[("size", GUEST_MTU)])
+        mtu.map_or(Ok(()), |mtu| leaf(xml, "mtu", &[("size", &mtu.to_string())]))
     })
 }
 
@@ -239,9 +237,9 @@ pub fn further_targets() -> impl Iterator<Item = String> {
     ('c'..='z').map(|letter| format!("vd{letter}"))
 }
 
-/// A network card, for a guest that runs.
-pub fn card_device(mac: &str, tap: &str) -> String {
-    device(|xml| network_card(xml, mac, tap))
+/// A network card, for a guest that runs. One that is taken away needs no MTU.
+pub fn card_device(mac: &str, tap: &str, mtu: Option<u32>) -> String {
+    device(|xml| network_card(xml, mac, (tap, mtu)))
 }
 
 /// A volume, for a guest that runs.
@@ -389,7 +387,7 @@ pub(crate) mod tests {
 
     fn built(server: Server, cards: &[Card]) -> String {
         let taps: Vec<_> =
-            cards.iter().map(|card| Tap { port: card.port, name: "p-0a1b2c".into() }).collect();
+            cards.iter().map(|card| Tap { port: card.port, name: "p-0a1b2c".into(), mtu: 1450 }).collect();
         let paths = Paths {
             base: Path::new("/var/lib/scp/vms/x/base.img"),
             overlay: Path::new("/var/lib/scp/vms/x/overlay.qcow2"),

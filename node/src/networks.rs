@@ -65,6 +65,8 @@ struct InForce {
 /// The networks of this server, whichever city it belongs to.
 pub struct TenantNetworks {
     driver: Networks,
+    /// Of guests' cards: less where servers reach each other by IPv6.
+    mtu: u32,
     /// Of the city that this server belongs to.
     published: RwLock<Option<Published>>,
     in_force: watch::Sender<InForce>,
@@ -96,10 +98,18 @@ async fn lacks(driver: &Networks) -> Option<String> {
 
 impl TenantNetworks {
     pub async fn open(config: scp_network::Config) -> Result<Self, NetworkError> {
+        let mtu = scp_network::mtu(config.own_address);
         let driver = Networks::open(config).await?;
         let missing = watch::Sender::new(lacks(&driver).await);
         let visits = Mutex::new(driver.metadata());
-        Ok(Self { driver, published: RwLock::default(), in_force: watch::Sender::default(), missing, visits })
+        Ok(Self {
+            driver,
+            mtu,
+            published: RwLock::default(),
+            in_force: watch::Sender::default(),
+            missing,
+            visits,
+        })
     }
 
     /// What this server can do, given what it could without a thought for networks: a VM that nobody can reach is of no use.
@@ -233,7 +243,10 @@ async fn tell(proposer: &Proposer, repairs: Vec<Repair>) {
 impl Connections for TenantNetworks {
     async fn taps(&self, vm: VmId) -> Result<Vec<Tap>, DriverError> {
         let ports = self.ports(&format!("looking for the network cards of VM {vm}"), vm).await?;
-        Ok(ports.iter().map(|port| Tap { port: port.id, name: scp_network::tap(port.id) }).collect())
+        Ok(ports
+            .iter()
+            .map(|port| Tap { port: port.id, name: scp_network::tap(port.id), mtu: self.mtu })
+            .collect())
     }
 
     async fn prepare_one(&self, vm: VmId, port: ResourceId) -> Result<(), DriverError> {
@@ -247,7 +260,7 @@ impl Connections for TenantNetworks {
         for port in self.ports(&doing, vm).await? {
             let prepared = self.driver.prepare(port.id).await;
             let name = prepared.map_err(|error| DriverError::retryable(&doing, error))?;
-            taps.push(Tap { port: port.id, name });
+            taps.push(Tap { port: port.id, name, mtu: self.mtu });
         }
         Ok(taps)
     }

@@ -129,7 +129,7 @@ impl Libvirt {
             let tap = taps.iter().find(|tap| tap.port == card.port);
             let tap = tap.ok_or_else(|| DriverError::retryable(doing, "its port is not there yet"))?;
             connections.prepare_one(order.vm, card.port).await?;
-            self.attach(doing, order, card_device(&mac_text(card.mac), &tap.name)).await?;
+            self.attach(doing, order, card_device(&mac_text(card.mac), &tap.name, Some(tap.mtu))).await?;
             connections.connect(order.vm).await?;
         }
         Ok(())
@@ -153,7 +153,7 @@ impl Libvirt {
             let volumes = has.volumes.iter().filter(|(id, _)| disks.iter().all(|disk| disk.volume != **id));
             let volumes = volumes.map(|(id, disk)| volume_device(&self.config.volumes, *id, &disk.target));
             let cards = has.cards.iter().filter(|(mac, _)| !cards.contains(*mac));
-            volumes.chain(cards.map(|(mac, tap)| card_device(mac, tap))).collect()
+            volumes.chain(cards.map(|(mac, tap)| card_device(mac, tap, None))).collect()
         };
         let surplus_now = surplus(&self.devices(doing, order).await?);
         if surplus_now.is_empty() {
@@ -217,7 +217,7 @@ mod tests {
         let volume = ResourceId::from_u128(7);
         let disk = volume_device(Path::new("/run/scp/volumes"), volume, "vdc");
         let disk = disk.replace("</disk>", "<alias name='virtio-disk2'/></disk>");
-        let card = card_device("52:54:00:01:02:03", "p-1");
+        let card = card_device("52:54:00:01:02:03", "p-1", Some(1450));
         let local = "<disk type='file'><source file='/x'/><target dev='vda'/></disk>";
         let found =
             devices(&format!("<domain><devices>{local}{disk}{card}</devices></domain>")).expect("it is XML");

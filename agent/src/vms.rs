@@ -197,13 +197,20 @@ impl<'a> Round<'a> {
     }
 
     fn phase(&self, here: &Here<'_>) -> (VmPhase, Option<String>) {
-        let starting = self.memory.is_in_flight(here.vm.id, |op| matches!(op, Op::EnsureVm(_)));
+        let starting =
+            self.memory.is_in_flight(here.vm.id, |op| matches!(op, Op::EnsureVm(_) | Op::RebootVm { .. }));
         let failure = self.memory.failure(OpSubject::Unit(Unit::Vm(here.vm.id))).map(str::to_owned);
         let waits_for = here.waits_for.clone();
         match here.intent {
             Intent::Rest => match here.vm.spec.power {
                 Power::Running => (VmPhase::Running, None),
-                Power::Stopped => (VmPhase::Stopped, None),
+                Power::Stopped => {
+                    let forced = here.fact.is_some_and(|fact| fact.was_forced);
+                    (
+                        VmPhase::Stopped,
+                        forced.then(|| "it did not shut down, and was switched off by force".into()),
+                    )
+                }
             },
             Intent::Refresh | Intent::Reboot => (VmPhase::Running, failure.or(waits_for)),
             Intent::Stop => (VmPhase::Stopping, failure),

@@ -124,6 +124,7 @@ fn stranger() -> Instance {
         reboots: 0,
         run: RunState::Running,
         started_at: None,
+        was_forced: false,
     };
     Instance { fact, image: None, starts: 1 }
 }

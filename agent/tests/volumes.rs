@@ -51,7 +51,15 @@ fn epoch(town: &Town, vm: VmId) -> Epoch {
 }
 
 fn guest(town: &Town, (vm, epoch): (VmId, Epoch), generation: u64) -> VmFact {
-    VmFact { vm, epoch, generation, reboots: 0, run: RunState::Running, started_at: Some(town.now) }
+    VmFact {
+        vm,
+        epoch,
+        generation,
+        reboots: 0,
+        run: RunState::Running,
+        started_at: Some(town.now),
+        was_forced: false,
+    }
 }
 
 /// Everything as the state wants it, but for `other`: its guest was last told of that generation.

@@ -77,6 +77,7 @@ impl Instance {
             reboots: self.record.reboots,
             run: self.off.map_or(RunState::Running, |off| off_state(self.record.power, off)),
             started_at: if self.off.is_none() { self.record.started_at } else { None },
+            was_forced: self.off == Some(Off::Forced),
         })
     }
 
@@ -361,7 +362,8 @@ fn press(server: &mut Server, vm: VmId) {
     if instance.off.is_none() && !instance.stubborn {
         instance.say(b"bye\r\n");
     }
-    server.end(vm, Off::InOrder);
+    let off = if instance.stubborn { Off::Forced } else { Off::InOrder };
+    server.end(vm, off);
 }
 
 fn told(server: &Server, vm: VmId) -> Vec<Fact> {

@@ -130,7 +130,9 @@ pub enum Off {
     InOrder,
     /// The start itself failed.
     StartFailed,
-    /// Its process died, its kernel panicked, someone destroyed it, or the engine does not know (the
+    /// It was switched off, by us or by someone else.
+    Forced,
+    /// Its process died, its kernel panicked, or the engine does not know (the
     /// server was restarted).
     Otherwise,
 }
@@ -140,7 +142,7 @@ pub fn off_state(power: Power, off: Off) -> RunState {
     match (power, off) {
         (Power::Stopped | Power::Rebooting, _) | (Power::Running, Off::StartFailed) => RunState::Stopped,
         (Power::Running, Off::InOrder) => RunState::Shutdown,
-        (Power::Running, Off::Otherwise) => RunState::Crashed,
+        (Power::Running, Off::Forced | Off::Otherwise) => RunState::Crashed,
     }
 }
 

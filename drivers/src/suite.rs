@@ -202,6 +202,7 @@ async fn an_obedient_guest_stops_in_order_and_starts_again(world: &mut dyn World
     start(driver, &order).await;
     let stopped = done(driver, &stop(vm, PATIENCE)).await;
     assert_eq!((stopped.run, stopped.generation, stopped.started_at), (RunState::Stopped, 2, None));
+    assert!(!stopped.was_forced);
     until_said(driver, vm, "bye").await;
     assert_eq!(done(driver, &stop(vm, PATIENCE)).await, stopped, "stopping twice is stopping once");
     assert_eq!(driver.console(vm).await.err(), Some(ConsoleError::NotRunning { vm }));
@@ -214,7 +215,7 @@ async fn a_stubborn_guest_is_forced_when_the_grace_is_over(world: &mut dyn World
     let vm = VmId::from_u128(0x105);
     start(driver, &world.order(vm, EPOCH, Guest::Stubborn)).await;
     let stopped = done(driver, &stop(vm, Duration::from_millis(500))).await;
-    assert_eq!(stopped.run, RunState::Stopped);
+    assert_eq!((stopped.run, stopped.was_forced), (RunState::Stopped, true));
     let log = driver.console_log(vm, 1 << 16).await.expect("the log is there");
     assert!(!String::from_utf8_lossy(&log).contains("bye"), "it did not go by itself");
     remove(world, driver, vm).await;

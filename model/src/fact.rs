@@ -138,6 +138,8 @@ pub struct VmFact {
     pub run: RunState,
     /// When this start of the guest began; none when it is not running.
     pub started_at: Option<Timestamp>,
+    /// It is off, and was switched off without having shut down.
+    pub was_forced: bool,
 }
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]

@@ -96,6 +96,7 @@ impl Server {
                 reboots: 0,
                 run: RunState::Stopped,
                 started_at: None,
+                was_forced: false,
             },
             image: Some(disk.image),
             starts: 0,

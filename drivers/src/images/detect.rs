@@ -34,8 +34,7 @@ const fn mark(at: usize, bytes: &'static [u8], name: &'static str, remedy: &'sta
 
 const INSTALLER: &str =
     "it is an installation medium, not a disk: take the vendor's cloud image, or install it to a disk first";
-const WEB_PAGE: &str =
-    "it is a web page: the download went wrong; fetch the image itself with `curl -fLO URL`";
+const WEB_PAGE: &str = "the download went wrong; fetch the image itself with `curl -fLO URL`";
 
 /// Order matters only where one mark could stand inside another format's file: longer marks first.
 const MARKS: &[Mark] = &[

@@ -72,6 +72,7 @@ fn state_of(state: sys::virDomainState, reason: i32) -> State {
         sys::VIR_DOMAIN_SHUTOFF => State::Off(match reason {
             sys::VIR_DOMAIN_SHUTOFF_SHUTDOWN => Off::InOrder,
             sys::VIR_DOMAIN_SHUTOFF_FAILED => Off::StartFailed,
+            sys::VIR_DOMAIN_SHUTOFF_DESTROYED => Off::Forced,
             _ => Off::Otherwise,
         }),
         sys::VIR_DOMAIN_CRASHED => State::Dead,
@@ -135,6 +136,7 @@ fn fact(name: &str, found: &Found) -> Fact {
             reboots: record.reboots,
             run: found.state.run(record.power),
             started_at: record.started_at.filter(|_| found.state.has_a_guest()),
+            was_forced: found.state == State::Off(Off::Forced),
         }),
         Err(why) => {
             let running = if found.state.is_active() { "running" } else { "off" };
@@ -305,12 +307,10 @@ mod tests {
         let off = |reason| state_of(sys::VIR_DOMAIN_SHUTOFF, reason as i32);
         assert_eq!(off(sys::VIR_DOMAIN_SHUTOFF_SHUTDOWN), State::Off(Off::InOrder));
         assert_eq!(off(sys::VIR_DOMAIN_SHUTOFF_FAILED), State::Off(Off::StartFailed));
-        for reason in [
-            sys::VIR_DOMAIN_SHUTOFF_UNKNOWN,
-            sys::VIR_DOMAIN_SHUTOFF_DESTROYED,
-            sys::VIR_DOMAIN_SHUTOFF_CRASHED,
-            sys::VIR_DOMAIN_SHUTOFF_DAEMON,
-        ] {
+        assert_eq!(off(sys::VIR_DOMAIN_SHUTOFF_DESTROYED), State::Off(Off::Forced));
+        for reason in
+            [sys::VIR_DOMAIN_SHUTOFF_UNKNOWN, sys::VIR_DOMAIN_SHUTOFF_CRASHED, sys::VIR_DOMAIN_SHUTOFF_DAEMON]
+        {
             assert_eq!(off(reason), State::Off(Off::Otherwise));
         }
         let paused = |reason| state_of(sys::VIR_DOMAIN_PAUSED, reason as i32);

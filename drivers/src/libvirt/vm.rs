@@ -248,6 +248,7 @@ impl Libvirt {
                 Some(State::Running) => tokio::time::sleep(STOP_POLL).await,
             }
         }
+        tracing::warn!(%vm, "the guest did not shut down at the power button, and is switched off");
         self.destroy(doing, vm).await
     }
 

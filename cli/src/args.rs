@@ -137,7 +137,7 @@ pub struct Global {
     pub wait: bool,
     /// How long to wait, with --wait and for a city that does not answer
     #[arg(long, global = true, value_name = "SECONDS", default_value_t = 300)]
-    #[arg(value_parser = clap::value_parser!(u64).range(1..=86_400))]
+    #[arg(value_parser = crate::quantity::timeout)]
     pub timeout: u64,
     /// No remarks and no progress on stderr
     #[arg(long, short, global = true)]

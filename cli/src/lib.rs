@@ -22,6 +22,7 @@ mod daemon;
 pub mod error;
 mod everywhere;
 mod files;
+mod habits;
 mod local;
 mod moment;
 #[cfg(test)]
@@ -62,7 +63,7 @@ use crate::{
 pub fn main() -> u8 {
     // clap ends the process itself for --help, --version and wrong usage (2).
     let matches =
-        Cli::command().try_get_matches().unwrap_or_else(|error| spoken::explain_usage(error).exit());
+        Cli::command().try_get_matches().unwrap_or_else(|error| habits::explain_usage(error).exit());
     let Cli { global, city, all_cities, command } =
         Cli::from_arg_matches(&matches).unwrap_or_else(|error| error.exit());
     let format = global.output;

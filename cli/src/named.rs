@@ -368,3 +368,20 @@ fn the_remedies_of_every_rejection_can_be_typed() {
         }
     }
 }
+
+#[test]
+fn remedies_about_resources_of_every_kind_can_be_pasted() {
+    for kind in scp_model::Kind::ALL {
+        let subject =
+            Subject::Resource(scp_model::ResourceKey { kind, id: scp_model::ResourceId::from_u128(1) });
+        for rejection in [
+            Rejection::NotFound { subject },
+            Rejection::InUse { subject, by: "vm web".into() },
+            Rejection::NameTaken { kind: kind.word().into(), name: "web".into() },
+        ] {
+            let remedy = scp_client::v1::Problem::from(rejection).remedy.unwrap();
+            let command = &remedy[remedy.find("scpctl").unwrap()..];
+            assert!(tree().clone().try_get_matches_from(command.split(' ')).is_ok(), "{remedy}");
+        }
+    }
+}

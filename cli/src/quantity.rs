@@ -103,6 +103,11 @@ pub fn seconds(text: &str) -> Result<u64, String> {
     number.checked_mul(scale).filter(|seconds| *seconds > 0).ok_or_else(teach)
 }
 
+/// Seconds to wait: a day at most.
+pub fn timeout(text: &str) -> Result<u64, String> {
+    Some(seconds(text)?).filter(|seconds| *seconds <= 86_400).ok_or_else(|| "the longest wait is 24h".into())
+}
+
 /// Percent from `150` or `150%`.
 pub fn percent(text: &str) -> Result<u32, String> {
     let typed = plain(text);

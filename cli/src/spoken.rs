@@ -1,10 +1,6 @@
 //! Errors in the words of the command line: the API names its fields, and people typed options.
 
-use clap::{
-    ArgMatches, Command, CommandFactory,
-    builder::StyledStr,
-    error::{ContextKind, ContextValue, ErrorKind},
-};
+use clap::{ArgMatches, Command, CommandFactory};
 use scp_client::problem::Code;
 
 use crate::{args::Cli, error::CliError, output};
@@ -13,7 +9,11 @@ use crate::{args::Cli, error::CliError, output};
 const UNITS: [&str; 7] = ["_mib", "_percent", "_base64", "_bytes", "_ms", "_s", "_set"];
 
 /// Fields whose option has another name, by the command that is run.
-const OTHER_NAMES: [(&str, &str); 6] = [
+const OTHER_NAMES: [(&str, &str); 10] = [
+    ("folder", "to"),
+    ("image", "from-image"),
+    ("add", "rules"),
+    ("remove", "rules"),
     ("lifetime", "expires"),
     ("disk", "disk-size"),
     ("size", "disk"),
@@ -44,48 +44,24 @@ pub fn typed(matches: &ArgMatches) -> Command {
     command.clone()
 }
 
-/// Who knows kubectl says the verb first, as in `delete vm web`. The command that was meant, in the order of this one.
-fn in_our_order(words: &[String]) -> Option<String> {
-    let [verb, noun, rest @ ..] = words else { return None };
-    let mut root = Cli::command();
-    root.build();
-    let noun = root.find_subcommand(noun)?;
-    let verb = match verb.as_str() {
-        "get" | "show" if rest.iter().all(|word| word.starts_with('-')) => "list",
-        "get" | "describe" => "show",
-        verb => verb,
-    };
-    let verb = noun.find_subcommand(verb)?.get_name();
-    Some(
-        [&["scpctl", noun.get_name(), verb][..], &rest.iter().map(String::as_str).collect::<Vec<_>>()]
-            .concat()
-            .join(" "),
-    )
-}
-
-/// clap's error, with the command that was meant where that can be told.
-pub fn explain_usage(mut error: clap::Error) -> clap::Error {
-    let words: Vec<String> = std::env::args().skip(1).collect();
-    if error.kind() == ErrorKind::InvalidSubcommand
-        && let Some(meant) = in_our_order(&words)
-    {
-        error.remove(ContextKind::SuggestedSubcommand);
-        let tip = StyledStr::from(format!("the noun comes first: {meant}"));
-        error.insert(ContextKind::Suggested, ContextValue::StyledStrs(vec![tip]));
-    }
-    error
-}
-
 /// The option that a field was given with; the field's own name where there is none.
 fn option(command: &Command, field: &str) -> String {
     let is_there = |long: &str| command.get_arguments().any(|argument| argument.get_long() == Some(long));
+    // Of `grants[0].project`, the list is what was typed.
+    if let Some((list, _)) = field.split_once("s[").filter(|(list, _)| is_there(list)) {
+        return format!("--{list}");
+    }
     let last = field.rsplit('.').next().unwrap_or(field);
     let word = last.split('[').next().unwrap_or(last);
     let word = UNITS.iter().find_map(|unit| word.strip_suffix(unit)).unwrap_or(word).replace('_', "-");
     let single = word.strip_suffix('s').unwrap_or(&word).to_owned();
     let others = OTHER_NAMES.iter().filter(|(name, _)| *name == word).map(|(_, other)| (*other).to_owned());
-    let found = [word.clone(), single].into_iter().chain(others).find(|long| is_there(long));
-    found.map_or_else(|| field.to_owned(), |long| format!("--{long}"))
+    let names: Vec<String> = [word.clone(), single].into_iter().chain(others).collect();
+    let is_positional = |name: &&String| command.get_positionals().any(|it| it.get_id() == name.as_str());
+    match names.iter().find(|long| is_there(long)) {
+        Some(long) => format!("--{long}"),
+        None => names.iter().find(is_positional).map_or(field, String::as_str).to_owned(),
+    }
 }
 
 /// The error, as whoever typed that command reads it.
@@ -99,6 +75,7 @@ pub fn to_person(mut error: CliError, command: &Command) -> CliError {
             }
         }
     }
+    error.remedy = error.remedy.take().or_else(|| error.why.iter().find_map(|why| where_to_look(why)));
     let put = |text: &mut String| {
         PHRASES.iter().for_each(|(api, here)| *text = text.replace(api, here));
     };
@@ -106,15 +83,25 @@ pub fn to_person(mut error: CliError, command: &Command) -> CliError {
     error
 }
 
+/// The list to look into, where an option named something that does not exist.
+fn where_to_look(why: &str) -> Option<String> {
+    let (kind, _) = why.split_once(": there is no ")?.1.split_once(" \"")?;
+    let root = Cli::command();
+    let noun = root.find_subcommand(kind.replace(' ', "-"))?;
+    let list = ["scpctl", noun.get_name(), noun.find_subcommand("list")?.get_name()].join(" ");
+    Some(format!("See what there is: {list}"))
+}
+
 /// What is said of a field in its unit, in the units that people type.
 fn with_units(field: &str, text: &str) -> String {
-    let shown = |number: u64| match field {
-        _ if field.ends_with("_mib") => output::mib(number).replace(' ', ""),
-        _ if field.ends_with("_s") => seconds(number),
-        _ => number.to_string(),
+    if !field.ends_with("_mib") && !field.ends_with("_s") {
+        return text.to_owned();
+    }
+    let shown = |number: u64| {
+        if field.ends_with("_mib") { output::mib(number).replace(' ', "") } else { seconds(number) }
     };
     let word = |word: &str| word.parse().map_or_else(|_| word.to_owned(), shown);
-    text.split(' ').map(word).collect::<Vec<_>>().join(" ")
+    text.replace(" MiB", "MiB").split(' ').map(word).collect::<Vec<_>>().join(" ")
 }
 
 fn seconds(number: u64) -> String {
@@ -149,24 +136,10 @@ mod tests {
             ("scpctl vm create a --image b", "keypairs[0]", "--keypair"),
             ("scpctl vm create a --image b", "disk_mib", "--disk"),
             ("scpctl vm create a --image b", "name", "name"),
-            ("scpctl user create a", "grants[1].project", "--project"),
+            ("scpctl user create a", "grants[1].project", "--grant"),
+            ("scpctl volume resize a 1G", "size_mib", "size"),
         ] {
             assert_eq!(option(&command(words), field), expected, "{words}");
-        }
-    }
-
-    #[test]
-    fn who_says_the_verb_first_is_told_the_command() {
-        for (typed, meant) in [
-            ("delete vm web", Some("scpctl vm delete web")),
-            ("get vms", Some("scpctl vm list")),
-            ("get vm web -o json", Some("scpctl vm show web -o json")),
-            ("describe node n1", Some("scpctl node show n1")),
-            ("frob vm web", None),
-            ("list", None),
-        ] {
-            let words: Vec<String> = typed.split(' ').map(str::to_owned).collect();
-            assert_eq!(in_our_order(&words).as_deref(), meant, "{typed}");
         }
     }
 

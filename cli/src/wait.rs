@@ -172,7 +172,7 @@ async fn told(app: &App, client: &Client, (id, named): (&str, &str), error: CliE
 
 /// Waits until a node has no VMs any more, and takes the writes of no database.
 pub async fn drained(app: &App, client: &Client, id: &str) -> Result<v1::Node> {
-    until(app, &format!("node {id}"), "scpctl vm list --all-projects shows what is still there", async || {
+    until(app, "the drain", "scpctl vm list --all-projects shows what is still there", async || {
         let node = client.get_node(id).await?;
         let count = |number, what| crate::output::count(to_usize(number), what);
         let (vms, primaries) = (node.vms, node.database_primaries);
@@ -247,7 +247,7 @@ fn began_within(live: &v1::NodeLive, time: Duration) -> bool {
 
 /// Waits until an image is on as many nodes as it should be, as far as that many are up.
 pub async fn replicated(app: &App, client: &Client, id: &str) -> Result<v1::Image> {
-    until(app, &format!("image {id}"), &format!("scpctl image show {id}"), async || {
+    until(app, "the image", &format!("scpctl image show {id}"), async || {
         let image = client.get_image(id, None).await?;
         let failed = image.replicas.iter().find_map(|it| Some((&it.node.name, it.message.as_ref()?)));
         let failed = failed.map(|(node, message)| format!("; {node}: {message}")).unwrap_or_default();
@@ -264,7 +264,7 @@ pub async fn replicated(app: &App, client: &Client, id: &str) -> Result<v1::Imag
 
 /// Waits until a database takes writes, with everything that was asked for.
 pub async fn database(app: &App, client: &Client, id: &str) -> Result<v1::Resource<v1::Database>> {
-    until(app, &format!("database {id}"), &format!("scpctl db show {id}"), async || {
+    until(app, "the database", &format!("scpctl db show {id}"), async || {
         let database = client.get_resource::<v1::Database>(id, None).await?;
         let phases = database.spec.members.iter().map(|it| {
             let message = it.message.as_ref().map(|message| format!(": {message}")).unwrap_or_default();
@@ -283,7 +283,7 @@ pub async fn database(app: &App, client: &Client, id: &str) -> Result<v1::Resour
 
 /// Waits until a database has a backup of everything that is younger than that.
 pub async fn backup(app: &App, client: &Client, (id, last): (&str, v1::Time)) -> Result<v1::DatabaseBackup> {
-    until(app, &format!("backup of {id}"), &format!("scpctl db show {id}"), async || {
+    until(app, "the backup", &format!("scpctl db show {id}"), async || {
         let spec = client.get_resource::<v1::Database>(id, None).await?.spec;
         let trouble = spec.members.iter().find_map(|it| it.message.clone());
         let new = spec.backup.filter(|backup| backup.full_at > last);

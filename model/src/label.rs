@@ -101,6 +101,8 @@ impl FromStr for Condition {
             return Ok(Self { key: Name::new(key.unwrap_or(text))?, value: None, wanted: key.is_none() });
         };
         let (key, wanted) = key.strip_suffix('!').map_or((key, true), |key| (key, false));
+        // `team==water`, as kubectl has it too.
+        let value = value.strip_prefix('=').unwrap_or(value);
         let value = LabelValue::try_from(value.trim().to_owned())?;
         Ok(Self { key: Name::new(key.trim())?, value: Some(value), wanted })
     }
@@ -120,6 +122,7 @@ mod tests {
         let web = labels(&[("team", "water"), ("env", "live")]);
         for (selector, expected) in [
             ("team=water", true),
+            ("team==water", true),
             ("team=water,env!=test", true),
             (" team = water , env", true),
             ("team=roads", false),

@@ -78,6 +78,7 @@ fn quoted(message: &str) -> Option<String> {
 
 /// All faults of a body.
 pub(super) fn all<T: DeserializeOwned>(mut body: Value) -> Vec<InvalidField> {
+    make_whole(&mut body);
     let mut found: Vec<InvalidField> = Vec::new();
     while let Some(fault) = first::<T>(&body).filter(|_| found.len() < FAULTS_MAX) {
         let field = shown(&fault.place);
@@ -133,7 +134,7 @@ fn mended<T: DeserializeOwned>(body: &Value, Fault { place, message }: &Fault) -
     })
 }
 
-fn in_plain_words(message: &str) -> String {
+pub(super) fn in_plain_words(message: &str) -> String {
     if message.starts_with("missing field") {
         return "is needed".into();
     }

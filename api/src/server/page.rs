@@ -46,7 +46,7 @@ impl<K: FromStr + Display + Ord + Clone, P: DeserializeOwned> Filter<K, P> {
         let name = query.name.as_deref().and_then(|name| invalid.take("name", Name::new(name)));
         let phase = query.phase.as_ref().and_then(|phase| {
             let phase = serde_json::from_value(serde_json::Value::String(phase.clone()));
-            invalid.take("phase", phase.map_err(|error| error.to_string()))
+            invalid.take("phase", phase.map_err(|error| super::faults::in_plain_words(&error.to_string())))
         });
         let selector = query.label.as_deref().map(|text| invalid.take("label", text.parse()));
         let project = match (&query.project, by_project) {

@@ -1,6 +1,6 @@
 //! What the state refuses, in the words of whoever asked: names in place of ids, and a remedy that works when it is pasted.
 
-use scp_model::{ImageId, ProjectId, Rejection, Subject, vm::VmPhase};
+use scp_model::{ImageId, Kind, ProjectId, Rejection, ResourceKey, Subject, vm::VmPhase, volume::Volume};
 use scp_state::State;
 
 use super::{
@@ -40,6 +40,9 @@ impl Call {
                 ))
             }
             Rejection::InUse { subject: Subject::Image(image), .. } => self.image_in_use(*image, rejection),
+            Rejection::InUse { subject: Subject::Resource(key), .. } if key.kind == Kind::Volume => {
+                volume_in_use(state, *key, rejection)
+            }
             Rejection::NotFound { subject }
             | Rejection::IdTaken { subject }
             | Rejection::InUse { subject, .. }
@@ -83,6 +86,21 @@ impl Call {
         let reason = format!("VMs that began as it: {}", names.join(", "));
         problem.reason(reason).remedy(format!("Delete them first: scpctl vm delete {}", seen[0].spec.name))
     }
+}
+
+/// With the command that frees it from its VM, where that alone holds it.
+fn volume_in_use(state: &State, key: ResourceKey, rejection: Rejection) -> Problem {
+    let subject = Subject::Resource(key);
+    let problem = with_name(state, subject, rejection);
+    let remedy = || {
+        let (volume, name) = (state.spec_of::<Volume>(key.id)?, name_of(state, subject)?);
+        let vm = &state.vms.get(&volume.vm?)?.spec.name;
+        problem.detail.ends_with(&format!("by vm {vm}")).then(|| match volume.is_root {
+            true => format!("The VM boots from it, and it goes with the VM: scpctl vm delete {vm}"),
+            false => format!("Unmount it in the guest, then: scpctl volume detach {name}"),
+        })
+    };
+    Problem { remedy: remedy().or(problem.remedy.clone()), ..problem }
 }
 
 /// Whether the name is that of a VM that is on its way out.

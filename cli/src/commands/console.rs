@@ -104,6 +104,10 @@ async fn again(vm: &str, app: &App) -> Result<Option<Console>> {
             }
             Ok(_) => {}
             Err(error) if error.exit == Exit::Unavailable => app.out.detail(&error.what),
+            Err(error) if error.exit == Exit::NotFound => {
+                return Err(CliError::not_found(format!("VM {vm} was deleted or renamed"))
+                    .remedy("see what there is: scpctl vm list"));
+            }
             Err(_) => {}
         }
         if begun.elapsed() > AGAIN_WITHIN || now.as_ref().is_err_and(|error| error.exit != Exit::Unavailable)

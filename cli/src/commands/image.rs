@@ -4,7 +4,7 @@ use std::path::{Path, PathBuf};
 
 use indicatif::{ProgressBar, ProgressStyle};
 use scp_client::{
-    client::{Client, Upload},
+    client::{Client, Upload, collect},
     v1,
 };
 
@@ -136,6 +136,10 @@ async fn add(
     given: &Path,
     (name, public, firmware): (Option<&str>, bool, Option<Firmware>),
 ) -> Result<()> {
+    if let Some(link) = given.to_str().filter(|it| it.starts_with("https://") || it.starts_with("http://")) {
+        return Err(CliError::usage("an image is added from a file, and this is a link")
+            .remedy(format!("download it, then add the file: curl -fLO '{link}'")));
+    }
     let name = name.map_or_else(|| stem(given), |name| Ok(name.to_owned()))?;
     let (file, _kept) = files::whole(given)?;
     let file = file.as_path();
@@ -183,14 +187,20 @@ async fn add(
     }
     if app.global.wait {
         image = wait::replicated(app, client, &image.id).await?;
-        let later = if image.replicas_held < image.replicas_wanted {
-            "; the others are down, and get it later"
-        } else {
-            ""
-        };
+        let later =
+            if image.replicas_held < image.replicas_wanted { later(client).await } else { String::new() };
         app.out.talk(format!("It is on {} of {} nodes{later}.", image.replicas_held, image.replicas_wanted));
     }
     app.out.data(&image, show)
+}
+
+/// Who lacks an image, by name for those who may see nodes.
+async fn later(client: &Client) -> String {
+    let nodes = collect(v1::ListQuery::default(), |query| client.list_nodes(query)).await.unwrap_or_default();
+    let down: Vec<_> =
+        nodes.into_iter().filter(|it| it.phase == v1::NodePhase::Down).map(|it| it.name).collect();
+    let names = if down.is_empty() { String::new() } else { format!(": {}", down.join(", ")) };
+    format!("; the others are down, and get it later{names}")
 }
 
 async fn pull(app: &App, from: &str, (name, public): (Option<&str>, bool)) -> Result<()> {

@@ -21,7 +21,7 @@ pub struct Set {
 #[derive(Debug, Clone, Default, clap::Args)]
 pub struct Filter {
     /// Only those with these labels: team=water,env!=test; owner for any value, !owner for none
-    #[arg(long = "label", short = 'l', value_name = "KEY=VALUE")]
+    #[arg(long = "label", alias = "selector", short = 'l', value_name = "KEY=VALUE")]
     pub selector: Option<String>,
 }
 
@@ -33,7 +33,9 @@ impl Filter {
 
 /// `team=water`; without a value where one is to be taken away.
 pub fn label(text: &str) -> std::result::Result<(String, Option<String>), String> {
-    let (key, value) = text.split_once('=').ok_or("is a name and a value, such as team=water")?;
+    // kubectl takes one away with `team-`.
+    let pair = text.split_once('=').or_else(|| Some((text.strip_suffix('-')?, "")));
+    let (key, value) = pair.ok_or("is a name and a value, such as team=water")?;
     Name::new(key).map_err(|error| error.to_string())?;
     Ok((key.to_owned(), (!value.is_empty()).then(|| value.to_owned())))
 }

@@ -3,7 +3,7 @@
 use std::path::PathBuf;
 
 use clap::ValueEnum;
-use scp_client::v1;
+use scp_client::{client::collect, v1};
 
 use crate::{
     app::App,
@@ -161,7 +161,10 @@ fn grant(text: &str) -> std::result::Result<v1::Grant, String> {
 
 pub async fn run(command: &Command, app: &App) -> Result<()> {
     match command {
-        Command::Label(order) => label::set(app, ("users", None), order, show).await,
+        Command::Label(order) => {
+            let projects = projects(app).await?;
+            label::set(app, ("users", None), order, |user| show(user, &projects)).await
+        }
         Command::List(label) => {
             let client = app.client().await?;
             let users = app
@@ -169,7 +172,7 @@ pub async fn run(command: &Command, app: &App) -> Result<()> {
                 .await?;
             app.out.data(&users, |users| rows(users))
         }
-        Command::Show(Name { name }) => app.out.data(&app.client().await?.get_user(name).await?, show),
+        Command::Show(Name { name }) => tell(app, &app.client().await?.get_user(name).await?).await,
         Command::Create { name, password, city, grant } => {
             let order = v1::UserCreate {
                 id: Some(uuid::Uuid::now_v7().to_string()),
@@ -178,7 +181,7 @@ pub async fn run(command: &Command, app: &App) -> Result<()> {
                 city_roles: city.iter().map(|role| (*role).into()).collect(),
                 grants: grant.clone(),
             };
-            app.out.data(&app.client().await?.create_user(&order).await?, show)
+            tell(app, &app.client().await?.create_user(&order).await?).await
         }
         Command::Password { name, password, current_password_file } => {
             set_password(app, name.as_deref(), password, current_password_file.as_deref()).await
@@ -313,9 +316,23 @@ fn rows(users: &[v1::User]) -> String {
     )
 }
 
-fn show(it: &v1::User) -> String {
-    let grants =
-        it.grants.iter().map(|grant| format!("{} in {}", project_role_name(grant.role), grant.project));
+/// For the names of those in which a user has a role. Where they cannot be listed, ids are shown.
+async fn projects(app: &App) -> Result<Vec<v1::Project>> {
+    let client = app.client().await?;
+    Ok(collect(v1::ListQuery::default(), |query| client.list_projects(query)).await.unwrap_or_default())
+}
+
+async fn tell(app: &App, user: &v1::User) -> Result<()> {
+    let projects = projects(app).await?;
+    app.out.data(user, |user| show(user, &projects))
+}
+
+fn show(it: &v1::User, projects: &[v1::Project]) -> String {
+    let name = |id: &String| projects.iter().find(|it| it.id == *id).map_or(id, |it| &it.name).clone();
+    let grants = it
+        .grants
+        .iter()
+        .map(|grant| format!("{} in {}", project_role_name(grant.role), name(&grant.project)));
     let about = [
         ("name", it.name.clone()),
         ("id", it.id.clone()),

@@ -177,7 +177,7 @@ pub struct Create {
     #[arg(long, value_name = "FILE")]
     pub user_data: Option<PathBuf>,
     /// Only in this zone
-    #[arg(long)]
+    #[arg(long, alias = "availability-zone")]
     pub zone: Option<String>,
     /// Labels, such as team=water; several with commas
     #[arg(long = "label", short = 'l', value_name = "KEY=VALUE", value_delimiter = ',', value_parser = label::label)]
@@ -226,7 +226,8 @@ pub async fn run(command: &Command, app: &App) -> Result<()> {
 
 async fn list(app: &App, all_projects: bool, (phase, label): (Option<&str>, &label::Filter)) -> Result<()> {
     let client = app.client().await?;
-    let query = v1::ListQuery { phase: phase.map(str::to_owned), ..label.of(app.list_query(all_projects)) };
+    let query =
+        v1::ListQuery { phase: phase.map(str::to_lowercase), ..label.of(app.list_query(all_projects)) };
     let vms = app.all(query, |query| client.list_vms(query), |it| &it.name).await?;
     if vms.is_empty() && phase.is_none() && label.selector.is_none() {
         app.out.talk("No VMs. Create one: scpctl vm create NAME --image IMAGE --keypair KEYPAIR");
@@ -273,7 +274,10 @@ async fn change(app: &App, names: &[String], change: Change) -> Result<()> {
             Change::Delete => wait::Goal::Gone,
         };
         for vm in &vms {
-            wait::vm(app, client, &vm.id, goal).await?;
+            let reached = wait::vm(app, client, &vm.id, goal).await?;
+            if let Some(message) = reached.and_then(|vm| vm.message).filter(|_| change == Change::Stop) {
+                app.out.talk(format!("warning: VM {}: {message}", vm.name));
+            }
         }
     }
     Ok(())

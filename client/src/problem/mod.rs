@@ -127,10 +127,19 @@ impl Problem {
         let command = match kind {
             "city" => "status".to_owned(),
             "join_token" | "api_token" => "token list".to_owned(),
-            noun => format!("{} list", noun.replace('_', "-")),
+            kind => format!("{} list", noun(kind)),
         };
         Self::new(Code::NotFound, format!("there is no {word} {}", shown(asked)))
             .remedy(format!("See what there is: scpctl {command}"))
+    }
+}
+
+/// What the command line calls a kind.
+fn noun(kind: &str) -> String {
+    match kind.replace(['_', ' '], "-").as_str() {
+        "backup-schedule" => "backup".to_owned(),
+        "treaty" => "federate".to_owned(),
+        noun => noun.to_owned(),
     }
 }
 

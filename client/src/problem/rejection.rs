@@ -3,7 +3,7 @@
 
 use scp_model::{Rejection, Subject, rejection::QuotaResource};
 
-use super::Code;
+use super::{Code, noun};
 use crate::v1::Problem;
 
 impl From<Rejection> for Problem {
@@ -70,7 +70,7 @@ impl From<Rejection> for Problem {
                 .reason("a key names one request: nothing was changed by this one")
                 .remedy("Send a new Idempotency-Key with each new request."),
             Rejection::NoRoom { .. } => Problem::new(Code::NoRoom, detail).remedy(
-                "Choose a smaller flavor (scpctl flavor list), or see what each server has: scpctl node list",
+                "Choose a smaller size, or see what servers and their disks have: scpctl node list; scpctl storage list",
             ),
         }
     }
@@ -102,7 +102,8 @@ fn see(kind: &str, name: &str) -> String {
         "city" => "scpctl status".to_owned(),
         "join_token" | "api_token" | "API token" => "scpctl token list".to_owned(),
         "department" => "scpctl department list".to_owned(),
-        noun => format!("scpctl {} show {name}", noun.replace('_', "-")),
+        "treaty" | "alert" => format!("scpctl {} list", noun(kind)),
+        kind => format!("scpctl {} show {name}", noun(kind)),
     }
 }
 
@@ -114,11 +115,12 @@ fn release(subject: &Subject) -> String {
         Subject::Node(_) => format!("See what is still there: scpctl node show {id}"),
         Subject::Department(_) => "Delete its projects first: scpctl project list".to_owned(),
         Subject::Project(_) => "Delete its VMs, images and keypairs first.".to_owned(),
-        Subject::Image(_) => "Delete the VMs that use it first: scpctl vm list".to_owned(),
+        Subject::Image(_) => {
+            "Delete the VMs and volumes that began as it first: scpctl vm list; scpctl volume list".to_owned()
+        }
         Subject::User(_) => "Give another user the role first: scpctl user list".to_owned(),
         Subject::Resource(key) => {
-            let list = key.kind.word().replace('_', "-");
-            format!("Delete what uses it first, or take it out of it: scpctl {list} show {id}")
+            format!("Delete what uses it first, or take it out of it: {}", see(key.kind.word(), &id))
         }
         Subject::JoinToken(_)
         | Subject::ApiToken(_)

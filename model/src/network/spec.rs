@@ -136,6 +136,8 @@ pub struct NewPort {
 pub fn protocol(text: &str) -> Result<Protocol, String> {
     let text = text.trim().to_ascii_lowercase();
     let (word, ports) = match text.split_once([':', '/']) {
+        // `80/tcp`, as firewalls and containers have it.
+        Some((ports, word @ ("tcp" | "udp"))) => (word, Some(ports.trim())),
         Some((word, ports)) => (word.trim(), Some(ports.trim())),
         None => (text.as_str(), None),
     };

@@ -15,7 +15,11 @@ use axum::{
     http::{HeaderValue, header},
     response::{IntoResponse, Response},
 };
-use scp_model::{Subject, VmId, command::Access, vm::Vm};
+use scp_model::{
+    Subject, VmId,
+    command::Access,
+    vm::{Vm, VmPhase},
+};
 use tokio::{
     io::{AsyncReadExt, AsyncWriteExt, ReadHalf, WriteHalf, split},
     sync::OwnedSemaphorePermit,
@@ -53,7 +57,7 @@ pub(crate) async fn open(
 ) -> Answer {
     let (vm, admitted) = admitted(&call, (&vm, query.project.as_deref()), upgrade)?;
     call.look(Access::Console, Subject::Vm(vm)).await?;
-    let console = call.cluster().console(vm).await?;
+    let console = call.cluster().console(vm).await.map_err(|error| of_guest(&call, vm, error))?;
     Ok(relayed(&call, console, admitted))
 }
 
@@ -74,7 +78,8 @@ pub(crate) async fn connect(
     invalid.finish()?;
     let (vm, admitted) = admitted(&call, (&vm, query.project.as_deref()), upgrade)?;
     call.look(Access::Connection { port: query.port }, Subject::Vm(vm)).await?;
-    let connection = call.cluster().connect(vm, query.port).await?;
+    let connection =
+        call.cluster().connect(vm, query.port).await.map_err(|error| of_guest(&call, vm, error))?;
     Ok(relayed(&call, connection, admitted))
 }
 
@@ -90,7 +95,29 @@ fn admitted(
     // Readers see the VM; that it has a console which they may not use is no secret.
     let vm: &Vm = call.find(Action::VmRead, vm, project)?;
     call.may(Action::VmConsole, crate::server::Scope::Project(vm.spec.project))?;
+    if vm.status.phase == VmPhase::Stopped {
+        return Err(stopped(vm));
+    }
     Ok((vm.id, place(call, upgrade)?))
+}
+
+fn stopped(vm: &Vm) -> Problem {
+    let name = &vm.spec.name;
+    Problem::new(Code::WrongState, format!("VM {name} is stopped"))
+        .remedy(format!("Start it: scpctl vm start {name}"))
+}
+
+/// What its server says of a VM, which it knows by its id alone.
+fn of_guest(call: &Call, id: VmId, error: impl Into<Problem>) -> Problem {
+    let mut problem = error.into();
+    let Some(vm) = call.state.vms.get(&id) else { return problem };
+    let name = &vm.spec.name;
+    problem.detail = match problem.code == Code::NotFound.text() {
+        true => format!("VM {name} has not started on its server yet"),
+        false => problem.detail.replace(&id.to_string(), name.as_str()),
+    };
+    problem.remedy.get_or_insert_with(|| format!("See where it stands: scpctl vm show {name}"));
+    problem
 }
 
 pub(crate) fn place(
@@ -177,7 +204,8 @@ pub(crate) async fn log(
     let vm: &Vm = call.find(Action::VmRead, &vm, query.project.as_deref())?;
     call.may(Action::VmConsole, crate::server::Scope::Project(vm.spec.project))?;
     call.look(Access::ConsoleLog, Subject::Vm(vm.id)).await?;
-    let bytes = call.cluster().console_log(vm.id, bytes_max).await?;
+    let bytes =
+        call.cluster().console_log(vm.id, bytes_max).await.map_err(|error| of_guest(&call, vm.id, error))?;
     Ok(text(&call, bytes))
 }
 

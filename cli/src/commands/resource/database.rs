@@ -47,7 +47,7 @@ pub enum Command {
         #[arg(long, value_name = "COUNT")]
         vcpus: Option<u64>,
         /// Disk of each member [default: 10GiB]
-        #[arg(long, value_name = "SIZE", value_parser = quantity::mib)]
+        #[arg(long, aliases = ["size", "disk"], value_name = "SIZE", value_parser = quantity::mib)]
         storage: Option<u64>,
         /// Tell clients that a transaction is safe when one server has it: a failover may lose the last ones
         #[arg(long = "async", conflicts_with = "degrade")]

@@ -49,8 +49,8 @@ pub enum Verb {
         /// Their names or ids
         #[arg(value_name = "NAME", required = true)]
         names: Vec<String>,
-        /// Do not ask; only databases are asked about
-        #[arg(long)]
+        /// Do not ask; volumes and databases are asked about
+        #[arg(long, short)]
         yes: bool,
     },
 }
@@ -65,6 +65,8 @@ pub trait Shown: ResourceKind {
     const IS_OF_CITY: bool = false;
     /// What is lost with it for good, if that is worth a question.
     const LOSS: Option<&str> = None;
+    /// Whether scripts, which cannot be asked about that loss, have to say `--yes`.
+    const NEEDS_YES: bool = true;
 
     fn columns(&self) -> [String; 3];
 
@@ -93,7 +95,11 @@ pub async fn run<T: Shown>(command: &Verb, app: &App) -> Result<()> {
             label::set::<Resource<T>>(app, (T::PATH, project.as_deref()), order, show).await
         }
         Verb::Delete { names, yes } => {
-            if let Some(loss) = T::LOSS {
+            // All of them exist, or nothing is asked and nothing is done.
+            for name in names {
+                client.get_resource::<T>(name, app.within(name).as_deref()).await?;
+            }
+            if let Some(loss) = T::LOSS.filter(|_| T::NEEDS_YES || terminal::is_there()) {
                 terminal::confirm(&format!("Delete {}, and {loss}?", names.join(", ")), *yes)?;
             }
             for name in names {

@@ -24,7 +24,7 @@ pub enum Command {
         /// Its name
         name: String,
         /// Range of its addresses, for example 10.20.0.0/24; one of IPv4 and one of IPv6
-        #[arg(long, value_name = "RANGE")]
+        #[arg(long, aliases = ["subnet-range", "cidr"], value_name = "RANGE")]
         range: Vec<String>,
         /// Router that joins it to other networks and to the outside
         #[arg(long)]
@@ -126,6 +126,9 @@ async fn create(app: &App, name: &str, (ranges, router): (&[String], Option<&str
         }
         let _ = client.delete_resource::<Network>(&made.id, None).await;
         return Err(error);
+    }
+    if ranges.is_empty() {
+        app.out.talk(format!("VMs get no address in it until it has a range: scpctl subnet create {name} --network {name} --range 10.20.0.0/24"));
     }
     let made = client.get_resource::<Network>(&made.id, None).await?;
     app.out.data(&made, super::show)

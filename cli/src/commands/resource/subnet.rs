@@ -23,7 +23,7 @@ pub enum Command {
         #[arg(long)]
         network: String,
         /// 10.20.0.0/24, or a /64 of IPv6
-        #[arg(long)]
+        #[arg(long, aliases = ["subnet-range", "cidr"])]
         range: String,
         /// Address of the router in it [default: the first one]
         #[arg(long, value_name = "ADDRESS")]

@@ -2,10 +2,15 @@
 
 use std::path::PathBuf;
 
-use scp_client::v1::{Volume, VolumeChange, VolumeCreate, VolumeReplica};
+use scp_client::v1::{VmPhase, Volume, VolumeChange, VolumeCreate, VolumeReplica};
 
 use super::{Shown, Verb, copies, name as name_of, run as run_verb, taken_up, yes_no};
-use crate::{app::App, error::Result, output::mib, quantity};
+use crate::{
+    app::App,
+    error::{CliError, Exit, Result},
+    output::mib,
+    quantity,
+};
 
 /// Disks that survive their servers
 ///
@@ -26,7 +31,7 @@ pub enum Command {
         #[arg(long, value_name = "SIZE", value_parser = quantity::disk, required_unless_present = "from_image")]
         size: Option<quantity::Disk>,
         /// Image that it begins as (name or id)
-        #[arg(long, value_name = "IMAGE")]
+        #[arg(long, aliases = ["image", "snapshot"], value_name = "IMAGE")]
         from_image: Option<String>,
         /// VM that gets it
         #[arg(long)]
@@ -53,8 +58,8 @@ pub enum Command {
         /// Name or id of the volume
         volume: String,
         /// How large it is to be, for example 40GiB
-        #[arg(value_parser = quantity::mib)]
-        size: u64,
+        #[arg(value_parser = quantity::disk)]
+        size: quantity::Disk,
     },
     /// Keep what is in a volume now, as an image; its VM goes on
     Snapshot {
@@ -113,6 +118,8 @@ fn copy(replica: &VolumeReplica) -> String {
 impl Shown for Volume {
     const COLUMNS: [&str; 3] = ["SIZE", "COPIES", "VM"];
     const CREATE: &str = "volume create NAME --size 20GiB --vm VM";
+    const LOSS: Option<&str> = Some("all data on it");
+    const NEEDS_YES: bool = false;
 
     fn columns(&self) -> [String; 3] {
         let current = self.replicas.iter().filter(|replica| replica.in_sync && replica.up).count();
@@ -138,6 +145,20 @@ async fn vm_of(app: &App, volume: &str) -> Result<Option<String>> {
     Ok(found.spec.vm.map(|vm| vm.id))
 }
 
+/// A guest that runs does not lose a disk because another one is to get it.
+async fn is_free_for(app: &App, volume: &str, vm: &str) -> Result<()> {
+    let client = app.client().await?;
+    let found = client.get_resource::<Volume>(volume, app.within(volume).as_deref()).await?.spec;
+    let Some(has) = found.vm.filter(|has| !found.boots && has.name != vm && has.id != vm) else {
+        return Ok(());
+    };
+    if client.get_vm(&has.id, None).await?.phase == VmPhase::Stopped {
+        return Ok(());
+    }
+    Err(CliError::new(Exit::Refused, "in_use", format!("volume {volume} is in use by vm {}", has.name))
+        .remedy(format!("Unmount it in that guest, then: scpctl volume detach {volume} --wait")))
+}
+
 pub async fn run(command: &Command, app: &App) -> Result<()> {
     let change =
         async |volume: &str, change: VolumeChange| super::change::<Volume>(app, volume, &change).await;
@@ -157,6 +178,7 @@ pub async fn run(command: &Command, app: &App) -> Result<()> {
             taken_up(app, vm.as_deref()).await
         }
         Command::Attach { volume, vm } => {
+            is_free_for(app, volume, vm).await?;
             change(volume, VolumeChange { vm: Some(vm.clone()), ..VolumeChange::default() }).await?;
             taken_up(app, Some(vm)).await
         }
@@ -166,7 +188,8 @@ pub async fn run(command: &Command, app: &App) -> Result<()> {
             taken_up(app, vm.as_deref()).await
         }
         Command::Resize { volume, size } => {
-            change(volume, VolumeChange { size_mib: Some(*size), ..VolumeChange::default() }).await?;
+            change(volume, VolumeChange { size_mib: Some(size.told(app.out)), ..VolumeChange::default() })
+                .await?;
             taken_up(app, vm_of(app, volume).await?.as_deref()).await
         }
         Command::Snapshot { volume, name } => {

@@ -108,7 +108,9 @@ impl Served for SecurityGroup {
         let (added, removed) =
             (rules(look, ("add", &body.add), invalid)?, rules(look, ("remove", &body.remove), invalid)?);
         if let Some(missing) = removed.difference(&self.rules).next() {
-            invalid.add("remove", format!("it has no rule {}", protocol_text(missing.protocol)));
+            let has_other = self.rules.iter().any(|rule| rule.protocol == missing.protocol);
+            let but = if has_other { " from there, but one from elsewhere: say from where" } else { "" };
+            invalid.add("remove", format!("it has no rule {}{but}", protocol_text(missing.protocol)));
         }
         let rules = self.rules.difference(&removed).copied().chain(added).collect();
         let admits_members = body.admits_members.unwrap_or(self.admits_members);

@@ -1,0 +1,128 @@
+//! What people type who know `openstack`, `incus` or `kubectl`, and how it is said here. A line that cannot be parsed gets a
+//! tip; nothing is carried out on a guess.
+
+use clap::{
+    Command, CommandFactory,
+    builder::StyledStr,
+    error::{ContextKind, ContextValue, ErrorKind},
+};
+
+use crate::args::Cli;
+
+/// How a line begins, with `|` between words for the same, and what to type instead.
+const COMMANDS: &[(&str, &str)] = &[
+    ("launch|run", "scpctl vm create NAME --image IMAGE"),
+    ("exec|shell", "scpctl vm ssh VM -- COMMAND"),
+    ("vm exec|shell", "scpctl vm ssh VM -- COMMAND"),
+    ("console log", "scpctl vm log VM"),
+    ("vm add volume", "scpctl volume attach VOLUME VM"),
+    ("vm add floating", "scpctl floating-ip attach ADDRESS VM"),
+    ("vm set|edit", "scpctl vm resize VM --flavor FLAVOR; scpctl vm rename VM NAME"),
+    ("vm snapshot|image", "its disk is a volume of the same name: scpctl volume snapshot VM NAME"),
+    ("snapshot", "scpctl volume snapshot VOLUME NAME"),
+    ("volume snapshot list|ls", "snapshots are images: scpctl image list"),
+    ("volume snapshot create", "scpctl volume snapshot VOLUME NAME"),
+    ("volume set|extend", "scpctl volume resize VOLUME SIZE"),
+    ("volume backup", "scpctl backup schedule VOLUME --to FOLDER; scpctl backup list"),
+    ("backup create", "scpctl backup schedule VOLUME --to FOLDER; of a database: scpctl db backup NAME"),
+    ("storage volume", "scpctl volume --help"),
+    ("security-group rule", RULES),
+    ("security group rule", RULES),
+    ("quota", "scpctl project show PROJECT; scpctl project quota PROJECT --vms 20"),
+    ("project switch|use", "export SCP_PROJECT=NAME, or give --project NAME"),
+    ("cluster|hypervisor", "scpctl node list"),
+    ("whoami|config|remote", "scpctl context show"),
+    ("version", "scpctl --version"),
+];
+const RULES: &str = "scpctl security-group allow GROUP tcp:22; scpctl security-group show GROUP";
+
+/// How a line begins, the option that was refused, and the tip.
+const OPTIONS: &[(&str, &str, &str)] = &[
+    ("", "-n|--namespace", "things are in projects: --project NAME"),
+    ("", "--all-namespaces", "things are in projects: --all-projects"),
+    (
+        "vm stop|reboot|restart",
+        "-f|--force|--hard",
+        "leave it out: a guest that does not shut down is switched off",
+    ),
+    (
+        "vm delete|rm",
+        "-f|--force|-y|--yes",
+        "leave it out: nothing is asked, and a VM that runs is deleted too",
+    ),
+    ("vm create|launch", "--disk", "its size is given with --disk-size SIZE"),
+    ("vm", "--memory|--ram|--vcpus|--cpus", "sizes are chosen with --flavor: scpctl flavor list"),
+    ("image", "--file|--disk-format", "the format is found by itself: scpctl image add FILE --name NAME"),
+    ("volume resize", "--size", "scpctl volume resize VOLUME SIZE"),
+    ("* list|ls|show|get", "-f|--format", "for programs: --output json"),
+];
+
+fn is_among(word: &str, choices: &str) -> bool {
+    choices == "*" || choices.split('|').any(|choice| choice == word)
+}
+
+fn begins(words: &[&str], pattern: &str) -> bool {
+    let mut wanted = pattern.split_whitespace().enumerate();
+    wanted.all(|(at, choices)| words.get(at).is_some_and(|word| is_among(word, choices)))
+}
+
+/// The same command with its noun first and in one word.
+fn in_our_order(root: &Command, words: &[&str]) -> Option<String> {
+    let line = |head: &[&str], rest: &[&str]| [&["scpctl"][..], head, rest].concat().join(" ");
+    let (first, rest) = words.split_first()?;
+    let second = rest.first().copied().unwrap_or_default();
+    if let Some(noun) = root.find_subcommand(format!("{first}-{second}")) {
+        return Some(line(&[noun.get_name()], &rest[1..]));
+    }
+    let (noun, verb, rest) = match (root.find_subcommand(first), root.find_subcommand(second)) {
+        (Some(noun), _) if second == "describe" => (noun, second, &rest[1..]),
+        (Some(_), _) => return None,
+        (None, Some(noun)) => (noun, *first, &rest[1..]),
+        (None, None) => {
+            let noun = if is_among(first, "drain|cordon|uncordon") { "node" } else { "vm" };
+            (root.find_subcommand(noun)?, *first, rest)
+        }
+    };
+    let verb = match verb {
+        "get" | "show" if rest.first().is_none_or(|word| word.starts_with('-')) => "list",
+        "get" | "describe" => "show",
+        verb => verb,
+    };
+    Some(line(&[noun.get_name(), noun.find_subcommand(verb)?.get_name()], rest))
+}
+
+fn tip(error: &clap::Error, typed: &[String]) -> Option<String> {
+    let mut root = Cli::command();
+    root.build();
+    let mut words: Vec<&str> = typed.iter().map(String::as_str).collect();
+    if let Some(noun) = root.find_subcommand(words.first()?) {
+        words[0] = noun.get_name();
+    }
+    if let Some((_, tip)) = COMMANDS.iter().find(|(pattern, _)| begins(&words, pattern)) {
+        return Some((*tip).to_owned());
+    }
+    if error.kind() == ErrorKind::InvalidSubcommand {
+        return in_our_order(&root, &words).map(|meant| format!("here that is: {meant}"));
+    }
+    let refused = error.get(ContextKind::InvalidArg)?.to_string();
+    let option = refused.split([' ', '=']).next()?;
+    let found =
+        OPTIONS.iter().find(|(pattern, options, _)| begins(&words, pattern) && is_among(option, options));
+    found.map(|(_, _, tip)| (*tip).to_owned())
+}
+
+/// clap's error, with what was meant where that can be told.
+pub fn explain_usage(mut error: clap::Error) -> clap::Error {
+    let typed: Vec<String> = std::env::args_os().skip(1).map(|word| word.to_string_lossy().into()).collect();
+    if error.kind() == ErrorKind::UnknownArgument {
+        // clap's advice to pass an unknown option as a value would make it the name of something.
+        error.remove(ContextKind::Suggested);
+    }
+    if let Some(tip) = tip(&error, &typed) {
+        for guess in [ContextKind::SuggestedSubcommand, ContextKind::SuggestedArg, ContextKind::Usage] {
+            error.remove(guess);
+        }
+        error.insert(ContextKind::Suggested, ContextValue::StyledStrs(vec![StyledStr::from(tip)]));
+    }
+    error
+}

@@ -84,6 +84,7 @@ const TABLE: &[(Step, &str, &str)] = &[
     (Step::Package, "debhelper", "makes packages of what was built"),
     (Step::Servers, "busybox-static", "pings and asks for addresses, in the tests of tenant networks"),
     (Step::Servers, "conntrack", "ends connections of a floating address that has moved"),
+    (Step::Servers, "curl", "asks the API as other programs do, in tests"),
     (Step::Servers, "dnsmasq-base", "DHCP and DNS of tenant networks"),
     (Step::Servers, "golang-github-containers-common", "which system calls a sandbox may make"),
     (Step::Servers, "iproute2", "network namespaces and bridges, of servers and of tenants"),

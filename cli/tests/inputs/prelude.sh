@@ -1,0 +1,50 @@
+# What every command of a table has.
+cd "$FOLDER" || exit
+
+# eventually COMMAND…: until it succeeds.
+eventually() { until "$@" >/dev/null 2>&1; do sleep 0.1; done; }
+
+# shows TEXT WORDS…: whether scpctl prints that.
+shows() { scpctl "${@:2}" | grep -- "$1"; }
+
+# at_terminal COMMAND: standard input is what is typed.
+at_terminal() { SHELL=/bin/sh script --quiet --flush --return --command "$1" screen; }
+
+# guest_disk FILE: a boot sector that says "up", and "bye" at the power button.
+guest_disk() {
+    as --32 "$HERE/../../../drivers/tests/daemons/guest.s" -o guest.o &&
+        ld -m elf_i386 -Ttext 0x7c00 --oformat binary -o "$1" guest.o && marked "$1" 509 '\1'
+}
+
+# marked FILE PLACE BYTES: a disk of 1 MiB that has these bytes there.
+marked() { truncate -s 1M "$1" && printf "$3" | dd of="$1" bs=1 seek="$2" conv=notrunc status=none; }
+
+# stored_key FILE: makes a keypair of a file in keys/, and shows it.
+stored_key() { scpctl keypair create "$1" --public-key "keys/$1"; }
+
+# vm_with FILE: makes a VM with a file in user-data/.
+vm_with() { scpctl vm create "${1//./-}" --image guest --flavor a --user-data "user-data/$1" --output json; }
+
+# log_in FILE: as ana, with the password in that file.
+log_in() { SCP_CONFIG=ana.toml scpctl login --node http://10.77.0.11/ --user ana --ca windows.pem --password-file "$1"; }
+
+# api METHOD PATH OPTIONS…: as admin over HTTPS; prints headers and body.
+api() {
+    curl -sSi --cacert ca.pem -X "$1" "https://10.77.0.11:8443/v1/$2" -H "Authorization: Bearer $(cat token)" "${@:3}"
+}
+
+# start_scpd OPTIONS…: by hand, without VMs; kill_scpd ends it.
+start_scpd() {
+    scpd --accelerator none "$@" >>"$HOME/scpd.log" 2>&1 &
+    echo $! >"$HOME/scpd.pid"
+    eventually answers
+}
+answers() { curl -s --unix-socket /run/scp/scpd.sock http://localhost/healthz; }
+kill_scpd() { kill -9 "$(cat "$HOME/scpd.pid")" && eventually eval '! answers'; }
+
+# ipv6_alone ADDRESS: in place of the server's IPv4 address.
+ipv6_alone() {
+    ip -4 address flush dev eth0 && ip address add "$1/64" dev eth0 nodad && ip -6 route add default dev eth0
+}
+
+join_token() { scpctl token create | cut -d' ' -f4; }

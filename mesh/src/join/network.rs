@@ -8,6 +8,9 @@ use super::{JoinError, server::CHECK_DATAGRAM};
 
 /// Packets sent. Enough to tell a cable that loses every tenth from one that is sound.
 const PACKETS: u32 = 20;
+/// Fits into the 1200 bytes that every QUIC connection begins with. Each side finds out by itself that larger packets pass,
+/// the city often later than the newcomer, and until then it cannot send a larger one back.
+const PACKET_BYTES: usize = 1_100;
 /// Between two packets, so that no queue overflows because of the check itself.
 const PACE: Duration = Duration::from_millis(5);
 /// After the last packet; ten times the longest path inside a country.
@@ -29,10 +32,10 @@ pub(super) async fn check(
     };
     let sending = async {
         for number in 0..PACKETS {
-            let mut packet = vec![0; size];
+            let mut packet = vec![0; size.min(PACKET_BYTES)];
             packet[0] = CHECK_DATAGRAM;
             packet[1] = u8::try_from(number).expect("fewer than 256 packets");
-            // A packet that the MTU has outgrown meanwhile counts as lost.
+            // A packet that cannot be sent counts as lost.
             let _ = connection.send_datagram(packet.into());
             sleep(PACE).await;
         }

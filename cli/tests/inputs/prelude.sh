@@ -33,14 +33,14 @@ api() {
     curl -sSi --cacert ca.pem -X "$1" "https://10.77.0.11:8443/v1/$2" -H "Authorization: Bearer $(cat token)" "${@:3}"
 }
 
-# start_scpd OPTIONS…: by hand, without VMs; kill_scpd ends it.
+# start_scpd OPTIONS…: by hand, without VMs; kill_scpd DATA_DIR ends it.
 start_scpd() {
     scpd --accelerator none "$@" >>"$HOME/scpd.log" 2>&1 &
     echo $! >"$HOME/scpd.pid"
     eventually answers
 }
 answers() { curl -s --unix-socket /run/scp/scpd.sock http://localhost/healthz; }
-kill_scpd() { kill -9 "$(cat "$HOME/scpd.pid")" && eventually eval '! answers'; }
+kill_scpd() { kill -9 "$(cat "$HOME/scpd.pid")" && flock "$1/lock" true && eventually eval '! answers'; }
 
 # ipv6_alone ADDRESS: in place of the server's IPv4 address.
 ipv6_alone() {

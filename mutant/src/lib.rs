@@ -111,6 +111,37 @@ pub const ALL: &[Mutation] = &[
     ),
     m("overlaps-allowed", "volume/src/core/requests.rs", "Writes to the same bytes are under way at once."),
     m("one-replica-suffices", "volume/src/core/requests.rs", "A write is acknowledged when one copy has it."),
+    m(
+        "suspended-city-asks",
+        "api/src/server/cities.rs",
+        "A city that has suspended a treaty goes on asking.",
+    ),
+    m(
+        "suspended-city-answers",
+        "api/src/server/cities.rs",
+        "Links that are still open are answered after a suspension.",
+    ),
+    m(
+        "old-treaty-believed",
+        "api/src/server/cities.rs",
+        "A server that lags answers by the treaty that it knows.",
+    ),
+    m("any-question-answered", "api/src/server/cities.rs", "What a treaty does not name is answered."),
+    m("any-project-shown", "api/src/server/cities.rs", "Projects are shown whatever their class."),
+    m("any-class-copied", "api/src/server/cities.rs", "Images are given away whatever their class."),
+    m(
+        "policy-ends-at-border",
+        "api/src/server/cities.rs",
+        "An image goes to a country that its policy forbids.",
+    ),
+    m("links-not-shared", "node/src/cities.rs", "A node that cannot dial does not use another's link."),
+    m(
+        "lost-server-is-lost-city",
+        "node/src/cities.rs",
+        "A question fails with the link that it was asked on.",
+    ),
+    m("one-address-dialed", "node/src/cities.rs", "Only the first server of a city is dialed."),
+    m("link-never-renewed", "node/src/cities.rs", "The leader does not dial again when its link has ended."),
 ];
 
 /// Those that show on real networks only: `cargo xtask demo network` prints other numbers with them (docs/mutations.md).

@@ -142,13 +142,11 @@ impl Cities {
         lock(&self.links).get(&treaty)?.iter().find(|link| link.is_open()).cloned()
     }
 
-    /// An open link, or a new one to whichever address answers first.
-    async fn link(self: &Arc<Self>, treaty: ResourceId, spec: &Treaty) -> Result<CityLink, String> {
-        if let Some(link) = self.open_link(treaty) {
-            return Ok(link);
-        }
+    /// A new link, to whichever address answers first.
+    async fn dial(self: &Arc<Self>, treaty: ResourceId, spec: &Treaty) -> Result<CityLink, String> {
         let mesh = self.mesh.get().ok_or("this node is starting")?;
-        let dials = spec.addresses.iter().copied().zip(0u32..).map(async |(address, turn)| {
+        let most = if scp_mutant::on("one-address-dialed") { 1 } else { usize::MAX };
+        let dials = spec.addresses.iter().copied().take(most).zip(0u32..).map(async |(address, turn)| {
             sleep(HEAD_START * turn).await;
             mesh.connect_to_city(address, &spec.authority).await
         });
@@ -174,18 +172,41 @@ impl Cities {
         let known = state.resources.get(&key).zip(state.spec_of::<Treaty>(question.treaty));
         let (resource, treaty) = known.ok_or_else(|| internal("the treaty is gone"))?;
         let unreachable = |why| ClusterError::CityUnreachable { city: resource.name.clone(), why };
-        let stream = match self.link(question.treaty, treaty).await {
-            Ok(link) => link.open().await.map_err(unreachable)?,
-            Err(why) => self.through_others(&state, question.treaty).await.ok_or_else(|| unreachable(why))?,
-        };
-        let asked = timeout(ANSWER_TIMEOUT, send(stream, &question)).await;
+        let asked = timeout(ANSWER_TIMEOUT, self.ask_any_server(&state, treaty, &question)).await;
         let answer = asked.unwrap_or_else(|_| Err("no answer in time".into()));
         answer.map_err(unreachable)
     }
 
+    async fn ask_any_server(
+        self: &Arc<Self>,
+        state: &State,
+        treaty: &Treaty,
+        question: &CityQuestion,
+    ) -> Result<http::Response<Body>, String> {
+        if let Some(link) = self.open_link(question.treaty) {
+            let answer = send_over(&link, question).await;
+            // A link to a lost server seems open for some seconds. Questions change nothing, so another one can be asked.
+            if answer.is_ok()
+                || !self.is_in_force(question.treaty)
+                || scp_mutant::on("lost-server-is-lost-city")
+            {
+                return answer;
+            }
+        }
+        match self.dial(question.treaty, treaty).await {
+            Ok(link) => send_over(&link, question).await,
+            Err(why) => send(self.through_others(state, question.treaty).await.ok_or(why)?, question).await,
+        }
+    }
+
+    fn is_in_force(&self, treaty: ResourceId) -> bool {
+        let Some((state, proposer)) = self.state().zip(self.proposer.get()) else { return false };
+        state.spec_of::<Treaty>(treaty).is_some_and(|treaty| treaty.is_in_force(proposer.clock.now()))
+    }
+
     /// A stream over a link of another node of this city, the leader's first: it keeps one.
     async fn through_others(&self, state: &State, treaty: ResourceId) -> Option<Duplex> {
-        let proposer = self.proposer.get()?;
+        let proposer = self.proposer.get().filter(|_| !scp_mutant::on("links-not-shared"))?;
         let opening = wire::pack(&Opening::City { treaty }).ok()?;
         let leader = proposer.raft.status().borrow().leader;
         let mut nodes: Vec<_> =
@@ -217,7 +238,7 @@ impl Cities {
                 link.close("the treaty was suspended or has ended");
             }
             let leads = proposer.raft.status().borrow().leader == Some(proposer.me());
-            tended.retain(|_, task| !task.is_finished());
+            tended.retain(|_, task| !task.is_finished() || scp_mutant::on("link-never-renewed"));
             for treaty in in_force.into_iter().filter(|_| leads) {
                 tended.entry(treaty).or_insert_with(|| tokio::spawn(self.clone().tend(treaty)));
             }
@@ -266,6 +287,14 @@ impl Cities {
 
 fn internal(why: &str) -> ClusterError {
     ClusterError::Internal { why: why.into() }
+}
+
+/// Where the link ends meanwhile, the error is why it did: the other city may have said so.
+async fn send_over(link: &CityLink, question: &CityQuestion) -> Result<http::Response<Body>, String> {
+    match async { send(link.open().await?, question).await }.await {
+        Err(_) if !link.is_open() => Err(link.closed().await),
+        answer => answer,
+    }
 }
 
 /// One question on a stream of its own.

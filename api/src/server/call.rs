@@ -81,7 +81,9 @@ impl FromRequestParts<Server> for Call {
         };
         let key = idempotency_key(&parts.headers)?;
         let cluster = &server.shared.cluster;
-        let Snapshot { state, age_ms } = cluster.read(consistency(parts)?).await?;
+        let asked = consistency(parts)?;
+        let consistency = if server.door == Door::City { Visit::consistency() } else { asked };
+        let Snapshot { state, age_ms } = cluster.read(consistency).await?;
         let identity = identify(&proof, &state, server, Check::Signature)?;
         let key = Key::new(key, &identity, parts);
         let peer = parts.extensions.get::<ConnectInfo<SocketAddr>>();

@@ -156,11 +156,9 @@ async fn pass_on(server: &Server, city: &HeaderValue, request: Request) -> Resul
         return Err(Problem::new(Code::NoTreaty, "another city can be asked, and not changed from here")
             .remedy("Log in there with an account of that city: scpctl login --node ADDRESS --ca FILE"));
     }
-    let treaty = treaty_in_force(&call, &text)?;
-    if let Ok(city) = Name::new(text.trim()) {
-        let abroad = Abroad { city, user: None, question: parts.uri.to_string() };
-        call.question(Access::QuestionAbroad, abroad).await?;
-    }
+    let name = Name::new(text.trim()).map_err(|_| no_treaty(&text))?;
+    let treaty = treaty_in_force(&call, &name).await?;
+    call.asks_abroad(name, parts.uri.to_string()).await?;
     let headers = asked_by(&call, &parts.headers)?;
     let path = parts.uri.path_and_query().map_or("/", |path| path.as_str()).to_owned();
     let question = CityQuestion { treaty, path, headers };
@@ -179,11 +177,13 @@ pub(crate) async fn refusal(answer: Response) -> Problem {
     body.ok().and_then(|body| serde_json::from_slice(&body).ok()).unwrap_or_else(silent)
 }
 
-/// The treaty with a city, if it is in force.
-pub(crate) fn treaty_in_force(call: &Call, city: &str) -> Result<ResourceId, Problem> {
-    let name = Name::new(city.trim()).map_err(|_| no_treaty(city))?;
-    let (resource, treaty) = treaty_with(&call.state, &name).ok_or_else(|| no_treaty(city))?;
-    in_force(&name, treaty, call.cluster().now())?;
+/// The treaty with a city, if it is in force now: the state that the request sees may be older.
+pub(crate) async fn treaty_in_force(call: &Call, city: &Name) -> Result<ResourceId, Problem> {
+    let state = call.cluster().read(Consistency::Linearizable).await?.state;
+    let (resource, treaty) = treaty_with(&state, city).ok_or_else(|| no_treaty(city.as_str()))?;
+    if !scp_mutant::on("suspended-city-asks") {
+        in_force(city, treaty, call.cluster().now())?;
+    }
     Ok(resource.id)
 }
 
@@ -229,6 +229,11 @@ fn asker(call: &Call) -> Asker {
 }
 
 impl Visit {
+    /// Whatever the visitor asks for: a server that is cut off from its city does not know whether the treaty still holds.
+    pub(crate) fn consistency() -> Consistency {
+        if scp_mutant::on("old-treaty-believed") { Consistency::Stale } else { Consistency::Linearizable }
+    }
+
     pub(crate) fn new(parts: &Parts) -> Result<Self, Problem> {
         let unreadable = || Problem::new(Code::MalformedRequest, "the other city does not say who asks");
         let FromCity(treaty) = *parts.extensions.get::<FromCity>().ok_or_else(unreadable)?;
@@ -245,11 +250,11 @@ impl Visit {
         let key = scp_model::ResourceKey { kind: scp_model::Kind::Treaty, id: self.treaty };
         let known = state.resources.get(&key).zip(state.spec_of::<scp_model::treaty::Treaty>(self.treaty));
         let (resource, treaty) = known.ok_or_else(|| refused(format!("{own} has left the treaty")))?;
-        if !treaty.is_in_force(now) {
+        if !treaty.is_in_force(now) && !scp_mutant::on("suspended-city-answers") {
             return Err(refused(format!("{own} has suspended the treaty, or its time is over"))
                 .remedy("Ask the administrators there."));
         }
-        if !treaty.questions.contains(&self.question) {
+        if !treaty.questions.contains(&self.question) && !scp_mutant::on("any-question-answered") {
             let named = self.question.word();
             return Err(refused(format!("the treaty with {own} does not let you ask about its {named}"))
                 .remedy("Another treaty can: scpctl federate invite CITY --controller TEXT --until DAY"));
@@ -257,7 +262,9 @@ impl Visit {
         // Whoever asks for images or servers sees nothing that a project keeps to itself.
         let projects = match self.question == Question::Projects {
             true => {
-                let is_named = |project: &&ProjectId| state.class_of_project(**project) <= treaty.data;
+                let is_named = |project: &&ProjectId| {
+                    state.class_of_project(**project) <= treaty.data || scp_mutant::on("any-project-shown")
+                };
                 state.projects.keys().filter(is_named).copied().collect()
             }
             false => BTreeSet::new(),
@@ -274,6 +281,11 @@ impl Visit {
 }
 
 impl Call {
+    /// Writes a question to another city down, before it is asked.
+    pub(crate) async fn asks_abroad(&self, city: Name, question: String) -> Result<(), Problem> {
+        self.question(Access::QuestionAbroad, Abroad { city, user: None, question }).await
+    }
+
     /// Writes a question of another city down, before it is answered. Pieces of an image are part of one.
     pub(crate) async fn is_questioned(&self, parts: &Parts) -> Result<(), Problem> {
         let Identity::Visitor(visitor) = &self.identity else { return Ok(()) };
@@ -288,7 +300,7 @@ impl Call {
     pub(crate) fn may_copy(&self, image: ImageId) -> Result<(), Problem> {
         let Identity::Visitor(visitor) = &self.identity else { return Ok(()) };
         let class = self.state.class_of_image(image);
-        if class > visitor.data {
+        if class > visitor.data && !scp_mutant::on("any-class-copied") {
             let why = format!(
                 "the treaty is about data that is at most {}, and the image is {class}",
                 visitor.data
@@ -297,6 +309,7 @@ impl Call {
         }
         match self.state.forbids_copy(image, visitor.country, self.cluster().now()) {
             None => Ok(()),
+            Some(_) if scp_mutant::on("policy-ends-at-border") => Ok(()),
             Some(forbidden) => {
                 let why = format!("the image may not be in {}: {forbidden}", visitor.country);
                 Err(Problem::new(Code::NoTreaty, why).reason("policy of the image's project"))

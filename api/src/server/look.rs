@@ -1,7 +1,8 @@
 //! Looks at what others keep to themselves are written down before they are allowed.
 //!
 //! Where the city cannot agree, nothing can be written. Then a look is allowed all the same, since that is when people have to
-//! see what is wrong, and the log of `scpd` tells of it.
+//! see what is wrong, and the log of `scpd` tells of it. Between cities there is no such need: what is not written down is
+//! neither asked nor answered.
 
 use std::time::Duration;
 
@@ -12,7 +13,7 @@ use scp_model::{
 use tokio::time::timeout;
 use uuid::Uuid;
 
-use super::call::Call;
+use super::{authorize::Identity, call::Call};
 use crate::{cluster::ClusterError, v1::Problem};
 
 /// Longer than an election, and shorter than clients wait.
@@ -21,7 +22,14 @@ const WRITTEN_WITHIN: Duration = Duration::from_secs(5);
 impl Call {
     /// Writes down that the asker is about to see this.
     pub(crate) async fn look(&self, access: Access, subject: Subject) -> Result<(), Problem> {
-        self.record(RecordAccess { access, subject, abroad: None }).await
+        let abroad = match &self.identity {
+            Identity::Visitor(visitor) => {
+                let (city, user) = (visitor.city.clone(), Some(visitor.user.clone()));
+                Some(Abroad { city, user, question: String::new() })
+            }
+            Identity::Local(_) | Identity::User { .. } => None,
+        };
+        self.record(RecordAccess { access, subject, abroad }).await
     }
 
     /// Writes down a question between cities.
@@ -46,6 +54,10 @@ impl Call {
             Ok(Err(error)) => return Err(error.into()),
             Err(_) => "the city did not answer in time".to_owned(),
         };
+        if access.abroad.is_some() {
+            let why = format!("a question between cities has to be in the audit log first: {why}");
+            return Err(ClusterError::NoQuorum { why }.into());
+        }
         tracing::warn!(who = self.who(), ?access, why, "a look that is not in the audit log");
         Ok(())
     }

@@ -72,3 +72,14 @@ async fn a_list_says_who_asked_for_what_and_how_it_ended() {
     assert!(older.items.iter().all(|entry| entry.index < newest.items[0].index));
     assert_eq!(older.items.len() + 2, read(&city, "admin", "").await.items.len());
 }
+
+#[tokio::test]
+async fn a_snapshot_is_a_look_into_its_volume() {
+    let city = City::risen().await;
+    city.post("member", "/v1/volumes", json!({ "name": "archive", "size_mib": 10 })).await.ok();
+    let snapshot = format!("/v1/images/{}?name=today&volume=archive", uuid::Uuid::new_v4());
+    city.by("admin", Method::PUT, &format!("{snapshot}&project=default")).send().await.ok();
+    let list = read(&city, "reader", "").await;
+    let look = list.items.iter().find(|entry| entry.what == "read content of volume archive");
+    assert_eq!(look.map(|entry| entry.who.as_str()), Some("admin"), "{list:#?}");
+}

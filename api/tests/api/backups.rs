@@ -75,4 +75,6 @@ async fn backups_of_other_projects_in_the_same_folder_are_not_shown_and_not_give
     city.by("manager", Method::PUT, &restore(2)).send().await.problem("not_found");
     city.by("reader", Method::PUT, &restore(1)).send().await.problem("forbidden");
     assert_eq!(city.by("manager", Method::PUT, &restore(1)).send().await.ok()["name"], "old");
+    let audit = city.get("reader", "/v1/audit?user=manager").await.ok().to_string();
+    assert!(audit.contains("read content of backup schedule nightly"), "{audit}");
 }

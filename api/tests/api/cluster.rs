@@ -3,28 +3,33 @@
 use std::{
     collections::BTreeMap,
     sync::{
-        Arc, Mutex,
+        Arc, Mutex, OnceLock,
         atomic::{AtomicU64, Ordering},
     },
 };
 
 use async_trait::async_trait;
-use axum::body::Bytes;
+use axum::{
+    Router,
+    body::{Body, Bytes},
+    http,
+};
 use ed25519_dalek::{Signer, SigningKey};
 use futures::StreamExt;
 use scp_api::{
     audit::{AuditEntry, AuditFound, AuditSearch},
     cluster::{
-        AddedDisk, Agreement, ByteStream, Cluster, ClusterError, Consistency, Contact, Duplex, JoinHint,
-        LiveNode, OpenFolder, OpenedFolder, SavedVolume, Snapshot, VmStats,
+        AddedDisk, Agreement, ByteStream, CityQuestion, Cluster, ClusterError, Consistency, Contact, Duplex,
+        JoinHint, LiveNode, OpenFolder, OpenedFolder, SavedVolume, Snapshot, VmStats,
     },
+    server::FromCity,
 };
 use scp_model::{
     Actor, Answer, Command, Digest, DiskId, ImageId, JoinTokenId, NodeId, Proposal, PublicKey, RequestId,
     ResourceId, Timestamp, VmId,
     disk::Device,
     explain::{Explanation, NodeVerdict, Obstacle, Staying},
-    image::{ImageContent, ImageFormat},
+    image::{Image, ImageContent, ImageFormat},
 };
 use scp_state::{State, node_id_of};
 use sha2::Digest as _;
@@ -33,6 +38,7 @@ use tokio::{
     io::AsyncWriteExt,
     sync::{Barrier, watch},
 };
+use tower::ServiceExt;
 use uuid::Uuid;
 
 use crate::city::name;
@@ -78,6 +84,8 @@ pub struct TestCluster {
     audit: Mutex<Vec<AuditEntry>>,
     /// What is in the folder /mnt/backup.
     pub backups: Mutex<Vec<SavedVolume>>,
+    /// Where questions to another city arrive. The treaty has the same id there.
+    pub partner: OnceLock<Router>,
 }
 
 impl TestCluster {
@@ -101,6 +109,7 @@ impl TestCluster {
             contacts: Mutex::default(),
             staying: Mutex::default(),
             audit: Mutex::default(),
+            partner: OnceLock::new(),
             backups: Mutex::default(),
         }
     }
@@ -299,7 +308,28 @@ impl Cluster for TestCluster {
         let size_bytes = bytes.len() as u64;
         self.images.lock().expect("no panic").insert(image, bytes.into());
         let format = ImageFormat::Raw;
-        Ok(ImageContent { format, size_bytes, virtual_size_bytes: size_bytes, digest, manifest: digest })
+        let manifest = Digest(sha2::Sha256::digest(digest.0).into());
+        Ok(ImageContent { format, size_bytes, virtual_size_bytes: size_bytes, digest, manifest })
+    }
+
+    /// Each image is one chunk.
+    async fn image_piece(&self, image: &Image, piece: Digest) -> Result<Bytes, ClusterError> {
+        Ok(match piece == image.content.manifest {
+            true => Bytes::copy_from_slice(&image.content.digest.0),
+            false => self.images.lock().expect("no panic")[&image.id].clone(),
+        })
+    }
+
+    async fn read_volume(&self, _: ResourceId) -> Result<(u64, ByteStream), ClusterError> {
+        Ok((4, Box::pin(futures::stream::iter([Ok(Bytes::from_static(b"disk"))]))))
+    }
+
+    async fn ask_city(&self, question: CityQuestion) -> Result<http::Response<Body>, ClusterError> {
+        let request = http::Request::get(question.path).extension(FromCity(question.treaty));
+        let mut request = request.body(Body::empty()).expect("a request");
+        *request.headers_mut() = question.headers;
+        let Ok(answer) = self.partner.get().expect("the test has two cities").clone().oneshot(request).await;
+        Ok(answer)
     }
 
     async fn console(&self, _: VmId) -> Result<Box<dyn Duplex>, ClusterError> {

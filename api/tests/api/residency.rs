@@ -60,3 +60,19 @@ async fn an_administrator_knows_the_law_of_a_country_better() {
     city.put("operator", "/v1/legal-bases/GB", json!({ "basis": "eea" })).await.problem("forbidden");
     city.put("admin", "/v1/legal-bases/England", json!({})).await.invalid();
 }
+
+#[tokio::test]
+async fn status_and_where_warn_from_90_days_before_a_decision_ends() {
+    let city = City::risen().await;
+    city.image("scans").await;
+    let rules = json!({ "classes": ["personal"], "policy": ["personal:eea,adequacy"] });
+    city.put("admin", "/v1/projects/default/data-rules", rules).await.ok();
+    // It is the first of January.
+    for (ends, warns) in [("2026-04-02", false), ("2026-04-01", true)] {
+        city.put("admin", "/v1/legal-bases/PT", json!({ "basis": format!("adequacy:{ends}") })).await.ok();
+        for target in ["/v1/status", "/v1/where"] {
+            let warnings = city.get("admin", target).await.ok()["warnings"].to_string();
+            assert_eq!(warnings.contains(ends), warns, "{target}: {warnings}");
+        }
+    }
+}

@@ -20,7 +20,7 @@ const MAY_USE: &[(&str, &[&str])] = &[
     ("scp-sandbox", &["scp-drivers"]),
     ("scp-database", &["scp-model", "scp-drivers", "scp-sandbox", "scp-network", "scp-volume"]),
     ("scp-client", &["scp-model"]),
-    ("scp-api", &["scp-model", "scp-codec", "scp-state", "scp-client"]),
+    ("scp-api", &["scp-mutant", "scp-model", "scp-codec", "scp-state", "scp-client"]),
     (
         "scp-node",
         &[

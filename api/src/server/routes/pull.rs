@@ -13,9 +13,9 @@ use axum::{
 };
 use futures::{Stream, StreamExt, stream};
 use scp_model::{
-    Digest, Name, ResourceId, Subject,
+    Digest, Name, Subject,
     command::Access,
-    image::{CHUNK_BYTES, Image, ImageContent, Origin},
+    image::{CHUNK_BYTES, Image, ImageContent, Origin, Visibility},
 };
 use sha2::{Digest as _, Sha256};
 use tokio::time::sleep;
@@ -23,7 +23,7 @@ use tokio::time::sleep;
 use crate::{
     cluster::CityQuestion,
     server::{
-        authorize::Action,
+        authorize::{Action, Scope},
         body::Params,
         call::{Answer, Call},
         cities::{asked_by, refusal, treaty_in_force},
@@ -37,6 +37,8 @@ const AHEAD: usize = 4;
 /// How often a piece is asked for before the copy is given up.
 const ATTEMPTS: u32 = 5;
 const PAUSE: Duration = Duration::from_secs(2);
+/// A treaty counts questions by the minute, and a large image has more pieces than that: the attempts outlast one.
+const PAUSE_AT_LIMIT: Duration = Duration::from_secs(20);
 const DIGEST_BYTES: usize = 32;
 
 /// A piece of an image: its list of chunks, or one of them, by digest.
@@ -51,6 +53,10 @@ pub(crate) async fn piece(
     Params(query): Params<v1::OneQuery>,
 ) -> Answer {
     let image: &Image = call.find(Action::ImageRead, &image, query.project.as_deref())?;
+    // It may be a snapshot: its bytes are for those who may read a volume's.
+    if image.visibility == Visibility::Private {
+        call.may(Action::ImageManage, Scope::Project(image.project))?;
+    }
     call.may_copy(image.id)?;
     let not_of_it = || Problem::not_found("piece", &digest);
     let wanted: Digest = digest.parse().map_err(|_| not_of_it())?;
@@ -76,7 +82,7 @@ fn chunks(list: &[u8]) -> impl Iterator<Item = Digest> + '_ {
 /// An image of another city, and how it is asked for there.
 struct Source {
     call: Call,
-    treaty: ResourceId,
+    city: Name,
     image: String,
     headers: HeaderMap,
 }
@@ -96,8 +102,10 @@ pub(super) async fn take(
     image: scp_model::ImageId,
 ) -> Result<ImageContent, Problem> {
     let origin = origin(text)?;
+    treaty_in_force(call, &origin.city).await?;
+    call.asks_abroad(origin.city.clone(), format!("/v1/images/{}", origin.image)).await?;
     let source = Source {
-        treaty: treaty_in_force(call, origin.city.as_str())?,
+        city: origin.city,
         image: origin.image.to_string(),
         headers: asked_by(call, &HeaderMap::new())?,
         call: call.clone(),
@@ -132,7 +140,9 @@ fn broken(why: &str) -> Problem {
 impl Source {
     async fn ask(&self, below: &[&str]) -> Result<Bytes, Problem> {
         let path = [&["/v1/images", &encoded(&self.image)], below].concat().join("/");
-        let question = CityQuestion { treaty: self.treaty, path, headers: self.headers.clone() };
+        // For each piece: a copy takes minutes, and ends with its treaty.
+        let treaty = treaty_in_force(&self.call, &self.city).await?;
+        let question = CityQuestion { treaty, path, headers: self.headers.clone() };
         let answer = self.call.cluster().ask_city(question).await?;
         if !answer.status().is_success() {
             return Err(refusal(answer).await);
@@ -155,7 +165,7 @@ impl Source {
                 return Err(problem);
             }
             attempt += 1;
-            sleep(PAUSE).await;
+            sleep(if problem.code == Code::TooManyQuestions.text() { PAUSE_AT_LIMIT } else { PAUSE }).await;
         }
     }
 

@@ -2,9 +2,9 @@
 
 use axum::extract::Path;
 use scp_model::{
-    Command, Kind, ProjectId, ResourceId, ResourceKey,
+    Command, Kind, ProjectId, ResourceId, ResourceKey, Subject,
     backup::{BackupSchedule, Every},
-    command::{ChangeResource, CreateResource},
+    command::{Access, ChangeResource, CreateResource},
     resource::{Of, Resource, Spec},
 };
 use scp_state::State;
@@ -101,12 +101,14 @@ fn volume_backups(
     }
 }
 
-/// Opens the folder first: a schedule that is there can be carried out. Whoever writes to folders of servers is an operator.
+/// Opens the folder first: a schedule that is there can be carried out. Folders of servers are the city's affair.
 pub(super) async fn create(mut call: Call, Body(body): Body<v1::BackupScheduleCreate>) -> Answer {
     let mut invalid = Invalid::default();
     let project = call.project_for(Action::ResourceManage, body.project.as_deref());
     let project = invalid.take("project", project.map_err(|problem| problem.detail)).map(|it| it.id);
     call.may(Action::CityResourceManage, Scope::City)?;
+    // Who chooses folder and passphrase can read what is saved.
+    project.map_or(Ok(()), |project| call.may(Action::ResourceManage, Scope::Project(project)))?;
     let id = invalid.id(body.id.as_deref(), ResourceId(call.made_id()));
     let name = invalid.name("name", &body.name);
     let look = Look { state: &call.state, project };
@@ -223,5 +225,6 @@ pub(crate) async fn contents(
     let found = saved.into_iter().find(|saved| saved.id.to_string() == id);
     let found = found.filter(|saved| is_readable(call, schedule.project, saved));
     let found = found.ok_or_else(|| Problem::not_found("backup", backup))?;
+    call.look(Access::Content, Subject::Resource(schedule.key())).await?;
     Ok(call.cluster().read_backup(schedule.id, found).await?)
 }

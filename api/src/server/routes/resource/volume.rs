@@ -119,9 +119,6 @@ pub(crate) async fn content(
     Path(name): Path<String>,
     Params(query): Params<v1::OneQuery>,
 ) -> Answer {
-    let volume = call.find_resource(Kind::Volume, &name, query.project.as_deref())?;
-    call.may(Action::ResourceManage, scope(volume.project))?;
-    call.look(Access::Content, Subject::Resource(volume.key())).await?;
     let (length, bytes) = contents(&call, &name, query.project.as_deref()).await?;
     Ok(call.bytes(length, bytes))
 }
@@ -134,6 +131,7 @@ pub(crate) async fn contents(
 ) -> Result<(u64, ByteStream), Problem> {
     let volume = call.find_resource(Kind::Volume, name, project)?;
     call.may(Action::ResourceManage, scope(volume.project))?;
+    call.look(Access::Content, Subject::Resource(volume.key())).await?;
     Ok(call.cluster().read_volume(volume.id).await?)
 }
 

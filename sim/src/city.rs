@@ -108,6 +108,18 @@ impl City {
         }
         let net = SharedNet::new(rng.fork(), options.link);
         net.lock().trace.aloud = settings.aloud;
+        let mut city = Self::on(net, (options, rng), settings, scratch);
+        city.upgrade = Upgrade::draw(settings.seed, &mut city.hosts, city.options.safety_ms);
+        city
+    }
+
+    /// A city of today's release, on a network that it may share with another one.
+    pub(crate) fn on(
+        net: SharedNet,
+        (options, mut rng): (Options, SplitMix),
+        settings: &Settings,
+        scratch: &Path,
+    ) -> Self {
         let shared = (Volumes::default(), Databases::default());
         let mut hosts: Vec<Host> = (0..options.nodes)
             .map(|number| {
@@ -123,7 +135,6 @@ impl City {
             Tier::Quic => Some(Papers::hand_out(settings.seed, &mut hosts, &net)),
         };
         let laws = Laws::new(&options);
-        let upgrade = Upgrade::draw(settings.seed, &mut hosts, options.safety_ms);
         Self {
             options,
             seed: settings.seed,
@@ -134,7 +145,7 @@ impl City {
             outcomes: Outcomes::default(),
             second: None,
             papers,
-            upgrade,
+            upgrade: None,
             scratch: scratch.to_owned(),
             shared,
             checks: Checks::default(),
@@ -227,7 +238,7 @@ impl City {
 
     /// One host lives until its next packet, until it sends one, or to the end of the window.
     fn step(&mut self, at: usize) -> Result<(), Violation> {
-        logs::lives(at, self.now_us);
+        logs::lives(usize::from(self.options.site.number) * self.options.nodes + at, self.now_us);
         let host = &mut self.hosts[at];
         let (arrived, next) = {
             let mut net = self.net.lock();
@@ -352,7 +363,7 @@ impl City {
             .collect()
     }
 
-    fn finish(&mut self) -> Result<(), Violation> {
+    pub(crate) fn finish(&mut self) -> Result<(), Violation> {
         let states = self.states().ok_or_else(|| Violation("a process is not up".into()))?;
         checks::converged(&states)?;
         let (_, state) = &states[0];

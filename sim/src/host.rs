@@ -4,6 +4,8 @@
 //! paused (time stands still for it), have a clock that drifts (its time moves at another rate), be killed
 //! (its runtime is dropped between two instants) and started again, without the production code knowing.
 
+mod boot;
+
 use std::{
     net::SocketAddr,
     path::Path,
@@ -11,32 +13,15 @@ use std::{
     task::Poll,
 };
 
+use axum::Router;
 use bytes::Bytes;
-use scp_api::cluster::{Cluster, JoinHint};
-use scp_drivers::hypervisor;
+use scp_api::cluster::Cluster;
 use scp_mesh::{
     CityKey, Clock, Identity, IdentityDirectory, Lane, Members, Mesh, NodeKey, Service, Transport,
 };
-use scp_model::{
-    Level, Name, NodeId,
-    node::{Compute, NodeProfile},
-};
+use scp_model::{Name, NodeId};
 use scp_node::{
-    alerts::post::Post,
-    chunks::Engines,
-    city_clock::CityClock,
-    cluster_access::ClusterAccess,
-    core::{Core, CorePorts},
-    facts::Measured,
-    follow::SetAddress,
-    issuer::Issuer,
-    machine::Published,
-    profile::Profile,
-    release::Release,
-    renewal::Renewal,
-    second_server::Listens,
-    serve,
-    server_checks::AskKernel,
+    city_clock::CityClock, core::Core, follow::SetAddress, release::Release, second_server::Listens,
     service::NodeService,
 };
 use scp_raft::{
@@ -46,11 +31,12 @@ use scp_raft::{
 use scp_state::State;
 use tokio::{runtime::Runtime, sync::watch, time::Instant};
 
+use self::boot::Boot;
 use crate::{
     clock::HostTime,
     entropy::SplitMix,
     net::{Packet, PacketKind, SharedNet, SimTransport},
-    options::Options,
+    options::{Options, Site},
     quic::{Socket, Tier},
     rot::Rot,
     workload::Asked,
@@ -71,12 +57,15 @@ pub struct Sizes {
 pub struct Process {
     pub core: Arc<Core>,
     pub cluster: Arc<dyn Cluster>,
+    /// What root on the server asks; only in a city with a partner.
+    pub api: Option<Router>,
 }
 
 /// One server.
 pub struct Host {
     pub id: NodeId,
     pub name: Name,
+    pub site: Site,
     pub zone: Name,
     /// Where its mesh listens.
     pub address: SocketAddr,
@@ -143,7 +132,10 @@ pub struct News {
 
 impl Host {
     pub fn new(number: usize, options: &Options, scratch: &Path, world: Arc<World>) -> Self {
-        let name = Name::new(format!("n{}", number + 1)).expect("a short name");
+        let site = options.site;
+        // Servers of a second city are counted on, so that a trace tells them apart.
+        let first = usize::from(site.number) * options.nodes + 1;
+        let name = Name::new(format!("n{}", first + number)).expect("a short name");
         let directory =
             IdentityDirectory::open(scratch.join(name.as_str())).expect("the scratch directory is writable");
         let key = directory.load_or_create_key().expect("a key can be made");
@@ -152,8 +144,9 @@ impl Host {
         Self {
             id: key.id(),
             name,
+            site,
             zone: Name::new(format!("z{}", number % options.zones + 1)).expect("a short name"),
-            address: ([10, 0, 0, number as u8 + 1], 7600).into(),
+            address: ([10, site.number, 0, number as u8 + 1], 7600).into(),
             tier: Tier::default(),
             key,
             disk: MemDisk::new(),
@@ -179,6 +172,7 @@ impl Host {
         Self {
             id: NodeId(!self.id.0),
             name: Name::new(format!("{}-copy", self.name)).expect("a short name"),
+            site: self.site,
             zone: self.zone.clone(),
             address: ([a, b, 1, d], address.port()).into(),
             tier: self.tier,
@@ -252,6 +246,7 @@ impl Host {
         let process = Arc::new(OnceLock::new());
         let failed = Arc::new(OnceLock::new());
         let boot = Boot {
+            site: self.site,
             key: self.key.clone(),
             directory: self.directory.clone(),
             disk: self.disk.clone(),
@@ -329,7 +324,7 @@ impl Host {
         }
     }
 
-    /// AgentLoop a packet to the process, each request on a task of its own as the mesh does; a packet for a
+    /// Hands a packet to the process, each request on a task of its own as the mesh does; a packet for a
     /// process that is not there is lost.
     pub fn deliver(&self, packet: Packet) {
         let Some(running) = &self.running else { return };
@@ -377,107 +372,6 @@ impl Host {
             running.runtime.spawn(task);
         }
     }
-}
-
-/// A starting process.
-struct Boot {
-    key: NodeKey,
-    directory: IdentityDirectory,
-    disk: MemDisk,
-    engines: Engines,
-    clock: Arc<CityClock>,
-    sizes: Sizes,
-    ends: Ends,
-    ask_kernel: AskKernel,
-    address: SocketAddr,
-    is_copy: bool,
-    release: Release,
-}
-
-impl Boot {
-    fn raft(&self) -> scp_raft::Config {
-        scp_raft::Config {
-            segment_bytes: self.sizes.segment_bytes,
-            snapshot_log_bytes: self.sizes.snapshot_log_bytes,
-            keep_log_bytes: self.sizes.keep_log_bytes,
-            chunk_bytes: self.sizes.chunk_bytes,
-            is_copy: self.is_copy,
-            ..scp_raft::Config::new(self.key.id())
-        }
-    }
-
-    async fn run(self, process: Arc<OnceLock<Process>>, failed: Arc<OnceLock<String>>) {
-        let config = self.raft();
-        let published = Published::default();
-        let issuer = Arc::new(Issuer {
-            directory: self.directory.clone(),
-            published: published.clone(),
-            clock: self.clock.clone(),
-        });
-        let ports = CorePorts {
-            transport: self.ends.transport,
-            service: self.ends.service,
-            set_address: self.ends.set_address,
-            members: self.ends.members,
-            disk: Arc::new(self.disk),
-            engines: self.engines.clone(),
-            clock: self.clock,
-            measure: Arc::new(Measured::default),
-            ask_kernel: self.ask_kernel.clone(),
-            listens: self.ends.listens,
-            whereabouts: Arc::new(Vec::new),
-            address: self.address,
-            release: self.release,
-            published,
-            issuer: issuer.clone(),
-            audit: None,
-        };
-        let core = match Core::start(config, ports).await {
-            Ok(core) => Arc::new(core),
-            Err(error) => {
-                let _ = failed.set(format!("{error:#}"));
-                return;
-            }
-        };
-        if let Some((mesh, identity)) = self.ends.papers {
-            let renewal = Renewal {
-                proposer: core.proposer.clone(),
-                issuer: issuer.clone(),
-                directory: self.directory,
-                mesh,
-                https: serve::Certificate::new(&identity).expect("the mesh took the same papers"),
-            };
-            core.spawn(renewal.run(identity, core.stopping()));
-        }
-        let Level(protocol) = self.release.known;
-        let profile = Profile {
-            proposer: core.proposer.clone(),
-            truth: Box::new(move |known| Some(NodeProfile { protocol, ..known.clone() })),
-            compute: hypervisor::settled(Compute::Tcg),
-        };
-        core.spawn(profile.keep(core.stopping()));
-        let cluster: Arc<dyn Cluster> = Arc::new(ClusterAccess {
-            proposer: core.proposer.clone(),
-            engines: self.engines,
-            issuer,
-            key: self.key,
-            join_hint: join_hint(),
-            fresh: core.fresh.clone(),
-            ask_kernel: self.ask_kernel,
-            second_servers: core.second_servers.clone(),
-            live: core.live.clone(),
-            cities: Arc::default(),
-            contacts: core.contacts.clone(),
-            post: Post { sendmail: "/nowhere".into() },
-            audit: None,
-        });
-        let _ = process.set(Process { core, cluster });
-    }
-}
-
-/// Nobody joins by it.
-fn join_hint() -> JoinHint {
-    JoinHint { ca_fingerprint: [0; 32], mesh_address: ([127, 0, 0, 1], 7600).into() }
 }
 
 async fn answer(

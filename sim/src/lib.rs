@@ -18,6 +18,7 @@
 //! - [`host`]: a server with a runtime and a time of its own; [`net`]: the links; [`world`]: hypervisors.
 //! - [`heads`]: what a volume's head does with requests, beside each city.
 //! - [`quic`]: the second tier: the production mesh on those links, datagram by datagram.
+//! - [`federation`]: two such cities with a treaty, asked through their API.
 //! - [`curve`]: no city but its gossip and its failure detection, for up to 10,000 members.
 //! - [`trace`]: the digest; [`recorder`]: what a person wants to see of a run, for [`scp_chronicle`]; [`logs`]: what the
 //!   nodes themselves say.
@@ -27,6 +28,7 @@
 //! ```text
 //! cargo xtask sim --seeds 0..400                     many cities; tells how to play a seed again that failed
 //! cargo xtask sim --seeds 0..400 --transport quic    with QUIC, TLS and certificates inside
+//! cargo xtask sim --seeds 0..400 --two-cities        cut links, suspended treaties, changed policies
 //! cargo xtask sim --seed 7 --report                  one city, in columns; --html FILE draws it as a page
 //! cargo run -p scp-sim -- --seed 7 --replay --log info    with what the nodes log, which the build above leaves out
 //! ```
@@ -40,6 +42,7 @@ pub mod curve;
 pub mod databases;
 pub mod entropy;
 pub mod fault;
+pub mod federation;
 pub mod heads;
 pub mod host;
 pub mod laws;

@@ -17,7 +17,9 @@ use mimalloc::MiMalloc;
 use rustix::time::ClockId;
 use scp_sim::{
     city::{City, Settings, Verdict},
-    curve, entropy, logs,
+    curve, entropy,
+    federation::Federation,
+    logs,
     quic::Tier,
     recorder::SharedRecord,
 };
@@ -55,6 +57,9 @@ struct Flags {
     /// What carries messages between hosts
     #[arg(long, value_enum, default_value_t)]
     transport: Tier,
+    /// Two cities with a treaty, on the production mesh
+    #[arg(long, conflicts_with_all = ["transport", "quiet", "report", "html"])]
+    two_cities: bool,
     /// Run with this seeded bug (see mutant/)
     #[cfg(feature = "mutations")]
     #[arg(long, value_name = "NAME")]
@@ -121,6 +126,7 @@ impl Flags {
         add("--quiet", self.quiet.map(|seconds| seconds.to_string()));
         #[cfg(feature = "mutations")]
         add("--mutation", self.mutation.clone());
+        words.extend(self.two_cities.then(|| "--two-cities".to_owned()));
         words
     }
 }
@@ -228,13 +234,16 @@ fn play(seed: u64, flags: &Flags, record: Option<SharedRecord>) -> Option<Played
     // Not on the city's thread: if others have three names that it would take, more randomness is asked for, and there
     // that is the seed's.
     let scratch = scratch().expect("a scratch directory can be made");
+    let two_cities = flags.two_cities;
     // A thread of its own: thread-local generators begin afresh.
     let run = std::thread::spawn(move || {
         let _seeded = entropy::seed(seed);
         let begun = [ClockId::Monotonic, ClockId::ThreadCPUTime].map(seconds);
         // This process ends soon, which frees the city's memory sooner than piece by piece.
-        let mut city = ManuallyDrop::new(City::new(&settings, scratch.path()));
-        let (mut verdict, company) = alone::watch(|| city.run());
+        let (mut verdict, company) = alone::watch(|| match two_cities {
+            true => ManuallyDrop::new(Federation::new(&settings, scratch.path())).run(),
+            false => ManuallyDrop::new(City::new(&settings, scratch.path())).run(),
+        });
         verdict.violation = verdict.violation.or(company);
         let ended = [ClockId::Monotonic, ClockId::ThreadCPUTime].map(seconds);
         Played { seed, verdict, wall_s: ended[0] - begun[0], cpu_s: ended[1] - begun[1] }

@@ -55,9 +55,9 @@ pub fn run(mut seeds: Range<u64>, at_most: Option<Duration>, flags: &Flags) -> R
     let Tally { passed, failed, virtual_ms } = tally;
     let (city, here) = (virtual_ms as f64 / 1000.0, elapsed());
     println!("{city:.0} s of cities in {here:.1} s on {workers} cores: {:.0} times", city / here);
+    let shown = if flags.two_cities { "--replay" } else { "--report" };
     for seed in &failed {
-        let words =
-            [vec![format!("scp-sim --seed {seed}")], flags.options(), vec!["--report".into()]].concat();
+        let words = [vec![format!("scp-sim --seed {seed}")], flags.options(), vec![shown.into()]].concat();
         println!("again: {}", words.join(" "));
     }
     println!("{passed} passed, {} failed", failed.len());

@@ -15,6 +15,18 @@ const SECONDS_MAX: &str = "60";
 /// These show only where servers have addresses.
 const NEED_ADDRESSES: [&str; 1] = ["second-server-takes-part"];
 
+/// Bugs in these files show only between two cities.
+const BETWEEN_CITIES: [&str; 2] = ["api/src/server/cities.rs", "node/src/cities.rs"];
+
+/// What is played to find a bug, as the command line says it.
+fn stage(mutation: Mutation) -> &'static [&'static str] {
+    match () {
+        () if NEED_ADDRESSES.contains(&mutation.name) => &["--transport", "quic"],
+        () if BETWEEN_CITIES.contains(&mutation.place) => &["--two-cities"],
+        () => &[],
+    }
+}
+
 /// What became of one mutation.
 pub struct Outcome {
     pub mutation: Mutation,
@@ -26,8 +38,7 @@ pub struct Outcome {
 /// Runs every mutation over seeds from 1 on, at most `seeds` of them, on all cores.
 pub fn campaign(seeds: u64) -> Result<Vec<Outcome>> {
     let program = std::env::current_exe().context("cannot find this program")?;
-    let sound = |seed: &u64| matches!(run(&program, *seed, None), Ok(None));
-    let seeds: Vec<u64> = (1..=seeds).filter(sound).collect();
+    let seeds: Vec<u64> = (1..=seeds).collect();
     let next = Mutex::new(scp_mutant::ALL.iter());
     let outcomes = Mutex::new(Vec::new());
     let workers = std::thread::available_parallelism().map_or(1, usize::from);
@@ -54,8 +65,11 @@ fn hunt(program: &std::path::Path, mutation: Mutation, seeds: &[u64]) -> Outcome
     let mut seeds_tried = 0;
     for seed in seeds {
         seeds_tried += 1;
-        match run(program, *seed, Some(mutation.name)) {
+        match run(program, *seed, &[stage(mutation), &["--mutation", mutation.name]].concat()) {
             Ok(None) => {}
+            Ok(Some(_)) if !matches!(run(program, *seed, stage(mutation)), Ok(None)) => {
+                eprintln!("seed {seed} fails without {}, too: it does not count", mutation.name);
+            }
             Ok(Some(how)) => return Outcome { mutation, seeds_tried, found: Some((*seed, how)) },
             Err(error) => eprintln!("seed {seed} of {} did not run: {error:#}", mutation.name),
         }
@@ -64,15 +78,9 @@ fn hunt(program: &std::path::Path, mutation: Mutation, seeds: &[u64]) -> Outcome
 }
 
 /// One run; what it found.
-fn run(program: &std::path::Path, seed: u64, mutation: Option<&str>) -> Result<Option<String>> {
+fn run(program: &std::path::Path, seed: u64, flags: &[&str]) -> Result<Option<String>> {
     let mut command = Command::new("timeout");
-    command.arg(SECONDS_MAX).arg(program).args(["--seed", &seed.to_string(), "--json"]);
-    if let Some(name) = mutation {
-        command.args(["--mutation", name]);
-        if NEED_ADDRESSES.contains(&name) {
-            command.args(["--transport", "quic"]);
-        }
-    }
+    command.arg(SECONDS_MAX).arg(program).args(["--seed", &seed.to_string(), "--json"]).args(flags);
     let output = command.output().context("the simulator does not start")?;
     if output.status.success() {
         return Ok(None);

@@ -21,6 +21,7 @@ use tokio::sync::{mpsc, oneshot};
 use crate::{
     clock::HostTime,
     entropy::SplitMix,
+    federation::Border,
     quic::{Datagram, Path},
     trace::Trace,
 };
@@ -71,6 +72,8 @@ pub struct Net {
     /// Where datagrams to an address go.
     pub homes: BTreeMap<SocketAddr, NodeId>,
     pub path: Path,
+    /// What lies between two cities, where there are two.
+    pub border: Option<Border>,
     pub trace: Trace,
 }
 
@@ -94,6 +97,7 @@ impl SharedNet {
             listener: None,
             homes: BTreeMap::new(),
             path: Path::default(),
+            border: None,
             trace: Trace::default(),
         })))
     }
@@ -180,8 +184,11 @@ impl Net {
     /// Puts a packet on its way, or loses it.
     fn send(&mut self, now_us: u64, packet: Packet) {
         let way = (packet.from, packet.to);
-        let link = self.links.get(&way).copied().unwrap_or(self.default);
-        let lost = self.is_cut(way.0, way.1) || self.rng.chance(link.loss_permille);
+        let (link, is_stopped) = match self.border.as_mut().filter(|border| border.lies_on(way)) {
+            Some(border) => (border.link, !border.lets_pass(now_us, way)),
+            None => (self.links.get(&way).copied().unwrap_or(self.default), false),
+        };
+        let lost = is_stopped || self.is_cut(way.0, way.1) || self.rng.chance(link.loss_permille);
         let size = match &packet.kind {
             PacketKind::Request { bytes, .. } | PacketKind::OneWay { bytes, .. } => bytes.len(),
             PacketKind::Reply { answer, .. } => answer.as_ref().map_or(0, Bytes::len),

@@ -1,12 +1,32 @@
 //! What a seed stands for: the city, its troubles and its work.
 
-use scp_model::{Resources, tenancy::Quota};
+use scp_model::{CityId, Resources, tenancy::Quota};
 
 use crate::{entropy::SplitMix, host::Sizes, net::Link, workload::AMPLE};
+
+/// Which city it is.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub struct Site {
+    /// From 0 on. Its id and its addresses follow from it.
+    pub number: u8,
+    pub name: &'static str,
+    pub country: &'static str,
+    /// Its servers serve their API, to their own people and to another city.
+    pub has_partner: bool,
+}
+
+impl Site {
+    pub const ALONE: Self = Self { number: 0, name: "agueda", country: "PT", has_partner: false };
+
+    pub fn id(self) -> CityId {
+        CityId::from_u128(u128::from(self.number) + 1)
+    }
+}
 
 /// Everything that differs from run to run.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Options {
+    pub site: Site,
     pub nodes: usize,
     pub zones: usize,
     pub link: Link,
@@ -82,6 +102,7 @@ impl Options {
         // Apart, so that the others are drawn as before.
         let mut disks = aside.clone().fork();
         Self {
+            site: Site::ALONE,
             nodes,
             zones: rng.between(1, 3) as usize,
             link: Link {

@@ -35,7 +35,7 @@ use scp_mesh::{
     authority::{BACKDATE_MS, NODE_VALIDITY_MS, Subject},
     renew,
 };
-use scp_model::{CityId, Name, NodeId, Timestamp};
+use scp_model::{Name, NodeId, Timestamp};
 
 use crate::{
     clock::{EPOCH_MS, HostTime},
@@ -98,9 +98,6 @@ impl Path {
     }
 }
 
-pub const CITY: CityId = CityId(uuid::Uuid::from_u128(1));
-pub const CITY_NAME: &str = "agueda";
-
 /// Certificates of the foundation are due for renewal so long after they were issued.
 const DUE_MS: u64 = (NODE_VALIDITY_MS - BACKDATE_MS) / 2;
 /// When that is drawn to fall into a run, it is so long after the foundation.
@@ -124,9 +121,10 @@ impl Papers {
         net.path = path;
         let due_soon_ms = DUE_MS - rng.below(DUE_WITHIN_MS);
         let age_ms = *rng.pick(&[0, due_soon_ms, due_soon_ms, NODE_VALIDITY_MS]);
-        let name = Name::new(CITY_NAME).expect("a short name");
+        let site = hosts[0].site;
+        let name = Name::new(site.name).expect("a short name");
         let now = Timestamp(EPOCH_MS);
-        let authority = Authority::create(CITY, &name, now).expect("an authority can be made");
+        let authority = Authority::create(site.id(), &name, now).expect("an authority can be made");
         for (number, host) in hosts.iter_mut().enumerate() {
             host.tier = Tier::Quic;
             net.homes.insert(host.address, host.id);
@@ -325,7 +323,7 @@ mod tests {
             .expect("it is sent");
     }
 
-    /// AgentLoop over what is under way.
+    /// Hands over what is under way.
     fn deliver(net: &SharedNet, to: &Socket) {
         let arrived = net.lock().arrived(to.me, u64::MAX);
         for packet in arrived {

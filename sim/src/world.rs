@@ -4,13 +4,14 @@
 //! may fail, before or after they took effect; a process that is killed leaves them wherever they were.
 
 use std::{
-    collections::BTreeSet,
+    collections::{BTreeMap, BTreeSet},
     sync::{Arc, Mutex, MutexGuard, OnceLock, PoisonError},
     time::Duration,
 };
 
 use async_trait::async_trait;
 use bytes::Bytes;
+use futures::TryStreamExt;
 use scp_api::cluster::ByteStream;
 use scp_drivers::{
     Clock, Driver, DriverError,
@@ -19,10 +20,13 @@ use scp_drivers::{
     images::TakeError,
 };
 use scp_model::{
-    Digest, Epoch, Fact, ImageId, NodeId, Op, Unit, VmId, command::AddDisk, image::ImageContent,
+    Digest, Epoch, Fact, ImageId, NodeId, Op, Unit, VmId,
+    command::AddDisk,
+    image::{CHUNK_BYTES, ImageContent, ImageFormat},
     op::OpSubject,
 };
 use scp_node::chunks::{Engines, ImageStore};
+use sha2::{Digest as _, Sha256};
 use tokio::sync::mpsc;
 
 use crate::{databases::Databases, entropy::SplitMix, volumes::Volumes};
@@ -52,12 +56,15 @@ struct Things {
     images: BTreeSet<ImageId>,
     /// Those that were ever here.
     held: BTreeSet<ImageId>,
+    /// Chunks and their lists, of images that were taken in here. Copies within a city move no bytes.
+    pieces: BTreeMap<Digest, Bytes>,
 }
 
 impl World {
     pub fn new(rng: SplitMix) -> Arc<Self> {
         let (images, held) = (BTreeSet::new(), BTreeSet::new());
-        let things = Things { rng, failing_permille: 0, op_ms_max: OP_MS_MAX, images, held };
+        let things =
+            Things { rng, failing_permille: 0, op_ms_max: OP_MS_MAX, images, held, pieces: BTreeMap::new() };
         Arc::new(Self { engine: Engine::default(), volumes: OnceLock::new(), things: Mutex::new(things) })
     }
 
@@ -256,15 +263,29 @@ impl Driver for SimDriver {
 
 #[async_trait]
 impl ImageStore for World {
-    async fn take(&self, _image: ImageId, _body: ByteStream) -> Result<ImageContent, TakeError> {
-        Err(TakeError::BadContent { code: "simulated", why: "no bytes are simulated".into() })
+    async fn take(&self, image: ImageId, body: ByteStream) -> Result<ImageContent, TakeError> {
+        let bytes = body.try_collect::<Vec<Bytes>>().await.map_err(TakeError::Broken)?.concat();
+        let keep = |piece: &[u8]| {
+            let digest = Digest(Sha256::digest(piece).into());
+            self.things().pieces.insert(digest, Bytes::copy_from_slice(piece));
+            digest
+        };
+        let list: Vec<u8> = bytes.chunks(CHUNK_BYTES as usize).flat_map(|chunk| keep(chunk).0).collect();
+        self.hold(image);
+        Ok(ImageContent {
+            format: ImageFormat::Raw,
+            size_bytes: bytes.len() as u64,
+            virtual_size_bytes: bytes.len() as u64,
+            digest: Digest(Sha256::digest(&bytes).into()),
+            manifest: keep(&list),
+        })
     }
 
     async fn take_disk(&self, image: ImageId, body: ByteStream) -> Result<ImageContent, TakeError> {
         self.take(image, body).await
     }
 
-    async fn read_chunk(&self, _digest: Digest, _bytes_max: u64) -> Result<Option<Bytes>, DriverError> {
-        Ok(None)
+    async fn read_chunk(&self, digest: Digest, _bytes_max: u64) -> Result<Option<Bytes>, DriverError> {
+        Ok(self.things().pieces.get(&digest).cloned())
     }
 }

@@ -10,17 +10,13 @@ use scp_model::{
 };
 
 use super::City;
-use crate::{
-    checks::Violation,
-    quic::{self, Papers},
-    workload::name,
-};
+use crate::{checks::Violation, quic::Papers, workload::name};
 
 /// The country of servers that are not at home.
 pub(crate) const ABROAD: &str = "US";
 
 impl City {
-    pub(super) fn found(&mut self) -> Result<(), Violation> {
+    pub(crate) fn found(&mut self) -> Result<(), Violation> {
         for at in 0..self.hosts.len() {
             self.start(at);
         }
@@ -78,9 +74,9 @@ impl City {
     fn init_city(&mut self) -> Command {
         let node = self.admit(0, JoinTokenId::default(), Digest::default());
         Command::InitCity(Box::new(InitCity {
-            city: quic::CITY,
-            name: name(quic::CITY_NAME),
-            country: "PT".parse().expect("two upper-case letters"),
+            city: self.options.site.id(),
+            name: name(self.options.site.name),
+            country: self.options.site.country.parse().expect("two upper-case letters"),
             ca_certificate: self.papers.as_ref().map_or("simulated".into(), Papers::certificate),
             ca_key_sealed: self.papers.as_ref().map_or(vec![1], Papers::sealed_key),
             node,
@@ -121,7 +117,9 @@ impl City {
                 name: host.name.clone(),
                 zone: host.zone.clone(),
                 // Some servers stand where the data of some projects may not be.
-                country: if at % 3 == 2 { ABROAD } else { "PT" }.parse().expect("two upper-case letters"),
+                country: if at % 3 == 2 && !host.site.has_partner { ABROAD } else { host.site.country }
+                    .parse()
+                    .expect("two upper-case letters"),
                 mesh_address: host.address,
                 api_address: (host.address.ip(), 8443).into(),
                 software: "0.1.0".into(),

@@ -27,7 +27,7 @@ fn database_is_level(status: &DatabaseStatus) -> bool {
 
 impl City {
     /// Everything that was asked for is so, everywhere.
-    pub(super) fn is_settled(&mut self) -> bool {
+    pub(crate) fn is_settled(&mut self) -> bool {
         let Some(states) = self.states() else { return false };
         let (_, first) = &states[0];
         // After a restart a process only knows what its snapshot holds, until it hears what is committed.
@@ -90,7 +90,7 @@ impl City {
     }
 
     /// For the message of a city that does not settle.
-    pub(super) fn standing(&self) -> String {
+    pub(crate) fn standing(&self) -> String {
         let Some(states) = self.states() else { return "a process is not up".into() };
         let indices: Vec<u64> = states.iter().map(|(_, state)| state.index).collect();
         let (_, first) = &states[0];

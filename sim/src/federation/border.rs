@@ -1,0 +1,48 @@
+//! What lies between two cities: a long way that can be cut, and perhaps a firewall.
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use scp_model::NodeId;
+
+use crate::{entropy::SplitMix, net::Link};
+
+/// A firewall lets answers in for so long after a datagram went out, as Linux does.
+const REMEMBERED_US: u64 = 30_000_000;
+
+/// The ways between the servers of two cities. Faults within a city, and their healing, leave it as it is.
+pub struct Border {
+    pub link: Link,
+    /// For each city: nothing that it sends arrives.
+    pub is_cut: [bool; 2],
+    /// The city that can dial, and cannot be dialed.
+    pub behind_firewall: Option<usize>,
+    /// Servers of the second city.
+    second: BTreeSet<NodeId>,
+    /// When something last went out through the firewall.
+    sent_us: BTreeMap<(NodeId, NodeId), u64>,
+}
+
+impl Border {
+    pub(super) fn draw(rng: &mut SplitMix, second: BTreeSet<NodeId>) -> Self {
+        let link = Link {
+            delay_us: rng.between(5_000, 60_000),
+            jitter_us: rng.between(0, 10_000),
+            loss_permille: *rng.pick(&[0, 1, 10]),
+        };
+        let behind_firewall = *rng.pick(&[None, None, None, Some(0), Some(1)]);
+        Self { link, is_cut: [false; 2], behind_firewall, second, sent_us: BTreeMap::new() }
+    }
+
+    pub(crate) fn lies_on(&self, (from, to): (NodeId, NodeId)) -> bool {
+        self.second.contains(&from) != self.second.contains(&to)
+    }
+
+    pub(crate) fn lets_pass(&mut self, now_us: u64, (from, to): (NodeId, NodeId)) -> bool {
+        let city = usize::from(self.second.contains(&from));
+        if self.behind_firewall == Some(city) {
+            self.sent_us.insert((from, to), now_us);
+        }
+        let is_expected = self.sent_us.get(&(to, from)).is_some_and(|at_us| now_us < at_us + REMEMBERED_US);
+        !self.is_cut[city] && (self.behind_firewall != Some(1 - city) || is_expected)
+    }
+}

@@ -1,0 +1,437 @@
+//! Two cities with a treaty: the production API, links and mesh, on one simulated network.
+//!
+//! ```text
+//!  founded ─▶ treaties signed ─▶ troubles ─▶ healed ─▶ cut apart ─▶ mended ─▶ suspended, resumed ─▶ a server lost in each
+//!                                   │                     │            │
+//!       servers fail, links are cut, treaties are    every server   every server sees what the other
+//!       suspended, left and replaced, policies and   takes a write  city wrote, and an image is copied
+//!       laws change; people ask all the while
+//! ```
+//! Every answer that crosses the border is judged (`judge.rs`), and each city is checked as one that is alone. In two runs of
+//! five one city cannot be dialed.
+//!
+//! # Caveats
+//! - Everybody asks as root on a server. Roles, the audit log and the last day of a treaty are in the tests of the API.
+//! - The cities run no VMs, and their clocks are right.
+
+mod border;
+mod judge;
+mod requests;
+
+use std::path::Path;
+
+use scp_model::treaty::Question;
+use serde_json::Value;
+use tokio::sync::oneshot::{self, error::TryRecvError};
+
+pub use self::border::Border;
+use self::{
+    judge::History,
+    requests::{Flow, Order, PRIVATE_IMAGE, PROJECT, PUBLIC_IMAGE, Reply},
+};
+use crate::{
+    checks::Violation,
+    city::{City, Settings, Verdict, WINDOW_US},
+    entropy::SplitMix,
+    fault::Faulter,
+    host::Sizes,
+    net::SharedNet,
+    options::{Faults, Options, Site},
+    quic::Tier,
+};
+
+/// One within the EEA, and one with an adequacy decision.
+const SITES: [Site; 2] = [
+    Site { has_partner: true, ..Site::ALONE },
+    Site { number: 1, name: "manchester", country: "GB", has_partner: true },
+];
+
+/// Mean times between two questions, two changes by administrators, and two changes of the border.
+const ASK_EVERY_MS: u64 = 120;
+const CHANGE_EVERY_MS: u64 = 800;
+const BORDER_EVERY_MS: u64 = 6_000;
+/// What is possible succeeds within this: a leader dials every 30 s, and one attempt may just have failed.
+const PATIENCE_MS: u64 = 90_000;
+/// A city that is whole takes a write within this, an election included.
+const WRITE_MS: u64 = 10_000;
+/// Long enough for all servers to know of a resumed treaty, and too short for a link to time out.
+const SPREAD_MS: u64 = 2_000;
+const REPEAT_AFTER_MS: u64 = 500;
+
+/// A city, and one of its hosts.
+type Server = (usize, usize);
+
+/// A request that is under way.
+struct Pending {
+    server: Server,
+    order: Order,
+    asked_us: u64,
+    reply: oneshot::Receiver<Reply>,
+}
+
+/// Two cities and everything that happens to them.
+pub struct Federation {
+    cities: [City; 2],
+    histories: [History; 2],
+    net: SharedNet,
+    rng: SplitMix,
+    pending: Vec<Pending>,
+    /// Requests to the other city, by their end.
+    answered: u64,
+    refused: u64,
+    repeated: u64,
+}
+
+impl Federation {
+    /// Its servers keep their keys in the directory `scratch`.
+    pub fn new(settings: &Settings, scratch: &Path) -> Self {
+        let mut rng = SplitMix::new(settings.seed);
+        let drawn = Options::draw(&mut rng);
+        let net = SharedNet::new(rng.fork(), drawn.link);
+        net.lock().trace.aloud = settings.aloud;
+        let Faults { crash, power, pause, partition, cut, disk_stall, isolate, restart, .. } = drawn.faults;
+        let options = Options {
+            nodes: settings.nodes.unwrap_or(3),
+            // A question needs both cities: with as many faults as one alone has, few would be answered.
+            fault_every_ms: 3 * drawn.fault_every_ms,
+            faults: Faults {
+                crash,
+                power,
+                pause,
+                partition,
+                cut,
+                disk_stall,
+                isolate,
+                restart,
+                ..Faults::default()
+            },
+            // An entry has at most a quarter of a segment, and a treaty some 6 KiB.
+            sizes: Sizes { segment_bytes: 64 << 10, ..drawn.sizes },
+            ..drawn
+        };
+        let settings = Settings { tier: Tier::Quic, record: None, ..settings.clone() };
+        let cities = SITES.map(|site| {
+            City::on(net.clone(), (Options { site, ..options.clone() }, rng.fork()), &settings, scratch)
+        });
+        let border = Border::draw(&mut rng, cities[1].hosts.iter().map(|host| host.id).collect());
+        if let Some(city) = border.behind_firewall {
+            cities[0].say("border", format!("{} cannot be dialed", SITES[city].name));
+        }
+        net.lock().border = Some(border);
+        Self {
+            cities,
+            histories: Default::default(),
+            net,
+            rng,
+            pending: Vec::new(),
+            answered: 0,
+            refused: 0,
+            repeated: 0,
+        }
+    }
+
+    /// The whole run.
+    pub fn run(&mut self) -> Verdict {
+        let violation = self.phases().err();
+        let net = self.net.lock();
+        Verdict {
+            violation,
+            digest: net.trace.digest(),
+            packets: net.trace.events(),
+            virtual_ms: self.now_us() / 1000,
+            answered: self.answered,
+            rejected: self.refused,
+            failed: self.repeated,
+            vms: 0,
+            report: net.trace.report(),
+        }
+    }
+
+    fn phases(&mut self) -> Result<(), Violation> {
+        self.found()?;
+        let mut signed = vec![self.sign(Order::offer(SITES[1].name, &Question::ALL, "special"))?];
+        for _ in 0..3 {
+            let offer = Order::draw_offer(&mut self.rng, SITES[1].name);
+            signed.push(self.sign(offer)?);
+        }
+        self.troubles(&signed)?;
+        for city in 0..2 {
+            self.insist((city, 0), &Order::accept(&signed[0]))?;
+            self.insist((city, 0), &Order::drop_policy())?;
+        }
+        self.live_apart()?;
+        self.catch_up()?;
+        self.suspend_and_resume()?;
+        self.settle()?;
+        self.cities.iter_mut().try_for_each(City::finish)?;
+        self.lose_servers()
+    }
+
+    fn found(&mut self) -> Result<(), Violation> {
+        self.cities.iter_mut().try_for_each(City::found)?;
+        let now_us = self.cities[0].now_us().max(self.cities[1].now_us());
+        for city in &mut self.cities {
+            while city.now_us() < now_us {
+                city.tick()?;
+            }
+        }
+        self.settle()?;
+        for (city, site) in SITES.iter().enumerate() {
+            self.insist((city, 0), &Order::create_project(PROJECT))?;
+            self.insist((city, 0), &Order::drop_policy())?;
+            self.insist((city, 0), &Order::upload(site.name, PUBLIC_IMAGE))?;
+            self.insist((city, 0), &Order::upload(site.name, PRIVATE_IMAGE))?;
+        }
+        Ok(())
+    }
+
+    /// Both administrators sign; gives the text that both keep.
+    fn sign(&mut self, offer: Order) -> Result<Value, Violation> {
+        let offered = self.insist((0, 0), &offer)?.field("document");
+        let signed = self.insist((1, 0), &Order::accept(&offered))?.field("document");
+        self.insist((0, 0), &Order::accept(&signed))?;
+        Ok(signed)
+    }
+
+    fn troubles(&mut self, signed: &[Value]) -> Result<(), Violation> {
+        let mut faulters = [(); 2].map(|()| Faulter::new(self.rng.fork()));
+        let end_us = self.now_us() + self.cities[0].options.safety_ms * 1000;
+        while self.now_us() < end_us {
+            faulters.iter_mut().zip(&mut self.cities).for_each(|(faulter, city)| faulter.step(city));
+            let server = self.any_server();
+            let other = SITES[1 - server.0];
+            if self.is_due(ASK_EVERY_MS) {
+                let order = Order::draw_question(&mut self.rng, other.name);
+                self.pending.push(self.begin(server, order));
+            }
+            if self.is_due(CHANGE_EVERY_MS) {
+                let order = Order::draw_change(&mut self.rng, (other.name, other.country), signed);
+                self.pending.push(self.begin(server, order));
+            }
+            if self.is_due(BORDER_EVERY_MS) {
+                let ways = *self.rng.pick(&[[true, true], [true, false], [false, true]]);
+                let is_cut = if self.rng.chance(300) { ways } else { [false; 2] };
+                self.cut(is_cut);
+            }
+            self.tick()?;
+        }
+        faulters.iter_mut().zip(&mut self.cities).for_each(|(faulter, city)| faulter.heal(city));
+        self.cut([false; 2]);
+        self.settle()
+    }
+
+    /// Every server takes a write at the end of a cut, and says which city it is that does not answer.
+    fn live_apart(&mut self) -> Result<(), Violation> {
+        self.cut([true; 2]);
+        let for_ms = *self.rng.pick(&[0, 5_000, 40_000]);
+        self.wait(for_ms)?;
+        let server = self.any_server();
+        let reply = self.ask(server, &projects_abroad(server))?;
+        if reply.is_ok || !reply.text.contains(SITES[1 - server.0].name) {
+            return Err(Violation(format!("a city that is cut off is not named; {}", reply.text)));
+        }
+        for server in self.servers() {
+            self.insist_for(WRITE_MS, server, &Order::create_project(&written_by(server)))?;
+        }
+        self.cut([false; 2]);
+        Ok(())
+    }
+
+    /// The first answer that a server gets has all that was written meanwhile.
+    fn catch_up(&mut self) -> Result<(), Violation> {
+        for server in self.servers() {
+            let reply = self.insist(server, &projects_abroad(server))?;
+            let mut written = self.servers().into_iter().filter(|it| it.0 != server.0).map(written_by);
+            if let Some(missing) = written.find(|name| !reply.names(name)) {
+                return Err(Violation(format!(
+                    "project {missing}, made during the cut, is not seen after it"
+                )));
+            }
+        }
+        let server = self.any_server();
+        let other = SITES[1 - server.0].name;
+        let copy = self.insist(server, &Order::pull(other, PUBLIC_IMAGE))?;
+        match copy.field("digest") == requests::digest(other, PUBLIC_IMAGE) {
+            true => Ok(()),
+            false => Err(Violation(format!("a copy is not its image; {}", copy.text))),
+        }
+    }
+
+    /// From the moment at which a suspension is acknowledged, nobody is answered, in either direction.
+    fn suspend_and_resume(&mut self) -> Result<(), Violation> {
+        let (city, at) = self.any_server();
+        let other = SITES[1 - city].name;
+        self.insist((city, at), &Order::suspend(other))?;
+        for server in [(1 - city, at), (city, at)] {
+            if self.ask(server, &projects_abroad(server))?.is_ok {
+                return Err(Violation("a suspension was acknowledged, and is not in force".into()));
+            }
+        }
+        self.insist((city, at), &Order::resume(other)).map(drop)
+    }
+
+    fn lose_servers(&mut self) -> Result<(), Violation> {
+        for city in &mut self.cities {
+            let at = self.rng.below(city.hosts.len() as u64) as usize;
+            city.say(city.hosts[at].name.as_str(), "is lost");
+            city.kill(at);
+        }
+        self.wait(SPREAD_MS)?;
+        // Who cannot dial has to wait until the other city's leader does.
+        let waits =
+            self.net.lock().border.as_ref().and_then(|border| border.behind_firewall).map(|city| 1 - city);
+        for server in self.servers() {
+            let reply = self.ask(server, &projects_abroad(server))?;
+            if waits != Some(server.0) && reply.field("code") == "city_unreachable" {
+                return Err(Violation(format!("a city that lost one server is not reached; {}", reply.text)));
+            }
+            if !reply.is_ok {
+                self.insist(server, &projects_abroad(server))?;
+            }
+        }
+        Ok(())
+    }
+}
+
+fn projects_abroad((city, _): Server) -> Order {
+    Order::ask(SITES[1 - city].name, "/v1/projects", Flow::Answer(Question::Projects))
+}
+
+fn written_by((city, at): Server) -> String {
+    format!("{}-{at}", SITES[city].name)
+}
+
+/// Time, and requests in it.
+impl Federation {
+    fn now_us(&self) -> u64 {
+        self.cities[0].now_us()
+    }
+
+    fn is_due(&mut self, every_ms: u64) -> bool {
+        self.rng.below(every_ms * 1000) < WINDOW_US
+    }
+
+    fn any_server(&mut self) -> Server {
+        (self.rng.below(2) as usize, self.rng.below(self.cities[0].hosts.len() as u64) as usize)
+    }
+
+    /// Those that run.
+    fn servers(&self) -> Vec<Server> {
+        let all = (0..2).flat_map(|city| (0..self.cities[city].hosts.len()).map(move |at| (city, at)));
+        all.filter(|(city, at)| self.cities[*city].hosts[*at].is_running()).collect()
+    }
+
+    fn cut(&self, is_cut: [bool; 2]) {
+        let how = match is_cut {
+            [false, false] => "is open",
+            [true, true] => "is cut",
+            [true, false] | [false, true] => "is cut one way",
+        };
+        self.cities[0].say("border", how);
+        self.net.lock().border.as_mut().expect("two cities have one").is_cut = is_cut;
+    }
+
+    /// One window of both cities.
+    fn tick(&mut self) -> Result<(), Violation> {
+        for (city, history) in self.cities.iter_mut().zip(&mut self.histories) {
+            city.tick()?;
+            history.note(city);
+        }
+        for mut pending in std::mem::take(&mut self.pending) {
+            if self.poll(&mut pending)?.is_none() {
+                self.pending.push(pending);
+            }
+        }
+        Ok(())
+    }
+
+    fn wait(&mut self, ms: u64) -> Result<(), Violation> {
+        (0..ms * 1000 / WINDOW_US).try_for_each(|_| self.tick())
+    }
+
+    fn settle(&mut self) -> Result<(), Violation> {
+        let end_us = self.now_us() + self.cities[0].options.liveness_ms * 1000;
+        while !(self.pending.is_empty() && self.cities.iter_mut().all(City::is_settled)) {
+            if self.now_us() > end_us {
+                let standing = self.cities.each_ref().map(City::standing);
+                return Err(Violation(format!("the cities do not settle; {standing:?}")));
+            }
+            self.tick()?;
+        }
+        Ok(())
+    }
+
+    fn begin(&self, server: Server, order: Order) -> Pending {
+        let host = &self.cities[server.0].hosts[server.1];
+        let (sender, reply) = oneshot::channel();
+        if let Some(api) = host.process().and_then(|process| process.api.clone()) {
+            let sent = order.clone().send(api);
+            host.spawn(async move { drop(sender.send(sent.await)) });
+        }
+        Pending { server, order, asked_us: self.now_us(), reply }
+    }
+
+    /// The reply, judged, once there is one.
+    fn poll(&mut self, pending: &mut Pending) -> Result<Option<Reply>, Violation> {
+        let Pending { server: (city, at), order, asked_us, reply } = pending;
+        let asked = || format!("{} {}, asked at {} ms", order.method, order.path, *asked_us / 1000);
+        let is_overdue = self.now_us() > *asked_us + self.cities[0].options.liveness_ms * 1000;
+        let reply = match reply.try_recv() {
+            Ok(reply) => reply,
+            Err(TryRecvError::Closed) => Reply { is_ok: false, text: "the server is off".into() },
+            Err(TryRecvError::Empty) if is_overdue => {
+                return Err(Violation(format!("a request hangs; {}", asked())));
+            }
+            Err(TryRecvError::Empty) => return Ok(None),
+        };
+        let detail = reply.field("detail");
+        let end = if reply.is_ok { "ok" } else { detail.as_str().unwrap_or(&reply.text) };
+        let home = &self.cities[*city];
+        home.say(home.hosts[*at].name.as_str(), format!("{}: {end}", asked()));
+        match order.flow {
+            Some(flow) if reply.is_ok => {
+                self.answered += 1;
+                let histories = [&self.histories[*city], &self.histories[1 - *city]];
+                judge::check(histories, *asked_us, (flow, &reply))
+                    .map_err(|why| Violation(format!("{why}; {}", asked())))?;
+            }
+            Some(_) => self.refused += 1,
+            None => {}
+        }
+        Ok(Some(reply))
+    }
+
+    fn ask(&mut self, server: Server, order: &Order) -> Result<Reply, Violation> {
+        let mut pending = self.begin(server, order.clone());
+        loop {
+            self.tick()?;
+            if let Some(reply) = self.poll(&mut pending)? {
+                return Ok(reply);
+            }
+        }
+    }
+
+    /// Asks until it succeeds.
+    fn insist(&mut self, server: Server, order: &Order) -> Result<Reply, Violation> {
+        self.insist_for(PATIENCE_MS, server, order)
+    }
+
+    fn insist_for(&mut self, limit_ms: u64, server: Server, order: &Order) -> Result<Reply, Violation> {
+        let end_us = self.now_us() + limit_ms * 1000;
+        loop {
+            let reply = self.ask(server, order)?;
+            if self.now_us() > end_us {
+                let Order { method, path, .. } = order;
+                return Err(Violation(format!(
+                    "{method} {path} does not succeed within {limit_ms} ms; {}",
+                    reply.text
+                )));
+            }
+            if reply.is_ok {
+                return Ok(reply);
+            }
+            self.repeated += 1;
+            self.wait(REPEAT_AFTER_MS)?;
+        }
+    }
+}

@@ -1,0 +1,151 @@
+//! How a simulated server's process starts: the parts of `scpd`, on the host's ports.
+
+use std::{
+    net::SocketAddr,
+    sync::{Arc, OnceLock},
+};
+
+use axum::Router;
+use scp_api::{
+    cluster::{Cluster, JoinHint},
+    server::{Api, Options, PasswordCost},
+};
+use scp_drivers::hypervisor;
+use scp_mesh::{IdentityDirectory, Mesh, NodeKey};
+use scp_model::{
+    Level,
+    node::{Compute, NodeProfile},
+};
+use scp_node::{
+    alerts::post::Post,
+    chunks::Engines,
+    cities::Cities,
+    city_clock::CityClock,
+    cluster_access::ClusterAccess,
+    core::{Core, CorePorts},
+    facts::Measured,
+    issuer::Issuer,
+    machine::Published,
+    profile::Profile,
+    release::Release,
+    renewal::Renewal,
+    serve,
+    server_checks::AskKernel,
+};
+use scp_raft::sim::MemDisk;
+
+use super::{Ends, Process, Sizes};
+use crate::options::Site;
+
+/// A starting process.
+pub(super) struct Boot {
+    pub site: Site,
+    pub key: NodeKey,
+    pub directory: IdentityDirectory,
+    pub disk: MemDisk,
+    pub engines: Engines,
+    pub clock: Arc<CityClock>,
+    pub sizes: Sizes,
+    pub ends: Ends,
+    pub ask_kernel: AskKernel,
+    pub address: SocketAddr,
+    pub is_copy: bool,
+    pub release: Release,
+}
+
+impl Boot {
+    fn raft(&self) -> scp_raft::Config {
+        scp_raft::Config {
+            segment_bytes: self.sizes.segment_bytes,
+            snapshot_log_bytes: self.sizes.snapshot_log_bytes,
+            keep_log_bytes: self.sizes.keep_log_bytes,
+            chunk_bytes: self.sizes.chunk_bytes,
+            is_copy: self.is_copy,
+            ..scp_raft::Config::new(self.key.id())
+        }
+    }
+
+    pub(super) async fn run(self, process: Arc<OnceLock<Process>>, failed: Arc<OnceLock<String>>) {
+        let config = self.raft();
+        let published = Published::default();
+        let issuer = Arc::new(Issuer {
+            directory: self.directory.clone(),
+            published: published.clone(),
+            clock: self.clock.clone(),
+        });
+        let ports = CorePorts {
+            transport: self.ends.transport,
+            service: self.ends.service,
+            set_address: self.ends.set_address,
+            members: self.ends.members,
+            disk: Arc::new(self.disk),
+            engines: self.engines.clone(),
+            clock: self.clock,
+            measure: Arc::new(Measured::default),
+            ask_kernel: self.ask_kernel.clone(),
+            listens: self.ends.listens,
+            whereabouts: Arc::new(Vec::new),
+            address: self.address,
+            release: self.release,
+            published,
+            issuer: issuer.clone(),
+            audit: None,
+        };
+        let core = match Core::start(config, ports).await {
+            Ok(core) => Arc::new(core),
+            Err(error) => return drop(failed.set(format!("{error:#}"))),
+        };
+        let mesh = self.ends.papers.as_ref().filter(|_| self.site.has_partner).map(|(mesh, _)| mesh.clone());
+        if let Some((mesh, identity)) = self.ends.papers {
+            let renewal = Renewal {
+                proposer: core.proposer.clone(),
+                issuer: issuer.clone(),
+                directory: self.directory,
+                mesh,
+                https: serve::Certificate::new(&identity).expect("the mesh took the same papers"),
+            };
+            core.spawn(renewal.run(identity, core.stopping()));
+        }
+        let Level(protocol) = self.release.known;
+        let profile = Profile {
+            proposer: core.proposer.clone(),
+            truth: Box::new(move |known| Some(NodeProfile { protocol, ..known.clone() })),
+            compute: hypervisor::settled(Compute::Tcg),
+        };
+        core.spawn(profile.keep(core.stopping()));
+        let cities = Arc::<Cities>::default();
+        let cluster: Arc<dyn Cluster> = Arc::new(ClusterAccess {
+            proposer: core.proposer.clone(),
+            engines: self.engines,
+            issuer,
+            key: self.key,
+            join_hint: join_hint(),
+            fresh: core.fresh.clone(),
+            ask_kernel: self.ask_kernel,
+            second_servers: core.second_servers.clone(),
+            live: core.live.clone(),
+            cities: cities.clone(),
+            contacts: core.contacts.clone(),
+            post: Post { sendmail: "/nowhere".into() },
+            audit: None,
+        });
+        let api = mesh.map(|mesh| open_to_cities(&core, cluster.clone(), (cities, mesh)));
+        let _ = process.set(Process { core, cluster, api });
+    }
+}
+
+/// Nobody joins by it.
+fn join_hint() -> JoinHint {
+    JoinHint { ca_fingerprint: [0; 32], mesh_address: ([127, 0, 0, 1], 7600).into() }
+}
+
+/// Serves other cities from now on; gives the API of the local socket.
+fn open_to_cities(core: &Core, cluster: Arc<dyn Cluster>, (cities, mesh): (Arc<Cities>, Mesh)) -> Router {
+    // Nobody logs in.
+    let password_cost = PasswordCost { memory_kib: 8, passes: 1, lanes: 1 };
+    let api = Api::new(cluster, Options { password_cost, ..Options::default() });
+    cities.open(mesh, core.proposer.clone(), api.router_for_cities());
+    core.open_to_cities(cities.clone());
+    core.spawn(cities.run(core.stopping()));
+    api.router_local()
+}

@@ -42,6 +42,8 @@ const STEPS: &[TestStep] = &[
 /// What a stronger test covers on most days, so that `cargo xtask nightly` is soon enough.
 const NIGHTLY: &[TestStep] = &[
     ("doctests", doc_tests),
+    ("residency", residency),
+    ("two-cities", two_cities),
     ("fuzz", || fuzz::fuzz(FUZZ_SECONDS).map(|()| ONE_PASSED)),
     ("guest", || crate::guest::check().map(|()| ONE_PASSED)),
     ("debian", || crate::debian::first_day().map(|()| ONE_PASSED)),
@@ -194,6 +196,22 @@ fn tests() -> Result<Counts> {
 
 fn doc_tests() -> Result<Counts> {
     run_counted(&mut cargo(&["test", "--quiet", "--locked", "--workspace", "--doc"]))
+}
+
+/// The property that `tests` tries on 256 histories.
+fn residency() -> Result<Counts> {
+    let mut command =
+        cargo(&["test", "--locked", "--profile", "sim", "--package", "scp-state", "--test", "law"]);
+    run_counted(command.arg("no_state_holds_a_byte").env("PROPTEST_CASES", "100000"))
+}
+
+fn two_cities() -> Result<Counts> {
+    let mut command = cargo(&["run", "--locked", "--profile", "sim", "--package", "scp-sim", "--"]);
+    let status = command.args(["--two-cities", "--seeds", "0..200"]).status();
+    match status.context("the simulator cannot be started")?.success() {
+        true => Ok(ONE_PASSED),
+        false => bail!("two cities broke a promise; the seeds are named above"),
+    }
 }
 
 /// Runs a test runner, passes on what it says, and counts.

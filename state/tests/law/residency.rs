@@ -1,13 +1,14 @@
 //! No state holds a byte where its policy forbids it, whatever is asked for, in whatever order.
 //!
 //! Facts are the exception, since nobody can refuse them: a decision ends, a server is moved to another country. What is
-//! there then may stay until it was moved; nothing comes to it. `PROPTEST_CASES=100000` plays so many histories.
+//! there then may stay until it was moved; nothing comes to it. `cargo xtask test residency` plays 100,000 histories.
 
-use std::collections::BTreeSet;
+use std::{collections::BTreeSet, sync::LazyLock};
 
 use proptest::{prelude::*, strategy::ValueTree, test_runner::TestRunner};
 use scp_model::{
     Kind, Level, NodeId, ProjectId, ResourceId, ResourceKey, Subject, Unit, VmId,
+    backup::BackupSchedule,
     image::Visibility,
     residency::{Data, DataClass, DataRules, LegalBasis, Location},
     resource::Spec,
@@ -38,6 +39,7 @@ const PRELUDE: &str = "
     report b engines
     report c engines
     report d engines
+    create backup_schedule nightly project=p
     data-rules p classes=public,personal,special policy=personal:home,eea,adequacy";
 
 fn one_of(words: &'static [&'static str]) -> impl Strategy<Value = &'static str> {
@@ -97,6 +99,7 @@ fn disks() -> impl Strategy<Value = String> {
         2 => (volume(), node(), node()).prop_map(|(x, n, m)| format!("report {n} sync {x} level={m}")),
         2 => (volume(), node()).prop_map(|(x, n)| format!("report {n} head-gone {x}")),
         1 => volume().prop_map(|x| format!("delete volume {x}")),
+        3 => (volume(), node()).prop_map(|(x, n)| format!("change backup_schedule nightly saved={x} on={n}")),
         1 => Just("create database z project=p members=2 size=512".to_owned()),
         4 => node().prop_map(|n| format!("member z {n}")),
         2 => (node(), node()).prop_map(|(n, m)| format!("report {n} member z serving level={m}")),
@@ -135,6 +138,8 @@ type Place = (NodeId, Thing);
 enum Thing {
     Unit(Unit),
     Image(scp_model::ImageId),
+    /// The newest backup of a volume.
+    Backup(ResourceId),
 }
 
 fn places(state: &State) -> BTreeSet<Place> {
@@ -152,6 +157,9 @@ fn places(state: &State) -> BTreeSet<Place> {
     for image in state.images.values() {
         all.extend(image.replicas.keys().map(|node| (*node, Thing::Image(image.id))));
     }
+    for (id, backups) in state.each::<BackupSchedule>().flat_map(|(_, schedule)| &schedule.volumes) {
+        all.extend(backups.last.map(|last| (last.node, Thing::Backup(*id))));
+    }
     all.extend(state.evictions.values().map(|it| (it.node, Thing::Unit(it.unit))));
     all
 }
@@ -168,7 +176,7 @@ fn contents(state: &State, thing: Thing) -> Vec<(ProjectId, Option<DataClass>)> 
             image.map(|it| (it.project, class(Subject::Image(id)).or(public(it)))).into_iter().collect()
         }
         Thing::Unit(Unit::Vm(id)) => vm_contents(state, id),
-        Thing::Unit(Unit::Replica(id) | Unit::Head(id)) => volume_contents(state, id),
+        Thing::Unit(Unit::Replica(id) | Unit::Head(id)) | Thing::Backup(id) => volume_contents(state, id),
         Thing::Unit(Unit::Member(id)) => {
             let key = ResourceKey { kind: Kind::Database, id };
             let project = state.resources.get(&key).and_then(|it| it.project);
@@ -251,10 +259,15 @@ fn broken(before: &State, after: &State) -> Option<String> {
     }
     let excused = forbidden((before, after), &known, in_force);
     let now = forbidden((after, after), &there, in_force);
-    // What is left of a volume that begins anew is what was in it before.
+    // What is left of a volume that begins anew is what was in it before: its old copies, and its backups.
     let is_left = |(node, thing): &Place| {
         let left = |state: &State, unit: Unit| state.evictions.contains_key(&(*node, unit));
-        matches!(thing, Thing::Unit(unit) if left(after, *unit) && !left(before, *unit))
+        let image = |state: &State, id| state.spec_of::<Volume>(id).map(|volume| volume.image);
+        match *thing {
+            Thing::Unit(unit) => left(after, unit) && !left(before, unit),
+            Thing::Backup(id) => image(before, id) != image(after, id),
+            Thing::Image(_) => false,
+        }
     };
     let more: Vec<&Place> =
         now.difference(&excused).filter(|it| !is_left(it) && !is_beside_its_vm(before, **it)).collect();
@@ -268,10 +281,16 @@ fn created_id(world: &mut World, line: &str) -> String {
     ResourceId::from_u128(world.number(kind, name)).to_string()
 }
 
-fn play(lines: &[String], is_blind: bool) -> Option<String> {
+/// Where every history begins.
+static FOUNDED: LazyLock<World> = LazyLock::new(|| {
     let mut world = World::unchecked();
     world.run(PRELUDE);
     assert_eq!(world.state.level, Level::RESOURCES);
+    world
+});
+
+fn play(lines: &[String], is_blind: bool) -> Option<String> {
+    let mut world = FOUNDED.clone();
     for line in lines.iter().flat_map(|line| line.lines()) {
         // Ids are used once. In a script they follow from names, and what is left of a deleted one would be the new one's.
         let is_leaving = |id: &str| world.state.evictions.values().any(|it| it.unit.subject().id() == id);

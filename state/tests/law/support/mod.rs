@@ -54,7 +54,7 @@ impl<'a> Line<'a> {
 }
 
 /// The city under test, and the short names of everything in its script.
-#[derive(Default)]
+#[derive(Clone, Default)]
 pub struct World {
     pub state: State,
     pub seen: coverage::Seen,

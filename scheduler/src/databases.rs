@@ -72,8 +72,10 @@ fn replacement(
         member.phase != MemberPhase::Following && round.view.now.since_ms(member.since) >= FAILING_MS
     };
     let is_deserted = !known.is_up() && status.members.values().filter(|it| it.is_confirmed).all(is_alone);
-    let leaves = known.draining || round.is_misplaced(Unit::Member(id), primary);
-    match (is_lost || is_failing || is_deserted, known.is_up() && leaves) {
+    let leaves = |it: &Node| it.draining || round.is_misplaced(Unit::Member(id), it.id);
+    // Members that all have to go would hand over to each other without end.
+    let has_heir = status.confirmed().filter_map(node).any(|it| it.is_up() && !leaves(it));
+    match (is_lost || is_failing || is_deserted, known.is_up() && leaves(known) && has_heir) {
         (true, _) => Some(false),
         (false, true) => Some(true),
         (false, false) => None,

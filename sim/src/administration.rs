@@ -200,29 +200,36 @@ fn network(rng: &mut SplitMix, id: u128) -> (Command, Vec<Command>) {
     (create(id, false, Spec::Network(Network::default())), later)
 }
 
+fn database_of(members: u8) -> Spec {
+    Spec::Database(Database {
+        engine: Engine::Postgres,
+        members,
+        resources: RESOURCES_MIN,
+        durability: Durability::Replicated,
+        network: None,
+        addresses: BTreeSet::new(),
+        users: BTreeMap::new(),
+        schemas: BTreeSet::new(),
+        extensions: BTreeSet::new(),
+        secret: Digest([7; 32]),
+        restarts: 0,
+        outside: None,
+        full_after: Timestamp(0),
+        from: None,
+    })
+}
+
+/// A database of three members that nobody deletes.
+pub(crate) fn lasting_database(number: u64) -> Command {
+    // Above all that clients count to.
+    create(ResourceId::from_u128(PASSING + (1 << 32) + u128::from(number)), false, database_of(3))
+}
+
 /// A database that a client writes to until it is deleted.
 fn database(rng: &mut SplitMix, id: u128) -> (Command, Vec<Command>) {
     let id = ResourceId::from_u128(id);
     let members = rng.between(1, 3) as u8;
-    let spec = |members| {
-        Spec::Database(Database {
-            engine: Engine::Postgres,
-            members,
-            resources: RESOURCES_MIN,
-            durability: Durability::Replicated,
-            network: None,
-            addresses: BTreeSet::new(),
-            users: BTreeMap::new(),
-            schemas: BTreeSet::new(),
-            extensions: BTreeSet::new(),
-            secret: Digest([7; 32]),
-            restarts: 0,
-            outside: None,
-            full_after: Timestamp(0),
-            from: None,
-        })
-    };
-    let change = ChangeResource { id, basis: 1, spec: spec(rng.between(1, 3) as u8) };
+    let change = ChangeResource { id, basis: 1, spec: database_of(rng.between(1, 3) as u8) };
     let replace = ReplacePrimary { database: id, is_planned: true, basis: 0 };
     let later = vec![
         Command::ChangeResource(Box::new(change)),
@@ -230,7 +237,7 @@ fn database(rng: &mut SplitMix, id: u128) -> (Command, Vec<Command>) {
         Command::ReplacePrimary(replace),
         delete(Kind::Database, id),
     ];
-    (create(id, false, spec(members)), later)
+    (create(id, false, database_of(members)), later)
 }
 
 /// Where data may be, and what the law says about it.

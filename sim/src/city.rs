@@ -50,6 +50,8 @@ pub struct Settings {
     pub nodes: Option<usize>,
     /// So much work, and no faults.
     pub quiet_ms: Option<u64>,
+    /// See [`Options::add_databases`].
+    pub has_databases: bool,
     /// Print what happens while it happens.
     pub aloud: bool,
     /// Write down here what a person wants to see of it.
@@ -101,6 +103,9 @@ impl City {
         let mut rng = SplitMix::new(settings.seed);
         let mut options = Options::draw(&mut rng);
         options.nodes = settings.nodes.unwrap_or(options.nodes);
+        if settings.has_databases {
+            options.add_databases();
+        }
         if let Some(quiet_ms) = settings.quiet_ms {
             options.safety_ms = quiet_ms;
             options.faults = Faults::default();
@@ -109,7 +114,10 @@ impl City {
         let net = SharedNet::new(rng.fork(), options.link);
         net.lock().trace.aloud = settings.aloud;
         let mut city = Self::on(net, (options, rng), settings, scratch);
-        city.upgrade = Upgrade::draw(settings.seed, &mut city.hosts, city.options.safety_ms);
+        // The release before has no databases.
+        if !settings.has_databases {
+            city.upgrade = Upgrade::draw(settings.seed, &mut city.hosts, city.options.safety_ms);
+        }
         city
     }
 

@@ -372,8 +372,9 @@ fn copies_are_there(state: &State, hosts: &[Host]) -> Result<(), String> {
         if let Some(host) = hosts.iter().find(lacks) {
             return Err(format!("{} counts as holding image {}, and never did", host.name, image.name));
         }
-        // It came with one, and no disk here forgets.
-        if image.holders().next().is_none() {
+        // It came with one, and no disk here forgets. Only a server that is removed by force takes an only copy along.
+        let had_it = |host: &Host| state.nodes.contains_key(&host.id) && host.world.ever_held_image(image.id);
+        if image.holders().next().is_none() && hosts.iter().any(had_it) {
             return Err(format!("image {} is given up by its last holder", image.name));
         }
     }

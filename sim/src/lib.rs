@@ -29,6 +29,7 @@
 //! cargo xtask sim --seeds 0..400                     many cities; tells how to play a seed again that failed
 //! cargo xtask sim --seeds 0..400 --transport quic    with QUIC, TLS and certificates inside
 //! cargo xtask sim --seeds 0..400 --two-cities        cut links, suspended treaties, changed policies
+//! cargo xtask sim --seeds 0..400 --databases         lasting databases, and many power cuts
 //! cargo xtask sim --seed 7 --report                  one city, in columns; --html FILE draws it as a page
 //! cargo run -p scp-sim -- --seed 7 --replay --log info    with what the nodes log, which the build above leaves out
 //! ```

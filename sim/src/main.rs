@@ -57,6 +57,9 @@ struct Flags {
     /// What carries messages between hosts
     #[arg(long, value_enum, default_value_t)]
     transport: Tier,
+    /// Databases from the beginning, and many power cuts
+    #[arg(long, conflicts_with = "two_cities")]
+    databases: bool,
     /// Two cities with a treaty, on the production mesh
     #[arg(long, conflicts_with_all = ["transport", "quiet", "report", "html"])]
     two_cities: bool,
@@ -127,6 +130,7 @@ impl Flags {
         #[cfg(feature = "mutations")]
         add("--mutation", self.mutation.clone());
         words.extend(self.two_cities.then(|| "--two-cities".to_owned()));
+        words.extend(self.databases.then(|| "--databases".to_owned()));
         words
     }
 }
@@ -228,6 +232,7 @@ fn play(seed: u64, flags: &Flags, record: Option<SharedRecord>) -> Option<Played
         tier: flags.transport,
         nodes: flags.nodes.map(|nodes| nodes as usize),
         quiet_ms: flags.quiet.map(|seconds| seconds * 1000),
+        has_databases: flags.databases,
         aloud: flags.replay,
         record,
     };

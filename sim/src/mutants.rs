@@ -18,11 +18,15 @@ const NEED_ADDRESSES: [&str; 1] = ["second-server-takes-part"];
 /// Bugs in these files show only between two cities.
 const BETWEEN_CITIES: [&str; 2] = ["api/src/server/cities.rs", "node/src/cities.rs"];
 
+/// Bugs in these show when a server fails under a database or a volume.
+const NEED_POWER_CUTS: [&str; 2] = ["state/src/apply/database.rs", "state/src/apply/volume.rs"];
+
 /// What is played to find a bug, as the command line says it.
 fn stage(mutation: Mutation) -> &'static [&'static str] {
     match () {
         () if NEED_ADDRESSES.contains(&mutation.name) => &["--transport", "quic"],
         () if BETWEEN_CITIES.contains(&mutation.place) => &["--two-cities"],
+        () if NEED_POWER_CUTS.contains(&mutation.place) => &["--databases"],
         () => &[],
     }
 }

@@ -28,6 +28,8 @@ impl Site {
 pub struct Options {
     pub site: Site,
     pub nodes: usize,
+    /// Those that are there before the faults begin.
+    pub databases: u64,
     pub zones: usize,
     pub link: Link,
     /// How long there are faults, in virtual time; then all is healed.
@@ -93,6 +95,13 @@ pub struct Faults {
 const ASIDE: u64 = 82_295;
 
 impl Options {
+    /// Clients make few databases, and most are gone before a server fails under them. These stay, and servers often do.
+    pub fn add_databases(&mut self) {
+        self.databases = 4;
+        self.capacity = Resources { vcpus: 32, memory_mib: 16 << 10, disk_mib: 64 << 10 };
+        self.faults.power += 20;
+    }
+
     /// Draws a city from a seed. Not every run has every kind of fault: what only ever happens together
     /// hides what happens alone.
     pub fn draw(rng: &mut SplitMix) -> Self {
@@ -104,6 +113,7 @@ impl Options {
         Self {
             site: Site::ALONE,
             nodes,
+            databases: 0,
             zones: rng.between(1, 3) as usize,
             link: Link {
                 delay_us: rng.between(100, 3_000),

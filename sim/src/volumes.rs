@@ -70,6 +70,7 @@ impl Volumes {
     /// Processes end; what is on disks stays.
     pub fn power_off(&self, me: NodeId) {
         let mut things = self.things();
+        things.tear_writes(me);
         things
             .copies
             .iter_mut()
@@ -152,6 +153,21 @@ impl Copy {
 }
 
 impl Things {
+    /// The heads of a server end in the middle of a write: one copy has it, and the others do not.
+    fn tear_writes(&mut self, me: NodeId) {
+        let writing = self
+            .heads
+            .iter()
+            .filter(|((node, _), head)| *node == me && head.is_ready && head.ended.is_none());
+        for ((_, volume), head) in writing {
+            let first = head.order.replicas.iter().find(|(_, replica)| replica.is_in_sync);
+            let copy = first.and_then(|(node, _)| self.copies.get_mut(&(*node, *volume)));
+            if let Some(copy) = copy.filter(|copy| copy.serves == Some(head.epoch)) {
+                copy.writes += 1;
+            }
+        }
+    }
+
     /// What a head sees, and one write of its guest. None: it was closed, and only a note is left.
     fn look(&mut self, me: NodeId, volume: ResourceId) -> Option<Fact> {
         let head = self.heads.get_mut(&(me, volume))?;

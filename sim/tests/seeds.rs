@@ -104,4 +104,6 @@ seeds! { keeps_its_promises:
     seed_188_keeps_its_promises = 188,
     /// A node was declared up, and off for long when that was committed: the simulator took it for a mistake.
     seed_5822_keeps_its_promises = 5822,
+    /// A broken server had the only copy of a disk: the simulator removed it before the VM's deletion was through.
+    seed_700000_keeps_its_promises = 700_000,
 }

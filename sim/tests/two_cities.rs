@@ -13,10 +13,15 @@ fn run(seed: &str) -> String {
 }
 
 #[test]
-fn two_cities_keep_their_treaty_under_faults_and_give_one_trace() {
-    let told = run("1");
+fn two_cities_keep_their_treaty_under_faults() {
+    let told = run("9");
     for met in ["is suspended", "does not let you ask", "may not be in"] {
         assert!(told.contains(met), "nobody is told {met:?} with this seed: choose another\n{told}");
     }
-    assert_eq!(told, run("1"));
+}
+
+#[test]
+#[ignore = "slow unless optimised: cargo xtask test slow-seeds"]
+fn the_same_seed_gives_two_cities_the_same_trace() {
+    assert_eq!(run("1"), run("1"));
 }

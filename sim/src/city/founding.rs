@@ -10,7 +10,7 @@ use scp_model::{
 };
 
 use super::City;
-use crate::{checks::Violation, quic::Papers, workload::name};
+use crate::{administration::lasting_database, checks::Violation, quic::Papers, workload::name};
 
 /// The country of servers that are not at home.
 pub(crate) const ABROAD: &str = "US";
@@ -42,6 +42,10 @@ impl City {
             let status = process.core.proposer.raft.status().borrow().clone();
             status.voters.len() == voters && !status.joint
         })?;
+        for number in 0..self.options.databases {
+            self.until("the city has room for a database", City::is_settled)?;
+            self.ask(0, lasting_database(number))?;
+        }
         if let Some(papers) = &self.papers {
             let age = papers.age(&self.hosts);
             self.say("city", age);

@@ -71,6 +71,10 @@ impl City {
                     if self.ledger.deleted.insert(vm) {
                         self.ask(other, Command::DeleteVm(DeleteVm { vm }))?;
                     }
+                    // Its disk goes with it, and where it runs on another server that takes a while.
+                    self.until("a VM whose disk is lost is deleted", |city| {
+                        city.state_of(other).is_some_and(|state| !state.is_only_copy(key.id, lost))
+                    })?;
                 }
                 None => self.ask(other, Command::DeleteResource(DeleteResource { key }))?,
             }

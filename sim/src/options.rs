@@ -1,13 +1,35 @@
 //! What a seed stands for: the city, its troubles and its work.
 
-use scp_model::{Resources, tenancy::Quota};
+use scp_model::{CityId, Resources, tenancy::Quota};
 
 use crate::{entropy::SplitMix, host::Sizes, net::Link, workload::AMPLE};
+
+/// Which city it is.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub struct Site {
+    /// From 0 on. Its id and its addresses follow from it.
+    pub number: u8,
+    pub name: &'static str,
+    pub country: &'static str,
+    /// Its servers serve their API, to their own people and to another city.
+    pub has_partner: bool,
+}
+
+impl Site {
+    pub const ALONE: Self = Self { number: 0, name: "agueda", country: "PT", has_partner: false };
+
+    pub fn id(self) -> CityId {
+        CityId::from_u128(u128::from(self.number) + 1)
+    }
+}
 
 /// Everything that differs from run to run.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Options {
+    pub site: Site,
     pub nodes: usize,
+    /// Those that are there before the faults begin.
+    pub databases: u64,
     pub zones: usize,
     pub link: Link,
     /// How long there are faults, in virtual time; then all is healed.
@@ -73,6 +95,13 @@ pub struct Faults {
 const ASIDE: u64 = 82_295;
 
 impl Options {
+    /// Clients make few databases, and most are gone before a server fails under them. These stay, and servers often do.
+    pub fn add_databases(&mut self) {
+        self.databases = 4;
+        self.capacity = Resources { vcpus: 32, memory_mib: 16 << 10, disk_mib: 64 << 10 };
+        self.faults.power += 20;
+    }
+
     /// Draws a city from a seed. Not every run has every kind of fault: what only ever happens together
     /// hides what happens alone.
     pub fn draw(rng: &mut SplitMix) -> Self {
@@ -82,7 +111,9 @@ impl Options {
         // Apart, so that the others are drawn as before.
         let mut disks = aside.clone().fork();
         Self {
+            site: Site::ALONE,
             nodes,
+            databases: 0,
             zones: rng.between(1, 3) as usize,
             link: Link {
                 delay_us: rng.between(100, 3_000),

@@ -10,7 +10,7 @@ use scp_client::{
 
 use crate::{
     app::App,
-    commands::label,
+    commands::{label, resource::copies},
     error::{CliError, Exit, Result},
     files,
     output::{bytes, fields, table},
@@ -44,7 +44,11 @@ pub enum Command {
     #[command(visible_aliases = ["create", "import"], alias = "upload")]
     Add {
         /// The image's file (- for stdin)
-        file: PathBuf,
+        #[arg(required_unless_present = "from_volume")]
+        file: Option<PathBuf>,
+        /// Take what is in a volume now, instead of a file; a word in the file's place is the image's name
+        #[arg(long, value_name = "VOLUME")]
+        from_volume: Option<String>,
         /// Its name; the file's without its ending when absent
         #[arg(long)]
         name: Option<String>,
@@ -110,8 +114,15 @@ pub async fn run(command: &Command, app: &App) -> Result<()> {
         Command::Label(order) => {
             label::set(app, ("images", app.within(&order.name).as_deref()), order, show).await
         }
-        Command::Add { file, name, public, firmware } => {
+        Command::Add { file, from_volume: None, name, public, firmware } => {
+            let file = file.as_deref().expect("without a volume the command line requires a file");
             add(app, file, (name.as_deref(), *public, *firmware)).await
+        }
+        Command::Add { file, from_volume: Some(volume), name, public, firmware } => {
+            let name = name.as_deref().or_else(|| file.as_deref()?.to_str()).unwrap_or(volume);
+            let image =
+                copies::snapshot_as(app, volume, about(app, name.into(), (*public, *firmware))).await?;
+            app.out.data(&image, show)
         }
         Command::Pull { from, name, public } => pull(app, from, (name.as_deref(), *public)).await,
         Command::Delete(Name { name }) => {
@@ -131,6 +142,21 @@ fn usable_in(image: &v1::Image, project: Option<&str>) -> bool {
     image.visibility == v1::Visibility::Public || project.is_none_or(own)
 }
 
+fn about(app: &App, name: String, (public, firmware): (bool, Option<Firmware>)) -> v1::ImageUpload {
+    v1::ImageUpload {
+        name,
+        project: app.project(),
+        visibility: if public { v1::Visibility::Public } else { v1::Visibility::Private },
+        volume: None,
+        from: None,
+        backup: None,
+        firmware: firmware.map(|firmware| match firmware {
+            Firmware::Bios => v1::Firmware::Bios,
+            Firmware::Uefi => v1::Firmware::Uefi,
+        }),
+    }
+}
+
 async fn add(
     app: &App,
     given: &Path,
@@ -145,18 +171,7 @@ async fn add(
     let file = file.as_path();
     let meta = std::fs::metadata(file).map_err(|error| CliError::file(file, &error))?;
     is_whole(file, &meta)?;
-    let about = v1::ImageUpload {
-        name,
-        project: app.project(),
-        visibility: if public { v1::Visibility::Public } else { v1::Visibility::Private },
-        volume: None,
-        from: None,
-        backup: None,
-        firmware: firmware.map(|firmware| match firmware {
-            Firmware::Bios => v1::Firmware::Bios,
-            Firmware::Uefi => v1::Firmware::Uefi,
-        }),
-    };
+    let about = about(app, name, (public, firmware));
     let order = Upload { id: Client::new_image_id(), about, file: file.to_owned() };
     let client = app.client().await?;
     let bar = if app.out.animated() { bar(meta.len()) } else { ProgressBar::hidden() };

@@ -116,7 +116,7 @@ fn second_disk(city: &City, timeline: &mut Timeline, home: &str) -> Result<()> {
     volume(&["create", "extra", "--size", "32MiB", "--vm", "ledger"])?;
     guest("echo kept > /dev/vdc && sync")?;
     volume(&["resize", "extra", "64MiB"])?;
-    volume(&["snapshot", "extra", "friday"])?;
+    city.ask(home, &["image", "create", "friday", "--from-volume", "extra", "--wait"])?;
     guest("echo lost > /dev/vdc && sync")?;
     volume(&["detach", "extra"])?;
     volume(&["revert", "extra", "friday"])?;

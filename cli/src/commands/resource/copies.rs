@@ -24,16 +24,19 @@ use crate::{
 const HOLE_BYTES: usize = 64 << 10;
 
 pub(super) async fn snapshot(app: &App, volume: &str, name: &str) -> Result<v1::Image> {
-    let client = app.client().await?;
     let about = v1::ImageUpload {
         name: name.into(),
         project: app.project(),
         visibility: v1::Visibility::Private,
-        volume: Some(volume.into()),
-        from: None,
-        backup: None,
-        firmware: None,
+        ..Default::default()
     };
+    snapshot_as(app, volume, about).await
+}
+
+/// The same with all that can be said of an image.
+pub(crate) async fn snapshot_as(app: &App, volume: &str, about: v1::ImageUpload) -> Result<v1::Image> {
+    let client = app.client().await?;
+    let about = v1::ImageUpload { volume: Some(volume.into()), ..about };
     app.out.talk(format!("Copying volume {volume}. Its VM goes on."));
     let image = client.snapshot_volume(Client::new_image_id(), &about).await?;
     match app.global.wait {

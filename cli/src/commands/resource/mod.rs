@@ -2,7 +2,7 @@
 //! shown ([`Shown`]), and what makes and changes one.
 
 pub mod alert;
-mod copies;
+pub(super) mod copies;
 pub mod database;
 pub mod external_network;
 pub mod floating_ip;

@@ -31,7 +31,7 @@ pub enum Command {
         #[arg(long, value_name = "SIZE", value_parser = quantity::disk, required_unless_present = "from_image")]
         size: Option<quantity::Disk>,
         /// Image that it begins as (name or id)
-        #[arg(long, aliases = ["image", "snapshot"], value_name = "IMAGE")]
+        #[arg(long, aliases = ["image", "snapshot"], value_name = "IMAGE", visible_alias = "from-snapshot")]
         from_image: Option<String>,
         /// VM that gets it
         #[arg(long)]

@@ -50,6 +50,7 @@ pub enum Changed {
         remove: bool,
     },
     /// Create a further database in it
+    #[command(visible_alias = "database")]
     AddDatabase {
         /// Name or id of the database server
         name: String,

@@ -106,4 +106,6 @@ seeds! { keeps_its_promises:
     seed_5822_keeps_its_promises = 5822,
     /// A broken server had the only copy of a disk: the simulator removed it before the VM's deletion was through.
     seed_700000_keeps_its_promises = 700_000,
+    /// A volume got a new head on a node that was down, and still had to end the old one.
+    seed_700057_keeps_its_promises = 700_057,
 }

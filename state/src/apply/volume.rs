@@ -217,6 +217,8 @@ impl Change<'_> {
             return;
         }
         self.end_head(id);
+        // A node that is down holds nothing up elsewhere, but has to end its old head before it gets a new one.
+        let wanted = wanted.filter(|node| !self.state.evictions.contains_key(&(*node, Unit::Head(id))));
         if let Some(node) = wanted.filter(|_| self.state.holdout(Unit::Head(id)).is_none()) {
             self.open(id, node);
         }

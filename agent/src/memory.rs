@@ -25,6 +25,8 @@ pub const RESEND_MS: u64 = 2_000;
 #[derive(Debug, Clone)]
 pub(crate) struct Memory {
     me: NodeId,
+    /// The time of the last plan.
+    planned_at: Timestamp,
     /// Ops given out and not answered yet.
     pub(crate) in_flight: BTreeMap<OpSubject, Op>,
     paces: BTreeMap<OpSubject, Pace>,
@@ -110,6 +112,7 @@ impl Memory {
     pub(crate) fn new(me: NodeId) -> Self {
         Self {
             me,
+            planned_at: Timestamp(0),
             in_flight: BTreeMap::new(),
             paces: BTreeMap::new(),
             vms: BTreeMap::new(),
@@ -120,6 +123,20 @@ impl Memory {
             missing_disks: BTreeMap::new(),
             removals: BTreeMap::new(),
         }
+    }
+
+    /// When the clock is set back, so is all that is waited for: a pause of a second would last for as long as it was wrong.
+    pub(crate) fn follow_clock(&mut self, now: Timestamp) {
+        let back_ms = std::mem::replace(&mut self.planned_at, now).since_ms(now);
+        if back_ms == 0 {
+            return;
+        }
+        let times = (self.paces.values_mut().map(|pace| &mut pace.not_before))
+            .chain(self.vms.values_mut().map(|vm| &mut vm.restart_at))
+            .chain(self.given.values_mut().map(|(_, at)| at))
+            .chain(self.unknown_images.values_mut())
+            .chain(self.removals.values_mut());
+        times.for_each(|time| time.0 = time.0.saturating_sub(back_ms));
     }
 
     pub(crate) fn leave(&self, op: &Op, now: Timestamp) -> Leave {

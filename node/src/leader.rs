@@ -70,7 +70,8 @@ impl Leader {
                 }
             }
             let leader_since = match since {
-                Some((known, at)) if known == term => at,
+                // It may have been read from a clock that was ahead, and has been corrected since.
+                Some((known, at)) if known == term => at.min(self.now()),
                 // What the leader before committed last may not be applied here yet; nothing is planned without it.
                 Some(_) | None => tokio::select! {
                     () = stop.cancelled() => return,

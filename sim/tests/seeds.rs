@@ -108,4 +108,8 @@ seeds! { keeps_its_promises:
     seed_700000_keeps_its_promises = 700_000,
     /// A volume got a new head on a node that was down, and still had to end the old one.
     seed_700057_keeps_its_promises = 700_057,
+    /// A node began to lead while its clock was months ahead, and waited for that day before it declared anybody down.
+    seed_700152_keeps_its_promises = 700_152,
+    /// The same with the pause before a crashed VM is started again.
+    seed_700154_keeps_its_promises = 700_154,
 }

@@ -4,7 +4,6 @@ use std::process::Command;
 
 /// Members that all had to leave their servers handed the primary to each other without end.
 #[test]
-#[ignore = "slow unless optimised: cargo xtask test slow-seeds"]
 fn a_primary_stays_while_no_other_member_can() {
     let output = Command::new(env!("CARGO_BIN_EXE_scp-sim"))
         .args(["--databases", "--seed", "18"])

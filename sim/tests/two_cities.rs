@@ -21,7 +21,6 @@ fn two_cities_keep_their_treaty_under_faults() {
 }
 
 #[test]
-#[ignore = "slow unless optimised: cargo xtask test slow-seeds"]
 fn the_same_seed_gives_two_cities_the_same_trace() {
     assert_eq!(run("1"), run("1"));
 }

@@ -48,7 +48,6 @@ const NIGHTLY: &[TestStep] = &[
     ("doctests", doc_tests),
     ("residency", residency),
     ("two-cities", two_cities),
-    ("slow-seeds", slow_seeds),
     ("fuzz", || fuzz::fuzz(FUZZ_SECONDS).map(|()| ONE_PASSED)),
     ("guest", || crate::guest::check().map(|()| ONE_PASSED)),
     ("debian", || crate::debian::first_day().map(|()| ONE_PASSED)),
@@ -210,11 +209,6 @@ fn residency() -> Result<Counts> {
     let mut command =
         cargo(&["test", "--locked", "--profile", "sim", "--package", "scp-state", "--test", "law"]);
     run_counted(command.arg("no_state_holds_a_byte").env("PROPTEST_CASES", "100000"))
-}
-
-fn slow_seeds() -> Result<Counts> {
-    let mut command = cargo(&["test", "--locked", "--profile", "sim", "--package", "scp-sim"]);
-    run_counted(command.args(["--test", "two_cities", "--test", "databases", "--", "--ignored"]))
 }
 
 fn two_cities() -> Result<Counts> {

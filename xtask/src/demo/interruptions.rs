@@ -153,9 +153,9 @@ impl Test<'_> {
     }
 
     fn command(&self, operation: &str) -> Result<std::process::Command> {
-        let line = format!("scpctl volume {operation} --wait --timeout 90 --output json")
+        let line = format!("volume {operation} --wait --timeout 90 --output json")
             .replace('N', &self.round.to_string());
-        self.city.command("n1", &line.split(' ').collect::<Vec<_>>())
+        self.city.command("n1", &["scpctl"].into_iter().chain(line.split(' ')).collect::<Vec<_>>())
     }
 
     fn volume(&self, operation: &str) -> Result<String> {

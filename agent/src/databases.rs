@@ -56,7 +56,6 @@ impl Round<'_> {
         let Some((database, role)) = Database::of(&resource.spec).zip(self.state.role_of(id, me)) else {
             return;
         };
-        let outside = database.outside.as_ref().and_then(|outside| outside.address);
         let order = EnsureMember {
             database: id,
             epoch,
@@ -73,7 +72,6 @@ impl Round<'_> {
             full_after: database.full_after,
             from: database.from.clone(),
             dns_name: self.state.database_name(resource),
-            addresses: database.addresses.iter().copied().chain(outside.map(IpAddr::V4)).collect(),
         };
         self.ask(Op::EnsureMember(Box::new(order)));
     }
@@ -117,9 +115,9 @@ fn endpoint(
         Some(Role::Replica { of, .. }) => place(of),
         Some(Role::Primary { .. } | Role::Halted) | None => None,
     };
-    let is_up = |node: &NodeId| state.nodes.get(node).is_some_and(|node| node.is_up());
+    let serves = |node: &NodeId| state.nodes.get(node).is_some_and(|node| node.is_up() && !node.draining);
     let replicas = status.members.iter().filter(|(node, member)| {
-        member.phase == MemberPhase::Following && is_up(node) && status.primary != Some(**node)
+        member.phase == MemberPhase::Following && serves(node) && status.primary != Some(**node)
     });
     let doors: BTreeSet<(NetNumber, IpAddr)> = routers
         .iter()
@@ -137,6 +135,7 @@ fn endpoint(
             .filter_map(place)
             .collect(),
         replicas: replicas.filter_map(|(node, _)| place(*node)).collect(),
+        users: database.users.clone(),
         follows,
         doors,
     }

@@ -145,6 +145,7 @@ impl Agent {
     pub fn finished(&mut self, op: &Op, outcome: Result<Vec<Fact>, Failure>, now: Timestamp) {
         let failure = match outcome {
             Ok(facts) => {
+                self.memory.note_force(&facts);
                 self.world.carried_out(op, facts);
                 None
             }

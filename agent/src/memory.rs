@@ -4,7 +4,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use scp_model::{
-    DiskId, Epoch, ImageId, NodeId, Op, Report, ResourceId, Timestamp, Unit, VmId,
+    DiskId, Epoch, Fact, ImageId, NodeId, Op, Report, ResourceId, Timestamp, Unit, VmId,
     fact::{RunState, VmFact},
     op::{EnsureMember, Failing, OpSubject},
     vm::{Vm, VmPhase},
@@ -43,6 +43,8 @@ pub(crate) struct Memory {
     pub(crate) missing_disks: BTreeMap<DiskId, u64>,
     /// Since when each removal is wanted.
     pub(crate) removals: BTreeMap<Unit, Timestamp>,
+    /// Guests whose last stop or reboot had to be forced.
+    pub(crate) forced: BTreeSet<(VmId, Epoch)>,
 }
 
 /// What tells one order from another on the same subject: a changed order is not made to wait for the
@@ -122,6 +124,18 @@ impl Memory {
             left_images: BTreeMap::new(),
             missing_disks: BTreeMap::new(),
             removals: BTreeMap::new(),
+            forced: BTreeSet::new(),
+        }
+    }
+
+    /// Takes from the answer to an op whether it had to force a guest.
+    pub(crate) fn note_force(&mut self, facts: &[Fact]) {
+        for fact in facts {
+            let Fact::Vm(fact) = fact else { continue };
+            match fact.was_forced {
+                true => self.forced.insert((fact.vm, fact.epoch)),
+                false => self.forced.remove(&(fact.vm, fact.epoch)),
+            };
         }
     }
 
@@ -283,7 +297,9 @@ impl ReportKey {
     fn of(report: &Report) -> Self {
         match report {
             Report::Vm { vm, .. } | Report::VmShutdown { vm, .. } => Self::Vm(*vm),
-            Report::VmGone { vm, epoch } => Self::Gone(Unit::Vm(*vm), *epoch),
+            Report::VmGone { vm, epoch } | Report::VmForcedOff { vm, epoch } => {
+                Self::Gone(Unit::Vm(*vm), *epoch)
+            }
             Report::UnitGone { unit, epoch } => Self::Gone(*unit, *epoch),
             Report::VolumeSync { volume, .. } | Report::HeadLost { volume, .. } => Self::Volume(*volume),
             Report::HeadClosed { volume, epoch } => Self::Closed(*volume, *epoch),

@@ -3,9 +3,10 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use scp_model::{
-    Epoch, ImageId, NodeId, Op, Report, Timestamp, Unit, VmId,
+    Epoch, ImageId, Level, NodeId, Op, Report, Timestamp, Unit, VmId,
     fact::{REPORTS_MAX, RunState, VmFact},
     op::OpSubject,
+    sandbox::Power,
     vm::{Vm, VmPhase},
     volume::Volume,
 };
@@ -165,12 +166,14 @@ impl<'a> Round<'a> {
         held_up
     }
 
-    /// A guest that moves with its disk shuts down first. It then finds the disk as after any shutdown, and not as after a
-    /// power cut.
+    /// A guest that is drained, or moves with a disk, shuts down first. It then finds its disks as after any shutdown, and not as
+    /// after a power cut.
     fn shutdown(&self, id: VmId, epoch: Epoch) -> Option<Op> {
         let vm = self.state.vms.get(&id).filter(|vm| vm.placement.is_none() && !vm.is_deleting())?;
         let runs = self.world.vms.get(&(id, epoch)).is_some_and(|fact| fact.run == RunState::Running);
-        (runs && self.state.root_of(id).is_some()).then(|| crate::vm::stop(vm, epoch))
+        let is_drained = self.state.nodes.get(&self.me).is_some_and(|node| node.draining);
+        (runs && (is_drained || self.state.volumes_of(id).next().is_some()))
+            .then(|| crate::vm::stop(vm, epoch))
     }
 
     /// Whether a volume was taken from its VM, and a guest here has still to be told that it has other devices. A head that
@@ -215,11 +218,25 @@ impl<'a> Round<'a> {
         }
     }
 
+    /// Not of a VM that its owner stopped: that was told then.
+    fn was_forced_to_leave(&self, vm: VmId, epoch: Epoch) -> bool {
+        let moves =
+            self.state.vms.get(&vm).is_some_and(|vm| vm.spec.power == Power::Running && !vm.is_deleting());
+        moves && self.state.level >= Level::RESOURCES && self.memory.forced.contains(&(vm, epoch))
+    }
+
     fn tell_gone(&mut self) {
+        self.memory.forced.retain(|guest| {
+            self.world.vms.contains_key(guest)
+                || self.state.evictions.contains_key(&(self.me, Unit::Vm(guest.0)))
+        });
         let evicted = self.state.evictions_on(self.me).map(|eviction| (eviction.unit, eviction.epoch));
         let gone: Vec<(Unit, Epoch)> = evicted.filter(|(unit, epoch)| self.is_gone(*unit, *epoch)).collect();
         for (unit, epoch) in gone {
             match unit {
+                Unit::Vm(vm) if self.was_forced_to_leave(vm, epoch) => {
+                    self.tell(Report::VmForcedOff { vm, epoch })
+                }
                 Unit::Vm(vm) => self.tell(Report::VmGone { vm, epoch }),
                 Unit::Head(volume) => {
                     if self.world.closed.get(&volume) == Some(&epoch) {

@@ -203,7 +203,13 @@ impl<'a> Round<'a> {
         let waits_for = here.waits_for.clone();
         match here.intent {
             Intent::Rest => match here.vm.spec.power {
-                Power::Running => (VmPhase::Running, None),
+                Power::Running => {
+                    let forced = self.memory.forced.contains(&(here.vm.id, here.epoch));
+                    (
+                        VmPhase::Running,
+                        forced.then(|| "it did not shut down, and was rebooted by force".into()),
+                    )
+                }
                 Power::Stopped => {
                     let forced = here.fact.is_some_and(|fact| fact.was_forced);
                     (

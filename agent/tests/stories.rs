@@ -331,6 +331,7 @@ impl Story {
             Report::VolumeSync { .. }
             | Report::UnitGone { .. }
             | Report::HeadLost { .. }
+            | Report::VmForcedOff { .. }
             | Report::HeadClosed { .. } => format!("{report:?}"),
             Report::Orphans { orphans } => {
                 let names: Vec<&str> = orphans.iter().map(|orphan| orphan.name.as_str()).collect();

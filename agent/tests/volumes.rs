@@ -5,7 +5,7 @@ mod town;
 
 use scp_agent::{Agent, Standing};
 use scp_model::{
-    Command, DiskId, Epoch, Fact, Op, Report, ResourceId, Unit, VmId,
+    Command, DiskId, Epoch, EventKind, Fact, Op, Report, ResourceId, Unit, VmId,
     command::{
         AddDisk, BindVm, ChangeResource, CreateConnectedVm, CreateResource, CreateVm, DrainNode, EvacuateVm,
         RemoveDisk,
@@ -117,6 +117,30 @@ fn a_guest_that_is_drained_shuts_down_then_goes_and_then_its_disk_is_closed() {
     // The other guest, which has still to be told something, does not keep its disks here.
     let ops = plan(&mut agent, &town);
     assert!(closes(&ops, root) && closes(&ops, DATA), "{ops:?}");
+}
+
+#[test]
+fn a_stop_that_a_drain_had_to_force_is_told_once_to_the_owner_and_to_operators() {
+    let mut town = town();
+    let (node, epoch) = (town.node("n1"), epoch(&town, WEB));
+    let mut agent = Agent::new(node);
+    agent.observed(observed(&town, 0));
+    town.lead(Command::DrainNode(DrainNode { node })).expect("it drains");
+    town.lead(Command::EvacuateVm(EvacuateVm { vm: WEB, epoch })).expect("it moves");
+    let forced = VmFact { run: RunState::Stopped, was_forced: true, ..guest(&town, (WEB, epoch), 1) };
+    for answer in [Fact::Vm(forced), Fact::VmGone { vm: WEB }] {
+        let ops = plan(&mut agent, &town);
+        agent.finished(about_web(&ops).expect("it is stopped, then removed"), Ok(vec![answer]), town.now);
+    }
+    let reports = agent.plan(&town.state, Standing::CaughtUp, town.now).reports;
+    town.report("n1", [reports.clone(), reports].concat());
+    for kind in [
+        EventKind::VmForcedOff { node },
+        EventKind::GuestForcedOff { vm: WEB },
+        EventKind::EvictionFulfilled { node },
+    ] {
+        assert_eq!(town.state.events.iter().filter(|event| event.kind == kind).count(), 1, "{kind:?}");
+    }
 }
 
 #[test]

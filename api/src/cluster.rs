@@ -335,8 +335,8 @@ pub trait Cluster: Send + Sync + 'static {
     async fn connect_database(&self, _database: ResourceId) -> Result<Box<dyn Duplex>, ClusterError> {
         Err(ClusterError::NotFound { why: "this server has no databases; ask another one".into() })
     }
-    /// The authority, in PEM, that clients of a database have to trust; its key follows from the database's secret.
-    fn database_authority(&self, _secret: &Digest) -> Result<String, ClusterError> {
+    /// The authority, in PEM, that clients of databases have to trust: the one that browsers do.
+    fn database_authority(&self) -> Result<String, ClusterError> {
         Err(ClusterError::NotFound { why: "this server has no databases; ask another one".into() })
     }
     /// What the member of a database on a node wrote to its log last.

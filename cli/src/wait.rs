@@ -176,8 +176,7 @@ pub async fn drained(app: &App, client: &Client, id: &str) -> Result<v1::Node> {
         let node = client.get_node(id).await?;
         let count = |number, what| crate::output::count(to_usize(number), what);
         let (vms, primaries) = (node.vms, node.database_primaries);
-        // A guest that shuts down counts as none of its VMs any more, and still has its processors.
-        if vms == 0 && node.database_members == 0 && node.allocated.vcpus > 0 {
+        if vms == 0 && has_guests_shutting_down(&node) {
             return Ok(Err(format!("{} still has guests that are shutting down", node.name)));
         }
         let what = format!(
@@ -191,10 +190,41 @@ pub async fn drained(app: &App, client: &Client, id: &str) -> Result<v1::Node> {
     .await
 }
 
+fn has_guests_shutting_down(node: &v1::Node) -> bool {
+    // A server of commit 18c50fd does not count them, but their processors.
+    let has_processors_in_use = node.vms == 0 && node.database_members == 0 && node.allocated.vcpus > 0;
+    node.phase != v1::NodePhase::Down && (node.vms_leaving > 0 || has_processors_in_use)
+}
+
+/// Names the guests that the last drain of a node had to switch off.
+pub async fn warn_of_forced_stops(app: &App, client: &Client, node: &str) -> Result<()> {
+    let (subject_kind, subject_id) = (Some("node".into()), Some(node.into()));
+    let query = v1::EventQuery {
+        subject_kind,
+        subject_id,
+        newest: true,
+        limit: Some(v1::LIMIT_MAX),
+        ..Default::default()
+    };
+    let events = client.list_events(&query).await?.items;
+    let of_drain = events.iter().rev().take_while(|event| event.kind != "node_drain_started");
+    for id in
+        of_drain.filter(|it| it.kind == "guest_forced_off").filter_map(|it| it.details.get("vm")?.as_str())
+    {
+        // An operator is not told the names of tenants' VMs.
+        let name = client.get_vm(id, None).await.map_or_else(|_| id.to_owned(), |vm| vm.name);
+        app.out.talk(format!("warning: VM {name} did not shut down, and was switched off by force."));
+    }
+    Ok(())
+}
+
 /// Waits until a node has no more VMs than that, and takes the writes of no database.
 pub async fn emptied(app: &App, client: &Client, (name, staying): (&str, u64)) -> Result<()> {
     until(app, name, "scpctl vm list --all-projects shows what is still there", async || {
         let node = client.get_node(name).await?;
+        if has_guests_shutting_down(&node) {
+            return Ok(Err("guests are shutting down".into()));
+        }
         let vms = crate::output::count(to_usize(node.vms.saturating_sub(staying)), "VM");
         let primaries = crate::output::count(to_usize(node.database_primaries), "primary of a database");
         let what = format!("{vms} and {primaries} still to move");

@@ -23,8 +23,8 @@ use crate::{
 
 /// Without a lease answers are held for so long, as an election may be all that is the matter. Then the client is cut off.
 const HELD_FOR: Duration = Duration::from_secs(3);
-/// Enough for a request of a web application. New clients wait meanwhile.
-const FINISHED_WITHIN: Duration = Duration::from_secs(2);
+/// So long open transactions have to end. New clients wait meanwhile, and for the next primary: ten seconds in all.
+pub(crate) const FINISHED_WITHIN: Duration = Duration::from_secs(4);
 
 /// Connections pass through two processes, the proxy and the gate. Each holds this lock, shared.
 fn lock(running: &Path, how: FlockOperation) -> io::Result<fs::File> {

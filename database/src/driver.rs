@@ -39,7 +39,7 @@ use crate::{
     place::Place,
     proxy,
     reach::{Wanted, Way},
-    storage, version,
+    storage, tls, version,
 };
 
 /// Hints wait here; one that does not fit is lost, and found by the next observation.
@@ -129,6 +129,15 @@ impl Databases {
                 tracing::debug!(database = %id, %error, "its member is not here yet");
             }
         }
+    }
+
+    /// What the proxy is to show the clients of a database: key and certificate, in PEM.
+    pub fn set_certificate(&self, id: ResourceId, pem: &str) -> io::Result<()> {
+        tls::store(&self.config.paths.run, id, pem)
+    }
+
+    pub fn remove_certificate(&self, id: ResourceId) -> io::Result<()> {
+        fs::remove_file(tls::file(&self.config.paths.run, id))
     }
 
     /// A connection to a database's primary, as a client has it.

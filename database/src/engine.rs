@@ -283,8 +283,6 @@ pub(crate) trait Engine: Send + Sync {
     async fn settle(&self, asked: &EnsureMember) -> io::Result<()>;
     /// Takes writes no more while its disk is nearly full, so that what is there stays whole.
     async fn guard(&self, is_full: bool) -> io::Result<()>;
-    /// Reads its certificate anew.
-    async fn renew(&self) -> io::Result<()>;
     /// Writes a backup of all that it has, while it goes on.
     async fn full(&self, to: Stdio) -> io::Result<()>;
     /// Ends the present part of its log, if anything is in it, and says which there are.

@@ -32,8 +32,10 @@ mod place;
 mod postgres;
 pub mod proxy;
 pub mod reach;
+mod route;
+mod session;
 mod storage;
-pub mod tls;
+mod tls;
 mod version;
 
 pub use backup::sealed;

@@ -407,10 +407,6 @@ impl Engine for MariaDb {
         }
     }
 
-    async fn renew(&self) -> io::Result<()> {
-        self.run(&["FLUSH SSL"]).await
-    }
-
     async fn full(&self, to: Stdio) -> io::Result<()> {
         self.site.shell(&format!("{} | zstd -qc", copies::read_all()), (Stdio::null(), to)).await
     }

@@ -15,7 +15,7 @@
 
 mod lead;
 
-use std::{fs, io, sync::Arc, time::Duration};
+use std::{io, sync::Arc, time::Duration};
 
 use scp_drivers::{
     disk::{make_dir, replace},
@@ -39,7 +39,7 @@ use crate::{
     backup::{self, Keeper, aside},
     engine::{Engine, Mode, Seen, Site, engine_of},
     place::{Note, Place, bound, free_ids},
-    storage, tls, version,
+    storage, version,
 };
 
 /// A process that ends is started again so soon, and a replica that is away is noticed.
@@ -169,7 +169,6 @@ impl Member {
         let engine = self.prepare(order).await?;
         bound(&self.place.dir().join("engine.log"))?;
         self.bring_aside(order);
-        self.renew_certificate(order, &*engine).await?;
         if !engine.is_running() {
             self.check_version(order.engine).await?;
         }
@@ -332,16 +331,6 @@ impl Member {
             None => self.settled = order.generation,
             Some(_) => self.settle_at = Instant::now() + SETTLE_EVERY,
         }
-    }
-
-    async fn renew_certificate(&mut self, order: &EnsureMember, engine: &dyn Engine) -> io::Result<()> {
-        let conf = self.place.paths.mounted(order.database).join("conf");
-        if !tls::is_due(&conf, order) {
-            return Ok(());
-        }
-        fs::create_dir_all(&conf)?;
-        tls::renew((&conf, self.note().first_id + USER), order)?;
-        if engine.is_running() { engine.renew().await } else { Ok(()) }
     }
 
     /// Since this process looks after it: no other clock counts here.

@@ -8,6 +8,7 @@
 //! RUN/DATABASE/data                its disk, mounted
 //! RUN/DATABASE/door                how the gate of this node reaches it
 //! RUN/DATABASE/write, follow       there while clients may write to it, and replicas follow it
+//! RUN/certificates/DATABASE.pem    what the proxy shows its clients
 //! RUN/proxy.sock                   where the proxy takes orders, and connections of the API
 //! ```
 

@@ -20,10 +20,11 @@ use postgres_protocol::escape::{escape_identifier, escape_literal};
 use rustix::process::Signal;
 use scp_model::{
     Name, NodeId,
-    database::{Activity, Position},
+    database::{Activity, Position, verifiers},
     followers::Asked,
     op::EnsureMember,
 };
+use sha2::{Digest as _, Sha256};
 use tokio::{
     sync::Mutex,
     time::{sleep, timeout},
@@ -50,6 +51,21 @@ pub(crate) fn programs() -> PathBuf {
 
 fn program(name: &str) -> String {
     programs().join(name).to_string_lossy().into_owned()
+}
+
+/// A role has one password. During a rotation this one has the user's former, and the proxy logs in with it.
+pub(crate) fn former_role(user: &str) -> String {
+    format!("scp_former_{user:.32}_{:.16x}", Sha256::digest(user))
+}
+
+/// With their verifiers, a former one before the present one: it has its new place before it loses its old one.
+fn roles(users: &BTreeMap<Name, String>) -> Vec<(String, &str)> {
+    let roles = users.iter().flat_map(|(user, stored)| {
+        [user.to_string(), former_role(user.as_str())].into_iter().zip(verifiers(stored))
+    });
+    let mut roles: Vec<_> = roles.collect();
+    roles.reverse();
+    roles
 }
 
 pub(crate) struct Postgres {
@@ -305,11 +321,6 @@ impl Engine for Postgres {
         self.query("SELECT pg_reload_conf()").await.map(drop)
     }
 
-    async fn renew(&self) -> io::Result<()> {
-        self.write_tls()?;
-        self.query("SELECT pg_reload_conf()").await.map(drop)
-    }
-
     async fn full(&self, to: Stdio) -> io::Result<()> {
         self.read_all(to).await
     }
@@ -346,10 +357,11 @@ impl Engine for Postgres {
         let rows = self.query(&known).await?.into_iter();
         let pair = |row| <[String; 2]>::try_from(row).ok().map(|[name, password]| (name, password));
         let known: BTreeMap<String, String> = rows.filter_map(pair).collect();
-        for (user, verifier) in users {
-            let name = escape_identifier(user.as_str());
+        let roles = roles(users);
+        for (user, verifier) in &roles {
+            let name = escape_identifier(user);
             let password = escape_literal(verifier);
-            match known.get(user.as_str()) {
+            match known.get(user) {
                 Some(before) if before == verifier => {}
                 Some(_) => drop(self.query(&format!("ALTER ROLE {name} PASSWORD {password}")).await?),
                 None => {
@@ -360,7 +372,7 @@ impl Engine for Postgres {
                 }
             }
         }
-        for gone in known.keys().filter(|name| !users.keys().any(|user| user.as_str() == name.as_str())) {
+        for gone in known.keys().filter(|name| !roles.iter().any(|(role, _)| role == *name)) {
             let (literal, name) = (escape_literal(gone), escape_identifier(gone));
             self.query(&format!(
                 "SELECT pg_terminate_backend(pid) FROM pg_stat_activity WHERE usename = {literal}"

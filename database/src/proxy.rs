@@ -6,8 +6,8 @@
 //!   replicas here     ──▶ 127.0.0.1 of their sandbox ──────────┼─▶ primary, or a replica ─▶ gate of its node ─▶ engine
 //!   scpctl db connect ──▶ API ──▶ proxy's socket ──────────────┘
 //! ```
-//! Whoever comes while there is no primary waits for one, for [`WAITS_FOR`] at most. Who is connected to a member that is not
-//! the primary any more is cut off, unless that one hands over in order and lets its clients finish.
+//! `route` finds the member. Bytes of replicas are passed on as they are; clients have a `session`, which encrypts their connection,
+//! checks their password, and follows a switchover.
 
 use std::{
     collections::BTreeMap,
@@ -22,14 +22,14 @@ use std::{
 use rustix::process::Pid;
 use scp_drivers::process;
 use scp_model::{
-    Epoch, NodeId, ResourceId,
-    endpoint::{Endpoint, Endpoints, Place},
+    NodeId, ResourceId,
+    endpoint::{Endpoint, Endpoints},
     network::node::NetNumber,
 };
 use scp_network::{namespace::Namespace, router_namespace};
 use serde::{Deserialize, Serialize};
 use tokio::{
-    io::{AsyncBufReadExt, AsyncRead, AsyncReadExt, AsyncWrite, AsyncWriteExt, BufReader},
+    io::{AsyncBufReadExt, AsyncReadExt, AsyncWriteExt, BufReader},
     net::{UnixListener, UnixStream},
     sync::watch,
     task::JoinHandle,
@@ -41,12 +41,10 @@ use crate::{
     lease::Lease,
     paths::{proxy_socket, running},
     reach::{self, Stream, Wanted, Way},
+    route::{Clients, Route},
+    session,
 };
 
-/// A failover takes less, and a client that waits for longer gives up by itself.
-const WAITS_FOR: Duration = Duration::from_secs(10);
-const TRY_EVERY: Duration = Duration::from_millis(20);
-const CONNECT_WITHIN: Duration = Duration::from_secs(2);
 /// Sandboxes and routers come and go.
 const LOOK_EVERY: Duration = Duration::from_millis(100);
 const HELLO_BYTES_MAX: usize = 200;
@@ -79,6 +77,7 @@ struct Door {
 struct Proxy {
     way: Way,
     known: watch::Sender<Arc<Endpoints>>,
+    clients: Clients,
 }
 
 /// Serves until the process ends.
@@ -89,7 +88,7 @@ pub async fn run(config: Config) -> io::Result<()> {
     let listener = UnixListener::bind(&socket)?;
     fs::set_permissions(&socket, fs::Permissions::from_mode(0o600))?;
     let way = Way { run, identity, me, gate_port };
-    let proxy = Arc::new(Proxy { way, known: watch::Sender::default() });
+    let proxy = Arc::new(Proxy { way, known: watch::Sender::default(), clients: Clients::default() });
     tokio::spawn(proxy.clone().keep_doors());
     tokio::spawn(proxy.clone().keep_leases());
     loop {
@@ -116,7 +115,7 @@ impl Proxy {
         match line.trim_end().split(' ').collect::<Vec<_>>()[..] {
             ["open", id, wanted] if line.len() <= HELLO_BYTES_MAX => {
                 let id = id.parse().map_err(|_| io::Error::other("this is no database"))?;
-                self.serve((id, wanted.parse()?), stream).await
+                self.serve((id, wanted.parse()?), Box::new(stream)).await
             }
             _ => Err(io::Error::other("nobody understands what it wants")),
         }
@@ -193,7 +192,7 @@ impl Proxy {
             let proxy = self.clone();
             tokio::spawn(async move {
                 let _ = stream.set_nodelay(true);
-                if let Err(error) = proxy.serve((door.database, door.wanted), stream).await {
+                if let Err(error) = proxy.serve((door.database, door.wanted), Box::new(stream)).await {
                     tracing::debug!(database = %door.database, %error, "a client was not served");
                 }
             });
@@ -202,77 +201,20 @@ impl Proxy {
 
     async fn serve(
         &self,
-        (id, wanted): (ResourceId, Wanted),
-        mut client: impl AsyncRead + AsyncWrite + Unpin,
+        (database, wanted): (ResourceId, Wanted),
+        mut client: Box<dyn Stream>,
     ) -> io::Result<()> {
-        let late = |_| io::Error::other("there is no primary");
-        let (way, mut member) = timeout(WAITS_FOR, self.find(id, wanted)).await.map_err(late)?;
-        tokio::select! {
-            done = tokio::io::copy_bidirectional(&mut client, &mut member) => done.map(drop),
-            () = self.end_of(id, way) => Ok(()),
-        }
-    }
-
-    /// Waits until that member is not the right one any more.
-    async fn end_of(&self, id: ResourceId, way: Leads) {
-        let is_over =
-            |endpoints: &Arc<Endpoints>| endpoints.databases.get(&id).is_none_or(|it| !way.leads(it));
-        drop(self.known.subscribe().wait_for(is_over).await);
-    }
-
-    /// Until there is one.
-    async fn find(&self, id: ResourceId, wanted: Wanted) -> (Leads, Box<dyn Stream>) {
-        loop {
-            let endpoints = self.known.borrow().clone();
-            let endpoint = endpoints.databases.get(&id);
-            for way in endpoint.into_iter().flat_map(|endpoint| Leads::all(endpoint, wanted)) {
-                let reached = tokio::select! {
-                    reached = timeout(CONNECT_WITHIN, self.way.reach(id, (way.place(), wanted))) => reached,
-                    () = self.end_of(id, way) => break,
-                };
-                match reached {
-                    Ok(Ok(member)) => return (way, member),
-                    Ok(Err(error)) => tracing::debug!(database = %id, %error, "a member is not reached"),
-                    Err(_) => {}
-                }
-            }
-            sleep(TRY_EVERY).await;
-        }
-    }
-}
-
-/// Why a connection leads where it does: when that is over, it ends.
-#[derive(Debug, Clone, Copy)]
-enum Leads {
-    ToPrimary(Place, Epoch),
-    ToReplica(Place),
-    Upstream(Place),
-}
-
-impl Leads {
-    fn all(endpoint: &Endpoint, wanted: Wanted) -> Vec<Self> {
-        let primary = endpoint.primary.map(|place| Self::ToPrimary(place, endpoint.term));
+        let (way, known, clients) = (self.way.clone(), self.known.subscribe(), self.clients.clone());
+        let route = Route { database, wanted, way, known, clients };
         match wanted {
-            Wanted::Write => primary.into_iter().collect(),
-            Wanted::Follow | Wanted::Copy => endpoint.follows.map(Self::Upstream).into_iter().collect(),
-            // Readers are for replicas; without one the primary has to do.
-            Wanted::Read => endpoint.replicas.iter().copied().map(Self::ToReplica).chain(primary).collect(),
-        }
-    }
-
-    fn place(self) -> Place {
-        let (Self::ToPrimary(place, _) | Self::ToReplica(place) | Self::Upstream(place)) = self;
-        place
-    }
-
-    fn leads(self, endpoint: &Endpoint) -> bool {
-        match self {
-            Self::ToPrimary(place, term) => {
-                endpoint.primary == Some(place) && endpoint.term == term
-                    || endpoint.handing_over == Some(place)
+            Wanted::Write | Wanted::Read => session::serve(&route, client).await,
+            Wanted::Follow | Wanted::Copy => {
+                let (leads, mut member) = route.find_in_time().await?;
+                route
+                    .while_leading(leads, tokio::io::copy_bidirectional(&mut client, &mut member))
+                    .await
+                    .map(drop)
             }
-            Self::ToReplica(place) => endpoint.replicas.contains(&place),
-            Self::Upstream(place) => endpoint.follows == Some(place),
         }
     }
 }

@@ -309,7 +309,9 @@ impl Fake {
             if due && running {
                 instance.record.power = Power::Rebooting;
                 press(&mut server, vm);
+                let off = told(&server, vm);
                 begin(&mut server, vm, now);
+                return Ok(crate::record::rebooted(&off, told(&server, vm)));
             }
         }
         Ok(told(&server, vm))

@@ -4,7 +4,7 @@
 //! reports is what is there, also after the node forgot everything else.
 
 use quick_xml::{Reader, events::Event};
-use scp_model::{Digest, Epoch, Timestamp, VmId, fact::RunState};
+use scp_model::{Digest, Epoch, Fact, Timestamp, VmId, fact::RunState};
 
 /// The namespace of our element.
 pub const NAMESPACE: &str = "urn:scp:vm:1";
@@ -144,6 +144,14 @@ pub fn off_state(power: Power, off: Off) -> RunState {
         (Power::Running, Off::InOrder) => RunState::Shutdown,
         (Power::Running, Off::Forced | Off::Otherwise) => RunState::Crashed,
     }
+}
+
+/// The answer to a reboot: how the guest is now, and whether it had to be forced off in between.
+pub(crate) fn rebooted(off: &[Fact], mut now: Vec<Fact>) -> Vec<Fact> {
+    if let ([Fact::Vm(off), ..], [Fact::Vm(now), ..]) = (off, &mut now[..]) {
+        now.was_forced = off.was_forced;
+    }
+    now
 }
 
 #[cfg(test)]

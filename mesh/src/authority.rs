@@ -102,6 +102,13 @@ impl Subject {
     }
 }
 
+/// How clients find something that nodes serve for a tenant, such as a database.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub struct Service {
+    pub names: Vec<String>,
+    pub addresses: Vec<IpAddr>,
+}
+
 /// The authority, its key opened.
 pub struct Authority {
     city: CityId,
@@ -222,11 +229,36 @@ impl Authority {
         params.distinguished_name = DistinguishedName::new();
         params.distinguished_name.push(DnType::OrganizationName, subject.name.as_str());
         params.distinguished_name.push(DnType::CommonName, subject.node().to_string());
-        params.subject_alt_names = alternative_names(subject)?;
-        params.is_ca = IsCa::ExplicitNoCa;
-        params.key_usages = vec![KeyUsagePurpose::DigitalSignature];
+        params.subject_alt_names = alternative_names(&[subject.name.to_string()], &subject.addresses)?;
         params.extended_key_usages =
             vec![ExtendedKeyUsagePurpose::ServerAuth, ExtendedKeyUsagePurpose::ClientAuth];
+        self.sign_leaf(params, key, now)
+    }
+
+    pub(crate) fn certify_service(
+        &self,
+        key: &impl PublicKeyData,
+        service: &Service,
+        now: Timestamp,
+    ) -> Result<String, AuthorityError> {
+        let mut params = CertificateParams::default();
+        params.distinguished_name = DistinguishedName::new();
+        params
+            .distinguished_name
+            .push(DnType::CommonName, service.names.first().cloned().unwrap_or_default());
+        params.subject_alt_names = alternative_names(&service.names, &service.addresses)?;
+        params.extended_key_usages = vec![ExtendedKeyUsagePurpose::ServerAuth];
+        self.sign_leaf(params, key, now)
+    }
+
+    fn sign_leaf(
+        &self,
+        mut params: CertificateParams,
+        key: &impl PublicKeyData,
+        now: Timestamp,
+    ) -> Result<String, AuthorityError> {
+        params.is_ca = IsCa::ExplicitNoCa;
+        params.key_usages = vec![KeyUsagePurpose::DigitalSignature];
         params.use_authority_key_identifier_extension = true;
         params.serial_number = Some(serial(key.der_bytes(), now));
         (params.not_before, params.not_after) = validity(now, NODE_VALIDITY_MS)?;
@@ -302,15 +334,15 @@ fn validity(now: Timestamp, length_ms: u64) -> Result<(OffsetDateTime, OffsetDat
     Ok((at(now.0.saturating_sub(BACKDATE_MS))?, at(now.0.saturating_add(length_ms))?))
 }
 
-fn alternative_names(subject: &Subject) -> Result<Vec<SanType>, AuthorityError> {
+fn alternative_names(given: &[String], addresses: &[IpAddr]) -> Result<Vec<SanType>, AuthorityError> {
     let mut names = vec![];
-    for name in [subject.name.as_str(), "localhost"] {
+    for name in given.iter().map(String::as_str).chain(["localhost"]) {
         // A node's name may be no DNS name (`a..b`); clients would then refuse the whole certificate.
         if DnsName::try_from(name).is_ok() {
             names.push(SanType::DnsName(name.try_into().map_err(issue_error)?));
         }
     }
-    let mut addresses = subject.addresses.clone();
+    let mut addresses = addresses.to_vec();
     addresses.extend([IpAddr::V4(Ipv4Addr::LOCALHOST), IpAddr::V6(Ipv6Addr::LOCALHOST)]);
     addresses.sort_unstable();
     addresses.dedup();

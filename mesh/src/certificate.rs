@@ -4,11 +4,14 @@
 //! authority's is on P-256, or ed25519 in a city that commit 18c50fd founded. So a chain is one signature, checked here, and
 //! there is no path building to get wrong.
 
+use std::net::IpAddr;
+
 use rustls::pki_types::{CertificateDer, pem::PemObject};
 use scp_model::{Digest, NodeId, PublicKey, Timestamp};
 use sha2::{Digest as _, Sha256};
 use x509_parser::{
     certificate::X509Certificate,
+    extensions::GeneralName,
     oid_registry::{OID_SIG_ECDSA_WITH_SHA256, OID_SIG_ED25519},
     prelude::FromDer,
     time::ASN1Time,
@@ -127,6 +130,17 @@ pub(crate) fn validity(der: &[u8]) -> Result<(Timestamp, Timestamp), Certificate
     let parsed = parse(der)?;
     let validity = parsed.validity();
     Ok((timestamp(validity.not_before), timestamp(validity.not_after)))
+}
+
+/// Whether clients that come by any of these addresses accept it.
+pub fn has_addresses(der: &[u8], addresses: &[IpAddr]) -> bool {
+    let Ok(parsed) = parse(der) else { return false };
+    let Ok(Some(names)) = parsed.subject_alternative_name() else { return false };
+    let has = |bytes: &[u8]| names.value.general_names.contains(&GeneralName::IPAddress(bytes));
+    addresses.iter().all(|address| match address {
+        IpAddr::V4(address) => has(&address.octets()),
+        IpAddr::V6(address) => has(&address.octets()),
+    })
 }
 
 fn parse(der: &[u8]) -> Result<X509Certificate<'_>, CertificateError> {

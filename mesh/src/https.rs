@@ -15,7 +15,7 @@ use serde::{Deserialize, Serialize};
 use sha2::{Digest as _, Sha256};
 
 use crate::{
-    authority::{Authority, AuthorityError, BACKDATE_MS, CityKey, Subject, issue_error},
+    authority::{Authority, AuthorityError, BACKDATE_MS, CityKey, Service, Subject, issue_error},
     certificate::{self, CertificateError},
 };
 
@@ -50,6 +50,15 @@ pub fn https_authority(authority: Authority, key: &CityKey) -> Result<Authority,
 /// The public half of a node's key for HTTPS.
 struct Point(Vec<u8>);
 
+impl Point {
+    fn new(bytes: &[u8]) -> Result<Self, AuthorityError> {
+        if bytes.len() != POINT_BYTES || bytes[0] != 4 {
+            return Err(AuthorityError::Issue { why: "the key is not on the curve P-256".into() });
+        }
+        Ok(Self(bytes.to_vec()))
+    }
+}
+
 impl PublicKeyData for Point {
     fn der_bytes(&self) -> &[u8] {
         &self.0
@@ -66,10 +75,17 @@ pub fn issue(
     (point, subject): (&[u8], &Subject),
     now: Timestamp,
 ) -> Result<HttpsPapers, AuthorityError> {
-    if point.len() != POINT_BYTES || point[0] != 4 {
-        return Err(AuthorityError::Issue { why: "the key is not on the curve P-256".into() });
-    }
-    let certificate = authority.certify(&Point(point.to_vec()), subject, now)?;
+    let certificate = authority.certify(&Point::new(point)?, subject, now)?;
+    Ok(HttpsPapers { certificate, authority: authority.certificate_pem().to_owned() })
+}
+
+/// Certifies a key with which a node answers for a service.
+pub fn issue_for_service(
+    authority: &Authority,
+    (point, service): (&[u8], &Service),
+    now: Timestamp,
+) -> Result<HttpsPapers, AuthorityError> {
+    let certificate = authority.certify_service(&Point::new(point)?, service, now)?;
     Ok(HttpsPapers { certificate, authority: authority.certificate_pem().to_owned() })
 }
 
@@ -127,6 +143,15 @@ impl HttpsIdentity {
 
     pub fn authority_der(&self) -> &CertificateDer<'static> {
         &self.chain[1]
+    }
+
+    pub fn authority_pem(&self) -> String {
+        let lines = self.pem.rfind("-----BEGIN CERTIFICATE").map_or("", |at| &self.pem[at..]);
+        lines.split_inclusive("-----END CERTIFICATE-----\n").next().unwrap_or_default().to_owned()
+    }
+
+    pub fn has_addresses(&self, addresses: &[std::net::IpAddr]) -> bool {
+        certificate::has_addresses(&self.chain[0], addresses)
     }
 
     pub fn to_tls(&self) -> PrivateKeyDer<'static> {

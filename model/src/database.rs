@@ -107,7 +107,7 @@ pub struct Database {
     pub network: Option<ResourceId>,
     /// Where they reach it, on whichever node they are. Decided when it is made.
     pub addresses: BTreeSet<IpAddr>,
-    /// Who may use it, each with what a password is checked against, in the form of the engine.
+    /// Who may use it, each with what a password is checked against, in the form of the engine: see [`verifiers`].
     pub users: BTreeMap<Name, String>,
     /// Names of the databases in it.
     pub schemas: BTreeSet<Name>,
@@ -123,6 +123,11 @@ pub struct Database {
     pub full_after: Timestamp,
     /// It begins with what is in the backups of another one.
     pub from: Option<Restore>,
+}
+
+/// What a user's password is checked against. During a rotation that of the former password follows, after a blank.
+pub fn verifiers(stored: &str) -> impl Iterator<Item = &str> {
+    stored.split_whitespace()
 }
 
 /// An address outside that leads to a database.

@@ -7,7 +7,7 @@ use std::{
 
 use serde::{Deserialize, Serialize};
 
-use crate::{Epoch, NodeId, ResourceId, database::Engine, network::node::NetNumber};
+use crate::{Epoch, Name, NodeId, ResourceId, database::Engine, network::node::NetNumber};
 
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Endpoints {
@@ -32,6 +32,9 @@ pub struct Endpoint {
     /// Members that have to stop following the primary before another one is chosen.
     #[serde(default)]
     pub witnesses: Vec<Place>,
+    /// Who may log in, with their [verifiers](crate::database::verifiers).
+    #[serde(default)]
+    pub users: BTreeMap<Name, String>,
     /// Who may be read from.
     pub replicas: Vec<Place>,
     /// Whom the member on this node follows.

@@ -277,4 +277,12 @@ pub enum EventKind {
         name: Name,
     },
     ApiTokenRevoked,
+    /// It had to leave the node, and did not shut down in time.
+    VmForcedOff {
+        node: NodeId,
+    },
+    /// The same as an event of the node, for operators.
+    GuestForcedOff {
+        vm: VmId,
+    },
 }

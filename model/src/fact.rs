@@ -138,7 +138,7 @@ pub struct VmFact {
     pub run: RunState,
     /// When this start of the guest began; none when it is not running.
     pub started_at: Option<Timestamp>,
-    /// It is off, and was switched off without having shut down.
+    /// It was switched off without having shut down: it is off, or this answers the reboot that did it.
     pub was_forced: bool,
 }
 
@@ -225,6 +225,11 @@ pub enum Report {
     Engines(BTreeMap<Engine, String>),
     /// How the disks are that were added to the node; replaces the list before.
     Disks(BTreeMap<DiskId, DiskSeen>),
+    /// As `VmGone`, of a guest that did not shut down in time and was switched off.
+    VmForcedOff {
+        vm: VmId,
+        epoch: Epoch,
+    },
 }
 
 impl Report {
@@ -245,6 +250,7 @@ impl Report {
             | Self::HeadClosed { .. }
             | Self::Member(_)
             | Self::Engines(_)
+            | Self::VmForcedOff { .. }
             | Self::Disks(_) => Level::RESOURCES,
         }
     }

@@ -215,7 +215,6 @@ pub struct EnsureMember {
     pub from: Option<Restore>,
     /// By which clients find it.
     pub dns_name: String,
-    pub addresses: BTreeSet<IpAddr>,
 }
 
 impl EnsureMember {

@@ -357,8 +357,10 @@ impl Cluster for ClusterAccess {
         Ok(Box::new(databases.open(database).await.map_err(internal)?))
     }
 
-    fn database_authority(&self, secret: &Digest) -> Result<String, ClusterError> {
-        scp_database::tls::authority_pem(secret).map_err(internal)
+    fn database_authority(&self) -> Result<String, ClusterError> {
+        let why = "this server has no certificate of the city's authority yet; ask another one".into();
+        let https = self.issuer.directory.load_https().map_err(internal)?;
+        https.map(|https| https.authority_pem()).ok_or(ClusterError::NotFound { why })
     }
 
     async fn database_log(

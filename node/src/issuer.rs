@@ -9,12 +9,13 @@ use scp_mesh::{
     Authority, CityKey, HttpsPapers, IdentityDirectory, Lane, Refusal, RefusalKind, Transport,
     authority::Subject, https,
 };
-use scp_model::{NodeId, PublicKey, node::NodeProfile};
+use scp_model::{NodeId, PublicKey, ResourceId, node::NodeProfile};
 use scp_raft::Raft;
 use scp_state::State;
 use tokio_util::sync::CancellationToken;
 
 use crate::{
+    database_certificates::service,
     machine::Published,
     wire::{self, Ask},
 };
@@ -39,28 +40,42 @@ impl Issuer {
         authority.issue(&subject, self.clock.now()).map_err(|error| error.to_string())
     }
 
-    /// A new certificate for a member, with the names that the state has for it.
-    pub fn renew(&self, node: NodeId) -> Result<String, Refusal> {
-        let state = self.published.state();
-        let Some(member) = state.nodes.get(&node) else {
-            return Err(Refusal::new(RefusalKind::Forbidden, format!("{node} is no member of the city")));
-        };
-        self.issue(member.public_key, &member.profile).map_err(|why| Refusal::new(RefusalKind::NotHere, why))
+    /// A member, with the names that the state has for it.
+    fn subject(&self, node: NodeId) -> Result<Subject, Refusal> {
+        let member =
+            self.published.state().nodes.get(&node).map(|it| Subject::of(it.public_key, &it.profile));
+        member.ok_or_else(|| Refusal::new(RefusalKind::Forbidden, format!("{node} is no member of the city")))
     }
 
-    /// Certifies a member's key for HTTPS, with the names that the state has for it.
+    /// A new certificate for a member.
+    pub fn renew(&self, node: NodeId) -> Result<String, Refusal> {
+        let subject = self.subject(node)?;
+        self.authority().map_err(not_here)?.issue(&subject, self.clock.now()).map_err(not_here)
+    }
+
+    /// Certifies a member's key for HTTPS.
     pub fn certify_https(&self, node: NodeId, public_half: &[u8]) -> Result<HttpsPapers, Refusal> {
-        let state = self.published.state();
-        let Some(member) = state.nodes.get(&node) else {
-            return Err(Refusal::new(RefusalKind::Forbidden, format!("{node} is no member of the city")));
-        };
-        let subject = Subject::of(member.public_key, &member.profile);
-        let not_here = |why: String| Refusal::new(RefusalKind::NotHere, why);
+        let subject = self.subject(node)?;
+        https::issue(&self.https_authority()?, (public_half, &subject), self.clock.now()).map_err(not_here)
+    }
+
+    /// Certifies the key with which a member's proxy answers for a database.
+    pub fn certify_database(
+        &self,
+        node: NodeId,
+        database: ResourceId,
+        public_half: &[u8],
+    ) -> Result<HttpsPapers, Refusal> {
+        self.subject(node)?;
+        let service = service(&self.published.state(), database)
+            .ok_or_else(|| not_here("there is no such database"))?;
+        https::issue_for_service(&self.https_authority()?, (public_half, &service), self.clock.now())
+            .map_err(not_here)
+    }
+
+    fn https_authority(&self) -> Result<Authority, Refusal> {
         let key = self.city_key().map_err(not_here)?;
-        let authority = https::https_authority(self.authority().map_err(not_here)?, &key);
-        let papers = authority
-            .and_then(|authority| https::issue(&authority, (public_half, &subject), self.clock.now()));
-        papers.map_err(|error| not_here(error.to_string()))
+        https::https_authority(self.authority().map_err(not_here)?, &key).map_err(not_here)
     }
 
     /// Whether this node can issue.
@@ -142,6 +157,10 @@ impl Issuer {
             Authority::unseal(city.id, &city.ca_certificate, &city.ca_key_sealed, key).is_ok()
         })
     }
+}
+
+fn not_here(why: impl ToString) -> Refusal {
+    Refusal::new(RefusalKind::NotHere, why.to_string())
 }
 
 /// The keys of the city's members, for the mesh; none before the state knows the city.

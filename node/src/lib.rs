@@ -31,6 +31,7 @@ pub mod config;
 pub mod contacts;
 pub mod core;
 pub mod daemon;
+mod database_certificates;
 pub mod databases;
 mod disks;
 pub mod facts;

@@ -27,6 +27,7 @@ use crate::{
     cluster_access::ClusterAccess,
     config::{Config, host_name},
     core::{Core, CorePorts},
+    database_certificates::DatabaseCertificates,
     databases, facts,
     finder::Finder,
     issuer::Issuer,
@@ -253,6 +254,10 @@ fn open_doors(start: &Start, core: &Core, cluster: &Arc<dyn Cluster>, opening: O
         core.spawn(networks.clone().inform(core.proposer.published.clone(), stop.clone()));
     }
     if let Some(databases) = &start.server.engines.databases {
+        let (proposer, issuer) = (core.proposer.clone(), opening.issuer.clone());
+        core.spawn(
+            DatabaseCertificates { proposer, issuer, databases: databases.clone() }.keep(stop.clone()),
+        );
         let (databases, volumes) = (databases.clone(), start.server.engines.volumes.clone());
         let published = core.proposer.published.clone();
         core.spawn(databases::keep((databases, volumes), published, core.fresh.clone(), stop.clone()));

@@ -4,7 +4,9 @@
 use std::{net::IpAddr, sync::Arc, time::Duration};
 
 use bytes::Bytes;
-use scp_mesh::{HttpsIdentity, HttpsKey, HttpsPapers, Identity, IdentityDirectory, Lane, Mesh, renew};
+use scp_mesh::{
+    HttpsIdentity, HttpsKey, HttpsPapers, Identity, IdentityDirectory, Lane, Mesh, certificate, renew,
+};
 use scp_model::Name;
 use tokio_util::sync::CancellationToken;
 
@@ -51,16 +53,18 @@ impl Renewal {
             }
             let names = self.names();
             let now = self.proposer.clock.now();
-            if names.is_some()
-                && (names != https_issued_for || https.as_ref().is_none_or(|https| https.is_due(now)))
-            {
+            // They may have changed before this loop began, and a voter that signs may not know them yet.
+            let addresses: Vec<IpAddr> = names.iter().flat_map(|(_, mesh, api)| [*mesh, *api]).collect();
+            let is_due = |https: &HttpsIdentity| https.is_due(now) || !https.has_addresses(&addresses);
+            if names.is_some() && (names != https_issued_for || https.as_ref().is_none_or(is_due)) {
                 match self.renew_https().await {
                     Ok(renewed) => (https, https_issued_for) = (Some(renewed), names.clone()),
                     // Voters of the release before cannot do it yet, and browsers are in no hurry.
                     Err(why) => tracing::debug!(%why, "there is no new certificate for HTTPS yet"),
                 }
             }
-            let renamed = issued_for.is_some() && names != issued_for;
+            let renamed = issued_for.is_some() && names != issued_for
+                || !certificate::has_addresses(identity.chain()[0].as_ref(), &addresses);
             if !renamed && !renew::is_due(identity.certificate(), self.proposer.clock.now()) {
                 issued_for = names;
                 continue;
@@ -105,19 +109,8 @@ impl Renewal {
         if self.issuer.has_key() {
             return self.issuer.certify_https(self.proposer.me(), public_half).map_err(|refusal| refusal.why);
         }
-        let ask = wire::pack(&Ask::CertifyHttps { public_half: Bytes::copy_from_slice(public_half) });
-        let ask = ask.map_err(|refusal| refusal.why)?;
-        let voters = self.proposer.raft.status().borrow().voters.clone();
-        let mut last = "there is no voter to ask".to_owned();
-        for voter in voters {
-            let answer =
-                self.proposer.transport.request(voter, Lane::Forward, ask.clone(), ASK_TIMEOUT).await;
-            match answer.map_err(|error| error.to_string()) {
-                Ok(answer) => return wire::unpack(Lane::Forward, &answer).map_err(|refusal| refusal.why),
-                Err(why) => last = why,
-            }
-        }
-        Err(last)
+        ask_voters(&self.proposer, &Ask::CertifyHttps { public_half: Bytes::copy_from_slice(public_half) })
+            .await
     }
 
     async fn renew(&self, identity: &Identity) -> Result<Identity, String> {
@@ -138,4 +131,18 @@ impl Renewal {
         self.https.replace(&renewed).map_err(|error| error.to_string())?;
         Ok(renewed)
     }
+}
+
+/// Has the first voter that answers certify a key.
+pub(crate) async fn ask_voters(proposer: &Proposer, ask: &Ask) -> Result<HttpsPapers, String> {
+    let ask = wire::pack(ask).map_err(|refusal| refusal.why)?;
+    let voters = proposer.raft.status().borrow().voters.clone();
+    let mut last = "there is no voter to ask".to_owned();
+    for voter in voters {
+        match proposer.transport.request(voter, Lane::Forward, ask.clone(), ASK_TIMEOUT).await {
+            Ok(answer) => return wire::unpack(Lane::Forward, &answer).map_err(|refusal| refusal.why),
+            Err(error) => last = error.to_string(),
+        }
+    }
+    Err(last)
 }

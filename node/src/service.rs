@@ -197,6 +197,9 @@ impl Parts {
                 let databases = databases.ok_or_else(|| failed("this server has no databases".into()))?;
                 wire::pack(&databases.activity(database).await.map_err(|error| failed(error.to_string()))?)
             }
+            Ask::CertifyDatabase { database, public_half } => {
+                wire::pack(&self.issuer.certify_database(from, database, &public_half)?)
+            }
             Ask::CertifyHttps { public_half } => wire::pack(&self.issuer.certify_https(from, &public_half)?),
             Ask::Clock => wire::pack(&self.admitter.proposer.clock.own()),
             Ask::Standing => wire::pack(&self.contacts.own()),

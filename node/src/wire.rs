@@ -63,6 +63,8 @@ pub enum Ask {
     Devices,
     /// Format this unused disk for volumes. Answered by what came of it, or by why not.
     AddDisk { device: String, disk: DiskId },
+    /// As `CertifyHttps`, for the key with which my proxy answers for a database.
+    CertifyDatabase { database: ResourceId, public_half: Bytes },
 }
 
 /// A stranger, as the node it came to saw it.
@@ -145,6 +147,7 @@ pub fn pack_ask(ask: &Ask) -> Result<Bytes, Refusal> {
         | Ask::DatabaseLog { .. }
         | Ask::DatabaseActivity { .. }
         | Ask::CertifyHttps { .. }
+        | Ask::CertifyDatabase { .. }
         | Ask::Clock
         | Ask::Whereabouts
         | Ask::Standing

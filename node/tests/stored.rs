@@ -254,7 +254,8 @@ async fn browsers_accept_a_city_of_an_earlier_release_and_programs_keep_the_auth
         };
         eventually("a browser accepts it", async || trusts(Program::Browser, "browsers.pem").await.is_ok())
             .await;
-        assert_eq!(trusts(Program::Any, "authority.pem").await, Ok(()), "{}", stored.dir.display());
+        // The server has another address than in its stored certificate, which is renewed after that for browsers.
+        eventually("programs accept it", async || trusts(Program::Any, "authority.pem").await.is_ok()).await;
         server.daemon.shutdown().await;
     }
 }

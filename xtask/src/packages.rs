@@ -109,6 +109,7 @@ const TABLE: &[(Step, &str, &str)] = &[
     (Step::Servers, "qemu-utils", "qemu-img, for disks of virtual machines"),
     (Step::Servers, "restic", "keeps backups of volumes"),
     (Step::Servers, "runc", "runs database members apart from the server"),
+    (Step::Servers, "sysbench", "a client of databases that stays connected, and ends at its first error"),
     (Step::Servers, "util-linux", "nsenter and unshare"),
     (Step::Servers, "xfsprogs", "file systems of database members"),
     (Step::Servers, "zstd", "makes backups of databases small"),

@@ -46,6 +46,7 @@ const STEPS: &[TestStep] = &[
 /// What a stronger test covers on most days, so that `cargo xtask nightly` is soon enough.
 const NIGHTLY: &[TestStep] = &[
     ("doctests", doc_tests),
+    ("slow-tables", slow_tables),
     ("residency", residency),
     ("two-cities", two_cities),
     ("fuzz", || fuzz::fuzz(FUZZ_SECONDS).map(|()| ONE_PASSED)),
@@ -202,6 +203,11 @@ fn tests() -> Result<Counts> {
 
 fn doc_tests() -> Result<Counts> {
     run_counted(&mut cargo(&["test", "--quiet", "--locked", "--workspace", "--doc"]))
+}
+
+fn slow_tables() -> Result<Counts> {
+    let mut command = cargo(&["test", "--locked", "--workspace", "--test", "inputs", "--test", "scpd"]);
+    run_counted(command.env("SCP_SLOW_TABLES", "1"))
 }
 
 /// The property that `tests` tries on 256 histories.

@@ -155,6 +155,7 @@ async fn drain(app: &App, client: &Client, (name, yes): (&str, bool)) -> Result<
     app.out.talk(format!("{} is being drained: {} to move.", node.name, vms(&node)));
     if app.global.wait {
         let node = wait::drained(app, client, &node.id).await?;
+        wait::warn_of_forced_stops(app, client, &node.id).await?;
         let left = match node.database_members {
             0 => "",
             _ => " Databases that have a replica there do without it meanwhile.",

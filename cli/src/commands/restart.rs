@@ -46,6 +46,7 @@ pub async fn run(args: &Args, app: &App, client: &Client) -> Result<()> {
     if is_drained {
         client.drain_node(&server.id).await?;
         wait::emptied(app, client, (name, staying)).await?;
+        wait::warn_of_forced_stops(app, client, &server.id).await?;
     }
     if has_others {
         wait::level_elsewhere(app, client, (name, &server.id)).await?;

@@ -2,11 +2,11 @@
 
 use scp_client::{client::collect, v1};
 
-use super::user::ProjectRole;
+use super::{label, user::ProjectRole};
 use crate::{
     app::App,
     error::{CliError, Exit, Result},
-    output::table,
+    output::{fields, table},
     quantity,
 };
 
@@ -35,7 +35,11 @@ pub enum Command {
         /// API tokens alone
         #[arg(long)]
         api: bool,
+        #[command(flatten)]
+        filter: label::Filter,
     },
+    /// Set labels of an API token, or take them away
+    Label(label::Set),
     /// Make a token useless
     #[command(visible_aliases = ["rm", "delete", "remove"])]
     Revoke {
@@ -70,7 +74,13 @@ pub async fn run(command: &Command, app: &App) -> Result<()> {
             Some(name) => make_api_token(name, create, app).await,
             None => make_join_token(create.expires, app).await,
         },
-        Command::List { api } => list(*api, app).await,
+        Command::List { api, filter } => list(*api, filter, app).await,
+        Command::Label(order) => {
+            let show = |it: &v1::ApiToken| {
+                fields([("name", it.name.clone())].into_iter().chain(label::row(&it.labels)))
+            };
+            label::set(app, ("api-tokens", None), order, show).await
+        }
         Command::Revoke { id } => revoke(id, app).await,
     }
 }
@@ -102,11 +112,13 @@ async fn make_join_token(lifetime_s: Option<u64>, app: &App) -> Result<()> {
     Ok(())
 }
 
-async fn list(only_api: bool, app: &App) -> Result<()> {
+async fn list(only_api: bool, filter: &label::Filter, app: &App) -> Result<()> {
     let client = app.client().await?;
-    let api = app.all(v1::ListQuery::default(), |query| client.list_api_tokens(query), |it| &it.name).await;
+    let api = app
+        .all(filter.of(v1::ListQuery::default()), |query| client.list_api_tokens(query), |it| &it.name)
+        .await;
     let api = unless(Exit::NotFound, api)?;
-    if only_api {
+    if only_api || filter.selector.is_some() {
         return app.out.data(&api, |api| shown(api, &[]));
     }
     // Only who adds servers sees join tokens.

@@ -275,7 +275,7 @@ async fn change(app: &App, names: &[String], change: Change) -> Result<()> {
         };
         for vm in &vms {
             let reached = wait::vm(app, client, &vm.id, goal).await?;
-            if let Some(message) = reached.and_then(|vm| vm.message).filter(|_| change == Change::Stop) {
+            if let Some(message) = reached.and_then(|vm| vm.message).filter(|_| change != Change::Start) {
                 app.out.talk(format!("warning: VM {}: {message}", vm.name));
             }
         }

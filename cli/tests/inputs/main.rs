@@ -6,6 +6,7 @@
 //!   err a text                  which stderr has in it
 //!   out a text                  which stdout has in it
 //!   not a text                  which neither has
+//! slow                          what follows waits for minutes: it is for `cargo xtask test slow-tables`
 //! ```
 //! Runs of blanks count as one. Commands begin in a folder with a copy of `files/`, and have the functions of `prelude.sh`.
 //! `scpd` is another package's program: `cargo nextest run --workspace --test inputs --test scpd` builds both.
@@ -22,6 +23,8 @@ use scp_servers::{Options, Server, Servers};
 const HERE: &str = concat!(env!("CARGO_MANIFEST_DIR"), "/tests/inputs");
 /// For one command; generous, for two loaded cores.
 const PATIENCE_S: &str = "90";
+/// How `timeout` ends then.
+const TIMED_OUT: i32 = 124;
 
 /// A command, and what is expected of it.
 struct Row<'a> {
@@ -34,7 +37,12 @@ struct Row<'a> {
 
 fn rows(table: &str) -> Vec<Row<'_>> {
     let mut rows: Vec<Row<'_>> = Vec::new();
-    let lines = table.lines().zip(1..).filter(|(text, _)| !text.is_empty() && !text.starts_with('#'));
+    let is_played = |text: &&str| *text != "slow" || std::env::var_os("SCP_SLOW_TABLES").is_some();
+    let lines = table
+        .lines()
+        .take_while(is_played)
+        .zip(1..)
+        .filter(|(text, _)| !["", "slow"].contains(text) && !text.starts_with('#'));
     for (text, line) in lines {
         let (word, rest) = text.trim().split_once(' ').unwrap();
         if let Some(server) = word.strip_suffix('$') {
@@ -99,6 +107,7 @@ fn play(options: &Options, tables: &[&str]) {
             if let Some(difference) = row.difference(&output) {
                 eprintln!("{name}.txt:{difference}");
                 differing += 1;
+                assert_ne!(output.status.code(), Some(TIMED_OUT), "the rows after it would wait as long");
             }
         }
     }
@@ -112,10 +121,15 @@ fn what_people_and_programs_send_is_understood_or_answered_with_its_cause() {
 
 #[test]
 fn what_is_said_of_a_real_guest_is_so() {
-    play(&Options { count: 1, libvirt: true }, &["guests"]);
+    play(&Options { count: 2, libvirt: true }, &["guests"]);
 }
 
 #[test]
 fn servers_with_ipv6_alone_make_a_city_that_survives_one_of_them() {
     play(&Options { count: 3, libvirt: false }, &["ipv6"]);
+}
+
+#[test]
+fn clients_of_databases_stay_connected_through_a_drain_and_a_new_password() {
+    play(&Options { count: 3, libvirt: true }, &["databases"]);
 }

@@ -33,9 +33,9 @@ api() {
     curl -sSi --cacert ca.pem -X "$1" "https://10.77.0.11:8443/v1/$2" -H "Authorization: Bearer $(cat token)" "${@:3}"
 }
 
-# start_scpd OPTIONS…: by hand, without VMs; kill_scpd DATA_DIR ends it.
+# start_scpd OPTIONS…: by hand, without VMs and databases unless $ACCELERATOR is set; kill_scpd DATA_DIR ends it.
 start_scpd() {
-    scpd --accelerator none "$@" >>"$HOME/scpd.log" 2>&1 &
+    scpd --accelerator "${ACCELERATOR:-none}" "$@" >>"$HOME/scpd.log" 2>&1 &
     echo $! >"$HOME/scpd.pid"
     eventually answers
 }
@@ -48,3 +48,5 @@ ipv6_alone() {
 }
 
 join_token() { scpctl token create | cut -d' ' -f4; }
+
+. "$HERE/databases.sh"

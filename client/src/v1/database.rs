@@ -38,6 +38,9 @@ pub struct Database {
     /// For reading only, from replicas where there are some.
     pub read_port: u16,
     pub users: Vec<String>,
+    /// Those of them whose former password is still valid.
+    #[serde(default)]
+    pub rotating_users: Vec<String>,
     /// Names of the databases in it.
     pub databases: Vec<String>,
     /// What each of them can do beyond its engine.
@@ -198,6 +201,15 @@ pub struct DatabaseChange {
     /// A user who is to be there with that password.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub user: Option<DatabaseUser>,
+    /// A user who gets that password beside the present one.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub rotate: Option<DatabaseUser>,
+    /// A user who keeps the newer of two passwords.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub finish_rotation: Option<String>,
+    /// A user who keeps the older of two passwords.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub cancel_rotation: Option<String>,
     /// A user who is to go. What they made stays.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub without_user: Option<String>,

@@ -81,10 +81,13 @@ pub struct Node {
     pub free: Resources,
     /// Number of VMs placed here.
     pub vms: u64,
+    /// Number of VMs that are not placed here any more, and have still to end here.
+    #[serde(default)]
+    pub vms_leaving: u64,
     /// Number of members of databases that are placed here.
     #[serde(default)]
     pub database_members: u64,
-    /// How many of them take the writes of their database.
+    /// How many of them take the writes of their database, or are still handing that over.
     #[serde(default)]
     pub database_primaries: u64,
     /// Engines for databases that it has, with their versions.

@@ -1,5 +1,7 @@
 //! Access tokens, which a login gives, and API tokens, which programs keep.
 
+use std::collections::BTreeMap;
+
 use serde::{Deserialize, Serialize};
 use utoipa::ToSchema;
 
@@ -79,6 +81,9 @@ pub struct ApiToken {
     pub role: Option<ProjectRole>,
     /// It changes nothing.
     pub read_only: bool,
+    /// By what users sort it.
+    #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
+    pub labels: BTreeMap<String, String>,
     pub created_at: Time,
     /// Absent: it is good until it is revoked.
     #[serde(default, skip_serializing_if = "Option::is_none")]

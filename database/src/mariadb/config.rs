@@ -5,10 +5,7 @@ use std::{fs, io, path::Path};
 use scp_drivers::disk::make_dir;
 
 use super::{DATA, PORT, SOCKET, identity::Identity};
-use crate::{
-    engine::{Site, open_to_all, write_settings},
-    tls,
-};
+use crate::engine::{Site, open_to_all, write_settings};
 
 /// What MariaDB takes beside what it is told to, and large rows on their way.
 const OTHER_MIB: u64 = 48;
@@ -67,9 +64,6 @@ pub(super) fn write(site: &Site) -> io::Result<()> {
     ];
     let mut text = String::from("[mariadbd]\n");
     text.extend(settings.iter().map(|(name, value)| format!("{name} = {value}\n")));
-    if tls::certificate_file(&conf).exists() {
-        text.push_str("ssl_cert = /data/conf/tls.crt\nssl_key = /data/conf/tls.key\n");
-    }
     write_settings(conf.join("my.cnf"), text)
 }
 

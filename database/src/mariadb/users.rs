@@ -2,7 +2,7 @@
 
 use std::{collections::BTreeSet, io};
 
-use scp_model::op::EnsureMember;
+use scp_model::{database::verifiers, op::EnsureMember};
 
 use super::{
     CONFIRMS, MariaDb,
@@ -13,6 +13,11 @@ use crate::engine::ADMIN;
 /// A database's name where grants are about patterns.
 fn pattern(name: &str) -> String {
     name.replace('_', r"\_")
+}
+
+/// In the JSON of an account they are the only texts that begin with a star.
+fn verifiers_in(account: &str) -> BTreeSet<&str> {
+    account.split('"').filter(|text| text.starts_with('*')).collect()
 }
 
 async fn names(client: &Client, statement: &str) -> io::Result<BTreeSet<String>> {
@@ -32,18 +37,20 @@ pub(super) async fn settle(client: &Client, asked: &EnsureMember) -> io::Result<
     let new = schemas.iter().filter(|schema| !there.contains(schema.as_str()));
     changes.extend(new.map(|schema| format!("CREATE DATABASE {}", quoted_name(schema.as_str()))));
     let known = format!(
-        "SELECT CONCAT(User, ' ', authentication_string) AS name FROM mysql.user
+        "SELECT CONCAT(User, ' ', Priv) AS name FROM mysql.global_priv
          WHERE Host = '%' AND User <> '{ADMIN}' AND User NOT LIKE '{CONFIRMS}%'"
     );
     let known = names(client, &known).await?;
     let known: Vec<(&str, &str)> = known.iter().filter_map(|it| it.split_once(' ')).collect();
     let granted = names(client, "SELECT CONCAT(User, ' ', Db) AS name FROM mysql.db").await?;
-    for (user, verifier) in users {
-        let (name, password) = (quoted(user.as_str()), quoted(verifier));
+    for (user, stored) in users {
+        let name = quoted(user.as_str());
+        let methods = verifiers(stored).map(|it| format!("mysql_native_password USING {}", quoted(it)));
+        let account = format!("USER {name}@'%' IDENTIFIED VIA {}", methods.collect::<Vec<_>>().join(" OR "));
         match known.iter().find(|(it, _)| *it == user.as_str()) {
-            Some((_, before)) if *before == verifier => {}
-            Some(_) => changes.push(format!("SET PASSWORD FOR {name}@'%' = {password}")),
-            None => changes.push(format!("CREATE USER {name}@'%' IDENTIFIED BY PASSWORD {password}")),
+            Some((_, account)) if verifiers_in(account) == verifiers(stored).collect() => {}
+            Some(_) => changes.push(format!("ALTER {account}")),
+            None => changes.push(format!("CREATE {account}")),
         }
         for schema in schemas.iter().map(|schema| pattern(schema.as_str())) {
             if !granted.contains(&format!("{user} {schema}")) {

@@ -6,10 +6,7 @@ use scp_drivers::disk::make_dir;
 use scp_model::followers::Asked;
 
 use super::{OWNERS, PORT, Postgres};
-use crate::{
-    engine::{ADMIN, Mode, UPSTREAM_PORT, open_to_all, write_settings},
-    tls,
-};
+use crate::engine::{ADMIN, Mode, UPSTREAM_PORT, open_to_all, write_settings};
 
 impl Postgres {
     pub(super) fn configure(&self, mode: Mode) -> io::Result<()> {
@@ -51,7 +48,6 @@ impl Postgres {
             ("timezone", "Etc/UTC".into()),
             ("shared_preload_libraries", "pg_stat_statements".into()),
             ("include_if_exists", "/data/conf/role.conf".into()),
-            ("include_if_exists", "/data/conf/tls.conf".into()),
             ("include_if_exists", "/data/conf/guard.conf".into()),
         ];
         let text: String = settings.iter().map(|(name, value)| format!("{name} = '{value}'\n")).collect();
@@ -63,7 +59,6 @@ impl Postgres {
         let replicas = format!("host replication {ADMIN} 127.0.0.1/32 scram-sha-256\n");
         let users = format!("host all +{OWNERS} 127.0.0.1/32 scram-sha-256\n");
         write_settings(dir.join("pg_hba.conf"), [admin, backups, replicas, users].concat())?;
-        self.write_tls()?;
         let follows = mode == Mode::Replica { follows: true };
         // A replica that becomes the primary confirms nothing before it was told who does.
         self.write_role(follows, &Asked::AnyOf(BTreeSet::new()))?;
@@ -82,13 +77,6 @@ impl Postgres {
 
     pub(super) fn conf(&self) -> PathBuf {
         self.site.data.join("conf")
-    }
-
-    pub(super) fn write_tls(&self) -> io::Result<()> {
-        let is_on = tls::certificate_file(&self.conf()).exists();
-        let files = "ssl_cert_file = '/data/conf/tls.crt'\nssl_key_file = '/data/conf/tls.key'\n";
-        let text = if is_on { format!("ssl = on\n{files}") } else { "ssl = off\n".into() };
-        write_settings(self.conf().join("tls.conf"), text)
     }
 
     pub(super) fn write_role(&self, follows: bool, asked: &Asked) -> io::Result<()> {

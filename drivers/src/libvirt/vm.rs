@@ -213,11 +213,13 @@ impl Libvirt {
         let noted = Record { generation, reboots, power, ..record };
         self.write(&doing, noted).await?;
         // A guest that is off begins anew when it is next started, which is all a reboot asks for.
-        if state.is_active() {
-            self.bring_down(&doing, vm, Duration::from_millis(self.config.reboot_grace_ms)).await?;
-            self.run(&doing, noted).await?;
+        if !state.is_active() {
+            return self.told(&doing, vm).await;
         }
-        self.told(&doing, vm).await
+        self.bring_down(&doing, vm, Duration::from_millis(self.config.reboot_grace_ms)).await?;
+        let off = self.told(&doing, vm).await?;
+        self.run(&doing, noted).await?;
+        Ok(crate::record::rebooted(&off, self.told(&doing, vm).await?))
     }
 
     pub(super) async fn remove(&self, vm: VmId, epoch: Epoch) -> Result<Vec<Fact>, DriverError> {

@@ -55,6 +55,7 @@ fn take(change: &mut Change<'_>, node: NodeId, report: &Report) {
             vm_seen(change, Instance { node, vm: *vm, epoch: *epoch }, seen);
         }
         Report::VmGone { vm, epoch } => unit_gone(change, (node, Unit::Vm(*vm)), *epoch),
+        Report::VmForcedOff { vm, epoch } => vm_forced_off(change, Instance { node, vm: *vm, epoch: *epoch }),
         Report::UnitGone { unit, epoch } => unit_gone(change, (node, *unit), *epoch),
         Report::VmShutdown { vm, epoch } => vm_shutdown(change, Instance { node, vm: *vm, epoch: *epoch }),
         Report::ImageHeld { image } => image_held(change, node, *image),
@@ -128,6 +129,15 @@ fn deletion_delayed(change: &mut Change<'_>, instance: Instance, seen: VmStatus)
         vm.status.message = seen.message;
         vm.status.failures = seen.failures;
     }
+}
+
+fn vm_forced_off(change: &mut Change<'_>, Instance { node, vm, epoch }: Instance) {
+    if change.state.evictions.get(&(node, Unit::Vm(vm))).is_some_and(|eviction| eviction.epoch == epoch) {
+        let project = change.state.vms.get(&vm).map(|vm| vm.spec.project);
+        change.event(Subject::Vm(vm), project, EventKind::VmForcedOff { node });
+        change.event(Subject::Node(node), None, EventKind::GuestForcedOff { vm });
+    }
+    unit_gone(change, (node, Unit::Vm(vm)), epoch);
 }
 
 fn unit_gone(change: &mut Change<'_>, (node, unit): (NodeId, Unit), epoch: Epoch) {

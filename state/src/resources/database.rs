@@ -18,7 +18,7 @@ use super::{
 use crate::State;
 
 /// What a password is checked against: 133 characters at PostgreSQL, 41 at MySQL.
-const VERIFIER_BYTES_MAX: usize = 256;
+const VERIFIER_BYTES_MAX: usize = 512;
 
 pub(super) fn database(state: &State, draft: &Draft<'_>, asked: Database) -> Result<Database, Rejection> {
     let before = draft.own::<Database>();

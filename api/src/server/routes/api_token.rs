@@ -7,7 +7,7 @@ use scp_model::{
     tenancy::{ApiToken, TokenLimits},
 };
 
-use super::user::project_role;
+use super::{label, user::project_role};
 use crate::{
     server::{
         Code,
@@ -123,6 +123,41 @@ fn owner(call: &Call, user: Option<&str>) -> Result<UserId, Problem> {
     }
 }
 
+fn one(call: &Call, id: ApiTokenId) -> Answer {
+    call.one(Subject::ApiToken(id), &view::api_token(&call.state, call.made(call.state.api_tokens.get(&id))?))
+}
+
+fn managed(call: &Call, text: &str) -> Result<ApiTokenId, Problem> {
+    let id = find(call, text)?;
+    call.may(Action::ApiTokenManage, Scope::User(call.made(call.state.api_tokens.get(&id))?.user))?;
+    Ok(id)
+}
+
+/// An API token, without its secret.
+#[utoipa::path(get, path = "/v1/api-tokens/{token}", tag = "access", params(("token", description = "id or name")),
+    responses(
+        (status = 200, body = v1::ApiToken),
+        (status = "default", body = Problem, content_type = "application/problem+json")))]
+pub(crate) async fn get_api_token(call: Call, Path(token): Path<String>) -> Answer {
+    one(&call, find(&call, &token)?)
+}
+
+/// Set labels of an API token, or take them away.
+#[utoipa::path(patch, path = "/v1/api-tokens/{token}", tag = "access", request_body = v1::LabelsChange,
+    params(("token", description = "id or name")),
+    responses(
+        (status = 200, body = v1::ApiToken),
+        (status = "default", body = Problem, content_type = "application/problem+json")))]
+pub(crate) async fn label_api_token(
+    mut call: Call,
+    Path(token): Path<String>,
+    Body(body): Body<v1::LabelsChange>,
+) -> Answer {
+    let id = managed(&call, &token)?;
+    label::set(&mut call, Subject::ApiToken(id), &body).await?;
+    one(&call, id)
+}
+
 /// Revoke an API token: it is refused from then on, everywhere.
 #[utoipa::path(delete, path = "/v1/api-tokens/{token}", tag = "access", params(("token", description = "id or name")),
     responses(
@@ -132,9 +167,7 @@ pub(crate) async fn revoke_api_token(mut call: Call, Path(token): Path<String>) 
     if let Some(answer) = call.repeated() {
         return answer.and_then(|()| call.no_content());
     }
-    let id = find(&call, &token)?;
-    let user = call.made(call.state.api_tokens.get(&id))?.user;
-    call.may(Action::ApiTokenManage, Scope::User(user))?;
+    let id = managed(&call, &token)?;
     call.commit(Command::RevokeApiToken(RevokeApiToken { id })).await?;
     call.no_content()
 }

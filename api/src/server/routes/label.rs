@@ -19,7 +19,7 @@ use crate::{
     v1::{self, Problem},
 };
 
-async fn set(call: &mut Call, subject: Subject, body: &v1::LabelsChange) -> Result<(), Problem> {
+pub(super) async fn set(call: &mut Call, subject: Subject, body: &v1::LabelsChange) -> Result<(), Problem> {
     let mut invalid = Invalid::default();
     let changes = labels::changes(&body.labels, &mut invalid);
     invalid.finish()?;

@@ -47,7 +47,7 @@ fn city() -> OpenApiRouter<Server> {
         .routes(routes!(access::login))
         .routes(routes!(access::whoami))
         .routes(routes!(api_token::list_api_tokens, api_token::create_api_token))
-        .routes(routes!(api_token::revoke_api_token))
+        .routes(routes!(api_token::get_api_token, api_token::label_api_token, api_token::revoke_api_token))
         .routes(routes!(status::show))
         .routes(routes!(overcommit::show_overcommit, overcommit::set_overcommit))
         .routes(routes!(event::list))

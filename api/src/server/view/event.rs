@@ -88,6 +88,8 @@ fn word(kind: &EventKind) -> &'static str {
         EventKind::VmPhaseChanged { .. } => "vm_phase_changed",
         EventKind::VmDeletionStarted => "vm_deletion_started",
         EventKind::VmDeleted => "vm_deleted",
+        EventKind::VmForcedOff { .. } => "vm_forced_off",
+        EventKind::GuestForcedOff { .. } => "guest_forced_off",
         EventKind::EvictionFulfilled { .. } => "eviction_fulfilled",
         EventKind::LevelRaised { .. } => "level_raised",
         EventKind::TimeCorrected { .. } => "time_corrected",
@@ -176,6 +178,8 @@ fn clause(state: &State, kind: &EventKind) -> String {
         EventKind::VmRenamed { .. } | EventKind::VmResized { .. } | EventKind::Labelled => changed(kind),
         EventKind::VmPhaseChanged { to, message, .. } => phase_clause(*to, message.as_deref()),
         EventKind::VmDeletionStarted => "is being deleted".into(),
+        EventKind::VmForcedOff { .. } => "did not shut down, and was switched off by force".into(),
+        EventKind::GuestForcedOff { vm } => format!("switched VM {vm} off by force"),
         EventKind::EvictionFulfilled { node: id } => format!("is gone from node {}", node(id)),
         EventKind::NetworkRepaired { what } => format!("had its networks repaired: {what}"),
         EventKind::VolumeOpened { node: id, .. } => format!("is written to on node {}", node(id)),
@@ -344,7 +348,9 @@ fn details(state: &State, kind: &EventKind) -> Value {
         | EventKind::MemberUnconfirmed { node: id }
         | EventKind::MemberUnassigned { node: id }
         | EventKind::PrimaryChosen { node: id }
+        | EventKind::VmForcedOff { node: id }
         | EventKind::EvictionFulfilled { node: id } => json!({ "node": node(id) }),
+        EventKind::GuestForcedOff { vm } => json!({ "vm": vm.to_string() }),
         EventKind::NodeSchedulableSet { schedulable } => json!({ "schedulable": schedulable }),
         EventKind::NodeDown { evidence } => down_details(evidence),
         EventKind::VmBound { node: id, epoch }

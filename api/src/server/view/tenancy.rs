@@ -102,6 +102,7 @@ pub(crate) fn api_token(state: &State, token: &ApiToken) -> v1::ApiToken {
     v1::ApiToken {
         id: token.id.to_string(),
         name: token.name.to_string(),
+        labels: labels_of(state, Subject::ApiToken(token.id)),
         user: v1::Reference { id: token.user.to_string(), name: owner.unwrap_or_default() },
         project: token.limits.project.map(|project| project_reference(state, project)),
         role: token.limits.role.map(project_role),

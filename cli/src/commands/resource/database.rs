@@ -4,16 +4,17 @@ mod backups;
 mod changes;
 mod programs;
 mod shown;
+mod users;
 
 use std::path::PathBuf;
 
 use rand::Rng;
 use scp_client::v1::{
-    Database, DatabaseChange, DatabaseCreate, DatabaseLogQuery, DatabasePublic, DatabaseUser, Durability,
-    OneQuery, Resource, Time,
+    Database, DatabaseChange, DatabaseCreate, DatabaseLogQuery, DatabasePublic, Durability, OneQuery,
+    Resource, Time,
 };
 
-use self::{changes::Changed, programs::Who};
+use self::{changes::Changed, programs::Who, users::UserCommand};
 use super::{Shown, Verb, run as run_verb};
 use crate::{app::App, error::Result, moment::moment, output::fields, quantity, wait};
 
@@ -94,7 +95,7 @@ pub enum Command {
         /// Name or id of the database
         name: String,
     },
-    /// Have another member take writes; clients are cut off for a moment
+    /// Have another member take writes; clients wait for a moment, and stay connected
     Switchover {
         /// Name or id of the database
         name: String,
@@ -153,26 +154,6 @@ pub enum Command {
     User(UserCommand),
 }
 
-#[derive(Debug, clap::Subcommand)]
-pub enum UserCommand {
-    /// Create a user, or give one a new password; it is shown once
-    #[command(visible_aliases = ["create", "password"])]
-    Add {
-        /// Name or id of the database
-        name: String,
-        /// Name of the user
-        user: String,
-    },
-    /// Delete a user; what they made stays
-    #[command(visible_aliases = ["delete", "rm"])]
-    Remove {
-        /// Name or id of the database
-        name: String,
-        /// Name of the user
-        user: String,
-    },
-}
-
 /// Of letters that need no quoting anywhere and are not taken for each other: 139 bits.
 fn new_password() -> String {
     const LETTERS: &[u8] = b"ABCDEFGHJKLMNPQRSTUVWXYZabcdefghijkmnopqrstuvwxyz23456789";
@@ -213,7 +194,7 @@ async fn create(order: DatabaseCreate, app: &App) -> Result<()> {
     )
 }
 
-/// What `create` tells, once.
+/// A database with a new password, which is told once.
 #[derive(serde::Serialize)]
 struct Created {
     #[serde(flatten)]
@@ -253,26 +234,6 @@ async fn switch_over(name: &str, app: &App) -> Result<()> {
         app.out.talk(format!("Another member of {name} is being chosen."));
     }
     Ok(())
-}
-
-async fn user(command: &UserCommand, app: &App) -> Result<()> {
-    match command {
-        UserCommand::Add { name, user } => {
-            let password = new_password();
-            let asked = DatabaseUser { name: user.clone(), password: password.clone() };
-            change(name, DatabaseChange { user: Some(asked), ..DatabaseChange::default() }, app).await?;
-            app.out.talk(format!("The password of {user}, shown this once: {password}"));
-            Ok(())
-        }
-        UserCommand::Remove { name, user } => {
-            change(
-                name,
-                DatabaseChange { without_user: Some(user.clone()), ..DatabaseChange::default() },
-                app,
-            )
-            .await
-        }
-    }
 }
 
 pub async fn run(command: &Command, app: &App) -> Result<()> {
@@ -344,6 +305,6 @@ pub async fn run(command: &Command, app: &App) -> Result<()> {
         Command::Import { name, file, database } => {
             programs::import(Who { name, user: None, database: database.as_deref() }, file, app).await
         }
-        Command::User(command) => user(command, app).await,
+        Command::User(command) => users::run(command, app).await,
     }
 }

@@ -1,6 +1,7 @@
 //! Databases: as all resources, with a way in and a planned change of the primary.
 
 pub(super) mod activity;
+mod users;
 
 use std::collections::BTreeSet;
 
@@ -12,18 +13,16 @@ use axum::{
     http::header,
     response::IntoResponse,
 };
-use data_encoding::HEXUPPER;
 use scp_model::{
     Command, Digest, Kind, Name, ResourceId, Resources, Subject, Timestamp,
     command::{Access, ReplacePrimary},
     database::{Aside, Database, DatabaseStatus, Durability, Engine, Member, MemberPhase, Outside, Restore},
-    resource::{Of, Resource, Spec},
+    resource::{Resource, Spec},
 };
 use scp_state::{
     State,
     feasibility::{self, Room},
 };
-use sha1::{Digest as _, Sha1};
 
 use super::{Look, Made, Served, external::ranges, reference, scope};
 use crate::{
@@ -38,8 +37,6 @@ use crate::{
     },
     v1::{self, NewResource, Problem},
 };
-
-const PASSWORD_CHARACTERS_MIN: usize = 12;
 
 fn durability(asked: v1::Durability) -> Durability {
     match asked {
@@ -70,21 +67,6 @@ fn installed(state: &State, engine: Engine) -> Result<Engine, String> {
          xfsprogs zstd {packages}. It is found within a minute",
         engine.product()
     ))
-}
-
-/// In the form in which the engine keeps it: the password itself is kept nowhere.
-fn verifier(engine: Engine, password: &str) -> Result<String, String> {
-    if password.chars().count() < PASSWORD_CHARACTERS_MIN {
-        return Err(format!("at least {PASSWORD_CHARACTERS_MIN} characters are needed"));
-    }
-    match engine {
-        Engine::Postgres => Ok(postgres_protocol::password::scram_sha_256(password.as_bytes())),
-        Engine::Mysql => {
-            // All its clients know this form. It is short work to try words, so passwords are random.
-            let twice = Sha1::digest(Sha1::digest(password.as_bytes()));
-            Ok(format!("*{}", HEXUPPER.encode(&twice)))
-        }
-    }
 }
 
 /// Whether it takes writes, and everything that was asked for is so.
@@ -202,6 +184,7 @@ impl Served for Database {
             port: self.engine.port(),
             read_port: self.engine.port() + 1,
             users: self.users.keys().map(ToString::to_string).collect(),
+            rotating_users: users::rotating(self),
             databases: self.schemas.iter().map(ToString::to_string).collect(),
             extensions: self.extensions.iter().map(ToString::to_string).collect(),
             backup: (status.backup.full_at.0 > 0).then(|| v1::DatabaseBackup {
@@ -223,15 +206,7 @@ impl Served for Database {
         changed.resources.disk_mib = body.storage_mib.unwrap_or(self.resources.disk_mib);
         changed.durability = body.durability.map_or(self.durability, durability);
         let name = |text: &str| Name::new(text).map_err(|error| error.to_string());
-        if let Some(user) = &body.user {
-            let verifier = invalid.take("user.password", verifier(self.engine, &user.password));
-            changed.users.insert(invalid.take("user.name", name(&user.name))?, verifier?);
-        }
-        if let Some(user) = &body.without_user {
-            let user = invalid.take("without_user", name(user))?;
-            let known = changed.users.remove(&user).ok_or_else(|| format!("there is no user {user}"));
-            invalid.take("without_user", known)?;
-        }
+        users::change(&mut changed, body, invalid)?;
         changed.full_after = body.backup_after.map_or(self.full_after, |after| after.0);
         changed.restarts += u64::from(body.restart == Some(true));
         if let Some(public) = &body.public {
@@ -271,7 +246,7 @@ impl Made for Database {
             None => None,
             Some(text) => Some(invalid.take("network", look.find(Kind::Network, text))?),
         };
-        let password = invalid.take("password", verifier(engine, &body.password))?;
+        let password = invalid.take("password", users::verifier(engine, &body.password, None))?;
         let outside = match &body.public {
             None => None,
             Some(public) => Some(outside(look, public, invalid)?),
@@ -347,9 +322,8 @@ pub(crate) async fn authority(
     Path(name): Path<String>,
     Params(query): Params<v1::OneQuery>,
 ) -> Answer {
-    let resource = call.find_resource(Kind::Database, &name, query.project.as_deref())?;
-    let database = Database::of(&resource.spec).ok_or_else(|| Problem::not_found("database", &name))?;
-    let pem = call.cluster().database_authority(&database.secret)?;
+    call.find_resource(Kind::Database, &name, query.project.as_deref())?;
+    let pem = call.cluster().database_authority()?;
     Ok(call.stamp(([(header::CONTENT_TYPE, "application/x-pem-file")], pem).into_response()))
 }
 
@@ -386,7 +360,7 @@ pub(crate) async fn log(
     Ok(console::text(&call, bytes))
 }
 
-/// Has another member take writes. Clients are cut off for a moment; nothing is lost.
+/// Has another member take writes. Clients wait for a moment, and their sessions move.
 #[utoipa::path(post, path = "/v1/databases/{name}/switchover", tag = "resources",
     params(("name", description = "id or name"), v1::OneQuery),
     responses(

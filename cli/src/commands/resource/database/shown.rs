@@ -77,6 +77,7 @@ impl Shown for Database {
             ("addresses", self.addresses.join(", ")),
             ("network", name_of(self.network.as_ref())),
             ("users", self.users.join(", ")),
+            ("two passwords", self.rotating_users.join(", ")),
             ("databases", self.databases.join(", ")),
             ("extensions", self.extensions.join(", ")),
             ("backups", self.backup.as_ref().map_or_else(|| "none yet".into(), backups)),

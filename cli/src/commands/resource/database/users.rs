@@ -1,0 +1,88 @@
+//! `scpctl db user`: who may log in, and with which passwords.
+
+use scp_client::v1::{Database, DatabaseChange, DatabaseUser};
+
+use super::{Created, change, find, new_password, url};
+use crate::{
+    app::App,
+    error::{CliError, Exit, Result},
+    output::fields,
+    wait,
+};
+
+#[derive(Debug, clap::Subcommand)]
+pub enum UserCommand {
+    /// Create a user, or give one a new password in the place of the old; it is shown once
+    #[command(visible_aliases = ["create", "password"])]
+    Add {
+        /// Name or id of the database
+        name: String,
+        /// Name of the user
+        user: String,
+    },
+    /// Give a user a new password; the present one stays valid until --finish
+    Rotate {
+        /// Name or id of the database
+        name: String,
+        /// Name of the user
+        user: String,
+        /// All applications have the new password: refuse the former one
+        #[arg(long)]
+        finish: bool,
+        /// Keep the former password, and refuse the new one
+        #[arg(long, conflicts_with = "finish")]
+        cancel: bool,
+    },
+    /// Delete a user; what they made stays
+    #[command(visible_aliases = ["delete", "rm"])]
+    Remove {
+        /// Name or id of the database
+        name: String,
+        /// Name of the user
+        user: String,
+    },
+}
+
+pub async fn run(command: &UserCommand, app: &App) -> Result<()> {
+    let (UserCommand::Add { name, user }
+    | UserCommand::Rotate { name, user, .. }
+    | UserCommand::Remove { name, user }) = command;
+    let (new, mut order) =
+        (DatabaseUser { name: user.clone(), password: new_password() }, DatabaseChange::default());
+    let finish =
+        format!("When all applications have the new password: scpctl db user rotate {name} {user} --finish");
+    match command {
+        UserCommand::Add { .. } => order.user = Some(new),
+        UserCommand::Rotate { finish: true, .. } => order.finish_rotation = Some(user.clone()),
+        UserCommand::Rotate { cancel: true, .. } => order.cancel_rotation = Some(user.clone()),
+        UserCommand::Rotate { .. } if find(name, app).await?.spec.rotating_users.contains(user) => {
+            let remedy = format!("{finish}\nIf it is lost: scpctl db user rotate {name} {user} --cancel");
+            return Err(CliError::new(
+                Exit::Refused,
+                "rotating",
+                format!("{user} has two passwords already"),
+            )
+            .remedy(remedy));
+        }
+        UserCommand::Rotate { .. } => order.rotate = Some(new),
+        UserCommand::Remove { .. } => order.without_user = Some(user.clone()),
+    }
+    let Some(DatabaseUser { password, .. }) = order.user.clone().or(order.rotate.clone()) else {
+        return change(name, order, app).await;
+    };
+    let client = app.client().await?;
+    let database = client.change_resource::<Database>(name, app.within(name).as_deref(), &order).await?;
+    let told = Created { url: url(&database, user, &password), password, database };
+    // Before any waiting, which may fail.
+    app.out.data(&told, |it| {
+        fields([("user", user.clone()), ("url", it.url.clone()), ("password", it.password.clone())])
+    })?;
+    app.out.talk("The password is shown this once.");
+    if order.rotate.is_some() {
+        app.out.talk(format!("The former one stays valid. {finish}"));
+    }
+    if app.global.wait {
+        wait::database(app, client, &told.database.id).await?;
+    }
+    Ok(())
+}

@@ -1,0 +1,225 @@
+//! Which member a connection through the proxy leads to, and for how long.
+//!
+//! Whoever comes while there is no primary waits for one, for [`WAITS_FOR`] at most. Who is connected to a member that is not
+//! the primary any more is cut off, unless that one hands over in order.
+
+use std::{
+    collections::BTreeMap,
+    io,
+    sync::{Arc, Mutex, MutexGuard, PoisonError},
+    time::Duration,
+};
+
+use scp_model::{
+    Epoch, Name, ResourceId,
+    database::{Engine, verifiers},
+    endpoint::{Endpoint, Endpoints, Place},
+};
+use tokio::{
+    sync::{OwnedSemaphorePermit, Semaphore, watch},
+    time::{Instant, sleep, timeout},
+};
+
+use crate::{
+    clients::FINISHED_WITHIN,
+    reach::{Stream, Wanted, Way},
+    tls::Certificate,
+};
+
+/// A failover takes less, and a client that waits for longer gives up by itself.
+const WAITS_FOR: Duration = Duration::from_secs(10);
+const TRY_EVERY: Duration = Duration::from_millis(20);
+const CONNECT_WITHIN: Duration = Duration::from_secs(2);
+/// Clients of one database that have not logged in yet: as many as the largest one serves. More would take from other databases.
+const WAITING_MAX: usize = 1_000;
+/// Refused logins of a database get a line in the log so often.
+const REFUSALS_LOGGED_EVERY: Duration = Duration::from_secs(60);
+
+/// What the connections through one proxy share.
+#[derive(Clone, Default)]
+pub(crate) struct Clients(Arc<Mutex<Shared>>);
+
+#[derive(Default)]
+struct Shared {
+    waiting: BTreeMap<ResourceId, Arc<Semaphore>>,
+    aliases: BTreeMap<(ResourceId, u64), u64>,
+    refused_at: BTreeMap<ResourceId, Instant>,
+}
+
+impl Clients {
+    fn lock(&self) -> MutexGuard<'_, Shared> {
+        self.0.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+
+    fn resolve(&self, database: ResourceId, id: u64) -> u64 {
+        self.lock().aliases.get(&(database, id)).copied().unwrap_or(id)
+    }
+}
+
+/// The id by which a client cancels its statements, from a second connection. The engine's id changes when the session moves.
+pub(crate) struct Alias {
+    clients: Clients,
+    key: (ResourceId, u64),
+}
+
+impl Alias {
+    pub(crate) fn point_to(&self, id: u64) {
+        self.clients.lock().aliases.insert(self.key, id);
+    }
+
+    /// The engine's id for another alias of the same database.
+    pub(crate) fn resolve(&self, id: u64) -> u64 {
+        self.clients.resolve(self.key.0, id)
+    }
+}
+
+impl Drop for Alias {
+    fn drop(&mut self) {
+        self.clients.lock().aliases.remove(&self.key);
+    }
+}
+
+/// What one connection wants, and what the proxy knows about it.
+pub(crate) struct Route {
+    pub(crate) database: ResourceId,
+    pub(crate) wanted: Wanted,
+    pub(crate) way: Way,
+    pub(crate) known: watch::Receiver<Arc<Endpoints>>,
+    pub(crate) clients: Clients,
+}
+
+impl Route {
+    fn read<T>(&self, what: impl FnOnce(&Endpoint) -> T) -> Option<T> {
+        self.known.borrow().databases.get(&self.database).map(what)
+    }
+
+    pub(crate) fn engine(&self) -> io::Result<Engine> {
+        self.read(|endpoint| endpoint.engine).ok_or_else(|| io::Error::other("the database is gone"))
+    }
+
+    /// What a user's password is checked against, the present one first.
+    pub(crate) fn verifiers(&self, user: &str) -> Vec<String> {
+        let stored = self.read(|endpoint| endpoint.users.get(&Name::new(user).ok()?).cloned()).flatten();
+        verifiers(&stored.unwrap_or_default()).map(str::to_owned).collect()
+    }
+
+    pub(crate) fn certificate(&self) -> Option<Certificate> {
+        Certificate::load(&self.way.run, self.database)
+    }
+
+    /// A place among those who have not logged in.
+    pub(crate) fn admit(&self) -> io::Result<OwnedSemaphorePermit> {
+        let mut shared = self.clients.lock();
+        let places =
+            shared.waiting.entry(self.database).or_insert_with(|| Semaphore::new(WAITING_MAX).into());
+        places.clone().try_acquire_owned().map_err(|_| io::Error::other("too many clients are logging in"))
+    }
+
+    pub(crate) fn note_refusal(&self, user: &str) {
+        let refused_at = &mut self.clients.lock().refused_at;
+        if refused_at.get(&self.database).is_none_or(|at| at.elapsed() >= REFUSALS_LOGGED_EVERY) {
+            refused_at.insert(self.database, Instant::now());
+            tracing::warn!(database = %self.database, user = format!("{user:.63}"), "a login was refused");
+        }
+    }
+
+    pub(crate) fn alias(&self, id: u64) -> Alias {
+        Alias { clients: self.clients.clone(), key: (self.database, id) }
+    }
+
+    /// The engine's id for an [`Alias`].
+    pub(crate) fn resolve(&self, id: u64) -> u64 {
+        self.clients.resolve(self.database, id)
+    }
+
+    async fn wait_while(&self, holds: impl Fn(&Endpoint) -> bool) {
+        drop(
+            self.known
+                .clone()
+                .wait_for(|known| !known.databases.get(&self.database).is_some_and(&holds))
+                .await,
+        );
+    }
+
+    /// Waits until that member takes no new clients.
+    pub(crate) async fn handover(&self, leads: Leads) {
+        self.wait_while(|endpoint| leads.is_current(endpoint)).await;
+    }
+
+    /// Breaks the work off when that member may serve nobody any more.
+    pub(crate) async fn while_leading<T>(
+        &self,
+        leads: Leads,
+        work: impl Future<Output = io::Result<T>>,
+    ) -> io::Result<T> {
+        let end = async {
+            self.handover(leads).await;
+            match leads {
+                Leads::ToPrimary(place, _) => self.wait_while(|it| it.handing_over == Some(place)).await,
+                Leads::ToReplica(_) => sleep(FINISHED_WITHIN).await,
+                Leads::Upstream(_) => {}
+            }
+        };
+        tokio::select! {
+            done = work => done,
+            () = end => Err(io::Error::other("its member has another role now")),
+        }
+    }
+
+    pub(crate) async fn find_in_time(&self) -> io::Result<(Leads, Box<dyn Stream>)> {
+        timeout(WAITS_FOR, self.find()).await.map_err(|_| io::Error::other("there is no primary"))
+    }
+
+    /// Until there is a member.
+    pub(crate) async fn find(&self) -> (Leads, Box<dyn Stream>) {
+        let (database, wanted) = (self.database, self.wanted);
+        loop {
+            for leads in self.read(|endpoint| Leads::all(endpoint, wanted)).unwrap_or_default() {
+                let reached = tokio::select! {
+                    reached = timeout(CONNECT_WITHIN, self.way.reach(database, (leads.place(), wanted))) => reached,
+                    () = self.handover(leads) => break,
+                };
+                match reached {
+                    Ok(Ok(member)) => return (leads, member),
+                    Ok(Err(error)) => tracing::debug!(%database, %error, "a member is not reached"),
+                    Err(_) => {}
+                }
+            }
+            sleep(TRY_EVERY).await;
+        }
+    }
+}
+
+/// Why a connection leads where it does.
+#[derive(Debug, Clone, Copy)]
+pub(crate) enum Leads {
+    ToPrimary(Place, Epoch),
+    ToReplica(Place),
+    Upstream(Place),
+}
+
+impl Leads {
+    fn all(endpoint: &Endpoint, wanted: Wanted) -> Vec<Self> {
+        let primary = endpoint.primary.map(|place| Self::ToPrimary(place, endpoint.term));
+        match wanted {
+            Wanted::Write => primary.into_iter().collect(),
+            Wanted::Follow | Wanted::Copy => endpoint.follows.map(Self::Upstream).into_iter().collect(),
+            // Readers are for replicas; without one the primary has to do.
+            Wanted::Read => endpoint.replicas.iter().copied().map(Self::ToReplica).chain(primary).collect(),
+        }
+    }
+
+    fn place(self) -> Place {
+        let (Self::ToPrimary(place, _) | Self::ToReplica(place) | Self::Upstream(place)) = self;
+        place
+    }
+
+    /// Whether new clients are led there.
+    fn is_current(self, endpoint: &Endpoint) -> bool {
+        match self {
+            Self::ToPrimary(place, term) => endpoint.primary == Some(place) && endpoint.term == term,
+            Self::ToReplica(place) => endpoint.replicas.contains(&place),
+            Self::Upstream(place) => endpoint.follows == Some(place),
+        }
+    }
+}

@@ -1,0 +1,186 @@
+//! A client's session in the proxy. When its member hands over in order, it moves to the next one between two transactions.
+//!
+//! ```text
+//!   log in ─▶ relay ──member hands over──▶ relay until idle ─▶ ask the engine what the session has
+//!               ▲                                 ▲───────── something that cannot move ──┤
+//!               └── set it all again ◀── log in at the next member ◀──────────────────────┘
+//! ```
+//! Each client has a connection of its own to the engine: nothing is pooled.
+//!
+//! # Guarantees
+//! - No statement of a client is sent twice. A session moves only while no request and no transaction is open.
+//! - A session that has something which cannot move stays, and ends with its member. So do all whose member is lost.
+//! - Messages of any size pass through buffers of bounded size.
+
+mod mysql;
+mod postgres;
+mod wire;
+
+use std::{future::poll_fn, io, task::Poll, time::Duration};
+
+use async_trait::async_trait;
+use bytes::BytesMut;
+use scp_model::database::Engine;
+use tokio::time::{sleep, timeout};
+
+use self::wire::Wire;
+use crate::{
+    reach::Stream,
+    route::{Leads, Route},
+};
+
+const LOGIN_WITHIN: Duration = Duration::from_secs(30);
+/// Clients that connect for one request have left by then. Also the pause before a session that cannot move is asked again.
+const MOVE_AFTER: Duration = Duration::from_millis(500);
+/// Longer than a new client waits: an idle session loses nothing by waiting.
+const MOVED_WITHIN: Duration = Duration::from_secs(30);
+/// For last words, such as the reason for a refusal.
+const CLOSED_WITHIN: Duration = Duration::from_secs(10);
+
+/// What the proxy understands of an engine's protocol, and keeps of one session.
+#[async_trait]
+trait Protocol: Send {
+    /// The size of the message that begins with these bytes; none while too few are there.
+    fn size(head: &[u8]) -> Option<usize>;
+    /// Passes a message of the client on. Of a large one it is given the beginning.
+    fn request(&mut self, message: &[u8], to: &mut BytesMut) -> io::Result<()>;
+    /// The same for one of the engine.
+    fn answer(&mut self, message: &[u8], to: &mut BytesMut) -> io::Result<()>;
+    /// Whether nothing is open, and nothing was seen that cannot move.
+    fn is_idle(&self) -> bool;
+    /// Asks the engine what the session has. False: something of it cannot move.
+    async fn save(&mut self, ends: &mut Ends) -> io::Result<bool>;
+    /// Logs in at the engine, and makes the session there what was saved.
+    async fn restore(&mut self, ends: &mut Ends, route: &Route) -> io::Result<()>;
+}
+
+struct Ends {
+    client: Wire,
+    engine: Wire,
+    leads: Leads,
+}
+
+/// Serves a client until it leaves, or its member is lost.
+pub(crate) async fn serve(route: &Route, client: Box<dyn Stream>) -> io::Result<()> {
+    let waiting = route.admit()?;
+    let (leads, engine) = route.find_in_time().await?;
+    let mut ends = Ends { client: Wire::new(client), engine: Wire::new(engine), leads };
+    let served = async {
+        match route.engine()? {
+            Engine::Postgres => {
+                let session = logged_in(route, leads, postgres::log_in(&mut ends, route)).await?;
+                drop(waiting);
+                ends.run(session, route).await
+            }
+            Engine::Mysql => {
+                let session = logged_in(route, leads, mysql::log_in(&mut ends, route)).await?;
+                drop(waiting);
+                ends.run(session, route).await
+            }
+        }
+    };
+    let served = served.await;
+    drop(ends.engine);
+    let _ = timeout(CLOSED_WITHIN, ends.client.close()).await;
+    served
+}
+
+async fn logged_in<T>(
+    route: &Route,
+    leads: Leads,
+    login: impl Future<Output = io::Result<T>>,
+) -> io::Result<T> {
+    route.while_leading(leads, async { timeout(LOGIN_WITHIN, login).await? }).await
+}
+
+impl Ends {
+    async fn run(&mut self, mut session: impl Protocol, route: &Route) -> io::Result<()> {
+        loop {
+            route.while_leading(self.leads, self.relay_until_saved(&mut session, route)).await?;
+            let moved = async {
+                self.connect(route).await;
+                session.restore(self, route).await
+            };
+            if let Err(error) = timeout(MOVED_WITHIN, moved).await.unwrap_or_else(|late| Err(late.into())) {
+                tracing::warn!(database = %route.database, %error, "a session did not move, and is closed");
+                return Err(error);
+            }
+        }
+    }
+
+    /// Leaves the engine first: a primary that hands over waits for that.
+    async fn connect(&mut self, route: &Route) {
+        self.engine = Wire::new(Box::new(tokio::io::empty()));
+        let (leads, engine) = route.find().await;
+        (self.leads, self.engine) = (leads, Wire::new(engine));
+    }
+
+    async fn relay_until_saved<P: Protocol>(&mut self, session: &mut P, route: &Route) -> io::Result<()> {
+        let leads = self.leads;
+        tokio::select! {
+            ended = self.relay(session, |_| false) => ended?,
+            () = route.handover(leads) => {}
+        }
+        loop {
+            tokio::select! {
+                ended = self.relay(session, |_| false) => ended?,
+                () = sleep(MOVE_AFTER) => {}
+            }
+            self.relay(session, P::is_idle).await?;
+            if session.save(self).await? {
+                return Ok(());
+            }
+        }
+    }
+
+    /// Both ways at once, until `stops` says so between two messages. It may be cancelled at any moment.
+    async fn relay<P: Protocol>(&mut self, session: &mut P, stops: fn(&P) -> bool) -> io::Result<()> {
+        let Self { client, engine, .. } = self;
+        loop {
+            engine.pass(P::size, &mut client.output, |message, to| session.answer(message, to))?;
+            if stops(session)
+                && client.is_between_messages()
+                && engine.is_between_messages()
+                && client.is_sent()
+            {
+                return Ok(());
+            }
+            client.pass(P::size, &mut engine.output, |message, to| session.request(message, to))?;
+            if client.has_ended && engine.is_sent() || engine.has_ended && client.is_sent() {
+                return Err(io::ErrorKind::UnexpectedEof.into());
+            }
+            poll_fn(|context| {
+                let mut went_on = client.poll_send(context) | engine.poll_send(context);
+                went_on |= engine.has_room() && client.poll_receive(context);
+                went_on |= client.has_room() && engine.poll_receive(context);
+                if went_on { Poll::Ready(()) } else { Poll::Pending }
+            })
+            .await;
+        }
+    }
+}
+
+fn malformed() -> io::Error {
+    io::Error::other("a message is not of the engine's protocol")
+}
+
+/// Splits off a text that ends with a zero.
+fn zero_ended(bytes: &[u8]) -> io::Result<(&[u8], &[u8])> {
+    let end = bytes.iter().position(|byte| *byte == 0).ok_or_else(malformed)?;
+    Ok((&bytes[..end], &bytes[end + 1..]))
+}
+
+/// So many bytes from a place on.
+fn bytes_at<const N: usize>(bytes: &[u8], at: usize) -> io::Result<[u8; N]> {
+    bytes.get(at..).and_then(<[u8]>::first_chunk).copied().ok_or_else(malformed)
+}
+
+fn xor(a: &[u8], b: &[u8]) -> Vec<u8> {
+    a.iter().zip(b).map(|(a, b)| a ^ b).collect()
+}
+
+/// A pattern for statements, whatever their case and encoding.
+fn pattern(text: &str) -> regex::bytes::Regex {
+    let built = regex::bytes::RegexBuilder::new(text).case_insensitive(true).unicode(false).build();
+    built.expect("our patterns are valid")
+}

@@ -1,0 +1,224 @@
+//! A client of MariaDB logs in at the proxy, and the proxy for it at the engine.
+//!
+//! With `mysql_native_password` a client's proof gives the digest of its password to whoever has the verifier. That digest logs in.
+
+use std::io;
+
+use bytes::{BufMut, BytesMut};
+use data_encoding::HEXUPPER;
+use sha1::{Digest as _, Sha1};
+
+use super::{
+    Session, put,
+    replies::{END, ERROR, OK, counted, refused},
+};
+use crate::{
+    route::Route,
+    session::{
+        Ends, Protocol, bytes_at, malformed,
+        wire::{LOGIN_BYTES, Wire},
+        xor, zero_ended,
+    },
+};
+
+const METHOD: &[u8] = b"mysql_native_password";
+const ACCESS_DENIED: u16 = 1045;
+
+/// Capabilities. The upper half is MariaDB's own.
+const WITH_DATABASE: u64 = 1 << 3;
+const COMPRESSION: u64 = 1 << 5;
+const PROTOCOL_41: u64 = 1 << 9;
+const TLS: u64 = 1 << 11;
+const COUNTED_PROOF: u64 = 1 << 15;
+const MANY_STATEMENTS: u64 = 1 << 16;
+const NAMES_METHOD: u64 = 1 << 19;
+const ATTRIBUTES: u64 = 1 << 20;
+const WITHOUT_END_PACKETS: u64 = 1 << 24;
+const PROGRESS: u64 = 1 << 29 | 1 << 32;
+const MANY_COMMANDS: u64 = 1 << 33;
+const CACHED_COLUMNS: u64 = 1 << 36;
+/// Each would give packets another form. Clients do without them.
+const WITHHELD: u64 = COMPRESSION | TLS | WITHOUT_END_PACKETS | PROGRESS | MANY_COMMANDS | CACHED_COLUMNS;
+/// Where their bytes are: in a greeting from its id on, and in the client's answer.
+const IN_GREETING: [usize; 8] = [13, 14, 18, 19, 27, 28, 29, 30];
+const IN_ANSWER: [usize; 8] = [0, 1, 2, 3, 28, 29, 30, 31];
+
+fn capabilities(bytes: &[u8], places: [usize; 8]) -> u64 {
+    u64::from_le_bytes(places.map(|at| bytes[at]))
+}
+
+fn set_capabilities(bytes: &mut [u8], places: [usize; 8], (on, off): (u64, u64)) {
+    let new = capabilities(bytes, places) & !off | on;
+    places.into_iter().zip(new.to_le_bytes()).for_each(|(at, byte)| bytes[at] = byte);
+}
+
+struct Greeting {
+    /// Where in its packet the id is.
+    at: usize,
+    id: u32,
+    challenge: Vec<u8>,
+}
+
+impl Greeting {
+    fn parse(packet: &[u8]) -> io::Result<Self> {
+        if bytes_at(packet, 4)? == [ERROR] {
+            return Err(refused(packet));
+        }
+        let (_version, rest) = zero_ended(&packet[5..])?;
+        let challenge = [&bytes_at::<8>(rest, 4)?[..], &bytes_at::<12>(rest, 31)?].concat();
+        Ok(Self { at: packet.len() - rest.len(), id: u32::from_le_bytes(bytes_at(rest, 0)?), challenge })
+    }
+}
+
+/// The client's answer to it.
+struct Hello<'a> {
+    head: [u8; 32],
+    user: &'a [u8],
+    proof: &'a [u8],
+    database: &'a [u8],
+    method: &'a [u8],
+}
+
+impl<'a> Hello<'a> {
+    fn parse(packet: &'a [u8]) -> io::Result<Self> {
+        let head: [u8; 32] = bytes_at(packet, 4)?;
+        let has = |capability| capabilities(&head, IN_ANSWER) & capability != 0;
+        if !has(PROTOCOL_41) {
+            return Err(malformed());
+        }
+        let (user, rest) = zero_ended(&packet[36..])?;
+        let (proof, rest) = counted(rest)?;
+        let optional = |capability, rest| zero_ended(rest).ok().filter(|_| has(capability));
+        let (database, rest) = optional(WITH_DATABASE, rest).unwrap_or((&[], rest));
+        let method = optional(NAMES_METHOD, rest).map_or(METHOD, |(method, _)| method);
+        Ok(Self { head, user, proof, database, method })
+    }
+}
+
+/// What it takes to log in again.
+pub(super) struct Login {
+    /// Capabilities, largest packet, character set.
+    head: [u8; 32],
+    user: String,
+    digest: Vec<u8>,
+}
+
+pub(in crate::session) async fn log_in(ends: &mut Ends, route: &Route) -> io::Result<Session> {
+    let Ends { client, engine, .. } = ends;
+    let mut packet = next(engine).await?;
+    let greeting = Greeting::parse(&packet).inspect_err(|_| client.output.put_slice(&packet))?;
+    // The engine's own id would name another session after a move. Ours are far above those.
+    let (id, certificate) = (rand::random_range(1_u32 << 30..1 << 31), route.certificate());
+    let alias = route.alias(id.into());
+    alias.point_to(greeting.id.into());
+    packet[greeting.at..][..4].copy_from_slice(&id.to_le_bytes());
+    set_capabilities(
+        &mut packet[greeting.at..],
+        IN_GREETING,
+        (if certificate.is_some() { TLS } else { 0 }, WITHHELD),
+    );
+    client.output.put_slice(&packet);
+    let mut packet = next(client).await?;
+    if capabilities(&bytes_at::<32>(&packet, 4)?, IN_ANSWER) & TLS != 0 {
+        client.encrypt(&certificate.ok_or_else(malformed)?).await?;
+        packet = next(client).await?;
+    }
+    let hello = Hello::parse(&packet)?;
+    let (mut proof, mut number) = (hello.proof.to_vec(), packet[3].wrapping_add(1));
+    if hello.method != METHOD {
+        put(&mut client.output, number, &[&[END], METHOD, b"\0", &greeting.challenge, b"\0"]);
+        (proof, number) = (next(client).await?[4..].to_vec(), number.wrapping_add(2));
+    }
+    let user = String::from_utf8_lossy(hello.user).into_owned();
+    let digest =
+        route.verifiers(&user).iter().find_map(|verifier| check(verifier, &greeting.challenge, &proof));
+    let Some(digest) = digest else {
+        let why = format!(
+            "#28000Access denied for user '{user}' (using password: {})",
+            if proof.is_empty() { "NO" } else { "YES" }
+        );
+        put(&mut client.output, number, &[&[ERROR], &ACCESS_DENIED.to_le_bytes(), why.as_bytes()]);
+        route.note_refusal(&user);
+        return Err(io::ErrorKind::PermissionDenied.into());
+    };
+    let login = Login { head: hello.head, user, digest };
+    let outcome = login.at_engine(engine, &greeting, hello.database).await?;
+    put(&mut client.output, number, &[&outcome[4..]]);
+    if outcome[4] == OK { Ok(Session::new(login, alias)) } else { Err(refused(&outcome)) }
+}
+
+async fn next(wire: &mut Wire) -> io::Result<BytesMut> {
+    wire.next(Session::size, LOGIN_BYTES).await
+}
+
+/// The digest of the password, if the proof fits the verifier.
+fn check(verifier: &str, challenge: &[u8], proof: &[u8]) -> Option<Vec<u8>> {
+    let twice = HEXUPPER.decode(verifier.strip_prefix('*')?.as_bytes()).ok()?;
+    let digest = xor(proof, &Sha1::digest([challenge, &twice].concat()));
+    (Sha1::digest(&digest)[..] == twice).then_some(digest)
+}
+
+impl Login {
+    fn proof(&self, challenge: &[u8]) -> Vec<u8> {
+        xor(&self.digest, &Sha1::digest([challenge, &Sha1::digest(&self.digest)].concat()))
+    }
+
+    /// Gives the packet that accepts or refuses it.
+    async fn at_engine(
+        &self,
+        engine: &mut Wire,
+        greeting: &Greeting,
+        database: &[u8],
+    ) -> io::Result<BytesMut> {
+        let (mut head, proof) = (self.head, self.proof(&greeting.challenge));
+        set_capabilities(
+            &mut head,
+            IN_ANSWER,
+            (WITH_DATABASE | COUNTED_PROOF | NAMES_METHOD, WITHHELD | ATTRIBUTES),
+        );
+        put(
+            &mut engine.output,
+            1,
+            &[&head, self.user.as_bytes(), &[0, 20], &proof, database, b"\0", METHOD, b"\0"],
+        );
+        loop {
+            let packet = next(engine).await?;
+            if bytes_at(&packet, 4)? != [END] {
+                return Ok(packet);
+            }
+            // It tries a user's second password.
+            let challenge: [u8; 20] = bytes_at(zero_ended(&packet[5..])?.1, 0)?;
+            put(&mut engine.output, packet[3].wrapping_add(1), &[&self.proof(&challenge)]);
+        }
+    }
+
+    /// On a new connection, whose id it gives.
+    pub(super) async fn again(&self, engine: &mut Wire, database: &str) -> io::Result<u32> {
+        let greeting = Greeting::parse(&next(engine).await?)?;
+        let outcome = self.at_engine(engine, &greeting, database.as_bytes()).await?;
+        if outcome[4] == OK { Ok(greeting.id) } else { Err(refused(&outcome)) }
+    }
+
+    /// The protocol's only option: 0 allows several statements in a request.
+    pub(super) fn set_option(&mut self, option: &[u8]) {
+        let on = if option == [0, 0] { MANY_STATEMENTS } else { 0 };
+        set_capabilities(&mut self.head, IN_ANSWER, (on, MANY_STATEMENTS));
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use proptest::{collection::vec, prelude::*};
+
+    use super::*;
+
+    proptest! {
+        #[test]
+        fn arbitrary_bytes_log_nobody_in(bytes in vec(prop_oneof![0..3u8, any::<u8>()], 0..80)) {
+            let verifier = format!("*{}", HEXUPPER.encode(&Sha1::digest(Sha1::digest("password"))));
+            let challenge = Greeting::parse(&bytes).map(|it| it.challenge).unwrap_or_default();
+            let proof = Hello::parse(&bytes).map_or(&bytes[..], |it| it.proof);
+            prop_assert_eq!(check(&verifier, &challenge, proof), None);
+        }
+    }
+}

@@ -1,0 +1,223 @@
+//! Sessions of MariaDB. Settings, the current database, the last inserted id and prepared statements move.
+
+mod login;
+mod replies;
+mod state;
+mod statements;
+
+use std::{io, sync::LazyLock};
+
+use async_trait::async_trait;
+use bytes::{BufMut, BytesMut};
+use regex::bytes::Regex;
+
+pub(super) use self::login::log_in;
+use self::{
+    login::Login,
+    replies::{Replies, Reply, Seen},
+    state::Saved,
+    statements::Statements,
+};
+use super::{Ends, Protocol, bytes_at, pattern, wire::HEAD_BYTES};
+use crate::route::{Alias, Route};
+
+/// A packet of this length is continued in the next one.
+const FULL: usize = 0xff_ffff;
+
+const QUIT: u8 = 0x01;
+const USE: u8 = 0x02;
+const QUERY: u8 = 0x03;
+const FIELDS: u8 = 0x04;
+const STATISTICS: u8 = 0x09;
+const KILL: u8 = 0x0c;
+const CHANGE_USER: u8 = 0x11;
+const PREPARE: u8 = 0x16;
+const EXECUTE: u8 = 0x17;
+const LONG_DATA: u8 = 0x18;
+const CLOSE: u8 = 0x19;
+const RESET: u8 = 0x1a;
+const SET_OPTION: u8 = 0x1b;
+const FETCH: u8 = 0x1c;
+const RESET_SESSION: u8 = 0x1f;
+const EXECUTE_MANY: u8 = 0xfa;
+
+/// What cannot move, and the engine does not tell of.
+static PINS: LazyLock<Regex> = LazyLock::new(|| {
+    pattern(concat!(
+        r"\b(get_lock|nextval|lastval|(next|previous)\s+value\s+for)\b",
+        r"|(^|;|\*/)\s*set\s[^;]*\b(timestamp|insert_id|rand_seed.)\s*:?="
+    ))
+});
+/// What is meant for the next statement.
+static LOOKS_AHEAD: LazyLock<Regex> = LazyLock::new(|| pattern(r"\bsql_calc_found_rows\b"));
+/// What is meant for the next transaction.
+static SETS_TRANSACTION: LazyLock<Regex> = LazyLock::new(|| pattern(r"\bset\s+(transaction\s|@@tx_)"));
+/// What asks about the statement before.
+static LOOKS_BACK: LazyLock<Regex> =
+    LazyLock::new(|| pattern(r"\b(found_rows|row_count|lastval)\s*\(|\bprevious\s+value\s+for\b"));
+/// After this, the text of a statement that was prepared earlier may mean something else.
+static CHANGES_MEANING: LazyLock<Regex> =
+    LazyLock::new(|| pattern(r"(^|[;\n]|\*/)\s*use\b|\bsql_mode\s*:?=|\bset\s+(names|charset|character)"));
+static KILLS: LazyLock<Regex> = LazyLock::new(|| pattern(r"^\s*kill\b.*\s(\d{10})[\s;]*$"));
+
+pub(super) struct Session {
+    login: Login,
+    /// The connection's id as the client knows it.
+    alias: Alias,
+    replies: Replies,
+    statements: Statements,
+    saved: Saved,
+    /// The client's last packet was full.
+    is_continued: bool,
+    is_pinned: bool,
+    /// It has logged in anew, at the engine: its packets pass unread.
+    is_opaque: bool,
+    looks_ahead: bool,
+    /// The last statement that the engine ran was ours.
+    was_interrupted: bool,
+}
+
+impl Session {
+    fn new(login: Login, alias: Alias) -> Self {
+        Self {
+            login,
+            alias,
+            replies: Replies::default(),
+            statements: Statements::default(),
+            saved: Saved::default(),
+            is_continued: false,
+            is_pinned: false,
+            is_opaque: false,
+            looks_ahead: false,
+            was_interrupted: false,
+        }
+    }
+
+    /// Takes note of a command, and puts the engine's ids in the place of the client's.
+    fn command(&mut self, command: u8, body: &mut Vec<u8>) -> io::Result<()> {
+        match command {
+            QUERY => {
+                self.runs(body)?;
+                self.aim_kill(body);
+            }
+            PREPARE => self.is_pinned |= is_pinning(body),
+            EXECUTE | EXECUTE_MANY | LONG_DATA | CLOSE | RESET | FETCH => {
+                if let Some(text) = self.statements.translate(command, body)? {
+                    self.runs(&text)?;
+                }
+            }
+            KILL => {
+                let id = self.alias.resolve(u32::from_le_bytes(bytes_at(body, 0)?).into());
+                body[..4].copy_from_slice(&id.to_le_bytes()[..4]);
+            }
+            USE => self.statements.pin(),
+            SET_OPTION => self.login.set_option(body),
+            RESET_SESSION => (self.statements, self.is_pinned) = (Statements::default(), false),
+            CHANGE_USER => self.is_opaque = true,
+            _ => {}
+        }
+        match command {
+            QUIT | LONG_DATA | CLOSE => {}
+            PREPARE => self.replies.expect(Reply::Prepared(self.statements.announce(body))),
+            FIELDS | FETCH => self.replies.expect(Reply::Rows),
+            STATISTICS => self.replies.expect(Reply::Text),
+            _ => self.replies.expect(Reply::Result),
+        }
+        Ok(())
+    }
+
+    fn runs(&mut self, text: &[u8]) -> io::Result<()> {
+        if std::mem::take(&mut self.was_interrupted) && LOOKS_BACK.is_match(text) {
+            return Err(io::Error::other("it would be told of our statement instead of its own"));
+        }
+        self.is_pinned |= is_pinning(text);
+        self.looks_ahead = LOOKS_AHEAD.is_match(text);
+        self.replies.awaits_transaction |= SETS_TRANSACTION.is_match(text);
+        if CHANGES_MEANING.is_match(text) {
+            self.statements.pin();
+        }
+        Ok(())
+    }
+
+    /// Drivers cancel a statement by `KILL QUERY` with the id of their greeting.
+    fn aim_kill(&self, text: &mut Vec<u8>) {
+        let Some(id) = KILLS.captures(text).and_then(|found| found.get(1)) else { return };
+        let (place, id) = (id.range(), String::from_utf8_lossy(id.as_bytes()).parse().unwrap_or(0));
+        text.splice(place, format!("{:<10}", self.alias.resolve(id)).into_bytes());
+    }
+}
+
+/// Of a very long statement we have not seen the end.
+fn is_pinning(text: &[u8]) -> bool {
+    text.len() + 5 >= HEAD_BYTES || PINS.is_match(text)
+}
+
+fn length(packet: &[u8]) -> usize {
+    u32::from_le_bytes([packet[0], packet[1], packet[2], 0]) as usize
+}
+
+fn put(to: &mut BytesMut, number: u8, parts: &[&[u8]]) {
+    let payload = parts.concat();
+    to.put_uint_le(payload.len() as u64, 3);
+    to.put_u8(number);
+    to.put_slice(&payload);
+}
+
+#[async_trait]
+impl Protocol for Session {
+    fn size(head: &[u8]) -> Option<usize> {
+        (head.len() >= 4).then(|| 4 + length(head))
+    }
+
+    fn request(&mut self, packet: &[u8], to: &mut BytesMut) -> io::Result<()> {
+        let before = length(packet);
+        let is_continuation = std::mem::replace(&mut self.is_continued, before == FULL);
+        if self.is_opaque || is_continuation || self.replies.awaits_file {
+            self.replies.awaits_file &= is_continuation || before > 0;
+            to.put_slice(packet);
+            return Ok(());
+        }
+        let [command] = bytes_at(packet, 4)?;
+        let mut body = packet[5..].to_vec();
+        self.command(command, &mut body)?;
+        let after = before + 5 + body.len() - packet.len();
+        if after != before && after >= FULL {
+            return Err(io::Error::other("a packet has no room for the types of its values"));
+        }
+        to.put_uint_le(after as u64, 3);
+        to.put_slice(&packet[3..5]);
+        to.put_slice(&body);
+        Ok(())
+    }
+
+    fn answer(&mut self, packet: &[u8], to: &mut BytesMut) -> io::Result<()> {
+        let start = to.len();
+        to.put_slice(packet);
+        if !self.is_opaque
+            && let Seen::Prepared(prepared) = self.replies.see(packet)?
+        {
+            to[start + 5..start + 9].copy_from_slice(&self.statements.add(prepared).to_le_bytes());
+        }
+        Ok(())
+    }
+
+    fn is_idle(&self) -> bool {
+        let is_held = self.is_pinned || self.is_opaque || self.is_continued || self.looks_ahead;
+        !is_held && self.replies.is_idle() && self.statements.can_move()
+    }
+
+    async fn save(&mut self, ends: &mut Ends) -> io::Result<bool> {
+        self.was_interrupted = true;
+        let Some(saved) = Saved::read(&mut ends.engine).await? else { return Ok(false) };
+        self.saved = saved;
+        put(&mut ends.engine.output, 0, &[&[QUIT]]);
+        ends.engine.send().await.map(|()| true)
+    }
+
+    async fn restore(&mut self, ends: &mut Ends, _: &Route) -> io::Result<()> {
+        let saved = std::mem::take(&mut self.saved);
+        self.alias.point_to(self.login.again(&mut ends.engine, &saved.database).await?.into());
+        saved.write(&mut ends.engine).await?;
+        self.statements.prepare_again(&mut ends.engine).await
+    }
+}

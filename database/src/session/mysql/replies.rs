@@ -1,0 +1,215 @@
+//! Where MariaDB is in its replies. A packet does not say what it is: that follows from the command, and from the packets before.
+
+use std::{collections::VecDeque, io, sync::Arc};
+
+use super::{FULL, Session, length, put};
+use crate::session::{
+    Protocol, bytes_at, malformed,
+    wire::{HEAD_BYTES, Wire},
+};
+
+pub(super) const OK: u8 = 0x00;
+/// As a value, NULL.
+const WANTS_FILE: u8 = 0xfb;
+pub(super) const END: u8 = 0xfe;
+pub(super) const ERROR: u8 = 0xff;
+
+/// Bits of the status.
+const IN_TRANSACTION: u16 = 0x01;
+const MORE_RESULTS: u16 = 0x08;
+const HAS_CURSOR: u16 = 0x40;
+
+/// What is to come.
+pub(super) enum Reply {
+    /// An outcome, or the number of columns.
+    Result,
+    Columns,
+    Rows,
+    /// The id of the statement with this text.
+    Prepared(Arc<[u8]>),
+    /// Of its parameters, or of its columns.
+    Definitions,
+    Text,
+}
+
+/// What a packet was.
+pub(super) enum Seen {
+    Prepared(Prepared),
+    Row,
+    Error,
+    Other,
+}
+
+pub(super) struct Prepared {
+    pub(super) id: u32,
+    pub(super) parameters: usize,
+    pub(super) text: Arc<[u8]>,
+}
+
+#[derive(Default)]
+pub(super) struct Replies {
+    /// Clients may send commands ahead, as many as the connection's buffers hold.
+    expected: VecDeque<Reply>,
+    is_continued: bool,
+    status: u16,
+    /// The client's packets are a file, up to an empty one.
+    pub(super) awaits_file: bool,
+    /// Something was set for the next transaction.
+    pub(super) awaits_transaction: bool,
+}
+
+impl Replies {
+    pub(super) fn expect(&mut self, reply: Reply) {
+        self.expected.push_back(reply);
+    }
+
+    pub(super) fn is_idle(&self) -> bool {
+        self.expected.is_empty() && self.status & IN_TRANSACTION == 0 && !self.awaits_transaction
+    }
+
+    pub(super) fn see(&mut self, packet: &[u8]) -> io::Result<Seen> {
+        if std::mem::replace(&mut self.is_continued, length(packet) == FULL) {
+            return Ok(Seen::Other);
+        }
+        let (payload, [first]) = (&packet[4..], bytes_at(packet, 4)?);
+        // A row begins with the same byte only when it is huge.
+        let is_end = first == END && payload.len() < 9;
+        match self.expected.pop_front() {
+            _ if first == ERROR => return Ok(Seen::Error),
+            None | Some(Reply::Text) => {}
+            Some(Reply::Prepared(text)) => return self.prepared(payload, text),
+            Some(Reply::Result) if first == OK => self.ended(number(number(&payload[1..])?.1)?.1)?,
+            Some(Reply::Result | Reply::Rows) if is_end => self.ended(&bytes_at::<2>(payload, 3)?)?,
+            Some(Reply::Result) => {
+                self.awaits_file = first == WANTS_FILE;
+                self.expected.push_front(if self.awaits_file { Reply::Result } else { Reply::Columns });
+            }
+            Some(Reply::Columns) if is_end => {
+                if u16::from_le_bytes(bytes_at(payload, 3)?) & HAS_CURSOR == 0 {
+                    self.expected.push_front(Reply::Rows);
+                }
+            }
+            Some(Reply::Definitions) if is_end => {}
+            Some(list @ (Reply::Columns | Reply::Definitions)) => self.expected.push_front(list),
+            Some(Reply::Rows) => {
+                self.expected.push_front(Reply::Rows);
+                return Ok(Seen::Row);
+            }
+        }
+        Ok(Seen::Other)
+    }
+
+    fn ended(&mut self, status: &[u8]) -> io::Result<()> {
+        self.status = u16::from_le_bytes(bytes_at(status, 0)?);
+        self.awaits_transaction &= self.status & IN_TRANSACTION == 0;
+        if self.status & MORE_RESULTS != 0 {
+            self.expected.push_front(Reply::Result);
+        }
+        Ok(())
+    }
+
+    fn prepared(&mut self, payload: &[u8], text: Arc<[u8]>) -> io::Result<Seen> {
+        let counts = [bytes_at(payload, 5)?, bytes_at(payload, 7)?].map(u16::from_le_bytes);
+        counts.iter().filter(|count| **count > 0).for_each(|_| self.expected.push_front(Reply::Definitions));
+        let id = u32::from_le_bytes(bytes_at(payload, 1)?);
+        Ok(Seen::Prepared(Prepared { id, parameters: counts[1].into(), text }))
+    }
+}
+
+/// Splits off a number of variable length.
+fn number(bytes: &[u8]) -> io::Result<(usize, &[u8])> {
+    let (width, rest) = match bytes.split_first().ok_or_else(malformed)? {
+        (&WANTS_FILE, rest) => return Ok((0, rest)),
+        (0xfc, rest) => (2, rest),
+        (0xfd, rest) => (3, rest),
+        (0xfe, rest) => (8, rest),
+        (small, rest) => return Ok(((*small).into(), rest)),
+    };
+    let (digits, rest) = rest.split_at_checked(width).ok_or_else(malformed)?;
+    Ok((digits.iter().rfold(0, |sum, digit| sum << 8 | usize::from(*digit)), rest))
+}
+
+/// Splits off a text that has its length before it. NULL is empty.
+pub(super) fn counted(bytes: &[u8]) -> io::Result<(&[u8], &[u8])> {
+    let (length, rest) = number(bytes)?;
+    rest.split_at_checked(length).ok_or_else(malformed)
+}
+
+/// By its code alone: its text may quote a tenant's data, and operators read the proxy's log.
+pub(super) fn refused(packet: &[u8]) -> io::Error {
+    let code = bytes_at(packet, 5).map_or(0, u16::from_le_bytes);
+    io::Error::other(format!("MariaDB answers with error {code}"))
+}
+
+/// The reply to a command of our own.
+#[derive(Default)]
+pub(super) struct Answer {
+    /// The first column of each.
+    pub(super) rows: Vec<String>,
+    pub(super) statement: u32,
+}
+
+pub(super) async fn ask(engine: &mut Wire, command: &[&[u8]], reply: Reply) -> io::Result<Answer> {
+    put(&mut engine.output, 0, command);
+    let (mut replies, mut answer, mut room) = (Replies::default(), Answer::default(), HEAD_BYTES * 4);
+    replies.expect(reply);
+    while !replies.expected.is_empty() {
+        let packet = engine.next(Session::size, room).await?;
+        room -= packet.len();
+        match replies.see(&packet)? {
+            Seen::Row => answer.rows.push(String::from_utf8_lossy(counted(&packet[4..])?.0).into_owned()),
+            Seen::Prepared(prepared) => answer.statement = prepared.id,
+            Seen::Error => return Err(refused(&packet)),
+            Seen::Other => {}
+        }
+    }
+    Ok(answer)
+}
+
+#[cfg(test)]
+mod tests {
+    use bytes::BytesMut;
+    use proptest::{collection::vec, prelude::*};
+
+    use super::*;
+
+    fn see(replies: &mut Replies, payload: &[u8]) -> io::Result<Seen> {
+        let mut packet = BytesMut::new();
+        put(&mut packet, 1, &[payload]);
+        replies.see(&packet)
+    }
+
+    #[test]
+    fn a_reply_is_over_with_its_last_packet_and_not_before() {
+        let (end, more, ok, column) =
+            (&[END, 0, 0, 2, 0], &[END, 0, 0, 10, 0], &[OK, 0, 0, 2, 0, 0, 0], b"\x03def");
+        let huge = vec![END; FULL];
+        let cases: [(Reply, &[&[u8]]); 6] = [
+            // A row of empty texts looks like an outcome.
+            (Reply::Result, &[&[1], column, end, &[0; 7], more, ok]),
+            (Reply::Result, &[&[1], column, end, &huge, end, end]),
+            (Reply::Result, &[&[1], column, end, &[ERROR, 1, 1]]),
+            (Reply::Result, &[&[1], column, &[END, 0, 0, 0x42, 0]]),
+            (Reply::Result, &[b"\xfbfile", &[OK, 0xfc, 1, 1, 0, 2, 0]]),
+            (Reply::Prepared([].into()), &[&[OK, 9, 0, 0, 0, 1, 0, 1, 0], column, end, column, end]),
+        ];
+        for (case, (reply, payloads)) in cases.into_iter().enumerate() {
+            let mut replies = Replies::default();
+            replies.expect(reply);
+            for payload in payloads {
+                assert!(!replies.is_idle(), "case {case}");
+                see(&mut replies, payload).unwrap();
+            }
+            assert!(replies.is_idle(), "case {case}");
+        }
+    }
+
+    proptest! {
+        #[test]
+        fn no_reply_makes_the_proxy_panic(payloads in vec(vec(prop_oneof![0..3u8, 0xfa..=0xffu8], 0..14), 0..9)) {
+            let mut replies = Replies::default();
+            [Reply::Result, Reply::Prepared([].into()), Reply::Rows].into_iter().for_each(|it| replies.expect(it));
+            payloads.iter().for_each(|payload| drop(see(&mut replies, payload)));
+        }
+    }
+}

@@ -1,0 +1,122 @@
+//! The prepared statements of a session. The client knows them by ids of ours, as each engine counts for itself.
+
+use std::{collections::BTreeMap, io, sync::Arc};
+
+use super::{
+    CLOSE, EXECUTE, EXECUTE_MANY, LONG_DATA, PREPARE, RESET,
+    replies::{Prepared, Reply, ask},
+};
+use crate::session::{bytes_at, malformed, wire::Wire};
+
+/// Stands for the statement that was prepared last, for clients that do not wait for its id.
+const LAST: u32 = u32::MAX;
+
+#[derive(Default)]
+pub(super) struct Statements {
+    by_id: BTreeMap<u32, Statement>,
+    last_id: u32,
+    last_text: Arc<[u8]>,
+}
+
+struct Statement {
+    prepared: Prepared,
+    /// Of its values. Clients send them once, and again when they change.
+    types: Vec<u8>,
+    engine_lacks_types: bool,
+    /// It has a cursor, or a part of its values.
+    is_open: bool,
+    is_pinned: bool,
+}
+
+impl Statements {
+    pub(super) fn announce(&mut self, text: &[u8]) -> Arc<[u8]> {
+        self.last_text = text.into();
+        self.last_text.clone()
+    }
+
+    /// Gives the id for the client.
+    pub(super) fn add(&mut self, prepared: Prepared) -> u32 {
+        loop {
+            self.last_id = self.last_id % (LAST >> 1) + 1;
+            if !self.by_id.contains_key(&self.last_id) {
+                break;
+            }
+        }
+        let statement = Statement {
+            prepared,
+            types: Vec::new(),
+            engine_lacks_types: false,
+            is_open: false,
+            is_pinned: false,
+        };
+        self.by_id.insert(self.last_id, statement);
+        self.last_id
+    }
+
+    /// Those that there are cannot be prepared again.
+    pub(super) fn pin(&mut self) {
+        self.by_id.values_mut().for_each(|statement| statement.is_pinned = true);
+    }
+
+    pub(super) fn can_move(&self) -> bool {
+        !self.by_id.values().any(|statement| statement.is_open || statement.is_pinned)
+    }
+
+    /// Makes a command of the client one for the engine. Gives the text of the statement, if it is run.
+    pub(super) fn translate(&mut self, command: u8, body: &mut Vec<u8>) -> io::Result<Option<Arc<[u8]>>> {
+        let (id, runs) = (u32::from_le_bytes(bytes_at(body, 0)?), matches!(command, EXECUTE | EXECUTE_MANY));
+        match (id, command) {
+            // The engine would forget what we still keep, without a bound.
+            (LAST, CLOSE) => return Err(io::Error::other("a statement is closed without its id")),
+            (LAST, _) => return Ok(runs.then(|| self.last_text.clone())),
+            _ => {}
+        }
+        let statement = self.by_id.get_mut(&id);
+        // The engine knows no statement 0, and says so.
+        body[..4].copy_from_slice(&statement.as_ref().map_or(0, |it| it.prepared.id).to_le_bytes());
+        let Some(statement) = statement else { return Ok(None) };
+        let text = runs.then(|| statement.prepared.text.clone());
+        match command {
+            EXECUTE => {
+                statement.is_open = bytes_at(body, 4)? != [0];
+                let flag_at = 9 + statement.prepared.parameters.div_ceil(8);
+                statement.carry_types(body, (flag_at, 0x01), flag_at + 1)?;
+            }
+            EXECUTE_MANY => statement.carry_types(body, (4, 0x80), 6)?,
+            LONG_DATA | RESET => statement.is_open = command == LONG_DATA,
+            CLOSE => drop(self.by_id.remove(&id)),
+            _ => {}
+        }
+        Ok(text)
+    }
+
+    pub(super) async fn prepare_again(&mut self, engine: &mut Wire) -> io::Result<()> {
+        for Statement { prepared, engine_lacks_types, .. } in self.by_id.values_mut() {
+            let reply = Reply::Prepared(prepared.text.clone());
+            prepared.id = ask(engine, &[&[PREPARE], &prepared.text], reply).await?.statement;
+            *engine_lacks_types = true;
+        }
+        Ok(())
+    }
+}
+
+impl Statement {
+    /// Keeps the types when a flag says that they follow, and puts them in for an engine that has not seen them.
+    fn carry_types(&mut self, body: &mut Vec<u8>, (flag_at, flag): (usize, u8), at: usize) -> io::Result<()> {
+        if self.prepared.parameters == 0 {
+            return Ok(());
+        }
+        let (head, rest) = body.split_at_checked(at).ok_or_else(malformed)?;
+        if head[flag_at] & flag != 0 {
+            rest.get(..self.prepared.parameters * 2).ok_or_else(malformed)?.clone_into(&mut self.types);
+        } else if self.engine_lacks_types {
+            if self.types.is_empty() {
+                return Err(io::Error::other("the types of a statement's values are not known"));
+            }
+            body[flag_at] |= flag;
+            body.splice(at..at, self.types.iter().copied());
+        }
+        self.engine_lacks_types = false;
+        Ok(())
+    }
+}

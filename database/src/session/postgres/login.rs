@@ -1,0 +1,218 @@
+//! A client of PostgreSQL logs in at the proxy, and the proxy for it at the engine.
+
+use std::{collections::BTreeMap, io, sync::LazyLock};
+
+use bytes::{BufMut, BytesMut};
+
+use super::{
+    Session, Traffic, put, refused,
+    scram::{self, BOUND, Challenge, PLAIN, Proven, Verifier},
+};
+use crate::{
+    postgres::former_role,
+    route::Route,
+    session::{
+        Ends, Protocol, bytes_at, malformed,
+        wire::{LOGIN_BYTES, Wire},
+        zero_ended,
+    },
+    tls::Certificate,
+};
+
+/// What a first message has in the place of the version.
+const CANCEL: u32 = 80_877_102;
+const WANTS_TLS: u32 = 80_877_103;
+const WANTS_KERBEROS: u32 = 80_877_104;
+const VERSION_3_0: u32 = 3 << 16;
+
+/// Kinds of authentication messages.
+const ACCEPTED: [u8; 4] = [0; 4];
+const MECHANISMS: [u8; 4] = [0, 0, 0, 10];
+const CHALLENGE: [u8; 4] = [0, 0, 0, 11];
+const LAST_WORD: [u8; 4] = [0, 0, 0, 12];
+
+type Parameters = BTreeMap<Vec<u8>, Vec<u8>>;
+
+/// What it takes to log in again.
+pub(super) struct Login {
+    /// All but the user.
+    parameters: Parameters,
+    /// Those that may have the client's password, in the order in which they are tried.
+    roles: Vec<String>,
+    client_key: Vec<u8>,
+}
+
+pub(in crate::session) async fn log_in(ends: &mut Ends, route: &Route) -> io::Result<Session> {
+    let (mut parameters, certificate) = greet(ends, route).await?;
+    let user = parameters.remove(&b"user"[..]).unwrap_or_default();
+    parameters.entry(b"database".into()).or_insert_with(|| user.clone());
+    let user = String::from_utf8_lossy(&user).into_owned();
+    let digest = certificate.as_ref().map(|it| &it.digest[..]);
+    let Some(proven) = authenticate(&mut ends.client, &verifiers(route, &user), digest).await? else {
+        let why = format!("password authentication failed for user \"{user}\"");
+        put(&mut ends.client.output, b'E', &[b"SFATAL\0VFATAL\0C28P01\0M", why.as_bytes(), &[0; 2]]);
+        route.note_refusal(&user);
+        return Err(io::ErrorKind::PermissionDenied.into());
+    };
+    put(&mut ends.client.output, b'R', &[&LAST_WORD, proven.last_word.as_bytes()]);
+    // Proxy and engine learn of a rotation at different moments. The engine makes the second role before it changes the first.
+    let former = former_role(&user);
+    let roles = if proven.place == 0 { vec![user, former] } else { vec![former.clone(), user, former] };
+    let login = Login { parameters, roles, client_key: proven.client_key };
+    let mut said = BytesMut::new();
+    let key = login.at_engine(ends, route, &mut said).await;
+    ends.client.output.extend_from_slice(&said);
+    Ok(Session { login, alias: route.alias(key?), traffic: Traffic::default(), saved: Vec::new() })
+}
+
+fn verifiers(route: &Route, user: &str) -> Vec<Verifier> {
+    static SECRET: LazyLock<String> = LazyLock::new(scram::nonce);
+    let mut known: Vec<_> = route.verifiers(user).iter().filter_map(|it| Verifier::parse(it)).collect();
+    known.push(Verifier::of_nobody(format!("{} {} {user}", *SECRET, route.database).as_bytes()));
+    known
+}
+
+/// Up to the client's startup message. With it, the certificate that the connection is encrypted with.
+async fn greet(ends: &mut Ends, route: &Route) -> io::Result<(Parameters, Option<Certificate>)> {
+    let size = |head: &[u8]| Some(u32::from_be_bytes(*head.first_chunk()?) as usize);
+    let mut certificate = None;
+    loop {
+        let message = ends.client.next(size, LOGIN_BYTES).await?;
+        match u32::from_be_bytes(bytes_at(&message, 4)?) {
+            WANTS_TLS if certificate.is_none() => {
+                certificate = route.certificate();
+                ends.client.output.put_u8(if certificate.is_some() { b'S' } else { b'N' });
+                if let Some(certificate) = &certificate {
+                    ends.client.encrypt(certificate).await?;
+                }
+            }
+            WANTS_KERBEROS => ends.client.output.put_u8(b'N'),
+            CANCEL => {
+                ends.engine.output.put_slice(&message[..8]);
+                ends.engine.output.put_u64(route.resolve(u64::from_be_bytes(bytes_at(&message, 8)?)));
+                // The engine answers by closing the connection, when it has done it.
+                return ends.engine.next(size, 0).await.and(Err(malformed()));
+            }
+            version if version >> 16 == 3 => {
+                return Ok((parameters(version, &message[8..], &mut ends.client.output)?, certificate));
+            }
+            _ => return Err(malformed()),
+        }
+    }
+}
+
+/// A client of a later version is told that we speak 3.0, without extensions.
+fn parameters(version: u32, mut rest: &[u8], to_client: &mut BytesMut) -> io::Result<Parameters> {
+    let (mut parameters, mut extensions) = (Parameters::new(), Vec::new());
+    while let (name @ [_, ..], after) = zero_ended(rest)? {
+        let value;
+        (value, rest) = zero_ended(after)?;
+        if name.starts_with(b"_pq_.") {
+            extensions.push([name, b"\0"].concat());
+        } else {
+            parameters.insert(name.into(), value.into());
+        }
+    }
+    if version != VERSION_3_0 || !extensions.is_empty() {
+        let count = (extensions.len() as u32).to_be_bytes();
+        put(to_client, b'v', &[&VERSION_3_0.to_be_bytes(), &count, &extensions.concat()]);
+    }
+    Ok(parameters)
+}
+
+async fn authenticate(
+    client: &mut Wire,
+    verifiers: &[Verifier],
+    certificate: Option<&[u8]>,
+) -> io::Result<Option<Proven>> {
+    let offer = if certificate.is_some() { format!("{BOUND}\0{PLAIN}\0\0") } else { format!("{PLAIN}\0\0") };
+    put(&mut client.output, b'R', &[&MECHANISMS, offer.as_bytes()]);
+    let first = client.next(Session::size, LOGIN_BYTES).await?;
+    let (mechanism, rest) = zero_ended(&first[5..])?;
+    let first = (text(mechanism)?, text(rest.get(4..).ok_or_else(malformed)?)?);
+    let Some(challenge) = Challenge::new(first, &verifiers[0], certificate, &scram::nonce()) else {
+        return Ok(None);
+    };
+    put(&mut client.output, b'R', &[&CHALLENGE, challenge.text.as_bytes()]);
+    let last = client.next(Session::size, LOGIN_BYTES).await?;
+    Ok(challenge.check(text(&last[5..])?, verifiers))
+}
+
+fn text(bytes: &[u8]) -> io::Result<&str> {
+    str::from_utf8(bytes).map_err(|_| malformed())
+}
+
+impl Login {
+    /// Gives the key that cancels statements. `said` gets what a new client is to hear: the engine's greeting, or its refusal.
+    pub(super) async fn at_engine(
+        &self,
+        ends: &mut Ends,
+        route: &Route,
+        said: &mut BytesMut,
+    ) -> io::Result<u64> {
+        let mut first_refusal = None;
+        for role in &self.roles {
+            if first_refusal.is_some() {
+                ends.connect(route).await;
+            }
+            let answer = self.offer_key(&mut ends.engine, role).await?;
+            if answer[0] == b'R' {
+                said.extend_from_slice(&answer);
+                return greeting(&mut ends.engine, said).await;
+            }
+            first_refusal.get_or_insert(answer);
+        }
+        let refusal = first_refusal.expect("a login has a role");
+        said.extend_from_slice(&refusal);
+        Err(refused(&refusal))
+    }
+
+    /// Gives the message that accepts or refuses it.
+    async fn offer_key(&self, engine: &mut Wire, role: &str) -> io::Result<BytesMut> {
+        let mut startup = format!("user\0{role}\0").into_bytes();
+        startup.extend(
+            self.parameters.iter().flat_map(|(name, value)| [name, &b"\0"[..], value, b"\0"].concat()),
+        );
+        engine.output.put_u32(startup.len() as u32 + 9);
+        engine.output.put_u32(VERSION_3_0);
+        engine.output.put_slice(&startup);
+        engine.output.put_u8(0);
+        let first = format!("n=,r={}", scram::nonce());
+        loop {
+            let message = engine.next(Session::size, LOGIN_BYTES).await?;
+            match (message[0], bytes_at(&message, 5)?) {
+                (b'R', MECHANISMS) => {
+                    let length = (first.len() as u32 + 3).to_be_bytes();
+                    put(
+                        &mut engine.output,
+                        b'p',
+                        &[PLAIN.as_bytes(), b"\0", &length, b"n,,", first.as_bytes()],
+                    );
+                }
+                (b'R', CHALLENGE) => {
+                    let proof =
+                        scram::prove(&self.client_key, &first, text(&message[9..])?).ok_or_else(malformed)?;
+                    put(&mut engine.output, b'p', &[proof.as_bytes()]);
+                }
+                // The gate has proven whom we speak with.
+                (b'R', LAST_WORD) => {}
+                (b'R', ACCEPTED) | (b'E', _) => return Ok(message),
+                _ => return Err(malformed()),
+            }
+        }
+    }
+}
+
+async fn greeting(engine: &mut Wire, said: &mut BytesMut) -> io::Result<u64> {
+    let mut key = 0;
+    loop {
+        let message = engine.next(Session::size, LOGIN_BYTES.saturating_sub(said.len())).await?;
+        said.extend_from_slice(&message);
+        match message[0] {
+            b'K' => key = u64::from_be_bytes(bytes_at(&message, 5)?),
+            b'E' => return Err(refused(&message)),
+            b'Z' => return Ok(key),
+            _ => {}
+        }
+    }
+}

@@ -1,0 +1,256 @@
+//! Sessions of PostgreSQL. Settings, the role and prepared statements move.
+
+mod login;
+mod scram;
+
+use std::{io, sync::LazyLock};
+
+use async_trait::async_trait;
+use bytes::{BufMut, BytesMut};
+use regex::bytes::Regex;
+
+use self::login::Login;
+pub(super) use self::login::log_in;
+use super::{Ends, Protocol, bytes_at, malformed, pattern, wire::HEAD_BYTES};
+use crate::route::{Alias, Route};
+
+/// SQL that may set a setting of the application's own, such as `app.tenant`. The engine lists those nowhere, so they cannot move.
+/// It is in the syntax that the engine's patterns and ours share.
+const OWN_SETTING: &str = concat!(
+    r#"(^|\W)set(\s+session)?(\s*(/\*|--)|[\s"]+[^\s=.,;']+\s*\.[\s"]*\w)"#,
+    r"|'\s*set\s+(session\s+)?[%']",
+    r#"|set_config"?\s*\(\s*([^'\s]|'[^']*(\.|'\s*\|))"#,
+);
+static SETS_OWN: LazyLock<Regex> = LazyLock::new(|| pattern(OWN_SETTING));
+
+const STATE: &str = include_str!("state.sql");
+/// The name of our own statements, so that the client's unnamed one stays.
+const OURS: &[u8] = b"scp:proxy\0";
+/// A session that has more than this in settings and statements is closed.
+const SAVED_BYTES_MAX: usize = 16 << 20;
+
+type Row = Vec<Vec<u8>>;
+
+pub(super) struct Session {
+    login: Login,
+    /// By which the client cancels a statement.
+    alias: Alias,
+    traffic: Traffic,
+    saved: Vec<Row>,
+}
+
+/// What the messages tell.
+#[derive(Default)]
+struct Traffic {
+    /// Requests that `ReadyForQuery` has not answered. The engine ignores a `Sync` during `COPY`: it may be too many, never too few.
+    open: u64,
+    lacks_sync: bool,
+    is_in_transaction: bool,
+    is_pinned: bool,
+    /// The `Parse` of the unnamed statement, which the engine does not list.
+    unnamed: Vec<u8>,
+}
+
+impl Traffic {
+    fn request(&mut self, message: &[u8]) {
+        let (kind, body) = (message[0], &message[5..]);
+        match kind {
+            b'Q' | b'S' | b'F' => (self.open, self.lacks_sync) = (self.open + 1, false),
+            b'P' | b'B' | b'E' | b'D' | b'C' => self.lacks_sync = true,
+            _ => {}
+        }
+        if matches!(kind, b'Q' | b'P') && !self.is_pinned {
+            self.is_pinned = message.len() >= HEAD_BYTES || SETS_OWN.is_match(body);
+        }
+        match (kind, body) {
+            (b'P', [0, ..]) => message.clone_into(&mut self.unnamed),
+            (b'Q', _) | (b'C', b"S\0") => self.unnamed.clear(),
+            _ => {}
+        }
+    }
+
+    fn answer(&mut self, message: &[u8]) {
+        if let [b'Z', _, _, _, _, status] = message {
+            (self.open, self.is_in_transaction) = (self.open.saturating_sub(1), *status != b'I');
+        }
+    }
+
+    fn is_idle(&self) -> bool {
+        self.open == 0 && !self.lacks_sync && !self.is_in_transaction && !self.is_pinned
+    }
+}
+
+#[async_trait]
+impl Protocol for Session {
+    fn size(head: &[u8]) -> Option<usize> {
+        Some(1 + (u32::from_be_bytes(*head.get(1..)?.first_chunk()?) as usize).max(4))
+    }
+
+    fn request(&mut self, message: &[u8], to: &mut BytesMut) -> io::Result<()> {
+        self.traffic.request(message);
+        to.extend_from_slice(message);
+        Ok(())
+    }
+
+    fn answer(&mut self, message: &[u8], to: &mut BytesMut) -> io::Result<()> {
+        self.traffic.answer(message);
+        to.extend_from_slice(message);
+        Ok(())
+    }
+
+    fn is_idle(&self) -> bool {
+        self.traffic.is_idle()
+    }
+
+    async fn save(&mut self, ends: &mut Ends) -> io::Result<bool> {
+        self.saved = execute(ends, STATE.as_bytes(), &[OWN_SETTING.as_bytes()]).await?;
+        let can_move = !self.saved.iter().any(|row| row.first().is_some_and(|kind| kind == b"pinned"));
+        if can_move {
+            put(&mut ends.engine.output, b'X', &[]);
+            ends.engine.send().await?;
+        }
+        Ok(can_move)
+    }
+
+    async fn restore(&mut self, ends: &mut Ends, route: &Route) -> io::Result<()> {
+        self.alias.point_to(self.login.at_engine(ends, route, &mut BytesMut::new()).await?);
+        for row in std::mem::take(&mut self.saved) {
+            let [kind, name, text, types] = &row[..] else { return Err(malformed()) };
+            match &kind[..] {
+                b"setting" => {
+                    execute(ends, b"SELECT pg_catalog.set_config($1, $2, false)", &[name, text]).await?
+                }
+                b"sql" => execute(ends, text, &[]).await?,
+                _ => {
+                    put(&mut ends.engine.output, b'P', &[name, b"\0", text, b"\0", &type_ids(types)?]);
+                    sync(ends).await??
+                }
+            };
+        }
+        // It may have failed the first time, too.
+        ends.engine.output.extend_from_slice(&self.traffic.unnamed);
+        sync(ends).await.map(drop)
+    }
+}
+
+/// Numbers in a text, as a `Parse` ends.
+fn type_ids(text: &[u8]) -> io::Result<Vec<u8>> {
+    let ids: Result<Vec<u32>, _> = String::from_utf8_lossy(text).split_whitespace().map(str::parse).collect();
+    let ids = ids.map_err(io::Error::other)?;
+    Ok((ids.len() as u16)
+        .to_be_bytes()
+        .into_iter()
+        .chain(ids.into_iter().flat_map(u32::to_be_bytes))
+        .collect())
+}
+
+fn put(to: &mut BytesMut, kind: u8, parts: &[&[u8]]) {
+    let body = parts.concat();
+    to.put_u8(kind);
+    to.put_u32(body.len() as u32 + 4);
+    to.put_slice(&body);
+}
+
+/// A statement of our own. Texts stay bytes: they are in the session's encoding.
+async fn execute(ends: &mut Ends, statement: &[u8], values: &[&[u8]]) -> io::Result<Vec<Row>> {
+    let mut bound = (values.len() as u16).to_be_bytes().to_vec();
+    for value in values {
+        bound.put_u32(value.len() as u32);
+        bound.put_slice(value);
+    }
+    let to = &mut ends.engine.output;
+    put(to, b'P', &[OURS, statement, &[0; 3]]);
+    put(to, b'B', &[b"\0", OURS, &[0; 2], &bound, &[0; 2]]);
+    put(to, b'E', &[&[0; 5]]);
+    put(to, b'C', &[b"S", OURS]);
+    sync(ends).await?
+}
+
+/// The rows of what was sent. The inner error is the engine's refusal, after which the connection goes on.
+async fn sync(ends: &mut Ends) -> io::Result<io::Result<Vec<Row>>> {
+    put(&mut ends.engine.output, b'S', &[]);
+    let (mut rows, mut refusal, mut room) = (Vec::new(), None, SAVED_BYTES_MAX);
+    loop {
+        let message = ends.engine.next(Session::size, room).await?;
+        room -= message.len();
+        match message[0] {
+            b'D' => rows.push(row(&message)?),
+            b'E' => refusal = Some(refused(&message)),
+            // A notification is the client's.
+            b'A' => ends.client.output.extend_from_slice(&message),
+            b'Z' => return Ok(refusal.map_or(Ok(rows), Err)),
+            _ => {}
+        }
+    }
+}
+
+/// By its code alone: its text may quote a tenant's data, and operators read the proxy's log.
+fn refused(message: &[u8]) -> io::Error {
+    let code = message[5..].split(|byte| *byte == 0).find_map(|field| field.strip_prefix(b"C"));
+    io::Error::other(format!("PostgreSQL answers with error {}", code.unwrap_or_default().escape_ascii()))
+}
+
+fn row(message: &[u8]) -> io::Result<Row> {
+    let (mut rest, mut row) = (message.get(7..).ok_or_else(malformed)?, Vec::new());
+    while !rest.is_empty() {
+        let length = usize::try_from(i32::from_be_bytes(bytes_at(rest, 0)?)).unwrap_or(0);
+        let (value, after) = rest[4..].split_at_checked(length).ok_or_else(malformed)?;
+        row.push(value.to_vec());
+        rest = after;
+    }
+    Ok(row)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    fn message(kind: u8, body: &str) -> BytesMut {
+        let mut message = BytesMut::new();
+        put(&mut message, kind, &[body.as_bytes()]);
+        message
+    }
+
+    #[test]
+    fn a_session_is_idle_when_every_request_is_answered_outside_a_transaction() {
+        let mut traffic = Traffic::default();
+        let steps = [
+            (b'P', "\0SELECT 1", false),
+            (b'S', "", false),
+            (b'Q', "BEGIN", false),
+            (b'Z', "I", false),
+            (b'Z', "T", false),
+            (b'Q', "COMMIT", false),
+            (b'Z', "I", true),
+            (b'B', "", false),
+        ];
+        for (kind, body, is_idle) in steps {
+            let see = if kind == b'Z' { Traffic::answer } else { Traffic::request };
+            see(&mut traffic, &message(kind, body));
+            assert_eq!(traffic.is_idle(), is_idle, "after {} {body}", char::from(kind));
+        }
+    }
+
+    #[test]
+    fn settings_that_the_engine_does_not_list_are_noticed() {
+        let own = [
+            "SET app.tenant = 1",
+            "begin;set session \"app\" . \"tenant\" to 1",
+            "SET\"app.tenant\" = 1",
+            "SET /* who */ app.tenant = 1",
+            "select set_config('app.tenant', '1', false)",
+            "select set_config('app' || $1, '1', false)",
+            "select SET_CONFIG ( $1, $2, false)",
+            "EXECUTE format('SET %I = 1', name)",
+        ];
+        let others = [
+            "SET search_path = a",
+            "SET LOCAL app.tenant = 1",
+            "UPDATE t SET n=t.n + 1",
+            "UPDATE t SET \"n\" = 1.5",
+            "SELECT set_config('TimeZone', 'UTC', false), a.b",
+        ];
+        own.iter().for_each(|text| assert!(SETS_OWN.is_match(text.as_bytes()), "{text}"));
+        others.iter().for_each(|text| assert!(!SETS_OWN.is_match(text.as_bytes()), "{text}"));
+    }
+}

@@ -1,0 +1,154 @@
+//! SCRAM-SHA-256 (RFC 5802), both sides. A client's proof gives its `ClientKey` to whoever has the verifier, and that key logs in
+//! at the engine. Libraries log in with a password only, which the proxy never has.
+
+use data_encoding::BASE64;
+use ring::hmac;
+use sha2::{Digest as _, Sha256};
+
+use crate::session::xor;
+
+pub(super) const PLAIN: &str = "SCRAM-SHA-256";
+/// Bound to the server's certificate.
+pub(super) const BOUND: &str = "SCRAM-SHA-256-PLUS";
+
+/// What a password is checked against.
+pub(super) struct Verifier {
+    rounds: String,
+    salt: String,
+    stored_key: Vec<u8>,
+    server_key: Vec<u8>,
+}
+
+impl Verifier {
+    /// `SCRAM-SHA-256$ROUNDS:SALT$STORED_KEY:SERVER_KEY`
+    pub(super) fn parse(text: &str) -> Option<Self> {
+        let [PLAIN, rounds, salt, stored, server] = text.split(['$', ':']).collect::<Vec<_>>()[..] else {
+            return None;
+        };
+        Some(Self {
+            rounds: rounds.into(),
+            salt: salt.into(),
+            stored_key: decode(stored)?,
+            server_key: decode(server)?,
+        })
+    }
+
+    /// One that no password fits, so that a stranger does not learn which users there are.
+    pub(super) fn of_nobody(seed: &[u8]) -> Self {
+        let salt = BASE64.encode(&Sha256::digest(seed)[..16]);
+        Self { rounds: "4096".into(), salt, stored_key: Vec::new(), server_key: Vec::new() }
+    }
+}
+
+fn decode(text: &str) -> Option<Vec<u8>> {
+    BASE64.decode(text.as_bytes()).ok()
+}
+
+fn sign(key: &[u8], text: &str) -> hmac::Tag {
+    hmac::sign(&hmac::Key::new(hmac::HMAC_SHA256, key), text.as_bytes())
+}
+
+pub(super) fn nonce() -> String {
+    BASE64.encode(&rand::random::<[u8; 18]>())
+}
+
+fn attribute<'a>(message: &'a str, name: &str) -> Option<&'a str> {
+    message.split(',').find_map(|it| it.strip_prefix(name))
+}
+
+/// The server's side, after the client's first message.
+pub(super) struct Challenge {
+    client_first: String,
+    pub(super) text: String,
+    /// What the client has to repeat: how it binds the login to the connection.
+    binding: Vec<u8>,
+}
+
+pub(super) struct Proven {
+    /// Which of the verifiers.
+    pub(super) place: usize,
+    pub(super) client_key: Vec<u8>,
+    pub(super) last_word: String,
+}
+
+impl Challenge {
+    /// `certificate`: the digest of ours, where the connection is encrypted.
+    pub(super) fn new(
+        (mechanism, first): (&str, &str),
+        verifier: &Verifier,
+        certificate: Option<&[u8]>,
+        nonce: &str,
+    ) -> Option<Self> {
+        let (flag, bare) = first.split_once(",,")?;
+        let bound_to = match (mechanism, flag, certificate) {
+            (BOUND, "p=tls-server-end-point", Some(digest)) => digest,
+            // With `y` the client says that it saw no offer to bind. If we made one, somebody took it out.
+            (PLAIN, "n", _) | (PLAIN, "y", None) => &[],
+            _ => return None,
+        };
+        let text = format!("r={}{nonce},s={},i={}", attribute(bare, "r=")?, verifier.salt, verifier.rounds);
+        Some(Self { client_first: bare.into(), text, binding: [flag.as_bytes(), b",,", bound_to].concat() })
+    }
+
+    /// The verifiers of one user have the same salt.
+    pub(super) fn check(&self, last: &str, verifiers: &[Verifier]) -> Option<Proven> {
+        let (head, proof) = last.rsplit_once(",p=")?;
+        if decode(attribute(head, "c=")?)? != self.binding
+            || attribute(head, "r=") != attribute(&self.text, "r=")
+        {
+            return None;
+        }
+        let (proof, signed) = (decode(proof)?, format!("{},{},{head}", self.client_first, self.text));
+        verifiers.iter().enumerate().find_map(|(place, verifier)| {
+            let client_key = xor(&proof, sign(&verifier.stored_key, &signed).as_ref());
+            let last_word = format!("v={}", BASE64.encode(sign(&verifier.server_key, &signed).as_ref()));
+            (Sha256::digest(&client_key)[..] == verifier.stored_key).then_some(Proven {
+                place,
+                client_key,
+                last_word,
+            })
+        })
+    }
+}
+
+/// The client's last message, after `n,,FIRST` and the server's challenge.
+pub(super) fn prove(client_key: &[u8], first: &str, challenge: &str) -> Option<String> {
+    let head = format!("c=biws,r={}", attribute(challenge, "r=")?);
+    let signature = sign(&Sha256::digest(client_key), &format!("{first},{challenge},{head}"));
+    Some(format!("{head},p={}", BASE64.encode(&xor(client_key, signature.as_ref()))))
+}
+
+#[cfg(test)]
+mod tests {
+    use postgres_protocol::{
+        authentication::sasl::{ChannelBinding, ScramSha256},
+        password::scram_sha_256,
+    };
+
+    use super::*;
+
+    /// Whether another implementation's client is let in, and believes us.
+    fn logs_in(password: &str, (mechanism, binding): (&str, ChannelBinding), verifier: Verifier) -> bool {
+        let mut client = ScramSha256::new(password.as_bytes(), binding);
+        let said = |client: &ScramSha256| String::from_utf8(client.message().to_vec()).unwrap();
+        let first = said(&client);
+        let challenge = || Challenge::new((mechanism, &first), &verifier, Some(b"ours"), &nonce());
+        let Some((challenge, later)) = challenge().zip(challenge()) else { return false };
+        client.update(challenge.text.as_bytes()).unwrap();
+        let verifiers = [verifier];
+        assert!(later.check(&said(&client), &verifiers).is_none(), "a proof is good once");
+        let proven = challenge.check(&said(&client), &verifiers);
+        proven.map(|proven| client.finish(proven.last_word.as_bytes()).unwrap()).is_some()
+    }
+
+    #[test]
+    fn only_the_right_password_on_our_own_connection_logs_in() {
+        let right = || Verifier::parse(&scram_sha_256(b"right")).unwrap();
+        let plain = || (PLAIN, ChannelBinding::unsupported());
+        let bound = |digest: &[u8]| (BOUND, ChannelBinding::tls_server_end_point(digest.to_vec()));
+        assert!(logs_in("right", plain(), right()) && logs_in("right", bound(b"ours"), right()));
+        assert!(!logs_in("wrong", plain(), right()) && !logs_in("", plain(), Verifier::of_nobody(b"")));
+        assert!(!logs_in("right", bound(b"another's"), right()));
+        assert!(!logs_in("right", (PLAIN, ChannelBinding::unrequested()), right()));
+    }
+}

@@ -1,0 +1,77 @@
+//! Keeps a certificate of the city's authority for each database, with which this node's proxy answers its clients.
+
+use std::{collections::BTreeMap, net::IpAddr, sync::Arc, time::Duration};
+
+use bytes::Bytes;
+use scp_database::Databases;
+use scp_mesh::{HttpsIdentity, HttpsKey, authority::Service};
+use scp_model::{Kind, ResourceId, ResourceKey, database::Database, resource::Of};
+use scp_state::State;
+use tokio_util::sync::CancellationToken;
+
+use crate::{issuer::Issuer, proposer::Proposer, renewal::ask_voters, wire::Ask};
+
+/// Less than it takes to make a database.
+const LOOK_EVERY: Duration = Duration::from_millis(500);
+
+/// The names and addresses of a database.
+pub(crate) fn service(state: &State, id: ResourceId) -> Option<Service> {
+    let resource = state.resources.get(&ResourceKey { kind: Kind::Database, id })?;
+    let database = Database::of(&resource.spec)?;
+    let outside = database.outside.as_ref().and_then(|outside| outside.address).map(IpAddr::V4);
+    Some(Service {
+        names: vec![state.database_name(resource), format!("{}.db", resource.name)],
+        addresses: database.addresses.iter().copied().chain(outside).collect(),
+    })
+}
+
+pub(crate) struct DatabaseCertificates {
+    pub(crate) proposer: Proposer,
+    pub(crate) issuer: Arc<Issuer>,
+    pub(crate) databases: Arc<Databases>,
+}
+
+type Issued = BTreeMap<ResourceId, (Service, HttpsIdentity)>;
+
+impl DatabaseCertificates {
+    pub(crate) async fn keep(self, stop: CancellationToken) {
+        let mut issued = Issued::new();
+        while stop.run_until_cancelled(self.look(&mut issued)).await.is_some() {
+            stop.run_until_cancelled(tokio::time::sleep(LOOK_EVERY)).await;
+        }
+    }
+
+    async fn look(&self, issued: &mut Issued) {
+        let (state, now) = (self.proposer.published.state(), self.proposer.clock.now());
+        issued.retain(|id, _| {
+            state.databases.contains_key(id) || self.databases.remove_certificate(*id).is_err()
+        });
+        let wanted: Vec<_> =
+            state.databases.keys().filter_map(|id| Some((*id, service(&state, *id)?))).collect();
+        for (id, wanted) in wanted {
+            // The voter that signed may not have known a new address yet.
+            let fits = |it: &HttpsIdentity| !it.is_due(now) && it.has_addresses(&wanted.addresses);
+            if issued.get(&id).is_some_and(|(service, certificate)| *service == wanted && fits(certificate)) {
+                continue;
+            }
+            match self.renew(id).await {
+                Ok(certificate) => drop(issued.insert(id, (wanted, certificate))),
+                Err(error) => tracing::debug!(database = %id, %error, "it has no new certificate yet"),
+            }
+        }
+    }
+
+    async fn renew(&self, database: ResourceId) -> anyhow::Result<HttpsIdentity> {
+        let key = HttpsKey::generate()?;
+        let public_half = Bytes::copy_from_slice(key.public_half());
+        let papers = match self.issuer.has_key() {
+            true => {
+                self.issuer.certify_database(self.proposer.me(), database, &public_half).map_err(|it| it.why)
+            }
+            false => ask_voters(&self.proposer, &Ask::CertifyDatabase { database, public_half }).await,
+        };
+        let certificate = HttpsIdentity::new(&key, &papers.map_err(anyhow::Error::msg)?)?;
+        self.databases.set_certificate(database, certificate.pem())?;
+        Ok(certificate)
+    }
+}

@@ -283,6 +283,10 @@ pub(crate) trait Engine: Send + Sync {
     async fn settle(&self, asked: &EnsureMember) -> io::Result<()>;
     /// Takes writes no more while its disk is nearly full, so that what is there stays whole.
     async fn guard(&self, is_full: bool) -> io::Result<()>;
+    /// Whether a primary that has begun is ready for the first commits of clients.
+    async fn is_ready_for_commits(&self) -> io::Result<bool> {
+        Ok(true)
+    }
     /// Writes a backup of all that it has, while it goes on.
     async fn full(&self, to: Stdio) -> io::Result<()>;
     /// Ends the present part of its log, if anything is in it, and says which there are.

@@ -407,6 +407,13 @@ impl Engine for MariaDb {
         }
     }
 
+    /// A replica may follow for a moment before it confirms anything. It never confirms what it received then, and the clients that
+    /// wrote it may have to be cut off: see [`sessions`].
+    async fn is_ready_for_commits(&self) -> io::Result<bool> {
+        let confirmers = self.here.one("SHOW GLOBAL STATUS LIKE 'Rpl_semi_sync_master_clients'").await?;
+        Ok(self.asked() == Some(Asked::Nobody) || column(&confirmers, "Value") != "0")
+    }
+
     async fn full(&self, to: Stdio) -> io::Result<()> {
         self.site.shell(&format!("{} | zstd -qc", copies::read_all()), (Stdio::null(), to)).await
     }

@@ -90,7 +90,11 @@ pub(crate) async fn run(
         let Some(turn) = turn else { continue };
         let (run, pause) = match turn {
             Ok(run) => {
-                let pause = if run == MemberRun::Starting { HURRY } else { LOOK_EVERY };
+                let pause = if run == MemberRun::Starting || member.held_since.is_some() {
+                    HURRY
+                } else {
+                    LOOK_EVERY
+                };
                 (run, pause)
             }
             Err(error) => {
@@ -132,6 +136,8 @@ struct Member {
     astray_since: Option<Instant>,
     /// Since when a primary knows that it is to start its engine anew.
     restart_since: Option<Instant>,
+    /// Since when a primary that has begun keeps clients waiting.
+    held_since: Option<Instant>,
     bringing: Option<JoinHandle<()>>,
     /// A program makes its data, or did when the turn was broken off.
     is_making: bool,
@@ -155,6 +161,7 @@ impl Member {
             settle_at: Instant::now(),
             astray_since: None,
             restart_since: None,
+            held_since: None,
             bringing: None,
             is_making: false,
             may_have_strays: true,
@@ -184,11 +191,11 @@ impl Member {
                 self.lead(&*engine, (order, &wanted)).await
             }
             Role::Replica { is_needed, .. } => {
-                self.keeper = None;
+                (self.keeper, self.held_since) = (None, None);
                 self.be_replica(&*engine, (order, *is_needed)).await
             }
             Role::Halted => {
-                self.keeper = None;
+                (self.keeper, self.held_since) = (None, None);
                 self.halt(&*engine, order).await
             }
         }

@@ -20,6 +20,8 @@ use crate::{
 const WARN_PERCENT: u64 = 80;
 /// What is left suffices to write down what is in memory, and to grow.
 const FULL_PERCENT: u64 = 95;
+/// After that they come in though no replica has: they can read.
+const CLIENTS_HELD_FOR: Duration = Duration::from_secs(8);
 const REPLICAS_RESTART_WITHIN: Duration = Duration::from_secs(4);
 const RESTARTS_WITHIN: Duration = Duration::from_secs(30);
 
@@ -50,7 +52,7 @@ impl Member {
         let said_at = followers.said_at();
         self.keep(|note| note.said_at = said_at.unwrap_or(note.said_at))?;
         if !self.place.running().join("write").exists() {
-            self.place.admit("write", true)?;
+            self.open_to_clients(engine).await?;
         }
         if !self.place.running().join("follow").exists() {
             engine.checkpoint().await?;
@@ -65,6 +67,15 @@ impl Member {
         let warning =
             self.watch_disk(engine, order).await?.or_else(|| self.warning.clone()).or(late).or(updated);
         Ok(MemberRun::Serving { settled: self.settled, warning, level, lost, backup })
+    }
+
+    async fn open_to_clients(&mut self, engine: &dyn Engine) -> io::Result<()> {
+        let since = *self.held_since.get_or_insert_with(Instant::now);
+        if since.elapsed() < CLIENTS_HELD_FOR && !engine.is_ready_for_commits().await? {
+            return Ok(());
+        }
+        self.held_since = None;
+        self.place.admit("write", true)
     }
 
     /// Takes no new clients and lets those finish that it has. Their commits need replicas, so these are shut out last.

@@ -1,5 +1,5 @@
 //! Images: what is taken in, how they travel, and what survives. What is refused is listed in
-//! `node/tests/bad_images.rs`.
+//! `node/tests/scpd/bad_images.rs`.
 
 mod support;
 

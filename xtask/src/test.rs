@@ -206,7 +206,9 @@ fn doc_tests() -> Result<Counts> {
 }
 
 fn slow_tables() -> Result<Counts> {
-    let mut command = cargo(&["test", "--locked", "--workspace", "--test", "inputs", "--test", "scpd"]);
+    cargo::use_programs_of_tests();
+    cargo::build_binaries()?;
+    let mut command = cargo(&["test", "--locked", "--workspace", "--test", "inputs"]);
     run_counted(command.env("SCP_SLOW_TABLES", "1"))
 }
 

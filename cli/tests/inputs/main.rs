@@ -9,7 +9,7 @@
 //! slow                          what follows waits for minutes: it is for `cargo xtask test slow-tables`
 //! ```
 //! Runs of blanks count as one. Commands begin in a folder with a copy of `files/`, and have the functions of `prelude.sh`.
-//! `scpd` is another package's program: `cargo nextest run --workspace --test inputs --test scpd` builds both.
+//! `scpd` is another package's program: `cargo nextest run --workspace --test inputs --test scpd -E 'binary(inputs)'` builds both.
 
 #![allow(clippy::unwrap_used, reason = "helpers of tests fail as tests do")]
 
@@ -62,7 +62,7 @@ impl Row<'_> {
         let programs = Path::new(env!("CARGO_BIN_EXE_scpctl")).parent().unwrap();
         assert!(
             programs.join("scpd").exists(),
-            "scpd is not built: cargo nextest run --workspace --test inputs --test scpd"
+            "scpd is not built: cargo nextest run --workspace --test inputs --test scpd -E 'binary(inputs)'"
         );
         let mut command = server.command("timeout").unwrap();
         command.args([PATIENCE_S, "bash", "-c", &format!(". \"$HERE/prelude.sh\"; {}", self.command)]);

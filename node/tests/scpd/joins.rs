@@ -1,7 +1,5 @@
 //! Joining a real city: each thing that can be wrong, what is said of it, and that nothing changed.
 
-mod site;
-
 use std::{net::SocketAddr, sync::Arc, time::Duration};
 
 use scp_api::{client::Client, cluster::Consistency, local::LocalJoined, v1::TokenRequest};
@@ -9,8 +7,11 @@ use scp_mesh::{Clock, JoinError, JoinToken, NodeKey, SystemClock, join, token::J
 use scp_model::{JoinTokenId, NodeId, PROTOCOL, PROTOCOL_DISTANCE_MAX, Timestamp, node::NodeProfile};
 use scp_node::config::Names;
 use serde_json::json;
-use site::{PASSWORD, Server, Site, ask_locally, cluster, eventually, id, locally, name, token, token_for};
 use uuid::Uuid;
+
+use crate::site::{
+    PASSWORD, Server, Site, ask_locally, cluster, eventually, id, locally, name, token, token_for,
+};
 
 /// Ahead of the system's, or behind it.
 struct Shifted(i64);

@@ -1,7 +1,5 @@
 //! A server is restarted through systemd.
 
-mod site;
-
 use std::{fs, os::unix::fs::PermissionsExt, sync::Arc, time::Duration};
 
 use scp_api::{client::ClientError, local::LocalInit};
@@ -11,7 +9,8 @@ use scp_model::{
 };
 use scp_node::{reboot::starts_guests, server_checks::ServerChecks};
 use scp_state::State;
-use site::process::Scpd;
+
+use crate::site::process::Scpd;
 
 #[test]
 fn libvirt_guests_that_starts_guests_by_itself_is_noticed() {
@@ -52,8 +51,8 @@ async fn whoever_manages_nodes_has_a_server_restarted_through_systemd() {
 }
 
 fn city(liveness: Liveness) -> State {
-    let mut state =
-        State::from_bytes(include_bytes!("../../state/tests/formats/snapshot-v2.bin")).expect("it is read");
+    let mut state = State::from_bytes(include_bytes!("../../../state/tests/formats/snapshot-v2.bin"))
+        .expect("it is read");
     state.nodes.get_mut(&first(&state)).expect("it is there").liveness = liveness;
     state
 }

@@ -1,17 +1,8 @@
 //! A hypervisor that comes later: the city is told without a restart. How it is looked for is tested in
 //! `drivers/src/hypervisor/late.rs`.
 
-#[path = "../../drivers/tests/daemons/mod.rs"]
-#[allow(dead_code, reason = "each test binary uses its part")]
-mod daemons;
-mod site;
-#[path = "../../drivers/tests/support/mod.rs"]
-#[allow(dead_code, reason = "each test binary uses its part")]
-mod support;
-
 use std::{fs, os::unix::fs::PermissionsExt, sync::Arc};
 
-use daemons::Daemons;
 use scp_api::server::password;
 use scp_mesh::{Clock, IdentityDirectory, SystemClock};
 use scp_model::node::Compute;
@@ -20,9 +11,11 @@ use scp_node::{
     daemon::{Daemon, NewCity},
     server::Server,
 };
-use site::{CHEAP, PASSWORD, Site, eventually, name};
-use support::{in_server, run};
 use tokio::sync::watch;
+
+use crate::daemons::Daemons;
+use crate::site::{CHEAP, PASSWORD, Site, eventually, name};
+use crate::support::{in_server, run};
 
 fn city() -> NewCity {
     NewCity {

@@ -1,7 +1,5 @@
 //! Two cities with a treaty.
 
-mod site;
-
 use std::process::Command;
 
 use axum::{
@@ -11,9 +9,10 @@ use axum::{
 use scp_api::v1;
 use scp_node::local;
 use serde_json::{Value, json};
-use site::{Server, Site, eventually, join, voting};
 use tokio::time::{Duration, Instant};
 use tower::ServiceExt;
+
+use crate::site::{Server, Site, eventually, join, voting};
 
 /// An answer of a server, asked by its root.
 struct Said {

@@ -1,14 +1,12 @@
 //! A mistake of ours in agreement: the process ends, and is started again by its service manager.
 
-mod site;
-
 use std::{os::unix::process::ExitStatusExt, process::Command};
 
-use site::{PATIENCE, Site};
+use crate::site::{PATIENCE, Site};
 
 /// Set in the process that is to end.
 const CHILD: &str = "SCP_TEST_PANICS_IN_AGREEMENT";
-const TEST: &str = "a_node_whose_agreement_panics_ends_its_process";
+const TEST: &str = "panics::a_node_whose_agreement_panics_ends_its_process";
 const SIGABRT: i32 = 6;
 
 #[test]

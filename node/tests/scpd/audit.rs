@@ -1,7 +1,5 @@
 //! The audit log: what was changed, cut or missed is found, and named.
 
-mod site;
-
 use std::{collections::BTreeSet, fs, path::PathBuf, sync::Arc};
 
 use scp_api::audit::AuditCheck;
@@ -12,9 +10,10 @@ use scp_node::audit::{
     missed::{keep_page, newest_gap, page},
 };
 use scp_state::State;
-use site::{Site, cluster, department, eventually, id, propose, start_again};
 use tempfile::TempDir;
 use uuid::Uuid;
+
+use crate::site::{Site, cluster, department, eventually, id, propose, start_again};
 
 const ENTRIES: u64 = 12;
 

@@ -1,8 +1,6 @@
 //! What a release stored opens whole in today's program: `stored/` has a data directory of each release that counts, and
 //! what its own programs said of it.
 
-mod site;
-
 use std::{
     fs,
     path::{Path, PathBuf},
@@ -16,12 +14,13 @@ use scp_mesh::{Clock, IdentityDirectory, SystemClock};
 use scp_model::{RequestId, Timestamp};
 use scp_node::{daemon::Daemon, local};
 use serde_json::Value;
-use site::{
+use tower::ServiceExt;
+use uuid::Uuid;
+
+use crate::site::{
     Server, Site, cluster, department, eventually, propose, start_again_by,
     tls::{self, Program},
 };
-use tower::ServiceExt;
-use uuid::Uuid;
 
 /// The system's, so many milliseconds ahead or behind.
 #[derive(Clone, Copy)]

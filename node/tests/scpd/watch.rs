@@ -1,7 +1,5 @@
 //! Watching real daemons over the native lane: real QUIC, real TLS, real files.
 
-mod site;
-
 use futures::future::try_join_all;
 use scp_api::{
     client::Client,
@@ -10,9 +8,10 @@ use scp_api::{
     v1::TokenRequest,
 };
 use scp_model::{DepartmentId, RequestId, Subject};
-use site::{PASSWORD, PATIENCE, Server, Site, cluster, department, propose};
 use tokio::time::timeout;
 use uuid::Uuid;
+
+use crate::site::{PASSWORD, PATIENCE, Server, Site, cluster, department, propose};
 
 /// The authority's certificate, and the administrator's token.
 async fn keys(server: &Server) -> (String, String) {

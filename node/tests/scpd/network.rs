@@ -1,12 +1,11 @@
 //! What the network check of a join notices is in the answer that `scpctl join` prints.
 
-mod site;
-
 use std::process::{Command, Stdio};
 
 use scp_api::local::LocalJoined;
 use serde_json::json;
-use site::{Site, ask_locally, token};
+
+use crate::site::{Site, ask_locally, token};
 
 /// Tells the inner run of this binary that it is inside.
 const INSIDE: &str = "SCP_TEST_NETWORK";
@@ -59,7 +58,7 @@ fn a_small_mtu_is_told_with_its_size() {
     let output = Command::new("unshare")
         .args(["--net", "--kill-child", "--fork", "sh", "-c", script])
         .arg(std::env::current_exe().expect("a test knows its binary"))
-        .args(["--exact", test, "--nocapture"])
+        .args(["--exact", &format!("network::{test}"), "--nocapture"])
         .env(INSIDE, "1")
         .stdin(Stdio::null())
         .output()

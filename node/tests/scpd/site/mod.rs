@@ -1,7 +1,5 @@
 //! Servers of a site, their daemons in this process, and how to ask them.
 
-#![allow(dead_code, reason = "each test binary uses its part")]
-
 pub mod process;
 pub mod subnet;
 pub mod tls;

@@ -2,20 +2,19 @@
 //!
 //! Each server has a loopback address of its own, so that tests run side by side.
 
-mod site;
-
 use std::sync::Arc;
 
 use scp_api::cluster::Consistency;
 use scp_mesh::SystemClock;
 use scp_model::{Command, DepartmentId, NodeId, Rejection, RequestId, Timestamp, command::RemoveNode};
 use scp_node::config::Names;
-use site::{
+use uuid::Uuid;
+
+use crate::site::{
     Server, Site, cluster, department, eventually, id, locally, propose, start_again,
     tls::{self, Program},
     token,
 };
-use uuid::Uuid;
 
 async fn knows(server: &Server, number: u128) -> bool {
     let read = cluster(server).read(Consistency::Linearizable).await;

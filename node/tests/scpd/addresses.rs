@@ -1,13 +1,12 @@
 //! Servers that come back at other addresses: one of them, or all at once.
 
-mod site;
-
 use std::sync::Arc;
 
 use scp_api::cluster::Consistency;
 use scp_node::daemon::Daemon;
 use serde_json::json;
-use site::{Server, Site, ask_locally, cluster, eventually};
+
+use crate::site::{Server, Site, ask_locally, cluster, eventually};
 
 /// Starts it on the same disk, at the address of another number.
 async fn moves(site: &Site, server: &mut Server, number: u8) {

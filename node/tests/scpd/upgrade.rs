@@ -1,7 +1,5 @@
 //! Two releases in one city of real daemons. What the newer one has more is played by a table: see [`Release`].
 
-mod site;
-
 use std::process::{Command as Process, Stdio};
 
 use scp_api::cluster::{ClusterError, Consistency};
@@ -11,8 +9,9 @@ use scp_node::{
     config::{Config, Names},
     release::{EXIT_NO_RESTART, Release},
 };
-use site::{PATIENCE, Server, Site, cluster, department, eventually, join, propose, token};
 use uuid::Uuid;
+
+use crate::site::{PATIENCE, Server, Site, cluster, department, eventually, join, propose, token};
 
 /// As if departments could be deleted from the second level on.
 fn level_of(command: &Command) -> Level {

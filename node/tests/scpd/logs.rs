@@ -1,9 +1,8 @@
 //! The program itself, with its logs: what a request was called stands in them.
 
-mod site;
-
 use scp_api::{client::ClientError, local::LocalInit};
-use site::process::Scpd;
+
+use crate::site::process::Scpd;
 
 #[tokio::test]
 async fn a_request_is_found_in_the_logs_by_the_id_that_its_answer_told() {

@@ -1,13 +1,13 @@
 //! A majority is lost for good.
 
-mod site;
-
 use scp_api::local::{LocalRecovered, LocalRecovery};
 use scp_model::RequestId;
 use scp_node::local;
-use site::{Site, ask_locally, cluster, department, eventually, id, join, locally, propose, voting};
 use tower::ServiceExt;
 use uuid::Uuid;
+
+use crate::site;
+use crate::site::{Site, ask_locally, cluster, department, eventually, id, join, locally, propose, voting};
 
 async fn left(server: &site::Server) -> LocalRecovery {
     let request =

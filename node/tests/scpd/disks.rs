@@ -1,21 +1,18 @@
 //! Full disks on real file systems: what the cluster answers, that nothing is left half-written, and that all
 //! is well again once there is room.
 
-mod site;
-#[path = "../../drivers/tests/support/mod.rs"]
-#[allow(dead_code, reason = "each test binary uses its part")]
-mod support;
-
 use std::{fs, path::Path, sync::Arc};
 
 use bytes::Bytes;
 use scp_api::cluster::{Cluster, ClusterError, Consistency};
 use scp_mesh::SystemClock;
 use scp_model::{Actor, Command, ImageId, KeypairId, ProjectId, Proposal, RequestId, command::CreateKeypair};
-use site::{Server, Site, cluster, department, eventually, join, propose, voting};
-use support::{in_server, run};
 use tempfile::TempDir;
 use uuid::Uuid;
+
+use crate::site;
+use crate::site::{Server, Site, cluster, department, eventually, join, propose, voting};
+use crate::support::{in_server, run};
 
 /// A file system of its own, of so many MiB, at that directory.
 fn small_disk(at: &Path, mib: u32) {

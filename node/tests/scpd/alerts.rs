@@ -1,7 +1,5 @@
 //! Warnings of real cities, as they arrive: at a hook on loopback, and in a mailbox that a program of the test's fills.
 
-mod site;
-
 use std::{
     collections::BTreeMap,
     net::{Ipv4Addr, SocketAddr},
@@ -16,9 +14,10 @@ use scp_api::{
     v1::{Health, Notice, NoticeEvent},
 };
 use scp_model::{Command, RequestId, ResourceId, alert::Alert, command::CreateResource, resource::Spec};
-use site::{Server, Site, cluster, eventually, id, name, start_again};
 use tokio::net::TcpListener;
 use uuid::Uuid;
+
+use crate::site::{Server, Site, cluster, eventually, id, name, start_again};
 
 /// What a hook got, and how many requests it refuses before it takes any.
 #[derive(Clone, Default)]

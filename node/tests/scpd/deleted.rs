@@ -1,7 +1,5 @@
 //! What an operator may delete from a node that is down, and what not.
 
-mod site;
-
 use std::{fs, sync::Arc};
 
 use bytes::Bytes;
@@ -28,8 +26,9 @@ use scp_node::{
     release::Release,
     server,
 };
-use site::{Site, cluster, department, eventually, id, name, propose, token};
 use uuid::Uuid;
+
+use crate::site::{Site, cluster, department, eventually, id, name, propose, token};
 
 const IMAGE: ImageId = ImageId::from_u128(7);
 

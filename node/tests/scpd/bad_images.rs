@@ -1,14 +1,11 @@
 //! Images that lie, uploaded over HTTP to a real node: each is refused with its reason, and nothing of it
 //! is left.
 
-mod site;
-
 use std::{fmt::Write, fs, path::Path, process::Command};
 
 use scp_api::{cluster::Consistency, server::listen};
 use scp_node::local;
 use serde_json::Value;
-use site::{Server, Site, cluster, eventually};
 use tempfile::TempDir;
 use tokio::{
     io::{AsyncReadExt, AsyncWriteExt},
@@ -39,6 +36,9 @@ enum Verdict {
 }
 use Length::{OneLess, OneMore, Says, True};
 use Verdict::{Content, Request};
+
+use crate::site;
+use crate::site::{Server, Site, cluster, eventually};
 
 type Case = (&'static str, Vec<u8>, Length, Verdict);
 

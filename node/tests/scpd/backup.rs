@@ -1,7 +1,5 @@
 //! All servers of a city are lost, and it begins again from a backup. On real processes.
 
-mod site;
-
 use std::{
     collections::BTreeSet,
     fs,
@@ -20,8 +18,9 @@ use scp_node::{
     server::SOFTWARE,
 };
 use scp_state::State;
-use site::{eventually, process::Scpd};
 use uuid::Uuid;
+
+use crate::site::{eventually, process::Scpd};
 
 const PASSWORD: &str = "a password of some length";
 const DAY_MS: u64 = 24 * 3600 * 1000;
@@ -139,7 +138,7 @@ async fn a_city_whose_servers_are_all_lost_begins_again_from_a_backup() {
 
 /// A city with something of each kind.
 fn stored_city() -> State {
-    let bytes = include_bytes!("../../state/tests/formats/snapshot-v2.bin");
+    let bytes = include_bytes!("../../../state/tests/formats/snapshot-v2.bin");
     State::from_bytes(bytes).expect("it is read")
 }
 

@@ -1,0 +1,31 @@
+//! Tests of whole nodes. They are one program, as each further one would compile and link a whole node again.
+
+mod addresses;
+mod alerts;
+mod audit;
+mod backup;
+mod bad_images;
+mod city;
+mod compute;
+mod deleted;
+mod disks;
+mod federation;
+mod joins;
+mod logs;
+mod network;
+mod panics;
+mod ports;
+mod reboot;
+mod recover;
+mod signed;
+mod stored;
+mod upgrade;
+mod watch;
+
+#[path = "../../../drivers/tests/daemons/mod.rs"]
+#[allow(dead_code, reason = "the tests of the drivers use the rest")]
+mod daemons;
+mod site;
+#[path = "../../../drivers/tests/support/mod.rs"]
+#[allow(dead_code, reason = "the tests of the drivers use the rest")]
+mod support;

@@ -106,7 +106,7 @@ impl Run {
         let began = processes::began(owner).context("/proc/self cannot be read")?;
         // The owner is on record before the run has its name: another owner's sweep never meets a run
         // that belongs to nobody.
-        let nameless = runs_dir().join(format!(".new-{owner}"));
+        let nameless = runs_dir().join(format!(".new-{owner}-{:?}", std::thread::current().id()));
         fs::create_dir_all(&nameless).context("the runs' directory cannot be made")?;
         write(&nameless.join("owner"), &format!("{owner} {began}"))?;
         // Short, because it is part of names; unique, because a rename onto a run fails.

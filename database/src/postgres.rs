@@ -6,9 +6,10 @@
 mod aside;
 mod config;
 mod history;
+pub(crate) mod users;
 
 use std::{
-    collections::{BTreeMap, BTreeSet},
+    collections::BTreeSet,
     fs, io,
     path::{Path, PathBuf},
     process::Stdio,
@@ -20,11 +21,10 @@ use postgres_protocol::escape::{escape_identifier, escape_literal};
 use rustix::process::Signal;
 use scp_model::{
     Name, NodeId,
-    database::{Activity, Position, verifiers},
+    database::{Activity, Position},
     followers::Asked,
     op::EnsureMember,
 };
-use sha2::{Digest as _, Sha256};
 use tokio::{
     sync::Mutex,
     time::{sleep, timeout},
@@ -51,21 +51,6 @@ pub(crate) fn programs() -> PathBuf {
 
 fn program(name: &str) -> String {
     programs().join(name).to_string_lossy().into_owned()
-}
-
-/// A role has one password. During a rotation this one has the user's former, and the proxy logs in with it.
-pub(crate) fn former_role(user: &str) -> String {
-    format!("scp_former_{user:.32}_{:.16x}", Sha256::digest(user))
-}
-
-/// With their verifiers, a former one before the present one: it has its new place before it loses its old one.
-fn roles(users: &BTreeMap<Name, String>) -> Vec<(String, &str)> {
-    let roles = users.iter().flat_map(|(user, stored)| {
-        [user.to_string(), former_role(user.as_str())].into_iter().zip(verifiers(stored))
-    });
-    let mut roles: Vec<_> = roles.collect();
-    roles.reverse();
-    roles
 }
 
 pub(crate) struct Postgres {
@@ -343,43 +328,7 @@ impl Engine for Postgres {
 
     async fn settle(&self, asked: &EnsureMember) -> io::Result<()> {
         let EnsureMember { users, schemas, extensions, .. } = asked;
-        let owners = format!("SELECT 1 FROM pg_roles WHERE rolname = '{OWNERS}'");
-        if self.query(&owners).await?.is_empty() {
-            self.query(&format!("CREATE ROLE {OWNERS} NOLOGIN")).await?;
-            self.query("REVOKE CONNECT ON DATABASE postgres, template1 FROM PUBLIC").await?;
-        }
-        let known = format!(
-            "SELECT member.rolname, coalesce(member.rolpassword, '') FROM pg_auth_members
-             JOIN pg_authid member ON member.oid = pg_auth_members.member
-             JOIN pg_authid owners ON owners.oid = roleid AND owners.rolname = '{OWNERS}'
-             WHERE member.rolname <> '{ADMIN}'"
-        );
-        let rows = self.query(&known).await?.into_iter();
-        let pair = |row| <[String; 2]>::try_from(row).ok().map(|[name, password]| (name, password));
-        let known: BTreeMap<String, String> = rows.filter_map(pair).collect();
-        let roles = roles(users);
-        for (user, verifier) in &roles {
-            let name = escape_identifier(user);
-            let password = escape_literal(verifier);
-            match known.get(user) {
-                Some(before) if before == verifier => {}
-                Some(_) => drop(self.query(&format!("ALTER ROLE {name} PASSWORD {password}")).await?),
-                None => {
-                    let create = format!("CREATE ROLE {name} LOGIN PASSWORD {password} IN ROLE {OWNERS}");
-                    self.query(&create).await?;
-                    // What any of them makes belongs to all.
-                    self.query(&format!("ALTER ROLE {name} SET role = '{OWNERS}'")).await?;
-                }
-            }
-        }
-        for gone in known.keys().filter(|name| !roles.iter().any(|(role, _)| role == *name)) {
-            let (literal, name) = (escape_literal(gone), escape_identifier(gone));
-            self.query(&format!(
-                "SELECT pg_terminate_backend(pid) FROM pg_stat_activity WHERE usename = {literal}"
-            ))
-            .await?;
-            self.query(&format!("DROP ROLE {name}")).await?;
-        }
+        self.settle_users(users).await?;
         for schema in schemas {
             self.make_schema(schema).await?;
             if extensions.is_empty() {

@@ -32,6 +32,8 @@ const TRY_EVERY: Duration = Duration::from_millis(20);
 const CONNECT_WITHIN: Duration = Duration::from_secs(2);
 /// Clients of one database that have not logged in yet: as many as the largest one serves. More would take from other databases.
 const WAITING_MAX: usize = 1_000;
+/// What the sessions of one database may keep here in order to move. All tenants share the proxy's memory.
+const KEPT_BYTES_MAX: usize = 64 << 20;
 /// Refused logins of a database get a line in the log so often.
 const REFUSALS_LOGGED_EVERY: Duration = Duration::from_secs(60);
 
@@ -42,6 +44,7 @@ pub(crate) struct Clients(Arc<Mutex<Shared>>);
 #[derive(Default)]
 struct Shared {
     waiting: BTreeMap<ResourceId, Arc<Semaphore>>,
+    memory: BTreeMap<ResourceId, Arc<Semaphore>>,
     aliases: BTreeMap<(ResourceId, u64), u64>,
     refused_at: BTreeMap<ResourceId, Instant>,
 }
@@ -113,6 +116,16 @@ impl Route {
         let places =
             shared.waiting.entry(self.database).or_insert_with(|| Semaphore::new(WAITING_MAX).into());
         places.clone().try_acquire_owned().map_err(|_| io::Error::other("too many clients are logging in"))
+    }
+
+    /// A permit for each byte that sessions may keep.
+    pub(crate) fn memory(&self) -> Arc<Semaphore> {
+        self.clients
+            .lock()
+            .memory
+            .entry(self.database)
+            .or_insert_with(|| Semaphore::new(KEPT_BYTES_MAX).into())
+            .clone()
     }
 
     pub(crate) fn note_refusal(&self, user: &str) {

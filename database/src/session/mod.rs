@@ -21,7 +21,7 @@ use std::{future::poll_fn, io, task::Poll, time::Duration};
 use async_trait::async_trait;
 use bytes::BytesMut;
 use scp_model::database::Engine;
-use tokio::time::{sleep, timeout};
+use tokio::time::timeout;
 
 use self::wire::Wire;
 use crate::{
@@ -30,8 +30,11 @@ use crate::{
 };
 
 const LOGIN_WITHIN: Duration = Duration::from_secs(30);
-/// Clients that connect for one request have left by then. Also the pause before a session that cannot move is asked again.
-const MOVE_AFTER: Duration = Duration::from_millis(500);
+const PAUSE: Duration = Duration::from_millis(100);
+/// A session that makes no pause moves after so long, between any two transactions.
+const PAUSE_WITHIN: Duration = Duration::from_millis(700);
+/// What keeps a session from moving may end, as a lock does.
+const ASK_EVERY: Duration = Duration::from_millis(500);
 /// Longer than a new client waits: an idle session loses nothing by waiting.
 const MOVED_WITHIN: Duration = Duration::from_secs(30);
 /// For last words, such as the reason for a refusal.
@@ -96,16 +99,24 @@ async fn logged_in<T>(
 impl Ends {
     async fn run(&mut self, mut session: impl Protocol, route: &Route) -> io::Result<()> {
         loop {
-            route.while_leading(self.leads, self.relay_until_saved(&mut session, route)).await?;
-            let moved = async {
-                self.connect(route).await;
-                session.restore(self, route).await
-            };
-            if let Err(error) = timeout(MOVED_WITHIN, moved).await.unwrap_or_else(|late| Err(late.into())) {
-                tracing::warn!(database = %route.database, %error, "a session did not move, and is closed");
+            let leads = self.leads;
+            tokio::select! {
+                ended = self.relay(&mut session, |_| false) => ended?,
+                () = route.handover(leads) => {}
+            }
+            if let Err(error) = self.move_on(&mut session, route).await {
+                if !self.client.has_ended {
+                    tracing::warn!(database = %route.database, %error, "a session did not move, and is closed");
+                }
                 return Err(error);
             }
         }
+    }
+
+    async fn move_on(&mut self, session: &mut impl Protocol, route: &Route) -> io::Result<()> {
+        route.while_leading(self.leads, self.relay_until_saved(session)).await?;
+        timeout(MOVED_WITHIN, self.connect(route)).await?;
+        logged_in(route, self.leads, session.restore(self, route)).await
     }
 
     /// Leaves the engine first: a primary that hands over waits for that.
@@ -115,21 +126,25 @@ impl Ends {
         (self.leads, self.engine) = (leads, Wire::new(engine));
     }
 
-    async fn relay_until_saved<P: Protocol>(&mut self, session: &mut P, route: &Route) -> io::Result<()> {
-        let leads = self.leads;
-        tokio::select! {
-            ended = self.relay(session, |_| false) => ended?,
-            () = route.handover(leads) => {}
-        }
+    async fn relay_until_saved<P: Protocol>(&mut self, session: &mut P) -> io::Result<()> {
         loop {
-            tokio::select! {
-                ended = self.relay(session, |_| false) => ended?,
-                () = sleep(MOVE_AFTER) => {}
-            }
+            timeout(PAUSE_WITHIN, self.relay_until_pause(session)).await.unwrap_or(Ok(()))?;
             self.relay(session, P::is_idle).await?;
             if session.save(self).await? {
                 return Ok(());
             }
+            timeout(ASK_EVERY, self.relay(session, |_| false)).await.unwrap_or(Ok(()))?;
+        }
+    }
+
+    /// A statement that follows another at once may ask about it, so a pause is the better moment to move.
+    async fn relay_until_pause<P: Protocol>(&mut self, session: &mut P) -> io::Result<()> {
+        loop {
+            self.relay(session, P::is_idle).await?;
+            let Ok(busy) = timeout(PAUSE, self.relay(session, |it| !it.is_idle())).await else {
+                return Ok(());
+            };
+            busy?;
         }
     }
 
@@ -146,8 +161,12 @@ impl Ends {
                 return Ok(());
             }
             client.pass(P::size, &mut engine.output, |message, to| session.request(message, to))?;
-            if client.has_ended && engine.is_sent() || engine.has_ended && client.is_sent() {
+            if client.is_closed || engine.has_ended && client.is_sent() {
                 return Err(io::ErrorKind::UnexpectedEof.into());
+            }
+            // It may still wait for its answers.
+            if client.has_ended && engine.is_sent() && !engine.is_closed {
+                engine.close().await?;
             }
             poll_fn(|context| {
                 let mut went_on = client.poll_send(context) | engine.poll_send(context);

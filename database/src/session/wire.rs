@@ -32,6 +32,8 @@ pub(super) struct Wire {
     is_flushed: bool,
     /// Nothing more comes from it.
     pub(super) has_ended: bool,
+    /// Nothing more goes to it.
+    pub(super) is_closed: bool,
 }
 
 impl Wire {
@@ -43,6 +45,7 @@ impl Wire {
             rest: 0,
             is_flushed: true,
             has_ended: false,
+            is_closed: false,
         }
     }
 
@@ -77,7 +80,13 @@ impl Wire {
 
     pub(super) async fn close(&mut self) -> io::Result<()> {
         self.send().await?;
+        self.is_closed = true;
         self.stream.shutdown().await
+    }
+
+    /// All that follows passes unread, as the rest of one message.
+    pub(super) fn pass_unread(&mut self) {
+        self.rest = usize::MAX;
     }
 
     /// Has `each` pass on the messages that have arrived.
@@ -124,7 +133,7 @@ impl Wire {
         }
         match stream.poll_write(context, &self.output) {
             Poll::Pending => return false,
-            Poll::Ready(Ok(0) | Err(_)) => self.output.clear(),
+            Poll::Ready(Ok(0) | Err(_)) => (self.output, self.is_closed) = (BytesMut::new(), true),
             Poll::Ready(Ok(written)) => self.output.advance(written),
         }
         self.is_flushed = false;

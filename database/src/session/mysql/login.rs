@@ -38,7 +38,7 @@ const PROGRESS: u64 = 1 << 29 | 1 << 32;
 const MANY_COMMANDS: u64 = 1 << 33;
 const CACHED_COLUMNS: u64 = 1 << 36;
 /// Each would give packets another form. Clients do without them.
-const WITHHELD: u64 = COMPRESSION | TLS | WITHOUT_END_PACKETS | PROGRESS | MANY_COMMANDS | CACHED_COLUMNS;
+const WITHHELD: u64 = TLS | WITHOUT_END_PACKETS | PROGRESS | MANY_COMMANDS | CACHED_COLUMNS;
 /// Where their bytes are: in a greeting from its id on, and in the client's answer.
 const IN_GREETING: [usize; 8] = [13, 14, 18, 19, 27, 28, 29, 30];
 const IN_ANSWER: [usize; 8] = [0, 1, 2, 3, 28, 29, 30, 31];
@@ -144,7 +144,12 @@ pub(in crate::session) async fn log_in(ends: &mut Ends, route: &Route) -> io::Re
     let login = Login { head: hello.head, user, digest };
     let outcome = login.at_engine(engine, &greeting, hello.database).await?;
     put(&mut client.output, number, &[&outcome[4..]]);
-    if outcome[4] == OK { Ok(Session::new(login, alias)) } else { Err(refused(&outcome)) }
+    // Some clients compress whatever the greeting says. Their sessions cannot move.
+    if capabilities(&login.head, IN_ANSWER) & COMPRESSION != 0 {
+        client.pass_unread();
+        engine.pass_unread();
+    }
+    if outcome[4] == OK { Ok(Session::new(login, alias, route.memory())) } else { Err(refused(&outcome)) }
 }
 
 async fn next(wire: &mut Wire) -> io::Result<BytesMut> {

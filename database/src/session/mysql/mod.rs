@@ -5,11 +5,15 @@ mod replies;
 mod state;
 mod statements;
 
-use std::{io, sync::LazyLock};
+use std::{
+    io,
+    sync::{Arc, LazyLock},
+};
 
 use async_trait::async_trait;
 use bytes::{BufMut, BytesMut};
 use regex::bytes::Regex;
+use tokio::sync::Semaphore;
 
 pub(super) use self::login::log_in;
 use self::{
@@ -23,6 +27,9 @@ use crate::route::{Alias, Route};
 
 /// A packet of this length is continued in the next one.
 const FULL: usize = 0xff_ffff;
+/// More commands without a reply than the buffers of a connection hold, and more statements than the engine allows.
+const OPEN_MAX: usize = 1 << 18;
+const STATEMENTS_MAX: usize = 1 << 15;
 
 const QUIT: u8 = 0x01;
 const USE: u8 = 0x02;
@@ -44,7 +51,7 @@ const EXECUTE_MANY: u8 = 0xfa;
 /// What cannot move, and the engine does not tell of.
 static PINS: LazyLock<Regex> = LazyLock::new(|| {
     pattern(concat!(
-        r"\b(get_lock|nextval|lastval|(next|previous)\s+value\s+for)\b",
+        r"\b(get_lock|nextval|lastval|(next|previous)\s+value\s+for)\b|\bconnection_id\s*\(",
         r"|(^|;|\*/)\s*set\s[^;]*\b(timestamp|insert_id|rand_seed.)\s*:?="
     ))
 });
@@ -53,12 +60,16 @@ static LOOKS_AHEAD: LazyLock<Regex> = LazyLock::new(|| pattern(r"\bsql_calc_foun
 /// What is meant for the next transaction.
 static SETS_TRANSACTION: LazyLock<Regex> = LazyLock::new(|| pattern(r"\bset\s+(transaction\s|@@tx_)"));
 /// What asks about the statement before.
-static LOOKS_BACK: LazyLock<Regex> =
-    LazyLock::new(|| pattern(r"\b(found_rows|row_count|lastval)\s*\(|\bprevious\s+value\s+for\b"));
+static LOOKS_BACK: LazyLock<Regex> = LazyLock::new(|| {
+    pattern(concat!(
+        r"^[^;]*\b(found_rows|row_count)\s*\(|\blastval\s*\(|\bprevious\s+value\s+for\b",
+        r"|^\s*(show\s+(count\S*\s+)?(warnings|errors)|get\s+diagnostics)|@@(session\.)?(warning|error)_count"
+    ))
+});
 /// After this, the text of a statement that was prepared earlier may mean something else.
 static CHANGES_MEANING: LazyLock<Regex> =
     LazyLock::new(|| pattern(r"(^|[;\n]|\*/)\s*use\b|\bsql_mode\s*:?=|\bset\s+(names|charset|character)"));
-static KILLS: LazyLock<Regex> = LazyLock::new(|| pattern(r"^\s*kill\b.*\s(\d{10})[\s;]*$"));
+static KILLS: LazyLock<Regex> = LazyLock::new(|| pattern(r"^\s*(?:/\*.*\*/\s*)?kill\b.*\s(\d{10})[\s;]*$"));
 
 pub(super) struct Session {
     login: Login,
@@ -66,6 +77,7 @@ pub(super) struct Session {
     alias: Alias,
     replies: Replies,
     statements: Statements,
+    memory: Arc<Semaphore>,
     saved: Saved,
     /// The client's last packet was full.
     is_continued: bool,
@@ -78,10 +90,11 @@ pub(super) struct Session {
 }
 
 impl Session {
-    fn new(login: Login, alias: Alias) -> Self {
+    fn new(login: Login, alias: Alias, memory: Arc<Semaphore>) -> Self {
         Self {
             login,
             alias,
+            memory,
             replies: Replies::default(),
             statements: Statements::default(),
             saved: Saved::default(),
@@ -95,6 +108,9 @@ impl Session {
 
     /// Takes note of a command, and puts the engine's ids in the place of the client's.
     fn command(&mut self, command: u8, body: &mut Vec<u8>) -> io::Result<()> {
+        if self.replies.open() > OPEN_MAX || self.statements.count() > STATEMENTS_MAX {
+            return Err(io::Error::other("it has more open than any engine would take"));
+        }
         match command {
             QUERY => {
                 self.runs(body)?;
@@ -103,7 +119,7 @@ impl Session {
             PREPARE => self.is_pinned |= is_pinning(body),
             EXECUTE | EXECUTE_MANY | LONG_DATA | CLOSE | RESET | FETCH => {
                 if let Some(text) = self.statements.translate(command, body)? {
-                    self.runs(&text)?;
+                    self.runs(text.bytes())?;
                 }
             }
             KILL => {
@@ -118,7 +134,8 @@ impl Session {
         }
         match command {
             QUIT | LONG_DATA | CLOSE => {}
-            PREPARE => self.replies.expect(Reply::Prepared(self.statements.announce(body))),
+            PREPARE => self.replies.expect(Reply::Prepared(self.statements.announce(body, &self.memory))),
+            EXECUTE if bytes_at(body, 4)? != [0] => self.replies.expect(Reply::Cursor),
             FIELDS | FETCH => self.replies.expect(Reply::Rows),
             STATISTICS => self.replies.expect(Reply::Text),
             _ => self.replies.expect(Reply::Result),
@@ -140,10 +157,10 @@ impl Session {
     }
 
     /// Drivers cancel a statement by `KILL QUERY` with the id of their greeting.
-    fn aim_kill(&self, text: &mut Vec<u8>) {
+    fn aim_kill(&self, text: &mut [u8]) {
         let Some(id) = KILLS.captures(text).and_then(|found| found.get(1)) else { return };
         let (place, id) = (id.range(), String::from_utf8_lossy(id.as_bytes()).parse().unwrap_or(0));
-        text.splice(place, format!("{:<10}", self.alias.resolve(id)).into_bytes());
+        text[place].copy_from_slice(format!("{:<10}", self.alias.resolve(id)).as_bytes());
     }
 }
 
@@ -174,7 +191,11 @@ impl Protocol for Session {
         let is_continuation = std::mem::replace(&mut self.is_continued, before == FULL);
         if self.is_opaque || is_continuation || self.replies.awaits_file {
             self.replies.awaits_file &= is_continuation || before > 0;
+            let start = to.len();
             to.put_slice(packet);
+            if self.is_opaque && packet[3..].starts_with(&[0, QUERY]) {
+                self.aim_kill(&mut to[start + 5..]);
+            }
             return Ok(());
         }
         let [command] = bytes_at(packet, 4)?;

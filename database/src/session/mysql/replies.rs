@@ -1,8 +1,8 @@
 //! Where MariaDB is in its replies. A packet does not say what it is: that follows from the command, and from the packets before.
 
-use std::{collections::VecDeque, io, sync::Arc};
+use std::{collections::VecDeque, io};
 
-use super::{FULL, Session, length, put};
+use super::{FULL, Session, length, put, statements::Text};
 use crate::session::{
     Protocol, bytes_at, malformed,
     wire::{HEAD_BYTES, Wire},
@@ -23,10 +23,14 @@ const HAS_CURSOR: u16 = 0x40;
 pub(super) enum Reply {
     /// An outcome, or the number of columns.
     Result,
-    Columns,
+    /// The same where a cursor was asked for: rows may wait to be fetched.
+    Cursor,
+    Columns {
+        may_be_cursor: bool,
+    },
     Rows,
     /// The id of the statement with this text.
-    Prepared(Arc<[u8]>),
+    Prepared(Text),
     /// Of its parameters, or of its columns.
     Definitions,
     Text,
@@ -43,12 +47,11 @@ pub(super) enum Seen {
 pub(super) struct Prepared {
     pub(super) id: u32,
     pub(super) parameters: usize,
-    pub(super) text: Arc<[u8]>,
+    pub(super) text: Text,
 }
 
 #[derive(Default)]
 pub(super) struct Replies {
-    /// Clients may send commands ahead, as many as the connection's buffers hold.
     expected: VecDeque<Reply>,
     is_continued: bool,
     status: u16,
@@ -61,6 +64,11 @@ pub(super) struct Replies {
 impl Replies {
     pub(super) fn expect(&mut self, reply: Reply) {
         self.expected.push_back(reply);
+    }
+
+    /// How many commands the client has sent ahead.
+    pub(super) fn open(&self) -> usize {
+        self.expected.len()
     }
 
     pub(super) fn is_idle(&self) -> bool {
@@ -78,19 +86,27 @@ impl Replies {
             _ if first == ERROR => return Ok(Seen::Error),
             None | Some(Reply::Text) => {}
             Some(Reply::Prepared(text)) => return self.prepared(payload, text),
-            Some(Reply::Result) if first == OK => self.ended(number(number(&payload[1..])?.1)?.1)?,
+            Some(Reply::Result | Reply::Cursor) if first == OK => {
+                self.ended(number(number(&payload[1..])?.1)?.1)?
+            }
             Some(Reply::Result | Reply::Rows) if is_end => self.ended(&bytes_at::<2>(payload, 3)?)?,
+            Some(Reply::Cursor) => self.expected.push_front(Reply::Columns { may_be_cursor: true }),
             Some(Reply::Result) => {
                 self.awaits_file = first == WANTS_FILE;
-                self.expected.push_front(if self.awaits_file { Reply::Result } else { Reply::Columns });
+                self.expected.push_front(if self.awaits_file {
+                    Reply::Result
+                } else {
+                    Reply::Columns { may_be_cursor: false }
+                });
             }
-            Some(Reply::Columns) if is_end => {
-                if u16::from_le_bytes(bytes_at(payload, 3)?) & HAS_CURSOR == 0 {
+            Some(Reply::Columns { may_be_cursor }) if is_end => {
+                // The bit is also set by a procedure that has a cursor of its own.
+                if !may_be_cursor || u16::from_le_bytes(bytes_at(payload, 3)?) & HAS_CURSOR == 0 {
                     self.expected.push_front(Reply::Rows);
                 }
             }
             Some(Reply::Definitions) if is_end => {}
-            Some(list @ (Reply::Columns | Reply::Definitions)) => self.expected.push_front(list),
+            Some(list @ (Reply::Columns { .. } | Reply::Definitions)) => self.expected.push_front(list),
             Some(Reply::Rows) => {
                 self.expected.push_front(Reply::Rows);
                 return Ok(Seen::Row);
@@ -108,7 +124,7 @@ impl Replies {
         Ok(())
     }
 
-    fn prepared(&mut self, payload: &[u8], text: Arc<[u8]>) -> io::Result<Seen> {
+    fn prepared(&mut self, payload: &[u8], text: Text) -> io::Result<Seen> {
         let counts = [bytes_at(payload, 5)?, bytes_at(payload, 7)?].map(u16::from_le_bytes);
         counts.iter().filter(|count| **count > 0).for_each(|_| self.expected.push_front(Reply::Definitions));
         let id = u32::from_le_bytes(bytes_at(payload, 1)?);
@@ -184,14 +200,15 @@ mod tests {
         let (end, more, ok, column) =
             (&[END, 0, 0, 2, 0], &[END, 0, 0, 10, 0], &[OK, 0, 0, 2, 0, 0, 0], b"\x03def");
         let huge = vec![END; FULL];
-        let cases: [(Reply, &[&[u8]]); 6] = [
+        let cases: [(Reply, &[&[u8]]); 7] = [
             // A row of empty texts looks like an outcome.
             (Reply::Result, &[&[1], column, end, &[0; 7], more, ok]),
             (Reply::Result, &[&[1], column, end, &huge, end, end]),
             (Reply::Result, &[&[1], column, end, &[ERROR, 1, 1]]),
-            (Reply::Result, &[&[1], column, &[END, 0, 0, 0x42, 0]]),
+            (Reply::Cursor, &[&[1], column, &[END, 0, 0, 0x42, 0]]),
+            (Reply::Result, &[&[1], column, &[END, 0, 0, 0x42, 0], end]),
             (Reply::Result, &[b"\xfbfile", &[OK, 0xfc, 1, 1, 0, 2, 0]]),
-            (Reply::Prepared([].into()), &[&[OK, 9, 0, 0, 0, 1, 0, 1, 0], column, end, column, end]),
+            (Reply::Prepared(Text::default()), &[&[OK, 9, 0, 0, 0, 1, 0, 1, 0], column, end, column, end]),
         ];
         for (case, (reply, payloads)) in cases.into_iter().enumerate() {
             let mut replies = Replies::default();
@@ -208,7 +225,7 @@ mod tests {
         #[test]
         fn no_reply_makes_the_proxy_panic(payloads in vec(vec(prop_oneof![0..3u8, 0xfa..=0xffu8], 0..14), 0..9)) {
             let mut replies = Replies::default();
-            [Reply::Result, Reply::Prepared([].into()), Reply::Rows].into_iter().for_each(|it| replies.expect(it));
+            [Reply::Result, Reply::Prepared(Text::default()), Reply::Rows].into_iter().for_each(|it| replies.expect(it));
             payloads.iter().for_each(|payload| drop(see(&mut replies, payload)));
         }
     }

@@ -2,6 +2,8 @@
 
 use std::{collections::BTreeMap, io, sync::Arc};
 
+use tokio::sync::{OwnedSemaphorePermit, Semaphore};
+
 use super::{
     CLOSE, EXECUTE, EXECUTE_MANY, LONG_DATA, PREPARE, RESET,
     replies::{Prepared, Reply, ask},
@@ -11,11 +13,21 @@ use crate::session::{bytes_at, malformed, wire::Wire};
 /// Stands for the statement that was prepared last, for clients that do not wait for its id.
 const LAST: u32 = u32::MAX;
 
+/// Of a statement. None is kept when its database has used up its memory in the proxy: the statement cannot move then.
+#[derive(Clone, Default)]
+pub(super) struct Text(Option<Arc<(Vec<u8>, OwnedSemaphorePermit)>>);
+
+impl Text {
+    pub(super) fn bytes(&self) -> &[u8] {
+        self.0.as_ref().map_or(&[], |kept| &kept.0)
+    }
+}
+
 #[derive(Default)]
 pub(super) struct Statements {
     by_id: BTreeMap<u32, Statement>,
     last_id: u32,
-    last_text: Arc<[u8]>,
+    last_text: Text,
 }
 
 struct Statement {
@@ -29,8 +41,9 @@ struct Statement {
 }
 
 impl Statements {
-    pub(super) fn announce(&mut self, text: &[u8]) -> Arc<[u8]> {
-        self.last_text = text.into();
+    pub(super) fn announce(&mut self, text: &[u8], memory: &Arc<Semaphore>) -> Text {
+        let permit = memory.clone().try_acquire_many_owned(text.len() as u32).ok();
+        self.last_text = Text(permit.map(|permit| Arc::new((text.into(), permit))));
         self.last_text.clone()
     }
 
@@ -58,12 +71,16 @@ impl Statements {
         self.by_id.values_mut().for_each(|statement| statement.is_pinned = true);
     }
 
+    pub(super) fn count(&self) -> usize {
+        self.by_id.len()
+    }
+
     pub(super) fn can_move(&self) -> bool {
-        !self.by_id.values().any(|statement| statement.is_open || statement.is_pinned)
+        !self.by_id.values().any(|it| it.is_open || it.is_pinned || it.prepared.text.0.is_none())
     }
 
     /// Makes a command of the client one for the engine. Gives the text of the statement, if it is run.
-    pub(super) fn translate(&mut self, command: u8, body: &mut Vec<u8>) -> io::Result<Option<Arc<[u8]>>> {
+    pub(super) fn translate(&mut self, command: u8, body: &mut Vec<u8>) -> io::Result<Option<Text>> {
         let (id, runs) = (u32::from_le_bytes(bytes_at(body, 0)?), matches!(command, EXECUTE | EXECUTE_MANY));
         match (id, command) {
             // The engine would forget what we still keep, without a bound.
@@ -93,7 +110,7 @@ impl Statements {
     pub(super) async fn prepare_again(&mut self, engine: &mut Wire) -> io::Result<()> {
         for Statement { prepared, engine_lacks_types, .. } in self.by_id.values_mut() {
             let reply = Reply::Prepared(prepared.text.clone());
-            prepared.id = ask(engine, &[&[PREPARE], &prepared.text], reply).await?.statement;
+            prepared.id = ask(engine, &[&[PREPARE], prepared.text.bytes()], reply).await?.statement;
             *engine_lacks_types = true;
         }
         Ok(())

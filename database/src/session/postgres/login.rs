@@ -9,7 +9,7 @@ use super::{
     scram::{self, BOUND, Challenge, PLAIN, Proven, Verifier},
 };
 use crate::{
-    postgres::former_role,
+    postgres::users::former_role,
     route::Route,
     session::{
         Ends, Protocol, bytes_at, malformed,
@@ -55,7 +55,7 @@ pub(in crate::session) async fn log_in(ends: &mut Ends, route: &Route) -> io::Re
         return Err(io::ErrorKind::PermissionDenied.into());
     };
     put(&mut ends.client.output, b'R', &[&LAST_WORD, proven.last_word.as_bytes()]);
-    // Proxy and engine learn of a rotation at different moments. The engine makes the second role before it changes the first.
+    // Proxy and engine learn of a rotation at different moments. The engine may do so between two tries.
     let former = former_role(&user);
     let roles = if proven.place == 0 { vec![user, former] } else { vec![former.clone(), user, former] };
     let login = Login { parameters, roles, client_key: proven.client_key };

@@ -17,11 +17,18 @@ use crate::route::{Alias, Route};
 /// SQL that may set a setting of the application's own, such as `app.tenant`. The engine lists those nowhere, so they cannot move.
 /// It is in the syntax that the engine's patterns and ours share.
 const OWN_SETTING: &str = concat!(
-    r#"(^|\W)set(\s+session)?(\s*(/\*|--)|[\s"]+[^\s=.,;']+\s*\.[\s"]*\w)"#,
+    r#"(^|\W)set([\s"]|session\s|/\*([^*]|\*[^/])*\*/|--[^\n]*\n)+[^\s=.,;']+\s*\.[\s"]*[^\s=,;']+\s*(=|\sto\W|/\*|--)"#,
     r"|'\s*set\s+(session\s+)?[%']",
     r#"|set_config"?\s*\(\s*([^'\s]|'[^']*(\.|'\s*\|))"#,
 );
-static SETS_OWN: LazyLock<Regex> = LazyLock::new(|| pattern(OWN_SETTING));
+/// What of that lasts for its transaction only.
+const LOCAL_SETTING: &str = r"set_config\s*\([^(),]*,[^(),]*,\s*true\s*\)";
+
+fn sets_own(text: &[u8]) -> bool {
+    static PATTERNS: LazyLock<[Regex; 2]> = LazyLock::new(|| [OWN_SETTING, LOCAL_SETTING].map(pattern));
+    let [own, local] = &*PATTERNS;
+    own.is_match(text) && own.is_match(&local.replace_all(text, b""))
+}
 
 const STATE: &str = include_str!("state.sql");
 /// The name of our own statements, so that the client's unnamed one stays.
@@ -60,7 +67,7 @@ impl Traffic {
             _ => {}
         }
         if matches!(kind, b'Q' | b'P') && !self.is_pinned {
-            self.is_pinned = message.len() >= HEAD_BYTES || SETS_OWN.is_match(body);
+            self.is_pinned = message.len() >= HEAD_BYTES || sets_own(body);
         }
         match (kind, body) {
             (b'P', [0, ..]) => message.clone_into(&mut self.unnamed),
@@ -103,7 +110,8 @@ impl Protocol for Session {
     }
 
     async fn save(&mut self, ends: &mut Ends) -> io::Result<bool> {
-        self.saved = execute(ends, STATE.as_bytes(), &[OWN_SETTING.as_bytes()]).await?;
+        self.saved =
+            execute(ends, STATE.as_bytes(), &[OWN_SETTING, LOCAL_SETTING].map(str::as_bytes)).await?;
         let can_move = !self.saved.iter().any(|row| row.first().is_some_and(|kind| kind == b"pinned"));
         if can_move {
             put(&mut ends.engine.output, b'X', &[]);
@@ -245,12 +253,15 @@ mod tests {
         ];
         let others = [
             "SET search_path = a",
+            "INSERT INTO t VALUES ('It was set up. Then it ran.')",
+            "UPDATE t SET -- why\n n = 1",
+            "SELECT set_config('app.tenant', $1, true)",
             "SET LOCAL app.tenant = 1",
             "UPDATE t SET n=t.n + 1",
             "UPDATE t SET \"n\" = 1.5",
             "SELECT set_config('TimeZone', 'UTC', false), a.b",
         ];
-        own.iter().for_each(|text| assert!(SETS_OWN.is_match(text.as_bytes()), "{text}"));
-        others.iter().for_each(|text| assert!(!SETS_OWN.is_match(text.as_bytes()), "{text}"));
+        own.iter().for_each(|text| assert!(sets_own(text.as_bytes()), "{text}"));
+        others.iter().for_each(|text| assert!(!sets_own(text.as_bytes()), "{text}"));
     }
 }

@@ -1,4 +1,4 @@
--- What a session has, in the order in which it is set again. $1: the pattern of SQL that sets settings which are not listed.
+-- What a session has, in the order in which it is set again. $1 and $2 are OWN_SETTING and LOCAL_SETTING.
 SELECT kind, name, text, types FROM (
     SELECT 0, 'pinned', '', '', '' WHERE
         EXISTS (SELECT FROM pg_catalog.pg_listening_channels())
@@ -11,7 +11,7 @@ SELECT kind, name, text, types FROM (
             WHERE from_sql AND statement !~* '^[[:space:]]*prepare[^;]*[;[:space:]]*$')
         -- Role 10 owns the functions of the engine and of extensions.
         OR EXISTS (SELECT FROM pg_catalog.pg_proc
-            WHERE proowner <> 10 AND coalesce(pg_catalog.pg_get_function_sqlbody(oid), prosrc) ~* $1)
+            WHERE proowner <> 10 AND regexp_replace(coalesce(pg_get_function_sqlbody(oid), prosrc), $2, '', 'gi') ~* $1)
     UNION ALL
     SELECT CASE name WHEN 'client_encoding' THEN 1 ELSE 2 END, 'setting', name, setting, ''
         FROM pg_catalog.pg_settings WHERE source = 'session' AND name NOT LIKE 'transaction%'

@@ -208,8 +208,7 @@ pub async fn warn_of_forced_stops(app: &App, client: &Client, node: &str) -> Res
     };
     let events = client.list_events(&query).await?.items;
     let of_drain = events.iter().rev().take_while(|event| event.kind != "node_drain_started");
-    for id in
-        of_drain.filter(|it| it.kind == "guest_forced_off").filter_map(|it| it.details.get("vm")?.as_str())
+    for id in of_drain.filter(|it| it.kind == "vm_forced_off").filter_map(|it| it.details.get("vm")?.as_str())
     {
         // An operator is not told the names of tenants' VMs.
         let name = client.get_vm(id, None).await.map_or_else(|_| id.to_owned(), |vm| vm.name);

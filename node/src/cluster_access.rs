@@ -351,9 +351,8 @@ impl Cluster for ClusterAccess {
     }
 
     async fn connect_database(&self, database: ResourceId) -> Result<Box<dyn Duplex>, ClusterError> {
-        let not_found =
-            || ClusterError::NotFound { why: "this server has no databases; ask another one".into() };
-        let databases = self.engines.databases.as_ref().ok_or_else(not_found)?;
+        let why = "this server has no databases; ask another one".into();
+        let databases = self.engines.databases.as_ref().ok_or(ClusterError::NotFound { why })?;
         Ok(Box::new(databases.open(database).await.map_err(internal)?))
     }
 

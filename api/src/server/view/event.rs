@@ -88,8 +88,7 @@ fn word(kind: &EventKind) -> &'static str {
         EventKind::VmPhaseChanged { .. } => "vm_phase_changed",
         EventKind::VmDeletionStarted => "vm_deletion_started",
         EventKind::VmDeleted => "vm_deleted",
-        EventKind::VmForcedOff { .. } => "vm_forced_off",
-        EventKind::GuestForcedOff { .. } => "guest_forced_off",
+        EventKind::VmForcedOff { .. } | EventKind::GuestForcedOff { .. } => "vm_forced_off",
         EventKind::EvictionFulfilled { .. } => "eviction_fulfilled",
         EventKind::LevelRaised { .. } => "level_raised",
         EventKind::TimeCorrected { .. } => "time_corrected",
@@ -186,7 +185,7 @@ fn clause(state: &State, kind: &EventKind) -> String {
         EventKind::ReplicaAssigned { node: id } => format!("is to have a copy on node {}", node(id)),
         EventKind::ReplicaInSync { node: id } => format!("has a current copy on node {}", node(id)),
         EventKind::ReplicaStale { node: id } => {
-            format!("has an old copy on node {}, which is made level", node(id))
+            format!("has an outdated copy on node {}", node(id))
         }
         EventKind::ReplicaUnassigned { node: id } => format!("has no copy on node {} any more", node(id)),
         EventKind::MemberAssigned { node: id }
@@ -292,6 +291,10 @@ fn power_word(power: Power) -> &'static str {
     }
 }
 
+fn grant_details(state: &State, node: NodeId, epoch: scp_model::Epoch) -> Value {
+    json!({ "node": node_reference(state, node), "epoch": epoch.0 })
+}
+
 fn down_details(evidence: &Evidence) -> Value {
     let observers = evidence.observers.iter();
     let observers: Vec<Value> =
@@ -318,7 +321,6 @@ fn phase_details((from, to): (VmPhase, VmPhase), message: Option<&str>) -> Value
 
 /// What else is known, by name.
 fn details(state: &State, kind: &EventKind) -> Value {
-    let node = |id: &NodeId| node_reference(state, *id);
     match kind {
         EventKind::CityInitialised { name }
         | EventKind::NodeAdmitted { name }
@@ -349,13 +351,13 @@ fn details(state: &State, kind: &EventKind) -> Value {
         | EventKind::MemberUnassigned { node: id }
         | EventKind::PrimaryChosen { node: id }
         | EventKind::VmForcedOff { node: id }
-        | EventKind::EvictionFulfilled { node: id } => json!({ "node": node(id) }),
+        | EventKind::EvictionFulfilled { node: id } => json!({ "node": node_reference(state, *id) }),
         EventKind::GuestForcedOff { vm } => json!({ "vm": vm.to_string() }),
         EventKind::NodeSchedulableSet { schedulable } => json!({ "schedulable": schedulable }),
         EventKind::NodeDown { evidence } => down_details(evidence),
         EventKind::VmBound { node: id, epoch }
         | EventKind::VmEvacuated { node: id, epoch }
-        | EventKind::VolumeOpened { node: id, epoch } => json!({ "node": node(id), "epoch": epoch.0 }),
+        | EventKind::VolumeOpened { node: id, epoch } => grant_details(state, *id, *epoch),
         EventKind::ImageReplicaFailed { .. } | EventKind::PrimaryHalted { .. } => trouble(state, kind),
         EventKind::VmPowerSet { power } => json!({ "power": power_word(*power) }),
         EventKind::VmResized { flavor } => json!({ "flavor": flavor }),

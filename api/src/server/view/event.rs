@@ -184,9 +184,7 @@ fn clause(state: &State, kind: &EventKind) -> String {
         EventKind::VolumeOpened { node: id, .. } => format!("is written to on node {}", node(id)),
         EventKind::ReplicaAssigned { node: id } => format!("is to have a copy on node {}", node(id)),
         EventKind::ReplicaInSync { node: id } => format!("has a current copy on node {}", node(id)),
-        EventKind::ReplicaStale { node: id } => {
-            format!("has an outdated copy on node {}", node(id))
-        }
+        EventKind::ReplicaStale { node: id } => format!("has an old copy on node {}", node(id)),
         EventKind::ReplicaUnassigned { node: id } => format!("has no copy on node {} any more", node(id)),
         EventKind::MemberAssigned { node: id }
         | EventKind::MemberConfirmed { node: id }

@@ -6,6 +6,7 @@
 //! ```
 
 mod founding;
+mod long_cut;
 mod replacement;
 mod second_server;
 mod settled;
@@ -24,6 +25,7 @@ use crate::{
     fault::Faulter,
     heads,
     host::Host,
+    late::LateReports,
     laws::Laws,
     linear, logs,
     net::SharedNet,
@@ -187,9 +189,11 @@ impl City {
         let mut clients = Clients::new(self.rng.fork(), &self.options);
         let end_us = self.now_us + self.options.safety_ms * 1000;
         let mut upgrade = self.upgrade.take();
+        let mut late = LateReports::draw(self.seed).filter(|_| self.options.databases > 0);
         while self.now_us < end_us {
             faulter.step(self);
             upgrade.iter_mut().for_each(|upgrade| upgrade.step(self));
+            late.iter_mut().for_each(|late| late.step(self));
             clients.step(self);
             self.tick()?;
         }
@@ -208,7 +212,10 @@ impl City {
         self.until("the city converges", City::is_settled)?;
         match self.papers.is_some() {
             true => self.play_second_server()?,
-            false => self.play_replacement()?,
+            false => {
+                self.play_replacement()?;
+                self.play_long_cut()?;
+            }
         }
         self.finish()
     }

@@ -11,7 +11,7 @@ use std::{
 
 use scp_model::{
     Fact, NodeId, Op, ResourceId, Timestamp, Unit,
-    database::{Backup, Engine, Position},
+    database::{Backup, DatabaseStatus, Engine, Position},
     fact::{MemberFact, MemberRun},
     followers::{Asked, Followers, Look, News, Wanted},
     op::{EnsureMember, Role},
@@ -53,6 +53,24 @@ impl Databases {
     /// A promise that was broken, if one was.
     pub fn broken(&self) -> Option<String> {
         self.things().broken.clone()
+    }
+
+    /// The next primary is one of the confirmed members, so one of them has every acknowledged row. Those that are confirmed
+    /// together with the choice of a primary all have.
+    pub fn misjudged(&self, database: ResourceId, status: &DatabaseStatus) -> Option<String> {
+        let things = self.things();
+        // Who has it has those before it.
+        let last = things.acknowledged.get(&database)?.last()?;
+        let member = |node: NodeId| things.members.get(&(node, database));
+        let lacks = |node: &NodeId| member(*node).is_none_or(|it| it.rows.binary_search(last).is_err());
+        let laggard = status.confirmed().find(lacks)?;
+        if status.primary.and_then(member).is_some_and(|chosen| !chosen.is_primary) {
+            return Some(format!(
+                "a member is confirmed without row {last}: database {database} on {laggard}"
+            ));
+        }
+        let all_lack = status.confirmed().all(|node| lacks(&node));
+        all_lack.then(|| format!("no confirmed member has acknowledged row {last} of database {database}"))
     }
 
     /// Engines end; what is on disks stays.

@@ -374,6 +374,27 @@ impl World {
         self.core.order(&self.city);
     }
 
+    /// One of the copies, which are all level, stays away. The guest is answered as soon as the city calls it stale.
+    fn go_on_without_one(&mut self) {
+        self.break_link(true);
+        self.act();
+        for _ in 0..8 {
+            self.ask();
+            self.act();
+        }
+        for _ in 0..1_000 {
+            if self.asked.is_empty() {
+                return;
+            }
+            match self.draw(4) {
+                0 => self.tell_city(),
+                _ => self.carry_out_one(),
+            }
+            self.act();
+        }
+        self.ensure(false, || "a guest waits for a copy that is away, though another has everything".into());
+    }
+
     /// Without faults everything is answered, and all replicas become equal.
     fn calm_down(&mut self) {
         for _ in 0..20_000 {
@@ -424,6 +445,8 @@ pub fn play(seed: u64) -> Result<u64, Violation> {
                 return Err(Violation(format!("a volume's head, world {number}, step {step}: {why}")));
             }
         }
+        world.calm_down();
+        world.go_on_without_one();
         world.calm_down();
         if let Some(why) = world.broken.take() {
             return Err(Violation(format!("a volume's head, world {number}, in the end: {why}")));

@@ -90,7 +90,7 @@ impl Laws {
             .and_then(|()| self.what_runs_has_run(state))
             .and_then(|()| self.what_ended_has_ended(state, hosts))
             .and_then(|()| copies_are_there(state, hosts))
-            .and_then(|()| hosts.first().and_then(|host| host.world.broken_data()).map_or(Ok(()), Err))
+            .and_then(|()| hosts.first().and_then(|host| host.world.broken_data(state)).map_or(Ok(()), Err))
             .and_then(|()| addresses_are_given_once(state))
             .and_then(|()| addresses_are_answered_once(state))
             .and_then(|()| self.data_stays_home(state))

@@ -29,7 +29,7 @@
 //! cargo xtask sim --seeds 0..400                     many cities; tells how to play a seed again that failed
 //! cargo xtask sim --seeds 0..400 --transport quic    with QUIC, TLS and certificates inside
 //! cargo xtask sim --seeds 0..400 --two-cities        cut links, suspended treaties, changed policies
-//! cargo xtask sim --seeds 0..400 --databases         lasting databases, and many power cuts
+//! cargo xtask sim --seeds 0..400 --databases         lasting databases, many power cuts, reports that come late
 //! cargo xtask sim --seed 7 --report                  one city, in columns; --html FILE draws it as a page
 //! cargo run -p scp-sim -- --seed 7 --replay --log info    with what the nodes log, which the build above leaves out
 //! ```
@@ -46,6 +46,7 @@ pub mod fault;
 pub mod federation;
 pub mod heads;
 pub mod host;
+mod late;
 pub mod laws;
 pub mod linear;
 pub mod logs;

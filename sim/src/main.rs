@@ -57,7 +57,7 @@ struct Flags {
     /// What carries messages between hosts
     #[arg(long, value_enum, default_value_t)]
     transport: Tier,
-    /// Databases from the beginning, and many power cuts
+    /// Databases from the beginning, many power cuts, and reports that come late
     #[arg(long, conflicts_with = "two_cities")]
     databases: bool,
     /// Two cities with a treaty, on the production mesh

@@ -17,6 +17,7 @@ use scp_model::{
     disk::DiskSeen,
     fact::{HeadFact, HeadRun, HeadSync, ReplicaFact},
     op::{EnsureHead, HeadReplica},
+    volume::VolumeStatus,
 };
 
 /// All hosts see the same: a copy is reached whenever its server is on. Which packets are lost is no matter here.
@@ -61,6 +62,20 @@ impl Volumes {
     /// A promise that was broken, if one was.
     pub fn broken(&self) -> Option<String> {
         self.things().broken.clone()
+    }
+
+    /// A copy that the city calls in sync has every acknowledged write: the next head may begin with it alone.
+    pub fn misjudged(&self, volume: ResourceId, status: &VolumeStatus) -> Option<String> {
+        let things = self.things();
+        let acknowledged = *things.acknowledged.get(&volume)?;
+        status.in_sync().find_map(|node| {
+            let copy =
+                things.copies.get(&(node, volume)).filter(|copy| copy.epoch == status.replicas[&node].epoch);
+            let writes = copy.map_or(0, |copy| copy.writes);
+            (writes < acknowledged).then(|| {
+                format!("a copy in sync has {writes} of {acknowledged} writes: volume {volume} on {node}")
+            })
+        })
     }
 
     pub fn plug(&self, add: &AddDisk) {

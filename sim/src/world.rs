@@ -20,16 +20,17 @@ use scp_drivers::{
     images::TakeError,
 };
 use scp_model::{
-    Digest, Epoch, Fact, ImageId, NodeId, Op, Unit, VmId,
+    Digest, Epoch, Fact, ImageId, NodeId, Op, Report, Unit, VmId,
     command::AddDisk,
     image::{CHUNK_BYTES, ImageContent, ImageFormat},
     op::OpSubject,
 };
 use scp_node::chunks::{Engines, ImageStore};
+use scp_state::State;
 use sha2::{Digest as _, Sha256};
 use tokio::sync::mpsc;
 
-use crate::{databases::Databases, entropy::SplitMix, volumes::Volumes};
+use crate::{databases::Databases, entropy::SplitMix, late::Said, volumes::Volumes};
 
 /// Hints wait here.
 const EVENTS_MAX: usize = 256;
@@ -58,13 +59,21 @@ struct Things {
     held: BTreeSet<ImageId>,
     /// Chunks and their lists, of images that were taken in here. Copies within a city move no bytes.
     pieces: BTreeMap<Digest, Bytes>,
+    said: Said,
 }
 
 impl World {
     pub fn new(rng: SplitMix) -> Arc<Self> {
         let (images, held) = (BTreeSet::new(), BTreeSet::new());
-        let things =
-            Things { rng, failing_permille: 0, op_ms_max: OP_MS_MAX, images, held, pieces: BTreeMap::new() };
+        let things = Things {
+            rng,
+            failing_permille: 0,
+            op_ms_max: OP_MS_MAX,
+            images,
+            held,
+            pieces: BTreeMap::new(),
+            said: Said::default(),
+        };
         Arc::new(Self { engine: Engine::default(), volumes: OnceLock::new(), things: Mutex::new(things) })
     }
 
@@ -79,10 +88,19 @@ impl World {
         volumes.plug(add);
     }
 
-    /// What became of a volume or a database that must not be.
-    pub fn broken_data(&self) -> Option<String> {
+    /// What became of a volume or a database that must not be, or what the newest state wrongly believes of one.
+    pub fn broken_data(&self, state: &State) -> Option<String> {
         let (_, volumes, databases) = self.volumes();
-        volumes.broken().or_else(|| databases.broken())
+        volumes
+            .broken()
+            .or_else(|| databases.broken())
+            .or_else(|| state.volumes.iter().find_map(|(id, status)| volumes.misjudged(*id, status)))
+            .or_else(|| state.databases.iter().find_map(|(id, status)| databases.misjudged(*id, status)))
+    }
+
+    /// Something that a head or a member here once said.
+    pub(crate) fn old_report(&self, rng: &mut SplitMix) -> Option<Report> {
+        self.things().said.pick(rng)
     }
 
     fn volumes(&self) -> &(NodeId, Volumes, Databases) {
@@ -222,6 +240,7 @@ impl Driver for SimDriver {
             }
             OpSubject::Image(_) => self.world.on_image(op),
         };
+        self.world.things().said.keep(&facts);
         tokio::time::sleep(took / 2).await;
         if fails_after { Err(failed()) } else { Ok(facts) }
     }
@@ -240,6 +259,7 @@ impl Driver for SimDriver {
         let (facts, events) = mpsc::channel(EVENTS_MAX);
         let mut of_vms = self.hypervisor.events()?;
         let ((me, volumes, databases), mut told) = (self.world.volumes().clone(), Vec::new());
+        let world = self.world.clone();
         tokio::spawn(async move {
             loop {
                 tokio::select! {
@@ -252,6 +272,7 @@ impl Driver for SimDriver {
                         let now: Vec<Fact> =
                             seen.filter(|fact| matches!(fact, Fact::Head(_) | Fact::Member(_))).collect();
                         now.iter().filter(|fact| !told.contains(*fact)).for_each(|fact| drop(facts.try_send(fact.clone())));
+                        world.things().said.keep(&now);
                         told = now;
                     }
                 }

@@ -1,0 +1,44 @@
+//! A server is cut off until its VMs have long been given to others, and then its guests crash.
+//!
+//! By all that it knows they are still its own, and are to be started again. It must not: [`crate::laws`] judges each start.
+
+use super::City;
+use crate::{checks::Violation, entropy::SplitMix};
+
+/// In so many runs of a thousand.
+const CUT_PERMILLE: u64 = 200;
+/// Until it is declared down, and no start that was ordered before can still be under way.
+const BEFORE_CRASH_MS: u64 = 12_000;
+/// Longer than the first pauses before a guest is started again.
+const AFTER_CRASH_MS: u64 = 3_000;
+
+impl City {
+    pub(super) fn play_long_cut(&mut self) -> Result<(), Violation> {
+        // Its own numbers: whatever else a seed draws stays as it is.
+        let mut rng = SplitMix::new(self.seed ^ 0xc07);
+        let busy = (0..self.hosts.len()).filter(|at| !self.hosts[*at].world.running().is_empty());
+        let busy: Vec<usize> = busy.collect();
+        if busy.is_empty() || !rng.chance(CUT_PERMILLE) {
+            return Ok(());
+        }
+        let host = &self.hosts[*rng.pick(&busy)];
+        let (id, name, world) = (host.id, host.name.clone(), host.world.clone());
+        self.say(name.as_str(), "is cut off from all for long");
+        self.net.lock().set_apart(id);
+        self.pass(BEFORE_CRASH_MS)?;
+        self.say(name.as_str(), "its guests crash");
+        world.running().into_iter().for_each(|(vm, _)| world.engine.crash(vm));
+        self.pass(AFTER_CRASH_MS)?;
+        self.say(name.as_str(), "is reached again");
+        self.net.lock().rejoin(id);
+        self.until("the city converges after a long cut", City::is_settled)
+    }
+
+    fn pass(&mut self, for_ms: u64) -> Result<(), Violation> {
+        let end_us = self.now_us + for_ms * 1000;
+        while self.now_us < end_us {
+            self.tick()?;
+        }
+        Ok(())
+    }
+}

@@ -1,0 +1,87 @@
+//! Reports that arrive long after they were made.
+//!
+//! An agent that gets no answer says the same again, as a new request. The first one may still be on its way, and links promise
+//! nothing about order: it can reach the leader when the copy that it calls level has been lost, or the member that it calls lost
+//! is back. Links alone almost never bring that about. So what heads and members really said is kept, and proposed again later.
+
+use std::collections::VecDeque;
+
+use scp_model::{
+    Actor, Command, Fact, Report,
+    fact::{HeadFact, HeadRun, HeadSync, MemberRun, ReportBatch},
+};
+
+use crate::{city::City, entropy::SplitMix};
+
+/// Of a server's reports so many of the newest may still be on their way.
+const KEPT_MAX: usize = 16;
+/// In so many runs of a thousand, of those with lasting databases.
+const RUNS_PERMILLE: u64 = 750;
+/// One arrives in so many windows of a thousand.
+const WINDOWS_PERMILLE: u64 = 100;
+
+/// What the heads and members of one server said about who has everything.
+#[derive(Default)]
+pub(crate) struct Said(VecDeque<Report>);
+
+impl Said {
+    pub(crate) fn keep(&mut self, facts: &[Fact]) {
+        for report in facts.iter().filter_map(report_of) {
+            if !self.0.contains(&report) {
+                self.0.push_front(report);
+                self.0.truncate(KEPT_MAX);
+            }
+        }
+    }
+
+    pub(crate) fn pick(&self, rng: &mut SplitMix) -> Option<Report> {
+        self.0.get(rng.below(self.0.len().max(1) as u64) as usize).cloned()
+    }
+}
+
+fn report_of(fact: &Fact) -> Option<Report> {
+    if let Fact::Head(HeadFact { volume, epoch, run: HeadRun::Running(sync) }) = fact {
+        let HeadSync { revision, lost, level, .. } = sync.clone();
+        let matters = !lost.is_empty() || !level.is_empty();
+        return matters.then_some(Report::VolumeSync {
+            volume: *volume,
+            epoch: *epoch,
+            revision,
+            lost,
+            level,
+        });
+    }
+    let Fact::Member(member) = fact else { return None };
+    let matters = match &member.run {
+        MemberRun::Serving { level, lost, .. } => !lost.is_empty() || !level.is_empty(),
+        MemberRun::Halted(_) => true,
+        MemberRun::Starting | MemberRun::Following(_) | MemberRun::Failing(_) => false,
+    };
+    matters.then(|| Report::Member(member.clone()))
+}
+
+/// Delivers them while there are faults.
+pub(crate) struct LateReports(SplitMix);
+
+impl LateReports {
+    /// With numbers of its own: a run without late reports stays as it is.
+    pub(crate) fn draw(seed: u64) -> Option<Self> {
+        let mut rng = SplitMix::new(seed ^ 0x1a7e);
+        rng.chance(RUNS_PERMILLE).then_some(Self(rng))
+    }
+
+    pub(crate) fn step(&mut self, city: &City) {
+        let Self(rng) = self;
+        if !rng.chance(WINDOWS_PERMILLE) {
+            return;
+        }
+        let (from, to) = (rng.pick(&city.hosts), rng.pick(&city.hosts));
+        let Some((report, process)) = from.world.old_report(rng).zip(to.process()) else { return };
+        let (node, proposer) = (from.id, process.core.proposer.clone());
+        to.spawn(async move {
+            let command = Command::Report(ReportBatch { node, reports: vec![report] });
+            // Nobody waits for its answer any more.
+            let _ = proposer.command(Actor::Node(node), command).await;
+        });
+    }
+}

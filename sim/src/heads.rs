@@ -465,4 +465,12 @@ mod tests {
         let answers: u64 = (0..100).map(|seed| play(seed).expect("every promise is kept")).sum();
         assert!(answers > 20_000, "only {answers} requests were answered");
     }
+
+    /// Its last flush overtook a write that had been answered without it.
+    #[test]
+    fn a_copy_is_level_only_when_it_has_flushed_all_that_was_answered() {
+        for seed in [800_601, 800_687, 800_925, 801_542] {
+            play(seed).expect("every promise is kept");
+        }
+    }
 }

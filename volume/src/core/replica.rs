@@ -4,7 +4,7 @@ use std::collections::{BTreeSet, VecDeque};
 
 use scp_model::{Epoch, NodeId};
 
-use super::{Action, Blocks, Command, Copied, Core, Range, Ticket};
+use super::{Action, Blocks, Command, Copied, Core, Range, Ticket, requests::Request};
 
 /// Writes under way to one replica. QEMU has 16 at once; the others are those that a replica gets again.
 const SENT_MAX: usize = 64;
@@ -172,6 +172,11 @@ impl Core {
         }
         let is_ready = replica.is_connected && replica.owed.is_empty() && Self::is_needed(replica);
         if !is_ready || self.flushes == 0 {
+            return;
+        }
+        // While it was stale, writes were answered without it. A flush may overtake those that it is still busy with.
+        let is_late = |request: &Request| request.is_answered && request.is_open_at(node);
+        if replica.role == Role::Sealing && self.requests.values().any(is_late) {
             return;
         }
         for (ticket, request) in &self.requests {

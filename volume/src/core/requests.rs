@@ -55,6 +55,11 @@ impl Request {
         self.open.retain(|open| *open != node);
     }
 
+    /// Whether the node was asked, and has not answered.
+    pub(super) fn is_open_at(&self, node: NodeId) -> bool {
+        self.open.contains(&node)
+    }
+
     /// Whether a flush concerns the node.
     pub(super) fn is_for(&self, node: NodeId) -> bool {
         match self.origin {

@@ -5,7 +5,7 @@ use std::sync::Arc;
 use rand::{Rng, SeedableRng, rngs::StdRng};
 
 use super::{
-    LogError,
+    Log, LogError,
     crash_test::{SEGMENT_BYTES, holds_a_prefix, open, position, run, workload},
     format::{ALIGN, HEAD_BYTES, SegmentHead, parse_seal},
     record::{Content, LogEntry, Record},
@@ -176,4 +176,22 @@ fn a_newer_format_is_named_and_not_touched() {
     disk.open(&name).expect("opens").write_at(8, &9u16.to_le_bytes()).expect("writes");
     let error = open(&disk).err();
     assert_eq!(error, Some(LogError::Version { file: name, found: 9, supported: 1 }));
+}
+
+#[tokio::test(start_paused = true)]
+async fn damage_to_the_last_group_is_an_error_also_after_a_start_that_wrote_nothing() {
+    let (disk, requests) = (MemDisk::new(), workload(5, 3));
+    assert_eq!(run(&disk, &requests), requests.len());
+    // This leaves nothing behind the last group.
+    open(&disk).expect("opens");
+    let names = disk.list().expect("lists");
+    let last = names.iter().filter(|name| name.starts_with("segment-")).max().expect("there is one");
+    let end = disk.bytes(last).iter().rposition(|&byte| byte != 0).expect("it is not empty");
+
+    let _log = Log::open(Arc::new(disk.clone()), SEGMENT_BYTES, None).expect("opens");
+    // Paused time goes on only when the writer has nothing left to do.
+    tokio::time::sleep(std::time::Duration::from_secs(1)).await;
+    let rotten = disk.fork(Loss::Nothing);
+    rotten.flip(last, end as u64, 0);
+    assert!(matches!(open(&rotten), Err(LogError::Corrupt { .. })));
 }

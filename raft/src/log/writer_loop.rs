@@ -104,6 +104,8 @@ struct WriterLoop {
 impl WriterLoop {
     /// The spare is made here, so that a start need not wait for it.
     fn finish_start(&mut self) {
+        // Recovery has synced the last group and cleared its seal. Without one, damage to it would pass for a torn write.
+        let _ = self.keep_failure(|writer| writer.seal(false));
         self.replenish();
     }
 

@@ -121,9 +121,11 @@ impl Followers {
                 };
                 let level: BTreeSet<NodeId> = members.iter().filter(has_all).copied().collect();
                 match (&self.asked, level.is_empty()) {
-                    // One that is asked already and is slow for a moment goes on being asked.
+                    // One that is asked already and is slow for a moment goes on being asked. A primary that had nobody to ask,
+                    // and may be alone now, waits no longer.
                     (Some((Asked::AnyOf(asked), _)), _)
-                        if asked.is_subset(members)
+                        if !asked.is_empty()
+                            && asked.is_subset(members)
                             && self.away_less_than(AWAY_AFTER_MS, asked, look) == *asked =>
                     {
                         Asked::AnyOf(asked.clone())
@@ -246,6 +248,18 @@ mod tests {
         assert_eq!(turn(&mut of, &wanted, &look(1_200, 50, &[(A, 40)])).level, other);
         // It may be confirmed by now: nobody goes on without it, though it is away.
         assert_eq!(of.ask(&wanted, &look(20_000, 60, &[])), None);
+    }
+
+    #[test]
+    fn who_had_nobody_to_ask_goes_on_once_it_may_be_alone() {
+        let none = BTreeSet::new();
+        let (waits, joins) = (Acks::AnyOf(none.clone()), Acks::Joining(none.clone()));
+        let wanted =
+            Wanted { revision: 1, acks: &waits, confirmed: &none, others: &none, may_be_alone: false };
+        let mut of = Followers::default();
+        turn(&mut of, &wanted, &look(0, 10, &[]));
+        let alone = Wanted { acks: &joins, may_be_alone: true, ..wanted };
+        assert_eq!(of.ask(&alone, &look(500, 10, &[])), Some(Asked::Nobody));
     }
 
     #[test]

@@ -5,10 +5,10 @@ mod town;
 
 use scp_agent::{Agent, Standing};
 use scp_model::{
-    Command, DiskId, Epoch, Fact, Op, Report, ResourceId, Unit, VmId,
+    Command, DiskId, Epoch, Fact, Op, Report, ResourceId, Resources, Unit, VmId,
     command::{
-        AddDisk, BindVm, ChangeResource, CreateConnectedVm, CreateResource, CreateVm, DrainNode, EvacuateVm,
-        RemoveDisk,
+        AddDisk, AssignReplica, BindVm, ChangeResource, ChangeVm, CreateConnectedVm, CreateResource,
+        CreateVm, DrainNode, EvacuateVm, RebootVm, RemoveDisk, VmSize,
     },
     disk::DiskSeen,
     fact::{HeadFact, HeadRun, HeadSync, ReplicaFact, RunState, VmFact},
@@ -170,4 +170,30 @@ fn a_disk_is_told_to_be_gone_only_when_it_is_and_let_go_when_nothing_is_on_it() 
     let remove = ops.iter().find(|op| op.subject() == OpSubject::Disk(disk)).expect("it is let go of");
     agent.finished(remove, Ok(vec![Fact::DiskGone { disk }]), town.now);
     assert_eq!(told(&mut agent, &town), Some([].into()));
+}
+
+/// Only `scpd` may be gone there: the guest would run twice.
+#[test]
+fn a_resized_guest_is_not_taken_from_a_node_that_is_down_by_a_reboot() {
+    for is_down in [false, true] {
+        let mut town = town();
+        town.join(&town::node("n3"));
+        let (node, spec) = (town.node("n2"), (*town.state.vms[&WEB].spec).clone());
+        let (vm, resources) = (VmId::from_u128(3), Resources { vcpus: 2, ..spec.resources });
+        let spec = VmSpec { name: town::name("shop"), mac: [6; 6], ..spec };
+        let (network, disk) = (VmNetwork::default(), VmDisk::Volume { replicas: 2 });
+        let create = CreateConnectedVm { vm: CreateVm { id: vm, spec }, network, disk };
+        town.lead(Command::CreateConnectedVm(Box::new(create))).expect("a VM");
+        let volume = town.state.root_of(vm).expect("its disk is a volume");
+        let copy = AssignReplica { volume, node: town.node("n1"), wanted: true, basis: 0 };
+        town.lead(Command::AssignReplica(copy)).expect("a copy elsewhere");
+        town.lead(Command::BindVm(BindVm { vm, node, basis: 1 })).expect("a place");
+        let size = Some(VmSize { flavor: town::name("large"), resources });
+        town.lead(Command::ChangeVm(Box::new(ChangeVm { vm, name: None, size }))).expect("there is room");
+        if is_down {
+            town.kill("n2");
+        }
+        town.lead(Command::RebootVm(RebootVm { vm })).expect("it is to reboot");
+        assert_eq!(town.state.vms[&vm].node(), is_down.then_some(node));
+    }
 }

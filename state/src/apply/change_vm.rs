@@ -10,6 +10,7 @@
 //! - What a node has promised is what its guests really have: the new size counts there when the guest has it.
 //! - A VM that could start before it was resized can start afterwards.
 //! - A disk that is a file of its server is never left behind for the sake of a size.
+//! - No VM leaves a node that is down for the sake of a size: it may still run there. The scheduler decides when it goes.
 
 use std::sync::Arc;
 
@@ -161,9 +162,11 @@ impl Change<'_> {
             return;
         }
         let vm = self.state.vms.get(&id).expect("a VM that has a size is known");
+        let is_up = vm.node().and_then(|node| self.state.nodes.get(&node)).is_some_and(|node| node.is_up());
         if is_off(vm) && in_place(self.state, vm).is_none() {
             self.give_size(id);
-        } else if self.state.root_of(id).is_some()
+        } else if is_up
+            && self.state.root_of(id).is_some()
             && self.state.lost_volume(id).is_none()
             && self.state.nodes.values().any(|node| may_come_to(self.state, vm, node.id))
         {

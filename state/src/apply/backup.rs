@@ -11,7 +11,8 @@ impl Change<'_> {
     /// hands.
     pub(super) fn settle_backups(&mut self, before: &BackupSchedule, now: Option<&BackupSchedule>) {
         for (volume, known) in now.into_iter().flat_map(|now| &now.volumes) {
-            if let Some(last) = known.last {
+            // The server that wrote it may have been removed since.
+            if let Some(last) = known.last.filter(|last| self.state.nodes.contains_key(&last.node)) {
                 self.state.begin_holding(Holding::VolumeBackup(*volume), last.node);
             }
         }

@@ -10,7 +10,7 @@ use std::{
 };
 
 use scp_model::{
-    Fact, NodeId, Op, ResourceId, Timestamp, Unit,
+    Epoch, Fact, NodeId, Op, ResourceId, Timestamp, Unit,
     database::{Backup, DatabaseStatus, Engine, Position},
     fact::{MemberFact, MemberRun},
     followers::{Asked, Followers, Look, News, Wanted},
@@ -71,6 +71,10 @@ impl Databases {
         }
         let all_lack = status.confirmed().all(|node| lacks(&node));
         all_lack.then(|| format!("no confirmed member has acknowledged row {last} of database {database}"))
+    }
+
+    pub fn epoch_of_member(&self, me: NodeId, database: ResourceId) -> Option<Epoch> {
+        self.things().members.get(&(me, database)).map(|member| member.order.epoch)
     }
 
     /// Engines end; what is on disks stays.
@@ -187,10 +191,13 @@ impl Things {
     fn write(&mut self, key: (NodeId, ResourceId), wanted: &Wanted<'_>) -> MemberRun {
         self.rows += 1;
         let row = self.rows;
-        self.members.get_mut(&key).expect("whoever writes was found").rows.push(row);
         let connected = |node: &&NodeId| self.is_following(key, (**node, key.1));
         let here: BTreeSet<NodeId> = wanted.others.iter().filter(connected).copied().collect();
-        // Now and then one of them is behind for a moment.
+        for node in &here {
+            self.follow(key, (*node, key.1));
+        }
+        self.members.get_mut(&key).expect("whoever writes was found").rows.push(row);
+        // Now and then one of them is behind by this row.
         let is_quick = |node: &&NodeId| !(row + node.0).is_multiple_of(3);
         let quick: BTreeSet<NodeId> = here.iter().filter(is_quick).copied().collect();
         quick.iter().for_each(|node| {

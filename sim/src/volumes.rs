@@ -78,6 +78,14 @@ impl Volumes {
         })
     }
 
+    pub fn epoch_of_copy(&self, me: NodeId, volume: ResourceId) -> Option<Epoch> {
+        self.things().copies.get(&(me, volume)).map(|copy| copy.epoch)
+    }
+
+    pub fn epoch_of_head(&self, me: NodeId, volume: ResourceId) -> Option<Epoch> {
+        self.things().heads.get(&(me, volume)).map(|head| head.epoch)
+    }
+
     pub fn plug(&self, add: &AddDisk) {
         self.things().disks.entry((add.node, add.disk)).or_insert_with(|| add.seen.clone());
     }

@@ -195,6 +195,24 @@ impl World {
         Some(vm)
     }
 
+    /// As the real drivers: an old order removes nothing that is newer. A node gives such orders while it reads its log again.
+    fn fence(&self, op: &Op) -> Result<(), DriverError> {
+        let Op::RemoveUnit { unit, epoch } = op else { return Ok(()) };
+        let (me, volumes, databases) = self.volumes();
+        let here = match *unit {
+            Unit::Replica(volume) => volumes.epoch_of_copy(*me, volume),
+            Unit::Head(volume) => volumes.epoch_of_head(*me, volume),
+            Unit::Member(database) => databases.epoch_of_member(*me, database),
+            Unit::Vm(_) => None,
+        };
+        match here.filter(|here| here > epoch) {
+            Some(here) => {
+                Err(DriverError::Fenced { doing: format!("removing {unit}"), got: epoch.0, granted: here.0 })
+            }
+            None => Ok(()),
+        }
+    }
+
     fn on_image(&self, op: &Op) -> Vec<Fact> {
         let mut things = self.things();
         match op {
@@ -228,6 +246,7 @@ impl Driver for SimDriver {
         if fails_before {
             return Err(failed());
         }
+        self.world.fence(op)?;
         let facts = match op.subject() {
             OpSubject::Unit(Unit::Vm(_)) => self.hypervisor.carry_out(op).await?,
             OpSubject::Unit(Unit::Replica(_) | Unit::Head(_)) | OpSubject::Disk(_) => {

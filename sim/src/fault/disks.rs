@@ -10,7 +10,9 @@ impl Faulter {
     /// What its disk holds now comes back later.
     pub(super) fn back_up(&mut self, city: &City, at: usize, until_us: u64) {
         let host = &city.hosts[at];
-        if host.is_running() && !host.disk.is_dead() && !host.is_copy && !self.backups.contains_key(&at) {
+        // Nobody would repair damage that comes back with the copy.
+        let is_whole = !host.disk.is_dead() && host.rot.is_none();
+        if host.is_running() && is_whole && !host.is_copy && !self.backups.contains_key(&at) {
             self.backups.insert(at, host.disk.fork(Loss::Nothing));
             self.ends.push((until_us, End::PutBack(at)));
         }

@@ -48,6 +48,7 @@ const NIGHTLY: &[TestStep] = &[
     ("doctests", doc_tests),
     ("residency", residency),
     ("two-cities", two_cities),
+    ("seeds", seeds),
     ("fuzz", || fuzz::fuzz(FUZZ_SECONDS).map(|()| ONE_PASSED)),
     ("guest", || crate::guest::check().map(|()| ONE_PASSED)),
     ("debian", || crate::debian::first_day().map(|()| ONE_PASSED)),
@@ -212,11 +213,28 @@ fn residency() -> Result<Counts> {
 }
 
 fn two_cities() -> Result<Counts> {
+    simulate(&["--two-cities", "--seeds", "0..200"])
+}
+
+/// Among them are seeds that once failed, and take too long without optimisation:
+/// - 800336, 800396, 801384: the simulator put back a copy of a disk that it had damaged.
+/// - 800617, and 40 with databases: a simulated driver obeyed an old order to remove a head.
+/// - 800876: a primary without replicas went on waiting for one when it was to be alone.
+/// - 801447: a start left the log without its seal, and a damaged entry was cut as a torn one.
+/// - 801507, 802812: a reboot took a resized VM from a node that was down.
+/// - 802407: a backup was listed as held by a node that is not in the city.
+/// - 9, 15 and 146 with databases: a simulated replica was said to be further than it was.
+fn seeds() -> Result<Counts> {
+    simulate(&["--seeds", "800000..803000"])?;
+    simulate(&["--databases", "--seeds", "0..200"])
+}
+
+fn simulate(words: &[&str]) -> Result<Counts> {
     let mut command = cargo(&["run", "--locked", "--profile", "sim", "--package", "scp-sim", "--"]);
-    let status = command.args(["--two-cities", "--seeds", "0..200"]).status();
+    let status = command.args(words).status();
     match status.context("the simulator cannot be started")?.success() {
         true => Ok(ONE_PASSED),
-        false => bail!("two cities broke a promise; the seeds are named above"),
+        false => bail!("a simulated city broke a promise; the seeds are named above"),
     }
 }
 

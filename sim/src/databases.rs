@@ -10,8 +10,8 @@ use std::{
 };
 
 use scp_model::{
-    Fact, NodeId, Op, ResourceId, Timestamp, Unit,
-    database::{Backup, Engine, Position},
+    Epoch, Fact, NodeId, Op, ResourceId, Timestamp, Unit,
+    database::{Backup, DatabaseStatus, Engine, Position},
     fact::{MemberFact, MemberRun},
     followers::{Asked, Followers, Look, News, Wanted},
     op::{EnsureMember, Role},
@@ -53,6 +53,28 @@ impl Databases {
     /// A promise that was broken, if one was.
     pub fn broken(&self) -> Option<String> {
         self.things().broken.clone()
+    }
+
+    /// The next primary is one of the confirmed members, so one of them has every acknowledged row. Those that are confirmed
+    /// together with the choice of a primary all have.
+    pub fn misjudged(&self, database: ResourceId, status: &DatabaseStatus) -> Option<String> {
+        let things = self.things();
+        // Who has it has those before it.
+        let last = things.acknowledged.get(&database)?.last()?;
+        let member = |node: NodeId| things.members.get(&(node, database));
+        let lacks = |node: &NodeId| member(*node).is_none_or(|it| it.rows.binary_search(last).is_err());
+        let laggard = status.confirmed().find(lacks)?;
+        if status.primary.and_then(member).is_some_and(|chosen| !chosen.is_primary) {
+            return Some(format!(
+                "a member is confirmed without row {last}: database {database} on {laggard}"
+            ));
+        }
+        let all_lack = status.confirmed().all(|node| lacks(&node));
+        all_lack.then(|| format!("no confirmed member has acknowledged row {last} of database {database}"))
+    }
+
+    pub fn epoch_of_member(&self, me: NodeId, database: ResourceId) -> Option<Epoch> {
+        self.things().members.get(&(me, database)).map(|member| member.order.epoch)
     }
 
     /// Engines end; what is on disks stays.
@@ -169,10 +191,13 @@ impl Things {
     fn write(&mut self, key: (NodeId, ResourceId), wanted: &Wanted<'_>) -> MemberRun {
         self.rows += 1;
         let row = self.rows;
-        self.members.get_mut(&key).expect("whoever writes was found").rows.push(row);
         let connected = |node: &&NodeId| self.is_following(key, (**node, key.1));
         let here: BTreeSet<NodeId> = wanted.others.iter().filter(connected).copied().collect();
-        // Now and then one of them is behind for a moment.
+        for node in &here {
+            self.follow(key, (*node, key.1));
+        }
+        self.members.get_mut(&key).expect("whoever writes was found").rows.push(row);
+        // Now and then one of them is behind by this row.
         let is_quick = |node: &&NodeId| !(row + node.0).is_multiple_of(3);
         let quick: BTreeSet<NodeId> = here.iter().filter(is_quick).copied().collect();
         quick.iter().for_each(|node| {

@@ -374,6 +374,27 @@ impl World {
         self.core.order(&self.city);
     }
 
+    /// One of the copies, which are all level, stays away. The guest is answered as soon as the city calls it stale.
+    fn go_on_without_one(&mut self) {
+        self.break_link(true);
+        self.act();
+        for _ in 0..8 {
+            self.ask();
+            self.act();
+        }
+        for _ in 0..1_000 {
+            if self.asked.is_empty() {
+                return;
+            }
+            match self.draw(4) {
+                0 => self.tell_city(),
+                _ => self.carry_out_one(),
+            }
+            self.act();
+        }
+        self.ensure(false, || "a guest waits for a copy that is away, though another has everything".into());
+    }
+
     /// Without faults everything is answered, and all replicas become equal.
     fn calm_down(&mut self) {
         for _ in 0..20_000 {
@@ -425,6 +446,8 @@ pub fn play(seed: u64) -> Result<u64, Violation> {
             }
         }
         world.calm_down();
+        world.go_on_without_one();
+        world.calm_down();
         if let Some(why) = world.broken.take() {
             return Err(Violation(format!("a volume's head, world {number}, in the end: {why}")));
         }
@@ -441,5 +464,13 @@ mod tests {
     fn no_acknowledged_write_is_lost_and_nobody_reads_what_is_gone_later() {
         let answers: u64 = (0..100).map(|seed| play(seed).expect("every promise is kept")).sum();
         assert!(answers > 20_000, "only {answers} requests were answered");
+    }
+
+    /// Its last flush overtook a write that had been answered without it.
+    #[test]
+    fn a_copy_is_level_only_when_it_has_flushed_all_that_was_answered() {
+        for seed in [800_601, 800_687, 800_925, 801_542] {
+            play(seed).expect("every promise is kept");
+        }
     }
 }

@@ -77,7 +77,6 @@ pub fn node(name: &str) -> v1::Node {
         free: resources,
         vms: 2,
         database_members: 0,
-        vms_leaving: 0,
         database_primaries: 0,
         engines: vec!["postgres 15.14".into()],
         disks: vec![],

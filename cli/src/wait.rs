@@ -176,7 +176,8 @@ pub async fn drained(app: &App, client: &Client, id: &str) -> Result<v1::Node> {
         let node = client.get_node(id).await?;
         let count = |number, what| crate::output::count(to_usize(number), what);
         let (vms, primaries) = (node.vms, node.database_primaries);
-        if vms == 0 && has_guests_shutting_down(&node) {
+        // A server of commit 18c50fd does not count a guest that is still ending, but its processors.
+        if vms == 0 && node.database_members == 0 && node.allocated.vcpus > 0 {
             return Ok(Err(format!("{} still has guests that are shutting down", node.name)));
         }
         let what = format!(
@@ -188,12 +189,6 @@ pub async fn drained(app: &App, client: &Client, id: &str) -> Result<v1::Node> {
         Ok((vms == 0 && primaries == 0).then_some(node).ok_or(what))
     })
     .await
-}
-
-fn has_guests_shutting_down(node: &v1::Node) -> bool {
-    // A server of commit 18c50fd does not count them, but their processors.
-    let has_processors_in_use = node.vms == 0 && node.database_members == 0 && node.allocated.vcpus > 0;
-    node.phase != v1::NodePhase::Down && (node.vms_leaving > 0 || has_processors_in_use)
 }
 
 /// Names the guests that the last drain of a node had to switch off.
@@ -221,9 +216,6 @@ pub async fn warn_of_forced_stops(app: &App, client: &Client, node: &str) -> Res
 pub async fn emptied(app: &App, client: &Client, (name, staying): (&str, u64)) -> Result<()> {
     until(app, name, "scpctl vm list --all-projects shows what is still there", async || {
         let node = client.get_node(name).await?;
-        if has_guests_shutting_down(&node) {
-            return Ok(Err("guests are shutting down".into()));
-        }
         let vms = crate::output::count(to_usize(node.vms.saturating_sub(staying)), "VM");
         let primaries = crate::output::count(to_usize(node.database_primaries), "primary of a database");
         let what = format!("{vms} and {primaries} still to move");

@@ -81,9 +81,6 @@ pub struct Node {
     pub free: Resources,
     /// Number of VMs placed here.
     pub vms: u64,
-    /// Number of VMs that are not placed here any more, and have still to end here.
-    #[serde(default)]
-    pub vms_leaving: u64,
     /// Number of members of databases that are placed here.
     #[serde(default)]
     pub database_members: u64,

@@ -3,7 +3,7 @@
 use scp_model::Subject;
 use scp_model::node::{Compute, Liveness, Node};
 use scp_model::tenancy::JoinToken;
-use scp_model::{Resources, Unit, database::DatabaseStatus};
+use scp_model::{Resources, database::DatabaseStatus};
 use scp_state::State;
 
 use super::{Names, added_disk, labels_of, overcommit, resources};
@@ -101,7 +101,6 @@ pub(crate) fn node(state: &State, agreement: &Agreement, node: &Node, said: Opti
         allocated: resources(state.derived.allocated.get(&node.id).copied().unwrap_or_default()),
         free: resources(state.free(node)),
         vms: state.vms_on(node.id).count() as u64,
-        vms_leaving: state.evictions_on(node.id).filter(|it| matches!(it.unit, Unit::Vm(_))).count() as u64,
         engines: engines(state, node),
         database_members: members(&|database| database.members.contains_key(&node.id)),
         database_primaries: members(&|it| {

@@ -75,7 +75,7 @@ pub async fn devices(paths: &Paths) -> Result<Vec<Device>, String> {
     Ok(devices)
 }
 
-/// Whole disks, and arrays of disks: each once, though `lsblk` shows an array below each of its disks.
+/// Whole disks, arrays and logical volumes: each once, though `lsblk` shows an array below each of its disks.
 fn blocks_in(said: &str) -> Result<Vec<Block>, String> {
     fn gather(blocks: Vec<Block>, all: &mut Vec<Block>) {
         for block in blocks {
@@ -94,8 +94,9 @@ fn blocks_in(said: &str) -> Result<Vec<Block>, String> {
 
 impl Block {
     fn is_disk(&self) -> bool {
-        let is_whole =
-            matches!(self.kind.as_str(), "disk" | "loop" | "mpath") || self.kind.starts_with("raid");
+        let is_whole = matches!(self.kind.as_str(), "disk" | "loop" | "mpath")
+            || self.kind.starts_with("raid")
+            || self.kind == "lvm" && logical_volume(Path::new(&self.name)).is_some();
         // Drives without a medium, and memory that is used as a disk.
         is_whole && self.size > 0 && !self.name.starts_with("/dev/zram") && !self.name.starts_with("/dev/ram")
     }
@@ -114,7 +115,14 @@ impl Block {
         let disks = paths.disks();
         let own = mounted.iter().find_map(|at| Path::new(at).strip_prefix(&disks).ok());
         if let Some(id) = own.and_then(|own| own.iter().next()?.to_str()?.parse::<DiskId>().ok()) {
-            return Some(DeviceUse::Volumes(id));
+            let holder = self
+                .children
+                .iter()
+                .find(|child| child.all_mountpoints().iter().any(|at| Path::new(at).starts_with(&disks)));
+            return Some(holder.map_or(DeviceUse::Volumes(id), |holder| DeviceUse::Other {
+                what: format!("is used by {}, which holds volumes", holder.name),
+                empty_with: None,
+            }));
         }
         let other =
             |what: String, empty_with: String| Some(DeviceUse::Other { what, empty_with: Some(empty_with) });
@@ -178,8 +186,24 @@ fn use_by_signature(path: &str, said: &str) -> Result<Option<DeviceUse>, String>
     Ok(Some(DeviceUse::Other { what, empty_with: Some(empty_with) }))
 }
 
-/// What a device is called whatever else is in the server: by maker, model and serial number.
+/// `/dev/GROUP/VOLUME` for `/dev/mapper/GROUP-VOLUME`, where dashes in either name are doubled.
+fn name_in_lvm(path: &Path) -> Option<String> {
+    let mapped = path.strip_prefix("/dev/mapper").ok()?.to_str()?;
+    let parts: Vec<String> = mapped.split("--").map(|part| part.replace('-', "/")).collect();
+    Some(format!("/dev/{}", parts.join("-")))
+}
+
+/// What LVM calls it, if it is a volume for use. Thin pools and the halves of mirrors have no such link.
+fn logical_volume(path: &Path) -> Option<String> {
+    let device = std::fs::canonicalize(path).ok()?;
+    name_in_lvm(path).filter(|link| std::fs::canonicalize(link).is_ok_and(|to| to == device))
+}
+
+/// What a device is called whatever else is in the server: by maker, model and serial number, or as LVM does.
 pub(super) fn lasting_name(path: &Path) -> String {
+    if let Some(name) = logical_volume(path) {
+        return name;
+    }
     let entries = std::fs::read_dir(BY_ID).into_iter().flatten().flatten();
     let leads_there =
         |link: &std::fs::DirEntry| std::fs::canonicalize(link.path()).is_ok_and(|to| to == path);
@@ -201,4 +225,17 @@ pub(super) fn is_called(device: &Device, word: &str) -> bool {
     device.name == word
         || device.path == word
         || std::fs::canonicalize(path).is_ok_and(|path| path == Path::new(&device.path))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_logical_volume_is_called_as_lvm_calls_it() {
+        let name = |path| name_in_lvm(Path::new(path));
+        assert_eq!(name("/dev/mapper/spare-volumes").as_deref(), Some("/dev/spare/volumes"));
+        assert_eq!(name("/dev/mapper/n1--vg-for--vms").as_deref(), Some("/dev/n1-vg/for-vms"));
+        assert_eq!(name("/dev/sdb"), None);
+    }
 }

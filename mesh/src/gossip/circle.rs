@@ -54,13 +54,17 @@ impl Drop for Membership {
 
 impl Membership {
     pub(super) async fn begin(task: &Task, circle: Circle, partners: &[NodeId]) -> Option<Self> {
+        // chitchat begins no exchange while it knows of nobody, and takes no seeds later. Any seed will do for one who begins
+        // alone: with whom an exchange is, is not chitchat's choice.
+        let anybody = [NodeId(!task.us.0)];
+        let seeds = if partners.iter().all(|node| *node == task.us) { &anybody } else { partners };
         let config = ChitchatConfig {
             // The address tells who it is, and every message names every member.
             chitchat_id: ChitchatId::new("", task.config.incarnation, address_of(task.us)),
             cluster_id: format!("{}/{circle}", task.config.city),
             gossip_interval: GOSSIP_INTERVAL,
             listen_addr: address_of(task.us),
-            seed_nodes: partners.iter().map(|node| address_of(*node).to_string()).collect(),
+            seed_nodes: seeds.iter().map(|node| address_of(*node).to_string()).collect(),
             failure_detector_config: FailureDetectorConfig {
                 dead_node_grace_period: DEAD_GRACE,
                 initial_interval: GOSSIP_INTERVAL,

@@ -79,6 +79,23 @@ async fn a_restarted_node_is_seen_with_its_new_facts() {
     seen(&first, "the second life", |view| fact(view, ids[1], "load") == Some("new")).await;
 }
 
+/// The first node of a city, and one that joins and gossips before it has read who else there is.
+#[tokio::test(start_paused = true)]
+async fn two_that_each_began_alone_hear_each_other() {
+    let network = MemoryNetwork::new();
+    let ids = [NodeId(1), NodeId(2)];
+    let rosters = [roster([ids[0]]), roster([])].map(watch::Sender::new);
+    let start =
+        |at: usize| Gossip::start(config(1), network.join(ids[at], Echo::new()), rosters[at].subscribe());
+    let (first, second) = (start(0), start(1));
+    second.set_gauge("load", "1").expect("a good fact");
+    tokio::time::sleep(PATIENCE).await;
+    for members in &rosters {
+        members.send_replace(roster(ids));
+    }
+    seen(&first, "the newcomer is heard", |view| fact(view, ids[1], "load") == Some("1")).await;
+}
+
 #[tokio::test(start_paused = true)]
 async fn a_city_of_several_cells_is_seen_whole_by_its_voters() {
     let network = MemoryNetwork::new();

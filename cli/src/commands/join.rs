@@ -40,6 +40,8 @@ pub struct Args {
 }
 
 const POLL: Duration = Duration::from_millis(200);
+/// An answer takes a round trip to the leader, on a link that is busy with the images that a new node fetches.
+const ANSWER_TIMEOUT: Duration = Duration::from_secs(5);
 /// A node that has all the state but is not known to the group by then follows the log as a subscriber.
 const ROLE_TIMEOUT: Duration = Duration::from_secs(10);
 
@@ -95,7 +97,7 @@ pub fn mesh_address(text: &str) -> String {
 /// Until this node answers a linearizable read (it has every write acknowledged before) and the city
 /// counts it as up.
 async fn caught_up(app: &App, joined: &LocalJoined) -> Result<()> {
-    let client = Client::unix(app.socket())?.with_deadline(POLL);
+    let client = Client::unix(app.socket())?.with_deadline(ANSWER_TIMEOUT);
     let spinner = app.spinner(format!("{} catches up with {}", joined.node_name, joined.city));
     let begun = Instant::now();
     let deadline = begun + Duration::from_secs(app.global.timeout);

@@ -1,9 +1,14 @@
 //! Disks of servers that hold volumes.
 
+use std::time::Duration;
+
 use reqwest::Method;
 
 use super::{Client, Result, send::Call};
 use crate::v1::{Device, Disk, DiskAdd, List};
+
+/// Longer than one node waits for another to format a disk.
+const FORMAT_TIMEOUT: Duration = Duration::from_secs(40);
 
 impl Client {
     /// All disks that hold volumes.
@@ -18,7 +23,10 @@ impl Client {
 
     /// Formats an unused disk, and has volumes on it.
     pub async fn add_disk(&self, node: &str, request: &DiskAdd) -> Result<Disk> {
-        self.json(Call::new(Method::POST, &["v1", "nodes", node, "disks"]).body(request)).await
+        let path = ["v1", "nodes", node, "disks"];
+        let mut call = Call::new(Method::POST, &path).body(request);
+        call.attempt_timeout = FORMAT_TIMEOUT;
+        self.json(call).await
     }
 
     /// Has a disk emptied, and let go of.

@@ -6,7 +6,7 @@
 //! systemd runs this machine ── systemctl start scpd ─┐
 //! otherwise ── scpd beside scpctl (or in PATH),      ├─ wait for the socket ─▶ done
 //!              detached, output to DATA_DIR/scpd.log ┘          │
-//!                                    it ended, or 30 s went by ─▶ an error with its last words
+//!                                    it ended, or 90 s went by ─▶ an error with its last words
 //! ```
 
 use std::{
@@ -22,15 +22,18 @@ use scp_client::local::LocalStatus;
 
 use crate::{
     error::{CliError, Exit, Result},
+    flags,
     local::Local,
     output::Out,
 };
 
 /// Where `scpd` keeps its data, unless configured otherwise.
 pub const DATA_DIR: &str = "/var/lib/scp";
-/// A node with a long log to replay needs a while before it listens.
-const START_TIMEOUT: Duration = Duration::from_secs(30);
+/// A node with a long log to replay needs a while before it listens, and so does a slow server that tries out its
+/// virtualisation. As long as systemd waits for a service.
+const START_TIMEOUT: Duration = Duration::from_secs(90);
 const POLL: Duration = Duration::from_millis(50);
+const SEE_WHY: &str = "see why: journalctl -u scpd -n 50";
 /// How much of a dead daemon's log is worth repeating.
 const LAST_WORDS_LINES: usize = 5;
 
@@ -109,11 +112,9 @@ impl Daemon {
         else {
             return Ok(());
         };
-        let flags: Vec<String> = options
-            .iter()
-            .filter_map(|(option, (asked, _))| Some(format!("{option} {}", asked.as_ref()?)))
-            .collect();
-        let is = if is.is_empty() { "without one" } else { is };
+        let wanted: Vec<(&str, &str)> =
+            options.iter().filter_map(|(option, (asked, _))| Some((*option, asked.as_deref()?))).collect();
+        let is = if is.is_empty() { "none" } else { is };
         Err(CliError::new(
             Exit::Refused,
             "already_running",
@@ -123,7 +124,7 @@ impl Daemon {
         .remedy(match is_run_by_systemd() {
             true => format!(
                 "start it anew with what it is to have, then repeat this command: {}",
-                start_with(&flags.join(" "))
+                flags::restart_with(&wanted)
             ),
             false => "stop it, then repeat this command, which starts it".into(),
         }))
@@ -162,7 +163,8 @@ impl Daemon {
                 Err(error) if error.exit == Exit::Unavailable => {
                     if tokio::time::Instant::now() >= deadline {
                         let seconds = START_TIMEOUT.as_secs();
-                        return Err(error.because(format!("it was started {seconds} s ago")));
+                        let error = error.because(format!("it was started {seconds} s ago"));
+                        return Err(if is_run_by_systemd() { error.remedy(SEE_WHY) } else { error });
                     }
                 }
                 Err(error) => return Err(error),
@@ -192,15 +194,10 @@ pub fn say_address(out: Out, running: &LocalStatus) {
     out.talk(format!("Other servers reach this one at {address}."));
     let Some(other) = running.other_addresses.first() else { return };
     let how = match is_run_by_systemd() {
-        true => start_with(&format!("--listen {other}")),
+        true => flags::restart_with(&[("--listen", other)]),
         false => format!("stop scpd, and repeat this command with --listen {other}"),
     };
     out.talk(format!("It also has {}. To take another one: {how}", running.other_addresses.join(", ")));
-}
-
-/// For a server with systemd.
-fn start_with(flags: &str) -> String {
-    format!("echo 'SCPD_FLAGS={flags}' > /etc/default/scpd && systemctl restart scpd")
 }
 
 fn is_run_by_systemd() -> bool {
@@ -213,7 +210,7 @@ fn start_unit() -> Result<()> {
         Ok(output) if output.status.success() => Ok(()),
         Ok(output) => Err(CliError::failed("systemctl could not start scpd")
             .because(String::from_utf8_lossy(&output.stderr).trim())
-            .remedy("see why: journalctl -u scpd -n 50")),
+            .remedy(SEE_WHY)),
         Err(error) => Err(CliError::failed(format!("systemctl cannot be run: {error}"))),
     }
 }

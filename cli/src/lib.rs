@@ -22,6 +22,7 @@ mod daemon;
 pub mod error;
 mod everywhere;
 mod files;
+mod flags;
 mod habits;
 mod local;
 mod moment;

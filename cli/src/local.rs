@@ -23,6 +23,8 @@ impl Local {
     pub fn new(socket: &Path) -> Result<Self> {
         let http = reqwest::Client::builder()
             .unix_socket(socket)
+            // It speaks no TLS, and would fail on a server that has no authorities installed.
+            .tls_certs_only([])
             .connect_timeout(CONNECT_TIMEOUT)
             .no_proxy()
             .build()

@@ -265,6 +265,16 @@ fn without_scpd_the_exact_command_is_told() {
     }
 }
 
+#[test]
+fn a_server_without_certificate_authorities_begins_a_city() {
+    let place = Place::new();
+    Arc::new(Scpd::default()).serve(&place);
+    let mut command = beside(&place, "exit 1");
+    command.env("SSL_CERT_FILE", "/dev/null").env("SSL_CERT_DIR", place.dir.path().join("none"));
+    let told = command.output().unwrap();
+    assert!(told.status.success(), "{told:#?}");
+}
+
 /// Where systemd runs the machine, it is asked to start scpd, and these stand-ins are not.
 fn has_systemd() -> bool {
     std::path::Path::new("/run/systemd/system").exists()

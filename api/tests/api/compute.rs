@@ -1,6 +1,7 @@
 //! Nodes, join tokens, keypairs, flavors, images, VMs: each route once, as it should go.
 
 use axum::http::Method;
+use scp_model::{Actor, Command, command::EvacuateVm};
 use serde_json::json;
 use uuid::Uuid;
 
@@ -23,6 +24,19 @@ async fn a_node_with_the_only_copy_of_an_image_is_not_to_be_drained() {
         problem["remedy"].as_str().expect("a remedy").contains("scpctl node drain n1 --wait"),
         "{problem}"
     );
+}
+
+#[tokio::test]
+async fn a_drained_node_is_not_empty_while_a_guest_shuts_down() {
+    let city = City::new().await;
+    let vm = city.vm("web").await;
+    city.place(&vm);
+    city.by("operator", Method::POST, "/v1/nodes/n1/drain").send().await.ok();
+    let vm = vm.parse().expect("an id");
+    let epoch = city.cluster.snapshot().vms[&vm].placement.expect("it was placed").epoch;
+    let evacuate = Command::EvacuateVm(EvacuateVm { vm, epoch });
+    city.cluster.apply_as(Actor::Leader(city.cluster.node), evacuate).result.expect("its node drains");
+    assert_eq!(city.get("operator", "/v1/nodes/n1").await.ok()["vms"], 1);
 }
 
 #[tokio::test]

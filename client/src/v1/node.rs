@@ -79,7 +79,7 @@ pub struct Node {
     pub offered: Resources,
     pub allocated: Resources,
     pub free: Resources,
-    /// Number of VMs placed here.
+    /// Number of VMs placed here; during a drain also those that still shut down.
     pub vms: u64,
     /// Number of members of databases that are placed here.
     #[serde(default)]

@@ -100,7 +100,7 @@ pub(crate) fn node(state: &State, agreement: &Agreement, node: &Node, said: Opti
         offered: resources(state.offered(node)),
         allocated: resources(state.derived.allocated.get(&node.id).copied().unwrap_or_default()),
         free: resources(state.free(node)),
-        vms: state.vms_on(node.id).count() as u64,
+        vms: vms(state, node),
         engines: engines(state, node),
         database_members: members(&|database| database.members.contains_key(&node.id)),
         database_primaries: members(&|database| database.primary == Some(node.id)),
@@ -118,6 +118,13 @@ pub(crate) fn node(state: &State, agreement: &Agreement, node: &Node, said: Opti
         joined_at: node.joined_at.into(),
         live: said.map(live),
     }
+}
+
+/// A drain is not over while a guest that is to move still shuts down: whoever waits for it switches the server off next.
+fn vms(state: &State, node: &Node) -> u64 {
+    let is_awaited = node.draining && node.is_up();
+    let leaving = state.evictions_on(node.id).filter(|eviction| is_awaited && eviction.vm().is_some());
+    (state.vms_on(node.id).count() + leaving.count()) as u64
 }
 
 pub(crate) fn join_token(token: &JoinToken) -> v1::JoinToken {

@@ -103,6 +103,11 @@ impl Console {
     /// Starts the guest anew, and logs in again.
     pub fn restart(&mut self) -> Result<()> {
         self.type_line("systemctl reboot")?;
+        self.log_in_after_boot()
+    }
+
+    /// Waits for a guest that starts, and logs in as root.
+    pub fn log_in_after_boot(&mut self) -> Result<()> {
         self.expect(BOOT_WITHIN, &["login:"])?;
         self.type_line("root")?;
         self.expect(ANSWER_WITHIN, &["# "]).map(drop)

@@ -45,6 +45,10 @@ pub fn build(is_quick: bool) -> Result<[PathBuf; 2]> {
     fs::write(source.join("debian/changelog"), changelog).context("the changelog cannot be written")?;
     progress!("packing {version}");
     let mut pack = Command::new("dpkg-buildpackage");
+    if is_quick {
+        // Larger than by xz, and much sooner packed and unpacked.
+        pack.env("DPKG_DEB_COMPRESSOR_TYPE", "zstd");
+    }
     cargo::run(pack.args(["--build=binary", "--no-sign"]).current_dir(&source))?;
     Ok(["scpctl", "scpd"].map(|name| dir.join(format!("{name}_{version}_amd64.deb"))))
 }

@@ -34,6 +34,11 @@ pub fn binaries() -> Result<Binaries> {
     cargo::binaries_in(&dir)
 }
 
+/// A text file of the release.
+pub fn read(path: &str) -> Result<String> {
+    scp_servers::output(git().arg("show").arg(format!("{COMMIT}:{path}")))
+}
+
 fn git() -> Command {
     let mut git = Command::new("git");
     git.arg("-C").arg(cargo::root());

@@ -13,10 +13,12 @@ use scp_servers::{output, run};
 use crate::{guest, progress};
 
 /// Of Debian's, beside what our packages need: what every server has.
-const BASE: &str =
-    "systemd-sysv,linux-image-amd64,apparmor,dbus,udev,iproute2,procps,initramfs-tools,libnss-myhostname";
+const BASE: &str = "systemd-sysv,linux-image-amd64,apparmor,dbus,udev,iproute2,iputils-ping,lvm2,procps,initramfs-tools,libnss-myhostname";
 /// Installed on the day itself: Debian starts it where nobody prevents that.
 const ON_THE_DAY: &str = "postgresql";
+/// What that needs in turn is there already: it takes minutes to install under emulation.
+const BENEATH: &str =
+    "libjson-perl,libjson-xs-perl,libllvm14,libxslt1.1,locales,ssl-cert,sysstat,ucf,xz-utils";
 const DISK: &str = "12G";
 /// How its directory's name begins.
 const NAMED: &str = "debian-disk-";
@@ -85,7 +87,7 @@ pub fn machine(debs: &[PathBuf]) -> Result<Machine> {
         "--skip=cleanup/apt",
         "--format=directory",
     ]);
-    install.args([format!("--include={BASE}"), format!("--include={needed}")]).args(copied);
+    install.args([format!("--include={BASE},{BENEATH}"), format!("--include={needed}")]).args(copied);
     install.args([
         // As on every server: what packages recommend is installed, too.
         "--customize-hook=rm -f \"$1/etc/apt/apt.conf.d/99mmdebstrap\"",

@@ -1,0 +1,85 @@
+//! What is done in the city: a second server, a disk, a VM with an address, and restarts under it.
+
+use anyhow::{Context, Result};
+
+use super::server::{Server, WITHIN_S};
+
+const GATEWAY: &str = "203.0.113.9";
+/// The only one that the range has beside the gateway.
+const FLOATING: &str = "203.0.113.10";
+/// With a dash, which the kernel's name for it doubles.
+const LOGICAL_VOLUME: &str = "/dev/spare/for-vms";
+
+/// Waits until a guest is up for that time. Before, it would not hear the power button either.
+pub fn has_started(server: &mut Server, vm: &str, times: u8) -> Result<()> {
+    server.until(&format!("scpctl vm log {vm} | grep 'start number {times}'")).map(drop)
+}
+
+/// Stopped and started, it has a volume with what it wrote before.
+pub fn vm_of_the_release_keeps_its_disk(n1: &mut Server) -> Result<()> {
+    n1.type_in("scpctl vm stop old --wait && scpctl vm start old")?;
+    has_started(n1, "old", 2)?;
+    n1.shows("scpctl volume list", "old").map(drop)
+}
+
+pub fn join(n1: &mut Server, n2: &mut Server) -> Result<()> {
+    let said = n1.type_in("scpctl token create")?;
+    let join = said.lines().find_map(|line| line.get(line.find("scpctl join ")?..));
+    let join = join.with_context(|| format!("no command is named: {said}"))?;
+    n2.type_in(&format!("{join} --zone cellar --timeout {WITHIN_S}"))?;
+    n1.until("scpctl node list | grep 'n2 .* up .* ago'").map(drop)
+}
+
+/// Of all that LVM has on `n1`, only a volume is taken.
+pub fn add_logical_volume(n1: &mut Server, n2: &mut Server) -> Result<()> {
+    n1.type_in("vgcreate spare /dev/vdc && lvcreate --name for-vms --size 12G spare")?;
+    n1.type_in("lvcreate --thinpool pool --size 12G spare")?;
+    n2.refuses("scpctl storage add n1 /dev/vdc --yes", "belongs to LVM")?;
+    n1.type_in(&format!("scpctl storage add n1 {LOGICAL_VOLUME} --yes"))?;
+    n1.shows("scpctl storage add n1", "no unused disk")?;
+    n1.refuses("scpctl storage add n1 /dev/vdc --yes", "which holds volumes").map(drop)
+}
+
+/// `old` has left `n1` before that goes, and `n1` returns with its disk and takes VMs again.
+pub fn restart_node(n1: &mut Server, n2: &mut Server) -> Result<()> {
+    n2.shows(&format!("scpctl node restart n1 --yes --timeout {WITHIN_S}"), "n1 is back")?;
+    n1.console.log_in_after_boot()?;
+    n1.shows("journalctl --boot -1 --unit libvirt-guests", "no running guests")?;
+    n2.until("scpctl node list | grep 'n1 .* up'")?;
+    n1.until(&format!("findmnt {LOGICAL_VOLUME}"))?;
+    has_started(n2, "old", 3)?;
+    n2.shows("virsh list", "running")?;
+    n2.type_in("scpctl vm delete old --wait").map(drop)
+}
+
+/// `web`, of the image and the flavor that the release stored: on `n2`, with a copy of its disk on the logical volume of `n1`.
+pub fn create_vm(n1: &mut Server, n2: &mut Server) -> Result<()> {
+    let range = format!("--range 203.0.113.8/30 --gateway {GATEWAY} --exclude {GATEWAY}");
+    n2.type_in(&format!("scpctl external-network create public {range}"))?;
+    let vm = "web --image guest --flavor mini --zone cellar --user-data /mnt/count-starts";
+    n2.type_in(&format!("scpctl vm create {vm} --public --allow icmp --wait --timeout {WITHIN_S}"))?;
+    has_started(n2, "web", 1)?;
+    n1.until("ls /var/lib/scp/disks/*/mount/copies/*")?;
+    web_answers(n2, n1)
+}
+
+/// systemd shuts `web` down with `n2`. Taken for its owner's wish, that would leave it off.
+pub fn reboot(n1: &mut Server, n2: &mut Server) -> Result<()> {
+    n2.console.restart()?;
+    n2.type_in("journalctl --boot -1 --unit libvirt-guests | grep 'Shutdown of guest .* complete'")?;
+    has_started(n2, "web", 2)?;
+    n2.until("scpctl vm list | grep 'web.*running'")?;
+    web_answers(n2, n1)
+}
+
+/// It runs on `host`, confined, and answers the gateway: a namespace of the other server, with a card of its own on the cable.
+fn web_answers(host: &mut Server, other: &mut Server) -> Result<()> {
+    host.type_in("virsh dominfo $(virsh list --name) | grep 'Security label: *libvirt-.*enforcing'")?;
+    host.type_in("test -d /sys/module/br_netfilter")?;
+    other.type_in("ip netns add street && ip link add card link eth0 netns street address 52:54:00:00:00:09 type macvlan")?;
+    other.type_in(&format!(
+        "ip -n street address add {GATEWAY}/30 dev card && ip -n street link set card up"
+    ))?;
+    other.until(&format!("ip netns exec street ping -c 1 {FLOATING}"))?;
+    other.type_in("ip netns delete street").map(drop)
+}

@@ -1,0 +1,83 @@
+//! What is done to one server: installing, upgrading and purging, as `docs/operating` tells it.
+
+use anyhow::{Context, Result};
+
+use super::{
+    city,
+    server::{Server, WITHIN_S},
+};
+
+const APT: &str = "DEBIAN_FRONTEND=noninteractive apt-get -qq";
+
+/// Today's packages, which start no server of Debian's.
+pub fn packages(server: &mut Server) -> Result<()> {
+    server.type_in(&format!("{APT} install /mnt/*.deb"))?;
+    server.type_in("! ps -C postgres,mariadbd,dnsmasq")?;
+    server.type_in("systemctl is-active scpd").map(drop)
+}
+
+/// Each option is refused while `scpd` runs without it, and holds after what the refusal says to type. Afterwards the server
+/// is in no city again.
+pub fn init_with_options(server: &mut Server) -> Result<()> {
+    const INIT: &str = "scpctl init --city trial --country PT";
+    const OPTIONS: [&str; 3] = ["--data-dir ./x", "--config x.toml", "--listen 192.0.2.99"];
+    server.type_in("ip address add 192.0.2.99/24 dev eth0 && echo 'zone = \"attic\"' > x.toml")?;
+    // The first is asked of one that `init` has systemd start.
+    server.type_in("systemctl stop scpd")?;
+    for option in OPTIONS {
+        let refusal = server.refuses(&format!("{INIT} {option}"), "scpd runs already")?;
+        let remedy = refusal.lines().find_map(|line| line.split_once("repeat this command: "));
+        server.type_in(remedy.with_context(|| format!("no command is named: {refusal}"))?.1)?;
+    }
+    server.shows(&format!("{INIT} {}", OPTIONS.join(" ")), "scpctl join 192.0.2.99")?;
+    server.shows("scpctl node list", "attic")?;
+    server.type_in("test -d /root/x/raft && test ! -e /x")?;
+    server
+        .type_in("systemctl stop scpd && rm -r x /etc/default/scpd && ip address del 192.0.2.99/24 dev eth0")
+        .map(drop)
+}
+
+/// The release, installed as its own documents say, with a city and the VM `old`.
+pub fn release_with_a_city(server: &mut Server) -> Result<()> {
+    server.type_in("cp /mnt/scpd /mnt/scpctl /usr/local/bin && cp /mnt/scpd.service /etc/systemd/system/")?;
+    server.type_in(&format!("echo 'SCPD_FLAGS=--listen {}' > /etc/default/scpd", server.address))?;
+    server.type_in("systemctl daemon-reload && systemctl enable --now scpd")?;
+    server.until("test -S /run/scp/scpd.sock")?;
+    server.type_in("scpctl init --city agueda --country PT")?;
+    server.type_in("scpctl image add /mnt/guest.qcow2 --name guest --public --wait")?;
+    server.type_in("scpctl image add /mnt/tiny.img --name tiny --public --wait")?;
+    // The servers are small ones.
+    server.type_in("scpctl flavor create mini --vcpus 1 --memory 256MiB --disk 1GiB")?;
+    server
+        .type_in(&format!("scpctl vm create old --image tiny --flavor mini --wait --timeout {WITHIN_S}"))?;
+    city::has_started(server, "old", 1)
+}
+
+/// Today's packages over the release: the flags stay, and the VM notices nothing.
+pub fn upgrade(server: &mut Server) -> Result<()> {
+    const GUEST: &str = "pgrep --full 'qemu-system.*guest='";
+    let process = server.type_in(GUEST)?;
+    server.type_in(&format!("scpctl node cordon {}", server.name))?;
+    server.shows(&format!("{APT} install --no-install-recommends /mnt/*.deb"), "installed by hand")?;
+    server.type_in("rm -f /etc/systemd/system/scpd.service /usr/local/bin/scpd /usr/local/bin/scpctl")?;
+    server.type_in("hash -r && systemctl reenable scpd && systemctl restart scpd")?;
+    server.until("scpctl events | grep level_raised")?;
+    server.shows("pgrep --list-full scpd", &format!("/usr/bin/scpd --listen {}", server.address))?;
+    server.type_in(&format!("scpctl node uncordon {}", server.name))?;
+    server.until("scpctl vm list | grep 'old.*running'")?;
+    server.shows(GUEST, &process).map(drop)
+}
+
+/// Where nobody can be asked.
+pub fn purge_keeps_vm_and_data(server: &mut Server) -> Result<()> {
+    server.shows(&format!("{APT} purge scpd"), "/var/lib/scp was not removed")?;
+    server.shows("virsh list", "running")?;
+    server.type_in("test -d /var/lib/scp/raft && test ! -e /etc/default/scpd").map(drop)
+}
+
+/// Also while a disk for volumes is mounted below the data.
+pub fn purge_removes_data_when_told(server: &mut Server) -> Result<()> {
+    server.type_in("echo 'scpd scpd/remove-data boolean true' | debconf-set-selections")?;
+    server.type_in(&format!("{APT} purge scpd"))?;
+    server.type_in("test ! -e /var/lib/scp").map(drop)
+}

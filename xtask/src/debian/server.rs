@@ -1,0 +1,125 @@
+//! Emulated servers with Debian, and typing at their consoles.
+//!
+//! Each has one network card, and the cable between the two is a unix socket: they reach nothing else. `/mnt` has what was
+//! brought along, and `/dev/vdc` is an empty disk.
+
+use std::{fs::File, path::Path, process::Command, time::Duration};
+
+use anyhow::{Context, Result, bail, ensure};
+use scp_servers::{now, pause, wait_until};
+
+use super::disk::Machine;
+use crate::{console::Console, progress};
+
+/// So many times longer than in our own small guest everything may take.
+const PATIENCE: u32 = 60;
+/// Enough for a guest to start that is emulated within an emulated server.
+pub const WITHIN_S: u64 = 1_200;
+/// Each look takes processor time from what is waited for.
+const LOOK_EVERY: Duration = Duration::from_secs(10);
+const SPARE_BYTES: u64 = 32 << 30;
+/// Without the guards against speculation, which cost an emulated processor half of its time. The kernel's messages
+/// would get between what commands answer.
+const KERNEL_WORDS: &str = "root=/dev/vda rw console=ttyS0 quiet loglevel=1 mitigations=off net.ifnames=0";
+
+/// A server at which root is logged in.
+pub struct Server {
+    pub name: String,
+    pub address: String,
+    pub console: Console,
+}
+
+/// `n1` and `n2`. What they write to their disks is gone with them.
+pub fn boot_two(machine: &Machine, brought: &Path, dir: &Path) -> Result<[Server; 2]> {
+    let (spare, cable) = (dir.join("spare"), dir.join("cable"));
+    File::create(&spare)
+        .and_then(|file| file.set_len(SPARE_BYTES))
+        .context("the spare disk cannot be made")?;
+    let boot = |number: u8, listens: &str| -> Result<Server> {
+        let (name, address) = (format!("n{number}"), format!("192.0.2.{number}"));
+        let mut qemu = Command::new("qemu-system-x86_64");
+        // One processor each, and an old one: it is cheaper to emulate, and offers no virtualisation, which is slower than none.
+        qemu.args(["-accel", "tcg", "-cpu", "Westmere", "-m", "3072"]);
+        qemu.args(["-display", "none", "-serial", "stdio"]);
+        qemu.arg("-kernel").arg(&machine.kernel).arg("-initrd").arg(&machine.initrd);
+        let network = format!("ip={address}::192.0.2.254:255.255.255.0::eth0:off");
+        qemu.arg("-append").arg(format!("{KERNEL_WORDS} {network} systemd.hostname={name}"));
+        let socket = format!("server={listens},addr.type=unix,addr.path={}", cable.display());
+        qemu.arg("-netdev").arg(format!("stream,id=cable,{socket}"));
+        qemu.arg("-device").arg(format!("virtio-net-pci,netdev=cable,mac=52:54:00:00:00:{number:02x}"));
+        for disk in [&machine.disk, brought, &spare] {
+            qemu.arg("-drive").arg(format!("file={},if=virtio,format=raw,snapshot=on", disk.display()));
+        }
+        Ok(Server { name, address, console: Console::open(&mut qemu)? })
+    };
+    let first = boot(1, "on")?;
+    wait_until(LOOK_EVERY, || cable.exists().then_some(())).context("QEMU does not start")?;
+    let mut servers = [first, boot(2, "off")?];
+    for server in &mut servers {
+        server.console.be_patient(PATIENCE);
+        server.console.log_in_after_boot()?;
+        server.type_in("mount /dev/vdb /mnt")?;
+    }
+    Ok(servers)
+}
+
+impl Server {
+    /// The exit code, and what it wrote. It has no terminal, so that it neither asks nor draws.
+    fn run(&mut self, command: &str) -> Result<(u8, String)> {
+        let line = format!("{{ {command}; }} < /dev/null &> /run/said; echo $?; cat /run/said");
+        let said = self.console.run(&line)?;
+        let (code, said) = said.split_once('\n').unwrap_or((&said, ""));
+        Ok((code.parse().with_context(|| format!("`{command}` has no exit code: {code}"))?, said.to_owned()))
+    }
+
+    fn fail(&mut self, command: &str, said: &str) -> Result<String> {
+        let (_, state) = self.run("scpctl status --timeout 20; journalctl --unit scpd --lines 40")?;
+        bail!("on {}, `{command}` did not do what it should:\n{said}\n\n{state}", self.name)
+    }
+
+    /// Types a command, and sees that it ends well.
+    pub fn type_in(&mut self, command: &str) -> Result<String> {
+        self.shows(command, "")
+    }
+
+    /// The same, and that it writes this.
+    pub fn shows(&mut self, command: &str, text: &str) -> Result<String> {
+        self.ends_with(command, 0, text)
+    }
+
+    /// Sees that `scpctl` refuses it, for this reason.
+    pub fn refuses(&mut self, command: &str, reason: &str) -> Result<String> {
+        self.ends_with(command, 5, reason)
+    }
+
+    fn ends_with(&mut self, command: &str, code: u8, text: &str) -> Result<String> {
+        progress!("{}# {command}", self.name);
+        let (ended, said) = self.run(command)?;
+        if ended == code && said.contains(text) {
+            return Ok(said);
+        }
+        self.fail(command, &format!("{said}\nexit code {ended}; expected were {code} and {text:?}"))
+    }
+
+    /// Types it again and again, until it ends well.
+    pub fn until(&mut self, command: &str) -> Result<String> {
+        let begun = now();
+        progress!("{}# until {command}", self.name);
+        loop {
+            match self.run(command)? {
+                (0, said) => return Ok(said),
+                (_, said) if begun.elapsed().as_secs() > WITHIN_S => return self.fail(command, &said),
+                (_, _) => pause(LOOK_EVERY),
+            }
+        }
+    }
+
+    /// In both boots of the day.
+    pub fn apparmor_denied_nothing(&mut self) -> Result<()> {
+        self.shows("journalctl --boot -1 --grep apparmor= --lines 1", "apparmor=")?;
+        let denied = self.type_in("journalctl --quiet --grep 'apparmor=.DENIED' || true")?;
+        let denied: Vec<&str> = denied.lines().filter(|line| line.contains("DENIED")).collect();
+        ensure!(denied.is_empty(), "AppArmor denied something on {}:\n{}", self.name, denied.join("\n"));
+        Ok(())
+    }
+}

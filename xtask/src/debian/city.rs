@@ -37,6 +37,8 @@ pub fn add_logical_volume(n1: &mut Server, n2: &mut Server) -> Result<()> {
     n2.refuses("scpctl storage add n1 /dev/vdc --yes", "belongs to LVM")?;
     n1.type_in(&format!("scpctl storage add n1 {LOGICAL_VOLUME} --yes"))?;
     n1.shows("scpctl storage add n1", "no unused disk")?;
+    // These servers lack the tools with which Debian activates a pool when it starts.
+    n1.type_in("lvremove --yes spare/pool")?;
     n1.refuses("scpctl storage add n1 /dev/vdc --yes", "which holds volumes").map(drop)
 }
 

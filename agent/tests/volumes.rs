@@ -5,7 +5,7 @@ mod town;
 
 use scp_agent::{Agent, Standing};
 use scp_model::{
-    Command, DiskId, Epoch, EventKind, Fact, Op, Report, ResourceId, Resources, Unit, VmId,
+    Command, DiskId, Epoch, EventKind, Fact, Level, Op, Report, ResourceId, Resources, Unit, VmId,
     command::{
         AddDisk, AssignReplica, BindVm, ChangeResource, ChangeVm, CreateConnectedVm, CreateResource,
         CreateVm, DrainNode, EvacuateVm, RebootVm, RemoveDisk, VmSize,
@@ -122,6 +122,7 @@ fn a_guest_that_is_drained_shuts_down_then_goes_and_then_its_disk_is_closed() {
 #[test]
 fn a_stop_that_a_drain_had_to_force_is_told_once_to_the_owner_and_to_operators() {
     let mut town = town();
+    town.state.level = Level::RESOURCES;
     let (node, epoch) = (town.node("n1"), epoch(&town, WEB));
     let mut agent = Agent::new(node);
     agent.observed(observed(&town, 0));

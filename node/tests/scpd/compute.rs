@@ -53,7 +53,7 @@ async fn a_hypervisor_that_appears_is_told_to_the_city_without_a_restart() {
 
 #[test]
 fn a_libvirtd_that_is_started_after_scpd_is_found() {
-    in_server("a_libvirtd_that_is_started_after_scpd_is_found", || {
+    in_server("compute::a_libvirtd_that_is_started_after_scpd_is_found", || {
         run("ip", &["link", "set", "lo", "up"]);
         // Nothing of the outside's.
         run("mount", &["-t", "tmpfs", "tmpfs", "/run"]);

@@ -55,7 +55,7 @@ async fn upload(cluster: &dyn Cluster, disk: Bytes) -> Result<(), ClusterError> 
 
 #[test]
 fn an_upload_onto_a_full_disk_is_refused_as_that_and_leaves_nothing() {
-    alone("an_upload_onto_a_full_disk_is_refused_as_that_and_leaves_nothing", async || {
+    alone("disks::an_upload_onto_a_full_disk_is_refused_as_that_and_leaves_nothing", async || {
         let (site, dir) = (Site::new(), TempDir::new().expect("a directory"));
         let images = site.config(1, &dir).data_dir.join("images");
         small_disk(&images, 20);
@@ -106,7 +106,7 @@ async fn city_with_a_small_disk(site: &Site) -> [Server; 3] {
 
 #[test]
 fn a_node_whose_disk_is_full_to_the_last_says_so_at_its_door_and_recovers() {
-    alone("a_node_whose_disk_is_full_to_the_last_says_so_at_its_door_and_recovers", async || {
+    alone("disks::a_node_whose_disk_is_full_to_the_last_says_so_at_its_door_and_recovers", async || {
         let site = Site::new();
         let [first, second, small] = city_with_a_small_disk(&site).await;
         fill(&small.config.data_dir);

@@ -56,8 +56,8 @@ pub fn restart_node(n1: &mut Server, n2: &mut Server) -> Result<()> {
 
 /// `web`, of the image and the flavor that the release stored: on `n2`, with a copy of its disk on the logical volume of `n1`.
 pub fn create_vm(n1: &mut Server, n2: &mut Server) -> Result<()> {
-    let range = format!("--range 203.0.113.8/30 --gateway {GATEWAY} --exclude {GATEWAY}");
-    n2.type_in(&format!("scpctl external-network create public {range}"))?;
+    let range = format!("203.0.113.8/30 --gateway {GATEWAY} --exclude {GATEWAY}");
+    n2.type_in(&format!("scpctl external-network create public --range {range}"))?;
     let vm = "web --image guest --flavor mini --zone cellar --user-data /mnt/count-starts";
     n2.type_in(&format!("scpctl vm create {vm} --public --allow icmp --wait --timeout {WITHIN_S}"))?;
     has_started(n2, "web", 1)?;
@@ -74,10 +74,10 @@ pub fn reboot(n1: &mut Server, n2: &mut Server) -> Result<()> {
     web_answers(n2, n1)
 }
 
-/// It runs on `host`, confined, and answers the gateway: a namespace of the other server, with a card of its own on the cable.
-fn web_answers(host: &mut Server, other: &mut Server) -> Result<()> {
-    host.type_in("virsh dominfo $(virsh list --name) | grep 'Security label: *libvirt-.*enforcing'")?;
-    host.type_in("test -d /sys/module/br_netfilter")?;
+/// It runs on `server`, confined, and answers the gateway: a namespace of the other server, with a card of its own on the cable.
+fn web_answers(server: &mut Server, other: &mut Server) -> Result<()> {
+    server.type_in("virsh dominfo $(virsh list --name) | grep 'Security label: *libvirt-.*enforcing'")?;
+    server.type_in("test -d /sys/module/br_netfilter")?;
     other.type_in("ip netns add street && ip link add card link eth0 netns street address 52:54:00:00:00:09 type macvlan")?;
     other.type_in(&format!(
         "ip -n street address add {GATEWAY}/30 dev card && ip -n street link set card up"

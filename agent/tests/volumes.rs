@@ -5,7 +5,7 @@ mod town;
 
 use scp_agent::{Agent, Standing};
 use scp_model::{
-    Command, DiskId, Epoch, EventKind, Fact, Level, Op, Report, ResourceId, Resources, Unit, VmId,
+    Command, DiskId, Epoch, EventKind, Fact, Op, Report, ResourceId, Resources, Unit, VmId,
     command::{
         AddDisk, AssignReplica, BindVm, ChangeResource, ChangeVm, CreateConnectedVm, CreateResource,
         CreateVm, DrainNode, EvacuateVm, RebootVm, RemoveDisk, VmSize,
@@ -27,6 +27,8 @@ const DATA: ResourceId = ResourceId::from_u128(2);
 fn town() -> Town {
     let mut town = Town::new(&town::node("n1"));
     town.join(&town::node("n2"));
+    town.join(&town::node("n3"));
+    town.rise();
     town.image("cirros", "n1");
     town.create(&town::vm("other"));
     let other = town.vm("other").clone();
@@ -122,7 +124,6 @@ fn a_guest_that_is_drained_shuts_down_then_goes_and_then_its_disk_is_closed() {
 #[test]
 fn a_stop_that_a_drain_had_to_force_is_told_once_to_the_owner_and_to_operators() {
     let mut town = town();
-    town.state.level = Level::RESOURCES;
     let (node, epoch) = (town.node("n1"), epoch(&town, WEB));
     let mut agent = Agent::new(node);
     agent.observed(observed(&town, 0));
@@ -202,7 +203,6 @@ fn a_disk_is_told_to_be_gone_only_when_it_is_and_let_go_when_nothing_is_on_it() 
 fn a_resized_guest_is_not_taken_from_a_node_that_is_down_by_a_reboot() {
     for is_down in [false, true] {
         let mut town = town();
-        town.join(&town::node("n3"));
         let (node, spec) = (town.node("n2"), (*town.state.vms[&WEB].spec).clone());
         let (vm, resources) = (VmId::from_u128(3), Resources { vcpus: 2, ..spec.resources });
         let spec = VmSpec { name: town::name("shop"), mac: [6; 6], ..spec };

@@ -50,8 +50,7 @@ pub fn restart_node(n1: &mut Server, n2: &mut Server) -> Result<()> {
     n2.until("scpctl node list | grep 'n1 .* up'")?;
     n1.until(&format!("findmnt {LOGICAL_VOLUME}"))?;
     has_started(n2, "old", 3)?;
-    n2.shows("virsh list", "running")?;
-    n2.type_in("scpctl vm delete old --wait").map(drop)
+    n2.shows("virsh list", "running").map(drop)
 }
 
 /// `web`, of the image and the flavor that the release stored: on `n2`, with a copy of its disk on the logical volume of `n1`.
@@ -65,18 +64,28 @@ pub fn create_vm(n1: &mut Server, n2: &mut Server) -> Result<()> {
     web_answers(n2, n1)
 }
 
-/// systemd shuts `web` down with `n2`. Taken for its owner's wish, that would leave it off.
+/// systemd shuts `web` down with `n2`. Taken for its owner's wish, that would leave it off. `old` ignores its power button, and
+/// is off long before the city would start it elsewhere.
 pub fn reboot(n1: &mut Server, n2: &mut Server) -> Result<()> {
     n2.console.restart()?;
-    n2.type_in("journalctl --boot -1 --unit libvirt-guests | grep 'Shutdown of guest .* complete'")?;
+    n2.shows("journalctl --boot -1 --unit scpd | grep Domain", "destroyed")?;
+    n2.shows("journalctl --boot -1 --unit libvirt-guests", "no running guests")?;
+    has_started(n2, "old", 4)?;
     has_started(n2, "web", 2)?;
     n2.until("scpctl vm list | grep 'web.*running'")?;
     web_answers(n2, n1)
 }
 
+/// `last`, for a purge to end.
+pub fn create_vm_on_first(n1: &mut Server) -> Result<()> {
+    n1.type_in("scpctl node cordon n2 && scpctl vm create last --image tiny --flavor mini")?;
+    has_started(n1, "last", 1)
+}
+
 /// It runs on `server`, confined, and answers the gateway: a namespace of the other server, with a card of its own on the cable.
 fn web_answers(server: &mut Server, other: &mut Server) -> Result<()> {
-    server.type_in("virsh dominfo $(virsh list --name) | grep 'Security label: *libvirt-.*enforcing'")?;
+    let guests = "virsh list --name | xargs -n 1 virsh dominfo";
+    server.shows(&format!("{guests} | grep --count 'Security label: *libvirt-.*enforcing'"), "2")?;
     server.type_in("test -d /sys/module/br_netfilter")?;
     other.type_in("ip netns add street && ip link add card link eth0 netns street address 52:54:00:00:00:09 type macvlan")?;
     other.type_in(&format!(

@@ -7,7 +7,8 @@
 //! n2: apt install ─ init with options ──────────────────┘
 //! ```
 //!
-//! Both servers are VMs, under emulation: a minute there takes seconds on a real server.
+//! Both servers are VMs, under emulation: a minute there takes seconds on a real server. With `SCP_DEBIAN_HOLD=1` a step
+//! that fails leaves them running, and takes commands from standard input.
 
 mod city;
 mod counter;
@@ -21,7 +22,7 @@ use std::{
     process::Command,
 };
 
-use anyhow::{Context, Result};
+use anyhow::{Context, Result, ensure};
 use scp_servers::run;
 
 use self::server::Server;
@@ -80,7 +81,10 @@ fn day(mut servers: [Server; 2]) -> Result<()> {
     city::restart_node(n1, n2)?;
     city::create_vm(n1, n2)?;
     city::reboot(n1, n2)?;
+    city::create_vm_on_first(n1)?;
     install::purge_keeps_vm_and_data(n2)?;
     install::purge_removes_data_when_told(n1)?;
-    servers.iter_mut().try_for_each(Server::apparmor_denied_nothing)
+    servers.iter_mut().try_for_each(Server::apparmor_denied_nothing)?;
+    ensure!(!servers.iter().any(|server| server.has_failed), "a step failed: see above");
+    Ok(())
 }

@@ -27,6 +27,8 @@ pub struct Server {
     pub name: String,
     pub address: String,
     pub console: Console,
+    /// A step failed, and the day went on by hand.
+    pub has_failed: bool,
 }
 
 /// `n1` and `n2`. What they write to their disks is gone with them.
@@ -50,7 +52,7 @@ pub fn boot_two(machine: &Machine, brought: &Path, dir: &Path) -> Result<[Server
         for disk in [&machine.disk, brought, &spare] {
             qemu.arg("-drive").arg(format!("file={},if=virtio,format=raw,snapshot=on", disk.display()));
         }
-        Ok(Server { name, address, console: Console::open(&mut qemu)? })
+        Ok(Server { name, address, console: Console::open(&mut qemu)?, has_failed: false })
     };
     let first = boot(1, "on")?;
     wait_until(LOOK_EVERY, || cable.exists().then_some(())).context("QEMU does not start")?;
@@ -74,7 +76,17 @@ impl Server {
 
     fn fail(&mut self, command: &str, said: &str) -> Result<String> {
         let (_, state) = self.run("scpctl status --timeout 20; journalctl --unit scpd --lines 40")?;
-        bail!("on {}, `{command}` did not do what it should:\n{said}\n\n{state}", self.name)
+        let failure = format!("on {}, `{command}` did not do what it should:\n{said}\n\n{state}", self.name);
+        if std::env::var_os("SCP_DEBIAN_HOLD").is_none() {
+            bail!(failure);
+        }
+        progress!("{failure}\nType commands for {}. An empty line goes on with the day.", self.name);
+        self.has_failed = true;
+        for line in std::io::stdin().lines().map_while(Result::ok).take_while(|line| !line.is_empty()) {
+            let (code, said) = self.run(&line)?;
+            progress!("{said}\nexit code {code}");
+        }
+        Ok(said.to_owned())
     }
 
     /// Types a command, and sees that it ends well.

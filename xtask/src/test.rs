@@ -224,6 +224,21 @@ fn two_cities() -> Result<Counts> {
     simulate(&["--two-cities", "--seeds", "0..200"])
 }
 
+/// Seeds that once failed, and take too long for `sim/tests/seeds.rs`.
+const LONG_SEEDS: [&str; 5] = [
+    // A seal lay across two sectors, and power was lost with one of them written: the segment counted as damaged.
+    "18",
+    // A new leader planned before it had applied what the one before committed last, and evacuated a node of several
+    // that had vanished.
+    "5039",
+    // A broken server had the only copy of a disk: the simulator removed it before the VM's deletion was through.
+    "700000",
+    // A volume got a new head on a node that was down, and still had to end the old one.
+    "700057",
+    // A node began to lead while its clock was months ahead, and waited for that day before it declared anybody down.
+    "700152",
+];
+
 /// Among them are seeds that once failed, and take too long without optimisation:
 /// - 800336, 800396, 801384: the simulator put back a copy of a disk that it had damaged.
 /// - 800617, and 40 with databases: a simulated driver obeyed an old order to remove a head.
@@ -233,6 +248,7 @@ fn two_cities() -> Result<Counts> {
 /// - 802407: a backup was listed as held by a node that is not in the city.
 /// - 9, 15 and 146 with databases: a simulated replica was said to be further than it was.
 fn seeds() -> Result<Counts> {
+    LONG_SEEDS.iter().try_for_each(|seed| simulate(&["--seed", seed]).map(drop))?;
     simulate(&["--seeds", "800000..803000"])?;
     simulate(&["--databases", "--seeds", "0..200"])
 }

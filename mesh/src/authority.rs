@@ -38,6 +38,9 @@ use crate::certificate;
 pub const NODE_VALIDITY_MS: u64 = 7 * 24 * 3600 * 1000;
 /// How long the authority's certificate is good: longer than the servers.
 pub const AUTHORITY_VALIDITY_MS: u64 = 20 * 365 * 24 * 3600 * 1000;
+/// 2026-01-01. A new authority is good from then on, and for its whole validity, whatever the clock of its first server says: clocks
+/// are set right later, and an authority stays.
+const AUTHORITY_START: Timestamp = Timestamp(1_767_225_600_000);
 /// Certificates are good from a little before they were made, for peers whose clock is behind.
 pub const BACKDATE_MS: u64 = 5 * 60 * 1000;
 
@@ -130,21 +133,22 @@ impl Authority {
         let mut names = DistinguishedName::new();
         names.push(DnType::OrganizationName, name.as_str());
         names.push(DnType::CommonName, city.to_string());
-        Self::with_key(city, names, (key, now))
+        let validity_ms = AUTHORITY_VALIDITY_MS.saturating_add(now.0.abs_diff(AUTHORITY_START.0));
+        Self::with_key(city, names, (key, now.min(AUTHORITY_START), validity_ms))
     }
 
     /// An authority that vouches for itself from a moment on.
     pub(crate) fn with_key(
         city: CityId,
         names: DistinguishedName,
-        (key, from): (KeyPair, Timestamp),
+        (key, from, validity_ms): (KeyPair, Timestamp, u64),
     ) -> Result<Self, AuthorityError> {
         let mut params = CertificateParams::default();
         params.distinguished_name = names;
         params.is_ca = IsCa::Ca(BasicConstraints::Constrained(0));
         params.key_usages = vec![KeyUsagePurpose::KeyCertSign, KeyUsagePurpose::CrlSign];
         params.serial_number = Some(serial(key.der_bytes(), from));
-        (params.not_before, params.not_after) = validity(from, AUTHORITY_VALIDITY_MS)?;
+        (params.not_before, params.not_after) = validity(from, validity_ms)?;
         let certificate = signed(|| params.self_signed(&key))?;
         Self::assemble(city, certificate.der().clone(), certificate.pem(), key)
     }

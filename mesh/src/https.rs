@@ -15,7 +15,9 @@ use serde::{Deserialize, Serialize};
 use sha2::{Digest as _, Sha256};
 
 use crate::{
-    authority::{Authority, AuthorityError, BACKDATE_MS, CityKey, Service, Subject, issue_error},
+    authority::{
+        AUTHORITY_VALIDITY_MS, Authority, AuthorityError, BACKDATE_MS, CityKey, Service, Subject, issue_error,
+    },
     certificate::{self, CertificateError},
 };
 
@@ -44,7 +46,7 @@ pub fn https_authority(authority: Authority, key: &CityKey) -> Result<Authority,
     names.push(DnType::CommonName, format!("HTTPS of {}", authority.city()));
     // The same on every voter, whenever it is made.
     let (from, _) = certificate::validity(authority.certificate()).map_err(|error| failed(&error))?;
-    Authority::with_key(authority.city(), names, (pair, from.plus_ms(BACKDATE_MS)))
+    Authority::with_key(authority.city(), names, (pair, from.plus_ms(BACKDATE_MS), AUTHORITY_VALIDITY_MS))
 }
 
 /// The public half of a node's key for HTTPS.
@@ -179,7 +181,22 @@ mod tests {
     /// As commit 18c50fd made it.
     fn old() -> Authority {
         let pair = KeyPair::generate_for(&PKCS_ED25519).expect("a key");
-        Authority::with_key(CityId::from_u128(1), DistinguishedName::new(), (pair, NOW)).expect("made")
+        Authority::with_key(
+            CityId::from_u128(1),
+            DistinguishedName::new(),
+            (pair, NOW, AUTHORITY_VALIDITY_MS),
+        )
+        .expect("made")
+    }
+
+    #[test]
+    fn an_authority_that_was_made_by_a_wrong_clock_is_good_once_that_is_right() {
+        let name = "agueda".parse().expect("a name");
+        for wrong in [Timestamp(DAY_MS), NOW.plus_ms(3_650 * DAY_MS)] {
+            let authority = Authority::create(CityId::from_u128(1), &name, wrong).expect("made");
+            let (from, until) = certificate::validity(authority.certificate()).expect("it has dates");
+            assert!(from <= NOW.min(wrong) && NOW.max(wrong).plus_ms(AUTHORITY_VALIDITY_MS) <= until);
+        }
     }
 
     fn papers(authority: &Authority, key: &HttpsKey) -> HttpsPapers {

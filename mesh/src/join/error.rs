@@ -184,9 +184,8 @@ impl JoinError {
                 address.port()
             ),
             Self::NotReached { seen_at, .. } => format!(
-                "It hears this server at {seen_at}. To take that address: echo 'SCPD_FLAGS=--listen {seen_at}' > \
-                 /etc/default/scpd && systemctl restart scpd (without systemd: stop scpd, and start it with --listen \
-                 {seen_at}). Then repeat the same scpctl join: the token has not been used."
+                "It hears this server at {seen_at}. To take that address, repeat the same scpctl join with --listen \
+                 {seen_at}. The token has not been used."
             ),
             Self::BadReply { .. } => "Install the city's release of scpd on this server, then repeat".into(),
             Self::Identity(_) | Self::Socket { .. } => {

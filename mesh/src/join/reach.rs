@@ -26,14 +26,11 @@ pub(super) async fn check(
     advertised: SocketAddr,
     seen_at: SocketAddr,
 ) -> Result<(), JoinError> {
-    if city.is_ipv4() != advertised.is_ipv4() {
+    // An error means that no interface here has the address: somebody forwards it.
+    if city.is_ipv4() == advertised.is_ipv4() && is_answered(advertised, city).await.unwrap_or(true) {
         return Ok(());
     }
-    match is_answered(advertised, city).await {
-        // No address of an interface here: somebody forwards it.
-        Ok(true) | Err(_) => Ok(()),
-        Ok(false) => Err(JoinError::NotReached { address: advertised, city, seen_at: seen_at.ip() }),
-    }
+    Err(JoinError::NotReached { address: advertised, city, seen_at: seen_at.ip() })
 }
 
 async fn is_answered(from: SocketAddr, city: SocketAddr) -> io::Result<bool> {

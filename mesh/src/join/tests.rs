@@ -72,7 +72,7 @@ fn a_join_answer_cut_anywhere_is_an_error() {
 
 /// A way to someone who sends back datagrams.
 struct Path {
-    /// All but each so-manieth.
+    /// All but one in this many.
     lost: Option<u64>,
     /// No larger ones get through.
     packet_bytes_max: u16,

@@ -153,6 +153,8 @@ pub struct Standing {
     pub failing: Vec<Failing>,
     /// Where its warnings are not taken, and why.
     pub undelivered: BTreeMap<ResourceId, String>,
+    /// libvirt-guests is set to start VMs when its server starts.
+    pub starts_guests: bool,
 }
 
 /// Whether a node answers this one.
@@ -273,7 +275,11 @@ pub trait Cluster: Send + Sync + 'static {
     async fn test_alert(&self, _alert: &Alert) -> Result<(), String> {
         Err("this server sends no warnings".into())
     }
-    /// VMs of a node that would find no place elsewhere if it were drained now.
+    /// A node, and one of its VMs for which the others would have no room if that node were lost.
+    fn without_spare_room(&self, _state: &State) -> Option<(NodeId, VmId)> {
+        None
+    }
+    /// Units of a node that would find no place elsewhere if it were drained now.
     fn staying(&self, _state: &State, _node: NodeId) -> Vec<Staying> {
         Vec::new()
     }

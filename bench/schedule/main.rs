@@ -42,7 +42,7 @@ static ALLOCATOR: MiMalloc = MiMalloc;
 const BATCH: u64 = COMMANDS_MAX as u64 / 4 * 3;
 const NODES: u64 = 6_100;
 const VMS: u64 = 2_000_000;
-/// Every so manieth round is compared with the exhaustive choice.
+/// One round in this many is compared with the exhaustive choice.
 const CHECK_EVERY: usize = 250;
 /// Rounds with one VM that are timed.
 const LONE_ROUNDS: usize = 500;

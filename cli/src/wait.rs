@@ -212,14 +212,16 @@ pub async fn warn_of_forced_stops(app: &App, client: &Client, node: &str) -> Res
     Ok(())
 }
 
-/// Waits until a node has no more VMs than that, and takes the writes of no database.
-pub async fn emptied(app: &App, client: &Client, (name, staying): (&str, u64)) -> Result<()> {
+/// Waits until a node has no more VMs and primaries of databases than those that cannot move.
+pub async fn emptied(app: &App, client: &Client, (name, preview): (&str, &v1::DrainPreview)) -> Result<()> {
     until(app, name, "scpctl vm list --all-projects shows what is still there", async || {
         let node = client.get_node(name).await?;
-        let vms = crate::output::count(to_usize(node.vms.saturating_sub(staying)), "VM");
-        let primaries = crate::output::count(to_usize(node.database_primaries), "primary of a database");
-        let what = format!("{vms} and {primaries} still to move");
-        Ok((node.vms <= staying && node.database_primaries == 0).then_some(()).ok_or(what))
+        let vms = to_usize(node.vms).saturating_sub(preview.staying.len());
+        let primaries = to_usize(node.database_primaries).saturating_sub(preview.staying_databases.len());
+        let count = crate::output::count;
+        let what =
+            format!("{} and {} still to move", count(vms, "VM"), count(primaries, "primary of a database"));
+        Ok((vms + primaries == 0).then_some(()).ok_or(what))
     })
     .await
 }

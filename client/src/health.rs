@@ -28,6 +28,8 @@ pub struct Facts {
     pub failures: Vec<String>,
     /// Warnings of any kind, those about the above included.
     pub warnings: usize,
+    /// The loss of a node would leave VMs for which the others have no room.
+    pub lacks_spare_room: bool,
     /// Whether the asker may know which nodes there are.
     pub names_shown: bool,
 }
@@ -123,6 +125,7 @@ fn survival(facts: &Facts) -> String {
     match facts.survives() {
         0 if facts.voters() < VOTERS_MIN => "Not highly available".into(),
         0 => "One more node lost stops changes until it is back".into(),
+        _ if facts.lacks_spare_room => "Not all VMs would survive the loss of a node".into(),
         1 => "Survives any 1 node".into(),
         n => format!("Survives any {n} nodes"),
     }
@@ -210,7 +213,12 @@ mod tests {
         let pending_alone = Facts { vms_waiting: 1, ..city("v") };
         let full = Facts { failures: vec!["the disk of n2 is full".into()], ..city("vvv") };
         let full_to_a_tenant = Facts { names_shown: false, ..full.clone() };
+        let crowded = Facts { warnings: 1, lacks_spare_room: true, ..city("vvv") };
         let table = [
+            (
+                crowded,
+                "Works, with 1 warning. Not all VMs would survive the loss of a node. 3 nodes, 3 voters.",
+            ),
             (full, "Degraded: the disk of n2 is full. Survives any 1 node."),
             (full_to_a_tenant, "Degraded: 1 failure. Survives any 1 node."),
             (city("vxv"), "Degraded: n2 does not answer. One more node lost stops changes until it is back."),

@@ -163,6 +163,9 @@ pub struct LocalRecovery {
     /// Enough voters are there: nothing is to be recovered.
     pub can_agree: bool,
     pub nodes: Vec<LocalRemaining>,
+    /// Volumes and databases whose latest contents are on no server that answers: `volume archive`.
+    #[serde(default)]
+    pub lost_data: Vec<String>,
 }
 
 /// How much of the city's log a node has.

@@ -2,7 +2,7 @@
 
 use serde::{Deserialize, Serialize};
 
-use crate::{Country, Name, NodeId, VmId, residency::Forbidden};
+use crate::{Country, Name, NodeId, Unit, VmId, residency::Forbidden};
 
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Explanation {
@@ -14,10 +14,10 @@ pub struct Explanation {
     pub remedy: Option<String>,
 }
 
-/// A VM that cannot leave its node.
+/// A unit that cannot leave its node.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Staying {
-    pub vm: VmId,
+    pub unit: Unit,
     /// As the end of a sentence: `no other node has room: n2 has …`.
     pub why: String,
 }
@@ -63,4 +63,18 @@ pub enum Obstacle {
     OtherVersion { engine: String, has: String, needs: String },
     #[error("is in {country}, where its data may not be: {forbidden}")]
     Residency { country: Country, forbidden: Forbidden },
+}
+
+impl Obstacle {
+    /// Whether more room would remove it.
+    pub fn is_shortage(&self) -> bool {
+        matches!(
+            self,
+            Self::Vcpus { .. }
+                | Self::Memory { .. }
+                | Self::Disk { .. }
+                | Self::OneDisk { .. }
+                | Self::SystemDisk { .. }
+        )
+    }
 }

@@ -13,7 +13,8 @@ struct Interface {
 
 #[derive(Deserialize)]
 struct Address {
-    local: IpAddr,
+    /// For an address that its filter leaves out, `ip` writes an empty object.
+    local: Option<IpAddr>,
     /// Of IPv6: it is exchanged for another one every day.
     #[serde(default)]
     temporary: bool,
@@ -35,7 +36,7 @@ pub async fn others(own: IpAddr) -> Vec<String> {
 fn read(json: &[u8], own: IpAddr) -> Vec<String> {
     let interfaces: Vec<Interface> = serde_json::from_slice(json).unwrap_or_default();
     let all = interfaces.into_iter().flat_map(|interface| interface.addr_info);
-    let lasting = all.filter(|address| !address.temporary).map(|address| address.local);
+    let lasting = all.filter(|address| !address.temporary).filter_map(|address| address.local);
     let others: BTreeSet<IpAddr> = lasting.filter(|address| *address != own).collect();
     others.into_iter().map(|address| address.to_string()).collect()
 }
@@ -46,7 +47,7 @@ mod tests {
 
     #[test]
     fn a_server_with_several_interfaces_has_other_addresses() {
-        let json = br#"[{"ifname":"lo","addr_info":[]},
+        let json = br#"[{"ifname":"lo","addr_info":[{},{}]},
             {"ifname":"eth0","addr_info":[{"family":"inet","local":"10.0.0.1","prefixlen":24}]},
             {"ifname":"eth1","addr_info":[{"family":"inet","local":"192.168.1.2"},
                 {"family":"inet6","local":"2001:db8::7"},

@@ -196,7 +196,9 @@ pub fn keep_todays(dir: &Path, state: &State, free: u64) -> Result<()> {
     DirBuilder::new().recursive(true).mode(0o700).create(dir)?;
     let at = OffsetDateTime::from_unix_timestamp_nanos(i128::from(state.time.0) * 1_000_000)?;
     let path = dir.join(format!("{}{ENDING}", at.date()));
-    let kept = kept(dir)?;
+    let mut kept = kept(dir)?;
+    // Those with a later date were written earlier, by a clock that was ahead.
+    kept.sort_by_key(|other| *other <= path);
     let newest = kept.last().and_then(|newest| read_about(&mut fs::File::open(newest).ok()?).ok());
     if path.exists() || newest.is_some_and(|newest| newest.index == state.index) {
         return Ok(());

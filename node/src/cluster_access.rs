@@ -200,6 +200,10 @@ impl Cluster for ClusterAccess {
         self.post.send(alert, &post::on_trial(city, sent_by.unwrap_or_default(), self.now())).await
     }
 
+    fn without_spare_room(&self, state: &State) -> Option<(NodeId, VmId)> {
+        scp_scheduler::without_spare_room(state)
+    }
+
     fn staying(&self, state: &State, node: NodeId) -> Vec<Staying> {
         scp_scheduler::staying(state, node)
     }

@@ -80,6 +80,7 @@ impl Contacts {
             read_only: self.proposer.raft.status().borrow().read_only.clone(),
             failing: self.failing.borrow().clone(),
             undelivered: self.undelivered.borrow().clone(),
+            starts_guests: crate::reboot::guests_begin_by_themselves().is_some(),
         }
     }
 

@@ -11,7 +11,10 @@
 
 use std::{
     path::{Path, PathBuf},
-    sync::Arc,
+    sync::{
+        Arc,
+        atomic::{AtomicBool, Ordering},
+    },
     time::Duration,
 };
 
@@ -35,6 +38,7 @@ use crate::{
 
 /// A new member is caught up within this, or the join says what it waits for.
 const CATCH_UP_TIMEOUT: Duration = Duration::from_secs(60);
+const RECOVERY_FAILED: &str = "this server still has its city, whose recovery broke off. To try again: systemctl restart scpd && scpctl recover";
 
 /// Why a change of this server's life did not happen.
 #[derive(Debug, thiserror::Error)]
@@ -84,6 +88,8 @@ pub struct Daemon {
     too_new: watch::Sender<Option<TooNew>>,
     /// Held while the server's life changes.
     change: Mutex<()>,
+    /// `recover` has stopped the member and not started it again. The log here may be the last one of its city.
+    is_recovering: AtomicBool,
 }
 
 impl Daemon {
@@ -114,6 +120,7 @@ impl Daemon {
             member: ArcSwapOption::empty(),
             too_new: watch::Sender::new(None),
             change: Mutex::new(()),
+            is_recovering: AtomicBool::new(false),
         };
         if let Some(identity) = daemon.directory.load()? {
             let member = daemon.start_member(identity, Vec::new()).await?;
@@ -184,6 +191,9 @@ impl Daemon {
     async fn alone(&self) -> Result<MutexGuard<'_, ()>, LifeError> {
         let guard = self.change.lock().await;
         match self.member() {
+            None if self.is_recovering.load(Ordering::Relaxed) => {
+                Err(anyhow::anyhow!(RECOVERY_FAILED).into())
+            }
             None => Ok(guard),
             Some(member) => {
                 let state = member.proposer.published.state();
@@ -303,6 +313,7 @@ impl Daemon {
         let since = tokio::time::Instant::now();
         let lost = recovery::check(&member).await?;
         let identity = self.directory.load().map_err(anyhow::Error::from)?.ok_or(LifeError::NoMember)?;
+        self.is_recovering.store(true, Ordering::Relaxed);
         self.member.store(None);
         member.shutdown().await;
         // It holds the log.
@@ -310,7 +321,9 @@ impl Daemon {
         let released = log_owner::released(&self.raft_dir()).await;
         let kept = released.and_then(|()| recovery::keep_copy(&self.raft_dir()));
         // Without a copy it goes on as before.
-        let member = self.start_with_peers((identity, Vec::new()), kept.is_ok()).await?;
+        let member =
+            self.start_with_peers((identity, Vec::new()), kept.is_ok()).await.context(RECOVERY_FAILED)?;
+        self.is_recovering.store(false, Ordering::Relaxed);
         let kept = kept?;
         recovery::leads(&member).await?;
         recovery::give_up(&member, lost, since).await?;

@@ -156,7 +156,7 @@ async fn join(
     State(daemon): State<Arc<Daemon>>,
     Json(asked): Json<LocalJoin>,
 ) -> Result<Json<LocalJoined>, Failure> {
-    let address = look_up(&asked.address).await?;
+    let address = look_up(&asked.address, daemon.config.mesh_address).await?;
     let token: JoinToken =
         asked.token.parse().map_err(|error| LifeError::Join(scp_mesh::JoinError::Token(error)))?;
     let names = names(asked.node_name, asked.zone)?;
@@ -181,17 +181,19 @@ async fn to_its_end<T: Send + 'static>(
     tokio::spawn(change).await.map_err(anyhow::Error::from)?
 }
 
-/// Where a node of the city is, by its address or its name.
-async fn look_up(text: &str) -> Result<SocketAddr, LifeError> {
+/// Where a node of the city is, by its address or its name. Of a name's addresses one of the same family as `own` is best.
+async fn look_up(text: &str, own: SocketAddr) -> Result<SocketAddr, LifeError> {
     let failed = |why: String| LifeError::Invalid { field: "address", why };
     let place = address::read(text).with_port(MESH_PORT);
     let asked = place.clone();
     let found = tokio::task::spawn_blocking(move || asked.to_socket_addrs());
     let found = found.await.map_err(anyhow::Error::from)?;
-    let mut found = found.map_err(|error| {
+    let found = found.map_err(|error| {
         failed(format!("{place} is neither an address nor a name that this server knows: {error}"))
     })?;
-    found.next().ok_or_else(|| failed(format!("{place} has no address")))
+    found
+        .min_by_key(|address| address.is_ipv4() != own.is_ipv4())
+        .ok_or_else(|| failed(format!("{place} has no address")))
 }
 
 async fn locate(
@@ -203,12 +205,13 @@ async fn locate(
     let node = state.find_node(&asked.node).map(|node| node.id);
     let why = || format!("this server knows no node {:?}: scpctl node list --stale", asked.node);
     let node = node.ok_or_else(|| LifeError::Invalid { field: "node", why: why() })?;
-    member.finder.tell(node, look_up(&asked.address).await?);
+    member.finder.tell(node, look_up(&asked.address, daemon.config.mesh_address).await?);
     Ok(Json(serde_json::json!({})))
 }
 
 async fn leave(State(daemon): State<Arc<Daemon>>) -> Result<Json<serde_json::Value>, Failure> {
-    if let Err(error) = daemon.leave().await {
+    let leaving = daemon.clone();
+    if let Err(error) = to_its_end(async move { leaving.leave().await }).await {
         let held = daemon.member().and_then(|member| {
             let (state, node) = (member.proposer.published.state(), member.proposer.me());
             let name = state.nodes.get(&node)?.profile.name.to_string();
@@ -225,7 +228,7 @@ async fn recovery(State(daemon): State<Arc<Daemon>>) -> Result<Json<LocalRecover
 }
 
 async fn recover(State(daemon): State<Arc<Daemon>>) -> Result<Json<LocalRecovered>, Failure> {
-    let kept = daemon.recover().await?;
+    let kept = to_its_end(async move { daemon.recover().await }).await?;
     Ok(Json(LocalRecovered { kept: absolute(&kept) }))
 }
 

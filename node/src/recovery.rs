@@ -54,7 +54,12 @@ pub async fn look(member: &Member) -> LocalRecovery {
     let has_answered = |node: &&LocalRemaining| node.is_voter && node.last_entry.is_some();
     // Where most voters are there they agree again by themselves, whatever keeps them from it now.
     let can_agree = agreed.is_ok() || nodes.iter().filter(has_answered).count() * 2 > voters.len();
-    LocalRecovery { city, can_agree, nodes }
+    let answers =
+        |id: &NodeId| nodes.iter().any(|node| node.last_entry.is_some() && node.node == id.to_string());
+    let lost =
+        state.current_copies().filter(|(_, holders)| !holders.is_empty() && !holders.iter().any(answers));
+    let lost_data = lost.map(|(it, _)| format!("{} {}", it.key().kind.word(), it.name)).collect();
+    LocalRecovery { city, can_agree, nodes, lost_data }
 }
 
 async fn last_entry(member: &Member, node: NodeId) -> Option<(u64, u64)> {

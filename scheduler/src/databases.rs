@@ -4,7 +4,7 @@
 //! - The primary's server is lost, or its member has been failing for [`FAILING_MS`]: another one takes over, if everybody is
 //!   there who may be the only one to have something. Where only `scpd` is gone, the primary goes on, as long as others follow it.
 //! - The primary's node drains, or may not have its data any more: it stops in order, and another one goes on from where it was.
-//! - A member on a node that drains, has been down for [`REBUILD_MS`], or may not have its data any more, is replaced: first there is a new one that has
+//! - A member on a node that drains, has been down for [`REBUILD_MS`](crate::volumes::REBUILD_MS), or may not have its data any more, is replaced: first there is a new one that has
 //!   everything, then the old one goes.
 
 use std::collections::BTreeSet;
@@ -13,7 +13,7 @@ use scp_model::{
     Command, NodeId, ResourceId, Unit,
     command::{AssignMember, ReplacePrimary},
     database::{Database, DatabaseStatus, Durability, Member, MemberPhase},
-    node::{Liveness, Node},
+    node::Node,
 };
 use scp_state::feasibility;
 
@@ -21,7 +21,7 @@ use crate::{
     Round,
     board::{Board, Slot},
     evacuate::keeps_its_vms,
-    volumes::{REBUILD_MS, needed_without},
+    volumes::needed_without,
 };
 
 /// A process that was killed is back in a second, and a disk that stood still for a moment goes on.
@@ -83,14 +83,6 @@ fn replacement(
     }
 }
 
-/// Whether members are to go elsewhere.
-fn leaves(round: &Round<'_>, node: &Node) -> bool {
-    match node.liveness {
-        Liveness::Up => node.draining,
-        Liveness::Down { since, .. } => round.view.now.since_ms(since) >= REBUILD_MS,
-    }
-}
-
 /// One thing at a time: the next round goes on with what became of it.
 fn next_member<'a>(
     (id, database, status): (ResourceId, &Database, &DatabaseStatus),
@@ -105,7 +97,7 @@ fn next_member<'a>(
     };
     let is_staying = |node: &NodeId| {
         let known = round.state.nodes.get(node);
-        known.is_some_and(|known| !leaves(round, known))
+        known.is_some_and(|known| !round.is_vacated(known))
             && !round.is_misplaced(Unit::Member(id), *node)
             && !status.members[node].is_leaving
     };

@@ -48,14 +48,19 @@ mod voters;
 
 use std::collections::BTreeSet;
 
-use scp_model::{Command, NodeId, Unit, holding::Holding, vm::Vm};
+use scp_model::{
+    Command, NodeId, Unit,
+    holding::Holding,
+    node::{Liveness, Node},
+    vm::Vm,
+};
 use scp_state::State;
 
 use crate::board::Board;
 pub use crate::{
     explain::explain,
     staying::staying,
-    survives::{Survival, survives},
+    survives::{Survival, survives, without_spare_room},
     view::{Suspicion, View, VoterView},
     volumes::REBUILD_MS,
     voters::choose_voters,
@@ -73,8 +78,7 @@ pub const COMMANDS_MAX: usize = 1_024;
 /// is in doubt or changes in this round.
 pub fn plan(state: &State, view: &View) -> Vec<Command> {
     // Where data may be depends on the day, and the state has the time of its last command. A copy is one of pointers.
-    let today =
-        (!state.residency.is_empty()).then(|| State { time: state.time.max(view.now), ..state.clone() });
+    let today = (!state.residency.is_empty()).then(|| state.at(view.now));
     let state = today.as_ref().unwrap_or(state);
     let suspected = view.suspicions.iter().map(|suspicion| suspicion.node).collect();
     let mut commands = health::health(state, view, COMMANDS_MAX / 4);
@@ -120,6 +124,14 @@ impl Round<'_> {
     /// Whether a unit has to leave a node because its data may not be there.
     fn is_misplaced(&self, unit: Unit, node: NodeId) -> bool {
         !self.misplaced.is_empty() && self.misplaced.contains(&(node, Holding::Unit(unit)))
+    }
+
+    /// Whether copies of volumes and members of databases are to leave a node.
+    fn is_vacated(&self, node: &Node) -> bool {
+        match node.liveness {
+            Liveness::Up => node.draining,
+            Liveness::Down { since, .. } => self.view.now.since_ms(since) >= REBUILD_MS,
+        }
     }
 
     /// Whether a VM may be bound once this round's declarations are applied.

@@ -7,14 +7,19 @@
 //!   [`health`](crate::health).)
 //! - **Images**: each is whole on at least two nodes that are up, so that what starts anew has
 //!   something to start from.
-//! - **Volumes**: each has two current copies on such nodes, unless its owner wants only one.
+//! - **Volumes and databases**: each has two current copies on such nodes, unless its owner wants only one.
 
-use std::{cmp::Reverse, collections::BTreeSet};
+use std::collections::BTreeSet;
 
-use scp_model::{NodeId, Resources, sandbox::Power, vm::Vm, volume::Volume};
+use scp_model::{
+    NodeId, Resources, VmId, database::Database, resource::Resource, sandbox::Power, vm::Vm, volume::Volume,
+};
 use scp_state::State;
 
-use crate::board::{Board, group_of};
+use crate::{
+    board::{Board, group_of},
+    evacuate::large_first,
+};
 
 /// What the city can lose and go on.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -31,7 +36,7 @@ pub struct Survival {
 /// Reasons of one kind in [`Survival::reasons`]: enough to act on, short enough to read.
 const REASONS_MAX: usize = 3;
 
-/// Proves what the city survives, for the first sentence of `scpctl status`.
+/// Proves what the city survives.
 pub fn survives(state: &State, voters: &BTreeSet<NodeId>) -> Survival {
     let up = voters.iter().filter(|id| is_up(state, **id)).count();
     let quorum = voters.len() / 2 + 1;
@@ -43,7 +48,7 @@ pub fn survives(state: &State, voters: &BTreeSet<NodeId>) -> Survival {
     let board = Board::new(state);
     reasons.extend(state.nodes_up().filter_map(|node| homeless(state, &board, node.id)).take(REASONS_MAX));
     reasons.extend(lone_images(state).take(REASONS_MAX));
-    reasons.extend(lone_volumes(state).take(REASONS_MAX));
+    reasons.extend(lone_data(state).take(REASONS_MAX));
     Survival { nodes: u64::from(reasons.is_empty()), voters: spare as u64, reasons }
 }
 
@@ -61,22 +66,44 @@ fn agreement_reason(state: &State, voters: usize, up: usize) -> String {
     }
 }
 
-/// Which VM of the node would find no other place.
-fn homeless<'a>(state: &'a State, board: &Board<'a>, node: NodeId) -> Option<String> {
-    let mut vms: Vec<&Vm> = state.vms_on(node).filter(|vm| vm.spec.power == Power::Running).collect();
+/// A node, and one of its VMs for which the others would have no room if that node were lost. VMs that their own zone, group or
+/// policy ties to a node are their owners' choice, and do not count.
+pub fn without_spare_room(state: &State) -> Option<(NodeId, VmId)> {
+    let board = Board::new(state);
+    state.nodes_up().find_map(|node| {
+        let vm = unplaced(&board, node.id, |board, vm| {
+            let others = board.slots.iter().filter(|slot| slot.node.id != node.id);
+            others.filter_map(|slot| board.obstacle(vm, slot)).any(|obstacle| obstacle.is_shortage())
+        })?;
+        Some((node.id, vm.id))
+    })
+}
+
+/// The first running VM of the node that would find no other place, and `counts`.
+fn unplaced<'a>(
+    board: &Board<'a>,
+    node: NodeId,
+    counts: impl Fn(&Board<'a>, &'a Vm) -> bool,
+) -> Option<&'a Vm> {
+    let mut vms: Vec<&Vm> = board.state().vms_on(node).filter(|vm| vm.spec.power == Power::Running).collect();
     if vms.is_empty() || fits_whole(board, &vms, node) {
         return None;
     }
-    vms.sort_by_key(|vm| (Reverse(vm.spec.resources.memory_mib), vm.id));
+    large_first(&mut vms);
     let mut board = board.clone();
     vms.iter().for_each(|vm| board.lift(vm));
-    let lost = vms.iter().find(|vm| match board.best(vm, |other| other == node) {
+    vms.into_iter().find(|vm| match board.best(vm, |other| other == node) {
         Some(to) => {
             board.bind(vm, to);
             false
         }
-        None => true,
-    })?;
+        None => counts(&board, vm),
+    })
+}
+
+/// Which VM of the node would find no other place.
+fn homeless<'a>(state: &'a State, board: &Board<'a>, node: NodeId) -> Option<String> {
+    let lost = unplaced(board, node, |_, _| true)?;
     let name = &state.nodes.get(&node)?.profile.name;
     let Resources { vcpus, memory_mib, disk_mib } = state.needs(lost);
     Some(format!(
@@ -106,13 +133,21 @@ fn lone_images(state: &State) -> impl Iterator<Item = String> + '_ {
     lone.map(|image| format!("image {} is whole on fewer than 2 nodes that are up", image.name))
 }
 
-fn lone_volumes(state: &State) -> impl Iterator<Item = String> + '_ {
-    let many = state.nodes.len() > 1;
-    let lone = state.each::<Volume>().filter(move |(volume, spec)| {
-        let status = state.volumes.get(&volume.id);
-        many && spec.replicas > 1 && status.is_some_and(|status| state.openable(status).nth(1).is_none())
+/// Volumes and databases that are to be on several nodes, and would be away with one.
+fn lone_data(state: &State) -> impl Iterator<Item = String> + '_ {
+    let is_replicated = |resource: &Resource| {
+        let copies = state.spec_of::<Volume>(resource.id).map(|volume| volume.replicas);
+        let members = state.spec_of::<Database>(resource.id).map(|database| database.members);
+        state.nodes.len() > 1 && copies.or(members) > Some(1)
+    };
+    let lone = state.current_copies().filter(move |(resource, nodes)| {
+        is_replicated(resource) && nodes.iter().filter(|node| is_up(state, **node)).count() < 2
     });
-    lone.map(|(volume, _)| {
-        format!("volume {} has fewer than 2 current copies on nodes that are up", volume.name)
+    lone.map(|(resource, _)| {
+        format!(
+            "{} {} has fewer than 2 current copies on nodes that are up",
+            resource.key().kind.word(),
+            resource.name
+        )
     })
 }

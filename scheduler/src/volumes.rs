@@ -15,7 +15,7 @@ use scp_model::{
     Command, DiskId, NodeId, ResourceId, Resources, Unit,
     command::AssignReplica,
     holding::Holding,
-    node::{Liveness, Node},
+    node::Node,
     volume::{Volume, VolumeStatus},
 };
 use scp_state::{State, feasibility};
@@ -37,7 +37,7 @@ struct Leaving {
 impl Leaving {
     fn of(round: &Round<'_>) -> Self {
         let lasts = |since| round.view.now.since_ms(since) >= REBUILD_MS;
-        let nodes = round.state.nodes.values().filter(|node| leaves(round, node));
+        let nodes = round.state.nodes.values().filter(|node| round.is_vacated(node));
         let disks = round.state.disks.iter();
         let disks = disks.filter(|(_, disk)| disk.is_leaving || disk.faulty_since.is_some_and(lasts));
         Self { nodes: nodes.map(|node| node.id).collect(), disks: disks.map(|(key, _)| *key).collect() }
@@ -86,14 +86,6 @@ pub(crate) fn volumes<'a>(round: &Round<'a>, board: &mut Board<'a>, room: usize)
         commands.extend(next_step((id, volume, status), (round, &leaving), board));
     }
     commands
-}
-
-/// Whether copies are to go elsewhere.
-fn leaves(round: &Round<'_>, node: &Node) -> bool {
-    match node.liveness {
-        Liveness::Up => node.draining,
-        Liveness::Down { since, .. } => round.view.now.since_ms(since) >= REBUILD_MS,
-    }
 }
 
 /// One thing at a time: the next round goes on with what became of it.

@@ -360,9 +360,12 @@ impl Story {
     fn staying(&mut self, node: &str) -> String {
         let town = self.town();
         let (state, node) = (&town.state, town.node(node));
+        let name = |unit| match unit {
+            scp_model::Unit::Vm(vm) => town.vm_name(vm).to_owned(),
+            other => other.to_string(),
+        };
         let staying = scp_scheduler::staying(state, node).into_iter();
-        let lines: Vec<String> =
-            staying.map(|it| format!("{} stays: {}\n", state.vms[&it.vm].spec.name, it.why)).collect();
+        let lines: Vec<String> = staying.map(|it| format!("{} stays: {}\n", name(it.unit), it.why)).collect();
         if lines.is_empty() { "nothing stays\n".into() } else { lines.concat() }
     }
 

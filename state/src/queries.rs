@@ -2,15 +2,16 @@
 //!
 //! `find_*` take a name or an id: a name that looks like an id is taken for an id first.
 
-use std::{ops::RangeInclusive, str::FromStr};
+use std::{collections::BTreeSet, ops::RangeInclusive, str::FromStr};
 
 use scp_model::{
-    DepartmentId, Event, FlavorId, ImageId, KeypairId, Name, NodeId, ProjectId, PublicKey, Subject,
+    DepartmentId, Event, FlavorId, ImageId, KeypairId, Kind, Name, NodeId, ProjectId, PublicKey, Subject,
     Timestamp, Unit, UserId, VmId,
     explain::Obstacle,
     flavor::Flavor,
     image::{Image, Visibility},
     node::Node,
+    resource::Resource,
     tenancy::{ApiToken, CityRole, Department, Keypair, Project, ProjectRole, User},
     vm::Vm,
 };
@@ -52,6 +53,13 @@ pub enum Hold {
     OnlyCopy(ImageId),
 }
 
+impl State {
+    /// The state as it is to be judged at a later time: its own time stands still between commands.
+    pub fn at(&self, now: Timestamp) -> Self {
+        Self { time: self.time.max(now), ..self.clone() }
+    }
+}
+
 /// Nodes.
 impl State {
     /// Whether nodes, VMs, images, resources and what is to be removed are what they were `before`, in an earlier state of the
@@ -75,15 +83,22 @@ impl State {
 
     /// What the city would lose with a node, or still waits for from it; none: nothing.
     pub fn hold(&self, node: NodeId) -> Option<Hold> {
-        let placed = self.vms_on(node).count() as u64;
-        if placed > 0 {
-            return Some(Hold::Vms(placed));
+        let (mut vms, mut replicas, mut members) = (0, 0, 0);
+        for unit in self.units_on(node) {
+            match unit {
+                Unit::Vm(_) => vms += 1,
+                Unit::Replica(_) => replicas += 1,
+                Unit::Member(_) => members += 1,
+                // It keeps no data, and follows its VM or a replica.
+                Unit::Head(_) => {}
+            }
         }
-        let replicas = self.units_on(node).filter(|unit| matches!(unit, Unit::Replica(_))).count() as u64;
+        if vms > 0 {
+            return Some(Hold::Vms(vms));
+        }
         if replicas > 0 {
             return Some(Hold::Replicas(replicas));
         }
-        let members = self.units_on(node).filter(|unit| matches!(unit, Unit::Member(_))).count() as u64;
         if members > 0 {
             return Some(Hold::Members(members));
         }
@@ -93,6 +108,20 @@ impl State {
         }
         let only_here = |image: &&Image| image.holders().eq([node]);
         self.images.values().find(only_here).map(|image| Hold::OnlyCopy(image.id))
+    }
+
+    /// Each volume and database, with the nodes that have its latest contents on a disk that works.
+    pub fn current_copies(&self) -> impl Iterator<Item = (&Resource, BTreeSet<NodeId>)> {
+        let volumes = self.resources_of(Kind::Volume).filter_map(|volume| {
+            let status = self.volumes.get(&volume.id)?;
+            let down = status.in_sync().filter(|node| self.nodes.get(node).is_some_and(|node| !node.is_up()));
+            Some((volume, self.openable(status).chain(down).collect()))
+        });
+        let databases = self.resources_of(Kind::Database).filter_map(|database| {
+            let status = self.databases.get(&database.id)?;
+            Some((database, status.confirmed().chain(status.primary.or(status.former)).collect()))
+        });
+        volumes.chain(databases)
     }
 
     pub fn find_node(&self, name_or_id: &str) -> Option<&Node> {

@@ -8,6 +8,7 @@ use scp_state::State;
 use super::view::{self, Names, Quorum, Seen};
 use crate::{
     cluster::{Agreement, Cluster, ClusterError, Consistency, Contact, Snapshot},
+    health::VOTERS_MIN,
     v1,
 };
 
@@ -59,6 +60,10 @@ pub(crate) async fn status(
         live: cluster.live_nodes(),
         contacts,
         stuck_drains: stuck_drains.filter(|(_, staying)| !staying.is_empty()).collect(),
+        // A smaller city does not claim to survive anything.
+        without_spare_room: (state.nodes.len() >= VOTERS_MIN)
+            .then(|| cluster.without_spare_room(state))
+            .flatten(),
     };
     let quorum = quorum(&agreement, &seen, reading);
     view::status(state, &agreement, quorum, seen)

@@ -242,7 +242,8 @@ impl Cluster for TestCluster {
 
     fn live_nodes(&self) -> BTreeMap<NodeId, LiveNode> {
         let disk_mib_free = *self.disk_mib_free.lock().expect("no panic");
-        BTreeMap::from([(self.node, LiveNode { disk_mib_free, ..LiveNode::default() })])
+        let uptime_s = Some(self.now().since_ms(Timestamp(BEGINNING)) / 1000);
+        BTreeMap::from([(self.node, LiveNode { disk_mib_free, uptime_s, ..LiveNode::default() })])
     }
 
     async fn devices(&self, _: NodeId) -> Result<Vec<Device>, ClusterError> {

@@ -1,6 +1,6 @@
 //! The city in one answer, and in numbers.
 
-use std::collections::BTreeSet;
+use std::{collections::BTreeSet, sync::atomic::Ordering};
 
 use axum::http::Method;
 use scp_api::{
@@ -8,7 +8,7 @@ use scp_api::{
     server::Options,
 };
 use scp_model::{
-    Command, NodeId, PROTOCOL, Timestamp,
+    Command, NodeId, PROTOCOL, Timestamp, Unit,
     command::{DrainNode, MarkNodeDown, UpdateNode},
     explain::Staying,
     node::{Compute, Evidence, NodeProfile},
@@ -161,6 +161,32 @@ async fn a_node_that_answers_and_does_not_follow_is_told() {
 }
 
 #[tokio::test]
+async fn a_node_that_has_never_followed_since_its_start_is_told() {
+    let (city, [me, ..]) = three().await;
+    answers(&city, me, |standing| standing.current_ms_ago = None);
+    assert!(stale(&city).await.1.is_empty(), "it has just started");
+    city.cluster.advance_ms(20_000);
+    assert!(stale(&city).await.1.contains(&"agreement_stands_still".into()));
+}
+
+#[tokio::test]
+async fn a_warning_becomes_due_in_a_city_where_nothing_is_written() {
+    let city = City::new().await;
+    city.vm("web").await;
+    assert!(stale(&city).await.1.is_empty());
+    city.cluster.advance_ms(31_000);
+    assert_eq!(stale(&city).await.1, ["vm_pending"]);
+}
+
+#[tokio::test]
+async fn a_city_whose_time_is_ahead_of_its_clocks_says_so() {
+    let city = City::new().await;
+    city.cluster.now.fetch_sub(2 * 24 * 3_600_000, Ordering::Relaxed);
+    let status = scp_api::server::seen_here(&*city.cluster).await.expect("it answers");
+    assert!(status.warnings[0].message.starts_with("the city's time is 2 d ahead"), "{status:?}");
+}
+
+#[tokio::test]
 async fn what_keeps_failing_is_told_with_its_last_reason() {
     let (city, [_, second, _]) = three().await;
     city.image("debian").await;
@@ -181,7 +207,8 @@ async fn a_drain_says_before_and_while_it_lasts_what_cannot_move() {
     let (city, [_, second, _]) = three().await;
     let vm = city.vm("web").await;
     let why = "no other node takes it: third is cordoned".to_owned();
-    *city.cluster.staying.lock().expect("no panic") = vec![Staying { vm: vm.parse().expect("an id"), why }];
+    *city.cluster.staying.lock().expect("no panic") =
+        vec![Staying { unit: Unit::Vm(vm.parse().expect("an id")), why }];
     let preview = city.get("admin", "/v1/nodes/second/drain").await.ok();
     assert_eq!(preview["staying"][0]["vm"]["name"], "web");
     assert!(!stale(&city).await.1.contains(&"drain_stuck".into()), "nobody drains it yet");

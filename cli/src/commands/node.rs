@@ -143,7 +143,7 @@ async fn drain(app: &App, client: &Client, (name, yes): (&str, bool)) -> Result<
             }
             let question = format!("Drain {name}?");
             // Programs that drained before there was a question go on doing so.
-            if preview.vms > 0 && terminal::is_there() {
+            if (preview.vms > 0 || !preview.staying_databases.is_empty()) && terminal::is_there() {
                 terminal::confirm(&question, yes)?;
             }
         }
@@ -160,10 +160,11 @@ async fn drain(app: &App, client: &Client, (name, yes): (&str, bool)) -> Result<
             0 => "",
             _ => " Databases that have a replica there do without it meanwhile.",
         };
-        app.out.talk(format!(
-            "{} can be switched off.{left} After the maintenance: scpctl node uncordon {0}",
-            node.name
-        ));
+        let next = match restart::is_needed_to_agree(&all(app, client).await?, &node.id) {
+            true => "is empty, but while it is off the city cannot agree",
+            false => "can be switched off",
+        };
+        app.out.talk(format!("{} {next}.{left} After the maintenance: scpctl node uncordon {0}", node.name));
     }
     Ok(())
 }
@@ -179,7 +180,9 @@ pub fn consequences(name: &str, preview: &v1::DrainPreview) -> String {
         );
     }
     lines.extend(preview.staying.iter().map(|it| format!("VM {} cannot move: {}.", it.vm.name, it.why)));
-    if !preview.staying.is_empty() {
+    let databases = preview.staying_databases.iter();
+    lines.extend(databases.map(|it| format!("Database {} cannot move: {}.", it.database.name, it.why)));
+    if !preview.staying.is_empty() || !preview.staying_databases.is_empty() {
         lines.push("The drain does not end while they are there.".into());
     }
     let lost = preview.disks_lost.iter().map(|vm| vm.name.as_str()).collect::<Vec<_>>();

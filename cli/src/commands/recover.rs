@@ -40,6 +40,12 @@ pub async fn run(args: &Args, app: &App) -> Result<()> {
         left.city,
         names.join(", ")
     ));
+    if !left.lost_data.is_empty() {
+        app.out.talk(format!(
+            "LOST with them: {}. A server stays a member until what it alone had is deleted.",
+            left.lost_data.join(", ")
+        ));
+    }
     terminal::confirm_by_name("Type the name of the city to go on", &left.city, args.confirm.as_deref())?;
     let spinner = app.spinner(format!("{} goes on", left.city));
     let recovered = local.recover().await;

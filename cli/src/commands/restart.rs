@@ -2,13 +2,13 @@
 
 use scp_client::{
     client::{Client, collect},
-    v1::{self, Database, NodePhase, Volume},
+    v1::{self, Database, NodePhase, NodeRole, Volume},
 };
 
 use crate::{
     app::App,
     commands::node,
-    error::{CliError, Result},
+    error::{CliError, Exit, Result},
     terminal, wait,
 };
 
@@ -28,54 +28,101 @@ pub struct Args {
 pub async fn run(args: &Args, app: &App, client: &Client) -> Result<()> {
     let server = client.get_node(&args.name).await?;
     let name = &server.name;
-    let nodes = collect(v1::ListQuery::default(), |query| client.list_nodes(query)).await?;
+    let nodes = may_restart(client, &server).await?;
     let has_others = nodes.iter().any(|it| it.id != server.id && it.phase == NodePhase::Up);
-    let is_drained = has_others && !args.leave_vms;
-    let mut staying = 0;
-    if is_drained {
-        let preview = client.preview_drain(&server.id).await?;
-        staying = preview.staying.len() as u64;
-        app.out.talk(node::consequences(name, &preview).trim_end());
-        if staying > 0 {
+    let mut drain = None;
+    if has_others && !args.leave_vms {
+        let preview = drain.insert(client.preview_drain(&server.id).await?);
+        app.out.talk(node::consequences(name, preview).trim_end());
+        if !preview.staying.is_empty() || !preview.staying_databases.is_empty() {
             app.out.talk(format!("What cannot move is off until {name} is back, usually some minutes."));
         }
     } else {
         app.out.talk(off(name, has_others, &all_vms(client, &server).await?));
     }
+    if is_needed_to_agree(&nodes, &server.id) {
+        app.out.talk(format!("Nothing in the city can be changed until {name} is back."));
+    }
     terminal::confirm(&format!("Restart {name}?"), args.yes)?;
-    if is_drained {
-        client.drain_node(&server.id).await?;
-        wait::emptied(app, client, (name, staying)).await?;
-        wait::warn_of_forced_stops(app, client, &server.id).await?;
-    }
+    let was_cordoned = server.phase != NodePhase::Up;
+    let cordoned = (was_cordoned || drain.is_some())
+        .then(|| format!("{name} takes no VMs until: scpctl node uncordon {name}"));
+    let with_next = |mut error: CliError| {
+        error.why.extend(cordoned.clone());
+        error
+    };
     if has_others {
-        wait::level_elsewhere(app, client, (name, &server.id)).await?;
+        vacate(app, client, (&server, drain.as_ref())).await.map_err(with_next)?;
     }
-    // A node that took no VMs before takes none afterwards.
-    let uncordon =
-        (is_drained && server.phase == NodePhase::Up).then(|| format!("scpctl node uncordon {name}"));
     let is_here = match app.local() {
         Ok(local) => local.status().await.is_ok_and(|status| status.node == server.id),
         Err(_) => false,
     };
-    if let Some(uncordon) = uncordon.as_ref().filter(|_| is_here) {
-        app.out.talk(format!("{name} is this server. When it is back: {uncordon}"));
+    if is_here && cordoned.is_some() {
+        app.out.talk(format!("{name} is this server. When it is back: scpctl node uncordon {name}"));
     }
-    let with_next = |error: CliError| match &uncordon {
-        Some(uncordon) => error.because(format!("{name} takes no VMs until: {uncordon}")),
-        None => error,
-    };
     client.restart_node(&server.id, args.leave_vms).await.map_err(|error| with_next(error.into()))?;
     app.out.talk(format!("{name} restarts."));
     if is_here {
         return Ok(());
     }
     wait::restarted(app, client, name).await.map_err(with_next)?;
-    if uncordon.is_some() {
-        client.uncordon_node(&server.id).await?;
+    if drain.is_some() && !was_cordoned {
+        client.uncordon_node(&server.id).await.map_err(|error| with_next(error.into()))?;
     }
     app.out.talk(format!("{name} is back."));
+    // A node that took no VMs before takes none afterwards.
+    if let Some(cordoned) = cordoned.filter(|_| was_cordoned) {
+        app.out.talk(cordoned);
+    }
     Ok(())
+}
+
+/// Returns when the others can do without the server.
+async fn vacate(
+    app: &App,
+    client: &Client,
+    (server, drain): (&v1::Node, Option<&v1::DrainPreview>),
+) -> Result<()> {
+    if let Some(preview) = drain {
+        client.drain_node(&server.id).await?;
+        wait::emptied(app, client, (&server.name, preview)).await?;
+        wait::warn_of_forced_stops(app, client, &server.id).await?;
+    }
+    wait::level_elsewhere(app, client, (&server.name, &server.id)).await?;
+    // Minutes may have passed.
+    may_restart(client, server).await.map(drop)
+}
+
+/// Refuses a restart that would harm the city. Returns all nodes.
+async fn may_restart(client: &Client, server: &v1::Node) -> Result<Vec<v1::Node>> {
+    let name = &server.name;
+    let refused = || CliError::new(Exit::Refused, "not_restarted", format!("{name} is not restarted"));
+    let starts_guests = format!("libvirt_starts_guests:{name}");
+    if let Some(warning) = client.status().await?.warnings.into_iter().find(|it| it.id == starts_guests) {
+        return Err(refused().because(warning.message).remedy(warning.remedy.unwrap_or_default()));
+    }
+    let nodes = collect(v1::ListQuery::default(), |query| client.list_nodes(query)).await?;
+    let down = voters(&nodes).find(|voter| voter.phase == NodePhase::Down);
+    match down.filter(|_| is_needed_to_agree(&nodes, &server.id)) {
+        Some(down) => Err(refused()
+            .because(format!("{} is down: without {name}, too, the city could not agree", down.name))
+            .remedy(format!(
+                "bring {0} back first, or remove it for good: scpctl node remove {0} --force",
+                down.name
+            ))),
+        None => Ok(nodes),
+    }
+}
+
+fn voters(nodes: &[v1::Node]) -> impl Iterator<Item = &v1::Node> {
+    nodes.iter().filter(|node| matches!(node.role, NodeRole::Leader | NodeRole::Voter))
+}
+
+/// Whether the voters that are up are no majority without this node.
+pub fn is_needed_to_agree(nodes: &[v1::Node], id: &str) -> bool {
+    let left = voters(nodes).filter(|voter| voter.id != id && voter.phase != NodePhase::Down);
+    voters(nodes).any(|voter| voter.id == id) && left.count() * 2 <= voters(nodes).count()
 }
 
 /// VMs of a node that stay there.

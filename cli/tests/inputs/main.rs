@@ -133,3 +133,8 @@ fn servers_with_ipv6_alone_make_a_city_that_survives_one_of_them() {
 fn clients_of_databases_stay_connected_through_a_drain_and_a_new_password() {
     play(&Options { count: 3, libvirt: true }, &["databases"]);
 }
+
+#[test]
+fn an_administrator_is_told_what_a_step_would_cost_before_it_is_taken() {
+    play(&Options { count: 3, libvirt: true }, &["administration"]);
+}

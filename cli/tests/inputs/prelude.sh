@@ -47,6 +47,9 @@ ipv6_alone() {
     ip -4 address flush dev eth0 && ip address add "$1/64" dev eth0 nodad && ip -6 route add default dev eth0
 }
 
+metrics() { curl -s --unix-socket /run/scp/scpd.sock http://localhost/metrics; }
+half_of_memory() { awk '/^MemTotal/ { printf "%dM", $2 / 2048 }' /proc/meminfo; }
+
 join_token() { scpctl token create | cut -d' ' -f4; }
 
 . "$HERE/databases.sh"

@@ -147,7 +147,10 @@ pub struct DrainPreview {
     pub vms: u64,
     /// Those of them that find no place elsewhere: the drain does not end while they are there.
     pub staying: Vec<StayingVm>,
-    /// Those whose disk is a file of this server: it is lost, and they start anew from their images.
+    /// Databases whose writes no other node can take over: the drain waits for them, too.
+    #[serde(default)]
+    pub staying_databases: Vec<StayingDatabase>,
+    /// VMs whose disk is a file of this server: it is lost, and they start anew from their images.
     pub disks_lost: Vec<Reference>,
     /// What no other node has, in words: `volume archive`. It is copied if there is room elsewhere; what is not is away while
     /// the server is off.
@@ -158,6 +161,13 @@ pub struct DrainPreview {
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
 pub struct StayingVm {
     pub vm: Reference,
+    pub why: String,
+}
+
+/// A database whose primary cannot leave its node.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
+pub struct StayingDatabase {
+    pub database: Reference,
     pub why: String,
 }
 

@@ -52,7 +52,7 @@ impl Desk {
         for warning in &status.warnings {
             self.present_since.entry(warning.id.clone()).or_insert(now);
         }
-        let gone = told.filter(|id| !is_there(id));
+        let gone = told.filter(|id| !is_there(id) && !hidden_by(id).iter().any(is_there));
         let absent = gone.map(|id| (id.clone(), self.absent_since.get(id).copied().unwrap_or(now)));
         self.absent_since = absent.collect();
     }
@@ -88,6 +88,19 @@ impl Desk {
             sent_by: name_of_sender(status),
         }
     }
+}
+
+/// Ids of worse warnings that take this one's place. While one of them lasts, this one is not over.
+fn hidden_by(id: &str) -> Vec<String> {
+    let mut parts = id.split(':');
+    let (Some(code), Some(about)) = (parts.next(), parts.next()) else { return Vec::new() };
+    let worse: &[&str] = match code {
+        "disk_fills_up" => &["disk_full", "disk_faulty"],
+        "disk_full" => &["disk_faulty"],
+        "agreement_stands_still" => &["read_only"],
+        _ => &[],
+    };
+    worse.iter().chain(&["node_down"]).map(|code| format!("{code}:{about}")).collect()
 }
 
 fn ended(status: &v1::Status, id: &str, told: &Told) -> Notice {
@@ -194,6 +207,19 @@ mod tests {
         assert_eq!(reader.hears(&good, 701), []);
         assert_eq!(reader.hears(&good, 731), [(NoticeEvent::Ended, "full:n2".into())]);
         assert_eq!(reader.hears(&good, 900), []);
+    }
+
+    #[test]
+    fn what_gets_worse_is_not_told_to_be_over() {
+        let mut reader = Reader::new();
+        for (at_s, id) in [(0, "disk_fills_up:n2"), (100, "disk_full:n2"), (200, "node_down:n2")] {
+            let now = status(Health::Degraded, &[id]);
+            assert_eq!(reader.hears(&now, at_s), []);
+            assert_eq!(reader.hears(&now, at_s + 30), [(NoticeEvent::Begun, id.into())]);
+        }
+        let good = status(Health::Healthy, &[]);
+        assert_eq!(reader.hears(&good, 300), []);
+        assert_eq!(reader.hears(&good, 330).len(), 3);
     }
 
     #[test]

@@ -172,6 +172,18 @@ async fn one_backup_a_day_is_kept_for_a_week_and_only_if_something_changed() {
 }
 
 #[test]
+fn backups_that_a_wrong_clock_dated_ahead_are_the_first_to_go() {
+    let dir = tempfile::tempdir().expect("a temporary directory");
+    let mut state = stored_city();
+    for day in (400..407).chain(0..7) {
+        (state.index, state.time) = (state.index + 1, Timestamp(day * DAY_MS));
+        backup::keep_todays(dir.path(), &state, u64::MAX).expect("it is written");
+    }
+    let names = kept_in(dir.path());
+    assert!(names[0].ends_with("1970-01-01.backup") && names[6].ends_with("1970-01-07.backup"), "{names:?}");
+}
+
+#[test]
 fn a_full_disk_costs_no_backup_that_is_there() {
     let dir = tempfile::tempdir().expect("a temporary directory");
     let mut state = stored_city();

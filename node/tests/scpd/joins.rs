@@ -3,24 +3,15 @@
 use std::{net::SocketAddr, sync::Arc, time::Duration};
 
 use scp_api::{client::Client, cluster::Consistency, local::LocalJoined, v1::TokenRequest};
-use scp_mesh::{Clock, JoinError, JoinToken, NodeKey, SystemClock, join, token::JoinSecret};
-use scp_model::{JoinTokenId, NodeId, PROTOCOL, PROTOCOL_DISTANCE_MAX, Timestamp, node::NodeProfile};
+use scp_mesh::{JoinError, JoinToken, NodeKey, SystemClock, join, token::JoinSecret};
+use scp_model::{JoinTokenId, NodeId, PROTOCOL, PROTOCOL_DISTANCE_MAX, node::NodeProfile};
 use scp_node::config::Names;
 use serde_json::json;
 use uuid::Uuid;
 
 use crate::site::{
-    PASSWORD, Server, Site, ask_locally, cluster, eventually, id, locally, name, token, token_for,
+    PASSWORD, Server, Shifted, Site, ask_locally, cluster, eventually, id, locally, name, token, token_for,
 };
-
-/// Ahead of the system's, or behind it.
-struct Shifted(i64);
-
-impl Clock for Shifted {
-    fn now(&self) -> Timestamp {
-        Timestamp(SystemClock.now().0.saturating_add_signed(self.0))
-    }
-}
 
 async fn nodes(server: &Server) -> Vec<NodeId> {
     let read = cluster(server).read(Consistency::Linearizable).await.expect("it reads");

@@ -6,6 +6,7 @@ mod audit;
 mod backup;
 mod bad_images;
 mod city;
+mod clocks;
 mod compute;
 mod deleted;
 mod disks;

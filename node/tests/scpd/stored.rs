@@ -18,25 +18,15 @@ use tower::ServiceExt;
 use uuid::Uuid;
 
 use crate::site::{
-    Server, Site, cluster, department, eventually, propose, start_again_by,
+    Server, Shifted, Site, cluster, department, eventually, propose, start_again_by,
     tls::{self, Program},
 };
-
-/// The system's, so many milliseconds ahead or behind.
-#[derive(Clone, Copy)]
-struct Shifted(i64);
 
 impl Shifted {
     /// One that shows `time` now.
     fn to(time: Timestamp) -> Self {
         let signed = |time: Timestamp| i64::try_from(time.0).expect("a time of this age");
         Self(signed(time) - signed(SystemClock.now()))
-    }
-}
-
-impl Clock for Shifted {
-    fn now(&self) -> Timestamp {
-        Timestamp(SystemClock.now().0.saturating_add_signed(self.0))
     }
 }
 

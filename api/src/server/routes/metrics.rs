@@ -120,8 +120,17 @@ fn objects(registry: &mut Registry, state: &City) {
 /// What each node says of itself.
 fn live(registry: &mut Registry, state: &City, live: &BTreeMap<NodeId, LiveNode>) {
     let family = Family::<Labels, Number>::default();
+    let versions = Family::<Labels, Number>::default();
     for node in state.nodes.values() {
         let Some(said) = live.get(&node.id) else { continue };
+        if let Some(software) = &said.software {
+            // Values of labels are written as they are.
+            let labels = vec![
+                ("node", node.profile.name.to_string()),
+                ("version", software.replace(['"', '\\', '\n'], "_")),
+            ];
+            versions.get_or_create(&labels).set(1);
+        }
         for (what, value) in [
             ("heard_ms_ago", Some(said.heard_ms_ago)),
             ("uptime_s", said.uptime_s),
@@ -136,6 +145,7 @@ fn live(registry: &mut Registry, state: &City, live: &BTreeMap<NodeId, LiveNode>
         }
     }
     registry.register("node_live", "What nodes say of themselves at the moment", family);
+    registry.register("node_software", "Which version of scpd each node runs", versions);
 }
 
 fn capacity(registry: &mut Registry, state: &City) {

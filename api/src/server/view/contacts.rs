@@ -2,6 +2,7 @@
 
 use scp_model::{
     Kind, ResourceKey, Timestamp, Unit,
+    node::Node,
     op::{Failing, OpSubject},
 };
 use scp_state::State;
@@ -26,7 +27,10 @@ pub(super) fn warn(state: &State, quorum: Quorum, seen: &Seen, out: &mut Warning
             Contact::Answers(None) => {}
             Contact::Answers(Some(standing)) => {
                 if quorum == Quorum::Reached {
-                    follows(name, standing, (seen, out));
+                    follows(node, standing, (seen, out));
+                }
+                if standing.starts_guests {
+                    starts_guests(name, out);
                 }
                 undelivered(state, standing, out);
                 standing.failing.iter().for_each(|failing| fails(state, (name, failing), (seen.names, out)));
@@ -42,12 +46,21 @@ fn silent(name: &str, since: Option<Timestamp>, out: &mut Warnings) {
     out.add("node_silent", message, remedy).known_as(format!("node_down:{name}")).since(since).critical();
 }
 
-fn follows(name: &str, standing: &Standing, (seen, out): (&Seen, &mut Warnings)) {
+fn starts_guests(name: &str, out: &mut Warnings) {
+    let message =
+        format!("libvirt-guests on {name} would start VMs by itself, also those that run elsewhere by then");
+    let remedy = format!("On {name}: echo ON_BOOT=ignore >> /etc/default/libvirt-guests");
+    out.add("libvirt_starts_guests", message, remedy).about(name);
+}
+
+fn follows(node: &Node, standing: &Standing, (seen, out): (&Seen, &mut Warnings)) {
+    let name = &node.profile.name;
+    let uptime_ms = || Some(seen.live.get(&node.id)?.uptime_s? * 1000);
     if let Some(why) = &standing.read_only {
         let remedy = format!("Make room on its disk, or replace it. On {name}: df -h /var/lib/scp");
         let message = format!("{name} takes no changes: {why}");
         out.add("read_only", message, remedy).about(name).failure(format!("{name} takes no changes"));
-    } else if let Some(ms) = standing.current_ms_ago.filter(|ms| *ms > CURRENT_MS_MAX) {
+    } else if let Some(ms) = standing.current_ms_ago.or_else(uptime_ms).filter(|ms| *ms > CURRENT_MS_MAX) {
         let lasting = health::duration_ms(ms);
         let message = format!("{name} answers, but has not followed what the city agrees on for {lasting}");
         let remedy = format!("On {name}, read its log and start it again: systemctl restart scpd");

@@ -1,6 +1,6 @@
 //! What would become of what is on a node that is drained.
 
-use scp_model::{Kind, NodeId, explain::Staying, image::Image, vm::Vm};
+use scp_model::{Kind, NodeId, ResourceKey, Unit, explain::Staying, image::Image, vm::Vm};
 use scp_state::State;
 
 use super::Names;
@@ -11,9 +11,8 @@ pub(crate) fn drain_preview(
     node: NodeId,
     (staying, names): (Vec<Staying>, Names),
 ) -> v1::DrainPreview {
-    let reference = |vm: &Vm| v1::Reference { id: vm.id.to_string(), name: names.of(&vm.spec.name, vm.id) };
     let vms: Vec<&Vm> = state.vms_on(node).filter(|vm| !vm.is_deleting()).collect();
-    let stays = |vm: &Vm| staying.iter().any(|it| it.vm == vm.id);
+    let stays = |vm: &Vm| staying.iter().any(|it| it.unit == Unit::Vm(vm.id));
     let loses_its_disk = |vm: &&&Vm| state.root_of(vm.id).is_none() && !stays(vm);
     let volumes = state.resources_of(Kind::Volume).filter(|volume| state.is_only_copy(volume.id, node));
     let is_alone_here = |image: &&Image| image.holders().eq([node]);
@@ -23,14 +22,36 @@ pub(crate) fn drain_preview(
     });
     let volumes = volumes.map(|volume| format!("volume {}", names.of(&volume.name, volume.id)));
     let databases = databases.map(|database| format!("database {}", names.of(&database.name, database.id)));
-    let shown = |it: &Staying| {
-        let vm = state.vms.get(&it.vm)?;
-        Some(v1::StayingVm { vm: reference(vm), why: names.words(&it.why).to_owned() })
-    };
+    let (mut staying_vms, mut staying_databases) = (Vec::new(), Vec::new());
+    for it in &staying {
+        let Some((_, unit)) = reference(state, it.unit, names) else { continue };
+        let why = names.words(&it.why).to_owned();
+        match it.unit {
+            Unit::Vm(_) => staying_vms.push(v1::StayingVm { vm: unit, why }),
+            Unit::Member(_) => staying_databases.push(v1::StayingDatabase { database: unit, why }),
+            Unit::Replica(_) | Unit::Head(_) => {}
+        }
+    }
     v1::DrainPreview {
         vms: vms.len() as u64,
-        staying: staying.iter().filter_map(shown).collect(),
-        disks_lost: vms.iter().filter(loses_its_disk).map(|vm| reference(vm)).collect(),
+        staying: staying_vms,
+        staying_databases,
+        disks_lost: vms.iter().filter(loses_its_disk).map(|vm| vm_reference(vm, names)).collect(),
         only_copies: volumes.chain(databases).chain(images).collect(),
     }
+}
+
+fn vm_reference(vm: &Vm, names: Names) -> v1::Reference {
+    v1::Reference { id: vm.id.to_string(), name: names.of(&vm.spec.name, vm.id) }
+}
+
+/// What a unit belongs to, behind the word for its kind.
+pub(super) fn reference(state: &State, unit: Unit, names: Names) -> Option<(&'static str, v1::Reference)> {
+    let (kind, id) = match unit {
+        Unit::Vm(vm) => return Some(("VM", vm_reference(state.vms.get(&vm)?, names))),
+        Unit::Member(id) => (Kind::Database, id),
+        Unit::Replica(id) | Unit::Head(id) => (Kind::Volume, id),
+    };
+    let name = names.of(&state.resources.get(&ResourceKey { kind, id })?.name, id);
+    Some((kind.word(), v1::Reference { id: id.to_string(), name }))
 }

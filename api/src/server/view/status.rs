@@ -3,7 +3,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use scp_model::{
-    Kind, NodeId, Resources, Timestamp,
+    Kind, NodeId, Resources, Timestamp, VmId,
     explain::Staying,
     node::{GRACE_MS, Liveness, Node},
     vm::{Vm, VmPhase},
@@ -51,6 +51,8 @@ pub(crate) struct Seen {
     pub contacts: BTreeMap<NodeId, Contact>,
     /// Nodes that are to become empty, with what finds no place elsewhere.
     pub stuck_drains: Vec<(NodeId, Vec<Staying>)>,
+    /// A node, and a VM that would stay off if that node were lost.
+    pub without_spare_room: Option<(NodeId, VmId)>,
 }
 
 impl Seen {
@@ -144,6 +146,7 @@ fn facts(
         vms_crashed: state.vms.values().filter(|vm| vm.status.phase == VmPhase::Crashed).count(),
         failures: warnings.failures.clone(),
         warnings: warnings.list.len(),
+        lacks_spare_room: seen.without_spare_room.is_some(),
         names_shown: seen.nodes_shown,
     }
 }

@@ -12,7 +12,7 @@ use scp_model::{
 use scp_state::State;
 
 use super::{
-    Names, backups, clocks, contacts, databases, disks, release, residency,
+    Names, backups, clocks, contacts, databases, disks, drain, release, residency,
     status::{Quorum, Seen, grace_left_ms},
 };
 use crate::{
@@ -96,6 +96,7 @@ impl Added<'_> {
 
 /// What needs a look, the most important first.
 pub(super) fn warnings(state: &State, agreement: &Agreement, quorum: Quorum, seen: &Seen) -> Warnings {
+    let state = &state.at(seen.at);
     let mut out = Warnings::default();
     if quorum == Quorum::Missed {
         no_quorum(state, agreement, seen, &mut out);
@@ -114,6 +115,7 @@ pub(super) fn warnings(state: &State, agreement: &Agreement, quorum: Quorum, see
     image_warnings(state, &mut out);
     vm_warnings(state, seen.names, &mut out);
     drain_warnings(state, seen, &mut out);
+    spare_room_warning(state, seen, &mut out);
     out
 }
 
@@ -278,13 +280,21 @@ fn vm_warnings(state: &State, shown: Names, out: &mut Warnings) {
 fn drain_warnings(state: &State, seen: &Seen, out: &mut Warnings) {
     for (node, staying) in &seen.stuck_drains {
         let name = name_of(state, *node);
-        let all = staying.iter().map(|it| {
-            let vm =
-                state.vms.get(&it.vm).map_or(it.vm.to_string(), |vm| seen.names.of(&vm.spec.name, vm.id));
-            format!("VM {vm} stays: {}", seen.names.words(&it.why))
+        let all = staying.iter().filter_map(|it| {
+            let (kind, unit) = drain::reference(state, it.unit, seen.names)?;
+            Some(format!("{kind} {} stays: {}", unit.name, seen.names.words(&it.why)))
         });
         let message = format!("the drain of {name} cannot end: {}", named(&all.collect::<Vec<_>>()));
         let remedy = format!("Make room elsewhere, or end the drain: scpctl node uncordon {name}");
         out.add("drain_stuck", message, remedy).about(name);
     }
+}
+
+/// The city would go on agreeing without a node, but could not start all of its VMs elsewhere.
+fn spare_room_warning(state: &State, seen: &Seen, out: &mut Warnings) {
+    let Some((node, vm)) = seen.without_spare_room else { return };
+    let Some(vm) = state.vms.get(&vm) else { return };
+    let (node, vm) = (name_of(state, node), seen.names.of(&vm.spec.name, vm.id));
+    let message = format!("if {node} is lost, the other servers have no room for VM {vm}");
+    out.add("no_spare_room", message, "Delete or shrink VMs, or add a server: scpctl token create");
 }

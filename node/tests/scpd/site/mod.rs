@@ -13,7 +13,7 @@ use scp_api::{
 };
 use scp_mesh::{Clock, IdentityDirectory, JoinToken, SystemClock, token::JoinSecret};
 use scp_model::{
-    Actor, Answer, Command, DepartmentId, Digest, JoinTokenId, Name, NodeId, Proposal, RequestId,
+    Actor, Answer, Command, DepartmentId, Digest, JoinTokenId, Name, NodeId, Proposal, RequestId, Timestamp,
     command::{CreateDepartment, CreateJoinToken},
 };
 use scp_node::{
@@ -245,4 +245,14 @@ pub async fn ask_locally<T: DeserializeOwned>(server: &Server, path: &str, body:
     let status = response.status().as_u16();
     let bytes = axum::body::to_bytes(response.into_body(), 1 << 20).await.expect("a short body");
     (status, serde_json::from_slice(&bytes).expect("the JSON that was expected"))
+}
+
+/// A clock that is so many milliseconds ahead.
+#[derive(Debug)]
+pub struct Shifted(pub i64);
+
+impl Clock for Shifted {
+    fn now(&self) -> Timestamp {
+        Timestamp(SystemClock.now().0.saturating_add_signed(self.0))
+    }
 }

@@ -186,7 +186,8 @@ async fn list<T: Served>(call: Call, Params(query): Params<v1::ListQuery>) -> An
             && call.allowed(read, scope(it.project))
     };
     let kept = call.state.resources_of(T::KIND).filter(keep);
-    call.ok(&filter.page_over(kept.map(|it| (it.id, it)), |it| shown_as::<T>(&call.state, it)))
+    let state = call.state.at(call.cluster().now());
+    call.ok(&filter.page_over(kept.map(|it| (it.id, it)), |it| shown_as::<T>(&state, it)))
 }
 
 async fn show<T: Served>(
@@ -195,7 +196,10 @@ async fn show<T: Served>(
     Params(query): Params<v1::OneQuery>,
 ) -> Answer {
     let resource = call.find_resource(T::KIND, &name, query.project.as_deref())?;
-    call.one(Subject::Resource(resource.key()), &shown_as::<T>(&call.state, resource))
+    call.one(
+        Subject::Resource(resource.key()),
+        &shown_as::<T>(&call.state.at(call.cluster().now()), resource),
+    )
 }
 
 async fn create<T: Made>(mut call: Call, Body(body): Body<Labelled<T::Create>>) -> Answer {

@@ -25,7 +25,8 @@ impl Round<'_> {
         for unit in state.units_on(self.me).collect::<Vec<_>>() {
             let Unit::Member(id) = unit else { continue };
             let key = ResourceKey { kind: Kind::Database, id };
-            let Some((resource, status)) = state.resources.get(&key).zip(state.databases.get(&id)) else {
+            let Some((resource, status)) = state.resources.get(&key).zip(state.storage.databases.get(&id))
+            else {
                 continue;
             };
             // What is here of an earlier grant goes first.
@@ -33,7 +34,7 @@ impl Round<'_> {
                 self.member(resource, status);
             }
         }
-        let known = state.engines.get(&self.me);
+        let known = state.storage.engines.get(&self.me);
         if state.level >= Level::RESOURCES && known != Some(&self.world.engines) {
             self.tell(Report::Engines(self.world.engines.clone()));
         }
@@ -81,7 +82,7 @@ impl Round<'_> {
 pub fn endpoints(state: &State, me: NodeId) -> Endpoints {
     let routers = network::networks_here(state, me);
     let databases = state.each::<Database>().filter_map(|(resource, database)| {
-        let status = state.databases.get(&resource.id)?;
+        let status = state.storage.databases.get(&resource.id)?;
         Some((resource.id, endpoint(state, me, (resource.id, database, status), &routers)))
     });
     let up = state.nodes.values().filter(|node| node.is_up());
@@ -91,10 +92,10 @@ pub fn endpoints(state: &State, me: NodeId) -> Endpoints {
 
 /// Where backups may not be. Mostly everything is allowed, and then there is no entry.
 fn barred(state: &State) -> BTreeMap<ResourceId, BTreeSet<NodeId>> {
-    if state.residency.is_empty() {
+    if state.residency.projects.is_empty() {
         return BTreeMap::new();
     }
-    let barred = state.databases.keys().map(|id| {
+    let barred = state.storage.databases.keys().map(|id| {
         let forbids = |node: &&Node| state.forbids(Holding::Backup(*id), node, state.time).is_some();
         (*id, state.nodes.values().filter(forbids).map(|node| node.id).collect::<BTreeSet<_>>())
     });
@@ -144,8 +145,8 @@ fn endpoint(
 /// Whether two states give the same endpoints, by a comparison of pointers; it may miss that they do.
 pub fn has_same_endpoints(a: &State, b: &State) -> bool {
     network::is_same(a, b)
-        && a.databases.ptr_eq(&b.databases)
-        && a.residency.ptr_eq(&b.residency)
-        && a.data_classes.ptr_eq(&b.data_classes)
-        && a.legal_bases.ptr_eq(&b.legal_bases)
+        && a.storage.databases.ptr_eq(&b.storage.databases)
+        && a.residency.projects.ptr_eq(&b.residency.projects)
+        && a.residency.data_classes.ptr_eq(&b.residency.data_classes)
+        && a.residency.legal_bases.ptr_eq(&b.residency.legal_bases)
 }

@@ -32,7 +32,7 @@ pub const GONE_OBSERVATIONS: u64 = 2;
 impl Round<'_> {
     pub(crate) fn images(&mut self) {
         let state = self.state;
-        for image in state.images.values() {
+        for image in state.compute.images.values() {
             let replica = image.replicas.get(&self.me);
             if replica != Some(&ReplicaStatus::Held) || self.world.images.contains(&image.id) {
                 self.memory.missing_images.remove(&image.id);
@@ -44,9 +44,9 @@ impl Round<'_> {
         }
         self.images_left();
         let world = self.world;
-        let unknown = |id: &ImageId| !state.images.contains_key(id);
+        let unknown = |id: &ImageId| !state.compute.images.contains_key(id);
         let now = self.now;
-        self.memory.missing_images.retain(|id, _| state.images.contains_key(id));
+        self.memory.missing_images.retain(|id, _| state.compute.images.contains_key(id));
         self.memory.unknown_images.retain(|id, _| unknown(id) && world.images.contains(id));
         for id in world.images.iter().copied().filter(unknown) {
             let since: Timestamp = *self.memory.unknown_images.entry(id).or_insert(now);
@@ -61,7 +61,7 @@ impl Round<'_> {
     /// Copies that nobody wants here any more count as held until this is told.
     fn images_left(&mut self) {
         let wanted = |id: &ImageId| {
-            self.state.images.get(id).is_some_and(|image| image.replicas.contains_key(&self.me))
+            self.state.compute.images.get(id).is_some_and(|image| image.replicas.contains_key(&self.me))
         };
         let held = self.state.holdings_on(self.me).filter_map(|(holding, _)| match holding {
             Holding::Image(image) => Some(image),
@@ -151,10 +151,12 @@ impl Round<'_> {
     /// Drops our copy, unless something here may stand on it. Of an instance that the state does not
     /// know, nobody knows what it stands on.
     fn drop_image(&mut self, image: ImageId) {
-        let uses = |id| self.state.vms.get(id).is_some_and(|vm| vm.spec.image == image);
+        let uses = |id| self.state.compute.vms.get(id).is_some_and(|vm| vm.spec.image == image);
         let seen = self.world.vms.values().any(|fact| {
             match claim(self.state, self.me, (fact.vm.into(), fact.epoch)) {
-                Claim::Ours | Claim::Ended => uses(&fact.vm) || !self.state.vms.contains_key(&fact.vm),
+                Claim::Ours | Claim::Ended => {
+                    uses(&fact.vm) || !self.state.compute.vms.contains_key(&fact.vm)
+                }
                 Claim::Ahead | Claim::Orphan => true,
             }
         });

@@ -94,7 +94,8 @@ struct Domain {
 impl Domain {
     fn around(state: &State, network: ResourceId) -> Option<Self> {
         let key = ResourceKey { kind: Kind::Network, id: network };
-        let project = state.resources.get(&key)?.project.and_then(|project| state.projects.get(&project))?;
+        let project =
+            state.resources.get(&key)?.project.and_then(|project| state.tenancy.projects.get(&project))?;
         let name = format!("{}.internal", project.name);
         match state.router_of(network) {
             Some((_, spec::Router { number, networks, has_way_out })) => {
@@ -186,7 +187,7 @@ impl Builder<'_> {
             }
         }
         for (resource, port) in state.users_of(key).filter_map(|user| Some((user, Port::of(&user.spec)?))) {
-            let vm = port.vm.and_then(|vm| state.vms.get(&vm));
+            let vm = port.vm.and_then(|vm| state.compute.vms.get(&vm));
             let name = vm.map_or_else(|| resource.name.clone(), |vm| vm.spec.name.clone());
             let addresses: Vec<IpAddr> = port.addresses.iter().copied().collect();
             let hostname = name.hostname();
@@ -283,5 +284,5 @@ fn everybody() -> Policy {
 
 /// Whether two states give the same order, by a comparison of pointers; it may miss that they do.
 pub fn is_same(a: &State, b: &State) -> bool {
-    a.resources.ptr_eq(&b.resources) && a.vms.ptr_eq(&b.vms) && a.nodes.ptr_eq(&b.nodes)
+    a.resources.ptr_eq(&b.resources) && a.compute.vms.ptr_eq(&b.compute.vms) && a.nodes.ptr_eq(&b.nodes)
 }

@@ -169,7 +169,7 @@ impl<'a> Round<'a> {
     /// A guest that is drained, or moves with a disk, shuts down first. It then finds its disks as after any shutdown, and not as
     /// after a power cut.
     fn shutdown(&self, id: VmId, epoch: Epoch) -> Option<Op> {
-        let vm = self.state.vms.get(&id).filter(|vm| vm.placement.is_none() && !vm.is_deleting())?;
+        let vm = self.state.compute.vms.get(&id).filter(|vm| vm.placement.is_none() && !vm.is_deleting())?;
         let runs = self.world.vms.get(&(id, epoch)).is_some_and(|fact| fact.run == RunState::Running);
         let is_drained = self.state.nodes.get(&self.me).is_some_and(|node| node.draining);
         (runs && (is_drained || self.state.volumes_of(id).next().is_some()))
@@ -180,7 +180,7 @@ impl<'a> Round<'a> {
     /// goes elsewhere with its VM is not held up.
     fn is_detaching(&self, head: Unit) -> bool {
         let is_behind = |fact: &VmFact| {
-            let vm = self.state.vms.get(&fact.vm);
+            let vm = self.state.compute.vms.get(&fact.vm);
             fact.run == RunState::Running && vm.is_some_and(|vm| fact.generation < vm.generation)
         };
         self.guest_of(head).is_none() && self.world.vms.values().any(is_behind)
@@ -197,7 +197,7 @@ impl<'a> Round<'a> {
     /// waits for it. Neither has a part of a volume: other servers refuse the old one.
     fn is_strict(&self, unit: Unit, since: Timestamp) -> bool {
         let Unit::Vm(vm) = unit else { return false };
-        let deleting = self.state.vms.get(&vm).is_some_and(Vm::is_deleting);
+        let deleting = self.state.compute.vms.get(&vm).is_some_and(Vm::is_deleting);
         let tries = self.memory.pace(OpSubject::Unit(unit)).map_or(0, |pace| pace.attempts);
         let long = self.now.since_ms(since) >= REMOVAL_STRICT_MS && tries >= REMOVAL_TRIES_STRICT;
         !deleting && !long
@@ -205,7 +205,7 @@ impl<'a> Round<'a> {
 
     /// Says why a VM that is being deleted is still here.
     fn tell_delay(&mut self, id: VmId, epoch: Epoch) {
-        let Some(vm) = self.state.vms.get(&id).filter(|vm| vm.is_deleting()) else { return };
+        let Some(vm) = self.state.compute.vms.get(&id).filter(|vm| vm.is_deleting()) else { return };
         let pace = self.memory.pace(OpSubject::Unit(Unit::Vm(id)));
         let Some((failures, failure)) = pace.and_then(|pace| Some((pace.attempts, pace.failure.as_ref()?)))
         else {
@@ -220,8 +220,12 @@ impl<'a> Round<'a> {
 
     /// Not of a VM that its owner stopped: that was told then.
     fn was_forced_to_leave(&self, vm: VmId, epoch: Epoch) -> bool {
-        let moves =
-            self.state.vms.get(&vm).is_some_and(|vm| vm.spec.power == Power::Running && !vm.is_deleting());
+        let moves = self
+            .state
+            .compute
+            .vms
+            .get(&vm)
+            .is_some_and(|vm| vm.spec.power == Power::Running && !vm.is_deleting());
         moves && self.state.level >= Level::RESOURCES && self.memory.forced.contains(&(vm, epoch))
     }
 

@@ -32,7 +32,7 @@ impl<'a> Round<'a> {
         let placed = state.vms_on(self.me).filter_map(|vm| Some((vm, vm.placement?.epoch)));
         let placed: Vec<(&Vm, Epoch)> = placed.collect();
         self.memory.vms.retain(|id, memory| {
-            let vm = state.vms.get(id);
+            let vm = state.compute.vms.get(id);
             vm.and_then(|vm| vm.placement).is_some_and(|placement| placement.epoch == memory.epoch)
         });
         for (vm, epoch) in placed {
@@ -126,7 +126,7 @@ impl<'a> Round<'a> {
             .volumes_of(here.vm.id)
             .map(|(volume, spec)| (spec.is_root, VolumeDisk { volume: volume.id, size_mib: spec.size_mib }));
         let (roots, volumes): (Vec<_>, Vec<_>) = volumes.partition(|(is_root, _)| *is_root);
-        let status = roots.first().and_then(|(_, disk)| self.state.volumes.get(&disk.volume));
+        let status = roots.first().and_then(|(_, disk)| self.state.storage.volumes.get(&disk.volume));
         let began_as = status.and_then(|status| status.began_as);
         let root = match roots.first() {
             Some((_, disk)) => Root::Volume(*disk),
@@ -140,8 +140,8 @@ impl<'a> Round<'a> {
         }
         let volumes = volumes.into_iter().map(|(_, disk)| disk).collect();
         let cards = crate::network::cards(self.state, here.vm);
-        let nested_virtualisation = self.state.nesting.contains(&Subject::Vm(here.vm.id));
-        let firmware = match self.state.uefi_images.contains(&here.vm.spec.image) {
+        let nested_virtualisation = self.state.compute.nesting.contains(&Subject::Vm(here.vm.id));
+        let firmware = match self.state.compute.uefi_images.contains(&here.vm.spec.image) {
             true => Firmware::Uefi,
             false => Firmware::Bios,
         };
@@ -154,7 +154,7 @@ impl<'a> Round<'a> {
     /// The disk of a VM that has no volume: an overlay on its image, which has to be here.
     fn local_disk(&mut self, vm: &Vm) -> Result<RootDisk, String> {
         let id = vm.spec.image;
-        let Some(image) = self.state.images.get(&id) else {
+        let Some(image) = self.state.compute.images.get(&id) else {
             return Err(format!("its image {id} does not exist"));
         };
         if !self.world.images.contains(&id) {

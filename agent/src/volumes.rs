@@ -14,7 +14,8 @@ impl Round<'_> {
         let state = self.state;
         for unit in state.units_on(self.me).collect::<Vec<_>>() {
             let (Unit::Replica(id) | Unit::Head(id)) = unit else { continue };
-            let Some((volume, status)) = state.spec_of::<Volume>(id).zip(state.volumes.get(&id)) else {
+            let Some((volume, status)) = state.spec_of::<Volume>(id).zip(state.storage.volumes.get(&id))
+            else {
                 continue;
             };
             let Some(epoch) = state.grant(unit, self.me) else { continue };
@@ -37,7 +38,7 @@ impl Round<'_> {
             let is_same = fact.serves == serves.map(|head| head.epoch) && fact.size_mib == volume.size_mib;
             is_same && fact.is_running
         });
-        let replica = self.state.volumes.get(&id).and_then(|status| status.replicas.get(&self.me));
+        let replica = self.state.storage.volumes.get(&id).and_then(|status| status.replicas.get(&self.me));
         let Some(replica) = replica.filter(|replica| self.state.is_there(self.me, replica)) else { return };
         if is_as_wanted || !self.may_serve {
             return;
@@ -45,7 +46,7 @@ impl Round<'_> {
         let base = match volume.image {
             None => None,
             Some(image) => {
-                let Some(known) = self.state.images.get(&image) else { return };
+                let Some(known) = self.state.compute.images.get(&image) else { return };
                 // A copy that is there keeps what it stands on.
                 if fact.is_none() && !self.world.images.contains(&image) {
                     self.images_needed.insert(image);
@@ -54,7 +55,7 @@ impl Round<'_> {
                 Some((known.content.format, known.content.digest))
             }
         };
-        let began_as = self.state.volumes.get(&id).and_then(|status| status.began_as);
+        let began_as = self.state.storage.volumes.get(&id).and_then(|status| status.began_as);
         let file = began_as.filter(|file| file.replica == epoch);
         let (disk, size_mib) = (replica.disk, volume.size_mib);
         let order = EnsureReplica { volume: id, epoch, disk, size_mib, base, file, serves };

@@ -91,7 +91,7 @@ impl City {
     fn happens(&mut self, happening: &Happening) {
         match happening {
             Happening::Create(at) => {
-                let exists = self.town.state.vms.values().any(|vm| vm.spec.name.as_str() == VMS[*at]);
+                let exists = self.town.state.compute.vms.values().any(|vm| vm.spec.name.as_str() == VMS[*at]);
                 if !exists {
                     self.town.create(&VmShape { group: GROUPS[*at], ..town::vm(VMS[*at]) });
                 }
@@ -217,7 +217,7 @@ impl City {
                 running.entry(*vm).or_default().push(*node);
             }
         }
-        let wanted = self.town.state.vms.values().map(|vm| (vm.id, vm.node().into_iter().collect()));
+        let wanted = self.town.state.compute.vms.values().map(|vm| (vm.id, vm.node().into_iter().collect()));
         assert_eq!(running, wanted.collect(), "every VM is where the state says, once, and nothing else is");
         let run = self.servers.values().flat_map(|server| server.vms.values());
         assert!(
@@ -226,7 +226,7 @@ impl City {
             run.collect::<Vec<_>>()
         );
         let image = self.town.image_id("cirros");
-        let holders: Vec<NodeId> = self.town.state.images[&image].holders().collect();
+        let holders: Vec<NodeId> = self.town.state.compute.images[&image].holders().collect();
         assert!(holders.len() >= IMAGE_REPLICAS);
         assert!(holders.iter().all(|node| self.servers[node].images.contains(&image)));
     }

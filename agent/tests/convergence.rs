@@ -191,7 +191,7 @@ impl Life {
     }
 
     fn create(&mut self, at: usize) {
-        let exists = self.town.state.vms.values().any(|vm| vm.spec.name.as_str() == VMS[at]);
+        let exists = self.town.state.compute.vms.values().any(|vm| vm.spec.name.as_str() == VMS[at]);
         if !exists {
             self.town.create(&VmShape { restart: POLICIES[at], ..town::vm(VMS[at]) });
         }
@@ -200,7 +200,7 @@ impl Life {
 
     /// To this node if that may be, to the other one otherwise.
     fn bind(&mut self, at: usize) {
-        let Some(vm) = self.town.state.vms.get(&self.id(at)) else { return };
+        let Some(vm) = self.town.state.compute.vms.get(&self.id(at)) else { return };
         let (vm, basis) = (vm.id, vm.generation);
         if !self.town.state.evictions_of(vm).any(|eviction| eviction.node == self.me) {
             self.lead(Command::BindVm(BindVm { vm, node: self.me, basis }));
@@ -209,7 +209,7 @@ impl Life {
     }
 
     fn evacuate(&mut self, at: usize) {
-        let placement = self.town.state.vms.get(&self.id(at)).and_then(|vm| vm.placement);
+        let placement = self.town.state.compute.vms.get(&self.id(at)).and_then(|vm| vm.placement);
         let Some(placement) = placement else { return };
         let name = self.town.node_name(placement.node).to_owned();
         self.town.kill(&name);
@@ -268,7 +268,7 @@ impl Life {
         let same = |other: &&Op| other.subject() == op.subject();
         assert!(!self.under_way.iter().any(|other| same(&other)), "two ops at once on one subject: {op:?}");
         let placed = |vm: VmId, epoch: Epoch| {
-            let placement = state.vms.get(&vm).and_then(|vm| vm.placement);
+            let placement = state.compute.vms.get(&vm).and_then(|vm| vm.placement);
             placement.is_some_and(|placement| placement.node == self.me && placement.epoch == epoch)
         };
         match op {
@@ -313,7 +313,7 @@ impl Life {
     fn check_evictions(&self, state: &State) {
         for eviction in state.evictions_on(self.me) {
             let Some(vm) = eviction.vm() else { continue };
-            let deleting = state.vms.get(&vm).is_some_and(|vm| vm.is_deleting());
+            let deleting = state.compute.vms.get(&vm).is_some_and(|vm| vm.is_deleting());
             let here = self.server.vms.get(&vm).is_some_and(|vm| vm.fact.epoch <= eviction.epoch);
             let since = self.evicted_since.get(&vm).copied().unwrap_or(self.town.now);
             let long = self.town.now.since_ms(since) >= REMOVAL_STRICT_MS;
@@ -383,7 +383,7 @@ impl Life {
             }
         }
         for (vm, instance) in self.server.vms.iter().filter(|(vm, _)| **vm != stranger().fact.vm) {
-            let placed = state.vms.get(vm).and_then(|vm| vm.node());
+            let placed = state.compute.vms.get(vm).and_then(|vm| vm.node());
             assert_eq!(placed, Some(self.me), "{instance:?} is left behind");
         }
         assert_eq!(state.evictions_on(self.me).count(), 0, "every order to remove is fulfilled");
@@ -471,5 +471,5 @@ fn a_late_word_of_a_removed_instance_does_not_bring_it_back() {
     let plan = life.plan(false);
     assert_eq!(plan.ops, Vec::new());
     assert!(plan.reports.iter().any(|report| matches!(report, Report::VmGone { .. })), "{:?}", plan.reports);
-    assert!(!life.town.state.vms.contains_key(&vm), "its deletion is over");
+    assert!(!life.town.state.compute.vms.contains_key(&vm), "its deletion is over");
 }

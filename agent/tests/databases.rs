@@ -155,7 +155,7 @@ impl City {
                 self.ask(Command::SetNodeSchedulable(SetNodeSchedulable { node, schedulable: true }));
             }
             Step::SwitchOver => {
-                let basis = self.town.state.databases[&SHOP].revision;
+                let basis = self.town.state.storage.databases[&SHOP].revision;
                 self.ask(Command::ReplacePrimary(ReplacePrimary { database: SHOP, is_planned: true, basis }));
             }
         }
@@ -222,7 +222,7 @@ impl City {
     }
 
     fn is_whole(&self) -> bool {
-        let status = &self.town.state.databases[&SHOP];
+        let status = &self.town.state.storage.databases[&SHOP];
         let members = self.town.state.spec_of::<Database>(SHOP).map_or(0, |it| usize::from(it.members));
         status.primary.is_some()
             && status.members.len() == members
@@ -241,7 +241,7 @@ fn play(members: u8, steps: &[Step]) -> Result<(), TestCaseError> {
             None,
             "after {} steps: {:?}",
             done.len(),
-            city.town.state.databases
+            city.town.state.storage.databases
         );
     }
     city.off.clear();
@@ -256,7 +256,7 @@ fn play(members: u8, steps: &[Step]) -> Result<(), TestCaseError> {
         city.take(&Step::Wait(1_500));
     }
     prop_assert_eq!(city.engines.broken(), None);
-    prop_assert!(city.is_whole(), "it does not become whole: {:?}", city.town.state.databases);
+    prop_assert!(city.is_whole(), "it does not become whole: {:?}", city.town.state.storage.databases);
     Ok(())
 }
 

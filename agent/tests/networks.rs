@@ -31,7 +31,7 @@ fn town() -> Town {
     let (vm, network) = (CreateVm { id: WEB, spec }, VmNetwork::default());
     let create = CreateConnectedVm { vm, network, disk: VmDisk::Ephemeral };
     town.lead(Command::CreateConnectedVm(Box::new(create))).expect("a VM");
-    let basis = town.state.vms[&WEB].generation;
+    let basis = town.state.compute.vms[&WEB].generation;
     town.lead(Command::BindVm(BindVm { vm: WEB, node: town.node("n1"), basis })).expect("a place");
 
     let external = ResourceId::from_u128(1);

@@ -305,7 +305,7 @@ impl Story {
 
     /// Epochs are indices of the log and say nothing in a story; whether they are granted does.
     fn grant(&self, vm: VmId, epoch: Epoch) -> &'static str {
-        let placement = self.town.state.vms.get(&vm).and_then(|vm| vm.placement);
+        let placement = self.town.state.compute.vms.get(&vm).and_then(|vm| vm.placement);
         match placement.is_some_and(|placement| placement.epoch == epoch) {
             true => "granted",
             false => "no longer granted",
@@ -356,6 +356,6 @@ impl Story {
             let at = vm.node().map_or("nowhere", |node| self.town.node_name(node));
             format!("{} {:?} on {at}, wanted {:?}\n", vm.spec.name, vm.status.phase, vm.spec.power)
         };
-        self.town.state.vms.values().map(tell).collect()
+        self.town.state.compute.vms.values().map(tell).collect()
     }
 }

@@ -42,14 +42,14 @@ fn town() -> Town {
     let create = CreateResource { id: DATA, name: town::name("data"), project, spec };
     town.lead(Command::CreateResource(Box::new(create))).expect("a volume");
     for vm in [WEB, other.id] {
-        let basis = town.state.vms[&vm].generation;
+        let basis = town.state.compute.vms[&vm].generation;
         town.lead(Command::BindVm(BindVm { vm, node: town.node("n1"), basis })).expect("a place");
     }
     town
 }
 
 fn epoch(town: &Town, vm: VmId) -> Epoch {
-    town.state.vms[&vm].placement.expect("it is placed").epoch
+    town.state.compute.vms[&vm].placement.expect("it is placed").epoch
 }
 
 fn guest(town: &Town, (vm, epoch): (VmId, Epoch), generation: u64) -> VmFact {
@@ -69,12 +69,13 @@ fn observed(town: &Town, other: u64) -> Vec<Fact> {
     let me = town.node("n1");
     let of_other = (town.vm_id("other"), epoch(town, town.vm_id("other")));
     let mut facts = vec![
-        Fact::Vm(guest(town, (WEB, epoch(town, WEB)), town.state.vms[&WEB].generation)),
+        Fact::Vm(guest(town, (WEB, epoch(town, WEB)), town.state.compute.vms[&WEB].generation)),
         Fact::Vm(guest(town, of_other, other)),
         Fact::ImageHeld { image: town.image_id("cirros") },
     ];
     for (resource, volume) in town.state.volumes_of(WEB) {
-        let (volume, size_mib, status) = (resource.id, volume.size_mib, &town.state.volumes[&resource.id]);
+        let (volume, size_mib, status) =
+            (resource.id, volume.size_mib, &town.state.storage.volumes[&resource.id]);
         let head = status.head.expect("it is written to").epoch;
         let (epoch, serves) = (status.replicas[&me].epoch, Some(head));
         facts.push(Fact::Replica(ReplicaFact { volume, epoch, serves, size_mib, is_running: true }));
@@ -203,7 +204,7 @@ fn a_disk_is_told_to_be_gone_only_when_it_is_and_let_go_when_nothing_is_on_it() 
 fn a_resized_guest_is_not_taken_from_a_node_that_is_down_by_a_reboot() {
     for is_down in [false, true] {
         let mut town = town();
-        let (node, spec) = (town.node("n2"), (*town.state.vms[&WEB].spec).clone());
+        let (node, spec) = (town.node("n2"), (*town.state.compute.vms[&WEB].spec).clone());
         let (vm, resources) = (VmId::from_u128(3), Resources { vcpus: 2, ..spec.resources });
         let spec = VmSpec { name: town::name("shop"), mac: [6; 6], ..spec };
         let (network, disk) = (VmNetwork::default(), VmDisk::Volume { replicas: 2 });
@@ -219,6 +220,6 @@ fn a_resized_guest_is_not_taken_from_a_node_that_is_down_by_a_reboot() {
             town.kill("n2");
         }
         town.lead(Command::RebootVm(RebootVm { vm })).expect("it is to reboot");
-        assert_eq!(town.state.vms[&vm].node(), is_down.then_some(node));
+        assert_eq!(town.state.compute.vms[&vm].node(), is_down.then_some(node));
     }
 }

@@ -13,9 +13,9 @@ use crate::fill::{GROUP_MAX, Writer};
 
 pub async fn fill(writer: &Writer, count: usize) -> Result<()> {
     let state = writer.state();
-    let project = *state.projects.keys().next().context("a new city has a project")?;
+    let project = *state.tenancy.projects.keys().next().context("a new city has a project")?;
     let me = Actor::Local(writer.node);
-    let quota = Quota { keypairs: u64::try_from(count)?, ..state.projects[&project].quota };
+    let quota = Quota { keypairs: u64::try_from(count)?, ..state.tenancy.projects[&project].quota };
     writer.write(vec![(me, Command::SetQuota(SetQuota { project, quota: quota.into() }))]).await?;
     for first in (0..count).step_by(GROUP_MAX) {
         let group = first..(first + GROUP_MAX).min(count);

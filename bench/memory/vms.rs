@@ -25,7 +25,7 @@ const MUCH: u64 = 1 << 40;
 const ROUNDS_MAX: usize = 1_000;
 
 pub async fn fill(writer: &Writer, peers: &Peers, count: usize) -> Result<()> {
-    let project = *writer.state().projects.keys().next().context("a new city has a project")?;
+    let project = *writer.state().tenancy.projects.keys().next().context("a new city has a project")?;
     let me = Actor::Local(writer.node);
     let quota =
         Quota { vms: MUCH, vcpus: MUCH, memory_mib: MUCH, disk_mib: MUCH, images: MUCH, keypairs: 1_000 };

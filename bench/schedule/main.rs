@@ -181,7 +181,7 @@ fn first_is_best(city: &City) -> bool {
         _ => None,
     });
     let Some(bind) = first else { return false };
-    let vm = city.state.vms.get(&bind.vm);
+    let vm = city.state.compute.vms.get(&bind.vm);
     vm.is_some_and(|vm| oracle::best(&city.state, vm) == Some(bind.node))
 }
 

@@ -13,7 +13,7 @@ pub fn violations(state: &State) -> u64 {
     let mut taken: BTreeMap<NodeId, Resources> = BTreeMap::new();
     let mut groups = BTreeSet::new();
     let mut found = 0;
-    for vm in state.vms.values() {
+    for vm in state.compute.vms.values() {
         let Some(id) = vm.node() else { continue };
         let Some(node) = state.nodes.get(&id) else {
             found += 1;
@@ -41,7 +41,7 @@ pub fn best(state: &State, vm: &Vm) -> Option<NodeId> {
     let mates = group.into_iter().flat_map(|group| state.group(vm.spec.project, group));
     let mates: Vec<&Node> =
         mates.filter(|(_, mate)| mate.id != vm.id).filter_map(|(node, _)| state.nodes.get(&node)).collect();
-    let replicas = state.images.get(&vm.spec.image).map(|image| &image.replicas);
+    let replicas = state.compute.images.get(&vm.spec.image).map(|image| &image.replicas);
     let feasible = state.nodes.values().filter(|node| state.obstacle(vm, node).is_none());
     let best = feasible.min_by_key(|node| {
         let (after, offered) = (state.free(node).minus(vm.spec.resources), state.offered(node));
@@ -62,7 +62,7 @@ pub fn best(state: &State, vm: &Vm) -> Option<NodeId> {
 pub fn fullness(state: &State) -> f64 {
     let offered: u64 =
         state.nodes.values().filter(|node| takes_vms(node)).map(|node| state.offered(node).memory_mib).sum();
-    let placed = state.vms.values().filter(|vm| vm.placement.is_some());
+    let placed = state.compute.vms.values().filter(|vm| vm.placement.is_some());
     let promised: u64 = placed.map(|vm| vm.spec.resources.memory_mib).sum();
     promised as f64 * 100.0 / offered as f64
 }

@@ -81,7 +81,7 @@ impl ClusterAccess {
     /// Where a VM runs.
     fn node_of(&self, vm: VmId) -> Result<NodeId, ClusterError> {
         let state = self.proposer.published.state();
-        match state.vms.get(&vm).map(|found| (found.node(), &found.spec.name)) {
+        match state.compute.vms.get(&vm).map(|found| (found.node(), &found.spec.name)) {
             Some((Some(node), _)) => Ok(node),
             Some((None, name)) => {
                 let why =
@@ -304,7 +304,8 @@ impl Cluster for ClusterAccess {
         let volumes = self.engines.volumes.as_ref();
         let volumes = volumes.ok_or_else(|| not_found("this server has no volumes; ask another one"))?;
         let state = self.proposer.published.state();
-        let status = state.volumes.get(&volume).ok_or_else(|| not_found("the volume does not exist"))?;
+        let status =
+            state.storage.volumes.get(&volume).ok_or_else(|| not_found("the volume does not exist"))?;
         if status.replicas.is_empty() {
             return Err(not_found("nothing was ever written to the volume"));
         }

@@ -44,10 +44,10 @@ impl DatabaseCertificates {
     async fn look(&self, issued: &mut Issued) {
         let (state, now) = (self.proposer.published.state(), self.proposer.clock.now());
         issued.retain(|id, _| {
-            state.databases.contains_key(id) || self.databases.remove_certificate(*id).is_err()
+            state.storage.databases.contains_key(id) || self.databases.remove_certificate(*id).is_err()
         });
         let wanted: Vec<_> =
-            state.databases.keys().filter_map(|id| Some((*id, service(&state, *id)?))).collect();
+            state.storage.databases.keys().filter_map(|id| Some((*id, service(&state, *id)?))).collect();
         for (id, wanted) in wanted {
             // The voter that signed may not have known a new address yet.
             let fits = |it: &HttpsIdentity| !it.is_due(now) && it.has_addresses(&wanted.addresses);

@@ -37,7 +37,7 @@ pub async fn keep(
         // In this order: the state is at least as new as the confirmation.
         let confirmed_at = *fresh.borrow();
         let state = published.state();
-        let is_used = !(state.databases.is_empty() && told.databases.is_empty());
+        let is_used = !(state.storage.databases.is_empty() && told.storage.databases.is_empty());
         if is_used && (!has_same_endpoints(&told, &state) || tell_at <= Instant::now()) {
             let endpoints = endpoints(&state, me);
             if let Some(at) = confirmed_at {

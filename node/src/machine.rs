@@ -265,14 +265,14 @@ mod tests {
         let quota = Quota { vms: 0, vcpus: 0, memory_mib: 0, disk_mib: 0, images: 0, keypairs: 1 << 20 };
         let mut state = State { index: 7, ..State::default() };
         let of_all = Department { id: department, name: name("all".into()), created_at: at };
-        state.departments.insert(department, of_all);
+        state.tenancy.departments.insert(department, of_all);
         let main = Project { id: project, department, name: name("main".into()), quota, created_at: at };
-        state.projects.insert(project, main);
+        state.tenancy.projects.insert(project, main);
         for number in 0..frames * 16 {
             let id = KeypairId::from_u128(number as u128);
             let public_key = "k".repeat(8 << 10).into();
             let name = name(format!("key-{}", number * 7919 % 10_007));
-            state.keypairs.insert(id, Keypair { id, project, name, public_key, created_at: at });
+            state.tenancy.keypairs.insert(id, Keypair { id, project, name, public_key, created_at: at });
         }
         State::from_bytes(&state.to_bytes()).expect("what was written is read, and counted")
     }

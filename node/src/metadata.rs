@@ -97,7 +97,7 @@ fn answer(state: &State, vm: VmId, request: &Request<Incoming>) -> Response<Body
     if request.method() != Method::GET {
         return reply(StatusCode::METHOD_NOT_ALLOWED, text, Vec::new());
     }
-    let found = state.vms.get(&vm).and_then(|vm| find(&files(state, vm), request.uri().path()));
+    let found = state.compute.vms.get(&vm).and_then(|vm| find(&files(state, vm), request.uri().path()));
     match found {
         Some(Found::File(content)) if content.starts_with(b"{") => {
             reply(StatusCode::OK, "application/json", content)

@@ -45,6 +45,7 @@ pub async fn keep(
 /// Only its head knows what a stale copy lacks: a new one would copy everything.
 fn is_in_sync(state: &State, volume: ResourceId) -> bool {
     state
+        .storage
         .volumes
         .get(&volume)
         .is_some_and(|status| status.replicas.values().all(|replica| replica.is_in_sync))

@@ -117,7 +117,7 @@ impl<'a> Board<'a> {
     /// Among those that have a current copy of its volumes: what the VM reads does not come over the network then.
     fn best_at_disk(&self, vm: &'a Vm, skip: impl Fn(NodeId) -> bool) -> Option<NodeId> {
         let root = self.state.root_of(vm.id)?;
-        let copies = self.state.volumes.get(&root)?.in_sync().filter(|node| !skip(*node));
+        let copies = self.state.storage.volumes.get(&root)?.in_sync().filter(|node| !skip(*node));
         let slots = copies.filter_map(|node| self.slot(node));
         let fit = slots.filter(|slot| self.obstacle(vm, slot).is_none());
         fit.map(|slot| self.rank(vm, slot)).min().map(|rank| rank.node)
@@ -148,7 +148,9 @@ impl<'a> Board<'a> {
         if self.copies.contains_key(&image) {
             return;
         }
-        let Some(replicas) = self.state.images.get(&image).map(|image| &image.replicas) else { return };
+        let Some(replicas) = self.state.compute.images.get(&image).map(|image| &image.replicas) else {
+            return;
+        };
         let mut near = vec![ImageDistance::Elsewhere; self.slots.len()];
         // Both are in the order of node ids.
         let mut slots = self.slots.iter().enumerate().peekable();
@@ -177,7 +179,7 @@ impl<'a> Board<'a> {
     }
 
     pub(crate) fn image_of(&self, vm: &Vm) -> Option<&'a Image> {
-        self.state.images.get(&vm.spec.image)
+        self.state.compute.images.get(&vm.spec.image)
     }
 
     /// The first check that the node does not pass.

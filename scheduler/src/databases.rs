@@ -32,7 +32,7 @@ const STOP_MS: u64 = 10_000;
 pub(crate) fn databases<'a>(round: &Round<'a>, board: &mut Board<'a>, room: usize) -> Vec<Command> {
     let state = round.state;
     let mut commands = Vec::new();
-    for (id, status) in &state.databases {
+    for (id, status) in &state.storage.databases {
         if commands.len() >= room {
             break;
         }

@@ -129,7 +129,7 @@ fn misplaced<'a>(round: &Round<'a>, node: NodeId) -> impl Iterator<Item = &'a Vm
     let least = (node, Holding::Unit(Unit::Vm(VmId::from_u128(0))));
     let here = round.misplaced.range(least..).take_while(move |(at, _)| *at == node);
     let vms = here.filter_map(|(_, holding)| match holding {
-        Holding::Unit(Unit::Vm(vm)) => round.state.vms.get(vm),
+        Holding::Unit(Unit::Vm(vm)) => round.state.compute.vms.get(vm),
         _ => None,
     });
     // One that is on its way out is placed nowhere, or elsewhere.

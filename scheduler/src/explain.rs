@@ -15,7 +15,7 @@ use crate::{board::Board, remedy::remedy};
 
 /// Why a VM is where it is, or nowhere. None when there is no such VM.
 pub fn explain(state: &State, vm: VmId, now: Timestamp) -> Option<Explanation> {
-    let vm = state.vms.get(&vm)?;
+    let vm = state.compute.vms.get(&vm)?;
     let mut board = Board::new(state);
     board.lift(vm);
     let nodes: Vec<NodeVerdict> = board
@@ -72,7 +72,7 @@ fn summary(state: &State, vm: &Vm, feasible: usize, now: Timestamp) -> String {
         return format!("{name} waits since {for_long} until {node} has removed what its volume was before.");
     }
     if let Some(volume) = state.lost_volume(vm.id) {
-        let holders = state.volumes.get(&volume.id).into_iter().flat_map(|status| status.in_sync());
+        let holders = state.storage.volumes.get(&volume.id).into_iter().flat_map(|status| status.in_sync());
         let holders =
             holders.filter_map(|node| state.nodes.get(&node)).map(|node| node.profile.name.to_string());
         let holders = holders.collect::<Vec<_>>().join(", ");

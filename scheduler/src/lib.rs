@@ -78,7 +78,7 @@ pub const COMMANDS_MAX: usize = 1_024;
 /// is in doubt or changes in this round.
 pub fn plan(state: &State, view: &View) -> Vec<Command> {
     // Where data may be depends on the day, and the state has the time of its last command. A copy is one of pointers.
-    let today = (!state.residency.is_empty()).then(|| state.at(view.now));
+    let today = (!state.residency.projects.is_empty()).then(|| state.at(view.now));
     let state = today.as_ref().unwrap_or(state);
     let suspected = view.suspicions.iter().map(|suspicion| suspicion.node).collect();
     let mut commands = health::health(state, view, COMMANDS_MAX / 4);

@@ -35,7 +35,7 @@ pub(crate) fn place<'a>(round: &Round<'a>, board: &mut Board<'a>, room: usize) -
                 commands.push(Command::BindVm(BindVm { vm: vm.id, node, basis: vm.generation }));
             }
             // Where data may be differs from project to project.
-            None if vm.spec.anti_affinity.is_none() && state.residency.is_empty() => {
+            None if vm.spec.anti_affinity.is_none() && state.residency.projects.is_empty() => {
                 unfit.insert(needs);
             }
             None => {}

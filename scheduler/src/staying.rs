@@ -28,7 +28,7 @@ pub fn staying(state: &State, node: NodeId) -> Vec<Staying> {
     let others = state.units_on(node).filter(|unit| !matches!(unit, Unit::Vm(_)));
     let staying = vms.iter().map(|vm| Unit::Vm(vm.id)).chain(others).filter_map(|unit| {
         let why = match unit {
-            Unit::Vm(vm) => obstacle(state, &mut board, (state.vms.get(&vm)?, node)),
+            Unit::Vm(vm) => obstacle(state, &mut board, (state.compute.vms.get(&vm)?, node)),
             Unit::Member(database) => obstacle_of_primary(state, &mut board, (database, node)),
             // A drain does not wait for them.
             Unit::Replica(_) | Unit::Head(_) => None,
@@ -44,7 +44,7 @@ fn obstacle_of_primary(
     board: &mut Board<'_>,
     (id, from): (ResourceId, NodeId),
 ) -> Option<String> {
-    let (database, status) = state.spec_of::<Database>(id).zip(state.databases.get(&id))?;
+    let (database, status) = state.spec_of::<Database>(id).zip(state.storage.databases.get(&id))?;
     let mut members = status.members.keys().filter_map(|node| state.nodes.get(node));
     if status.primary != Some(from) || members.any(|node| node.id != from && node.is_up() && !node.draining) {
         return None;

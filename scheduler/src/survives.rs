@@ -114,7 +114,7 @@ fn homeless<'a>(state: &'a State, board: &Board<'a>, node: NodeId) -> Option<Str
 
 /// The quick proof: one other node takes all of them, and none is particular about where.
 fn fits_whole<'a>(board: &Board<'a>, vms: &[&'a Vm], node: NodeId) -> bool {
-    let has_rules = |vm: &Vm| board.state().residency.contains_key(&vm.spec.project);
+    let has_rules = |vm: &Vm| board.state().residency.projects.contains_key(&vm.spec.project);
     let picky = |vm: &&Vm| vm.spec.zone.is_some() || group_of(vm).is_some() || has_rules(vm);
     let sum = vms.iter().fold(Resources::default(), |sum, vm| sum.plus(board.needs(vm)));
     let takes = |vm: &'a Vm| {
@@ -129,7 +129,8 @@ fn fits_whole<'a>(board: &Board<'a>, vms: &[&'a Vm], node: NodeId) -> bool {
 fn lone_images(state: &State) -> impl Iterator<Item = String> + '_ {
     let up = |id: &NodeId| is_up(state, *id);
     let many = state.nodes.len() > 1;
-    let lone = state.images.values().filter(move |image| many && image.holders().filter(up).count() < 2);
+    let lone =
+        state.compute.images.values().filter(move |image| many && image.holders().filter(up).count() < 2);
     lone.map(|image| format!("image {} is whole on fewer than 2 nodes that are up", image.name))
 }
 

@@ -38,7 +38,7 @@ impl Leaving {
     fn of(round: &Round<'_>) -> Self {
         let lasts = |since| round.view.now.since_ms(since) >= REBUILD_MS;
         let nodes = round.state.nodes.values().filter(|node| round.is_vacated(node));
-        let disks = round.state.disks.iter();
+        let disks = round.state.storage.disks.iter();
         let disks = disks.filter(|(_, disk)| disk.is_leaving || disk.faulty_since.is_some_and(lasts));
         Self { nodes: nodes.map(|node| node.id).collect(), disks: disks.map(|(key, _)| *key).collect() }
     }
@@ -75,11 +75,11 @@ pub(crate) fn volumes<'a>(round: &Round<'a>, board: &mut Board<'a>, room: usize)
         if commands.len() >= room {
             break;
         }
-        let Some((volume, status)) = state.spec_of::<Volume>(id).zip(state.volumes.get(&id)) else {
+        let Some((volume, status)) = state.spec_of::<Volume>(id).zip(state.storage.volumes.get(&id)) else {
             continue;
         };
         // The first copy is made where the VM goes.
-        let vm = volume.vm.and_then(|vm| state.vms.get(&vm));
+        let vm = volume.vm.and_then(|vm| state.compute.vms.get(&vm));
         if status.replicas.is_empty() && vm.is_some_and(|vm| vm.placement.is_none()) {
             continue;
         }
@@ -131,7 +131,7 @@ fn least_useful(round: &Round<'_>, status: &VolumeStatus) -> Option<NodeId> {
 
 /// Whether a copy is lost with its disk, or finds room on another one of the same node.
 fn moves_within(state: &State, volume: (ResourceId, &Volume), (node, disk): (NodeId, DiskId)) -> bool {
-    let is_lost = state.disks.get(&(node, disk)).is_some_and(|disk| disk.faulty_since.is_some());
+    let is_lost = state.storage.disks.get(&(node, disk)).is_some_and(|disk| disk.faulty_since.is_some());
     let has_room = |node: &Node| {
         let room = feasibility::Room { offered: state.offered(node), free: state.free(node) };
         feasibility::obstacle_of_replica(state, volume, (node, room)).is_none()
@@ -160,8 +160,10 @@ fn place(
             && feasibility::obstacle_of_replica(round.state, (id, volume), (node, room)).is_none()
     };
     // Beside its VM, which then reads without the network.
-    let home =
-        volume.vm.and_then(|vm| round.state.vms.get(&vm)?.node()).filter(|_| status.replicas.is_empty());
+    let home = volume
+        .vm
+        .and_then(|vm| round.state.compute.vms.get(&vm)?.node())
+        .filter(|_| status.replicas.is_empty());
     let best = board.slots.iter().filter(is_fit).min_by_key(|slot| {
         let disk = slot.offered.disk_mib.max(1);
         let taken_ppm = u128::from(disk - slot.free.disk_mib.min(disk)) * 1_000_000 / u128::from(disk);

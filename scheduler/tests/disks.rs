@@ -37,12 +37,12 @@ fn city(names: &[&str]) -> Town {
     town.lead(Command::CreateResource(Box::new(create))).expect("a volume");
     settle(&mut town);
     // As if somebody had written to it: new copies have to be made level.
-    town.state.volumes.get_mut(&DATA).expect("it is there").contents = Contents::Equal;
+    town.state.storage.volumes.get_mut(&DATA).expect("it is there").contents = Contents::Equal;
     town
 }
 
 fn status(town: &Town) -> &VolumeStatus {
-    &town.state.volumes[&DATA]
+    &town.state.storage.volumes[&DATA]
 }
 
 /// By server: on which disk its copy is.
@@ -132,7 +132,7 @@ fn copies_on_a_missing_disk_are_made_anew_when_that_lasts() {
     // The only current copy stays, whatever becomes of its disk.
     town.report("n2", vec![Report::Disks(missing)]);
     let n1 = town.node("n1");
-    let replicas = &mut town.state.volumes.get_mut(&DATA).expect("it is there").replicas;
+    let replicas = &mut town.state.storage.volumes.get_mut(&DATA).expect("it is there").replicas;
     replicas.get_mut(&n1).expect("it is there").is_in_sync = false;
     let refused = remove(&mut town, "n2", FIRST);
     assert!(matches!(refused, Err(Rejection::DiskNeeded { is_faulty: true, .. })), "{refused:?}");

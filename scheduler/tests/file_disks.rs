@@ -64,13 +64,13 @@ fn a_vm_that_starts_where_it_was_off_keeps_its_disk_as_a_volume_of_two_copies() 
     power(&mut town, Power::Running);
 
     let volume = root(&town).expect("its disk is a volume");
-    let status = &town.state.volumes[&volume];
+    let status = &town.state.storage.volumes[&volume];
     let copy = status.replicas[&node];
     let file = FileDisk { vm: town.vm_id("web"), epoch: before, replica: copy.epoch };
     assert_eq!((status.began_as, copy.is_in_sync), (Some(file), true));
     assert!(status.contents != Contents::Untouched, "a second copy has to be made level");
     assert_eq!(epoch(&town), before, "its files are found by this grant");
-    assert!(town.state.file_disks.is_empty());
+    assert!(town.state.compute.file_disks.is_empty());
     let view = View {
         now: town.now,
         me: node,
@@ -94,6 +94,6 @@ fn a_vm_that_begins_anew_elsewhere_has_a_volume_from_then_on() {
     town.lead(Command::EvacuateVm(evacuate)).expect("its server is down");
     let n2 = town.node("n2");
     bind(&mut town, n2);
-    let status = &town.state.volumes[&root(&town).expect("its disk is a volume")];
+    let status = &town.state.storage.volumes[&root(&town).expect("its disk is a volume")];
     assert!(status.began_as.is_none() && !status.replicas.contains_key(&node), "{status:?}");
 }

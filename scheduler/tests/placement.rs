@@ -115,7 +115,7 @@ fn view(town: &Town) -> View {
 /// Feasible nodes of a VM by brute force, with what makes one better than another computed anew here:
 /// the policy in words is in `rank.rs`.
 fn oracle(state: &State, id: VmId) -> Option<NodeId> {
-    let vm = state.vms.get(&id).expect("the VM exists");
+    let vm = state.compute.vms.get(&id).expect("the VM exists");
     let feasible = state.nodes.values().filter(|node| state.obstacle(vm, node).is_none());
     let best = feasible.min_by_key(|node| {
         let mate = |other: &&scp_model::vm::Vm| {
@@ -125,11 +125,12 @@ fn oracle(state: &State, id: VmId) -> Option<NodeId> {
         };
         let in_zone =
             |node_id: NodeId| state.nodes.get(&node_id).map(|n| &n.profile.zone) == Some(&node.profile.zone);
-        let mates = state.vms.values().filter(mate).filter(|mate| mate.node().is_some_and(in_zone)).count();
+        let mates =
+            state.compute.vms.values().filter(mate).filter(|mate| mate.node().is_some_and(in_zone)).count();
         let (free, offered) = (state.free(node).minus(vm.spec.resources), state.offered(node));
         let taken = |free: u64, offered: u64| (offered - free) * 1_000_000 / offered;
         let memory = taken(free.memory_mib, offered.memory_mib);
-        let image = state.images.get(&vm.spec.image).expect("it exists");
+        let image = state.compute.images.get(&vm.spec.image).expect("it exists");
         let fetch = u8::from(!image.holders().any(|holder| holder == node.id));
         (mates, memory / 125_000, fetch, memory, taken(free.vcpus, offered.vcpus), node.id)
     });
@@ -197,7 +198,7 @@ proptest! {
         let mut town = city(&nodes, &vms);
         prop_assert_eq!(plan(&town.state, &view(&town)), plan(&town.state.clone(), &view(&town)));
         round(&mut town);
-        for vm in town.state.vms.values().filter(|vm| vm.placement.is_none()) {
+        for vm in town.state.compute.vms.values().filter(|vm| vm.placement.is_none()) {
             let explanation = scp_scheduler::explain(&town.state, vm.id, town.now).expect("it exists");
             for verdict in &explanation.nodes {
                 let node = town.state.nodes.get(&verdict.node).expect("a node of the city");
@@ -220,7 +221,7 @@ proptest! {
         (0..4).for_each(|_| { round(&mut town); });
         let up: Vec<NodeId> = town.state.nodes_up().map(|node| node.id).collect();
         let voters: BTreeSet<NodeId> = up.iter().copied().take(3).collect();
-        let images: Vec<_> = town.state.images.keys().copied().collect();
+        let images: Vec<_> = town.state.compute.images.keys().copied().collect();
         let copies = town.state.nodes_up().map(|node| town.node_name(node.id).to_owned()).collect::<Vec<_>>();
         for (node, image) in copies.iter().flat_map(|node| images.iter().map(move |image| (node, *image))) {
             town.report(node, vec![scp_model::Report::ImageHeld { image }]);
@@ -228,11 +229,11 @@ proptest! {
         let homeless = scp_scheduler::survives(&town.state, &voters).reasons;
         prop_assume!(up.len() >= 3 && homeless.is_empty());
         let running: BTreeSet<VmId> =
-            town.state.vms.values().filter(|vm| vm.placement.is_some()).map(|vm| vm.id).collect();
+            town.state.compute.vms.values().filter(|vm| vm.placement.is_some()).map(|vm| vm.id).collect();
         for node in up.iter().filter(|node| **node != town.node("first")) {
             let mut world = town.clone();
             // Those that waited before may take the room of those that move: they are not part of this.
-            let waiting: Vec<_> = world.state.vms.keys().copied().filter(|vm| !running.contains(vm)).collect();
+            let waiting: Vec<_> = world.state.compute.vms.keys().copied().filter(|vm| !running.contains(vm)).collect();
             for vm in waiting {
                 world.lead(Command::DeleteVm(scp_model::command::DeleteVm { vm })).expect("deleted");
             }
@@ -240,7 +241,7 @@ proptest! {
             world.kill(&name);
             world.pass_ms(20_000);
             (0..4).for_each(|_| { round(&mut world); });
-            for vm in world.state.vms.values().filter(|vm| running.contains(&vm.id)) {
+            for vm in world.state.compute.vms.values().filter(|vm| running.contains(&vm.id)) {
                 let at = vm.node().and_then(|node| world.state.nodes.get(&node));
                 let on_drained = at.is_some_and(|node| node.is_up());
                 prop_assert!(on_drained, "{} did not move off {name}", vm.spec.name);

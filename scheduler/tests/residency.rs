@@ -85,8 +85,8 @@ fn reports(town: &Town) -> Vec<(NodeId, Report)> {
         };
         (it.node, gone)
     });
-    let copy = |node: &NodeId, image: ImageId| state.images.get(&image)?.replicas.get(node);
-    let images = state.holdings.keys().filter_map(|(node, holding)| match holding {
+    let copy = |node: &NodeId, image: ImageId| state.compute.images.get(&image)?.replicas.get(node);
+    let images = state.residency.holdings.keys().filter_map(|(node, holding)| match holding {
         Holding::Image(image) => match copy(node, *image) {
             Some(ReplicaStatus::Assigned) => Some((*node, Report::ImageHeld { image: *image })),
             Some(_) => None,
@@ -99,7 +99,7 @@ fn reports(town: &Town) -> Vec<(NodeId, Report)> {
 
 /// Where anything of the project is, by the names of nodes.
 fn places(town: &Town) -> BTreeSet<&str> {
-    let held = town.state.holdings.iter().filter(|((_, holding), held)| {
+    let held = town.state.residency.holdings.iter().filter(|((_, holding), held)| {
         let is_public = matches!(holding, Holding::Image(image) if *image == town.image_id("cirros"));
         held.project == Some(PROJECT) && !is_public
     });
@@ -125,7 +125,8 @@ fn filled() -> Town {
         };
         town.lead(Command::CreateResource(Box::new(create))).expect("the volume is made");
     }
-    let (id, content) = (ImageId::from_u128(77), town.state.images[&town.image_id("cirros")].content.clone());
+    let (id, content) =
+        (ImageId::from_u128(77), town.state.compute.images[&town.image_id("cirros")].content.clone());
     let (held_by, visibility) = (town.node("leeds1"), Visibility::Private);
     let own = CreateImage { id, project: PROJECT, name: town::name("own"), visibility, content, held_by };
     town.propose(Actor::Node(held_by), Command::CreateImage(Box::new(own))).expect("the image is made");
@@ -147,8 +148,8 @@ fn data_leaves_a_country_when_its_adequacy_decision_ends() {
     settle(&mut town);
     assert_eq!(places(&town), BTreeSet::from(["porto1", "porto2"]));
     assert_eq!(town.state.misplaced(town.now), []);
-    assert!(town.state.vms.values().all(|vm| vm.placement.is_some()), "each has found another place");
-    let status = &town.state.volumes[&ResourceId::from_u128(1)];
+    assert!(town.state.compute.vms.values().all(|vm| vm.placement.is_some()), "each has found another place");
+    let status = &town.state.storage.volumes[&ResourceId::from_u128(1)];
     assert_eq!(status.in_sync().count(), 2);
 }
 
@@ -156,7 +157,7 @@ fn data_leaves_a_country_when_its_adequacy_decision_ends() {
 fn new_rules_come_into_force_when_the_data_was_moved() {
     let mut town = filled();
     set_rules(&mut town, &["public:eea"], true);
-    let rules = |town: &Town| town.state.residency[&PROJECT].clone();
+    let rules = |town: &Town| town.state.residency.projects[&PROJECT].clone();
     assert!(rules(&town).next.is_some());
     settle(&mut town);
     assert_eq!(rules(&town).next, None);

@@ -329,6 +329,7 @@ impl Story {
         let town = self.town();
         let mut lines: Vec<String> = town
             .state
+            .compute
             .vms
             .values()
             .map(|vm| {

@@ -388,19 +388,19 @@ impl City {
                 "request {id:?} was answered with {answer:?}, and nobody knows of it"
             )));
         }
-        let left = self.ledger.deleted.iter().find(|id| state.vms.contains_key(*id));
+        let left = self.ledger.deleted.iter().find(|id| state.compute.vms.contains_key(*id));
         if let Some(id) = left {
             return Err(Violation(format!("VM {id} is still there, and its deletion was acknowledged")));
         }
-        let lost = self.ledger.departments.iter().find(|id| !state.departments.contains_key(*id));
+        let lost = self.ledger.departments.iter().find(|id| !state.tenancy.departments.contains_key(*id));
         if let Some(id) = lost {
             return Err(Violation(format!("acknowledged department {id} is lost")));
         }
-        let lost = self.ledger.vms.keys().find(|id| !state.vms.contains_key(*id));
+        let lost = self.ledger.vms.keys().find(|id| !state.compute.vms.contains_key(*id));
         if let Some(id) = lost {
             return Err(Violation(format!("acknowledged VM {id} is lost")));
         }
-        let lost = self.ledger.images.iter().find(|id| !state.images.contains_key(*id));
+        let lost = self.ledger.images.iter().find(|id| !state.compute.images.contains_key(*id));
         if let Some(id) = lost {
             return Err(Violation(format!("acknowledged image {id} is lost")));
         }

@@ -104,11 +104,14 @@ impl Laws {
         self.index = state.index;
         self.time = state.time;
         self.next_event = state.next_event;
-        let is_home_only =
-            state.residency.get(&TIGHT).is_some_and(|it| it.all().any(|rules| *rules == home_only()));
+        let is_home_only = state
+            .residency
+            .projects
+            .get(&TIGHT)
+            .is_some_and(|it| it.all().any(|rules| *rules == home_only()));
         self.home_only_since = if is_home_only { self.home_only_since.or(Some(state.index)) } else { None };
         self.evictions = evicted_vms(state).collect();
-        let granted = state.vms.values().filter_map(|vm| Some((vm.id, vm.placement?.epoch)));
+        let granted = state.compute.vms.values().filter_map(|vm| Some((vm.id, vm.placement?.epoch)));
         let granted: BTreeMap<VmId, Epoch> = granted.collect();
         for (vm, epoch) in std::mem::take(&mut self.grants) {
             if granted.get(&vm) != Some(&epoch) {
@@ -122,12 +125,12 @@ impl Laws {
     /// VMs that got their place under a rule are where it allows them. Those that declared themselves public may be anywhere.
     fn data_stays_home(&self, state: &State) -> Result<(), String> {
         let Some(since) = self.home_only_since else { return Ok(()) };
-        let all = state.residency.get(&TIGHT).into_iter().flat_map(|it| it.all());
+        let all = state.residency.projects.get(&TIGHT).into_iter().flat_map(|it| it.all());
         if !all.into_iter().any(|rules| *rules == home_only()) {
             return Ok(());
         }
-        let own = state.vms.values().filter(|vm| vm.spec.project == TIGHT);
-        let own = own.filter(|vm| !state.data_classes.contains_key(&Subject::Vm(vm.id)));
+        let own = state.compute.vms.values().filter(|vm| vm.spec.project == TIGHT);
+        let own = own.filter(|vm| !state.residency.data_classes.contains_key(&Subject::Vm(vm.id)));
         for (vm, placement) in own.filter_map(|vm| Some((vm, vm.placement?))) {
             let node = state.nodes.get(&placement.node);
             let is_abroad = node.is_some_and(|node| node.profile.country.as_str() == ABROAD);
@@ -170,7 +173,7 @@ impl Laws {
     /// No VM has a place while a node that was up when it got it still has to remove it.
     fn nothing_is_granted_twice(&self, state: &State) -> Result<(), String> {
         for ((node, id), evicted) in evicted_vms(state) {
-            let placement = state.vms.get(&id).and_then(|vm| vm.placement);
+            let placement = state.compute.vms.get(&id).and_then(|vm| vm.placement);
             let Some(placement) = placement.filter(|placement| placement.epoch > evicted) else {
                 continue;
             };
@@ -201,7 +204,7 @@ impl Laws {
 
     /// Only what an instance of the present grant told is believed of it.
     fn what_runs_has_run(&self, state: &State) -> Result<(), String> {
-        let running = state.vms.values().filter(|vm| vm.status.phase == VmPhase::Running);
+        let running = state.compute.vms.values().filter(|vm| vm.status.phase == VmPhase::Running);
         let grants = running.filter_map(|vm| vm.placement.map(|placement| (placement, vm)));
         let mut unheard = grants.filter(|(at, vm)| !self.ran.contains(&(at.node, vm.id, at.epoch)));
         unheard.next().map_or(Ok(()), |(at, vm)| {
@@ -229,7 +232,7 @@ impl Laws {
             let host = hosts.iter().find(|host| host.id == at.node);
             host.is_none_or(|host| host.world.engine.has_ended(vm.id, at.epoch))
         };
-        let grants = state.vms.values().filter_map(|vm| Some((vm, vm.placement?)));
+        let grants = state.compute.vms.values().filter_map(|vm| Some((vm, vm.placement?)));
         let mut wrong = grants.filter(|(vm, at)| told(vm, *at) && !has_ended(vm, *at));
         wrong.next().map_or(Ok(()), |(vm, at)| {
             Err(format!("VM {} counts as ended with epoch {}, and never ended so", vm.id, at.epoch.0))
@@ -313,7 +316,7 @@ fn room_is_kept(state: &State) -> Result<(), String> {
         }
     }
     // Of other projects it may be lowered below what they have.
-    let Some(project) = state.projects.get(&TIGHT) else { return Ok(()) };
+    let Some(project) = state.tenancy.projects.get(&TIGHT) else { return Ok(()) };
     let (quota, used) = (project.quota, state.usage_of(TIGHT));
     let most = Resources { vcpus: quota.vcpus, memory_mib: quota.memory_mib, disk_mib: quota.disk_mib };
     if used.vms > quota.vms || !most.holds(used.resources) {
@@ -365,7 +368,7 @@ fn addresses_are_answered_once(state: &State) -> Result<(), String> {
 }
 
 fn copies_are_there(state: &State, hosts: &[Host]) -> Result<(), String> {
-    for image in state.images.values() {
+    for image in state.compute.images.values() {
         let lacks = |host: &&Host| {
             image.holders().any(|holder| holder == host.id) && !host.world.ever_held_image(image.id)
         };

@@ -131,7 +131,7 @@ impl Recorder {
 
     fn grants(&mut self, at_us: u64, state: &State) {
         let mut granted = BTreeMap::new();
-        for vm in state.vms.values() {
+        for vm in state.compute.vms.values() {
             if !self.names.contains_key(&vm.id) {
                 let name = vm.spec.name.to_string();
                 self.record.lock().names.push((vm.id.to_string(), name.clone()));

@@ -120,7 +120,7 @@ pub async fn carry_out(Asked { cluster, time, world }: Asked, task: Task, outcom
         }
         What::ReadRegister(project) => match cluster.read(Consistency::Linearizable).await {
             Ok(snapshot) => {
-                Outcome::Read(snapshot.state.projects.get(project).map(|project| project.quota.vms))
+                Outcome::Read(snapshot.state.tenancy.projects.get(project).map(|project| project.quota.vms))
             }
             Err(error) => failed(&error),
         },

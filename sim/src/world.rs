@@ -94,8 +94,10 @@ impl World {
         volumes
             .broken()
             .or_else(|| databases.broken())
-            .or_else(|| state.volumes.iter().find_map(|(id, status)| volumes.misjudged(*id, status)))
-            .or_else(|| state.databases.iter().find_map(|(id, status)| databases.misjudged(*id, status)))
+            .or_else(|| state.storage.volumes.iter().find_map(|(id, status)| volumes.misjudged(*id, status)))
+            .or_else(|| {
+                state.storage.databases.iter().find_map(|(id, status)| databases.misjudged(*id, status))
+            })
     }
 
     /// Something that a head or a member here once said.

@@ -197,14 +197,14 @@ impl State {
             Subject::City => self.city.as_ref().map(|it| &it.name),
             Subject::Node(id) => self.nodes.get(&id).map(|it| &it.profile.name),
             Subject::JoinToken(_) => None,
-            Subject::Department(id) => self.departments.get(&id).map(|it| &it.name),
-            Subject::Project(id) => self.projects.get(&id).map(|it| &it.name),
-            Subject::User(id) => self.users.get(&id).map(|it| &it.name),
-            Subject::ApiToken(id) => self.api_tokens.get(&id).map(|it| &it.name),
-            Subject::Keypair(id) => self.keypairs.get(&id).map(|it| &it.name),
-            Subject::Flavor(id) => self.flavors.get(&id).map(|it| &it.name),
-            Subject::Image(id) => self.images.get(&id).map(|it| &it.name),
-            Subject::Vm(id) => self.vms.get(&id).map(|it| &it.spec.name),
+            Subject::Department(id) => self.tenancy.departments.get(&id).map(|it| &it.name),
+            Subject::Project(id) => self.tenancy.projects.get(&id).map(|it| &it.name),
+            Subject::User(id) => self.tenancy.users.get(&id).map(|it| &it.name),
+            Subject::ApiToken(id) => self.tenancy.api_tokens.get(&id).map(|it| &it.name),
+            Subject::Keypair(id) => self.tenancy.keypairs.get(&id).map(|it| &it.name),
+            Subject::Flavor(id) => self.compute.flavors.get(&id).map(|it| &it.name),
+            Subject::Image(id) => self.compute.images.get(&id).map(|it| &it.name),
+            Subject::Vm(id) => self.compute.vms.get(&id).map(|it| &it.spec.name),
             Subject::Resource(key) => self.resources.get(&key).map(|it| &it.name),
         }
     }
@@ -212,10 +212,10 @@ impl State {
     /// To which project something belongs; none: to the city.
     pub fn project_of(&self, subject: Subject) -> Option<ProjectId> {
         match subject {
-            Subject::Project(id) => self.projects.contains_key(&id).then_some(id),
-            Subject::Keypair(id) => self.keypairs.get(&id).map(|it| it.project),
-            Subject::Image(id) => self.images.get(&id).map(|it| it.project),
-            Subject::Vm(id) => self.vms.get(&id).map(|it| it.spec.project),
+            Subject::Project(id) => self.tenancy.projects.contains_key(&id).then_some(id),
+            Subject::Keypair(id) => self.tenancy.keypairs.get(&id).map(|it| it.project),
+            Subject::Image(id) => self.compute.images.get(&id).map(|it| it.project),
+            Subject::Vm(id) => self.compute.vms.get(&id).map(|it| it.spec.project),
             Subject::Resource(key) => self.resources.get(&key).and_then(|it| it.project),
             Subject::City
             | Subject::Node(_)

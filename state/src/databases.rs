@@ -14,21 +14,21 @@ use crate::State;
 impl State {
     /// The name by which clients find a database.
     pub fn database_name(&self, resource: &Resource) -> String {
-        let project = resource.project.and_then(|project| self.projects.get(&project));
+        let project = resource.project.and_then(|project| self.tenancy.projects.get(&project));
         let project = project.map(|project| project.name.as_str()).unwrap_or_default();
         format!("{}.db.{project}.internal", resource.name)
     }
 
     /// Whether the city would lose acknowledged transactions with a node.
     pub fn is_only_member(&self, database: ResourceId, node: NodeId) -> bool {
-        let Some(status) = self.databases.get(&database) else { return false };
+        let Some(status) = self.storage.databases.get(&database) else { return false };
         let others = status.confirmed().filter(|other| *other != node).count();
         status.primary.or(status.former) == Some(node) && others == 0
     }
 
     /// What the member on a node is to do now.
     pub fn role_of(&self, id: ResourceId, node: NodeId) -> Option<Role> {
-        let (database, status) = self.spec_of::<Database>(id).zip(self.databases.get(&id))?;
+        let (database, status) = self.spec_of::<Database>(id).zip(self.storage.databases.get(&id))?;
         let is_needed = status.members.get(&node).is_some_and(|member| member.is_confirmed);
         let follows = |primary| match primary == node {
             true => self.primary_role(database, status),
@@ -69,6 +69,6 @@ impl State {
 
     /// The version of an engine that a node has; none: it has not.
     pub fn engine_on(&self, node: NodeId, engine: Engine) -> Option<&str> {
-        self.engines.get(&node)?.get(&engine).map(String::as_str)
+        self.storage.engines.get(&node)?.get(&engine).map(String::as_str)
     }
 }

@@ -83,7 +83,7 @@ impl Gathered {
 /// Forgets everything derived and counts it anew from the tables.
 pub(crate) fn rebuild(state: &mut State) -> Result<(), String> {
     state.derived = Derived {
-        usage: state.projects.keys().map(|id| (*id, Usage::default())).collect(),
+        usage: state.tenancy.projects.keys().map(|id| (*id, Usage::default())).collect(),
         allocated: state.nodes.keys().map(|id| (*id, Resources::default())).collect(),
         ..Derived::default()
     };
@@ -103,19 +103,19 @@ pub(crate) fn rebuild(state: &mut State) -> Result<(), String> {
 }
 
 fn tenancy(state: &mut State, gathered: &mut Gathered) -> Result<(), String> {
-    for department in state.departments.clone().values() {
+    for department in state.tenancy.departments.clone().values() {
         gathered.name(NameScope::Departments, &department.name, Subject::Department(department.id));
     }
-    for project in state.projects.clone().values() {
+    for project in state.tenancy.projects.clone().values() {
         gathered.name(NameScope::Projects(project.department), &project.name, Subject::Project(project.id));
     }
-    for user in state.users.clone().values() {
+    for user in state.tenancy.users.clone().values() {
         gathered.name(NameScope::Users, &user.name, Subject::User(user.id));
     }
-    for token in state.api_tokens.clone().values() {
+    for token in state.tenancy.api_tokens.clone().values() {
         gathered.name(NameScope::ApiTokens(token.user), &token.name, Subject::ApiToken(token.id));
     }
-    for keypair in state.keypairs.clone().values() {
+    for keypair in state.tenancy.keypairs.clone().values() {
         let scope = NameScope::Keypairs(keypair.project);
         gathered.name(scope, &keypair.name, Subject::Keypair(keypair.id));
         let usage = state.derived.usage.get_mut(&keypair.project);
@@ -128,10 +128,10 @@ fn machines(state: &mut State, gathered: &mut Gathered) -> Result<(), String> {
     for node in state.nodes.clone().values() {
         gathered.name(NameScope::Nodes, &node.profile.name, Subject::Node(node.id));
     }
-    for flavor in state.flavors.clone().values() {
+    for flavor in state.compute.flavors.clone().values() {
         gathered.name(NameScope::Flavors, &flavor.name, Subject::Flavor(flavor.id));
     }
-    for image in state.images.clone().values() {
+    for image in state.compute.images.clone().values() {
         gathered.name(NameScope::Images(image.project), &image.name, Subject::Image(image.id));
         let usage = state.derived.usage.get_mut(&image.project);
         usage.ok_or_else(|| format!("image {} is of no project", image.id))?.images += 1;
@@ -146,7 +146,7 @@ fn machines(state: &mut State, gathered: &mut Gathered) -> Result<(), String> {
 }
 
 fn vms(state: &mut State, gathered: &mut Gathered) -> Result<(), String> {
-    for vm in state.vms.clone().values() {
+    for vm in state.compute.vms.clone().values() {
         gathered.name(NameScope::Vms(vm.spec.project), &vm.spec.name, Subject::Vm(vm.id));
         let (takes, counts) = (state.takes(vm), state.counts(vm));
         let usage = state.derived.usage.get_mut(&vm.spec.project);
@@ -168,7 +168,7 @@ fn vms(state: &mut State, gathered: &mut Gathered) -> Result<(), String> {
 }
 
 fn volumes(state: &mut State, gathered: &mut Gathered) -> Result<(), String> {
-    for (id, status) in &state.volumes.clone() {
+    for (id, status) in &state.storage.volumes.clone() {
         let volume = state.spec_of::<Volume>(*id).ok_or_else(|| format!("volume {id} is no resource"))?;
         let takes = takes_of_replica(volume);
         for (node, replica) in &status.replicas {
@@ -187,7 +187,7 @@ fn volumes(state: &mut State, gathered: &mut Gathered) -> Result<(), String> {
 }
 
 fn databases(state: &mut State, gathered: &mut Gathered) -> Result<(), String> {
-    for (id, status) in &state.databases.clone() {
+    for (id, status) in &state.storage.databases.clone() {
         let database =
             state.spec_of::<Database>(*id).ok_or_else(|| format!("database {id} is no resource"))?;
         let takes = database.resources;
@@ -207,7 +207,7 @@ pub(crate) fn takes_of_replica(volume: &Volume) -> Resources {
 /// To be called whenever a volume's replicas, or how many there are to be, changed.
 pub(crate) fn settle_replicas(state: &mut State, id: ResourceId) {
     let wanted = state.spec_of::<Volume>(id).map_or(0, |volume| usize::from(volume.replicas));
-    let status = state.volumes.get(&id);
+    let status = state.storage.volumes.get(&id);
     let has = status.map_or(0, |status| status.replicas.len());
     // Of what is lost nothing can be copied.
     match has != wanted && !status.is_some_and(VolumeStatus::is_lost) {
@@ -247,7 +247,7 @@ pub(crate) fn seat(state: &mut State, unit: Unit, node: NodeId) {
 
 fn group_of(state: &State, unit: Unit, node: NodeId) -> Option<(ProjectId, Name, NodeId, VmId)> {
     let Unit::Vm(id) = unit else { return None };
-    let spec = &state.vms.get(&id)?.spec;
+    let spec = &state.compute.vms.get(&id)?.spec;
     Some((spec.project, spec.anti_affinity.clone()?, node, id))
 }
 
@@ -255,7 +255,7 @@ fn group_of(state: &State, unit: Unit, node: NodeId) -> Option<(ProjectId, Name,
 fn image_of(state: &State, unit: Unit) -> Option<ImageId> {
     match unit {
         Unit::Vm(id) => {
-            let vm = state.vms.get(&id)?;
+            let vm = state.compute.vms.get(&id)?;
             state.root_of(id).is_none().then_some(vm.spec.image)
         }
         Unit::Replica(volume) => state.spec_of::<Volume>(volume)?.image,
@@ -292,7 +292,7 @@ pub(crate) fn unseat(state: &mut State, unit: Unit, node: NodeId) {
 
 /// To be called whenever a copy, or whether something stands on it, changed.
 pub(crate) fn settle_copy(state: &mut State, image: ImageId, node: NodeId) {
-    let status = state.images.get(&image).and_then(|image| image.replicas.get(&node));
+    let status = state.compute.images.get(&image).and_then(|image| image.replicas.get(&node));
     let used = state.derived.image_users_on.contains_key(&(image, node));
     let (missing, idle) = match status {
         Some(ReplicaStatus::Held) => (false, !used),

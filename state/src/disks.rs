@@ -45,7 +45,7 @@ impl Rooms {
 impl State {
     /// Disks that were added to a node.
     pub fn disks_on(&self, node: NodeId) -> impl Iterator<Item = (DiskId, &Disk)> {
-        let disks = self.disks.range(whole(node));
+        let disks = self.storage.disks.range(whole(node));
         disks.map(|((_, id), disk)| (*id, disk))
     }
 
@@ -111,7 +111,7 @@ impl State {
     /// What is free on one disk of a node; none: on its system disk.
     pub(crate) fn free_on(&self, node: &Node, disk: Option<DiskId>) -> u64 {
         let Some(id) = disk else { return self.free_on_system(node) };
-        let offered = self.disks.get(&(node.id, id)).map_or(0, |disk| self.offered_on(disk));
+        let offered = self.storage.disks.get(&(node.id, id)).map_or(0, |disk| self.offered_on(disk));
         offered.saturating_sub(self.promised_on(node.id, id))
     }
 
@@ -122,7 +122,7 @@ impl State {
 
     /// Whether a copy can be read and written: its node is up, and its disk is there.
     pub fn is_there(&self, node: NodeId, replica: &Replica) -> bool {
-        let disk = replica.disk.and_then(|disk| self.disks.get(&(node, disk)));
+        let disk = replica.disk.and_then(|disk| self.storage.disks.get(&(node, disk)));
         self.nodes.get(&node).is_some_and(Node::is_up) && disk.is_none_or(|disk| disk.faulty_since.is_none())
     }
 
@@ -134,7 +134,7 @@ impl State {
     ) -> impl Iterator<Item = (scp_model::ResourceId, &VolumeStatus)> {
         self.units_on(node).filter_map(move |unit| {
             let Unit::Replica(volume) = unit else { return None };
-            let status = self.volumes.get(&volume)?;
+            let status = self.storage.volumes.get(&volume)?;
             (status.replicas.get(&node)?.disk == Some(disk)).then_some((volume, status))
         })
     }

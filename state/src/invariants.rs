@@ -67,9 +67,13 @@ const RARE_CHECK_EVERY: u64 = 1024;
 /// What debug builds check after every command: all tables when they are small, else one node and its
 /// VMs, another at each index. A test with a large state is not to spend its time here.
 pub fn check_sampled(state: &State) -> Verdict {
-    let machines = state.nodes.len() + state.vms.len() + state.evictions.len() + state.images.len();
-    let tenancy = state.projects.len() + state.users.len() + state.api_tokens.len() + state.keypairs.len();
-    let lists = state.flavors.len() + state.departments.len() + state.join_tokens.len();
+    let machines =
+        state.nodes.len() + state.compute.vms.len() + state.evictions.len() + state.compute.images.len();
+    let tenancy = state.tenancy.projects.len()
+        + state.tenancy.users.len()
+        + state.tenancy.api_tokens.len()
+        + state.tenancy.keypairs.len();
+    let lists = state.compute.flavors.len() + state.tenancy.departments.len() + state.join_tokens.len();
     let records = machines + tenancy + lists;
     if records <= RARE_CHECK_RECORDS_MAX && state.index.is_multiple_of(RARE_CHECK_EVERY) {
         return check(state);
@@ -83,7 +87,7 @@ pub fn check_sampled(state: &State) -> Verdict {
         state.nodes.range(from..).next().or_else(|| state.nodes.get_min().map(|(id, node)| (id, node)));
     let Some((node, _)) = node else { return Ok(()) };
     let placed = state.units_on(*node).map(|unit| match unit {
-        Unit::Vm(vm) => state.vms.get(&vm).map(|vm| state.takes(vm)).unwrap_or_default(),
+        Unit::Vm(vm) => state.compute.vms.get(&vm).map(|vm| state.takes(vm)).unwrap_or_default(),
         Unit::Replica(volume) => {
             state.spec_of::<Volume>(volume).map(derived::takes_of_replica).unwrap_or_default()
         }
@@ -113,61 +117,64 @@ fn equal<T: PartialEq + std::fmt::Debug>(what: &str, kept: &T, counted: &T) -> V
 fn records_are_under_their_ids(state: &State) -> Verdict {
     let misfiled = state.nodes.iter().any(|(id, node)| *id != node.id)
         || state.join_tokens.iter().any(|(id, token)| *id != token.id)
-        || state.departments.iter().any(|(id, department)| *id != department.id)
-        || state.projects.iter().any(|(id, project)| *id != project.id)
-        || state.users.iter().any(|(id, user)| *id != user.id)
-        || state.api_tokens.iter().any(|(id, token)| *id != token.id)
-        || state.keypairs.iter().any(|(id, keypair)| *id != keypair.id)
-        || state.flavors.iter().any(|(id, flavor)| *id != flavor.id)
-        || state.images.iter().any(|(id, image)| *id != image.id)
-        || state.vms.iter().any(|(id, vm)| *id != vm.id)
+        || state.tenancy.departments.iter().any(|(id, department)| *id != department.id)
+        || state.tenancy.projects.iter().any(|(id, project)| *id != project.id)
+        || state.tenancy.users.iter().any(|(id, user)| *id != user.id)
+        || state.tenancy.api_tokens.iter().any(|(id, token)| *id != token.id)
+        || state.tenancy.keypairs.iter().any(|(id, keypair)| *id != keypair.id)
+        || state.compute.flavors.iter().any(|(id, flavor)| *id != flavor.id)
+        || state.compute.images.iter().any(|(id, image)| *id != image.id)
+        || state.compute.vms.iter().any(|(id, vm)| *id != vm.id)
         || state.evictions.iter().any(|(key, eviction)| *key != (eviction.node, eviction.unit))
         || state.resources.iter().any(|(key, resource)| *key != resource.key());
     ensure(!misfiled, || "a record is filed under another's id".into())
 }
 
 fn references_lead_somewhere(state: &State) -> Verdict {
-    for subject in &state.nesting {
-        let known = matches!(subject, Subject::Flavor(id) if state.flavors.contains_key(id))
-            || matches!(subject, Subject::Vm(id) if state.vms.contains_key(id));
+    for subject in &state.compute.nesting {
+        let known = matches!(subject, Subject::Flavor(id) if state.compute.flavors.contains_key(id))
+            || matches!(subject, Subject::Vm(id) if state.compute.vms.contains_key(id));
         ensure(known, || format!("{subject:?} has nested virtualisation and is not there"))?;
     }
-    for project in state.projects.values() {
-        let known = state.departments.contains_key(&project.department);
+    for project in state.tenancy.projects.values() {
+        let known = state.tenancy.departments.contains_key(&project.department);
         ensure(known, || format!("project {} is of no department", project.id))?;
     }
-    for user in state.users.values() {
-        let known = user.grants.keys().all(|project| state.projects.contains_key(project));
+    for user in state.tenancy.users.values() {
+        let known = user.grants.keys().all(|project| state.tenancy.projects.contains_key(project));
         ensure(known, || format!("user {} has a role in a project that is not there", user.id))?;
     }
-    for token in state.api_tokens.values() {
-        let is_there = |project| state.projects.contains_key(&project);
-        let known = state.users.contains_key(&token.user) && token.limits.project.is_none_or(is_there);
+    for token in state.tenancy.api_tokens.values() {
+        let is_there = |project| state.tenancy.projects.contains_key(&project);
+        let known =
+            state.tenancy.users.contains_key(&token.user) && token.limits.project.is_none_or(is_there);
         ensure(known, || format!("API token {} is of a user or project that is not there", token.id))?;
     }
-    for image in state.images.values() {
+    for image in state.compute.images.values() {
         let known = image.replicas.keys().all(|node| state.nodes.contains_key(node));
         ensure(known, || format!("image {} has a replica on a node that is not there", image.id))?;
     }
     for resource in state.resources.values() {
-        if let Some(project) = resource.project.filter(|project| !state.projects.contains_key(project)) {
+        if let Some(project) =
+            resource.project.filter(|project| !state.tenancy.projects.contains_key(project))
+        {
             return Err(format!("{} is of project {project}, which does not exist", resource.key()));
         }
         let missing = resource.spec.uses().into_iter().find(|used| !state.resources.contains_key(used));
         ensure(missing.is_none(), || format!("{} uses {missing:?}, which is not there", resource.key()))?;
     }
-    let stray = state.labels.keys().find(|subject| state.name_of(**subject).is_none());
+    let stray = state.tenancy.labels.keys().find(|subject| state.name_of(**subject).is_none());
     ensure(stray.is_none(), || format!("{stray:?} has labels and is not there"))?;
-    for (vm, size) in &state.sizes {
-        let vm = state.vms.get(vm).filter(|vm| vm.placement.is_some() && vm.spec.resources != *size);
+    for (vm, size) in &state.compute.sizes {
+        let vm = state.compute.vms.get(vm).filter(|vm| vm.placement.is_some() && vm.spec.resources != *size);
         ensure(vm.is_some(), || "a VM has a size of its own that is not placed, or was not resized".into())?;
     }
-    for vm in &state.file_disks {
-        let is_file = state.vms.contains_key(vm) && state.root_of(*vm).is_none();
+    for vm in &state.compute.file_disks {
+        let is_file = state.compute.vms.contains_key(vm) && state.root_of(*vm).is_none();
         ensure(is_file, || format!("the disk of vm {vm} is no file, or the vm is gone"))?;
     }
-    for vm in state.vms.values() {
-        ensure(state.images.contains_key(&vm.spec.image), || format!("vm {} has no image", vm.id))?;
+    for vm in state.compute.vms.values() {
+        ensure(state.compute.images.contains_key(&vm.spec.image), || format!("vm {} has no image", vm.id))?;
     }
     Ok(())
 }
@@ -182,7 +189,7 @@ fn derived_is_what_a_recount_gives(state: &State) -> Verdict {
 fn placements_are_sound(state: &State) -> Verdict {
     let mut epochs = BTreeSet::<Epoch>::new();
     let mut groups = BTreeMap::new();
-    for vm in state.vms.values() {
+    for vm in state.compute.vms.values() {
         placement_is_sound(state, vm)?;
         let Some(placement) = vm.placement else { continue };
         ensure(epochs.insert(placement.epoch), || format!("{:?} was granted twice", placement.epoch))?;
@@ -228,8 +235,8 @@ fn placement_is_sound(state: &State, vm: &Vm) -> Verdict {
 
 fn volumes_are_sound(state: &State) -> Verdict {
     let known = state.resources_of(Kind::Volume).map(|volume| &volume.id);
-    ensure(known.eq(state.volumes.keys()), || "volumes and where they are do not match".into())?;
-    for (id, status) in &state.volumes {
+    ensure(known.eq(state.storage.volumes.keys()), || "volumes and where they are do not match".into())?;
+    for (id, status) in &state.storage.volumes {
         let VolumeStatus { replicas, head, epoch, revision, contents, began_as: _ } = status;
         let nodes = replicas.keys().chain(head.iter().map(|head| &head.node));
         ensure(nodes.into_iter().all(|node| state.nodes.contains_key(node)), || {
@@ -248,7 +255,7 @@ fn volumes_are_sound(state: &State) -> Verdict {
             format!("volume {id} is {contents:?}, with {stale} stale copies of {}", replicas.len())
         })?;
         let stray = replicas.iter().find(|(node, replica)| {
-            replica.disk.is_some_and(|disk| !state.disks.contains_key(&(**node, disk)))
+            replica.disk.is_some_and(|disk| !state.storage.disks.contains_key(&(**node, disk)))
         });
         ensure(stray.is_none(), || format!("volume {id} is on a disk that is not there: {stray:?}"))?;
         for unit in [Unit::Replica(*id), Unit::Head(*id)] {
@@ -261,16 +268,17 @@ fn volumes_are_sound(state: &State) -> Verdict {
 }
 
 fn disks_are_sound(state: &State) -> Verdict {
-    let stray = state.disks.keys().find(|(node, _)| !state.nodes.contains_key(node));
+    let stray = state.storage.disks.keys().find(|(node, _)| !state.nodes.contains_key(node));
     ensure(stray.is_none(), || format!("there is a disk of a node that is not there: {stray:?}"))?;
-    let disagrees = state.disks.values().any(|disk| disk.seen.fault.is_some() != disk.faulty_since.is_some());
+    let disagrees =
+        state.storage.disks.values().any(|disk| disk.seen.fault.is_some() != disk.faulty_since.is_some());
     ensure(!disagrees, || "a disk has a fault without a beginning, or the other way round".into())
 }
 
 fn databases_are_sound(state: &State) -> Verdict {
     let known = state.resources_of(Kind::Database).map(|database| &database.id);
-    ensure(known.eq(state.databases.keys()), || "databases and where they are do not match".into())?;
-    for (id, status) in &state.databases {
+    ensure(known.eq(state.storage.databases.keys()), || "databases and where they are do not match".into())?;
+    for (id, status) in &state.storage.databases {
         let nodes = status.members.keys().chain(&status.primary);
         ensure(nodes.into_iter().all(|node| state.nodes.contains_key(node)), || {
             format!("database {id} is on a node that is not there")
@@ -290,29 +298,32 @@ fn databases_are_sound(state: &State) -> Verdict {
             state.evictions_of(unit).filter(|eviction| state.grant(unit, eviction.node).is_some());
         ensure(twice.next().is_none(), || format!("{unit} is placed where it is evicted"))?;
     }
-    let engines = state.engines.keys().all(|node| state.nodes.contains_key(node));
+    let engines = state.storage.engines.keys().all(|node| state.nodes.contains_key(node));
     ensure(engines, || "there are engines of a node that is not there".into())
 }
 
 fn holdings_are_whole(state: &State) -> Verdict {
-    let rules = state.residency.keys().find(|project| !state.projects.contains_key(*project));
+    let rules =
+        state.residency.projects.keys().find(|project| !state.tenancy.projects.contains_key(*project));
     ensure(rules.is_none(), || format!("there are data rules of project {rules:?}, which is not there"))?;
-    ensure(state.past_holdings.len() <= limits::PAST_HOLDINGS_MAX, || {
+    ensure(state.residency.past_holdings.len() <= limits::PAST_HOLDINGS_MAX, || {
         "too many past holdings are kept".into()
     })?;
     if state.level < Level::RESOURCES {
-        return ensure(state.holdings.is_empty(), || "holdings are listed below their level".into());
+        return ensure(state.residency.holdings.is_empty(), || {
+            "holdings are listed below their level".into()
+        });
     }
-    let stray = state.holdings.keys().find(|(node, _)| !state.nodes.contains_key(node));
+    let stray = state.residency.holdings.keys().find(|(node, _)| !state.nodes.contains_key(node));
     ensure(stray.is_none(), || format!("{stray:?} is on a node that is not there"))?;
     let seats = state.derived.seats.iter().copied().chain(state.evictions.keys().copied());
     let units = seats.map(|(node, unit)| (node, Holding::Unit(unit)));
-    let images = state.images.values().flat_map(|image| {
+    let images = state.compute.images.values().flat_map(|image| {
         let there = image.replicas.keys();
         there.map(|node| (*node, Holding::Image(image.id)))
     });
     let logs = state.nodes.keys().map(|node| (*node, Holding::Log));
-    let missing = units.chain(images).chain(logs).find(|key| !state.holdings.contains_key(key));
+    let missing = units.chain(images).chain(logs).find(|key| !state.residency.holdings.contains_key(key));
     ensure(missing.is_none(), || format!("{missing:?} is not listed as held"))
 }
 
@@ -325,7 +336,7 @@ fn evictions_are_sound(state: &State) -> Verdict {
 
 fn city_can_be_run(state: &State) -> Verdict {
     if state.city.is_none() {
-        let empty = state.nodes.is_empty() && state.users.is_empty() && state.vms.is_empty();
+        let empty = state.nodes.is_empty() && state.tenancy.users.is_empty() && state.compute.vms.is_empty();
         return ensure(empty, || "there is something without a city".into());
     }
     ensure(!state.nodes.is_empty(), || "the city has no node".into())?;

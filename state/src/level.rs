@@ -57,7 +57,7 @@ impl State {
         self.level = level;
         if !has_holdings && level >= Level::RESOURCES {
             self.begin_holdings();
-            self.file_disks = self.vms.keys().copied().collect();
+            self.compute.file_disks = self.compute.vms.keys().copied().collect();
         }
     }
 

@@ -27,6 +27,7 @@
 //! never hold up `apply`.
 
 pub mod apply;
+mod areas;
 pub mod audit;
 pub mod databases;
 mod derived;
@@ -45,30 +46,21 @@ mod tags;
 pub mod units;
 pub mod volumes;
 
-use std::{collections::BTreeMap, sync::Arc};
+use std::sync::Arc;
 
-use imbl::{OrdMap, OrdSet, Vector};
+use imbl::{OrdMap, Vector};
 use scp_model::{
-    ApiTokenId, Country, DepartmentId, Digest, DiskId, Event, FlavorId, ImageId, JoinTokenId, KeypairId,
-    Kind, Level, NodeId, ProjectId, ResourceId, ResourceKey, Resources, Subject, Timestamp, Unit, UserId,
-    VmId,
-    database::{DatabaseStatus, Engine},
-    disk::Disk,
-    flavor::Flavor,
-    holding::{Held, Holding, PastHolding},
-    image::{Image, Origin},
-    label::Labels,
+    DepartmentId, Digest, Event, JoinTokenId, Kind, Level, NodeId, ProjectId, ResourceKey, Resources,
+    Timestamp, Unit, UserId,
     node::Node,
-    residency::{DataClass, LegalBasis, Residency},
     resource::Resource,
-    tenancy::{ApiToken, City, Department, JoinToken, Keypair, Project, User},
+    tenancy::{City, JoinToken},
     unit::Eviction,
     units::Overcommit,
-    vm::Vm,
-    volume::VolumeStatus,
 };
 
 pub use apply::{Applied, begin_again::NewBeginning};
+pub use areas::{ComputeTables, ResidencyTables, StorageTables, TenancyTables};
 pub use derived::Derived;
 pub use queries::{EventsGap, Hold, node_id_of, use_is_due};
 pub use requests::{BODY_BYTES, Requests};
@@ -90,52 +82,12 @@ pub struct State {
 
     pub nodes: OrdMap<NodeId, Node>,
     pub join_tokens: OrdMap<JoinTokenId, JoinToken>,
-    pub departments: OrdMap<DepartmentId, Department>,
-    pub projects: OrdMap<ProjectId, Project>,
-    pub users: OrdMap<UserId, User>,
-    /// With what programs ask in the name of users.
-    pub api_tokens: OrdMap<ApiTokenId, ApiToken>,
-    pub keypairs: OrdMap<KeypairId, Keypair>,
-    pub flavors: OrdMap<FlavorId, Flavor>,
-    pub images: OrdMap<ImageId, Image>,
-    pub vms: OrdMap<VmId, Vm>,
     pub evictions: OrdMap<(NodeId, Unit), Eviction>,
     pub resources: OrdMap<ResourceKey, Arc<Resource>>,
-    /// Where each volume is.
-    pub volumes: OrdMap<ResourceId, VolumeStatus>,
-    /// Where each database is, and who takes its writes.
-    pub databases: OrdMap<ResourceId, DatabaseStatus>,
-    /// Which engines each node has, with their versions.
-    pub engines: OrdMap<NodeId, BTreeMap<Engine, String>>,
-    /// Disks that were added to nodes for volumes.
-    pub disks: OrdMap<(NodeId, DiskId), Disk>,
-    /// Where a project may have another number of a kind than all.
-    pub resource_quotas: OrdMap<(ProjectId, Kind), u64>,
-    /// What VMs that were resized have where they are placed, until they start again.
-    pub sizes: OrdMap<VmId, Resources>,
-    /// VMs of the first level whose disk is still a file of their server: it becomes a volume when they start again.
-    pub file_disks: OrdSet<VmId>,
-    /// By what users sort their things: whatever has a name can have some.
-    pub labels: OrdMap<Subject, Arc<Labels>>,
-    /// Flavors whose VMs get nested virtualisation, and the VMs that were made with one.
-    pub nesting: OrdSet<Subject>,
-    /// What projects say of their data; no entry: what [`DataRules`](scp_model::residency::DataRules) says by itself, which
-    /// forbids nothing.
-    pub residency: OrdMap<ProjectId, Residency>,
-    /// VMs, images, volumes and databases that declare a class of their own.
-    pub data_classes: OrdMap<Subject, DataClass>,
-    /// Of images that are copies of other cities'.
-    pub origins: OrdMap<ImageId, Origin>,
-    /// Those that start by UEFI; all others start by BIOS.
-    pub uefi_images: OrdSet<ImageId>,
-    /// Where an administrator knows the law better than the platform.
-    pub legal_bases: OrdMap<Country, LegalBasis>,
-    /// What holds bytes on each node. See [`residency`].
-    pub holdings: OrdMap<(NodeId, Holding), Held>,
-    /// What did, the oldest first.
-    pub past_holdings: Vector<PastHolding>,
-    /// What ended before is forgotten.
-    pub holdings_known_from: Timestamp,
+    pub tenancy: TenancyTables,
+    pub compute: ComputeTables,
+    pub storage: StorageTables,
+    pub residency: ResidencyTables,
 
     /// What follows from the tables.
     pub derived: Derived,

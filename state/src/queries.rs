@@ -62,25 +62,6 @@ impl State {
 
 /// Nodes.
 impl State {
-    /// Whether nodes, VMs, images, resources and what is to be removed are what they were `before`, in an earlier state of the
-    /// same copy: then neither the scheduler nor an agent sees a difference. A comparison of pointers; it may miss
-    /// that they are the same.
-    pub fn has_machines_of(&self, before: &Self) -> bool {
-        self.nodes.ptr_eq(&before.nodes)
-            && self.vms.ptr_eq(&before.vms)
-            && self.images.ptr_eq(&before.images)
-            && self.evictions.ptr_eq(&before.evictions)
-            && self.resources.ptr_eq(&before.resources)
-            && self.volumes.ptr_eq(&before.volumes)
-            && self.databases.ptr_eq(&before.databases)
-            && self.engines.ptr_eq(&before.engines)
-            && self.disks.ptr_eq(&before.disks)
-            && self.residency.ptr_eq(&before.residency)
-            && self.data_classes.ptr_eq(&before.data_classes)
-            && self.legal_bases.ptr_eq(&before.legal_bases)
-            && self.holdings.ptr_eq(&before.holdings)
-    }
-
     /// What the city would lose with a node, or still waits for from it; none: nothing.
     pub fn hold(&self, node: NodeId) -> Option<Hold> {
         let (mut vms, mut replicas, mut members) = (0, 0, 0);
@@ -107,18 +88,18 @@ impl State {
             return Some(Hold::Evictions(evicted));
         }
         let only_here = |image: &&Image| image.holders().eq([node]);
-        self.images.values().find(only_here).map(|image| Hold::OnlyCopy(image.id))
+        self.compute.images.values().find(only_here).map(|image| Hold::OnlyCopy(image.id))
     }
 
     /// Each volume and database, with the nodes that have its latest contents on a disk that works.
     pub fn current_copies(&self) -> impl Iterator<Item = (&Resource, BTreeSet<NodeId>)> {
         let volumes = self.resources_of(Kind::Volume).filter_map(|volume| {
-            let status = self.volumes.get(&volume.id)?;
+            let status = self.storage.volumes.get(&volume.id)?;
             let down = status.in_sync().filter(|node| self.nodes.get(node).is_some_and(|node| !node.is_up()));
             Some((volume, self.openable(status).chain(down).collect()))
         });
         let databases = self.resources_of(Kind::Database).filter_map(|database| {
-            let status = self.databases.get(&database.id)?;
+            let status = self.storage.databases.get(&database.id)?;
             Some((database, status.confirmed().chain(status.primary.or(status.former)).collect()))
         });
         volumes.chain(databases)
@@ -160,12 +141,12 @@ impl State {
         let first = (project, group.clone(), *nodes.start(), VmId::from_u128(0));
         let last = (project, group.clone(), *nodes.end(), VmId::from_u128(u128::MAX));
         let members = self.derived.groups.range(first..=last);
-        members.filter_map(|(_, _, node, vm)| Some((*node, self.vms.get(vm)?)))
+        members.filter_map(|(_, _, node, vm)| Some((*node, self.compute.vms.get(vm)?)))
     }
 
     /// VMs that are to have a placement, those that wait longest first.
     pub fn pending_vms(&self) -> impl Iterator<Item = &Vm> {
-        self.derived.pending.iter().filter_map(|(_, vm)| self.vms.get(vm))
+        self.derived.pending.iter().filter_map(|(_, vm)| self.compute.vms.get(vm))
     }
 
     /// Nodes where a VM uses the image without a copy, and none on its way.
@@ -185,43 +166,43 @@ impl State {
 /// Tenancy.
 impl State {
     pub fn find_department(&self, name_or_id: &str) -> Option<&Department> {
-        let by_id = DepartmentId::from_str(name_or_id).ok().and_then(|id| self.departments.get(&id));
+        let by_id = DepartmentId::from_str(name_or_id).ok().and_then(|id| self.tenancy.departments.get(&id));
         by_id.or_else(|| {
             let Subject::Department(id) = self.named(NameScope::Departments, name_or_id)? else {
                 return None;
             };
-            self.departments.get(&id)
+            self.tenancy.departments.get(&id)
         })
     }
 
     /// A project of a department.
     pub fn find_project(&self, department: DepartmentId, name_or_id: &str) -> Option<&Project> {
-        let by_id = ProjectId::from_str(name_or_id).ok().and_then(|id| self.projects.get(&id));
+        let by_id = ProjectId::from_str(name_or_id).ok().and_then(|id| self.tenancy.projects.get(&id));
         let by_id = by_id.filter(|project| project.department == department);
         by_id.or_else(|| {
             let Subject::Project(id) = self.named(NameScope::Projects(department), name_or_id)? else {
                 return None;
             };
-            self.projects.get(&id)
+            self.tenancy.projects.get(&id)
         })
     }
 
     pub fn find_user(&self, name_or_id: &str) -> Option<&User> {
-        let by_id = UserId::from_str(name_or_id).ok().and_then(|id| self.users.get(&id));
+        let by_id = UserId::from_str(name_or_id).ok().and_then(|id| self.tenancy.users.get(&id));
         by_id.or_else(|| {
             let Subject::User(id) = self.named(NameScope::Users, name_or_id)? else { return None };
-            self.users.get(&id)
+            self.tenancy.users.get(&id)
         })
     }
 
     pub fn find_keypair(&self, project: ProjectId, name_or_id: &str) -> Option<&Keypair> {
-        let by_id = KeypairId::from_str(name_or_id).ok().and_then(|id| self.keypairs.get(&id));
+        let by_id = KeypairId::from_str(name_or_id).ok().and_then(|id| self.tenancy.keypairs.get(&id));
         let by_id = by_id.filter(|keypair| keypair.project == project);
         by_id.or_else(|| {
             let Subject::Keypair(id) = self.named(NameScope::Keypairs(project), name_or_id)? else {
                 return None;
             };
-            self.keypairs.get(&id)
+            self.tenancy.keypairs.get(&id)
         })
     }
 
@@ -233,12 +214,12 @@ impl State {
 
     /// Enabled users with the admin role.
     pub fn admins(&self) -> impl Iterator<Item = &User> {
-        self.users.values().filter(|user| user.enabled && user.city_roles.contains(&CityRole::Admin))
+        self.tenancy.users.values().filter(|user| user.enabled && user.city_roles.contains(&CityRole::Admin))
     }
 
     /// A user's role in a project, by grant; none for a disabled user.
     pub fn role_in(&self, user: UserId, project: ProjectId) -> Option<ProjectRole> {
-        self.users.get(&user).filter(|user| user.enabled)?.grants.get(&project).copied()
+        self.tenancy.users.get(&user).filter(|user| user.enabled)?.grants.get(&project).copied()
     }
 }
 
@@ -251,7 +232,7 @@ impl State {
         let first = Name::new("0").expect("`0` is a name");
         let names = self.derived.names.range((scope, first)..);
         names.take_while(move |((of, _), _)| *of == scope).filter_map(|(_, subject)| match subject {
-            Subject::ApiToken(id) => self.api_tokens.get(id),
+            Subject::ApiToken(id) => self.tenancy.api_tokens.get(id),
             _ => None,
         })
     }
@@ -265,10 +246,10 @@ pub fn use_is_due(token: &ApiToken, now: Timestamp) -> bool {
 /// Flavors, images, VMs.
 impl State {
     pub fn find_flavor(&self, name_or_id: &str) -> Option<&Flavor> {
-        let by_id = FlavorId::from_str(name_or_id).ok().and_then(|id| self.flavors.get(&id));
+        let by_id = FlavorId::from_str(name_or_id).ok().and_then(|id| self.compute.flavors.get(&id));
         by_id.or_else(|| {
             let Subject::Flavor(id) = self.named(NameScope::Flavors, name_or_id)? else { return None };
-            self.flavors.get(&id)
+            self.compute.flavors.get(&id)
         })
     }
 
@@ -278,17 +259,17 @@ impl State {
 
     /// The project's own images and the city's public ones.
     pub fn visible_images(&self, project: ProjectId) -> impl Iterator<Item = &Image> {
-        self.images.values().filter(move |image| self.image_is_visible(image, project))
+        self.compute.images.values().filter(move |image| self.image_is_visible(image, project))
     }
 
     /// An image that the project may use: its own of that name before a public one, the oldest public
     /// one first.
     pub fn find_image(&self, project: ProjectId, name_or_id: &str) -> Option<&Image> {
-        let by_id = ImageId::from_str(name_or_id).ok().and_then(|id| self.images.get(&id));
+        let by_id = ImageId::from_str(name_or_id).ok().and_then(|id| self.compute.images.get(&id));
         let by_id = by_id.filter(|image| self.image_is_visible(image, project));
         let own = || {
             let Subject::Image(id) = self.named(NameScope::Images(project), name_or_id)? else { return None };
-            self.images.get(&id)
+            self.compute.images.get(&id)
         };
         let public = || {
             let named = self.visible_images(project).filter(|image| image.name.as_str() == name_or_id);
@@ -298,11 +279,11 @@ impl State {
     }
 
     pub fn find_vm(&self, project: ProjectId, name_or_id: &str) -> Option<&Vm> {
-        let by_id = VmId::from_str(name_or_id).ok().and_then(|id| self.vms.get(&id));
+        let by_id = VmId::from_str(name_or_id).ok().and_then(|id| self.compute.vms.get(&id));
         let by_id = by_id.filter(|vm| vm.spec.project == project);
         by_id.or_else(|| {
             let Subject::Vm(id) = self.named(NameScope::Vms(project), name_or_id)? else { return None };
-            self.vms.get(&id)
+            self.compute.vms.get(&id)
         })
     }
 

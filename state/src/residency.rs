@@ -53,12 +53,12 @@ pub struct Misplaced {
 impl State {
     /// What has declared a class of its own.
     fn class_of(&self, subject: Subject) -> Option<DataClass> {
-        self.data_classes.get(&subject).copied()
+        self.residency.data_classes.get(&subject).copied()
     }
 
     /// An image that all projects may read is public, unless it says otherwise.
     fn image_part(&self, id: ImageId) -> Option<Part> {
-        let image = self.images.get(&id)?;
+        let image = self.compute.images.get(&id)?;
         let is_public = image.visibility == Visibility::Public;
         let class = self.class_of(Subject::Image(id)).or_else(|| is_public.then_some(DataClass::Public));
         Some(Part { project: image.project, class })
@@ -79,7 +79,7 @@ impl State {
     }
 
     fn parts_of_vm(&self, id: VmId) -> Vec<Part> {
-        let Some(vm) = self.vms.get(&id) else { return Vec::new() };
+        let Some(vm) = self.compute.vms.get(&id) else { return Vec::new() };
         let own = Part { project: vm.spec.project, class: self.class_of(Subject::Vm(id)) };
         let image = self.root_of(id).is_none().then(|| self.image_part(vm.spec.image)).flatten();
         let volumes = self.volumes_of(id).flat_map(|(volume, _)| self.parts_of_volume(volume.id));
@@ -121,14 +121,15 @@ impl State {
     }
 
     fn law_in(&self, country: Country) -> Location {
-        let basis = self.legal_bases.get(&country).copied().unwrap_or_else(|| LegalBasis::of(country));
+        let basis =
+            self.residency.legal_bases.get(&country).copied().unwrap_or_else(|| LegalBasis::of(country));
         Location { country, basis }
     }
 
     /// Why something may not be on a node; none: it may.
     pub fn forbids(&self, holding: Holding, node: &Node, now: Timestamp) -> Option<Forbidden> {
         // Most cities have no rules, and this is asked for each node of each plan.
-        if self.residency.is_empty() || scp_mutant::on("data-rules-ignored") {
+        if self.residency.projects.is_empty() || scp_mutant::on("data-rules-ignored") {
             return None;
         }
         self.forbids_parts(&self.parts_of(holding), self.location(node), now)
@@ -136,7 +137,7 @@ impl State {
 
     /// The most sensitive class of data that a project has.
     pub fn class_of_project(&self, project: ProjectId) -> DataClass {
-        self.residency.get(&project).map(|residency| residency.rules.class()).unwrap_or_default()
+        self.residency.projects.get(&project).map(|residency| residency.rules.class()).unwrap_or_default()
     }
 
     /// How sensitive an image is.
@@ -152,7 +153,7 @@ impl State {
 
     pub(crate) fn forbids_parts(&self, parts: &[Part], at: Location, now: Timestamp) -> Option<Forbidden> {
         parts.iter().find_map(|part| {
-            let mut rules = self.residency.get(&part.project)?.all();
+            let mut rules = self.residency.projects.get(&part.project)?.all();
             rules.find_map(|rules| self.breaks(rules, part.class, (at, now)))
         })
     }
@@ -195,13 +196,13 @@ impl State {
 
     /// Nodes where some project may not have all of its data. Mostly there is none, and nothing else has to be looked at.
     fn locations_with_limits(&self, now: Timestamp) -> Vec<(NodeId, Location)> {
-        if self.residency.is_empty() {
+        if self.residency.projects.is_empty() {
             return Vec::new();
         }
         let mut known: BTreeMap<Location, bool> = BTreeMap::new();
         let mut is_limited = |at: Location| {
             *known.entry(at).or_insert_with(|| {
-                let mut rules = self.residency.values().flat_map(|residency| residency.all());
+                let mut rules = self.residency.projects.values().flat_map(|residency| residency.all());
                 rules.any(|rules| self.breaks(rules, None, (at, now)).is_some())
             })
         };
@@ -212,7 +213,7 @@ impl State {
     /// What of a project would be where these rules forbid it.
     pub(crate) fn broken_by(&self, project: ProjectId, rules: &DataRules) -> Vec<Misplaced> {
         let mut found = Vec::new();
-        for ((node, holding), held) in &self.holdings {
+        for ((node, holding), held) in &self.residency.holdings {
             let mut parts = self.parts_of(*holding);
             if parts.is_empty() {
                 parts.extend(held.project.map(|project| Part { project, class: None }));
@@ -228,7 +229,7 @@ impl State {
 
     /// Whether a project has no data any more that keeps its next rules from coming into force.
     pub fn may_follow(&self, project: ProjectId) -> bool {
-        let next = self.residency.get(&project).and_then(|residency| residency.next.as_ref());
+        let next = self.residency.projects.get(&project).and_then(|residency| residency.next.as_ref());
         next.is_some_and(|next| self.broken_by(project, next).is_empty())
     }
 
@@ -255,7 +256,7 @@ impl State {
 impl State {
     pub fn holdings_on(&self, node: NodeId) -> impl Iterator<Item = (Holding, &Held)> {
         let least = (node, Holding::Unit(Unit::Vm(VmId::from_u128(0))));
-        let holdings = self.holdings.range(least..).take_while(move |((at, _), _)| *at == node);
+        let holdings = self.residency.holdings.range(least..).take_while(move |((at, _), _)| *at == node);
         holdings.map(|((_, holding), held)| (*holding, held))
     }
 
@@ -266,7 +267,7 @@ impl State {
     }
 
     fn hold_since(&mut self, holding: Holding, node: NodeId, since: Timestamp) {
-        if self.level < Level::RESOURCES || self.holdings.contains_key(&(node, holding)) {
+        if self.level < Level::RESOURCES || self.residency.holdings.contains_key(&(node, holding)) {
             return;
         }
         // A VM that was deleted before the city kept such entries, and is still to be removed.
@@ -275,7 +276,7 @@ impl State {
             _ => None,
         };
         let Some((project, name)) = self.owner_of(holding).or_else(deleted) else { return };
-        self.holdings.insert((node, holding), Held { since, project, name });
+        self.residency.holdings.insert((node, holding), Held { since, project, name });
     }
 
     fn owner_of(&self, holding: Holding) -> Option<(Option<ProjectId>, Name)> {
@@ -285,13 +286,15 @@ impl State {
         };
         match holding {
             Holding::Unit(Unit::Vm(vm)) => {
-                self.vms.get(&vm).map(|vm| (Some(vm.spec.project), vm.spec.name.clone()))
+                self.compute.vms.get(&vm).map(|vm| (Some(vm.spec.project), vm.spec.name.clone()))
             }
             Holding::Unit(Unit::Replica(id) | Unit::Head(id)) | Holding::VolumeBackup(id) => {
                 resource(Kind::Volume, id)
             }
             Holding::Unit(Unit::Member(id)) | Holding::Backup(id) => resource(Kind::Database, id),
-            Holding::Image(id) => self.images.get(&id).map(|image| (Some(image.project), image.name.clone())),
+            Holding::Image(id) => {
+                self.compute.images.get(&id).map(|image| (Some(image.project), image.name.clone()))
+            }
             Holding::Log => self.city.as_ref().map(|city| (None, city.name.clone())),
         }
     }
@@ -299,7 +302,7 @@ impl State {
     /// What is held has another name from now on; what is past keeps the one that it had.
     pub(crate) fn rename_holding(&mut self, holding: Holding, name: &Name) {
         for node in self.nodes.keys() {
-            if let Some(held) = self.holdings.get_mut(&(*node, holding)) {
+            if let Some(held) = self.residency.holdings.get_mut(&(*node, holding)) {
                 held.name = name.clone();
             }
         }
@@ -307,38 +310,46 @@ impl State {
 
     /// Nothing of it is there any more. Of what is past, the oldest is forgotten when there is too much.
     pub(crate) fn end_holding(&mut self, holding: Holding, node: NodeId) {
-        let Some(held) = self.holdings.remove(&(node, holding)) else { return };
+        let Some(held) = self.residency.holdings.remove(&(node, holding)) else { return };
         let Some(known) = self.nodes.get(&node) else { return };
         let (node_name, location, until) = (known.profile.name.clone(), self.location(known), self.time);
-        self.past_holdings.push_back(PastHolding { holding, held, node, node_name, location, until });
-        while self.past_holdings.len() > PAST_HOLDINGS_MAX {
-            let forgotten = self.past_holdings.pop_front();
-            self.holdings_known_from = forgotten.map_or(self.time, |it| it.until);
+        self.residency.past_holdings.push_back(PastHolding {
+            holding,
+            held,
+            node,
+            node_name,
+            location,
+            until,
+        });
+        while self.residency.past_holdings.len() > PAST_HOLDINGS_MAX {
+            let forgotten = self.residency.past_holdings.pop_front();
+            self.residency.holdings_known_from = forgotten.map_or(self.time, |it| it.until);
         }
     }
 
     /// The server stands elsewhere from now on, and with it all that it has.
     pub(crate) fn relocate(&mut self, node: NodeId, change: impl FnOnce(&mut Self)) {
         let holdings: Vec<Holding> = self.holdings_on(node).map(|(holding, _)| holding).collect();
-        let entries = holdings.iter().filter_map(|it| Some((*it, self.holdings.get(&(node, *it))?.clone())));
+        let entries =
+            holdings.iter().filter_map(|it| Some((*it, self.residency.holdings.get(&(node, *it))?.clone())));
         let entries: Vec<(Holding, Held)> = entries.collect();
         holdings.into_iter().for_each(|holding| self.end_holding(holding, node));
         change(self);
         let since = self.time;
         for (holding, held) in entries {
-            self.holdings.insert((node, holding), Held { since, ..held });
+            self.residency.holdings.insert((node, holding), Held { since, ..held });
         }
     }
 
     /// The city's level has risen: what there is gets its entries, as far as it is known.
     pub(crate) fn begin_holdings(&mut self) {
-        self.holdings_known_from = self.time;
+        self.residency.holdings_known_from = self.time;
         let nodes = self.nodes.values().map(|node| (node.id, Holding::Log, node.joined_at));
-        let vms = self.vms.values().filter_map(|vm| {
+        let vms = self.compute.vms.values().filter_map(|vm| {
             let placement = vm.placement?;
             Some((placement.node, Holding::Unit(Unit::Vm(vm.id)), placement.since))
         });
-        let images = self.images.values().flat_map(|image| {
+        let images = self.compute.images.values().flat_map(|image| {
             image.replicas.keys().map(|node| (*node, Holding::Image(image.id), image.created_at))
         });
         // At the first level there are no other units.

@@ -111,7 +111,7 @@ type Rows<'a> = Box<dyn Iterator<Item = RowOf<'a>> + 'a>;
 fn rows(state: &State) -> impl Iterator<Item = RowOf<'_>> {
     let State { index, time, audit_head, overcommit, next_event, .. } = *state;
     let head = Head { index, time, audit_head, overcommit, next_event };
-    let images = state.images.iter().flat_map(|(&id, image)| {
+    let images = state.compute.images.iter().flat_map(|(&id, image)| {
         let replicas = image.replicas.iter();
         let replicas = replicas.map(move |(node, status)| RowOf::ImageReplica(id, *node, status));
         let alone = Image { replicas: Default::default(), ..image.clone() };
@@ -120,41 +120,52 @@ fn rows(state: &State) -> impl Iterator<Item = RowOf<'_>> {
     let requests = state.requests.iter().map(|(request, answer)| RowOf::Request(*request, answer));
     // A list, not a chain: to get at a row in the middle of that, each link before is asked whether it has ended.
     let level = (state.level > Level::FIRST).then_some(RowOf::Level(state.level));
-    let quotas = state.resource_quotas.iter();
-    let known_from = (state.holdings_known_from > Timestamp(0)).then_some(state.holdings_known_from);
+    let quotas = state.tenancy.resource_quotas.iter();
+    let known_from =
+        (state.residency.holdings_known_from > Timestamp(0)).then_some(state.residency.holdings_known_from);
     let tables: [Rows<'_>; 34] = [
         Box::new(std::iter::once(RowOf::Head(Box::new(head)))),
         Box::new(level.into_iter()),
         Box::new(state.city.iter().map(RowOf::City)),
         Box::new(state.nodes.values().map(RowOf::Node)),
         Box::new(state.join_tokens.values().map(RowOf::JoinToken)),
-        Box::new(state.departments.values().map(RowOf::Department)),
-        Box::new(state.projects.values().map(RowOf::Project)),
-        Box::new(state.users.values().map(RowOf::User)),
-        Box::new(state.api_tokens.values().map(RowOf::ApiToken)),
-        Box::new(state.keypairs.values().map(RowOf::Keypair)),
-        Box::new(state.flavors.values().map(RowOf::Flavor)),
+        Box::new(state.tenancy.departments.values().map(RowOf::Department)),
+        Box::new(state.tenancy.projects.values().map(RowOf::Project)),
+        Box::new(state.tenancy.users.values().map(RowOf::User)),
+        Box::new(state.tenancy.api_tokens.values().map(RowOf::ApiToken)),
+        Box::new(state.tenancy.keypairs.values().map(RowOf::Keypair)),
+        Box::new(state.compute.flavors.values().map(RowOf::Flavor)),
         Box::new(images),
-        Box::new(state.vms.values().map(RowOf::Vm)),
-        Box::new(state.sizes.iter().map(|(vm, size)| RowOf::Size(*vm, *size))),
-        Box::new(state.file_disks.iter().map(|vm| RowOf::FileDisk(*vm))),
+        Box::new(state.compute.vms.values().map(RowOf::Vm)),
+        Box::new(state.compute.sizes.iter().map(|(vm, size)| RowOf::Size(*vm, *size))),
+        Box::new(state.compute.file_disks.iter().map(|vm| RowOf::FileDisk(*vm))),
         Box::new(state.evictions.values().map(eviction_row)),
         Box::new(state.resources.values().map(|resource| RowOf::Resource(resource))),
         Box::new(quotas.map(|((project, kind), limit)| RowOf::ResourceQuota(*project, *kind, *limit))),
-        Box::new(state.volumes.iter().map(|(id, status)| RowOf::Volume(*id, status))),
-        Box::new(state.databases.iter().map(|(id, status)| RowOf::Database(*id, status))),
-        Box::new(state.engines.iter().map(|(id, engines)| RowOf::Engines(*id, engines))),
-        Box::new(state.disks.iter().map(|((node, id), disk)| RowOf::Disk(*node, *id, disk))),
-        Box::new(state.nesting.iter().copied().map(RowOf::Nesting)),
-        Box::new(state.residency.iter().map(|(id, residency)| RowOf::Residency(*id, residency))),
-        Box::new(state.data_classes.iter().map(|(subject, class)| RowOf::DataClass(*subject, *class))),
-        Box::new(state.labels.iter().map(|(subject, labels)| RowOf::Labels(*subject, labels))),
-        Box::new(state.origins.iter().map(|(image, origin)| RowOf::Origin(*image, origin))),
-        Box::new(state.uefi_images.iter().map(|image| RowOf::UefiImage(*image))),
-        Box::new(state.legal_bases.iter().map(|(country, basis)| RowOf::LegalBasis(*country, *basis))),
+        Box::new(state.storage.volumes.iter().map(|(id, status)| RowOf::Volume(*id, status))),
+        Box::new(state.storage.databases.iter().map(|(id, status)| RowOf::Database(*id, status))),
+        Box::new(state.storage.engines.iter().map(|(id, engines)| RowOf::Engines(*id, engines))),
+        Box::new(state.storage.disks.iter().map(|((node, id), disk)| RowOf::Disk(*node, *id, disk))),
+        Box::new(state.compute.nesting.iter().copied().map(RowOf::Nesting)),
+        Box::new(state.residency.projects.iter().map(|(id, residency)| RowOf::Residency(*id, residency))),
+        Box::new(
+            state.residency.data_classes.iter().map(|(subject, class)| RowOf::DataClass(*subject, *class)),
+        ),
+        Box::new(state.tenancy.labels.iter().map(|(subject, labels)| RowOf::Labels(*subject, labels))),
+        Box::new(state.compute.origins.iter().map(|(image, origin)| RowOf::Origin(*image, origin))),
+        Box::new(state.compute.uefi_images.iter().map(|image| RowOf::UefiImage(*image))),
+        Box::new(
+            state.residency.legal_bases.iter().map(|(country, basis)| RowOf::LegalBasis(*country, *basis)),
+        ),
         Box::new(known_from.map(RowOf::HoldingsKnownFrom).into_iter()),
-        Box::new(state.holdings.iter().map(|((node, holding), held)| RowOf::Holding(*node, *holding, held))),
-        Box::new(state.past_holdings.iter().map(RowOf::PastHolding)),
+        Box::new(
+            state
+                .residency
+                .holdings
+                .iter()
+                .map(|((node, holding), held)| RowOf::Holding(*node, *holding, held)),
+        ),
+        Box::new(state.residency.past_holdings.iter().map(RowOf::PastHolding)),
         Box::new(requests),
         Box::new(state.events.iter().map(RowOf::Event)),
     ];
@@ -273,22 +284,22 @@ fn insert(state: &mut State, row: Row) -> Result<bool, SnapshotError> {
         Row::City(city) => state.city.replace(city).is_none(),
         Row::Node(node) => state.nodes.insert(node.id, node).is_none(),
         Row::JoinToken(token) => state.join_tokens.insert(token.id, token).is_none(),
-        Row::Department(department) => state.departments.insert(department.id, department).is_none(),
-        Row::Project(project) => state.projects.insert(project.id, project).is_none(),
-        Row::User(user) => state.users.insert(user.id, user).is_none(),
-        Row::ApiToken(token) => state.api_tokens.insert(token.id, *token).is_none(),
-        Row::Keypair(keypair) => state.keypairs.insert(keypair.id, keypair).is_none(),
-        Row::Flavor(flavor) => state.flavors.insert(flavor.id, flavor).is_none(),
-        Row::Image(image) => state.images.insert(image.id, image).is_none(),
+        Row::Department(department) => state.tenancy.departments.insert(department.id, department).is_none(),
+        Row::Project(project) => state.tenancy.projects.insert(project.id, project).is_none(),
+        Row::User(user) => state.tenancy.users.insert(user.id, user).is_none(),
+        Row::ApiToken(token) => state.tenancy.api_tokens.insert(token.id, *token).is_none(),
+        Row::Keypair(keypair) => state.tenancy.keypairs.insert(keypair.id, keypair).is_none(),
+        Row::Flavor(flavor) => state.compute.flavors.insert(flavor.id, flavor).is_none(),
+        Row::Image(image) => state.compute.images.insert(image.id, image).is_none(),
         Row::ImageReplica(id, node, status) => {
-            let image = state.images.get_mut(&id);
+            let image = state.compute.images.get_mut(&id);
             let image =
                 image.ok_or_else(|| inconsistent(format!("a replica of image {id}, which is not there")))?;
             image.replicas.insert(node, status).is_none()
         }
-        Row::Vm(vm) => state.vms.insert(vm.id, vm).is_none(),
-        Row::Size(vm, size) => state.sizes.insert(vm, size).is_none(),
-        Row::FileDisk(vm) => state.file_disks.insert(vm).is_none(),
+        Row::Vm(vm) => state.compute.vms.insert(vm.id, vm).is_none(),
+        Row::Size(vm, size) => state.compute.sizes.insert(vm, size).is_none(),
+        Row::FileDisk(vm) => state.compute.file_disks.insert(vm).is_none(),
         Row::Eviction(VmEviction { vm, node, epoch, resources: takes, since }) => {
             let unit = Unit::Vm(vm);
             let eviction = Eviction { unit, node, epoch, takes, disk: None, since };
@@ -298,27 +309,28 @@ fn insert(state: &mut State, row: Row) -> Result<bool, SnapshotError> {
             eviction.vm().is_none()
                 && state.evictions.insert((eviction.node, eviction.unit), eviction).is_none()
         }
-        Row::Volume(id, status) => state.volumes.insert(id, status).is_none(),
-        Row::Database(id, status) => state.databases.insert(id, status).is_none(),
-        Row::Engines(node, engines) => state.engines.insert(node, engines).is_none(),
-        Row::Disk(node, id, disk) => state.disks.insert((node, id), disk).is_none(),
-        Row::Nesting(subject) => state.nesting.insert(subject).is_none(),
+        Row::Volume(id, status) => state.storage.volumes.insert(id, status).is_none(),
+        Row::Database(id, status) => state.storage.databases.insert(id, status).is_none(),
+        Row::Engines(node, engines) => state.storage.engines.insert(node, engines).is_none(),
+        Row::Disk(node, id, disk) => state.storage.disks.insert((node, id), disk).is_none(),
+        Row::Nesting(subject) => state.compute.nesting.insert(subject).is_none(),
         Row::Resource(resource) => state.resources.insert(resource.key(), Arc::from(resource)).is_none(),
         Row::ResourceQuota(project, kind, limit) => {
-            state.resource_quotas.insert((project, kind), limit).is_none()
+            state.tenancy.resource_quotas.insert((project, kind), limit).is_none()
         }
-        Row::Residency(id, residency) => state.residency.insert(id, residency).is_none(),
-        Row::DataClass(subject, class) => state.data_classes.insert(subject, class).is_none(),
-        Row::Labels(subject, labels) => state.labels.insert(subject, Arc::new(labels)).is_none(),
-        Row::Origin(image, origin) => state.origins.insert(image, origin).is_none(),
-        Row::UefiImage(image) => state.uefi_images.insert(image).is_none(),
-        Row::LegalBasis(country, basis) => state.legal_bases.insert(country, basis).is_none(),
+        Row::Residency(id, residency) => state.residency.projects.insert(id, residency).is_none(),
+        Row::DataClass(subject, class) => state.residency.data_classes.insert(subject, class).is_none(),
+        Row::Labels(subject, labels) => state.tenancy.labels.insert(subject, Arc::new(labels)).is_none(),
+        Row::Origin(image, origin) => state.compute.origins.insert(image, origin).is_none(),
+        Row::UefiImage(image) => state.compute.uefi_images.insert(image).is_none(),
+        Row::LegalBasis(country, basis) => state.residency.legal_bases.insert(country, basis).is_none(),
         Row::HoldingsKnownFrom(at) => {
-            std::mem::replace(&mut state.holdings_known_from, at) == Timestamp(0) && at > Timestamp(0)
+            std::mem::replace(&mut state.residency.holdings_known_from, at) == Timestamp(0)
+                && at > Timestamp(0)
         }
-        Row::Holding(node, holding, held) => state.holdings.insert((node, holding), held).is_none(),
+        Row::Holding(node, holding, held) => state.residency.holdings.insert((node, holding), held).is_none(),
         Row::PastHolding(past) => {
-            state.past_holdings.push_back(*past);
+            state.residency.past_holdings.push_back(*past);
             true
         }
         Row::Request(request, answer) => state.requests.remember(request, answer),

@@ -10,39 +10,39 @@ impl State {
     /// Changes with everything that people change of it, and with nothing else; none: there is no such thing, or nothing of it
     /// can be changed.
     pub fn tag(&self, subject: Subject) -> Option<u64> {
-        let labels = self.labels.get(&subject).map(|labels| &**labels);
+        let labels = self.tenancy.labels.get(&subject).map(|labels| &**labels);
         Some(match subject {
             Subject::City => number(&(self.city.as_ref()?.id, self.overcommit)),
             Subject::Node(id) => {
                 let node = self.nodes.get(&id)?;
                 number(&(&node.profile.name, node.schedulable, node.draining, labels))
             }
-            Subject::Department(id) => number(&(self.departments.get(&id)?, labels)),
+            Subject::Department(id) => number(&(self.tenancy.departments.get(&id)?, labels)),
             Subject::Project(id) => {
-                let own = self.resource_quotas.range((id, scp_model::Kind::ALL[0])..);
+                let own = self.tenancy.resource_quotas.range((id, scp_model::Kind::ALL[0])..);
                 let quotas: Vec<_> = own.take_while(|((project, _), _)| *project == id).collect();
-                number(&(self.projects.get(&id)?, quotas, self.residency.get(&id), labels))
+                number(&(self.tenancy.projects.get(&id)?, quotas, self.residency.projects.get(&id), labels))
             }
-            Subject::User(id) => number(&(self.users.get(&id)?, labels)),
+            Subject::User(id) => number(&(self.tenancy.users.get(&id)?, labels)),
             Subject::ApiToken(id) => {
-                let token = self.api_tokens.get(&id)?;
+                let token = self.tenancy.api_tokens.get(&id)?;
                 number(&(id, &token.name, labels))
             }
-            Subject::Keypair(id) => number(&(self.keypairs.get(&id)?, labels)),
-            Subject::Flavor(id) => number(&(self.flavors.get(&id)?, labels)),
+            Subject::Keypair(id) => number(&(self.tenancy.keypairs.get(&id)?, labels)),
+            Subject::Flavor(id) => number(&(self.compute.flavors.get(&id)?, labels)),
             Subject::Image(id) => {
-                let image = self.images.get(&id)?;
-                number(&(image.id, &image.name, self.data_classes.get(&subject), labels))
+                let image = self.compute.images.get(&id)?;
+                number(&(image.id, &image.name, self.residency.data_classes.get(&subject), labels))
             }
             Subject::Vm(id) => {
-                let vm = self.vms.get(&id)?;
+                let vm = self.compute.vms.get(&id)?;
                 let spec = &vm.spec;
                 let size = (&spec.flavor, spec.resources);
-                number(&(&spec.name, size, vm.generation, self.data_classes.get(&subject), labels))
+                number(&(&spec.name, size, vm.generation, self.residency.data_classes.get(&subject), labels))
             }
             Subject::Resource(key) => {
                 let resource = self.resources.get(&key)?;
-                number(&(key, resource.generation, self.data_classes.get(&subject), labels))
+                number(&(key, resource.generation, self.residency.data_classes.get(&subject), labels))
             }
             Subject::JoinToken(_) => return None,
         })

@@ -13,13 +13,13 @@ impl State {
     /// The grant by which a unit is on a node; none: it is not.
     pub fn grant(&self, unit: Unit, node: NodeId) -> Option<Epoch> {
         let placement = match unit {
-            Unit::Vm(vm) => self.vms.get(&vm)?.placement,
-            Unit::Head(volume) => self.volumes.get(&volume)?.head,
+            Unit::Vm(vm) => self.compute.vms.get(&vm)?.placement,
+            Unit::Head(volume) => self.storage.volumes.get(&volume)?.head,
             Unit::Replica(volume) => {
-                return self.volumes.get(&volume)?.replicas.get(&node).map(|replica| replica.epoch);
+                return self.storage.volumes.get(&volume)?.replicas.get(&node).map(|replica| replica.epoch);
             }
             Unit::Member(database) => {
-                return self.databases.get(&database)?.members.get(&node).map(|member| member.epoch);
+                return self.storage.databases.get(&database)?.members.get(&node).map(|member| member.epoch);
             }
         };
         placement.filter(|placement| placement.node == node).map(|placement| placement.epoch)
@@ -28,9 +28,9 @@ impl State {
     /// Whether there is such a thing, wherever it is.
     pub fn has_unit(&self, unit: Unit) -> bool {
         match unit {
-            Unit::Vm(vm) => self.vms.contains_key(&vm),
-            Unit::Replica(volume) | Unit::Head(volume) => self.volumes.contains_key(&volume),
-            Unit::Member(database) => self.databases.contains_key(&database),
+            Unit::Vm(vm) => self.compute.vms.contains_key(&vm),
+            Unit::Replica(volume) | Unit::Head(volume) => self.storage.volumes.contains_key(&volume),
+            Unit::Member(database) => self.storage.databases.contains_key(&database),
         }
     }
 
@@ -46,14 +46,14 @@ impl State {
         let of = |id: u128| (node, Unit::Vm(VmId::from_u128(id)));
         let seats = self.derived.seats.range(of(0)..=of(u128::MAX));
         seats.filter_map(|(_, unit)| match unit {
-            Unit::Vm(vm) => self.vms.get(vm),
+            Unit::Vm(vm) => self.compute.vms.get(vm),
             Unit::Replica(_) | Unit::Head(_) | Unit::Member(_) => None,
         })
     }
 
     /// What a guest has, or gets when it starts where it is placed.
     pub fn size(&self, vm: &Vm) -> Resources {
-        self.sizes.get(&vm.id).copied().unwrap_or(vm.spec.resources)
+        self.compute.sizes.get(&vm.id).copied().unwrap_or(vm.spec.resources)
     }
 
     /// What a VM takes of its node. A disk that is a volume counts by itself.
@@ -83,7 +83,7 @@ impl State {
     /// Sizes of a VM's volumes that are nowhere yet.
     pub(crate) fn unplaced(&self, vm: &Vm) -> impl Iterator<Item = u64> {
         let unplaced = self.volumes_of(vm.id).filter(|(volume, _)| {
-            self.volumes.get(&volume.id).is_some_and(|status| status.replicas.is_empty())
+            self.storage.volumes.get(&volume.id).is_some_and(|status| status.replicas.is_empty())
         });
         unplaced.map(|(_, volume)| volume.size_mib)
     }

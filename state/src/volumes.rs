@@ -35,7 +35,7 @@ impl State {
     /// A volume of the VM that cannot be opened: whoever has its latest contents is down, or gone for good.
     pub fn lost_volume(&self, vm: VmId) -> Option<&Resource> {
         let is_lost = |volume: &&Resource| {
-            let status = self.volumes.get(&volume.id);
+            let status = self.storage.volumes.get(&volume.id);
             status.is_some_and(|status| {
                 status.is_lost() || !status.replicas.is_empty() && self.openable(status).next().is_none()
             })
@@ -46,7 +46,7 @@ impl State {
     /// A node that still has to remove what was in a volume of the VM before it was put back. The volume begins anew when it has.
     pub fn old_copy_on(&self, vm: VmId) -> Option<&Node> {
         let is_nowhere =
-            |id: &ResourceId| self.volumes.get(id).is_some_and(|status| status.replicas.is_empty());
+            |id: &ResourceId| self.storage.volumes.get(id).is_some_and(|status| status.replicas.is_empty());
         let mut begins = self.volumes_of(vm).map(|(volume, _)| volume.id).filter(is_nowhere);
         begins.find_map(|volume| self.holdout(Unit::Replica(volume)))
     }
@@ -59,7 +59,7 @@ impl State {
 
     /// The head that replicas take writes from: the present one, or one that is on its way to end in order.
     pub fn served(&self, volume: ResourceId) -> Option<Serves> {
-        let status = self.volumes.get(&volume)?;
+        let status = self.storage.volumes.get(&volume)?;
         let present = status.head.map(|head| Serves { epoch: head.epoch, node: head.node });
         present.or_else(|| {
             let node = self.holdout(Unit::Head(volume))?.id;
@@ -69,7 +69,7 @@ impl State {
 
     /// Whether the city would lose acknowledged writes of a volume with a node.
     pub fn is_only_copy(&self, volume: ResourceId, node: NodeId) -> bool {
-        let status = self.volumes.get(&volume);
+        let status = self.storage.volumes.get(&volume);
         status.is_some_and(|status| status.contents != Contents::Untouched && status.in_sync().eq([node]))
     }
 }

@@ -245,7 +245,7 @@ fn not_found(id: KeypairId) -> Problem {
 }
 
 fn show(view: &View, id: KeypairId) -> Outcome {
-    let found = view.state.keypairs.get(&id);
+    let found = view.state.tenancy.keypairs.get(&id);
     // What somebody may not see does not exist for them.
     let keypair = found.filter(|it| may(view, Action::KeypairRead, it.project).is_ok());
     let keypair = keypair.ok_or_else(|| not_found(id))?;
@@ -269,7 +269,7 @@ fn create(view: &View, keypair: &NewKeypair) -> Result<CreateKeypair, Problem> {
 
 fn delete(view: &View, request: RequestId, id: KeypairId) -> Result<(RequestId, Command), Problem> {
     let command = Command::DeleteKeypair(DeleteKeypair { id });
-    let found = view.state.keypairs.get(&id);
+    let found = view.state.tenancy.keypairs.get(&id);
     let Some(keypair) = found.filter(|it| may(view, Action::KeypairRead, it.project).is_ok()) else {
         // A repeated deletion finds nothing to delete: the state has its answer, or says that it is gone.
         let carried_out = view.state.requests.get(&scoped(request, &view.identity)).is_some();

@@ -228,7 +228,7 @@ impl Call {
                 format!("root on {}", name.unwrap_or_else(|| node.to_string()))
             }
             Identity::User { id, .. } => {
-                self.state.users.get(id).map_or_else(|| id.to_string(), |user| user.name.to_string())
+                self.state.tenancy.users.get(id).map_or_else(|| id.to_string(), |user| user.name.to_string())
             }
             Identity::Visitor(visitor) => format!("{} of {}", visitor.user, visitor.city),
         }

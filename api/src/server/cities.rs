@@ -265,7 +265,7 @@ impl Visit {
                 let is_named = |project: &&ProjectId| {
                     state.class_of_project(**project) <= treaty.data || scp_mutant::on("any-project-shown")
                 };
-                state.projects.keys().filter(is_named).copied().collect()
+                state.tenancy.projects.keys().filter(is_named).copied().collect()
             }
             false => BTreeSet::new(),
         };

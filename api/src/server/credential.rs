@@ -72,12 +72,13 @@ impl Credential {
             Self::Access(token) => return Ok(Identity::of(token.check(state, now)?, None)),
             Self::Api { id, secret_digest } => (id, secret_digest),
         };
-        let token = state.api_tokens.get(id).filter(|token| token.secret_digest == *secret_digest);
+        let token = state.tenancy.api_tokens.get(id).filter(|token| token.secret_digest == *secret_digest);
         let token = token.ok_or(TokenError::ApiUnknown)?;
         if token.has_expired(now) {
             return Err(TokenError::ApiExpired);
         }
-        let owner = state.users.get(&token.user).filter(|user| user.enabled).ok_or(TokenError::User)?;
+        let owner =
+            state.tenancy.users.get(&token.user).filter(|user| user.enabled).ok_or(TokenError::User)?;
         Ok(Identity::of(owner, Some(WithToken { id: *id, limits: token.limits })))
     }
 
@@ -85,7 +86,7 @@ impl Credential {
     pub(crate) fn expires_at(&self, state: &State) -> Option<Timestamp> {
         match self {
             Self::Access(token) => Some(token.claims.expires_at),
-            Self::Api { id, .. } => state.api_tokens.get(id)?.expires_at,
+            Self::Api { id, .. } => state.tenancy.api_tokens.get(id)?.expires_at,
         }
     }
 }
@@ -95,7 +96,9 @@ impl Credential {
 pub(crate) fn record_use(cluster: &std::sync::Arc<dyn Cluster>, state: &State, actor: Actor) {
     let Actor::Program { token: id, .. } = actor else { return };
     let now = cluster.now();
-    let Some(token) = state.api_tokens.get(&id).filter(|token| use_is_due(token, now)) else { return };
+    let Some(token) = state.tenancy.api_tokens.get(&id).filter(|token| use_is_due(token, now)) else {
+        return;
+    };
     // All nodes that are asked within this time propose the same request, and it is applied once.
     let last = token.used_at.map_or(0, |used| used.0).to_be_bytes();
     let this = (now.0 / API_TOKEN_USE_EVERY_MS).to_be_bytes();

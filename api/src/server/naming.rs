@@ -23,7 +23,7 @@ impl Asked {
     /// Of a command that gives something a name.
     pub(crate) fn of(state: &State, command: &Command) -> Option<Self> {
         if let Command::ChangeVm(change) = command {
-            let (name, vm) = (change.name.clone()?, state.vms.get(&change.vm)?);
+            let (name, vm) = (change.name.clone()?, state.compute.vms.get(&change.vm)?);
             let scope = NameScope::Vms(vm.spec.project);
             return Some(Self { scope, name, kind: "vm", of: Some(Subject::Vm(vm.id)) });
         }

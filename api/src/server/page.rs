@@ -61,7 +61,7 @@ impl<K: FromStr + Display + Ord + Clone, P: DeserializeOwned> Filter<K, P> {
         };
         invalid.finish()?;
         let selector = selector.flatten().unwrap_or_default();
-        Ok(Self { limit, after, name, project, phase, selector, labels: call.state.labels.clone() })
+        Ok(Self { limit, after, name, project, phase, selector, labels: call.state.tenancy.labels.clone() })
     }
 
     pub(crate) fn keeps(&self, subject: Subject, name: &Name, project: Option<ProjectId>) -> bool {

@@ -71,7 +71,7 @@ impl Call {
 
     /// By which VMs, as far as the asker may see them.
     fn image_in_use(&self, image: ImageId, rejection: Rejection) -> Problem {
-        let users = self.state.vms.values().filter(|vm| vm.spec.image == image);
+        let users = self.state.compute.vms.values().filter(|vm| vm.spec.image == image);
         let (seen, hidden): (Vec<_>, Vec<_>) =
             users.partition(|vm| self.allowed(Action::VmRead, Scope::Project(vm.spec.project)));
         let problem = with_name(&self.state, Subject::Image(image), rejection);
@@ -94,7 +94,7 @@ fn volume_in_use(state: &State, key: ResourceKey, rejection: Rejection) -> Probl
     let problem = with_name(state, subject, rejection);
     let remedy = || {
         let (volume, name) = (state.spec_of::<Volume>(key.id)?, name_of(state, subject)?);
-        let vm = &state.vms.get(&volume.vm?)?.spec.name;
+        let vm = &state.compute.vms.get(&volume.vm?)?.spec.name;
         problem.detail.ends_with(&format!("by vm {vm}")).then(|| match volume.is_root {
             true => format!("The VM boots from it, and it goes with the VM: scpctl vm delete {vm}"),
             false => format!("Unmount it in the guest, then: scpctl volume detach {name}"),
@@ -106,11 +106,11 @@ fn volume_in_use(state: &State, key: ResourceKey, rejection: Rejection) -> Probl
 /// Whether the name is that of a VM that is on its way out.
 fn is_going(state: &State, asked: Option<&Asked>, name: &str) -> bool {
     let Some(Subject::Vm(id)) = asked.and_then(|asked| state.named(asked.scope, name)) else { return false };
-    state.vms.get(&id).is_some_and(|vm| vm.status.phase == VmPhase::Deleting)
+    state.compute.vms.get(&id).is_some_and(|vm| vm.status.phase == VmPhase::Deleting)
 }
 
 fn project_name(state: &State, project: ProjectId) -> Option<String> {
-    Some(state.projects.get(&project)?.name.to_string())
+    Some(state.tenancy.projects.get(&project)?.name.to_string())
 }
 
 /// The problem with the thing's name wherever its id would stand.
@@ -125,15 +125,15 @@ fn name_of(state: &State, subject: Subject) -> Option<String> {
     let name = match subject {
         Subject::City | Subject::JoinToken(_) => return None,
         Subject::Node(id) => &state.nodes.get(&id)?.profile.name,
-        Subject::Department(id) => &state.departments.get(&id)?.name,
-        Subject::Project(id) => &state.projects.get(&id)?.name,
-        Subject::User(id) => &state.users.get(&id)?.name,
-        Subject::Keypair(id) => &state.keypairs.get(&id)?.name,
-        Subject::Flavor(id) => &state.flavors.get(&id)?.name,
-        Subject::Image(id) => &state.images.get(&id)?.name,
-        Subject::Vm(id) => &state.vms.get(&id)?.spec.name,
+        Subject::Department(id) => &state.tenancy.departments.get(&id)?.name,
+        Subject::Project(id) => &state.tenancy.projects.get(&id)?.name,
+        Subject::User(id) => &state.tenancy.users.get(&id)?.name,
+        Subject::Keypair(id) => &state.tenancy.keypairs.get(&id)?.name,
+        Subject::Flavor(id) => &state.compute.flavors.get(&id)?.name,
+        Subject::Image(id) => &state.compute.images.get(&id)?.name,
+        Subject::Vm(id) => &state.compute.vms.get(&id)?.spec.name,
         Subject::Resource(key) => &state.resources.get(&key)?.name,
-        Subject::ApiToken(id) => &state.api_tokens.get(&id)?.name,
+        Subject::ApiToken(id) => &state.tenancy.api_tokens.get(&id)?.name,
     };
     Some(name.to_string())
 }

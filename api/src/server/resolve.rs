@@ -37,7 +37,7 @@ pub(crate) trait Scoped: Sized {
 }
 
 macro_rules! scoped {
-    ($type:ty, $kind:literal, $id:ty, $subject:ident, $scope:ident, $table:ident, |$it:ident| $project:expr) => {
+    ($type:ty, $kind:literal, $id:ty, $subject:ident, $scope:ident, $area:ident.$table:ident, |$it:ident| $project:expr) => {
         const KIND: &'static str = $kind;
         type Id = $id;
 
@@ -49,7 +49,7 @@ macro_rules! scoped {
         }
 
         fn get<'a>(state: &'a State, id: &$id) -> Option<&'a Self> {
-            state.$table.get(id)
+            state.$area.$table.get(id)
         }
 
         fn scope(project: ProjectId) -> NameScope {
@@ -64,18 +64,18 @@ macro_rules! scoped {
 }
 
 impl Scoped for Vm {
-    scoped!(Vm, "vm", VmId, Vm, Vms, vms, |vm| vm.spec.project);
+    scoped!(Vm, "vm", VmId, Vm, Vms, compute.vms, |vm| vm.spec.project);
 }
 
 impl Scoped for Keypair {
-    scoped!(Keypair, "keypair", KeypairId, Keypair, Keypairs, keypairs, |keypair| keypair.project);
+    scoped!(Keypair, "keypair", KeypairId, Keypair, Keypairs, tenancy.keypairs, |keypair| keypair.project);
 }
 
 impl Scoped for Image {
-    scoped!(Image, "image", ImageId, Image, Images, images, |image| image.project);
+    scoped!(Image, "image", ImageId, Image, Images, compute.images, |image| image.project);
 
     fn public<'a>(state: &'a State, name: &Name) -> Vec<&'a Self> {
-        state.images.values().filter(|image| image.is_public() && image.name == *name).collect()
+        state.compute.images.values().filter(|image| image.is_public() && image.name == *name).collect()
     }
 
     fn is_public(&self) -> bool {
@@ -87,7 +87,7 @@ impl Call {
     /// The projects in which the asker may do that.
     pub(crate) fn projects(&self, action: Action) -> Vec<ProjectId> {
         if self.allowed(action, Scope::City) {
-            return self.state.projects.keys().copied().collect();
+            return self.state.tenancy.projects.keys().copied().collect();
         }
         match &self.identity {
             super::Identity::Local(_) => Vec::new(),
@@ -113,7 +113,7 @@ impl Call {
     /// By id, name, or department/name.
     pub(crate) fn find_project(&self, text: &str) -> Result<&Project, Problem> {
         let visible = |project: &&Project| self.allowed(Action::ProjectRead, Scope::Project(project.id));
-        let by_id = ProjectId::from_str(text).ok().and_then(|id| self.state.projects.get(&id));
+        let by_id = ProjectId::from_str(text).ok().and_then(|id| self.state.tenancy.projects.get(&id));
         if let Some(project) = by_id.filter(visible) {
             return Ok(project);
         }
@@ -141,11 +141,11 @@ impl Call {
 
     fn projects_named(&self, name: &str) -> Vec<&Project> {
         if self.allowed(Action::ProjectRead, Scope::City) {
-            let departments = self.state.departments.keys();
+            let departments = self.state.tenancy.departments.keys();
             return departments.filter_map(|department| self.state.find_project(*department, name)).collect();
         }
         let projects = self.projects(Action::ProjectRead);
-        let projects = projects.iter().filter_map(|id| self.state.projects.get(id));
+        let projects = projects.iter().filter_map(|id| self.state.tenancy.projects.get(id));
         projects.filter(|project| project.name.as_str() == name).collect()
     }
 
@@ -156,9 +156,12 @@ impl Call {
             return self.find_project(text);
         }
         match self.projects(action)[..] {
-            [only] => {
-                self.state.projects.get(&only).ok_or_else(|| Problem::not_found("project", &only.to_string()))
-            }
+            [only] => self
+                .state
+                .tenancy
+                .projects
+                .get(&only)
+                .ok_or_else(|| Problem::not_found("project", &only.to_string())),
             [] => Err(Problem::new(Code::Invalid, "is needed: you may do this in no project so far")),
             [_, _, ..] => Err(Problem::new(Code::Invalid, "is needed: you may do this in several projects")),
         }

@@ -190,7 +190,7 @@ impl Unverified {
         if now >= expires_at || expires_at > longest {
             return Err(TokenError::Expired);
         }
-        let user = state.users.get(&user).filter(|user| user.enabled).ok_or(TokenError::User)?;
+        let user = state.tenancy.users.get(&user).filter(|user| user.enabled).ok_or(TokenError::User)?;
         if issued_at > now.max(state.time).plus_ms(CLOCK_SKEW_MS) {
             return Err(TokenError::Future);
         }

@@ -186,5 +186,5 @@ async fn the_last_admin_stays() {
     let reply =
         city.by("admin", Method::PATCH, "/v1/users/admin").json(json!({ "enabled": false })).send().await;
     reply.problem("forbidden");
-    assert!(!matches!(city.cluster.snapshot().users.len(), 0));
+    assert!(!matches!(city.cluster.snapshot().tenancy.users.len(), 0));
 }

@@ -129,7 +129,7 @@ async fn everything_that_is_not_valid_is_told_at_once() {
         "flavor",
     ];
     assert_eq!(fields, expected);
-    assert!(city.cluster.snapshot().vms.is_empty());
+    assert!(city.cluster.snapshot().compute.vms.is_empty());
 }
 
 #[tokio::test]

@@ -69,7 +69,7 @@ async fn each_change_is_answered_as_if_it_had_come_alone() {
     assert_eq!(told, expected);
     assert_eq!(answers[0]["body"]["name"], "one");
     assert_eq!(answers[3]["body"], made);
-    assert_eq!(city.cluster.snapshot().keypairs.len(), 2);
+    assert_eq!(city.cluster.snapshot().tenancy.keypairs.len(), 2);
 }
 
 #[tokio::test]
@@ -84,7 +84,7 @@ async fn what_makes_no_batch_changes_nothing() {
     assert_eq!(invalid(json!([create("one"), read])).await, ["changes[1].method"]);
     let nowhere = json!({ "method": "POST", "path": "no path" });
     assert_eq!(invalid(json!([create("one"), nowhere])).await, ["changes[1].path"]);
-    assert!(city.cluster.snapshot().keypairs.is_empty());
+    assert!(city.cluster.snapshot().tenancy.keypairs.is_empty());
 }
 
 /// Ends the answer to the first batch after so many bytes.
@@ -135,6 +135,6 @@ async fn many_callers_share_requests_and_each_is_served_once_though_an_answer_is
     for (number, made) in made.await.into_iter().enumerate() {
         assert_eq!(made.expect("it is made").name, format!("key-{number}"));
     }
-    assert_eq!(city.cluster.snapshot().keypairs.len(), CALLERS);
+    assert_eq!(city.cluster.snapshot().tenancy.keypairs.len(), CALLERS);
     assert!((1..CALLERS / 10).contains(&batches.load(Ordering::Relaxed)), "{batches:?}");
 }

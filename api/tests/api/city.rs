@@ -128,7 +128,7 @@ impl City {
 
     /// A VM in the default project, by the member; its id.
     pub async fn vm(&self, name: &str) -> String {
-        if self.cluster.snapshot().images.is_empty() {
+        if self.cluster.snapshot().compute.images.is_empty() {
             self.image("debian").await;
         }
         let body = serde_json::json!({ "name": name, "flavor": "small", "image": "debian" });
@@ -138,7 +138,7 @@ impl City {
 
     pub fn place(&self, vm: &str) {
         let (vm, node) = (vm.parse().expect("an id"), self.cluster.node);
-        let basis = self.cluster.snapshot().vms[&vm].generation;
+        let basis = self.cluster.snapshot().compute.vms[&vm].generation;
         let command = Command::BindVm(BindVm { vm, node, basis });
         let answer = self.cluster.apply_as(Actor::Leader(node), command);
         answer.result.expect("there is room on the node");

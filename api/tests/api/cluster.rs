@@ -357,7 +357,7 @@ impl Cluster for TestCluster {
     }
 
     async fn vm_stats(&self, vm: VmId) -> Result<VmStats, ClusterError> {
-        match self.snapshot().vms.get(&vm).and_then(scp_model::vm::Vm::node) {
+        match self.snapshot().compute.vms.get(&vm).and_then(scp_model::vm::Vm::node) {
             Some(_) => Ok(VmStats { cpu_time_ms: 12, ..VmStats::default() }),
             None => Err(ClusterError::NotFound { why: format!("VM {vm} runs nowhere") }),
         }

@@ -33,7 +33,7 @@ async fn a_drained_node_is_not_empty_while_a_guest_shuts_down() {
     city.place(&vm);
     city.by("operator", Method::POST, "/v1/nodes/n1/drain").send().await.ok();
     let vm = vm.parse().expect("an id");
-    let epoch = city.cluster.snapshot().vms[&vm].placement.expect("it was placed").epoch;
+    let epoch = city.cluster.snapshot().compute.vms[&vm].placement.expect("it was placed").epoch;
     let evacuate = Command::EvacuateVm(EvacuateVm { vm, epoch });
     city.cluster.apply_as(Actor::Leader(city.cluster.node), evacuate).result.expect("its node drains");
     assert_eq!(city.get("operator", "/v1/nodes/n1").await.ok()["vms"], 1);
@@ -155,7 +155,7 @@ async fn an_image_that_lies_breaks_off_or_has_no_length_is_refused() {
     upload(Some("-1"), "some disk").await.problem("length_required");
     upload(Some("0"), "").await.problem("bad_content");
     upload(Some("9999999999999"), "some disk").await.problem("too_large");
-    assert!(city.cluster.snapshot().images.is_empty());
+    assert!(city.cluster.snapshot().compute.images.is_empty());
 }
 
 #[tokio::test]

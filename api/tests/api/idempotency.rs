@@ -25,7 +25,7 @@ async fn a_lost_answer_repeated_makes_one_vm() {
     let first = keyed(&city, Method::POST, "/v1/vms", body.clone()).await.ok();
     let second = keyed(&city, Method::POST, "/v1/vms", body.clone()).await.ok();
     assert_eq!(first, second);
-    assert_eq!(city.cluster.snapshot().vms.len(), 1);
+    assert_eq!(city.cluster.snapshot().compute.vms.len(), 1);
     // Without a key it is another request, and the name is taken.
     city.post("member", "/v1/vms", body).await.problem("name_taken");
 }
@@ -41,7 +41,7 @@ async fn with_an_id_of_the_clients_a_repeat_is_safe_even_when_the_key_is_forgott
     let mut other = body;
     other["name"] = json!("elsewhere");
     city.post("member", "/v1/vms", other).await.problem("id_taken");
-    assert_eq!(city.cluster.snapshot().vms.len(), 1);
+    assert_eq!(city.cluster.snapshot().compute.vms.len(), 1);
 }
 
 #[tokio::test]
@@ -77,7 +77,7 @@ async fn a_key_that_is_used_with_other_contents_is_refused() {
     let (one, two) = (Uuid::new_v4().to_string(), Uuid::new_v4().to_string());
     keyed(&city, Method::POST, "/v1/vms", body(&one, "a")).await.ok();
     keyed(&city, Method::POST, "/v1/vms", body(&two, "b")).await.problem("key_reused");
-    assert_eq!(city.cluster.snapshot().vms.len(), 1);
+    assert_eq!(city.cluster.snapshot().compute.vms.len(), 1);
 }
 
 #[tokio::test]
@@ -155,7 +155,7 @@ async fn a_repeated_upload_is_answered_with_the_image_that_is_there() {
     };
     let first = upload().await.ok();
     assert_eq!(upload().await.ok(), first);
-    assert_eq!(city.cluster.snapshot().images.len(), 1);
+    assert_eq!(city.cluster.snapshot().compute.images.len(), 1);
 }
 
 #[tokio::test]

@@ -44,7 +44,7 @@ async fn what_is_written_is_read_and_a_repeat_changes_nothing() {
     let ask = Ask::CreateKeypair { request, keypair: keypair.clone() };
     let first = member.ask(ask.clone()).await.expect("it is free");
     assert_eq!(member.ask(ask.clone()).await.expect("repeated"), first);
-    assert_eq!(city.cluster.snapshot().keypairs.len(), 1);
+    assert_eq!(city.cluster.snapshot().tenancy.keypairs.len(), 1);
     let kept = by(&city, "reader").await.keypair(keypair.id).await.expect("readers see it");
     assert_eq!((kept.name, kept.public_key.as_str()), (keypair.name, KEY));
     assert!(kept.fingerprint.starts_with("SHA256:"));
@@ -75,7 +75,7 @@ async fn permissions_are_those_of_http() {
     let mut bad = keypair("bad");
     bad.public_key = "-----BEGIN OPENSSH PRIVATE KEY-----".into();
     assert_eq!(code(by(&city, "member").await.create_keypair(bad).await), "invalid");
-    assert_eq!(city.cluster.snapshot().keypairs.len(), 1);
+    assert_eq!(city.cluster.snapshot().tenancy.keypairs.len(), 1);
 }
 
 #[tokio::test]

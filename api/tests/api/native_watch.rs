@@ -61,7 +61,7 @@ fn code<T: std::fmt::Debug>(result: Result<T, WatchEnd>) -> String {
 /// One event about the VM.
 async fn flip(city: &City, vm: VmId, count: usize) {
     for _ in 0..count {
-        let power = match city.cluster.snapshot().vms[&vm].spec.power {
+        let power = match city.cluster.snapshot().compute.vms[&vm].spec.power {
             Power::Running => Power::Stopped,
             Power::Stopped => Power::Running,
         };

@@ -190,7 +190,7 @@ async fn a_city_whose_time_is_ahead_of_its_clocks_says_so() {
 async fn what_keeps_failing_is_told_with_its_last_reason() {
     let (city, [_, second, _]) = three().await;
     city.image("debian").await;
-    let image = city.cluster.snapshot().images.keys().next().copied().expect("the test's image");
+    let image = city.cluster.snapshot().compute.images.keys().next().copied().expect("the test's image");
     let why = "the disk does not answer".to_owned();
     let failing = Failing { subject: OpSubject::Image(image), tries: 7, why };
     answers(&city, second, |standing| standing.failing = vec![failing]);

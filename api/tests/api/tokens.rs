@@ -93,7 +93,7 @@ async fn a_token_is_told_once_and_revoked_alone() {
     let list = city.get("member", "/v1/api-tokens").await.ok();
     assert_eq!(list["items"].as_array().map(Vec::len), Some(2));
     assert!(!list.to_string().contains(&first[20..]), "a list tells no secret");
-    assert!(!format!("{:?}", city.cluster.snapshot().api_tokens).contains(&first[36..]));
+    assert!(!format!("{:?}", city.cluster.snapshot().tenancy.api_tokens).contains(&first[36..]));
     assert_eq!(city.get("manager", "/v1/api-tokens").await.ok()["items"], json!([]), "others' are not seen");
     assert_eq!(city.get("auditor", "/v1/api-tokens").await.ok()["items"].as_array().map(Vec::len), Some(2));
     city.delete("manager", "/v1/api-tokens/ci").await.problem("not_found");
@@ -126,7 +126,7 @@ async fn a_token_may_what_its_owner_may_at_that_moment_and_ends_with_them() {
     assert_eq!(status(Method::GET, "/v1/whoami").await, StatusCode::OK);
     city.delete("admin", "/v1/users/member").await.ok();
     assert_eq!(status(Method::GET, "/v1/whoami").await, StatusCode::UNAUTHORIZED);
-    assert!(city.cluster.snapshot().api_tokens.is_empty());
+    assert!(city.cluster.snapshot().tenancy.api_tokens.is_empty());
 }
 
 #[tokio::test]
@@ -156,7 +156,7 @@ async fn what_a_program_does_is_in_the_audit_log_with_the_name_of_its_token() {
     assert_eq!(entry("stop vm web")["api_token"], "ci");
     assert_eq!(entry("create api token ci").get("api_token"), None);
     // Its use is written down once, beside the request.
-    let used = || city.cluster.snapshot().api_tokens.values().all(|token| token.used_at.is_some());
+    let used = || city.cluster.snapshot().tenancy.api_tokens.values().all(|token| token.used_at.is_some());
     for _ in 0..1000 {
         if used() {
             break;

@@ -274,7 +274,7 @@ async fn a_dead_node_is_passed_over_and_a_lost_answer_repeated_once() {
     served.city.cluster.fail_next(Fault::AnswerLost);
     let made = client.create_department(&DepartmentCreate { id: None, name: "culture".into() }).await;
     made.expect("it was made at the first try and told at the second");
-    assert_eq!(served.city.cluster.snapshot().departments.len(), 2);
+    assert_eq!(served.city.cluster.snapshot().tenancy.departments.len(), 2);
     served.city.cluster.fail_next(Fault::AnswerLost);
     client.delete_department("culture").await.expect("deleted at the first try, told at the second");
     served.city.cluster.fail_next(Fault::AnswerLost);
@@ -391,12 +391,12 @@ async fn a_node_that_dies_between_the_write_and_its_answer_doubles_nothing() {
     city.cluster.fail_next(Fault::AppliedAndHang);
     let creating = tokio::spawn(async move { client.create_vm(&vm).await });
     let mut applied = Cluster::applied(&*city.cluster);
-    while city.cluster.snapshot().vms.is_empty() {
+    while city.cluster.snapshot().compute.vms.is_empty() {
         applied.changed().await.expect("the city goes on");
     }
     first.kill();
     let made = creating.await.expect("no panic").expect("the second node tells what the first did");
-    let vms = city.cluster.snapshot().vms;
+    let vms = city.cluster.snapshot().compute.vms;
     assert_eq!(vms.keys().map(ToString::to_string).collect::<Vec<_>>(), [made.id]);
     assert_eq!(city.cluster.proposals.load(std::sync::atomic::Ordering::Relaxed), before + 2);
     second.kill();

@@ -200,7 +200,7 @@ impl TestCluster {
             let bind = BindVm { vm: vm.id, node: self.node, basis: vm.generation };
             (Actor::Leader(self.node), Command::BindVm(bind))
         };
-        for vm in state.vms.values().filter(|vm| !vm.spec.name.as_str().starts_with("stuck")) {
+        for vm in state.compute.vms.values().filter(|vm| !vm.spec.name.as_str().starts_with("stuck")) {
             let Some(placement) = vm.placement else {
                 if vm.status.phase == VmPhase::Pending {
                     return Some(bind(vm));

@@ -68,16 +68,16 @@ fn lost(state: &scp_state::State) -> Vec<LocalLost> {
         kind: kind.into(),
         name: name.to_string(),
         project: project
-            .and_then(|project| state.projects.get(&project))
+            .and_then(|project| state.tenancy.projects.get(&project))
             .map(|project| project.name.to_string())
             .unwrap_or_default(),
     };
-    let vms = state.vms.values().map(|vm| lost("vm", &vm.spec.name, Some(vm.spec.project)));
+    let vms = state.compute.vms.values().map(|vm| lost("vm", &vm.spec.name, Some(vm.spec.project)));
     // The disk of a VM goes with it.
     let volumes = state.each::<Volume>().filter(|(_, volume)| !volume.is_root);
     let volumes = volumes.map(|(volume, _)| lost("volume", &volume.name, volume.project));
     let databases = state.resources_of(Kind::Database);
     let databases = databases.map(|database| lost("database", &database.name, database.project));
-    let images = state.images.values().map(|image| lost("image", &image.name, Some(image.project)));
+    let images = state.compute.images.values().map(|image| lost("image", &image.name, Some(image.project)));
     vms.chain(volumes).chain(databases).chain(images).collect()
 }

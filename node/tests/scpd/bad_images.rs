@@ -244,7 +244,7 @@ async fn images_that_lie_are_refused_with_their_reason_and_leave_nothing() {
         judge(what, served.upload(&bytes, length).await, verdict);
     }
     let read = cluster(&served.city[0]).read(Consistency::Linearizable).await.expect("it reads");
-    assert!(read.state.images.is_empty(), "{:?}", read.state.images);
+    assert!(read.state.compute.images.is_empty(), "{:?}", read.state.compute.images);
     // Collected beside the answer, and for the one that broke off without any.
     eventually("nothing is left of them", async || {
         ["chunks", "tmp", "base", "held"].iter().all(|part| files_under(&served.images().join(part)) == 0)

@@ -18,7 +18,9 @@ use crate::site::{
 
 async fn knows(server: &Server, number: u128) -> bool {
     let read = cluster(server).read(Consistency::Linearizable).await;
-    read.is_ok_and(|snapshot| snapshot.state.departments.contains_key(&DepartmentId::from_u128(number)))
+    read.is_ok_and(|snapshot| {
+        snapshot.state.tenancy.departments.contains_key(&DepartmentId::from_u128(number))
+    })
 }
 
 #[tokio::test(flavor = "multi_thread")]
@@ -86,7 +88,9 @@ async fn a_city_that_lost_power_comes_back_by_itself() {
     eventually("the city answers", async || {
         let member = daemons[1].member().expect("still a member");
         let read = member.cluster.read(Consistency::Linearizable).await;
-        read.is_ok_and(|snapshot| snapshot.state.departments.contains_key(&DepartmentId::from_u128(7)))
+        read.is_ok_and(|snapshot| {
+            snapshot.state.tenancy.departments.contains_key(&DepartmentId::from_u128(7))
+        })
     })
     .await;
 }

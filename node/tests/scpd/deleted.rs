@@ -115,7 +115,7 @@ async fn a_node_whose_sled_directory_is_deleted_comes_back_whole() {
     let node = daemon.node().expect("a key");
     let second = daemon.member().expect("a member").cluster.clone();
     let state = second.read(Consistency::Linearizable).await.expect("reads").state;
-    let project = *state.projects.keys().next().expect("a city begins with a project");
+    let project = *state.tenancy.projects.keys().next().expect("a city begins with a project");
     take_image(&*second, project).await;
     let vm = create_vm(&*second, project, 1).await;
     eventually("the VM runs", async || engine.running().contains_key(&vm)).await;
@@ -136,10 +136,10 @@ async fn a_node_whose_sled_directory_is_deleted_comes_back_whole() {
     let facts = driver.observe().await.expect("observes");
     assert!(facts.contains(&Fact::ImageHeld { image: IMAGE }), "{facts:?}");
     let state = cluster(first).read(Consistency::Linearizable).await.expect("reads").state;
-    assert_eq!(state.images[&IMAGE].replicas.get(&node), Some(&ReplicaStatus::Held));
+    assert_eq!(state.compute.images[&IMAGE].replicas.get(&node), Some(&ReplicaStatus::Held));
     let scrub = images.scrub().await.expect("reads");
     assert_eq!((scrub.images_damaged.len(), scrub.chunks_damaged.len()), (0, 0));
-    assert_eq!(scrub.chunks_checked, state.images[&IMAGE].content.chunk_count() + 1);
+    assert_eq!(scrub.chunks_checked, state.compute.images[&IMAGE].content.chunk_count() + 1);
     assert!(index.exists(), "its records are made anew");
     daemon.shutdown().await;
 }

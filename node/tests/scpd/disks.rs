@@ -130,7 +130,7 @@ fn a_node_whose_disk_is_full_to_the_last_says_so_at_its_door_and_recovers() {
         let there = full.read(Consistency::Linearizable).await.expect("it reads").state;
         for number in acknowledged {
             let id = scp_model::DepartmentId::from_u128(number);
-            assert!(there.departments.contains_key(&id), "department {number} was acknowledged");
+            assert!(there.tenancy.departments.contains_key(&id), "department {number} was acknowledged");
         }
     });
 }

@@ -51,7 +51,7 @@ async fn the_last_of_three_servers_goes_on_alone_with_everything_and_takes_new_o
     let alone = cluster(last);
     propose(&*alone, RequestId(Uuid::new_v4()), department(2)).await.result.expect("it is written");
     let state = alone.read(scp_api::cluster::Consistency::Linearizable).await.expect("it reads").state;
-    let written = state.departments.values().filter(|it| it.name.as_str().starts_with("department-"));
+    let written = state.tenancy.departments.values().filter(|it| it.name.as_str().starts_with("department-"));
     assert_eq!(written.count(), 2, "nothing that was acknowledged is lost");
 
     // The lost ones go, and new ones come.

@@ -10,7 +10,7 @@ use std::{
 
 use axum::{body::Body, http::Request};
 use scp_api::{cluster::Consistency, v1::Time};
-use scp_mesh::{Clock, IdentityDirectory, SystemClock};
+use scp_mesh::{Clock, IdentityDirectory};
 use scp_model::{RequestId, Timestamp};
 use scp_node::{daemon::Daemon, local};
 use serde_json::Value;
@@ -21,14 +21,6 @@ use crate::site::{
     Server, Shifted, Site, cluster, department, eventually, propose, start_again_by,
     tls::{self, Program},
 };
-
-impl Shifted {
-    /// One that shows `time` now.
-    fn to(time: Timestamp) -> Self {
-        let signed = |time: Timestamp| i64::try_from(time.0).expect("a time of this age");
-        Self(signed(time) - signed(SystemClock.now()))
-    }
-}
 
 /// What is kept of one release.
 struct Stored {

@@ -91,7 +91,7 @@ async fn a_server_that_went_back_is_told_so_when_the_city_has_gone_on() {
     second.restart_as(NEW).await;
     eventually("it takes part again", async || {
         let read = cluster(&second).read(Consistency::Linearizable).await;
-        read.is_ok_and(|read| read.state.departments.contains_key(&DepartmentId::from_u128(1)))
+        read.is_ok_and(|read| read.state.tenancy.departments.contains_key(&DepartmentId::from_u128(1)))
     })
     .await;
 }
@@ -126,7 +126,7 @@ async fn a_release_that_is_too_old_for_its_city_says_what_to_install_and_harms_n
     server.restart_as(next).await;
     eventually("the department is there", async || {
         let read = cluster(&server).read(Consistency::Linearizable).await;
-        read.is_ok_and(|read| read.state.departments.contains_key(&DepartmentId::from_u128(1)))
+        read.is_ok_and(|read| read.state.tenancy.departments.contains_key(&DepartmentId::from_u128(1)))
     })
     .await;
 }

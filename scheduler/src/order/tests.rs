@@ -114,7 +114,7 @@ fn a_city(servers: &[Server]) -> State {
         state.nodes.insert(id, node);
         image.replicas.extend(server.copy.clone().map(|copy| (id, copy)));
     }
-    state.images.insert(image.id, image);
+    state.compute.images.insert(image.id, image);
     state
 }
 
@@ -173,7 +173,7 @@ fn compare(servers: &[Server], asks: &[Ask]) -> Result<(), TestCaseError> {
     let mut state = state;
     for vm in &vms[..present] {
         let node = vm.node().expect("it was placed above");
-        state.vms.insert(vm.id, vm.clone());
+        state.compute.vms.insert(vm.id, vm.clone());
         if let Some(group) = &vm.spec.anti_affinity {
             state.derived.groups.insert((vm.spec.project, group.clone(), node, vm.id));
         }

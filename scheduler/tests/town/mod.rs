@@ -231,7 +231,7 @@ impl Town {
     }
 
     pub fn vm(&self, name: &str) -> &Vm {
-        self.state.vms.get(&self.vm_id(name)).unwrap_or_else(|| panic!("there is no VM {name}"))
+        self.state.compute.vms.get(&self.vm_id(name)).unwrap_or_else(|| panic!("there is no VM {name}"))
     }
 
     /// The last VM that was asked for by this name.

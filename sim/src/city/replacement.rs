@@ -58,9 +58,10 @@ impl City {
     fn give_up_only_copies(&mut self, other: usize, at: usize) -> Result<(), Violation> {
         let lost = self.hosts[at].id;
         let Some(state) = self.state_of(other) else { return Ok(()) };
-        let volumes = state.volumes.keys().filter(|volume| state.is_only_copy(**volume, lost));
+        let volumes = state.storage.volumes.keys().filter(|volume| state.is_only_copy(**volume, lost));
         let volumes = volumes.map(|id| ResourceKey { kind: Kind::Volume, id: *id });
-        let databases = state.databases.keys().filter(|database| state.is_only_member(**database, lost));
+        let databases =
+            state.storage.databases.keys().filter(|database| state.is_only_member(**database, lost));
         let databases = databases.map(|id| ResourceKey { kind: Kind::Database, id: *id });
         for key in volumes.chain(databases) {
             let vm = state.spec_of::<Volume>(key.id).and_then(|volume| volume.vm);

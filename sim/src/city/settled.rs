@@ -15,8 +15,8 @@ use super::City;
 /// Whether all copies have everything. Those of a VM that fits nowhere are made level when it starts.
 fn volume_is_level(state: &State, volume: ResourceId) -> bool {
     let vm = state.spec_of::<Volume>(volume).and_then(|volume| volume.vm);
-    let waits = vm.and_then(|vm| state.vms.get(&vm)).is_some_and(|vm| vm.placement.is_none());
-    waits || state.volumes[&volume].replicas.values().all(|replica| replica.is_in_sync)
+    let waits = vm.and_then(|vm| state.compute.vms.get(&vm)).is_some_and(|vm| vm.placement.is_none());
+    waits || state.storage.volumes[&volume].replicas.values().all(|replica| replica.is_in_sync)
 }
 
 /// Whether it has as many members as it is to have, and all have everything. One that fits nowhere waits.
@@ -34,10 +34,10 @@ impl City {
         let same = states.iter().all(|(_, state)| state.index == first.index);
         let whole = first.index >= self.laws.index();
         let up = first.nodes.values().all(Node::is_up);
-        let vms = first.vms.values().all(|vm| self.vm_is_as_wanted(vm));
+        let vms = first.compute.vms.values().all(|vm| self.vm_is_as_wanted(vm));
         let raised = first.level == Level::KNOWN;
-        let level = first.volumes.keys().all(|volume| volume_is_level(first, *volume));
-        let databases = first.databases.values().all(database_is_level);
+        let level = first.storage.volumes.keys().all(|volume| volume_is_level(first, *volume));
+        let databases = first.storage.databases.values().all(database_is_level);
         same && whole
             && level
             && databases
@@ -52,7 +52,7 @@ impl City {
     fn stray(&self, state: &State) -> Option<String> {
         for host in &self.hosts {
             for (id, epoch) in host.world.running() {
-                let placement = state.vms.get(&id).and_then(|vm| vm.placement);
+                let placement = state.compute.vms.get(&id).and_then(|vm| vm.placement);
                 if placement.is_none_or(|placement| (placement.node, placement.epoch) != (host.id, epoch)) {
                     return Some(format!(
                         "{} runs VM {id} of epoch {}, which is not its",
@@ -60,7 +60,7 @@ impl City {
                     ));
                 }
             }
-            for image in state.images.values() {
+            for image in state.compute.images.values() {
                 let held = image.holders().any(|holder| holder == host.id);
                 if held && !host.world.holds_image(image.id) {
                     return Some(format!(
@@ -96,17 +96,18 @@ impl City {
         let (_, first) = &states[0];
         let down = first.nodes.values().filter(|node| !node.is_up()).count();
         let odd: Vec<String> = first
+            .compute
             .vms
             .values()
             .filter(|vm| !self.vm_is_as_wanted(vm))
             .map(|vm| format!("{} {:?}/{:?} on {:?}", vm.spec.name, vm.spec.power, vm.status, vm.node()))
             .take(5)
             .collect();
-        let images: Vec<_> = first.images.values().map(|image| &image.replicas).collect();
-        let uneven = first.volumes.iter().filter(|(volume, _)| !volume_is_level(first, **volume));
+        let images: Vec<_> = first.compute.images.values().map(|image| &image.replicas).collect();
+        let uneven = first.storage.volumes.iter().filter(|(volume, _)| !volume_is_level(first, **volume));
         let uneven: Vec<_> = uneven.take(5).collect();
         let databases: Vec<_> =
-            first.databases.iter().filter(|(_, it)| !database_is_level(it)).take(5).collect();
+            first.storage.databases.iter().filter(|(_, it)| !database_is_level(it)).take(5).collect();
         let evictions = first.evictions.len();
         let stray = self.stray(first).unwrap_or_else(|| "nothing astray".into());
         format!(

@@ -61,8 +61,9 @@ fn permits(state: &State, flow: Flow, reply: &Reply) -> Result<(), &'static str>
         Flow::Image => Question::Images,
         Flow::Closed => return Err("what no treaty can name was answered"),
     };
-    let project = state.projects.values().find(|it| it.name.as_str() == PROJECT).expect("it is made first");
-    let rules = &state.residency[&project.id].rules;
+    let project =
+        state.tenancy.projects.values().find(|it| it.name.as_str() == PROJECT).expect("it is made first");
+    let rules = &state.residency.projects[&project.id].rules;
     let is_too_sensitive = rules.classes.iter().any(|class| *class > treaty.data);
     match () {
         () if !treaty.questions.contains(&question) => Err("what the treaty does not name was answered"),
@@ -76,13 +77,15 @@ fn permits(state: &State, flow: Flow, reply: &Reply) -> Result<(), &'static str>
 }
 
 fn permits_copy(state: &State, treaty: &Treaty, rules: &DataRules) -> Result<(), &'static str> {
-    let image = state.images.values().find(|it| it.name.as_str() == PUBLIC_IMAGE).expect("it is made first");
-    let class = state.data_classes.get(&Subject::Image(image.id)).copied().unwrap_or(DataClass::Public);
+    let image =
+        state.compute.images.values().find(|it| it.name.as_str() == PUBLIC_IMAGE).expect("it is made first");
+    let class =
+        state.residency.data_classes.get(&Subject::Image(image.id)).copied().unwrap_or(DataClass::Public);
     if class > treaty.data {
         return Err("an image above the treaty's class was given away");
     }
     let (home, country) = (state.city.as_ref().expect("it was founded").country, treaty.country);
-    let basis = state.legal_bases.get(&country).copied().unwrap_or_else(|| LegalBasis::of(country));
+    let basis = state.residency.legal_bases.get(&country).copied().unwrap_or_else(|| LegalBasis::of(country));
     let forbidden = rules.policy.forbids(Data { class, home }, Location { country, basis }, state.time);
     forbidden.map_or(Ok(()), |_| Err("an image went where its policy forbids it"))
 }

@@ -50,7 +50,7 @@ impl Change<'_> {
         if self.state.name_of(subject).is_none() {
             return Err(Rejection::NotFound { subject });
         }
-        let before = self.state.labels.get(&subject).cloned().unwrap_or_default();
+        let before = self.state.tenancy.labels.get(&subject).cloned().unwrap_or_default();
         let mut labels = (*before).clone();
         for (key, value) in changes {
             match value {
@@ -63,8 +63,8 @@ impl Change<'_> {
             return Ok(());
         }
         match labels.is_empty() {
-            true => drop(self.state.labels.remove(&subject)),
-            false => drop(self.state.labels.insert(subject, Arc::new(labels))),
+            true => drop(self.state.tenancy.labels.remove(&subject)),
+            false => drop(self.state.tenancy.labels.insert(subject, Arc::new(labels))),
         }
         self.event(subject, self.state.project_of(subject), EventKind::Labelled);
         Ok(())

@@ -30,7 +30,7 @@ impl Effect for CreateApiToken {
     fn apply(&self, change: &mut Change<'_>) -> Verdict {
         let (id, user, now) = (self.id, self.user, change.now());
         let subject = Subject::ApiToken(id);
-        if let Some(token) = change.state.api_tokens.get(&id) {
+        if let Some(token) = change.state.tenancy.api_tokens.get(&id) {
             let same = token.user == user
                 && token.name == self.name
                 && token.secret_digest == self.secret_digest
@@ -38,7 +38,7 @@ impl Effect for CreateApiToken {
                 && token.expires_at == self.expires_at;
             return if same { Ok(()) } else { Err(Rejection::IdTaken { subject }) };
         }
-        if !change.state.users.contains_key(&user) {
+        if !change.state.tenancy.users.contains_key(&user) {
             return Err(Rejection::NotFound { subject: Subject::User(user) });
         }
         if let Some(project) = self.limits.project {
@@ -60,10 +60,10 @@ impl Effect for CreateApiToken {
         let scope = NameScope::ApiTokens(user);
         change.state.name_is_free(scope, &self.name, "API token")?;
         room_for("API tokens of one user", change.state.api_tokens_of(user).count(), API_TOKENS_OF_USER_MAX)?;
-        room_for("API tokens", change.state.api_tokens.len(), API_TOKENS_MAX)?;
+        room_for("API tokens", change.state.tenancy.api_tokens.len(), API_TOKENS_MAX)?;
 
         change.state.derived.names.insert((scope, self.name.clone()), subject);
-        change.state.api_tokens.insert(id, token);
+        change.state.tenancy.api_tokens.insert(id, token);
         change.event(subject, None, EventKind::ApiTokenCreated { name: self.name.clone() });
         Ok(())
     }
@@ -71,7 +71,7 @@ impl Effect for CreateApiToken {
 
 impl Effect for RevokeApiToken {
     fn apply(&self, change: &mut Change<'_>) -> Verdict {
-        if !change.state.api_tokens.contains_key(&self.id) {
+        if !change.state.tenancy.api_tokens.contains_key(&self.id) {
             return Err(Rejection::NotFound { subject: Subject::ApiToken(self.id) });
         }
         change.drop_api_token(self.id);
@@ -83,12 +83,12 @@ impl Effect for RecordApiTokenUse {
     /// Several nodes may ask for it at once: the first one counts.
     fn apply(&self, change: &mut Change<'_>) -> Verdict {
         let now = change.now();
-        let Some(token) = change.state.api_tokens.get(&self.id) else {
+        let Some(token) = change.state.tenancy.api_tokens.get(&self.id) else {
             return Err(Rejection::NotFound { subject: Subject::ApiToken(self.id) });
         };
         if use_is_due(token, now) {
             let used = ApiToken { used_at: Some(now), ..token.clone() };
-            change.state.api_tokens.insert(self.id, used);
+            change.state.tenancy.api_tokens.insert(self.id, used);
         }
         Ok(())
     }
@@ -96,7 +96,7 @@ impl Effect for RecordApiTokenUse {
 
 impl Change<'_> {
     fn drop_api_token(&mut self, id: ApiTokenId) {
-        let token = self.state.api_tokens.remove(&id).expect("whoever revokes a token has found it");
+        let token = self.state.tenancy.api_tokens.remove(&id).expect("whoever revokes a token has found it");
         self.state.derived.names.remove(&(NameScope::ApiTokens(token.user), token.name));
         self.event(Subject::ApiToken(id), None, EventKind::ApiTokenRevoked);
     }
@@ -109,7 +109,8 @@ impl Change<'_> {
 
     /// Those that may nothing but what is in this project, which is being deleted.
     pub(super) fn drop_api_tokens_for(&mut self, project: ProjectId) {
-        let only = self.state.api_tokens.values().filter(|token| token.limits.project == Some(project));
+        let only =
+            self.state.tenancy.api_tokens.values().filter(|token| token.limits.project == Some(project));
         let ids: Vec<ApiTokenId> = only.map(|token| token.id).collect();
         ids.into_iter().for_each(|id| self.drop_api_token(id));
     }
@@ -119,8 +120,8 @@ impl Change<'_> {
 pub(super) fn permit(state: &State, proposal: &Proposal, note: &AuditNote) -> Verdict {
     let Actor::Program { user, token, .. } = proposal.actor else { return Ok(()) };
     let refused = |why: &str| Err(Rejection::Forbidden { why: why.into() });
-    let is_enabled = state.users.get(&user).is_some_and(|user| user.enabled);
-    let token = state.api_tokens.get(&token).filter(|token| token.user == user && is_enabled);
+    let is_enabled = state.tenancy.users.get(&user).is_some_and(|user| user.enabled);
+    let token = state.tenancy.api_tokens.get(&token).filter(|token| token.user == user && is_enabled);
     let Some(token) = token.filter(|token| !token.has_expired(state.time)) else {
         return refused("the API token was revoked or has expired");
     };

@@ -16,7 +16,7 @@ use crate::{derived, feasibility};
 impl Effect for AssignImage {
     /// Assigning where a copy failed is to try again.
     fn apply(&self, change: &mut Change<'_>) -> Verdict {
-        let Some(image) = change.state.images.get(&self.image) else {
+        let Some(image) = change.state.compute.images.get(&self.image) else {
             return Err(stale(format!("{} is gone", Subject::Image(self.image))));
         };
         let Some(node) = change.state.nodes.get(&self.node) else {
@@ -48,5 +48,5 @@ impl Effect for AssignImage {
 }
 
 fn image_mut<'a>(change: &'a mut Change<'_>, assign: &AssignImage) -> &'a mut Image {
-    change.state.images.get_mut(&assign.image).expect("the image was found above")
+    change.state.compute.images.get_mut(&assign.image).expect("the image was found above")
 }

@@ -22,7 +22,7 @@ use scp_model::{
 };
 
 use super::{Change, admit_node};
-use crate::{State, audit::Chain, derived};
+use crate::{ComputeTables, State, StorageTables, audit::Chain, derived};
 
 /// So many changes may have been made after the backup. A server that keeps old disks of VMs refuses what is older than they are.
 pub const INDICES_SKIPPED: u64 = 1 << 40;
@@ -47,7 +47,7 @@ impl State {
         let index = self.index + INDICES_SKIPPED;
         let mut before = self.clone();
         before.time = self.time.max(*now);
-        for (node, holding) in self.holdings.keys() {
+        for (node, holding) in self.residency.holdings.keys() {
             before.end_holding(*holding, *node);
         }
         let chain = Chain { head: self.audit_head, covers_notes: self.level >= Level::RESOURCES };
@@ -58,14 +58,17 @@ impl State {
             nodes: Default::default(),
             join_tokens: Default::default(),
             evictions: Default::default(),
-            sizes: Default::default(),
-            engines: Default::default(),
-            disks: Default::default(),
+            compute: ComputeTables { sizes: Default::default(), ..before.compute },
+            storage: StorageTables {
+                engines: Default::default(),
+                disks: Default::default(),
+                ..before.storage
+            },
             ..before
         };
         state.lose_disks();
-        let labels = std::mem::take(&mut state.labels);
-        state.labels = labels.into_iter().filter(|(it, _)| state.name_of(*it).is_some()).collect();
+        let labels = std::mem::take(&mut state.tenancy.labels);
+        state.tenancy.labels = labels.into_iter().filter(|(it, _)| state.name_of(*it).is_some()).collect();
         let inconsistent = |why: String| Rejection::Invalid { field: "backup".into(), why };
         derived::rebuild(&mut state).map_err(inconsistent)?;
 
@@ -73,7 +76,7 @@ impl State {
         admit_node::enrol(&mut change, *node, *public_key, profile)?;
         // Nobody is left who would have to remove them first.
         let deleted: Vec<VmId> =
-            change.state.vms.values().filter(|vm| vm.is_deleting()).map(|vm| vm.id).collect();
+            change.state.compute.vms.values().filter(|vm| vm.is_deleting()).map(|vm| vm.id).collect();
         deleted.into_iter().for_each(|vm| change.settle_deletion(vm));
         change.event(Subject::City, None, EventKind::CityBegunAgain { backup_of: self.time });
         let events = change.events;
@@ -89,7 +92,7 @@ impl State {
     fn lose_disks(&mut self) {
         let (index, since) = (self.index, self.time);
         let without = |image: &Image| Image { replicas: Default::default(), ..image.clone() };
-        self.images = self.images.iter().map(|(id, image)| (*id, without(image))).collect();
+        self.compute.images = self.compute.images.iter().map(|(id, image)| (*id, without(image))).collect();
         // Also what nobody had written to: somebody may have, after the backup.
         let lost = |epoch| VolumeStatus {
             replicas: Default::default(),
@@ -99,7 +102,8 @@ impl State {
             contents: Contents::Equal,
             began_as: None,
         };
-        self.volumes = self.volumes.iter().map(|(id, status)| (*id, lost(status.epoch))).collect();
+        self.storage.volumes =
+            self.storage.volumes.iter().map(|(id, status)| (*id, lost(status.epoch))).collect();
         let lost = |status: &DatabaseStatus| DatabaseStatus {
             term: status.term,
             since,
@@ -107,8 +111,9 @@ impl State {
             generation: status.generation.max(1),
             ..DatabaseStatus::default()
         };
-        self.databases = self.databases.iter().map(|(id, status)| (*id, lost(status))).collect();
-        self.vms = self.vms.iter().map(|(id, vm)| (*id, self.without_disk(vm))).collect();
+        self.storage.databases =
+            self.storage.databases.iter().map(|(id, status)| (*id, lost(status))).collect();
+        self.compute.vms = self.compute.vms.iter().map(|(id, vm)| (*id, self.without_disk(vm))).collect();
     }
 
     fn without_disk(&self, vm: &Vm) -> Vm {

@@ -17,7 +17,7 @@ use super::{
 impl Effect for BindVm {
     fn apply(&self, change: &mut Change<'_>) -> Verdict {
         let state = &*change.state;
-        let Some(vm) = state.vms.get(&self.vm) else {
+        let Some(vm) = state.compute.vms.get(&self.vm) else {
             return Err(stale(format!("{} is gone", Subject::Vm(self.vm))));
         };
         let Some(node) = state.nodes.get(&self.node) else {

@@ -62,7 +62,7 @@ impl Change<'_> {
         self.state.name_is_free(scope, name, "vm")?;
         self.state.derived.names.remove(&(scope, spec.name.clone()));
         self.state.derived.names.insert((scope, name.clone()), Subject::Vm(id));
-        let vm = self.state.vms.get_mut(&id).expect("the VM was found above");
+        let vm = self.state.compute.vms.get_mut(&id).expect("the VM was found above");
         // Its node has nothing to do: the generation stays.
         Arc::make_mut(&mut vm.spec).name = name.clone();
         self.state.rename_holding(Holding::Unit(Unit::Vm(id)), name);
@@ -100,8 +100,8 @@ impl Change<'_> {
                 if self.state.root_of(id).is_some() { size.resources.disk_mib } else { had.disk_mib };
             let had = Resources { disk_mib, ..had };
             match had == size.resources {
-                true => drop(self.state.sizes.remove(&id)),
-                false => drop(self.state.sizes.insert(id, had)),
+                true => drop(self.state.compute.sizes.remove(&id)),
+                false => drop(self.state.compute.sizes.insert(id, had)),
             }
         }
         let vm = self.state.known_vm(id)?;
@@ -145,11 +145,11 @@ impl Change<'_> {
     fn set_size(&mut self, id: VmId, size: &VmSize) {
         let subject = Subject::Vm(id);
         let flavor = self.state.derived.names.get(&(NameScope::Flavors, size.flavor.clone()));
-        match flavor.is_some_and(|flavor| self.state.nesting.contains(flavor)) {
-            true => drop(self.state.nesting.insert(subject)),
-            false => drop(self.state.nesting.remove(&subject)),
+        match flavor.is_some_and(|flavor| self.state.compute.nesting.contains(flavor)) {
+            true => drop(self.state.compute.nesting.insert(subject)),
+            false => drop(self.state.compute.nesting.remove(&subject)),
         }
-        let vm = self.state.vms.get_mut(&id).expect("a VM that is resized is known");
+        let vm = self.state.compute.vms.get_mut(&id).expect("a VM that is resized is known");
         let spec = Arc::make_mut(&mut vm.spec);
         (spec.flavor, spec.resources) = (size.flavor.clone(), size.resources);
         let project = vm.spec.project;
@@ -158,10 +158,10 @@ impl Change<'_> {
 
     /// It is about to start anew: from now on it has the size that was asked for last, here or elsewhere.
     pub(super) fn take_up_size(&mut self, id: VmId) {
-        if !self.state.sizes.contains_key(&id) {
+        if !self.state.compute.sizes.contains_key(&id) {
             return;
         }
-        let vm = self.state.vms.get(&id).expect("a VM that has a size is known");
+        let vm = self.state.compute.vms.get(&id).expect("a VM that has a size is known");
         let is_up = vm.node().and_then(|node| self.state.nodes.get(&node)).is_some_and(|node| node.is_up());
         if is_off(vm) && in_place(self.state, vm).is_none() {
             self.give_size(id);
@@ -176,9 +176,9 @@ impl Change<'_> {
 
     /// Its node has promised the new size: the guest is off, and starts with it.
     fn give_size(&mut self, id: VmId) {
-        let vm = self.state.vms.get(&id).expect("a VM that has a size is known").clone();
+        let vm = self.state.compute.vms.get(&id).expect("a VM that has a size is known").clone();
         let before = self.state.takes(&vm);
-        self.state.sizes.remove(&id);
+        self.state.compute.sizes.remove(&id);
         let after = self.state.takes(&vm);
         let Some(node) = vm.node() else { return };
         let allocated = self.state.derived.allocated.get_mut(&node).expect("a node has its sum");

@@ -120,11 +120,11 @@ impl State {
     }
 
     pub(super) fn known_project(&self, id: ProjectId) -> Result<&Project, Rejection> {
-        self.projects.get(&id).ok_or(Rejection::NotFound { subject: Subject::Project(id) })
+        self.tenancy.projects.get(&id).ok_or(Rejection::NotFound { subject: Subject::Project(id) })
     }
 
     pub(super) fn known_vm(&self, id: VmId) -> Result<&Vm, Rejection> {
-        self.vms.get(&id).ok_or(Rejection::NotFound { subject: Subject::Vm(id) })
+        self.compute.vms.get(&id).ok_or(Rejection::NotFound { subject: Subject::Vm(id) })
     }
 }
 

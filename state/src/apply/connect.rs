@@ -32,7 +32,7 @@ const INDEXED: &str = "the index names what is there";
 
 impl Effect for CreateConnectedVm {
     fn apply(&self, change: &mut Change<'_>) -> Verdict {
-        if change.state.vms.contains_key(&self.vm.id) {
+        if change.state.compute.vms.contains_key(&self.vm.id) {
             return self.vm.apply(change);
         }
         change.whole(|change| {

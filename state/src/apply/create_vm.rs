@@ -21,7 +21,7 @@ use crate::{
 
 impl Effect for CreateVm {
     fn apply(&self, change: &mut Change<'_>) -> Verdict {
-        let is_new = !change.state.vms.contains_key(&self.id);
+        let is_new = !change.state.compute.vms.contains_key(&self.id);
         self.create(change)?;
         if is_new {
             change.connect_if_alone(self.id);
@@ -39,7 +39,7 @@ impl Create for CreateVm {
     fn create(&self, change: &mut Change<'_>) -> Verdict {
         let (id, spec) = (self.id, &self.spec);
         let subject = Subject::Vm(id);
-        if let Some(vm) = change.state.vms.get(&id) {
+        if let Some(vm) = change.state.compute.vms.get(&id) {
             return if same(&vm.spec, spec) { Ok(()) } else { Err(Rejection::IdTaken { subject }) };
         }
         if change.state.evictions_of(id).next().is_some() {
@@ -52,7 +52,7 @@ impl Create for CreateVm {
         if change.state.derived.macs.contains_key(&spec.mac) {
             return Err(invalid("mac", "another VM has this hardware address"));
         }
-        room_for("VMs", change.state.vms.len(), VMS_MAX)?;
+        room_for("VMs", change.state.compute.vms.len(), VMS_MAX)?;
         let quota = change.state.known_project(spec.project)?.quota;
         if !scp_mutant::on("quota-ignored") {
             quota_suffices(quota, change.state.usage_of(spec.project), spec.resources)?;
@@ -60,8 +60,8 @@ impl Create for CreateVm {
 
         insert(change, self);
         let flavor = change.state.derived.names.get(&(NameScope::Flavors, spec.flavor.clone()));
-        if flavor.is_some_and(|flavor| change.state.nesting.contains(flavor)) {
-            change.state.nesting.insert(subject);
+        if flavor.is_some_and(|flavor| change.state.compute.nesting.contains(flavor)) {
+            change.state.compute.nesting.insert(subject);
         }
         let kind = EventKind::VmCreated { name: spec.name.clone() };
         change.event(subject, Some(spec.project), kind);
@@ -99,7 +99,8 @@ fn spec_is_acceptable(spec: &VmSpec) -> Verdict {
 /// That the image can be seen from the project, and that its disk fits the VM's.
 fn image_fits(state: &State, spec: &VmSpec) -> Verdict {
     state.known_project(spec.project)?;
-    let image = state.images.get(&spec.image).filter(|image| state.image_is_visible(image, spec.project));
+    let image =
+        state.compute.images.get(&spec.image).filter(|image| state.image_is_visible(image, spec.project));
     let image = image.ok_or(Rejection::NotFound { subject: Subject::Image(spec.image) })?;
     let needs = image.content.virtual_size_bytes.div_ceil(1 << 20);
     if needs > spec.resources.disk_mib {
@@ -137,5 +138,5 @@ fn insert(change: &mut Change<'_>, create: &CreateVm) {
     let spec = Arc::new(spec.clone());
     let vm = Vm { id, spec, generation: 1, placement: None, status, created_at: now };
     state.derived.pending.insert((now, id));
-    state.vms.insert(id, vm);
+    state.compute.vms.insert(id, vm);
 }

@@ -43,7 +43,7 @@ use crate::{
 };
 
 fn known(state: &State, id: ResourceId) -> Result<(&Database, &DatabaseStatus), scp_model::Rejection> {
-    let known = state.spec_of::<Database>(id).zip(state.databases.get(&id));
+    let known = state.spec_of::<Database>(id).zip(state.storage.databases.get(&id));
     known.ok_or_else(|| stale(format!("{} is gone", Unit::Member(id).subject())))
 }
 
@@ -145,24 +145,25 @@ impl Change<'_> {
 
     /// Changes who there is. It is another revision afterwards.
     fn database<T>(&mut self, id: ResourceId, change: impl FnOnce(&mut DatabaseStatus) -> T) -> T {
-        let status = self.state.databases.get_mut(&id).expect("a database that changes is known");
+        let status = self.state.storage.databases.get_mut(&id).expect("a database that changes is known");
         status.revision = self.index;
         change(status)
     }
 
     /// A new database is nowhere yet.
     pub(super) fn begin_database(&mut self, id: ResourceId) {
-        self.state.databases.insert(id, DatabaseStatus::default());
+        self.state.storage.databases.insert(id, DatabaseStatus::default());
     }
 
     /// Its record goes in a moment, and all that is in it.
     pub(super) fn end_database(&mut self, id: ResourceId) {
-        let members = self.state.databases.get(&id).map(|status| status.members.clone()).unwrap_or_default();
+        let members =
+            self.state.storage.databases.get(&id).map(|status| status.members.clone()).unwrap_or_default();
         members.into_keys().for_each(|node| self.take_member_off(id, node));
         // Nobody can read them any more: the key to them goes with the database.
-        let kept = self.state.databases.get(&id).map(|status| status.backup.holders.clone());
+        let kept = self.state.storage.databases.get(&id).map(|status| status.backup.holders.clone());
         self.backups_held(id, (&kept.unwrap_or_default(), &BTreeSet::new()));
-        self.state.databases.remove(&id);
+        self.state.storage.databases.remove(&id);
     }
 
     /// What was asked for is another thing from now on, and was `before`.
@@ -171,6 +172,7 @@ impl Change<'_> {
         if now != before.resources {
             let nodes: Vec<NodeId> = self
                 .state
+                .storage
                 .databases
                 .get(&id)
                 .map(|it| it.members.keys().copied().collect())
@@ -221,7 +223,8 @@ impl Change<'_> {
     /// Members that are to leave, and are not needed any more. What was acknowledged is on the primary in any case.
     fn let_go(&mut self, id: ResourceId) {
         let may_be_alone = self.state.spec_of::<Database>(id).is_some_and(Database::may_be_alone);
-        let Some(status) = self.state.databases.get(&id).filter(|status| status.primary.is_some()) else {
+        let Some(status) = self.state.storage.databases.get(&id).filter(|status| status.primary.is_some())
+        else {
             return;
         };
         let is_needed = |member: &Member| member.is_confirmed && !may_be_alone;
@@ -242,7 +245,8 @@ impl Change<'_> {
 
     /// The node goes for good, and with it what it had.
     pub(super) fn lose_member(&mut self, id: ResourceId, node: NodeId) {
-        let is_primary = self.state.databases.get(&id).is_some_and(|status| status.primary == Some(node));
+        let is_primary =
+            self.state.storage.databases.get(&id).is_some_and(|status| status.primary == Some(node));
         if is_primary {
             self.halt(id, false);
         }
@@ -269,7 +273,7 @@ impl Change<'_> {
     /// What a member says of itself, and of those who follow it.
     pub(super) fn member_seen(&mut self, node: NodeId, fact: &MemberFact) {
         let (id, now) = (fact.database, self.now());
-        let Some(status) = self.state.databases.get_mut(&id) else { return };
+        let Some(status) = self.state.storage.databases.get_mut(&id) else { return };
         let is_current = status.revision == fact.revision || scp_mutant::on("member-of-old-revision");
         let is_former = status.former == Some(node);
         let is_primary = status.primary == Some(node);
@@ -318,7 +322,7 @@ impl Change<'_> {
 
     fn members_synced(&mut self, id: ResourceId, (level, lost): (&BTreeSet<NodeId>, &BTreeSet<NodeId>)) {
         let may_be_alone = self.state.spec_of::<Database>(id).is_some_and(Database::may_be_alone);
-        let Some(status) = self.state.databases.get(&id) else { return };
+        let Some(status) = self.state.storage.databases.get(&id) else { return };
         let new = status.members.iter().filter(|(node, member)| !member.is_confirmed && level.contains(node));
         let new = new.filter(|(node, member)| !member.is_leaving && Some(**node) != status.primary);
         let new: Vec<NodeId> = new.map(|(node, _)| *node).collect();

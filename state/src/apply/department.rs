@@ -12,16 +12,16 @@ use crate::{NameScope, State, limits::DEPARTMENTS_MAX};
 impl Effect for CreateDepartment {
     fn apply(&self, change: &mut Change<'_>) -> Verdict {
         let subject = Subject::Department(self.id);
-        if let Some(department) = change.state.departments.get(&self.id) {
+        if let Some(department) = change.state.tenancy.departments.get(&self.id) {
             let same = department.name == self.name;
             return if same { Ok(()) } else { Err(Rejection::IdTaken { subject }) };
         }
         change.state.name_is_free(NameScope::Departments, &self.name, "department")?;
-        room_for("departments", change.state.departments.len(), DEPARTMENTS_MAX)?;
+        room_for("departments", change.state.tenancy.departments.len(), DEPARTMENTS_MAX)?;
 
         let (id, name, created_at) = (self.id, self.name.clone(), change.now());
         change.state.derived.names.insert((NameScope::Departments, name.clone()), subject);
-        change.state.departments.insert(id, Department { id, name: name.clone(), created_at });
+        change.state.tenancy.departments.insert(id, Department { id, name: name.clone(), created_at });
         change.event(subject, None, EventKind::DepartmentCreated { name });
         Ok(())
     }
@@ -30,7 +30,7 @@ impl Effect for CreateDepartment {
 impl Effect for DeleteDepartment {
     fn apply(&self, change: &mut Change<'_>) -> Verdict {
         let subject = Subject::Department(self.id);
-        let Some(department) = change.state.departments.get(&self.id) else {
+        let Some(department) = change.state.tenancy.departments.get(&self.id) else {
             return Err(Rejection::NotFound { subject });
         };
         if let Some(project) = a_project_of(change.state, self) {
@@ -38,7 +38,7 @@ impl Effect for DeleteDepartment {
         }
         let name = department.name.clone();
         change.state.derived.names.remove(&(NameScope::Departments, name));
-        change.state.departments.remove(&self.id);
+        change.state.tenancy.departments.remove(&self.id);
         change.event(subject, None, EventKind::DepartmentDeleted);
         Ok(())
     }
@@ -48,5 +48,5 @@ fn a_project_of(state: &State, delete: &DeleteDepartment) -> Option<Name> {
     let of = |(_, project): (&ProjectId, &scp_model::tenancy::Project)| {
         (project.department == delete.id).then(|| project.name.clone())
     };
-    state.projects.iter().find_map(of)
+    state.tenancy.projects.iter().find_map(of)
 }

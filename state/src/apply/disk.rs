@@ -31,14 +31,14 @@ impl Effect for AddDisk {
     fn apply(&self, change: &mut Change<'_>) -> Verdict {
         change.state.known_node(self.node)?;
         let key = (self.node, self.disk);
-        if change.state.disks.get(&key).is_some_and(|disk| !disk.is_leaving) {
+        if change.state.storage.disks.get(&key).is_some_and(|disk| !disk.is_leaving) {
             return Ok(());
         }
         at_most("disks of one node", change.state.disks_on(self.node).count() + 1, DISKS_OF_NODE_MAX)?;
         let seen = clip(&self.seen);
         let faulty_since = seen.fault.as_ref().map(|_| change.now());
         let disk = seen.name.clone();
-        change.state.disks.insert(key, Disk { seen, is_leaving: false, faulty_since });
+        change.state.storage.disks.insert(key, Disk { seen, is_leaving: false, faulty_since });
         change.event(Subject::Node(self.node), None, EventKind::DiskChanged { disk, to: DiskChange::Added });
         Ok(())
     }
@@ -48,13 +48,15 @@ impl Effect for RemoveDisk {
     fn apply(&self, change: &mut Change<'_>) -> Verdict {
         change.state.known_node(self.node)?;
         let key = (self.node, self.disk);
-        let Some(disk) = change.state.disks.get(&key).filter(|disk| !disk.is_leaving) else { return Ok(()) };
+        let Some(disk) = change.state.storage.disks.get(&key).filter(|disk| !disk.is_leaving) else {
+            return Ok(());
+        };
         let name = disk.seen.name.clone();
         if let Some(volume) = lost_with(change.state, key) {
             let is_faulty = disk.faulty_since.is_some();
             return Err(Rejection::DiskNeeded { disk: name, volume, is_faulty });
         }
-        change.state.disks.get_mut(&key).expect("the disk was found above").is_leaving = true;
+        change.state.storage.disks.get_mut(&key).expect("the disk was found above").is_leaving = true;
         change.event(
             Subject::Node(self.node),
             None,
@@ -66,7 +68,7 @@ impl Effect for RemoveDisk {
 
 /// A volume that the city would lose with a disk.
 fn lost_with(state: &State, (node, disk): (NodeId, DiskId)) -> Option<Name> {
-    let is_faulty = state.disks.get(&(node, disk))?.faulty_since.is_some();
+    let is_faulty = state.storage.disks.get(&(node, disk))?.faulty_since.is_some();
     let mut only = state.copies_on(node, disk).filter(|(volume, _)| state.is_only_copy(*volume, node));
     let (id, _) = only.find(|(volume, _)| is_faulty || !can_be_copied(state, *volume))?;
     state.resources.get(&ResourceKey { kind: Kind::Volume, id }).map(|volume| volume.name.clone())
@@ -74,7 +76,7 @@ fn lost_with(state: &State, (node, disk): (NodeId, DiskId)) -> Option<Name> {
 
 /// Whether there is another copy that can be made level, or a place for one.
 fn can_be_copied(state: &State, id: ResourceId) -> bool {
-    let Some((volume, status)) = state.spec_of::<Volume>(id).zip(state.volumes.get(&id)) else {
+    let Some((volume, status)) = state.spec_of::<Volume>(id).zip(state.storage.volumes.get(&id)) else {
         return false;
     };
     status.replicas.len() > 1
@@ -102,7 +104,7 @@ pub(super) fn disks_seen(change: &mut Change<'_>, node: NodeId, found: &BTreeMap
         let seen = match found.get(&id) {
             Some(seen) => clip(seen),
             None if disk.is_leaving && is_empty => {
-                change.state.disks.remove(&(node, id));
+                change.state.storage.disks.remove(&(node, id));
                 change.event(
                     Subject::Node(node),
                     None,
@@ -123,7 +125,7 @@ pub(super) fn disks_seen(change: &mut Change<'_>, node: NodeId, found: &BTreeMap
         if let Some(to) = to {
             change.event(Subject::Node(node), None, EventKind::DiskChanged { disk: name, to });
         }
-        change.state.disks.insert((node, id), Disk { seen, faulty_since, ..disk });
+        change.state.storage.disks.insert((node, id), Disk { seen, faulty_since, ..disk });
     }
     if is_news {
         change.settle_volumes_on(node);

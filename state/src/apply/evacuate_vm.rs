@@ -7,7 +7,7 @@ use crate::feasibility;
 
 impl Effect for EvacuateVm {
     fn apply(&self, change: &mut Change<'_>) -> Verdict {
-        let Some(vm) = change.state.vms.get(&self.vm) else {
+        let Some(vm) = change.state.compute.vms.get(&self.vm) else {
             return Err(stale(format!("{} is gone", Subject::Vm(self.vm))));
         };
         let Some(placement) = vm.placement else {

@@ -14,10 +14,10 @@ use crate::derived;
 impl Change<'_> {
     /// The VM is about to be placed: nothing of it is on any node.
     pub(super) fn begin_disk(&mut self, id: VmId) {
-        if self.state.file_disks.contains(&id) {
+        if self.state.compute.file_disks.contains(&id) {
             // When the project may have no more volumes, it goes on as it did.
             let _ = self.whole(|change| {
-                change.state.file_disks.remove(&id);
+                change.state.compute.file_disks.remove(&id);
                 change.make_root(id, REPLICAS)
             });
         }
@@ -25,7 +25,12 @@ impl Change<'_> {
 
     /// The VM is about to start where it was.
     pub(super) fn keep_disk(&mut self, id: VmId) {
-        let vm = self.state.vms.get(&id).filter(|vm| self.state.file_disks.contains(&id) && is_off(vm));
+        let vm = self
+            .state
+            .compute
+            .vms
+            .get(&id)
+            .filter(|vm| self.state.compute.file_disks.contains(&id) && is_off(vm));
         let is_up = |at: &Placement| self.state.nodes.get(&at.node).is_some_and(scp_model::node::Node::is_up);
         if let Some(at) = vm.and_then(|vm| vm.placement).filter(is_up) {
             let _ = self.whole(|change| change.make_volume_of_file(id, at));
@@ -37,7 +42,7 @@ impl Change<'_> {
         // What it takes of its node, and of the images there, is its volume's from now on.
         let had = self.state.takes(&vm);
         derived::unseat(self.state, Unit::Vm(id), at.node);
-        self.state.file_disks.remove(&id);
+        self.state.compute.file_disks.remove(&id);
         self.make_root(id, REPLICAS)?;
         derived::seat(self.state, Unit::Vm(id), at.node);
         let has = self.state.takes(&vm);

@@ -15,18 +15,18 @@ use crate::{NameScope, limits::FLAVORS_MAX};
 impl Effect for CreateFlavor {
     fn apply(&self, change: &mut Change<'_>) -> Verdict {
         let subject = Subject::Flavor(self.id);
-        if let Some(flavor) = change.state.flavors.get(&self.id) {
-            let same = is_as_asked(flavor, self) && !change.state.nesting.contains(&subject);
+        if let Some(flavor) = change.state.compute.flavors.get(&self.id) {
+            let same = is_as_asked(flavor, self) && !change.state.compute.nesting.contains(&subject);
             return if same { Ok(()) } else { Err(Rejection::IdTaken { subject }) };
         }
         resources_within_bounds(self.resources)?;
         change.state.name_is_free(NameScope::Flavors, &self.name, "flavor")?;
-        room_for("flavors", change.state.flavors.len(), FLAVORS_MAX)?;
+        room_for("flavors", change.state.compute.flavors.len(), FLAVORS_MAX)?;
 
         let (id, name, resources) = (self.id, self.name.clone(), self.resources);
         let created_at = change.now();
         change.state.derived.names.insert((NameScope::Flavors, name.clone()), subject);
-        change.state.flavors.insert(id, Flavor { id, name: name.clone(), resources, created_at });
+        change.state.compute.flavors.insert(id, Flavor { id, name: name.clone(), resources, created_at });
         change.event(subject, None, EventKind::FlavorCreated { name });
         Ok(())
     }
@@ -39,9 +39,9 @@ fn is_as_asked(flavor: &Flavor, asked: &CreateFlavor) -> bool {
 impl Effect for CreateNestingFlavor {
     fn apply(&self, change: &mut Change<'_>) -> Verdict {
         let subject = Subject::Flavor(self.flavor.id);
-        let known = change.state.flavors.get(&self.flavor.id);
+        let known = change.state.compute.flavors.get(&self.flavor.id);
         if known.is_some_and(|flavor| is_as_asked(flavor, &self.flavor))
-            && change.state.nesting.contains(&subject)
+            && change.state.compute.nesting.contains(&subject)
         {
             return Ok(());
         }
@@ -49,7 +49,7 @@ impl Effect for CreateNestingFlavor {
             return Err(Rejection::IdTaken { subject });
         }
         self.flavor.apply(change)?;
-        change.state.nesting.insert(subject);
+        change.state.compute.nesting.insert(subject);
         Ok(())
     }
 }
@@ -58,11 +58,11 @@ impl Effect for DeleteFlavor {
     /// Always free: VMs have copies of what it says.
     fn apply(&self, change: &mut Change<'_>) -> Verdict {
         let subject = Subject::Flavor(self.id);
-        let Some(flavor) = change.state.flavors.remove(&self.id) else {
+        let Some(flavor) = change.state.compute.flavors.remove(&self.id) else {
             return Err(Rejection::NotFound { subject });
         };
         change.state.derived.names.remove(&(NameScope::Flavors, flavor.name));
-        change.state.nesting.remove(&subject);
+        change.state.compute.nesting.remove(&subject);
         change.event(subject, None, EventKind::FlavorDeleted);
         Ok(())
     }

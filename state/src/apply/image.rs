@@ -19,7 +19,7 @@ impl Effect for CreateImage {
     /// The node that proposes it has the bytes, whole and checked.
     fn apply(&self, change: &mut Change<'_>) -> Verdict {
         let subject = Subject::Image(self.id);
-        if let Some(image) = change.state.images.get(&self.id) {
+        if let Some(image) = change.state.compute.images.get(&self.id) {
             let same = image.project == self.project
                 && image.name == self.name
                 && image.visibility == self.visibility
@@ -36,7 +36,7 @@ impl Effect for CreateImage {
         }
         let scope = NameScope::Images(self.project);
         change.state.name_is_free(scope, &self.name, "image")?;
-        room_for("images", change.state.images.len(), IMAGES_MAX)?;
+        room_for("images", change.state.compute.images.len(), IMAGES_MAX)?;
         let used = change.state.usage_of(self.project).images;
         QuotaRow { resource: QuotaResource::Images, limit, used, asked: 1 }.check()?;
 
@@ -51,7 +51,7 @@ impl Effect for CreateImage {
         };
         change.state.derived.names.insert((scope, self.name.clone()), subject);
         change.state.derived.usage.get_mut(&self.project).expect("a project has its usage").images += 1;
-        change.state.images.insert(self.id, image);
+        change.state.compute.images.insert(self.id, image);
         change.state.begin_holding(Holding::Image(self.id), self.held_by);
         derived::settle_copy(change.state, self.id, self.held_by);
         let kind = EventKind::ImageCreated { name: self.name.clone() };
@@ -64,10 +64,10 @@ impl Effect for AddImage {
     fn apply(&self, change: &mut Change<'_>) -> Verdict {
         self.image.apply(change)?;
         if let Some(origin) = &self.origin {
-            change.state.origins.insert(self.image.id, origin.clone());
+            change.state.compute.origins.insert(self.image.id, origin.clone());
         }
         if self.firmware == Firmware::Uefi {
-            change.state.uefi_images.insert(self.image.id);
+            change.state.compute.uefi_images.insert(self.image.id);
         }
         Ok(())
     }
@@ -90,7 +90,7 @@ impl Effect for DeleteImage {
     /// Its copies are no longer wanted anywhere; each node drops its own.
     fn apply(&self, change: &mut Change<'_>) -> Verdict {
         let subject = Subject::Image(self.id);
-        let Some(image) = change.state.images.get(&self.id) else {
+        let Some(image) = change.state.compute.images.get(&self.id) else {
             return Err(Rejection::NotFound { subject });
         };
         if let Some(users) = change.state.derived.image_users.get(&self.id) {
@@ -108,10 +108,10 @@ impl Effect for DeleteImage {
         change.state.derived.names.remove(&(NameScope::Images(project), name));
         change.state.derived.usage.get_mut(&project).expect("a project has its usage").images -= 1;
         let copies: Vec<NodeId> = image.replicas.keys().copied().collect();
-        change.state.images.remove(&self.id);
-        change.state.data_classes.remove(&subject);
-        change.state.origins.remove(&self.id);
-        change.state.uefi_images.remove(&self.id);
+        change.state.compute.images.remove(&self.id);
+        change.state.residency.data_classes.remove(&subject);
+        change.state.compute.origins.remove(&self.id);
+        change.state.compute.uefi_images.remove(&self.id);
         copies.into_iter().for_each(|node| derived::settle_copy(change.state, self.id, node));
         change.event(subject, Some(project), EventKind::ImageDeleted);
         Ok(())

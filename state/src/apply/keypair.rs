@@ -19,7 +19,7 @@ use crate::{
 impl Effect for CreateKeypair {
     fn apply(&self, change: &mut Change<'_>) -> Verdict {
         let subject = Subject::Keypair(self.id);
-        if let Some(keypair) = change.state.keypairs.get(&self.id) {
+        if let Some(keypair) = change.state.tenancy.keypairs.get(&self.id) {
             let same = keypair.project == self.project
                 && keypair.name == self.name
                 && keypair.public_key == self.public_key;
@@ -29,7 +29,7 @@ impl Effect for CreateKeypair {
         let limit = change.state.known_project(self.project)?.quota.keypairs;
         let scope = NameScope::Keypairs(self.project);
         let used = change.state.usage_of(self.project).keypairs;
-        let room = room_for("keypairs", change.state.keypairs.len(), KEYPAIRS_MAX)
+        let room = room_for("keypairs", change.state.tenancy.keypairs.len(), KEYPAIRS_MAX)
             .and_then(|()| QuotaRow { resource: QuotaResource::Keypairs, limit, used, asked: 1 }.check());
         if room.is_err() {
             // Of two reasons the name is the better one to hear.
@@ -46,7 +46,7 @@ impl Effect for CreateKeypair {
             created_at: change.now(),
         };
         change.state.derived.usage.get_mut(&self.project).expect("a project has its usage").keypairs += 1;
-        change.state.keypairs.insert(self.id, keypair);
+        change.state.tenancy.keypairs.insert(self.id, keypair);
         let kind = EventKind::KeypairCreated { name: self.name.clone() };
         change.event(subject, Some(self.project), kind);
         Ok(())
@@ -57,7 +57,7 @@ impl Effect for DeleteKeypair {
     /// Always free: VMs have copies of the key.
     fn apply(&self, change: &mut Change<'_>) -> Verdict {
         let subject = Subject::Keypair(self.id);
-        let Some(keypair) = change.state.keypairs.remove(&self.id) else {
+        let Some(keypair) = change.state.tenancy.keypairs.remove(&self.id) else {
             return Err(Rejection::NotFound { subject });
         };
         change.state.derived.names.remove(&(NameScope::Keypairs(keypair.project), keypair.name));

@@ -179,8 +179,8 @@ impl State {
     /// What is gone has none.
     fn forget_labels(&mut self, events: &[Event]) {
         for subject in events.iter().map(|event| event.subject) {
-            if self.labels.contains_key(&subject) && self.name_of(subject).is_none() {
-                self.labels.remove(&subject);
+            if self.tenancy.labels.contains_key(&subject) && self.name_of(subject).is_none() {
+                self.tenancy.labels.remove(&subject);
             }
         }
     }

@@ -63,7 +63,7 @@ impl Change<'_> {
         self.connect_if_alone(id);
         self.begin_disk(id);
         let (epoch, since) = (Epoch(self.index), self.now());
-        let vm = self.state.vms.get_mut(&id).expect("a VM that is bound is known");
+        let vm = self.state.compute.vms.get_mut(&id).expect("a VM that is bound is known");
         let waited = derived::wait_of(vm);
         vm.placement = Some(Placement { node, epoch, since });
         vm.status = VmStatus { phase: VmPhase::Bound, since, ..vm.status.clone() };
@@ -80,7 +80,7 @@ impl Change<'_> {
     /// Ends the placement, if there is one, and leaves an eviction behind; the VM enters `phase`.
     pub(super) fn revoke(&mut self, id: VmId, phase: VmPhase) -> Option<Placement> {
         let since = self.now();
-        let vm = self.state.vms.get_mut(&id).expect("a VM whose placement ends is known");
+        let vm = self.state.compute.vms.get_mut(&id).expect("a VM whose placement ends is known");
         let waited = derived::wait_of(vm);
         let placement = vm.placement.take();
         // The next node begins anew: what the last one saw is of no meaning there.
@@ -95,7 +95,7 @@ impl Change<'_> {
         let Placement { node, epoch, since: _ } = placement?;
         let takes = self.state.takes(&vm);
         // Wherever it is placed next, it has the size that was asked for last.
-        self.state.sizes.remove(&id);
+        self.state.compute.sizes.remove(&id);
         self.evict(Unit::Vm(id), (node, epoch), takes);
         self.settle_volumes(id);
         placement
@@ -104,14 +104,14 @@ impl Change<'_> {
     /// The VM is pending again.
     pub(super) fn evacuate(&mut self, id: VmId) {
         let Some(Placement { node, epoch, since: _ }) = self.revoke(id, VmPhase::Pending) else { return };
-        let project = self.state.vms.get(&id).map(|vm| vm.spec.project);
+        let project = self.state.compute.vms.get(&id).map(|vm| vm.spec.project);
         self.event(Subject::Vm(id), project, EventKind::VmEvacuated { node, epoch });
     }
 
     /// A VM that is being deleted is gone when no node that is up still has to remove it. Orders to
     /// nodes that are down stay, for when they come back.
     pub(super) fn settle_deletion(&mut self, id: VmId) {
-        let Some(vm) = self.state.vms.get(&id) else { return };
+        let Some(vm) = self.state.compute.vms.get(&id) else { return };
         if !vm.is_deleting() || self.state.holdout(id).is_some() {
             return;
         }
@@ -123,7 +123,7 @@ impl Change<'_> {
 
     /// What a node saw of its VM.
     pub(super) fn observe(&mut self, id: VmId, seen: VmStatus) {
-        let vm = self.state.vms.get_mut(&id).expect("a VM that is observed is known");
+        let vm = self.state.compute.vms.get_mut(&id).expect("a VM that is observed is known");
         let from = vm.status.phase;
         let since = if from == seen.phase { vm.status.since } else { seen.since };
         vm.status = VmStatus { since, ..seen };
@@ -137,10 +137,10 @@ impl Change<'_> {
 
 /// The record goes, and with it its name, its address and what it took of the quota.
 fn forget(state: &mut State, id: VmId, counts: Resources) {
-    let vm = state.vms.remove(&id).expect("a VM whose deletion is settled is known");
-    state.nesting.remove(&Subject::Vm(id));
-    state.file_disks.remove(&id);
-    state.data_classes.remove(&Subject::Vm(id));
+    let vm = state.compute.vms.remove(&id).expect("a VM whose deletion is settled is known");
+    state.compute.nesting.remove(&Subject::Vm(id));
+    state.compute.file_disks.remove(&id);
+    state.residency.data_classes.remove(&Subject::Vm(id));
     let spec = &vm.spec;
     state.derived.names.remove(&(NameScope::Vms(spec.project), spec.name.clone()));
     state.derived.macs.remove(&spec.mac);

@@ -17,25 +17,25 @@ use crate::{NameScope, State, Usage, limits::PROJECTS_MAX};
 impl Effect for CreateProject {
     fn apply(&self, change: &mut Change<'_>) -> Verdict {
         let subject = Subject::Project(self.id);
-        if let Some(project) = change.state.projects.get(&self.id) {
+        if let Some(project) = change.state.tenancy.projects.get(&self.id) {
             let same = project.department == self.department
                 && project.name == self.name
                 && project.quota == self.quota;
             return if same { Ok(()) } else { Err(Rejection::IdTaken { subject }) };
         }
-        if !change.state.departments.contains_key(&self.department) {
+        if !change.state.tenancy.departments.contains_key(&self.department) {
             return Err(Rejection::NotFound { subject: Subject::Department(self.department) });
         }
         let scope = NameScope::Projects(self.department);
         change.state.name_is_free(scope, &self.name, "project")?;
-        room_for("projects", change.state.projects.len(), PROJECTS_MAX)?;
+        room_for("projects", change.state.tenancy.projects.len(), PROJECTS_MAX)?;
 
         let (id, name, now) = (self.id, self.name.clone(), change.now());
         let (department, quota) = (self.department, self.quota);
         let project = Project { id, department, name: name.clone(), quota, created_at: now };
         change.state.derived.names.insert((scope, name.clone()), subject);
         change.state.derived.usage.insert(id, Usage::default());
-        change.state.projects.insert(id, project);
+        change.state.tenancy.projects.insert(id, project);
         change.event(subject, Some(id), EventKind::ProjectCreated { name });
         Ok(())
     }
@@ -49,7 +49,8 @@ impl Effect for SetQuota {
         if quota == before {
             return Ok(());
         }
-        let project = change.state.projects.get_mut(&self.project).expect("the project was found above");
+        let project =
+            change.state.tenancy.projects.get_mut(&self.project).expect("the project was found above");
         project.quota = quota;
         let subject = Subject::Project(self.project);
         change.event(subject, Some(self.project), EventKind::ProjectQuotaSet);
@@ -72,8 +73,8 @@ impl Effect for DeleteProject {
         change.drop_api_tokens_for(self.id);
         change.state.derived.names.remove(&(scope, name));
         change.state.derived.usage.remove(&self.id);
-        change.state.projects.remove(&self.id);
-        change.state.residency.remove(&self.id);
+        change.state.tenancy.projects.remove(&self.id);
+        change.state.residency.projects.remove(&self.id);
         change.event(subject, Some(self.id), EventKind::ProjectDeleted);
         Ok(())
     }
@@ -94,17 +95,17 @@ fn drop_frame(change: &mut Change<'_>, project: ProjectId) {
         let keys: Vec<ResourceKey> = of_project.map(Resource::key).collect();
         keys.into_iter().for_each(|key| change.drop_resource(key));
     }
-    let quotas = &mut change.state.resource_quotas;
+    let quotas = &mut change.state.tenancy.resource_quotas;
     for kind in Kind::ALL {
         quotas.remove(&(project, kind));
     }
 }
 
 fn take_roles_away(state: &mut State, project: ProjectId) {
-    let granted = state.users.values().filter(|user| user.grants.contains_key(&project));
+    let granted = state.tenancy.users.values().filter(|user| user.grants.contains_key(&project));
     let granted: Vec<UserId> = granted.map(|user| user.id).collect();
     for user in granted {
-        let user = state.users.get_mut(&user).expect("the user was listed above");
+        let user = state.tenancy.users.get_mut(&user).expect("the user was listed above");
         user.grants.remove(&project);
     }
 }

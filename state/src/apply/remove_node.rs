@@ -57,9 +57,9 @@ impl Effect for RemoveNode {
         let left: Vec<Holding> = change.state.holdings_on(self.node).map(|(holding, _)| holding).collect();
         left.into_iter().for_each(|holding| change.state.end_holding(holding, self.node));
         change.state.nodes.remove(&self.node);
-        change.state.engines.remove(&self.node);
+        change.state.storage.engines.remove(&self.node);
         let disks: Vec<DiskId> = change.state.disks_on(self.node).map(|(disk, _)| disk).collect();
-        disks.into_iter().for_each(|disk| drop(change.state.disks.remove(&(self.node, disk))));
+        disks.into_iter().for_each(|disk| drop(change.state.storage.disks.remove(&(self.node, disk))));
         change.state.derived.allocated.remove(&self.node);
         change.state.derived.names.remove(&(NameScope::Nodes, name.clone()));
         change.event(Subject::Node(self.node), None, EventKind::NodeRemoved { name });
@@ -84,7 +84,7 @@ fn nothing_depends_on(state: &State, node: &Node) -> Verdict {
             format!("{} that it has not yet removed", counted(evicted, "VM, volume or database"))
         }
         Some(Hold::OnlyCopy(image)) => {
-            let image = state.images.get(&image).expect("the hold is an image of this state");
+            let image = state.compute.images.get(&image).expect("the hold is an image of this state");
             format!("image {}, whose only copy it holds", image.name)
         }
     };
@@ -92,10 +92,10 @@ fn nothing_depends_on(state: &State, node: &Node) -> Verdict {
 }
 
 fn drop_replicas(state: &mut State, node: NodeId) {
-    let with_replica = state.images.values().filter(|image| image.replicas.contains_key(&node));
+    let with_replica = state.compute.images.values().filter(|image| image.replicas.contains_key(&node));
     let with_replica: Vec<_> = with_replica.map(|image| image.id).collect();
     for id in with_replica {
-        let image = state.images.get_mut(&id).expect("the image was listed above");
+        let image = state.compute.images.get_mut(&id).expect("the image was listed above");
         image.replicas.remove(&node);
         derived::settle_copy(state, id, node);
     }

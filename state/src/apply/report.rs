@@ -75,7 +75,7 @@ fn take(change: &mut Change<'_>, node: NodeId, report: &Report) {
         Report::Engines(engines) => {
             let clip =
                 |(engine, version): (&Engine, &String)| (*engine, clipped(version, SOFTWARE_BYTES_MAX));
-            change.state.engines.insert(node, engines.iter().map(clip).collect());
+            change.state.storage.engines.insert(node, engines.iter().map(clip).collect());
         }
         Report::Disks(found) => disks_seen(change, node, found),
     }
@@ -92,7 +92,7 @@ struct Instance {
 impl Instance {
     /// The VM, when this instance is the one that the state grants.
     fn granted<'a>(self, change: &'a Change<'_>) -> Option<&'a Vm> {
-        let vm = change.state.vms.get(&self.vm)?;
+        let vm = change.state.compute.vms.get(&self.vm)?;
         let own = |placement: &scp_model::sandbox::Placement| {
             (placement.node == self.node && placement.epoch == self.epoch)
                 || scp_mutant::on("report-of-old-epoch")
@@ -124,7 +124,7 @@ fn vm_seen(change: &mut Change<'_>, instance: Instance, seen: VmStatus) {
 fn deletion_delayed(change: &mut Change<'_>, instance: Instance, seen: VmStatus) {
     let Some(eviction) = change.state.evictions.get(&(instance.node, Unit::Vm(instance.vm))) else { return };
     let current = eviction.epoch == instance.epoch;
-    let Some(vm) = change.state.vms.get_mut(&instance.vm) else { return };
+    let Some(vm) = change.state.compute.vms.get_mut(&instance.vm) else { return };
     if current && vm.is_deleting() {
         vm.status.message = seen.message;
         vm.status.failures = seen.failures;
@@ -133,7 +133,7 @@ fn deletion_delayed(change: &mut Change<'_>, instance: Instance, seen: VmStatus)
 
 fn vm_forced_off(change: &mut Change<'_>, Instance { node, vm, epoch }: Instance) {
     if change.state.evictions.get(&(node, Unit::Vm(vm))).is_some_and(|eviction| eviction.epoch == epoch) {
-        let project = change.state.vms.get(&vm).map(|vm| vm.spec.project);
+        let project = change.state.compute.vms.get(&vm).map(|vm| vm.spec.project);
         change.event(Subject::Vm(vm), project, EventKind::VmForcedOff { node });
         change.event(Subject::Node(node), None, EventKind::GuestForcedOff { vm });
     }
@@ -147,7 +147,7 @@ fn unit_gone(change: &mut Change<'_>, (node, unit): (NodeId, Unit), epoch: Epoch
     }
     change.drop_eviction(node, unit);
     if let Unit::Vm(vm) = unit {
-        let project = change.state.vms.get(&vm).map(|vm| vm.spec.project);
+        let project = change.state.compute.vms.get(&vm).map(|vm| vm.spec.project);
         change.event(Subject::Vm(vm), project, EventKind::EvictionFulfilled { node });
     }
     change.settle(unit);
@@ -175,12 +175,12 @@ fn vm_shutdown(change: &mut Change<'_>, instance: Instance) {
 }
 
 fn image_mut<'a>(change: &'a mut Change<'_>, image: ImageId) -> &'a mut Image {
-    change.state.images.get_mut(&image).expect("the image was found before it is changed")
+    change.state.compute.images.get_mut(&image).expect("the image was found before it is changed")
 }
 
 /// Also from a node that was not assigned one: it fetched the image for a VM, and is a source now.
 fn image_held(change: &mut Change<'_>, node: NodeId, image: ImageId) {
-    let Some(known) = change.state.images.get(&image) else { return };
+    let Some(known) = change.state.compute.images.get(&image) else { return };
     if known.replicas.get(&node) == Some(&ReplicaStatus::Held) {
         return;
     }
@@ -193,7 +193,7 @@ fn image_held(change: &mut Change<'_>, node: NodeId, image: ImageId) {
 
 /// A copy that is only assigned was never there; it stays assigned.
 fn image_gone(change: &mut Change<'_>, node: NodeId, image: ImageId) {
-    let known = change.state.images.get(&image);
+    let known = change.state.compute.images.get(&image);
     let status = known.and_then(|known| known.replicas.get(&node));
     if status == Some(&ReplicaStatus::Assigned) {
         return;
@@ -208,7 +208,7 @@ fn image_gone(change: &mut Change<'_>, node: NodeId, image: ImageId) {
 
 /// Only of an assigned copy; a VM that waits for its image says so itself.
 fn image_failed(change: &mut Change<'_>, (node, image): (NodeId, ImageId), message: &str) {
-    let Some(known) = change.state.images.get(&image) else { return };
+    let Some(known) = change.state.compute.images.get(&image) else { return };
     let message = clipped(message, MESSAGE_BYTES_MAX);
     match known.replicas.get(&node) {
         None => return,

@@ -21,7 +21,7 @@ impl Effect for SetDataRules {
         change.state.known_project(self.project)?;
         rules_are_acceptable(&self.rules)?;
         classes_suffice(change.state, self.project, &self.rules)?;
-        let before = change.state.residency.get(&self.project).cloned().unwrap_or_default();
+        let before = change.state.residency.projects.get(&self.project).cloned().unwrap_or_default();
         let broken = match before.rules == self.rules {
             true => Vec::new(),
             false => change.state.broken_by(self.project, &self.rules),
@@ -35,7 +35,7 @@ impl Effect for SetDataRules {
             return Ok(());
         }
         let is_in_force = residency.next.is_none();
-        change.state.residency.insert(self.project, residency);
+        change.state.residency.projects.insert(self.project, residency);
         let subject = Subject::Project(self.project);
         change.event(subject, Some(self.project), EventKind::DataRulesSet { is_in_force });
         Ok(())
@@ -55,7 +55,7 @@ fn rules_are_acceptable(rules: &DataRules) -> Verdict {
 
 /// That whatever declares a class of its own finds it in the project's.
 fn classes_suffice(state: &State, project: ProjectId, rules: &DataRules) -> Verdict {
-    let own = state.data_classes.iter().filter(|(_, class)| !rules.classes.contains(class));
+    let own = state.residency.data_classes.iter().filter(|(_, class)| !rules.classes.contains(class));
     let mut own = own.filter(|(subject, _)| project_of(state, **subject) == Some(project));
     match own.next() {
         None => Ok(()),
@@ -69,19 +69,19 @@ impl Effect for SetDataClass {
     fn apply(&self, change: &mut Change<'_>) -> Verdict {
         let Self { subject, class } = *self;
         let project = project_of(change.state, subject).ok_or(Rejection::NotFound { subject })?;
-        if change.state.data_classes.get(&subject).copied() == class {
+        if change.state.residency.data_classes.get(&subject).copied() == class {
             return Ok(());
         }
-        let residency = change.state.residency.get(&project).cloned().unwrap_or_default();
+        let residency = change.state.residency.projects.get(&project).cloned().unwrap_or_default();
         if let Some(class) = class.filter(|class| !residency.all().all(|it| it.classes.contains(class))) {
             return Err(invalid("class", format!("its project has no {class} data")));
         }
-        let (now, before) = (change.now(), change.state.data_classes.clone());
+        let (now, before) = (change.now(), change.state.residency.data_classes.clone());
         let places = |all: &[Misplaced]| all.iter().map(|it| (it.node, it.holding)).collect::<BTreeSet<_>>();
         let known = change.state.misplaced_by(now).map(|all| places(&all));
         match class {
-            Some(class) => drop(change.state.data_classes.insert(subject, class)),
-            None => drop(change.state.data_classes.remove(&subject)),
+            Some(class) => drop(change.state.residency.data_classes.insert(subject, class)),
+            None => drop(change.state.residency.data_classes.remove(&subject)),
         }
         let there = change.state.misplaced_by(now).into_iter().zip(known);
         let new = there.map(|(there, known)| {
@@ -90,7 +90,7 @@ impl Effect for SetDataClass {
         });
         if let Some(new) = new.into_iter().find(|new| !new.is_empty()) {
             let rejection = misplaced(change.state, &new);
-            change.state.data_classes = before;
+            change.state.residency.data_classes = before;
             return Err(rejection);
         }
         change.event(subject, Some(project), EventKind::DataClassSet { class });
@@ -101,12 +101,12 @@ impl Effect for SetDataClass {
 impl Effect for SetLegalBasis {
     fn apply(&self, change: &mut Change<'_>) -> Verdict {
         let Self { country, basis } = *self;
-        if change.state.legal_bases.get(&country).copied() == basis {
+        if change.state.residency.legal_bases.get(&country).copied() == basis {
             return Ok(());
         }
         match basis {
-            Some(basis) => drop(change.state.legal_bases.insert(country, basis)),
-            None => drop(change.state.legal_bases.remove(&country)),
+            Some(basis) => drop(change.state.residency.legal_bases.insert(country, basis)),
+            None => drop(change.state.residency.legal_bases.remove(&country)),
         }
         change.event(Subject::City, None, EventKind::LegalBasisSet { country });
         Ok(())
@@ -116,8 +116,8 @@ impl Effect for SetLegalBasis {
 /// Of what can declare a class.
 fn project_of(state: &State, subject: Subject) -> Option<ProjectId> {
     match subject {
-        Subject::Vm(id) => state.vms.get(&id).map(|vm| vm.spec.project),
-        Subject::Image(id) => state.images.get(&id).map(|image| image.project),
+        Subject::Vm(id) => state.compute.vms.get(&id).map(|vm| vm.spec.project),
+        Subject::Image(id) => state.compute.images.get(&id).map(|image| image.project),
         Subject::Resource(key) => {
             let resource = state.resources.get(&key)?;
             let holds_data = matches!(resource.spec, Spec::Volume(_) | Spec::Database(_));
@@ -145,9 +145,9 @@ impl State {
     /// What is where it may not be: by the rules in force, and with those that wait until data has moved.
     fn misplaced_by(&self, now: Timestamp) -> [Vec<Misplaced>; 2] {
         let mut in_force = self.clone();
-        let waiting = self.residency.iter().filter(|(_, residency)| residency.next.is_some());
+        let waiting = self.residency.projects.iter().filter(|(_, residency)| residency.next.is_some());
         for (project, residency) in waiting {
-            in_force.residency.insert(*project, Residency { next: None, ..residency.clone() });
+            in_force.residency.projects.insert(*project, Residency { next: None, ..residency.clone() });
         }
         [in_force.misplaced(now), self.misplaced(now)]
     }
@@ -163,7 +163,7 @@ impl State {
     /// `copy of volume shop on n3 (clause 1: …)`.
     pub fn describe(&self, it: &Misplaced) -> String {
         let node = self.nodes.get(&it.node).map_or_else(String::new, |node| node.profile.name.to_string());
-        let name = self.holdings.get(&(it.node, it.holding)).map(|held| held.name.to_string());
+        let name = self.residency.holdings.get(&(it.node, it.holding)).map(|held| held.name.to_string());
         format!("{} {} on {node} ({})", it.holding, name.unwrap_or_default(), it.forbidden)
     }
 }

@@ -88,7 +88,7 @@ impl Effect for SetResourceQuota {
             return Err(invalid("kind", format!("{} belongs to the city", kind.word())));
         }
         if change.state.quota_of(project, kind) != limit {
-            change.state.resource_quotas.insert((project, kind), limit);
+            change.state.tenancy.resource_quotas.insert((project, kind), limit);
             change.event(Subject::Project(project), Some(project), EventKind::ProjectQuotaSet);
         }
         Ok(())
@@ -210,7 +210,7 @@ impl Change<'_> {
         }
         let vms: BTreeSet<VmId> = before.into_iter().chain(now).map(|device| device.vm).collect();
         for vm in vms {
-            let vm = self.state.vms.get_mut(&vm).filter(|vm| {
+            let vm = self.state.compute.vms.get_mut(&vm).filter(|vm| {
                 let runs = vm.placement.is_some() && vm.spec.power == Power::Running;
                 runs && vm.status.phase != VmPhase::Crashed
             });
@@ -234,7 +234,7 @@ impl Change<'_> {
         if let Spec::BackupSchedule(before) = &resource.spec {
             self.settle_backups(before, None);
         }
-        self.state.data_classes.remove(&Subject::Resource(key));
+        self.state.residency.data_classes.remove(&Subject::Resource(key));
         let scope = NameScope::Resources(key.kind, resource.project);
         self.state.derived.names.remove(&(scope, resource.name.clone()));
         let kind = EventKind::ResourceDeleted { name: resource.name.clone() };

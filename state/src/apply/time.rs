@@ -21,25 +21,25 @@ impl Effect for CorrectTime {
                 back(since);
             }
         });
-        each(&mut state.users, |user| back(&mut user.tokens_valid_from));
-        each(&mut state.vms, |vm| {
+        each(&mut state.tenancy.users, |user| back(&mut user.tokens_valid_from));
+        each(&mut state.compute.vms, |vm| {
             back(&mut vm.status.since);
             vm.placement.iter_mut().for_each(|placement| back(&mut placement.since));
         });
         each(&mut state.evictions, |eviction| back(&mut eviction.since));
-        each(&mut state.volumes, |volume| {
+        each(&mut state.storage.volumes, |volume| {
             volume.replicas.values_mut().for_each(|replica| back(&mut replica.since));
         });
-        each(&mut state.databases, |database| {
+        each(&mut state.storage.databases, |database| {
             back(&mut database.since);
             database.members.values_mut().for_each(|member| back(&mut member.since));
         });
-        each(&mut state.holdings, |held| back(&mut held.since));
-        for past in state.past_holdings.iter_mut() {
+        each(&mut state.residency.holdings, |held| back(&mut held.since));
+        for past in state.residency.past_holdings.iter_mut() {
             back(&mut past.held.since);
             back(&mut past.until);
         }
-        back(&mut state.holdings_known_from);
+        back(&mut state.residency.holdings_known_from);
         // Good for as long as was asked for, and no longer.
         let ahead_ms = from.since_ms(to);
         each(&mut state.join_tokens, |token| {

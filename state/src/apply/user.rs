@@ -18,7 +18,7 @@ use crate::{
 impl Effect for CreateUser {
     fn apply(&self, change: &mut Change<'_>) -> Verdict {
         let subject = Subject::User(self.id);
-        if let Some(user) = change.state.users.get(&self.id) {
+        if let Some(user) = change.state.tenancy.users.get(&self.id) {
             let same = user.name == self.name
                 && user.password_hash == self.password_hash
                 && user.city_roles == self.city_roles
@@ -29,7 +29,7 @@ impl Effect for CreateUser {
         at_most("roles of one user", self.grants.len(), GRANTS_MAX)?;
         projects_are_known(change.state, self.grants.keys())?;
         change.state.name_is_free(NameScope::Users, &self.name, "user")?;
-        room_for("users", change.state.users.len(), USERS_MAX)?;
+        room_for("users", change.state.tenancy.users.len(), USERS_MAX)?;
 
         let user = User {
             id: self.id,
@@ -42,7 +42,7 @@ impl Effect for CreateUser {
             created_at: change.now(),
         };
         change.state.derived.names.insert((NameScope::Users, self.name.clone()), subject);
-        change.state.users.insert(self.id, user);
+        change.state.tenancy.users.insert(self.id, user);
         change.event(subject, None, EventKind::UserCreated { name: self.name.clone() });
         Ok(())
     }
@@ -51,7 +51,7 @@ impl Effect for CreateUser {
 impl Effect for UpdateUser {
     fn apply(&self, change: &mut Change<'_>) -> Verdict {
         let subject = Subject::User(self.id);
-        let Some(user) = change.state.users.get(&self.id) else {
+        let Some(user) = change.state.tenancy.users.get(&self.id) else {
             return Err(Rejection::NotFound { subject });
         };
         let given = self.grants.iter().filter(|(_, role)| role.is_some()).map(|(project, _)| project);
@@ -79,7 +79,7 @@ impl Effect for UpdateUser {
         admin_remains(change.state, user, Some(&changed))?;
 
         if is_changed {
-            change.state.users.insert(self.id, changed);
+            change.state.tenancy.users.insert(self.id, changed);
             change.event(subject, None, EventKind::UserChanged);
         }
         // Programs go on when their owner merely has a new password.
@@ -93,14 +93,14 @@ impl Effect for UpdateUser {
 impl Effect for DeleteUser {
     fn apply(&self, change: &mut Change<'_>) -> Verdict {
         let subject = Subject::User(self.id);
-        let Some(user) = change.state.users.get(&self.id) else {
+        let Some(user) = change.state.tenancy.users.get(&self.id) else {
             return Err(Rejection::NotFound { subject });
         };
         admin_remains(change.state, user, None)?;
         let name = user.name.clone();
         change.drop_api_tokens_of(self.id);
         change.state.derived.names.remove(&(NameScope::Users, name));
-        change.state.users.remove(&self.id);
+        change.state.tenancy.users.remove(&self.id);
         change.event(subject, None, EventKind::UserDeleted);
         Ok(())
     }

@@ -46,7 +46,7 @@ impl Effect for RebootVm {
         }
         let project = vm.spec.project;
         change.take_up_size(self.vm);
-        let vm = change.state.vms.get_mut(&self.vm).expect("the VM was found above");
+        let vm = change.state.compute.vms.get_mut(&self.vm).expect("the VM was found above");
         Arc::make_mut(&mut vm.spec).reboots += 1;
         vm.generation += 1;
         change.event(Subject::Vm(self.vm), Some(project), EventKind::VmRebootAsked);
@@ -56,7 +56,7 @@ impl Effect for RebootVm {
 
 impl Change<'_> {
     pub(super) fn set_power(&mut self, id: scp_model::VmId, power: Power) {
-        let vm = self.state.vms.get_mut(&id).expect("a VM whose power is set is known");
+        let vm = self.state.compute.vms.get_mut(&id).expect("a VM whose power is set is known");
         Arc::make_mut(&mut vm.spec).power = power;
         vm.generation += 1;
         let project = vm.spec.project;

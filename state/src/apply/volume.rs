@@ -45,7 +45,7 @@ impl Effect for AssignReplica {
     fn apply(&self, change: &mut Change<'_>) -> Verdict {
         let state = &*change.state;
         let Some((volume, status)) =
-            state.spec_of::<Volume>(self.volume).zip(state.volumes.get(&self.volume))
+            state.spec_of::<Volume>(self.volume).zip(state.storage.volumes.get(&self.volume))
         else {
             return Err(stale(format!("{} is gone", Unit::Replica(self.volume).subject())));
         };
@@ -97,7 +97,7 @@ impl Change<'_> {
 
     /// Changes where a volume is. It is another revision afterwards.
     fn status<T>(&mut self, id: ResourceId, change: impl FnOnce(&mut VolumeStatus) -> T) -> T {
-        let status = self.state.volumes.get_mut(&id).expect("a volume that changes is known");
+        let status = self.state.storage.volumes.get_mut(&id).expect("a volume that changes is known");
         status.revision = self.index;
         change(status)
     }
@@ -152,7 +152,7 @@ impl Change<'_> {
 
     /// A new volume is nowhere yet.
     pub(super) fn begin_volume(&mut self, id: ResourceId) {
-        self.state.volumes.insert(id, VolumeStatus::default());
+        self.state.storage.volumes.insert(id, VolumeStatus::default());
         derived::settle_replicas(self.state, id);
     }
 
@@ -164,14 +164,15 @@ impl Change<'_> {
 
     fn drop_contents(&mut self, id: ResourceId) {
         self.end_head(id);
-        let replicas = self.state.volumes.get(&id).map(|status| status.replicas.clone()).unwrap_or_default();
+        let replicas =
+            self.state.storage.volumes.get(&id).map(|status| status.replicas.clone()).unwrap_or_default();
         replicas.into_keys().for_each(|node| self.take_replica_off(id, node));
     }
 
     /// Its record goes in a moment.
     pub(super) fn end_volume(&mut self, id: ResourceId) {
         self.drop_contents(id);
-        self.state.volumes.remove(&id);
+        self.state.storage.volumes.remove(&id);
         self.state.derived.volumes_to_adjust.remove(&id);
     }
 
@@ -194,7 +195,7 @@ impl Change<'_> {
     /// The VM is on the node: so are heads of its volumes, and a first copy of those that are nowhere yet.
     pub(super) fn open_volumes(&mut self, vm: VmId, node: NodeId) {
         for id in self.volume_ids(vm) {
-            if self.state.volumes.get(&id).is_some_and(|status| status.replicas.is_empty()) {
+            if self.state.storage.volumes.get(&id).is_some_and(|status| status.replicas.is_empty()) {
                 self.add_replica(id, node);
             }
             self.settle_head(id);
@@ -211,7 +212,7 @@ impl Change<'_> {
 
     /// Has the head where it belongs. One that has to go elsewhere ends first.
     pub(super) fn settle_head(&mut self, id: ResourceId) {
-        let Some(status) = self.state.volumes.get(&id) else { return };
+        let Some(status) = self.state.storage.volumes.get(&id) else { return };
         let (head, wanted) = (status.head, place_of_head(self.state, id, status));
         if head.is_some() && head.map(|head| head.node) == wanted {
             return;
@@ -226,14 +227,14 @@ impl Change<'_> {
 
     /// The node is to end the head, if there is one.
     fn end_head(&mut self, id: ResourceId) {
-        let Some(head) = self.state.volumes.get_mut(&id).and_then(|status| status.head.take()) else {
+        let Some(head) = self.state.storage.volumes.get_mut(&id).and_then(|status| status.head.take()) else {
             return;
         };
         self.evict(Unit::Head(id), (head.node, head.epoch), Resources::default());
     }
 
     fn open(&mut self, id: ResourceId, node: NodeId) {
-        let status = self.state.volumes.get(&id).expect("a volume that is opened is known");
+        let status = self.state.storage.volumes.get(&id).expect("a volume that is opened is known");
         let up: BTreeSet<NodeId> = self.state.openable(status).collect();
         // Its own node's copy is read without the network.
         let Some(first) = up.get(&node).or_else(|| up.first()).copied() else { return };
@@ -278,7 +279,7 @@ impl Change<'_> {
         revision: u64,
         (lost, level): (&BTreeSet<NodeId>, &BTreeSet<NodeId>),
     ) {
-        let Some(status) = self.state.volumes.get(&id) else { return };
+        let Some(status) = self.state.storage.volumes.get(&id) else { return };
         let is_head = status.head.is_some_and(|known| (known.node, known.epoch) == head);
         if !is_head || status.revision != revision && !scp_mutant::on("revision-ignored") {
             return;
@@ -298,7 +299,7 @@ impl Change<'_> {
 
     /// The head ended by itself, and its node has made sure of it.
     pub(super) fn head_lost(&mut self, id: ResourceId, head: (NodeId, Epoch)) {
-        let Some(status) = self.state.volumes.get_mut(&id) else { return };
+        let Some(status) = self.state.storage.volumes.get_mut(&id) else { return };
         if status.head.is_some_and(|known| (known.node, known.epoch) == head) {
             status.head = None;
             derived::unseat(self.state, Unit::Head(id), head.0);
@@ -309,7 +310,7 @@ impl Change<'_> {
 
     /// The last head ended in order: replicas in sync are equal. If it is still needed, as after an upgrade, there is a new one.
     pub(super) fn head_closed(&mut self, id: ResourceId, (node, epoch): (NodeId, Epoch)) {
-        let Some(status) = self.state.volumes.get_mut(&id) else { return };
+        let Some(status) = self.state.storage.volumes.get_mut(&id) else { return };
         let is_last = status.epoch == epoch && status.head.is_none_or(|head| head.node == node);
         if is_last && status.contents == Contents::MayDiffer {
             status.contents = Contents::Equal;
@@ -334,7 +335,7 @@ impl Change<'_> {
 /// Beside the VM. Without one there is a head only while a replica is to be made level.
 fn place_of_head(state: &State, id: ResourceId, status: &VolumeStatus) -> Option<NodeId> {
     if let Some(vm) = state.spec_of::<Volume>(id)?.vm {
-        return state.vms.get(&vm)?.node();
+        return state.compute.vms.get(&vm)?.node();
     }
     let is_up = |node: &NodeId| state.nodes.get(node).is_some_and(|node| node.is_up());
     let is_there = |(node, replica): (&NodeId, &Replica)| state.is_there(*node, replica);

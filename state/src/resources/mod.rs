@@ -90,7 +90,7 @@ pub(crate) fn held_by(state: &State, resource: &Resource) -> Option<String> {
             Some(format!("floating ip {}, which forwards ports to several networks behind it", floating.name))
         }
         Spec::Volume(volume) => {
-            let vm = state.vms.get(&volume.vm?)?;
+            let vm = state.compute.vms.get(&volume.vm?)?;
             Some(format!("vm {}", vm.spec.name))
         }
         Spec::ExternalNetwork(_)
@@ -110,7 +110,9 @@ pub(crate) fn quota_suffices(
     project: Option<ProjectId>,
     asked: Resources,
 ) -> Result<(), Rejection> {
-    let Some(project) = project.and_then(|project| state.projects.get(&project)) else { return Ok(()) };
+    let Some(project) = project.and_then(|project| state.tenancy.projects.get(&project)) else {
+        return Ok(());
+    };
     let (limit, used) = (&project.quota, state.usage_of(project.id).resources);
     let rows = [
         (QuotaResource::Vcpus, limit.vcpus, used.vcpus, asked.vcpus),
@@ -182,7 +184,7 @@ impl State {
 
     /// How many of a kind a project may have.
     pub fn quota_of(&self, project: ProjectId, kind: Kind) -> u64 {
-        self.resource_quotas.get(&(project, kind)).copied().unwrap_or(kind.about().quota)
+        self.tenancy.resource_quotas.get(&(project, kind)).copied().unwrap_or(kind.about().quota)
     }
 
     /// How many of a kind a project has.

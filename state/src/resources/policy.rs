@@ -133,7 +133,7 @@ impl State {
     }
 
     fn judge(&self, (port, spec): (&Resource, &Port), packet: Packet) -> Trace {
-        let node = spec.vm.and_then(|vm| self.vms.get(&vm)?.node());
+        let node = spec.vm.and_then(|vm| self.compute.vms.get(&vm)?.node());
         let of_group = |group: &ResourceId| {
             let policy = Policy { rules: self.rules_of(*group).collect() };
             let referred = policy.rules.iter().filter_map(|rule| match rule.from {

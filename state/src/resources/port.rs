@@ -43,7 +43,11 @@ pub(super) fn port(state: &State, draft: &Draft<'_>, asked: Port) -> Result<Port
         });
     }
     if let Some(id) = asked.vm {
-        let vm = state.vms.get(&id).filter(|vm| Some(vm.spec.project) == draft.project && !vm.is_deleting());
+        let vm = state
+            .compute
+            .vms
+            .get(&id)
+            .filter(|vm| Some(vm.spec.project) == draft.project && !vm.is_deleting());
         vm.ok_or(Rejection::NotFound { subject: Subject::Vm(id) })?;
         let others = state.ports_of(id).filter(|(port, _)| port.id != draft.id).count();
         if others >= PORTS_OF_VM_MAX {

@@ -57,7 +57,7 @@ pub(super) fn volume(state: &State, draft: &Draft<'_>, asked: Volume) -> Result<
 
 /// Each copy grows on the disk where it is.
 fn has_room_to_grow(state: &State, id: ResourceId, growth_mib: u64) -> Result<(), Rejection> {
-    let copies = state.volumes.get(&id).into_iter().flat_map(|status| &status.replicas);
+    let copies = state.storage.volumes.get(&id).into_iter().flat_map(|status| &status.replicas);
     let lacks: Vec<String> = copies
         .filter_map(|(node, replica)| {
             let node = state.nodes.get(node)?;
@@ -78,7 +78,7 @@ fn image_fits(state: &State, project: Option<ProjectId>, asked: &Volume) -> Resu
     let Some(id) = asked.image else { return Ok(()) };
     let is_visible =
         |it: &&scp_model::image::Image| project.is_some_and(|project| state.image_is_visible(it, project));
-    let image = state.images.get(&id).filter(is_visible);
+    let image = state.compute.images.get(&id).filter(is_visible);
     let image = image.ok_or(Rejection::NotFound { subject: Subject::Image(id) })?;
     let needs = image.content.virtual_size_bytes.div_ceil(1 << 20);
     match needs > asked.size_mib {
@@ -89,7 +89,8 @@ fn image_fits(state: &State, project: Option<ProjectId>, asked: &Volume) -> Resu
 
 /// Nobody's disk becomes another one while they use it.
 fn is_stopped(state: &State, id: ResourceId, vm: VmId) -> Result<(), Rejection> {
-    let runs = state.vms.get(&vm).filter(|vm| vm.placement.is_some() && vm.status.phase != VmPhase::Stopped);
+    let runs =
+        state.compute.vms.get(&vm).filter(|vm| vm.placement.is_some() && vm.status.phase != VmPhase::Stopped);
     let Some(vm) = runs else { return Ok(()) };
     let (subject, name) = (Subject::Resource(ResourceKey { kind: Kind::Volume, id }), &vm.spec.name);
     Err(Rejection::InUse { subject, by: format!("vm {name}, which runs: scpctl vm stop {name} --wait") })
@@ -97,14 +98,15 @@ fn is_stopped(state: &State, id: ResourceId, vm: VmId) -> Result<(), Rejection> 
 
 /// Its VM keeps its place, so the volume's data has to be allowed there; and where something of the VM is still to be removed.
 fn may_be_beside_vm(state: &State, draft: &Draft<'_>, asked: &Volume) -> Result<(), Rejection> {
-    let vm = asked.vm.and_then(|vm| state.vms.get(&vm));
-    let Some((vm, project)) = vm.zip(draft.project).filter(|_| !state.residency.is_empty()) else {
+    let vm = asked.vm.and_then(|vm| state.compute.vms.get(&vm));
+    let Some((vm, project)) = vm.zip(draft.project).filter(|_| !state.residency.projects.is_empty()) else {
         return Ok(());
     };
     let parts = state.volume_parts(project, (draft.id, asked));
     let holding = Holding::Unit(Unit::Vm(vm.id));
-    let has_it =
-        |node: &&Node| vm.node() == Some(node.id) || state.holdings.contains_key(&(node.id, holding));
+    let has_it = |node: &&Node| {
+        vm.node() == Some(node.id) || state.residency.holdings.contains_key(&(node.id, holding))
+    };
     let forbids =
         |node: &Node| Some((node.clone(), state.forbids_parts(&parts, state.location(node), state.time)?));
     match state.nodes.values().filter(has_it).find_map(forbids) {
@@ -119,7 +121,7 @@ fn may_be_beside_vm(state: &State, draft: &Draft<'_>, asked: &Volume) -> Result<
 }
 
 fn takes_volumes(state: &State, project: Option<ProjectId>, id: VmId) -> Result<(), Rejection> {
-    let vm = state.vms.get(&id).filter(|vm| Some(vm.spec.project) == project && !vm.is_deleting());
+    let vm = state.compute.vms.get(&id).filter(|vm| Some(vm.spec.project) == project && !vm.is_deleting());
     vm.ok_or(Rejection::NotFound { subject: Subject::Vm(id) })?;
     match state.volumes_of(id).count() >= VOLUMES_OF_VM_MAX {
         true => {

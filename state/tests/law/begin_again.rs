@@ -48,19 +48,25 @@ fn check(backup: &State) {
     assert!(state.join_tokens.is_empty() && state.evictions.is_empty());
     assert_eq!(state.level, Level::KNOWN);
     assert!(state.time >= backup.time && state.index > backup.index);
-    assert_eq!((&state.users, &state.projects), (&backup.users, &backup.projects));
-    assert_eq!((&state.keypairs, &state.flavors), (&backup.keypairs, &backup.flavors));
+    assert_eq!(
+        (&state.tenancy.users, &state.tenancy.projects),
+        (&backup.tenancy.users, &backup.tenancy.projects)
+    );
+    assert_eq!(
+        (&state.tenancy.keypairs, &state.compute.flavors),
+        (&backup.tenancy.keypairs, &backup.compute.flavors)
+    );
     assert!(state.resources.keys().eq(backup.resources.keys()), "networks, volumes and databases are known");
 
-    assert!(state.volumes.values().all(|volume| volume.is_lost()));
-    assert!(state.databases.values().all(|database| database.is_lost()));
-    assert!(state.images.values().all(|image| image.replicas.is_empty()));
+    assert!(state.storage.volumes.values().all(|volume| volume.is_lost()));
+    assert!(state.storage.databases.values().all(|database| database.is_lost()));
+    assert!(state.compute.images.values().all(|image| image.replicas.is_empty()));
     assert!(state.derived.volumes_to_adjust.is_empty(), "nobody makes empty copies of what is lost");
     // What the first level made gets a volume when it starts again.
     if backup.level == Level::FIRST {
-        assert!(state.vms.keys().eq(&state.file_disks));
+        assert!(state.compute.vms.keys().eq(&state.compute.file_disks));
     }
-    for vm in state.vms.values() {
+    for vm in state.compute.vms.values() {
         assert_eq!((vm.placement, vm.status.phase), (None, VmPhase::Pending));
         assert!(vm.status.message.is_some(), "{} says what is the matter", vm.spec.name);
         match state.root_of(vm.id) {
@@ -73,7 +79,7 @@ fn check(backup: &State) {
 #[test]
 fn what_was_on_the_old_servers_is_lost_and_everything_else_is_there() {
     let of_today = State::from_bytes(include_bytes!("../formats/snapshot-v2.bin")).expect("it is read");
-    assert!(!of_today.vms.is_empty() && !of_today.images.is_empty());
+    assert!(!of_today.compute.vms.is_empty() && !of_today.compute.images.is_empty());
     for kind in [Kind::Volume, Kind::Database, Kind::Network] {
         assert!(of_today.resources_of(kind).next().is_some(), "there is a {}", kind.word());
     }

@@ -161,7 +161,7 @@ fn quota_is_kept(before: &State, state: &State) -> Result<(), TestCaseError> {
             continue;
         };
         let (count, sum) = used(state, project);
-        let quota = state.projects.get(&project).expect("the VM's project is known").quota;
+        let quota = state.tenancy.projects.get(&project).expect("the VM's project is known").quota;
         let limit = Resources { vcpus: quota.vcpus, memory_mib: quota.memory_mib, disk_mib: quota.disk_mib };
         let (had_count, had) = used(before, project);
         let most = Resources {
@@ -176,7 +176,7 @@ fn quota_is_kept(before: &State, state: &State) -> Result<(), TestCaseError> {
 }
 
 fn used(state: &State, project: ProjectId) -> (u64, Resources) {
-    let own = state.vms.values().filter(|vm| vm.spec.project == project);
+    let own = state.compute.vms.values().filter(|vm| vm.spec.project == project);
     own.fold((0, Resources::default()), |(count, sum), vm| (count + 1, sum.plus(vm.spec.resources)))
 }
 

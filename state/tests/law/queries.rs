@@ -123,7 +123,7 @@ fn vms_have_nested_virtualisation_when_their_flavor_had_it_and_for_as_long_as_th
          create-vm plain",
     );
     let nests = Subject::Vm(VmId::from_u128(world.number("vm", "nests")));
-    assert_eq!(world.state.nesting.iter().copied().collect::<Vec<_>>(), [nests]);
+    assert_eq!(world.state.compute.nesting.iter().copied().collect::<Vec<_>>(), [nests]);
     world.run("delete-vm nests");
-    assert!(world.state.nesting.is_empty());
+    assert!(world.state.compute.nesting.is_empty());
 }

@@ -144,17 +144,17 @@ enum Thing {
 
 fn places(state: &State) -> BTreeSet<Place> {
     let mut all = BTreeSet::new();
-    for vm in state.vms.values() {
+    for vm in state.compute.vms.values() {
         all.extend(vm.node().map(|node| (node, Thing::Unit(Unit::Vm(vm.id)))));
     }
-    for (id, status) in &state.volumes {
+    for (id, status) in &state.storage.volumes {
         all.extend(status.replicas.keys().map(|node| (*node, Thing::Unit(Unit::Replica(*id)))));
         all.extend(status.head.map(|head| (head.node, Thing::Unit(Unit::Head(*id)))));
     }
-    for (id, status) in &state.databases {
+    for (id, status) in &state.storage.databases {
         all.extend(status.members.keys().map(|node| (*node, Thing::Unit(Unit::Member(*id)))));
     }
-    for image in state.images.values() {
+    for image in state.compute.images.values() {
         all.extend(image.replicas.keys().map(|node| (*node, Thing::Image(image.id))));
     }
     for (id, backups) in state.each::<BackupSchedule>().flat_map(|(_, schedule)| &schedule.volumes) {
@@ -166,10 +166,10 @@ fn places(state: &State) -> BTreeSet<Place> {
 
 /// Whose data it has, each with its class.
 fn contents(state: &State, thing: Thing) -> Vec<(ProjectId, Option<DataClass>)> {
-    let class = |subject: Subject| state.data_classes.get(&subject).copied();
+    let class = |subject: Subject| state.residency.data_classes.get(&subject).copied();
     match thing {
         Thing::Image(id) => {
-            let image = state.images.get(&id);
+            let image = state.compute.images.get(&id);
             let public = |it: &scp_model::image::Image| {
                 (it.visibility == Visibility::Public).then_some(DataClass::Public)
             };
@@ -186,8 +186,8 @@ fn contents(state: &State, thing: Thing) -> Vec<(ProjectId, Option<DataClass>)> 
 }
 
 fn vm_contents(state: &State, id: VmId) -> Vec<(ProjectId, Option<DataClass>)> {
-    let Some(vm) = state.vms.get(&id) else { return Vec::new() };
-    let mut all = vec![(vm.spec.project, state.data_classes.get(&Subject::Vm(id)).copied())];
+    let Some(vm) = state.compute.vms.get(&id) else { return Vec::new() };
+    let mut all = vec![(vm.spec.project, state.residency.data_classes.get(&Subject::Vm(id)).copied())];
     let volumes = state.resources.values().filter_map(|it| match it.spec {
         Spec::Volume(volume) if volume.vm == Some(id) => Some((it.id, volume.is_root)),
         _ => None,
@@ -204,8 +204,11 @@ fn volume_contents(state: &State, id: ResourceId) -> Vec<(ProjectId, Option<Data
     let key = ResourceKey { kind: Kind::Volume, id };
     let Some(resource) = state.resources.get(&key) else { return Vec::new() };
     let (Spec::Volume(volume), Some(project)) = (&resource.spec, resource.project) else { return Vec::new() };
-    let own = state.data_classes.get(&Subject::Resource(key));
-    let of_vm = volume.vm.filter(|_| volume.is_root).and_then(|vm| state.data_classes.get(&Subject::Vm(vm)));
+    let own = state.residency.data_classes.get(&Subject::Resource(key));
+    let of_vm = volume
+        .vm
+        .filter(|_| volume.is_root)
+        .and_then(|vm| state.residency.data_classes.get(&Subject::Vm(vm)));
     let image = volume.image.map(|image| contents(state, Thing::Image(image))).unwrap_or_default();
     std::iter::once((project, own.or(of_vm).copied())).chain(image).collect()
 }
@@ -220,7 +223,8 @@ fn forbidden(
     let is_forbidden = |(node, thing): &&Place| {
         let Some(node) = facts.nodes.get(node) else { return false };
         let country = node.profile.country;
-        let basis = facts.legal_bases.get(&country).copied().unwrap_or_else(|| LegalBasis::of(country));
+        let basis =
+            facts.residency.legal_bases.get(&country).copied().unwrap_or_else(|| LegalBasis::of(country));
         contents(data, *thing).into_iter().any(|(project, class)| {
             of(data, project).iter().any(|rules| {
                 let class = class.or(rules.classes.last().copied()).expect("a project has a class");
@@ -234,18 +238,18 @@ fn forbidden(
 }
 
 fn in_force(state: &State, project: ProjectId) -> Vec<DataRules> {
-    state.residency.get(&project).map(|it| it.rules.clone()).into_iter().collect()
+    state.residency.projects.get(&project).map(|it| it.rules.clone()).into_iter().collect()
 }
 
 fn all_rules(state: &State, project: ProjectId) -> Vec<DataRules> {
-    state.residency.get(&project).into_iter().flat_map(|it| it.all().cloned()).collect()
+    state.residency.projects.get(&project).into_iter().flat_map(|it| it.all().cloned()).collect()
 }
 
 /// The VM may stay where it is, and so may what it writes through.
 fn is_beside_its_vm(state: &State, (node, thing): Place) -> bool {
     let Thing::Unit(Unit::Head(id)) = thing else { return false };
     let vm = state.spec_of::<Volume>(id).and_then(|volume| volume.vm);
-    vm.and_then(|vm| state.vms.get(&vm)).is_some_and(|vm| vm.node() == Some(node))
+    vm.and_then(|vm| state.compute.vms.get(&vm)).is_some_and(|vm| vm.node() == Some(node))
 }
 
 /// What a command did that it must not do.
@@ -300,11 +304,11 @@ fn play(lines: &[String], is_blind: bool) -> Option<String> {
         let before = world.state.clone();
         let is_rule = line.trim_start().starts_with("data-");
         if is_blind && !is_rule {
-            world.state.residency = Default::default();
+            world.state.residency.projects = Default::default();
         }
         world.run(line);
         if is_blind && !is_rule {
-            world.state.residency = before.residency.clone();
+            world.state.residency.projects = before.residency.projects.clone();
         }
         if let Some(why) = broken(&before, &world.state) {
             return Some(format!("{line}: {}", world.short(why)));

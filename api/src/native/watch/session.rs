@@ -186,7 +186,7 @@ impl Session {
         identity: &Identity,
     ) -> Result<u64, WatchEnd> {
         if let Some(project) = filter.project {
-            let there = state.projects.contains_key(&project);
+            let there = state.tenancy.projects.contains_key(&project);
             if !there || authorize(identity, Action::ProjectRead, Scope::Project(project)).is_err() {
                 return Err(refused(Problem::not_found("project", &project.to_string())));
             }

@@ -100,7 +100,7 @@ fn too_many(wait: Duration) -> Problem {
 pub(crate) async fn whoami(call: Call) -> Answer {
     let user = match &call.identity {
         Identity::Local(_) | Identity::Visitor(_) => None,
-        Identity::User { id, .. } => call.state.users.get(id),
+        Identity::User { id, .. } => call.state.tenancy.users.get(id),
     };
     let Some(user) = user else {
         let city_roles = vec![v1::CityRole::Admin];
@@ -110,7 +110,7 @@ pub(crate) async fn whoami(call: Call) -> Answer {
     };
     let (city_roles, grants) = view::grants(user);
     let expires_at = call.proof.token().and_then(|token| token.expires_at(&call.state)).map(Into::into);
-    let api_token = call.identity.api_token().and_then(|id| call.state.api_tokens.get(&id));
+    let api_token = call.identity.api_token().and_then(|id| call.state.tenancy.api_tokens.get(&id));
     let api_token = api_token.map(|token| view::api_token(&call.state, token));
     let (id, name) = (Some(user.id.to_string()), user.name.to_string());
     call.ok(&v1::Whoami { user: id, name, city_roles, grants, expires_at, api_token })

@@ -32,11 +32,12 @@ fn is_visible(call: &Call, token: &ApiToken) -> bool {
 fn find(call: &Call, text: &str) -> Result<ApiTokenId, Problem> {
     let not_found =
         || Problem::not_found("api_token", text).remedy("Those that there are: scpctl token list");
-    let by_id = text.parse().ok().and_then(|id: ApiTokenId| call.state.api_tokens.get(&id));
+    let by_id = text.parse().ok().and_then(|id: ApiTokenId| call.state.tenancy.api_tokens.get(&id));
     if let Some(token) = by_id {
         return if is_visible(call, token) { Ok(token.id) } else { Err(not_found()) };
     }
-    let named = call.state.api_tokens.values().filter(|it| it.name.as_str() == text && is_visible(call, it));
+    let named =
+        call.state.tenancy.api_tokens.values().filter(|it| it.name.as_str() == text && is_visible(call, it));
     let named: Vec<&ApiToken> = named.collect();
     let own = named.iter().find(|token| Some(token.user) == call.identity.user());
     match (own, &named[..]) {
@@ -58,7 +59,7 @@ pub(crate) async fn list_api_tokens(call: Call, Params(query): Params<v1::ListQu
     let filter: Filter<ApiTokenId, NoPhase> = Filter::new(&call, &query, ByProject::No)?;
     let keep =
         |it: &ApiToken| is_visible(&call, it) && filter.keeps(Subject::ApiToken(it.id), &it.name, None);
-    call.ok(&filter.page(&call.state.api_tokens, keep, |token| view::api_token(&call.state, token)))
+    call.ok(&filter.page(&call.state.tenancy.api_tokens, keep, |token| view::api_token(&call.state, token)))
 }
 
 /// An API token for a program. It is told in this answer only.
@@ -92,7 +93,7 @@ pub(crate) async fn create_api_token(mut call: Call, Body(body): Body<v1::ApiTok
         expires_at: body.lifetime_s.map(|_| now.plus_ms(lifetime_s * 1000)),
     };
     call.commit(Command::CreateApiToken(Box::new(command))).await?;
-    let token = call.made(call.state.api_tokens.get(&id))?;
+    let token = call.made(call.state.tenancy.api_tokens.get(&id))?;
     if token.secret_digest != secret_digest {
         let told = format!("API token {} exists, and it was told before", token.name);
         return Err(Problem::new(Code::SecretTold, told)
@@ -124,12 +125,15 @@ fn owner(call: &Call, user: Option<&str>) -> Result<UserId, Problem> {
 }
 
 fn one(call: &Call, id: ApiTokenId) -> Answer {
-    call.one(Subject::ApiToken(id), &view::api_token(&call.state, call.made(call.state.api_tokens.get(&id))?))
+    call.one(
+        Subject::ApiToken(id),
+        &view::api_token(&call.state, call.made(call.state.tenancy.api_tokens.get(&id))?),
+    )
 }
 
 fn managed(call: &Call, text: &str) -> Result<ApiTokenId, Problem> {
     let id = find(call, text)?;
-    call.may(Action::ApiTokenManage, Scope::User(call.made(call.state.api_tokens.get(&id))?.user))?;
+    call.may(Action::ApiTokenManage, Scope::User(call.made(call.state.tenancy.api_tokens.get(&id))?.user))?;
     Ok(id)
 }
 

@@ -110,7 +110,7 @@ fn stopped(vm: &Vm) -> Problem {
 /// What its server says of a VM, which it knows by its id alone.
 fn of_guest(call: &Call, id: VmId, error: impl Into<Problem>) -> Problem {
     let mut problem = error.into();
-    let Some(vm) = call.state.vms.get(&id) else { return problem };
+    let Some(vm) = call.state.compute.vms.get(&id) else { return problem };
     let name = &vm.spec.name;
     problem.detail = match problem.code == Code::NotFound.text() {
         true => format!("VM {name} has not started on its server yet"),

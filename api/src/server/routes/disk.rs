@@ -76,7 +76,7 @@ pub(crate) async fn remove_disk(mut call: Call, Path((node, word)): Path<(String
 }
 
 fn shown(call: &Call, (node, id): (NodeId, DiskId)) -> Result<v1::Disk, Problem> {
-    let disk = call.made(call.state.disks.get(&(node, id)))?;
+    let disk = call.made(call.state.storage.disks.get(&(node, id)))?;
     let live = call.cluster().live_nodes();
     Ok(view::added_disk(&call.state, (node, id, disk), live.get(&node), call.names()))
 }

@@ -28,7 +28,7 @@ pub(crate) async fn list(call: Call, Params(query): Params<v1::ListQuery>) -> An
     call.may(Action::FlavorRead, Scope::City)?;
     let filter: Filter<FlavorId, NoPhase> = Filter::new(&call, &query, ByProject::No)?;
     let keeps = |it: &Flavor| filter.keeps(Subject::Flavor(it.id), &it.name, None);
-    call.ok(&filter.page(&call.state.flavors, keeps, |it| view::flavor(&call.state, it)))
+    call.ok(&filter.page(&call.state.compute.flavors, keeps, |it| view::flavor(&call.state, it)))
 }
 
 /// One size.
@@ -71,7 +71,7 @@ pub(crate) async fn create(mut call: Call, Body(body): Body<v1::FlavorCreate>) -
         Some(false) | None => Command::CreateFlavor(flavor),
     })
     .await?;
-    call.created(&view::flavor(&call.state, call.made(call.state.flavors.get(&id))?))
+    call.created(&view::flavor(&call.state, call.made(call.state.compute.flavors.get(&id))?))
 }
 
 /// Delete a size. VMs keep the size that they were made with.

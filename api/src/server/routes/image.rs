@@ -46,7 +46,9 @@ pub(crate) async fn list(call: Call, Params(query): Params<v1::ListQuery>) -> An
             && filter.keeps(Subject::Image(it.id), &it.name, Some(it.project))
             && filter.phase.is_none_or(|wanted| wanted == view::image_phase(&call.state, it))
     };
-    call.ok(&filter.page_of((&call.state, &call.state.images), keep, |it| view::image(&call.state, it)))
+    call.ok(
+        &filter.page_of((&call.state, &call.state.compute.images), keep, |it| view::image(&call.state, it))
+    )
 }
 
 /// One image, with how far its replication is.
@@ -88,7 +90,7 @@ pub(crate) async fn upload(
         Visibility::Private => Action::ImageManage,
     };
     call.may(action, Scope::Project(project))?;
-    if let Some(there) = call.state.images.get(&id) {
+    if let Some(there) = call.state.compute.images.get(&id) {
         let same =
             (&there.name, there.project, there.visibility) == (&command.name, project, command.visibility);
         let taken = || Problem::new(Code::IdTaken, "another image has this id").remedy("Make a new id.");
@@ -128,7 +130,7 @@ pub(crate) async fn upload(
     call.commit(command).await?;
     // What is in a volume may be data, and whoever keeps it knows.
     let boot_obstacle = boot_obstacle.filter(|_| about.volume.is_none());
-    let made = view::image(&call.state, call.made(call.state.images.get(&id))?);
+    let made = view::image(&call.state, call.made(call.state.compute.images.get(&id))?);
     call.created(&v1::Image { boot_obstacle, ..made })
 }
 
@@ -187,7 +189,7 @@ fn about_image(call: &Call, id: &str, about: &v1::ImageUpload) -> Result<About, 
 
 /// What would be refused anyway is refused before gigabytes are sent. `apply` has the last word.
 fn worth_sending(call: &Call, about: &About) -> Result<(), Problem> {
-    let Some(project) = call.state.projects.get(&about.project) else {
+    let Some(project) = call.state.tenancy.projects.get(&about.project) else {
         return Err(Problem::not_found("project", &about.project.to_string()));
     };
     may_be_here(call, about)?;

@@ -34,7 +34,8 @@ pub(crate) async fn list(call: Call, Params(query): Params<v1::ListQuery>) -> An
         filter.keeps(Subject::Keypair(it.id), &it.name, Some(it.project))
             && call.allowed(Action::KeypairRead, Scope::Project(it.project))
     };
-    call.ok(&filter.page_of((&call.state, &call.state.keypairs), keep, |it| view::keypair(&call.state, it)))
+    call.ok(&filter
+        .page_of((&call.state, &call.state.tenancy.keypairs), keep, |it| view::keypair(&call.state, it)))
 }
 
 /// One keypair.
@@ -71,7 +72,7 @@ pub(crate) async fn create(mut call: Call, Body(body): Body<v1::KeypairCreate>) 
     let (id, public_key) = (valid(id), valid(key).into());
     let command = CreateKeypair { id, project: valid(project), name: valid(name), public_key };
     call.commit(Command::CreateKeypair(command)).await?;
-    call.created(&view::keypair(&call.state, call.made(call.state.keypairs.get(&id))?))
+    call.created(&view::keypair(&call.state, call.made(call.state.tenancy.keypairs.get(&id))?))
 }
 
 /// The key as one line.

@@ -47,7 +47,7 @@ pub(crate) async fn image(
     };
     call.may(action, Scope::Project(image.project))?;
     set(&mut call, Subject::Image(id), &body).await?;
-    let image = call.made(call.state.images.get(&id))?;
+    let image = call.made(call.state.compute.images.get(&id))?;
     call.one(Subject::Image(id), &view::image(&call.state, image))
 }
 
@@ -67,7 +67,7 @@ pub(crate) async fn keypair(
     let id = keypair.id;
     call.may(Action::KeypairManage, Scope::Project(keypair.project))?;
     set(&mut call, Subject::Keypair(id), &body).await?;
-    let keypair = call.made(call.state.keypairs.get(&id))?;
+    let keypair = call.made(call.state.tenancy.keypairs.get(&id))?;
     call.one(Subject::Keypair(id), &view::keypair(&call.state, keypair))
 }
 
@@ -85,7 +85,7 @@ pub(crate) async fn project(
     let id = call.find_project(&project)?.id;
     call.may(Action::ProjectManage, Scope::City)?;
     set(&mut call, Subject::Project(id), &body).await?;
-    let project = call.made(call.state.projects.get(&id))?;
+    let project = call.made(call.state.tenancy.projects.get(&id))?;
     call.one(Subject::Project(id), &view::project(&call.state, project))
 }
 
@@ -120,7 +120,7 @@ pub(crate) async fn flavor(
     call.may(Action::FlavorManage, Scope::City)?;
     let id = call.state.find_flavor(&flavor).ok_or_else(|| Problem::not_found("flavor", &flavor))?.id;
     set(&mut call, Subject::Flavor(id), &body).await?;
-    let flavor = call.made(call.state.flavors.get(&id))?;
+    let flavor = call.made(call.state.compute.flavors.get(&id))?;
     call.one(Subject::Flavor(id), &view::flavor(&call.state, flavor))
 }
 
@@ -138,6 +138,6 @@ pub(crate) async fn department(
     call.may(Action::DepartmentManage, Scope::City)?;
     let id = call.find_department(&department)?.id;
     set(&mut call, Subject::Department(id), &body).await?;
-    let department = call.made(call.state.departments.get(&id))?;
+    let department = call.made(call.state.tenancy.departments.get(&id))?;
     call.one(Subject::Department(id), &view::department(&call.state, department))
 }

@@ -102,16 +102,16 @@ fn objects(registry: &mut Registry, state: &City) {
     set("node", "draining", nodes(v1::NodePhase::Draining));
     set("node", "down", nodes(v1::NodePhase::Down));
     let images = |wanted| {
-        state.images.values().filter(|image| view::image_phase(state, image) == wanted).count() as u64
+        state.compute.images.values().filter(|image| view::image_phase(state, image) == wanted).count() as u64
     };
     set("image", "ready", images(v1::ImagePhase::Ready));
     set("image", "replicating", images(v1::ImagePhase::Replicating));
     set("image", "unavailable", images(v1::ImagePhase::Unavailable));
-    set("department", "", state.departments.len() as u64);
-    set("project", "", state.projects.len() as u64);
-    set("user", "", state.users.len() as u64);
-    set("keypair", "", state.keypairs.len() as u64);
-    set("flavor", "", state.flavors.len() as u64);
+    set("department", "", state.tenancy.departments.len() as u64);
+    set("project", "", state.tenancy.projects.len() as u64);
+    set("user", "", state.tenancy.users.len() as u64);
+    set("keypair", "", state.tenancy.keypairs.len() as u64);
+    set("flavor", "", state.compute.flavors.len() as u64);
     set("eviction", "", state.evictions.len() as u64);
     registry.register("objects", "What the city has, by kind and phase", family);
     number(registry, ("events_next", "Sequence number of the next event"), state.next_event);

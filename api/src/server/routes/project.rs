@@ -28,7 +28,7 @@ pub(crate) async fn list_departments(call: Call, Params(query): Params<v1::ListQ
     call.may(Action::DepartmentRead, Scope::City)?;
     let filter: Filter<DepartmentId, NoPhase> = Filter::new(&call, &query, ByProject::No)?;
     let keep = |it: &Department| filter.keeps(Subject::Department(it.id), &it.name, None);
-    call.ok(&filter.page(&call.state.departments, keep, |it| view::department(&call.state, it)))
+    call.ok(&filter.page(&call.state.tenancy.departments, keep, |it| view::department(&call.state, it)))
 }
 
 /// One department.
@@ -56,7 +56,7 @@ pub(crate) async fn create_department(mut call: Call, Body(body): Body<v1::Depar
     invalid.finish()?;
     let id = valid(id);
     call.commit(Command::CreateDepartment(CreateDepartment { id, name: valid(name) })).await?;
-    call.created(&view::department(&call.state, call.made(call.state.departments.get(&id))?))
+    call.created(&view::department(&call.state, call.made(call.state.tenancy.departments.get(&id))?))
 }
 
 /// Delete a department that has no projects.
@@ -86,7 +86,7 @@ pub(crate) async fn list(call: Call, Params(query): Params<v1::ListQuery>) -> An
         filter.keeps(Subject::Project(it.id), &it.name, None)
             && call.allowed(Action::ProjectRead, Scope::Project(it.id))
     };
-    call.ok(&filter.page(&call.state.projects, keep, |it| view::project(&call.state, it)))
+    call.ok(&filter.page(&call.state.tenancy.projects, keep, |it| view::project(&call.state, it)))
 }
 
 /// One project.
@@ -112,8 +112,8 @@ pub(crate) async fn create(mut call: Call, Body(body): Body<v1::ProjectCreate>) 
     let name = invalid.name("name", &body.name);
     let department = match &body.department {
         Some(text) => call.find_department(text).map(|it| it.id).map_err(|problem| problem.detail),
-        None if call.state.departments.len() == 1 => {
-            Ok(*call.state.departments.keys().next().expect("there is exactly one"))
+        None if call.state.tenancy.departments.len() == 1 => {
+            Ok(*call.state.tenancy.departments.keys().next().expect("there is exactly one"))
         }
         None => Err("is needed: there is not exactly one".to_owned()),
     };
@@ -123,7 +123,7 @@ pub(crate) async fn create(mut call: Call, Body(body): Body<v1::ProjectCreate>) 
     let id = valid(id);
     let command = CreateProject { id, department: valid(department), name: valid(name), quota };
     call.commit(Command::CreateProject(command)).await?;
-    call.created(&view::project(&call.state, call.made(call.state.projects.get(&id))?))
+    call.created(&view::project(&call.state, call.made(call.state.tenancy.projects.get(&id))?))
 }
 
 /// `base` with what is given, each within its bounds.
@@ -189,7 +189,7 @@ pub(crate) async fn set_quota(
     let QuotaSet { vms, vcpus, memory_mib, disk_mib, images, keypairs } = body;
     let quota = QuotaChange { vms, vcpus, memory_mib, disk_mib, images, keypairs };
     call.commit(Command::SetQuota(SetQuota { project: id, quota })).await?;
-    let project = call.made(call.state.projects.get(&id))?;
+    let project = call.made(call.state.tenancy.projects.get(&id))?;
     call.one(Subject::Project(id), &view::quota_usage(&call.state, project))
 }
 
@@ -214,6 +214,6 @@ pub(crate) async fn set_resource_quota(
     let limit = invalid.number("limit", Some(body.limit), (0, 0, QUOTA_MAX));
     invalid.finish()?;
     call.commit(Command::SetResourceQuota(SetResourceQuota { project: id, kind, limit })).await?;
-    let project = call.made(call.state.projects.get(&id))?;
+    let project = call.made(call.state.tenancy.projects.get(&id))?;
     call.one(Subject::Project(id), &view::quota_usage(&call.state, project))
 }

@@ -59,7 +59,7 @@ pub(crate) async fn set_data_rules(
     let rules = DataRules { classes: valid(classes), policy: Policy { clauses: valid(clauses) } };
     let set = SetDataRules { project, rules, moves_data: body.move_data };
     call.commit(Command::SetDataRules(Box::new(set))).await?;
-    told(&call, call.made(call.state.projects.get(&project))?)
+    told(&call, call.made(call.state.tenancy.projects.get(&project))?)
 }
 
 fn all_of<T: FromStr, All: FromIterator<T>>(texts: &[String]) -> Result<All, T::Err> {
@@ -100,7 +100,7 @@ pub(crate) async fn set_data_class(
     };
     let subject = subject.ok_or_else(|| Problem::not_found(&body.kind, &body.name))?;
     call.commit(Command::SetDataClass(SetDataClass { subject, class: valid(class) })).await?;
-    told(&call, call.made(call.state.projects.get(&project))?)
+    told(&call, call.made(call.state.tenancy.projects.get(&project))?)
 }
 
 /// The law in each country in which the city has nodes, or for which an administrator has set it.
@@ -111,8 +111,11 @@ pub(crate) async fn set_data_class(
 pub(crate) async fn list_legal_bases(call: Call) -> Answer {
     call.may(Action::NodeRead, Scope::City)?;
     let state = &call.state;
-    let countries =
-        state.nodes.values().map(|node| node.profile.country).chain(state.legal_bases.keys().copied());
+    let countries = state
+        .nodes
+        .values()
+        .map(|node| node.profile.country)
+        .chain(state.residency.legal_bases.keys().copied());
     let countries: std::collections::BTreeSet<Country> = countries.collect();
     let items = countries.into_iter().map(|country| view::legal_basis(state, country)).collect();
     call.ok(&v1::List { items, next_page_token: None })
@@ -198,7 +201,7 @@ fn said(call: &Call, query: &v1::WhereQuery) -> Result<v1::Where, Problem> {
         country: city.country.to_string(),
         at: at.into(),
         answered_at: now.into(),
-        known_from: call.state.holdings_known_from.max(Timestamp(0)).into(),
+        known_from: call.state.residency.holdings_known_from.max(Timestamp(0)).into(),
         project: project.map(|project| view::project_reference(&call.state, project.id)),
         holdings,
         warnings: if may_know { view::warnings(&call.state, now) } else { Vec::new() },

@@ -36,7 +36,7 @@ fn find<'a>(call: &'a Call, text: &str) -> Result<&'a User, Problem> {
 
 /// As much of a user as the asker may see: a project's manager sees who the user is, and their role there.
 fn shown(call: &Call, id: UserId) -> Answer {
-    let user = call.made(call.state.users.get(&id))?;
+    let user = call.made(call.state.tenancy.users.get(&id))?;
     let mut view = view::user(&call.state, user);
     if !call.allowed(Action::UserRead, Scope::User(id)) {
         view.city_roles.clear();
@@ -91,7 +91,7 @@ pub(crate) async fn list(call: Call, Params(query): Params<v1::ListQuery>) -> An
     call.may(Action::UserRead, Scope::City)?;
     let filter: Filter<UserId, NoPhase> = Filter::new(&call, &query, ByProject::No)?;
     call.ok(&filter.page(
-        &call.state.users,
+        &call.state.tenancy.users,
         |user| filter.keeps(Subject::User(user.id), &user.name, None),
         |user| view::user(&call.state, user),
     ))
@@ -131,7 +131,7 @@ pub(crate) async fn create(mut call: Call, Body(body): Body<v1::UserCreate>) -> 
     let city_roles = city_roles(&body.city_roles);
     let command = CreateUser { id, name: valid(name), password_hash, city_roles, grants };
     call.commit(Command::CreateUser(command)).await?;
-    call.created(&view::user(&call.state, call.made(call.state.users.get(&id))?))
+    call.created(&view::user(&call.state, call.made(call.state.tenancy.users.get(&id))?))
 }
 
 /// Change a user's city roles or labels, enable or disable them, or end their access tokens. What is not given

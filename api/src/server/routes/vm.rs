@@ -44,11 +44,11 @@ pub(crate) async fn list(call: Call, Params(query): Params<v1::ListQuery>) -> An
             && filter.phase.is_none_or(|wanted| wanted == view::vm_phase(vm.status.phase))
             && call.allowed(Action::VmRead, Scope::Project(vm.spec.project))
     };
-    call.ok(&filter.page_of((&call.state, &call.state.vms), keep, |vm| view::vm(&call.state, vm)))
+    call.ok(&filter.page_of((&call.state, &call.state.compute.vms), keep, |vm| view::vm(&call.state, vm)))
 }
 
 fn shown(call: &Call, vm: VmId) -> Answer {
-    call.one(Subject::Vm(vm), &view::vm(&call.state, call.made(call.state.vms.get(&vm))?))
+    call.one(Subject::Vm(vm), &view::vm(&call.state, call.made(call.state.compute.vms.get(&vm))?))
 }
 
 /// One VM.
@@ -80,7 +80,7 @@ pub(crate) async fn create(mut call: Call, Body(body): Body<v1::VmCreate>) -> An
         false => Command::CreateConnectedVm(Box::new(command)),
     };
     call.commit(command).await?;
-    call.created_one(Subject::Vm(id), &view::vm(&call.state, call.made(call.state.vms.get(&id))?))
+    call.created_one(Subject::Vm(id), &view::vm(&call.state, call.made(call.state.compute.vms.get(&id))?))
 }
 
 /// The request as a command, with everything filled in that is not deterministic.
@@ -106,7 +106,7 @@ fn understood(
         let image = invalid.take("image", image).map(|image| image.id);
         (project, image, ssh_keys(&call.state, project, (&body.keypairs, &mut invalid)))
     });
-    let image = inside.as_ref().and_then(|(_, image, _)| call.state.images.get(image.as_ref()?));
+    let image = inside.as_ref().and_then(|(_, image, _)| call.state.compute.images.get(image.as_ref()?));
     let flavor = invalid.take("flavor", flavor(&call.state, &body.flavor, image));
     starts_with(flavor, &mut invalid);
     let disk = resource::vm_disk(&body, &mut invalid);
@@ -150,6 +150,7 @@ fn flavor<'a>(state: &'a State, text: &str, image: Option<&Image>) -> Result<&'a
     let fits = |flavor: &&Flavor| flavor.resources.disk_mib >= needs;
     let smallest = || {
         state
+            .compute
             .flavors
             .values()
             .filter(fits)

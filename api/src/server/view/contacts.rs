@@ -86,7 +86,7 @@ fn fails(state: &State, (node, failing): (&str, &Failing), (names, out): (Names,
     let volume = |id| state.resources.get(&ResourceKey { kind: Kind::Volume, id });
     let (id, what, remedy) = match subject {
         OpSubject::Image(id) => {
-            let Some(image) = state.images.get(id) else { return };
+            let Some(image) = state.compute.images.get(id) else { return };
             (id.to_string(), format!("image {}", image.name), format!("scpctl image show {}", image.name))
         }
         OpSubject::Unit(Unit::Replica(id) | Unit::Head(id)) => {
@@ -96,7 +96,7 @@ fn fails(state: &State, (node, failing): (&str, &Failing), (names, out): (Names,
         }
         OpSubject::Unit(Unit::Vm(_) | Unit::Member(_)) => return,
         OpSubject::Disk(id) => {
-            let disk = state.disks.iter().find(|((_, known), _)| known == id);
+            let disk = state.storage.disks.iter().find(|((_, known), _)| known == id);
             let Some((_, disk)) = disk else { return };
             (id.to_string(), format!("disk {}", disk.seen.name), "scpctl storage list".to_owned())
         }

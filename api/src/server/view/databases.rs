@@ -16,7 +16,7 @@ const WHOLE_WITHIN_MS: u64 = 60_000;
 pub(super) fn warn(state: &State, names: Names, out: &mut Warnings) {
     let (mut silent, mut few) = (Vec::new(), Vec::new());
     for (resource, database) in state.each::<Database>() {
-        let Some(status) = state.databases.get(&resource.id) else { continue };
+        let Some(status) = state.storage.databases.get(&resource.id) else { continue };
         if status.is_lost() {
             let message = format!("database {} was lost with the servers that had it", resource.name);
             let remedy =

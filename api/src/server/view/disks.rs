@@ -45,7 +45,11 @@ pub(super) fn warn(state: &State, seen: &Seen, out: &mut Warnings) {
             out.add("disk_fills_up", format!("{message} when it is full"), remedy).about(name);
         }
     }
-    state.disks.iter().for_each(|((node, id), disk)| added_disk(state, (*node, *id, disk), seen, out));
+    state
+        .storage
+        .disks
+        .iter()
+        .for_each(|((node, id), disk)| added_disk(state, (*node, *id, disk), seen, out));
     old_heads(state, seen, out);
     let (mut lost, mut gone, mut few) = (Vec::new(), Vec::new(), Vec::new());
     for volume in state.resources_of(Kind::Volume) {
@@ -68,9 +72,9 @@ pub(super) fn warn(state: &State, seen: &Seen, out: &mut Warnings) {
         let remedy = "Delete them, with their VMs, and make them anew. See which: scpctl volume list";
         out.add("volume_lost", message, remedy).critical();
     }
-    if !state.file_disks.is_empty() {
-        let count = plural(state.file_disks.len() as u64, "VM");
-        let vms = state.file_disks.iter().filter_map(|vm| state.vms.get(vm));
+    if !state.compute.file_disks.is_empty() {
+        let count = plural(state.compute.file_disks.len() as u64, "VM");
+        let vms = state.compute.file_disks.iter().filter_map(|vm| state.compute.vms.get(vm));
         let names: Vec<String> = vms.map(|vm| seen.names.of(&vm.spec.name, vm.id)).collect();
         let message =
             format!("{count} of an earlier release with a disk on one server alone: {}", named(&names));
@@ -136,7 +140,7 @@ enum Copies {
 }
 
 fn copies(state: &State, resource: &Resource) -> Copies {
-    let known = state.spec_of::<Volume>(resource.id).zip(state.volumes.get(&resource.id));
+    let known = state.spec_of::<Volume>(resource.id).zip(state.storage.volumes.get(&resource.id));
     let Some((volume, status)) = known else { return Copies::Enough };
     if status.is_lost() {
         return Copies::Gone;

@@ -16,9 +16,10 @@ pub(crate) fn drain_preview(
     let loses_its_disk = |vm: &&&Vm| state.root_of(vm.id).is_none() && !stays(vm);
     let volumes = state.resources_of(Kind::Volume).filter(|volume| state.is_only_copy(volume.id, node));
     let is_alone_here = |image: &&Image| image.holders().eq([node]);
-    let images = state.images.values().filter(is_alone_here).map(|image| format!("image {}", image.name));
+    let images =
+        state.compute.images.values().filter(is_alone_here).map(|image| format!("image {}", image.name));
     let databases = state.resources_of(Kind::Database).filter(|database| {
-        state.databases.get(&database.id).is_some_and(|status| status.members.keys().eq([&node]))
+        state.storage.databases.get(&database.id).is_some_and(|status| status.members.keys().eq([&node]))
     });
     let volumes = volumes.map(|volume| format!("volume {}", names.of(&volume.name, volume.id)));
     let databases = databases.map(|database| format!("database {}", names.of(&database.name, database.id)));
@@ -48,7 +49,7 @@ fn vm_reference(vm: &Vm, names: Names) -> v1::Reference {
 /// What a unit belongs to, behind the word for its kind.
 pub(super) fn reference(state: &State, unit: Unit, names: Names) -> Option<(&'static str, v1::Reference)> {
     let (kind, id) = match unit {
-        Unit::Vm(vm) => return Some(("VM", vm_reference(state.vms.get(&vm)?, names))),
+        Unit::Vm(vm) => return Some(("VM", vm_reference(state.compute.vms.get(&vm)?, names))),
         Unit::Member(id) => (Kind::Database, id),
         Unit::Replica(id) | Unit::Head(id) => (Kind::Volume, id),
     };

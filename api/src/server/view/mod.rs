@@ -54,11 +54,12 @@ pub(crate) fn node_reference(state: &State, id: NodeId) -> v1::Reference {
 }
 
 pub(crate) fn labels_of(state: &State, subject: Subject) -> BTreeMap<String, String> {
-    let labels = state.labels.get(&subject).into_iter().flat_map(|labels| labels.iter());
+    let labels = state.tenancy.labels.get(&subject).into_iter().flat_map(|labels| labels.iter());
     labels.map(|(key, value)| (key.to_string(), value.to_string())).collect()
 }
 
 pub(crate) fn project_reference(state: &State, id: ProjectId) -> v1::Reference {
-    let name = state.projects.get(&id).map_or_else(|| id.to_string(), |project| project.name.to_string());
+    let name =
+        state.tenancy.projects.get(&id).map_or_else(|| id.to_string(), |project| project.name.to_string());
     v1::Reference { id: id.to_string(), name }
 }

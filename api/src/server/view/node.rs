@@ -48,7 +48,7 @@ pub(crate) fn live(live: &LiveNode) -> v1::NodeLive {
 
 /// Engines of databases, with their versions.
 fn engines(state: &State, node: &Node) -> Vec<String> {
-    let engines = state.engines.get(&node.id).into_iter().flatten();
+    let engines = state.storage.engines.get(&node.id).into_iter().flatten();
     engines.map(|(engine, version)| format!("{} {version}", engine.word())).collect()
 }
 
@@ -75,7 +75,7 @@ pub(crate) fn node(state: &State, agreement: &Agreement, node: &Node, said: Opti
     let profile = &node.profile;
     let added_mib = state.disks_on(node.id).map(|(_, disk)| disk.seen.size_mib).sum();
     let members = |is_here: &dyn Fn(&DatabaseStatus) -> bool| {
-        state.databases.values().filter(|database| is_here(database)).count() as u64
+        state.storage.databases.values().filter(|database| is_here(database)).count() as u64
     };
     v1::Node {
         id: node.id.to_string(),

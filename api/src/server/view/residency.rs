@@ -16,9 +16,9 @@ pub(crate) fn project_data(
     project: &Project,
     (now, shows_data): (Timestamp, bool),
 ) -> v1::ProjectData {
-    let residency = state.residency.get(&project.id).cloned().unwrap_or_default();
+    let residency = state.residency.projects.get(&project.id).cloned().unwrap_or_default();
     let is_own = |node: NodeId, holding: Holding| {
-        state.holdings.get(&(node, holding)).is_some_and(|held| held.project == Some(project.id))
+        state.residency.holdings.get(&(node, holding)).is_some_and(|held| held.project == Some(project.id))
     };
     let misplaced = state.misplaced(now).into_iter().filter(|it| shows_data && is_own(it.node, it.holding));
     v1::ProjectData {
@@ -39,7 +39,7 @@ fn data_rules(rules: &residency::DataRules) -> v1::DataRules {
 }
 
 pub(crate) fn legal_basis(state: &State, country: Country) -> v1::LegalBasis {
-    let set = state.legal_bases.get(&country);
+    let set = state.residency.legal_bases.get(&country);
     let there = state.nodes.values().filter(|node| node.profile.country == country);
     v1::LegalBasis {
         country: country.to_string(),
@@ -66,8 +66,11 @@ pub(crate) fn holdings(
     let is_there = |held: &Held| held.since <= period.at && shows(held.project);
     // Where a volume is written to there is its VM, or a copy: both are told.
     let is_told_alone = |holding: Holding| !matches!(holding, Holding::Unit(Unit::Head(_)));
-    let present =
-        state.holdings.iter().filter(|((_, holding), held)| is_told_alone(*holding) && is_there(held));
+    let present = state
+        .residency
+        .holdings
+        .iter()
+        .filter(|((_, holding), held)| is_told_alone(*holding) && is_there(held));
     let present = present.filter_map(|((node, holding), held)| {
         let node = state.nodes.get(node)?;
         let forbidden = state.forbids(*holding, node, period.now).map(|forbidden| forbidden.to_string());
@@ -77,6 +80,7 @@ pub(crate) fn holdings(
     });
     let is_told = |until: Timestamp| until > period.since.unwrap_or(period.at);
     let past = state
+        .residency
         .past_holdings
         .iter()
         .filter(|it| is_told_alone(it.holding) && is_there(&it.held) && is_told(it.until));

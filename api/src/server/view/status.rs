@@ -142,8 +142,8 @@ fn facts(
     Facts {
         nodes: state.nodes.values().map(fact).collect(),
         has_leader: quorum == Quorum::Reached,
-        vms_waiting: state.vms.values().filter(waits).count(),
-        vms_crashed: state.vms.values().filter(|vm| vm.status.phase == VmPhase::Crashed).count(),
+        vms_waiting: state.compute.vms.values().filter(waits).count(),
+        vms_crashed: state.compute.vms.values().filter(|vm| vm.status.phase == VmPhase::Crashed).count(),
         failures: warnings.failures.clone(),
         warnings: warnings.list.len(),
         lacks_spare_room: seen.without_spare_room.is_some(),
@@ -173,7 +173,7 @@ fn brief(state: &State, agreement: &Agreement, node: &Node, seen: &Seen) -> v1::
 
 pub(crate) fn counts(state: &State) -> v1::VmCounts {
     let mut counts = v1::VmCounts::default();
-    for vm in state.vms.values() {
+    for vm in state.compute.vms.values() {
         let count = match vm.status.phase {
             VmPhase::Pending => &mut counts.pending,
             VmPhase::Bound => &mut counts.bound,

@@ -25,7 +25,7 @@ fn system(state: &State, node: &Node, said: Option<&LiveNode>) -> v1::Disk {
     let allocated = state.derived.allocated.get(&node.id).map_or(0, |allocated| allocated.disk_mib);
     let copies = state.units_on(node.id).filter(|unit| match unit {
         Unit::Replica(volume) => {
-            let replica = state.volumes.get(volume).and_then(|status| status.replicas.get(&node.id));
+            let replica = state.storage.volumes.get(volume).and_then(|status| status.replicas.get(&node.id));
             replica.is_some_and(|replica| replica.disk.is_none())
         }
         Unit::Vm(_) | Unit::Head(_) | Unit::Member(_) => false,

@@ -45,7 +45,8 @@ pub(crate) fn quota_usage(state: &State, project: &Project) -> v1::QuotaUsage {
 
 pub(crate) fn project(state: &State, project: &Project) -> v1::Project {
     let id = project.department;
-    let department = state.departments.get(&id).map_or_else(|| id.to_string(), |it| it.name.to_string());
+    let department =
+        state.tenancy.departments.get(&id).map_or_else(|| id.to_string(), |it| it.name.to_string());
     let v1::QuotaUsage { quota, usage, resources } = quota_usage(state, project);
     v1::Project {
         id: project.id.to_string(),
@@ -98,7 +99,7 @@ pub(crate) fn user(state: &State, user: &User) -> v1::User {
 }
 
 pub(crate) fn api_token(state: &State, token: &ApiToken) -> v1::ApiToken {
-    let owner = state.users.get(&token.user).map(|user| user.name.to_string());
+    let owner = state.tenancy.users.get(&token.user).map(|user| user.name.to_string());
     v1::ApiToken {
         id: token.id.to_string(),
         name: token.name.to_string(),
@@ -130,7 +131,7 @@ pub(crate) fn flavor(state: &State, flavor: &Flavor) -> v1::Flavor {
         id: flavor.id.to_string(),
         name: flavor.name.to_string(),
         resources: resources(flavor.resources),
-        nested_virtualisation: state.nesting.contains(&Subject::Flavor(flavor.id)),
+        nested_virtualisation: state.compute.nesting.contains(&Subject::Flavor(flavor.id)),
         labels: labels_of(state, Subject::Flavor(flavor.id)),
         created_at: flavor.created_at.into(),
     }
@@ -182,11 +183,15 @@ pub(crate) fn image(state: &State, image: &Image) -> v1::Image {
         replicas_wanted: replicas_wanted(state),
         replicas: image.replicas.iter().map(replica).collect(),
         created_at: image.created_at.into(),
-        firmware: match state.uefi_images.contains(&image.id) {
+        firmware: match state.compute.uefi_images.contains(&image.id) {
             true => v1::Firmware::Uefi,
             false => v1::Firmware::Bios,
         },
         boot_obstacle: None,
-        origin: state.origins.get(&image.id).map(|origin| format!("{}:{}", origin.city, origin.image)),
+        origin: state
+            .compute
+            .origins
+            .get(&image.id)
+            .map(|origin| format!("{}:{}", origin.city, origin.image)),
     }
 }

@@ -28,8 +28,11 @@ pub(crate) fn vm_phase(phase: VmPhase) -> v1::VmPhase {
 
 pub(crate) fn vm(state: &State, vm: &Vm) -> v1::Vm {
     let spec = &vm.spec;
-    let image =
-        state.images.get(&spec.image).map_or_else(|| spec.image.to_string(), |it| it.name.to_string());
+    let image = state
+        .compute
+        .images
+        .get(&spec.image)
+        .map_or_else(|| spec.image.to_string(), |it| it.name.to_string());
     v1::Vm {
         id: vm.id.to_string(),
         name: spec.name.to_string(),
@@ -47,7 +50,7 @@ pub(crate) fn vm(state: &State, vm: &Vm) -> v1::Vm {
         placed_at: vm.placement.map(|placement| placement.since.into()),
         flavor: spec.flavor.to_string(),
         resources: resources(spec.resources),
-        resources_until_start: state.sizes.get(&vm.id).copied().map(resources),
+        resources_until_start: state.compute.sizes.get(&vm.id).copied().map(resources),
         image: v1::Reference { id: spec.image.to_string(), name: image },
         ssh_keys: spec.ssh_keys.clone(),
         user_data_bytes: spec.user_data.len() as u64,

@@ -224,7 +224,8 @@ fn node_warnings(state: &State, agreement: &Agreement, out: &mut Warnings) {
 
 fn image_warnings(state: &State, out: &mut Warnings) {
     let held_by = |holders: usize| {
-        let found = state.images.values().filter(move |image: &&Image| image.holders().count() == holders);
+        let found =
+            state.compute.images.values().filter(move |image: &&Image| image.holders().count() == holders);
         found.map(|image| image.name.to_string()).collect::<Vec<_>>()
     };
     let lost = held_by(0);
@@ -244,7 +245,7 @@ fn image_warnings(state: &State, out: &mut Warnings) {
 fn vm_warnings(state: &State, shown: Names, out: &mut Warnings) {
     let late = |phase: VmPhase, ms: u64| {
         let late = move |vm: &&Vm| vm.status.phase == phase && state.time.since_ms(vm.status.since) >= ms;
-        state.vms.values().filter(late).collect::<Vec<_>>()
+        state.compute.vms.values().filter(late).collect::<Vec<_>>()
     };
     let name = |vm: &Vm| shown.of(&vm.spec.name, vm.id);
     let names = |vms: &[&Vm]| named(&vms.iter().map(|vm| name(vm)).collect::<Vec<_>>());
@@ -267,7 +268,7 @@ fn vm_warnings(state: &State, shown: Names, out: &mut Warnings) {
         }
         VmPhase::Pending | VmPhase::Running | VmPhase::Stopped | VmPhase::Crashed => false,
     };
-    for vm in state.vms.values().filter(fails).take(WARNINGS_EACH) {
+    for vm in state.compute.vms.values().filter(fails).take(WARNINGS_EACH) {
         let (name, status) = (name(vm), &vm.status);
         let why = shown.words(status.message.as_deref().unwrap_or_default());
         let message = format!("VM {name} failed {} times in a row, at last: {why}", status.failures);
@@ -293,7 +294,7 @@ fn drain_warnings(state: &State, seen: &Seen, out: &mut Warnings) {
 /// The city would go on agreeing without a node, but could not start all of its VMs elsewhere.
 fn spare_room_warning(state: &State, seen: &Seen, out: &mut Warnings) {
     let Some((node, vm)) = seen.without_spare_room else { return };
-    let Some(vm) = state.vms.get(&vm) else { return };
+    let Some(vm) = state.compute.vms.get(&vm) else { return };
     let (node, vm) = (name_of(state, node), seen.names.of(&vm.spec.name, vm.id));
     let message = format!("if {node} is lost, the other servers have no room for VM {vm}");
     out.add("no_spare_room", message, "Delete or shrink VMs, or add a server: scpctl token create");

@@ -248,11 +248,19 @@ pub async fn ask_locally<T: DeserializeOwned>(server: &Server, path: &str, body:
 }
 
 /// A clock that is so many milliseconds ahead.
-#[derive(Debug)]
+#[derive(Clone, Copy)]
 pub struct Shifted(pub i64);
 
 impl Clock for Shifted {
     fn now(&self) -> Timestamp {
         Timestamp(SystemClock.now().0.saturating_add_signed(self.0))
+    }
+}
+
+impl Shifted {
+    /// One that shows `time` now.
+    pub fn to(time: Timestamp) -> Self {
+        let signed = |time: Timestamp| i64::try_from(time.0).expect("a time of this age");
+        Self(signed(time) - signed(SystemClock.now()))
     }
 }

@@ -240,14 +240,14 @@ impl World {
 
     fn show_vms(&self) -> String {
         let mut out = String::new();
-        for vm in self.state.vms.values() {
+        for vm in self.state.compute.vms.values() {
             let place =
                 vm.placement.map(|p| format!(" on {} epoch {}", p.node, p.epoch.0)).unwrap_or_default();
             let may_bind = if self.state.may_bind(vm) { ", may be bound" } else { "" };
             let (name, phase, power) = (&vm.spec.name, vm.status.phase, vm.spec.power);
             let generations = format!("generation {}/{}", vm.status.observed_generation, vm.generation);
             let message = vm.status.message.as_deref().map(|m| format!(", {m:?}")).unwrap_or_default();
-            let size = self.state.sizes.get(&vm.id);
+            let size = self.state.compute.sizes.get(&vm.id);
             let size = size.map(|it| format!(", has {}/{}/{}", it.vcpus, it.memory_mib, it.disk_mib));
             let size = size.unwrap_or_default();
             out +=
@@ -271,7 +271,7 @@ impl World {
             out += &format!("node {} {liveness}{cordon}, free {vcpus}/{memory}/{disk}\n", node.profile.name);
         }
         out += &self.show_vms();
-        for (subject, labels) in &self.state.labels {
+        for (subject, labels) in &self.state.tenancy.labels {
             let labels: Vec<_> = labels.iter().map(|(key, value)| format!("{key}={value}")).collect();
             out += &format!("{subject} is labelled {}\n", labels.join(", "));
         }
@@ -281,13 +281,13 @@ impl World {
                 eviction.unit, eviction.node, eviction.epoch.0
             );
         }
-        for ((node, id), disk) in &self.state.disks {
+        for ((node, id), disk) in &self.state.storage.disks {
             let leaving = if disk.is_leaving { ", leaving" } else { "" };
             let fault = disk.seen.fault.as_ref().map(|why| format!(", {why}")).unwrap_or_default();
             let promised = self.state.promised_on(*node, *id);
             out += &format!("disk {id} of {node}: {promised} of {}{leaving}{fault}\n", disk.seen.size_mib);
         }
-        for (id, status) in &self.state.volumes {
+        for (id, status) in &self.state.storage.volumes {
             let copy = |(node, replica): (&NodeId, &Replica)| {
                 let disk = replica.disk.map_or_else(String::new, |disk| format!(" on disk {disk}"));
                 format!("{node} {}{disk}", if replica.is_in_sync { "in sync" } else { "stale" })
@@ -298,7 +298,7 @@ impl World {
                 .map_or_else(String::new, |head| format!(", head on {} epoch {}", head.node, head.epoch.0));
             out += &format!("volume {id} {:?} on [{copies}]{head}\n", status.contents);
         }
-        for (id, status) in &self.state.databases {
+        for (id, status) in &self.state.storage.databases {
             let member = |(node, member): (&NodeId, &Member)| {
                 format!("{node} {}{:?}", if member.is_confirmed { "confirmed, " } else { "" }, member.phase)
             };
@@ -306,7 +306,7 @@ impl World {
             let primary = status.primary.map_or_else(|| "nobody".into(), |primary| primary.to_string());
             out += &format!("database {id} takes writes on {primary}, members [{members}]\n");
         }
-        for image in self.state.images.values() {
+        for image in self.state.compute.images.values() {
             out += &format!("image {} {:?}\n", image.name, image.replicas);
         }
         for resource in self.state.resources.values() {

@@ -70,10 +70,10 @@ pub fn subject(world: &mut World, line: &Line<'_>) -> Subject {
 pub fn holdings(world: &World) -> String {
     let state = &world.state;
     let name = |node| state.nodes.get(node).map_or_else(String::new, |node| node.profile.name.to_string());
-    let now = state.holdings.iter().map(|((node, holding), held)| {
+    let now = state.residency.holdings.iter().map(|((node, holding), held)| {
         format!("{}: {holding} {} since {}\n", name(node), held.name, held.since.0)
     });
-    let past = state.past_holdings.iter().map(|it| {
+    let past = state.residency.past_holdings.iter().map(|it| {
         let (since, until) = (it.held.since.0, it.until.0);
         format!("{}: {} {} from {since} until {until}\n", it.node_name, it.holding, it.held.name)
     });

@@ -76,7 +76,7 @@ pub fn command(world: &mut World, line: &Line<'_>) -> Option<Command> {
         // `copy VOLUME NODE`, and `copy VOLUME NODE wanted=no`.
         "copy" => {
             let volume = id(world, Kind::Volume, line.subject(0));
-            let known = world.state.volumes.get(&volume).map_or(0, |status| status.revision);
+            let known = world.state.storage.volumes.get(&volume).map_or(0, |status| status.revision);
             let (node, wanted) = (world.node(line.subject(1)), line.setting("wanted") != Some("no"));
             Command::AssignReplica(AssignReplica {
                 volume,
@@ -104,7 +104,7 @@ pub fn command(world: &mut World, line: &Line<'_>) -> Option<Command> {
 /// A database, and the revision that the line says or it has.
 fn database(world: &mut World, line: &Line<'_>, at: usize) -> (ResourceId, u64) {
     let database = id(world, Kind::Database, line.subject(at));
-    let known = world.state.databases.get(&database).map_or(0, |status| status.revision);
+    let known = world.state.storage.databases.get(&database).map_or(0, |status| status.revision);
     (database, line.number("basis").unwrap_or(known))
 }
 
@@ -146,7 +146,7 @@ pub fn report(world: &mut World, line: &Line<'_>) -> Option<Report> {
         return None;
     }
     let volume = id(world, Kind::Volume, line.subject(2));
-    let status = world.state.volumes.get(&volume).cloned().unwrap_or_default();
+    let status = world.state.storage.volumes.get(&volume).cloned().unwrap_or_default();
     let epoch = line.number("epoch").map_or(status.epoch, Epoch);
     let mut nodes = |key: &str| list(line, key).into_iter().map(|name| world.node(name)).collect();
     Some(match what {

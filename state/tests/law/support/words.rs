@@ -37,7 +37,7 @@ pub fn actor(world: &mut World, text: &str) -> Actor {
         ("user", name) => Actor::User(UserId::from_u128(world.number("user", name))),
         ("program", name) => {
             let token = ApiTokenId::from_u128(world.number("api_token", name));
-            let owner = world.state.api_tokens.get(&token).map(|token| token.user);
+            let owner = world.state.tenancy.api_tokens.get(&token).map(|token| token.user);
             let user = owner.unwrap_or(UserId::from_u128(world.number("user", "root")));
             Actor::Program { user, token, address: None }
         }
@@ -390,7 +390,8 @@ fn scheduler(world: &mut World, line: &Line<'_>) -> Option<Command> {
         "bind" => {
             let vm = VmId::from_u128(world.number("vm", line.subject(0)));
             let basis = line.number("basis");
-            let basis = basis.unwrap_or_else(|| world.state.vms.get(&vm).map_or(0, |vm| vm.generation));
+            let basis =
+                basis.unwrap_or_else(|| world.state.compute.vms.get(&vm).map_or(0, |vm| vm.generation));
             Command::BindVm(BindVm { vm, node: world.node(line.subject(1)), basis })
         }
         "evacuate" => {
@@ -434,7 +435,8 @@ fn epoch(world: &World, line: &Line<'_>, vm: VmId) -> Epoch {
     if let Some(epoch) = line.number("epoch") {
         return Epoch(epoch);
     }
-    let placed = world.state.vms.get(&vm).and_then(|vm| vm.placement).map(|placement| placement.epoch);
+    let placed =
+        world.state.compute.vms.get(&vm).and_then(|vm| vm.placement).map(|placement| placement.epoch);
     let evicted = || world.state.evictions_of(vm).map(|eviction| eviction.epoch).max();
     placed.or_else(evicted).unwrap_or_default()
 }
@@ -467,7 +469,7 @@ fn report(world: &mut World, line: &Line<'_>) -> Vec<Report> {
             epoch,
             observed_generation: line
                 .number("generation")
-                .unwrap_or_else(|| world.state.vms.get(&vm).map_or(0, |vm| vm.generation)),
+                .unwrap_or_else(|| world.state.compute.vms.get(&vm).map_or(0, |vm| vm.generation)),
             phase: vm_phase(phase),
             message,
             failures: u32::try_from(line.number("failures").unwrap_or(0)).expect("a count"),

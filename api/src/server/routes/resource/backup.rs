@@ -196,7 +196,7 @@ pub(crate) async fn list_backups(
 /// Several projects may have backups in one folder. Those of a project that this city does not know, because it began anew,
 /// are the operators'.
 fn is_readable(call: &Call, project: Option<ProjectId>, saved: &SavedVolume) -> bool {
-    match call.state.projects.contains_key(&saved.project) {
+    match call.state.tenancy.projects.contains_key(&saved.project) {
         true => Some(saved.project) == project,
         false => call.allowed(Action::CityResourceManage, Scope::City),
     }

@@ -58,7 +58,9 @@ fn phase(phase: MemberPhase) -> &'static str {
 /// The engine, if any server has it.
 fn installed(state: &State, engine: Engine) -> Result<Engine, String> {
     let packages = match engine {
-        _ if state.engines.values().any(|engines| engines.contains_key(&engine)) => return Ok(engine),
+        _ if state.storage.engines.values().any(|engines| engines.contains_key(&engine)) => {
+            return Ok(engine);
+        }
         Engine::Postgres => "postgresql-15",
         Engine::Mysql => "mariadb-server-core mariadb-backup mariadb-client",
     };
@@ -87,7 +89,8 @@ fn restored<'a>(
 ) -> Result<(&'a Database, Restore), String> {
     let of = look.find(Kind::Database, text)?;
     let source = look.state.spec_of::<Database>(of).ok_or("it is gone")?;
-    let backup = look.state.databases.get(&of).map(|status| status.backup.clone()).unwrap_or_default();
+    let backup =
+        look.state.storage.databases.get(&of).map(|status| status.backup.clone()).unwrap_or_default();
     if source.engine != engine {
         return Err(format!("{text} is {}", source.engine.product()));
     }
@@ -153,7 +156,7 @@ impl Served for Database {
     type Change = v1::DatabaseChange;
 
     fn view(&self, state: &State, resource: &Resource) -> Self::View {
-        let status = state.databases.get(&resource.id).cloned().unwrap_or_default();
+        let status = state.storage.databases.get(&resource.id).cloned().unwrap_or_default();
         let members = status.members.iter().map(|(node, member)| v1::DatabaseMember {
             node: node_reference(state, *node),
             phase: phase(member.phase).into(),
@@ -345,7 +348,7 @@ pub(crate) async fn log(
     let database = call.find_resource(Kind::Database, &name, query.project.as_deref())?;
     // It may tell what is in the database.
     call.may(Action::ResourceManage, scope(database.project))?;
-    let primary = call.state.databases.get(&database.id).and_then(|status| status.primary);
+    let primary = call.state.storage.databases.get(&database.id).and_then(|status| status.primary);
     let node = match query.node.as_deref() {
         Some(text) => {
             call.state.find_node(text).map(|node| node.id).ok_or_else(|| Problem::not_found("node", text))?
@@ -377,7 +380,7 @@ pub(crate) async fn switchover(
     let database = call.find_resource(Kind::Database, &name, query.project.as_deref())?;
     call.may(Action::ResourceManage, scope(database.project))?;
     let id = database.id;
-    let basis = call.state.databases.get(&id).map_or(0, |status| status.revision);
+    let basis = call.state.storage.databases.get(&id).map_or(0, |status| status.revision);
     call.commit(Command::ReplacePrimary(ReplacePrimary { database: id, is_planned: true, basis })).await?;
     call.no_content()
 }

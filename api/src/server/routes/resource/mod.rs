@@ -340,6 +340,6 @@ pub(super) fn reference(state: &State, kind: Kind, id: ResourceId) -> v1::Refere
 }
 
 fn vm_reference(state: &State, id: VmId) -> v1::Reference {
-    let name = state.vms.get(&id).map_or_else(|| id.to_string(), |vm: &Vm| vm.spec.name.to_string());
+    let name = state.compute.vms.get(&id).map_or_else(|| id.to_string(), |vm: &Vm| vm.spec.name.to_string());
     v1::Reference { id: id.to_string(), name }
 }

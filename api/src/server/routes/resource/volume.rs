@@ -28,9 +28,10 @@ impl Served for Volume {
     type Change = v1::VolumeChange;
 
     fn view(&self, state: &State, resource: &Resource) -> Self::View {
-        let status = state.volumes.get(&resource.id);
+        let status = state.storage.volumes.get(&resource.id);
         let replicas = status.into_iter().flat_map(|status| &status.replicas).map(|(node, replica)| {
-            let disk = replica.disk.and_then(|disk| state.disks.get(&(*node, disk))).map(|disk| &disk.seen);
+            let disk =
+                replica.disk.and_then(|disk| state.storage.disks.get(&(*node, disk))).map(|disk| &disk.seen);
             v1::VolumeReplica {
                 node: node_reference(state, *node),
                 in_sync: replica.is_in_sync,
@@ -42,7 +43,11 @@ impl Served for Volume {
         });
         let image = self.image.map(|id| v1::Reference {
             id: id.to_string(),
-            name: state.images.get(&id).map_or_else(|| id.to_string(), |image| image.name.to_string()),
+            name: state
+                .compute
+                .images
+                .get(&id)
+                .map_or_else(|| id.to_string(), |image| image.name.to_string()),
         });
         v1::Volume {
             size_mib: self.size_mib,

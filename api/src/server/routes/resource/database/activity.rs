@@ -32,7 +32,7 @@ pub(crate) async fn show(
 ) -> Answer {
     let database = call.find_resource(Kind::Database, &name, query.project.as_deref())?.id;
     let members =
-        call.state.databases.get(&database).map(|status| status.members.clone()).unwrap_or_default();
+        call.state.storage.databases.get(&database).map(|status| status.members.clone()).unwrap_or_default();
     let asked = members.into_keys().map(|node| ask(&call, (database, node)));
     let all = join_all(asked).await;
     Ok(call.stamp(Json(all).into_response()))

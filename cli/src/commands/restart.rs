@@ -40,7 +40,8 @@ pub async fn run(args: &Args, app: &App, client: &Client) -> Result<()> {
     } else {
         app.out.talk(off(name, has_others, &all_vms(client, &server).await?));
     }
-    if is_needed_to_agree(&nodes, &server.id) {
+    // A drain hands its vote to another node.
+    if drain.is_none() && is_needed_to_agree(&nodes, &server.id) {
         app.out.talk(format!("Nothing in the city can be changed until {name} is back."));
     }
     terminal::confirm(&format!("Restart {name}?"), args.yes)?;

@@ -193,9 +193,15 @@ fn name_in_lvm(path: &Path) -> Option<String> {
     Some(format!("/dev/{}", parts.join("-")))
 }
 
-/// What LVM calls it, if it is a volume for use. Thin pools and the halves of mirrors have no such link.
+/// What LVM calls it, if it is a volume for use. Thin pools and the halves of mirrors are not.
 fn logical_volume(path: &Path) -> Option<String> {
     let device = std::fs::canonicalize(path).ok()?;
+    let uuid =
+        std::fs::read_to_string(Path::new("/sys/block").join(device.file_name()?).join("dm/uuid")).ok()?;
+    // `LVM-ID`, and `LVM-ID-tpool` or the like for what LVM keeps to itself. An empty pool has a link all the same.
+    if uuid.strip_prefix("LVM-")?.contains('-') {
+        return None;
+    }
     name_in_lvm(path).filter(|link| std::fs::canonicalize(link).is_ok_and(|to| to == device))
 }
 

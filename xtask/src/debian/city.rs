@@ -27,6 +27,8 @@ pub fn join(n1: &mut Server, n2: &mut Server) -> Result<()> {
     let join = said.lines().find_map(|line| line.get(line.find("scpctl join ")?..));
     let join = join.with_context(|| format!("no command is named: {said}"))?;
     n2.type_in(&format!("{join} --zone cellar --timeout {WITHIN_S}"))?;
+    // To encrypt an image takes all that an emulated processor has: questions would time out meanwhile.
+    n1.until("scpctl image show guest | grep 'n2: held'")?;
     n1.until("scpctl node list | grep 'n2 .* up .* ago'").map(drop)
 }
 
@@ -46,7 +48,7 @@ pub fn add_logical_volume(n1: &mut Server, n2: &mut Server) -> Result<()> {
 pub fn restart_node(n1: &mut Server, n2: &mut Server) -> Result<()> {
     n2.shows(&format!("scpctl node restart n1 --yes --timeout {WITHIN_S}"), "n1 is back")?;
     n1.console.log_in_after_boot()?;
-    n1.shows("journalctl --boot -1 --unit libvirt-guests", "no running guests")?;
+    n1.shows("journalctl --boot -1 --unit scpd | grep remove", "carried out op=remove vm")?;
     n2.until("scpctl node list | grep 'n1 .* up'")?;
     n1.until(&format!("findmnt {LOGICAL_VOLUME}"))?;
     has_started(n2, "old", 3)?;
@@ -69,7 +71,6 @@ pub fn create_vm(n1: &mut Server, n2: &mut Server) -> Result<()> {
 pub fn reboot(n1: &mut Server, n2: &mut Server) -> Result<()> {
     n2.console.restart()?;
     n2.shows("journalctl --boot -1 --unit scpd | grep Domain", "destroyed")?;
-    n2.shows("journalctl --boot -1 --unit libvirt-guests", "no running guests")?;
     has_started(n2, "old", 4)?;
     has_started(n2, "web", 2)?;
     n2.until("scpctl vm list | grep 'web.*running'")?;

@@ -159,6 +159,12 @@ impl<'a> Round<'a> {
         };
         if !self.world.images.contains(&id) {
             self.images_needed.insert(id);
+            if image.holders().next().is_none() {
+                return Err(format!(
+                    "its image {} is on no server any more: create the VM anew from another one",
+                    image.name
+                ));
+            }
             let why = self.memory.failure(OpSubject::Image(id));
             let why = why.map_or_else(String::new, |why| format!(": {why}"));
             return Err(format!("waits for image {}{why}", image.name));

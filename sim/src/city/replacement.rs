@@ -3,8 +3,10 @@
 //! The city has to go on without what was on it, and to have everything as often as before once the new one has joined.
 
 use scp_model::{
-    Command, Kind, ResourceKey,
+    Command, Kind, ResourceKey, VmId,
     command::{DeleteResource, DeleteVm, RemoveNode},
+    holding::Holding,
+    image::Image,
     volume::Volume,
 };
 
@@ -34,6 +36,7 @@ impl City {
             node.is_some_and(|node| !node.is_up())
         })?;
         self.give_up_only_copies(other, at)?;
+        self.give_up_vms_of_lost_images(other, at)?;
         self.ask(other, Command::RemoveNode(RemoveNode { node: lost, force: true }))?;
 
         let number = FIRST_NUMBER + at;
@@ -54,6 +57,33 @@ impl City {
         Some(self.hosts[at].process()?.core.proposer.published.state())
     }
 
+    fn give_up_vm(&mut self, other: usize, vm: VmId) -> Result<(), Violation> {
+        self.ledger.vms.remove(&vm);
+        // It may have been given up for another reason already.
+        if self.ledger.deleted.insert(vm) {
+            self.ask(other, Command::DeleteVm(DeleteVm { vm }))?;
+        }
+        Ok(())
+    }
+
+    /// An image that its policy allows on one server only is lost with it, and nothing starts from it any more. An image that
+    /// could have had a second copy is no excuse.
+    fn give_up_vms_of_lost_images(&mut self, other: usize, at: usize) -> Result<(), Violation> {
+        let lost = self.hosts[at].id;
+        let Some(state) = self.state_of(other) else { return Ok(()) };
+        let is_lost = |image: &Image| {
+            let mut others = state.nodes.values().filter(|node| node.id != lost);
+            image.holders().eq([lost])
+                && others.all(|node| state.forbids(Holding::Image(image.id), node, state.time).is_some())
+        };
+        let mut vms = state
+            .compute
+            .vms
+            .values()
+            .filter(|vm| state.compute.images.get(&vm.spec.image).is_some_and(is_lost));
+        vms.try_for_each(|vm| self.give_up_vm(other, vm.id))
+    }
+
     /// A server is not removed as long as something would be lost with it that nobody has given up.
     fn give_up_only_copies(&mut self, other: usize, at: usize) -> Result<(), Violation> {
         let lost = self.hosts[at].id;
@@ -67,11 +97,7 @@ impl City {
             let vm = state.spec_of::<Volume>(key.id).and_then(|volume| volume.vm);
             match vm {
                 Some(vm) => {
-                    self.ledger.vms.remove(&vm);
-                    // Another volume of it may have been the first.
-                    if self.ledger.deleted.insert(vm) {
-                        self.ask(other, Command::DeleteVm(DeleteVm { vm }))?;
-                    }
+                    self.give_up_vm(other, vm)?;
                     // Its disk goes with it, and where it runs on another server that takes a while.
                     self.until("a VM whose disk is lost is deleted", |city| {
                         city.state_of(other).is_some_and(|state| !state.is_only_copy(key.id, lost))

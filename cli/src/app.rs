@@ -36,6 +36,8 @@ pub const API_PORT: u16 = 8443;
 pub const MESH_PORT: u16 = 7600;
 /// A call is repeated at other nodes for this long: longer than any election, short enough for a person.
 const DEADLINE: Duration = Duration::from_secs(10);
+/// A large hard disk is formatted in this time.
+const SLOW_DEADLINE: Duration = Duration::from_secs(120);
 
 /// The way to a node.
 enum Door {
@@ -123,6 +125,12 @@ impl App {
             Some(city) => client.with_city(city),
             None => client,
         })
+    }
+
+    /// For what a node needs time for: a disk is formatted, a mail is sent, a folder of backups is opened.
+    pub async fn slow_client(&self) -> Result<Client> {
+        let deadline = SLOW_DEADLINE.min(Duration::from_secs(self.global.timeout));
+        Ok(self.client().await?.clone().with_slow_answers().with_deadline(deadline))
     }
 
     /// How long a call may take; whoever waits for less than that in all does not wait for it either.

@@ -331,3 +331,25 @@ fn the_last_words_of_an_scpd_that_dies_are_told() {
     assert!(told.err.contains("the port 8443 is taken"), "{told:#?}");
     assert!(told.err.contains("data/scpd.log"), "{told:#?}");
 }
+
+#[test]
+fn a_disk_that_is_slow_to_format_is_waited_for() {
+    let devices = async || {
+        Json(json!({ "items": [{ "path": "/dev/sdb", "name": "ata-1", "model": "", "size_mib": 4096 }] }))
+    };
+    let format = async || {
+        // Longer than an ordinary call may take.
+        tokio::time::sleep(std::time::Duration::from_millis(10_500)).await;
+        Json(
+            json!({ "node": { "id": "a1", "name": "n1" }, "name": "ata-1", "phase": "in_use", "size_mib": 4096,
+                     "offered_mib": 4096, "allocated_mib": 0, "copies": 0, "waits_for": [] }),
+        )
+    };
+    let place = Place::new();
+    serve(
+        &place.socket(),
+        Router::new().route("/v1/nodes/n1/devices", get(devices)).route("/v1/nodes/n1/disks", post(format)),
+    );
+    let said = place.over_socket("storage add n1 /dev/sdb --yes").ok();
+    assert!(said.err.contains("ata-1 holds volumes of n1"), "{said:?}");
+}

@@ -82,7 +82,7 @@ async fn add(app: &App, client: &Client, (node, word): (&str, &str), yes: bool) 
         );
         terminal::confirm(&question, yes)?;
     }
-    let disk = client.add_disk(node, &v1::DiskAdd { device: device.name.clone() }).await?;
+    let disk = app.slow_client().await?.add_disk(node, &v1::DiskAdd { device: device.name.clone() }).await?;
     app.out.talk(format!(
         "{} holds volumes of {}: {} for them. New ones go there first.",
         disk.name,

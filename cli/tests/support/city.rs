@@ -1,5 +1,5 @@
 //! A city in this process: the real state and the real API over HTTPS and a unix socket, one node, and a
-//! mind and hands that carry out at once what is asked. VMs whose name begins with `stuck` are placed
+//! scheduler and an agent that carry out at once what is asked. VMs whose name begins with `stuck` are placed
 //! nowhere; with `broken`, they crash.
 
 use std::{

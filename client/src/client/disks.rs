@@ -1,14 +1,12 @@
 //! Disks of servers that hold volumes.
 
-use std::time::Duration;
-
 use reqwest::Method;
 
-use super::{Client, Result, send::Call};
+use super::{
+    Client, Result,
+    send::{Call, SLOW_ATTEMPT_TIMEOUT},
+};
 use crate::v1::{Device, Disk, DiskAdd, List};
-
-/// Longer than one node waits for another to format a disk.
-const FORMAT_TIMEOUT: Duration = Duration::from_secs(40);
 
 impl Client {
     /// All disks that hold volumes.
@@ -21,11 +19,11 @@ impl Client {
         self.get(&["v1", "nodes", node, "devices"]).await
     }
 
-    /// Formats an unused disk, and has volumes on it.
+    /// Formats an unused disk, and has volumes on it: give it a deadline that allows for that.
     pub async fn add_disk(&self, node: &str, request: &DiskAdd) -> Result<Disk> {
         let path = ["v1", "nodes", node, "disks"];
         let mut call = Call::new(Method::POST, &path).body(request);
-        call.attempt_timeout = FORMAT_TIMEOUT;
+        call.attempt_timeout = SLOW_ATTEMPT_TIMEOUT;
         self.json(call).await
     }
 

@@ -57,6 +57,7 @@ pub struct Client {
     token: Option<Arc<str>>,
     consistency: Consistency,
     deadline: Duration,
+    attempt_timeout_min: Duration,
     request: Option<RequestId>,
     city: Option<Arc<str>>,
 }
@@ -177,6 +178,7 @@ impl Client {
             token: None,
             consistency,
             deadline: DEADLINE_DEFAULT,
+            attempt_timeout_min: Duration::ZERO,
             request: None,
             city: None,
         })
@@ -205,6 +207,12 @@ impl Client {
     pub fn with_city(mut self, city: &str) -> Self {
         self.city = Some(city.into());
         self.batcher = Arc::default();
+        self
+    }
+
+    /// For what a node works on for long: a node that is silent is not passed over before it would give up itself.
+    pub fn with_slow_answers(mut self) -> Self {
+        self.attempt_timeout_min = send::SLOW_ATTEMPT_TIMEOUT;
         self
     }
 

@@ -23,6 +23,8 @@ use crate::v1::{self, Consistency, Problem};
 const CONNECT_TIMEOUT: Duration = Duration::from_secs(3);
 /// A node that took the request and is silent for this long (stalled, cut off) is passed over.
 const ATTEMPT_TIMEOUT: Duration = Duration::from_secs(10);
+/// Longer than a node gives any request.
+pub(super) const SLOW_ATTEMPT_TIMEOUT: Duration = Duration::from_secs(40);
 const BACKOFF_MIN: Duration = Duration::from_millis(50);
 const BACKOFF_MAX: Duration = Duration::from_secs(2);
 /// No answer is larger: a page of 1000 VMs with all their keys.
@@ -145,7 +147,7 @@ impl Client {
         let mut failures = Failures::default();
         for round in 0usize.. {
             let address = self.address(round);
-            let limit = deadline.min(Instant::now() + call.attempt_timeout);
+            let limit = deadline.min(Instant::now() + call.attempt_timeout.max(self.attempt_timeout_min));
             let mut url = self.url(&address, call.path)?;
             if !call.query.is_empty() {
                 url.query_pairs_mut().extend_pairs(&call.query);

@@ -19,7 +19,8 @@ use tokio::{
 };
 
 /// Mail servers that check for junk let one wait for some seconds.
-const SEND_TIMEOUT: Duration = Duration::from_secs(30);
+/// Shorter than the API gives a request, so that `scpctl alert test` can tell of it.
+const SEND_TIMEOUT: Duration = Duration::from_secs(25);
 /// A hook has nothing to think about.
 const HOOK_TIMEOUT: Duration = Duration::from_secs(10);
 /// More is not read of why `sendmail` failed.

@@ -189,7 +189,7 @@ pub(super) async fn schedule(order: &Schedule, app: &App) -> Result<()> {
         folder: order.to.clone(),
         passphrase,
     };
-    let made = client.create_resource::<BackupSchedule>(&create).await?;
+    let made = app.slow_client().await?.create_resource::<BackupSchedule>(&create).await?;
     app.out.talk(format!("The first backups are made now. See them: scpctl backup list {}", made.name));
     if has_passphrase {
         let keep = "Keep the passphrase outside the server room: it opens the backups when the city is lost.";

@@ -99,7 +99,7 @@ pub async fn run(command: &Command, app: &App) -> Result<()> {
         }
         Command::Test { name } => {
             let name = name_of(name);
-            match app.client().await?.test_alert(&name).await?.failure {
+            match app.slow_client().await?.test_alert(&name).await?.failure {
                 None => app.out.talk(format!("{name} took it.")),
                 Some(why) => {
                     return Err(CliError::failed(format!("{name} did not take the warning"))

@@ -68,3 +68,27 @@ async fn the_last_of_three_servers_goes_on_alone_with_everything_and_takes_new_o
     }
     voting(last, 3).await;
 }
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_recovery_goes_on_when_its_command_is_interrupted() {
+    let site = Site::new();
+    let city = site.city(3).await;
+    city[1].stop().await;
+    city[2].stop().await;
+    let has_stopped = async {
+        while city[0].daemon.member().is_some() {
+            tokio::time::sleep(std::time::Duration::from_millis(1)).await;
+        }
+    };
+    // The request is dropped at the worst moment: the old member is gone, and the new one is not there yet.
+    tokio::select! {
+        said = ask_locally::<serde_json::Value>(&city[0], "/local/recover", "{}") => panic!("it was not interrupted: {said:?}"),
+        () = has_stopped => {}
+    }
+    eventually("the server is in its city again", async || city[0].daemon.member().is_some()).await;
+    voting(&city[0], 1).await;
+    propose(&*cluster(&city[0]), RequestId(Uuid::new_v4()), department(1))
+        .await
+        .result
+        .expect("it is written");
+}

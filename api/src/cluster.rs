@@ -15,10 +15,11 @@ use axum::{
 use bytes::Bytes;
 use futures::{Stream, future::join_all};
 use scp_model::{
-    Answer, Digest, DiskId, ImageId, JoinTokenId, Level, Name, NodeId, Proposal, ResourceId, Timestamp, VmId,
+    Answer, Digest, DiskId, ImageId, JoinTokenId, Level, Name, NodeId, Proposal, ResourceId, ResourceKey,
+    Timestamp, VmId,
     alert::Alert,
     disk::{Device, DiskSeen},
-    explain::{Explanation, Staying},
+    explain::{CopiesExplanation, Explanation, Staying},
     image::{Firmware, Image, ImageContent},
     op::Failing,
     residency::DataClass,
@@ -299,6 +300,10 @@ pub trait Cluster: Send + Sync + 'static {
     }
     /// Why a VM is where it is, or waits, as of that state.
     async fn explain(&self, state: &State, vm: VmId) -> Result<Explanation, ClusterError>;
+    /// The same for a volume or a database.
+    fn explain_copies(&self, _state: &State, _key: ResourceKey) -> Result<CopiesExplanation, ClusterError> {
+        Err(ClusterError::NotFound { why: "this server has no scheduler".into() })
+    }
     /// Takes an image's bytes in on this node: checked, chunked, on disk.
     async fn take_image(&self, image: ImageId, body: ByteStream) -> Result<ImageContent, ClusterError>;
     /// The same with a disk's bytes, whatever they look like.

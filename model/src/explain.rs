@@ -1,4 +1,4 @@
-//! Why a VM is where it is, or nowhere: one line a node.
+//! Why a VM, a volume or a database is where it is, or nowhere: one line a node.
 
 use serde::{Deserialize, Serialize};
 
@@ -11,6 +11,14 @@ pub struct Explanation {
     pub summary: String,
     pub nodes: Vec<NodeVerdict>,
     /// The cheapest thing that an operator can do about it, as a sentence with the command in it.
+    pub remedy: Option<String>,
+}
+
+/// The same for the copies of a volume, or the members of a database.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub struct CopiesExplanation {
+    pub summary: String,
+    pub nodes: Vec<NodeVerdict>,
     pub remedy: Option<String>,
 }
 

@@ -18,17 +18,17 @@ use scp_api::{
         Snapshot, TreatyTerms, VmStats,
     },
 };
-use scp_drivers::{DriverError, console::ConsoleError, images::TakeError};
-use scp_mesh::{Identity, Lane, MeshError, NodeKey, RefusalKind};
+use scp_mesh::{Identity, Lane, NodeKey};
 use scp_model::{
-    Answer, Command, Digest, DiskId, ImageId, JoinTokenId, NodeId, Proposal, ResourceId, Timestamp, VmId,
+    Answer, Command, Digest, DiskId, ImageId, JoinTokenId, NodeId, Proposal, ResourceId, ResourceKey,
+    Timestamp, VmId,
     alert::Alert,
     command::RemoveNode,
     disk::Device,
-    explain::{Explanation, Staying},
+    explain::{CopiesExplanation, Explanation, Staying},
     image::{CHUNK_BYTES, Firmware, Image, ImageContent},
 };
-use scp_raft::{OldCopy, ReadError};
+use scp_raft::OldCopy;
 use scp_state::State;
 use tokio::{sync::watch, time::Instant};
 
@@ -37,6 +37,7 @@ use crate::{
     audit::{self, Archive},
     chunks::Engines,
     cities::Cities,
+    cluster_errors::{console_error, internal, no_quorum, not_taken, unreachable},
     contacts::Contacts,
     disks,
     issuer::Issuer,
@@ -268,6 +269,13 @@ impl Cluster for ClusterAccess {
         explained.ok_or_else(|| ClusterError::NotFound { why: format!("VM {vm} does not exist") })
     }
 
+    fn explain_copies(&self, state: &State, key: ResourceKey) -> Result<CopiesExplanation, ClusterError> {
+        let explained = scp_scheduler::explain_copies(&state.at(self.now()), key);
+        explained.ok_or_else(|| ClusterError::NotFound {
+            why: format!("{} {} does not exist", key.kind.word(), key.id),
+        })
+    }
+
     async fn take_image(&self, image: ImageId, body: ByteStream) -> Result<ImageContent, ClusterError> {
         self.engines.images.take(image, body).await.map_err(not_taken)
     }
@@ -458,48 +466,5 @@ impl Cluster for ClusterAccess {
     fn join_token_text(&self, id: JoinTokenId, secret: &[u8; 16]) -> String {
         let authority = Digest(self.join_hint.ca_fingerprint);
         scp_mesh::JoinToken { id, secret: scp_mesh::token::JoinSecret(*secret), authority }.to_string()
-    }
-}
-
-fn not_taken(error: TakeError) -> ClusterError {
-    match error {
-        TakeError::BadContent { code, why } => ClusterError::BadContent { code, why },
-        broken @ TakeError::Broken(_) => {
-            ClusterError::BadContent { code: "broken_off", why: format!("{broken}; repeat the upload") }
-        }
-        TakeError::Failed(full @ DriverError::DiskFull { .. }) => {
-            ClusterError::DiskFull { why: full.to_string() }
-        }
-        TakeError::Failed(error) => ClusterError::Internal { why: error.to_string() },
-    }
-}
-
-pub(crate) fn internal(error: impl std::fmt::Display) -> ClusterError {
-    ClusterError::Internal { why: error.to_string() }
-}
-
-fn no_quorum(error: ReadError) -> ClusterError {
-    ClusterError::NoQuorum { why: error.to_string() }
-}
-
-fn console_error(error: ConsoleError) -> ClusterError {
-    match error {
-        ConsoleError::NotHere { .. } | ConsoleError::NotRunning { .. } => {
-            ClusterError::NotFound { why: error.to_string() }
-        }
-        ConsoleError::TooManyViewers { .. } => ClusterError::Overloaded,
-        ConsoleError::Failed { .. } => internal(error),
-    }
-}
-
-pub(crate) fn unreachable(node: NodeId, error: MeshError) -> ClusterError {
-    match error {
-        MeshError::Refused { refusal, .. } => match refusal.kind {
-            RefusalKind::Busy => ClusterError::Overloaded,
-            RefusalKind::NotFound | RefusalKind::NotHere => ClusterError::NotFound { why: refusal.why },
-            RefusalKind::Invalid | RefusalKind::Forbidden | RefusalKind::Failed => internal(refusal.why),
-        },
-        MeshError::Busy { .. } => ClusterError::Overloaded,
-        other => ClusterError::NodeUnreachable { node, why: other.to_string() },
     }
 }

@@ -12,7 +12,8 @@ use scp_model::{
 use scp_volume::Volumes;
 
 use crate::{
-    cluster_access::{ClusterAccess, internal, unreachable},
+    cluster_access::ClusterAccess,
+    cluster_errors::{internal, unreachable},
     proposer::Proposer,
     wire::{self, Ask},
 };

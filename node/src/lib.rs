@@ -27,6 +27,7 @@ pub mod chunks;
 pub mod cities;
 pub mod city_clock;
 pub mod cluster_access;
+mod cluster_errors;
 pub mod config;
 pub mod contacts;
 pub mod core;

@@ -45,6 +45,10 @@ pub(crate) struct Slot<'a> {
 }
 
 impl Slot<'_> {
+    pub(crate) fn room(&self) -> Room {
+        Room { offered: self.offered, free: self.free }
+    }
+
     /// Whether the node takes any VM at all.
     pub(crate) fn takes_vms(&self) -> bool {
         feasibility::refusal(self.node).is_none()
@@ -184,8 +188,7 @@ impl<'a> Board<'a> {
 
     /// The first check that the node does not pass.
     pub(crate) fn obstacle(&self, vm: &'a Vm, slot: &Slot<'_>) -> Option<Obstacle> {
-        let room = Room { offered: slot.offered, free: slot.free };
-        feasibility::obstacle(self.state, (vm, self.needs(vm)), (slot.node, room), || {
+        feasibility::obstacle(self.state, (vm, self.needs(vm)), (slot.node, slot.room()), || {
             self.rival(vm, slot.node.id)
         })
     }

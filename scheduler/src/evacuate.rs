@@ -2,8 +2,8 @@
 //! waited for.
 //!
 //! # From a node that is down
-//! At once, all of them, unless the brake holds ([`health`](crate::health)) or the server itself is still there:
-//! then only `scpd` is missing, the VMs run on, and they stay for up to [`GRACE_MS`]. Only VMs that are to run:
+//! At once, all of them, unless the brake holds ([`health`](crate::health)) or only `scpd` is missing
+//! ([`departure`](crate::departure)). Only VMs that are to run:
 //! a stopped one loses its local disk by moving and gains nothing; when it is started, it is moved.
 //! And only VMs for which there is room now: one that fits nowhere keeps its placement, and comes back
 //! with its node, disk and all.
@@ -17,10 +17,8 @@
 use std::{cell::LazyCell, collections::BTreeSet};
 
 use scp_model::{
-    Command, NodeId, Unit, VmId,
+    Command, NodeId, Unit,
     command::{BindVm, EvacuateVm},
-    holding::Holding,
-    node::{GRACE_MS, Liveness, Node},
     sandbox::Power,
     vm::{Vm, VmPhase},
 };
@@ -49,15 +47,12 @@ pub(crate) fn evacuate<'a>(round: &Round<'a>, board: &mut Board<'a>, room: usize
         if commands.len() + 2 > room {
             break;
         }
-        let mut leaving: Vec<&Vm> = match (node.is_up(), node.draining) {
-            (false, _) if braked.contains(&node.id) || round.is_back(node.id) => continue,
-            (false, _) if keeps_its_vms(node, view) => continue,
-            (false, _) => state.vms_on(node.id).filter(|vm| vm.spec.power == Power::Running).collect(),
+        let mut leaving: Vec<&Vm> = match node.is_up() {
+            false if braked.contains(&node.id) || !round.is_lost(node) => continue,
+            false => state.vms_on(node.id).filter(|vm| vm.spec.power == Power::Running).collect(),
             // It would have to confirm the removal. If it is lost, that it drains says nothing about the brake.
-            (true, true) if round.is_suspected(node.id) => continue,
-            (true, true) => movable(state, &waiting, state.vms_on(node.id)),
-            (true, false) if round.is_suspected(node.id) => continue,
-            (true, false) => movable(state, &waiting, misplaced(round, node.id)),
+            true if round.is_suspected(node.id) => continue,
+            true => movable(state, &waiting, vms_among(state, round.leaving(node))),
         };
         large_first(&mut leaving);
         let mut moves = match node.is_up() {
@@ -94,15 +89,6 @@ fn send_away<'a>(round: &Round<'a>, vm: &'a Vm, board: &mut Board<'a>) -> Vec<Co
     std::iter::once(evacuation).chain(gone.then_some(binding)).collect()
 }
 
-/// Whether a node that is down still runs its VMs, and has not been down for too long.
-pub(crate) fn keeps_its_vms(node: &Node, view: &View) -> bool {
-    let is_recent = match node.liveness {
-        Liveness::Up => false,
-        Liveness::Down { since, .. } => view.now.since_ms(since) < GRACE_MS,
-    };
-    is_recent && view.servers_there.contains(&node.id) && !scp_mutant::on("grace-missing")
-}
-
 fn braked_nodes(state: &State, view: &View) -> BTreeSet<NodeId> {
     let braked = health::vanishings(state, view).into_iter().filter(|vanishing| vanishing.braked);
     braked.flat_map(|vanishing| vanishing.nodes).collect()
@@ -124,16 +110,11 @@ fn movable<'a>(
     able.filter(|vm| group_of(vm).is_none_or(|group| groups.insert(group))).collect()
 }
 
-/// VMs whose data may not be on the node any more.
-fn misplaced<'a>(round: &Round<'a>, node: NodeId) -> impl Iterator<Item = &'a Vm> {
-    let least = (node, Holding::Unit(Unit::Vm(VmId::from_u128(0))));
-    let here = round.misplaced.range(least..).take_while(move |(at, _)| *at == node);
-    let vms = here.filter_map(|(_, holding)| match holding {
-        Holding::Unit(Unit::Vm(vm)) => round.state.compute.vms.get(vm),
-        _ => None,
-    });
-    // One that is on its way out is placed nowhere, or elsewhere.
-    vms.filter(move |vm| vm.node() == Some(node))
+fn vms_among(state: &State, units: impl Iterator<Item = Unit>) -> impl Iterator<Item = &Vm> {
+    units.filter_map(|unit| match unit {
+        Unit::Vm(vm) => state.compute.vms.get(&vm),
+        Unit::Replica(_) | Unit::Head(_) | Unit::Member(_) => None,
+    })
 }
 
 /// In the order in which they go: small ones still fit after large ones, not the other way round.

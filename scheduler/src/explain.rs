@@ -1,32 +1,30 @@
-//! Why a VM is where it is, or nowhere: a sentence, each node's first failing check with its numbers,
-//! and the cheapest remedy.
+//! Why a VM, a volume or a database is where it is, or nowhere: a sentence, each node's first failing check with its
+//! numbers, and the cheapest remedy.
 //!
 //! The checks are the placer's own ([`Board::obstacle`]), against what is free now. For a VM that is
 //! placed its own share is given back first, so its node is feasible unless something changed.
 
 use scp_model::{
-    Timestamp, VmId,
-    explain::{Explanation, NodeVerdict},
+    ResourceKey, Timestamp, VmId,
+    explain::{CopiesExplanation, Explanation, NodeVerdict, Obstacle},
+    holding::Holding,
     vm::{Vm, VmPhase},
 };
-use scp_state::State;
+use scp_state::{State, feasibility};
 
-use crate::{board::Board, remedy::remedy};
+use crate::{
+    board::{Board, Slot},
+    placeable::Placeable,
+    remedy::{remedy, start_server},
+    replicated::{Data, Replicated},
+};
 
 /// Why a VM is where it is, or nowhere. None when there is no such VM.
 pub fn explain(state: &State, vm: VmId, now: Timestamp) -> Option<Explanation> {
     let vm = state.compute.vms.get(&vm)?;
     let mut board = Board::new(state);
     board.lift(vm);
-    let nodes: Vec<NodeVerdict> = board
-        .slots
-        .iter()
-        .map(|slot| NodeVerdict {
-            node: slot.node.id,
-            name: slot.node.profile.name.clone(),
-            obstacle: board.obstacle(vm, slot),
-        })
-        .collect();
+    let nodes = verdicts(&board, |slot| board.obstacle(vm, slot));
     let feasible = nodes.iter().filter(|verdict| verdict.obstacle.is_none()).count();
     let helpless = feasible == 0 && is_waiting(state, vm);
     Some(Explanation {
@@ -35,6 +33,72 @@ pub fn explain(state: &State, vm: VmId, now: Timestamp) -> Option<Explanation> {
         remedy: helpless.then(|| remedy(state, &board, vm)),
         nodes,
     })
+}
+
+/// Where the copies of a volume or the members of a database are, and why there are no more. None for anything else.
+pub fn explain_copies(state: &State, key: ResourceKey) -> Option<CopiesExplanation> {
+    let (copies, board) = (Replicated::find(state, key)?, Board::new(state));
+    let nodes = verdicts(&board, |slot| match copies.has_copy_on(slot.node.id) {
+        // It has its room there, and stays on a node that is only cordoned.
+        true => feasibility::ban(state, Holding::Unit(copies.unit()), slot.node).or_else(|| {
+            feasibility::refusal(slot.node).filter(|it| matches!(it, Obstacle::Down | Obstacle::Draining))
+        }),
+        false => copies.obstacle(&board, slot),
+    });
+    let (summary, remedy) = judge_copies(&board, copies, &nodes);
+    Some(CopiesExplanation { summary, nodes, remedy })
+}
+
+/// The summary and the remedy.
+fn judge_copies<'a>(
+    board: &Board<'a>,
+    copies: Replicated<'a>,
+    nodes: &[NodeVerdict],
+) -> (String, Option<String>) {
+    let (state, name, wanted) = (board.state(), &copies.resource.name, copies.wanted());
+    let (is_lost, word) = match copies.data {
+        Data::Volume(_, status) => (status.is_lost(), "copies"),
+        Data::Database(_, status) => (status.is_lost(), "members"),
+    };
+    if is_lost {
+        return (format!("{name} was lost with the servers that had it."), None);
+    }
+    if let Some(vm) = copies.first_beside(state).filter(|vm| vm.placement.is_none()) {
+        let vm = &vm.spec.name;
+        return (
+            format!("{name} is made when VM {vm} has a node."),
+            Some(format!("See `scpctl explain {vm}`.")),
+        );
+    }
+    let (holders, others): (Vec<_>, Vec<_>) = nodes.iter().partition(|it| copies.has_copy_on(it.node));
+    let places = holders.iter().map(|it| match &it.obstacle {
+        None => it.name.to_string(),
+        Some(obstacle) => format!("{} (which {obstacle})", it.name),
+    });
+    let places = if holders.is_empty() { "no node".into() } else { places.collect::<Vec<_>>().join(", ") };
+    let placed = format!("{name} is on {places}: {} of {wanted} {word}.", holders.len());
+    let feasible = |nodes: &[&NodeVerdict]| nodes.iter().filter(|it| it.obstacle.is_none()).count();
+    if feasible(&holders) >= wanted {
+        return (placed, None);
+    }
+    let down = holders.iter().find(|it| it.obstacle == Some(Obstacle::Down));
+    let restart = down.map(|it| start_server(&it.name));
+    match feasible(&others) {
+        0 => (
+            format!("{placed} No further node is feasible."),
+            restart.or_else(|| Some(remedy(state, board, copies))),
+        ),
+        count => (format!("{placed} Further nodes that are feasible: {count}."), restart),
+    }
+}
+
+fn verdicts<'a>(board: &Board<'a>, obstacle: impl Fn(&Slot<'a>) -> Option<Obstacle>) -> Vec<NodeVerdict> {
+    let verdict = |slot: &Slot<'a>| NodeVerdict {
+        node: slot.node.id,
+        name: slot.node.profile.name.clone(),
+        obstacle: obstacle(slot),
+    };
+    board.slots.iter().map(verdict).collect()
 }
 
 /// Whether a node is what it lacks: it has none, or its node is down and it is to run.

@@ -9,9 +9,12 @@
 //!                                ├─ volumes   AssignReplica: copies of volumes
 //!                                ├─ images    AssignImage: copies where they are needed
 //!                                └─ residency SetDataRules: next rules, when no data is elsewhere any more
-//!  choose_voters   who agrees            explain   why a VM is where it is
+//!  choose_voters   who agrees            explain   why a VM, a volume or a database is where it is
 //!  survives        what may be lost        staying   what a node that is drained cannot get rid of
 //! ```
+//!
+//! What holds for every kind of unit is written once: when it leaves a node ([`departure`]), what it asks of one
+//! ([`placeable`]), and how copies are added and replaced ([`replicated`]).
 //!
 //! # Flow
 //! The leader calls [`plan`] whenever the state changed, something was suspected or heard, and at least
@@ -31,14 +34,17 @@
 
 mod board;
 mod databases;
+mod departure;
 mod evacuate;
 mod explain;
 pub mod health;
 mod images;
 mod order;
 mod place;
+mod placeable;
 pub mod rank;
 mod remedy;
+mod replicated;
 mod residency;
 mod staying;
 mod survives;
@@ -46,23 +52,18 @@ mod view;
 mod volumes;
 mod voters;
 
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 
-use scp_model::{
-    Command, NodeId, Unit,
-    holding::Holding,
-    node::{Liveness, Node},
-    vm::Vm,
-};
+use scp_model::{Command, NodeId, holding::Holding, vm::Vm};
 use scp_state::State;
 
 use crate::board::Board;
 pub use crate::{
-    explain::explain,
+    departure::REBUILD_MS,
+    explain::{explain, explain_copies},
     staying::staying,
     survives::{Survival, survives, without_spare_room},
     view::{Suspicion, View, VoterView},
-    volumes::REBUILD_MS,
     voters::choose_voters,
 };
 
@@ -86,8 +87,10 @@ pub fn plan(state: &State, view: &View) -> Vec<Command> {
         Command::MarkNodeUp(up) => Some(up.node),
         _ => None,
     });
-    let misplaced = state.misplaced(view.now).into_iter().map(|it| (it.node, it.holding));
-    let misplaced = misplaced.collect();
+    let mut misplaced: BTreeMap<NodeId, BTreeSet<Holding>> = BTreeMap::new();
+    for found in state.misplaced(view.now) {
+        misplaced.entry(found.node).or_default().insert(found.holding);
+    }
     let round = Round { state, view, suspected, rising: rising.collect(), misplaced };
     let mut board = Board::new(state);
     commands.extend(place::place(&round, &mut board, COMMANDS_MAX / 4 * 3 - commands.len()));
@@ -112,7 +115,7 @@ pub(crate) struct Round<'a> {
     /// Declared up in this round: once it is, VMs wait for what it still has to remove.
     rising: BTreeSet<NodeId>,
     /// What is where its data may not be any more. Mostly nothing.
-    misplaced: BTreeSet<(NodeId, Holding)>,
+    misplaced: BTreeMap<NodeId, BTreeSet<Holding>>,
 }
 
 impl Round<'_> {
@@ -121,27 +124,9 @@ impl Round<'_> {
         self.suspected.contains(&node)
     }
 
-    /// Whether a unit has to leave a node because its data may not be there.
-    fn is_misplaced(&self, unit: Unit, node: NodeId) -> bool {
-        !self.misplaced.is_empty() && self.misplaced.contains(&(node, Holding::Unit(unit)))
-    }
-
-    /// Whether copies of volumes and members of databases are to leave a node.
-    fn is_vacated(&self, node: &Node) -> bool {
-        match node.liveness {
-            Liveness::Up => node.draining,
-            Liveness::Down { since, .. } => self.view.now.since_ms(since) >= REBUILD_MS,
-        }
-    }
-
     /// Whether a VM may be bound once this round's declarations are applied.
     fn may_bind(&self, vm: &Vm) -> bool {
         let rises = |node: NodeId| self.rising.contains(&node);
         self.state.may_bind(vm) && !self.state.evictions_of(vm.id).any(|eviction| rises(eviction.node))
-    }
-
-    /// Heard again, though not declared up before this round: nothing is taken from there any more.
-    fn is_back(&self, node: NodeId) -> bool {
-        node == self.view.me || self.view.heard.contains(&node) && !self.is_suspected(node)
     }
 }

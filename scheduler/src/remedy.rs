@@ -1,37 +1,42 @@
-//! The cheapest thing that makes a VM placeable, computed from the board's numbers.
+//! The cheapest thing that makes a unit placeable, computed from the board's numbers.
 //!
 //! In order of cost: let a node take VMs again; delete VMs where least is missing; bring a node back;
 //! add a disk; add a node. Stopping a VM frees nothing: what is promised to it stays promised, so that starting it
-//! again always works. Each is proposed only if it would really suffice.
+//! again always works. Each is proposed only if it would really suffice. Only VMs of the same project are named:
+//! whoever asks may not know of others.
 
 use std::cmp::Reverse;
 
-use scp_model::{Resources, explain::Obstacle, node::Node, vm::Vm};
+use scp_model::{Name, ProjectId, Resources, explain::Obstacle, node::Node, vm::Vm};
 use scp_state::State;
 
-use crate::board::{Board, Slot};
+use crate::{
+    board::{Board, Slot},
+    placeable::Placeable,
+};
 
 /// The most VMs that one remedy asks to delete: beyond that, adding a node is the cheaper advice.
 const DELETIONS_MAX: usize = 3;
 
-pub(crate) fn remedy<'a>(state: &State, board: &Board<'a>, vm: &'a Vm) -> String {
-    reopen(board, vm)
-        .or_else(|| free_up(state, board, vm))
-        .or_else(|| bring_back(board, vm))
-        .or_else(|| add_disk(board, vm))
-        .unwrap_or_else(|| add_node(board, vm))
+pub(crate) fn remedy<'a>(state: &State, board: &Board<'a>, unit: impl Placeable<'a>) -> String {
+    reopen(board, unit)
+        .or_else(|| free_up(state, board, unit))
+        .or_else(|| bring_back(board, unit))
+        .or_else(|| add_disk(board, unit))
+        .or_else(|| install_engine(board, unit))
+        .unwrap_or_else(|| add_node(board, unit))
 }
 
 /// What a node lacks once the given standing is mended.
 fn obstacle_if<'a>(
     board: &Board<'a>,
-    vm: &'a Vm,
+    unit: impl Placeable<'a>,
     slot: &Slot<'_>,
     mend: impl Fn(&mut Node),
 ) -> Option<Obstacle> {
     let mut node = slot.node.clone();
     mend(&mut node);
-    board.obstacle(vm, &Slot { node: &node, ..*slot })
+    unit.obstacle(board, &Slot { node: &node, ..*slot })
 }
 
 fn open(node: &mut Node) {
@@ -39,22 +44,22 @@ fn open(node: &mut Node) {
     node.draining = false;
 }
 
-fn reopen<'a>(board: &Board<'a>, vm: &'a Vm) -> Option<String> {
-    let closed = board.slots.iter().filter(|slot| slot.node.is_up());
-    let helps = closed.filter(|slot| obstacle_if(board, vm, slot, open).is_none());
-    let best = helps.min_by_key(|slot| (slot.node.draining, board.rank(vm, slot)))?;
+fn reopen<'a>(board: &Board<'a>, unit: impl Placeable<'a>) -> Option<String> {
+    let closed = unit.candidates(board).filter(|slot| slot.node.is_up());
+    let helps = closed.filter(|slot| obstacle_if(board, unit, slot, open).is_none());
+    let best = helps.min_by_key(|slot| (slot.node.draining, unit.rank(board, slot)))?;
     let name = &best.node.profile.name;
     let doing = if best.node.draining { "End the drain of" } else { "Uncordon" };
     Some(format!("{doing} {name}: `scpctl node uncordon {name}`."))
 }
 
 /// The node on which the fewest, smallest VMs would have to go.
-fn free_up<'a>(state: &State, board: &Board<'a>, vm: &'a Vm) -> Option<String> {
-    let offers = board.slots.iter().filter_map(|slot| {
-        let obstacle = board.obstacle(vm, slot)?;
+fn free_up<'a>(state: &State, board: &Board<'a>, unit: impl Placeable<'a>) -> Option<String> {
+    let offers = unit.candidates(board).filter_map(|slot| {
+        let obstacle = unit.obstacle(board, slot)?;
         let victims = match obstacle {
             Obstacle::Vcpus { .. } | Obstacle::Memory { .. } | Obstacle::Disk { .. } => {
-                victims(state, slot, board.needs(vm))?
+                victims(state, slot, (unit.project()?, unit.needs(board)))?
             }
             Obstacle::Down
             | Obstacle::Cordoned
@@ -73,17 +78,22 @@ fn free_up<'a>(state: &State, board: &Board<'a>, vm: &'a Vm) -> Option<String> {
         Some(((victims.len(), memory_mib, slot.node.id), slot, victims))
     });
     let (_, slot, victims) = offers.min_by_key(|(cost, ..)| *cost)?;
-    let missing = missing_text(board.needs(vm).minus(slot.free));
+    let missing = missing_text(unit.needs(board).minus(slot.free));
     let commands: Vec<String> =
         victims.iter().map(|victim| format!("`scpctl vm delete {}`", victim.spec.name)).collect();
     let node = &slot.node.profile.name;
     Some(format!("Free {missing} on {node}; the least that suffices: {}.", commands.join(", ")))
 }
 
-/// VMs of the node whose deletion makes room: the smallest single one that suffices, or else the
+/// The project's VMs on the node whose deletion makes room: the smallest single one that suffices, or else the
 /// largest ones together.
-fn victims<'a>(state: &'a State, slot: &Slot<'_>, needs: Resources) -> Option<Vec<&'a Vm>> {
-    let mut here: Vec<&Vm> = state.vms_on(slot.node.id).filter(|vm| !vm.is_deleting()).collect();
+fn victims<'a>(
+    state: &'a State,
+    slot: &Slot<'_>,
+    (project, needs): (ProjectId, Resources),
+) -> Option<Vec<&'a Vm>> {
+    let mut here: Vec<&Vm> =
+        state.vms_on(slot.node.id).filter(|vm| vm.spec.project == project && !vm.is_deleting()).collect();
     here.sort_by_key(|vm| (Reverse(vm.spec.resources.memory_mib), vm.id));
     let enough = |vms: &[&Vm]| vms.iter().fold(slot.free, |free, vm| free.plus(state.takes(vm))).holds(needs);
     if let Some(one) = here.iter().rev().find(|vm| enough(&[vm])) {
@@ -99,37 +109,58 @@ fn missing_text(missing: Resources) -> String {
     parts.map(|(amount, unit)| format!("{amount} {unit}")).collect::<Vec<_>>().join(" and ")
 }
 
-fn bring_back<'a>(board: &Board<'a>, vm: &'a Vm) -> Option<String> {
+fn bring_back<'a>(board: &Board<'a>, unit: impl Placeable<'a>) -> Option<String> {
     let revive = |node: &mut Node| {
         open(node);
         node.liveness = scp_model::node::Liveness::Up;
     };
-    let helps = board.slots.iter().filter(|slot| obstacle_if(board, vm, slot, revive).is_none());
-    let best = helps.min_by_key(|slot| (slot.node.is_up(), board.rank(vm, slot)))?;
-    let name = &best.node.profile.name;
-    Some(format!("Bring {name} back: start the server, then see `scpctl node show {name}`."))
+    let helps = unit.candidates(board).filter(|slot| obstacle_if(board, unit, slot, revive).is_none());
+    let best = helps.min_by_key(|slot| (slot.node.is_up(), unit.rank(board, slot)))?;
+    Some(start_server(&best.node.profile.name))
 }
 
-/// For a VM whose disk is a volume, where nothing else is missing.
-fn add_disk<'a>(board: &Board<'a>, vm: &'a Vm) -> Option<String> {
+pub(crate) fn start_server(name: &Name) -> String {
+    format!("Bring {name} back: start the server, then see `scpctl node show {name}`.")
+}
+
+/// For a volume, or a VM whose disk is one, where nothing else is missing.
+fn add_disk<'a>(board: &Board<'a>, unit: impl Placeable<'a>) -> Option<String> {
     let lacks_disk = |slot: &&Slot<'_>| {
-        matches!(board.obstacle(vm, slot), Some(Obstacle::Disk { .. } | Obstacle::OneDisk { .. }))
+        matches!(unit.obstacle(board, slot), Some(Obstacle::Disk { .. } | Obstacle::OneDisk { .. }))
     };
-    let slots = board.slots.iter().filter(|_| board.state().takes(vm).disk_mib == 0);
-    let best = slots.filter(lacks_disk).min_by_key(|slot| board.rank(vm, slot))?;
-    let (name, needs) = (&best.node.profile.name, board.needs(vm).disk_mib);
+    let slots = unit.candidates(board).filter(|_| unit.uses_added_disks(board));
+    let best = slots.filter(lacks_disk).min_by_key(|slot| unit.rank(board, slot))?;
+    let (name, needs) = (&best.node.profile.name, unit.needs(board).disk_mib);
     Some(format!(
         "Add a disk with room for {needs} MiB to {name}. Those that it has and does not use: `scpctl storage add {name}`."
     ))
 }
 
-fn add_node<'a>(board: &Board<'a>, vm: &'a Vm) -> String {
-    let needs = board.needs(vm);
-    let size = format!(
-        "{} vCPUs, {} MiB of memory and {} MiB of disk to give",
-        needs.vcpus, needs.memory_mib, needs.disk_mib
-    );
-    let zone = vm.spec.zone.as_ref().map_or_else(String::new, |zone| format!(" in zone {zone}"));
+/// For a member of a database, on a node that has room for it.
+fn install_engine<'a>(board: &Board<'a>, unit: impl Placeable<'a>) -> Option<String> {
+    unit.candidates(board).filter(|slot| slot.free.holds(unit.needs(board))).find_map(|slot| {
+        let engine = match unit.obstacle(board, slot)? {
+            Obstacle::NoEngine { engine } => engine,
+            Obstacle::OtherVersion { engine, needs, .. } => format!("{engine} {needs}"),
+            _ => return None,
+        };
+        let name = &slot.node.profile.name;
+        Some(format!("Install {engine} on {name}, then see `scpctl node show {name}`."))
+    })
+}
+
+fn add_node<'a, P: Placeable<'a>>(board: &Board<'a>, unit: P) -> String {
+    let needs = unit.needs(board);
+    let size = match needs {
+        Resources { vcpus: 0, memory_mib: 0, disk_mib } => format!("{disk_mib} MiB of disk to give"),
+        Resources { vcpus, memory_mib, disk_mib } => {
+            format!("{vcpus} vCPUs, {memory_mib} MiB of memory and {disk_mib} MiB of disk to give")
+        }
+    };
+    let zone = unit.zone().map_or_else(String::new, |zone| format!(" in zone {zone}"));
+    let is_banned = |slot| matches!(unit.obstacle(board, slot), Some(Obstacle::Residency { .. }));
+    let zone =
+        if board.slots.iter().any(is_banned) { format!("{zone} where its data may be,") } else { zone };
     let join = "`scpctl token create` here, `scpctl join ADDRESS TOKEN` there";
     let largest = board.slots.iter().filter(|slot| slot.node.profile.compute.runs_vms());
     let too_large = !largest.clone().any(|slot| slot.offered.holds(needs));
@@ -138,8 +169,11 @@ fn add_node<'a>(board: &Board<'a>, vm: &'a Vm) -> String {
             let (name, offered) = (&slot.node.profile.name, slot.offered);
             format!(
                 "No node is that large: {name} has {} vCPUs, {} MiB of memory and {} MiB of disk in all. \
-                 Choose a smaller flavor, or add a node{zone} with {size}: {join}.",
-                offered.vcpus, offered.memory_mib, offered.disk_mib
+                 Choose a smaller {}, or add a node{zone} with {size}: {join}.",
+                offered.vcpus,
+                offered.memory_mib,
+                offered.disk_mib,
+                P::SIZE_WORD
             )
         }
         Some(_) | None => format!("Add a node{zone} with {size}: {join}."),

@@ -1,21 +1,10 @@
 //! What keeps a node from becoming empty: its units for which there is no place elsewhere, and why. The same board decides as
 //! when they are moved.
 
-use scp_model::{
-    NodeId, ResourceId, Unit,
-    database::Database,
-    explain::{Obstacle, Staying},
-    vm::Vm,
-};
-use scp_state::{
-    State,
-    feasibility::{Room, obstacle_of_member},
-};
+use scp_model::{Kind, NodeId, ResourceId, ResourceKey, Unit, explain::Staying, vm::Vm};
+use scp_state::State;
 
-use crate::{
-    board::{Board, Slot},
-    evacuate,
-};
+use crate::{board::Board, evacuate, placeable::Placeable, replicated::Replicated};
 
 /// So many nodes are named with what they lack.
 const NODES_NAMED: usize = 3;
@@ -39,25 +28,18 @@ pub fn staying(state: &State, node: NodeId) -> Vec<Staying> {
 }
 
 /// Why a database has to go on taking its writes on the node. Where a new member can take over, its place is taken.
-fn obstacle_of_primary(
-    state: &State,
-    board: &mut Board<'_>,
+fn obstacle_of_primary<'a>(
+    state: &'a State,
+    board: &mut Board<'a>,
     (id, from): (ResourceId, NodeId),
 ) -> Option<String> {
-    let (database, status) = state.spec_of::<Database>(id).zip(state.storage.databases.get(&id))?;
-    let mut members = status.members.keys().filter_map(|node| state.nodes.get(node));
-    if status.primary != Some(from) || members.any(|node| node.id != from && node.is_up() && !node.draining) {
+    let database = Replicated::find(state, ResourceKey { kind: Kind::Database, id })?;
+    let mut members = database.nodes().filter_map(|node| state.nodes.get(&node));
+    let has_successor = members.any(|node| node.id != from && node.is_up() && !node.draining);
+    if has_successor || state.storage.databases.get(&id)?.primary != Some(from) {
         return None;
     }
-    let obstacle = |slot: &Slot<'_>| {
-        let room = Room { offered: slot.offered, free: slot.free };
-        obstacle_of_member(state, (id, database, status), (slot.node, room))
-    };
-    let Some(to) = board.slots.iter().find(|slot| slot.node.id != from && obstacle(slot).is_none()) else {
-        return Some(no_place(board, from, obstacle));
-    };
-    board.take(to.node.id, database.resources);
-    None
+    database.place(board, |_| false).is_none().then(|| no_place(board, from, database))
 }
 
 /// Why a VM cannot leave. Where it can, its place is taken: the next one finds less room.
@@ -72,13 +54,14 @@ fn obstacle<'a>(state: &'a State, board: &mut Board<'a>, (vm, from): (&'a Vm, No
         board.bind(vm, to);
         return None;
     }
-    Some(no_place(board, from, |slot| board.obstacle(vm, slot)))
+    Some(no_place(board, from, vm))
 }
 
 /// What the other nodes lack, in words.
-fn no_place<'a>(board: &Board<'a>, from: NodeId, obstacle: impl Fn(&Slot<'a>) -> Option<Obstacle>) -> String {
+fn no_place<'a>(board: &Board<'a>, from: NodeId, unit: impl Placeable<'a>) -> String {
     let others = board.slots.iter().filter(|slot| slot.node.id != from);
-    let lacks = others.filter_map(|slot| Some(format!("{} {}", slot.node.profile.name, obstacle(slot)?)));
+    let lacks =
+        others.filter_map(|slot| Some(format!("{} {}", slot.node.profile.name, unit.obstacle(board, slot)?)));
     let lacks: Vec<String> = lacks.take(NODES_NAMED).collect();
     match lacks.is_empty() {
         true => "there is no other node".to_owned(),

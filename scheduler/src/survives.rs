@@ -11,14 +11,13 @@
 
 use std::collections::BTreeSet;
 
-use scp_model::{
-    NodeId, Resources, VmId, database::Database, resource::Resource, sandbox::Power, vm::Vm, volume::Volume,
-};
+use scp_model::{NodeId, Resources, VmId, resource::Resource, sandbox::Power, vm::Vm};
 use scp_state::State;
 
 use crate::{
     board::{Board, group_of},
     evacuate::large_first,
+    replicated::Replicated,
 };
 
 /// What the city can lose and go on.
@@ -137,9 +136,7 @@ fn lone_images(state: &State) -> impl Iterator<Item = String> + '_ {
 /// Volumes and databases that are to be on several nodes, and would be away with one.
 fn lone_data(state: &State) -> impl Iterator<Item = String> + '_ {
     let is_replicated = |resource: &Resource| {
-        let copies = state.spec_of::<Volume>(resource.id).map(|volume| volume.replicas);
-        let members = state.spec_of::<Database>(resource.id).map(|database| database.members);
-        state.nodes.len() > 1 && copies.or(members) > Some(1)
+        state.nodes.len() > 1 && Replicated::find(state, resource.key()).is_some_and(|it| it.wanted() > 1)
     };
     let lone = state.current_copies().filter(move |(resource, nodes)| {
         is_replicated(resource) && nodes.iter().filter(|node| is_up(state, **node)).count() < 2

@@ -1,4 +1,4 @@
-//! Copies leave disks that are removed, or that fail for long.
+//! Copies leave disks that are removed, or that fail for long; what finds no room is explained.
 
 #[path = "town/mod.rs"]
 mod town;
@@ -6,13 +6,14 @@ mod town;
 use std::collections::{BTreeMap, BTreeSet};
 
 use scp_model::{
-    Command, DiskId, Epoch, Rejection, Report, ResourceId, Timestamp,
-    command::{AddDisk, ChangeResource, CreateResource, RemoveDisk},
+    Command, DiskId, Epoch, Kind, ProjectId, Rejection, Report, ResourceId, ResourceKey, Resources,
+    Timestamp,
+    command::{AddDisk, ChangeResource, CreateResource, DrainNode, RemoveDisk},
     disk::DiskSeen,
     resource::Spec,
     volume::{Contents, Volume, VolumeStatus},
 };
-use scp_scheduler::{REBUILD_MS, View};
+use scp_scheduler::{REBUILD_MS, View, explain, explain_copies};
 use town::{PROJECT, Town};
 
 const DATA: ResourceId = ResourceId::from_u128(7);
@@ -152,4 +153,42 @@ fn a_volume_gets_more_copies_and_fewer_as_its_owner_says() {
         settle(&mut town);
         assert_eq!([copies(&town).len(), status(&town).in_sync().count()], [usize::from(replicas); 2]);
     }
+}
+
+#[test]
+fn a_copy_that_cannot_be_replaced_is_explained_and_the_remedy_helps() {
+    let explain = |town: &Town| {
+        explain_copies(&town.state, ResourceKey { kind: Kind::Volume, id: DATA }).expect("a volume")
+    };
+    let mut town = city(&["n1", "n2"]);
+    assert_eq!(explain(&town).remedy, None);
+    town.lead(Command::DrainNode(DrainNode { node: town.node("n2") })).expect("it drains");
+    settle(&mut town);
+    let stuck = explain(&town);
+    assert!(stuck.summary.contains("n2 (which is draining)"), "{stuck:?}");
+    assert!(stuck.remedy.is_some_and(|it| it.starts_with("Add a node with 1000 MiB of disk")));
+    town.join(&town::node("n3"));
+    assert!(explain(&town).summary.ends_with("feasible: 1."));
+    settle(&mut town);
+    assert!(copies(&town).keys().eq(["n1", "n3"]));
+    assert!(explain(&town).summary.ends_with("2 of 2 copies."));
+    town.kill("n3");
+    assert!(explain(&town).remedy.is_some_and(|it| it.starts_with("Bring n3 back")));
+}
+
+#[test]
+fn a_remedy_names_no_vm_of_another_project() {
+    let mut town = city(&["n1"]);
+    town.image("cirros", "n1");
+    let resources = Resources { vcpus: 1, memory_mib: 2500, disk_mib: 1000 };
+    for name in ["first", "second"] {
+        town.create(&town::VmShape { resources, ..town::vm(name) });
+        settle(&mut town);
+    }
+    let remedy = |town: &Town| explain(&town.state, town.vm_id("second"), town.now).and_then(|it| it.remedy);
+    assert!(remedy(&town).is_some_and(|it| it.contains("vm delete first")));
+    let mut foreign = town.vm("first").clone();
+    std::sync::Arc::make_mut(&mut foreign.spec).project = ProjectId::from_u128(2);
+    town.state.compute.vms.insert(foreign.id, foreign);
+    assert!(remedy(&town).is_some_and(|it| it.starts_with("Add a node")));
 }

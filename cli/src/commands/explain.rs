@@ -1,4 +1,4 @@
-//! `scpctl explain VM`: why it is where it is, or waits.
+//! `scpctl explain VM`: why it is where it is, or waits. Also `scpctl volume explain` and `scpctl db explain`.
 
 use scp_client::v1;
 
@@ -25,13 +25,36 @@ pub async fn explain(vm: &str, app: &App) -> Result<()> {
     app.out.data(&explanation, render)
 }
 
+pub async fn copies<T: v1::ResourceKind>(name: &str, app: &App) -> Result<()> {
+    let explanation = app.client().await?.explain_copies::<T>(name, app.within(name).as_deref()).await?;
+    app.out.data(&explanation, render_copies)
+}
+
+/// Says at once that something new finds no node at all. It was created all the same, so no answer is no error.
+pub async fn warn_if_unplaceable<T: v1::ResourceKind>(id: &str, app: &App) {
+    if let Ok(client) = app.client().await
+        && let Ok(explanation) = client.explain_copies::<T>(id, None).await
+        && !explanation.nodes.iter().any(|verdict| verdict.feasible)
+    {
+        app.out.talk(render_copies(&explanation).trim_end());
+    }
+}
+
+fn render_copies(it: &v1::CopiesExplanation) -> String {
+    text(&it.summary, &it.nodes, it.remedy.as_deref())
+}
+
 pub fn render(it: &v1::Explanation) -> String {
-    let mut text = format!("{}\n", clean(&it.summary));
-    if !it.nodes.is_empty() {
+    text(&it.summary, &it.nodes, it.remedy.as_deref())
+}
+
+fn text(summary: &str, nodes: &[v1::NodeVerdict], remedy: Option<&str>) -> String {
+    let mut text = format!("{}\n", clean(summary));
+    if !nodes.is_empty() {
         text.push('\n');
         text.push_str(&table(
             ["NODE", "FEASIBLE", "WHY NOT"],
-            it.nodes.iter().map(|verdict| {
+            nodes.iter().map(|verdict| {
                 [
                     verdict.node.name.clone(),
                     if verdict.feasible { "yes" } else { "no" }.into(),
@@ -40,7 +63,7 @@ pub fn render(it: &v1::Explanation) -> String {
             }),
         ));
     }
-    if let Some(remedy) = &it.remedy {
+    if let Some(remedy) = remedy {
         text.push_str(&format!("\nRemedy: {}\n", clean(remedy)));
     }
     text

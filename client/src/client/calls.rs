@@ -12,13 +12,13 @@ use uuid::Uuid;
 use super::{Client, Result, send::Call};
 use crate::v1::{
     AlertTest, AuditCheckQuery, AuditChecks, AuditList, AuditQuery, BackupList, BackupSchedule,
-    ConsoleLogQuery, DatabaseActivity, DatabaseLogQuery, Department, DepartmentCreate, DrainPreview,
-    EventList, EventQuery, Explanation, Flavor, FlavorCreate, GrantSet, Image, Keypair, KeypairCreate,
-    LabelsChange, LabelsSet, List, ListQuery, NetworkTrace, NetworkTraceQuery, Node, NodeRemoveQuery,
-    NodeRestartQuery, OneQuery, Overcommit, PasswordSet, Project, ProjectCreate, ProjectRole, QuotaSet,
-    QuotaUsage, Resource, ResourceKind, ResourceQuotaSet, SignedText, Status, Token, TokenRequest, Treaty,
-    TreatyAccept, TreatyOffer, TreatyOffered, User, UserCreate, UserUpdate, Vm, VmChange, VmCreate, VmStats,
-    Whoami,
+    ConsoleLogQuery, CopiesExplanation, DatabaseActivity, DatabaseLogQuery, Department, DepartmentCreate,
+    DrainPreview, EventList, EventQuery, Explanation, Flavor, FlavorCreate, GrantSet, Image, Keypair,
+    KeypairCreate, LabelsChange, LabelsSet, List, ListQuery, NetworkTrace, NetworkTraceQuery, Node,
+    NodeRemoveQuery, NodeRestartQuery, OneQuery, Overcommit, PasswordSet, Project, ProjectCreate,
+    ProjectRole, QuotaSet, QuotaUsage, Resource, ResourceKind, ResourceQuotaSet, SignedText, Status, Token,
+    TokenRequest, Treaty, TreatyAccept, TreatyOffer, TreatyOffered, User, UserCreate, UserUpdate, Vm,
+    VmChange, VmCreate, VmStats, Whoami,
 };
 
 /// As long as a node gives any request.
@@ -373,6 +373,15 @@ impl Client {
     /// What the members of a database are busy with.
     pub async fn database_activity(&self, database: &str, query: &OneQuery) -> Result<Vec<DatabaseActivity>> {
         self.json(Call::new(Method::GET, &["v1", "databases", database, "activity"]).query(query)).await
+    }
+
+    /// For volumes and databases.
+    pub async fn explain_copies<T: ResourceKind>(
+        &self,
+        name: &str,
+        project: Option<&str>,
+    ) -> Result<CopiesExplanation> {
+        self.get_within(&["v1", T::PATH, name, "explain"], project).await
     }
 
     /// Has another member of a database take writes.

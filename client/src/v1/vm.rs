@@ -195,6 +195,18 @@ pub struct Explanation {
     pub remedy: Option<String>,
 }
 
+/// Where the copies of a volume or the members of a database are, and why there are no more.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
+pub struct CopiesExplanation {
+    /// Of the volume or the database.
+    pub id: String,
+    pub summary: String,
+    /// Feasible are those that can keep the copy that they have, and those that could take one.
+    pub nodes: Vec<NodeVerdict>,
+    /// The cheapest thing that an operator can do about it.
+    pub remedy: Option<String>,
+}
+
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
 pub struct NodeVerdict {
     pub node: Reference,

@@ -129,7 +129,7 @@ impl Town {
             mesh_address: "127.0.0.1:1".parse().expect("an address"),
             api_address: "127.0.0.1:2".parse().expect("an address"),
             software: "0.1.0".into(),
-            protocol: 1,
+            protocol: self.state.nodes.values().map(|node| node.profile.protocol).max().unwrap_or(1),
             capacity: shape.capacity,
             reserved: Resources::default(),
             compute: shape.compute.clone(),

@@ -84,10 +84,11 @@ pub(super) fn warn(state: &State, seen: &Seen, out: &mut Warnings) {
         );
         out.add("disk_on_one_server", message, remedy);
     }
-    if !few.is_empty() {
+    if let Some(first) = few.first() {
         let count = plural(few.len() as u64, "volume");
         let message = format!("{count} on fewer servers than wanted: {}", named(&few));
-        let remedy = "Wait: copies are being made. If it stays, there is no room for them: scpctl node list";
+        let remedy =
+            format!("Wait: copies are being made. If it stays, see why: scpctl volume explain {first}");
         out.add("volume_under_replicated", message, remedy);
     }
 }

@@ -33,7 +33,7 @@ pub(crate) use self::{
     tenancy::{
         api_token, department, flavor, grants, image, image_phase, keypair, project, quota_usage, user,
     },
-    vm::{Names, explanation, stats, vm, vm_phase},
+    vm::{Names, explanation, stats, verdicts, vm, vm_phase},
 };
 use crate::v1;
 

@@ -2,7 +2,7 @@
 
 use scp_model::{
     Name, Subject,
-    explain::{Explanation, Obstacle},
+    explain::{Explanation, NodeVerdict, Obstacle},
     network::spec::FloatingIp,
     resource::Of,
     sandbox::{Power, RestartPolicy},
@@ -146,25 +146,29 @@ impl Names {
     }
 }
 
-pub(crate) fn explanation(from: &Explanation, names: Names) -> v1::Explanation {
+pub(crate) fn verdicts(from: &[NodeVerdict], names: Names) -> Vec<v1::NodeVerdict> {
     let why = |obstacle: &Obstacle| match (obstacle, names) {
         (Obstacle::AntiAffinity { .. }, Names::Withheld) => {
             "holds another VM of the same anti-affinity group".to_owned()
         }
         (told, _) => told.to_string(),
     };
-    let nodes = from.nodes.iter().map(|verdict| v1::NodeVerdict {
+    let nodes = from.iter().map(|verdict| v1::NodeVerdict {
         node: v1::Reference { id: verdict.node.to_string(), name: verdict.name.to_string() },
         feasible: verdict.obstacle.is_none(),
         obstacle: verdict.obstacle.as_ref().map(|obstacle| obstacle_code(obstacle).to_owned()),
         why: verdict.obstacle.as_ref().map(why),
     });
+    nodes.collect()
+}
+
+pub(crate) fn explanation(from: &Explanation, names: Names) -> v1::Explanation {
     // The sentences are free text, in which names may stand.
     let (summary, remedy) = match names {
         Names::Told => (from.summary.clone(), from.remedy.clone()),
         Names::Withheld => (format!("VM {}: see the nodes", from.vm), None),
     };
-    v1::Explanation { vm: from.vm.to_string(), summary, nodes: nodes.collect(), remedy }
+    v1::Explanation { vm: from.vm.to_string(), summary, nodes: verdicts(&from.nodes, names), remedy }
 }
 
 pub(crate) fn stats(from: VmStats) -> v1::VmStats {

@@ -16,7 +16,7 @@ use scp_client::v1::{
 
 use self::{changes::Changed, programs::Who, users::UserCommand};
 use super::{Shown, Verb, run as run_verb};
-use crate::{app::App, error::Result, moment::moment, output::fields, quantity, wait};
+use crate::{app::App, commands::explain, error::Result, moment::moment, output::fields, quantity, wait};
 
 /// Databases that survive their servers: PostgreSQL and MySQL
 ///
@@ -100,6 +100,11 @@ pub enum Command {
         /// Name or id of the database
         name: String,
     },
+    /// Where its members are, and why there are no more: the reason for each node, and the remedy
+    Explain {
+        /// Name or id of the database
+        name: String,
+    },
     /// What its engine wrote to its log
     #[command(visible_alias = "log")]
     Logs {
@@ -175,6 +180,7 @@ async fn create(order: DatabaseCreate, app: &App) -> Result<()> {
         );
     }
     let made = client.create_resource::<Database>(&order).await?;
+    explain::warn_if_unplaceable::<Database>(&made.id, app).await;
     let made = if app.global.wait { wait::database(app, client, &made.id).await? } else { made };
     let address = url(&made, &order.name, &order.password);
     app.out.data(
@@ -298,6 +304,7 @@ pub async fn run(command: &Command, app: &App) -> Result<()> {
             app.out.data(&String::from_utf8_lossy(&pem).into_owned(), Clone::clone)
         }
         Command::Switchover { name } => switch_over(name, app).await,
+        Command::Explain { name } => explain::copies::<Database>(name, app).await,
         Command::Logs { name, server } => logs(name, server.as_deref(), app).await,
         Command::Export { name, file, database } => {
             programs::export(Who { name, user: None, database: database.as_deref() }, file, app).await

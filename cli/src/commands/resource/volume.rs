@@ -7,6 +7,7 @@ use scp_client::v1::{VmPhase, Volume, VolumeChange, VolumeCreate, VolumeReplica}
 use super::{Shown, Verb, copies, name as name_of, run as run_verb, taken_up, yes_no};
 use crate::{
     app::App,
+    commands::explain,
     error::{CliError, Exit, Result},
     output::mib,
     quantity,
@@ -92,6 +93,11 @@ pub enum Command {
         /// Where to; it may not exist yet
         file: PathBuf,
     },
+    /// Where its copies are, and why there are no more: the reason for each node, and the remedy
+    Explain {
+        /// Name or id of the volume
+        volume: String,
+    },
     /// Have a volume on more servers, or on fewer
     Replicas {
         /// Name or id of the volume
@@ -159,6 +165,13 @@ async fn is_free_for(app: &App, volume: &str, vm: &str) -> Result<()> {
         .remedy(format!("Unmount it in that guest, then: scpctl volume detach {volume} --wait")))
 }
 
+async fn create(app: &App, order: &VolumeCreate) -> Result<()> {
+    let made = app.client().await?.create_resource::<Volume>(order).await?;
+    app.out.data(&made, super::show)?;
+    explain::warn_if_unplaceable::<Volume>(&made.id, app).await;
+    taken_up(app, order.vm.as_deref()).await
+}
+
 pub async fn run(command: &Command, app: &App) -> Result<()> {
     let change =
         async |volume: &str, change: VolumeChange| super::change::<Volume>(app, volume, &change).await;
@@ -174,8 +187,7 @@ pub async fn run(command: &Command, app: &App) -> Result<()> {
                 vm: vm.clone(),
                 replicas: *replicas,
             };
-            super::create::<Volume>(app, &order).await?;
-            taken_up(app, vm.as_deref()).await
+            create(app, &order).await
         }
         Command::Attach { volume, vm } => {
             is_free_for(app, volume, vm).await?;
@@ -207,12 +219,12 @@ pub async fn run(command: &Command, app: &App) -> Result<()> {
                 vm: vm.clone(),
                 replicas: None,
             };
-            super::create::<Volume>(app, &order).await?;
-            taken_up(app, vm.as_deref()).await
+            create(app, &order).await
         }
         Command::Revert { volume, snapshot } => {
             change(volume, VolumeChange { image: Some(snapshot.clone()), ..VolumeChange::default() }).await
         }
+        Command::Explain { volume } => explain::copies::<Volume>(volume, app).await,
         Command::Export { volume, file } => copies::export(app, volume, file).await,
         Command::Replicas { volume, count } => {
             change(volume, VolumeChange { replicas: Some(*count), ..VolumeChange::default() }).await

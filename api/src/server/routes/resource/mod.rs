@@ -4,6 +4,7 @@
 mod alert;
 pub(super) mod backup;
 mod database;
+mod explain;
 mod external;
 mod network;
 mod openapi;
@@ -133,6 +134,8 @@ pub(super) fn all() -> OpenApiRouter<Server> {
         .routes(routes!(trace::show))
         .routes(routes!(treaty::offer))
         .routes(routes!(volume::content))
+        .routes(routes!(explain::explain_volume))
+        .routes(routes!(explain::explain_database))
         .routes(routes!(database::connect))
         .routes(routes!(database::activity::show))
         .routes(routes!(database::authority))

@@ -1,0 +1,50 @@
+//! Failures of drivers, the mesh and agreement, as the API knows them.
+
+use scp_api::cluster::ClusterError;
+use scp_drivers::{DriverError, console::ConsoleError, images::TakeError};
+use scp_mesh::{MeshError, RefusalKind};
+use scp_model::NodeId;
+use scp_raft::ReadError;
+
+pub(crate) fn not_taken(error: TakeError) -> ClusterError {
+    match error {
+        TakeError::BadContent { code, why } => ClusterError::BadContent { code, why },
+        broken @ TakeError::Broken(_) => {
+            ClusterError::BadContent { code: "broken_off", why: format!("{broken}; repeat the upload") }
+        }
+        TakeError::Failed(full @ DriverError::DiskFull { .. }) => {
+            ClusterError::DiskFull { why: full.to_string() }
+        }
+        TakeError::Failed(error) => ClusterError::Internal { why: error.to_string() },
+    }
+}
+
+pub(crate) fn internal(error: impl std::fmt::Display) -> ClusterError {
+    ClusterError::Internal { why: error.to_string() }
+}
+
+pub(crate) fn no_quorum(error: ReadError) -> ClusterError {
+    ClusterError::NoQuorum { why: error.to_string() }
+}
+
+pub(crate) fn console_error(error: ConsoleError) -> ClusterError {
+    match error {
+        ConsoleError::NotHere { .. } | ConsoleError::NotRunning { .. } => {
+            ClusterError::NotFound { why: error.to_string() }
+        }
+        ConsoleError::TooManyViewers { .. } => ClusterError::Overloaded,
+        ConsoleError::Failed { .. } => internal(error),
+    }
+}
+
+pub(crate) fn unreachable(node: NodeId, error: MeshError) -> ClusterError {
+    match error {
+        MeshError::Refused { refusal, .. } => match refusal.kind {
+            RefusalKind::Busy => ClusterError::Overloaded,
+            RefusalKind::NotFound | RefusalKind::NotHere => ClusterError::NotFound { why: refusal.why },
+            RefusalKind::Invalid | RefusalKind::Forbidden | RefusalKind::Failed => internal(refusal.why),
+        },
+        MeshError::Busy { .. } => ClusterError::Overloaded,
+        other => ClusterError::NodeUnreachable { node, why: other.to_string() },
+    }
+}

@@ -1,0 +1,58 @@
+//! When a unit has to leave its node: the same rules for VMs, copies of volumes and members of databases.
+//!
+//! | the node | what serves (a VM, a primary) | what holds data (a copy, a member) |
+//! |---|---|---|
+//! | drains, or may not have the data any more | stops in order, and goes on elsewhere | is replaced |
+//! | is down | goes on elsewhere at once | is replaced after [`REBUILD_MS`] |
+//! | is down, but only `scpd` is missing | stays for up to [`GRACE_MS`] | is replaced after [`REBUILD_MS`] |
+
+use scp_model::{
+    NodeId, Unit,
+    holding::Holding,
+    node::{GRACE_MS, Liveness, Node},
+};
+
+use crate::Round;
+
+/// A server that is rebooted, repaired or moved is back by then. To copy a disk elsewhere takes as long.
+pub const REBUILD_MS: u64 = 10 * 60 * 1000;
+
+impl Round<'_> {
+    /// Whether what serves on a node has to go on elsewhere without that node's help.
+    pub(crate) fn is_lost(&self, node: &Node) -> bool {
+        let Liveness::Down { since, .. } = node.liveness else { return false };
+        let is_in_grace = self.view.now.since_ms(since) < GRACE_MS
+            && self.view.servers_there.contains(&node.id)
+            && !scp_mutant::on("grace-missing");
+        !is_in_grace && !self.is_back(node.id)
+    }
+
+    /// Whether a unit is to be moved off a node.
+    pub(crate) fn must_leave(&self, unit: Unit, node: &Node) -> bool {
+        self.is_vacated(node) || self.is_misplaced(unit, node.id)
+    }
+
+    /// All units that are to be moved off a node. Costs nothing for a node that keeps them.
+    pub(crate) fn leaving(&self, node: &Node) -> impl Iterator<Item = Unit> {
+        let is_affected = self.is_vacated(node) || self.misplaced.contains_key(&node.id);
+        let units = is_affected.then(|| self.state.units_on(node.id)).into_iter().flatten();
+        units.filter(move |unit| self.must_leave(*unit, node))
+    }
+
+    /// Whether a unit's data may not be on a node.
+    pub(crate) fn is_misplaced(&self, unit: Unit, node: NodeId) -> bool {
+        self.misplaced.get(&node).is_some_and(|holdings| holdings.contains(&Holding::Unit(unit)))
+    }
+
+    fn is_vacated(&self, node: &Node) -> bool {
+        match node.liveness {
+            Liveness::Up => node.draining,
+            Liveness::Down { since, .. } => self.view.now.since_ms(since) >= REBUILD_MS,
+        }
+    }
+
+    /// Heard again, though not declared up before this round: nothing is taken from there any more.
+    fn is_back(&self, node: NodeId) -> bool {
+        node == self.view.me || self.view.heard.contains(&node) && !self.is_suspected(node)
+    }
+}

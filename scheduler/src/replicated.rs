@@ -1,0 +1,204 @@
+//! Copies of volumes and members of databases: as many as their owners want, on nodes that are there to stay.
+//!
+//! - With too few, one is added on the node that has most room left, in another zone if there is one: never two on one node.
+//! - One that has to leave ([`departure`](crate::departure)) is replaced: first a new one has everything, then the old one goes.
+//! - With too many, the least useful one goes, once enough others have everything.
+//! - What finds no place keeps what it has. `status` counts those, and `explain` says why.
+
+use scp_model::{
+    Command, NodeId, ProjectId, ResourceKey, Resources, Unit,
+    command::{AssignMember, AssignReplica},
+    database::{Database, DatabaseStatus},
+    explain::Obstacle,
+    resource::{Of, Resource},
+    vm::Vm,
+    volume::{Volume, VolumeStatus},
+};
+use scp_state::{State, feasibility};
+
+use crate::{
+    Round,
+    board::{Board, Slot},
+    placeable::Placeable,
+};
+
+/// A volume or a database.
+#[derive(Clone, Copy)]
+pub(crate) struct Replicated<'a> {
+    pub(crate) resource: &'a Resource,
+    pub(crate) data: Data<'a>,
+}
+
+#[derive(Clone, Copy)]
+pub(crate) enum Data<'a> {
+    Volume(&'a Volume, &'a VolumeStatus),
+    Database(&'a Database, &'a DatabaseStatus),
+}
+
+/// A copy or a member, as its kind judges it in this round.
+pub(crate) struct Replica {
+    pub(crate) node: NodeId,
+    pub(crate) has_everything: bool,
+    /// It is to go for a reason that only its kind has.
+    pub(crate) is_unwanted: bool,
+    pub(crate) is_removable: bool,
+    /// Decides between those that have the same contents: the smallest goes first.
+    pub(crate) usefulness: u8,
+}
+
+impl<'a> Replicated<'a> {
+    pub(crate) fn find(state: &'a State, key: ResourceKey) -> Option<Self> {
+        let resource: &Resource = state.resources.get(&key)?;
+        let data = match Volume::of(&resource.spec) {
+            Some(volume) => Data::Volume(volume, state.storage.volumes.get(&key.id)?),
+            None => Data::Database(Database::of(&resource.spec)?, state.storage.databases.get(&key.id)?),
+        };
+        Some(Self { resource, data })
+    }
+
+    pub(crate) fn unit(self) -> Unit {
+        match self.data {
+            Data::Volume(..) => Unit::Replica(self.resource.id),
+            Data::Database(..) => Unit::Member(self.resource.id),
+        }
+    }
+
+    pub(crate) fn wanted(self) -> usize {
+        match self.data {
+            Data::Volume(volume, _) => usize::from(volume.replicas),
+            Data::Database(database, _) => usize::from(database.members),
+        }
+    }
+
+    pub(crate) fn nodes(self) -> impl Iterator<Item = NodeId> {
+        let (replicas, members) = match self.data {
+            Data::Volume(_, status) => (Some(status.replicas.keys()), None),
+            Data::Database(_, status) => (None, Some(status.members.keys())),
+        };
+        replicas.into_iter().flatten().chain(members.into_iter().flatten()).copied()
+    }
+
+    /// The VM beside which the first copy of a volume is still to be made: it then reads without the network.
+    pub(crate) fn first_beside(self, state: &'a State) -> Option<&'a Vm> {
+        match self.data {
+            Data::Volume(volume, status) if status.replicas.is_empty() => state.compute.vms.get(&volume.vm?),
+            Data::Volume(..) | Data::Database(..) => None,
+        }
+    }
+
+    /// One thing at a time: the next round goes on with what became of it.
+    pub(crate) fn next_step(
+        self,
+        replicas: &[Replica],
+        round: &Round<'a>,
+        board: &mut Board<'a>,
+    ) -> Option<Command> {
+        let (unit, wanted) = (self.unit(), self.wanted());
+        let stays = |replica: &&Replica| self.stays(replica, round);
+        let staying = replicas.iter().filter(stays).count();
+        let is_unready = |node| round.is_suspected(node) || round.state.evictions.contains_key(&(node, unit));
+        if staying < wanted
+            && let Some(node) = self.place(board, is_unready)
+        {
+            return Some(self.assign(node, true));
+        }
+        let current = replicas.iter().filter(stays).filter(|replica| replica.has_everything).count();
+        let spare = replicas.iter().filter(|replica| {
+            // What may not be where it is does not wait for a third, for which there may be no place.
+            let needed = if round.is_misplaced(unit, replica.node) { wanted.min(2) } else { wanted };
+            replica.is_removable && current >= needed && (!stays(replica) || staying > wanted)
+        });
+        let first = spare.min_by_key(|replica| (stays(replica), replica.has_everything, replica.usefulness));
+        first.map(|replica| self.removal(replica.node))
+    }
+
+    pub(crate) fn stays(self, replica: &Replica, round: &Round<'_>) -> bool {
+        let node = round.state.nodes.get(&replica.node);
+        !replica.is_unwanted && node.is_some_and(|node| !round.must_leave(self.unit(), node))
+    }
+
+    /// The best node for one more, less those that `skip` names. Its room is taken from the board.
+    pub(crate) fn place(self, board: &mut Board<'a>, skip: impl Fn(NodeId) -> bool) -> Option<NodeId> {
+        let feasible =
+            self.candidates(board).filter(|slot| !skip(slot.node.id) && self.obstacle(board, slot).is_none());
+        let node = feasible.min_by_key(|slot| self.rank(board, slot))?.node.id;
+        board.take(node, self.needs(board));
+        Some(node)
+    }
+
+    pub(crate) fn removal(self, node: NodeId) -> Command {
+        self.assign(node, false)
+    }
+
+    fn assign(self, node: NodeId, wanted: bool) -> Command {
+        let id = self.resource.id;
+        match self.data {
+            Data::Volume(_, status) => {
+                Command::AssignReplica(AssignReplica { volume: id, node, wanted, basis: status.revision })
+            }
+            Data::Database(_, status) => {
+                Command::AssignMember(AssignMember { database: id, node, wanted, basis: status.revision })
+            }
+        }
+    }
+}
+
+/// How well a node suits one more copy; the first field that differs decides.
+#[derive(PartialEq, Eq, PartialOrd, Ord)]
+pub(crate) struct Rank {
+    is_away_from_vm: bool,
+    shares_a_zone: bool,
+    /// Of its disk for a volume, of its memory for a database.
+    taken_ppm: u128,
+    node: NodeId,
+}
+
+impl<'a> Placeable<'a> for Replicated<'a> {
+    type Rank = Rank;
+    const SIZE_WORD: &'static str = "size";
+
+    fn project(self) -> Option<ProjectId> {
+        self.resource.project
+    }
+
+    fn needs(self, _: &Board<'a>) -> Resources {
+        match self.data {
+            Data::Volume(volume, _) => Resources { disk_mib: volume.size_mib, ..Resources::default() },
+            Data::Database(database, _) => database.resources,
+        }
+    }
+
+    fn obstacle(self, board: &Board<'a>, slot: &Slot<'_>) -> Option<Obstacle> {
+        let (state, id, place) = (board.state(), self.resource.id, (slot.node, slot.room()));
+        match self.data {
+            Data::Volume(volume, _) => feasibility::obstacle_of_replica(state, (id, volume), place),
+            Data::Database(database, status) => {
+                feasibility::obstacle_of_member(state, (id, database, status), place)
+            }
+        }
+    }
+
+    fn rank(self, board: &Board<'a>, slot: &Slot<'_>) -> Rank {
+        let (offered, free) = match self.data {
+            Data::Volume(..) => (slot.offered.disk_mib.max(1), slot.free.disk_mib),
+            Data::Database(..) => (slot.offered.memory_mib.max(1), slot.free.memory_mib),
+        };
+        Rank {
+            is_away_from_vm: self.first_beside(board.state()).and_then(Vm::node) != Some(slot.node.id),
+            shares_a_zone: self
+                .nodes()
+                .filter_map(|node| board.slot(node))
+                .any(|other| other.zone == slot.zone),
+            taken_ppm: u128::from(offered.saturating_sub(free)) * 1_000_000 / u128::from(offered),
+            node: slot.node.id,
+        }
+    }
+
+    fn uses_added_disks(self, _: &Board<'a>) -> bool {
+        matches!(self.data, Data::Volume(..))
+    }
+
+    fn has_copy_on(self, node: NodeId) -> bool {
+        self.nodes().any(|holder| holder == node)
+    }
+}

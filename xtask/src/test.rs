@@ -246,7 +246,7 @@ const LONG_SEEDS: [&str; 5] = [
 /// - 801447: a start left the log without its seal, and a damaged entry was cut as a torn one.
 /// - 801507, 802812: a reboot took a resized VM from a node that was down.
 /// - 802407: a backup was listed as held by a node that is not in the city.
-/// - 802665: the simulator waited for a VM whose image was lost with the only server that its policy allowed.
+/// - 802665: the simulator waited for a VM whose image was lost with the only server that was not drained.
 /// - 9, 15 and 146 with databases: a simulated replica was said to be further than it was.
 fn seeds() -> Result<Counts> {
     LONG_SEEDS.iter().try_for_each(|seed| simulate(&["--seed", seed]).map(drop))?;

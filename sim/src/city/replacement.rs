@@ -66,13 +66,13 @@ impl City {
         Ok(())
     }
 
-    /// An image that its policy allows on one server only is lost with it, and nothing starts from it any more. An image that
-    /// could have had a second copy is no excuse.
+    /// An image is lost with its server when all others are drained or may not have it, and nothing starts from it any more. An
+    /// image that could have had a second copy is no excuse.
     fn give_up_vms_of_lost_images(&mut self, other: usize, at: usize) -> Result<(), Violation> {
         let lost = self.hosts[at].id;
         let Some(state) = self.state_of(other) else { return Ok(()) };
         let is_lost = |image: &Image| {
-            let mut others = state.nodes.values().filter(|node| node.id != lost);
+            let mut others = state.nodes.values().filter(|node| node.id != lost && !node.draining);
             image.holders().eq([lost])
                 && others.all(|node| state.forbids(Holding::Image(image.id), node, state.time).is_some())
         };

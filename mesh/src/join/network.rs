@@ -30,19 +30,11 @@ pub(super) async fn check(
     let Some(size) = connection.max_datagram_size() else {
         return Ok(vec!["the city does not take part in the network check".into()]);
     };
-    let sending = async {
-        for number in 0..PACKETS {
-            let mut packet = vec![0; size.min(PACKET_BYTES)];
-            packet[0] = CHECK_DATAGRAM;
-            packet[1] = u8::try_from(number).expect("fewer than 256 packets");
-            // A packet that cannot be sent counts as lost.
-            let _ = connection.send_datagram(packet.into());
-            sleep(PACE).await;
-        }
-        Instant::now()
-    };
-    let echoed = echoes(connection, sending).await;
-    let lost = PACKETS - echoed;
+    let mut lost = lost_in_a_round(connection, size).await;
+    if lost > LOST_MAX {
+        // A card without segmentation offload drops the first batch of packets that it is given: that is how QUIC finds out.
+        lost = lost_in_a_round(connection, size).await;
+    }
     if lost > LOST_MAX {
         return Err(JoinError::Lossy { address, lost, sent: PACKETS });
     }
@@ -54,6 +46,22 @@ pub(super) async fn check(
         warnings.push(warning);
     }
     Ok(warnings)
+}
+
+/// How many of [`PACKETS`] do not come back.
+async fn lost_in_a_round(connection: &quinn::Connection, size: usize) -> u32 {
+    let sending = async {
+        for number in 0..PACKETS {
+            let mut packet = vec![0; size.min(PACKET_BYTES)];
+            packet[0] = CHECK_DATAGRAM;
+            packet[1] = u8::try_from(number).expect("fewer than 256 packets");
+            // A packet that cannot be sent counts as lost.
+            let _ = connection.send_datagram(packet.into());
+            sleep(PACE).await;
+        }
+        Instant::now()
+    };
+    PACKETS - echoes(connection, sending).await
 }
 
 /// Different packets that came back in time.

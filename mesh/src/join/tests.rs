@@ -72,6 +72,8 @@ fn a_join_answer_cut_anywhere_is_an_error() {
 
 /// A way to someone who sends back datagrams.
 struct Path {
+    /// So many are lost before the first one passes.
+    lost_at_first: u64,
     /// All but one in this many.
     lost: Option<u64>,
     /// No larger ones get through.
@@ -79,7 +81,7 @@ struct Path {
 }
 
 /// A path as on an Ethernet of 1500 bytes.
-const SOUND: Path = Path { lost: None, packet_bytes_max: 1472 };
+const SOUND: Path = Path { lost_at_first: 0, lost: None, packet_bytes_max: 1472 };
 
 async fn connected_over(path: Path) -> (quinn::Endpoint, quinn::Connection) {
     let scene = scene().await;
@@ -97,7 +99,7 @@ async fn connected_over(path: Path) -> (quinn::Endpoint, quinn::Connection) {
         let mut count = 0u64;
         while let Ok(datagram) = connection.read_datagram().await {
             count += 1;
-            if path.lost.is_none_or(|lost| !count.is_multiple_of(lost)) {
+            if count > path.lost_at_first && path.lost.is_none_or(|lost| !count.is_multiple_of(lost)) {
                 connection.send_datagram(datagram).expect("it is small enough");
             }
         }
@@ -119,6 +121,13 @@ async fn a_path_that_loses_packets_warns_and_one_that_loses_too_many_is_refused(
         Err(error @ JoinError::Lossy { lost: 10, sent: 20, .. }) => assert_eq!(error.code(), "network_lossy"),
         other => panic!("half of the packets lost gave {other:?}"),
     }
+}
+
+#[tokio::test]
+async fn a_card_that_drops_its_first_batch_is_no_lossy_network() {
+    let (_endpoint, path) = connected_over(Path { lost_at_first: 10, ..SOUND }).await;
+    let warnings = network::check(&path, ([127, 0, 0, 1], 1).into()).await.expect("the path is sound");
+    assert_eq!(warnings, Vec::<String>::new());
 }
 
 #[tokio::test]

@@ -180,12 +180,8 @@ pub async fn drained(app: &App, client: &Client, id: &str) -> Result<v1::Node> {
         if vms == 0 && node.database_members == 0 && node.allocated.vcpus > 0 {
             return Ok(Err(format!("{} still has guests that are shutting down", node.name)));
         }
-        let what = format!(
-            "{} still has {} and {}",
-            node.name,
-            count(vms, "VM"),
-            count(primaries, "primary of a database")
-        );
+        let what =
+            format!("{} still has {} and {}", node.name, count(vms, "VM"), count(primaries, "database"));
         Ok((vms == 0 && primaries == 0).then_some(node).ok_or(what))
     })
     .await
@@ -219,8 +215,7 @@ pub async fn emptied(app: &App, client: &Client, (name, preview): (&str, &v1::Dr
         let vms = to_usize(node.vms).saturating_sub(preview.staying.len());
         let primaries = to_usize(node.database_primaries).saturating_sub(preview.staying_databases.len());
         let count = crate::output::count;
-        let what =
-            format!("{} and {} still to move", count(vms, "VM"), count(primaries, "primary of a database"));
+        let what = format!("{} and {} still to move", count(vms, "VM"), count(primaries, "database"));
         Ok((vms + primaries == 0).then_some(()).ok_or(what))
     })
     .await
@@ -251,8 +246,7 @@ pub async fn level_elsewhere(app: &App, client: &Client, (name, id): (&str, &str
 }
 
 /// Waits until a server that was told to restart has done so.
-pub async fn restarted(app: &App, client: &Client, name: &str) -> Result<()> {
-    let ordered = Instant::now();
+pub async fn restarted(app: &App, client: &Client, (name, ordered): (&str, Instant)) -> Result<()> {
     until(app, name, "look at the server's own screen", async || {
         let node = client.get_node(name).await?;
         let is_new = node.live.as_ref().is_some_and(|live| began_within(live, ordered.elapsed()));

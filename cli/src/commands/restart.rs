@@ -4,6 +4,7 @@ use scp_client::{
     client::{Client, collect},
     v1::{self, Database, NodePhase, NodeRole, Volume},
 };
+use tokio::time::Instant;
 
 use crate::{
     app::App,
@@ -62,12 +63,19 @@ pub async fn run(args: &Args, app: &App, client: &Client) -> Result<()> {
     if is_here && cordoned.is_some() {
         app.out.talk(format!("{name} is this server. When it is back: scpctl node uncordon {name}"));
     }
-    client.restart_node(&server.id, args.leave_vms).await.map_err(|error| with_next(error.into()))?;
-    app.out.talk(format!("{name} restarts."));
+    let ordered = Instant::now();
+    match client.restart_node(&server.id, args.leave_vms).await.map_err(CliError::from) {
+        Ok(_) => app.out.talk(format!("{name} restarts.")),
+        // A server may go down before it has answered. Its uptime will tell.
+        Err(error) if !is_here && server.phase != NodePhase::Down && error.exit == Exit::Unavailable => {
+            app.out.talk(format!("{name} did not confirm the restart ({}). Waiting for it.", error.what));
+        }
+        Err(error) => return Err(with_next(error)),
+    }
     if is_here {
         return Ok(());
     }
-    wait::restarted(app, client, name).await.map_err(with_next)?;
+    wait::restarted(app, client, (name, ordered)).await.map_err(with_next)?;
     if drain.is_some() && !was_cordoned {
         client.uncordon_node(&server.id).await.map_err(|error| with_next(error.into()))?;
     }

@@ -93,14 +93,14 @@ impl Asked {
     /// That nothing has the name in another case. What has it exactly is judged where it cannot race: it may be this very
     /// thing, asked for again.
     pub(crate) fn is_free_in_any_case(&self, state: &State) -> Result<(), Problem> {
-        if state.named(self.scope, self.name.as_str()).is_some() {
-            return Ok(());
-        }
         let other = state.name_in_another_case(self.scope, &self.name);
         // It may write its own name in another way.
         let is_its_own =
             |other: &&Name| self.of.is_some() && state.named(self.scope, other.as_str()) == self.of;
         let Some(other) = other.filter(|other| !is_its_own(other)) else { return Ok(()) };
+        if state.named(self.scope, self.name.as_str()).is_some() {
+            return Ok(());
+        }
         let (kind, name) = (self.kind.to_owned(), other.to_string());
         let taken = Problem::from(Rejection::NameTaken { kind, name });
         let detail =

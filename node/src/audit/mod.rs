@@ -48,17 +48,22 @@ use self::{
     writer::Writer,
 };
 
-/// Entries on their way to the disk. More than a second of the most writes that a city takes; whoever applies waits beyond it.
+/// Entries on their way to the disk. Many batches of the most writes that a city takes; whoever applies waits beyond it.
 const QUEUE_MAX: usize = 1 << 14;
 /// A disk that takes longer than this for what is on its way holds nobody up any more.
 const WRITTEN_WITHIN: Duration = Duration::from_secs(10);
 
+/// An entry as a file has it, with the chain's head before and after it.
+struct Encoded {
+    index: u64,
+    before: Digest,
+    head: Digest,
+    frame: Vec<u8>,
+}
+
 /// What the writer is asked for.
 enum Order {
-    Keep {
-        before: Digest,
-        record: Record,
-    },
+    Keep(Encoded),
     /// A snapshot took the place of the state.
     Restored {
         index: u64,
@@ -102,8 +107,9 @@ impl Archive {
         let Audited { note, before, head } = audited;
         let (proposal, note) = (Bytes::copy_from_slice(proposal), note.into());
         let record = Record { index, proposal, note, covers_notes: before.covers_notes, head };
+        let entry = Encoded { index, before: before.head, head, frame: file::encode(&record) };
         // A writer that is gone has said why.
-        let _ = self.orders.send(Order::Keep { before: before.head, record });
+        let _ = self.orders.send(Order::Keep(entry));
     }
 
     /// Goes on behind the state that a snapshot brought.

@@ -5,14 +5,15 @@ use std::{
     io::{self, Write},
     path::{Path, PathBuf},
     sync::{PoisonError, mpsc::Receiver},
+    thread,
     time::{Duration, SystemTime},
 };
 
 use scp_model::Digest;
 
 use super::{
-    Order, Trouble,
-    file::{self, Beginning, Piece, Record},
+    Encoded, Order, Trouble,
+    file::{self, Beginning, Piece},
 };
 
 /// A file is read as a whole: this much at once.
@@ -27,6 +28,8 @@ const FILE_AGE_MAX: Duration = Duration::from_secs(30 * 24 * 3600);
 const FREE_MIN: u64 = 256 << 20;
 /// Bytes that are written at once.
 const BATCH_BYTES: usize = 256 << 10;
+/// So long entries gather before they are written. To wake this thread for each one costs more than to apply it.
+const BATCH_WAIT: Duration = Duration::from_millis(10);
 
 pub struct Writer {
     dir: PathBuf,
@@ -97,20 +100,21 @@ impl Writer {
     }
 
     /// Until nobody is left who applies anything.
+    #[expect(clippy::disallowed_methods, reason = "a thread of its own, which no simulation runs")]
     pub fn run(mut self, orders: &Receiver<Order>) {
         while let Ok(first) = orders.recv() {
-            let mut next = Some(first);
-            while let Some(order) = next {
-                self.carry_out(order);
-                next = orders.try_recv().ok();
+            if matches!(first, Order::Keep(_)) {
+                thread::sleep(BATCH_WAIT);
             }
+            self.carry_out(first);
+            orders.try_iter().for_each(|order| self.carry_out(order));
             self.write();
         }
     }
 
     fn carry_out(&mut self, order: Order) {
         match order {
-            Order::Keep { before, record } => self.keep(before, &record),
+            Order::Keep(entry) => self.keep(entry),
             Order::Restored { index, head } => self.restored(index, head),
             Order::Write { to_disk, done } => {
                 self.write();
@@ -126,7 +130,7 @@ impl Writer {
         }
     }
 
-    fn keep(&mut self, before: Digest, record: &Record) {
+    fn keep(&mut self, Encoded { index, before, head, frame }: Encoded) {
         let follows = self.end.head == Some(before);
         let is_full = |open: &Open| {
             let is_old = open.since.elapsed().is_ok_and(|age| age > FILE_AGE_MAX);
@@ -136,13 +140,13 @@ impl Writer {
             self.write();
             // What could not be written is missing, too.
             let follows = self.end.head == Some(before);
-            if let Err(error) = self.begin(record.index, Beginning { head: before, follows }) {
+            if let Err(error) = self.begin(index, Beginning { head: before, follows }) {
                 self.tell(Some(error.to_string()));
                 return;
             }
         }
-        self.waiting.extend(file::encode(record));
-        self.end = End { index: record.index, head: Some(record.head) };
+        self.waiting.extend(frame);
+        self.end = End { index, head: Some(head) };
         if self.waiting.len() >= BATCH_BYTES {
             self.write();
         }

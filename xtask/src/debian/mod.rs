@@ -35,7 +35,8 @@ use crate::{
 /// Plays the day, and leaves nothing of it behind.
 pub fn first_day() -> Result<()> {
     packages::install(&[Step::Debian, Step::Guest, Step::Servers])?;
-    let debs = package::build(true)?;
+    // As they are shipped, unless others are named: under emulation, programs without optimisation miss their own time limits.
+    let debs = package::build(std::env::var_os("SCP_BINARIES").is_some())?;
     let machine = disk::machine(&debs)?;
     let dir = guest::cache_dir()?.join(format!("debian-{}", std::process::id()));
     fs::create_dir_all(&dir).with_context(|| format!("{} cannot be made", dir.display()))?;

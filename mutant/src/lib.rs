@@ -50,7 +50,7 @@ pub const ALL: &[Mutation] = &[
     m("unknown-is-success", "node/src/proposer.rs", "A write of unknown outcome is answered as done."),
     m("silence-taken-for-life", "node/src/leader.rs", "Who is not known to be silent counts as heard."),
     m("old-copy-votes", "raft/src/returning/mod.rs", "A node whose disk was put back takes part at once."),
-    m("grace-missing", "scheduler/src/evacuate.rs", "VMs leave a server whose scpd is being restarted."),
+    m("grace-missing", "scheduler/src/departure.rs", "VMs leave a server whose scpd is being restarted."),
     m(
         "second-server-takes-part",
         "node/src/second_server.rs",

@@ -242,6 +242,13 @@ async fn switch_over(name: &str, app: &App) -> Result<()> {
     Ok(())
 }
 
+async fn show_url(name: &str, app: &App) -> Result<()> {
+    let database = find(name, app).await?;
+    let user = database.spec.main(&database.name, &database.spec.users);
+    let address = url(&database, user, "PASSWORD");
+    app.out.data(&address, |address| format!("{address}\n"))
+}
+
 pub async fn run(command: &Command, app: &App) -> Result<()> {
     match command {
         Command::Any(Verb::Show { name }) => shown::show_busy(name, app).await,
@@ -292,12 +299,7 @@ pub async fn run(command: &Command, app: &App) -> Result<()> {
             let who = Who { name, user: user.as_deref(), database: database.as_deref() };
             programs::connect(who, *listen, arguments, app).await
         }
-        Command::Url { name } => {
-            let database = find(name, app).await?;
-            let user = database.spec.main(&database.name, &database.spec.users);
-            let address = url(&database, user, "PASSWORD");
-            app.out.data(&address, |address| format!("{address}\n"))
-        }
+        Command::Url { name } => show_url(name, app).await,
         Command::Ca { name } => {
             let query = OneQuery { project: app.within(name), ..OneQuery::default() };
             let pem = app.client().await?.database_authority(name, &query).await?;

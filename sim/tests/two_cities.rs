@@ -14,10 +14,16 @@ fn run(seed: &str) -> String {
 
 #[test]
 fn two_cities_keep_their_treaty_under_faults() {
-    let told = run("9");
-    for met in ["is suspended", "does not let you ask", "may not be in"] {
-        assert!(told.contains(met), "nobody is told {met:?} with this seed: choose another\n{told}");
+    // Which refusals a seed meets changes with the code: seeds are played until each one has occurred.
+    let mut missing = vec!["is suspended", "does not let you ask", "may not be in"];
+    for seed in 9..17 {
+        let told = run(&seed.to_string());
+        missing.retain(|refusal| !told.contains(refusal));
+        if missing.is_empty() {
+            return;
+        }
     }
+    panic!("nobody is told {missing:?} with any of these seeds");
 }
 
 #[test]

@@ -36,7 +36,7 @@ pub const API_PORT: u16 = 8443;
 pub const MESH_PORT: u16 = 7600;
 /// A call is repeated at other nodes for this long: longer than any election, short enough for a person.
 const DEADLINE: Duration = Duration::from_secs(10);
-/// A large hard disk is formatted in this time.
+/// The same for slow requests; it leaves time to format a large hard disk.
 const SLOW_DEADLINE: Duration = Duration::from_secs(120);
 
 /// The way to a node.
@@ -127,7 +127,7 @@ impl App {
         })
     }
 
-    /// For what a node needs time for: a disk is formatted, a mail is sent, a folder of backups is opened.
+    /// For slow requests: formatting a disk, sending a mail, opening a folder of backups.
     pub async fn slow_client(&self) -> Result<Client> {
         let deadline = SLOW_DEADLINE.min(Duration::from_secs(self.global.timeout));
         Ok(self.client().await?.clone().with_slow_answers().with_deadline(deadline))

@@ -30,7 +30,7 @@ pub async fn copies<T: v1::ResourceKind>(name: &str, app: &App) -> Result<()> {
     app.out.data(&explanation, render_copies)
 }
 
-/// Says at once that something new finds no node at all. It was created all the same, so no answer is no error.
+/// Warns when a new volume or database fits on no node. Errors are ignored: its creation has succeeded.
 pub async fn warn_if_unplaceable<T: v1::ResourceKind>(id: &str, app: &App) {
     if let Ok(client) = app.client().await
         && let Ok(explanation) = client.explain_copies::<T>(id, None).await

@@ -210,7 +210,7 @@ impl Client {
         self
     }
 
-    /// For what a node works on for long: a node that is silent is not passed over before it would give up itself.
+    /// For slow requests: waits beyond a node's own time limit before it tries the next node.
     pub fn with_slow_answers(mut self) -> Self {
         self.attempt_timeout_min = send::SLOW_ATTEMPT_TIMEOUT;
         self

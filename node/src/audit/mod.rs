@@ -48,7 +48,7 @@ use self::{
     writer::Writer,
 };
 
-/// Entries on their way to the disk. Many batches of the most writes that a city takes; whoever applies waits beyond it.
+/// Entries on their way to the disk. Room for many batches at full load; when it is full, applying waits.
 const QUEUE_MAX: usize = 1 << 14;
 /// A disk that takes longer than this for what is on its way holds nobody up any more.
 const WRITTEN_WITHIN: Duration = Duration::from_secs(10);

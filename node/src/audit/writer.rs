@@ -28,7 +28,7 @@ const FILE_AGE_MAX: Duration = Duration::from_secs(30 * 24 * 3600);
 const FREE_MIN: u64 = 256 << 20;
 /// Bytes that are written at once.
 const BATCH_BYTES: usize = 256 << 10;
-/// So long entries gather before they are written. To wake this thread for each one costs more than to apply it.
+/// How long entries are collected before a write, so that this thread is not woken for each one.
 const BATCH_WAIT: Duration = Duration::from_millis(10);
 
 pub struct Writer {

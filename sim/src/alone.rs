@@ -1,4 +1,4 @@
-//! A city lives on one thread. The simulator is built for that (`SIM` in `xtask/src/release.rs`): its atomic
+//! A city lives on one thread. The simulator is built for that (`SIM` in `tools/xtask/src/release.rs`): its atomic
 //! operations are plain ones, so a second thread could spoil anything, and no seed would be the same twice.
 
 use std::{collections::BTreeSet, ffi::OsString};

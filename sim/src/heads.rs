@@ -316,7 +316,7 @@ impl World {
         }
     }
 
-    /// As `state/src/apply/volume.rs` has it.
+    /// As `control/state/src/apply/volume.rs` has it.
     fn tell_city(&mut self) {
         let sync = self.core.sync();
         if sync.revision != self.city.revision {

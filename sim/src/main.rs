@@ -63,7 +63,7 @@ struct Flags {
     /// Two cities with a treaty, on the production mesh
     #[arg(long, conflicts_with_all = ["transport", "quiet", "report", "html"])]
     two_cities: bool,
-    /// Run with this seeded bug (see mutant/)
+    /// Run with this seeded bug (see control/mutant/)
     #[cfg(feature = "mutations")]
     #[arg(long, value_name = "NAME")]
     mutation: Option<String>,

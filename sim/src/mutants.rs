@@ -19,7 +19,8 @@ const NEED_ADDRESSES: [&str; 1] = ["second-server-takes-part"];
 const BETWEEN_CITIES: [&str; 2] = ["api/src/server/cities.rs", "node/src/cities.rs"];
 
 /// Bugs in these show when a server fails under a database or a volume.
-const NEED_POWER_CUTS: [&str; 2] = ["state/src/apply/database.rs", "state/src/apply/volume.rs"];
+const NEED_POWER_CUTS: [&str; 2] =
+    ["control/state/src/apply/database.rs", "control/state/src/apply/volume.rs"];
 
 /// What is played to find a bug, as the command line says it.
 fn stage(mutation: Mutation) -> &'static [&'static str] {

@@ -12,7 +12,7 @@ at_terminal() { SHELL=/bin/sh script --quiet --flush --return --command "$1" scr
 
 # guest_disk FILE: a boot sector that says "up", and "bye" at the power button.
 guest_disk() {
-    as --32 "$HERE/../../../drivers/tests/daemons/guest.s" -o guest.o &&
+    as --32 "$HERE/../../../drivers/vm/tests/daemons/guest.s" -o guest.o &&
         ld -m elf_i386 -Ttext 0x7c00 --oformat binary -o "$1" guest.o && marked "$1" 509 '\1'
 }
 

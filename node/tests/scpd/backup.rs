@@ -138,7 +138,7 @@ async fn a_city_whose_servers_are_all_lost_begins_again_from_a_backup() {
 
 /// A city with something of each kind.
 fn stored_city() -> State {
-    let bytes = include_bytes!("../../../state/tests/formats/snapshot-v2.bin");
+    let bytes = include_bytes!("../../../control/state/tests/formats/snapshot-v2.bin");
     State::from_bytes(bytes).expect("it is read")
 }
 

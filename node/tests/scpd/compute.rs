@@ -1,5 +1,5 @@
 //! A hypervisor that comes later: the city is told without a restart. How it is looked for is tested in
-//! `drivers/src/hypervisor/late.rs`.
+//! `drivers/vm/src/hypervisor/late.rs`.
 
 use std::{fs, os::unix::fs::PermissionsExt, sync::Arc};
 

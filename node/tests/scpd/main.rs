@@ -23,10 +23,10 @@ mod stored;
 mod upgrade;
 mod watch;
 
-#[path = "../../../drivers/tests/daemons/mod.rs"]
+#[path = "../../../drivers/vm/tests/daemons/mod.rs"]
 #[allow(dead_code, reason = "the tests of the drivers use the rest")]
 mod daemons;
 mod site;
-#[path = "../../../drivers/tests/support/mod.rs"]
+#[path = "../../../drivers/vm/tests/support/mod.rs"]
 #[allow(dead_code, reason = "the tests of the drivers use the rest")]
 mod support;

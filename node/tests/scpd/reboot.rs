@@ -51,7 +51,7 @@ async fn whoever_manages_nodes_has_a_server_restarted_through_systemd() {
 }
 
 fn city(liveness: Liveness) -> State {
-    let mut state = State::from_bytes(include_bytes!("../../../state/tests/formats/snapshot-v2.bin"))
+    let mut state = State::from_bytes(include_bytes!("../../../control/state/tests/formats/snapshot-v2.bin"))
         .expect("it is read");
     state.nodes.get_mut(&first(&state)).expect("it is there").liveness = liveness;
     state

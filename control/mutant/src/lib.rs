@@ -50,67 +50,131 @@ pub const ALL: &[Mutation] = &[
     m("unknown-is-success", "node/src/proposer.rs", "A write of unknown outcome is answered as done."),
     m("silence-taken-for-life", "node/src/leader.rs", "Who is not known to be silent counts as heard."),
     m("old-copy-votes", "raft/src/returning/mod.rs", "A node whose disk was put back takes part at once."),
-    m("grace-missing", "scheduler/src/departure.rs", "VMs leave a server whose scpd is being restarted."),
+    m(
+        "grace-missing",
+        "control/scheduler/src/departure.rs",
+        "VMs leave a server whose scpd is being restarted.",
+    ),
     m(
         "second-server-takes-part",
         "node/src/second_server.rs",
         "A server takes part beside another with its identity.",
     ),
     m("lagging-agent", "node/src/agent_loop.rs", "The agent acts on a state that may be old."),
-    m("eviction-forgotten", "agent/src/round.rs", "A node that comes back keeps what it no longer owns."),
-    m("gone-before-removed", "agent/src/round.rs", "A removal is reported before it happened."),
-    m("stop-forgotten", "agent/src/vms.rs", "A guest that is to stop runs on."),
-    m("restart-policy-ignored", "agent/src/vms.rs", "A guest that crashed is never started again."),
+    m(
+        "eviction-forgotten",
+        "control/agent/src/round.rs",
+        "A node that comes back keeps what it no longer owns.",
+    ),
+    m("gone-before-removed", "control/agent/src/round.rs", "A removal is reported before it happened."),
+    m("stop-forgotten", "control/agent/src/vms.rs", "A guest that is to stop runs on."),
+    m("restart-policy-ignored", "control/agent/src/vms.rs", "A guest that crashed is never started again."),
     m(
         "only-copy-dropped",
-        "scheduler/src/images.rs",
+        "control/scheduler/src/images.rs",
         "Idle copies of an image are dropped, the only one too.",
     ),
-    m("copy-claimed-early", "agent/src/images.rs", "A copy is reported before it was fetched."),
-    m("dedupe-missing", "state/src/apply/mod.rs", "A repeated request is applied again."),
-    m("watch-ring-skips", "state/src/apply/mod.rs", "Of several events the last is not kept."),
-    m("clock-not-monotonic", "state/src/apply/mod.rs", "The city's time is the last proposer's clock."),
-    m("report-of-old-epoch", "state/src/apply/report.rs", "A report counts whatever its node and epoch."),
-    m("report-order", "state/src/apply/report.rs", "Reports are applied in the order of a hash map."),
-    m("eviction-not-left", "state/src/apply/placement.rs", "A placement ends without an eviction."),
-    m("usage-not-released", "state/src/apply/placement.rs", "A deleted VM goes on counting in its quota."),
-    m("level-raised-early", "state/src/level.rs", "Who is down for a moment does not hold the level back."),
-    m("holdout-ignored", "state/src/units.rs", "A VM is bound while its old node may still run it."),
-    m("capacity-ignored", "state/src/feasibility.rs", "More is promised on a node than it has."),
-    m("anti-affinity-ignored", "state/src/feasibility.rs", "VMs that are to be apart share a node."),
-    m("quota-ignored", "state/src/apply/create_vm.rs", "A VM is created beyond its project's quota."),
-    m("token-reusable", "state/src/apply/admit_node.rs", "A used join token admits another server."),
-    m("token-never-expires", "state/src/apply/admit_node.rs", "An expired join token admits a server."),
-    m("token-secret-ignored", "state/src/apply/admit_node.rs", "A token's id is enough, without its secret."),
-    m("evidence-not-required", "scheduler/src/health.rs", "Any silence is enough to declare a node down."),
-    m("brake-removed", "scheduler/src/health.rs", "Everything is evacuated when many nodes vanish at once."),
+    m("copy-claimed-early", "control/agent/src/images.rs", "A copy is reported before it was fetched."),
+    m("dedupe-missing", "control/state/src/apply/mod.rs", "A repeated request is applied again."),
+    m("watch-ring-skips", "control/state/src/apply/mod.rs", "Of several events the last is not kept."),
+    m(
+        "clock-not-monotonic",
+        "control/state/src/apply/mod.rs",
+        "The city's time is the last proposer's clock.",
+    ),
+    m(
+        "report-of-old-epoch",
+        "control/state/src/apply/report.rs",
+        "A report counts whatever its node and epoch.",
+    ),
+    m("report-order", "control/state/src/apply/report.rs", "Reports are applied in the order of a hash map."),
+    m("eviction-not-left", "control/state/src/apply/placement.rs", "A placement ends without an eviction."),
+    m(
+        "usage-not-released",
+        "control/state/src/apply/placement.rs",
+        "A deleted VM goes on counting in its quota.",
+    ),
+    m(
+        "level-raised-early",
+        "control/state/src/level.rs",
+        "Who is down for a moment does not hold the level back.",
+    ),
+    m("holdout-ignored", "control/state/src/units.rs", "A VM is bound while its old node may still run it."),
+    m("capacity-ignored", "control/state/src/feasibility.rs", "More is promised on a node than it has."),
+    m("anti-affinity-ignored", "control/state/src/feasibility.rs", "VMs that are to be apart share a node."),
+    m("quota-ignored", "control/state/src/apply/create_vm.rs", "A VM is created beyond its project's quota."),
+    m("token-reusable", "control/state/src/apply/admit_node.rs", "A used join token admits another server."),
+    m(
+        "token-never-expires",
+        "control/state/src/apply/admit_node.rs",
+        "An expired join token admits a server.",
+    ),
+    m(
+        "token-secret-ignored",
+        "control/state/src/apply/admit_node.rs",
+        "A token's id is enough, without its secret.",
+    ),
+    m(
+        "evidence-not-required",
+        "control/scheduler/src/health.rs",
+        "Any silence is enough to declare a node down.",
+    ),
+    m(
+        "brake-removed",
+        "control/scheduler/src/health.rs",
+        "Everything is evacuated when many nodes vanish at once.",
+    ),
     m(
         "member-of-old-revision",
-        "state/src/apply/database.rs",
+        "control/state/src/apply/database.rs",
         "A member's word counts although it was overtaken.",
     ),
     m(
         "first-standby-wins",
-        "state/src/apply/database.rs",
+        "control/state/src/apply/database.rs",
         "A primary is chosen before all have said how far they are.",
     ),
-    m("laggard-confirmed", "state/src/apply/database.rs", "Who lacks something counts as having everything."),
-    m("revision-ignored", "state/src/apply/volume.rs", "A head's word counts although it was overtaken."),
-    m("data-rules-ignored", "state/src/residency.rs", "Data goes where its rules forbid it."),
+    m(
+        "laggard-confirmed",
+        "control/state/src/apply/database.rs",
+        "Who lacks something counts as having everything.",
+    ),
+    m(
+        "revision-ignored",
+        "control/state/src/apply/volume.rs",
+        "A head's word counts although it was overtaken.",
+    ),
+    m("data-rules-ignored", "control/state/src/residency.rs", "Data goes where its rules forbid it."),
     m(
         "replicas-taken-for-equal",
-        "state/src/apply/volume.rs",
+        "control/state/src/apply/volume.rs",
         "Copies count as equal after a head was lost.",
     ),
-    m("demotion-ignored", "volume/src/core/mod.rs", "A head goes on with a copy that the city calls stale."),
-    m("missing-forgotten", "volume/src/core/replica.rs", "A copy that comes back is taken for level."),
+    m(
+        "demotion-ignored",
+        "drivers/volume/src/core/mod.rs",
+        "A head goes on with a copy that the city calls stale.",
+    ),
+    m(
+        "missing-forgotten",
+        "drivers/volume/src/core/replica.rs",
+        "A copy that comes back is taken for level.",
+    ),
     m(
         "replay-missing",
-        "volume/src/core/replica.rs",
+        "drivers/volume/src/core/replica.rs",
         "A copy that comes back is not told what it may have forgotten.",
     ),
-    m("overlaps-allowed", "volume/src/core/requests.rs", "Writes to the same bytes are under way at once."),
-    m("one-replica-suffices", "volume/src/core/requests.rs", "A write is acknowledged when one copy has it."),
+    m(
+        "overlaps-allowed",
+        "drivers/volume/src/core/requests.rs",
+        "Writes to the same bytes are under way at once.",
+    ),
+    m(
+        "one-replica-suffices",
+        "drivers/volume/src/core/requests.rs",
+        "A write is acknowledged when one copy has it.",
+    ),
     m(
         "suspended-city-asks",
         "api/src/server/cities.rs",
@@ -146,34 +210,46 @@ pub const ALL: &[Mutation] = &[
 
 /// Those that show on real networks only: `cargo xtask demo network` prints other numbers with them (docs/mutations.md).
 pub const OF_NETWORKS: &[Mutation] = &[
-    m("groups-admit-everybody", "agent/src/network.rs", "Security groups let everything in."),
-    m("groups-admit-nobody", "agent/src/network.rs", "Security groups let nothing in."),
+    m("groups-admit-everybody", "control/agent/src/network.rs", "Security groups let everything in."),
+    m("groups-admit-nobody", "control/agent/src/network.rs", "Security groups let nothing in."),
     m(
         "floating-needs-every-server",
-        "agent/src/network.rs",
+        "control/agent/src/network.rs",
         "Floating addresses are answered for only while every server is up.",
     ),
 ];
 
 /// Those that show with real disks and engines: `cargo xtask mutants demo` plays them (docs/mutations.md).
 pub const OF_DATA: &[Mutation] = &[
-    m("old-head-served", "volume/src/copy.rs", "A copy takes writes of any head."),
+    m("old-head-served", "drivers/volume/src/copy.rs", "A copy takes writes of any head."),
     m(
         "silent-server-awaited",
-        "volume/src/head/link.rs",
+        "drivers/volume/src/head/link.rs",
         "A head does not ask whether a silent server lives.",
     ),
-    m("lost-copy-awaited", "agent/src/volumes.rs", "The city is not told of a copy that is lost."),
-    m("death-noticed-late", "scheduler/src/health.rs", "A node is declared down after ten seconds."),
-    m("primary-never-replaced", "scheduler/src/databases.rs", "A database waits for its lost primary."),
-    m("replicas-not-awaited", "database/src/member/lead.rs", "Commits do not wait for replicas, which lag."),
-    m("copy-begins-late", "database/src/member.rs", "A new member waits half a minute before it copies."),
+    m("lost-copy-awaited", "control/agent/src/volumes.rs", "The city is not told of a copy that is lost."),
+    m("death-noticed-late", "control/scheduler/src/health.rs", "A node is declared down after ten seconds."),
+    m(
+        "primary-never-replaced",
+        "control/scheduler/src/databases.rs",
+        "A database waits for its lost primary.",
+    ),
+    m(
+        "replicas-not-awaited",
+        "drivers/database/src/member/lead.rs",
+        "Commits do not wait for replicas, which lag.",
+    ),
+    m(
+        "copy-begins-late",
+        "drivers/database/src/member.rs",
+        "A new member waits half a minute before it copies.",
+    ),
     m(
         "row-repeated",
-        "xtask/src/demo/writer.sh",
+        "tools/xtask/src/demo/writer.sh",
         "After a broken connection the client repeats its last row.",
     ),
-    m("lease-never-ends", "database/src/lease.rs", "A primary that is cut off goes on answering."),
+    m("lease-never-ends", "drivers/database/src/lease.rs", "A primary that is cut off goes on answering."),
 ];
 
 /// Whether this bug is the one that is active.
@@ -207,7 +283,7 @@ mod tests {
 
     #[test]
     fn every_bug_has_a_name_of_its_own_and_is_where_it_says() {
-        let root = std::path::Path::new(env!("CARGO_MANIFEST_DIR")).join("..");
+        let root = std::path::Path::new(env!("CARGO_MANIFEST_DIR")).join("../..");
         let all = || ALL.iter().chain(OF_NETWORKS).chain(OF_DATA);
         let names: BTreeSet<_> = all().map(|mutation| mutation.name).collect();
         assert_eq!(names.len(), all().count());

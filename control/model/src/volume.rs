@@ -6,7 +6,7 @@
 //! ```
 //! The *head* is the one process that writes. It runs where the volume's VM is; a volume without one has a head only while
 //! replicas are made level. A write is acknowledged when every replica in sync has it. Each head has an epoch, and replicas
-//! take writes of the newest one only: see [decision 30](../../docs/decisions/0030-one-head-writes-to-all-replicas.md).
+//! take writes of the newest one only: see [decision 30](../../../docs/decisions/0030-one-head-writes-to-all-replicas.md).
 
 use std::collections::BTreeMap;
 

@@ -64,7 +64,7 @@ mod tests {
         std::fs::create_dir_all(&member).unwrap();
         crate::place::Note { version: version.into(), ..Default::default() }.write(&member).unwrap();
         let mut check = Command::new("sh");
-        check.args(["-c", r#"echo "$0" | ../debian/check-engines"#, line]);
+        check.args(["-c", r#"echo "$0" | ../../debian/check-engines"#, line]);
         check.env("SCPD_FLAGS", format!("--zone cellar --data-dir {}", data.path().display()));
         check.output().unwrap().status.success()
     }

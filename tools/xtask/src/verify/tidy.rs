@@ -128,7 +128,8 @@ pub fn no_registry_is_named(tree: &Tree) -> Findings {
 }
 
 /// Crates that only compute.
-const PURE: [&str; 4] = ["model/src/", "state/src/", "scheduler/src/", "agent/src/"];
+const PURE: [&str; 4] =
+    ["control/model/src/", "control/state/src/", "control/scheduler/src/", "control/agent/src/"];
 
 /// Identifiers that reach for time, chance, the world, or an order that differs from run to run.
 const IMPURE: [(&str, &str); 10] = [
@@ -240,7 +241,7 @@ mod tests {
     #[test]
     fn a_clock_in_a_pure_crate_is_found() {
         let text = "//! No Instant.\nuse std::time::Instant;\n";
-        let tree = Tree::of(&[("state/src/lib.rs", text), ("raft/src/lib.rs", text)]);
+        let tree = Tree::of(&[("control/state/src/lib.rs", text), ("raft/src/lib.rs", text)]);
         assert_eq!(pure_crates_stay_pure(&tree).len(), 1);
     }
 

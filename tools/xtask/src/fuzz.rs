@@ -1,6 +1,6 @@
 //! `cargo xtask fuzz`: every decoder against bytes that nobody wrote.
 //!
-//! The targets in fuzz/ have cargo-fuzz's layout, so cargo-fuzz runs them too. Here they are built with
+//! The targets in tools/fuzz/ have cargo-fuzz's layout, so cargo-fuzz runs them too. Here they are built with
 //! the stable compiler: LLVM's coverage instrumentation is a pass that stable rustc can be told to run.
 //! No address sanitizer, which needs a nightly compiler: our crates deny unsafe code.
 
@@ -32,7 +32,7 @@ pub fn fuzz(seconds: u64) -> Result<()> {
     let dir = cargo::target_dir()?.join("fuzz");
     progress!("compiling the fuzz targets");
     let mut build = cargo(&["build", "--target", TRIPLE, "--bins", "--target-dir"]);
-    build.arg(&dir).current_dir(cargo::root().join("fuzz")).env("RUSTFLAGS", RUSTFLAGS);
+    build.arg(&dir).current_dir(cargo::root().join("tools/fuzz")).env("RUSTFLAGS", RUSTFLAGS);
     cargo::run(&mut build)?;
     let mut failed = Vec::new();
     for name in targets()? {
@@ -49,9 +49,9 @@ pub fn fuzz(seconds: u64) -> Result<()> {
     }
 }
 
-/// Names of the targets: the files in fuzz/fuzz_targets.
+/// Names of the targets: the files in tools/fuzz/fuzz_targets.
 fn targets() -> Result<Vec<String>> {
-    let dir = cargo::root().join("fuzz/fuzz_targets");
+    let dir = cargo::root().join("tools/fuzz/fuzz_targets");
     let entries = fs::read_dir(&dir).with_context(|| format!("{} cannot be read", dir.display()))?;
     let names = entries.flatten().filter_map(|entry| entry.file_name().to_str().map(String::from));
     let mut names: Vec<_> = names.filter_map(|name| name.strip_suffix(".rs").map(String::from)).collect();
@@ -64,7 +64,7 @@ fn targets() -> Result<Vec<String>> {
 
 fn run_target(name: &str, dir: &std::path::Path, seconds: u64) -> Result<()> {
     let corpus = dir.join("corpus").join(name);
-    let artifacts = cargo::root().join("fuzz/artifacts").join(name);
+    let artifacts = cargo::root().join("tools/fuzz/artifacts").join(name);
     for dir in [&corpus, &artifacts] {
         fs::create_dir_all(dir).with_context(|| format!("{} cannot be made", dir.display()))?;
     }

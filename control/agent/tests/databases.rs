@@ -3,7 +3,7 @@
 //!
 //! State, scheduler and agents are the production code; an engine is a list of rows.
 
-#[path = "../../sim/src/databases.rs"]
+#[path = "../../../sim/src/databases.rs"]
 #[allow(dead_code, reason = "the simulator uses more of it")]
 mod databases;
 #[path = "../../scheduler/tests/town/mod.rs"]

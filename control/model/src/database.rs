@@ -9,7 +9,7 @@
 //! # Who has everything
 //! Every transaction that a client was told is safe is on the primary, and on at least one of the *confirmed* members. So
 //! whoever is to become the primary is chosen when either the former primary has said how far it is, or all confirmed
-//! members have, and none of them follows it any more. See [decision 31](../../docs/decisions/0031-databases.md).
+//! members have, and none of them follows it any more. See [decision 31](../../../docs/decisions/0031-databases.md).
 
 use std::{
     collections::{BTreeMap, BTreeSet},

@@ -1,6 +1,6 @@
 //! Disks that are added for copies, with the real tools on real block devices: files behind `losetup`.
 
-#[path = "../../drivers/tests/support/mod.rs"]
+#[path = "../../vm/tests/support/mod.rs"]
 #[allow(dead_code, reason = "each test binary uses its part")]
 mod support;
 

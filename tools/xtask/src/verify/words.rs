@@ -27,7 +27,7 @@ const ALLOWED: [(&str, &str, &str); 16] = [
     ("", "RaftNetworkV2", "openraft's trait"),
     ("mesh/src/", "handler", "a StreamHandler, see below"),
     ("", "StreamHandler", "the mesh's port for whole streams; what it does is up to who registers it"),
-    ("client/src/client/", "host", "the part of a URL (RFC 3986)"),
+    ("api/client/src/client/", "host", "the part of a URL (RFC 3986)"),
     ("cli/src/", "host", "the part of a URL (RFC 3986)"),
     ("node/src/", "host_name", "the machine's own name, as gethostname calls it"),
     ("api/tests/", "manager", "the role's name in OpenStack: reader, member, manager"),

@@ -35,7 +35,7 @@ fn takes_vms(node: &Node) -> bool {
     node.is_up() && node.schedulable && !node.draining && node.profile.compute.runs_vms()
 }
 
-/// The policy in words (scheduler/src/rank.rs), by looking at every node.
+/// The policy in words (control/scheduler/src/rank.rs), by looking at every node.
 pub fn best(state: &State, vm: &Vm) -> Option<NodeId> {
     let group = vm.spec.anti_affinity.as_ref();
     let mates = group.into_iter().flat_map(|group| state.group(vm.spec.project, group));

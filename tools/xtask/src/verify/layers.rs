@@ -120,7 +120,7 @@ fn wrong_dependencies(package: &Value) -> Findings {
     let name = package["name"].as_str().unwrap_or_default();
     let Some((_, ours)) = MAY_USE.iter().find(|(known, _)| *known == name) else {
         return vec![format!(
-            "{name}: a crate without a place in the layers; give it one in xtask/src/verify/layers.rs"
+            "{name}: a crate without a place in the layers; give it one in tools/xtask/src/verify/layers.rs"
         )];
     };
     let dependencies = package["dependencies"].as_array().map(Vec::as_slice).unwrap_or_default();

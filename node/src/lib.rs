@@ -1,72 +1,39 @@
 //! `scpd`: makes one program of all parts that run on a server.
 //!
-//! ```text
-//!  main ── config ── daemon ──▶ member ──▶ core (all parts of a server that belongs to a city)
-//!                    local       init_city · admit · leave · log_owner · issuer · renewal   how it became one, and how it ends
-//!                    serve       machine · proposer · proposal_batcher · cluster_access     writes and reads
-//!                    server      leader · membership                   what the leader does
-//!                                agent_loop · chunks                   what the agent does
-//!                                networks · metadata                   what connects guests
-//!                                follow · facts · live · contacts · profile · freshness · scrub   what keeps in step
-//!                                backup · recovery                    what helps when most servers are lost
-//!                                reboot                               the server itself, restarted in order
-//!                                release                              what this program can read
-//!                                audit                                what was applied, for those who ask later
-//!                                network · service · wire             what nodes say to each other
-//! ```
-//! What is to be done is decided elsewhere, by the state, the scheduler and the agent.
+//! | folder | job |
+//! |---|---|
+//! | `startup/` | Starts the server: its configuration, its drivers, and the tasks of a city member. |
+//! | `identity/` | How a server becomes a member of a city, proves that it is one, and leaves. |
+//! | `consensus/` | Connects the state to Raft: writes, reads, the leader's loops, and recovery after the loss of quorum. |
+//! | `peers/` | Requests between the nodes of a city, and what each node knows about the others. |
+//! | `listeners/` | Serves the API on HTTPS and on the local socket, and gives the API access to the city. |
+//! | `workloads/` | Runs what is placed on this node: VMs, images, networks, volumes and databases. |
+//! | `federation/` | Treaties and links with other cities. |
+//! | `alerts/` | Sends the warnings of `status` by mail and webhook. |
+//! | `audit/` | Writes and verifies this node's audit log. |
+//!
+//! The state, the scheduler and the agent (`control/`) decide what is to be done. Each module is exported at the root of
+//! the crate, and code names it by that path.
 
-pub mod addresses;
-pub mod admit;
-pub mod agent_loop;
 pub mod alerts;
 pub mod audit;
-pub mod backup;
-pub mod birthplace;
-pub mod chunks;
-pub mod cities;
-pub mod city_clock;
-pub mod cluster_access;
-mod cluster_errors;
-pub mod config;
-pub mod contacts;
-pub mod core;
-pub mod daemon;
-mod database_certificates;
-pub mod databases;
-mod disks;
-pub mod facts;
-pub mod finder;
-pub mod follow;
-pub mod freshness;
-pub mod init_city;
-pub mod issuer;
-pub mod leader;
-pub mod leave;
-pub mod live;
-pub mod local;
-pub mod log_owner;
-pub mod machine;
-pub mod member;
-pub mod membership;
-pub mod metadata;
-pub mod network;
-pub mod networks;
-pub mod profile;
-pub mod proposal_batcher;
-pub mod proposer;
-pub mod reboot;
-pub mod recovery;
-pub mod release;
-pub mod removal;
-pub mod renewal;
-pub mod scrub;
-pub mod second_server;
-pub mod serve;
-pub mod server;
-pub mod server_checks;
-pub mod service;
-pub mod treaty;
-pub mod volume_backups;
-mod volumes;
-pub mod wire;
+mod consensus;
+mod federation;
+mod identity;
+mod listeners;
+mod peers;
+mod startup;
+mod workloads;
+
+pub use consensus::{
+    backup, city_clock, freshness, leader, machine, membership, network, proposal_batcher, proposer, recovery,
+};
+pub use federation::{cities, treaty};
+pub use identity::{admit, birthplace, init_city, issuer, leave, log_owner, removal, renewal, second_server};
+pub use listeners::{cluster_access, local, serve};
+pub use peers::{contacts, facts, finder, follow, live, profile, server_checks, service, wire};
+pub use startup::{addresses, config, core, daemon, member, release, server};
+pub use workloads::{agent_loop, chunks, databases, metadata, networks, reboot, scrub, volume_backups};
+
+use listeners::cluster_errors;
+use workloads::{database_certificates, disks, volumes};

@@ -1,7 +1,7 @@
 //! `--log`: what the nodes say to their logs, beside what happens to them.
 //!
 //! ```text
-//!     26.480 s  n2         INFO scp_node::renewal: the certificate was renewed
+//!     26.480 s  n2         INFO scp_node::identity::renewal: the certificate was renewed
 //! ```
 //! The time is the city's, at the end of the window in which it was said.
 

@@ -40,15 +40,35 @@ pub const ALL: &[Mutation] = &[
     m("lease-without-margin", "raft/src/core.rs", "A leader trusts its clock instead of asking a quorum."),
     m(
         "snapshot-without-retry-table",
-        "node/src/machine.rs",
+        "node/src/consensus/machine.rs",
         "A snapshot is restored without known requests.",
     ),
-    m("snapshot-without-evictions", "node/src/machine.rs", "A snapshot is restored without the evictions."),
-    m("retry-makes-a-new-id", "node/src/proposer.rs", "A repeated write gets a new request id."),
-    m("own-clock-trusted", "node/src/city_clock.rs", "A clock that is days off takes the city's time along."),
-    m("rejection-hidden", "node/src/proposer.rs", "A forwarded write that was rejected is answered as done."),
-    m("unknown-is-success", "node/src/proposer.rs", "A write of unknown outcome is answered as done."),
-    m("silence-taken-for-life", "node/src/leader.rs", "Who is not known to be silent counts as heard."),
+    m(
+        "snapshot-without-evictions",
+        "node/src/consensus/machine.rs",
+        "A snapshot is restored without the evictions.",
+    ),
+    m("retry-makes-a-new-id", "node/src/consensus/proposer.rs", "A repeated write gets a new request id."),
+    m(
+        "own-clock-trusted",
+        "node/src/consensus/city_clock.rs",
+        "A clock that is days off takes the city's time along.",
+    ),
+    m(
+        "rejection-hidden",
+        "node/src/consensus/proposer.rs",
+        "A forwarded write that was rejected is answered as done.",
+    ),
+    m(
+        "unknown-is-success",
+        "node/src/consensus/proposer.rs",
+        "A write of unknown outcome is answered as done.",
+    ),
+    m(
+        "silence-taken-for-life",
+        "node/src/consensus/leader.rs",
+        "Who is not known to be silent counts as heard.",
+    ),
     m("old-copy-votes", "raft/src/returning/mod.rs", "A node whose disk was put back takes part at once."),
     m(
         "grace-missing",
@@ -57,10 +77,10 @@ pub const ALL: &[Mutation] = &[
     ),
     m(
         "second-server-takes-part",
-        "node/src/second_server.rs",
+        "node/src/identity/second_server.rs",
         "A server takes part beside another with its identity.",
     ),
-    m("lagging-agent", "node/src/agent_loop.rs", "The agent acts on a state that may be old."),
+    m("lagging-agent", "node/src/workloads/agent_loop.rs", "The agent acts on a state that may be old."),
     m(
         "eviction-forgotten",
         "control/agent/src/round.rs",
@@ -198,14 +218,22 @@ pub const ALL: &[Mutation] = &[
         "api/src/server/cities.rs",
         "An image goes to a country that its policy forbids.",
     ),
-    m("links-not-shared", "node/src/cities.rs", "A node that cannot dial does not use another's link."),
+    m(
+        "links-not-shared",
+        "node/src/federation/cities.rs",
+        "A node that cannot dial does not use another's link.",
+    ),
     m(
         "lost-server-is-lost-city",
-        "node/src/cities.rs",
+        "node/src/federation/cities.rs",
         "A question fails with the link that it was asked on.",
     ),
-    m("one-address-dialed", "node/src/cities.rs", "Only the first server of a city is dialed."),
-    m("link-never-renewed", "node/src/cities.rs", "The leader does not dial again when its link has ended."),
+    m("one-address-dialed", "node/src/federation/cities.rs", "Only the first server of a city is dialed."),
+    m(
+        "link-never-renewed",
+        "node/src/federation/cities.rs",
+        "The leader does not dial again when its link has ended.",
+    ),
 ];
 
 /// Those that show on real networks only: `cargo xtask demo network` prints other numbers with them (docs/mutations.md).

@@ -4,7 +4,7 @@
 //! that comes back under the same identity is the same node to it, so it has to come back with its log.
 //! With an empty one it would vote twice and vouch for what it no longer has; or read the log from its
 //! beginning, find itself a voter of the memberships of that time, and in a city that it founded be a majority
-//! by itself: a second leader ([decision 14](../../docs/decisions/0014-who-leaves-keeps-its-log.md)).
+//! by itself: a second leader ([decision 14](../../../docs/decisions/0014-who-leaves-keeps-its-log.md)).
 //!
 //! ```text
 //!   first entry ─▶ noted      start: noted, and the log gone ─▶ refused, with what to do

@@ -1,0 +1,4 @@
+//! Treaties and links with other cities.
+
+pub mod cities;
+pub mod treaty;

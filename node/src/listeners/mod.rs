@@ -1,0 +1,6 @@
+//! Serves the API on HTTPS and on the local socket, and gives the API access to the city.
+
+pub mod cluster_access;
+pub(crate) mod cluster_errors;
+pub mod local;
+pub mod serve;

@@ -1,0 +1,13 @@
+//! Runs what is placed on this node: VMs, images, networks, volumes and databases.
+
+pub mod agent_loop;
+pub mod chunks;
+pub(crate) mod database_certificates;
+pub mod databases;
+pub(crate) mod disks;
+pub mod metadata;
+pub mod networks;
+pub mod reboot;
+pub mod scrub;
+pub mod volume_backups;
+pub(crate) mod volumes;

@@ -17,7 +17,7 @@ use std::{
 
 use async_trait::async_trait;
 use rustix::process::{Signal, kill_process};
-use scp_drivers::process;
+use scp_host::process;
 use scp_model::{
     Digest, NodeId, ResourceId, Resources, Timestamp,
     database::{self, Activity, Position},
@@ -184,9 +184,7 @@ pub(crate) fn write_settings(path: PathBuf, text: impl AsRef<[u8]>) -> io::Resul
     if fs::read(&path).is_ok_and(|before| before == text.as_ref()) {
         return Ok(());
     }
-    let half = path.with_extension("new");
-    fs::write(&half, text)?;
-    fs::rename(half, path)
+    scp_host::file::replace_public(&path, text.as_ref())
 }
 
 pub(crate) fn open_to_all(dir: &Path) -> io::Result<()> {

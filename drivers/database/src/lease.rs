@@ -15,7 +15,7 @@ use std::{
 };
 
 use rustix::time::{ClockId, clock_gettime};
-use scp_drivers::disk::replace;
+use scp_host::file::replace;
 use scp_model::{NodeId, ResourceId, endpoint::Place};
 
 use crate::{paths::running, reach::Way};

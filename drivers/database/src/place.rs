@@ -7,7 +7,7 @@ use std::{
     time::UNIX_EPOCH,
 };
 
-use scp_drivers::disk::replace;
+use scp_host::file::replace;
 use scp_model::{Epoch, NodeId, ResourceId};
 use scp_sandbox::Sandboxes;
 use serde::{Deserialize, Serialize};

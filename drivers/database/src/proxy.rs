@@ -20,13 +20,14 @@ use std::{
 };
 
 use rustix::process::Pid;
-use scp_drivers::process;
+use scp_host::namespace::Namespace;
+use scp_host::process;
 use scp_model::{
     NodeId, ResourceId,
     endpoint::{Endpoint, Endpoints},
     network::node::NetNumber,
 };
-use scp_network::{namespace::Namespace, router_namespace};
+use scp_network::router_namespace;
 use serde::{Deserialize, Serialize};
 use tokio::{
     io::{AsyncBufReadExt, AsyncReadExt, AsyncWriteExt, BufReader},

@@ -9,10 +9,10 @@ use std::{
 
 use async_trait::async_trait;
 use rustix::process::Pid;
-use scp_drivers::process;
+use scp_host::gateway;
+use scp_host::namespace::Namespace;
+use scp_host::process;
 use scp_model::{NodeId, ResourceId, endpoint::Place};
-use scp_network::namespace::Namespace;
-use scp_volume::gate;
 use tokio::{
     io::{AsyncReadExt, AsyncWriteExt},
     net::{TcpSocket, TcpStream},
@@ -20,7 +20,7 @@ use tokio::{
 
 use crate::{backup::vault, clients::Connection, engine::COPY_PORT, lease::Lease, paths::running};
 
-pub(crate) use gate::Stream;
+pub(crate) use gateway::Stream;
 
 /// What somebody wants of a database.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
@@ -64,7 +64,7 @@ pub struct Members {
 }
 
 #[async_trait]
-impl gate::Others for Members {
+impl gateway::Others for Members {
     async fn open(&self, wanted: &str) -> io::Result<Box<dyn Stream>> {
         let database = |id: &str| id.parse().map_err(|_| io::Error::other("this is no database"));
         match wanted.split(' ').collect::<Vec<_>>()[..] {
@@ -161,10 +161,10 @@ impl Way {
     /// What the gate of another node opens when it is told that.
     pub(crate) async fn ask(&self, place: Place, wanted: &str) -> io::Result<Box<dyn Stream>> {
         let gate = SocketAddr::new(place.address, self.gate_port);
-        let mut stream = gate::reach(&self.identity, (place.node, gate)).await?;
+        let mut stream = gateway::reach(&self.identity, (place.node, gate)).await?;
         stream.write_all(format!("{wanted}\n").as_bytes()).await?;
         stream.flush().await?;
-        gate::answer(&mut stream).await?;
+        gateway::answer(&mut stream).await?;
         Ok(Box::new(stream))
     }
 }

@@ -7,7 +7,7 @@ use std::{
     path::Path,
 };
 
-use scp_drivers::disk::make_dir;
+use scp_host::file::make_dir;
 use tokio::process::Command;
 
 async fn tool(program: &str, words: &[&str]) -> io::Result<String> {

@@ -27,9 +27,9 @@ pub(crate) fn file(run: &Path, id: ResourceId) -> PathBuf {
 
 /// Key, certificate and authority, in PEM.
 pub(crate) fn store(run: &Path, id: ResourceId, pem: &str) -> io::Result<()> {
-    scp_drivers::disk::make_dir(run)?;
+    scp_host::file::make_dir(run)?;
     fs::DirBuilder::new().recursive(true).mode(0o700).create(dir(run))?;
-    scp_drivers::disk::replace(&file(run, id), pem.as_bytes())
+    scp_host::file::replace(&file(run, id), pem.as_bytes())
 }
 
 pub(crate) struct Certificate {

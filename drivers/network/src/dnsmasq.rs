@@ -97,11 +97,8 @@ impl Dnsmasq {
             (&self.dir.join("names"), &files.names),
         ];
         for (path, text) in files {
-            // Beside, then renamed: it may read at any moment.
-            let new = path.with_extension("new");
-            fs::write(&new, text)?;
-            fs::set_permissions(&new, Permissions::from_mode(0o644))?;
-            fs::rename(&new, path)?;
+            // Atomically: dnsmasq may read at any moment.
+            scp_host::file::replace_public(path, text.as_bytes())?;
         }
         Ok(())
     }

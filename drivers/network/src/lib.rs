@@ -65,7 +65,6 @@ mod links;
 mod metadata;
 mod missing;
 mod names;
-pub mod namespace;
 mod networks;
 mod node;
 mod router;
@@ -82,6 +81,7 @@ use std::{
     path::{Path, PathBuf},
 };
 
+pub use scp_host::namespace;
 use scp_model::{ResourceId, network::node::NetNumber};
 
 pub use missing::Missing;

@@ -266,9 +266,7 @@ impl NodeSide {
     fn remember(&self) -> Result<(), NetworkError> {
         let path = claims_path(&self.config);
         let text = serde_json::to_vec(&self.claims).expect("addresses and numbers have a form in JSON");
-        let beside = path.with_extension("new");
-        let written = fs::write(&beside, text).and_then(|()| fs::rename(&beside, &path));
-        written.map_err(|error| NetworkError::file(&path, &error))
+        scp_host::file::replace(&path, &text).map_err(|error| NetworkError::file(&path, &error))
     }
 }
 

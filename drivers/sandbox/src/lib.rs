@@ -27,7 +27,7 @@ use std::{
 };
 
 use rustix::process::{Pid, Signal, kill_process};
-use scp_drivers::{disk::make_dir, process};
+use scp_host::{file::make_dir, process};
 use tokio::process::Command;
 
 pub use self::root::Root;

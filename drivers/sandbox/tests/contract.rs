@@ -7,7 +7,7 @@ use std::{
     process::Command,
 };
 
-use scp_drivers::process;
+use scp_host::process;
 use scp_sandbox::{Root, Sandbox, Sandboxes, USER};
 
 const FIRST_ID: u32 = 0x5000_0000;

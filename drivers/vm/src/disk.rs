@@ -1,18 +1,15 @@
-//! What every driver does with files on a node's disk: whole or not at all, and there after a power cut.
+//! The files of guests on a node's disk: their permissions, their caching, and what a disk error means.
 
 use std::{
-    fs::{self, File},
-    io::{self, Write},
-    os::unix::fs::{MetadataExt, OpenOptionsExt, PermissionsExt, chown},
+    fs, io,
+    os::unix::fs::{MetadataExt, PermissionsExt, chown},
     path::{Path, PathBuf},
 };
 
+pub use scp_host::file::{make_dir, replace, sync_dir};
 use scp_model::{Epoch, VmId};
 
 use crate::DriverError;
-
-/// QEMU's user passes through, and lists nothing.
-const DIR_MODE: u32 = 0o711;
 
 /// A guest's disk, its seed and its console log are for root, and for QEMU's user, to whom libvirt gives them.
 pub const GUEST_FILE_MODE: u32 = 0o600;
@@ -27,12 +24,6 @@ pub enum DiskCache {
     Direct,
     /// Through it, for file systems that cannot go past. As durable: flushes are obeyed.
     Writeback,
-}
-
-/// Makes a directory that QEMU's user passes through.
-pub fn make_dir(dir: &Path) -> io::Result<()> {
-    fs::create_dir_all(dir)?;
-    fs::set_permissions(dir, fs::Permissions::from_mode(DIR_MODE))
 }
 
 /// Has root and QEMU's user alone open a guest's file; none is there: nothing is done.
@@ -58,11 +49,6 @@ pub fn overlay_of(vms: &Path, vm: VmId, epoch: Epoch) -> PathBuf {
     vms.join(vm.to_string()).join(epoch.0.to_string()).join("overlay.qcow2")
 }
 
-/// What was made, renamed or removed in it is so after a power cut.
-pub fn sync_dir(dir: &Path) -> io::Result<()> {
-    File::open(dir)?.sync_all()
-}
-
 /// Links the base file beside the overlay; again when the image was mended since, so that a next start
 /// stands on the sound one.
 pub fn link_base(base: &Path, link: &Path) -> io::Result<()> {
@@ -83,19 +69,6 @@ pub fn link_base(base: &Path, link: &Path) -> io::Result<()> {
     }
     fs::rename(&half, link)?;
     sync_dir(link.parent().expect("a base link is in a directory"))
-}
-
-/// Puts a small file in its place as a whole, for root alone.
-pub fn replace(path: &Path, content: &[u8]) -> io::Result<()> {
-    let half = path.with_extension("new");
-    let mut file =
-        File::options().write(true).create(true).truncate(true).mode(GUEST_FILE_MODE).open(&half)?;
-    // A half that a crash left keeps the mode that it had.
-    file.set_permissions(fs::Permissions::from_mode(GUEST_FILE_MODE))?;
-    file.write_all(content)?;
-    file.sync_all()?;
-    fs::rename(&half, path)?;
-    sync_dir(path.parent().expect("a file is in a directory"))
 }
 
 /// How the files of a directory can be used.

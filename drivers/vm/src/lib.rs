@@ -32,7 +32,6 @@ pub mod images;
 #[cfg(feature = "libvirt")]
 pub mod libvirt;
 pub mod probe;
-pub mod process;
 pub mod record;
 pub mod router;
 pub mod seed;
@@ -42,6 +41,7 @@ pub mod suite;
 use std::sync::Arc;
 
 use async_trait::async_trait;
+pub use scp_host::process;
 use scp_model::{Fact, NodeId, Op, Timestamp};
 use tokio::sync::mpsc;
 

@@ -129,7 +129,7 @@ mod tests {
     };
 
     use super::*;
-    use scp_drivers::process;
+    use scp_host::process;
 
     use crate::copy::Copies;
 

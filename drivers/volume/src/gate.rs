@@ -14,19 +14,19 @@ use std::{
     fs, io,
     net::SocketAddr,
     os::unix::fs::PermissionsExt,
-    path::{Path, PathBuf},
+    path::PathBuf,
     sync::{Arc, Mutex, PoisonError},
     time::Duration,
 };
 
-use async_trait::async_trait;
+use scp_host::gateway::{self, pass, reply};
+pub use scp_host::gateway::{Others, Stream, answer, reach};
 use scp_mesh::IdentityDirectory;
 use scp_model::{Epoch, NodeId, ResourceId};
 use tokio::{
-    io::{AsyncBufReadExt, AsyncRead, AsyncReadExt, AsyncWrite, AsyncWriteExt, BufReader},
+    io::{AsyncRead, AsyncReadExt, AsyncWrite, AsyncWriteExt},
     net::{TcpListener, TcpStream, UnixListener, UnixStream},
     task::AbortHandle,
-    time::timeout,
 };
 
 use crate::{
@@ -34,28 +34,12 @@ use crate::{
     paths::{Paths, volumes_in},
 };
 
-/// Whoever connects says what it wants, or is in the way.
-const HELLO_WITHIN: Duration = Duration::from_secs(5);
-const HELLO_BYTES_MAX: u64 = 200;
-/// Each way: a copy that is slow for a moment does not make a server look dead.
-const BUFFER_BYTES: usize = 1 << 20;
-
 /// What the process is started with.
 #[derive(Debug, Clone)]
 pub struct Config {
     pub paths: Paths,
     pub identity: PathBuf,
     pub address: SocketAddr,
-}
-
-pub trait Stream: AsyncRead + AsyncWrite + Unpin + Send {}
-impl<T: AsyncRead + AsyncWrite + Unpin + Send> Stream for T {}
-
-/// What else of this node is reached through the gate.
-#[async_trait]
-pub trait Others: Send + Sync {
-    /// What a member node asks for; an error says why not.
-    async fn open(&self, wanted: &str) -> io::Result<Box<dyn Stream>>;
 }
 
 struct Gate {
@@ -119,19 +103,7 @@ enum Hello {
 }
 
 async fn hello(stream: &mut (impl AsyncRead + Unpin)) -> io::Result<Hello> {
-    let mut line = Vec::new();
-    // Byte by byte: what comes behind it is not ours.
-    let read = async {
-        while line.len() < HELLO_BYTES_MAX as usize {
-            match stream.read_u8().await? {
-                b'\n' => return Ok(()),
-                byte => line.push(byte),
-            }
-        }
-        Err(io::Error::other("what it wants is too long"))
-    };
-    timeout(HELLO_WITHIN, read).await.map_err(|_| io::Error::other("it does not say what it wants"))??;
-    let line = String::from_utf8(line).map_err(io::Error::other)?;
+    let line = gateway::read_request(stream).await?;
     let unknown = || io::Error::other("nobody understands what it wants");
     match line.split(' ').collect::<Vec<_>>()[..] {
         ["ping"] => Ok(Hello::Ping),
@@ -158,18 +130,11 @@ impl Gate {
             Ok(Hello::Ping | Hello::Look(..) | Hello::Other(_)) => Ok(()),
             Err(error) => Err(error),
         };
-        let _ = say(&mut stream, &answer).await;
+        let _ = reply(&mut stream, &answer).await;
     }
 
     async fn remote(&self, stream: TcpStream) -> io::Result<()> {
-        // Read anew each time: certificates are renewed.
-        let identity = IdentityDirectory::open(&self.config.identity).and_then(|directory| directory.load());
-        let identity = identity
-            .map_err(io::Error::other)?
-            .ok_or_else(|| io::Error::other("this server is of no city"))?;
-        let (node, mut stream) = timeout(HELLO_WITHIN, scp_mesh::stream::accept(&identity, stream))
-            .await
-            .map_err(|_| io::Error::other("it does not say who it is"))??;
+        let (node, mut stream) = gateway::accept(&self.config.identity, stream).await?;
         match hello(&mut stream).await? {
             Hello::Ping => echo(stream).await,
             Hello::Freeze(volume) => self.show(volume, stream).await,
@@ -179,7 +144,7 @@ impl Gate {
                     Ok(other) => (Some(other), Ok(())),
                     Err(error) => (None, Err(error)),
                 };
-                say(&mut stream, &answer).await?;
+                reply(&mut stream, &answer).await?;
                 match other {
                     Some(other) => pass(stream, other).await,
                     // It knows why, and comes again.
@@ -188,13 +153,13 @@ impl Gate {
             }
             Hello::Look(volume, epoch) => {
                 let admitted = self.check(volume, (node, epoch));
-                say(&mut stream, &admitted).await?;
+                reply(&mut stream, &admitted).await?;
                 admitted?;
                 pass(stream, UnixStream::connect(self.config.paths.copy_socket(volume)).await?).await
             }
             Hello::Open(volume, epoch) => {
                 let admitted = self.admit(volume, (node, epoch)).await;
-                say(&mut stream, &admitted).await?;
+                reply(&mut stream, &admitted).await?;
                 admitted?;
                 let copy = UnixStream::connect(self.config.paths.copy_socket(volume)).await?;
                 let passing = tokio::spawn(pass(stream, copy));
@@ -219,11 +184,11 @@ impl Gate {
         if !is_first {
             let busy =
                 Err(io::Error::other("somebody else takes a snapshot of it at this moment; try again later"));
-            return say(&mut stream, &busy).await;
+            return reply(&mut stream, &busy).await;
         }
         let frozen = frozen::freeze(paths, volume).await;
         let shown = async {
-            say(&mut stream, &frozen).await?;
+            reply(&mut stream, &frozen).await?;
             frozen?;
             pass(stream, UnixStream::connect(paths.copy_socket(volume)).await?).await
         };
@@ -263,52 +228,10 @@ impl Gate {
     }
 }
 
-async fn say(stream: &mut (impl AsyncWrite + Unpin), answer: &io::Result<()>) -> io::Result<()> {
-    let line = match answer {
-        Ok(()) => "ok\n".to_owned(),
-        Err(error) => format!("no {}\n", error.to_string().replace('\n', " ")),
-    };
-    stream.write_all(line.as_bytes()).await?;
-    stream.flush().await
-}
-
-/// A connection to the gate of another node.
-pub async fn reach(
-    identity: &Path,
-    (node, address): (NodeId, SocketAddr),
-) -> io::Result<impl AsyncRead + AsyncWrite + Unpin + Send + use<>> {
-    let identity = IdentityDirectory::open(identity).and_then(|directory| directory.load());
-    let identity =
-        identity.map_err(io::Error::other)?.ok_or_else(|| io::Error::other("this server is of no city"))?;
-    let stream = TcpStream::connect(address).await?;
-    scp_mesh::stream::connect(&identity, node, stream).await
-}
-
-/// What a head reads first: the gate's answer.
-pub async fn answer(stream: &mut (impl AsyncRead + Unpin)) -> io::Result<()> {
-    let mut line = String::new();
-    let mut reader = BufReader::with_capacity(1, stream);
-    timeout(HELLO_WITHIN, reader.read_line(&mut line))
-        .await
-        .map_err(|_| io::Error::other("the gate does not answer"))??;
-    match line.trim_end().split_once(' ') {
-        None if line == "ok\n" => Ok(()),
-        Some(("no", why)) => Err(io::Error::new(io::ErrorKind::PermissionDenied, why.to_owned())),
-        _ => Err(io::Error::from(io::ErrorKind::UnexpectedEof)),
-    }
-}
-
 async fn echo(mut stream: impl AsyncRead + AsyncWrite + Unpin) -> io::Result<()> {
     loop {
         let byte = stream.read_u8().await?;
         stream.write_u8(byte).await?;
         stream.flush().await?;
     }
-}
-
-async fn pass(
-    mut head: impl AsyncRead + AsyncWrite + Unpin,
-    mut copy: impl AsyncRead + AsyncWrite + Unpin,
-) -> io::Result<()> {
-    tokio::io::copy_bidirectional_with_sizes(&mut head, &mut copy, BUFFER_BYTES, BUFFER_BYTES).await.map(drop)
 }

@@ -10,7 +10,7 @@ use std::{
     path::{Path, PathBuf},
 };
 
-use scp_drivers::process;
+use scp_host::process;
 use scp_model::{
     DiskId, Epoch, NodeId, ResourceId,
     disk::{DeviceUse, DiskSeen},

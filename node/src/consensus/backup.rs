@@ -11,9 +11,9 @@
 //! fit is not begun.
 
 use std::{
-    fs::{self, DirBuilder, OpenOptions},
+    fs::{self, DirBuilder},
     io::{self, Read, Write},
-    os::unix::fs::{DirBuilderExt, OpenOptionsExt},
+    os::unix::fs::DirBuilderExt,
     path::{Path, PathBuf},
     sync::Arc,
     time::Duration,
@@ -27,6 +27,7 @@ use scp_api::{
 };
 use scp_codec as codec;
 use scp_database::sealed;
+use scp_host::file::{Readers, replace_with};
 use scp_model::{Digest, Level, Name, Timestamp};
 use scp_raft::disk::Place;
 use scp_state::State;
@@ -224,14 +225,10 @@ fn kept(dir: &Path) -> io::Result<Vec<PathBuf>> {
 
 /// Whole or not at all, and readable by root alone.
 fn write_file(path: &Path, state: &State) -> Result<()> {
-    let new = path.with_extension("new");
-    let written = || {
-        let file = OpenOptions::new().write(true).create(true).truncate(true).mode(0o600).open(&new)?;
+    let written = replace_with(path, Readers::Owner, |file| {
         let mut file = io::BufWriter::new(file);
-        write(state, &mut file)?;
-        file.into_inner().map_err(io::IntoInnerError::into_error)?.sync_all()?;
-        fs::rename(&new, path)?;
-        anyhow::Ok(())
-    };
-    written().inspect_err(|_| drop(fs::remove_file(&new)))
+        write(state, &mut file).map_err(io::Error::other)?;
+        file.flush()
+    });
+    Ok(written?)
 }

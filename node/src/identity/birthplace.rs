@@ -18,6 +18,7 @@ use std::{
 
 use anyhow::{Context, Result};
 use scp_codec as codec;
+use scp_host::file::{Readers, replace_with};
 use scp_raft::Raft;
 use serde::{Deserialize, Serialize};
 use tokio_util::sync::CancellationToken;
@@ -64,17 +65,10 @@ pub fn is_copy(data_dir: &Path) -> Result<bool> {
 /// Remembers that the directory belongs here.
 fn renew(data_dir: &Path) -> Result<()> {
     let path = data_dir.join(FILE);
-    let write = || {
-        let new = path.with_extension("new");
-        let mut file = File::create(&new)?;
-        let here = codec::encode(VERSION, &Birthplace::of(&file)?).map_err(io::Error::other)?;
-        file.write_all(&here)?;
-        file.sync_all()?;
-        // It keeps its place under its new name.
-        fs::rename(&new, &path)?;
-        File::open(data_dir)?.sync_all()
-    };
-    write().with_context(|| format!("cannot write {}", path.display()))
+    let written = replace_with(&path, Readers::Everybody, |file| {
+        file.write_all(&codec::encode(VERSION, &Birthplace::of(file)?).map_err(io::Error::other)?)
+    });
+    written.with_context(|| format!("cannot write {}", path.display()))
 }
 
 /// Says so as soon as the log here is known to be complete, and again from time to time.

@@ -7,7 +7,7 @@
 //! A crash before the identity is stored leaves a server without a city: `init` begins anew. After it,
 //! the start of `scpd` finds the founding file and goes on from there.
 
-use std::{io::Write, path::Path};
+use std::path::Path;
 
 use anyhow::{Context, Result, bail};
 use scp_codec as codec;
@@ -159,8 +159,12 @@ fn admin(password_hash: String) -> CreateUser {
 }
 
 fn flavors() -> Vec<CreateFlavor> {
-    let flavor =
-        |(label, resources)| CreateFlavor { id: FlavorId(Uuid::new_v4()), name: name(label), resources };
+    let flavor = |(label, resources)| CreateFlavor {
+        id: FlavorId(Uuid::new_v4()),
+        name: name(label),
+        resources,
+        nesting: false,
+    };
     FLAVORS.into_iter().map(flavor).collect()
 }
 
@@ -170,14 +174,5 @@ fn name(text: &str) -> Name {
 
 /// Whole or not at all, and on disk when this returns.
 pub(crate) fn write_file(path: &Path, bytes: &[u8]) -> Result<()> {
-    let write = || {
-        let new = path.with_extension("new");
-        let mut file = std::fs::File::create(&new)?;
-        file.write_all(bytes)?;
-        file.sync_all()?;
-        std::fs::rename(&new, path)?;
-        let parent = path.parent().unwrap_or(Path::new("/"));
-        std::fs::File::open(parent)?.sync_all()
-    };
-    write().with_context(|| format!("cannot write {}", path.display()))
+    scp_host::file::replace(path, bytes).with_context(|| format!("cannot write {}", path.display()))
 }

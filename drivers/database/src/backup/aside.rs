@@ -11,7 +11,7 @@ use std::{
     time::Duration,
 };
 
-use scp_drivers::disk::{make_dir, sync_dir};
+use scp_host::file::{make_dir, sync_dir};
 use scp_model::{Digest, ResourceId};
 
 use super::Vaults;

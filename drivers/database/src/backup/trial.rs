@@ -4,7 +4,7 @@
 
 use std::{fs, io, path::PathBuf, time::Duration};
 
-use scp_drivers::disk::make_dir;
+use scp_host::file::make_dir;
 use scp_model::database::{self, Restore};
 use scp_sandbox::{IDS, Sandbox, USER};
 use tokio::time::timeout;

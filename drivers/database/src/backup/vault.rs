@@ -15,7 +15,7 @@ use std::{
     time::Duration,
 };
 
-use scp_drivers::disk::{make_dir, sync_dir};
+use scp_host::file::{make_dir, sync_dir};
 use scp_model::ResourceId;
 use tokio::io::{AsyncReadExt, AsyncWriteExt, BufReader, BufWriter, DuplexStream, duplex};
 

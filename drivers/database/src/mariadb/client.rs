@@ -10,7 +10,7 @@ use std::{
 };
 
 use mysql::{Conn, OptsBuilder, Row, Value, prelude::Queryable};
-use scp_network::namespace::Namespace;
+use scp_host::namespace::Namespace;
 use scp_sandbox::Sandboxes;
 
 use crate::engine::{ADMIN, UPSTREAM_PORT};

@@ -2,7 +2,7 @@
 
 use std::{fs, io, path::Path};
 
-use scp_drivers::disk::make_dir;
+use scp_host::file::make_dir;
 
 use super::{DATA, PORT, SOCKET, identity::Identity};
 use crate::engine::{Site, open_to_all, write_settings};

@@ -7,7 +7,7 @@ use std::{
     process::Stdio,
 };
 
-use scp_network::namespace::Namespace;
+use scp_host::namespace::Namespace;
 use tokio::task::AbortHandle;
 
 use super::{DATA, SOCKET};

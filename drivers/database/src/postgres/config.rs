@@ -2,7 +2,7 @@
 
 use std::{collections::BTreeSet, fs, io, path::PathBuf};
 
-use scp_drivers::disk::make_dir;
+use scp_host::file::make_dir;
 use scp_model::followers::Asked;
 
 use super::{OWNERS, PORT, Postgres};

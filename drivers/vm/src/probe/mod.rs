@@ -162,9 +162,7 @@ fn recall(path: &Path) -> Option<Remembered> {
 }
 
 fn remember(path: &Path, found: &Remembered) -> io::Result<()> {
-    let half = path.with_extension("new");
-    fs::write(&half, serde_json::to_vec_pretty(found)?)?;
-    fs::rename(half, path)
+    scp_host::file::replace_public(path, &serde_json::to_vec_pretty(found)?)
 }
 
 fn kernel() -> String {

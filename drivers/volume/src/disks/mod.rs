@@ -30,7 +30,7 @@ use std::{
     time::Duration,
 };
 
-use scp_drivers::disk::{make_dir, replace};
+use scp_host::file::{make_dir, replace};
 use scp_model::{
     DiskId,
     disk::{Device, DeviceUse, DiskSeen},

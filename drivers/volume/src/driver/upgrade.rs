@@ -3,7 +3,7 @@
 
 use std::io;
 
-use scp_drivers::process;
+use scp_host::process;
 use scp_model::ResourceId;
 
 use super::Volumes;

@@ -6,7 +6,7 @@ use super::Findings;
 
 /// A crate, and the crates of ours that it may depend on. A missing crate may depend on none.
 const MAY_USE: &[(&str, &[&str])] = &[
-    ("scp-model", &[]),
+    ("scp-model", &["scp-codec"]),
     ("scp-codec", &[]),
     ("scp-mutant", &[]),
     ("scp-state", &["scp-mutant", "scp-model", "scp-codec"]),
@@ -14,11 +14,12 @@ const MAY_USE: &[(&str, &[&str])] = &[
     ("scp-agent", &["scp-mutant", "scp-model", "scp-state"]),
     ("scp-raft", &["scp-mutant", "scp-model", "scp-codec"]),
     ("scp-mesh", &["scp-model", "scp-codec"]),
-    ("scp-drivers", &["scp-model", "scp-codec"]),
-    ("scp-network", &["scp-model"]),
-    ("scp-volume", &["scp-mutant", "scp-model", "scp-mesh", "scp-drivers"]),
-    ("scp-sandbox", &["scp-drivers"]),
-    ("scp-database", &["scp-mutant", "scp-model", "scp-drivers", "scp-sandbox", "scp-network", "scp-volume"]),
+    ("scp-host", &["scp-model", "scp-mesh"]),
+    ("scp-drivers", &["scp-model", "scp-codec", "scp-host"]),
+    ("scp-network", &["scp-model", "scp-host"]),
+    ("scp-volume", &["scp-mutant", "scp-model", "scp-mesh", "scp-host", "scp-drivers"]),
+    ("scp-sandbox", &["scp-host"]),
+    ("scp-database", &["scp-mutant", "scp-model", "scp-drivers", "scp-sandbox", "scp-network", "scp-host"]),
     ("scp-client", &["scp-model"]),
     ("scp-api", &["scp-mutant", "scp-model", "scp-codec", "scp-state", "scp-client"]),
     (
@@ -32,6 +33,7 @@ const MAY_USE: &[(&str, &[&str])] = &[
             "scp-agent",
             "scp-raft",
             "scp-mesh",
+            "scp-host",
             "scp-drivers",
             "scp-network",
             "scp-volume",

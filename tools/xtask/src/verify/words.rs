@@ -17,7 +17,8 @@ const FORBIDDEN: [(&str, &str); 9] = [
 
 /// Where (a path's beginning), which identifier or lower-case word, and why: names that other people gave, or where the word
 /// means what it says.
-const ALLOWED: [(&str, &str, &str); 16] = [
+const ALLOWED: [(&str, &str, &str); 17] = [
+    ("", "scp_host", "the crate for the operating system that drivers run on"),
     ("", "tokio_util", "a crate's name"),
     ("", "hyper_util", "a crate's name"),
     ("", "HOST", "HTTP's header of that name"),

@@ -16,7 +16,7 @@ use rustix::{
 };
 
 /// Where `ip netns` keeps names.
-pub(crate) const NAMES: &str = "/run/netns";
+pub const NAMES: &str = "/run/netns";
 
 /// A network namespace, which lives at least as long as this.
 #[derive(Debug)]

@@ -1,0 +1,106 @@
+//! Atomic, durable file writes: after a crash or a power cut, a file has its old content or its new content.
+
+use std::{
+    fs::{self, File, Permissions},
+    io::{self, Write},
+    os::unix::fs::{OpenOptionsExt, PermissionsExt},
+    path::Path,
+};
+
+/// Other users, such as QEMU's, can pass through a directory and cannot list it.
+const DIR_MODE: u32 = 0o711;
+
+/// Who can read a file. Only its owner can write it.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum Readers {
+    Owner,
+    Everybody,
+}
+
+impl Readers {
+    fn mode(self) -> u32 {
+        match self {
+            Self::Owner => 0o600,
+            Self::Everybody => 0o644,
+        }
+    }
+}
+
+/// Creates a directory that other users can pass through.
+pub fn make_dir(dir: &Path) -> io::Result<()> {
+    fs::create_dir_all(dir)?;
+    fs::set_permissions(dir, Permissions::from_mode(DIR_MODE))
+}
+
+/// Makes the creation, renaming and removal of a directory's entries durable.
+pub fn sync_dir(dir: &Path) -> io::Result<()> {
+    File::open(dir)?.sync_all()
+}
+
+/// Replaces a small file that only its owner reads.
+pub fn replace(path: &Path, content: &[u8]) -> io::Result<()> {
+    replace_with(path, Readers::Owner, |file| file.write_all(content))
+}
+
+/// Replaces a small file that processes of other users read.
+pub fn replace_public(path: &Path, content: &[u8]) -> io::Result<()> {
+    replace_with(path, Readers::Everybody, |file| file.write_all(content))
+}
+
+/// Replaces a file with what `write` writes. The temporary file has the extension `new`, and becomes the file: the inode
+/// that `write` sees stays.
+pub fn replace_with(
+    path: &Path,
+    readers: Readers,
+    write: impl FnOnce(&mut File) -> io::Result<()>,
+) -> io::Result<()> {
+    let temporary = path.with_extension("new");
+    let replace = || {
+        // A crash may have left one behind. It is never opened: in a tenant's directory it could be a symbolic link.
+        match fs::remove_file(&temporary) {
+            Err(error) if error.kind() != io::ErrorKind::NotFound => return Err(error),
+            Ok(()) | Err(_) => {}
+        }
+        let mut file = File::options().write(true).create_new(true).mode(readers.mode()).open(&temporary)?;
+        // The umask may have removed permissions.
+        file.set_permissions(Permissions::from_mode(readers.mode()))?;
+        write(&mut file)?;
+        file.sync_all()?;
+        fs::rename(&temporary, path)
+    };
+    replace().inspect_err(|_| drop(fs::remove_file(&temporary)))?;
+    sync_dir(path.parent().filter(|dir| !dir.as_os_str().is_empty()).unwrap_or(Path::new(".")))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_failed_write_keeps_the_old_content_and_leaves_no_temporary_file() {
+        let dir = tempfile::tempdir().unwrap();
+        let path = dir.path().join("settings");
+        replace(&path, b"old").unwrap();
+        let failed = replace_with(&path, Readers::Owner, |file| {
+            file.write_all(b"half")?;
+            Err(io::ErrorKind::StorageFull.into())
+        });
+        assert_eq!(failed.unwrap_err().kind(), io::ErrorKind::StorageFull);
+        assert_eq!(fs::read(&path).unwrap(), b"old");
+        assert_eq!(fs::read_dir(dir.path()).unwrap().count(), 1);
+    }
+
+    #[test]
+    fn a_link_at_the_temporary_name_is_not_followed() {
+        let dir = tempfile::tempdir().unwrap();
+        let [path, other] = ["settings", "other"].map(|name| dir.path().join(name));
+        fs::write(&other, b"untouched").unwrap();
+        std::os::unix::fs::symlink(&other, path.with_extension("new")).unwrap();
+        replace_public(&path, b"new").unwrap();
+        assert_eq!(
+            (fs::read(&path).unwrap(), fs::read(&other).unwrap()),
+            (b"new".into(), b"untouched".into())
+        );
+        assert_eq!(fs::metadata(&path).unwrap().permissions().mode() & 0o777, 0o644);
+    }
+}

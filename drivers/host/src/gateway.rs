@@ -1,0 +1,109 @@
+//! The protocol of the replication gateway: one TLS port on each node, through which the data paths of volumes and
+//! databases reach each other.
+//!
+//! ```text
+//!  client ──TLS──▶ one request line ──▶ gateway ──▶ "ok" or "no REASON" ──▶ bytes pass in both directions
+//! ```
+//! Both ends authenticate with their node certificates. The gateway's process is `scp_volume::gate`; it handles requests
+//! for replicas itself and passes the rest to [`Others`].
+
+use std::{io, net::SocketAddr, path::Path, time::Duration};
+
+use async_trait::async_trait;
+use scp_mesh::{Identity, IdentityDirectory};
+use scp_model::NodeId;
+use tokio::{
+    io::{AsyncBufReadExt, AsyncRead, AsyncReadExt, AsyncWrite, AsyncWriteExt, BufReader},
+    net::TcpStream,
+    time::timeout,
+};
+
+/// The time for each step before data flows: the handshake, the request, the answer.
+const STEP_TIMEOUT: Duration = Duration::from_secs(5);
+const REQUEST_BYTES_MAX: usize = 200;
+/// For each direction: a replica that is slow for a moment does not make its server look dead.
+const BUFFER_BYTES: usize = 1 << 20;
+
+pub trait Stream: AsyncRead + AsyncWrite + Unpin + Send {}
+impl<T: AsyncRead + AsyncWrite + Unpin + Send> Stream for T {}
+
+/// The services behind the gateway other than volume replicas.
+#[async_trait]
+pub trait Others: Send + Sync {
+    /// Opens what another node requests. The error's text is sent to that node.
+    async fn open(&self, wanted: &str) -> io::Result<Box<dyn Stream>>;
+}
+
+/// Reads the identity for each connection, because certificates are renewed.
+fn load_identity(directory: &Path) -> io::Result<Identity> {
+    let identity = IdentityDirectory::open(directory).and_then(|directory| directory.load());
+    identity.map_err(io::Error::other)?.ok_or_else(|| io::Error::other("this server is of no city"))
+}
+
+/// Connects to the gateway of another node.
+pub async fn reach(
+    identity: &Path,
+    (node, address): (NodeId, SocketAddr),
+) -> io::Result<impl Stream + use<>> {
+    let identity = load_identity(identity)?;
+    let stream = TcpStream::connect(address).await?;
+    scp_mesh::stream::connect(&identity, node, stream).await
+}
+
+/// Authenticates the node that has connected.
+pub async fn accept(identity: &Path, stream: TcpStream) -> io::Result<(NodeId, impl Stream + use<>)> {
+    let identity = load_identity(identity)?;
+    timeout(STEP_TIMEOUT, scp_mesh::stream::accept(&identity, stream))
+        .await
+        .map_err(|_| io::Error::other("the peer did not finish the TLS handshake"))?
+}
+
+/// Reads the request line, and no byte beyond it.
+pub async fn read_request(stream: &mut (impl AsyncRead + Unpin)) -> io::Result<String> {
+    let mut line = Vec::new();
+    let read = async {
+        while line.len() < REQUEST_BYTES_MAX {
+            match stream.read_u8().await? {
+                b'\n' => return Ok(()),
+                byte => line.push(byte),
+            }
+        }
+        Err(io::Error::other("the request is too long"))
+    };
+    timeout(STEP_TIMEOUT, read).await.map_err(|_| io::Error::other("the peer sent no request"))??;
+    String::from_utf8(line).map_err(io::Error::other)
+}
+
+/// Sends the gateway's answer to a request.
+pub async fn reply(stream: &mut (impl AsyncWrite + Unpin), answer: &io::Result<()>) -> io::Result<()> {
+    let line = match answer {
+        Ok(()) => "ok\n".to_owned(),
+        Err(error) => format!("no {}\n", error.to_string().replace('\n', " ")),
+    };
+    stream.write_all(line.as_bytes()).await?;
+    stream.flush().await
+}
+
+/// Reads the gateway's answer to a request.
+pub async fn answer(stream: &mut (impl AsyncRead + Unpin)) -> io::Result<()> {
+    let mut line = String::new();
+    let mut reader = BufReader::with_capacity(1, stream);
+    timeout(STEP_TIMEOUT, reader.read_line(&mut line))
+        .await
+        .map_err(|_| io::Error::other("the gate does not answer"))??;
+    match line.trim_end().split_once(' ') {
+        None if line == "ok\n" => Ok(()),
+        Some(("no", why)) => Err(io::Error::new(io::ErrorKind::PermissionDenied, why.to_owned())),
+        _ => Err(io::Error::from(io::ErrorKind::UnexpectedEof)),
+    }
+}
+
+/// Copies bytes in both directions until both ends have closed.
+pub async fn pass(
+    mut client: impl AsyncRead + AsyncWrite + Unpin,
+    mut service: impl AsyncRead + AsyncWrite + Unpin,
+) -> io::Result<()> {
+    let copied =
+        tokio::io::copy_bidirectional_with_sizes(&mut client, &mut service, BUFFER_BYTES, BUFFER_BYTES);
+    copied.await.map(drop)
+}

@@ -1,0 +1,13 @@
+//! What every driver needs from the server that it runs on.
+//!
+//! | module | job |
+//! |---|---|
+//! | [`file`] | atomic, durable file writes |
+//! | [`process`] | processes that outlive `scpd` |
+//! | [`namespace`] | work inside a network namespace |
+//! | [`gateway`] | TLS connections between the data paths of two nodes |
+
+pub mod file;
+pub mod gateway;
+pub mod namespace;
+pub mod process;

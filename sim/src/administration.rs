@@ -8,10 +8,10 @@ use scp_model::{
     backup::{BackupRun, BackupSchedule, Every, VolumeBackup, VolumeBackups},
     command::{
         Access, Amend, ChangeResource, CreateApiToken, CreateDepartment, CreateFlavor, CreateJoinToken,
-        CreateKeypair, CreateNestingFlavor, CreateProject, CreateResource, CreateUser, DeleteDepartment,
-        DeleteFlavor, DeleteKeypair, DeleteProject, DeleteResource, DeleteUser, RecordAccess,
-        RecordApiTokenUse, ReplacePrimary, RevokeApiToken, RevokeJoinToken, SetDataClass, SetDataRules,
-        SetLegalBasis, SetOvercommit, SetResourceQuota, UpdateUser,
+        CreateKeypair, CreateProject, CreateResource, CreateUser, DeleteDepartment, DeleteFlavor,
+        DeleteKeypair, DeleteProject, DeleteResource, DeleteUser, RecordAccess, RecordApiTokenUse,
+        ReplacePrimary, RevokeApiToken, RevokeJoinToken, SetDataClass, SetDataRules, SetLegalBasis,
+        SetOvercommit, SetResourceQuota, UpdateUser,
     },
     database::{Database, Durability, Engine, RESOURCES_MIN},
     label::LabelValue,
@@ -83,11 +83,8 @@ fn life(rng: &mut SplitMix, id: u128) -> (Command, Vec<Command>) {
         3 => {
             let id = FlavorId::from_u128(id);
             let resources = Resources { vcpus: 1, memory_mib: 64, disk_mib: 16 };
-            let create = CreateFlavor { id, name: label, resources };
-            let create = match rng.chance(300) {
-                true => Command::CreateNestingFlavor(CreateNestingFlavor { flavor: create }),
-                false => Command::CreateFlavor(create),
-            };
+            let create =
+                Command::CreateFlavor(CreateFlavor { id, name: label, resources, nesting: rng.chance(300) });
             (create, vec![Command::DeleteFlavor(DeleteFlavor { id })])
         }
         4 => {
@@ -342,10 +339,10 @@ mod tests {
 
     played! {
         clients: CreateProject SetQuota DeleteProject CreateUser UpdateUser DeleteUser CreateKeypair DeleteKeypair
-            CreateFlavor CreateNestingFlavor DeleteFlavor CreateImage DeleteImage CreateVm CreateConnectedVm SetVmPower RebootVm DeleteVm ChangeVm Amend
+            CreateFlavor DeleteFlavor CreateImage DeleteImage CreateVm SetVmPower RebootVm DeleteVm ChangeVm Amend
             CreateDepartment DeleteDepartment CreateJoinToken RevokeJoinToken SetOvercommit SetNodeSchedulable DrainNode
             CreateResource ChangeResource DeleteResource SetResourceQuota ReplacePrimary
-            SetDataRules SetDataClass SetLegalBasis RecordAccess AddImage AddDisk RemoveDisk CreateApiToken RevokeApiToken
+            SetDataRules SetDataClass SetLegalBasis RecordAccess AddDisk RemoveDisk CreateApiToken RevokeApiToken
             RecordApiTokenUse;
         city: InitCity AdmitNode UpdateNode MarkNodeDown MarkNodeUp BindVm EvacuateVm AssignImage AssignReplica AssignMember Report
             CorrectTime RemoveNode;

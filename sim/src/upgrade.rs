@@ -14,7 +14,9 @@ const OLD_PERMILLE: u64 = 300;
 /// For what is drawn here, so that cities without an upgrade are as if there were none.
 const ASIDE: u64 = 18_050;
 
-const OLD: Release = Release { known: Level::FIRST, level_of };
+/// Servers of the first level skip a release.
+const OLD: [Release; 2] =
+    [Release { known: Level::FIRST, level_of }, Release { known: Level(Level::KNOWN.0 - 1), level_of }];
 const NEW: Release = Release { known: Level::KNOWN, level_of };
 
 /// As if these commands had come with the newer release.
@@ -41,7 +43,7 @@ impl Upgrade {
         if !rng.chance(OLD_PERMILLE) {
             return None;
         }
-        hosts.iter_mut().for_each(|host| host.release = OLD);
+        hosts.iter_mut().for_each(|host| host.release = OLD[usize::from(seed % 2 == 1)]);
         let mut old: Vec<usize> = (0..hosts.len()).collect();
         for at in (1..old.len()).rev() {
             old.swap(at, rng.below(at as u64 + 1) as usize);
@@ -75,6 +77,9 @@ impl Upgrade {
 /// A process that runs is ended for it; else the next one is of the newer release.
 fn upgrade(city: &mut City, at: usize) {
     city.say(&city.hosts[at].name.to_string(), "is upgraded");
+    if let Some(state) = city.hosts[at].process().map(|process| process.core.proposer.published.state()) {
+        assert!(state.level_needed() <= state.level, "the state holds what {} cannot store", state.level);
+    }
     city.hosts[at].release = NEW;
     if city.hosts[at].is_running() {
         city.kill(at);

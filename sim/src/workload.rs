@@ -14,9 +14,9 @@ use scp_model::{
     Actor, Answer, Command, DepartmentId, Digest, DiskId, ImageId, Name, NodeId, ProjectId, Proposal,
     RequestId, Resources, VmId,
     command::{
-        AddDisk, AddImage, AdmitNode, ChangeVm, CreateConnectedVm, CreateDepartment, CreateImage,
-        CreateProject, CreateVm, DeleteImage, DeleteVm, DrainNode, RebootVm, RemoveDisk, SetNodeSchedulable,
-        SetQuota, SetVmPower, VmSize,
+        AddDisk, AdmitNode, ChangeVm, CreateDepartment, CreateImage, CreateProject, CreateVm, DeleteImage,
+        DeleteVm, DrainNode, RebootVm, RemoveDisk, SetNodeSchedulable, SetQuota, SetVmPower, VmAttachments,
+        VmSize,
     },
     disk::{DiskSeen, SIZE_MIB_MIN},
     image::{Firmware, ImageContent, ImageFormat, Origin, Visibility},
@@ -102,7 +102,6 @@ pub async fn carry_out(Asked { cluster, time, world }: Asked, task: Task, outcom
             let mut command = command.clone();
             let image = match &mut command {
                 Command::CreateImage(create) => Some(&mut **create),
-                Command::AddImage(copy) => Some(&mut copy.image),
                 Command::AddDisk(add) => {
                     // Its node has formatted it before that is proposed.
                     world.plug(add);
@@ -279,7 +278,7 @@ impl Ledger {
             power: Power::Running,
             reboots: 0,
         };
-        let vm = CreateVm { id: VmId::from_u128(u128::from(number)), spec };
+        let vm = CreateVm { id: VmId::from_u128(u128::from(number)), spec, attachments: None };
         if number.is_multiple_of(2) {
             return Command::CreateVm(Box::new(vm));
         }
@@ -289,7 +288,7 @@ impl Ledger {
             0 => VmDisk::Ephemeral,
             _ => VmDisk::Volume { replicas: rng.between(1, 3) as u8 },
         };
-        Command::CreateConnectedVm(Box::new(CreateConnectedVm { vm, network, disk }))
+        Command::CreateVm(Box::new(CreateVm { attachments: Some(VmAttachments { network, disk }), ..vm }))
     }
 
     fn change_images(&mut self, rng: &mut SplitMix) -> Command {
@@ -305,7 +304,7 @@ impl Ledger {
         if rng.chance(300) {
             let origin = Origin { city: name("valladolid"), image: name("debian") };
             let firmware = if rng.chance(500) { Firmware::Uefi } else { Firmware::Bios };
-            return Command::AddImage(Box::new(AddImage { image: create, firmware, origin: Some(origin) }));
+            return Command::CreateImage(Box::new(CreateImage { firmware, origin: Some(origin), ..create }));
         }
         Command::CreateImage(Box::new(create))
     }
@@ -402,14 +401,8 @@ impl Ledger {
             Command::CreateImage(create) if create.id != IMAGE => {
                 self.images.insert(create.id);
             }
-            Command::AddImage(copy) => {
-                self.images.insert(copy.image.id);
-            }
             Command::CreateVm(create) => {
                 self.vms.insert(create.id, Power::Running);
-            }
-            Command::CreateConnectedVm(create) => {
-                self.vms.insert(create.vm.id, Power::Running);
             }
             Command::DeleteVm(delete) => {
                 self.deleted.insert(delete.vm);
@@ -438,6 +431,8 @@ fn image(id: ImageId, label: &str) -> CreateImage {
             manifest: Digest([2; 32]),
         },
         held_by: NodeId::default(),
+        firmware: Default::default(),
+        origin: None,
     }
 }
 

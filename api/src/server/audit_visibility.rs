@@ -25,7 +25,7 @@ pub(crate) fn is_visible(identity: &Identity, entry: &AuditEntry) -> bool {
 }
 
 fn is_by(user: UserId, entry: &AuditEntry) -> bool {
-    entry.proposal.actor.without_address() == Actor::User(user)
+    entry.proposal.actor.without_address() == Actor::User(user, None)
 }
 
 /// What operators work with. What a tenant had and is gone is not among it.

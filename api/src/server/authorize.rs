@@ -93,9 +93,9 @@ impl Identity {
             Self::User { id, token: Some(token), .. } => {
                 Actor::Program { user: *id, token: token.id, address: None }
             }
-            Self::User { id, .. } => Actor::User(*id),
+            Self::User { id, .. } => Actor::User(*id, None),
             // Visitors change nothing: their requests are never proposed.
-            Self::Visitor(_) => Actor::User(UserId::from_u128(0)),
+            Self::Visitor(_) => Actor::User(UserId::from_u128(0), None),
         }
     }
 

@@ -12,11 +12,7 @@ use axum::{
     http::{HeaderMap, HeaderValue, StatusCode, header, request::Parts},
     response::{IntoResponse, Response},
 };
-use scp_model::{
-    Actor, Command, Proposal, RequestId, Subject,
-    command::{Amend, Amended},
-    label::LabelChanges,
-};
+use scp_model::{Actor, Command, Proposal, RequestId, Subject, command::Amend, label::LabelChanges};
 use scp_state::{State, audit::subject_of};
 use serde::Serialize;
 use sha2::{Digest, Sha256};
@@ -214,7 +210,7 @@ impl Call {
     /// Who asks, and from where.
     pub(crate) fn actor(&self) -> Actor {
         match (self.identity.actor(), self.address) {
-            (Actor::User(user), Some(address)) => Actor::UserAt(user, address),
+            (Actor::User(user, _), address) => Actor::User(user, address),
             (Actor::Program { user, token, .. }, address) => Actor::Program { user, token, address },
             (actor, _) => actor,
         }
@@ -271,7 +267,9 @@ impl Call {
             return Ok(command);
         }
         let subject = subject_of(&command);
-        let command = Amended::try_from(command).map_err(|_| tag::is_of_no_use())?;
+        if tag.is_some() && !tag::applies_to(&command) {
+            return Err(tag::is_of_no_use());
+        }
         Ok(Command::Amend(Box::new(Amend { subject, tag, labels, command: Some(command) })))
     }
 

@@ -34,11 +34,8 @@ impl Asked {
             Command::CreateApiToken(it) => (NameScope::ApiTokens(it.user), &it.name, "API token"),
             Command::CreateKeypair(it) => (NameScope::Keypairs(it.project), &it.name, "keypair"),
             Command::CreateFlavor(it) => (NameScope::Flavors, &it.name, "flavor"),
-            Command::CreateNestingFlavor(it) => (NameScope::Flavors, &it.flavor.name, "flavor"),
             Command::CreateImage(it) => (NameScope::Images(it.project), &it.name, "image"),
-            Command::AddImage(it) => (NameScope::Images(it.image.project), &it.image.name, "image"),
             Command::CreateVm(it) => (NameScope::Vms(it.spec.project), &it.spec.name, "vm"),
-            Command::CreateConnectedVm(it) => (NameScope::Vms(it.vm.spec.project), &it.vm.spec.name, "vm"),
             Command::CreateResource(it) => {
                 let kind = it.spec.kind();
                 (NameScope::Resources(kind, it.project), &it.name, kind.word())

@@ -4,8 +4,11 @@ use axum::{
     http::{HeaderMap, HeaderValue, header},
     response::Response,
 };
-use scp_model::Subject;
-use scp_state::State;
+use scp_model::{Command, Subject};
+use scp_state::{
+    State,
+    audit::{created, subject_of},
+};
 
 use crate::v1::Problem;
 
@@ -33,6 +36,13 @@ pub(crate) fn read(headers: &HeaderMap) -> Result<Option<u64>, Problem> {
         (Some(tag), None) => Ok(Some(tag)),
         _ => Err(Problem::invalid_field("If-Match", "is not one ETag as an answer had it, with its quotes")),
     }
+}
+
+/// Whether the command can be made conditional: it must change something that has a tag.
+pub(crate) fn applies_to(command: &Command) -> bool {
+    let is_change =
+        created(command).is_none() && !matches!(command, Command::RecordAccess(_) | Command::Amend(_));
+    is_change && !matches!(subject_of(command), Subject::JoinToken(_))
 }
 
 pub(crate) fn is_of_no_use() -> Problem {

@@ -186,7 +186,12 @@ fn found(cluster: &TestCluster) {
         admin: user(1, "admin", &[CityRole::Admin], &[]),
         department: DEPARTMENT,
         project: DEFAULT,
-        flavors: vec![CreateFlavor { id: FlavorId::from_u128(1), name: name("small"), resources: small }],
+        flavors: vec![CreateFlavor {
+            id: FlavorId::from_u128(1),
+            name: name("small"),
+            resources: small,
+            nesting: false,
+        }],
     })));
     let other =
         CreateProject { id: OTHER, department: DEPARTMENT, name: name("other"), quota: Quota::default() };

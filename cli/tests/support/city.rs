@@ -150,6 +150,7 @@ impl TestCluster {
                 id: FlavorId::from_u128(1),
                 name: name("small"),
                 resources: Resources { vcpus: 1, memory_mib: 512, disk_mib: 1024 },
+                nesting: false,
             }],
         })));
         cluster.must(Command::CreateUser(user(2, "ana", &[], &[(project, ProjectRole::Member)])));

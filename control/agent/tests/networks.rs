@@ -6,7 +6,7 @@ mod town;
 use scp_agent::network::node_network;
 use scp_model::{
     Command, ProjectId, ResourceId, VmId,
-    command::{BindVm, CreateConnectedVm, CreateResource, CreateVm, DrainNode},
+    command::{BindVm, CreateResource, CreateVm, DrainNode, VmAttachments},
     network::{
         node::{ForwardProtocol, Router},
         spec::{ExternalNetwork, FloatingIp, PortForward, VmNetwork},
@@ -28,9 +28,9 @@ fn town() -> Town {
     town.create(&town::vm("other"));
     let other = town.vm("other").spec.clone();
     let spec = VmSpec { name: town::name("web"), mac: [2; 6], ..(*other).clone() };
-    let (vm, network) = (CreateVm { id: WEB, spec }, VmNetwork::default());
-    let create = CreateConnectedVm { vm, network, disk: VmDisk::Ephemeral };
-    town.lead(Command::CreateConnectedVm(Box::new(create))).expect("a VM");
+    let attachments = Some(VmAttachments { network: VmNetwork::default(), disk: VmDisk::Ephemeral });
+    let create = CreateVm { id: WEB, spec, attachments };
+    town.lead(Command::CreateVm(Box::new(create))).expect("a VM");
     let basis = town.state.compute.vms[&WEB].generation;
     town.lead(Command::BindVm(BindVm { vm: WEB, node: town.node("n1"), basis })).expect("a place");
 

@@ -7,8 +7,8 @@ use scp_agent::{Agent, Standing};
 use scp_model::{
     Command, DiskId, Epoch, EventKind, Fact, Op, Report, ResourceId, Resources, Unit, VmId,
     command::{
-        AddDisk, AssignReplica, BindVm, ChangeResource, ChangeVm, CreateConnectedVm, CreateResource,
-        CreateVm, DrainNode, EvacuateVm, RebootVm, RemoveDisk, VmSize,
+        AddDisk, AssignReplica, BindVm, ChangeResource, ChangeVm, CreateResource, CreateVm, DrainNode,
+        EvacuateVm, RebootVm, RemoveDisk, VmAttachments, VmSize,
     },
     disk::DiskSeen,
     fact::{HeadFact, HeadRun, HeadSync, ReplicaFact, RunState, VmFact},
@@ -33,9 +33,9 @@ fn town() -> Town {
     town.create(&town::vm("other"));
     let other = town.vm("other").clone();
     let spec = VmSpec { name: town::name("web"), mac: [2; 6], ..(*other.spec).clone() };
-    let (vm, disk) = (CreateVm { id: WEB, spec }, VmDisk::Volume { replicas: 1 });
-    let create = CreateConnectedVm { vm, network: VmNetwork::default(), disk };
-    town.lead(Command::CreateConnectedVm(Box::new(create))).expect("a VM");
+    let attachments = VmAttachments { network: VmNetwork::default(), disk: VmDisk::Volume { replicas: 1 } };
+    let create = CreateVm { id: WEB, spec, attachments: Some(attachments) };
+    town.lead(Command::CreateVm(Box::new(create))).expect("a VM");
     let spec =
         Spec::Volume(Volume { size_mib: 2048, replicas: 1, image: None, vm: Some(WEB), is_root: false });
     let project = Some(other.spec.project);
@@ -208,8 +208,8 @@ fn a_resized_guest_is_not_taken_from_a_node_that_is_down_by_a_reboot() {
         let (vm, resources) = (VmId::from_u128(3), Resources { vcpus: 2, ..spec.resources });
         let spec = VmSpec { name: town::name("shop"), mac: [6; 6], ..spec };
         let (network, disk) = (VmNetwork::default(), VmDisk::Volume { replicas: 2 });
-        let create = CreateConnectedVm { vm: CreateVm { id: vm, spec }, network, disk };
-        town.lead(Command::CreateConnectedVm(Box::new(create))).expect("a VM");
+        let create = CreateVm { id: vm, spec, attachments: Some(VmAttachments { network, disk }) };
+        town.lead(Command::CreateVm(Box::new(create))).expect("a VM");
         let volume = town.state.root_of(vm).expect("its disk is a volume");
         let copy = AssignReplica { volume, node: town.node("n1"), wanted: true, basis: 0 };
         town.lead(Command::AssignReplica(copy)).expect("a copy elsewhere");

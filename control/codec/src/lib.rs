@@ -11,10 +11,20 @@
 //! - The checksum covers version, length and payload: a flipped bit anywhere is an error.
 //!
 //! # Caveats
-//! - bincode is not self-describing: field order is the format. Once a release has written a type, a
+//! - bincode is not self-describing: field order is the format. A released type gains fields through [`Since`]; any other
 //!   change to it needs a new frame version and a decoder for the old one.
 
+mod level;
+mod since;
+
+use std::collections::VecDeque;
+
 use serde::{Deserialize, Serialize, de::DeserializeOwned};
+
+pub use self::{
+    level::{VariantLevel, level_of},
+    since::Since,
+};
 
 /// Bytes before the payload: version, length, checksum.
 pub const HEADER_BYTES: usize = 10;
@@ -148,13 +158,16 @@ pub fn to_payload<T: Serialize>(value: &T) -> Result<Vec<u8>, CodecError> {
 
 /// Reads a payload made by [`to_payload`]; bytes behind the value are an error.
 pub fn from_payload<'a, T: Deserialize<'a>>(payload: &'a [u8]) -> Result<T, CodecError> {
+    let (decoded, _) = since::with_trailer(VecDeque::new(), || decode_prefix(payload));
+    let (value, used) = decoded?;
+    if used == payload.len() { Ok(value) } else { since::decode_with_trailer(payload, used) }
+}
+
+/// The value at the start of `bytes`, and its length.
+fn decode_prefix<'a, T: Deserialize<'a>>(bytes: &'a [u8]) -> Result<(T, usize), CodecError> {
     let config = bincode::config::standard().with_limit::<PAYLOAD_BYTES_MAX>();
-    let (value, used) = bincode::serde::borrow_decode_from_slice(payload, config)
-        .map_err(|error| CodecError::Malformed(error.to_string()))?;
-    match payload.len() - used {
-        0 => Ok(value),
-        more => Err(CodecError::Trailing(more)),
-    }
+    bincode::serde::borrow_decode_from_slice(bytes, config)
+        .map_err(|error| CodecError::Malformed(error.to_string()))
 }
 
 /// A value behind its version (u16, little endian), for embedding where the outer format has a length and a checksum.
@@ -184,6 +197,12 @@ pub fn split_version(bytes: &[u8]) -> Result<(u16, &[u8]), CodecError> {
 
 /// Appends a value's payload to `out`.
 pub fn append_payload<T: Serialize>(out: &mut Vec<u8>, value: &T) -> Result<(), CodecError> {
+    let (encoded, added) = since::with_trailer(VecDeque::new(), || append_value(out, value));
+    encoded?;
+    if added.is_empty() { Ok(()) } else { append_value(out, &added) }
+}
+
+fn append_value<T: Serialize>(out: &mut Vec<u8>, value: &T) -> Result<(), CodecError> {
     bincode::serde::encode_into_std_write(value, out, bincode::config::standard())
         .map(drop)
         .map_err(|error| CodecError::Malformed(error.to_string()))

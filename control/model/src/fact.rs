@@ -5,7 +5,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use serde::{Deserialize, Serialize};
 
 use crate::{
-    DiskId, Epoch, ImageId, Level, NodeId, ResourceId, Timestamp, Unit, VmId,
+    DiskId, Epoch, ImageId, NodeId, ResourceId, Timestamp, Unit, VmId,
     database::{Backup, Engine, Position},
     disk::DiskSeen,
     node::Orphan,
@@ -230,30 +230,6 @@ pub enum Report {
         vm: VmId,
         epoch: Epoch,
     },
-}
-
-impl Report {
-    /// From which level of the city on there is this report.
-    pub fn level(&self) -> Level {
-        match self {
-            Self::Vm { .. }
-            | Self::VmGone { .. }
-            | Self::VmShutdown { .. }
-            | Self::ImageHeld { .. }
-            | Self::ImageGone { .. }
-            | Self::ImageFailed { .. }
-            | Self::Orphans { .. } => Level::FIRST,
-            Self::NetworkRepaired { .. }
-            | Self::VolumeSync { .. }
-            | Self::UnitGone { .. }
-            | Self::HeadLost { .. }
-            | Self::HeadClosed { .. }
-            | Self::Member(_)
-            | Self::Engines(_)
-            | Self::VmForcedOff { .. }
-            | Self::Disks(_) => Level::RESOURCES,
-        }
-    }
 }
 
 /// The most reports in one command: a batch stays well under a mesh frame.

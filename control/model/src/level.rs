@@ -6,8 +6,9 @@
 //!
 //! | level | written first by | entries of the log | snapshots |
 //! |---|---|---|---|
-//! | 1 | commit 18c50fd | version 2 | version 1 |
-//! | 2 | the release after it | version 3 | version 2 |
+//! | 1 | release 0.1 | version 2 | version 1 |
+//! | 2 | release 0.2 | version 3 | version 2 |
+//! | 3 | release 0.3 | version 4 | version 3 |
 //!
 //! Both versions count up with the level. So a program that meets one beyond those that it knows can tell "written by a
 //! newer release" from "damaged", though it can read nothing else of it.
@@ -26,6 +27,8 @@ impl Level {
     pub const FIRST: Self = Self(1);
     /// From here on there are [resources](crate::resource).
     pub const RESOURCES: Self = Self(2);
+    /// From here on stored types have [added fields](crate::Since).
+    pub const THIRD: Self = Self(3);
     /// The highest that this release can read.
     pub const KNOWN: Self = Self(PROTOCOL);
 

@@ -35,6 +35,7 @@ pub mod network;
 pub mod node;
 pub mod op;
 pub mod rejection;
+pub mod released;
 pub mod residency;
 pub mod resource;
 pub mod sandbox;
@@ -56,6 +57,7 @@ pub use name::{Country, CountryError, Name, NameError};
 pub use op::Op;
 pub use rejection::Rejection;
 pub use resource::{Kind, ResourceKey};
+pub use scp_codec::Since;
 pub use text::control_character;
 pub use unit::Unit;
 pub use units::{Epoch, Resources, Timestamp};
@@ -71,6 +73,6 @@ pub struct Answer {
 /// The protocol that nodes speak with each other: the highest [`Level`] of a city that this release can read. The first
 /// change of a release that the release before cannot read raises it; whatever is added until the next release belongs
 /// to the same one.
-pub const PROTOCOL: u32 = 2;
+pub const PROTOCOL: u32 = 3;
 /// An upgrade runs two neighbouring protocols at once, never three.
 pub const PROTOCOL_DISTANCE_MAX: u32 = 1;

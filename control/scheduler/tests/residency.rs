@@ -128,7 +128,16 @@ fn filled() -> Town {
     let (id, content) =
         (ImageId::from_u128(77), town.state.compute.images[&town.image_id("cirros")].content.clone());
     let (held_by, visibility) = (town.node("leeds1"), Visibility::Private);
-    let own = CreateImage { id, project: PROJECT, name: town::name("own"), visibility, content, held_by };
+    let own = CreateImage {
+        id,
+        project: PROJECT,
+        name: town::name("own"),
+        visibility,
+        content,
+        held_by,
+        firmware: Default::default(),
+        origin: None,
+    };
     town.propose(Actor::Node(held_by), Command::CreateImage(Box::new(own))).expect("the image is made");
     settle(&mut town);
     town

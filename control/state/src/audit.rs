@@ -72,7 +72,7 @@ impl AuditNote {
     /// What is known before a command is applied; its result is still missing.
     pub(crate) fn before(state: &State, proposal: &Proposal) -> Self {
         let who = match proposal.actor {
-            Actor::User(user) | Actor::UserAt(user, _) | Actor::Program { user, .. } => Subject::User(user),
+            Actor::User(user, _) | Actor::Program { user, .. } => Subject::User(user),
             Actor::Node(node) | Actor::Leader(node) | Actor::Local(node) => Subject::Node(node),
         };
         let token = match proposal.actor {
@@ -80,10 +80,10 @@ impl AuditNote {
             _ => None,
         };
         let amended = match &proposal.command {
-            Command::Amend(amend) => amend.command.clone().map(Command::from),
+            Command::Amend(amend) => amend.command.as_ref(),
             _ => None,
         };
-        let command = amended.as_ref().unwrap_or(&proposal.command);
+        let command = amended.unwrap_or(&proposal.command);
         let subject = subject_of(command);
         let (name, project) = match created(command) {
             Some((name, project)) => (Some(name), project),
@@ -103,7 +103,7 @@ fn concerned(command: &Command) -> Option<ProjectId> {
 }
 
 /// Name and owner of what a command creates.
-pub(crate) fn created(command: &Command) -> Option<(&Name, Option<ProjectId>)> {
+pub fn created(command: &Command) -> Option<(&Name, Option<ProjectId>)> {
     Some(match command {
         Command::InitCity(it) => (&it.name, None),
         Command::AdmitNode(it) => (&it.profile.name, None),
@@ -113,11 +113,8 @@ pub(crate) fn created(command: &Command) -> Option<(&Name, Option<ProjectId>)> {
         Command::CreateApiToken(it) => (&it.name, None),
         Command::CreateKeypair(it) => (&it.name, Some(it.project)),
         Command::CreateFlavor(it) => (&it.name, None),
-        Command::CreateNestingFlavor(it) => (&it.flavor.name, None),
         Command::CreateImage(it) => (&it.name, Some(it.project)),
-        Command::AddImage(it) => (&it.image.name, Some(it.image.project)),
         Command::CreateVm(it) => (&it.spec.name, Some(it.spec.project)),
-        Command::CreateConnectedVm(it) => (&it.vm.spec.name, Some(it.vm.spec.project)),
         Command::CreateResource(it) => (&it.name, it.project),
         _ => return None,
     })
@@ -157,14 +154,11 @@ pub fn subject_of(command: &Command) -> Subject {
         Command::CreateKeypair(it) => Subject::Keypair(it.id),
         Command::DeleteKeypair(it) => Subject::Keypair(it.id),
         Command::CreateFlavor(it) => Subject::Flavor(it.id),
-        Command::CreateNestingFlavor(it) => Subject::Flavor(it.flavor.id),
         Command::DeleteFlavor(it) => Subject::Flavor(it.id),
         Command::CreateImage(it) => Subject::Image(it.id),
-        Command::AddImage(it) => Subject::Image(it.image.id),
         Command::AssignImage(it) => Subject::Image(it.image),
         Command::DeleteImage(it) => Subject::Image(it.id),
         Command::CreateVm(it) => Subject::Vm(it.id),
-        Command::CreateConnectedVm(it) => Subject::Vm(it.vm.id),
         Command::BindVm(it) => Subject::Vm(it.vm),
         Command::EvacuateVm(it) => Subject::Vm(it.vm),
         Command::SetVmPower(it) => Subject::Vm(it.vm),

@@ -17,7 +17,7 @@
 //! - A node that is down does not hold the level back for longer than [`ABSENCE_MS_MIN`].
 
 use scp_model::{
-    Actor, Command, Level, NodeId, Timestamp,
+    Actor, Command, Level, NodeId, PROTOCOL_DISTANCE_MAX, Timestamp,
     command::UpdateNode,
     node::{Liveness, Node},
 };
@@ -49,6 +49,13 @@ impl State {
         let present = self.nodes.values().filter(|node| is_present(node, now));
         let lowest = present.map(|node| Level(node.profile.protocol)).min()?;
         (lowest > self.level).then_some(lowest)
+    }
+
+    /// The highest protocol that a member can announce now. Servers that skipped a release announce one protocol after the
+    /// other, because the city refuses one that is two ahead.
+    pub fn protocol_max(&self) -> u32 {
+        let lowest = self.nodes.values().map(|node| node.profile.protocol).min().unwrap_or_default();
+        lowest.max(self.level.0).saturating_add(PROTOCOL_DISTANCE_MAX)
     }
 
     /// All that is new at a level may be written from now on.

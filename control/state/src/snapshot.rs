@@ -344,6 +344,12 @@ fn insert(state: &mut State, row: Row) -> Result<bool, SnapshotError> {
 }
 
 impl State {
+    /// The lowest level at which a snapshot of this state can be read. If it is above the state's own level, `apply` has
+    /// stored something that the older release does not know.
+    pub fn level_needed(&self) -> Level {
+        rows(self).map(|row| Level::of(&row)).max().unwrap_or_default()
+    }
+
     /// The snapshot's frames, made one by one as they are asked for.
     pub fn frames(&self) -> Frames<'_> {
         let rows = Box::new(rows(self));

@@ -102,7 +102,7 @@ impl Machine {
 /// A proposal as an entry of the log, as it is written at a level of the city. The log has its own checksums, as all have
 /// that carry it.
 pub fn to_entry(level: Level, proposal: &Proposal) -> Result<Vec<u8>, codec::CodecError> {
-    if level == Level::FIRST && matches!(proposal.actor, Actor::UserAt(..)) {
+    if level == Level::FIRST && matches!(proposal.actor, Actor::User(_, Some(_))) {
         let actor = proposal.actor.without_address();
         return codec::to_versioned(
             level.entry_version(),
@@ -127,9 +127,12 @@ impl scp_raft::Machine for Machine {
         }
         let proposal: Proposal =
             codec::from_payload(payload).expect("a committed entry of a known version is a proposal");
-        let newest = (self.release.level_of)(&proposal.command);
-        if newest > self.release.known {
-            return Err(self.too_old(newest));
+        // A command that was decoded is known to this build, but a simulation may be playing an older release.
+        if self.release.known < Level::KNOWN {
+            let needed = (self.release.level_of)(&proposal.command);
+            if needed > self.release.known {
+                return Err(self.too_old(needed));
+            }
         }
         // The one command that can raise the level, and maybe above what is known here.
         let before = matches!(proposal.command, Command::UpdateNode(_)).then(|| self.state.clone());

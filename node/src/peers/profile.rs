@@ -64,7 +64,8 @@ impl Profile {
     /// The true profile, when the state has another.
     fn outdated(&self, state: &State) -> Option<NodeProfile> {
         let known = &state.nodes.get(&self.proposer.me())?.profile;
-        let profile = (self.truth)(known)?;
+        let mut profile = (self.truth)(known)?;
+        profile.protocol = profile.protocol.min(state.protocol_max().max(known.protocol));
         (profile != *known).then_some(profile)
     }
 

@@ -40,6 +40,9 @@ impl Default for Release {
 impl Release {
     /// Whether a command may become an entry of the log; if not, who could not read it.
     pub fn admits(&self, command: &Command, state: &State, now: Timestamp) -> Result<(), ClusterError> {
+        if state.level == Level::KNOWN {
+            return Ok(());
+        }
         let needed = (self.level_of)(command);
         if needed <= state.level {
             return Ok(());

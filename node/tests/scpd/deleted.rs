@@ -77,6 +77,8 @@ async fn take_image(cluster: &dyn Cluster, project: ProjectId) {
         visibility: Visibility::Public,
         content,
         held_by: cluster.node(),
+        firmware: Default::default(),
+        origin: None,
     };
     let answer = propose(cluster, RequestId(Uuid::new_v4()), Command::CreateImage(Box::new(create))).await;
     answer.result.expect("created");
@@ -99,7 +101,7 @@ async fn create_vm(cluster: &dyn Cluster, project: ProjectId, number: u8) -> VmI
         power: Power::Running,
         reboots: 0,
     };
-    let create = Command::CreateVm(Box::new(CreateVm { id, spec }));
+    let create = Command::CreateVm(Box::new(CreateVm { id, spec, attachments: None }));
     propose(cluster, RequestId(Uuid::new_v4()), create).await.result.expect("created");
     id
 }

@@ -97,6 +97,7 @@ impl City {
                 id: scp_model::FlavorId::from_u128(1),
                 name: name("tiny"),
                 resources: Resources { vcpus: 1, memory_mib: 256, disk_mib: 16 },
+                nesting: false,
             }],
         }))
     }

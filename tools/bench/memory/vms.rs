@@ -39,7 +39,16 @@ pub async fn fill(writer: &Writer, peers: &Peers, count: usize) -> Result<()> {
         manifest: Digest([8; 32]),
     };
     let (name, visibility) = (Name::new("debian")?, Visibility::Public);
-    let create = CreateImage { id: image, project, name, visibility, content, held_by: holder };
+    let create = CreateImage {
+        id: image,
+        project,
+        name,
+        visibility,
+        content,
+        held_by: holder,
+        firmware: Default::default(),
+        origin: None,
+    };
     let first = vec![
         (me, Command::SetQuota(SetQuota { project, quota: quota.into() })),
         (Actor::Node(holder), Command::CreateImage(Box::new(create))),
@@ -65,7 +74,10 @@ pub async fn fill(writer: &Writer, peers: &Peers, count: usize) -> Result<()> {
                 power: Power::Running,
                 reboots: 0,
             };
-            anyhow::Ok((me, Command::CreateVm(Box::new(CreateVm { id: VmId(Uuid::new_v4()), spec }))))
+            anyhow::Ok((
+                me,
+                Command::CreateVm(Box::new(CreateVm { id: VmId(Uuid::new_v4()), spec, attachments: None })),
+            ))
         });
         writer.write(vms.collect::<Result<_>>()?).await?;
     }

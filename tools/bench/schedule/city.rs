@@ -171,6 +171,8 @@ impl City {
             visibility: Visibility::Public,
             content,
             held_by: self.leader,
+            firmware: Default::default(),
+            origin: None,
         };
         self.must(Actor::Node(self.leader), Command::CreateImage(Box::new(create)));
     }
@@ -210,6 +212,6 @@ impl City {
             reboots: 0,
         };
         let id = VmId::from_u128(id(5, number));
-        self.lead(Command::CreateVm(Box::new(CreateVm { id, spec })));
+        self.lead(Command::CreateVm(Box::new(CreateVm { id, spec, attachments: None })));
     }
 }

@@ -37,7 +37,7 @@ impl Wanted {
 
 fn is_by(entry: &AuditEntry, user: &str) -> bool {
     match entry.proposal.actor {
-        Actor::User(id) | Actor::UserAt(id, _) | Actor::Program { user: id, .. } => {
+        Actor::User(id, _) | Actor::Program { user: id, .. } => {
             entry.note.who.as_ref().is_some_and(|name| name.as_str() == user) || id.to_string() == user
         }
         Actor::Node(_) | Actor::Leader(_) | Actor::Local(_) => false,

@@ -3,7 +3,7 @@
 use axum::extract::Path;
 use scp_model::{
     Command, FlavorId, Resources, Subject,
-    command::{CreateFlavor, CreateNestingFlavor, DeleteFlavor},
+    command::{CreateFlavor, DeleteFlavor},
     flavor::{Flavor, RESOURCES_MAX, RESOURCES_MIN},
 };
 
@@ -65,12 +65,8 @@ pub(crate) async fn create(mut call: Call, Body(body): Body<v1::FlavorCreate>) -
     };
     invalid.finish()?;
     let id = valid(id);
-    let flavor = CreateFlavor { id, name: valid(name), resources };
-    call.commit(match body.nested_virtualisation {
-        Some(true) => Command::CreateNestingFlavor(CreateNestingFlavor { flavor }),
-        Some(false) | None => Command::CreateFlavor(flavor),
-    })
-    .await?;
+    let nesting = body.nested_virtualisation.unwrap_or_default();
+    call.commit(Command::CreateFlavor(CreateFlavor { id, name: valid(name), resources, nesting })).await?;
     call.created(&view::flavor(&call.state, call.made(call.state.compute.flavors.get(&id))?))
 }
 

@@ -11,7 +11,7 @@ use axum::{
 use futures::{Stream, StreamExt, stream};
 use scp_model::{
     Command, ImageId, Level, Subject,
-    command::{AddImage, CreateImage, DeleteImage},
+    command::{CreateImage, DeleteImage},
     explain::Obstacle,
     image::{Firmware, IMAGE_BYTES_MAX, Image, ImageContent, Visibility},
 };
@@ -123,11 +123,8 @@ pub(crate) async fn upload(
     let image = command.create(content, call.cluster().node());
     let found = call.cluster().firmware(id).await;
     let (firmware, boot_obstacle) = firmware(about.firmware, found, call.state.level);
-    let command = match (about.from.as_deref().map(pull::origin).transpose()?, firmware) {
-        (None, Firmware::Bios) => Command::CreateImage(Box::new(image)),
-        (origin, firmware) => Command::AddImage(Box::new(AddImage { image, firmware, origin })),
-    };
-    call.commit(command).await?;
+    let origin = about.from.as_deref().map(pull::origin).transpose()?;
+    call.commit(Command::CreateImage(Box::new(CreateImage { firmware, origin, ..image }))).await?;
     // What is in a volume may be data, and whoever keeps it knows.
     let boot_obstacle = boot_obstacle.filter(|_| about.volume.is_none());
     let made = view::image(&call.state, call.made(call.state.compute.images.get(&id))?);
@@ -169,7 +166,16 @@ struct About {
 impl About {
     fn create(self, content: ImageContent, held_by: scp_model::NodeId) -> CreateImage {
         let Self { id, project, name, visibility } = self;
-        CreateImage { id, project, name, visibility, content, held_by }
+        CreateImage {
+            id,
+            project,
+            name,
+            visibility,
+            content,
+            held_by,
+            firmware: Default::default(),
+            origin: None,
+        }
     }
 }
 

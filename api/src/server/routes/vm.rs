@@ -4,7 +4,7 @@ use axum::extract::Path;
 use data_encoding::BASE64;
 use scp_model::{
     Command, Level, Resources, Subject, VmId,
-    command::{ChangeVm, CreateConnectedVm, CreateVm, DeleteVm, RebootVm, SetVmPower, VmSize},
+    command::{ChangeVm, CreateVm, DeleteVm, RebootVm, SetVmPower, VmAttachments, VmSize},
     flavor::Flavor,
     image::Image,
     network::spec::VmNetwork,
@@ -70,24 +70,19 @@ pub(crate) async fn create(mut call: Call, Body(body): Body<v1::VmCreate>) -> An
     let mut invalid = Invalid::default();
     let labels = body.labels.iter().map(|(key, value)| (key.clone(), Some(value.clone()))).collect();
     let labels = labels::changes(&labels, &mut invalid);
-    let command = understood(&call, (body, invalid))?;
+    let mut command = understood(&call, (body, invalid))?;
     call.labels = labels;
-    let id = command.vm.id;
-    // Of an older city's servers some could not read the new form; theirs is without networks.
-    let is_plain = command.network == VmNetwork::default() && call.state.level < Level::RESOURCES;
-    let command = match is_plain {
-        true => Command::CreateVm(Box::new(command.vm)),
-        false => Command::CreateConnectedVm(Box::new(command)),
-    };
-    call.commit(command).await?;
+    let id = command.id;
+    // A city of the first level has no networks or volumes: a VM that requests nothing special goes without them.
+    if call.state.level < Level::RESOURCES {
+        command.attachments.take_if(|attachments| attachments.network == VmNetwork::default());
+    }
+    call.commit(Command::CreateVm(Box::new(command))).await?;
     call.created_one(Subject::Vm(id), &view::vm(&call.state, call.made(call.state.compute.vms.get(&id))?))
 }
 
 /// The request as a command, with everything filled in that is not deterministic.
-fn understood(
-    call: &Call,
-    (body, mut invalid): (v1::VmCreate, Invalid),
-) -> Result<CreateConnectedVm, Problem> {
+fn understood(call: &Call, (body, mut invalid): (v1::VmCreate, Invalid)) -> Result<CreateVm, Problem> {
     let project = call.project_for(Action::VmManage, body.project.as_deref());
     let project = invalid.take("project", project.map_err(|problem| problem.detail)).map(|it| it.id);
     if let Some(project) = project {
@@ -138,7 +133,7 @@ fn understood(
         },
         reboots: 0,
     };
-    Ok(CreateConnectedVm { vm: CreateVm { id, spec }, network: valid(network), disk })
+    Ok(CreateVm { id, spec, attachments: Some(VmAttachments { network: valid(network), disk }) })
 }
 
 /// The size that is asked for; without one `small`, or the smallest that the image fits.

@@ -23,14 +23,10 @@ pub(crate) fn audit_entry(state: &State, entry: &AuditEntry) -> v1::AuditEntry {
         _ => format!("{} {name}", subject.kind().replace('_', " ")),
     };
     let address = match proposal.actor {
-        Actor::UserAt(_, address) | Actor::Program { address: Some(address), .. } => {
-            Some(address.to_string())
+        Actor::User(_, address) | Actor::Program { address, .. } => {
+            address.map(|address| address.to_string())
         }
-        Actor::User(_)
-        | Actor::Program { address: None, .. }
-        | Actor::Node(_)
-        | Actor::Leader(_)
-        | Actor::Local(_) => None,
+        Actor::Node(_) | Actor::Leader(_) | Actor::Local(_) => None,
     };
     v1::AuditEntry {
         index: *index,
@@ -62,7 +58,7 @@ fn who(entry: &AuditEntry) -> String {
     }
     let name = |id: String| entry.note.who.as_ref().map_or(id, ToString::to_string);
     match entry.proposal.actor {
-        Actor::User(id) | Actor::UserAt(id, _) | Actor::Program { user: id, .. } => name(id.to_string()),
+        Actor::User(id, _) | Actor::Program { user: id, .. } => name(id.to_string()),
         Actor::Node(id) | Actor::Leader(id) => format!("node {}", name(id.to_string())),
         Actor::Local(id) => format!("root on {}", name(id.to_string())),
     }
@@ -87,16 +83,15 @@ fn looked(access: &RecordAccess, on: &str) -> String {
 fn verb(command: &Command) -> &'static str {
     match command {
         Command::InitCity(_) => "found",
+        Command::CreateImage(it) if it.origin.is_some() => "copy from another city",
         Command::CreateJoinToken(_)
         | Command::CreateDepartment(_)
         | Command::CreateProject(_)
         | Command::CreateUser(_)
         | Command::CreateKeypair(_)
         | Command::CreateFlavor(_)
-        | Command::CreateNestingFlavor(_)
         | Command::CreateImage(_)
         | Command::CreateVm(_)
-        | Command::CreateConnectedVm(_)
         | Command::CreateResource(_)
         | Command::CreateApiToken(_) => "create",
         Command::DeleteDepartment(_)
@@ -111,8 +106,6 @@ fn verb(command: &Command) -> &'static str {
         | Command::UpdateUser(_)
         | Command::ChangeResource(_)
         | Command::ChangeVm(_) => "change",
-        Command::AddImage(it) if it.origin.is_some() => "copy from another city",
-        Command::AddImage(_) => "create",
         Command::RevokeJoinToken(_) | Command::RevokeApiToken(_) => "revoke",
         Command::RecordApiTokenUse(_) => "begin to use",
         Command::AdmitNode(_) => "admit",
@@ -142,10 +135,7 @@ fn verb(command: &Command) -> &'static str {
         Command::RecordAccess(_) => "look at",
         Command::AddDisk(_) => "add disk to",
         Command::RemoveDisk(_) => "remove disk of",
-        Command::Amend(amend) => match amend.command.clone() {
-            Some(command) => verb(&command.into()),
-            None => "label",
-        },
+        Command::Amend(amend) => amend.command.as_ref().map_or("label", verb),
     }
 }
 

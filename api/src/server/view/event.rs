@@ -30,7 +30,7 @@ pub(crate) fn event(state: &State, event: &Event) -> v1::Event {
 
 fn actor(actor: Actor) -> v1::Actor {
     let (kind, id) = match actor {
-        Actor::User(id) | Actor::UserAt(id, _) | Actor::Program { user: id, .. } => ("user", id.to_string()),
+        Actor::User(id, _) | Actor::Program { user: id, .. } => ("user", id.to_string()),
         Actor::Node(id) => ("node", id.to_string()),
         Actor::Leader(id) => ("leader", id.to_string()),
         Actor::Local(id) => ("local", id.to_string()),

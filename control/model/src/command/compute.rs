@@ -2,19 +2,20 @@
 
 use serde::{Deserialize, Serialize};
 
-use crate::{Epoch, FlavorId, Name, NodeId, Resources, VmId, sandbox::Power, vm::VmSpec};
+use crate::{
+    Epoch, FlavorId, Name, NodeId, Resources, VmId, network::spec::VmNetwork, sandbox::Power, vm::VmSpec,
+    volume::VmDisk,
+};
 
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct CreateFlavor {
     pub id: FlavorId,
     pub name: Name,
     pub resources: Resources,
-}
-
-/// One whose VMs get nested virtualisation: they can run virtual machines themselves.
-#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
-pub struct CreateNestingFlavor {
-    pub flavor: CreateFlavor,
+    /// Its VMs can run virtual machines themselves. The command's tag stores this, so a flavor inside `InitCity` cannot
+    /// have it.
+    #[serde(skip)]
+    pub nesting: bool,
 }
 
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
@@ -22,11 +23,21 @@ pub struct DeleteFlavor {
     pub id: FlavorId,
 }
 
-/// Names are unique within a project.
+/// Creates the VM with its attachments, atomically. Names are unique within a project.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct CreateVm {
     pub id: VmId,
     pub spec: VmSpec,
+    /// None: an ephemeral disk, and a port in the project's network if one can be made. The command's tag stores this.
+    #[serde(skip)]
+    pub attachments: Option<VmAttachments>,
+}
+
+/// What is created together with a VM: its ports, security group and floating IP, and its disk.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub struct VmAttachments {
+    pub network: VmNetwork,
+    pub disk: VmDisk,
 }
 
 /// The scheduler's decision. Refused as stale when the VM changed since `basis`, is placed already, or

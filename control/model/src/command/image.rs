@@ -16,14 +16,11 @@ pub struct CreateImage {
     pub visibility: Visibility,
     pub content: ImageContent,
     pub held_by: NodeId,
-}
-
-/// The same, with what the first level does not know of images.
-#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
-pub struct AddImage {
-    pub image: CreateImage,
+    /// The command's tag stores this and the origin.
+    #[serde(skip)]
     pub firmware: Firmware,
     /// When it is a copy of another city's.
+    #[serde(skip)]
     pub origin: Option<Origin>,
 }
 

@@ -21,7 +21,11 @@ pub use self::{
     amend::*, api_token::*, audit::*, city::*, compute::*, disk::*, identity::*, image::*, node::*,
     residency::*, resource::*,
 };
-use crate::{ApiTokenId, Level, NodeId, Report, RequestId, Timestamp, UserId, fact::ReportBatch};
+use crate::{
+    ApiTokenId, Level, NodeId, RequestId, Timestamp, UserId,
+    fact::ReportBatch,
+    released::{actor::StoredActor, command::commands},
+};
 
 /// One entry of the log.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
@@ -35,160 +39,100 @@ pub struct Proposal {
 
 /// Who asked.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
+#[serde(from = "StoredActor", into = "StoredActor")]
 pub enum Actor {
-    User(UserId),
+    /// A user, and the client's address. Events and entries of the first level have no address.
+    User(UserId, Option<IpAddr>),
     /// A node, of its own accord: reports, its profile.
     Node(NodeId),
     /// The leader's scheduler and failure detection.
     Leader(NodeId),
     /// Root on a node, over the local socket.
     Local(NodeId),
-    /// A user, and the address that they ask from. Entries of the first level have [`Actor::User`] instead.
-    UserAt(UserId, IpAddr),
     /// A program with an API token of a user, and the address that it asks from.
-    Program {
-        user: UserId,
-        token: ApiTokenId,
-        address: Option<IpAddr>,
-    },
+    Program { user: UserId, token: ApiTokenId, address: Option<IpAddr> },
 }
 
 impl Actor {
     /// Who it is, whatever they ask with and from where.
     pub fn without_address(self) -> Self {
         match self {
-            Self::UserAt(user, _) | Self::Program { user, .. } => Self::User(user),
-            Self::User(_) | Self::Node(_) | Self::Leader(_) | Self::Local(_) => self,
+            Self::User(user, _) | Self::Program { user, .. } => Self::User(user, None),
+            Self::Node(_) | Self::Leader(_) | Self::Local(_) => self,
         }
     }
 }
 
-#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
-pub enum Command {
-    InitCity(Box<InitCity>),
-    SetOvercommit(SetOvercommit),
+commands! {
+    /// A new command gets the next tag. The missing tags are in [`crate::released`].
+    #[derive(Debug, Clone, PartialEq, Eq)]
+    pub enum Command {
+        InitCity(Box<InitCity>) = 0,
+        SetOvercommit(SetOvercommit) = 1,
 
-    CreateJoinToken(CreateJoinToken),
-    RevokeJoinToken(RevokeJoinToken),
-    AdmitNode(Box<AdmitNode>),
-    UpdateNode(Box<UpdateNode>),
-    SetNodeSchedulable(SetNodeSchedulable),
-    DrainNode(DrainNode),
-    MarkNodeDown(MarkNodeDown),
-    MarkNodeUp(MarkNodeUp),
-    RemoveNode(RemoveNode),
+        CreateJoinToken(CreateJoinToken) = 2,
+        RevokeJoinToken(RevokeJoinToken) = 3,
+        AdmitNode(Box<AdmitNode>) = 4,
+        UpdateNode(Box<UpdateNode>) = 5,
+        SetNodeSchedulable(SetNodeSchedulable) = 6,
+        DrainNode(DrainNode) = 7,
+        MarkNodeDown(MarkNodeDown) = 8,
+        MarkNodeUp(MarkNodeUp) = 9,
+        RemoveNode(RemoveNode) = 10,
 
-    CreateDepartment(CreateDepartment),
-    DeleteDepartment(DeleteDepartment),
-    CreateProject(CreateProject),
-    SetQuota(SetQuota),
-    DeleteProject(DeleteProject),
-    CreateUser(CreateUser),
-    UpdateUser(UpdateUser),
-    DeleteUser(DeleteUser),
-    CreateKeypair(CreateKeypair),
-    DeleteKeypair(DeleteKeypair),
+        CreateDepartment(CreateDepartment) = 11,
+        DeleteDepartment(DeleteDepartment) = 12,
+        CreateProject(CreateProject) = 13,
+        SetQuota(SetQuota) = 14,
+        DeleteProject(DeleteProject) = 15,
+        CreateUser(CreateUser) = 16,
+        UpdateUser(UpdateUser) = 17,
+        DeleteUser(DeleteUser) = 18,
+        CreateKeypair(CreateKeypair) = 19,
+        DeleteKeypair(DeleteKeypair) = 20,
 
-    CreateFlavor(CreateFlavor),
-    DeleteFlavor(DeleteFlavor),
+        CreateFlavor(CreateFlavor) = 21,
+        DeleteFlavor(DeleteFlavor) = 22,
 
-    CreateImage(Box<CreateImage>),
-    AssignImage(AssignImage),
-    DeleteImage(DeleteImage),
+        CreateImage(Box<CreateImage>) = 23,
+        AssignImage(AssignImage) = 24,
+        DeleteImage(DeleteImage) = 25,
 
-    CreateVm(Box<CreateVm>),
-    BindVm(BindVm),
-    EvacuateVm(EvacuateVm),
-    SetVmPower(SetVmPower),
-    RebootVm(RebootVm),
-    DeleteVm(DeleteVm),
+        CreateVm(Box<CreateVm>) = 26,
+        BindVm(BindVm) = 27,
+        EvacuateVm(EvacuateVm) = 28,
+        SetVmPower(SetVmPower) = 29,
+        RebootVm(RebootVm) = 30,
+        DeleteVm(DeleteVm) = 31,
 
-    Report(ReportBatch),
+        Report(ReportBatch) = 32,
 
-    CreateResource(Box<CreateResource>),
-    ChangeResource(Box<ChangeResource>),
-    DeleteResource(DeleteResource),
-    SetResourceQuota(SetResourceQuota),
-    CreateConnectedVm(Box<CreateConnectedVm>),
-    AssignReplica(AssignReplica),
-    AssignMember(AssignMember),
-    ReplacePrimary(ReplacePrimary),
-    CreateNestingFlavor(CreateNestingFlavor),
-    CorrectTime(CorrectTime),
-    SetDataRules(Box<SetDataRules>),
-    SetDataClass(SetDataClass),
-    SetLegalBasis(SetLegalBasis),
-    AddImage(Box<AddImage>),
-    RecordAccess(Box<RecordAccess>),
-    AddDisk(Box<AddDisk>),
-    RemoveDisk(RemoveDisk),
-    ChangeVm(Box<ChangeVm>),
-    Amend(Box<Amend>),
-    CreateApiToken(Box<CreateApiToken>),
-    RevokeApiToken(RevokeApiToken),
-    RecordApiTokenUse(RecordApiTokenUse),
+        CreateResource(Box<CreateResource>) = 33,
+        ChangeResource(Box<ChangeResource>) = 34,
+        DeleteResource(DeleteResource) = 35,
+        SetResourceQuota(SetResourceQuota) = 36,
+        AssignReplica(AssignReplica) = 38,
+        AssignMember(AssignMember) = 39,
+        ReplacePrimary(ReplacePrimary) = 40,
+        CorrectTime(CorrectTime) = 42,
+        SetDataRules(Box<SetDataRules>) = 43,
+        SetDataClass(SetDataClass) = 44,
+        SetLegalBasis(SetLegalBasis) = 45,
+        RecordAccess(Box<RecordAccess>) = 47,
+        AddDisk(Box<AddDisk>) = 48,
+        RemoveDisk(RemoveDisk) = 49,
+        ChangeVm(Box<ChangeVm>) = 50,
+        Amend(Box<Amend>) = 51,
+        CreateApiToken(Box<CreateApiToken>) = 52,
+        RevokeApiToken(RevokeApiToken) = 53,
+        RecordApiTokenUse(RecordApiTokenUse) = 54,
+    }
 }
 
 impl Command {
-    /// From which level of the city on there is this command. At a lower one, a server that is not upgraded yet could not
-    /// read it, so it is refused before it becomes an entry of the log. The first release knew all of the first level.
+    /// The lowest level of the city at which every server can read this command. At a lower level it is refused before it
+    /// becomes an entry of the log.
     pub fn level(&self) -> Level {
-        match self {
-            Self::InitCity(_)
-            | Self::SetOvercommit(_)
-            | Self::CreateJoinToken(_)
-            | Self::RevokeJoinToken(_)
-            | Self::AdmitNode(_)
-            | Self::UpdateNode(_)
-            | Self::SetNodeSchedulable(_)
-            | Self::DrainNode(_)
-            | Self::MarkNodeDown(_)
-            | Self::MarkNodeUp(_)
-            | Self::RemoveNode(_)
-            | Self::CreateDepartment(_)
-            | Self::DeleteDepartment(_)
-            | Self::CreateProject(_)
-            | Self::SetQuota(_)
-            | Self::DeleteProject(_)
-            | Self::CreateUser(_)
-            | Self::UpdateUser(_)
-            | Self::DeleteUser(_)
-            | Self::CreateKeypair(_)
-            | Self::DeleteKeypair(_)
-            | Self::CreateFlavor(_)
-            | Self::DeleteFlavor(_)
-            | Self::CreateImage(_)
-            | Self::AssignImage(_)
-            | Self::DeleteImage(_)
-            | Self::CreateVm(_)
-            | Self::BindVm(_)
-            | Self::EvacuateVm(_)
-            | Self::SetVmPower(_)
-            | Self::RebootVm(_)
-            | Self::DeleteVm(_) => Level::FIRST,
-            Self::Report(batch) => batch.reports.iter().map(Report::level).max().unwrap_or(Level::FIRST),
-            Self::CreateResource(_)
-            | Self::ChangeResource(_)
-            | Self::DeleteResource(_)
-            | Self::SetResourceQuota(_)
-            | Self::CreateConnectedVm(_)
-            | Self::AssignReplica(_)
-            | Self::AssignMember(_)
-            | Self::ReplacePrimary(_)
-            | Self::CreateNestingFlavor(_)
-            | Self::CorrectTime(_)
-            | Self::SetDataRules(_)
-            | Self::SetDataClass(_)
-            | Self::SetLegalBasis(_)
-            | Self::AddImage(_)
-            | Self::RecordAccess(_)
-            | Self::AddDisk(_)
-            | Self::RemoveDisk(_)
-            | Self::ChangeVm(_)
-            | Self::Amend(_)
-            | Self::CreateApiToken(_)
-            | Self::RevokeApiToken(_)
-            | Self::RecordApiTokenUse(_) => Level::RESOURCES,
-        }
+        Level::of(self)
     }
 }

@@ -1,13 +1,10 @@
-//! Resources of every kind, and VMs with their connections.
+//! Resources of every kind.
 
 use serde::{Deserialize, Serialize};
 
-use super::CreateVm;
 use crate::{
     Name, NodeId, ProjectId, ResourceId,
-    network::spec::VmNetwork,
     resource::{Kind, ResourceKey, Spec},
-    volume::VmDisk,
 };
 
 /// Names are unique among those of its kind and owner. What `spec` leaves open is decided here.
@@ -40,14 +37,6 @@ pub struct SetResourceQuota {
     pub project: ProjectId,
     pub kind: Kind,
     pub limit: u64,
-}
-
-/// A VM with its disk, its ports, its security group and its floating address: all of it or nothing.
-#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
-pub struct CreateConnectedVm {
-    pub vm: CreateVm,
-    pub network: VmNetwork,
-    pub disk: VmDisk,
 }
 
 /// Puts a copy of a volume on a node, or gives the one there up. Refused as stale when it was changed since `basis`.

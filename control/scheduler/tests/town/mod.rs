@@ -150,7 +150,16 @@ impl Town {
         };
         let held_by = self.node(held_by);
         let (name, visibility) = (name(image), Visibility::Public);
-        let create = CreateImage { id, project: PROJECT, name, visibility, content, held_by };
+        let create = CreateImage {
+            id,
+            project: PROJECT,
+            name,
+            visibility,
+            content,
+            held_by,
+            firmware: Default::default(),
+            origin: None,
+        };
         self.must(Actor::Node(held_by), Command::CreateImage(Box::new(create)));
     }
 
@@ -174,7 +183,8 @@ impl Town {
             power: shape.power,
             reboots: 0,
         };
-        self.lead(Command::CreateVm(Box::new(CreateVm { id, spec }))).expect("the VM is created");
+        self.lead(Command::CreateVm(Box::new(CreateVm { id, spec, attachments: None })))
+            .expect("the VM is created");
     }
 
     /// All servers are upgraded, and with them the city.

@@ -2,7 +2,7 @@
 
 use std::sync::Arc;
 
-use scp_model::{Command, EventKind, Rejection, Subject, command::Amend, label::LabelChanges};
+use scp_model::{EventKind, Rejection, Subject, command::Amend, label::LabelChanges};
 
 use super::{
     Change, Effect, Verdict,
@@ -13,8 +13,8 @@ use crate::{audit, limits::LABELS_MAX};
 
 impl Effect for Amend {
     fn apply(&self, change: &mut Change<'_>) -> Verdict {
-        let command = self.command.clone().map(Command::from);
-        if command.as_ref().is_some_and(|command| audit::subject_of(command) != self.subject) {
+        let command = self.command.as_ref();
+        if command.is_some_and(|command| audit::subject_of(command) != self.subject) {
             return Err(invalid("subject", "is not what the command works on"));
         }
         if let Some(tag) = self.tag {
@@ -27,7 +27,7 @@ impl Effect for Amend {
         }
         let is_there = change.state.name_of(self.subject).is_some();
         change.whole(|change| {
-            if let Some(command) = &command {
+            if let Some(command) = command {
                 effect(command).apply(change)?;
                 // It was made before, and may have other labels by now.
                 if is_there && audit::created(command).is_some() {

@@ -12,38 +12,23 @@ use std::{collections::BTreeSet, net::Ipv6Addr, sync::Arc};
 
 use scp_model::{
     Kind, Level, Name, ProjectId, Rejection, ResourceId, ResourceKey, VmId,
-    command::{CreateConnectedVm, CreateResource},
+    command::CreateResource,
     database::Database,
     network::{
         IpRange,
         spec::{FloatingIp, Network, NewPort, Port, Public, Router, SecurityGroup, Subnet, VmNetwork},
     },
     resource::{Of, Resource, Spec},
-    volume::{VmDisk, Volume},
+    volume::Volume,
 };
 use sha2::{Digest as _, Sha256};
 
-use super::{Change, Effect, Verdict, check::invalid, create_vm::Create};
+use super::{Change, Verdict, check::invalid};
 use crate::{NameScope, State, resources};
 
 /// Of each project's own network. Rarely the range of an office, so that its clients are not taken for guests.
 const HOME_RANGE: &str = "10.200.0.0/16";
 const INDEXED: &str = "the index names what is there";
-
-impl Effect for CreateConnectedVm {
-    fn apply(&self, change: &mut Change<'_>) -> Verdict {
-        if change.state.compute.vms.contains_key(&self.vm.id) {
-            return self.vm.apply(change);
-        }
-        change.whole(|change| {
-            self.vm.create(change)?;
-            if let VmDisk::Volume { replicas } = self.disk {
-                change.make_root(self.vm.id, replicas)?;
-            }
-            change.connect(self.vm.id, &self.network)
-        })
-    }
-}
 
 impl Change<'_> {
     /// A database in its project's own network, which is made when it is first needed.

@@ -4,10 +4,11 @@ use std::sync::Arc;
 
 use scp_model::{
     EventKind, Rejection, Resources, Subject,
-    command::CreateVm,
+    command::{CreateVm, VmAttachments},
     rejection::QuotaResource,
     tenancy::Quota,
     vm::{SSH_KEYS_MAX, USER_DATA_BYTES_MAX, Vm, VmPhase, VmSpec, VmStatus},
+    volume::VmDisk,
 };
 
 use super::{
@@ -21,17 +22,26 @@ use crate::{
 
 impl Effect for CreateVm {
     fn apply(&self, change: &mut Change<'_>) -> Verdict {
-        let is_new = !change.state.compute.vms.contains_key(&self.id);
-        self.create(change)?;
-        if is_new {
-            change.connect_if_alone(self.id);
+        if change.state.compute.vms.contains_key(&self.id) {
+            return self.create(change);
         }
-        Ok(())
+        let Some(VmAttachments { network, disk }) = &self.attachments else {
+            self.create(change)?;
+            change.connect_if_alone(self.id);
+            return Ok(());
+        };
+        change.whole(|change| {
+            self.create(change)?;
+            if let VmDisk::Volume { replicas } = *disk {
+                change.make_root(self.id, replicas)?;
+            }
+            change.connect(self.id, network)
+        })
     }
 }
 
-pub(super) trait Create {
-    /// The VM without its connections.
+trait Create {
+    /// The VM without its attachments.
     fn create(&self, change: &mut Change<'_>) -> Verdict;
 }
 

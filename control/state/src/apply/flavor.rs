@@ -2,7 +2,7 @@
 
 use scp_model::{
     EventKind, Rejection, Subject,
-    command::{CreateFlavor, CreateNestingFlavor, DeleteFlavor},
+    command::{CreateFlavor, DeleteFlavor},
     flavor::Flavor,
 };
 
@@ -16,7 +16,8 @@ impl Effect for CreateFlavor {
     fn apply(&self, change: &mut Change<'_>) -> Verdict {
         let subject = Subject::Flavor(self.id);
         if let Some(flavor) = change.state.compute.flavors.get(&self.id) {
-            let same = is_as_asked(flavor, self) && !change.state.compute.nesting.contains(&subject);
+            let same =
+                is_as_asked(flavor, self) && change.state.compute.nesting.contains(&subject) == self.nesting;
             return if same { Ok(()) } else { Err(Rejection::IdTaken { subject }) };
         }
         resources_within_bounds(self.resources)?;
@@ -27,6 +28,9 @@ impl Effect for CreateFlavor {
         let created_at = change.now();
         change.state.derived.names.insert((NameScope::Flavors, name.clone()), subject);
         change.state.compute.flavors.insert(id, Flavor { id, name: name.clone(), resources, created_at });
+        if self.nesting {
+            change.state.compute.nesting.insert(subject);
+        }
         change.event(subject, None, EventKind::FlavorCreated { name });
         Ok(())
     }
@@ -34,24 +38,6 @@ impl Effect for CreateFlavor {
 
 fn is_as_asked(flavor: &Flavor, asked: &CreateFlavor) -> bool {
     flavor.name == asked.name && flavor.resources == asked.resources
-}
-
-impl Effect for CreateNestingFlavor {
-    fn apply(&self, change: &mut Change<'_>) -> Verdict {
-        let subject = Subject::Flavor(self.flavor.id);
-        let known = change.state.compute.flavors.get(&self.flavor.id);
-        if known.is_some_and(|flavor| is_as_asked(flavor, &self.flavor))
-            && change.state.compute.nesting.contains(&subject)
-        {
-            return Ok(());
-        }
-        if known.is_some() {
-            return Err(Rejection::IdTaken { subject });
-        }
-        self.flavor.apply(change)?;
-        change.state.compute.nesting.insert(subject);
-        Ok(())
-    }
 }
 
 impl Effect for DeleteFlavor {

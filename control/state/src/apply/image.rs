@@ -2,7 +2,7 @@
 
 use scp_model::{
     EventKind, Kind, NodeId, Rejection, ResourceId, ResourceKey, Subject,
-    command::{AddImage, CreateImage, DeleteImage},
+    command::{CreateImage, DeleteImage},
     flavor::RESOURCES_MAX,
     holding::Holding,
     image::{Firmware, IMAGE_BYTES_MAX, Image, ImageContent, ReplicaStatus},
@@ -18,59 +18,57 @@ use crate::{NameScope, derived, feasibility, limits::IMAGES_MAX};
 impl Effect for CreateImage {
     /// The node that proposes it has the bytes, whole and checked.
     fn apply(&self, change: &mut Change<'_>) -> Verdict {
-        let subject = Subject::Image(self.id);
-        if let Some(image) = change.state.compute.images.get(&self.id) {
-            let same = image.project == self.project
-                && image.name == self.name
-                && image.visibility == self.visibility
-                && image.content == self.content;
-            return if same { Ok(()) } else { Err(Rejection::IdTaken { subject }) };
+        insert(self, change)?;
+        if let Some(origin) = &self.origin {
+            change.state.compute.origins.insert(self.id, origin.clone());
         }
-        sizes_are_possible(&self.content)?;
-        let node = change.state.known_node(self.held_by)?;
-        let limit = change.state.known_project(self.project)?.quota.images;
-        if let Some(obstacle) =
-            feasibility::ban_of_new_image(change.state, (self.project, self.visibility), node)
-        {
-            return Err(unfit(format!("image {}", self.name), node, obstacle));
+        if self.firmware == Firmware::Uefi {
+            change.state.compute.uefi_images.insert(self.id);
         }
-        let scope = NameScope::Images(self.project);
-        change.state.name_is_free(scope, &self.name, "image")?;
-        room_for("images", change.state.compute.images.len(), IMAGES_MAX)?;
-        let used = change.state.usage_of(self.project).images;
-        QuotaRow { resource: QuotaResource::Images, limit, used, asked: 1 }.check()?;
-
-        let image = Image {
-            id: self.id,
-            name: self.name.clone(),
-            project: self.project,
-            visibility: self.visibility,
-            content: self.content.clone(),
-            replicas: [(self.held_by, ReplicaStatus::Held)].into(),
-            created_at: change.now(),
-        };
-        change.state.derived.names.insert((scope, self.name.clone()), subject);
-        change.state.derived.usage.get_mut(&self.project).expect("a project has its usage").images += 1;
-        change.state.compute.images.insert(self.id, image);
-        change.state.begin_holding(Holding::Image(self.id), self.held_by);
-        derived::settle_copy(change.state, self.id, self.held_by);
-        let kind = EventKind::ImageCreated { name: self.name.clone() };
-        change.event(subject, Some(self.project), kind);
         Ok(())
     }
 }
 
-impl Effect for AddImage {
-    fn apply(&self, change: &mut Change<'_>) -> Verdict {
-        self.image.apply(change)?;
-        if let Some(origin) = &self.origin {
-            change.state.compute.origins.insert(self.image.id, origin.clone());
-        }
-        if self.firmware == Firmware::Uefi {
-            change.state.compute.uefi_images.insert(self.image.id);
-        }
-        Ok(())
+fn insert(create: &CreateImage, change: &mut Change<'_>) -> Verdict {
+    let subject = Subject::Image(create.id);
+    if let Some(image) = change.state.compute.images.get(&create.id) {
+        let same = image.project == create.project
+            && image.name == create.name
+            && image.visibility == create.visibility
+            && image.content == create.content;
+        return if same { Ok(()) } else { Err(Rejection::IdTaken { subject }) };
     }
+    sizes_are_possible(&create.content)?;
+    let node = change.state.known_node(create.held_by)?;
+    let limit = change.state.known_project(create.project)?.quota.images;
+    if let Some(obstacle) =
+        feasibility::ban_of_new_image(change.state, (create.project, create.visibility), node)
+    {
+        return Err(unfit(format!("image {}", create.name), node, obstacle));
+    }
+    let scope = NameScope::Images(create.project);
+    change.state.name_is_free(scope, &create.name, "image")?;
+    room_for("images", change.state.compute.images.len(), IMAGES_MAX)?;
+    let used = change.state.usage_of(create.project).images;
+    QuotaRow { resource: QuotaResource::Images, limit, used, asked: 1 }.check()?;
+
+    let image = Image {
+        id: create.id,
+        name: create.name.clone(),
+        project: create.project,
+        visibility: create.visibility,
+        content: create.content.clone(),
+        replicas: [(create.held_by, ReplicaStatus::Held)].into(),
+        created_at: change.now(),
+    };
+    change.state.derived.names.insert((scope, create.name.clone()), subject);
+    change.state.derived.usage.get_mut(&create.project).expect("a project has its usage").images += 1;
+    change.state.compute.images.insert(create.id, image);
+    change.state.begin_holding(Holding::Image(create.id), create.held_by);
+    derived::settle_copy(change.state, create.id, create.held_by);
+    let kind = EventKind::ImageCreated { name: create.name.clone() };
+    change.event(subject, Some(create.project), kind);
+    Ok(())
 }
 
 fn sizes_are_possible(content: &ImageContent) -> Verdict {

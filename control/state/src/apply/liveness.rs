@@ -89,7 +89,7 @@ fn evidence_is_sound(change: &Change<'_>, node: NodeId, evidence: &Evidence) -> 
 fn has_witness(state: &State, actor: Actor, gone: NodeId) -> bool {
     let leader = match actor {
         Actor::Leader(leader) | Actor::Local(leader) | Actor::Node(leader) => Some(leader),
-        Actor::User(_) | Actor::UserAt(..) | Actor::Program { .. } => None,
+        Actor::User(..) | Actor::Program { .. } => None,
     };
     state.nodes_up().any(|node| node.id != gone && Some(node.id) != leader)
 }

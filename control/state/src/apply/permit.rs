@@ -14,13 +14,12 @@ pub(super) fn permit(change: &Change<'_>, command: &Command) -> Verdict {
     }
     let speaker = speaker(command);
     match (change.actor, speaker) {
-        (Actor::User(_) | Actor::UserAt(..) | Actor::Program { .. }, Speaker::Only(node)) => {
+        (Actor::User(..) | Actor::Program { .. }, Speaker::Only(node)) => {
             Err(forbidden(format!("only node {node} itself tells that")))
         }
-        (
-            Actor::User(_) | Actor::UserAt(..) | Actor::Program { .. },
-            Speaker::Node(_) | Speaker::Owner | Speaker::Stranger,
-        ) => Ok(()),
+        (Actor::User(..) | Actor::Program { .. }, Speaker::Node(_) | Speaker::Owner | Speaker::Stranger) => {
+            Ok(())
+        }
         // Whoever joins is not a member yet; the token speaks for it.
         (Actor::Node(_) | Actor::Leader(_) | Actor::Local(_), Speaker::Stranger) => Ok(()),
         (Actor::Node(actor), Speaker::Only(node) | Speaker::Node(node)) => {
@@ -69,11 +68,8 @@ fn speaker(command: &Command) -> Speaker {
         Command::DrainNode(drain) => Speaker::Node(drain.node),
         Command::RemoveNode(remove) => Speaker::Node(remove.node),
         Command::CreateImage(create) => Speaker::Node(create.held_by),
-        Command::AddImage(copy) => Speaker::Node(copy.image.held_by),
         Command::InitCity(_) | Command::AdmitNode(_) => Speaker::Stranger,
-        Command::Amend(amend) => {
-            amend.command.clone().map_or(Speaker::Owner, |command| speaker(&command.into()))
-        }
+        Command::Amend(amend) => amend.command.as_ref().map_or(Speaker::Owner, speaker),
         Command::SetOvercommit(_)
         | Command::CreateJoinToken(_)
         | Command::RevokeJoinToken(_)
@@ -103,11 +99,9 @@ fn speaker(command: &Command) -> Speaker {
         | Command::ChangeResource(_)
         | Command::DeleteResource(_)
         | Command::SetResourceQuota(_)
-        | Command::CreateConnectedVm(_)
         | Command::AssignReplica(_)
         | Command::AssignMember(_)
         | Command::ReplacePrimary(_)
-        | Command::CreateNestingFlavor(_)
         | Command::CorrectTime(_)
         | Command::SetDataRules(_)
         | Command::SetDataClass(_)

@@ -85,6 +85,7 @@ pub(super) struct VmEviction {
 /// The same, in the same order, as it is written: the state's own records. A list of millions is walked through it, so it is
 /// no larger than it must be.
 #[derive(Serialize)]
+#[serde(rename = "Row")]
 pub(super) enum RowOf<'a> {
     Head(Box<Head>),
     City(&'a City),

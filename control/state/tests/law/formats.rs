@@ -1,5 +1,5 @@
-//! Bytes that a release has written stay readable: `formats/*.bin`. Those of version 1 are commit 18c50fd's. `REWRITE=1`
-//! writes the others anew, which is right only for as long as no release has been made with them.
+//! Bytes that a release has written stay readable: `formats/*.bin`. Version 1 is release 0.1's, version 2 release 0.2's.
+//! The level that is being developed has no files until a run with `RELEASE=1` writes them.
 
 use crate::support::{
     World,
@@ -23,11 +23,14 @@ fn world() -> World {
     world
 }
 
-/// The file of that name, or, with `REWRITE`, `bytes` after they were written there.
+/// The file of that name; `bytes` if its level is not released yet.
 #[expect(clippy::disallowed_methods, reason = "the test's own files; the law itself reads none")]
 fn golden(name: &str, bytes: &[u8]) -> Vec<u8> {
     let path = format!("{}/tests/formats/{name}", env!("CARGO_MANIFEST_DIR"));
-    if std::env::var_os("REWRITE").is_some() && !name.ends_with("-v1.bin") {
+    if name.ends_with(&format!("-v{}.bin", Level::KNOWN.0)) && std::fs::metadata(&path).is_err() {
+        if std::env::var_os("RELEASE").is_none() {
+            return bytes.to_vec();
+        }
         std::fs::write(&path, bytes).expect("the golden file can be written");
     }
     std::fs::read(&path).expect("the golden file is there")
@@ -37,6 +40,13 @@ fn golden(name: &str, bytes: &[u8]) -> Vec<u8> {
 fn upgraded() -> World {
     let mut world = world();
     world.run(include_str!("../formats/story-2.txt"));
+    world
+}
+
+/// And after the next one.
+fn at_level_3() -> World {
+    let mut world = upgraded();
+    world.run(include_str!("../formats/story-3.txt"));
     world
 }
 
@@ -62,6 +72,11 @@ fn a_snapshot_of_version_2_is_read() {
 }
 
 #[test]
+fn a_snapshot_of_version_3_is_read() {
+    snapshot_is_read(3, &at_level_3());
+}
+
+#[test]
 fn a_snapshot_of_a_later_version_is_told_from_a_damaged_one() {
     let next = Level(Level::KNOWN.0 + 1);
     let later = State { level: next, ..State::default() }.to_bytes();
@@ -84,14 +99,18 @@ fn a_snapshot_whose_version_is_not_its_levels_is_refused() {
 fn log_is_read(name: &str, world: &World) -> Seen {
     let frames =
         world.log.iter().map(|entry| scp_codec::encode(LOG_VERSION, entry).expect("an entry encodes"));
-    let bytes = golden(name, &frames.collect::<Vec<_>>().concat());
+    let written = frames.collect::<Vec<_>>().concat();
+    let bytes = golden(name, &written);
+    assert!(written == bytes, "today's types do not write the bytes of {name}");
     let (mut rest, mut state, mut seen) = (bytes.as_slice(), State::default(), Seen::default());
     while !rest.is_empty() {
         let payload;
         (_, payload, rest) = scp_codec::unframe(rest, ENTRY_BYTES_MAX).expect("a whole frame");
         let (index, proposal) =
             scp_codec::from_payload::<(u64, Proposal)>(payload).expect("an entry is read");
+        assert!(proposal.command.level() <= state.level, "{:?}", proposal.command);
         let applied = state.apply(index, &proposal);
+        assert!(state.level_needed() <= state.level, "after {:?}", proposal.command);
         seen.note(&proposal.command, &applied.answer.result);
     }
     assert!(state == world.state);
@@ -104,8 +123,13 @@ fn log_entries_of_version_1_are_read_and_give_the_same_state() {
 }
 
 #[test]
+fn log_entries_of_version_2_are_read_and_give_the_same_state() {
+    log_is_read("log-v2.bin", &upgraded());
+}
+
+#[test]
 fn the_log_of_an_upgrade_has_every_command_and_gives_the_same_state() {
-    let seen = log_is_read("log-v2.bin", &upgraded());
+    let seen = log_is_read("log-v3.bin", &at_level_3());
     let missing: Vec<_> = COMMANDS.iter().filter(|name| !seen.commands.contains(*name)).collect();
     assert!(missing.is_empty(), "the log has no {missing:?}");
 }

@@ -43,8 +43,8 @@ names! { command_name, COMMANDS, Command:
     DrainNode MarkNodeDown MarkNodeUp RemoveNode CreateDepartment DeleteDepartment CreateProject SetQuota
     DeleteProject CreateUser UpdateUser DeleteUser CreateKeypair DeleteKeypair CreateFlavor DeleteFlavor
     CreateImage AssignImage DeleteImage CreateVm BindVm EvacuateVm SetVmPower RebootVm DeleteVm Report
-    CreateResource ChangeResource DeleteResource SetResourceQuota CreateConnectedVm AssignReplica
-    AssignMember ReplacePrimary CreateNestingFlavor CorrectTime SetDataRules SetDataClass SetLegalBasis AddImage
+    CreateResource ChangeResource DeleteResource SetResourceQuota AssignReplica
+    AssignMember ReplacePrimary CorrectTime SetDataRules SetDataClass SetLegalBasis
     RecordAccess AddDisk RemoveDisk ChangeVm Amend CreateApiToken RevokeApiToken RecordApiTokenUse
 }
 

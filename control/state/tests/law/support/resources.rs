@@ -8,8 +8,8 @@ use scp_model::{
     alert::{Alert, Told},
     backup::{BackupRun, BackupSchedule, Every, VolumeBackup, VolumeBackups},
     command::{
-        AssignMember, AssignReplica, ChangeResource, CreateConnectedVm, CreateResource, CreateVm,
-        DeleteResource, ReplacePrimary, SetResourceQuota,
+        AssignMember, AssignReplica, ChangeResource, CreateResource, CreateVm, DeleteResource,
+        ReplacePrimary, SetResourceQuota, VmAttachments,
     },
     database::{Backup, Database, Durability, Engine, Position, RESOURCES_MIN},
     fact::{MemberFact, MemberRun},
@@ -66,12 +66,9 @@ pub fn command(world: &mut World, line: &Line<'_>) -> Option<Command> {
         }
         "create-connected" => {
             let id = VmId::from_u128(world.number("vm", line.subject(0)));
-            let vm = CreateVm { id, spec: words::spec(world, line) };
-            Command::CreateConnectedVm(Box::new(CreateConnectedVm {
-                vm,
-                network: vm_network(world, line),
-                disk: disk(line),
-            }))
+            let spec = words::spec(world, line);
+            let attachments = Some(VmAttachments { network: vm_network(world, line), disk: disk(line) });
+            Command::CreateVm(Box::new(CreateVm { id, spec, attachments }))
         }
         // `copy VOLUME NODE`, and `copy VOLUME NODE wanted=no`.
         "copy" => {

@@ -34,7 +34,7 @@ pub fn actor(world: &mut World, text: &str) -> Actor {
         ("node", name) => Actor::Node(world.node(name)),
         ("leader", name) => Actor::Leader(world.node(name)),
         ("local", name) => Actor::Local(world.node(name)),
-        ("user", name) => Actor::User(UserId::from_u128(world.number("user", name))),
+        ("user", name) => Actor::User(UserId::from_u128(world.number("user", name)), None),
         ("program", name) => {
             let token = ApiTokenId::from_u128(world.number("api_token", name));
             let owner = world.state.tenancy.api_tokens.get(&token).map(|token| token.user);
@@ -65,7 +65,7 @@ fn amended(world: &mut World, line: &Line<'_>) -> Option<(Command, Actor)> {
     } else if line.setting("labels").is_some() || line.setting("tag").is_some() {
         let (command, actor) = plain(world, line);
         let subject = scp_state::audit::subject_of(&command);
-        (subject, Some(Amended::try_from(command).expect("people ask for it")), actor)
+        (subject, Some(command), actor)
     } else {
         return None;
     };
@@ -134,11 +134,8 @@ fn city(world: &mut World, line: &Line<'_>) -> Option<Command> {
         "create-flavor" => {
             let size = line.setting("size").unwrap_or("1/512/2048");
             let create = create_flavor(world, line.subject(0), size);
-            let flavor = CreateFlavor { name: own_name(line), ..create };
-            match line.setting("nested") {
-                Some(_) => Command::CreateNestingFlavor(CreateNestingFlavor { flavor }),
-                None => Command::CreateFlavor(flavor),
-            }
+            let nesting = line.setting("nested").is_some();
+            Command::CreateFlavor(CreateFlavor { name: own_name(line), nesting, ..create })
         }
         "delete-flavor" => {
             let id = FlavorId::from_u128(world.number("flavor", line.subject(0)));
@@ -150,7 +147,7 @@ fn city(world: &mut World, line: &Line<'_>) -> Option<Command> {
 
 fn create_flavor(world: &mut World, flavor: &str, size: &str) -> CreateFlavor {
     let id = FlavorId::from_u128(world.number("flavor", flavor));
-    CreateFlavor { id, name: name(flavor), resources: resources(size) }
+    CreateFlavor { id, name: name(flavor), resources: resources(size), nesting: false }
 }
 
 /// `vcpus/memory_mib/disk_mib`.
@@ -301,7 +298,7 @@ fn vm(world: &mut World, line: &Line<'_>) -> Option<Command> {
                 Origin { city: name(line.setting("from").unwrap_or("valladolid")), image: own_name(line) };
             let firmware = if line.setting("uefi").is_some() { Firmware::Uefi } else { Firmware::Bios };
             let image = create_image(world, line);
-            Command::AddImage(Box::new(AddImage { image, firmware, origin: Some(origin) }))
+            Command::CreateImage(Box::new(CreateImage { firmware, origin: Some(origin), ..image }))
         }
         "delete-image" => {
             let id = ImageId::from_u128(world.number("image", line.subject(0)));
@@ -309,7 +306,7 @@ fn vm(world: &mut World, line: &Line<'_>) -> Option<Command> {
         }
         "create-vm" => {
             let id = VmId::from_u128(world.number("vm", line.subject(0)));
-            Command::CreateVm(Box::new(CreateVm { id, spec: spec(world, line) }))
+            Command::CreateVm(Box::new(CreateVm { id, spec: spec(world, line), attachments: None }))
         }
         "start" | "stop" => {
             let power = if line.verb == "start" { Power::Running } else { Power::Stopped };
@@ -352,6 +349,8 @@ fn create_image(world: &mut World, line: &Line<'_>) -> CreateImage {
             manifest: digest("manifest"),
         },
         held_by: world.node(line.setting("on").unwrap_or("a")),
+        firmware: Default::default(),
+        origin: None,
     }
 }
 

@@ -1,0 +1,62 @@
+//! The formats of released versions, frozen. No other module knows them.
+//!
+//! | file | what it freezes |
+//! |---|---|
+//! | `formats.txt` | every field and variant of every stored type, with the level that introduced it |
+//! | `command.rs` | the encodings of commands that the current types have absorbed |
+//! | `actor.rs` | the encoding of [`Actor`](crate::Actor) |
+//!
+//! Whatever a released version can express is written in that version's bytes, so both versions read it during an upgrade.
+//! `tests/formats.rs` fails when a stored type departs from `formats.txt` in a way that a released version would misread.
+//! See [decision 36](../../../../docs/decisions/0036-stored-types-gain-fields.md).
+
+pub(crate) mod actor;
+pub(crate) mod command;
+
+use std::{collections::BTreeMap, sync::LazyLock};
+
+use serde::Serialize;
+
+use crate::Level;
+
+/// A line that is not indented names a type. Each line below it is a member: its level, its name, and its shape.
+pub const FORMATS: &str = include_str!("formats.txt");
+
+/// Enums of the standard library, which have no line in [`FORMATS`] and never grow.
+const STANDARD_ENUMS: [&str; 3] = ["Result", "IpAddr", "SocketAddr"];
+
+/// By the name of the type and the member's index, which is its position unless its shape ends with a tag.
+static MEMBER_LEVELS: LazyLock<BTreeMap<(&str, u32), u32>> = LazyLock::new(|| {
+    let (mut levels, mut type_name, mut position) = (BTreeMap::new(), "", 0);
+    for line in FORMATS.lines() {
+        let mut words = line.split_whitespace();
+        let (Some(first), Some(name)) = (words.next(), words.next()) else { continue };
+        if let Ok(level) = first.parse() {
+            let tag = line.rsplit_once(")=").and_then(|(_, tag)| tag.parse().ok());
+            levels.insert((type_name, tag.unwrap_or(position)), level);
+            position += 1;
+        } else {
+            (type_name, position) = (name, 0);
+        }
+    }
+    levels
+});
+
+/// A variant that no release has is of the level that is being developed.
+fn variant_level(enum_name: &str, index: u32) -> u32 {
+    match enum_name {
+        command::ABSORBED | command::AMENDED_IN_LEVEL_2 => Level::RESOURCES.0,
+        command::AMENDED => {
+            variant_level(command::CURRENT, index - command::AMENDED_FROM).max(Level::THIRD.0)
+        }
+        _ if STANDARD_ENUMS.contains(&enum_name) => Level::FIRST.0,
+        _ => MEMBER_LEVELS.get(&(enum_name, index)).copied().unwrap_or(Level::KNOWN.0),
+    }
+}
+
+impl Level {
+    /// The lowest level at which a value can be stored: that of the newest enum variant or added field that it uses.
+    pub fn of(value: &impl Serialize) -> Self {
+        Self(scp_codec::level_of(value, variant_level)).max(Self::FIRST)
+    }
+}

@@ -22,10 +22,9 @@ use scp_model::{
     explain::{CopiesExplanation, Explanation, Staying},
     image::{Firmware, Image, ImageContent},
     op::Failing,
-    residency::DataClass,
-    treaty::{Question, Treaty},
 };
 use scp_state::State;
+pub use scp_state::treaty::{SignedTreaty, TreatyTerms};
 use serde::{Deserialize, Serialize};
 use tokio::sync::watch;
 
@@ -103,24 +102,6 @@ impl LiveNode {
     pub fn short(disk: DiskId) -> u32 {
         u32::from_be_bytes(*disk.0.as_bytes().last_chunk().expect("an id has 16 bytes"))
     }
-}
-
-/// What a treaty between two cities is to say.
-#[derive(Debug, Clone, PartialEq, Eq)]
-pub struct TreatyTerms {
-    /// Who is invited.
-    pub with: Name,
-    pub questions: BTreeSet<Question>,
-    pub data: DataClass,
-    pub questions_a_minute: u32,
-    pub until: Timestamp,
-}
-
-/// A treaty that both cities signed, under the other one's name.
-#[derive(Debug, Clone, PartialEq, Eq)]
-pub struct SignedTreaty {
-    pub name: Name,
-    pub treaty: Treaty,
 }
 
 /// A question for another city: what `GET` asks, and who wants to know.

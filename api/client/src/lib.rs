@@ -2,9 +2,10 @@
 //! makes one thing of what people write in many ways. The server is in `api/`, and is not compiled with a client.
 
 pub mod client;
-pub mod health;
 pub mod input;
 pub mod local;
 pub mod problem;
 pub mod signed;
 pub mod v1;
+
+pub use scp_model::health;

@@ -25,6 +25,7 @@ pub mod explain;
 pub mod fact;
 pub mod flavor;
 pub mod followers;
+pub mod health;
 pub mod holding;
 pub mod id;
 pub mod image;

@@ -26,6 +26,7 @@
 //! All tables are persistent maps: a clone is a pointer copy, so readers, the scheduler and snapshots
 //! never hold up `apply`.
 
+pub mod alert_queue;
 pub mod apply;
 mod areas;
 pub mod audit;
@@ -43,6 +44,7 @@ pub mod residency;
 pub mod resources;
 pub mod snapshot;
 mod tags;
+pub mod treaty;
 pub mod units;
 pub mod volumes;
 

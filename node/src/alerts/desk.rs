@@ -1,26 +1,16 @@
-//! Decides what is to be told, and by whom. Without I/O: warnings and times in, notices out.
-//!
-//! ```text
-//!   seen ── for a while ──▶ its begin is told once ── gone for a while ──▶ its end is told once
-//! ```
+//! Turns the city's status into the notices that the [`AlertQueue`] finds due, and decides which node sends them.
 
 use std::collections::BTreeMap;
 
 use scp_api::v1::{self, Health, Notice, NoticeEvent};
 use scp_model::{Timestamp, alert::Told};
-use scp_state::limits::TOLD_MAX;
+use scp_state::alert_queue::AlertQueue;
 
 /// Notices to one address in one round: whoever sends many at once is taken for a sender of junk.
 pub const NOTICES_MAX: usize = 20;
 
-/// Since when each warning is there, or is gone again.
 #[derive(Debug)]
-pub struct Desk {
-    /// The while: what comes and goes is not told.
-    settle_ms: u64,
-    present_since: BTreeMap<String, Timestamp>,
-    absent_since: BTreeMap<String, Timestamp>,
-}
+pub struct Desk(AlertQueue);
 
 /// Whether this node is the one that tells.
 ///
@@ -34,73 +24,47 @@ pub fn is_speaker(status: &v1::Status) -> bool {
     answering.min().is_none_or(|first| *first == status.answered_by)
 }
 
+fn warning_ids(status: &v1::Status) -> Vec<&str> {
+    status.warnings.iter().map(|warning| warning.id.as_str()).collect()
+}
+
 impl Desk {
     pub fn new(settle_ms: u64) -> Self {
-        Self { settle_ms, present_since: BTreeMap::new(), absent_since: BTreeMap::new() }
+        Self(AlertQueue::new(settle_ms))
     }
 
-    /// What was seen before says nothing any more.
     pub fn forget(&mut self) {
-        self.present_since.clear();
-        self.absent_since.clear();
+        self.0.clear();
     }
 
-    /// Takes in how the city is now. `told`: ids that were told somewhere.
+    /// Records the current status. `told` has the warnings that some recipient was notified of.
     pub fn look<'a>(&mut self, status: &v1::Status, told: impl Iterator<Item = &'a String>, now: Timestamp) {
-        let is_there = |id: &String| status.warnings.iter().any(|warning| warning.id == *id);
-        self.present_since.retain(|id, _| is_there(id));
-        for warning in &status.warnings {
-            self.present_since.entry(warning.id.clone()).or_insert(now);
-        }
-        let gone = told.filter(|id| !is_there(id) && !hidden_by(id).iter().any(is_there));
-        let absent = gone.map(|id| (id.clone(), self.absent_since.get(id).copied().unwrap_or(now)));
-        self.absent_since = absent.collect();
+        self.0.observe(&warning_ids(status), told, now);
     }
 
-    /// What is to be told to somebody who was told this, the most important first.
+    /// The notices for a recipient who has received `told`, the most important first.
     pub fn due(&self, status: &v1::Status, told: &BTreeMap<String, Told>, now: Timestamp) -> Vec<Notice> {
-        let is_settled = |since: &Timestamp| now.since_ms(*since) >= self.settle_ms;
-        let is_new = |warning: &&v1::Warning| {
-            let since = self.present_since.get(&warning.id);
-            since.is_some_and(is_settled) && !told.contains_key(&warning.id)
-        };
-        let room = TOLD_MAX.saturating_sub(told.len());
-        let begun = status.warnings.iter().filter(is_new).take(room);
-        let begun = begun.map(|warning| self.begun(status, warning, now));
-        // Without a majority nobody can know that something is over.
-        let may_end = status.health != Health::Unavailable;
-        let is_over = |id: &String| may_end && self.absent_since.get(id).is_some_and(is_settled);
-        let ended = told.iter().filter(|(id, _)| is_over(id)).map(|(id, told)| ended(status, id, told));
-        begun.chain(ended).take(NOTICES_MAX).collect()
-    }
-
-    fn begun(&self, status: &v1::Status, warning: &v1::Warning, now: Timestamp) -> Notice {
-        let seen = self.present_since.get(&warning.id).copied().unwrap_or(now);
-        Notice {
-            city: status.city.clone(),
-            id: warning.id.clone(),
-            event: NoticeEvent::Begun,
-            severity: warning.severity,
-            text: warning.message.clone(),
-            since: warning.since.unwrap_or(seen.into()),
-            remedy: warning.remedy.clone(),
-            command: warning.remedy.as_deref().and_then(command_in),
-            sent_by: name_of_sender(status),
-        }
+        let new = self.0.begun(&warning_ids(status), told, now);
+        let new = status.warnings.iter().filter_map(|it| Some(begun(status, it, *new.get(it.id.as_str())?)));
+        // Without a quorum nobody can know that a warning has ended.
+        let is_over = |id: &str| status.health != Health::Unavailable && self.0.has_ended(id, now);
+        let over = told.iter().filter(|(id, _)| is_over(id)).map(|(id, told)| ended(status, id, told));
+        new.chain(over).take(NOTICES_MAX).collect()
     }
 }
 
-/// Ids of worse warnings that take this one's place. While one of them lasts, this one is not over.
-fn hidden_by(id: &str) -> Vec<String> {
-    let mut parts = id.split(':');
-    let (Some(code), Some(about)) = (parts.next(), parts.next()) else { return Vec::new() };
-    let worse: &[&str] = match code {
-        "disk_fills_up" => &["disk_full", "disk_faulty"],
-        "disk_full" => &["disk_faulty"],
-        "agreement_stands_still" => &["read_only"],
-        _ => &[],
-    };
-    worse.iter().chain(&["node_down"]).map(|code| format!("{code}:{about}")).collect()
+fn begun(status: &v1::Status, warning: &v1::Warning, seen: Timestamp) -> Notice {
+    Notice {
+        city: status.city.clone(),
+        id: warning.id.clone(),
+        event: NoticeEvent::Begun,
+        severity: warning.severity,
+        text: warning.message.clone(),
+        since: warning.since.unwrap_or(seen.into()),
+        remedy: warning.remedy.clone(),
+        command: warning.remedy.as_deref().and_then(command_in),
+        sent_by: name_of_sender(status),
+    }
 }
 
 fn ended(status: &v1::Status, id: &str, told: &Told) -> Notice {

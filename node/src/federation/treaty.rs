@@ -1,107 +1,18 @@
-//! The text of a treaty between two cities, and its signatures.
-//!
-//! ```text
-//! Águeda: terms, itself, signature ──file──▶ Valladolid: itself, signature ──file──▶ Águeda keeps it, too
-//! ```
-//! People read the very words that are signed: a text is taken only as it would be written again from what it says, so that
-//! nothing in it is decoration. A signature is a node's, whose certificate shows that the city's authority vouched for it on
-//! that day.
+//! Signs and verifies [treaties](scp_state::treaty). A signature is a node's, whose certificate shows that the city's CA
+//! vouched for it on that day.
 
-use std::{collections::BTreeSet, fmt::Write as _, net::SocketAddr};
+use std::net::SocketAddr;
 
 use data_encoding::BASE64;
 use ed25519_dalek::{Signature, VerifyingKey};
-use scp_api::{
-    cluster::{SignedTreaty, TreatyTerms},
-    input::text,
-    v1::Time,
-};
+use scp_api::{input::text, v1::Time};
 use scp_mesh::{Identity, certificate};
-use scp_model::{
-    CityId, Country, Digest, Name, Timestamp,
-    residency::{DataClass, Day},
-    treaty::{Question, Treaty},
-};
-use serde::Deserialize;
-use toml::Value;
+use scp_model::{CityId, Country, Name, Timestamp};
+use scp_state::treaty::{self, Signatory, Signed, SignedTreaty};
+pub use scp_state::treaty::{Party, TreatyError, offer};
 
 /// Keeps a signature from being any other thing that a node signs.
 const DOMAIN: &[u8] = b"scp treaty 1\0";
-
-const PREAMBLE: &str = "\
-# Treaty between two cities, each with a cloud of its own
-#
-# It holds in both directions. People of one city may ask the other one what is named here, if they may ask it at home. Nobody
-# changes anything in the other city. Each city goes on by its own laws, and can suspend or leave the treaty at any time.
-# Whoever changes a word of this text makes it void.
-";
-
-/// Why a text is not taken.
-#[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
-pub enum TreatyError {
-    #[error("this is not the text of a treaty: {0}")]
-    Unreadable(String),
-    #[error("line {line} of the treaty was changed after it was signed; it was: {was}")]
-    Changed { line: usize, was: String },
-    #[error("the signature of {city} is not good: {why}")]
-    Signature { city: Name, why: String },
-    #[error("the treaty is between {0} and {1}, and this city is {2}")]
-    NotOurs(Name, Name, Name),
-    #[error("this is what this city itself offers: send it to {0}, and accept here what comes back")]
-    OwnOffer(Name),
-    #[error(
-        "who answers for the data in this city has to be named: --controller \"Town hall, street, place\""
-    )]
-    NoController,
-    #[error("{0}")]
-    Failed(String),
-}
-
-#[derive(Debug, Clone, PartialEq, Eq, Deserialize)]
-#[serde(deny_unknown_fields)]
-struct Document {
-    terms: Terms,
-    offered: Party,
-    accepted: Option<Party>,
-}
-
-#[derive(Debug, Clone, PartialEq, Eq, Deserialize)]
-#[serde(deny_unknown_fields)]
-struct Terms {
-    with: Name,
-    questions: Vec<String>,
-    data: DataClass,
-    questions_a_minute: u32,
-    until: Day,
-}
-
-/// One of the cities.
-#[derive(Debug, Clone, PartialEq, Eq, Deserialize)]
-#[serde(deny_unknown_fields)]
-pub struct Party {
-    city: Name,
-    country: Country,
-    controller: String,
-    id: CityId,
-    addresses: Vec<SocketAddr>,
-    #[serde(deserialize_with = "from_text")]
-    key: Digest,
-    authority: String,
-    signed: Option<Signed>,
-}
-
-#[derive(Debug, Clone, PartialEq, Eq, Deserialize)]
-#[serde(deny_unknown_fields)]
-struct Signed {
-    by: String,
-    at: String,
-    certificate: String,
-    signature: String,
-}
-
-fn from_text<'de, D: serde::Deserializer<'de>>(text: D) -> Result<Digest, D::Error> {
-    String::deserialize(text)?.parse().map_err(serde::de::Error::custom)
-}
 
 /// The city that signs, with one of its nodes.
 pub struct Signer<'a> {
@@ -115,7 +26,7 @@ pub struct Signer<'a> {
     pub now: Timestamp,
 }
 
-impl Signer<'_> {
+impl Signatory for Signer<'_> {
     fn party(&self, controller: &str) -> Party {
         Party {
             city: self.city.clone(),
@@ -138,191 +49,45 @@ impl Signer<'_> {
             signature: BASE64.encode(&signature),
         }
     }
+
+    fn verify(&self, party: &Party, signed: &Signed, text: &str) -> Result<(), String> {
+        let authority = certificate::from_pem(&party.authority).map_err(|error| error.to_string())?;
+        if certificate::fingerprint(&authority) != party.key {
+            return Err("the key that is named is not that of the authority".into());
+        }
+        let bytes = |text: &str| BASE64.decode(text.as_bytes()).map_err(|error| error.to_string());
+        let leaf = certificate::issued_by(&bytes(&signed.certificate)?, &authority);
+        let leaf = leaf.map_err(|error| error.to_string())?;
+        let at: Time = signed.at.parse()?;
+        if !leaf.is_valid_at(at.0) {
+            return Err("its certificate was not valid on that day".into());
+        }
+        let signature =
+            Signature::from_slice(&bytes(&signed.signature)?).map_err(|error| error.to_string())?;
+        let key = VerifyingKey::from_bytes(&leaf.public_key.0).map_err(|error| error.to_string())?;
+        let message = [DOMAIN, text.as_bytes()].concat();
+        key.verify_strict(&message, &signature).map_err(|_| "the text is not the one that was signed".into())
+    }
 }
 
-/// A treaty for another city to accept.
-pub fn offer(terms: TreatyTerms, controller: &str, signer: &Signer<'_>) -> String {
-    let terms = Terms {
-        with: terms.with,
-        questions: terms.questions.iter().map(|question| question.word().to_owned()).collect(),
-        data: terms.data,
-        questions_a_minute: terms.questions_a_minute,
-        until: Day::of(terms.until),
-    };
-    let mut document = Document { terms, offered: signer.party(controller), accepted: None };
-    document.offered.signed = Some(signer.sign(&write(&document)));
-    write(&document)
-}
-
-/// Checks a treaty that the other city signed, and signs it where this one has not yet.
+/// Checks a treaty that the other city signed, in whichever encoding it was saved, and signs it if this city has not yet.
 pub fn accept(
-    text: &str,
+    given: &str,
     controller: Option<&str>,
     signer: &Signer<'_>,
 ) -> Result<SignedTreaty, TreatyError> {
-    let mut document = read(text)?;
-    document.check()?;
-    let (offered, with) = (&document.offered, document.terms.with.clone());
-    let is_ours = |party: &Party| party.id == signer.id;
-    let other = match &document.accepted {
-        None if is_ours(offered) => return Err(TreatyError::OwnOffer(with)),
-        None if with == signer.city => {
-            let other = offered.clone();
-            document.accepted = Some(signer.party(controller.ok_or(TreatyError::NoController)?));
-            let signed = signer.sign(&write(&document));
-            document.accepted.as_mut().expect("it was just put there").signed = Some(signed);
-            other
-        }
-        None => return Err(TreatyError::NotOurs(offered.city.clone(), with, signer.city.clone())),
-        Some(accepted) if is_ours(accepted) => offered.clone(),
-        Some(accepted) if is_ours(offered) => accepted.clone(),
-        Some(accepted) => {
-            let (first, second) = (offered.city.clone(), accepted.city.clone());
-            return Err(TreatyError::NotOurs(first, second, signer.city.clone()));
-        }
-    };
-    let question = |word: &String| {
-        Question::from_word(word).ok_or_else(|| {
-            TreatyError::Unreadable(format!("{word:?} is no question that this release knows"))
-        })
-    };
-    let questions: Result<BTreeSet<Question>, _> = document.terms.questions.iter().map(question).collect();
-    let treaty = Treaty {
-        city: other.id,
-        country: other.country,
-        controller: other.controller,
-        authority: other.authority,
-        key: other.key,
-        addresses: other.addresses,
-        questions: questions?,
-        data: document.terms.data,
-        questions_a_minute: document.terms.questions_a_minute,
-        until: document.terms.until.begins(),
-        is_suspended: false,
-        document: write(&document),
-    };
-    Ok(SignedTreaty { name: other.city, treaty })
-}
-
-fn read(outside: &str) -> Result<Document, TreatyError> {
-    let unreadable = |why: String| TreatyError::Unreadable(why);
-    let given = text::decode(outside.as_bytes()).map_err(|error| unreadable(error.to_string()))?;
-    // Mail programs add spaces and empty lines at the end.
-    let given: Vec<&str> = given.trim().lines().map(str::trim_end).collect();
-    let document: Document =
-        toml::from_str(&given.join("\n")).map_err(|error| unreadable(error.message().to_owned()))?;
-    let meant = write(&document);
-    let meant: Vec<&str> = meant.trim().lines().collect();
-    let lines = given.len().max(meant.len());
-    match (0..lines).find(|at| given.get(*at) != meant.get(*at)) {
-        None => Ok(document),
-        Some(at) => Err(TreatyError::Changed {
-            line: at + 1,
-            was: meant.get(at).map_or_else(|| "nothing".into(), |line| format!("{line:?}")),
-        }),
-    }
-}
-
-fn write(document: &Document) -> String {
-    let Document { terms, offered, accepted } = document;
-    let list = |texts: Vec<String>| Value::from(texts).to_string();
-    let mut text = PREAMBLE.to_owned();
-    let words = [
-        ("Who is invited.", "with", Value::from(terms.with.as_str()).to_string()),
-        (
-            "status: how the cloud is. nodes: its servers. images: public disks, which may be copied. projects: what is in them.",
-            "questions",
-            list(terms.questions.clone()),
-        ),
-        (
-            "Only about projects whose data is no more sensitive: public, internal, personal, special.",
-            "data",
-            Value::from(terms.data.word()).to_string(),
-        ),
-        ("Each server answers so many.", "questions_a_minute", terms.questions_a_minute.to_string()),
-        ("The treaty ends when this day begins.", "until", Value::from(terms.until.to_string()).to_string()),
-    ];
-    text.push_str("\n[terms]\n");
-    for (about, name, value) in words {
-        write!(text, "# {about}\n{name} = {value}\n").expect("a text takes all that is written");
-    }
-    write_party(&mut text, "offered", offered);
-    if let Some(accepted) = accepted {
-        write_party(&mut text, "accepted", accepted);
-    }
-    text
-}
-
-fn write_party(text: &mut String, role: &str, party: &Party) {
-    let string = |text: &str| Value::from(text).to_string();
-    let addresses: Vec<String> = party.addresses.iter().map(ToString::to_string).collect();
-    let Party { city, country, id, key, .. } = party;
-    let (controller, authority) = (string(&party.controller), party.authority.trim());
-    write!(
-        text,
-        "\n[{role}]\ncity = {}\ncountry = \"{country}\"\n# Who answers for the data there.\ncontroller = {controller}\nid = \
-         \"{id}\"\naddresses = {}\n# Compare this with the other administrator, by telephone.\nkey = \"{key}\"\nauthority = \
-         \"\"\"\n{authority}\n\"\"\"\n",
-        string(city.as_str()),
-        Value::from(addresses),
-    )
-    .expect("a text takes all that is written");
-    if let Some(Signed { by, at, certificate, signature }) = &party.signed {
-        write!(
-            text,
-            "\n[{role}.signed]\nby = {}\nat = {}\ncertificate = {}\nsignature = {}\n",
-            string(by),
-            string(at),
-            string(certificate),
-            string(signature)
-        )
-        .expect("a text takes all that is written");
-    }
-}
-
-impl Document {
-    /// That each city signed what stands before its signature.
-    fn check(&self) -> Result<(), TreatyError> {
-        let mut unsigned = Self { accepted: None, ..self.clone() };
-        let offered = unsigned.offered.signed.take();
-        check(&self.offered, offered.as_ref(), &write(&unsigned))?;
-        let Some(accepted) = &self.accepted else { return Ok(()) };
-        if accepted.city != self.terms.with {
-            return Err(TreatyError::Unreadable(format!(
-                "{} was invited, and {} accepted",
-                self.terms.with, accepted.city
-            )));
-        }
-        let mut unsigned = self.clone();
-        let signed = unsigned.accepted.as_mut().and_then(|accepted| accepted.signed.take());
-        check(accepted, signed.as_ref(), &write(&unsigned))
-    }
-}
-
-fn check(party: &Party, signed: Option<&Signed>, text: &str) -> Result<(), TreatyError> {
-    let bad = |why: String| TreatyError::Signature { city: party.city.clone(), why };
-    let signed = signed.ok_or_else(|| bad("it is missing".into()))?;
-    let authority = certificate::from_pem(&party.authority).map_err(|error| bad(error.to_string()))?;
-    if certificate::fingerprint(&authority) != party.key {
-        return Err(bad("the key that is named is not that of the authority".into()));
-    }
-    let bytes = |text: &str| BASE64.decode(text.as_bytes()).map_err(|error| bad(error.to_string()));
-    let leaf = certificate::issued_by(&bytes(&signed.certificate)?, &authority);
-    let leaf = leaf.map_err(|error| bad(error.to_string()))?;
-    let at: Time = signed.at.parse().map_err(bad)?;
-    if !leaf.is_valid_at(at.0) {
-        return Err(bad("its certificate was not valid on that day".into()));
-    }
-    let signature =
-        Signature::from_slice(&bytes(&signed.signature)?).map_err(|error| bad(error.to_string()))?;
-    let key = VerifyingKey::from_bytes(&leaf.public_key.0).map_err(|error| bad(error.to_string()))?;
-    let message = [DOMAIN, text.as_bytes()].concat();
-    key.verify_strict(&message, &signature).map_err(|_| bad("the text is not the one that was signed".into()))
+    let given = text::decode(given.as_bytes()).map_err(|error| TreatyError::Unreadable(error.to_string()))?;
+    treaty::accept(&given, controller, signer)
 }
 
 #[cfg(test)]
 mod tests {
     use scp_mesh::{Authority, NodeKey, authority::Subject};
+    use scp_model::{
+        residency::{DataClass, Day},
+        treaty::Question,
+    };
+    use scp_state::treaty::TreatyTerms;
     use uuid::Uuid;
 
     use super::*;

@@ -21,6 +21,19 @@ pub enum Health {
     Unavailable,
 }
 
+impl From<crate::health::Health> for Health {
+    fn from(health: crate::health::Health) -> Self {
+        use crate::health::Health as Rule;
+        match health {
+            Rule::Healthy => Self::Healthy,
+            Rule::Warned => Self::Warned,
+            Rule::NotHighlyAvailable => Self::NotHighlyAvailable,
+            Rule::Degraded => Self::Degraded,
+            Rule::Unavailable => Self::Unavailable,
+        }
+    }
+}
+
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
 pub struct Status {
     /// `Healthy. Survives any 1 node. 3 nodes, 3 voters.` For people; programs match on `health`.

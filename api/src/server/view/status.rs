@@ -85,7 +85,7 @@ pub(crate) fn status(state: &State, agreement: &Agreement, quorum: Quorum, seen:
     let city = state.city.as_ref();
     v1::Status {
         sentence: health::sentence(&facts),
-        health: facts.health(),
+        health: facts.health().into(),
         city: city.map(|city| city.name.to_string()).unwrap_or_default(),
         country: city.map(|city| city.country.to_string()).unwrap_or_default(),
         answered_by: seen.by.to_string(),

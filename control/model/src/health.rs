@@ -9,7 +9,15 @@
 //! otherwise ──────────────────────────────────────────────────▶ Healthy
 //! ```
 
-use crate::v1::Health;
+/// The state of a city, from best to worst.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
+pub enum Health {
+    Healthy,
+    Warned,
+    NotHighlyAvailable,
+    Degraded,
+    Unavailable,
+}
 
 /// From this many voters on the city survives the loss of any one.
 pub const VOTERS_MIN: usize = 3;

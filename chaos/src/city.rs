@@ -56,8 +56,6 @@ pub struct City {
     /// Servers of the city and their node ids.
     pub members: BTreeMap<String, String>,
     pub access: Access,
-    /// Servers that take no further VMs.
-    pub cordoned: BTreeSet<String>,
     /// Servers whose packets are late.
     pub delays: BTreeMap<String, Delay>,
 }
@@ -81,7 +79,6 @@ impl City {
             pids: BTreeMap::new(),
             members: BTreeMap::new(),
             access: Access::default(),
-            cordoned: BTreeSet::new(),
             delays: BTreeMap::new(),
         };
         city.join_the_network()?;
@@ -273,10 +270,8 @@ impl City {
         let node = self.members.get(name).with_context(|| format!("{name} is not in the city"))?;
         if is_cordoned {
             self.ask(name, |client| async move { client.cordon_node(node).await })?;
-            self.cordoned.insert(name.into());
         } else {
             self.ask(name, |client| async move { client.uncordon_node(node).await })?;
-            self.cordoned.remove(name);
         }
         Ok(())
     }

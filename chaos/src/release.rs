@@ -4,10 +4,8 @@
 //! `downgrade` puts the released one back for a while.
 //!
 //! # VMs that are to stay
-//! Who replaces `scpd` does not touch the VMs: their processes go on. Whether they are moved is decided by the node that
-//! leads. The released program moves them when `scpd` is away for two seconds, which cannot be mended any more and is
-//! told; that today's does is wrong. Where all nodes are cordoned there is no place to move them to, and they have to
-//! stay by any lead.
+//! Who replaces `scpd` does not touch the VMs: their processes go on. The node that leads decides whether they are
+//! moved, so a violation names its release.
 
 use std::{
     collections::BTreeSet,

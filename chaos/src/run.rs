@@ -28,7 +28,7 @@ use crate::{
     history::{Clock, History, Micros, What, seconds},
     judge::{Holding, judge},
     lists::lists,
-    release::{self, Move, Release},
+    release,
     report::{Blow, Report, longest_gap},
     scenario::{Fault, Scenario, Step, Target},
     seen::{self, Sources},
@@ -329,20 +329,18 @@ impl Run {
         Ok(())
     }
 
-    /// VMs that were started anew since the last look, and by whose lead. Where they were to stay it is wrong, unless the
-    /// released program led and there was a node to move them to.
+    /// VMs that were restarted since the last check, and which release led. That is a violation where they were to stay.
     fn moved(&mut self, step: &Step) -> Option<String> {
         let since = std::mem::replace(&mut self.vms_seen, self.clock.now());
         let vms = self.vms.as_ref()?.sightings(&self.city.servers.names());
         let release = |name: &str| self.city.programs.release(name);
         let moves = release::moves(since, &vms, &self.watch.sightings(), release);
-        let is_free = |name: &String| !self.city.cordoned.contains(name);
-        let is_excused = self.city.members.keys().any(is_free);
-        let is_wrong = |it: &Move| step.vms_stay && (it.led == Release::Today || !is_excused);
-        let (wrong, told): (Vec<_>, Vec<_>) = moves.into_iter().partition(is_wrong);
-        self.violations.extend(wrong.into_iter().map(|it| it.text));
-        let told: Vec<_> = told.into_iter().map(|it| it.text).collect();
-        (!told.is_empty()).then(|| told.join("; "))
+        if step.vms_stay {
+            self.violations.extend(moves.into_iter().map(|it| it.text));
+            return None;
+        }
+        let notes: Vec<_> = moves.into_iter().map(|it| it.text).collect();
+        (!notes.is_empty()).then(|| notes.join("; "))
     }
 
     /// Reads the events of nodes, as far as they are kept; a city under load forgets them in a minute.

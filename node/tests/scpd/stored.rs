@@ -11,7 +11,7 @@ use std::{
 use axum::{body::Body, http::Request};
 use scp_api::{cluster::Consistency, v1::Time};
 use scp_mesh::{Clock, IdentityDirectory};
-use scp_model::{RequestId, Timestamp};
+use scp_model::{Level, RequestId, Timestamp};
 use scp_node::{daemon::Daemon, local};
 use serde_json::Value;
 use tower::ServiceExt;
@@ -128,9 +128,9 @@ fn differ(place: &str, then: &Value, now: &Value, found: &mut Vec<String>) {
     match (then, now) {
         (Value::Object(then), Value::Object(now)) => {
             let is_up = place.starts_with("nodes ") && then.get("down") == Some(&Value::Null);
-            for (field, value) in
-                then.iter().filter(|(field, _)| !(is_up && OF_THE_SERVER.contains(&&***field)))
-            {
+            // `live` comes from gossip.
+            let is_stored = |field: &str| field != "live" && !(is_up && OF_THE_SERVER.contains(&field));
+            for (field, value) in then.iter().filter(|(field, _)| is_stored(field)) {
                 let now = now.get(field).unwrap_or(&Value::Null);
                 differ(&format!("{place} {field}"), value, now, found);
             }
@@ -192,6 +192,8 @@ async fn what_a_release_stored_is_told_by_todays_program_and_stays() {
 
         let made = propose(&*cluster(&server), RequestId(Uuid::new_v4()), department(7)).await;
         made.result.expect("it takes changes");
+        let audit = told(&server.daemon, "audit/check", false).await.expect("the audit log is checked");
+        assert_eq!(audit[0]["is_unchanged"], true, "{audit:#}");
         server.daemon.shutdown().await;
         let daemon = Arc::new(start_again_by(&server, Arc::new(clock)).await);
         leads(&daemon).await;
@@ -212,6 +214,14 @@ async fn a_city_that_was_off_for_ten_years_goes_on() {
         assert_none(&stored, &stored.differences(&server.daemon, &["join-tokens"]).await);
         let made = propose(&*cluster(&server), RequestId(Uuid::new_v4()), department(7)).await;
         made.result.expect("it takes changes");
+        // The other server has been down for too long to hold the level back. A city of release 0.1 skips no level.
+        eventually("the city is at the newest level", async || {
+            cluster(&server)
+                .read(Consistency::Linearizable)
+                .await
+                .is_ok_and(|read| read.state.level == Level::KNOWN)
+        })
+        .await;
         let directory = IdentityDirectory::open(server.config.data_dir.join("identity")).expect("it opens");
         eventually("its certificate is good again", async || {
             let identity = directory.load().expect("it is whole").expect("it is a member");

@@ -8,21 +8,22 @@ use scp_model::{Actor, Command, DepartmentId, Level, Proposal, RequestId, comman
 use scp_node::{
     config::{Config, Names},
     release::{EXIT_NO_RESTART, Release},
+    server::SOFTWARE,
 };
 use uuid::Uuid;
 
 use crate::site::{PATIENCE, Server, Site, cluster, department, eventually, join, propose, token};
 
-/// As if departments could be deleted from the second level on.
+/// As if departments could be deleted from the newest level on.
 fn level_of(command: &Command) -> Level {
     match command {
-        Command::DeleteDepartment(_) => Level(2),
+        Command::DeleteDepartment(_) => Level::KNOWN,
         other => other.level(),
     }
 }
 
-const OLD: Release = Release { known: Level::FIRST, level_of };
-const NEW: Release = Release { known: Level(2), level_of };
+const OLD: Release = Release { known: Level(Level::KNOWN.0 - 1), level_of };
+const NEW: Release = Release { known: Level::KNOWN, level_of };
 
 async fn level(server: &Server) -> Level {
     let read = cluster(server).read(Consistency::Linearizable).await;
@@ -47,8 +48,9 @@ async fn a_city_refuses_what_is_new_until_its_last_server_is_upgraded() {
     let mut first = site.found(site.server_of(1, OLD).await).await;
     let mut second = site.server_of(2, OLD).await;
     join(&second, &first).await;
+    eventually("the city is at the old level", async || level(&second).await == OLD.known).await;
     propose(&*cluster(&first), RequestId(Uuid::new_v4()), department(1)).await.result.expect("it is made");
-    let [one, two] = ["n1 (release 0.1.0, level 1)", "n2 (release 0.1.0, level 1)"].map(str::to_owned);
+    let [one, two] = ["n1", "n2"].map(|name| format!("{name} (release {SOFTWARE}, {})", OLD.known));
     let mut both = delete_department(&second, 1).await.expect_err("nobody knows it");
     both.sort();
     assert_eq!(both, [one.clone(), two]);
@@ -56,10 +58,10 @@ async fn a_city_refuses_what_is_new_until_its_last_server_is_upgraded() {
     second.restart_as(NEW).await;
     eventually("only n1 is behind", async || delete_department(&second, 1).await == Err(vec![one.clone()]))
         .await;
-    assert_eq!(level(&second).await, Level::FIRST);
+    assert_eq!(level(&second).await, OLD.known);
 
     first.restart_as(NEW).await;
-    eventually("the city rises", async || level(&first).await == Level(2)).await;
+    eventually("the city rises", async || level(&first).await == NEW.known).await;
     assert_eq!(delete_department(&second, 1).await, Ok(()));
 
     let late = site.server_of(3, OLD).await;
@@ -76,17 +78,19 @@ async fn a_city_refuses_what_is_new_until_its_last_server_is_upgraded() {
 async fn a_server_that_went_back_is_told_so_when_the_city_has_gone_on() {
     let site = Site::new();
     let mut first = site.found(site.server_of(1, OLD).await).await;
+    eventually("the city is at the old level", async || level(&first).await == OLD.known).await;
     let mut second = site.server_of(2, NEW).await;
     join(&second, &first).await;
     second.stop().await;
     first.restart_as(NEW).await;
-    eventually("the city rises", async || level(&first).await == Level(2)).await;
+    eventually("the city rises", async || level(&first).await == NEW.known).await;
     propose(&*cluster(&first), RequestId(Uuid::new_v4()), department(1)).await.result.expect("it is made");
 
     second.restart_as(OLD).await;
     let told =
         tokio::time::timeout(PATIENCE, second.daemon.outdated()).await.expect("it cannot read the log");
-    assert!(told.to_string().contains("reads up to level 1, the city is at level 2"), "{told}");
+    let levels = format!("reads up to {}, the city is at {}", OLD.known, NEW.known);
+    assert!(told.to_string().contains(&levels), "{told}");
 
     second.restart_as(NEW).await;
     eventually("it takes part again", async || {
@@ -119,9 +123,10 @@ async fn a_release_that_is_too_old_for_its_city_says_what_to_install_and_harms_n
     assert_eq!(code, Some(EXIT_NO_RESTART.into()), "{said}");
     let told: Vec<&str> = said.lines().filter(|line| line.contains("ERROR")).collect();
     assert_eq!(told.len(), 1, "one error says it all: {said}");
-    let install =
-        "Install the scpd that n1 runs (release 0.1.0) on this server, then: systemctl restart scpd";
-    assert!(told[0].contains(install), "{said}");
+    let install = format!(
+        "Install the scpd that n1 runs (release {SOFTWARE}) on this server, then: systemctl restart scpd"
+    );
+    assert!(told[0].contains(&install), "{said}");
 
     server.restart_as(next).await;
     eventually("the department is there", async || {

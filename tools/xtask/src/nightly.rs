@@ -14,7 +14,7 @@ pub fn nightly(options: &Chaos) -> Result<()> {
     if options.names.is_empty() {
         test::nightly()?;
     }
-    let released = released::binaries()?;
+    let released = released::binaries(released::NEWEST)?;
     chaos::play(SCENARIOS, options, Some(&released))
 }
 

@@ -14,20 +14,21 @@ use crate::{
     progress,
 };
 
-/// The commit of the newest release. Who releases names the new one here, and keeps what it stores:
-/// `cargo xtask fixture`.
-pub const COMMIT: &str = "18c50fd";
+/// The commit of the newest release, 0.2. Whoever makes a release names it here and runs `cargo xtask fixture`.
+pub const NEWEST: &str = "6a6cf3d";
+/// The commit of release 0.1, which was installed by hand.
+pub const FIRST: &str = "18c50fd";
 
-/// `scpd` and `scpctl` of the release, compiled if this machine has none yet.
-pub fn binaries() -> Result<Binaries> {
-    let dir = guest::cache_dir()?.join(format!("released-{COMMIT}"));
+/// `scpd` and `scpctl` of a release, compiled if this machine has none yet.
+pub fn binaries(commit: &str) -> Result<Binaries> {
+    let dir = guest::cache_dir()?.join(format!("released-{commit}"));
     if let Ok(binaries) = cargo::binaries_in(&dir) {
         return Ok(binaries);
     }
     packages::install(&[Step::Build])?;
-    progress!("compiling the released programs, commit {COMMIT} (once)");
-    let source = guest::cache_dir()?.join(format!("source-{COMMIT}"));
-    let built = check_out(&source).and_then(|()| build(&source, &dir));
+    progress!("compiling the released programs, commit {commit} (once)");
+    let source = guest::cache_dir()?.join(format!("source-{commit}"));
+    let built = check_out(commit, &source).and_then(|()| build(&source, &dir));
     let removed = scp_servers::run(git().args(["worktree", "remove", "--force"]).arg(&source));
     built?;
     removed.context("the release's sources cannot be removed")?;
@@ -35,8 +36,8 @@ pub fn binaries() -> Result<Binaries> {
 }
 
 /// A text file of the release.
-pub fn read(path: &str) -> Result<String> {
-    scp_servers::output(git().arg("show").arg(format!("{COMMIT}:{path}")))
+pub fn read(commit: &str, path: &str) -> Result<String> {
+    scp_servers::output(git().arg("show").arg(format!("{commit}:{path}")))
 }
 
 fn git() -> Command {
@@ -46,14 +47,14 @@ fn git() -> Command {
 }
 
 /// Puts the release's sources there, anew if an earlier run was broken off.
-fn check_out(source: &Path) -> Result<()> {
+fn check_out(commit: &str, source: &Path) -> Result<()> {
     let mut add = git();
-    add.args(["worktree", "add", "--force", "--detach"]).arg(source).arg(COMMIT);
+    add.args(["worktree", "add", "--force", "--detach"]).arg(source).arg(commit);
     if source.exists() {
         fs::remove_dir_all(source).with_context(|| format!("{} cannot be removed", source.display()))?;
     }
     scp_servers::run(&mut add).with_context(|| {
-        format!("commit {COMMIT} cannot be checked out. If this clone has not all of the history: git fetch --unshallow")
+        format!("commit {commit} cannot be checked out. If this clone has not all of the history: git fetch --unshallow")
     })
 }
 

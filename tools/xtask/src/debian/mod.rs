@@ -2,7 +2,7 @@
 //! own kernel, and packages by apt.
 //!
 //! ```text
-//! n1: the release, by hand ─ city, VM ─ upgrade by apt ─┐
+//! n1: release 0.1, by hand ─ city, VM ─ upgrade by apt ─┐
 //!                                                       ├─ join ─ LVM ─ node restart n1 ─ address ─ reboot of n2 ─ purge
 //! n2: apt install ─ init with options ──────────────────┘
 //! ```
@@ -51,10 +51,10 @@ fn bring(debs: &[PathBuf], dir: &Path) -> Result<PathBuf> {
     let files = dir.join("files");
     fs::create_dir(&files).with_context(|| format!("{} cannot be made", files.display()))?;
     run(Command::new("cp").args(debs).arg(&files))?;
-    let release = released::binaries()?;
+    let release = released::binaries(released::FIRST)?;
     run(Command::new("install").arg("--strip").args([&release.scpd, &release.scpctl, &files]))?;
     fs::copy(guest::image()?, files.join("guest.qcow2")).context("the image cannot be copied")?;
-    let unit = released::read("node/scpd.service")?;
+    let unit = released::read(released::FIRST, "node/scpd.service")?;
     let written = [
         ("scpd.service", unit.into()),
         ("count-starts", counter::USER_DATA.into()),

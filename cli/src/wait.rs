@@ -176,7 +176,7 @@ pub async fn drained(app: &App, client: &Client, id: &str) -> Result<v1::Node> {
         let node = client.get_node(id).await?;
         let count = |number, what| crate::output::count(to_usize(number), what);
         let (vms, primaries) = (node.vms, node.database_primaries);
-        // A server of commit 18c50fd does not count a guest that is still ending, but its processors.
+        // A server of release 0.1 does not count a guest that is still ending, but its processors.
         if vms == 0 && node.database_members == 0 && node.allocated.vcpus > 0 {
             return Ok(Err(format!("{} still has guests that are shutting down", node.name)));
         }

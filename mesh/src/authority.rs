@@ -9,7 +9,7 @@
 //! additional data: the city's id, so that one city's sealed key never opens as another's
 //! ```
 //!
-//! Its key is on the curve P-256, so that browsers accept what it signs. Cities that commit 18c50fd founded have one with
+//! Its key is on the curve P-256, so that browsers accept what it signs. Cities that release 0.1 founded have one with
 //! ed25519, which browsers do not accept: there a second authority signs for HTTPS, see [`crate::https`].
 //!
 //! All signatures of a kind, and all serial numbers, have the same length, so certificates of equal names have equal

@@ -1,7 +1,7 @@
 //! What a certificate proves: a key, an issuer, a time span. Names in it are for HTTPS clients only.
 //!
 //! The city's certificates are two deep: the authority signs node certificates directly. All nodes' keys are ed25519; the
-//! authority's is on P-256, or ed25519 in a city that commit 18c50fd founded. So a chain is one signature, checked here, and
+//! authority's is on P-256, or ed25519 in a city that release 0.1 founded. So a chain is one signature, checked here, and
 //! there is no path building to get wrong.
 
 use std::net::IpAddr;

@@ -4,7 +4,7 @@
 //! node: a new key ── public half ──▶ any voter: https_authority(…) certifies it for the names that the state has
 //!       DIR/https.pem ◀── certificate, authority
 //! ```
-//! The city's authority signs it. In a city that commit 18c50fd founded that is no use to browsers, so a second authority
+//! The city's authority signs it. In a city that release 0.1 founded that is no use to browsers, so a second authority
 //! does, whose key follows from the city key: every voter has the same, and nothing is stored for it.
 
 use p256::pkcs8::EncodePrivateKey;
@@ -178,7 +178,7 @@ mod tests {
     const NOW: Timestamp = Timestamp(1_767_225_600_000);
     const DAY_MS: u64 = 24 * 3600 * 1000;
 
-    /// As commit 18c50fd made it.
+    /// As release 0.1 made it.
     fn old() -> Authority {
         let pair = KeyPair::generate_for(&PKCS_ED25519).expect("a key");
         Authority::with_key(

@@ -50,7 +50,7 @@ fn verify(hash: &str, password: &str) -> bool {
     let Ok(hash) = PasswordHash::new(hash) else { return false };
     let is_of = |password: &str| Argon2::default().verify_password(password.as_bytes(), &hash).is_ok();
     let one_form = text::password(password);
-    // Commit 18c50fd hashed passwords as they were typed.
+    // Release 0.1 hashed passwords as they were typed.
     is_of(&one_form) || (one_form != password && is_of(password))
 }
 

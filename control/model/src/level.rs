@@ -70,7 +70,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn the_first_level_has_the_versions_that_commit_18c50fd_writes() {
+    fn the_first_level_has_the_versions_that_release_0_1_writes() {
         assert_eq!((Level::FIRST.entry_version(), Level::FIRST.snapshot_version()), (2, 1));
     }
 

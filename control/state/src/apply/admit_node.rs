@@ -128,7 +128,7 @@ fn protocol_is_near(state: &State, id: NodeId, protocol: u32) -> Verdict {
         let fits = (city..=city.saturating_add(PROTOCOL_DISTANCE_MAX)).contains(&protocol);
         return if fits { Ok(()) } else { Err(Rejection::ProtocolTooFar { node: protocol, city }) };
     }
-    // Near to each member: so commit 18c50fd decides it, which may apply the same command.
+    // Near to each member: so release 0.1 decides it, which may apply the same command.
     let others = state.nodes.values().filter(|node| node.id != id).map(|node| node.profile.protocol);
     let farthest = others.max_by_key(|other| other.abs_diff(protocol));
     match farthest {

@@ -36,8 +36,14 @@ fn town() -> Town {
     let attachments = VmAttachments { network: VmNetwork::default(), disk: VmDisk::Volume { replicas: 1 } };
     let create = CreateVm { id: WEB, spec, attachments: Some(attachments) };
     town.lead(Command::CreateVm(Box::new(create))).expect("a VM");
-    let spec =
-        Spec::Volume(Volume { size_mib: 2048, replicas: 1, image: None, vm: Some(WEB), is_root: false });
+    let spec = Spec::Volume(Volume {
+        size_mib: 2048,
+        replicas: 1,
+        image: None,
+        vm: Some(WEB),
+        is_root: false,
+        reverts: 0,
+    });
     let project = Some(other.spec.project);
     let create = CreateResource { id: DATA, name: town::name("data"), project, spec };
     town.lead(Command::CreateResource(Box::new(create))).expect("a volume");

@@ -12,7 +12,7 @@ use std::collections::BTreeMap;
 
 use serde::{Deserialize, Serialize};
 
-use crate::{DiskId, Epoch, ImageId, NodeId, Timestamp, VmId, sandbox::Placement};
+use crate::{DiskId, Epoch, ImageId, NodeId, Since, Timestamp, VmId, sandbox::Placement};
 
 /// The most replicas: a fourth would cost every write more than it could ever save.
 pub const REPLICAS_MAX: u8 = 3;
@@ -32,6 +32,16 @@ pub struct Volume {
     pub vm: Option<VmId>,
     /// Its VM boots from it.
     pub is_root: bool,
+    /// How often it was reverted to the image that it already began as.
+    #[serde(default, with = "Since::<3>")]
+    pub reverts: u64,
+}
+
+impl Volume {
+    /// Whether the change from `before` to this discards the volume's contents.
+    pub fn is_reverted_from(&self, before: &Self) -> bool {
+        (self.image, self.reverts) != (before.image, before.reverts)
+    }
 }
 
 /// Where a volume is.

@@ -33,7 +33,14 @@ fn city(names: &[&str]) -> Town {
         let add = AddDisk { node: town.node(name), disk: FIRST, seen: seen(200_000, None) };
         town.lead(Command::AddDisk(Box::new(add))).expect("a disk");
     }
-    let spec = Spec::Volume(Volume { size_mib: 1000, replicas: 2, image: None, vm: None, is_root: false });
+    let spec = Spec::Volume(Volume {
+        size_mib: 1000,
+        replicas: 2,
+        image: None,
+        vm: None,
+        is_root: false,
+        reverts: 0,
+    });
     let create = CreateResource { id: DATA, name: town::name("data"), project: Some(PROJECT), spec };
     town.lead(Command::CreateResource(Box::new(create))).expect("a volume");
     settle(&mut town);

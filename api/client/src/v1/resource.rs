@@ -430,9 +430,12 @@ pub struct VolumeChange {
     /// Id or name; empty: of no VM.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub vm: Option<String>,
-    /// Id or name of an image: the volume begins anew as this one. Its VM has to be stopped.
+    /// Id or name of an image. If the volume began as another one, it is reverted to this one. Its VM has to be stopped.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub image: Option<String>,
+    /// Revert it even if it began as `image`.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub revert: bool,
 }
 
 /// How a new VM is connected, where it is not to be as usual.

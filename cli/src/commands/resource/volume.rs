@@ -151,6 +151,16 @@ async fn vm_of(app: &App, volume: &str) -> Result<Option<String>> {
     Ok(found.spec.vm.map(|vm| vm.id))
 }
 
+/// False only if the volume is known to stem from another image. Servers of release 0.2 refuse the field `revert`, and revert
+/// such a volume without it.
+async fn may_stem_from(app: &App, volume: &str, image: &str) -> Result<bool> {
+    let client = app.client().await?;
+    let found = client.get_resource::<Volume>(volume, app.within(volume).as_deref()).await?;
+    let Some(origin) = found.spec.image else { return Ok(false) };
+    let wanted = client.get_image(image, found.project.as_ref().map(|project| project.id.as_str())).await;
+    Ok(wanted.map_or(true, |wanted| wanted.id == origin.id))
+}
+
 /// A guest that runs does not lose a disk because another one is to get it.
 async fn is_free_for(app: &App, volume: &str, vm: &str) -> Result<()> {
     let client = app.client().await?;
@@ -222,7 +232,8 @@ pub async fn run(command: &Command, app: &App) -> Result<()> {
             create(app, &order).await
         }
         Command::Revert { volume, snapshot } => {
-            change(volume, VolumeChange { image: Some(snapshot.clone()), ..VolumeChange::default() }).await
+            let (image, revert) = (Some(snapshot.clone()), may_stem_from(app, volume, snapshot).await?);
+            change(volume, VolumeChange { image, revert, ..VolumeChange::default() }).await
         }
         Command::Explain { volume } => explain::copies::<Volume>(volume, app).await,
         Command::Export { volume, file } => copies::export(app, volume, file).await,

@@ -85,7 +85,8 @@ impl Change<'_> {
         let size_mib = spec.resources.disk_mib;
         let usage = self.state.derived.usage.get_mut(&spec.project).expect("a project has its usage");
         usage.resources.disk_mib -= size_mib;
-        let volume = Volume { size_mib, replicas, image: Some(spec.image), vm: Some(id), is_root: true };
+        let volume =
+            Volume { size_mib, replicas, image: Some(spec.image), vm: Some(id), is_root: true, reverts: 0 };
         let volume = (Spec::Volume(volume), Some(id));
         self.make(derived_id(id.0, "disk"), (spec.project, &spec.name), volume)
     }

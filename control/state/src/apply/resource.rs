@@ -153,9 +153,8 @@ impl Change<'_> {
 
     /// It has another spec from now on, which was checked.
     pub(super) fn respec(&mut self, key: ResourceKey, spec: Spec) {
-        let image = |spec: &Spec| Volume::of(spec).and_then(|volume| volume.image);
-        let before = self.state.resources.get(&key).and_then(|before| image(&before.spec));
-        if before != image(&spec) {
+        let before = self.state.resources.get(&key).and_then(|before| Volume::of(&before.spec));
+        if Volume::of(&spec).zip(before).is_some_and(|(volume, before)| volume.is_reverted_from(before)) {
             self.begin_anew(key.id);
         }
         let resource = self.state.resources.get_mut(&key).expect("a resource that changes is known");

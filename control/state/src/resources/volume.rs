@@ -26,7 +26,7 @@ pub(super) fn volume(state: &State, draft: &Draft<'_>, asked: Volume) -> Result<
         if before.is_root != asked.is_root {
             return Err(invalid("is_root", "stays: make another volume"));
         }
-        if before.image != asked.image {
+        if asked.is_reverted_from(before) {
             image_fits(state, draft.project, &asked)?;
             before.vm.into_iter().try_for_each(|vm| is_stopped(state, draft.id, vm))?;
         }

@@ -120,6 +120,11 @@ fn second_disk(city: &City, timeline: &mut Timeline, home: &str) -> Result<()> {
     guest("echo lost > /dev/vdc && sync")?;
     volume(&["detach", "extra"])?;
     volume(&["revert", "extra", "friday"])?;
+    // The second revert is to the snapshot that the volume already stems from.
+    volume(&["attach", "extra", "ledger"])?;
+    guest("echo lost > /dev/vdc && sync")?;
+    volume(&["detach", "extra"])?;
+    volume(&["revert", "extra", "friday"])?;
     volume(&["attach", "extra", "ledger"])?;
     let found = guest("head -n 1 /dev/vdc; cat /sys/block/vdc/size")?;
     if found.split_whitespace().collect::<Vec<_>>() != ["kept", "131072"] {

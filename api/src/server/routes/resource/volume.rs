@@ -76,7 +76,9 @@ impl Served for Volume {
         };
         let (size_mib, replicas) =
             (body.size_mib.unwrap_or(self.size_mib), body.replicas.unwrap_or(self.replicas));
-        Some(Spec::Volume(Self { size_mib, replicas, vm, image, ..*self }))
+        invalid.check(!body.revert || body.image.is_some(), "revert", "needs the image to revert to");
+        let reverts = self.reverts + u64::from(body.revert && image == self.image);
+        Some(Spec::Volume(Self { size_mib, replicas, vm, image, reverts, ..*self }))
     }
 }
 
@@ -109,6 +111,7 @@ impl Made for Volume {
             image: image.map(|image| image.id),
             vm,
             is_root: false,
+            reverts: 0,
         }))
     }
 }

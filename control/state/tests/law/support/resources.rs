@@ -297,6 +297,7 @@ fn spec(world: &mut World, line: &Line<'_>) -> Spec {
                 image,
                 vm: line.setting("vm").map(|vm| VmId::from_u128(world.number("vm", vm))),
                 is_root: line.setting("root") == Some("yes"),
+                reverts: line.number("reverts").unwrap_or(0),
             })
         }
     }

@@ -20,6 +20,7 @@
 //!   same request id repeats its answer and nothing else.
 //! - A read reflects every write acknowledged before it was sent.
 //! - Any node answers; an answer says who leads, and [`NativeCity`] goes there with writes.
+//! - A stream whose token expires or is revoked is closed within three seconds.
 //! - A stream has at most [`BATCHES_MAX`] batches under way, each of at most [`ASKS_MAX`] asks: who sends
 //!   more is not read from.
 //!

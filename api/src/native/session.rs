@@ -10,7 +10,7 @@ use scp_state::State;
 use tokio::{
     io::{AsyncRead, AsyncWrite, AsyncWriteExt},
     sync::{Semaphore, mpsc},
-    time::timeout,
+    time::{sleep, timeout},
 };
 
 use super::{
@@ -23,6 +23,7 @@ use crate::{
         Action, Asked, Identity, Scope, SignatureCache, authorize,
         credential::{Credential, record_use},
         fingerprint, forbidden, public_key,
+        revocation::RECHECK_EVERY,
     },
     v1::Problem,
 };
@@ -64,14 +65,31 @@ impl Native {
         if write_frame(&mut writer, &Ok::<(), Failure>(())).await.is_err() {
             return;
         }
-        let cluster = self.cluster.clone();
-        match purpose {
-            Purpose::Ask => serve_asks(Session { cluster, token }, reader, writer).await,
-            Purpose::Watch => {
-                let places = self.places.clone();
-                watch::tell(watch::Watching { cluster, token, places }, reader, writer).await;
+        let revoked = self.revoked(token.clone());
+        let (cluster, places) = (self.cluster.clone(), self.places.clone());
+        let serving = async {
+            match purpose {
+                Purpose::Ask => serve_asks(Session { cluster, token }, reader, writer).await,
+                Purpose::Watch => {
+                    watch::tell(watch::Watching { cluster, token, places }, reader, writer).await
+                }
             }
+        };
+        tokio::select! {
+            () = serving => {}
+            () = revoked => {}
         }
+    }
+
+    /// Resolves a while after the token stopped being accepted: meanwhile a client that reads is sent the reason.
+    async fn revoked(&self, token: Credential) {
+        while let Ok(Snapshot { state, .. }) = self.cluster.read(Consistency::Stale).await
+            && token.check(&state, self.cluster.now()).is_ok()
+        {
+            drop(state);
+            sleep(RECHECK_EVERY).await;
+        }
+        sleep(2 * RECHECK_EVERY).await;
     }
 
     async fn admit(&self, text: &str) -> Result<Credential, Problem> {

@@ -29,6 +29,7 @@ use super::{
     idempotency::{Key, idempotency_key},
     naming::Asked,
     problem::{Code, shown},
+    revocation::{Permit, PermitSlot},
     tag,
     view::Names,
 };
@@ -50,6 +51,8 @@ pub(crate) struct Call {
     pub(crate) identity: Identity,
     /// What says who asks.
     pub(crate) proof: Proof,
+    /// For what outlasts the request.
+    pub(crate) permit: Permit,
     /// Where the asker is; none: on this server, or in another city.
     address: Option<IpAddr>,
     key: Key,
@@ -86,7 +89,12 @@ impl FromRequestParts<Server> for Call {
         let address = peer.map(|ConnectInfo(peer)| peer.ip().to_canonical());
         let (read, labels) = (tag::read(&parts.headers)?, LabelChanges::new());
         let (server, proposals) = (server.clone(), None);
-        let call = Self { server, state, age_ms, identity, proof, address, key, read, labels, proposals };
+        let permit = Permit::new(server.clone(), proof.clone());
+        if let Some(PermitSlot(slot)) = parts.extensions.get() {
+            slot.get_or_init(|| permit.clone());
+        }
+        let call =
+            Self { server, state, age_ms, identity, proof, permit, address, key, read, labels, proposals };
         record_use(&call.server.shared.cluster, &call.state, call.actor());
         call.is_questioned(parts).await?;
         Ok(call)
@@ -241,7 +249,9 @@ impl Call {
 
     pub(crate) fn may(&self, action: Action, scope: Scope) -> Result<(), Problem> {
         authorize(&self.identity, action, scope)
-            .map_err(|denial| forbidden(&denial).reason(format!("{action:?}")))
+            .map_err(|denial| forbidden(&denial).reason(format!("{action:?}")))?;
+        self.permit.record(action, scope);
+        Ok(())
     }
 
     /// An id for what the client gave none: a repeat with the same key gets the same.
@@ -342,9 +352,9 @@ impl Call {
         self.created(body).map(|answer| tag::put(&self.state, subject, answer))
     }
 
-    /// So many bytes, as they come.
+    /// So many bytes, as they come, for as long as the request stays permitted.
     pub(crate) fn bytes(&self, length: u64, bytes: ByteStream) -> Response {
-        let mut response = Response::new(Body::from_stream(bytes));
+        let mut response = Response::new(Body::from_stream(self.permit.clone().guard(bytes)));
         let headers = response.headers_mut();
         headers.insert(header::CONTENT_TYPE, HeaderValue::from_static("application/octet-stream"));
         headers.insert(header::CONTENT_LENGTH, length.into());

@@ -14,7 +14,7 @@ use tokio::{sync::OwnedSemaphorePermit, time::Instant, time::timeout};
 use tracing::Instrument;
 use uuid::Uuid;
 
-use super::{Server, errors::internal, problem::Code};
+use super::{Server, errors::internal, problem::Code, revocation::PermitSlot};
 use crate::v1::{PROBLEM_JSON, Problem, REQUEST_ID};
 
 /// Names and values of all headers, and the target: a token and a cookie's worth many times over.
@@ -54,7 +54,7 @@ fn request_id(headers: &HeaderMap) -> String {
 
 async fn bounded(
     server: &Server,
-    request: Request,
+    mut request: Request,
     next: Next,
     (method, route): (&Method, &str),
 ) -> Response {
@@ -65,10 +65,19 @@ async fn bounded(
         Ok(place) => place,
         Err(problem) => return problem.into_response(),
     };
+    let is_upload = *method == Method::PUT && route == "/v1/images/{image}";
+    let upload = is_upload.then(|| request.extensions_mut().get_or_insert_default::<PermitSlot>().clone());
     let work = AssertUnwindSafe(next.run(request)).catch_unwind();
     let limit = server.shared.options.request_timeout;
-    let unlimited = *method == Method::PUT && route == "/v1/images/{image}";
-    let done = if unlimited { Ok(work.await) } else { timeout(limit, work).await };
+    let done = match upload {
+        // It has no time limit, but ends with its permission.
+        Some(permit) => tokio::select! {
+            biased;
+            done = work => Ok(done),
+            problem = permit.withdrawn() => return problem.into_response(),
+        },
+        None => timeout(limit, work).await,
+    };
     match done {
         Ok(Ok(response)) => response,
         Ok(Err(_)) => internal("a request panicked").into_response(),

@@ -15,7 +15,7 @@
 //!
 //! # Caveats
 //! - Rules are checked against the state that the request sees; a role taken away while a request is under
-//!   way may still be used by it.
+//!   way may still be used by it. Streams and transfers are checked again every second (`revocation.rs`).
 
 #![allow(clippy::result_large_err, reason = "a problem is the rare path, and becomes an answer at once")]
 
@@ -47,6 +47,7 @@ mod page;
 pub mod password;
 mod refusal;
 mod resolve;
+pub(crate) mod revocation;
 mod routes;
 mod signature_cache;
 mod tag;

@@ -321,7 +321,16 @@ impl Cluster for TestCluster {
         })
     }
 
-    async fn read_volume(&self, _: ResourceId) -> Result<(u64, ByteStream), ClusterError> {
+    /// A volume named `endless` never comes to its end.
+    async fn read_volume(&self, id: ResourceId) -> Result<(u64, ByteStream), ClusterError> {
+        let key = scp_model::ResourceKey { kind: scp_model::Kind::Volume, id };
+        if self.snapshot().resources.get(&key).is_some_and(|it| it.name.as_str() == "endless") {
+            let chunk = async |()| {
+                tokio::time::sleep(std::time::Duration::from_millis(50)).await;
+                Some((Ok(Bytes::from_static(b"disk")), ()))
+            };
+            return Ok((1 << 40, Box::pin(futures::stream::unfold((), chunk))));
+        }
         Ok((4, Box::pin(futures::stream::iter([Ok(Bytes::from_static(b"disk"))]))))
     }
 
@@ -350,6 +359,10 @@ impl Cluster for TestCluster {
 
     async fn connect(&self, vm: VmId, _: u16) -> Result<Box<dyn Duplex>, ClusterError> {
         self.console(vm).await
+    }
+
+    async fn connect_database(&self, _: ResourceId) -> Result<Box<dyn Duplex>, ClusterError> {
+        self.console(VmId::default()).await
     }
 
     async fn console_log(&self, _: VmId, bytes_max: u64) -> Result<Bytes, ClusterError> {

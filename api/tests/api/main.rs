@@ -23,6 +23,7 @@ mod pages;
 mod permissions;
 mod problems;
 mod residency;
+mod revocation;
 mod roles;
 mod status;
 mod tenancy;

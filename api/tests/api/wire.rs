@@ -56,8 +56,8 @@ impl Authority {
 }
 
 /// A listening city; it stops when this is dropped.
-struct Served {
-    city: City,
+pub struct Served {
+    pub city: City,
     authority: Authority,
     address: SocketAddr,
     _stop: oneshot::Sender<()>,
@@ -65,7 +65,10 @@ struct Served {
 
 impl Served {
     async fn new() -> Self {
-        let city = City::new().await;
+        Self::of(City::new().await).await
+    }
+
+    pub async fn of(city: City) -> Self {
         let authority = Authority::new();
         let listener = TcpListener::bind("127.0.0.1:0").await.expect("a port");
         let address = listener.local_addr().expect("an address");
@@ -77,7 +80,7 @@ impl Served {
         Self { city, authority, address, _stop: stop }
     }
 
-    fn client(&self, user: &str) -> Client {
+    pub fn client(&self, user: &str) -> Client {
         self.client_at([self.address]).with_token(self.city.token(user))
     }
 

@@ -89,9 +89,14 @@ async fn again(vm: &str, app: &App) -> Result<Option<Console>> {
         let now = client.get_vm(vm, project.as_deref()).await.map_err(CliError::from);
         match &now {
             Ok(it) if it.phase == v1::VmPhase::Running => {
-                if let Ok(console) = client.console(vm, project.as_deref()).await {
-                    app.out.talk(format!("\nVM {vm} runs again."));
-                    return Ok(Some(console));
+                match client.console(vm, project.as_deref()).await.map_err(CliError::from) {
+                    Ok(console) => {
+                        app.out.talk(format!("\nVM {vm} runs again."));
+                        return Ok(Some(console));
+                    }
+                    // The console ended because the user lost the role for it.
+                    Err(error) if error.exit == Exit::Denied => return Err(error),
+                    Err(_) => {}
                 }
             }
             Ok(it) if it.phase == v1::VmPhase::Stopped => {

@@ -21,7 +21,8 @@
 //!   Who reads slower than the ring moves on is told the gap ([`WatchEnd::Gap`]) and loses the subscription.
 //!   A program that does not take its events loses the subscription that is behind, and no other
 //!   ([`WatchEnd::FellBehind`]).
-//! - A token that expires or is revoked ends the stream, by the next event or within [`STILL_HERE`].
+//! - A token that expires or is revoked ends the stream within seconds; so does a subscription to a project when the
+//!   user loses their role in it.
 //!
 //! # Caveats
 //! - It reads the local state: a node that lags tells later, never less.
@@ -48,7 +49,7 @@ pub const NODE_SUBSCRIPTIONS_MAX: usize = 64 << 10;
 const ORDERS_MAX: usize = 2 * SUBSCRIPTIONS_MAX;
 /// Events of one frame: few enough that a frame of them, each with an audience of its own, has 1 MiB.
 const EVENTS_MAX: usize = 256;
-/// At least this often a quiet stream says how far it is, and the token is looked at.
+/// At least this often a quiet stream says how far it is.
 pub const STILL_HERE: std::time::Duration = std::time::Duration::from_secs(15);
 
 /// Which events a subscription is about: those that all its parts have.

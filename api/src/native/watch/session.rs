@@ -30,6 +30,8 @@ use crate::{
         Action, Code, Identity, Scope, authorize,
         credential::Credential,
         event_visibility::{is_kept, oldest, visible},
+        forbidden,
+        revocation::RECHECK_EVERY,
     },
     v1::Problem,
 };
@@ -136,7 +138,7 @@ impl Session {
                 orders = orders.recv() => self.take(orders?).await.ok()?,
                 () = std::future::ready(()), if is_behind => {}
                 changed = applied.changed(), if !self.classes.is_empty() => changed.ok()?,
-                () = sleep_until(still_here) => {}
+                () = sleep_until(still_here.min(Instant::now() + RECHECK_EVERY)) => {}
             }
         }
     }
@@ -221,6 +223,7 @@ impl Session {
     /// What is to be said now. Everybody is then as far as it says.
     fn told<'a>(&mut self, state: &'a State, identity: &Identity) -> Told<&'a Event> {
         self.end_those_left_behind(state);
+        self.end_those_without_role(identity);
         let notes = mem::take(&mut self.notes);
         let mut told = Told {
             notes,
@@ -272,6 +275,20 @@ impl Session {
             alike.entry((class.next, class.filter)).or_default().extend(class.ids);
         }
         self.classes = alike.into_iter().map(|((next, filter), ids)| Class { filter, next, ids }).collect();
+    }
+
+    /// Ends subscriptions to a project in which the user no longer has a role.
+    fn end_those_without_role(&mut self, identity: &Identity) {
+        let denial = |class: &Class| {
+            authorize(identity, Action::ProjectRead, Scope::Project(class.filter.project?)).err()
+        };
+        let denied = self.classes.iter().filter_map(|class| Some((class.ids.clone(), denial(class)?)));
+        for (ids, denial) in denied.collect::<Vec<_>>() {
+            for id in ids {
+                self.end(id);
+                self.notes.push(Note::Ended { id, why: refused(forbidden(&denial)) });
+            }
+        }
     }
 
     fn end_those_left_behind(&mut self, state: &State) {

@@ -23,7 +23,7 @@ use scp_model::{
 use tokio::{
     io::{AsyncReadExt, AsyncWriteExt, ReadHalf, WriteHalf, split},
     sync::OwnedSemaphorePermit,
-    time::{Instant, sleep_until},
+    time::{sleep, timeout},
 };
 
 use crate::{
@@ -34,6 +34,7 @@ use crate::{
         body::Params,
         call::{Answer, Call},
         invalid::Invalid,
+        revocation::{Expiry, Permit},
     },
     v1::{self, CONSOLE_LOG_BYTES_DEFAULT, CONSOLE_LOG_BYTES_MAX, Problem},
 };
@@ -43,6 +44,10 @@ const MESSAGE_BYTES_MAX: usize = 64 << 10;
 const READ_BYTES: usize = 16 << 10;
 /// Proxies and firewalls forget connections that are silent for a minute.
 const PING_EVERY: Duration = Duration::from_secs(30);
+/// For sessions whose credential does not expire.
+const SESSION_MAX: Duration = Duration::from_secs(24 * 3600);
+/// A client that does not read is not waited for.
+const CLOSE_WITHIN: Duration = Duration::from_secs(1);
 
 /// The serial console: WebSocket, binary both ways, as if at the machine.
 #[utoipa::path(get, path = "/v1/vms/{vm}/console", tag = "vms", params(("vm", description = "id or name"), v1::OneQuery),
@@ -137,22 +142,37 @@ pub(crate) fn place(
 pub(crate) fn relayed(call: &Call, guest: Box<dyn Duplex>, (upgrade, place): Admitted) -> Response {
     let now = call.cluster().now();
     let expires_at = call.proof.token().and_then(|token| token.expires_at(&call.state));
-    let good_for = expires_at.map(|end| end.since_ms(now));
-    let until = Instant::now() + good_for.map_or(Duration::from_secs(24 * 3600), Duration::from_millis);
+    let good_for = expires_at.map_or(SESSION_MAX, |end| Duration::from_millis(end.since_ms(now)));
+    let ended = ended(call.permit.clone(), good_for);
     let upgrade = upgrade.max_message_size(MESSAGE_BYTES_MAX).max_frame_size(MESSAGE_BYTES_MAX);
-    upgrade.on_upgrade(move |socket| joined(socket, guest, (until, place)))
+    upgrade.on_upgrade(async move |mut socket| {
+        let _place = place;
+        // Around the whole relay: it may be blocked in a write to either side.
+        let why = tokio::select! {
+            why = relay(&mut socket, guest) => why,
+            why = ended => why,
+        };
+        let code = if why.is_empty() { close_code::NORMAL } else { close_code::POLICY };
+        let close = Message::Close(Some(CloseFrame { code, reason: why.into() }));
+        let _ = timeout(CLOSE_WITHIN, socket.send(close)).await;
+    })
 }
 
-/// Carries bytes until either side ends, or the token does.
-async fn joined(
-    mut socket: WebSocket,
-    guest: Box<dyn Duplex>,
-    (until, _place): (Instant, OwnedSemaphorePermit),
-) {
+/// Resolves with the reason when a session may not go on.
+async fn ended(permit: Permit, good_for: Duration) -> &'static str {
+    tokio::select! {
+        biased;
+        () = sleep(good_for) => "the access token has expired",
+        _ = permit.withdrawn(Expiry::Ends) => "access was revoked: the token, its user or the user's role is gone",
+    }
+}
+
+/// Carries bytes until either side ends. Returns the reason, which is empty for a graceful end.
+async fn relay(socket: &mut WebSocket, guest: Box<dyn Duplex>) -> &'static str {
     let (mut from_guest, mut to_guest): (ReadHalf<_>, WriteHalf<_>) = split(guest);
     let mut buffer = vec![0; READ_BYTES];
     let mut ping = tokio::time::interval(PING_EVERY);
-    let why = loop {
+    loop {
         tokio::select! {
             message = socket.recv() => match message {
                 Some(Ok(Message::Binary(bytes))) => {
@@ -179,11 +199,8 @@ async fn joined(
                     break "";
                 }
             }
-            () = sleep_until(until) => break "the access token has expired",
         }
-    };
-    let code = if why.is_empty() { close_code::NORMAL } else { close_code::POLICY };
-    let _ = socket.send(Message::Close(Some(CloseFrame { code, reason: why.into() }))).await;
+    }
 }
 
 /// The end of what the guest wrote to its console. It survives the guest's crash.

@@ -6,7 +6,7 @@
 //!       ─▶ resync{oldest, sequence}     the ring has moved on: list again, the watch goes on
 //! ```
 //!
-//! A watch ends when its token does. It reads the local state: a node that lags tells later, never less.
+//! A watch ends when its token does, or the role in the project that it is about. It reads the local state: a node that lags tells later, never less.
 
 use std::{convert::Infallible, time::Duration};
 
@@ -27,12 +27,13 @@ use tokio::{
 use crate::{
     cluster::{Consistency, Snapshot},
     server::{
-        Code, Server,
+        Action, Code, Scope, Server,
         body::Params,
         call::{Answer, Call, Check, Proof, identify},
         event_cache::frame,
         event_visibility::{SubjectKind, is_kept, oldest, visible},
         invalid::Invalid,
+        revocation::Expiry,
         view,
     },
     v1::{self, EventQuery, LIMIT_DEFAULT, LIMIT_MAX, Problem, Ready, Resync, SSE_READY, SSE_RESYNC},
@@ -112,6 +113,9 @@ pub(crate) async fn list(call: Call, Params(query): Params<EventQuery>) -> Answe
         (status = "default", body = Problem, content_type = "application/problem+json")))]
 pub(crate) async fn watch(call: Call, headers: HeaderMap, Params(query): Params<EventQuery>) -> Answer {
     let wanted = Wanted::new(&call, &query)?;
+    if let Some(project) = wanted.project {
+        call.may(Action::ProjectRead, Scope::Project(project))?;
+    }
     let after = last_event_id(&headers)?.or(query.after);
     let place = call.server.shared.watches.clone().try_acquire_owned();
     let place = place.map_err(|_| {
@@ -124,7 +128,9 @@ pub(crate) async fn watch(call: Call, headers: HeaderMap, Params(query): Params<
     let silent_until = Instant::now() + KEEP_ALIVE;
     let watcher = Watcher { server, proof, wanted, applied, next: start.next, silent_until, _place: place };
     let first = stream::iter([Ok(Bytes::from(start.frame))]);
-    let frames = Body::from_stream(first.chain(watcher.frames()));
+    let frames = Body::from_stream(
+        first.chain(watcher.frames()).take_until(call.permit.clone().withdrawn(Expiry::Ends)),
+    );
     let is_stream = (header::CONTENT_TYPE, HeaderValue::from_static("text/event-stream"));
     Ok(call.stamp(([is_stream], frames).into_response()))
 }

@@ -263,7 +263,7 @@ impl Call {
     /// ground it stands on: a repeated deletion finds nothing to delete.
     pub(crate) fn repeated(&self) -> Option<Result<(), Problem>> {
         let answer = self.state.requests.get(&self.request())?;
-        Some(answer.result.clone().map_err(Problem::from))
+        Some(answer.result.clone().map_err(|rejection| self.concealed(rejection).into()))
     }
 
     fn request(&self) -> RequestId {

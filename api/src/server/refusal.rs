@@ -1,6 +1,9 @@
 //! What the state refuses, in the words of whoever asked: names in place of ids, and a remedy that works when it is pasted.
+//! It names nothing that the asker may not see.
 
-use scp_model::{ImageId, Kind, ProjectId, Rejection, ResourceKey, Subject, vm::VmPhase, volume::Volume};
+use scp_model::{
+    ImageId, Kind, Name, ProjectId, Rejection, ResourceKey, Subject, vm::VmPhase, volume::Volume,
+};
 use scp_state::State;
 
 use super::{
@@ -8,6 +11,7 @@ use super::{
     call::Call,
     naming::Asked,
     problem::{Code, quota_command},
+    resolve::Scoped,
 };
 use crate::v1::Problem;
 
@@ -22,6 +26,7 @@ impl Call {
         rejection: Rejection,
     ) -> Problem {
         let state = &*self.state;
+        let rejection = self.concealed(rejection);
         match &rejection {
             Rejection::NameTaken { name, .. } if is_going(state, asked, name) => Problem::new(
                 Code::NameTaken,
@@ -47,7 +52,10 @@ impl Call {
             | Rejection::IdTaken { subject }
             | Rejection::InUse { subject, .. }
             | Rejection::Changed { subject }
-            | Rejection::WrongState { subject, .. } => with_name(state, *subject, rejection),
+            | Rejection::WrongState { subject, .. } => match self.sees(*subject) {
+                true => with_name(state, *subject, rejection),
+                false => rejection.into(),
+            },
             Rejection::NotInitialised
             | Rejection::AlreadyInitialised
             | Rejection::NameTaken { .. }
@@ -66,6 +74,58 @@ impl Call {
             | Rejection::DiskNeeded { .. }
             | Rejection::NoRoom { .. }
             | Rejection::KeyReused => rejection.into(),
+        }
+    }
+
+    /// Whether the asker may know its name.
+    fn sees(&self, subject: Subject) -> bool {
+        let within = self.state.project_of(subject).map_or(Scope::City, Scope::Project);
+        match subject {
+            Subject::City | Subject::Department(_) | Subject::Flavor(_) | Subject::JoinToken(_) => true,
+            Subject::Node(_) => self.allowed(Action::NodeRead, within),
+            Subject::Project(_) => self.allowed(Action::ProjectRead, within),
+            Subject::User(user) => self.allowed(Action::UserRead, Scope::User(user)),
+            Subject::ApiToken(id) => {
+                let token = self.state.tenancy.api_tokens.get(&id);
+                token.is_some_and(|token| self.allowed(Action::ApiTokenManage, Scope::User(token.user)))
+            }
+            Subject::Image(id) => {
+                let is_public = self.state.compute.images.get(&id).is_some_and(Scoped::is_public);
+                is_public || self.allowed(Action::ImageRead, within)
+            }
+            Subject::Resource(key) if key.kind == Kind::Alert => self.allowed(Action::AlertManage, within),
+            Subject::Resource(key) if key.kind.about().is_of_city => true,
+            Subject::Keypair(_) | Subject::Vm(_) | Subject::Resource(_) => {
+                self.allowed(Action::ResourceRead, within)
+            }
+        }
+    }
+
+    /// The same rejection without the names of resources that the asker may not see. Servers, public images and external
+    /// networks are used by all projects, and the state names the user as `KIND NAME`, before any comma.
+    pub(crate) fn concealed(&self, rejection: Rejection) -> Rejection {
+        let is_hidden = |kind: Kind, name: &str| {
+            let mut named = self.state.resources_of(kind).filter(|it| it.name.as_str() == name);
+            !self.allowed(Action::ResourceRead, Scope::City)
+                && !named.any(|it| self.sees(Subject::Resource(it.key())))
+        };
+        match rejection {
+            Rejection::InUse { subject, by } if is_shared(subject) => {
+                let (user, rest) = by.split_at(by.find(',').unwrap_or(by.len()));
+                let (word, name) = user.rsplit_once(' ').unwrap_or_default();
+                let kind = Kind::ALL.into_iter().find(|kind| kind.word() == word.replace(' ', "_"));
+                let by = match kind.is_some_and(|kind| is_hidden(kind, name)) {
+                    true => format!("a {word} of another project{rest}"),
+                    false => by,
+                };
+                Rejection::InUse { subject, by }
+            }
+            Rejection::DiskNeeded { disk, volume, is_faulty } if is_hidden(Kind::Volume, volume.as_str()) => {
+                // The remedy has the volume as an argument, so a placeholder stands for it.
+                let volume = Name::new("VOLUME").expect("letters are a name");
+                Rejection::DiskNeeded { disk, volume, is_faulty }
+            }
+            other => other,
         }
     }
 
@@ -88,12 +148,18 @@ impl Call {
     }
 }
 
+/// Whether resources of any project can use it.
+fn is_shared(subject: Subject) -> bool {
+    let is_of_city = matches!(subject, Subject::Resource(key) if key.kind.about().is_of_city);
+    is_of_city || matches!(subject, Subject::Node(_) | Subject::Image(_))
+}
+
 /// With the command that frees it from its VM, where that alone holds it.
 fn volume_in_use(state: &State, key: ResourceKey, rejection: Rejection) -> Problem {
     let subject = Subject::Resource(key);
     let problem = with_name(state, subject, rejection);
     let remedy = || {
-        let (volume, name) = (state.spec_of::<Volume>(key.id)?, name_of(state, subject)?);
+        let (volume, name) = (state.spec_of::<Volume>(key.id)?, state.name_of(subject)?);
         let vm = &state.compute.vms.get(&volume.vm?)?.spec.name;
         problem.detail.ends_with(&format!("by vm {vm}")).then(|| match volume.is_root {
             true => format!("The VM boots from it, and it goes with the VM: scpctl vm delete {vm}"),
@@ -116,24 +182,8 @@ fn project_name(state: &State, project: ProjectId) -> Option<String> {
 /// The problem with the thing's name wherever its id would stand.
 fn with_name(state: &State, subject: Subject, rejection: Rejection) -> Problem {
     let problem = Problem::from(rejection);
-    let (id, Some(name)) = (subject.id(), name_of(state, subject)) else { return problem };
-    let named = |text: String| text.replace(&id, &name);
+    let name = state.name_of(subject).filter(|_| subject != Subject::City);
+    let (id, Some(name)) = (subject.id(), name) else { return problem };
+    let named = |text: String| text.replace(&id, name.as_str());
     Problem { detail: named(problem.detail), remedy: problem.remedy.map(named), ..problem }
-}
-
-fn name_of(state: &State, subject: Subject) -> Option<String> {
-    let name = match subject {
-        Subject::City | Subject::JoinToken(_) => return None,
-        Subject::Node(id) => &state.nodes.get(&id)?.profile.name,
-        Subject::Department(id) => &state.tenancy.departments.get(&id)?.name,
-        Subject::Project(id) => &state.tenancy.projects.get(&id)?.name,
-        Subject::User(id) => &state.tenancy.users.get(&id)?.name,
-        Subject::Keypair(id) => &state.tenancy.keypairs.get(&id)?.name,
-        Subject::Flavor(id) => &state.compute.flavors.get(&id)?.name,
-        Subject::Image(id) => &state.compute.images.get(&id)?.name,
-        Subject::Vm(id) => &state.compute.vms.get(&id)?.spec.name,
-        Subject::Resource(key) => &state.resources.get(&key)?.name,
-        Subject::ApiToken(id) => &state.tenancy.api_tokens.get(&id)?.name,
-    };
-    Some(name.to_string())
 }

@@ -34,15 +34,30 @@ async fn administrators_name_folders_and_members_use_the_backups() {
     assert_eq!(city.get("reader", SCHEDULES).await.ok()["items"][0]["name"], "nightly");
     assert_eq!(city.get("nobody", SCHEDULES).await.ok()["items"], json!([]));
 
-    let change = city.by("manager", Method::PATCH, NIGHTLY).json(json!({ "every": "week", "keep": 4 }));
+    let change = city.by("admin", Method::PATCH, NIGHTLY).json(json!({ "every": "week", "keep": 4 }));
     let changed = change.send().await.ok();
     assert_eq!((&changed["at_minute"], &changed["keep"]), (&json!(6 * 1440 + 120), &json!(4)), "on Sundays");
     city.cluster.advance_ms(5_000);
     let asked = city.post("manager", &format!("{NIGHTLY}/run"), json!({})).await.ok();
     assert!(asked["asked_at"].as_str() > made["asked_at"].as_str(), "{asked}");
     city.post("reader", &format!("{NIGHTLY}/run"), json!({})).await.problem("forbidden");
-    city.delete("manager", NIGHTLY).await;
+    city.delete("admin", NIGHTLY).await.ok();
     assert_eq!(city.get("admin", SCHEDULES).await.ok()["items"], json!([]));
+}
+
+#[tokio::test]
+async fn members_may_extend_a_schedule_but_not_shorten_or_delete_it() {
+    let city = city().await;
+    city.post("admin", SCHEDULES, order("/mnt/backup")).await.ok();
+    let change = async |user, body| city.by(user, Method::PATCH, NIGHTLY).json(body).send().await;
+    for user in ["member", "manager"] {
+        for less in [json!({ "keep": 6 }), json!({ "every": "week" }), json!({ "every": "hour" })] {
+            change(user, less).await.problem("forbidden");
+        }
+        city.delete(user, NIGHTLY).await.problem("forbidden");
+    }
+    change("member", json!({ "every": "hour", "keep": 168 })).await.ok();
+    assert_eq!(change("admin", json!({ "keep": 1 })).await.ok()["keep"], 1);
 }
 
 #[tokio::test]
@@ -65,7 +80,13 @@ async fn backups_of_other_projects_in_the_same_folder_are_not_shown_and_not_give
         let names = found["items"].as_array().expect("a list").iter().map(|it| it["volume"]["name"].clone());
         names.collect::<Vec<_>>()
     };
+    city.put("admin", "/v1/users/operator/grants/default", json!({ "role": "member" })).await.ok();
     assert_eq!(names("manager").await, ["ours"]);
+    assert_eq!(
+        names("operator").await,
+        ["ours"],
+        "an operator who is a member reads no other project's data"
+    );
     assert_eq!(names("admin").await, ["lost", "ours"], "of a project that the city does not know any more");
 
     let restore = |id: u8| {
@@ -73,6 +94,7 @@ async fn backups_of_other_projects_in_the_same_folder_are_not_shown_and_not_give
         format!("/v1/images/{image}?name=old&project=default&backup=nightly:{}", Digest([id; 32]))
     };
     city.by("manager", Method::PUT, &restore(2)).send().await.problem("not_found");
+    city.by("operator", Method::PUT, &restore(2)).send().await.problem("not_found");
     city.by("reader", Method::PUT, &restore(1)).send().await.problem("forbidden");
     assert_eq!(city.by("manager", Method::PUT, &restore(1)).send().await.ok()["name"], "old");
     let audit = city.get("reader", "/v1/audit?user=manager").await.ok().to_string();

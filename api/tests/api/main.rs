@@ -10,6 +10,7 @@ mod cities;
 mod city;
 mod cluster;
 mod compute;
+mod concealment;
 mod disks;
 mod events;
 mod forwards;

@@ -90,7 +90,20 @@ async fn found(call: &Call, query: &v1::AuditQuery, limit_max: u64) -> Result<v1
     Ok(v1::AuditList {
         city: v1::Reference { id: city.id.to_string(), name: city.name.to_string() },
         answered_at: call.cluster().now().into(),
-        items: found.entries.iter().rev().map(|entry| view::audit_entry(&call.state, entry)).collect(),
+        items: found
+            .entries
+            .iter()
+            .rev()
+            .map(|entry| v1::AuditEntry {
+                refused: entry
+                    .note
+                    .result
+                    .clone()
+                    .err()
+                    .map(|rejection| call.concealed(rejection).to_string()),
+                ..view::audit_entry(&call.state, entry)
+            })
+            .collect(),
         before: oldest.filter(|_| found.more),
         is_incomplete: found.is_incomplete,
     })

@@ -2,7 +2,7 @@
 
 use axum::extract::Path;
 use scp_model::{
-    Command, Kind, ProjectId, ResourceId, ResourceKey, Subject,
+    Command, Kind, ProjectId, Rejection, ResourceId, ResourceKey, Subject,
     backup::{BackupSchedule, Every},
     command::{Access, ChangeResource, CreateResource},
     resource::{Of, Resource, Spec},
@@ -79,6 +79,19 @@ impl Served for BackupSchedule {
         let (at_minute, keep) = (body.at_minute.unwrap_or(kept_minute), body.keep.unwrap_or(self.keep));
         Some(Spec::BackupSchedule(Self { every, at_minute, keep, ..self.clone() }))
     }
+
+    /// Backups also protect a project from its own members, so less of them needs the role that creates schedules.
+    fn may_become(&self, call: &Call, after: Option<&Self>) -> Result<(), Problem> {
+        let reach = |it: &Self| u32::from(it.keep) * u32::from(it.every.minutes());
+        if after
+            .is_some_and(|after| after.every.minutes() <= self.every.minutes() && reach(after) >= reach(self))
+        {
+            return Ok(());
+        }
+        let why =
+            "deleting a backup schedule, or making its backups rarer or shorter-lived, is up to the city";
+        call.may(Action::CityResourceManage, Scope::City).map_err(|problem| problem.reason(why))
+    }
 }
 
 fn volume_backups(
@@ -122,6 +135,9 @@ pub(super) async fn create(mut call: Call, Body(body): Body<v1::BackupScheduleCr
     let (id, project) = (valid(id), valid(project));
     let key = ResourceKey { kind: Kind::BackupSchedule, id };
     if let Some(there) = call.state.resources.get(&key) {
+        if there.project != Some(project) {
+            return Err(Rejection::IdTaken { subject: Subject::Resource(key) }.into());
+        }
         return call.ok(&shown_as::<BackupSchedule>(&call.state, there));
     }
     let known = call.state.each::<BackupSchedule>().map(|(_, it)| (it.repository, it.key.clone())).collect();
@@ -193,12 +209,12 @@ pub(crate) async fn list_backups(
     call.ok(&v1::BackupList { items: saved.into_iter().map(shown).collect() })
 }
 
-/// Several projects may have backups in one folder. Those of a project that this city does not know, because it began anew,
-/// are the operators'.
+/// Several projects may have backups in one folder. Those of a project that this city does not know, because it was deleted or
+/// belonged to a lost city, are for administrators: only they may read every project's data.
 fn is_readable(call: &Call, project: Option<ProjectId>, saved: &SavedVolume) -> bool {
     match call.state.tenancy.projects.contains_key(&saved.project) {
         true => Some(saved.project) == project,
-        false => call.allowed(Action::CityResourceManage, Scope::City),
+        false => call.allowed(Action::ResourceRead, Scope::City),
     }
 }
 

@@ -61,6 +61,11 @@ pub(crate) trait Served: Of + Clone + Send + Sync {
 
     /// What it is to be after the change.
     fn changed(&self, look: &Look<'_>, body: &Self::Change, invalid: &mut Invalid) -> Option<Spec>;
+
+    /// What a change needs beyond the right to manage this kind. `after` is `None` for a deletion.
+    fn may_become(&self, _call: &Call, _after: Option<&Self>) -> Result<(), Problem> {
+        Ok(())
+    }
 }
 
 /// A kind that is made of what a request says, and of nothing else.
@@ -265,8 +270,10 @@ async fn change<T: Served>(
     let before = T::of(&resource.spec).expect("it was looked for among its kind");
     let spec = before.changed(&look, &body, &mut invalid);
     invalid.finish()?;
+    let spec = valid(spec);
+    before.may_become(&call, T::of(&spec))?;
     call.labels = labels;
-    let change = ChangeResource { id: key.id, basis, spec: valid(spec) };
+    let change = ChangeResource { id: key.id, basis, spec };
     call.commit(Command::ChangeResource(Box::new(change))).await?;
     shown_again::<T>(&call, key)
 }
@@ -286,6 +293,7 @@ async fn delete<T: Served>(
     let resource = call.find_resource(T::KIND, &name, query.project.as_deref())?;
     let key = resource.key();
     call.may(actions(T::KIND).1, scope(resource.project))?;
+    T::of(&resource.spec).map_or(Ok(()), |spec| spec.may_become(&call, None))?;
     call.commit(Command::DeleteResource(DeleteResource { key })).await?;
     call.no_content()
 }

@@ -3,22 +3,25 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use scp_model::{
-    ApiTokenId, Command, DepartmentId, Digest, FlavorId, JoinTokenId, KeypairId, Kind, NodeId, ProjectId,
-    ResourceId, ResourceKey, Resources, Subject, Timestamp, UserId, VmId,
+    ApiTokenId, Command, DepartmentId, Digest, FlavorId, JoinTokenId, KeypairId, Kind, Name, NodeId,
+    ProjectId, PublicKey, ResourceId, ResourceKey, Resources, Subject, Timestamp, UserId, VmId,
     backup::{BackupRun, BackupSchedule, Every, VolumeBackup, VolumeBackups},
     command::{
-        Access, Amend, ChangeResource, CreateApiToken, CreateDepartment, CreateFlavor, CreateJoinToken,
-        CreateKeypair, CreateProject, CreateResource, CreateUser, DeleteDepartment, DeleteFlavor,
-        DeleteKeypair, DeleteProject, DeleteResource, DeleteUser, RecordAccess, RecordApiTokenUse,
-        ReplacePrimary, RevokeApiToken, RevokeJoinToken, SetDataClass, SetDataRules, SetLegalBasis,
-        SetOvercommit, SetResourceQuota, UpdateUser,
+        Access, AdmitNode, Amend, ApproveJoin, ChangeEgress, ChangeResource, CreateApiToken,
+        CreateDepartment, CreateFlavor, CreateJoinToken, CreateKeypair, CreateProject, CreateResource,
+        CreateUser, DeleteDepartment, DeleteFlavor, DeleteKeypair, DeleteProject, DeleteResource, DeleteUser,
+        RecordAccess, RecordApiTokenUse, ReplacePrimary, RequestJoin, RevokeApiToken, RevokeJoinToken,
+        SetDataClass, SetDataRules, SetJoinApproval, SetLegalBasis, SetOvercommit, SetResourceQuota,
+        UpdateUser,
     },
     database::{Database, Durability, Engine, RESOURCES_MIN},
     label::LabelValue,
     network::{
-        node::ForwardProtocol,
+        egress::Allowance,
+        node::{ForwardProtocol, Protocol},
         spec::{ExternalNetwork, FloatingIp, Network, Port, PortForward, SecurityGroup, Subnet},
     },
+    node::{Compute, NodeProfile},
     residency::{Clause, DataClass, DataRules, LegalBasis, Place, Policy},
     resource::Spec,
     tenancy::{Quota, TokenLimits},
@@ -71,7 +74,7 @@ fn life(rng: &mut SplitMix, id: u128) -> (Command, Vec<Command>) {
             let id = ProjectId::from_u128(id);
             let department = DepartmentId::from_u128(1);
             let create = CreateProject { id, department, name: label, quota: Quota::default() };
-            (Command::CreateProject(create), vec![Command::DeleteProject(DeleteProject { id })])
+            (Command::CreateProject(create), vec![egress(id), Command::DeleteProject(DeleteProject { id })])
         }
         1 => user(UserId::from_u128(id), label),
         2 => {
@@ -91,7 +94,9 @@ fn life(rng: &mut SplitMix, id: u128) -> (Command, Vec<Command>) {
             let id = JoinTokenId::from_u128(id);
             let expires_at = Timestamp(crate::clock::EPOCH_MS + 24 * 3_600_000);
             let create = CreateJoinToken { id, secret_digest: Digest([9; 32]), expires_at };
-            (Command::CreateJoinToken(create), vec![Command::RevokeJoinToken(RevokeJoinToken { id })])
+            let mut later = approval(id, label);
+            later.push(Command::RevokeJoinToken(RevokeJoinToken { id }));
+            (Command::CreateJoinToken(create), later)
         }
         5 => {
             // Enough for all VMs on one node, whichever it is.
@@ -114,6 +119,38 @@ fn life(rng: &mut SplitMix, id: u128) -> (Command, Vec<Command>) {
     }
 }
 
+/// A server that requests approval with this token, and never joins.
+fn approval(token: JoinTokenId, label: Name) -> Vec<Command> {
+    let public_key = PublicKey([7; 32]);
+    let address = ([10, 255, 0, 1], 7600).into();
+    let profile = NodeProfile {
+        name: label,
+        zone: name("default"),
+        country: ABROAD.parse().expect("a country"),
+        mesh_address: address,
+        api_address: address,
+        software: "simulated".into(),
+        protocol: scp_model::PROTOCOL,
+        capacity: Resources::default(),
+        reserved: Resources::default(),
+        compute: Compute::Off,
+    };
+    let node = scp_state::node_id_of(&public_key);
+    let admission = AdmitNode { token, secret_digest: Digest([9; 32]), node, public_key, profile };
+    vec![
+        Command::RequestJoin(Box::new(RequestJoin { admission })),
+        Command::ApproveJoin(ApproveJoin { token, node }),
+        // Switched on, it would hold back a server whose token is from before an upgrade.
+        Command::SetJoinApproval(SetJoinApproval { is_required: false }),
+    ]
+}
+
+fn egress(project: ProjectId) -> Command {
+    let to = "10.0.0.0/8".parse().expect("the constant is a range");
+    let allow = [Allowance { to, protocol: Protocol::Icmp }].into();
+    Command::ChangeEgress(Box::new(ChangeEgress { project, allow, revoke: BTreeSet::new() }))
+}
+
 /// Half of those who ask have read something else.
 fn labelled(rng: &mut SplitMix, subject: Subject) -> Command {
     let value = LabelValue::try_from(format!("{}", rng.below(3))).expect("a digit is a value");
@@ -122,7 +159,7 @@ fn labelled(rng: &mut SplitMix, subject: Subject) -> Command {
     Command::Amend(Box::new(Amend { subject, tag, labels, command: None }))
 }
 
-fn user(id: UserId, label: scp_model::Name) -> (Command, Vec<Command>) {
+fn user(id: UserId, label: Name) -> (Command, Vec<Command>) {
     let create = CreateUser {
         id,
         name: label,
@@ -343,7 +380,7 @@ mod tests {
             CreateDepartment DeleteDepartment CreateJoinToken RevokeJoinToken SetOvercommit SetNodeSchedulable DrainNode
             CreateResource ChangeResource DeleteResource SetResourceQuota ReplacePrimary
             SetDataRules SetDataClass SetLegalBasis RecordAccess AddDisk RemoveDisk CreateApiToken RevokeApiToken
-            RecordApiTokenUse;
+            RecordApiTokenUse ApproveJoin SetJoinApproval ChangeEgress RequestJoin;
         city: InitCity AdmitNode UpdateNode MarkNodeDown MarkNodeUp BindVm EvacuateVm AssignImage AssignReplica AssignMember Report
             CorrectTime RemoveNode;
     }

@@ -2,7 +2,7 @@
 //!
 //! | who | may |
 //! |---|---|
-//! | admin | everything; treaties are theirs alone |
+//! | admin | everything; treaties and approving new servers are theirs alone |
 //! | operator | nodes, join tokens, flavors, external networks; images (all to see, public ones to make and delete); projects, quotas and totals to see; why a VM is not placed |
 //! | auditor | users, projects, nodes, all events, the audit log, and where data is, to see |
 //! | manager of a project | what a member may, grant roles in it, and say how sensitive its data is |
@@ -136,7 +136,7 @@ macro_rules! actions {
 
 actions! {
     StatusRead, MetricsRead, CityEventRead,
-    NodeRead, NodeManage, OvercommitManage, JoinTokenManage,
+    NodeRead, NodeManage, OvercommitManage, JoinTokenManage, JoinApprove,
     DepartmentRead, DepartmentManage, ProjectRead, ProjectManage,
     UserRead, UserManage, PasswordSet, TokensRevoke, ApiTokenManage, GrantManage,
     FlavorRead, FlavorManage,
@@ -171,6 +171,7 @@ impl Action {
             Self::NodeManage
             | Self::OvercommitManage
             | Self::JoinTokenManage
+            | Self::JoinApprove
             | Self::DepartmentManage
             | Self::ProjectManage
             | Self::UserManage
@@ -236,6 +237,7 @@ const fn rule(action: Action) -> Rule {
         | Action::ImagePublish
         | Action::CityResourceManage => city(&[Admin, Operator]),
         Action::OvercommitManage
+        | Action::JoinApprove
         | Action::DepartmentManage
         | Action::ProjectManage
         | Action::UserManage
@@ -324,6 +326,7 @@ mod tests {
         NodeManage        x x .  . . .  .
         OvercommitManage  x . .  . . .  .
         JoinTokenManage   x x .  . . .  .
+        JoinApprove       x . .  . . .  .
         DepartmentRead    x x x  x x x  x
         DepartmentManage  x . .  . . .  .
         ProjectRead       x x x  x x x  .

@@ -21,6 +21,7 @@ mod native;
 mod native_watch;
 mod openapi;
 mod pages;
+mod perimeter;
 mod permissions;
 mod problems;
 mod residency;

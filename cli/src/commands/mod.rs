@@ -16,6 +16,7 @@ pub mod holdings;
 pub mod image;
 pub mod init;
 pub mod join;
+pub mod join_approval;
 pub mod keypair;
 pub mod label;
 pub mod leave;

@@ -4,7 +4,7 @@ use scp_client::{client::Client, local::LocalLocate, v1};
 
 use crate::{
     app::App,
-    commands::{data_rules, join, label, overcommit::ratios, restart, storage},
+    commands::{data_rules, join, join_approval, label, overcommit::ratios, restart, storage},
     error::Result,
     output::{count, duration_ms, fields, mib, table},
     terminal, wait,
@@ -65,6 +65,14 @@ pub enum Command {
         #[arg(value_name = "ADDRESS[:PORT]")]
         address: String,
     },
+    /// Whether servers that operators invite need an administrator's approval, and those that wait
+    Approval {
+        /// Change the setting
+        #[arg(value_enum)]
+        switch: Option<join_approval::Switch>,
+    },
+    /// Let a server join that an operator invited; its root becomes an administrator
+    Approve(Name),
     /// The law that protects personal data where nodes are, or set it for a country
     Law(data_rules::Law),
     /// Why a node is down, or takes no VMs
@@ -89,6 +97,8 @@ pub async fn run(command: &Command, app: &App) -> Result<()> {
     let client = app.client().await?;
     match command {
         Command::Law(args) => data_rules::law(app, args).await,
+        Command::Approval { switch } => join_approval::approval(app, client, *switch).await,
+        Command::Approve(Name { name }) => join_approval::approve(app, client, name).await,
         Command::List(label) => {
             let query = label.of(v1::ListQuery::default());
             let nodes = app.all(query, |query| client.list_nodes(query), |it| &it.name).await?;

@@ -109,6 +109,9 @@ async fn make_join_token(lifetime_s: Option<u64>, app: &App) -> Result<()> {
     app.out.talk("On the new server, as root:");
     app.out.data(&made, |made| format!("scpctl join {} {}\n", made.join_address, made.token))?;
     app.out.talk(format!("Good for one server, until {}. It is not shown again.", made.expires_at));
+    if made.needs_approval {
+        app.out.talk("The server will wait for an administrator's approval: scpctl node approval");
+    }
     Ok(())
 }
 

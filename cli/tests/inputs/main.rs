@@ -138,3 +138,8 @@ fn clients_of_databases_stay_connected_through_a_drain_and_a_new_password() {
 fn an_administrator_is_told_what_a_step_would_cost_before_it_is_taken() {
     play(&Options { count: 3, libvirt: true }, &["administration"]);
 }
+
+#[test]
+fn access_needs_approval_ends_when_revoked_and_stops_at_the_servers() {
+    play(&Options { count: 2, libvirt: true }, &["access"]);
+}

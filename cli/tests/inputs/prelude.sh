@@ -52,4 +52,13 @@ half_of_memory() { awk '/^MemTotal/ { printf "%dM", $2 / 2048 }' /proc/meminfo; 
 
 join_token() { scpctl token create | cut -d' ' -f4; }
 
+# with_token FILE COMMAND…: through n1, or $THROUGH, with the API token in that file.
+with_token() { SCP_CONFIG=none.toml SCP_TOKEN=$(cat "$1") SCP_NODE=${THROUGH:-10.77.0.11} SCP_CA=ca.pem "${@:2}"; }
+
+# within SECONDS COMMAND…: fails if the command takes longer.
+within() {
+    local start=${EPOCHREALTIME/./}
+    "${@:2}" && local ms=$(((${EPOCHREALTIME/./} - start) / 1000)) && echo "took $ms ms" && [ "$ms" -le "${1}000" ]
+}
+
 . "$HERE/databases.sh"

@@ -310,7 +310,7 @@ impl ReportKey {
                 Self::Image(*image)
             }
             Report::Orphans { .. } => Self::Orphans,
-            Report::NetworkRepaired { .. } => Self::Network,
+            Report::NetworkRepaired { .. } | Report::Interfaces(_) => Self::Network,
         }
     }
 }

@@ -9,13 +9,13 @@ use std::{
 };
 
 use scp_model::{
-    Kind, Name, NodeId, ResourceId, ResourceKey,
+    Kind, Name, NodeId, ProjectId, ResourceId, ResourceKey,
     database::Database,
     network::{
+        egress::{CONNECTIONS_MAX, Tenant},
         node::{
             DnsName, Entrance, Floating, Forward, ForwardProtocol, LeadsTo, LocalPort, NetNumber,
             NodeNetwork, Policy, Protocol, RemotePort, Router, Rule, Segment, Service, Source, Subnet,
-            Uplink,
         },
         spec::{self, ExternalNetwork, FloatingIp, Network, Port},
     },
@@ -39,19 +39,24 @@ pub(crate) fn cards(state: &State, vm: &Vm) -> Vec<Card> {
 
 /// The order for this node.
 pub fn node_network(state: &State, me: NodeId) -> NodeNetwork {
-    let address = |node: &scp_model::node::Node| node.profile.mesh_address.ip();
-    let others = state.nodes.values().filter(|node| node.id != me);
-    let uplinks: Vec<(ResourceId, Uplink)> =
-        state.each::<ExternalNetwork>().map(|(network, spec)| (network.id, uplink(spec))).collect();
-    let domains = domains_here(state, me);
-    let order =
-        |domain: &Domain| Builder { state, me, uplinks: &uplinks, router: Router::default() }.build(domain);
-    NodeNetwork {
-        members: others.map(address).collect(),
-        routers: domains.iter().map(|(number, domain)| (*number, order(domain))).collect(),
-        uplinks: uplinks.iter().map(|(_, uplink)| uplink.clone()).collect(),
-        floating: state.derived.resources.floating.keys().map(|(_, address)| *address).collect(),
+    let uplinks: Vec<ResourceId> = state.each::<ExternalNetwork>().map(|(network, _)| network.id).collect();
+    let mut network = state.surroundings_of(me);
+    for (number, domain) in domains_here(state, me) {
+        let builder = Builder { state, me, uplinks: &uplinks, router: Router::default() };
+        network.routers.insert(number, builder.build(&domain));
+        let tenant = network.tenants.entry(domain.project).or_insert_with(|| Tenant {
+            routers: BTreeSet::new(),
+            allowed: state
+                .tenancy
+                .projects
+                .get(&domain.project)
+                .map(|it| it.egress.clone())
+                .unwrap_or_default(),
+            connections_max: CONNECTIONS_MAX,
+        });
+        tenant.routers.insert(number);
     }
+    network
 }
 
 /// Networks that have ports on a node or are entered there, and those that a router joins to them, with the numbers of their
@@ -78,16 +83,12 @@ fn is_entered_here(state: &State, me: NodeId, (id, database): (ResourceId, &Data
     database.outside.is_some() && state.entrance(id) == Some(me)
 }
 
-fn uplink(spec: &ExternalNetwork) -> Uplink {
-    let ExternalNetwork { range, excluded: _, gateway, interface, vlan, reaches_servers } = spec.clone();
-    Uplink { range, gateway, interface, vlan, reaches_servers }
-}
-
 /// Networks that are joined by a router, or one alone.
 struct Domain {
     number: NetNumber,
     networks: BTreeSet<ResourceId>,
     has_way_out: bool,
+    project: ProjectId,
     name: String,
 }
 
@@ -98,12 +99,22 @@ impl Domain {
             state.resources.get(&key)?.project.and_then(|project| state.tenancy.projects.get(&project))?;
         let name = format!("{}.internal", project.name);
         match state.router_of(network) {
-            Some((_, spec::Router { number, networks, has_way_out })) => {
-                Some(Self { number: (*number)?, networks: networks.clone(), has_way_out: *has_way_out, name })
-            }
+            Some((_, spec::Router { number, networks, has_way_out })) => Some(Self {
+                number: (*number)?,
+                networks: networks.clone(),
+                has_way_out: *has_way_out,
+                project: project.id,
+                name,
+            }),
             None => {
                 let number = state.spec_of::<Network>(network)?.number?;
-                Some(Self { number, networks: [network].into(), has_way_out: false, name })
+                Some(Self {
+                    number,
+                    networks: [network].into(),
+                    has_way_out: false,
+                    project: project.id,
+                    name,
+                })
             }
         }
     }
@@ -112,7 +123,8 @@ impl Domain {
 struct Builder<'a> {
     state: &'a State,
     me: NodeId,
-    uplinks: &'a [(ResourceId, Uplink)],
+    /// External networks, in the order of [`NodeNetwork::uplinks`].
+    uplinks: &'a [ResourceId],
     router: Router,
 }
 
@@ -164,7 +176,7 @@ impl Builder<'_> {
     }
 
     fn forwarded(&self, floating: &FloatingIp) -> Option<Floating> {
-        let uplink = self.uplinks.iter().position(|(network, _)| *network == floating.external)?;
+        let uplink = self.uplinks.iter().position(|network| *network == floating.external)?;
         let forwards = floating.forwards.iter().filter_map(|it| {
             let to = ipv4(&self.state.spec_of::<Port>(it.port)?.addresses)?;
             Some(Forward { protocol: it.protocol, port: it.number, to, to_port: it.to_number })
@@ -220,10 +232,8 @@ impl Builder<'_> {
         let ports = [0, 1].map(|further| database.engine.port() + further);
         let outside =
             database.outside.as_ref().filter(|_| is_entered_here(self.state, self.me, (id, database)));
-        let uplink = self
-            .uplinks
-            .iter()
-            .position(|(network, _)| outside.is_some_and(|it| it.external == Some(*network)));
+        let uplink =
+            self.uplinks.iter().position(|network| outside.is_some_and(|it| it.external == Some(*network)));
         let inside = ipv4(&database.addresses);
         if let (Some(address), Some(uplink), Some(to)) = (outside.and_then(|it| it.address), uplink, inside) {
             let forward = |port| Forward { protocol: ForwardProtocol::Tcp, port, to, to_port: port };
@@ -262,7 +272,7 @@ impl Builder<'_> {
         }
         let id = self.state.derived.resources.floating_of.get(&resource.id);
         let Some(floating) = id.and_then(|id| self.state.spec_of::<FloatingIp>(*id)) else { return };
-        let uplink = self.uplinks.iter().position(|(network, _)| *network == floating.external);
+        let uplink = self.uplinks.iter().position(|network| *network == floating.external);
         if let (Some(address), Some(uplink), Some(inside)) = (floating.address, uplink, ipv4(&port.addresses))
         {
             self.router.floating.push(Floating { address, uplink, leads_to: LeadsTo::Port(inside) });
@@ -284,5 +294,8 @@ fn everybody() -> Policy {
 
 /// Whether two states give the same order, by a comparison of pointers; it may miss that they do.
 pub fn is_same(a: &State, b: &State) -> bool {
-    a.resources.ptr_eq(&b.resources) && a.compute.vms.ptr_eq(&b.compute.vms) && a.nodes.ptr_eq(&b.nodes)
+    a.resources.ptr_eq(&b.resources)
+        && a.compute.vms.ptr_eq(&b.compute.vms)
+        && a.nodes.ptr_eq(&b.nodes)
+        && a.tenancy.projects.ptr_eq(&b.tenancy.projects)
 }

@@ -327,6 +327,7 @@ impl Story {
             Report::ImageFailed { image, message } => {
                 format!("{} failed: {message}", self.town.image_name(*image))
             }
+            Report::Interfaces(found) => format!("interfaces {found:?}"),
             Report::NetworkRepaired { what } => format!("network repaired {what}"),
             Report::VolumeSync { .. }
             | Report::UnitGone { .. }

@@ -285,4 +285,11 @@ pub enum EventKind {
     GuestForcedOff {
         vm: VmId,
     },
+    /// A server presented an operator's join token, and waits for an administrator.
+    JoinRequested {
+        name: Name,
+    },
+    JoinApproved {
+        name: Name,
+    },
 }

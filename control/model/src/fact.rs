@@ -8,6 +8,7 @@ use crate::{
     DiskId, Epoch, ImageId, NodeId, ResourceId, Timestamp, Unit, VmId,
     database::{Backup, Engine, Position},
     disk::DiskSeen,
+    network::egress::InterfaceAddress,
     node::Orphan,
     vm::VmPhase,
 };
@@ -230,6 +231,8 @@ pub enum Report {
         vm: VmId,
         epoch: Epoch,
     },
+    /// The addresses of the node's network interfaces; replaces the list before.
+    Interfaces(BTreeSet<InterfaceAddress>),
 }
 
 /// The most reports in one command: a batch stays well under a mesh frame.

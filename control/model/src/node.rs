@@ -10,11 +10,13 @@
 //!  RemoveNode ends it; refused while anything is there, unless it is forced for a node that is down.
 //! ```
 
-use std::net::SocketAddr;
+use std::{collections::BTreeSet, net::SocketAddr};
 
 use serde::{Deserialize, Serialize};
 
-use crate::{Country, Name, NodeId, PublicKey, Resources, Timestamp};
+use crate::{
+    Country, Name, NodeId, PublicKey, Resources, Since, Timestamp, network::egress::InterfaceAddress,
+};
 
 /// Whether and how a node runs VMs.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
@@ -103,6 +105,9 @@ pub struct Node {
     /// Instances on the server that carry our mark but that the state does not know. Listed for a
     /// person to decide; never deleted by the platform.
     pub orphans: Vec<Orphan>,
+    /// The addresses of its network interfaces, as it last reported them. Empty where VMs are switched off.
+    #[serde(default, with = "Since::<3>")]
+    pub interfaces: BTreeSet<InterfaceAddress>,
 }
 
 impl Node {

@@ -2,6 +2,7 @@
 
 use std::{
     collections::{BTreeMap, BTreeSet},
+    net::SocketAddr,
     sync::Arc,
 };
 
@@ -9,7 +10,7 @@ use serde::{Deserialize, Serialize};
 
 use crate::{
     ApiTokenId, CityId, Country, DepartmentId, Digest, JoinTokenId, KeypairId, Name, NodeId, ProjectId,
-    Timestamp, UserId, shared,
+    PublicKey, Since, Timestamp, UserId, network::egress::Allowance, shared,
 };
 
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
@@ -22,6 +23,9 @@ pub struct City {
     /// The authority's private key, encrypted under the city key that only voters hold.
     pub ca_key_sealed: Vec<u8>,
     pub created_at: Timestamp,
+    /// Whether a server that an operator invited needs an administrator's approval. `None`: nobody has decided, so it does not.
+    #[serde(default, with = "Since::<3>")]
+    pub requires_join_approval: Option<bool>,
 }
 
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
@@ -38,6 +42,9 @@ pub struct Project {
     pub name: Name,
     pub quota: Quota,
     pub created_at: Timestamp,
+    /// What its guests may reach in the servers' networks.
+    #[serde(default, with = "Since::<3>")]
+    pub egress: BTreeSet<Allowance>,
 }
 
 /// What a project may have at once. Counted in `apply`, so it cannot race.
@@ -154,6 +161,22 @@ pub struct JoinToken {
     pub expires_at: Timestamp,
     pub used: Option<(NodeId, Timestamp)>,
     pub created_at: Timestamp,
+    /// An administrator, or root on a server, created it: its server needs no approval.
+    #[serde(default, with = "Since::<3>")]
+    pub is_from_administrator: bool,
+    /// The server that presented it and needs approval. No other server can use the token from then on.
+    #[serde(default, with = "Since::<3>")]
+    pub applicant: Option<Applicant>,
+}
+
+/// A server that requested to join with an operator's token.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Applicant {
+    pub node: NodeId,
+    pub public_key: PublicKey,
+    pub name: Name,
+    pub address: SocketAddr,
+    pub is_approved: bool,
 }
 
 /// What an API token may of what its owner may. Nothing is set: all of it.

@@ -107,6 +107,7 @@ pub fn created(command: &Command) -> Option<(&Name, Option<ProjectId>)> {
     Some(match command {
         Command::InitCity(it) => (&it.name, None),
         Command::AdmitNode(it) => (&it.profile.name, None),
+        Command::RequestJoin(it) => (&it.admission.profile.name, None),
         Command::CreateDepartment(it) => (&it.name, None),
         Command::CreateProject(it) => (&it.name, Some(it.id)),
         Command::CreateUser(it) => (&it.name, None),
@@ -126,10 +127,14 @@ pub fn subject_of(command: &Command) -> Subject {
     match command {
         Command::InitCity(_)
         | Command::SetOvercommit(_)
+        | Command::SetJoinApproval(_)
         | Command::CorrectTime(_)
         | Command::SetLegalBasis(_) => Subject::City,
         Command::CreateJoinToken(it) => Subject::JoinToken(it.id),
         Command::RevokeJoinToken(it) => Subject::JoinToken(it.id),
+        Command::RequestJoin(it) => Subject::Node(it.admission.node),
+        Command::ApproveJoin(it) => Subject::Node(it.node),
+        Command::ChangeEgress(it) => Subject::Project(it.project),
         Command::AdmitNode(it) => Subject::Node(it.node),
         Command::UpdateNode(it) => Subject::Node(it.node),
         Command::SetNodeSchedulable(it) => Subject::Node(it.node),

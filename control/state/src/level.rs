@@ -61,6 +61,9 @@ impl State {
     /// All that is new at a level may be written from now on.
     pub fn rise_to(&mut self, level: Level) {
         let has_holdings = self.level >= Level::RESOURCES;
+        if self.level == Level::FIRST && level >= Level::THIRD {
+            self.require_join_approval_if_new();
+        }
         self.level = level;
         if !has_holdings && level >= Level::RESOURCES {
             self.begin_holdings();

@@ -112,3 +112,6 @@ pub const CAPACITY_MAX: scp_model::Resources =
 
 /// Payload bytes of one snapshot frame: a chunk passes any lane without holding it up.
 pub const SNAPSHOT_FRAME_BYTES_MAX: usize = 1 << 20;
+
+/// Addresses of one node's network interfaces that the state stores.
+pub const INTERFACES_MAX: usize = 64;

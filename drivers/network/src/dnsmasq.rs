@@ -3,17 +3,21 @@
 //! It goes on without us: the next process of ours finds it by its pid file and by its configuration's path, in which a
 //! digest says what it was started with.
 //!
+//! Each run of [`Dnsmasq::ensure`] sends it a DNS query. One process serves DNS and DHCP, so the answer vouches for both.
+//!
 //! ```text
 //! RUN/dns/17/conf-DIGEST, leases, names, pid
 //! ```
 
 use std::{
     collections::BTreeMap,
+    fmt,
     fs::{self, Permissions},
     io,
+    net::{SocketAddr, UdpSocket},
     os::unix::fs::PermissionsExt,
     path::{Path, PathBuf},
-    time::Duration,
+    time::{Duration, Instant},
 };
 
 use rustix::{
@@ -26,6 +30,28 @@ use crate::{NetworkError, dns::Files, names, tools};
 
 /// It ends in milliseconds; one that hangs is killed.
 const ENDS_WITHIN: Duration = Duration::from_secs(2);
+/// It answers in microseconds; this allows for a loaded server.
+const ANSWERS_WITHIN: Duration = Duration::from_secs(3);
+/// It binds a new address a moment after the address appears, so the query is repeated.
+const QUERY_EVERY: Duration = Duration::from_millis(100);
+/// `version.bind CH TXT`, which dnsmasq answers without an upstream server.
+const QUERY: &[u8] = b"sc\0\0\0\x01\0\0\0\0\0\0\x07version\x04bind\0\0\x10\0\x03";
+
+/// Why a dnsmasq that should have been serving was replaced.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(crate) enum Failure {
+    Ended,
+    Hung,
+}
+
+impl fmt::Display for Failure {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.write_str(match self {
+            Self::Ended => "had ended",
+            Self::Hung => "did not answer",
+        })
+    }
+}
 
 /// The dnsmasq that has its files in a directory.
 #[derive(Debug)]
@@ -55,32 +81,41 @@ impl Dnsmasq {
         (path.parent() == Some(&self.dir)).then_some((pid, path))
     }
 
-    /// Has it run with these files, in the network namespace of the calling thread. Says whether it had ended.
-    pub(crate) fn ensure(&mut self, files: &Files) -> Result<bool, NetworkError> {
+    /// Has it run with these files and answer at `listener`, in the network namespace of the calling thread. A router
+    /// without subnets has no listener.
+    pub(crate) fn ensure(
+        &mut self,
+        files: &Files,
+        listener: Option<SocketAddr>,
+    ) -> Result<Option<Failure>, NetworkError> {
         let digest = names::digest(files.configuration.as_bytes());
         let configuration = self.dir.join(format!("conf-{digest:032x}"));
-        let process = self.process();
+        let mut process = self.process();
         let is_right = process.as_ref().is_some_and(|(_, path)| *path == configuration);
-        if is_right && self.told.as_ref() == Some(files) {
-            return Ok(false);
+        // One that was never started, or that we ended, is no failure.
+        let mut failure = (process.is_none() && self.told.is_some()).then_some(Failure::Ended);
+        if is_right && !listener.map_or(Ok(true), answers)? {
+            self.end(&[Signal::KILL])?;
+            (process, failure) = (None, Some(Failure::Hung));
+        } else if is_right && self.told.as_ref() == Some(files) {
+            return Ok(None);
         }
         let leases = fs::read_to_string(self.dir.join("leases")).unwrap_or_default();
         self.told = None;
         self.write(&configuration, files).map_err(|error| NetworkError::file(&self.dir, &error))?;
-        let has_ended = process.is_none();
         match process {
             Some((pid, _)) if is_right && !has_moved(&leases, &files.leases) => {
                 // One that ended just now is started next time.
                 let _ = kill_process(pid, Signal::HUP);
             }
             Some(_) => {
-                self.end()?;
+                self.end(&[Signal::TERM, Signal::KILL])?;
                 self.start(&configuration)?;
             }
             None => self.start(&configuration)?,
         }
         self.told = Some(files.clone());
-        Ok(has_ended)
+        Ok(failure)
     }
 
     fn write(&self, configuration: &Path, files: &Files) -> io::Result<()> {
@@ -111,8 +146,8 @@ impl Dnsmasq {
         tools::run("dnsmasq", &[&words[0], &words[1]], "").map(drop)
     }
 
-    /// Ends it; its files stay.
-    pub(crate) fn end(&mut self) -> Result<(), NetworkError> {
+    /// Ends it with the first of these signals that has an effect; its files stay.
+    fn end(&mut self, signals: &[Signal]) -> Result<(), NetworkError> {
         self.told = None;
         let Some((pid, _)) = self.process() else { return Ok(()) };
         let failed = |error: Errno| NetworkError::Tool { program: "dnsmasq".into(), why: error.to_string() };
@@ -122,8 +157,8 @@ impl Dnsmasq {
             Err(error) => return Err(failed(error)),
         };
         let limit = Timespec::try_from(ENDS_WITHIN).expect("seconds fit");
-        for signal in [Signal::TERM, Signal::KILL] {
-            let _ = pidfd_send_signal(&process, signal);
+        for signal in signals {
+            let _ = pidfd_send_signal(&process, *signal);
             if poll(&mut [PollFd::new(&process, PollFlags::IN)], Some(&limit)).map_err(failed)? > 0 {
                 return Ok(());
             }
@@ -132,7 +167,7 @@ impl Dnsmasq {
     }
 
     pub(crate) fn remove(&mut self) -> Result<(), NetworkError> {
-        self.end()?;
+        self.end(&[Signal::TERM, Signal::KILL])?;
         match fs::remove_dir_all(&self.dir) {
             Err(error) if error.kind() != io::ErrorKind::NotFound => {
                 Err(NetworkError::file(&self.dir, &error))
@@ -140,6 +175,24 @@ impl Dnsmasq {
             Ok(()) | Err(_) => Ok(()),
         }
     }
+}
+
+/// Whether a DNS server answers there in time.
+fn answers(listener: SocketAddr) -> Result<bool, NetworkError> {
+    let failed = |error: io::Error| NetworkError::Tool {
+        program: "dnsmasq".into(),
+        why: format!("cannot be queried: {error}"),
+    };
+    let socket = UdpSocket::bind((listener.ip(), 0)).map_err(failed)?;
+    socket.set_read_timeout(Some(QUERY_EVERY)).map_err(failed)?;
+    let deadline = Instant::now() + ANSWERS_WITHIN;
+    while Instant::now() < deadline {
+        socket.send_to(QUERY, listener).map_err(failed)?;
+        if socket.recv_from(&mut [0; 512]).is_ok_and(|(_, from)| from == listener) {
+            return Ok(true);
+        }
+    }
+    Ok(false)
 }
 
 /// For dnsmasq's user, whatever this process makes by itself.

@@ -1,12 +1,17 @@
 //! An order, and all that is made of it, as it was reviewed: `REWRITE=1` records it anew.
 
-use std::{collections::BTreeSet, path::Path};
+use std::{collections::BTreeSet, net::IpAddr, path::Path};
 
 use scp_model::{
-    Name, ResourceId, VmId,
-    network::node::{
-        DnsName, Entrance, Floating, Forward, ForwardProtocol, LeadsTo, LocalPort, NetNumber, Policy,
-        Protocol, RemotePort, Router, Rule, Segment, Service, Source, Subnet,
+    Name, ProjectId, ResourceId, VmId,
+    network::{
+        IpRange,
+        egress::{Allowance, InterfaceAddress, Perimeter, Tenant},
+        node::{
+            DnsName, Entrance, Floating, Forward, ForwardProtocol, LeadsTo, LocalPort, NetNumber,
+            NodeNetwork, Policy, Protocol, RemotePort, Router, Rule, Segment, Service, Source, Subnet,
+            Uplink,
+        },
     },
 };
 
@@ -142,16 +147,37 @@ fn answers_go_back_through_the_entrance_as_reviewed() {
 
 #[test]
 fn a_node_is_protected_as_reviewed() {
-    let around = Surroundings {
-        members: ["10.77.0.11", "10.77.0.12", "fd00::12"].map(|text| text.parse().expect(text)).into(),
-        servers: ["10.77.0.0/24", "172.17.0.0/16"].map(|text| text.parse().expect(text)).into(),
-        reaches_servers: false,
-        floating: [[10, 77, 0, 200].into()].into(),
-        forwarded: [([10, 77, 0, 200].into(), 8080)].into(),
-        opened: ["eth0".into()].into(),
+    let address = |text: &str| text.parse::<IpAddr>().expect(text);
+    let interface = |text: &str, prefix| InterfaceAddress {
+        address: address(text),
+        subnet: IpRange::around(address(text), prefix).expect(text),
     };
-    let reached = Surroundings { reaches_servers: true, ..around.clone() };
-    let (closed, reached) = (rules::node::rules(&around).whole(), rules::node::rules(&reached).whole());
+    let interfaces = [interface("10.77.0.11", 24), interface("172.17.0.1", 16)].into();
+    let ldap = Allowance {
+        to: "10.77.0.99".parse().expect("a range"),
+        protocol: Protocol::Tcp { first: 389, last: 389 },
+    };
+    let tenant = Tenant { routers: [NetNumber(17)].into(), allowed: [ldap].into(), connections_max: 16_384 };
+    let own_address = address("10.77.0.11");
+    let [closed, reached] = [false, true].map(|reaches_servers| {
+        let range = "10.77.0.192/26".parse().expect("a range");
+        let network = NodeNetwork {
+            members: ["10.77.0.12", "10.78.0.13", "fd00::12"].map(address).into(),
+            uplinks: vec![Uplink { range, gateway: None, interface: None, vlan: None, reaches_servers }],
+            floating: [[10, 77, 0, 200].into()].into(),
+            platform_ports: [7600, 8443].into(),
+            ..NodeNetwork::default()
+        };
+        let around = Surroundings {
+            own_address,
+            members: network.members.iter().copied().chain([own_address]).collect(),
+            perimeter: Perimeter::new(&network, own_address, &interfaces),
+            tenants: [(ProjectId::from_u128(1), tenant.clone())].into(),
+            forwarded: [([10, 77, 0, 200].into(), 8080)].into(),
+            opened: ["eth0".into()].into(),
+        };
+        rules::node::rules(&around).whole()
+    });
     check(
         "node.txt",
         &format!("# guests reach no server\n{closed}\n# guests reach the members' subnets\n{reached}"),

@@ -38,7 +38,10 @@
 //! - A router's namespace is never made anew while a tap is in it: that would end the tap, and its guest would have no
 //!   network for good. Without its name it gets the name back; in no order any more, it stays until its last tap is gone.
 //! - A network that gets a router, or loses it, changes namespaces under its running guests.
-//! - A guest speaks with its own addresses only. It reaches floating addresses and the outside, and no server.
+//! - A guest speaks with its own addresses only. It reaches floating addresses, the outside and what was allowed for its
+//!   project, and never the platform's own ports.
+//! - A project has a bounded share of the server's connection table.
+//! - A dnsmasq that does not answer is replaced.
 //! - What comes in at a port is looked up packet by packet: a rule that goes cuts what it allowed, and nothing else.
 //! - When this process ends all goes on, and the next one takes it over without a packet lost.
 //!

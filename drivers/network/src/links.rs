@@ -7,7 +7,10 @@ use std::{
     net::{IpAddr, Ipv6Addr},
 };
 
-use scp_model::network::node::{LocalPort, Mac, NetNumber, RemotePort, Router, Segment};
+use scp_model::network::{
+    egress::TUNNEL_PORT,
+    node::{LocalPort, Mac, NetNumber, RemotePort, Router, Segment},
+};
 
 use crate::{
     entries::{Entries, Verbs, changes, differences},
@@ -16,9 +19,6 @@ use crate::{
 
 /// The gateway's, the same on every node as its hardware address.
 const GATEWAY_LINK_LOCAL: Ipv6Addr = Ipv6Addr::new(0xfe80, 0, 0, 0, 0, 0, 0, 1);
-
-/// VXLAN's (RFC 7348).
-pub(crate) const TUNNEL_PORT: u16 = 4789;
 
 /// Of what guests answer to those who came by another node.
 pub(crate) const ENTRANCE_MARK: &str = "0x1";

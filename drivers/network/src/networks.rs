@@ -1,7 +1,7 @@
 //! The handle: each call runs on a thread that may block, and is carried out to its end even when its caller has given up.
 
 use std::{
-    collections::BTreeMap,
+    collections::{BTreeMap, BTreeSet},
     io::{self, ErrorKind},
     net::SocketAddr,
     sync::{Arc, Mutex as StdMutex, PoisonError, Weak},
@@ -9,7 +9,10 @@ use std::{
 
 use scp_model::{
     ResourceId, VmId,
-    network::node::{NetNumber, NodeNetwork},
+    network::{
+        egress::InterfaceAddress,
+        node::{NetNumber, NodeNetwork},
+    },
 };
 use tokio::{
     net::{TcpSocket, TcpStream, UdpSocket},
@@ -23,6 +26,7 @@ use crate::{
     driver::{Driver, Shared},
     metadata::{VISITS_MAX, Visit},
     node::Held,
+    seen,
 };
 
 /// The tenants' networks on this node.
@@ -99,6 +103,11 @@ impl Networks {
     pub async fn counters(&self) -> Result<BTreeMap<ResourceId, Counters>, NetworkError> {
         let shared = self.shared.clone();
         blocking(move || shared.counters()).await
+    }
+
+    /// The IPv4 addresses of the server's own interfaces.
+    pub async fn interfaces(&self) -> Result<BTreeSet<InterfaceAddress>, NetworkError> {
+        blocking(|| Ok(seen::interfaces(&seen::links()?))).await
     }
 
     /// What this node lacks, each with the command that mends it. Empty: it has all.

@@ -9,7 +9,7 @@ use std::{
 };
 
 use scp_model::network::{
-    IpRange,
+    egress::Perimeter,
     node::{ForwardProtocol, Mac, NetNumber, NodeNetwork, Uplink},
 };
 use tokio::time::Instant;
@@ -20,7 +20,7 @@ use crate::{
     dns,
     dnsmasq::Dnsmasq,
     driver,
-    entries::{Verbs, changes, differences},
+    entries::{Entries, Verbs, changes, differences},
     floating::{self, Claims, Ways},
     links::{self, Link, Links},
     names::{self, End},
@@ -28,7 +28,7 @@ use crate::{
     rules::{
         self,
         kept::{Kept, Scope, Since},
-        node::Surroundings,
+        node::{RESOLVER_PORT, Surroundings},
     },
     seen::{self, LinkRow},
     settings, tools,
@@ -142,9 +142,10 @@ impl NodeSide {
         }
         self.links = Some(wanted);
         (self.uplinks, self.found) = (order.uplinks.clone(), found);
-        let is_known = self.ways.is_some();
-        if !routers.is_empty() && self.resolver.ensure(&dns::of_node())? && is_known {
-            repairs.push("the resolver had ended".into());
+        if let Some(router) = routers.first() {
+            let listener = (names::transit_address(*router, End::Node), RESOLVER_PORT).into();
+            let failure = self.resolver.ensure(&dns::of_node(), Some(listener))?;
+            repairs.extend(failure.map(|failure| format!("the resolver {failure}")));
         }
         repairs.extend(self.claim(order)?);
         self.found.check(order)?;
@@ -194,9 +195,14 @@ impl NodeSide {
         let wanted = Ways::of(&self.claims, &self.uplinks, &self.found.devices);
         let mut repairs = Vec::new();
         if let Some(done) = self.ways.take() {
-            repairs.extend(differences("route", &done.routes, &seen.routes));
+            repairs.extend(differences(
+                "route",
+                &expected(done.routes, &wanted.routes, &seen.routes),
+                &seen.routes,
+            ));
             repairs.extend(differences("rule", &done.rules, &seen.rules));
-            repairs.extend(differences("neighbour", &done.proxies, &seen.proxies));
+            let proxies = expected(done.proxies, &wanted.proxies, &seen.proxies);
+            repairs.extend(differences("neighbour", &proxies, &seen.proxies));
         }
         let proxies = changes(Verbs::NEIGHBOUR, &wanted.proxies, &seen.proxies);
         let (gone, new): (Vec<_>, Vec<_>) =
@@ -270,6 +276,13 @@ impl NodeSide {
     }
 }
 
+/// The entries of the last run, without those that this run has removed already: routes go with their router's link, and
+/// [`NodeSide::protect`] withdraws addresses first.
+fn expected(mut done: Entries, wanted: &Entries, seen: &Entries) -> Entries {
+    done.retain(|key, rest| seen.contains_key(key) || wanted.get(key) == Some(rest));
+    done
+}
+
 fn claims_path(config: &Config) -> PathBuf {
     config.dir.join("floating.json")
 }
@@ -293,23 +306,29 @@ pub(crate) fn forget(which: &[&str]) -> Result<(), NetworkError> {
     }
 }
 
+/// A project's connections in one direction get at most this part of the server's connection table.
+const TABLE_SHARES: u32 = 16;
+
 fn surroundings(config: &Config, order: &NodeNetwork, rows: &[LinkRow]) -> Surroundings {
-    let mut around = Surroundings { members: order.members.clone(), ..Surroundings::default() };
-    around.members.insert(config.own_address);
-    let is_own = |row: &&LinkRow| row.name() == "lo" || names::transit_of(row.name()).is_some();
-    let subnets = rows.iter().filter(|row| !is_own(row)).flat_map(LinkRow::subnets);
-    // A network that is for floating addresses is the outside, unless servers are in it.
-    let is_outside = |range: &IpRange| {
-        let has_servers = around.members.iter().any(|member| range.contains(*member));
-        !has_servers && order.uplinks.iter().any(|uplink| uplink.range.overlaps(*range))
-    };
-    around.servers = subnets.filter(|range| !is_outside(range)).collect();
-    around.reaches_servers = order.uplinks.iter().any(|uplink| uplink.reaches_servers);
-    let here: Vec<_> = order.routers.values().flat_map(|router| &router.floating).collect();
-    around.floating =
-        here.iter().map(|floating| floating.address).chain(order.floating.iter().copied()).collect();
-    let forwards = here.iter().flat_map(|it| it.forwards().iter().map(|forward| (it.address, forward)));
+    let own_address = config.own_address;
+    let here = order.routers.values().flat_map(|router| &router.floating);
+    let forwards = here.flat_map(|it| it.forwards().iter().map(|forward| (it.address, forward)));
     let tcp = forwards.filter(|(_, forward)| forward.protocol == ForwardProtocol::Tcp);
-    around.forwarded = tcp.map(|(address, forward)| (address, forward.port)).collect();
-    around
+    let mut tenants = order.tenants.clone();
+    // The setting is missing until the first rules have loaded the module.
+    if let Some(table_size) =
+        settings::number("netfilter/nf_conntrack_max").filter(|size| *size >= TABLE_SHARES)
+    {
+        for tenant in tenants.values_mut() {
+            tenant.connections_max = tenant.connections_max.min(table_size / TABLE_SHARES);
+        }
+    }
+    Surroundings {
+        own_address,
+        members: order.members.iter().copied().chain([own_address]).collect(),
+        perimeter: Perimeter::new(order, own_address, &seen::interfaces(rows)),
+        tenants,
+        forwarded: tcp.map(|(address, forward)| (address, forward.port)).collect(),
+        opened: BTreeSet::new(),
+    }
 }

@@ -13,7 +13,7 @@ use tokio::sync::mpsc;
 
 use crate::{
     NetworkError, dns,
-    dnsmasq::Dnsmasq,
+    dnsmasq::{Dnsmasq, Failure},
     links::{ENTRANCE_MARK, Links, Place, Steps},
     metadata::{self, Listener, Visit},
     names,
@@ -29,6 +29,7 @@ use crate::{
 
 /// Every so many calls all is read, whatever the kernel told: once a minute.
 const UNREAD_MAX: u32 = 12;
+const DNS_PORT: u16 = 53;
 
 #[derive(Debug)]
 pub(crate) struct LiveRouter {
@@ -117,14 +118,16 @@ impl LiveRouter {
         // Whether a guest still has its tap is read.
         let is_left = |known: &Links| !known.ports().is_subset(&ordered_taps(order));
         let is_read = news.links || is_due || self.known.as_ref().is_some_and(is_left);
+        if !is_known || is_due {
+            // dnsmasq's health check goes through it.
+            self.inside(|| tools::batch("ip", &["link set dev lo up".into()]))?;
+        }
         if !is_known || is_new || is_read {
             touched.extend(self.connect(order, node, is_read)?);
         }
         // Our own changes are no news. What somebody else changed at that moment is read within a minute.
         self.watch.news();
-        if self.serve(order, node)? {
-            touched.push("dnsmasq had ended".into());
-        }
+        touched.extend(self.serve(order, node)?.map(|failure| format!("dnsmasq {failure}")));
         repairs.extend(touched.into_iter().filter(|_| is_known));
         Ok(repairs)
     }
@@ -166,15 +169,17 @@ impl LiveRouter {
         Ok(repairs)
     }
 
-    /// DHCP and DNS; says whether they had ended.
-    fn serve(&mut self, order: &Router, node: IpAddr) -> Result<bool, NetworkError> {
+    /// DHCP and DNS; returns why dnsmasq had to be replaced.
+    fn serve(&mut self, order: &Router, node: IpAddr) -> Result<Option<Failure>, NetworkError> {
         if order.segments.is_empty() {
-            return self.dnsmasq.remove().map(|()| false);
+            return self.dnsmasq.remove().map(|()| None);
         }
         let place = dns::Place { router: self.number, mtu: names::mtu(node), dir: self.dnsmasq.dir() };
         let files = dns::of_router(&place, order);
+        let subnets = order.segments.values().flat_map(|segment| &segment.subnets);
+        let listener = subnets.map(|subnet| (subnet.gateway, DNS_PORT).into()).min();
         let dnsmasq = &mut self.dnsmasq;
-        inside(self.number, &self.namespace, || dnsmasq.ensure(&files))
+        inside(self.number, &self.namespace, || dnsmasq.ensure(&files, listener))
     }
 
     /// Hears guests that ask for metadata.

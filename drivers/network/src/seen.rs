@@ -6,14 +6,18 @@ use std::{
     path::Path,
 };
 
-use scp_model::network::{IpRange, node::NetNumber};
+use scp_model::network::{
+    IpRange,
+    egress::{InterfaceAddress, TUNNEL_PORT},
+    node::NetNumber,
+};
 use serde::{Deserialize, de::DeserializeOwned};
 
 use crate::{
     NetworkError,
     entries::Entries,
     floating::{self, Ways},
-    links::{BridgePort, ENTRANCE_PRIORITY, ENTRANCE_TABLE, Kind, Link, Links, TUNNEL_PORT},
+    links::{BridgePort, ENTRANCE_PRIORITY, ENTRANCE_TABLE, Kind, Link, Links},
     names::{self, End},
     tools,
 };
@@ -152,6 +156,16 @@ pub(crate) fn links() -> Result<Vec<LinkRow>, NetworkError> {
     read("ip", &["-d", "address", "show"])
 }
 
+/// The server's own IPv4 addresses: all but those of loopback and of transit links.
+pub(crate) fn interfaces(rows: &[LinkRow]) -> BTreeSet<InterfaceAddress> {
+    let own = rows.iter().filter(|row| row.name() != "lo" && names::transit_of(row.name()).is_none());
+    let addresses = own.flat_map(LinkRow::addresses).filter(|(address, _)| address.is_ipv4());
+    let interface = |(address, prefix)| {
+        Some(InterfaceAddress { address, subnet: IpRange::around(address, prefix).ok()? })
+    };
+    addresses.filter_map(interface).collect()
+}
+
 /// Every interface, with the bytes that it received and sent.
 pub(crate) fn devices() -> Result<BTreeMap<String, (u64, u64)>, NetworkError> {
     let path = Path::new("/proc/thread-self/net/dev");
@@ -286,11 +300,6 @@ impl LinkRow {
 
     pub(crate) fn addresses(&self) -> impl Iterator<Item = (IpAddr, u8)> {
         self.addr_info.iter().filter_map(|row| Some((row.local?, row.prefixlen?)))
-    }
-
-    /// Ranges that are reached through it without a gateway.
-    pub(crate) fn subnets(&self) -> impl Iterator<Item = IpRange> {
-        self.addresses().filter_map(|(address, prefix)| IpRange::around(address, prefix).ok())
     }
 
     /// Nobody has it open: the guest is gone.

@@ -40,6 +40,11 @@ pub(crate) fn is(name: &str, value: &str) -> Result<bool, NetworkError> {
     Ok(text.trim() == value)
 }
 
+/// The value of a numeric setting, if the kernel has it.
+pub(crate) fn number(name: &str) -> Option<u32> {
+    fs::read_to_string(path(name)).ok()?.trim().parse().ok()
+}
+
 fn path(name: &str) -> PathBuf {
     Path::new("/proc/sys/net").join(name)
 }

@@ -96,3 +96,43 @@ fn a_new_process_takes_over_and_no_packet_is_lost() {
         assert_eq!(pings.lost(), 0, "of {}", pings.answers());
     }
 }
+
+#[test]
+fn a_dnsmasq_that_hangs_is_replaced() {
+    let (city, tenants) = (City::new(2), tenants());
+    city.apply(&tenants);
+    let guests = city.guests(&tenants);
+    let pid = |of: &str| {
+        let path = city.servers.servers[0].path(&format!("/run/scp/network/dns/{of}/pid")).expect("is on");
+        std::fs::read_to_string(path).expect("dnsmasq runs").trim().to_string()
+    };
+    for (of, reported) in [("1", "dnsmasq did not answer"), ("node", "the resolver did not answer")] {
+        let hung = pid(of);
+        city.on_server(0, &format!("kill -STOP {hung}"));
+        let started = std::time::Instant::now();
+        assert_eq!(city.apply_to(0, &tenants), [reported]);
+        // The next run starts at most five seconds after the process stopped.
+        assert!(started.elapsed().as_secs() < 10, "{:?}", started.elapsed());
+        assert_ne!(pid(of), hung);
+        city.apply(&tenants);
+    }
+    assert!(guests["a"].dhcp().contains(&"ip=10.0.0.11".into()));
+}
+
+#[test]
+fn ordinary_creates_and_deletes_are_not_reported_as_repairs() {
+    let (city, full) = (City::new(2), tenants());
+    let private = Tenants { floating: vec![], ..full.clone() };
+    let mut elsewhere = full.clone();
+    elsewhere.networks[0].router = 2;
+    let none = Tenants::default();
+    // Each call asserts that nothing was repaired.
+    for tenants in [&full, &private, &full, &none, &full, &elsewhere, &none, &private] {
+        city.apply(tenants);
+    }
+    // A router outlives its last port while the guest still has its tap.
+    let _guests = city.guests(&private);
+    for tenants in [&full, &none, &full] {
+        city.apply(tenants);
+    }
+}

@@ -2,7 +2,7 @@
 
 use std::net::{IpAddr, SocketAddr};
 
-use scp_model::{Digest, Rejection};
+use scp_model::{Digest, NodeId, Rejection};
 use serde::{Deserialize, Serialize};
 
 use super::CLOCK_SKEW_MS_MAX;
@@ -33,6 +33,9 @@ pub enum JoinRefusal {
     Unavailable { why: String },
     #[error("{why}")]
     Other { why: String },
+    /// The request is recorded; the server has received nothing of the city.
+    #[error("an operator invited this server ({name}, id {node}), so an administrator has to approve it")]
+    ApprovalNeeded { name: String, node: NodeId },
 }
 
 impl From<Rejection> for JoinRefusal {
@@ -99,6 +102,9 @@ impl JoinRefusal {
             Self::Unavailable { .. } => {
                 "Repeat the same scpctl join in a moment, or give it the address of another node".into()
             }
+            Self::ApprovalNeeded { node, .. } => format!(
+                "Repeat the same scpctl join after an administrator has run, within a day: scpctl node approve {node}"
+            ),
             Self::Other { .. } => "Ask an operator of the city: scpctl status".into(),
         }
     }
@@ -209,6 +215,7 @@ impl JoinRefusal {
             Self::ProtocolTooFar { .. } => "protocol_too_far",
             Self::Invalid { .. } => "invalid",
             Self::Unavailable { .. } => "unavailable",
+            Self::ApprovalNeeded { .. } => "approval_needed",
             Self::Other { .. } => "refused",
         }
     }

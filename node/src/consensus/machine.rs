@@ -269,7 +269,14 @@ mod tests {
         let mut state = State { index: 7, ..State::default() };
         let of_all = Department { id: department, name: name("all".into()), created_at: at };
         state.tenancy.departments.insert(department, of_all);
-        let main = Project { id: project, department, name: name("main".into()), quota, created_at: at };
+        let main = Project {
+            id: project,
+            department,
+            name: name("main".into()),
+            quota,
+            created_at: at,
+            egress: Default::default(),
+        };
         state.tenancy.projects.insert(project, main);
         for number in 0..frames * 16 {
             let id = KeypairId::from_u128(number as u128);

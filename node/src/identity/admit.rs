@@ -10,12 +10,18 @@
 //! ```
 //! A crash between the two leaves an admitted node without a certificate; it repeats its join with the
 //! same token and gets one.
+//!
+//! A server that needs an administrator's approval is refused, and its request is recorded. It repeats its join afterwards.
 
 use std::{collections::BTreeSet, sync::Arc, time::Duration};
 
 use scp_api::cluster::ClusterError;
 use scp_mesh::{JoinRefusal, JoinReply, JoinRequest, Lane, Stranger, join::Peer, token::JoinSecret};
-use scp_model::{Actor, Command, Country, NodeId, command::AdmitNode, node::NodeProfile};
+use scp_model::{
+    Actor, Command, Country, NodeId, Rejection, Subject,
+    command::{AdmitNode, RequestJoin},
+    node::NodeProfile,
+};
 use tokio::time::Instant;
 
 use crate::{
@@ -69,21 +75,33 @@ impl Admitter {
         let city =
             city.ok_or_else(|| JoinRefusal::Unavailable { why: "the city is not initialised".into() })?;
         let profile = located(request.profile, city.country);
-        let command = Command::AdmitNode(Box::new(AdmitNode {
+        let admission = AdmitNode {
             token: request.token,
             secret_digest: JoinSecret(request.secret).digest(),
             node: stranger.node(),
             public_key: stranger.public_key,
             profile: profile.clone(),
-        }));
+        };
+        let command = Command::AdmitNode(Box::new(admission.clone()));
         let answer =
             self.proposer.command(Actor::Node(stranger.node()), command).await.map_err(unavailable)?;
+        if let Err(Rejection::WrongState { subject: Subject::JoinToken(_), .. }) = answer.result {
+            return self.request_approval(admission).await;
+        }
         answer.result?;
         let certificate = self
             .issuer
             .issue(stranger.public_key, &profile)
             .map_err(|why| JoinRefusal::Unavailable { why })?;
         self.reply(certificate, answer.index)
+    }
+
+    /// Records that the server waits for an administrator, and refuses it.
+    async fn request_approval(&self, admission: AdmitNode) -> Result<JoinReply, JoinRefusal> {
+        let (node, name) = (admission.node, admission.profile.name.to_string());
+        let command = Command::RequestJoin(Box::new(RequestJoin { admission }));
+        self.proposer.command(Actor::Node(node), command).await.map_err(unavailable)?.result?;
+        Err(JoinRefusal::ApprovalNeeded { name, node })
     }
 
     /// Until agreement has let go of a server that has just left. It may come back with

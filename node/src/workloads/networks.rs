@@ -23,6 +23,7 @@ use scp_model::{
     node::Compute,
 };
 use scp_network::{NetworkError, Networks, Repair};
+use scp_state::limits::INTERFACES_MAX;
 use tokio::{
     net::TcpStream,
     sync::{Mutex, watch},
@@ -39,6 +40,8 @@ use crate::{
 
 /// What was changed by hand is as ordered again within this, and the time that it takes.
 const LOOK_EVERY: Duration = Duration::from_secs(5);
+/// How often the addresses of this server's interfaces are compared with those in the state.
+const REPORT_INTERFACES_EVERY: Duration = Duration::from_secs(30);
 /// Until this node knows for the first time what the city wants.
 const LOOK_FIRST_EVERY: Duration = Duration::from_millis(200);
 /// A guest's ports are made within this, or its start is tried again later.
@@ -151,6 +154,7 @@ impl TenantNetworks {
         let mut applied = proposer.published.applied();
         let mut known = proposer.published.state();
         let mut order = None;
+        let mut report_at = Instant::now();
         loop {
             if freshness::is_caught_up(&fresh) {
                 known = proposer.published.state();
@@ -161,7 +165,11 @@ impl TenantNetworks {
                 None => Vec::new(),
             };
             if !repairs.is_empty() {
-                tell(&proposer, repairs).await;
+                report_repairs(&proposer, repairs);
+            }
+            if order.is_some() && known.level >= Level::THIRD && report_at <= Instant::now() {
+                report_at = Instant::now() + REPORT_INTERFACES_EVERY;
+                self.report_interfaces(&proposer).await;
             }
             let pause = if order.is_some() { LOOK_EVERY } else { LOOK_FIRST_EVERY };
             let again = tokio::time::sleep(pause);
@@ -177,6 +185,17 @@ impl TenantNetworks {
                     },
                 }
             }
+        }
+    }
+
+    /// Other servers close these addresses to their guests, and `network trace` needs their subnets.
+    async fn report_interfaces(&self, proposer: &Proposer) {
+        // A server that lacks `ip` runs no VMs, and reports that instead.
+        let Ok(found) = self.driver.interfaces().await else { return };
+        let found = found.into_iter().take(INTERFACES_MAX).collect();
+        let state = proposer.published.state();
+        if state.nodes.get(&proposer.me()).is_some_and(|node| node.interfaces != found) {
+            report(proposer, Report::Interfaces(found));
         }
     }
 
@@ -223,20 +242,25 @@ impl TenantNetworks {
     }
 }
 
-async fn tell(proposer: &Proposer, repairs: Vec<Repair>) {
+fn report_repairs(proposer: &Proposer, repairs: Vec<Repair>) {
     let what: Vec<String> = repairs.into_iter().map(|repair| repair.what).collect();
     let what = what.join("; ");
     tracing::warn!(%what, "repaired the tenants' networks");
     if proposer.published.state().level < Level::RESOURCES {
         return;
     }
-    let node = proposer.me();
-    let reports = vec![Report::NetworkRepaired { what }];
-    if let Err(error) =
-        proposer.command(Actor::Node(node), Command::Report(ReportBatch { node, reports })).await
-    {
-        tracing::debug!(%error, "the city is not told of a repair");
-    }
+    report(proposer, Report::NetworkRepaired { what });
+}
+
+/// In the background: without a quorum a proposal takes seconds, in which hung processes would not be replaced.
+fn report(proposer: &Proposer, report: Report) {
+    let (proposer, node) = (proposer.clone(), proposer.me());
+    let batch = Command::Report(ReportBatch { node, reports: vec![report] });
+    tokio::spawn(async move {
+        if let Err(error) = proposer.command(Actor::Node(node), batch).await {
+            tracing::debug!(%error, "a report about this server's networks was not committed");
+        }
+    });
 }
 
 #[async_trait]

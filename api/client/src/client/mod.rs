@@ -16,6 +16,7 @@ mod batcher;
 mod calls;
 mod console;
 mod disks;
+mod egress;
 mod local_calls;
 mod records;
 mod send;

@@ -1,8 +1,11 @@
 //! API tokens, with which programs ask, and join tokens, with which servers join.
 
-use super::{Client, ClientError, Result, calls::made};
+use reqwest::Method;
+
+use super::{Client, ClientError, Result, calls::made, send::Call};
 use crate::v1::{
-    ApiToken, ApiTokenCreate, ApiTokenCreated, JoinToken, JoinTokenCreate, JoinTokenCreated, List, ListQuery,
+    ApiToken, ApiTokenCreate, ApiTokenCreated, JoinApplicant, JoinApproval, JoinApprove, JoinToken,
+    JoinTokenCreate, JoinTokenCreated, List, ListQuery,
 };
 
 impl Client {
@@ -46,6 +49,19 @@ impl Client {
         self.revoke_join_token(request.id.as_deref().unwrap_or_default()).await?;
         let request = JoinTokenCreate { id: made(&None), ..request };
         self.create(&["v1", "join-tokens"], &request).await
+    }
+
+    pub async fn get_join_approval(&self) -> Result<JoinApproval> {
+        self.get(&["v1", "join-approval"]).await
+    }
+
+    pub async fn set_join_approval(&self, setting: JoinApproval) -> Result<JoinApproval> {
+        self.json(Call::new(Method::PUT, &["v1", "join-approval"]).body(&setting)).await
+    }
+
+    /// Approves a server that waits, by its id or name.
+    pub async fn approve_join(&self, node: &str) -> Result<JoinApplicant> {
+        self.create(&["v1", "join-approval", "approve"], &JoinApprove { node: node.into() }).await
     }
 
     pub async fn revoke_join_token(&self, id: &str) -> Result<()> {

@@ -13,9 +13,11 @@ pub mod backup;
 pub mod batch;
 pub mod database;
 pub mod disk;
+pub mod egress;
 pub mod event;
 pub mod flavor;
 pub mod image;
+pub mod join_approval;
 pub mod keypair;
 pub mod node;
 pub mod overcommit;
@@ -37,9 +39,9 @@ use serde::{Deserialize, Serialize};
 use utoipa::{IntoParams, ToSchema};
 
 pub use self::{
-    alert::*, audit::*, backup::*, batch::*, database::*, disk::*, event::*, flavor::*, image::*, keypair::*,
-    node::*, overcommit::*, problem::*, residency::*, resource::*, status::*, tenancy::*, time::Time,
-    token::*, trace::*, treaty::*, user::*, vm::*,
+    alert::*, audit::*, backup::*, batch::*, database::*, disk::*, egress::*, event::*, flavor::*, image::*,
+    join_approval::*, keypair::*, node::*, overcommit::*, problem::*, residency::*, resource::*, status::*,
+    tenancy::*, time::Time, token::*, trace::*, treaty::*, user::*, vm::*,
 };
 
 /// Page length when none is asked for.

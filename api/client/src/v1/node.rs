@@ -205,6 +205,12 @@ pub struct JoinToken {
     pub used_by: Option<String>,
     pub used_at: Option<Time>,
     pub created_at: Time,
+    /// Whether a server needs an administrator's approval to join with it.
+    #[serde(default)]
+    pub needs_approval: bool,
+    /// The server that requested that approval.
+    #[serde(default)]
+    pub applicant: Option<super::JoinApplicant>,
 }
 
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
@@ -225,6 +231,9 @@ pub struct JoinTokenCreated {
     /// `host:port` to give to `scpctl join` with it.
     pub join_address: String,
     pub expires_at: Time,
+    /// Whether the server will need an administrator's approval.
+    #[serde(default)]
+    pub needs_approval: bool,
 }
 
 impl std::fmt::Debug for JoinTokenCreated {

@@ -10,6 +10,7 @@ mod disk;
 mod event;
 mod flavor;
 mod image;
+mod join_approval;
 pub(crate) mod keypair;
 mod label;
 pub(crate) mod metrics;
@@ -67,6 +68,8 @@ fn city() -> OpenApiRouter<Server> {
         .routes(routes!(disk::remove_disk))
         .routes(routes!(node::list_join_tokens, node::create_join_token))
         .routes(routes!(node::revoke_join_token))
+        .routes(routes!(join_approval::show_join_approval, join_approval::set_join_approval))
+        .routes(routes!(join_approval::approve_join))
 }
 
 fn tenancy() -> OpenApiRouter<Server> {

@@ -170,7 +170,7 @@ pub(crate) async fn list_join_tokens(call: Call, Params(query): Params<v1::ListQ
         return Err(Problem::invalid_field("name", "does not apply here"));
     }
     let filter: Filter<JoinTokenId, NoPhase> = Filter::new(&call, &query, ByProject::No)?;
-    call.ok(&filter.page(&call.state.join_tokens, |_| true, view::join_token))
+    call.ok(&filter.page(&call.state.join_tokens, |_| true, |token| view::join_token(&call.state, token)))
 }
 
 /// A token with which one server may join, once. Its secret is told in this answer only.
@@ -206,6 +206,7 @@ pub(crate) async fn create_join_token(mut call: Call, Body(body): Body<v1::JoinT
         token: call.cluster().join_token_text(id, &secret),
         join_address: hint.mesh_address.to_string(),
         expires_at: token.expires_at.into(),
+        needs_approval: call.state.needs_approval(token),
     })
 }
 

@@ -45,6 +45,7 @@ fn subject_text(state: &State, subject: &Subject) -> String {
 }
 
 /// The kind's word.
+#[rustfmt::skip] // It would give each alternative of a pattern its own line.
 fn word(kind: &EventKind) -> &'static str {
     match kind {
         EventKind::CityInitialised { .. } => "city_initialised",
@@ -56,9 +57,8 @@ fn word(kind: &EventKind) -> &'static str {
         EventKind::NodeDown { .. } => "node_down",
         EventKind::NodeUp => "node_up",
         EventKind::NodeRemoved { .. } => "node_removed",
-        EventKind::JoinTokenCreated => "join_token_created",
-        EventKind::JoinTokenUsed { .. } => "join_token_used",
-        EventKind::JoinTokenRevoked => "join_token_revoked",
+        EventKind::JoinTokenCreated | EventKind::JoinTokenUsed { .. } | EventKind::JoinTokenRevoked
+        | EventKind::JoinRequested { .. } | EventKind::JoinApproved { .. } => join_word(kind),
         EventKind::ApiTokenCreated { .. } => "api_token_created",
         EventKind::ApiTokenRevoked => "api_token_revoked",
         EventKind::DepartmentCreated { .. } => "department_created",
@@ -118,6 +118,16 @@ fn word(kind: &EventKind) -> &'static str {
     }
 }
 
+fn join_word(kind: &EventKind) -> &'static str {
+    match kind {
+        EventKind::JoinTokenCreated => "join_token_created",
+        EventKind::JoinTokenUsed { .. } => "join_token_used",
+        EventKind::JoinRequested { .. } => "join_requested",
+        EventKind::JoinApproved { .. } => "join_approved",
+        _ => "join_token_revoked",
+    }
+}
+
 fn disk_word(to: &DiskChange) -> &'static str {
     match to {
         DiskChange::Added => "disk_added",
@@ -129,6 +139,7 @@ fn disk_word(to: &DiskChange) -> &'static str {
 }
 
 /// What happened, behind the subject.
+#[rustfmt::skip] // It would give each alternative of a pattern its own line.
 fn clause(state: &State, kind: &EventKind) -> String {
     let node = |id: &NodeId| node_reference(state, *id).name;
     match kind {
@@ -142,6 +153,8 @@ fn clause(state: &State, kind: &EventKind) -> String {
         EventKind::NodeUp => "is up again".into(),
         EventKind::NodeRemoved { name } => format!("left the city; its name was {name}"),
         EventKind::JoinTokenUsed { node: id } => format!("was used by node {}", node(id)),
+        EventKind::JoinRequested { name } => format!("was presented by server {name}, which needs approval"),
+        EventKind::JoinApproved { name } => format!("was approved for server {name}"),
         EventKind::JoinTokenRevoked | EventKind::ApiTokenRevoked => "was revoked".into(),
         EventKind::ProjectQuotaSet => "has a new quota".into(),
         EventKind::UserChanged | EventKind::ResourceChanged => "was changed".into(),
@@ -155,12 +168,8 @@ fn clause(state: &State, kind: &EventKind) -> String {
         | EventKind::ImageCreated { .. }
         | EventKind::VmCreated { .. }
         | EventKind::ResourceCreated { .. } => "was created".into(),
-        EventKind::DepartmentDeleted
-        | EventKind::ProjectDeleted
-        | EventKind::UserDeleted
-        | EventKind::KeypairDeleted
-        | EventKind::FlavorDeleted
-        | EventKind::ImageDeleted
+        EventKind::DepartmentDeleted | EventKind::ProjectDeleted | EventKind::UserDeleted
+        | EventKind::KeypairDeleted | EventKind::FlavorDeleted | EventKind::ImageDeleted
         | EventKind::VmDeleted => "was deleted".into(),
         EventKind::ResourceDeleted { name } => format!("was deleted; its name was {name}"),
         EventKind::ImageAssigned { node: id } => format!("is to be copied to node {}", node(id)),
@@ -318,10 +327,13 @@ fn phase_details((from, to): (VmPhase, VmPhase), message: Option<&str>) -> Value
 }
 
 /// What else is known, by name.
+#[rustfmt::skip] // It would give each alternative of a pattern its own line.
 fn details(state: &State, kind: &EventKind) -> Value {
     match kind {
         EventKind::CityInitialised { name }
         | EventKind::NodeAdmitted { name }
+        | EventKind::JoinRequested { name }
+        | EventKind::JoinApproved { name }
         | EventKind::NodeRemoved { name }
         | EventKind::DepartmentCreated { name }
         | EventKind::ProjectCreated { name }
@@ -368,12 +380,8 @@ fn details(state: &State, kind: &EventKind) -> Value {
         EventKind::DataClassSet { class } => json!({ "class": class }),
         EventKind::LegalBasisSet { country } => json!({ "country": country }),
         EventKind::VmPhaseChanged { from, to, message } => phase_details((*from, *to), message.as_deref()),
-        EventKind::SettingsChanged
-        | EventKind::NodeChanged
-        | EventKind::NodeDrainStarted
-        | EventKind::NodeUp
-        | EventKind::JoinTokenCreated
-        | EventKind::JoinTokenRevoked
+        EventKind::SettingsChanged | EventKind::NodeChanged | EventKind::NodeDrainStarted
+        | EventKind::NodeUp | EventKind::JoinTokenCreated | EventKind::JoinTokenRevoked
         | EventKind::ApiTokenRevoked
         | EventKind::DepartmentDeleted
         | EventKind::ProjectQuotaSet

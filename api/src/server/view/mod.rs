@@ -1,5 +1,6 @@
 //! From the state's words to the wire's. Pure: a state and a thing in, what is shown out.
 
+mod access;
 mod audit;
 mod backups;
 mod clocks;
@@ -26,7 +27,7 @@ pub(crate) use self::{
     audit::{audit_check, audit_entry},
     drain::drain_preview,
     event::event,
-    node::{join_token, node, phase as node_phase},
+    node::{applicant, join_token, node, phase as node_phase},
     residency::{Period, holdings, legal_basis, project_data, warnings},
     status::{Quorum, Seen, counts, in_grace, status},
     storage::{added as added_disk, device, disks},

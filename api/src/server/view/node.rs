@@ -2,7 +2,7 @@
 
 use scp_model::Subject;
 use scp_model::node::{Compute, Liveness, Node};
-use scp_model::tenancy::JoinToken;
+use scp_model::tenancy::{Applicant, JoinToken};
 use scp_model::{Resources, database::DatabaseStatus};
 use scp_state::State;
 
@@ -129,12 +129,23 @@ fn vms(state: &State, node: &Node) -> u64 {
     (state.vms_on(node.id).count() + leaving.count()) as u64
 }
 
-pub(crate) fn join_token(token: &JoinToken) -> v1::JoinToken {
+pub(crate) fn join_token(state: &State, token: &JoinToken) -> v1::JoinToken {
     v1::JoinToken {
         id: token.id.to_string(),
         expires_at: token.expires_at.into(),
         used_by: token.used.map(|(node, _)| node.to_string()),
         used_at: token.used.map(|(_, at)| at.into()),
         created_at: token.created_at.into(),
+        needs_approval: state.needs_approval(token),
+        applicant: token.applicant.as_ref().map(applicant),
+    }
+}
+
+pub(crate) fn applicant(applicant: &Applicant) -> v1::JoinApplicant {
+    v1::JoinApplicant {
+        id: applicant.node.to_string(),
+        name: applicant.name.to_string(),
+        address: applicant.address.to_string(),
+        approved: applicant.is_approved,
     }
 }

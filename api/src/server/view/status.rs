@@ -11,7 +11,7 @@ use scp_model::{
 use scp_state::State;
 
 use super::{
-    Names, node, overcommit, resources,
+    Names, access, node, overcommit, resources,
     warnings::{Warnings, warnings},
 };
 use crate::{
@@ -117,7 +117,7 @@ fn notes(state: &State) -> Vec<String> {
                 servers' own network";
     let is_alone = state.nodes.len() == 1 && state.resources_of(Kind::Volume).next().is_some();
     let alone = "disks of VMs are on this server only, until another one joins: scpctl token create";
-    let notes = [has_tunnels.then_some(note), is_alone.then_some(alone)];
+    let notes = [has_tunnels.then_some(note), is_alone.then_some(alone), access::join_approval_note(state)];
     notes.into_iter().flatten().map(str::to_owned).collect()
 }
 

@@ -1,12 +1,16 @@
 //! `scpctl network`: what connects VMs of a project.
 
 use scp_client::v1::{
-    Network, NetworkCreate, NetworkTrace, NetworkTraceQuery, Resource, Router, RouterChange, Subnet,
-    SubnetCreate,
+    Egress, EgressChange, EgressRule, Network, NetworkCreate, NetworkTrace, NetworkTraceQuery, Resource,
+    Router, RouterChange, Subnet, SubnetCreate,
 };
 
 use super::{Shown, Verb, name, run as run_verb};
-use crate::{app::App, error::Result, output::fields};
+use crate::{
+    app::App,
+    error::Result,
+    output::{fields, table},
+};
 
 /// Networks that connect the VMs of a project
 ///
@@ -32,6 +36,29 @@ pub enum Command {
     },
     /// Whether something would be let through: by which rule, on which node
     Trace(Trace),
+    /// Let the project's VMs reach something in the servers' network; for administrators
+    Allow(Destinations),
+    /// Take that back, and cut its connections
+    Revoke(Destinations),
+    /// What the project's VMs may reach in the servers' network
+    Allowed,
+}
+
+#[derive(Debug, clap::Args)]
+pub struct Destinations {
+    /// An IPv4 address or range, for example 192.168.1.5 or 192.168.1.0/24
+    #[arg(value_name = "ADDRESS|RANGE")]
+    pub to: String,
+    /// tcp:389, udp:5000-5010, icmp or any; several with commas
+    #[arg(value_name = "PROTOCOL[:PORTS]", value_delimiter = ',', required = true)]
+    pub protocols: Vec<String>,
+}
+
+impl Destinations {
+    fn rules(&self) -> Vec<EgressRule> {
+        let rule = |protocol: &String| EgressRule { to: self.to.clone(), protocol: protocol.clone() };
+        self.protocols.iter().map(rule).collect()
+    }
 }
 
 #[derive(Debug, clap::Args)]
@@ -84,7 +111,25 @@ pub async fn run(command: &Command, app: &App) -> Result<()> {
             app.out.data(&app.client().await?.network_trace(&query).await?, judged)
         }
         Command::Create { name, range, router } => create(app, name, (range, router.as_deref())).await,
+        Command::Allow(it) => change_egress(app, EgressChange { allow: it.rules(), revoke: vec![] }).await,
+        Command::Revoke(it) => change_egress(app, EgressChange { allow: vec![], revoke: it.rules() }).await,
+        Command::Allowed => {
+            app.out.data(&app.client().await?.get_egress(app.project().as_deref()).await?, allowed)
+        }
     }
+}
+
+async fn change_egress(app: &App, change: EgressChange) -> Result<()> {
+    app.out.data(&app.client().await?.change_egress(app.project().as_deref(), &change).await?, allowed)
+}
+
+fn allowed(egress: &Egress) -> String {
+    let project = &egress.project.name;
+    if egress.allowed.is_empty() {
+        return format!("Project {project} has no allowances in the servers' network.\n");
+    }
+    let rows = egress.allowed.iter().map(|it| [project.clone(), it.to.clone(), it.protocol.clone()]);
+    table(["PROJECT", "TO", "PROTOCOL"], rows)
 }
 
 fn judged(trace: &NetworkTrace) -> String {

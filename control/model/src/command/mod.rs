@@ -7,6 +7,7 @@ pub mod audit;
 pub mod city;
 pub mod compute;
 pub mod disk;
+pub mod egress;
 pub mod identity;
 pub mod image;
 pub mod node;
@@ -18,8 +19,8 @@ use std::net::IpAddr;
 use serde::{Deserialize, Serialize};
 
 pub use self::{
-    amend::*, api_token::*, audit::*, city::*, compute::*, disk::*, identity::*, image::*, node::*,
-    residency::*, resource::*,
+    amend::*, api_token::*, audit::*, city::*, compute::*, disk::*, egress::*, identity::*, image::*,
+    node::*, residency::*, resource::*,
 };
 use crate::{
     ApiTokenId, Level, NodeId, RequestId, Timestamp, UserId,
@@ -126,6 +127,10 @@ commands! {
         CreateApiToken(Box<CreateApiToken>) = 52,
         RevokeApiToken(RevokeApiToken) = 53,
         RecordApiTokenUse(RecordApiTokenUse) = 54,
+        RequestJoin(Box<RequestJoin>) = 55,
+        ApproveJoin(ApproveJoin) = 56,
+        SetJoinApproval(SetJoinApproval) = 57,
+        ChangeEgress(Box<ChangeEgress>) = 58,
     }
 }
 

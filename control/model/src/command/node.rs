@@ -29,6 +29,26 @@ pub struct AdmitNode {
     pub profile: NodeProfile,
 }
 
+/// Records that a server waits for an administrator's approval, after its [`AdmitNode`] was refused for lack of one.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub struct RequestJoin {
+    pub admission: AdmitNode,
+}
+
+/// Lets the server that waits with this token join.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub struct ApproveJoin {
+    pub token: JoinTokenId,
+    /// The server that the administrator means.
+    pub node: NodeId,
+}
+
+/// Sets whether servers that operators invite need an administrator's approval.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub struct SetJoinApproval {
+    pub is_required: bool,
+}
+
 /// A node's new profile: renamed, re-addressed, upgraded, grown.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct UpdateNode {

@@ -17,8 +17,8 @@ use std::{
 
 use serde::{Deserialize, Serialize};
 
-use super::IpRange;
-use crate::{Name, ResourceId, VmId};
+use super::{IpRange, egress::Tenant};
+use crate::{Name, ProjectId, ResourceId, VmId};
 
 /// Hardware address.
 pub type Mac = [u8; 6];
@@ -44,6 +44,12 @@ pub struct NodeNetwork {
     /// Every floating address of the city, whichever node has it: guests reach them in the servers' subnets too, where they
     /// reach nothing else.
     pub floating: BTreeSet<Ipv4Addr>,
+    /// Every known address of every server, beside those in `members`.
+    pub server_addresses: BTreeSet<IpAddr>,
+    /// Ports of the mesh, the replication gateway and the API: guests never reach them on a server.
+    pub platform_ports: BTreeSet<u16>,
+    /// The projects that have routers here.
+    pub tenants: BTreeMap<ProjectId, Tenant>,
 }
 
 /// One router, and everything behind it on this node.

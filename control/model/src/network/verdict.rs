@@ -60,7 +60,7 @@ pub fn allowed_by<'a>(
 }
 
 impl Protocol {
-    fn has(self, payload: Payload) -> bool {
+    pub(super) fn has(self, payload: Payload) -> bool {
         match (self, payload) {
             (Self::Any, _) | (Self::Icmp, Payload::Icmp) => true,
             (Self::Tcp { first, last }, Payload::Tcp(port))

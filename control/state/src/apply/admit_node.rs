@@ -13,6 +13,7 @@ use scp_model::{
 use super::{
     Change, Effect, Verdict,
     check::{invalid, line_within, room_for},
+    join_approval,
 };
 use crate::{
     NameScope, State,
@@ -42,6 +43,7 @@ impl Effect for AdmitNode {
             }
             None => {}
         }
+        join_approval::check(change.state, token, &self.public_key)?;
         enrol(change, self.node, self.public_key, &self.profile)?;
         let token = change.state.join_tokens.get_mut(&self.token);
         token.expect("the token was found above").used = Some((self.node, now));
@@ -51,11 +53,16 @@ impl Effect for AdmitNode {
     }
 }
 
-/// Makes the node a member, or updates the member that it is.
-pub(super) fn enrol(change: &mut Change<'_>, id: NodeId, key: PublicKey, profile: &NodeProfile) -> Verdict {
-    if node_id_of(&key) != id {
+pub(super) fn key_is_of(id: NodeId, key: &PublicKey) -> Verdict {
+    if node_id_of(key) != id {
         return Err(invalid("public_key", format!("node id {id} does not follow from it")));
     }
+    Ok(())
+}
+
+/// Makes the node a member, or updates the member that it is.
+pub(super) fn enrol(change: &mut Change<'_>, id: NodeId, key: PublicKey, profile: &NodeProfile) -> Verdict {
+    key_is_of(id, &key)?;
     match change.state.nodes.get(&id) {
         Some(node) if node.public_key == key => return set_profile(change, id, profile),
         // Two keys whose hashes begin alike: one in 2^64 by chance.
@@ -74,6 +81,7 @@ pub(super) fn enrol(change: &mut Change<'_>, id: NodeId, key: PublicKey, profile
         draining: false,
         joined_at: change.now(),
         orphans: Vec::new(),
+        interfaces: Default::default(),
     };
     let name = profile.name.clone();
     change.state.derived.names.insert((NameScope::Nodes, name.clone()), Subject::Node(id));
@@ -106,7 +114,7 @@ pub(super) fn set_profile(change: &mut Change<'_>, id: NodeId, profile: &NodePro
     Ok(())
 }
 
-fn profile_is_acceptable(state: &State, id: NodeId, profile: &NodeProfile) -> Verdict {
+pub(super) fn profile_is_acceptable(state: &State, id: NodeId, profile: &NodeProfile) -> Verdict {
     let taken = state.named(NameScope::Nodes, profile.name.as_str());
     if taken.is_some_and(|subject| subject != Subject::Node(id)) {
         return Err(Rejection::NameTaken { kind: "node".into(), name: profile.name.to_string() });

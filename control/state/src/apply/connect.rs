@@ -26,8 +26,9 @@ use sha2::{Digest as _, Sha256};
 use super::{Change, Verdict, check::invalid};
 use crate::{NameScope, State, resources};
 
-/// Of each project's own network. Rarely the range of an office, so that its clients are not taken for guests.
-const HOME_RANGE: &str = "10.200.0.0/16";
+/// For each project's own network, the first that is free. Rarely the range of an office, so that its clients are not taken for
+/// guests.
+const HOME_RANGES: [&str; 4] = ["10.200.0.0/16", "10.201.0.0/16", "172.29.0.0/16", "192.168.192.0/18"];
 const INDEXED: &str = "the index names what is there";
 
 impl Change<'_> {
@@ -59,6 +60,12 @@ fn derived_id(of: uuid::Uuid, what: &str) -> ResourceId {
     ResourceId(
         uuid::Builder::from_custom_bytes(*hash.first_chunk().expect("SHA-256 has 32 bytes")).into_uuid(),
     )
+}
+
+fn home_range_v4(state: &State) -> IpRange {
+    let ranges: [IpRange; 4] = HOME_RANGES.map(|text| text.parse().expect("the constant is a range"));
+    let is_free = |range: &IpRange| state.level < Level::THIRD || state.range_conflict(*range).is_none();
+    ranges.into_iter().find(is_free).unwrap_or(ranges[0])
 }
 
 /// A range of its own for each project (RFC 4193).
@@ -157,7 +164,7 @@ impl Change<'_> {
             None => {
                 let network = derived_id(project.0, "network");
                 self.make(network, (project, &name), (Spec::Network(Network::default()), None))?;
-                let v4: IpRange = HOME_RANGE.parse().expect("the constant is a range");
+                let v4 = home_range_v4(self.state);
                 for (label, range) in [("ipv4", v4), ("ipv6", home_range_v6(project))] {
                     let subnet = Spec::Subnet(Subnet { network, range, gateway: None });
                     let label = Name::new(format!("default-{label}")).expect("letters and digits are a name");

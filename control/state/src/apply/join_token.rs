@@ -18,6 +18,7 @@ use scp_model::{
 use super::{
     Change, Effect, Verdict,
     check::{invalid, room_for},
+    join_approval::is_administrator,
 };
 use crate::{
     State,
@@ -44,7 +45,15 @@ impl Effect for CreateJoinToken {
 
         forget_spent(change.state, now);
         let (id, secret_digest, expires_at) = (self.id, self.secret_digest, self.expires_at);
-        let token = JoinToken { id, secret_digest, expires_at, used: None, created_at: now };
+        let token = JoinToken {
+            id,
+            secret_digest,
+            expires_at,
+            used: None,
+            created_at: now,
+            is_from_administrator: is_administrator(change),
+            applicant: None,
+        };
         change.state.join_tokens.insert(id, token);
         change.event(subject, None, EventKind::JoinTokenCreated);
         Ok(())

@@ -47,10 +47,12 @@ mod database;
 mod delete_vm;
 mod department;
 mod disk;
+mod egress;
 mod evacuate_vm;
 mod file_disk;
 mod flavor;
 mod image;
+mod join_approval;
 mod join_token;
 mod keypair;
 mod liveness;
@@ -258,6 +260,10 @@ fn effect(command: &Command) -> &dyn Effect {
         Command::CreateApiToken(command) => command.as_ref(),
         Command::RevokeApiToken(command) => command,
         Command::RecordApiTokenUse(command) => command,
+        Command::RequestJoin(command) => command.as_ref(),
+        Command::ApproveJoin(command) => command,
+        Command::SetJoinApproval(command) => command,
+        Command::ChangeEgress(command) => command.as_ref(),
     }
 }
 

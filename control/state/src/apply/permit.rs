@@ -68,11 +68,14 @@ fn speaker(command: &Command) -> Speaker {
         Command::DrainNode(drain) => Speaker::Node(drain.node),
         Command::RemoveNode(remove) => Speaker::Node(remove.node),
         Command::CreateImage(create) => Speaker::Node(create.held_by),
-        Command::InitCity(_) | Command::AdmitNode(_) => Speaker::Stranger,
+        Command::InitCity(_) | Command::AdmitNode(_) | Command::RequestJoin(_) => Speaker::Stranger,
         Command::Amend(amend) => amend.command.as_ref().map_or(Speaker::Owner, speaker),
         Command::SetOvercommit(_)
         | Command::CreateJoinToken(_)
         | Command::RevokeJoinToken(_)
+        | Command::ApproveJoin(_)
+        | Command::SetJoinApproval(_)
+        | Command::ChangeEgress(_)
         | Command::MarkNodeDown(_)
         | Command::MarkNodeUp(_)
         | Command::CreateDepartment(_)

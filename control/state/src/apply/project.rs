@@ -32,7 +32,14 @@ impl Effect for CreateProject {
 
         let (id, name, now) = (self.id, self.name.clone(), change.now());
         let (department, quota) = (self.department, self.quota);
-        let project = Project { id, department, name: name.clone(), quota, created_at: now };
+        let project = Project {
+            id,
+            department,
+            name: name.clone(),
+            quota,
+            created_at: now,
+            egress: Default::default(),
+        };
         change.state.derived.names.insert((scope, name.clone()), subject);
         change.state.derived.usage.insert(id, Usage::default());
         change.state.tenancy.projects.insert(id, project);

@@ -22,7 +22,9 @@ use super::{
     disk::disks_seen,
 };
 use crate::derived;
-use crate::limits::{MESSAGE_BYTES_MAX, ORPHAN_NAME_BYTES_MAX, ORPHANS_MAX, SOFTWARE_BYTES_MAX};
+use crate::limits::{
+    INTERFACES_MAX, MESSAGE_BYTES_MAX, ORPHAN_NAME_BYTES_MAX, ORPHANS_MAX, SOFTWARE_BYTES_MAX,
+};
 
 impl Effect for ReportBatch {
     fn apply(&self, change: &mut Change<'_>) -> Verdict {
@@ -78,6 +80,10 @@ fn take(change: &mut Change<'_>, node: NodeId, report: &Report) {
             change.state.storage.engines.insert(node, engines.iter().map(clip).collect());
         }
         Report::Disks(found) => disks_seen(change, node, found),
+        Report::Interfaces(found) => {
+            let known = change.state.nodes.get_mut(&node).expect("the batch's node is known");
+            known.interfaces = found.iter().take(INTERFACES_MAX).copied().collect();
+        }
     }
 }
 

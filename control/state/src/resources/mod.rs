@@ -7,8 +7,10 @@ mod external;
 mod forward;
 pub mod index;
 mod network;
+pub mod perimeter;
 pub mod policy;
 mod port;
+pub mod trace;
 mod treaty;
 mod volume;
 

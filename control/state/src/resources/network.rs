@@ -3,7 +3,7 @@
 use std::net::{IpAddr, Ipv4Addr, Ipv6Addr};
 
 use scp_model::{
-    Kind, Rejection, ResourceId, ResourceKey,
+    Kind, Level, Rejection, ResourceId, ResourceKey,
     network::{
         IpRange,
         node::NetNumber,
@@ -71,6 +71,10 @@ pub(super) fn subnet(state: &State, draft: &Draft<'_>, asked: Subnet) -> Result<
     }
     if let Some((_, why)) = taken().into_iter().find(|(taken, _)| taken.overlaps(range)) {
         return Err(invalid("range", format!("{range} {why}")));
+    }
+    if let Some(conflict) = state.range_conflict(range).filter(|_| state.level >= Level::THIRD) {
+        let why = "floating IPs would not answer clients from there; choose another range";
+        return Err(invalid("range", format!("{range} overlaps {conflict}: {why}")));
     }
     let same_family = |subnet: &&Subnet| subnet.range.is_ipv4() == range.is_ipv4();
     if let Some(other) = subnets(state, asked.network).find(same_family) {

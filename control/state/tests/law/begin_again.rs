@@ -34,6 +34,7 @@ fn beginning() -> NewBeginning {
         ca_certificate: "another".into(),
         ca_key_sealed: vec![1],
         created_at: Timestamp(1),
+        requires_join_approval: None,
     };
     NewBeginning { city, node: node_id_of(&public_key), public_key, profile, now: Timestamp(1) }
 }

@@ -1,19 +1,24 @@
-//! The rules of the node's own namespace: tunnels are taken from members only, and guests come to floating addresses and
-//! to the outside, not to servers.
+//! The rules of the node's own namespace: tunnels are accepted from members at the mesh address only, guests reach what the
+//! [`Perimeter`] accepts, and each project has a bounded share of the connection table.
+//!
+//! What guests send is checked packet by packet, so revoking an allowance cuts its connections. Replies always pass.
 //!
 //! The table is one among others there. What it accepts another may still drop; what it drops is dropped.
 
 use std::{
-    collections::BTreeSet,
+    collections::{BTreeMap, BTreeSet},
     net::{IpAddr, Ipv4Addr},
 };
 
-use scp_model::network::IpRange;
+use scp_model::{
+    ProjectId,
+    network::egress::{Perimeter, Step, TUNNEL_PORT, Tenant},
+};
 
-use super::{Chain, Ruleset, Table};
+use super::{Chain, Ruleset, Table, router::protocol};
 use crate::{
-    links::TUNNEL_PORT,
-    names::{TRANSIT, TRANSIT_PREFIX},
+    entries::Entries,
+    names::{self, TRANSIT, TRANSIT_PREFIX},
 };
 
 /// Where the routers' DNS servers ask for names of the outside. Not 53: the server may have a resolver of its own there, on
@@ -21,16 +26,15 @@ use crate::{
 pub(crate) const RESOLVER_PORT: u16 = 5301;
 
 /// What the rules follow from.
-#[derive(Debug, Clone, Default, PartialEq, Eq)]
+#[derive(Debug, Clone, PartialEq, Eq)]
 pub(crate) struct Surroundings {
+    /// This node's mesh address.
+    pub(crate) own_address: IpAddr,
+    /// Mesh addresses, this node's included.
     pub(crate) members: BTreeSet<IpAddr>,
-    /// Subnets that the server is in itself.
-    pub(crate) servers: BTreeSet<IpRange>,
-    /// Whether guests may reach those of them that members are in, and the members.
-    pub(crate) reaches_servers: bool,
-    /// Reached by guests wherever they are, also in the servers' subnets.
-    pub(crate) floating: BTreeSet<Ipv4Addr>,
-    /// TCP ports of them that this node forwards.
+    pub(crate) perimeter: Perimeter,
+    pub(crate) tenants: BTreeMap<ProjectId, Tenant>,
+    /// TCP ports of floating IPs that this node forwards.
     pub(crate) forwarded: BTreeSet<(Ipv4Addr, u16)>,
     /// Interfaces that forwarded nothing before we had them do it.
     pub(crate) opened: BTreeSet<String>,
@@ -38,82 +42,132 @@ pub(crate) struct Surroundings {
 
 pub(crate) fn rules(around: &Surroundings) -> Ruleset {
     let mut table = Table::default();
-    table.set("members4", "type ipv4_addr");
-    table.set("members6", "type ipv6_addr");
-    let floating = around.floating.iter().map(|address| (address.to_string(), String::new()));
-    table.set("floating", "type ipv4_addr").extend(floating);
+    let Perimeter { steps, floating, servers, platform_ports } = &around.perimeter;
+    let (members4, members6): (Vec<&IpAddr>, Vec<&IpAddr>) =
+        around.members.iter().partition(|it| it.is_ipv4());
     let forwarded = around.forwarded.iter().map(|(address, port)| format!("{address} . {port}"));
-    let forwarded = forwarded.map(|element| (element, String::new()));
-    table.set("forwarded", "type ipv4_addr . inet_service").extend(forwarded);
-    for member in &around.members {
-        let set = if member.is_ipv4() { "members4" } else { "members6" };
-        let set = table.sets.get_mut(set).expect("both sets were made above");
-        set.elements.insert(member.to_string(), String::new());
-    }
-    let is_members = |range: &&IpRange| around.members.iter().any(|member| range.contains(*member));
-    let (reached, closed): (Vec<&IpRange>, Vec<&IpRange>) =
-        around.servers.iter().partition(|range| around.reaches_servers && is_members(range));
+    table.set("members4", "type ipv4_addr").extend(elements(members4));
+    table.set("members6", "type ipv6_addr").extend(elements(members6));
+    table.set("servers", "type ipv4_addr").extend(elements(servers));
+    table.set("platform_ports", "type inet_service").extend(elements(platform_ports));
+    table.set("floating", "type ipv4_addr").extend(elements(floating));
+    table.set("forwarded", "type ipv4_addr . inet_service").extend(elements(forwarded));
+    add_tenants(&mut table, &around.tenants);
+    table.chain("perimeter", Chain::new(steps.iter().map(|step| step_rule(*step)).collect()));
+
+    // Tunnels carry connections that their routers track already; tracked here, too, they would fill this table.
+    let own = around.own_address;
+    let (family, members) = if own.is_ipv4() { ("ip", "@members4") } else { ("ip6", "@members6") };
+    let received = format!("udp dport {TUNNEL_PORT} {family} daddr {own} {family} saddr {members}");
+    let sent = format!("udp dport {TUNNEL_PORT} {family} saddr {own} {family} daddr {members}");
+    let hook = "type filter hook prerouting priority raw; policy accept;";
+    table.chain("tunnels_in", Chain::hooked(hook, vec![format!("{received} notrack")]));
+    let hook = "type filter hook output priority raw; policy accept;";
+    table.chain("tunnels_out", Chain::hooked(hook, vec![format!("{sent} notrack")]));
+
     let input = "type filter hook input priority filter; policy accept;";
-    table.chain("input", Chain::hooked(input, input_rules()));
-    table.chain("from_guests", Chain::new(from_guests(&reached)));
+    table.chain("input", Chain::hooked(input, input_rules(&received)));
+    table.chain("from_guests", Chain::new(from_guests()));
     let forward = "type filter hook forward priority filter; policy accept;";
     table.chain("forward", Chain::hooked(forward, forward_rules(&around.opened)));
-    table.chain("to_outside", Chain::new(to_outside(&closed, around.reaches_servers)));
+    table.chain("to_outside", Chain::new(to_outside()));
     let post = "type nat hook postrouting priority srcnat; policy accept;";
     let hide = format!("ip saddr {TRANSIT} oifname != \"{TRANSIT_PREFIX}*\" masquerade");
     table.chain("postrouting", Chain::hooked(post, vec![hide]));
     Ruleset([("inet scp", table)].into())
 }
 
-fn input_rules() -> Vec<String> {
-    vec![
-        format!("udp dport {TUNNEL_PORT} ip saddr @members4 accept"),
-        format!("udp dport {TUNNEL_PORT} ip6 saddr @members6 accept"),
-        format!("udp dport {TUNNEL_PORT} drop"),
-        // The resolver is there for routers, whatever way others find to it.
-        format!("iifname != \"{TRANSIT_PREFIX}*\" ip daddr {TRANSIT} udp dport {RESOLVER_PORT} drop"),
-        format!("iifname != \"{TRANSIT_PREFIX}*\" ip daddr {TRANSIT} tcp dport {RESOLVER_PORT} drop"),
-        format!("iifname \"{TRANSIT_PREFIX}*\" jump from_guests"),
-    ]
+fn elements(keys: impl IntoIterator<Item: ToString>) -> Entries {
+    keys.into_iter().map(|key| (key.to_string(), String::new())).collect()
 }
 
-/// To the server itself, whichever of its addresses is asked for.
-fn from_guests(reached: &[&IpRange]) -> Vec<String> {
-    let mut rules = vec!["ct state { established, related } accept".to_string()];
-    for protocol in ["udp", "tcp"] {
-        rules.push(format!("ip daddr {TRANSIT} {protocol} dport {RESOLVER_PORT} accept"));
+/// Three chains for each project, found by the transit links of its routers. Inbound and outbound connections are counted
+/// apart, so that a flood from outside does not keep the project's guests from connecting.
+fn add_tenants(table: &mut Table, tenants: &BTreeMap<ProjectId, Tenant>) {
+    let limit = |tenant: &Tenant| vec![format!("ct count over {} drop", tenant.connections_max)];
+    let allowed = |tenant: &Tenant| {
+        let rules = tenant.allowed.iter().filter(|it| it.to.is_ipv4());
+        rules
+            .filter_map(|it| Some(format!("ip daddr {} {}accept", it.to, protocol(it.protocol, true)?)))
+            .collect()
+    };
+    let maps: [(&str, fn(&Tenant) -> Vec<String>); 3] =
+        [("inbound", limit), ("outbound", limit), ("allowed", allowed)];
+    for (map, rules) in maps {
+        let mut links = Entries::new();
+        for (project, tenant) in tenants {
+            let chain = format!("{map}_{}", project.0.simple());
+            let link = |router| (format!("\"{}\"", names::transit(router)), format!("jump {chain}"));
+            links.extend(tenant.routers.iter().copied().map(link));
+            table.chain(&chain, Chain::new(rules(tenant)));
+        }
+        table.map(map, "type ifname : verdict").extend(links);
     }
-    rules.extend(reached.iter().map(|range| format!("{} accept", towards(range))));
-    rules.push("drop".into());
+}
+
+const TO_PLATFORM_PORT: &str = "meta l4proto { tcp, udp } th dport @platform_ports";
+
+fn step_rule(step: Step) -> String {
+    let matching = match step {
+        Step::Floating => "ip daddr @floating".to_owned(),
+        Step::Reserved(range) | Step::Opened(range) | Step::Subnet(range) => format!("ip daddr {range}"),
+        Step::PlatformPorts => format!("ip daddr @servers {TO_PLATFORM_PORT}"),
+        Step::Allowances => return "iifname vmap @allowed".into(),
+        Step::Servers => "ip daddr @servers".to_owned(),
+    };
+    format!("{matching} {}", if step.accepts() { "accept" } else { "drop" })
+}
+
+/// `tunnel` matches what members send to this node's tunnels, whose socket listens on every address.
+fn input_rules(tunnel: &str) -> Vec<String> {
+    let mut rules = vec![
+        format!("iifname \"{TRANSIT_PREFIX}*\" jump from_guests"),
+        format!("{tunnel} accept"),
+        format!("udp dport {TUNNEL_PORT} drop"),
+    ];
+    // The resolver is there for routers and for its own health check, whatever way others find to it.
+    rules.extend(
+        ["udp", "tcp"]
+            .map(|it| format!("iifname != \"lo\" ip daddr {TRANSIT} {it} dport {RESOLVER_PORT} drop")),
+    );
+    rules
+}
+
+/// Replies of floating IPs pass, also to clients that a guest could not connect to.
+fn replies_then_limit() -> Vec<String> {
+    ["ct direction reply accept", "ct state related accept", "ct state new iifname vmap @outbound"]
+        .map(Into::into)
+        .into()
+}
+
+/// To the server itself, whichever of its addresses is asked for. No packet returns from this chain.
+fn from_guests() -> Vec<String> {
+    let mut rules = replies_then_limit();
+    rules.extend(["udp", "tcp"].map(|it| format!("ip daddr {TRANSIT} {it} dport {RESOLVER_PORT} accept")));
+    // Also at an address that the server got after these rules were made.
+    rules.push(format!("{TO_PLATFORM_PORT} drop"));
+    rules.extend(["jump perimeter".into(), "drop".into()]);
     rules
 }
 
 fn forward_rules(opened: &BTreeSet<String>) -> Vec<String> {
-    let mut rules = vec![format!("iifname \"{TRANSIT_PREFIX}*\" jump to_outside")];
+    let mut rules = vec![
+        "ct state new oifname vmap @inbound".to_owned(),
+        format!("iifname \"{TRANSIT_PREFIX}*\" jump to_outside"),
+    ];
     rules.extend(opened.iter().map(|name| {
         format!("iifname \"{name}\" oifname != \"{name}\" oifname != \"{TRANSIT_PREFIX}*\" drop")
     }));
     rules
 }
 
-fn to_outside(closed: &[&IpRange], reaches_servers: bool) -> Vec<String> {
-    let mut rules = vec![
-        // Answers of floating addresses, also to whom a guest could not turn to.
-        "ct state { established, related } accept".to_string(),
-        "ip daddr @floating accept".into(),
-        format!("ip daddr {{ {TRANSIT}, 169.254.0.0/16 }} drop"),
-        // Would be taken for this server's own tunnel.
-        format!("ip daddr @members4 udp dport {TUNNEL_PORT} drop"),
-    ];
-    if !reaches_servers {
-        rules.push("ip daddr @members4 drop".into());
-    }
+fn to_outside() -> Vec<String> {
+    let mut rules = replies_then_limit();
     // Who only listens to a guest is spoken to first when the address has come here. That begins no connection.
-    rules.push("ip saddr . tcp sport @forwarded tcp flags & (syn | ack) == ack accept".into());
-    rules.extend(closed.iter().map(|range| format!("{} drop", towards(range))));
+    rules.push(format!(
+        "ip saddr . tcp sport @forwarded tcp flags & (syn | ack) == ack ip daddr != @servers \
+         ip daddr != {{ {TRANSIT}, 169.254.0.0/16 }} accept"
+    ));
+    rules.push("jump perimeter".into());
     rules
-}
-
-fn towards(range: &IpRange) -> String {
-    format!("{} daddr {range}", if range.is_ipv4() { "ip" } else { "ip6" })
 }

@@ -23,7 +23,7 @@ use scp_model::{
     network::{
         IpRange,
         node::{
-            Entrance, Floating, ForwardProtocol, LeadsTo, LocalPort, Policy, Protocol, Router, Rule, Service,
+            Entrance, Floating, ForwardProtocol, LeadsTo, LocalPort, Policy, Protocol, Router, Service,
             Source,
         },
     },
@@ -234,9 +234,9 @@ fn policy_rules(policy: &Policy, groups: &BTreeMap<ResourceId, BTreeSet<IpAddr>>
                 (false, format!("ip6 saddr @{}", group_set(group, false))),
             ],
         };
-        sources
-            .into_iter()
-            .filter_map(|(is_ipv4, source)| Some(format!("{source} {}accept", protocol(rule, is_ipv4)?)))
+        sources.into_iter().filter_map(|(is_ipv4, source)| {
+            Some(format!("{source} {}accept", protocol(rule.protocol, is_ipv4)?))
+        })
     });
     allowed.chain(["drop".into()]).collect()
 }
@@ -251,13 +251,13 @@ fn source_range(range: IpRange) -> String {
 }
 
 /// None: it allows nothing.
-fn protocol(rule: &Rule, is_ipv4: bool) -> Option<String> {
+pub(super) fn protocol(protocol: Protocol, is_ipv4: bool) -> Option<String> {
     let ports = |name: &str, first: u16, last: u16| match first.cmp(&last) {
         Ordering::Less => Some(format!("{name} dport {first}-{last} ")),
         Ordering::Equal => Some(format!("{name} dport {first} ")),
         Ordering::Greater => None,
     };
-    match rule.protocol {
+    match protocol {
         Protocol::Any => Some(String::new()),
         Protocol::Tcp { first, last } => ports("tcp", first, last),
         Protocol::Udp { first, last } => ports("udp", first, last),

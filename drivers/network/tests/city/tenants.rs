@@ -6,15 +6,19 @@ use std::{
 };
 
 use scp_model::{
-    Name, ResourceId, VmId,
+    Name, ProjectId, ResourceId, VmId,
     network::{
         IpRange,
+        egress::{Allowance, CONNECTIONS_MAX, Tenant},
         node::{
             DnsName, Entrance, Floating, LocalPort, NetNumber, NodeNetwork, Policy, Protocol, RemotePort,
             Router, Rule, Segment, Source, Subnet, Uplink,
         },
     },
 };
+
+/// The mesh's and the API's.
+pub const PLATFORM_PORTS: [u16; 2] = [7600, 8443];
 
 /// A network with one subnet of each family. The gateways are `.1` and `::1`.
 #[derive(Debug, Clone)]
@@ -47,6 +51,9 @@ pub struct Tenants {
     /// Floating addresses whose ports are forwarded, and the node that does it. For cities with one router.
     pub forwarded: Option<(usize, Vec<Floating>)>,
     pub closed: BTreeSet<u32>,
+    /// By router; each router is a project of its own.
+    pub allowed: BTreeMap<u32, BTreeSet<Allowance>>,
+    pub connections_max: Option<u32>,
 }
 
 pub fn range(text: &str) -> IpRange {
@@ -131,9 +138,20 @@ impl Tenants {
                 || self.ports.iter().any(|port| port.node == node && self.network(port).router == router)
         };
         let routers: BTreeSet<u32> = self.networks.iter().map(|network| network.router).collect();
-        let routers = routers.into_iter().filter(|router| is_here(*router));
+        let routers = routers.iter().copied().filter(|router| is_here(*router));
+        let tenant = |router: u32| Tenant {
+            routers: [NetNumber(router)].into(),
+            allowed: self.allowed.get(&router).cloned().unwrap_or_default(),
+            connections_max: self.connections_max.unwrap_or(CONNECTIONS_MAX),
+        };
         let others = servers.iter().enumerate().filter(|(place, _)| *place != node);
         NodeNetwork {
+            tenants: routers
+                .clone()
+                .map(|router| (ProjectId::from_u128(router.into()), tenant(router)))
+                .collect(),
+            server_addresses: BTreeSet::new(),
+            platform_ports: PLATFORM_PORTS.into(),
             members: others.map(|(_, address)| *address).collect(),
             routers: routers.map(|router| (NetNumber(router), self.router(router, node, servers))).collect(),
             uplinks: self.uplinks.clone(),

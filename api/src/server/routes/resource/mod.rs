@@ -4,6 +4,7 @@
 mod alert;
 pub(super) mod backup;
 mod database;
+mod egress;
 mod explain;
 mod external;
 mod network;
@@ -137,6 +138,7 @@ pub(super) fn all() -> OpenApiRouter<Server> {
     OpenApiRouter::with_openapi(document)
         .merge(router.into())
         .routes(routes!(trace::show))
+        .routes(routes!(egress::show_egress, egress::change_egress))
         .routes(routes!(treaty::offer))
         .routes(routes!(volume::content))
         .routes(routes!(explain::explain_volume))

@@ -49,7 +49,7 @@ pub(crate) fn rules(
     Some(rules)
 }
 
-fn protocol_text(protocol: Protocol) -> String {
+pub(super) fn protocol_text(protocol: Protocol) -> String {
     let ports = |word: &str, first: u16, last: u16| match (first, last) {
         (1, u16::MAX) => word.to_owned(),
         (first, last) if first == last => format!("{word}:{first}"),

@@ -5,6 +5,7 @@ use std::net::IpAddr;
 use scp_model::{
     Kind, VmId,
     network::{
+        egress::Step,
         node::{Protocol, Rule},
         spec::{self, FloatingIp, PortForward},
         verdict::Payload,
@@ -13,7 +14,7 @@ use scp_model::{
 };
 use scp_state::{
     State,
-    resources::policy::{End, NoWay, Trace},
+    resources::trace::{End, NoWay, Trace},
 };
 
 use super::{Look, floating_at, port::rule_shown, reference, vm_reference};
@@ -23,7 +24,7 @@ use crate::{
         body::Params,
         call::{Answer, Call},
         invalid::{Invalid, valid},
-        view::node_reference,
+        view::{node_reference, project_reference},
     },
     v1::{self, Problem},
 };
@@ -51,11 +52,24 @@ pub(crate) async fn show(call: Call, Params(query): Params<v1::NetworkTraceQuery
         let found = spec.forwards.iter().find(is_it);
         let vm = found.and_then(|it| Some((it, call.state.spec_of::<spec::Port>(it.port)?.vm?)));
         let Some((forward, vm)) = vm else { return call.ok(&not_forwarded(floating, &packet)) };
-        (to, payload) = (End::Vm(vm), Payload::forwarded_to((forward.protocol, forward.to_number)));
+        (to, payload) = (End::Floating(vm), Payload::forwarded_to((forward.protocol, forward.to_number)));
         packet = format!("{}:{}", forward.protocol.word(), forward.to_number);
     }
     let trace = call.state.trace(from, to, payload);
-    call.ok(&shown(&call.state, &trace, (names, &packet)))
+    let project = project_reference(&call.state, project).name;
+    call.ok(&shown(
+        &call.state,
+        &trace,
+        &Traced { from: names.0, to: names.1, packet: &packet, project: &project },
+    ))
+}
+
+/// The request in its own words.
+struct Traced<'a> {
+    from: &'a str,
+    to: &'a str,
+    packet: &'a str,
+    project: &'a str,
 }
 
 fn not_forwarded(floating: &Resource, packet: &str) -> v1::NetworkTrace {
@@ -69,17 +83,19 @@ fn not_forwarded(floating: &Resource, packet: &str) -> v1::NetworkTrace {
 /// An address that a VM of the project has is that VM.
 fn end(look: &Look<'_>, text: &str) -> Result<End, String> {
     let Ok(address) = text.trim().parse::<IpAddr>() else { return look.find_vm(text.trim()).map(End::Vm) };
-    Ok(owner(look, address).map_or(End::Outside(address), End::Vm))
+    Ok(owner(look, address).unwrap_or(End::Outside(address)))
 }
 
-fn owner(look: &Look<'_>, address: IpAddr) -> Option<VmId> {
+fn owner(look: &Look<'_>, address: IpAddr) -> Option<End> {
     let mut ports = look.state.each::<spec::Port>().filter(|(port, _)| port.project == look.project);
-    let found = ports.find(|(port, spec)| {
+    ports.find_map(|(port, spec)| {
         let floating = look.state.derived.resources.floating_of.get(&port.id);
         let floating = floating.and_then(|id| look.state.spec_of::<FloatingIp>(*id)?.address);
-        spec.addresses.contains(&address) || floating.map(IpAddr::V4) == Some(address)
-    });
-    found?.1.vm
+        match floating.map(IpAddr::V4) == Some(address) {
+            true => spec.vm.map(End::Floating),
+            false => spec.vm.filter(|_| spec.addresses.contains(&address)).map(End::Vm),
+        }
+    })
 }
 
 fn payload(text: &str) -> Result<Payload, String> {
@@ -93,7 +109,8 @@ fn payload(text: &str) -> Result<Payload, String> {
     }
 }
 
-fn shown(state: &State, trace: &Trace, ((from, to), packet): ((&str, &str), &str)) -> v1::NetworkTrace {
+fn shown(state: &State, trace: &Trace, traced: &Traced<'_>) -> v1::NetworkTrace {
+    let Traced { from, to, packet, .. } = *traced;
     let mut answer = v1::NetworkTrace {
         is_allowed: false,
         why: String::new(),
@@ -101,12 +118,19 @@ fn shown(state: &State, trace: &Trace, ((from, to), packet): ((&str, &str), &str
         security_group: None,
         node: None,
     };
-    let name = |vm: &VmId| vm_reference(state, *vm).name;
     answer.why = match trace {
-        Trace::LeavesBy { router } => {
-            answer.is_allowed = true;
+        Trace::Perimeter { router, step, node } => {
+            answer.is_allowed = step.is_none_or(Step::accepts);
+            answer.node = node.map(|node| node_reference(state, node));
             let router = reference(state, Kind::Router, *router).name;
-            format!("{from} reaches outside through router {router}; what happens there is up to others")
+            let leaves = || {
+                format!("{from} reaches outside through router {router}; what happens there is up to others")
+            };
+            step.map_or_else(leaves, |step| at_perimeter(step, traced))
+        }
+        Trace::Router => {
+            answer.is_allowed = true;
+            format!("the router of {from} answers {packet} at {to}")
         }
         Trace::Allowed { group, rule, node } => {
             answer.is_allowed = true;
@@ -117,43 +141,70 @@ fn shown(state: &State, trace: &Trace, ((from, to), packet): ((&str, &str), &str
             answer.node = node.map(|node| node_reference(state, node));
             why
         }
-        Trace::NoRule { port, node } => {
+        Trace::NoRule { port, node, from: seen_as } => {
             answer.node = node.map(|node| node_reference(state, node));
+            let is_guest = state.each::<spec::Port>().any(|(_, it)| it.addresses.contains(seen_as));
+            let sender = match is_guest && from.parse::<IpAddr>().is_err() {
+                true => "default".to_owned(),
+                false => format!("{seen_as}/{}", if seen_as.is_ipv4() { 32 } else { 128 }),
+            };
             let port = reference(state, Kind::Port, *port).name;
             format!(
                 "no security group of {to} (port {port}) lets {packet} from {from} in; allow it: \
-                 scpctl security-group allow default {packet} --from {from_whom}",
-                from_whom = if from.parse::<IpAddr>().is_ok() {
-                    format!("{from}/{}", bits(from))
-                } else {
-                    "default".into()
-                }
+                 scpctl security-group allow default {packet} --from {sender}"
             )
         }
-        Trace::NoWay(NoWay::Unconnected(vm)) => {
-            format!(
-                "{0} has no port yet; it gets one at its next start: scpctl vm stop {0}, then: scpctl vm start {0}",
-                name(vm)
-            )
+        Trace::NoWay(why) => no_way(state, *why, traced),
+    };
+    answer
+}
+
+fn at_perimeter(step: Step, traced: &Traced<'_>) -> String {
+    let Traced { to, packet, project, .. } = *traced;
+    let allow = format!("an administrator allows it: scpctl network allow {to} {packet} --project {project}");
+    match step {
+        Step::Floating => format!("{to} is a floating IP of the city; the rules of its owner decide"),
+        Step::Reserved(range) => format!("{to} is in {range}, which the platform uses internally"),
+        Step::PlatformPorts => {
+            format!("{packet} at the server {to} is a port of the platform, which VMs never reach")
         }
-        Trace::NoWay(NoWay::Apart) => {
-            format!(
-                "no router joins the networks of {from} and {to}; join them: scpctl router connect default NETWORK"
-            )
+        Step::Allowances => format!("an administrator allowed {packet} to {to} for project {project}"),
+        Step::Opened(range) => {
+            format!("an external network opens the servers' network {range} to all projects")
         }
-        Trace::NoWay(NoWay::Server) => format!(
-            "{to} is a server of the city, which VMs do not reach; an operator allows it: \
-             scpctl external-network change NAME --reaches-servers true"
+        Step::Servers => format!("{to} is a server of the city, which VMs do not reach; {allow}"),
+        Step::Subnet(range) => {
+            format!("{to} is in the servers' network {range}, which VMs do not reach; {allow}")
+        }
+    }
+}
+
+fn no_way(state: &State, why: NoWay, traced: &Traced<'_>) -> String {
+    let Traced { from, to, packet, .. } = *traced;
+    let name = |vm: VmId| vm_reference(state, vm).name;
+    match why {
+        NoWay::Unconnected(vm) => format!(
+            "{0} has no port yet; it gets one at its next start: scpctl vm stop {0}, then: scpctl vm start {0}",
+            name(vm)
         ),
-        Trace::NoWay(NoWay::NotPublic(vm)) => not_public(&name(vm), packet),
-        Trace::NoWay(NoWay::Enclosed(vm)) => {
+        NoWay::Apart => format!(
+            "no router joins the networks of {from} and {to}; join them: scpctl router connect default NETWORK"
+        ),
+        NoWay::NotPublic(vm) => not_public(&name(vm), packet),
+        NoWay::Enclosed(vm) => {
             format!(
                 "no router leads from {}'s networks to the outside; see them: scpctl router list",
                 name(vm)
             )
         }
-    };
-    answer
+        NoWay::Vacant => format!("{to} is in a network of {from}, and nothing there accepts {packet}"),
+        NoWay::Overlapping => {
+            format!(
+                "{from} is outside, but within the range of a network of {to}; see them: scpctl subnet list"
+            )
+        }
+        NoWay::Ipv6 => "only IPv4 passes between a project's networks and the outside".into(),
+    }
 }
 
 fn not_public(vm: &str, packet: &str) -> String {
@@ -165,10 +216,6 @@ fn not_public(vm: &str, packet: &str) -> String {
         }
         false => own,
     }
-}
-
-fn bits(address: &str) -> u8 {
-    if address.contains(':') { 128 } else { 32 }
 }
 
 fn told(state: &State, rule: &Rule) -> String {

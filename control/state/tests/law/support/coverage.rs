@@ -46,6 +46,7 @@ names! { command_name, COMMANDS, Command:
     CreateResource ChangeResource DeleteResource SetResourceQuota AssignReplica
     AssignMember ReplacePrimary CorrectTime SetDataRules SetDataClass SetLegalBasis
     RecordAccess AddDisk RemoveDisk ChangeVm Amend CreateApiToken RevokeApiToken RecordApiTokenUse
+    RequestJoin ApproveJoin SetJoinApproval ChangeEgress
 }
 
 names! { rejection_name, REJECTIONS, Rejection:

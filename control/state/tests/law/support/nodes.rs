@@ -1,9 +1,10 @@
 //! Words about nodes and how they join.
 
 use scp_model::{
-    Command, Digest, DiskId, JoinTokenId, Report,
+    Command, Digest, DiskId, JoinTokenId, ProjectId, Report,
     command::*,
     disk::DiskSeen,
+    network::{egress::Allowance, spec::protocol},
     node::{Compute, NodeProfile},
 };
 use sha2::{Digest as _, Sha256};
@@ -25,6 +26,24 @@ pub fn command(world: &mut World, line: &Line<'_>) -> Option<Command> {
             Command::RevokeJoinToken(RevokeJoinToken { id })
         }
         "admit" => Command::AdmitNode(Box::new(admit(world, line, line.subject(0)))),
+        "request-join" => {
+            Command::RequestJoin(Box::new(RequestJoin { admission: admit(world, line, line.subject(0)) }))
+        }
+        // `approve-join NODE TOKEN`.
+        "approve-join" => Command::ApproveJoin(ApproveJoin {
+            token: JoinTokenId::from_u128(world.number("token", line.subject(1))),
+            node: world.node(line.subject(0)),
+        }),
+        "join-approval" => Command::SetJoinApproval(SetJoinApproval { is_required: line.subject(0) == "on" }),
+        // `allow-egress PROJECT RANGE PROTOCOL`.
+        "allow-egress" | "revoke-egress" => {
+            let project = ProjectId::from_u128(world.number("project", line.subject(0)));
+            let to = line.subject(1).parse().expect("a range");
+            let rules = [Allowance { to, protocol: protocol(line.subject(2)).expect("a protocol") }].into();
+            let none = Default::default();
+            let (allow, revoke) = if line.verb == "allow-egress" { (rules, none) } else { (none, rules) };
+            Command::ChangeEgress(Box::new(ChangeEgress { project, allow, revoke }))
+        }
         "update-node" => {
             let node = world.node(line.subject(0));
             let profile = profile(world, line, line.subject(0));

@@ -28,7 +28,7 @@ use scp_model::{
     volume::{VmDisk, Volume},
 };
 
-use scp_state::resources::policy::End;
+use scp_state::resources::trace::End;
 
 use super::{Line, World, words};
 

@@ -1,0 +1,45 @@
+//! Warnings about servers that wait to join, and about networks that overlap the servers' or an external one.
+
+use scp_model::{Kind, Level, network::spec::Subnet};
+use scp_state::State;
+
+use super::{
+    Names,
+    warnings::{WARNINGS_EACH, Warnings},
+};
+
+pub(super) fn warn(state: &State, names: Names, out: &mut Warnings) {
+    for (token, server) in state.applicants().take(WARNINGS_EACH) {
+        let message = format!("server {} waits for an administrator's approval to join", server.name);
+        let remedy = format!(
+            "If its root may be an administrator: scpctl node approve {}. Otherwise: scpctl token revoke {}",
+            server.node, token.id
+        );
+        out.add("join_waiting", message, remedy).about(token.id);
+    }
+    let subnets = state.each::<Subnet>();
+    let overlapping =
+        subnets.filter_map(|(it, subnet)| Some((it, subnet, state.range_conflict(subnet.range)?)));
+    for (resource, subnet, conflict) in overlapping.take(WARNINGS_EACH) {
+        let name = names.of(&resource.name, resource.id);
+        let message = format!(
+            "subnet {name} ({}) overlaps {conflict}: floating IPs behind its router do not answer clients from there",
+            subnet.range
+        );
+        let remedy = format!(
+            "Move its VMs to a network with another range, then: scpctl subnet delete {}",
+            resource.id
+        );
+        let added = out.add("range_overlap", message, remedy).about(resource.id);
+        if resource.project.is_some_and(|project| state.count_of(project, Kind::FloatingIp) > 0) {
+            added.failure(format!("subnet {name} cuts off floating IPs"));
+        }
+    }
+}
+
+/// For an upgraded city, until an administrator has decided either way.
+pub(super) fn join_approval_note(state: &State) -> Option<&'static str> {
+    let is_undecided = state.city.as_ref().is_some_and(|city| city.requires_join_approval.is_none());
+    let note = "an operator can add a server, and root on a server is an administrator; recommended: scpctl node approval on";
+    (is_undecided && state.level >= Level::THIRD).then_some(note)
+}

@@ -1,0 +1,15 @@
+//! What a project's guests may reach in the servers' networks.
+
+use std::collections::BTreeSet;
+
+use serde::{Deserialize, Serialize};
+
+use crate::{ProjectId, network::egress::Allowance};
+
+/// Merged in `apply`, so that two concurrent changes both take effect.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub struct ChangeEgress {
+    pub project: ProjectId,
+    pub allow: BTreeSet<Allowance>,
+    pub revoke: BTreeSet<Allowance>,
+}

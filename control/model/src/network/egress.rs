@@ -1,0 +1,141 @@
+//! Which destinations outside their own networks guests may connect to.
+//!
+//! A [`Perimeter`] is an ordered list of [`Step`]s; the first step that matches decides, and a packet that matches none leaves
+//! the city. The network driver renders each step as an nftables rule and `scpctl network trace` evaluates the same list, so
+//! the two agree. Only IPv4 leaves a router.
+
+use std::{
+    collections::BTreeSet,
+    net::{IpAddr, Ipv4Addr},
+};
+
+use serde::{Deserialize, Serialize};
+
+use super::{
+    IpRange,
+    node::{NetNumber, NodeNetwork, Protocol},
+    verdict::Payload,
+};
+
+/// VXLAN's UDP port (RFC 7348).
+pub const TUNNEL_PORT: u16 = 4789;
+
+/// Tracked connections of one project on one server, in each direction: a sixteenth of Linux's default table.
+pub const CONNECTIONS_MAX: u32 = 16_384;
+
+/// Links between routers and their servers, and link-local addresses.
+const RESERVED: [&str; 2] = ["100.64.0.0/10", "169.254.0.0/16"];
+
+/// A destination in the servers' networks that an administrator opened for one project.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
+pub struct Allowance {
+    pub to: IpRange,
+    pub protocol: Protocol,
+}
+
+/// What a server enforces for one project.
+#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Tenant {
+    /// The project's routers on this server.
+    pub routers: BTreeSet<NetNumber>,
+    pub allowed: BTreeSet<Allowance>,
+    /// Tracked connections in each direction.
+    pub connections_max: u32,
+}
+
+/// An IPv4 address of one of a server's network interfaces.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
+pub struct InterfaceAddress {
+    pub address: IpAddr,
+    pub subnet: IpRange,
+}
+
+/// One rule of a [`Perimeter`].
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum Step {
+    /// Accepts the city's floating IPs.
+    Floating,
+    /// Drops a range that the platform uses internally.
+    Reserved(IpRange),
+    /// Drops TCP and UDP to the platform's own ports on any server.
+    PlatformPorts,
+    /// Accepts the [`Allowance`]s of the sender's project.
+    Allowances,
+    /// Accepts a range that `reaches_servers` opens to all projects.
+    Opened(IpRange),
+    /// Drops every address of every server.
+    Servers,
+    /// Drops a subnet that this server is attached to.
+    Subnet(IpRange),
+}
+
+impl Step {
+    pub fn accepts(self) -> bool {
+        match self {
+            Self::Floating | Self::Allowances | Self::Opened(_) => true,
+            Self::Reserved(_) | Self::PlatformPorts | Self::Servers | Self::Subnet(_) => false,
+        }
+    }
+}
+
+/// The rules between the guests of one server and everything outside their networks.
+#[derive(Debug, Clone, Default, PartialEq, Eq)]
+pub struct Perimeter {
+    pub steps: Vec<Step>,
+    pub floating: BTreeSet<Ipv4Addr>,
+    /// IPv4 addresses of all servers.
+    pub servers: BTreeSet<IpAddr>,
+    pub platform_ports: BTreeSet<u16>,
+}
+
+impl Perimeter {
+    /// For the server with the mesh address `own` and these interface addresses.
+    pub fn new(network: &NodeNetwork, own: IpAddr, interfaces: &BTreeSet<InterfaceAddress>) -> Self {
+        let members: BTreeSet<IpAddr> =
+            network.members.iter().copied().chain([own]).filter(IpAddr::is_ipv4).collect();
+        let has_member = |range: &IpRange| members.iter().any(|member| range.contains(*member));
+        // A network that is for floating IPs is the outside, unless servers are in it.
+        let is_outside = |range: &IpRange| {
+            !has_member(range) && network.uplinks.iter().any(|uplink| uplink.range.overlaps(*range))
+        };
+        let subnets: BTreeSet<IpRange> =
+            interfaces.iter().map(|it| it.subnet).filter(|range| !is_outside(range)).collect();
+
+        let mut steps = vec![Step::Floating];
+        steps.extend(RESERVED.map(|text| Step::Reserved(text.parse().expect("the constant is a range"))));
+        steps.extend([Step::PlatformPorts, Step::Allowances]);
+        if network.uplinks.iter().any(|uplink| uplink.reaches_servers) {
+            let routed = members.iter().filter(|member| !subnets.iter().any(|it| it.contains(**member)));
+            let routed = routed.filter_map(|member| IpRange::new(*member, 32).ok());
+            steps.extend(subnets.iter().copied().filter(has_member).chain(routed).map(Step::Opened));
+        }
+        steps.push(Step::Servers);
+        steps.extend(subnets.into_iter().map(Step::Subnet));
+
+        let local = interfaces.iter().map(|it| it.address);
+        let servers = network.server_addresses.iter().copied().chain(local).chain(members);
+        let hosted = network.routers.values().flat_map(|router| &router.floating).map(|it| it.address);
+        Self {
+            steps,
+            floating: network.floating.iter().copied().chain(hosted).collect(),
+            servers: servers.filter(IpAddr::is_ipv4).collect(),
+            platform_ports: network.platform_ports.iter().copied().chain([TUNNEL_PORT]).collect(),
+        }
+    }
+
+    /// The step that decides about a packet of a project with these allowances. `None`: the packet leaves the city.
+    pub fn judge(&self, allowed: &BTreeSet<Allowance>, to: Ipv4Addr, payload: Payload) -> Option<Step> {
+        let address = IpAddr::V4(to);
+        self.steps.iter().copied().find(|step| match step {
+            Step::Floating => self.floating.contains(&to),
+            Step::Reserved(range) | Step::Opened(range) | Step::Subnet(range) => range.contains(address),
+            Step::PlatformPorts => {
+                let port = payload.forwardable().map(|(_, port)| port);
+                self.servers.contains(&address)
+                    && port.is_some_and(|port| self.platform_ports.contains(&port))
+            }
+            Step::Allowances => allowed.iter().any(|it| it.to.contains(address) && it.protocol.has(payload)),
+            Step::Servers => self.servers.contains(&address),
+        })
+    }
+}

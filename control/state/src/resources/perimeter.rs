@@ -1,0 +1,72 @@
+//! Where tenants' networks meet the servers' and the external ones.
+
+use std::fmt;
+
+use scp_model::{
+    Name, NodeId,
+    network::{
+        IpRange,
+        node::{NodeNetwork, Uplink},
+        spec::ExternalNetwork,
+    },
+    node::Node,
+};
+
+use crate::State;
+
+/// A range that a tenant's network must not overlap: its router would take clients from there for its own guests.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub enum RangeConflict {
+    Servers(IpRange),
+    External { name: Name, range: IpRange },
+}
+
+impl fmt::Display for RangeConflict {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        match self {
+            Self::Servers(range) => write!(f, "the servers' network {range}"),
+            Self::External { name, range } => write!(f, "external network {name} ({range})"),
+        }
+    }
+}
+
+/// The subnets of a node's mesh and API addresses; the address alone until the node has reported its interfaces.
+fn server_ranges(node: &Node) -> impl Iterator<Item = IpRange> {
+    [node.profile.mesh_address.ip(), node.profile.api_address.ip()].into_iter().filter_map(|address| {
+        let reported = node.interfaces.iter().find(|it| it.address == address).map(|it| it.subnet);
+        reported.or_else(|| IpRange::new(address, 32).ok().filter(|_| address.is_ipv4()))
+    })
+}
+
+impl State {
+    /// What a tenant's range would overlap.
+    pub fn range_conflict(&self, range: IpRange) -> Option<RangeConflict> {
+        let servers = self.nodes.values().flat_map(server_ranges).find(|other| other.overlaps(range));
+        servers.map(RangeConflict::Servers).or_else(|| {
+            let (resource, spec) = self.each::<ExternalNetwork>().find(|(_, it)| it.range.overlaps(range))?;
+            Some(RangeConflict::External { name: resource.name.clone(), range: spec.range })
+        })
+    }
+
+    /// A node's networks without its routers and tenants: the part that follows from servers and external networks.
+    pub fn surroundings_of(&self, me: NodeId) -> NodeNetwork {
+        let listeners =
+            || self.nodes.values().flat_map(|it| [it.profile.mesh_address, it.profile.api_address]);
+        let interfaces = self.nodes.values().flat_map(|node| &node.interfaces).map(|it| it.address);
+        let others = self.nodes.values().filter(|node| node.id != me);
+        let uplink = |spec: &ExternalNetwork| {
+            let ExternalNetwork { range, excluded: _, gateway, interface, vlan, reaches_servers } =
+                spec.clone();
+            Uplink { range, gateway, interface, vlan, reaches_servers }
+        };
+        NodeNetwork {
+            members: others.map(|node| node.profile.mesh_address.ip()).collect(),
+            uplinks: self.each::<ExternalNetwork>().map(|(_, spec)| uplink(spec)).collect(),
+            floating: self.derived.resources.floating.keys().map(|(_, address)| *address).collect(),
+            server_addresses: listeners().map(|it| it.ip()).chain(interfaces).collect(),
+            // The replication gateway listens on the mesh's port number, by TCP.
+            platform_ports: listeners().map(|it| it.port()).collect(),
+            ..NodeNetwork::default()
+        }
+    }
+}

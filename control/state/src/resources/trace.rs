@@ -1,0 +1,230 @@
+//! What becomes of a packet that starts a connection. The verdicts come from the same values that the servers' rules are rendered
+//! from: a port's [`Policy`] and a server's [`Perimeter`].
+
+use std::{
+    collections::{BTreeMap, BTreeSet},
+    net::{IpAddr, Ipv4Addr},
+};
+
+use scp_model::{
+    NodeId, ResourceId, VmId,
+    database::Database,
+    network::{
+        egress::{Perimeter, Step},
+        node::{Policy, Rule, Source},
+        spec::{FloatingIp, Port, Subnet},
+        verdict::{Packet, Payload, allowed_by},
+    },
+    resource::Resource,
+};
+
+use crate::State;
+
+const METADATA: IpAddr = IpAddr::V4(Ipv4Addr::new(169, 254, 169, 254));
+
+/// Where something is sent from or to.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum End {
+    Vm(VmId),
+    /// A VM, addressed by a floating IP that leads to it.
+    Floating(VmId),
+    /// An address that no VM of the project has.
+    Outside(IpAddr),
+}
+
+/// What becomes of a packet.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub enum Trace {
+    /// The perimeter of the sender's server decides, by that step; `None`: the packet leaves the city.
+    Perimeter { router: ResourceId, step: Option<Step>, node: Option<NodeId> },
+    /// The sender's own router answers: as gateway, DNS server, metadata server or database proxy.
+    Router,
+    /// A rule of that security group lets it in, on that node.
+    Allowed { group: ResourceId, rule: Rule, node: Option<NodeId> },
+    /// No rule lets it in at that port. `from` is the sender's address as the port sees it.
+    NoRule { port: ResourceId, node: Option<NodeId>, from: IpAddr },
+    /// There is no route.
+    NoWay(NoWay),
+}
+
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum NoWay {
+    /// The VM has no port yet.
+    Unconnected(VmId),
+    /// Their networks are joined by no router.
+    Apart,
+    /// No floating address leads to the receiver, or none to that port of it.
+    NotPublic(VmId),
+    /// The sender's network has no router with a way out.
+    Enclosed(VmId),
+    /// The address is in the sender's own networks, and nothing listens there.
+    Vacant,
+    /// The sender is outside, but its address is in the receiver's own networks.
+    Overlapping,
+    /// Only IPv4 passes between a network and the outside.
+    Ipv6,
+}
+
+impl State {
+    /// What becomes of a packet that starts a connection.
+    pub fn trace(&self, from: End, to: End, payload: Payload) -> Trace {
+        for end in [from, to] {
+            if let End::Vm(vm) = end
+                && self.ports_of(vm).next().is_none()
+            {
+                return Trace::NoWay(NoWay::Unconnected(vm));
+            }
+        }
+        match (from, to) {
+            (End::Vm(from) | End::Floating(from), End::Vm(to)) => self.trace_inside(from, to, payload),
+            (End::Vm(from) | End::Floating(from), End::Floating(to)) => self.trace_detour(from, to, payload),
+            (End::Vm(from) | End::Floating(from), End::Outside(to)) => self.trace_out(from, to, payload),
+            (End::Outside(from), End::Vm(to) | End::Floating(to)) => self.trace_in(from, to, payload),
+            (End::Outside(_), End::Outside(_)) => Trace::NoWay(NoWay::Apart),
+        }
+    }
+
+    /// A network, and those that its router joins to it.
+    fn joined_networks(&self, network: ResourceId) -> BTreeSet<ResourceId> {
+        self.router_of(network).map_or_else(|| [network].into(), |(_, router)| router.networks.clone())
+    }
+
+    /// The subnet with this address among those that are joined to a network.
+    fn subnet_with(&self, network: ResourceId, address: IpAddr) -> Option<&Subnet> {
+        let mut subnets = self.joined_networks(network).into_iter().flat_map(|id| self.subnets_of(id));
+        subnets.find(|subnet| subnet.range.contains(address))
+    }
+
+    fn node_of(&self, vm: VmId) -> Option<NodeId> {
+        self.compute.vms.get(&vm)?.node()
+    }
+
+    fn floating_address_of(&self, port: ResourceId) -> Option<Ipv4Addr> {
+        self.spec_of::<FloatingIp>(*self.derived.resources.floating_of.get(&port)?)?.address
+    }
+
+    /// The port by which a VM reaches the outside, and its router. A port with a floating IP needs no router with a way out.
+    fn way_out(&self, vm: VmId) -> Option<(&Resource, ResourceId)> {
+        self.ports_of(vm).find_map(|(port, spec)| {
+            let is_open = self.router_of(spec.network).is_some_and(|(_, router)| router.has_way_out);
+            let is_public = self.floating_address_of(port.id).is_some();
+            (is_open || is_public).then(|| (port, self.joined_by(spec.network).id))
+        })
+    }
+
+    fn trace_out(&self, from: VmId, to: IpAddr, payload: Payload) -> Trace {
+        let own = self.ports_of(from).find_map(|(_, port)| self.subnet_with(port.network, to));
+        if own.is_some() || to == METADATA {
+            let is_answered = self.router_answers(own, to, payload);
+            return if is_answered { Trace::Router } else { Trace::NoWay(NoWay::Vacant) };
+        }
+        let IpAddr::V4(to) = to else { return Trace::NoWay(NoWay::Ipv6) };
+        let Some((port, router)) = self.way_out(from) else { return Trace::NoWay(NoWay::Enclosed(from)) };
+        let node = self.node_of(from);
+        // A VM that is placed nowhere is judged as on any server that could run it.
+        let any = || self.nodes.values().max_by_key(|node| node.profile.compute.runs_vms());
+        let server = node.and_then(|node| self.nodes.get(&node)).or_else(any);
+        let project = port.project.and_then(|project| self.tenancy.projects.get(&project));
+        let step = server.zip(project).and_then(|(server, project)| {
+            let own_address = server.profile.mesh_address.ip();
+            let perimeter = Perimeter::new(&self.surroundings_of(server.id), own_address, &server.interfaces);
+            perimeter.judge(&project.egress, to, payload)
+        });
+        Trace::Perimeter { router, step, node }
+    }
+
+    /// Whether a router has this address, in that subnet if in any, and accepts the packet.
+    fn router_answers(&self, subnet: Option<&Subnet>, to: IpAddr, payload: Payload) -> bool {
+        let is_there =
+            |it: &&Database| it.network == subnet.map(|it| it.network) && it.addresses.contains(&to);
+        let database = self.each::<Database>().map(|(_, database)| database).find(is_there);
+        let is_own = to == METADATA || database.is_some() || subnet.is_some_and(|it| it.gateway == Some(to));
+        is_own
+            && match payload {
+                Payload::Icmp | Payload::Tcp(53) | Payload::Udp(53 | 67 | 547) => true,
+                Payload::Tcp(port) => {
+                    let first = database.map(|database| database.engine.port());
+                    (to, port) == (METADATA, 80) || first.is_some_and(|it| (it..=it + 1).contains(&port))
+                }
+                Payload::Udp(_) | Payload::Other => false,
+            }
+    }
+
+    fn trace_inside(&self, from: VmId, to: VmId, payload: Payload) -> Trace {
+        for (port, spec) in self.ports_of(to) {
+            let joined = self.joined_networks(spec.network);
+            let senders = self.ports_of(from).filter(|(_, sender)| joined.contains(&sender.network));
+            // Of the family that the receiver has too.
+            let address = senders
+                .flat_map(|(_, sender)| &sender.addresses)
+                .find(|address| spec.addresses.iter().any(|own| own.is_ipv4() == address.is_ipv4()));
+            if let Some(address) = address {
+                return self.judge((port, spec), Packet { from: *address, payload });
+            }
+        }
+        Trace::NoWay(NoWay::Apart)
+    }
+
+    /// From one VM to another one's floating IP. Unless the sender's own router translates it, the packet goes outside and
+    /// arrives from the sender's floating IP or from its server's address.
+    fn trace_detour(&self, from: VmId, to: VmId, payload: Payload) -> Trace {
+        let Some((port, spec)) = self.public_port(to, payload) else {
+            return Trace::NoWay(NoWay::NotPublic(to));
+        };
+        let joined = self.joined_by(spec.network);
+        let translated_on = match self.floating_address_of(port.id) {
+            Some(_) => self.node_of(to),
+            None => self.entrance(joined.id),
+        };
+        let is_joined = self.ports_of(from).any(|(_, sender)| self.joined_by(sender.network) == joined);
+        if from != to && is_joined && translated_on == self.node_of(from) {
+            return self.trace_inside(from, to, payload);
+        }
+        let Some((sender, _)) = self.way_out(from) else { return Trace::NoWay(NoWay::Enclosed(from)) };
+        let forwarded =
+            || self.forwarded_by(port.id).find_map(|(it, _)| self.spec_of::<FloatingIp>(it.id)?.address);
+        let floating = self.floating_address_of(sender.id).or_else(|| forwarded().filter(|_| from == to));
+        let server = self.node_of(from).and_then(|node| self.nodes.get(&node)).or(self.nodes.values().next());
+        match floating.map(IpAddr::V4).or(server.map(|server| server.profile.mesh_address.ip())) {
+            Some(seen_as) => self.trace_in(seen_as, to, payload),
+            None => Trace::NoWay(NoWay::Enclosed(from)),
+        }
+    }
+
+    /// The port of a VM to which a floating IP leads such a packet.
+    fn public_port(&self, vm: VmId, payload: Payload) -> Option<(&Resource, &Port)> {
+        self.ports_of(vm).find(|(port, _)| {
+            let mut forwards = self.forwarded_by(port.id).map(|(_, it)| (it.protocol, it.to_number));
+            self.derived.resources.floating_of.contains_key(&port.id)
+                || forwards.any(|to| payload.forwardable() == Some(to))
+        })
+    }
+
+    fn trace_in(&self, from: IpAddr, to: VmId, payload: Payload) -> Trace {
+        match self.public_port(to, payload) {
+            None => Trace::NoWay(NoWay::NotPublic(to)),
+            Some(_) if from.is_ipv6() => Trace::NoWay(NoWay::Ipv6),
+            Some((_, port)) if self.subnet_with(port.network, from).is_some() => {
+                Trace::NoWay(NoWay::Overlapping)
+            }
+            Some(port) => self.judge(port, Packet { from, payload }),
+        }
+    }
+
+    fn judge(&self, (port, spec): (&Resource, &Port), packet: Packet) -> Trace {
+        let node = spec.vm.and_then(|vm| self.node_of(vm));
+        let of_group = |group: &ResourceId| {
+            let policy = Policy { rules: self.rules_of(*group).collect() };
+            let referred = policy.rules.iter().filter_map(|rule| match rule.from {
+                Source::Group(group) => Some((group, self.members_of(group))),
+                Source::Range(_) => None,
+            });
+            let groups: BTreeMap<ResourceId, BTreeSet<IpAddr>> = referred.collect();
+            Some((*group, *allowed_by(&policy, &groups, packet)?))
+        };
+        match spec.groups.iter().find_map(of_group) {
+            Some((group, rule)) => Trace::Allowed { group, rule, node },
+            None => Trace::NoRule { port: port.id, node, from: packet.from },
+        }
+    }
+}

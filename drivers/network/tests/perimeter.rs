@@ -1,0 +1,156 @@
+//! Between guests and servers: allowances, the platform's ports, tunnels and the connection table.
+
+mod city;
+
+use std::{
+    io::{Read, Write},
+    net::{SocketAddr, TcpListener, TcpStream},
+    time::Duration,
+};
+
+use city::{
+    City, Guest, SOON,
+    tenants::{Network, Port, Tenants, ipv4, range, uplink},
+};
+use scp_model::network::{
+    egress::{Allowance, Perimeter, Step},
+    node::{Floating, LeadsTo, Protocol},
+    verdict::Payload,
+};
+
+/// Two projects with one guest each, on the first server.
+fn two_projects() -> Tenants {
+    let network = |router, number| Network::new(router, number, "10.0.0.0/24", "fd53:1::/64");
+    Tenants {
+        networks: vec![network(1, 101), network(2, 201)],
+        ports: vec![Port::new("a", 0, 101, 11), Port::new("b", 0, 201, 11)],
+        uplinks: vec![uplink("10.77.0.0/24")],
+        ..Tenants::default()
+    }
+}
+
+const LDAP: Protocol = Protocol::Tcp { first: 389, last: 389 };
+
+/// Those of the targets that a guest of the first server reaches. Asserts that the model predicts each of them.
+fn reached(city: &City, tenants: &Tenants, guest: &Guest) -> Vec<String> {
+    let servers: Vec<_> = city.nodes.iter().map(|node| node.address).collect();
+    let interfaces =
+        city.nodes[0].run(|networks| async move { networks.interfaces().await.expect("ip works") });
+    let perimeter = Perimeter::new(&tenants.order(0, &servers), servers[0], &interfaces);
+    let router = tenants.network(tenants.port(&guest.name)).router;
+    let allowed = tenants.allowed.get(&router).cloned().unwrap_or_default();
+    let addresses = ["10.77.0.11", "10.77.0.12", "10.77.0.99", "100.64.0.9"];
+    let targets = addresses.into_iter().flat_map(|peer| PORTS.map(|port| (peer, port)));
+    std::thread::scope(|scope| {
+        let tried: Vec<_> =
+            targets.map(|(peer, port)| (peer, port, scope.spawn(move || guest.asks(peer, port)))).collect();
+        let mut reached = Vec::new();
+        for (peer, port, answer) in tried {
+            let step = perimeter.judge(&allowed, ipv4(peer), Payload::Tcp(port));
+            let is_reached = answer.join().expect("no panic").is_some();
+            assert_eq!(
+                is_reached,
+                step.is_none_or(Step::accepts),
+                "{} to {peer}:{port}: {step:?}",
+                guest.name
+            );
+            reached.extend(is_reached.then(|| format!("{}:{port}", &peer[8..])));
+        }
+        reached
+    })
+}
+
+const PORTS: [u16; 3] = [389, 7600, 8443];
+
+#[test]
+fn guests_reach_what_the_model_allows_their_project_and_never_the_platforms_ports() {
+    let (city, mut tenants) = (City::new(2), two_projects());
+    let office = city.outsider("office", "10.77.0.99/24");
+    for peer in [&office, &city.server(0), &city.server(1)] {
+        PORTS.into_iter().for_each(|port| peer.serve(port));
+    }
+    tenants.allowed.insert(1, [Allowance { to: range("10.77.0.99"), protocol: LDAP }].into());
+    city.apply(&tenants);
+    let guests = city.guests(&tenants);
+    assert_eq!(reached(&city, &tenants, &guests["a"]), ["99:389"]);
+    assert_eq!(reached(&city, &tenants, &guests["b"]), [""; 0]);
+
+    let all_but_the_platform = ["11:389", "12:389", "99:389", "99:7600", "99:8443"];
+    tenants.allowed.insert(1, [Allowance { to: range("0.0.0.0/0"), protocol: Protocol::Any }].into());
+    city.apply(&tenants);
+    assert_eq!(reached(&city, &tenants, &guests["a"]), all_but_the_platform);
+
+    tenants.uplinks[0].reaches_servers = true;
+    city.apply(&tenants);
+    assert_eq!(reached(&city, &tenants, &guests["b"]), all_but_the_platform);
+}
+
+#[test]
+fn revoking_an_allowance_cuts_its_connections() {
+    let (city, mut tenants) = (City::new(1), two_projects());
+    let office = city.outsider("office", "10.77.0.99/24");
+    let listener = office.inside(|| TcpListener::bind("10.77.0.99:389")).expect("the port is free");
+    tenants.allowed.insert(1, [Allowance { to: range("10.77.0.99"), protocol: LDAP }].into());
+    city.apply(&tenants);
+    let guests = city.guests(&tenants);
+    let mut client = guests["a"].listen("10.77.0.99", 389);
+    let (mut server, _) = listener.accept().expect("the guest connected");
+    let mut arrives_within = |limit| {
+        server.set_read_timeout(Some(limit)).expect("a limit above zero");
+        client.write_all(b".").and_then(|()| server.read_exact(&mut [0])).is_ok()
+    };
+    assert!(arrives_within(SOON));
+    tenants.allowed.clear();
+    city.apply(&tenants);
+    assert!(!arrives_within(Duration::from_millis(500)));
+}
+
+#[test]
+fn tunnels_are_accepted_at_the_mesh_address_only_and_are_not_tracked() {
+    let (city, tenants) = (City::new(2), two_projects());
+    city.ip(0, "address add 10.77.0.111/24 dev eth0");
+    city.apply(&tenants);
+    let (guests, mac) = (city.guests(&tenants), tenants.port("a").mac_text());
+    let member = city.server(1);
+    for (remote, is_heard) in [("10.77.0.111", false), ("10.77.0.11", true)] {
+        member.ip(&format!("link add tunnel type vxlan id 101 remote {remote} dstport 4789"));
+        member.ip("address add 10.0.0.66/24 dev tunnel");
+        member.ip("link set tunnel up");
+        member.ip(&format!("neigh add 10.0.0.11 dev tunnel lladdr {mac}"));
+        assert_eq!(member.is_heard_as("10.0.0.66", &guests["a"], "10.0.0.11"), is_heard, "at {remote}");
+        member.ip("link del tunnel");
+    }
+    let tracked = city.server(0).says("conntrack -L -p udp --dport 4789");
+    assert!(tracked.contains(" 0 flow entries"), "{tracked}");
+}
+
+/// Opens connections until one fails, at most 60.
+fn connections(from: &Guest, to: &str) -> Vec<TcpStream> {
+    let to: SocketAddr = to.parse().expect("an address");
+    let connect = |_| TcpStream::connect_timeout(&to, Duration::from_millis(700)).ok();
+    from.inside(|| (0..60).map_while(connect).collect())
+}
+
+#[test]
+fn a_project_has_a_bounded_share_of_the_connection_table_in_each_direction() {
+    let (city, mut tenants) = (City::new(1), two_projects());
+    let office = city.outsider("office", "10.77.0.99/24");
+    let leads_to = LeadsTo::Port(ipv4("10.0.0.11"));
+    tenants.floating = vec![("a", Floating { address: ipv4("10.77.0.200"), uplink: 0, leads_to })];
+    tenants.uplinks[0].reaches_servers = true;
+    tenants.connections_max = Some(20);
+    city.apply(&tenants);
+    let guests = city.guests(&tenants);
+    let listen = |peer: &Guest| peer.inside(|| TcpListener::bind("0.0.0.0:389")).expect("the port is free");
+    let (outside, _inside) = (listen(&office), listen(&guests["a"]));
+
+    let mut outbound = connections(&guests["a"], "10.77.0.99:389");
+    assert_eq!(outbound.len(), 20);
+    assert_eq!(connections(&guests["b"], "10.77.0.99:389").len(), 20, "another project has its own share");
+    assert_eq!(connections(&office, "10.77.0.200:389").len(), 20);
+    // Counting is no change of the rules, and connections within the bound go on.
+    city.apply(&tenants);
+    let (mut first, _) = outside.accept().expect("the guest connected");
+    first.set_read_timeout(Some(SOON)).expect("a limit above zero");
+    outbound[0].write_all(b".").and_then(|()| first.read_exact(&mut [0])).expect("it is still open");
+}

@@ -81,6 +81,8 @@ fn elements(keys: impl IntoIterator<Item: ToString>) -> Entries {
     keys.into_iter().map(|key| (key.to_string(), String::new())).collect()
 }
 
+type TenantRules = fn(&Tenant) -> Vec<String>;
+
 /// Three chains for each project, found by the transit links of its routers. Inbound and outbound connections are counted
 /// apart, so that a flood from outside does not keep the project's guests from connecting.
 fn add_tenants(table: &mut Table, tenants: &BTreeMap<ProjectId, Tenant>) {
@@ -91,8 +93,7 @@ fn add_tenants(table: &mut Table, tenants: &BTreeMap<ProjectId, Tenant>) {
             .filter_map(|it| Some(format!("ip daddr {} {}accept", it.to, protocol(it.protocol, true)?)))
             .collect()
     };
-    let maps: [(&str, fn(&Tenant) -> Vec<String>); 3] =
-        [("inbound", limit), ("outbound", limit), ("allowed", allowed)];
+    let maps: [(&str, TenantRules); 3] = [("inbound", limit), ("outbound", limit), ("allowed", allowed)];
     for (map, rules) in maps {
         let mut links = Entries::new();
         for (project, tenant) in tenants {

@@ -4,6 +4,7 @@
 //! |---|---|
 //! | [`file`] | atomic, durable file writes |
 //! | [`process`] | processes that outlive `scpd` |
+//! | [`watchdog`] | tells a hung process from a busy one |
 //! | [`namespace`] | work inside a network namespace |
 //! | [`gateway`] | TLS connections between the data paths of two nodes |
 
@@ -11,3 +12,4 @@ pub mod file;
 pub mod gateway;
 pub mod namespace;
 pub mod process;
+pub mod watchdog;

@@ -2,7 +2,7 @@
 
 use std::{
     fs,
-    io::{self, Write},
+    io::{self, Read, Seek, SeekFrom, Write},
     os::unix::{ffi::OsStrExt, fs::MetadataExt, process::CommandExt},
     path::Path,
     process::{Command, Stdio},
@@ -14,6 +14,8 @@ use rustix::process::{Pid, Signal, kill_process};
 /// A killed process is gone in moments, unless its disk hangs.
 const GONE_WITHIN: Duration = Duration::from_secs(10);
 const LOOK_EVERY: Duration = Duration::from_millis(2);
+/// Logs are in `/run`, which is memory that sockets and leases need too. A server has two logs for each volume.
+const LOG_BYTES_MAX: u64 = 256 << 10;
 
 /// When a process began, in clock ticks since boot: tells it from a later one with its number.
 fn began(pid: u32) -> Option<u64> {
@@ -26,7 +28,7 @@ fn began(pid: u32) -> Option<u64> {
 /// Starts a program that goes on by itself, and notes in `file` who it is. Of `command`, program and arguments count.
 ///
 /// It runs only once it is noted. Otherwise a crash in between would leave a process that nobody finds, and that holds the
-/// files and ports which the next one needs.
+/// files and ports which the next one needs. [`bound_logs`] finds `log` if it is `NAME.log` beside `NAME.pid`.
 pub fn start(command: &Command, file: &Path, log: &Path) -> io::Result<()> {
     let log = fs::File::options().create(true).append(true).open(log)?;
     let mut shell = Command::new("sh");
@@ -40,6 +42,37 @@ pub fn start(command: &Command, file: &Path, log: &Path) -> io::Result<()> {
     std::thread::spawn(move || drop(child.wait()));
     noted?;
     input.write_all(b"\n")
+}
+
+/// Rotates the large logs of all processes in a driver's run directory and its subdirectories, also by an earlier `scpd`. The end of each moves to
+/// `NAME.log.1`. The process appends to its log, so it continues at the new end.
+pub fn bound_logs(run: &Path) -> io::Result<()> {
+    bound_logs_within(run, 1)
+}
+
+fn bound_logs_within(dir: &Path, depth: u32) -> io::Result<()> {
+    let mut result = Ok(());
+    // Directories come and go with their volumes and databases. Symbolic links are not followed.
+    for entry in fs::read_dir(dir).into_iter().flatten().flatten() {
+        let (path, Ok(kind)) = (entry.path(), entry.file_type()) else { continue };
+        let is_log = path.extension().is_some_and(|it| it == "log") && path.with_extension("pid").exists();
+        if kind.is_dir() && depth > 0 {
+            result = result.and(bound_logs_within(&path, depth - 1));
+        } else if kind.is_file() && is_log && entry.metadata().is_ok_and(|log| log.len() > LOG_BYTES_MAX) {
+            result = result.and(rotate(&path));
+        }
+    }
+    result
+}
+
+fn rotate(path: &Path) -> io::Result<()> {
+    let mut log = fs::File::options().read(true).write(true).open(path)?;
+    log.seek(SeekFrom::Start(log.metadata()?.len().saturating_sub(LOG_BYTES_MAX)))?;
+    let mut end = Vec::new();
+    (&log).take(LOG_BYTES_MAX).read_to_end(&mut end)?;
+    // First, because the file system may be full.
+    log.set_len(0)?;
+    crate::file::replace(&path.with_extension("log.1"), &end)
 }
 
 /// Whether a process runs another file than the one that is installed at `program` now, as after an upgrade.
@@ -77,10 +110,16 @@ pub fn find(file: &Path) -> Option<Pid> {
 
 /// Ends it by force, and waits until it is gone.
 pub async fn kill(file: &Path) -> io::Result<()> {
-    let Some(pid) = find(file) else { return Ok(()) };
-    // Gone already is as good.
-    let _ = kill_process(pid, Signal::KILL);
+    signal_kill(file);
     wait_for_end(file).await
+}
+
+/// Sends SIGKILL, and does not wait.
+pub fn signal_kill(file: &Path) {
+    if let Some(pid) = find(file) {
+        // Gone already is as good.
+        let _ = kill_process(pid, Signal::KILL);
+    }
 }
 
 /// Waits for a process that is ending.
@@ -98,6 +137,26 @@ pub async fn wait_for_end(file: &Path) -> io::Result<()> {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[tokio::test]
+    async fn a_large_log_is_rotated_while_its_process_writes_to_it() {
+        let run = tempfile::tempdir().unwrap();
+        let dir = run.path().join("volume");
+        fs::create_dir_all(&dir).unwrap();
+        let [file, log, old, go] = ["a.pid", "a.log", "a.log.1", "go"].map(|name| dir.join(name));
+        let script =
+            r#"head -c 3000000 /dev/zero; echo old; until [ -e "$0" ]; do sleep 0.01; done; echo new"#;
+        start(Command::new("sh").args(["-c", script]).arg(&go), &file, &log).unwrap();
+        while fs::metadata(&log).unwrap().len() < 3_000_004 {
+            tokio::time::sleep(LOOK_EVERY).await;
+        }
+        bound_logs(run.path()).unwrap();
+        fs::write(go, "").unwrap();
+        wait_for_end(&file).await.unwrap();
+        let old = fs::read(old).unwrap();
+        assert!(old.len() as u64 == LOG_BYTES_MAX && old.ends_with(b"old\n"));
+        assert_eq!(fs::read_to_string(log).unwrap(), "new\n");
+    }
 
     #[tokio::test]
     async fn a_process_is_outdated_by_other_arguments_and_by_a_new_program() {

@@ -1,6 +1,7 @@
 //! Carries out what a node is to do for volumes: keeps copies and heads as ordered, and says what is there. Everything that it
 //! starts goes on without it, and is found again.
 
+mod health;
 mod upgrade;
 
 use std::{
@@ -150,7 +151,7 @@ impl Volumes {
         read::there(&self.config.identity, (node, gate), volume).await
     }
 
-    fn paths(&self) -> &Paths {
+    pub fn paths(&self) -> &Paths {
         &self.config.paths
     }
 

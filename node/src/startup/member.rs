@@ -263,6 +263,7 @@ fn open_doors(start: &Start, core: &Core, cluster: &Arc<dyn Cluster>, opening: O
         core.spawn(databases::keep((databases, volumes), published, core.fresh.clone(), stop.clone()));
     }
     if let Some(volumes) = start.server.engines.volumes.clone() {
+        core.spawn(volumes::watch(volumes.clone(), stop.clone()));
         core.spawn(volumes::keep(volumes, core.proposer.published.clone(), core.fresh.clone(), stop.clone()));
     }
     let renewal = Renewal {

@@ -1,7 +1,11 @@
-//! Looks after the processes of volumes between the agent's orders: those that ended, and heads from before an upgrade.
+//! Looks after the processes of volumes between the agent's orders: those that ended or hang, and heads from before an upgrade.
 
 use std::{sync::Arc, time::Duration};
 
+use scp_host::{
+    process,
+    watchdog::{PROBE_INTERVAL, Watchdog},
+};
 use scp_model::ResourceId;
 use scp_state::State;
 use scp_volume::Volumes;
@@ -38,6 +42,22 @@ pub async fn keep(
             && let Err(error) = volumes.replace_head(volume).await
         {
             tracing::warn!(%volume, %error, "a head from before the upgrade is not replaced yet");
+        }
+    }
+}
+
+/// Kills hung processes and bounds logs, until cancelled. A task of its own: [`keep`] may be waiting for a hung process.
+pub async fn watch(volumes: Arc<Volumes>, stop: CancellationToken) {
+    let mut watchdog = Watchdog::default();
+    let mut probes = tokio::time::interval(PROBE_INTERVAL);
+    probes.set_missed_tick_behavior(tokio::time::MissedTickBehavior::Delay);
+    while stop.run_until_cancelled(probes.tick()).await.is_some() {
+        volumes.kill_hung(&mut watchdog).await;
+        let run = &volumes.paths().run;
+        for dir in [run, &run.with_file_name("databases")] {
+            if let Err(error) = process::bound_logs(dir) {
+                tracing::warn!(dir = %dir.display(), %error, "cannot rotate a log");
+            }
         }
     }
 }

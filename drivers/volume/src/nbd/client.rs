@@ -40,6 +40,13 @@ async fn greet(stream: &mut (impl AsyncRead + AsyncWrite + Unpin)) -> io::Result
     stream.write_u32(flags.into()).await
 }
 
+/// Starts a handshake and ends it gracefully: the server's event loop runs.
+pub async fn probe(stream: &mut (impl AsyncRead + AsyncWrite + Unpin)) -> io::Result<()> {
+    greet(stream).await?;
+    write_option(stream, option::ABORT, &[]).await?;
+    read_reply(stream).await.map(drop)
+}
+
 /// Chooses an export. It has so many bytes.
 pub async fn open(stream: &mut (impl AsyncRead + AsyncWrite + Unpin), export: &str) -> io::Result<u64> {
     greet(stream).await?;

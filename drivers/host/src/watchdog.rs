@@ -1,0 +1,103 @@
+//! Tells a hung process from a busy one.
+//!
+//! The caller sends the process a real request about once a second and reports the outcome. A process that does not answer
+//! is *busy* while it uses the CPU, waits for the CPU, or waits for a disk. Otherwise it is stopped or deadlocked. Failed
+//! probes are counted, not seconds, so a server that was suspended as a whole kills nothing when it resumes.
+
+use std::{
+    collections::BTreeMap,
+    fs,
+    path::{Path, PathBuf},
+    time::Duration,
+};
+
+use rustix::process::Pid;
+
+use crate::process;
+
+/// How long a probe may take, and the time from one probe to the next.
+pub const PROBE_INTERVAL: Duration = Duration::from_secs(1);
+/// Failed probes in a row of a process that does nothing. It leaves more than half of 15 s for the replacement.
+const IDLE_PROBES_MAX: u32 = 5;
+/// Failed probes in a row of a process that is busy: it is in an endless loop.
+const BUSY_PROBES_MAX: u32 = 120;
+
+/// The processes that have failed their last probe, by their pid files.
+#[derive(Default)]
+pub struct Watchdog(BTreeMap<PathBuf, Silence>);
+
+struct Silence {
+    pid: Pid,
+    cpu_ticks: u64,
+    probes: u32,
+    idle_probes: u32,
+}
+
+impl Watchdog {
+    /// Records the outcome of a probe. Returns whether the process is hung and must be killed.
+    pub fn is_hung(&mut self, pid_file: &Path, has_answered: bool) -> bool {
+        let before = self.0.remove(pid_file);
+        let Some(pid) = process::find(pid_file).filter(|_| !has_answered) else { return false };
+        let Activity { cpu_ticks, is_waiting } = activity(pid);
+        let first = Silence { pid, cpu_ticks, probes: 0, idle_probes: 0 };
+        let before = before.filter(|before| before.pid == pid).unwrap_or(first);
+        let is_busy = is_waiting || cpu_ticks != before.cpu_ticks;
+        let (probes, idle_probes) = (before.probes + 1, if is_busy { 0 } else { before.idle_probes + 1 });
+        self.0.insert(pid_file.to_owned(), Silence { pid, cpu_ticks, probes, idle_probes });
+        idle_probes >= IDLE_PROBES_MAX || probes >= BUSY_PROBES_MAX
+    }
+}
+
+#[derive(Default)]
+struct Activity {
+    cpu_ticks: u64,
+    /// A thread is runnable, or waits for a disk.
+    is_waiting: bool,
+}
+
+fn activity(pid: Pid) -> Activity {
+    let mut activity = Activity::default();
+    for thread in fs::read_dir(format!("/proc/{}/task", pid.as_raw_nonzero())).into_iter().flatten().flatten()
+    {
+        let stat = fs::read_to_string(thread.path().join("stat")).unwrap_or_default();
+        let Some((_, fields)) = stat.rsplit_once(") ") else { continue };
+        activity.is_waiting |= fields.starts_with(['R', 'D']);
+        // utime and stime, fields 14 and 15 in proc(5).
+        let times = fields.split(' ').skip(11).take(2).filter_map(|ticks| ticks.parse::<u64>().ok());
+        activity.cpu_ticks += times.sum::<u64>();
+    }
+    activity
+}
+
+#[cfg(test)]
+mod tests {
+    use std::process::Command;
+
+    use rustix::process::{Signal, kill_process};
+
+    use super::*;
+
+    #[tokio::test]
+    async fn a_stopped_process_is_hung_and_a_busy_one_is_not() {
+        let dir = tempfile::tempdir().unwrap();
+        let [file, log] = ["pid", "log"].map(|name| dir.path().join(name));
+        process::start(Command::new("sha256sum").arg("/dev/zero"), &file, &log).unwrap();
+        let pid = process::find(&file).unwrap();
+        while activity(pid).cpu_ticks < 2 {
+            tokio::task::yield_now().await;
+        }
+        let mut watchdog = Watchdog::default();
+        let mut probes_until_hung = || {
+            assert!(!watchdog.is_hung(&file, true));
+            (1..).find(|_| watchdog.is_hung(&file, false))
+        };
+        let busy = probes_until_hung();
+        kill_process(pid, Signal::STOP).unwrap();
+        while activity(pid).is_waiting {
+            tokio::task::yield_now().await;
+        }
+        let stopped = probes_until_hung();
+        process::kill(&file).await.unwrap();
+        assert_eq!((busy, stopped), (Some(BUSY_PROBES_MAX), Some(IDLE_PROBES_MAX)));
+    }
+}

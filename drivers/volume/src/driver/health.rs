@@ -1,0 +1,66 @@
+//! Probes the gateway, the heads and the storage daemons with real requests, and kills those that hang. They are then
+//! replaced like processes that crashed.
+
+use std::{io, path::PathBuf};
+
+use futures::future::join_all;
+use scp_host::{
+    process,
+    watchdog::{PROBE_INTERVAL, Watchdog},
+};
+use scp_model::ResourceId;
+use tokio::{io::AsyncWriteExt, net::UnixStream, time::timeout};
+
+use super::Volumes;
+use crate::{gate, head::orders, nbd::client, paths::volumes_in};
+
+#[derive(Debug, Clone, Copy)]
+enum Process {
+    Gateway,
+    Head(ResourceId),
+    StorageDaemon(ResourceId),
+}
+
+impl Volumes {
+    /// Probes every process once. To be called once in each [`PROBE_INTERVAL`].
+    pub async fn kill_hung(&self, watchdog: &mut Watchdog) {
+        let volumes = volumes_in(&self.paths().run).unwrap_or_default().into_iter();
+        let processes = volumes.flat_map(|volume| [Process::Head(volume), Process::StorageDaemon(volume)]);
+        let probes = processes.chain([Process::Gateway]).map(async |it| {
+            let is_running = process::find(&self.pid_file(it)).is_some();
+            (it, is_running && matches!(timeout(PROBE_INTERVAL, self.probe(it)).await, Ok(Ok(()))))
+        });
+        for (it, has_answered) in join_all(probes).await {
+            let pid_file = self.pid_file(it);
+            if watchdog.is_hung(&pid_file, has_answered) {
+                tracing::warn!(process = ?it, "a volume process does not answer; it is killed and replaced");
+                // Without waiting: a process whose disk hangs takes long to end, and the others must still be probed.
+                process::signal_kill(&pid_file);
+            }
+        }
+    }
+
+    fn pid_file(&self, process: Process) -> PathBuf {
+        match process {
+            Process::Gateway => self.paths().run.join("gate.pid"),
+            Process::Head(volume) => self.head_pid(volume),
+            Process::StorageDaemon(volume) => self.paths().running(volume).join("copy.pid"),
+        }
+    }
+
+    /// Each request is answered by the event loop that also moves the guest's data.
+    async fn probe(&self, process: Process) -> io::Result<()> {
+        match process {
+            Process::Gateway => {
+                let mut stream = UnixStream::connect(self.paths().gate_socket()).await?;
+                stream.write_all(b"ping\n").await?;
+                gate::answer(&mut stream).await
+            }
+            Process::Head(volume) => orders::ask(&self.paths().head_socket(volume)).await.map(drop),
+            // Not QMP: the monitor serves one client at a time, in a thread of its own.
+            Process::StorageDaemon(volume) => {
+                client::probe(&mut UnixStream::connect(self.paths().copy_socket(volume)).await?).await
+            }
+        }
+    }
+}

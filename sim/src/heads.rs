@@ -1,15 +1,21 @@
 //! A volume's head, its copies and the city, with everything that can go wrong between them: links that break, servers that
-//! forget what they did not flush, heads that are lost, answers in any order. No write that was acknowledged may be lost, and
+//! forget what they did not flush, heads that are lost, replicas that lose data, answers in any order. No write that was acknowledged may be lost, and
 //! nobody may read something that is gone later.
 //!
 //! The head is the production code ([`scp_volume::core`]); a copy is a dozen numbers. Thousands of requests take milliseconds,
 //! so each seed plays them beside its city.
 
+mod damage;
+
 use std::collections::BTreeMap;
 
-use scp_model::{Epoch, NodeId};
+use scp_model::{
+    Epoch, NodeId,
+    volume::{Contents, Mark},
+};
 use scp_volume::core::{Action, BLOCK_BYTES, Blocks, Command, Copied, Core, Order, Range, Ticket};
 
+use self::damage::Files;
 use crate::{checks::Violation, entropy::SplitMix};
 
 const CELL_BYTES: u64 = BLOCK_BYTES / 2;
@@ -21,10 +27,11 @@ const NODES: [NodeId; 3] = [NodeId(1), NodeId(2), NodeId(3)];
 struct Disk {
     durable: [u64; CELLS],
     memory: [u64; CELLS],
+    files: Files,
     is_linked: bool,
     /// It forgot something, and the head that was there did not live to tell it again.
     has_forgotten: bool,
-    /// Asked and not carried out.
+    /// Asked and not carried out. The bytes of a numbered flush are its mark.
     asked: Vec<(Ticket, Vec<u64>, Command)>,
 }
 
@@ -43,7 +50,6 @@ struct World {
     disks: BTreeMap<NodeId, Disk>,
     /// The city: who has a copy, and whether in sync.
     city: Order,
-    epoch: u64,
     cells: [Cell; CELLS],
     /// Bytes under each ticket: what is written, or was read.
     bytes: BTreeMap<Ticket, Vec<u64>>,
@@ -54,8 +60,8 @@ struct World {
     answers: u64,
     /// The first promise that was not kept.
     broken: Option<String>,
-    /// Whose contents count when the next guest begins, and what the last one was not answered.
-    chosen: Option<(NodeId, Vec<(Command, u64)>)>,
+    /// Until the next guest begins: the requests of the last one that were not answered.
+    unanswered: Option<Vec<(Command, u64)>>,
 }
 
 fn cells(range: Range) -> std::ops::Range<usize> {
@@ -66,14 +72,19 @@ impl World {
     fn new(seed: u64) -> Self {
         let mut rng = SplitMix::new(seed);
         let count = 2 + usize::from(rng.chance(500));
-        let copied = |is_in_sync| Copied { epoch: Epoch(1), is_in_sync };
+        let copied = |is_in_sync| Copied { epoch: Epoch(1), is_in_sync, is_away: false };
         let replicas = NODES[..count].iter().map(|node| (*node, copied(true))).collect();
         let mut world = Self {
             rng,
             core: Core::new(NODES[0]),
             disks: NODES[..count].iter().map(|node| (*node, Disk::default())).collect(),
-            city: Order { revision: 1, replicas },
-            epoch: 1,
+            city: Order {
+                epoch: Epoch(1),
+                required: Mark::EMPTY,
+                opened_as: Contents::Untouched,
+                revision: 1,
+                replicas,
+            },
             cells: [Cell { asked: 0, answered: 0, flushed: 0 }; CELLS],
             bytes: BTreeMap::new(),
             asked: BTreeMap::new(),
@@ -81,7 +92,7 @@ impl World {
             writes: 0,
             answers: 0,
             broken: None,
-            chosen: None,
+            unanswered: None,
         };
         world.core.order(&world.city);
         world
@@ -103,13 +114,15 @@ impl World {
 
     fn step(&mut self, faults: bool) {
         match self.draw(if faults { 100 } else { 90 }) {
-            0..35 => self.ask(),
+            0..32 => self.ask(),
+            32..35 => self.tick(),
             35..75 => self.carry_out_one(),
             75..80 => drop(self.core.copy(2 * BLOCK_BYTES)),
             80..85 => self.tell_city(),
             85..90 => self.link_one(),
             90..95 => self.break_link(false),
-            95..98 => self.break_link(true),
+            95..97 => self.break_link(true),
+            97 => self.damage_replica(),
             _ => self.lose_head(),
         }
         self.act();
@@ -118,7 +131,10 @@ impl World {
 
     /// A guest that begins finds what the chosen replica has by then: everything that the last one was told is safe.
     fn begin(&mut self) {
-        let Some((chosen, pending)) = self.chosen.take_if(|_| self.core.sync().is_ready) else { return };
+        let Some(pending) = self.unanswered.take_if(|_| self.core.sync().is_ready) else { return };
+        let in_sync = self.in_sync();
+        self.ensure(in_sync.len() == 1, || format!("{in_sync:?} may differ, and all serve a new guest"));
+        let chosen = in_sync[0];
         let disk = self.disks[&chosen].clone();
         self.ensure(disk.memory == disk.durable, || format!("{chosen} may forget what a new guest reads"));
         for at in 0..CELLS {
@@ -179,7 +195,8 @@ impl World {
             }
             match action {
                 Action::Send { node, ticket, of, command } => {
-                    let bytes = self.part(of, command);
+                    let mark = self.core.mark_of(ticket).map(|mark| vec![mark.epoch.0, mark.flush]);
+                    let bytes = mark.unwrap_or_else(|| self.part(of, command));
                     let is_linked = self.disks[&node].is_linked;
                     self.ensure(is_linked, || format!("something is sent to {node}, which is not connected"));
                     let disk = self.disks.get_mut(&node).expect("the node has a copy");
@@ -203,7 +220,7 @@ impl World {
                     self.act();
                 }
                 Action::Disconnect { node } => {
-                    self.disks.get_mut(&node).expect("it has a copy").is_linked = false
+                    self.disks.get_mut(&node).expect("it has a copy").is_linked = false;
                 }
             }
         }
@@ -273,7 +290,12 @@ impl World {
             Command::Write(range) | Command::Zero(range) => {
                 disk.memory[cells(range)].copy_from_slice(written);
             }
-            Command::Flush => disk.durable = disk.memory,
+            Command::Flush => {
+                disk.durable = disk.memory;
+                if let [epoch, flush] = *written {
+                    disk.files.store(Mark { epoch: Epoch(epoch), flush });
+                }
+            }
         }
     }
 
@@ -281,6 +303,10 @@ impl World {
     fn break_link(&mut self, forgets: bool) {
         let nodes: Vec<NodeId> = self.disks.keys().copied().collect();
         let node = nodes[self.draw(nodes.len())];
+        self.break_link_of(node, forgets);
+    }
+
+    fn break_link_of(&mut self, node: NodeId, forgets: bool) {
         let disk = self.disks.get_mut(&node).expect("it was listed");
         // What was on its way is done or not.
         for (ticket, written, command) in std::mem::take(&mut disk.asked) {
@@ -295,6 +321,7 @@ impl World {
                 }
             }
             (disk.durable, disk.has_forgotten) = (disk.memory, true);
+            disk.files.restart();
         }
         disk.is_linked = false;
         if std::env::var("SEED").is_ok() {
@@ -312,7 +339,7 @@ impl World {
             if std::env::var("SEED").is_ok() {
                 eprintln!("LINK {node}");
             }
-            self.core.connected(node);
+            self.core.offered(node, self.disks[&node].files.proof);
         }
     }
 
@@ -321,6 +348,9 @@ impl World {
         let sync = self.core.sync();
         if sync.revision != self.city.revision {
             return self.core.order(&self.city.clone());
+        }
+        if self.rng.chance(200) {
+            self.city.required = self.city.required.max(sync.mark);
         }
         let before = self.city.replicas.clone();
         for (node, copied) in &mut self.city.replicas {
@@ -333,45 +363,13 @@ impl World {
         if std::env::var("SEED").is_ok() {
             eprintln!("CITY {:?} by {sync:?}", self.city);
         }
-        if self.city.replicas != before {
+        if self.city.replicas != before || !sync.level.is_empty() {
             self.city.revision += 1;
         }
         // The word comes back later, or not at all.
         if self.rng.chance(700) {
             self.core.order(&self.city.clone());
         }
-    }
-
-    /// The head dies. One replica that is in sync is chosen, and its contents are the truth from now on.
-    fn lose_head(&mut self) {
-        let nodes: Vec<NodeId> = self.disks.keys().copied().collect();
-        for node in nodes {
-            let disk = self.disks.get_mut(&node).expect("it was listed");
-            for (ticket, written, command) in std::mem::take(&mut disk.asked) {
-                if self.rng.chance(500) && !matches!(command, Command::Read(_)) {
-                    Self::carry_out(disk, &mut self.bytes, (ticket, &written), command);
-                }
-            }
-            disk.is_linked = false;
-        }
-        if std::env::var("SEED").is_ok() {
-            eprintln!("HEAD LOST {:?}", self.city);
-        }
-        let in_sync = self.in_sync();
-        let chosen = in_sync[self.draw(in_sync.len())];
-        let pending =
-            self.asked.values().map(|(command, bytes)| (*command, bytes.first().copied().unwrap_or(0)));
-        let mut pending: Vec<(Command, u64)> = pending.collect();
-        // One that never began adds nothing, and leaves what is known.
-        pending.extend(self.chosen.take().map(|(_, pending)| pending).unwrap_or_default());
-        self.chosen = Some((chosen, pending));
-        for (node, copied) in &mut self.city.replicas {
-            copied.is_in_sync = *node == chosen;
-        }
-        (self.epoch, self.city.revision) = (self.epoch + 1, self.city.revision + 1);
-        (self.asked, self.written, self.bytes) = Default::default();
-        self.core = Core::new(NODES[self.draw(self.disks.len())]);
-        self.core.order(&self.city);
     }
 
     /// One of the copies, which are all level, stays away. The guest is answered as soon as the city calls it stale.
@@ -400,7 +398,10 @@ impl World {
         for _ in 0..20_000 {
             let is_level =
                 self.in_sync().len() == self.disks.len() && self.core.sync().revision == self.city.revision;
-            if self.asked.is_empty() && self.chosen.is_none() && is_level && self.core.sync().lost.is_empty()
+            if self.asked.is_empty()
+                && self.unanswered.is_none()
+                && is_level
+                && self.core.sync().lost.is_empty()
             {
                 break;
             }
@@ -431,6 +432,8 @@ impl World {
 
 /// Requests, faults and answers of one world.
 const STEPS: u32 = 1_200;
+/// Random faults seldom leave time for a backup and for writes after it: these rounds do.
+const DAMAGE_ROUNDS: u32 = 6;
 /// A quarter of an hour of a volume's life takes no longer than a tick of the city.
 const WORLDS: u64 = 3;
 
@@ -448,6 +451,7 @@ pub fn play(seed: u64) -> Result<u64, Violation> {
         world.calm_down();
         world.go_on_without_one();
         world.calm_down();
+        (0..DAMAGE_ROUNDS).for_each(|_| world.damage_and_recover());
         if let Some(why) = world.broken.take() {
             return Err(Violation(format!("a volume's head, world {number}, in the end: {why}")));
         }

@@ -2,12 +2,15 @@
 //! requests is simulated by [`heads`](crate::heads); here it is played who may write at all, and what the city makes of
 //! heads and copies that come and go.
 //!
-//! A guest writes whenever its head is looked at: one write more, to every copy that the head reaches. It is acknowledged when
-//! all copies in sync have it. Whoever opens a volume has to find every acknowledged write in each copy in sync, and the same
-//! in all of them.
+//! A guest writes whenever its head is looked at: one write more, through the production [`Core`](scp_volume::core::Core).
+//! Whoever opens a volume has to find every acknowledged write in each copy in sync, and the same in all of them. Replicas
+//! lose data while their servers are off: see [`damage`].
+
+mod damage;
+mod head;
 
 use std::{
-    collections::{BTreeMap, BTreeSet},
+    collections::BTreeMap,
     sync::{Arc, Mutex, PoisonError},
 };
 
@@ -15,10 +18,13 @@ use scp_model::{
     DiskId, Epoch, Fact, NodeId, Op, ResourceId, Unit,
     command::AddDisk,
     disk::DiskSeen,
-    fact::{HeadFact, HeadRun, HeadSync, ReplicaFact},
-    op::{EnsureHead, HeadReplica},
-    volume::VolumeStatus,
+    fact::{HeadFact, HeadRun, ReplicaFact},
+    op::EnsureReplica,
+    volume::{Defect, Mark, VolumeStatus},
 };
+use scp_volume::core::{Proof, proof::Trust};
+
+use self::head::Head;
 
 /// All hosts see the same: a copy is reached whenever its server is on. Which packets are lost is no matter here.
 #[derive(Clone, Default)]
@@ -31,6 +37,8 @@ struct Things {
     /// Added to servers, beside their system disks.
     disks: BTreeMap<(NodeId, DiskId), DiskSeen>,
     acknowledged: BTreeMap<ResourceId, u64>,
+    /// As the newest state has them.
+    statuses: BTreeMap<ResourceId, VolumeStatus>,
     /// The first promise that was broken.
     broken: Option<String>,
 }
@@ -41,17 +49,27 @@ struct Copy {
     size_mib: u64,
     serves: Option<Epoch>,
     is_running: bool,
-    writes: u64,
+    /// How often its process was started: each start breaks the head's connection.
+    starts: u64,
+    /// Found by the last check.
+    defect: Option<Defect>,
+    file: File,
+    backup: File,
+    /// What it held before it was damaged, until a head has marked it again.
+    undamaged: Option<File>,
 }
 
-struct Head {
-    epoch: Epoch,
-    order: EnsureHead,
-    is_ready: bool,
-    /// Copies that it said were level. They count as in sync from then on, whatever the city thinks yet.
-    level: BTreeSet<NodeId>,
-    /// How it ended; none: it has not.
-    ended: Option<HeadRun>,
+#[derive(Clone, Copy)]
+struct File {
+    writes: u64,
+    proof: Proof,
+    /// Missing or truncated.
+    defect: Option<Defect>,
+}
+
+impl File {
+    const EMPTY: Self =
+        Self { writes: 0, proof: Proof { mark: Mark::EMPTY, trust: Trust::Restarted }, defect: None };
 }
 
 impl Volumes {
@@ -64,14 +82,15 @@ impl Volumes {
         self.things().broken.clone()
     }
 
-    /// A copy that the city calls in sync has every acknowledged write: the next head may begin with it alone.
+    /// A copy that the city calls in sync has every acknowledged write: the next head may begin with it alone. Damage counts
+    /// from the moment when a head uses the copy.
     pub fn misjudged(&self, volume: ResourceId, status: &VolumeStatus) -> Option<String> {
         let things = self.things();
         let acknowledged = *things.acknowledged.get(&volume)?;
         status.in_sync().find_map(|node| {
             let copy =
                 things.copies.get(&(node, volume)).filter(|copy| copy.epoch == status.replicas[&node].epoch);
-            let writes = copy.map_or(0, |copy| copy.writes);
+            let writes = copy.map_or(0, |copy| copy.undamaged.unwrap_or(copy.file).writes);
             (writes < acknowledged).then(|| {
                 format!("a copy in sync has {writes} of {acknowledged} writes: volume {volume} on {node}")
             })
@@ -83,7 +102,7 @@ impl Volumes {
     }
 
     pub fn epoch_of_head(&self, me: NodeId, volume: ResourceId) -> Option<Epoch> {
-        self.things().heads.get(&(me, volume)).map(|head| head.epoch)
+        self.things().heads.get(&(me, volume)).map(|head| head.order.epoch)
     }
 
     pub fn plug(&self, add: &AddDisk) {
@@ -107,32 +126,19 @@ impl Volumes {
         let mut things = self.things();
         match op {
             Op::EnsureReplica(order) => {
-                let (epoch, disk, size_mib) = (order.epoch, order.disk, order.size_mib);
-                let fresh = || Copy { epoch, disk, size_mib, serves: None, is_running: true, writes: 0 };
-                let copy = things.copies.entry((me, order.volume)).or_insert_with(fresh);
+                let copy = things.copies.entry((me, order.volume)).or_insert_with(|| Copy::new(order));
                 if copy.epoch != order.epoch {
-                    *copy = fresh();
+                    *copy = Copy::new(order);
                 }
-                (copy.serves, copy.size_mib) = (order.serves.map(|head| head.epoch), order.size_mib);
-                copy.is_running = true;
+                copy.ensure(order);
                 vec![copy.fact(order.volume)]
             }
             Op::EnsureHead(order) => {
-                let fresh = || Head {
-                    epoch: order.epoch,
-                    order: (**order).clone(),
-                    is_ready: false,
-                    level: BTreeSet::new(),
-                    ended: None,
-                };
-                let head = things.heads.entry((me, order.volume)).or_insert_with(fresh);
-                if head.epoch < order.epoch {
-                    *head = fresh();
+                let head = things.heads.entry((me, order.volume)).or_insert_with(|| Head::new(me, order));
+                if head.order.epoch < order.epoch {
+                    *head = Head::new(me, order);
                 }
-                if head.order.revision != order.revision {
-                    head.level.clear();
-                }
-                head.order = (**order).clone();
+                head.take_order(order);
                 things.look(me, order.volume).into_iter().collect()
             }
             Op::RemoveUnit { unit: Unit::Replica(volume), .. } => {
@@ -169,24 +175,55 @@ impl Volumes {
 }
 
 impl Copy {
+    fn new(order: &EnsureReplica) -> Self {
+        Self {
+            epoch: order.epoch,
+            disk: order.disk,
+            size_mib: order.size_mib,
+            serves: None,
+            is_running: false,
+            starts: 0,
+            defect: None,
+            file: File::EMPTY,
+            backup: File::EMPTY,
+            undamaged: None,
+        }
+    }
+
+    /// As the real driver: the file is checked when its process is started.
+    fn ensure(&mut self, order: &EnsureReplica) {
+        if !self.is_running {
+            if order.required.is_none() && self.file.defect.is_some() {
+                self.file = File::EMPTY;
+            }
+            let is_outdated = order.required.is_some_and(|mark| !self.file.proof.mark.covers(mark));
+            self.defect = self.file.defect.or(is_outdated.then_some(Defect::Outdated));
+            if self.file.proof.trust == Trust::Running {
+                self.file.proof.trust = Trust::Restarted;
+            }
+            (self.is_running, self.starts) = (self.defect.is_none(), self.starts + 1);
+        }
+        self.serves = order.serves.map(|head| head.epoch).filter(|_| self.is_running);
+        self.size_mib = order.size_mib;
+    }
+
     fn fact(&self, volume: ResourceId) -> Fact {
-        let Self { epoch, disk: _, size_mib, serves, is_running, writes: _ } = *self;
-        Fact::Replica(ReplicaFact { volume, epoch, serves, size_mib, is_running })
+        let Self { epoch, size_mib, serves, is_running, defect, .. } = *self;
+        Fact::Replica(ReplicaFact { volume, epoch, serves, size_mib, is_running, defect })
     }
 }
 
 impl Things {
     /// The heads of a server end in the middle of a write: one copy has it, and the others do not.
     fn tear_writes(&mut self, me: NodeId) {
-        let writing = self
-            .heads
-            .iter()
-            .filter(|((node, _), head)| *node == me && head.is_ready && head.ended.is_none());
+        let writing = self.heads.iter().filter(|((node, _), head)| *node == me && head.is_writing());
         for ((_, volume), head) in writing {
             let first = head.order.replicas.iter().find(|(_, replica)| replica.is_in_sync);
             let copy = first.and_then(|(node, _)| self.copies.get_mut(&(*node, *volume)));
-            if let Some(copy) = copy.filter(|copy| copy.serves == Some(head.epoch)) {
-                copy.writes += 1;
+            if let Some(copy) =
+                copy.filter(|copy| copy.serves == Some(head.order.epoch) && copy.undamaged.is_none())
+            {
+                copy.file.writes += 1;
             }
         }
     }
@@ -194,75 +231,30 @@ impl Things {
     /// What a head sees, and one write of its guest. None: it was closed, and only a note is left.
     fn look(&mut self, me: NodeId, volume: ResourceId) -> Option<Fact> {
         let head = self.heads.get_mut(&(me, volume))?;
-        let (epoch, order) = (head.epoch, head.order.clone());
-        let fact = |run| Some(Fact::Head(HeadFact { volume, epoch, run }));
-        match &head.ended {
+        let run = match head.ended.clone() {
             Some(HeadRun::Closed) => return None,
-            Some(run) => return fact(run.clone()),
-            None => {}
-        }
-        let reached = |node: &NodeId| {
-            let copy = self.copies.get(&(*node, volume));
-            copy.filter(|copy| copy.serves == Some(epoch) && copy.epoch == order.replicas[node].epoch)
-                .map(|copy| copy.writes)
+            Some(run) => run,
+            None => {
+                let acknowledged = self.acknowledged.entry(volume).or_default();
+                if let Err(why) = head.run(&mut self.copies, acknowledged) {
+                    self.broken.get_or_insert(why);
+                }
+                HeadRun::Running(head.sync())
+            }
         };
-        let is_in_sync =
-            |(node, replica): &(&NodeId, &HeadReplica)| replica.is_in_sync || head.level.contains(node);
-        let in_sync: Vec<NodeId> = order.replicas.iter().filter(is_in_sync).map(|(node, _)| *node).collect();
-        let found: Vec<Option<u64>> = in_sync.iter().map(reached).collect();
-        let all_there = !found.is_empty() && found.iter().all(Option::is_some);
-        let acknowledged = self.acknowledged.get(&volume).copied().unwrap_or(0);
-        if all_there && !head.is_ready {
-            head.is_ready = true;
-            let is_whole = found.iter().all(|writes| *writes >= Some(acknowledged) && *writes == found[0]);
-            if !is_whole && self.broken.is_none() {
-                let why = format!(
-                    "volume {volume} has {found:?} writes at epoch {}, {acknowledged} were acknowledged",
-                    epoch.0
-                );
-                self.broken = Some(why);
-            }
-        }
-        let (is_ready, mut sync) = (
-            head.is_ready,
-            HeadSync { revision: order.revision, size_mib: order.size_mib, ..HeadSync::default() },
-        );
-        sync.is_ready = is_ready;
-        sync.lost =
-            in_sync.iter().zip(&found).filter(|(_, found)| found.is_none()).map(|(node, _)| *node).collect();
-        if is_ready {
-            let stale =
-                order.replicas.keys().filter(|node| !in_sync.contains(node) && reached(node).is_some());
-            let new: Vec<NodeId> = stale.copied().collect();
-            head.level.extend(&new);
-            sync.level.clone_from(&head.level);
-            let next = found.iter().flatten().max().copied().unwrap_or(0).max(acknowledged) + 1;
-            for node in in_sync.iter().filter(|node| !sync.lost.contains(node)).chain(&new) {
-                self.copies.get_mut(&(*node, volume)).expect("it was reached").writes = next;
-            }
-            if sync.lost.is_empty() {
-                self.acknowledged.insert(volume, next);
-            }
-        }
-        fact(HeadRun::Running(sync))
+        Some(Fact::Head(HeadFact { volume, epoch: head.order.epoch, run }))
     }
 
     /// In order if every copy in sync is there.
     fn close(&mut self, me: NodeId, volume: ResourceId) -> Vec<Fact> {
         let gone = vec![Fact::UnitGone { unit: Unit::Head(volume) }];
-        let last = self.look(me, volume);
+        self.look(me, volume);
         let Some(head) = self.heads.get_mut(&(me, volume)) else { return gone };
-        let is_whole = matches!(&last, Some(Fact::Head(HeadFact { run: HeadRun::Running(sync), .. }))
-            if sync.is_ready && sync.lost.is_empty());
-        let was_closed = head.ended == Some(HeadRun::Closed);
-        // One that was ended by force leaves no more than a note either.
-        head.ended = Some(HeadRun::Closed);
-        match is_whole || was_closed {
-            true => vec![Fact::Head(HeadFact { volume, epoch: head.epoch, run: HeadRun::Closed })],
-            false => {
-                self.heads.remove(&(me, volume));
-                gone
-            }
+        if head.ended == Some(HeadRun::Closed) || head.is_writing() && head.close(&mut self.copies) {
+            head.ended = Some(HeadRun::Closed);
+            return vec![Fact::Head(HeadFact { volume, epoch: head.order.epoch, run: HeadRun::Closed })];
         }
+        self.heads.remove(&(me, volume));
+        gone
     }
 }

@@ -91,6 +91,7 @@ impl World {
     /// What became of a volume or a database that must not be, or what the newest state wrongly believes of one.
     pub fn broken_data(&self, state: &State) -> Option<String> {
         let (_, volumes, databases) = self.volumes();
+        volumes.follow(state);
         volumes
             .broken()
             .or_else(|| databases.broken())
@@ -169,6 +170,12 @@ impl World {
         let (me, volumes, databases) = self.volumes();
         volumes.power_off(*me);
         databases.power_off(*me);
+    }
+
+    /// A replica on this server, which is off, loses data. Says what happened.
+    pub fn damage_replica(&self, rng: &mut SplitMix) -> Option<String> {
+        let (me, volumes, _) = self.volumes();
+        volumes.damage(*me, rng)
     }
 
     /// How long the next op takes, and whether it fails before, or after, its effect.

@@ -57,7 +57,7 @@ enum OpKey {
     StopVm { epoch: Epoch, generation: u64 },
     RebootVm { epoch: Epoch, generation: u64, reboots: u64 },
     Remove { epoch: Epoch },
-    EnsureReplica { epoch: Epoch, serves: Option<Epoch>, size_mib: u64 },
+    EnsureReplica { epoch: Epoch, serves: Option<Epoch>, size_mib: u64, is_stale: bool },
     EnsureHead { epoch: Epoch, revision: u64, size_mib: u64 },
     EnsureMember { epoch: Epoch, revision: u64, generation: u64 },
     RemoveDisk,
@@ -79,7 +79,12 @@ impl OpKey {
             Op::RemoveDisk { .. } => Self::RemoveDisk,
             Op::EnsureReplica(order) => {
                 let serves = order.serves.map(|head| head.epoch);
-                Self::EnsureReplica { epoch: order.epoch, serves, size_mib: order.size_mib }
+                Self::EnsureReplica {
+                    epoch: order.epoch,
+                    serves,
+                    size_mib: order.size_mib,
+                    is_stale: order.required.is_none(),
+                }
             }
             Op::EnsureHead(order) => {
                 Self::EnsureHead { epoch: order.epoch, revision: order.revision, size_mib: order.size_mib }
@@ -284,6 +289,8 @@ enum ReportKey {
     Vm(VmId),
     Gone(Unit, Epoch),
     Volume(ResourceId),
+    Proof(ResourceId),
+    Replica(ResourceId),
     Member(ResourceId),
     Engines,
     Disks,
@@ -302,6 +309,8 @@ impl ReportKey {
             }
             Report::UnitGone { unit, epoch } => Self::Gone(*unit, *epoch),
             Report::VolumeSync { volume, .. } | Report::HeadLost { volume, .. } => Self::Volume(*volume),
+            Report::VolumeProof { volume, .. } => Self::Proof(*volume),
+            Report::ReplicaChecked { volume, .. } => Self::Replica(*volume),
             Report::HeadClosed { volume, epoch } => Self::Closed(*volume, *epoch),
             Report::Member(fact) => Self::Member(fact.database),
             Report::Engines(_) => Self::Engines,

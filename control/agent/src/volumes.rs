@@ -1,7 +1,7 @@
 //! Parts of volumes on this node: copies that serve a head, and heads that write to copies.
 
 use scp_model::{
-    Epoch, NodeId, Op, Report, ResourceId, Unit, VmId,
+    Epoch, Level, NodeId, Op, Report, ResourceId, Unit, VmId,
     fact::{HeadRun, HeadSync},
     op::{EnsureHead, EnsureReplica, HeadReplica, OpSubject},
     volume::{Volume, VolumeStatus},
@@ -38,8 +38,17 @@ impl Round<'_> {
             let is_same = fact.serves == serves.map(|head| head.epoch) && fact.size_mib == volume.size_mib;
             is_same && fact.is_running
         });
-        let replica = self.state.storage.volumes.get(&id).and_then(|status| status.replicas.get(&self.me));
+        let Some(status) = self.state.storage.volumes.get(&id) else { return };
+        let replica = status.replicas.get(&self.me);
         let Some(replica) = replica.filter(|replica| self.state.is_there(self.me, replica)) else { return };
+        // A replica whose process has not been started since a reboot has not been checked yet.
+        let checked = fact.filter(|fact| fact.is_running || fact.defect.is_some());
+        if let Some(defect) = checked.map(|fact| fact.defect).filter(|defect| *defect != replica.defect)
+            && replica.is_in_sync
+            && self.state.level >= Level::THIRD
+        {
+            self.tell(Report::ReplicaChecked { volume: id, revision: status.revision, defect });
+        }
         if is_as_wanted || !self.may_serve {
             return;
         }
@@ -48,17 +57,17 @@ impl Round<'_> {
             Some(image) => {
                 let Some(known) = self.state.compute.images.get(&image) else { return };
                 // A copy that is there keeps what it stands on.
-                if fact.is_none() && !self.world.images.contains(&image) {
+                if fact.is_none_or(|fact| fact.defect.is_some()) && !self.world.images.contains(&image) {
                     self.images_needed.insert(image);
                     return;
                 }
                 Some((known.content.format, known.content.digest))
             }
         };
-        let began_as = self.state.storage.volumes.get(&id).and_then(|status| status.began_as);
-        let file = began_as.filter(|file| file.replica == epoch);
+        let file = status.began_as.filter(|file| file.replica == epoch);
         let (disk, size_mib) = (replica.disk, volume.size_mib);
-        let order = EnsureReplica { volume: id, epoch, disk, size_mib, base, file, serves };
+        let required = replica.is_in_sync.then(|| status.required_mark());
+        let order = EnsureReplica { volume: id, epoch, disk, size_mib, base, file, serves, required };
         self.ask(Op::EnsureReplica(Box::new(order)));
     }
 
@@ -68,6 +77,11 @@ impl Round<'_> {
             Some(HeadRun::Lost) => self.tell(Report::HeadLost { volume: id, epoch }),
             Some(HeadRun::Closed) => self.tell(Report::HeadClosed { volume: id, epoch }),
             Some(HeadRun::Running(sync)) if sync.revision == status.revision => {
+                let is_proved = sync.mark.epoch == epoch && sync.mark > status.mark;
+                if (is_proved || sync.refused != status.refused) && self.state.level >= Level::THIRD {
+                    let (mark, refused) = (sync.mark, sync.refused.clone());
+                    self.tell(Report::VolumeProof { volume: id, epoch, mark, refused });
+                }
                 if !is_known(sync, status) && (sync.lost.is_empty() || !scp_mutant::on("lost-copy-awaited")) {
                     let HeadSync { revision, lost, level, .. } = sync.clone();
                     self.tell(Report::VolumeSync { volume: id, epoch, revision, lost, level });
@@ -83,11 +97,17 @@ impl Round<'_> {
         }
         let replica = |(node, replica): (&NodeId, &scp_model::volume::Replica)| {
             let address = self.state.nodes.get(node)?.profile.mesh_address.ip();
-            Some((*node, HeadReplica { epoch: replica.epoch, address, is_in_sync: replica.is_in_sync }))
+            let is_away = !self.state.is_there(*node, replica) || replica.defect.is_some();
+            Some((
+                *node,
+                HeadReplica { epoch: replica.epoch, address, is_in_sync: replica.is_in_sync, is_away },
+            ))
         };
         let replicas = status.replicas.iter().filter_map(replica).collect();
         let (revision, size_mib) = (status.revision, spec.size_mib);
-        self.ask(Op::EnsureHead(Box::new(EnsureHead { volume, epoch, revision, size_mib, replicas })));
+        let (required, opened_as) = (status.mark, status.opened_as);
+        let order = EnsureHead { volume, epoch, revision, size_mib, replicas, required, opened_as };
+        self.ask(Op::EnsureHead(Box::new(order)));
     }
 
     /// What a VM has to wait for before it can use its volumes.
@@ -102,6 +122,7 @@ impl Round<'_> {
         let (volume, _) = volumes.find(|(volume, spec)| !is_ready(volume.id, spec.size_mib))?;
         let why = [Unit::Head(volume.id), Unit::Replica(volume.id)].map(OpSubject::Unit);
         let why = why.into_iter().find_map(|subject| self.memory.failure(subject));
+        let why = self.state.data_loss(volume.id).or(why.map(str::to_owned));
         let why = why.map_or_else(String::new, |why| format!(": {why}"));
         Some(format!("waits for volume {}{why}", volume.name))
     }

@@ -333,6 +333,8 @@ impl Story {
             | Report::UnitGone { .. }
             | Report::HeadLost { .. }
             | Report::VmForcedOff { .. }
+            | Report::VolumeProof { .. }
+            | Report::ReplicaChecked { .. }
             | Report::HeadClosed { .. } => format!("{report:?}"),
             Report::Orphans { orphans } => {
                 let names: Vec<&str> = orphans.iter().map(|orphan| orphan.name.as_str()).collect();

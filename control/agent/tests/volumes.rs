@@ -5,7 +5,7 @@ mod town;
 
 use scp_agent::{Agent, Standing};
 use scp_model::{
-    Command, DiskId, Epoch, EventKind, Fact, Op, Report, ResourceId, Resources, Unit, VmId,
+    Command, DiskId, Epoch, EventKind, Fact, Level, Op, Report, ResourceId, Resources, Unit, VmId,
     command::{
         AddDisk, AssignReplica, BindVm, ChangeResource, ChangeVm, CreateResource, CreateVm, DrainNode,
         EvacuateVm, RebootVm, RemoveDisk, VmAttachments, VmSize,
@@ -16,7 +16,7 @@ use scp_model::{
     op::OpSubject,
     resource::Spec,
     vm::VmSpec,
-    volume::{VmDisk, Volume},
+    volume::{Defect, Mark, VmDisk, Volume},
 };
 use town::Town;
 
@@ -84,7 +84,14 @@ fn observed(town: &Town, other: u64) -> Vec<Fact> {
             (resource.id, volume.size_mib, &town.state.storage.volumes[&resource.id]);
         let head = status.head.expect("it is written to").epoch;
         let (epoch, serves) = (status.replicas[&me].epoch, Some(head));
-        facts.push(Fact::Replica(ReplicaFact { volume, epoch, serves, size_mib, is_running: true }));
+        facts.push(Fact::Replica(ReplicaFact {
+            volume,
+            epoch,
+            serves,
+            size_mib,
+            is_running: true,
+            defect: None,
+        }));
         let sync = HeadSync { revision: status.revision, is_ready: true, size_mib, ..HeadSync::default() };
         facts.push(Fact::Head(HeadFact { volume, epoch: head, run: HeadRun::Running(sync) }));
     }
@@ -227,5 +234,30 @@ fn a_resized_guest_is_not_taken_from_a_node_that_is_down_by_a_reboot() {
         }
         town.lead(Command::RebootVm(RebootVm { vm })).expect("it is to reboot");
         assert_eq!(town.state.compute.vms[&vm].node(), is_down.then_some(node));
+    }
+}
+
+#[test]
+fn the_only_replica_is_kept_when_it_has_lost_data_and_its_vm_waits_for_it() {
+    let mut town = town();
+    town.rise_to(Level::THIRD.0);
+    let head = town.state.storage.volumes[&DATA].epoch;
+    let mark = Mark { epoch: head, flush: 7 };
+    town.report("n1", vec![Report::VolumeProof { volume: DATA, epoch: head, mark, refused: [].into() }]);
+    for defect in [Some(Defect::Truncated), None] {
+        let mut facts = observed(&town, 0);
+        for fact in &mut facts {
+            if let Fact::Replica(fact @ ReplicaFact { volume: DATA, .. }) = fact {
+                (fact.defect, fact.is_running) = (defect, defect.is_none());
+            }
+        }
+        let mut agent = Agent::new(town.node("n1"));
+        agent.observed(facts);
+        let plan = agent.plan(&town.state, Standing::CaughtUp, town.now);
+        let keeps = |op: &Op| matches!(op, Op::EnsureReplica(order) if order.required == Some(mark));
+        assert_eq!(plan.ops.iter().any(keeps), defect.is_some(), "{:?}", plan.ops);
+        town.report("n1", plan.reports);
+        assert_eq!(town.state.lost_volume(WEB).map(|volume| volume.id), defect.map(|_| DATA));
+        assert_eq!(town.state.data_loss(DATA).as_deref(), defect.map(|_| "the replica on n1 is truncated"));
     }
 }

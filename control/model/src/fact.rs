@@ -11,6 +11,7 @@ use crate::{
     network::egress::InterfaceAddress,
     node::Orphan,
     vm::VmPhase,
+    volume::{Defect, Mark},
 };
 
 /// What a driver sees, in answer to an op or when asked to observe.
@@ -62,6 +63,8 @@ pub struct ReplicaFact {
     pub size_mib: u64,
     /// Its process is there: heads and snapshots need it.
     pub is_running: bool,
+    /// Why its process was not started.
+    pub defect: Option<Defect>,
 }
 
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
@@ -93,6 +96,12 @@ pub struct HeadSync {
     pub lost: BTreeSet<NodeId>,
     /// Stale replicas that have everything now.
     pub level: BTreeSet<NodeId>,
+    /// Every replica in sync has stored this mark. Heads of release 0.2 send neither this field nor the next.
+    #[serde(default)]
+    pub mark: Mark,
+    /// Replicas in sync that it waits in spite of, because they may lack acknowledged writes.
+    #[serde(default)]
+    pub refused: BTreeSet<NodeId>,
 }
 
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
@@ -233,6 +242,19 @@ pub enum Report {
     },
     /// The addresses of the node's network interfaces; replaces the list before.
     Interfaces(BTreeSet<InterfaceAddress>),
+    /// What the replicas have proved to the head of this epoch.
+    VolumeProof {
+        volume: ResourceId,
+        epoch: Epoch,
+        mark: Mark,
+        refused: BTreeSet<NodeId>,
+    },
+    /// What a node found when it checked its replica; of no effect when the revision is not the present one.
+    ReplicaChecked {
+        volume: ResourceId,
+        revision: u64,
+        defect: Option<Defect>,
+    },
 }
 
 /// The most reports in one command: a batch stays well under a mesh frame.

@@ -12,7 +12,7 @@ use crate::{
     Digest, DiskId, Epoch, ImageId, Name, NodeId, ResourceId, Resources, Timestamp, Unit, VmId,
     database::{Engine, Restore},
     image::{Firmware, ImageContent, ImageFormat},
-    volume::FileDisk,
+    volume::{Contents, FileDisk, Mark},
 };
 
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
@@ -165,6 +165,8 @@ pub struct EnsureReplica {
     pub file: Option<FileDisk>,
     /// Who may write to it; none: nobody.
     pub serves: Option<Serves>,
+    /// What it must prove. None: it is stale, and a damaged file may be replaced by an empty one.
+    pub required: Option<Mark>,
 }
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
@@ -182,6 +184,11 @@ pub struct EnsureHead {
     pub revision: u64,
     pub size_mib: u64,
     pub replicas: BTreeMap<NodeId, HeadReplica>,
+    /// What replicas in sync must prove. Release 0.2 sends neither this field nor the next.
+    #[serde(default)]
+    pub required: Mark,
+    #[serde(default)]
+    pub opened_as: Option<Contents>,
 }
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
@@ -190,6 +197,9 @@ pub struct HeadReplica {
     pub epoch: Epoch,
     pub address: IpAddr,
     pub is_in_sync: bool,
+    /// Its node is down, or its disk or file is faulty: the head does not wait for its proof.
+    #[serde(default)]
+    pub is_away: bool,
 }
 
 /// A member of a database on this node.

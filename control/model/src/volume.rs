@@ -8,7 +8,7 @@
 //! replicas are made level. A write is acknowledged when every replica in sync has it. Each head has an epoch, and replicas
 //! take writes of the newest one only: see [decision 30](../../../docs/decisions/0030-one-head-writes-to-all-replicas.md).
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 
 use serde::{Deserialize, Serialize};
 
@@ -55,12 +55,30 @@ pub struct VolumeStatus {
     pub revision: u64,
     pub contents: Contents,
     pub began_as: Option<FileDisk>,
+    /// Every replica in sync has stored this mark or a later one.
+    #[serde(default, with = "Since::<3>")]
+    pub mark: Mark,
+    /// The contents when the newest head was granted. None: the state selected the replicas, as release 0.2 does.
+    #[serde(default, with = "Since::<3>")]
+    pub opened_as: Option<Contents>,
+    /// Replicas in sync that the head does not use, because they may lack acknowledged writes.
+    #[serde(default, with = "Since::<3>")]
+    pub refused: BTreeSet<NodeId>,
 }
 
 impl Default for VolumeStatus {
     fn default() -> Self {
-        let (replicas, contents) = (BTreeMap::new(), Contents::Untouched);
-        Self { replicas, head: None, epoch: Epoch(0), revision: 0, contents, began_as: None }
+        Self {
+            replicas: BTreeMap::new(),
+            head: None,
+            epoch: Epoch(0),
+            revision: 0,
+            contents: Contents::Untouched,
+            began_as: None,
+            mark: Mark::EMPTY,
+            opened_as: None,
+            refused: BTreeSet::new(),
+        }
     }
 }
 
@@ -73,6 +91,62 @@ impl VolumeStatus {
     /// Nodes that have every acknowledged write.
     pub fn in_sync(&self) -> impl Iterator<Item = NodeId> + '_ {
         self.replicas.iter().filter(|(_, replica)| replica.is_in_sync).map(|(node, _)| *node)
+    }
+
+    /// Whether the node's replica is in sync, and neither its node nor the head has found it wanting.
+    pub fn is_current(&self, node: NodeId) -> bool {
+        let is_sound = |replica: &Replica| replica.is_in_sync && replica.defect.is_none();
+        self.replicas.get(&node).is_some_and(is_sound) && !self.refused.contains(&node)
+    }
+
+    /// The least that a replica in sync must prove. After a head of release 0.2 has closed, that is the file's existence.
+    pub fn required_mark(&self) -> Mark {
+        let was_closed = self.contents == Contents::Equal && self.epoch > Epoch(0);
+        if was_closed { self.mark.max(Mark::UNMARKED) } else { self.mark }
+    }
+}
+
+/// A numbered flush of one head. A replica that has stored a mark holds every write that was acknowledged before that flush:
+/// see [decision 37](../../../docs/decisions/0037-replicas-prove-what-they-hold.md).
+#[derive(Debug, Clone, Copy, Default, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
+pub struct Mark {
+    pub epoch: Epoch,
+    pub flush: u64,
+}
+
+impl Mark {
+    /// Of a file that was just created.
+    pub const EMPTY: Self = Self { epoch: Epoch(0), flush: 0 };
+    /// Of a file that release 0.2 created.
+    pub const UNMARKED: Self = Self { epoch: Epoch(0), flush: 1 };
+
+    /// The last mark of a head that closed gracefully.
+    pub fn closing(epoch: Epoch) -> Self {
+        Self { epoch, flush: u64::MAX }
+    }
+
+    /// Whether a replica with this mark holds what `required` stands for. Heads of release 0.2 write without marking, so
+    /// only a real mark can be required.
+    pub fn covers(self, required: Self) -> bool {
+        required.epoch == Epoch(0) || self >= required
+    }
+}
+
+/// How a replica's file has lost data.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
+pub enum Defect {
+    Missing,
+    Truncated,
+    Outdated,
+}
+
+impl std::fmt::Display for Defect {
+    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
+        f.write_str(match self {
+            Self::Missing => "is missing",
+            Self::Truncated => "is truncated",
+            Self::Outdated => "is older than the last acknowledged write",
+        })
     }
 }
 
@@ -95,6 +169,9 @@ pub struct Replica {
     pub is_in_sync: bool,
     /// Since when it is in sync, or is not.
     pub since: Timestamp,
+    /// What its node found wrong with a replica in sync. It becomes stale once a head has verified another replica.
+    #[serde(default, with = "Since::<3>")]
+    pub defect: Option<Defect>,
 }
 
 /// What is known of the bytes of those replicas that are in sync.

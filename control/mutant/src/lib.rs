@@ -170,6 +170,22 @@ pub const ALL: &[Mutation] = &[
         "control/state/src/apply/volume.rs",
         "Copies count as equal after a head was lost.",
     ),
+    m("older-replica-admitted", "drivers/volume/src/core/proof.rs", "A replica counts whatever its mark."),
+    m(
+        "restored-replica-trusted",
+        "drivers/volume/src/core/proof.rs",
+        "A restored replica counts while its peer is unreachable.",
+    ),
+    m(
+        "peers-not-awaited",
+        "drivers/volume/src/core/proof.rs",
+        "A head selects the first replica that answers.",
+    ),
+    m(
+        "lost-blocks-not-resynced",
+        "drivers/volume/src/core/admission.rs",
+        "A stale replica that lost data gets only the writes that it missed.",
+    ),
     m(
         "demotion-ignored",
         "drivers/volume/src/core/mod.rs",

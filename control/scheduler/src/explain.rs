@@ -136,6 +136,9 @@ fn summary(state: &State, vm: &Vm, feasible: usize, now: Timestamp) -> String {
         return format!("{name} waits since {for_long} until {node} has removed what its volume was before.");
     }
     if let Some(volume) = state.lost_volume(vm.id) {
+        if let Some(why) = state.data_loss(volume.id) {
+            return format!("{name} waits since {for_long} for its volume {}: {why}.", volume.name);
+        }
         let holders = state.storage.volumes.get(&volume.id).into_iter().flat_map(|status| status.in_sync());
         let holders =
             holders.filter_map(|node| state.nodes.get(&node)).map(|node| node.profile.name.to_string());

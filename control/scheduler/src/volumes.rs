@@ -58,7 +58,7 @@ fn next_step<'a>(
         let is_beside_head = status.head.is_some_and(|head| head.node == node);
         Replica {
             node,
-            has_everything: replica.is_in_sync,
+            has_everything: status.is_current(node),
             is_unwanted: leaving_disk(node).is_some(),
             is_removable: true,
             usefulness: 2 * u8::from(is_reachable) + u8::from(is_beside_head),

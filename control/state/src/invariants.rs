@@ -237,7 +237,7 @@ fn volumes_are_sound(state: &State) -> Verdict {
     let known = state.resources_of(Kind::Volume).map(|volume| &volume.id);
     ensure(known.eq(state.storage.volumes.keys()), || "volumes and where they are do not match".into())?;
     for (id, status) in &state.storage.volumes {
-        let VolumeStatus { replicas, head, epoch, revision, contents, began_as: _ } = status;
+        let VolumeStatus { replicas, head, epoch, revision, contents, .. } = status;
         let nodes = replicas.keys().chain(head.iter().map(|head| &head.node));
         ensure(nodes.into_iter().all(|node| state.nodes.contains_key(node)), || {
             format!("volume {id} is on a node that is not there")

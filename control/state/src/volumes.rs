@@ -53,7 +53,8 @@ impl State {
 
     /// Nodes that are up and have everything that was acknowledged, on a disk that can be read.
     pub fn openable<'a>(&'a self, status: &'a VolumeStatus) -> impl Iterator<Item = NodeId> + 'a {
-        let replicas = status.replicas.iter().filter(|(_, replica)| replica.is_in_sync);
+        let replicas =
+            status.replicas.iter().filter(|(_, replica)| replica.is_in_sync && replica.defect.is_none());
         replicas.filter(|(node, replica)| self.is_there(**node, replica)).map(|(node, _)| *node)
     }
 
@@ -70,6 +71,29 @@ impl State {
     /// Whether the city would lose acknowledged writes of a volume with a node.
     pub fn is_only_copy(&self, volume: ResourceId, node: NodeId) -> bool {
         let status = self.storage.volumes.get(&volume);
-        status.is_some_and(|status| status.contents != Contents::Untouched && status.in_sync().eq([node]))
+        status.filter(|status| status.contents != Contents::Untouched).is_some_and(|status| {
+            status.in_sync().eq([node]) || status.in_sync().filter(|it| status.is_current(*it)).eq([node])
+        })
+    }
+
+    /// Why a volume cannot be used although replicas in sync are on servers that are up; none: that is not the case.
+    pub fn data_loss(&self, volume: ResourceId) -> Option<String> {
+        let status = self.storage.volumes.get(&volume)?;
+        if self.openable(status).any(|node| status.is_current(node))
+            || status.in_sync().all(|node| status.is_current(node))
+        {
+            return None;
+        }
+        let describe = |node: NodeId| {
+            let name = &self.nodes.get(&node)?.profile.name;
+            Some(match status.replicas.get(&node)?.defect {
+                Some(defect) => format!("the replica on {name} {defect}"),
+                None if status.refused.contains(&node) => {
+                    format!("the replica on {name} was restored or modified and may lack acknowledged writes")
+                }
+                None => format!("the replica on {name} is unreachable"),
+            })
+        };
+        Some(status.in_sync().filter_map(describe).collect::<Vec<_>>().join(", and "))
     }
 }

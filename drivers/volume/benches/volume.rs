@@ -124,19 +124,22 @@ async fn start(dir: &Path) -> Result<[String; 3]> {
                 base: None,
                 file: None,
                 serves,
+                required: None,
             };
             driver.carry_out(&Op::EnsureReplica(Box::new(order))).await?;
         }
     }
-    let replicas = nodes
-        .iter()
-        .map(|(node, _)| (node.me, HeadReplica { epoch: EPOCH, address: node.gate.ip(), is_in_sync: true }));
+    let replicas = nodes.iter().map(|(node, _)| {
+        (node.me, HeadReplica { epoch: EPOCH, address: node.gate.ip(), is_in_sync: true, is_away: false })
+    });
     let head = EnsureHead {
         volume: OURS,
         epoch: EPOCH,
         revision: 1,
         size_mib: SIZE_MIB,
         replicas: replicas.collect(),
+        required: Default::default(),
+        opened_as: None,
     };
     driver.carry_out(&Op::EnsureHead(Box::new(head))).await?;
 

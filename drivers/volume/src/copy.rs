@@ -8,6 +8,7 @@
 //! - **A head that was cut off has written its last byte.** To cut off is to end the export, and to wait until nothing of it is
 //!   under way any more. Only then the next one is served.
 //! - A head older than one that was served before is refused, also after a reboot.
+//! - A replica in sync whose file is missing, truncated or outdated is not served, and not changed: see [`stamp`].
 //! - What somebody began and did not finish is finished by the next order.
 
 use std::{
@@ -28,11 +29,22 @@ use scp_drivers::{
     process,
 };
 use scp_model::{
-    DiskId, Epoch, NodeId, ResourceId, fact::ReplicaFact, image::ImageFormat, op::EnsureReplica, op::Serves,
+    DiskId, Epoch, NodeId, ResourceId,
+    fact::ReplicaFact,
+    image::ImageFormat,
+    op::EnsureReplica,
+    op::Serves,
+    volume::{Defect, Mark},
 };
 use serde_json::{Value, json};
 
-use crate::{disks::place, frozen, paths::Paths, qmp::Monitor};
+use crate::{
+    disks::place,
+    frozen,
+    paths::Paths,
+    qmp::Monitor,
+    stamp::{self, ReplicaFiles},
+};
 
 pub(crate) const DISK: &str = "disk.qcow2";
 const BASE: &str = "base.img";
@@ -138,10 +150,14 @@ impl Copies {
             if place::disk_of(&self.paths, &dir).is_some_and(|disk| away.contains(&disk)) {
                 return None;
             }
-            let size = size_of(&dir.join(DISK)).ok()?;
+            let files = ReplicaFiles::new(&self.paths, volume, epoch);
+            let defect = files.defect();
+            let size = size_of(&dir.join(DISK)).ok().or(defect.map(|_| 0))?;
+            // The next order replaces a daemon whose file is no longer the one that it opened.
+            let is_running = is_running && !matches!(files.verify(), Ok(None));
             let head = served(&self.paths, volume).filter(|_| is_running && Some(epoch) == newest);
             let (serves, size_mib) = (head.map(|head| head.epoch), size >> 20);
-            Some(ReplicaFact { volume, epoch, serves, size_mib, is_running })
+            Some(ReplicaFact { volume, epoch, serves, size_mib, is_running, defect })
         };
         Ok(epochs.into_iter().filter_map(fact).collect())
     }
@@ -163,6 +179,9 @@ impl Copies {
             self.take_away(order.volume, Epoch(order.epoch.0 - 1)).await.map_err(failed)?;
         }
         let dir = self.paths.copy(order.volume, order.epoch);
+        if !self.may_serve(order).await.map_err(failed)? {
+            return Ok(());
+        }
         self.make(order, &dir).map_err(|error| match error.kind() {
             io::ErrorKind::NotFound => DriverError::retryable(&doing, "its image is not on this node yet"),
             _ => disk_error(&doing, &error),
@@ -191,15 +210,39 @@ impl Copies {
         serve(&self.paths, order.volume, order.serves).await.map_err(failed)
     }
 
+    /// Checks the replica's file. A damaged one is kept as it is while the replica is in sync, and discarded once it is stale.
+    async fn may_serve(&self, order: &EnsureReplica) -> io::Result<bool> {
+        let (volume, running) = (order.volume, self.paths.running(order.volume));
+        let files = ReplicaFiles::new(&self.paths, volume, order.epoch);
+        if process::find(&running.join("copy.pid")).is_some() && files.verify()?.is_some() {
+            return Ok(true);
+        }
+        process::kill(&running.join("copy.pid")).await?;
+        let _ = fs::remove_file(running.join("serves"));
+        place::locate(&self.paths, (volume, order.epoch), order.disk)?;
+        let required = order.required.unwrap_or(Mark::EMPTY);
+        // Checking a large file without a stamp takes seconds.
+        let checked = tokio::task::spawn_blocking(move || (files.check(required), files));
+        let (defect, files) = checked.await.map_err(io::Error::other)?;
+        let defect: Option<Defect> = defect?;
+        if let Some(defect) = defect.filter(|_| defect != files.defect()) {
+            tracing::warn!(%volume, "the replica's file {defect}; it is not used until it has been resynced");
+        }
+        if defect.is_some() && order.required.is_none() {
+            files.discard()?;
+        }
+        let defect = defect.filter(|_| order.required.is_some());
+        files.set_defect(defect)?;
+        Ok(defect.is_none())
+    }
+
     /// The file, whole or not at all.
     fn make(&self, order: &EnsureReplica, dir: &Path) -> io::Result<()> {
-        if place::is_made(dir)? {
-            // An earlier release let everybody on the server read it.
-            return close_to_others(&dir.join(DISK));
+        if dir.join(DISK).try_exists()? {
+            // An earlier release let everybody on the server read it. A needless change would look like a restore.
+            let is_open = fs::metadata(dir.join(DISK))?.permissions().mode() & 0o077 != 0;
+            return if is_open { close_to_others(&dir.join(DISK)) } else { Ok(()) };
         }
-        make_dir(&self.paths.data)?;
-        make_dir(&self.paths.volume(order.volume))?;
-        make_dir(dir)?;
         let place = place::prepare(&self.paths, (order.volume, order.epoch), order.disk)?;
         let half = self.half(order, dir, &place)?;
         if let Some((user, group)) = user() {
@@ -207,6 +250,7 @@ impl Copies {
         }
         close_to_others(&half)?;
         fs::File::open(&half)?.sync_all()?;
+        stamp::stamp_new(&place, &half)?;
         fs::rename(&half, place.join(DISK))?;
         sync_dir(&place)?;
         place::link(&place, dir)?;
@@ -260,6 +304,7 @@ impl Copies {
                 Ok(()) | Err(_) => {}
             }
         }
+        ReplicaFiles::new(&self.paths, order.volume, order.epoch).open()?;
         let mut command = Command::new("qemu-storage-daemon");
         command
             .arg("--chardev")
@@ -293,7 +338,8 @@ impl Copies {
         frozen::thaw(&self.paths, order.volume).await?;
         let mut monitor = Monitor::open(&self.paths.copy_monitor(order.volume)).await?;
         let size = json!({ "node-name": NODE, "size": order.size_mib << 20 });
-        monitor.order("block_resize", size).await.map(drop)
+        monitor.order("block_resize", size).await?;
+        ReplicaFiles::new(&self.paths, order.volume, order.epoch).renew()
     }
 
     /// Has nothing of the volume at or below the epoch.
@@ -421,6 +467,7 @@ mod tests {
             base: Some((ImageFormat::Raw, digest)),
             file: Some(FileDisk { vm, epoch, replica: Epoch(9) }),
             serves: None,
+            required: Some(Mark::EMPTY),
         };
         copies.ensure(&order).await.expect("a copy");
         copies.ensure(&order).await.expect("the same copy");

@@ -161,6 +161,7 @@ mod tests {
             base: None,
             file: None,
             serves: Some(head),
+            required: None,
         };
         copies.ensure(&order).await.expect("a copy");
         let socket = paths.copy_socket(volume);

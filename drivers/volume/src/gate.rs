@@ -7,7 +7,7 @@
 //! ```
 //! A head says `open VOLUME EPOCH`; `look VOLUME EPOCH` for a further connection, beside the one that it writes through; or
 //! `ping`: then it gets each byte back, and knows that this server lives. Whoever takes a snapshot says `freeze VOLUME`, and
-//! reads: see [`frozen`]. Everything else is for [`Others`].
+//! reads: see [`frozen`]. `marks VOLUME EPOCH` is for [`marks`]. Everything else is for [`Others`].
 
 use std::{
     collections::{BTreeMap, BTreeSet},
@@ -30,7 +30,7 @@ use tokio::{
 };
 
 use crate::{
-    copy, frozen,
+    copy, frozen, marks,
     paths::{Paths, volumes_in},
 };
 
@@ -79,7 +79,10 @@ pub async fn run(config: Config, others: Box<dyn Others>) -> io::Result<()> {
             accepted = remote.accept() => match accepted {
                 Ok((stream, from)) => {
                     tokio::spawn(async move {
-                        if let Err(error) = gate.remote(stream).await {
+                        // Clients often close without TLS's final message.
+                        if let Err(error) = gate.remote(stream).await
+                            && error.kind() != io::ErrorKind::UnexpectedEof
+                        {
                             tracing::warn!(%from, %error, "a connection to a copy ended");
                         }
                     });
@@ -99,6 +102,7 @@ enum Hello {
     Freeze(ResourceId),
     Open(ResourceId, Epoch),
     Look(ResourceId, Epoch),
+    Marks(ResourceId, Epoch),
     Other(String),
 }
 
@@ -108,10 +112,14 @@ async fn hello(stream: &mut (impl AsyncRead + Unpin)) -> io::Result<Hello> {
     match line.split(' ').collect::<Vec<_>>()[..] {
         ["ping"] => Ok(Hello::Ping),
         ["freeze", volume] => Ok(Hello::Freeze(volume.parse().map_err(|_| unknown())?)),
-        [how @ ("open" | "look"), volume, epoch] => {
+        [how @ ("open" | "look" | "marks"), volume, epoch] => {
             let epoch = epoch.parse().map(Epoch).map_err(|_| unknown())?;
             let volume = volume.parse().map_err(|_| unknown())?;
-            Ok(if how == "open" { Hello::Open(volume, epoch) } else { Hello::Look(volume, epoch) })
+            Ok(match how {
+                "open" => Hello::Open(volume, epoch),
+                "look" => Hello::Look(volume, epoch),
+                _ => Hello::Marks(volume, epoch),
+            })
         }
         _ => Ok(Hello::Other(line)),
     }
@@ -127,6 +135,14 @@ impl Gate {
                 }
                 return;
             }
+            Ok(Hello::Marks(volume, epoch)) => {
+                let served = marks::serve(stream, &self.config.paths, (volume, (self.me, epoch))).await;
+                if let Some(error) = served.err().filter(|error| error.kind() != io::ErrorKind::UnexpectedEof)
+                {
+                    tracing::warn!(%volume, %error, "cannot read or store a replica's mark");
+                }
+                return;
+            }
             Ok(Hello::Ping | Hello::Look(..) | Hello::Other(_)) => Ok(()),
             Err(error) => Err(error),
         };
@@ -138,6 +154,9 @@ impl Gate {
         match hello(&mut stream).await? {
             Hello::Ping => echo(stream).await,
             Hello::Freeze(volume) => self.show(volume, stream).await,
+            Hello::Marks(volume, epoch) => {
+                marks::serve(stream, &self.config.paths, (volume, (node, epoch))).await
+            }
             Hello::Other(wanted) => {
                 let opened = self.others.open(&wanted).await;
                 let (other, answer) = match opened {

@@ -18,6 +18,8 @@
 //! - A copy's process ends: its head waits, and asks the city to go on without it; it is started anew within a second.
 //! - The gate ends: it is started anew as soon; heads connect again, and tell copies what they may have forgotten.
 //! - A head ends: its guest is paused. The city grants a new one, and the guest goes on.
+//! - One of them hangs: it is killed after about six seconds without an answer, and then replaced as above.
+//! - A replica's file was deleted, truncated or restored: it is not used, and is resynced in full from a verified one.
 
 pub mod copy;
 pub mod core;
@@ -26,10 +28,12 @@ pub mod driver;
 pub mod frozen;
 pub mod gate;
 pub mod head;
+mod marks;
 mod nbd;
 pub mod paths;
 mod qmp;
 pub mod read;
+mod stamp;
 
 pub use driver::{Config, Volumes};
 pub use paths::Paths;

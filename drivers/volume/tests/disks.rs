@@ -15,6 +15,7 @@ use scp_model::{
     DiskId, Epoch, NodeId, ResourceId,
     disk::{DeviceUse, DiskSeen},
     op::{EnsureReplica, Serves},
+    volume::{Defect, Mark},
 };
 use scp_volume::{Paths, copy::Copies, disks::Disks};
 use support::{in_server, run, until};
@@ -111,6 +112,7 @@ fn a_copy_is_on_its_disk_after_a_restart_and_never_begins_anew_while_that_is_mis
             base: None,
             file: None,
             serves,
+            required: Some(Mark::EMPTY),
         };
         copies.ensure(&order).await.expect("a copy");
         io(&paths, "write -P 7 0 8M");
@@ -125,6 +127,18 @@ fn a_copy_is_on_its_disk_after_a_restart_and_never_begins_anew_while_that_is_mis
         copies.ensure(&order).await.expect("the same copy");
         io(&paths, "read -P 7 0 8M");
         drop(first);
+
+        // The system disk is restored to before the replica existed: its file on the added disk is found, not replaced.
+        fs::remove_dir_all(paths.volume(VOLUME)).expect("the link is lost");
+        copies.ensure(&order).await.expect("the same copy");
+        io(&paths, "read -P 7 0 8M");
+        // The file on the added disk is deleted: it is created again only once the replica is stale.
+        fs::remove_file(&on_disk).expect("the file is lost");
+        for (required, defect) in [(order.required, Some(Defect::Missing)), (None, None)] {
+            copies.ensure(&EnsureReplica { required, ..order.clone() }).await.expect("no I/O error");
+            assert_eq!(copies.facts(VOLUME, &disks.away()).expect("facts")[0].defect, defect);
+            assert_eq!(on_disk.exists(), defect.is_none());
+        }
 
         pull(&paths, (id, plugged)).await;
         let seen = look(&disks).await;

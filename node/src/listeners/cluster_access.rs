@@ -318,7 +318,10 @@ impl Cluster for ClusterAccess {
             return Err(not_found("nothing was ever written to the volume"));
         }
         // Without the network, if it can be.
-        let nearest = state.openable(status).min_by_key(|node| *node != self.me());
+        let nearest = state
+            .openable(status)
+            .filter(|node| status.is_current(*node))
+            .min_by_key(|node| *node != self.me());
         let node = nearest.and_then(|node| state.nodes.get(&node));
         let node = node.ok_or_else(|| not_found("no server with the volume's latest contents is up"))?;
         let read = volumes.read(volume, (node.id, node.profile.mesh_address.ip())).await;

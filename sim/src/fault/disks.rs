@@ -4,7 +4,7 @@ use scp_chronicle::Fault as Seen;
 use scp_raft::sim::Loss;
 
 use super::{End, Faulter, Stop, over, strike};
-use crate::{city::City, rot::Rot};
+use crate::{city::City, entropy::SplitMix, rot::Rot};
 
 impl Faulter {
     /// What its disk holds now comes back later.
@@ -46,6 +46,16 @@ impl Faulter {
         let (name, text) = (host.name.to_string(), format!("a bit of its file {} turns round", rot.file));
         strike(city, &name, text, [(at, Seen::Damage, None)]);
         self.ends.push((until_us + self.rng.between(100, 5_000) * 1000, End::Repair(at)));
+    }
+}
+
+/// At every second power cut. With numbers of its own: the other faults of a seed stay as they are.
+pub(super) fn damage_replica(city: &City, at: usize) {
+    let (host, mut rng) = (&city.hosts[at], SplitMix::new(city.now_us() ^ at as u64));
+    if rng.chance(500)
+        && let Some(text) = host.world.damage_replica(&mut rng)
+    {
+        strike(city, host.name.as_str(), text, []);
     }
 }
 

@@ -52,7 +52,8 @@ pub(super) fn warn(state: &State, seen: &Seen, out: &mut Warnings) {
         .for_each(|((node, id), disk)| added_disk(state, (*node, *id, disk), seen, out));
     old_heads(state, seen, out);
     let (mut lost, mut gone, mut few) = (Vec::new(), Vec::new(), Vec::new());
-    for volume in state.resources_of(Kind::Volume) {
+    data_loss(state, seen, out);
+    for volume in state.resources_of(Kind::Volume).filter(|volume| state.data_loss(volume.id).is_none()) {
         match copies(state, volume) {
             Copies::Gone => gone.push(seen.names.of(&volume.name, volume.id)),
             Copies::Enough => {}
@@ -90,6 +91,21 @@ pub(super) fn warn(state: &State, seen: &Seen, out: &mut Warnings) {
         let remedy =
             format!("Wait: copies are being made. If it stays, see why: scpctl volume explain {first}");
         out.add("volume_under_replicated", message, remedy);
+    }
+}
+
+/// Volumes that wait because their reachable replicas have lost data.
+fn data_loss(state: &State, seen: &Seen, out: &mut Warnings) {
+    let volumes = state.resources_of(Kind::Volume);
+    let damaged = volumes.filter_map(|volume| Some((volume, state.data_loss(volume.id)?)));
+    for (volume, why) in damaged.take(WARNINGS_EACH) {
+        let (name, id) = (seen.names.of(&volume.name, volume.id), volume.id);
+        let message = format!("volume {name} has no usable replica: {why}");
+        let remedy = format!(
+            "Bring back the server or the file with the newest data. To continue with an older replica and lose the \
+             writes since, stop its VM and run on that replica's server: touch /var/lib/scp/volumes/{id}/accept"
+        );
+        out.add("volume_replica_damaged", message, remedy).about(id).critical();
     }
 }
 

@@ -189,8 +189,13 @@ impl Town {
 
     /// All servers are upgraded, and with them the city.
     pub fn rise(&mut self) {
+        self.rise_to(2);
+    }
+
+    /// Upgrades all nodes by one protocol, and the city with them.
+    pub fn rise_to(&mut self, protocol: u32) {
         for node in self.state.nodes.values().cloned().collect::<Vec<_>>() {
-            let profile = NodeProfile { protocol: 2, ..node.profile };
+            let profile = NodeProfile { protocol, ..node.profile };
             let update = Command::UpdateNode(Box::new(UpdateNode { node: node.id, profile }));
             self.must(Actor::Node(node.id), update);
         }

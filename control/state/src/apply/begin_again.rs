@@ -95,12 +95,10 @@ impl State {
         self.compute.images = self.compute.images.iter().map(|(id, image)| (*id, without(image))).collect();
         // Also what nobody had written to: somebody may have, after the backup.
         let lost = |epoch| VolumeStatus {
-            replicas: Default::default(),
-            head: None,
             epoch,
             revision: index,
             contents: Contents::Equal,
-            began_as: None,
+            ..VolumeStatus::default()
         };
         self.storage.volumes =
             self.storage.volumes.iter().map(|(id, status)| (*id, lost(status.epoch))).collect();

@@ -71,6 +71,12 @@ fn take(change: &mut Change<'_>, node: NodeId, report: &Report) {
         Report::VolumeSync { volume, epoch, revision, lost, level } => {
             change.volume_synced((*volume, (node, *epoch)), *revision, (lost, level));
         }
+        Report::VolumeProof { volume, epoch, mark, refused } => {
+            change.volume_proved((*volume, (node, *epoch)), *mark, refused);
+        }
+        Report::ReplicaChecked { volume, revision, defect } => {
+            change.replica_checked((*volume, node), *revision, *defect);
+        }
         Report::HeadLost { volume, epoch } => change.head_lost(*volume, (node, *epoch)),
         Report::HeadClosed { volume, epoch } => change.head_closed(*volume, (node, *epoch)),
         Report::Member(fact) => change.member_seen(node, fact),

@@ -18,18 +18,19 @@
 //!   sync is refused, and said again.
 //! - At least one replica stays in sync, whatever a head says. If it is lost, its volume waits for it.
 //!
-//! When a head was lost, replicas may differ in writes that the guest was never told of. Then one is chosen, which serves at
-//! once, and the others are made level: nobody reads one thing today and another tomorrow.
+//! When a head was lost, replicas may differ in writes that were never acknowledged. The next head selects one by the
+//! replicas' proofs and reports the others as lost, so they are resynced. A replica with a defect stays in sync until then:
+//! nothing is overwritten before a good source is verified. Below [`Level::THIRD`] the state selects, without proofs.
 
 use std::collections::BTreeSet;
 
 use scp_model::{
-    DiskId, Epoch, EventKind, Kind, NodeId, ResourceId, ResourceKey, Resources, Subject, Unit, VmId,
+    DiskId, Epoch, EventKind, Kind, Level, NodeId, ResourceId, ResourceKey, Resources, Subject, Unit, VmId,
     command::AssignReplica,
     holding::Holding,
     resource::Resource,
     sandbox::Placement,
-    volume::{Contents, FileDisk, REPLICAS_MAX, Replica, Volume, VolumeStatus},
+    volume::{Contents, Defect, FileDisk, Mark, REPLICAS_MAX, Replica, Volume, VolumeStatus},
 };
 
 use super::{
@@ -116,7 +117,7 @@ impl Change<'_> {
         self.status(id, |status| {
             // Nobody wrote anything yet: there is nothing that it could lack.
             let is_in_sync = status.contents == Contents::Untouched;
-            status.replicas.insert(node, Replica { epoch, disk, is_in_sync, since });
+            status.replicas.insert(node, Replica { epoch, disk, is_in_sync, since, defect: None });
         });
         self.settle_on(Unit::Replica(id), node, takes);
         derived::promise_on(self.state, (node, disk), (0, takes.disk_mib));
@@ -142,6 +143,7 @@ impl Change<'_> {
         let volume = self.state.spec_of::<Volume>(id).expect("a volume that changes is known");
         let takes = derived::takes_of_replica(volume);
         let Some(replica) = self.status(id, |status| status.replicas.remove(&node)) else { return };
+        self.status(id, |status| status.refused.remove(&node));
         self.evict(Unit::Replica(id), (node, replica.epoch), takes);
         if let Some(eviction) = self.state.evictions.get_mut(&(node, Unit::Replica(id))) {
             eviction.disk = replica.disk;
@@ -160,6 +162,7 @@ impl Change<'_> {
     pub(super) fn begin_anew(&mut self, id: ResourceId) {
         self.drop_contents(id);
         self.status(id, |status| (status.contents, status.began_as) = (Contents::Untouched, None));
+        self.status(id, |status| (status.mark, status.opened_as) = (Mark::EMPTY, None));
     }
 
     fn drop_contents(&mut self, id: ResourceId) {
@@ -238,13 +241,22 @@ impl Change<'_> {
         let up: BTreeSet<NodeId> = self.state.openable(status).collect();
         // Its own node's copy is read without the network.
         let Some(first) = up.get(&node).or_else(|| up.first()).copied() else { return };
+        let head_selects = self.state.level >= Level::THIRD;
         let keeps = match status.contents {
+            _ if head_selects => status.in_sync().collect(),
             Contents::MayDiffer if !scp_mutant::on("replicas-taken-for-equal") => BTreeSet::from([first]),
             Contents::Untouched | Contents::Equal | Contents::MayDiffer => up,
         };
         let left: BTreeSet<NodeId> = status.in_sync().filter(|node| !keeps.contains(node)).collect();
         let (epoch, since) = (Epoch(self.index), self.now());
         self.status(id, |status| {
+            if head_selects {
+                let is_equal =
+                    status.contents == Contents::MayDiffer && scp_mutant::on("replicas-taken-for-equal");
+                status.opened_as = Some(if is_equal { Contents::Equal } else { status.contents });
+                status.mark = status.required_mark();
+            }
+            status.refused.clear();
             status.head = Some(Placement { node, epoch, since });
             (status.epoch, status.contents) = (epoch, Contents::MayDiffer);
         });
@@ -260,7 +272,10 @@ impl Change<'_> {
             let is_news = self.status(id, |status| {
                 let replica =
                     status.replicas.get_mut(&node).filter(|replica| replica.is_in_sync != is_in_sync);
-                replica.map(|replica| (replica.is_in_sync, replica.since) = (is_in_sync, since)).is_some()
+                let Some(replica) = replica else { return false };
+                (replica.is_in_sync, replica.since, replica.defect) = (is_in_sync, since, None);
+                status.refused.remove(&node);
+                true
             });
             if is_news {
                 let kind = match is_in_sync {
@@ -288,13 +303,46 @@ impl Change<'_> {
             status.replicas.iter().filter(|(node, replica)| !replica.is_in_sync && level.contains(node));
         let stale: BTreeSet<NodeId> = stale.map(|(node, _)| *node).collect();
         let in_sync: BTreeSet<NodeId> = status.in_sync().chain(stale.iter().copied()).collect();
+        let goes_on = in_sync.difference(lost).any(|node| status.replicas[node].defect.is_none());
         self.set_in_sync(id, &stale, true);
         // With all of them gone it waits: whichever comes back first may lack what another has.
-        if !in_sync.is_subset(lost) {
+        if goes_on {
             let lost = in_sync.intersection(lost).copied().collect();
             self.set_in_sync(id, &lost, false);
         }
         self.settle_head(id);
+    }
+
+    /// What the replicas have proved to the head.
+    pub(super) fn volume_proved(
+        &mut self,
+        (id, head): (ResourceId, (NodeId, Epoch)),
+        mark: Mark,
+        refused: &BTreeSet<NodeId>,
+    ) {
+        let Some(status) = self.state.storage.volumes.get_mut(&id) else { return };
+        if status.head.is_some_and(|known| (known.node, known.epoch) == head) {
+            status.refused = status.in_sync().filter(|node| refused.contains(node)).collect();
+            if mark.epoch == status.epoch {
+                status.mark = status.mark.max(mark);
+            }
+        }
+    }
+
+    /// What a node found when it checked the file of its replica.
+    pub(super) fn replica_checked(
+        &mut self,
+        (id, node): (ResourceId, NodeId),
+        revision: u64,
+        defect: Option<Defect>,
+    ) {
+        let Some(status) = self.state.storage.volumes.get_mut(&id) else { return };
+        let is_news = |replica: &&mut Replica| replica.is_in_sync && replica.defect != defect;
+        let Some(replica) = status.replicas.get_mut(&node).filter(is_news) else { return };
+        if status.revision == revision {
+            (replica.defect, status.revision) = (defect, self.index);
+            self.settle_head(id);
+        }
     }
 
     /// The head ended by itself, and its node has made sure of it.
@@ -314,6 +362,10 @@ impl Change<'_> {
         let is_last = status.epoch == epoch && status.head.is_none_or(|head| head.node == node);
         if is_last && status.contents == Contents::MayDiffer {
             status.contents = Contents::Equal;
+            // A head that has reported a mark also stores the closing one.
+            if status.mark.epoch == epoch {
+                status.mark = Mark::closing(epoch);
+            }
         }
         self.head_lost(id, (node, epoch));
     }
@@ -345,7 +397,8 @@ fn place_of_head(state: &State, id: ResourceId, status: &VolumeStatus) -> Option
     };
     let head = status.head.map(|head| head.node).filter(|node| is_up(node) && may_be_on(node));
     let mut replicas = status.replicas.iter();
-    let has_work = replicas.any(|(node, replica)| !replica.is_in_sync && is_there((node, replica)));
+    let needs_resync = |replica: &Replica| !replica.is_in_sync || replica.defect.is_some();
+    let has_work = replicas.any(|(node, replica)| needs_resync(replica) && is_there((node, replica)));
     has_work.then(|| head.or_else(|| state.openable(status).find(may_be_on))).flatten()
 }
 

@@ -45,7 +45,10 @@ impl Core {
         match differing {
             Some(differing) => {
                 missing.extend(&differing);
-                *comparison = Comparison::Done;
+                // It is due again if the replica has lost data since the comparison started.
+                if *comparison == Comparison::UnderWay {
+                    *comparison = Comparison::Done;
+                }
             }
             None => *comparison = Comparison::Due,
         }

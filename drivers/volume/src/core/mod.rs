@@ -19,26 +19,39 @@
 //!   comes back gets it again, since its server may have lost it.
 //! - **A stale replica becomes level while the guest goes on**: it gets each new write, and what it lacks by and by. In the
 //!   end it flushes; only then it is said to be level. From then on it counts as in sync, whatever the city thinks yet.
+//! - **A replica that lost data is neither read nor a source.** Each connection starts with a [`Proof`]; a replica whose
+//!   proof fails counts as lost, and is resynced in full once it is stale.
 //!
 //! # Revisions
 //! What is said to the city holds for the revision of the order that is in force. A word that comes too late there is refused,
 //! and an order that comes too late here is ignored. So both never take different replicas for being in sync in a way that
 //! could lose a write.
 
+mod admission;
 mod blocks;
 mod copying;
+pub mod proof;
 mod replica;
 mod requests;
 
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 
-use scp_model::{Epoch, NodeId, fact::HeadSync};
+use scp_model::{
+    Epoch, NodeId,
+    fact::HeadSync,
+    op::EnsureHead,
+    volume::{Contents, Mark},
+};
 
-pub use self::blocks::{BLOCK_BYTES, Blocks};
 use self::{
+    admission::Marking,
     copying::Copy,
     replica::{Replica, Role},
     requests::{Origin, Request},
+};
+pub use self::{
+    blocks::{BLOCK_BYTES, Blocks},
+    proof::Proof,
 };
 
 /// Tells requests apart; later ones have higher numbers.
@@ -124,10 +137,32 @@ pub enum Action {
 }
 
 /// Who has a copy, by the city's word.
-#[derive(Debug, Clone, Default, PartialEq, Eq)]
+#[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Order {
+    /// The head's own grant.
+    pub epoch: Epoch,
+    /// What replicas in sync must prove.
+    pub required: Mark,
+    /// What was known of their contents when the head was granted.
+    pub opened_as: Contents,
     pub revision: u64,
     pub replicas: BTreeMap<NodeId, Copied>,
+}
+
+impl From<&EnsureHead> for Order {
+    fn from(order: &EnsureHead) -> Self {
+        let copied = order.replicas.iter().map(|(node, replica)| {
+            (*node, Copied { epoch: replica.epoch, is_in_sync: replica.is_in_sync, is_away: replica.is_away })
+        });
+        Self {
+            epoch: order.epoch,
+            required: order.required,
+            // If the state has selected the replicas, it has kept only equal ones.
+            opened_as: order.opened_as.unwrap_or(Contents::Equal),
+            revision: order.revision,
+            replicas: copied.collect(),
+        }
+    }
 }
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -135,6 +170,8 @@ pub struct Copied {
     /// The grant by which it is there: with another one it is another copy.
     pub epoch: Epoch,
     pub is_in_sync: bool,
+    /// Its proof is not awaited.
+    pub is_away: bool,
 }
 
 /// The head of one volume.
@@ -160,6 +197,7 @@ pub struct Core {
     copies: BTreeMap<Ticket, Copy>,
     /// Parts of writes that a replica gets again, and of which write each is.
     replays: BTreeMap<Ticket, (Ticket, Command)>,
+    marking: Marking,
     is_opening: bool,
     is_ready: bool,
     actions: Vec<Action>,
@@ -180,6 +218,7 @@ impl Core {
             flushes: 0,
             copies: BTreeMap::new(),
             replays: BTreeMap::new(),
+            marking: Marking::default(),
             is_opening: false,
             is_ready: false,
             actions: Vec::new(),
@@ -206,6 +245,8 @@ impl Core {
                 counts && !(replica.role == Role::InSync && replica.is_connected)
             }),
             level: of(|replica| replica.role == Role::InSync && !replica.is_in_sync_by_order),
+            mark: self.lowest_mark(),
+            refused: of(|replica| replica.evidence.is_refused && replica.is_in_sync_by_order),
         }
     }
 
@@ -213,6 +254,10 @@ impl Core {
     pub fn order(&mut self, order: &Order) {
         if order.revision <= self.revision {
             return;
+        }
+        if self.revision == 0 {
+            (self.marking.last.epoch, self.marking.opened_as) = (order.epoch, Some(order.opened_as));
+            self.marking.continue_from(order.required);
         }
         self.revision = order.revision;
         let is_same = |node: &NodeId, replica: &Replica| {
@@ -233,10 +278,11 @@ impl Core {
             let is_demoted = match self.replicas.get_mut(node) {
                 Some(replica) => {
                     replica.is_in_sync_by_order = copied.is_in_sync;
+                    replica.evidence.is_away = copied.is_away;
                     replica.role == Role::InSync && !copied.is_in_sync
                 }
                 None => {
-                    self.replicas.insert(*node, Replica::new(copied));
+                    self.replicas.insert(*node, Replica::new(copied, order.required));
                     false
                 }
             };
@@ -244,6 +290,7 @@ impl Core {
                 self.demote(*node);
             }
         }
+        self.admit();
         self.open();
         self.review();
     }
@@ -267,7 +314,7 @@ impl Core {
     }
 
     /// A replica takes requests from now on.
-    pub fn connected(&mut self, node: NodeId) {
+    fn connected(&mut self, node: NodeId) {
         let Some(replica) = self.replicas.get_mut(&node) else { return };
         (replica.is_connected, replica.was_connected) = (true, true);
         match replica.role {
@@ -283,6 +330,7 @@ impl Core {
     /// A replica takes no requests any more, and may have forgotten what it did not flush.
     pub fn lost(&mut self, node: NodeId) {
         let Some(replica) = self.replicas.get_mut(&node) else { return };
+        replica.evidence.offer = None;
         if !std::mem::replace(&mut replica.is_connected, false) {
             return;
         }

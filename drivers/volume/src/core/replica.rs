@@ -2,9 +2,9 @@
 
 use std::collections::{BTreeSet, VecDeque};
 
-use scp_model::{Epoch, NodeId};
+use scp_model::{Epoch, NodeId, volume::Mark};
 
-use super::{Action, Blocks, Command, Copied, Core, Range, Ticket, requests::Request};
+use super::{Action, Blocks, Command, Copied, Core, Range, Ticket, admission::Evidence, requests::Request};
 
 /// Writes under way to one replica. QEMU has 16 at once; the others are those that a replica gets again.
 const SENT_MAX: usize = 64;
@@ -17,6 +17,7 @@ pub(super) struct Replica {
     pub(super) was_connected: bool,
     pub(super) is_in_sync_by_order: bool,
     pub(super) role: Role,
+    pub(super) evidence: Evidence,
     /// What it has written and not flushed since it began to be made level.
     pub(super) unflushed: Blocks,
     /// Writes that it is to get, in their order.
@@ -49,7 +50,7 @@ pub(super) enum Comparison {
 }
 
 impl Replica {
-    pub(super) fn new(copied: &Copied) -> Self {
+    pub(super) fn new(copied: &Copied, required: Mark) -> Self {
         let role = match copied.is_in_sync {
             true => Role::InSync,
             false => Role::Copying { missing: Blocks::default(), comparison: Comparison::Due },
@@ -60,6 +61,7 @@ impl Replica {
             was_connected: false,
             is_in_sync_by_order: copied.is_in_sync,
             role,
+            evidence: Evidence { is_away: copied.is_away, ..Evidence::new(required) },
             unflushed: Blocks::default(),
             todo: VecDeque::new(),
             owed: BTreeSet::new(),
@@ -95,6 +97,10 @@ impl Core {
             lacks.extend(missing);
             known = *comparison;
         }
+        if std::mem::take(&mut replica.evidence.needs_comparison) {
+            known = Comparison::Due;
+        }
+        (replica.evidence.is_superseded, replica.evidence.is_refused) = (false, false);
         if scp_mutant::on("missing-forgotten") {
             lacks = Blocks::default();
         }

@@ -1,7 +1,7 @@
 //! The life of a request: it waits for others with the same bytes, goes to replicas, is answered, and is kept until it is
 //! flushed.
 
-use scp_model::NodeId;
+use scp_model::{NodeId, volume::Mark};
 
 use super::{
     Action, Command, Core, Errno, Ticket,
@@ -15,6 +15,8 @@ const UNFLUSHED_BYTES_MAX: u64 = 32 << 20;
 pub(super) struct Request {
     pub(super) command: Command,
     pub(super) origin: Origin,
+    /// Of a flush that is not the guest's.
+    pub(super) mark: Option<Mark>,
     pub(super) is_begun: bool,
     pub(super) is_answered: bool,
     /// When a write was answered, or a flush begun.
@@ -29,18 +31,21 @@ pub(super) struct Request {
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(super) enum Origin {
     Guest,
-    /// A flush of ours, since too much was not flushed.
+    /// A flush of the head: the first one, for a new mark, or because too much was not flushed.
     Own,
+    /// The head's last flush.
+    Closing,
     /// The last flush of a replica that has become level.
     Seal(NodeId),
 }
 
 impl Request {
-    fn new(command: Command, origin: Origin) -> Self {
+    fn new(command: Command, origin: Origin, mark: Option<Mark>) -> Self {
         let (open, done_by) = (Vec::new(), Vec::new());
         Self {
             command,
             origin,
+            mark,
             is_begun: false,
             is_answered: false,
             moment: 0,
@@ -63,7 +68,7 @@ impl Request {
     /// Whether a flush concerns the node.
     pub(super) fn is_for(&self, node: NodeId) -> bool {
         match self.origin {
-            Origin::Guest | Origin::Own => true,
+            Origin::Guest | Origin::Own | Origin::Closing => true,
             Origin::Seal(only) => only == node,
         }
     }
@@ -77,7 +82,9 @@ impl Core {
 
     pub(super) fn ask(&mut self, command: Command, origin: Origin) -> Ticket {
         let ticket = self.next_ticket();
-        self.requests.insert(ticket, Request::new(command, origin));
+        let mark = (origin != Origin::Guest).then(|| self.marking.next());
+        self.marking.is_due &= origin != Origin::Own;
+        self.requests.insert(ticket, Request::new(command, origin, mark));
         match self.is_held_up(command, self.waiting.len()) {
             true => self.waiting.push_back(ticket),
             false => self.begin(ticket),
@@ -200,6 +207,11 @@ impl Core {
     pub(super) fn done(&mut self, node: NodeId, ticket: Ticket) {
         let Some(request) = self.requests.get_mut(&ticket) else { return };
         request.forget(node);
+        if let Some((mark, Replica { evidence, .. })) = request.mark.zip(self.replicas.get_mut(&node))
+            && evidence.stores_marks
+        {
+            evidence.mark = evidence.mark.max(mark);
+        }
         if !request.done_by.contains(&node) {
             request.done_by.push(node);
         }
@@ -223,7 +235,7 @@ impl Core {
                     false => needed.all(|node| request.done_by.contains(node)),
                 };
                 if !request.is_answered && is_done {
-                    request.is_answered = true;
+                    (request.is_answered, self.marking.is_due) = (true, true);
                     self.moment += 1;
                     request.moment = self.moment;
                     self.actions.push(Action::Answer { ticket, result: Ok(()) });
@@ -237,13 +249,15 @@ impl Core {
             }
             Command::Flush => {
                 let is_done = match request.origin {
-                    Origin::Guest | Origin::Own => needed.all(|node| request.done_by.contains(node)),
+                    Origin::Guest | Origin::Own | Origin::Closing => {
+                        needed.all(|node| request.done_by.contains(node))
+                    }
                     Origin::Seal(node) => request.done_by.contains(&node),
                 };
                 if is_done {
                     let (origin, began) = (request.origin, request.moment);
                     match origin {
-                        Origin::Guest | Origin::Own => {
+                        Origin::Guest | Origin::Own | Origin::Closing => {
                             self.is_ready = true;
                             self.flushed(began);
                             self.compare_all();
@@ -273,7 +287,7 @@ impl Core {
     /// Answers whoever asked, and forgets the request.
     fn finish(&mut self, ticket: Ticket, result: Result<(), Errno>) {
         let Some(request) = self.requests.get(&ticket) else { return };
-        if request.origin == Origin::Guest {
+        if matches!(request.origin, Origin::Guest | Origin::Closing) {
             self.actions.push(Action::Answer { ticket, result });
         }
         self.forget(ticket);
@@ -300,7 +314,7 @@ impl Core {
         let is_needed = self.replicas.get(&node).is_some_and(Self::is_needed);
         let has_others =
             self.replicas.iter().any(|(other, replica)| *other != node && replica.role == Role::InSync);
-        if !is_needed || has_others || request.origin != Origin::Guest {
+        if !is_needed || has_others || !matches!(request.origin, Origin::Guest | Origin::Closing) {
             self.actions.push(Action::Disconnect { node });
             return self.lost(node);
         }

@@ -4,7 +4,7 @@
 //! ```text
 //! VOLUME/EPOCH/disk.qcow2 ──▶ DISKS/ID/mount/copies/VOLUME-EPOCH/disk.qcow2
 //! ```
-//! The link is made last. If it leads nowhere, the copy is on a disk that is missing, and nobody begins it anew.
+//! The link is made last. While the disk that it leads to is missing, the replica is neither checked nor created again.
 
 use std::{
     fs, io,
@@ -62,14 +62,26 @@ pub(crate) fn link(place: &Path, dir: &Path) -> io::Result<()> {
     fs::rename(&half, dir.join(DISK))
 }
 
-/// Whether there is a copy, also when its disk is missing.
-pub(crate) fn is_made(dir: &Path) -> io::Result<bool> {
-    match fs::symlink_metadata(dir.join(DISK)) {
-        Err(error) if error.kind() == io::ErrorKind::NotFound => Ok(false),
-        Err(error) => Err(error),
-        Ok(_) if dir.join(DISK).exists() => Ok(true),
-        Ok(_) => Err(io::Error::other("its file is gone, or the disk with it: scpctl storage list")),
+/// Makes the replica's directory lead to its file, if that is on an added disk: the link is lost when the system disk is
+/// restored. Fails while the added disk is missing.
+pub(crate) fn locate(
+    paths: &Paths,
+    (volume, epoch): (ResourceId, Epoch),
+    disk: Option<DiskId>,
+) -> io::Result<()> {
+    let dir = paths.copy(volume, epoch);
+    if dir.join(DISK).exists() {
+        return Ok(());
     }
+    make_dir(&paths.data)?;
+    make_dir(&paths.volume(volume))?;
+    make_dir(&dir)?;
+    let place = prepare(paths, (volume, epoch), disk)?;
+    if place.join(DISK).exists() {
+        link(&place, &dir)?;
+        sync_dir(&dir)?;
+    }
+    Ok(())
 }
 
 /// Where the file of a copy really is.

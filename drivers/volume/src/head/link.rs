@@ -10,7 +10,7 @@ use std::{
 };
 
 use bytes::Bytes;
-use scp_model::{Epoch, NodeId, ResourceId};
+use scp_model::{Epoch, NodeId, ResourceId, volume::Mark};
 use tokio::{
     io::{AsyncRead, AsyncReadExt, AsyncWrite, AsyncWriteExt, BufReader, BufWriter},
     net::UnixStream,
@@ -21,8 +21,8 @@ use tokio::{
 use super::Event;
 use crate::{
     copy,
-    core::{Blocks, Command, Errno, Ticket},
-    gate,
+    core::{Blocks, Command, Errno, Proof, Ticket},
+    gate, marks,
     nbd::{self, Kind, Reply, Request, client, map},
     paths::Paths,
 };
@@ -49,6 +49,29 @@ pub(super) struct Sent {
     pub(super) command: Command,
     /// What is written.
     pub(super) bytes: Bytes,
+    /// What the replica stores after this flush.
+    pub(super) mark: Option<Mark>,
+}
+
+/// The connections to one replica.
+struct Connection {
+    data: Box<dyn Stream>,
+    /// To its server, if that is another one.
+    ping: Option<Box<dyn Stream>>,
+    /// None: its server runs release 0.2.
+    marks: Option<Box<dyn Stream>>,
+    /// Of the replica, in bytes.
+    size: u64,
+    proof: Proof,
+}
+
+/// A request that is not answered yet.
+#[derive(Clone, Copy)]
+struct Pending {
+    since: Instant,
+    /// How many bytes the answer has.
+    length: usize,
+    mark: Option<Mark>,
 }
 
 /// Where a copy is, and who asks for it.
@@ -66,12 +89,12 @@ pub(super) struct Link {
 /// What is under way: since when, and how much is to come back.
 #[derive(Default)]
 struct UnderWay {
-    asked: Mutex<BTreeMap<Ticket, (Instant, usize)>>,
+    asked: Mutex<BTreeMap<Ticket, Pending>>,
     /// Told when there is something.
     begun: Notify,
 }
 
-fn locked(under_way: &UnderWay) -> std::sync::MutexGuard<'_, BTreeMap<Ticket, (Instant, usize)>> {
+fn locked(under_way: &UnderWay) -> std::sync::MutexGuard<'_, BTreeMap<Ticket, Pending>> {
     under_way.asked.lock().unwrap_or_else(PoisonError::into_inner)
 }
 
@@ -84,12 +107,13 @@ impl Link {
             let opened = timeout(CONNECT_WITHIN, self.open()).await;
             let opened = opened.unwrap_or_else(|_| Err(io::Error::other("it does not answer")));
             let why = match opened {
-                Ok((stream, ping, size)) => {
-                    if events.send(Event::Connected { node: self.node, sender, size }).is_err() {
+                Ok(connection) => {
+                    let Connection { size, proof, .. } = connection;
+                    if events.send(Event::Connected { node: self.node, sender, size, proof }).is_err() {
                         return;
                     }
-                    tracing::info!(node = %self.node, "connected to a copy");
-                    let why = self.speak(stream, ping, (sent, &events)).await;
+                    tracing::info!(node = %self.node, ?proof, "connected to a copy");
+                    let why = self.speak(connection, (sent, &events)).await;
                     if events.send(Event::Lost { node: self.node }).is_err() {
                         return;
                     }
@@ -118,37 +142,47 @@ impl Link {
         gate::reach(&self.identity, (self.node, self.address)).await
     }
 
-    /// The copy, ready for requests; a second connection to its server, if that is another one; and the copy's size.
-    async fn open(&self) -> io::Result<(Box<dyn Stream>, Option<Box<dyn Stream>>, u64)> {
+    async fn open(&self) -> io::Result<Connection> {
         let export = copy::export_of(self.epoch);
-        if self.node == self.me {
-            let mut gate = UnixStream::connect(self.paths.gate_socket()).await?;
-            self.hello(&mut gate).await?;
-            let mut stream = UnixStream::connect(self.paths.copy_socket(self.volume)).await?;
-            let size = client::open(&mut stream, &export).await?;
-            return Ok((Box::new(stream), None, size));
-        }
-        let mut stream = self.secret().await?;
-        self.hello(&mut stream).await?;
-        let size = client::open(&mut stream, &export).await?;
-        let mut ping = self.secret().await?;
-        ping.write_all(b"ping\n").await?;
-        ping.flush().await?;
-        Ok((Box::new(stream), Some(Box::new(ping)), size))
+        let (mut data, ping): (Box<dyn Stream>, _) = if self.node == self.me {
+            self.hello(&mut self.gateway().await?).await?;
+            (Box::new(UnixStream::connect(self.paths.copy_socket(self.volume)).await?), None)
+        } else {
+            let mut data = self.gateway().await?;
+            self.hello(&mut data).await?;
+            let mut ping = self.gateway().await?;
+            ping.write_all(b"ping\n").await?;
+            ping.flush().await?;
+            (data, Some(ping))
+        };
+        let size = client::open(&mut data, &export).await?;
+        // Last: if the storage daemon is replaced before the proof is read, the data connection breaks.
+        let mut marks = self.gateway().await?;
+        let proof = marks::request_proof(&mut marks, self.volume, self.epoch).await?;
+        let marks = proof.is_some().then_some(marks);
+        Ok(Connection { data, ping, marks, size, proof: proof.unwrap_or(Proof::UNKNOWN) })
+    }
+
+    async fn gateway(&self) -> io::Result<Box<dyn Stream>> {
+        Ok(match self.node == self.me {
+            true => Box::new(UnixStream::connect(self.paths.gate_socket()).await?),
+            false => Box::new(self.secret().await?),
+        })
     }
 
     /// Passes requests and answers until it breaks; says why.
     async fn speak(
         &self,
-        stream: Box<dyn Stream>,
-        ping: Option<Box<dyn Stream>>,
+        Connection { data, ping, marks, .. }: Connection,
         (sent, events): (mpsc::UnboundedReceiver<Sent>, &mpsc::UnboundedSender<Event>),
     ) -> String {
-        let (from, to) = tokio::io::split(stream);
+        let (from, to) = tokio::io::split(data);
         let under_way = UnderWay::default();
+        let (flushed, to_mark) = mpsc::unbounded_channel();
         let ended = tokio::select! {
             ended = write(to, sent, &under_way) => ended,
-            ended = self.read(from, &under_way, events) => ended,
+            ended = self.read(from, &under_way, (events, flushed)) => ended,
+            ended = self.store_marks(marks, &under_way, (events, to_mark)) => ended,
             ended = watch(ping, &under_way) => ended,
         };
         ended.map_or_else(|error| error.to_string(), |()| "it is not needed any more".into())
@@ -158,13 +192,19 @@ impl Link {
         &self,
         from: impl AsyncRead + Unpin,
         under_way: &UnderWay,
-        events: &mpsc::UnboundedSender<Event>,
+        (events, flushed): (&mpsc::UnboundedSender<Event>, mpsc::UnboundedSender<(Ticket, Mark)>),
     ) -> io::Result<()> {
         let mut from = BufReader::with_capacity(BUFFER_BYTES, from);
         loop {
             let Reply { error, handle: ticket } = Reply::read(&mut from).await?;
-            let known = locked(under_way).remove(&ticket);
-            let (_, length) = known.ok_or_else(|| io::Error::other("it answers what nobody asked"))?;
+            let known = locked(under_way).get(&ticket).copied();
+            let Pending { length, mark, .. } =
+                known.ok_or_else(|| io::Error::other("it answers what nobody asked"))?;
+            if let Some(mark) = mark.filter(|_| error == 0) {
+                flushed.send((ticket, mark)).map_err(io::Error::other)?;
+                continue;
+            }
+            locked(under_way).remove(&ticket);
             let mut bytes = vec![0; if error == 0 { length } else { 0 }];
             from.read_exact(&mut bytes).await?;
             let result = if error == 0 { Ok(Bytes::from(bytes)) } else { Err(error as Errno) };
@@ -172,6 +212,25 @@ impl Link {
                 return Ok(());
             }
         }
+    }
+
+    /// Answers a numbered flush once the replica has stored its mark. The guest's requests do not wait for that.
+    async fn store_marks(
+        &self,
+        mut marks: Option<Box<dyn Stream>>,
+        under_way: &UnderWay,
+        (events, mut flushed): (&mpsc::UnboundedSender<Event>, mpsc::UnboundedReceiver<(Ticket, Mark)>),
+    ) -> io::Result<()> {
+        while let Some((ticket, mark)) = flushed.recv().await {
+            if let Some(marks) = &mut marks {
+                marks::store(marks, mark).await?;
+            }
+            locked(under_way).remove(&ticket);
+            if events.send(Event::Answered { node: self.node, ticket, result: Ok(Bytes::new()) }).is_err() {
+                break;
+            }
+        }
+        Ok(())
     }
 }
 
@@ -183,7 +242,7 @@ async fn write(
     let mut to = BufWriter::with_capacity(BUFFER_BYTES, to);
     while let Some(next) = sent.recv().await {
         let mut next = Some(next);
-        while let Some(Sent { ticket, command, bytes }) = next {
+        while let Some(Sent { ticket, command, bytes, mark }) = next {
             let (kind, range) = match command {
                 Command::Read(range) => (Kind::Read, Some(range)),
                 // A copy of nothing but zeros takes no space.
@@ -195,7 +254,7 @@ async fn write(
             let (from, length) = range.map_or((0, 0), |range| (range.from, range.bytes()));
             let length = u32::try_from(length).map_err(io::Error::other)?;
             let expected = if kind == Kind::Read { length as usize } else { 0 };
-            locked(under_way).insert(ticket, (Instant::now(), expected));
+            locked(under_way).insert(ticket, Pending { since: Instant::now(), length: expected, mark });
             under_way.begun.notify_one();
             to.write_all(&Request { kind, handle: ticket, from, bytes: length }.to_bytes()).await?;
             if kind == Kind::Write {
@@ -212,7 +271,7 @@ async fn write(
 /// Ends when the copy is stuck, or its server gone without a word.
 async fn watch(mut ping: Option<Box<dyn Stream>>, under_way: &UnderWay) -> io::Result<()> {
     loop {
-        let oldest = locked(under_way).values().map(|(since, _)| since.elapsed()).max();
+        let oldest = locked(under_way).values().map(|pending| pending.since.elapsed()).max();
         let Some(age) = oldest else {
             under_way.begun.notified().await;
             continue;

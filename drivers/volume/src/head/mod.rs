@@ -20,7 +20,7 @@ use std::{
 };
 
 use bytes::Bytes;
-use scp_model::{Epoch, NodeId, ResourceId, fact::HeadSync, op::EnsureHead};
+use scp_model::{Epoch, NodeId, ResourceId, fact::HeadSync, op::EnsureHead, volume::Mark};
 use serde::{Deserialize, Serialize};
 use tokio::{
     sync::{mpsc, oneshot, watch},
@@ -34,13 +34,17 @@ use self::{
     orders::Said,
 };
 use crate::{
-    core::{Action, Blocks, Command, Copied, Core, Errno, Order, Ticket},
+    core::{Action, Blocks, Command, Core, Errno, Order, Proof, Ticket},
     paths::Paths,
 };
 
 /// A copy is made level by so many bytes a second, so that guests have most of disk and network.
 const COPY_BYTES_A_SECOND: u64 = 64 << 20;
 const COPY_EVERY: Duration = Duration::from_millis(20);
+/// Replicas store a new mark so often while the guest writes. It costs each of them two flushes.
+const TICK_INTERVAL: Duration = Duration::from_secs(1);
+/// A new mark is reported at most so often: each report is an entry in the Raft log.
+const REPORT_INTERVAL: Duration = Duration::from_secs(10);
 /// Events that are taken together.
 const TOGETHER_MAX: usize = 256;
 /// Whoever closes a head gets its answer, notes it, and ends the process. If that one has crashed, it ends by itself.
@@ -66,6 +70,7 @@ enum Event {
         sender: mpsc::UnboundedSender<Sent>,
         /// Of the copy, in bytes.
         size: u64,
+        proof: Proof,
     },
     Lost {
         node: NodeId,
@@ -111,6 +116,8 @@ struct Head {
     kept: HashMap<Ticket, Kept>,
     asked: HashMap<Ticket, (Answers, u64)>,
     said: watch::Sender<Said>,
+    /// The mark in `said`, and since when.
+    reported: (Mark, Instant),
     closing: Option<Closing>,
 }
 
@@ -145,14 +152,16 @@ async fn serve(config: Config) -> io::Result<()> {
         kept: HashMap::new(),
         asked: HashMap::new(),
         said,
+        reported: (Mark::EMPTY, Instant::now()),
         closing: None,
     };
     let (mut together, mut is_served) = (Vec::new(), false);
-    let mut copied_at = Instant::now();
+    let (mut copied_at, mut ticked_at) = (Instant::now(), Instant::now());
     loop {
         tokio::select! {
             count = happened.recv_many(&mut together, TOGETHER_MAX) => if count == 0 { return Ok(()) },
             () = tokio::time::sleep_until(copied_at + COPY_EVERY), if head.core.has_work() => {}
+            () = tokio::time::sleep_until(ticked_at + TICK_INTERVAL), if head.needs_tick() => {}
         }
         for event in together.drain(..) {
             if head.take(event) {
@@ -165,6 +174,10 @@ async fn serve(config: Config) -> io::Result<()> {
                 / 1000;
             copied_at = Instant::now();
             head.core.copy(bytes);
+        }
+        if ticked_at.elapsed() >= TICK_INTERVAL {
+            ticked_at = Instant::now();
+            head.core.tick();
         }
         if head.act() {
             return Ok(());
@@ -182,9 +195,9 @@ impl Head {
     /// Whether it is over.
     fn take(&mut self, event: Event) -> bool {
         match event {
-            Event::Connected { node, sender, size } => {
+            Event::Connected { node, sender, size, proof } => {
                 self.senders.insert(node, (sender, size));
-                self.core.connected(node);
+                self.core.offered(node, proof);
             }
             Event::Lost { node } => {
                 self.senders.remove(&node);
@@ -230,11 +243,7 @@ impl Head {
             self.senders.remove(&node);
             self.core.lost(node);
         }
-        let copied = order
-            .replicas
-            .iter()
-            .map(|(node, replica)| (*node, Copied { epoch: replica.epoch, is_in_sync: replica.is_in_sync }));
-        self.core.order(&Order { revision: order.revision, replicas: copied.collect() });
+        self.core.order(&Order::from(order));
         for (node, replica) in &order.replicas {
             let address = link::gate_address(replica.address, self.config.gate_port);
             if self.links.get(node).is_some_and(|(link, _)| link.address == address) {
@@ -274,7 +283,7 @@ impl Head {
         if let Some(Closing { flush: flush @ None, .. }) = &mut self.closing
             && self.asked.is_empty()
         {
-            *flush = Some(self.core.guest(Command::Flush));
+            *flush = Some(self.core.close());
             return self.act();
         }
         is_over
@@ -291,7 +300,7 @@ impl Head {
         };
         if let Some((sender, _)) = self.senders.get(&node) {
             // A link that broke just now says so itself.
-            let _ = sender.send(Sent { ticket, command, bytes });
+            let _ = sender.send(Sent { ticket, command, bytes, mark: self.core.mark_of(ticket) });
         }
     }
 
@@ -338,10 +347,19 @@ impl Head {
         }
     }
 
+    fn needs_tick(&self) -> bool {
+        self.core.needs_tick() || self.core.sync().mark > self.reported.0
+    }
+
     /// Says what is new.
-    fn tell(&self) {
+    fn tell(&mut self) {
         let (mut sync, missing_mib): (HeadSync, u64) = (self.core.sync(), self.core.missing_bytes() >> 20);
         sync.size_mib = *self.size.borrow() >> 20;
+        let (mark, since) = self.reported;
+        if sync.mark > mark && (sync.mark.epoch > mark.epoch || since.elapsed() >= REPORT_INTERVAL) {
+            self.reported = (sync.mark, Instant::now());
+        }
+        sync.mark = self.reported.0;
         self.said.send_if_modified(|said| {
             let is_news = said.sync != sync || said.missing_mib != missing_mib;
             (said.sync, said.missing_mib) = (sync, missing_mib);

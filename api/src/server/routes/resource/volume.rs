@@ -34,7 +34,7 @@ impl Served for Volume {
                 replica.disk.and_then(|disk| state.storage.disks.get(&(*node, disk))).map(|disk| &disk.seen);
             v1::VolumeReplica {
                 node: node_reference(state, *node),
-                in_sync: replica.is_in_sync,
+                in_sync: status.is_some_and(|status| status.is_current(*node)),
                 up: state.is_there(*node, replica),
                 disk: disk.map(|disk| disk.name.clone()),
                 disk_fault: disk.and_then(|disk| disk.fault.clone()),

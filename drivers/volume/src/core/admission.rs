@@ -1,0 +1,191 @@
+//! A replica that connects takes requests only after its proof was checked; numbered flushes keep the proofs recent.
+
+use std::collections::BTreeMap;
+
+use scp_model::{
+    Epoch, NodeId,
+    volume::{Contents, Mark},
+};
+
+use super::{
+    Action, Command, Core, Ticket,
+    proof::{Candidate, Presence, Proof, Trust, select},
+    replica::{Comparison, Replica, Role},
+    requests::Origin,
+};
+
+/// How many ticks a new head waits for the proof of a replica whose server is up.
+const AWAITED_TICKS: u32 = 10;
+
+/// What the head knows of one replica's contents.
+#[derive(Debug)]
+pub(super) struct Evidence {
+    /// The newest mark that it is known to have stored.
+    pub(super) mark: Mark,
+    /// It is connected with this proof, and not admitted.
+    pub(super) offer: Option<Proof>,
+    pub(super) stores_marks: bool,
+    pub(super) is_away: bool,
+    pub(super) is_superseded: bool,
+    pub(super) is_refused: bool,
+    /// It may lack more than the writes that it missed under this head.
+    pub(super) needs_comparison: bool,
+}
+
+impl Evidence {
+    pub(super) fn new(required: Mark) -> Self {
+        Self {
+            // Heads of release 0.2 write to new files without marking them.
+            mark: if Mark::EMPTY.covers(required) { Mark::EMPTY } else { required },
+            offer: None,
+            stores_marks: false,
+            is_away: false,
+            is_superseded: false,
+            is_refused: false,
+            needs_comparison: true,
+        }
+    }
+}
+
+/// The head's own part in proofs.
+#[derive(Debug, Default)]
+pub(super) struct Marking {
+    /// The newest mark that was issued.
+    pub(super) last: Mark,
+    /// A write was acknowledged, or a replica admitted, since then.
+    pub(super) is_due: bool,
+    /// What the state knew of the contents when it granted this head.
+    pub(super) opened_as: Option<Contents>,
+    has_selected: bool,
+    ticks: u32,
+}
+
+impl Marking {
+    pub(super) fn next(&mut self) -> Mark {
+        self.last.flush = self.last.flush.saturating_add(1);
+        self.last
+    }
+
+    /// A server that was restored can start a head twice. The second process continues the marks of the first.
+    pub(super) fn continue_from(&mut self, found: Mark) {
+        if found.epoch == self.last.epoch && found > self.last && found.epoch > Epoch(0) {
+            (self.last, self.opened_as) = (found, Some(Contents::MayDiffer));
+        }
+    }
+}
+
+impl Core {
+    /// A replica has connected and presented its proof.
+    pub fn offered(&mut self, node: NodeId, proof: Proof) {
+        let Some(replica) = self.replicas.get_mut(&node) else { return };
+        replica.evidence.offer = Some(proof);
+        self.marking.continue_from(proof.mark);
+        self.admit();
+    }
+
+    /// Admits the replicas that may be used. The others count as lost, so the state calls them stale.
+    pub(super) fn admit(&mut self) {
+        self.reconsider();
+        let opening = self.marking.opened_as.filter(|_| !self.marking.has_selected);
+        let selection = select(&self.candidates(), self.me, opening);
+        let proofs = selection.admitted.iter().filter_map(|node| self.replicas.get(node)?.evidence.offer);
+        let admitted = proofs.max_by_key(|proof| proof.mark);
+        self.marking.has_selected |= admitted.is_some();
+        let mut ready = Vec::new();
+        for (node, Replica { role, evidence, .. }) in &mut self.replicas {
+            if let Role::Copying { comparison, .. } = role {
+                let has_lost_data =
+                    |proof: Proof| !proof.is_valid(evidence.mark) || proof.mark == Mark::EMPTY;
+                let is_source_older = admitted.is_some_and(|proof| proof.trust == Trust::Accepted);
+                if evidence.offer.is_some_and(has_lost_data) && !scp_mutant::on("lost-blocks-not-resynced")
+                    || is_source_older
+                {
+                    *comparison = Comparison::Due;
+                }
+                ready.extend(evidence.offer.map(|_| *node));
+            } else if selection.admitted.contains(node) {
+                evidence.needs_comparison = false;
+                ready.push(*node);
+            } else if selection.superseded.contains(node) {
+                (evidence.is_superseded, evidence.needs_comparison) = (true, true);
+            } else if let Some(proof) = admitted.filter(|_| opening.is_some()) {
+                // The last head closed gracefully, so the absent replica must prove the same mark.
+                (evidence.mark, evidence.needs_comparison) = (proof.mark, false);
+            }
+            evidence.is_refused =
+                admitted.is_none() && (evidence.is_refused || selection.refused.contains(node));
+        }
+        for node in ready {
+            let evidence = &mut self.replicas.get_mut(&node).expect("it was just listed").evidence;
+            let proof = evidence.offer.take().expect("only an offer is admitted");
+            (evidence.mark, evidence.stores_marks) = (proof.mark, proof.trust != Trust::Unknown);
+            self.marking.is_due = true;
+            self.connected(node);
+        }
+    }
+
+    /// Selects again if the selected replicas fail before the state has called the superseded ones stale.
+    fn reconsider(&mut self) {
+        let has_failed = |replica: &Replica| {
+            let evidence = &replica.evidence;
+            evidence.is_superseded || evidence.offer.is_some_and(|proof| !proof.is_valid(evidence.mark))
+        };
+        if self.replicas.values().filter(|replica| replica.role == Role::InSync).all(has_failed) {
+            self.replicas.values_mut().for_each(|replica| replica.evidence.is_superseded = false);
+            self.marking.has_selected &= self.is_ready;
+        }
+    }
+
+    fn candidates(&self) -> BTreeMap<NodeId, Candidate> {
+        let candidate = |replica: &Replica| {
+            let presence = match replica.evidence.offer {
+                _ if replica.is_connected => Presence::Admitted,
+                Some(proof) => Presence::Offered(proof),
+                None if replica.evidence.is_away || self.marking.ticks >= AWAITED_TICKS => Presence::Away,
+                None => Presence::Awaited,
+            };
+            Candidate { expected: replica.evidence.mark, presence }
+        };
+        let in_sync =
+            self.replicas.iter().filter(|(_, it)| it.role == Role::InSync && !it.evidence.is_superseded);
+        in_sync.map(|(node, replica)| (*node, candidate(replica))).collect()
+    }
+
+    /// Whether [`Core::tick`] has anything to do.
+    pub fn needs_tick(&self) -> bool {
+        !self.is_ready || self.marking.is_due || self.replicas.values().any(|it| it.evidence.is_refused)
+    }
+
+    /// About a second has passed.
+    pub fn tick(&mut self) {
+        self.marking.ticks = self.marking.ticks.saturating_add(1);
+        self.admit();
+        // An administrator may have accepted them since: they present their proofs again.
+        for (node, Replica { evidence, .. }) in &mut self.replicas {
+            if evidence.is_refused && evidence.offer.take().is_some() {
+                self.actions.push(Action::Disconnect { node: *node });
+            }
+        }
+        if self.is_ready && self.marking.is_due && !self.requests.values().any(|it| it.origin == Origin::Own)
+        {
+            self.ask(Command::Flush, Origin::Own);
+        }
+    }
+
+    /// The last flush, which is answered like a guest's. No write may be in flight or follow.
+    pub fn close(&mut self) -> Ticket {
+        self.marking.last = Mark::closing(self.marking.last.epoch);
+        self.ask(Command::Flush, Origin::Closing)
+    }
+
+    /// The mark that a replica must store after this flush and before it answers.
+    pub fn mark_of(&self, ticket: Ticket) -> Option<Mark> {
+        self.requests.get(&ticket)?.mark
+    }
+
+    /// The mark that all replicas have stored that are in sync, or about to be.
+    pub(super) fn lowest_mark(&self) -> Mark {
+        let needed = self.replicas.values().filter(|replica| self.is_ready && Self::is_needed(replica));
+        needed.map(|replica| replica.evidence.mark).min().unwrap_or(Mark::EMPTY)
+    }
+}

@@ -1,0 +1,176 @@
+//! Decides from their proofs which replicas in sync a head may use: see
+//! [decision 37](../../../../docs/decisions/0037-replicas-prove-what-they-hold.md).
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use scp_model::{
+    NodeId,
+    volume::{Contents, Mark},
+};
+use serde::{Deserialize, Serialize};
+
+/// What a replica presents when a head connects.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Proof {
+    pub mark: Mark,
+    pub trust: Trust,
+}
+
+/// What may have happened to a replica's files since it stored its mark.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
+pub enum Trust {
+    /// Its storage daemon has run without interruption: nothing.
+    Running,
+    /// The daemon was restarted and found no sign of a change. A block-level restore leaves none.
+    Restarted,
+    /// The files were copied or modified, as by a restore.
+    Modified,
+    /// An administrator accepts the replica, whatever it lacks.
+    Accepted,
+    /// Its server runs release 0.2, which stores no marks.
+    Unknown,
+}
+
+impl Proof {
+    pub const UNKNOWN: Self = Self { mark: Mark::UNMARKED, trust: Trust::Unknown };
+
+    /// Whether the replica holds what `expected` stands for, without a peer to confirm it.
+    pub(super) fn is_valid(self, expected: Mark) -> bool {
+        match self.trust {
+            Trust::Running | Trust::Restarted => {
+                self.mark >= expected || scp_mutant::on("older-replica-admitted")
+            }
+            Trust::Unknown => true,
+            Trust::Modified | Trust::Accepted => false,
+        }
+    }
+
+    /// Whether the replica may be used if no peer has more.
+    fn is_eligible(self, expected: Mark) -> bool {
+        self.is_valid(expected) || self.mark >= expected || self.trust == Trust::Accepted
+    }
+}
+
+/// A replica in sync, as [`select`] sees it.
+#[derive(Debug, Clone, Copy)]
+pub struct Candidate {
+    /// The newest mark that it is known to have stored.
+    pub expected: Mark,
+    pub presence: Presence,
+}
+
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum Presence {
+    /// The head uses it already.
+    Admitted,
+    Offered(Proof),
+    /// It should connect in a moment.
+    Awaited,
+    Away,
+}
+
+#[derive(Debug, Clone, Default, PartialEq, Eq)]
+pub struct Selection {
+    pub admitted: BTreeSet<NodeId>,
+    /// These must be resynced in full from an admitted replica.
+    pub superseded: BTreeSet<NodeId>,
+    /// No replica can be used, although these are reachable.
+    pub refused: BTreeSet<NodeId>,
+}
+
+/// `opening` is what the state knew of the contents, until the head has admitted its first replica.
+pub fn select(candidates: &BTreeMap<NodeId, Candidate>, me: NodeId, opening: Option<Contents>) -> Selection {
+    let has = |presence: Presence| candidates.values().any(|candidate| candidate.presence == presence);
+    let offers = || {
+        candidates.iter().filter_map(|(node, candidate)| match candidate.presence {
+            Presence::Offered(proof) => Some((*node, proof, candidate.expected)),
+            Presence::Admitted | Presence::Awaited | Presence::Away => None,
+        })
+    };
+    let offered: BTreeSet<NodeId> = offers().map(|(node, ..)| node).collect();
+    let valid = || offers().filter(|(_, proof, expected)| proof.is_valid(*expected));
+    let admit = |admitted: BTreeSet<NodeId>, of: &BTreeSet<NodeId>| Selection {
+        superseded: of - &admitted,
+        admitted,
+        refused: BTreeSet::new(),
+    };
+    if opening.is_none() && (has(Presence::Admitted) || valid().next().is_some()) {
+        return admit(valid().map(|(node, ..)| node).collect(), &offered);
+    }
+    let eligible = offers().filter(|(_, proof, expected)| proof.is_eligible(*expected));
+    let best = eligible.max_by_key(|(node, proof, expected)| {
+        (proof.trust == Trust::Running, proof.mark, proof.is_valid(*expected), *node == me)
+    });
+    // The local replica is worth a moment's wait: it is read without the network.
+    let awaits_own = candidates.get(&me).is_some_and(|own| own.presence == Presence::Awaited);
+    let is_certain = opening == Some(Contents::Untouched)
+        || best.is_some_and(|(_, proof, _)| proof.trust == Trust::Running && !awaits_own);
+    if opening.is_some() && has(Presence::Awaited) && !is_certain && !scp_mutant::on("peers-not-awaited") {
+        return Selection::default();
+    }
+    let has_absent_peer = offered.len() < candidates.len() && !scp_mutant::on("restored-replica-trusted");
+    let best = best.filter(|(_, proof, _)| proof.trust != Trust::Modified || !has_absent_peer);
+    let Some((node, best, expected)) = best else {
+        return Selection { refused: offered, ..Selection::default() };
+    };
+    if opening == Some(Contents::MayDiffer) || !best.is_valid(expected) {
+        return admit([node].into(), &candidates.keys().copied().collect());
+    }
+    admit(
+        valid().filter(|(_, proof, _)| proof.is_valid(best.mark)).map(|(node, ..)| node).collect(),
+        &offered,
+    )
+}
+
+#[cfg(test)]
+mod tests {
+    use scp_model::Epoch;
+
+    use super::{Contents::*, Presence::*, Trust::*, *};
+
+    const OWN: NodeId = NodeId(1);
+    const PEER: NodeId = NodeId(2);
+
+    fn offer(flush: u64, trust: Trust) -> Presence {
+        Offered(Proof { mark: Mark { epoch: Epoch(1), flush }, trust })
+    }
+
+    /// Both replicas are known to have stored mark 5.
+    fn outcome(opening: Option<Contents>, own: Presence, peer: Presence) -> [&'static str; 2] {
+        let candidate = |presence| Candidate { expected: Mark { epoch: Epoch(1), flush: 5 }, presence };
+        let selection = select(&[(OWN, candidate(own)), (PEER, candidate(peer))].into(), OWN, opening);
+        [OWN, PEER].map(|node| match () {
+            () if selection.admitted.contains(&node) => "used",
+            () if selection.superseded.contains(&node) => "resynced",
+            () if selection.refused.contains(&node) => "refused",
+            () => "-",
+        })
+    }
+
+    #[test]
+    fn a_replica_that_may_lack_acknowledged_writes_is_never_used() {
+        let (lost, closed) = (Some(MayDiffer), Some(Equal));
+        for (opening, own, peer, expected) in [
+            (lost, offer(7, Restarted), offer(7, Restarted), ["used", "resynced"]),
+            (lost, offer(6, Restarted), offer(7, Restarted), ["resynced", "used"]),
+            (lost, offer(7, Modified), offer(7, Restarted), ["resynced", "used"]),
+            (lost, offer(7, Modified), offer(6, Modified), ["used", "resynced"]),
+            (lost, offer(7, Restarted), Awaited, ["-", "-"]),
+            (lost, offer(7, Running), Awaited, ["used", "resynced"]),
+            (lost, offer(7, Restarted), Away, ["used", "resynced"]),
+            (lost, offer(4, Restarted), Away, ["refused", "-"]),
+            (lost, offer(7, Modified), Away, ["refused", "-"]),
+            (lost, offer(4, Accepted), Away, ["used", "resynced"]),
+            (lost, offer(4, Accepted), offer(7, Restarted), ["resynced", "used"]),
+            (closed, offer(7, Restarted), offer(7, Restarted), ["used", "used"]),
+            (closed, offer(7, Restarted), Offered(Proof::UNKNOWN), ["used", "used"]),
+            (closed, offer(6, Restarted), offer(7, Restarted), ["resynced", "used"]),
+            (None, Admitted, offer(5, Restarted), ["-", "used"]),
+            (None, Admitted, offer(4, Restarted), ["-", "resynced"]),
+            (None, Admitted, offer(5, Modified), ["-", "resynced"]),
+            (None, offer(5, Modified), Away, ["refused", "-"]),
+        ] {
+            assert_eq!(outcome(opening, own, peer), expected, "{opening:?}: {own:?} and {peer:?}");
+        }
+    }
+}

@@ -1,0 +1,89 @@
+//! The connection through which a head reads a replica's proof and has it store marks.
+//!
+//! ```text
+//!  head ── "marks VOLUME EPOCH" ──▶ gateway       ◀── the proof, as one line of JSON
+//!       ── flush number, 8 bytes ──▶              ◀── one byte, once the mark is durable      (repeated)
+//! ```
+//! The gateway closes the connection at any error. A gateway of release 0.2 answers the request with `ok` or `no`.
+
+use std::{fs, io};
+
+use scp_host::gateway;
+use scp_model::{Epoch, NodeId, ResourceId, volume::Mark};
+use tokio::io::{AsyncRead, AsyncReadExt, AsyncWrite, AsyncWriteExt};
+
+use crate::{
+    copy::{self, Turn},
+    core::Proof,
+    paths::Paths,
+    stamp::ReplicaFiles,
+};
+
+/// None: the gateway does not know marks.
+pub(crate) async fn request_proof(
+    stream: &mut (impl AsyncRead + AsyncWrite + Unpin),
+    volume: ResourceId,
+    epoch: Epoch,
+) -> io::Result<Option<Proof>> {
+    stream.write_all(format!("marks {volume} {}\n", epoch.0).as_bytes()).await?;
+    stream.flush().await?;
+    let line = gateway::read_request(stream).await?;
+    if line == "ok" || line.starts_with("no ") {
+        return Ok(None);
+    }
+    Ok(Some(serde_json::from_str(&line)?))
+}
+
+/// Returns when the mark is durable. The replica must have flushed.
+pub(crate) async fn store(stream: &mut (impl AsyncRead + AsyncWrite + Unpin), mark: Mark) -> io::Result<()> {
+    stream.write_all(&mark.flush.to_be_bytes()).await?;
+    stream.flush().await?;
+    stream.read_u8().await.map(drop)
+}
+
+/// The gateway's side.
+pub(crate) async fn serve(
+    mut stream: impl AsyncRead + AsyncWrite + Unpin,
+    paths: &Paths,
+    (volume, head): (ResourceId, (NodeId, Epoch)),
+) -> io::Result<()> {
+    let daemon = fs::read(paths.running(volume).join("copy.pid"))?;
+    let session = Session { paths, volume, head, daemon };
+    let proof = session.run(|files| files.proof()).await?;
+    stream.write_all(format!("{}\n", serde_json::to_string(&proof)?).as_bytes()).await?;
+    loop {
+        stream.flush().await?;
+        let mark = Mark { epoch: head.1, flush: stream.read_u64().await? };
+        session.run(move |files| files.store(mark)).await?;
+        stream.write_u8(b'.').await?;
+    }
+}
+
+struct Session<'a> {
+    paths: &'a Paths,
+    volume: ResourceId,
+    head: (NodeId, Epoch),
+    /// The storage daemon that the head's flushes reach, as its pid file names it.
+    daemon: Vec<u8>,
+}
+
+impl Session<'_> {
+    /// Works on the replica's files under its lock, unless the head or the storage daemon has been replaced.
+    async fn run<T: Send + 'static>(
+        &self,
+        work: impl FnOnce(&ReplicaFiles) -> io::Result<T> + Send + 'static,
+    ) -> io::Result<T> {
+        let turn = Turn::take(self.paths, self.volume).await?;
+        let daemon = fs::read(self.paths.running(self.volume).join("copy.pid"))?;
+        if daemon != self.daemon || !copy::admits(self.paths, self.volume, self.head) {
+            return Err(io::Error::other("the replica is no longer served to this head"));
+        }
+        let (paths, volume) = (self.paths.clone(), self.volume);
+        let worked = tokio::task::spawn_blocking(move || {
+            let _turn = turn;
+            let epoch = copy::epochs(&paths, volume)?.into_iter().max().ok_or(io::ErrorKind::NotFound)?;
+            work(&ReplicaFiles::new(&paths, volume, epoch))
+        });
+        worked.await.map_err(io::Error::other)?
+    }
+}

@@ -1,0 +1,234 @@
+//! The stamp beside a replica's file: its last mark, and what the file looked like then. The file is checked against the
+//! stamp before a storage daemon opens it. All writers hold the replica's [`Turn`](crate::copy::Turn).
+
+use std::{
+    fs, io,
+    os::unix::fs::{FileExt, MetadataExt, OpenOptionsExt},
+    path::{Path, PathBuf},
+    process::Command,
+    time::{Duration, SystemTime, UNIX_EPOCH},
+};
+
+use scp_drivers::disk::sync_dir;
+use scp_model::{
+    Epoch, ResourceId,
+    volume::{Defect, Mark},
+};
+use serde::{Deserialize, Serialize, de::DeserializeOwned};
+use serde_json::json;
+
+use crate::{
+    copy::DISK,
+    core::{Proof, proof::Trust},
+    disks::place,
+    paths::Paths,
+};
+
+const STAMP: &str = "stamp";
+/// One sector, overwritten in place: a power cut leaves the old or the new stamp, and a full disk does not prevent it.
+const STAMP_BYTES: usize = 512;
+/// The stamp's own change time is at most so much later than the time in it.
+const STAMP_LAG: Duration = Duration::from_secs(1);
+/// The replica's change time is at most so much later: a mark follows each write within about a second.
+const FILE_LAG: Duration = Duration::from_secs(5);
+
+#[derive(Debug, Serialize, Deserialize)]
+struct Stamp {
+    mark: Mark,
+    /// Of the replica's file, which never shrinks.
+    length: u64,
+    inode: u64,
+    written_at: SystemTime,
+}
+
+/// What the running storage daemon has opened. Lost with a reboot.
+#[derive(Debug, Serialize, Deserialize)]
+struct Opened {
+    inode: u64,
+    proof: Proof,
+}
+
+/// The files of one replica.
+pub(crate) struct ReplicaFiles {
+    epoch: Epoch,
+    dir: PathBuf,
+    running: PathBuf,
+    /// An administrator creates this file to use the replica whatever it lacks.
+    accept: PathBuf,
+}
+
+impl ReplicaFiles {
+    pub(crate) fn new(paths: &Paths, volume: ResourceId, epoch: Epoch) -> Self {
+        let (dir, running) = (paths.copy(volume, epoch), paths.running(volume));
+        Self { epoch, dir, running, accept: paths.volume(volume).join("accept") }
+    }
+
+    /// On the same disk as the data, so that both are restored or lost together.
+    fn stamp_path(&self) -> PathBuf {
+        place::dir_of_file(&self.dir).join(STAMP)
+    }
+
+    fn mark(&self) -> io::Result<Mark> {
+        Ok(read::<Stamp>(&self.stamp_path())?.map_or(Mark::UNMARKED, |stamp| stamp.mark))
+    }
+
+    /// Checks a replica that no storage daemon has open. A file that has never been created is no defect.
+    pub(crate) fn check(&self, required: Mark) -> io::Result<Option<Defect>> {
+        let (disk, stamp) = (self.dir.join(DISK), read::<Stamp>(&self.stamp_path())?);
+        let Some(file) = found(fs::metadata(&disk))? else {
+            let was_marked = stamp.is_some_and(|stamp| stamp.mark > Mark::EMPTY);
+            return Ok((required > Mark::EMPTY || was_marked || disk.is_symlink()).then_some(Defect::Missing));
+        };
+        let is_truncated = match &stamp {
+            _ if self.accept.exists() => return Ok(None),
+            Some(stamp) => file.len() < stamp.length,
+            None => ends_early(&disk)?,
+        };
+        if is_truncated {
+            return Ok(Some(Defect::Truncated));
+        }
+        Ok((!self.mark()?.covers(required)).then_some(Defect::Outdated))
+    }
+
+    /// Records the result of a check, for [`Self::defect`].
+    pub(crate) fn set_defect(&self, defect: Option<Defect>) -> io::Result<()> {
+        write_volatile(&self.running.join("defect"), &(self.epoch, defect))
+    }
+
+    pub(crate) fn defect(&self) -> Option<Defect> {
+        let (epoch, defect): (Epoch, Option<Defect>) = read(&self.running.join("defect")).ok()??;
+        defect.filter(|_| epoch == self.epoch)
+    }
+
+    /// Records what a storage daemon is about to open.
+    pub(crate) fn open(&self) -> io::Result<()> {
+        let file = fs::metadata(self.dir.join(DISK))?;
+        let is_modified = match read::<Stamp>(&self.stamp_path())?.filter(|stamp| stamp.mark > Mark::EMPTY) {
+            None => false,
+            Some(stamp) => {
+                stamp.inode != file.ino()
+                    || changed_at(&file) > stamp.written_at + FILE_LAG
+                    || changed_at(&fs::metadata(self.stamp_path())?) > stamp.written_at + STAMP_LAG
+            }
+        };
+        let trust = if is_modified { Trust::Modified } else { Trust::Restarted };
+        self.set_opened(Proof { mark: self.mark()?, trust })
+    }
+
+    fn set_opened(&self, proof: Proof) -> io::Result<()> {
+        let inode = fs::metadata(self.dir.join(DISK))?.ino();
+        write_volatile(&self.running.join("opened"), &Opened { inode, proof })
+    }
+
+    /// The proof of a replica whose storage daemon runs. None: its files were deleted, truncated or replaced meanwhile.
+    pub(crate) fn verify(&self) -> io::Result<Option<Proof>> {
+        let opened = read::<Opened>(&self.running.join("opened"))?;
+        let stamp = read::<Stamp>(&self.stamp_path())?;
+        let Some(file) = found(fs::metadata(self.dir.join(DISK)))? else { return Ok(None) };
+        let mark = stamp.as_ref().map_or(Mark::UNMARKED, |stamp| stamp.mark);
+        let is_accepted = self.accept.exists();
+        if stamp.is_some_and(|stamp| file.len() < stamp.length) && !is_accepted {
+            return Ok(None);
+        }
+        let trust = match opened {
+            Some(opened) if opened.inode != file.ino() || mark < opened.proof.mark => return Ok(None),
+            _ if is_accepted => Trust::Accepted,
+            Some(opened) => opened.proof.trust,
+            // Release 0.2 started the daemon.
+            None => Trust::Restarted,
+        };
+        Ok(Some(Proof { mark, trust }))
+    }
+
+    pub(crate) fn proof(&self) -> io::Result<Proof> {
+        self.verify()?
+            .ok_or_else(|| io::Error::other("the replica's file was deleted, truncated or replaced"))
+    }
+
+    /// Stores a mark durably. The replica has flushed, and holds what the mark stands for.
+    pub(crate) fn store(&self, mark: Mark) -> io::Result<()> {
+        let before = self.proof()?.mark;
+        // A flush that is repeated after a reconnection may arrive behind a later one.
+        let mark = if before.epoch == mark.epoch { before.max(mark) } else { mark };
+        write_stamp(&self.stamp_path(), &self.dir.join(DISK), mark)?;
+        found(fs::remove_file(&self.accept))?;
+        self.set_opened(Proof { mark, trust: Trust::Running })
+    }
+
+    /// Renews the stamp after the platform itself has changed the file without a head.
+    pub(crate) fn renew(&self) -> io::Result<()> {
+        match self.proof()? {
+            Proof { mark, trust: Trust::Running | Trust::Restarted } => {
+                write_stamp(&self.stamp_path(), &self.dir.join(DISK), mark)
+            }
+            Proof { trust: Trust::Modified | Trust::Accepted | Trust::Unknown, .. } => Ok(()),
+        }
+    }
+
+    /// Deletes the data of a stale replica, so that it is created again.
+    pub(crate) fn discard(&self) -> io::Result<()> {
+        // The file before its stamp: a file without a stamp would pass for one of release 0.2.
+        let files = [place::dir_of_file(&self.dir).join(DISK), self.stamp_path(), self.dir.join(DISK)];
+        files.iter().try_for_each(|file| found(fs::remove_file(file)).map(drop))
+    }
+}
+
+/// Stamps a new file in `place`, before it gets its name.
+pub(crate) fn stamp_new(place: &Path, file: &Path) -> io::Result<()> {
+    write_stamp(&place.join(STAMP), file, Mark::EMPTY)
+}
+
+fn write_stamp(path: &Path, disk: &Path, mark: Mark) -> io::Result<()> {
+    let disk = fs::File::open(disk)?;
+    let file = disk.metadata()?;
+    // The file may have grown since its flush. A length that is not durable would look like a truncation after a power cut.
+    disk.sync_data()?;
+    let is_new = !path.exists();
+    let target = fs::File::options().write(true).create(true).truncate(false).mode(0o600).open(path)?;
+    let stamp = Stamp { mark, length: file.len(), inode: file.ino(), written_at: SystemTime::now() };
+    target.write_all_at(format!("{:<STAMP_BYTES$}", serde_json::to_string(&stamp)?).as_bytes(), 0)?;
+    target.sync_data()?;
+    match path.parent().filter(|_| is_new) {
+        Some(dir) => sync_dir(dir),
+        None => Ok(()),
+    }
+}
+
+/// Whether a qcow2 file without a stamp refers to clusters beyond its end.
+fn ends_early(disk: &Path) -> io::Result<bool> {
+    /// The header, the refcount table and one refcount block.
+    const SMALLEST_BYTES: u64 = 3 * (64 << 10);
+    if fs::metadata(disk)?.len() < SMALLEST_BYTES {
+        return Ok(true);
+    }
+    let image = json!({ "driver": "qcow2", "backing": null, "file": { "driver": "file", "filename": disk } });
+    let checked = Command::new("qemu-img").arg("check").arg(format!("json:{image}")).output()?;
+    Ok(String::from_utf8_lossy(&checked.stderr).contains("exceeding the end of the file"))
+}
+
+fn changed_at(file: &fs::Metadata) -> SystemTime {
+    let nanoseconds = u32::try_from(file.ctime_nsec()).unwrap_or(0);
+    UNIX_EPOCH + Duration::new(u64::try_from(file.ctime()).unwrap_or(0), nanoseconds)
+}
+
+fn found<T>(result: io::Result<T>) -> io::Result<Option<T>> {
+    match result {
+        Err(error) if error.kind() == io::ErrorKind::NotFound => Ok(None),
+        result => result.map(Some),
+    }
+}
+
+/// None: the file is missing or unreadable as `T`, and proves nothing.
+fn read<T: DeserializeOwned>(path: &Path) -> io::Result<Option<T>> {
+    Ok(found(fs::read(path))?.and_then(|bytes| serde_json::from_slice(&bytes).ok()))
+}
+
+/// Replaces a file in `/run` atomically.
+fn write_volatile(path: &Path, value: &impl Serialize) -> io::Result<()> {
+    let new = path.with_extension("new");
+    fs::write(&new, serde_json::to_vec(value)?)?;
+    fs::rename(new, path)
+}
+
+#[cfg(test)]
+mod tests;

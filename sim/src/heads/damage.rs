@@ -1,0 +1,130 @@
+//! Heads that are lost, and replicas that lose data while their server is off: restored from a backup, or lost entirely.
+
+use scp_model::{
+    Epoch, NodeId,
+    volume::{Contents, Mark},
+};
+use scp_volume::core::{Command, Core, Proof, proof::Trust};
+
+use super::{CELLS, NODES, World};
+
+/// What a replica has beside its data.
+#[derive(Clone)]
+pub(super) struct Files {
+    pub(super) proof: Proof,
+    backup: ([u64; CELLS], Mark),
+    /// It lost data, and no head has marked it since.
+    is_damaged: bool,
+}
+
+impl Default for Files {
+    fn default() -> Self {
+        let proof = Proof { mark: Mark::EMPTY, trust: Trust::Restarted };
+        Self { proof, backup: ([0; CELLS], Mark::EMPTY), is_damaged: false }
+    }
+}
+
+impl Files {
+    pub(super) fn store(&mut self, mark: Mark) {
+        (self.proof, self.is_damaged) =
+            (Proof { mark: self.proof.mark.max(mark), trust: Trust::Running }, false);
+    }
+
+    pub(super) fn restart(&mut self) {
+        if self.proof.trust == Trust::Running {
+            self.proof.trust = Trust::Restarted;
+        }
+    }
+}
+
+impl World {
+    /// A second passes, and now and then a server is backed up.
+    pub(super) fn tick(&mut self) {
+        if self.core.sync().is_ready || !self.has_invisible_damage() {
+            self.core.tick();
+        }
+        for disk in self.disks.values_mut().filter(|_| self.rng.chance(200)) {
+            disk.files.backup = (disk.durable, disk.files.proof.mark);
+        }
+    }
+
+    /// Whether only a peer can show that a replica is old. The platform's promise then needs that peer to answer.
+    fn has_invisible_damage(&self) -> bool {
+        let mut damaged =
+            self.disks.values().filter(|disk| disk.files.is_damaged).map(|disk| disk.files.proof);
+        damaged.any(|proof| proof.trust != Trust::Modified && proof.mark.covers(self.city.required))
+    }
+
+    /// Starting with equal replicas, one loses acknowledged writes. It may be stale by then, and the head may be lost too.
+    pub(super) fn damage_and_recover(&mut self) {
+        // The city hears of none of these marks.
+        for _ in 0..120 {
+            match self.draw(10) {
+                0 => self.tick(),
+                1..4 => self.ask(),
+                _ => self.carry_out_one(),
+            }
+            self.act();
+        }
+        self.damage_replica();
+        self.act();
+        match self.draw(4) {
+            0 | 1 => self.lose_head(),
+            2 => (0..2).for_each(|_| self.tell_city()),
+            _ => {}
+        }
+        self.act();
+        (0..60).for_each(|_| self.step(false));
+        self.calm_down();
+    }
+
+    /// The head dies. The next one selects a replica in sync, whose contents are the truth from then on.
+    pub(super) fn lose_head(&mut self) {
+        let nodes: Vec<NodeId> = self.disks.keys().copied().collect();
+        for node in nodes {
+            let disk = self.disks.get_mut(&node).expect("it was listed");
+            for (ticket, written, command) in std::mem::take(&mut disk.asked) {
+                if self.rng.chance(500) && !matches!(command, Command::Read(_)) {
+                    Self::carry_out(disk, &mut self.bytes, (ticket, &written), command);
+                }
+            }
+            disk.is_linked = false;
+        }
+        if std::env::var("SEED").is_ok() {
+            eprintln!("HEAD LOST {:?}", self.city);
+        }
+        let pending =
+            self.asked.values().map(|(command, bytes)| (*command, bytes.first().copied().unwrap_or(0)));
+        let mut pending: Vec<(Command, u64)> = pending.collect();
+        // One that never began adds nothing, and leaves what is known.
+        pending.extend(self.unanswered.take().unwrap_or_default());
+        self.unanswered = Some(pending);
+        let awaits_all = self.has_invisible_damage();
+        for copied in self.city.replicas.values_mut() {
+            copied.is_away = !awaits_all && self.rng.chance(300);
+        }
+        self.city.revision += 1;
+        (self.city.epoch, self.city.opened_as) = (Epoch(self.city.revision), Contents::MayDiffer);
+        (self.asked, self.written, self.bytes) = Default::default();
+        self.core = Core::new(NODES[self.draw(self.disks.len())]);
+        self.core.order(&self.city);
+    }
+
+    /// One replica at a time, and only while another one is in sync.
+    pub(super) fn damage_replica(&mut self) {
+        let nodes: Vec<NodeId> = self.disks.keys().copied().collect();
+        let node = nodes[self.draw(nodes.len())];
+        if self.in_sync() == [node] || self.disks.values().any(|disk| disk.files.is_damaged) {
+            return;
+        }
+        self.break_link_of(node, true);
+        let (kind, lowest) = (self.draw(3), self.core.sync().mark);
+        let disk = self.disks.get_mut(&node).expect("it was listed");
+        let (cells, mark) = if kind == 0 { ([0; CELLS], Mark::EMPTY) } else { disk.files.backup };
+        // A block-level restore shows only by its mark.
+        let is_older = mark < lowest && mark < disk.files.proof.mark;
+        let trust = if kind < 2 && is_older { Trust::Restarted } else { Trust::Modified };
+        (disk.durable, disk.memory) = (cells, cells);
+        (disk.files.proof, disk.files.is_damaged) = (Proof { mark, trust }, true);
+    }
+}

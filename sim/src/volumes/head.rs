@@ -1,0 +1,204 @@
+//! A head in a simulated city: the production core, on a volume of one block that holds the number of writes. Replicas
+//! answer immediately.
+
+use std::collections::BTreeMap;
+
+use scp_model::{
+    NodeId, ResourceId,
+    fact::{HeadRun, HeadSync},
+    op::EnsureHead,
+    volume::Mark,
+};
+use scp_volume::core::{
+    Action, BLOCK_BYTES, Blocks, Command, Core, Order, Proof, Range, Ticket, proof::Trust,
+};
+
+use super::Copy;
+
+const BLOCK: Range = Range { from: 0, to: BLOCK_BYTES };
+/// A replica is backed up at one of so many marks.
+const BACKUP_EVERY: u64 = 32;
+
+type Copies = BTreeMap<(NodeId, ResourceId), Copy>;
+
+pub(super) struct Head {
+    pub(super) order: EnsureHead,
+    /// How it ended; none: it has not.
+    pub(super) ended: Option<HeadRun>,
+    core: Core,
+    /// The connected replicas, each with the start of its process that the connection leads to.
+    links: BTreeMap<NodeId, u64>,
+    /// Numbers of the guest's writes, and what was read for a resync.
+    written: BTreeMap<Ticket, u64>,
+    read: BTreeMap<Ticket, u64>,
+    /// The number of the guest's last write, once the guest has started.
+    writes: Option<u64>,
+    unanswered: Option<Ticket>,
+    /// Only its first mark is reported, so that the city can come to rest.
+    reported: Mark,
+}
+
+impl Head {
+    pub(super) fn new(me: NodeId, order: &EnsureHead) -> Self {
+        Self {
+            order: order.clone(),
+            ended: None,
+            core: Core::new(me),
+            links: BTreeMap::new(),
+            written: BTreeMap::new(),
+            read: BTreeMap::new(),
+            writes: None,
+            unanswered: None,
+            reported: Mark::EMPTY,
+        }
+    }
+
+    pub(super) fn is_writing(&self) -> bool {
+        self.writes.is_some() && self.ended.is_none()
+    }
+
+    /// Whether it has admitted this start of a replica as in sync.
+    pub(super) fn uses(&self, node: NodeId, start: u64) -> bool {
+        let is_in_sync = self.order.replicas.get(&node).is_some_and(|replica| replica.is_in_sync);
+        let is_linked = self.ended.is_none() && self.links.get(&node) == Some(&start);
+        is_in_sync && is_linked && !self.core.sync().lost.contains(&node)
+    }
+
+    pub(super) fn sync(&self) -> HeadSync {
+        HeadSync { size_mib: self.order.size_mib, mark: self.reported, ..self.core.sync() }
+    }
+
+    pub(super) fn take_order(&mut self, order: &EnsureHead) {
+        if order.epoch == self.order.epoch && order.revision >= self.order.revision {
+            let epoch =
+                |order: &EnsureHead, node: &NodeId| order.replicas.get(node).map(|replica| replica.epoch);
+            self.links.retain(|node, _| epoch(order, node) == epoch(&self.order, node));
+            self.order = order.clone();
+        }
+    }
+
+    /// Connects, resyncs, and lets the guest write once. An error is a broken promise.
+    pub(super) fn run(&mut self, copies: &mut Copies, acknowledged: &mut u64) -> Result<(), String> {
+        self.connect(copies);
+        self.core.tick();
+        self.execute(copies);
+        self.core.copy(BLOCK_BYTES);
+        self.execute(copies);
+        if !self.core.sync().is_ready {
+            return Ok(());
+        }
+        let mut writes = match self.writes {
+            Some(writes) => writes,
+            None => self.start_guest(copies, *acknowledged)?,
+        };
+        if self.unanswered.is_none() {
+            (*acknowledged, writes) = (writes, writes + 1);
+            let ticket = self.core.guest(Command::Write(BLOCK));
+            self.unanswered = Some(ticket);
+            self.written.insert(ticket, writes);
+            self.execute(copies);
+        }
+        self.writes = Some(writes);
+        if self.unanswered.is_none() {
+            *acknowledged = writes;
+        }
+        Ok(())
+    }
+
+    fn start_guest(&mut self, copies: &Copies, acknowledged: u64) -> Result<u64, String> {
+        let EnsureHead { volume, epoch, replicas, .. } = &self.order;
+        let in_sync = replicas.iter().filter(|(_, replica)| replica.is_in_sync);
+        let found: Vec<u64> =
+            in_sync.filter_map(|(node, _)| Some(copies.get(&(*node, *volume))?.file.writes)).collect();
+        self.reported = self.core.sync().mark;
+        match found.first() {
+            Some(first) if *first >= acknowledged && found.iter().all(|writes| writes == first) => Ok(*first),
+            Some(_) | None => Err(format!(
+                "volume {volume} has {found:?} writes at epoch {}, {acknowledged} were acknowledged",
+                epoch.0
+            )),
+        }
+    }
+
+    /// Whether every replica in sync has stored the closing mark.
+    pub(super) fn close(&mut self, copies: &mut Copies) -> bool {
+        if self.unanswered.is_none() {
+            self.unanswered = Some(self.core.close());
+            self.execute(copies);
+        }
+        self.unanswered.is_none()
+    }
+
+    fn connect(&mut self, copies: &Copies) {
+        let order = &self.order;
+        let reached = |node: &NodeId| {
+            let (copy, replica) = copies.get(&(*node, order.volume)).zip(order.replicas.get(node))?;
+            (copy.serves == Some(order.epoch) && copy.epoch == replica.epoch).then_some(copy)
+        };
+        for (node, _) in
+            self.links.extract_if(.., |node, start| reached(node).is_none_or(|copy| copy.starts != *start))
+        {
+            self.core.lost(node);
+        }
+        self.core.order(&Order::from(order));
+        for (node, copy) in order.replicas.keys().filter_map(|node| Some((*node, reached(node)?))) {
+            if self.links.insert(node, copy.starts).is_none() {
+                self.core.offered(node, copy.file.proof);
+            }
+        }
+    }
+
+    fn execute(&mut self, copies: &mut Copies) {
+        loop {
+            let actions = self.core.actions();
+            if actions.is_empty() {
+                return;
+            }
+            for action in actions {
+                match action {
+                    Action::Send { node, ticket, of, command } => {
+                        let copy = copies.get_mut(&(node, self.order.volume));
+                        if let Some(copy) = copy.filter(|_| self.links.contains_key(&node)) {
+                            self.apply(copy, of, command);
+                            self.core.answered(node, ticket, Ok(()));
+                        }
+                    }
+                    Action::Answer { .. } => self.unanswered = None,
+                    Action::Forget { ticket } => {
+                        self.written.remove(&ticket);
+                        self.read.remove(&ticket);
+                    }
+                    Action::Compare { node, .. } => {
+                        let mut differing = Blocks::default();
+                        differing.insert(BLOCK);
+                        self.core.compared(node, Some(differing));
+                    }
+                    Action::Disconnect { node } => drop(self.links.remove(&node)),
+                }
+            }
+        }
+    }
+
+    fn apply(&mut self, copy: &mut Copy, ticket: Ticket, command: Command) {
+        let file = &mut copy.file;
+        match command {
+            Command::Read(_) => drop(self.read.insert(ticket, file.writes)),
+            Command::Write(_) | Command::Zero(_) => match (self.read.get(&ticket), self.written.get(&ticket))
+            {
+                (Some(writes), _) => file.writes = *writes,
+                // A guest's write does not bring back earlier ones that the replica lacks.
+                (None, Some(number)) if *number == file.writes + 1 => file.writes = *number,
+                (None, _) => {}
+            },
+            Command::Flush => {
+                if let Some(mark) = self.core.mark_of(ticket) {
+                    file.proof = Proof { mark: mark.max(file.proof.mark), trust: Trust::Running };
+                    copy.undamaged = None;
+                    if mark.flush % BACKUP_EVERY == 1 {
+                        copy.backup = copy.file;
+                    }
+                }
+            }
+        }
+    }
+}

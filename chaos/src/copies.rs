@@ -17,11 +17,11 @@ use crate::city::{City, DATA_DIR, SOON};
 const WITHOUT_LEADER: Duration = Duration::from_secs(4);
 
 /// A server's data directory on its disk.
-fn data(city: &City, name: &str) -> Result<PathBuf> {
+pub(crate) fn data(city: &City, name: &str) -> Result<PathBuf> {
     Ok(city.server(name)?.disks().join(DATA_DIR.trim_start_matches('/')))
 }
 
-fn backup(city: &City, name: &str) -> Result<PathBuf> {
+pub(crate) fn backup(city: &City, name: &str) -> Result<PathBuf> {
     Ok(city.server(name)?.disks().join("backup"))
 }
 
@@ -33,7 +33,7 @@ fn stop(city: &City, name: &str) -> Result<()> {
 }
 
 /// Makes `to` hold what `from` holds, and nothing else.
-fn copy(from: &Path, to: &Path) -> Result<()> {
+pub(crate) fn copy(from: &Path, to: &Path) -> Result<()> {
     fs::create_dir_all(to).with_context(|| format!("{} cannot be made", to.display()))?;
     for entry in fs::read_dir(to).context("the copy's place cannot be listed")?.flatten() {
         let path = entry.path();

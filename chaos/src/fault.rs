@@ -44,6 +44,8 @@ pub fn inject(city: &mut City, step: &Step, targets: &[String], peers: &[String]
     match step.fault {
         Fault::Renumber => return operator::renumber(city, targets).map(|()| None),
         Fault::LoseForGood => return operator::lose(city, targets).map(|()| None),
+        // It needs the guest's records: see `run::replicas`.
+        Fault::DamageReplica => return Ok(None),
         Fault::Reinstall => return release::reinstall(city, targets).map(Some),
         Fault::PowerCut if step.replica_behind_ms > 0 => {
             let lag = Duration::from_millis(step.replica_behind_ms);
@@ -100,7 +102,12 @@ fn inject_each(city: &mut City, step: &Step, targets: &[String], peers: &[String
             Fault::RestartVms => vms::restart(city, name)?,
             Fault::Upgrade => release::replace(city, name, Release::Today)?,
             Fault::Downgrade => release::replace(city, name, Release::Released)?,
-            Fault::Corrupt | Fault::Clock | Fault::Renumber | Fault::LoseForGood | Fault::Reinstall => {
+            Fault::Corrupt
+            | Fault::Clock
+            | Fault::Renumber
+            | Fault::LoseForGood
+            | Fault::Reinstall
+            | Fault::DamageReplica => {
                 unreachable!("it was carried out above")
             }
         }
@@ -160,6 +167,7 @@ pub fn take_back(city: &mut City, step: &Step, targets: &[String]) -> Result<Opt
             | Fault::Renumber
             | Fault::LoseForGood
             | Fault::Crash
+            | Fault::DamageReplica
             | Fault::Reinstall => {}
         }
     }
@@ -198,6 +206,7 @@ fn start_again(city: &mut City, step: &Step, targets: &[String]) -> Result<()> {
             | Fault::Renumber
             | Fault::LoseForGood
             | Fault::Crash
+            | Fault::DamageReplica
             | Fault::Hang
             | Fault::Drain
             | Fault::Reinstall

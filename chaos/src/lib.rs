@@ -74,7 +74,8 @@
 //! | `fill_disk` | a file takes all space (needs `disk_mib`) | file removed |
 //! | `fill_database` | the same on the disks of databases' members | file removed |
 //! | `crash` | SIGKILL for each `process` of a kind: `head`, `gate`, `copy`, `proxy`, `engine` or `sandbox` | |
-//! | `hang` | SIGSTOP for them | SIGCONT |
+//! | `hang` | SIGSTOP for them; with `replaced_within_ms` the platform has to replace them | SIGCONT |
+//! | `damage_replica` | while the server is off, the first VM's replica gets the `damage`: `restore`, `restore_volumes`, `delete` or `truncate`; with `without_others` the other replica's server is off too, and the guest has to wait. After the resync that other server loses power | |
 //! | `drain` | the primary's node is drained; clients that connect for each transaction may see no error | uncordoned |
 //! | `reinstall` | `scpd` is a new file and is restarted; heads, gates and proxies have to be replaced | |
 //! | `slow_disk` | `scpd` may write `writes_per_s` times a second | as before |

@@ -2,6 +2,7 @@
 
 mod alone;
 mod data;
+mod replicas;
 mod targets;
 
 use std::{
@@ -279,6 +280,7 @@ impl Run {
         let neighbour = self.neighbour(step, &targets);
         let note = fault::inject(&mut self.city, step, &targets, &peers)
             .with_context(|| format!("{word} cannot be done"))?;
+        let note = self.play_on_volume(step, &targets)?.or(note);
         if let Some(neighbour) = neighbour {
             self.write_alone(&neighbour);
         }

@@ -8,7 +8,7 @@ use anyhow::{Context, Result, bail};
 use scp_servers::Part;
 use serde::Deserialize;
 
-pub use self::words::{Fault, Target, Way};
+pub use self::words::{Damage, Fault, Target, Way};
 use crate::database::Engine;
 
 /// A whole scenario.
@@ -117,7 +117,11 @@ pub struct Step {
     pub replica_behind_ms: u64,
     /// `crash`, `hang`: which processes of the server.
     pub process: Option<String>,
-    /// `put_back`: at a moment when too few others are there.
+    /// `hang`: the processes have to be gone, and the guest has to write again, so soon.
+    pub replaced_within_ms: Option<u64>,
+    /// `damage_replica`: how.
+    pub damage: Option<Damage>,
+    /// `put_back`: at a moment when too few others are there. `damage_replica`: while the other replica's server is off.
     #[serde(default)]
     pub without_others: bool,
     /// A VM has to be started elsewhere so soon after the server is lost.
@@ -238,8 +242,10 @@ impl Scenario {
         if step.scpd_first_ms > 0 && step.fault != Fault::PowerCut {
             bail!("scpd_first_ms is for power_cut");
         }
-        if step.without_others && (step.fault != Fault::PutBack || self.city.nodes != 3) {
-            bail!("without_others is for put_back in a city of three nodes");
+        if step.without_others
+            && (!matches!(step.fault, Fault::PutBack | Fault::DamageReplica) || self.city.nodes != 3)
+        {
+            bail!("without_others is for put_back and damage_replica in a city of three nodes");
         }
         if matches!(step.fault, Fault::Crash | Fault::Hang) {
             step.part()?;
@@ -253,6 +259,15 @@ impl Scenario {
     fn check_needs(&self, step: &Step) -> Result<()> {
         if step.replica_behind_ms > 0 && (step.fault, &step.target) != (Fault::PowerCut, &Target::Primary) {
             bail!("replica_behind_ms is for a power_cut of the primary");
+        }
+        if (step.fault == Fault::DamageReplica) != step.damage.is_some() {
+            bail!("damage is for damage_replica, and needed there");
+        }
+        if step.replaced_within_ms.is_some() && step.fault != Fault::Hang {
+            bail!("replaced_within_ms is for hang");
+        }
+        if (step.damage.is_some() || step.replaced_within_ms.is_some()) && !self.city.records {
+            bail!("it is judged by a guest's records: give the city records");
         }
         if step.fault == Fault::Drain && step.target != Target::Primary {
             bail!("it is for the primary");

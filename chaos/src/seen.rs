@@ -97,7 +97,7 @@ pub fn kind(step: &Step) -> Option<Seen> {
         (Fault::Delay, _) => Seen::Slow,
         (Fault::FillDisk | Fault::FillDatabase, _) => Seen::DiskFull,
         (Fault::SlowDisk, _) => Seen::DiskStall,
-        (Fault::Corrupt | Fault::PutBack, _) => Seen::Damage,
+        (Fault::Corrupt | Fault::PutBack | Fault::DamageReplica, _) => Seen::Damage,
         (Fault::Clock, _) => Seen::Clock,
         (Fault::Join | Fault::Leave | Fault::Clone | Fault::Drain | Fault::Cordon | Fault::Uncordon, _)
         | (Fault::RestartVms | Fault::Renumber | Fault::LoseForGood, _) => return None,

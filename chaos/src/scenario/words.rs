@@ -35,6 +35,7 @@ pub enum Fault {
     Drain,
     Reinstall,
     FillDatabase,
+    DamageReplica,
 }
 
 impl Fault {
@@ -70,6 +71,7 @@ impl Fault {
             Self::Drain => "drain",
             Self::Reinstall => "reinstall",
             Self::FillDatabase => "fill_database",
+            Self::DamageReplica => "damage_replica",
         }
     }
 
@@ -86,6 +88,7 @@ impl Fault {
             | Self::Renumber
             | Self::LoseForGood
             | Self::Crash
+            | Self::DamageReplica
             | Self::Reinstall => true,
             Self::Kill
             | Self::Terminate
@@ -155,6 +158,18 @@ impl From<String> for Target {
             _ => Self::Named(word),
         }
     }
+}
+
+/// How a replica loses data while its server is off.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Deserialize)]
+#[serde(rename_all = "snake_case")]
+pub enum Damage {
+    /// The server's data directory is restored from a backup.
+    Restore,
+    /// Only its directory of volumes is.
+    RestoreVolumes,
+    Delete,
+    Truncate,
 }
 
 /// Which packets of the target's links.

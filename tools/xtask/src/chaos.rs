@@ -27,10 +27,14 @@ const SIMULATED: [&str; 8] = [
     "slow-disk",
 ];
 
+/// These mostly wait for timeouts, and run only in the nightly run.
+const SLOW: [&str; 1] = ["volume-hang"];
+
 /// The short run of the others, which belongs to the tests.
 pub fn smoke() -> Result<()> {
     let known = scenarios(SCENARIOS)?.into_iter().map(|(name, _)| name);
-    let names = known.filter(|name| !SIMULATED.contains(&name.as_str())).collect();
+    let names =
+        known.filter(|name| !SIMULATED.contains(&name.as_str()) && !SLOW.contains(&name.as_str())).collect();
     chaos(&Chaos { short: true, json: false, names })
 }
 
@@ -44,7 +48,9 @@ pub fn long() -> Result<()> {
     chaos(&Chaos {
         short: false,
         json: false,
-        names: ["database", "mysql", "volume", "volume-full"].map(str::to_owned).to_vec(),
+        names: ["database", "mysql", "volume", "volume-full", "replica-damage", "volume-hang"]
+            .map(str::to_owned)
+            .to_vec(),
     })
 }
 

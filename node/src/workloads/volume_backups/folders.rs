@@ -3,7 +3,6 @@
 use std::{io, time::Duration};
 
 use futures::{StreamExt, TryStreamExt, future::join_all};
-use rand::distr::{Alphanumeric, SampleString};
 use scp_api::cluster::{ByteStream, ClusterError, OpenFolder, OpenedFolder, SavedVolume};
 use scp_mesh::{Duplex, Lane, MeshError, Refusal, RefusalKind};
 use scp_model::{Digest, NodeId, ResourceId, backup::BackupSchedule};
@@ -15,7 +14,10 @@ use tokio::{
 };
 use tokio_util::io::ReaderStream;
 
-use super::repository::{self, FolderError, Repository};
+use super::{
+    keys,
+    repository::{self, FolderError, Repository},
+};
 use crate::{
     proposer::Proposer,
     wire::{self, Ask, Opening},
@@ -26,8 +28,9 @@ const LOOK_TIMEOUT: Duration = Duration::from_secs(5);
 const HERE_TIMEOUT: Duration = Duration::from_secs(3);
 /// A new repository on a slow disk, and a key that is slow to try for whoever guesses.
 const OPEN_TIMEOUT: Duration = Duration::from_secs(25);
-/// As many as a passphrase of 128 bits has.
-const KEY_LETTERS: usize = 22;
+
+/// Opening tries every key of a folder, at half a second each, and older releases added one for each schedule.
+const KEYS_TIMEOUT: Duration = Duration::from_secs(100);
 
 /// A question about a folder of the asked server.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
@@ -68,7 +71,7 @@ async fn here(state: &State, schedule: ResourceId) -> Result<Repository, Refusal
     let schedule = state.spec_of::<BackupSchedule>(schedule).ok_or_else(not_here)?;
     let looked = timeout(HERE_TIMEOUT, repository::look(&schedule.folder)).await;
     match looked.ok().flatten().flatten() == Some(schedule.repository) {
-        true => Ok(Repository::new(&schedule.folder, &schedule.key)),
+        true => Ok(Repository::new(&schedule.folder, &schedule.key).await),
         false => Err(not_here()),
     }
 }
@@ -164,9 +167,12 @@ pub async fn open(proposer: &Proposer, order: OpenFolder) -> Result<OpenedFolder
             "{folder} takes its first backups: they need a passphrase, which opens them without the city"
         ))
     })?;
-    let key = Alphanumeric.sample_string(&mut rand::rng(), KEY_LETTERS);
+    let city = proposer.published.state().city.as_ref().map(|city| city.id);
+    let (city, secret) = (city.ok_or_else(|| refused("there is no city yet".into()))?, passphrase.clone());
+    let key = tokio::task::spawn_blocking(move || keys::derive(city, &secret)).await;
+    let key = key.map_err(|error| ClusterError::Internal { why: error.to_string() })?;
     let open = AboutFolder::Open { folder, passphrase, key: key.clone() };
-    let answer = ask(proposer, node, (open, OPEN_TIMEOUT)).await?;
+    let answer = ask(proposer, node, (open, KEYS_TIMEOUT)).await?;
     let repository = unpack::<Result<Digest, String>>(&answer)?.map_err(refused)?;
     Ok(OpenedFolder { repository, key })
 }

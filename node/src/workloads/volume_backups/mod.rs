@@ -5,12 +5,18 @@
 //!                                                                      └▶ noted in the schedule ─▶ old ones go ─▶ over
 //! ```
 //! Each server that sees the folder runs this; whose claim is committed first does the work. A claim ends with the run, or when
-//! its server is down or has started anew.
+//! its server is down or has started anew. Schedules that share a repository run one after another, because restic finishes and
+//! removes backups only under an exclusive lock.
 
 pub mod folders;
+mod keys;
 pub mod repository;
 
-use std::{collections::BTreeSet, sync::Arc, time::Duration};
+use std::{
+    collections::{BTreeMap, BTreeSet},
+    sync::Arc,
+    time::Duration,
+};
 
 use scp_api::cluster::{Cluster, ClusterError, SavedVolume};
 use scp_model::{
@@ -59,12 +65,14 @@ impl VolumeBackups {
                     running.remove(&ended.expect("nothing panics in a run"));
                 }
                 _ = ticks.tick() => {
-                    for schedule in self.startable(&running) {
-                        running.insert(schedule);
+                    for (repository, schedules) in self.startable(&running) {
+                        running.insert(repository);
                         let this = self.clone();
                         runs.spawn(async move {
-                            this.run(schedule).await;
-                            schedule
+                            for schedule in schedules {
+                                this.run(schedule).await;
+                            }
+                            repository
                         });
                     }
                 }
@@ -76,8 +84,8 @@ impl VolumeBackups {
         self.proposer.me()
     }
 
-    /// Schedules that have something to do. Whether their folder is here is seen by each run itself.
-    fn startable(&self, running: &BTreeSet<ResourceId>) -> Vec<ResourceId> {
+    /// Schedules that have something to do, by repository. Each run checks whether its folder is here.
+    fn startable(&self, running: &BTreeSet<Digest>) -> BTreeMap<Digest, Vec<ResourceId>> {
         let state = self.proposer.published.state();
         let now = self.proposer.clock.now();
         let is_free = |schedule: &BackupSchedule| {
@@ -86,13 +94,27 @@ impl VolumeBackups {
         };
         let all = state.each::<BackupSchedule>().filter(|(resource, schedule)| {
             let is_left = schedule.run.is_some_and(|run| run.node == self.me());
-            !running.contains(&resource.id)
+            !running.contains(&schedule.repository)
                 && is_free(schedule)
                 && (is_left
                     || has_expired(&state, schedule, now)
                     || !self.due(&state, (resource, schedule), now).is_empty())
         });
-        all.map(|(resource, _)| resource.id).collect()
+        let mut by_repository = BTreeMap::<Digest, Vec<ResourceId>>::new();
+        for (resource, schedule) in all {
+            by_repository.entry(schedule.repository).or_default().push(resource.id);
+        }
+        by_repository
+    }
+
+    /// Whether another server runs a schedule in this repository. Two claims at the same moment can both pass; then one
+    /// run waits for restic's lock.
+    fn is_used_elsewhere(&self, repository: Digest) -> bool {
+        let state = self.proposer.published.state();
+        let sharing =
+            state.each::<BackupSchedule>().filter(|(_, schedule)| schedule.repository == repository);
+        let mut runs = sharing.filter_map(|(_, schedule)| schedule.run);
+        runs.any(|run| run.node != self.me() && is_up(&state, run.node))
     }
 
     fn due(
@@ -118,7 +140,12 @@ impl VolumeBackups {
         let Some(schedule) = self.proposer.published.state().spec_of::<BackupSchedule>(id).cloned() else {
             return;
         };
-        if repository::look(&schedule.folder).await.flatten() != Some(schedule.repository) {
+        let is_here = repository::look(&schedule.folder).await.flatten() == Some(schedule.repository);
+        if !is_here || self.is_used_elsewhere(schedule.repository) {
+            // A claim from before a restart would keep the other servers out of the folder.
+            if schedule.run.is_some_and(|run| run.node == self.me()) {
+                self.note(id, |schedule| schedule.run = None).await;
+            }
             return;
         }
         let run = BackupRun { node: self.me(), since: self.proposer.clock.now() };
@@ -136,7 +163,7 @@ impl VolumeBackups {
         let key = ResourceKey { kind: Kind::BackupSchedule, id };
         let Some(resource) = state.resources.get(&key) else { return Ok(()) };
         let schedule = BackupSchedule::of(&resource.spec).expect("it was looked for among its kind");
-        let repository = Repository::new(&schedule.folder, &schedule.key);
+        let repository = Repository::new(&schedule.folder, &schedule.key).await;
         repository.unlock().await?;
         for due in self.due(&state, (resource, schedule), self.proposer.clock.now()) {
             let volume = due.volume.volume;

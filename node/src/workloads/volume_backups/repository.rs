@@ -10,6 +10,7 @@ use std::{
     fs, io,
     path::{Path, PathBuf},
     process::{Output, Stdio},
+    time::Duration,
 };
 
 use futures::{Stream, StreamExt, TryStreamExt};
@@ -21,12 +22,23 @@ use tokio::{
     io::{AsyncReadExt, AsyncWriteExt},
     process::{Child, Command},
     sync::oneshot,
+    time::Instant,
 };
 use tokio_util::io::ReaderStream;
+
+use super::keys::{self, Hint};
 
 /// Within the folder that an administrator named.
 const NAME: &str = "scp-backups";
 const UNFINISHED: &str = "unfinished";
+/// Replaces [`UNFINISHED`], for people: restic can select backups by a tag, but not by its absence.
+const COMPLETE: &str = "complete";
+/// The pause between attempts to lock a repository; random, so that two waiting servers do not collide every time.
+const LOCK_PAUSE_MS: std::ops::Range<u64> = 2_000..6_000;
+/// A finished backup waits this long for another backup in the same folder, which can take hours.
+const LOCK_WAIT_MAX: Duration = Duration::from_secs(24 * 3600);
+const WRONG_PASSPHRASE: &str =
+    "there are backups in that folder already, and the passphrase does not open them";
 /// Of what a program says, that much is told.
 const WORDS_MAX: usize = 400;
 
@@ -69,19 +81,18 @@ pub async fn look(folder: &str) -> Option<Option<Digest>> {
     seen.await.ok().flatten()
 }
 
-/// Makes the repository if there is none yet, and gives it a further key.
+/// Creates the repository if there is none yet, and adds the key unless the repository has it.
 pub async fn open(folder: &str, passphrase: &str, key: &str) -> Result<Digest> {
     let found = look(folder).await.ok_or_else(|| failed(format!("{folder} is no folder")))?;
-    let people = Repository { place: place(folder), key: passphrase.to_owned() };
-    if found.is_none() {
-        people.run(&["init"]).await?;
+    let people = Repository::new(folder, passphrase).await;
+    if people.hint == Hint::WrongPassword {
+        return Err(failed(WRONG_PASSPHRASE));
     }
-    let mut add = people.command(&["key", "add", "--new-password-file", "/dev/stdin"]);
-    let mut child = add.stdin(Stdio::piped()).spawn().map_err(unstartable)?;
-    let mut input = child.stdin.take().expect("its input is a pipe");
-    input.write_all(format!("{key}\n").as_bytes()).await.map_err(failed)?;
-    drop(input);
-    said(child.wait_with_output().await.map_err(failed)?)?;
+    let command: &[&str] = if found.is_none() { &["init"] } else { &["cat", "config", "--no-lock"] };
+    people.run(command).await?;
+    if found.is_none() || !Repository::new(folder, key).await.opens().await {
+        people.add_key(key).await?;
+    }
     look(folder)
         .await
         .flatten()
@@ -105,6 +116,7 @@ pub struct Written {
 pub struct Repository {
     place: PathBuf,
     key: String,
+    hint: Hint,
 }
 
 #[derive(Deserialize)]
@@ -123,14 +135,33 @@ struct Snapshot {
 }
 
 impl Repository {
-    pub fn new(folder: &str, key: &str) -> Self {
-        Self { place: place(folder), key: key.to_owned() }
+    pub async fn new(folder: &str, key: &str) -> Self {
+        let place = place(folder);
+        // restic reports an unreadable folder with the first command.
+        let hint = keys::hint(&place, key).await.unwrap_or(Hint::Unnecessary);
+        Self { place, key: key.to_owned(), hint }
+    }
+
+    async fn opens(&self) -> bool {
+        self.hint != Hint::WrongPassword && self.run(&["cat", "config", "--no-lock"]).await.is_ok()
+    }
+
+    async fn add_key(&self, key: &str) -> Result<()> {
+        let mut add = self.command(&["key", "add", "--new-password-file", "/dev/stdin"]);
+        let mut child = add.stdin(Stdio::piped()).spawn().map_err(unstartable)?;
+        let mut input = child.stdin.take().expect("its input is a pipe");
+        input.write_all(format!("{key}\n").as_bytes()).await.map_err(failed)?;
+        drop(input);
+        said(child.wait_with_output().await.map_err(failed)?).map(drop)
     }
 
     /// With what others on the server leave of its processors and disks.
     fn command(&self, arguments: &[&str]) -> Command {
         let mut command = Command::new("nice");
         command.args(["-n", "19", "ionice", "-c", "3", "restic", "--no-cache", "--repo"]).arg(&self.place);
+        if let Hint::Key(key) = &self.hint {
+            command.args(["--key-hint", key]);
+        }
         command.args(arguments).env("RESTIC_PASSWORD", &self.key).kill_on_drop(true);
         command.stdin(Stdio::null()).stdout(Stdio::piped()).stderr(Stdio::piped());
         command
@@ -171,8 +202,24 @@ impl Repository {
         let said = said(child.wait_with_output().await.map_err(failed)?)?;
         let summary = said.lines().rev().find_map(|line| serde_json::from_str::<Summary>(line).ok());
         let summary = summary.ok_or_else(|| failed("restic did not say what it has saved"))?;
-        self.run(&["tag", "--remove", UNFINISHED, &summary.snapshot_id]).await?;
+        self.mark_complete(&summary.snapshot_id).await?;
         Ok(Written { contents, added_bytes: summary.data_added })
+    }
+
+    /// Tagging needs the exclusive lock, which restic refuses while anybody else writes a backup to the folder.
+    async fn mark_complete(&self, snapshot: &str) -> Result<()> {
+        let deadline = Instant::now() + LOCK_WAIT_MAX;
+        loop {
+            match self.run(&["tag", "--remove", UNFINISHED, "--add", COMPLETE, snapshot]).await {
+                Err(FolderError::Busy) if Instant::now() < deadline => {}
+                Err(FolderError::Busy) => {
+                    return Err(failed("another program has kept the folder locked for a day"));
+                }
+                tagged => return tagged.map(drop),
+            }
+            tokio::time::sleep(Duration::from_millis(rand::random_range(LOCK_PAUSE_MS))).await;
+            self.unlock().await?;
+        }
     }
 
     async fn snapshots(&self, tags: Option<&str>) -> Result<Vec<Snapshot>> {
@@ -330,9 +377,7 @@ fn understood(why: &str) -> FolderError {
         _ if why.contains("failed to execute restic") || why.contains("restic: No such file") => {
             failed("restic is missing on that server; install it there: apt-get install restic")
         }
-        _ if why.contains("wrong password") => {
-            failed("there are backups in that folder already, and the passphrase does not open them")
-        }
+        _ if why.contains("wrong password") => failed(WRONG_PASSPHRASE),
         _ if why.contains("no space left") => failed("the disk of the folder is full"),
         _ => failed(last_words(why)),
     }

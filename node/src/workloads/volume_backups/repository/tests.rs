@@ -1,7 +1,5 @@
 //! What real restic does with backups.
 
-use std::time::Duration;
-
 use bytes::Bytes;
 use futures::stream;
 use rustix::thread::{UnshareFlags, unshare_unsafe};
@@ -37,7 +35,7 @@ async fn opened() -> (tempfile::TempDir, Repository) {
     assert_eq!(identity(&folder), None);
     let known = open(&folder, "a passphrase", KEY).await.expect("a new folder is opened");
     assert_eq!(identity(&folder), Some(known));
-    (dir, Repository::new(&folder, KEY))
+    (dir, Repository::new(&folder, KEY).await)
 }
 
 #[tokio::test]
@@ -113,6 +111,82 @@ async fn old_backups_go_and_those_of_a_deleted_volume_stay_for_as_long() {
     assert_eq!(repository.list().await.expect("lists").len(), 1);
 }
 
+#[tokio::test]
+async fn a_backup_that_ends_while_another_one_runs_waits_and_counts() {
+    let (dir, repository) = opened().await;
+    let (quick, slow) =
+        (volume(5, 2 << 20), SavedVolume { name: Name::new("db").expect("a name"), ..volume(6, 2 << 20) });
+    let appears = async |folder: &str, count: usize| {
+        while fs::read_dir(repository.place.join(folder)).expect("lists").count() < count {
+            tokio::time::sleep(Duration::from_millis(20)).await;
+        }
+    };
+    let (release, released) = oneshot::channel();
+    let held = stream::once(released).flat_map(|_| contents(2, 2));
+    let about = [&quick, &slow].map(|volume| About { schedule: SCHEDULE, volume });
+    let (first, second, ()) = tokio::join!(
+        async {
+            appears("locks", 1).await;
+            repository.save(&about[0], contents(2, 1)).await
+        },
+        repository.save(&about[1], Box::pin(held)),
+        async {
+            appears("snapshots", 1).await;
+            // Long enough for the first attempt to tag, which the slow backup's lock refuses.
+            tokio::time::sleep(Duration::from_secs(2)).await;
+            release.send(()).expect("the slow backup waits");
+        }
+    );
+    let first = first.expect("the quick backup counts");
+    second.expect("so does the slow one");
+
+    // The manual's command, although another volume was saved last.
+    let manual = include_str!("../../../../../docs/operating/volumes.md");
+    let line =
+        manual.lines().find(|line| line.starts_with("restic ") && line.contains(" dump ")).expect("is there");
+    let line = line.replace("/mnt/backup", dir.path().to_str().expect("a path in UTF-8"));
+    let mut shell = Command::new("sh");
+    shell
+        .args(["-c", &line])
+        .current_dir(&dir)
+        .env("RESTIC_PASSWORD", "a passphrase")
+        .env("RESTIC_CACHE_DIR", dir.path());
+    assert!(shell.status().await.expect("runs").success());
+    let dumped = fs::read(dir.path().join("web.img")).expect("was written");
+    assert_eq!(Digest(Sha256::digest(dumped).into()), first.contents);
+}
+
+#[tokio::test]
+async fn a_folder_collects_no_keys_and_opens_with_more_than_twenty() {
+    let (dir, _) = opened().await;
+    let (folder, keys) = (dir.path().to_str().expect("a path in UTF-8"), dir.path().join(NAME).join("keys"));
+    open(folder, "a passphrase", KEY).await.expect("opens again");
+    assert_eq!(fs::read_dir(&keys).expect("lists").count(), 2);
+    let city = scp_model::CityId::from_u128(1);
+    assert_eq!(keys::derive(city, "a passphrase"), keys::derive(city, "a passphrase"));
+    assert_ne!(keys::derive(city, "a passphrase"), keys::derive(city, "another one"));
+
+    // Keys of other passwords, cheap to try. With so many, restic's first twenty are unlikely to include ours.
+    let sample = fs::read_dir(&keys).expect("lists").flatten().next().expect("has keys").path();
+    let mut other: serde_json::Value =
+        serde_json::from_slice(&fs::read(sample).expect("reads")).expect("is JSON");
+    other["N"] = 2.into();
+    for number in 0..400 {
+        other["username"] = format!("user {number}").into();
+        let text = other.to_string();
+        fs::write(keys.join(format!("{:x}", Sha256::digest(&text))), text).expect("writes");
+    }
+    let ours = fs::read_dir(&keys).expect("lists").flatten().map(|entry| entry.path());
+    let mut ours: Vec<_> =
+        ours.filter(|key| !fs::read_to_string(key).expect("reads").contains("user ")).collect();
+    ours.sort_by_key(|key| fs::metadata(key).and_then(|it| it.modified()).expect("has a time"));
+    let later = std::time::SystemTime::now() + Duration::from_secs(1);
+    fs::File::open(&ours[1]).and_then(|newest| newest.set_modified(later)).expect("sets the time");
+    for password in ["a passphrase", KEY] {
+        assert_eq!(Repository::new(folder, password).await.list().await.expect(password), []);
+    }
+}
+
 /// Random for restic, which compresses.
 fn incompressible(pieces: u64, seed: u64) -> ByteStream {
     let piece = move |at: u64| {
@@ -139,7 +213,7 @@ async fn a_folder_that_fills_up_keeps_what_it_has_and_goes_on_when_there_is_room
         assert!(mounted.success(), "{words:?}");
     }
     open(&folder, "a passphrase", KEY).await.expect("a new folder is opened");
-    let repository = Repository::new(&folder, KEY);
+    let repository = Repository::new(&folder, KEY).await;
     let (small, large) = (volume(5, 4 << 20), volume(6, 32 << 20));
     let first = repository.save(&About { schedule: SCHEDULE, volume: &small }, incompressible(4, 1)).await;
     let first = first.expect("there is room");

@@ -1,0 +1,75 @@
+//! Keys of a restic repository.
+//!
+//! restic tries at most 20 keys and then gives up, so a folder must not collect them. A city therefore always derives the
+//! same key from a passphrase. For folders that have many keys already, [`hint`] finds the one that a password opens.
+
+use std::{
+    fs, io,
+    path::{Path, PathBuf},
+    process::Stdio,
+};
+
+use argon2::Argon2;
+use scp_model::CityId;
+use tokio::process::Command;
+
+/// Up to this number of keys, restic's own search is cheaper than finding a hint.
+const KEYS_WITHOUT_HINT_MAX: usize = 4;
+/// 128 bits, as much as a passphrase can be expected to have.
+const KEY_BYTES: usize = 16;
+
+/// The key with which a city opens the folders that have this passphrase. Argon2 makes guessing the passphrase from the
+/// key expensive, as restic's scrypt does for the folder itself.
+pub fn derive(city: CityId, passphrase: &str) -> String {
+    let (salt, mut key) = (format!("volume backups of {city}"), [0; KEY_BYTES]);
+    let derived = Argon2::default().hash_password_into(passphrase.as_bytes(), salt.as_bytes(), &mut key);
+    derived.expect("the lengths are within Argon2's limits");
+    data_encoding::HEXLOWER.encode(&key)
+}
+
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub enum Hint {
+    /// restic finds the key itself, or reports why it cannot.
+    Unnecessary,
+    Key(String),
+    /// Every key was tried.
+    WrongPassword,
+}
+
+/// Finds the key that a password opens, by showing restic one key at a time.
+pub async fn hint(repository: &Path, password: &str) -> io::Result<Hint> {
+    let keys = likeliest_first(repository).await?;
+    if keys.len() <= KEYS_WITHOUT_HINT_MAX {
+        return Ok(Hint::Unnecessary);
+    }
+    for key in keys {
+        let (view, name) = (tempfile::tempdir()?, key.file_name().unwrap_or_default());
+        fs::create_dir(view.path().join("keys"))?;
+        tokio::fs::copy(&key, view.path().join("keys").join(name)).await?;
+        tokio::fs::copy(repository.join("config"), view.path().join("config")).await?;
+        let mut restic = Command::new("restic");
+        restic.args(["--no-cache", "--no-lock", "cat", "config", "--repo"]).arg(view.path());
+        let tried =
+            restic.env("RESTIC_PASSWORD", password).stdin(Stdio::null()).kill_on_drop(true).output().await?;
+        if tried.status.success() {
+            return Ok(Hint::Key(name.to_string_lossy().into_owned()));
+        }
+        if !String::from_utf8_lossy(&tried.stderr).contains("wrong password") {
+            return Ok(Hint::Unnecessary);
+        }
+    }
+    Ok(Hint::WrongPassword)
+}
+
+/// The oldest key is the passphrase's, and the newest ones are those of current schedules.
+async fn likeliest_first(repository: &Path) -> io::Result<Vec<PathBuf>> {
+    let (mut entries, mut keys) = (tokio::fs::read_dir(repository.join("keys")).await?, Vec::new());
+    while let Some(entry) = entries.next_entry().await? {
+        keys.push((entry.metadata().await?.modified()?, entry.path()));
+    }
+    keys.sort();
+    if let Some(later) = keys.get_mut(1..) {
+        later.reverse();
+    }
+    Ok(keys.into_iter().map(|(_, path)| path).collect())
+}

@@ -17,7 +17,7 @@ use std::{
 };
 
 use bytes::Bytes;
-use futures::future::join_all;
+use futures::{StreamExt, stream::FuturesUnordered};
 use scp_mesh::{
     Clock, Lane, Transport,
     certificate::{self, Certificate},
@@ -45,6 +45,8 @@ const ASK_TIMEOUT: Duration = Duration::from_secs(2);
 const ASKED_MAX: usize = 6;
 /// A node that hears hardly anybody after its start goes by its own clock from then on.
 const ALONE_FOR: Duration = Duration::from_secs(10);
+/// The first proposals after a start wait this long for the clock's confirmation, which usually takes milliseconds.
+const FIRST_PROPOSAL_WAIT: Duration = Duration::from_secs(2);
 
 /// A clock that others have confirmed.
 pub struct CityClock {
@@ -59,6 +61,8 @@ struct Known {
     confirmed: Option<(Timestamp, Instant)>,
     /// The time of the last command, when this node first had something to propose.
     begun: Option<(Timestamp, Instant)>,
+    /// When this node first had something to propose.
+    first_proposal: Option<Instant>,
     /// How far the own clock is ahead of it; 0 when it is good.
     ahead_ms: i64,
     /// Whether most nodes were asked for that.
@@ -101,6 +105,14 @@ impl CityClock {
     pub async fn confirmed(&self, within: Duration) {
         let mut is_confirmed = self.is_confirmed.subscribe();
         let _ = tokio::time::timeout(within, is_confirmed.wait_for(|is_confirmed| *is_confirmed)).await;
+    }
+
+    /// Without a confirmation, [`Self::bounded`] dates a proposal back to the last command, however long ago that was.
+    pub async fn ready_to_propose(&self, state: &State) {
+        if state.city.is_some() && !self.is_confirmed() {
+            let first = *self.known().first_proposal.get_or_insert_with(Instant::now);
+            self.confirmed(FIRST_PROPOSAL_WAIT.saturating_sub(first.elapsed())).await;
+        }
     }
 
     /// How far this server's clock is ahead of the city's time; 0 when it is good.
@@ -188,11 +200,21 @@ async fn compare(proposer: &Proposer, may_be_alone: bool) {
     let voters = proposer.raft.status().borrow().voters.clone();
     let others = state.nodes_up().map(|node| node.id).filter(|node| !voters.contains(node));
     let asked = voters.iter().copied().chain(others).filter(|node| *node != me).take(ASKED_MAX);
-    let answers = join_all(asked.map(async |node| Some((node, off_ms(proposer, node, own).await?)))).await;
-    let answers: Vec<(NodeId, i64)> = answers.into_iter().flatten().collect();
-    let heard = answers.iter().filter(|(node, _)| voters.contains(node)).count();
-    if heard + usize::from(voters.contains(&me)) <= voters.len() / 2 {
-        return;
+    let asked: Vec<NodeId> = asked.collect();
+    let has_quorum = |answers: &[(NodeId, i64)]| {
+        let heard = answers.iter().filter(|(node, _)| voters.contains(node)).count();
+        heard + usize::from(voters.contains(&me)) > voters.len() / 2
+    };
+    let is_up = |node: NodeId| state.nodes.get(&node).is_none_or(|node| node.is_up());
+    let mut awaited = asked.iter().filter(|node| is_up(**node)).count();
+    let mut pending: FuturesUnordered<_> =
+        asked.into_iter().map(async |node| (node, off_ms(proposer, node, own).await)).collect();
+    let mut answers = Vec::new();
+    // A node that is known to be down would delay the confirmation by its timeouts; it is awaited only for a quorum.
+    while awaited > 0 || !has_quorum(&answers) {
+        let Some((node, off)) = pending.next().await else { return };
+        awaited -= usize::from(is_up(node));
+        answers.extend(off.map(|off| (node, off)));
     }
     // Most of those that could be asked. Whoever hears nobody learns nothing new of the time.
     let by_most = answers.len() + 1 > state.nodes_up().count().min(ASKED_MAX + 1) / 2;

@@ -112,6 +112,7 @@ impl Proposer {
             state = self.published.state();
             admitted(&state)?;
         }
+        self.clock.ready_to_propose(&state).await;
         let time = self.clock.bounded(proposal.time, &state);
         let bounded = (time != proposal.time).then(|| Proposal { time, ..proposal.clone() });
         let entry = machine::to_entry(state.level, bounded.as_ref().unwrap_or(proposal));

@@ -43,6 +43,8 @@ pub(super) async fn settle(client: &Client, asked: &EnsureMember) -> io::Result<
     let known = names(client, &known).await?;
     let known: Vec<(&str, &str)> = known.iter().filter_map(|it| it.split_once(' ')).collect();
     let granted = names(client, "SELECT CONCAT(User, ' ', Db) AS name FROM mysql.db").await?;
+    let read_routines =
+        names(client, "SELECT User AS name FROM mysql.tables_priv WHERE Table_name = 'proc'").await?;
     for (user, stored) in users {
         let name = quoted(user.as_str());
         let methods = verifiers(stored).map(|it| format!("mysql_native_password USING {}", quoted(it)));
@@ -51,6 +53,10 @@ pub(super) async fn settle(client: &Client, asked: &EnsureMember) -> io::Result<
             Some((_, account)) if verifiers_in(account) == verifiers(stored).collect() => {}
             Some(_) => changes.push(format!("ALTER {account}")),
             None => changes.push(format!("CREATE {account}")),
+        }
+        // Without it, a user cannot dump routines that another user defined.
+        if !read_routines.contains(user.as_str()) {
+            changes.push(format!("GRANT SELECT ON mysql.proc TO {name}@'%'"));
         }
         for schema in schemas.iter().map(|schema| pattern(schema.as_str())) {
             if !granted.contains(&format!("{user} {schema}")) {

@@ -22,6 +22,7 @@ pub fn vm(name: &str, phase: v1::VmPhase) -> v1::Vm {
         failures: 0,
         power: v1::Power::Running,
         node: Some(reference("n1")),
+        node_down: false,
         epoch: Some(42),
         placed_at: Some(time()),
         flavor: "small".into(),

@@ -85,6 +85,9 @@ pub struct Image {
     pub replicas_held: u64,
     /// How many should have it.
     pub replicas_wanted: u64,
+    /// How many of those can have it now: without nodes that are down or draining. Release 0.2 does not report it.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub replicas_possible: Option<u64>,
     pub replicas: Vec<Replica>,
     pub created_at: Time,
     /// What its VMs start by.

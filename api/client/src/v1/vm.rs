@@ -74,6 +74,9 @@ pub struct Vm {
     pub power: Power,
     /// Where it is placed.
     pub node: Option<Reference>,
+    /// Its node is down, so `phase` is only the last one that was reported.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub node_down: bool,
     /// The grant of the placement: raised whenever it is placed anew.
     pub epoch: Option<u64>,
     pub placed_at: Option<Time>,

@@ -3,7 +3,9 @@
 use scp_model::{
     Kind, Subject,
     flavor::Flavor,
+    holding::Holding,
     image::{IMAGE_REPLICAS, Image, ImageFormat, ReplicaStatus, Visibility},
+    node::Node,
     tenancy::{ApiToken, CityRole, Department, Keypair, Project, ProjectRole, Quota, User},
 };
 use scp_state::State;
@@ -137,15 +139,26 @@ pub(crate) fn flavor(state: &State, flavor: &Flavor) -> v1::Flavor {
     }
 }
 
-/// On how many nodes an image should be: three, or all there are.
-fn replicas_wanted(state: &State) -> u64 {
-    IMAGE_REPLICAS.min(state.nodes.len()) as u64
+/// The nodes on which the project's policy allows an image.
+fn permitted_nodes<'a>(state: &'a State, image: &'a Image) -> impl Iterator<Item = &'a Node> {
+    let is_permitted = |node: &&Node| state.forbids(Holding::Image(image.id), node, state.time).is_none();
+    state.nodes.values().filter(is_permitted)
+}
+
+/// On how many nodes an image should be: three, or all that may have it.
+fn replicas_wanted(state: &State, image: &Image) -> u64 {
+    permitted_nodes(state, image).take(IMAGE_REPLICAS).count().max(1) as u64
+}
+
+fn replicas_possible(state: &State, image: &Image) -> u64 {
+    let usable = permitted_nodes(state, image).filter(|node| node.is_up() && !node.draining);
+    usable.take(IMAGE_REPLICAS).count().max(1) as u64
 }
 
 pub(crate) fn image_phase(state: &State, image: &Image) -> v1::ImagePhase {
     match image.holders().count() as u64 {
         0 => v1::ImagePhase::Unavailable,
-        held if held < replicas_wanted(state) => v1::ImagePhase::Replicating,
+        held if held < replicas_wanted(state, image) => v1::ImagePhase::Replicating,
         _ => v1::ImagePhase::Ready,
     }
 }
@@ -180,7 +193,8 @@ pub(crate) fn image(state: &State, image: &Image) -> v1::Image {
         manifest: image.content.manifest.to_string(),
         phase: image_phase(state, image),
         replicas_held: image.holders().count() as u64,
-        replicas_wanted: replicas_wanted(state),
+        replicas_wanted: replicas_wanted(state, image),
+        replicas_possible: Some(replicas_possible(state, image)),
         replicas: image.replicas.iter().map(replica).collect(),
         created_at: image.created_at.into(),
         firmware: match state.compute.uefi_images.contains(&image.id) {

@@ -33,6 +33,8 @@ pub(crate) fn vm(state: &State, vm: &Vm) -> v1::Vm {
         .images
         .get(&spec.image)
         .map_or_else(|| spec.image.to_string(), |it| it.name.to_string());
+    let down =
+        vm.placement.and_then(|placement| state.nodes.get(&placement.node)).filter(|node| !node.is_up());
     v1::Vm {
         id: vm.id.to_string(),
         name: spec.name.to_string(),
@@ -46,6 +48,7 @@ pub(crate) fn vm(state: &State, vm: &Vm) -> v1::Vm {
             Power::Stopped => v1::Power::Stopped,
         },
         node: vm.placement.map(|placement| node_reference(state, placement.node)),
+        node_down: down.is_some(),
         epoch: vm.placement.map(|placement| placement.epoch.0),
         placed_at: vm.placement.map(|placement| placement.since.into()),
         flavor: spec.flavor.to_string(),

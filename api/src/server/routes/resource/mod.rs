@@ -304,6 +304,8 @@ impl Call {
     /// A resource, among what the asker may see.
     fn find_resource(&self, kind: Kind, text: &str, project: Option<&str>) -> Result<&Resource, Problem> {
         let (read, _) = actions(kind);
+        // Clients send their context's project with every name; what belongs to the city is in no project.
+        let project = project.filter(|_| !kind.about().is_of_city);
         let within = project.map(|text| self.find_project(text)).transpose()?.map(|project| project.id);
         let visible = |it: &&Resource| {
             self.allowed(read, scope(it.project)) && within.is_none_or(|project| it.project == Some(project))

@@ -19,6 +19,7 @@ mod args;
 mod commands;
 mod contexts;
 mod daemon;
+mod dump;
 pub mod error;
 mod everywhere;
 mod files;

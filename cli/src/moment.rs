@@ -1,16 +1,172 @@
-//! Times as people say them.
+//! Times on the command line: the grammar of `date --date`, in the user's time zone.
 
+use jiff::{
+    SignedDuration, Timestamp, ZonedDateTime,
+    tz::{AmbiguousOffset, Offset, TimeZone},
+};
 use scp_client::v1::Time;
 
-/// A time in the time zone of this machine. `date` knows more ways to say one than we would.
+const EXAMPLES: &str = "write for example 14:29, \"yesterday 14:29\", \"2026-03-01 14:29\", \"2 hours ago\" or 2026-03-01T14:29:00Z";
+
+/// A moment to restore to.
 pub fn moment(text: &str) -> Result<Time, String> {
-    if let Ok(exact) = text.parse() {
-        return Ok(exact);
+    past_moment(text, &Timestamp::now().to_zoned_datetime(user_zone()?))
+}
+
+/// A time of day or of the week, which may still be ahead.
+pub fn recurring(text: &str) -> Result<Time, String> {
+    parse(text, &Timestamp::now().to_zoned_datetime(user_zone()?)).and_then(|at| to_time(&at))
+}
+
+/// `2026-07-01 14:29:00 CEST (Europe/Madrid; 2026-07-01T12:29:00.000Z)`.
+pub fn shown(time: Time) -> String {
+    shown_in(time, &user_zone().unwrap_or(TimeZone::UTC))
+}
+
+fn shown_in(time: Time, zone: &TimeZone) -> String {
+    let instant = i64::try_from(time.0.0).ok().and_then(|ms| Timestamp::from_millisecond(ms).ok());
+    let Some(local) = instant.map(|it| it.to_zoned_datetime(zone.clone())) else { return time.to_string() };
+    let name = zone.iana_name().filter(|_| local.offset() != Offset::UTC).map(|name| format!("{name}; "));
+    format!("{} ({}{time})", local.strftime("%F %T %Z"), name.unwrap_or_default())
+}
+
+/// `TZ`, or else this machine's zone. A mistyped `TZ` is an error: falling back to UTC would restore the wrong hour.
+fn user_zone() -> Result<TimeZone, String> {
+    TimeZone::try_system().or_else(|_| match std::env::var("TZ") {
+        Ok(name) => Err(format!("TZ={name} is not a time zone; list them with: timedatectl list-timezones")),
+        Err(_) => Ok(TimeZone::UTC),
+    })
+}
+
+fn to_time(at: &ZonedDateTime) -> Result<Time, String> {
+    let ms = u64::try_from(at.timestamp().as_millisecond()).map_err(|_| "this is before 1970")?;
+    Ok(Time(scp_model::Timestamp(ms)))
+}
+
+fn past_moment(text: &str, now: &ZonedDateTime) -> Result<Time, String> {
+    let at = parse(text, now)?;
+    // Shortly after midnight, "23:50" does not mean today; nor does "Friday" mean the next one.
+    let moves_with = |step: SignedDuration| parse(text, &(now + step)).is_ok_and(|later| later != at);
+    let is_undated =
+        moves_with(SignedDuration::from_hours(7 * 24)) && !moves_with(SignedDuration::from_millis(1));
+    if at > *now && is_undated {
+        let example = now.yesterday().map(|day| day.date().to_string()).unwrap_or_default();
+        return Err(format!(
+            "{} is in the future; add the date, for example \"{example} {}\"",
+            at.strftime("%F %T %Z"),
+            at.strftime("%H:%M")
+        ));
     }
-    let mut date = std::process::Command::new("date");
-    let said = date.args(["--utc", &format!("--date={text}"), "+%Y-%m-%dT%H:%M:%SZ"]).output();
-    let said = said.ok().filter(|said| said.status.success());
-    let moment = said.and_then(|said| String::from_utf8_lossy(&said.stdout).trim().parse().ok());
-    let unclear = "this is no time; say for example \"2026-03-01 14:30\" or 2026-03-01T14:30:00Z";
-    moment.ok_or_else(|| unclear.to_owned())
+    to_time(&at)
+}
+
+fn parse(text: &str, now: &ZonedDateTime) -> Result<ZonedDateTime, String> {
+    let text = text.trim();
+    let (text, zone) = match text.rsplit_once(' ') {
+        Some((rest, name)) if name.contains('/') && name.starts_with(char::is_alphabetic) => {
+            (rest, TimeZone::get(name).map_err(|_| format!("{name} is not a time zone"))?)
+        }
+        _ => (text, now.time_zone().clone()),
+    };
+    let has_year_first = |word: &str| word.find('/').is_none_or(|at| at == 4);
+    if !text.split(' ').all(has_year_first) {
+        return Err("the order of day and month is ambiguous; write the date as 2026-03-01".into());
+    }
+    let read_at = |offset: Offset| {
+        let base = now.with_time_zone(TimeZone::fixed(offset));
+        let parsed = parse_datetime::parse_datetime_at_date(base, text).ok().filter(|_| !text.is_empty());
+        parsed.and_then(|it| it.into_zoned()).ok_or_else(|| format!("this is not a time; {EXAMPLES}"))
+    };
+    let offset = zone.to_offset(now.timestamp());
+    let at = read_at(offset)?;
+    // "2 hours ago" and "14:29 UTC" are the same instant in every zone. Anything else is a reading of the wall clock.
+    let nearby = Offset::from_seconds(offset.seconds() + 1).map_err(|error| error.to_string())?;
+    if read_at(nearby)?.timestamp() == at.timestamp() {
+        return Ok(at.with_time_zone(zone));
+    }
+    let (wall_clock, name) = (at.datetime(), zone.iana_name().unwrap_or("your time zone"));
+    let written = wall_clock.strftime("%F %T");
+    let with = |offset: Offset| {
+        let at = wall_clock.to_zoned_datetime(TimeZone::fixed(offset));
+        at.map(|it| it.strftime("%FT%T%:z").to_string()).unwrap_or_default()
+    };
+    match zone.to_ambiguous_timestamp(wall_clock).offset() {
+        AmbiguousOffset::Unambiguous { .. } => {
+            wall_clock.to_zoned_datetime(zone.clone()).map_err(|error| error.to_string())
+        }
+        AmbiguousOffset::Fold { before, after } => Err(format!(
+            "{written} occurs twice in {name}, because the clocks go back; write {} for the first or {} for the second",
+            with(before),
+            with(after)
+        )),
+        AmbiguousOffset::Gap { .. } => {
+            Err(format!("{written} does not exist in {name}, because the clocks go forward"))
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    /// In summer time, in Spain.
+    fn read(text: &str) -> Result<String, String> {
+        let zone = TimeZone::posix("CET-1CEST,M3.5.0,M10.5.0/3").unwrap();
+        let now = "2026-07-01T13:00:00Z".parse::<Timestamp>().unwrap().to_zoned_datetime(zone);
+        past_moment(text, &now).map(|time| time.to_string())
+    }
+
+    #[test]
+    fn a_time_without_a_zone_is_local_with_the_offset_of_its_own_day() {
+        for (text, utc) in [
+            ("14:29", "2026-07-01T12:29:00"),
+            ("yesterday 23:50", "2026-06-30T21:50:00"),
+            ("2026-03-01 14:29", "2026-03-01T13:29:00"),
+            ("2026-03-01T14:29:05", "2026-03-01T13:29:05"),
+            ("2026/03/01 14:29", "2026-03-01T13:29:00"),
+            ("1 March 2026 2:29pm", "2026-03-01T13:29:00"),
+            ("2026-07-01 23:59", "2026-07-01T21:59:00"),
+            ("2 hours ago", "2026-07-01T11:00:00"),
+            ("yesterday", "2026-06-30T13:00:00"),
+            ("tomorrow", "2026-07-02T13:00:00"),
+            ("now", "2026-07-01T13:00:00"),
+            ("12:29 UTC", "2026-07-01T12:29:00"),
+            ("2026-03-01T14:29:00Z", "2026-03-01T14:29:00"),
+            ("2025-10-26T02:30:00+01:00", "2025-10-26T01:30:00"),
+            ("Sun Mar  1 14:29:00 CET 2026", "2026-03-01T13:29:00"),
+            ("@1772375340", "2026-03-01T14:29:00"),
+            ("13:29 Europe/Lisbon", "2026-07-01T12:29:00"),
+        ] {
+            assert_eq!(read(text), Ok(format!("{utc}.000Z")), "{text}");
+        }
+        assert_eq!(read("2026-03-01T14:29:00.123Z").unwrap(), "2026-03-01T14:29:00.123Z");
+    }
+
+    #[test]
+    fn an_ambiguous_time_is_refused() {
+        for (text, why) in [
+            (
+                "2025-10-26 02:30",
+                "write 2025-10-26T02:30:00+02:00 for the first or 2025-10-26T02:30:00+01:00",
+            ),
+            ("2026-03-29 02:30", "does not exist"),
+            ("01/03/2026 14:29", "order of day and month"),
+            ("23:50", "add the date, for example \"2026-06-30 23:50\""),
+            ("Friday 12:00", "is in the future"),
+            ("14:29 Europe/Atlantis", "not a time zone"),
+            ("", "not a time"),
+            ("lunch", "not a time"),
+        ] {
+            assert!(read(text).is_err_and(|error| error.contains(why)), "{text}: {:?}", read(text));
+        }
+    }
+
+    #[test]
+    fn a_moment_is_shown_with_its_zone() {
+        let (time, zone) = ("2026-07-01T12:29:00Z".parse().unwrap(), TimeZone::get("Europe/Madrid").unwrap());
+        assert_eq!(
+            shown_in(time, &zone),
+            "2026-07-01 14:29:00 CEST (Europe/Madrid; 2026-07-01T12:29:00.000Z)"
+        );
+    }
 }

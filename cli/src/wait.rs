@@ -12,7 +12,7 @@ use tokio::time::{Instant, timeout_at};
 
 use crate::{
     app::App,
-    commands::{explain, restart, vm::phase},
+    commands::{explain, restart, vm::known_phase},
     error::{CliError, Exit, Result},
 };
 
@@ -51,7 +51,7 @@ pub fn judge(vm: Option<&v1::Vm>, goal: Goal) -> Verdict {
     };
     let carried_out = vm.observed_generation >= vm.generation;
     let reached = match goal {
-        Goal::Running | Goal::Rebooted => vm.phase == VmPhase::Running && carried_out,
+        Goal::Running | Goal::Rebooted => vm.phase == VmPhase::Running && carried_out && !vm.node_down,
         Goal::Stopped => vm.phase == VmPhase::Stopped,
         Goal::Gone => false,
     };
@@ -63,7 +63,7 @@ pub fn judge(vm: Option<&v1::Vm>, goal: Goal) -> Verdict {
     }
     let place = vm.node.as_ref().map(|node| format!(" on {}", node.name)).unwrap_or_default();
     let message = vm.message.as_ref().map(|message| format!(": {message}")).unwrap_or_default();
-    Verdict::Waiting(format!("{}{place}{message}", phase(vm.phase)))
+    Verdict::Waiting(format!("{}{place}{message}", known_phase(vm)))
 }
 
 fn hopeless(vm: &v1::Vm, goal: Goal) -> Option<String> {
@@ -273,8 +273,24 @@ pub async fn replicated(app: &App, client: &Client, id: &str) -> Result<v1::Imag
             return Ok(Ok(image));
         }
         // Those that are down get theirs when they come back; nobody waits for that.
-        let all_that_are_up = image.replicas_held >= client.status().await?.nodes_up;
-        Ok(if all_that_are_up { Ok(image) } else { Err(what) })
+        let possible = match image.replicas_possible {
+            Some(possible) => possible,
+            None => client.status().await?.nodes_up,
+        };
+        Ok(if image.replicas_held >= possible { Ok(image) } else { Err(what) })
+    })
+    .await
+}
+
+/// Waits until a volume has as many current replicas as it should, or as the servers can take.
+pub async fn volume(app: &App, client: &Client, id: &str) -> Result<v1::Resource<v1::Volume>> {
+    until(app, "the volume", &format!("scpctl volume explain {id}"), async || {
+        let verdicts = client.explain_copies::<v1::Volume>(id, None).await?.nodes;
+        let volume = client.get_resource::<v1::Volume>(id, None).await?;
+        let current = volume.spec.replicas.iter().filter(|replica| replica.in_sync && replica.up).count();
+        let wanted = usize::from(volume.spec.wanted_replicas);
+        let possible = verdicts.iter().filter(|verdict| verdict.feasible).count().clamp(1, wanted);
+        Ok(if current >= possible { Ok(volume) } else { Err(format!("on {current} of {wanted} nodes")) })
     })
     .await
 }

@@ -2,12 +2,36 @@
 
 use std::{
     fs::{self, Metadata},
+    io,
     os::unix::fs::MetadataExt,
     path::Path,
+    time::Duration,
 };
 
 /// The access mode among the flags of an open file; 0 is to read only.
 const ACCESS_MODE: u32 = 0o3;
+
+/// How long a file has to be unchanged to count as finished. The longer it took to write, the longer its writer's pauses can be.
+const QUIET_MIN: Duration = Duration::from_secs(3);
+const QUIET_MAX: Duration = Duration::from_secs(15);
+const POLL_INTERVAL: Duration = Duration::from_millis(100);
+
+/// Watches a file that was written a moment ago; returns immediately for any other.
+pub async fn changes(file: &Path, before: &Metadata) -> io::Result<bool> {
+    let modified = before.modified()?;
+    let writing_time = before.created().ok().and_then(|created| modified.duration_since(created).ok());
+    let quiet = writing_time.unwrap_or_default().clamp(QUIET_MIN, QUIET_MAX);
+    let deadline = tokio::time::Instant::now() + quiet.saturating_sub(modified.elapsed().unwrap_or_default());
+    while tokio::time::Instant::now() < deadline {
+        tokio::time::sleep(POLL_INTERVAL).await;
+        // Opening makes NFS fetch the attributes again.
+        let now = fs::File::open(file)?.metadata()?;
+        if now.len() != before.len() || now.modified()? != modified {
+            return Ok(true);
+        }
+    }
+    Ok(false)
+}
 
 /// A program that has the file open to write to it, as far as whoever asks may see: others' programs are hidden from
 /// all but root.

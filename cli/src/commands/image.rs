@@ -171,6 +171,9 @@ async fn add(
     let file = file.as_path();
     let meta = std::fs::metadata(file).map_err(|error| CliError::file(file, &error))?;
     is_whole(file, &meta)?;
+    if !files::is_stdin(given) {
+        is_at_rest(file, &meta).await?;
+    }
     let about = about(app, name, (public, firmware));
     let order = Upload { id: Client::new_image_id(), about, file: file.to_owned() };
     let client = app.client().await?;
@@ -214,8 +217,10 @@ async fn later(client: &Client) -> String {
     let nodes = collect(v1::ListQuery::default(), |query| client.list_nodes(query)).await.unwrap_or_default();
     let down: Vec<_> =
         nodes.into_iter().filter(|it| it.phase == v1::NodePhase::Down).map(|it| it.name).collect();
-    let names = if down.is_empty() { String::new() } else { format!(": {}", down.join(", ")) };
-    format!("; the others are down, and get it later{names}")
+    match down.is_empty() {
+        true => "; the others are down or draining".into(),
+        false => format!("; the others are down, and get it later: {}", down.join(", ")),
+    }
 }
 
 async fn pull(app: &App, from: &str, (name, public): (Option<&str>, bool)) -> Result<()> {
@@ -260,6 +265,15 @@ fn is_whole(file: &Path, meta: &std::fs::Metadata) -> Result<()> {
         None => Ok(()),
         Some(program) => Err(CliError::usage(format!("{shown} is not finished: {program} is writing it"))
             .remedy("wait until that has ended, then repeat this command")),
+    }
+}
+
+/// A writer can be invisible: on another machine, of another user, or one that reopens the file for each block.
+async fn is_at_rest(file: &Path, meta: &std::fs::Metadata) -> Result<()> {
+    match writer::changes(file, meta).await.map_err(|error| CliError::file(file, &error))? {
+        false => Ok(()),
+        true => Err(CliError::usage(format!("{} is not finished: it is still changing", file.display()))
+            .remedy("wait until the download or copy has ended, then repeat this command")),
     }
 }
 

@@ -37,6 +37,9 @@ const USERS: [(&str, &str); 12] = [
 
 /// After that a guest does not listen at all.
 const BOOT_WITHIN: Duration = Duration::from_secs(60);
+/// A node tries each address of a silent guest for seconds before it answers. With the usual deadline, that would look
+/// like a node that cannot be reached.
+const ANSWER_WITHIN: Duration = Duration::from_secs(30);
 
 #[derive(Debug, clap::Args)]
 pub struct Args {
@@ -91,16 +94,22 @@ pub async fn run(args: &Args, app: &App) -> Result<()> {
 
 /// A guest that was just started takes some time to listen.
 async fn connected(vm: &str, port: u16, app: &App) -> Result<Console> {
-    let (client, project, begun) = (app.client().await?, app.within(vm), Instant::now());
+    let client = app.client().await?;
+    let vm = client.get_vm(vm, app.within(vm).as_deref()).await?;
+    let patient = client.clone().with_deadline(ANSWER_WITHIN);
+    let (patience, started) = (BOOT_WITHIN.min(Duration::from_secs(app.global.timeout)), Instant::now());
     loop {
-        match client.connect(vm, port, project.as_deref()).await.map_err(CliError::from) {
-            Err(error) if error.exit == Exit::NotFound && begun.elapsed() < BOOT_WITHIN => {
-                // The VM is there: its name was found before ssh was started.
-                app.out.detail(&error.what);
-                tokio::time::sleep(Duration::from_secs(1)).await;
-            }
+        match patient.connect(&vm.id, port, None).await.map_err(CliError::from) {
+            Err(error) if error.exit == Exit::NotFound => app.out.detail(&error.what),
             other => return other,
         }
+        if started.elapsed() >= patience {
+            let what = format!("VM {} does not answer at port {port}", vm.name);
+            return Err(CliError::not_found(what)
+                .because("it is still booting, or its SSH server is not running")
+                .remedy(format!("see how far it is: scpctl vm log {}", vm.name)));
+        }
+        tokio::time::sleep(Duration::from_secs(1)).await;
     }
 }
 
@@ -112,7 +121,7 @@ fn image_user(vm: &Vm) -> Option<&'static str> {
 /// The command line that ssh gives to a shell, with the options that this one was given.
 fn proxy(program: &str, app: &App, (vm, port): (&Vm, u16)) -> String {
     let global = &app.global;
-    let mut words = vec![program.to_owned(), "--quiet".into()];
+    let mut words = vec![program.to_owned(), "--quiet".into(), format!("--timeout={}", global.timeout)];
     let socket = global.socket.as_ref().map(|path| path.display().to_string());
     for (option, value) in [("--node", &global.node), ("--context", &global.context), ("--socket", &socket)] {
         words.extend(value.iter().flat_map(|value| [option.to_owned(), value.clone()]));

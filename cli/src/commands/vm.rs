@@ -296,13 +296,30 @@ pub fn phase(phase: v1::VmPhase) -> &'static str {
     }
 }
 
+/// Nobody knows what a VM does while its server is down.
+pub fn known_phase(vm: &v1::Vm) -> &'static str {
+    match vm.phase {
+        v1::VmPhase::Starting | v1::VmPhase::Running | v1::VmPhase::Stopping if vm.node_down => "unknown",
+        reported => phase(reported),
+    }
+}
+
+fn phase_since(vm: &v1::Vm) -> String {
+    let reported = format!("{} since {}", phase(vm.phase), vm.since);
+    if known_phase(vm) == phase(vm.phase) {
+        reported
+    } else {
+        format!("unknown: its server is down (last report: {reported})")
+    }
+}
+
 pub fn rows(vms: &[v1::Vm]) -> String {
     table(
         ["NAME", "PHASE", "NODE", "FLAVOR", "IMAGE", "PROJECT", "ID", "ADDRESS"],
         vms.iter().map(|vm| {
             [
                 vm.name.clone(),
-                phase(vm.phase).into(),
+                known_phase(vm).into(),
                 vm.node.as_ref().map(|node| node.name.clone()).unwrap_or_default(),
                 vm.flavor.clone(),
                 vm.image.name.clone(),
@@ -338,7 +355,7 @@ pub fn show(vm: &v1::Vm) -> String {
         ("name", vm.name.clone()),
         ("id", vm.id.clone()),
         ("project", vm.project.name.clone()),
-        ("phase", format!("{} since {}", phase(vm.phase), vm.since)),
+        ("phase", phase_since(vm)),
         ("wanted", wanted.into()),
         ("message", vm.message.clone().unwrap_or_default()),
         ("failures", vm.failures.to_string()),

@@ -135,6 +135,16 @@ fn clients_of_databases_stay_connected_through_a_drain_and_a_new_password() {
 }
 
 #[test]
+fn dumps_are_imported_completely_or_refused_and_exports_read_back() {
+    play(&Options { count: 1, libvirt: true }, &["dumps"]);
+}
+
+#[test]
+fn waiting_ends_and_lists_are_true_when_a_server_is_excluded_or_dead() {
+    play(&Options { count: 3, libvirt: true }, &["answers"]);
+}
+
+#[test]
 fn an_administrator_is_told_what_a_step_would_cost_before_it_is_taken() {
     play(&Options { count: 3, libvirt: true }, &["administration"]);
 }

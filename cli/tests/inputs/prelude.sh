@@ -17,7 +17,10 @@ guest_disk() {
 }
 
 # marked FILE PLACE BYTES: a disk of 1 MiB that has these bytes there.
-marked() { truncate -s 1M "$1" && printf "$3" | dd of="$1" bs=1 seek="$2" conv=notrunc status=none; }
+marked() { truncate -s 1M "$1" && printf "$3" | dd of="$1" bs=1 seek="$2" conv=notrunc status=none && finished "$1"; }
+
+# finished FILE: dates it back, so that `image add` need not watch whether it still grows.
+finished() { touch -d '1 minute ago' "$1"; }
 
 # stored_key FILE: makes a keypair of a file in keys/, and shows it.
 stored_key() { scpctl keypair create "$1" --public-key "keys/$1"; }
@@ -62,3 +65,4 @@ within() {
 }
 
 . "$HERE/databases.sh"
+. "$HERE/dumps.sh"

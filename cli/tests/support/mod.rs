@@ -47,6 +47,9 @@ impl Place {
     pub fn write(&self, name: &str, text: &str) -> PathBuf {
         let path = self.path(name);
         std::fs::write(&path, text).expect("the file can be written");
+        // `image add` watches a file that was written a moment ago.
+        let earlier = std::time::SystemTime::now() - std::time::Duration::from_secs(60);
+        std::fs::File::open(&path).and_then(|file| file.set_modified(earlier)).expect("its time can be set");
         path
     }
 

@@ -103,6 +103,7 @@ const TABLE: &[(Step, &str, &str)] = &[
     (Step::Servers, "nftables", "packet filters of the servers"),
     (Step::Servers, "ovmf", "starts guests by UEFI"),
     (Step::Servers, "postgresql-15", "an engine of databases"),
+    (Step::Servers, "postgresql-15-postgis-3", "an extension that dumps use, in tests"),
     (Step::Servers, "postgresql-client-15", "psql, a client of databases"),
     (Step::Servers, "procps", "looks at processes"),
     (Step::Servers, "qemu-system-x86", "runs virtual machines"),

@@ -18,7 +18,7 @@ use crate::{
         resource::{self, Shown},
     },
     error::{CliError, Result},
-    moment::moment,
+    moment::{self, moment, recurring},
     output::{bytes, table},
     wait,
 };
@@ -44,8 +44,8 @@ pub struct Schedule {
     /// Every week
     #[arg(long, group = "every")]
     weekly: bool,
-    /// When, for example 22:30, or "Sat 22:30" with --weekly [default: 2 at night in UTC, on Sundays]
-    #[arg(long, value_name = "TIME", value_parser = moment)]
+    /// When, for example 22:30, or "Sat 22:30" with --weekly, in your time zone [default: 02:00 UTC, on Sundays]
+    #[arg(long, value_name = "TIME", value_parser = recurring)]
     at: Option<Time>,
     /// Keep the last backups of so many days (hours, weeks)
     #[arg(long, value_name = "COUNT", default_value = "7")]
@@ -62,7 +62,7 @@ pub struct Schedule {
 pub struct Restore {
     /// Name or id of the volume, as it was called then; it may be deleted
     volume: String,
-    /// The last backup before this moment, for example "yesterday 12:00" [default: the last one]
+    /// The last backup before this moment, for example "yesterday 12:00", in your time zone [default: the last one]
     #[arg(long, visible_alias = "at", value_name = "TIME", value_parser = moment)]
     to: Option<Time>,
     /// Name of the image or volume that is made of it [default: the old name with -restored]
@@ -191,6 +191,9 @@ pub(super) async fn schedule(order: &Schedule, app: &App) -> Result<()> {
     };
     let made = app.slow_client().await?.create_resource::<BackupSchedule>(&create).await?;
     app.out.talk(format!("The first backups are made now. See them: scpctl backup list {}", made.name));
+    if let Some(at) = order.at {
+        app.out.talk(format!("--at means {}, so it runs {}.", moment::shown(at), rhythm(&made.spec)));
+    }
     if has_passphrase {
         let keep = "Keep the passphrase outside the server room: it opens the backups when the city is lost.";
         app.out.talk(keep);
@@ -262,13 +265,14 @@ pub(super) async fn restore(order: &Restore, app: &App) -> Result<()> {
     let all = backups_of(&order.volume, app).await?;
     let found = all.iter().find(|(_, backup)| order.to.is_none_or(|to| backup.at <= to));
     let Some((schedule, backup)) = found else {
-        let what = format!("there is no such backup of {}", order.volume);
+        let before = order.to.map(|to| format!(" from before {}", moment::shown(to))).unwrap_or_default();
+        let what = format!("there is no such backup of {}{before}", order.volume);
         return Err(CliError::failed(what)
             .remedy(format!("see which there are: scpctl backup list {}", order.volume)));
     };
     let old = &backup.volume.name;
     let name = order.new.clone().unwrap_or_else(|| format!("{old}-restored"));
-    app.out.talk(format!("{name} will have what was in {old} at {}.", backup.at));
+    app.out.talk(format!("{name} will have what was in {old} at {}.", moment::shown(backup.at)));
     let about = ImageUpload {
         name: name.clone(),
         project: app.project(),
@@ -294,5 +298,5 @@ pub(super) async fn restore(order: &Restore, app: &App) -> Result<()> {
         vm: None,
         replicas: None,
     };
-    resource::create::<Volume>(app, &volume).await
+    resource::volume::create(app, &volume).await
 }

@@ -2,11 +2,11 @@
 
 mod backups;
 mod changes;
+mod export;
+mod import;
 mod programs;
 mod shown;
 mod users;
-
-use std::path::PathBuf;
 
 use rand::Rng;
 use scp_client::v1::{
@@ -123,7 +123,7 @@ pub enum Command {
     Restore {
         /// Name or id of the database that is backed up
         name: String,
-        /// The moment, for example "2026-03-01 14:30" or "2 hours ago" [default: the last one that was saved]
+        /// The moment, for example "2026-03-01 14:30" or "2 hours ago", in your time zone [default: the last one that was saved]
         #[arg(long, value_name = "TIME", value_parser = moment)]
         to: Option<Time>,
         /// With what only a lost primary had, as `scpctl db show` tells it [default: the last]
@@ -133,27 +133,11 @@ pub enum Command {
         #[arg(long = "as", value_name = "NEW")]
         new: Option<String>,
     },
-    /// Write all that is in it to a file, as pg_dump or mariadb-dump does
+    /// Write a dump of it to a file that only you can read
     #[command(visible_alias = "dump")]
-    Export {
-        /// Name or id of the database
-        name: String,
-        /// The file to write
-        file: PathBuf,
-        /// Which of its databases [default: the one that it was created with]
-        #[arg(long, short = 'd')]
-        database: Option<String>,
-    },
-    /// Read a dump into it: an archive of pg_dump, or SQL, also compressed with gzip
-    Import {
-        /// Name or id of the database
-        name: String,
-        /// The file to read (- for stdin)
-        file: PathBuf,
-        /// Which of its databases [default: the one that it was created with]
-        #[arg(long, short = 'd')]
-        database: Option<String>,
-    },
+    Export(export::Args),
+    /// Import a dump made by pg_dump, mysqldump, phpMyAdmin or Adminer, also as zip, gzip, xz or zstd
+    Import(import::Args),
     /// Users of a database
     #[command(subcommand)]
     User(UserCommand),
@@ -308,12 +292,8 @@ pub async fn run(command: &Command, app: &App) -> Result<()> {
         Command::Switchover { name } => switch_over(name, app).await,
         Command::Explain { name } => explain::copies::<Database>(name, app).await,
         Command::Logs { name, server } => logs(name, server.as_deref(), app).await,
-        Command::Export { name, file, database } => {
-            programs::export(Who { name, user: None, database: database.as_deref() }, file, app).await
-        }
-        Command::Import { name, file, database } => {
-            programs::import(Who { name, user: None, database: database.as_deref() }, file, app).await
-        }
+        Command::Export(args) => export::run(args, app).await,
+        Command::Import(args) => import::run(args, app).await,
         Command::User(command) => users::run(command, app).await,
     }
 }

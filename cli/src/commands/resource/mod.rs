@@ -87,11 +87,11 @@ pub async fn run<T: Shown>(command: &Verb, app: &App) -> Result<()> {
             app.out.data(&all, |all| rows(all))
         }
         Verb::Show { name } => {
-            let found = client.get_resource::<T>(name, app.within(name).as_deref()).await?;
+            let found = client.get_resource::<T>(name, within::<T>(app, name).as_deref()).await?;
             app.out.data(&found, show)
         }
         Verb::Label(order) => {
-            let project = app.within(&order.name).filter(|_| !T::IS_OF_CITY);
+            let project = within::<T>(app, &order.name);
             label::set::<Resource<T>>(app, (T::PATH, project.as_deref()), order, show).await
         }
         Verb::Delete { names, yes } => {
@@ -111,6 +111,11 @@ pub async fn run<T: Shown>(command: &Verb, app: &App) -> Result<()> {
     }
 }
 
+/// The project in which to look a name up.
+fn within<T: Shown>(app: &App, name: &str) -> Option<String> {
+    app.within(name).filter(|_| !T::IS_OF_CITY)
+}
+
 /// Makes one and shows it.
 pub async fn create<T: Shown>(app: &App, order: &T::Create) -> Result<()> {
     let made = app.client().await?.create_resource::<T>(order).await?;
@@ -119,7 +124,7 @@ pub async fn create<T: Shown>(app: &App, order: &T::Create) -> Result<()> {
 
 /// Changes one and shows it as it is now.
 pub async fn change<T: Shown>(app: &App, name: &str, change: &T::Change) -> Result<()> {
-    let project = app.within(name);
+    let project = within::<T>(app, name);
     let changed = app.client().await?.change_resource::<T>(name, project.as_deref(), change).await?;
     app.out.data(&changed, show)
 }

@@ -10,7 +10,7 @@ use crate::{
     commands::explain,
     error::{CliError, Exit, Result},
     output::mib,
-    quantity,
+    quantity, wait,
 };
 
 /// Disks that survive their servers
@@ -175,11 +175,13 @@ async fn is_free_for(app: &App, volume: &str, vm: &str) -> Result<()> {
         .remedy(format!("Unmount it in that guest, then: scpctl volume detach {volume} --wait")))
 }
 
-async fn create(app: &App, order: &VolumeCreate) -> Result<()> {
-    let made = app.client().await?.create_resource::<Volume>(order).await?;
-    app.out.data(&made, super::show)?;
+pub async fn create(app: &App, order: &VolumeCreate) -> Result<()> {
+    let client = app.client().await?;
+    let made = client.create_resource::<Volume>(order).await?;
     explain::warn_if_unplaceable::<Volume>(&made.id, app).await;
-    taken_up(app, order.vm.as_deref()).await
+    taken_up(app, order.vm.as_deref()).await?;
+    let made = if app.global.wait { wait::volume(app, client, &made.id).await? } else { made };
+    app.out.data(&made, super::show)
 }
 
 pub async fn run(command: &Command, app: &App) -> Result<()> {

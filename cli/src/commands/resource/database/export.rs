@@ -1,0 +1,188 @@
+//! `scpctl db export`: writes a dump that `db import` reads back. The file appears only when it is complete.
+
+use std::{
+    fs::File,
+    io::{self, BufRead, BufReader, BufWriter, Read, Seek, Write},
+    path::{Path, PathBuf},
+    process::{Child, ChildStdin, ChildStdout, Command, Stdio},
+};
+
+use super::programs::{self, Target, Who};
+use crate::{
+    app::App,
+    dump::Engine,
+    error::{CliError, Result},
+};
+
+/// The `COPY` target of each table that hides rows even from its owner, followed by a tab and its name.
+const FORCED_TABLES: &str = "
+    SELECT oid::regclass || coalesce((
+        SELECT ' (' || string_agg(quote_ident(attname), ', ' ORDER BY attnum) || ')' FROM pg_attribute
+        WHERE attrelid = pg_class.oid AND attnum > 0 AND NOT attisdropped AND attgenerated = ''), ''), oid::regclass
+    FROM pg_class WHERE relkind = 'r' AND relrowsecurity AND relforcerowsecurity";
+/// As `pg_dump` sets up its own session.
+const DUMP_SETTINGS: &str = "
+    SET client_encoding = 'UTF8'; SET search_path = ''; SET DateStyle = ISO; SET IntervalStyle = postgres;
+    SET extra_float_digits = 3; SET row_security = off; SET statement_timeout = 0; SET lock_timeout = 0;
+    SET idle_in_transaction_session_timeout = 0; SET ROLE NONE";
+
+#[derive(Debug, clap::Args)]
+pub struct Args {
+    /// Name or id of the database
+    name: String,
+    /// The file to write
+    file: PathBuf,
+    /// Which of its databases [default: the one that it was created with]
+    #[arg(long, short = 'd')]
+    database: Option<String>,
+    /// Who to be [default: the user that it was created with]
+    #[arg(long, short = 'U')]
+    user: Option<String>,
+}
+
+pub async fn run(args: &Args, app: &App) -> Result<()> {
+    let file = &args.file;
+    let failed = |error: io::Error| CliError::file(file, &error);
+    if std::fs::metadata(file).is_ok_and(|existing| !existing.is_file()) {
+        return Err(CliError::usage(format!("{} is not a regular file", file.display()))
+            .remedy(format!("name a file: scpctl db export {0} {0}.dump", args.name)));
+    }
+    let folder = file.parent().filter(|it| !it.as_os_str().is_empty()).unwrap_or(Path::new("."));
+    // Mode 0600 from the start, and removed on any failure.
+    let part =
+        tempfile::Builder::new().prefix("scp-export-").suffix(".part").tempfile_in(folder).map_err(failed)?;
+    let output = part.as_file().try_clone().map_err(failed)?;
+    let who = Who { name: &args.name, user: args.user.as_deref(), database: args.database.as_deref() };
+    let exporting = programs::through_tunnel(who, app, move |target| match target.engine {
+        Engine::Postgres => export_postgres(target, &output),
+        Engine::MariaDb => export_mariadb(target, &output),
+    });
+    let exported = tokio::select! {
+        exported = exporting => exported,
+        Ok(()) = tokio::signal::ctrl_c() => Err(CliError::failed("the export was interrupted")),
+    };
+    exported.map_err(|error| error.because(format!("{} was not written", file.display())))?;
+    part.as_file().sync_all().map_err(failed)?;
+    part.persist(file).map_err(|error| failed(error.error))?;
+    File::open(folder).and_then(|folder| folder.sync_all()).map_err(failed)?;
+    app.out.talk(format!(
+        "Exported {} to {1}. To import it: scpctl db import NAME {1}",
+        args.name,
+        file.display()
+    ));
+    Ok(())
+}
+
+fn io_failed(error: io::Error) -> CliError {
+    CliError::failed(format!("the export failed: {error}"))
+}
+
+fn stdio(file: &File) -> Result<Stdio> {
+    file.try_clone().map(Stdio::from).map_err(io_failed)
+}
+
+fn export_mariadb(target: &Target, output: &File) -> Result<()> {
+    let mut dump = target.mariadb("mariadb-dump");
+    dump.args(["--single-transaction", "--routines", "--triggers", "--events", "--hex-blob"]);
+    dump.args(["--max-allowed-packet=1G", "--default-character-set=utf8mb4"]);
+    // The old rows of system-versioned tables. Clients before 10.11 ignore the option.
+    dump.arg("--loose-dump-history");
+    target.run(dump.arg(&target.database).stdout(stdio(output)?))
+}
+
+/// Without a role, the user has its own privileges as well as those of the role that all users share.
+fn pg_dump(target: &Target, output: &File) -> Result<Command> {
+    let mut command = target.postgres("pg_dump");
+    command.arg("--role=none").stdout(stdio(output)?);
+    Ok(command)
+}
+
+fn export_postgres(target: &Target, mut output: &File) -> Result<()> {
+    let mut errors = tempfile::tempfile().map_err(io_failed)?;
+    let dumped = target.run(pg_dump(target, output)?.arg("--format=custom").stderr(stdio(&errors)?));
+    let mut message = Vec::new();
+    errors.rewind().and_then(|()| errors.read_to_end(&mut message)).map_err(io_failed)?;
+    let message = String::from_utf8_lossy(&message);
+    if dumped.is_err() && message.contains("row-level security") {
+        output.set_len(0).and_then(|()| output.rewind()).map_err(io_failed)?;
+        return export_with_forced_row_security(target, output);
+    }
+    let _ = write!(io::stderr(), "{}", crate::output::clean(&message));
+    dumped
+}
+
+/// `pg_dump` cannot read a table with `FORCE ROW LEVEL SECURITY`, and `--enable-row-security` would silently omit rows.
+/// The owner can lift the force within a savepoint, which no other session ever sees. The rows go between `pg_dump`'s
+/// sections, all from one snapshot, so this dump is plain SQL.
+fn export_with_forced_row_security(target: &Target, mut output: &File) -> Result<()> {
+    let mut session = Session::open(target)?;
+    session.query(&format!("{DUMP_SETTINGS}; BEGIN ISOLATION LEVEL REPEATABLE READ"))?;
+    let snapshot = session.query("SELECT pg_export_snapshot()")?;
+    let tables = session.query(FORCED_TABLES)?;
+    let tables: Vec<(&str, &str)> = tables.lines().filter_map(|line| line.split_once('\t')).collect();
+    let dump = |sections: &[&str]| {
+        let mut command = pg_dump(target, output)?;
+        command.args(["--encoding=UTF8", "--snapshot", snapshot.trim()]).args(sections);
+        target.run(command.args(tables.iter().map(|(_, name)| format!("--exclude-table-data={name}"))))
+    };
+    // The outer header and ending let an import detect a cut between the sections.
+    writeln!(output, "-- PostgreSQL database dump").map_err(io_failed)?;
+    dump(&["--section=pre-data", "--section=data"])?;
+    for (columns, name) in &tables {
+        writeln!(output, "COPY {columns} FROM stdin;").map_err(io_failed)?;
+        let copy = format!(
+            "SAVEPOINT unforced; ALTER TABLE ONLY {name} NO FORCE ROW LEVEL SECURITY;
+             COPY {columns} TO stdout; ROLLBACK TO unforced"
+        );
+        session.run(&copy, &mut BufWriter::new(output))?;
+        writeln!(output, "\\.").map_err(io_failed)?;
+    }
+    dump(&["--section=post-data"])?;
+    writeln!(output, "-- PostgreSQL database dump complete").map_err(io_failed)
+}
+
+/// A running psql. Dropping it rolls its transaction back.
+struct Session {
+    child: Child,
+    input: ChildStdin,
+    output: BufReader<ChildStdout>,
+    /// The line that ends each answer; random, so that no row equals it.
+    end: String,
+}
+
+impl Session {
+    fn open(target: &Target) -> Result<Self> {
+        let mut psql = target.postgres("psql");
+        psql.args(["--no-psqlrc", "--quiet", "--no-align", "--tuples-only", "--field-separator=\t"]);
+        let mut child =
+            target.spawn(psql.arg("--set=ON_ERROR_STOP=1").stdin(Stdio::piped()).stdout(Stdio::piped()))?;
+        let (input, output) = child.stdin.take().zip(child.stdout.take()).expect("both are pipes");
+        Ok(Self { child, input, output: BufReader::new(output), end: format!("{}\n", uuid::Uuid::new_v4()) })
+    }
+
+    fn run(&mut self, sql: &str, answer: &mut dyn Write) -> Result<()> {
+        write!(self.input, "{sql};\n\\echo {}", self.end).map_err(io_failed)?;
+        let mut line = Vec::new();
+        while self.output.read_until(b'\n', &mut line).map_err(io_failed)? > 0 {
+            if line == self.end.as_bytes() {
+                return answer.flush().map_err(io_failed);
+            }
+            answer.write_all(&line).map_err(io_failed)?;
+            line.clear();
+        }
+        Err(CliError::failed("psql ended with an error"))
+    }
+
+    fn query(&mut self, sql: &str) -> Result<String> {
+        let mut answer = Vec::new();
+        self.run(sql, &mut answer)?;
+        Ok(String::from_utf8_lossy(&answer).into_owned())
+    }
+}
+
+impl Drop for Session {
+    fn drop(&mut self) {
+        let _ = self.child.kill();
+        let _ = self.child.wait();
+    }
+}

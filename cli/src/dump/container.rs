@@ -1,0 +1,162 @@
+//! Unpacks a dump while it is read. The format is recognised by content, never by file name.
+
+use std::{
+    fs::File,
+    io::{self, Cursor, Read, Seek},
+    path::Path,
+    process::{Command, Stdio},
+};
+
+use super::{DumpError, Engine};
+
+/// The longest signature is that of a tar archive.
+const SIGNATURE_BYTES: u64 = 262;
+/// A browser may compress a compressed download again; more layers are not a dump.
+const LAYERS_MAX: usize = 4;
+
+type Result<T> = std::result::Result<T, DumpError>;
+/// Reads SQL without a byte order mark, to its end.
+pub type Consumer<'a, T> = &'a mut dyn FnMut(&mut dyn Read) -> Result<T>;
+
+/// Passes the SQL in a file to `consume`. A damaged or truncated container is an error.
+pub fn read<T>(path: &Path, engine: Engine, consume: Consumer<'_, T>) -> Result<T> {
+    if path.join("toc.dat").is_file() {
+        return from_archive(Archive::Directory(path), engine, consume);
+    }
+    let mut file = File::open(path).map_err(DumpError::Read)?;
+    let is_zip = signature(&mut file)?.starts_with(b"PK\x03\x04");
+    file.rewind().map_err(DumpError::Read)?;
+    if !is_zip {
+        return unpack(Box::new(file), engine, consume);
+    }
+    let damaged = |error: zip::result::ZipError| DumpError::Read(error.into());
+    let mut zip = zip::ZipArchive::new(file).map_err(damaged)?;
+    let name = only_dump(zip.file_names())?;
+    unpack(Box::new(zip.by_name(&name).map_err(damaged)?), engine, consume)
+}
+
+fn only_dump<'a>(entries: impl Iterator<Item = &'a str>) -> Result<String> {
+    let files: Vec<&str> =
+        entries.filter(|name| !name.ends_with('/') && !name.starts_with("__MACOSX/")).collect();
+    let sql: Vec<&str> = files.iter().copied().filter(|name| name.to_lowercase().ends_with(".sql")).collect();
+    match if sql.is_empty() { &files[..] } else { &sql[..] } {
+        [only] => Ok((*only).to_owned()),
+        several => Err(DumpError::SeveralFiles(several.iter().map(|name| (*name).to_owned()).collect())),
+    }
+}
+
+fn signature(input: &mut dyn Read) -> Result<Vec<u8>> {
+    let mut signature = Vec::new();
+    input.take(SIGNATURE_BYTES).read_to_end(&mut signature).map_err(DumpError::Read)?;
+    Ok(signature)
+}
+
+fn unpack<T>(mut input: Box<dyn Read + Send + '_>, engine: Engine, consume: Consumer<'_, T>) -> Result<T> {
+    for _ in 0..LAYERS_MAX {
+        let start = signature(&mut input)?;
+        let skipping = |count: usize| Cursor::new(start[count..].to_vec()).chain(input);
+        let is_tar = start.get(257..) == Some(b"ustar");
+        input = match start[..] {
+            [0x1f, 0x8b, ..] => Box::new(flate2::read::MultiGzDecoder::new(skipping(0))),
+            [0xfd, b'7', b'z', b'X', b'Z', 0, ..] => {
+                Box::new(lzma_rust2::XzReader::new(io::BufReader::new(skipping(0)), true))
+            }
+            // pzstd starts with a skippable frame.
+            [0x28, 0xb5, 0x2f, 0xfd, ..] | [0x50..=0x5f, 0x2a, 0x4d, 0x18, ..] => {
+                Box::new(zstd::Decoder::new(skipping(0)).map_err(DumpError::Read)?)
+            }
+            [b'B', b'Z', b'h', ..] => return Err(DumpError::Packed { format: "bzip2", unpack: "bzcat" }),
+            [b'7', b'z', 0xbc, 0xaf, ..] => {
+                return Err(DumpError::Packed { format: "7z", unpack: "7z x -so" });
+            }
+            _ if start.starts_with(b"PGDMP") || is_tar && start.starts_with(b"toc.dat\0") => {
+                return from_archive(Archive::Stream(&mut skipping(0)), engine, consume);
+            }
+            _ if is_tar => return Err(DumpError::Packed { format: "tar", unpack: "tar -xOf" }),
+            [0xff, 0xfe, ..] => return consume(&mut Utf16::new(skipping(2), u16::from_le_bytes)),
+            [0xfe, 0xff, ..] => return consume(&mut Utf16::new(skipping(2), u16::from_be_bytes)),
+            [0xef, 0xbb, 0xbf, ..] => return consume(&mut skipping(3)),
+            _ => return consume(&mut skipping(0)),
+        };
+    }
+    Err(DumpError::Read(io::Error::other("it is compressed too many times")))
+}
+
+/// The custom, tar and directory formats of `pg_dump`.
+enum Archive<'a> {
+    Stream(&'a mut (dyn Read + Send)),
+    Directory(&'a Path),
+}
+
+/// `pg_restore` converts an archive to SQL, which is then treated like any other.
+fn from_archive<T>(archive: Archive<'_>, engine: Engine, consume: Consumer<'_, T>) -> Result<T> {
+    if engine != Engine::Postgres {
+        return Err(DumpError::OtherEngine(Engine::Postgres));
+    }
+    let mut errors = tempfile::tempfile().map_err(DumpError::Read)?;
+    let mut command = Command::new("pg_restore");
+    command.arg("--file=-").stdin(Stdio::piped()).stdout(Stdio::piped());
+    command.stderr(errors.try_clone().map_err(DumpError::Read)?);
+    if let Archive::Directory(path) = archive {
+        command.arg("--").arg(path);
+    }
+    let mut child = command.spawn().map_err(DumpError::NoPgRestore)?;
+    let (mut stdin, mut stdout) = child.stdin.take().zip(child.stdout.take()).expect("both are pipes");
+    let (consumed, copied) = std::thread::scope(|scope| {
+        let copying = scope.spawn(move || match archive {
+            Archive::Stream(input) => io::copy(input, &mut stdin).map(drop),
+            Archive::Directory(_) => Ok(()),
+        });
+        let consumed = consume(&mut stdout);
+        drop(stdout);
+        (consumed, copying.join().expect("copying does not panic"))
+    });
+    let status = child.wait().map_err(DumpError::Read)?;
+    let mut message = String::new();
+    errors.rewind().and_then(|()| errors.read_to_string(&mut message)).map_err(DumpError::Read)?;
+    match (consumed, copied) {
+        (Err(error @ DumpError::Write(_)), _) => Err(error),
+        (_, Err(error)) if error.kind() != io::ErrorKind::BrokenPipe => Err(DumpError::Read(error)),
+        // It is killed by SIGPIPE, and has no exit code, if the consumer stopped first.
+        _ if status.code().is_some_and(|code| code != 0) => {
+            Err(DumpError::Archive(message.trim().to_owned()))
+        }
+        (Ok(_), _) if !status.success() => Err(DumpError::Archive(status.to_string())),
+        (consumed, _) => consumed,
+    }
+}
+
+/// Converts UTF-16, which PowerShell's `>` writes, to UTF-8. Invalid input is an error, never a replacement character.
+struct Utf16<R> {
+    input: R,
+    decode: fn([u8; 2]) -> u16,
+    /// The first half of a surrogate pair at the end of the last block.
+    pending: Option<u16>,
+    converted: Cursor<String>,
+}
+
+impl<R: Read> Utf16<R> {
+    const BLOCK_BYTES: u64 = 64 << 10;
+
+    fn new(input: R, decode: fn([u8; 2]) -> u16) -> Self {
+        Self { input, decode, pending: None, converted: Cursor::default() }
+    }
+}
+
+impl<R: Read> Read for Utf16<R> {
+    fn read(&mut self, buffer: &mut [u8]) -> io::Result<usize> {
+        if self.converted.position() == self.converted.get_ref().len() as u64 {
+            let mut block = Vec::new();
+            let length = self.input.by_ref().take(Self::BLOCK_BYTES).read_to_end(&mut block)?;
+            let (pairs, odd) = block.as_chunks();
+            let mut units: Vec<u16> =
+                self.pending.take().into_iter().chain(pairs.iter().copied().map(self.decode)).collect();
+            if length as u64 == Self::BLOCK_BYTES {
+                self.pending = units.pop_if(|unit| (0xd800..0xdc00).contains(unit));
+            }
+            let text = String::from_utf16(&units).ok().filter(|_| odd.is_empty());
+            self.converted = Cursor::new(text.ok_or_else(|| io::Error::other("invalid UTF-16"))?);
+        }
+        self.converted.read(buffer)
+    }
+}

@@ -1,0 +1,95 @@
+//! Sends the large values of a MariaDB `INSERT` in chunks.
+//!
+//! A row's SQL can be several times the size of its largest value, and the server refuses a statement beyond
+//! `max_allowed_packet`. So each large value is assembled in a session variable first.
+
+use std::ops::Range;
+
+use super::lexer::{self, Kind, Syntax, Token};
+
+/// Shorter statements are sent as they are.
+const STATEMENT_BYTES_MIN: usize = 8 << 20;
+/// Shorter literals stay in the statement.
+const LITERAL_BYTES_MIN: usize = 256 << 10;
+/// Even, so that a chunk of hexadecimal digits is a number of bytes.
+const CHUNK_BYTES: usize = 2 << 20;
+/// `CONCAT` returns NULL, without an error, if its result is too large.
+const TOO_LARGE: &str =
+    "'SIGNAL SQLSTATE ''45000'' SET MESSAGE_TEXT = ''a value is larger than max_allowed_packet'''";
+
+struct Literal<'a> {
+    /// In the statement, including `_binary`.
+    range: Range<usize>,
+    prefix: &'static str,
+    contents: &'a [u8],
+}
+
+/// Returns statements with the same effect as `insert`, separated by the delimiter.
+pub fn split(insert: Vec<u8>, syntax: Syntax, delimiter: &[u8]) -> Vec<u8> {
+    if insert.len() < STATEMENT_BYTES_MIN || !syntax.backslash_escapes {
+        return insert;
+    }
+    let (mut before, mut statement, mut after, mut copied) = (Vec::new(), Vec::new(), Vec::new(), 0);
+    for (number, literal) in large_literals(&insert, syntax).into_iter().enumerate() {
+        let (variable, prefix) = (format!("@scp_value_{number}"), literal.prefix);
+        for (at, chunk) in chunks(literal.contents).enumerate() {
+            let earlier = if at == 0 { String::new() } else { format!("{variable}, ") };
+            let start = format!("SET {variable} = CONCAT({earlier}{prefix}'");
+            before.extend([start.as_bytes(), chunk, b"')", delimiter].concat());
+        }
+        let check = format!("EXECUTE IMMEDIATE IF({variable} IS NULL, {TOO_LARGE}, 'DO 0')");
+        before.extend([check.as_bytes(), delimiter].concat());
+        statement.extend([&insert[copied..literal.range.start], variable.as_bytes()].concat());
+        after.extend([delimiter, format!("SET {variable} = NULL").as_bytes()].concat());
+        copied = literal.range.end;
+    }
+    before.extend([&statement, &insert[copied..], &after].concat());
+    before
+}
+
+/// Large literals that are a complete value in a row.
+fn large_literals(insert: &[u8], syntax: Syntax) -> Vec<Literal<'_>> {
+    let text = |token: &Token| &insert[token.range.clone()];
+    let (mut found, mut value) = (Vec::new(), Vec::<Token>::new());
+    for token in lexer::tokens(insert, syntax) {
+        if !matches!(text(&token), b"(" | b"," | b")") {
+            value.push(token);
+            continue;
+        }
+        if let [.., last] = &value[..]
+            && last.range.len() >= LITERAL_BYTES_MIN
+        {
+            let parts = match (&value[..value.len() - 1], last.kind, text(last)) {
+                ([], Kind::Word, [b'0', b'x', digits @ ..]) if digits.len() % 2 == 0 => Some(("X", digits)),
+                ([], Kind::String, [b'\'', inner @ .., _]) if str::from_utf8(inner).is_ok() => {
+                    Some(("", inner))
+                }
+                ([first], Kind::String, [b'\'', inner @ .., _]) if text(first) == b"_binary" => {
+                    Some(("_binary", inner))
+                }
+                _ => None,
+            };
+            let range = value[0].range.start..last.range.end;
+            found.extend(parts.map(|(prefix, contents)| Literal { range, prefix, contents }));
+        }
+        value.clear();
+    }
+    found
+}
+
+/// Never splits an escape sequence, a doubled quote or a UTF-8 character.
+fn chunks(mut rest: &[u8]) -> impl Iterator<Item = &[u8]> {
+    std::iter::from_fn(move || {
+        let mut end = 0;
+        while let Some(byte) = rest.get(end) {
+            let continues_character = byte & 0xc0 == 0x80 && end < CHUNK_BYTES + 4;
+            if end >= CHUNK_BYTES && !continues_character {
+                break;
+            }
+            end += if matches!(byte, b'\\' | b'\'') { 2 } else { 1 };
+        }
+        let chunk;
+        (chunk, rest) = rest.split_at(end.min(rest.len()));
+        (!chunk.is_empty()).then_some(chunk)
+    })
+}

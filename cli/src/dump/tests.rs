@@ -1,0 +1,203 @@
+//! Truncation, containers and each adaptation, without an engine. `tests/inputs/dumps.txt` uses real ones.
+
+use std::process::Command;
+
+use super::{Engine::MariaDb, Engine::Postgres, *};
+
+fn options(engine: Engine) -> Options {
+    Options { engine, only: None, is_edited: false }
+}
+
+fn translated(sql: &str, options: &Options) -> Result<String, DumpError> {
+    let mut output = Vec::new();
+    translate_sql(&mut sql.as_bytes(), options, &mut output)?;
+    Ok(String::from_utf8(output).unwrap())
+}
+
+fn from_file(bytes: &[u8]) -> Result<Vec<u8>, DumpError> {
+    let (file, mut output) = (tempfile::NamedTempFile::new().unwrap(), Vec::new());
+    std::fs::write(&file, bytes).unwrap();
+    translate(file.path(), &options(MariaDb), &mut output).map(|_| output)
+}
+
+/// Each statement after a first one that is kept, with runs of blanks as one.
+fn assert_adapted(engine: Engine, cases: &[(&str, &str)]) {
+    for (given, expected) in cases {
+        let output = translated(&format!("CREATE x;\n{given}\n"), &options(engine)).unwrap();
+        assert_eq!(output.lines().count(), given.lines().count() + 1, "line numbers are kept: {output}");
+        assert_eq!(output.split_whitespace().skip(2).collect::<Vec<_>>().join(" "), *expected, "{given}");
+    }
+}
+
+const PG_DUMP: &str = r#"-- PostgreSQL database dump
+SET standard_conforming_strings = on;
+CREATE FUNCTION f() RETURNS text AS $_$ SELECT '
+GRANT ALL ON t TO x; $$' $_$;
+CREATE FUNCTION g() RETURNS int BEGIN ATOMIC SELECT CASE WHEN true THEN 1 END; END;
+CREATE RULE r AS ON INSERT TO t DO (NOTIFY a; NOTIFY b);
+INSERT INTO t VALUES ('c:\', E'it\'s;
+COMMIT;', /* a /* nested; */ one; */ "a;""b");
+COPY t (a) FROM stdin;
+GRANT ALL ON t TO x;
+-- PostgreSQL database dump complete
+\\connect 'other
+\.
+-- PostgreSQL database dump complete"#;
+
+const MYSQLDUMP: &str = r#"-- MySQL dump 10.13
+INSERT INTO `a;``b` VALUES ('it\'s;
+USE other;
+CREATE DEFINER=`a`@`b` VIEW v ENGINE=MyISAM COLLATE utf8mb4_0900_ai_ci', "\\", 'é''
+-- Dump completed
+', 2--1);
+DELIMITER $$
+CREATE PROCEDURE p() BEGIN GRANT ALL ON t TO x; # it's a comment $$
+END$$
+DELIMITER ;
+-- Dump completed"#;
+
+#[test]
+fn data_and_routines_that_look_like_statements_pass_unchanged() {
+    for (engine, dump) in [(Postgres, PG_DUMP), (MariaDb, MYSQLDUMP)] {
+        let body = &dump[dump.find('\n').unwrap()..=dump.rfind('\n').unwrap()];
+        assert_eq!(translated(dump, &options(engine)).unwrap(), body);
+    }
+}
+
+#[test]
+fn a_dump_that_is_cut_at_any_byte_is_refused() {
+    let phpmyadmin = "-- phpMyAdmin SQL Dump\nSTART TRANSACTION;\n/*!40101 SET @OLD_CHARACTER_SET_CLIENT=@@CHARACTER_SET_CLIENT */;\n\
+        INSERT INTO t VALUES (1),\n(2);\nCOMMIT;\n/*!40101 SET CHARACTER_SET_CLIENT=@OLD_CHARACTER_SET_CLIENT */;";
+    let adminer = "-- Adminer 4.8.1 MySQL 8.0.36 dump\nINSERT INTO t VALUES (1);\n-- 2026-03-01 14:29:00";
+    for (engine, dump) in
+        [(Postgres, PG_DUMP), (MariaDb, MYSQLDUMP), (MariaDb, phpmyadmin), (MariaDb, adminer)]
+    {
+        translated(dump, &options(engine)).unwrap();
+        for cut in (0..dump.len()).filter(|cut| dump.is_char_boundary(*cut)) {
+            assert!(translated(&dump[..cut], &options(engine)).is_err(), "{}", &dump[..cut]);
+        }
+    }
+}
+
+#[test]
+fn an_edited_dump_may_lack_its_ending_but_not_half_a_value() {
+    let edited = Options { is_edited: true, ..options(MariaDb) };
+    let output = translated("-- MySQL dump 10.13\nBEGIN;INSERT INTO t VALUES (1) -- last", &edited).unwrap();
+    assert_eq!(output, "\nBEGIN;INSERT INTO t VALUES (1) -- last\n;\nCOMMIT;");
+    assert!(translated("INSERT INTO t VALUES ('a", &edited).is_err());
+}
+
+#[test]
+fn each_container_gives_the_same_sql_and_is_refused_if_cut_anywhere() {
+    let sql = "INSERT INTO t VALUES ('Ελένη 🌳');\n".repeat(3);
+    let through = |program: &str| {
+        let script = format!("printf %s \"$1\" | {program}");
+        let output = Command::new("sh").args(["-c", &script, "sh", &sql]).output().unwrap();
+        assert!(output.status.success(), "{program}");
+        output.stdout
+    };
+    let mut zip = zip::ZipWriter::new(io::Cursor::new(Vec::new()));
+    for name in ["README", "__MACOSX/._town.sql", "town.sql"] {
+        zip.start_file(name, zip::write::SimpleFileOptions::default()).unwrap();
+        zip.write_all(if name == "town.sql" { sql.as_bytes() } else { b"other" }).unwrap();
+    }
+    let (zip, zstd) = (zip.finish().unwrap().into_inner(), zstd::encode_all(sql.as_bytes(), 0).unwrap());
+    for packed in [through("gzip"), through("xz"), through("gzip | gzip"), zstd, zip] {
+        assert_eq!(from_file(&packed).unwrap(), sql.as_bytes());
+        for cut in 0..packed.len() {
+            assert!(from_file(&packed[..cut]).is_err(), "{cut} bytes of {packed:x?}");
+        }
+    }
+    assert_eq!(from_file(&through("gzip").repeat(2)).unwrap(), sql.repeat(2).as_bytes());
+    // Long enough for a surrogate pair across two blocks.
+    let long = format!("\u{feff}DO '{}';", "🌳".repeat(40_000));
+    let utf16: Vec<u8> = long.encode_utf16().flat_map(u16::to_le_bytes).collect();
+    assert_eq!(from_file(&utf16).unwrap(), long.as_bytes()[3..]);
+    assert_eq!(from_file(long.as_bytes()).unwrap(), long.as_bytes()[3..]);
+}
+
+#[test]
+fn postgres_statements_that_need_the_old_server_are_adapted() {
+    assert_adapted(
+        Postgres,
+        &[
+            ("ALTER FUNCTION f(a int,\nb int) OWNER TO \"Old\";", ""),
+            ("ALTER TABLE t RENAME owner TO holder;", "ALTER TABLE t RENAME owner TO holder;"),
+            ("\\restrict Abc\nSET transaction_timeout = 0;\n\\unrestrict Abc", ""),
+            ("SET default_tablespace = fast; SET default_tablespace = '';", "SET default_tablespace = '';"),
+            ("CREATE USER MAPPING FOR a SERVER s;", "CREATE USER MAPPING FOR a SERVER s;"),
+            ("CREATE SCHEMA s AUTHORIZATION old;", "CREATE SCHEMA IF NOT EXISTS s ;"),
+            ("BEGIN; DO 1; COMMIT; COMMIT;", "SAVEPOINT scp_import;DO 1;RELEASE scp_import;"),
+            ("COPY spatial_ref_sys FROM stdin;\n\\.", ""),
+            (
+                "CREATE TABLE t (a int GENERATED ALWAYS AS ((1)));",
+                "CREATE TABLE t (a int GENERATED ALWAYS AS ((1)) STORED);",
+            ),
+            (
+                "SET standard_conforming_strings = off; DO '\\';'; REVOKE x;",
+                "SET standard_conforming_strings = off;DO '\\';';",
+            ),
+            (
+                "CREATE TABLE t (NOT NULL a, b int CONSTRAINT c NOT NULL UNIQUE);",
+                "CREATE TABLE t (CHECK ( a IS NOT NULL), b int CONSTRAINT c NOT NULL UNIQUE);",
+            ),
+            ("\\set ON_ERROR_STOP off", ""),
+        ],
+    );
+    for command in
+        ["\\! date", "\\i other.sql", "SELECT 1 \\gexec", "\\set a `date`", "\\restrict A\n\\set a 1"]
+    {
+        assert!(
+            matches!(translated(command, &options(Postgres)), Err(DumpError::Command { .. })),
+            "{command}"
+        );
+    }
+}
+
+#[test]
+fn mysql_statements_that_need_the_old_server_are_adapted() {
+    assert_adapted(
+        MariaDb,
+        &[
+            ("/*M!999999\\- enable the sandbox mode */", ""),
+            ("SET @@GLOBAL.GTID_PURGED=/*!80000 '+'*/ 'a:1,\nb:2';\nSET @@SESSION.SQL_LOG_BIN= 0;", ""),
+            ("CHANGE MASTER TO MASTER_LOG_POS=4; /*!40000 DROP DATABASE IF EXISTS `a`*/;", ""),
+            (
+                "/*!50003 CREATE*/ /*!50017 DEFINER=`a`@`%`*/ /*!50003 TRIGGER t */;",
+                "/*!50003 CREATE*/ /*!50017 */ /*!50003 TRIGGER t */;",
+            ),
+            ("CREATE DEFINER = root@127.0.0.1 FUNCTION f();", "CREATE FUNCTION f();"),
+            (
+                "CREATE TABLE t (a text COLLATE utf8mb4_0900_bin) COLLATE=utf8mb4_es_0900_ai_ci;",
+                "CREATE TABLE t (a text COLLATE utf8mb4_nopad_bin) COLLATE=utf8mb4_uca1400_spanish_nopad_ai_ci;",
+            ),
+            (
+                "CREATE TABLE t (CHECK (type = memory)) ENGINE=MyISAM ROW_FORMAT=FIXED;",
+                "CREATE TABLE t (CHECK (type = memory)) ENGINE=InnoDB ;",
+            ),
+            ("USE town; INSERT INTO `town`.`t` VALUES ('town.t');", "INSERT INTO `t` VALUES ('town.t');"),
+            (
+                "USE town; CREATE VIEW v AS SELECT town.id FROM town.town;",
+                "CREATE VIEW v AS SELECT town.id FROM town;",
+            ),
+        ],
+    );
+}
+
+#[test]
+fn several_databases_are_never_merged() {
+    for (engine, dump) in [
+        (MariaDb, "USE a; DO 1;\nUSE mysql; DO 0;\nUSE b; DO 2;"),
+        (
+            Postgres,
+            "\\connect template1\nSET x = 1;\n\\connect a\nCOPY t FROM stdin;\n1\n\\.\n\\connect b\nDO 2;",
+        ),
+    ] {
+        let only =
+            |name: Option<&str>| translated(dump, &Options { only: name.map(Into::into), ..options(engine) });
+        for wrong in [None, Some("c")] {
+            assert!(matches!(only(wrong), Err(DumpError::Databases(names)) if names == ["a", "b"]));
+        }
+        assert_eq!(only(Some("b")).unwrap().replace("SET x = 1;", "").trim(), "DO 2;");
+    }
+}

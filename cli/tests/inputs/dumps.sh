@@ -1,0 +1,17 @@
+# For dumps.txt. The databases pg and my have their passwords in pg.password and my.password.
+
+# db WORDS…: `scpctl db`, with the passwords that the engines' clients need.
+db() { PGPASSWORD=$(cat "pg.${AS:-password}") MYSQL_PWD=$(cat "my.${AS:-password}") scpctl db "$@"; }
+
+# query DATABASE SQL OPTIONS…: prints the rows alone.
+query() {
+    case $1 in
+        pg) db connect pg "${@:3}" -- -qAt -F ' ' -v ON_ERROR_STOP=1 -c "$2" ;;
+        my) db connect my "${@:3}" -- -BN --default-character-set=utf8mb4 -e "$2" ;;
+    esac
+}
+
+create_single() { scpctl db create "$1" --engine "$(engine "$1")" --members 1 --memory 512M --storage 2G --wait | password >"$1.password"; }
+
+# import_all DATABASE FILES…: from dumps/.
+import_all() { for it in "${@:2}"; do db import "$1" "dumps/$it" || return; done; }

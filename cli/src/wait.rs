@@ -297,7 +297,11 @@ pub async fn volume(app: &App, client: &Client, id: &str) -> Result<v1::Resource
 
 /// Waits until a database takes writes, with everything that was asked for.
 pub async fn database(app: &App, client: &Client, id: &str) -> Result<v1::Resource<v1::Database>> {
-    until(app, "the database", &format!("scpctl db show {id}"), async || {
+    let refusal = |database: &v1::Database| {
+        let mut messages = database.members.iter().filter_map(|it| it.message.clone());
+        messages.find(|message| message.starts_with("the restore is refused"))
+    };
+    let database = until(app, "the database", &format!("scpctl db show {id}"), async || {
         let database = client.get_resource::<v1::Database>(id, None).await?;
         let phases = database.spec.members.iter().map(|it| {
             let message = it.message.as_ref().map(|message| format!(": {message}")).unwrap_or_default();
@@ -309,9 +313,13 @@ pub async fn database(app: &App, client: &Client, id: &str) -> Result<v1::Resour
             Some(obstacle) => format!("{what}: {obstacle}"),
             None => what,
         };
-        Ok(if database.spec.ready { Ok(database) } else { Err(what) })
+        Ok(if database.spec.ready || refusal(&database.spec).is_some() { Ok(database) } else { Err(what) })
     })
-    .await
+    .await?;
+    match refusal(&database.spec) {
+        Some(why) => Err(CliError::failed(why).remedy(format!("scpctl db delete {}", database.name))),
+        None => Ok(database),
+    }
 }
 
 /// Waits until a database has a backup of everything that is younger than that.

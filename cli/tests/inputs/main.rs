@@ -145,6 +145,11 @@ fn waiting_ends_and_lists_are_true_when_a_server_is_excluded_or_dead() {
 }
 
 #[test]
+fn mariadb_keeps_large_commits_and_both_engines_restore_the_requested_moment() {
+    play(&Options { count: 3, libvirt: true }, &["mariadb"]);
+}
+
+#[test]
 fn an_administrator_is_told_what_a_step_would_cost_before_it_is_taken() {
     play(&Options { count: 3, libvirt: true }, &["administration"]);
 }

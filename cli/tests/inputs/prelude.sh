@@ -66,3 +66,4 @@ within() {
 
 . "$HERE/databases.sh"
 . "$HERE/dumps.sh"
+. "$HERE/mariadb.sh"

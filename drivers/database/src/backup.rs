@@ -1,4 +1,4 @@
-//! Backups of databases: everything once a day, and the log of what is written once a minute, on other servers.
+//! Backups of databases: a full backup once a day, and the engine's log once a minute, on other servers.
 //!
 //! ```text
 //!  primary ─▶ engine's own tools ─▶ zstd ─▶ sealed ─▶ vault of one server ─▶ vault of another
@@ -6,17 +6,22 @@
 //! ```
 //!
 //! # Guarantees
-//! - What is kept is whole, or is not there.
-//! - Servers keep what they cannot read.
-//! - Each is restored on trial once a week.
-//! - Where a part of the log is missing, everything is backed up anew.
-//! - What a former primary had alone is beside them, and is restored on request.
+//! - A stored file is complete, and servers cannot read what they store.
+//! - A restore gives the state of the requested moment or is refused; it never gives an older one.
+//! - Logs are archived whatever else goes on. Where a part of the log is missing, a new full backup is made.
+//! - Holders are synced by union. Files are removed by age alone, and never the newest full backup.
+//! - Once a week a random moment is restored and checked.
+//! - What a former primary had alone is beside the backups, and is restored on request.
 
+mod archive;
 pub(crate) mod aside;
+mod catalog;
 mod keep;
+mod maintain;
 mod remote;
 mod restore;
 pub mod sealed;
+pub(crate) mod source;
 mod trial;
 pub(crate) mod vault;
 

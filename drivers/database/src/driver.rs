@@ -31,7 +31,7 @@ use tokio::{
 };
 
 use crate::{
-    backup::{BackupNodes, Vaults},
+    backup::{BackupNodes, Vaults, vault},
     engine,
     lease::Lease,
     member::{self, Tells},
@@ -118,6 +118,7 @@ impl Databases {
             }
             is_new
         });
+        vault::keep_alive(&self.config.paths.vault(), endpoints.databases.keys());
         self.ensure_proxy().await?;
         proxy::tell(&self.config.paths.run, endpoints).await
     }

@@ -28,7 +28,7 @@ use scp_sandbox::Sandboxes;
 use sha2::{Digest as _, Sha256};
 use tokio::time::timeout;
 
-use crate::{mariadb::MariaDb, postgres::Postgres, reach};
+use crate::{backup::source::BackupSource, mariadb::MariaDb, postgres::Postgres, reach};
 
 /// Where a replica finds its primary, inside its sandbox: the proxy listens there.
 pub(crate) const UPSTREAM_PORT: u16 = 6432;
@@ -67,6 +67,11 @@ impl Site {
         let password = self.password();
         let environment = [("MYSQL_PWD", password.as_str()), ("PGPASSWORD", &password)];
         self.sandboxes.pass((&self.name, &words), &environment, streams).await
+    }
+
+    /// The pid file of the sandbox's first process.
+    pub(crate) fn sandbox_pid(&self) -> PathBuf {
+        self.sandboxes.run.join(&self.name).join("pid")
     }
 
     pub(crate) fn own(&self, path: &Path) -> io::Result<()> {
@@ -132,7 +137,8 @@ impl Site {
         timeout(ENDS_WITHIN, self.gone()).await.is_ok()
     }
 
-    async fn gone(&self) {
+    /// Waits for its end, without a limit.
+    pub(crate) async fn gone(&self) {
         while self.is_running() {
             tokio::time::sleep(LOOK_EVERY).await;
         }
@@ -229,17 +235,6 @@ pub(crate) struct LeftOver {
     pub(crate) logs: Vec<Log>,
 }
 
-/// What is to become of a backup.
-#[derive(Debug, Clone)]
-pub(crate) struct Recovery {
-    /// Nothing later than that; none: all there is.
-    pub(crate) to: Option<Timestamp>,
-    /// Logs that lead where a former primary went alone, if that is wanted.
-    pub(crate) aside: Vec<String>,
-    /// Of the platform's own user from now on.
-    pub(crate) password: String,
-}
-
 /// A connection as a program has it.
 pub(crate) fn whole(stream: impl Into<OwnedFd>) -> io::Result<Stdio> {
     let descriptor = stream.into();
@@ -248,7 +243,7 @@ pub(crate) fn whole(stream: impl Into<OwnedFd>) -> io::Result<Stdio> {
 }
 
 #[async_trait]
-pub(crate) trait Engine: Send + Sync {
+pub(crate) trait Engine: BackupSource {
     /// Makes an empty one.
     async fn create(&self) -> io::Result<()>;
     /// Whether the primary answers from here.
@@ -285,16 +280,10 @@ pub(crate) trait Engine: Send + Sync {
     async fn is_ready_for_commits(&self) -> io::Result<bool> {
         Ok(true)
     }
-    /// Writes a backup of all that it has, while it goes on.
-    async fn full(&self, to: Stdio) -> io::Result<()>;
-    /// Ends the present part of its log, if anything is in it, and says which there are.
-    async fn logs(&self) -> io::Result<Vec<Log>>;
-    /// Has what is in a backup where there is nothing.
-    async fn unpack(&self, from: Stdio) -> io::Result<()>;
-    /// Starts with what was unpacked, applies the logs in `/data/restore`, and ends.
-    async fn recover(&self, how: &Recovery) -> io::Result<()>;
-    /// Has its own tools look whether all that it has is whole; it does not run before or after.
-    async fn check(&self) -> io::Result<()>;
+    /// A warning about a primary's schema, with its remedy.
+    fn advice(&self) -> Option<String> {
+        None
+    }
 }
 
 #[cfg(test)]

@@ -10,12 +10,17 @@
 //! ```
 //! A primary that ended by force may have transactions that no client was told of. As a replica it starts by taking them back.
 
+pub(crate) mod ack_guard;
+mod advice;
 mod aside;
+mod binlog;
 mod client;
 mod config;
 mod copies;
+mod events;
 mod history;
 mod identity;
+mod replay;
 mod replica;
 mod sessions;
 mod users;
@@ -25,7 +30,10 @@ use std::{
     fs, io,
     path::PathBuf,
     process::Stdio,
-    sync::{Mutex, PoisonError},
+    sync::{
+        Mutex, PoisonError,
+        atomic::{AtomicU64, Ordering},
+    },
     time::Duration,
 };
 
@@ -36,18 +44,26 @@ use scp_model::{
     followers::Asked,
     op::EnsureMember,
 };
-use tokio::time::{Instant, sleep};
+use tokio::{
+    task::JoinHandle,
+    time::{Instant, sleep},
+};
 
 use self::{
+    advice::Advisor,
     client::{Client, Line, Way, column, quoted},
     copies::Copies,
     identity::{Identity, last},
-    replica::Replica,
+    replay::Scanned,
+    replica::{Replica, Stall},
     sessions::Waits,
 };
-use crate::engine::{ADMIN, Engine, LOOK_EVERY, LeftOver, Log, Mode, Recovery, Seen, Site, write_settings};
+use crate::engine::{ADMIN, Engine, LOOK_EVERY, LeftOver, Mode, Seen, Site, write_settings};
 
-const PORT: u16 = 3306;
+pub(crate) const PORT: u16 = 3306;
+/// For replicas and the platform. Its connections are counted apart, so tenants cannot use them up. An engine that release 0.2
+/// started does not listen there.
+pub(crate) const RESERVED_PORT: u16 = 3308;
 const DATA: &str = "/data/my";
 const SOCKET: &str = "/data/run/my.sock";
 /// A replica's word counts under this name, with its node behind it.
@@ -72,11 +88,17 @@ pub(crate) struct MariaDb {
     waits: Mutex<Waits>,
     /// When this one connected to its primary last.
     joined: Mutex<Option<Instant>>,
+    stall: Mutex<Option<Stall>>,
+    scanned: Mutex<Scanned>,
+    /// Binlogs up to this transaction are not needed for backups.
+    archived: AtomicU64,
+    event_listing: Mutex<Option<JoinHandle<()>>>,
+    advisor: Mutex<Option<Advisor>>,
 }
 
 impl MariaDb {
     pub(crate) fn new(site: Site) -> Self {
-        let way = Way::Socket(site.data.join("run/my.sock"));
+        let way = Way::Reserved { sandbox_pid: site.sandbox_pid(), socket: site.data.join("run/my.sock") };
         let upstream = Way::Upstream(site.sandboxes.clone(), site.name.clone());
         let [here, primary] = [way, upstream].map(|way| Client::new(way, site.password()));
         Self {
@@ -86,6 +108,11 @@ impl MariaDb {
             copies: Mutex::default(),
             waits: Mutex::default(),
             joined: Mutex::default(),
+            stall: Mutex::default(),
+            scanned: Mutex::default(),
+            archived: AtomicU64::new(0),
+            event_listing: Mutex::default(),
+            advisor: Mutex::default(),
         }
     }
 
@@ -106,17 +133,19 @@ impl MariaDb {
 
     async fn launch(&self, further: &[&str]) -> io::Result<()> {
         config::write(&self.site)?;
+        // Otherwise each thread keeps the buffers of the largest row that it has seen, up to 32 MiB each.
+        let environment = ["env", "MALLOC_MMAP_THRESHOLD_=1048576"];
         // Tables of other engines are not whole after a power cut. Dumps that name one are read all the same.
         let always = [PROGRAM, "--defaults-file=/data/conf/my.cnf", "--enforce-storage-engine=InnoDB"];
-        let words = [&always, further].concat();
+        let words = [&environment[..], &always, further].concat();
         let answered = async {
             while self.here.one("SELECT 1").await.is_err() {
                 sleep(LOOK_EVERY).await;
             }
         };
         self.site.launch(&words, answered, || self.last_words()).await?;
-        self.begin_copy().await?;
-        self.apply_received().await
+        self.archived.store(u64::MAX, Ordering::Relaxed);
+        self.begin_copy().await
     }
 
     fn last_words(&self) -> io::Error {
@@ -135,32 +164,13 @@ impl MariaDb {
         fs::remove_file(self.data().join("xtrabackup_binlog_info"))
     }
 
-    /// Applies what it had received when it ended. MariaDB itself would forget that and ask its primary for it again, though
-    /// the primary may be gone, and was told that it is here.
-    async fn apply_received(&self) -> io::Result<()> {
-        const SCRIPT: &str = "from=$1; shift; \
-            mariadb-binlog --no-defaults --start-position=\"$from\" \"$@\" | \
-            mariadb --no-defaults --binary-mode --socket=/data/run/my.sock --user=scp";
-        let line = self.here.one("SELECT @@gtid_binlog_pos AS at").await?;
-        let logs: Vec<String> = config::logs(&self.data(), "relay")
-            .into_iter()
-            .map(|(name, _)| format!("{DATA}/{name}"))
-            .collect();
-        if logs.is_empty() || column(&line, "at").is_empty() {
-            return Ok(());
-        }
-        let words = ["sh", "-c", SCRIPT, "sh", column(&line, "at")].into_iter();
-        let words: Vec<&str> = words.chain(logs.iter().map(String::as_str)).collect();
-        let password = self.site.password();
-        self.site.sandboxes.run(&self.site.name, &words, &[("MYSQL_PWD", &password)]).await.map(drop)
-    }
-
     /// Of a member that takes writes.
     async fn look_at_followers(&self, me: Identity) -> io::Result<Vec<Line>> {
         let names = match self.asked() {
             Some(Asked::AnyOf(nodes)) => nodes.into_iter().map(confirmer).collect(),
             Some(Asked::Nobody) | None => Vec::new(),
         };
+        ack_guard::enable(&self.site)?;
         self.dismiss(&names).await?;
         self.end_obstacles().await?;
         let waits = self.look_at_waits().await?;
@@ -176,11 +186,20 @@ impl MariaDb {
         );
         let followers = self.here.ask(&[recent]).await?;
         self.release(waits, (&names, &followers)).await?;
+        // The tenant's events are no reason to replace a primary.
+        if let Err(error) = self.run_events().await {
+            tracing::debug!(database = %self.site.database, %error, "the event scheduler was not checked");
+        }
+        self.advisor().get_or_insert_with(|| Advisor::start(self.here.separate()));
         Ok(followers)
     }
 
     fn copies(&self) -> std::sync::MutexGuard<'_, Option<Copies>> {
         self.copies.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+
+    fn advisor(&self) -> std::sync::MutexGuard<'_, Option<Advisor>> {
+        self.advisor.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
     /// Signs what follows as a new primary, unless it is the one that signed last.
@@ -209,6 +228,7 @@ impl MariaDb {
                 next
             }
         };
+        self.archived.store(0, Ordering::Relaxed);
         if may_have_clients {
             // Nobody is told that anything is safe before it is known whose word that needs.
             self.ask(&Asked::AnyOf(BTreeSet::new())).await?;
@@ -232,9 +252,13 @@ impl Engine for MariaDb {
             "DROP USER 'root'@'localhost';\n".into(),
             format!("CREATE USER '{ADMIN}'@'%' IDENTIFIED BY {password};\n"),
             format!("GRANT ALL ON *.* TO '{ADMIN}'@'%' WITH GRANT OPTION;\n"),
+            "USE mysql;\n".into(),
+            events::create_table(),
         ];
         fs::write(&first, statements.concat())?;
         self.site.own(&first)?;
+        let zones = "mariadb-tzinfo-to-sql --skip-write-binlog /usr/share/zoneinfo >> /data/first.sql";
+        self.site.shell(zones, (Stdio::null(), Stdio::null())).await?;
         let words = [
             "mariadb-install-db",
             "--defaults-file=/data/conf/my.cnf",
@@ -258,6 +282,7 @@ impl Engine for MariaDb {
     async fn rewind(&self) -> io::Result<()> {
         // What was in its log and not applied goes: its clients were told of nothing.
         self.launch(&["--init-rpl-role=SLAVE", "--rpl-semi-sync-slave-enabled=1"]).await?;
+        self.leave().await?;
         let until = Instant::now() + JOINED_WITHIN;
         loop {
             self.follow(true).await?;
@@ -282,7 +307,7 @@ impl Engine for MariaDb {
     }
 
     async fn stop(&self) -> io::Result<()> {
-        *self.copies() = None;
+        (*self.copies(), *self.advisor()) = (None, None);
         if !self.is_running() {
             return Ok(());
         }
@@ -296,20 +321,25 @@ impl Engine for MariaDb {
     }
 
     async fn look(&self) -> io::Result<Seen> {
+        // A start may have been interrupted.
+        self.begin_copy().await?;
         let line = self.here.one("SELECT @@gtid_binlog_pos AS at, @@server_id AS me").await?;
         let (_, applied) = last(column(&line, "at"));
         let me = Identity(column(&line, "me").parse().map_err(io::Error::other)?);
-        self.bound_logs().await?;
         if !me.is_replica() {
+            self.bound_logs().await?;
             let follower = |line: &Line| {
                 Some((column(line, "node").parse().ok()?, column(line, "position").parse().ok()?))
             };
             let followers = self.look_at_followers(me).await?.iter().filter_map(follower).collect();
             return Ok(Seen { is_replica: false, is_following: false, position: applied, followers });
         }
+        ack_guard::disable(&self.site);
+        self.archived.store(u64::MAX, Ordering::Relaxed);
+        self.bound_logs().await?;
         let replica = self.replica().await?;
         let is_following = replica.as_ref().is_some_and(|it| it.receives && it.applies);
-        let position = replica.as_ref().map_or(applied, |it| it.received.max(applied));
+        let position = self.received(replica.as_ref()).await?.max(applied);
         // A primary that is gone does not keep this one from saying how far it is.
         if let Some(replica) = replica.filter(|_| is_following)
             && self.report(position).await.is_ok()
@@ -319,6 +349,10 @@ impl Engine for MariaDb {
             self.join(answer.is_asked).await?;
         }
         Ok(Seen { is_replica: true, is_following, position, ..Seen::default() })
+    }
+
+    fn advice(&self) -> Option<String> {
+        self.advisor().as_ref()?.advice()
     }
 
     fn lacks_log(&self) -> bool {
@@ -335,6 +369,10 @@ impl Engine for MariaDb {
 
     async fn follow(&self, follows: bool) -> io::Result<()> {
         if follows {
+            // After a restart it applies its relay log at once, not only when there is a primary to join.
+            if self.replica().await?.is_some_and(|it| !it.receives && !it.applies) {
+                self.leave().await?;
+            }
             // Without an answer there is nobody to follow yet.
             return match self.inquire().await {
                 Ok(answer) if self.is_joining(&answer).await? => Ok(()),
@@ -355,8 +393,10 @@ impl Engine for MariaDb {
 
     async fn promote(&self) -> io::Result<()> {
         // One that is new was never reached by anybody, and what the platform does there waits for nobody.
-        let may_have_clients = self.replica().await?.is_some() || self.asked().is_some();
+        let may_have_clients =
+            self.replica().await?.is_some() || self.asked().is_some() || replay::staging(&self.site).exists();
         self.leave().await?;
+        self.resume_events().await?;
         self.run(&["RESET SLAVE ALL", "SET GLOBAL rpl_semi_sync_slave_enabled = 0"]).await?;
         self.sign(may_have_clients).await
     }
@@ -412,32 +452,5 @@ impl Engine for MariaDb {
     async fn is_ready_for_commits(&self) -> io::Result<bool> {
         let confirmers = self.here.one("SHOW GLOBAL STATUS LIKE 'Rpl_semi_sync_master_clients'").await?;
         Ok(self.asked() == Some(Asked::Nobody) || column(&confirmers, "Value") != "0")
-    }
-
-    async fn full(&self, to: Stdio) -> io::Result<()> {
-        self.site.shell(&format!("{} | zstd -qc", copies::read_all()), (Stdio::null(), to)).await
-    }
-
-    async fn logs(&self) -> io::Result<Vec<Log>> {
-        self.closed_logs().await
-    }
-
-    async fn unpack(&self, from: Stdio) -> io::Result<()> {
-        copies::unpack(&self.site, from, "zstd -dqc |").await
-    }
-
-    async fn recover(&self, how: &Recovery) -> io::Result<()> {
-        self.recover_to(how).await
-    }
-
-    async fn check(&self) -> io::Result<()> {
-        self.start(Mode::Primary).await?;
-        // It says a line for each table that is not as it should be.
-        let check = format!(
-            "bad=$(mariadb-check --no-defaults --socket={SOCKET} --user={ADMIN} --all-databases --check --silent); \
-             if [ -n \"$bad\" ]; then echo \"$bad\" >&2; exit 1; fi"
-        );
-        self.site.shell(&check, (Stdio::null(), Stdio::null())).await?;
-        self.stop().await
     }
 }

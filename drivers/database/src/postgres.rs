@@ -12,7 +12,6 @@ use std::{
     collections::BTreeSet,
     fs, io,
     path::{Path, PathBuf},
-    process::Stdio,
     time::Duration,
 };
 
@@ -32,8 +31,7 @@ use tokio::{
 use tokio_postgres::{Client, Config, NoTls, SimpleQueryMessage};
 
 use crate::engine::{
-    ADMIN, Engine, LOOK_EVERY, LeftOver, Log, Mode, Recovery, Seen, Site, UPSTREAM_PORT, read_end,
-    write_settings,
+    ADMIN, Engine, LOOK_EVERY, LeftOver, Mode, Seen, Site, UPSTREAM_PORT, read_end, write_settings,
 };
 
 /// Debian's packages have each major version in a place of its own.
@@ -304,26 +302,6 @@ impl Engine for Postgres {
         }
         write_settings(path, text)?;
         self.query("SELECT pg_reload_conf()").await.map(drop)
-    }
-
-    async fn full(&self, to: Stdio) -> io::Result<()> {
-        self.read_all(to).await
-    }
-
-    async fn logs(&self) -> io::Result<Vec<Log>> {
-        self.closed_logs().await
-    }
-
-    async fn unpack(&self, from: Stdio) -> io::Result<()> {
-        self.unpack_all(from).await
-    }
-
-    async fn recover(&self, how: &Recovery) -> io::Result<()> {
-        self.recover_to(how).await
-    }
-
-    async fn check(&self) -> io::Result<()> {
-        self.check_all().await
     }
 
     async fn settle(&self, asked: &EnsureMember) -> io::Result<()> {

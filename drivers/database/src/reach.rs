@@ -18,7 +18,7 @@ use tokio::{
     net::{TcpSocket, TcpStream},
 };
 
-use crate::{backup::vault, clients::Connection, engine::COPY_PORT, lease::Lease, paths::running};
+use crate::{backup::vault, clients::Connection, engine::COPY_PORT, lease::Lease, mariadb, paths::running};
 
 pub(crate) use gateway::Stream;
 
@@ -85,9 +85,12 @@ async fn here(run: &Path, id: ResourceId, wanted: Wanted) -> io::Result<Box<dyn 
     let dir = running(run, id);
     let engine = engine(&dir, wanted);
     Ok(match wanted {
-        Wanted::Write => Box::new(Connection::open(&dir, Lease::of(run, id), engine).await?),
+        Wanted::Write => {
+            mariadb::ack_guard::guard(&dir, Connection::open(&dir, Lease::of(run, id), engine).await?)?
+        }
+        Wanted::Read => mariadb::ack_guard::guard(&dir, engine.await?)?,
         Wanted::Follow if scp_mutant::on("replicas-not-awaited") => Box::new(in_batches(engine.await?)),
-        Wanted::Read | Wanted::Follow | Wanted::Copy => Box::new(engine.await?),
+        Wanted::Follow | Wanted::Copy => Box::new(engine.await?),
     })
 }
 
@@ -119,6 +122,12 @@ async fn engine(dir: &Path, wanted: Wanted) -> io::Result<TcpStream> {
     let (port, pid) = door.split_once(' ').ok_or_else(|| io::Error::other("the member has no door"))?;
     let port = if wanted == Wanted::Copy { COPY_PORT } else { port.parse().map_err(io::Error::other)? };
     let first = process::find(Path::new(pid)).ok_or_else(|| io::Error::other("the member does not run"))?;
+    if wanted == Wanted::Follow
+        && port == mariadb::PORT
+        && let Ok(reserved) = connect(first, (Ipv4Addr::LOCALHOST, mariadb::RESERVED_PORT).into()).await
+    {
+        return Ok(reserved);
+    }
     connect(first, SocketAddr::from((Ipv4Addr::LOCALHOST, port))).await
 }
 

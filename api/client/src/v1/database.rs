@@ -41,7 +41,7 @@ pub struct Database {
     /// Those of them whose former password is still valid.
     #[serde(default)]
     pub rotating_users: Vec<String>,
-    /// Names of the databases in it.
+    /// Names of the databases in it, the main one first.
     pub databases: Vec<String>,
     /// What each of them can do beyond its engine.
     #[serde(default)]

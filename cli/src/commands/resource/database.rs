@@ -132,6 +132,9 @@ pub enum Command {
         /// Name of the new database, and of a further user of it [default: the old name with -restored]
         #[arg(long = "as", value_name = "NEW")]
         new: Option<String>,
+        /// Disk of each member; the logs to apply need room beside the data [default: that of the old one]
+        #[arg(long, value_name = "SIZE", value_parser = quantity::mib)]
+        storage: Option<u64>,
     },
     /// Write a dump of it to a file that only you can read
     #[command(visible_alias = "dump")]
@@ -276,8 +279,8 @@ pub async fn run(command: &Command, app: &App) -> Result<()> {
             create(order, app).await
         }
         Command::Backup { name } => backups::back_up(name, app).await,
-        Command::Restore { name, to, aside, new } => {
-            backups::restore(name, (*to, *aside, new.as_deref()), app).await
+        Command::Restore { name, to, aside, new, storage } => {
+            backups::restore(name, (*to, *aside, new.as_deref()), *storage, app).await
         }
         Command::Connect { name, user, database, listen, arguments } => {
             let who = Who { name, user: user.as_deref(), database: database.as_deref() };

@@ -14,7 +14,7 @@ use std::{
 use scp_host::file::{make_dir, sync_dir};
 use scp_model::{Digest, ResourceId};
 
-use super::Vaults;
+use super::{Vaults, remote::union};
 use crate::engine::LeftOver;
 
 const AGAIN_AFTER: Duration = Duration::from_secs(5);
@@ -57,7 +57,7 @@ pub(crate) async fn bring(vaults: Vaults, (id, secret): (ResourceId, Digest), di
 
 async fn try_to_bring(vaults: &Vaults, (id, secret): (ResourceId, &Digest), dir: &Path) -> io::Result<()> {
     let found = vaults.found(id).await;
-    let kept: Vec<_> = found.iter().filter(|kept| kept.fulls().next().is_some()).collect();
+    let kept: Vec<_> = found.iter().filter(|kept| union([*kept]).newest_full().is_some()).collect();
     if kept.is_empty() {
         return Err(io::Error::other("no server that is up has a backup"));
     }

@@ -6,28 +6,25 @@ use std::{
     path::{Path, PathBuf},
     process::Stdio,
     sync::Arc,
+    time::Duration,
 };
 
-use scp_model::{
-    Digest, NodeId, ResourceId, Timestamp,
-    database::{ASIDE_MAX, Aside},
-    endpoint::Place,
-};
+use scp_model::{Digest, NodeId, ResourceId, endpoint::Place};
 use sha2::{Digest as _, Sha256};
 use tokio::{
     io::{AsyncRead, AsyncReadExt, AsyncWrite, AsyncWriteExt},
     process::Command,
     sync::{Mutex, watch},
+    time::timeout,
 };
 
-use super::{sealed, vault};
+use super::{catalog::Catalog, sealed, vault};
 use crate::reach::{Stream, Way};
 
 /// So many servers keep each backup.
 const HOLDERS: usize = 2;
-
-/// How names begin of what a former primary had alone.
-pub(super) const ASIDE: &str = "aside-";
+/// A server that takes longer to list its files counts as down.
+const LISTED_WITHIN: Duration = Duration::from_secs(30);
 
 /// Who may keep backups.
 #[derive(Debug, Default, PartialEq, Eq)]
@@ -61,58 +58,9 @@ pub(super) struct Kept {
     pub(super) names: BTreeSet<String>,
 }
 
-/// When a backup was made, by its name.
-pub(super) fn made_at(name: &str) -> Timestamp {
-    let ms = name.split('-').nth(1).and_then(|ms| ms.parse().ok());
-    Timestamp(ms.unwrap_or_default())
-}
-
-/// The number that a backup reaches to, by its name: see [`Log`](crate::engine::Log).
-pub(super) fn reaches(name: &str) -> u64 {
-    name.split('-').nth(2).and_then(|number| number.parse().ok()).unwrap_or_default()
-}
-
-impl Kept {
-    /// Backups of everything, the oldest first.
-    pub(super) fn fulls(&self) -> impl DoubleEndedIterator<Item = &str> {
-        self.names.iter().map(String::as_str).filter(|name| name.starts_with("full-"))
-    }
-
-    /// When one of them was restored on trial last.
-    pub(super) fn checked_at(&self) -> Timestamp {
-        let marks = self.names.iter().filter(|name| name.starts_with("good-"));
-        marks.map(|name| made_at(name)).max().unwrap_or_default()
-    }
-
-    /// When a backup of everything was complete: it has what was written until then.
-    pub(super) fn done_at(&self, full: &str) -> Option<Timestamp> {
-        let mut marks = self.names.iter().filter(|name| name.starts_with("done-"));
-        marks.find(|name| reaches(name) == made_at(full).0).map(|name| made_at(name))
-    }
-
-    /// What was set aside last, the oldest first. Each may have several files.
-    pub(super) fn aside(&self) -> Vec<Aside> {
-        let names = self.names.iter().filter(|name| name.starts_with(ASIDE));
-        let mut all: Vec<Aside> =
-            names.map(|name| Aside { at: made_at(name), transactions: reaches(name) }).collect();
-        all.dedup();
-        all.split_off(all.len().saturating_sub(ASIDE_MAX))
-    }
-
-    /// What was set aside at a time, with the names of its files.
-    pub(super) fn aside_at(&self, at: Timestamp) -> impl Iterator<Item = (&str, &str)> {
-        let names = self.names.iter().filter(move |name| name.starts_with(ASIDE) && made_at(name) == at);
-        names.filter_map(|name| Some((name.as_str(), name.splitn(4, '-').nth(3)?)))
-    }
-
-    /// Logs with the names of their files, the oldest first.
-    pub(super) fn logs(&self) -> impl DoubleEndedIterator<Item = (&str, &str)> {
-        let log = |name: &'_ String| name.starts_with("log-");
-        self.names
-            .iter()
-            .filter(move |name| log(name))
-            .filter_map(|name| Some((name.as_str(), name.splitn(4, '-').nth(3)?)))
-    }
+/// What any of those servers stores.
+pub(super) fn union<'a>(servers: impl IntoIterator<Item = &'a Kept>) -> Catalog {
+    Catalog { names: servers.into_iter().flat_map(|server| server.names.iter().cloned()).collect() }
 }
 
 impl Vaults {
@@ -141,7 +89,10 @@ impl Vaults {
 
     async fn list(&self, place: Place, id: ResourceId) -> io::Result<Kept> {
         let mut text = String::new();
-        self.ask(place, id, &["list"]).await?.read_to_string(&mut text).await?;
+        timeout(LISTED_WITHIN, async {
+            self.ask(place, id, &["list"]).await?.read_to_string(&mut text).await
+        })
+        .await??;
         // The empty line at the end says that this was all.
         let list = text.strip_suffix("\n\n").or_else(|| text.strip_suffix('\n').filter(|it| it.is_empty()));
         let list = list.ok_or_else(|| io::Error::from(io::ErrorKind::UnexpectedEof))?;
@@ -198,8 +149,8 @@ impl Vaults {
         (from, ended): (&mut (impl AsyncRead + Unpin), impl Future<Output = io::Result<()>>),
     ) -> io::Result<()> {
         let mut to = self.ask(place, id, &["put", name]).await?;
-        sealed::seal((secret, name), from, &mut to, ended).await?;
-        is_kept(to).await
+        let sent = sealed::seal((secret, name), from, &mut to, ended).await;
+        is_kept(to, sent.map(drop)).await
     }
 
     /// Keeps a file, compressed.
@@ -238,9 +189,12 @@ impl Vaults {
     ) -> io::Result<()> {
         let mut from = self.ask(from, id, &["get", name]).await?;
         let mut to = self.ask(to, id, &["put", name]).await?;
-        tokio::io::copy(&mut from, &mut to).await?;
-        to.flush().await?;
-        is_kept(to).await
+        let sent = async {
+            tokio::io::copy(&mut from, &mut to).await?;
+            to.flush().await
+        };
+        let sent = sent.await;
+        is_kept(to, sent).await
     }
 
     pub(super) async fn remove(&self, place: Place, id: ResourceId, name: &str) -> io::Result<()> {
@@ -248,8 +202,18 @@ impl Vaults {
     }
 }
 
-async fn is_kept(mut by: Box<dyn Stream>) -> io::Result<()> {
+async fn is_kept(mut by: Box<dyn Stream>, sent: io::Result<()>) -> io::Result<()> {
+    let is_closed = |error: &io::Error| {
+        matches!(error.kind(), io::ErrorKind::BrokenPipe | io::ErrorKind::ConnectionReset)
+    };
     let mut answer = String::new();
-    by.read_to_string(&mut answer).await?;
-    if answer == "kept\n" { Ok(()) } else { Err(io::Error::other("a backup was not kept")) }
+    let answered = match sent {
+        Ok(()) => by.read_to_string(&mut answer).await.map(drop),
+        Err(error) => Err(error),
+    };
+    match answered {
+        Ok(()) if answer == "kept\n" => Ok(()),
+        Err(error) if !is_closed(&error) => Err(error),
+        Ok(()) | Err(_) => Err(io::Error::other("a server stopped taking a file; is its disk nearly full?")),
+    }
 }

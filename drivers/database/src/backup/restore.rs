@@ -1,16 +1,24 @@
-//! Makes a new database of the backups of another one, as it was at a moment.
+//! Makes a new database from the backups of another one, as it was at a moment. Files come from whichever servers have them.
 
 use std::{fs, io, path::Path};
 
-use scp_model::database::Restore;
-use tokio::{io::AsyncWriteExt, net::UnixStream};
+use scp_model::{Timestamp, database::Restore};
+use time::{OffsetDateTime, format_description::well_known::Rfc3339};
+use tokio::net::UnixStream;
 
 use super::{
     Vaults,
-    keep::CLOCKS_MS,
-    remote::{Kept, made_at, reaches},
+    catalog::{Plan, Refusal, file_of},
+    keep::now,
+    remote::{Kept, union},
+    source::{Recovery, has_ended_early},
 };
-use crate::engine::{Engine, Recovery, whole};
+use crate::engine::{Engine, whole};
+
+/// `scpctl` stops waiting at a member's message that starts with this.
+const REFUSED: &str = "the restore is refused";
+/// The log of a moment is archived sooner, unless something is wrong.
+const ARCHIVED_WITHIN_MS: u64 = 3 * 60 * 1000;
 
 /// The engine has that database's passwords, and gives itself the new one. `logs` is a directory that it sees as `/data/restore`.
 pub(crate) async fn restore(
@@ -19,54 +27,127 @@ pub(crate) async fn restore(
     (engine, password): (&dyn Engine, &str),
     logs: &Path,
 ) -> io::Result<()> {
-    let found = vaults.found(from.of).await;
-    let to = from.to.or(from.aside);
-    let best = found.iter().filter_map(|kept| {
-        let is_early = |full: &&str| to.is_none_or(|to| kept.done_at(full).is_some_and(|done| done <= to));
-        Some((kept.fulls().rfind(is_early)?.to_owned(), kept))
-    });
-    let best = best.max_by_key(|(full, kept)| (full.clone(), kept.names.len()));
-    let (full, kept) = best
-        .ok_or_else(|| io::Error::other("no server that is up has a backup of it from before that time"))?;
-    take_full(vaults, from, (kept, &full), engine).await?;
-    let _ = fs::remove_dir_all(logs);
-    fs::create_dir(logs)?;
-    // The next backup of everything says how far logs had come then. Logs may have been late: their times say less.
-    let is_later = |full: &&str| to.is_some_and(|to| made_at(full) > to.plus_ms(CLOCKS_MS));
-    let enough = kept.fulls().find(is_later).map_or(u64::MAX, reaches);
-    let since = made_at(&full);
-    let is_needed = |name: &str| made_at(name).plus_ms(CLOCKS_MS) >= since && reaches(name) <= enough;
-    let aside: Vec<(&str, &str)> = from.aside.into_iter().flat_map(|at| kept.aside_at(at)).collect();
+    let sources = Sources { vaults, from, servers: vaults.found(from.of).await };
+    let catalog = union(&sources.servers);
+    let plan = match from.aside {
+        Some(at) => catalog.plan_from_full(Some(at)),
+        None => catalog.plan(from.to),
+    };
+    let Plan { full, logs: archived, complete_at, otherwise } = plan.map_err(|why| refused(from, why))?;
+    let aside = from.aside.map(|at| catalog.aside_at(at)).unwrap_or_default();
     if from.aside.is_some() && aside.is_empty() {
         return Err(io::Error::other("what was set aside then is on no server that is up"));
     }
-    // A later primary may have the beginning of a file that was set aside as a whole: that one is the last to be written.
-    let needed = kept.logs().filter(|(name, _)| is_needed(name)).chain(aside.iter().copied());
-    for (name, file) in needed {
-        let path = logs.join(format!("{file}.zst"));
-        let mut to = tokio::fs::File::create(&path).await?;
-        vaults.get((kept.place, from.of), (&from.secret, name), &mut to).await?;
-        to.flush().await?;
+    // The member tries again every second, and the same files would end too early again.
+    let (note, attempt) =
+        (logs.with_extension("refused"), format!("{full} {} {complete_at:?}", archived.len()));
+    if fs::read_to_string(&note).is_ok_and(|failed| failed == attempt) {
+        return Err(refused(from, otherwise));
     }
-    let aside = aside.into_iter().map(|(_, file)| file.to_owned()).collect();
-    engine.recover(&Recovery { to: from.to, aside, password: password.to_owned() }).await?;
-    fs::remove_dir_all(logs)
+    let _ = fs::remove_dir_all(logs);
+    sources.unpack(full, engine).await.map_err(|error| with_remedy(from, error))?;
+    fs::create_dir(logs)?;
+    // A later primary may have the beginning of a file that was set aside as a whole: that one is the last to be written.
+    for name in archived.iter().chain(&aside) {
+        sources.fetch(name, logs).await.map_err(|error| with_remedy(from, error))?;
+    }
+    let aside = aside.into_iter().map(|name| file_of(name).to_owned()).collect();
+    match engine.recover(&Recovery { to: from.to, complete_at, aside, password: password.to_owned() }).await {
+        Ok(()) => fs::remove_dir_all(logs),
+        Err(error) if has_ended_early(&error) => {
+            scp_host::file::replace(&note, attempt.as_bytes())?;
+            Err(refused(from, otherwise))
+        }
+        Err(error) => Err(with_remedy(from, error)),
+    }
 }
 
-async fn take_full(
-    vaults: &Vaults,
-    from: &Restore,
-    (kept, name): (&Kept, &str),
-    engine: &dyn Engine,
-) -> io::Result<()> {
-    let (mut near, far) = UnixStream::pair()?;
-    let far = whole(far.into_std()?)?;
-    let opened = async move {
-        let opened = vaults.get((kept.place, from.of), (&from.secret, name), &mut near).await;
-        // Without its end the engine would wait for more.
-        drop(near);
-        opened
+fn text(at: Timestamp) -> String {
+    let at = OffsetDateTime::from_unix_timestamp_nanos(i128::from(at.0) * 1_000_000).ok();
+    at.and_then(|at| at.format(&Rfc3339).ok()).unwrap_or_default()
+}
+
+fn refused(from: &Restore, why: Refusal) -> io::Error {
+    let is_recent = from.to.is_some_and(|to| now().since_ms(to) < ARCHIVED_WITHIN_MS);
+    let (why, nearest) = match why {
+        Refusal::NoBackup => return io::Error::other("no server that is up has a backup of it"),
+        Refusal::PastEnd { .. } if is_recent => {
+            return io::Error::other("waiting for the log of that moment to be archived");
+        }
+        Refusal::PastEnd { last } => (format!("end at {}", text(last)), last),
+        Refusal::TooEarly { first } => (format!("start at {}", text(first)), first),
+        Refusal::Gap { last, resumes } => {
+            let end = resumes.map(|at| format!(" until {}", text(at))).unwrap_or_default();
+            (format!("have a gap from {}{end}", text(last)), last)
+        }
     };
-    let (unpacked, opened) = tokio::join!(engine.unpack(far), opened);
-    opened.and(unpacked)
+    io::Error::other(format!(
+        "{REFUSED}: the backups on the servers that are up {why}. Delete this database, and restore the nearest moment: \
+         scpctl db restore {} --to {}",
+        from.of,
+        text(nearest)
+    ))
+}
+
+/// The logs to apply need room beside the data. The engines' tools report a full disk in the system's words.
+fn with_remedy(from: &Restore, error: io::Error) -> io::Error {
+    if !error.to_string().contains("No space left on device") {
+        return error;
+    }
+    io::Error::other(format!(
+        "its disk is too small for the backup and its logs. Make it larger with scpctl db resize, or pass --storage to: \
+         scpctl db restore {}",
+        from.of
+    ))
+}
+
+struct Sources<'a> {
+    vaults: &'a Vaults,
+    from: &'a Restore,
+    servers: Vec<Kept>,
+}
+
+impl Sources<'_> {
+    /// Tries the servers that have a file in turn: one copy may be damaged.
+    async fn try_each<'a, F: Future<Output = io::Result<()>>>(
+        &'a self,
+        name: &str,
+        read: impl Fn(&'a Kept) -> F,
+    ) -> io::Result<()> {
+        let mut outcome = Err(io::Error::other(format!("no server has {name}")));
+        for server in &self.servers {
+            if outcome.is_err() && server.names.contains(name) {
+                outcome = read(server).await;
+            }
+        }
+        outcome
+    }
+
+    async fn fetch(&self, name: &str, dir: &Path) -> io::Result<()> {
+        self.try_each(name, |server| async move {
+            let mut to = tokio::fs::File::create(dir.join(format!("{}.zst", file_of(name)))).await?;
+            self.vaults.get((server.place, self.from.of), (&self.from.secret, name), &mut to).await
+        })
+        .await
+    }
+
+    async fn unpack(&self, name: &str, engine: &dyn Engine) -> io::Result<()> {
+        self.try_each(name, |server| async move {
+            let (mut near, far) = UnixStream::pair()?;
+            let far = whole(far.into_std()?)?;
+            let opened = async move {
+                let opened =
+                    self.vaults.get((server.place, self.from.of), (&self.from.secret, name), &mut near).await;
+                // Without its end the engine would wait for more.
+                drop(near);
+                opened
+            };
+            match tokio::join!(engine.unpack(far), opened) {
+                // The engine stopped reading, and knows why.
+                (Err(cause), Err(error)) if error.kind() == io::ErrorKind::BrokenPipe => Err(cause),
+                (unpacked, opened) => opened.and(unpacked),
+            }
+        })
+        .await
+    }
 }

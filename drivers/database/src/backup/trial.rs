@@ -1,78 +1,220 @@
-//! What cannot be restored is no backup: once a week each is, beside its primary, and the engine's own tools look at the result.
+//! Test restores. Once a week, and after a requested backup, the moment of a random marker is restored beside the primary. The
+//! result must have that marker and pass the engine's own checks.
 //!
-//! One at a time on a node. It has a disk and a sandbox of its own, which are gone afterwards.
+//! One at a time on a node, and only if the node has the memory and the space. It has a disk and a sandbox of its own, which are
+//! gone afterwards.
 
 use std::{fs, io, path::PathBuf, time::Duration};
 
+use rand::seq::IteratorRandom;
 use scp_host::file::make_dir;
-use scp_model::database::{self, Restore};
+use scp_model::{
+    Timestamp,
+    database::{self, Restore},
+};
 use scp_sandbox::{IDS, Sandbox, USER};
 use tokio::time::timeout;
 
-use super::{Vaults, restore};
+use super::{
+    Vaults,
+    catalog::{Catalog, HOUR_MS, name, number_of, time_of},
+    keep::{Keeping, now},
+    restore, vault,
+};
 use crate::{
     engine::{Site, engine_of},
+    paths::running,
     storage,
 };
 
 const NAME: &str = "trial";
 /// Below those of members.
 const FIRST_ID: u32 = 0x4000_0000 - IDS;
-/// Restoring a large one takes hours.
-const WITHIN: Duration = Duration::from_secs(12 * 3600);
+const EVERY_MS: u64 = 7 * 24 * HOUR_MS;
+/// Whoever has just made a database has other things to do with the server.
+const SETTLED_AFTER_MS: u64 = 15 * 60 * 1000;
+/// A test restore that hangs would block all others on its node. It gets this long, and a second more for each MiB of its disk.
+const WITHIN_MIN: Duration = Duration::from_secs(12 * 3600);
 
-/// Restores the newest backup of a database whose member has that site, and checks it.
-pub(super) async fn run(vaults: Vaults, engine: database::Engine, site: Site) -> io::Result<()> {
-    let trials = vaults.trials.clone();
-    let _turn = trials.lock().await;
-    let data = site.run.join(NAME);
-    let image = vaults.vault.join("trial.img");
-    clean(&site, (&image, &data)).await?;
-    let tried = timeout(WITHIN, try_it(&vaults, engine, &site, (&image, &data))).await;
-    let cleaned = clean(&site, (&image, &data)).await;
-    tried.map_err(|_| io::Error::other("restoring it on trial takes too long"))?.and(cleaned)
+/// The marker whose moment is to be restored now, if a test restore is due.
+fn choose(catalog: &Catalog, requested_after: Timestamp, now: Timestamp) -> Option<&str> {
+    let ((_, first), (_, newest)) = (catalog.fulls().next()?, catalog.fulls().next_back()?);
+    let checked_at = catalog.checked_at();
+    let requested =
+        catalog.fulls().find(|(full, _)| requested_after.0 > 0 && time_of(full) >= requested_after);
+    // Whoever requests a backup wants to know that this one can be restored.
+    let earliest = match requested {
+        Some((_, done)) if checked_at < done => newest,
+        _ if now.since_ms(checked_at) > EVERY_MS && now.since_ms(first) > SETTLED_AFTER_MS => first,
+        _ => return None,
+    };
+    let is_restorable =
+        |marker: &&str| time_of(marker) >= earliest && catalog.plan(Some(time_of(marker))).is_ok();
+    catalog.markers().filter(is_restorable).choose(&mut rand::rng())
 }
 
-async fn clean(site: &Site, (image, data): (&PathBuf, &PathBuf)) -> io::Result<()> {
-    site.sandboxes.remove(NAME).await?;
-    storage::release(data).await?;
-    match fs::remove_file(image) {
-        Err(error) if error.kind() != io::ErrorKind::NotFound => Err(error),
-        Ok(()) | Err(_) => Ok(()),
+impl Keeping {
+    pub(super) async fn run_trials(&self) {
+        let mut archived = self.archived.subscribe();
+        // Which full backup was the newest when a test restore failed.
+        let mut failed_with = None;
+        while archived.changed().await.is_ok() {
+            let Some(current) = archived.borrow_and_update().clone() else { continue };
+            let newest = current.catalog.newest_full().map(time_of);
+            let (started_at, requested_after) = (now(), self.wanted.borrow().full_after);
+            let marker = choose(&current.catalog, requested_after, started_at);
+            let Some(marker) = marker.filter(|_| failed_with != newest) else { continue };
+            let trial = Trial {
+                vaults: self.vaults.clone(),
+                engine: self.kind,
+                site: self.site.clone(),
+                moment: time_of(marker),
+                marker: number_of(marker),
+            };
+            // It cleans up, whatever becomes of the member here.
+            let error = match tokio::spawn(trial.run()).await.map_err(io::Error::other).and_then(|it| it) {
+                Ok(()) => {
+                    tracing::info!(database = %self.site.database, marker, "a test restore passed");
+                    let recorded = self.record(&name("good", started_at, 0)).await;
+                    // The catalogs that were published meanwhile do not have it.
+                    archived.mark_unchanged();
+                    recorded.err().map(|error| format!("a test restore was not recorded: {error}"))
+                }
+                Err(error) if error.kind() == io::ErrorKind::ResourceBusy => {
+                    Some(format!("its test restore is postponed: {error}"))
+                }
+                Err(error) => {
+                    tracing::error!(database = %self.site.database, marker, %error, "a backup cannot be restored");
+                    failed_with = newest;
+                    Some(format!("it cannot be restored: {error}"))
+                }
+            };
+            self.report.send_modify(|report| report.trial_error = error);
+        }
     }
 }
 
-async fn try_it(
-    vaults: &Vaults,
+struct Trial {
+    vaults: Vaults,
     engine: database::Engine,
-    site: &Site,
-    (image, data): (&PathBuf, &PathBuf),
-) -> io::Result<()> {
-    make_dir(&vaults.vault)?;
-    let owner = FIRST_ID + USER;
-    // The log to apply needs room beside what there is.
-    storage::ensure(image, site.resources.disk_mib * 3 / 2, (data, owner)).await?;
-    let sandbox = Sandbox {
-        root: scp_sandbox::Root::of_node(),
-        name: NAME.into(),
-        first_id: FIRST_ID,
-        memory_mib: site.resources.memory_mib,
-        vcpus: 1,
-        data: data.clone(),
-    };
-    site.sandboxes.ensure(&sandbox).await?;
-    let site = Site {
-        name: NAME.into(),
-        data: data.clone(),
-        owner,
-        pid: site.run.join("trial.pid"),
-        log: vaults.vault.join("trial.log"),
-        ..site.clone()
-    };
-    let (from, password) =
-        (Restore { of: site.database, secret: site.secret, to: None, aside: None }, site.password());
-    let logs = site.data.join("restore");
-    let engine = engine_of(engine, site);
-    restore(vaults, &from, (&*engine, &password), &logs).await?;
-    engine.check().await
+    /// Of the primary.
+    site: Site,
+    moment: Timestamp,
+    marker: u64,
+}
+
+impl Trial {
+    fn image(&self) -> PathBuf {
+        self.vaults.vault.join("trial.img")
+    }
+
+    /// Unique on the machine, which servers may share in tests.
+    fn sandbox(&self) -> String {
+        format!("{NAME}-{}", self.site.me)
+    }
+
+    fn data(&self) -> PathBuf {
+        self.site.run.join(NAME)
+    }
+
+    async fn run(self) -> io::Result<()> {
+        let _turn = self.vaults.trials.lock().await;
+        self.clean().await?;
+        self.check_capacity()?;
+        let within = WITHIN_MIN + Duration::from_secs(self.site.resources.disk_mib);
+        let tried = tokio::select! {
+            tried = timeout(within, self.restore_and_check()) => {
+                tried.unwrap_or_else(|_| Err(io::Error::other("the test restore takes too long")))
+            }
+            () = vault::nearly_full(&self.vaults.vault) => Err(postponed("the disk of the primary's server is nearly full")),
+        };
+        tried.and(self.clean().await)
+    }
+
+    /// Nothing is reserved for a test restore, so it takes only what the node has to spare.
+    fn check_capacity(&self) -> io::Result<()> {
+        let disk = rustix::fs::statvfs(running(&self.site.run, self.site.database).join("data"))?;
+        let used = (disk.f_blocks - disk.f_bavail) * disk.f_frsize;
+        if vault::spare_bytes(&self.vaults.vault)? < used {
+            return Err(postponed("the primary's server has too little free disk space for a second copy"));
+        }
+        let memory = fs::read_to_string("/proc/meminfo")?;
+        let available = memory.lines().find_map(|line| line.strip_prefix("MemAvailable:"));
+        let available_kib = available.and_then(|text| text.split_whitespace().next()?.parse::<u64>().ok());
+        match available_kib.is_some_and(|kib| kib >> 10 < self.site.resources.memory_mib) {
+            true => Err(postponed("the primary's server has too little free memory for a second engine")),
+            false => Ok(()),
+        }
+    }
+
+    async fn clean(&self) -> io::Result<()> {
+        // Release 0.2 may have left one of the plain name.
+        self.site.sandboxes.remove(NAME).await?;
+        self.site.sandboxes.remove(&self.sandbox()).await?;
+        storage::release(&self.data()).await?;
+        match fs::remove_file(self.image()) {
+            Err(error) if error.kind() != io::ErrorKind::NotFound => Err(error),
+            Ok(()) | Err(_) => Ok(()),
+        }
+    }
+
+    async fn restore_and_check(&self) -> io::Result<()> {
+        let Self { vaults, site, .. } = self;
+        make_dir(&vaults.vault)?;
+        let (data, owner) = (self.data(), FIRST_ID + USER);
+        // The log to apply needs room beside the data.
+        storage::ensure(&self.image(), site.resources.disk_mib * 3 / 2, (&data, owner)).await?;
+        let sandbox = Sandbox {
+            root: scp_sandbox::Root::of_node(),
+            name: self.sandbox(),
+            first_id: FIRST_ID,
+            memory_mib: site.resources.memory_mib,
+            vcpus: 1,
+            data: data.clone(),
+        };
+        site.sandboxes.ensure(&sandbox).await?;
+        let (logs, password) = (data.join("restore"), site.password());
+        let from = Restore { of: site.database, secret: site.secret, to: Some(self.moment), aside: None };
+        let (pid, log) = (site.run.join("trial.pid"), vaults.vault.join("trial.log"));
+        let engine =
+            engine_of(self.engine, Site { name: sandbox.name, data, owner, pid, log, ..site.clone() });
+        restore(vaults, &from, (&*engine, &password), &logs).await?;
+        match engine.check().await?.map(u64::from) == Some(self.marker) {
+            true => Ok(()),
+            false => {
+                Err(io::Error::other("a test restore gave the data of another moment than the requested one"))
+            }
+        }
+    }
+}
+
+fn postponed(why: &str) -> io::Error {
+    io::Error::new(io::ErrorKind::ResourceBusy, why)
+}
+
+#[cfg(test)]
+mod tests {
+    use std::collections::BTreeSet;
+
+    use super::*;
+    use crate::backup::catalog::{CHECKPOINT, MARKER};
+
+    #[test]
+    fn the_weekly_test_restores_any_moment_and_a_requested_one_the_new_backup() {
+        let hour = |count: u64| Timestamp(count * HOUR_MS);
+        let fulls = [200, 224].map(|at| [name("full", hour(at), 5), name("done", hour(at + 1), hour(at).0)]);
+        let markers = [199, 202, 210, 226, 240].map(|at| name("done", hour(at), at) + MARKER);
+        let names =
+            fulls.concat().into_iter().chain(markers).chain([name("done", hour(230), 5) + CHECKPOINT]);
+        let mut catalog = Catalog { names: names.collect() };
+        let chosen = |catalog: &Catalog, requested: u64| -> BTreeSet<u64> {
+            (0..200).filter_map(|_| choose(catalog, hour(requested), hour(241))).map(number_of).collect()
+        };
+        assert_eq!(chosen(&catalog, 0), [202, 210, 226].into());
+        catalog.names.insert(name("good", hour(220), 0));
+        assert_eq!(chosen(&catalog, 0), [].into());
+        assert_eq!(chosen(&catalog, 201), [226].into());
+        catalog.names.insert(name("good", hour(227), 0));
+        assert_eq!(chosen(&catalog, 201), [].into());
+    }
 }

@@ -1,18 +1,12 @@
 //! What a node keeps of databases that are backed up here: sealed files, of which it knows the names alone.
 //!
-//! ```text
-//! VAULT/DATABASE/full-MILLISECONDS-NUMBER       everything, at that time
-//! VAULT/DATABASE/done-MILLISECONDS-BEGUN        nothing: the one that was begun then was complete at that time
-//! VAULT/DATABASE/log-MILLISECONDS-NUMBER-FILE   what was written before that time, and since the log before
-//! VAULT/DATABASE/good-MILLISECONDS-NUMBER       nothing: what there was then was restored on trial
-//! VAULT/DATABASE/aside-MILLISECONDS-COUNT-FILE  what a former primary had alone since then: so many transactions
-//! ```
-//! Whoever keeps a database in order removes what is old. What nobody looks after any more goes after [`KEPT_FOR`].
+//! They are `VAULT/DATABASE/NAME`, with the names of the [catalog](super::catalog). The database's primary removes what has
+//! expired. The vault itself removes only the backups of a database that has been deleted for [`KEPT_FOR`].
 
 use std::{
     fs, io,
     path::{Path, PathBuf},
-    time::Duration,
+    time::{Duration, SystemTime},
 };
 
 use scp_host::file::{make_dir, sync_dir};
@@ -28,6 +22,9 @@ const KEPT_FOR: Duration = Duration::from_secs(14 * 24 * 3600);
 const BROKE_OFF_AFTER: Duration = Duration::from_secs(24 * 3600);
 /// The node needs room for more important things.
 const FREE_BYTES_MIN: u64 = 2 << 30;
+/// Free space is checked again after so many bytes of a file.
+const CHECK_EVERY_BYTES: usize = 16 << 20;
+const POLL_INTERVAL: Duration = Duration::from_secs(1);
 const HALF: &str = ".half";
 
 /// Does what is asked for in words, on the stream that it gives back: `list`, `put NAME`, `get NAME`, `remove NAME`.
@@ -41,12 +38,13 @@ pub(crate) fn open(vault: &Path, id: ResourceId, words: &[&str]) -> io::Result<D
         }
         ["put", name] => {
             let path = file(&dir, name)?;
+            keep_alive(vault, [&id]);
+            forget_old(vault);
             has_room(vault)?;
             make_dir(vault)?;
             make_dir(&dir)?;
-            forget_old(vault);
             tokio::spawn(async move {
-                if let Err(error) = take(&path, far).await {
+                if let Err(error) = take(&path, far, || has_room(&dir)).await {
                     tracing::warn!(path = %path.display(), %error, "a backup was not taken");
                 }
             });
@@ -86,16 +84,28 @@ fn names(dir: &Path) -> Vec<String> {
     names
 }
 
-fn has_room(vault: &Path) -> io::Result<()> {
+/// How much of the vault's disk backups and test restores may still take.
+pub(super) fn spare_bytes(vault: &Path) -> io::Result<u64> {
     let there = vault.ancestors().find(|dir| dir.exists()).unwrap_or(vault);
     let disk = rustix::fs::statvfs(there)?;
-    match disk.f_bavail * disk.f_frsize < FREE_BYTES_MIN {
-        true => Err(io::Error::other("the disk of this server is too full for backups")),
-        false => Ok(()),
+    Ok((disk.f_bavail * disk.f_frsize).saturating_sub(FREE_BYTES_MIN))
+}
+
+fn has_room(vault: &Path) -> io::Result<()> {
+    match spare_bytes(vault)? {
+        0 => Err(io::Error::other("the disk of this server is too full for backups")),
+        _ => Ok(()),
     }
 }
 
-async fn take(path: &Path, from: DuplexStream) -> io::Result<()> {
+/// Returns when nothing is left to take.
+pub(super) async fn nearly_full(vault: &Path) {
+    while has_room(vault).is_ok() {
+        tokio::time::sleep(POLL_INTERVAL).await;
+    }
+}
+
+async fn take(path: &Path, from: DuplexStream, has_room: impl Fn() -> io::Result<()>) -> io::Result<()> {
     let mut half = path.as_os_str().to_owned();
     half.push(HALF);
     let half = PathBuf::from(half);
@@ -105,9 +115,15 @@ async fn take(path: &Path, from: DuplexStream) -> io::Result<()> {
         let mut bytes = vec![0; NONCE_BYTES];
         from.read_exact(&mut bytes).await?;
         to.write_all(&bytes).await?;
+        let mut unchecked = 0;
         loop {
             let length = from.read_u32().await?;
             let (count, is_last) = piece(length)?;
+            unchecked += count;
+            if unchecked > CHECK_EVERY_BYTES {
+                unchecked = 0;
+                has_room()?;
+            }
             bytes.resize(count, 0);
             from.read_exact(&mut bytes).await?;
             to.write_u32(length).await?;
@@ -127,15 +143,33 @@ async fn take(path: &Path, from: DuplexStream) -> io::Result<()> {
     say(from.into_inner(), "kept\n".into()).await
 }
 
-/// Databases end, and whoever removed their old backups with them.
+fn age(path: &Path) -> Duration {
+    let modified = fs::metadata(path).and_then(|meta| meta.modified());
+    modified.ok().and_then(|at| at.elapsed().ok()).unwrap_or_default()
+}
+
+/// Notes that these databases exist, in the modification times of their directories. Their backups stay, however old they are.
+pub(crate) fn keep_alive<'a>(vault: &Path, databases: impl IntoIterator<Item = &'a ResourceId>) {
+    const NOTED_EVERY: Duration = Duration::from_secs(3600);
+    for dir in databases.into_iter().map(|id| vault.join(id.to_string())) {
+        if age(&dir) > NOTED_EVERY
+            && let Err(error) = fs::File::open(&dir).and_then(|dir| dir.set_modified(SystemTime::now()))
+        {
+            tracing::warn!(dir = %dir.display(), %error, "backups were not marked as in use");
+        }
+    }
+}
+
+/// Removes uploads that broke off, and the backups of deleted databases.
 fn forget_old(vault: &Path) {
     let files = |dir: &Path| fs::read_dir(dir).into_iter().flatten().flatten().map(|entry| entry.path());
-    for file in files(vault).flat_map(|dir| files(&dir).collect::<Vec<_>>()) {
-        let age = fs::metadata(&file).and_then(|meta| meta.modified()).ok().and_then(|at| at.elapsed().ok());
-        let is_half = file.extension().is_some_and(|extension| HALF.ends_with(&*extension.to_string_lossy()));
-        if age.is_some_and(|age| age > if is_half { BROKE_OFF_AFTER } else { KEPT_FOR }) {
-            let _ = fs::remove_file(file);
+    for dir in files(vault).filter(|path| path.is_dir()) {
+        if age(&dir) > KEPT_FOR {
+            let _ = fs::remove_dir_all(&dir);
         }
+        let is_abandoned =
+            |file: &PathBuf| file.to_string_lossy().ends_with(HALF) && age(file) > BROKE_OFF_AFTER;
+        files(&dir).filter(is_abandoned).for_each(|file| drop(fs::remove_file(file)));
     }
 }
 
@@ -143,6 +177,39 @@ fn forget_old(vault: &Path) {
 mod tests {
     use super::*;
     use crate::backup::sealed::{open as unseal, seal};
+
+    #[test]
+    fn old_backups_stay_for_as_long_as_their_database_exists() {
+        let vault = tempfile::tempdir().unwrap();
+        let (existing, deleted) = (ResourceId::from_u128(1), ResourceId::from_u128(2));
+        let [kept, gone] = [existing, deleted].map(|id| vault.path().join(id.to_string()).join("full-1"));
+        for file in [&kept, &gone] {
+            fs::create_dir(file.parent().unwrap()).unwrap();
+            fs::write(file, "").unwrap();
+            for path in [file, file.parent().unwrap()] {
+                fs::File::open(path).unwrap().set_modified(SystemTime::now() - KEPT_FOR * 2).unwrap();
+            }
+        }
+        keep_alive(vault.path(), [&existing]);
+        forget_old(vault.path());
+        assert!(kept.exists() && !gone.exists());
+    }
+
+    #[tokio::test]
+    async fn an_upload_that_fills_the_disk_is_broken_off_and_removed() {
+        let (dir, (mut near, far)) = (tempfile::tempdir().unwrap(), duplex(BUFFER_BYTES));
+        tokio::spawn(async move {
+            near.write_all(&[0; NONCE_BYTES]).await?;
+            for _ in 0..2 * CHECK_EVERY_BYTES / 0x1_0000 {
+                near.write_u32(0x1_0000).await?;
+                near.write_all(&vec![0; 0x1_0000]).await?;
+            }
+            io::Result::Ok(())
+        });
+        let taken = take(&dir.path().join("full-1"), far, || Err(io::ErrorKind::StorageFull.into())).await;
+        assert_eq!(taken.unwrap_err().kind(), io::ErrorKind::StorageFull);
+        assert_eq!(fs::read_dir(dir.path()).unwrap().count(), 0);
+    }
 
     #[tokio::test]
     async fn a_backup_is_kept_when_it_is_whole() {

@@ -4,7 +4,7 @@ use std::{fs, io};
 
 use scp_model::database::Activity;
 
-use super::{DATA, MariaDb, client::column, config, history::before, identity::Identity};
+use super::{DATA, MariaDb, binlog::before, client::column, config, identity::Identity};
 use crate::engine::{LeftOver, Log, moment};
 
 /// Prints how many transactions are behind number `fork` of those that `me` signed, when the first of them was, and the last

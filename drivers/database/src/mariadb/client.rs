@@ -10,9 +10,11 @@ use std::{
 };
 
 use mysql::{Conn, OptsBuilder, Row, Value, prelude::Queryable};
-use scp_host::namespace::Namespace;
+use rustix::process::Pid;
+use scp_host::{namespace::Namespace, process};
 use scp_sandbox::Sandboxes;
 
+use super::RESERVED_PORT;
 use crate::engine::{ADMIN, UPSTREAM_PORT};
 
 const ANSWERS_WITHIN: Duration = Duration::from_secs(5);
@@ -30,6 +32,11 @@ pub(super) fn column<'a>(line: &'a Line, name: &str) -> &'a str {
 #[derive(Debug, Clone)]
 pub(super) enum Way {
     Socket(PathBuf),
+    /// The [`RESERVED_PORT`] in a sandbox, or the socket of an engine that has none.
+    Reserved {
+        sandbox_pid: PathBuf,
+        socket: PathBuf,
+    },
     /// From inside a sandbox, through the proxy.
     Upstream(Sandboxes, String),
 }
@@ -49,9 +56,19 @@ impl Client {
         Self { way, password, is_replicated: false, connection: Arc::default() }
     }
 
-    /// For what replicas are to do, too.
+    /// With a connection of its own.
+    pub(super) fn separate(&self) -> Self {
+        Self { connection: Arc::default(), ..self.clone() }
+    }
+
+    /// For statements that are replicated. They stay in the engine for as long as no replica acknowledges them, so they take none
+    /// of the reserved connections.
     pub(super) fn replicated(&self) -> Self {
-        Self { is_replicated: true, connection: Arc::default(), ..self.clone() }
+        let way = match &self.way {
+            Way::Reserved { socket, .. } => Way::Socket(socket.clone()),
+            Way::Socket(_) | Way::Upstream(..) => self.way.clone(),
+        };
+        Self { way, is_replicated: true, ..self.separate() }
     }
 
     fn connect(&self) -> io::Result<Conn> {
@@ -65,16 +82,20 @@ impl Client {
                 "SET lock_wait_timeout = {WAITS_FOR_S}, sql_log_bin = {}, sql_mode = ''",
                 u8::from(self.is_replicated)
             )]);
+        let inside = |sandbox: Option<Pid>, port: u16| {
+            let sandbox = sandbox.ok_or_else(|| io::Error::other("the sandbox does not run"))?;
+            let options =
+                options.clone().ip_or_hostname(Some(Ipv4Addr::LOCALHOST.to_string())).tcp_port(port);
+            // A socket stays in the namespace where it was made.
+            Namespace::of_process(sandbox)?.run(|| Conn::new(options))
+        };
+        let at_socket = |path: &PathBuf| Conn::new(options.clone().socket(path.to_str()));
         let made = match &self.way {
-            Way::Socket(path) => Conn::new(options.socket(path.to_str())),
-            Way::Upstream(sandboxes, name) => {
-                let address = Ipv4Addr::LOCALHOST.to_string();
-                let options = options.ip_or_hostname(Some(address)).tcp_port(UPSTREAM_PORT);
-                let first =
-                    sandboxes.find(name).ok_or_else(|| io::Error::other("the sandbox does not run"))?;
-                // A socket stays in the namespace where it was made.
-                Namespace::of_process(first)?.run(|| Conn::new(options))?
+            Way::Socket(path) => at_socket(path),
+            Way::Reserved { sandbox_pid, socket } => {
+                inside(process::find(sandbox_pid), RESERVED_PORT)?.or_else(|_| at_socket(socket))
             }
+            Way::Upstream(sandboxes, name) => inside(sandboxes.find(name), UPSTREAM_PORT)?,
         };
         made.map_err(|error| failed(&error))
     }

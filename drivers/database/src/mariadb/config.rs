@@ -4,11 +4,32 @@ use std::{fs, io, path::Path};
 
 use scp_host::file::make_dir;
 
-use super::{DATA, PORT, SOCKET, identity::Identity};
+use super::{DATA, PORT, RESERVED_PORT, SOCKET, identity::Identity};
 use crate::engine::{Site, open_to_all, write_settings};
 
 /// What MariaDB takes beside what it is told to, and large rows on their way.
 const OTHER_MIB: u64 = 48;
+
+/// Two replicas with two connections each, backups, copies and the platform's own checks, with room for stale ones.
+const RESERVED_CONNECTIONS: u32 = 32;
+pub(super) const APPLIER_THREADS: u32 = 8;
+
+/// What a database was created with. It is read from the data, so copies and restores have the same.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(super) enum Defaults {
+    /// utf8mb4, time zone tables and events.
+    Current,
+    /// Release 0.2: latin1. Clients that name no character set take the server's, so changing it would garble their data.
+    Legacy,
+}
+
+impl Defaults {
+    pub(super) fn of(site: &Site) -> Self {
+        let options = fs::read_to_string(site.data.join("my/mysql/db.opt")).unwrap_or_default();
+        let is_new = !site.data.join("my").exists();
+        if is_new || options.contains("=utf8mb4") { Self::Current } else { Self::Legacy }
+    }
+}
 
 /// Writes it. It begins as a replica that follows nobody: whatever it is to be, it is told.
 pub(super) fn write(site: &Site) -> io::Result<()> {
@@ -22,6 +43,10 @@ pub(super) fn write(site: &Site) -> io::Result<()> {
         site.own(&dir)?;
     }
     let (memory, disk) = (site.resources.memory_mib, site.resources.disk_mib);
+    let character_set = match Defaults::of(site) {
+        Defaults::Current => "utf8mb4",
+        Defaults::Legacy => "latin1",
+    };
     let settings = [
         ("datadir", DATA.to_owned()),
         ("socket", SOCKET.into()),
@@ -32,7 +57,11 @@ pub(super) fn write(site: &Site) -> io::Result<()> {
         ("port", PORT.to_string()),
         ("skip_name_resolve", "on".into()),
         ("max_connections", (memory / 8).clamp(50, 1_000).to_string()),
-        ("max_allowed_packet", "64M".into()),
+        ("extra_port", RESERVED_PORT.to_string()),
+        ("extra_max_connections", RESERVED_CONNECTIONS.to_string()),
+        ("character_set_server", character_set.into()),
+        // The largest value. A replica needs seven times its size to apply it.
+        ("max_allowed_packet", format!("{}M", (memory / 16).min(64))),
         ("innodb_buffer_pool_size", format!("{}M", (memory * 2 / 5).saturating_sub(OTHER_MIB))),
         // For intermediate results. Both take half of a small member's memory if nobody says otherwise.
         ("aria_pagecache_buffer_size", format!("{}M", memory / 16)),
@@ -44,13 +73,17 @@ pub(super) fn write(site: &Site) -> io::Result<()> {
         ("relay_log", "relay".into()),
         ("max_binlog_size", format!("{}M", (disk / 100).clamp(4, 256))),
         ("binlog_format", "row".into()),
+        // An update would carry each large value twice, changed or not.
+        ("binlog_row_image", "NOBLOB".into()),
+        // A replica syncs its relay log after each event.
+        ("binlog_row_event_max_size", "256K".into()),
         // Users make functions and triggers; with rows in the log these are no danger.
         ("log_bin_trust_function_creators", "on".into()),
         ("log_slave_updates", "on".into()),
         ("gtid_strict_mode", "on".into()),
         ("skip_slave_start", "on".into()),
         // As many at once as were written at once: otherwise a replica falls behind.
-        ("slave_parallel_threads", "8".into()),
+        ("slave_parallel_threads", APPLIER_THREADS.to_string()),
         ("slave_net_timeout", "10".into()),
         ("read_only", "on".into()),
         // What is safe is on disks: here, and where it was received.
@@ -70,6 +103,11 @@ pub(super) fn write(site: &Site) -> io::Result<()> {
 /// How much of its log of transactions a member keeps. A replica that was away for longer is copied anew.
 pub(super) fn log_bytes_max(site: &Site) -> u64 {
     (site.resources.disk_mib / 10).clamp(64, 4_096) << 20
+}
+
+/// How much it keeps while the archive is behind. Beyond that the backups get a gap, rather than the disk filling up.
+pub(super) fn unarchived_bytes_max(site: &Site) -> u64 {
+    (site.resources.disk_mib / 4) << 20
 }
 
 /// Files of a log, the oldest first, with their sizes.

@@ -10,11 +10,11 @@ use std::{
 use scp_host::namespace::Namespace;
 use tokio::task::AbortHandle;
 
-use super::{DATA, SOCKET};
+use super::{DATA, RESERVED_PORT, SOCKET, replay};
 use crate::{
     engine::{ADMIN, COPY_PORT, Site, whole},
     proxy,
-    reach::{Wanted, listen},
+    reach::{Wanted, connect, listen},
 };
 
 /// Gives copies until it is dropped.
@@ -52,15 +52,22 @@ impl Copies {
 }
 
 /// Writes all files of a server that runs.
-pub(super) fn read_all() -> String {
+pub(super) async fn read_all(site: &Site) -> String {
+    let reserved = SocketAddr::from((Ipv4Addr::LOCALHOST, RESERVED_PORT));
+    let server = match site.sandboxes.find(&site.name) {
+        Some(sandbox) if connect(sandbox, reserved).await.is_ok() => {
+            format!("--host={} --port={RESERVED_PORT}", reserved.ip())
+        }
+        Some(_) | None => format!("--socket={SOCKET}"),
+    };
     format!(
-        "mariabackup --no-defaults --backup --stream=mbstream --socket={SOCKET} --datadir={DATA} --user={ADMIN} \
+        "mariabackup --no-defaults --backup --stream=mbstream {server} --datadir={DATA} --user={ADMIN} \
          --target-dir=/data/tmp"
     )
 }
 
 async fn give_one(site: &Site, stream: tokio::net::TcpStream) -> io::Result<()> {
-    site.shell(&read_all(), (Stdio::null(), whole(stream.into_std()?)?)).await
+    site.shell(&read_all(site).await, (Stdio::null(), whole(stream.into_std()?)?)).await
 }
 
 /// Has a copy of the primary where there is nothing, ready to start.
@@ -72,7 +79,7 @@ pub(super) async fn take(site: &Site) -> io::Result<()> {
 /// Has what a server wrote of itself where there is nothing. `before`: a program that it passes before, and a pipe.
 pub(super) async fn unpack(site: &Site, from: Stdio, before: &str) -> io::Result<()> {
     let new = site.data.join("new");
-    for old in [&new, &site.data.join("my")] {
+    for old in [&replay::staging(site), &new, &site.data.join("my")] {
         let _ = fs::remove_dir_all(old);
     }
     fs::create_dir(&new)?;

@@ -1,68 +1,149 @@
-//! MariaDB's log of transactions as backups need it: which files are complete, and how they are applied to an older copy.
+//! MariaDB's side of backups: which binlogs are complete, and how they are applied to a full backup.
 
-use std::{
-    fs::{self, File},
-    io::{self, Read},
-    path::Path,
-};
+use std::{fs, io, process::Stdio, sync::atomic::Ordering, time::Duration};
 
-use scp_model::Timestamp;
+use async_trait::async_trait;
+use tokio::time::{Instant, sleep};
 
 use super::{
-    DATA, MariaDb, WAITS_FOR_REPLICA,
+    MariaDb, PULSE, SOCKET, WAITS_FOR_REPLICA,
+    binlog::{self, Transaction, before},
     client::{column, quoted},
-    config,
-    identity::last,
+    config, copies,
 };
-use crate::engine::{ADMIN, Engine, Log, Recovery};
+use crate::{
+    backup::source::{BackupSource, ClosedLogs, Recovery, ended_early},
+    engine::{ADMIN, Engine, LOOK_EVERY, Log},
+};
 
-/// A magic number, then events: a head, of which the length of the event matters here, and a body.
-const MAGIC_BYTES: usize = 4;
-const HEAD_BYTES: usize = 19;
-const LENGTH_AT: usize = 9;
-const KIND_AT: usize = 4;
-/// The event that says which transactions are in earlier files: how many servers, and of each the domain, itself and a number.
-const LIST: u8 = 163;
-const BEGINNING_BYTES_MAX: u64 = 64 << 10;
+/// The row of [`PULSE`] that holds the marker for test restores.
+const MARKER_ROW: u32 = 1_000;
+/// A replica that follows acknowledges a commit far sooner.
+const ACKNOWLEDGED_WITHIN: Duration = Duration::from_secs(1);
 
-fn number<const BYTES: usize>(bytes: &[u8], at: usize) -> Option<u64> {
-    let part = bytes.get(at..at + BYTES)?;
-    Some(part.iter().rev().fold(0, |number, byte| number << 8 | u64::from(*byte)))
+/// Where the replay of one archived binlog stops.
+#[derive(Clone, Copy)]
+enum Stop {
+    Never,
+    /// Before the first transaction of this second or a later one.
+    AtSecond(u64),
+    After(u64),
 }
 
-/// The last transaction before a file, by how the file begins.
-pub(super) fn before(file: &Path) -> io::Result<u64> {
-    let mut bytes = Vec::new();
-    File::open(file)?.take(BEGINNING_BYTES_MAX).read_to_end(&mut bytes)?;
-    let list = || {
-        let mut at = MAGIC_BYTES;
-        while *bytes.get(at + KIND_AT)? != LIST {
-            at += usize::try_from(number::<4>(&bytes, at + LENGTH_AT)?).ok()?.max(HEAD_BYTES);
+impl Stop {
+    fn excludes(self, transaction: &Transaction) -> bool {
+        match self {
+            Self::Never => false,
+            Self::AtSecond(seconds) => transaction.seconds >= seconds,
+            Self::After(number) => transaction.number > number,
         }
-        let body = at + HEAD_BYTES;
-        let count = number::<4>(&bytes, body)? & 0x0fff_ffff;
-        let numbers = (0..count).map_while(|entry| {
-            let at = body + 4 + 16 * usize::try_from(entry).ok()?;
-            number::<8>(&bytes, at + 8)
-        });
-        Some(numbers.max().unwrap_or_default())
-    };
-    list().ok_or_else(|| io::Error::other(format!("{} does not begin as a log does", file.display())))
+    }
+}
+
+/// A part of an archived binlog's name: `FROM_TO`, and for diverged transactions `FROM_TO_SIGNER_FORK`.
+fn part(name: &str, index: usize) -> Option<u64> {
+    name.split(['_', '.']).nth(index)?.parse().ok()
 }
 
 impl MariaDb {
-    pub(super) async fn closed_logs(&self) -> io::Result<Vec<Log>> {
-        let late = format!(
-            "SELECT COUNT(*) AS late FROM information_schema.PROCESSLIST
-             WHERE State LIKE '{WAITS_FOR_REPLICA}%' AND TIME_MS > 1000"
-        );
-        if column(&self.here.one(&late).await?, "late") != "0" {
-            // What nobody confirms may be taken back.
-            return Err(io::Error::other("transactions wait for a replica"));
+    /// Removes the oldest binlogs, so that they fill no disk. Those that are not archived yet get more room.
+    pub(super) async fn bound_logs(&self) -> io::Result<()> {
+        let logs = config::logs(&self.data(), "binlog");
+        let mut total: u64 = logs.iter().map(|(_, bytes)| bytes).sum();
+        let (archived, mut first_kept) = (self.archived.load(Ordering::Relaxed), None);
+        for ((_, bytes), (next, _)) in logs.iter().zip(logs.iter().skip(1)) {
+            let is_dispensable = || before(&self.data().join(next)).is_ok_and(|end| end <= archived);
+            if total <= config::log_bytes_max(&self.site)
+                || total <= config::unarchived_bytes_max(&self.site) && !is_dispensable()
+            {
+                break;
+            }
+            (total, first_kept) = (total - bytes, Some(next));
         }
-        let files = config::logs(&self.data(), "binlog");
+        match first_kept {
+            Some(name) => self.run(&[&format!("PURGE BINARY LOGS TO {}", quoted(name))]).await,
+            None => Ok(()),
+        }
+    }
+
+    /// Waits for the commits that are waiting for a replica now. A failover may take those back, so they are not archived.
+    async fn await_acknowledgements(&self) -> io::Result<()> {
+        let since = Instant::now();
+        loop {
+            let waiting = format!(
+                "SELECT COUNT(*) AS waiting FROM information_schema.PROCESSLIST
+                 WHERE State LIKE '{WAITS_FOR_REPLICA}%' AND TIME_MS >= {}",
+                since.elapsed().as_millis()
+            );
+            if column(&self.here.one(&waiting).await?, "waiting") == "0" {
+                return Ok(());
+            }
+            if since.elapsed() > ACKNOWLEDGED_WITHIN {
+                return Err(io::Error::other("transactions wait for a replica"));
+            }
+            sleep(LOOK_EVERY).await;
+        }
+    }
+
+    /// Applies what is new in a file of `/data/restore`. Returns whether it has a transaction that is excluded.
+    async fn apply_archived(&self, log: &str, stop: Stop) -> io::Result<bool> {
+        let (signer, applied) = self.applied().await?;
+        if part(log, 1).is_some_and(|end| end < applied.offset) {
+            return Ok(false);
+        }
+        let unpack = format!("zstd -dqf /data/restore/{log} -o /data/tmp/binlog");
+        self.site.shell(&unpack, (Stdio::null(), Stdio::null())).await?;
+        let files = vec![self.site.data.join("tmp/binlog")];
+        let mut pending = binlog::transactions(files.clone()).await?;
+        if pending.iter().any(|it| it.number == applied.offset && it.signer != signer) {
+            return Err(io::Error::other(format!(
+                "two primaries archived different transactions with the number {}",
+                applied.offset
+            )));
+        }
+        pending.retain(|it| it.number > applied.offset);
+        let excluded = pending.iter().position(|it| stop.excludes(it));
+        if let Some(index) = excluded {
+            fs::File::options().write(true).open(&files[0])?.set_len(pending[index].offset)?;
+            pending.truncate(index);
+        }
+        self.apply(&files, &pending).await?;
+        fs::remove_file(&files[0])?;
+        fs::remove_file(self.site.data.join("restore").join(log))?;
+        self.bound_logs().await?;
+        Ok(excluded.is_some())
+    }
+
+    /// Applies files in turn. Returns whether it stopped before their end.
+    async fn apply_all(&self, logs: &[String], stop: Stop) -> io::Result<bool> {
+        for log in logs {
+            if self.apply_archived(log, stop).await? {
+                return Ok(true);
+            }
+        }
+        Ok(false)
+    }
+
+    /// Flushing a large buffer pool takes as long as it takes.
+    async fn shut_down(&self) -> io::Result<()> {
+        self.run(&["SHUTDOWN"]).await?;
+        self.site.gone().await;
+        Ok(())
+    }
+}
+
+#[async_trait]
+impl BackupSource for MariaDb {
+    async fn full(&self, to: Stdio) -> io::Result<()> {
+        self.site
+            .shell(&format!("{} | zstd -qc", copies::read_all(&self.site).await), (Stdio::null(), to))
+            .await
+    }
+
+    async fn close_logs(&self) -> io::Result<ClosedLogs> {
+        self.await_acknowledgements().await?;
         let applied = self.applied().await?.1.offset;
-        if let Some((last, _)) = files.last()
+        if let Some((last, _)) = config::logs(&self.data(), "binlog").last()
             && before(&self.data().join(last))? < applied
         {
             self.run(&["FLUSH BINARY LOGS"]).await?;
@@ -71,6 +152,7 @@ impl MariaDb {
         let begins: io::Result<Vec<u64>> =
             files.iter().map(|(name, _)| before(&self.data().join(name))).collect();
         let begins = begins?;
+        self.await_acknowledgements().await?;
         let closed = files.iter().zip(begins.windows(2)).filter(|(_, ends)| ends[0] < ends[1]);
         let log = |((file, _), ends): (&(String, u64), &[u64])| Log {
             name: format!("{:020}_{:020}", ends[0], ends[1]),
@@ -78,104 +160,63 @@ impl MariaDb {
             to: ends[1],
             path: self.data().join(file),
         };
-        Ok(closed.map(log).collect())
+        Ok(ClosedLogs { logs: closed.map(log).collect(), end: begins.last().copied().unwrap_or_default() })
     }
 
-    /// Removes the oldest logs, so that they fill no disk.
-    pub(super) async fn bound_logs(&self) -> io::Result<()> {
-        let logs = config::logs(&self.data(), "binlog");
-        let mut total: u64 = logs.iter().map(|(_, bytes)| bytes).sum();
-        let most = config::log_bytes_max(&self.site);
-        let kept = logs.iter().find(|(_, bytes)| {
-            let fits = total <= most;
-            total -= bytes;
-            fits
-        });
-        match (kept, logs.first()) {
-            (Some(kept), Some(first)) if kept != first => {
-                self.run(&[&format!("PURGE BINARY LOGS TO {}", quoted(&kept.0))]).await
-            }
-            _ => Ok(()),
-        }
+    async fn retain_logs_after(&self, number: u64) -> io::Result<()> {
+        self.archived.store(number, Ordering::Relaxed);
+        Ok(())
     }
 
-    pub(super) async fn recover_to(&self, how: &Recovery) -> io::Result<()> {
-        self.start(crate::engine::Mode::Primary).await?;
+    async fn write_marker(&self, value: u32) -> io::Result<()> {
+        self.await_acknowledgements().await?;
+        let write = format!("REPLACE INTO {PULSE} VALUES ({MARKER_ROW}, FROM_UNIXTIME({value}))");
+        self.here.replicated().ask(&[write]).await.map(drop)
+    }
+
+    async fn unpack(&self, from: Stdio) -> io::Result<()> {
+        copies::unpack(&self.site, from, "zstd -dqc |").await
+    }
+
+    async fn recover(&self, how: &Recovery) -> io::Result<()> {
+        // An interrupted restore starts over, and the shutdown at its end writes everything.
+        self.launch(&["--sync-binlog=0", "--innodb-flush-log-at-trx-commit=2"]).await?;
         let mut logs: Vec<String> = fs::read_dir(self.site.data.join("restore"))?
             .filter_map(|entry| entry.ok()?.file_name().into_string().ok())
             .collect();
-        let fork = how.aside.first().and_then(|name| {
-            let mut parts = name.split('_').skip(2);
-            Some((parts.next()?.to_owned(), parts.next()?.parse::<u64>().ok()?))
-        });
-        // Those that were set aside come last.
-        logs.sort_by_key(|log| (how.aside.iter().any(|aside| log.starts_with(aside)), log.clone()));
-        let until = how.to.map(|Timestamp(ms)| {
-            // It knows whole seconds, and stops before the first transaction of the one that it is told.
-            format!("--stop-datetime=\"$(date -d @{} '+%Y-%m-%d %H:%M:%S')\"", ms.div_ceil(1000))
-        });
-        for log in logs {
-            let line = self.here.one("SELECT @@gtid_binlog_pos AS at").await?;
-            let reaches = log.split(['_', '.']).nth(1).and_then(|number| number.parse().ok());
-            let applied = last(column(&line, "at")).1.offset;
-            let is_aside = how.aside.iter().any(|aside| log.starts_with(aside));
-            // Up to where the former primary went alone, and then with it.
-            let fork = fork.as_ref().filter(|_| !is_aside);
-            if reaches <= Some(applied) || fork.is_some_and(|(_, number)| *number <= applied) {
-                continue;
+        logs.sort();
+        let (diverged, logs): (Vec<String>, Vec<String>) =
+            logs.into_iter().partition(|log| how.aside.iter().any(|aside| log.starts_with(aside)));
+        if let Some(fork) = diverged.first().and_then(|name| part(name, 3)) {
+            self.apply_all(&logs, Stop::After(fork)).await?;
+            self.apply_all(&diverged, Stop::Never).await?;
+        } else {
+            let stop = how.to.map_or(Stop::Never, |to| Stop::AtSecond(to.0.div_ceil(1000)));
+            if !self.apply_all(&logs, stop).await? {
+                let applied = self.applied().await?.1.offset;
+                if how.complete_at.is_none_or(|number| applied < number) {
+                    return Err(ended_early());
+                }
             }
-            let until = match fork {
-                Some((signed, number)) => Some(format!("--stop-position=0-{signed}-{number}")),
-                None => until.clone(),
-            };
-            let from = match column(&line, "at") {
-                "" => String::new(),
-                at => format!("--start-position={at}"),
-            };
-            let script = format!(
-                "zstd -dqf /data/restore/{log} -o /data/tmp/log && \
-                 mariadb-binlog --no-defaults {from} {} /data/tmp/log | \
-                 mariadb --no-defaults --binary-mode --socket=/data/run/my.sock --user={ADMIN}; \
-                 result=$?; rm -f /data/tmp/log; exit $result",
-                until.as_deref().unwrap_or_default()
-            );
-            self.site.shell(&script, (std::process::Stdio::null(), std::process::Stdio::null())).await?;
         }
         self.know_confirmers(&[]).await?;
-        self.run(&[&format!("SET PASSWORD FOR '{ADMIN}'@'%' = PASSWORD({})", quoted(&how.password))]).await?;
-        // In order, as nobody else is there: what it was told now is on its disk.
-        self.run(&["SHUTDOWN"]).await?;
-        if self.site.has_ended().await {
-            Ok(())
-        } else {
-            Err(io::Error::other(format!("{DATA} is still in use")))
-        }
+        let password = format!("SET PASSWORD FOR '{ADMIN}'@'%' = PASSWORD({})", quoted(&how.password));
+        self.run(&["RESET SLAVE ALL", &password]).await?;
+        self.shut_down().await?;
+        Ok(rustix::fs::syncfs(fs::File::open(self.data())?)?)
     }
-}
 
-#[cfg(test)]
-mod tests {
-    use super::*;
-
-    #[test]
-    fn a_log_says_what_is_before_it() {
-        let event = |kind: u8, body: &[u8]| {
-            let mut event = vec![0; HEAD_BYTES];
-            event[KIND_AT] = kind;
-            event[LENGTH_AT] = (HEAD_BYTES + body.len()) as u8;
-            [event, body.to_vec()].concat()
-        };
-        let entry = |server: u8, number: u8| {
-            let mut entry = [0; 16];
-            (entry[4], entry[8]) = (server, number);
-            entry
-        };
-        let list = [&[2, 0, 0, 0][..], &entry(1, 40), &entry(2, 77)].concat();
-        let file = tempfile::NamedTempFile::new().unwrap();
-        let text = [b"\xfebin".to_vec(), event(15, &[9; 30]), event(LIST, &list)].concat();
-        fs::write(file.path(), &text).unwrap();
-        assert_eq!(before(file.path()).unwrap(), 77);
-        fs::write(file.path(), &text[..30]).unwrap();
-        assert!(before(file.path()).is_err());
+    async fn check(&self) -> io::Result<Option<u32>> {
+        self.launch(&[]).await?;
+        // It prints a line for each damaged table.
+        let check = format!(
+            "bad=$(mariadb-check --no-defaults --socket={SOCKET} --user={ADMIN} --all-databases --check --silent); \
+             if [ -n \"$bad\" ]; then echo \"$bad\" >&2; exit 1; fi"
+        );
+        self.site.shell(&check, (Stdio::null(), Stdio::null())).await?;
+        let read = format!("SELECT FLOOR(UNIX_TIMESTAMP(at)) AS value FROM {PULSE} WHERE id = {MARKER_ROW}");
+        let marker = self.here.ask(&[read]).await?.first().and_then(|row| column(row, "value").parse().ok());
+        self.stop().await?;
+        Ok(marker)
     }
 }

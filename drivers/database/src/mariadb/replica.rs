@@ -8,6 +8,7 @@ use tokio::time::{Instant, sleep};
 use super::{
     FOLLOWERS, MariaDb, WAITS_FOR_REPLICA,
     client::{Line, column, quoted},
+    config::APPLIER_THREADS,
     confirmer,
     identity::{Identity, last},
 };
@@ -16,25 +17,38 @@ use crate::engine::{ADMIN, LOOK_EVERY, UPSTREAM_PORT};
 /// So long a replica that was asked to stop may apply what it has.
 const APPLIED_WITHIN: Duration = Duration::from_secs(4);
 
-/// A word takes milliseconds. Transactions that wait for longer wait for one that does not arrive.
-const HEARD_WITHIN_MS: u32 = 3_000;
+/// Commits that wait for this long while nothing arrives here wait for an acknowledgement that was lost.
+const STALLED_AFTER: Duration = Duration::from_secs(3);
 /// Before a connection is made anew once more.
 const JOIN_EVERY: Duration = Duration::from_secs(5);
 /// A connection takes part of a second, and MariaDB tries again by itself.
 const CONNECTED_WITHIN: Duration = Duration::from_secs(2);
+/// The handshake that follows is a dozen queries, which a busy primary answers slowly.
+const PREPARED_WITHIN: Duration = Duration::from_secs(30);
 
 /// What a primary says to a replica.
 pub(super) struct Answer {
     pub(super) is_asked: bool,
-    pub(super) is_heard: bool,
+    /// Whether a commit has been running for a while, and waits for a replica.
+    pub(super) is_waiting: bool,
+}
+
+/// Since when the primary has been waiting, with the same bytes received here.
+pub(super) struct Stall {
+    since: Instant,
+    read_to: String,
 }
 
 /// What a replica says of itself.
 pub(super) struct Replica {
     pub(super) user: String,
     pub(super) receives: bool,
+    /// It is connected, and has not requested the log yet.
+    is_preparing: bool,
     pub(super) applies: bool,
     pub(super) received: Position,
+    /// The place in the primary's binlog up to which it has read. It also advances within a transaction.
+    read_to: String,
     pub(super) error: Option<String>,
     pub(super) behind_ms: Option<u64>,
 }
@@ -45,8 +59,10 @@ impl From<Line> for Replica {
         Self {
             user: column(&line, "Master_User").into(),
             receives: column(&line, "Slave_IO_Running") == "Yes",
+            is_preparing: column(&line, "Slave_IO_Running") == "Preparing",
             applies: column(&line, "Slave_SQL_Running") == "Yes",
             received: last(column(&line, "Gtid_IO_Pos")).1,
+            read_to: format!("{} {}", column(&line, "Master_Log_File"), column(&line, "Read_Master_Log_Pos")),
             behind_ms: column(&line, "Seconds_Behind_Master").parse().ok().map(|seconds: u64| seconds * 1000),
             error: errors.into_iter().find(|error| !error.is_empty()),
         }
@@ -61,16 +77,17 @@ impl MariaDb {
 
     /// Ends to follow, with everything applied that it received.
     pub(super) async fn leave(&self) -> io::Result<()> {
-        let Some(before) = self.replica().await? else { return Ok(()) };
-        if before.receives {
+        if self.replica().await?.is_some_and(|it| it.receives) {
             self.run(&["STOP SLAVE IO_THREAD"]).await?;
         }
-        let received = self.replica().await?.map_or(before.received, |it| it.received);
-        if before.applies {
-            self.wait_until_applied(received).await?;
+        if let Some(replica) = self.replica().await? {
+            if replica.applies {
+                self.wait_until_applied(self.received(Some(&replica)).await?).await?;
+            }
+            self.run(&["STOP SLAVE"]).await?;
         }
-        self.run(&["STOP SLAVE"]).await?;
-        if self.applied().await?.1 < received { self.apply_received().await } else { Ok(()) }
+        let received = self.received(self.replica().await?.as_ref()).await?;
+        self.apply_relay_logs(received).await
     }
 
     pub(super) async fn wait_until_applied(&self, received: Position) -> io::Result<()> {
@@ -100,11 +117,11 @@ impl MariaDb {
         let ask = format!(
             "SELECT (SELECT COUNT(*) FROM mysql.user WHERE User = {user}) AS asked,
                 (SELECT COUNT(*) FROM information_schema.PROCESSLIST
-                 WHERE State LIKE '{WAITS_FOR_REPLICA}%' AND TIME_MS > {HEARD_WITHIN_MS}) AS waiting"
+                 WHERE State LIKE '{WAITS_FOR_REPLICA}%' AND TIME_MS > 1000) AS waiting"
         );
         let line = self.primary.one(&ask).await?;
         let is_some = |name: &str| column(&line, name) != "0";
-        Ok(Answer { is_asked: is_some("asked"), is_heard: !is_some("waiting") })
+        Ok(Answer { is_asked: is_some("asked"), is_waiting: is_some("waiting") })
     }
 
     pub(super) fn confirmer(&self) -> String {
@@ -112,21 +129,28 @@ impl MariaDb {
     }
 
     /// Whether the connection to the primary is to be made anew. MariaDB 10.11 waits for ever for a replica that came and went
-    /// before it was noticed, until another one comes.
+    /// before it was noticed, until another one comes. Reconnecting discards a transaction that has partly arrived, so it is never
+    /// done while one is arriving.
     pub(super) fn is_to_join(&self, replica: &Replica, answer: &Answer) -> bool {
         let joined = *self.joined.lock().unwrap_or_else(PoisonError::into_inner);
         let is_new = joined.is_some_and(|at| at.elapsed() < JOIN_EVERY);
-        answer.is_asked != (replica.user == self.confirmer())
-            || answer.is_asked && !answer.is_heard && !is_new
+        let mut stall = self.stall.lock().unwrap_or_else(PoisonError::into_inner);
+        let unchanged = stall.take().filter(|it| it.read_to == replica.read_to);
+        let since = unchanged.map_or_else(Instant::now, |it| it.since);
+        *stall = answer.is_waiting.then(|| Stall { since, read_to: replica.read_to.clone() });
+        let is_stalled = answer.is_waiting && since.elapsed() > STALLED_AFTER;
+        answer.is_asked != (replica.user == self.confirmer()) || answer.is_asked && is_stalled && !is_new
     }
 
     /// Whether it is on its way to the primary. One that begins anew all the time does not arrive.
     pub(super) async fn is_joining(&self, answer: &Answer) -> io::Result<bool> {
         let joined = *self.joined.lock().unwrap_or_else(PoisonError::into_inner);
-        if joined.is_none_or(|at| at.elapsed() > CONNECTED_WITHIN) {
-            return Ok(false);
-        }
-        let is_right = |it: Replica| it.applies && answer.is_asked == (it.user == self.confirmer());
+        let Some(elapsed) = joined.map(|at| at.elapsed()) else { return Ok(false) };
+        let is_right = |it: Replica| {
+            // It may have arrived since the caller looked.
+            let within = if it.is_preparing || it.receives { PREPARED_WITHIN } else { CONNECTED_WITHIN };
+            elapsed <= within && it.applies && answer.is_asked == (it.user == self.confirmer())
+        };
         Ok(self.replica().await?.is_some_and(is_right))
     }
 
@@ -139,6 +163,7 @@ impl MariaDb {
             &format!("SET GLOBAL rpl_semi_sync_slave_enabled = {}", u8::from(confirms)),
             // Another one for the primary: it would first wait for the end of what it takes for the same.
             &format!("SET GLOBAL server_id = {}", Identity::replica().0),
+            &format!("SET GLOBAL slave_parallel_threads = {APPLIER_THREADS}"),
             "SET GLOBAL gtid_slave_pos = @@gtid_binlog_pos",
             &format!(
                 "CHANGE MASTER TO MASTER_HOST = '127.0.0.1', MASTER_PORT = {UPSTREAM_PORT}, MASTER_USER = {}, \

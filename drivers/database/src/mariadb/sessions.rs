@@ -22,10 +22,14 @@ use crate::engine::{ADMIN, LOOK_EVERY};
 const WORD_WITHIN_MS: u32 = 200;
 /// Before nothing is expected to be written any more.
 const STUCK_AFTER: Duration = Duration::from_secs(1);
-/// A copy waits for commits, and those for a replica, which may be the one that is to be copied. Their clients are cut off: they
-/// were not told that anything is safe.
+/// A copy waits for commits, and those for a replica, which may be the one that is to be copied. Killing them makes the engine
+/// report success, which [`ack_guard`](super::ack_guard) keeps from their clients. With a replica connected they are only slow.
 const OBSTACLES: &str = "State LIKE 'Waiting for semi-sync ACK%' AND TIME_MS > 1000 AND
-    EXISTS (SELECT 1 FROM information_schema.PROCESSLIST WHERE State = 'Waiting for backup lock')";
+    EXISTS (SELECT 1 FROM information_schema.PROCESSLIST WHERE State = 'Waiting for backup lock') AND
+    NOT EXISTS (SELECT 1 FROM information_schema.PROCESSLIST
+                WHERE Command = 'Binlog Dump' AND User LIKE 'scp\\_confirms\\_%')";
+/// Each pulse stays in the engine until it is acknowledged, and more than two never get written.
+const PULSES_MAX: u32 = 2;
 
 #[derive(Default)]
 pub(super) struct Waits {
@@ -39,17 +43,19 @@ impl MariaDb {
     /// Has a replica say its word, if sessions wait for one. How far the primary is, if that did not help.
     pub(super) async fn look_at_waits(&self) -> io::Result<Option<Position>> {
         let waiting = format!(
-            "SELECT COUNT(*) AS waiting FROM information_schema.PROCESSLIST
-             WHERE State LIKE '{WAITS_FOR_REPLICA}%' AND TIME_MS > {WORD_WITHIN_MS}"
+            "SELECT COUNT(IF(State LIKE '{WAITS_FOR_REPLICA}%' AND TIME_MS > {WORD_WITHIN_MS}, 1, NULL)) AS waiting,
+                COUNT(IF(User = '{ADMIN}' AND Info LIKE 'REPLACE INTO {PULSE} VALUES (FLOOR%', 1, NULL)) < {PULSES_MAX} AS may_pulse
+             FROM information_schema.PROCESSLIST"
         );
-        let is_waiting = column(&self.here.one(&waiting).await?, "waiting") != "0";
+        let sessions = self.here.one(&waiting).await?;
+        let is_waiting = column(&sessions, "waiting") != "0";
         let (_, written) = self.applied().await?;
         let mut waits = self.waits.lock().unwrap_or_else(PoisonError::into_inner);
         if !is_waiting {
             waits.since = None;
             return Ok(None);
         }
-        if waits.pulse.as_ref().is_none_or(JoinHandle::is_finished) {
+        if column(&sessions, "may_pulse") == "1" && waits.pulse.as_ref().is_none_or(JoinHandle::is_finished) {
             let client = self.here.replicated();
             waits.pulse = Some(tokio::spawn(async move {
                 // Another row each time: the one before may still be waited for.
@@ -60,6 +66,12 @@ impl MariaDb {
         let same = waits.since.filter(|(_, at)| *at == written);
         let (since, _) = *waits.since.insert(same.unwrap_or((Instant::now(), written)));
         Ok((since.elapsed() > STUCK_AFTER).then_some(written))
+    }
+
+    /// Whether commits have waited for a while, as of the last look.
+    pub(super) fn has_waiting_commits(&self) -> bool {
+        let waits = self.waits.lock().unwrap_or_else(PoisonError::into_inner);
+        waits.since.is_some_and(|(since, _)| since.elapsed() > STUCK_AFTER)
     }
 
     /// Cuts off the clients that wait for a word about what a replica has. They were not told that it is safe, though it is.

@@ -64,8 +64,15 @@ pub(super) async fn settle(client: &Client, asked: &EnsureMember) -> io::Result<
             }
         }
     }
-    for (gone, _) in known.iter().filter(|(name, _)| !users.keys().any(|user| user.as_str() == *name)) {
-        changes.push(format!("DROP USER {}@'%'", quoted(gone)));
+    // Views, triggers, routines and events run as the account that defined them. So it stays, with no password that matches.
+    let is_removed = |name: &str| !users.keys().any(|user| user.as_str() == name);
+    for (gone, _) in
+        known.iter().filter(|(name, account)| is_removed(name) && !verifiers_in(account).is_empty())
+    {
+        changes.push(format!(
+            "ALTER USER {}@'%' IDENTIFIED VIA mysql_native_password USING 'invalid'",
+            quoted(gone)
+        ));
         changes.push(format!("KILL USER {}", quoted(gone)));
     }
     if !changes.is_empty() {

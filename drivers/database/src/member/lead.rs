@@ -66,6 +66,7 @@ impl Member {
         });
         let warning =
             self.watch_disk(engine, order).await?.or_else(|| self.warning.clone()).or(late).or(updated);
+        let warning = warning.or_else(|| engine.advice());
         Ok(MemberRun::Serving { settled: self.settled, warning, level, lost, backup })
     }
 

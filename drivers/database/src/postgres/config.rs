@@ -37,6 +37,8 @@ impl Postgres {
             ("min_wal_size", "32MB".into()),
             // How long a replica may be away before it has to be copied anew: a bound, so that it fills no disk.
             ("wal_keep_size", format!("{}MB", (disk / 10).clamp(64, 4_096))),
+            // WAL that backups still need is kept up to this bound.
+            ("max_slot_wal_keep_size", format!("{}MB", disk / 4)),
             ("max_wal_senders", "10".into()),
             ("hot_standby", "on".into()),
             ("wal_retrieve_retry_interval", "100ms".into()),

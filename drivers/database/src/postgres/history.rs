@@ -2,15 +2,25 @@
 
 use std::{fs, io, process::Stdio};
 
+use async_trait::async_trait;
 use postgres_protocol::escape::{escape_identifier, escape_literal};
+use rustix::process::{Signal, kill_process};
+use scp_host::process;
 use scp_model::Timestamp;
 use time::{OffsetDateTime, format_description::well_known::Rfc3339};
 use tokio::time::sleep;
 
-use super::{Postgres, program};
-use crate::engine::{ADMIN, Engine, LOOK_EVERY, Log, Mode, Recovery};
+use super::{Postgres, failed, program};
+use crate::{
+    backup::source::{BackupSource, ClosedLogs, Recovery, ended_early},
+    engine::{ADMIN, Engine, LOOK_EVERY, Log, Mode},
+};
 
 const SEGMENTS_OF_A_FILE: u64 = 0x100;
+const SEGMENT_BYTES: u64 = 16 << 20;
+/// Slots are temporary: they end with their session, so a former primary has none. They keep at most `max_slot_wal_keep_size`,
+/// which an engine that release 0.2 started does not have.
+const SLOTS_ARE_BOUNDED: &str = "current_setting('max_slot_wal_keep_size') <> '-1'";
 
 /// The number of a file, across timelines: `TTTTTTTTHHHHHHHHLLLLLLLL`.
 pub(super) fn number(name: &str) -> Option<u64> {
@@ -19,8 +29,9 @@ pub(super) fn number(name: &str) -> Option<u64> {
     if is_file { Some(part(8)? * SEGMENTS_OF_A_FILE + part(16)?) } else { None }
 }
 
-impl Postgres {
-    pub(super) async fn closed_logs(&self) -> io::Result<Vec<Log>> {
+#[async_trait]
+impl BackupSource for Postgres {
+    async fn close_logs(&self) -> io::Result<ClosedLogs> {
         // What the server says to itself all the time is no reason to end a file.
         let ended = self.query("SELECT pg_current_snapshot()").await?.concat().concat();
         let mut saved = self.saved.lock().await;
@@ -44,10 +55,37 @@ impl Postgres {
         };
         let mut logs: Vec<Log> = names.filter_map(log).collect();
         logs.sort_by(|a, b| (a.from, &a.name).cmp(&(b.from, &b.name)));
-        Ok(logs)
+        Ok(ClosedLogs { logs, end: now })
     }
 
-    pub(super) async fn read_all(&self, to: Stdio) -> io::Result<()> {
+    async fn retain_logs_after(&self, number: u64) -> io::Result<()> {
+        let slot = "FROM pg_replication_slots WHERE slot_name = 'scp_archive'";
+        let start = format!("'0/0'::pg_lsn + {}", number * SEGMENT_BYTES);
+        let retain = format!(
+            "SELECT pg_create_physical_replication_slot('scp_archive', true, true)
+             WHERE {SLOTS_ARE_BOUNDED} AND NOT EXISTS (SELECT {slot});
+             SELECT pg_replication_slot_advance(slot_name, {start}) {slot} AND restart_lsn < {start}"
+        );
+        self.query(&retain).await.map(drop)
+    }
+
+    async fn write_marker(&self, value: u32) -> io::Result<()> {
+        // Also while a nearly full disk keeps tenants from writing.
+        let write = format!(
+            "SET TRANSACTION READ WRITE;
+             CREATE TABLE IF NOT EXISTS scp_restore_marker (id int PRIMARY KEY, value int);
+             INSERT INTO scp_restore_marker VALUES (0, {value}) ON CONFLICT (id) DO UPDATE SET value = {value}"
+        );
+        self.query(&write).await.map(drop)
+    }
+
+    async fn full(&self, to: Stdio) -> io::Result<()> {
+        // The WAL that is written meanwhile is fetched at the end, and has to be there still.
+        let session = self.connect("postgres").await?;
+        let retain = format!(
+            "SELECT pg_create_physical_replication_slot('scp_full_' || pg_backend_pid(), true, true) WHERE {SLOTS_ARE_BOUNDED}"
+        );
+        session.batch_execute(&retain).await.map_err(|error| failed(&error))?;
         let backup = format!(
             "{} --host=/data/run --username={ADMIN} --no-password --format=tar --wal-method=fetch --checkpoint=fast \
              --pgdata=- | zstd -qc",
@@ -56,7 +94,7 @@ impl Postgres {
         self.site.shell(&backup, (Stdio::null(), to)).await
     }
 
-    pub(super) async fn unpack_all(&self, from: Stdio) -> io::Result<()> {
+    async fn unpack(&self, from: Stdio) -> io::Result<()> {
         for old in ["new", "pg"] {
             let _ = fs::remove_dir_all(self.site.data.join(old));
         }
@@ -65,23 +103,31 @@ impl Postgres {
         fs::rename(self.site.data.join("new"), self.data())
     }
 
-    pub(super) async fn recover_to(&self, how: &Recovery) -> io::Result<()> {
+    async fn recover(&self, how: &Recovery) -> io::Result<()> {
         let aside = how.aside.first().and_then(|name| u32::from_str_radix(name.get(..8)?, 16).ok());
-        let replay = self.replay((how.to, aside)).await;
-        match replay {
-            // Nothing was written after that time: all there is, is what was asked for.
+        let has_applied_all = match self.replay_archive((how.to, aside)).await {
+            // Either nothing was committed after that time, or a file is missing.
             Err(error) if error.to_string().contains("before configured recovery target") => {
-                self.replay((None, None)).await?
+                how.complete_at.ok_or_else(ended_early)?;
+                self.replay_archive((None, None)).await.map(|()| true)?
             }
-            replay => replay?,
+            replayed => replayed.map(|()| how.to.is_none() && aside.is_none())?,
+        };
+        if has_applied_all {
+            let end = self.query("SELECT pg_last_wal_replay_lsn() - '0/0'").await?.concat().concat();
+            let end: u64 = end.parse().map_err(io::Error::other)?;
+            if how.complete_at.is_none_or(|number| end.div_ceil(SEGMENT_BYTES) < number) {
+                self.shut_down().await;
+                return Err(ended_early());
+            }
         }
         let (name, password) = (escape_identifier(ADMIN), escape_literal(&how.password));
         self.query(&format!("ALTER ROLE {name} PASSWORD {password}")).await?;
-        self.stop().await?;
+        self.shut_down().await;
         fs::write(self.data().join("postgresql.auto.conf"), "")
     }
 
-    pub(super) async fn check_all(&self) -> io::Result<()> {
+    async fn check(&self) -> io::Result<Option<u32>> {
         let nothing = || (Stdio::null(), Stdio::null());
         let sums = format!("{} --check --pgdata=/data/pg", program("pg_checksums"));
         self.site.shell(&sums, nothing()).await?;
@@ -91,11 +137,23 @@ impl Postgres {
             program("pg_amcheck")
         );
         self.site.shell(&tables, nothing()).await?;
-        self.stop().await
+        let marker = self.query("SELECT value FROM scp_restore_marker").await?.concat().concat();
+        self.stop().await?;
+        Ok(marker.parse().ok())
+    }
+}
+
+impl Postgres {
+    /// Its last checkpoint takes as long as it takes.
+    async fn shut_down(&self) {
+        if let Some(pid) = process::find(&self.site.pid) {
+            let _ = kill_process(pid, Signal::INT);
+        }
+        self.site.gone().await;
     }
 
     /// Applies the log, and takes writes.
-    async fn replay(&self, (to, timeline): (Option<Timestamp>, Option<u32>)) -> io::Result<()> {
+    async fn replay_archive(&self, (to, timeline): (Option<Timestamp>, Option<u32>)) -> io::Result<()> {
         let until = to.map(|to| {
             let at = OffsetDateTime::from_unix_timestamp_nanos(i128::from(to.0) * 1_000_000).ok()?;
             // It knows no letters for zones while it starts.
@@ -117,8 +175,13 @@ impl Postgres {
         let signal = self.data().join("recovery.signal");
         fs::write(&signal, "")?;
         self.site.own(&signal)?;
-        self.start(Mode::Primary).await?;
-        while self.look().await.map_or(true, |seen| seen.is_replica) {
+        // A start gives up waiting after some minutes. A restore goes on for as long as the engine lives.
+        if let Err(error) = self.start(Mode::Primary).await
+            && !self.is_running()
+        {
+            return Err(error);
+        }
+        while !self.query("SELECT pg_is_in_recovery()").await.is_ok_and(|rows| rows == [["f"]]) {
             if !self.is_running() {
                 return Err(self.last_words());
             }

@@ -1,6 +1,7 @@
 //! Databases: as all resources, with a way in and a planned change of the primary.
 
 pub(super) mod activity;
+mod restore;
 mod users;
 
 use std::collections::BTreeSet;
@@ -16,7 +17,7 @@ use axum::{
 use scp_model::{
     Command, Digest, Kind, Name, ResourceId, Resources, Subject, Timestamp,
     command::{Access, ReplacePrimary},
-    database::{Aside, Database, DatabaseStatus, Durability, Engine, Member, MemberPhase, Outside, Restore},
+    database::{Aside, Database, DatabaseStatus, Durability, Engine, Member, MemberPhase, Outside},
     resource::{Resource, Spec},
 };
 use scp_state::{
@@ -79,33 +80,6 @@ fn is_ready(resource: &Resource, database: &Database, status: &DatabaseStatus) -
         || database.members == 1
         || status.confirmed().next().is_some();
     primary.is_some_and(serves) && is_safe && status.generation == resource.generation
-}
-
-/// The database whose backups are meant, and which of them.
-fn restored<'a>(
-    look: &Look<'a>,
-    engine: Engine,
-    (text, to, aside): (&str, Option<Timestamp>, Option<Timestamp>),
-) -> Result<(&'a Database, Restore), String> {
-    let of = look.find(Kind::Database, text)?;
-    let source = look.state.spec_of::<Database>(of).ok_or("it is gone")?;
-    let backup =
-        look.state.storage.databases.get(&of).map(|status| status.backup.clone()).unwrap_or_default();
-    if source.engine != engine {
-        return Err(format!("{text} is {}", source.engine.product()));
-    }
-    match (backup.full_at, aside) {
-        (Timestamp(0), _) => {
-            Err(format!("{text} has no backup yet. One is made now by: scpctl db backup {text} --wait"))
-        }
-        (_, Some(_)) if to.is_some() => {
-            Err("what was set aside is restored as a whole, not to a moment".into())
-        }
-        (_, Some(at)) if !backup.aside.iter().any(|aside| aside.at == at) => {
-            Err(format!("nothing of {text} was set aside then. See what was: scpctl db show {text}"))
-        }
-        (_, aside) => Ok((source, Restore { of, secret: source.secret, to, aside })),
-    }
 }
 
 fn aside(it: &Aside) -> v1::DatabaseAside {
@@ -188,7 +162,7 @@ impl Served for Database {
             read_port: self.engine.port() + 1,
             users: self.users.keys().map(ToString::to_string).collect(),
             rotating_users: users::rotating(self),
-            databases: self.schemas.iter().map(ToString::to_string).collect(),
+            databases: restore::inner_databases(state, resource, self),
             extensions: self.extensions.iter().map(ToString::to_string).collect(),
             backup: (status.backup.full_at.0 > 0).then(|| v1::DatabaseBackup {
                 full_at: status.backup.full_at.into(),
@@ -258,10 +232,7 @@ impl Made for Database {
         let name = Name::new(body.name.as_str()).ok()?;
         let from = match body.from.as_deref() {
             None => None,
-            Some(text) => Some(invalid.take(
-                "from",
-                restored(look, engine, (text, body.at.map(|at| at.0), body.aside.map(|at| at.0))),
-            )?),
+            Some(text) => Some(invalid.take("from", restore::source(look, engine, text, body))?),
         };
         // A repeated request draws other random bytes than the first.
         let id = body.id.as_deref().and_then(|id| id.parse::<ResourceId>().ok());

@@ -27,6 +27,7 @@ pub(super) async fn back_up(name: &str, app: &App) -> Result<()> {
 pub(super) async fn restore(
     name: &str,
     (at, aside, new): (Option<Time>, Option<Option<Time>>, Option<&str>),
+    storage_mib: Option<u64>,
     app: &App,
 ) -> Result<()> {
     let source = find(name, app).await?;
@@ -53,6 +54,7 @@ pub(super) async fn restore(
         from: Some(source.id.clone()),
         at,
         aside,
+        storage_mib,
         ..DatabaseCreate::default()
     };
     create(order, app).await

@@ -1,0 +1,66 @@
+//! Databases that start from the backups of another one.
+
+use scp_model::{
+    Kind, Name, Timestamp,
+    database::{Database, Engine, Restore},
+    resource::Resource,
+};
+use scp_state::State;
+
+use super::Look;
+use crate::v1;
+
+/// The state learns every five minutes how far the archive is, and the archive runs every minute. For a moment within this margin
+/// the new database's primary decides, which also knows the archive's gaps.
+const UNTIL_LAGS_MS: u64 = 7 * 60 * 1000;
+/// Clients choose ids, so a chain of restores could be made a circle.
+const CHAIN_MAX: usize = 32;
+
+/// The database whose backups are meant, and which of them.
+pub(super) fn source<'a>(
+    look: &Look<'a>,
+    engine: Engine,
+    text: &str,
+    body: &v1::DatabaseCreate,
+) -> Result<(&'a Database, Restore), String> {
+    let (to, aside) = (body.at.map(|at| at.0), body.aside.map(|at| at.0));
+    let of = look.find(Kind::Database, text)?;
+    let source = look.state.spec_of::<Database>(of).ok_or("it is gone")?;
+    let backup =
+        look.state.storage.databases.get(&of).map(|status| status.backup.clone()).unwrap_or_default();
+    if source.engine != engine {
+        return Err(format!("{text} is {}", source.engine.product()));
+    }
+    match (backup.full_at, aside) {
+        (Timestamp(0), _) => {
+            Err(format!("{text} has no backup yet. One is made now by: scpctl db backup {text} --wait"))
+        }
+        (_, Some(_)) if to.is_some() => {
+            Err("what was set aside is restored as a whole, not to a moment".into())
+        }
+        (_, Some(at)) if !backup.aside.iter().any(|aside| aside.at == at) => {
+            Err(format!("nothing of {text} was set aside then. See what was: scpctl db show {text}"))
+        }
+        _ if to.is_some_and(|to| to > backup.until.plus_ms(UNTIL_LAGS_MS)) => Err(format!(
+            "that moment is past the end of the backups, which reach until {}. Restore all there is: scpctl db restore {text}",
+            v1::Time(backup.until)
+        )),
+        (_, aside) => Ok((source, Restore { of, secret: source.secret, to, aside })),
+    }
+}
+
+/// The databases inside one, with the main one first: clients take the first if none has the resource's own name.
+pub(super) fn inner_databases(state: &State, resource: &Resource, database: &Database) -> Vec<String> {
+    let source = |database: &Database| {
+        let of = database.from.as_ref()?.of;
+        state.each::<Database>().find(|(resource, _)| resource.id == of)
+    };
+    // The main one is named after the database at the start of a chain of restores.
+    let chain = std::iter::successors(Some((resource, database)), |(_, database)| source(database));
+    let original = chain.take(CHAIN_MAX).last().filter(|(_, database)| database.from.is_none());
+    let is_original = |name: &Name| original.is_some_and(|(resource, _)| resource.name == *name);
+    let mut names: Vec<&Name> = database.schemas.iter().collect();
+    // If that one is deleted, its first user still has its name.
+    names.sort_by_key(|name| (!is_original(name), !database.users.contains_key(name)));
+    names.into_iter().map(ToString::to_string).collect()
+}

@@ -1,0 +1,61 @@
+//! Archives a primary's closed logs once a minute, and reports up to when the database can be restored.
+
+use std::{io, sync::Arc};
+
+use scp_model::database::Backup;
+use tokio::time::timeout;
+
+use super::{
+    catalog::{CHECKPOINT, name, time_of},
+    keep::{Archived, INTERVAL, Keeping, RETRY_AFTER, now},
+    remote::union,
+    source::ClosedLogs,
+};
+
+impl Keeping {
+    pub(super) async fn run_archive(&self) {
+        let mut start = None;
+        loop {
+            let error = self.archive(&mut start).await.err();
+            let pause = if error.is_some() { RETRY_AFTER } else { INTERVAL };
+            let error = error.map(|error| {
+                tracing::warn!(database = %self.site.database, %error, "logs were not archived");
+                format!("its log is not archived: {error}")
+            });
+            self.report.send_modify(|report| report.archive_error = error);
+            let _ = timeout(pause, self.archive_now.notified()).await;
+        }
+    }
+
+    /// `start`: where the log ended at the first call. No full backup of this keeper is before that.
+    async fn archive(&self, start: &mut Option<u64>) -> io::Result<()> {
+        let (id, started_at) = (self.site.database, now());
+        let ClosedLogs { logs, end } = self.engine.close_logs().await?;
+        let _uploading = self.uploads.lock().await;
+        let holders = self.holders().await?;
+        let mut catalog = union(&holders);
+        for log in catalog.unarchived(&logs, *start.get_or_insert(end)) {
+            let name = format!("{}-{}", name("log", now(), log.to), log.name);
+            let put = |place| self.vaults.put_log((place, id), (&self.site.secret, &name), &log.path);
+            Self::put_everywhere(&holders, put).await?;
+            catalog.names.insert(name);
+        }
+        let checkpoint = name("done", started_at, end) + CHECKPOINT;
+        Self::put_everywhere(&holders, |place| self.put_name(place, &checkpoint)).await?;
+        catalog.names.insert(checkpoint);
+        self.engine.retain_logs_after(end).await?;
+        // Servers that may not have the backups count until they are rid of them.
+        let barred = self.vaults.barred(id).await?;
+        let full = catalog.newest_full();
+        let backup = Backup {
+            full_at: full.map(time_of).unwrap_or_default(),
+            until: full.map(|full| catalog.complete_until(full)).unwrap_or_default(),
+            checked_at: catalog.checked_at(),
+            aside: catalog.aside(),
+            holders: holders.iter().chain(&barred).map(|kept| kept.place.node).collect(),
+        };
+        self.report.send_modify(|report| report.backup = backup);
+        self.archived.send_replace(Some(Arc::new(Archived { catalog, end })));
+        Ok(())
+    }
+}

@@ -1,0 +1,321 @@
+//! What the names of a database's backup files say: which moments can be restored, from which files, and what has expired.
+//!
+//! ```text
+//! full-TIME-NUMBER          a full backup started then; it has the log up to that number
+//! done-TIME-STARTED         empty: the full backup of that start time was complete then
+//! log-TIME-NUMBER-FILE      a log file that ends at that number, archived then
+//! done-TIME-NUMBER-logs     empty, a checkpoint: everything committed before that time is at or below that number
+//! done-TIME-VALUE-marker    empty: a restore to that time must find that marker
+//! good-TIME-0               empty: a test restore that started then passed
+//! aside-TIME-COUNT-FILE     so many transactions that only a former primary had, since then
+//! ```
+//! Times are milliseconds. Checkpoints and markers start with `done-` because release 0.2 stores no other new names.
+
+use std::collections::BTreeSet;
+
+use scp_model::{
+    Timestamp,
+    database::{ASIDE_MAX, Aside},
+};
+
+use crate::engine::Log;
+
+pub(super) const HOUR_MS: u64 = 3600 * 1000;
+const RETENTION_MS: u64 = 7 * 24 * HOUR_MS;
+/// Clocks of servers differ by less.
+const CLOCKS_MS: u64 = 60 * 1000;
+pub(super) const CHECKPOINT: &str = "-logs";
+pub(super) const MARKER: &str = "-marker";
+
+pub(super) fn name(kind: &str, at: Timestamp, number: u64) -> String {
+    format!("{kind}-{:013}-{number:020}", at.0)
+}
+
+pub(super) fn time_of(name: &str) -> Timestamp {
+    Timestamp(name.split('-').nth(1).and_then(|ms| ms.parse().ok()).unwrap_or_default())
+}
+
+pub(super) fn number_of(name: &str) -> u64 {
+    name.split('-').nth(2).and_then(|number| number.parse().ok()).unwrap_or_default()
+}
+
+/// What the engine calls an archived log.
+pub(super) fn file_of(name: &str) -> &str {
+    name.splitn(4, '-').nth(3).unwrap_or_default()
+}
+
+/// The numbers that an archived log spans. PostgreSQL's timeline histories span none.
+fn span(log: &str) -> Option<(u64, u64)> {
+    let from = match file_of(log).split_once('_') {
+        Some((_, "history")) => return None,
+        Some((from, _)) => from.parse().ok()?,
+        None => number_of(log).checked_sub(1)?,
+    };
+    Some((from, number_of(log)))
+}
+
+/// The names that any of some servers store.
+#[derive(Debug, Clone, Default)]
+pub(super) struct Catalog {
+    pub(super) names: BTreeSet<String>,
+}
+
+/// How to restore a moment.
+#[derive(Debug, PartialEq, Eq)]
+pub(super) struct Plan<'a> {
+    pub(super) full: &'a str,
+    pub(super) logs: Vec<&'a str>,
+    /// See [`Recovery`](super::source::Recovery).
+    pub(super) complete_at: Option<u64>,
+    /// The answer if the engine finds that the logs end too early.
+    pub(super) otherwise: Refusal,
+}
+
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(super) enum Refusal {
+    NoBackup,
+    TooEarly { first: Timestamp },
+    Gap { last: Timestamp, resumes: Option<Timestamp> },
+    PastEnd { last: Timestamp },
+}
+
+impl Catalog {
+    /// The oldest first.
+    fn of_kind(&self, prefix: &'static str) -> impl DoubleEndedIterator<Item = &str> {
+        self.names.iter().map(String::as_str).filter(move |name| name.starts_with(prefix))
+    }
+
+    fn checkpoints(&self) -> impl DoubleEndedIterator<Item = &str> {
+        self.of_kind("done-").filter(|name| name.ends_with(CHECKPOINT))
+    }
+
+    pub(super) fn markers(&self) -> impl DoubleEndedIterator<Item = &str> {
+        self.of_kind("done-").filter(|name| name.ends_with(MARKER))
+    }
+
+    /// Complete full backups, each with the first moment that it can restore.
+    pub(super) fn fulls(&self) -> impl DoubleEndedIterator<Item = (&str, Timestamp)> {
+        self.of_kind("full-").filter_map(|full| {
+            let is_its_end = |name: &&str| number_of(name) == time_of(full).0 && file_of(name).is_empty();
+            Some((full, time_of(self.of_kind("done-").find(is_its_end)?)))
+        })
+    }
+
+    pub(super) fn newest_full(&self) -> Option<&str> {
+        self.fulls().next_back().map(|(full, _)| full)
+    }
+
+    pub(super) fn checked_at(&self) -> Timestamp {
+        self.of_kind("good-").next_back().map(time_of).unwrap_or_default()
+    }
+
+    /// What was set aside last, the oldest first. Each may have several files.
+    pub(super) fn aside(&self) -> Vec<Aside> {
+        let aside = |name| Aside { at: time_of(name), transactions: number_of(name) };
+        let mut all: Vec<Aside> = self.of_kind("aside-").map(aside).collect();
+        all.dedup();
+        all.split_off(all.len().saturating_sub(ASIDE_MAX))
+    }
+
+    pub(super) fn aside_at(&self, at: Timestamp) -> Vec<&str> {
+        self.of_kind("aside-").filter(|name| time_of(name) == at).collect()
+    }
+
+    /// The ranges of numbers that are archived without a gap, in order.
+    fn ranges(&self) -> Vec<(u64, u64)> {
+        let spans: BTreeSet<(u64, u64)> = self.of_kind("log-").filter_map(span).collect();
+        let mut ranges: Vec<(u64, u64)> = Vec::new();
+        for (from, to) in spans {
+            match ranges.last_mut() {
+                Some((_, end)) if from <= *end => *end = to.max(*end),
+                Some(_) | None => ranges.push((from, to)),
+            }
+        }
+        ranges
+    }
+
+    /// Up to which number the log is archived without a gap after a full backup.
+    pub(super) fn reach(&self, full: &str) -> u64 {
+        reach(&self.ranges(), number_of(full))
+    }
+
+    /// Up to when a full backup and the logs after it are known to have everything.
+    pub(super) fn complete_until(&self, full: &str) -> Timestamp {
+        let reach = self.reach(full);
+        let checkpoint = self.checkpoints().rfind(|name| number_of(name) <= reach);
+        checkpoint.map(time_of).unwrap_or_default().max(time_of(full))
+    }
+
+    /// Those of a member's logs that a restore may need and that are not archived. `start` stands in for a first full backup.
+    pub(super) fn unarchived<'a>(&self, logs: &'a [Log], start: u64) -> Vec<&'a Log> {
+        let known: BTreeSet<&str> = self.of_kind("log-").map(file_of).collect();
+        let oldest = self.fulls().next().map_or(start, |(full, _)| number_of(full));
+        let (newest, ranges) = (self.newest_full().map_or(start, number_of), self.ranges());
+        let fills_gap = |log: &Log| log.to > oldest && reach(&ranges, log.from.max(oldest)) < log.to;
+        let is_needed = |log: &Log| log.from == log.to || log.to > newest || fills_gap(log);
+        logs.iter().filter(|log| !known.contains(log.name.as_str()) && is_needed(log)).collect()
+    }
+
+    /// How to restore that moment, or the last one that was archived.
+    pub(super) fn plan(&self, to: Option<Timestamp>) -> Result<Plan<'_>, Refusal> {
+        let plan = self.plan_from_full(to)?;
+        let is_possible = match to {
+            // Without proof, a log that was archived later may still hold a later transaction.
+            Some(to) => plan.complete_at.is_some() || plan.logs.iter().any(|log| time_of(log) > to),
+            None => matches!(plan.otherwise, Refusal::PastEnd { .. }),
+        };
+        if is_possible { Ok(plan) } else { Err(plan.otherwise) }
+    }
+
+    /// The last full backup before that moment with its logs, however far they get.
+    pub(super) fn plan_from_full(&self, to: Option<Timestamp>) -> Result<Plan<'_>, Refusal> {
+        let fulls: Vec<(&str, Timestamp)> = self.fulls().collect();
+        let (_, first) = *fulls.first().ok_or(Refusal::NoBackup)?;
+        let index = fulls.iter().rposition(|(_, done)| to.is_none_or(|to| *done <= to));
+        let index = index.ok_or(Refusal::TooEarly { first })?;
+        let (full, next) = (fulls[index].0, fulls.get(index + 1));
+        let (reach, last) = (self.reach(full), self.complete_until(full));
+        let checkpoints = self.checkpoints().map(|name| (time_of(name), number_of(name)));
+        // A full backup is a rough checkpoint too, and release 0.2 has no others.
+        let rough = |full: &str| (Timestamp(time_of(full).0.saturating_sub(CLOCKS_MS)), number_of(full));
+        let proofs = checkpoints.chain(fulls.iter().map(|(full, _)| rough(full)));
+        let (proofs, beyond): (Vec<_>, Vec<_>) = proofs.partition(|(_, number)| *number <= reach);
+        let complete_at = match to {
+            Some(to) => proofs.iter().filter(|(at, _)| *at >= to).min().map(|(_, number)| *number),
+            None => proofs.iter().max().map(|(_, number)| *number),
+        };
+        let limit = complete_at.filter(|_| to.is_some()).unwrap_or(reach);
+        let is_needed = |log: &&str| span(log).is_none_or(|(from, to)| to > number_of(full) && from < limit);
+        let has_gap = !beyond.is_empty() || self.ranges().last().is_some_and(|(_, end)| *end > reach);
+        let otherwise = match has_gap {
+            true => Refusal::Gap { last, resumes: next.map(|(_, done)| *done) },
+            false => Refusal::PastEnd { last },
+        };
+        let mut files = BTreeSet::new();
+        let logs = self.of_kind("log-").filter(is_needed).filter(|log| files.insert(file_of(log))).collect();
+        Ok(Plan { full, logs, complete_at, otherwise })
+    }
+
+    /// What no restore within the retention needs.
+    pub(super) fn expired(&self, now: Timestamp) -> BTreeSet<&str> {
+        let mut expired = BTreeSet::new();
+        // To go back as far as promised, the last full backup before that is needed, and the logs since.
+        if let Some((base, _)) = self.fulls().rfind(|(_, done)| now.since_ms(*done) > RETENTION_MS) {
+            let is_old = |name: &&str| time_of(name).plus_ms(CLOCKS_MS) < time_of(base);
+            expired.extend(self.names.iter().map(String::as_str).filter(is_old));
+        }
+        // One checkpoint an hour bounds what a restore fetches. The last one before a gap says where the gap starts.
+        let (checkpoints, ranges) = (self.checkpoints().collect::<Vec<_>>(), self.ranges());
+        for pair in checkpoints.windows(2) {
+            let is_same_hour = time_of(pair[0]).0 / HOUR_MS == time_of(pair[1]).0 / HOUR_MS;
+            if is_same_hour && reach(&ranges, number_of(pair[0])) >= number_of(pair[1]) {
+                expired.insert(pair[0]);
+            }
+        }
+        expired
+    }
+}
+
+fn reach(ranges: &[(u64, u64)], start: u64) -> u64 {
+    ranges.iter().find(|(from, to)| (*from..=*to).contains(&start)).map_or(start, |(_, to)| *to)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    const DAY: u64 = 24 * 60;
+
+    fn minute(count: u64) -> Timestamp {
+        Timestamp(count * 60_000)
+    }
+
+    /// It takes a minute.
+    fn full(at: u64, number: u64) -> Vec<String> {
+        vec![name("full", minute(at), number), name("done", minute(at + 1), minute(at).0)]
+    }
+
+    fn log(at: u64, from: u64, to: u64) -> Vec<String> {
+        vec![format!("{}-{from:020}_{to:020}", name("log", minute(at), to))]
+    }
+
+    fn checkpoint(at: u64, number: u64) -> Vec<String> {
+        vec![name("done", minute(at), number) + CHECKPOINT]
+    }
+
+    fn catalog(parts: &[Vec<String>]) -> Catalog {
+        Catalog { names: parts.concat().into_iter().collect() }
+    }
+
+    /// The numbers of the full backup and of the logs, and where it is complete.
+    fn planned(catalog: &Catalog, to: Option<u64>) -> Result<(Vec<u64>, Option<u64>), Refusal> {
+        let plan = catalog.plan(to.map(minute))?;
+        Ok(([plan.full].into_iter().chain(plan.logs).map(number_of).collect(), plan.complete_at))
+    }
+
+    #[test]
+    fn a_moment_in_a_gap_or_past_the_end_is_refused() {
+        let before =
+            [full(10, 5), log(12, 5, 8), checkpoint(12, 8), log(14, 8, 9), checkpoint(20, 9)].concat();
+        let after_gap = [log(40, 15, 20), checkpoint(40, 20)].concat();
+        let all =
+            catalog(&[before.clone(), after_gap.clone(), full(41, 20), log(45, 20, 22), checkpoint(50, 22)]);
+        assert_eq!(planned(&all, Some(10)), Err(Refusal::TooEarly { first: minute(11) }));
+        assert_eq!(planned(&all, Some(12)), Ok((vec![5, 8], Some(8))));
+        assert_eq!(planned(&all, Some(19)), Ok((vec![5, 8, 9], Some(9))), "it was idle then");
+        for to in [21, 39, 41] {
+            assert_eq!(
+                planned(&all, Some(to)),
+                Err(Refusal::Gap { last: minute(20), resumes: Some(minute(42)) })
+            );
+        }
+        assert_eq!(planned(&all, Some(43)), Ok((vec![20, 22], Some(22))));
+        assert_eq!(planned(&all, Some(51)), Err(Refusal::PastEnd { last: minute(50) }));
+        assert_eq!(planned(&all, None), Ok((vec![20, 22], Some(22))));
+        let unhealed = catalog(&[before, after_gap]);
+        assert_eq!(planned(&unhealed, None), Err(Refusal::Gap { last: minute(20), resumes: None }));
+    }
+
+    #[test]
+    fn backups_of_release_0_2_are_restored_without_checkpoints() {
+        let segment =
+            |at, number: u64| vec![format!("{}-{:024X}", name("log", minute(at), number + 1), number)];
+        let history = vec![name("log", minute(2), 1) + "-00000002_history"];
+        let all =
+            catalog(&[history, full(10, 5), segment(12, 5), segment(14, 6), full(30, 7), segment(35, 7)]);
+        assert_eq!(planned(&all, Some(20)), Ok((vec![5, 1, 6, 7], Some(7))));
+        assert_eq!(planned(&all, Some(33)), Ok((vec![7, 1, 8], None)), "the engine must find a later commit");
+        assert_eq!(planned(&all, Some(36)), Err(Refusal::PastEnd { last: minute(30) }));
+        assert_eq!(planned(&all, None), Ok((vec![7, 1, 8], Some(7))));
+    }
+
+    #[test]
+    fn logs_that_fill_a_gap_are_archived_even_after_the_next_full_backup() {
+        let file = |from: u64, to| Log { name: format!("{from:020}_{to:020}"), from, to, path: "/".into() };
+        let logs = [file(1, 5), file(5, 7), file(7, 9), file(9, 12), file(12, 13), file(13, 14)];
+        let numbers = |all: Catalog| all.unarchived(&logs, 12).iter().map(|log| log.to).collect::<Vec<_>>();
+        assert_eq!(numbers(catalog(&[full(1, 5), log(2, 4, 9), full(9, 12), log(11, 12, 13)])), [12, 14]);
+        assert_eq!(numbers(Catalog::default()), [13, 14]);
+    }
+
+    #[test]
+    fn only_age_expires_files_and_never_the_newest_full_backup() {
+        let (old, newest) =
+            ([full(10, 5), log(12, 5, 8)].concat(), [full(DAY, 8), log(DAY + 5, 8, 9)].concat());
+        let broken_off = vec![name("full", minute(2 * DAY), 9)];
+        let all = catalog(&[old.clone(), newest, broken_off]);
+        assert!(all.expired(minute(8 * DAY)).is_empty());
+        assert_eq!(all.expired(minute(400 * DAY)), old.iter().map(String::as_str).collect());
+    }
+
+    #[test]
+    fn checkpoints_are_thinned_out_except_before_a_gap() {
+        let marks =
+            [(1, 5), (2, 6), (3, 9), (4, 9), (61, 9)].map(|(at, number)| checkpoint(at, number)).concat();
+        let all = catalog(&[full(0, 5), log(2, 5, 6), log(3, 8, 9), marks]);
+        assert_eq!(
+            all.expired(minute(62)).into_iter().map(time_of).collect::<Vec<_>>(),
+            [minute(1), minute(3)]
+        );
+    }
+}

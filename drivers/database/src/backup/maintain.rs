@@ -1,0 +1,207 @@
+//! The slow part of a database's backups: syncing the holders, full backups, markers for test restores, and expiry.
+
+use std::{collections::BTreeSet, io, time::Duration};
+
+use scp_model::{NodeId, Timestamp, endpoint::Place};
+use tokio::{net::UnixStream, time::sleep};
+
+use super::{
+    catalog::{Catalog, HOUR_MS, MARKER, name, time_of},
+    keep::{Keeping, RETRY_AFTER, now},
+    remote::{Kept, union},
+};
+use crate::engine::whole;
+
+const FULL_EVERY_MS: u64 = 24 * HOUR_MS;
+/// A full backup that keeps failing must not keep the primary busy.
+const RETRY_AFTER_MAX: Duration = Duration::from_secs(15 * 60);
+/// Transactions that wait for a replica, or a server that restarts, are no reason to back off.
+const QUICK_RETRIES: u32 = 6;
+
+/// When all servers were last asked what they store, and who the holders were then.
+#[derive(Default)]
+struct Survey {
+    at: Timestamp,
+    holders: BTreeSet<NodeId>,
+}
+
+/// A file that one server lacks and another has.
+#[derive(Debug, PartialEq, Eq)]
+struct Transfer<'a> {
+    name: &'a str,
+    from: Place,
+    to: Place,
+}
+
+/// What gives each holder every file that has not expired. The newest go first, as they matter most.
+fn transfers<'a>(holders: &'a [Kept], others: &'a [Kept], expired: &BTreeSet<&str>) -> Vec<Transfer<'a>> {
+    let mut transfers = Vec::new();
+    for holder in holders {
+        let mut seen = BTreeSet::new();
+        for source in holders.iter().chain(others) {
+            let lacking = source.names.difference(&holder.names).map(String::as_str);
+            let wanted = lacking.filter(|name| !expired.contains(name) && seen.insert(*name));
+            transfers.extend(wanted.map(|name| Transfer { name, from: source.place, to: holder.place }));
+        }
+    }
+    transfers.sort_by_key(|transfer| std::cmp::Reverse(time_of(transfer.name)));
+    transfers
+}
+
+impl Keeping {
+    pub(super) async fn run_maintenance(&self) {
+        let (mut archived, mut survey, mut failures) = (self.archived.subscribe(), Survey::default(), 0_u32);
+        archived.mark_changed();
+        while archived.changed().await.is_ok() {
+            let Some(end) = archived.borrow_and_update().as_ref().map(|it| it.end) else { continue };
+            let error = self.maintain(end, &mut survey).await.err().map(|error| error.to_string());
+            self.report.send_modify(|report| report.maintenance_error.clone_from(&error));
+            let Some(error) = error else {
+                failures = 0;
+                continue;
+            };
+            tracing::warn!(database = %self.site.database, error, "backups need attention");
+            failures += 1;
+            let factor = 2_u32.saturating_pow(failures.saturating_sub(QUICK_RETRIES));
+            sleep(RETRY_AFTER.saturating_mul(factor).min(RETRY_AFTER_MAX)).await;
+            archived.mark_changed();
+        }
+    }
+
+    async fn maintain(&self, end: u64, survey: &mut Survey) -> io::Result<()> {
+        let context = |what: &str, error: io::Error| io::Error::other(format!("{what}: {error}"));
+        // A holder that takes nothing is no reason to do without a full backup on the other.
+        let mut synced = self.sync(survey).await;
+        let holders = self.holders().await?;
+        let (catalog, full_after) = (union(&holders), self.wanted.borrow().full_after);
+        let is_due = catalog.newest_full().is_none_or(|full| {
+            time_of(full) < full_after
+                || now().since_ms(time_of(full)) >= FULL_EVERY_MS
+                || catalog.reach(full) < end
+        });
+        if is_due {
+            self.full(&holders).await.map_err(|error| context("a full backup failed", error))?;
+            synced = self.sync(survey).await;
+        }
+        // Without a replica its commit would only wait.
+        if (is_due || is_marker_due(&catalog)) && self.engine.is_ready_for_commits().await? {
+            self.mark().await.map_err(|error| context("no marker for test restores was written", error))?;
+        }
+        synced.map_err(|error| context("some files are on one server only", error))
+    }
+
+    /// Gives all holders the union of what any server stores, and then removes what has expired or is where it may not be.
+    async fn sync(&self, survey: &mut Survey) -> io::Result<()> {
+        let id = self.site.database;
+        let uploading = self.uploads.lock().await;
+        let holders = self.holders().await?;
+        drop(uploading);
+        let nodes: BTreeSet<NodeId> = holders.iter().map(|holder| holder.place.node).collect();
+        let barred = self.vaults.barred(id).await?;
+        let mut others = barred.clone();
+        let is_survey_due = survey.holders != nodes || now().since_ms(survey.at) >= HOUR_MS;
+        if is_survey_due {
+            // Former holders may have what was written while these were away.
+            let is_listed = |kept: &Kept| holders.iter().chain(&barred).any(|it| it.place == kept.place);
+            others.extend(self.vaults.found(id).await.into_iter().filter(|kept| !is_listed(kept)));
+        }
+        let catalog = union(holders.iter().chain(&others));
+        let (expired, mut outcome) = (catalog.expired(now()), Ok(()));
+        let mut failed = BTreeSet::new();
+        for Transfer { name, from, to } in transfers(&holders, &others, &expired) {
+            if !failed.contains(&(from.node, to.node))
+                && let Err(error) = self.vaults.repeat(id, name, (from, to)).await
+            {
+                failed.insert((from.node, to.node));
+                outcome = Err(error);
+            }
+        }
+        // Also after a failure: the holder may be full.
+        for kept in holders.iter().chain(&others) {
+            let is_evicted = outcome.is_ok() && barred.iter().any(|it| it.place == kept.place);
+            for name in kept.names.iter().filter(|name| is_evicted || expired.contains(name.as_str())) {
+                self.vaults.remove(kept.place, id, name).await?;
+            }
+        }
+        outcome?;
+        if is_survey_due {
+            *survey = Survey { at: now(), holders: nodes };
+        }
+        if !barred.is_empty() {
+            tracing::info!(database = %id, "backups were moved to where they may be");
+            self.archive_now.notify_one();
+        }
+        Ok(())
+    }
+
+    /// Stores a full backup at the first holder that takes it.
+    async fn full(&self, holders: &[Kept]) -> io::Result<()> {
+        let mut outcome = Err(io::Error::other("no server is up"));
+        for holder in holders {
+            outcome = self.full_to(holder.place).await;
+            if outcome.is_ok() {
+                break;
+            }
+        }
+        outcome
+    }
+
+    async fn full_to(&self, place: Place) -> io::Result<()> {
+        let (id, started_at) = (self.site.database, now());
+        let full = name("full", started_at, self.engine.close_logs().await?.end);
+        let (mut near, far) = UnixStream::pair()?;
+        let engine = self.engine.clone();
+        let made = tokio::spawn(async move { engine.full(whole(far.into_std()?)?).await });
+        let ended = async { made.await.map_err(io::Error::other)? };
+        self.vaults.put((place, id), (&self.site.secret, &full), (&mut near, ended)).await?;
+        self.put_name(place, &name("done", now(), started_at.0)).await?;
+        tracing::info!(database = %id, node = %place.node, "a full backup is stored");
+        self.archive_now.notify_one();
+        Ok(())
+    }
+
+    /// Writes a marker that is valid at one moment only, so that a restore which stops too early or too late finds another.
+    async fn mark(&self) -> io::Result<()> {
+        const OVERWRITTEN: u32 = 1;
+        let value = rand::random_range(OVERWRITTEN + 1..i32::MAX.cast_unsigned());
+        self.engine.write_marker(value).await?;
+        // MariaDB restores to whole seconds.
+        let moment = Timestamp((now().0 / 1000 + 1) * 1000);
+        sleep(Duration::from_millis(moment.since_ms(now()) + 10)).await;
+        self.engine.write_marker(OVERWRITTEN).await?;
+        self.record(&(name("done", moment, value.into()) + MARKER)).await
+    }
+}
+
+/// One after each full backup, and one an hour.
+fn is_marker_due(catalog: &Catalog) -> bool {
+    let last = catalog.markers().next_back().map(time_of).unwrap_or_default();
+    now().since_ms(last) >= HOUR_MS || catalog.fulls().next_back().is_some_and(|(_, done)| last < done)
+}
+
+#[cfg(test)]
+mod tests {
+    use std::net::Ipv4Addr;
+
+    use super::*;
+
+    #[test]
+    fn a_holder_with_a_newer_full_backup_does_not_displace_the_history() {
+        let kept = |node, names: &[&str]| Kept {
+            place: Place { node: NodeId(node), address: Ipv4Addr::LOCALHOST.into() },
+            names: names.iter().map(|name| (*name).to_owned()).collect(),
+        };
+        let holders = [kept(1, &["full-9-9"]), kept(2, &["full-1-1", "full-2-2", "log-3-3-a"])];
+        let former = [kept(3, &["log-3-3-a", "log-4-4-b"])];
+        let all = transfers(&holders, &former, &["full-1-1"].into());
+        let all: Vec<_> = all.iter().map(|it| (it.name, it.from.node.0, it.to.node.0)).collect();
+        let expected = [
+            ("full-9-9", 1, 2),
+            ("log-4-4-b", 3, 1),
+            ("log-4-4-b", 3, 2),
+            ("log-3-3-a", 2, 1),
+            ("full-2-2", 2, 1),
+        ];
+        assert_eq!(all, expected);
+    }
+}

@@ -1,0 +1,65 @@
+//! What backups need of an engine.
+
+use std::{io, process::Stdio};
+
+use async_trait::async_trait;
+use scp_model::Timestamp;
+
+use crate::engine::Log;
+
+#[async_trait]
+pub(crate) trait BackupSource: Send + Sync {
+    /// Writes a full backup while the engine goes on.
+    async fn full(&self, to: Stdio) -> io::Result<()>;
+    /// Closes the current log file, if anything is in it.
+    async fn close_logs(&self) -> io::Result<ClosedLogs>;
+    /// Keeps the log after that number for the archive, in up to a quarter of the disk.
+    async fn retain_logs_after(&self, number: u64) -> io::Result<()>;
+    /// Stores a number, at most `i32::MAX`, by which a test restore tells which moment it has reached.
+    async fn write_marker(&self, value: u32) -> io::Result<()>;
+    /// Replaces the data with a full backup.
+    async fn unpack(&self, from: Stdio) -> io::Result<()>;
+    /// Starts with what was unpacked, applies the logs in `/data/restore`, and stops. It takes as long as it needs.
+    async fn recover(&self, how: &Recovery) -> io::Result<()>;
+    /// Has the engine's own tools check all data, and returns the marker. The engine does not run before or afterwards.
+    async fn check(&self) -> io::Result<Option<u32>>;
+}
+
+pub(crate) struct ClosedLogs {
+    /// Those that are still on the member's disk, the oldest first.
+    pub(crate) logs: Vec<Log>,
+    /// Everything that was committed before the call is at or below this number.
+    pub(crate) end: u64,
+}
+
+#[derive(Debug, Clone)]
+pub(crate) struct Recovery {
+    /// Nothing later than that; none: all there is.
+    pub(crate) to: Option<Timestamp>,
+    /// A log that is applied up to this number holds everything that was requested. Short of that, or without one, the engine has
+    /// to find a transaction later than `to`, or fail with [`ended_early`].
+    pub(crate) complete_at: Option<u64>,
+    /// Logs that lead where a former primary went alone, if that is wanted.
+    pub(crate) aside: Vec<String>,
+    /// Of the platform's own user from now on.
+    pub(crate) password: String,
+}
+
+#[derive(Debug)]
+struct EndedEarly;
+
+impl std::fmt::Display for EndedEarly {
+    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
+        f.write_str("the archived log ends before the requested moment")
+    }
+}
+
+impl std::error::Error for EndedEarly {}
+
+pub(crate) fn ended_early() -> io::Error {
+    io::Error::other(EndedEarly)
+}
+
+pub(super) fn has_ended_early(error: &io::Error) -> bool {
+    error.get_ref().is_some_and(|cause| cause.is::<EndedEarly>())
+}

@@ -1,0 +1,75 @@
+//! Finds what in a tenant's schema will cause trouble later, so that `scpctl status` warns beforehand.
+
+use std::{io, time::Duration};
+
+use tokio::{sync::watch, task::AbortHandle, time::sleep};
+
+use super::client::{Client, column, quoted_name};
+
+/// The query opens every table. A database with many of them is checked so seldom that this takes a hundredth of the time.
+const PAUSE_MIN: Duration = Duration::from_secs(10);
+const PAUSE_FACTOR: u32 = 100;
+/// Without a key a replica scans the table once for each changed row. Up to this size that takes seconds at most.
+const KEYLESS_ROWS_MAX: u64 = 5_000;
+const TENANTS: &str = "NOT IN ('mysql', 'sys', 'information_schema', 'performance_schema')";
+
+/// Checks in the background until it is dropped.
+pub(super) struct Advisor {
+    advice: watch::Receiver<Option<String>>,
+    task: AbortHandle,
+}
+
+impl Drop for Advisor {
+    fn drop(&mut self) {
+        self.task.abort();
+    }
+}
+
+impl Advisor {
+    pub(super) fn start(client: Client) -> Self {
+        let (sender, advice) = watch::channel(None);
+        let task = tokio::spawn(async move {
+            loop {
+                let started = tokio::time::Instant::now();
+                match check(&client).await {
+                    Ok(advice) => drop(sender.send_replace(advice)),
+                    Err(error) => tracing::debug!(%error, "a schema was not checked"),
+                }
+                sleep(PAUSE_MIN.max(started.elapsed() * PAUSE_FACTOR)).await;
+            }
+        });
+        Self { advice, task: task.abort_handle() }
+    }
+
+    pub(super) fn advice(&self) -> Option<String> {
+        self.advice.borrow().clone()
+    }
+}
+
+async fn check(client: &Client) -> io::Result<Option<String>> {
+    let keyless = format!(
+        "SELECT TABLE_SCHEMA AS db, TABLE_NAME AS name FROM information_schema.TABLES
+         WHERE TABLE_SCHEMA {TENANTS} AND TABLE_ROWS > {KEYLESS_ROWS_MAX} AND (TABLE_SCHEMA, TABLE_NAME) NOT IN
+            (SELECT TABLE_SCHEMA, TABLE_NAME FROM information_schema.STATISTICS
+             WHERE TABLE_SCHEMA {TENANTS} AND NON_UNIQUE = 0)
+         ORDER BY db, name LIMIT 1"
+    );
+    if let Some(table) = client.ask(&[keyless]).await?.first() {
+        let table = format!("{}.{}", quoted_name(column(table, "db")), quoted_name(column(table, "name")));
+        return Ok(Some(format!(
+            "table {table} has no primary key, so a large UPDATE or DELETE in it can delay a failover by minutes. Add one \
+             that applications do not see: ALTER TABLE {table} ADD row_id BIGINT AUTO_INCREMENT PRIMARY KEY INVISIBLE"
+        )));
+    }
+    let latin1 = format!(
+        "SELECT SCHEMA_NAME AS db FROM information_schema.SCHEMATA
+         WHERE SCHEMA_NAME {TENANTS} AND DEFAULT_CHARACTER_SET_NAME = 'latin1' ORDER BY db LIMIT 1"
+    );
+    Ok(client.ask(&[latin1]).await?.first().map(|schema| {
+        let schema = quoted_name(column(schema, "db"));
+        format!(
+            "new tables in {schema} are latin1, which cannot store names such as Łucja. Change the default (existing \
+             tables stay as they are): ALTER DATABASE {schema} CHARACTER SET utf8mb4"
+        )
+    }))
+}

@@ -1,0 +1,150 @@
+//! Applies log files without a primary: a replica's relay logs after a restart, and archived binlogs in a restore.
+//!
+//! The engine's SQL thread applies them event by event. `mariadb-binlog | mariadb` would make one packet of each statement, which
+//! has to fit `max_allowed_packet` and, several times over, the member's memory.
+//!
+//! MariaDB deletes relay logs when replication is started or reset, although a primary was told that they are here. So they are
+//! first linked into a staging directory, which stays until everything in it is applied.
+
+use std::{
+    fs, io,
+    path::{Path, PathBuf},
+    sync::PoisonError,
+};
+
+use scp_host::file::{make_dir, sync_dir};
+use scp_model::database::Position;
+use tokio::time::sleep;
+
+use super::{
+    MariaDb,
+    binlog::{self, Transaction},
+    config,
+    replica::Replica,
+};
+use crate::engine::{LOOK_EVERY, Site, write_settings};
+
+/// The last scan of the relay logs, valid while their names and sizes stay.
+#[derive(Default)]
+pub(super) struct Scanned {
+    files: Vec<(String, u64)>,
+    end: Position,
+}
+
+pub(super) fn staging(site: &Site) -> PathBuf {
+    site.data.join("replay")
+}
+
+pub(super) fn remove_dir(dir: &Path) -> io::Result<()> {
+    match fs::remove_dir_all(dir) {
+        Err(error) if error.kind() != io::ErrorKind::NotFound => Err(error),
+        Ok(()) | Err(_) => Ok(()),
+    }
+}
+
+fn relay_logs(dir: &Path) -> Vec<PathBuf> {
+    config::logs(dir, "relay").into_iter().map(|(name, _)| dir.join(name)).collect()
+}
+
+impl MariaDb {
+    /// The last transaction that has arrived completely. MariaDB forgets it when it restarts.
+    pub(super) async fn received(&self, replica: Option<&Replica>) -> io::Result<Position> {
+        let known = replica.map(|it| it.received).unwrap_or_default();
+        let dir = match staging(&self.site) {
+            staged if staged.exists() => staged,
+            _ if known == Position::default() && !replica.is_some_and(|it| it.applies) => self.data(),
+            _ => return Ok(known),
+        };
+        let files = config::logs(&dir, "relay");
+        let scanned = || self.scanned.lock().unwrap_or_else(PoisonError::into_inner);
+        if scanned().files != files {
+            let all = binlog::transactions(relay_logs(&dir)).await?;
+            *scanned() = Scanned { files, end: all.last().map(Transaction::position).unwrap_or_default() };
+        }
+        Ok(scanned().end.max(known))
+    }
+
+    /// Applies the relay logs up to that position. Replication is stopped before and afterwards.
+    pub(super) async fn apply_relay_logs(&self, received: Position) -> io::Result<()> {
+        let (staged, (_, applied)) = (staging(&self.site), self.applied().await?);
+        if applied < received {
+            if !staged.exists() {
+                self.stage(&staged)?;
+            }
+            let files = relay_logs(&staged);
+            let mut pending = binlog::transactions(files.clone()).await?;
+            pending.retain(|it| it.number > applied.offset);
+            self.apply(&files, &pending).await?;
+            if self.applied().await?.1 < received {
+                return Err(io::Error::other("its relay log lacks transactions that it had received"));
+            }
+        }
+        remove_dir(&staged)
+    }
+
+    fn stage(&self, staged: &Path) -> io::Result<()> {
+        let partial = staged.with_extension("partial");
+        remove_dir(&partial)?;
+        make_dir(&partial)?;
+        for (name, _) in config::logs(&self.data(), "relay") {
+            fs::hard_link(self.data().join(&name), partial.join(name))?;
+        }
+        sync_dir(&partial)?;
+        fs::rename(partial, staged)?;
+        sync_dir(&self.site.data)
+    }
+
+    /// Applies consecutive transactions of files outside the data directory, for as long as that takes. The files must have no
+    /// complete transaction after the last of them.
+    pub(super) async fn apply(&self, files: &[PathBuf], pending: &[Transaction]) -> io::Result<()> {
+        let (Some(first), Some(last)) = (pending.first(), pending.last()) else { return Ok(()) };
+        let applied = self.applied().await?.1.offset;
+        if first.number != applied + 1 {
+            let missing = format!("the log lacks transactions {} to {}", applied + 1, first.number - 1);
+            return Err(io::Error::other(missing));
+        }
+        self.run(&["STOP SLAVE", "RESET SLAVE ALL"]).await?;
+        self.install_as_relay_logs(&files[first.file..])?;
+        self.run(&[
+            // One event at a time needs the least memory. It may have been lack of memory that ended the engine.
+            "SET GLOBAL slave_parallel_threads = 0",
+            // With GTIDs it would delete the files. Without the name of a primary's log, MariaDB 10.11 crashes.
+            &format!(
+                "CHANGE MASTER TO MASTER_HOST = 'none', MASTER_USE_GTID = no, MASTER_LOG_FILE = 'binlog.000001', \
+                 MASTER_LOG_POS = 4, RELAY_LOG_FILE = 'relay.000001', RELAY_LOG_POS = {}",
+                first.offset
+            ),
+            "START SLAVE SQL_THREAD",
+        ])
+        .await?;
+        self.wait_for_sql_thread(last.number).await?;
+        self.run(&["STOP SLAVE"]).await
+    }
+
+    fn install_as_relay_logs(&self, files: &[PathBuf]) -> io::Result<()> {
+        // An interrupted attempt may have left some that the engine does not know.
+        relay_logs(&self.data()).into_iter().try_for_each(fs::remove_file)?;
+        let mut index = String::new();
+        for (file, number) in files.iter().zip(1..) {
+            fs::hard_link(file, self.data().join(format!("relay.{number:06}")))?;
+            index += &format!("./relay.{number:06}\n");
+        }
+        write_settings(self.data().join("relay.index"), index)?;
+        self.site.own(&self.data().join("relay.index"))
+    }
+
+    async fn wait_for_sql_thread(&self, number: u64) -> io::Result<()> {
+        loop {
+            match (self.replica().await, self.applied().await) {
+                (_, Ok((_, applied))) if applied.offset >= number => return Ok(()),
+                (Ok(Some(Replica { applies: false, error, .. })), Ok(_)) => {
+                    let why = error.unwrap_or_else(|| "the SQL thread stopped".into());
+                    return Err(io::Error::other(format!("its log cannot be applied: {why}")));
+                }
+                _ if !self.site.is_running() => return Err(self.last_words()),
+                // Under a large transaction the engine may be slow to answer.
+                _ => sleep(LOOK_EVERY * 5).await,
+            }
+        }
+    }
+}

@@ -156,7 +156,8 @@ impl Things {
         let (epoch, generation) = (order.epoch, order.generation);
         // Of an engine that ended with its server nothing is known but that it was here.
         let revision = if self.members[&(me, database)].is_running { order.revision } else { 0 };
-        Some(Fact::Member(MemberFact { database, epoch, generation, revision, run }))
+        let (sequence, health) = Default::default();
+        Some(Fact::Member(MemberFact { database, epoch, generation, revision, run, sequence, health }))
     }
 
     fn position(&self, key: (NodeId, ResourceId)) -> Position {

@@ -150,6 +150,16 @@ fn mariadb_keeps_large_commits_and_both_engines_restore_the_requested_moment() {
 }
 
 #[test]
+fn a_replaying_or_restored_member_costs_no_acknowledged_row() {
+    play(&Options { count: 3, libvirt: true }, &["database-failover"]);
+}
+
+#[test]
+fn what_stops_a_database_is_repaired_or_reported() {
+    play(&Options { count: 3, libvirt: true }, &["database-health"]);
+}
+
+#[test]
 fn an_administrator_is_told_what_a_step_would_cost_before_it_is_taken() {
     play(&Options { count: 3, libvirt: true }, &["administration"]);
 }

@@ -67,3 +67,4 @@ within() {
 . "$HERE/databases.sh"
 . "$HERE/dumps.sh"
 . "$HERE/mariadb.sh"
+. "$HERE/database-faults.sh"

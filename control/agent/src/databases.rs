@@ -7,8 +7,9 @@ use std::{
 
 use scp_model::{
     Kind, Level, NodeId, Op, Report, ResourceId, ResourceKey, Unit,
-    database::{Database, DatabaseStatus, Durability, MemberPhase},
+    database::{Database, DatabaseStatus, Durability, MemberHealth, MemberPhase},
     endpoint::{Endpoint, Endpoints, Place},
+    fact::MemberFact,
     holding::Holding,
     network::node::NetNumber,
     node::Node,
@@ -45,18 +46,22 @@ impl Round<'_> {
         let (id, me) = (resource.id, self.me);
         let Some(epoch) = self.state.grant(Unit::Member(id), me) else { return };
         let fact = self.world.members.get(&(id, epoch));
-        if let Some(fact) = fact.filter(|fact| self.state.is_news(me, fact)) {
-            self.tell(Report::Member(fact.clone()));
+        let readable = fact.cloned().map(|fact| match self.state.level >= Level::THIRD {
+            true => fact,
+            false => MemberFact { sequence: 0, health: MemberHealth::default(), ..fact },
+        });
+        if let Some(fact) = readable.filter(|fact| self.state.is_news(me, fact)) {
+            self.tell(Report::Member(fact));
         }
-        let has_order = |fact: &scp_model::fact::MemberFact| {
-            (fact.revision, fact.generation) == (status.revision, resource.generation)
-        };
+        let has_order =
+            |fact: &MemberFact| (fact.revision, fact.generation) == (status.revision, resource.generation);
         if fact.is_some_and(has_order) || !self.may_serve {
             return;
         }
         let Some((database, role)) = Database::of(&resource.spec).zip(self.state.role_of(id, me)) else {
             return;
         };
+        let peers = status.members.keys().filter(|node| **node != me);
         let order = EnsureMember {
             database: id,
             epoch,
@@ -65,6 +70,8 @@ impl Round<'_> {
             engine: database.engine,
             resources: database.resources,
             role,
+            sequence: status.members.get(&me).map_or(0, |member| member.sequence),
+            peers: peers.filter_map(|node| place_of(self.state, *node)).collect(),
             users: database.users.clone(),
             schemas: database.schemas.clone(),
             extensions: database.extensions.clone(),
@@ -102,16 +109,17 @@ fn barred(state: &State) -> BTreeMap<ResourceId, BTreeSet<NodeId>> {
     barred.filter(|(_, nodes)| !nodes.is_empty()).collect()
 }
 
+fn place_of(state: &State, node: NodeId) -> Option<Place> {
+    Some(Place { node, address: state.nodes.get(&node)?.profile.mesh_address.ip() })
+}
+
 fn endpoint(
     state: &State,
     me: NodeId,
     (id, database, status): (ResourceId, &Database, &DatabaseStatus),
     routers: &[(ResourceId, NetNumber)],
 ) -> Endpoint {
-    let place = |node: NodeId| {
-        let address = state.nodes.get(&node)?.profile.mesh_address.ip();
-        Some(Place { node, address })
-    };
+    let place = |node: NodeId| place_of(state, node);
     let follows = match state.role_of(id, me).filter(|_| status.members.contains_key(&me)) {
         Some(Role::Replica { of, .. }) => place(of),
         Some(Role::Primary { .. } | Role::Halted) | None => None,

@@ -19,7 +19,7 @@ use std::{
 
 use serde::{Deserialize, Serialize};
 
-use crate::{Digest, Epoch, Name, NodeId, ResourceId, Resources, Timestamp, network::IpRange};
+use crate::{Digest, Epoch, Name, NodeId, ResourceId, Resources, Since, Timestamp, network::IpRange};
 
 /// As many as a database needs to lose one and go on being safe.
 pub const MEMBERS_MAX: u8 = 3;
@@ -243,6 +243,27 @@ pub struct Member {
     pub since: Timestamp,
     /// What stands in the way, for people.
     pub message: Option<String>,
+    /// The highest sequence number that it has reported. Data with a lower number is an older copy, and does not count.
+    #[serde(default, with = "Since::<3>")]
+    pub sequence: u64,
+    #[serde(default, with = "Since::<3>")]
+    pub health: MemberHealth,
+    /// When its count of out-of-memory kills rose last.
+    #[serde(default, with = "Since::<3>")]
+    pub oom_killed_at: Option<Timestamp>,
+}
+
+/// What a member measures every few seconds. The values of a healthy member are constant, so they cause no reports.
+#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub struct MemberHealth {
+    /// How far a replica is behind its primary.
+    pub lag_s: u64,
+    /// Commits of a primary's clients that have waited for a replica for more than a second.
+    pub waiting_commits: u64,
+    /// Processes that the kernel has killed for lack of memory since the member was created.
+    pub oom_kills: u64,
+    /// Why a probe's write does not commit at the primary.
+    pub write_error: Option<String>,
 }
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]

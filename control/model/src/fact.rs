@@ -6,7 +6,7 @@ use serde::{Deserialize, Serialize};
 
 use crate::{
     DiskId, Epoch, ImageId, NodeId, ResourceId, Timestamp, Unit, VmId,
-    database::{Backup, Engine, Position},
+    database::{Backup, Engine, MemberHealth, Position},
     disk::DiskSeen,
     network::egress::InterfaceAddress,
     node::Orphan,
@@ -112,6 +112,11 @@ pub struct MemberFact {
     pub generation: u64,
     pub revision: u64,
     pub run: MemberRun,
+    /// Stored with its data, and incremented as its log grows.
+    #[serde(default, with = "crate::Since::<3>")]
+    pub sequence: u64,
+    #[serde(default, with = "crate::Since::<3>")]
+    pub health: MemberHealth,
 }
 
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]

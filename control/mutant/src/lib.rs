@@ -285,7 +285,7 @@ pub const OF_DATA: &[Mutation] = &[
     ),
     m(
         "copy-begins-late",
-        "drivers/database/src/member.rs",
+        "drivers/database/src/member/replica.rs",
         "A new member waits half a minute before it copies.",
     ),
     m(

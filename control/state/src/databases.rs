@@ -4,7 +4,7 @@ use std::collections::BTreeSet;
 
 use scp_model::{
     NodeId, ResourceId,
-    database::{Database, DatabaseStatus, Durability, Engine},
+    database::{Database, DatabaseStatus, Durability, Engine, MemberPhase},
     op::{Acks, Role},
     resource::Resource,
 };
@@ -24,6 +24,18 @@ impl State {
         let Some(status) = self.storage.databases.get(&database) else { return false };
         let others = status.confirmed().filter(|other| *other != node).count();
         status.primary.or(status.former) == Some(node) && others == 0
+    }
+
+    /// Whether a database has a primary that serves, a replica if its commits need one, and no failing probe.
+    pub fn takes_writes(&self, id: ResourceId) -> bool {
+        let Some((database, status)) = self.spec_of::<Database>(id).zip(self.storage.databases.get(&id))
+        else {
+            return false;
+        };
+        let is_up = |node: &NodeId| self.nodes.get(node).is_some_and(|node| node.is_up());
+        let primary = status.primary.filter(is_up).and_then(|node| status.members.get(&node));
+        primary.is_some_and(|it| it.phase == MemberPhase::Serving && it.health.write_error.is_none())
+            && (database.may_be_alone() || status.confirmed().any(|node| is_up(&node)))
     }
 
     /// What the member on a node is to do now.

@@ -17,7 +17,7 @@ use scp_drivers::{
 };
 use scp_model::{
     Epoch, Fact, NodeId, Op, ResourceId, Unit,
-    database::{Activity, Engine},
+    database::{Activity, Engine, MemberHealth},
     endpoint::Endpoints,
     fact::{MemberFact, MemberRun},
     op::EnsureMember,
@@ -48,6 +48,8 @@ const EVENTS_MAX: usize = 256;
 const TAKEN_WITHIN: Duration = Duration::from_secs(1);
 const UP_WITHIN: Duration = Duration::from_secs(10);
 const LOOK_EVERY: Duration = Duration::from_millis(5);
+/// A proxy that answers no request for this long is hung, and is replaced.
+const PROXY_SILENT_S_MAX: u32 = 8;
 /// First word of the command line that makes the program the proxy.
 pub const PROXY: &str = "database-proxy";
 
@@ -83,8 +85,8 @@ pub struct Databases {
     config: Config,
     sandboxes: Sandboxes,
     members: Mutex<Members>,
-    /// Held while the proxy is looked for and started.
-    proxy: tokio::sync::Mutex<()>,
+    /// For how many seconds the proxy has not answered. Held while the proxy is started or sent a request.
+    proxy: tokio::sync::Mutex<u32>,
     facts: mpsc::Sender<Fact>,
     events: Mutex<Option<mpsc::Receiver<Fact>>>,
     /// Who may keep backups.
@@ -108,7 +110,7 @@ impl Databases {
         self.config.me
     }
 
-    /// Has the proxy of this node know what there is.
+    /// Sends the endpoints to the proxy of this node. To be called every second: the request is also the proxy's health check.
     pub async fn tell(&self, endpoints: &Endpoints) -> io::Result<()> {
         self.nodes.send_if_modified(|known| {
             let now = BackupNodes { up: endpoints.nodes.clone(), barred: endpoints.barred.clone() };
@@ -119,8 +121,23 @@ impl Databases {
             is_new
         });
         vault::keep_alive(&self.config.paths.vault(), endpoints.databases.keys());
+        let run = &self.config.paths.run;
+        let mut silent_s = self.proxy.lock().await;
+        if *silent_s >= PROXY_SILENT_S_MAX {
+            tracing::warn!("the database proxy does not answer, and is replaced");
+            process::kill(&run.join("proxy.pid")).await?;
+            *silent_s = 0;
+        }
         self.ensure_proxy().await?;
-        proxy::tell(&self.config.paths.run, endpoints).await
+        let mut request = std::pin::pin!(proxy::tell(run, endpoints));
+        // Second by second: time in which the whole server stood still counts once.
+        while *silent_s < PROXY_SILENT_S_MAX {
+            *silent_s += 1;
+            if let Ok(answer) = timeout(Duration::from_secs(1), &mut request).await {
+                return answer.inspect(|()| *silent_s = 0);
+            }
+        }
+        Err(io::Error::other("the proxy does not answer"))
     }
 
     /// Renews the leases of primaries here. The endpoints have everything that the city had decided at that moment.
@@ -169,7 +186,6 @@ impl Databases {
 
     async fn ensure_proxy(&self) -> io::Result<()> {
         let Config { paths, identity, me, gate_port, program } = &self.config;
-        let _turn = self.proxy.lock().await;
         make_dir(&paths.run)?;
         let (pid, log) = (paths.run.join("proxy.pid"), paths.run.join("proxy.log"));
         let config = proxy::Config {
@@ -288,7 +304,12 @@ impl Databases {
 
 fn starting(order: &EnsureMember) -> MemberFact {
     let EnsureMember { database, epoch, generation, revision, .. } = *order;
-    MemberFact { database, epoch, generation, revision, run: MemberRun::Starting }
+    MemberFact { generation, revision, ..without_order(database, epoch) }
+}
+
+fn without_order(database: ResourceId, epoch: Epoch) -> MemberFact {
+    let (run, health) = (MemberRun::Starting, MemberHealth::default());
+    MemberFact { database, epoch, generation: 0, revision: 0, run, sequence: 0, health }
 }
 
 fn epochs(dir: &Path) -> Vec<Epoch> {
@@ -324,9 +345,7 @@ impl Driver for Databases {
             for epoch in epochs(&self.config.paths.database(database)) {
                 let known =
                     self.members().get(&(database, epoch)).map(|running| running.said.borrow().clone());
-                let unknown =
-                    MemberFact { database, epoch, generation: 0, revision: 0, run: MemberRun::Starting };
-                facts.push(Fact::Member(known.unwrap_or(unknown)));
+                facts.push(Fact::Member(known.unwrap_or_else(|| without_order(database, epoch))));
             }
         }
         let engines = tokio::task::spawn_blocking(engines).await;

@@ -216,6 +216,14 @@ pub(crate) struct Seen {
     pub(crate) followers: BTreeMap<NodeId, u64>,
 }
 
+/// How far a replica has applied the log on its own disk.
+#[derive(Debug, Clone, Copy)]
+pub(crate) struct Replay {
+    pub(crate) offset: u64,
+    /// Until it has, [`Seen::position`] may be too low.
+    pub(crate) has_read_all: bool,
+}
+
 /// A part of an engine's log that is complete.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(crate) struct Log {
@@ -260,6 +268,18 @@ pub(crate) trait Engine: BackupSource {
     async fn look(&self) -> io::Result<Seen>;
     /// Whether it cannot answer before it has more of the log than is there. Its primary may not have that either.
     fn lacks_log(&self) -> bool;
+    /// Whether a replica needs log that its primary has removed.
+    fn needs_removed_log(&self) -> bool {
+        false
+    }
+    /// Of a replica that runs. The default is for an engine that has applied its log when it has started.
+    async fn replay(&self) -> io::Result<Replay> {
+        Ok(Replay { offset: 0, has_read_all: true })
+    }
+    /// Commits a write as a client would, through a socket that leads to the primary.
+    async fn write_probe(&self, socket: &Path) -> io::Result<()>;
+    /// How many commits of clients have waited for a replica for more than a second.
+    async fn waiting_commits(&self) -> io::Result<u64>;
     /// What it is busy with. Of its disk it says nothing.
     async fn activity(&self) -> io::Result<Activity>;
     /// Of a former primary that does not run, while the present one can be reached.

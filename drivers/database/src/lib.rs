@@ -37,6 +37,7 @@ mod session;
 mod storage;
 mod tls;
 mod version;
+mod witness;
 
 pub use backup::sealed;
 pub use driver::{Config, Databases};

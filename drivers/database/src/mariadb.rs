@@ -18,6 +18,7 @@ mod client;
 mod config;
 mod copies;
 mod events;
+mod health;
 mod history;
 mod identity;
 mod replay;
@@ -357,6 +358,14 @@ impl Engine for MariaDb {
 
     fn lacks_log(&self) -> bool {
         false
+    }
+
+    async fn write_probe(&self, socket: &std::path::Path) -> io::Result<()> {
+        self.commit_probe(socket).await
+    }
+
+    async fn waiting_commits(&self) -> io::Result<u64> {
+        self.count_waiting_commits().await
     }
 
     async fn activity(&self) -> io::Result<Activity> {

@@ -11,19 +11,23 @@
 //! - Clients are let in when it takes writes, and not before it knows whose word each of them needs.
 //! - What says that a replica is not asked any more is decided by [`Followers`].
 //! - A member whose data is gone makes no empty database in its place.
+//! - A member whose data is an older copy (see [`sequence`]) takes no writes and reports no position until it is copied again.
 //! - What a former primary has alone is set aside before it goes.
 
 mod lead;
+mod monitor;
+mod replica;
+mod sequence;
 
-use std::{io, sync::Arc, time::Duration};
+use std::{fs, io, sync::Arc, time::Duration};
 
-use scp_drivers::{
-    disk::{make_dir, replace},
+use scp_host::{
+    file::{make_dir, replace},
     process,
 };
 use scp_model::{
     Fact, Timestamp,
-    database::{self, Position, Restore},
+    database::{self, MemberHealth, Restore},
     fact::{MemberFact, MemberRun},
     followers::{Followers, Wanted},
     op::{EnsureMember, Role},
@@ -32,14 +36,16 @@ use scp_sandbox::{Root, Sandbox, USER};
 use tokio::{
     sync::{mpsc, watch},
     task::JoinHandle,
-    time::{Instant, timeout},
+    time::Instant,
 };
 
+use self::{monitor::Monitor, replica::Outage, sequence::Sequence};
 use crate::{
     backup::{self, Keeper, aside},
-    engine::{Engine, Mode, Seen, Site, engine_of},
+    engine::{Engine, Mode, Site, engine_of},
     place::{Note, Place, bound, free_ids},
     storage, version,
+    witness::Witnesses,
 };
 
 /// A process that ends is started again so soon, and a replica that is away is noticed.
@@ -47,13 +53,10 @@ const LOOK_EVERY: Duration = Duration::from_millis(250);
 /// While something is awaited.
 const HURRY: Duration = Duration::from_millis(20);
 const PAUSE: Duration = Duration::from_secs(1);
-/// A replica that does not follow a primary that is there has something that it should not have.
-const DIVERGED_AFTER: Duration = Duration::from_secs(15);
-/// The same for one whose data would be needed if the primary were lost now.
-const GIVEN_UP_AFTER: Duration = Duration::from_secs(600);
-const ASIDE_WITHIN: Duration = Duration::from_secs(20);
 /// Before what could not be had is tried again: somebody may have installed it.
 const SETTLE_EVERY: Duration = Duration::from_secs(10);
+/// With this file in a member's directory, an administrator has stale data used all the same.
+const ACCEPT_STALE: &str = "accept-older-data";
 
 /// Whom a member tells of itself.
 pub(crate) struct Tells {
@@ -106,8 +109,9 @@ pub(crate) async fn run(
             }
         };
         let (database, epoch) = (place.database, place.epoch);
-        let fact =
-            MemberFact { database, epoch, generation: order.generation, revision: order.revision, run };
+        let (generation, revision) = (order.generation, order.revision);
+        let (sequence, health) = (member.sequence.reported(), member.health());
+        let fact = MemberFact { database, epoch, generation, revision, run, sequence, health };
         // Positions change all the time, and are asked for when they matter.
         if said.send_replace(fact.clone()) != fact && facts.try_send(Fact::Member(fact)).is_err() {
             tracing::debug!(%database, "what a member says waits for the next look");
@@ -132,8 +136,17 @@ struct Member {
     settled: u64,
     warning: Option<String>,
     settle_at: Instant,
-    /// Since when it does not follow, though it should.
-    astray_since: Option<Instant>,
+    /// The role of the last turn.
+    role: Role,
+    outage: Option<Outage>,
+    sequence: Sequence,
+    /// The other members were asked for its sequence number.
+    has_recalled: bool,
+    /// Its data is older than what it had acknowledged.
+    is_stale: bool,
+    /// The engine has been seen at the end of its log since it started.
+    has_read_log: bool,
+    monitor: Monitor,
     /// Since when a primary knows that it is to start its engine anew.
     restart_since: Option<Instant>,
     /// Since when a primary that has begun keeps clients waiting.
@@ -153,13 +166,19 @@ struct Member {
 impl Member {
     fn new(place: Place) -> Self {
         Self {
+            sequence: Sequence::new(&place.paths.mounted(place.database)),
             place,
             note: None,
             followers: None,
             settled: 0,
             warning: None,
             settle_at: Instant::now(),
-            astray_since: None,
+            role: Role::Halted,
+            outage: None,
+            has_recalled: false,
+            is_stale: false,
+            has_read_log: false,
+            monitor: Monitor::default(),
             restart_since: None,
             held_since: None,
             bringing: None,
@@ -173,7 +192,11 @@ impl Member {
     }
 
     async fn turn(&mut self, order: &EnsureMember) -> io::Result<MemberRun> {
+        if !is_same_role(&self.role, &order.role) {
+            (self.role, self.outage, self.monitor) = (order.role.clone(), None, Monitor::default());
+        }
         let engine = self.prepare(order).await?;
+        self.verify_data(&*engine, order).await?;
         bound(&self.place.dir().join("engine.log"))?;
         self.bring_aside(order);
         if !engine.is_running() {
@@ -185,7 +208,7 @@ impl Member {
         })?;
         match &order.role {
             Role::Primary { is_new, acks, confirmed, others, may_be_alone } => {
-                self.make_primary(&*engine, order, *is_new).await?;
+                self.make_primary(&*engine, order, *is_new && order.sequence == 0).await?;
                 let (revision, may_be_alone) = (order.revision, *may_be_alone);
                 let wanted = Wanted { revision, acks, confirmed, others, may_be_alone };
                 self.lead(&*engine, (order, &wanted)).await
@@ -199,6 +222,75 @@ impl Member {
                 self.halt(&*engine, order).await
             }
         }
+    }
+
+    /// Stops the engine if its data is stale.
+    async fn verify_data(&mut self, engine: &dyn Engine, order: &EnsureMember) -> io::Result<()> {
+        // An engine that runs has had its data in use all the time.
+        if !self.has_recalled && !engine.is_running() {
+            let (witnesses, nodes) = (self.witnesses(order), self.place.vaults.nodes.clone());
+            let is_up = |node| {
+                let up = &nodes.borrow().up;
+                up.is_empty() || up.iter().any(|place| place.node == node)
+            };
+            self.sequence.recall(&witnesses, is_up).await?;
+        }
+        self.has_recalled = true;
+        self.is_stale = self.sequence.is_stale(order.sequence)? && self.note().is_made;
+        // It counts once, and only for data that is stale now.
+        let is_accepted = fs::remove_file(self.place.dir().join(ACCEPT_STALE)).is_ok();
+        if self.is_stale && is_accepted {
+            tracing::warn!(database = %self.place.database, "an administrator accepted a member's older data");
+            self.sequence.reset().await?;
+            self.is_stale = false;
+        } else if self.is_stale {
+            self.close_to_clients().await?;
+            engine.stop().await?;
+        }
+        Ok(())
+    }
+
+    fn witnesses(&self, order: &EnsureMember) -> Witnesses {
+        Witnesses {
+            way: self.place.vaults.way.clone(),
+            database: order.database,
+            places: order.peers.clone(),
+        }
+    }
+
+    /// Fails unless the member has all that it has acknowledged.
+    fn require_data(&mut self) -> io::Result<()> {
+        if !self.note().is_made {
+            return Err(io::Error::other("its data is missing or incomplete, so it cannot be the primary"));
+        }
+        if self.is_stale {
+            return Err(io::Error::other(format!(
+                "its data is older than what it had acknowledged (was the server restored?), so it cannot be the primary. \
+                 Only if no other member will return, give up the newer commits, as root on its server: touch {}",
+                self.place.dir().join(ACCEPT_STALE).display()
+            )));
+        }
+        Ok(())
+    }
+
+    fn health(&self) -> MemberHealth {
+        MemberHealth {
+            oom_kills: self.note.as_ref().map_or(0, |note| note.oom_kills),
+            ..self.monitor.health()
+        }
+    }
+
+    /// The kernel's count begins at 0 in each new sandbox.
+    fn count_oom_kills(&mut self) -> io::Result<()> {
+        let count = self.place.sandboxes.oom_kills(&self.place.sandbox()).unwrap_or_default();
+        self.keep(|note| {
+            note.oom_kills += count.saturating_sub(note.oom_kills_in_sandbox);
+            note.oom_kills_in_sandbox = count;
+        })
+    }
+
+    fn shared_engine(&self) -> Arc<dyn Engine> {
+        self.engine.clone().expect("a member that is prepared has its engine")
     }
 
     fn note(&mut self) -> &mut Note {
@@ -221,7 +313,7 @@ impl Member {
     }
 
     async fn start(&mut self, engine: &dyn Engine, (order, mode): (&EnsureMember, Mode)) -> io::Result<()> {
-        self.may_have_strays = true;
+        (self.may_have_strays, self.has_read_log) = (true, false);
         engine.start(mode).await?;
         self.keep(|note| note.restarts = order.restarts)
     }
@@ -243,7 +335,12 @@ impl Member {
         }
         let first_id = self.note().first_id;
         let (data, owner) = (self.place.paths.mounted(order.database), first_id + USER);
-        storage::ensure(&dir.join("disk.img"), order.resources.disk_mib, (&data, owner)).await?;
+        self.count_oom_kills()?;
+        if storage::is_lost(&self.place.image(), &data)? {
+            self.keep(|note| note.is_made = false)?;
+            storage::keep_damaged(&self.place.image())?;
+        }
+        storage::ensure(&self.place.image(), order.resources.disk_mib, (&data, owner)).await?;
         let sandbox = Sandbox {
             name: self.place.sandbox(),
             first_id,
@@ -290,18 +387,17 @@ impl Member {
         order: &EnsureMember,
         is_new: bool,
     ) -> io::Result<()> {
-        if !self.note().is_made {
-            if !is_new {
-                return Err(io::Error::other("its data is gone; the other members have it"));
-            }
+        if is_new && !self.note().is_made {
             self.is_making = true;
             match &order.from {
                 Some(from) => self.restore(order, from).await?,
                 None => engine.create().await?,
             }
             self.is_making = false;
+            self.sequence.reset().await?;
             self.keep(|note| (note.is_made, note.was_primary) = (true, true))?;
         }
+        self.require_data()?;
         if !engine.is_running() {
             self.place.admit("write", false)?;
             self.place.admit("follow", false)?;
@@ -345,84 +441,6 @@ impl Member {
         Timestamp(u64::try_from(self.begun.elapsed().as_millis()).unwrap_or(u64::MAX))
     }
 
-    async fn be_replica(
-        &mut self,
-        engine: &dyn Engine,
-        (order, is_needed): (&EnsureMember, bool),
-    ) -> io::Result<MemberRun> {
-        self.place.admit("write", false)?;
-        self.place.admit("follow", false)?;
-        if !self.note().is_made {
-            self.copy(engine).await?;
-        }
-        if self.note().was_primary {
-            engine.stop().await?;
-            self.set_aside(engine).await;
-            self.is_making = true;
-            let rewound = engine.rewind().await;
-            self.is_making = false;
-            if let Err(error) = rewound {
-                tracing::info!(database = %self.place.database, %error, "a member is copied anew");
-                self.copy(engine).await?;
-            }
-            self.keep(|note| note.was_primary = false)?;
-        }
-        if !engine.is_running() {
-            self.start(engine, (order, Mode::Replica { follows: true })).await?;
-        }
-        let seen = match engine.look().await {
-            Err(_) if engine.lacks_log() => Seen { is_replica: true, ..Seen::default() },
-            seen => seen?,
-        };
-        if !seen.is_replica {
-            self.keep(|note| note.was_primary = true)?;
-            return Ok(MemberRun::Starting);
-        }
-        if seen.is_following {
-            self.astray_since = None;
-            let timeline = seen.position.timeline;
-            self.keep(|note| note.timeline = note.timeline.max(timeline))?;
-            let is_asked = self.note().restarts < order.restarts;
-            if is_asked || self.is_outdated() && self.place.is_turn_to_restart() {
-                tracing::info!(database = %self.place.database, is_asked, "its engine is started anew");
-                engine.stop().await?;
-                return Ok(MemberRun::Starting);
-            }
-            return Ok(MemberRun::Following(self.position(&seen)));
-        }
-        let since = *self.astray_since.get_or_insert_with(Instant::now);
-        if since.elapsed() > if is_needed { GIVEN_UP_AFTER } else { DIVERGED_AFTER } {
-            self.astray_since = None;
-            self.keep(|note| note.was_primary = true)?;
-        }
-        match engine.follow(true).await {
-            Err(error) if !engine.lacks_log() => Err(error),
-            Ok(()) | Err(_) => Ok(MemberRun::Starting),
-        }
-    }
-
-    /// Nobody was told that what it has alone is safe, so it does not wait for ever until that can be read.
-    async fn set_aside(&self, engine: &dyn Engine) {
-        let database = self.place.database;
-        let aside = async {
-            loop {
-                let left = engine.left_over().await;
-                match left
-                    .and_then(|left| left.map_or(Ok(()), |left| aside::put_by(&self.place.aside(), &left)))
-                {
-                    Ok(()) => return,
-                    Err(error) => {
-                        tracing::warn!(%database, %error, "what only a former primary has is not set aside yet")
-                    }
-                }
-                tokio::time::sleep(PAUSE).await;
-            }
-        };
-        if timeout(ASIDE_WITHIN, aside).await.is_err() {
-            tracing::error!(%database, "what only a former primary had is gone");
-        }
-    }
-
     /// What was set aside goes to where backups are, whatever the member does meanwhile.
     fn bring_aside(&mut self, order: &EnsureMember) {
         let dir = self.place.aside();
@@ -432,48 +450,7 @@ impl Member {
         }
     }
 
-    async fn copy(&mut self, engine: &dyn Engine) -> io::Result<()> {
-        if self.note().is_made {
-            // What is here may be all that is left.
-            engine.reach().await?;
-        }
-        if scp_mutant::on("copy-begins-late") {
-            tokio::time::sleep(DIVERGED_AFTER * 2).await;
-        }
-        self.keep(|note| note.is_made = false)?;
-        engine.stop().await?;
-        self.is_making = true;
-        engine.copy().await?;
-        self.is_making = false;
-        self.keep(|note| (note.is_made, note.was_primary) = (true, false))
-    }
-
     fn is_outdated(&self) -> bool {
         self.site.as_ref().is_some_and(Site::is_outdated)
-    }
-
-    fn position(&mut self, seen: &Seen) -> Position {
-        Position { timeline: self.note().timeline.max(seen.position.timeline), ..seen.position }
-    }
-
-    async fn halt(&mut self, engine: &dyn Engine, order: &EnsureMember) -> io::Result<MemberRun> {
-        self.close_to_clients().await?;
-        if !self.note().is_made {
-            return Ok(MemberRun::Starting);
-        }
-        if engine.is_running() && !engine.look().await?.is_replica {
-            engine.stop().await?;
-        }
-        if !engine.is_running() {
-            self.start(engine, (order, Mode::Replica { follows: false })).await?;
-        }
-        engine.follow(false).await?;
-        let seen = engine.look().await?;
-        if seen.is_following || !seen.is_replica || self.place.lease().is_granted() {
-            return Ok(MemberRun::Starting);
-        }
-        // Once more: what was on its way when it ended to follow is in.
-        let seen = engine.look().await?;
-        Ok(MemberRun::Halted(self.position(&seen)))
     }
 }

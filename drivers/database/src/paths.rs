@@ -4,6 +4,8 @@
 //! DATA/DATABASE/EPOCH/disk.img     what a member keeps, by the grant that it is here by
 //! DATA/DATABASE/EPOCH/note         what it was last: see [`Note`](crate::place::Note)
 //! DATA/DATABASE/EPOCH/engine.log   what the engine says
+//! DATA/DATABASE/EPOCH/disk.damaged a truncated `disk.img`, until the member has a new copy
+//! DATA/DATABASE/sequence-of-NODE   the highest sequence number of the member on another node
 //! DATA/../backups                  what is kept of databases of other nodes: see [`vault`](crate::backup::vault)
 //! RUN/DATABASE/data                its disk, mounted
 //! RUN/DATABASE/door                how the gate of this node reaches it

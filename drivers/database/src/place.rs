@@ -33,6 +33,9 @@ pub(crate) struct Note {
     pub(crate) said_at: u64,
     /// The major version that its data is of.
     pub(crate) version: String,
+    /// Out-of-memory kills in all of its sandboxes, and how many of them were in the last one.
+    pub(crate) oom_kills: u64,
+    pub(crate) oom_kills_in_sandbox: u64,
 }
 
 impl Note {
@@ -59,6 +62,11 @@ pub(crate) struct Place {
 impl Place {
     pub(crate) fn dir(&self) -> PathBuf {
         self.paths.member(self.database, self.epoch)
+    }
+
+    /// The file that holds the member's file system.
+    pub(crate) fn image(&self) -> PathBuf {
+        self.dir().join("disk.img")
     }
 
     /// What only this member had waits there for a vault.

@@ -5,7 +5,10 @@
 
 mod aside;
 mod config;
+mod extensions;
+mod health;
 mod history;
+mod standby;
 pub(crate) mod users;
 
 use std::{
@@ -63,6 +66,16 @@ fn failed(error: &tokio_postgres::Error) -> io::Error {
     io::Error::other(said)
 }
 
+/// The first column of a statement's rows.
+async fn column(client: &Client, statement: &str) -> io::Result<Vec<String>> {
+    let answer = client.simple_query(statement).await.map_err(|error| failed(&error))?;
+    let values = answer.iter().filter_map(|message| match message {
+        SimpleQueryMessage::Row(row) => row.get(0).map(str::to_owned),
+        _ => None,
+    });
+    Ok(values.collect())
+}
+
 impl Postgres {
     pub(crate) fn new(site: Site) -> Self {
         Self { site, client: Mutex::default(), saved: Mutex::default() }
@@ -73,15 +86,19 @@ impl Postgres {
     }
 
     async fn connect(&self, database: &str) -> io::Result<Client> {
-        let socket = self.site.data.join(format!("run/.s.PGSQL.{PORT}"));
+        let client = self.connect_to(&self.site.data.join(format!("run/.s.PGSQL.{PORT}")), database).await?;
+        // What the platform does for itself waits for nobody.
+        client.batch_execute("SET synchronous_commit TO local").await.map_err(|error| failed(&error))?;
+        Ok(client)
+    }
+
+    async fn connect_to(&self, socket: &Path, database: &str) -> io::Result<Client> {
         let socket = tokio::net::UnixStream::connect(socket).await?;
         let mut config = Config::new();
         config.user(ADMIN).dbname(database);
         config.password(self.site.password()).application_name("scpd");
         let (client, connection) = config.connect_raw(socket, NoTls).await.map_err(|error| failed(&error))?;
         tokio::spawn(async move { drop(connection.await) });
-        // What the platform does for itself waits for nobody.
-        client.batch_execute("SET synchronous_commit TO local").await.map_err(|error| failed(&error))?;
         Ok(client)
     }
 
@@ -227,7 +244,9 @@ impl Engine for Postgres {
                     ELSE pg_current_wal_flush_lsn() END - '0/0'::pg_lsn,
                 coalesce((SELECT status = 'streaming' FROM pg_stat_wal_receiver), false),
                 CASE WHEN pg_is_in_recovery()
-                    THEN coalesce((SELECT received_tli FROM pg_stat_wal_receiver), 0)
+                    THEN coalesce((SELECT received_tli FROM pg_stat_wal_receiver),
+                        (SELECT max(('x' || left(name, 8))::bit(32)::int) FROM pg_ls_dir('pg_wal') name
+                            WHERE name ~ '^[0-9A-F]{24}$'), 0)
                     ELSE (SELECT timeline_id FROM pg_control_checkpoint()) END,
                 coalesce((SELECT string_agg(application_name || ' ' || (flush_lsn - '0/0'::pg_lsn), ',')
                     FROM pg_stat_replication WHERE state = 'streaming' AND flush_lsn IS NOT NULL), '')";
@@ -251,9 +270,23 @@ impl Engine for Postgres {
     }
 
     fn lacks_log(&self) -> bool {
-        const LINES_BYTES: u64 = 1 << 10;
-        let log = read_end(&self.site.log, LINES_BYTES).unwrap_or_default();
-        String::from_utf8_lossy(&log).contains("waiting for WAL to become available")
+        self.has_just_logged("waiting for WAL to become available")
+    }
+
+    fn needs_removed_log(&self) -> bool {
+        self.has_just_logged("has already been removed")
+    }
+
+    async fn replay(&self) -> io::Result<Replay> {
+        self.replay_progress().await
+    }
+
+    async fn write_probe(&self, socket: &Path) -> io::Result<()> {
+        self.commit_probe(socket).await
+    }
+
+    async fn waiting_commits(&self) -> io::Result<u64> {
+        self.count_waiting_commits().await
     }
 
     async fn activity(&self) -> io::Result<Activity> {
@@ -270,9 +303,7 @@ impl Engine for Postgres {
     }
 
     async fn promote(&self) -> io::Result<()> {
-        self.query("SELECT pg_promote(true, 4)").await?;
-        let is_replica = self.look().await?.is_replica;
-        if is_replica { Err(io::Error::other("PostgreSQL takes no writes yet")) } else { Ok(()) }
+        self.promote_standby().await
     }
 
     async fn checkpoint(&self) -> io::Result<()> {
@@ -305,28 +336,16 @@ impl Engine for Postgres {
     }
 
     async fn settle(&self, asked: &EnsureMember) -> io::Result<()> {
-        let EnsureMember { users, schemas, extensions, .. } = asked;
-        self.settle_users(users).await?;
-        for schema in schemas {
-            self.make_schema(schema).await?;
-            if extensions.is_empty() {
-                continue;
-            }
-            let client = self.connect(schema.as_str()).await?;
-            for extension in extensions {
-                let name = escape_identifier(extension.as_str());
-                let made =
-                    client.batch_execute(&format!("CREATE EXTENSION IF NOT EXISTS {name} CASCADE")).await;
-                made.map_err(|error| {
-                    io::Error::other(format!(
-                        "{}. Install its package on each of its servers, or do without: scpctl db extension {} {extension} \
-                         --remove",
-                        failed(&error),
-                        asked.name()
-                    ))
-                })?;
-            }
+        let unwanted = self.settle_users(&asked.users).await?;
+        // A step that fails does not hold up the others.
+        let mut outcome = Ok(());
+        for role in unwanted {
+            outcome = outcome.and(self.drop_role(&role).await);
         }
-        Ok(())
+        for schema in &asked.schemas {
+            self.make_schema(schema).await?;
+            outcome = outcome.and(self.settle_extensions(schema, asked).await);
+        }
+        outcome
     }
 }

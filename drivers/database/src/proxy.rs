@@ -20,8 +20,7 @@ use std::{
 };
 
 use rustix::process::Pid;
-use scp_host::namespace::Namespace;
-use scp_host::process;
+use scp_host::{keepalive::Socket, namespace::Namespace, process};
 use scp_model::{
     NodeId, ResourceId,
     endpoint::{Endpoint, Endpoints},
@@ -118,6 +117,11 @@ impl Proxy {
                 let id = id.parse().map_err(|_| io::Error::other("this is no database"))?;
                 self.serve((id, wanted.parse()?), Box::new(stream)).await
             }
+            // The platform's own user has no session: the engine checks its password.
+            ["probe", id] => {
+                let id = id.parse().map_err(|_| io::Error::other("this is no database"))?;
+                pass(&self.route(id, Wanted::Write), Box::new(stream)).await
+            }
             _ => Err(io::Error::other("nobody understands what it wants")),
         }
     }
@@ -193,31 +197,39 @@ impl Proxy {
             let proxy = self.clone();
             tokio::spawn(async move {
                 let _ = stream.set_nodelay(true);
-                if let Err(error) = proxy.serve((door.database, door.wanted), Box::new(stream)).await {
+                let served = async {
+                    let client = Socket::of(&stream)?.monitor(stream);
+                    proxy.serve((door.database, door.wanted), Box::new(client)).await
+                };
+                if let Err(error) = served.await {
                     tracing::debug!(database = %door.database, %error, "a client was not served");
                 }
             });
         }
     }
 
+    fn route(&self, database: ResourceId, wanted: Wanted) -> Route {
+        let (way, known, clients) = (self.way.clone(), self.known.subscribe(), self.clients.clone());
+        Route { database, wanted, way, known, clients }
+    }
+
     async fn serve(
         &self,
         (database, wanted): (ResourceId, Wanted),
-        mut client: Box<dyn Stream>,
+        client: Box<dyn Stream>,
     ) -> io::Result<()> {
-        let (way, known, clients) = (self.way.clone(), self.known.subscribe(), self.clients.clone());
-        let route = Route { database, wanted, way, known, clients };
+        let route = self.route(database, wanted);
         match wanted {
             Wanted::Write | Wanted::Read => session::serve(&route, client).await,
-            Wanted::Follow | Wanted::Copy => {
-                let (leads, mut member) = route.find_in_time().await?;
-                route
-                    .while_leading(leads, tokio::io::copy_bidirectional(&mut client, &mut member))
-                    .await
-                    .map(drop)
-            }
+            Wanted::Follow | Wanted::Copy => pass(&route, client).await,
         }
     }
+}
+
+/// Copies bytes between a client and its member, without reading them.
+async fn pass(route: &Route, mut client: Box<dyn Stream>) -> io::Result<()> {
+    let (leads, mut member) = route.find_in_time().await?;
+    route.while_leading(leads, tokio::io::copy_bidirectional(&mut client, &mut member)).await.map(drop)
 }
 
 fn listen(door: Door) -> io::Result<TcpListener> {
@@ -243,5 +255,12 @@ pub(crate) async fn tell(run: &std::path::Path, endpoints: &Endpoints) -> io::Re
 pub(crate) async fn open(run: &std::path::Path, id: ResourceId, wanted: Wanted) -> io::Result<UnixStream> {
     let mut stream = UnixStream::connect(proxy_socket(run)).await?;
     stream.write_all(format!("open {id} {}\n", wanted.word()).as_bytes()).await?;
+    Ok(stream)
+}
+
+/// A connection to a database's primary, for the platform's own user.
+pub(crate) async fn open_for_probe(run: &std::path::Path, id: ResourceId) -> io::Result<UnixStream> {
+    let mut stream = UnixStream::connect(proxy_socket(run)).await?;
+    stream.write_all(format!("probe {id}\n").as_bytes()).await?;
     Ok(stream)
 }

@@ -18,7 +18,9 @@ use tokio::{
     net::{TcpSocket, TcpStream},
 };
 
-use crate::{backup::vault, clients::Connection, engine::COPY_PORT, lease::Lease, mariadb, paths::running};
+use crate::{
+    backup::vault, clients::Connection, engine::COPY_PORT, lease::Lease, mariadb, paths::running, witness,
+};
 
 pub(crate) use gateway::Stream;
 
@@ -59,6 +61,8 @@ impl FromStr for Wanted {
 /// Members on this node, for whoever comes through its gate.
 pub struct Members {
     pub run: PathBuf,
+    /// Where its members are stored.
+    pub data: PathBuf,
     /// What this node keeps of others.
     pub vault: PathBuf,
 }
@@ -73,6 +77,12 @@ impl gateway::Others for Members {
                 let primary = primary.parse().map_err(|_| io::Error::other("this is no node"))?;
                 Lease::of(&self.run, database(id)?).grant(primary)?;
                 Ok(Box::new(tokio::io::empty()))
+            }
+            ["sequence", id, member, number] => {
+                let member = member.parse().map_err(|_| io::Error::other("this is no node"))?;
+                let (dir, number) = (self.data.join(database(id)?.to_string()), number.parse());
+                let stored = witness::record(dir, member, number.map_err(io::Error::other)?).await?;
+                Ok(Box::new(tokio::io::join(io::Cursor::new(stored.to_be_bytes()), tokio::io::sink())))
             }
             ["vault", id, ref words @ ..] => Ok(Box::new(vault::open(&self.vault, database(id)?, words)?)),
             _ => Err(io::Error::other("nobody understands what it wants")),

@@ -6,7 +6,10 @@
 use std::{
     collections::BTreeMap,
     io,
-    sync::{Arc, Mutex, MutexGuard, PoisonError},
+    sync::{
+        Arc, Mutex, MutexGuard, PoisonError,
+        atomic::{AtomicBool, Ordering},
+    },
     time::Duration,
 };
 
@@ -46,6 +49,7 @@ struct Shared {
     waiting: BTreeMap<ResourceId, Arc<Semaphore>>,
     memory: BTreeMap<ResourceId, Arc<Semaphore>>,
     aliases: BTreeMap<(ResourceId, u64), u64>,
+    cancelled: BTreeMap<(ResourceId, u64), Arc<AtomicBool>>,
     refused_at: BTreeMap<ResourceId, Instant>,
 }
 
@@ -63,11 +67,17 @@ impl Clients {
 pub(crate) struct Alias {
     clients: Clients,
     key: (ResourceId, u64),
+    is_cancelled: Arc<AtomicBool>,
 }
 
 impl Alias {
     pub(crate) fn point_to(&self, id: u64) {
         self.clients.lock().aliases.insert(self.key, id);
+    }
+
+    /// Whether a cancel request has passed since the last call.
+    pub(crate) fn take_cancel(&self) -> bool {
+        self.is_cancelled.swap(false, Ordering::Relaxed)
     }
 
     /// The engine's id for another alias of the same database.
@@ -78,7 +88,9 @@ impl Alias {
 
 impl Drop for Alias {
     fn drop(&mut self) {
-        self.clients.lock().aliases.remove(&self.key);
+        let mut shared = self.clients.lock();
+        shared.aliases.remove(&self.key);
+        shared.cancelled.remove(&self.key);
     }
 }
 
@@ -137,11 +149,16 @@ impl Route {
     }
 
     pub(crate) fn alias(&self, id: u64) -> Alias {
-        Alias { clients: self.clients.clone(), key: (self.database, id) }
+        let (key, is_cancelled) = ((self.database, id), Arc::<AtomicBool>::default());
+        self.clients.lock().cancelled.insert(key, is_cancelled.clone());
+        Alias { clients: self.clients.clone(), key, is_cancelled }
     }
 
-    /// The engine's id for an [`Alias`].
-    pub(crate) fn resolve(&self, id: u64) -> u64 {
+    /// Notes a cancel request at the session of an [`Alias`], and returns the engine's id for it.
+    pub(crate) fn cancel(&self, id: u64) -> u64 {
+        if let Some(is_cancelled) = self.clients.lock().cancelled.get(&(self.database, id)) {
+            is_cancelled.store(true, Ordering::Relaxed);
+        }
         self.clients.resolve(self.database, id)
     }
 

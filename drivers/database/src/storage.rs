@@ -1,14 +1,21 @@
 //! What a member keeps: a file system of its own in a file of the node. A tenant fills that one and no other. It is XFS, which
 //! grows while it is used.
+//!
+//! The engine owns its files, and `scpd` reads and writes some of them as root. So it is mounted with `nosymfollow`: the kernel
+//! follows no symbolic link in it.
 
 use std::{
     fs, io,
-    os::unix::fs::{MetadataExt, chown},
+    os::unix::fs::{FileExt, MetadataExt, chown},
     path::Path,
 };
 
 use scp_host::file::make_dir;
 use tokio::process::Command;
+
+const MOUNT_OPTIONS: &str = "nosuid,nodev,noatime,nosymfollow";
+/// The flag by which `statvfs` shows `nosymfollow`.
+const ST_NOSYMFOLLOW: u64 = 0x2000;
 
 async fn tool(program: &str, words: &[&str]) -> io::Result<String> {
     let done = Command::new(program).args(words).output().await?;
@@ -29,6 +36,38 @@ fn is_mounted(at: &Path) -> bool {
     device(at).is_some_and(|own| Some(own) != above)
 }
 
+/// Whether an image that is not mounted at `at` is missing, has no file system, or is shorter than its file system.
+pub(crate) fn is_lost(image: &Path, at: &Path) -> io::Result<bool> {
+    if is_mounted(at) {
+        return Ok(false);
+    }
+    let (mut magic, mut block_bytes, mut blocks) = ([0; 4], [0; 4], [0; 8]);
+    let read_superblock = fs::File::open(image).and_then(|file| {
+        file.read_exact_at(&mut magic, 0)?;
+        file.read_exact_at(&mut block_bytes, 4)?;
+        file.read_exact_at(&mut blocks, 8)?;
+        Ok(file.metadata()?.len())
+    });
+    let size = u64::from_be_bytes(blocks).saturating_mul(u32::from_be_bytes(block_bytes).into());
+    match read_superblock {
+        Ok(length) => Ok(magic != *b"XFSB" || length < size),
+        Err(error) if matches!(error.kind(), io::ErrorKind::NotFound | io::ErrorKind::UnexpectedEof) => {
+            Ok(true)
+        }
+        Err(error) => Err(error),
+    }
+}
+
+/// Makes way for a new image. The damaged one may be all that is left, so it stays until [`discard_damaged`].
+pub(crate) fn keep_damaged(image: &Path) -> io::Result<()> {
+    if image.exists() { fs::rename(image, image.with_extension("damaged")) } else { Ok(()) }
+}
+
+pub(crate) fn discard_damaged(image: &Path) -> io::Result<()> {
+    let damaged = image.with_extension("damaged");
+    if damaged.exists() { fs::remove_file(damaged) } else { Ok(()) }
+}
+
 /// Has it there, of that size, mounted and owned by that user.
 pub(crate) async fn ensure(image: &Path, size_mib: u64, (at, owner): (&Path, u32)) -> io::Result<()> {
     let size = size_mib << 20;
@@ -40,8 +79,12 @@ pub(crate) async fn ensure(image: &Path, size_mib: u64, (at, owner): (&Path, u32
     }
     if !is_mounted(at) {
         make_dir(at)?;
-        tool("mount", &["-o", "loop,nosuid,nodev,noatime", text(image)?, text(at)?]).await?;
+        tool("mount", &["-o", &format!("loop,{MOUNT_OPTIONS}"), text(image)?, text(at)?]).await?;
         chown(at, Some(owner), Some(owner))?;
+    }
+    if rustix::fs::statvfs(at)?.f_flag.bits() & ST_NOSYMFOLLOW == 0 {
+        // Release 0.2 mounted it.
+        tool("mount", &["-o", &format!("remount,bind,{MOUNT_OPTIONS}"), text(at)?]).await?;
     }
     let growing = image.with_extension("growing");
     if growing.exists() || fs::metadata(image)?.len() < size {

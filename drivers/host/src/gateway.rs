@@ -18,6 +18,8 @@ use tokio::{
     time::timeout,
 };
 
+use crate::keepalive::Socket;
+
 /// The time for each step before data flows: the handshake, the request, the answer.
 const STEP_TIMEOUT: Duration = Duration::from_secs(5);
 const REQUEST_BYTES_MAX: usize = 200;
@@ -47,15 +49,18 @@ pub async fn reach(
 ) -> io::Result<impl Stream + use<>> {
     let identity = load_identity(identity)?;
     let stream = TcpStream::connect(address).await?;
-    scp_mesh::stream::connect(&identity, node, stream).await
+    let socket = Socket::of(&stream)?;
+    Ok(socket.monitor(scp_mesh::stream::connect(&identity, node, stream).await?))
 }
 
 /// Authenticates the node that has connected.
 pub async fn accept(identity: &Path, stream: TcpStream) -> io::Result<(NodeId, impl Stream + use<>)> {
     let identity = load_identity(identity)?;
-    timeout(STEP_TIMEOUT, scp_mesh::stream::accept(&identity, stream))
+    let socket = Socket::of(&stream)?;
+    let (node, stream) = timeout(STEP_TIMEOUT, scp_mesh::stream::accept(&identity, stream))
         .await
-        .map_err(|_| io::Error::other("the peer did not finish the TLS handshake"))?
+        .map_err(|_| io::Error::other("the peer did not finish the TLS handshake"))??;
+    Ok((node, socket.monitor(stream)))
 }
 
 /// Reads the request line, and no byte beyond it.

@@ -10,6 +10,7 @@
 
 pub mod file;
 pub mod gateway;
+pub mod keepalive;
 pub mod namespace;
 pub mod process;
 pub mod watchdog;

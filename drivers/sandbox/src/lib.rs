@@ -77,6 +77,15 @@ impl Sandboxes {
         process::find(&self.dir(name).join("pid"))
     }
 
+    /// How many of its processes the kernel has killed for lack of memory, if the sandbox is there.
+    pub fn oom_kills(&self, name: &str) -> Option<u64> {
+        let group = PathBuf::from(format!("/proc/{}/root/sys/fs/cgroup", self.find(name)?.as_raw_nonzero()));
+        // Of cgroup v2, and of v1.
+        let files = ["memory.events", "memory/memory.oom_control"];
+        let counters = files.into_iter().find_map(|file| fs::read_to_string(group.join(file)).ok())?;
+        counters.lines().find_map(|line| line.strip_prefix("oom_kill ")?.parse().ok())
+    }
+
     /// Has it there, with nothing in it but what was started before.
     pub async fn ensure(&self, sandbox: &Sandbox) -> io::Result<Pid> {
         if let Some(pid) = self.find(&sandbox.name) {

@@ -143,6 +143,18 @@ pub struct DatabaseMember {
     pub up: bool,
     /// What stands in the way.
     pub message: Option<String>,
+    /// How far a replica is behind its primary.
+    #[serde(default)]
+    pub lag_s: u64,
+    /// Commits that have waited for a replica for more than a second.
+    #[serde(default)]
+    pub waiting_commits: u64,
+    /// Processes that were killed for lack of memory since the member was created.
+    #[serde(default)]
+    pub oom_kills: u64,
+    /// Why a test write does not commit at the primary.
+    #[serde(default)]
+    pub write_error: Option<String>,
 }
 
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize, ToSchema)]

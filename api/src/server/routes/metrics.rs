@@ -1,5 +1,7 @@
 //! `/metrics`: the city and this node's API in Prometheus' text format.
 
+mod databases;
+
 use std::{collections::BTreeMap, sync::atomic::AtomicU64};
 
 use axum::{
@@ -45,6 +47,7 @@ pub(crate) async fn show(State(server): State<Server>, mut parts: Parts) -> Answ
     agreement(&mut registry, &cluster.agreement(), (&state, age_ms));
     objects(&mut registry, &state);
     capacity(&mut registry, &state);
+    databases::register(&mut registry, &state);
     live(&mut registry, &state, &cluster.live_nodes());
     let mut text = String::new();
     let meter = server.shared.meter.registry();

@@ -2,7 +2,7 @@
 
 use scp_model::{
     NodeId,
-    database::{Database, MemberPhase},
+    database::{Database, DatabaseStatus, MemberPhase},
     resource::Resource,
 };
 use scp_state::State;
@@ -12,6 +12,9 @@ use super::warnings::{WARNINGS_EACH, Warnings, plural};
 
 /// A failover takes seconds, and a new member is copied within that time unless it is large.
 const WHOLE_WITHIN_MS: u64 = 60_000;
+/// A large transaction delays a replica for some seconds.
+const LAG_S_MAX: u64 = 30;
+const OOM_KILL_SHOWN_FOR_MS: u64 = 60 * 60 * 1000;
 
 pub(super) fn warn(state: &State, names: Names, out: &mut Warnings) {
     let (mut silent, mut few) = (Vec::new(), Vec::new());
@@ -26,14 +29,11 @@ pub(super) fn warn(state: &State, names: Names, out: &mut Warnings) {
         }
         let primary = status.primary.and_then(|primary| Some((primary, status.members.get(&primary)?)));
         let is_up = |node: &NodeId| state.nodes.get(node).is_some_and(|node| node.is_up());
-        let serves =
-            primary.is_some_and(|(node, member)| member.phase == MemberPhase::Serving && is_up(&node));
         let others = status.confirmed().filter(is_up).count();
-        let is_safe = others > 0 || database.may_be_alone();
         let changes = status.members.values().map(|member| member.since).chain([resource.created_at]);
         let is_late = changes.max().is_some_and(|at| state.time.since_ms(at) >= WHOLE_WITHIN_MS);
-        if !(serves && is_safe) {
-            silent.push(resource);
+        if !state.takes_writes(resource.id) {
+            silent.push((resource, status));
         } else if is_late && others + 1 < usize::from(database.members).min(state.nodes.len()) {
             few.push(names.of(&resource.name, resource.id));
         }
@@ -43,10 +43,15 @@ pub(super) fn warn(state: &State, names: Names, out: &mut Warnings) {
             let message = format!("database {name}: {}", names.words(message));
             out.add("database_needs_help", message, remedy).about(resource.id);
         }
+        warn_of_members(state, (resource, status), names, out);
     }
-    for Resource { id, name, .. } in silent.into_iter().take(WARNINGS_EACH) {
+    for (Resource { id, name, .. }, status) in silent.into_iter().take(WARNINGS_EACH) {
         let name = names.of(name, id);
-        let message = format!("database {name} takes no writes at the moment");
+        let mut message = format!("database {name} takes no writes at the moment");
+        let causes = causes(state, status);
+        if !causes.is_empty() {
+            message = format!("{message}: {}", names.words(&causes.join("; ")));
+        }
         let remedy = format!("See what its members wait for: scpctl db show {name}");
         out.add("database_unavailable", message, remedy).about(id).critical();
     }
@@ -54,5 +59,53 @@ pub(super) fn warn(state: &State, names: Names, out: &mut Warnings) {
         let message = format!("{} on fewer servers than wanted", plural(few.len() as u64, "database"));
         let remedy = format!("Wait: members are being made. If it stays, see why: scpctl db explain {first}");
         out.add("database_under_replicated", message, remedy);
+    }
+}
+
+/// Why a database takes no writes, as far as its members have reported it.
+fn causes(state: &State, status: &DatabaseStatus) -> Vec<String> {
+    let mut causes = Vec::new();
+    for (id, member) in &status.members {
+        let Some(node) = state.nodes.get(id) else { continue };
+        let name = &node.profile.name;
+        if !node.is_up() {
+            causes.push(format!("{name} is down"));
+        } else if member.phase == MemberPhase::Failing {
+            causes.extend(member.message.iter().map(|message| format!("on {name}, {message}")));
+        } else if status.primary == Some(*id) {
+            causes.extend(member.health.write_error.clone());
+            let waiting = member.health.waiting_commits;
+            causes.extend((waiting > 0).then(|| plural(waiting, "waiting commit")));
+        }
+    }
+    causes
+}
+
+/// Replication lag and out-of-memory kills.
+fn warn_of_members(
+    state: &State,
+    (resource, status): (&Resource, &DatabaseStatus),
+    names: Names,
+    out: &mut Warnings,
+) {
+    let name = names.of(&resource.name, resource.id);
+    for (id, member) in &status.members {
+        let Some(node) = state.nodes.get(id).filter(|node| node.is_up()) else { continue };
+        let (server, health) = (&node.profile.name, &member.health);
+        let (remedy, about) = (
+            format!("See its log: scpctl db logs {name} --server {server}"),
+            format!("{}:{id}", resource.id),
+        );
+        if health.lag_s > LAG_S_MAX {
+            let message = format!("database {name}: the replica on {server} is {} s behind", health.lag_s);
+            out.add("database_replica_lagging", message, &remedy).about(&about);
+        }
+        if member.oom_killed_at.is_some_and(|at| state.time.since_ms(at) < OOM_KILL_SHOWN_FOR_MS) {
+            let kills = plural(health.oom_kills, "kill");
+            let message = format!(
+                "database {name} ran out of memory on {server} within the last hour ({kills} in total)"
+            );
+            out.add("database_out_of_memory", message, &remedy).about(&about);
+        }
     }
 }

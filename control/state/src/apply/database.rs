@@ -25,7 +25,10 @@ use std::collections::BTreeSet;
 use scp_model::{
     Epoch, EventKind, Kind, NodeId, ResourceId, ResourceKey, Subject, Unit,
     command::{AssignMember, ReplacePrimary},
-    database::{Backup, Database, DatabaseStatus, Durability, MEMBERS_MAX, Member, MemberPhase, Position},
+    database::{
+        Backup, Database, DatabaseStatus, Durability, MEMBERS_MAX, Member, MemberHealth, MemberPhase,
+        Position,
+    },
     fact::{MemberFact, MemberRun},
     holding::Holding,
     node::Node,
@@ -195,6 +198,9 @@ impl Change<'_> {
             phase: MemberPhase::Starting,
             since,
             message: None,
+            sequence: 0,
+            health: MemberHealth::default(),
+            oom_killed_at: None,
         };
         let is_first = self.database(id, |status| {
             let is_first = status.members.is_empty();
@@ -286,6 +292,10 @@ impl Change<'_> {
             (member.phase, member.since) = (phase, now);
         }
         member.message = message;
+        if fact.health.oom_kills > member.health.oom_kills {
+            member.oom_killed_at = Some(now);
+        }
+        (member.sequence, member.health) = (member.sequence.max(fact.sequence), health_of(fact));
         if !is_current {
             return;
         }
@@ -383,6 +393,9 @@ impl State {
         if member.phase != phase || member.message != message {
             return true;
         }
+        if member.sequence < fact.sequence || member.health != health_of(fact) {
+            return true;
+        }
         if status.revision != fact.revision {
             return false;
         }
@@ -405,6 +418,11 @@ impl State {
             MemberRun::Following(_) | MemberRun::Starting | MemberRun::Failing(_) => false,
         }
     }
+}
+
+fn health_of(fact: &MemberFact) -> MemberHealth {
+    let write_error = fact.health.write_error.as_deref().map(|error| clipped(error, MESSAGE_BYTES_MAX));
+    MemberHealth { write_error, ..fact.health }
 }
 
 fn phase_of(run: &MemberRun) -> (MemberPhase, Option<&str>) {

@@ -10,7 +10,7 @@ use scp_model::{
 };
 use tokio::time::{Duration, Instant};
 
-use super::Member;
+use super::{Member, monitor::Probe};
 use crate::{
     backup::{self, Keeper},
     clients,
@@ -33,6 +33,7 @@ impl Member {
         (order, wanted): (&EnsureMember, &Wanted<'_>),
     ) -> io::Result<MemberRun> {
         let Seen { position, followers, .. } = engine.look().await?;
+        self.sequence.advance(position, self.witnesses(order));
         let look = Look { now: self.now(), position: position.offset, followers };
         let has_followers = !look.followers.is_empty() || wanted.others.is_empty();
         let all_follow = wanted.others.iter().all(|node| look.followers.contains_key(node));
@@ -59,6 +60,7 @@ impl Member {
             self.place.admit("follow", true)?;
         }
         self.keep(|note| note.timeline = note.timeline.max(position.timeline))?;
+        self.probe(engine, &look);
         let (backup, late) = self.back_up(order, wanted);
         let late = late.map(|why| format!("its backup needs attention: {why}"));
         let updated = (self.is_outdated() && !all_follow).then(|| {
@@ -68,6 +70,15 @@ impl Member {
             self.watch_disk(engine, order).await?.or_else(|| self.warning.clone()).or(late).or(updated);
         let warning = warning.or_else(|| engine.advice());
         Ok(MemberRun::Serving { settled: self.settled, warning, level, lost, backup })
+    }
+
+    fn probe(&mut self, engine: &dyn Engine, look: &Look) {
+        let lacks_replica = match engine.asked() {
+            Some(Asked::AnyOf(nodes)) => !nodes.iter().any(|node| look.followers.contains_key(node)),
+            Some(Asked::Nobody) | None => false,
+        };
+        let probe = Probe { run: self.place.paths.run.clone(), database: self.place.database, lacks_replica };
+        self.monitor.poll_primary(self.shared_engine(), probe);
     }
 
     async fn open_to_clients(&mut self, engine: &dyn Engine) -> io::Result<()> {
@@ -112,7 +123,7 @@ impl Member {
         let others = wanted.others.iter().map(|node| (*node, false));
         let members = others.chain([(self.place.me, true)]).collect();
         let wanted = backup::Wanted { members, full_after: order.full_after };
-        let engine = self.engine.clone().expect("a member that leads has its engine");
+        let engine = self.shared_engine();
         let site = self.site.clone().expect("a member that is prepared has its site");
         let keeper = self.keeper.get_or_insert_with(|| {
             Keeper::begin((engine, order.engine, site), self.place.vaults.clone(), wanted.clone())

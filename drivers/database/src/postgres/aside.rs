@@ -9,9 +9,12 @@ use crate::engine::{ADMIN, LeftOver, Log, UPSTREAM_PORT, moment};
 
 const SEGMENT_BITS: u32 = 24;
 
-/// Prints how many transactions there are, and when the first of them was.
+/// Prints how many transactions there are, and when the first of them was. The probe's writes do not count: they are those to the
+/// database `postgres`, whose OID is 5.
 const COUNT: &str = r#"
-    /desc: COMMIT/ && !count++ { sub(/.*COMMIT /, ""); sub(/ UTC.*/, ""); first = $0 }
+    { id = $0; sub(/.*, tx: */, "", id); sub(/,.*/, "", id) }
+    / rel 1663\/5\// { is_probe[id] = 1 }
+    /desc: COMMIT/ && !(id in is_probe) && !count++ { sub(/.*COMMIT /, ""); sub(/ UTC.*/, ""); first = $0 }
     END { print count + 0; print first }
 "#;
 const PLACE: &str = "s/.*lsn: //; s/,.*//";
@@ -53,8 +56,7 @@ impl Postgres {
             "{} --path=/data/pg/pg_wal --timeline={timeline} --start={left_at} 2> /dev/null",
             program("pg_waldump")
         );
-        let count =
-            format!("TZ=UTC {dump} --rmgr=Transaction | awk '{COUNT}'; {dump} | tail -n 1 | sed '{PLACE}'");
+        let count = format!("TZ=UTC {dump} | awk '{COUNT}'; {dump} | tail -n 1 | sed '{PLACE}'");
         let said = self.site.sandboxes.run(&self.site.name, &["sh", "-c", &count], &[]).await?;
         let said: Vec<&str> = said.lines().collect();
         let [count, begun, last] = said[..] else { return Ok(None) };

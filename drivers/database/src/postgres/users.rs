@@ -6,7 +6,7 @@ use postgres_protocol::escape::{escape_identifier, escape_literal};
 use scp_model::{Name, database::verifiers};
 use sha2::{Digest as _, Sha256};
 
-use super::{OWNERS, Postgres};
+use super::{OWNERS, Postgres, failed};
 use crate::engine::ADMIN;
 
 /// With which the proxy logs in for clients that have the former password.
@@ -21,7 +21,7 @@ fn changes(user: &str, stored: &str, known: &mut BTreeMap<String, String>) -> St
     let (name, password) = (escape_identifier(user), escape_literal(present));
     let changes = match known.remove(user) {
         Some(before) if before == present => String::new(),
-        Some(_) => format!("ALTER ROLE {name} PASSWORD {password};"),
+        Some(_) => format!("ALTER ROLE {name} LOGIN PASSWORD {password};"),
         // What any of them makes belongs to all.
         None => format!(
             "CREATE ROLE {name} LOGIN PASSWORD {password} IN ROLE {OWNERS}; ALTER ROLE {name} SET role = '{OWNERS}';"
@@ -41,7 +41,8 @@ fn changes(user: &str, stored: &str, known: &mut BTreeMap<String, String>) -> St
 }
 
 impl Postgres {
-    pub(super) async fn settle_users(&self, users: &BTreeMap<Name, String>) -> io::Result<()> {
+    /// Creates and changes the users' roles. Returns the roles that are to be dropped.
+    pub(super) async fn settle_users(&self, users: &BTreeMap<Name, String>) -> io::Result<Vec<String>> {
         let owners = format!("SELECT 1 FROM pg_roles WHERE rolname = '{OWNERS}'");
         if self.query(&owners).await?.is_empty() {
             self.query(&format!("CREATE ROLE {OWNERS} NOLOGIN")).await?;
@@ -59,14 +60,36 @@ impl Postgres {
         for (user, stored) in users {
             self.query(&changes(user.as_str(), stored, &mut known)).await?;
         }
-        for gone in known.keys() {
-            let (literal, name) = (escape_literal(gone), escape_identifier(gone));
-            self.query(&format!(
-                "SELECT pg_terminate_backend(pid) FROM pg_stat_activity WHERE usename = {literal}"
-            ))
-            .await?;
-            self.query(&format!("DROP ROLE {name}")).await?;
+        Ok(known.into_keys().collect())
+    }
+
+    /// The role's objects pass to all users, and its privileges are revoked.
+    pub(super) async fn drop_role(&self, role: &str) -> io::Result<()> {
+        let (literal, name) = (escape_literal(role), escape_identifier(role));
+        self.query(&format!("ALTER ROLE {name} NOLOGIN PASSWORD NULL")).await?;
+        self.query(&format!(
+            "SELECT pg_terminate_backend(pid) FROM pg_stat_activity WHERE usename = {literal}"
+        ))
+        .await?;
+        let databases = format!(
+            "SELECT datname FROM pg_database WHERE datname = 'postgres'
+                OR oid IN (SELECT dbid FROM pg_shdepend WHERE refobjid = {}::regrole)",
+            escape_literal(&name)
+        );
+        // Tenants can set other defaults for their databases. Without a timeout, their locks would stall the member.
+        let release = format!(
+            "SET TRANSACTION READ WRITE; SET ROLE NONE; SET lock_timeout = '1s';
+             REASSIGN OWNED BY {name} TO {OWNERS}; DROP OWNED BY {name}"
+        );
+        for database in self.query(&databases).await?.concat() {
+            let released = self.connect(&database).await?.batch_execute(&release).await;
+            released.map_err(|error| {
+                io::Error::other(format!(
+                    "user {role} is not removed from {database} yet: {}",
+                    failed(&error)
+                ))
+            })?;
         }
-        Ok(())
+        self.query(&format!("DROP ROLE {name}")).await.map(drop)
     }
 }

@@ -74,7 +74,8 @@ fn installed(state: &State, engine: Engine) -> Result<Engine, String> {
 
 /// Whether it takes writes, and everything that was asked for is so.
 fn is_ready(resource: &Resource, database: &Database, status: &DatabaseStatus) -> bool {
-    let serves = |member: &Member| member.phase == MemberPhase::Serving;
+    let serves =
+        |member: &Member| member.phase == MemberPhase::Serving && member.health.write_error.is_none();
     let primary = status.primary.and_then(|primary| status.members.get(&primary));
     let is_safe = database.durability != Durability::Replicated
         || database.members == 1
@@ -138,6 +139,10 @@ impl Served for Database {
             confirmed: member.is_confirmed,
             up: state.nodes.get(node).is_some_and(|node| node.is_up()),
             message: member.message.clone(),
+            lag_s: member.health.lag_s,
+            waiting_commits: member.health.waiting_commits,
+            oom_kills: member.health.oom_kills,
+            write_error: member.health.write_error.clone(),
         });
         v1::Database {
             engine: self.engine.word().into(),

@@ -57,11 +57,16 @@ impl Shown for Database {
     fn details(&self) -> Vec<(&'static str, String)> {
         let primary = self.primary.as_ref().map(|it| it.id.as_str());
         let members = self.members.iter().map(|it| member(primary, it));
+        let is_primary = |it: &&DatabaseMember| it.up && primary == Some(it.node.id.as_str());
         let aside = self.backup.as_ref().map(|backup| backup.aside.as_slice()).unwrap_or_default();
         let name = self.dns_name.split('.').next().unwrap_or_default();
         vec![
             ("engine", format!("{} ({})", self.engine, self.product)),
             ("ready", yes_no(self.ready)),
+            (
+                "write error",
+                self.members.iter().filter(is_primary).filter_map(|it| it.write_error.clone()).collect(),
+            ),
             ("members", members.collect::<Vec<_>>().join(", ")),
             ("no more, as", self.obstacle.clone().unwrap_or_default()),
             (
@@ -116,24 +121,31 @@ pub(super) async fn show_busy(name: &str, app: &App) -> Result<()> {
     // Servers of an older release do not know it.
     let activity = client.database_activity(&database.id, &OneQuery::default()).await.unwrap_or_default();
     app.out.data(&Busy { database, activity }, |busy| {
-        format!(
-            "{}\n{}",
-            show(&busy.database),
-            table(["SERVER", "CONNECTIONS", "BEHIND", "DISK"], busy.activity.iter().map(row))
-        )
+        let member =
+            |it: &DatabaseActivity| busy.database.spec.members.iter().find(|member| member.node == it.node);
+        let rows = busy.activity.iter().map(|it| row(it, member(it).filter(|member| member.up)));
+        let columns = ["SERVER", "CONNECTIONS", "BEHIND", "DISK", "WAITING COMMITS", "OOM KILLS"];
+        format!("{}\n{}", show(&busy.database), table(columns, rows))
     })
 }
 
-fn row(member: &DatabaseActivity) -> [String; 4] {
-    let node = member.node.name.clone();
-    if let Some(message) = &member.message {
-        return [node, message.clone(), String::new(), String::new()];
+fn row(activity: &DatabaseActivity, member: Option<&DatabaseMember>) -> [String; 6] {
+    let node = activity.node.name.clone();
+    let [waiting, kills] = member
+        .map(|it| [it.waiting_commits, it.oom_kills].map(|count| count.to_string()))
+        .unwrap_or_default();
+    if let Some(message) = &activity.message {
+        return [node, message.clone(), String::new(), String::new(), waiting, kills];
     }
-    let behind = member.behind_ms.map(|ms| format!("{:.1} s", ms as f64 / 1000.0));
+    // The engine does not count the time for which a replica is disconnected.
+    let lag_ms = member.map(|it| it.lag_s * 1000).filter(|ms| *ms > 0);
+    let behind = activity.behind_ms.max(lag_ms).map(|ms| format!("{:.1} s", ms as f64 / 1000.0));
     [
         node,
-        format!("{} of {}", member.connections, member.connections_max),
+        format!("{} of {}", activity.connections, activity.connections_max),
         behind.unwrap_or_else(|| "-".into()),
-        format!("{} of {}", mib(member.storage_used_mib), mib(member.storage_mib)),
+        format!("{} of {}", mib(activity.storage_used_mib), mib(activity.storage_mib)),
+        waiting,
+        kills,
     ]
 }

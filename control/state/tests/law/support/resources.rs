@@ -130,7 +130,8 @@ fn member_report(world: &mut World, line: &Line<'_>) -> Option<Report> {
             backup: Backup::default(),
         },
     };
-    Some(Report::Member(MemberFact { database, epoch, generation: 1, revision, run }))
+    let (sequence, health) = Default::default();
+    Some(Report::Member(MemberFact { database, epoch, generation: 1, revision, run, sequence, health }))
 }
 
 /// `report NODE sync VOLUME lost=a,b level=c`, and what else nodes say of volumes.

@@ -89,7 +89,7 @@ async fn greet(ends: &mut Ends, route: &Route) -> io::Result<(Parameters, Option
             WANTS_KERBEROS => ends.client.output.put_u8(b'N'),
             CANCEL => {
                 ends.engine.output.put_slice(&message[..8]);
-                ends.engine.output.put_u64(route.resolve(u64::from_be_bytes(bytes_at(&message, 8)?)));
+                ends.engine.output.put_u64(route.cancel(u64::from_be_bytes(bytes_at(&message, 8)?)));
                 // The engine answers by closing the connection, when it has done it.
                 return ends.engine.next(size, 0).await.and(Err(malformed()));
             }

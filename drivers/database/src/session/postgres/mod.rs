@@ -1,4 +1,7 @@
 //! Sessions of PostgreSQL. Settings, the role and prepared statements move.
+//!
+//! A cancel request ends a commit's wait for a replica, and the engine then reports success. The client must not take that for
+//! a durable commit, so it gets a fatal error instead.
 
 mod login;
 mod scram;
@@ -36,6 +39,11 @@ const OURS: &[u8] = b"scp:proxy\0";
 /// A session that has more than this in settings and statements is closed.
 const SAVED_BYTES_MAX: usize = 16 << 20;
 
+/// The fields of the error for a commit that may be on the primary alone. 08007: `transaction_resolution_unknown`.
+const UNCONFIRMED: &[u8] =
+    b"SFATAL\0VFATAL\0C08007\0Mthe commit was cancelled before a replica had confirmed it\0\
+    DThe transaction may or may not survive a failover.\0HReconnect, and check whether it took effect.\0\0";
+
 type Row = Vec<Vec<u8>>;
 
 pub(super) struct Session {
@@ -54,6 +62,8 @@ struct Traffic {
     lacks_sync: bool,
     is_in_transaction: bool,
     is_pinned: bool,
+    /// A cancel request was sent for the open request, and the engine has not answered it with an error.
+    is_cancelled: bool,
     /// The `Parse` of the unnamed statement, which the engine does not list.
     unnamed: Vec<u8>,
 }
@@ -76,7 +86,25 @@ impl Traffic {
         }
     }
 
+    /// Whether a message of the engine tells of a commit whose wait for a replica was cancelled.
+    fn is_unconfirmed_commit(&self, message: &[u8]) -> bool {
+        let mut fields = message[5..].split(|byte| *byte == 0);
+        match message[0] {
+            // The routine that raises the warning: unlike its text, no SQL can imitate it.
+            b'N' => fields.any(|field| field == b"RSyncRepWaitForLSN"),
+            // With `client_min_messages = error` there is no warning. A query may have finished before the cancel arrived.
+            b'C' if self.is_cancelled => {
+                let tag = fields.next().unwrap_or_default();
+                let is_query =
+                    ["SELECT", "SHOW", "FETCH"].iter().any(|word| tag.starts_with(word.as_bytes()));
+                tag == b"COMMIT" || !self.is_in_transaction && !is_query
+            }
+            _ => false,
+        }
+    }
+
     fn answer(&mut self, message: &[u8]) {
+        self.is_cancelled &= !matches!(message[0], b'E' | b'Z');
         if let [b'Z', _, _, _, _, status] = message {
             (self.open, self.is_in_transaction) = (self.open.saturating_sub(1), *status != b'I');
         }
@@ -94,12 +122,23 @@ impl Protocol for Session {
     }
 
     fn request(&mut self, message: &[u8], to: &mut BytesMut) -> io::Result<()> {
+        if self.traffic.open == 0 && !self.traffic.lacks_sync {
+            // It was for an earlier request.
+            self.alias.take_cancel();
+        }
         self.traffic.request(message);
         to.extend_from_slice(message);
         Ok(())
     }
 
     fn answer(&mut self, message: &[u8], to: &mut BytesMut) -> io::Result<()> {
+        if matches!(message[0], b'C' | b'E') {
+            self.traffic.is_cancelled |= self.alias.take_cancel();
+        }
+        if self.traffic.is_unconfirmed_commit(message) {
+            put(to, b'E', &[UNCONFIRMED]);
+            return Err(io::Error::other("a commit's wait for a replica was cancelled"));
+        }
         self.traffic.answer(message);
         to.extend_from_slice(message);
         Ok(())
@@ -237,6 +276,30 @@ mod tests {
             see(&mut traffic, &message(kind, body));
             assert_eq!(traffic.is_idle(), is_idle, "after {} {body}", char::from(kind));
         }
+    }
+
+    #[test]
+    fn a_commit_is_unconfirmed_after_the_engines_warning_or_an_unanswered_cancel() {
+        let mut traffic = Traffic::default();
+        let is_unconfirmed =
+            |traffic: &Traffic, kind, body| traffic.is_unconfirmed_commit(&message(kind, body));
+        assert!(is_unconfirmed(&traffic, b'N', "SWARNING\0RSyncRepWaitForLSN\0\0"));
+        assert!(!is_unconfirmed(
+            &traffic,
+            b'N',
+            "Mcanceling wait for synchronous replication\0Rexec_stmt_raise\0\0"
+        ));
+        assert!(!is_unconfirmed(&traffic, b'C', "INSERT 0 1\0"));
+        traffic.is_cancelled = true;
+        assert!(
+            is_unconfirmed(&traffic, b'C', "INSERT 0 1\0") && !is_unconfirmed(&traffic, b'C', "SELECT 1\0")
+        );
+        traffic.is_in_transaction = true;
+        assert!(
+            is_unconfirmed(&traffic, b'C', "COMMIT\0") && !is_unconfirmed(&traffic, b'C', "INSERT 0 1\0")
+        );
+        traffic.answer(&message(b'E', "C57014\0\0"));
+        assert!(!is_unconfirmed(&traffic, b'C', "COMMIT\0"));
     }
 
     #[test]

@@ -1,0 +1,37 @@
+//! The probe's write, and commits that wait for a replica.
+
+use std::{io, path::Path};
+
+use super::{
+    MariaDb, PULSE, WAITS_FOR_REPLICA,
+    client::{Client, Way, column},
+};
+use crate::engine::ADMIN;
+
+/// The rows below it are written to make a replica acknowledge.
+const PROBE_ROW: u32 = 100;
+
+impl MariaDb {
+    pub(super) async fn commit_probe(&self, socket: &Path) -> io::Result<()> {
+        let client = Client::new(Way::Socket(socket.into()), self.site.password()).replicated();
+        // The platform's own user could write all the same.
+        if column(&client.one("SELECT @@read_only AS refuses").await?, "refuses") != "0" {
+            return Err(io::Error::other("MariaDB is read-only"));
+        }
+        let statements = [
+            // Ends a probe that queues behind a waiting one.
+            "SET innodb_lock_wait_timeout = 3".to_owned(),
+            format!("REPLACE INTO {PULSE} VALUES ({PROBE_ROW}, NOW(3))"),
+        ];
+        client.ask(&statements).await.map(drop)
+    }
+
+    /// Only the leader of a group commit waits for the replica. The others wait for it, in the state `Commit`.
+    pub(super) async fn count_waiting_commits(&self) -> io::Result<u64> {
+        let waiting = format!(
+            "SELECT COUNT(*) AS waiting FROM information_schema.PROCESSLIST
+             WHERE (State LIKE '{WAITS_FOR_REPLICA}%' OR State = 'Commit') AND User <> '{ADMIN}' AND TIME_MS > 1000"
+        );
+        column(&self.here.one(&waiting).await?, "waiting").parse().map_err(io::Error::other)
+    }
+}

@@ -1,0 +1,216 @@
+//! A member that takes no writes: it follows the primary, or is halted and reports its position for a failover.
+//!
+//! # Guarantees
+//! - Only a former primary is rewound. A replica that cannot follow, or whose data is stale, is copied again.
+//! - Data is deleted for a copy only when the primary answers.
+//! - A position is reported only when it is the end of the member's log.
+
+use std::{io, time::Duration};
+
+use scp_model::{database::Position, fact::MemberRun, op::EnsureMember};
+use tokio::time::{Instant, timeout};
+
+use super::{Member, PAUSE};
+use crate::{
+    backup::aside,
+    engine::{Engine, Mode, Replay, Seen},
+    storage,
+};
+
+/// A replica that neither follows nor replays for this long has diverged from its primary.
+const DIVERGED_AFTER: Duration = Duration::from_secs(15);
+/// The same for a replica whose data would be needed if the primary were lost now.
+const GIVEN_UP_AFTER: Duration = Duration::from_secs(600);
+/// A replica gets this long to connect to a primary that is known to answer.
+const LAST_CHANCE: Duration = Duration::from_secs(5);
+/// A replica that cannot follow looks connected for a moment at each attempt.
+const STEADY_AFTER: Duration = Duration::from_millis(500);
+const ASIDE_WITHIN: Duration = Duration::from_secs(20);
+
+/// A replica that should follow its primary, and does not.
+pub(super) struct Outage {
+    pub(super) since: Instant,
+    /// How far it has replayed, and since when.
+    progress: (u64, Instant),
+    connected_since: Option<Instant>,
+    /// When the primary answered, after the replica had been stuck for too long.
+    primary_seen_at: Option<Instant>,
+}
+
+impl Outage {
+    fn new() -> Self {
+        let now = Instant::now();
+        Self { since: now, progress: (0, now), connected_since: None, primary_seen_at: None }
+    }
+
+    /// Whether only a new copy helps. `patience`: how long the replica may be stuck.
+    async fn is_final(&mut self, engine: &dyn Engine, patience: Duration) -> bool {
+        if let Ok(Replay { offset, has_read_all }) = engine.replay().await
+            && (!has_read_all || offset != self.progress.0)
+        {
+            (self.progress, self.primary_seen_at) = ((offset, Instant::now()), None);
+        }
+        if self.progress.1.elapsed() < patience && !engine.needs_removed_log() {
+            return false;
+        }
+        if self.primary_seen_at.is_none_or(|at| at.elapsed() > LAST_CHANCE * 2) {
+            self.primary_seen_at = engine.reach().await.ok().map(|()| Instant::now());
+            if self.primary_seen_at.is_none() {
+                self.progress.1 = Instant::now();
+            }
+        }
+        self.primary_seen_at.is_some_and(|at| at.elapsed() >= LAST_CHANCE)
+    }
+}
+
+impl Member {
+    pub(super) async fn be_replica(
+        &mut self,
+        engine: &dyn Engine,
+        (order, is_needed): (&EnsureMember, bool),
+    ) -> io::Result<MemberRun> {
+        self.place.admit("write", false)?;
+        self.place.admit("follow", false)?;
+        if !self.note().is_made {
+            self.copy(engine, "it has no data").await?;
+        } else if self.is_stale {
+            self.copy(engine, "its data is older than what it had acknowledged").await?;
+        }
+        if self.note().was_primary {
+            self.rewind(engine).await?;
+        }
+        if !engine.is_running() {
+            self.start(engine, (order, Mode::Replica { follows: true })).await?;
+        }
+        let disconnected = self.outage.as_ref().map(|outage| outage.since.elapsed());
+        let shared = self.shared_engine();
+        self.monitor.poll_replica(shared, disconnected.unwrap_or_default());
+        let seen = match engine.look().await {
+            Err(_) if engine.lacks_log() => Seen { is_replica: true, ..Seen::default() },
+            seen => seen?,
+        };
+        if !seen.is_replica {
+            self.keep(|note| note.was_primary = true)?;
+            return Ok(MemberRun::Starting);
+        }
+        self.sequence.advance(seen.position, self.witnesses(order));
+        if seen.is_following {
+            return self.follow(engine, order, &seen).await;
+        }
+        let outage = self.outage.get_or_insert_with(Outage::new);
+        outage.connected_since = None;
+        if outage.is_final(engine, if is_needed { GIVEN_UP_AFTER } else { DIVERGED_AFTER }).await {
+            self.copy(engine, "it cannot follow the primary").await?;
+            return Ok(MemberRun::Starting);
+        }
+        match engine.follow(true).await {
+            Err(error) if !engine.lacks_log() => Err(error),
+            Ok(()) | Err(_) => Ok(MemberRun::Starting),
+        }
+    }
+
+    /// A replica that is connected to its primary.
+    async fn follow(
+        &mut self,
+        engine: &dyn Engine,
+        order: &EnsureMember,
+        seen: &Seen,
+    ) -> io::Result<MemberRun> {
+        self.keep(|note| note.timeline = note.timeline.max(seen.position.timeline))?;
+        if let Some(outage) = &mut self.outage
+            && outage.connected_since.get_or_insert_with(Instant::now).elapsed() < STEADY_AFTER
+        {
+            return Ok(MemberRun::Starting);
+        }
+        self.outage = None;
+        let is_asked = self.note().restarts < order.restarts;
+        if is_asked || self.is_outdated() && self.place.is_turn_to_restart() {
+            tracing::info!(database = %self.place.database, is_asked, "its engine is started anew");
+            engine.stop().await?;
+            return Ok(MemberRun::Starting);
+        }
+        Ok(MemberRun::Following(self.position(seen)))
+    }
+
+    /// Turns a former primary's data into a replica's.
+    async fn rewind(&mut self, engine: &dyn Engine) -> io::Result<()> {
+        engine.stop().await?;
+        self.set_aside(engine).await;
+        self.is_making = true;
+        let rewound = engine.rewind().await;
+        self.is_making = false;
+        if let Err(error) = rewound {
+            self.copy(engine, &format!("it cannot be rewound: {error}")).await?;
+        }
+        self.keep(|note| note.was_primary = false)
+    }
+
+    /// Nobody was told that what it has alone is safe, so it does not wait for ever until that can be read.
+    async fn set_aside(&self, engine: &dyn Engine) {
+        let database = self.place.database;
+        let aside = async {
+            loop {
+                let left = engine.left_over().await;
+                match left
+                    .and_then(|left| left.map_or(Ok(()), |left| aside::put_by(&self.place.aside(), &left)))
+                {
+                    Ok(()) => return,
+                    Err(error) => {
+                        tracing::warn!(%database, %error, "what only a former primary has is not set aside yet")
+                    }
+                }
+                tokio::time::sleep(PAUSE).await;
+            }
+        };
+        if timeout(ASIDE_WITHIN, aside).await.is_err() {
+            tracing::error!(%database, "what only a former primary had is gone");
+        }
+    }
+
+    async fn copy(&mut self, engine: &dyn Engine, reason: &str) -> io::Result<()> {
+        if self.note().is_made {
+            // What is here may be all that is left.
+            engine.reach().await?;
+            tracing::warn!(database = %self.place.database, reason, "a member is copied from the primary again");
+        }
+        if scp_mutant::on("copy-begins-late") {
+            tokio::time::sleep(DIVERGED_AFTER * 2).await;
+        }
+        self.keep(|note| note.is_made = false)?;
+        engine.stop().await?;
+        self.is_making = true;
+        engine.copy().await?;
+        self.is_making = false;
+        self.sequence.reset().await?;
+        self.outage = None;
+        self.keep(|note| (note.is_made, note.was_primary) = (true, false))?;
+        storage::discard_damaged(&self.place.image())
+    }
+
+    fn position(&mut self, seen: &Seen) -> Position {
+        Position { timeline: self.note().timeline.max(seen.position.timeline), ..seen.position }
+    }
+
+    pub(super) async fn halt(&mut self, engine: &dyn Engine, order: &EnsureMember) -> io::Result<MemberRun> {
+        self.close_to_clients().await?;
+        self.require_data()?;
+        if engine.is_running() && !engine.look().await?.is_replica {
+            engine.stop().await?;
+        }
+        if !engine.is_running() {
+            self.start(engine, (order, Mode::Replica { follows: false })).await?;
+        }
+        engine.follow(false).await?;
+        let seen = engine.look().await?;
+        if seen.is_following || !seen.is_replica || self.place.lease().is_granted() {
+            return Ok(MemberRun::Starting);
+        }
+        if !self.has_read_log && !engine.replay().await?.has_read_all {
+            return Ok(MemberRun::Starting);
+        }
+        self.has_read_log = true;
+        // Once more: what was on its way when it ended to follow is in.
+        let seen = engine.look().await?;
+        Ok(MemberRun::Halted(self.position(&seen)))
+    }
+}

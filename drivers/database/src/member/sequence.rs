@@ -1,0 +1,184 @@
+//! The sequence number by which a member proves that its data was not replaced by an older copy.
+//!
+//! ```text
+//!   the member's log grows ─▶ raise the number in its file system, sync ─┬▶ the other members store it    every second
+//!                                                                        └▶ the state stores it           every 5 minutes
+//!   before the engine starts:  number on the disk < the highest stored one ─▶ the data is stale
+//! ```
+//! The number is in the same file system as the data, so whatever restores or deletes the data does the same to it.
+//!
+//! # Caveats
+//! - A copy is recognized only if a later number has reached the state, or a member that answers now.
+
+use std::{
+    fs::File,
+    io,
+    os::unix::fs::FileExt,
+    path::{Path, PathBuf},
+    time::{Duration, UNIX_EPOCH},
+};
+
+use futures::FutureExt;
+use rustix::fs::{Mode, OFlags};
+use scp_model::{NodeId, database::Position};
+use tokio::{
+    task::{JoinHandle, spawn_blocking},
+    time::{Instant, sleep},
+};
+
+use crate::witness::Witnesses;
+
+const RAISE_INTERVAL: Duration = Duration::from_secs(1);
+/// Each report is a Raft entry, and stays in the audit log.
+const REPORT_INTERVAL: Duration = Duration::from_secs(300);
+/// After this, one answer of another member suffices.
+const ALL_ANSWER_WITHIN: Duration = Duration::from_secs(10);
+const RETRY_INTERVAL: Duration = Duration::from_millis(200);
+
+pub(super) struct Sequence {
+    file: PathBuf,
+    /// The highest number that is known to have been on the disk.
+    durable: u64,
+    /// When the number was raised last, and the member's position then.
+    raised: Option<(Instant, Position)>,
+    writing: Option<JoinHandle<io::Result<u64>>>,
+    /// The number for the state, and when it is replaced; none: by the next one.
+    reported: (u64, Option<Instant>),
+}
+
+impl Sequence {
+    /// `data` is where the member's file system is mounted.
+    pub(super) fn new(data: &Path) -> Self {
+        Self { file: data.join("sequence"), durable: 0, raised: None, writing: None, reported: (0, None) }
+    }
+
+    pub(super) fn reported(&self) -> u64 {
+        self.reported.0
+    }
+
+    /// Learns the highest number that the other members have stored. It waits for those whose nodes are up.
+    pub(super) async fn recall(
+        &mut self,
+        witnesses: &Witnesses,
+        is_up: impl Fn(NodeId) -> bool,
+    ) -> io::Result<()> {
+        let began = Instant::now();
+        loop {
+            let answers = witnesses.exchange(0).await;
+            let highest = answers.iter().filter_map(|(_, number)| *number).max();
+            self.durable = self.durable.max(highest.unwrap_or_default());
+            let is_late = began.elapsed() > ALL_ANSWER_WITHIN;
+            if answers.iter().all(|(node, number)| number.is_some() || !is_up(*node))
+                || is_late && highest.is_some()
+            {
+                return Ok(());
+            }
+            if is_late {
+                return Err(io::Error::other(
+                    "it reaches no other member to verify that its data is current",
+                ));
+            }
+            sleep(RETRY_INTERVAL).await;
+        }
+    }
+
+    /// Whether the disk has a lower number than it once had. `in_state` is the number that the state has.
+    pub(super) fn is_stale(&mut self, in_state: u64) -> io::Result<bool> {
+        self.durable = self.durable.max(in_state);
+        let is_stale = read(&self.file)? < self.durable;
+        if is_stale {
+            // So it stays stale after a restart, whichever members answer then.
+            self.reported.0 = self.durable;
+        }
+        Ok(is_stale)
+    }
+
+    /// Declares the data on the disk current: it was just created or copied, or an administrator accepted it.
+    pub(super) async fn reset(&mut self) -> io::Result<()> {
+        if let Some(writing) = self.writing.take() {
+            drop(writing.await);
+        }
+        (self.raised, self.reported.1) = (None, None);
+        self.durable = raise(self.file.clone(), self.durable).await?;
+        Ok(())
+    }
+
+    /// Raises the number in the background if the member's log has grown. Only for data that is not stale.
+    pub(super) fn advance(&mut self, position: Position, witnesses: Witnesses) {
+        if let Some(writing) = &mut self.writing {
+            let Some(written) = writing.now_or_never() else { return };
+            self.writing = None;
+            match written.map_err(io::Error::other).flatten() {
+                Ok(number) => self.durable = self.durable.max(number),
+                Err(error) => tracing::warn!(file = %self.file.display(), %error, "cannot write the file"),
+            }
+            if self.reported.1.is_none_or(|due| due <= Instant::now()) {
+                self.reported = (self.durable, Some(Instant::now() + REPORT_INTERVAL));
+            }
+        }
+        if self.raised.is_none_or(|(at, before)| before != position && at.elapsed() >= RAISE_INTERVAL) {
+            self.raised = Some((Instant::now(), position));
+            let raised = raise(self.file.clone(), self.durable);
+            self.writing = Some(tokio::spawn(async move {
+                let number = raised.await?;
+                // A member that is down does not delay the next number.
+                tokio::spawn(async move { witnesses.exchange(number).await });
+                Ok(number)
+            }));
+        }
+    }
+}
+
+/// The number follows the clock, so that it also exceeds what is stored by members that did not answer.
+async fn raise(path: PathBuf, durable: u64) -> io::Result<u64> {
+    let written = spawn_blocking(move || {
+        let now_ms = u64::try_from(UNIX_EPOCH.elapsed().unwrap_or_default().as_millis()).unwrap_or_default();
+        let number = now_ms.max(read(&path)?.max(durable).saturating_add(1));
+        // In place, so that it works on a full disk. A write within one sector is atomic.
+        let file = open(&path, OFlags::WRONLY | OFlags::CREATE)?;
+        file.write_all_at(&number.to_be_bytes(), 0)?;
+        file.sync_all()?;
+        Ok(number)
+    });
+    written.await?
+}
+
+/// The engine owns the directory, and could put a link or a pipe there.
+fn open(path: &Path, access: OFlags) -> io::Result<File> {
+    let flags = access | OFlags::NOFOLLOW | OFlags::NONBLOCK | OFlags::CLOEXEC;
+    Ok(rustix::fs::open(path, flags, Mode::RUSR | Mode::WUSR)?.into())
+}
+
+fn read(path: &Path) -> io::Result<u64> {
+    let mut bytes = [0; 8];
+    match open(path, OFlags::RDONLY).and_then(|file| file.read_exact_at(&mut bytes, 0)) {
+        Ok(()) => Ok(u64::from_be_bytes(bytes)),
+        Err(error) if matches!(error.kind(), io::ErrorKind::NotFound | io::ErrorKind::UnexpectedEof) => Ok(0),
+        Err(error) => Err(error),
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use std::fs;
+
+    use super::*;
+
+    #[tokio::test]
+    async fn an_older_copy_is_stale_until_it_is_replaced() {
+        let dir = tempfile::tempdir().unwrap();
+        let mut sequence = Sequence::new(dir.path());
+        assert!(!sequence.is_stale(0).unwrap(), "a member of an earlier release has no number");
+        sequence.reset().await.unwrap();
+        let copy = fs::read(&sequence.file).unwrap();
+        sequence.reset().await.unwrap();
+        let (mut restarted, stored) = (Sequence::new(dir.path()), sequence.durable);
+        assert!(!restarted.is_stale(stored).unwrap());
+        for older in [&copy[..], &[]] {
+            fs::write(&sequence.file, older).unwrap();
+            assert!(restarted.is_stale(stored).unwrap());
+        }
+        restarted.reset().await.unwrap();
+        assert!(!restarted.is_stale(stored).unwrap());
+    }
+}

@@ -1,0 +1,33 @@
+//! The probe's write, and commits that wait for a replica.
+
+use std::{io, path::Path};
+
+use super::{Postgres, column};
+
+/// In the database `postgres`, which tenants cannot connect to. The lock timeout ends a probe that queues behind a waiting one.
+const PROBE: &str = "
+    SET lock_timeout = '3s'; SET client_min_messages = warning;
+    CREATE TABLE IF NOT EXISTS public.scp_probe (id int PRIMARY KEY, at timestamptz);
+    INSERT INTO public.scp_probe VALUES (1, now()) ON CONFLICT (id) DO UPDATE SET at = now()
+        RETURNING pg_current_xact_id()";
+
+impl Postgres {
+    pub(super) async fn commit_probe(&self, socket: &Path) -> io::Result<()> {
+        let client = self.connect_to(socket, "postgres").await?;
+        let id = column(&client, PROBE).await?.concat().parse::<u64>().ok();
+        // A probe alone is no reason for the backup to close a WAL segment: an idle database would write 16 MiB a minute.
+        let idle_snapshot = |next_id: u64| format!("{next_id}:{next_id}:");
+        let mut saved = self.saved.lock().await;
+        if let Some(id) = id.filter(|id| *saved == idle_snapshot(*id)) {
+            *saved = idle_snapshot(id + 1);
+        }
+        Ok(())
+    }
+
+    pub(super) async fn count_waiting_commits(&self) -> io::Result<u64> {
+        const WAITING: &str = "
+            SELECT count(*) FROM pg_stat_activity
+            WHERE wait_event = 'SyncRep' AND usename <> 'scp' AND query_start < clock_timestamp() - interval '1 s'";
+        self.query(WAITING).await?.concat().concat().parse().map_err(io::Error::other)
+    }
+}

@@ -1,0 +1,75 @@
+//! Members store each other's sequence numbers (see `member::sequence`), so that a restored one learns how far it had been.
+//!
+//! ```text
+//!   member ──"sequence DATABASE NODE NUMBER"──▶ gateway of another member ──▶ stores the highest number, and returns it
+//! ```
+//! This does not go through Raft, because every Raft entry stays in the audit log.
+
+use std::{
+    fs, io,
+    path::{Path, PathBuf},
+    sync::{Mutex, PoisonError},
+    time::Duration,
+};
+
+use futures::future::join_all;
+use scp_host::file::replace;
+use scp_model::{NodeId, ResourceId, endpoint::Place};
+use tokio::{
+    io::{AsyncReadExt, AsyncWriteExt},
+    time::timeout,
+};
+
+use crate::reach::Way;
+
+const ANSWER_TIMEOUT: Duration = Duration::from_secs(2);
+
+/// The other members of a database.
+#[derive(Clone)]
+pub(crate) struct Witnesses {
+    pub(crate) way: Way,
+    pub(crate) database: ResourceId,
+    pub(crate) places: Vec<Place>,
+}
+
+impl Witnesses {
+    /// Sends this member's number to all. Returns the highest number that each has for it; none if it does not answer.
+    pub(crate) async fn exchange(&self, number: u64) -> Vec<(NodeId, Option<u64>)> {
+        let exchanges = self.places.iter().map(|place| async move {
+            let answer = timeout(ANSWER_TIMEOUT, self.exchange_with(*place, number)).await;
+            (place.node, answer.ok().and_then(Result::ok))
+        });
+        join_all(exchanges.collect::<Vec<_>>()).await
+    }
+
+    async fn exchange_with(&self, place: Place, number: u64) -> io::Result<u64> {
+        let request = format!("sequence {} {} {number}", self.database, self.way.me);
+        let mut stream = match self.way.ask(place, &request).await {
+            // Release 0.2 does not know the request.
+            Err(error) if error.to_string().starts_with("nobody understands") => return Ok(0),
+            stream => stream?,
+        };
+        let stored = stream.read_u64().await?;
+        // The gateway logs a warning for a connection that is not closed from both ends.
+        stream.shutdown().await?;
+        stream.read_to_end(&mut Vec::new()).await?;
+        Ok(stored)
+    }
+}
+
+/// The witness's side. `database` is its directory for the database; without one, nothing is stored.
+pub(crate) async fn record(database: PathBuf, member: NodeId, number: u64) -> io::Result<u64> {
+    tokio::task::spawn_blocking(move || store(&database, member, number)).await?
+}
+
+fn store(database: &Path, member: NodeId, number: u64) -> io::Result<u64> {
+    // A request that timed out may still be running.
+    static TURN: Mutex<()> = Mutex::new(());
+    let _turn = TURN.lock().unwrap_or_else(PoisonError::into_inner);
+    let file = database.join(format!("sequence-of-{member}"));
+    let stored = fs::read_to_string(&file).ok().and_then(|text| text.parse().ok()).unwrap_or(0);
+    if number > stored && database.exists() {
+        replace(&file, number.to_string().as_bytes())?;
+    }
+    Ok(stored.max(number))
+}

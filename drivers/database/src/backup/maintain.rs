@@ -139,9 +139,8 @@ impl Keeping {
         let mut outcome = Err(io::Error::other("no server is up"));
         for holder in holders {
             outcome = self.full_to(holder.place).await;
-            if outcome.is_ok() {
-                break;
-            }
+            let Err(error) = &outcome else { break };
+            tracing::warn!(database = %self.site.database, node = %holder.place.node, %error, "a full backup failed");
         }
         outcome
     }

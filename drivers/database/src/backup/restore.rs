@@ -8,7 +8,7 @@ use tokio::net::UnixStream;
 
 use super::{
     Vaults,
-    catalog::{Plan, Refusal, file_of},
+    catalog::{Catalog, Plan, Refusal, file_of},
     keep::now,
     remote::{Kept, union},
     source::{Recovery, has_ended_early},
@@ -33,7 +33,8 @@ pub(crate) async fn restore(
         Some(at) => catalog.plan_from_full(Some(at)),
         None => catalog.plan(from.to),
     };
-    let Plan { full, logs: archived, complete_at, otherwise } = plan.map_err(|why| refused(from, why))?;
+    let Plan { full, logs: archived, complete_at, otherwise } =
+        plan.map_err(|why| refused(from, &catalog, why))?;
     let aside = from.aside.map(|at| catalog.aside_at(at)).unwrap_or_default();
     if from.aside.is_some() && aside.is_empty() {
         return Err(io::Error::other("what was set aside then is on no server that is up"));
@@ -42,8 +43,10 @@ pub(crate) async fn restore(
     let (note, attempt) =
         (logs.with_extension("refused"), format!("{full} {} {complete_at:?}", archived.len()));
     if fs::read_to_string(&note).is_ok_and(|failed| failed == attempt) {
-        return Err(refused(from, otherwise));
+        return Err(refused(from, &catalog, otherwise));
     }
+    // If `scpd` restarted during a restore, that attempt's engine still runs, and would answer for the new one.
+    engine.stop().await?;
     let _ = fs::remove_dir_all(logs);
     sources.unpack(full, engine).await.map_err(|error| with_remedy(from, error))?;
     fs::create_dir(logs)?;
@@ -56,7 +59,7 @@ pub(crate) async fn restore(
         Ok(()) => fs::remove_dir_all(logs),
         Err(error) if has_ended_early(&error) => {
             scp_host::file::replace(&note, attempt.as_bytes())?;
-            Err(refused(from, otherwise))
+            Err(refused(from, &catalog, otherwise))
         }
         Err(error) => Err(with_remedy(from, error)),
     }
@@ -67,7 +70,7 @@ fn text(at: Timestamp) -> String {
     at.and_then(|at| at.format(&Rfc3339).ok()).unwrap_or_default()
 }
 
-fn refused(from: &Restore, why: Refusal) -> io::Error {
+fn refused(from: &Restore, catalog: &Catalog, why: Refusal) -> io::Error {
     let is_recent = from.to.is_some_and(|to| now().since_ms(to) < ARCHIVED_WITHIN_MS);
     let (why, nearest) = match why {
         Refusal::NoBackup => return io::Error::other("no server that is up has a backup of it"),
@@ -78,7 +81,9 @@ fn refused(from: &Restore, why: Refusal) -> io::Error {
         Refusal::TooEarly { first } => (format!("start at {}", text(first)), first),
         Refusal::Gap { last, resumes } => {
             let end = resumes.map(|at| format!(" until {}", text(at))).unwrap_or_default();
-            (format!("have a gap from {}{end}", text(last)), last)
+            // The gap may start right at a full backup.
+            let nearest = resumes.filter(|_| catalog.plan(Some(last)).is_err()).unwrap_or(last);
+            (format!("have a gap from {}{end}", text(last)), nearest)
         }
     };
     io::Error::other(format!(

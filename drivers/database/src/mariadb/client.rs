@@ -5,7 +5,10 @@ use std::{
     io,
     net::Ipv4Addr,
     path::PathBuf,
-    sync::{Arc, Mutex, PoisonError},
+    sync::{
+        Arc, Mutex, PoisonError,
+        atomic::{AtomicBool, Ordering},
+    },
     time::Duration,
 };
 
@@ -48,12 +51,18 @@ pub(super) struct Client {
     password: String,
     /// Whether replicas are to do what is done here, too.
     is_replicated: bool,
+    is_patient: Arc<AtomicBool>,
     connection: Arc<Mutex<Option<Conn>>>,
 }
 
 impl Client {
     pub(super) fn new(way: Way, password: String) -> Self {
-        Self { way, password, is_replicated: false, connection: Arc::default() }
+        Self { way, password, is_replicated: false, is_patient: Arc::default(), connection: Arc::default() }
+    }
+
+    /// Has new connections wait for answers without a limit. For a restore, which would otherwise start over.
+    pub(super) fn lift_timeouts(&self) {
+        self.is_patient.store(true, Ordering::Relaxed);
     }
 
     /// With a connection of its own.
@@ -72,12 +81,13 @@ impl Client {
     }
 
     fn connect(&self) -> io::Result<Conn> {
+        let timeout = (!self.is_patient.load(Ordering::Relaxed)).then_some(ANSWERS_WITHIN);
         let options = OptsBuilder::new()
             .user(Some(ADMIN))
             .pass(Some(&self.password))
             .prefer_socket(false)
-            .read_timeout(Some(ANSWERS_WITHIN))
-            .write_timeout(Some(ANSWERS_WITHIN))
+            .read_timeout(timeout)
+            .write_timeout(timeout)
             .init(vec![format!(
                 "SET lock_wait_timeout = {WAITS_FOR_S}, sql_log_bin = {}, sql_mode = ''",
                 u8::from(self.is_replicated)

@@ -179,6 +179,7 @@ impl BackupSource for MariaDb {
     }
 
     async fn recover(&self, how: &Recovery) -> io::Result<()> {
+        self.here.lift_timeouts();
         // An interrupted restore starts over, and the shutdown at its end writes everything.
         self.launch(&["--sync-binlog=0", "--innodb-flush-log-at-trx-commit=2"]).await?;
         let mut logs: Vec<String> = fs::read_dir(self.site.data.join("restore"))?

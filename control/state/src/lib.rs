@@ -30,6 +30,7 @@ pub mod alert_queue;
 pub mod apply;
 mod areas;
 pub mod audit;
+pub mod backups_due;
 pub mod databases;
 mod derived;
 pub mod disks;

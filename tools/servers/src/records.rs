@@ -5,6 +5,7 @@ use std::{
     collections::{BTreeMap, BTreeSet},
     fs,
     io::{BufRead, BufReader},
+    os::unix::fs::MetadataExt,
     path::PathBuf,
     sync::{Arc, Mutex, MutexGuard, PoisonError},
     time::{Duration, Instant},
@@ -127,16 +128,18 @@ impl RecordWatch {
     }
 }
 
-/// Open logs, each with the line that is not complete yet.
+/// Open logs, each with the line that is not complete yet. By inode too: a restored server has another file at the same path.
 #[derive(Default)]
-struct Logs(BTreeMap<PathBuf, (BufReader<fs::File>, Vec<u8>)>);
+struct Logs(BTreeMap<(PathBuf, u64), (BufReader<fs::File>, Vec<u8>)>);
 
 impl Logs {
     fn read(&mut self, dirs: &[PathBuf], seen: &mut Acknowledged) {
         for placement in dirs.iter().flat_map(fs::read_dir).flatten().flatten() {
             let path = placement.path().join("console.log");
-            if let Ok(file) = fs::File::open(&path) {
-                self.0.entry(path).or_insert_with(|| (BufReader::new(file), Vec::new()));
+            if let Ok(file) = fs::File::open(&path)
+                && let Ok(metadata) = file.metadata()
+            {
+                self.0.entry((path, metadata.ino())).or_insert_with(|| (BufReader::new(file), Vec::new()));
             }
         }
         for (log, line) in self.0.values_mut() {

@@ -21,13 +21,13 @@ use std::{
 use scp_api::cluster::{Cluster, ClusterError, SavedVolume};
 use scp_model::{
     Actor, Command, Digest, Kind, NodeId, ProjectId, Rejection, ResourceId, ResourceKey, Timestamp,
-    backup::{BackupFailure, BackupRun, BackupSchedule, CHECK_MS, VolumeBackup, VolumeBackups as OfVolume},
+    backup::{BackupFailure, BackupRun, BackupSchedule, VolumeBackup, VolumeBackups as OfVolume},
     command::ChangeResource,
     holding::Holding,
     resource::{Of, Resource, Spec},
     volume::Volume,
 };
-use scp_state::{State, limits::MESSAGE_BYTES_MAX};
+use scp_state::{State, backups_due::DueBackup, limits::MESSAGE_BYTES_MAX};
 use tokio::task::JoinSet;
 use tokio_util::sync::CancellationToken;
 
@@ -88,18 +88,7 @@ impl VolumeBackups {
     fn startable(&self, running: &BTreeSet<Digest>) -> BTreeMap<Digest, Vec<ResourceId>> {
         let state = self.proposer.published.state();
         let now = self.proposer.clock.now();
-        let is_free = |schedule: &BackupSchedule| {
-            let is_up = |run: BackupRun| state.nodes.get(&run.node).is_some_and(|node| node.is_up());
-            schedule.run.is_none_or(|run| run.node == self.me() || !is_up(run))
-        };
-        let all = state.each::<BackupSchedule>().filter(|(resource, schedule)| {
-            let is_left = schedule.run.is_some_and(|run| run.node == self.me());
-            !running.contains(&schedule.repository)
-                && is_free(schedule)
-                && (is_left
-                    || has_expired(&state, schedule, now)
-                    || !self.due(&state, (resource, schedule), now).is_empty())
-        });
+        let all = state.schedules_to_run(self.me(), now).filter(|(_, it)| !running.contains(&it.repository));
         let mut by_repository = BTreeMap::<Digest, Vec<ResourceId>>::new();
         for (resource, schedule) in all {
             by_repository.entry(schedule.repository).or_default().push(resource.id);
@@ -115,25 +104,6 @@ impl VolumeBackups {
             state.each::<BackupSchedule>().filter(|(_, schedule)| schedule.repository == repository);
         let mut runs = sharing.filter_map(|(_, schedule)| schedule.run);
         runs.any(|run| run.node != self.me() && is_up(&state, run.node))
-    }
-
-    fn due(
-        &self,
-        state: &State,
-        (resource, schedule): (&Resource, &BackupSchedule),
-        now: Timestamp,
-    ) -> Vec<Due> {
-        let volumes = state.volumes_to_save(resource.project, schedule);
-        let due =
-            volumes.filter(|(volume, _)| state.is_written(volume.id) && schedule.is_due(volume.id, now));
-        due.filter_map(|(volume, spec)| {
-            let checked_at = schedule.volumes.get(&volume.id).and_then(|known| known.checked_at);
-            Some(Due {
-                volume: to_save(volume, spec, now)?,
-                is_to_be_checked: checked_at.is_none_or(|at| now.since_ms(at) >= CHECK_MS),
-            })
-        })
-        .collect()
     }
 
     async fn run(&self, id: ResourceId) {
@@ -165,7 +135,10 @@ impl VolumeBackups {
         let schedule = BackupSchedule::of(&resource.spec).expect("it was looked for among its kind");
         let repository = Repository::new(&schedule.folder, &schedule.key).await;
         repository.unlock().await?;
-        for due in self.due(&state, (resource, schedule), self.proposer.clock.now()) {
+        let now = self.proposer.clock.now();
+        for DueBackup { resource, volume, is_to_be_checked } in state.backups_due(resource, schedule, now) {
+            let Some(volume) = to_save(resource, volume, now) else { continue };
+            let due = Due { volume, is_to_be_checked };
             let volume = due.volume.volume;
             let saved = self.save(&state, &repository, (id, &due)).await;
             let now = self.proposer.clock.now();
@@ -273,12 +246,6 @@ impl VolumeBackups {
         }
         false
     }
-}
-
-/// Whether a volume is gone for so long that its backups go, too.
-fn has_expired(state: &State, schedule: &BackupSchedule, now: Timestamp) -> bool {
-    let mut volumes = schedule.volumes.keys();
-    volumes.any(|volume| state.spec_of::<Volume>(*volume).is_none() && schedule.has_expired(*volume, now))
 }
 
 fn is_up(state: &State, node: NodeId) -> bool {

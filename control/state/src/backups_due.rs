@@ -1,0 +1,61 @@
+//! Decides which volume backups are due, and which node may start them.
+
+use scp_model::{
+    NodeId, Timestamp,
+    backup::{BackupSchedule, CHECK_MS},
+    resource::Resource,
+    volume::Volume,
+};
+
+use crate::State;
+
+/// A volume that its schedule should back up now.
+pub struct DueBackup<'a> {
+    pub resource: &'a Resource,
+    pub volume: &'a Volume,
+    /// The backup is also read back and compared.
+    pub is_to_be_checked: bool,
+}
+
+impl State {
+    /// The volumes of a schedule that are due. `owner` is the schedule's own record.
+    pub fn backups_due<'a>(
+        &'a self,
+        owner: &Resource,
+        schedule: &'a BackupSchedule,
+        now: Timestamp,
+    ) -> Vec<DueBackup<'a>> {
+        let volumes = self.volumes_to_save(owner.project, schedule);
+        let due =
+            volumes.filter(|(resource, _)| self.is_written(resource.id) && schedule.is_due(resource.id, now));
+        due.map(|(resource, volume)| {
+            let checked_at = schedule.volumes.get(&resource.id).and_then(|known| known.checked_at);
+            let is_to_be_checked = checked_at.is_none_or(|at| now.since_ms(at) >= CHECK_MS);
+            DueBackup { resource, volume, is_to_be_checked }
+        })
+        .collect()
+    }
+
+    /// The schedules that have work and that no other node that is up is running.
+    pub fn schedules_to_run(
+        &self,
+        me: NodeId,
+        now: Timestamp,
+    ) -> impl Iterator<Item = (&Resource, &BackupSchedule)> {
+        self.each::<BackupSchedule>().filter(move |(resource, schedule)| match schedule.run {
+            // This node was interrupted, and has to release its claim.
+            Some(run) if run.node == me => true,
+            Some(run) if self.nodes.get(&run.node).is_some_and(|node| node.is_up()) => false,
+            Some(_) | None => {
+                self.has_expired_backups(schedule, now)
+                    || !self.backups_due(resource, schedule, now).is_empty()
+            }
+        })
+    }
+
+    /// Whether a schedule keeps backups of a deleted volume past their retention.
+    fn has_expired_backups(&self, schedule: &BackupSchedule, now: Timestamp) -> bool {
+        let mut volumes = schedule.volumes.keys();
+        volumes.any(|volume| self.spec_of::<Volume>(*volume).is_none() && schedule.has_expired(*volume, now))
+    }
+}

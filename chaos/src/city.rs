@@ -1,7 +1,7 @@
 //! The city under test: `scpd` on each server, driven as its root would, over the local socket.
 
 use std::{
-    collections::{BTreeMap, BTreeSet},
+    collections::BTreeMap,
     fs,
     path::{Path, PathBuf},
     process::Command,

@@ -1,7 +1,6 @@
 # For mariadb.txt, beside the functions of databases.sh. nN.root leads to the files of each server.
 
 publish_root() { ln -s "/proc/$(cat ~/scpd.pid)/root" "$(hostname).root"; }
-id_of() { scpctl db show "$1" --output json | grep -m1 -o '"id": "[^"]*' | cut -d'"' -f4; }
 replicas() { printf '%s\n' n1 n2 n3 | grep -vx "$(primary my)"; }
 now() { date -u +%FT%T.%3NZ; }
 # moment NAME: notes a time that lies between what was written before and what is written afterwards. MariaDB knows whole seconds.

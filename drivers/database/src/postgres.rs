@@ -34,7 +34,7 @@ use tokio::{
 use tokio_postgres::{Client, Config, NoTls, SimpleQueryMessage};
 
 use crate::engine::{
-    ADMIN, Engine, LOOK_EVERY, LeftOver, Mode, Seen, Site, UPSTREAM_PORT, read_end, write_settings,
+    ADMIN, Engine, LOOK_EVERY, LeftOver, Mode, Replay, Seen, Site, UPSTREAM_PORT, write_settings,
 };
 
 /// Debian's packages have each major version in a place of its own.

@@ -109,7 +109,7 @@ fn a_dnsmasq_that_hangs_is_replaced() {
     for (of, reported) in [("1", "dnsmasq did not answer"), ("node", "the resolver did not answer")] {
         let hung = pid(of);
         city.on_server(0, &format!("kill -STOP {hung}"));
-        let started = std::time::Instant::now();
+        let started = scp_servers::now();
         assert_eq!(city.apply_to(0, &tenants), [reported]);
         // The next run starts at most five seconds after the process stopped.
         assert!(started.elapsed().as_secs() < 10, "{:?}", started.elapsed());

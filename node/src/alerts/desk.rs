@@ -214,7 +214,7 @@ mod tests {
     #[test]
     fn a_notice_has_the_command_that_helps() {
         let bad = status(Health::Warned, &["x"]);
-        let notice = Desk::new(0).begun(&bad, &bad.warnings[0], Timestamp(7));
+        let notice = begun(&bad, &bad.warnings[0], Timestamp(7));
         assert_eq!(notice.command.as_deref(), Some("scpctl node show x"));
         assert_eq!((notice.sent_by.as_str(), notice.since), ("nb", Timestamp(7).into()));
         assert_eq!(command_in("Wait a minute: voters are chosen by themselves."), None);

@@ -135,11 +135,13 @@ impl Head {
             let (copy, replica) = copies.get(&(*node, order.volume)).zip(order.replicas.get(node))?;
             (copy.serves == Some(order.epoch) && copy.epoch == replica.epoch).then_some(copy)
         };
-        for (node, _) in
-            self.links.extract_if(.., |node, start| reached(node).is_none_or(|copy| copy.starts != *start))
-        {
-            self.core.lost(node);
-        }
+        self.links.retain(|node, start| {
+            let is_intact = reached(node).is_some_and(|copy| copy.starts == *start);
+            if !is_intact {
+                self.core.lost(*node);
+            }
+            is_intact
+        });
         self.core.order(&Order::from(order));
         for (node, copy) in order.replicas.keys().filter_map(|node| Some((*node, reached(node)?))) {
             if self.links.insert(node, copy.starts).is_none() {

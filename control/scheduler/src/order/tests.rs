@@ -82,7 +82,17 @@ fn a_node(id: NodeId, server: &Server) -> Node {
     let (liveness, joined_at) = (Liveness::Up, Timestamp(0));
     let (schedulable, draining, orphans) = (server.schedulable, false, Vec::new());
     let public_key = Default::default();
-    Node { id, public_key, profile, liveness, schedulable, draining, joined_at, orphans }
+    Node {
+        id,
+        public_key,
+        profile,
+        liveness,
+        schedulable,
+        draining,
+        joined_at,
+        orphans,
+        interfaces: Default::default(),
+    }
 }
 
 fn a_city(servers: &[Server]) -> State {

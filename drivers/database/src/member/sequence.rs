@@ -108,7 +108,7 @@ impl Sequence {
         if let Some(writing) = &mut self.writing {
             let Some(written) = writing.now_or_never() else { return };
             self.writing = None;
-            match written.map_err(io::Error::other).flatten() {
+            match written.map_err(io::Error::other).and_then(|written| written) {
                 Ok(number) => self.durable = self.durable.max(number),
                 Err(error) => tracing::warn!(file = %self.file.display(), %error, "cannot write the file"),
             }

@@ -20,9 +20,12 @@ const LOG_BYTES_MAX: u64 = 256 << 10;
 /// When a process began, in clock ticks since boot: tells it from a later one with its number.
 fn began(pid: u32) -> Option<u64> {
     let stat = fs::read_to_string(format!("/proc/{pid}/stat")).ok()?;
-    // The name in parentheses may hold blanks: fields are counted from behind it. Dead ones that nobody asked for are no more.
-    let rest = stat.rsplit_once(") ")?.1;
-    (!rest.starts_with(['Z', 'X'])).then(|| rest.split(' ').nth(19)?.parse().ok()).flatten()
+    // The name in parentheses may hold blanks: fields are counted from behind it.
+    let fields: Vec<&str> = stat.rsplit_once(") ")?.1.split(' ').collect();
+    let (state, threads, started) = (fields.first()?, fields.get(17)?, fields.get(19)?);
+    // The main thread becomes a zombie while other threads still hold the process's files and locks.
+    let has_ended = matches!(*state, "Z" | "X") && matches!(*threads, "0" | "1");
+    started.parse().ok().filter(|_| !has_ended)
 }
 
 /// Starts a program that goes on by itself, and notes in `file` who it is. Of `command`, program and arguments count.

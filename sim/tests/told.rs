@@ -30,7 +30,7 @@ fn a_run_that_is_told_has_the_digest_of_one_that_is_not() {
     assert!(told.contains("leads in term 1"), "{told}");
     assert!(told.contains("the city is founded; faults begin"), "{told}");
     assert!(told.contains("every promise was kept"), "{told}");
-    assert!(told.contains("VMs placed"), "{told}");
+    assert!(told.contains("VM placed") || told.contains("VMs placed"), "{told}");
 
     let page = std::fs::read_to_string(path).expect("the page was written");
     assert!(page.contains(digest(&plain)), "the page lacks the digest");

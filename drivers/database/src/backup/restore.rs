@@ -100,8 +100,8 @@ fn with_remedy(from: &Restore, error: io::Error) -> io::Error {
         return error;
     }
     io::Error::other(format!(
-        "its disk is too small for the backup and its logs. Make it larger with scpctl db resize, or pass --storage to: \
-         scpctl db restore {}",
+        "its disk is too small for the backup and its logs. Delete this database, and restore again with a larger --storage: \
+         scpctl db restore {} --as NAME --storage 100GiB",
         from.of
     ))
 }

@@ -56,8 +56,9 @@ impl Case<'_> {
 
     pub(crate) fn judge(&self) -> Verdict {
         let newest = self.answers.values().max_by_key(|answer| answer.last);
-        let voters =
-            newest.filter(|answer| answer.last > self.own).map_or(self.voters, |answer| &answer.voters);
+        // A node that has only just started may not know its voters yet.
+        let newest = newest.filter(|answer| answer.last > self.own && !answer.voters.is_empty());
+        let voters = newest.map_or(self.voters, |answer| &answer.voters);
         let has_answered = |node: &NodeId| *node == self.me || self.answers.contains_key(node);
         let all_voters = voters.iter().all(has_answered);
         let all = all_voters && self.others.iter().all(has_answered);
@@ -134,6 +135,12 @@ mod tests {
         assert_eq!(judged(3, false, false, &[(1, less.clone()), (2, nothing)]), Verdict::TakesPart);
         assert_eq!(judged(3, false, true, &[(1, less)]), Verdict::TakesPart);
         assert_eq!(judged(3, false, true, &[]), Verdict::TakesPart);
+    }
+
+    #[test]
+    fn an_answer_without_voters_does_not_end_the_wait_of_a_copy() {
+        let starting = Recollection { voters: BTreeSet::new(), takes_part: false, ..knows(None, 3) };
+        assert_eq!(judged(3, true, true, &[(1, starting)]), Verdict::Wait);
     }
 
     #[test]

@@ -280,6 +280,12 @@ async fn ask_others(inner: &Arc<Inner>) {
         // A failed disk is opened anew meanwhile.
         let Some(core) = inner.core() else { return };
         let own = core.log.last().map(Position::from);
+        // openraft's metrics name no member until its core task has run, and an empty membership would count as one in which
+        // everybody has answered. The core publishes them before it handles a request.
+        if members_of(&core).1.is_empty() && core.raft.with_raft_state(|_| ()).await.is_err() {
+            sleep(PAUSE).await;
+            continue;
+        }
         let (voters, members) = members_of(&core);
         others.extend(members.into_iter().filter(|node| *node != me));
         let answers = answers(inner, &others, (own, lost)).await;

@@ -55,21 +55,57 @@ impl fmt::Display for ResourceKey {
     }
 }
 
-/// The kinds of resources. New ones at the end: their order is the format.
-#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
-pub enum Kind {
-    ExternalNetwork,
-    Network,
-    Subnet,
-    Router,
-    SecurityGroup,
-    Port,
-    FloatingIp,
-    Volume,
-    Database,
-    Treaty,
-    Alert,
-    BackupSchedule,
+/// Declares [`Spec`] and, from the same list, [`Kind`], what each kind has in common, and the conversions between them.
+macro_rules! kinds {
+    ($(#[$doc:meta])* pub enum Spec { $($kind:ident($spec:ty) = $about:expr,)* }) => {
+        $(#[$doc])*
+        #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+        pub enum Spec { $($kind($spec),)* }
+
+        /// The kinds of resources, in the order of [`Spec`].
+        #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
+        pub enum Kind { $($kind,)* }
+
+        impl Kind {
+            pub const ALL: [Self; [$(Kind::$kind),*].len()] = [$(Self::$kind),*];
+
+            pub const fn about(self) -> About {
+                match self { $(Self::$kind => $about,)* }
+            }
+        }
+
+        impl Spec {
+            pub fn kind(&self) -> Kind {
+                match self { $(Self::$kind(_) => Kind::$kind,)* }
+            }
+        }
+
+        $(impl Of for $spec {
+            const KIND: Kind = Kind::$kind;
+
+            fn of(spec: &Spec) -> Option<&Self> {
+                if let Spec::$kind(it) = spec { Some(it) } else { None }
+            }
+        })*
+    };
+}
+
+kinds! {
+    /// What is asked for. A new kind goes last: the order is the stored format.
+    pub enum Spec {
+        ExternalNetwork(ExternalNetwork) = of_city("external_network"),
+        Network(Network) = of_project("network", 20),
+        Subnet(Subnet) = of_project("subnet", 40),
+        Router(Router) = of_project("router", 10),
+        SecurityGroup(SecurityGroup) = of_project("security_group", 100),
+        Port(Port) = of_project("port", 500),
+        FloatingIp(FloatingIp) = of_project("floating_ip", 50),
+        Volume(Volume) = of_project("volume", 200),
+        Database(Database) = of_project("database", 20),
+        Treaty(Treaty) = of_city("treaty"),
+        Alert(Alert) = of_city("alert"),
+        BackupSchedule(BackupSchedule) = of_project("backup_schedule", 50),
+    }
 }
 
 /// What is the same for all resources of a kind.
@@ -86,39 +122,11 @@ const fn of_project(word: &'static str, quota: u64) -> About {
     About { word, is_of_city: false, quota }
 }
 
+const fn of_city(word: &'static str) -> About {
+    About { word, is_of_city: true, quota: 0 }
+}
+
 impl Kind {
-    pub const ALL: [Self; 12] = [
-        Self::ExternalNetwork,
-        Self::Network,
-        Self::Subnet,
-        Self::Router,
-        Self::SecurityGroup,
-        Self::Port,
-        Self::FloatingIp,
-        Self::Volume,
-        Self::Database,
-        Self::Treaty,
-        Self::Alert,
-        Self::BackupSchedule,
-    ];
-
-    pub const fn about(self) -> About {
-        match self {
-            Self::ExternalNetwork => About { word: "external_network", is_of_city: true, quota: 0 },
-            Self::Network => of_project("network", 20),
-            Self::Subnet => of_project("subnet", 40),
-            Self::Router => of_project("router", 10),
-            Self::SecurityGroup => of_project("security_group", 100),
-            Self::Port => of_project("port", 500),
-            Self::FloatingIp => of_project("floating_ip", 50),
-            Self::Volume => of_project("volume", 200),
-            Self::Database => of_project("database", 20),
-            Self::Treaty => About { word: "treaty", is_of_city: true, quota: 0 },
-            Self::Alert => About { word: "alert", is_of_city: true, quota: 0 },
-            Self::BackupSchedule => of_project("backup_schedule", 50),
-        }
-    }
-
     pub const fn word(self) -> &'static str {
         self.about().word
     }
@@ -128,52 +136,11 @@ impl Kind {
     }
 }
 
-/// What is asked for. In the order of [`Kind`].
-#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
-pub enum Spec {
-    ExternalNetwork(ExternalNetwork),
-    Network(Network),
-    Subnet(Subnet),
-    Router(Router),
-    SecurityGroup(SecurityGroup),
-    Port(Port),
-    FloatingIp(FloatingIp),
-    Volume(Volume),
-    Database(Database),
-    Treaty(Treaty),
-    Alert(Alert),
-    BackupSchedule(BackupSchedule),
-}
-
 impl Spec {
-    pub fn kind(&self) -> Kind {
-        match self {
-            Self::ExternalNetwork(_) => Kind::ExternalNetwork,
-            Self::Network(_) => Kind::Network,
-            Self::Subnet(_) => Kind::Subnet,
-            Self::Router(_) => Kind::Router,
-            Self::SecurityGroup(_) => Kind::SecurityGroup,
-            Self::Port(_) => Kind::Port,
-            Self::FloatingIp(_) => Kind::FloatingIp,
-            Self::Volume(_) => Kind::Volume,
-            Self::Database(_) => Kind::Database,
-            Self::Treaty(_) => Kind::Treaty,
-            Self::Alert(_) => Kind::Alert,
-            Self::BackupSchedule(_) => Kind::BackupSchedule,
-        }
-    }
-
     /// The resources that it cannot be without: they are not deleted while it is there.
     pub fn uses(&self) -> BTreeSet<ResourceKey> {
         let key = |kind: Kind| move |id: &ResourceId| ResourceKey { kind, id: *id };
         match self {
-            Self::ExternalNetwork(_)
-            | Self::Network(_)
-            | Self::Volume(_)
-            | Self::Treaty(_)
-            | Self::Alert(_)
-            // Backups outlive their volume.
-            | Self::BackupSchedule(_) => BTreeSet::new(),
             Self::Subnet(subnet) => [key(Kind::Network)(&subnet.network)].into(),
             Self::Router(router) => router.networks.iter().map(key(Kind::Network)).collect(),
             Self::SecurityGroup(group) => group.groups().map(|id| key(Kind::SecurityGroup)(&id)).collect(),
@@ -187,6 +154,8 @@ impl Spec {
                 let external = external.map(key(Kind::ExternalNetwork));
                 database.network.iter().map(key(Kind::Network)).chain(external).collect()
             }
+            // Backup schedules too: backups outlive their volume.
+            _ => BTreeSet::new(),
         }
     }
 }
@@ -197,20 +166,6 @@ pub trait Of: Sized + 'static {
     fn of(spec: &Spec) -> Option<&Self>;
 }
 
-macro_rules! of {
-    ($($kind:ident)*) => {$(
-        impl Of for $kind {
-            const KIND: Kind = Kind::$kind;
-
-            fn of(spec: &Spec) -> Option<&Self> {
-                if let Spec::$kind(it) = spec { Some(it) } else { None }
-            }
-        }
-    )*};
-}
-
-of! { ExternalNetwork Network Subnet Router SecurityGroup Port FloatingIp Volume Database Treaty Alert BackupSchedule }
-
 #[cfg(test)]
 mod tests {
     use super::*;
@@ -220,6 +175,5 @@ mod tests {
         let words: BTreeSet<_> = Kind::ALL.iter().map(|kind| kind.word()).collect();
         assert_eq!(words.len(), Kind::ALL.len());
         assert!(Kind::ALL.into_iter().all(|kind| Kind::from_word(kind.word()) == Some(kind)));
-        assert!(Kind::ALL.is_sorted(), "their order is that of the enum");
     }
 }

@@ -82,6 +82,12 @@ fn declared(source: &str, released: u32) -> Vec<(String, Type)> {
         let members = item.variants.iter().map(|it| variant(it, released)).collect();
         (text(&item.ident), Type { is_enum: true, attributes: serde_attributes(&item.attrs), members })
     };
+    let of_kinds = |mut spec: syn::ItemEnum| {
+        spec.variants.iter_mut().for_each(|variant| variant.discriminant = None);
+        let mut kind = syn::ItemEnum { ident: quote::format_ident!("Kind"), ..spec.clone() };
+        kind.variants.iter_mut().for_each(|variant| variant.fields = Fields::Unit);
+        vec![of_enum(spec), of_enum(kind)]
+    };
     let of_item = |item| match item {
         Item::Struct(item) if is_read(&item.attrs) => {
             let (attributes, members) = (serde_attributes(&item.attrs), fields(&item.fields, released));
@@ -97,7 +103,11 @@ fn declared(source: &str, released: u32) -> Vec<(String, Type)> {
         }
         _ => None,
     };
-    syn::parse_file(source).unwrap().items.into_iter().filter_map(of_item).collect()
+    let types = syn::parse_file(source).unwrap().items.into_iter().flat_map(|item| match item {
+        Item::Macro(item) if item.mac.path.is_ident("kinds") => of_kinds(item.mac.parse_body().unwrap()),
+        item => of_item(item).into_iter().collect(),
+    });
+    types.collect()
 }
 
 fn declared_below(dir: &Path, released: u32) -> Vec<(String, Type)> {

@@ -253,16 +253,7 @@ fn device_of(spec: &Spec) -> Option<Device> {
     match spec {
         Spec::Volume(volume) => volume.vm.map(|vm| Device { vm, size_mib: volume.size_mib }),
         Spec::Port(port) => port.vm.map(|vm| Device { vm, size_mib: 0 }),
-        Spec::Network(_)
-        | Spec::Subnet(_)
-        | Spec::Router(_)
-        | Spec::SecurityGroup(_)
-        | Spec::FloatingIp(_)
-        | Spec::ExternalNetwork(_)
-        | Spec::Database(_)
-        | Spec::Treaty(_)
-        | Spec::Alert(_)
-        | Spec::BackupSchedule(_) => None,
+        _ => None,
     }
 }
 

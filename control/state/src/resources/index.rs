@@ -60,11 +60,6 @@ impl ResourceIndex {
             self.made_for.insert((vm, key));
         }
         let is_new = match &resource.spec {
-            Spec::ExternalNetwork(_)
-            | Spec::SecurityGroup(_)
-            | Spec::Treaty(_)
-            | Spec::Alert(_)
-            | Spec::BackupSchedule(_) => true,
             Spec::Network(network) => is_new(&mut self.numbers, network.number, key),
             Spec::Router(router) => is_new(&mut self.numbers, router.number, key),
             Spec::Subnet(subnet) => {
@@ -94,6 +89,7 @@ impl ResourceIndex {
                 self.volumes_of.extend(volume.vm.map(|vm| (vm, !volume.is_root, key.id)));
                 true
             }
+            _ => true,
         };
         if is_new { Ok(()) } else { Err(format!("something of {key} is given to another one, too")) }
     }
@@ -121,11 +117,6 @@ impl ResourceIndex {
             self.made_for.remove(&(vm, key));
         }
         match &resource.spec {
-            Spec::ExternalNetwork(_)
-            | Spec::SecurityGroup(_)
-            | Spec::Treaty(_)
-            | Spec::Alert(_)
-            | Spec::BackupSchedule(_) => {}
             Spec::Network(network) => forget(&mut self.numbers, network.number),
             Spec::Router(router) => forget(&mut self.numbers, router.number),
             Spec::Subnet(subnet) => {
@@ -158,6 +149,7 @@ impl ResourceIndex {
                     self.volumes_of.remove(&(vm, !volume.is_root, key.id));
                 }
             }
+            _ => {}
         }
     }
 }
@@ -173,16 +165,7 @@ fn takes_of(spec: &Spec) -> Resources {
     match spec {
         Spec::Volume(volume) => Resources { disk_mib: volume.size_mib, ..Resources::default() },
         Spec::Database(database) => database::takes(database),
-        Spec::ExternalNetwork(_)
-        | Spec::Network(_)
-        | Spec::Subnet(_)
-        | Spec::Router(_)
-        | Spec::SecurityGroup(_)
-        | Spec::Port(_)
-        | Spec::FloatingIp(_)
-        | Spec::Treaty(_)
-        | Spec::Alert(_)
-        | Spec::BackupSchedule(_) => Resources::default(),
+        _ => Resources::default(),
     }
 }
 

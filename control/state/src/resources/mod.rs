@@ -95,14 +95,7 @@ pub(crate) fn held_by(state: &State, resource: &Resource) -> Option<String> {
             let vm = state.compute.vms.get(&volume.vm?)?;
             Some(format!("vm {}", vm.spec.name))
         }
-        Spec::ExternalNetwork(_)
-        | Spec::Network(_)
-        | Spec::SecurityGroup(_)
-        | Spec::FloatingIp(_)
-        | Spec::Database(_)
-        | Spec::Treaty(_)
-        | Spec::Alert(_)
-        | Spec::BackupSchedule(_) => None,
+        _ => None,
     }
 }
 

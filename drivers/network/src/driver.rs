@@ -21,6 +21,7 @@ use crate::{
     node::{Held, NodeSide},
     router::{LiveRouter, ordered_taps},
     seen, tools,
+    tunnel::{TunnelLayer, Vxlan},
 };
 
 /// So many routers are worked on at once: each waits for programs most of the time.
@@ -94,7 +95,7 @@ impl Driver {
         for entry in std::fs::read_dir(NAMES).into_iter().flatten().flatten() {
             if let Some(number) = entry.file_name().to_str().and_then(names::router_of) {
                 let files = files(&config, &number.0.to_string());
-                routers.insert(number, LiveRouter::open(number, files)?);
+                routers.insert(number, LiveRouter::open(number, files, tunnel_layer())?);
             }
         }
         let node = NodeSide::open(config.clone(), shared.held.clone());
@@ -130,7 +131,7 @@ impl Driver {
         }
         for number in order.routers.keys() {
             if !self.routers.contains_key(number) && !refused.contains(number) {
-                match LiveRouter::open(*number, files(&self.config, &number.0.to_string())) {
+                match LiveRouter::open(*number, files(&self.config, &number.0.to_string()), tunnel_layer()) {
                     Ok(router) => drop(self.routers.insert(*number, router)),
                     Err(error) => take(Some(*number), Err(error)),
                 }
@@ -312,4 +313,9 @@ fn ports(order: &NodeNetwork) -> BTreeMap<ResourceId, NetNumber> {
         here.map(move |port| (port.id, *number))
     });
     ports.collect()
+}
+
+/// The back end of this server.
+fn tunnel_layer() -> Arc<dyn TunnelLayer> {
+    Arc::new(Vxlan)
 }

@@ -116,6 +116,7 @@ fn a_router_is_made_as_reviewed() {
     let at = dns::Place { router: number, mtu: 1450, dir: Path::new("/run/scp/network/dns/17") };
     let files = dns::of_router(&at, &router);
     let parts = [
+        ("tunnels", format!("{:?}\n{:?}", steps.new_tunnels, steps.destinations)),
         ("ip, on the node", steps.outside.join("\n")),
         ("ip", steps.ip.join("\n")),
         ("bridge", steps.bridge.join("\n")),
@@ -142,7 +143,7 @@ fn answers_go_back_through_the_entrance_as_reviewed() {
     let links = |router| Links::of_router(&place, router);
     let steps = links(&elsewhere).steps_from(&links(&router));
     let changes = rules::router::rules(&elsewhere).changes(&rules::router::rules(&router));
-    check("entrance.txt", &[steps.ip.join("\n"), steps.bridge.join("\n"), changes].join("\n\n"));
+    check("entrance.txt", &[steps.ip.join("\n"), format!("{:?}", steps.destinations), changes].join("\n\n"));
 }
 
 #[test]

@@ -30,6 +30,7 @@
 //! # Who does what
 //! - Pure: `links`, `rules`, `dns`, `floating` make of an order what is to be there, as texts for the tools.
 //! - `seen` and `watch` tell what is there, `entries` what differs; `router` and `node` have it carried out.
+//! - `tunnel` is the back end that carries frames between nodes.
 //! - `driver` goes through an order; `networks` is the handle, whose calls outlive callers that give up.
 //!
 //! # Guarantees
@@ -75,6 +76,7 @@ mod rules;
 mod seen;
 mod settings;
 mod tools;
+pub mod tunnel;
 mod uplinks;
 mod watch;
 

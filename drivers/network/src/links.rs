@@ -7,14 +7,12 @@ use std::{
     net::{IpAddr, Ipv6Addr},
 };
 
-use scp_model::network::{
-    egress::TUNNEL_PORT,
-    node::{LocalPort, Mac, NetNumber, RemotePort, Router, Segment},
-};
+use scp_model::network::node::{LocalPort, Mac, NetNumber, RemotePort, Router, Segment};
 
 use crate::{
     entries::{Entries, Verbs, changes, differences},
     names::{self, End},
+    tunnel::{Destinations, Remote, Tunnel, Tunnels},
 };
 
 /// The gateway's, the same on every node as its hardware address.
@@ -30,12 +28,7 @@ pub(crate) const ENTRANCE_PRIORITY: u32 = 530;
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(crate) enum Kind {
     Bridge,
-    /// Its socket is in the node's namespace, where it is made.
-    Tunnel {
-        router: NetNumber,
-        id: u32,
-        local: IpAddr,
-    },
+    Tunnel(Tunnel),
     /// An end of a transit link: the other end goes with it.
     Transit {
         router: NetNumber,
@@ -82,6 +75,7 @@ pub(crate) struct Links {
     pub(crate) addresses: Entries,
     pub(crate) neighbours: Entries,
     pub(crate) forwarding: Entries,
+    pub(crate) destinations: Destinations,
     pub(crate) routes: Entries,
     pub(crate) rules: Entries,
     /// Taps that nobody has open. Of what is seen only.
@@ -93,12 +87,17 @@ pub(crate) struct Links {
 pub(crate) struct Steps {
     /// `ip` in the namespace itself.
     pub(crate) remove: Vec<String>,
+    pub(crate) old_tunnels: Vec<String>,
+    pub(crate) new_tunnels: Tunnels,
     /// `ip` in the node's.
     pub(crate) outside: Vec<String>,
     /// `ip` in the namespace itself, once more.
     pub(crate) ip: Vec<String>,
     /// `bridge` there.
     pub(crate) bridge: Vec<String>,
+    /// Where tunnels are to send frames, and where they do before that.
+    pub(crate) destinations: Destinations,
+    pub(crate) old_destinations: Destinations,
 }
 
 /// Where a router is.
@@ -169,7 +168,7 @@ impl Links {
         }
         self.address(IpAddr::V4(names::METADATA), 32, &bridge);
         self.address(IpAddr::V6(GATEWAY_LINK_LOCAL), 64, &bridge);
-        let kind = Kind::Tunnel { router: place.router, id: number.0, local: place.node };
+        let kind = Kind::Tunnel(Tunnel { router: place.router, id: number.0, local: place.node });
         let behind = BridgePort { neigh_suppress: true, ..port_of(&bridge) };
         self.links.insert(tunnel, Link { kind, ..port(behind) });
         let bridge_link = Link { is_filtered: true, ..link(Kind::Bridge, Some(names::GATEWAY_MAC)) };
@@ -191,9 +190,9 @@ impl Links {
         for address in &remote.addresses {
             self.neighbour(*address, remote.mac, &bridge);
         }
-        // Both tables, the tunnel's and the bridge's, in one message.
-        let key = format!("{} dev {tunnel} self master", names::mac(remote.mac));
-        self.forwarding.insert(key, format!("dst {} static", remote.node));
+        let mac = names::mac(remote.mac);
+        self.forwarding.insert(format!("{mac} dev {tunnel} master"), "static".into());
+        self.destinations.insert(Remote { link: tunnel, mac }, remote.node);
     }
 
     /// Sends what is marked to the router on another node. That one has the same hardware address as the one here, so it is
@@ -201,8 +200,7 @@ impl Links {
     fn answer_through(&mut self, node: IpAddr, tunnel: &str) {
         let (router, mac) = (names::ENTRANCE, names::GATEWAY_MAC);
         self.neighbour(IpAddr::V4(router), mac, tunnel);
-        self.forwarding
-            .insert(format!("{} dev {tunnel} self", names::mac(mac)), format!("dst {node} static"));
+        self.destinations.insert(Remote { link: tunnel.into(), mac: names::mac(mac) }, node);
         self.routes
             .insert(format!("default table {ENTRANCE_TABLE}"), format!("via {router} dev {tunnel} onlink"));
         let rule = format!("pref {ENTRANCE_PRIORITY} fwmark {ENTRANCE_MARK} lookup {ENTRANCE_TABLE}");
@@ -217,8 +215,7 @@ impl Links {
         let others = seen.links.iter().filter(|(name, link)| !is_wanted(name, &link.kind));
         let mut seen = Cow::Borrowed(seen);
         for (name, link) in others {
-            if let Some(step) = link.removal(name, seen.abandoned.contains(name)) {
-                steps.remove.push(step);
+            if link.remove(name, seen.abandoned.contains(name), &mut steps) {
                 seen.to_mut().forget(name);
             }
         }
@@ -240,6 +237,10 @@ impl Links {
         steps.ip.extend(changes(Verbs::ROUTE, &self.routes, &seen.routes));
         steps.ip.extend(changes(Verbs::RULE, &self.rules, &seen.rules));
         steps.bridge.extend(changes(Verbs::FORWARDING, &self.forwarding, &seen.forwarding));
+        if self.destinations != seen.destinations {
+            (steps.destinations, steps.old_destinations) =
+                (self.destinations.clone(), seen.destinations.clone());
+        }
         steps
     }
 
@@ -277,6 +278,7 @@ impl Links {
         for table in tables {
             table.retain(|key, _| !key.split(' ').any(|word| word == name));
         }
+        self.destinations.retain(|remote, _| remote.link != name);
         self.routes.retain(|_, rest| !rest.split(' ').any(|word| word == name));
     }
 
@@ -301,7 +303,19 @@ impl Links {
         found.extend(differences("route", &self.routes, &seen.routes));
         found.extend(differences("rule", &self.rules, &seen.rules));
         found.extend(differences("forwarding entry", &self.forwarding, &seen.forwarding));
+        found.extend(differences(
+            "forwarding entry",
+            &self.destination_entries(),
+            &seen.destination_entries(),
+        ));
         found
+    }
+
+    fn destination_entries(&self) -> Entries {
+        let entry = |(Remote { link, mac }, node): (&Remote, &IpAddr)| {
+            (format!("{mac} dev {link}"), node.to_string())
+        };
+        self.destinations.iter().map(entry).collect()
     }
 }
 
@@ -324,25 +338,25 @@ fn port(place: BridgePort) -> Link {
 }
 
 impl Link {
-    fn removal(&self, name: &str, is_abandoned: bool) -> Option<String> {
+    /// Says whether it takes a step.
+    fn remove(&self, name: &str, is_abandoned: bool, steps: &mut Steps) -> bool {
         match &self.kind {
-            Kind::Port if is_abandoned => Some(format!("link del dev {name}")),
+            Kind::Tunnel(_) => steps.old_tunnels.push(name.into()),
             // A guest has it open: it stays, and nobody hears it.
-            Kind::Port => self.place.as_ref().map(|_| format!("link set dev {name} nomaster")),
-            Kind::Bridge | Kind::Tunnel { .. } | Kind::Transit { .. } | Kind::Vlan { .. } => {
-                Some(format!("link del dev {name}"))
+            Kind::Port if !is_abandoned && self.place.is_none() => return false,
+            Kind::Port if !is_abandoned => steps.remove.push(format!("link set dev {name} nomaster")),
+            Kind::Port | Kind::Bridge | Kind::Transit { .. } | Kind::Vlan { .. } => {
+                steps.remove.push(format!("link del dev {name}"));
             }
-            Kind::Foreign => None,
+            Kind::Foreign => return false,
         }
+        true
     }
 
     fn make(&self, name: &str, steps: &mut Steps) {
         match &self.kind {
             Kind::Bridge => steps.ip.push(format!("link add {name} type bridge mcast_snooping 0")),
-            Kind::Tunnel { router, id, local } => steps.outside.push(format!(
-                "link add {name} netns {} type vxlan id {id} local {local} dstport {TUNNEL_PORT} nolearning",
-                names::namespace(*router)
-            )),
+            Kind::Tunnel(tunnel) => steps.new_tunnels.extend([(name.to_owned(), *tunnel)]),
             Kind::Transit { router, end: End::Router } => steps.outside.push(format!(
                 "link add {} type veth peer name {name} netns {}",
                 names::transit(*router),

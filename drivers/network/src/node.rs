@@ -32,6 +32,7 @@ use crate::{
     },
     seen::{self, LinkRow},
     settings, tools,
+    tunnel::Tunnels,
     uplinks::{self, Found},
 };
 
@@ -122,7 +123,7 @@ impl NodeSide {
             wanted.links.insert(name.clone(), Link { mtu, ..links::transit(*router, End::Node) });
             wanted.connect_transit(*router, End::Node, &name);
         }
-        let seen = seen::ours(&rows, None)?;
+        let seen = seen::ours(&rows, None, &Tunnels::new())?;
         let mut repairs = match self.links.take() {
             // Without the links of routers that went since: they took them along.
             Some(last) => last.only(&wanted).differences(&seen),

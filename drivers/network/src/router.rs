@@ -14,7 +14,7 @@ use tokio::sync::mpsc;
 use crate::{
     NetworkError, dns,
     dnsmasq::{Dnsmasq, Failure},
-    links::{ENTRANCE_MARK, Links, Place, Steps},
+    links::{ENTRANCE_MARK, Kind, Links, Place, Steps},
     metadata::{self, Listener, Visit},
     names,
     namespace::{NAMES, Namespace},
@@ -24,6 +24,7 @@ use crate::{
         kept::{Kept, Scope, Since},
     },
     seen, settings, tools,
+    tunnel::TunnelLayer,
     watch::Watch,
 };
 
@@ -36,6 +37,7 @@ pub(crate) struct LiveRouter {
     pub(crate) number: NetNumber,
     pub(crate) namespace: Arc<Namespace>,
     metadata: Option<Listener>,
+    tunnels: Arc<dyn TunnelLayer>,
     dnsmasq: Dnsmasq,
     rules: Kept,
     /// The last order.
@@ -49,7 +51,11 @@ pub(crate) struct LiveRouter {
 
 impl LiveRouter {
     /// Its namespace, as it was left or new. `files`: where its dnsmasq has its own.
-    pub(crate) fn open(number: NetNumber, files: PathBuf) -> Result<Self, NetworkError> {
+    pub(crate) fn open(
+        number: NetNumber,
+        files: PathBuf,
+        tunnels: Arc<dyn TunnelLayer>,
+    ) -> Result<Self, NetworkError> {
         let dnsmasq = Dnsmasq::new(files);
         let name = names::namespace(number);
         let nameless = || Namespace::of_process(dnsmasq.process()?.0).ok();
@@ -74,6 +80,7 @@ impl LiveRouter {
             unread: 0,
             namespace: Arc::new(namespace),
             metadata: None,
+            tunnels,
             dnsmasq,
             rules: Kept::new(Scope::All),
             order: None,
@@ -156,7 +163,7 @@ impl LiveRouter {
         let (repairs, seen) = match self.known.take() {
             Some(known) if !is_read => (vec![], known),
             known => {
-                let seen = self.inside(|| seen::router(self.number))?;
+                let seen = self.inside(|| seen::router(self.number, &*self.tunnels))?;
                 (known.map(|known| known.differences(&seen)).unwrap_or_default(), seen)
             }
         };
@@ -229,7 +236,7 @@ impl LiveRouter {
         places: &BTreeMap<String, NetNumber>,
     ) -> Result<Vec<(String, NetNumber)>, NetworkError> {
         if self.known.is_none() {
-            self.known = Some(self.inside(|| seen::router(self.number))?);
+            self.known = Some(self.inside(|| seen::router(self.number, &*self.tunnels))?);
         }
         let known = self.known.as_ref().expect("it was read above");
         let elsewhere = |name: &String| places.get(name).copied().filter(|place| *place != self.number);
@@ -238,9 +245,11 @@ impl LiveRouter {
         let (taps, others): (Vec<_>, Vec<_>) = gone.into_iter().partition(|(name, _)| names::is_tap(name));
         let moved =
             taps.iter().map(|(name, to)| format!("link set dev {name} netns {}", names::namespace(*to)));
-        let steps: Vec<_> =
-            moved.chain(others.iter().map(|(name, _)| format!("link del dev {name}"))).collect();
-        self.inside(|| tools::batch("ip", &steps))?;
+        let is_tunnel = |name: &String| matches!(known.links[name].kind, Kind::Tunnel(_));
+        let (tunnels, bridges): (Vec<_>, Vec<_>) =
+            others.iter().map(|(name, _)| name.clone()).partition(is_tunnel);
+        let steps: Vec<_> = moved.chain(bridges.iter().map(|name| format!("link del dev {name}"))).collect();
+        self.inside(|| tools::batch("ip", &steps).and(self.tunnels.remove(&tunnels)))?;
         taps.iter().chain(&others).for_each(|(name, _)| self.forget(name));
         Ok(taps)
     }
@@ -262,16 +271,18 @@ impl LiveRouter {
     }
 
     fn carry_out(&self, steps: &Steps) -> Result<(), NetworkError> {
-        if !steps.remove.is_empty() {
-            self.inside(|| tools::batch("ip", &steps.remove))?;
+        if !(steps.remove.is_empty() && steps.old_tunnels.is_empty()) {
+            self.inside(|| self.tunnels.remove(&steps.old_tunnels).and(tools::batch("ip", &steps.remove)))?;
         }
-        tools::batch("ip", &steps.outside)?;
-        if steps.ip.is_empty() && steps.bridge.is_empty() {
+        self.tunnels.create(&steps.new_tunnels).and(tools::batch("ip", &steps.outside))?;
+        if steps.ip.is_empty() && steps.bridge.is_empty() && steps.destinations == steps.old_destinations {
             return Ok(());
         }
         self.inside(|| {
             tools::batch("ip", &steps.ip)?;
-            tools::batch("bridge", &steps.bridge)
+            self.tunnels
+                .forward(&steps.destinations, &steps.old_destinations)
+                .and(tools::batch("bridge", &steps.bridge))
         })
     }
 
@@ -290,7 +301,7 @@ impl LiveRouter {
 
     /// Ends it, unless a tap is still in it: the namespace would take it along, and its guest would have no network for good.
     pub(crate) fn remove(&mut self) -> Result<bool, NetworkError> {
-        let seen = self.inside(|| seen::router(self.number))?;
+        let seen = self.inside(|| seen::router(self.number, &*self.tunnels))?;
         if !seen.ports().is_empty() {
             return Ok(false);
         }

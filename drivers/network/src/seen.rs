@@ -6,11 +6,7 @@ use std::{
     path::Path,
 };
 
-use scp_model::network::{
-    IpRange,
-    egress::{InterfaceAddress, TUNNEL_PORT},
-    node::NetNumber,
-};
+use scp_model::network::{IpRange, egress::InterfaceAddress, node::NetNumber};
 use serde::{Deserialize, de::DeserializeOwned};
 
 use crate::{
@@ -20,9 +16,10 @@ use crate::{
     links::{BridgePort, ENTRANCE_PRIORITY, ENTRANCE_TABLE, Kind, Link, Links},
     names::{self, End},
     tools,
+    tunnel::{TunnelLayer, Tunnels},
 };
 
-fn read<T: DeserializeOwned>(program: &str, args: &[&str]) -> Result<Vec<T>, NetworkError> {
+pub(crate) fn read<T: DeserializeOwned>(program: &str, args: &[&str]) -> Result<Vec<T>, NetworkError> {
     let text = tools::run(program, &[&["-j"], args].concat(), "")?;
     // An empty list is told as nothing at all by some commands.
     if text.trim().is_empty() {
@@ -66,11 +63,11 @@ struct InfoRow {
 
 /// Of tunnels, VLANs and bridges.
 #[derive(Debug, Default, Deserialize)]
-struct DataRow {
-    id: Option<u32>,
-    port: Option<u16>,
-    local: Option<IpAddr>,
-    local6: Option<IpAddr>,
+pub(crate) struct DataRow {
+    pub(crate) id: Option<u32>,
+    pub(crate) port: Option<u16>,
+    pub(crate) local: Option<IpAddr>,
+    pub(crate) local6: Option<IpAddr>,
     nf_call_iptables: Option<u8>,
     nf_call_ip6tables: Option<u8>,
 }
@@ -99,11 +96,19 @@ struct NeighbourRow {
 }
 
 #[derive(Debug, Deserialize)]
-struct ForwardingRow {
-    mac: String,
-    ifname: String,
-    dst: Option<IpAddr>,
+pub(crate) struct ForwardingRow {
+    pub(crate) mac: String,
+    pub(crate) ifname: String,
+    /// The node, in a tunnel's own table; none in a bridge's.
+    pub(crate) dst: Option<IpAddr>,
     state: Option<String>,
+}
+
+impl ForwardingRow {
+    /// The other entries are the kernel's own.
+    pub(crate) fn is_static(&self) -> bool {
+        self.state.as_deref() == Some("static")
+    }
 }
 
 #[derive(Debug, Deserialize)]
@@ -179,8 +184,9 @@ pub(crate) fn devices() -> Result<BTreeMap<String, (u64, u64)>, NetworkError> {
 }
 
 /// All that is in a router's namespace.
-pub(crate) fn router(number: NetNumber) -> Result<Links, NetworkError> {
-    let mut seen = ours(&links()?, Some(number))?;
+pub(crate) fn router(number: NetNumber, layer: &dyn TunnelLayer) -> Result<Links, NetworkError> {
+    let (tunnels, destinations) = layer.observe(number)?;
+    let mut seen = Links { destinations, ..ours(&links()?, Some(number), &tunnels)? };
     for row in read::<RouteRow>("ip", &["-4", "route", "show", "table", "all"])? {
         let of_entrance = ENTRANCE_TABLE.to_string();
         let key = match &row.table {
@@ -200,15 +206,20 @@ pub(crate) fn router(number: NetNumber) -> Result<Links, NetworkError> {
 }
 
 /// What is ours of a namespace's links, their addresses and neighbours; none: the node's.
-pub(crate) fn ours(rows: &[LinkRow], router: Option<NetNumber>) -> Result<Links, NetworkError> {
+pub(crate) fn ours(
+    rows: &[LinkRow],
+    router: Option<NetNumber>,
+    tunnels: &Tunnels,
+) -> Result<Links, NetworkError> {
     let mut seen = Links::default();
     for row in rows {
-        let link = row.as_link(router);
+        let link =
+            row.as_link(tunnels.get(row.name()).map_or_else(|| row.kind(router), |it| Kind::Tunnel(*it)));
         match link.kind {
             Kind::Foreign => continue,
             // Addresses that somebody gave it are not ours.
             Kind::Vlan { .. } => {}
-            Kind::Bridge | Kind::Tunnel { .. } | Kind::Transit { .. } | Kind::Port => {
+            Kind::Bridge | Kind::Tunnel(_) | Kind::Transit { .. } | Kind::Port => {
                 seen.addresses.extend(row.addresses().map(|(address, prefix)| {
                     let detection = if address.is_ipv6() { "nodad" } else { "" };
                     (format!("{address}/{prefix} dev {}", row.ifname), detection.into())
@@ -229,9 +240,7 @@ pub(crate) fn ours(rows: &[LinkRow], router: Option<NetNumber>) -> Result<Links,
 
 impl LinkRow {
     fn kind(&self, router: Option<NetNumber>) -> Kind {
-        let info = &self.linkinfo;
-        let data = &info.info_data;
-        match (info.info_kind.as_deref(), router) {
+        match (self.linkinfo.info_kind.as_deref(), router) {
             (Some("tun" | "veth"), Some(_)) if self.ifname.starts_with(names::PORT_PREFIX) => Kind::Port,
             (Some("veth"), Some(router)) if self.ifname == names::OUTSIDE => {
                 Kind::Transit { router, end: End::Router }
@@ -241,13 +250,6 @@ impl LinkRow {
                 None => Kind::Foreign,
             },
             (Some("bridge"), Some(_)) => Kind::Bridge,
-            (Some("vxlan"), Some(router)) => match (data.id, data.local.or(data.local6), data.port) {
-                (Some(id), Some(local), Some(TUNNEL_PORT)) => Kind::Tunnel { router, id, local },
-                // Of another make than ours: to be replaced.
-                (id, _, _) => {
-                    Kind::Tunnel { router, id: id.unwrap_or(0), local: Ipv4Addr::UNSPECIFIED.into() }
-                }
-            },
             (Some("vlan"), None) if self.ifname.starts_with(names::VLAN_PREFIX) => match self.vlan() {
                 Some((id, on)) => Kind::Vlan { id, on: on.into() },
                 None => Kind::Foreign,
@@ -256,8 +258,7 @@ impl LinkRow {
         }
     }
 
-    fn as_link(&self, router: Option<NetNumber>) -> Link {
-        let kind = self.kind(router);
+    fn as_link(&self, kind: Kind) -> Link {
         let data = &self.linkinfo.info_data;
         let has_fixed_address = matches!(kind, Kind::Bridge | Kind::Transit { .. });
         let behind = &self.linkinfo.info_slave_data;
@@ -283,6 +284,10 @@ impl LinkRow {
 
     pub(crate) fn index(&self) -> u32 {
         self.ifindex
+    }
+
+    pub(crate) fn vxlan(&self) -> Option<&DataRow> {
+        (self.linkinfo.info_kind.as_deref() == Some("vxlan")).then_some(&self.linkinfo.info_data)
     }
 
     /// The VLAN that it is, and of which interface.
@@ -334,34 +339,8 @@ pub(crate) fn proxies(ours: &BTreeSet<Ipv4Addr>) -> Result<Entries, NetworkError
     Ok(rows.filter_map(|row| Some((format!("proxy {} dev {}", row.dst, row.dev?), String::new()))).collect())
 }
 
-/// Static entries only: the others are the kernel's own.
+/// The static entries of bridges.
 fn forwarding(rows: &[ForwardingRow]) -> Entries {
-    let is_static = |row: &&ForwardingRow| row.state.as_deref() == Some("static");
-    let of_bridge: BTreeSet<_> = rows
-        .iter()
-        .filter(is_static)
-        .filter(|row| row.dst.is_none())
-        .map(|row| (row.mac.as_str(), row.ifname.as_str()))
-        .collect();
-    let to_nodes = rows.iter().filter(is_static).filter_map(|row| Some((row, row.dst?)));
-    let mut entries = Entries::new();
-    for (row, node) in to_nodes {
-        // The tunnel's alone: the bridge has this address itself.
-        if row.mac == names::mac(names::GATEWAY_MAC) {
-            entries.insert(format!("{} dev {} self", row.mac, row.ifname), format!("dst {node} static"));
-            continue;
-        }
-        // Without its half in the bridge's table an entry is none, and is made anew.
-        let is_whole = of_bridge.contains(&(row.mac.as_str(), row.ifname.as_str()));
-        let rest = if is_whole { format!("dst {node} static") } else { String::new() };
-        entries.insert(format!("{} dev {} self master", row.mac, row.ifname), rest);
-    }
-    for (mac, device) in of_bridge {
-        if device.starts_with(names::PORT_PREFIX) {
-            entries.insert(format!("{mac} dev {device} master"), "static".into());
-        } else {
-            entries.entry(format!("{mac} dev {device} self master")).or_default();
-        }
-    }
-    entries
+    let ours = rows.iter().filter(|row| row.is_static() && row.dst.is_none());
+    ours.map(|row| (format!("{} dev {} master", row.mac, row.ifname), "static".into())).collect()
 }

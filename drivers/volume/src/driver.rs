@@ -29,11 +29,11 @@ use scp_model::{
 use tokio::{net::UnixStream, sync::mpsc};
 
 use crate::{
-    copy::Copies,
     disks::Disks,
     head::{self, orders},
     paths::{Paths, volumes_in},
     read,
+    store::{self, ReplicaStore},
 };
 
 /// Hints wait here; one that does not fit is lost, and found by the next observation.
@@ -87,7 +87,7 @@ enum Ended {
 /// The volumes of this server.
 pub struct Volumes {
     config: Config,
-    copies: Copies,
+    copies: Box<dyn ReplicaStore>,
     disks: Disks,
     /// Held while the gate is looked for and started.
     gate: tokio::sync::Mutex<()>,
@@ -100,7 +100,7 @@ pub struct Volumes {
 impl Volumes {
     pub fn new(config: Config) -> Arc<Self> {
         let (facts, events) = mpsc::channel(EVENTS_MAX);
-        let copies = Copies { paths: config.paths.clone(), bases: config.bases.clone() };
+        let copies = store::open(config.paths.clone(), config.bases.clone());
         let driver = Arc::new(Self {
             disks: Disks::new(config.paths.clone()),
             config,

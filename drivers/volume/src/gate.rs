@@ -22,7 +22,7 @@ use std::{
 use scp_host::gateway::{self, pass, reply};
 pub use scp_host::gateway::{Others, Stream, answer, reach};
 use scp_mesh::IdentityDirectory;
-use scp_model::{Epoch, NodeId, ResourceId};
+use scp_model::{Epoch, NodeId, ResourceId, op::Serves};
 use tokio::{
     io::{AsyncRead, AsyncReadExt, AsyncWrite, AsyncWriteExt},
     net::{TcpListener, TcpStream, UnixListener, UnixStream},
@@ -30,8 +30,9 @@ use tokio::{
 };
 
 use crate::{
-    copy, frozen, marks,
+    copy, marks,
     paths::{Paths, volumes_in},
+    store::{self, ReplicaStore},
 };
 
 /// What the process is started with.
@@ -44,6 +45,7 @@ pub struct Config {
 
 struct Gate {
     config: Config,
+    store: Box<dyn ReplicaStore>,
     others: Box<dyn Others>,
     me: NodeId,
     /// The connection of each volume's head: there is one.
@@ -62,10 +64,13 @@ pub async fn run(config: Config, others: Box<dyn Others>) -> io::Result<()> {
     let _ = fs::remove_file(&socket);
     let local = UnixListener::bind(&socket)?;
     fs::set_permissions(&socket, fs::Permissions::from_mode(0o600))?;
-    let gate = Arc::new(Gate { config, others, me, passing: Mutex::default(), frozen: Mutex::default() });
+    // The gateway creates no replica, so it needs no images.
+    let store = store::open(config.paths.clone(), PathBuf::new());
+    let gate =
+        Arc::new(Gate { config, store, others, me, passing: Mutex::default(), frozen: Mutex::default() });
     // Whoever read them was cut off with the gate before.
     for volume in volumes_in(&gate.config.paths.run)? {
-        if let Err(error) = frozen::end(&gate.config.paths, volume).await {
+        if let Err(error) = gate.store.thaw(volume).await {
             tracing::debug!(%volume, %error, "its copy does not run");
         }
     }
@@ -205,14 +210,14 @@ impl Gate {
                 Err(io::Error::other("somebody else takes a snapshot of it at this moment; try again later"));
             return reply(&mut stream, &busy).await;
         }
-        let frozen = frozen::freeze(paths, volume).await;
+        let frozen = self.store.freeze(volume).await;
         let shown = async {
             reply(&mut stream, &frozen).await?;
             frozen?;
             pass(stream, UnixStream::connect(paths.copy_socket(volume)).await?).await
         };
         let shown = shown.await;
-        let ended = frozen::end(paths, volume).await;
+        let ended = self.store.thaw(volume).await;
         self.frozen.lock().unwrap_or_else(PoisonError::into_inner).remove(&volume);
         shown.and(ended)
     }
@@ -235,15 +240,11 @@ impl Gate {
         if scp_mutant::on("old-head-served") {
             return Ok(());
         }
-        let paths = &self.config.paths;
         self.check(volume, head)?;
         if let Some(before) = self.passing().remove(&volume) {
             before.abort();
         }
-        let _turn = copy::Turn::take(paths, volume).await?;
-        // The city may have named another one meanwhile.
-        self.check(volume, head)?;
-        copy::serve(paths, volume, copy::served(paths, volume)).await
+        self.store.reset(volume, Serves { node: head.0, epoch: head.1 }).await
     }
 }
 

@@ -34,6 +34,7 @@ pub mod paths;
 mod qmp;
 pub mod read;
 mod stamp;
+pub mod store;
 
 pub use driver::{Config, Volumes};
 pub use paths::Paths;

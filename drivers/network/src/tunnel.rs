@@ -1,0 +1,101 @@
+//! The tunnel layer: carries a network's frames between the nodes of a city. [`Vxlan`] is the kernel's back end.
+//!
+//! ```text
+//!   router's namespace:  bridge ── tunnel link ═══ VXLAN, UDP port 4789, in the node's namespace ═══ other nodes
+//! ```
+//! Bridges, rules and addresses are the same for every back end. A back end provides the link, and sends each frame to the
+//! node that has its destination. `tests/tunnels.rs` is the contract suite.
+
+use std::{
+    collections::BTreeMap,
+    fmt::Debug,
+    net::{IpAddr, Ipv4Addr},
+};
+
+use scp_model::network::{egress::TUNNEL_PORT, node::NetNumber};
+
+use crate::{
+    NetworkError, names,
+    seen::{self, ForwardingRow, LinkRow},
+    tools,
+};
+
+/// This node's end of one network's tunnel.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub struct Tunnel {
+    /// The router in whose namespace its link is.
+    pub router: NetNumber,
+    /// Its VXLAN network identifier, which is unique in the city.
+    pub id: u32,
+    /// This node's address.
+    pub local: IpAddr,
+}
+
+/// Tunnels by the names of their links.
+pub type Tunnels = BTreeMap<String, Tunnel>;
+
+/// A hardware address (in lower case, with colons) behind a tunnel's link.
+#[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord)]
+pub struct Remote {
+    pub link: String,
+    pub mac: String,
+}
+
+/// The node to which frames for each remote address go.
+pub type Destinations = BTreeMap<Remote, IpAddr>;
+
+/// A back end. `create` runs in the node's network namespace, and the other methods in the router's.
+pub trait TunnelLayer: Debug + Send + Sync {
+    /// Creates links that do not exist yet, each in its router's namespace. They are down and have no destinations.
+    fn create(&self, tunnels: &Tunnels) -> Result<(), NetworkError>;
+    /// Removes links with their destinations. Their identifiers are free when this returns.
+    fn remove(&self, links: &[String]) -> Result<(), NetworkError>;
+    /// Changes the destinations from `seen` to `wanted`. A frame without a destination is dropped.
+    fn forward(&self, wanted: &Destinations, seen: &Destinations) -> Result<(), NetworkError>;
+    /// Reads what exists, whoever made it.
+    fn observe(&self, router: NetNumber) -> Result<(Tunnels, Destinations), NetworkError>;
+}
+
+/// The kernel's VXLAN devices. The socket of each stays in the node's namespace, where it is created.
+#[derive(Debug)]
+pub struct Vxlan;
+
+impl TunnelLayer for Vxlan {
+    fn create(&self, tunnels: &Tunnels) -> Result<(), NetworkError> {
+        let lines = tunnels.iter().map(|(name, Tunnel { router, id, local })| {
+            let namespace = names::namespace(*router);
+            format!("link add {name} netns {namespace} type vxlan id {id} local {local} dstport {TUNNEL_PORT} nolearning")
+        });
+        tools::batch("ip", &lines.collect::<Vec<_>>())
+    }
+
+    fn remove(&self, links: &[String]) -> Result<(), NetworkError> {
+        tools::batch("ip", &links.iter().map(|name| format!("link del dev {name}")).collect::<Vec<_>>())
+    }
+
+    fn forward(&self, wanted: &Destinations, seen: &Destinations) -> Result<(), NetworkError> {
+        let old = seen.keys().filter(|remote| !wanted.contains_key(remote));
+        let old = old.map(|Remote { link, mac }| format!("fdb del {mac} dev {link} self"));
+        let new = wanted.iter().filter(|(remote, node)| seen.get(remote) != Some(node));
+        let new = new.map(|(Remote { link, mac }, node)| {
+            format!("fdb replace {mac} dev {link} self dst {node} static")
+        });
+        tools::batch("bridge", &old.chain(new).collect::<Vec<_>>())
+    }
+
+    fn observe(&self, router: NetNumber) -> Result<(Tunnels, Destinations), NetworkError> {
+        let rows: Vec<LinkRow> = seen::read("ip", &["-d", "link", "show", "type", "vxlan"])?;
+        let tunnels = rows.iter().filter_map(|row| {
+            let vxlan = row.vxlan()?;
+            // A device with another port is not what was ordered, and is replaced.
+            let local = vxlan.local.or(vxlan.local6).filter(|_| vxlan.port == Some(TUNNEL_PORT));
+            let local = local.unwrap_or(Ipv4Addr::UNSPECIFIED.into());
+            Some((row.name().to_owned(), Tunnel { router, id: vxlan.id.unwrap_or(0), local }))
+        });
+        let entries: Vec<ForwardingRow> = seen::read("bridge", &["fdb", "show"])?;
+        let destinations = entries.into_iter().filter(ForwardingRow::is_static);
+        let destinations =
+            destinations.filter_map(|row| Some((Remote { link: row.ifname, mac: row.mac }, row.dst?)));
+        Ok((tunnels.collect(), destinations.collect()))
+    }
+}

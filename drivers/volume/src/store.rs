@@ -1,0 +1,81 @@
+//! Replica storage: keeps this node's replicas, and serves each over NBD to one head. [`Copies`] is the qcow2 back end.
+//!
+//! The replication protocol ([`crate::core`]), the heads and the gateway are the same for every back end. `tests/store.rs` is
+//! the contract suite.
+
+use std::{collections::BTreeSet, io, path::PathBuf};
+
+use async_trait::async_trait;
+use scp_drivers::DriverError;
+use scp_model::{
+    DiskId, Epoch, ResourceId,
+    fact::ReplicaFact,
+    op::{EnsureReplica, Serves},
+};
+
+use crate::{
+    Paths,
+    copy::{self, Copies, Turn},
+    frozen,
+};
+
+/// A back end. Its state is in files and processes: `scpd` and the gateway each have a handle, and either may restart.
+///
+/// A replica is served at [`Paths::copy_socket`]: to its head as the export [`copy::export_of`] the head's epoch, and while it
+/// is frozen also as the read-only export [`frozen::EXPORT`].
+#[async_trait]
+pub trait ReplicaStore: Send + Sync {
+    /// Creates or grows a replica, and serves it to the ordered head only. An earlier head has written its last byte when this
+    /// returns. An order with an older epoch of replica or head is [`DriverError::Fenced`]. A replica that cannot prove the
+    /// required mark is kept and not served; its fact has the defect.
+    async fn ensure(&self, order: &EnsureReplica) -> Result<(), DriverError>;
+    /// Removes the replicas of a volume up to that epoch. A newer one stays, and the result is [`DriverError::Fenced`].
+    async fn remove(&self, volume: ResourceId, epoch: Epoch) -> Result<(), DriverError>;
+    /// The replicas of a volume here, except those on disks that are `away`.
+    fn facts(&self, volume: ResourceId, away: &BTreeSet<DiskId>) -> io::Result<Vec<ReplicaFact>>;
+    /// Ends the connections of the head that is served, and lets it connect again. Fails for any other head.
+    async fn reset(&self, volume: ResourceId, head: Serves) -> io::Result<()>;
+    /// Keeps the replica's present contents readable until [`Self::thaw`], while its head goes on writing.
+    async fn freeze(&self, volume: ResourceId) -> io::Result<()>;
+    async fn thaw(&self, volume: ResourceId) -> io::Result<()>;
+}
+
+/// The back end of this server. `bases` is the directory of the images from which replicas start.
+pub fn open(paths: Paths, bases: PathBuf) -> Box<dyn ReplicaStore> {
+    Box::new(Copies { paths, bases })
+}
+
+#[async_trait]
+impl ReplicaStore for Copies {
+    async fn ensure(&self, order: &EnsureReplica) -> Result<(), DriverError> {
+        Self::ensure(self, order).await
+    }
+
+    async fn remove(&self, volume: ResourceId, epoch: Epoch) -> Result<(), DriverError> {
+        Self::remove(self, volume, epoch).await
+    }
+
+    fn facts(&self, volume: ResourceId, away: &BTreeSet<DiskId>) -> io::Result<Vec<ReplicaFact>> {
+        Self::facts(self, volume, away)
+    }
+
+    async fn reset(&self, volume: ResourceId, head: Serves) -> io::Result<()> {
+        let _turn = Turn::take(&self.paths, volume).await?;
+        // Under the lock: the city may have granted another head while this one waited.
+        if copy::served(&self.paths, volume) != Some(head) {
+            return Err(io::Error::new(
+                io::ErrorKind::PermissionDenied,
+                "the copy is not served to this head",
+            ));
+        }
+        copy::serve(&self.paths, volume, Some(head)).await
+    }
+
+    async fn freeze(&self, volume: ResourceId) -> io::Result<()> {
+        frozen::freeze(&self.paths, volume).await
+    }
+
+    async fn thaw(&self, volume: ResourceId) -> io::Result<()> {
+        frozen::end(&self.paths, volume).await
+    }
+}

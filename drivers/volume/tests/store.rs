@@ -1,0 +1,158 @@
+//! The contract suite of replica storage. The client is `qemu-io`, which knows nothing of the back end.
+
+use std::{collections::BTreeSet, fs, path::PathBuf, process::Command};
+
+use scp_drivers::DriverError;
+use scp_model::{
+    Digest, Epoch, NodeId, ResourceId,
+    image::ImageFormat,
+    op::{EnsureReplica, Serves},
+    volume::Mark,
+};
+use scp_volume::{
+    Paths,
+    copy::export_of,
+    frozen::EXPORT,
+    store::{self, ReplicaStore},
+};
+
+type Open = fn(Paths, PathBuf) -> Box<dyn ReplicaStore>;
+
+const VOLUME: ResourceId = ResourceId::from_u128(7);
+const IMAGE: Digest = Digest([3; 32]);
+
+struct Server {
+    open: Open,
+    paths: Paths,
+    dir: tempfile::TempDir,
+}
+
+fn head(epoch: u64) -> Serves {
+    Serves { epoch: Epoch(epoch), node: NodeId(1) }
+}
+
+/// A replica of 8 MiB whose first MiB is an image of fives.
+fn order(epoch: u64, head_epoch: u64) -> EnsureReplica {
+    EnsureReplica {
+        volume: VOLUME,
+        epoch: Epoch(epoch),
+        disk: None,
+        size_mib: 8,
+        base: Some((ImageFormat::Raw, IMAGE)),
+        file: None,
+        serves: Some(head(head_epoch)),
+        required: Some(Mark::EMPTY),
+    }
+}
+
+impl Server {
+    fn new(open: Open) -> Self {
+        let dir = tempfile::tempdir().expect("a directory");
+        let paths = Paths { data: dir.path().join("data"), run: dir.path().join("run") };
+        fs::create_dir_all(&paths.run).expect("a directory");
+        fs::write(dir.path().join(format!("{IMAGE}.img")), vec![5; 1 << 20]).expect("an image");
+        Self { open, paths, dir }
+    }
+
+    /// A new handle for every call, as after a restart of `scpd`.
+    fn store(&self) -> Box<dyn ReplicaStore> {
+        (self.open)(self.paths.clone(), self.dir.path().to_owned())
+    }
+
+    fn succeeds(&self, export: &str, command: &str) -> bool {
+        let uri = format!("nbd+unix:///{export}?socket={}", self.paths.copy_socket(VOLUME).display());
+        let mut qemu_io = Command::new("qemu-io");
+        qemu_io.args(command.starts_with("read").then_some("-r")).args(["-f", "raw", "-c", command, &uri]);
+        let done = qemu_io.output().expect("qemu-io is installed with QEMU");
+        done.status.success() && !String::from_utf8_lossy(&done.stdout).contains("failed")
+    }
+
+    fn as_head(&self, epoch: u64, command: &str) -> bool {
+        self.succeeds(&export_of(Epoch(epoch)), command)
+    }
+
+    fn epochs(&self) -> Vec<(Epoch, Option<Epoch>, u64)> {
+        let facts = self.store().facts(VOLUME, &BTreeSet::new()).expect("facts");
+        facts.into_iter().map(|fact| (fact.epoch, fact.serves, fact.size_mib)).collect()
+    }
+}
+
+fn is_fenced(outcome: Result<(), DriverError>) -> bool {
+    matches!(outcome, Err(DriverError::Fenced { .. }))
+}
+
+async fn a_replica_starts_as_its_image_and_a_repeated_order_changes_nothing(server: &Server) {
+    server.store().ensure(&order(3, 5)).await.expect("a replica");
+    assert!(server.as_head(5, "read -P 5 0 1M") && server.as_head(5, "read -P 0 1M 7M"));
+    assert!(server.as_head(5, "write -P 1 4k 4k"));
+    server.store().ensure(&order(3, 5)).await.expect("the same replica");
+    assert!(server.as_head(5, "read -P 1 4k 4k") && !server.as_head(5, "read -P 5 4k 4k"));
+    assert_eq!(server.epochs(), [(Epoch(3), Some(Epoch(5)), 8)]);
+}
+
+async fn only_the_newest_head_is_served(server: &Server) {
+    server.store().ensure(&order(3, 5)).await.expect("a replica");
+    assert!(server.as_head(5, "write -P 1 0 4k"));
+    server.store().ensure(&order(3, 6)).await.expect("the next head");
+    assert!(!server.as_head(5, "write -P 2 0 4k"));
+    assert!(is_fenced(server.store().ensure(&order(3, 5)).await));
+    assert!(server.store().reset(VOLUME, head(5)).await.is_err());
+    server.store().reset(VOLUME, head(6)).await.expect("the head connects again");
+    assert!(server.as_head(6, "read -P 1 0 4k"));
+}
+
+async fn a_newer_replica_replaces_an_older_one_and_fences_it(server: &Server) {
+    server.store().ensure(&order(3, 5)).await.expect("a replica");
+    assert!(server.as_head(5, "write -P 1 0 4k"));
+    server.store().ensure(&order(4, 5)).await.expect("its successor");
+    assert!(server.as_head(5, "read -P 5 0 4k"));
+    assert!(is_fenced(server.store().ensure(&order(3, 5)).await));
+    assert!(is_fenced(server.store().remove(VOLUME, Epoch(3)).await));
+    assert_eq!(server.epochs(), [(Epoch(4), Some(Epoch(5)), 8)]);
+}
+
+async fn a_replica_grows_and_keeps_its_contents(server: &Server) {
+    server.store().ensure(&order(3, 5)).await.expect("a replica");
+    assert!(server.as_head(5, "write -P 1 7M 1M") && !server.as_head(5, "write -P 2 8M 1M"));
+    server.store().ensure(&EnsureReplica { size_mib: 16, ..order(3, 5) }).await.expect("a larger one");
+    assert!(server.as_head(5, "read -P 1 7M 1M") && server.as_head(5, "read -P 0 8M 8M"));
+}
+
+async fn a_frozen_replica_does_not_show_later_writes(server: &Server) {
+    server.store().ensure(&order(3, 5)).await.expect("a replica");
+    server.store().freeze(VOLUME).await.expect("it is frozen");
+    assert!(server.as_head(5, "write -P 2 0 1M") && server.succeeds(EXPORT, "read -P 5 0 1M"));
+    server.store().thaw(VOLUME).await.expect("it is thawed");
+    assert!(server.as_head(5, "read -P 2 0 1M") && !server.succeeds(EXPORT, "read 0 4k"));
+}
+
+async fn a_missing_replica_that_should_hold_writes_is_not_served(server: &Server) {
+    let required = Some(Mark { epoch: Epoch(4), ..Mark::EMPTY });
+    server.store().ensure(&EnsureReplica { required, ..order(3, 5) }).await.expect("the order is recorded");
+    assert!(!server.as_head(5, "read 0 4k"));
+    let facts = server.store().facts(VOLUME, &BTreeSet::new()).expect("facts");
+    assert!(matches!(&facts[..], [fact] if fact.defect.is_some() && fact.serves.is_none()), "{facts:?}");
+}
+
+async fn check(open: Open, law: impl AsyncFnOnce(&Server)) {
+    let server = Server::new(open);
+    law(&server).await;
+    for _ in 0..2 {
+        server.store().remove(VOLUME, Epoch(9)).await.expect("a removal can be repeated");
+    }
+    assert!(server.epochs().is_empty() && !server.as_head(5, "read 0 4k") && !server.as_head(6, "read 0 4k"));
+}
+
+async fn suite(open: Open) {
+    check(open, a_replica_starts_as_its_image_and_a_repeated_order_changes_nothing).await;
+    check(open, only_the_newest_head_is_served).await;
+    check(open, a_newer_replica_replaces_an_older_one_and_fences_it).await;
+    check(open, a_replica_grows_and_keeps_its_contents).await;
+    check(open, a_frozen_replica_does_not_show_later_writes).await;
+    check(open, a_missing_replica_that_should_hold_writes_is_not_served).await;
+}
+
+#[tokio::test]
+async fn qcow2_passes_the_replica_store_suite() {
+    suite(store::open).await;
+}

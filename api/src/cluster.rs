@@ -5,6 +5,7 @@ use std::{
     net::SocketAddr,
     pin::Pin,
     sync::Arc,
+    time::Duration,
 };
 
 use async_trait::async_trait;
@@ -14,14 +15,16 @@ use axum::{
 };
 use bytes::Bytes;
 use futures::{Stream, future::join_all};
+use scp_codec::Since;
 use scp_model::{
     Answer, Digest, DiskId, ImageId, JoinTokenId, Level, Name, NodeId, Proposal, ResourceId, ResourceKey,
     Timestamp, VmId,
     alert::Alert,
-    disk::{Device, DiskSeen},
+    disk::DiskSeen,
     explain::{CopiesExplanation, Explanation, Staying},
     image::{Firmware, Image, ImageContent},
     op::Failing,
+    vm::Vm,
 };
 use scp_state::State;
 pub use scp_state::treaty::{SignedTreaty, TreatyTerms};
@@ -30,7 +33,10 @@ use tokio::sync::watch;
 
 pub use crate::folders::{OpenFolder, OpenedFolder, SavedVolume};
 
-use crate::audit::{AuditCheck, AuditFound, AuditSearch};
+use crate::{
+    audit::{AuditFound, AuditSearch},
+    requests::{self, NodeRequest, Request},
+};
 
 /// How fresh a read must be.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -137,6 +143,29 @@ pub struct Standing {
     pub undelivered: BTreeMap<ResourceId, String>,
     /// libvirt-guests is set to start VMs when its server starts.
     pub starts_guests: bool,
+    /// Its services that keep failing.
+    #[serde(default, with = "Since::<3>")]
+    pub failing_services: Vec<ServiceHealth>,
+}
+
+/// How a service of a node has done since `scpd` started.
+#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub struct ServiceHealth {
+    pub name: String,
+    pub rounds: u64,
+    pub failures: u64,
+    pub failures_in_a_row: u64,
+    /// Time since the first of the failures in a row.
+    pub failing_for_s: u64,
+    /// Why the last round failed, if it did.
+    pub error: Option<String>,
+}
+
+impl ServiceHealth {
+    /// Whether it fails for longer than an election, or the restart of a process, explains.
+    pub fn keeps_failing(&self) -> bool {
+        self.failures_in_a_row >= 3 && self.failing_for_s >= 30
+    }
 }
 
 /// Whether a node answers this one.
@@ -149,7 +178,7 @@ pub enum Contact {
 }
 
 /// A VM's usage, from its hypervisor.
-#[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
+#[derive(Debug, Clone, Copy, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct VmStats {
     pub cpu_time_ms: u64,
     pub memory_rss_kib: u64,
@@ -203,8 +232,23 @@ pub enum ClusterError {
     Internal { why: String },
 }
 
+impl ClusterError {
+    /// A node's reason for not doing what it was asked.
+    pub fn refused(why: String) -> Self {
+        Self::Refused { why }
+    }
+}
+
 fn because_of(behind: &[String]) -> String {
     if behind.is_empty() { String::new() } else { format!(" because of {}", behind.join(", ")) }
+}
+
+/// The node on which a VM is placed.
+pub fn node_of(vm: &Vm) -> Result<NodeId, ClusterError> {
+    let name = &vm.spec.name;
+    vm.node().ok_or_else(|| ClusterError::NotFound {
+        why: format!("VM {name} is on no node yet; see what it waits for: scpctl explain {name}"),
+    })
 }
 
 /// Bytes that arrive.
@@ -214,6 +258,7 @@ pub type ByteStream = Pin<Box<dyn Stream<Item = std::io::Result<Bytes>> + Send>>
 pub trait Duplex: tokio::io::AsyncRead + tokio::io::AsyncWrite + Send + Unpin {}
 impl<T: tokio::io::AsyncRead + tokio::io::AsyncWrite + Send + Unpin> Duplex for T {}
 
+/// Everything that the API needs from its node. Work on one particular node is a [`Request`], and needs no method here.
 #[async_trait]
 pub trait Cluster: Send + Sync + 'static {
     fn node(&self) -> NodeId;
@@ -229,46 +274,29 @@ pub trait Cluster: Send + Sync + 'static {
     /// Changes whenever something was applied here; holds the applied index.
     fn applied(&self) -> watch::Receiver<u64>;
     fn agreement(&self) -> Agreement;
+    /// Sends a request to a node, which may be this one, and returns the encoded reply. Use `call`, which decodes it.
+    async fn send(
+        &self,
+        node: NodeId,
+        request: NodeRequest,
+        timeout: Duration,
+    ) -> Result<Bytes, ClusterError>;
+    /// The health of this node's services.
+    fn services(&self) -> Vec<ServiceHealth>;
     /// Servers that came as a copy lately, as far as this node was told.
-    fn copies(&self) -> Vec<ServerCopy> {
-        Vec::new()
-    }
-    /// Restarts a node's server. Its VMs are ended with it.
-    async fn reboot(&self, node: NodeId, _vms: LeftVms) -> Result<(), ClusterError> {
-        Err(ClusterError::Refused { why: format!("{node} cannot be restarted from here") })
-    }
-    /// The disks that a node's server has, with what is on them.
-    async fn devices(&self, node: NodeId) -> Result<Vec<Device>, ClusterError> {
-        Err(ClusterError::Refused { why: format!("the disks of {node} cannot be seen from here") })
-    }
-    /// Formats an unused disk of a node for volumes, by that id; one that holds volumes keeps its own.
-    async fn add_disk(&self, node: NodeId, _device: (&str, DiskId)) -> Result<AddedDisk, ClusterError> {
-        Err(ClusterError::Refused { why: format!("the disks of {node} cannot be changed from here") })
-    }
+    fn copies(&self) -> Vec<ServerCopy>;
     /// What nodes say of themselves, as far as this one heard; also without a majority.
-    fn live_nodes(&self) -> BTreeMap<NodeId, LiveNode> {
-        BTreeMap::new()
-    }
+    fn live_nodes(&self) -> BTreeMap<NodeId, LiveNode>;
     /// Which nodes answer this one now, itself included; of a large city some, the voters first.
-    async fn contacts(&self) -> BTreeMap<NodeId, Contact> {
-        BTreeMap::new()
-    }
+    async fn contacts(&self) -> BTreeMap<NodeId, Contact>;
     /// Sends a warning on trial to that address; why it was not taken.
-    async fn test_alert(&self, _alert: &Alert) -> Result<(), String> {
-        Err("this server sends no warnings".into())
-    }
+    async fn test_alert(&self, alert: &Alert) -> Result<(), String>;
     /// A node, and one of its VMs for which the others would have no room if that node were lost.
-    fn without_spare_room(&self, _state: &State) -> Option<(NodeId, VmId)> {
-        None
-    }
+    fn without_spare_room(&self, state: &State) -> Option<(NodeId, VmId)>;
     /// Units of a node that would find no place elsewhere if it were drained now.
-    fn staying(&self, _state: &State, _node: NodeId) -> Vec<Staying> {
-        Vec::new()
-    }
+    fn staying(&self, state: &State, node: NodeId) -> Vec<Staying>;
     /// Those of these nodes whose servers answer now, though `scpd` does not.
-    async fn servers_there(&self, _nodes: Vec<NodeId>) -> BTreeSet<NodeId> {
-        BTreeSet::new()
-    }
+    async fn servers_there(&self, nodes: Vec<NodeId>) -> BTreeSet<NodeId>;
     /// Who leads, as far as this node knows.
     fn leader(&self) -> Option<NodeId> {
         self.agreement().leader
@@ -276,109 +304,79 @@ pub trait Cluster: Send + Sync + 'static {
     /// An ed25519 signature with this node's identity key.
     fn sign(&self, message: &[u8]) -> [u8; 64];
     /// The certificate (PEM) by which the city's authority vouches for that key.
-    fn certificate(&self) -> Result<String, ClusterError> {
-        Err(ClusterError::NotFound { why: "this server has no certificate; ask another one".into() })
-    }
+    fn certificate(&self) -> Result<String, ClusterError>;
     /// Why a VM is where it is, or waits, as of that state.
     async fn explain(&self, state: &State, vm: VmId) -> Result<Explanation, ClusterError>;
     /// The same for a volume or a database.
-    fn explain_copies(&self, _state: &State, _key: ResourceKey) -> Result<CopiesExplanation, ClusterError> {
-        Err(ClusterError::NotFound { why: "this server has no scheduler".into() })
-    }
+    fn explain_copies(&self, state: &State, key: ResourceKey) -> Result<CopiesExplanation, ClusterError>;
     /// Takes an image's bytes in on this node: checked, chunked, on disk.
     async fn take_image(&self, image: ImageId, body: ByteStream) -> Result<ImageContent, ClusterError>;
     /// The same with a disk's bytes, whatever they look like.
-    async fn take_disk(&self, image: ImageId, body: ByteStream) -> Result<ImageContent, ClusterError> {
-        self.take_image(image, body).await
-    }
+    async fn take_disk(&self, image: ImageId, body: ByteStream) -> Result<ImageContent, ClusterError>;
     /// A chunk of an image, or the list of all, from wherever it is.
-    async fn image_piece(&self, _image: &Image, piece: Digest) -> Result<Bytes, ClusterError> {
-        Err(ClusterError::NotFound { why: format!("piece {piece} is not here") })
-    }
+    async fn image_piece(&self, image: &Image, piece: Digest) -> Result<Bytes, ClusterError>;
     /// What starts a machine from an image that this node took in, or why nothing does, where that can be told.
-    async fn firmware(&self, _image: ImageId) -> Option<Result<Firmware, String>> {
-        None
-    }
+    async fn firmware(&self, image: ImageId) -> Option<Result<Firmware, String>>;
     /// A volume's bytes as they are now, and how many. Its guest goes on.
-    async fn read_volume(&self, _volume: ResourceId) -> Result<(u64, ByteStream), ClusterError> {
-        Err(ClusterError::NotFound { why: "this server has no volumes".into() })
-    }
+    async fn read_volume(&self, volume: ResourceId) -> Result<(u64, ByteStream), ClusterError>;
     /// Sees to it that a folder on some server takes backups.
-    async fn open_backup_folder(&self, _order: OpenFolder) -> Result<OpenedFolder, ClusterError> {
-        Err(ClusterError::NotFound { why: "this server has no folders for backups".into() })
-    }
+    async fn open_backup_folder(&self, order: OpenFolder) -> Result<OpenedFolder, ClusterError>;
     /// The backups in the folder of a schedule, those of other schedules and projects among them.
-    async fn backups(&self, _schedule: ResourceId) -> Result<Vec<SavedVolume>, ClusterError> {
-        Ok(Vec::new())
-    }
+    async fn backups(&self, schedule: ResourceId) -> Result<Vec<SavedVolume>, ClusterError>;
     /// The bytes of a backup, and how many.
     async fn read_backup(
         &self,
-        _schedule: ResourceId,
-        _backup: SavedVolume,
-    ) -> Result<(u64, ByteStream), ClusterError> {
-        Err(ClusterError::NotFound { why: "this server has no folders for backups".into() })
-    }
+        schedule: ResourceId,
+        backup: SavedVolume,
+    ) -> Result<(u64, ByteStream), ClusterError>;
     /// Opens the serial console of a VM, wherever it runs.
     async fn console(&self, vm: VmId) -> Result<Box<dyn Duplex>, ClusterError>;
     /// Opens a TCP connection to a port of a VM, wherever it runs; its security groups are not asked.
     async fn connect(&self, vm: VmId, port: u16) -> Result<Box<dyn Duplex>, ClusterError>;
     /// Opens a connection to a database's primary, wherever it is.
-    async fn connect_database(&self, _database: ResourceId) -> Result<Box<dyn Duplex>, ClusterError> {
-        Err(ClusterError::NotFound { why: "this server has no databases; ask another one".into() })
-    }
+    async fn connect_database(&self, database: ResourceId) -> Result<Box<dyn Duplex>, ClusterError>;
     /// The authority, in PEM, that clients of databases have to trust: the one that browsers do.
-    fn database_authority(&self) -> Result<String, ClusterError> {
-        Err(ClusterError::NotFound { why: "this server has no databases; ask another one".into() })
-    }
-    /// What the member of a database on a node wrote to its log last.
-    async fn database_log(
+    fn database_authority(&self) -> Result<String, ClusterError>;
+    /// The text of a treaty for another city to accept, signed by this one; `by` is the user who signs.
+    async fn offer_treaty(
         &self,
-        _database: ResourceId,
-        (_node, _bytes_max): (NodeId, u64),
-    ) -> Result<Bytes, ClusterError> {
-        Err(ClusterError::NotFound { why: "this server has no databases; ask another one".into() })
-    }
-    /// What the member of a database on a node is busy with.
-    async fn database_activity(
-        &self,
-        _database: ResourceId,
-        _node: NodeId,
-    ) -> Result<scp_model::database::Activity, ClusterError> {
-        Err(ClusterError::NotFound { why: "this server has no databases; ask another one".into() })
-    }
-    /// The end of the VM's console log, at most `bytes_max`; survives the guest's crash.
-    async fn console_log(&self, vm: VmId, bytes_max: u64) -> Result<Bytes, ClusterError>;
-    async fn vm_stats(&self, vm: VmId) -> Result<VmStats, ClusterError>;
-    /// The text of a treaty for another city to accept, signed by this one; `who`: the controller, and the user that signs.
-    async fn offer_treaty(&self, _terms: TreatyTerms, _who: (&str, &str)) -> Result<String, ClusterError> {
-        Err(ClusterError::NotFound { why: "this server signs no treaties; ask another one".into() })
-    }
-    /// Reads a treaty that another city signed, and signs it where this one has not yet; `who` as above.
+        terms: TreatyTerms,
+        controller: &str,
+        by: &str,
+    ) -> Result<String, ClusterError>;
+    /// Reads a treaty that another city signed, and signs it where this one has not yet.
     async fn sign_treaty(
         &self,
-        _document: &str,
-        _who: (Option<&str>, &str),
-    ) -> Result<SignedTreaty, ClusterError> {
-        Err(ClusterError::NotFound { why: "this server signs no treaties; ask another one".into() })
-    }
+        document: &str,
+        controller: Option<&str>,
+        by: &str,
+    ) -> Result<SignedTreaty, ClusterError>;
     /// Entries of the audit log, as this node keeps it.
-    async fn search_audit(&self, _search: AuditSearch) -> Result<AuditFound, ClusterError> {
-        Err(ClusterError::NotFound { why: "this server keeps no audit log; ask another one".into() })
-    }
-    /// Whether the audit log of a node is what was applied.
-    async fn check_audit(&self, _node: NodeId) -> Result<AuditCheck, ClusterError> {
-        Err(ClusterError::NotFound { why: "this server keeps no audit log; ask another one".into() })
-    }
+    async fn search_audit(&self, search: AuditSearch) -> Result<AuditFound, ClusterError>;
     /// Asks another city, over whichever of its servers can be reached.
-    async fn ask_city(&self, _question: CityQuestion) -> Result<http::Response<Body>, ClusterError> {
-        Err(ClusterError::NotFound { why: "this server reaches no other city; ask another one".into() })
-    }
+    async fn ask_city(&self, question: CityQuestion) -> Result<http::Response<Body>, ClusterError>;
     /// Fingerprint of the city's authority and address to join at, for join tokens.
     fn join_hint(&self) -> JoinHint;
     /// The join token as text. Its format is the mesh's, so the API does not make it itself; the state
     /// holds the SHA-256 of the 16 bytes.
     fn join_token_text(&self, id: JoinTokenId, secret: &[u8; 16]) -> String;
+}
+
+impl dyn Cluster {
+    /// Sends a request to a node, which may be this one, and waits for its reply.
+    pub async fn call<R: Request<List = NodeRequest>>(
+        &self,
+        node: NodeId,
+        request: R,
+        timeout: Duration,
+    ) -> Result<R::Reply, ClusterError>
+    where
+        NodeRequest: From<R>,
+    {
+        let reply = self.send(node, request.into(), timeout).await?;
+        let decoded = scp_codec::decode(requests::VERSION, &reply, scp_codec::PAYLOAD_BYTES_MAX);
+        decoded.map_err(|error| ClusterError::Internal { why: error.to_string() })
+    }
 }
 
 /// What a join token carries beside its secret.

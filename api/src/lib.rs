@@ -5,6 +5,7 @@ pub mod audit;
 pub mod cluster;
 mod folders;
 pub mod native;
+pub mod requests;
 pub mod server;
 
 pub use scp_client::{client, health, input, local, signed, v1};

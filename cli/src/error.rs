@@ -10,6 +10,7 @@
 
 use std::fmt::Write as _;
 
+use scp_client::v1::Problem;
 use serde_json::json;
 
 use crate::output::clean;
@@ -48,6 +49,8 @@ pub struct CliError {
     pub request: Option<Box<str>>,
     /// The reader of our output went away: nobody is there to be told.
     pub silent: bool,
+    /// The answer of the API from which it was made.
+    pub problem: Option<Box<Problem>>,
 }
 
 pub type Result<T> = std::result::Result<T, CliError>;
@@ -62,6 +65,7 @@ impl CliError {
             code: code.into(),
             request: None,
             silent: false,
+            problem: None,
         }
     }
 
@@ -153,6 +157,7 @@ mod tests {
             code: "quota_exceeded".into(),
             request: Some("0198c3a2".into()),
             silent: false,
+            problem: None,
         }
     }
 

@@ -29,10 +29,10 @@ mod local;
 mod moment;
 #[cfg(test)]
 mod named;
+mod option_names;
 mod output;
 mod problem;
 mod quantity;
-mod spoken;
 mod sshkey;
 mod terminal;
 #[cfg(test)]
@@ -85,7 +85,7 @@ pub fn main() -> u8 {
     runtime.shutdown_background();
     match result {
         Ok(()) => 0,
-        Err(error) => tell(&spoken::to_person(error, &spoken::typed(&matches)), format),
+        Err(error) => tell(&option_names::in_error(error, &option_names::typed(&matches)), format),
     }
 }
 

@@ -2,7 +2,8 @@
 
 use scp_client::{
     client::ClientError,
-    v1::{PROBLEM_JSON, Problem},
+    problem::Code,
+    v1::{InvalidField, PROBLEM_JSON, Problem},
 };
 
 use crate::error::{CliError, Exit};
@@ -21,11 +22,34 @@ fn exit(status: u16) -> Exit {
 
 pub fn from_problem(problem: Problem) -> CliError {
     let mut error = CliError::new(exit(problem.status), &problem.code, sentence(&problem));
-    error.why.extend(problem.reason);
-    error.why.extend(problem.invalid.into_iter().map(|it| format!("{}: {}", it.field, it.why)));
-    error.remedy = problem.remedy.or_else(|| default_remedy(problem.status));
-    error.request = Some(problem.request_id).filter(|id| !id.is_empty()).map(String::into_boxed_str);
+    error.why.extend(problem.reason.clone());
+    error.why.extend(problem.invalid.iter().map(field_line));
+    let of_field = || problem.invalid.iter().find_map(|it| it.remedy.clone());
+    let remedy = own_remedy(&problem.code).or_else(|| problem.remedy.clone());
+    error.remedy = remedy.or_else(of_field).or_else(|| default_remedy(problem.status));
+    error.request = Some(problem.request_id.as_str()).filter(|id| !id.is_empty()).map(Into::into);
+    error.problem = Some(Box::new(problem));
     error
+}
+
+pub fn field_line(invalid: &InvalidField) -> String {
+    format!("{}: {}", invalid.field, invalid.why)
+}
+
+/// For these codes the API's remedy speaks of headers and parameters, which `scpctl` sets itself.
+fn own_remedy(code: &str) -> Option<String> {
+    let text = match Code::ALL.iter().find(|known| known.text() == code)? {
+        Code::NoQuorum => {
+            "What runs goes on. Bring back a majority of the voters (scpctl status --stale names them). \
+             A change may have happened: repeat the command, and nothing is done twice. \
+             What only reads still works with --stale."
+        }
+        Code::Timeout => "A change may have happened: repeat the command, and nothing is done twice.",
+        Code::KeyReused => "Repeat the command.",
+        Code::Unauthenticated => "Log in: scpctl login",
+        _ => return None,
+    };
+    Some(text.to_owned())
 }
 
 /// The detail says what happened; a problem without one still has its title.
@@ -95,8 +119,6 @@ impl From<ClientError> for CliError {
 
 #[cfg(test)]
 mod tests {
-    use scp_client::v1::InvalidField;
-
     use super::*;
 
     fn problem(status: u16) -> Problem {
@@ -109,7 +131,11 @@ mod tests {
             reason: None,
             remedy: None,
             request_id: "0198".into(),
-            invalid: vec![InvalidField { field: "name".into(), why: "a name is needed".into() }],
+            invalid: vec![InvalidField {
+                field: "name".into(),
+                why: "a name is needed".into(),
+                ..InvalidField::default()
+            }],
             retry_after_s: None,
         }
     }

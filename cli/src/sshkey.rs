@@ -3,9 +3,12 @@
 
 use std::path::Path;
 
-use data_encoding::{BASE64, BASE64_MIME};
+use ::ssh_key::{
+    LineEnding, PrivateKey,
+    private::{Ed25519Keypair, Ed25519PrivateKey},
+    public::Ed25519PublicKey,
+};
 use ed25519_dalek::SigningKey;
-
 use scp_client::input::ssh_key;
 
 use crate::{
@@ -38,46 +41,15 @@ pub fn read_public(path: &Path) -> Result<String> {
 
 /// An ed25519 pair from 32 random bytes.
 pub fn pair(secret: [u8; 32], comment: &str) -> Pair {
-    let key = SigningKey::from_bytes(&secret);
-    let public = key.verifying_key().to_bytes();
-    let mut blob = Vec::new();
-    put(&mut blob, b"ssh-ed25519");
-    put(&mut blob, &public);
-
-    // OpenSSH's PROTOCOL.key, unencrypted: the check number twice, the key, the comment, padding 1 2 3 ….
-    let mut inner = Vec::new();
-    let check: [u8; 4] = [public[0], public[1], public[2], public[3]];
-    inner.extend(check);
-    inner.extend(check);
-    put(&mut inner, b"ssh-ed25519");
-    put(&mut inner, &public);
-    put(&mut inner, &[secret, public].concat());
-    put(&mut inner, comment.as_bytes());
-    let padding = inner.len().next_multiple_of(8) - inner.len();
-    inner.extend((1..=8u8).take(padding));
-
-    let mut file = b"openssh-key-v1\0".to_vec();
-    put(&mut file, b"none");
-    put(&mut file, b"none");
-    put(&mut file, b"");
-    file.extend(1u32.to_be_bytes());
-    put(&mut file, &blob);
-    put(&mut file, &inner);
-    let body = BASE64_MIME.encode(&file).replace('\r', "");
-    Pair {
-        public: format!("ssh-ed25519 {} {comment}", BASE64.encode(&blob)),
-        private: format!(
-            "-----BEGIN OPENSSH PRIVATE KEY-----\n{}\n-----END OPENSSH PRIVATE KEY-----\n",
-            body.trim_end()
-        ),
-    }
-}
-
-/// A string as SSH writes it: length, then bytes.
-fn put(out: &mut Vec<u8>, bytes: &[u8]) {
-    let length = u32::try_from(bytes.len()).expect("keys and comments are far below 4 GiB");
-    out.extend(length.to_be_bytes());
-    out.extend(bytes);
+    let public = Ed25519PublicKey(SigningKey::from_bytes(&secret).verifying_key().to_bytes());
+    let keys = Ed25519Keypair { public, private: Ed25519PrivateKey::from_bytes(&secret) };
+    let encoded = PrivateKey::new(keys.into(), comment).and_then(|key| {
+        Ok(Pair {
+            public: key.public_key().to_openssh()?,
+            private: key.to_openssh(LineEnding::LF)?.to_string(),
+        })
+    });
+    encoded.expect("an ed25519 key with a short comment can be encoded")
 }
 
 #[cfg(test)]

@@ -32,7 +32,7 @@ pub use federation::{cities, treaty};
 pub use identity::{admit, birthplace, init_city, issuer, leave, log_owner, removal, renewal, second_server};
 pub use listeners::{cluster_access, local, serve};
 pub use peers::{contacts, facts, finder, follow, live, profile, server_checks, service, wire};
-pub use startup::{addresses, config, core, daemon, member, release, server};
+pub use startup::{addresses, config, core, daemon, member, release, server, services};
 pub use workloads::{agent_loop, chunks, databases, metadata, networks, reboot, scrub, volume_backups};
 
 use listeners::cluster_errors;

@@ -1,5 +1,4 @@
-//! A city lives on one thread. The simulator is built for that (`SIM` in `tools/xtask/src/release.rs`): its atomic
-//! operations are plain ones, so a second thread could spoil anything, and no seed would be the same twice.
+//! A simulated city runs on one thread. With a second one, the same seed would not give the same trace.
 
 use std::{collections::BTreeSet, ffi::OsString};
 

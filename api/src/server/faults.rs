@@ -85,7 +85,7 @@ pub(super) fn all<T: DeserializeOwned>(mut body: Value) -> Vec<InvalidField> {
         if found.iter().any(|known| known.field == field) {
             break;
         }
-        found.push(InvalidField { field, why: in_plain_words(&fault.message) });
+        found.push(InvalidField { field, why: in_plain_words(&fault.message), ..InvalidField::default() });
         match mended::<T>(&body, &fault) {
             Some(better) => body = better,
             None => break,

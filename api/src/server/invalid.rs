@@ -1,6 +1,6 @@
 //! Collects everything that is not valid, so that it is told at once.
 
-use std::str::FromStr;
+use std::{fmt::Display, ops::RangeInclusive, str::FromStr};
 
 use scp_model::{Name, NodeId};
 use uuid::Uuid;
@@ -10,20 +10,67 @@ use crate::v1::{InvalidField, Problem};
 #[derive(Default)]
 pub(crate) struct Invalid(Vec<InvalidField>);
 
+/// Why a field is not valid: any text, or [`Unusable`].
+pub(crate) trait Cause {
+    fn of_field(self, field: String) -> InvalidField;
+}
+
+impl<T: Display> Cause for T {
+    fn of_field(self, field: String) -> InvalidField {
+        InvalidField { field, why: self.to_string(), ..InvalidField::default() }
+    }
+}
+
+/// A field names something that does not exist or cannot be used; with the remedy of that problem.
+pub(crate) struct Unusable {
+    pub(crate) why: String,
+    remedy: Option<String>,
+}
+
+impl Unusable {
+    pub(crate) fn missing(kind: &str, asked: &str) -> Self {
+        Problem::not_found(kind, asked).into()
+    }
+}
+
+impl From<Problem> for Unusable {
+    fn from(problem: Problem) -> Self {
+        Self { why: problem.detail, remedy: problem.remedy }
+    }
+}
+
+impl From<String> for Unusable {
+    fn from(why: String) -> Self {
+        Self { why, remedy: None }
+    }
+}
+
+impl From<&str> for Unusable {
+    fn from(why: &str) -> Self {
+        why.to_owned().into()
+    }
+}
+
+impl Cause for Unusable {
+    fn of_field(self, field: String) -> InvalidField {
+        InvalidField { field, why: self.why, remedy: self.remedy, ..InvalidField::default() }
+    }
+}
+
 impl Invalid {
-    pub(crate) fn add(&mut self, field: &str, why: impl ToString) {
-        self.0.push(InvalidField { field: field.to_owned(), why: why.to_string() });
+    pub(crate) fn add(&mut self, field: &str, why: impl Cause) {
+        self.0.push(why.of_field(field.to_owned()));
     }
 
     /// Adds the reason when `holds` is false.
-    pub(crate) fn check(&mut self, holds: bool, field: &str, why: impl ToString) {
+    pub(crate) fn check(&mut self, holds: bool, field: &str, why: impl Cause) {
         if !holds {
             self.add(field, why);
         }
     }
 
     /// The value, or its reason among the others.
-    pub(crate) fn take<T, E: ToString>(&mut self, field: &str, value: Result<T, E>) -> Option<T> {
+    pub(crate) fn take<T, E: Cause>(&mut self, field: &str, value: Result<T, E>) -> Option<T> {
         value.map_err(|why| self.add(field, why)).ok()
     }
 
@@ -36,7 +83,7 @@ impl Invalid {
     }
 
     /// The id that the client made, or the one made here.
-    pub(crate) fn id<T: FromStr<Err: ToString>>(&mut self, text: Option<&str>, made: T) -> Option<T> {
+    pub(crate) fn id<T: FromStr<Err: Display>>(&mut self, text: Option<&str>, made: T) -> Option<T> {
         match text {
             None => Some(made),
             Some(text) => self.take("id", text.parse()),
@@ -51,8 +98,16 @@ impl Invalid {
         (low, default, high): (u64, u64, u64),
     ) -> u64 {
         let value = value.unwrap_or(default);
-        self.check((low..=high).contains(&value), field, format!("must be between {low} and {high}"));
+        self.within(field, value, low..=high);
         value
+    }
+
+    pub(crate) fn within(&mut self, field: &str, value: u64, range: RangeInclusive<u64>) {
+        if !range.contains(&value) {
+            let (min, max) = range.into_inner();
+            let invalid = format!("must be between {min} and {max}").of_field(field.to_owned());
+            self.0.push(InvalidField { min: Some(min), max: Some(max), ..invalid });
+        }
     }
 
     pub(crate) fn finish(self) -> Result<(), Problem> {

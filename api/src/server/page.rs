@@ -11,7 +11,11 @@ use scp_model::{
 use scp_state::{NameScope, State};
 use serde::de::DeserializeOwned;
 
-use super::{call::Call, invalid::Invalid, resolve::Scoped};
+use super::{
+    call::Call,
+    invalid::{Invalid, Unusable},
+    resolve::Scoped,
+};
 use crate::v1::{LIMIT_DEFAULT, LIMIT_MAX, List, ListQuery, Problem};
 
 /// A list query, understood.
@@ -55,7 +59,7 @@ impl<K: FromStr + Display + Ord + Clone, P: DeserializeOwned> Filter<K, P> {
                 None
             }
             (Some(text), ByProject::Yes) => invalid
-                .take("project", call.find_project(text).map_err(|problem| problem.detail))
+                .take("project", call.find_project(text).map_err(Unusable::from))
                 .map(|project| project.id),
             (None, _) => None,
         };

@@ -203,7 +203,7 @@ impl Call {
                 Code::Ambiguous,
                 format!("{} projects have a {} {}", found.len(), T::KIND, shown(text)),
             )
-            .remedy("Say in which: ?project=PROJECT (scpctl --project PROJECT), or give the id.")),
+            .remedy("Name the project (scpctl --project PROJECT), or give the id.")),
         }
     }
 }

@@ -1,11 +1,12 @@
 //! A cluster of one process: a state to which everything is applied at once, and knobs for what can go wrong.
 
 use std::{
-    collections::BTreeMap,
+    collections::{BTreeMap, BTreeSet},
     sync::{
         Arc, Mutex, OnceLock,
         atomic::{AtomicU64, Ordering},
     },
+    time::Duration,
 };
 
 use async_trait::async_trait;
@@ -19,17 +20,19 @@ use futures::StreamExt;
 use scp_api::{
     audit::{AuditEntry, AuditFound, AuditSearch},
     cluster::{
-        AddedDisk, Agreement, ByteStream, CityQuestion, Cluster, ClusterError, Consistency, Contact, Duplex,
-        JoinHint, LiveNode, OpenFolder, OpenedFolder, SavedVolume, Snapshot, VmStats,
+        Agreement, ByteStream, CityQuestion, Cluster, ClusterError, Consistency, Contact, Duplex, JoinHint,
+        LiveNode, OpenFolder, OpenedFolder, SavedVolume, ServerCopy, ServiceHealth, SignedTreaty, Snapshot,
+        TreatyTerms, VmStats,
     },
+    requests::{NodeRequest, Request},
     server::FromCity,
 };
 use scp_model::{
-    Actor, Answer, Command, Digest, DiskId, ImageId, JoinTokenId, NodeId, Proposal, PublicKey, RequestId,
-    ResourceId, Timestamp, VmId,
-    disk::Device,
-    explain::{Explanation, NodeVerdict, Obstacle, Staying},
-    image::{Image, ImageContent, ImageFormat},
+    Actor, Answer, Command, Digest, ImageId, JoinTokenId, NodeId, Proposal, PublicKey, RequestId, ResourceId,
+    ResourceKey, Timestamp, VmId,
+    alert::Alert,
+    explain::{CopiesExplanation, Explanation, NodeVerdict, Obstacle, Staying},
+    image::{Firmware, Image, ImageContent, ImageFormat},
 };
 use scp_state::{State, node_id_of};
 use sha2::Digest as _;
@@ -167,6 +170,10 @@ impl TestCluster {
     }
 }
 
+fn lacks<T>(what: &str) -> Result<T, ClusterError> {
+    Err(ClusterError::NotFound { why: format!("this server has no {what}; ask another one") })
+}
+
 #[async_trait]
 impl Cluster for TestCluster {
     fn node(&self) -> NodeId {
@@ -246,14 +253,6 @@ impl Cluster for TestCluster {
         BTreeMap::from([(self.node, LiveNode { disk_mib_free, uptime_s, ..LiveNode::default() })])
     }
 
-    async fn devices(&self, _: NodeId) -> Result<Vec<Device>, ClusterError> {
-        Ok(crate::disks::devices())
-    }
-
-    async fn add_disk(&self, _: NodeId, device: (&str, DiskId)) -> Result<AddedDisk, ClusterError> {
-        crate::disks::added(device)
-    }
-
     async fn contacts(&self) -> BTreeMap<NodeId, Contact> {
         self.contacts.lock().expect("no panic").clone()
     }
@@ -323,10 +322,10 @@ impl Cluster for TestCluster {
 
     /// A volume named `endless` never comes to its end.
     async fn read_volume(&self, id: ResourceId) -> Result<(u64, ByteStream), ClusterError> {
-        let key = scp_model::ResourceKey { kind: scp_model::Kind::Volume, id };
+        let key = ResourceKey { kind: scp_model::Kind::Volume, id };
         if self.snapshot().resources.get(&key).is_some_and(|it| it.name.as_str() == "endless") {
             let chunk = async |()| {
-                tokio::time::sleep(std::time::Duration::from_millis(50)).await;
+                tokio::time::sleep(Duration::from_millis(50)).await;
                 Some((Ok(Bytes::from_static(b"disk")), ()))
             };
             return Ok((1 << 40, Box::pin(futures::stream::unfold((), chunk))));
@@ -365,15 +364,64 @@ impl Cluster for TestCluster {
         self.console(VmId::default()).await
     }
 
-    async fn console_log(&self, _: VmId, bytes_max: u64) -> Result<Bytes, ClusterError> {
-        Ok(Bytes::from(format!("<html>{bytes_max}")))
+    async fn send(&self, _: NodeId, request: NodeRequest, _: Duration) -> Result<Bytes, ClusterError> {
+        let reply = match request {
+            NodeRequest::GetConsoleLog(it) => it.reply(&format!("<html>{}", it.bytes_max).into_bytes()),
+            NodeRequest::GetVmStats(it) => it.reply(&VmStats { cpu_time_ms: 12, ..VmStats::default() }),
+            NodeRequest::ListDevices(it) => it.reply(&Ok(crate::disks::devices())),
+            NodeRequest::FormatDisk(it) => it.reply(&crate::disks::added(&it.device, it.disk)),
+            NodeRequest::Reboot(it) => it.reply(&Err("this server cannot be restarted".into())),
+            other => return lacks(&format!("answer to {other:?}")),
+        };
+        Ok(reply.expect("a reply can be encoded"))
     }
 
-    async fn vm_stats(&self, vm: VmId) -> Result<VmStats, ClusterError> {
-        match self.snapshot().compute.vms.get(&vm).and_then(scp_model::vm::Vm::node) {
-            Some(_) => Ok(VmStats { cpu_time_ms: 12, ..VmStats::default() }),
-            None => Err(ClusterError::NotFound { why: format!("VM {vm} runs nowhere") }),
-        }
+    fn services(&self) -> Vec<ServiceHealth> {
+        Vec::new()
+    }
+
+    fn copies(&self) -> Vec<ServerCopy> {
+        Vec::new()
+    }
+
+    async fn test_alert(&self, _: &Alert) -> Result<(), String> {
+        Err("this server sends no warnings".into())
+    }
+
+    fn without_spare_room(&self, _: &State) -> Option<(NodeId, VmId)> {
+        None
+    }
+
+    async fn servers_there(&self, _: Vec<NodeId>) -> BTreeSet<NodeId> {
+        BTreeSet::new()
+    }
+
+    fn certificate(&self) -> Result<String, ClusterError> {
+        lacks("certificate")
+    }
+
+    fn explain_copies(&self, _: &State, _: ResourceKey) -> Result<CopiesExplanation, ClusterError> {
+        lacks("scheduler")
+    }
+
+    async fn take_disk(&self, image: ImageId, body: ByteStream) -> Result<ImageContent, ClusterError> {
+        self.take_image(image, body).await
+    }
+
+    async fn firmware(&self, _: ImageId) -> Option<Result<Firmware, String>> {
+        None
+    }
+
+    fn database_authority(&self) -> Result<String, ClusterError> {
+        lacks("databases")
+    }
+
+    async fn offer_treaty(&self, _: TreatyTerms, _: &str, _: &str) -> Result<String, ClusterError> {
+        lacks("key for treaties")
+    }
+
+    async fn sign_treaty(&self, _: &str, _: Option<&str>, _: &str) -> Result<SignedTreaty, ClusterError> {
+        lacks("key for treaties")
     }
 
     fn join_hint(&self) -> JoinHint {

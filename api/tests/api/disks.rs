@@ -2,7 +2,7 @@
 
 use std::collections::BTreeMap;
 
-use scp_api::cluster::{AddedDisk, Cluster, ClusterError};
+use scp_api::cluster::{AddedDisk, Cluster};
 use scp_model::{
     Actor, Command, DiskId, Report,
     disk::{Device, DeviceUse, DiskSeen},
@@ -26,11 +26,11 @@ pub fn devices() -> Vec<Device> {
 }
 
 /// What comes of adding one of them.
-pub fn added((path, disk): (&str, DiskId)) -> Result<AddedDisk, ClusterError> {
+pub fn added(path: &str, disk: DiskId) -> Result<AddedDisk, String> {
     let seen = DiskSeen { name: "ata-WDC_2".into(), size_mib: 1 << 20, fault: None };
     match path {
         "/dev/sdb" => Ok((disk, seen)),
-        other => Err(ClusterError::Refused { why: format!("{other} is not unused") }),
+        other => Err(format!("{other} is not unused")),
     }
 }
 

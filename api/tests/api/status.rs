@@ -4,7 +4,7 @@ use std::{collections::BTreeSet, sync::atomic::Ordering};
 
 use axum::http::Method;
 use scp_api::{
-    cluster::{Cluster, Contact, Standing},
+    cluster::{Cluster, Contact, ServiceHealth, Standing},
     server::Options,
 };
 use scp_model::{
@@ -200,6 +200,21 @@ async fn what_keeps_failing_is_told_with_its_last_reason() {
     let message = failing.expect("it is told")["message"].as_str().expect("a message");
     assert!(message.starts_with("second failed 7 times in a row with image "), "{message}");
     assert!(message.ends_with(", at last: the disk does not answer"), "{message}");
+}
+
+#[tokio::test]
+async fn a_service_that_keeps_failing_is_named_with_its_node_and_its_error() {
+    let (city, [_, second, _]) = three().await;
+    let (name, error) = ("city-backups".into(), Some("the disk is full".into()));
+    let failing = ServiceHealth { name, error, failures_in_a_row: 4, ..ServiceHealth::default() };
+    answers(&city, second, |standing| standing.failing_services = vec![failing]);
+    let status = city.get("operator", "/v1/status").await.ok();
+    let warnings = status["warnings"].as_array().expect("warnings");
+    let warning = warnings.iter().find(|it| it["code"] == "service_failing").expect("a warning");
+    assert_eq!(
+        warning["message"],
+        "the service city-backups on second failed 4 times in a row: the disk is full"
+    );
 }
 
 #[tokio::test]

@@ -3,28 +3,38 @@
 //! nowhere; with `broken`, they crash.
 
 use std::{
+    collections::{BTreeMap, BTreeSet},
     sync::{Arc, Mutex, PoisonError},
-    time::{SystemTime, UNIX_EPOCH},
+    time::{Duration, SystemTime, UNIX_EPOCH},
 };
 
 use async_trait::async_trait;
-use axum::body::Bytes;
+use axum::{
+    body::{Body, Bytes},
+    http,
+};
 use ed25519_dalek::{Signer, SigningKey};
 use futures::StreamExt;
 use rcgen::{BasicConstraints, CertificateParams, ExtendedKeyUsagePurpose, IsCa, Issuer, KeyPair};
 use scp_api::{
+    audit::{AuditFound, AuditSearch},
     cluster::{
-        Agreement, ByteStream, Cluster, ClusterError, Consistency, Duplex, JoinHint, Snapshot, VmStats,
+        Agreement, ByteStream, CityQuestion, Cluster, ClusterError, Consistency, Contact, Duplex, JoinHint,
+        LiveNode, OpenFolder, OpenedFolder, SavedVolume, ServerCopy, ServiceHealth, SignedTreaty, Snapshot,
+        TreatyTerms, VmStats,
     },
+    requests::{NodeRequest, Request},
     server::{Api, Options, PasswordCost, listen, password},
 };
 use scp_model::{
     Actor, Answer, CityId, Command, DepartmentId, Digest, FlavorId, ImageId, JoinTokenId, Name, NodeId,
-    ProjectId, Proposal, PublicKey, Report, RequestId, Resources, Timestamp, UserId, VmId,
+    ProjectId, Proposal, PublicKey, Report, RequestId, ResourceId, ResourceKey, Resources, Timestamp, UserId,
+    VmId,
+    alert::Alert,
     command::{AdmitNode, BindVm, CreateFlavor, CreateUser, InitCity},
-    explain::{Explanation, NodeVerdict, Obstacle},
+    explain::{CopiesExplanation, Explanation, NodeVerdict, Obstacle, Staying},
     fact::ReportBatch,
-    image::{ImageContent, ImageFormat},
+    image::{Firmware, Image, ImageContent, ImageFormat},
     node::{Compute, NodeProfile},
     sandbox::Power,
     tenancy::{CityRole, ProjectRole},
@@ -254,6 +264,10 @@ fn name(text: &str) -> Name {
     Name::new(text).unwrap()
 }
 
+fn lacks<T>(what: &str) -> Result<T, ClusterError> {
+    Err(ClusterError::NotFound { why: format!("this server has no {what}; ask another one") })
+}
+
 #[async_trait]
 impl Cluster for TestCluster {
     fn node(&self) -> NodeId {
@@ -340,12 +354,107 @@ impl Cluster for TestCluster {
         self.console(vm).await
     }
 
-    async fn console_log(&self, _: VmId, _: u64) -> Result<Bytes, ClusterError> {
-        Ok(Bytes::from_static(b"Linux version 6.1\r\nlogin: "))
+    async fn send(&self, _: NodeId, request: NodeRequest, _: Duration) -> Result<Bytes, ClusterError> {
+        let reply = match request {
+            NodeRequest::GetConsoleLog(it) => it.reply(&b"Linux version 6.1\r\nlogin: ".to_vec()),
+            NodeRequest::GetVmStats(it) => {
+                it.reply(&VmStats { cpu_time_ms: 12_000, memory_rss_kib: 2048, ..VmStats::default() })
+            }
+            other => return Err(ClusterError::refused(format!("this server does not answer {other:?}"))),
+        };
+        Ok(reply.unwrap())
     }
 
-    async fn vm_stats(&self, _: VmId) -> Result<VmStats, ClusterError> {
-        Ok(VmStats { cpu_time_ms: 12_000, memory_rss_kib: 2048, ..VmStats::default() })
+    fn services(&self) -> Vec<ServiceHealth> {
+        Vec::new()
+    }
+
+    fn copies(&self) -> Vec<ServerCopy> {
+        Vec::new()
+    }
+
+    fn live_nodes(&self) -> BTreeMap<NodeId, LiveNode> {
+        BTreeMap::new()
+    }
+
+    async fn contacts(&self) -> BTreeMap<NodeId, Contact> {
+        BTreeMap::new()
+    }
+
+    async fn test_alert(&self, _: &Alert) -> Result<(), String> {
+        Err("this server sends no warnings".into())
+    }
+
+    fn without_spare_room(&self, _: &State) -> Option<(NodeId, VmId)> {
+        None
+    }
+
+    fn staying(&self, _: &State, _: NodeId) -> Vec<Staying> {
+        Vec::new()
+    }
+
+    async fn servers_there(&self, _: Vec<NodeId>) -> BTreeSet<NodeId> {
+        BTreeSet::new()
+    }
+
+    fn certificate(&self) -> Result<String, ClusterError> {
+        lacks("certificate")
+    }
+
+    fn explain_copies(&self, _: &State, _: ResourceKey) -> Result<CopiesExplanation, ClusterError> {
+        lacks("scheduler")
+    }
+
+    async fn take_disk(&self, image: ImageId, body: ByteStream) -> Result<ImageContent, ClusterError> {
+        self.take_image(image, body).await
+    }
+
+    async fn image_piece(&self, _: &Image, _: Digest) -> Result<Bytes, ClusterError> {
+        lacks("images")
+    }
+
+    async fn firmware(&self, _: ImageId) -> Option<Result<Firmware, String>> {
+        None
+    }
+
+    async fn read_volume(&self, _: ResourceId) -> Result<(u64, ByteStream), ClusterError> {
+        lacks("volumes")
+    }
+
+    async fn open_backup_folder(&self, _: OpenFolder) -> Result<OpenedFolder, ClusterError> {
+        lacks("folders for backups")
+    }
+
+    async fn backups(&self, _: ResourceId) -> Result<Vec<SavedVolume>, ClusterError> {
+        Ok(Vec::new())
+    }
+
+    async fn read_backup(&self, _: ResourceId, _: SavedVolume) -> Result<(u64, ByteStream), ClusterError> {
+        lacks("folders for backups")
+    }
+
+    async fn connect_database(&self, _: ResourceId) -> Result<Box<dyn Duplex>, ClusterError> {
+        lacks("databases")
+    }
+
+    fn database_authority(&self) -> Result<String, ClusterError> {
+        lacks("databases")
+    }
+
+    async fn offer_treaty(&self, _: TreatyTerms, _: &str, _: &str) -> Result<String, ClusterError> {
+        lacks("key for treaties")
+    }
+
+    async fn sign_treaty(&self, _: &str, _: Option<&str>, _: &str) -> Result<SignedTreaty, ClusterError> {
+        lacks("key for treaties")
+    }
+
+    async fn search_audit(&self, _: AuditSearch) -> Result<AuditFound, ClusterError> {
+        lacks("audit log")
+    }
+
+    async fn ask_city(&self, _: CityQuestion) -> Result<http::Response<Body>, ClusterError> {
+        lacks("link to another city")
     }
 
     fn join_hint(&self) -> JoinHint {

@@ -38,11 +38,18 @@ use scp_model::{
 };
 use scp_raft::Role;
 use scp_state::{State, limits::MESSAGE_BYTES_MAX};
-use tokio::{task::JoinSet, time::Instant};
-use tokio_util::sync::CancellationToken;
+use tokio::{
+    task::JoinSet,
+    time::{Instant, Interval},
+};
 
 use self::{desk::Desk, post::Post};
-use crate::{contacts::Contacts, init_city::write_file, proposer::Proposer};
+use crate::{
+    contacts::Contacts,
+    init_city::write_file,
+    proposer::Proposer,
+    services::{self, Service},
+};
 
 /// How often the city is looked at. A warning settles for longer than that.
 const INTERVAL: Duration = Duration::from_secs(5);
@@ -93,35 +100,45 @@ struct Memory {
     refuses: BTreeMap<ResourceId, Refuses>,
 }
 
+/// The service that runs [`Alerts`].
+pub struct AlertDelivery {
+    alerts: Alerts,
+    memory: Memory,
+    tries: JoinSet<Tried>,
+    ticks: Interval,
+}
+
+impl Service for AlertDelivery {
+    const NAME: &str = "alerts";
+
+    async fn reconcile(&mut self) -> anyhow::Result<()> {
+        self.alerts.round(&mut self.memory, &mut self.tries).await;
+        Ok(())
+    }
+
+    /// Records each delivery as soon as it ends.
+    async fn wait(&mut self) {
+        loop {
+            let tried = tokio::select! {
+                _ = self.ticks.tick() => return,
+                Some(tried) = self.tries.join_next() => tried.expect("nothing panics while it sends"),
+            };
+            self.memory.take_in(tried);
+            self.alerts.note_here(&self.memory.sent);
+            self.alerts.tell_refusals(&self.memory);
+        }
+    }
+}
+
 impl Alerts {
-    /// Tells for as long as the node runs.
-    pub async fn keep(self, stop: CancellationToken) {
-        let mut ticks = tokio::time::interval(INTERVAL);
-        ticks.set_missed_tick_behavior(tokio::time::MissedTickBehavior::Delay);
-        let mut memory = Memory {
+    pub fn into_service(self) -> AlertDelivery {
+        let memory = Memory {
             desk: Desk::new(self.after_s.saturating_mul(1000)),
             sent: self.noted_here(),
             busy: BTreeSet::new(),
             refuses: BTreeMap::new(),
         };
-        let mut tries: JoinSet<Tried> = JoinSet::new();
-        loop {
-            let tried = tokio::select! {
-                () = stop.cancelled() => return,
-                _ = ticks.tick() => None,
-                Some(tried) = tries.join_next() => Some(tried.expect("nothing panics while it sends")),
-            };
-            if let Some(tried) = tried {
-                memory.take_in(tried);
-                self.note_here(&memory.sent);
-                self.tell_refusals(&memory);
-                continue;
-            }
-            tokio::select! {
-                () = stop.cancelled() => return,
-                () = self.round(&mut memory, &mut tries) => {}
-            }
-        }
+        AlertDelivery { alerts: self, memory, tries: JoinSet::new(), ticks: services::every(INTERVAL) }
     }
 
     async fn round(&self, memory: &mut Memory, tries: &mut JoinSet<Tried>) {

@@ -11,11 +11,9 @@ use std::{
     time::Duration,
 };
 
-use scp_mesh::Lane;
 use scp_model::{Digest, NodeId};
 use scp_state::audit::Chain;
 use serde::{Deserialize, Serialize};
-use tokio_util::sync::CancellationToken;
 
 use super::{
     Archive,
@@ -24,7 +22,8 @@ use super::{
 };
 use crate::{
     proposer::Proposer,
-    wire::{self, Ask},
+    services::Service,
+    wire::{self, GetAuditPage},
 };
 
 /// A node that has just joined is busy with other things.
@@ -152,23 +151,37 @@ pub fn keep_page(dir: &Path, page: &Page) -> io::Result<()> {
     fs::rename(part, file::free_name(dir, first.index))
 }
 
-/// Fetches what is missing, as long as the node is up.
-pub async fn keep(archive: Arc<Archive>, proposer: Proposer, stop: CancellationToken) {
-    let mut joined = BTreeSet::new();
-    let mut pause = LOOK_EVERY;
-    loop {
-        tokio::select! {
-            () = stop.cancelled() => return,
-            () = tokio::time::sleep(pause) => {}
-        }
-        pause = match fetch_all(&archive, &proposer, &mut joined).await {
-            Ok(true) => LOOK_EVERY,
-            Ok(false) => AGAIN_AFTER,
-            Err(error) => {
-                tracing::warn!(%error, "entries that the audit log lacks could not be fetched");
-                AGAIN_AFTER
-            }
-        };
+/// Fills the gaps of this node's audit log.
+pub struct AuditRepair {
+    archive: Arc<Archive>,
+    proposer: Proposer,
+    joined: BTreeSet<PathBuf>,
+    is_complete: bool,
+}
+
+impl AuditRepair {
+    pub fn new(archive: Arc<Archive>, proposer: Proposer) -> Self {
+        Self { archive, proposer, joined: BTreeSet::new(), is_complete: true }
+    }
+}
+
+impl Service for AuditRepair {
+    const NAME: &str = "audit-repair";
+    const RETRY: Duration = LOOK_EVERY;
+    /// A new node fetches the whole log.
+    const DEADLINE: Duration = Duration::from_secs(24 * 3600);
+
+    async fn ready(&mut self) {
+        self.wait().await;
+    }
+
+    async fn reconcile(&mut self) -> anyhow::Result<()> {
+        self.is_complete = fetch_all(&self.archive, &self.proposer, &mut self.joined).await?;
+        Ok(())
+    }
+
+    async fn wait(&mut self) {
+        tokio::time::sleep(if self.is_complete { LOOK_EVERY } else { AGAIN_AFTER }).await;
     }
 }
 
@@ -200,11 +213,7 @@ async fn ask_others(proposer: &Proposer, gap: &Gap) -> Option<Page> {
     let me = proposer.me();
     let others: Vec<NodeId> = proposer.published.state().nodes_up().map(|node| node.id).collect();
     for node in others.into_iter().filter(|node| *node != me) {
-        let ask = wire::pack(&Ask::AuditPage(*gap)).ok()?;
-        let Ok(answer) = proposer.transport.request(node, Lane::Forward, ask, ASK_TIMEOUT).await else {
-            continue;
-        };
-        match wire::unpack::<Option<Page>>(Lane::Forward, &answer) {
+        match wire::call(&*proposer.transport, node, GetAuditPage { gap: *gap }, ASK_TIMEOUT).await {
             Ok(Some(page)) if page.closes(gap) => return Some(page),
             Ok(Some(_)) => {
                 tracing::warn!(%node, "a node sent entries of the audit log that were not applied")

@@ -33,11 +33,11 @@ use scp_raft::disk::Place;
 use scp_state::State;
 use serde::{Deserialize, Serialize};
 use time::OffsetDateTime;
-use tokio_util::sync::CancellationToken;
 
 use crate::{
     machine::{Published, read_frame, restored},
     server::SOFTWARE,
+    services::Service,
 };
 
 /// Format of what follows the first line.
@@ -49,7 +49,7 @@ const SEALED_AS: &str = "city";
 
 /// Backups that a node keeps: a mistake that is noticed after a weekend can still be looked up.
 pub const KEPT: usize = 7;
-/// How often a node looks whether one is due. After a full disk, that soon again.
+/// How often a node looks whether one is due.
 const INTERVAL: Duration = Duration::from_secs(3600);
 /// So much stays free on the disk.
 pub const FREE_BYTES_MIN: u64 = 512 << 20;
@@ -164,25 +164,27 @@ pub fn dir(data_dir: &Path) -> PathBuf {
 }
 
 /// Keeps one of each day on which something changed.
-pub async fn keep(data_dir: PathBuf, published: Published, stop: CancellationToken) {
-    let dir = dir(&data_dir);
-    let mut applied = published.applied();
-    while published.state().city.is_none() {
-        tokio::select! {
-            () = stop.cancelled() => return,
-            changed = applied.changed() => if changed.is_err() { return },
-        }
+pub struct CityBackups {
+    pub data_dir: PathBuf,
+    pub published: Published,
+}
+
+impl Service for CityBackups {
+    const NAME: &str = "city-backups";
+
+    async fn ready(&mut self) {
+        let mut applied = self.published.applied();
+        while self.published.state().city.is_none() && applied.changed().await.is_ok() {}
     }
-    loop {
-        let (dir, state, data_dir) = (dir.clone(), published.state(), data_dir.clone());
-        let kept = tokio::task::spawn_blocking(move || keep_todays(&dir, &state, free(&data_dir)?)).await;
-        if let Ok(Err(error)) = kept {
-            tracing::warn!(error = format!("{error:#}"), "no backup of the city's state was written today");
-        }
-        tokio::select! {
-            () = stop.cancelled() => return,
-            () = tokio::time::sleep(INTERVAL) => {}
-        }
+
+    async fn reconcile(&mut self) -> Result<()> {
+        let (data_dir, state) = (self.data_dir.clone(), self.published.state());
+        let write = move || keep_todays(&dir(&data_dir), &state, free(&data_dir)?);
+        tokio::task::spawn_blocking(write).await?.context("today's backup of the city's state is not written")
+    }
+
+    async fn wait(&mut self) {
+        tokio::time::sleep(INTERVAL).await;
     }
 }
 
@@ -204,8 +206,8 @@ pub fn keep_todays(dir: &Path, state: &State, free: u64) -> Result<()> {
     if path.exists() || newest.is_some_and(|newest| newest.index == state.index) {
         return Ok(());
     }
-    let size: usize = state.frames().map(|frame| frame.len()).sum();
-    if free < FREE_BYTES_MIN + size as u64 {
+    let size = || state.frames().map(|frame| frame.len() as u64).sum::<u64>();
+    if free < FREE_BYTES_MIN || free < FREE_BYTES_MIN + size() {
         bail!("the disk is full: {} MiB are free, and {} MiB stay free", free >> 20, FREE_BYTES_MIN >> 20);
     }
     write_file(&path, state)?;

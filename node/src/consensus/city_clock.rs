@@ -30,7 +30,7 @@ use tokio_util::sync::CancellationToken;
 
 use crate::{
     proposer::Proposer,
-    wire::{self, Ask},
+    wire::{self, GetClock},
 };
 
 /// Clocks that are further apart are not both good. Far more than NTP leaves, or servers that join may have.
@@ -237,9 +237,8 @@ async fn off_ms(proposer: &Proposer, node: NodeId, own: Reading) -> Option<i64> 
 /// A node whose certificate seems to have run out, by a wrong clock, can only have it renewed. The new one says when it was
 /// made; so does that of a node of the release before.
 async fn ask(transport: &dyn Transport, node: NodeId) -> Option<Timestamp> {
-    let asked = wire::pack(&Ask::Clock).ok()?;
-    if let Ok(answer) = transport.request(node, Lane::Forward, asked, ASK_TIMEOUT).await {
-        return wire::unpack(Lane::Forward, &answer).ok();
+    if let Ok(time) = wire::call(transport, node, GetClock {}, ASK_TIMEOUT).await {
+        return Some(time);
     }
     let renewed = transport.request(node, Lane::Renew, Bytes::new(), ASK_TIMEOUT).await.ok()?;
     let renewed = certificate::from_pem(std::str::from_utf8(&renewed).ok()?).ok()?;

@@ -14,12 +14,11 @@
 use std::{sync::Arc, time::Duration};
 
 use bytes::Bytes;
-use scp_api::cluster::ClusterError;
-use scp_mesh::{Lane, MeshError, Transport};
+use scp_api::{cluster::ClusterError, requests::Request};
+use scp_mesh::{MeshError, Transport};
 use scp_model::{Actor, Answer, Command, NodeId, Proposal, RequestId};
 use scp_raft::{Raft, WriteError};
 use scp_state::State;
-use serde::de::DeserializeOwned;
 use tokio::time::Instant;
 use uuid::Uuid;
 
@@ -28,7 +27,7 @@ use crate::{
     machine::{self, Published},
     proposal_batcher::ProposalBatcher,
     release::Release,
-    wire::{self, Ask, Proposed},
+    wire::{self, CallError, Propose, ProposeMany, Proposed},
 };
 
 /// How long a write is tried in all. A leader lost at the worst moment is replaced in about a second;
@@ -125,7 +124,7 @@ impl Proposer {
         let proposed = match leader {
             None => return Err(Try::Again("no leader is known".into())),
             Some(leader) if leader == self.me() => propose_here(&self.raft, entry).await,
-            Some(leader) => ask_leader((&self.raft, &*self.transport), leader, &Ask::Propose(entry)).await?,
+            Some(leader) => ask_leader(&self.raft, &*self.transport, leader, Propose { entry }).await?,
         };
         judge(proposed)
     }
@@ -197,7 +196,7 @@ pub(crate) async fn attempt_many(
     let proposed = match leader {
         None => Err(Try::Again("no leader is known".into())),
         Some(leader) if leader == transport.node() => Ok(propose_many_here(raft, entries).await),
-        Some(leader) => ask_leader((raft, transport), leader, &Ask::ProposeMany(entries)).await,
+        Some(leader) => ask_leader(raft, transport, leader, ProposeMany { entries }).await,
     };
     let proposed: Vec<Proposed> = match proposed {
         Ok(proposed) => proposed,
@@ -221,24 +220,23 @@ pub(crate) async fn attempt_many(
     proposed.into_iter().map(|proposed| judge(proposed).map(hide)).collect()
 }
 
-async fn ask_leader<T: DeserializeOwned>(
-    (raft, transport): (&Raft, &dyn Transport),
+async fn ask_leader<R: Request>(
+    raft: &Raft,
+    transport: &dyn Transport,
     leader: NodeId,
-    ask: &Ask,
-) -> Result<T, Try> {
-    let ask = wire::pack_ask(ask).map_err(|refusal| Try::Never(internal(&refusal)))?;
+    request: R,
+) -> Result<R::Reply, Try> {
     // A leader that is dead answers nothing, and its connection ends long after it was replaced.
-    let answer = tokio::select! {
-        answer = transport.request(leader, Lane::Forward, ask, TRY_TIMEOUT) => answer,
+    let reply = tokio::select! {
+        reply = wire::call(transport, leader, request, TRY_TIMEOUT) => reply,
         () = replaced(raft, leader) => return Err(Try::Again(format!("{leader} leads no more"))),
     };
-    match answer {
-        Ok(reply) => wire::unpack(Lane::Forward, &reply).map_err(|refusal| Try::Never(internal(&refusal))),
-        Err(error @ MeshError::TooLarge { .. }) => Err(Try::Never(internal(&error))),
-        Err(MeshError::Busy { .. }) => Err(Try::Never(ClusterError::Overloaded)),
-        Err(error @ MeshError::NotAMember { .. }) => Err(Try::NotAMember(error.to_string())),
-        Err(error) => Err(Try::Again(format!("the leader {error}"))),
-    }
+    reply.map_err(|error| match error {
+        CallError::Format(_) | CallError::Mesh(MeshError::TooLarge { .. }) => Try::Never(internal(&error)),
+        CallError::Mesh(MeshError::Busy { .. }) => Try::Never(ClusterError::Overloaded),
+        CallError::Mesh(error @ MeshError::NotAMember { .. }) => Try::NotAMember(error.to_string()),
+        CallError::Mesh(error) => Try::Again(format!("the leader {error}")),
+    })
 }
 
 /// Returns when another node is known to lead.

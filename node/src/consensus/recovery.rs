@@ -17,7 +17,6 @@ use std::{
 use anyhow::{Context, Result};
 use futures::future::join_all;
 use scp_api::local::{LocalRecovery, LocalRemaining};
-use scp_mesh::Lane;
 use scp_model::{
     Actor, Command, NodeId,
     command::MarkNodeDown,
@@ -29,7 +28,7 @@ use tokio::time::Instant;
 use crate::{
     daemon::LifeError,
     member::Member,
-    wire::{self, Ask},
+    wire::{self, GetLastEntry},
 };
 
 /// A node that is there answers within this, also when it is busy.
@@ -63,9 +62,7 @@ pub async fn look(member: &Member) -> LocalRecovery {
 }
 
 async fn last_entry(member: &Member, node: NodeId) -> Option<(u64, u64)> {
-    let ask = wire::pack(&Ask::LastEntry).ok()?;
-    let answer = member.proposer.transport.request(node, Lane::Forward, ask, ANSWERS_WITHIN).await.ok()?;
-    wire::unpack::<Option<(u64, u64)>>(Lane::Forward, &answer).ok()?
+    wire::call(&*member.proposer.transport, node, GetLastEntry {}, ANSWERS_WITHIN).await.ok()?
 }
 
 /// Whether the city is to go on with what this server has. Gives those that do not answer.

@@ -38,15 +38,13 @@ use scp_model::{
     Actor, Command, Kind, ResourceId, ResourceKey, command::ChangeResource, resource::Spec, treaty::Treaty,
 };
 use scp_state::State;
-use tokio::{
-    task::JoinHandle,
-    time::{sleep, timeout},
-};
-use tokio_util::sync::CancellationToken;
+use tokio::time::{sleep, timeout};
+use tokio_util::task::AbortOnDropHandle;
 use tower::ServiceExt;
 
 use crate::{
     proposer::Proposer,
+    services::Service,
     wire::{self, Opening},
 };
 
@@ -84,6 +82,37 @@ impl Default for Cities {
 
 fn lock<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
     mutex.lock().unwrap_or_else(PoisonError::into_inner)
+}
+
+/// See [`Cities::service`].
+pub struct TreatyLinks {
+    cities: Arc<Cities>,
+    tended: BTreeMap<ResourceId, AbortOnDropHandle<()>>,
+}
+
+impl Service for TreatyLinks {
+    const NAME: &str = "treaty-links";
+
+    async fn reconcile(&mut self) -> anyhow::Result<()> {
+        let Some(proposer) = self.cities.proposer.get() else { return Ok(()) };
+        let (state, now) = (proposer.published.state(), proposer.clock.now());
+        let in_force = state.each::<Treaty>().filter(|(_, treaty)| treaty.is_in_force(now));
+        let in_force: BTreeSet<ResourceId> = in_force.map(|(resource, _)| resource.id).collect();
+        for link in self.cities.links_but(&in_force) {
+            link.close("the treaty was suspended or has ended");
+        }
+        let leads = proposer.raft.status().borrow().leader == Some(proposer.me());
+        self.tended.retain(|_, task| !task.is_finished() || scp_mutant::on("link-never-renewed"));
+        for treaty in in_force.into_iter().filter(|_| leads) {
+            let tend = || AbortOnDropHandle::new(tokio::spawn(self.cities.clone().tend(treaty)));
+            self.tended.entry(treaty).or_insert_with(tend);
+        }
+        Ok(())
+    }
+
+    async fn wait(&mut self) {
+        sleep(INTERVAL).await;
+    }
 }
 
 impl Cities {
@@ -221,33 +250,9 @@ impl Cities {
         None
     }
 
-    /// Ends links whose treaties are not in force any more; the leader keeps one to each city with a treaty that is, and
-    /// notes where that city is now.
-    pub async fn run(self: Arc<Self>, stop: CancellationToken) {
-        let Some(proposer) = self.proposer.get() else { return };
-        let mut tended: BTreeMap<ResourceId, JoinHandle<()>> = BTreeMap::new();
-        loop {
-            let state = proposer.published.state();
-            let now = proposer.clock.now();
-            let in_force: BTreeSet<ResourceId> = state
-                .each::<Treaty>()
-                .filter(|(_, treaty)| treaty.is_in_force(now))
-                .map(|(resource, _)| resource.id)
-                .collect();
-            for link in self.links_but(&in_force) {
-                link.close("the treaty was suspended or has ended");
-            }
-            let leads = proposer.raft.status().borrow().leader == Some(proposer.me());
-            tended.retain(|_, task| !task.is_finished() || scp_mutant::on("link-never-renewed"));
-            for treaty in in_force.into_iter().filter(|_| leads) {
-                tended.entry(treaty).or_insert_with(|| tokio::spawn(self.clone().tend(treaty)));
-            }
-            tokio::select! {
-                () = stop.cancelled() => break,
-                () = sleep(INTERVAL) => {}
-            }
-        }
-        tended.values().for_each(JoinHandle::abort);
+    /// The service that keeps a link for each treaty in force, on the leader, and closes the links of all others.
+    pub fn service(self: Arc<Self>) -> TreatyLinks {
+        TreatyLinks { cities: self, tended: BTreeMap::new() }
     }
 
     fn links_but(&self, kept: &BTreeSet<ResourceId>) -> Vec<CityLink> {

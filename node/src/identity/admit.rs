@@ -16,7 +16,7 @@
 use std::{collections::BTreeSet, sync::Arc, time::Duration};
 
 use scp_api::cluster::ClusterError;
-use scp_mesh::{JoinRefusal, JoinReply, JoinRequest, Lane, Stranger, join::Peer, token::JoinSecret};
+use scp_mesh::{JoinRefusal, JoinReply, JoinRequest, Stranger, join::Peer, token::JoinSecret};
 use scp_model::{
     Actor, Command, Country, NodeId, Rejection, Subject,
     command::{AdmitNode, RequestJoin},
@@ -28,7 +28,7 @@ use crate::{
     issuer::Issuer,
     proposer::{PROPOSE_TIMEOUT, Proposer},
     removal,
-    wire::{self, Admission, Ask},
+    wire::{self, Admit},
 };
 
 /// `ZZ` is reserved for private use in ISO 3166-1: a server that does not say where it stands.
@@ -155,17 +155,10 @@ impl Admitter {
 
     async fn forward(&self, stranger: Stranger, request: JoinRequest) -> Result<JoinReply, JoinRefusal> {
         let holder = self.holder().await?;
-        let ask = Ask::Admit(Box::new(Admission {
-            public_key: stranger.public_key,
-            address: stranger.address,
-            request,
-        }));
-        let failed = |why: String| JoinRefusal::Unavailable { why };
-        let ask = wire::pack(&ask).map_err(|refusal| failed(refusal.to_string()))?;
-        let reply = self.proposer.transport.request(holder, Lane::Forward, ask, FORWARD_TIMEOUT).await;
-        let reply = reply.map_err(|error| failed(error.to_string()))?;
-        wire::unpack::<Result<JoinReply, JoinRefusal>>(Lane::Forward, &reply)
-            .map_err(|refusal| failed(refusal.to_string()))?
+        let Stranger { public_key, address } = stranger;
+        let request = Admit { public_key, address, request: Box::new(request) };
+        let reply = wire::call(&*self.proposer.transport, holder, request, FORWARD_TIMEOUT).await;
+        reply.map_err(|error| JoinRefusal::Unavailable { why: error.to_string() })?
     }
 
     fn reply(&self, certificate: String, admitted_at: u64) -> Result<JoinReply, JoinRefusal> {

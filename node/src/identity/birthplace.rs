@@ -12,7 +12,7 @@ use std::{
     fs::{self, File},
     io::{self, Write},
     os::unix::fs::MetadataExt,
-    path::Path,
+    path::{Path, PathBuf},
     time::{Duration, UNIX_EPOCH},
 };
 
@@ -21,7 +21,8 @@ use scp_codec as codec;
 use scp_host::file::{Readers, replace_with};
 use scp_raft::Raft;
 use serde::{Deserialize, Serialize};
-use tokio_util::sync::CancellationToken;
+
+use crate::services::Service;
 
 const FILE: &str = "birthplace";
 const VERSION: u16 = 1;
@@ -71,20 +72,25 @@ fn renew(data_dir: &Path) -> Result<()> {
     written.with_context(|| format!("cannot write {}", path.display()))
 }
 
-/// Says so as soon as the log here is known to be complete, and again from time to time.
-pub async fn keep(data_dir: std::path::PathBuf, raft: Raft, stop: CancellationToken) {
-    tokio::select! {
-        () = stop.cancelled() => return,
-        () = raft.takes_part() => {}
+/// Records that the directory belongs here: as soon as its log is known to be complete, and again from time to time.
+pub struct DirectoryMark {
+    pub data_dir: PathBuf,
+    pub raft: Raft,
+}
+
+impl Service for DirectoryMark {
+    const NAME: &str = "directory-mark";
+
+    async fn ready(&mut self) {
+        self.raft.takes_part().await;
     }
-    loop {
-        if let Err(error) = renew(&data_dir) {
-            tracing::warn!(error = format!("{error:#}"), "it is not noted that this directory belongs here");
-        }
-        tokio::select! {
-            () = stop.cancelled() => return,
-            () = tokio::time::sleep(RENEWAL_INTERVAL) => {}
-        }
+
+    async fn reconcile(&mut self) -> Result<()> {
+        renew(&self.data_dir)
+    }
+
+    async fn wait(&mut self) {
+        tokio::time::sleep(RENEWAL_INTERVAL).await;
     }
 }
 

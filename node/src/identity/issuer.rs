@@ -6,8 +6,8 @@
 use std::{sync::Arc, time::Duration};
 
 use scp_mesh::{
-    Authority, CityKey, HttpsPapers, IdentityDirectory, Lane, Refusal, RefusalKind, Transport,
-    authority::Subject, https,
+    Authority, CityKey, HttpsPapers, IdentityDirectory, Refusal, RefusalKind, Transport, authority::Subject,
+    https,
 };
 use scp_model::{NodeId, PublicKey, ResourceId, node::NodeProfile};
 use scp_raft::Raft;
@@ -17,7 +17,7 @@ use tokio_util::sync::CancellationToken;
 use crate::{
     database_certificates::service,
     machine::Published,
-    wire::{self, Ask},
+    wire::{self, GetCityKey},
 };
 
 /// How often a node looks whether it has become a voter and lacks the city key. Until it has it, the city
@@ -99,7 +99,7 @@ impl Issuer {
         }
     }
 
-    /// Answers [`Ask::CityKey`]: to voters only.
+    /// Answers [`GetCityKey`]: to voters only.
     pub fn city_key_for(&self, asker: NodeId, raft: &Raft) -> Result<[u8; 32], Refusal> {
         let voter = raft.status().borrow().voters.contains(&asker);
         if !voter || !self.published.state().nodes.contains_key(&asker) {
@@ -134,11 +134,7 @@ impl Issuer {
     async fn ask_for_key(&self, askable: &[NodeId], transport: &dyn Transport) {
         let me = transport.node();
         for holder in askable.iter().copied().filter(|node| *node != me) {
-            let Ok(ask) = wire::pack(&Ask::CityKey) else { return };
-            let Ok(reply) = transport.request(holder, Lane::Forward, ask, ASK_TIMEOUT).await else {
-                continue;
-            };
-            let Ok(bytes) = wire::unpack::<[u8; 32]>(Lane::Forward, &reply) else { continue };
+            let Ok(bytes) = wire::call(transport, holder, GetCityKey {}, ASK_TIMEOUT).await else { continue };
             let key = CityKey::from_bytes(bytes);
             if !self.opens(&key) {
                 tracing::warn!(%holder, "a node sent a city key that does not open the authority");

@@ -13,14 +13,13 @@
 
 use std::{collections::BTreeSet, time::Duration};
 
-use scp_mesh::Lane;
 use scp_model::{NodeId, Rejection, Subject, node::Node};
 use scp_state::State;
 
 use crate::{
     issuer::Issuer,
     proposer::Proposer,
-    wire::{self, Ask},
+    wire::{self, HoldsCityKey},
 };
 
 /// A question about one bit.
@@ -51,9 +50,7 @@ pub async fn holds_key(proposer: &Proposer, issuer: &Issuer, voter: NodeId) -> b
     if voter == proposer.me() {
         return issuer.has_key();
     }
-    let Ok(ask) = wire::pack(&Ask::HoldsCityKey) else { return false };
-    let answer = proposer.transport.request(voter, Lane::Forward, ask, ASK_TIMEOUT).await;
-    answer.is_ok_and(|answer| wire::unpack(Lane::Forward, &answer) == Ok(true))
+    wire::call(&*proposer.transport, voter, HoldsCityKey {}, ASK_TIMEOUT).await.unwrap_or(false)
 }
 
 /// Why the city cannot do without this node's vote; `None`: it can. A node that is down has no vote to lose.

@@ -3,18 +3,18 @@
 
 use std::{net::IpAddr, sync::Arc, time::Duration};
 
+use anyhow::anyhow;
 use bytes::Bytes;
-use scp_mesh::{
-    HttpsIdentity, HttpsKey, HttpsPapers, Identity, IdentityDirectory, Lane, Mesh, certificate, renew,
-};
+use scp_api::requests::Request;
+use scp_mesh::{HttpsIdentity, HttpsKey, HttpsPapers, Identity, IdentityDirectory, Mesh, certificate, renew};
 use scp_model::Name;
-use tokio_util::sync::CancellationToken;
 
 use crate::{
     issuer::Issuer,
     proposer::Proposer,
     serve,
-    wire::{self, Ask},
+    services::Service,
+    wire::{self, CertifyHttps},
 };
 
 /// How often it is looked at, which costs next to nothing. Validity is days; but when a city comes back from
@@ -36,50 +36,53 @@ pub struct Renewal {
 /// What a certificate was issued for.
 type Names = Option<(Name, IpAddr, IpAddr)>;
 
-impl Renewal {
-    pub async fn run(self, mut identity: Identity, stop: CancellationToken) {
-        let mut ticks = tokio::time::interval(INTERVAL);
-        let mut issued_for = self.names();
-        let (mut https, mut https_issued_for) = (self.stored_https(), issued_for.clone());
-        loop {
-            tokio::select! {
-                () = stop.cancelled() => return,
-                _ = ticks.tick() => {}
-            }
-            // A clock that is wrong would have certificates made that nobody accepts.
-            tokio::select! {
-                () = stop.cancelled() => return,
-                () = self.proposer.clock.confirmed(CONFIRMED_WITHIN) => {}
-            }
-            let names = self.names();
-            let now = self.proposer.clock.now();
-            // They may have changed before this loop began, and a voter that signs may not know them yet.
-            let addresses: Vec<IpAddr> = names.iter().flat_map(|(_, mesh, api)| [*mesh, *api]).collect();
-            let is_due = |https: &HttpsIdentity| https.is_due(now) || !https.has_addresses(&addresses);
-            if names.is_some() && (names != https_issued_for || https.as_ref().is_none_or(is_due)) {
-                match self.renew_https().await {
-                    Ok(renewed) => (https, https_issued_for) = (Some(renewed), names.clone()),
-                    // Voters of the release before cannot do it yet, and browsers are in no hurry.
-                    Err(why) => tracing::debug!(%why, "there is no new certificate for HTTPS yet"),
-                }
-            }
-            let renamed = issued_for.is_some() && names != issued_for
-                || !certificate::has_addresses(identity.chain()[0].as_ref(), &addresses);
-            if !renamed && !renew::is_due(identity.certificate(), self.proposer.clock.now()) {
-                issued_for = names;
-                continue;
-            }
-            match self.renew(&identity).await {
-                Ok(renewed) => {
-                    tracing::info!("the certificate was renewed");
-                    identity = renewed;
-                    issued_for = names;
-                }
-                Err(why) => {
-                    tracing::warn!(%why, "the certificate was not renewed; trying again in some seconds")
-                }
+/// The service that runs a [`Renewal`], with the certificates in use.
+pub struct NodeCertificates {
+    renewal: Renewal,
+    identity: Identity,
+    issued_for: Names,
+    https: Option<HttpsIdentity>,
+    https_issued_for: Names,
+}
+
+impl Service for NodeCertificates {
+    const NAME: &str = "node-certificates";
+
+    async fn reconcile(&mut self) -> anyhow::Result<()> {
+        let clock = &self.renewal.proposer.clock;
+        // A clock that is wrong would have certificates made that nobody accepts.
+        clock.confirmed(CONFIRMED_WITHIN).await;
+        let (names, now) = (self.renewal.names(), clock.now());
+        // They may have changed before this service started, and a voter that signs may not know them yet.
+        let addresses: Vec<IpAddr> = names.iter().flat_map(|(_, mesh, api)| [*mesh, *api]).collect();
+        let is_due = |https: &HttpsIdentity| https.is_due(now) || !https.has_addresses(&addresses);
+        if names.is_some() && (names != self.https_issued_for || self.https.as_ref().is_none_or(is_due)) {
+            match self.renewal.renew_https().await {
+                Ok(renewed) => (self.https, self.https_issued_for) = (Some(renewed), names.clone()),
+                // Voters of the release before cannot do it yet, and browsers are in no hurry.
+                Err(why) => tracing::debug!(%why, "there is no new certificate for HTTPS yet"),
             }
         }
+        let renamed = self.issued_for.is_some() && names != self.issued_for
+            || !certificate::has_addresses(self.identity.chain()[0].as_ref(), &addresses);
+        if renamed || renew::is_due(self.identity.certificate(), clock.now()) {
+            let renewed = self.renewal.renew(&self.identity).await;
+            self.identity = renewed.map_err(|why| anyhow!("the certificate was not renewed: {why}"))?;
+            tracing::info!("the certificate was renewed");
+        }
+        self.issued_for = names;
+        Ok(())
+    }
+
+    async fn wait(&mut self) {
+        tokio::time::sleep(INTERVAL).await;
+    }
+}
+
+impl Renewal {
+    pub fn into_service(self, identity: Identity) -> NodeCertificates {
+        let (issued_for, https) = (self.names(), self.stored_https());
+        NodeCertificates { renewal: self, identity, https_issued_for: issued_for.clone(), issued_for, https }
     }
 
     fn names(&self) -> Names {
@@ -109,8 +112,7 @@ impl Renewal {
         if self.issuer.has_key() {
             return self.issuer.certify_https(self.proposer.me(), public_half).map_err(|refusal| refusal.why);
         }
-        ask_voters(&self.proposer, &Ask::CertifyHttps { public_half: Bytes::copy_from_slice(public_half) })
-            .await
+        ask_voters(&self.proposer, CertifyHttps { public_half: Bytes::copy_from_slice(public_half) }).await
     }
 
     async fn renew(&self, identity: &Identity) -> Result<Identity, String> {
@@ -134,13 +136,15 @@ impl Renewal {
 }
 
 /// Has the first voter that answers certify a key.
-pub(crate) async fn ask_voters(proposer: &Proposer, ask: &Ask) -> Result<HttpsPapers, String> {
-    let ask = wire::pack(ask).map_err(|refusal| refusal.why)?;
+pub(crate) async fn ask_voters<R: Request + Clone>(
+    proposer: &Proposer,
+    request: R,
+) -> Result<R::Reply, String> {
     let voters = proposer.raft.status().borrow().voters.clone();
     let mut last = "there is no voter to ask".to_owned();
     for voter in voters {
-        match proposer.transport.request(voter, Lane::Forward, ask.clone(), ASK_TIMEOUT).await {
-            Ok(answer) => return wire::unpack(Lane::Forward, &answer).map_err(|refusal| refusal.why),
+        match wire::call(&*proposer.transport, voter, request.clone(), ASK_TIMEOUT).await {
+            Ok(reply) => return Ok(reply),
             Err(error) => last = error.to_string(),
         }
     }

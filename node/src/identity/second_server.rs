@@ -19,14 +19,14 @@ use std::{
 };
 
 use futures::future::{BoxFuture, join_all};
-use scp_mesh::{Lane, Transport};
+use scp_mesh::Transport;
 use scp_model::NodeId;
 use scp_state::State;
 use tokio::time::Instant;
 
 use crate::{
     machine::Published,
-    wire::{self, Ask},
+    wire::{self, WhoElse},
 };
 
 /// The node that is asked dials the other address meanwhile.
@@ -59,9 +59,7 @@ pub async fn check(transport: &dyn Transport, state: &State, second: SocketAddr)
     }
     let others = state.nodes.keys().filter(|node| **node != me);
     let answers = join_all(others.map(async |other| {
-        let asked = wire::pack(&Ask::WhoElse { address: second }).ok()?;
-        let answer = transport.request(*other, Lane::Forward, asked, ASK_TIMEOUT).await.ok()?;
-        wire::unpack::<Option<SocketAddr>>(Lane::Forward, &answer).ok()?
+        wire::call(transport, *other, WhoElse { address: second }, ASK_TIMEOUT).await.ok()?
     }));
     match answers.await.into_iter().flatten().next() {
         Some(first) => Err(SecondServer { first, second }),

@@ -11,20 +11,20 @@ use axum::{body::Body, http};
 use bytes::Bytes;
 use futures::future::join_all;
 use scp_api::{
-    audit::{AuditCheck, AuditFound, AuditSearch},
+    audit::{AuditFound, AuditSearch},
     cluster::{
-        AddedDisk, Agreement, ByteStream, CityQuestion, Cluster, ClusterError, Consistency, Contact, Duplex,
-        JoinHint, LeftVms, LiveNode, OpenFolder, OpenedFolder, SavedVolume, ServerCopy, SignedTreaty,
-        Snapshot, TreatyTerms, VmStats,
+        Agreement, ByteStream, CityQuestion, Cluster, ClusterError, Consistency, Contact, Duplex, JoinHint,
+        LiveNode, OpenFolder, OpenedFolder, SavedVolume, ServerCopy, ServiceHealth, SignedTreaty, Snapshot,
+        TreatyTerms, node_of,
     },
+    requests::{FormatDisk, NodeRequest},
 };
 use scp_mesh::{Identity, Lane, NodeKey};
 use scp_model::{
-    Answer, Command, Digest, DiskId, ImageId, JoinTokenId, NodeId, Proposal, ResourceId, ResourceKey,
-    Timestamp, VmId,
+    Answer, Command, Digest, ImageId, JoinTokenId, NodeId, Proposal, ResourceId, ResourceKey, Timestamp,
+    VmId,
     alert::Alert,
-    command::RemoveNode,
-    disk::Device,
+    command::{RemoveDisk, RemoveNode},
     explain::{CopiesExplanation, Explanation, Staying},
     image::{CHUNK_BYTES, Firmware, Image, ImageContent},
 };
@@ -37,29 +37,29 @@ use crate::{
     audit::{self, Archive},
     chunks::Engines,
     cities::Cities,
-    cluster_errors::{console_error, internal, no_quorum, not_taken, unreachable},
+    cluster_errors::{console_error, internal, no_quorum, not_taken, refused, unreachable},
     contacts::Contacts,
-    disks,
     issuer::Issuer,
     live::LiveNodes,
     proposer::Proposer,
-    reboot, removal,
+    removal,
     second_server::{SecondServer, SecondServers},
     server_checks::{self, AskKernel},
+    service::NodeService,
     treaty::{self, Signer},
     volume_backups::folders,
-    wire::{self, Ask, Opening, Stats, WantChunk},
+    wire::{self, Opening, WantChunk},
 };
 
 /// Another node answers a question about a VM of its own within this, or is taken for unreachable.
 const ASK_TIMEOUT: Duration = Duration::from_secs(10);
-/// Two GiB are read and hashed within this, and an answer to the user is still possible.
-const AUDIT_TIMEOUT: Duration = Duration::from_secs(25);
 
 /// This node, as its API sees it.
 pub struct ClusterAccess {
     pub proposer: Proposer,
     pub engines: Engines,
+    /// Answers requests to this node.
+    pub service: Arc<NodeService>,
     pub issuer: Arc<Issuer>,
     pub key: NodeKey,
     pub join_hint: JoinHint,
@@ -82,15 +82,8 @@ impl ClusterAccess {
     /// Where a VM runs.
     fn node_of(&self, vm: VmId) -> Result<NodeId, ClusterError> {
         let state = self.proposer.published.state();
-        match state.compute.vms.get(&vm).map(|found| (found.node(), &found.spec.name)) {
-            Some((Some(node), _)) => Ok(node),
-            Some((None, name)) => {
-                let why =
-                    format!("VM {name} is on no node yet; see what it waits for: scpctl explain {name}");
-                Err(ClusterError::NotFound { why })
-            }
-            None => Err(ClusterError::NotFound { why: format!("VM {vm} does not exist") }),
-        }
+        let missing = || ClusterError::NotFound { why: format!("VM {vm} does not exist") };
+        node_of(state.compute.vms.get(&vm).ok_or_else(missing)?)
     }
 
     fn identity(&self) -> Result<Identity, ClusterError> {
@@ -105,12 +98,6 @@ impl ClusterAccess {
         let addresses = state.nodes.values().map(|node| node.profile.mesh_address).collect();
         let (name, id, country) = (city.name.clone(), city.id, city.country);
         Ok(Signer { identity, city: name, id, country, addresses, by, now: self.now() })
-    }
-
-    pub(crate) async fn ask(&self, node: NodeId, ask: &Ask) -> Result<Bytes, ClusterError> {
-        let packed = wire::pack(ask).map_err(internal)?;
-        let answer = self.proposer.transport.request(node, Lane::Forward, packed, ASK_TIMEOUT).await;
-        answer.map_err(|error| unreachable(node, error))
     }
 }
 
@@ -178,6 +165,29 @@ impl Cluster for ClusterAccess {
         }
     }
 
+    async fn send(
+        &self,
+        node: NodeId,
+        request: NodeRequest,
+        timeout: Duration,
+    ) -> Result<Bytes, ClusterError> {
+        if let NodeRequest::FormatDisk(FormatDisk { disk, .. }) = request {
+            // No disk is formatted unless the city's level can record it.
+            let record = Command::RemoveDisk(RemoveDisk { node, disk });
+            self.proposer.release.admits(&record, &self.proposer.published.state(), self.now())?;
+        }
+        if node == self.me() {
+            return self.service.answer_api(request).await.map_err(refused);
+        }
+        let packed = wire::pack(&request).map_err(internal)?;
+        let reply = self.proposer.transport.request(node, Lane::Forward, packed, timeout).await;
+        reply.map_err(|error| unreachable(node, error))
+    }
+
+    fn services(&self) -> Vec<ServiceHealth> {
+        self.contacts.services.health()
+    }
+
     fn copies(&self) -> Vec<ServerCopy> {
         let second = |(node, SecondServer { first, second })| ServerCopy::Second { node, first, second };
         let old =
@@ -223,8 +233,12 @@ impl Cluster for ClusterAccess {
         self.key.sign(message)
     }
 
-    async fn offer_treaty(&self, terms: TreatyTerms, who: (&str, &str)) -> Result<String, ClusterError> {
-        let (controller, by) = who;
+    async fn offer_treaty(
+        &self,
+        terms: TreatyTerms,
+        controller: &str,
+        by: &str,
+    ) -> Result<String, ClusterError> {
         let identity = self.identity()?;
         Ok(treaty::offer(terms, controller, &self.signer(&identity, by)?))
     }
@@ -232,7 +246,8 @@ impl Cluster for ClusterAccess {
     async fn sign_treaty(
         &self,
         document: &str,
-        (controller, by): (Option<&str>, &str),
+        controller: Option<&str>,
+        by: &str,
     ) -> Result<SignedTreaty, ClusterError> {
         let identity = self.identity()?;
         let signed = treaty::accept(document, controller, &self.signer(&identity, by)?);
@@ -241,16 +256,6 @@ impl Cluster for ClusterAccess {
 
     async fn search_audit(&self, search: AuditSearch) -> Result<AuditFound, ClusterError> {
         audit::search(self.audit.clone(), search).await.map_err(internal)
-    }
-
-    async fn check_audit(&self, node: NodeId) -> Result<AuditCheck, ClusterError> {
-        if node == self.me() {
-            let state = self.proposer.published.state();
-            return audit::check(self.audit.clone(), state).await.map_err(internal);
-        }
-        let ask = wire::pack(&Ask::CheckAudit).map_err(internal)?;
-        let answer = self.proposer.transport.request(node, Lane::Forward, ask, AUDIT_TIMEOUT).await;
-        wire::unpack(Lane::Forward, &answer.map_err(|error| unreachable(node, error))?).map_err(internal)
     }
 
     async fn ask_city(&self, question: CityQuestion) -> Result<http::Response<Body>, ClusterError> {
@@ -376,90 +381,6 @@ impl Cluster for ClusterAccess {
         let why = "this server has no certificate of the city's authority yet; ask another one".into();
         let https = self.issuer.directory.load_https().map_err(internal)?;
         https.map(|https| https.authority_pem()).ok_or(ClusterError::NotFound { why })
-    }
-
-    async fn database_log(
-        &self,
-        database: ResourceId,
-        (node, bytes_max): (NodeId, u64),
-    ) -> Result<Bytes, ClusterError> {
-        if node == self.me() {
-            let not_found = |why: String| ClusterError::NotFound { why };
-            let databases = self.engines.databases.as_ref();
-            let databases = databases.ok_or_else(|| not_found("this server has no databases".into()))?;
-            let log = databases.log(database, bytes_max);
-            return log.map(Bytes::from).map_err(|error| not_found(error.to_string()));
-        }
-        let answer = self.ask(node, &Ask::DatabaseLog { database, bytes_max }).await?;
-        wire::unpack::<Vec<u8>>(Lane::Forward, &answer).map(Bytes::from).map_err(internal)
-    }
-
-    async fn database_activity(
-        &self,
-        database: ResourceId,
-        node: NodeId,
-    ) -> Result<scp_model::database::Activity, ClusterError> {
-        if node == self.me() {
-            let not_found = |why: String| ClusterError::NotFound { why };
-            let databases = self.engines.databases.as_ref();
-            let databases = databases.ok_or_else(|| not_found("this server has no databases".into()))?;
-            return databases.activity(database).await.map_err(|error| not_found(error.to_string()));
-        }
-        let answer = self.ask(node, &Ask::DatabaseActivity { database }).await?;
-        wire::unpack(Lane::Forward, &answer).map_err(internal)
-    }
-
-    async fn console_log(&self, vm: VmId, bytes_max: u64) -> Result<Bytes, ClusterError> {
-        let node = self.node_of(vm)?;
-        if node == self.me() {
-            return self.engines.hypervisor.console_log(vm, bytes_max).await.map_err(console_error);
-        }
-        let answer = self.ask(node, &Ask::ConsoleLog { vm, bytes_max }).await?;
-        wire::unpack::<Vec<u8>>(Lane::Forward, &answer).map(Bytes::from).map_err(internal)
-    }
-
-    async fn reboot(&self, node: NodeId, vms: LeftVms) -> Result<(), ClusterError> {
-        let ordered = if node == self.me() {
-            reboot::reboot(&self.proposer, vms).await
-        } else {
-            wire::unpack(Lane::Forward, &self.ask(node, &Ask::Reboot(vms)).await?).map_err(internal)?
-        };
-        ordered.map_err(|why| ClusterError::Refused { why })
-    }
-
-    async fn devices(&self, node: NodeId) -> Result<Vec<Device>, ClusterError> {
-        disks::of_node(self, node).await
-    }
-
-    async fn add_disk(&self, node: NodeId, device: (&str, DiskId)) -> Result<AddedDisk, ClusterError> {
-        disks::add_to(self, node, device).await
-    }
-
-    async fn vm_stats(&self, vm: VmId) -> Result<VmStats, ClusterError> {
-        let node = self.node_of(vm)?;
-        let stats = if node == self.me() {
-            let stats = self.engines.hypervisor.stats(vm).await;
-            Stats::from(stats.map_err(internal)?)
-        } else {
-            let answer = self.ask(node, &Ask::VmStats { vm }).await?;
-            wire::unpack(Lane::Forward, &answer).map_err(internal)?
-        };
-        let Stats {
-            cpu_time_ms,
-            memory_rss_kib,
-            disk_read_bytes,
-            disk_write_bytes,
-            net_rx_bytes,
-            net_tx_bytes,
-        } = stats;
-        Ok(VmStats {
-            cpu_time_ms,
-            memory_rss_kib,
-            disk_read_bytes,
-            disk_write_bytes,
-            net_rx_bytes,
-            net_tx_bytes,
-        })
     }
 
     fn join_hint(&self) -> JoinHint {

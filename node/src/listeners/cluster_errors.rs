@@ -2,7 +2,7 @@
 
 use scp_api::cluster::ClusterError;
 use scp_drivers::{DriverError, console::ConsoleError, images::TakeError};
-use scp_mesh::{MeshError, RefusalKind};
+use scp_mesh::{MeshError, Refusal, RefusalKind};
 use scp_model::NodeId;
 use scp_raft::ReadError;
 
@@ -37,13 +37,17 @@ pub(crate) fn console_error(error: ConsoleError) -> ClusterError {
     }
 }
 
+pub(crate) fn refused(refusal: Refusal) -> ClusterError {
+    match refusal.kind {
+        RefusalKind::Busy => ClusterError::Overloaded,
+        RefusalKind::NotFound | RefusalKind::NotHere => ClusterError::NotFound { why: refusal.why },
+        RefusalKind::Invalid | RefusalKind::Forbidden | RefusalKind::Failed => internal(refusal.why),
+    }
+}
+
 pub(crate) fn unreachable(node: NodeId, error: MeshError) -> ClusterError {
     match error {
-        MeshError::Refused { refusal, .. } => match refusal.kind {
-            RefusalKind::Busy => ClusterError::Overloaded,
-            RefusalKind::NotFound | RefusalKind::NotHere => ClusterError::NotFound { why: refusal.why },
-            RefusalKind::Invalid | RefusalKind::Forbidden | RefusalKind::Failed => internal(refusal.why),
-        },
+        MeshError::Refused { refusal, .. } => refused(refusal),
         MeshError::Busy { .. } => ClusterError::Overloaded,
         other => ClusterError::NodeUnreachable { node, why: other.to_string() },
     }

@@ -7,8 +7,8 @@
 use std::{collections::BTreeMap, sync::Arc, time::Duration};
 
 use futures::future::join_all;
-use scp_api::cluster::{Contact, Standing};
-use scp_mesh::{Lane, MeshError};
+use scp_api::cluster::{Contact, ServiceHealth, Standing};
+use scp_mesh::MeshError;
 use scp_model::{NodeId, ResourceId, Timestamp, op::Failing};
 use tokio::{
     sync::{Mutex, watch},
@@ -18,7 +18,8 @@ use tokio::{
 use crate::{
     live::LiveNodes,
     proposer::Proposer,
-    wire::{self, Ask},
+    services::Services,
+    wire::{self, CallError, GetStanding},
 };
 
 /// A node that is up answers within milliseconds; one that was never reached has to be connected to first.
@@ -35,6 +36,7 @@ const ASKED_MAX: usize = 100;
 pub struct Contacts {
     proposer: Proposer,
     live: LiveNodes,
+    pub services: Services,
     fresh: watch::Receiver<Option<Instant>>,
     failing: watch::Receiver<Vec<Failing>>,
     undelivered: watch::Sender<BTreeMap<ResourceId, String>>,
@@ -60,6 +62,7 @@ impl Contacts {
         Self {
             proposer,
             live,
+            services: Services::default(),
             fresh,
             failing,
             undelivered: watch::Sender::default(),
@@ -81,6 +84,12 @@ impl Contacts {
             failing: self.failing.borrow().clone(),
             undelivered: self.undelivered.borrow().clone(),
             starts_guests: crate::reboot::guests_begin_by_themselves().is_some(),
+            failing_services: self
+                .services
+                .health()
+                .into_iter()
+                .filter(ServiceHealth::keeps_failing)
+                .collect(),
         }
     }
 
@@ -123,20 +132,21 @@ impl Contacts {
 
     /// None: there was no answer.
     async fn ask(&self, node: NodeId, within: Duration) -> Option<Contact> {
-        let asked = wire::pack(&Ask::Standing).ok()?;
-        match self.proposer.transport.request(node, Lane::Forward, asked, within).await {
-            Ok(answer) => Some(Contact::Answers(wire::unpack(Lane::Forward, &answer).ok())),
+        let error = match wire::call(&*self.proposer.transport, node, GetStanding {}, within).await {
+            Ok(standing) => return Some(Contact::Answers(Some(standing))),
+            Err(CallError::Format(_)) => return Some(Contact::Answers(None)),
+            Err(CallError::Mesh(error)) => error,
+        };
+        match error {
             // It is there: an older release does not know the question, a busy one has no time for it.
-            Err(MeshError::Refused { .. } | MeshError::Busy { .. }) => Some(Contact::Answers(None)),
-            Err(
-                MeshError::Unreachable { .. }
-                | MeshError::Timeout { .. }
-                | MeshError::Broken { .. }
-                | MeshError::TooLarge { .. }
-                | MeshError::CertificateExpired { .. }
-                | MeshError::NotAMember { .. }
-                | MeshError::ShutDown,
-            ) => None,
+            MeshError::Refused { .. } | MeshError::Busy { .. } => Some(Contact::Answers(None)),
+            MeshError::Unreachable { .. }
+            | MeshError::Timeout { .. }
+            | MeshError::Broken { .. }
+            | MeshError::TooLarge { .. }
+            | MeshError::CertificateExpired { .. }
+            | MeshError::NotAMember { .. }
+            | MeshError::ShutDown => None,
         }
     }
 }

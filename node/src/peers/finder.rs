@@ -19,14 +19,14 @@ use std::{
 };
 
 use futures::future::join_all;
-use scp_mesh::{Lane, Mesh};
+use scp_mesh::Mesh;
 use scp_model::{NodeId, node::Node};
 use tokio::time::{Instant, timeout};
-use tokio_util::sync::CancellationToken;
 
 use crate::{
     proposer::Proposer,
-    wire::{self, Ask},
+    services::Service,
+    wire::{self, GetWhereabouts},
 };
 
 /// Time for a dial to the address before.
@@ -48,6 +48,39 @@ pub struct Finder {
     told: Mutex<BTreeMap<NodeId, SocketAddr>>,
 }
 
+/// The service that runs a [`Finder`].
+pub struct PeerAddresses {
+    finder: Arc<Finder>,
+    own: IpAddr,
+    /// When this server last had its own address.
+    here_at: Instant,
+    /// How many addresses were tried for each missing member.
+    turns: BTreeMap<NodeId, usize>,
+}
+
+impl Service for PeerAddresses {
+    const NAME: &str = "peer-addresses";
+
+    async fn ready(&mut self) {
+        self.wait().await;
+    }
+
+    async fn reconcile(&mut self) -> anyhow::Result<()> {
+        if is_here(self.own) {
+            self.here_at = Instant::now();
+        } else if self.here_at.elapsed() >= WITHOUT_ADDRESS_MAX {
+            // The process ends. Its next start takes the address that there is then.
+            panic!("this server has no longer the address {}", self.own);
+        }
+        self.finder.look(&mut self.turns).await;
+        Ok(())
+    }
+
+    async fn wait(&mut self) {
+        tokio::time::sleep(INTERVAL).await;
+    }
+}
+
 impl Finder {
     pub fn new(mesh: Mesh, proposer: Proposer) -> Self {
         Self { mesh, proposer, told: Mutex::default() }
@@ -59,21 +92,9 @@ impl Finder {
         self.mesh.set_address(node, Some(address));
     }
 
-    pub async fn run(self: Arc<Self>, own: IpAddr, stop: CancellationToken) {
-        let (mut turns, mut here_at) = (BTreeMap::new(), Instant::now());
-        loop {
-            tokio::select! {
-                () = stop.cancelled() => return,
-                () = tokio::time::sleep(INTERVAL) => {}
-            }
-            if is_here(own) {
-                here_at = Instant::now();
-            } else if here_at.elapsed() >= WITHOUT_ADDRESS_MAX {
-                // The process ends. Its next start takes the address that there is then.
-                panic!("this server has no longer the address {own}");
-            }
-            self.look(&mut turns).await;
-        }
+    /// `own`: the address at which this server listens.
+    pub fn service(self: Arc<Self>, own: IpAddr) -> PeerAddresses {
+        PeerAddresses { finder: self, own, here_at: Instant::now(), turns: BTreeMap::new() }
     }
 
     async fn look(&self, turns: &mut BTreeMap<NodeId, usize>) {
@@ -98,10 +119,7 @@ impl Finder {
     /// Where those that this node reaches have others connected.
     async fn ask(&self, connected: &BTreeSet<NodeId>) -> Vec<(NodeId, SocketAddr)> {
         let answers = join_all(connected.iter().take(MISSING_MAX).map(async |node| {
-            let asked = wire::pack(&Ask::Whereabouts).ok()?;
-            let answer =
-                self.proposer.transport.request(*node, Lane::Forward, asked, ASK_TIMEOUT).await.ok()?;
-            wire::unpack::<Vec<(NodeId, SocketAddr)>>(Lane::Forward, &answer).ok()
+            wire::call(&*self.proposer.transport, *node, GetWhereabouts {}, ASK_TIMEOUT).await.ok()
         }));
         answers.await.into_iter().flatten().flatten().collect()
     }

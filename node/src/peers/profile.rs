@@ -3,6 +3,7 @@
 
 use std::{sync::Arc, time::Duration};
 
+use anyhow::{Context, Result};
 use scp_model::{
     Actor, Command,
     command::UpdateNode,
@@ -10,16 +11,13 @@ use scp_model::{
 };
 use scp_state::State;
 use tokio::sync::watch;
-use tokio_util::sync::CancellationToken;
 
 use crate::{
     config::{Config, Names},
     proposer::Proposer,
     server::Server,
+    services::Service,
 };
-
-/// Pause before a rejected or failed update is tried again.
-const RETRY: Duration = Duration::from_secs(30);
 
 /// What is true of this server, given what the city knows of it; none: it cannot be told at the moment.
 pub type Truth = Box<dyn Fn(&NodeProfile) -> Option<NodeProfile> + Send + Sync>;
@@ -44,21 +42,39 @@ pub fn truth(server: Arc<Server>, config: Arc<Config>) -> Truth {
     })
 }
 
-impl Profile {
-    pub async fn keep(mut self, stop: CancellationToken) {
-        let mut applied = self.proposer.published.applied();
-        loop {
-            let pause = match self.outdated(&self.proposer.published.state()) {
-                Some(profile) => self.update(profile).await,
-                None => Duration::ZERO,
-            };
-            tokio::select! {
-                () = stop.cancelled() => return,
-                Ok(()) = self.compute.changed() => {}
-                () = tokio::time::sleep(pause), if !pause.is_zero() => {}
-                changed = applied.changed(), if pause.is_zero() => if changed.is_err() { return },
-            }
+/// The service that keeps a [`Profile`] up to date.
+pub struct ProfileUpdates {
+    profile: Profile,
+    applied: watch::Receiver<u64>,
+    has_failed: bool,
+}
+
+impl Service for ProfileUpdates {
+    const NAME: &str = "server-profile";
+    const RETRY: Duration = Duration::from_secs(30);
+
+    async fn reconcile(&mut self) -> Result<()> {
+        let outcome = match self.profile.outdated(&self.profile.proposer.published.state()) {
+            Some(profile) => self.profile.update(profile).await,
+            None => Ok(()),
+        };
+        self.has_failed = outcome.is_err();
+        outcome.context("the city has not accepted this server's new profile")
+    }
+
+    async fn wait(&mut self) {
+        tokio::select! {
+            Ok(()) = self.profile.compute.changed() => {}
+            // A rejected update is a log entry too, and must not start the next one.
+            Ok(()) = self.applied.changed(), if !self.has_failed => {}
+            else => std::future::pending().await,
         }
+    }
+}
+
+impl Profile {
+    pub fn into_service(self) -> ProfileUpdates {
+        ProfileUpdates { applied: self.proposer.published.applied(), profile: self, has_failed: false }
     }
 
     /// The true profile, when the state has another.
@@ -69,22 +85,9 @@ impl Profile {
         (profile != *known).then_some(profile)
     }
 
-    /// How long to wait before looking again.
-    async fn update(&self, profile: NodeProfile) -> Duration {
+    async fn update(&self, profile: NodeProfile) -> Result<()> {
         let node = self.proposer.me();
         let command = Command::UpdateNode(Box::new(UpdateNode { node, profile }));
-        match self.proposer.command(Actor::Node(node), command).await {
-            Ok(answer) => match answer.result {
-                Ok(()) => Duration::ZERO,
-                Err(rejection) => {
-                    tracing::warn!(%rejection, "the city does not take this server's new profile");
-                    RETRY
-                }
-            },
-            Err(error) => {
-                tracing::debug!(%error, "this server's new profile has to wait");
-                RETRY
-            }
-        }
+        Ok(self.proposer.command(Actor::Node(node), command).await?.result?)
     }
 }

@@ -5,7 +5,11 @@ use std::sync::Arc;
 use arc_swap::ArcSwapOption;
 use async_trait::async_trait;
 use bytes::Bytes;
-use scp_api::native::Native;
+use scp_api::{
+    cluster::VmStats,
+    native::Native,
+    requests::{NodeRequest, Request},
+};
 use scp_drivers::console::ConsoleError;
 use scp_mesh::{
     CityLink, Duplex, JoinRefusal, JoinReply, JoinRequest, Lane, Observer, Refusal, RefusalKind, Service,
@@ -28,7 +32,7 @@ use crate::{
     second_server::{Listens, SecondServers},
     server_checks::ServerChecks,
     volume_backups::folders,
-    wire::{self, Ask, Opening, Stats},
+    wire::{self, Opening, PeerRequest},
 };
 
 /// The parts that answer. They need the mesh and the mesh needs the service, so they come later.
@@ -77,6 +81,11 @@ impl NodeService {
             cities.close();
         }
         self.parts.store(None);
+    }
+
+    /// Answers a request of this node's own API.
+    pub async fn answer_api(&self, request: NodeRequest) -> Result<Bytes, Refusal> {
+        self.parts()?.answer_api(request).await
     }
 
     fn parts(&self) -> Result<Arc<Parts>, Refusal> {
@@ -167,71 +176,86 @@ impl Service for NodeService {
 
 impl Parts {
     async fn forwarded(&self, from: NodeId, request: &[u8]) -> Result<Bytes, Refusal> {
-        let raft = &self.admitter.proposer.raft;
-        match wire::unpack::<Ask>(Lane::Forward, request)? {
-            Ask::Propose(entry) => wire::pack(&propose_here(raft, entry).await),
-            Ask::CityKey => wire::pack(&self.issuer.city_key_for(from, raft)?),
-            Ask::Admit(admission) => {
-                let stranger = Stranger { public_key: admission.public_key, address: admission.address };
-                wire::pack(&self.admitter.admit(stranger, admission.request).await)
-            }
-            Ask::ConsoleLog { vm, bytes_max } => {
-                let log = self.engines.hypervisor.console_log(vm, bytes_max).await;
-                wire::pack(&log.map_err(|error| refuse_console(&error))?.to_vec())
-            }
-            Ask::VmStats { vm } => {
-                let stats = self.engines.hypervisor.stats(vm).await;
-                let stats = stats.map_err(|error| Refusal::new(RefusalKind::Failed, error.to_string()))?;
-                wire::pack(&Stats::from(stats))
-            }
-            Ask::ProposeMany(entries) => wire::pack(&propose_many_here(raft, entries).await),
-            Ask::DatabaseLog { database, bytes_max } => {
-                let failed = |why: String| Refusal::new(RefusalKind::NotFound, why);
-                let databases = self.engines.databases.as_ref();
-                let databases = databases.ok_or_else(|| failed("this server has no databases".into()))?;
-                wire::pack(&databases.log(database, bytes_max).map_err(|error| failed(error.to_string()))?)
-            }
-            Ask::DatabaseActivity { database } => {
-                let failed = |why: String| Refusal::new(RefusalKind::NotFound, why);
-                let databases = self.engines.databases.as_ref();
-                let databases = databases.ok_or_else(|| failed("this server has no databases".into()))?;
-                wire::pack(&databases.activity(database).await.map_err(|error| failed(error.to_string()))?)
-            }
-            Ask::CertifyDatabase { database, public_half } => {
-                wire::pack(&self.issuer.certify_database(from, database, &public_half)?)
-            }
-            Ask::CertifyHttps { public_half } => wire::pack(&self.issuer.certify_https(from, &public_half)?),
-            Ask::Clock => wire::pack(&self.admitter.proposer.clock.own()),
-            Ask::Standing => wire::pack(&self.contacts.own()),
-            Ask::Whereabouts => wire::pack(&(self.whereabouts)()),
-            Ask::Reboot(vms) => wire::pack(&reboot::reboot(&self.admitter.proposer, vms).await),
-            Ask::Restarts => {
-                self.server_checks.announce(from, self.admitter.proposer.clock.now());
-                wire::pack(&())
-            }
-            Ask::CheckAudit => {
-                let state = self.admitter.proposer.published.state();
-                let checked = audit::check(self.audit.clone(), state).await;
-                wire::pack(&checked.map_err(|error| Refusal::new(RefusalKind::Failed, error.to_string()))?)
-            }
-            Ask::AuditPage(gap) => {
-                let page = audit::page(self.audit.clone(), gap).await;
-                wire::pack(&page.map_err(|error| Refusal::new(RefusalKind::Failed, error.to_string()))?)
-            }
-            Ask::Folder(about) => folders::answer(&self.admitter.proposer.published.state(), *about).await,
-            Ask::Devices => wire::pack(&disks::devices(self.engines.volumes.as_ref()).await),
-            Ask::AddDisk { device, disk } => {
-                let proposer = &self.admitter.proposer;
-                wire::pack(&disks::add(self.engines.volumes.clone(), proposer, (device, disk)).await)
-            }
-            Ask::HoldsCityKey => wire::pack(&self.issuer.has_key()),
-            Ask::LastEntry => wire::pack(&raft.last_entry()),
-            Ask::WhoElse { address } => {
-                let state = self.admitter.proposer.published.state();
-                wire::pack(&self.second_servers.who_else(&state, &self.listens, (from, address)).await)
-            }
+        match wire::unpack(Lane::Forward, request) {
+            Ok(request) => self.answer_peer(from, request).await,
+            Err(_) => self.answer_api(wire::unpack(Lane::Forward, request)?).await,
         }
     }
+
+    async fn answer_peer(&self, from: NodeId, request: PeerRequest) -> Result<Bytes, Refusal> {
+        let proposer = &self.admitter.proposer;
+        let (raft, state) = (&proposer.raft, || proposer.published.state());
+        let reply = match request {
+            PeerRequest::Propose(it) => it.reply(&propose_here(raft, it.entry.clone()).await),
+            PeerRequest::ProposeMany(it) => it.reply(&propose_many_here(raft, it.entries.clone()).await),
+            PeerRequest::GetCityKey(it) => it.reply(&self.issuer.city_key_for(from, raft)?),
+            PeerRequest::HoldsCityKey(it) => it.reply(&self.issuer.has_key()),
+            PeerRequest::Admit(it) => {
+                let stranger = Stranger { public_key: it.public_key, address: it.address };
+                it.reply(&self.admitter.admit(stranger, (*it.request).clone()).await)
+            }
+            PeerRequest::WhoElse(it) => {
+                it.reply(&self.second_servers.who_else(&state(), &self.listens, (from, it.address)).await)
+            }
+            PeerRequest::GetLastEntry(it) => it.reply(&raft.last_entry()),
+            PeerRequest::CertifyHttps(it) => it.reply(&self.issuer.certify_https(from, &it.public_half)?),
+            PeerRequest::CertifyDatabase(it) => {
+                it.reply(&self.issuer.certify_database(from, it.database, &it.public_half)?)
+            }
+            PeerRequest::GetClock(it) => it.reply(&proposer.clock.own()),
+            PeerRequest::GetWhereabouts(it) => it.reply(&(self.whereabouts)()),
+            PeerRequest::GetStanding(it) => it.reply(&self.contacts.own()),
+            PeerRequest::AnnounceRestart(it) => {
+                self.server_checks.announce(from, proposer.clock.now());
+                it.reply(&())
+            }
+            PeerRequest::GetAuditPage(it) => {
+                it.reply(&audit::page(self.audit.clone(), it.gap).await.map_err(failed)?)
+            }
+            PeerRequest::LookAtFolder(it) => it.reply(&folders::look_here(&it.folder).await),
+            PeerRequest::PrepareFolder(it) => it.reply(&folders::prepare_here(&it).await),
+            PeerRequest::ListBackups(it) => it.reply(&folders::list_here(&state(), it.schedule).await?),
+        };
+        reply.map_err(|error| wire::unreadable(&error))
+    }
+
+    async fn answer_api(&self, request: NodeRequest) -> Result<Bytes, Refusal> {
+        let (proposer, engines) = (&self.admitter.proposer, &self.engines);
+        let databases =
+            || engines.databases.as_ref().ok_or_else(|| not_found("this server has no databases"));
+        let reply = match request {
+            NodeRequest::GetConsoleLog(it) => {
+                let log = engines.hypervisor.console_log(it.vm, it.bytes_max).await;
+                it.reply(&log.map_err(|error| refuse_console(&error))?.to_vec())
+            }
+            NodeRequest::GetVmStats(it) => {
+                it.reply(&vm_stats(engines.hypervisor.stats(it.vm).await.map_err(failed)?))
+            }
+            NodeRequest::GetDatabaseLog(it) => {
+                it.reply(&databases()?.log(it.database, it.bytes_max).map_err(not_found)?)
+            }
+            NodeRequest::GetDatabaseActivity(it) => {
+                it.reply(&databases()?.activity(it.database).await.map_err(not_found)?)
+            }
+            NodeRequest::Reboot(it) => it.reply(&reboot::reboot(proposer, it.vms).await),
+            NodeRequest::CheckAudit(it) => {
+                it.reply(&audit::check(self.audit.clone(), proposer.published.state()).await.map_err(failed)?)
+            }
+            NodeRequest::ListDevices(it) => it.reply(&disks::devices(engines.volumes.as_ref()).await),
+            NodeRequest::FormatDisk(it) => {
+                it.reply(&disks::add(engines.volumes.clone(), proposer, it.device.clone(), it.disk).await)
+            }
+        };
+        reply.map_err(|error| wire::unreadable(&error))
+    }
+}
+
+fn failed(error: impl ToString) -> Refusal {
+    Refusal::new(RefusalKind::Failed, error.to_string())
+}
+
+fn not_found(error: impl ToString) -> Refusal {
+    Refusal::new(RefusalKind::NotFound, error.to_string())
 }
 
 fn refuse_console(error: &ConsoleError) -> Refusal {
@@ -243,16 +267,13 @@ fn refuse_console(error: &ConsoleError) -> Refusal {
     Refusal::new(kind, error.to_string())
 }
 
-impl From<scp_drivers::VmStats> for Stats {
-    fn from(stats: scp_drivers::VmStats) -> Self {
-        let scp_drivers::VmStats {
-            cpu_time_ms,
-            memory_rss_kib,
-            disk_read_bytes,
-            disk_write_bytes,
-            net_rx_bytes,
-            net_tx_bytes,
-        } = stats;
-        Self { cpu_time_ms, memory_rss_kib, disk_read_bytes, disk_write_bytes, net_rx_bytes, net_tx_bytes }
+fn vm_stats(stats: scp_drivers::VmStats) -> VmStats {
+    VmStats {
+        cpu_time_ms: stats.cpu_time_ms,
+        memory_rss_kib: stats.memory_rss_kib,
+        disk_read_bytes: stats.disk_read_bytes,
+        disk_write_bytes: stats.disk_write_bytes,
+        net_rx_bytes: stats.net_rx_bytes,
+        net_tx_bytes: stats.net_tx_bytes,
     }
 }

@@ -1,81 +1,64 @@
-//! What nodes ask each other beside Raft and gossip: the forward lane's requests, the bulk lane's
-//! chunks, and what a byte stream is opened for.
+//! What nodes ask each other beside Raft and gossip: typed requests on the forward lane, chunks on the bulk lane, and the
+//! purposes of byte streams. [`scp_api::requests`] describes the format, and has the requests that the API sends.
 
-use std::net::SocketAddr;
+use std::{net::SocketAddr, time::Duration};
 
 use bytes::Bytes;
-use scp_api::cluster::{LeftVms, SavedVolume};
-use scp_codec::{CodecError, decode, encode, encode_within};
-use scp_mesh::{Lane, Refusal, RefusalKind};
-use scp_model::{Digest, DiskId, NodeId, PublicKey, ResourceId, VmId};
+use scp_api::{
+    cluster::{SavedVolume, Standing},
+    requests::{Request, VERSION},
+};
+use scp_codec::{CodecError, decode, encode};
+use scp_mesh::{
+    HttpsPapers, JoinRefusal, JoinReply, JoinRequest, Lane, MeshError, Refusal, RefusalKind, Transport,
+};
+use scp_model::{Digest, NodeId, PublicKey, ResourceId, Timestamp, VmId};
 use serde::{Deserialize, Serialize, de::DeserializeOwned};
 
-use crate::{audit::missed::Gap, volume_backups::folders::AboutFolder};
+use crate::audit::missed::{Gap, Page};
 
-/// Frame version of everything here.
-const VERSION: u16 = 1;
-
-/// A request on the forward lane.
-#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
-pub enum Ask {
-    /// Have this log entry committed. Only the leader can.
-    Propose(Bytes),
-    /// The key that the authority's key is sealed with. Only voters get it.
-    CityKey,
-    /// Admit a stranger; for nodes that cannot issue certificates themselves.
-    Admit(Box<Admission>),
-    /// The end of a VM's console log.
-    ConsoleLog { vm: VmId, bytes_max: u64 },
-    /// A VM's usage.
-    VmStats { vm: VmId },
-    /// Whether the asked node can issue certificates.
-    HoldsCityKey,
-    /// Have these log entries committed, in this order. Only the leader can; answered by one [`Proposed`]
-    /// each.
-    ProposeMany(Vec<Bytes>),
-    /// I am at this address. Where else does somebody with my identity run?
-    WhoElse { address: SocketAddr },
-    /// What the engine of your member of a database said last.
-    DatabaseLog { database: ResourceId, bytes_max: u64 },
-    /// What your member of a database is busy with.
-    DatabaseActivity { database: ResourceId },
-    /// How much of the city's log the asked node has.
-    LastEntry,
-    /// Certify my key for HTTPS. Only voters can; answered by [`scp_mesh::HttpsPapers`].
-    CertifyHttps { public_half: Bytes },
-    /// What does your server's clock say?
-    Clock,
-    /// Where are the members that you have a connection to?
-    Whereabouts,
-    /// How are you? Answered by [`scp_api::cluster::Standing`].
-    Standing,
-    /// Restart your server. Answered by why not, if it cannot.
-    Reboot(LeftVms),
-    /// My server restarts. Leave its VMs to it.
-    Restarts,
-    /// Is your audit log what was applied? Answered by an [`scp_api::audit::AuditCheck`].
-    CheckAudit,
-    /// What do you have of these entries of the audit log?
-    AuditPage(Gap),
-    /// About backups in a folder of yours.
-    Folder(Box<AboutFolder>),
-    /// Which disks does your server have? Answered by them, or by why that cannot be told.
-    Devices,
-    /// Format this unused disk for volumes. Answered by what came of it, or by why not.
-    AddDisk { device: String, disk: DiskId },
-    /// As `CertifyHttps`, for the key with which my proxy answers for a database.
-    CertifyDatabase { database: ResourceId, public_half: Bytes },
+scp_api::requests! {
+    /// What only nodes ask of each other.
+    pub enum PeerRequest {
+        /// Commits a log entry. Only the leader can.
+        [0] Propose { entry: Bytes } -> Proposed;
+        /// The key that seals the authority's key. Only voters get it.
+        [1] GetCityKey {} -> [u8; 32];
+        /// Admits a new server, for a node that cannot issue certificates itself.
+        [2] Admit { public_key: PublicKey, address: SocketAddr, request: Box<JoinRequest> }
+            -> Result<JoinReply, JoinRefusal>;
+        /// Whether the node can issue certificates.
+        [5] HoldsCityKey {} -> bool;
+        /// Commits log entries in this order. Only the leader can.
+        [6] ProposeMany { entries: Vec<Bytes> } -> Vec<Proposed>;
+        /// Where another server with the sender's identity runs; the sender is at this address.
+        [7] WhoElse { address: SocketAddr } -> Option<SocketAddr>;
+        /// The term and index of the node's last log entry.
+        [10] GetLastEntry {} -> Option<(u64, u64)>;
+        /// Certifies the sender's key for HTTPS. Only voters can.
+        [11] CertifyHttps { public_half: Bytes } -> HttpsPapers;
+        /// The time of the server's own clock.
+        [12] GetClock {} -> Timestamp;
+        /// The addresses of the members to which the node has a connection.
+        [13] GetWhereabouts {} -> Vec<(NodeId, SocketAddr)>;
+        /// The node's own health.
+        [14] GetStanding {} -> Standing;
+        /// The sender's server restarts, and its VMs wait for it.
+        [16] AnnounceRestart {} -> ();
+        /// The last of these entries of the audit log that the node has.
+        [18] GetAuditPage { gap: Gap } -> Option<Page>;
+        /// Whether the server has a backup folder, and which repository is in it.
+        [19, 0] LookAtFolder { folder: String } -> Option<Option<Digest>>;
+        /// Prepares a folder for backups, and returns its repository.
+        [19, 1] PrepareFolder { folder: String, passphrase: String, key: String } -> Result<Digest, String>;
+        /// The backups in the folder of a schedule.
+        [19, 2] ListBackups { schedule: ResourceId } -> Vec<SavedVolume>;
+        /// Certifies the key with which the sender's proxy answers for a database. Only voters can.
+        [22] CertifyDatabase { database: ResourceId, public_half: Bytes } -> HttpsPapers;
+    }
 }
 
-/// A stranger, as the node it came to saw it.
-#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
-pub struct Admission {
-    pub public_key: PublicKey,
-    pub address: SocketAddr,
-    pub request: scp_mesh::JoinRequest,
-}
-
-/// The answer to [`Ask::Propose`].
+/// The reply to [`Propose`].
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub enum Proposed {
     /// Applied; the machine's answer.
@@ -88,17 +71,6 @@ pub enum Proposed {
     Overloaded,
     /// It may or may not have been written.
     Unknown(String),
-}
-
-/// A VM's usage, as it travels.
-#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
-pub struct Stats {
-    pub cpu_time_ms: u64,
-    pub memory_rss_kib: u64,
-    pub disk_read_bytes: u64,
-    pub disk_write_bytes: u64,
-    pub net_rx_bytes: u64,
-    pub net_tx_bytes: u64,
 }
 
 /// A request on the bulk lane: content by its digest.
@@ -130,39 +102,26 @@ pub enum Opening {
     },
 }
 
-/// Packs a question.
-pub fn pack_ask(ask: &Ask) -> Result<Bytes, Refusal> {
-    const WORDS_BYTES: usize = 256;
-    // A path and a passphrase.
-    const FOLDER_BYTES: usize = 4096;
-    let entries = match ask {
-        Ask::Propose(entry) => entry.len(),
-        // Each has its length before it.
-        Ask::ProposeMany(entries) => entries.iter().map(|entry| entry.len() + 5).sum(),
-        Ask::CityKey
-        | Ask::Admit(_)
-        | Ask::ConsoleLog { .. }
-        | Ask::VmStats { .. }
-        | Ask::HoldsCityKey
-        | Ask::DatabaseLog { .. }
-        | Ask::DatabaseActivity { .. }
-        | Ask::CertifyHttps { .. }
-        | Ask::CertifyDatabase { .. }
-        | Ask::Clock
-        | Ask::Whereabouts
-        | Ask::Standing
-        | Ask::Reboot(_)
-        | Ask::Restarts
-        | Ask::CheckAudit
-        | Ask::AuditPage(_)
-        | Ask::Devices
-        | Ask::AddDisk { .. }
-        | Ask::WhoElse { .. }
-        | Ask::LastEntry => 0,
-        Ask::Folder(_) => FOLDER_BYTES,
-    };
-    let packed = encode_within(VERSION, ask, WORDS_BYTES + entries);
-    packed.map(Bytes::from).map_err(|error| unreadable(&error))
+/// Why a call has no reply.
+#[derive(Debug, thiserror::Error)]
+pub enum CallError {
+    #[error(transparent)]
+    Mesh(#[from] MeshError),
+    /// The request could not be encoded, or the reply could not be decoded.
+    #[error("{0}")]
+    Format(Refusal),
+}
+
+/// Sends a request to another node, and waits for its reply.
+pub async fn call<R: Request>(
+    transport: &dyn Transport,
+    node: NodeId,
+    request: R,
+    timeout: Duration,
+) -> Result<R::Reply, CallError> {
+    let packed = pack(&R::List::from(request)).map_err(CallError::Format)?;
+    let reply = transport.request(node, Lane::Forward, packed, timeout).await?;
+    unpack(Lane::Forward, &reply).map_err(CallError::Format)
 }
 
 /// Packs a message.
@@ -175,23 +134,54 @@ pub fn unpack<T: DeserializeOwned>(lane: Lane, bytes: &[u8]) -> Result<T, Refusa
     decode(VERSION, bytes, lane.limits().bytes_max).map_err(|error| unreadable(&error))
 }
 
-fn unreadable(error: &CodecError) -> Refusal {
+pub(crate) fn unreadable(error: &CodecError) -> Refusal {
     Refusal::new(RefusalKind::Invalid, error.to_string())
 }
 
 #[cfg(test)]
 mod tests {
+    use scp_api::{
+        cluster::LeftVms,
+        requests::{CheckAudit, NodeRequest, Reboot},
+    };
+
     use super::*;
 
     #[test]
     fn a_message_cut_anywhere_or_with_a_flipped_bit_is_refused() {
-        let whole = pack(&Ask::Propose(vec![7; 40].into())).expect("packs");
+        let request = PeerRequest::from(Propose { entry: vec![7; 40].into() });
+        let whole = pack(&request).expect("packs");
         for at in 0..whole.len() {
-            assert!(unpack::<Ask>(Lane::Forward, &whole[..at]).is_err(), "cut at {at}");
+            assert!(unpack::<PeerRequest>(Lane::Forward, &whole[..at]).is_err(), "cut at {at}");
             let mut flipped = whole.to_vec();
             flipped[at] ^= 4;
-            assert!(unpack::<Ask>(Lane::Forward, &flipped).is_err(), "flipped at {at}");
+            assert!(unpack::<PeerRequest>(Lane::Forward, &flipped).is_err(), "flipped at {at}");
         }
-        assert_eq!(unpack::<Ask>(Lane::Forward, &whole), Ok(Ask::Propose(vec![7; 40].into())));
+        assert_eq!(unpack::<PeerRequest>(Lane::Forward, &whole), Ok(request));
+    }
+
+    #[test]
+    fn no_two_requests_share_a_tag() {
+        let all = [PeerRequest::TAGS, NodeRequest::TAGS].concat();
+        for tag in &all {
+            assert_eq!(all.iter().filter(|other| other.starts_with(tag)).count(), 1, "{tag:?}");
+        }
+    }
+
+    /// Release 0.2 sends variants of an enum: the variant's index, then its fields.
+    #[test]
+    fn requests_have_the_bytes_of_release_0_2() {
+        fn same<T: Serialize + DeserializeOwned + PartialEq + std::fmt::Debug>(request: &T, payload: &[u8]) {
+            assert_eq!(scp_codec::to_payload(request).as_deref(), Ok(payload));
+            assert_eq!(scp_codec::from_payload::<T>(payload).as_ref(), Ok(request));
+        }
+        same(&PeerRequest::from(Propose { entry: vec![7, 8].into() }), &[0, 2, 7, 8]);
+        same(&PeerRequest::from(GetStanding {}), &[14]);
+        same(&PeerRequest::from(LookAtFolder { folder: "/b".into() }), &[19, 0, 2, b'/', b'b']);
+        same(&NodeRequest::from(Reboot { vms: LeftVms::Wait }), &[15, 1]);
+        same(&NodeRequest::from(CheckAudit {}), &[17]);
+        for unknown in [&[17][..], &[19, 9], &[200]] {
+            assert!(scp_codec::from_payload::<PeerRequest>(unknown).is_err(), "{unknown:?}");
+        }
     }
 }

@@ -43,6 +43,7 @@ use crate::{
     second_server::{self, Listens, SecondServer, SecondServers},
     server_checks::{AskKernel, ServerChecks},
     service::{NodeService, Parts},
+    services::Service,
 };
 
 /// Loops get so long to end by themselves.
@@ -87,7 +88,8 @@ pub struct Core {
     pub contacts: Arc<Contacts>,
     /// Servers that came with another's identity.
     pub second_servers: Arc<SecondServers>,
-    service: Arc<NodeService>,
+    /// Answers requests to this node.
+    pub service: Arc<NodeService>,
     stop: CancellationToken,
     tasks: TaskTracker,
 }
@@ -191,6 +193,11 @@ impl Core {
                 std::process::abort();
             }
         });
+    }
+
+    /// Runs a service of this node until the node goes down.
+    pub fn start_service(&self, service: impl Service) {
+        self.spawn(self.contacts.services.clone().run(service, self.stopping()));
     }
 
     /// Serves users' programs over the mesh from now on.

@@ -4,7 +4,7 @@
 //! The mesh is up before Raft, since Raft speaks through it; the service answers "starting" until all
 //! parts are there. On the way down first leadership is handed over, then the doors close.
 
-use std::{net::SocketAddr, path::Path, sync::Arc};
+use std::{collections::BTreeMap, net::SocketAddr, path::Path, sync::Arc};
 
 use anyhow::{Context, Result, bail};
 use axum::Router;
@@ -16,19 +16,21 @@ use scp_api::{
 use scp_mesh::{Clock, Identity, IdentityDirectory, Mesh, MeshConfig, Transport, certificate};
 use scp_model::NodeId;
 use scp_raft::{FileDisk, StartError};
-use tokio::{net::TcpListener, sync::watch};
+use tokio::{net::TcpListener, sync::watch, time::Instant};
 
 use crate::{
     alerts::{Alerts, post::Post},
-    audit::{Archive, missed},
-    backup, birthplace,
+    audit::{Archive, missed::AuditRepair},
+    backup::CityBackups,
+    birthplace::{self, DirectoryMark},
     cities::Cities,
     city_clock::CityClock,
     cluster_access::ClusterAccess,
     config::{Config, host_name},
     core::{Core, CorePorts},
     database_certificates::DatabaseCertificates,
-    databases, facts,
+    databases::DatabaseLeases,
+    facts,
     finder::Finder,
     issuer::Issuer,
     log_owner,
@@ -36,12 +38,13 @@ use crate::{
     profile::{self, Profile},
     proposer::Proposer,
     renewal::Renewal,
-    scrub, serve,
+    scrub::ImageScrub,
+    serve,
     server::Server,
     server_checks,
     service::NodeService,
     volume_backups::VolumeBackups,
-    volumes,
+    volumes::{ProcessWatchdog, VolumeProcesses},
 };
 
 /// What a member is started from.
@@ -93,6 +96,7 @@ impl Member {
         let cluster: Arc<dyn Cluster> = Arc::new(ClusterAccess {
             proposer: proposer.clone(),
             engines: start.server.engines.clone(),
+            service: core.service.clone(),
             issuer: issuer.clone(),
             key: start.identity.key.clone(),
             join_hint: JoinHint {
@@ -108,17 +112,27 @@ impl Member {
             post: Post { sendmail: start.config.sendmail.clone() },
             audit: audit.clone(),
         });
-        let local = open_doors(
-            &start,
-            &core,
-            &cluster,
-            Opening { listener, issuer: issuer.clone(), mesh: mesh.clone(), cities },
-        )?;
-        if let Some(archive) = audit.clone() {
-            core.spawn(missed::keep(archive, proposer.clone(), core.stopping()));
-        }
+        let https = serve::Certificate::new(&start.identity)?;
+        let api = Api::new(cluster.clone(), Options::default());
+        core.open_to_clients(Native::new(cluster.clone()));
+        cities.open(mesh.clone(), proposer.clone(), api.router_for_cities());
+        core.open_to_cities(cities.clone());
+        core.spawn(serve::https(listener, serve::tls(https.clone())?, api.router(), core.stopping()));
         let finder = Arc::new(Finder::new(mesh.clone(), proposer.clone()));
-        core.spawn(finder.clone().run(start.config.mesh_address.ip(), core.stopping()));
+        let (directory, identity) = (start.directory.clone(), start.identity.clone());
+        let renewal = Renewal {
+            proposer: proposer.clone(),
+            issuer: issuer.clone(),
+            directory,
+            mesh: mesh.clone(),
+            https,
+        };
+        core.start_service(renewal.into_service(identity));
+        core.start_service(cities.service());
+        core.start_service(finder.clone().service(start.config.mesh_address.ip()));
+        start_city_services(&start, &core, &cluster, audit.clone());
+        start_workload_services(&start.server, &core, &issuer);
+        let local = api.router_local();
         Ok(Self { proposer, cluster, issuer, local, finder, core, mesh, server: start.server, audit })
     }
 
@@ -209,70 +223,54 @@ fn name(config: &Config) -> String {
     name.map_or_else(|_| "NAME".to_owned(), |name| name.to_string())
 }
 
-/// What the doors are made of.
-struct Opening {
-    listener: TcpListener,
-    issuer: Arc<Issuer>,
-    mesh: Mesh,
-    cities: Arc<Cities>,
-}
-
-/// Serves HTTPS and keeps certificate and profile; gives the router of the local socket.
-fn open_doors(start: &Start, core: &Core, cluster: &Arc<dyn Cluster>, opening: Opening) -> Result<Router> {
-    let stop = core.stopping();
-    let https = serve::Certificate::new(&start.identity)?;
-    let api = Api::new(cluster.clone(), Options::default());
-    core.open_to_clients(Native::new(cluster.clone()));
-    opening.cities.open(opening.mesh.clone(), core.proposer.clone(), api.router_for_cities());
-    core.open_to_cities(opening.cities.clone());
-    core.spawn(opening.cities.run(stop.clone()));
-    core.spawn(serve::https(opening.listener, serve::tls(https.clone())?, api.router(), stop.clone()));
+/// The services that every node runs.
+fn start_city_services(start: &Start, core: &Core, cluster: &Arc<dyn Cluster>, audit: Option<Arc<Archive>>) {
+    let (proposer, data_dir) = (&core.proposer, &start.config.data_dir);
     let profile = Profile {
-        proposer: core.proposer.clone(),
+        proposer: proposer.clone(),
         truth: profile::truth(start.server.clone(), start.config.clone()),
         compute: start.server.compute.clone(),
     };
-    core.spawn(profile.keep(stop.clone()));
-    let raft = core.proposer.raft.clone();
-    core.spawn(birthplace::keep(start.config.data_dir.clone(), raft, stop.clone()));
-    let published = core.proposer.published.clone();
-    core.spawn(backup::keep(start.config.data_dir.clone(), published, stop.clone()));
-    core.spawn(scrub::keep(start.server.images.clone(), stop.clone()));
     let alerts = Alerts {
-        proposer: core.proposer.clone(),
+        proposer: proposer.clone(),
         cluster: cluster.clone(),
         contacts: core.contacts.clone(),
         post: Post { sendmail: start.config.sendmail.clone() },
-        data_dir: start.config.data_dir.clone(),
+        data_dir: data_dir.clone(),
         after_s: start.config.alert_after_s,
     };
-    core.spawn(alerts.keep(stop.clone()));
-    let backups = VolumeBackups { proposer: core.proposer.clone(), cluster: cluster.clone() };
-    core.spawn(backups.keep(stop.clone()));
-    if let Some(networks) = &start.server.networks {
-        core.spawn(networks.clone().keep(core.proposer.clone(), core.fresh.clone(), stop.clone()));
-        core.spawn(networks.clone().inform(core.proposer.published.clone(), stop.clone()));
+    core.start_service(profile.into_service());
+    core.start_service(alerts.into_service());
+    core.start_service(DirectoryMark { data_dir: data_dir.clone(), raft: proposer.raft.clone() });
+    core.start_service(CityBackups { data_dir: data_dir.clone(), published: proposer.published.clone() });
+    core.start_service(VolumeBackups { proposer: proposer.clone(), cluster: cluster.clone() }.into_service());
+    core.start_service(ImageScrub(start.server.images.clone()));
+    if let Some(archive) = audit {
+        core.start_service(AuditRepair::new(archive, proposer.clone()));
     }
-    if let Some(databases) = &start.server.engines.databases {
-        let (proposer, issuer) = (core.proposer.clone(), opening.issuer.clone());
-        core.spawn(
-            DatabaseCertificates { proposer, issuer, databases: databases.clone() }.keep(stop.clone()),
-        );
-        let (databases, volumes) = (databases.clone(), start.server.engines.volumes.clone());
-        let published = core.proposer.published.clone();
-        core.spawn(databases::keep((databases, volumes), published, core.fresh.clone(), stop.clone()));
+}
+
+/// The services for networks, databases and volumes, where this server has them.
+fn start_workload_services(server: &Server, core: &Core, issuer: &Arc<Issuer>) {
+    let (proposer, published, fresh) = (&core.proposer, &core.proposer.published, &core.fresh);
+    if let Some(networks) = &server.networks {
+        core.start_service(networks.clone().service(proposer.clone(), fresh.clone()));
+        core.spawn(networks.clone().inform(published.clone(), core.stopping()));
     }
-    if let Some(volumes) = start.server.engines.volumes.clone() {
-        core.spawn(volumes::watch(volumes.clone(), stop.clone()));
-        core.spawn(volumes::keep(volumes, core.proposer.published.clone(), core.fresh.clone(), stop.clone()));
+    if let Some(databases) = &server.engines.databases {
+        core.start_service(DatabaseCertificates {
+            proposer: proposer.clone(),
+            issuer: issuer.clone(),
+            databases: databases.clone(),
+            issued: BTreeMap::new(),
+        });
+        let leases = DatabaseLeases::new(databases.clone(), published.clone(), fresh.clone());
+        core.start_service(leases.proxy(server.engines.volumes.clone()));
+        core.start_service(leases);
     }
-    let renewal = Renewal {
-        proposer: core.proposer.clone(),
-        issuer: opening.issuer,
-        directory: start.directory.clone(),
-        mesh: opening.mesh,
-        https,
-    };
-    core.spawn(renewal.run(start.identity.clone(), stop));
-    Ok(api.router_local())
+    if let Some(volumes) = server.engines.volumes.clone() {
+        core.start_service(ProcessWatchdog::new(volumes.clone()));
+        let (published, fresh) = (published.clone(), fresh.clone());
+        core.start_service(VolumeProcesses { volumes, published, fresh, replaced_at: Instant::now() });
+    }
 }

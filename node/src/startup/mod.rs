@@ -7,3 +7,4 @@ pub mod daemon;
 pub mod member;
 pub mod release;
 pub mod server;
+pub mod services;

@@ -7,9 +7,8 @@ use scp_database::Databases;
 use scp_mesh::{HttpsIdentity, HttpsKey, authority::Service};
 use scp_model::{Kind, ResourceId, ResourceKey, database::Database, resource::Of};
 use scp_state::State;
-use tokio_util::sync::CancellationToken;
 
-use crate::{issuer::Issuer, proposer::Proposer, renewal::ask_voters, wire::Ask};
+use crate::{issuer::Issuer, proposer::Proposer, renewal::ask_voters, services, wire::CertifyDatabase};
 
 /// Less than it takes to make a database.
 const LOOK_EVERY: Duration = Duration::from_millis(500);
@@ -29,21 +28,20 @@ pub(crate) struct DatabaseCertificates {
     pub(crate) proposer: Proposer,
     pub(crate) issuer: Arc<Issuer>,
     pub(crate) databases: Arc<Databases>,
+    pub(crate) issued: BTreeMap<ResourceId, (Service, HttpsIdentity)>,
 }
 
-type Issued = BTreeMap<ResourceId, (Service, HttpsIdentity)>;
+impl services::Service for DatabaseCertificates {
+    const NAME: &str = "database-certificates";
 
-impl DatabaseCertificates {
-    pub(crate) async fn keep(self, stop: CancellationToken) {
-        let mut issued = Issued::new();
-        while stop.run_until_cancelled(self.look(&mut issued)).await.is_some() {
-            stop.run_until_cancelled(tokio::time::sleep(LOOK_EVERY)).await;
-        }
+    async fn wait(&mut self) {
+        tokio::time::sleep(LOOK_EVERY).await;
     }
 
-    async fn look(&self, issued: &mut Issued) {
+    async fn reconcile(&mut self) -> anyhow::Result<()> {
+        let mut outcome = Ok(());
         let (state, now) = (self.proposer.published.state(), self.proposer.clock.now());
-        issued.retain(|id, _| {
+        self.issued.retain(|id, _| {
             state.storage.databases.contains_key(id) || self.databases.remove_certificate(*id).is_err()
         });
         let wanted: Vec<_> =
@@ -51,16 +49,23 @@ impl DatabaseCertificates {
         for (id, wanted) in wanted {
             // The voter that signed may not have known a new address yet.
             let fits = |it: &HttpsIdentity| !it.is_due(now) && it.has_addresses(&wanted.addresses);
-            if issued.get(&id).is_some_and(|(service, certificate)| *service == wanted && fits(certificate)) {
+            if self
+                .issued
+                .get(&id)
+                .is_some_and(|(service, certificate)| *service == wanted && fits(certificate))
+            {
                 continue;
             }
             match self.renew(id).await {
-                Ok(certificate) => drop(issued.insert(id, (wanted, certificate))),
-                Err(error) => tracing::debug!(database = %id, %error, "it has no new certificate yet"),
+                Ok(certificate) => drop(self.issued.insert(id, (wanted, certificate))),
+                Err(error) => outcome = Err(error.context(format!("database {id} has no new certificate"))),
             }
         }
+        outcome
     }
+}
 
+impl DatabaseCertificates {
     async fn renew(&self, database: ResourceId) -> anyhow::Result<HttpsIdentity> {
         let key = HttpsKey::generate()?;
         let public_half = Bytes::copy_from_slice(key.public_half());
@@ -68,7 +73,7 @@ impl DatabaseCertificates {
             true => {
                 self.issuer.certify_database(self.proposer.me(), database, &public_half).map_err(|it| it.why)
             }
-            false => ask_voters(&self.proposer, &Ask::CertifyDatabase { database, public_half }).await,
+            false => ask_voters(&self.proposer, CertifyDatabase { database, public_half }).await,
         };
         let certificate = HttpsIdentity::new(&key, &papers.map_err(anyhow::Error::msg)?)?;
         self.databases.set_certificate(database, certificate.pem())?;

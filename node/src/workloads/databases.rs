@@ -2,17 +2,18 @@
 
 use std::{sync::Arc, time::Duration};
 
+use anyhow::{Context, Result};
 use scp_agent::databases::{endpoints, has_same_endpoints};
 use scp_database::{Databases, reach::Members};
 use scp_model::endpoint::Endpoints;
+use scp_state::State;
 use scp_volume::{Volumes, gate};
 use tokio::{
     sync::watch,
     time::{Instant, timeout},
 };
-use tokio_util::sync::CancellationToken;
 
-use crate::machine::Published;
+use crate::{machine::Published, services::Service};
 
 /// A proxy that ended is there again so soon.
 const LOOK_EVERY: Duration = Duration::from_secs(1);
@@ -23,68 +24,99 @@ pub fn behind_gate(volumes: &scp_volume::Paths) -> Box<dyn gate::Others> {
     Box::new(Members { run, data: volumes.data.with_file_name("databases"), vault })
 }
 
-/// Runs the proxy and renews the leases of primaries, until cancelled. Separately, so that a hung proxy costs no lease.
-pub async fn keep(
-    (databases, volumes): (Arc<Databases>, Option<Arc<Volumes>>),
+/// Renews the leases of primaries. It is apart from [`DatabaseProxy`], so that a hung proxy costs no lease.
+pub struct DatabaseLeases {
+    databases: Arc<Databases>,
     published: Published,
     fresh: watch::Receiver<Option<Instant>>,
-    stop: CancellationToken,
-) {
-    let latest = watch::Sender::default();
-    tokio::select! {
-        () = update_proxy(&databases, volumes.as_deref(), latest.subscribe()) => {}
-        () = renew_leases(&databases, &published, fresh, &latest) => {}
-        () = stop.cancelled() => {}
+    applied: watch::Receiver<u64>,
+    /// The endpoints: sent when they change, and at least every second.
+    latest: watch::Sender<Arc<Endpoints>>,
+    sent_for: Arc<State>,
+    due_at: Instant,
+}
+
+impl DatabaseLeases {
+    pub fn new(
+        databases: Arc<Databases>,
+        published: Published,
+        fresh: watch::Receiver<Option<Instant>>,
+    ) -> Self {
+        let (applied, sent_for) = (published.applied(), published.state());
+        Self {
+            databases,
+            published,
+            fresh,
+            applied,
+            latest: watch::Sender::default(),
+            sent_for,
+            due_at: Instant::now(),
+        }
+    }
+
+    pub fn proxy(&self, volumes: Option<Arc<Volumes>>) -> DatabaseProxy {
+        DatabaseProxy { databases: self.databases.clone(), volumes, latest: self.latest.subscribe() }
     }
 }
 
-/// Publishes the endpoints when they change, and at least every second.
-async fn renew_leases(
-    databases: &Databases,
-    published: &Published,
-    mut fresh: watch::Receiver<Option<Instant>>,
-    latest: &watch::Sender<Arc<Endpoints>>,
-) {
-    let mut applied = published.applied();
-    let mut told = published.state();
-    let mut tell_at = Instant::now();
-    loop {
+impl Service for DatabaseLeases {
+    const NAME: &str = "database-leases";
+
+    async fn reconcile(&mut self) -> Result<()> {
         // In this order: the state is at least as new as the confirmation.
-        let confirmed_at = *fresh.borrow();
-        let state = published.state();
-        let is_used = !(state.storage.databases.is_empty() && told.storage.databases.is_empty());
-        let is_due = tell_at <= Instant::now();
-        if is_used && (!has_same_endpoints(&told, &state) || is_due) {
-            let endpoints = endpoints(&state, databases.me());
+        let confirmed_at = *self.fresh.borrow();
+        let state = self.published.state();
+        let is_used = !(state.storage.databases.is_empty() && self.sent_for.storage.databases.is_empty());
+        let is_due = self.due_at <= Instant::now();
+        if is_used && (!has_same_endpoints(&self.sent_for, &state) || is_due) {
+            let endpoints = endpoints(&state, self.databases.me());
             if let Some(at) = confirmed_at {
-                databases.renew_leases(&endpoints, at);
+                self.databases.renew_leases(&endpoints, at);
             }
-            if is_due || **latest.borrow() != endpoints {
-                latest.send_replace(Arc::new(endpoints));
-                tell_at = Instant::now() + LOOK_EVERY;
+            if is_due || **self.latest.borrow() != endpoints {
+                self.latest.send_replace(Arc::new(endpoints));
+                self.due_at = Instant::now() + LOOK_EVERY;
             }
-            told = state;
+            self.sent_for = state;
         }
+        Ok(())
+    }
+
+    async fn wait(&mut self) {
         tokio::select! {
-            _ = timeout(LOOK_EVERY, applied.changed()) => {}
-            Ok(()) = fresh.changed() => tell_at = Instant::now(),
+            _ = timeout(LOOK_EVERY, self.applied.changed()) => {}
+            Ok(()) = self.fresh.changed() => self.due_at = Instant::now(),
         }
     }
 }
 
-async fn update_proxy(
-    databases: &Databases,
-    volumes: Option<&Volumes>,
-    mut latest: watch::Receiver<Arc<Endpoints>>,
-) {
-    while latest.changed().await.is_ok() {
-        let endpoints = latest.borrow_and_update().clone();
-        let gate = match volumes {
+/// Runs the proxy and the gateway, and gives them the endpoints.
+pub struct DatabaseProxy {
+    databases: Arc<Databases>,
+    volumes: Option<Arc<Volumes>>,
+    latest: watch::Receiver<Arc<Endpoints>>,
+}
+
+impl Service for DatabaseProxy {
+    const NAME: &str = "database-proxy";
+
+    async fn ready(&mut self) {
+        self.wait().await;
+    }
+
+    async fn reconcile(&mut self) -> Result<()> {
+        let endpoints = self.latest.borrow_and_update().clone();
+        let gate = match &self.volumes {
             Some(volumes) => volumes.ensure_gate().await,
             None => Ok(()),
         };
-        if let Err(error) = gate.and(databases.tell(&endpoints).await) {
-            tracing::warn!(%error, "databases are not reached through this server");
+        gate.and(self.databases.tell(&endpoints).await)
+            .context("databases are not reached through this server")
+    }
+
+    async fn wait(&mut self) {
+        if self.latest.changed().await.is_err() {
+            std::future::pending().await
         }
     }
 }

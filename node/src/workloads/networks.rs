@@ -23,7 +23,7 @@ use scp_model::{
     node::Compute,
 };
 use scp_network::{NetworkError, Networks, Repair};
-use scp_state::limits::INTERFACES_MAX;
+use scp_state::{State, limits::INTERFACES_MAX};
 use tokio::{
     net::TcpStream,
     sync::{Mutex, watch},
@@ -36,6 +36,7 @@ use crate::{
     machine::Published,
     metadata::{self, Visits},
     proposer::Proposer,
+    services::Service,
 };
 
 /// What was changed by hand is as ordered again within this, and the time that it takes.
@@ -141,50 +142,22 @@ impl TenantNetworks {
         follow
     }
 
-    /// Keeps them as the state says, until cancelled. They stay as they are then, and guests notice nothing.
-    ///
-    /// A node that does not know itself up to date keeps what it has: VMs may have gone elsewhere with their addresses.
-    pub async fn keep(
+    /// The service that keeps them as the state says. They stay as they are when it ends, and guests notice nothing.
+    pub fn service(
         self: Arc<Self>,
         proposer: Proposer,
         fresh: watch::Receiver<Option<Instant>>,
-        stop: CancellationToken,
-    ) {
+    ) -> NetworkConfiguration {
         *self.published.write().unwrap_or_else(PoisonError::into_inner) = Some(proposer.published.clone());
-        let mut applied = proposer.published.applied();
-        let mut known = proposer.published.state();
-        let mut order = None;
-        let mut report_at = Instant::now();
-        loop {
-            if freshness::is_caught_up(&fresh) {
-                known = proposer.published.state();
-                order = Some(node_network(&known, proposer.me()));
-            }
-            let repairs = match &order {
-                Some(order) => self.apply(order).await,
-                None => Vec::new(),
-            };
-            if !repairs.is_empty() {
-                report_repairs(&proposer, repairs);
-            }
-            if order.is_some() && known.level >= Level::THIRD && report_at <= Instant::now() {
-                report_at = Instant::now() + REPORT_INTERFACES_EVERY;
-                self.report_interfaces(&proposer).await;
-            }
-            let pause = if order.is_some() { LOOK_EVERY } else { LOOK_FIRST_EVERY };
-            let again = tokio::time::sleep(pause);
-            tokio::pin!(again);
-            loop {
-                tokio::select! {
-                    () = stop.cancelled() => return,
-                    () = &mut again => break,
-                    changed = applied.changed() => match changed {
-                        Ok(()) if order.is_none() || is_same(&known, &proposer.published.state()) => {}
-                        Ok(()) => break,
-                        Err(_) => return,
-                    },
-                }
-            }
+        let (applied, known) = (proposer.published.applied(), proposer.published.state());
+        NetworkConfiguration {
+            networks: self,
+            proposer,
+            fresh,
+            applied,
+            known,
+            order: None,
+            report_at: Instant::now(),
         }
     }
 
@@ -206,21 +179,17 @@ impl TenantNetworks {
         }
     }
 
-    async fn apply(&self, order: &NodeNetwork) -> Vec<Repair> {
+    async fn apply(&self, order: &NodeNetwork) -> Result<Vec<Repair>, NetworkError> {
         let missing = lacks(&self.driver).await;
         self.missing.send_if_modified(|known| std::mem::replace(known, missing.clone()) != missing);
         if missing.is_some() {
-            return Vec::new();
+            return Ok(Vec::new());
         }
         let done = self.driver.apply(order).await;
         let trouble = done.as_ref().err().map(ToString::to_string);
-        let news = trouble.is_some() && trouble != self.in_force.borrow().trouble;
-        if let (true, Some(why)) = (news, &trouble) {
-            tracing::warn!(%why, "the tenants' networks are not as they should be; it is tried again");
-        }
         // Those whose router is in order may go on, whatever else is in the way: the driver refuses the others.
         self.in_force.send_replace(InForce { ports: ports(order), trouble });
-        done.unwrap_or_default()
+        done
     }
 
     /// The ports of a VM here, as soon as they are in force.
@@ -239,6 +208,53 @@ impl TenantNetworks {
         let trouble = self.in_force.borrow().trouble.clone();
         let why = trouble.unwrap_or_else(|| "its ports are not on this server".into());
         Err(DriverError::retryable(doing, why))
+    }
+}
+
+/// A node that does not know itself up to date keeps what it has: VMs may have gone elsewhere with their addresses.
+pub struct NetworkConfiguration {
+    networks: Arc<TenantNetworks>,
+    proposer: Proposer,
+    fresh: watch::Receiver<Option<Instant>>,
+    applied: watch::Receiver<u64>,
+    /// The state from which the order was derived.
+    known: Arc<State>,
+    order: Option<NodeNetwork>,
+    report_at: Instant,
+}
+
+impl Service for NetworkConfiguration {
+    const NAME: &str = "tenant-networks";
+    const FINISHES_ROUND: bool = true;
+
+    async fn reconcile(&mut self) -> anyhow::Result<()> {
+        if freshness::is_caught_up(&self.fresh) {
+            self.known = self.proposer.published.state();
+            self.order = Some(node_network(&self.known, self.proposer.me()));
+        }
+        let Some(order) = &self.order else { return Ok(()) };
+        let applied = self.networks.apply(order).await;
+        if self.known.level >= Level::THIRD && self.report_at <= Instant::now() {
+            self.report_at = Instant::now() + REPORT_INTERFACES_EVERY;
+            self.networks.report_interfaces(&self.proposer).await;
+        }
+        let repairs = applied?;
+        if !repairs.is_empty() {
+            report_repairs(&self.proposer, repairs);
+        }
+        Ok(())
+    }
+
+    async fn wait(&mut self) {
+        if self.order.is_none() {
+            return tokio::time::sleep(LOOK_FIRST_EVERY).await;
+        }
+        let changed = async {
+            while self.applied.changed().await.is_ok()
+                && is_same(&self.known, &self.proposer.published.state())
+            {}
+        };
+        let _ = timeout(LOOK_EVERY, changed).await;
     }
 }
 

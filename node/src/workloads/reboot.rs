@@ -4,12 +4,11 @@ use std::{fs, time::Duration};
 
 use futures::future::join_all;
 use scp_api::cluster::LeftVms;
-use scp_mesh::Lane;
 use tokio::process::Command;
 
 use crate::{
     proposer::Proposer,
-    wire::{self, Ask},
+    wire::{self, AnnounceRestart},
 };
 
 /// Whoever does not answer may lead next, and starts VMs elsewhere: nothing runs twice by that.
@@ -37,12 +36,9 @@ pub async fn reboot(proposer: &Proposer, vms: LeftVms) -> Result<(), String> {
 /// Has the others leave this server's VMs to it.
 async fn announce(proposer: &Proposer) {
     let (state, me) = (proposer.published.state(), proposer.me());
-    let Ok(word) = wire::pack(&Ask::Restarts) else { return };
     let others = state.nodes_up().map(|node| node.id).filter(|node| *node != me);
-    join_all(
-        others.map(|node| proposer.transport.request(node, Lane::Forward, word.clone(), ANSWERS_WITHIN)),
-    )
-    .await;
+    join_all(others.map(|node| wire::call(&*proposer.transport, node, AnnounceRestart {}, ANSWERS_WITHIN)))
+        .await;
 }
 
 /// Why VMs could run twice when this server starts: some may run elsewhere by then.

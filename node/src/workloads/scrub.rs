@@ -1,30 +1,40 @@
-//! Looks the images on this node over for rot. What is damaged is removed; the agent then finds it
-//! missing, tells so, and has it fetched again.
+//! Checks the images on this node for damage. A damaged chunk is removed; the agent then finds it missing, reports that, and
+//! fetches it again.
 
 use std::{sync::Arc, time::Duration};
 
+use anyhow::Result;
 use scp_drivers::Images;
-use tokio_util::sync::CancellationToken;
+
+use crate::services::Service;
 
 /// Every chunk is read once a week, as storage arrays do.
 const INTERVAL: Duration = Duration::from_secs(7 * 24 * 3600);
 
-/// Scrubs once an interval, first after one: a start is busy enough.
-pub async fn keep(images: Arc<Images>, stop: CancellationToken) {
-    loop {
-        tokio::select! {
-            () = stop.cancelled() => return,
-            () = tokio::time::sleep(INTERVAL) => {}
-        }
-        match images.scrub().await {
-            Ok(report) if report.chunks_damaged.is_empty() => {
-                tracing::info!(chunks = report.chunks_checked, "images are as they were");
-            }
-            Ok(report) => {
-                let damaged = report.chunks_damaged.len();
+pub struct ImageScrub(pub Arc<Images>);
+
+impl Service for ImageScrub {
+    const NAME: &str = "image-scrub";
+    const RETRY: Duration = Duration::from_secs(3600);
+    const DEADLINE: Duration = INTERVAL;
+
+    /// A start is busy enough.
+    async fn ready(&mut self) {
+        self.wait().await;
+    }
+
+    async fn reconcile(&mut self) -> Result<()> {
+        let report = self.0.scrub().await?;
+        match report.chunks_damaged.len() {
+            0 => tracing::info!(chunks = report.chunks_checked, "no image is damaged"),
+            damaged => {
                 tracing::error!(damaged, images = ?report.images_damaged, "images were damaged on this disk");
             }
-            Err(error) => tracing::warn!(%error, "images could not be looked over"),
         }
+        Ok(())
+    }
+
+    async fn wait(&mut self) {
+        tokio::time::sleep(INTERVAL).await;
     }
 }

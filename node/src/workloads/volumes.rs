@@ -1,7 +1,8 @@
 //! Looks after the processes of volumes between the agent's orders: those that ended or hang, and heads from before an upgrade.
 
-use std::{sync::Arc, time::Duration};
+use std::{path::Path, sync::Arc, time::Duration};
 
+use anyhow::{Context, Result};
 use scp_host::{
     process,
     watchdog::{PROBE_INTERVAL, Watchdog},
@@ -9,56 +10,84 @@ use scp_host::{
 use scp_model::ResourceId;
 use scp_state::State;
 use scp_volume::Volumes;
-use tokio::{sync::watch, time::Instant};
-use tokio_util::sync::CancellationToken;
+use tokio::{
+    sync::watch,
+    time::{Instant, Interval},
+};
 
-use crate::{freshness, machine::Published};
+use crate::{
+    freshness,
+    machine::Published,
+    services::{self, Service},
+};
 
 const LOOK_EVERY: Duration = Duration::from_millis(500);
 /// Between two heads: the guest of the first one has gone on by then.
 const REPLACE_EVERY: Duration = Duration::from_secs(5);
 
-/// Runs until cancelled.
-pub async fn keep(
-    volumes: Arc<Volumes>,
-    published: Published,
-    fresh: watch::Receiver<Option<Instant>>,
-    stop: CancellationToken,
-) {
-    let mut replaced_at = Instant::now();
-    let mut last_error = None;
-    while stop.run_until_cancelled(tokio::time::sleep(LOOK_EVERY)).await.is_some() {
-        let error = volumes.supervise().await.err().map(|error| error.to_string());
-        if let Some(error) = error.as_ref().filter(|_| error != last_error) {
-            tracing::warn!(%error, "copies of volumes on this server cannot be reached");
+/// Restarts processes that ended, and replaces heads from before an upgrade.
+pub struct VolumeProcesses {
+    pub volumes: Arc<Volumes>,
+    pub published: Published,
+    pub fresh: watch::Receiver<Option<Instant>>,
+    pub replaced_at: Instant,
+}
+
+impl Service for VolumeProcesses {
+    const NAME: &str = "volume-processes";
+    const FINISHES_ROUND: bool = true;
+
+    async fn ready(&mut self) {
+        self.wait().await;
+    }
+
+    async fn reconcile(&mut self) -> Result<()> {
+        let supervised = self.volumes.supervise().await;
+        if self.replaced_at.elapsed() >= REPLACE_EVERY && freshness::is_caught_up(&self.fresh) {
+            self.replaced_at = Instant::now();
+            let state = self.published.state();
+            if let Some(volume) =
+                self.volumes.old_heads().into_iter().find(|volume| is_in_sync(&state, *volume))
+                && let Err(error) = self.volumes.replace_head(volume).await
+            {
+                tracing::warn!(%volume, %error, "a head from before the upgrade is not replaced yet");
+            }
         }
-        last_error = error;
-        if replaced_at.elapsed() < REPLACE_EVERY || !freshness::is_caught_up(&fresh) {
-            continue;
-        }
-        replaced_at = Instant::now();
-        let state = published.state();
-        if let Some(volume) = volumes.old_heads().into_iter().find(|volume| is_in_sync(&state, *volume))
-            && let Err(error) = volumes.replace_head(volume).await
-        {
-            tracing::warn!(%volume, %error, "a head from before the upgrade is not replaced yet");
-        }
+        supervised.context("replicas of volumes on this server cannot be reached")
+    }
+
+    async fn wait(&mut self) {
+        tokio::time::sleep(LOOK_EVERY).await;
     }
 }
 
-/// Kills hung processes and bounds logs, until cancelled. A task of its own: [`keep`] may be waiting for a hung process.
-pub async fn watch(volumes: Arc<Volumes>, stop: CancellationToken) {
-    let mut watchdog = Watchdog::default();
-    let mut probes = tokio::time::interval(PROBE_INTERVAL);
-    probes.set_missed_tick_behavior(tokio::time::MissedTickBehavior::Delay);
-    while stop.run_until_cancelled(probes.tick()).await.is_some() {
-        volumes.kill_hung(&mut watchdog).await;
-        let run = &volumes.paths().run;
-        for dir in [run, &run.with_file_name("databases")] {
-            if let Err(error) = process::bound_logs(dir) {
-                tracing::warn!(dir = %dir.display(), %error, "cannot rotate a log");
-            }
-        }
+/// Kills hung processes and bounds logs. It is a service of its own because [`VolumeProcesses`] may wait for a hung process.
+pub struct ProcessWatchdog {
+    volumes: Arc<Volumes>,
+    watchdog: Watchdog,
+    probes: Interval,
+}
+
+impl ProcessWatchdog {
+    pub fn new(volumes: Arc<Volumes>) -> Self {
+        Self { volumes, watchdog: Watchdog::default(), probes: services::every(PROBE_INTERVAL) }
+    }
+}
+
+impl Service for ProcessWatchdog {
+    const NAME: &str = "process-watchdog";
+
+    async fn reconcile(&mut self) -> Result<()> {
+        self.volumes.kill_hung(&mut self.watchdog).await;
+        let run = &self.volumes.paths().run;
+        let bound = |dir: &Path| {
+            process::bound_logs(dir).with_context(|| format!("cannot rotate a log in {}", dir.display()))
+        };
+        bound(run).and(bound(&run.with_file_name("databases")))
+    }
+
+    async fn wait(&mut self) {
+        self.probes.tick().await;
     }
 }
 

@@ -3,6 +3,7 @@
 use std::{collections::BTreeSet, fs, path::PathBuf, sync::Arc};
 
 use scp_api::audit::AuditCheck;
+use scp_api::requests::{CheckAudit, SLOW};
 use scp_codec as codec;
 use scp_model::{Actor, Command, Level, NodeId, Proposal, RequestId, Timestamp, command::DeleteVm};
 use scp_node::audit::{
@@ -171,7 +172,8 @@ async fn every_node_has_the_whole_audit_log_also_one_that_was_off() {
     servers[1].daemon = Arc::new(again);
     let asked = cluster(&servers[0]);
     eventually("both have everything", async || {
-        let [first, second] = [id(&servers[0]), id(&servers[1])].map(|node| asked.check_audit(node));
+        let [first, second] =
+            [id(&servers[0]), id(&servers[1])].map(|node| asked.call(node, CheckAudit {}, SLOW));
         let (Ok(first), Ok(second)) = (first.await, second.await) else { return false };
         assert_eq!((&first.changed, &second.changed), (&vec![], &vec![]));
         first.missing.is_empty() && second.missing.is_empty() && first.entries == second.entries

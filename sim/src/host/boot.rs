@@ -104,7 +104,7 @@ impl Boot {
                 mesh,
                 https: serve::Certificate::new(&identity).expect("the mesh took the same papers"),
             };
-            core.spawn(renewal.run(identity, core.stopping()));
+            core.start_service(renewal.into_service(identity));
         }
         let Level(protocol) = self.release.known;
         let profile = Profile {
@@ -112,11 +112,12 @@ impl Boot {
             truth: Box::new(move |known| Some(NodeProfile { protocol, ..known.clone() })),
             compute: hypervisor::settled(Compute::Tcg),
         };
-        core.spawn(profile.keep(core.stopping()));
+        core.start_service(profile.into_service());
         let cities = Arc::<Cities>::default();
         let cluster: Arc<dyn Cluster> = Arc::new(ClusterAccess {
             proposer: core.proposer.clone(),
             engines: self.engines,
+            service: core.service.clone(),
             issuer,
             key: self.key,
             join_hint: join_hint(),
@@ -146,6 +147,6 @@ fn open_to_cities(core: &Core, cluster: Arc<dyn Cluster>, (cities, mesh): (Arc<C
     let api = Api::new(cluster, Options { password_cost, ..Options::default() });
     cities.open(mesh, core.proposer.clone(), api.router_for_cities());
     core.open_to_cities(cities.clone());
-    core.spawn(cities.run(core.stopping()));
+    core.start_service(cities.service());
     api.router_local()
 }

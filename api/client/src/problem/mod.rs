@@ -118,7 +118,11 @@ impl Problem {
     }
 
     pub fn invalid_field(field: &str, why: impl Into<String>) -> Self {
-        Self::invalid(vec![InvalidField { field: field.to_owned(), why: why.into() }])
+        Self::invalid(vec![InvalidField {
+            field: field.to_owned(),
+            why: why.into(),
+            ..InvalidField::default()
+        }])
     }
 
     /// Something of that kind does not exist, or the asker may not know that it does.

@@ -44,9 +44,17 @@ impl std::fmt::Display for Problem {
 }
 
 /// One field that is not valid.
-#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
+#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
 pub struct InvalidField {
     /// Path in the body, or name of the parameter.
     pub field: String,
     pub why: String,
+    /// The least and the greatest valid value, where the field is a number outside them.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub min: Option<u64>,
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub max: Option<u64>,
+    /// What to do about this field, as a sentence or a command.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub remedy: Option<String>,
 }

@@ -15,7 +15,7 @@ use crate::{
         body::{Body, Params},
         call::{Answer, Call},
         credential::{api_token_text, new_secret},
-        invalid::{Invalid, valid},
+        invalid::{Invalid, Unusable, valid},
         page::{ByProject, Filter, NoPhase},
         problem::shown,
         view,
@@ -74,7 +74,7 @@ pub(crate) async fn create_api_token(mut call: Call, Body(body): Body<v1::ApiTok
     let id = invalid.id(body.id.as_deref(), ApiTokenId(call.made_id()));
     let name = invalid.name("name", &body.name);
     let project = body.project.as_deref().map(|text| call.find_project(text).map(|project| project.id));
-    let project = invalid.take("project", project.transpose().map_err(|problem| problem.detail));
+    let project = invalid.take("project", project.transpose().map_err(Unusable::from));
     let range = (60, API_TOKEN_LIFETIME_S_MAX, API_TOKEN_LIFETIME_S_MAX);
     let lifetime_s = invalid.number("lifetime_s", body.lifetime_s, range);
     invalid.finish()?;

@@ -8,6 +8,7 @@ use scp_model::{Actor, NodeId, ProjectId, Timestamp};
 
 use crate::{
     audit::{AuditEntry, AuditSearch},
+    requests::{CheckAudit, SLOW},
     server::{
         audit_visibility::is_visible,
         authorize::{Action, Scope},
@@ -121,7 +122,7 @@ pub(crate) async fn check(call: Call, Params(query): Params<v1::AuditCheckQuery>
         false => vec![call.cluster().node()],
     };
     let checks = nodes.into_iter().map(async |node| {
-        let checked = call.cluster().check_audit(node).await;
+        let checked = call.cluster().call(node, CheckAudit {}, SLOW).await;
         view::audit_check(view::node_reference(&call.state, node), checked)
     });
     call.ok(&v1::AuditChecks { items: join_all(checks).await })

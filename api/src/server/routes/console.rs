@@ -28,6 +28,8 @@ use tokio::{
 
 use crate::{
     cluster::Duplex,
+    cluster::node_of,
+    requests::{GetConsoleLog, QUICK},
     server::{
         Code,
         authorize::Action,
@@ -221,9 +223,9 @@ pub(crate) async fn log(
     let vm: &Vm = call.find(Action::VmRead, &vm, query.project.as_deref())?;
     call.may(Action::VmConsole, crate::server::Scope::Project(vm.spec.project))?;
     call.look(Access::ConsoleLog, Subject::Vm(vm.id)).await?;
-    let bytes =
-        call.cluster().console_log(vm.id, bytes_max).await.map_err(|error| of_guest(&call, vm.id, error))?;
-    Ok(text(&call, bytes))
+    let request = GetConsoleLog { vm: vm.id, bytes_max };
+    let log = async { call.cluster().call(node_of(vm)?, request, QUICK).await };
+    Ok(text(&call, log.await.map_err(|error| of_guest(&call, vm.id, error))?.into()))
 }
 
 /// What a program wrote, as it is.

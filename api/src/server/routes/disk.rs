@@ -8,6 +8,8 @@ use scp_model::{
 
 use super::node::find;
 use crate::{
+    cluster::ClusterError,
+    requests::{FormatDisk, ListDevices, QUICK, SLOW},
     server::{
         authorize::{Action, Scope},
         body::Body,
@@ -37,7 +39,7 @@ pub(crate) async fn list_disks(call: Call) -> Answer {
         (status = "default", body = Problem, content_type = "application/problem+json")))]
 pub(crate) async fn list_devices(call: Call, Path(node): Path<String>) -> Answer {
     let node = find(&call, &node)?;
-    let devices = call.cluster().devices(node).await?;
+    let devices = call.cluster().call(node, ListDevices {}, QUICK).await?.map_err(ClusterError::refused)?;
     let items = devices.into_iter().map(view::device).collect();
     call.ok(&v1::List { items, next_page_token: None })
 }
@@ -55,7 +57,8 @@ pub(crate) async fn add_disk(
 ) -> Answer {
     let node = find(&call, &node)?;
     call.may(Action::NodeManage, Scope::City)?;
-    let (disk, seen) = call.cluster().add_disk(node, (&body.device, DiskId(call.made_id()))).await?;
+    let request = FormatDisk { device: body.device, disk: DiskId(call.made_id()) };
+    let (disk, seen) = call.cluster().call(node, request, SLOW).await?.map_err(ClusterError::refused)?;
     call.commit(Command::AddDisk(Box::new(AddDisk { node, disk, seen }))).await?;
     call.created(&shown(&call, (node, disk))?)
 }

@@ -32,7 +32,7 @@ use crate::{
         call::{Answer, Call, Check, Proof, identify},
         event_cache::frame,
         event_visibility::{SubjectKind, is_kept, oldest, visible},
-        invalid::Invalid,
+        invalid::{Invalid, Unusable},
         revocation::Expiry,
         view,
     },
@@ -56,7 +56,7 @@ impl Wanted {
     fn new(call: &Call, query: &EventQuery) -> Result<Self, Problem> {
         let mut invalid = Invalid::default();
         let project = query.project.as_deref().and_then(|text| {
-            let project = call.find_project(text).map_err(|problem| problem.detail);
+            let project = call.find_project(text).map_err(Unusable::from);
             invalid.take("project", project).map(|project| project.id)
         });
         let kind = query.subject_kind.as_deref().map(SubjectKind::from_word);

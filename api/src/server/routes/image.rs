@@ -25,7 +25,7 @@ use crate::{
         authorize::{Action, Scope},
         body::Params,
         call::{Answer, Call},
-        invalid::{Invalid, valid},
+        invalid::{Invalid, Unusable, valid},
         page::{ByProject, Filter},
         view,
     },
@@ -186,7 +186,7 @@ fn about_image(call: &Call, id: &str, about: &v1::ImageUpload) -> Result<About, 
         v1::Visibility::Public => Visibility::Public,
     };
     let project = call.project_for(Action::ImageManage, about.project.as_deref());
-    let project = invalid.take("project", project.map_err(|problem| problem.detail));
+    let project = invalid.take("project", project.map_err(Unusable::from));
     let id = invalid.take("id", id.parse::<ImageId>());
     let name = invalid.name("name", &about.name);
     invalid.finish()?;

@@ -16,7 +16,7 @@ use crate::{
         authorize::{Action, Scope},
         body::{Body, Params},
         call::{Answer, Call},
-        invalid::{Invalid, valid},
+        invalid::{Invalid, Unusable, valid},
         page::{ByProject, Filter, NoPhase},
         view,
     },
@@ -61,7 +61,7 @@ pub(crate) async fn show(
 pub(crate) async fn create(mut call: Call, Body(body): Body<v1::KeypairCreate>) -> Answer {
     let mut invalid = Invalid::default();
     let project = call.project_for(Action::KeypairManage, body.project.as_deref());
-    let project = invalid.take("project", project.map_err(|problem| problem.detail)).map(|it| it.id);
+    let project = invalid.take("project", project.map_err(Unusable::from)).map(|it| it.id);
     if let Some(project) = project {
         call.may(Action::KeypairManage, Scope::Project(project))?;
     }

@@ -11,14 +11,14 @@ use axum::{
 };
 use prometheus_client::{
     encoding::text::{encode_eof, encode_registry},
-    metrics::{family::Family, gauge::Gauge},
+    metrics::{counter::Counter, family::Family, gauge::Gauge},
     registry::{Registry, Unit},
 };
 use scp_model::NodeId;
 use scp_state::State as City;
 
 use crate::{
-    cluster::{Agreement, Consistency, LiveNode, Snapshot},
+    cluster::{Agreement, Consistency, LiveNode, ServiceHealth, Snapshot},
     server::{
         Server,
         authorize::{Action, Scope},
@@ -49,6 +49,7 @@ pub(crate) async fn show(State(server): State<Server>, mut parts: Parts) -> Answ
     capacity(&mut registry, &state);
     databases::register(&mut registry, &state);
     live(&mut registry, &state, &cluster.live_nodes());
+    services(&mut registry, &cluster.services());
     let mut text = String::new();
     let meter = server.shared.meter.registry();
     let written = encode_registry(&mut text, &registry)
@@ -118,6 +119,20 @@ fn objects(registry: &mut Registry, state: &City) {
     set("eviction", "", state.evictions.len() as u64);
     registry.register("objects", "What the city has, by kind and phase", family);
     number(registry, ("events_next", "Sequence number of the next event"), state.next_event);
+}
+
+fn services(registry: &mut Registry, services: &[ServiceHealth]) {
+    let (rounds, failures) = (Family::<Labels, Counter>::default(), Family::<Labels, Counter>::default());
+    let failing = Family::<Labels, Number>::default();
+    for service in services {
+        let labels = vec![("service", service.name.clone())];
+        rounds.get_or_create(&labels).inc_by(service.rounds);
+        failures.get_or_create(&labels).inc_by(service.failures);
+        failing.get_or_create(&labels).set(service.keeps_failing().into());
+    }
+    registry.register("service_rounds", "Rounds of each service of this node", rounds);
+    registry.register("service_failures", "Rounds that failed", failures);
+    registry.register("service_failing", "Whether a service keeps failing", failing);
 }
 
 /// What each node says of itself.

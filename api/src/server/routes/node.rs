@@ -8,7 +8,9 @@ use scp_model::{
 use sha2::Digest as _;
 
 use crate::{
+    cluster::ClusterError,
     cluster::LeftVms,
+    requests::{QUICK, Reboot},
     server::{
         Code,
         authorize::{Action, Scope},
@@ -130,7 +132,7 @@ pub(crate) async fn restart(
     let node = find(&call, &node)?;
     call.may(Action::NodeManage, Scope::City)?;
     let vms = if query.leave_vms { LeftVms::Wait } else { LeftVms::StartElsewhere };
-    call.cluster().reboot(node, vms).await?;
+    call.cluster().call(node, Reboot { vms }, QUICK).await?.map_err(ClusterError::refused)?;
     shown(&call, node)
 }
 

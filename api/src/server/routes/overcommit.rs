@@ -38,8 +38,7 @@ pub(crate) async fn set_overcommit(mut call: Call, Body(body): Body<v1::Overcomm
     for (field, percent) in
         [("vcpus_percent", vcpus_percent), ("memory_percent", memory_percent), ("disk_percent", disk_percent)]
     {
-        let why = format!("must be between {} and {}", range.start(), range.end());
-        invalid.check(range.contains(&percent), field, why);
+        invalid.within(field, percent.into(), (*range.start()).into()..=(*range.end()).into());
     }
     invalid.finish()?;
     call.commit(Command::SetOvercommit(SetOvercommit { overcommit })).await?;

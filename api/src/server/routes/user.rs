@@ -19,7 +19,7 @@ use crate::{
         authorize::{Action, Scope},
         body::{Body, Params},
         call::{Answer, Call},
-        invalid::{Invalid, valid},
+        invalid::{Invalid, Unusable, valid},
         labels,
         page::{ByProject, Filter, NoPhase},
         view,
@@ -120,7 +120,7 @@ pub(crate) async fn create(mut call: Call, Body(body): Body<v1::UserCreate>) -> 
     check_new_password(&mut invalid, &body.password);
     let mut grants = BTreeMap::new();
     for (at, grant) in body.grants.iter().enumerate() {
-        let project = call.find_project(&grant.project).map_err(|problem| problem.detail);
+        let project = call.find_project(&grant.project).map_err(Unusable::from);
         if let Some(project) = invalid.take(&format!("grants[{at}].project"), project) {
             grants.insert(project.id, project_role(grant.role));
         }

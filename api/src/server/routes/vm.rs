@@ -15,12 +15,14 @@ use scp_state::State;
 use sha2::{Digest, Sha256};
 
 use crate::{
+    cluster::node_of,
     input,
+    requests::{GetVmStats, QUICK},
     server::{
         authorize::{Action, Scope},
         body::{Body, Params},
         call::{Answer, Call},
-        invalid::{Invalid, valid},
+        invalid::{Invalid, Unusable, valid},
         labels,
         page::{ByProject, Filter},
         routes::{
@@ -84,7 +86,7 @@ pub(crate) async fn create(mut call: Call, Body(body): Body<v1::VmCreate>) -> An
 /// The request as a command, with everything filled in that is not deterministic.
 fn understood(call: &Call, (body, mut invalid): (v1::VmCreate, Invalid)) -> Result<CreateVm, Problem> {
     let project = call.project_for(Action::VmManage, body.project.as_deref());
-    let project = invalid.take("project", project.map_err(|problem| problem.detail)).map(|it| it.id);
+    let project = invalid.take("project", project.map_err(Unusable::from)).map(|it| it.id);
     if let Some(project) = project {
         call.may(Action::VmManage, Scope::Project(project))?;
     }
@@ -97,7 +99,10 @@ fn understood(call: &Call, (body, mut invalid): (v1::VmCreate, Invalid)) -> Resu
     let user_data =
         invalid.take("user_data_base64", user_data(body.user_data_base64.as_deref())).unwrap_or_default();
     let inside = project.map(|project| {
-        let image = call.state.find_image(project, &body.image).ok_or_else(|| missing("image", &body.image));
+        let image = call
+            .state
+            .find_image(project, &body.image)
+            .ok_or_else(|| Unusable::missing("image", &body.image));
         let image = invalid.take("image", image).map(|image| image.id);
         (project, image, ssh_keys(&call.state, project, (&body.keypairs, &mut invalid)))
     });
@@ -137,9 +142,9 @@ fn understood(call: &Call, (body, mut invalid): (v1::VmCreate, Invalid)) -> Resu
 }
 
 /// The size that is asked for; without one `small`, or the smallest that the image fits.
-fn flavor<'a>(state: &'a State, text: &str, image: Option<&Image>) -> Result<&'a Flavor, String> {
+fn flavor<'a>(state: &'a State, text: &str, image: Option<&Image>) -> Result<&'a Flavor, Unusable> {
     if !text.is_empty() {
-        return state.find_flavor(text).ok_or_else(|| missing("flavor", text));
+        return state.find_flavor(text).ok_or_else(|| Unusable::missing("flavor", text));
     }
     let needs = image.map_or(0, |image| image.content.virtual_size_bytes.div_ceil(1 << 20));
     let fits = |flavor: &&Flavor| flavor.resources.disk_mib >= needs;
@@ -152,7 +157,7 @@ fn flavor<'a>(state: &'a State, text: &str, image: Option<&Image>) -> Result<&'a
             .min_by_key(|it| (it.resources.memory_mib, it.resources.disk_mib, it.id))
     };
     let found = state.find_flavor("small").filter(fits).or_else(smallest);
-    found.ok_or_else(|| "is needed: no size has a disk as large as the image".to_owned())
+    found.ok_or_else(|| "is needed: no size has a disk as large as the image".into())
 }
 
 fn starts_with(flavor: Option<&Flavor>, invalid: &mut Invalid) {
@@ -178,7 +183,7 @@ pub(crate) async fn change(
     let mut invalid = Invalid::default();
     let name = body.name.as_deref().and_then(|name| invalid.name("name", name));
     let flavor = body.flavor.as_deref().and_then(|text| {
-        let flavor = call.state.find_flavor(text).ok_or_else(|| missing("flavor", text));
+        let flavor = call.state.find_flavor(text).ok_or_else(|| Unusable::missing("flavor", text));
         invalid.take("flavor", flavor)
     });
     starts_with(flavor, &mut invalid);
@@ -192,10 +197,6 @@ pub(crate) async fn change(
     call.labels = labels;
     call.commit(Command::ChangeVm(Box::new(ChangeVm { vm: id, name, size }))).await?;
     shown(&call, id)
-}
-
-fn missing(kind: &str, text: &str) -> String {
-    Problem::not_found(kind, text).detail
 }
 
 fn user_data(base64: Option<&str>) -> Result<Vec<u8>, String> {
@@ -217,7 +218,7 @@ fn ssh_keys(
     invalid.check(keypairs.len() <= SSH_KEYS_MAX, "keypairs", format!("at most {SSH_KEYS_MAX}"));
     let mut lines: Vec<String> = Vec::new();
     for (at, text) in keypairs.iter().take(SSH_KEYS_MAX).enumerate() {
-        let keypair = state.find_keypair(project, text).ok_or_else(|| missing("keypair", text));
+        let keypair = state.find_keypair(project, text).ok_or_else(|| Unusable::missing("keypair", text));
         if let Some(keypair) = invalid.take(&format!("keypairs[{at}]"), keypair)
             && !lines.iter().any(|line| **line == *keypair.public_key)
         {
@@ -332,6 +333,6 @@ pub(crate) async fn explain(
         (status = "default", body = Problem, content_type = "application/problem+json")))]
 pub(crate) async fn stats(call: Call, Path(vm): Path<String>, Params(query): Params<v1::OneQuery>) -> Answer {
     let vm: &Vm = call.find(Action::VmRead, &vm, query.project.as_deref())?;
-    let stats = call.cluster().vm_stats(vm.id).await?;
+    let stats = call.cluster().call(node_of(vm)?, GetVmStats { vm: vm.id }, QUICK).await?;
     call.ok(&view::stats(stats))
 }

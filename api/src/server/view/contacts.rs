@@ -12,7 +12,7 @@ use super::{
     status::{Quorum, Seen},
     warnings::{WARNINGS_EACH, Warnings, plural},
 };
-use crate::cluster::{Contact, Standing};
+use crate::cluster::{Contact, ServiceHealth, Standing};
 use crate::health;
 
 /// Whoever is up asks every second whether it has everything; so long it may have been busy.
@@ -33,6 +33,7 @@ pub(super) fn warn(state: &State, quorum: Quorum, seen: &Seen, out: &mut Warning
                     starts_guests(name, out);
                 }
                 undelivered(state, standing, out);
+                standing.failing_services.iter().for_each(|service| service_fails(name, service, out));
                 standing.failing.iter().for_each(|failing| fails(state, (name, failing), (seen.names, out)));
             }
         }
@@ -44,6 +45,14 @@ fn silent(name: &str, since: Option<Timestamp>, out: &mut Warnings) {
     let remedy = format!("See whether it runs and is connected. On {name}: systemctl status scpd");
     // The city declares it down a moment later, if it can: that is no further warning.
     out.add("node_silent", message, remedy).known_as(format!("node_down:{name}")).since(since).critical();
+}
+
+fn service_fails(node: &str, service: &ServiceHealth, out: &mut Warnings) {
+    let (name, why) = (&service.name, service.error.as_deref().unwrap_or_default());
+    let times = plural(service.failures_in_a_row, "time");
+    let message = format!("the service {name} on {node} failed {times} in a row: {why}");
+    let remedy = format!("It is retried. On {node}, read its log: journalctl -u scpd --grep {name}");
+    out.add("service_failing", message, remedy).about(format!("{node}:{name}"));
 }
 
 fn starts_guests(name: &str, out: &mut Warnings) {

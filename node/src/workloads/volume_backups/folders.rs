@@ -3,11 +3,13 @@
 use std::{io, time::Duration};
 
 use futures::{StreamExt, TryStreamExt, future::join_all};
-use scp_api::cluster::{ByteStream, ClusterError, OpenFolder, OpenedFolder, SavedVolume};
-use scp_mesh::{Duplex, Lane, MeshError, Refusal, RefusalKind};
+use scp_api::{
+    cluster::{ByteStream, ClusterError, OpenFolder, OpenedFolder, SavedVolume},
+    requests::Request,
+};
+use scp_mesh::{Duplex, MeshError, Refusal, RefusalKind};
 use scp_model::{Digest, NodeId, ResourceId, backup::BackupSchedule};
 use scp_state::State;
-use serde::{Deserialize, Serialize};
 use tokio::{
     io::{AsyncReadExt, AsyncWriteExt},
     time::timeout,
@@ -20,7 +22,7 @@ use super::{
 };
 use crate::{
     proposer::Proposer,
-    wire::{self, Ask, Opening},
+    wire::{self, CallError, ListBackups, LookAtFolder, Opening, PrepareFolder},
 };
 
 const LOOK_TIMEOUT: Duration = Duration::from_secs(5);
@@ -32,45 +34,28 @@ const OPEN_TIMEOUT: Duration = Duration::from_secs(25);
 /// Opening tries every key of a folder, at half a second each, and older releases added one for each schedule.
 const KEYS_TIMEOUT: Duration = Duration::from_secs(100);
 
-/// A question about a folder of the asked server.
-#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
-pub enum AboutFolder {
-    /// Is it there, and with which repository?
-    Look { folder: String },
-    /// Make it one that takes backups. Answered by the repository, or by why not.
-    Open { folder: String, passphrase: String, key: String },
-    /// Which backups are in that of a schedule?
-    List { schedule: ResourceId },
+/// Whether this server has the folder, and which repository is in it.
+pub async fn look_here(folder: &str) -> Option<Option<Digest>> {
+    timeout(HERE_TIMEOUT, repository::look(folder)).await.ok().flatten()
 }
 
-/// Is the folder there, and what is in it?
-type Looked = Option<Option<Digest>>;
+/// Prepares a folder of this server for backups, and returns its repository.
+pub async fn prepare_here(request: &PrepareFolder) -> Result<Digest, String> {
+    let PrepareFolder { folder, passphrase, key } = request;
+    repository::open(folder, passphrase, key).await.map_err(|error| error.to_string())
+}
 
-/// Answers for this server.
-pub async fn answer(state: &State, about: AboutFolder) -> Result<bytes::Bytes, Refusal> {
-    match about {
-        AboutFolder::Look { folder } => {
-            let looked = timeout(HERE_TIMEOUT, repository::look(&folder)).await;
-            wire::pack::<Looked>(&looked.ok().flatten())
-        }
-        AboutFolder::Open { folder, passphrase, key } => {
-            let opened = repository::open(&folder, &passphrase, &key).await;
-            wire::pack(&opened.map_err(|error| error.to_string()))
-        }
-        AboutFolder::List { schedule } => {
-            let repository = here(state, schedule).await?;
-            let saved: Result<Vec<SavedVolume>, FolderError> = repository.list().await;
-            wire::pack(&saved.map_err(|error| Refusal::new(RefusalKind::Failed, error.to_string()))?)
-        }
-    }
+/// The backups in the folder of a schedule, if this server has it.
+pub async fn list_here(state: &State, schedule: ResourceId) -> Result<Vec<SavedVolume>, Refusal> {
+    let listed = here(state, schedule).await?.list().await;
+    listed.map_err(|error| Refusal::new(RefusalKind::Failed, error.to_string()))
 }
 
 /// That of a schedule, if this server sees it.
 async fn here(state: &State, schedule: ResourceId) -> Result<Repository, Refusal> {
     let not_here = || Refusal::new(RefusalKind::NotHere, "its folder is not on this server");
     let schedule = state.spec_of::<BackupSchedule>(schedule).ok_or_else(not_here)?;
-    let looked = timeout(HERE_TIMEOUT, repository::look(&schedule.folder)).await;
-    match looked.ok().flatten().flatten() == Some(schedule.repository) {
+    match look_here(&schedule.folder).await.flatten() == Some(schedule.repository) {
         true => Ok(Repository::new(&schedule.folder, &schedule.key).await),
         false => Err(not_here()),
     }
@@ -111,21 +96,17 @@ fn servers(proposer: &Proposer, state: &State) -> Vec<NodeId> {
     up
 }
 
-async fn ask(
+/// Sends a request to another server.
+async fn ask<R: Request>(
     proposer: &Proposer,
     node: NodeId,
-    (about, timeout): (AboutFolder, Duration),
-) -> Result<bytes::Bytes, ClusterError> {
-    if node == proposer.me() {
-        let answered = answer(&proposer.published.state(), about).await;
-        return answered.map_err(refused);
-    }
-    let asked = wire::pack_ask(&Ask::Folder(Box::new(about)))
-        .map_err(|refusal| ClusterError::Internal { why: refusal.why })?;
-    let answer = proposer.transport.request(node, Lane::Forward, asked, timeout).await;
-    answer.map_err(|error| match error {
-        MeshError::Refused { refusal, .. } => refused(refusal),
-        error => ClusterError::NodeUnreachable { node, why: error.to_string() },
+    request: R,
+    timeout: Duration,
+) -> Result<R::Reply, ClusterError> {
+    wire::call(&*proposer.transport, node, request, timeout).await.map_err(|error| match error {
+        CallError::Mesh(MeshError::Refused { refusal, .. }) => refused(refusal),
+        CallError::Mesh(error) => ClusterError::NodeUnreachable { node, why: error.to_string() },
+        CallError::Format(refusal) => ClusterError::Internal { why: refusal.why },
     })
 }
 
@@ -136,19 +117,17 @@ fn refused(Refusal { kind, why, .. }: Refusal) -> ClusterError {
     }
 }
 
-fn unpack<T: serde::de::DeserializeOwned>(answer: &[u8]) -> Result<T, ClusterError> {
-    wire::unpack(Lane::Forward, answer).map_err(|refusal| ClusterError::Internal { why: refusal.why })
-}
-
 /// Finds the folder, and makes it one that takes backups.
 pub async fn open(proposer: &Proposer, order: OpenFolder) -> Result<OpenedFolder, ClusterError> {
     let refused = |why: String| ClusterError::Refused { why };
     let folder = order.folder;
     let servers = servers(proposer, &proposer.published.state());
     let looks = servers.iter().map(async |node| {
-        let look = (AboutFolder::Look { folder: folder.clone() }, LOOK_TIMEOUT);
-        let looked = ask(proposer, *node, look).await.and_then(|answer| unpack::<Looked>(&answer));
-        (*node, looked.ok().flatten())
+        let request = LookAtFolder { folder: folder.clone() };
+        match *node == proposer.me() {
+            true => (*node, look_here(&folder).await),
+            false => (*node, ask(proposer, *node, request, LOOK_TIMEOUT).await.ok().flatten()),
+        }
     });
     let seen = join_all(looks).await.into_iter().filter_map(|(node, looked)| Some((node, looked?)));
     let seen: Vec<(NodeId, Option<Digest>)> = seen.collect();
@@ -171,10 +150,12 @@ pub async fn open(proposer: &Proposer, order: OpenFolder) -> Result<OpenedFolder
     let (city, secret) = (city.ok_or_else(|| refused("there is no city yet".into()))?, passphrase.clone());
     let key = tokio::task::spawn_blocking(move || keys::derive(city, &secret)).await;
     let key = key.map_err(|error| ClusterError::Internal { why: error.to_string() })?;
-    let open = AboutFolder::Open { folder, passphrase, key: key.clone() };
-    let answer = ask(proposer, node, (open, KEYS_TIMEOUT)).await?;
-    let repository = unpack::<Result<Digest, String>>(&answer)?.map_err(refused)?;
-    Ok(OpenedFolder { repository, key })
+    let request = PrepareFolder { folder, passphrase, key: key.clone() };
+    let prepared = match node == proposer.me() {
+        true => prepare_here(&request).await,
+        false => ask(proposer, node, request, KEYS_TIMEOUT).await?,
+    };
+    Ok(OpenedFolder { repository: prepared.map_err(refused)?, key })
 }
 
 /// Asks servers until one sees the folder of the schedule.
@@ -182,8 +163,12 @@ pub async fn list(proposer: &Proposer, schedule: ResourceId) -> Result<Vec<Saved
     let state = proposer.published.state();
     let mut failure = unseen(&state, schedule);
     for node in servers(proposer, &state) {
-        match ask(proposer, node, (AboutFolder::List { schedule }, OPEN_TIMEOUT)).await {
-            Ok(answer) => return unpack(&answer),
+        let listed = match node == proposer.me() {
+            true => list_here(&state, schedule).await.map_err(refused),
+            false => ask(proposer, node, ListBackups { schedule }, OPEN_TIMEOUT).await,
+        };
+        match listed {
+            Ok(backups) => return Ok(backups),
             Err(error @ ClusterError::Refused { .. }) => failure = error,
             Err(_) => {}
         }

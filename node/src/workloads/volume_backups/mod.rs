@@ -29,10 +29,9 @@ use scp_model::{
 };
 use scp_state::{State, backups_due::DueBackup, limits::MESSAGE_BYTES_MAX};
 use tokio::task::JoinSet;
-use tokio_util::sync::CancellationToken;
 
 use self::repository::{About, FolderError, Repository, Written};
-use crate::proposer::Proposer;
+use crate::{proposer::Proposer, services::Service};
 
 /// How often schedules are looked at.
 const INTERVAL: Duration = Duration::from_secs(10);
@@ -52,32 +51,42 @@ struct Due {
     is_to_be_checked: bool,
 }
 
-impl VolumeBackups {
-    /// Makes backups for as long as the node runs.
-    pub async fn keep(self, stop: CancellationToken) {
-        let mut ticks = tokio::time::interval(INTERVAL);
-        ticks.set_missed_tick_behavior(tokio::time::MissedTickBehavior::Delay);
-        let (mut running, mut runs) = (BTreeSet::new(), JoinSet::new());
-        loop {
-            tokio::select! {
-                () = stop.cancelled() => return,
-                Some(ended) = runs.join_next() => {
-                    running.remove(&ended.expect("nothing panics in a run"));
-                }
-                _ = ticks.tick() => {
-                    for (repository, schedules) in self.startable(&running) {
-                        running.insert(repository);
-                        let this = self.clone();
-                        runs.spawn(async move {
-                            for schedule in schedules {
-                                this.run(schedule).await;
-                            }
-                            repository
-                        });
-                    }
-                }
-            }
+/// The service that starts the runs of [`VolumeBackups`] that are due.
+pub struct BackupRuns {
+    backups: VolumeBackups,
+    /// Repositories that a run is writing to.
+    running: BTreeSet<Digest>,
+    runs: JoinSet<Digest>,
+}
+
+impl Service for BackupRuns {
+    const NAME: &str = "volume-backups";
+
+    async fn reconcile(&mut self) -> anyhow::Result<()> {
+        while let Some(ended) = self.runs.try_join_next() {
+            self.running.remove(&ended.expect("nothing panics in a run"));
         }
+        for (repository, schedules) in self.backups.startable(&self.running) {
+            self.running.insert(repository);
+            let backups = self.backups.clone();
+            self.runs.spawn(async move {
+                for schedule in schedules {
+                    backups.run(schedule).await;
+                }
+                repository
+            });
+        }
+        Ok(())
+    }
+
+    async fn wait(&mut self) {
+        tokio::time::sleep(INTERVAL).await;
+    }
+}
+
+impl VolumeBackups {
+    pub fn into_service(self) -> BackupRuns {
+        BackupRuns { backups: self, running: BTreeSet::new(), runs: JoinSet::new() }
     }
 
     fn me(&self) -> NodeId {

@@ -16,7 +16,7 @@ use crate::{
         authorize::{Action, Scope},
         body::{Body, Params},
         call::{Answer, Call},
-        invalid::{Invalid, valid},
+        invalid::{Invalid, Unusable, valid},
         view::node_reference,
     },
     v1::{self, Problem},
@@ -118,7 +118,7 @@ fn volume_backups(
 pub(super) async fn create(mut call: Call, Body(body): Body<v1::BackupScheduleCreate>) -> Answer {
     let mut invalid = Invalid::default();
     let project = call.project_for(Action::ResourceManage, body.project.as_deref());
-    let project = invalid.take("project", project.map_err(|problem| problem.detail)).map(|it| it.id);
+    let project = invalid.take("project", project.map_err(Unusable::from)).map(|it| it.id);
     call.may(Action::CityResourceManage, Scope::City)?;
     // Who chooses folder and passphrase can read what is saved.
     project.map_or(Ok(()), |project| call.may(Action::ResourceManage, Scope::Project(project)))?;

@@ -27,6 +27,7 @@ use scp_state::{
 
 use super::{Look, Made, Served, external::ranges, reference, scope};
 use crate::{
+    requests::{GetDatabaseLog, QUICK},
     server::{
         authorize::Action,
         body::Params,
@@ -335,8 +336,8 @@ pub(crate) async fn log(
         })?,
     };
     call.look(Access::DatabaseLog, Subject::Resource(database.key())).await?;
-    let bytes = call.cluster().database_log(database.id, (node, bytes_max)).await?;
-    Ok(console::text(&call, bytes))
+    let bytes = call.cluster().call(node, GetDatabaseLog { database: database.id, bytes_max }, QUICK).await?;
+    Ok(console::text(&call, bytes.into()))
 }
 
 /// Has another member take writes. Clients wait for a moment, and their sessions move.

@@ -15,7 +15,7 @@ use scp_state::State;
 
 use super::{Look, Made, Served, reference, vm_reference};
 use crate::{
-    server::invalid::Invalid,
+    server::invalid::{Invalid, Unusable},
     v1::{self, NewResource},
 };
 
@@ -72,10 +72,10 @@ impl Made for ExternalNetwork {
 }
 
 /// The first port of a VM.
-fn port_of(look: &Look<'_>, vm: &str) -> Result<ResourceId, String> {
+fn port_of(look: &Look<'_>, vm: &str) -> Result<ResourceId, Unusable> {
     let vm = look.find_vm(vm)?;
     let port = look.state.ports_of(vm).next().map(|(port, _)| port.id);
-    port.ok_or_else(|| "it has no port yet: it gets one at its next start".to_owned())
+    port.ok_or_else(|| "it has no port yet: it gets one at its next start".into())
 }
 
 fn forward_shown(state: &State, forward: &PortForward) -> v1::PortForward {

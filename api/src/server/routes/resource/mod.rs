@@ -43,7 +43,7 @@ use crate::{
         authorize::{Action, Scope},
         body::{Body, Params},
         call::{Answer, Call},
-        invalid::{Invalid, valid},
+        invalid::{Invalid, Unusable, valid},
         labels::{self, Labelled},
         page::{ByProject, Filter, NoPhase},
         problem::{Code, shown},
@@ -84,15 +84,15 @@ pub(crate) struct Look<'a> {
 }
 
 impl Look<'_> {
-    pub(crate) fn find(&self, kind: Kind, text: &str) -> Result<ResourceId, String> {
+    pub(crate) fn find(&self, kind: Kind, text: &str) -> Result<ResourceId, Unusable> {
         let of_city = || self.state.find_resource(kind, None, text);
         let found = self.state.find_resource(kind, self.project, text).or_else(of_city);
-        found.map(|found| found.id).ok_or_else(|| Problem::not_found(kind.word(), text).detail)
+        found.map(|found| found.id).ok_or_else(|| Unusable::missing(kind.word(), text))
     }
 
-    pub(crate) fn find_vm(&self, text: &str) -> Result<VmId, String> {
+    pub(crate) fn find_vm(&self, text: &str) -> Result<VmId, Unusable> {
         let vm = self.project.and_then(|project| self.state.find_vm(project, text));
-        vm.map(|vm| vm.id).ok_or_else(|| Problem::not_found("vm", text).detail)
+        vm.map(|vm| vm.id).ok_or_else(|| Unusable::missing("vm", text))
     }
 }
 
@@ -224,7 +224,7 @@ async fn create<T: Made>(mut call: Call, Body(body): Body<Labelled<T::Create>>) 
             None
         }
         (false, text) => {
-            let project = call.project_for(manage, text).map_err(|problem| problem.detail);
+            let project = call.project_for(manage, text).map_err(Unusable::from);
             invalid.take("project", project).map(|project| project.id)
         }
     };
@@ -333,7 +333,7 @@ impl Call {
                 let word = kind.word().replace('_', " ");
                 let what = format!("{} projects have a {word} {}", found.len(), shown(text));
                 Err(Problem::new(Code::Ambiguous, what)
-                    .remedy("Say in which: ?project=PROJECT (scpctl --project PROJECT), or give the id."))
+                    .remedy("Name the project (scpctl --project PROJECT), or give the id."))
             }
         }
     }

@@ -23,7 +23,7 @@ use crate::{
         authorize::{Action, Scope},
         body::Params,
         call::{Answer, Call},
-        invalid::{Invalid, valid},
+        invalid::{Invalid, Unusable, valid},
         view::{node_reference, project_reference},
     },
     v1::{self, Problem},
@@ -81,7 +81,7 @@ fn not_forwarded(floating: &Resource, packet: &str) -> v1::NetworkTrace {
 }
 
 /// An address that a VM of the project has is that VM.
-fn end(look: &Look<'_>, text: &str) -> Result<End, String> {
+fn end(look: &Look<'_>, text: &str) -> Result<End, Unusable> {
     let Ok(address) = text.trim().parse::<IpAddr>() else { return look.find_vm(text.trim()).map(End::Vm) };
     Ok(owner(look, address).unwrap_or(End::Outside(address)))
 }

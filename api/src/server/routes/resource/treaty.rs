@@ -100,7 +100,7 @@ pub(crate) async fn offer(call: Call, Body(body): Body<v1::TreatyOffer>) -> Answ
         questions_a_minute: body.questions_a_minute.unwrap_or(QUESTIONS_A_MINUTE).max(1),
         until: valid(until),
     };
-    let document = call.cluster().offer_treaty(terms, (&valid(controller), &call.who())).await?;
+    let document = call.cluster().offer_treaty(terms, &valid(controller), &call.who()).await?;
     call.ok(&v1::TreatyOffered { document })
 }
 
@@ -127,7 +127,7 @@ pub(super) async fn accept(mut call: Call, Body(body): Body<v1::TreatyAccept>) -
     let named = body.controller.as_deref().map(|text| invalid.take("controller", controller(text)));
     invalid.finish()?;
     let who = call.who();
-    let signed = call.cluster().sign_treaty(&body.document, (named.flatten().as_deref(), &who)).await?;
+    let signed = call.cluster().sign_treaty(&body.document, named.flatten().as_deref(), &who).await?;
     let key = keep(&mut call, valid(id), signed).await?;
     let made = call.state.resources.get(&key);
     call.created(&shown_as::<Treaty>(&call.state, call.made(made)?))

@@ -16,7 +16,7 @@ use crate::{
         authorize::Action,
         body::Params,
         call::{Answer, Call},
-        invalid::Invalid,
+        invalid::{Invalid, Unusable},
         view::node_reference,
     },
     v1::{self, NewResource, Problem},
@@ -70,7 +70,7 @@ impl Served for Volume {
             None => self.image,
             Some(text) => {
                 let image = look.project.and_then(|project| look.state.find_image(project, text));
-                let image = image.ok_or_else(|| Problem::not_found("image", text).detail);
+                let image = image.ok_or_else(|| Unusable::missing("image", text));
                 invalid.take("image", image).map(|image| image.id)
             }
         };
@@ -93,7 +93,7 @@ impl Made for Volume {
             None => None,
             Some(text) => {
                 let found = look.state.find_image(project, text);
-                Some(invalid.take("image", found.ok_or_else(|| Problem::not_found("image", text).detail))?)
+                Some(invalid.take("image", found.ok_or_else(|| Unusable::missing("image", text)))?)
             }
         };
         let vm = match body.vm.as_deref() {

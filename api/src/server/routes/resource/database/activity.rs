@@ -8,6 +8,7 @@ use scp_model::{Kind, NodeId, ResourceId, database::Activity};
 use tokio::time::timeout;
 
 use crate::{
+    requests::{GetDatabaseActivity, QUICK},
     server::{
         body::Params,
         call::{Answer, Call},
@@ -41,10 +42,14 @@ pub(crate) async fn show(
 async fn ask(call: &Call, (database, node): (ResourceId, NodeId)) -> v1::DatabaseActivity {
     let is_up = call.state.nodes.get(&node).is_some_and(|node| node.is_up());
     let said = match is_up {
-        true => match timeout(ANSWERS_WITHIN, call.cluster().database_activity(database, node)).await {
-            Ok(said) => said.map_err(|error| error.to_string()),
-            Err(_) => Err("it does not answer".into()),
-        },
+        true => {
+            match timeout(ANSWERS_WITHIN, call.cluster().call(node, GetDatabaseActivity { database }, QUICK))
+                .await
+            {
+                Ok(said) => said.map_err(|error| error.to_string()),
+                Err(_) => Err("it does not answer".into()),
+            }
+        }
         false => Err("its server is down".into()),
     };
     let (activity, message) = match said {

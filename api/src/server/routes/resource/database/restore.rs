@@ -24,7 +24,7 @@ pub(super) fn source<'a>(
     body: &v1::DatabaseCreate,
 ) -> Result<(&'a Database, Restore), String> {
     let (to, aside) = (body.at.map(|at| at.0), body.aside.map(|at| at.0));
-    let of = look.find(Kind::Database, text)?;
+    let of = look.find(Kind::Database, text).map_err(|missing| missing.why)?;
     let source = look.state.spec_of::<Database>(of).ok_or("it is gone")?;
     let backup =
         look.state.storage.databases.get(&of).map(|status| status.backup.clone()).unwrap_or_default();

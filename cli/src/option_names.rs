@@ -1,0 +1,139 @@
+//! The API names invalid fields; the user typed options. This module finds the option for each field.
+
+use clap::{ArgMatches, Command, CommandFactory};
+use scp_client::v1::{InvalidField, Problem};
+
+use crate::{args::Cli, error::CliError, output, problem};
+
+/// Ends of fields that say their unit or form, which an option's value says itself.
+const UNITS: [&str; 7] = ["_mib", "_percent", "_base64", "_bytes", "_ms", "_s", "_set"];
+
+/// Fields whose option has another name, by the command that is run.
+const OTHER_NAMES: [(&str, &str); 10] = [
+    ("folder", "to"),
+    ("image", "from-image"),
+    ("add", "rules"),
+    ("remove", "rules"),
+    ("lifetime", "expires"),
+    ("disk", "disk-size"),
+    ("size", "disk"),
+    ("city-roles", "city"),
+    ("project", "in"),
+    ("members", "replicas"),
+];
+
+/// The command that was typed, with its options.
+pub fn typed(matches: &ArgMatches) -> Command {
+    let mut root = Cli::command();
+    root.build();
+    let (mut command, mut matches) = (&root, matches);
+    while let Some((name, inner)) = matches.subcommand()
+        && let Some(found) = command.find_subcommand(name)
+    {
+        (command, matches) = (found, inner);
+    }
+    command.clone()
+}
+
+/// The option that a field was given with; the field's own name where there is none.
+fn option(command: &Command, field: &str) -> String {
+    let is_there = |long: &str| command.get_arguments().any(|argument| argument.get_long() == Some(long));
+    // Of `grants[0].project`, the list is what was typed.
+    if let Some((list, _)) = field.split_once("s[").filter(|(list, _)| is_there(list)) {
+        return format!("--{list}");
+    }
+    let last = field.rsplit('.').next().unwrap_or(field);
+    let word = last.split('[').next().unwrap_or(last);
+    let word = UNITS.iter().find_map(|unit| word.strip_suffix(unit)).unwrap_or(word).replace('_', "-");
+    let single = word.strip_suffix('s').unwrap_or(&word).to_owned();
+    let others = OTHER_NAMES.iter().filter(|(name, _)| *name == word).map(|(_, other)| (*other).to_owned());
+    let names: Vec<String> = [word.clone(), single].into_iter().chain(others).collect();
+    let is_positional = |name: &&String| command.get_positionals().any(|it| it.get_id() == name.as_str());
+    match names.iter().find(|long| is_there(long)) {
+        Some(long) => format!("--{long}"),
+        None => names.iter().find(is_positional).map_or(field, String::as_str).to_owned(),
+    }
+}
+
+/// Names the options, in place of the API's fields, in an error about invalid fields.
+pub fn in_error(mut error: CliError, command: &Command) -> CliError {
+    let Some(problem) = error.problem.take().filter(|problem| !problem.invalid.is_empty()) else {
+        return error;
+    };
+    let as_typed =
+        |it: &InvalidField| InvalidField { field: option(command, &it.field), why: why(it), ..it.clone() };
+    let renamed = Problem::invalid(problem.invalid.iter().map(as_typed).collect());
+    // The lines for the fields follow the one for the reason.
+    let lines = error.why.iter_mut().skip(problem.reason.iter().count());
+    lines.zip(&renamed.invalid).for_each(|(line, it)| *line = problem::field_line(it));
+    // Unless the server or the command had more to say than the list of fields.
+    if error.what == Problem::invalid(problem.invalid).detail {
+        error.what = renamed.detail;
+    }
+    error
+}
+
+/// A range is shown in the units that people type.
+fn why(invalid: &InvalidField) -> String {
+    let shown: fn(u64) -> String = match invalid.field.rsplit_once('_') {
+        Some((_, "mib")) => |mib| output::mib(mib).replace(' ', ""),
+        Some((_, "s")) => seconds,
+        _ => return invalid.why.clone(),
+    };
+    match invalid.min.zip(invalid.max) {
+        Some((min, max)) => format!("must be between {} and {}", shown(min), shown(max)),
+        None => invalid.why.clone(),
+    }
+}
+
+fn seconds(number: u64) -> String {
+    let units = [(86_400, "d"), (3600, "h"), (60, "m")];
+    let unit = units.iter().find(|(length, _)| number != 0 && number.is_multiple_of(*length));
+    unit.map_or_else(|| format!("{number}s"), |(length, unit)| format!("{}{unit}", number / length))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    fn command(words: &str) -> Command {
+        typed(&Cli::command().get_matches_from(words.split(' ')))
+    }
+
+    #[test]
+    fn a_field_is_named_as_it_was_typed() {
+        for (words, field, expected) in [
+            ("scpctl token create", "lifetime_s", "--expires"),
+            ("scpctl login", "lifetime_s", "--lifetime"),
+            ("scpctl overcommit set --vcpus 100", "vcpus_percent", "--vcpus"),
+            ("scpctl flavor create a --vcpus 1 --memory 1G --disk 1G", "resources.memory_mib", "--memory"),
+            ("scpctl vm create a --image b", "keypairs[0]", "--keypair"),
+            ("scpctl vm create a --image b", "disk_mib", "--disk"),
+            ("scpctl vm create a --image b", "name", "name"),
+            ("scpctl user create a", "grants[1].project", "--grant"),
+            ("scpctl volume resize a 1G", "size_mib", "size"),
+        ] {
+            assert_eq!(option(&command(words), field), expected, "{words}");
+        }
+    }
+
+    fn outside(field: &str) -> InvalidField {
+        let why = "in any words".to_owned();
+        InvalidField { field: field.into(), why, min: Some(60), max: Some(604_800), remedy: None }
+    }
+
+    #[test]
+    fn a_range_is_shown_in_units_that_can_be_typed() {
+        assert_eq!(why(&outside("lifetime_s")), "must be between 1m and 7d");
+        assert_eq!(why(&outside("memory_mib")), "must be between 60MiB and 590.6GiB");
+        assert_eq!(why(&outside("vcpus")), "in any words");
+    }
+
+    #[test]
+    fn the_summary_and_the_lines_name_the_same_options() {
+        let error = problem::from_problem(Problem::invalid(vec![outside("lifetime_s"), outside("name")]));
+        let error = in_error(error, &command("scpctl token create"));
+        assert_eq!(error.what, "not valid: --expires, name");
+        assert_eq!(error.why, ["--expires: must be between 1m and 7d", "name: in any words"]);
+    }
+}

@@ -71,7 +71,6 @@ impl Process {
 }
 
 impl Drop for Process {
-    /// In order, so that one in training writes down what it saw.
     fn drop(&mut self) {
         // One that has ended leaves its number to others.
         if matches!(self.child.try_wait(), Ok(None)) && self.signal(Signal::TERM).is_ok() {

@@ -9,6 +9,7 @@ mod chaos;
 mod console;
 mod debian;
 mod demo;
+mod dependencies;
 mod fixture;
 mod fuzz;
 mod guest;
@@ -26,14 +27,14 @@ mod verify;
 use std::process::ExitCode;
 
 use anyhow::Result;
-use args::Task;
+use args::{MutantTarget, Task};
+use clap::Parser;
 
 /// The program, called by `main.rs`.
 pub fn main() -> ExitCode {
     // The first call begins the count.
     progress::seconds();
-    let words: Vec<_> = std::env::args().skip(1).collect();
-    match args::parse(&words).and_then(run) {
+    match run(Task::parse()) {
         Ok(()) => ExitCode::SUCCESS,
         Err(error) => {
             progress!("FAILED: {error:#}");
@@ -44,32 +45,26 @@ pub fn main() -> ExitCode {
 
 fn run(task: Task) -> Result<()> {
     match task {
-        Task::Demo(options) => demo::demo(options),
-        Task::DemoEnd => demo::end(),
-        Task::On { server, words } => demo::on(&server, &words),
+        Task::Demo { end: false, options } => demo::demo(options),
+        Task::Demo { end: true, .. } => demo::end(),
+        Task::On { server, command } => demo::on(&server, &command),
         Task::Test { steps } => test::test(&steps),
         Task::Verify => verify::verify(),
         Task::Fix => verify::fix(),
         Task::Fuzz { seconds } => fuzz::fuzz(seconds),
         Task::Bench { name, json } => bench::bench(name.as_deref(), json),
         Task::Chaos(options) => chaos::chaos(&options),
-        Task::Nightly(options) => nightly::nightly(&options),
-        Task::NightlyList => nightly::list(),
-        Task::Mutants { json } => mutants::mutants(json),
-        Task::MutantsDemo { figures } => demo::seeded::check(&figures),
+        Task::Nightly { list: false, options } => nightly::nightly(&options),
+        Task::Nightly { list: true, .. } => nightly::list(),
+        Task::Mutants { target: None, json } => mutants::mutants(json),
+        Task::Mutants { target: Some(MutantTarget::Demo { figures }), .. } => demo::seeded::check(&figures),
         Task::Release => release::release(),
-        Task::Package { is_quick } => package::package(is_quick),
-        Task::Sim { words } => release::sim(&words),
-        Task::TrainScpd => release::train_scpd(),
-        Task::TrainSim => release::train_sim(),
+        Task::Package { quick } => package::package(quick),
+        Task::Sim { arguments } => release::sim(&arguments),
         Task::Guest => {
             println!("{}", guest::image()?.display());
             Ok(())
         }
         Task::Fixture => fixture::fixture(),
-        Task::Help => {
-            eprint!("{}", args::HELP);
-            Ok(())
-        }
     }
 }

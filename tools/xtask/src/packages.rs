@@ -48,8 +48,6 @@ pub enum Step {
     OpenApi,
     /// Making Debian packages.
     Package,
-    /// Reading what a program wrote about itself.
-    Train,
 }
 
 /// Every package that any step needs: which, for what, and why.
@@ -114,7 +112,6 @@ const TABLE: &[(Step, &str, &str)] = &[
     (Step::Servers, "util-linux", "nsenter and unshare"),
     (Step::Servers, "xfsprogs", "file systems of database members"),
     (Step::Servers, "zstd", "makes backups of databases small"),
-    (Step::Train, "llvm-19", "llvm-profdata, which puts together what processes in training saw"),
     (Step::Verify, "systemd", "systemd-analyze, which checks scpd's unit file"),
 ];
 

@@ -46,6 +46,7 @@ const STEPS: &[TestStep] = &[
 /// What a stronger test covers on most days, so that `cargo xtask nightly` is soon enough.
 const NIGHTLY: &[TestStep] = &[
     ("doctests", doc_tests),
+    ("dependencies", || crate::dependencies::check().map(|()| ONE_PASSED)),
     ("slow-tables", slow_tables),
     ("residency", residency),
     ("two-cities", two_cities),

@@ -115,8 +115,7 @@ pub fn documented_tasks_exist(tree: &Tree) -> Findings {
     let mut findings = Findings::new();
     for (path, file) in tree.markdown() {
         for (line, words) in commands_in(&file.text, "cargo xtask") {
-            let words: Vec<_> = words.split_whitespace().map(String::from).collect();
-            if let Err(error) = args::parse(&words) {
+            if let Err(error) = args::parse(words.split_whitespace()) {
                 let why = error.to_string();
                 findings.push(format!("{path}:{line}: {}", why.lines().next().unwrap_or_default()));
             }

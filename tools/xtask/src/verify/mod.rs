@@ -3,7 +3,6 @@
 //! Every check is a function from the source tree to findings, `path:line: what is wrong`; all run, and
 //! all findings are shown, so that one run tells everything.
 
-mod deny;
 mod docs;
 mod layers;
 mod rust;
@@ -30,6 +29,7 @@ type Check = (&'static str, fn(&Tree) -> Findings);
 
 const CHECKS: &[Check] = &[
     ("function length", tidy::functions_are_short),
+    ("tuple parameters", tidy::parameters_are_not_tuples),
     ("file length", tidy::files_are_short),
     ("module docs", tidy::modules_begin_with_their_doc),
     ("unfinished code", tidy::nothing_is_unfinished),
@@ -55,8 +55,6 @@ pub fn verify() -> Result<()> {
         report(name, &check(&tree), &mut failed);
     }
     report("layers", &layers::directions(&cargo::metadata()?), &mut failed);
-    let policy = cargo::read("deny.toml").and_then(|deny| deny::dependencies(&deny, &cargo::graph()?));
-    report("dependencies", &policy.unwrap_or_else(|error| vec![format!("{error:#}")]), &mut failed);
     let unit = cargo::read(unit::PATH).and_then(|unit| unit::complaints(&unit));
     report("unit file", &unit.unwrap_or_else(|error| vec![format!("{error:#}")]), &mut failed);
     let format = cargo::run(&mut cargo(&["fmt", "--all", "--check"]));

@@ -60,6 +60,43 @@ fn function_name(line: &str) -> Option<&str> {
     (is_signature && !name.is_empty()).then_some(name)
 }
 
+/// Functions with a tuple pattern as a parameter: callers cannot see what its parts are.
+pub fn parameters_are_not_tuples(tree: &Tree) -> Findings {
+    let mut findings = Findings::new();
+    for (path, file) in tree.rust() {
+        let mut rest = file.code.as_str();
+        for (at, line) in file.code.split_inclusive('\n').enumerate() {
+            if let Some(name) = function_name(line).filter(|_| has_tuple_pattern(rest)) {
+                findings.push(format!(
+                    "{path}:{}: {name} takes a tuple; use parameters or a named struct",
+                    at + 1
+                ));
+            }
+            rest = &rest[line.len()..];
+        }
+    }
+    findings
+}
+
+/// Whether the function that starts in the first line of `code` has a parameter that starts with a parenthesis.
+fn has_tuple_pattern(code: &str) -> bool {
+    let signature = code.split_once("fn ").map_or("", |(_, signature)| signature);
+    let (mut depth, mut previous, mut in_parameters) = (0, ' ', false);
+    for c in signature.chars().filter(|c| !c.is_whitespace()) {
+        match c {
+            '(' if in_parameters && depth == 1 && matches!(previous, '(' | ',') => return true,
+            '(' if depth == 0 => (depth, in_parameters) = (1, true),
+            ')' if in_parameters && depth == 1 => break,
+            '(' | '[' | '{' | '<' => depth += 1,
+            '>' if previous == '-' => {}
+            ')' | ']' | '}' | '>' => depth -= 1,
+            _ => {}
+        }
+        previous = c;
+    }
+    false
+}
+
 fn is_written_by_hand(path: &str) -> bool {
     path.ends_with(".rs") || path.ends_with(".md")
 }
@@ -201,6 +238,15 @@ mod tests {
             "//! Doc.\n\nimpl X {{\n    pub async fn long(&self) {{\n{}    }}\n}}\n",
             "        x();\n".repeat(lines)
         )
+    }
+
+    #[test]
+    fn a_tuple_pattern_is_found_among_parameters_only() {
+        assert!(has_tuple_pattern("pub(crate) fn put(&self,\n (place, id): (u8, u8)) {"));
+        assert!(has_tuple_pattern("fn put<F: Fn(u8) -> u8>((a, b): (F, F)) {"));
+        assert!(!has_tuple_pattern(
+            "fn get(map: Map<u8, (u8, u8)>, f: impl Fn((u8, u8))) -> ((u8, u8), u8) {"
+        ));
     }
 
     #[test]

@@ -75,11 +75,11 @@ fn resolve(from: &str, link: &str) -> String {
     parts.join("/")
 }
 
-/// Every `Invariant:` of ARCHITECTURE.md names, in backquotes, tests that exist.
+/// Every `Invariant:` of docs/guarantees.md names, in backquotes, tests that exist.
 pub fn invariants_name_their_tests(tree: &Tree) -> Findings {
     let mut findings = Findings::new();
-    let Some(file) = tree.files.get("ARCHITECTURE.md") else {
-        return vec!["ARCHITECTURE.md:1: is missing".into()];
+    let Some(file) = tree.files.get("docs/guarantees.md") else {
+        return vec!["docs/guarantees.md:1: is missing".into()];
     };
     // An invariant may be longer than a line: it ends with its paragraph or list item.
     let paragraphs = file.text.split("\n\n").flat_map(|paragraph| paragraph.split("\n- "));
@@ -88,11 +88,11 @@ pub fn invariants_name_their_tests(tree: &Tree) -> Findings {
             paragraph.split('`').skip(1).step_by(2).filter(|name| name.contains('_')).collect();
         let first = paragraph.lines().find(|line| line.contains("Invariant:")).unwrap_or_default();
         if named.is_empty() {
-            findings.push(format!("ARCHITECTURE.md: names no test: {first}"));
+            findings.push(format!("docs/guarantees.md: names no test: {first}"));
         }
         let exists = |name: &str| tree.rust().any(|(_, file)| file.code.contains(&format!("fn {name}(")));
         let missing = named.iter().filter(|name| !exists(name));
-        findings.extend(missing.map(|name| format!("ARCHITECTURE.md: there is no test {name}: {first}")));
+        findings.extend(missing.map(|name| format!("docs/guarantees.md: there is no test {name}: {first}")));
     }
     findings
 }
@@ -168,7 +168,7 @@ mod tests {
     #[test]
     fn an_invariant_without_its_test_is_found() {
         let text = "# A\n\n- Invariant: x (`it_holds`).\n- Invariant: y\n  (`it_is\n- Invariant: z (`no_such_test`).\n";
-        let tree = Tree::of(&[("ARCHITECTURE.md", text), ("a/src/lib.rs", "fn it_holds() {}")]);
+        let tree = Tree::of(&[("docs/guarantees.md", text), ("a/src/lib.rs", "fn it_holds() {}")]);
         assert_eq!(invariants_name_their_tests(&tree).len(), 2);
     }
 

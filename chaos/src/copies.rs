@@ -59,7 +59,7 @@ pub fn put_back(city: &mut City, name: &str) -> Result<()> {
 
 /// The worst moment for it: of the two others, the one that was off since the backup comes back, and the one that knows
 /// everything goes. Nobody may lead until it is there again.
-pub fn put_back_without(city: &mut City, name: &str, (behind, complete): (&str, &str)) -> Result<()> {
+pub fn put_back_without(city: &mut City, name: &str, behind: &str, complete: &str) -> Result<()> {
     city.signal(complete, Signal::KILL)?;
     city.wait_for_end(complete)?;
     put_back(city, name)?;

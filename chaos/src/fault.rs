@@ -92,8 +92,8 @@ fn inject_each(city: &mut City, step: &Step, targets: &[String], peers: &[String
             Fault::Freeze => city.server(name)?.set_frozen(true)?,
             Fault::FillDisk => fill_disk(city, name)?,
             Fault::FillDatabase => databases::fill_all(city, name)?,
-            Fault::Crash => signal(city, name, (step.part()?, Signal::KILL))?,
-            Fault::Hang => signal(city, name, (step.part()?, Signal::STOP))?,
+            Fault::Crash => signal(city, name, step.part()?, Signal::KILL)?,
+            Fault::Hang => signal(city, name, step.part()?, Signal::STOP)?,
             Fault::Drain => drop(city.ask(name, |client| async move { client.drain_node(name).await })?),
             Fault::Join => city.join(name)?,
             Fault::Leave => city.leave(name)?,
@@ -115,7 +115,7 @@ fn inject_each(city: &mut City, step: &Step, targets: &[String], peers: &[String
     Ok(step.process.clone())
 }
 
-fn signal(city: &City, name: &str, (part, signal): (Part, Signal)) -> Result<()> {
+fn signal(city: &City, name: &str, part: Part, signal: Signal) -> Result<()> {
     match city.server(name)?.signal(part, signal)? {
         0 => bail!("no such process runs on {name}"),
         _ => Ok(()),
@@ -151,7 +151,7 @@ pub fn take_back(city: &mut City, step: &Step, targets: &[String]) -> Result<Opt
             Fault::FillDatabase => databases::empty_all(city, name)?,
             Fault::Corrupt => replace(city, name)?,
             Fault::PutBack => match two_others(city, name).filter(|_| step.without_others) {
-                Some((behind, complete)) => copies::put_back_without(city, name, (&behind, &complete))?,
+                Some((behind, complete)) => copies::put_back_without(city, name, &behind, &complete)?,
                 None => copies::put_back(city, name)?,
             },
             Fault::Clone => copies::end_clone(city, name)?,

@@ -190,7 +190,7 @@ impl Run {
         self.calm().context("the city does not become healthy")?;
         self.talk("the city is healthy; clients begin");
         self.watch.follow(&self.city);
-        let load = Workload::start(&scenario.load, &self.city, (self.clock, self.database.clone()))?;
+        let load = Workload::start(&scenario.load, &self.city, self.clock, self.database.clone())?;
         for name in self.city.members.keys() {
             load.add_node(name, self.city.api_address(name)?)?;
         }

@@ -95,7 +95,7 @@ pub struct Workload {
 
 impl Workload {
     /// Starts them in that network namespace, with no node to ask yet.
-    pub fn start(load: &Load, city: &City, (clock, database): (Clock, Option<Database>)) -> Result<Self> {
+    pub fn start(load: &Load, city: &City, clock: Clock, database: Option<Database>) -> Result<Self> {
         let shared = Arc::new(Shared {
             load: load.clone(),
             clock,

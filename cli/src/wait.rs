@@ -113,7 +113,7 @@ pub async fn vm(app: &App, client: &Client, id: &str, goal: Goal) -> Result<Opti
             Some(Verdict::Hopeless(why)) => {
                 progress.done();
                 let error = CliError::failed(format!("{} cannot get there: {why}", progress.name));
-                return Err(told(app, client, (id, &named), error).await);
+                return Err(told(app, client, id, &named, error).await);
             }
             Some(Verdict::Waiting(what)) => progress.say(&what),
             // Nobody answers at the moment; what was said last still stands.
@@ -122,7 +122,7 @@ pub async fn vm(app: &App, client: &Client, id: &str, goal: Goal) -> Result<Opti
         if Instant::now() >= deadline {
             progress.done();
             let error = timeout(app, &format!("{} is {}", progress.name, progress.last));
-            return Err(told(app, client, (id, &named), error).await);
+            return Err(told(app, client, id, &named, error).await);
         }
         pause(&mut watch, deadline).await;
     }
@@ -162,7 +162,7 @@ fn timeout(app: &App, what: &str) -> CliError {
 }
 
 /// The error, after the VM's explanation on stderr.
-async fn told(app: &App, client: &Client, (id, named): (&str, &str), error: CliError) -> CliError {
+async fn told(app: &App, client: &Client, id: &str, named: &str, error: CliError) -> CliError {
     match client.explain_vm(id, None).await {
         Ok(explanation) => app.out.talk(explain::render(&explanation).trim_end()),
         Err(_) => app.out.detail("there is no explanation of it"),
@@ -209,7 +209,7 @@ pub async fn warn_of_forced_stops(app: &App, client: &Client, node: &str) -> Res
 }
 
 /// Waits until a node has no more VMs and primaries of databases than those that cannot move.
-pub async fn emptied(app: &App, client: &Client, (name, preview): (&str, &v1::DrainPreview)) -> Result<()> {
+pub async fn emptied(app: &App, client: &Client, name: &str, preview: &v1::DrainPreview) -> Result<()> {
     until(app, name, "scpctl vm list --all-projects shows what is still there", async || {
         let node = client.get_node(name).await?;
         let vms = to_usize(node.vms).saturating_sub(preview.staying.len());
@@ -222,7 +222,7 @@ pub async fn emptied(app: &App, client: &Client, (name, preview): (&str, &v1::Dr
 }
 
 /// Waits until a node has let go of a disk.
-pub async fn disk_removed(app: &App, client: &Client, (id, name): (&str, &str)) -> Result<()> {
+pub async fn disk_removed(app: &App, client: &Client, id: &str, name: &str) -> Result<()> {
     until(app, name, "scpctl storage list shows what is still there", async || {
         let disks = client.list_disks().await?.items;
         let Some(disk) = disks.into_iter().find(|disk| disk.id.as_deref() == Some(id)) else {
@@ -235,7 +235,7 @@ pub async fn disk_removed(app: &App, client: &Client, (id, name): (&str, &str)) 
 }
 
 /// Waits until volumes and databases can do without a node.
-pub async fn level_elsewhere(app: &App, client: &Client, (name, id): (&str, &str)) -> Result<()> {
+pub async fn level_elsewhere(app: &App, client: &Client, name: &str, id: &str) -> Result<()> {
     until(app, name, "scpctl status says what is on too few servers", async || {
         let volumes = collect(v1::ListQuery::default(), |query| client.list_resources(query)).await?;
         let databases = collect(v1::ListQuery::default(), |query| client.list_resources(query)).await?;
@@ -246,7 +246,7 @@ pub async fn level_elsewhere(app: &App, client: &Client, (name, id): (&str, &str
 }
 
 /// Waits until a server that was told to restart has done so.
-pub async fn restarted(app: &App, client: &Client, (name, ordered): (&str, Instant)) -> Result<()> {
+pub async fn restarted(app: &App, client: &Client, name: &str, ordered: Instant) -> Result<()> {
     until(app, name, "look at the server's own screen", async || {
         let node = client.get_node(name).await?;
         let is_new = node.live.as_ref().is_some_and(|live| began_within(live, ordered.elapsed()));
@@ -323,7 +323,7 @@ pub async fn database(app: &App, client: &Client, id: &str) -> Result<v1::Resour
 }
 
 /// Waits until a database has a backup of everything that is younger than that.
-pub async fn backup(app: &App, client: &Client, (id, last): (&str, v1::Time)) -> Result<v1::DatabaseBackup> {
+pub async fn backup(app: &App, client: &Client, id: &str, last: v1::Time) -> Result<v1::DatabaseBackup> {
     until(app, "the backup", &format!("scpctl db show {id}"), async || {
         let spec = client.get_resource::<v1::Database>(id, None).await?.spec;
         let trouble = spec.members.iter().find_map(|it| it.message.clone());

@@ -134,14 +134,16 @@ impl Authority {
         names.push(DnType::OrganizationName, name.as_str());
         names.push(DnType::CommonName, city.to_string());
         let validity_ms = AUTHORITY_VALIDITY_MS.saturating_add(now.0.abs_diff(AUTHORITY_START.0));
-        Self::with_key(city, names, (key, now.min(AUTHORITY_START), validity_ms))
+        Self::with_key(city, names, key, now.min(AUTHORITY_START), validity_ms)
     }
 
     /// An authority that vouches for itself from a moment on.
     pub(crate) fn with_key(
         city: CityId,
         names: DistinguishedName,
-        (key, from, validity_ms): (KeyPair, Timestamp, u64),
+        key: KeyPair,
+        from: Timestamp,
+        validity_ms: u64,
     ) -> Result<Self, AuthorityError> {
         let mut params = CertificateParams::default();
         params.distinguished_name = names;

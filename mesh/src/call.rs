@@ -74,7 +74,7 @@ pub(crate) async fn request(shared: &Arc<Shared>, call: Call, body: Bytes) -> Re
     let asking = async {
         let peer = checked_peer(shared, call, &body)?;
         let _permit = permit(peer.asking(call.lane)).await;
-        let (mut streams, _used) = begin(shared, (call, Kind::Request), &body, &progress).await?;
+        let (mut streams, _used) = begin(shared, call, Kind::Request, &body, &progress).await?;
         let broken = |error| broken(call.peer, &error);
         streams.0.finish().map_err(|_| broken(WireError::Read(std::io::ErrorKind::NotConnected.into())))?;
         let answer = wire::read_answer(&mut streams.1, call.lane.limits().bytes_max).await;
@@ -89,7 +89,7 @@ pub(crate) async fn open(shared: &Arc<Shared>, call: Call, opening: Bytes) -> Re
     let opening = async {
         let peer = checked_peer(shared, call, &opening)?;
         let permit = permit(peer.streams_out.clone()).await;
-        let (mut streams, used) = begin(shared, (call, Kind::Stream), &opening, &progress).await?;
+        let (mut streams, used) = begin(shared, call, Kind::Stream, &opening, &progress).await?;
         let answer = wire::read_answer(&mut streams.1, call.lane.limits().bytes_max).await;
         let answer = answer.map_err(|error| broken(call.peer, &error))?;
         answer.map_err(|refusal| MeshError::Refused { peer: call.peer, refusal })?;
@@ -134,7 +134,8 @@ type Streams = (quinn::SendStream, quinn::RecvStream);
 /// Gets a link, opens a stream on it and sends the opening words.
 async fn begin(
     shared: &Arc<Shared>,
-    (call, kind): (Call, Kind),
+    call: Call,
+    kind: Kind,
     body: &Bytes,
     progress: &Progress,
 ) -> Result<(Streams, LinkUse), MeshError> {
@@ -313,7 +314,7 @@ pub(crate) fn send(shared: &Arc<Shared>, peer: NodeId, lane: Lane, message: Byte
                 let _ = probe_out(&link, &message);
             }
         } else {
-            let _ = timeout(MESSAGE_TIMEOUT, message_to(&waits, (&known, link), (lane, &message))).await;
+            let _ = timeout(MESSAGE_TIMEOUT, message_to(&waits, &known, link, lane, &message)).await;
         }
         drop(permit);
     });
@@ -330,8 +331,10 @@ fn probe_out(link: &Link, message: &[u8]) -> Result<(), String> {
 
 async fn message_to(
     shared: &Arc<Shared>,
-    (peer, now): (&Arc<Peer>, Option<Arc<Link>>),
-    (lane, message): (Lane, &[u8]),
+    peer: &Arc<Peer>,
+    now: Option<Arc<Link>>,
+    lane: Lane,
+    message: &[u8],
 ) -> std::io::Result<()> {
     if let Some(link) = now
         && message_out(&link, lane, message).await.is_ok()

@@ -46,7 +46,7 @@ pub fn https_authority(authority: Authority, key: &CityKey) -> Result<Authority,
     names.push(DnType::CommonName, format!("HTTPS of {}", authority.city()));
     // The same on every voter, whenever it is made.
     let (from, _) = certificate::validity(authority.certificate()).map_err(|error| failed(&error))?;
-    Authority::with_key(authority.city(), names, (pair, from.plus_ms(BACKDATE_MS), AUTHORITY_VALIDITY_MS))
+    Authority::with_key(authority.city(), names, pair, from.plus_ms(BACKDATE_MS), AUTHORITY_VALIDITY_MS)
 }
 
 /// The public half of a node's key for HTTPS.
@@ -74,7 +74,8 @@ impl PublicKeyData for Point {
 /// Certifies a node's key for HTTPS, with the names of the subject.
 pub fn issue(
     authority: &Authority,
-    (point, subject): (&[u8], &Subject),
+    point: &[u8],
+    subject: &Subject,
     now: Timestamp,
 ) -> Result<HttpsPapers, AuthorityError> {
     let certificate = authority.certify(&Point::new(point)?, subject, now)?;
@@ -84,7 +85,8 @@ pub fn issue(
 /// Certifies a key with which a node answers for a service.
 pub fn issue_for_service(
     authority: &Authority,
-    (point, service): (&[u8], &Service),
+    point: &[u8],
+    service: &Service,
     now: Timestamp,
 ) -> Result<HttpsPapers, AuthorityError> {
     let certificate = authority.certify_service(&Point::new(point)?, service, now)?;
@@ -181,12 +183,8 @@ mod tests {
     /// As release 0.1 made it.
     fn old() -> Authority {
         let pair = KeyPair::generate_for(&PKCS_ED25519).expect("a key");
-        Authority::with_key(
-            CityId::from_u128(1),
-            DistinguishedName::new(),
-            (pair, NOW, AUTHORITY_VALIDITY_MS),
-        )
-        .expect("made")
+        Authority::with_key(CityId::from_u128(1), DistinguishedName::new(), pair, NOW, AUTHORITY_VALIDITY_MS)
+            .expect("made")
     }
 
     #[test]
@@ -202,7 +200,7 @@ mod tests {
     fn papers(authority: &Authority, key: &HttpsKey) -> HttpsPapers {
         let public_key = NodeKey::generate().expect("a key").public_key();
         let subject = Subject { public_key, name: Name::new("n1").expect("a name"), addresses: vec![] };
-        issue(authority, (key.public_half(), &subject), NOW).expect("it is certified")
+        issue(authority, key.public_half(), &subject, NOW).expect("it is certified")
     }
 
     #[test]

@@ -75,7 +75,7 @@ impl Pulse {
     }
 
     /// `lost`: time that we ourselves stood still.
-    fn look(&mut self, passed: Passed, (now, lost): (Instant, Duration)) -> Verdict {
+    fn look(&mut self, passed: Passed, now: Instant, lost: Duration) -> Verdict {
         self.heard += lost;
         self.owing = self.owing.map(|since| since + lost);
         if passed.received != self.passed.received {
@@ -108,7 +108,7 @@ pub(crate) async fn watch(shared: Arc<Shared>) {
                 link.close(CloseCode::Reauthenticate, "certificates may have been renewed since");
                 continue;
             }
-            let verdict = link.pulse().look(link.connection.stats().into(), (now, lost));
+            let verdict = link.pulse().look(link.connection.stats().into(), now, lost);
             match verdict {
                 Verdict::Good => {}
                 // Congested or just closed: the next look is near.
@@ -135,7 +135,7 @@ mod tests {
     /// Looks from one time to another; the last verdict.
     fn look(pulse: &mut Pulse, now: Passed, span: std::ops::RangeInclusive<u64>, began: Instant) -> Verdict {
         let times = span.step_by(LOOK.as_millis() as usize);
-        let verdicts = times.map(|ms| pulse.look(now, (began + Duration::from_millis(ms), NOTHING)));
+        let verdicts = times.map(|ms| pulse.look(now, began + Duration::from_millis(ms), NOTHING));
         verdicts.last().expect("one look at least")
     }
 
@@ -163,6 +163,6 @@ mod tests {
         look(&mut pulse, passed(3, 3), 0..=0, began);
         look(&mut pulse, passed(4, 3), 500..=1_000, began);
         let (later, lost) = (began + Duration::from_secs(61), Duration::from_secs(60));
-        assert_eq!(pulse.look(passed(4, 3), (later, lost)), Verdict::Good);
+        assert_eq!(pulse.look(passed(4, 3), later, lost), Verdict::Good);
     }
 }

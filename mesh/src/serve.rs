@@ -296,7 +296,9 @@ async fn datagrams(shared: &Arc<Shared>, link: &Arc<Link>) {
 }
 
 /// A stream pair as a duplex; `held` (permits, uses) lives as long as either half.
-pub(crate) fn duplex<T: Send + Sync + 'static>((send, receive): Streams, held: Arc<T>) -> Duplex {
+pub(crate) fn duplex<T: Send + Sync + 'static>(streams: Streams, held: Arc<T>) -> Duplex {
+    // quinn returns both directions as a pair.
+    let (send, receive) = streams;
     Duplex {
         reader: Box::new(Held { stream: receive, _held: held.clone() }),
         writer: Box::new(Held { stream: send, _held: held }),

@@ -74,9 +74,7 @@ impl Core {
             Request::LastConfirmed => {
                 self.last_confirmed().map(|(index, ago)| Response::LastConfirmed { index, ago })
             }
-            Request::Returned { last, lost } => {
-                Ok(Response::Recollection(self.recollect(from, (last, lost))))
-            }
+            Request::Returned { last, lost } => Ok(Response::Recollection(self.recollect(from, last, lost))),
         }
     }
 

@@ -89,7 +89,7 @@ pub(crate) async fn keep(inner: Arc<Inner>, mut stop: watch::Receiver<bool>) {
                 Condition::Panicked => return panicked(&inner),
             }
             tokio::select! {
-                lasts = news(&core, (&mut roles, &mut logs), &told) => {
+                lasts = news(&core, &mut roles, &mut logs, &told) => {
                     // openraft ends only when it is told to, or by a panic in one of its parts.
                     if !lasts && condition(&core) == Condition::Sound {
                         if !*stop.borrow() {
@@ -116,7 +116,7 @@ pub(crate) async fn keep(inner: Arc<Inner>, mut stop: watch::Receiver<bool>) {
 
 /// Ends when a status would say something else than what was `told`: of the group at once, of the log at the `PACE`
 /// at which it is looked at. False: openraft has ended.
-async fn news(core: &Core, (roles, logs): (&mut Roles, &mut Logs), told: &Told) -> bool {
+async fn news(core: &Core, roles: &mut Roles, logs: &mut Logs, told: &Told) -> bool {
     loop {
         let next = Instant::now() + PACE;
         let paced = async {

@@ -23,7 +23,8 @@ use crate::{
 pub async fn seed(
     config: &Config,
     disk: Arc<dyn Disk>,
-    (index, state): (u64, Box<dyn MachineSnapshot>),
+    index: u64,
+    state: Box<dyn MachineSnapshot>,
 ) -> Result<(), StartError> {
     let node = config.node;
     let failed = |error: std::io::Error| StartError::Core(error.to_string());

@@ -97,15 +97,17 @@ pub(crate) fn start(
     part: watch::Receiver<returning::Standing>,
 ) -> Heard {
     let (heard, hearing) = watch::channel(None);
-    tokio::spawn(keep(raft.clone(), (hearing, part), config));
+    tokio::spawn(keep(raft.clone(), hearing, part, config));
     Heard(Arc::new(heard))
 }
 
-/// When the leader was heard, and whether this node takes part.
-type Hearing = (watch::Receiver<Option<Instant>>, watch::Receiver<returning::Standing>);
-
 /// Runs until openraft has ended.
-async fn keep(raft: Openraft, (mut heard, mut part): Hearing, config: Arc<Config>) {
+async fn keep(
+    raft: Openraft,
+    mut heard: watch::Receiver<Option<Instant>>,
+    mut part: watch::Receiver<returning::Standing>,
+    config: Arc<Config>,
+) {
     let patience = config.election_timeout_max + config.election_timeout_min;
     let mut group = raft.server_metrics();
     let mut pulse = Pulse::begin();

@@ -391,7 +391,7 @@ mod tests {
         let mut ledger = Ledger::default();
         let mut asked = BTreeSet::new();
         for _ in 0..60_000 {
-            if let What::Write(command) = ledger.draw(&mut rng, (0, &[NodeId(1)])) {
+            if let What::Write(command) = ledger.draw(&mut rng, 0, &[NodeId(1)]) {
                 asked.insert(name_of(&command));
                 ledger.suppose(&command);
             }

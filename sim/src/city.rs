@@ -115,7 +115,7 @@ impl City {
         }
         let net = SharedNet::new(rng.fork(), options.link);
         net.lock().trace.aloud = settings.aloud;
-        let mut city = Self::on(net, (options, rng), settings, scratch);
+        let mut city = Self::on(net, options, rng, settings, scratch);
         // The release before has no databases.
         if !settings.has_databases {
             city.upgrade = Upgrade::draw(settings.seed, &mut city.hosts, city.options.safety_ms);
@@ -126,7 +126,8 @@ impl City {
     /// A city of today's release, on a network that it may share with another one.
     pub(crate) fn on(
         net: SharedNet,
-        (options, mut rng): (Options, SplitMix),
+        options: Options,
+        mut rng: SplitMix,
         settings: &Settings,
         scratch: &Path,
     ) -> Self {
@@ -135,7 +136,7 @@ impl City {
             .map(|number| {
                 let world = World::new(rng.fork());
                 let host = Host::new(number, &options, scratch, world);
-                host.world.share(host.id, shared.clone());
+                host.world.share(host.id, shared.0.clone(), shared.1.clone());
                 host
             })
             .collect();

@@ -36,7 +36,7 @@ struct Asking {
 
 impl Asking {
     /// The host that was asked has answered, or is not waited for any longer.
-    fn over(&mut self, city: &City, (ended_us, outcome): (Option<u64>, Seen)) {
+    fn over(&mut self, city: &City, ended_us: Option<u64>, outcome: Seen) {
         if let Some((at, begun_us)) = self.on.take() {
             let node = Some(at);
             city.record_asking(&self.task, recorder::Asking { node, begun_us, ended_us, outcome });
@@ -75,7 +75,7 @@ impl Clients {
         match &mut client.asking {
             Some(asking) if now_us - asking.asked_us > self.patience_us => {
                 asking.asked_us = now_us;
-                asking.over(city, (None, Seen::Unknown));
+                asking.over(city, None, Seen::Unknown);
                 let task = asking.task.clone();
                 let at = self.ask(city, task, 0);
                 self.asked(number, (at, now_us));
@@ -84,7 +84,7 @@ impl Clients {
             None if self.stopped || now_us < client.next_us => {}
             None => {
                 let nodes: Vec<_> = city.hosts.iter().map(|host| host.id).collect();
-                let what = city.ledger.draw(&mut self.rng, (now_us, &nodes));
+                let what = city.ledger.draw(&mut self.rng, now_us, &nodes);
                 let task = Task { client: number, request: request_id(&mut self.rng), what };
                 // Within the window, so that faults, which begin with windows, meet requests half done. A
                 // host's instants are up to a millisecond early.
@@ -124,14 +124,14 @@ impl Clients {
         let Some(asking) = client.asking.as_mut().filter(|asking| same(asking, task.request)) else {
             return;
         };
-        asking.over(city, (Some(*at_us), seen(outcome)));
+        asking.over(city, Some(*at_us), seen(outcome));
         if let Outcome::Failed(_) = outcome {
             city.ledger.failed += 1;
             // Asked again at the next step.
             asking.asked_us = now_us.saturating_sub(self.patience_us + 1);
             return;
         }
-        city.ledger.answered((asking.begun_us, *at_us), task, outcome);
+        city.ledger.answered(asking.begun_us, *at_us, task, outcome);
         client.asking = None;
         client.next_us = now_us + self.rng.below(2 * self.think_us + 1);
     }
@@ -140,7 +140,7 @@ impl Clients {
     pub fn abandon(&mut self, city: &mut City) {
         for client in &mut self.clients {
             if let Some(mut asking) = client.asking.take() {
-                asking.over(city, (None, Seen::Unknown));
+                asking.over(city, None, Seen::Unknown);
                 city.ledger.abandoned(asking.begun_us, &asking.task);
             }
         }

@@ -270,7 +270,7 @@ impl World {
         let which = self.draw(self.disks[&node].asked.len());
         let disk = self.disks.get_mut(&node).expect("it was listed");
         let (ticket, written, command) = disk.asked.swap_remove(which);
-        Self::carry_out(disk, &mut self.bytes, (ticket, &written), command);
+        Self::carry_out(disk, &mut self.bytes, ticket, &written, command);
         if std::env::var("SEED").is_ok() {
             eprintln!("done {node} {ticket} {command:?} {:?}", self.bytes.get(&ticket));
         }
@@ -282,7 +282,8 @@ impl World {
     fn carry_out(
         disk: &mut Disk,
         bytes: &mut BTreeMap<Ticket, Vec<u64>>,
-        (ticket, written): (Ticket, &[u64]),
+        ticket: Ticket,
+        written: &[u64],
         command: Command,
     ) {
         match command {
@@ -311,7 +312,7 @@ impl World {
         // What was on its way is done or not.
         for (ticket, written, command) in std::mem::take(&mut disk.asked) {
             if self.rng.chance(500) && !matches!(command, Command::Read(_)) {
-                Self::carry_out(disk, &mut self.bytes, (ticket, &written), command);
+                Self::carry_out(disk, &mut self.bytes, ticket, &written, command);
             }
         }
         if forgets {

@@ -262,7 +262,7 @@ impl Host {
             ask_kernel: {
                 let (net, time, me) = (net.clone(), self.time.clone(), self.id);
                 Arc::new(move |node, _| {
-                    let answers = net.lock().kernel_answers(time.city_us(), (me, node));
+                    let answers = net.lock().kernel_answers(time.city_us(), me, node);
                     Box::pin(std::future::ready(answers))
                 })
             },
@@ -331,7 +331,7 @@ impl Host {
         match (packet.kind, &running.wire) {
             (PacketKind::Request { number, lane, bytes }, Wire::Memory(transport, service)) => {
                 let (transport, service) = (transport.clone(), service.clone());
-                running.runtime.spawn(answer(transport, service, packet.from, (number, lane, bytes)));
+                running.runtime.spawn(answer(transport, service, packet.from, number, lane, bytes));
             }
             (PacketKind::Reply { number, answer }, Wire::Memory(transport, _)) => {
                 transport.answered(number, answer);
@@ -378,7 +378,9 @@ async fn answer(
     transport: Arc<SimTransport>,
     service: Arc<NodeService>,
     from: NodeId,
-    (number, lane, bytes): (u64, Lane, Bytes),
+    number: u64,
+    lane: Lane,
+    bytes: Bytes,
 ) {
     let answer = service.answer(from, lane, bytes).await;
     transport.reply(from, number, answer);

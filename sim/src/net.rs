@@ -162,7 +162,7 @@ impl Net {
     }
 
     /// Whether a server's kernel answers another's question, whatever its process does.
-    pub fn kernel_answers(&mut self, now_us: u64, (from, to): (NodeId, NodeId)) -> bool {
+    pub fn kernel_answers(&mut self, now_us: u64, from: NodeId, to: NodeId) -> bool {
         let is_off = self.kernels_off.get(&to).is_some_and(|until_us| now_us < *until_us);
         let answers = !is_off && !self.is_cut(from, to) && !self.is_cut(to, from);
         if !answers {
@@ -184,10 +184,11 @@ impl Net {
     /// Puts a packet on its way, or loses it.
     fn send(&mut self, now_us: u64, packet: Packet) {
         let way = (packet.from, packet.to);
-        let (link, is_stopped) = match self.border.as_mut().filter(|border| border.lies_on(way)) {
-            Some(border) => (border.link, !border.lets_pass(now_us, way)),
-            None => (self.links.get(&way).copied().unwrap_or(self.default), false),
-        };
+        let (link, is_stopped) =
+            match self.border.as_mut().filter(|border| border.lies_on(packet.from, packet.to)) {
+                Some(border) => (border.link, !border.lets_pass(now_us, packet.from, packet.to)),
+                None => (self.links.get(&way).copied().unwrap_or(self.default), false),
+            };
         let lost = is_stopped || self.is_cut(way.0, way.1) || self.rng.chance(link.loss_permille);
         let size = match &packet.kind {
             PacketKind::Request { bytes, .. } | PacketKind::OneWay { bytes, .. } => bytes.len(),
@@ -209,7 +210,7 @@ impl Net {
     }
 
     /// Puts a datagram on its way, perhaps twice.
-    pub fn send_datagram(&mut self, now_us: u64, (from, to): (NodeId, SocketAddr), datagram: Datagram) {
+    pub fn send_datagram(&mut self, now_us: u64, from: NodeId, to: SocketAddr, datagram: Datagram) {
         let Some(&to) = self.homes.get(&to) else { return };
         if datagram.bytes.len() > self.path.payload_bytes_max {
             return;

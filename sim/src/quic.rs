@@ -243,7 +243,7 @@ impl AsyncUdpSocket for Socket {
         for bytes in transmit.contents.chunks(transmit.segment_size.unwrap_or(usize::MAX)) {
             let bytes = Bytes::copy_from_slice(bytes);
             let datagram = Datagram { source: self.address, ecn: transmit.ecn, bytes };
-            net.send_datagram(now_us, (self.me, transmit.destination), datagram);
+            net.send_datagram(now_us, self.me, transmit.destination, datagram);
         }
         Ok(())
     }

@@ -210,7 +210,7 @@ impl Ledger {
     }
 
     /// Draws the next request of a client.
-    pub fn draw(&mut self, rng: &mut SplitMix, (now_us, nodes): (u64, &[NodeId])) -> What {
+    pub fn draw(&mut self, rng: &mut SplitMix, now_us: u64, nodes: &[NodeId]) -> What {
         self.now_us = now_us;
         match rng.below(100) {
             0..30 => What::ReadRegister(register(rng.below(REGISTERS))),
@@ -347,7 +347,7 @@ impl Ledger {
     }
 
     /// Takes an answer in.
-    pub fn answered(&mut self, (begun, now): (u64, u64), task: &Task, outcome: &Outcome) {
+    pub fn answered(&mut self, begun: u64, now: u64, task: &Task, outcome: &Outcome) {
         match (outcome, &task.what) {
             (Outcome::Failed(_), _) => self.failed += 1,
             (Outcome::TooEarly, _) => self.rejected += 1,

@@ -78,7 +78,7 @@ impl World {
     }
 
     /// Volumes and databases are of the whole city.
-    pub fn share(&self, me: NodeId, (volumes, databases): (Volumes, Databases)) {
+    pub fn share(&self, me: NodeId, volumes: Volumes, databases: Databases) {
         let _ = self.volumes.set((me, volumes, databases));
     }
 

@@ -102,7 +102,7 @@ impl NativeClient {
     ) -> Result<Self, NativeError> {
         let (reader, writer) = greet(stream, token, Purpose::Ask).await?;
         let (asks, waiting) = mpsc::channel(WAITING_MAX);
-        tokio::spawn(carry(reader, writer, (waiting, leader)));
+        tokio::spawn(carry(reader, writer, waiting, leader));
         Ok(Self { asks })
     }
 }
@@ -162,7 +162,8 @@ type Callers = Vec<oneshot::Sender<Result<Said, NativeError>>>;
 async fn carry<S: AsyncRead + AsyncWrite + Send + 'static>(
     mut reader: ReadHalf<S>,
     mut writer: WriteHalf<S>,
-    (mut waiting, leader): (mpsc::Receiver<Waiting>, Leader),
+    mut waiting: mpsc::Receiver<Waiting>,
+    leader: Leader,
 ) {
     // Frames are read aside: reading one must not be given up half way.
     let (frames, mut answered) = mpsc::channel(WINDOW);

@@ -95,7 +95,7 @@ impl Native {
     async fn admit(&self, text: &str) -> Result<Credential, Problem> {
         let token = Credential::parse(text)?;
         let Snapshot { state, .. } = self.cluster.read(Consistency::Linearizable).await?;
-        let identity = token.verify(&SignatureCache::default(), (&state, self.cluster.now()))?;
+        let identity = token.verify(&SignatureCache::default(), &state, self.cluster.now())?;
         record_use(&self.cluster, &state, identity.actor());
         Ok(token)
     }

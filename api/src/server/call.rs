@@ -146,7 +146,7 @@ pub(crate) fn identify(
         Proof::Token(token) => token,
     };
     Ok(match check {
-        Check::Signature => token.verify(&server.shared.signatures, (state, cluster.now()))?,
+        Check::Signature => token.verify(&server.shared.signatures, state, cluster.now())?,
         Check::Again => token.check(state, cluster.now())?,
     })
 }
@@ -305,7 +305,7 @@ impl Call {
             Some(proposals) => proposals.propose(proposal).await?,
             None => cluster.propose(proposal).await?,
         };
-        answer.result.map_err(|rejection| self.refused((name.as_ref(), project), rejection))?;
+        answer.result.map_err(|rejection| self.refused(name.as_ref(), project, rejection))?;
         let mut applied = cluster.applied();
         let here =
             matches!(timeout(CATCH_UP_MAX, applied.wait_for(|at| *at >= answer.index)).await, Ok(Ok(_)));

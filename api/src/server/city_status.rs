@@ -29,14 +29,15 @@ pub(crate) enum Reading {
 /// The status that this node gives without asking for a majority.
 pub async fn seen_here(cluster: &dyn Cluster) -> Result<v1::Status, ClusterError> {
     let Snapshot { state, age_ms } = cluster.read(Consistency::Stale).await?;
-    Ok(status(cluster, &state, Reading::Old { age_ms }, (true, Names::Told)).await)
+    Ok(status(cluster, &state, Reading::Old { age_ms }, true, Names::Told).await)
 }
 
 pub(crate) async fn status(
     cluster: &dyn Cluster,
     state: &State,
     reading: Reading,
-    (nodes_shown, names): (bool, Names),
+    nodes_shown: bool,
+    names: Names,
 ) -> v1::Status {
     let in_grace = view::in_grace(state, cluster.now());
     let servers_there = async {

@@ -58,7 +58,8 @@ impl Credential {
     pub(crate) fn verify(
         &self,
         proven: &SignatureCache,
-        (state, now): (&State, Timestamp),
+        state: &State,
+        now: Timestamp,
     ) -> Result<Identity, TokenError> {
         match self {
             Self::Access(token) => Ok(Identity::of(token.verify_once(proven, state, now)?, None)),

@@ -32,10 +32,10 @@ pub(crate) async fn frame(State(server): State<Server>, request: Request, next: 
     let method = request.method().clone();
     let route = request.extensions().get::<MatchedPath>().map_or(NO_ROUTE, MatchedPath::as_str).to_owned();
     let span = tracing::info_span!("request", request_id = %id, %method, %route);
-    let response = bounded(&server, request, next, (&method, &route)).instrument(span.clone()).await;
+    let response = bounded(&server, request, next, &method, &route).instrument(span.clone()).await;
     let response = finish(response, &id).await;
     let (status, elapsed) = (response.status(), started.elapsed());
-    server.shared.meter.answered((&method, &route), status, elapsed);
+    server.shared.meter.answered(&method, &route, status, elapsed);
     span.in_scope(|| {
         tracing::info!(status = status.as_u16(), elapsed_ms = elapsed.as_millis() as u64, "answered")
     });
@@ -56,7 +56,8 @@ async fn bounded(
     server: &Server,
     mut request: Request,
     next: Next,
-    (method, route): (&Method, &str),
+    method: &Method,
+    route: &str,
 ) -> Response {
     if let Err(problem) = header_bounds(&request) {
         return problem.into_response();

@@ -95,10 +95,11 @@ impl Invalid {
         &mut self,
         field: &str,
         value: Option<u64>,
-        (low, default, high): (u64, u64, u64),
+        default: u64,
+        range: RangeInclusive<u64>,
     ) -> u64 {
         let value = value.unwrap_or(default);
-        self.within(field, value, low..=high);
+        self.within(field, value, range);
         value
     }
 

@@ -51,7 +51,7 @@ impl Meter {
         &self.registry
     }
 
-    pub(crate) fn answered(&self, (method, route): (&Method, &str), status: StatusCode, elapsed: Duration) {
+    pub(crate) fn answered(&self, method: &Method, route: &str, status: StatusCode, elapsed: Duration) {
         let method = match *method {
             Method::GET
             | Method::POST

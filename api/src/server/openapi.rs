@@ -34,7 +34,7 @@ pub(crate) fn finish(mut document: OpenApi) -> String {
     for (path, item) in paths {
         let operations = item.as_object_mut().into_iter().flatten();
         for (method, operation) in operations.filter(|(method, _)| METHODS.contains(&method.as_str())) {
-            complete(operation, (method, path), &ids);
+            complete(operation, method, path, &ids);
         }
     }
     limits(&mut document["components"]["schemas"]);
@@ -62,7 +62,7 @@ const CLEARER_IDS: [(&str, &str); 5] = [
 ];
 
 /// What generators of clients need and the annotations do not say of each operation.
-fn complete(operation: &mut Value, (method, path): (&str, &str), repeated: &BTreeSet<String>) {
+fn complete(operation: &mut Value, method: &str, path: &str, repeated: &BTreeSet<String>) {
     let id = operation["operationId"].as_str().unwrap_or_default().to_owned();
     if repeated.contains(&id) {
         let noun = path.split('/').nth(2).unwrap_or_default().replace('-', "_");

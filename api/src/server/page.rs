@@ -43,7 +43,7 @@ pub(crate) enum ByProject {
 impl<K: FromStr + Display + Ord + Clone, P: DeserializeOwned> Filter<K, P> {
     pub(crate) fn new(call: &Call, query: &ListQuery, by_project: ByProject) -> Result<Self, Problem> {
         let mut invalid = Invalid::default();
-        let limit = invalid.number("limit", query.limit, (1, LIMIT_DEFAULT, LIMIT_MAX)) as usize;
+        let limit = invalid.number("limit", query.limit, LIMIT_DEFAULT, 1..=LIMIT_MAX) as usize;
         let after = query.page_token.as_deref().and_then(|token| {
             invalid.take("page_token", page_token(token).ok_or("is not a next_page_token of this list"))
         });
@@ -90,7 +90,8 @@ impl<K: FromStr + Display + Ord + Clone, P: DeserializeOwned> Filter<K, P> {
     /// the city is.
     pub(crate) fn page_of<V, T>(
         &self,
-        (state, map): (&State, &OrdMap<K, V>),
+        state: &State,
+        map: &OrdMap<K, V>,
         keep: impl Fn(&V) -> bool,
         view: impl Fn(&V) -> T,
     ) -> List<T>

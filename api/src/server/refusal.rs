@@ -22,7 +22,8 @@ impl Call {
     /// Why something was refused that is to have that name, or is of that project.
     pub(crate) fn refused(
         &self,
-        (asked, project): (Option<&Asked>, Option<ProjectId>),
+        asked: Option<&Asked>,
+        project: Option<ProjectId>,
         rejection: Rejection,
     ) -> Problem {
         let state = &*self.state;

@@ -35,7 +35,9 @@ impl SignatureCache {
     /// Whether the signature is right, by `verify` unless it was found right before.
     pub(crate) fn or_verify(
         &self,
-        (key, text, signature): (&[u8; 32], &[u8], &[u8; 64]),
+        key: &[u8; 32],
+        text: &[u8],
+        signature: &[u8; 64],
         verify: impl FnOnce() -> bool,
     ) -> bool {
         // The text alone has no fixed length, and is in the middle: no two questions have one hash.
@@ -81,11 +83,11 @@ mod tests {
     use super::*;
 
     fn is_known(proven: &SignatureCache, number: usize) -> bool {
-        proven.or_verify((&[1; 32], &number.to_be_bytes(), &[2; 64]), || false)
+        proven.or_verify(&[1; 32], &number.to_be_bytes(), &[2; 64], || false)
     }
 
     fn learn(proven: &SignatureCache, number: usize) {
-        assert!(proven.or_verify((&[1; 32], &number.to_be_bytes(), &[2; 64]), || true));
+        assert!(proven.or_verify(&[1; 32], &number.to_be_bytes(), &[2; 64], || true));
     }
 
     #[test]
@@ -95,11 +97,8 @@ mod tests {
         learn(&proven, 1);
         assert!(is_known(&proven, 1));
         assert!(!is_known(&proven, 2));
-        assert!(!proven.or_verify((&[3; 32], &1usize.to_be_bytes(), &[2; 64]), || false), "another key");
-        assert!(
-            !proven.or_verify((&[1; 32], &1usize.to_be_bytes(), &[3; 64]), || false),
-            "another signature"
-        );
+        assert!(!proven.or_verify(&[3; 32], &1usize.to_be_bytes(), &[2; 64], || false), "another key");
+        assert!(!proven.or_verify(&[1; 32], &1usize.to_be_bytes(), &[3; 64], || false), "another signature");
     }
 
     #[test]

@@ -79,11 +79,7 @@ fn signed_message(payload: &[u8; PAYLOAD_BYTES]) -> Vec<u8> {
 }
 
 /// A token for `user`, signed by this node.
-pub(crate) fn issue(
-    cluster: &dyn Cluster,
-    (state, user): (&State, &User),
-    lifetime_s: u64,
-) -> (String, Claims) {
+pub(crate) fn issue(cluster: &dyn Cluster, state: &State, user: &User, lifetime_s: u64) -> (String, Claims) {
     let issued_at = state.time.max(user.tokens_valid_from.plus_ms(1));
     let expires_at = cluster.now().plus_ms(lifetime_s.min(TOKEN_LIFETIME_S_MAX) * 1000);
     let claims = Claims { signer: cluster.node(), user: user.id, issued_at, expires_at, id: Uuid::new_v4() };
@@ -167,7 +163,7 @@ impl Unverified {
     ) -> Result<&'a User, TokenError> {
         let signer = state.nodes.get(&self.claims.signer).ok_or(TokenError::SignerUnknown)?;
         let key = &signer.public_key.0;
-        let right = proven.or_verify((key, &self.payload, &self.signature), || self.is_signed_by(key));
+        let right = proven.or_verify(key, &self.payload, &self.signature, || self.is_signed_by(key));
         if !right {
             return Err(TokenError::Signature);
         }

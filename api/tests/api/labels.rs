@@ -24,7 +24,7 @@ async fn with_things() -> (City, [&'static str; 8]) {
     (city, [vm, image, keypair, network, volume, external, project, node])
 }
 
-async fn change(city: &City, thing: &str, (tag, body): (Option<&str>, Value)) -> Reply {
+async fn change(city: &City, thing: &str, tag: Option<&str>, body: Value) -> Reply {
     let ask = city.by("admin", Method::PATCH, &format!("/v1/{thing}")).json(body);
     if let Some(tag) = tag { ask.header("if-match", tag).send().await } else { ask.send().await }
 }
@@ -34,9 +34,9 @@ async fn whatever_has_a_name_can_be_labelled_and_found_by_it() {
     let (city, things) = with_things().await;
     for thing in things.into_iter().chain(["users/member", "flavors/small", "departments/default"]) {
         let labels = json!({ "labels": { "team": "water", "env": " Old Town " } });
-        let labelled = change(&city, thing, (None, labels)).await.ok();
+        let labelled = change(&city, thing, None, labels).await.ok();
         assert_eq!(labelled["labels"], json!({ "team": "water", "env": "Old Town" }), "{thing}");
-        let changed = change(&city, thing, (None, json!({ "labels": { "env": null, "x": "" } }))).await.ok();
+        let changed = change(&city, thing, None, json!({ "labels": { "env": null, "x": "" } })).await.ok();
         assert_eq!(changed["labels"], json!({ "team": "water" }), "{thing}");
 
         let (kind, name) = thing.split_once('/').expect("kind and name");
@@ -47,7 +47,7 @@ async fn whatever_has_a_name_can_be_labelled_and_found_by_it() {
             let found = list["items"].as_array().expect("a list").len();
             assert_eq!(found, usize::from(is_there), "{thing} {selector}");
         }
-        let wrong = change(&city, thing, (None, json!({ "labels": { "a b": "x", "c": "1,2" } }))).await;
+        let wrong = change(&city, thing, None, json!({ "labels": { "a b": "x", "c": "1,2" } })).await;
         assert_eq!(wrong.invalid(), ["labels.a b", "labels.c"], "{thing}");
     }
     city.get("admin", "/v1/vms?label=%3D").await.problem("invalid");
@@ -72,7 +72,7 @@ async fn things_are_made_with_labels_and_labelled_by_those_who_may_change_them()
 
     // A floating address that is only labelled goes on leading to its VM.
     city.post("member", "/v1/floating-ips", json!({ "name": "front", "vm": "db" })).await.ok();
-    let labelled = change(&city, "floating-ips/front", (None, json!({ "labels": labels }))).await.ok();
+    let labelled = change(&city, "floating-ips/front", None, json!({ "labels": labels })).await.ok();
     assert_eq!((&labelled["labels"], &labelled["vm"]["name"]), (&labels, &json!("db")));
 }
 
@@ -84,20 +84,20 @@ async fn a_change_of_something_else_than_was_read_is_refused() {
         let path = format!("/v1/{thing}");
         let read = tag(&city.get("admin", &path).await);
         assert_eq!(read, tag(&city.get("admin", &path).await), "{thing} is as it was");
-        let first = change(&city, thing, (Some(&read), json!({ "labels": { "a": "1" } }))).await;
+        let first = change(&city, thing, Some(&read), json!({ "labels": { "a": "1" } })).await;
         let now = tag(&first);
         first.ok();
         assert_ne!(now, read, "{thing}");
         assert_eq!(now, tag(&city.get("admin", &path).await), "{thing}");
 
-        let late = change(&city, thing, (Some(&read), json!({ "labels": { "a": "2" } }))).await;
+        let late = change(&city, thing, Some(&read), json!({ "labels": { "a": "2" } })).await;
         assert_eq!(late.status, 412, "{thing}");
         late.problem("changed");
         let ask = city.by("admin", Method::DELETE, &path).header("if-match", &read).send().await;
         ask.problem("changed");
         assert_eq!(city.get("admin", &path).await.ok()["labels"]["a"], "1", "{thing}");
-        change(&city, thing, (Some("*"), json!({ "labels": { "a": "3" } }))).await.ok();
-        let odd = change(&city, thing, (Some("W/\"5\""), json!({ "labels": { "a": "4" } }))).await;
+        change(&city, thing, Some("*"), json!({ "labels": { "a": "3" } })).await.ok();
+        let odd = change(&city, thing, Some("W/\"5\""), json!({ "labels": { "a": "4" } })).await;
         assert_eq!(odd.invalid(), ["If-Match"], "{thing}");
     }
     // Users and quotas are changed under the same condition.

@@ -74,7 +74,7 @@ impl Row {
     }
 
     /// What is wrong with the answer to somebody who may, or may not.
-    async fn wrong(&self, (who, may): (&str, bool), ask: Ask<'_>) -> Option<String> {
+    async fn wrong(&self, who: &str, may: bool, ask: Ask<'_>) -> Option<String> {
         let (parts, body) = ask.raw().await.into_parts();
         let is_endless = parts.headers.get("content-type").is_some_and(|it| it == "text/event-stream");
         let bytes =
@@ -91,18 +91,18 @@ impl Row {
     async fn wrong_at_home(&self, city: &City) -> Vec<String> {
         let (before, mut wrong) = (city.cluster.snapshot(), Vec::new());
         for (user, may) in USERS.into_iter().map(Some).chain([None]).zip(&self.may) {
-            wrong.extend(self.wrong((user.unwrap_or("anybody"), *may), self.by(city, user)).await);
+            wrong.extend(self.wrong(user.unwrap_or("anybody"), *may, self.by(city, user)).await);
             let after = std::mem::replace(&mut *city.cluster.state.lock().expect("no panic"), before.clone());
             assert!(*may || after.index == before.index, "{} by {user:?} was proposed", self.line);
         }
         wrong
     }
 
-    async fn wrong_from_abroad(&self, (abroad, city): (&City, &City)) -> Vec<String> {
+    async fn wrong_from_abroad(&self, abroad: &City, city: &City) -> Vec<String> {
         let mut wrong = Vec::new();
         let ask = |user| self.by(abroad, Some(user)).header(v1::CITY, OTHER_CITY);
         for (user, may) in USERS.into_iter().zip(&self.may[USERS.len() + 1..]) {
-            wrong.extend(self.wrong((&format!("{user} abroad"), *may), ask(user)).await);
+            wrong.extend(self.wrong(&format!("{user} abroad"), *may, ask(user)).await);
         }
         if let Some(question) = self.question {
             change_treaty(city, |treaty| treaty.questions.retain(|named| *named != question));
@@ -127,9 +127,9 @@ async fn every_route_serves_the_roles_of_the_table_and_no_other() {
     let mut wrong = Vec::new();
     for row in table() {
         wrong.extend(row.wrong_at_home(&city).await);
-        wrong.extend(row.wrong_from_abroad((&abroad, &city)).await);
+        wrong.extend(row.wrong_from_abroad(&abroad, &city).await);
         if row.stays {
-            wrong.extend(row.wrong(("root", true), row.by(&city, None).local()).await);
+            wrong.extend(row.wrong("root", true, row.by(&city, None).local()).await);
         }
     }
     assert!(wrong.is_empty(), "{}", wrong.join("\n"));

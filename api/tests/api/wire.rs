@@ -351,7 +351,7 @@ impl Node {
 }
 
 /// A client of these nodes, the first of which is asked first.
-fn client_of(nodes: [&Node; 2], city: &City, (authority, user): (&Authority, &str)) -> Client {
+fn client_of(nodes: [&Node; 2], city: &City, authority: &Authority, user: &str) -> Client {
     let addresses = nodes.map(|node| node.address.to_string());
     Client::https(addresses, &authority.issuer.pem()).expect("a certificate").with_token(city.token(user))
 }
@@ -360,7 +360,7 @@ fn client_of(nodes: [&Node; 2], city: &City, (authority, user): (&Authority, &st
 async fn a_watch_goes_on_when_its_node_stops() {
     let (city, authority) = (City::new().await, Authority::new());
     let (first, second) = (Node::start(&city, &authority), Node::start(&city, &authority));
-    let client = client_of([&first, &second], &city, (&authority, "member"));
+    let client = client_of([&first, &second], &city, &authority, "member");
     let vm = city.vm("web").await;
     let mut watch = client.watch(EventQuery { subject_kind: Some("vm".into()), ..EventQuery::default() });
     assert!(matches!(watch.next().await, Ok(Watched::Ready(_))));
@@ -382,7 +382,7 @@ async fn a_watch_goes_on_when_its_node_stops() {
 async fn a_node_that_dies_between_the_write_and_its_answer_doubles_nothing() {
     let (city, authority) = (City::new().await, Authority::new());
     let (first, second) = (Node::start(&city, &authority), Node::start(&city, &authority));
-    let client = client_of([&first, &second], &city, (&authority, "member"));
+    let client = client_of([&first, &second], &city, &authority, "member");
     city.image("debian").await;
     let vm = VmCreate {
         name: "web".into(),

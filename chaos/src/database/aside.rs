@@ -12,14 +12,14 @@ use crate::city::{City, SOON};
 const ROUNDED_MS: u64 = 1000;
 const RESTORED: &str = "alone";
 
-fn show(city: &City, (asked, name): (&str, &str)) -> Option<v1::Database> {
+fn show(city: &City, asked: &str, name: &str) -> Option<v1::Database> {
     let found =
         city.ask(asked, |client| async move { client.get_resource::<v1::Database>(name, None).await });
     found.ok().map(|database| database.spec)
 }
 
 /// Whether a row that was written then is in the database, or in what was set aside of it.
-pub fn find_alone(city: &City, database: &Database, (row, at): (i64, Timestamp)) -> Result<bool> {
+pub fn find_alone(city: &City, database: &Database, row: i64, at: Timestamp) -> Result<bool> {
     let asked = city.members.keys().next().context("there is no city")?;
     let node = city.local(asked)?;
     let statement = format!("SELECT n FROM numbers WHERE n = {row}");
@@ -27,7 +27,7 @@ pub fn find_alone(city: &City, database: &Database, (row, at): (i64, Timestamp))
         return Ok(true);
     }
     let is_kept = wait_until(SOON, || {
-        let all = show(city, (asked, NAME))?.backup?.aside;
+        let all = show(city, asked, NAME)?.backup?.aside;
         let kept = all.into_iter().map(|aside| aside.at).find(|aside| aside.0.plus_ms(ROUNDED_MS) >= at);
         if kept.is_none() {
             pause(LOOK_EVERY);
@@ -52,7 +52,7 @@ pub fn find_alone(city: &City, database: &Database, (row, at): (i64, Timestamp))
         city.ask(asked, |client| async move { client.with_deadline(SOON).create_resource(&order).await })?;
     let restored = Database { id: made.id, ..database.clone() };
     let read = wait_until(SOON, || {
-        let is_ready = show(city, (asked, RESTORED)).is_some_and(|database| database.ready);
+        let is_ready = show(city, asked, RESTORED).is_some_and(|database| database.ready);
         if !is_ready {
             pause(LOOK_EVERY);
             return None;

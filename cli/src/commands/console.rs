@@ -50,7 +50,7 @@ pub async fn run(vm: &str, app: &App) -> Result<()> {
     // One for all: it may hold a key that was typed while the guest restarted.
     let mut stdin = tokio::io::stdin();
     loop {
-        match attached((console.input, console.output), &mut stdin, (interactive, app.out)).await? {
+        match attached(console.input, console.output, &mut stdin, interactive, app.out).await? {
             Ended::ByPerson if interactive => app.out.talk("\nLeft the console; the VM runs on."),
             Ended::ByGuest if interactive => {
                 console = match again(vm, app).await? {
@@ -66,9 +66,11 @@ pub async fn run(vm: &str, app: &App) -> Result<()> {
 }
 
 async fn attached(
-    (input, output): (ConsoleInput, ConsoleOutput),
+    input: ConsoleInput,
+    output: ConsoleOutput,
     from: &mut Stdin,
-    (interactive, out): (bool, Out),
+    interactive: bool,
+    out: Out,
 ) -> Result<Ended> {
     let stdin = std::os::fd::AsFd::as_fd(&std::io::stdin()).try_clone_to_owned();
     let _restored = match stdin {
@@ -77,7 +79,7 @@ async fn attached(
         })?),
         _ => None,
     };
-    relay((input, output), from, (Keys::new(interactive), out)).await
+    relay(input, output, from, Keys::new(interactive), out).await
 }
 
 /// The console of a VM that has ended or moved, once it runs again; none when it stays stopped. It is said either way.
@@ -126,9 +128,11 @@ async fn again(vm: &str, app: &App) -> Result<Option<Console>> {
 
 /// Bytes both ways until one side has enough.
 async fn relay(
-    (mut input, mut output): (ConsoleInput, ConsoleOutput),
+    mut input: ConsoleInput,
+    mut output: ConsoleOutput,
     stdin: &mut Stdin,
-    (mut keys, out): (Keys, Out),
+    mut keys: Keys,
+    out: Out,
 ) -> Result<Ended> {
     let mut signals = Signals::new()?;
     let mut typed = [0u8; 1024];

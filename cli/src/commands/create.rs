@@ -28,7 +28,7 @@ pub async fn run(order: &Create, app: &App) -> Result<()> {
                 tell_hostname(&vm.name, app.out);
                 made.push(vm);
             }
-            Err(error) => return Err(ended_at(&name, order.count, (error.into(), &made), app.out)),
+            Err(error) => return Err(ended_at(&name, order.count, error.into(), &made, app.out)),
         }
     }
     if order.keypair.is_empty() && order.user_data.is_none() {
@@ -54,7 +54,7 @@ pub async fn run(order: &Create, app: &App) -> Result<()> {
 }
 
 /// Of several VMs one could not be made: those before it are there, and shown.
-fn ended_at(name: &str, count: u16, (error, made): (CliError, &[v1::Vm]), out: Out) -> CliError {
+fn ended_at(name: &str, count: u16, error: CliError, made: &[v1::Vm], out: Out) -> CliError {
     if made.is_empty() {
         return error;
     }

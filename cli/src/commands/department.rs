@@ -42,7 +42,7 @@ pub enum Command {
 pub async fn run(command: &Command, app: &App) -> Result<()> {
     let client = app.client().await?;
     match command {
-        Command::Label(order) => label::set(app, ("departments", None), order, show).await,
+        Command::Label(order) => label::set(app, "departments", None, order, show).await,
         Command::List(label) => {
             let departments = app
                 .all(

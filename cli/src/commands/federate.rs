@@ -142,7 +142,7 @@ pub async fn run(command: &Command, app: &App) -> Result<()> {
             ));
             app.out.data(&offered, |_| format!("{}\n", file.display()))
         }
-        Command::Accept { file, controller, yes } => accept(app, file, (controller.as_deref(), *yes)).await,
+        Command::Accept { file, controller, yes } => accept(app, file, controller.as_deref(), *yes).await,
         Command::List => {
             let page = |query| client.list_resources::<v1::Treaty>(query);
             let all = app.all(v1::ListQuery::default(), page, |it| &it.name).await?;
@@ -165,7 +165,7 @@ pub async fn run(command: &Command, app: &App) -> Result<()> {
     }
 }
 
-async fn accept(app: &App, file: &Path, (controller, yes): (Option<&str>, bool)) -> Result<()> {
+async fn accept(app: &App, file: &Path, controller: Option<&str>, yes: bool) -> Result<()> {
     let client = app.client().await?;
     let document = files::text(file, TREATY_BYTES_MAX)?;
     let own = client.status().await?.city;

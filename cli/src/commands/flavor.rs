@@ -59,7 +59,7 @@ pub enum Command {
 pub async fn run(command: &Command, app: &App) -> Result<()> {
     let client = app.client().await?;
     match command {
-        Command::Label(order) => label::set(app, ("flavors", None), order, show).await,
+        Command::Label(order) => label::set(app, "flavors", None, order, show).await,
         Command::List(label) => {
             let flavors = app
                 .all(label.of(v1::ListQuery::default()), |query| client.list_flavors(query), |it| &it.name)

@@ -112,19 +112,18 @@ pub async fn run(command: &Command, app: &App) -> Result<()> {
             app.out.data(&image, show)
         }
         Command::Label(order) => {
-            label::set(app, ("images", app.within(&order.name).as_deref()), order, show).await
+            label::set(app, "images", app.within(&order.name).as_deref(), order, show).await
         }
         Command::Add { file, from_volume: None, name, public, firmware } => {
             let file = file.as_deref().expect("without a volume the command line requires a file");
-            add(app, file, (name.as_deref(), *public, *firmware)).await
+            add(app, file, name.as_deref(), *public, *firmware).await
         }
         Command::Add { file, from_volume: Some(volume), name, public, firmware } => {
             let name = name.as_deref().or_else(|| file.as_deref()?.to_str()).unwrap_or(volume);
-            let image =
-                copies::snapshot_as(app, volume, about(app, name.into(), (*public, *firmware))).await?;
+            let image = copies::snapshot_as(app, volume, about(app, name.into(), *public, *firmware)).await?;
             app.out.data(&image, show)
         }
-        Command::Pull { from, name, public } => pull(app, from, (name.as_deref(), *public)).await,
+        Command::Pull { from, name, public } => pull(app, from, name.as_deref(), *public).await,
         Command::Delete(Name { name }) => {
             app.client().await?.delete_image(name, app.within(name).as_deref()).await?;
             app.out.talk(format!("Image {name} is deleted."));
@@ -142,7 +141,7 @@ fn usable_in(image: &v1::Image, project: Option<&str>) -> bool {
     image.visibility == v1::Visibility::Public || project.is_none_or(own)
 }
 
-fn about(app: &App, name: String, (public, firmware): (bool, Option<Firmware>)) -> v1::ImageUpload {
+fn about(app: &App, name: String, public: bool, firmware: Option<Firmware>) -> v1::ImageUpload {
     v1::ImageUpload {
         name,
         project: app.project(),
@@ -160,7 +159,9 @@ fn about(app: &App, name: String, (public, firmware): (bool, Option<Firmware>)) 
 async fn add(
     app: &App,
     given: &Path,
-    (name, public, firmware): (Option<&str>, bool, Option<Firmware>),
+    name: Option<&str>,
+    public: bool,
+    firmware: Option<Firmware>,
 ) -> Result<()> {
     if let Some(link) = given.to_str().filter(|it| it.starts_with("https://") || it.starts_with("http://")) {
         return Err(CliError::usage("an image is added from a file, and this is a link")
@@ -174,7 +175,7 @@ async fn add(
     if !files::is_stdin(given) {
         is_at_rest(file, &meta).await?;
     }
-    let about = about(app, name, (public, firmware));
+    let about = about(app, name, public, firmware);
     let order = Upload { id: Client::new_image_id(), about, file: file.to_owned() };
     let client = app.client().await?;
     let bar = if app.out.animated() { bar(meta.len()) } else { ProgressBar::hidden() };
@@ -223,7 +224,7 @@ async fn later(client: &Client) -> String {
     }
 }
 
-async fn pull(app: &App, from: &str, (name, public): (Option<&str>, bool)) -> Result<()> {
+async fn pull(app: &App, from: &str, name: Option<&str>, public: bool) -> Result<()> {
     let there = from.split_once(':').map_or(from, |(_, image)| image);
     let about = v1::ImageUpload {
         name: name.unwrap_or(there).into(),

@@ -75,7 +75,7 @@ pub async fn run(command: &Command, app: &App) -> Result<()> {
             app.out.data(&keypairs, |keypairs| rows(keypairs))
         }
         Command::Label(order) => {
-            label::set(app, ("keypairs", app.within(&order.name).as_deref()), order, show).await
+            label::set(app, "keypairs", app.within(&order.name).as_deref(), order, show).await
         }
         Command::Show { name } => {
             let keypair = app.client().await?.get_keypair(name, app.within(name).as_deref()).await?;

@@ -43,12 +43,13 @@ pub fn label(text: &str) -> std::result::Result<(String, Option<String>), String
 /// Labels something of a kind, as the API names that, and shows it.
 pub async fn set<T: DeserializeOwned + Serialize>(
     app: &App,
-    (kind, project): (&str, Option<&str>),
+    kind: &str,
+    project: Option<&str>,
     order: &Set,
     show: impl FnOnce(&T) -> String,
 ) -> Result<()> {
     let labels: LabelsSet = order.labels.iter().cloned().collect();
-    let labelled = app.client().await?.label::<T>(kind, (&order.name, project), &labels).await?;
+    let labelled = app.client().await?.label::<T>(kind, &order.name, project, &labels).await?;
     app.out.data(&labelled, show)
 }
 

@@ -104,7 +104,7 @@ pub async fn run(command: &Command, app: &App) -> Result<()> {
             let nodes = app.all(query, |query| client.list_nodes(query), |it| &it.name).await?;
             app.out.data(&nodes, |nodes| rows(nodes))
         }
-        Command::Label(order) => label::set(app, ("nodes", None), order, show).await,
+        Command::Label(order) => label::set(app, "nodes", None, order, show).await,
         Command::Show(Name { name }) => {
             let node = client.get_node(name).await?;
             app.out.data(&node, show)
@@ -119,7 +119,7 @@ pub async fn run(command: &Command, app: &App) -> Result<()> {
             app.out.talk(format!("{} takes VMs again.", node.name));
             Ok(())
         }
-        Command::Drain { name: Name { name }, yes } => drain(app, client, (name, *yes)).await,
+        Command::Drain { name: Name { name }, yes } => drain(app, client, name, *yes).await,
         Command::Restart(args) => restart::run(args, app, client).await,
         Command::Remove { name: Name { name }, force, yes } => {
             let node = client.get_node(name).await?;
@@ -144,7 +144,7 @@ pub async fn run(command: &Command, app: &App) -> Result<()> {
     }
 }
 
-async fn drain(app: &App, client: &Client, (name, yes): (&str, bool)) -> Result<()> {
+async fn drain(app: &App, client: &Client, name: &str, yes: bool) -> Result<()> {
     match client.preview_drain(name).await {
         Ok(preview) => {
             let consequences = consequences(name, &preview);

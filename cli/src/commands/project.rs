@@ -136,7 +136,7 @@ pub async fn run(command: &Command, app: &App) -> Result<()> {
                 .await?;
             app.out.data(&projects, |projects| rows(projects))
         }
-        Command::Label(order) => label::set(app, ("projects", None), order, show).await,
+        Command::Label(order) => label::set(app, "projects", None, order, show).await,
         Command::Show { name } => app.out.data(&client.get_project(name).await?, show),
         Command::Create { name, department, quota } => {
             let order = v1::ProjectCreate {

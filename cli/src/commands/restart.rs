@@ -54,7 +54,7 @@ pub async fn run(args: &Args, app: &App, client: &Client) -> Result<()> {
         error
     };
     if has_others {
-        vacate(app, client, (&server, drain.as_ref())).await.map_err(with_next)?;
+        vacate(app, client, &server, drain.as_ref()).await.map_err(with_next)?;
     }
     let is_here = match app.local() {
         Ok(local) => local.status().await.is_ok_and(|status| status.node == server.id),
@@ -75,7 +75,7 @@ pub async fn run(args: &Args, app: &App, client: &Client) -> Result<()> {
     if is_here {
         return Ok(());
     }
-    wait::restarted(app, client, (name, ordered)).await.map_err(with_next)?;
+    wait::restarted(app, client, name, ordered).await.map_err(with_next)?;
     if drain.is_some() && !was_cordoned {
         client.uncordon_node(&server.id).await.map_err(|error| with_next(error.into()))?;
     }
@@ -91,14 +91,15 @@ pub async fn run(args: &Args, app: &App, client: &Client) -> Result<()> {
 async fn vacate(
     app: &App,
     client: &Client,
-    (server, drain): (&v1::Node, Option<&v1::DrainPreview>),
+    server: &v1::Node,
+    drain: Option<&v1::DrainPreview>,
 ) -> Result<()> {
     if let Some(preview) = drain {
         client.drain_node(&server.id).await?;
-        wait::emptied(app, client, (&server.name, preview)).await?;
+        wait::emptied(app, client, &server.name, preview).await?;
         wait::warn_of_forced_stops(app, client, &server.id).await?;
     }
-    wait::level_elsewhere(app, client, (&server.name, &server.id)).await?;
+    wait::level_elsewhere(app, client, &server.name, &server.id).await?;
     // Minutes may have passed.
     may_restart(client, server).await.map(drop)
 }

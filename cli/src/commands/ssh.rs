@@ -71,7 +71,7 @@ pub async fn run(args: &Args, app: &App) -> Result<()> {
     let program = std::env::current_exe()
         .map_err(|error| CliError::failed(format!("the path of scpctl cannot be told: {error}")))?;
     let mut ssh = Command::new("ssh");
-    ssh.arg("-o").arg(format!("ProxyCommand={}", proxy(&program.to_string_lossy(), app, (&vm, args.port))));
+    ssh.arg("-o").arg(format!("ProxyCommand={}", proxy(&program.to_string_lossy(), app, &vm, args.port)));
     // A name may be given anew to another VM, whose key is another: keys are remembered by id.
     ssh.arg("-o").arg(format!("HostKeyAlias={}", vm.id)).args(["-o", "StrictHostKeyChecking=accept-new"]);
     let known_keys = contexts::path()?.with_file_name("known_hosts");
@@ -119,7 +119,7 @@ fn image_user(vm: &Vm) -> Option<&'static str> {
 }
 
 /// The command line that ssh gives to a shell, with the options that this one was given.
-fn proxy(program: &str, app: &App, (vm, port): (&Vm, u16)) -> String {
+fn proxy(program: &str, app: &App, vm: &Vm, port: u16) -> String {
     let global = &app.global;
     let mut words = vec![program.to_owned(), "--quiet".into(), format!("--timeout={}", global.timeout)];
     let socket = global.socket.as_ref().map(|path| path.display().to_string());

@@ -61,12 +61,12 @@ pub async fn run(command: &Command, app: &App) -> Result<()> {
             app.out
                 .data(&unused, |unused| if unused.is_empty() { String::new() } else { device_rows(unused) })
         }
-        Command::Add { node, device: Some(device), yes } => add(app, client, (node, device), *yes).await,
-        Command::Remove { node, device } => remove(app, client, (node, device)).await,
+        Command::Add { node, device: Some(device), yes } => add(app, client, node, device, *yes).await,
+        Command::Remove { node, device } => remove(app, client, node, device).await,
     }
 }
 
-async fn add(app: &App, client: &Client, (node, word): (&str, &str), yes: bool) -> Result<()> {
+async fn add(app: &App, client: &Client, node: &str, word: &str, yes: bool) -> Result<()> {
     let devices = client.list_devices(node).await?.items;
     let device = find(&devices, word).ok_or_else(|| {
         CliError::not_found(format!("{node} has no disk {word}"))
@@ -104,7 +104,7 @@ fn is_unused(node: &str, device: &v1::Device) -> Result<()> {
     })
 }
 
-async fn remove(app: &App, client: &Client, (node, word): (&str, &str)) -> Result<()> {
+async fn remove(app: &App, client: &Client, node: &str, word: &str) -> Result<()> {
     let disks = client.list_disks().await?.items;
     let mut here = disks.iter().filter(|disk| disk.node.name == node || disk.node.id == node);
     let is_meant =
@@ -127,7 +127,7 @@ async fn remove(app: &App, client: &Client, (node, word): (&str, &str)) -> Resul
         disk.waits_for.iter().map(|what| format!("\n  {what}")).collect::<String>()
     ));
     if app.global.wait {
-        wait::disk_removed(app, client, (&id, name)).await?;
+        wait::disk_removed(app, client, &id, name).await?;
         app.out.talk(format!(
             "{name} is unused. What was on it can still be read from the raw disk: erase it before it leaves the house."
         ));

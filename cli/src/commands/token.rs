@@ -79,7 +79,7 @@ pub async fn run(command: &Command, app: &App) -> Result<()> {
             let show = |it: &v1::ApiToken| {
                 fields([("name", it.name.clone())].into_iter().chain(label::row(&it.labels)))
             };
-            label::set(app, ("api-tokens", None), order, show).await
+            label::set(app, "api-tokens", None, order, show).await
         }
         Command::Revoke { id } => revoke(id, app).await,
     }

@@ -163,7 +163,7 @@ pub async fn run(command: &Command, app: &App) -> Result<()> {
     match command {
         Command::Label(order) => {
             let projects = projects(app).await?;
-            label::set(app, ("users", None), order, |user| show(user, &projects)).await
+            label::set(app, "users", None, order, |user| show(user, &projects)).await
         }
         Command::List(label) => {
             let client = app.client().await?;

@@ -200,7 +200,7 @@ pub async fn run(command: &Command, app: &App) -> Result<()> {
     match command {
         Command::Create(order) => create::run(order, app).await,
         Command::List { all_projects, phase, label } => {
-            list(app, *all_projects, (phase.as_deref(), label)).await
+            list(app, *all_projects, phase.as_deref(), label).await
         }
         Command::Show(Name { name }) => {
             let vm = app.client().await?.get_vm(name, app.within(name).as_deref()).await?;
@@ -211,7 +211,7 @@ pub async fn run(command: &Command, app: &App) -> Result<()> {
         Command::Reboot(Names { names }) => change(app, names, Change::Reboot).await,
         Command::Label(order) => {
             let project = app.within(&order.name);
-            label::set(app, ("vms", project.as_deref()), order, show).await
+            label::set(app, "vms", project.as_deref(), order, show).await
         }
         Command::Resize(order) => vm_change::resize(order, app).await,
         Command::Rename { name, to } => vm_change::rename(name, to, app).await,
@@ -224,7 +224,7 @@ pub async fn run(command: &Command, app: &App) -> Result<()> {
     }
 }
 
-async fn list(app: &App, all_projects: bool, (phase, label): (Option<&str>, &label::Filter)) -> Result<()> {
+async fn list(app: &App, all_projects: bool, phase: Option<&str>, label: &label::Filter) -> Result<()> {
     let client = app.client().await?;
     let query =
         v1::ListQuery { phase: phase.map(str::to_lowercase), ..label.of(app.list_query(all_projects)) };

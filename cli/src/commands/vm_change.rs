@@ -28,7 +28,7 @@ pub async fn resize(order: &Resize, app: &App) -> Result<()> {
     let change = v1::VmChange { flavor: Some(flavor.clone()), ..v1::VmChange::default() };
     let mut vm = client.change_vm(name, app.within(name).as_deref(), &change).await?;
     if order.restart && vm.resources_until_start.is_some() {
-        vm = restart(&vm, (app, client)).await?;
+        vm = restart(&vm, app, client).await?;
         if let Some(has) = &vm.resources_until_start {
             let has = size(has);
             app.out.talk(format!(
@@ -49,7 +49,7 @@ pub async fn resize(order: &Resize, app: &App) -> Result<()> {
 }
 
 /// Stopped in order first: where its server has room, it stays there.
-async fn restart(vm: &v1::Vm, (app, client): (&App, &Client)) -> Result<v1::Vm> {
+async fn restart(vm: &v1::Vm, app: &App, client: &Client) -> Result<v1::Vm> {
     let name = &vm.name;
     let start = format!("scpctl vm start {name}");
     let stays_stopped = |error: CliError| error.remedy(format!("have it start again: {start}"));

@@ -18,7 +18,7 @@ pub(crate) enum Claim {
 
 /// Every grant is an index of the log and is given once: a state that is at or past an epoch and does
 /// not show it as granted here will never grant it again.
-pub(crate) fn claim(state: &State, me: NodeId, (unit, epoch): (Unit, Epoch)) -> Claim {
+pub(crate) fn claim(state: &State, me: NodeId, unit: Unit, epoch: Epoch) -> Claim {
     if epoch.0 > state.index {
         return Claim::Ahead;
     }

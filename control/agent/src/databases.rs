@@ -90,7 +90,7 @@ pub fn endpoints(state: &State, me: NodeId) -> Endpoints {
     let routers = network::networks_here(state, me);
     let databases = state.each::<Database>().filter_map(|(resource, database)| {
         let status = state.storage.databases.get(&resource.id)?;
-        Some((resource.id, endpoint(state, me, (resource.id, database, status), &routers)))
+        Some((resource.id, endpoint(state, me, resource.id, database, status, &routers)))
     });
     let up = state.nodes.values().filter(|node| node.is_up());
     let nodes = up.map(|node| Place { node: node.id, address: node.profile.mesh_address.ip() });
@@ -116,7 +116,9 @@ fn place_of(state: &State, node: NodeId) -> Option<Place> {
 fn endpoint(
     state: &State,
     me: NodeId,
-    (id, database, status): (ResourceId, &Database, &DatabaseStatus),
+    id: ResourceId,
+    database: &Database,
+    status: &DatabaseStatus,
     routers: &[(ResourceId, NetNumber)],
 ) -> Endpoint {
     let place = |node: NodeId| place_of(state, node);

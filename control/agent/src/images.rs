@@ -153,7 +153,7 @@ impl Round<'_> {
     fn drop_image(&mut self, image: ImageId) {
         let uses = |id| self.state.compute.vms.get(id).is_some_and(|vm| vm.spec.image == image);
         let seen = self.world.vms.values().any(|fact| {
-            match claim(self.state, self.me, (fact.vm.into(), fact.epoch)) {
+            match claim(self.state, self.me, fact.vm.into(), fact.epoch) {
                 Claim::Ours | Claim::Ended => {
                     uses(&fact.vm) || !self.state.compute.vms.contains_key(&fact.vm)
                 }

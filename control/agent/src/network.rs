@@ -69,7 +69,7 @@ pub(crate) fn networks_here(state: &State, me: NodeId) -> Vec<(ResourceId, NetNu
 fn domains_here(state: &State, me: NodeId) -> BTreeMap<NetNumber, Domain> {
     let guests = state.vms_on(me).flat_map(|vm| state.ports_of(vm.id)).map(|(_, port)| port.network);
     let entered =
-        state.each::<Database>().filter(|(it, database)| is_entered_here(state, me, (it.id, database)));
+        state.each::<Database>().filter(|(it, database)| is_entered_here(state, me, it.id, database));
     let forwarding = state.forwarding().filter(|(joined, _, _)| state.entrance(joined.id) == Some(me));
     let forwarding = forwarding.filter_map(|(_, _, floating)| floating.forwards.first());
     let forwarded = forwarding.filter_map(|forward| Some(state.spec_of::<Port>(forward.port)?.network));
@@ -79,7 +79,7 @@ fn domains_here(state: &State, me: NodeId) -> BTreeMap<NetNumber, Domain> {
 }
 
 /// Whether clients from outside come to a database through this node. Each node has a proxy, so one that is up suffices.
-fn is_entered_here(state: &State, me: NodeId, (id, database): (ResourceId, &Database)) -> bool {
+fn is_entered_here(state: &State, me: NodeId, id: ResourceId, database: &Database) -> bool {
     database.outside.is_some() && state.entrance(id) == Some(me)
 }
 
@@ -191,7 +191,7 @@ impl Builder<'_> {
         let mut segment = Segment { subnets: subnets.collect(), ..Segment::default() };
         let key = ResourceKey { kind: Kind::Network, id: network };
         for (resource, database) in state.users_of(key).filter_map(|it| Some((it, Database::of(&it.spec)?))) {
-            segment.services.extend(self.services((resource.id, database)));
+            segment.services.extend(self.services(resource.id, database));
             if let Ok(name) = Name::new(format!("{}.db", resource.name)) {
                 self.router
                     .names
@@ -228,10 +228,10 @@ impl Builder<'_> {
     }
 
     /// A database, as guests reach it; and clients from outside, if they come through this node.
-    fn services(&mut self, (id, database): (ResourceId, &Database)) -> Vec<Service> {
+    fn services(&mut self, id: ResourceId, database: &Database) -> Vec<Service> {
         let ports = [0, 1].map(|further| database.engine.port() + further);
         let outside =
-            database.outside.as_ref().filter(|_| is_entered_here(self.state, self.me, (id, database)));
+            database.outside.as_ref().filter(|_| is_entered_here(self.state, self.me, id, database));
         let uplink =
             self.uplinks.iter().position(|network| outside.is_some_and(|it| it.external == Some(*network)));
         let inside = ipv4(&database.addresses);

@@ -21,7 +21,7 @@ pub(crate) fn disk(seen: DiskSeen) -> DiskSeen {
 }
 
 /// An instance of which the state knows nothing.
-pub(crate) fn orphan((unit, epoch): (Unit, Epoch)) -> Orphan {
+pub(crate) fn orphan(unit: Unit, epoch: Epoch) -> Orphan {
     let (name, what) = match unit {
         Unit::Vm(vm) => (vm.to_string(), "an instance"),
         Unit::Replica(volume) => (volume.to_string(), "a copy"),

@@ -125,7 +125,10 @@ impl<'a> Round<'a> {
     /// Everything here that its owner no longer has here. Answers whether starts have to wait for it.
     fn removals(&mut self) -> bool {
         let mut lost: BTreeMap<Unit, Epoch> = BTreeMap::new();
-        let ended = self.world.units().filter(|found| claim(self.state, self.me, *found) == Claim::Ended);
+        let ended = self
+            .world
+            .units()
+            .filter(|&(unit, epoch)| claim(self.state, self.me, unit, epoch) == Claim::Ended);
         let evicted = self.state.evictions_on(self.me).map(|eviction| (eviction.unit, eviction.epoch));
         for (unit, epoch) in evicted.chain(ended) {
             let up_to = lost.entry(unit).or_insert(epoch);
@@ -260,8 +263,11 @@ impl<'a> Round<'a> {
     }
 
     fn orphans(&mut self) {
-        let unknown = self.world.units().filter(|found| claim(self.state, self.me, *found) == Claim::Orphan);
-        let unknown = unknown.map(crate::report::orphan);
+        let unknown = self
+            .world
+            .units()
+            .filter(|&(unit, epoch)| claim(self.state, self.me, unit, epoch) == Claim::Orphan);
+        let unknown = unknown.map(|(unit, epoch)| crate::report::orphan(unit, epoch));
         let found: BTreeSet<_> =
             self.world.orphans.iter().cloned().map(crate::report::clip).chain(unknown).collect();
         let orphans: Vec<_> = found.into_iter().take(scp_state::limits::ORPHANS_MAX).collect();

@@ -107,7 +107,7 @@ pub(crate) fn ensure(vm: &Vm, epoch: Epoch, parts: Parts) -> Op {
         name: spec.name.clone(),
         resources,
         seed: Seed {
-            instance_id: instance_id((vm.id, epoch), &root, began_as),
+            instance_id: instance_id(vm.id, epoch, &root, began_as),
             hostname: spec.name.hostname(),
             ssh_keys: spec.ssh_keys.clone(),
             user_data: spec.user_data.clone(),
@@ -123,7 +123,7 @@ pub(crate) fn ensure(vm: &Vm, epoch: Epoch, parts: Parts) -> Op {
 }
 
 /// It belongs to the disk: with a new one, the guest runs its first-boot steps again. A local disk is new on every node.
-fn instance_id((vm, epoch): (VmId, Epoch), root: &Root, began_as: Option<FileDisk>) -> String {
+fn instance_id(vm: VmId, epoch: Epoch, root: &Root, began_as: Option<FileDisk>) -> String {
     match (root, began_as) {
         (Root::Local(_), _) => format!("{vm}-{}", epoch.0),
         (Root::Volume(_), Some(file)) => format!("{}-{}", file.vm, file.epoch.0),

@@ -24,14 +24,14 @@ impl Round<'_> {
                 continue;
             }
             match unit {
-                Unit::Replica(_) => self.replica((id, epoch), volume),
-                Unit::Head(_) | Unit::Vm(_) | Unit::Member(_) => self.head((id, epoch), volume, status),
+                Unit::Replica(_) => self.replica(id, epoch, volume),
+                Unit::Head(_) | Unit::Vm(_) | Unit::Member(_) => self.head(id, epoch, volume, status),
             }
         }
     }
 
     /// Has the copy here, and serves it to the head that the state names and to no other.
-    fn replica(&mut self, (id, epoch): (ResourceId, Epoch), volume: &Volume) {
+    fn replica(&mut self, id: ResourceId, epoch: Epoch, volume: &Volume) {
         let serves = self.state.served(id);
         let fact = self.world.replicas.get(&(id, epoch));
         let is_as_wanted = fact.is_some_and(|fact| {
@@ -71,7 +71,7 @@ impl Round<'_> {
         self.ask(Op::EnsureReplica(Box::new(order)));
     }
 
-    fn head(&mut self, (id, epoch): (ResourceId, Epoch), volume: &Volume, status: &VolumeStatus) {
+    fn head(&mut self, id: ResourceId, epoch: Epoch, volume: &Volume, status: &VolumeStatus) {
         match self.world.heads.get(&(id, epoch)).map(|fact| &fact.run) {
             // Its writes may still be on their way to a copy: only the next epoch cuts them off.
             Some(HeadRun::Lost) => self.tell(Report::HeadLost { volume: id, epoch }),
@@ -87,11 +87,11 @@ impl Round<'_> {
                     self.tell(Report::VolumeSync { volume: id, epoch, revision, lost, level });
                 }
             }
-            Some(HeadRun::Running(_)) | None => self.order_head((id, epoch), volume, status),
+            Some(HeadRun::Running(_)) | None => self.order_head(id, epoch, volume, status),
         }
     }
 
-    fn order_head(&mut self, (volume, epoch): (ResourceId, Epoch), spec: &Volume, status: &VolumeStatus) {
+    fn order_head(&mut self, volume: ResourceId, epoch: Epoch, spec: &Volume, status: &VolumeStatus) {
         if !self.may_serve {
             return;
         }

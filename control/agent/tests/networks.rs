@@ -43,15 +43,15 @@ fn town() -> Town {
         vlan: None,
         reaches_servers: false,
     };
-    make(&mut town, (external, None), Spec::ExternalNetwork(network));
+    make(&mut town, external, None, Spec::ExternalNetwork(network));
     let port = town.state.ports_of(WEB).next().expect("it is connected").0.id;
     let forward = PortForward { protocol: ForwardProtocol::Tcp, number: 2222, port, to_number: 22 };
     let floating = FloatingIp { external, address: None, port: None, forwards: [forward].into() };
-    make(&mut town, (ResourceId::from_u128(2), Some(other.project)), Spec::FloatingIp(floating));
+    make(&mut town, ResourceId::from_u128(2), Some(other.project), Spec::FloatingIp(floating));
     town
 }
 
-fn make(town: &mut Town, (id, project): (ResourceId, Option<ProjectId>), spec: Spec) {
+fn make(town: &mut Town, id: ResourceId, project: Option<ProjectId>, spec: Spec) {
     let create = CreateResource { id, name: town::name("shared"), project, spec };
     town.lead(Command::CreateResource(Box::new(create))).expect("a resource");
 }

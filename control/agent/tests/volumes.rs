@@ -58,7 +58,7 @@ fn epoch(town: &Town, vm: VmId) -> Epoch {
     town.state.compute.vms[&vm].placement.expect("it is placed").epoch
 }
 
-fn guest(town: &Town, (vm, epoch): (VmId, Epoch), generation: u64) -> VmFact {
+fn guest(town: &Town, vm: VmId, epoch: Epoch, generation: u64) -> VmFact {
     VmFact {
         vm,
         epoch,
@@ -73,10 +73,9 @@ fn guest(town: &Town, (vm, epoch): (VmId, Epoch), generation: u64) -> VmFact {
 /// Everything as the state wants it, but for `other`: its guest was last told of that generation.
 fn observed(town: &Town, other: u64) -> Vec<Fact> {
     let me = town.node("n1");
-    let of_other = (town.vm_id("other"), epoch(town, town.vm_id("other")));
     let mut facts = vec![
-        Fact::Vm(guest(town, (WEB, epoch(town, WEB)), town.state.compute.vms[&WEB].generation)),
-        Fact::Vm(guest(town, of_other, other)),
+        Fact::Vm(guest(town, WEB, epoch(town, WEB), town.state.compute.vms[&WEB].generation)),
+        Fact::Vm(guest(town, town.vm_id("other"), epoch(town, town.vm_id("other")), other)),
         Fact::ImageHeld { image: town.image_id("cirros") },
     ];
     for (resource, volume) in town.state.volumes_of(WEB) {
@@ -122,7 +121,7 @@ fn a_guest_that_is_drained_shuts_down_then_goes_and_then_its_disk_is_closed() {
     let ops = plan(&mut agent, &town);
     let stop = about_web(&ops).expect("something is done about it");
     assert!(matches!(stop, Op::StopVm { grace_ms: 1.., .. }) && !closes(&ops, root), "{ops:?}");
-    let stopped = VmFact { run: RunState::Stopped, started_at: None, ..guest(&town, (WEB, epoch), 1) };
+    let stopped = VmFact { run: RunState::Stopped, started_at: None, ..guest(&town, WEB, epoch, 1) };
     agent.finished(stop, Ok(vec![Fact::Vm(stopped)]), town.now);
 
     let ops = plan(&mut agent, &town);
@@ -143,7 +142,7 @@ fn a_stop_that_a_drain_had_to_force_is_told_once_to_the_owner_and_to_operators()
     agent.observed(observed(&town, 0));
     town.lead(Command::DrainNode(DrainNode { node })).expect("it drains");
     town.lead(Command::EvacuateVm(EvacuateVm { vm: WEB, epoch })).expect("it moves");
-    let forced = VmFact { run: RunState::Stopped, was_forced: true, ..guest(&town, (WEB, epoch), 1) };
+    let forced = VmFact { run: RunState::Stopped, was_forced: true, ..guest(&town, WEB, epoch, 1) };
     for answer in [Fact::Vm(forced), Fact::VmGone { vm: WEB }] {
         let ops = plan(&mut agent, &town);
         agent.finished(about_web(&ops).expect("it is stopped, then removed"), Ok(vec![answer]), town.now);
@@ -175,7 +174,7 @@ fn a_disk_that_is_taken_from_a_running_guest_is_closed_when_the_guest_has_let_go
         panic!("the guest is to be told: {ops:?}");
     };
     assert!(order.volumes.is_empty() && !closes(&ops, DATA), "{ops:?}");
-    let told = guest(&town, (WEB, order.epoch), order.generation);
+    let told = guest(&town, WEB, order.epoch, order.generation);
     agent.finished(ensure, Ok(vec![Fact::Vm(told)]), town.now);
     assert!(closes(&plan(&mut agent, &town), DATA));
 }

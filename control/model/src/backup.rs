@@ -122,7 +122,7 @@ impl BackupSchedule {
     }
 
     /// Whether people have to know that a backup is missing: it failed, or nobody has begun it for a while.
-    pub fn is_overdue(&self, volume: ResourceId, (covered_since, now): (Timestamp, Timestamp)) -> bool {
+    pub fn is_overdue(&self, volume: ResourceId, covered_since: Timestamp, now: Timestamp) -> bool {
         let known = self.volumes.get(&volume);
         let last = known.and_then(|known| known.last).map(|last| last.at);
         let has_failed = known.is_some_and(|known| known.failure.is_some());
@@ -188,7 +188,7 @@ mod tests {
     fn a_backup_that_nobody_begins_is_missed_and_one_that_takes_hours_is_not() {
         let mut plan = schedule(Every::Day, 120);
         let is_overdue =
-            |plan: &BackupSchedule, at| plan.is_overdue(VOLUME, (Timestamp(MONDAY), Timestamp(at)));
+            |plan: &BackupSchedule, at| plan.is_overdue(VOLUME, Timestamp(MONDAY), Timestamp(at));
         assert!(!is_overdue(&plan, MONDAY + 2 * HOUR + RETRY_MS));
         assert!(is_overdue(&plan, MONDAY + 2 * HOUR + RETRY_MS + 1));
         plan.run = Some(BackupRun { node: NodeId(1), since: Timestamp(MONDAY + 2 * HOUR) });
@@ -203,6 +203,6 @@ mod tests {
         plan.volumes.insert(VOLUME, known);
         assert!(!plan.is_due(VOLUME, Timestamp(MONDAY + HOUR + RETRY_MS - 1)));
         assert!(plan.is_due(VOLUME, Timestamp(MONDAY + HOUR + RETRY_MS)));
-        assert!(plan.is_overdue(VOLUME, (Timestamp(MONDAY), Timestamp(MONDAY + HOUR))));
+        assert!(plan.is_overdue(VOLUME, Timestamp(MONDAY), Timestamp(MONDAY + HOUR)));
     }
 }

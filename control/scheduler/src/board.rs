@@ -188,7 +188,7 @@ impl<'a> Board<'a> {
 
     /// The first check that the node does not pass.
     pub(crate) fn obstacle(&self, vm: &'a Vm, slot: &Slot<'_>) -> Option<Obstacle> {
-        feasibility::obstacle(self.state, (vm, self.needs(vm)), (slot.node, slot.room()), || {
+        feasibility::obstacle(self.state, vm, self.needs(vm), slot.node, slot.room(), || {
             self.rival(vm, slot.node.id)
         })
     }

@@ -32,11 +32,11 @@ pub(crate) fn databases<'a>(round: &Round<'a>, board: &mut Board<'a>, room: usiz
         }
         let Some(database) = state.spec_of::<Database>(*id) else { continue };
         let is_planned =
-            replacement(round, (*id, database, status)).filter(|_| !scp_mutant::on("primary-never-replaced"));
+            replacement(round, *id, database, status).filter(|_| !scp_mutant::on("primary-never-replaced"));
         let replace = |is_planned| {
             Command::ReplacePrimary(ReplacePrimary { database: *id, is_planned, basis: status.revision })
         };
-        commands.extend(is_planned.map(replace).or_else(|| next_member((*id, status), round, board)));
+        commands.extend(is_planned.map(replace).or_else(|| next_member(*id, status, round, board)));
     }
     commands
 }
@@ -44,7 +44,9 @@ pub(crate) fn databases<'a>(round: &Round<'a>, board: &mut Board<'a>, room: usiz
 /// Whether another primary is needed, and if so, whether the present one can stop in order.
 fn replacement(
     round: &Round<'_>,
-    (id, database, status): (ResourceId, &Database, &DatabaseStatus),
+    id: ResourceId,
+    database: &Database,
+    status: &DatabaseStatus,
 ) -> Option<bool> {
     let node = |node: NodeId| round.state.nodes.get(&node);
     let is_there = |id: NodeId| node(id).is_some_and(|node| node.is_up()) && !round.is_suspected(id);
@@ -78,7 +80,8 @@ fn replacement(
 
 /// Members come and go while there is a primary to copy from. The primary itself hands over before it goes.
 fn next_member<'a>(
-    (id, status): (ResourceId, &DatabaseStatus),
+    id: ResourceId,
+    status: &DatabaseStatus,
     round: &Round<'a>,
     board: &mut Board<'a>,
 ) -> Option<Command> {

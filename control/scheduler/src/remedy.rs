@@ -59,7 +59,7 @@ fn free_up<'a>(state: &State, board: &Board<'a>, unit: impl Placeable<'a>) -> Op
         let obstacle = unit.obstacle(board, slot)?;
         let victims = match obstacle {
             Obstacle::Vcpus { .. } | Obstacle::Memory { .. } | Obstacle::Disk { .. } => {
-                victims(state, slot, (unit.project()?, unit.needs(board)))?
+                victims(state, slot, unit.project()?, unit.needs(board))?
             }
             Obstacle::Down
             | Obstacle::Cordoned
@@ -90,7 +90,8 @@ fn free_up<'a>(state: &State, board: &Board<'a>, unit: impl Placeable<'a>) -> Op
 fn victims<'a>(
     state: &'a State,
     slot: &Slot<'_>,
-    (project, needs): (ProjectId, Resources),
+    project: ProjectId,
+    needs: Resources,
 ) -> Option<Vec<&'a Vm>> {
     let mut here: Vec<&Vm> =
         state.vms_on(slot.node.id).filter(|vm| vm.spec.project == project && !vm.is_deleting()).collect();

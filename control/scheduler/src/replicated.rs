@@ -169,11 +169,13 @@ impl<'a> Placeable<'a> for Replicated<'a> {
     }
 
     fn obstacle(self, board: &Board<'a>, slot: &Slot<'_>) -> Option<Obstacle> {
-        let (state, id, place) = (board.state(), self.resource.id, (slot.node, slot.room()));
+        let (state, id) = (board.state(), self.resource.id);
         match self.data {
-            Data::Volume(volume, _) => feasibility::obstacle_of_replica(state, (id, volume), place),
+            Data::Volume(volume, _) => {
+                feasibility::obstacle_of_replica(state, id, volume, slot.node, slot.room())
+            }
             Data::Database(database, status) => {
-                feasibility::obstacle_of_member(state, (id, database, status), place)
+                feasibility::obstacle_of_member(state, id, database, status, slot.node, slot.room())
             }
         }
     }

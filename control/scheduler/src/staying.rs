@@ -17,8 +17,8 @@ pub fn staying(state: &State, node: NodeId) -> Vec<Staying> {
     let others = state.units_on(node).filter(|unit| !matches!(unit, Unit::Vm(_)));
     let staying = vms.iter().map(|vm| Unit::Vm(vm.id)).chain(others).filter_map(|unit| {
         let why = match unit {
-            Unit::Vm(vm) => obstacle(state, &mut board, (state.compute.vms.get(&vm)?, node)),
-            Unit::Member(database) => obstacle_of_primary(state, &mut board, (database, node)),
+            Unit::Vm(vm) => obstacle(state, &mut board, state.compute.vms.get(&vm)?, node),
+            Unit::Member(database) => obstacle_of_primary(state, &mut board, database, node),
             // A drain does not wait for them.
             Unit::Replica(_) | Unit::Head(_) => None,
         };
@@ -31,7 +31,8 @@ pub fn staying(state: &State, node: NodeId) -> Vec<Staying> {
 fn obstacle_of_primary<'a>(
     state: &'a State,
     board: &mut Board<'a>,
-    (id, from): (ResourceId, NodeId),
+    id: ResourceId,
+    from: NodeId,
 ) -> Option<String> {
     let database = Replicated::find(state, ResourceKey { kind: Kind::Database, id })?;
     let mut members = database.nodes().filter_map(|node| state.nodes.get(&node));
@@ -43,7 +44,7 @@ fn obstacle_of_primary<'a>(
 }
 
 /// Why a VM cannot leave. Where it can, its place is taken: the next one finds less room.
-fn obstacle<'a>(state: &'a State, board: &mut Board<'a>, (vm, from): (&'a Vm, NodeId)) -> Option<String> {
+fn obstacle<'a>(state: &'a State, board: &mut Board<'a>, vm: &'a Vm, from: NodeId) -> Option<String> {
     if let Some(volume) = state.lost_volume(vm.id) {
         return Some(format!("whoever has the latest contents of its volume {} is down", volume.name));
     }

@@ -37,12 +37,13 @@ pub(crate) fn volumes<'a>(round: &Round<'a>, board: &mut Board<'a>, room: usize)
             Unit::Vm(_) | Unit::Head(_) | Unit::Member(_) => None,
         }));
     }
-    due.into_iter().filter_map(|id| next_step(id, (round, &disks), board)).take(room).collect()
+    due.into_iter().filter_map(|id| next_step(id, round, &disks, board)).take(room).collect()
 }
 
 fn next_step<'a>(
     id: ResourceId,
-    (round, disks): (&Round<'a>, &LeavingDisks),
+    round: &Round<'a>,
+    disks: &LeavingDisks,
     board: &mut Board<'a>,
 ) -> Option<Command> {
     let state = round.state;
@@ -68,18 +69,18 @@ fn next_step<'a>(
     copies.next_step(&replicas, round, board).or_else(|| {
         replicas.iter().find(|replica| replica.has_everything && copies.stays(replica, round))?;
         let gives_way = |node: &NodeId| {
-            leaving_disk(*node).is_some_and(|disk| moves_within(state, (id, volume), (*node, disk)))
+            leaving_disk(*node).is_some_and(|disk| moves_within(state, id, volume, *node, disk))
         };
         copies.nodes().find(gives_way).map(|node| copies.removal(node))
     })
 }
 
 /// Whether a copy is lost with its disk, or finds room on another one of the same node.
-fn moves_within(state: &State, volume: (ResourceId, &Volume), (node, disk): (NodeId, DiskId)) -> bool {
+fn moves_within(state: &State, id: ResourceId, volume: &Volume, node: NodeId, disk: DiskId) -> bool {
     let is_lost = state.storage.disks.get(&(node, disk)).is_some_and(|disk| disk.faulty_since.is_some());
     let has_room = |node: &Node| {
         let room = feasibility::Room { offered: state.offered(node), free: state.free(node) };
-        feasibility::obstacle_of_replica(state, volume, (node, room)).is_none()
+        feasibility::obstacle_of_replica(state, id, volume, node, room).is_none()
     };
     is_lost || state.nodes.get(&node).is_some_and(has_room)
 }

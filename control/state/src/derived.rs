@@ -139,7 +139,7 @@ fn machines(state: &mut State, gathered: &mut Gathered) -> Result<(), String> {
     }
     for ((node, unit), eviction) in &state.evictions.clone() {
         allocate(state, *node, *unit, eviction.takes)?;
-        promise_on(state, (*node, eviction.disk), (0, eviction.takes.disk_mib));
+        promise_on(state, (*node, eviction.disk), 0, eviction.takes.disk_mib);
         state.derived.evictions_of.insert((*unit, *node));
     }
     Ok(())
@@ -174,7 +174,7 @@ fn volumes(state: &mut State, gathered: &mut Gathered) -> Result<(), String> {
         for (node, replica) in &status.replicas {
             let unit = Unit::Replica(*id);
             allocate(state, *node, unit, takes)?;
-            promise_on(state, (*node, replica.disk), (0, takes.disk_mib));
+            promise_on(state, (*node, replica.disk), 0, takes.disk_mib);
             gathered.seats.push((*node, unit));
             seat_beside(state, unit, *node);
         }
@@ -224,7 +224,7 @@ fn allocate(state: &mut State, node: NodeId, unit: Unit, takes: Resources) -> Re
 }
 
 /// Of what is promised on a disk, so much goes and so much comes. What is on a system disk is counted with its node alone.
-pub(crate) fn promise_on(state: &mut State, place: (NodeId, Option<DiskId>), (less, more): (u64, u64)) {
+pub(crate) fn promise_on(state: &mut State, place: (NodeId, Option<DiskId>), less: u64, more: u64) {
     let (node, Some(disk)) = place else { return };
     let promised = state.derived.on_disks.get(&(node, disk)).copied().unwrap_or_default();
     match promised.saturating_add(more).saturating_sub(less) {

@@ -35,8 +35,10 @@ impl Room {
 /// anti-affinity group on the node.
 pub fn obstacle<'a>(
     state: &State,
-    (vm, needs): (&Vm, Resources),
-    (node, room): (&Node, Room),
+    vm: &Vm,
+    needs: Resources,
+    node: &Node,
+    room: Room,
     rival: impl FnOnce() -> Option<&'a Vm>,
 ) -> Option<Obstacle> {
     ban(state, Holding::Unit(Unit::Vm(vm.id)), node)
@@ -46,21 +48,23 @@ pub fn obstacle<'a>(
         // Where it is placed it has its room.
         .or_else(|| {
             let on_system = if vm.node() == Some(node.id) { 0 } else { state.takes(vm).disk_mib };
-            fits_on_no_disk(state, node, (on_system, state.unplaced(vm)))
+            fits_on_no_disk(state, node, on_system, state.unplaced(vm))
         })
 }
 
 /// The same for a copy of a volume.
 pub fn obstacle_of_replica(
     state: &State,
-    (id, volume): (ResourceId, &Volume),
-    (node, room): (&Node, Room),
+    id: ResourceId,
+    volume: &Volume,
+    node: &Node,
+    room: Room,
 ) -> Option<Obstacle> {
     let needs = Resources { disk_mib: volume.size_mib, ..Resources::default() };
     ban(state, Holding::Unit(Unit::Replica(id)), node)
         .or_else(|| refusal(node))
         .or_else(|| shortage(needs, room))
-        .or_else(|| fits_on_no_disk(state, node, (0, [volume.size_mib].into_iter())))
+        .or_else(|| fits_on_no_disk(state, node, 0, [volume.size_mib].into_iter()))
 }
 
 /// The same for a copy of an image, which takes nothing that is promised.
@@ -71,7 +75,8 @@ pub fn obstacle_of_image(state: &State, image: ImageId, node: &Node) -> Option<O
 /// The same for an image that is to be made there.
 pub fn ban_of_new_image(
     state: &State,
-    (project, visibility): (ProjectId, Visibility),
+    project: ProjectId,
+    visibility: Visibility,
     node: &Node,
 ) -> Option<Obstacle> {
     let part = Part { project, class: (visibility == Visibility::Public).then_some(DataClass::Public) };
@@ -88,8 +93,11 @@ pub fn ban(state: &State, holding: Holding, node: &Node) -> Option<Obstacle> {
 /// The same for a member of a database.
 pub fn obstacle_of_member(
     state: &State,
-    (id, database, status): (ResourceId, &Database, &DatabaseStatus),
-    (node, room): (&Node, Room),
+    id: ResourceId,
+    database: &Database,
+    status: &DatabaseStatus,
+    node: &Node,
+    room: Room,
 ) -> Option<Obstacle> {
     let missing = || {
         let engine = database.engine;
@@ -108,7 +116,7 @@ pub fn obstacle_of_member(
         .or_else(|| refusal(node))
         .or_else(missing)
         .or_else(|| shortage(database.resources, room))
-        .or_else(|| fits_on_no_disk(state, node, (database.resources.disk_mib, std::iter::empty())))
+        .or_else(|| fits_on_no_disk(state, node, database.resources.disk_mib, std::iter::empty()))
 }
 
 /// Why a node takes nothing at all. A draining node is cordoned too; the drain is the reason.
@@ -157,7 +165,8 @@ pub(crate) fn shortage(needs: Resources, Room { offered, free }: Room) -> Option
 fn fits_on_no_disk(
     state: &State,
     node: &Node,
-    (on_system_mib, copies): (u64, impl Iterator<Item = u64>),
+    on_system_mib: u64,
+    copies: impl Iterator<Item = u64>,
 ) -> Option<Obstacle> {
     let mut rooms = state.rooms_on(node).filter(|_| !scp_mutant::on("capacity-ignored"))?;
     let Some(left) = rooms.system_mib.checked_sub(on_system_mib) else {

@@ -290,7 +290,7 @@ impl State {
     /// The first check that a node does not pass for a VM; none: the VM may be bound there.
     pub fn obstacle(&self, vm: &Vm, node: &Node) -> Option<Obstacle> {
         let room = Room::of(self, node);
-        feasibility::obstacle(self, (vm, self.needs(vm)), (node, room), || {
+        feasibility::obstacle(self, vm, self.needs(vm), node, room, || {
             let group = vm.spec.anti_affinity.as_ref()?;
             self.group_on(vm.spec.project, group, node.id).find(|other| other.id != vm.id)
         })

@@ -65,7 +65,7 @@ impl State {
     }
 
     /// A volume that was asked for, whether it is there already or not.
-    pub(crate) fn volume_parts(&self, project: ProjectId, (id, volume): (ResourceId, &Volume)) -> Vec<Part> {
+    pub(crate) fn volume_parts(&self, project: ProjectId, id: ResourceId, volume: &Volume) -> Vec<Part> {
         let own = self.class_of(Subject::Resource(ResourceKey { kind: Kind::Volume, id }));
         let of_vm = volume.vm.filter(|_| volume.is_root).and_then(|vm| self.class_of(Subject::Vm(vm)));
         let part = Part { project, class: own.or(of_vm) };
@@ -75,7 +75,7 @@ impl State {
     fn parts_of_volume(&self, id: ResourceId) -> Vec<Part> {
         let resource = self.resources.get(&ResourceKey { kind: Kind::Volume, id });
         let known = resource.and_then(|it| it.project).zip(self.spec_of::<Volume>(id));
-        known.map(|(project, volume)| self.volume_parts(project, (id, volume))).unwrap_or_default()
+        known.map(|(project, volume)| self.volume_parts(project, id, volume)).unwrap_or_default()
     }
 
     fn parts_of_vm(&self, id: VmId) -> Vec<Part> {
@@ -154,7 +154,7 @@ impl State {
     pub(crate) fn forbids_parts(&self, parts: &[Part], at: Location, now: Timestamp) -> Option<Forbidden> {
         parts.iter().find_map(|part| {
             let mut rules = self.residency.projects.get(&part.project)?.all();
-            rules.find_map(|rules| self.breaks(rules, part.class, (at, now)))
+            rules.find_map(|rules| self.breaks(rules, part.class, at, now))
         })
     }
 
@@ -162,7 +162,8 @@ impl State {
         &self,
         rules: &DataRules,
         class: Option<DataClass>,
-        (at, now): (Location, Timestamp),
+        at: Location,
+        now: Timestamp,
     ) -> Option<Forbidden> {
         let home = self.city.as_ref()?.country;
         rules.policy.forbids(Data { class: class.unwrap_or(rules.class()), home }, at, now)
@@ -173,7 +174,7 @@ impl State {
         let mut found = Vec::new();
         for (node, location) in self.locations_with_limits(now) {
             for (holding, held) in self.holdings_on(node) {
-                let forbidden = self.forbids_held((holding, held), location, now);
+                let forbidden = self.forbids_held(holding, held, location, now);
                 found.extend(forbidden.map(|forbidden| Misplaced { node, holding, forbidden }));
             }
         }
@@ -181,12 +182,7 @@ impl State {
     }
 
     /// What is left of something that its owner deleted counts as the most sensitive data of its project.
-    fn forbids_held(
-        &self,
-        (holding, held): (Holding, &Held),
-        at: Location,
-        now: Timestamp,
-    ) -> Option<Forbidden> {
+    fn forbids_held(&self, holding: Holding, held: &Held, at: Location, now: Timestamp) -> Option<Forbidden> {
         let mut parts = self.parts_of(holding);
         if parts.is_empty() {
             parts.extend(held.project.map(|project| Part { project, class: None }));
@@ -203,7 +199,7 @@ impl State {
         let mut is_limited = |at: Location| {
             *known.entry(at).or_insert_with(|| {
                 let mut rules = self.residency.projects.values().flat_map(|residency| residency.all());
-                rules.any(|rules| self.breaks(rules, None, (at, now)).is_some())
+                rules.any(|rules| self.breaks(rules, None, at, now).is_some())
             })
         };
         let nodes = self.nodes.values().map(|node| (node.id, self.location(node)));
@@ -220,7 +216,7 @@ impl State {
             }
             let Some(at) = self.nodes.get(node).map(|node| self.location(node)) else { continue };
             let own = parts.into_iter().filter(|part| part.project == project);
-            let forbidden = own.filter_map(|part| self.breaks(rules, part.class, (at, self.time))).next();
+            let forbidden = own.filter_map(|part| self.breaks(rules, part.class, at, self.time)).next();
             let (node, holding) = (*node, *holding);
             found.extend(forbidden.map(|forbidden| Misplaced { node, holding, forbidden }));
         }

@@ -62,11 +62,11 @@ pub(crate) struct Site {
 
 impl Site {
     /// Runs a line of shell inside. All its programs have to end well.
-    pub(crate) async fn shell(&self, script: &str, streams: (Stdio, Stdio)) -> io::Result<()> {
+    pub(crate) async fn shell(&self, script: &str, from: Stdio, to: Stdio) -> io::Result<()> {
         let words = ["bash", "-o", "pipefail", "-c", script];
         let password = self.password();
         let environment = [("MYSQL_PWD", password.as_str()), ("PGPASSWORD", &password)];
-        self.sandboxes.pass((&self.name, &words), &environment, streams).await
+        self.sandboxes.pass(&self.name, &words, &environment, from, to).await
     }
 
     /// The pid file of the sandbox's first process.
@@ -97,7 +97,7 @@ impl Site {
         answered: impl Future<Output = ()> + Send,
         last_words: impl Fn() -> io::Error + Send + Sync,
     ) -> io::Result<()> {
-        self.sandboxes.start(&self.name, words, (&self.pid, &self.log)).await?;
+        self.sandboxes.start(&self.name, words, &self.pid, &self.log).await?;
         let up = async {
             tokio::select! {
                 () = answered => Ok(()),

@@ -186,7 +186,7 @@ impl MariaDb {
             me.timeline()
         );
         let followers = self.here.ask(&[recent]).await?;
-        self.release(waits, (&names, &followers)).await?;
+        self.release(waits, &names, &followers).await?;
         // The tenant's events are no reason to replace a primary.
         if let Err(error) = self.run_events().await {
             tracing::debug!(database = %self.site.database, %error, "the event scheduler was not checked");
@@ -259,7 +259,7 @@ impl Engine for MariaDb {
         fs::write(&first, statements.concat())?;
         self.site.own(&first)?;
         let zones = "mariadb-tzinfo-to-sql --skip-write-binlog /usr/share/zoneinfo >> /data/first.sql";
-        self.site.shell(zones, (Stdio::null(), Stdio::null())).await?;
+        self.site.shell(zones, Stdio::null(), Stdio::null()).await?;
         let words = [
             "mariadb-install-db",
             "--defaults-file=/data/conf/my.cnf",

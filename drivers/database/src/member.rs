@@ -211,11 +211,11 @@ impl Member {
                 self.make_primary(&*engine, order, *is_new && order.sequence == 0).await?;
                 let (revision, may_be_alone) = (order.revision, *may_be_alone);
                 let wanted = Wanted { revision, acks, confirmed, others, may_be_alone };
-                self.lead(&*engine, (order, &wanted)).await
+                self.lead(&*engine, order, &wanted).await
             }
             Role::Replica { is_needed, .. } => {
                 (self.keeper, self.held_since) = (None, None);
-                self.be_replica(&*engine, (order, *is_needed)).await
+                self.be_replica(&*engine, order, *is_needed).await
             }
             Role::Halted => {
                 (self.keeper, self.held_since) = (None, None);
@@ -312,7 +312,7 @@ impl Member {
         self.keep(|note| note.version = version)
     }
 
-    async fn start(&mut self, engine: &dyn Engine, (order, mode): (&EnsureMember, Mode)) -> io::Result<()> {
+    async fn start(&mut self, engine: &dyn Engine, order: &EnsureMember, mode: Mode) -> io::Result<()> {
         (self.may_have_strays, self.has_read_log) = (true, false);
         engine.start(mode).await?;
         self.keep(|note| note.restarts = order.restarts)
@@ -340,7 +340,7 @@ impl Member {
             self.keep(|note| note.is_made = false)?;
             storage::keep_damaged(&self.place.image())?;
         }
-        storage::ensure(&self.place.image(), order.resources.disk_mib, (&data, owner)).await?;
+        storage::ensure(&self.place.image(), order.resources.disk_mib, &data, owner).await?;
         let sandbox = Sandbox {
             name: self.place.sandbox(),
             first_id,
@@ -402,7 +402,7 @@ impl Member {
             self.place.admit("write", false)?;
             self.place.admit("follow", false)?;
             let mode = if self.note().was_primary { Mode::Primary } else { Mode::Replica { follows: false } };
-            self.start(engine, (order, mode)).await?;
+            self.start(engine, order, mode).await?;
             self.followers(engine).begin_anew();
         }
         if engine.look().await?.is_replica {
@@ -419,7 +419,7 @@ impl Member {
         let site = self.site.clone().expect("a member that is prepared has its site");
         let (logs, password) = (site.data.join("restore"), site.password());
         let engine = engine_of(order.engine, Site { secret: from.secret, ..site });
-        backup::restore(&self.place.vaults, from, (&*engine, &password), &logs).await
+        backup::restore(&self.place.vaults, from, &*engine, &password, &logs).await
     }
 
     /// Users, databases and extensions, as they were asked for.
@@ -445,8 +445,12 @@ impl Member {
     fn bring_aside(&mut self, order: &EnsureMember) {
         let dir = self.place.aside();
         if self.bringing.as_ref().is_none_or(JoinHandle::is_finished) && aside::is_waiting(&dir) {
-            let of = (order.database, order.secret);
-            self.bringing = Some(tokio::spawn(aside::bring(self.place.vaults.clone(), of, dir)));
+            self.bringing = Some(tokio::spawn(aside::bring(
+                self.place.vaults.clone(),
+                order.database,
+                order.secret,
+                dir,
+            )));
         }
     }
 

@@ -115,7 +115,7 @@ impl Proxy {
         match line.trim_end().split(' ').collect::<Vec<_>>()[..] {
             ["open", id, wanted] if line.len() <= HELLO_BYTES_MAX => {
                 let id = id.parse().map_err(|_| io::Error::other("this is no database"))?;
-                self.serve((id, wanted.parse()?), Box::new(stream)).await
+                self.serve(id, wanted.parse()?, Box::new(stream)).await
             }
             // The platform's own user has no session: the engine checks its password.
             ["probe", id] => {
@@ -199,7 +199,7 @@ impl Proxy {
                 let _ = stream.set_nodelay(true);
                 let served = async {
                     let client = Socket::of(&stream)?.monitor(stream);
-                    proxy.serve((door.database, door.wanted), Box::new(client)).await
+                    proxy.serve(door.database, door.wanted, Box::new(client)).await
                 };
                 if let Err(error) = served.await {
                     tracing::debug!(database = %door.database, %error, "a client was not served");
@@ -213,11 +213,7 @@ impl Proxy {
         Route { database, wanted, way, known, clients }
     }
 
-    async fn serve(
-        &self,
-        (database, wanted): (ResourceId, Wanted),
-        client: Box<dyn Stream>,
-    ) -> io::Result<()> {
+    async fn serve(&self, database: ResourceId, wanted: Wanted, client: Box<dyn Stream>) -> io::Result<()> {
         let route = self.route(database, wanted);
         match wanted {
             Wanted::Write | Wanted::Read => session::serve(&route, client).await,

@@ -169,7 +169,8 @@ impl Way {
     pub(crate) async fn reach(
         &self,
         id: ResourceId,
-        (place, wanted): (Place, Wanted),
+        place: Place,
+        wanted: Wanted,
     ) -> io::Result<Box<dyn Stream>> {
         if place.node == self.me {
             return here(&self.run, id, wanted).await;
@@ -180,7 +181,7 @@ impl Way {
     /// What the gate of another node opens when it is told that.
     pub(crate) async fn ask(&self, place: Place, wanted: &str) -> io::Result<Box<dyn Stream>> {
         let gate = SocketAddr::new(place.address, self.gate_port);
-        let mut stream = gateway::reach(&self.identity, (place.node, gate)).await?;
+        let mut stream = gateway::reach(&self.identity, place.node, gate).await?;
         stream.write_all(format!("{wanted}\n").as_bytes()).await?;
         stream.flush().await?;
         gateway::answer(&mut stream).await?;

@@ -206,7 +206,7 @@ impl Route {
         loop {
             for leads in self.read(|endpoint| Leads::all(endpoint, wanted)).unwrap_or_default() {
                 let reached = tokio::select! {
-                    reached = timeout(CONNECT_WITHIN, self.way.reach(database, (leads.place(), wanted))) => reached,
+                    reached = timeout(CONNECT_WITHIN, self.way.reach(database, leads.place(), wanted)) => reached,
                     () = self.handover(leads) => break,
                 };
                 match reached {

@@ -69,7 +69,7 @@ pub(crate) fn discard_damaged(image: &Path) -> io::Result<()> {
 }
 
 /// Has it there, of that size, mounted and owned by that user.
-pub(crate) async fn ensure(image: &Path, size_mib: u64, (at, owner): (&Path, u32)) -> io::Result<()> {
+pub(crate) async fn ensure(image: &Path, size_mib: u64, at: &Path, owner: u32) -> io::Result<()> {
     let size = size_mib << 20;
     if !image.exists() {
         let half = image.with_extension("half");

@@ -34,10 +34,10 @@ fn packages(engine: Engine, major: &str) -> String {
 /// The major version that is to go on with data of that one; of new data there is none.
 pub(crate) fn fit(engine: Engine, data: Option<&str>, me: NodeId) -> io::Result<String> {
     let has = installed(engine);
-    judge(engine, (data, has.as_deref()), me).map_err(io::Error::other)
+    judge(engine, data, has.as_deref(), me).map_err(io::Error::other)
 }
 
-fn judge(engine: Engine, (data, has): (Option<&str>, Option<&str>), me: NodeId) -> Result<String, String> {
+fn judge(engine: Engine, data: Option<&str>, has: Option<&str>, me: NodeId) -> Result<String, String> {
     let product = engine.product();
     match (data, has.map(|has| engine.major(has))) {
         (None, Some(has)) => Ok(has.to_owned()),
@@ -87,7 +87,7 @@ mod tests {
 
     #[test]
     fn data_is_touched_by_its_own_major_version_alone() {
-        let judge = |data, has| judge(Engine::Mysql, (data, has), NodeId(1));
+        let judge = |data, has| judge(Engine::Mysql, data, has, NodeId(1));
         assert_eq!(judge(None, Some("10.11.6")).as_deref(), Ok("10.11"));
         assert_eq!(judge(Some("10.11"), Some("10.11.14")).as_deref(), Ok("10.11"));
         assert!(

@@ -43,10 +43,7 @@ fn load_identity(directory: &Path) -> io::Result<Identity> {
 }
 
 /// Connects to the gateway of another node.
-pub async fn reach(
-    identity: &Path,
-    (node, address): (NodeId, SocketAddr),
-) -> io::Result<impl Stream + use<>> {
+pub async fn reach(identity: &Path, node: NodeId, address: SocketAddr) -> io::Result<impl Stream + use<>> {
     let identity = load_identity(identity)?;
     let stream = TcpStream::connect(address).await?;
     let socket = Socket::of(&stream)?;

@@ -66,8 +66,8 @@ fn throughput() {
     }
     let (mut of_guests, mut plain) = (Vec::new(), Vec::new());
     for _ in 0..TURNS {
-        of_guests.push(gbit_per_s((&guests["a1"], &guests["a2"]), "10.0.0.12"));
-        plain.push(gbit_per_s((&city.server(0), &city.server(1)), "192.168.250.2"));
+        of_guests.push(gbit_per_s(&guests["a1"], &guests["a2"], "10.0.0.12"));
+        plain.push(gbit_per_s(&city.server(0), &city.server(1), "192.168.250.2"));
     }
     let (of_guests, plain) = (median(of_guests), median(plain));
     print("guest_to_guest", of_guests, "Gbit/s");
@@ -76,7 +76,7 @@ fn throughput() {
 }
 
 /// How fast one sends to the other, until all has arrived.
-fn gbit_per_s((from, to): (&Guest, &Guest), address: &str) -> f64 {
+fn gbit_per_s(from: &Guest, to: &Guest, address: &str) -> f64 {
     let listener = to.inside(|| TcpListener::bind("0.0.0.0:0")).expect("a port is free");
     let port = listener.local_addr().expect("it is bound").port();
     let receiver = std::thread::spawn(move || {

@@ -55,11 +55,7 @@ pub(crate) struct Speaker {
     pub(crate) address: Ipv4Addr,
 }
 
-fn packet(
-    operation: Operation,
-    (mac, address): (Mac, Ipv4Addr),
-    (of, asked): (Mac, Ipv4Addr),
-) -> [u8; BYTES] {
+fn packet(operation: Operation, mac: Mac, address: Ipv4Addr, of: Mac, asked: Ipv4Addr) -> [u8; BYTES] {
     let operation = match operation {
         Operation::Request => [0, 1],
         Operation::Reply => [0, 2],
@@ -128,9 +124,8 @@ fn send(socket: &OwnedFd, index: u32, packet: &[u8]) -> io::Result<()> {
 pub(crate) fn announce(speaker: Speaker, addresses: &BTreeSet<Ipv4Addr>) -> io::Result<()> {
     let socket = listen()?;
     for address in addresses {
-        let own = (speaker.mac, *address);
-        send(&socket, speaker.index, &packet(Operation::Request, own, ([0; 6], *address)))?;
-        send(&socket, speaker.index, &packet(Operation::Reply, own, (BROADCAST, *address)))?;
+        send(&socket, speaker.index, &packet(Operation::Request, speaker.mac, *address, [0; 6], *address))?;
+        send(&socket, speaker.index, &packet(Operation::Reply, speaker.mac, *address, BROADCAST, *address))?;
     }
     Ok(())
 }
@@ -139,8 +134,11 @@ pub(crate) fn announce(speaker: Speaker, addresses: &BTreeSet<Ipv4Addr>) -> io::
 pub(crate) fn ask(speaker: Speaker, addresses: &BTreeSet<Ipv4Addr>) -> io::Result<BTreeSet<Ipv4Addr>> {
     let socket = listen()?;
     for address in addresses {
-        let own = (speaker.mac, speaker.address);
-        send(&socket, speaker.index, &packet(Operation::Request, own, ([0; 6], *address)))?;
+        send(
+            &socket,
+            speaker.index,
+            &packet(Operation::Request, speaker.mac, speaker.address, [0; 6], *address),
+        )?;
     }
     let mut answered = BTreeSet::new();
     let until = Instant::now() + ANSWER_WITHIN;
@@ -180,9 +178,9 @@ mod tests {
     #[test]
     fn an_announcement_names_its_sender_as_what_it_asks_for() {
         let (mac, address) = ([2, 0, 0, 0, 0, 5], Ipv4Addr::new(10, 77, 0, 200));
-        let announced = packet(Operation::Request, (mac, address), ([0; 6], address));
+        let announced = packet(Operation::Request, mac, address, [0; 6], address);
         assert_eq!(parse(&announced), Some(Said { mac, address, is_announcement: true, to: [0; 6] }));
-        let asked = packet(Operation::Request, (mac, address), ([0; 6], Ipv4Addr::new(10, 77, 0, 1)));
+        let asked = packet(Operation::Request, mac, address, [0; 6], Ipv4Addr::new(10, 77, 0, 1));
         assert_eq!(parse(&asked), Some(Said { mac, address, is_announcement: false, to: [0; 6] }));
         assert_eq!(parse(&asked[..27]), None);
         assert_eq!(parse(&[0; 28]), None);

@@ -67,14 +67,14 @@ pub(crate) fn of_router(place: &Place<'_>, router: &Router) -> Files {
         writeln!(text, "server={resolver}#{RESOLVER_PORT}").expect(WRITES);
     }
     for (number, segment) in &router.segments {
-        add_segment(&mut text, (*number, segment), mtu);
+        add_segment(&mut text, *number, segment, mtu);
     }
     let ports = router.segments.values().flat_map(|segment| &segment.here);
     let leases = ports.map(|port| lease(port, domain)).collect();
     Files { configuration: text, leases, names: name_table(router, domain) }
 }
 
-fn add_segment(text: &mut String, (number, segment): (NetNumber, &Segment), mtu: u32) {
+fn add_segment(text: &mut String, number: NetNumber, segment: &Segment, mtu: u32) {
     let bridge = names::bridge(number);
     writeln!(text, "interface={bridge}\nra-param={bridge},mtu:{mtu},{ANNOUNCED}").expect(WRITES);
     for (place, Subnet { range, gateway }) in segment.subnets.iter().enumerate() {

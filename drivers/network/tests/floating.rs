@@ -237,7 +237,7 @@ fn answers_leave_by_the_gateway_of_their_uplink() {
     let (city, mut tenants, world) = town();
     // As some distributions have it: what comes in where its answer would not leave is dropped.
     city.on_server(0, "sysctl -qw net.ipv4.conf.all.rp_filter=1");
-    let provider = city.cable(0, "eth1", ("provider", "198.51.100.1/24"));
+    let provider = city.cable(0, "eth1", "provider", "198.51.100.1/24");
     provider.ip("address add 203.0.113.9/32 dev lo");
     provider.serve(80);
     tenants.uplinks.push(Uplink {

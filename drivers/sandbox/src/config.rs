@@ -27,7 +27,7 @@ const HIDDEN: [&str; 11] = [
 ];
 const FIXED: [&str; 4] = ["bus", "fs", "irq", "sys"];
 
-fn mount(to: &str, (kind, from): (&str, &str), options: &[&str]) -> Value {
+fn mount(to: &str, kind: &str, from: &str, options: &[&str]) -> Value {
     json!({ "destination": to, "type": kind, "source": from, "options": options })
 }
 
@@ -36,32 +36,34 @@ fn mounts(sandbox: &Sandbox) -> Vec<Value> {
     let bind = ["bind", "ro", "nosuid", "nodev", "private"];
     let tree = &sandbox.root.tree;
     let mut mounts = vec![
-        mount("/proc", ("proc", "proc"), &["nosuid", "noexec", "nodev"]),
-        mount("/dev", ("tmpfs", "tmpfs"), &["nosuid", "strictatime", "mode=755", "size=64k"]),
+        mount("/proc", "proc", "proc", &["nosuid", "noexec", "nodev"]),
+        mount("/dev", "tmpfs", "tmpfs", &["nosuid", "strictatime", "mode=755", "size=64k"]),
         mount(
             "/dev/pts",
-            ("devpts", "devpts"),
+            "devpts",
+            "devpts",
             &["nosuid", "noexec", "newinstance", "ptmxmode=0666", "mode=0620"],
         ),
         // PostgreSQL's parallel queries need it.
-        mount("/dev/shm", ("tmpfs", "shm"), &["nosuid", "noexec", "nodev", "mode=1777", &memory]),
-        mount("/tmp", ("tmpfs", "tmpfs"), &["nosuid", "nodev", "mode=1777", &memory]),
-        mount("/var/tmp", ("tmpfs", "tmpfs"), &["nosuid", "nodev", "mode=1777", "size=16m"]),
-        mount("/run", ("tmpfs", "tmpfs"), &["nosuid", "nodev", "mode=1777", "size=16m"]),
-        mount("/usr", ("bind", &tree.join("usr").to_string_lossy()), &bind),
+        mount("/dev/shm", "tmpfs", "shm", &["nosuid", "noexec", "nodev", "mode=1777", &memory]),
+        mount("/tmp", "tmpfs", "tmpfs", &["nosuid", "nodev", "mode=1777", &memory]),
+        mount("/var/tmp", "tmpfs", "tmpfs", &["nosuid", "nodev", "mode=1777", "size=16m"]),
+        mount("/run", "tmpfs", "tmpfs", &["nosuid", "nodev", "mode=1777", "size=16m"]),
+        mount("/usr", "bind", &tree.join("usr").to_string_lossy(), &bind),
         // Whatever the administrator put there is not for tenants.
-        mount("/usr/local", ("tmpfs", "tmpfs"), &["ro", "size=4k"]),
-        mount("/sys/fs/cgroup", ("cgroup", "cgroup"), &["ro", "nosuid", "noexec", "nodev"]),
+        mount("/usr/local", "tmpfs", "tmpfs", &["ro", "size=4k"]),
+        mount("/sys/fs/cgroup", "cgroup", "cgroup", &["ro", "nosuid", "noexec", "nodev"]),
         mount(
             "/data",
-            ("bind", &sandbox.data.to_string_lossy()),
+            "bind",
+            &sandbox.data.to_string_lossy(),
             &["bind", "rw", "nosuid", "nodev", "private"],
         ),
     ];
     for piece in PIECES {
         let from = tree.join("etc").join(piece);
         if from.exists() {
-            mounts.push(mount(&format!("/etc/{piece}"), ("bind", &from.to_string_lossy()), &bind));
+            mounts.push(mount(&format!("/etc/{piece}"), "bind", &from.to_string_lossy(), &bind));
         }
     }
     mounts

@@ -148,9 +148,11 @@ impl Sandboxes {
     /// The same for one that reads and writes a file or a connection.
     pub async fn pass(
         &self,
-        (name, program): (&str, &[&str]),
+        name: &str,
+        program: &[&str],
         environment: &[(&str, &str)],
-        (from, to): (Stdio, Stdio),
+        from: Stdio,
+        to: Stdio,
     ) -> io::Result<()> {
         let (mut command, _file) = self.exec(name, program, environment)?;
         let child = command.stdin(from).stdout(to).stderr(Stdio::piped()).kill_on_drop(true).spawn()?;
@@ -159,7 +161,7 @@ impl Sandboxes {
     }
 
     /// Starts a program that goes on by itself. What it says is appended to `log`.
-    pub async fn start(&self, name: &str, program: &[&str], (pid, log): (&Path, &Path)) -> io::Result<()> {
+    pub async fn start(&self, name: &str, program: &[&str], pid: &Path, log: &Path) -> io::Result<()> {
         let log = fs::File::options().create(true).append(true).open(log)?;
         let raw = self.dir(name).join("exec.pid");
         let mut command = self.runc();

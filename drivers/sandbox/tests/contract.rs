@@ -90,7 +90,7 @@ async fn memory_processor_and_processes_of_a_sandbox_are_limited() {
 async fn a_sandbox_is_adopted_with_its_programs_and_only_its_data_outlasts_it() {
     let case = Case::start("adopted", |_| Root::of_node()).await;
     let (name, [pid, log]) = (&case.sandbox.name, ["pid", "log"].map(|file| case.dir.path().join(file)));
-    case.driver.start(name, &["sleep", "300"], (&pid, &log)).await.unwrap();
+    case.driver.start(name, &["sleep", "300"], &pid, &log).await.unwrap();
     case.shell("touch /data/kept /tmp/lost").await.unwrap();
     let first = case.driver.find(name).unwrap();
 

@@ -176,12 +176,12 @@ fn devices(xml: &mut Xml, order: &EnsureVm, paths: Paths<'_>, server: Server) ->
     overlay.extend([("error_policy", "stop"), ("discard", "unmap")]);
     match &order.root {
         Root::Local(local) => {
-            disk(xml, paths.overlay, &overlay, ("vda", |xml: &mut Xml| backing(xml, local, paths.base)))?;
+            disk(xml, paths.overlay, &overlay, "vda", |xml: &mut Xml| backing(xml, local, paths.base))?;
         }
         Root::Volume(disk) => volume(xml, paths.volumes, disk.volume, "vda")?,
     }
     let seed = [("name", "qemu"), ("type", "raw")];
-    disk(xml, paths.seed, &seed, ("vdb", |xml: &mut Xml| leaf(xml, "readonly", &[])))?;
+    disk(xml, paths.seed, &seed, "vdb", |xml: &mut Xml| leaf(xml, "readonly", &[]))?;
     for (disk, target) in order.volumes.iter().zip(further_targets()) {
         volume(xml, paths.volumes, disk.volume, &target)?;
     }
@@ -219,10 +219,10 @@ fn network_cards(xml: &mut Xml, order: &EnsureVm, taps: &[Tap]) -> io::Result<()
         .cards
         .iter()
         .filter_map(|card| Some((card, tap_of(card)?)))
-        .try_for_each(|(card, tap)| network_card(xml, &mac_text(card.mac), (&tap.name, Some(tap.mtu))))
+        .try_for_each(|(card, tap)| network_card(xml, &mac_text(card.mac), &tap.name, Some(tap.mtu)))
 }
 
-fn network_card(xml: &mut Xml, mac: &str, (tap, mtu): (&str, Option<u32>)) -> io::Result<()> {
+fn network_card(xml: &mut Xml, mac: &str, tap: &str, mtu: Option<u32>) -> io::Result<()> {
     node(xml, "interface", &[("type", "ethernet")], |xml| {
         leaf(xml, "mac", &[("address", mac)])?;
         // It is there already, and moves behind its router once it is open.
@@ -239,7 +239,7 @@ pub fn further_targets() -> impl Iterator<Item = String> {
 
 /// A network card, for a guest that runs. One that is taken away needs no MTU.
 pub fn card_device(mac: &str, tap: &str, mtu: Option<u32>) -> String {
-    device(|xml| network_card(xml, mac, (tap, mtu)))
+    device(|xml| network_card(xml, mac, tap, mtu))
 }
 
 /// A volume, for a guest that runs.
@@ -257,7 +257,8 @@ fn disk(
     xml: &mut Xml,
     file: &Path,
     driver: &[(&str, &str)],
-    (target, inner): (&str, impl FnOnce(&mut Xml) -> io::Result<()>),
+    target: &str,
+    inner: impl FnOnce(&mut Xml) -> io::Result<()>,
 ) -> io::Result<()> {
     node(xml, "disk", &[("type", "file"), ("device", "disk")], |xml| {
         leaf(xml, "driver", driver)?;

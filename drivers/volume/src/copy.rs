@@ -219,7 +219,7 @@ impl Copies {
         }
         process::kill(&running.join("copy.pid")).await?;
         let _ = fs::remove_file(running.join("serves"));
-        place::locate(&self.paths, (volume, order.epoch), order.disk)?;
+        place::locate(&self.paths, volume, order.epoch, order.disk)?;
         let required = order.required.unwrap_or(Mark::EMPTY);
         // Checking a large file without a stamp takes seconds.
         let checked = tokio::task::spawn_blocking(move || (files.check(required), files));
@@ -243,7 +243,7 @@ impl Copies {
             let is_open = fs::metadata(dir.join(DISK))?.permissions().mode() & 0o077 != 0;
             return if is_open { close_to_others(&dir.join(DISK)) } else { Ok(()) };
         }
-        let place = place::prepare(&self.paths, (order.volume, order.epoch), order.disk)?;
+        let place = place::prepare(&self.paths, order.volume, order.epoch, order.disk)?;
         let half = self.half(order, dir, &place)?;
         if let Some((user, group)) = user() {
             chown(&half, Some(user), Some(group))?;
@@ -364,7 +364,7 @@ impl Copies {
             let _ = fs::remove_file(self.paths.running(volume).join("serves"));
         }
         for epoch in epochs.iter().filter(|epoch| **epoch <= up_to) {
-            place::remove(&self.paths, (volume, *epoch))?;
+            place::remove(&self.paths, volume, *epoch)?;
         }
         Ok(())
     }

@@ -128,9 +128,10 @@ impl Volumes {
     pub async fn add_disk(
         &self,
         device: &str,
-        (disk, known): (DiskId, &BTreeSet<DiskId>),
+        disk: DiskId,
+        known: &BTreeSet<DiskId>,
     ) -> Result<(DiskId, DiskSeen), String> {
-        let (disk, seen) = self.disks.add(device, (disk, known)).await?;
+        let (disk, seen) = self.disks.add(device, disk, known).await?;
         // A hint: the next observation tells it, too.
         let _ = self.facts.try_send(Fact::Disk { disk, seen: seen.clone() });
         Ok((disk, seen))
@@ -148,7 +149,7 @@ impl Volumes {
             return read::here(self.paths(), volume).await;
         }
         let gate = std::net::SocketAddr::new(address, self.config.gate.port());
-        read::there(&self.config.identity, (node, gate), volume).await
+        read::there(&self.config.identity, node, gate, volume).await
     }
 
     pub fn paths(&self) -> &Paths {

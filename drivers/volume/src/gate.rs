@@ -141,7 +141,7 @@ impl Gate {
                 return;
             }
             Ok(Hello::Marks(volume, epoch)) => {
-                let served = marks::serve(stream, &self.config.paths, (volume, (self.me, epoch))).await;
+                let served = marks::serve(stream, &self.config.paths, volume, (self.me, epoch)).await;
                 if let Some(error) = served.err().filter(|error| error.kind() != io::ErrorKind::UnexpectedEof)
                 {
                     tracing::warn!(%volume, %error, "cannot read or store a replica's mark");
@@ -160,7 +160,7 @@ impl Gate {
             Hello::Ping => echo(stream).await,
             Hello::Freeze(volume) => self.show(volume, stream).await,
             Hello::Marks(volume, epoch) => {
-                marks::serve(stream, &self.config.paths, (volume, (node, epoch))).await
+                marks::serve(stream, &self.config.paths, volume, (node, epoch)).await
             }
             Hello::Other(wanted) => {
                 let opened = self.others.open(&wanted).await;

@@ -45,7 +45,8 @@ pub(crate) async fn store(stream: &mut (impl AsyncRead + AsyncWrite + Unpin), ma
 pub(crate) async fn serve(
     mut stream: impl AsyncRead + AsyncWrite + Unpin,
     paths: &Paths,
-    (volume, head): (ResourceId, (NodeId, Epoch)),
+    volume: ResourceId,
+    head: (NodeId, Epoch),
 ) -> io::Result<()> {
     let daemon = fs::read(paths.running(volume).join("copy.pid"))?;
     let session = Session { paths, volume, head, daemon };

@@ -33,10 +33,11 @@ pub async fn here(paths: &Paths, volume: ResourceId) -> io::Result<(u64, Content
 /// The copy of another node.
 pub async fn there(
     identity: &Path,
-    (node, gate): (NodeId, SocketAddr),
+    node: NodeId,
+    gate: SocketAddr,
     volume: ResourceId,
 ) -> io::Result<(u64, Contents)> {
-    let mut stream = gate::reach(identity, (node, gate)).await?;
+    let mut stream = gate::reach(identity, node, gate).await?;
     ask(&mut stream, volume).await?;
     of(stream).await
 }

@@ -67,7 +67,7 @@ fn io(paths: &Paths, command: &str) {
     assert!(!said.contains("failed"), "{command}: {said}");
 }
 
-async fn pull(paths: &Paths, (disk, plugged): (DiskId, Plugged)) {
+async fn pull(paths: &Paths, disk: DiskId, plugged: Plugged) {
     process::kill(&paths.running(VOLUME).join("copy.pid")).await.expect("its end");
     // The kernel closes its files a moment after it.
     let unmounted = || std::process::Command::new("umount").arg(mountpoint(paths, disk)).status();
@@ -95,12 +95,12 @@ fn a_copy_is_on_its_disk_after_a_restart_and_never_begins_anew_while_that_is_mis
         let (id, file) = (new_id(), file(dir, "disk", 12));
         let plugged = Plugged::new(&file);
         let (disk, seen) =
-            disks.add(&plugged.device, (id, &BTreeSet::new())).await.expect("an unused disk is added");
+            disks.add(&plugged.device, id, &BTreeSet::new()).await.expect("an unused disk is added");
         assert!(
             disk == id && seen.fault.is_none() && (11 << 10..12 << 10).contains(&seen.size_mib),
             "{seen:?}"
         );
-        let again = disks.add(&plugged.device, (DiskId::from_u128(1), &BTreeSet::new())).await;
+        let again = disks.add(&plugged.device, DiskId::from_u128(1), &BTreeSet::new()).await;
         assert_eq!(again.expect("it stays as it is").0, id);
 
         let serves = Some(Serves { epoch: Epoch(5), node: NodeId(1) });
@@ -120,7 +120,7 @@ fn a_copy_is_on_its_disk_after_a_restart_and_never_begins_anew_while_that_is_mis
         assert!(fs::metadata(&on_disk).expect("it is there").len() > 8 << 20);
 
         // The server starts again, and the disk has another name.
-        pull(&paths, (id, plugged)).await;
+        pull(&paths, id, plugged).await;
         let first = Plugged::new(&self::file(dir, "other", 1));
         let plugged = Plugged::new(&file);
         assert_eq!(look(&disks).await.fault, None);
@@ -140,7 +140,7 @@ fn a_copy_is_on_its_disk_after_a_restart_and_never_begins_anew_while_that_is_mis
             assert_eq!(on_disk.exists(), defect.is_none());
         }
 
-        pull(&paths, (id, plugged)).await;
+        pull(&paths, id, plugged).await;
         let seen = look(&disks).await;
         assert_eq!(seen.fault.as_deref(), Some("it is missing"));
         assert!(copies.facts(VOLUME, &disks.away()).expect("the rest is seen").is_empty());
@@ -172,7 +172,7 @@ fn a_disk_with_anything_on_it_is_refused_with_what_empties_it() {
         let paths = Paths { data: dir.join("volumes"), run: dir.join("run") };
         let (id, disks) = (new_id(), Disks::new(paths.clone()));
         let refused = async |disk: &Plugged| {
-            let why = disks.add(&disk.device, (id, &BTreeSet::new())).await.expect_err("it is refused");
+            let why = disks.add(&disk.device, id, &BTreeSet::new()).await.expect_err("it is refused");
             assert!(disks.look().await.is_empty(), "nothing of it is left");
             why
         };
@@ -190,7 +190,7 @@ fn a_disk_with_anything_on_it_is_refused_with_what_empties_it() {
         let why = refused(&used).await;
         let (_, command) = why.split_once("type on its server: ").expect("there is a command");
         run("sh", &["-c", command]);
-        disks.add(&used.device, (id, &BTreeSet::new())).await.expect("it is unused");
+        disks.add(&used.device, id, &BTreeSet::new()).await.expect("it is unused");
         let device = disks.devices().await.expect("the disks").into_iter().find(|it| it.path == used.device);
         assert_eq!(device.expect("it is there").in_use, Some(DeviceUse::Volumes(id)));
         run("umount", &[mountpoint(&paths, id).to_str().expect("UTF-8")]);

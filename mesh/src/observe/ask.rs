@@ -63,7 +63,7 @@ impl Observer {
             |node: NodeId| self.silence(node).is_none_or(|silence| u128::from(silence) < timeout.as_millis());
         let there = evidence.iter().enumerate().filter(|(_, (observer, _))| is_there(*observer));
         let mut answers: FuturesUnordered<_> =
-            there.map(|(at, (observer, _))| self.ask_one((at, *observer), subject, timeout)).collect();
+            there.map(|(at, (observer, _))| self.ask_one(at, *observer, subject, timeout)).collect();
         let asked = answers.len();
         let mut until = Instant::now() + timeout;
         while let Ok(Some((at, silence))) = timeout_at(until, answers.next()).await {
@@ -77,7 +77,8 @@ impl Observer {
 
     async fn ask_one(
         &self,
-        (at, observer): (usize, NodeId),
+        at: usize,
+        observer: NodeId,
         subject: NodeId,
         timeout: Duration,
     ) -> (usize, Option<u64>) {

@@ -103,7 +103,7 @@ impl Hearing {
     }
 
     /// Our loop turned, after it lost so much time.
-    pub(super) fn tick(&mut self, own: &OwnTime, (now, lost): (u64, u64)) -> Late {
+    pub(super) fn tick(&mut self, own: &OwnTime, now: u64, lost: u64) -> Late {
         let mut late = Late::default();
         for (node, heard) in &mut self.watched {
             heard.since = (heard.since + lost).min(now);
@@ -157,7 +157,7 @@ mod tests {
 
         fn tick(&mut self, now: u64) -> Late {
             let lost = self.own.tick(now);
-            self.hearing.tick(&self.own, (now, lost))
+            self.hearing.tick(&self.own, now, lost)
         }
 
         /// What the last tick asked for.

@@ -64,7 +64,7 @@ impl Inquiry {
     }
 
     /// Our loop turned, after it lost so much time: whom to ask now.
-    pub(super) fn tick(&mut self, own: &OwnTime, (now, lost): (u64, u64)) -> Vec<NodeId> {
+    pub(super) fn tick(&mut self, own: &OwnTime, now: u64, lost: u64) -> Vec<NodeId> {
         for question in self.questions.values_mut() {
             question.since = (question.since + lost).min(now);
         }
@@ -119,7 +119,7 @@ mod tests {
             let mut asked = vec![];
             for now in (from..=to).step_by(TICK_MS as usize) {
                 let lost = self.own.tick(now);
-                asked = self.inquiry.tick(&self.own, (now, lost));
+                asked = self.inquiry.tick(&self.own, now, lost);
             }
             asked
         }

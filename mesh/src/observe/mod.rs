@@ -148,7 +148,7 @@ impl Senses {
         Self { own: OwnTime::new(0), hearing, inquiry, spoke: BTreeMap::new() }
     }
 
-    fn take(&mut self, duties: &Duties, (seats, now): (&[Seat], u64)) {
+    fn take(&mut self, duties: &Duties, seats: &[Seat], now: u64) {
         self.hearing.watch(&duties.watches, now);
         self.inquiry.of(duties.asks.clone());
         // Few speak to us, and of the city no copy is made.
@@ -174,14 +174,14 @@ impl Senses {
     /// Whom to ask, and whom to tell the leader of.
     fn tick(&mut self, now: u64, we_lead: bool) -> Late {
         let lost = self.own.tick(now);
-        let mut late = self.hearing.tick(&self.own, (now, lost));
+        let mut late = self.hearing.tick(&self.own, now, lost);
         if we_lead {
             for node in late.alarm.drain(..) {
                 self.question(node, now);
             }
         }
         let asked: BTreeSet<_> = late.ask.iter().copied().collect();
-        let questions = self.inquiry.tick(&self.own, (now, lost));
+        let questions = self.inquiry.tick(&self.own, now, lost);
         late.ask.extend(questions.into_iter().filter(|node| !asked.contains(node)));
         late
     }
@@ -326,7 +326,7 @@ async fn beat(shared: &Shared) {
         if let Ok(true) = watchlist.has_changed() {
             let now = watchlist.borrow_and_update().clone();
             duties = duties_of(us, &now, duties);
-            shared.senses().take(&duties, (&now.seats, shared.now()));
+            shared.senses().take(&duties, &now.seats, shared.now());
         }
         if tick == 0 {
             tell(shared, &mut duties);
@@ -418,7 +418,7 @@ mod tests {
     fn an_observer_that_is_late_gives_no_judgement_and_takes_its_own_time_off() {
         let (mut senses, subject) = (Senses::new(), NodeId(2));
         let watches = BTreeMap::from([(subject, 1_000)]);
-        senses.take(&Duties { watches, ..Duties::default() }, (&[], 0));
+        senses.take(&Duties { watches, ..Duties::default() }, &[], 0);
         senses.heard(subject, 0);
         for now in (TICK_MS..=600).step_by(TICK_MS as usize) {
             senses.tick(now, false);

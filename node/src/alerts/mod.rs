@@ -173,7 +173,7 @@ impl Alerts {
                 continue;
             }
             memory.busy.insert(id);
-            tries.spawn(send_all(self.post.clone(), (id, Alert::clone(alert)), notices));
+            tries.spawn(send_all(self.post.clone(), id, Alert::clone(alert), notices));
         }
     }
 
@@ -225,7 +225,7 @@ impl Alerts {
     }
 }
 
-async fn send_all(post: Post, (alert, to): (ResourceId, Alert), notices: Vec<Notice>) -> Tried {
+async fn send_all(post: Post, alert: ResourceId, to: Alert, notices: Vec<Notice>) -> Tried {
     let mut tried = Tried { alert, sent: Sent::new(), failure: None };
     for notice in notices {
         if let Err(why) = post.send(&to, &notice).await {

@@ -100,7 +100,7 @@ pub async fn encrypted(state: &Arc<State>, passphrase: String) -> Result<Vec<u8>
     });
     let (key, plain) = made.await??;
     let mut out = [ENCRYPTED_BACKUP.as_bytes(), &salt].concat();
-    sealed::seal((&key, SEALED_AS), &mut &*plain, &mut out, async { Ok(()) }).await?;
+    sealed::seal(&key, SEALED_AS, &mut &*plain, &mut out, async { Ok(()) }).await?;
     Ok(out)
 }
 
@@ -127,7 +127,7 @@ async fn opened(sealed: &[u8], passphrase: String) -> Result<Vec<u8>, BadBackup>
     let key = tokio::task::spawn_blocking(move || key(&passphrase, &salt)).await;
     let key = key.map_err(|error| damaged(&error))?.map_err(|error| damaged(&error))?;
     let mut plain = Vec::with_capacity(sealed.len());
-    match sealed::open((&key, SEALED_AS), &mut sealed, &mut plain).await {
+    match sealed::open(&key, SEALED_AS, &mut sealed, &mut plain).await {
         Ok(()) => Ok(plain),
         Err(error) if error.kind() == io::ErrorKind::UnexpectedEof => Err(damaged(&"its end is missing")),
         // Its first piece opens with the right passphrase.

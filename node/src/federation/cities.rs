@@ -155,7 +155,7 @@ impl Cities {
         lock(&self.links).entry(treaty).or_default().push(link.clone());
         while let Some(stream) = link.accept().await {
             let Some(router) = self.router.load_full() else { break };
-            tokio::spawn(answer(stream, Router::clone(&router), (treaty, link.remote_address())));
+            tokio::spawn(answer(stream, Router::clone(&router), treaty, link.remote_address()));
         }
         self.forget_closed();
     }
@@ -321,7 +321,7 @@ async fn send(stream: Duplex, question: &CityQuestion) -> Result<http::Response<
 }
 
 /// Answers the one question of a stream.
-async fn answer(stream: Duplex, router: Router, (treaty, address): (ResourceId, SocketAddr)) {
+async fn answer(stream: Duplex, router: Router, treaty: ResourceId, address: SocketAddr) {
     let service = service_fn(move |mut request: http::Request<Incoming>| {
         request.extensions_mut().insert(FromCity(treaty));
         request.extensions_mut().insert(ConnectInfo(address));

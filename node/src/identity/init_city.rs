@@ -88,7 +88,8 @@ pub fn prepare(
 pub fn prepare_again(
     directory: &IdentityDirectory,
     clock: &dyn Clock,
-    (backup, profile): (&State, NodeProfile),
+    backup: &State,
+    profile: NodeProfile,
 ) -> Result<(Identity, State)> {
     let before = backup.city.as_ref().context("the backup has no city in it")?;
     let (key, now, id) = (directory.load_or_create_key()?, clock.now(), CityId(Uuid::new_v4()));

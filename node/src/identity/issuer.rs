@@ -56,7 +56,7 @@ impl Issuer {
     /// Certifies a member's key for HTTPS.
     pub fn certify_https(&self, node: NodeId, public_half: &[u8]) -> Result<HttpsPapers, Refusal> {
         let subject = self.subject(node)?;
-        https::issue(&self.https_authority()?, (public_half, &subject), self.clock.now()).map_err(not_here)
+        https::issue(&self.https_authority()?, public_half, &subject, self.clock.now()).map_err(not_here)
     }
 
     /// Certifies the key with which a member's proxy answers for a database.
@@ -69,7 +69,7 @@ impl Issuer {
         self.subject(node)?;
         let service = service(&self.published.state(), database)
             .ok_or_else(|| not_here("there is no such database"))?;
-        https::issue_for_service(&self.https_authority()?, (public_half, &service), self.clock.now())
+        https::issue_for_service(&self.https_authority()?, public_half, &service, self.clock.now())
             .map_err(not_here)
     }
 

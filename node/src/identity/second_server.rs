@@ -93,7 +93,8 @@ impl SecondServers {
         &self,
         state: &State,
         listens: &Listens,
-        (node, second): (NodeId, SocketAddr),
+        node: NodeId,
+        second: SocketAddr,
     ) -> Option<SocketAddr> {
         let first = state.nodes.get(&node)?.profile.mesh_address;
         if first == second || !listens(node, first).await {

@@ -346,7 +346,7 @@ impl Cluster for ClusterAccess {
         schedule: ResourceId,
         backup: SavedVolume,
     ) -> Result<(u64, ByteStream), ClusterError> {
-        folders::read(&self.proposer, (schedule, backup)).await
+        folders::read(&self.proposer, schedule, backup).await
     }
 
     async fn console(&self, vm: VmId) -> Result<Box<dyn Duplex>, ClusterError> {

@@ -195,7 +195,7 @@ impl Parts {
                 it.reply(&self.admitter.admit(stranger, (*it.request).clone()).await)
             }
             PeerRequest::WhoElse(it) => {
-                it.reply(&self.second_servers.who_else(&state(), &self.listens, (from, it.address)).await)
+                it.reply(&self.second_servers.who_else(&state(), &self.listens, from, it.address).await)
             }
             PeerRequest::GetLastEntry(it) => it.reply(&raft.last_entry()),
             PeerRequest::CertifyHttps(it) => it.reply(&self.issuer.certify_https(from, &it.public_half)?),

@@ -159,12 +159,13 @@ impl Daemon {
         identity: Identity,
         peers: Vec<(scp_model::NodeId, std::net::SocketAddr)>,
     ) -> Result<Arc<Member>> {
-        self.start_with_peers((identity, peers), false).await
+        self.start_with_peers(identity, peers, false).await
     }
 
     async fn start_with_peers(
         &self,
-        (identity, peers): (Identity, Vec<(scp_model::NodeId, std::net::SocketAddr)>),
+        identity: Identity,
+        peers: Vec<(scp_model::NodeId, std::net::SocketAddr)>,
         goes_on_alone: bool,
     ) -> Result<Arc<Member>> {
         let start = Start {
@@ -223,11 +224,11 @@ impl Daemon {
         let profile = self.server.profile(&self.config, names.or(self.config.names.clone()))?;
         let (data_dir, raft_dir) = (&self.config.data_dir, self.raft_dir());
         log_owner::wipe(data_dir, &raft_dir)?;
-        let (identity, state) = init_city::prepare_again(&self.directory, &*self.clock, (&backup, profile))?;
+        let (identity, state) = init_city::prepare_again(&self.directory, &*self.clock, &backup, profile)?;
         let disk = Arc::new(FileDisk::open(&raft_dir).map_err(anyhow::Error::from)?);
         let config = scp_raft::Config::new(identity.id());
         let seeded =
-            scp_raft::seed(&config, disk, (state.index, Box::new(Frozen { state, audit: None }))).await;
+            scp_raft::seed(&config, disk, state.index, Box::new(Frozen { state, audit: None })).await;
         seeded.map_err(anyhow::Error::from)?;
         // From here on it is a member, also after a crash.
         self.directory.store(&identity).map_err(anyhow::Error::from)?;
@@ -322,7 +323,7 @@ impl Daemon {
         let kept = released.and_then(|()| recovery::keep_copy(&self.raft_dir()));
         // Without a copy it goes on as before.
         let member =
-            self.start_with_peers((identity, Vec::new()), kept.is_ok()).await.context(RECOVERY_FAILED)?;
+            self.start_with_peers(identity, Vec::new(), kept.is_ok()).await.context(RECOVERY_FAILED)?;
         self.is_recovering.store(false, Ordering::Relaxed);
         let kept = kept?;
         recovery::leads(&member).await?;

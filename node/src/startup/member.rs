@@ -89,7 +89,7 @@ impl Member {
             clock: clock.clone(),
         });
         let audit = open_audit(&start.config.data_dir);
-        let (core, mesh) = start_core(&start, (published, clock, audit.clone()), issuer.clone()).await?;
+        let (core, mesh) = start_core(&start, published, clock, audit.clone(), issuer.clone()).await?;
         let proposer = core.proposer.clone();
         start.server.chunks.connect(Some(proposer.transport.clone()));
         let cities = Arc::new(Cities::default());
@@ -158,7 +158,9 @@ fn open_audit(data_dir: &Path) -> Option<Arc<Archive>> {
 
 async fn start_core(
     start: &Start,
-    (published, clock, audit): (Published, Arc<CityClock>, Option<Arc<Archive>>),
+    published: Published,
+    clock: Arc<CityClock>,
+    audit: Option<Arc<Archive>>,
     issuer: Arc<Issuer>,
 ) -> Result<(Core, Mesh)> {
     let dir = start.config.data_dir.join("raft");

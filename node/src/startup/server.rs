@@ -59,12 +59,12 @@ impl Server {
         };
         let (hypervisor, compute) = match config.accelerator {
             Accelerator::None => switched_off(),
-            Accelerator::Auto => open(config, &images, None, (&connections, clock)).await,
+            Accelerator::Auto => open(config, &images, None, &connections, clock).await,
             Accelerator::Kvm => {
-                open(config, &images, Some(probe::Accelerator::Kvm), (&connections, clock)).await
+                open(config, &images, Some(probe::Accelerator::Kvm), &connections, clock).await
             }
             Accelerator::Tcg => {
-                open(config, &images, Some(probe::Accelerator::Tcg), (&connections, clock)).await
+                open(config, &images, Some(probe::Accelerator::Tcg), &connections, clock).await
             }
         };
         let compute = match (&networks, why) {
@@ -195,7 +195,8 @@ async fn open(
     config: &Config,
     images: &Images,
     accelerator: Option<probe::Accelerator>,
-    (connections, clock): (&Arc<dyn Connections>, Arc<dyn Clock>),
+    connections: &Arc<dyn Connections>,
+    clock: Arc<dyn Clock>,
 ) -> Opened {
     hypervisor::open(HypervisorConfig {
         uri: config.libvirt_uri.clone(),

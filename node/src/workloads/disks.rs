@@ -26,6 +26,6 @@ pub async fn add(
 ) -> Result<(DiskId, DiskSeen), String> {
     let volumes = volumes.ok_or(NO_VOLUMES)?;
     let known = proposer.published.state().disks_on(proposer.me()).map(|(disk, _)| disk).collect();
-    let adding = tokio::spawn(async move { volumes.add_disk(&device, (disk, &known)).await });
+    let adding = tokio::spawn(async move { volumes.add_disk(&device, disk, &known).await });
     adding.await.map_err(|error| error.to_string())?
 }

@@ -59,7 +59,7 @@ async fn city_of_three(dirs: &[tempfile::TempDir]) -> Vec<Scpd> {
     let mut servers = vec![first];
     for number in 2..=3 {
         let server = Scpd::start(dirs[number - 1].path(), number as u8).await;
-        join(&server, (&join_at.join_address, &join_at.join_token)).await;
+        join(&server, &join_at.join_address, &join_at.join_token).await;
         let token = servers[0].client().create_join_token(&v1::JoinTokenCreate::default()).await;
         join_at.join_token = token.expect("a token").token;
         servers.push(server);
@@ -67,7 +67,7 @@ async fn city_of_three(dirs: &[tempfile::TempDir]) -> Vec<Scpd> {
     servers
 }
 
-async fn join(server: &Scpd, (address, token): (&str, &str)) {
+async fn join(server: &Scpd, address: &str, token: &str) {
     let order = LocalJoin { address: address.into(), token: token.into(), node_name: None, zone: None };
     server.client().local_join(&order).await.expect("the server joins");
 }
@@ -122,7 +122,7 @@ async fn a_city_whose_servers_are_all_lost_begins_again_from_a_backup() {
     assert!(status.warnings.iter().any(|warning| warning.code == "volume_lost"), "{:?}", status.warnings);
 
     let further = Scpd::start(dirs[4].path(), 5).await;
-    join(&further, (&begun.city.join_address, &begun.city.join_token)).await;
+    join(&further, &begun.city.join_address, &begun.city.join_token).await;
     // One of the old servers turns up. It is no member, and alone it changes nothing.
     let old = Scpd::start(dirs[1].path(), 2).await;
     let known = old.client().with_consistency(v1::Consistency::Stale);

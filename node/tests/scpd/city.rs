@@ -247,8 +247,9 @@ async fn browsers_and_programs_that_trust_the_citys_authority_accept_all_its_ser
     for server in &servers {
         for program in [Program::Any, Program::Browser] {
             eventually("it is accepted", async || {
-                let there = (server.config.api_address, authority.as_str());
-                tls::trusts(program, there, Arc::new(SystemClock)).await.is_ok()
+                tls::trusts(program, server.config.api_address, authority.as_str(), Arc::new(SystemClock))
+                    .await
+                    .is_ok()
             })
             .await;
         }

@@ -32,7 +32,7 @@ impl Said {
     }
 }
 
-async fn ask(server: &Server, city: Option<&str>, (method, path): (Method, &str), body: Body) -> Said {
+async fn ask(server: &Server, city: Option<&str>, method: Method, path: &str, body: Body) -> Said {
     let mut request = Request::builder().method(method).uri(path).header("content-type", "application/json");
     if let Some(city) = city {
         request = request.header(v1::CITY, city);
@@ -45,11 +45,11 @@ async fn ask(server: &Server, city: Option<&str>, (method, path): (Method, &str)
 }
 
 async fn get(server: &Server, city: &str, path: &str) -> Said {
-    ask(server, Some(city), (Method::GET, path), Body::empty()).await
+    ask(server, Some(city), Method::GET, path, Body::empty()).await
 }
 
 async fn post(server: &Server, path: &str, body: Value) -> Said {
-    ask(server, None, (Method::POST, path), Body::from(body.to_string())).await
+    ask(server, None, Method::POST, path, Body::from(body.to_string())).await
 }
 
 /// Two cities of two servers each.
@@ -82,7 +82,7 @@ async fn agree(agueda: &Server, valladolid: &Server, questions: &[&str]) -> Stri
 async fn suspend(server: &Server, treaty: &str, suspended: bool) {
     let path = format!("/v1/treaties/{treaty}");
     let body = Body::from(json!({"suspended": suspended}).to_string());
-    ask(server, None, (Method::PATCH, &path), body).await.ok();
+    ask(server, None, Method::PATCH, &path, body).await.ok();
 }
 
 #[tokio::test(flavor = "multi_thread")]
@@ -105,8 +105,14 @@ async fn cities_ask_each_other_what_their_treaty_says_and_nothing_else() {
     for path in ["/v1/projects", "/v1/nodes", "/v1/users", "/v1/treaties", "/v1/events", "/metrics"] {
         assert_eq!(get(&agueda[0], "valladolid", path).await.code(), "no_treaty", "{path}");
     }
-    let change = (Method::POST, "/v1/departments");
-    let refused = ask(&agueda[0], Some("valladolid"), change, Body::from(r#"{"name": "ours"}"#)).await;
+    let refused = ask(
+        &agueda[0],
+        Some("valladolid"),
+        Method::POST,
+        "/v1/departments",
+        Body::from(r#"{"name": "ours"}"#),
+    )
+    .await;
     assert_eq!(refused.code(), "no_treaty");
     assert_eq!(get(&agueda[0], "thessaloniki", "/v1/status").await.code(), "no_treaty");
 
@@ -152,7 +158,7 @@ async fn a_public_image_is_copied_from_city_to_city() {
     }
     let pull = async |server: &Server, image: &str| {
         let path = format!("/v1/images/{}?name=copy&from=valladolid:{image}", uuid::Uuid::new_v4());
-        ask(server, None, (Method::PUT, &path), Body::empty()).await
+        ask(server, None, Method::PUT, &path, Body::empty()).await
     };
     eventually("the treaty is known", async || {
         get(&agueda[1], "valladolid", "/v1/images").await.status == 200

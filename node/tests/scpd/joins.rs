@@ -19,7 +19,7 @@ async fn nodes(server: &Server) -> Vec<NodeId> {
 }
 
 /// Asks `server` to join; asserts the code, a word of what is told and the next command.
-async fn refused(server: &Server, (address, token): (SocketAddr, &str), [code, told, next]: [&str; 3]) {
+async fn refused(server: &Server, address: SocketAddr, token: &str, [code, told, next]: [&str; 3]) {
     let order = json!({ "address": address.to_string(), "token": token });
     let (status, problem) = locally(server, "/local/join", &order.to_string()).await;
     assert_eq!((status, &*problem.code), (422, code), "{problem:?}");
@@ -60,7 +60,7 @@ async fn each_wrong_token_is_told_apart_and_changes_nothing() {
         (expired, ["token_expired", "has expired", create]),
         (foreign, ["token_foreign", "not the one that made this token", create]),
     ] {
-        refused(&third, (here, &text), said).await;
+        refused(&third, here, &text, said).await;
         assert_eq!(nodes(&city[0]).await, before, "{said:?}");
     }
     // None of it has used up the token whose secret was guessed, or cost the server its chance.
@@ -76,7 +76,7 @@ async fn a_clock_that_is_off_is_told_with_its_direction_and_the_token_stays_good
     for (number, shift, told) in [(2, -60_000, "behind the city's"), (3, 60_000, "ahead of the city's")] {
         let late = site.server_by(number, Arc::new(Shifted(shift))).await;
         let said = ["clock_off", told, "repeat the same scpctl join"];
-        refused(&late, (here, &good.to_string()), said).await;
+        refused(&late, here, &good.to_string(), said).await;
     }
     assert_eq!(nodes(&city[0]).await, [id(&city[0])]);
     // Within what is allowed, and with the same token.
@@ -158,7 +158,7 @@ async fn a_city_without_its_key_says_what_is_missing_and_admits_nobody_half() {
     std::fs::rename(&key, &aside).expect("it is there");
     let second = site.server(2).await;
     let said = ["unavailable", "holds the city key", "scpctl join"];
-    refused(&second, (here, &good.to_string()), said).await;
+    refused(&second, here, &good.to_string(), said).await;
     assert_eq!(nodes(&city[0]).await, [id(&city[0])]);
     std::fs::rename(&aside, &key).expect("it can be put back");
     second.daemon.join(here, good, Names::default()).await.expect("the token was not used up");

@@ -241,7 +241,7 @@ async fn browsers_accept_a_city_of_an_earlier_release_and_programs_keep_the_auth
         let (address, identity) = (server.config.api_address, server.config.data_dir.join("identity"));
         let trusts = async |program, file: &str| {
             let authority = fs::read_to_string(identity.join(file)).map_err(|error| error.to_string())?;
-            tls::trusts(program, (address, &authority), Arc::new(clock)).await
+            tls::trusts(program, address, &authority, Arc::new(clock)).await
         };
         eventually("a browser accepts it", async || trusts(Program::Browser, "browsers.pem").await.is_ok())
             .await;

@@ -14,15 +14,20 @@ use uuid::Uuid;
 use crate::site::{PASSWORD, PATIENCE, Server, Site, cluster, department, propose};
 
 /// The authority's certificate, and the administrator's token.
-async fn keys(server: &Server) -> (String, String) {
+struct Keys {
+    authority: String,
+    token: String,
+}
+
+async fn keys(server: &Server) -> Keys {
     let snapshot = cluster(server).read(Consistency::Linearizable).await.expect("the city answers");
     let authority = snapshot.state.city.as_ref().expect("it is founded").ca_certificate.to_string();
     let client = Client::https([server.config.api_address.to_string()], &authority).expect("a client");
     let login = TokenRequest { user: "admin".into(), password: PASSWORD.into(), lifetime_s: None };
-    (authority, client.login(&login).await.expect("the password is right").token)
+    Keys { authority, token: client.login(&login).await.expect("the password is right").token }
 }
 
-async fn watch(server: &Server, (authority, token): &(String, String)) -> WatchClient {
+async fn watch(server: &Server, Keys { authority, token }: &Keys) -> WatchClient {
     let stream = scp_mesh::client::connect(server.config.mesh_address, authority).await.expect("it is there");
     WatchClient::open(stream, token).await.expect("the token is good")
 }

@@ -210,7 +210,8 @@ impl Core {
     pub(crate) fn recollect(
         &self,
         from: NodeId,
-        (theirs, lost): (Option<Position>, Option<u64>),
+        theirs: Option<Position>,
+        lost: Option<u64>,
     ) -> Recollection {
         let returning = &self.returning;
         let metrics = self.raft.metrics();
@@ -288,7 +289,7 @@ async fn ask_others(inner: &Arc<Inner>) {
         }
         let (voters, members) = members_of(&core);
         others.extend(members.into_iter().filter(|node| *node != me));
-        let answers = answers(inner, &others, (own, lost)).await;
+        let answers = answers(inner, &others, own, lost).await;
         let case = Case {
             me,
             own,
@@ -314,7 +315,7 @@ async fn ask_others(inner: &Arc<Inner>) {
             // Not all of them know it by themselves, and each can be asked for the city's status.
             if lost.is_none() {
                 lost = confirmed.or(Some(has));
-                self::answers(inner, &others, (own, lost)).await;
+                self::answers(inner, &others, own, lost).await;
             }
         }
         match verdict {
@@ -342,7 +343,8 @@ fn members_of(core: &Core) -> (BTreeSet<NodeId>, BTreeSet<NodeId>) {
 async fn answers(
     inner: &Inner,
     others: &BTreeSet<NodeId>,
-    (last, lost): (Option<Position>, Option<u64>),
+    last: Option<Position>,
+    lost: Option<u64>,
 ) -> BTreeMap<NodeId, Recollection> {
     let parts = &inner.parts;
     let request = Request::Returned { last, lost };
@@ -381,7 +383,7 @@ async fn catch_up(inner: &Arc<Inner>, others: &BTreeSet<NodeId>, last: Option<Po
         tracing::info!(has, "this node's log is complete again: it takes part");
     }
     // So that they say so too.
-    answers(inner, others, (own, None)).await;
+    answers(inner, others, own, None).await;
 }
 
 /// What was found out once holds after a restart, when fewer may be there to tell.

@@ -41,7 +41,8 @@ impl City {
 
         let number = FIRST_NUMBER + at;
         let host = Host::new(number, &self.options, &self.scratch, World::new(rng.fork()));
-        host.world.share(host.id, self.shared.clone());
+        let (volumes, databases) = self.shared.clone();
+        host.world.share(host.id, volumes, databases);
         host.time.pass(self.now_us);
         self.say(host.name.as_str(), "takes its place");
         self.hosts[at] = host;

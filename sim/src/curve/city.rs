@@ -107,7 +107,8 @@ impl City {
     pub(super) async fn lead(
         mut self,
         observer: Observer,
-        (roster, watchlist): (watch::Sender<Arc<Roster>>, watch::Sender<Arc<Watchlist>>),
+        roster: watch::Sender<Arc<Roster>>,
+        watchlist: watch::Sender<Arc<Watchlist>>,
         declared: mpsc::UnboundedSender<(NodeId, Instant)>,
     ) {
         let leader_since = self.now;

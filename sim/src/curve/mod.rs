@@ -262,7 +262,7 @@ impl Curve {
         let members: BTreeMap<_, _> = nodes.iter().map(start).collect();
         let (declare, declared) = mpsc::unbounded_channel();
         let leader = members[&nodes[0]].observer.clone();
-        tokio::spawn(city.lead(leader, (rostering, watching), declare));
+        tokio::spawn(city.lead(leader, rostering, watching, declare));
         Self { plan, network, nodes, members, gossips, roster, declared, rng, deaths: BTreeMap::new() }
     }
 

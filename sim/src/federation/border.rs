@@ -33,11 +33,11 @@ impl Border {
         Self { link, is_cut: [false; 2], behind_firewall, second, sent_us: BTreeMap::new() }
     }
 
-    pub(crate) fn lies_on(&self, (from, to): (NodeId, NodeId)) -> bool {
+    pub(crate) fn lies_on(&self, from: NodeId, to: NodeId) -> bool {
         self.second.contains(&from) != self.second.contains(&to)
     }
 
-    pub(crate) fn lets_pass(&mut self, now_us: u64, (from, to): (NodeId, NodeId)) -> bool {
+    pub(crate) fn lets_pass(&mut self, now_us: u64, from: NodeId, to: NodeId) -> bool {
         let city = usize::from(self.second.contains(&from));
         if self.behind_firewall == Some(city) {
             self.sent_us.insert((from, to), now_us);

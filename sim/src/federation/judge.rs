@@ -41,7 +41,8 @@ impl History {
 pub(super) fn check(
     [home, abroad]: [&History; 2],
     asked_us: u64,
-    (flow, reply): (Flow, &Reply),
+    flow: Flow,
+    reply: &Reply,
 ) -> Result<(), &'static str> {
     if !home.since(asked_us).any(|state| treaty(state).is_some()) {
         return Err("a city asked without a treaty in force");

@@ -111,7 +111,7 @@ impl Federation {
         };
         let settings = Settings { tier: Tier::Quic, record: None, ..settings.clone() };
         let cities = SITES.map(|site| {
-            City::on(net.clone(), (Options { site, ..options.clone() }, rng.fork()), &settings, scratch)
+            City::on(net.clone(), Options { site, ..options.clone() }, rng.fork(), &settings, scratch)
         });
         let border = Border::draw(&mut rng, cities[1].hosts.iter().map(|host| host.id).collect());
         if let Some(city) = border.behind_firewall {
@@ -205,7 +205,7 @@ impl Federation {
                 self.pending.push(self.begin(server, order));
             }
             if self.is_due(CHANGE_EVERY_MS) {
-                let order = Order::draw_change(&mut self.rng, (other.name, other.country), signed);
+                let order = Order::draw_change(&mut self.rng, other.name, other.country, signed);
                 self.pending.push(self.begin(server, order));
             }
             if self.is_due(BORDER_EVERY_MS) {
@@ -226,7 +226,7 @@ impl Federation {
         let for_ms = *self.rng.pick(&[0, 5_000, 40_000]);
         self.wait(for_ms)?;
         let server = self.any_server();
-        let reply = self.ask(server, &projects_abroad(server))?;
+        let reply = self.ask(server, &projects_abroad(server.0))?;
         if reply.is_ok || !reply.text.contains(SITES[1 - server.0].name) {
             return Err(Violation(format!("a city that is cut off is not named; {}", reply.text)));
         }
@@ -240,7 +240,7 @@ impl Federation {
     /// The first answer that a server gets has all that was written meanwhile.
     fn catch_up(&mut self) -> Result<(), Violation> {
         for server in self.servers() {
-            let reply = self.insist(server, &projects_abroad(server))?;
+            let reply = self.insist(server, &projects_abroad(server.0))?;
             let mut written = self.servers().into_iter().filter(|it| it.0 != server.0).map(written_by);
             if let Some(missing) = written.find(|name| !reply.names(name)) {
                 return Err(Violation(format!(
@@ -263,7 +263,7 @@ impl Federation {
         let other = SITES[1 - city].name;
         self.insist((city, at), &Order::suspend(other))?;
         for server in [(1 - city, at), (city, at)] {
-            if self.ask(server, &projects_abroad(server))?.is_ok {
+            if self.ask(server, &projects_abroad(server.0))?.is_ok {
                 return Err(Violation("a suspension was acknowledged, and is not in force".into()));
             }
         }
@@ -281,24 +281,24 @@ impl Federation {
         let waits =
             self.net.lock().border.as_ref().and_then(|border| border.behind_firewall).map(|city| 1 - city);
         for server in self.servers() {
-            let reply = self.ask(server, &projects_abroad(server))?;
+            let reply = self.ask(server, &projects_abroad(server.0))?;
             if waits != Some(server.0) && reply.field("code") == "city_unreachable" {
                 return Err(Violation(format!("a city that lost one server is not reached; {}", reply.text)));
             }
             if !reply.is_ok {
-                self.insist(server, &projects_abroad(server))?;
+                self.insist(server, &projects_abroad(server.0))?;
             }
         }
         Ok(())
     }
 }
 
-fn projects_abroad((city, _): Server) -> Order {
+fn projects_abroad(city: usize) -> Order {
     Order::ask(SITES[1 - city].name, "/v1/projects", Flow::Answer(Question::Projects))
 }
 
-fn written_by((city, at): Server) -> String {
-    format!("{}-{at}", SITES[city].name)
+fn written_by(server: Server) -> String {
+    format!("{}-{}", SITES[server.0].name, server.1)
 }
 
 /// Time, and requests in it.
@@ -392,7 +392,7 @@ impl Federation {
             Some(flow) if reply.is_ok => {
                 self.answered += 1;
                 let histories = [&self.histories[*city], &self.histories[1 - *city]];
-                judge::check(histories, *asked_us, (flow, &reply))
+                judge::check(histories, *asked_us, flow, &reply)
                     .map_err(|why| Violation(format!("{why}; {}", asked())))?;
             }
             Some(_) => self.refused += 1,

@@ -145,7 +145,7 @@ impl Order {
     }
 
     /// What an administrator changes, about the other city and its country. `signed`: treaties that both have signed.
-    pub fn draw_change(rng: &mut SplitMix, (city, country): (&str, &str), signed: &[Value]) -> Self {
+    pub fn draw_change(rng: &mut SplitMix, city: &str, country: &str, signed: &[Value]) -> Self {
         let policies =
             ["public:home", "internal:home,eea", "public:home,eea,adequacy", "personal:home", "public:PT,GB"];
         match rng.below(20) {

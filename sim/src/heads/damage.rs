@@ -85,7 +85,7 @@ impl World {
             let disk = self.disks.get_mut(&node).expect("it was listed");
             for (ticket, written, command) in std::mem::take(&mut disk.asked) {
                 if self.rng.chance(500) && !matches!(command, Command::Read(_)) {
-                    Self::carry_out(disk, &mut self.bytes, (ticket, &written), command);
+                    Self::carry_out(disk, &mut self.bytes, ticket, &written, command);
                 }
             }
             disk.is_linked = false;

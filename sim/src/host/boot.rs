@@ -130,7 +130,7 @@ impl Boot {
             post: Post { sendmail: "/nowhere".into() },
             audit: None,
         });
-        let api = mesh.map(|mesh| open_to_cities(&core, cluster.clone(), (cities, mesh)));
+        let api = mesh.map(|mesh| open_to_cities(&core, cluster.clone(), cities, mesh));
         let _ = process.set(Process { core, cluster, api });
     }
 }
@@ -141,7 +141,7 @@ fn join_hint() -> JoinHint {
 }
 
 /// Serves other cities from now on; gives the API of the local socket.
-fn open_to_cities(core: &Core, cluster: Arc<dyn Cluster>, (cities, mesh): (Arc<Cities>, Mesh)) -> Router {
+fn open_to_cities(core: &Core, cluster: Arc<dyn Cluster>, cities: Arc<Cities>, mesh: Mesh) -> Router {
     // Nobody logs in.
     let password_cost = PasswordCost { memory_kib: 8, passes: 1, lanes: 1 };
     let api = Api::new(cluster, Options { password_cost, ..Options::default() });

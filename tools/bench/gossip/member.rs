@@ -117,7 +117,7 @@ async fn live(seated: &[Seated], at: usize, identity: Identity) -> Result<()> {
     };
     tokio::select! {
         ended = lead => ended,
-        ended = obey(&gossip, &nodes, (&roster, &watchlist)) => ended,
+        ended = obey(&gossip, &nodes, &roster, &watchlist) => ended,
         () = watch(&gossip, &numbers) => Ok(()),
         () = speak(&gossip) => Ok(()),
     }
@@ -174,9 +174,12 @@ async fn watch(gossip: &Gossip, numbers: &BTreeMap<NodeId, usize>) {
     }
 }
 
-type Lists<'a> = (&'a watch::Sender<Arc<Roster>>, &'a watch::Sender<Arc<Watchlist>>);
-
-async fn obey(gossip: &Gossip, nodes: &[NodeId], (roster, watchlist): Lists<'_>) -> Result<()> {
+async fn obey(
+    gossip: &Gossip,
+    nodes: &[NodeId],
+    roster: &watch::Sender<Arc<Roster>>,
+    watchlist: &watch::Sender<Arc<Watchlist>>,
+) -> Result<()> {
     let mut lines = BufReader::new(tokio::io::stdin()).lines();
     while let Some(line) = lines.next_line().await? {
         let (word, rest) = line.split_once(' ').context("an order is a word and a value")?;

@@ -21,7 +21,7 @@ pub struct Goal {
 }
 
 /// One measure of both sides: ours over serf's, pair by pair; the less the better.
-pub fn pairs(name: &str, pairs: &[(f64, f64)], (sides, goal): (Value, Option<Goal>)) {
+pub fn pairs(name: &str, pairs: &[(f64, f64)], sides: Value, goal: Option<Goal>) {
     let ratios: Vec<f64> = pairs.iter().map(|(ours, serf)| ours / serf).collect();
     let mut measure = json!({
         "name": name,
@@ -38,7 +38,7 @@ pub fn pairs(name: &str, pairs: &[(f64, f64)], (sides, goal): (Value, Option<Goa
 }
 
 /// A count of ours beside serf's.
-pub fn counts(name: &str, (ours, serf): (usize, usize), of: usize) {
+pub fn counts(name: &str, ours: usize, serf: usize, of: usize) {
     let measure = json!({ "name": name, "value": ours, "unit": "members", "of": of, "serf": serf });
     finish(measure, Some(Goal { text: "<= 0", met: ours == 0 }));
 }

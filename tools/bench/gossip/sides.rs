@@ -68,7 +68,7 @@ pub struct Side {
 }
 
 impl Side {
-    pub fn start(which: Which, count: usize, (dir, lines): (&Path, &Sender<Line>)) -> Result<Self> {
+    pub fn start(which: Which, count: usize, dir: &Path, lines: &Sender<Line>) -> Result<Self> {
         if which == Which::Ours {
             member::prepare(dir, count)?;
         }

@@ -59,7 +59,7 @@ struct Run<'a> {
 
 pub fn run(plan: &Plan, dir: &Path) -> Result<()> {
     let (sender, lines) = channel();
-    let start = |which| Side::start(which, plan.members, (dir, &sender));
+    let start = |which| Side::start(which, plan.members, dir, &sender);
     let sides = [start(Which::Ours)?, start(Which::Serf)?];
     let nobody = || vec![BTreeSet::new(); plan.members];
     let known = [nobody(), nobody()];
@@ -171,17 +171,18 @@ impl Run<'_> {
         report::pairs(
             "bytes_of_a_member",
             &bytes,
-            (json!({ "ours": { "bytes_per_s": ours }, "serf": { "bytes_per_s": serf } }), Some(goal)),
+            json!({ "ours": { "bytes_per_s": ours }, "serf": { "bytes_per_s": serf } }),
+            Some(goal),
         );
         let (ours, serf) = median(&cpu);
         let sides = json!({ "ours": { "cpu_ms_per_s": ours }, "serf": { "cpu_ms_per_s": serf } });
-        report::pairs("cpu_of_a_member", &cpu, (sides, None));
+        report::pairs("cpu_of_a_member", &cpu, sides, None);
         let lives: usize = self.lives.iter().sum();
         let share = lives as f64 * 100.0 / (self.lives.len() as f64).powi(2);
         println!("{}", json!({ "name": "alive_in_gossips_opinion", "value": rounded(share), "unit": "%" }));
         let [ours, serf] = Which::BOTH.map(|side| self.side(side).memory_kib());
         let sides = json!({ "ours": { "rss_kib": ours }, "serf": { "rss_kib": serf } });
-        report::pairs("memory_of_a_member", &[(ours as f64, serf as f64)], (sides, None));
+        report::pairs("memory_of_a_member", &[(ours as f64, serf as f64)], sides, None);
         Ok(())
     }
 
@@ -190,20 +191,20 @@ impl Run<'_> {
         let mut last = Vec::new();
         for trial in 0..pairs {
             let origin = (trial * 7 + 1) % self.sides[0].processes.len();
-            let of_ours = self.update(Which::Ours, (origin, trial))?;
-            let of_serf = self.update(Which::Serf, (origin, trial))?;
+            let of_ours = self.update(Which::Ours, origin, trial)?;
+            let of_serf = self.update(Which::Serf, origin, trial)?;
             last.push((percentile(&of_ours, 100), percentile(&of_serf, 100)));
             ours.extend(of_ours);
             serf.extend(of_serf);
         }
         let goal = Goal { text: "p99 <= 1 s", met: percentile(&ours, 99) <= 1_000.0 };
         let sides = json!({ "ours": spread(&ours), "serf": spread(&serf) });
-        report::pairs("update_known_to_all", &last, (sides, Some(goal)));
+        report::pairs("update_known_to_all", &last, sides, Some(goal));
         Ok(())
     }
 
     /// After how many milliseconds each other member knew.
-    fn update(&mut self, which: Which, (origin, value): (usize, usize)) -> Result<Vec<f64>> {
+    fn update(&mut self, which: Which, origin: usize, value: usize) -> Result<Vec<f64>> {
         self.listen(PAUSE, |_| false)?;
         let mut missing = self.side(which).alive.clone();
         self.side(which).update(origin, value)?;
@@ -269,7 +270,7 @@ impl Run<'_> {
             "ours": spread(&ours), "serf": spread(&serf_all), "serf_first": spread(&serf_first),
         });
         let goal = Goal { text: "p99 <= 3 s", met };
-        report::pairs("death_known", &noticed.collect::<Vec<_>>(), (sides, Some(goal)));
+        report::pairs("death_known", &noticed.collect::<Vec<_>>(), sides, Some(goal));
         self.report_false_deaths("kills", count);
         Ok(())
     }
@@ -300,6 +301,6 @@ impl Run<'_> {
         let of_side = |side| {
             self.false_deaths.iter().filter(|death| death.side == side && death.phase == phase).count()
         };
-        report::counts(&format!("false_deaths_{phase}"), (of_side(Which::Ours), of_side(Which::Serf)), of);
+        report::counts(&format!("false_deaths_{phase}"), of_side(Which::Ours), of_side(Which::Serf), of);
     }
 }

@@ -52,7 +52,7 @@ impl City {
         let ports = free_ports(2 * NODES)?;
         let mut nodes = Vec::new();
         for at in 0..NODES {
-            nodes.push(Node::start(scpd, dir, at, (ports[at], ports[NODES + at]))?);
+            nodes.push(Node::start(scpd, dir, at, ports[at], ports[NODES + at])?);
         }
         for node in &nodes {
             node.wait().await?;
@@ -186,7 +186,7 @@ pub fn value(id: Uuid) -> String {
 }
 
 impl Node {
-    fn start(scpd: &Path, dir: &Path, at: usize, (mesh, api): (u16, u16)) -> Result<Self> {
+    fn start(scpd: &Path, dir: &Path, at: usize, mesh: u16, api: u16) -> Result<Self> {
         let path = |name: String| dir.join(name);
         let socket = path(format!("n{at}.sock"));
         let arguments = [

@@ -20,7 +20,8 @@ pub struct Run {
 
 /// Puts load on a side. `operation` is given the client's number.
 pub async fn run<F, Fut>(
-    (clients, window): (usize, Duration),
+    clients: usize,
+    window: Duration,
     server_cpu: impl Fn() -> Duration,
     operation: F,
 ) -> Result<Run>

@@ -157,7 +157,7 @@ async fn others(plan: &Plan, regime: &str, dir: &Path) -> Result<()> {
     }
     for (name, way) in [("watch_5000", Way::Native), ("watch_http_5000", Way::Http)] {
         if plan.wants(name) {
-            watched((name, way), plan, regime, &both).await?;
+            watched(name, way, plan, regime, &both).await?;
         }
     }
     if plan.wants("syncs") {
@@ -187,7 +187,8 @@ impl Both {
         tokio::time::sleep(SETTLE).await;
         let connections = self.etcd.clients.clone();
         run(
-            (clients, WINDOW),
+            clients,
+            WINDOW,
             || self.etcd_cpu(),
             move |client| {
                 let connection = connections[client % connections.len()].clone();
@@ -202,7 +203,8 @@ impl Both {
         tokio::time::sleep(SETTLE).await;
         let (city, next) = (self.city.clone(), self.next.clone());
         run(
-            (clients, WINDOW),
+            clients,
+            WINDOW,
             || self.city.cpu(),
             move |_| {
                 let keypair = city.keypair(format!("k{}", next.fetch_add(1, Ordering::Relaxed)));
@@ -220,7 +222,8 @@ impl Both {
         tokio::time::sleep(SETTLE).await;
         let (city, next) = (self.city.clone(), self.next.clone());
         run(
-            (clients, WINDOW),
+            clients,
+            WINDOW,
             || self.city.cpu(),
             move |_| {
                 let connection = city.https.clone();
@@ -256,7 +259,8 @@ async fn reads(plan: &Plan, regime: &str, both: &Both) -> Result<()> {
     for _ in 0..plan.pairs {
         let (connections, keys) = (both.etcd.clients.clone(), theirs.clone());
         let etcd = run(
-            (AT, WINDOW),
+            AT,
+            WINDOW,
             || both.etcd_cpu(),
             move |client| {
                 let (connection, keys) = (connections[client % connections.len()].clone(), keys.clone());
@@ -271,7 +275,8 @@ async fn reads(plan: &Plan, regime: &str, both: &Both) -> Result<()> {
         tokio::time::sleep(SETTLE).await;
         let (city, keys) = (both.city.clone(), ours.clone());
         let city = run(
-            (AT, WINDOW),
+            AT,
+            WINDOW,
             || both.city.cpu(),
             move |client| {
                 let (city, keys) = (city.clone(), keys.clone());
@@ -288,7 +293,7 @@ async fn reads(plan: &Plan, regime: &str, both: &Both) -> Result<()> {
     }
     report(&format!("reads_{AT}"), regime, &pairs, None);
     let per_second = median(pairs.iter().map(|(_, ours)| ours.per_second)).round();
-    print_goal("reads_per_second", regime, per_second, (">=", READS_PER_SECOND, "reads/s"));
+    print_goal("reads_per_second", regime, per_second, ">=", READS_PER_SECOND, "reads/s");
     Ok(())
 }
 
@@ -301,7 +306,7 @@ async fn http(plan: &Plan, regime: &str, both: &Both) -> Result<()> {
     Ok(())
 }
 
-async fn watched((name, way): (&str, Way), plan: &Plan, regime: &str, both: &Both) -> Result<()> {
+async fn watched(name: &str, way: Way, plan: &Plan, regime: &str, both: &Both) -> Result<()> {
     let mut pairs = Vec::new();
     for _ in 0..plan.pairs {
         tokio::time::sleep(SETTLE).await;
@@ -312,12 +317,12 @@ async fn watched((name, way): (&str, Way), plan: &Plan, regime: &str, both: &Bot
     report(name, regime, &pairs, None);
     if way == Way::Native {
         let per_second = median(pairs.iter().map(|(_, ours)| ours.per_second)).round();
-        print_goal("watch_events_per_second", regime, per_second, (">=", watch::PER_SECOND, "events/s"));
+        print_goal("watch_events_per_second", regime, per_second, ">=", watch::PER_SECOND, "events/s");
     }
     Ok(())
 }
 
-fn print_goal(name: &str, regime: &str, value: f64, (sign, goal, unit): (&str, f64, &str)) {
+fn print_goal(name: &str, regime: &str, value: f64, sign: &str, goal: f64, unit: &str) {
     let met = if sign == ">=" { value >= goal } else { value <= goal };
     let bound = format!("{sign} {goal}");
     println!(

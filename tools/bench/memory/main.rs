@@ -66,12 +66,12 @@ fn main() -> Result<()> {
     let (nodes, vms) = (number("SCP_BENCH_NODES", NODES)?, number("SCP_BENCH_VMS", VMS)?);
     if nodes > 0 {
         let dir = beside(DISK.1)?;
-        runtime.block_on(member(scpd, dir.path(), (nodes, vms)))?;
+        runtime.block_on(member(scpd, dir.path(), nodes, vms))?;
     }
     let (restarts, objects) = (if quick { 1 } else { 5 }, number("SCP_BENCH_OBJECTS", OBJECTS)?);
     for (regime, place) in if quick { &[DISK][..] } else { &[DISK, TMPFS] } {
         let dir = beside(place)?;
-        runtime.block_on(restart(scpd, (dir.path(), regime), (objects, restarts)))?;
+        runtime.block_on(restart(scpd, dir.path(), regime, objects, restarts))?;
     }
     Ok(())
 }
@@ -80,7 +80,7 @@ fn rounded(value: f64) -> f64 {
     (value * 100.0).round() / 100.0
 }
 
-fn print(name: &str, (value, unit): (f64, &str), more: Value) {
+fn print(name: &str, value: f64, unit: &str, more: Value) {
     let mut measure = json!({ "name": name, "value": rounded(value), "unit": unit });
     for (key, value) in more.as_object().into_iter().flatten() {
         measure[key] = value.clone();
@@ -92,7 +92,7 @@ fn at_most(value: f64, most: f64) -> Value {
     json!({ "goal": format!("<= {most}"), "met": value <= most })
 }
 
-async fn member(scpd: &Path, dir: &Path, (nodes, vms): (usize, usize)) -> Result<()> {
+async fn member(scpd: &Path, dir: &Path, nodes: usize, vms: usize) -> Result<()> {
     let mut node = Scpd::found(scpd, dir).await?;
     node.stop()?;
     let begin = Instant::now();
@@ -118,7 +118,7 @@ async fn member(scpd: &Path, dir: &Path, (nodes, vms): (usize, usize)) -> Result
         "nodes": nodes, "told": node.told().await?,
         "peers_connected": peers.connected(), "cpu_percent_of_a_core": rounded(cpu_share),
     });
-    print("member_rss", (peak, "MiB"), merged(more, at_most(peak, RSS_MIB_MAX)));
+    print("member_rss", peak, "MiB", merged(more, at_most(peak, RSS_MIB_MAX)));
     Ok(())
 }
 
@@ -129,7 +129,7 @@ fn merged(mut one: Value, other: Value) -> Value {
     one
 }
 
-async fn restart(scpd: &Path, (dir, regime): (&Path, &str), (objects, times): (usize, usize)) -> Result<()> {
+async fn restart(scpd: &Path, dir: &Path, regime: &str, objects: usize, times: usize) -> Result<()> {
     let mut node = Scpd::found(scpd, dir).await?;
     node.stop()?;
     let begin = Instant::now();
@@ -163,13 +163,13 @@ async fn restart(scpd: &Path, (dir, regime): (&Path, &str), (objects, times): (u
             "regime": regime, "largest": rounded(taken[taken.len() - 1].0), "first_read": rounded(read), "cpu": rounded(cpu),
             "restarts": taken.len(), "objects": objects, "mib_on_disk": bytes >> 20,
         });
-        print(name, (healthy, "s"), merged(more, at_most(healthy, READY_S_MAX)));
+        print(name, healthy, "s", merged(more, at_most(healthy, READY_S_MAX)));
     }
     node.start()?;
     node.ready().await?;
     let memory = node.memory()?;
     let (anonymous, file) = (rounded(memory.anonymous), rounded(memory.file));
     let more = json!({ "regime": regime, "anonymous": anonymous, "file": file, "objects": objects });
-    print("rss_with_objects", (memory.rss, "MiB"), more);
+    print("rss_with_objects", memory.rss, "MiB", more);
     Ok(())
 }

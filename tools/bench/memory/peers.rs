@@ -65,7 +65,7 @@ impl Peers {
             let ports = Ports { service: probe_service.clone(), clock: Arc::new(SystemClock), members };
             let mesh =
                 Mesh::start(MeshConfig { listen: ([127, 0, 0, 1], 0).into() }, identity, ports).await?;
-            admit(writer, (number, name), (&key, &mesh)).await?;
+            admit(writer, number, name, &key, &mesh).await?;
             peers.push(Peer { mesh, probe_service, node: key.id() });
         }
         let (city, leader, state) = (city.id, writer.node, writer.state());
@@ -110,7 +110,7 @@ impl Peers {
     }
 }
 
-async fn admit(writer: &Writer, (number, name): (usize, Name), (key, mesh): (&NodeKey, &Mesh)) -> Result<()> {
+async fn admit(writer: &Writer, number: usize, name: Name, key: &NodeKey, mesh: &Mesh) -> Result<()> {
     let address = mesh.local_address();
     let profile = NodeProfile {
         name,

@@ -153,16 +153,16 @@ fn fill(nodes: u64, vms: u64) {
     let (wall, cpu) = reached.unwrap_or((Duration::MAX, Duration::MAX));
     print("nodes", nodes as f64, "nodes");
     print("placed_at_first_refusal", placed as f64, "VMs");
-    print_goal("fill_wall", wall.as_secs_f64(), (Goal::AtMost(60.0), "s"));
-    print_goal("fill_cpu", cpu.as_secs_f64(), (Goal::AtMost(120.0), "s"));
+    print_goal("fill_wall", wall.as_secs_f64(), Goal::AtMost(60.0), "s");
+    print_goal("fill_cpu", cpu.as_secs_f64(), Goal::AtMost(120.0), "s");
     print("times_faster_than_c2m", 22.0 * 60.0 / wall.as_secs_f64(), "ratio");
-    print_goal("decision_p99", percentile(&mut decisions, 99) / 1e3, (Goal::AtMost(1.0), "ms"));
+    print_goal("decision_p99", percentile(&mut decisions, 99) / 1e3, Goal::AtMost(1.0), "ms");
     print("decision_p50", percentile(&mut decisions, 50) / 1e3, "ms");
     print("round_p99", percentile(&mut rounds, 99), "ms");
     print("round_p50", percentile(&mut rounds, 50), "ms");
-    print_goal("full_at_first_refusal", oracle::fullness(&city.state), (Goal::AtLeast(95.0), "%"));
+    print_goal("full_at_first_refusal", oracle::fullness(&city.state), Goal::AtLeast(95.0), "%");
     print("choices_compared", checked as f64, "rounds");
-    print_goal("choices_not_the_best", wrong as f64, (Goal::AtMost(0.0), "rounds"));
+    print_goal("choices_not_the_best", wrong as f64, Goal::AtMost(0.0), "rounds");
     check(&city);
     lone_rounds(city);
     print("memory_max", measure::memory_mib_max() as f64, "MiB");
@@ -190,8 +190,8 @@ fn check(city: &City) {
     let state = &city.state;
     let unjust = state.pending_vms().filter(|vm| oracle::best(state, vm).is_some()).count();
     let violations = oracle::violations(state);
-    print_goal("violated_constraints", violations as f64, (Goal::AtMost(0.0), "VMs and nodes"));
-    print_goal("refused_though_feasible", unjust as f64, (Goal::AtMost(0.0), "VMs"));
+    print_goal("violated_constraints", violations as f64, Goal::AtMost(0.0), "VMs and nodes");
+    print_goal("refused_though_feasible", unjust as f64, Goal::AtMost(0.0), "VMs");
     print("refused", state.derived.pending.len() as f64, "VMs");
     if let Err(broken) = invariants::check(state) {
         panic!("the state's invariants are broken: {broken}");
@@ -211,7 +211,7 @@ fn lone_rounds(mut city: City) {
     let used = (cpu() - cpu_before).as_secs_f64() * 1e3 / LONE_ROUNDS as f64;
     // With what it takes to create and bind it.
     print("lone_decision_cpu_mean", used, "ms");
-    print_goal("lone_decision_p99", percentile(&mut times, 99), (Goal::AtMost(1.0), "ms"));
+    print_goal("lone_decision_p99", percentile(&mut times, 99), Goal::AtMost(1.0), "ms");
     print("lone_decision_p50", percentile(&mut times, 50), "ms");
 }
 
@@ -245,11 +245,11 @@ fn lose_a_fifth(nodes: u64, vms: u64) {
     let used = cpu() - cpu_before;
     print("loss_vms", displaced as f64, "VMs");
     print("loss_rounds", f64::from(rounds), "rounds");
-    print_goal("loss_wall", times.all().as_secs_f64() * 1e3, (Goal::AtMost(250.0), "ms"));
+    print_goal("loss_wall", times.all().as_secs_f64() * 1e3, Goal::AtMost(250.0), "ms");
     print("loss_plan", times.plan.as_secs_f64() * 1e3, "ms");
     print("loss_cpu", used.as_secs_f64() * 1e3, "ms");
     let violations = oracle::violations(&city.state);
-    print_goal("loss_violated_constraints", violations as f64, (Goal::AtMost(0.0), "VMs and nodes"));
+    print_goal("loss_violated_constraints", violations as f64, Goal::AtMost(0.0), "VMs and nodes");
     if let Err(broken) = invariants::check(&city.state) {
         panic!("the state's invariants are broken: {broken}");
     }

@@ -43,7 +43,7 @@ pub fn print(name: &str, value: f64, unit: &str) {
     println!("{}", json!({ "name": name, "value": value, "unit": unit }));
 }
 
-pub fn print_goal(name: &str, value: f64, (goal, unit): (Goal, &str)) {
+pub fn print_goal(name: &str, value: f64, goal: Goal, unit: &str) {
     let (bound, met) = match goal {
         Goal::AtMost(most) => (format!("<= {most}"), value <= most),
         Goal::AtLeast(least) => (format!(">= {least}"), value >= least),

@@ -125,7 +125,7 @@ fn take(open: &mut Open, spans: &mut Spans, at: Micros, what: &What) {
             }
             // What its process was, it is no longer; one that only stands still does not know.
             if fault.ends_process() {
-                end_role(open, spans, (*node, at));
+                end_role(open, spans, *node, at);
             }
         }
         What::FaultEnded { fault, node } => {
@@ -134,7 +134,7 @@ fn take(open: &mut Open, spans: &mut Spans, at: Micros, what: &What) {
             }
         }
         What::Standing { node, role, term } => {
-            end_role(open, spans, (*node, at));
+            end_role(open, spans, *node, at);
             let span = Span { from: at, to: at };
             open.roles.insert(*node, RoleSpan { node: *node, role: *role, term: *term, span });
         }
@@ -164,7 +164,7 @@ fn take(open: &mut Open, spans: &mut Spans, at: Micros, what: &What) {
     }
 }
 
-fn end_role(open: &mut Open, spans: &mut Spans, (node, at): (usize, Micros)) {
+fn end_role(open: &mut Open, spans: &mut Spans, node: usize, at: Micros) {
     if let Some(before) = open.roles.remove(&node) {
         spans.roles.push(RoleSpan { span: until(before.span, at), ..before });
     }

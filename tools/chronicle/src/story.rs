@@ -136,7 +136,7 @@ impl<'a> Teller<'a> {
             }
             self.cells[key.0].faults.remove(&key.1);
             if key.1 == Fault::Pause {
-                self.tell(until, (Kind::Event, Some(key.0)), "goes on");
+                self.tell(until, Kind::Event, Some(key.0), "goes on");
             }
         }
         if self.moving.as_ref().is_some_and(|moving| at > moving.at + MOVE_TOGETHER) {
@@ -144,7 +144,7 @@ impl<'a> Teller<'a> {
         }
     }
 
-    fn tell(&mut self, at: Micros, (kind, node): (Kind, Option<usize>), text: impl Into<String>) {
+    fn tell(&mut self, at: Micros, kind: Kind, node: Option<usize>, text: impl Into<String>) {
         self.quiet(at);
         let row = Row { at, kind, node, text: text.into(), cells: self.cells.clone() };
         // One thing that meets several nodes at once is said once.
@@ -178,16 +178,16 @@ impl<'a> Teller<'a> {
     fn flush_moves(&mut self) {
         if let Some(Move { at, from, parts }) = self.moving.take() {
             let text = format!("VMs move from {}: {}", self.record.nodes[from], parts.join(", "));
-            self.tell(at.max(self.last), (Kind::Event, None), text);
+            self.tell(at.max(self.last), Kind::Event, None, text);
         }
     }
 
     fn take(&mut self, at: Micros, what: &'a What) {
         match what {
             What::Said { node, text } => {
-                self.tell(at, (Kind::Event, *node), self.record.named(text));
+                self.tell(at, Kind::Event, *node, self.record.named(text));
             }
-            What::Phase { text } => self.tell(at, (Kind::Phase, None), text),
+            What::Phase { text } => self.tell(at, Kind::Phase, None, text),
             What::FaultBegan { fault, node, until, text } => {
                 self.quiet(at);
                 let cell = &mut self.cells[*node];
@@ -199,17 +199,17 @@ impl<'a> Teller<'a> {
                     Some(until) => self.until.insert((*node, *fault), *until),
                     None => self.until.remove(&(*node, *fault)),
                 };
-                self.tell(at, (Kind::Fault, Some(*node)), self.record.named(text));
+                self.tell(at, Kind::Fault, Some(*node), self.record.named(text));
             }
             What::FaultEnded { fault, node } => {
                 self.until.remove(&(*node, *fault));
                 self.cells[*node].faults.remove(fault);
             }
-            What::Standing { node, role, term } => self.stand(at, *node, (*role, *term)),
+            What::Standing { node, role, term } => self.stand(at, *node, *role, *term),
             What::Applied { node, index } => self.cells[*node].applied = *index,
-            What::Granted { node, vm, epoch } => self.grant(at, (*node, vm, *epoch)),
+            What::Granted { node, vm, epoch } => self.grant(at, *node, vm, *epoch),
             What::GrantEnded { .. } => self.counts.ended += 1,
-            What::Started { node, vm, epoch } => self.start(at, (*node, vm, *epoch)),
+            What::Started { node, vm, epoch } => self.start(at, *node, vm, *epoch),
             What::Stopped { node, vm, epoch } => {
                 if let Some(on) = self.running.get_mut(vm.as_str()) {
                     on.remove(&(*node, *epoch));
@@ -219,7 +219,7 @@ impl<'a> Teller<'a> {
     }
 
     #[allow(clippy::too_many_arguments, reason = "when, who and what it is now")]
-    fn stand(&mut self, at: Micros, node: usize, (role, term): (Role, u64)) {
+    fn stand(&mut self, at: Micros, node: usize, role: Role, term: u64) {
         let before = self.cells[node].role;
         let text = match (before, role) {
             (_, Role::Leader | Role::Candidate) => Some(format!("{} in term {term}", role.word())),
@@ -235,11 +235,11 @@ impl<'a> Teller<'a> {
         (cell.role, cell.term) = (Some(role), term);
         let kind = if role == Role::Leader { Kind::Leader } else { Kind::Event };
         if let Some(text) = text {
-            self.tell(at, (kind, Some(node)), text);
+            self.tell(at, kind, Some(node), text);
         }
     }
 
-    fn grant(&mut self, at: Micros, (node, vm, epoch): (usize, &'a str, u64)) {
+    fn grant(&mut self, at: Micros, node: usize, vm: &'a str, epoch: u64) {
         match self.places.insert(vm, node) {
             Some(from) if from != node => {
                 if self.moving.as_ref().is_some_and(|moving| moving.from != from) {
@@ -252,7 +252,7 @@ impl<'a> Teller<'a> {
         }
     }
 
-    fn start(&mut self, at: Micros, (node, vm, epoch): (usize, &'a str, u64)) {
+    fn start(&mut self, at: Micros, node: usize, vm: &'a str, epoch: u64) {
         let on = self.running.entry(vm).or_default();
         on.insert((node, epoch));
         if on.len() > 1 {
@@ -260,7 +260,7 @@ impl<'a> Teller<'a> {
                 |(node, epoch): &(usize, u64)| format!("{} (epoch {epoch})", self.record.nodes[*node]);
             let places: Vec<_> = on.iter().map(where_).collect();
             let text = format!("{vm} runs more than once: {}", places.join(", "));
-            self.tell(at, (Kind::Event, Some(node)), text);
+            self.tell(at, Kind::Event, Some(node), text);
         }
     }
 }

@@ -151,7 +151,8 @@ impl Logs {
 }
 
 /// Bytes of the copy that a server has of an open volume, read from the copy itself and not through its head.
-pub fn read_copy(server: &Server, volume: &str, (offset, size): (u64, u64)) -> Result<Vec<u8>> {
+pub fn read_copy(server: &Server, volume: &str, area: (u64, u64)) -> Result<Vec<u8>> {
+    let (offset, size) = area;
     let dir = format!("/run/scp/volumes/{volume}");
     let serves = fs::read_to_string(server.path(&dir)?.join("serves")).context("the copy is not served")?;
     let export = serves.split(' ').next().unwrap_or_default();

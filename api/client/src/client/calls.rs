@@ -341,7 +341,8 @@ impl Client {
     pub async fn label<T: DeserializeOwned>(
         &self,
         kind: &str,
-        (name, project): (&str, Option<&str>),
+        name: &str,
+        project: Option<&str>,
         labels: &LabelsSet,
     ) -> Result<T> {
         let (path, body) = (["v1", kind, name], LabelsChange { labels: labels.clone() });

@@ -152,7 +152,7 @@ impl Client {
             if !call.query.is_empty() {
                 url.query_pairs_mut().extend_pairs(&call.query);
             }
-            let attempt = match timeout_at(limit, self.attempt(&call, url, (round, key))).await {
+            let attempt = match timeout_at(limit, self.attempt(&call, url, round, key)).await {
                 Ok(attempt) => attempt,
                 Err(_) => Err(Attempt::Lost(format!("{address}: no answer in time"))),
             };
@@ -185,12 +185,7 @@ impl Client {
     }
 
     /// A first try of a change goes in company, where there is some.
-    async fn attempt(
-        &self,
-        call: &Call<'_>,
-        url: Url,
-        (round, key): (usize, Option<RequestId>),
-    ) -> Attempted {
+    async fn attempt(&self, call: &Call<'_>, url: Url, round: usize, key: Option<RequestId>) -> Attempted {
         let place = key.and_then(|_| self.batcher.alone());
         let first = key.filter(|_| round == 0 && place.is_none());
         match first.and_then(|key| self.change(call, &url, key)) {

@@ -65,7 +65,7 @@ impl Client {
         progress: impl Fn(u64, u64) + Send + Sync + 'static,
     ) -> Result<Image> {
         let progress: Progress = Arc::new(progress);
-        self.until_taken(async |key, round| self.upload_once(upload, (key, round), progress.clone()).await)
+        self.until_taken(async |key, round| self.upload_once(upload, key, round, progress.clone()).await)
             .await
     }
 
@@ -73,7 +73,7 @@ impl Client {
     pub async fn snapshot_volume(&self, id: ImageId, about: &ImageUpload) -> Result<Image> {
         self.until_taken(async |key, round| {
             let address = self.address(round);
-            self.put_image((id, about), (key, &address), (Body::default(), 0)).await
+            self.put_image(id, about, key, &address, Body::default(), 0).await
         })
         .await
     }
@@ -141,7 +141,8 @@ impl Client {
     async fn upload_once(
         &self,
         upload: &Upload,
-        (key, round): (RequestId, usize),
+        key: RequestId,
+        round: usize,
         progress: Progress,
     ) -> Result<Image> {
         let io = |source| ClientError::Io { doing: format!("reading {}", upload.file.display()), source };
@@ -159,8 +160,8 @@ impl Client {
             std::future::ready(if sent < total { Ok(chunk) } else { last.check().map(|()| chunk) })
         });
         let address = self.address(round);
-        let body = (Body::wrap_stream(bytes), total);
-        let taken = self.put_image((upload.id, &upload.about), (key, &address), body).await;
+        let taken =
+            self.put_image(upload.id, &upload.about, key, &address, Body::wrap_stream(bytes), total).await;
         match taken {
             Err(ClientError::Lost { .. } | ClientError::Unreachable { .. }) => {
                 same.check().map_err(io).and(taken)
@@ -171,9 +172,12 @@ impl Client {
 
     async fn put_image(
         &self,
-        (id, about): (ImageId, &ImageUpload),
-        (key, address): (RequestId, &str),
-        (body, length): (Body, u64),
+        id: ImageId,
+        about: &ImageUpload,
+        key: RequestId,
+        address: &str,
+        body: Body,
+        length: u64,
     ) -> Result<Image> {
         let mut url = self.url(address, &["v1", "images", &id.to_string()])?;
         url.query_pairs_mut().extend_pairs(pairs(about));

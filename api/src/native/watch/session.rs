@@ -162,7 +162,7 @@ impl Session {
                         seen = Some(self.see().await);
                     }
                     let ready = match seen.as_ref().expect("it was looked at just now") {
-                        Ok((state, identity)) => self.begin((id, filter, after), state, identity),
+                        Ok((state, identity)) => self.begin(id, filter, after, state, identity),
                         Err(problem) => Err(WatchEnd::Refused(problem.clone().into())),
                     };
                     self.notes.push(match ready {
@@ -183,7 +183,9 @@ impl Session {
 
     fn begin(
         &mut self,
-        (id, filter, after): (u32, Filter, Option<u64>),
+        id: u32,
+        filter: Filter,
+        after: Option<u64>,
         state: &State,
         identity: &Identity,
     ) -> Result<u64, WatchEnd> {

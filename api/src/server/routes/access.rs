@@ -36,16 +36,16 @@ pub(crate) async fn login(State(server): State<Server>, request: Request) -> Ans
     let address = peer.map_or(IpAddr::V4(Ipv4Addr::UNSPECIFIED), |peer| peer.0.ip());
     let Body(body) = Body::<v1::TokenRequest>::from_request(request, &server).await?;
     let mut invalid = Invalid::default();
-    let range = (1, TOKEN_LIFETIME_S_DEFAULT, TOKEN_LIFETIME_S_MAX);
-    let lifetime_s = invalid.number("lifetime_s", body.lifetime_s, range);
+    let lifetime_s =
+        invalid.number("lifetime_s", body.lifetime_s, TOKEN_LIFETIME_S_DEFAULT, 1..=TOKEN_LIFETIME_S_MAX);
     invalid.check(body.password.len() <= v1::PASSWORD_BYTES_MAX, "password", "is too long");
     invalid.finish()?;
     let Snapshot { state, .. } = freshest(&server).await?;
     let user = state.find_user(&body.user).filter(|user| user.name.as_str() == body.user);
-    check_password(&server, (&body.user, address), user.map(|it| it.password_hash.clone()), body.password)
+    check_password(&server, &body.user, address, user.map(|it| it.password_hash.clone()), body.password)
         .await?;
     let user = user.filter(|user| user.enabled).ok_or_else(login_failed)?;
-    let (token, claims) = token::issue(&*server.shared.cluster, (&state, user), lifetime_s);
+    let (token, claims) = token::issue(&*server.shared.cluster, &state, user, lifetime_s);
     let body = v1::Token { token, expires_at: claims.expires_at.into(), user: user.id.to_string() };
     let mut response = json_text(serde_json::to_string(&body).expect("a token is plain data"));
     *response.status_mut() = StatusCode::CREATED;
@@ -65,7 +65,8 @@ async fn freshest(server: &Server) -> Result<Snapshot, Problem> {
 /// Throttled, and as slow for a user that does not exist.
 pub(crate) async fn check_password(
     server: &Server,
-    (name, address): (&str, IpAddr),
+    name: &str,
+    address: IpAddr,
     hash: Option<String>,
     password: String,
 ) -> Result<(), Problem> {

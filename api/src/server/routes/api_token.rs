@@ -75,8 +75,12 @@ pub(crate) async fn create_api_token(mut call: Call, Body(body): Body<v1::ApiTok
     let name = invalid.name("name", &body.name);
     let project = body.project.as_deref().map(|text| call.find_project(text).map(|project| project.id));
     let project = invalid.take("project", project.transpose().map_err(Unusable::from));
-    let range = (60, API_TOKEN_LIFETIME_S_MAX, API_TOKEN_LIFETIME_S_MAX);
-    let lifetime_s = invalid.number("lifetime_s", body.lifetime_s, range);
+    let lifetime_s = invalid.number(
+        "lifetime_s",
+        body.lifetime_s,
+        API_TOKEN_LIFETIME_S_MAX,
+        60..=API_TOKEN_LIFETIME_S_MAX,
+    );
     invalid.finish()?;
     let (id, (secret, secret_digest)) = (valid(id), new_secret());
     let now = call.cluster().now().max(call.state.time);

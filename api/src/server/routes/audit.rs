@@ -73,7 +73,7 @@ async fn found(call: &Call, query: &v1::AuditQuery, limit_max: u64) -> Result<v1
         call.may(Action::AuditRead, Scope::Project(project.id))?;
     }
     let mut invalid = Invalid::default();
-    let most = invalid.number("limit", query.limit, (1, LIMIT_DEFAULT, limit_max)) as usize;
+    let most = invalid.number("limit", query.limit, LIMIT_DEFAULT, 1..=limit_max) as usize;
     let since = invalid.take("since", query.since.as_deref().map(str::parse::<v1::Time>).transpose());
     invalid.finish()?;
     let project = project.map(|project| project.id);

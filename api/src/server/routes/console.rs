@@ -62,7 +62,7 @@ pub(crate) async fn open(
     Params(query): Params<v1::OneQuery>,
     upgrade: Result<WebSocketUpgrade, WebSocketUpgradeRejection>,
 ) -> Answer {
-    let (vm, admitted) = admitted(&call, (&vm, query.project.as_deref()), upgrade)?;
+    let (vm, admitted) = admitted(&call, &vm, query.project.as_deref(), upgrade)?;
     call.look(Access::Console, Subject::Vm(vm)).await?;
     let console = call.cluster().console(vm).await.map_err(|error| of_guest(&call, vm, error))?;
     Ok(relayed(&call, console, admitted))
@@ -83,7 +83,7 @@ pub(crate) async fn connect(
     let mut invalid = Invalid::default();
     invalid.check(query.port != 0, "port", "a TCP port, from 1 to 65535, is needed");
     invalid.finish()?;
-    let (vm, admitted) = admitted(&call, (&vm, query.project.as_deref()), upgrade)?;
+    let (vm, admitted) = admitted(&call, &vm, query.project.as_deref(), upgrade)?;
     call.look(Access::Connection { port: query.port }, Subject::Vm(vm)).await?;
     let connection =
         call.cluster().connect(vm, query.port).await.map_err(|error| of_guest(&call, vm, error))?;
@@ -91,12 +91,16 @@ pub(crate) async fn connect(
 }
 
 /// A WebSocket that is asked for, and its place among the open ones.
-pub(crate) type Admitted = (WebSocketUpgrade, OwnedSemaphorePermit);
+pub(crate) struct Admitted {
+    upgrade: WebSocketUpgrade,
+    place: OwnedSemaphorePermit,
+}
 
 /// Who may not use the VM from inside gets no further.
 fn admitted(
     call: &Call,
-    (vm, project): (&str, Option<&str>),
+    vm: &str,
+    project: Option<&str>,
     upgrade: Result<WebSocketUpgrade, WebSocketUpgradeRejection>,
 ) -> Result<(VmId, Admitted), Problem> {
     // Readers see the VM; that it has a console which they may not use is no secret.
@@ -138,10 +142,14 @@ pub(crate) fn place(
     let place = call.server.shared.consoles.clone().try_acquire_owned();
     let place =
         place.map_err(|_| Problem::new(Code::Overloaded, "too many consoles are open on this node"))?;
-    Ok((upgrade, place))
+    Ok(Admitted { upgrade, place })
 }
 
-pub(crate) fn relayed(call: &Call, guest: Box<dyn Duplex>, (upgrade, place): Admitted) -> Response {
+pub(crate) fn relayed(
+    call: &Call,
+    guest: Box<dyn Duplex>,
+    Admitted { upgrade, place }: Admitted,
+) -> Response {
     let now = call.cluster().now();
     let expires_at = call.proof.token().and_then(|token| token.expires_at(&call.state));
     let good_for = expires_at.map_or(SESSION_MAX, |end| Duration::from_millis(end.since_ms(now)));
@@ -217,8 +225,8 @@ pub(crate) async fn log(
     Params(query): Params<v1::ConsoleLogQuery>,
 ) -> Answer {
     let mut invalid = Invalid::default();
-    let range = (1, CONSOLE_LOG_BYTES_DEFAULT, CONSOLE_LOG_BYTES_MAX);
-    let bytes_max = invalid.number("bytes", query.bytes, range);
+    let bytes_max =
+        invalid.number("bytes", query.bytes, CONSOLE_LOG_BYTES_DEFAULT, 1..=CONSOLE_LOG_BYTES_MAX);
     invalid.finish()?;
     let vm: &Vm = call.find(Action::VmRead, &vm, query.project.as_deref())?;
     call.may(Action::VmConsole, crate::server::Scope::Project(vm.spec.project))?;

@@ -60,7 +60,7 @@ pub(crate) async fn add_disk(
     let request = FormatDisk { device: body.device, disk: DiskId(call.made_id()) };
     let (disk, seen) = call.cluster().call(node, request, SLOW).await?.map_err(ClusterError::refused)?;
     call.commit(Command::AddDisk(Box::new(AddDisk { node, disk, seen }))).await?;
-    call.created(&shown(&call, (node, disk))?)
+    call.created(&shown(&call, node, disk)?)
 }
 
 /// Move what is on a disk elsewhere, and then let go of it. Refused when a volume would be lost.
@@ -75,11 +75,11 @@ pub(crate) async fn remove_disk(mut call: Call, Path((node, word)): Path<(String
     let named = call.state.disks_on(node).find(|(id, disk)| disk.seen.name == word || id.to_string() == word);
     let disk = named.map(|(id, _)| id).ok_or_else(|| Problem::not_found("disk", &word))?;
     call.commit(Command::RemoveDisk(RemoveDisk { node, disk })).await?;
-    call.ok(&shown(&call, (node, disk))?)
+    call.ok(&shown(&call, node, disk)?)
 }
 
-fn shown(call: &Call, (node, id): (NodeId, DiskId)) -> Result<v1::Disk, Problem> {
+fn shown(call: &Call, node: NodeId, id: DiskId) -> Result<v1::Disk, Problem> {
     let disk = call.made(call.state.storage.disks.get(&(node, id)))?;
     let live = call.cluster().live_nodes();
-    Ok(view::added_disk(&call.state, (node, id, disk), live.get(&node), call.names()))
+    Ok(view::added_disk(&call.state, node, id, disk, live.get(&node), call.names()))
 }

@@ -82,7 +82,7 @@ impl Wanted {
         (status = "default", body = Problem, content_type = "application/problem+json")))]
 pub(crate) async fn list(call: Call, Params(query): Params<EventQuery>) -> Answer {
     let mut invalid = Invalid::default();
-    let limit = invalid.number("limit", query.limit, (1, LIMIT_DEFAULT, LIMIT_MAX)) as usize;
+    let limit = invalid.number("limit", query.limit, LIMIT_DEFAULT, 1..=LIMIT_MAX) as usize;
     invalid.finish()?;
     let wanted = Wanted::new(&call, &query)?;
     let state = &call.state;

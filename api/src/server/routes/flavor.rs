@@ -56,12 +56,12 @@ pub(crate) async fn create(mut call: Call, Body(body): Body<v1::FlavorCreate>) -
     let id = invalid.id(body.id.as_deref(), FlavorId(call.made_id()));
     let name = invalid.name("name", &body.name);
     let (least, most) = (RESOURCES_MIN, Resources { vcpus: VCPUS_MAX, ..RESOURCES_MAX });
-    let mut number = |field: &str, value, range| invalid.number(field, Some(value), range);
+    let mut number = |field: &str, value, range| invalid.number(field, Some(value), 0, range);
     let given = body.resources;
     let resources = Resources {
-        vcpus: number("resources.vcpus", given.vcpus, (least.vcpus, 0, most.vcpus)),
-        memory_mib: number("resources.memory_mib", given.memory_mib, (least.memory_mib, 0, most.memory_mib)),
-        disk_mib: number("resources.disk_mib", given.disk_mib, (least.disk_mib, 0, most.disk_mib)),
+        vcpus: number("resources.vcpus", given.vcpus, least.vcpus..=most.vcpus),
+        memory_mib: number("resources.memory_mib", given.memory_mib, least.memory_mib..=most.memory_mib),
+        disk_mib: number("resources.disk_mib", given.disk_mib, least.disk_mib..=most.disk_mib),
     };
     invalid.finish()?;
     let id = valid(id);

@@ -46,9 +46,7 @@ pub(crate) async fn list(call: Call, Params(query): Params<v1::ListQuery>) -> An
             && filter.keeps(Subject::Image(it.id), &it.name, Some(it.project))
             && filter.phase.is_none_or(|wanted| wanted == view::image_phase(&call.state, it))
     };
-    call.ok(
-        &filter.page_of((&call.state, &call.state.compute.images), keep, |it| view::image(&call.state, it))
-    )
+    call.ok(&filter.page_of(&call.state, &call.state.compute.images, keep, |it| view::image(&call.state, it)))
 }
 
 /// One image, with how far its replication is.
@@ -214,7 +212,7 @@ fn worth_sending(call: &Call, about: &About) -> Result<(), Problem> {
 /// The bytes come to this node first.
 fn may_be_here(call: &Call, about: &About) -> Result<(), Problem> {
     let Some(node) = call.state.nodes.get(&call.cluster().node()) else { return Ok(()) };
-    let ban = feasibility::ban_of_new_image(&call.state, (about.project, about.visibility), node);
+    let ban = feasibility::ban_of_new_image(&call.state, about.project, about.visibility, node);
     let Some(Obstacle::Residency { country, forbidden }) = ban else { return Ok(()) };
     let (what, node) = (format!("image {}", about.name), node.profile.name.clone());
     let refused = Problem::from(scp_model::Rejection::DataForbidden { what, node, country, forbidden });

@@ -34,8 +34,9 @@ pub(crate) async fn list(call: Call, Params(query): Params<v1::ListQuery>) -> An
         filter.keeps(Subject::Keypair(it.id), &it.name, Some(it.project))
             && call.allowed(Action::KeypairRead, Scope::Project(it.project))
     };
-    call.ok(&filter
-        .page_of((&call.state, &call.state.tenancy.keypairs), keep, |it| view::keypair(&call.state, it)))
+    call.ok(
+        &filter.page_of(&call.state, &call.state.tenancy.keypairs, keep, |it| view::keypair(&call.state, it))
+    )
 }
 
 /// One keypair.

@@ -44,7 +44,7 @@ pub(crate) async fn show(State(server): State<Server>, mut parts: Parts) -> Answ
     let cluster = &server.shared.cluster;
     let Snapshot { state, age_ms } = cluster.read(Consistency::Stale).await?;
     let mut registry = Registry::with_prefix("scp");
-    agreement(&mut registry, &cluster.agreement(), (&state, age_ms));
+    agreement(&mut registry, &cluster.agreement(), &state, age_ms);
     objects(&mut registry, &state);
     capacity(&mut registry, &state);
     databases::register(&mut registry, &state);
@@ -59,22 +59,18 @@ pub(crate) async fn show(State(server): State<Server>, mut parts: Parts) -> Answ
     Ok(([(header::CONTENT_TYPE, HeaderValue::from_static(TEXT))], text).into_response())
 }
 
-fn number(registry: &mut Registry, (name, help): (&str, &str), value: u64) {
+fn number(registry: &mut Registry, name: &str, help: &str, value: u64) {
     let gauge = Number::default();
     gauge.set(value);
     registry.register(name, help, gauge);
 }
 
-fn agreement(registry: &mut Registry, from: &Agreement, (state, age_ms): (&City, u64)) {
-    number(registry, ("raft_term", "Term of the agreement"), from.term);
-    number(registry, ("raft_applied_index", "Index of the last command applied here"), state.index);
-    number(
-        registry,
-        ("raft_has_leader", "Whether this node knows a leader"),
-        u64::from(from.leader.is_some()),
-    );
-    number(registry, ("raft_voters", "Voters"), from.voters.len() as u64);
-    number(registry, ("raft_learners", "Learners"), from.learners.len() as u64);
+fn agreement(registry: &mut Registry, from: &Agreement, state: &City, age_ms: u64) {
+    number(registry, "raft_term", "Term of the agreement", from.term);
+    number(registry, "raft_applied_index", "Index of the last command applied here", state.index);
+    number(registry, "raft_has_leader", "Whether this node knows a leader", u64::from(from.leader.is_some()));
+    number(registry, "raft_voters", "Voters", from.voters.len() as u64);
+    number(registry, "raft_learners", "Learners", from.learners.len() as u64);
     let age = Gauge::<f64, AtomicU64>::default();
     age.set(age_ms as f64 / 1000.0);
     registry.register_with_unit("state_age", "How old this node's state may be", Unit::Seconds, age);
@@ -118,7 +114,7 @@ fn objects(registry: &mut Registry, state: &City) {
     set("flavor", "", state.compute.flavors.len() as u64);
     set("eviction", "", state.evictions.len() as u64);
     registry.register("objects", "What the city has, by kind and phase", family);
-    number(registry, ("events_next", "Sequence number of the next event"), state.next_event);
+    number(registry, "events_next", "Sequence number of the next event", state.next_event);
 }
 
 fn services(registry: &mut Registry, services: &[ServiceHealth]) {

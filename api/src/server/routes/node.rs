@@ -103,7 +103,7 @@ async fn set_schedulable(mut call: Call, node: &str, schedulable: Schedulable) -
 pub(crate) async fn preview_drain(call: Call, Path(node): Path<String>) -> Answer {
     let node = find(&call, &node)?;
     let staying = call.cluster().staying(&call.state, node);
-    call.ok(&view::drain_preview(&call.state, node, (staying, call.names())))
+    call.ok(&view::drain_preview(&call.state, node, staying, call.names()))
 }
 
 /// Move its VMs away, and place no new ones there.
@@ -184,8 +184,12 @@ pub(crate) async fn create_join_token(mut call: Call, Body(body): Body<v1::JoinT
     call.may(Action::JoinTokenManage, Scope::City)?;
     let mut invalid = Invalid::default();
     let id = invalid.id(body.id.as_deref(), JoinTokenId(call.made_id()));
-    let range = (60, JOIN_TOKEN_LIFETIME_S_DEFAULT, JOIN_TOKEN_LIFETIME_S_MAX);
-    let lifetime_s = invalid.number("lifetime_s", body.lifetime_s, range);
+    let lifetime_s = invalid.number(
+        "lifetime_s",
+        body.lifetime_s,
+        JOIN_TOKEN_LIFETIME_S_DEFAULT,
+        60..=JOIN_TOKEN_LIFETIME_S_MAX,
+    );
     invalid.finish()?;
     let id = valid(id);
     let secret: [u8; 16] = rand::random();

@@ -118,7 +118,7 @@ pub(crate) async fn create(mut call: Call, Body(body): Body<v1::ProjectCreate>) 
         None => Err("is needed: there is not exactly one".to_owned()),
     };
     let department = invalid.take("department", department);
-    let quota = quota(Quota::default(), &body.quota.unwrap_or_default(), ("quota.", &mut invalid));
+    let quota = quota(Quota::default(), &body.quota.unwrap_or_default(), "quota.", &mut invalid);
     invalid.finish()?;
     let id = valid(id);
     let command = CreateProject { id, department: valid(department), name: valid(name), quota };
@@ -127,9 +127,9 @@ pub(crate) async fn create(mut call: Call, Body(body): Body<v1::ProjectCreate>) 
 }
 
 /// `base` with what is given, each within its bounds.
-fn quota(base: Quota, set: &QuotaSet, (prefix, invalid): (&str, &mut Invalid)) -> Quota {
+fn quota(base: Quota, set: &QuotaSet, prefix: &str, invalid: &mut Invalid) -> Quota {
     let mut number = |field: &str, base: u64, set: Option<u64>| {
-        invalid.number(&format!("{prefix}{field}"), set, (0, base, QUOTA_MAX))
+        invalid.number(&format!("{prefix}{field}"), set, base, 0..=QUOTA_MAX)
     };
     Quota {
         vms: number("vms", base.vms, set.vms),
@@ -183,7 +183,7 @@ pub(crate) async fn set_quota(
     let (id, base) = (project.id, project.quota);
     call.may(Action::ProjectManage, Scope::City)?;
     let mut invalid = Invalid::default();
-    quota(base, &body, ("", &mut invalid));
+    quota(base, &body, "", &mut invalid);
     invalid.finish()?;
     // What was not given is left out, not repeated: another request may be changing it just now.
     let QuotaSet { vms, vcpus, memory_mib, disk_mib, images, keypairs } = body;
@@ -211,7 +211,7 @@ pub(crate) async fn set_resource_quota(
     let known = Kind::from_word(&kind.replace('-', "_")).filter(|kind| !kind.about().is_of_city);
     let kind = known.ok_or_else(|| Problem::not_found("kind of resource", &kind))?;
     let mut invalid = Invalid::default();
-    let limit = invalid.number("limit", Some(body.limit), (0, 0, QUOTA_MAX));
+    let limit = invalid.number("limit", Some(body.limit), 0, 0..=QUOTA_MAX);
     invalid.finish()?;
     call.commit(Command::SetResourceQuota(SetResourceQuota { project: id, kind, limit })).await?;
     let project = call.made(call.state.tenancy.projects.get(&id))?;

@@ -25,7 +25,7 @@ use crate::{
 
 fn told(call: &Call, project: &Project) -> Answer {
     let shows_data = call.allowed(Action::WhereRead, Scope::Project(project.id));
-    call.ok(&view::project_data(&call.state, project, (call.cluster().now(), shows_data)))
+    call.ok(&view::project_data(&call.state, project, call.cluster().now(), shows_data))
 }
 
 /// What a project says of its data, and what is where it may not be.

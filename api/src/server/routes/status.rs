@@ -38,7 +38,7 @@ pub(crate) async fn show(State(server): State<Server>, mut parts: Parts) -> Answ
     };
     call.may(Action::StatusRead, Scope::City)?;
     let nodes_shown = call.allowed(Action::NodeRead, Scope::City);
-    let mut status = status(call.cluster(), &call.state, reading, (nodes_shown, call.names())).await;
+    let mut status = status(call.cluster(), &call.state, reading, nodes_shown, call.names()).await;
     if !nodes_shown {
         status.nodes.clear();
         status.warnings.clear();

@@ -206,13 +206,14 @@ pub(crate) async fn set_password(
     invalid.finish()?;
     if let Some(current) = body.current_password.filter(|_| own) {
         // Whoever has only stolen a token cannot guess either.
-        let from = (name.as_str(), IpAddr::V4(Ipv4Addr::UNSPECIFIED));
         // Their token is good: not 401, at which programs would log in anew.
         let wrong = |problem: Problem| match problem.code == Code::LoginFailed.text() {
             true => Problem::new(Code::Forbidden, "the present password is another one"),
             false => problem,
         };
-        check_password(&call.server, from, Some(hash), current).await.map_err(wrong)?;
+        check_password(&call.server, name.as_str(), IpAddr::V4(Ipv4Addr::UNSPECIFIED), Some(hash), current)
+            .await
+            .map_err(wrong)?;
     }
     let password_hash = Some(call.server.shared.passwords.hash(body.password).await?);
     let command = UpdateUser { password_hash, revoke_tokens: true, ..unchanged(id) };
@@ -231,7 +232,7 @@ pub(crate) async fn set_grant(
     Path((user, project)): Path<(String, String)>,
     Body(body): Body<v1::GrantSet>,
 ) -> Answer {
-    grant(call, (&user, &project), Some(project_role(body.role))).await
+    grant(call, &user, &project, Some(project_role(body.role))).await
 }
 
 /// Take away a user's role in a project.
@@ -241,10 +242,10 @@ pub(crate) async fn set_grant(
         (status = 200, body = v1::User),
         (status = "default", body = Problem, content_type = "application/problem+json")))]
 pub(crate) async fn remove_grant(call: Call, Path((user, project)): Path<(String, String)>) -> Answer {
-    grant(call, (&user, &project), None).await
+    grant(call, &user, &project, None).await
 }
 
-async fn grant(mut call: Call, (user, project): (&str, &str), role: Option<ProjectRole>) -> Answer {
+async fn grant(mut call: Call, user: &str, project: &str, role: Option<ProjectRole>) -> Answer {
     let project = call.find_project(project)?.id;
     call.may(Action::GrantManage, Scope::Project(project))?;
     // Managers name users whom they cannot see otherwise: they have to know whom they let in.

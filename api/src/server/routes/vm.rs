@@ -46,7 +46,7 @@ pub(crate) async fn list(call: Call, Params(query): Params<v1::ListQuery>) -> An
             && filter.phase.is_none_or(|wanted| wanted == view::vm_phase(vm.status.phase))
             && call.allowed(Action::VmRead, Scope::Project(vm.spec.project))
     };
-    call.ok(&filter.page_of((&call.state, &call.state.compute.vms), keep, |vm| view::vm(&call.state, vm)))
+    call.ok(&filter.page_of(&call.state, &call.state.compute.vms, keep, |vm| view::vm(&call.state, vm)))
 }
 
 fn shown(call: &Call, vm: VmId) -> Answer {
@@ -72,7 +72,7 @@ pub(crate) async fn create(mut call: Call, Body(body): Body<v1::VmCreate>) -> An
     let mut invalid = Invalid::default();
     let labels = body.labels.iter().map(|(key, value)| (key.clone(), Some(value.clone()))).collect();
     let labels = labels::changes(&labels, &mut invalid);
-    let mut command = understood(&call, (body, invalid))?;
+    let mut command = understood(&call, body, invalid)?;
     call.labels = labels;
     let id = command.id;
     // A city of the first level has no networks or volumes: a VM that requests nothing special goes without them.
@@ -84,7 +84,7 @@ pub(crate) async fn create(mut call: Call, Body(body): Body<v1::VmCreate>) -> An
 }
 
 /// The request as a command, with everything filled in that is not deterministic.
-fn understood(call: &Call, (body, mut invalid): (v1::VmCreate, Invalid)) -> Result<CreateVm, Problem> {
+fn understood(call: &Call, body: v1::VmCreate, mut invalid: Invalid) -> Result<CreateVm, Problem> {
     let project = call.project_for(Action::VmManage, body.project.as_deref());
     let project = invalid.take("project", project.map_err(Unusable::from)).map(|it| it.id);
     if let Some(project) = project {
@@ -104,7 +104,7 @@ fn understood(call: &Call, (body, mut invalid): (v1::VmCreate, Invalid)) -> Resu
             .find_image(project, &body.image)
             .ok_or_else(|| Unusable::missing("image", &body.image));
         let image = invalid.take("image", image).map(|image| image.id);
-        (project, image, ssh_keys(&call.state, project, (&body.keypairs, &mut invalid)))
+        (project, image, ssh_keys(&call.state, project, &body.keypairs, &mut invalid))
     });
     let image = inside.as_ref().and_then(|(_, image, _)| call.state.compute.images.get(image.as_ref()?));
     let flavor = invalid.take("flavor", flavor(&call.state, &body.flavor, image));
@@ -213,7 +213,8 @@ fn user_data(base64: Option<&str>) -> Result<Vec<u8>, String> {
 fn ssh_keys(
     state: &State,
     project: scp_model::ProjectId,
-    (keypairs, invalid): (&[String], &mut Invalid),
+    keypairs: &[String],
+    invalid: &mut Invalid,
 ) -> Vec<String> {
     invalid.check(keypairs.len() <= SSH_KEYS_MAX, "keypairs", format!("at most {SSH_KEYS_MAX}"));
     let mut lines: Vec<String> = Vec::new();
@@ -253,7 +254,7 @@ fn mac(state: &State, vm: VmId) -> [u8; 6] {
         (status = 200, body = v1::Vm),
         (status = "default", body = Problem, content_type = "application/problem+json")))]
 pub(crate) async fn start(call: Call, Path(vm): Path<String>, Params(query): Params<v1::OneQuery>) -> Answer {
-    order(call, (&vm, query), |vm| Command::SetVmPower(SetVmPower { vm, power: Power::Running })).await
+    order(call, &vm, query, |vm| Command::SetVmPower(SetVmPower { vm, power: Power::Running })).await
 }
 
 /// Stop it: asked by ACPI first, then by force.
@@ -262,7 +263,7 @@ pub(crate) async fn start(call: Call, Path(vm): Path<String>, Params(query): Par
         (status = 200, body = v1::Vm),
         (status = "default", body = Problem, content_type = "application/problem+json")))]
 pub(crate) async fn stop(call: Call, Path(vm): Path<String>, Params(query): Params<v1::OneQuery>) -> Answer {
-    order(call, (&vm, query), |vm| Command::SetVmPower(SetVmPower { vm, power: Power::Stopped })).await
+    order(call, &vm, query, |vm| Command::SetVmPower(SetVmPower { vm, power: Power::Stopped })).await
 }
 
 /// Reboot it in place.
@@ -275,10 +276,10 @@ pub(crate) async fn reboot(
     Path(vm): Path<String>,
     Params(query): Params<v1::OneQuery>,
 ) -> Answer {
-    order(call, (&vm, query), |vm| Command::RebootVm(RebootVm { vm })).await
+    order(call, &vm, query, |vm| Command::RebootVm(RebootVm { vm })).await
 }
 
-async fn order(mut call: Call, (text, query): (&str, v1::OneQuery), command: fn(VmId) -> Command) -> Answer {
+async fn order(mut call: Call, text: &str, query: v1::OneQuery, command: fn(VmId) -> Command) -> Answer {
     let vm: &Vm = call.find(Action::VmRead, text, query.project.as_deref())?;
     let id = vm.id;
     call.may(Action::VmManage, Scope::Project(vm.spec.project))?;

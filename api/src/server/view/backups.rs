@@ -10,7 +10,7 @@ pub(super) fn warn(state: &State, names: Names, out: &mut Warnings) {
     let mut missing = Vec::new();
     for (resource, schedule) in state.each::<BackupSchedule>() {
         let volumes = state.volumes_to_save(resource.project, schedule).map(|(volume, _)| volume);
-        let without = volumes.filter(|volume| state.lacks_backup((resource, schedule), volume.id));
+        let without = volumes.filter(|volume| state.lacks_backup(resource, schedule, volume.id));
         missing.extend(without.map(|volume| (resource, schedule, volume)));
     }
     for (resource, schedule, volume) in missing.into_iter().take(WARNINGS_EACH) {

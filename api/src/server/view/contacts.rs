@@ -27,14 +27,14 @@ pub(super) fn warn(state: &State, quorum: Quorum, seen: &Seen, out: &mut Warning
             Contact::Answers(None) => {}
             Contact::Answers(Some(standing)) => {
                 if quorum == Quorum::Reached {
-                    follows(node, standing, (seen, out));
+                    follows(node, standing, seen, out);
                 }
                 if standing.starts_guests {
                     starts_guests(name, out);
                 }
                 undelivered(state, standing, out);
                 standing.failing_services.iter().for_each(|service| service_fails(name, service, out));
-                standing.failing.iter().for_each(|failing| fails(state, (name, failing), (seen.names, out)));
+                standing.failing.iter().for_each(|failing| fails(state, name, failing, seen.names, out));
             }
         }
     }
@@ -62,7 +62,7 @@ fn starts_guests(name: &str, out: &mut Warnings) {
     out.add("libvirt_starts_guests", message, remedy).about(name);
 }
 
-fn follows(node: &Node, standing: &Standing, (seen, out): (&Seen, &mut Warnings)) {
+fn follows(node: &Node, standing: &Standing, seen: &Seen, out: &mut Warnings) {
     let name = &node.profile.name;
     let uptime_ms = || Some(seen.live.get(&node.id)?.uptime_s? * 1000);
     if let Some(why) = &standing.read_only {
@@ -90,7 +90,7 @@ fn undelivered(state: &State, standing: &Standing, out: &mut Warnings) {
 }
 
 /// VMs and databases say for themselves what they fail at.
-fn fails(state: &State, (node, failing): (&str, &Failing), (names, out): (Names, &mut Warnings)) {
+fn fails(state: &State, node: &str, failing: &Failing, names: Names, out: &mut Warnings) {
     let Failing { subject, tries, why } = failing;
     let volume = |id| state.resources.get(&ResourceKey { kind: Kind::Volume, id });
     let (id, what, remedy) = match subject {

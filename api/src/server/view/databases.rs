@@ -43,7 +43,7 @@ pub(super) fn warn(state: &State, names: Names, out: &mut Warnings) {
             let message = format!("database {name}: {}", names.words(message));
             out.add("database_needs_help", message, remedy).about(resource.id);
         }
-        warn_of_members(state, (resource, status), names, out);
+        warn_of_members(state, resource, status, names, out);
     }
     for (Resource { id, name, .. }, status) in silent.into_iter().take(WARNINGS_EACH) {
         let name = names.of(name, id);
@@ -84,7 +84,8 @@ fn causes(state: &State, status: &DatabaseStatus) -> Vec<String> {
 /// Replication lag and out-of-memory kills.
 fn warn_of_members(
     state: &State,
-    (resource, status): (&Resource, &DatabaseStatus),
+    resource: &Resource,
+    status: &DatabaseStatus,
     names: Names,
     out: &mut Warnings,
 ) {

@@ -45,11 +45,7 @@ pub(super) fn warn(state: &State, seen: &Seen, out: &mut Warnings) {
             out.add("disk_fills_up", format!("{message} when it is full"), remedy).about(name);
         }
     }
-    state
-        .storage
-        .disks
-        .iter()
-        .for_each(|((node, id), disk)| added_disk(state, (*node, *id, disk), seen, out));
+    state.storage.disks.iter().for_each(|((node, id), disk)| added_disk(state, *node, *id, disk, seen, out));
     old_heads(state, seen, out);
     let (mut lost, mut gone, mut few) = (Vec::new(), Vec::new(), Vec::new());
     data_loss(state, seen, out);
@@ -110,7 +106,7 @@ fn data_loss(state: &State, seen: &Seen, out: &mut Warnings) {
 }
 
 /// A disk that was added for volumes.
-fn added_disk(state: &State, (node, id, disk): (NodeId, DiskId, &Disk), seen: &Seen, out: &mut Warnings) {
+fn added_disk(state: &State, node: NodeId, id: DiskId, disk: &Disk, seen: &Seen, out: &mut Warnings) {
     let (on, name) = (node_reference(state, node).name, &disk.seen.name);
     if let Some((why, since)) = disk.seen.fault.as_ref().zip(disk.faulty_since) {
         let copies = plural_copies(state.copies_on(node, id).count());

@@ -9,7 +9,8 @@ use crate::v1;
 pub(crate) fn drain_preview(
     state: &State,
     node: NodeId,
-    (staying, names): (Vec<Staying>, Names),
+    staying: Vec<Staying>,
+    names: Names,
 ) -> v1::DrainPreview {
     let vms: Vec<&Vm> = state.vms_on(node).filter(|vm| !vm.is_deleting()).collect();
     let stays = |vm: &Vm| staying.iter().any(|it| it.unit == Unit::Vm(vm.id));

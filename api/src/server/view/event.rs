@@ -322,7 +322,7 @@ fn trouble(state: &State, kind: &EventKind) -> Value {
     }
 }
 
-fn phase_details((from, to): (VmPhase, VmPhase), message: Option<&str>) -> Value {
+fn phase_details(from: VmPhase, to: VmPhase, message: Option<&str>) -> Value {
     json!({ "from": vm_phase(from), "to": vm_phase(to), "message": message })
 }
 
@@ -379,7 +379,7 @@ fn details(state: &State, kind: &EventKind) -> Value {
         EventKind::DataRulesSet { is_in_force } => json!({ "in_force": is_in_force }),
         EventKind::DataClassSet { class } => json!({ "class": class }),
         EventKind::LegalBasisSet { country } => json!({ "country": country }),
-        EventKind::VmPhaseChanged { from, to, message } => phase_details((*from, *to), message.as_deref()),
+        EventKind::VmPhaseChanged { from, to, message } => phase_details(*from, *to, message.as_deref()),
         EventKind::SettingsChanged | EventKind::NodeChanged | EventKind::NodeDrainStarted
         | EventKind::NodeUp | EventKind::JoinTokenCreated | EventKind::JoinTokenRevoked
         | EventKind::ApiTokenRevoked

@@ -108,7 +108,7 @@ pub(crate) fn node(state: &State, agreement: &Agreement, node: &Node, said: Opti
         }),
         disks: state
             .disks_on(node.id)
-            .map(|(id, disk)| added_disk(state, (node.id, id, disk), said, Names::Withheld))
+            .map(|(id, disk)| added_disk(state, node.id, id, disk, said, Names::Withheld))
             .map(|disk| v1::Disk { waits_for: Vec::new(), ..disk })
             .collect(),
         orphans: node

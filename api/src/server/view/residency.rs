@@ -14,7 +14,8 @@ use crate::{health::count, v1};
 pub(crate) fn project_data(
     state: &State,
     project: &Project,
-    (now, shows_data): (Timestamp, bool),
+    now: Timestamp,
+    shows_data: bool,
 ) -> v1::ProjectData {
     let residency = state.residency.projects.get(&project.id).cloned().unwrap_or_default();
     let is_own = |node: NodeId, holding: Holding| {
@@ -74,7 +75,7 @@ pub(crate) fn holdings(
     let present = present.filter_map(|((node, holding), held)| {
         let node = state.nodes.get(node)?;
         let forbidden = state.forbids(*holding, node, period.now).map(|forbidden| forbidden.to_string());
-        let entry = entry(state, (*holding, held), (state.location(node), period.at));
+        let entry = entry(state, *holding, held, state.location(node), period.at);
         let zone = Some(node.profile.zone.to_string());
         Some(v1::Holding { node: node_reference(state, node.id), zone, forbidden, ..entry })
     });
@@ -86,7 +87,7 @@ pub(crate) fn holdings(
         .filter(|it| is_told_alone(it.holding) && is_there(&it.held) && is_told(it.until));
     let past = past.map(|it| {
         let node = v1::Reference { id: it.node.to_string(), name: it.node_name.to_string() };
-        let entry = entry(state, (it.holding, &it.held), (it.location, period.at));
+        let entry = entry(state, it.holding, &it.held, it.location, period.at);
         v1::Holding { node, until: Some(it.until.into()), ..entry }
     });
     let mut all: Vec<v1::Holding> = present.chain(past).collect();
@@ -100,11 +101,7 @@ pub(crate) fn holdings(
     all
 }
 
-fn entry(
-    state: &State,
-    (holding, held): (Holding, &Held),
-    (location, at): (Location, Timestamp),
-) -> v1::Holding {
+fn entry(state: &State, holding: Holding, held: &Held, location: Location, at: Timestamp) -> v1::Holding {
     v1::Holding {
         kind: holding.word().into(),
         name: held.name.to_string(),

@@ -78,7 +78,7 @@ pub(super) fn grace_left_ms(node: &Node, now: Timestamp) -> Option<u64> {
 
 pub(crate) fn status(state: &State, agreement: &Agreement, quorum: Quorum, seen: Seen) -> v1::Status {
     let warnings = warnings(state, agreement, quorum, &seen);
-    let facts = facts(state, (agreement, quorum), &seen, &warnings);
+    let facts = facts(state, agreement, quorum, &seen, &warnings);
     let sum = |of: &dyn Fn(&Node) -> Resources| {
         state.nodes.values().map(of).fold(Resources::default(), Resources::plus)
     };
@@ -122,12 +122,7 @@ fn notes(state: &State) -> Vec<String> {
 }
 
 /// What the sentence is made of.
-fn facts(
-    state: &State,
-    (agreement, quorum): (&Agreement, Quorum),
-    seen: &Seen,
-    warnings: &Warnings,
-) -> Facts {
+fn facts(state: &State, agreement: &Agreement, quorum: Quorum, seen: &Seen, warnings: &Warnings) -> Facts {
     let fact = |node: &Node| NodeFacts {
         name: node.profile.name.to_string(),
         voter: agreement.voters.contains(&node.id),

@@ -16,7 +16,7 @@ const WAITS_MAX: usize = 20;
 
 /// The system disk of a node, then those that were added to it.
 pub(crate) fn disks(state: &State, node: &Node, said: Option<&LiveNode>, names: Names) -> Vec<v1::Disk> {
-    let added = state.disks_on(node.id).map(|(id, disk)| added(state, (node.id, id, disk), said, names));
+    let added = state.disks_on(node.id).map(|(id, disk)| added(state, node.id, id, disk, said, names));
     std::iter::once(system(state, node, said)).chain(added).collect()
 }
 
@@ -47,7 +47,9 @@ fn system(state: &State, node: &Node, said: Option<&LiveNode>) -> v1::Disk {
 
 pub(crate) fn added(
     state: &State,
-    (node, id, disk): (NodeId, DiskId, &Disk),
+    node: NodeId,
+    id: DiskId,
+    disk: &Disk,
     said: Option<&LiveNode>,
     names: Names,
 ) -> v1::Disk {
@@ -68,12 +70,12 @@ pub(crate) fn added(
         allocated_mib: state.promised_on(node, id),
         unused_mib: said.and_then(|said| said.disks_mib_free.get(&LiveNode::short(id)).copied()),
         copies: state.copies_on(node, id).count() as u64,
-        waits_for: waits.map(|(volume, status)| waits_for(state, (node, volume, status), names)).collect(),
+        waits_for: waits.map(|(volume, status)| waits_for(state, node, volume, status, names)).collect(),
     }
 }
 
 /// What has to happen before a copy can go.
-fn waits_for(state: &State, (node, id, status): (NodeId, ResourceId, &VolumeStatus), names: Names) -> String {
+fn waits_for(state: &State, node: NodeId, id: ResourceId, status: &VolumeStatus, names: Names) -> String {
     let known = state.resources.get(&ResourceKey { kind: Kind::Volume, id });
     let name = known.map_or_else(|| id.to_string(), |volume| names.of(&volume.name, id));
     let others = || status.replicas.iter().filter(|(other, _)| **other != node);

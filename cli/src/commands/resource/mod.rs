@@ -92,7 +92,7 @@ pub async fn run<T: Shown>(command: &Verb, app: &App) -> Result<()> {
         }
         Verb::Label(order) => {
             let project = within::<T>(app, &order.name);
-            label::set::<Resource<T>>(app, (T::PATH, project.as_deref()), order, show).await
+            label::set::<Resource<T>>(app, T::PATH, project.as_deref(), order, show).await
         }
         Verb::Delete { names, yes } => {
             // All of them exist, or nothing is asked and nothing is done.

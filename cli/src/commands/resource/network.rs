@@ -110,7 +110,7 @@ pub async fn run(command: &Command, app: &App) -> Result<()> {
             let query = NetworkTraceQuery { from: trace.from.clone(), to, packet, project: app.project() };
             app.out.data(&app.client().await?.network_trace(&query).await?, judged)
         }
-        Command::Create { name, range, router } => create(app, name, (range, router.as_deref())).await,
+        Command::Create { name, range, router } => create(app, name, range, router.as_deref()).await,
         Command::Allow(it) => change_egress(app, EgressChange { allow: it.rules(), revoke: vec![] }).await,
         Command::Revoke(it) => change_egress(app, EgressChange { allow: vec![], revoke: it.rules() }).await,
         Command::Allowed => {
@@ -141,7 +141,7 @@ fn judged(trace: &NetworkTrace) -> String {
 }
 
 /// The network with its ranges, or nothing.
-async fn create(app: &App, name: &str, (ranges, router): (&[String], Option<&str>)) -> Result<()> {
+async fn create(app: &App, name: &str, ranges: &[String], router: Option<&str>) -> Result<()> {
     let client = app.client().await?;
     let project = app.project();
     let order = NetworkCreate { id: None, name: name.into(), project: project.clone() };

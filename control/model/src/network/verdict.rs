@@ -38,7 +38,7 @@ impl Payload {
     }
 
     /// The same packet behind the address that forwarded it.
-    pub fn forwarded_to((protocol, port): (ForwardProtocol, u16)) -> Self {
+    pub fn forwarded_to(protocol: ForwardProtocol, port: u16) -> Self {
         match protocol {
             ForwardProtocol::Tcp => Self::Tcp(port),
             ForwardProtocol::Udp => Self::Udp(port),

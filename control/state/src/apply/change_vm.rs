@@ -69,7 +69,7 @@ impl Change<'_> {
         self.event(Subject::Vm(id), Some(spec.project), EventKind::VmRenamed { name: name.clone() });
         for key in self.made_for(id) {
             if self.state.resources.get(&key).is_some_and(|made| made.name == spec.name) {
-                let name = self.free_name((key.kind, spec.project), name, key.id);
+                let name = self.free_name(key.kind, spec.project, name, key.id);
                 self.rename_resource(key, name);
             }
         }

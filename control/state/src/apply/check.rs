@@ -105,7 +105,8 @@ impl State {
     /// Takes a name that nobody has: the last check, and the first change. One way through the table instead of two.
     pub(super) fn take_name(
         &mut self,
-        (scope, name): (NameScope, &Name),
+        scope: NameScope,
+        name: &Name,
         subject: Subject,
         kind: &str,
     ) -> Verdict {

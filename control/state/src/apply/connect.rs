@@ -94,8 +94,7 @@ impl Change<'_> {
         usage.resources.disk_mib -= size_mib;
         let volume =
             Volume { size_mib, replicas, image: Some(spec.image), vm: Some(id), is_root: true, reverts: 0 };
-        let volume = (Spec::Volume(volume), Some(id));
-        self.make(derived_id(id.0, "disk"), (spec.project, &spec.name), volume)
+        self.make(derived_id(id.0, "disk"), spec.project, &spec.name, Spec::Volume(volume), Some(id))
     }
 
     pub(super) fn connect(&mut self, id: VmId, wanted: &VmNetwork) -> Verdict {
@@ -123,7 +122,7 @@ impl Change<'_> {
                 groups: groups.unwrap_or_default().into_iter().chain(own_group).collect(),
             };
             let port_id = derived_id(id.0, &format!("port {at}"));
-            self.make(port_id, (spec.project, &spec.name), (Spec::Port(port), Some(id)))?;
+            self.make(port_id, spec.project, &spec.name, Spec::Port(port), Some(id))?;
         }
         match wanted.public {
             None => Ok(()),
@@ -139,7 +138,7 @@ impl Change<'_> {
         let spec = self.state.known_vm(vm)?.spec.clone();
         let group = SecurityGroup { rules: wanted.allow.clone(), admits_members: false };
         let id = derived_id(vm.0, "group");
-        self.make(id, (spec.project, &spec.name), (Spec::SecurityGroup(group), Some(vm)))?;
+        self.make(id, spec.project, &spec.name, Spec::SecurityGroup(group), Some(vm))?;
         Ok(Some(id))
     }
 
@@ -152,7 +151,7 @@ impl Change<'_> {
         let port = self.state.ports_of(vm).next().map(|(port, _)| port.id);
         let floating = FloatingIp { external, address: None, port, forwards: BTreeSet::new() };
         let id = derived_id(vm.0, "floating");
-        self.make(id, (spec.project, &spec.name), (Spec::FloatingIp(floating), Some(vm)))
+        self.make(id, spec.project, &spec.name, Spec::FloatingIp(floating), Some(vm))
     }
 
     /// The project's own network, made when it is first needed.
@@ -163,20 +162,16 @@ impl Change<'_> {
             Some(network) => network,
             None => {
                 let network = derived_id(project.0, "network");
-                self.make(network, (project, &name), (Spec::Network(Network::default()), None))?;
+                self.make(network, project, &name, Spec::Network(Network::default()), None)?;
                 let v4 = home_range_v4(self.state);
                 for (label, range) in [("ipv4", v4), ("ipv6", home_range_v6(project))] {
                     let subnet = Spec::Subnet(Subnet { network, range, gateway: None });
                     let label = Name::new(format!("default-{label}")).expect("letters and digits are a name");
-                    self.make(derived_id(project.0, label.as_str()), (project, &label), (subnet, None))?;
+                    self.make(derived_id(project.0, label.as_str()), project, &label, subnet, None)?;
                 }
                 if there(self.state, Kind::Router).is_none() {
                     let router = Router { number: None, networks: [network].into(), has_way_out: true };
-                    self.make(
-                        derived_id(project.0, "router"),
-                        (project, &name),
-                        (Spec::Router(router), None),
-                    )?;
+                    self.make(derived_id(project.0, "router"), project, &name, Spec::Router(router), None)?;
                 }
                 network
             }
@@ -187,7 +182,7 @@ impl Change<'_> {
                 let group =
                     Spec::SecurityGroup(SecurityGroup { rules: BTreeSet::new(), admits_members: true });
                 let id = derived_id(project.0, "security group");
-                self.make(id, (project, &name), (group, None))?;
+                self.make(id, project, &name, group, None)?;
                 id
             }
         };
@@ -198,15 +193,17 @@ impl Change<'_> {
     fn make(
         &mut self,
         id: ResourceId,
-        (project, name): (ProjectId, &Name),
-        (spec, made_for): (Spec, Option<VmId>),
+        project: ProjectId,
+        name: &Name,
+        spec: Spec,
+        made_for: Option<VmId>,
     ) -> Verdict {
-        let name = self.free_name((spec.kind(), project), name, id);
+        let name = self.free_name(spec.kind(), project, name, id);
         self.create_resource(CreateResource { id, name, project: Some(project), spec }, made_for)
     }
 
     /// That name, or the same with a number behind it where it is taken.
-    pub(super) fn free_name(&self, (kind, project): (Kind, ProjectId), name: &Name, id: ResourceId) -> Name {
+    pub(super) fn free_name(&self, kind: Kind, project: ProjectId, name: &Name, id: ResourceId) -> Name {
         let scope = NameScope::Resources(kind, Some(project));
         let is_free = |name: &Name| !self.state.derived.names.contains_key(&(scope, name.clone()));
         // The longest names have no room for a number; then the id is one.

@@ -100,7 +100,7 @@ impl Effect for AssignMember {
         }
         let room = Room { offered: state.offered(node), free: state.free(node) };
         if let Some(obstacle) =
-            feasibility::obstacle_of_member(state, (self.database, database, status), (node, room))
+            feasibility::obstacle_of_member(state, self.database, database, status, node, room)
         {
             return Err(unfit(state.title(Unit::Member(self.database).subject()), node, obstacle));
         }
@@ -165,7 +165,7 @@ impl Change<'_> {
         members.into_keys().for_each(|node| self.take_member_off(id, node));
         // Nobody can read them any more: the key to them goes with the database.
         let kept = self.state.storage.databases.get(&id).map(|status| status.backup.holders.clone());
-        self.backups_held(id, (&kept.unwrap_or_default(), &BTreeSet::new()));
+        self.backups_held(id, &kept.unwrap_or_default(), &BTreeSet::new());
         self.state.storage.databases.remove(&id);
     }
 
@@ -245,7 +245,7 @@ impl Change<'_> {
     fn take_member_off(&mut self, id: ResourceId, node: NodeId) {
         let takes = self.state.spec_of::<Database>(id).expect("a database that changes is known").resources;
         let Some(member) = self.database(id, |status| status.members.remove(&node)) else { return };
-        self.evict(Unit::Member(id), (node, member.epoch), takes);
+        self.evict(Unit::Member(id), node, member.epoch, takes);
         self.database_event(id, EventKind::MemberUnassigned { node });
     }
 
@@ -303,8 +303,8 @@ impl Change<'_> {
             MemberRun::Serving { settled, level, lost, backup, .. } if is_primary => {
                 status.generation = *settled;
                 let before = std::mem::replace(&mut status.backup, backup.clone());
-                self.backups_held(id, (&before.holders, &backup.holders));
-                self.members_synced(id, (level, lost));
+                self.backups_held(id, &before.holders, &backup.holders);
+                self.members_synced(id, level, lost);
             }
             MemberRun::Halted(position) if status.primary.is_none() => {
                 member.position = Some(*position);
@@ -323,14 +323,14 @@ impl Change<'_> {
     }
 
     /// These nodes have backups of it, and no others.
-    fn backups_held(&mut self, id: ResourceId, (before, now): (&BTreeSet<NodeId>, &BTreeSet<NodeId>)) {
+    fn backups_held(&mut self, id: ResourceId, before: &BTreeSet<NodeId>, now: &BTreeSet<NodeId>) {
         let is_known = |node: &&NodeId| self.state.nodes.contains_key(*node);
         let new: Vec<NodeId> = now.difference(before).filter(is_known).copied().collect();
         new.into_iter().for_each(|node| self.state.begin_holding(Holding::Backup(id), node));
         before.difference(now).for_each(|node| self.state.end_holding(Holding::Backup(id), *node));
     }
 
-    fn members_synced(&mut self, id: ResourceId, (level, lost): (&BTreeSet<NodeId>, &BTreeSet<NodeId>)) {
+    fn members_synced(&mut self, id: ResourceId, level: &BTreeSet<NodeId>, lost: &BTreeSet<NodeId>) {
         let may_be_alone = self.state.spec_of::<Database>(id).is_some_and(Database::may_be_alone);
         let Some(status) = self.state.storage.databases.get(&id) else { return };
         let new = status.members.iter().filter(|(node, member)| !member.is_confirmed && level.contains(node));

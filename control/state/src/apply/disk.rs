@@ -52,7 +52,7 @@ impl Effect for RemoveDisk {
             return Ok(());
         };
         let name = disk.seen.name.clone();
-        if let Some(volume) = lost_with(change.state, key) {
+        if let Some(volume) = lost_with(change.state, self.node, self.disk) {
             let is_faulty = disk.faulty_since.is_some();
             return Err(Rejection::DiskNeeded { disk: name, volume, is_faulty });
         }
@@ -67,7 +67,7 @@ impl Effect for RemoveDisk {
 }
 
 /// A volume that the city would lose with a disk.
-fn lost_with(state: &State, (node, disk): (NodeId, DiskId)) -> Option<Name> {
+fn lost_with(state: &State, node: NodeId, disk: DiskId) -> Option<Name> {
     let is_faulty = state.storage.disks.get(&(node, disk))?.faulty_since.is_some();
     let mut only = state.copies_on(node, disk).filter(|(volume, _)| state.is_only_copy(*volume, node));
     let (id, _) = only.find(|(volume, _)| is_faulty || !can_be_copied(state, *volume))?;
@@ -82,7 +82,7 @@ fn can_be_copied(state: &State, id: ResourceId) -> bool {
     status.replicas.len() > 1
         || state.nodes.values().filter(|node| !status.replicas.contains_key(&node.id)).any(|node| {
             let room = Room { offered: state.offered(node), free: state.free(node) };
-            feasibility::obstacle_of_replica(state, (id, volume), (node, room)).is_none()
+            feasibility::obstacle_of_replica(state, id, volume, node, room).is_none()
         })
 }
 

@@ -49,7 +49,7 @@ impl Change<'_> {
         let allocated = self.state.derived.allocated.get_mut(&at.node).expect("a node has its sum");
         *allocated = allocated.minus(had).plus(has);
         let volume = self.state.root_of(id).expect("the volume was made above");
-        self.begin_as(volume, (id, at));
+        self.begin_as(volume, id, at);
         Ok(())
     }
 }

@@ -42,7 +42,7 @@ fn insert(create: &CreateImage, change: &mut Change<'_>) -> Verdict {
     let node = change.state.known_node(create.held_by)?;
     let limit = change.state.known_project(create.project)?.quota.images;
     if let Some(obstacle) =
-        feasibility::ban_of_new_image(change.state, (create.project, create.visibility), node)
+        feasibility::ban_of_new_image(change.state, create.project, create.visibility, node)
     {
         return Err(unfit(format!("image {}", create.name), node, obstacle));
     }

@@ -36,7 +36,7 @@ impl Effect for CreateKeypair {
             change.state.name_is_free(scope, &self.name, "keypair")?;
         }
         room?;
-        change.state.take_name((scope, &self.name), subject, "keypair")?;
+        change.state.take_name(scope, &self.name, subject, "keypair")?;
 
         let keypair = Keypair {
             id: self.id,

@@ -24,7 +24,7 @@ impl Change<'_> {
     }
 
     /// The unit is not the node's any more: it is to remove it. What it takes there is taken until then.
-    pub(super) fn evict(&mut self, unit: Unit, (node, epoch): (NodeId, Epoch), takes: Resources) {
+    pub(super) fn evict(&mut self, unit: Unit, node: NodeId, epoch: Epoch, takes: Resources) {
         derived::unseat(self.state, unit, node);
         if scp_mutant::on("eviction-not-left") {
             let allocated = self.state.derived.allocated.get_mut(&node).expect("a node has its sum");
@@ -44,7 +44,7 @@ impl Change<'_> {
         self.state.end_holding(Holding::Unit(unit), node);
         let allocated = self.state.derived.allocated.get_mut(&node).expect("a node has its sum");
         *allocated = allocated.minus(eviction.takes);
-        derived::promise_on(self.state, (node, eviction.disk), (eviction.takes.disk_mib, 0));
+        derived::promise_on(self.state, (node, eviction.disk), eviction.takes.disk_mib, 0);
     }
 
     /// What waited for a node to remove the unit goes on.
@@ -96,7 +96,7 @@ impl Change<'_> {
         let takes = self.state.takes(&vm);
         // Wherever it is placed next, it has the size that was asked for last.
         self.state.compute.sizes.remove(&id);
-        self.evict(Unit::Vm(id), (node, epoch), takes);
+        self.evict(Unit::Vm(id), node, epoch, takes);
         self.settle_volumes(id);
         placement
     }

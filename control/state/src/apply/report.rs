@@ -56,29 +56,29 @@ fn take(change: &mut Change<'_>, node: NodeId, report: &Report) {
             };
             vm_seen(change, Instance { node, vm: *vm, epoch: *epoch }, seen);
         }
-        Report::VmGone { vm, epoch } => unit_gone(change, (node, Unit::Vm(*vm)), *epoch),
+        Report::VmGone { vm, epoch } => unit_gone(change, node, Unit::Vm(*vm), *epoch),
         Report::VmForcedOff { vm, epoch } => vm_forced_off(change, Instance { node, vm: *vm, epoch: *epoch }),
-        Report::UnitGone { unit, epoch } => unit_gone(change, (node, *unit), *epoch),
+        Report::UnitGone { unit, epoch } => unit_gone(change, node, *unit, *epoch),
         Report::VmShutdown { vm, epoch } => vm_shutdown(change, Instance { node, vm: *vm, epoch: *epoch }),
         Report::ImageHeld { image } => image_held(change, node, *image),
         Report::ImageGone { image } => image_gone(change, node, *image),
-        Report::ImageFailed { image, message } => image_failed(change, (node, *image), message),
+        Report::ImageFailed { image, message } => image_failed(change, node, *image, message),
         Report::Orphans { orphans } => orphans_found(change, node, orphans),
         Report::NetworkRepaired { what } => {
             let what = clipped(what, MESSAGE_BYTES_MAX);
             change.event(Subject::Node(node), None, EventKind::NetworkRepaired { what });
         }
         Report::VolumeSync { volume, epoch, revision, lost, level } => {
-            change.volume_synced((*volume, (node, *epoch)), *revision, (lost, level));
+            change.volume_synced(*volume, (node, *epoch), *revision, lost, level);
         }
         Report::VolumeProof { volume, epoch, mark, refused } => {
-            change.volume_proved((*volume, (node, *epoch)), *mark, refused);
+            change.volume_proved(*volume, (node, *epoch), *mark, refused);
         }
         Report::ReplicaChecked { volume, revision, defect } => {
-            change.replica_checked((*volume, node), *revision, *defect);
+            change.replica_checked(*volume, node, *revision, *defect);
         }
         Report::HeadLost { volume, epoch } => change.head_lost(*volume, (node, *epoch)),
-        Report::HeadClosed { volume, epoch } => change.head_closed(*volume, (node, *epoch)),
+        Report::HeadClosed { volume, epoch } => change.head_closed(*volume, node, *epoch),
         Report::Member(fact) => change.member_seen(node, fact),
         Report::Engines(engines) => {
             let clip =
@@ -149,10 +149,10 @@ fn vm_forced_off(change: &mut Change<'_>, Instance { node, vm, epoch }: Instance
         change.event(Subject::Vm(vm), project, EventKind::VmForcedOff { node });
         change.event(Subject::Node(node), None, EventKind::GuestForcedOff { vm });
     }
-    unit_gone(change, (node, Unit::Vm(vm)), epoch);
+    unit_gone(change, node, Unit::Vm(vm), epoch);
 }
 
-fn unit_gone(change: &mut Change<'_>, (node, unit): (NodeId, Unit), epoch: Epoch) {
+fn unit_gone(change: &mut Change<'_>, node: NodeId, unit: Unit, epoch: Epoch) {
     let Some(eviction) = change.state.evictions.get(&(node, unit)) else { return };
     if epoch < eviction.epoch {
         return;
@@ -219,7 +219,7 @@ fn image_gone(change: &mut Change<'_>, node: NodeId, image: ImageId) {
 }
 
 /// Only of an assigned copy; a VM that waits for its image says so itself.
-fn image_failed(change: &mut Change<'_>, (node, image): (NodeId, ImageId), message: &str) {
+fn image_failed(change: &mut Change<'_>, node: NodeId, image: ImageId, message: &str) {
     let Some(known) = change.state.compute.images.get(&image) else { return };
     let message = clipped(message, MESSAGE_BYTES_MAX);
     match known.replicas.get(&node) {

@@ -81,7 +81,7 @@ impl Effect for AssignReplica {
             return Err(stale(format!("node {name} has not yet removed its old copy")));
         }
         let room = Room { offered: state.offered(node), free: state.free(node) };
-        if let Some(obstacle) = feasibility::obstacle_of_replica(state, (self.volume, volume), (node, room)) {
+        if let Some(obstacle) = feasibility::obstacle_of_replica(state, self.volume, volume, node, room) {
             return Err(unfit(state.title(Unit::Replica(self.volume).subject()), node, obstacle));
         }
         change.add_replica(self.volume, self.node);
@@ -106,11 +106,11 @@ impl Change<'_> {
     fn add_replica(&mut self, id: ResourceId, node: NodeId) {
         let volume = self.state.spec_of::<Volume>(id).expect("a volume that changes is known");
         let disk = self.state.disk_for(node, derived::takes_of_replica(volume).disk_mib);
-        self.add_replica_on(id, (node, disk));
+        self.add_replica_on(id, node, disk);
         self.settle_head(id);
     }
 
-    fn add_replica_on(&mut self, id: ResourceId, (node, disk): (NodeId, Option<DiskId>)) {
+    fn add_replica_on(&mut self, id: ResourceId, node: NodeId, disk: Option<DiskId>) {
         let (epoch, since) = (Epoch(self.index), self.now());
         let volume = self.state.spec_of::<Volume>(id).expect("a volume that changes is known");
         let takes = derived::takes_of_replica(volume);
@@ -120,14 +120,14 @@ impl Change<'_> {
             status.replicas.insert(node, Replica { epoch, disk, is_in_sync, since, defect: None });
         });
         self.settle_on(Unit::Replica(id), node, takes);
-        derived::promise_on(self.state, (node, disk), (0, takes.disk_mib));
+        derived::promise_on(self.state, (node, disk), 0, takes.disk_mib);
         derived::settle_replicas(self.state, id);
         self.volume_event(id, EventKind::ReplicaAssigned { node });
     }
 
     /// Its first replica is a file that the VM wrote to where it is.
-    pub(super) fn begin_as(&mut self, id: ResourceId, (vm, at): (VmId, Placement)) {
-        self.add_replica_on(id, (at.node, None));
+    pub(super) fn begin_as(&mut self, id: ResourceId, vm: VmId, at: Placement) {
+        self.add_replica_on(id, at.node, None);
         let file = FileDisk { vm, epoch: at.epoch, replica: Epoch(self.index) };
         self.status(id, |status| (status.contents, status.began_as) = (Contents::Equal, Some(file)));
         self.settle_head(id);
@@ -144,7 +144,7 @@ impl Change<'_> {
         let takes = derived::takes_of_replica(volume);
         let Some(replica) = self.status(id, |status| status.replicas.remove(&node)) else { return };
         self.status(id, |status| status.refused.remove(&node));
-        self.evict(Unit::Replica(id), (node, replica.epoch), takes);
+        self.evict(Unit::Replica(id), node, replica.epoch, takes);
         if let Some(eviction) = self.state.evictions.get_mut(&(node, Unit::Replica(id))) {
             eviction.disk = replica.disk;
         }
@@ -188,7 +188,7 @@ impl Change<'_> {
             for (node, replica) in replicas {
                 let allocated = self.state.derived.allocated.get_mut(&node).expect("a node has its sum");
                 *allocated = allocated.minus(less).plus(more);
-                derived::promise_on(self.state, (node, replica.disk), (less.disk_mib, more.disk_mib));
+                derived::promise_on(self.state, (node, replica.disk), less.disk_mib, more.disk_mib);
             }
         }
         derived::settle_replicas(self.state, id);
@@ -233,7 +233,7 @@ impl Change<'_> {
         let Some(head) = self.state.storage.volumes.get_mut(&id).and_then(|status| status.head.take()) else {
             return;
         };
-        self.evict(Unit::Head(id), (head.node, head.epoch), Resources::default());
+        self.evict(Unit::Head(id), head.node, head.epoch, Resources::default());
     }
 
     fn open(&mut self, id: ResourceId, node: NodeId) {
@@ -290,9 +290,11 @@ impl Change<'_> {
     /// What the head says of its replicas.
     pub(super) fn volume_synced(
         &mut self,
-        (id, head): (ResourceId, (NodeId, Epoch)),
+        id: ResourceId,
+        head: (NodeId, Epoch),
         revision: u64,
-        (lost, level): (&BTreeSet<NodeId>, &BTreeSet<NodeId>),
+        lost: &BTreeSet<NodeId>,
+        level: &BTreeSet<NodeId>,
     ) {
         let Some(status) = self.state.storage.volumes.get(&id) else { return };
         let is_head = status.head.is_some_and(|known| (known.node, known.epoch) == head);
@@ -316,7 +318,8 @@ impl Change<'_> {
     /// What the replicas have proved to the head.
     pub(super) fn volume_proved(
         &mut self,
-        (id, head): (ResourceId, (NodeId, Epoch)),
+        id: ResourceId,
+        head: (NodeId, Epoch),
         mark: Mark,
         refused: &BTreeSet<NodeId>,
     ) {
@@ -332,7 +335,8 @@ impl Change<'_> {
     /// What a node found when it checked the file of its replica.
     pub(super) fn replica_checked(
         &mut self,
-        (id, node): (ResourceId, NodeId),
+        id: ResourceId,
+        node: NodeId,
         revision: u64,
         defect: Option<Defect>,
     ) {
@@ -357,7 +361,7 @@ impl Change<'_> {
     }
 
     /// The last head ended in order: replicas in sync are equal. If it is still needed, as after an upgrade, there is a new one.
-    pub(super) fn head_closed(&mut self, id: ResourceId, (node, epoch): (NodeId, Epoch)) {
+    pub(super) fn head_closed(&mut self, id: ResourceId, node: NodeId, epoch: Epoch) {
         let Some(status) = self.state.storage.volumes.get_mut(&id) else { return };
         let is_last = status.epoch == epoch && status.head.is_none_or(|head| head.node == node);
         if is_last && status.contents == Contents::MayDiffer {

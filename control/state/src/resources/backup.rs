@@ -96,14 +96,10 @@ impl State {
     }
 
     /// Whether a volume has no backup although it should have one.
-    pub fn lacks_backup(
-        &self,
-        (resource, schedule): (&Resource, &BackupSchedule),
-        volume: ResourceId,
-    ) -> bool {
+    pub fn lacks_backup(&self, resource: &Resource, schedule: &BackupSchedule, volume: ResourceId) -> bool {
         let key = ResourceKey { kind: Kind::Volume, id: volume };
         let Some(known) = self.resources.get(&key) else { return false };
         let covered_since = resource.created_at.max(known.created_at);
-        self.is_written(volume) && schedule.is_overdue(volume, (covered_since, self.time))
+        self.is_written(volume) && schedule.is_overdue(volume, covered_since, self.time)
     }
 }

@@ -78,7 +78,7 @@ pub(super) fn port(state: &State, draft: &Draft<'_>, asked: Port) -> Result<Port
     let addresses = addresses.collect::<Result<_, _>>()?;
     let mac = match (before.and_then(|before| before.mac), asked.mac) {
         (Some(own), _) => own,
-        (None, asked_mac) => mac(state, (asked.network, draft.id), asked_mac)?,
+        (None, asked_mac) => mac(state, asked.network, draft.id, asked_mac)?,
     };
     Ok(Port { addresses, mac: Some(mac), ..asked })
 }
@@ -118,11 +118,7 @@ pub(super) fn next_address(state: &State, subnet: &Subnet) -> Result<IpAddr, Rej
 }
 
 /// The hardware address that is asked for; else one that follows from the port's id.
-fn mac(
-    state: &State,
-    (network, port): (ResourceId, ResourceId),
-    asked: Option<Mac>,
-) -> Result<Mac, Rejection> {
+fn mac(state: &State, network: ResourceId, port: ResourceId, asked: Option<Mac>) -> Result<Mac, Rejection> {
     let is_free = |mac: &Mac| !state.derived.resources.macs.contains_key(&(network, *mac));
     if let Some(asked) = asked {
         // Bit 0 of the first byte: a group, not one card.

@@ -159,7 +159,7 @@ impl State {
                 .flat_map(|(_, sender)| &sender.addresses)
                 .find(|address| spec.addresses.iter().any(|own| own.is_ipv4() == address.is_ipv4()));
             if let Some(address) = address {
-                return self.judge((port, spec), Packet { from: *address, payload });
+                return self.judge(port, spec, Packet { from: *address, payload });
             }
         }
         Trace::NoWay(NoWay::Apart)
@@ -207,11 +207,11 @@ impl State {
             Some((_, port)) if self.subnet_with(port.network, from).is_some() => {
                 Trace::NoWay(NoWay::Overlapping)
             }
-            Some(port) => self.judge(port, Packet { from, payload }),
+            Some((port, spec)) => self.judge(port, spec, Packet { from, payload }),
         }
     }
 
-    fn judge(&self, (port, spec): (&Resource, &Port), packet: Packet) -> Trace {
+    fn judge(&self, port: &Resource, spec: &Port, packet: Packet) -> Trace {
         let node = spec.vm.and_then(|vm| self.node_of(vm));
         let of_group = |group: &ResourceId| {
             let policy = Policy { rules: self.rules_of(*group).collect() };

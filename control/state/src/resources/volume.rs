@@ -102,7 +102,7 @@ fn may_be_beside_vm(state: &State, draft: &Draft<'_>, asked: &Volume) -> Result<
     let Some((vm, project)) = vm.zip(draft.project).filter(|_| !state.residency.projects.is_empty()) else {
         return Ok(());
     };
-    let parts = state.volume_parts(project, (draft.id, asked));
+    let parts = state.volume_parts(project, draft.id, asked);
     let holding = Holding::Unit(Unit::Vm(vm.id));
     let has_it = |node: &&Node| {
         vm.node() == Some(node.id) || state.residency.holdings.contains_key(&(node.id, holding))

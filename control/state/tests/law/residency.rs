@@ -215,7 +215,8 @@ fn volume_contents(state: &State, id: ResourceId) -> Vec<(ProjectId, Option<Data
 
 /// What is where rules forbid it. Rules and contents are those of `data`, country, law and time those of `facts`.
 fn forbidden(
-    (data, facts): (&State, &State),
+    data: &State,
+    facts: &State,
     among: &BTreeSet<Place>,
     of: impl Fn(&State, ProjectId) -> Vec<DataRules>,
 ) -> BTreeSet<Place> {
@@ -246,7 +247,7 @@ fn all_rules(state: &State, project: ProjectId) -> Vec<DataRules> {
 }
 
 /// The VM may stay where it is, and so may what it writes through.
-fn is_beside_its_vm(state: &State, (node, thing): Place) -> bool {
+fn is_beside_its_vm(state: &State, node: NodeId, thing: Thing) -> bool {
     let Thing::Unit(Unit::Head(id)) = thing else { return false };
     let vm = state.spec_of::<Volume>(id).and_then(|volume| volume.vm);
     vm.and_then(|vm| state.compute.vms.get(&vm)).is_some_and(|vm| vm.node() == Some(node))
@@ -255,14 +256,14 @@ fn is_beside_its_vm(state: &State, (node, thing): Place) -> bool {
 /// What a command did that it must not do.
 fn broken(before: &State, after: &State) -> Option<String> {
     let (known, there) = (places(before), places(after));
-    let new = there.difference(&known).filter(|place| !is_beside_its_vm(before, **place));
+    let new = there.difference(&known).filter(|&&(node, thing)| !is_beside_its_vm(before, node, thing));
     let new: BTreeSet<Place> = new.copied().collect();
-    let came = forbidden((after, after), &new, all_rules);
+    let came = forbidden(after, after, &new, all_rules);
     if !came.is_empty() {
         return Some(format!("{came:?} came to where rules forbid it"));
     }
-    let excused = forbidden((before, after), &known, in_force);
-    let now = forbidden((after, after), &there, in_force);
+    let excused = forbidden(before, after, &known, in_force);
+    let now = forbidden(after, after, &there, in_force);
     // What is left of a volume that begins anew is what was in it before: its old copies, and its backups.
     let is_left = |(node, thing): &Place| {
         let left = |state: &State, unit: Unit| state.evictions.contains_key(&(*node, unit));
@@ -274,7 +275,7 @@ fn broken(before: &State, after: &State) -> Option<String> {
         }
     };
     let more: Vec<&Place> =
-        now.difference(&excused).filter(|it| !is_left(it) && !is_beside_its_vm(before, **it)).collect();
+        now.difference(&excused).filter(|it| !is_left(it) && !is_beside_its_vm(before, it.0, it.1)).collect();
     (!more.is_empty()).then(|| format!("{more:?} are where rules forbid it from now on"))
 }
 

@@ -36,7 +36,7 @@ impl Keeping {
         let mut catalog = union(&holders);
         for log in catalog.unarchived(&logs, *start.get_or_insert(end)) {
             let name = format!("{}-{}", name("log", now(), log.to), log.name);
-            let put = |place| self.vaults.put_log((place, id), (&self.site.secret, &name), &log.path);
+            let put = |place| self.vaults.put_log(place, id, &self.site.secret, &name, &log.path);
             Self::put_everywhere(&holders, put).await?;
             catalog.names.insert(name);
         }

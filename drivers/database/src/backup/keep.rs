@@ -86,7 +86,9 @@ pub(super) fn now() -> Timestamp {
 
 impl Keeper {
     pub(crate) fn begin(
-        (engine, kind, site): (Arc<dyn Engine>, database::Engine, Site),
+        engine: Arc<dyn Engine>,
+        kind: database::Engine,
+        site: Site,
         vaults: Vaults,
         wanted: Wanted,
     ) -> Self {
@@ -134,8 +136,9 @@ impl Keeping {
 
     /// Stores an empty file.
     pub(super) async fn put_name(&self, place: Place, name: &str) -> io::Result<()> {
-        let nothing = (&mut &[][..], async { Ok(()) });
-        self.vaults.put((place, self.site.database), (&self.site.secret, name), nothing).await
+        self.vaults
+            .put(place, self.site.database, &self.site.secret, name, &mut &[][..], async { Ok(()) })
+            .await
     }
 
     /// Stores a new file at every holder that takes it. One suffices: the sync supplies the others, or reports why it cannot.

@@ -110,7 +110,7 @@ impl Keeping {
         let mut failed = BTreeSet::new();
         for Transfer { name, from, to } in transfers(&holders, &others, &expired) {
             if !failed.contains(&(from.node, to.node))
-                && let Err(error) = self.vaults.repeat(id, name, (from, to)).await
+                && let Err(error) = self.vaults.repeat(id, name, from, to).await
             {
                 failed.insert((from.node, to.node));
                 outcome = Err(error);
@@ -152,7 +152,7 @@ impl Keeping {
         let engine = self.engine.clone();
         let made = tokio::spawn(async move { engine.full(whole(far.into_std()?)?).await });
         let ended = async { made.await.map_err(io::Error::other)? };
-        self.vaults.put((place, id), (&self.site.secret, &full), (&mut near, ended)).await?;
+        self.vaults.put(place, id, &self.site.secret, &full, &mut near, ended).await?;
         self.put_name(place, &name("done", now(), started_at.0)).await?;
         tracing::info!(database = %id, node = %place.node, "a full backup is stored");
         self.archive_now.notify_one();

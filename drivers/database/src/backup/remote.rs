@@ -144,20 +144,25 @@ impl Vaults {
 
     pub(super) async fn put(
         &self,
-        (place, id): (Place, ResourceId),
-        (secret, name): (&Digest, &str),
-        (from, ended): (&mut (impl AsyncRead + Unpin), impl Future<Output = io::Result<()>>),
+        place: Place,
+        id: ResourceId,
+        secret: &Digest,
+        name: &str,
+        from: &mut (impl AsyncRead + Unpin),
+        ended: impl Future<Output = io::Result<()>>,
     ) -> io::Result<()> {
         let mut to = self.ask(place, id, &["put", name]).await?;
-        let sent = sealed::seal((secret, name), from, &mut to, ended).await;
+        let sent = sealed::seal(secret, name, from, &mut to, ended).await;
         is_kept(to, sent.map(drop)).await
     }
 
     /// Keeps a file, compressed.
     pub(super) async fn put_log(
         &self,
-        to: (Place, ResourceId),
-        name: (&Digest, &str),
+        place: Place,
+        id: ResourceId,
+        secret: &Digest,
+        name: &str,
         path: &Path,
     ) -> io::Result<()> {
         let mut zstd = Command::new("zstd");
@@ -167,26 +172,23 @@ impl Vaults {
         let ended = async {
             if zstd.wait().await?.success() { Ok(()) } else { Err(io::Error::other("zstd failed")) }
         };
-        self.put(to, name, (&mut from, ended)).await
+        self.put(place, id, secret, name, &mut from, ended).await
     }
 
     pub(super) async fn get(
         &self,
-        (place, id): (Place, ResourceId),
-        (secret, name): (&Digest, &str),
+        place: Place,
+        id: ResourceId,
+        secret: &Digest,
+        name: &str,
         to: &mut (impl AsyncWrite + Unpin),
     ) -> io::Result<()> {
         let mut from = self.ask(place, id, &["get", name]).await?;
-        sealed::open((secret, name), &mut from, to).await
+        sealed::open(secret, name, &mut from, to).await
     }
 
     /// Has another node keep it, too.
-    pub(super) async fn repeat(
-        &self,
-        id: ResourceId,
-        name: &str,
-        (from, to): (Place, Place),
-    ) -> io::Result<()> {
+    pub(super) async fn repeat(&self, id: ResourceId, name: &str, from: Place, to: Place) -> io::Result<()> {
         let mut from = self.ask(from, id, &["get", name]).await?;
         let mut to = self.ask(to, id, &["put", name]).await?;
         let sent = async {

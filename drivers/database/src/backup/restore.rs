@@ -24,7 +24,8 @@ const ARCHIVED_WITHIN_MS: u64 = 3 * 60 * 1000;
 pub(crate) async fn restore(
     vaults: &Vaults,
     from: &Restore,
-    (engine, password): (&dyn Engine, &str),
+    engine: &dyn Engine,
+    password: &str,
     logs: &Path,
 ) -> io::Result<()> {
     let sources = Sources { vaults, from, servers: vaults.found(from.of).await };
@@ -131,7 +132,7 @@ impl Sources<'_> {
     async fn fetch(&self, name: &str, dir: &Path) -> io::Result<()> {
         self.try_each(name, |server| async move {
             let mut to = tokio::fs::File::create(dir.join(format!("{}.zst", file_of(name)))).await?;
-            self.vaults.get((server.place, self.from.of), (&self.from.secret, name), &mut to).await
+            self.vaults.get(server.place, self.from.of, &self.from.secret, name, &mut to).await
         })
         .await
     }
@@ -142,7 +143,7 @@ impl Sources<'_> {
             let far = whole(far.into_std()?)?;
             let opened = async move {
                 let opened =
-                    self.vaults.get((server.place, self.from.of), (&self.from.secret, name), &mut near).await;
+                    self.vaults.get(server.place, self.from.of, &self.from.secret, name, &mut near).await;
                 // Without its end the engine would wait for more.
                 drop(near);
                 opened

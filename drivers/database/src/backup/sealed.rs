@@ -40,7 +40,8 @@ async fn fill(from: &mut (impl AsyncRead + Unpin), piece: &mut Vec<u8>) -> io::R
 
 /// Passes everything on, sealed. `ended` is asked at the end whether that was all.
 pub async fn seal(
-    (secret, name): (&Digest, &str),
+    secret: &Digest,
+    name: &str,
     from: &mut (impl AsyncRead + Unpin),
     to: &mut (impl AsyncWrite + Unpin),
     ended: impl Future<Output = io::Result<()>>,
@@ -71,7 +72,8 @@ pub async fn seal(
 
 /// Passes on what was sealed under that name.
 pub async fn open(
-    (secret, name): (&Digest, &str),
+    secret: &Digest,
+    name: &str,
     from: &mut (impl AsyncRead + Unpin),
     to: &mut (impl AsyncWrite + Unpin),
 ) -> io::Result<()> {
@@ -98,7 +100,7 @@ mod tests {
     async fn sealed(text: &[u8]) -> Vec<u8> {
         let mut sealed = Vec::new();
         let secret = Digest([1; 32]);
-        let done = seal((&secret, "full-1"), &mut &*text, &mut sealed, async { Ok(()) }).await;
+        let done = seal(&secret, "full-1", &mut &*text, &mut sealed, async { Ok(()) }).await;
         assert_eq!(done.unwrap(), text.len() as u64);
         sealed
     }
@@ -110,15 +112,15 @@ mod tests {
             let sealed = sealed(&text).await;
             let secret = Digest([1; 32]);
             let mut opened = Vec::new();
-            open((&secret, "full-1"), &mut &*sealed, &mut opened).await.unwrap();
+            open(&secret, "full-1", &mut &*sealed, &mut opened).await.unwrap();
             assert_eq!(opened, text);
             let mut changed = sealed.clone();
             *changed.last_mut().unwrap() ^= 1;
             let wrong = [
-                open((&secret, "full-2"), &mut &*sealed, &mut Vec::new()).await,
-                open((&Digest([2; 32]), "full-1"), &mut &*sealed, &mut Vec::new()).await,
-                open((&secret, "full-1"), &mut &*changed, &mut Vec::new()).await,
-                open((&secret, "full-1"), &mut &sealed[..sealed.len() - 1], &mut Vec::new()).await,
+                open(&secret, "full-2", &mut &*sealed, &mut Vec::new()).await,
+                open(&Digest([2; 32]), "full-1", &mut &*sealed, &mut Vec::new()).await,
+                open(&secret, "full-1", &mut &*changed, &mut Vec::new()).await,
+                open(&secret, "full-1", &mut &sealed[..sealed.len() - 1], &mut Vec::new()).await,
             ];
             assert!(wrong.iter().all(Result::is_err), "{wrong:?}");
         }
@@ -128,7 +130,7 @@ mod tests {
     async fn what_broke_off_has_no_end() {
         let (text, mut half) = (vec![7; 10], Vec::new());
         let broke = async { Err(io::Error::other("it ended early")) };
-        assert!(seal((&Digest([1; 32]), "full-1"), &mut &*text, &mut half, broke).await.is_err());
-        assert!(open((&Digest([1; 32]), "full-1"), &mut &*half, &mut Vec::new()).await.is_err());
+        assert!(seal(&Digest([1; 32]), "full-1", &mut &*text, &mut half, broke).await.is_err());
+        assert!(open(&Digest([1; 32]), "full-1", &mut &*half, &mut Vec::new()).await.is_err());
     }
 }

@@ -163,7 +163,7 @@ impl Trial {
         make_dir(&vaults.vault)?;
         let (data, owner) = (self.data(), FIRST_ID + USER);
         // The log to apply needs room beside the data.
-        storage::ensure(&self.image(), site.resources.disk_mib * 3 / 2, (&data, owner)).await?;
+        storage::ensure(&self.image(), site.resources.disk_mib * 3 / 2, &data, owner).await?;
         let sandbox = Sandbox {
             root: scp_sandbox::Root::of_node(),
             name: self.sandbox(),
@@ -178,7 +178,7 @@ impl Trial {
         let (pid, log) = (site.run.join("trial.pid"), vaults.vault.join("trial.log"));
         let engine =
             engine_of(self.engine, Site { name: sandbox.name, data, owner, pid, log, ..site.clone() });
-        restore(vaults, &from, (&*engine, &password), &logs).await?;
+        restore(vaults, &from, &*engine, &password, &logs).await?;
         match engine.check().await?.map(u64::from) == Some(self.marker) {
             true => Ok(()),
             false => {

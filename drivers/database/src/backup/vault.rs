@@ -217,7 +217,7 @@ mod tests {
         let (vault, id, secret) =
             (dir.path().join("vault"), ResourceId::from_u128(1), scp_model::Digest([3; 32]));
         let mut stream = open(&vault, id, &["put", "full-1"]).unwrap();
-        seal((&secret, "full-1"), &mut &b"all"[..], &mut stream, async { Ok(()) }).await.unwrap();
+        seal(&secret, "full-1", &mut &b"all"[..], &mut stream, async { Ok(()) }).await.unwrap();
         let mut answer = String::new();
         stream.read_to_string(&mut answer).await.unwrap();
         assert_eq!(answer, "kept\n");
@@ -230,7 +230,7 @@ mod tests {
         assert_eq!(list, "full-1\n\n");
         let mut opened = Vec::new();
         let mut kept = open(&vault, id, &["get", "full-1"]).unwrap();
-        unseal((&secret, "full-1"), &mut kept, &mut opened).await.unwrap();
+        unseal(&secret, "full-1", &mut kept, &mut opened).await.unwrap();
         assert_eq!(opened, b"all");
         assert!(open(&vault, id, &["get", "full-../../etc/passwd"]).is_err());
         open(&vault, id, &["remove", "full-1"]).unwrap();

@@ -84,7 +84,7 @@ mod tests {
 
     use super::*;
 
-    fn counted(log: &str, (me, fork): (u32, u64)) -> String {
+    fn counted(log: &str, me: u32, fork: u64) -> String {
         let file = tempfile::NamedTempFile::new().unwrap();
         fs::write(file.path(), log).unwrap();
         let mut awk = Command::new("awk");
@@ -107,8 +107,8 @@ mod tests {
             row("10:00:02", "0-7-43", "`shop`.`orders`"),
             event("10:00:03", "GTID 0-7-44 ddl"),
         ];
-        assert_eq!(counted(&log.concat(), (7, 41)), "2\n7_41\n20261220 10:00:02\n");
-        assert_eq!(counted(&log.concat(), (7, 44)), "0\n7_44\n\n");
-        assert_eq!(counted(&log.concat(), (8, 0)), "0\n7_44\n\n");
+        assert_eq!(counted(&log.concat(), 7, 41), "2\n7_41\n20261220 10:00:02\n");
+        assert_eq!(counted(&log.concat(), 7, 44), "0\n7_44\n\n");
+        assert_eq!(counted(&log.concat(), 8, 0), "0\n7_44\n\n");
     }
 }

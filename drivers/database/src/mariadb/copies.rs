@@ -67,7 +67,7 @@ pub(super) async fn read_all(site: &Site) -> String {
 }
 
 async fn give_one(site: &Site, stream: tokio::net::TcpStream) -> io::Result<()> {
-    site.shell(&read_all(site).await, (Stdio::null(), whole(stream.into_std()?)?)).await
+    site.shell(&read_all(site).await, Stdio::null(), whole(stream.into_std()?)?).await
 }
 
 /// Has a copy of the primary where there is nothing, ready to start.
@@ -84,7 +84,7 @@ pub(super) async fn unpack(site: &Site, from: Stdio, before: &str) -> io::Result
     }
     fs::create_dir(&new)?;
     site.own(&new)?;
-    site.shell(&format!("{before} mbstream --extract --directory=/data/new"), (from, Stdio::null())).await?;
+    site.shell(&format!("{before} mbstream --extract --directory=/data/new"), from, Stdio::null()).await?;
     // Written last.
     if !new.join("xtrabackup_info").exists() {
         return Err(io::Error::other("the copy broke off"));

@@ -92,7 +92,7 @@ impl MariaDb {
             return Ok(false);
         }
         let unpack = format!("zstd -dqf /data/restore/{log} -o /data/tmp/binlog");
-        self.site.shell(&unpack, (Stdio::null(), Stdio::null())).await?;
+        self.site.shell(&unpack, Stdio::null(), Stdio::null()).await?;
         let files = vec![self.site.data.join("tmp/binlog")];
         let mut pending = binlog::transactions(files.clone()).await?;
         if pending.iter().any(|it| it.number == applied.offset && it.signer != signer) {
@@ -136,7 +136,7 @@ impl MariaDb {
 impl BackupSource for MariaDb {
     async fn full(&self, to: Stdio) -> io::Result<()> {
         self.site
-            .shell(&format!("{} | zstd -qc", copies::read_all(&self.site).await), (Stdio::null(), to))
+            .shell(&format!("{} | zstd -qc", copies::read_all(&self.site).await), Stdio::null(), to)
             .await
     }
 
@@ -214,7 +214,7 @@ impl BackupSource for MariaDb {
             "bad=$(mariadb-check --no-defaults --socket={SOCKET} --user={ADMIN} --all-databases --check --silent); \
              if [ -n \"$bad\" ]; then echo \"$bad\" >&2; exit 1; fi"
         );
-        self.site.shell(&check, (Stdio::null(), Stdio::null())).await?;
+        self.site.shell(&check, Stdio::null(), Stdio::null()).await?;
         let read = format!("SELECT FLOOR(UNIX_TIMESTAMP(at)) AS value FROM {PULSE} WHERE id = {MARKER_ROW}");
         let marker = self.here.ask(&[read]).await?.first().and_then(|row| column(row, "value").parse().ok());
         self.stop().await?;

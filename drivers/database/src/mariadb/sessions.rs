@@ -78,7 +78,8 @@ impl MariaDb {
     pub(super) async fn release(
         &self,
         written: Option<Position>,
-        (asked, followers): (&[String], &[Line]),
+        asked: &[String],
+        followers: &[Line],
     ) -> io::Result<()> {
         let Some(written) = written else { return Ok(()) };
         let has_all = |line: &Line| {

@@ -30,7 +30,8 @@ impl Member {
     pub(super) async fn lead(
         &mut self,
         engine: &dyn Engine,
-        (order, wanted): (&EnsureMember, &Wanted<'_>),
+        order: &EnsureMember,
+        wanted: &Wanted<'_>,
     ) -> io::Result<MemberRun> {
         let Seen { position, followers, .. } = engine.look().await?;
         self.sequence.advance(position, self.witnesses(order));
@@ -126,7 +127,7 @@ impl Member {
         let engine = self.shared_engine();
         let site = self.site.clone().expect("a member that is prepared has its site");
         let keeper = self.keeper.get_or_insert_with(|| {
-            Keeper::begin((engine, order.engine, site), self.place.vaults.clone(), wanted.clone())
+            Keeper::begin(engine, order.engine, site, self.place.vaults.clone(), wanted.clone())
         });
         keeper.want(wanted);
         keeper.done()

@@ -67,7 +67,8 @@ impl Member {
     pub(super) async fn be_replica(
         &mut self,
         engine: &dyn Engine,
-        (order, is_needed): (&EnsureMember, bool),
+        order: &EnsureMember,
+        is_needed: bool,
     ) -> io::Result<MemberRun> {
         self.place.admit("write", false)?;
         self.place.admit("follow", false)?;
@@ -80,7 +81,7 @@ impl Member {
             self.rewind(engine).await?;
         }
         if !engine.is_running() {
-            self.start(engine, (order, Mode::Replica { follows: true })).await?;
+            self.start(engine, order, Mode::Replica { follows: true }).await?;
         }
         let disconnected = self.outage.as_ref().map(|outage| outage.since.elapsed());
         let shared = self.shared_engine();
@@ -198,7 +199,7 @@ impl Member {
             engine.stop().await?;
         }
         if !engine.is_running() {
-            self.start(engine, (order, Mode::Replica { follows: false })).await?;
+            self.start(engine, order, Mode::Replica { follows: false }).await?;
         }
         engine.follow(false).await?;
         let seen = engine.look().await?;

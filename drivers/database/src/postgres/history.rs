@@ -91,7 +91,7 @@ impl BackupSource for Postgres {
              --pgdata=- | zstd -qc",
             program("pg_basebackup")
         );
-        self.site.shell(&backup, (Stdio::null(), to)).await
+        self.site.shell(&backup, Stdio::null(), to).await
     }
 
     async fn unpack(&self, from: Stdio) -> io::Result<()> {
@@ -99,17 +99,17 @@ impl BackupSource for Postgres {
             let _ = fs::remove_dir_all(self.site.data.join(old));
         }
         let unpack = "mkdir --mode=700 /data/new && zstd -dqc | tar --extract --directory=/data/new";
-        self.site.shell(unpack, (from, Stdio::null())).await?;
+        self.site.shell(unpack, from, Stdio::null()).await?;
         fs::rename(self.site.data.join("new"), self.data())
     }
 
     async fn recover(&self, how: &Recovery) -> io::Result<()> {
         let aside = how.aside.first().and_then(|name| u32::from_str_radix(name.get(..8)?, 16).ok());
-        let has_applied_all = match self.replay_archive((how.to, aside)).await {
+        let has_applied_all = match self.replay_archive(how.to, aside).await {
             // Either nothing was committed after that time, or a file is missing.
             Err(error) if error.to_string().contains("before configured recovery target") => {
                 how.complete_at.ok_or_else(ended_early)?;
-                self.replay_archive((None, None)).await.map(|()| true)?
+                self.replay_archive(None, None).await.map(|()| true)?
             }
             replayed => replayed.map(|()| how.to.is_none() && aside.is_none())?,
         };
@@ -128,15 +128,14 @@ impl BackupSource for Postgres {
     }
 
     async fn check(&self) -> io::Result<Option<u32>> {
-        let nothing = || (Stdio::null(), Stdio::null());
         let sums = format!("{} --check --pgdata=/data/pg", program("pg_checksums"));
-        self.site.shell(&sums, nothing()).await?;
+        self.site.shell(&sums, Stdio::null(), Stdio::null()).await?;
         self.start(Mode::Primary).await?;
         let tables = format!(
             "PGOPTIONS=--synchronous_commit=local {} --all --install-missing --host=/data/run --username={ADMIN} --no-password",
             program("pg_amcheck")
         );
-        self.site.shell(&tables, nothing()).await?;
+        self.site.shell(&tables, Stdio::null(), Stdio::null()).await?;
         let marker = self.query("SELECT value FROM scp_restore_marker").await?.concat().concat();
         self.stop().await?;
         Ok(marker.parse().ok())
@@ -153,7 +152,7 @@ impl Postgres {
     }
 
     /// Applies the log, and takes writes.
-    async fn replay_archive(&self, (to, timeline): (Option<Timestamp>, Option<u32>)) -> io::Result<()> {
+    async fn replay_archive(&self, to: Option<Timestamp>, timeline: Option<u32>) -> io::Result<()> {
         let until = to.map(|to| {
             let at = OffsetDateTime::from_unix_timestamp_nanos(i128::from(to.0) * 1_000_000).ok()?;
             // It knows no letters for zones while it starts.

@@ -94,7 +94,7 @@ impl City {
     }
 
     /// A second cable of a server, to somebody outside. Its own end is up and has no address.
-    pub fn cable(&self, node: usize, device: &str, (name, address): (&str, &str)) -> Guest {
+    pub fn cable(&self, node: usize, device: &str, name: &str, address: &str) -> Guest {
         let (guest, server) = (Guest::new(&self.name(name), name), self.name(&format!("n{}", node + 1)));
         ip(&format!("-n {server} link add {device} type veth peer name eth0 netns {}", guest.namespace));
         self.ip(node, &format!("link set {device} up"));

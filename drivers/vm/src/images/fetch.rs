@@ -121,7 +121,7 @@ impl Images {
         let pins = Arc::new(Pins::new(&self.store));
         let sources = Sources::new(&order.sources);
         let chunks = self.manifest(&doing, &content, &sources).await?;
-        self.chunks(&doing, order, (&chunks, &sources, &pins)).await?;
+        self.chunks(&doing, order, &chunks, &sources, &pins).await?;
         self.on_disk(&doing, move |store| {
             let temporary = store.assemble(&content, &chunks)?;
             store.write_record(Kind::Held, image, &content)?;
@@ -157,7 +157,9 @@ impl Images {
         &self,
         doing: &str,
         order: &EnsureImage,
-        (chunks, sources, pins): (&[Digest], &Sources, &Pins),
+        chunks: &[Digest],
+        sources: &Sources,
+        pins: &Pins,
     ) -> Result<(), DriverError> {
         let size = order.content.size_bytes;
         let counters = Arc::new(Counters { chunks: chunks.len() as u64, bytes: size, ..Counters::default() });

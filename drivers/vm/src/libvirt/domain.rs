@@ -236,12 +236,7 @@ pub(super) fn disk_bytes(connect: &Connect, vm: VmId, target: &str) -> Result<u6
 }
 
 /// Tells the guest that its disk is larger.
-pub(super) fn grow(
-    connect: &Connect,
-    vm: VmId,
-    (target, alias): (&str, &str),
-    bytes: u64,
-) -> Result<(), Error> {
+pub(super) fn grow(connect: &Connect, vm: VmId, target: &str, alias: &str, bytes: u64) -> Result<(), Error> {
     let domain = expect(connect, vm)?;
     // QEMU learns the new size when it connects anew, and it does that when it reads: a guest may not for hours.
     let read = format!("qemu-io -d {alias} \"read 0 512\"");

@@ -143,7 +143,7 @@ impl Files {
             ImageFormat::Qcow2 => "qcow2",
         };
         let made = ["create", "-q", "-f", "qcow2", "-F", format, "-b", "base.img"];
-        if let Err(error) = qemu_img(doing, &made, (&half, disk.size_bytes)).await {
+        if let Err(error) = qemu_img(doing, &made, &half, disk.size_bytes).await {
             let _ = fs::remove_file(&half);
             return Err(error);
         }
@@ -192,7 +192,7 @@ async fn grow_overlay(doing: &str, disk: &RootDisk, overlay: &Path) -> Result<()
     if has >= disk.size_bytes {
         return Ok(());
     }
-    qemu_img(doing, &["resize", "-q", "-f", "qcow2"], (overlay, disk.size_bytes)).await
+    qemu_img(doing, &["resize", "-q", "-f", "qcow2"], overlay, disk.size_bytes).await
 }
 
 /// What the guest sees of it, from the file's own header.
@@ -203,7 +203,7 @@ fn qcow2_size(file: &Path) -> io::Result<u64> {
     Ok(u64::from_be_bytes(size))
 }
 
-async fn qemu_img(doing: &str, words: &[&str], (file, size_bytes): (&Path, u64)) -> Result<(), DriverError> {
+async fn qemu_img(doing: &str, words: &[&str], file: &Path, size_bytes: u64) -> Result<(), DriverError> {
     let output = Command::new("qemu-img")
         .args(words)
         .arg(file)
@@ -240,9 +240,7 @@ mod tests {
     async fn the_disk_of_a_guest_that_is_off_grows_and_never_shrinks() {
         let dir = tempfile::tempdir().expect("a directory");
         let overlay = dir.path().join("overlay.qcow2");
-        qemu_img("making a disk", &["create", "-q", "-f", "qcow2"], (&overlay, 8 << 20))
-            .await
-            .expect("a disk");
+        qemu_img("making a disk", &["create", "-q", "-f", "qcow2"], &overlay, 8 << 20).await.expect("a disk");
         let size = |size_bytes| RootDisk {
             image: ImageId::from_u128(1),
             format: ImageFormat::Raw,

@@ -109,11 +109,11 @@ impl Libvirt {
         };
         let disks: Vec<VolumeDisk> = root.into_iter().chain(order.volumes.iter().copied()).collect();
         let cards: BTreeSet<String> = order.cards.iter().map(|card| mac_text(card.mac)).collect();
-        self.unplug(doing, order, (&disks, &cards)).await?;
+        self.unplug(doing, order, &disks, &cards).await?;
         let has = self.devices(doing, order).await?;
         for disk in &disks {
             match has.volumes.get(&disk.volume) {
-                Some(there) => self.grow(doing, order, (there, disk.size_mib << 20)).await?,
+                Some(there) => self.grow(doing, order, there, disk.size_mib << 20).await?,
                 None => {
                     let has = self.devices(doing, order).await?;
                     let target = further_targets().find(|target| !has.targets.contains(target));
@@ -146,7 +146,8 @@ impl Libvirt {
         &self,
         doing: &str,
         order: &EnsureVm,
-        (disks, cards): (&[VolumeDisk], &BTreeSet<String>),
+        disks: &[VolumeDisk],
+        cards: &BTreeSet<String>,
     ) -> Result<(), DriverError> {
         let vm = order.vm;
         let surplus = |has: &Devices| -> Vec<String> {
@@ -180,12 +181,7 @@ impl Libvirt {
     }
 
     /// A disk that is large enough already is left as it is.
-    async fn grow(
-        &self,
-        doing: &str,
-        order: &EnsureVm,
-        (disk, bytes): (&Disk, u64),
-    ) -> Result<(), DriverError> {
+    async fn grow(&self, doing: &str, order: &EnsureVm, disk: &Disk, bytes: u64) -> Result<(), DriverError> {
         let (vm, Disk { target, alias }) = (order.vm, disk.clone());
         let of = target.clone();
         if self.link.run(doing, move |connect| domain::disk_bytes(connect, vm, &of)).await? >= bytes {
@@ -195,7 +191,7 @@ impl Libvirt {
         self.link.run(doing, move |connect| domain::suspend(connect, vm)).await?;
         tokio::time::sleep(AT_REST).await;
         self.link.run(doing, move |connect| domain::resume(connect, vm)).await?;
-        self.link.run(doing, move |connect| domain::grow(connect, vm, (&target, &alias), bytes)).await
+        self.link.run(doing, move |connect| domain::grow(connect, vm, &target, &alias, bytes)).await
     }
 }
 

@@ -105,7 +105,7 @@ impl Libvirt {
             self.plug(doing, order).await?;
             // For the next start.
             let taps = self.config.connections.taps(order.vm).await?;
-            self.define(doing, order, (&noted, &taps)).await?;
+            self.define(doing, order, &noted, &taps).await?;
         }
         if noted == record { Ok(()) } else { self.write(doing, noted).await }
     }
@@ -122,7 +122,7 @@ impl Libvirt {
             definition: definition_digest(order),
         };
         let taps = self.config.connections.prepare(order.vm).await?;
-        self.define(doing, order, (&record, &taps)).await?;
+        self.define(doing, order, &record, &taps).await?;
         self.run(doing, record).await
     }
 
@@ -130,7 +130,8 @@ impl Libvirt {
         &self,
         doing: &str,
         order: &EnsureVm,
-        (record, taps): (&Record, &[Tap]),
+        record: &Record,
+        taps: &[Tap],
     ) -> Result<(), DriverError> {
         if order.firmware == Firmware::Uefi && !Path::new(UEFI).exists() {
             let why = "this server has no firmware for UEFI; install it there: apt install ovmf";

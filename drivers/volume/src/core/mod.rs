@@ -367,7 +367,7 @@ impl Core {
             (true, Ok(())) => self.copied(ticket),
             (true, Err(_)) => self.not_copied(node, ticket),
             (false, Ok(())) => self.done(node, ticket),
-            (false, Err(errno)) => self.failed((node, ticket), errno),
+            (false, Err(errno)) => self.failed(node, ticket, errno),
         }
         self.pump(node);
         self.advance();

@@ -305,7 +305,7 @@ impl Core {
     }
 
     /// A replica could not do it. If another one can, it is that replica that has failed; else the guest is told.
-    pub(super) fn failed(&mut self, (node, ticket): (NodeId, Ticket), errno: Errno) {
+    pub(super) fn failed(&mut self, node: NodeId, ticket: Ticket, errno: Errno) {
         // A part of a write that it was to get again: it is tried anew when the replica is back once more.
         let Some(request) = self.requests.get(&ticket) else {
             self.actions.push(Action::Disconnect { node });

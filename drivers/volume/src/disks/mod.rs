@@ -242,7 +242,8 @@ impl Disks {
     pub async fn add(
         &self,
         word: &str,
-        (disk, known): (DiskId, &BTreeSet<DiskId>),
+        disk: DiskId,
+        known: &BTreeSet<DiskId>,
     ) -> Result<(DiskId, DiskSeen), String> {
         let _change = self.change.lock().await;
         let devices = self.devices().await?;

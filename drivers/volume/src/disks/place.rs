@@ -31,7 +31,8 @@ fn name(volume: ResourceId, epoch: Epoch) -> String {
 /// Where a new copy is made, for which there is a directory already.
 pub(crate) fn prepare(
     paths: &Paths,
-    (volume, epoch): (ResourceId, Epoch),
+    volume: ResourceId,
+    epoch: Epoch,
     disk: Option<DiskId>,
 ) -> io::Result<PathBuf> {
     let Some(disk) = disk else { return Ok(paths.copy(volume, epoch)) };
@@ -66,7 +67,8 @@ pub(crate) fn link(place: &Path, dir: &Path) -> io::Result<()> {
 /// restored. Fails while the added disk is missing.
 pub(crate) fn locate(
     paths: &Paths,
-    (volume, epoch): (ResourceId, Epoch),
+    volume: ResourceId,
+    epoch: Epoch,
     disk: Option<DiskId>,
 ) -> io::Result<()> {
     let dir = paths.copy(volume, epoch);
@@ -76,7 +78,7 @@ pub(crate) fn locate(
     make_dir(&paths.data)?;
     make_dir(&paths.volume(volume))?;
     make_dir(&dir)?;
-    let place = prepare(paths, (volume, epoch), disk)?;
+    let place = prepare(paths, volume, epoch, disk)?;
     if place.join(DISK).exists() {
         link(&place, &dir)?;
         sync_dir(&dir)?;
@@ -97,7 +99,7 @@ pub(crate) fn disk_of(paths: &Paths, dir: &Path) -> Option<DiskId> {
 }
 
 /// Removes a copy, with its file. If that is on a disk that does not let it go, it goes when the disk is back.
-pub(crate) fn remove(paths: &Paths, (volume, epoch): (ResourceId, Epoch)) -> io::Result<()> {
+pub(crate) fn remove(paths: &Paths, volume: ResourceId, epoch: Epoch) -> io::Result<()> {
     let (dir, disks) = (paths.copy(volume, epoch), paths.disks());
     let (own, name) = (disk_of(paths, &dir), name(volume, epoch));
     for disk in added(&disks) {

@@ -92,7 +92,7 @@ async fn speak(
     let answers_given = Answers { sender, room: room.clone() };
     tokio::select! {
         ended = answer(to, answers) => ended,
-        ended = ask(from, size, (&events, answers_given)) => ended,
+        ended = ask(from, size, &events, answers_given) => ended,
         () = grown_and_at_rest(sized, &room) => Ok(()),
     }
 }
@@ -114,7 +114,8 @@ async fn grown_and_at_rest(mut size: watch::Receiver<u64>, room: &Semaphore) {
 async fn ask(
     from: impl AsyncRead + Unpin,
     size: u64,
-    (events, answers): (&mpsc::UnboundedSender<Event>, Answers),
+    events: &mpsc::UnboundedSender<Event>,
+    answers: Answers,
 ) -> io::Result<()> {
     let mut from = BufReader::with_capacity(BUFFER_BYTES, from);
     loop {

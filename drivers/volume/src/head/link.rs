@@ -113,7 +113,7 @@ impl Link {
                         return;
                     }
                     tracing::info!(node = %self.node, ?proof, "connected to a copy");
-                    let why = self.speak(connection, (sent, &events)).await;
+                    let why = self.speak(connection, sent, &events).await;
                     if events.send(Event::Lost { node: self.node }).is_err() {
                         return;
                     }
@@ -139,7 +139,7 @@ impl Link {
     }
 
     async fn secret(&self) -> io::Result<impl Stream + use<>> {
-        gate::reach(&self.identity, (self.node, self.address)).await
+        gate::reach(&self.identity, self.node, self.address).await
     }
 
     async fn open(&self) -> io::Result<Connection> {
@@ -174,15 +174,16 @@ impl Link {
     async fn speak(
         &self,
         Connection { data, ping, marks, .. }: Connection,
-        (sent, events): (mpsc::UnboundedReceiver<Sent>, &mpsc::UnboundedSender<Event>),
+        sent: mpsc::UnboundedReceiver<Sent>,
+        events: &mpsc::UnboundedSender<Event>,
     ) -> String {
         let (from, to) = tokio::io::split(data);
         let under_way = UnderWay::default();
         let (flushed, to_mark) = mpsc::unbounded_channel();
         let ended = tokio::select! {
             ended = write(to, sent, &under_way) => ended,
-            ended = self.read(from, &under_way, (events, flushed)) => ended,
-            ended = self.store_marks(marks, &under_way, (events, to_mark)) => ended,
+            ended = self.read(from, &under_way, events, flushed) => ended,
+            ended = self.store_marks(marks, &under_way, events, to_mark) => ended,
             ended = watch(ping, &under_way) => ended,
         };
         ended.map_or_else(|error| error.to_string(), |()| "it is not needed any more".into())
@@ -192,7 +193,8 @@ impl Link {
         &self,
         from: impl AsyncRead + Unpin,
         under_way: &UnderWay,
-        (events, flushed): (&mpsc::UnboundedSender<Event>, mpsc::UnboundedSender<(Ticket, Mark)>),
+        events: &mpsc::UnboundedSender<Event>,
+        flushed: mpsc::UnboundedSender<(Ticket, Mark)>,
     ) -> io::Result<()> {
         let mut from = BufReader::with_capacity(BUFFER_BYTES, from);
         loop {
@@ -219,7 +221,8 @@ impl Link {
         &self,
         mut marks: Option<Box<dyn Stream>>,
         under_way: &UnderWay,
-        (events, mut flushed): (&mpsc::UnboundedSender<Event>, mpsc::UnboundedReceiver<(Ticket, Mark)>),
+        events: &mpsc::UnboundedSender<Event>,
+        mut flushed: mpsc::UnboundedReceiver<(Ticket, Mark)>,
     ) -> io::Result<()> {
         while let Some((ticket, mark)) = flushed.recv().await {
             if let Some(marks) = &mut marks {

@@ -272,7 +272,7 @@ impl Head {
         let mut is_over = false;
         for action in self.core.actions() {
             match action {
-                Action::Send { node, ticket, of, command } => self.send(node, (ticket, of), command),
+                Action::Send { node, ticket, of, command } => self.send(node, ticket, of, command),
                 Action::Answer { ticket, result } => is_over |= self.answer(ticket, result),
                 Action::Forget { ticket } => drop(self.kept.remove(&ticket)),
                 Action::Compare { node, with } => self.compare(node, with),
@@ -289,7 +289,7 @@ impl Head {
         is_over
     }
 
-    fn send(&mut self, node: NodeId, (ticket, of): (Ticket, Ticket), command: Command) {
+    fn send(&mut self, node: NodeId, ticket: Ticket, of: Ticket, command: Command) {
         let bytes = match (command, self.kept.get(&of)) {
             (Command::Write(range), Some(kept)) => {
                 let size = |bytes: u64| usize::try_from(bytes).expect("a request fits memory");

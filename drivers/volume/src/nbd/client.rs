@@ -88,7 +88,8 @@ pub async fn open_structured(
 /// The same with structured replies and a context that tells about blocks; gives the context's number, too.
 pub async fn open_with_context(
     stream: &mut (impl AsyncRead + AsyncWrite + Unpin),
-    (export, context): (&str, &str),
+    export: &str,
+    context: &str,
 ) -> io::Result<(u64, u32)> {
     greet(stream).await?;
     write_option(stream, option::STRUCTURED_REPLY, &[]).await?;

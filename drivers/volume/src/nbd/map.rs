@@ -25,7 +25,7 @@ pub async fn own_blocks(
     stream: &mut (impl AsyncRead + AsyncWrite + Unpin),
     export: &str,
 ) -> io::Result<Blocks> {
-    let (size, context) = client::open_with_context(stream, (export, CONTEXT)).await?;
+    let (size, context) = client::open_with_context(stream, export, CONTEXT).await?;
     ask(stream, Request { kind: Kind::Flush, handle: 0, from: 0, bytes: 0 }).await?;
     while !chunk(stream).await?.is_last {}
     let (mut blocks, mut from) = (Blocks::default(), 0);

@@ -52,39 +52,31 @@ pub async fn greet(
             option::GO | option::INFO => {
                 let is_known = data.get(4..).is_some_and(|name| name.starts_with(export.as_bytes()));
                 if !is_known {
-                    reply(stream, asked, (option::UNKNOWN, b"there is no such export")).await?;
+                    reply(stream, asked, option::UNKNOWN, b"there is no such export").await?;
                     continue;
                 }
                 let facts =
                     [&INFO_EXPORT.to_be_bytes()[..], &size.to_be_bytes(), &EXPORT_FLAGS.to_be_bytes()]
                         .concat();
-                reply(stream, asked, (option::IS_INFO, &facts)).await?;
+                reply(stream, asked, option::IS_INFO, &facts).await?;
                 let sizes = [SECTOR_BYTES, PAGE_BYTES, REQUEST_BYTES_MAX].map(u32::to_be_bytes).concat();
-                reply(
-                    stream,
-                    asked,
-                    (option::IS_INFO, &[&INFO_BLOCK_SIZE.to_be_bytes()[..], &sizes].concat()),
-                )
-                .await?;
-                reply(stream, asked, (option::ACK, &[])).await?;
+                reply(stream, asked, option::IS_INFO, &[&INFO_BLOCK_SIZE.to_be_bytes()[..], &sizes].concat())
+                    .await?;
+                reply(stream, asked, option::ACK, &[]).await?;
                 if asked == option::GO {
                     return Ok(true);
                 }
             }
             option::ABORT => {
-                reply(stream, asked, (option::ACK, &[])).await?;
+                reply(stream, asked, option::ACK, &[]).await?;
                 return Ok(false);
             }
-            _ => reply(stream, asked, (option::UNSUPPORTED, &[])).await?,
+            _ => reply(stream, asked, option::UNSUPPORTED, &[]).await?,
         }
     }
 }
 
-async fn reply(
-    stream: &mut (impl AsyncWrite + Unpin),
-    asked: u32,
-    (kind, data): (u32, &[u8]),
-) -> io::Result<()> {
+async fn reply(stream: &mut (impl AsyncWrite + Unpin), asked: u32, kind: u32, data: &[u8]) -> io::Result<()> {
     stream.write_u64(OPTION_REPLY_MAGIC).await?;
     stream.write_u32(asked).await?;
     stream.write_u32(kind).await?;

@@ -186,7 +186,8 @@ fn unseen(state: &State, schedule: ResourceId) -> ClusterError {
 /// The bytes of a backup, from a server that sees it.
 pub async fn read(
     proposer: &Proposer,
-    (schedule, backup): (ResourceId, SavedVolume),
+    schedule: ResourceId,
+    backup: SavedVolume,
 ) -> Result<(u64, ByteStream), ClusterError> {
     let state = proposer.published.state();
     let length = backup.size_bytes;

@@ -149,7 +149,7 @@ impl VolumeBackups {
             let Some(volume) = to_save(resource, volume, now) else { continue };
             let due = Due { volume, is_to_be_checked };
             let volume = due.volume.volume;
-            let saved = self.save(&state, &repository, (id, &due)).await;
+            let saved = self.save(&state, &repository, id, &due).await;
             let now = self.proposer.clock.now();
             match saved {
                 Err(FolderError::Busy) => return Err(FolderError::Busy),
@@ -177,7 +177,8 @@ impl VolumeBackups {
         &self,
         state: &State,
         repository: &Repository,
-        (schedule, due): (ResourceId, &Due),
+        schedule: ResourceId,
+        due: &Due,
     ) -> Result<(VolumeBackup, bool), FolderError> {
         let id = due.volume.volume;
         let here = state.nodes.get(&self.me());
@@ -211,8 +212,9 @@ impl VolumeBackups {
         let known = state.spec_of::<BackupSchedule>(id).map(|known| known.volumes.keys().copied());
         for volume in known.into_iter().flatten() {
             let gone = state.spec_of::<Volume>(volume).is_none().then(|| self.proposer.clock.now());
-            let rule = (schedule.every, schedule.keep);
-            if repository.forget((id, volume), rule, gone).await? == 0 && gone.is_some() {
+            if repository.forget(id, volume, schedule.every, schedule.keep, gone).await? == 0
+                && gone.is_some()
+            {
                 self.note(id, |schedule| drop(schedule.volumes.remove(&volume))).await;
             }
         }

@@ -238,8 +238,10 @@ impl Repository {
     /// `gone`: the time, where the volume does not exist any more; then its last backups go too. Gives how many there are still.
     pub async fn forget(
         &self,
-        (schedule, volume): (ResourceId, ResourceId),
-        (every, keep): (Every, u16),
+        schedule: ResourceId,
+        volume: ResourceId,
+        every: Every,
+        keep: u16,
         gone: Option<Timestamp>,
     ) -> Result<usize> {
         let tags = format!("schedule:{schedule},volume:{volume}");

@@ -50,7 +50,8 @@ impl TimeProvider for Time {
 /// Whether a program that trusts this authority alone can speak with the server.
 pub async fn trusts(
     program: Program,
-    (server, authority): (SocketAddr, &str),
+    server: SocketAddr,
+    authority: &str,
     clock: Arc<dyn Clock>,
 ) -> Result<(), String> {
     let mut roots = RootCertStore::empty();

@@ -34,7 +34,7 @@ pub fn bench(name: Option<&str>, as_json: bool) -> Result<()> {
         packages::install(beside(bench))?;
         let scpd = if WITH_SCPD.contains(&bench.as_str()) { Some(scpd()?) } else { None };
         let with: Vec<_> = scpd.iter().map(|scpd| ("SCP_BENCH_SCPD", scpd.as_os_str())).collect();
-        measures.extend(run((package, bench), &with)?);
+        measures.extend(run(package, bench, &with)?);
     }
     if name.is_none_or(|name| name == DB) {
         progress!("benchmark {DB}");
@@ -100,7 +100,7 @@ fn benches(metadata: &Value) -> Vec<(String, String)> {
 }
 
 /// Compiles and runs one, in an environment `with` more, and returns what it measured.
-pub fn run((package, bench): (&str, &str), with: &[(&str, &OsStr)]) -> Result<Vec<Value>> {
+pub fn run(package: &str, bench: &str, with: &[(&str, &OsStr)]) -> Result<Vec<Value>> {
     let mut command = cargo(&["bench", "--quiet", "--locked", "--package", package, "--bench", bench]);
     command.envs(with.iter().copied());
     let done =

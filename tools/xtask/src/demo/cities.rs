@@ -97,8 +97,8 @@ pub fn servers() -> Options {
 
 fn scenes(city: &mut City, timeline: &mut Timeline, found: &mut Findings) -> Result<()> {
     city.start_all()?;
-    begin(city, (AGUEDA, "agueda", "PT"))?;
-    begin(city, (MANCHESTER, "manchester", "GB"))?;
+    begin(city, AGUEDA, "agueda", "PT")?;
+    begin(city, MANCHESTER, "manchester", "GB")?;
     timeline.reached("two cities of two servers each");
     agree(city)?;
     timeline.reached("a treaty, signed by both");
@@ -117,7 +117,7 @@ fn scenes(city: &mut City, timeline: &mut Timeline, found: &mut Findings) -> Res
     Ok(())
 }
 
-fn begin(city: &City, ([first, second], name, country): ([&str; 2], &str, &str)) -> Result<()> {
+fn begin(city: &City, [first, second]: [&str; 2], name: &str, country: &str) -> Result<()> {
     let made = city.ask(first, &["init", "--city", name, "--country", country])?;
     let word = |field: &str| made[field].as_str().with_context(|| format!("init told no {field}"));
     city.scpctl(second, &["join", word("join_address")?, word("join_token")?]).map(drop)

@@ -32,8 +32,8 @@ pub const ROWS: usize = 600;
 const WRITTEN_WITHIN: Duration = Duration::from_secs(90);
 
 pub fn play(city: &mut City, timeline: &mut Timeline, measures: &mut Measures) -> Result<()> {
-    play_engine(city, timeline, ("postgres", &mut measures.postgres))?;
-    play_engine(city, timeline, ("mysql", &mut measures.mysql))
+    play_engine(city, timeline, "postgres", &mut measures.postgres)?;
+    play_engine(city, timeline, "mysql", &mut measures.mysql)
 }
 
 /// A database as a client sees it.
@@ -54,11 +54,11 @@ impl Shop {
         let name = format!("shop-{engine}");
         let sizes = ["--members", "3", "--memory", "256MiB", "--storage", "1GiB", "--wait"];
         let made = city.ask("n1", &[&["db", "create", &name, "--engine", engine][..], &sizes].concat())?;
-        Self::known(city, (engine, &name), &made)
+        Self::known(city, engine, &name, &made)
     }
 
     /// The one that was asked for, or restored, with what was told of it.
-    fn known(city: &City, (engine, inner): (&'static str, &str), made: &Value) -> Result<Self> {
+    fn known(city: &City, engine: &'static str, inner: &str, made: &Value) -> Result<Self> {
         let name = made["name"].as_str().context("a database has no name")?.to_owned();
         let word = |value: &Value| value.as_str().map(str::to_owned).context("db create did not tell all");
         let primary = server(&made["primary"])?;
@@ -216,14 +216,12 @@ fn rows(told: &Path) -> Vec<u64> {
     fs::read_to_string(told).unwrap_or_default().lines().filter_map(|line| line.parse().ok()).collect()
 }
 
-/// An engine, and what is measured of it.
-type Measured<'a> = (&'static str, &'a mut DatabaseMeasures);
-
 /// A new database loses its primary under a client. Gives it, the client's server, and the rows that were acknowledged.
 pub(super) fn lose_primary(
     city: &mut City,
     timeline: &mut Timeline,
-    (engine, measures): Measured<'_>,
+    engine: &'static str,
+    measures: &mut DatabaseMeasures,
 ) -> Result<(Shop, &'static str, Vec<u64>)> {
     let begun = now();
     let shop = Shop::create(city, engine)?;
@@ -247,19 +245,24 @@ pub(super) fn lose_primary(
     timeline.reached_at(back, format!("{engine}: the first row after that is safe"));
     writer.until(next_run, ROWS, WRITTEN_WITHIN)?;
     let told = writer.end()?;
-    audit(city, (&shop, witness), told.clone(), measures)?;
+    audit(city, &shop, witness, told.clone(), measures)?;
     timeline
         .reached(format!("{engine}: {} rows were said to be safe", measures.acked_rows.unwrap_or_default()));
     Ok((shop, witness, told))
 }
 
-fn play_engine(city: &mut City, timeline: &mut Timeline, (engine, measures): Measured<'_>) -> Result<()> {
-    let (shop, witness, told) = lose_primary(city, timeline, (engine, measures))?;
+fn play_engine(
+    city: &mut City,
+    timeline: &mut Timeline,
+    engine: &'static str,
+    measures: &mut DatabaseMeasures,
+) -> Result<()> {
+    let (shop, witness, told) = lose_primary(city, timeline, engine, measures)?;
     city.start(shop.primary)?;
     shop.clone().wait_whole(city, witness)?;
     timeline.reached(format!("{engine}: {} is back, and follows the new primary", shop.primary));
     city.scpctl(witness, &["db", "restart", &shop.name, "--wait"])?;
-    audit(city, (&shop, witness), told.clone(), measures)?;
+    audit(city, &shop, witness, told.clone(), measures)?;
     timeline.reached(format!("{engine}: its engines were started anew, and it has the same rows"));
     if engine == "postgres" {
         greet_from_outside(city, &shop, witness)?;
@@ -267,7 +270,7 @@ fn play_engine(city: &mut City, timeline: &mut Timeline, (engine, measures): Mea
         serve_without_scpd(city, &shop, witness)?;
         timeline.reached(format!("{engine}: it takes writes while scpd runs on no server"));
     }
-    measures.unrestored_rows = Some(undo_mistake(city, (&shop, witness), told)?);
+    measures.unrestored_rows = Some(undo_mistake(city, &shop, witness, told)?);
     timeline.reached(format!("{engine}: a deleted table is back in a database of the moment before"));
     city.scpctl(witness, &["db", "delete", &shop.name, "--yes"])?;
     Ok(())
@@ -302,7 +305,7 @@ fn greet_from_outside(city: &City, shop: &Shop, server: &str) -> Result<()> {
 
 /// Somebody deletes all rows. A database as it was before is made from the backups: how many rows are
 /// missing there?
-fn undo_mistake(city: &City, (shop, witness): (&Shop, &'static str), told: Vec<u64>) -> Result<u64> {
+fn undo_mistake(city: &City, shop: &Shop, witness: &'static str, told: Vec<u64>) -> Result<u64> {
     // Restoring knows whole seconds.
     pause(Duration::from_secs(1));
     let before = std::process::Command::new("date").args(["--utc", "+%Y-%m-%dT%H:%M:%SZ"]).output();
@@ -312,9 +315,9 @@ fn undo_mistake(city: &City, (shop, witness): (&Shop, &'static str), told: Vec<u
     city.scpctl(witness, &["db", "backup", &shop.name, "--wait"])?;
     let new = format!("{}-before", shop.name);
     let restore = ["db", "restore", &shop.name, "--to", &before, "--as", &new, "--wait"];
-    let restored = Shop::known(city, (shop.engine, &shop.inner), &city.ask(witness, &restore)?)?;
+    let restored = Shop::known(city, shop.engine, &shop.inner, &city.ask(witness, &restore)?)?;
     let mut seen = DatabaseMeasures::default();
-    audit(city, (&restored, witness), told, &mut seen)?;
+    audit(city, &restored, witness, told, &mut seen)?;
     city.scpctl(witness, &["db", "delete", &new, "--yes"])?;
     seen.lost_rows.context("nobody looked")
 }
@@ -346,7 +349,8 @@ fn greet(city: &City, shop: &Shop, guest: &str) -> Result<()> {
 /// What the client was told of, beside what is there.
 fn audit(
     city: &City,
-    (shop, witness): (&Shop, &str),
+    shop: &Shop,
+    witness: &str,
     told: Vec<u64>,
     measures: &mut DatabaseMeasures,
 ) -> Result<()> {

@@ -137,7 +137,7 @@ impl Test<'_> {
         pause(QUIET * 2);
         for (index, operation) in OPERATIONS.into_iter().enumerate() {
             let (part, step) = victim(index);
-            let played = self.interrupt(operation, (part, step)).and_then(|()| self.verify(operation));
+            let played = self.interrupt(operation, part, step).and_then(|()| self.verify(operation));
             played.with_context(|| format!("volume {operation}, with {part:?} killed at step {step}"))?;
         }
         self.volume("detach dataN")?;
@@ -162,7 +162,7 @@ impl Test<'_> {
         scp_servers::output(&mut self.command(operation)?)
     }
 
-    fn interrupt(&mut self, operation: &str, (part, step): (Part, usize)) -> Result<()> {
+    fn interrupt(&mut self, operation: &str, part: Part, step: usize) -> Result<()> {
         let mut steps = Steps::follow(self.city)?;
         let mut typed = self.command(operation)?.stdin(Stdio::null()).stdout(Stdio::null()).spawn()?;
         let mut active_at = now();

@@ -255,7 +255,7 @@ fn lose_a_server(city: &mut City, timeline: &mut Timeline, measures: &mut Measur
     let up = timeline.reached("the guest is up again, its console answers");
     measures.guest_up_s = Some(seconds(up - killed_at));
 
-    bring_back(city, timeline, measures, (lost, witness))?;
+    bring_back(city, timeline, measures, lost, witness)?;
     let seen = processes.end();
     measures.double_runs = Some(seen.double_runs);
     timeline.reached(format!("{} looks at the process table: {} double runs", seen.looks, seen.double_runs));
@@ -274,7 +274,8 @@ fn bring_back(
     city: &mut City,
     timeline: &mut Timeline,
     measures: &mut Measures,
-    (lost, witness): (&'static str, &'static str),
+    lost: &'static str,
+    witness: &'static str,
 ) -> Result<()> {
     let on_at = timeline.reached(format!("{lost} is switched on again, with the disks it had"));
     city.start(lost)?;

@@ -137,13 +137,13 @@ fn talk(city: &City, timeline: &mut Timeline, scene: &Scene) -> Result<()> {
     }
     let (front, db) = (scene.front.node, scene.db.node);
     timeline.reached(format!("front on {front} reaches db on {db} by its name"));
-    log_in(city, scene, (scene.front.floating, 22), "front")?;
+    log_in(city, scene, scene.front.floating, 22, "front")?;
     timeline.reached("the client logs in by ssh at the floating address");
     share_an_address(city, timeline, scene)
 }
 
 /// The client gets to the shell of the guest that is meant.
-fn log_in(city: &City, scene: &Scene, (address, port): (IpAddr, u16), name: &str) -> Result<()> {
+fn log_in(city: &City, scene: &Scene, address: IpAddr, port: u16, name: &str) -> Result<()> {
     let options =
         ["-o", "StrictHostKeyChecking=no", "-o", "UserKnownHostsFile=/dev/null", "-o", "LogLevel=ERROR"];
     let mut ssh = scene.client.command("ssh");
@@ -166,7 +166,7 @@ fn share_an_address(city: &City, timeline: &mut Timeline, scene: &Scene) -> Resu
         let target = SocketAddr::new(address, port);
         wait_until(REACHED_WITHIN, || scene.client.inside(|| opens(target)).ok()?.then_some(()))
             .with_context(|| format!("a client outside does not reach {name} at {target}"))?;
-        log_in(city, scene, (address, port), name)?;
+        log_in(city, scene, address, port, name)?;
     }
     timeline.reached(format!("one address, {address}, leads to front at one port and to db at another"));
     Ok(())

@@ -55,7 +55,7 @@ pub fn alone(city: &mut City, timeline: &mut Timeline, measures: &mut Measures) 
     for leaves_vms in [true, false] {
         restart_server(city, timeline, leaves_vms)?;
     }
-    lose_power(city, (timeline, measures), &watches)?;
+    lose_power(city, timeline, measures, &watches)?;
     let seen: Vec<Sightings> = watches.into_values().map(ProcessWatch::end).collect();
     measures.restart_double_runs = Some(seen.iter().map(|seen| seen.double_runs).sum());
     Ok(())
@@ -141,7 +141,8 @@ fn restart_server(city: &mut City, timeline: &mut Timeline, leaves_vms: bool) ->
 /// Within the time that the city gives to a server whose `scpd` is gone.
 fn lose_power(
     city: &mut City,
-    (timeline, measures): (&mut Timeline, &mut Measures),
+    timeline: &mut Timeline,
+    measures: &mut Measures,
     watches: &BTreeMap<&str, ProcessWatch>,
 ) -> Result<()> {
     let home = home(city)?;

@@ -74,11 +74,11 @@ fn measure(city: &mut City, figure: &str, measures: &mut Measures) -> Result<()>
     let timeline = &mut Timeline::begin();
     super::found(city, timeline, measures)?;
     super::supply(city, timeline)?;
-    let engine = match figure.split('_').next() {
+    let (engine, measures) = match figure.split('_').next() {
         Some("pg") => ("postgres", &mut measures.postgres),
         Some("mysql") => ("mysql", &mut measures.mysql),
         _ => return volume::lose_servers(city, timeline, measures),
     };
     database::create_guests(city)?;
-    database::lose_primary(city, timeline, engine).map(drop)
+    database::lose_primary(city, timeline, engine, measures).map(drop)
 }

@@ -60,15 +60,15 @@ pub(super) fn lose_servers(city: &mut City, timeline: &mut Timeline, measures: &
     let Ledger { id, home, records } = Ledger::create(city, RECORDER)?;
     timeline.reached(format!("VM ledger runs on {home}, and writes numbered records to its disk"));
     records.wait_for(RECORDS[0])?;
-    let copy = lose_a_copy(city, (timeline, measures), &records, home);
+    let copy = lose_a_copy(city, timeline, measures, &records, home);
     measures.volume_acked_records = Some(records.count() as u64);
     let copy = copy?;
     records.wait_for(RECORDS[1])?;
     timeline.reached(format!("the guest is at record {} with both copies", records.count()));
-    lose_the_server(city, (timeline, measures), (&id, home, copy))?;
+    lose_the_server(city, timeline, measures, &id, home, copy)?;
     records.wait_for(RECORDS[2])?;
     wake(city, timeline, home)?;
-    audit(city, (timeline, measures), (&records, copy))
+    audit(city, timeline, measures, &records, copy)
 }
 
 fn server(name: &str) -> Result<&'static str> {
@@ -86,7 +86,8 @@ fn current(city: &City, witness: &str) -> Option<Vec<String>> {
 /// The server of the copy that is not beside the VM dies, and comes back.
 fn lose_a_copy(
     city: &mut City,
-    (timeline, measures): (&mut Timeline, &mut Measures),
+    timeline: &mut Timeline,
+    measures: &mut Measures,
     records: &RecordWatch,
     home: &'static str,
 ) -> Result<&'static str> {
@@ -158,8 +159,11 @@ fn backups(city: &City, timeline: &mut Timeline, home: &str) -> Result<()> {
 /// The VM's server stands still: nobody can say whether it is dead.
 fn lose_the_server(
     city: &mut City,
-    (timeline, measures): (&mut Timeline, &mut Measures),
-    (id, home, witness): (&str, &'static str, &'static str),
+    timeline: &mut Timeline,
+    measures: &mut Measures,
+    id: &str,
+    home: &'static str,
+    witness: &'static str,
 ) -> Result<()> {
     let processes = ProcessWatch::start(id, city.servers.names());
     wait_until(SOON, || (processes.seen().first.len() == 1).then_some(()))
@@ -203,8 +207,10 @@ fn wake(city: &mut City, timeline: &mut Timeline, home: &'static str) -> Result<
 /// What is on the disk, and what the guests were told.
 fn audit(
     city: &mut City,
-    (timeline, measures): (&mut Timeline, &mut Measures),
-    (records, witness): (&RecordWatch, &str),
+    timeline: &mut Timeline,
+    measures: &mut Measures,
+    records: &RecordWatch,
+    witness: &str,
 ) -> Result<()> {
     let acknowledged = records.acknowledged();
     // Not through the guest, which would answer from its own memory.

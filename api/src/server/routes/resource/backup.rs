@@ -69,7 +69,7 @@ impl Served for BackupSchedule {
             folder: self.folder.clone(),
             asked_at: self.asked_at.map(v1::Time::from),
             running_on: self.run.map(|run| node_reference(state, run.node)),
-            volumes: volumes.into_iter().map(|id| volume_backups(state, (resource, self), id)).collect(),
+            volumes: volumes.into_iter().map(|id| volume_backups(state, resource, self, id)).collect(),
         }
     }
 
@@ -96,7 +96,8 @@ impl Served for BackupSchedule {
 
 fn volume_backups(
     state: &State,
-    (resource, schedule): (&Resource, &BackupSchedule),
+    resource: &Resource,
+    schedule: &BackupSchedule,
     id: ResourceId,
 ) -> v1::VolumeBackups {
     let known = schedule.volumes.get(&id);
@@ -110,7 +111,7 @@ fn volume_backups(
         checked_at: known.and_then(|known| known.checked_at).map(v1::Time::from),
         failure: known.and_then(|known| known.failure.as_ref()).map(|failure| failure.why.clone()),
         failed_at: known.and_then(|known| known.failure.as_ref()).map(|failure| failure.at.into()),
-        overdue: state.lacks_backup((resource, schedule), id),
+        overdue: state.lacks_backup(resource, schedule, id),
     }
 }
 

@@ -95,7 +95,7 @@ fn outside(look: &Look<'_>, asked: &v1::DatabasePublic, invalid: &mut Invalid) -
     };
     let everybody = ["0.0.0.0/0".to_owned()];
     let allow = if asked.allow.is_empty() { &everybody[..] } else { &asked.allow[..] };
-    Some(Outside { external, address: None, from: ranges(allow, ("public.allow", invalid))? })
+    Some(Outside { external, address: None, from: ranges(allow, "public.allow", invalid)? })
 }
 
 /// What runs there, with its version where the primary is.
@@ -105,17 +105,14 @@ fn product(state: &State, engine: Engine, status: &DatabaseStatus) -> String {
 }
 
 /// Why there is no further member, unless one can be placed at any moment.
-fn obstacle(
-    state: &State,
-    (id, database, status): (ResourceId, &Database, &DatabaseStatus),
-) -> Option<String> {
+fn obstacle(state: &State, id: ResourceId, database: &Database, status: &DatabaseStatus) -> Option<String> {
     if status.members.len() >= usize::from(database.members) {
         return None;
     }
     let others = state.nodes.values().filter(|node| !status.members.contains_key(&node.id));
     let obstacles = others.map(|node| {
         let room = Room { offered: state.offered(node), free: state.free(node) };
-        let obstacle = feasibility::obstacle_of_member(state, (id, database, status), (node, room))?;
+        let obstacle = feasibility::obstacle_of_member(state, id, database, status, node, room)?;
         Some(format!("{} {obstacle}", node.profile.name))
     });
     // Where nothing stands in the way a member will be in a moment.
@@ -151,7 +148,7 @@ impl Served for Database {
             wanted_members: self.members,
             members: members.collect(),
             primary: status.primary.map(|node| node_reference(state, node)),
-            obstacle: obstacle(state, (resource.id, self, &status)),
+            obstacle: obstacle(state, resource.id, self, &status),
             ready: is_ready(resource, self, &status),
             vcpus: self.resources.vcpus,
             memory_mib: self.resources.memory_mib,
@@ -319,8 +316,8 @@ pub(crate) async fn log(
     Params(query): Params<v1::DatabaseLogQuery>,
 ) -> Answer {
     let mut invalid = Invalid::default();
-    let range = (1, v1::CONSOLE_LOG_BYTES_DEFAULT, v1::CONSOLE_LOG_BYTES_MAX);
-    let bytes_max = invalid.number("bytes", query.bytes, range);
+    let bytes_max =
+        invalid.number("bytes", query.bytes, v1::CONSOLE_LOG_BYTES_DEFAULT, 1..=v1::CONSOLE_LOG_BYTES_MAX);
     invalid.finish()?;
     let database = call.find_resource(Kind::Database, &name, query.project.as_deref())?;
     // It may tell what is in the database.

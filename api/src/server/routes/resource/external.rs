@@ -19,7 +19,7 @@ use crate::{
     v1::{self, NewResource},
 };
 
-pub(super) fn ranges(texts: &[String], (field, invalid): (&str, &mut Invalid)) -> Option<BTreeSet<IpRange>> {
+pub(super) fn ranges(texts: &[String], field: &str, invalid: &mut Invalid) -> Option<BTreeSet<IpRange>> {
     texts.iter().map(|text| invalid.take(field, text.parse())).collect()
 }
 
@@ -44,7 +44,7 @@ impl Served for ExternalNetwork {
     fn changed(&self, _: &Look<'_>, body: &Self::Change, invalid: &mut Invalid) -> Option<Spec> {
         let excluded = match &body.excluded {
             None => self.excluded.clone(),
-            Some(texts) => ranges(texts, ("excluded", invalid))?,
+            Some(texts) => ranges(texts, "excluded", invalid)?,
         };
         let reaches_servers = body.reaches_servers.unwrap_or(self.reaches_servers);
         Some(Spec::ExternalNetwork(Self { excluded, reaches_servers, ..self.clone() }))
@@ -58,7 +58,7 @@ impl Made for ExternalNetwork {
 
     fn asked(_: &Look<'_>, body: &Self::Create, invalid: &mut Invalid) -> Option<Spec> {
         let range = invalid.take("range", body.range.parse());
-        let excluded = ranges(&body.excluded, ("excluded", invalid));
+        let excluded = ranges(&body.excluded, "excluded", invalid);
         let gateway = body.gateway.as_deref().map(|text| invalid.take("gateway", text.trim().parse()));
         Some(Spec::ExternalNetwork(Self {
             range: range?,
@@ -102,7 +102,8 @@ fn one_port(text: &str) -> Result<(ForwardProtocol, u16), String> {
 fn forwards(
     before: &FloatingIp,
     look: &Look<'_>,
-    (body, invalid): (&v1::FloatingIpChange, &mut Invalid),
+    body: &v1::FloatingIpChange,
+    invalid: &mut Invalid,
 ) -> Option<BTreeSet<PortForward>> {
     let mut forwards = before.forwards.clone();
     for text in &body.remove {
@@ -143,7 +144,7 @@ impl Served for FloatingIp {
                 invalid.add("vm", "an address leads to one VM, or forwards ports: leave out one of them");
                 return None;
             }
-            None if forwards_change => (self.port, forwards(self, look, (body, invalid))?),
+            None if forwards_change => (self.port, forwards(self, look, body, invalid)?),
             None | Some("") => (None, BTreeSet::new()),
             Some(vm) => (Some(invalid.take("vm", port_of(look, vm))?), self.forwards.clone()),
         };

@@ -30,7 +30,8 @@ fn everybody() -> [IpRange; 2] {
 /// One rule as people write it is two where it speaks of everybody: one of each family.
 pub(crate) fn rules(
     look: &Look<'_>,
-    (field, asked): (&str, &[v1::SecurityRule]),
+    field: &str,
+    asked: &[v1::SecurityRule],
     invalid: &mut Invalid,
 ) -> Option<BTreeSet<Rule>> {
     let mut rules = BTreeSet::new();
@@ -106,7 +107,7 @@ impl Served for SecurityGroup {
 
     fn changed(&self, look: &Look<'_>, body: &Self::Change, invalid: &mut Invalid) -> Option<Spec> {
         let (added, removed) =
-            (rules(look, ("add", &body.add), invalid)?, rules(look, ("remove", &body.remove), invalid)?);
+            (rules(look, "add", &body.add, invalid)?, rules(look, "remove", &body.remove, invalid)?);
         if let Some(missing) = removed.difference(&self.rules).next() {
             let has_other = self.rules.iter().any(|rule| rule.protocol == missing.protocol);
             let but = if has_other { " from there, but one from elsewhere: say from where" } else { "" };
@@ -124,20 +125,21 @@ impl Made for SecurityGroup {
     }
 
     fn asked(look: &Look<'_>, body: &Self::Create, invalid: &mut Invalid) -> Option<Spec> {
-        let rules = rules(look, ("rules", &body.rules), invalid)?;
+        let rules = rules(look, "rules", &body.rules, invalid)?;
         Some(Spec::SecurityGroup(Self { rules, admits_members: body.admits_members }))
     }
 }
 
 fn groups(
     look: &Look<'_>,
-    (field, names): (&str, &[String]),
+    field: &str,
+    names: &[String],
     invalid: &mut Invalid,
 ) -> Option<BTreeSet<ResourceId>> {
     names.iter().map(|text| invalid.take(field, look.find(Kind::SecurityGroup, text))).collect()
 }
 
-fn addresses((field, texts): (&str, &[String]), invalid: &mut Invalid) -> Option<BTreeSet<IpAddr>> {
+fn addresses(field: &str, texts: &[String], invalid: &mut Invalid) -> Option<BTreeSet<IpAddr>> {
     let why = |text: &String| format!("{text:?} is not an address");
     texts.iter().map(|text| invalid.take(field, text.trim().parse().map_err(|_| why(text)))).collect()
 }
@@ -179,7 +181,7 @@ impl Served for Port {
         };
         let groups = match &body.security_groups {
             None => self.groups.clone(),
-            Some(names) => groups(look, ("security_groups", names), invalid)?,
+            Some(names) => groups(look, "security_groups", names, invalid)?,
         };
         Some(Spec::Port(Self { vm, groups, ..self.clone() }))
     }
@@ -193,8 +195,8 @@ impl Made for Port {
     fn asked(look: &Look<'_>, body: &Self::Create, invalid: &mut Invalid) -> Option<Spec> {
         let network = invalid.take("network", look.find(Kind::Network, &body.network));
         let vm = body.vm.as_deref().map(|text| invalid.take("vm", look.find_vm(text)));
-        let addresses = addresses(("addresses", &body.addresses), invalid);
-        let groups = groups(look, ("security_groups", &body.security_groups), invalid);
+        let addresses = addresses("addresses", &body.addresses, invalid);
+        let groups = groups(look, "security_groups", &body.security_groups, invalid);
         let mac = body.mac.as_deref().map(|text| invalid.take("mac", mac(text)));
         let (vm, mac) = (vm.flatten(), mac.flatten());
         Some(Spec::Port(Self { network: network?, vm, mac, addresses: addresses?, groups: groups? }))
@@ -206,15 +208,15 @@ pub(crate) fn vm_network(look: &Look<'_>, body: &v1::VmCreate, invalid: &mut Inv
     let ports = body.ports.iter().map(|port| {
         let network =
             port.network.as_deref().map(|text| invalid.take("ports", look.find(Kind::Network, text)));
-        let addresses = addresses(("ports", &port.addresses), invalid)?;
+        let addresses = addresses("ports", &port.addresses, invalid)?;
         let groups = match &port.security_groups {
             None => None,
-            Some(names) => Some(groups(look, ("ports", names), invalid)?),
+            Some(names) => Some(groups(look, "ports", names, invalid)?),
         };
         Some(NewPort { network: network.flatten(), addresses, groups })
     });
     let ports = ports.collect::<Option<Vec<_>>>()?;
-    let allow = rules(look, ("allow", &body.allow), invalid)?;
+    let allow = rules(look, "allow", &body.allow, invalid)?;
     let public = match (body.public, body.external_network.as_deref()) {
         (false, None) => None,
         (true, None) => Some(Public::Any),

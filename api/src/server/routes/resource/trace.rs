@@ -52,7 +52,7 @@ pub(crate) async fn show(call: Call, Params(query): Params<v1::NetworkTraceQuery
         let found = spec.forwards.iter().find(is_it);
         let vm = found.and_then(|it| Some((it, call.state.spec_of::<spec::Port>(it.port)?.vm?)));
         let Some((forward, vm)) = vm else { return call.ok(&not_forwarded(floating, &packet)) };
-        (to, payload) = (End::Floating(vm), Payload::forwarded_to((forward.protocol, forward.to_number)));
+        (to, payload) = (End::Floating(vm), Payload::forwarded_to(forward.protocol, forward.to_number));
         packet = format!("{}:{}", forward.protocol.word(), forward.to_number);
     }
     let trace = call.state.trace(from, to, payload);

@@ -16,7 +16,7 @@ pub(super) async fn back_up(name: &str, app: &App) -> Result<()> {
     let client = app.client().await?;
     client.change_resource::<Database>(&database.id, None, &asked).await?;
     if app.global.wait {
-        let backup = wait::backup(app, client, (&database.id, last)).await?;
+        let backup = wait::backup(app, client, &database.id, last).await?;
         app.out.talk(format!("{name} is backed up, as it was at {}.", backup.full_at));
     } else {
         app.out.talk(format!("{name} is being backed up. When it is done: scpctl db show {name}"));
@@ -26,7 +26,9 @@ pub(super) async fn back_up(name: &str, app: &App) -> Result<()> {
 
 pub(super) async fn restore(
     name: &str,
-    (at, aside, new): (Option<Time>, Option<Option<Time>>, Option<&str>),
+    at: Option<Time>,
+    aside: Option<Option<Time>>,
+    new: Option<&str>,
     storage_mib: Option<u64>,
     app: &App,
 ) -> Result<()> {

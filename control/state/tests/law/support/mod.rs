@@ -143,8 +143,8 @@ impl World {
             _ => {
                 let (command, actor) = words::command(self, &line);
                 let actor = line.setting("as").map_or(actor, |name| words::actor(self, name));
-                let result = self.apply(command, actor);
-                self.answer(result)
+                let (result, events) = self.apply(command, actor);
+                self.answer(result, events)
             }
         }
     }
@@ -199,7 +199,7 @@ impl World {
         self.log.push((index, proposal.clone()));
         let applied = self.state.apply(index, &proposal);
         let first = applied.answer.index;
-        let answer = self.answer((applied.answer.result, applied.events));
+        let answer = self.answer(applied.answer.result, applied.events);
         format!("applied at {first}, asked again at {index}\n{answer}")
     }
 
@@ -214,11 +214,11 @@ impl World {
         (bytes[0], bytes[15]) = (number(key), number(body));
         let request = RequestId(uuid::Builder::from_custom_bytes(bytes).into_uuid());
         let proposal = Proposal { request, actor, time: self.now(), command };
-        let answered = self.propose(&proposal);
-        self.answer(answered)
+        let (result, events) = self.propose(&proposal);
+        self.answer(result, events)
     }
 
-    fn answer(&self, (result, events): (Result<(), Rejection>, Vec<Event>)) -> String {
+    fn answer(&self, result: Result<(), Rejection>, events: Vec<Event>) -> String {
         let mut out = match result {
             Ok(()) => "ok\n".to_owned(),
             Err(rejection) => format!("rejected: {rejection}\n"),

@@ -118,7 +118,7 @@ fn city(world: &mut World, line: &Line<'_>) -> Option<Command> {
                 ca_certificate: line.setting("ca").unwrap_or("PEM").to_owned(),
                 ca_key_sealed: b"sealed".to_vec(),
                 node: nodes::admit(world, line, first),
-                admin: create_user(world, "root", (roles, "")),
+                admin: create_user(world, "root", roles, ""),
                 department: DepartmentId::from_u128(world.number("department", "default")),
                 project: ProjectId::from_u128(world.number("project", "default")),
                 flavors,
@@ -228,7 +228,7 @@ fn user(world: &mut World, line: &Line<'_>) -> Option<Command> {
     Some(match line.verb {
         "create-user" => {
             let (roles, grants) = (line.setting("roles").unwrap_or(""), line.setting("grants").unwrap_or(""));
-            let mut create = create_user(world, line.subject(0), (roles, grants));
+            let mut create = create_user(world, line.subject(0), roles, grants);
             create.name = own_name(line);
             create.password_hash = text(line.setting("hash").unwrap_or("$argon2id$x"));
             Command::CreateUser(create)
@@ -249,7 +249,7 @@ fn user(world: &mut World, line: &Line<'_>) -> Option<Command> {
     })
 }
 
-fn create_user(world: &mut World, user: &str, (roles, granted): (&str, &str)) -> CreateUser {
+fn create_user(world: &mut World, user: &str, roles: &str, granted: &str) -> CreateUser {
     let given = grants(world, granted).into_iter();
     CreateUser {
         id: UserId::from_u128(world.number("user", user)),

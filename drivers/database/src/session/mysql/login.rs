@@ -47,7 +47,7 @@ fn capabilities(bytes: &[u8], places: [usize; 8]) -> u64 {
     u64::from_le_bytes(places.map(|at| bytes[at]))
 }
 
-fn set_capabilities(bytes: &mut [u8], places: [usize; 8], (on, off): (u64, u64)) {
+fn set_capabilities(bytes: &mut [u8], places: [usize; 8], on: u64, off: u64) {
     let new = capabilities(bytes, places) & !off | on;
     places.into_iter().zip(new.to_le_bytes()).for_each(|(at, byte)| bytes[at] = byte);
 }
@@ -115,7 +115,8 @@ pub(in crate::session) async fn log_in(ends: &mut Ends, route: &Route) -> io::Re
     set_capabilities(
         &mut packet[greeting.at..],
         IN_GREETING,
-        (if certificate.is_some() { TLS } else { 0 }, WITHHELD),
+        if certificate.is_some() { TLS } else { 0 },
+        WITHHELD,
     );
     client.output.put_slice(&packet);
     let mut packet = next(client).await?;
@@ -179,7 +180,8 @@ impl Login {
         set_capabilities(
             &mut head,
             IN_ANSWER,
-            (WITH_DATABASE | COUNTED_PROOF | NAMES_METHOD, WITHHELD | ATTRIBUTES),
+            WITH_DATABASE | COUNTED_PROOF | NAMES_METHOD,
+            WITHHELD | ATTRIBUTES,
         );
         put(
             &mut engine.output,
@@ -207,7 +209,7 @@ impl Login {
     /// The protocol's only option: 0 allows several statements in a request.
     pub(super) fn set_option(&mut self, option: &[u8]) {
         let on = if option == [0, 0] { MANY_STATEMENTS } else { 0 };
-        set_capabilities(&mut self.head, IN_ANSWER, (on, MANY_STATEMENTS));
+        set_capabilities(&mut self.head, IN_ANSWER, on, MANY_STATEMENTS);
     }
 }
 

@@ -97,9 +97,9 @@ impl Statements {
             EXECUTE => {
                 statement.is_open = bytes_at(body, 4)? != [0];
                 let flag_at = 9 + statement.prepared.parameters.div_ceil(8);
-                statement.carry_types(body, (flag_at, 0x01), flag_at + 1)?;
+                statement.carry_types(body, flag_at, 0x01, flag_at + 1)?;
             }
-            EXECUTE_MANY => statement.carry_types(body, (4, 0x80), 6)?,
+            EXECUTE_MANY => statement.carry_types(body, 4, 0x80, 6)?,
             LONG_DATA | RESET => statement.is_open = command == LONG_DATA,
             CLOSE => drop(self.by_id.remove(&id)),
             _ => {}
@@ -119,7 +119,7 @@ impl Statements {
 
 impl Statement {
     /// Keeps the types when a flag says that they follow, and puts them in for an engine that has not seen them.
-    fn carry_types(&mut self, body: &mut Vec<u8>, (flag_at, flag): (usize, u8), at: usize) -> io::Result<()> {
+    fn carry_types(&mut self, body: &mut Vec<u8>, flag_at: usize, flag: u8, at: usize) -> io::Result<()> {
         if self.prepared.parameters == 0 {
             return Ok(());
         }

@@ -129,8 +129,9 @@ async fn authenticate(
     put(&mut client.output, b'R', &[&MECHANISMS, offer.as_bytes()]);
     let first = client.next(Session::size, LOGIN_BYTES).await?;
     let (mechanism, rest) = zero_ended(&first[5..])?;
-    let first = (text(mechanism)?, text(rest.get(4..).ok_or_else(malformed)?)?);
-    let Some(challenge) = Challenge::new(first, &verifiers[0], certificate, &scram::nonce()) else {
+    let (mechanism, first) = (text(mechanism)?, text(rest.get(4..).ok_or_else(malformed)?)?);
+    let Some(challenge) = Challenge::new(mechanism, first, &verifiers[0], certificate, &scram::nonce())
+    else {
         return Ok(None);
     };
     put(&mut client.output, b'R', &[&CHALLENGE, challenge.text.as_bytes()]);

@@ -74,7 +74,8 @@ pub(super) struct Proven {
 impl Challenge {
     /// `certificate`: the digest of ours, where the connection is encrypted.
     pub(super) fn new(
-        (mechanism, first): (&str, &str),
+        mechanism: &str,
+        first: &str,
         verifier: &Verifier,
         certificate: Option<&[u8]>,
         nonce: &str,
@@ -128,11 +129,11 @@ mod tests {
     use super::*;
 
     /// Whether another implementation's client is let in, and believes us.
-    fn logs_in(password: &str, (mechanism, binding): (&str, ChannelBinding), verifier: Verifier) -> bool {
+    fn logs_in(password: &str, mechanism: &str, binding: ChannelBinding, verifier: Verifier) -> bool {
         let mut client = ScramSha256::new(password.as_bytes(), binding);
         let said = |client: &ScramSha256| String::from_utf8(client.message().to_vec()).unwrap();
         let first = said(&client);
-        let challenge = || Challenge::new((mechanism, &first), &verifier, Some(b"ours"), &nonce());
+        let challenge = || Challenge::new(mechanism, &first, &verifier, Some(b"ours"), &nonce());
         let Some((challenge, later)) = challenge().zip(challenge()) else { return false };
         client.update(challenge.text.as_bytes()).unwrap();
         let verifiers = [verifier];
@@ -144,11 +145,16 @@ mod tests {
     #[test]
     fn only_the_right_password_on_our_own_connection_logs_in() {
         let right = || Verifier::parse(&scram_sha_256(b"right")).unwrap();
-        let plain = || (PLAIN, ChannelBinding::unsupported());
-        let bound = |digest: &[u8]| (BOUND, ChannelBinding::tls_server_end_point(digest.to_vec()));
-        assert!(logs_in("right", plain(), right()) && logs_in("right", bound(b"ours"), right()));
-        assert!(!logs_in("wrong", plain(), right()) && !logs_in("", plain(), Verifier::of_nobody(b"")));
-        assert!(!logs_in("right", bound(b"another's"), right()));
-        assert!(!logs_in("right", (PLAIN, ChannelBinding::unrequested()), right()));
+        let bound = |digest: &[u8]| ChannelBinding::tls_server_end_point(digest.to_vec());
+        assert!(
+            logs_in("right", PLAIN, ChannelBinding::unsupported(), right())
+                && logs_in("right", BOUND, bound(b"ours"), right())
+        );
+        assert!(
+            !logs_in("wrong", PLAIN, ChannelBinding::unsupported(), right())
+                && !logs_in("", PLAIN, ChannelBinding::unsupported(), Verifier::of_nobody(b""))
+        );
+        assert!(!logs_in("right", BOUND, bound(b"another's"), right()));
+        assert!(!logs_in("right", PLAIN, ChannelBinding::unrequested(), right()));
     }
 }

@@ -86,7 +86,7 @@ async fn a_sender_that_is_killed_leaves_no_backup_behind_that_counts() {
     said(child.wait_with_output().await.expect("it ends")).expect("it takes the end for the end of the disk");
     assert_eq!(repository.snapshots(None).await.expect("lists").len(), 1);
     assert_eq!(repository.list().await.expect("lists"), []);
-    let left = repository.forget((SCHEDULE, whole.volume), (Every::Day, 7), None).await.expect("tidies up");
+    let left = repository.forget(SCHEDULE, whole.volume, Every::Day, 7, None).await.expect("tidies up");
     assert_eq!(left, 0);
 }
 
@@ -100,8 +100,7 @@ async fn old_backups_go_and_those_of_a_deleted_volume_stay_for_as_long() {
         tokio::time::sleep(Duration::from_millis(10)).await;
     }
     let left = async |volume: &SavedVolume, gone| {
-        let of = (SCHEDULE, volume.volume);
-        repository.forget(of, (Every::Hour, 1), gone).await.expect("forgets")
+        repository.forget(SCHEDULE, volume.volume, Every::Hour, 1, gone).await.expect("forgets")
     };
     let saved_at = repository.newest(other.volume).await.expect("is there").at;
     assert_eq!(left(&kept, None).await, 1);

@@ -34,12 +34,12 @@ pub(crate) async fn show(
     let database = call.find_resource(Kind::Database, &name, query.project.as_deref())?.id;
     let members =
         call.state.storage.databases.get(&database).map(|status| status.members.clone()).unwrap_or_default();
-    let asked = members.into_keys().map(|node| ask(&call, (database, node)));
+    let asked = members.into_keys().map(|node| ask(&call, database, node));
     let all = join_all(asked).await;
     Ok(call.stamp(Json(all).into_response()))
 }
 
-async fn ask(call: &Call, (database, node): (ResourceId, NodeId)) -> v1::DatabaseActivity {
+async fn ask(call: &Call, database: ResourceId, node: NodeId) -> v1::DatabaseActivity {
     let is_up = call.state.nodes.get(&node).is_some_and(|node| node.is_up());
     let said = match is_up {
         true => {

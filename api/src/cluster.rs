@@ -28,7 +28,7 @@ pub use scp_state::treaty::{SignedTreaty, TreatyTerms};
 use serde::{Deserialize, Serialize};
 use tokio::sync::watch;
 
-pub use crate::folders::{OpenFolder, OpenedFolder, SavedVolume};
+pub use crate::folders::{BackupSet, CapturedDisk, OpenFolder, OpenedFolder, SavedVolume, VmCapture};
 
 use crate::audit::{AuditCheck, AuditFound, AuditSearch};
 
@@ -301,6 +301,10 @@ pub trait Cluster: Send + Sync + 'static {
     }
     /// A volume's bytes as they are now, and how many. Its guest goes on.
     async fn read_volume(&self, _volume: ResourceId) -> Result<(u64, ByteStream), ClusterError> {
+        Err(ClusterError::NotFound { why: "this server has no volumes".into() })
+    }
+    /// Volumes of a VM as they are at one instant. Its guest goes on.
+    async fn capture_vm(&self, _vm: VmId, _volumes: &[ResourceId]) -> Result<VmCapture, ClusterError> {
         Err(ClusterError::NotFound { why: "this server has no volumes".into() })
     }
     /// Sees to it that a folder on some server takes backups.

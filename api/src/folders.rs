@@ -1,7 +1,11 @@
 //! Folders with backups of volumes, as the API asks for them.
 
-use scp_model::{Digest, Name, ProjectId, ResourceId, Timestamp};
+use scp_model::{
+    Digest, Name, ProjectId, ResourceId, Since, Timestamp, VmId, vm_snapshot::SnapshotConsistency,
+};
 use serde::{Deserialize, Serialize};
+
+use crate::cluster::ByteStream;
 
 /// A folder that backups are to be written to.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
@@ -31,4 +35,35 @@ pub struct SavedVolume {
     pub size_bytes: u64,
     /// A VM booted from it.
     pub boots: bool,
+    #[serde(default, with = "Since::<3>")]
+    pub set: Option<BackupSet>,
+}
+
+impl SavedVolume {
+    /// Whether both were taken from one VM at one instant.
+    pub fn fits(&self, other: &Self) -> bool {
+        self.set.is_some() && (self.set, self.at) == (other.set, other.at)
+    }
+}
+
+/// The VM whose volumes were backed up together.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
+pub struct BackupSet {
+    pub vm: VmId,
+    pub consistency: SnapshotConsistency,
+    /// How many volumes the VM had. A set with fewer backups is incomplete.
+    pub disks: u64,
+}
+
+/// Volumes of a VM as they were at one instant.
+pub struct VmCapture {
+    pub at: Timestamp,
+    pub consistency: SnapshotConsistency,
+    /// In the order of the request.
+    pub disks: Vec<CapturedDisk>,
+}
+
+pub struct CapturedDisk {
+    pub size_bytes: u64,
+    pub contents: ByteStream,
 }

@@ -36,4 +36,4 @@ pub use startup::{addresses, config, core, daemon, member, release, server};
 pub use workloads::{agent_loop, chunks, databases, metadata, networks, reboot, scrub, volume_backups};
 
 use listeners::cluster_errors;
-use workloads::{database_certificates, disks, volumes};
+use workloads::{database_certificates, disks, vm_capture, volumes};

@@ -50,6 +50,9 @@ fn main() -> Result<ExitCode> {
         let ended = ended.context("this is not how a process of a volume or a database is started")?;
         return ended.map(|()| ExitCode::SUCCESS).context("a process of a volume or a database failed");
     }
+    if let Some(ended) = scp_drivers::freeze::run(&arguments) {
+        return ended.map(|()| ExitCode::SUCCESS).context("cannot freeze or thaw a guest");
+    }
     // Its manual page, for packages.
     if arguments == ["manual"] {
         clap_mangen::Man::new(Flags::command()).section("8").render(&mut std::io::stdout())?;

@@ -323,6 +323,7 @@ fn backups(rng: &mut SplitMix, id: u128) -> (Command, Vec<Command>) {
             key: "key".into(),
             asked_at: None,
             run,
+            has_all_disks: false,
             volumes: last.is_some().then_some((id, saved)).into_iter().collect(),
         })
     };
@@ -380,7 +381,8 @@ mod tests {
             CreateDepartment DeleteDepartment CreateJoinToken RevokeJoinToken SetOvercommit SetNodeSchedulable DrainNode
             CreateResource ChangeResource DeleteResource SetResourceQuota ReplacePrimary
             SetDataRules SetDataClass SetLegalBasis RecordAccess AddDisk RemoveDisk CreateApiToken RevokeApiToken
-            RecordApiTokenUse ApproveJoin SetJoinApproval ChangeEgress RequestJoin;
+            RecordApiTokenUse ApproveJoin SetJoinApproval ChangeEgress RequestJoin
+            RecordVmSnapshot RevertVm AcceptReplica;
         city: InitCity AdmitNode UpdateNode MarkNodeDown MarkNodeUp BindVm EvacuateVm AssignImage AssignReplica AssignMember Report
             CorrectTime RemoveNode;
     }

@@ -55,6 +55,7 @@ pub mod options;
 pub mod quic;
 pub mod recorder;
 pub mod rot;
+mod snapshots;
 pub mod trace;
 pub mod upgrade;
 mod volumes;

@@ -10,7 +10,7 @@ mod damage;
 mod head;
 
 use std::{
-    collections::BTreeMap,
+    collections::{BTreeMap, BTreeSet},
     sync::{Arc, Mutex, PoisonError},
 };
 
@@ -36,7 +36,11 @@ struct Things {
     heads: BTreeMap<(NodeId, ResourceId), Head>,
     /// Added to servers, beside their system disks.
     disks: BTreeMap<(NodeId, DiskId), DiskSeen>,
-    acknowledged: BTreeMap<ResourceId, u64>,
+    /// By volume, and by the index of the revert that its contents start from.
+    acknowledged: BTreeMap<(ResourceId, Epoch), u64>,
+    reverts: BTreeSet<(ResourceId, Epoch)>,
+    /// The first event that was not yet searched for reverts.
+    next_event: u64,
     /// As the newest state has them.
     statuses: BTreeMap<ResourceId, VolumeStatus>,
     /// The first promise that was broken.
@@ -53,6 +57,8 @@ struct Copy {
     starts: u64,
     /// Found by the last check.
     defect: Option<Defect>,
+    /// Only reported back: a simulated replica that lost writes is never used.
+    accepted: Option<u64>,
     file: File,
     backup: File,
     /// What it held before it was damaged, until a head has marked it again.
@@ -86,7 +92,7 @@ impl Volumes {
     /// from the moment when a head uses the copy.
     pub fn misjudged(&self, volume: ResourceId, status: &VolumeStatus) -> Option<String> {
         let things = self.things();
-        let acknowledged = *things.acknowledged.get(&volume)?;
+        let acknowledged = *things.acknowledged.get(&things.contents(volume, Epoch(u64::MAX)))?;
         status.in_sync().find_map(|node| {
             let copy =
                 things.copies.get(&(node, volume)).filter(|copy| copy.epoch == status.replicas[&node].epoch);
@@ -184,6 +190,7 @@ impl Copy {
             is_running: false,
             starts: 0,
             defect: None,
+            accepted: None,
             file: File::EMPTY,
             backup: File::EMPTY,
             undamaged: None,
@@ -205,15 +212,25 @@ impl Copy {
         }
         self.serves = order.serves.map(|head| head.epoch).filter(|_| self.is_running);
         self.size_mib = order.size_mib;
+        self.accepted = order.accepted;
     }
 
     fn fact(&self, volume: ResourceId) -> Fact {
-        let Self { epoch, size_mib, serves, is_running, defect, .. } = *self;
-        Fact::Replica(ReplicaFact { volume, epoch, serves, size_mib, is_running, defect })
+        let Self { epoch, size_mib, serves, is_running, defect, accepted, .. } = *self;
+        Fact::Replica(ReplicaFact { volume, epoch, serves, size_mib, is_running, defect, accepted })
     }
 }
 
 impl Things {
+    /// The contents that a head of this epoch writes to: each revert starts new ones.
+    fn contents(&self, volume: ResourceId, head: Epoch) -> (ResourceId, Epoch) {
+        self.reverts
+            .range((volume, Epoch(0))..=(volume, head))
+            .next_back()
+            .copied()
+            .unwrap_or((volume, Epoch(0)))
+    }
+
     /// The heads of a server end in the middle of a write: one copy has it, and the others do not.
     fn tear_writes(&mut self, me: NodeId) {
         let writing = self.heads.iter().filter(|((node, _), head)| *node == me && head.is_writing());
@@ -230,12 +247,13 @@ impl Things {
 
     /// What a head sees, and one write of its guest. None: it was closed, and only a note is left.
     fn look(&mut self, me: NodeId, volume: ResourceId) -> Option<Fact> {
+        let contents = self.contents(volume, self.heads.get(&(me, volume))?.order.epoch);
         let head = self.heads.get_mut(&(me, volume))?;
         let run = match head.ended.clone() {
             Some(HeadRun::Closed) => return None,
             Some(run) => run,
             None => {
-                let acknowledged = self.acknowledged.entry(volume).or_default();
+                let acknowledged = self.acknowledged.entry(contents).or_default();
                 if let Err(why) = head.run(&mut self.copies, acknowledged) {
                     self.broken.get_or_insert(why);
                 }

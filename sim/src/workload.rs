@@ -5,7 +5,7 @@
 //! by `SetQuota`, read linearizably) form a history for [`crate::linear`].
 
 use std::{
-    collections::{BTreeMap, BTreeSet},
+    collections::{BTreeMap, BTreeSet, VecDeque},
     sync::{Arc, Mutex, MutexGuard, PoisonError},
 };
 
@@ -33,6 +33,7 @@ use crate::{
     clock::HostTime,
     entropy::SplitMix,
     linear::{Kind, Operation},
+    snapshots,
     world::World,
 };
 
@@ -100,6 +101,9 @@ pub async fn carry_out(Asked { cluster, time, world }: Asked, task: Task, outcom
         What::Write(command) => {
             let actor = Actor::Local(cluster.node());
             let mut command = command.clone();
+            if let Ok(seen) = cluster.read(Consistency::Stale).await {
+                snapshots::complete(&mut command, &seen.state);
+            }
             let image = match &mut command {
                 Command::CreateImage(create) => Some(&mut **create),
                 Command::AddDisk(add) => {
@@ -160,6 +164,8 @@ pub struct Ledger {
     administration: Administration,
     /// That somebody asked to add, and nobody to remove.
     disks: Vec<(NodeId, DiskId)>,
+    /// The rest of a round of [`snapshots`].
+    reverting: VecDeque<Command>,
 }
 
 /// The project that every VM and image of the workload belongs to.
@@ -229,7 +235,8 @@ impl Ledger {
             }
             70..80 => What::Write(self.create_vm(rng)),
             80..82 => What::Write(self.change_images(rng)),
-            82..95 => self.change_vm(rng),
+            82..90 => self.change_vm(rng),
+            90..95 => self.revert_vm(rng),
             95..97 => self.forge(rng),
             97..99 => {
                 let number = self.number();
@@ -324,6 +331,17 @@ impl Ledger {
     fn delete_vm(&mut self, vm: VmId) -> Command {
         self.vms.remove(&vm);
         Command::DeleteVm(DeleteVm { vm })
+    }
+
+    fn revert_vm(&mut self, rng: &mut SplitMix) -> What {
+        // VMs with odd numbers boot from volumes.
+        let vms: Vec<VmId> = self.vms.keys().copied().filter(|vm| vm.0.as_u128() % 2 == 1).collect();
+        if let Some(image) =
+            self.images.last().copied().filter(|_| self.reverting.is_empty() && !vms.is_empty())
+        {
+            self.reverting = snapshots::round(*rng.pick(&vms), image, self.number());
+        }
+        self.reverting.pop_front().map_or_else(|| self.change_vm(rng), What::Write)
     }
 
     fn change_vm(&mut self, rng: &mut SplitMix) -> What {

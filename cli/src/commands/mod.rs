@@ -36,3 +36,4 @@ pub mod tunnel;
 pub mod user;
 pub mod vm;
 pub mod vm_change;
+pub mod vm_snapshot;

@@ -64,7 +64,12 @@ pub fn render(status: &v1::Status, nodes: &[v1::Node]) -> String {
     let vms = &status.vms;
     let moving = vms.pending + vms.bound + vms.starting + vms.stopping + vms.deleting;
     let mut parts = vec![format!("{} running", vms.running)];
-    for (number, what) in [(moving, "on the way"), (vms.stopped, "stopped"), (vms.crashed, "crashed")] {
+    for (number, what) in [
+        (moving, "on the way"),
+        (vms.stopped, "stopped"),
+        (vms.crashed, "crashed"),
+        (vms.unknown, "unknown (server down)"),
+    ] {
         if number > 0 {
             parts.push(format!("{number} {what}"));
         }

@@ -7,7 +7,7 @@ use scp_client::v1;
 
 use crate::{
     app::App,
-    commands::{console, create, explain, label, ssh, vm_change},
+    commands::{console, create, explain, label, ssh, vm_change, vm_snapshot},
     error::{CliError, Exit, Result},
     output::{bytes, count, duration_ms, fields, mib, table},
     quantity, wait,
@@ -65,6 +65,12 @@ pub enum Command {
         #[arg(value_name = "NAME")]
         to: String,
     },
+    /// Keep all disks of a VM as they are at one instant, as images; the VM goes on
+    Snapshot(vm_snapshot::Snapshot),
+    /// The snapshots of a VM
+    Snapshots(Name),
+    /// Put all disks of a stopped VM back to a snapshot; what was written since is lost
+    Revert(vm_snapshot::Revert),
     /// Set labels of a VM, or take them away: team=water owner=
     Label(label::Set),
     /// Delete a VM and its disk
@@ -214,6 +220,9 @@ pub async fn run(command: &Command, app: &App) -> Result<()> {
             label::set(app, ("vms", project.as_deref()), order, show).await
         }
         Command::Resize(order) => vm_change::resize(order, app).await,
+        Command::Snapshot(snapshot) => vm_snapshot::take(snapshot, app).await,
+        Command::Snapshots(Name { name }) => vm_snapshot::list(name, app).await,
+        Command::Revert(revert) => vm_snapshot::revert(revert, app).await,
         Command::Rename { name, to } => vm_change::rename(name, to, app).await,
         Command::Delete(Names { names }) => change(app, names, Change::Delete).await,
         Command::Console(Name { name }) => console::run(name, app).await,

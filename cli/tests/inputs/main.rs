@@ -68,6 +68,7 @@ impl Row<'_> {
         command.args([PATIENCE_S, "bash", "-c", &format!(". \"$HERE/prelude.sh\"; {}", self.command)]);
         command.env_clear().env("PATH", format!("{}:/usr/sbin:/usr/bin:/sbin:/bin", programs.display()));
         command.env("HERE", HERE).env("FOLDER", folder).env("HOME", server.disks());
+        command.envs(std::env::var_os("SCP_GUEST_IMAGE").map(|image| ("GUEST_IMAGE", image)));
         command.stdin(Stdio::null()).output().unwrap()
     }
 
@@ -122,6 +123,21 @@ fn what_people_and_programs_send_is_understood_or_answered_with_its_cause() {
 #[test]
 fn what_is_said_of_a_real_guest_is_so() {
     play(&Options { count: 2, libvirt: true }, &["guests"]);
+}
+
+/// `cargo xtask guest` builds the image.
+#[test]
+fn a_vms_disks_are_taken_at_one_instant_and_its_guest_never_stays_frozen() {
+    assert!(
+        std::env::var_os("SCP_GUEST_IMAGE").is_some(),
+        "SCP_GUEST_IMAGE must name the file of `cargo xtask guest`"
+    );
+    play(&Options { count: 2, libvirt: true }, &["snapshots"]);
+}
+
+#[test]
+fn the_commands_of_the_manual_that_no_other_table_has_work() {
+    play(&Options { count: 2, libvirt: true }, &["manual"]);
 }
 
 #[test]

@@ -68,3 +68,4 @@ within() {
 . "$HERE/dumps.sh"
 . "$HERE/mariadb.sh"
 . "$HERE/database-faults.sh"
+. "$HERE/snapshots.sh"

@@ -53,13 +53,40 @@ pub(crate) struct Memory {
 enum OpKey {
     EnsureImage,
     RemoveImage,
-    EnsureVm { epoch: Epoch, generation: u64, reboots: u64 },
-    StopVm { epoch: Epoch, generation: u64 },
-    RebootVm { epoch: Epoch, generation: u64, reboots: u64 },
-    Remove { epoch: Epoch },
-    EnsureReplica { epoch: Epoch, serves: Option<Epoch>, size_mib: u64, is_stale: bool },
-    EnsureHead { epoch: Epoch, revision: u64, size_mib: u64 },
-    EnsureMember { epoch: Epoch, revision: u64, generation: u64 },
+    EnsureVm {
+        epoch: Epoch,
+        generation: u64,
+        reboots: u64,
+    },
+    StopVm {
+        epoch: Epoch,
+        generation: u64,
+    },
+    RebootVm {
+        epoch: Epoch,
+        generation: u64,
+        reboots: u64,
+    },
+    Remove {
+        epoch: Epoch,
+    },
+    EnsureReplica {
+        epoch: Epoch,
+        serves: Option<Epoch>,
+        size_mib: u64,
+        is_stale: bool,
+        accepted: Option<u64>,
+    },
+    EnsureHead {
+        epoch: Epoch,
+        revision: u64,
+        size_mib: u64,
+    },
+    EnsureMember {
+        epoch: Epoch,
+        revision: u64,
+        generation: u64,
+    },
     RemoveDisk,
 }
 
@@ -84,6 +111,7 @@ impl OpKey {
                     serves,
                     size_mib: order.size_mib,
                     is_stale: order.required.is_none(),
+                    accepted: order.accepted,
                 }
             }
             Op::EnsureHead(order) => {

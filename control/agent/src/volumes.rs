@@ -49,7 +49,8 @@ impl Round<'_> {
         {
             self.tell(Report::ReplicaChecked { volume: id, revision: status.revision, defect });
         }
-        if is_as_wanted || !self.may_serve {
+        let accepted = replica.accepted;
+        if is_as_wanted && fact.is_some_and(|fact| fact.accepted == accepted) || !self.may_serve {
             return;
         }
         let base = match volume.image {
@@ -67,7 +68,8 @@ impl Round<'_> {
         let file = status.began_as.filter(|file| file.replica == epoch);
         let (disk, size_mib) = (replica.disk, volume.size_mib);
         let required = replica.is_in_sync.then(|| status.required_mark());
-        let order = EnsureReplica { volume: id, epoch, disk, size_mib, base, file, serves, required };
+        let order =
+            EnsureReplica { volume: id, epoch, disk, size_mib, base, file, serves, required, accepted };
         self.ask(Op::EnsureReplica(Box::new(order)));
     }
 

@@ -85,6 +85,7 @@ fn observed(town: &Town, other: u64) -> Vec<Fact> {
         let head = status.head.expect("it is written to").epoch;
         let (epoch, serves) = (status.replicas[&me].epoch, Some(head));
         facts.push(Fact::Replica(ReplicaFact {
+            accepted: None,
             volume,
             epoch,
             serves,

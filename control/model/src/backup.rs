@@ -10,7 +10,7 @@ use std::collections::BTreeMap;
 
 use serde::{Deserialize, Serialize};
 
-use crate::{Digest, NodeId, ResourceId, Timestamp};
+use crate::{Digest, NodeId, ResourceId, Since, Timestamp};
 
 const MINUTE_MS: u64 = 60_000;
 /// After a failure it is tried again that late.
@@ -39,6 +39,9 @@ pub struct BackupSchedule {
     /// Written by the servers, like the following.
     pub run: Option<BackupRun>,
     pub volumes: BTreeMap<ResourceId, VolumeBackups>,
+    /// With `volume`, it saves the other volumes of that volume's VM.
+    #[serde(default, with = "Since::<3>")]
+    pub has_all_disks: bool,
 }
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
@@ -146,6 +149,7 @@ mod tests {
 
     fn schedule(every: Every, at_minute: u16) -> BackupSchedule {
         BackupSchedule {
+            has_all_disks: false,
             volume: None,
             every,
             at_minute,

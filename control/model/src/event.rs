@@ -292,4 +292,15 @@ pub enum EventKind {
     JoinApproved {
         name: Name,
     },
+    VmSnapshotTaken {
+        name: Name,
+    },
+    /// `name` is the snapshot's.
+    VmReverted {
+        name: Name,
+    },
+    /// An administrator accepted a damaged replica.
+    ReplicaAccepted {
+        node: NodeId,
+    },
 }

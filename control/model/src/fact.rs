@@ -65,6 +65,8 @@ pub struct ReplicaFact {
     pub is_running: bool,
     /// Why its process was not started.
     pub defect: Option<Defect>,
+    /// The administrator's acceptance that it has received.
+    pub accepted: Option<u64>,
 }
 
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]

@@ -7,7 +7,7 @@ use std::collections::BTreeMap;
 
 use serde::{Deserialize, Serialize};
 
-use crate::{Digest, ImageId, Name, NodeId, ProjectId, Timestamp};
+use crate::{Digest, ImageId, Name, NodeId, ProjectId, Since, Timestamp, vm_snapshot::SnapshotPart};
 
 /// Bytes of every chunk but the last.
 pub const CHUNK_BYTES: u64 = 4 << 20;
@@ -87,6 +87,8 @@ pub struct Image {
     pub content: ImageContent,
     pub replicas: BTreeMap<NodeId, ReplicaStatus>,
     pub created_at: Timestamp,
+    #[serde(default, with = "Since::<3>")]
+    pub snapshot: Option<SnapshotPart>,
 }
 
 impl Image {

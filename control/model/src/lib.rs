@@ -47,6 +47,7 @@ pub mod treaty;
 pub mod unit;
 pub mod units;
 pub mod vm;
+pub mod vm_snapshot;
 pub mod volume;
 
 pub use command::{Actor, Command, Proposal};

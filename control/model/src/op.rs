@@ -167,6 +167,8 @@ pub struct EnsureReplica {
     pub serves: Option<Serves>,
     /// What it must prove. None: it is stale, and a damaged file may be replaced by an empty one.
     pub required: Option<Mark>,
+    /// As [`Replica::accepted`](crate::volume::Replica::accepted).
+    pub accepted: Option<u64>,
 }
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]

@@ -172,6 +172,9 @@ pub struct Replica {
     /// What its node found wrong with a replica in sync. It becomes stale once a head has verified another replica.
     #[serde(default, with = "Since::<3>")]
     pub defect: Option<Defect>,
+    /// The index at which an administrator accepted it, whatever it lacks. Cleared when a head has marked the volume again.
+    #[serde(default, with = "Since::<3>")]
+    pub accepted: Option<u64>,
 }
 
 /// What is known of the bytes of those replicas that are in sync.

@@ -1,7 +1,9 @@
 //! Decides which volume backups are due, and which node may start them.
 
+use std::collections::BTreeSet;
+
 use scp_model::{
-    NodeId, Timestamp,
+    NodeId, Timestamp, VmId,
     backup::{BackupSchedule, CHECK_MS},
     resource::Resource,
     volume::Volume,
@@ -18,16 +20,20 @@ pub struct DueBackup<'a> {
 }
 
 impl State {
-    /// The volumes of a schedule that are due. `owner` is the schedule's own record.
+    /// The volumes of a schedule that are due; those of one VM are due together. `owner` is the schedule's own record.
     pub fn backups_due<'a>(
         &'a self,
         owner: &Resource,
         schedule: &'a BackupSchedule,
         now: Timestamp,
     ) -> Vec<DueBackup<'a>> {
-        let volumes = self.volumes_to_save(owner.project, schedule);
+        let written =
+            || self.volumes_to_save(owner.project, schedule).filter(|(it, _)| self.is_written(it.id));
+        let is_due = |resource: &Resource| schedule.is_due(resource.id, now);
+        let vms: BTreeSet<VmId> =
+            written().filter(|(it, _)| is_due(it)).filter_map(|(_, it)| it.vm).collect();
         let due =
-            volumes.filter(|(resource, _)| self.is_written(resource.id) && schedule.is_due(resource.id, now));
+            written().filter(|(it, volume)| is_due(it) || volume.vm.is_some_and(|vm| vms.contains(&vm)));
         due.map(|(resource, volume)| {
             let checked_at = schedule.volumes.get(&resource.id).and_then(|known| known.checked_at);
             let is_to_be_checked = checked_at.is_none_or(|at| now.since_ms(at) >= CHECK_MS);

@@ -47,6 +47,7 @@ pub mod snapshot;
 mod tags;
 pub mod treaty;
 pub mod units;
+mod vm_snapshots;
 pub mod volumes;
 
 use std::sync::Arc;

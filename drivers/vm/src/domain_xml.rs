@@ -19,6 +19,8 @@
 //!   owner built. What a guest writes into its firmware's variables stays on the server: elsewhere it starts from the path that
 //!   every removable disk has.
 //! - **pvpanic**: the guest's kernel tells of its panic, so a crash is seen and not a silence.
+//! - **A channel for the guest agent**, which freezes file systems for snapshots. Its controller has a fixed slot on the root
+//!   bus, so the disks and cards of VMs from earlier releases keep their PCI addresses.
 
 use std::{
     io,
@@ -190,6 +192,7 @@ fn devices(xml: &mut Xml, order: &EnsureVm, paths: Paths<'_>, server: Server) ->
         leaf(xml, "controller", &[("type", "pci"), ("model", "pcie-root-port")])?;
     }
     leaf(xml, "controller", &[("type", "usb"), ("model", "none")])?;
+    agent_channel(xml)?;
     network_cards(xml, order, paths.taps)?;
     node(xml, "serial", &[("type", "unix")], |xml| {
         leaf(xml, "source", &[("mode", "bind"), ("path", &path_text(paths.console_socket))])?;
@@ -205,6 +208,15 @@ fn devices(xml: &mut Xml, order: &EnsureVm, paths: Paths<'_>, server: Server) ->
         text(xml, "backend", &[("model", "random")], "/dev/urandom")
     })?;
     leaf(xml, "panic", &[("model", "isa")])
+}
+
+fn agent_channel(xml: &mut Xml) -> io::Result<()> {
+    node(xml, "controller", &[("type", "virtio-serial"), ("index", "0")], |xml| {
+        leaf(xml, "address", &[("type", "pci"), ("bus", "0x00"), ("slot", "0x10"), ("function", "0x0")])
+    })?;
+    node(xml, "channel", &[("type", "unix")], |xml| {
+        leaf(xml, "target", &[("type", "virtio"), ("name", "org.qemu.guest_agent.0")])
+    })
 }
 
 fn network_cards(xml: &mut Xml, order: &EnsureVm, taps: &[Tap]) -> io::Result<()> {

@@ -25,6 +25,7 @@ pub mod disk;
 pub mod domain_xml;
 #[cfg(feature = "fake")]
 pub mod fake;
+pub mod freeze;
 #[cfg(test)]
 mod golden;
 pub mod hypervisor;

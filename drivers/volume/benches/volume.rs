@@ -117,6 +117,7 @@ async fn start(dir: &Path) -> Result<[String; 3]> {
     for (_, driver) in &nodes {
         for volume in [OURS, QUORUM] {
             let order = EnsureReplica {
+                accepted: None,
                 volume,
                 epoch: EPOCH,
                 disk: None,

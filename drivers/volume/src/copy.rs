@@ -157,7 +157,15 @@ impl Copies {
             let is_running = is_running && !matches!(files.verify(), Ok(None));
             let head = served(&self.paths, volume).filter(|_| is_running && Some(epoch) == newest);
             let (serves, size_mib) = (head.map(|head| head.epoch), size >> 20);
-            Some(ReplicaFact { volume, epoch, serves, size_mib, is_running, defect })
+            Some(ReplicaFact {
+                volume,
+                epoch,
+                serves,
+                size_mib,
+                is_running,
+                defect,
+                accepted: files.acceptance(),
+            })
         };
         Ok(epochs.into_iter().filter_map(fact).collect())
     }
@@ -214,6 +222,7 @@ impl Copies {
     async fn may_serve(&self, order: &EnsureReplica) -> io::Result<bool> {
         let (volume, running) = (order.volume, self.paths.running(order.volume));
         let files = ReplicaFiles::new(&self.paths, volume, order.epoch);
+        files.set_acceptance(order.accepted)?;
         if process::find(&running.join("copy.pid")).is_some() && files.verify()?.is_some() {
             return Ok(true);
         }
@@ -460,6 +469,7 @@ mod tests {
 
         let copies = Copies { paths: paths.clone(), bases };
         let order = EnsureReplica {
+            accepted: None,
             volume: ResourceId::from_u128(7),
             epoch: Epoch(9),
             disk: None,

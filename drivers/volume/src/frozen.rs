@@ -154,6 +154,7 @@ mod tests {
         let volume = ResourceId::from_u128(7);
         let head = Serves { epoch: Epoch(5), node: NodeId(1) };
         let order = EnsureReplica {
+            accepted: None,
             volume,
             epoch: Epoch(3),
             disk: None,

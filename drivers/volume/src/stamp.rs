@@ -25,6 +25,7 @@ use crate::{
 };
 
 const STAMP: &str = "stamp";
+const ACCEPTANCE: &str = "acceptance";
 /// One sector, overwritten in place: a power cut leaves the old or the new stamp, and a full disk does not prevent it.
 const STAMP_BYTES: usize = 512;
 /// The stamp's own change time is at most so much later than the time in it.
@@ -48,19 +49,24 @@ struct Opened {
     proof: Proof,
 }
 
+/// An administrator's decision to use the replica whatever it lacks. It covers the damage up to the next mark, and no later one.
+#[derive(Debug, Serialize, Deserialize)]
+struct Acceptance {
+    index: u64,
+    is_used: bool,
+}
+
 /// The files of one replica.
 pub(crate) struct ReplicaFiles {
     epoch: Epoch,
     dir: PathBuf,
     running: PathBuf,
-    /// An administrator creates this file to use the replica whatever it lacks.
-    accept: PathBuf,
 }
 
 impl ReplicaFiles {
     pub(crate) fn new(paths: &Paths, volume: ResourceId, epoch: Epoch) -> Self {
         let (dir, running) = (paths.copy(volume, epoch), paths.running(volume));
-        Self { epoch, dir, running, accept: paths.volume(volume).join("accept") }
+        Self { epoch, dir, running }
     }
 
     /// On the same disk as the data, so that both are restored or lost together.
@@ -80,7 +86,7 @@ impl ReplicaFiles {
             return Ok((required > Mark::EMPTY || was_marked || disk.is_symlink()).then_some(Defect::Missing));
         };
         let is_truncated = match &stamp {
-            _ if self.accept.exists() => return Ok(None),
+            _ if self.is_accepted() => return Ok(None),
             Some(stamp) => file.len() < stamp.length,
             None => ends_early(&disk)?,
         };
@@ -98,6 +104,24 @@ impl ReplicaFiles {
     pub(crate) fn defect(&self) -> Option<Defect> {
         let (epoch, defect): (Epoch, Option<Defect>) = read(&self.running.join("defect")).ok()??;
         defect.filter(|_| epoch == self.epoch)
+    }
+
+    /// Records the acceptance that the state has. Repeating one that was used does not renew it.
+    pub(crate) fn set_acceptance(&self, index: Option<u64>) -> io::Result<()> {
+        let path = self.running.join(ACCEPTANCE);
+        match index {
+            _ if index == self.acceptance() => Ok(()),
+            Some(index) => write_volatile(&path, &Acceptance { index, is_used: false }),
+            None => fs::remove_file(path),
+        }
+    }
+
+    pub(crate) fn acceptance(&self) -> Option<u64> {
+        Some(read::<Acceptance>(&self.running.join(ACCEPTANCE)).ok()??.index)
+    }
+
+    fn is_accepted(&self) -> bool {
+        matches!(read(&self.running.join(ACCEPTANCE)), Ok(Some(Acceptance { is_used: false, .. })))
     }
 
     /// Records what a storage daemon is about to open.
@@ -126,7 +150,7 @@ impl ReplicaFiles {
         let stamp = read::<Stamp>(&self.stamp_path())?;
         let Some(file) = found(fs::metadata(self.dir.join(DISK)))? else { return Ok(None) };
         let mark = stamp.as_ref().map_or(Mark::UNMARKED, |stamp| stamp.mark);
-        let is_accepted = self.accept.exists();
+        let is_accepted = self.is_accepted();
         if stamp.is_some_and(|stamp| file.len() < stamp.length) && !is_accepted {
             return Ok(None);
         }
@@ -151,7 +175,9 @@ impl ReplicaFiles {
         // A flush that is repeated after a reconnection may arrive behind a later one.
         let mark = if before.epoch == mark.epoch { before.max(mark) } else { mark };
         write_stamp(&self.stamp_path(), &self.dir.join(DISK), mark)?;
-        found(fs::remove_file(&self.accept))?;
+        if let Some(index) = self.acceptance() {
+            write_volatile(&self.running.join(ACCEPTANCE), &Acceptance { index, is_used: true })?;
+        }
         self.set_opened(Proof { mark, trust: Trust::Running })
     }
 

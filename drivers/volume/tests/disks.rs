@@ -105,6 +105,7 @@ fn a_copy_is_on_its_disk_after_a_restart_and_never_begins_anew_while_that_is_mis
 
         let serves = Some(Serves { epoch: Epoch(5), node: NodeId(1) });
         let order = EnsureReplica {
+            accepted: None,
             volume: VOLUME,
             epoch: Epoch(3),
             disk: Some(id),

@@ -15,7 +15,7 @@ use scp_api::{
     cluster::{
         AddedDisk, Agreement, ByteStream, CityQuestion, Cluster, ClusterError, Consistency, Contact, Duplex,
         JoinHint, LeftVms, LiveNode, OpenFolder, OpenedFolder, SavedVolume, ServerCopy, SignedTreaty,
-        Snapshot, TreatyTerms, VmStats,
+        Snapshot, TreatyTerms, VmCapture, VmStats,
     },
 };
 use scp_mesh::{Identity, Lane, NodeKey};
@@ -47,6 +47,7 @@ use crate::{
     second_server::{SecondServer, SecondServers},
     server_checks::{self, AskKernel},
     treaty::{self, Signer},
+    vm_capture,
     volume_backups::folders,
     wire::{self, Ask, Opening, Stats, WantChunk},
 };
@@ -326,6 +327,10 @@ impl Cluster for ClusterAccess {
         let node = node.ok_or_else(|| not_found("no server with the volume's latest contents is up"))?;
         let read = volumes.read(volume, (node.id, node.profile.mesh_address.ip())).await;
         read.map_err(|error| ClusterError::NodeUnreachable { node: node.id, why: error.to_string() })
+    }
+
+    async fn capture_vm(&self, vm: VmId, volumes: &[ResourceId]) -> Result<VmCapture, ClusterError> {
+        vm_capture::capture(&self.proposer, &self.engines, vm, volumes).await
     }
 
     async fn open_backup_folder(&self, order: OpenFolder) -> Result<OpenedFolder, ClusterError> {

@@ -27,6 +27,7 @@ use crate::{
     reboot,
     second_server::{Listens, SecondServers},
     server_checks::ServerChecks,
+    vm_capture,
     volume_backups::folders,
     wire::{self, Ask, Opening, Stats},
 };
@@ -130,6 +131,10 @@ impl Service for NodeService {
                 let state = parts.admitter.proposer.published.state();
                 let sender = folders::send(&state, schedule, *backup).await?;
                 Ok(Box::new(move |duplex| Box::pin(sender.run(duplex))))
+            }
+            Opening::HoldVm { vm, volumes } => {
+                let (proposer, engines) = (parts.admitter.proposer.clone(), parts.engines.clone());
+                Ok(Box::new(move |duplex| Box::pin(vm_capture::hold(proposer, engines, vm, volumes, duplex))))
             }
             Opening::Connection { vm, port } => {
                 let opened = parts.engines.connections.open(vm, port).await;

@@ -128,6 +128,11 @@ pub enum Opening {
         schedule: ResourceId,
         backup: Box<SavedVolume>,
     },
+    /// Hold the writes to these volumes of a VM of yours, while I freeze their replicas.
+    HoldVm {
+        vm: VmId,
+        volumes: Vec<ResourceId>,
+    },
 }
 
 /// Packs a question.

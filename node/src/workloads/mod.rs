@@ -9,5 +9,6 @@ pub mod metadata;
 pub mod networks;
 pub mod reboot;
 pub mod scrub;
+pub(crate) mod vm_capture;
 pub mod volume_backups;
 pub(crate) mod volumes;

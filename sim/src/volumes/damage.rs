@@ -1,6 +1,6 @@
 //! A replica loses data while its server is off: its file is deleted or truncated, or an older one is restored.
 
-use scp_model::{NodeId, volume::Defect};
+use scp_model::{Epoch, EventKind, NodeId, Subject, volume::Defect};
 use scp_state::State;
 use scp_volume::core::proof::Trust;
 
@@ -42,6 +42,12 @@ impl Volumes {
     /// file back: nothing else has the data. Not where a head has selected it: that mistake must show.
     pub fn follow(&self, state: &State) {
         let things = &mut *self.things();
+        for event in state.events_from(things.next_event).into_iter().flatten() {
+            if let (EventKind::VmReverted { .. }, Subject::Vm(vm)) = (&event.kind, event.subject) {
+                things.reverts.extend(state.root_of(vm).map(|volume| (volume, Epoch(event.index))));
+            }
+        }
+        things.next_event = things.next_event.max(state.next_event);
         things.statuses = state.storage.volumes.iter().map(|(id, status)| (*id, status.clone())).collect();
         for ((node, volume), copy) in &mut things.copies {
             let is_alone = things.statuses.get(volume).is_some_and(|status| status.in_sync().eq([*node]));

@@ -210,7 +210,7 @@ fn slow_tables() -> Result<Counts> {
     cargo::use_programs_of_tests();
     cargo::build_binaries()?;
     let mut command = cargo(&["test", "--locked", "--workspace", "--test", "inputs"]);
-    run_counted(command.env("SCP_SLOW_TABLES", "1"))
+    run_counted(command.env("SCP_SLOW_TABLES", "1").env("SCP_GUEST_IMAGE", crate::guest::image()?))
 }
 
 /// The property that `tests` tries on 256 histories.

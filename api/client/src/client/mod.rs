@@ -23,6 +23,7 @@ mod send;
 mod tls;
 mod tokens;
 mod upload;
+mod vm_snapshots;
 mod watch;
 
 use std::{

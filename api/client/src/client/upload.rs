@@ -110,7 +110,10 @@ impl Client {
     }
 
     /// Tries node after node until one has taken an image in.
-    async fn until_taken(&self, take: impl AsyncFn(RequestId, usize) -> Result<Image>) -> Result<Image> {
+    pub(super) async fn until_taken<T>(
+        &self,
+        take: impl AsyncFn(RequestId, usize) -> Result<T>,
+    ) -> Result<T> {
         let key = self.request.unwrap_or_else(|| RequestId(Uuid::now_v7()));
         let deadline = Instant::now() + self.deadline;
         let mut backoff = Backoff::new();

@@ -3,7 +3,7 @@
 use serde::{Deserialize, Serialize};
 use utoipa::ToSchema;
 
-use super::{Reference, Time};
+use super::{Reference, SnapshotConsistency, Time};
 
 /// How often.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
@@ -19,6 +19,9 @@ pub enum BackupEvery {
 pub struct BackupSchedule {
     /// Absent: all volumes of the project.
     pub volume: Option<Reference>,
+    /// It also saves the other volumes of that volume's VM.
+    #[serde(default)]
+    pub all_disks: bool,
     pub every: BackupEvery,
     /// So many minutes after the beginning of each hour, day or week, in UTC; a week begins on Monday.
     pub at_minute: u16,
@@ -63,6 +66,9 @@ pub struct BackupScheduleCreate {
     /// Id or name; all volumes of the project when absent, also those that it gets later.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub volume: Option<String>,
+    /// Also save the other volumes of that volume's VM, including those that it gets later.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub all_disks: bool,
     #[serde(default)]
     pub every: BackupEvery,
     /// So many minutes after the beginning of each hour, day or week, in UTC; 2 at night when absent, on Sundays.
@@ -99,6 +105,19 @@ pub struct Backup {
     pub size_bytes: u64,
     /// A VM booted from it.
     pub boots: bool,
+    /// Absent: it was taken on its own, as after a power cut.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub set: Option<BackupSet>,
+}
+
+/// Backups with the same VM and the same time were taken at one instant.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
+pub struct BackupSet {
+    /// The VM's id; it may be gone.
+    pub vm: String,
+    pub consistency: SnapshotConsistency,
+    /// The folder has a backup of every volume that the VM had.
+    pub complete: bool,
 }
 
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, ToSchema)]

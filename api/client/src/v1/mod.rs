@@ -32,6 +32,7 @@ pub mod trace;
 pub mod treaty;
 pub mod user;
 pub mod vm;
+pub mod vm_snapshot;
 
 use std::collections::BTreeMap;
 
@@ -41,7 +42,7 @@ use utoipa::{IntoParams, ToSchema};
 pub use self::{
     alert::*, audit::*, backup::*, batch::*, database::*, disk::*, egress::*, event::*, flavor::*, image::*,
     join_approval::*, keypair::*, node::*, overcommit::*, problem::*, residency::*, resource::*, status::*,
-    tenancy::*, time::Time, token::*, trace::*, treaty::*, user::*, vm::*,
+    tenancy::*, time::Time, token::*, trace::*, treaty::*, user::*, vm::*, vm_snapshot::*,
 };
 
 /// Page length when none is asked for.

@@ -135,4 +135,7 @@ pub struct VmCounts {
     pub stopped: u64,
     pub crashed: u64,
     pub deleting: u64,
+    /// Last reported as starting, running or stopping by a server that is now down.
+    #[serde(default)]
+    pub unknown: u64,
 }

@@ -16,7 +16,7 @@ use scp_model::{
     image::{Firmware, IMAGE_BYTES_MAX, Image, ImageContent, Visibility},
 };
 use scp_state::{NameScope, feasibility};
-use tokio::time::timeout;
+use tokio::{sync::OwnedSemaphorePermit, time::timeout};
 
 use super::pull;
 use crate::{
@@ -96,12 +96,8 @@ pub(crate) async fn upload(
         let taken = || Problem::new(Code::IdTaken, "another image has this id").remedy("Make a new id.");
         return if same { call.ok(&view::image(&call.state, there)) } else { Err(taken()) };
     }
-    worth_sending(&call, &command)?;
-    let place = call.server.shared.uploads.clone().try_acquire_owned();
-    let _place = place.map_err(|_| {
-        Problem::new(Code::Overloaded, "too many uploads are under way on this node")
-            .remedy("Try again in a minute, or ask another node.")
-    })?;
+    worth_sending(&call, &command, 1)?;
+    let _place = upload_place(&call)?;
     let project_name = about.project.as_deref();
     let content = match (about.volume.as_deref(), about.backup.as_deref(), about.from.as_deref()) {
         (Some(volume), _, _) => {
@@ -131,6 +127,13 @@ pub(crate) async fn upload(
     call.created(&v1::Image { boot_obstacle, ..made })
 }
 
+pub(super) fn upload_place(call: &Call) -> Result<OwnedSemaphorePermit, Problem> {
+    call.server.shared.uploads.clone().try_acquire_owned().map_err(|_| {
+        Problem::new(Code::Overloaded, "too many uploads are under way on this node")
+            .remedy("Try again in a minute, or ask another node.")
+    })
+}
+
 /// What VMs start by from an image, and why they would not.
 fn firmware(
     asked: Option<v1::Firmware>,
@@ -156,15 +159,15 @@ fn firmware(
 }
 
 /// What is known of an image before its bytes.
-struct About {
-    id: ImageId,
-    project: scp_model::ProjectId,
-    name: scp_model::Name,
-    visibility: Visibility,
+pub(super) struct About {
+    pub(super) id: ImageId,
+    pub(super) project: scp_model::ProjectId,
+    pub(super) name: scp_model::Name,
+    pub(super) visibility: Visibility,
 }
 
 impl About {
-    fn create(self, content: ImageContent, held_by: scp_model::NodeId) -> CreateImage {
+    pub(super) fn create(self, content: ImageContent, held_by: scp_model::NodeId) -> CreateImage {
         let Self { id, project, name, visibility } = self;
         CreateImage {
             id,
@@ -194,7 +197,7 @@ fn about_image(call: &Call, id: &str, about: &v1::ImageUpload) -> Result<About, 
 }
 
 /// What would be refused anyway is refused before gigabytes are sent. `apply` has the last word.
-fn worth_sending(call: &Call, about: &About) -> Result<(), Problem> {
+pub(super) fn worth_sending(call: &Call, about: &About, images: u64) -> Result<(), Problem> {
     let Some(project) = call.state.tenancy.projects.get(&about.project) else {
         return Err(Problem::not_found("project", &about.project.to_string()));
     };
@@ -204,9 +207,9 @@ fn worth_sending(call: &Call, about: &About) -> Result<(), Problem> {
         return Err(scp_model::Rejection::NameTaken { kind, name }.into());
     }
     let (used, limit) = (call.state.usage_of(project.id).images, project.quota.images);
-    if used >= limit {
+    if used + images > limit {
         let resource = scp_model::rejection::QuotaResource::Images;
-        return Err(scp_model::Rejection::QuotaExceeded { resource, limit, used, asked: 1 }.into());
+        return Err(scp_model::Rejection::QuotaExceeded { resource, limit, used, asked: images }.into());
     }
     Ok(())
 }

@@ -85,7 +85,7 @@ fn objects(registry: &mut Registry, state: &City) {
         let labels = vec![("kind", kind.to_owned()), ("phase", phase.to_owned())];
         family.get_or_create(&labels).set(count);
     };
-    let v1::VmCounts { pending, bound, starting, running, stopping, stopped, crashed, deleting } =
+    let v1::VmCounts { pending, bound, starting, running, stopping, stopped, crashed, deleting, unknown } =
         view::counts(state);
     for (phase, count) in [
         ("pending", pending),
@@ -96,6 +96,7 @@ fn objects(registry: &mut Registry, state: &City) {
         ("stopped", stopped),
         ("crashed", crashed),
         ("deleting", deleting),
+        ("unknown", unknown),
     ] {
         set("vm", phase, count);
     }

@@ -23,6 +23,7 @@ mod resource;
 mod status;
 mod user;
 mod vm;
+mod vm_snapshot;
 
 use utoipa_axum::{router::OpenApiRouter, routes};
 
@@ -110,6 +111,8 @@ fn compute() -> OpenApiRouter<Server> {
         .routes(routes!(vm::start))
         .routes(routes!(vm::stop))
         .routes(routes!(vm::reboot))
+        .routes(routes!(vm_snapshot::list_vm_snapshots, vm_snapshot::create_vm_snapshot))
+        .routes(routes!(vm_snapshot::revert_vm))
         .routes(routes!(vm::explain))
         .routes(routes!(vm::stats))
         .routes(routes!(console::open))

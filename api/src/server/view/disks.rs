@@ -1,6 +1,6 @@
 //! What needs a look at disks: those that fill up, and volumes with fewer copies than they are to have.
 
-use scp_model::{DiskId, Kind, NodeId, disk::Disk, resource::Resource, volume::Volume};
+use scp_model::{DiskId, Kind, NodeId, disk::Disk, resource::Resource, volume::Defect, volume::Volume};
 use scp_state::State;
 
 use super::{
@@ -101,10 +101,18 @@ fn data_loss(state: &State, seen: &Seen, out: &mut Warnings) {
     for (volume, why) in damaged.take(WARNINGS_EACH) {
         let (name, id) = (seen.names.of(&volume.name, volume.id), volume.id);
         let message = format!("volume {name} has no usable replica: {why}");
-        let remedy = format!(
-            "Bring back the server or the file with the newest data. To continue with an older replica and lose the \
-             writes since, stop its VM and run on that replica's server: touch /var/lib/scp/volumes/{id}/accept"
-        );
+        let mut remedy = "Bring back the server or the file with the newest data.".to_owned();
+        let mut replicas = state.storage.volumes.get(&id).into_iter().flat_map(|status| &status.replicas);
+        let acceptable = replicas.find(|(node, replica)| {
+            replica.is_in_sync && replica.defect != Some(Defect::Missing) && state.is_there(**node, replica)
+        });
+        if let Some((node, _)) = acceptable {
+            let node = node_reference(state, *node).name;
+            remedy += &format!(
+                " To continue with the damaged replica and lose the writes that it lacks, stop its VM, then: \
+                 scpctl volume accept {id} {node}"
+            );
+        }
         out.add("volume_replica_damaged", message, remedy).about(id).critical();
     }
 }

@@ -95,6 +95,9 @@ fn word(kind: &EventKind) -> &'static str {
         EventKind::CityBegunAgain { .. } => "city_begun_again",
         EventKind::VmRenamed { .. } => "vm_renamed",
         EventKind::VmResized { .. } => "vm_resized",
+        EventKind::VmSnapshotTaken { .. } => "vm_snapshot_taken",
+        EventKind::VmReverted { .. } => "vm_reverted",
+        EventKind::ReplicaAccepted { .. } => "replica_accepted",
         EventKind::Labelled => "labelled",
         EventKind::ResourceCreated { .. } => "created",
         EventKind::ResourceChanged => "changed",
@@ -184,6 +187,9 @@ fn clause(state: &State, kind: &EventKind) -> String {
         EventKind::VmPowerSet { power } => format!("is to be {}", power_word(*power)),
         EventKind::VmRebootAsked => "is to be rebooted".into(),
         EventKind::VmRenamed { .. } | EventKind::VmResized { .. } | EventKind::Labelled => changed(kind),
+        EventKind::VmSnapshotTaken { name } => format!("has the new snapshot {name}"),
+        EventKind::VmReverted { name } => format!("was reverted to snapshot {name}"),
+        EventKind::ReplicaAccepted { node: id } => format!("accepts its damaged replica on {}", node(id)),
         EventKind::VmPhaseChanged { to, message, .. } => phase_clause(*to, message.as_deref()),
         EventKind::VmDeletionStarted => "is being deleted".into(),
         EventKind::VmForcedOff { .. } => "did not shut down, and was switched off by force".into(),
@@ -343,6 +349,8 @@ fn details(state: &State, kind: &EventKind) -> Value {
         | EventKind::ImageCreated { name }
         | EventKind::VmCreated { name }
         | EventKind::VmRenamed { name }
+        | EventKind::VmSnapshotTaken { name }
+        | EventKind::VmReverted { name }
         | EventKind::ResourceCreated { name }
         | EventKind::ApiTokenCreated { name }
         | EventKind::ResourceDeleted { name } => json!({ "name": name }),
@@ -354,6 +362,7 @@ fn details(state: &State, kind: &EventKind) -> Value {
         | EventKind::ReplicaAssigned { node: id }
         | EventKind::ReplicaInSync { node: id }
         | EventKind::ReplicaStale { node: id }
+        | EventKind::ReplicaAccepted { node: id }
         | EventKind::ReplicaUnassigned { node: id }
         | EventKind::MemberAssigned { node: id }
         | EventKind::MemberConfirmed { node: id }

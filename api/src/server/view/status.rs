@@ -174,7 +174,9 @@ fn brief(state: &State, agreement: &Agreement, node: &Node, seen: &Seen) -> v1::
 pub(crate) fn counts(state: &State) -> v1::VmCounts {
     let mut counts = v1::VmCounts::default();
     for vm in state.compute.vms.values() {
+        let is_down = vm.node().and_then(|node| state.nodes.get(&node)).is_some_and(|node| !node.is_up());
         let count = match vm.status.phase {
+            VmPhase::Starting | VmPhase::Running | VmPhase::Stopping if is_down => &mut counts.unknown,
             VmPhase::Pending => &mut counts.pending,
             VmPhase::Bound => &mut counts.bound,
             VmPhase::Starting => &mut counts.starting,

@@ -3,10 +3,10 @@
 use std::path::PathBuf;
 
 use scp_client::{
-    client::Client,
+    client::{Client, ClientError},
     v1::{
-        Backup, BackupEvery, BackupSchedule, BackupScheduleCreate, ImageUpload, Resource, Time, Visibility,
-        Volume, VolumeBackups, VolumeCreate,
+        Backup, BackupEvery, BackupSchedule, BackupScheduleCreate, ImageUpload, Resource,
+        SnapshotConsistency, Time, Visibility, VmSnapshotCreate, Volume, VolumeBackups, VolumeCreate,
     },
 };
 
@@ -16,6 +16,7 @@ use crate::{
     commands::{
         image,
         resource::{self, Shown},
+        vm_snapshot,
     },
     error::{CliError, Result},
     moment::{self, moment, recurring},
@@ -32,6 +33,9 @@ pub struct Schedule {
     /// Name or id of a volume (a VM's disk is called like the VM), or of a project: then all of its volumes are saved
     #[arg(value_name = "VOLUME|PROJECT")]
     what: String,
+    /// With a volume: all disks of its VM, at one instant
+    #[arg(long)]
+    all_disks: bool,
     /// The folder: a mounted disk or share of one server, or of several that see the same there
     #[arg(long, value_name = "FOLDER")]
     to: String,
@@ -65,9 +69,12 @@ pub struct Restore {
     /// The last backup before this moment, for example "yesterday 12:00", in your time zone [default: the last one]
     #[arg(long, visible_alias = "at", value_name = "TIME", value_parser = moment)]
     to: Option<Time>,
-    /// Name of the image or volume that is made of it [default: the old name with -restored]
+    /// Name of the image, volume or snapshot that is made of it [default: the old name with -restored; a snapshot: restored]
     #[arg(long = "as", value_name = "NEW")]
     new: Option<String>,
+    /// All disks of its VM, from the last backup that took them at one instant; they become a snapshot of the VM
+    #[arg(long)]
+    all_disks: bool,
 }
 
 impl Schedule {
@@ -125,6 +132,7 @@ impl Shown for BackupSchedule {
     fn details(&self) -> Vec<(&'static str, String)> {
         let [when, to, state] = self.columns();
         let of = self.volume.as_ref().map_or("all volumes of the project".into(), |it| it.name.clone());
+        let of = if self.all_disks { format!("{of} and the other disks of its VM") } else { of };
         let volumes = self.volumes.iter().map(of_volume).collect::<Vec<_>>().join("\n");
         vec![
             ("saves", of),
@@ -182,6 +190,7 @@ pub(super) async fn schedule(order: &Schedule, app: &App) -> Result<()> {
         id: Some(uuid::Uuid::now_v7().to_string()),
         name: order.name.clone().unwrap_or_else(|| last.to_owned()),
         project,
+        all_disks: order.all_disks && volume.is_some(),
         volume,
         every: order.every(),
         at_minute: order.at_minute(),
@@ -241,9 +250,19 @@ pub(super) async fn list(volume: &str, app: &App) -> Result<()> {
     }
     app.out.data(&found, |found| {
         table(
-            ["AT", "VOLUME", "SIZE", "ID"],
+            ["AT", "VOLUME", "SIZE", "ID", "CONSISTENCY", "ALL DISKS"],
             found.iter().map(|it| {
-                [it.at.to_string(), it.volume.name.clone(), bytes(it.size_bytes), it.id[..12].to_owned()]
+                let consistency = it.set.as_ref().map_or(SnapshotConsistency::Crash, |set| set.consistency);
+                let (consistency, all) =
+                    (vm_snapshot::consistency(consistency).into(), resource::yes_no(has_all_disks(it)));
+                [
+                    it.at.to_string(),
+                    it.volume.name.clone(),
+                    bytes(it.size_bytes),
+                    it.id[..12].to_owned(),
+                    consistency,
+                    all,
+                ]
             }),
         )
     })
@@ -261,17 +280,54 @@ pub(super) async fn run(name: &str, app: &App) -> Result<()> {
 }
 
 pub(super) async fn restore(order: &Restore, app: &App) -> Result<()> {
-    let client = app.client().await?;
-    let all = backups_of(&order.volume, app).await?;
+    let mut all = backups_of(&order.volume, app).await?;
+    all.retain(|(_, backup)| !order.all_disks || has_all_disks(backup));
     let found = all.iter().find(|(_, backup)| order.to.is_none_or(|to| backup.at <= to));
     let Some((schedule, backup)) = found else {
         let before = order.to.map(|to| format!(" from before {}", moment::shown(to))).unwrap_or_default();
-        let what = format!("there is no such backup of {}{before}", order.volume);
+        let with = if order.all_disks { " with all disks of its VM" } else { "" };
+        let what = format!("there is no such backup of {}{with}{before}", order.volume);
         return Err(CliError::failed(what)
             .remedy(format!("see which there are: scpctl backup list {}", order.volume)));
     };
     let old = &backup.volume.name;
-    let name = order.new.clone().unwrap_or_else(|| format!("{old}-restored"));
+    match backup.set.as_ref().filter(|_| order.all_disks) {
+        Some(set) => {
+            restore_set(schedule, backup, &set.vm, order.new.as_deref().unwrap_or("restored"), app).await
+        }
+        None => {
+            restore_one(schedule, backup, order.new.clone().unwrap_or_else(|| format!("{old}-restored")), app)
+                .await
+        }
+    }
+}
+
+fn has_all_disks(backup: &Backup) -> bool {
+    backup.set.as_ref().is_some_and(|set| set.complete)
+}
+
+/// As a snapshot of the VM. If the VM is gone, as an image of its boot disk and a volume for each other disk.
+async fn restore_set(schedule: &str, backup: &Backup, vm: &str, name: &str, app: &App) -> Result<()> {
+    let client = app.client().await?;
+    match client.get_vm(vm, None).await {
+        Ok(_) => {
+            let create =
+                VmSnapshotCreate { name: name.into(), backup: Some(format!("{schedule}:{}", backup.id)) };
+            return vm_snapshot::create(vm, &create, app).await;
+        }
+        Err(ClientError::Problem(problem)) if problem.status == 404 => {}
+        Err(error) => return Err(error.into()),
+    }
+    app.out.talk("The VM no longer exists, so each disk is restored under a name of its own.");
+    let all = client.backups(schedule).await?.items;
+    for disk in all.iter().filter(|it| (it.at, &it.set) == (backup.at, &backup.set)) {
+        restore_one(schedule, disk, format!("{name}-{}", disk.volume.name), app).await?;
+    }
+    Ok(())
+}
+
+async fn restore_one(schedule: &str, backup: &Backup, name: String, app: &App) -> Result<()> {
+    let (client, old) = (app.client().await?, &backup.volume.name);
     app.out.talk(format!("{name} will have what was in {old} at {}.", moment::shown(backup.at)));
     let about = ImageUpload {
         name: name.clone(),

@@ -172,6 +172,6 @@ fn name(reference: Option<&v1::Reference>) -> String {
     reference.map(|it| it.name.clone()).unwrap_or_default()
 }
 
-fn yes_no(is_so: bool) -> String {
+pub fn yes_no(is_so: bool) -> String {
     if is_so { "yes" } else { "no" }.into()
 }

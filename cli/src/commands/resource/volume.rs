@@ -10,7 +10,7 @@ use crate::{
     commands::explain,
     error::{CliError, Exit, Result},
     output::mib,
-    quantity, wait,
+    quantity, terminal, wait,
 };
 
 /// Disks that survive their servers
@@ -85,6 +85,17 @@ pub enum Command {
         volume: String,
         /// Name or id of the image
         snapshot: String,
+    },
+    /// Continue with a damaged replica when no intact one is left; the writes that it lacks are lost
+    Accept {
+        /// Name or id of the volume; its VM has to be stopped
+        volume: String,
+        /// Name or id of the replica's node
+        #[arg(value_name = "NODE")]
+        server: String,
+        /// Do not ask
+        #[arg(long, short)]
+        yes: bool,
     },
     /// Copy what is in a volume now to a file, as a raw disk; its VM goes on
     Export {
@@ -184,6 +195,15 @@ pub async fn create(app: &App, order: &VolumeCreate) -> Result<()> {
     app.out.data(&made, super::show)
 }
 
+async fn accept(app: &App, volume: &str, node: &str, yes: bool) -> Result<()> {
+    let question =
+        format!("Continue volume {volume} with its replica on {node}, and lose the writes that it lacks?");
+    terminal::confirm(&question, yes)?;
+    let accepted = app.client().await?.accept_replica(volume, app.within(volume).as_deref(), node).await?;
+    app.out.talk(format!("The replica on {node} is accepted. Check the file systems in the guest."));
+    app.out.data(&accepted, super::show)
+}
+
 pub async fn run(command: &Command, app: &App) -> Result<()> {
     let change =
         async |volume: &str, change: VolumeChange| super::change::<Volume>(app, volume, &change).await;
@@ -237,6 +257,7 @@ pub async fn run(command: &Command, app: &App) -> Result<()> {
             let (image, revert) = (Some(snapshot.clone()), may_stem_from(app, volume, snapshot).await?);
             change(volume, VolumeChange { image, revert, ..VolumeChange::default() }).await
         }
+        Command::Accept { volume, server, yes } => accept(app, volume, server, *yes).await,
         Command::Explain { volume } => explain::copies::<Volume>(volume, app).await,
         Command::Export { volume, file } => copies::export(app, volume, file).await,
         Command::Replicas { volume, count } => {

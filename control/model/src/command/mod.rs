@@ -13,6 +13,7 @@ pub mod image;
 pub mod node;
 pub mod residency;
 pub mod resource;
+pub mod vm_snapshot;
 
 use std::net::IpAddr;
 
@@ -20,7 +21,7 @@ use serde::{Deserialize, Serialize};
 
 pub use self::{
     amend::*, api_token::*, audit::*, city::*, compute::*, disk::*, egress::*, identity::*, image::*,
-    node::*, residency::*, resource::*,
+    node::*, residency::*, resource::*, vm_snapshot::*,
 };
 use crate::{
     ApiTokenId, Level, NodeId, RequestId, Timestamp, UserId,
@@ -131,6 +132,9 @@ commands! {
         ApproveJoin(ApproveJoin) = 56,
         SetJoinApproval(SetJoinApproval) = 57,
         ChangeEgress(Box<ChangeEgress>) = 58,
+        RecordVmSnapshot(Box<RecordVmSnapshot>) = 70,
+        RevertVm(RevertVm) = 71,
+        AcceptReplica(AcceptReplica) = 72,
     }
 }
 

@@ -98,6 +98,7 @@ fn a_node(id: NodeId, server: &Server) -> Node {
 fn a_city(servers: &[Server]) -> State {
     let mut state = State::default();
     let mut image = Image {
+        snapshot: None,
         id: Default::default(),
         name: name(0),
         project: ProjectId::from_u128(1),

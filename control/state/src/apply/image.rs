@@ -60,6 +60,7 @@ fn insert(create: &CreateImage, change: &mut Change<'_>) -> Verdict {
         content: create.content.clone(),
         replicas: [(create.held_by, ReplicaStatus::Held)].into(),
         created_at: change.now(),
+        snapshot: None,
     };
     change.state.derived.names.insert((scope, create.name.clone()), subject);
     change.state.derived.usage.get_mut(&create.project).expect("a project has its usage").images += 1;

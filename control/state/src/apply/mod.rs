@@ -30,6 +30,7 @@
 //!
 //! Adding a command: see docs/guides/add-a-command.md.
 
+mod accept_replica;
 mod access;
 mod admit_node;
 mod amend;
@@ -67,6 +68,7 @@ mod resource;
 mod time;
 mod user;
 mod vm;
+mod vm_snapshot;
 mod volume;
 
 use scp_model::{
@@ -264,6 +266,9 @@ fn effect(command: &Command) -> &dyn Effect {
         Command::ApproveJoin(command) => command,
         Command::SetJoinApproval(command) => command,
         Command::ChangeEgress(command) => command.as_ref(),
+        Command::RecordVmSnapshot(command) => command.as_ref(),
+        Command::RevertVm(command) => command,
+        Command::AcceptReplica(command) => command,
     }
 }
 

@@ -117,7 +117,9 @@ impl Change<'_> {
         self.status(id, |status| {
             // Nobody wrote anything yet: there is nothing that it could lack.
             let is_in_sync = status.contents == Contents::Untouched;
-            status.replicas.insert(node, Replica { epoch, disk, is_in_sync, since, defect: None });
+            status
+                .replicas
+                .insert(node, Replica { epoch, disk, is_in_sync, since, defect: None, accepted: None });
         });
         self.settle_on(Unit::Replica(id), node, takes);
         derived::promise_on(self.state, (node, disk), (0, takes.disk_mib));
@@ -274,6 +276,7 @@ impl Change<'_> {
                     status.replicas.get_mut(&node).filter(|replica| replica.is_in_sync != is_in_sync);
                 let Some(replica) = replica else { return false };
                 (replica.is_in_sync, replica.since, replica.defect) = (is_in_sync, since, None);
+                replica.accepted = None;
                 status.refused.remove(&node);
                 true
             });
@@ -323,8 +326,9 @@ impl Change<'_> {
         let Some(status) = self.state.storage.volumes.get_mut(&id) else { return };
         if status.head.is_some_and(|known| (known.node, known.epoch) == head) {
             status.refused = status.in_sync().filter(|node| refused.contains(node)).collect();
-            if mark.epoch == status.epoch {
-                status.mark = status.mark.max(mark);
+            if mark.epoch == status.epoch && mark > status.mark {
+                status.mark = mark;
+                status.replicas.values_mut().for_each(|replica| replica.accepted = None);
             }
         }
     }

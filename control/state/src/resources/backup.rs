@@ -22,7 +22,7 @@ pub(super) fn schedule(
     asked: BackupSchedule,
 ) -> Result<BackupSchedule, Rejection> {
     let before = draft.own::<BackupSchedule>();
-    let place = |it: &BackupSchedule| (it.volume, it.folder.clone(), it.repository);
+    let place = |it: &BackupSchedule| (it.volume, it.has_all_disks, it.folder.clone(), it.repository);
     if before.is_some_and(|before| place(before) != place(&asked)) {
         return Err(invalid("folder", "and volume stay as they were; make another schedule instead"));
     }
@@ -84,10 +84,12 @@ impl State {
         project: Option<ProjectId>,
         schedule: &'a BackupSchedule,
     ) -> impl Iterator<Item = (&'a Resource, &'a Volume)> {
-        let is_covered = move |it: &Resource| {
-            it.project == project && schedule.volume.is_none_or(|volume| volume == it.id)
-        };
-        self.each::<Volume>().filter(move |(it, _)| is_covered(it))
+        let vm =
+            schedule.volume.filter(|_| schedule.has_all_disks).and_then(|id| self.spec_of::<Volume>(id)?.vm);
+        self.each::<Volume>().filter(move |(it, volume)| {
+            let is_named = schedule.volume.is_none_or(|named| named == it.id);
+            it.project == project && (is_named || vm.is_some() && volume.vm == vm)
+        })
     }
 
     /// Whether there is anything in a volume that could be saved.

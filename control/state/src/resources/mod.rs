@@ -14,6 +14,8 @@ pub mod trace;
 mod treaty;
 mod volume;
 
+pub(crate) use volume::is_stopped;
+
 pub(crate) use self::{external::external_with_room, port::PORTS_OF_VM_MAX};
 
 use std::{collections::BTreeSet, ops::Bound, str::FromStr, sync::Arc};

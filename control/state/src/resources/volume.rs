@@ -88,7 +88,7 @@ fn image_fits(state: &State, project: Option<ProjectId>, asked: &Volume) -> Resu
 }
 
 /// Nobody's disk becomes another one while they use it.
-fn is_stopped(state: &State, id: ResourceId, vm: VmId) -> Result<(), Rejection> {
+pub(crate) fn is_stopped(state: &State, id: ResourceId, vm: VmId) -> Result<(), Rejection> {
     let runs =
         state.compute.vms.get(&vm).filter(|vm| vm.placement.is_some() && vm.status.phase != VmPhase::Stopped);
     let Some(vm) = runs else { return Ok(()) };

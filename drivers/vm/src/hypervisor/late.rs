@@ -150,6 +150,10 @@ impl Hypervisor for Late {
     async fn stats(&self, vm: VmId) -> Result<VmStats, DriverError> {
         self.now().await?.stats(vm).await
     }
+
+    async fn freeze(&self, vm: VmId) -> Option<crate::freeze::FrozenGuest> {
+        self.now().await.ok()?.freeze(vm).await
+    }
 }
 
 #[cfg(all(test, feature = "fake"))]

@@ -17,6 +17,7 @@ use self::late::{Held, Late};
 use crate::{
     Clock, Connections, Driver, DriverError,
     console::{ConsoleError, ConsoleStream},
+    freeze::FrozenGuest,
 };
 
 /// A driver of VMs that also shows them: console, log, usage.
@@ -31,6 +32,11 @@ pub trait Hypervisor: Driver {
 
     /// What a running VM has used so far.
     async fn stats(&self, vm: VmId) -> Result<VmStats, DriverError>;
+
+    /// Freezes the guest's file systems. None: no guest agent did.
+    async fn freeze(&self, _vm: VmId) -> Option<FrozenGuest> {
+        None
+    }
 }
 
 /// A VM's usage since it was started, from its hypervisor.

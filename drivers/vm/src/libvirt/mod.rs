@@ -30,6 +30,7 @@
 mod domain;
 mod events;
 mod files;
+pub(crate) mod guest_agent;
 mod link;
 mod plug;
 mod vm;
@@ -53,6 +54,7 @@ use crate::{
     console::{self, ConsoleError, ConsoleStream, Consoles},
     disk::disk_error,
     domain_xml::{Server, domain_name},
+    freeze::FrozenGuest,
     probe::Accelerator,
 };
 use events::Wake;
@@ -218,6 +220,7 @@ impl Driver for Libvirt {
 
     async fn observe(&self) -> Result<Vec<Fact>, DriverError> {
         let doing = "looking at the VMs";
+        guest_agent::thaw_abandoned(&self.config);
         let mut facts = self.link.run(doing, domain::facts).await?;
         facts.extend(self.leftovers(doing).await?);
         Ok(facts)
@@ -252,6 +255,10 @@ impl Hypervisor for Libvirt {
         });
         let read: std::io::Result<Option<Bytes>> = read.await.expect("reading a log does not panic");
         read.map_err(|error| failed(error.to_string()))?.ok_or(ConsoleError::NotHere { vm })
+    }
+
+    async fn freeze(&self, vm: VmId) -> Option<FrozenGuest> {
+        guest_agent::freeze(&self.config, vm).await
     }
 
     async fn stats(&self, vm: VmId) -> Result<VmStats, DriverError> {

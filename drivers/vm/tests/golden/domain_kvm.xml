@@ -66,6 +66,12 @@
     <controller type="pci" model="pcie-root-port"/>
     <controller type="pci" model="pcie-root-port"/>
     <controller type="usb" model="none"/>
+    <controller type="virtio-serial" index="0">
+      <address type="pci" bus="0x00" slot="0x10" function="0x0"/>
+    </controller>
+    <channel type="unix">
+      <target type="virtio" name="org.qemu.guest_agent.0"/>
+    </channel>
     <interface type="user">
       <mac address="52:54:00:01:02:03"/>
       <model type="virtio"/>

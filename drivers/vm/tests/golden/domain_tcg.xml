@@ -72,6 +72,12 @@
     <controller type="pci" model="pcie-root-port"/>
     <controller type="pci" model="pcie-root-port"/>
     <controller type="usb" model="none"/>
+    <controller type="virtio-serial" index="0">
+      <address type="pci" bus="0x00" slot="0x10" function="0x0"/>
+    </controller>
+    <channel type="unix">
+      <target type="virtio" name="org.qemu.guest_agent.0"/>
+    </channel>
     <interface type="ethernet">
       <mac address="02:00:00:00:00:07"/>
       <target dev="p-0a1b2c" managed="no"/>

@@ -9,6 +9,7 @@
 //! One thread does all of it: a request passes through in a few microseconds, and a server has many heads.
 
 mod guest;
+mod hold;
 mod link;
 pub mod orders;
 
@@ -28,8 +29,10 @@ use tokio::{
     time::Instant,
 };
 
+pub use self::hold::HOLD_MAX;
 use self::{
     guest::Answers,
+    hold::Hold,
     link::{Link, Sent},
     orders::Said,
 };
@@ -94,6 +97,9 @@ enum Event {
     Order(Box<EnsureHead>),
     /// To end in order.
     Close(oneshot::Sender<()>),
+    /// See [`hold`]. The number identifies the hold.
+    Hold(u64, oneshot::Sender<()>),
+    Release(u64),
 }
 
 /// Bytes that belong to a ticket.
@@ -119,6 +125,7 @@ struct Head {
     /// The mark in `said`, and since when.
     reported: (Mark, Instant),
     closing: Option<Closing>,
+    hold: Option<Hold>,
 }
 
 /// A head that closes takes no new requests, finishes those that it has, and flushes: then its copies are equal.
@@ -154,6 +161,7 @@ async fn serve(config: Config) -> io::Result<()> {
         said,
         reported: (Mark::EMPTY, Instant::now()),
         closing: None,
+        hold: None,
     };
     let (mut together, mut is_served) = (Vec::new(), false);
     let (mut copied_at, mut ticked_at) = (Instant::now(), Instant::now());
@@ -214,6 +222,9 @@ impl Head {
             Event::Compared { node, differing } => self.core.compared(node, differing),
             // QEMU repeats it with the next head.
             Event::Asked { .. } if self.closing.is_some() => {}
+            Event::Asked { .. } if self.hold.is_some() => {
+                self.hold.as_mut().expect("the guard has checked it").defer(event);
+            }
             Event::Asked { command, bytes, answers, handle } => {
                 let ticket = self.core.guest(command);
                 if let Command::Write(range) = command {
@@ -226,6 +237,8 @@ impl Head {
                 self.order = Some(order);
             }
             Event::Close(done) => self.closing = Some(Closing { flush: None, done }),
+            Event::Hold(id, held) => self.begin_hold(id, held),
+            Event::Release(id) => return self.release(id),
         }
         self.act()
     }
@@ -286,6 +299,9 @@ impl Head {
             *flush = Some(self.core.close());
             return self.act();
         }
+        if self.flush_for_hold() {
+            return self.act();
+        }
         is_over
     }
 
@@ -310,6 +326,9 @@ impl Head {
                 let _ = done.send(());
             }
             return true;
+        }
+        if let Some(hold) = &mut self.hold {
+            hold.answered(ticket, result);
         }
         let Some((answers, handle)) = self.asked.remove(&ticket) else { return false };
         // What was written is not sent back.

@@ -1,17 +1,17 @@
 //! What `scpd` tells a head, and hears of it: a line of JSON each way, over a socket for root.
 
-use std::{fs, io, os::unix::fs::PermissionsExt, path::Path, time::Duration};
+use std::{collections::BTreeSet, fs, io, os::unix::fs::PermissionsExt, path::Path, time::Duration};
 
-use scp_model::{Epoch, fact::HeadSync, op::EnsureHead};
+use scp_model::{Epoch, NodeId, fact::HeadSync, op::EnsureHead};
 use serde::{Deserialize, Serialize};
 use tokio::{
-    io::{AsyncBufReadExt, AsyncWriteExt, BufReader},
+    io::{AsyncBufReadExt, AsyncWriteExt, BufReader, Lines},
     net::{UnixListener, UnixStream},
     sync::{mpsc, oneshot, watch},
     time::timeout,
 };
 
-use super::{Config, Event};
+use super::{Config, Event, HOLD_MAX};
 
 /// Of a head that lives; a flush may take longer.
 const ANSWERED_WITHIN: Duration = Duration::from_secs(5);
@@ -25,6 +25,9 @@ enum Told {
     Follow,
     /// Flush everything and end.
     Close,
+    /// Answered with [`Said`] once the guest's requests are held, and again for [`Told::Release`] if they still are.
+    Hold,
+    Release,
 }
 
 /// What a head says of itself.
@@ -54,10 +57,12 @@ pub(super) fn serve(
     let listener = UnixListener::bind(socket)?;
     fs::set_permissions(socket, fs::Permissions::from_mode(0o600))?;
     tokio::spawn(async move {
+        let mut connection = 0;
         while let Ok((stream, _)) = listener.accept().await {
+            connection += 1;
             let (events, said) = (events.clone(), said.clone());
             // Whoever breaks off is not waited for.
-            tokio::spawn(async move { drop(obey(stream, &events, said).await) });
+            tokio::spawn(async move { drop(obey(stream, connection, &events, said).await) });
         }
     });
     Ok(())
@@ -65,6 +70,7 @@ pub(super) fn serve(
 
 async fn obey(
     mut stream: UnixStream,
+    connection: u64,
     events: &mpsc::UnboundedSender<Event>,
     mut said: watch::Receiver<Said>,
 ) -> io::Result<()> {
@@ -78,6 +84,20 @@ async fn obey(
                 said.wait_for(|said| said.sync.revision >= revision).await.map_err(io::Error::other)?;
             }
             Told::Ask => {}
+            Told::Hold => {
+                let (held, is_held) = oneshot::channel();
+                let _ = events.send(Event::Hold(connection, held));
+                let until_released = async {
+                    is_held.await.map_err(io::Error::other)?;
+                    let now = serde_json::to_string(&*said.borrow())?;
+                    to.write_all(format!("{now}\n").as_bytes()).await?;
+                    lines.next_line().await
+                };
+                let released = timeout(HOLD_MAX, until_released).await;
+                let _ = events.send(Event::Release(connection));
+                released??;
+            }
+            Told::Release => return Ok(()),
             Told::Follow => loop {
                 let now = serde_json::to_string(&*said.borrow_and_update())?;
                 to.write_all(format!("{now}\n").as_bytes()).await?;
@@ -117,6 +137,47 @@ pub async fn ask(socket: &Path) -> io::Result<Said> {
 /// Ends it when everything is on disk everywhere.
 pub async fn close(socket: &Path, within: Duration) -> io::Result<()> {
     tell(socket, &Told::Close, within).await.map(drop)
+}
+
+/// A head that holds its guest's requests. Dropping this releases them.
+pub struct Held {
+    lines: Lines<BufReader<UnixStream>>,
+    pub epoch: Epoch,
+    /// The revision that the head acted on when its replicas were flushed.
+    pub revision: u64,
+    /// Replicas that it could not reach then.
+    pub lost: BTreeSet<NodeId>,
+}
+
+impl Held {
+    pub async fn begin(socket: &Path) -> io::Result<Self> {
+        let stream =
+            UnixStream::connect(socket).await.map_err(|_| io::Error::other("it has no running head"))?;
+        let mut lines = BufReader::new(stream).lines();
+        let refused = "its head is not ready, is held for another snapshot, or is from before an upgrade";
+        let Said { epoch, sync, .. } = request(&mut lines, &Told::Hold, refused).await?;
+        Ok(Self { lines, epoch, revision: sync.revision, lost: sync.lost })
+    }
+
+    /// Fails unless the requests were held without interruption until now.
+    pub async fn release(mut self) -> io::Result<()> {
+        request(&mut self.lines, &Told::Release, "its head ended or stopped holding writes too early")
+            .await
+            .map(drop)
+    }
+}
+
+async fn request(lines: &mut Lines<BufReader<UnixStream>>, told: &Told, refused: &str) -> io::Result<Said> {
+    let request = format!("{}\n", serde_json::to_string(told)?);
+    let answer = async {
+        lines.get_mut().write_all(request.as_bytes()).await?;
+        lines.next_line().await
+    };
+    match timeout(HOLD_MAX, answer).await {
+        Ok(Ok(Some(line))) => Ok(serde_json::from_str(&line)?),
+        Ok(Ok(None) | Err(_)) => Err(io::Error::other(refused)),
+        Err(_) => Err(io::Error::other("its head does not answer")),
+    }
 }
 
 /// Hands on what it says, until it ends.

@@ -44,6 +44,10 @@ impl Server {
     }
 
     async fn start(&self, required: Option<Mark>) -> Result<Proof, Defect> {
+        self.start_with(required, None).await
+    }
+
+    async fn start_with(&self, required: Option<Mark>, accepted: Option<u64>) -> Result<Proof, Defect> {
         let serves = Some(Serves { epoch: Epoch(5), node: NodeId(1) });
         let order = EnsureReplica {
             volume: VOLUME,
@@ -54,6 +58,7 @@ impl Server {
             file: None,
             serves,
             required,
+            accepted,
         };
         self.copies.ensure(&order).await.expect("no I/O error");
         let fact = self.copies.facts(VOLUME, &[].into()).expect("facts")[0];
@@ -108,11 +113,16 @@ async fn a_restored_replica_is_recognized_until_an_administrator_accepts_it() {
     assert_eq!(server.start(Some(mark(1))).await, Ok(Proof { mark: mark(1), trust: Trust::Modified }));
     server.stop().await;
     assert_eq!(server.start(Some(mark(2))).await, Err(Defect::Outdated));
-    server.shell("touch $D/../accept");
-    assert_eq!(server.start(Some(mark(2))).await, Ok(Proof { mark: mark(1), trust: Trust::Accepted }));
+    assert_eq!(
+        server.start_with(Some(mark(2)), Some(9)).await,
+        Ok(Proof { mark: mark(1), trust: Trust::Accepted })
+    );
     server.files.store(mark(3)).expect("a mark");
     assert_eq!(server.files.proof().expect("a proof"), Proof { mark: mark(3), trust: Trust::Running });
     server.stop().await;
+    // The acceptance does not cover later damage.
+    server.shell("rm -r data; cp -a backup data");
+    assert_eq!(server.start_with(Some(mark(3)), Some(9)).await, Err(Defect::Outdated));
 }
 
 #[tokio::test]

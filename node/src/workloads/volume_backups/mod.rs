@@ -7,6 +7,8 @@
 //! Each server that sees the folder runs this; whose claim is committed first does the work. A claim ends with the run, or when
 //! its server is down or has started anew. Schedules that share a repository run one after another, because restic finishes and
 //! removes backups only under an exclusive lock.
+//!
+//! The volumes of one VM are taken at one instant. Where that fails, they are saved one after another, and not as a set.
 
 pub mod folders;
 mod keys;
@@ -18,9 +20,10 @@ use std::{
     time::Duration,
 };
 
-use scp_api::cluster::{Cluster, ClusterError, SavedVolume};
+use scp_api::cluster::{BackupSet, CapturedDisk, Cluster, ClusterError, SavedVolume};
 use scp_model::{
-    Actor, Command, Digest, Kind, NodeId, ProjectId, Rejection, ResourceId, ResourceKey, Timestamp,
+    Actor, Command, Digest, Kind, Level, NodeId, ProjectId, Rejection, ResourceId, ResourceKey, Timestamp,
+    VmId,
     backup::{BackupFailure, BackupRun, BackupSchedule, VolumeBackup, VolumeBackups as OfVolume},
     command::ChangeResource,
     holding::Holding,
@@ -38,6 +41,8 @@ use crate::proposer::Proposer;
 const INTERVAL: Duration = Duration::from_secs(10);
 /// How often a note is repeated that others were faster with.
 const TRIES: usize = 10;
+/// After a failed capture, its replicas take a moment until they can be frozen again.
+const UNFREEZE_PAUSE: Duration = Duration::from_secs(2);
 
 /// What a node needs for backups of volumes.
 #[derive(Clone)]
@@ -50,6 +55,8 @@ pub struct VolumeBackups {
 struct Due {
     volume: SavedVolume,
     is_to_be_checked: bool,
+    /// None: it is read when its turn comes.
+    captured: Option<CapturedDisk>,
 }
 
 impl VolumeBackups {
@@ -136,31 +143,70 @@ impl VolumeBackups {
         let repository = Repository::new(&schedule.folder, &schedule.key).await;
         repository.unlock().await?;
         let now = self.proposer.clock.now();
+        let mut by_vm = BTreeMap::<Option<VmId>, Vec<Due>>::new();
         for DueBackup { resource, volume, is_to_be_checked } in state.backups_due(resource, schedule, now) {
-            let Some(volume) = to_save(resource, volume, now) else { continue };
-            let due = Due { volume, is_to_be_checked };
-            let volume = due.volume.volume;
-            let saved = self.save(&state, &repository, (id, &due)).await;
-            let now = self.proposer.clock.now();
-            match saved {
-                Err(FolderError::Busy) => return Err(FolderError::Busy),
-                Err(FolderError::Failed(why)) => {
-                    let why: String = clipped(&why);
-                    tracing::warn!(why, volume = %due.volume.name, "no backup was made");
-                    let failure = Some(BackupFailure { at: now, why });
-                    self.note(id, |schedule| of(schedule, volume).failure = failure.clone()).await;
-                }
-                Ok((last, is_checked)) => {
-                    let noted = |schedule: &mut BackupSchedule| {
-                        let known = of(schedule, volume);
-                        (known.last, known.failure) = (Some(last), None);
-                        known.checked_at = if is_checked { Some(now) } else { known.checked_at };
-                    };
-                    self.note(id, noted).await;
-                }
+            let due =
+                to_save(resource, volume, now).map(|volume| Due { volume, is_to_be_checked, captured: None });
+            by_vm.entry(volume.vm).or_default().extend(due);
+        }
+        for (vm, mut group) in by_vm {
+            if let Some(vm) = vm.filter(|_| state.level >= Level::THIRD) {
+                self.capture(vm, &mut group).await;
+            }
+            for due in group {
+                self.save_and_note(&state, &repository, id, due).await?;
             }
         }
         self.tidy(id, schedule, &repository).await
+    }
+
+    /// Takes the volumes of a VM at one instant, if that is possible.
+    async fn capture(&self, vm: VmId, group: &mut [Due]) {
+        let volumes: Vec<ResourceId> = group.iter().map(|due| due.volume.volume).collect();
+        let disks = self.proposer.published.state().volumes_of(vm).count() as u64;
+        match self.cluster.capture_vm(vm, &volumes).await {
+            Ok(capture) => {
+                let set = Some(BackupSet { vm, consistency: capture.consistency, disks });
+                for (due, disk) in group.iter_mut().zip(capture.disks) {
+                    (due.volume.at, due.volume.set, due.captured) = (capture.at, set, Some(disk));
+                }
+            }
+            Err(error) => {
+                tracing::warn!(%vm, %error, "the volumes of a VM are backed up one after another");
+                tokio::time::sleep(UNFREEZE_PAUSE).await;
+            }
+        }
+    }
+
+    /// Fails only if the whole run has to end.
+    async fn save_and_note(
+        &self,
+        state: &State,
+        repository: &Repository,
+        id: ResourceId,
+        due: Due,
+    ) -> Result<(), FolderError> {
+        let (volume, name) = (due.volume.volume, due.volume.name.clone());
+        let saved = self.save(state, repository, id, due).await;
+        let now = self.proposer.clock.now();
+        match saved {
+            Err(FolderError::Busy) => return Err(FolderError::Busy),
+            Err(FolderError::Failed(why)) => {
+                let why: String = clipped(&why);
+                tracing::warn!(why, volume = %name, "no backup was made");
+                let failure = Some(BackupFailure { at: now, why });
+                self.note(id, |schedule| of(schedule, volume).failure = failure.clone()).await;
+            }
+            Ok((last, is_checked)) => {
+                let noted = |schedule: &mut BackupSchedule| {
+                    let known = of(schedule, volume);
+                    (known.last, known.failure) = (Some(last), None);
+                    known.checked_at = if is_checked { Some(now) } else { known.checked_at };
+                };
+                self.note(id, noted).await;
+            }
+        }
+        Ok(())
     }
 
     /// Saves one volume, and reads the backup back where that is due.
@@ -168,7 +214,8 @@ impl VolumeBackups {
         &self,
         state: &State,
         repository: &Repository,
-        (schedule, due): (ResourceId, &Due),
+        schedule: ResourceId,
+        due: Due,
     ) -> Result<(VolumeBackup, bool), FolderError> {
         let id = due.volume.volume;
         let here = state.nodes.get(&self.me());
@@ -176,9 +223,13 @@ impl VolumeBackups {
         if let Some(forbidden) = forbidden {
             return Err(FolderError::Failed(format!("it may not be on this server: {forbidden}")));
         }
-        let at = self.proposer.clock.now();
-        let (size_bytes, contents) =
-            self.cluster.read_volume(id).await.map_err(|error| FolderError::Failed(error.to_string()))?;
+        let (at, (size_bytes, contents)) = match due.captured {
+            Some(disk) => (due.volume.at, (disk.size_bytes, disk.contents)),
+            None => {
+                let (at, read) = (self.proposer.clock.now(), self.cluster.read_volume(id).await);
+                (at, read.map_err(|error| FolderError::Failed(error.to_string()))?)
+            }
+        };
         let volume = SavedVolume { size_bytes, ..due.volume.clone() };
         let about = About { schedule, volume: &volume };
         let Written { contents, added_bytes } = repository.save(&about, contents).await?;
@@ -266,6 +317,7 @@ fn to_save(resource: &Resource, volume: &Volume, at: Timestamp) -> Option<SavedV
         at,
         size_bytes: volume.size_mib << 20,
         boots: volume.is_root,
+        set: None,
     })
 }
 

@@ -14,8 +14,8 @@ use std::{
 };
 
 use futures::{Stream, StreamExt, TryStreamExt};
-use scp_api::cluster::{ByteStream, SavedVolume};
-use scp_model::{Digest, ResourceId, Timestamp, backup::Every};
+use scp_api::cluster::{BackupSet, ByteStream, SavedVolume};
+use scp_model::{Digest, ResourceId, Timestamp, backup::Every, vm_snapshot::SnapshotConsistency};
 use serde::Deserialize;
 use sha2::{Digest as _, Sha256};
 use tokio::{
@@ -178,8 +178,8 @@ impl Repository {
 
     /// Saves what is in a volume.
     pub async fn save(&self, about: &About<'_>, contents: ByteStream) -> Result<Written> {
-        let SavedVolume { volume, project, name, size_bytes, boots, .. } = about.volume;
-        let tags = [
+        let SavedVolume { volume, project, name, size_bytes, boots, at, set, .. } = about.volume;
+        let mut tags = vec![
             format!("schedule:{}", about.schedule),
             format!("volume:{volume}"),
             format!("project:{project}"),
@@ -187,9 +187,15 @@ impl Repository {
             if *boots { "boots" } else { "data" }.to_owned(),
             UNFINISHED.to_owned(),
         ];
+        tags.extend(set.iter().flat_map(set_tags));
         let (tags, file) = (tags.join(","), format!("{name}.img"));
         let save = ["backup", "--json", "--quiet", "--host", "scp", "--tag", &tags];
         let mut save = self.command(&[&save[..], &["--stdin", "--stdin-filename", &file]].concat());
+        if set.is_some() {
+            // One time for the whole set: it identifies the set, and retention keeps or forgets all of it.
+            let time = scp_api::v1::Time(*at).to_string().replace('T', " ").replace('Z', "");
+            save.args(["--time", &time]).env("TZ", "UTC");
+        }
         let mut child = save.stdin(Stdio::piped()).spawn().map_err(unstartable)?;
         let contents = match feed(&mut child, contents, *size_bytes).await {
             Ok(contents) => contents,
@@ -344,10 +350,29 @@ async fn feed(child: &mut Child, mut contents: ByteStream, length: u64) -> Resul
     }
 }
 
+fn set_tags(set: &BackupSet) -> [String; 3] {
+    [format!("vm:{}", set.vm), format!("disks:{}", set.disks), consistency_tag(set.consistency).to_owned()]
+}
+
+fn consistency_tag(consistency: SnapshotConsistency) -> &'static str {
+    match consistency {
+        SnapshotConsistency::Crash => "consistency:crash",
+        SnapshotConsistency::FileSystem => "consistency:file-system",
+        SnapshotConsistency::Stopped => "consistency:stopped",
+    }
+}
+
 fn saved(snapshot: &Snapshot) -> Option<SavedVolume> {
     let tag = |word: &str| snapshot.tags.iter().find_map(|tag| tag.strip_prefix(word));
     let has = |word: &str| snapshot.tags.iter().any(|tag| tag == word);
     let name = snapshot.paths.first()?.trim_start_matches('/').strip_suffix(".img")?;
+    let set = || {
+        let mut consistencies =
+            [SnapshotConsistency::Crash, SnapshotConsistency::FileSystem, SnapshotConsistency::Stopped]
+                .into_iter();
+        let consistency = consistencies.find(|it| has(consistency_tag(*it)))?;
+        Some(BackupSet { vm: tag("vm:")?.parse().ok()?, consistency, disks: tag("disks:")?.parse().ok()? })
+    };
     let saved = SavedVolume {
         id: snapshot.id.parse().ok()?,
         volume: tag("volume:")?.parse().ok()?,
@@ -356,6 +381,7 @@ fn saved(snapshot: &Snapshot) -> Option<SavedVolume> {
         at: Timestamp(snapshot.time.0.0),
         size_bytes: tag("bytes:")?.parse().ok()?,
         boots: has("boots"),
+        set: set(),
     };
     (!has(UNFINISHED)).then_some(saved)
 }

@@ -24,7 +24,7 @@ pub struct Kernel {
 
 /// Modules that the guest loads, in this order; what they depend on comes along. A name that the
 /// kernel has built in is skipped.
-const MODULES: [&str; 16] = [
+const MODULES: [&str; 17] = [
     "virtio_pci",
     "virtio_blk",
     "virtio_net",
@@ -33,6 +33,7 @@ const MODULES: [&str; 16] = [
     "virtio_console",
     "sd_mod",
     "vfat",
+    "ext4",
     "nls_cp437",
     "nls_ascii",
     "nls_utf8",
@@ -78,6 +79,7 @@ pub fn build(root: &Path, kernel: &Kernel, initrd: &Path) -> Result<()> {
     install_busybox(root)?;
     install_program(root, "dropbear")?;
     install_program(root, "dropbearkey")?;
+    install_agent(root)?;
     install_modules(root, kernel)?;
     file(&root.join("init"), INIT, 0o755)?;
     file(&root.join("etc/inittab"), INITTAB, 0o644)?;
@@ -116,12 +118,23 @@ fn install_program(root: &Path, name: &str) -> Result<()> {
     let own =
         ["/usr/sbin", "/usr/bin"].map(|dir| Path::new(dir).join(name)).into_iter().find(|path| path.exists());
     let own = own.with_context(|| format!("{name} is not where its package puts it"))?;
-    let linked = output(Command::new("ldd").arg(&own))?;
-    let libraries = linked.split_whitespace().filter(|word| word.starts_with('/')).map(PathBuf::from);
-    for path in libraries.chain([own.clone()]) {
+    install_with_libraries(root, &own, &own)
+}
+
+/// qemu-ga, for user data that starts it. Its package is only unpacked: installed, it would serve this machine's hypervisor.
+fn install_agent(root: &Path) -> Result<()> {
+    let unpacked = root.with_file_name("agent");
+    packages::unpack("qemu-guest-agent", &unpacked)?;
+    install_with_libraries(root, &unpacked.join("usr/sbin/qemu-ga"), Path::new("/usr/sbin/qemu-ga"))
+}
+
+fn install_with_libraries(root: &Path, program: &Path, in_guest: &Path) -> Result<()> {
+    let linked = output(Command::new("ldd").arg(program))?;
+    let libraries = linked.split_whitespace().filter(|word| word.starts_with('/')).map(Path::new);
+    for (from, path) in libraries.map(|library| (library, library)).chain([(program, in_guest)]) {
         let to = root.join(path.strip_prefix("/").expect("both begin at the root"));
         fs::create_dir_all(to.parent().expect("it lies below root")).context("a directory cannot be made")?;
-        fs::copy(&path, &to).with_context(|| format!("{} cannot be copied", path.display()))?;
+        fs::copy(from, &to).with_context(|| format!("{} cannot be copied", from.display()))?;
     }
     Ok(())
 }

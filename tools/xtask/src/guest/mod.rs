@@ -6,7 +6,7 @@
 //! └─ FAT, labelled SCPGUEST
 //!    ├─ ldlinux.sys       boot loader
 //!    ├─ vmlinuz           Debian's cloud kernel, unpacked from its package, not installed here
-//!    └─ initrd            busybox, dropbear, the kernel modules needed, init.sh as a tiny cloud-init
+//!    └─ initrd            busybox, dropbear, qemu-ga, the kernel modules needed, init.sh as a tiny cloud-init
 //! ```
 //!
 //! It lives in memory once booted. It reads a NoCloud seed (a FAT volume labelled `cidata`): host name,

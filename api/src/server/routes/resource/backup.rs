@@ -63,6 +63,7 @@ impl Served for BackupSchedule {
         volumes.dedup();
         v1::BackupSchedule {
             volume: self.volume.map(|id| reference(state, Kind::Volume, id)),
+            all_disks: self.has_all_disks,
             every: shown_every(self.every),
             at_minute: self.at_minute,
             keep: self.keep,
@@ -126,6 +127,11 @@ pub(super) async fn create(mut call: Call, Body(body): Body<v1::BackupScheduleCr
     let name = invalid.name("name", &body.name);
     let look = Look { state: &call.state, project };
     let volume = body.volume.as_deref().map(|text| invalid.take("volume", look.find(Kind::Volume, text)));
+    invalid.check(
+        !body.all_disks || body.volume.is_some(),
+        "all_disks",
+        "needs a volume; a project's schedule has them all",
+    );
     // Before anything is written there.
     invalid.check(body.folder.starts_with('/'), "folder", "is the whole path, from / on");
     if let Some(passphrase) = &body.passphrase {
@@ -156,6 +162,7 @@ pub(super) async fn create(mut call: Call, Body(body): Body<v1::BackupScheduleCr
         asked_at: Some(call.state.time.max(call.cluster().now())),
         run: None,
         volumes: Default::default(),
+        has_all_disks: body.all_disks,
     };
     let spec = Spec::BackupSchedule(spec);
     let create = CreateResource { id, name: valid(name), project: Some(project), spec };
@@ -206,7 +213,7 @@ pub(crate) async fn list_backups(
     let mut saved: Vec<SavedVolume> =
         saved.into_iter().filter(|saved| is_readable(&call, schedule.project, saved)).collect();
     saved.sort_by_key(|saved| std::cmp::Reverse(saved.at));
-    call.ok(&v1::BackupList { items: saved.into_iter().map(shown).collect() })
+    call.ok(&v1::BackupList { items: saved.iter().map(|it| shown(it, &saved)).collect() })
 }
 
 /// Several projects may have backups in one folder. Those of a project that this city does not know, because it was deleted or
@@ -218,8 +225,16 @@ fn is_readable(call: &Call, project: Option<ProjectId>, saved: &SavedVolume) -> 
     }
 }
 
-fn shown(saved: SavedVolume) -> v1::Backup {
+fn shown(saved: &SavedVolume, all: &[SavedVolume]) -> v1::Backup {
+    // `all` is sorted by time, the newest first.
+    let of_same_time =
+        all[all.partition_point(|it| it.at > saved.at)..].iter().take_while(|it| it.at == saved.at);
     v1::Backup {
+        set: saved.set.map(|set| v1::BackupSet {
+            vm: set.vm.to_string(),
+            consistency: crate::server::routes::vm_snapshot::consistency(set.consistency),
+            complete: of_same_time.filter(|it| it.fits(saved)).count() as u64 == set.disks,
+        }),
         id: saved.id.to_string(),
         volume: v1::Reference { id: saved.volume.to_string(), name: saved.name.to_string() },
         at: saved.at.into(),
@@ -234,13 +249,27 @@ pub(crate) async fn contents(
     backup: &str,
     project: Option<&str>,
 ) -> Result<(u64, ByteStream), Problem> {
+    let Found { schedule, backup, .. } = find(call, backup, project).await?;
+    Ok(call.cluster().read_backup(schedule, backup).await?)
+}
+
+pub(crate) struct Found {
+    pub schedule: ResourceId,
+    pub backup: SavedVolume,
+    /// The backups that were taken at the same instant, itself included. Empty if it belongs to no set.
+    pub set: Vec<SavedVolume>,
+}
+
+/// Finds `SCHEDULE:BACKUP` in order to read it, which is audited.
+pub(crate) async fn find(call: &Call, backup: &str, project: Option<&str>) -> Result<Found, Problem> {
     let (schedule, id) = backup.rsplit_once(':').unwrap_or((backup, ""));
     let schedule = call.find_resource(Kind::BackupSchedule, schedule, project)?;
     call.may(Action::ResourceManage, scope(schedule.project))?;
-    let saved = call.cluster().backups(schedule.id).await?;
-    let found = saved.into_iter().find(|saved| saved.id.to_string() == id);
-    let found = found.filter(|saved| is_readable(call, schedule.project, saved));
+    let mut saved = call.cluster().backups(schedule.id).await?;
+    saved.retain(|saved| is_readable(call, schedule.project, saved));
+    let found = saved.iter().find(|saved| saved.id.to_string() == id).cloned();
     let found = found.ok_or_else(|| Problem::not_found("backup", backup))?;
     call.look(Access::Content, Subject::Resource(schedule.key())).await?;
-    Ok(call.cluster().read_backup(schedule.id, found).await?)
+    saved.retain(|saved| saved.fits(&found));
+    Ok(Found { schedule: schedule.id, backup: found, set: saved })
 }

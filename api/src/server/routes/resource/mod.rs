@@ -141,6 +141,7 @@ pub(super) fn all() -> OpenApiRouter<Server> {
         .routes(routes!(egress::show_egress, egress::change_egress))
         .routes(routes!(treaty::offer))
         .routes(routes!(volume::content))
+        .routes(routes!(volume::accept_replica))
         .routes(routes!(explain::explain_volume))
         .routes(routes!(explain::explain_database))
         .routes(routes!(database::connect))

@@ -2,19 +2,19 @@
 
 use axum::extract::Path;
 use scp_model::{
-    Kind, Subject,
-    command::Access,
+    Command, Kind, Subject,
+    command::{AcceptReplica, Access},
     resource::{Resource, Spec},
     volume::{REPLICAS, VmDisk, Volume},
 };
 use scp_state::State;
 
-use super::{Look, Made, Served, scope, vm_reference};
+use super::{Look, Made, Served, scope, shown_again, vm_reference};
 use crate::{
     cluster::ByteStream,
     server::{
-        authorize::Action,
-        body::Params,
+        authorize::{Action, Scope},
+        body::{Body, Params},
         call::{Answer, Call},
         invalid::Invalid,
         view::node_reference,
@@ -141,6 +141,27 @@ pub(crate) async fn contents(
     call.may(Action::ResourceManage, scope(volume.project))?;
     call.look(Access::Content, Subject::Resource(volume.key())).await?;
     Ok(call.cluster().read_volume(volume.id).await?)
+}
+
+/// Let a volume that has no usable replica continue with a damaged one. The writes that it lacks are lost.
+#[utoipa::path(post, path = "/v1/volumes/{name}/accept", tag = "resources",
+    params(("name", description = "id or name"), v1::OneQuery),
+    request_body = v1::ReplicaAccept,
+    responses(
+        (status = 200, body = v1::Resource<v1::Volume>),
+        (status = "default", body = Problem, content_type = "application/problem+json")))]
+pub(crate) async fn accept_replica(
+    mut call: Call,
+    Path(name): Path<String>,
+    Params(query): Params<v1::OneQuery>,
+    Body(body): Body<v1::ReplicaAccept>,
+) -> Answer {
+    let key = call.find_resource(Kind::Volume, &name, query.project.as_deref())?.key();
+    // No role in a project suffices: only the city's administrators know whether a server will return.
+    call.may(Action::ResourceManage, Scope::City)?;
+    let node = crate::server::routes::node::find(&call, &body.node)?;
+    call.commit(Command::AcceptReplica(AcceptReplica { volume: key.id, node })).await?;
+    shown_again::<Volume>(&call, key)
 }
 
 /// How a new VM's disk is kept.

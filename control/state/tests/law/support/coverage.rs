@@ -47,6 +47,7 @@ names! { command_name, COMMANDS, Command:
     AssignMember ReplacePrimary CorrectTime SetDataRules SetDataClass SetLegalBasis
     RecordAccess AddDisk RemoveDisk ChangeVm Amend CreateApiToken RevokeApiToken RecordApiTokenUse
     RequestJoin ApproveJoin SetJoinApproval ChangeEgress
+    RecordVmSnapshot RevertVm AcceptReplica
 }
 
 names! { rejection_name, REJECTIONS, Rejection:

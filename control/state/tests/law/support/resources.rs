@@ -8,8 +8,8 @@ use scp_model::{
     alert::{Alert, Told},
     backup::{BackupRun, BackupSchedule, Every, VolumeBackup, VolumeBackups},
     command::{
-        AssignMember, AssignReplica, ChangeResource, CreateResource, CreateVm, DeleteResource,
-        ReplacePrimary, SetResourceQuota, VmAttachments,
+        AcceptReplica, AssignMember, AssignReplica, ChangeResource, CreateResource, CreateVm, DeleteResource,
+        RecordVmSnapshot, ReplacePrimary, RevertVm, SetResourceQuota, VmAttachments,
     },
     database::{Backup, Database, Durability, Engine, Position, RESOURCES_MIN},
     fact::{MemberFact, MemberRun},
@@ -25,7 +25,8 @@ use scp_model::{
     residency::DataClass,
     resource::Spec,
     treaty::{Question, Treaty},
-    volume::{VmDisk, Volume},
+    vm_snapshot::{SnapshotConsistency, SourceVolume},
+    volume::{Defect, VmDisk, Volume},
 };
 
 use scp_state::resources::trace::End;
@@ -81,6 +82,32 @@ pub fn command(world: &mut World, line: &Line<'_>) -> Option<Command> {
                 wanted,
                 basis: line.number("basis").unwrap_or(known),
             })
+        }
+        // `snapshot VM NAME disks=VOLUME:IMAGE,VOLUME:IMAGE`
+        "snapshot" => {
+            let (vm, name) =
+                (VmId::from_u128(world.number("vm", line.subject(0))), words::name(line.subject(1)));
+            let images = list(line, "disks").into_iter().map(|disk| {
+                let (volume, image) = disk.split_once(':').expect("VOLUME:IMAGE");
+                let id = id(world, Kind::Volume, volume);
+                let source = SourceVolume {
+                    id,
+                    name: words::name(volume),
+                    is_root: world.state.root_of(vm) == Some(id),
+                };
+                (ImageId::from_u128(world.number("image", image)), source)
+            });
+            let (images, taken_at, consistency) =
+                (images.collect(), world.state.time, SnapshotConsistency::FileSystem);
+            Command::RecordVmSnapshot(Box::new(RecordVmSnapshot { vm, name, taken_at, consistency, images }))
+        }
+        "revert" => {
+            let vm = VmId::from_u128(world.number("vm", line.subject(0)));
+            Command::RevertVm(RevertVm { vm, snapshot: words::name(line.subject(1)) })
+        }
+        "accept" => {
+            let volume = id(world, Kind::Volume, line.subject(0));
+            Command::AcceptReplica(AcceptReplica { volume, node: world.node(line.subject(1)) })
         }
         // `member DATABASE NODE`, and `member DATABASE NODE wanted=no`.
         "member" => {
@@ -140,7 +167,8 @@ pub fn report(world: &mut World, line: &Line<'_>) -> Option<Report> {
         return Some(report);
     }
     let what = line.subject(1);
-    if !["sync", "head-lost", "head-closed", "head-gone", "copy-gone"].contains(&what) {
+    if !["sync", "truncated", "missing", "head-lost", "head-closed", "head-gone", "copy-gone"].contains(&what)
+    {
         return None;
     }
     let volume = id(world, Kind::Volume, line.subject(2));
@@ -151,6 +179,10 @@ pub fn report(world: &mut World, line: &Line<'_>) -> Option<Report> {
         "sync" => {
             let revision = line.number("revision").unwrap_or(status.revision);
             Report::VolumeSync { volume, epoch, revision, lost: nodes("lost"), level: nodes("level") }
+        }
+        "truncated" | "missing" => {
+            let defect = Some(if what == "missing" { Defect::Missing } else { Defect::Truncated });
+            Report::ReplicaChecked { volume, revision: status.revision, defect }
         }
         "head-lost" => Report::HeadLost { volume, epoch },
         "head-closed" => Report::HeadClosed { volume, epoch },
@@ -324,6 +356,7 @@ fn backup_schedule(world: &mut World, line: &Line<'_>) -> BackupSchedule {
         asked_at: None,
         run: run.map(|node| BackupRun { node, since: at }),
         volumes: saved.into_iter().collect(),
+        has_all_disks: line.setting("all-disks") == Some("yes"),
     }
 }
 

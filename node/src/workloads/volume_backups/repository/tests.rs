@@ -13,6 +13,7 @@ const PIECE: usize = 1 << 20;
 
 fn volume(id: u128, size_bytes: u64) -> SavedVolume {
     SavedVolume {
+        set: None,
         id: Digest([0; 32]),
         volume: ResourceId::from_u128(id),
         project: ProjectId::from_u128(9),

@@ -1,0 +1,57 @@
+//! Snapshots of VMs, reverts, and the acceptance of damaged replicas.
+
+use reqwest::Method;
+
+use super::{
+    Client, ClientError, Result,
+    send::{Call, pairs, understood},
+};
+use crate::v1::{
+    self, List, OneQuery, ReplicaAccept, Resource, VmRevert, VmSnapshot, VmSnapshotCreate, Volume,
+};
+
+fn within(project: Option<&str>) -> OneQuery {
+    OneQuery { project: project.map(Into::into), consistency: None }
+}
+
+impl Client {
+    /// Takes as long as copying the VM's disks.
+    pub async fn create_vm_snapshot(
+        &self,
+        vm: &str,
+        project: Option<&str>,
+        create: &VmSnapshotCreate,
+    ) -> Result<VmSnapshot> {
+        self.until_taken(async |key, round| {
+            let address = self.address(round);
+            let mut url = self.url(&address, &["v1", "vms", vm, "snapshots"])?;
+            url.query_pairs_mut().extend_pairs(pairs(&within(project)));
+            let request = self.request(Method::POST, url).header(v1::IDEMPOTENCY_KEY, key.to_string());
+            let body = self.stream(request.json(create), &address).await?.bytes().await;
+            understood(
+                &body.map_err(|error| ClientError::Lost { why: error.to_string(), request: Some(key) })?,
+            )
+        })
+        .await
+    }
+
+    pub async fn list_vm_snapshots(&self, vm: &str, project: Option<&str>) -> Result<List<VmSnapshot>> {
+        self.json(Call::new(Method::GET, &["v1", "vms", vm, "snapshots"]).query(&within(project))).await
+    }
+
+    pub async fn revert_vm(&self, vm: &str, project: Option<&str>, snapshot: &str) -> Result<VmSnapshot> {
+        let revert = VmRevert { snapshot: snapshot.into() };
+        self.json(Call::new(Method::POST, &["v1", "vms", vm, "revert"]).query(&within(project)).body(&revert))
+            .await
+    }
+
+    pub async fn accept_replica(
+        &self,
+        volume: &str,
+        project: Option<&str>,
+        node: &str,
+    ) -> Result<Resource<Volume>> {
+        let (path, accept) = (["v1", "volumes", volume, "accept"], ReplicaAccept { node: node.into() });
+        self.json(Call::new(Method::POST, &path).query(&within(project)).body(&accept)).await
+    }
+}

@@ -1,0 +1,60 @@
+//! Snapshots of VMs: all disks at one instant.
+
+use serde::{Deserialize, Serialize};
+use utoipa::ToSchema;
+
+use super::{Reference, Time};
+
+/// What a guest finds when it starts from a snapshot or a backup.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
+#[serde(rename_all = "snake_case")]
+pub enum SnapshotConsistency {
+    /// The disks as after a power cut.
+    Crash,
+    /// The guest's agent had flushed and frozen its file systems.
+    FileSystem,
+    /// The VM was stopped.
+    Stopped,
+}
+
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
+pub struct VmSnapshot {
+    pub name: String,
+    pub vm: Reference,
+    pub taken_at: Time,
+    pub consistency: SnapshotConsistency,
+    /// None of its images was deleted. Only then can the VM be reverted to it.
+    pub complete: bool,
+    pub disks: Vec<SnapshotDisk>,
+}
+
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
+pub struct SnapshotDisk {
+    /// As it was called then; it may be gone.
+    pub volume: Reference,
+    pub image: Reference,
+}
+
+#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
+#[serde(deny_unknown_fields)]
+pub struct VmSnapshotCreate {
+    /// Its images are called `NAME-VOLUME`.
+    pub name: String,
+    /// `SCHEDULE:BACKUP`: the snapshot is that backup and the others of its set, not what the disks hold now.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub backup: Option<String>,
+}
+
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
+#[serde(deny_unknown_fields)]
+pub struct VmRevert {
+    /// The snapshot's name.
+    pub snapshot: String,
+}
+
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
+#[serde(deny_unknown_fields)]
+pub struct ReplicaAccept {
+    /// Id or name of the replica's node.
+    pub node: String,
+}

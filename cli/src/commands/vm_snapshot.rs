@@ -1,0 +1,100 @@
+//! `scpctl vm snapshot`, `vm snapshots` and `vm revert`: all disks of a VM at one instant.
+
+use scp_client::v1::{SnapshotConsistency, VmSnapshot, VmSnapshotCreate};
+
+use crate::{
+    app::App,
+    error::Result,
+    output::{fields, table},
+    terminal, wait,
+};
+
+#[derive(Debug, clap::Args)]
+pub struct Snapshot {
+    /// Name or id of the VM
+    vm: String,
+    /// Name of the snapshot
+    name: String,
+}
+
+#[derive(Debug, clap::Args)]
+pub struct Revert {
+    #[command(flatten)]
+    snapshot: Snapshot,
+    /// Do not ask at a terminal
+    #[arg(long, short)]
+    yes: bool,
+}
+
+pub fn consistency(consistency: SnapshotConsistency) -> &'static str {
+    match consistency {
+        SnapshotConsistency::Crash => "crash",
+        SnapshotConsistency::FileSystem => "file system",
+        SnapshotConsistency::Stopped => "VM stopped",
+    }
+}
+
+fn images(snapshot: &VmSnapshot) -> String {
+    let names: Vec<&str> = snapshot.disks.iter().map(|disk| disk.image.name.as_str()).collect();
+    let lack = if snapshot.complete { "" } else { " (incomplete: an image was deleted)" };
+    format!("{}{lack}", names.join(", "))
+}
+
+fn show(snapshot: &VmSnapshot) -> String {
+    fields([
+        ("name", snapshot.name.clone()),
+        ("vm", snapshot.vm.name.clone()),
+        ("taken", snapshot.taken_at.to_string()),
+        ("consistency", consistency(snapshot.consistency).to_owned()),
+        ("images", images(snapshot)),
+    ])
+}
+
+pub async fn take(Snapshot { vm, name }: &Snapshot, app: &App) -> Result<()> {
+    app.out.talk(format!("Copying the disks of VM {vm}."));
+    create(vm, &VmSnapshotCreate { name: name.clone(), backup: None }, app).await
+}
+
+pub async fn create(vm: &str, create: &VmSnapshotCreate, app: &App) -> Result<()> {
+    let client = app.client().await?;
+    let made = client.create_vm_snapshot(vm, app.within(vm).as_deref(), create).await?;
+    for disk in made.disks.iter().filter(|_| app.global.wait) {
+        wait::replicated(app, client, &disk.image.id).await?;
+    }
+    if made.consistency == SnapshotConsistency::Crash {
+        app.out.talk(
+            "The disks are as after a power cut: no guest agent froze their file systems. \
+             For that, install qemu-guest-agent in the guest.",
+        );
+    }
+    let (vm, name) = (&made.vm.name, &made.name);
+    app.out.talk(format!("To go back to it: scpctl vm stop {vm} --wait && scpctl vm revert {vm} {name}"));
+    app.out.data(&made, show)
+}
+
+pub async fn list(vm: &str, app: &App) -> Result<()> {
+    let snapshots = app.client().await?.list_vm_snapshots(vm, app.within(vm).as_deref()).await?.items;
+    if snapshots.is_empty() {
+        app.out.talk(format!("No snapshots. Take one: scpctl vm snapshot {vm} NAME"));
+    }
+    app.out.data(&snapshots, |snapshots| {
+        let row = |it: &VmSnapshot| {
+            [it.name.clone(), it.taken_at.to_string(), consistency(it.consistency).to_owned(), images(it)]
+        };
+        table(["NAME", "TAKEN", "CONSISTENCY", "IMAGES"], snapshots.iter().map(row))
+    })
+}
+
+pub async fn revert(revert: &Revert, app: &App) -> Result<()> {
+    let Snapshot { vm, name } = &revert.snapshot;
+    if terminal::is_there() {
+        terminal::confirm(
+            &format!("Revert VM {vm} to {name}, and lose what was written since?"),
+            revert.yes,
+        )?;
+    }
+    let snapshot = app.client().await?.revert_vm(vm, app.within(vm).as_deref(), name).await?;
+    let volumes: Vec<&str> = snapshot.disks.iter().map(|disk| disk.volume.name.as_str()).collect();
+    app.out.talk(format!("Reverted volumes: {}. Start the VM: scpctl vm start {vm}", volumes.join(", ")));
+    app.out.data(&snapshot, show)
+}

@@ -1,0 +1,33 @@
+# For the VM web, which runs files/user-data/counter.sh and has the second disk data.
+
+field() { grep -m1 "\"$1\"" | cut -d'"' -f4; }
+volume_id() { scpctl volume show "$1" --output json | field id; }
+image_file() { find /var/lib/scp -name "$(scpctl image show "$1" --output json | field digest).img" | head -n 1; }
+sector() { dd if="$(image_file "$1")" bs=512 skip="$2" count=1 status=none | tr -d '\0'; }
+counters() { echo "$(sector "$1-web" 140000) $(sector "$1-data" 20000)"; }
+
+# fits SNAPSHOT: the boot disk's counter is the other disk's, or one ahead.
+fits() { local a b && read -r a b < <(counters "$1") && echo "counters $a $b" && [ "$b" -gt 0 ] && [[ $((a - b)) == [01] ]]; }
+
+# The last line that the guest has written to its file system; from the log's file, because scpd may be dead.
+last_line() { cat /var/lib/scp/compute/vms/*/*/console.log | grep -ao '^line [0-9]*' | tail -n 1 | cut -d' ' -f2; }
+has_more_than() { [ "$(last_line)" -gt "$1" ]; }
+writes() { eventually has_more_than $(($(last_line) + 1)); }
+has_line() { debugfs -R 'cat /lines' "$(image_file "$1-data")" 2>/dev/null | grep -x "$2"; }
+
+# slow_replica SECONDS: the replica of data cannot be frozen meanwhile.
+slow_replica() { flock "/run/scp/volumes/$(volume_id data)/lock" sleep "$1" >/dev/null 2>&1 & }
+
+# halfway SNAPSHOT: begins one, and returns while the guest is frozen and the heads hold its writes.
+halfway() {
+    local boot && boot=/var/lib/scp/volumes/$(volume_id web) && eventually eval "! compgen -G '$boot/*/saved.qcow2'"
+    slow_replica 5
+    scpctl vm snapshot web "$1" --timeout 1 >"$1.out" 2>&1 &
+    eventually compgen -G "$boot/*/saved.qcow2" && compgen -G '/run/scp/console/*.frozen' >/dev/null
+}
+freezer() { pgrep --ns $$ --nslist net -f '^scpd guest-freeze'; }
+
+# starts_from SNAPSHOT TIMES: the guest starts, and has found that snapshot's counters so often.
+starts_from() {
+    scpctl vm start web --wait && eventually eval "test \$(scpctl vm log web | grep -c 'found $(counters "$1") on') = $2"
+}

@@ -1,0 +1,34 @@
+//! Snapshots of VMs, and the other way to give up acknowledged writes: accepting a damaged replica.
+
+use std::collections::BTreeMap;
+
+use serde::{Deserialize, Serialize};
+
+use crate::{
+    ImageId, Name, NodeId, ResourceId, Timestamp, VmId,
+    vm_snapshot::{SnapshotConsistency, SourceVolume},
+};
+
+/// Groups images that were taken from a VM's volumes at one instant.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub struct RecordVmSnapshot {
+    pub vm: VmId,
+    pub name: Name,
+    pub taken_at: Timestamp,
+    pub consistency: SnapshotConsistency,
+    pub images: BTreeMap<ImageId, SourceVolume>,
+}
+
+/// Reverts every volume of a snapshot, or none. Each request discards what was written since.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub struct RevertVm {
+    pub vm: VmId,
+    pub snapshot: Name,
+}
+
+/// Lets a volume that has no usable replica continue with a damaged one.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
+pub struct AcceptReplica {
+    pub volume: ResourceId,
+    pub node: NodeId,
+}

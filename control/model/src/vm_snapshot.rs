@@ -1,0 +1,40 @@
+//! Snapshots of a VM: one image for each of its volumes, all from the same instant.
+//! See [decision 42](../../../docs/decisions/0042-snapshots-hold-writes-at-the-heads.md).
+
+use serde::{Deserialize, Serialize};
+
+use crate::{Name, ResourceId, Timestamp, VmId};
+
+/// What a guest finds when it starts from a snapshot or a backup.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
+pub enum SnapshotConsistency {
+    /// The disks as after a power cut.
+    Crash,
+    /// The guest's agent had flushed and frozen its file systems.
+    FileSystem,
+    /// The VM was stopped.
+    Stopped,
+}
+
+/// Makes an image a part of a snapshot. A snapshot has no record of its own: it exists as long as one of its images does.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub struct SnapshotPart {
+    pub vm: VmId,
+    /// Unique among the snapshots of the VM.
+    pub name: Name,
+    pub taken_at: Timestamp,
+    pub consistency: SnapshotConsistency,
+    /// How many images the complete snapshot has.
+    pub disks: u64,
+    pub source: SourceVolume,
+}
+
+/// The volume that an image was taken from.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub struct SourceVolume {
+    pub id: ResourceId,
+    /// At that time. If the volume is no longer attached, the VM's volume of this name replaces it.
+    pub name: Name,
+    /// If the volume is no longer attached, the VM's boot volume replaces it, whatever its name.
+    pub is_root: bool,
+}

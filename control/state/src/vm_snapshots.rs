@@ -1,0 +1,34 @@
+//! Finds the snapshots of a VM, and the volumes that they revert.
+
+use scp_model::{
+    Name, VmId,
+    image::Image,
+    resource::Resource,
+    vm_snapshot::{SnapshotPart, SourceVolume},
+    volume::Volume,
+};
+
+use crate::State;
+
+impl State {
+    /// The images of all snapshots of a VM.
+    pub fn snapshot_parts(&self, vm: VmId) -> impl Iterator<Item = (&Image, &SnapshotPart)> {
+        let parts = self.compute.images.values().filter_map(|image| Some((image, image.snapshot.as_ref()?)));
+        parts.filter(move |(_, part)| part.vm == vm)
+    }
+
+    /// The images of one snapshot; empty if there is none of that name.
+    pub fn vm_snapshot(&self, vm: VmId, name: &Name) -> Vec<(&Image, &SnapshotPart)> {
+        self.snapshot_parts(vm).filter(|(_, part)| part.name == *name).collect()
+    }
+
+    /// The VM's volume that an image of `source` reverts: the same volume, or its replacement.
+    pub fn volume_to_revert(&self, vm: VmId, source: &SourceVolume) -> Option<(&Resource, &Volume)> {
+        let replaces = |(resource, volume): &(&Resource, &Volume)| match source.is_root {
+            true => volume.is_root,
+            false => !volume.is_root && resource.name == source.name,
+        };
+        let same = self.volumes_of(vm).find(|(resource, _)| resource.id == source.id);
+        same.or_else(|| self.volumes_of(vm).find(replaces))
+    }
+}

@@ -1,0 +1,206 @@
+//! Reads several volumes of a VM as they were at one instant, for snapshots and backups.
+//!
+//! ```text
+//! reader                                  the VM's node
+//!   opens a stream ─────────────────────▶ freezes the guest, then holds writes at every head
+//!   freezes one replica of each volume ◀─ the replicas that have everything
+//!   one byte ───────────────────────────▶ releases the heads, thaws the guest
+//!   reads the frozen replicas ◀────────── whether holds and freeze lasted
+//! ```
+//! Holds and the freeze end when the stream does, and by their own timers. A capture whose holds did not last is an error.
+
+use std::{io, sync::Arc, time::Duration};
+
+use futures::future::{join_all, try_join_all};
+use scp_api::cluster::{CapturedDisk, ClusterError, VmCapture};
+use scp_mesh::Lane;
+use scp_model::{Epoch, NodeId, ResourceId, VmId, vm::VmPhase, vm_snapshot::SnapshotConsistency};
+use scp_state::State;
+use scp_volume::{
+    Volumes,
+    head::{HOLD_MAX, orders::Held},
+};
+use serde::{Deserialize, Serialize, de::DeserializeOwned};
+use tokio::{
+    io::{AsyncRead, AsyncReadExt, AsyncWrite, AsyncWriteExt},
+    time::timeout,
+};
+
+use crate::{
+    chunks::Engines,
+    proposer::Proposer,
+    wire::{self, Opening},
+};
+
+/// Longer than the timers of the freeze and the holds together.
+const ANSWER_TIMEOUT: Duration = Duration::from_secs(60);
+const OPEN_TIMEOUT: Duration = Duration::from_secs(10);
+/// An answer lists at most three nodes for each of sixteen volumes.
+const MESSAGE_BYTES_MAX: u16 = 8192;
+
+/// A volume whose head holds writes.
+#[derive(Debug, Serialize, Deserialize)]
+struct HeldVolume {
+    head: Epoch,
+    /// These replicas have every acknowledged write.
+    sources: Vec<NodeId>,
+}
+
+/// The reader's side.
+pub async fn capture(
+    proposer: &Proposer,
+    engines: &Engines,
+    vm: VmId,
+    volumes: &[ResourceId],
+) -> Result<VmCapture, ClusterError> {
+    let captured = async {
+        let state = proposer.published.state();
+        let node = state.compute.vms.get(&vm).and_then(|vm| state.nodes.get(&vm.node()?));
+        let node = node.filter(|node| node.is_up()).ok_or_else(|| failed("it is on no server that is up"))?;
+        if node.id == proposer.me() {
+            let (near, far) = tokio::io::duplex(MESSAGE_BYTES_MAX.into());
+            tokio::spawn(hold(proposer.clone(), engines.clone(), vm, volumes.to_vec(), far));
+            return read(proposer, engines, volumes, near).await;
+        }
+        let opening = wire::pack(&Opening::HoldVm { vm, volumes: volumes.to_vec() }).map_err(failed)?;
+        let stream = proposer.transport.open(node.id, opening, OPEN_TIMEOUT).await.map_err(failed)?;
+        read(proposer, engines, volumes, stream).await
+    };
+    captured.await.map_err(|error| {
+        let state = proposer.published.state();
+        let name = state.compute.vms.get(&vm).map_or_else(|| vm.to_string(), |vm| vm.spec.name.to_string());
+        let why =
+            format!("the disks of VM {name} cannot be taken at one instant: {error}; see: scpctl status");
+        ClusterError::Refused { why }
+    })
+}
+
+async fn read(
+    proposer: &Proposer,
+    engines: &Engines,
+    volumes: &[ResourceId],
+    mut stream: impl AsyncRead + AsyncWrite + Unpin,
+) -> io::Result<VmCapture> {
+    let driver = driver(engines)?;
+    let held: Vec<HeldVolume> = receive(&mut stream).await?;
+    let (at, state) = (proposer.clock.now(), proposer.published.state());
+    let freezes = volumes.iter().zip(&held).map(async |(volume, held)| {
+        let nearest = held.sources.iter().min_by_key(|node| **node != proposer.me());
+        let node = nearest.and_then(|node| state.nodes.get(node));
+        let node = node.ok_or_else(|| about(&state, *volume, "no current replica is reachable"))?;
+        let frozen = driver.read(*volume, (node.id, node.profile.mesh_address.ip())).await;
+        let (size_bytes, contents) = frozen.map_err(|error| about(&state, *volume, error))?;
+        io::Result::Ok(CapturedDisk { size_bytes, contents })
+    });
+    let disks =
+        timeout(HOLD_MAX, try_join_all(freezes)).await.map_err(|_| failed("a replica is too slow"))??;
+    stream.write_u8(0).await?;
+    stream.flush().await?;
+    let consistency = receive(&mut stream).await?;
+    // A head that is cut off does not know that it has a successor, which holds nothing.
+    proposer.raft.linearizable().await.map_err(failed)?;
+    let state = proposer.published.state();
+    for (volume, held) in volumes.iter().zip(&held) {
+        if state.storage.volumes.get(volume).is_none_or(|status| status.epoch != held.head) {
+            return Err(about(&state, *volume, "its head was replaced meanwhile"));
+        }
+    }
+    Ok(VmCapture { at, consistency, disks })
+}
+
+/// The side of the VM's node. It serves one reader.
+pub async fn hold(
+    proposer: Proposer,
+    engines: Engines,
+    vm: VmId,
+    volumes: Vec<ResourceId>,
+    mut stream: impl AsyncRead + AsyncWrite + Unpin,
+) {
+    let held = hold_for_reader(&proposer, &engines, vm, &volumes, &mut stream).await;
+    if let Err(error) = &held {
+        tracing::warn!(%vm, %error, "the disks of a VM were not taken at one instant");
+    }
+    // The reader may be gone.
+    let _ = send(&mut stream, held).await;
+    let _ = stream.shutdown().await;
+}
+
+async fn hold_for_reader(
+    proposer: &Proposer,
+    engines: &Engines,
+    vm: VmId,
+    volumes: &[ResourceId],
+    stream: &mut (impl AsyncRead + AsyncWrite + Unpin),
+) -> io::Result<SnapshotConsistency> {
+    let (paths, state) = (driver(engines)?.paths(), proposer.published.state());
+    if let Some(gone) = volumes.iter().find(|id| state.volumes_of(vm).all(|(volume, _)| volume.id != **id)) {
+        return Err(about(&state, *gone, "it is no longer attached"));
+    }
+    // First: the guest writes while it freezes.
+    let frozen = engines.hypervisor.freeze(vm).await;
+    let holds = volumes.iter().map(async |volume| {
+        Held::begin(&paths.head_socket(*volume)).await.map_err(|error| about(&state, *volume, error))
+    });
+    let holds = try_join_all(holds).await?;
+    let state = proposer.published.state();
+    let held = volumes.iter().zip(&holds).map(|(volume, hold)| {
+        held_volume(&state, proposer.me(), *volume, hold)
+            .ok_or_else(|| about(&state, *volume, "its head is being replaced"))
+    });
+    send(stream, Ok(held.collect::<io::Result<Vec<_>>>()?)).await?;
+    timeout(HOLD_MAX, stream.read_u8()).await.map_err(|_| failed("the reader is too slow"))??;
+    for (volume, released) in volumes.iter().zip(join_all(holds.into_iter().map(Held::release)).await) {
+        released.map_err(|error| about(&state, *volume, error))?;
+    }
+    let was_frozen = match frozen {
+        Some(guest) => guest.thaw().await,
+        None => false,
+    };
+    let is_stopped = state.compute.vms.get(&vm).is_some_and(|vm| vm.status.phase == VmPhase::Stopped);
+    Ok(match (was_frozen, is_stopped) {
+        (true, _) => SnapshotConsistency::FileSystem,
+        (false, true) => SnapshotConsistency::Stopped,
+        (false, false) => SnapshotConsistency::Crash,
+    })
+}
+
+/// None: the state knows less than the head, or names another one.
+fn held_volume(state: &State, me: NodeId, volume: ResourceId, hold: &Held) -> Option<HeldVolume> {
+    let status = state.storage.volumes.get(&volume).filter(|status| status.revision >= hold.revision)?;
+    let head = status.head.filter(|head| (head.node, head.epoch) == (me, hold.epoch))?.epoch;
+    let sources = state.openable(status).filter(|node| status.is_current(*node) && !hold.lost.contains(node));
+    Some(HeldVolume { head, sources: sources.collect() })
+}
+
+fn driver(engines: &Engines) -> io::Result<&Arc<Volumes>> {
+    engines.volumes.as_ref().ok_or_else(|| failed("this server has no volumes"))
+}
+
+fn failed(why: impl ToString) -> io::Error {
+    io::Error::other(why.to_string())
+}
+
+fn about(state: &State, id: ResourceId, why: impl std::fmt::Display) -> io::Error {
+    let volume = state.resources.get(&scp_model::ResourceKey { kind: scp_model::Kind::Volume, id });
+    failed(format!("volume {}: {why}", volume.map_or_else(|| id.to_string(), |it| it.name.to_string())))
+}
+
+async fn send<T: Serialize>(
+    stream: &mut (impl AsyncWrite + Unpin),
+    message: io::Result<T>,
+) -> io::Result<()> {
+    let packed = wire::pack(&message.map_err(|error| error.to_string())).map_err(failed)?;
+    stream.write_u16(u16::try_from(packed.len()).map_err(failed)?).await?;
+    stream.write_all(&packed).await?;
+    stream.flush().await
+}
+
+async fn receive<T: DeserializeOwned>(stream: &mut (impl AsyncRead + Unpin)) -> io::Result<T> {
+    let received = async {
+        let mut packed = vec![0; stream.read_u16().await?.min(MESSAGE_BYTES_MAX).into()];
+        stream.read_exact(&mut packed).await.map(|_| packed)
+    };
+    let packed = timeout(ANSWER_TIMEOUT, received).await.ok().and_then(Result::ok);
+    let packed = packed.ok_or_else(|| failed("its server does not answer"))?;
+    wire::unpack::<Result<T, String>>(Lane::Forward, &packed).map_err(failed)?.map_err(failed)
+}

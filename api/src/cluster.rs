@@ -31,7 +31,7 @@ pub use scp_state::treaty::{SignedTreaty, TreatyTerms};
 use serde::{Deserialize, Serialize};
 use tokio::sync::watch;
 
-pub use crate::folders::{OpenFolder, OpenedFolder, SavedVolume};
+pub use crate::folders::{BackupSet, CapturedDisk, OpenFolder, OpenedFolder, SavedVolume, VmCapture};
 
 use crate::{
     audit::{AuditFound, AuditSearch},
@@ -319,6 +319,8 @@ pub trait Cluster: Send + Sync + 'static {
     async fn firmware(&self, image: ImageId) -> Option<Result<Firmware, String>>;
     /// A volume's bytes as they are now, and how many. Its guest goes on.
     async fn read_volume(&self, volume: ResourceId) -> Result<(u64, ByteStream), ClusterError>;
+    /// Volumes of a VM as they are at one instant. Its guest keeps running.
+    async fn capture_vm(&self, vm: VmId, volumes: &[ResourceId]) -> Result<VmCapture, ClusterError>;
     /// Sees to it that a folder on some server takes backups.
     async fn open_backup_folder(&self, order: OpenFolder) -> Result<OpenedFolder, ClusterError>;
     /// The backups in the folder of a schedule, those of other schedules and projects among them.

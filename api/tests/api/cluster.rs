@@ -22,7 +22,7 @@ use scp_api::{
     cluster::{
         Agreement, ByteStream, CityQuestion, Cluster, ClusterError, Consistency, Contact, Duplex, JoinHint,
         LiveNode, OpenFolder, OpenedFolder, SavedVolume, ServerCopy, ServiceHealth, SignedTreaty, Snapshot,
-        TreatyTerms, VmStats,
+        TreatyTerms, VmCapture, VmStats,
     },
     requests::{NodeRequest, Request},
     server::FromCity,
@@ -422,6 +422,10 @@ impl Cluster for TestCluster {
 
     async fn sign_treaty(&self, _: &str, _: Option<&str>, _: &str) -> Result<SignedTreaty, ClusterError> {
         lacks("key for treaties")
+    }
+
+    async fn capture_vm(&self, _: VmId, _: &[ResourceId]) -> Result<VmCapture, ClusterError> {
+        lacks("volumes")
     }
 
     fn join_hint(&self) -> JoinHint {

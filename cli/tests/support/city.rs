@@ -21,7 +21,7 @@ use scp_api::{
     cluster::{
         Agreement, ByteStream, CityQuestion, Cluster, ClusterError, Consistency, Contact, Duplex, JoinHint,
         LiveNode, OpenFolder, OpenedFolder, SavedVolume, ServerCopy, ServiceHealth, SignedTreaty, Snapshot,
-        TreatyTerms, VmStats,
+        TreatyTerms, VmCapture, VmStats,
     },
     requests::{NodeRequest, Request},
     server::{Api, Options, PasswordCost, listen, password},
@@ -455,6 +455,10 @@ impl Cluster for TestCluster {
 
     async fn ask_city(&self, _: CityQuestion) -> Result<http::Response<Body>, ClusterError> {
         lacks("link to another city")
+    }
+
+    async fn capture_vm(&self, _: VmId, _: &[ResourceId]) -> Result<VmCapture, ClusterError> {
+        lacks("volumes")
     }
 
     fn join_hint(&self) -> JoinHint {

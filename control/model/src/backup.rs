@@ -15,8 +15,6 @@ use crate::{Digest, NodeId, ResourceId, Since, Timestamp};
 const MINUTE_MS: u64 = 60_000;
 /// After a failure it is tried again that late.
 pub const RETRY_MS: u64 = 30 * MINUTE_MS;
-/// A backup is read back and compared with what was saved, if that was not done for so long.
-pub const CHECK_MS: u64 = 7 * 24 * 60 * MINUTE_MS;
 /// More are no backups any more but an archive.
 pub const KEEP_MAX: u16 = 1000;
 

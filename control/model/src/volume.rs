@@ -138,6 +138,8 @@ pub enum Defect {
     Missing,
     Truncated,
     Outdated,
+    /// Another program wrote to it, or its image was truncated under the storage daemon.
+    Overwritten,
 }
 
 impl std::fmt::Display for Defect {
@@ -146,6 +148,7 @@ impl std::fmt::Display for Defect {
             Self::Missing => "is missing",
             Self::Truncated => "is truncated",
             Self::Outdated => "is older than the last acknowledged write",
+            Self::Overwritten => "was changed by another program",
         })
     }
 }

@@ -2,12 +2,7 @@
 
 use std::collections::BTreeSet;
 
-use scp_model::{
-    NodeId, Timestamp, VmId,
-    backup::{BackupSchedule, CHECK_MS},
-    resource::Resource,
-    volume::Volume,
-};
+use scp_model::{NodeId, Timestamp, VmId, backup::BackupSchedule, resource::Resource, volume::Volume};
 
 use crate::State;
 
@@ -15,8 +10,6 @@ use crate::State;
 pub struct DueBackup<'a> {
     pub resource: &'a Resource,
     pub volume: &'a Volume,
-    /// The backup is also read back and compared.
-    pub is_to_be_checked: bool,
 }
 
 impl State {
@@ -34,12 +27,7 @@ impl State {
             written().filter(|(it, _)| is_due(it)).filter_map(|(_, it)| it.vm).collect();
         let due =
             written().filter(|(it, volume)| is_due(it) || volume.vm.is_some_and(|vm| vms.contains(&vm)));
-        due.map(|(resource, volume)| {
-            let checked_at = schedule.volumes.get(&resource.id).and_then(|known| known.checked_at);
-            let is_to_be_checked = checked_at.is_none_or(|at| now.since_ms(at) >= CHECK_MS);
-            DueBackup { resource, volume, is_to_be_checked }
-        })
-        .collect()
+        due.map(|(resource, volume)| DueBackup { resource, volume }).collect()
     }
 
     /// The schedules that have work and that no other node that is up is running.

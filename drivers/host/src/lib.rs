@@ -13,4 +13,5 @@ pub mod gateway;
 pub mod keepalive;
 pub mod namespace;
 pub mod process;
+pub mod tripwire;
 pub mod watchdog;

@@ -3,6 +3,7 @@
 use std::{
     fs,
     io::{self, Read, Seek, SeekFrom, Write},
+    os::fd::OwnedFd,
     os::unix::{ffi::OsStrExt, fs::MetadataExt, process::CommandExt},
     path::Path,
     process::{Command, Stdio},
@@ -33,12 +34,24 @@ fn began(pid: u32) -> Option<u64> {
 /// It runs only once it is noted. Otherwise a crash in between would leave a process that nobody finds, and that holds the
 /// files and ports which the next one needs. [`bound_logs`] finds `log` if it is `NAME.log` beside `NAME.pid`.
 pub fn start(command: &Command, file: &Path, log: &Path) -> io::Result<()> {
+    start_holding(command, file, log, None)
+}
+
+/// The descriptor under which a process has what [`start_holding`] gave it.
+pub(crate) const HELD_FD: i32 = 3;
+
+/// Like [`start`], and the process inherits the descriptor `held`.
+pub fn start_holding(command: &Command, file: &Path, log: &Path, held: Option<OwnedFd>) -> io::Result<()> {
     let log = fs::File::options().create(true).append(true).open(log)?;
+    // The shell gets it as its output, and moves it.
+    let (output, moved) = match held {
+        Some(held) => (held, format!("{HELD_FD}>&1 1>&2")),
+        None => (log.try_clone()?.into(), String::new()),
+    };
     let mut shell = Command::new("sh");
-    shell.args(["-c", r#"read -r noted && exec "$@" </dev/null"#, "sh"]);
+    shell.args(["-c", &format!(r#"read -r noted && exec "$@" </dev/null {moved}"#), "sh"]);
     shell.arg(command.get_program()).args(command.get_args());
-    let mut child =
-        shell.stdin(Stdio::piped()).stdout(log.try_clone()?).stderr(log).process_group(0).spawn()?;
+    let mut child = shell.stdin(Stdio::piped()).stdout(output).stderr(log).process_group(0).spawn()?;
     let mut input = child.stdin.take().expect("its input is a pipe");
     let noted = note(child.id(), file);
     // While we live it is our child, and somebody has to ask how it ended.

@@ -28,6 +28,7 @@ use scp_drivers::{
     },
     process,
 };
+use scp_host::tripwire;
 use scp_model::{
     DiskId, Epoch, NodeId, ResourceId,
     fact::ReplicaFact,
@@ -47,7 +48,7 @@ use crate::{
 };
 
 pub(crate) const DISK: &str = "disk.qcow2";
-const BASE: &str = "base.img";
+pub(crate) const BASE: &str = "base.img";
 pub(crate) const NODE: &str = "copy";
 /// Ids of exports that heads write to begin so.
 const HEAD: &str = "x";
@@ -229,6 +230,9 @@ impl Copies {
         process::kill(&running.join("copy.pid")).await?;
         let _ = fs::remove_file(running.join("serves"));
         place::locate(&self.paths, volume, order.epoch, order.disk)?;
+        if let Some((_, digest)) = &order.base {
+            files.repair_base(&self.bases.join(format!("{digest}.img")))?;
+        }
         let required = order.required.unwrap_or(Mark::EMPTY);
         // Checking a large file without a stamp takes seconds.
         let checked = tokio::task::spawn_blocking(move || (files.check(required), files));
@@ -282,6 +286,7 @@ impl Copies {
         command.args([if is_taken { "rebase" } else { "create" }, "-q", "-f", "qcow2"]);
         if let Some((format, digest)) = &order.base {
             link_base(&self.bases.join(format!("{digest}.img")), &dir.join(BASE))?;
+            ReplicaFiles::new(&self.paths, order.volume, order.epoch).confirm_base()?;
             // Not opened: from another disk it has another path.
             command.args(["-u", "-F", format_word(*format), "-b"]).arg(dir.join(BASE));
         }
@@ -313,7 +318,13 @@ impl Copies {
                 Ok(()) | Err(_) => {}
             }
         }
-        ReplicaFiles::new(&self.paths, order.volume, order.epoch).open()?;
+        let files = ReplicaFiles::new(&self.paths, order.volume, order.epoch);
+        if order.base.is_some() {
+            files.confirm_base()?;
+        }
+        files.open()?;
+        let unguarded = |error: &io::Error| tracing::warn!(%error, "writes of other programs to a replica will not be noticed");
+        let tripwire = tripwire::set(&dir.join(DISK)).inspect_err(unguarded).ok();
         let mut command = Command::new("qemu-storage-daemon");
         command
             .arg("--chardev")
@@ -322,7 +333,7 @@ impl Copies {
             .arg(blockdev(order, dir, [cache_of(&place::dir_of_file(dir))?, cache_of(dir)?]).to_string())
             .arg("--nbd-server")
             .arg(format!("addr.type=unix,addr.path={}", socket.display()));
-        process::start(&command, &pid, &running.join("copy.log"))?;
+        process::start_holding(&command, &pid, &running.join("copy.log"), tripwire)?;
         let up = async {
             while !(monitor.exists() && socket.exists()) {
                 if process::find(&pid).is_none() {

@@ -20,6 +20,7 @@ use scp_drivers::{
     disk::{disk_error, make_dir, replace},
     process,
 };
+use scp_host::tripwire;
 use scp_model::{
     DiskId, Epoch, Fact, NodeId, Op, ResourceId, Unit,
     disk::{Device, DiskSeen},
@@ -237,12 +238,15 @@ impl Volumes {
         until_up(&socket, &pid, &run.join("gate.log")).await
     }
 
-    /// Starts the gate again if it has ended, and tells of copies whose processes have: guests may be waiting for either.
+    /// Starts the gate again if it has ended, and reports replicas whose daemon has ended or whose file another program has changed.
     pub async fn supervise(&self) -> io::Result<()> {
         let volumes = volumes_in(&self.paths().run)?;
         for volume in &volumes {
             let running = self.paths().running(*volume);
-            if running.join("serves").exists() && process::find(&running.join("copy.pid")).is_none() {
+            let pid = running.join("copy.pid");
+            if running.join("serves").exists()
+                && (process::find(&pid).is_none() || tripwire::is_triggered(&pid))
+            {
                 self.replica_facts(*volume)?.into_iter().for_each(|fact| drop(self.facts.try_send(fact)));
             }
         }

@@ -9,7 +9,8 @@ use std::{
     time::{Duration, SystemTime, UNIX_EPOCH},
 };
 
-use scp_drivers::disk::sync_dir;
+use scp_drivers::disk::{link_base, sync_dir};
+use scp_host::{file, process, tripwire};
 use scp_model::{
     Epoch, ResourceId,
     volume::{Defect, Mark},
@@ -18,13 +19,15 @@ use serde::{Deserialize, Serialize, de::DeserializeOwned};
 use serde_json::json;
 
 use crate::{
-    copy::DISK,
+    copy::{BASE, DISK},
     core::{Proof, proof::Trust},
     disks::place,
     paths::Paths,
 };
 
 const STAMP: &str = "stamp";
+/// The length of the image on which the replica is based, recorded when it was first linked.
+const BASE_LENGTH: &str = "base.length";
 const ACCEPTANCE: &str = "acceptance";
 /// One sector, overwritten in place: a power cut leaves the old or the new stamp, and a full disk does not prevent it.
 const STAMP_BYTES: usize = 512;
@@ -32,6 +35,8 @@ const STAMP_BYTES: usize = 512;
 const STAMP_LAG: Duration = Duration::from_secs(1);
 /// The replica's change time is at most so much later: a mark follows each write within about a second.
 const FILE_LAG: Duration = Duration::from_secs(5);
+/// No stalled mark explains a change of the replica that is so much later than its stamp.
+const FILE_LAG_MAX: Duration = Duration::from_secs(60);
 
 #[derive(Debug, Serialize, Deserialize)]
 struct Stamp {
@@ -40,6 +45,12 @@ struct Stamp {
     length: u64,
     inode: u64,
     written_at: SystemTime,
+    /// The file's modification time, which only a restore sets back.
+    #[serde(default)]
+    modified_at: Option<SystemTime>,
+    /// Another program changed the data under the storage daemon.
+    #[serde(default)]
+    is_overwritten: bool,
 }
 
 /// What the running storage daemon has opened. Lost with a reboot.
@@ -86,6 +97,7 @@ impl ReplicaFiles {
             return Ok((required > Mark::EMPTY || was_marked || disk.is_symlink()).then_some(Defect::Missing));
         };
         let is_truncated = match &stamp {
+            _ if !self.has_intact_base()? => true,
             _ if self.is_accepted() => return Ok(None),
             Some(stamp) => file.len() < stamp.length,
             None => ends_early(&disk)?,
@@ -93,7 +105,63 @@ impl ReplicaFiles {
         if is_truncated {
             return Ok(Some(Defect::Truncated));
         }
+        if let Some(stamp) = stamp {
+            // Heads of release 0.2 write without marks. The state has a mark only when none of them is left.
+            let is_marked = required > Mark::UNMARKED && stamp.mark > Mark::UNMARKED;
+            if stamp.is_overwritten || is_marked && self.was_replaced_alone(&stamp, &file)? {
+                return Ok(Some(Defect::Overwritten));
+            }
+        }
         Ok((!self.mark()?.covers(required)).then_some(Defect::Outdated))
+    }
+
+    /// Whether the file was restored or replaced without its stamp, whose mark then proves nothing.
+    fn was_replaced_alone(&self, stamp: &Stamp, file: &fs::Metadata) -> io::Result<bool> {
+        let is_original = changed_at(&fs::metadata(self.stamp_path())?) <= stamp.written_at + STAMP_LAG;
+        let is_set_back =
+            stamp.modified_at.is_some_and(|at| file.modified().is_ok_and(|now| now + FILE_LAG < at));
+        let is_late = changed_at(file) > stamp.written_at + FILE_LAG_MAX;
+        Ok(is_original
+            && (stamp.inode != file.ino() || is_late || is_set_back && changed_at(file) > stamp.written_at))
+    }
+
+    fn base_length(&self) -> io::Result<Option<u64>> {
+        read(&self.dir.join(BASE_LENGTH))
+    }
+
+    fn has_intact_base(&self) -> io::Result<bool> {
+        let Some(length) = self.base_length()? else { return Ok(true) };
+        Ok(found(fs::metadata(self.dir.join(BASE)))?.is_some_and(|base| base.len() == length))
+    }
+
+    /// Links the node's copy of the image in place of a missing or truncated one, if that copy is intact.
+    pub(crate) fn repair_base(&self, image: &Path) -> io::Result<()> {
+        if !self.has_intact_base()? && found(fs::metadata(image))?.map(|it| it.len()) == self.base_length()? {
+            link_base(image, &self.dir.join(BASE))?;
+        }
+        Ok(())
+    }
+
+    /// Records the length of the linked image the first time. Afterwards an image of another length counts as not found.
+    pub(crate) fn confirm_base(&self) -> io::Result<()> {
+        if self.base_length()?.is_none() {
+            let length = fs::metadata(self.dir.join(BASE))?.len();
+            return file::replace(&self.dir.join(BASE_LENGTH), length.to_string().as_bytes());
+        }
+        if self.has_intact_base()? { Ok(()) } else { Err(io::ErrorKind::NotFound.into()) }
+    }
+
+    /// Whether the running storage daemon may have read or copied wrong data. The finding is stored, because it outlasts the daemon.
+    fn is_overwritten(&self) -> io::Result<bool> {
+        let pid = self.running.join("copy.pid");
+        let is_overwritten =
+            tripwire::is_triggered(&pid) || process::find(&pid).is_some() && !self.has_intact_base()?;
+        if is_overwritten
+            && let Some(stamp) = read::<Stamp>(&self.stamp_path())?.filter(|it| !it.is_overwritten)
+        {
+            overwrite(&self.stamp_path(), &Stamp { is_overwritten, ..stamp })?;
+        }
+        Ok(is_overwritten)
     }
 
     /// Records the result of a check, for [`Self::defect`].
@@ -144,8 +212,11 @@ impl ReplicaFiles {
         write_volatile(&self.running.join("opened"), &Opened { inode, proof })
     }
 
-    /// The proof of a replica whose storage daemon runs. None: its files were deleted, truncated or replaced meanwhile.
+    /// The proof of a replica whose storage daemon runs. None: its files were deleted, changed or replaced meanwhile.
     pub(crate) fn verify(&self) -> io::Result<Option<Proof>> {
+        if self.is_overwritten()? {
+            return Ok(None);
+        }
         let opened = read::<Opened>(&self.running.join("opened"))?;
         let stamp = read::<Stamp>(&self.stamp_path())?;
         let Some(file) = found(fs::metadata(self.dir.join(DISK)))? else { return Ok(None) };
@@ -165,8 +236,7 @@ impl ReplicaFiles {
     }
 
     pub(crate) fn proof(&self) -> io::Result<Proof> {
-        self.verify()?
-            .ok_or_else(|| io::Error::other("the replica's file was deleted, truncated or replaced"))
+        self.verify()?.ok_or_else(|| io::Error::other("the replica's file was deleted, changed or replaced"))
     }
 
     /// Stores a mark durably. The replica has flushed, and holds what the mark stands for.
@@ -209,10 +279,17 @@ fn write_stamp(path: &Path, disk: &Path, mark: Mark) -> io::Result<()> {
     let file = disk.metadata()?;
     // The file may have grown since its flush. A length that is not durable would look like a truncation after a power cut.
     disk.sync_data()?;
+    let (length, inode, modified_at) = (file.len(), file.ino(), file.modified().ok());
+    overwrite(
+        path,
+        &Stamp { mark, length, inode, written_at: SystemTime::now(), modified_at, is_overwritten: false },
+    )
+}
+
+fn overwrite(path: &Path, stamp: &Stamp) -> io::Result<()> {
     let is_new = !path.exists();
     let target = fs::File::options().write(true).create(true).truncate(false).mode(0o600).open(path)?;
-    let stamp = Stamp { mark, length: file.len(), inode: file.ino(), written_at: SystemTime::now() };
-    target.write_all_at(format!("{:<STAMP_BYTES$}", serde_json::to_string(&stamp)?).as_bytes(), 0)?;
+    target.write_all_at(format!("{:<STAMP_BYTES$}", serde_json::to_string(stamp)?).as_bytes(), 0)?;
     target.sync_data()?;
     match path.parent().filter(|_| is_new) {
         Some(dir) => sync_dir(dir),

@@ -42,6 +42,7 @@ fn order(epoch: u64, head_epoch: u64) -> EnsureReplica {
         file: None,
         serves: Some(head(head_epoch)),
         required: Some(Mark::EMPTY),
+        accepted: None,
     }
 }
 
@@ -134,9 +135,30 @@ async fn a_missing_replica_that_should_hold_writes_is_not_served(server: &Server
     assert!(matches!(&facts[..], [fact] if fact.defect.is_some() && fact.serves.is_none()), "{facts:?}");
 }
 
+async fn a_truncated_image_is_never_read(server: &Server) {
+    let (image, idle) =
+        (server.dir.path().join(format!("{IMAGE}.img")), EnsureReplica { serves: None, ..order(3, 5) });
+    server.store().ensure(&idle).await.expect("a replica");
+    fs::File::options()
+        .write(true)
+        .open(&image)
+        .and_then(|file| file.set_len(4096))
+        .expect("it is truncated");
+    // In sync, and then stale: the replica is discarded, and cannot be recreated yet.
+    for required in [idle.required, None] {
+        let _ = server.store().ensure(&EnsureReplica { required, ..order(3, 5) }).await;
+        assert!(!server.as_head(5, "read -P 0 8k 4k"));
+    }
+    fs::remove_file(&image).and_then(|()| fs::write(&image, vec![5; 1 << 20])).expect("it is fetched again");
+    server.store().ensure(&EnsureReplica { required: None, ..order(3, 5) }).await.expect("a replica");
+    assert!(server.as_head(5, "read -P 5 0 1M"));
+}
+
 async fn check(open: Open, law: impl AsyncFnOnce(&Server)) {
     let server = Server::new(open);
     law(&server).await;
+    let facts = server.store().facts(VOLUME, &BTreeSet::new()).expect("facts");
+    assert!(facts.iter().all(|fact| fact.is_running != fact.defect.is_some()), "{facts:?}");
     for _ in 0..2 {
         server.store().remove(VOLUME, Epoch(9)).await.expect("a removal can be repeated");
     }
@@ -149,6 +171,7 @@ async fn suite(open: Open) {
     check(open, a_newer_replica_replaces_an_older_one_and_fences_it).await;
     check(open, a_replica_grows_and_keeps_its_contents).await;
     check(open, a_frozen_replica_does_not_show_later_writes).await;
+    check(open, a_truncated_image_is_never_read).await;
     check(open, a_missing_replica_that_should_hold_writes_is_not_served).await;
 }
 

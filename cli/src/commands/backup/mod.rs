@@ -37,7 +37,7 @@ use crate::{
 pub enum Command {
     /// Have a volume, or all volumes of a project, saved into a folder of a server, the first time at once
     ///
-    /// Backups are encrypted; each takes only the room of what is new in it. One of each volume is read back every week.
+    /// Backups are encrypted; each takes only the room of what is new in it. Every backup is read back and compared.
     Schedule(volumes::Schedule),
     /// Schedules; with a name, the backups that there are of it
     #[command(visible_alias = "ls")]

@@ -219,14 +219,30 @@ async fn schedules(app: &App, all_projects: bool) -> Result<Vec<Resource<BackupS
 
 /// Backups of a volume, with the schedule that made each; the newest first.
 async fn backups_of(volume: &str, app: &App) -> Result<Vec<(String, Backup)>> {
+    backups_named(volume, app, Named::Volume).await
+}
+
+/// What a name may stand for.
+#[derive(Clone, Copy, PartialEq, Eq)]
+enum Named {
+    Volume,
+    Schedule,
+}
+
+async fn backups_named(name: &str, app: &App, named: Named) -> Result<Vec<(String, Backup)>> {
     let (client, mut found, mut failure) = (app.client().await?, Vec::new(), None);
     for schedule in schedules(app, false).await? {
         match client.backups(&schedule.id).await {
             Ok(list) => {
-                let own = |backup: &Backup| {
-                    [&backup.volume.name, &backup.volume.id, &schedule.name, &schedule.id]
-                        .iter()
-                        .any(|name| *name == volume)
+                let is_schedule = name == schedule.name || name == schedule.id;
+                let own_volume =
+                    schedule.spec.volume.as_ref().filter(|_| is_schedule).map(|volume| &volume.id);
+                // The list has all backups in the folder, also those of other schedules.
+                let own = |Backup { volume, .. }: &Backup| match named {
+                    Named::Volume => {
+                        name == volume.name || name == volume.id || own_volume == Some(&volume.id)
+                    }
+                    Named::Schedule => is_schedule,
                 };
                 found.extend(list.items.into_iter().filter(own).map(|it| (schedule.id.clone(), it)));
             }
@@ -244,7 +260,11 @@ async fn backups_of(volume: &str, app: &App) -> Result<Vec<(String, Backup)>> {
 
 /// What there is of one volume, or by one schedule.
 pub(super) async fn list(volume: &str, app: &App) -> Result<()> {
-    let found: Vec<Backup> = backups_of(volume, app).await?.into_iter().map(|(_, backup)| backup).collect();
+    let mut found = backups_of(volume, app).await?;
+    if found.is_empty() {
+        found = backups_named(volume, app, Named::Schedule).await?;
+    }
+    let found: Vec<Backup> = found.into_iter().map(|(_, backup)| backup).collect();
     if found.is_empty() {
         app.out.talk(format!("There is no backup of {volume} yet. Who has some: scpctl backup list"));
     }

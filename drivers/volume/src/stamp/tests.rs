@@ -134,3 +134,37 @@ async fn a_replica_of_release_0_2_is_served_without_a_stamp() {
     server.qemu_io("read -P 2 0 4M");
     server.stop().await;
 }
+
+#[tokio::test]
+async fn a_file_that_was_changed_in_place_under_its_daemon_is_not_served_again() {
+    for damage in
+        ["truncate -s 1M $D/disk.qcow2; truncate -s 9M $D/disk.qcow2", "cp same-length $D/disk.qcow2"]
+    {
+        let server = Server::new().await;
+        server.start(Some(mark(2))).await.expect("it is intact");
+        server.shell("cp $D/disk.qcow2 same-length; qemu-img info -U $D/disk.qcow2");
+        server.qemu_io("write -P 3 0 1M");
+        server.files.store(mark(3)).expect("readers are no damage");
+        server.shell(damage);
+        assert!(server.files.store(mark(4)).is_err(), "{damage}");
+        // The finding survives the daemon, as it would a power cut.
+        server.stop().await;
+        assert_eq!(server.start(Some(mark(3))).await, Err(Defect::Overwritten), "{damage}");
+        assert_eq!(server.start_with(Some(mark(3)), Some(9)).await.map(|it| it.trust), Ok(Trust::Accepted));
+        server.files.store(mark(5)).expect("a mark");
+        server.stop().await;
+        assert_eq!(server.start(Some(mark(5))).await.map(|it| it.mark), Ok(mark(5)));
+        server.stop().await;
+    }
+}
+
+#[tokio::test]
+async fn a_file_that_was_restored_without_its_stamp_is_not_served() {
+    for damage in
+        ["cp $D/disk.qcow2 new; mv new $D/disk.qcow2", "sleep 0.1; touch -d '1 hour ago' $D/disk.qcow2"]
+    {
+        let server = Server::new().await;
+        server.shell(damage);
+        assert_eq!(server.start(Some(mark(2))).await, Err(Defect::Overwritten), "{damage}");
+    }
+}

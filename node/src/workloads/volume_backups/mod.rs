@@ -1,7 +1,7 @@
 //! Carries out schedules of volume backups.
 //!
 //! ```text
-//!   due, and the folder is here ─▶ claim: ChangeResource with `run` ─▶ each volume: read, save, sometimes read back
+//!   due, and the folder is here ─▶ claim: ChangeResource with `run` ─▶ each volume: read, save, read it back   
 //!                                                                      └▶ noted in the schedule ─▶ old ones go ─▶ over
 //! ```
 //! Each server that sees the folder runs this; whose claim is committed first does the work. A claim ends with the run, or when
@@ -53,7 +53,6 @@ pub struct VolumeBackups {
 /// A volume that is to be saved.
 struct Due {
     volume: SavedVolume,
-    is_to_be_checked: bool,
     /// None: it is read when its turn comes.
     captured: Option<CapturedDisk>,
 }
@@ -153,9 +152,8 @@ impl VolumeBackups {
         repository.unlock().await?;
         let now = self.proposer.clock.now();
         let mut by_vm = BTreeMap::<Option<VmId>, Vec<Due>>::new();
-        for DueBackup { resource, volume, is_to_be_checked } in state.backups_due(resource, schedule, now) {
-            let due =
-                to_save(resource, volume, now).map(|volume| Due { volume, is_to_be_checked, captured: None });
+        for DueBackup { resource, volume } in state.backups_due(resource, schedule, now) {
+            let due = to_save(resource, volume, now).map(|volume| Due { volume, captured: None });
             by_vm.entry(volume.vm).or_default().extend(due);
         }
         for (vm, mut group) in by_vm {
@@ -206,11 +204,11 @@ impl VolumeBackups {
                 let failure = Some(BackupFailure { at: now, why });
                 self.note(id, |schedule| of(schedule, volume).failure = failure.clone()).await;
             }
-            Ok((last, is_checked)) => {
+            Ok(last) => {
                 let noted = |schedule: &mut BackupSchedule| {
                     let known = of(schedule, volume);
                     (known.last, known.failure) = (Some(last), None);
-                    known.checked_at = if is_checked { Some(now) } else { known.checked_at };
+                    known.checked_at = Some(now);
                 };
                 self.note(id, noted).await;
             }
@@ -218,14 +216,14 @@ impl VolumeBackups {
         Ok(())
     }
 
-    /// Saves one volume, and reads the backup back where that is due.
+    /// Saves one volume, and reads the backup back: restic reuses the data of earlier backups, which may have been damaged since.
     async fn save(
         &self,
         state: &State,
         repository: &Repository,
         schedule: ResourceId,
         due: Due,
-    ) -> Result<(VolumeBackup, bool), FolderError> {
+    ) -> Result<VolumeBackup, FolderError> {
         let id = due.volume.volume;
         let here = state.nodes.get(&self.me());
         let forbidden = here.and_then(|node| state.forbids(Holding::VolumeBackup(id), node, state.time));
@@ -242,13 +240,15 @@ impl VolumeBackups {
         let volume = SavedVolume { size_bytes, ..due.volume.clone() };
         let about = About { schedule, volume: &volume };
         let Written { contents, added_bytes } = repository.save(&about, contents).await?;
-        if due.is_to_be_checked {
-            let newest = repository.newest(id).await?;
-            let found = repository.digest(&newest).await?;
-            is_the_same(contents, found)?;
-        }
-        let last = VolumeBackup { at, node: self.me(), size_bytes, added_bytes };
-        Ok((last, due.is_to_be_checked))
+        let newest = repository.newest(id).await?;
+        let found = repository.digest(&newest).await.map_err(|error| match error {
+            FolderError::Busy => FolderError::Busy,
+            FolderError::Failed(why) => FolderError::Failed(format!(
+                "the backup cannot be read back; if the folder is damaged, schedule backups to a new one: {why}"
+            )),
+        })?;
+        is_the_same(contents, found)?;
+        Ok(VolumeBackup { at, node: self.me(), size_bytes, added_bytes })
     }
 
     /// Has old backups go.
@@ -259,9 +259,13 @@ impl VolumeBackups {
         repository: &Repository,
     ) -> Result<(), FolderError> {
         let state = self.proposer.published.state();
-        let known = state.spec_of::<BackupSchedule>(id).map(|known| known.volumes.keys().copied());
-        for volume in known.into_iter().flatten() {
+        let known = state.spec_of::<BackupSchedule>(id).map(|known| &known.volumes);
+        for (&volume, backups) in known.into_iter().flatten() {
             let gone = state.spec_of::<Volume>(volume).is_none().then(|| self.proposer.clock.now());
+            // A backup that could not be read back must not displace an older one.
+            if backups.failure.is_some() && gone.is_none() {
+                continue;
+            }
             if repository.forget(id, volume, schedule.every, schedule.keep, gone).await? == 0
                 && gone.is_some()
             {

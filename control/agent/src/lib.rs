@@ -141,6 +141,11 @@ impl Agent {
         self.world.learn(fact);
     }
 
+    /// Reports of the last plan that were not sent. The next plan has them again, without the pause before a repetition.
+    pub fn not_sent(&mut self, reports: &[Report]) {
+        self.memory.forget_reports(reports);
+    }
+
     /// The outcome of an op that [`Agent::plan`] gave.
     pub fn finished(&mut self, op: &Op, outcome: Result<Vec<Fact>, Failure>, now: Timestamp) {
         let failure = match outcome {

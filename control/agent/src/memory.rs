@@ -255,6 +255,12 @@ impl Memory {
         self.in_flight.get(&OpSubject::Unit(Unit::Vm(vm))).is_some_and(op)
     }
 
+    pub(crate) fn forget_reports(&mut self, reports: &[Report]) {
+        for report in reports {
+            self.given.remove(&ReportKey::of(report));
+        }
+    }
+
     /// Which of the wanted reports to give now; when to look again for those held back.
     pub(crate) fn give_reports(
         &mut self,

@@ -91,7 +91,10 @@ impl AgentLoop {
             standing = self.standing();
             let plan = agent.plan(&planned, standing, self.now());
             plan.ops.into_iter().for_each(|op| self.carry_out(&mut running, op));
-            if !plan.reports.is_empty() && !reporting {
+            if reporting {
+                // One batch at a time, so that they arrive in order. Its end is followed by another plan.
+                agent.not_sent(&plan.reports);
+            } else if !plan.reports.is_empty() {
                 reporting = true;
                 self.report(&mut running, plan.reports);
             }

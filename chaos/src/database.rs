@@ -57,6 +57,11 @@ impl Database {
         self.session(node.connect_database(&self.id, None).await?).await
     }
 
+    pub fn execute(&self, city: &City, statement: &str) -> Result<()> {
+        let node = city.local(city.members.keys().next().context("there is no city")?)?;
+        city.runtime.block_on(self.numbers(&node, statement)).map(drop)
+    }
+
     async fn numbers(&self, node: &Client, statement: &str) -> Result<Vec<i64>> {
         self.connect(node).await?.ask(statement.into()).await
     }

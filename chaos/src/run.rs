@@ -226,7 +226,8 @@ impl Run {
         let mut trouble = None;
         let calm = wait_until(SOON, || {
             trouble = self.city.trouble().or_else(|| self.missing_copy());
-            if trouble.is_some() {
+            if let Some(trouble) = &trouble {
+                self.follow_advice(trouble);
                 pause(LOOK_EVERY);
             }
             trouble.is_none().then(|| self.clock.now())

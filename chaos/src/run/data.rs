@@ -23,6 +23,16 @@ impl Run {
         of_volume.or_else(of_database).map(|error| error.to_string())
     }
 
+    /// An upgraded city warns of a MariaDB that release 0.2 created, until its owner runs the statement that the warning ends with.
+    pub(super) fn follow_advice(&self, warning: &str) {
+        let statement = warning.find("ALTER DATABASE").map(|start| &warning[start..]);
+        if let Some((database, statement)) = self.database.as_ref().zip(statement)
+            && let Err(error) = database.execute(&self.city, statement)
+        {
+            self.talk(&format!("{statement} failed: {error:#}"));
+        }
+    }
+
     /// Until rows and records are acknowledged again, and the city is healthy.
     pub(super) fn settle_with_data(&mut self, load: &Workload, after: &str) -> Option<Micros> {
         // More than one: the first may have been on its way before the fault.

@@ -2,10 +2,11 @@
 //! No engine sees their keys.
 
 use std::{
+    collections::BTreeMap,
     fs, io,
     os::unix::fs::DirBuilderExt,
     path::{Path, PathBuf},
-    sync::Arc,
+    sync::{Arc, Mutex, PoisonError},
 };
 
 use rustls::{
@@ -32,6 +33,7 @@ pub(crate) fn store(run: &Path, id: ResourceId, pem: &str) -> io::Result<()> {
     scp_host::file::replace(&file(run, id), pem.as_bytes())
 }
 
+#[derive(Clone)]
 pub(crate) struct Certificate {
     pub(crate) acceptor: TlsAcceptor,
     /// What clients of PostgreSQL bind their login to.
@@ -39,10 +41,23 @@ pub(crate) struct Certificate {
 }
 
 impl Certificate {
+    /// The file is read for each client, because certificates are renewed. It is parsed only when it has changed.
     pub(crate) fn load(run: &Path, id: ResourceId) -> Option<Self> {
+        static PARSED: Mutex<BTreeMap<ResourceId, (Vec<u8>, Certificate)>> = Mutex::new(BTreeMap::new());
         let pem = fs::read(file(run, id)).ok()?;
+        let mut parsed = PARSED.lock().unwrap_or_else(PoisonError::into_inner);
+        if let Some((_, certificate)) = parsed.get(&id).filter(|(known, _)| *known == pem) {
+            return Some(certificate.clone());
+        }
+        let certificate = Self::parse(&pem)?;
+        parsed.retain(|id, _| file(run, *id).exists());
+        parsed.insert(id, (pem, certificate.clone()));
+        Some(certificate)
+    }
+
+    fn parse(pem: &[u8]) -> Option<Self> {
         let (own, key) =
-            (CertificateDer::from_pem_slice(&pem).ok()?, PrivateKeyDer::from_pem_slice(&pem).ok()?);
+            (CertificateDer::from_pem_slice(pem).ok()?, PrivateKeyDer::from_pem_slice(pem).ok()?);
         let digest = Sha256::digest(&own).into();
         let config = ServerConfig::builder_with_provider(Arc::new(default_provider()))
             .with_safe_default_protocol_versions();

@@ -7,7 +7,13 @@
 //! Both ends authenticate with their node certificates. The gateway's process is `scp_volume::gate`; it handles requests
 //! for replicas itself and passes the rest to [`Others`].
 
-use std::{io, net::SocketAddr, path::Path, time::Duration};
+use std::{
+    io,
+    net::SocketAddr,
+    path::{Path, PathBuf},
+    sync::{Arc, Mutex, PoisonError},
+    time::{Duration, SystemTime},
+};
 
 use async_trait::async_trait;
 use scp_mesh::{Identity, IdentityDirectory};
@@ -15,7 +21,7 @@ use scp_model::NodeId;
 use tokio::{
     io::{AsyncBufReadExt, AsyncRead, AsyncReadExt, AsyncWrite, AsyncWriteExt, BufReader},
     net::TcpStream,
-    time::timeout,
+    time::{Instant, timeout},
 };
 
 use crate::keepalive::Socket;
@@ -36,10 +42,28 @@ pub trait Others: Send + Sync {
     async fn open(&self, wanted: &str) -> io::Result<Box<dyn Stream>>;
 }
 
-/// Reads the identity for each connection, because certificates are renewed.
-fn load_identity(directory: &Path) -> io::Result<Identity> {
-    let identity = IdentityDirectory::open(directory).and_then(|directory| directory.load());
-    identity.map_err(io::Error::other)?.ok_or_else(|| io::Error::other("this server is of no city"))
+struct Loaded {
+    /// With the time of its last change.
+    directory: (PathBuf, SystemTime),
+    at: Instant,
+    identity: Arc<Identity>,
+}
+
+/// Certificates are renewed, so the identity is read again when its directory has changed, and after a second in any case. Reading
+/// verifies the certificate, which is too much for each of a web page's connections to its database.
+fn load_identity(path: &Path) -> io::Result<Arc<Identity>> {
+    static LOADED: Mutex<Option<Loaded>> = Mutex::new(None);
+    let directory = (path.to_owned(), path.metadata()?.modified()?);
+    let mut loaded = LOADED.lock().unwrap_or_else(PoisonError::into_inner);
+    if let Some(known) =
+        loaded.as_ref().filter(|it| it.directory == directory && it.at.elapsed().as_secs() == 0)
+    {
+        return Ok(known.identity.clone());
+    }
+    let identity = IdentityDirectory::open(path).and_then(|directory| directory.load());
+    let identity =
+        identity.map_err(io::Error::other)?.ok_or_else(|| io::Error::other("this server is of no city"))?;
+    Ok(loaded.insert(Loaded { directory, at: Instant::now(), identity: Arc::new(identity) }).identity.clone())
 }
 
 /// Connects to the gateway of another node.
@@ -111,4 +135,10 @@ pub async fn pass(
     let copied =
         tokio::io::copy_bidirectional_with_sizes(&mut client, &mut service, BUFFER_BYTES, BUFFER_BYTES);
     copied.await.map(drop)
+}
+
+/// The same for [`Others`]. Databases have many short connections, and each would clear two large buffers and keep them.
+pub async fn pass_to_other(mut client: impl Stream, mut service: impl Stream) -> io::Result<()> {
+    const BYTES: usize = 32 << 10;
+    tokio::io::copy_bidirectional_with_sizes(&mut client, &mut service, BYTES, BYTES).await.map(drop)
 }

@@ -165,7 +165,7 @@ impl Gate {
                 };
                 reply(&mut stream, &answer).await?;
                 match other {
-                    Some(other) => pass(stream, other).await,
+                    Some(other) => gateway::pass_to_other(stream, other).await,
                     // It knows why, and comes again.
                     None => Ok(()),
                 }

@@ -1,6 +1,7 @@
 //! `cargo xtask bench`: the benchmarks that exist, found rather than listed.
 
 mod db;
+mod db_proxy;
 mod patroni;
 
 use std::{ffi::OsStr, path::PathBuf, process::Stdio};

@@ -7,12 +7,12 @@ use scp_model::{
     ProjectId, PublicKey, ResourceId, ResourceKey, Resources, Subject, Timestamp, UserId, VmId,
     backup::{BackupRun, BackupSchedule, Every, VolumeBackup, VolumeBackups},
     command::{
-        Access, AdmitNode, Amend, ApproveJoin, ChangeEgress, ChangeResource, CreateApiToken,
-        CreateDepartment, CreateFlavor, CreateJoinToken, CreateKeypair, CreateProject, CreateResource,
-        CreateUser, DeleteDepartment, DeleteFlavor, DeleteKeypair, DeleteProject, DeleteResource, DeleteUser,
-        RecordAccess, RecordApiTokenUse, ReplacePrimary, RequestJoin, RevokeApiToken, RevokeJoinToken,
-        SetDataClass, SetDataRules, SetJoinApproval, SetLegalBasis, SetOvercommit, SetResourceQuota,
-        UpdateUser,
+        Access, AdmitNode, AllowDatabaseExtension, Amend, ApproveJoin, ChangeEgress, ChangeResource,
+        CreateApiToken, CreateDepartment, CreateFlavor, CreateJoinToken, CreateKeypair, CreateProject,
+        CreateResource, CreateUser, DeleteDepartment, DeleteFlavor, DeleteKeypair, DeleteProject,
+        DeleteResource, DeleteUser, RecordAccess, RecordApiTokenUse, ReplacePrimary, RequestJoin,
+        RevokeApiToken, RevokeJoinToken, SetDataClass, SetDataRules, SetJoinApproval, SetLegalBasis,
+        SetOvercommit, SetResourceQuota, UpdateUser,
     },
     database::{Database, Durability, Engine, RESOURCES_MIN},
     label::LabelValue,
@@ -250,6 +250,8 @@ fn database_of(members: u8) -> Spec {
         outside: None,
         full_after: Timestamp(0),
         from: None,
+        locale: None,
+        settings: BTreeMap::new(),
     })
 }
 
@@ -269,6 +271,10 @@ fn database(rng: &mut SplitMix, id: u128) -> (Command, Vec<Command>) {
         Command::ChangeResource(Box::new(change)),
         // Whoever asks for it has seen another revision, mostly.
         Command::ReplacePrimary(replace),
+        Command::AllowDatabaseExtension(AllowDatabaseExtension {
+            extension: name("dblink"),
+            is_allowed: members > 1,
+        }),
         delete(Kind::Database, id),
     ];
     (create(id, false, database_of(members)), later)
@@ -378,7 +384,7 @@ mod tests {
         clients: CreateProject SetQuota DeleteProject CreateUser UpdateUser DeleteUser CreateKeypair DeleteKeypair
             CreateFlavor DeleteFlavor CreateImage DeleteImage CreateVm SetVmPower RebootVm DeleteVm ChangeVm Amend
             CreateDepartment DeleteDepartment CreateJoinToken RevokeJoinToken SetOvercommit SetNodeSchedulable DrainNode
-            CreateResource ChangeResource DeleteResource SetResourceQuota ReplacePrimary
+            CreateResource ChangeResource DeleteResource SetResourceQuota ReplacePrimary AllowDatabaseExtension
             SetDataRules SetDataClass SetLegalBasis RecordAccess AddDisk RemoveDisk CreateApiToken RevokeApiToken
             RecordApiTokenUse ApproveJoin SetJoinApproval ChangeEgress RequestJoin;
         city: InitCity AdmitNode UpdateNode MarkNodeDown MarkNodeUp BindVm EvacuateVm AssignImage AssignReplica AssignMember Report

@@ -143,7 +143,7 @@ actions! {
     KeypairRead, KeypairManage,
     ImageRead, ImageManage, ImagePublish,
     VmRead, VmExplain, VmManage, VmConsole, EventRead,
-    ResourceRead, ResourceManage, CityResourceRead, CityResourceManage, TreatyManage,
+    ResourceRead, ResourceManage, CityResourceRead, CityResourceManage, TreatyManage, DatabaseExtensionAllow,
     WhereRead, DataClassManage, AlertManage, AuditRead,
 }
 
@@ -188,6 +188,7 @@ impl Action {
             | Self::ResourceManage
             | Self::CityResourceManage
             | Self::TreatyManage
+            | Self::DatabaseExtensionAllow
             | Self::DataClassManage
             | Self::AlertManage => false,
         }
@@ -242,6 +243,7 @@ const fn rule(action: Action) -> Rule {
         | Action::ProjectManage
         | Action::UserManage
         | Action::TreatyManage
+        | Action::DatabaseExtensionAllow
         | Action::AlertManage => city(&[Admin]),
         Action::UserRead => Rule { everyone: false, own: true, city: &[Admin, Auditor], project: None },
         Action::PasswordSet | Action::TokensRevoke | Action::ApiTokenManage => {
@@ -354,6 +356,7 @@ mod tests {
         CityResourceRead  x x x  x x x  x
         CityResourceManage x x .  . . .  .
         TreatyManage      x . .  . . .  .
+        DatabaseExtensionAllow x . .  . . .  .
         WhereRead         x . x  x x x  .
         DataClassManage   x . .  x . .  .
         AlertManage       x . .  . . .  .

@@ -46,6 +46,7 @@ impl Asked {
             | Command::RevokeJoinToken(_)
             | Command::RequestJoin(_)
             | Command::ApproveJoin(_)
+            | Command::AllowDatabaseExtension(_)
             | Command::SetJoinApproval(_)
             | Command::ChangeEgress(_)
             | Command::AdmitNode(_)

@@ -68,3 +68,5 @@ within() {
 . "$HERE/dumps.sh"
 . "$HERE/mariadb.sh"
 . "$HERE/database-faults.sh"
+. "$HERE/database-settings.sh"
+. "$HERE/large.sh"

@@ -9,7 +9,7 @@ use scp_model::{
     Kind, Level, NodeId, Op, Report, ResourceId, ResourceKey, Unit,
     database::{Database, DatabaseStatus, Durability, MemberHealth, MemberPhase},
     endpoint::{Endpoint, Endpoints, Place},
-    fact::MemberFact,
+    fact::{MemberFact, MemberRun},
     holding::Holding,
     network::node::NetNumber,
     node::Node,
@@ -48,7 +48,7 @@ impl Round<'_> {
         let fact = self.world.members.get(&(id, epoch));
         let readable = fact.cloned().map(|fact| match self.state.level >= Level::THIRD {
             true => fact,
-            false => MemberFact { sequence: 0, health: MemberHealth::default(), ..fact },
+            false => as_of_second_level(fact),
         });
         if let Some(fact) = readable.filter(|fact| self.state.is_news(me, fact)) {
             self.tell(Report::Member(fact));
@@ -75,6 +75,15 @@ impl Round<'_> {
             users: database.users.clone(),
             schemas: database.schemas.clone(),
             extensions: database.extensions.clone(),
+            allowed_extensions: self
+                .state
+                .city
+                .iter()
+                .flat_map(|it| it.database_extensions.clone())
+                .collect(),
+            locale: database.locale.clone(),
+            settings: database.settings.clone(),
+            may_restart: status.restarting == Some(me),
             restarts: database.restarts,
             secret: database.secret,
             full_after: database.full_after,
@@ -83,6 +92,14 @@ impl Round<'_> {
         };
         self.ask(Op::EnsureMember(Box::new(order)));
     }
+}
+
+/// Without what release 0.2 cannot read.
+fn as_of_second_level(mut fact: MemberFact) -> MemberFact {
+    if let MemberRun::Serving { backup, .. } = &mut fact.run {
+        backup.size_mib = 0;
+    }
+    MemberFact { sequence: 0, health: MemberHealth::default(), ..fact }
 }
 
 /// Where databases are reached on this node: by guests, by members that follow, and by the API.

@@ -102,6 +102,8 @@ impl City {
             outside: None,
             full_after: scp_model::Timestamp(0),
             from: None,
+            locale: None,
+            settings: BTreeMap::new(),
         };
         let (name, project, spec) = (town::name("shop"), Some(town::PROJECT), Spec::Database(database));
         let create = CreateResource { id: SHOP, name, project, spec };
@@ -258,6 +260,18 @@ fn play(members: u8, steps: &[Step]) -> Result<(), TestCaseError> {
     prop_assert_eq!(city.engines.broken(), None);
     prop_assert!(city.is_whole(), "it does not become whole: {:?}", city.town.state.storage.databases);
     Ok(())
+}
+
+#[test]
+fn a_report_that_was_not_sent_is_planned_again_without_a_pause() {
+    let mut city = City::new(3);
+    let (node, state, now) = (city.node(0), city.town.state.clone(), city.town.state.time);
+    let agent = city.agents.get_mut(&node).expect("each node has its agent");
+    agent.observed(vec![scp_model::Fact::Engine { engine: Engine::Postgres, version: "15".into() }]);
+    let reports = agent.plan(&state, Standing::CaughtUp, now).reports;
+    assert!(!reports.is_empty() && agent.plan(&state, Standing::CaughtUp, now).reports.is_empty());
+    agent.not_sent(&reports);
+    assert_eq!(agent.plan(&state, Standing::CaughtUp, now).reports, reports);
 }
 
 proptest! {

@@ -11,6 +11,10 @@
 //! whoever is to become the primary is chosen when either the former primary has said how far it is, or all confirmed
 //! members have, and none of them follows it any more. See [decision 31](../../../docs/decisions/0031-databases.md).
 
+pub mod extensions;
+pub mod locale;
+pub mod settings;
+
 use std::{
     collections::{BTreeMap, BTreeSet},
     fmt,
@@ -123,6 +127,11 @@ pub struct Database {
     pub full_after: Timestamp,
     /// It begins with what is in the backups of another one.
     pub from: Option<Restore>,
+    /// By which it sorts text, for example `pt-PT`; decided when it is created. None: the engine's default.
+    #[serde(default, with = "Since::<3>")]
+    pub locale: Option<String>,
+    #[serde(default, with = "Since::<3>")]
+    pub settings: settings::Settings,
 }
 
 /// What a user's password is checked against. During a rotation that of the former password follows, after a blank.
@@ -166,6 +175,9 @@ pub struct Backup {
     pub aside: Vec<Aside>,
     /// Nodes that keep them.
     pub holders: BTreeSet<NodeId>,
+    /// What they take on each holder. Rounded up, so that it seldom changes.
+    #[serde(default, with = "Since::<3>")]
+    pub size_mib: u64,
 }
 
 /// So many of them are told.
@@ -215,6 +227,9 @@ pub struct DatabaseStatus {
     /// Of what is asked for: what the primary has carried out.
     pub generation: u64,
     pub backup: Backup,
+    /// The one member that may restart its engine for new resources or settings.
+    #[serde(default, with = "Since::<3>")]
+    pub restarting: Option<NodeId>,
 }
 
 impl DatabaseStatus {
@@ -264,6 +279,10 @@ pub struct MemberHealth {
     pub oom_kills: u64,
     /// Why a probe's write does not commit at the primary.
     pub write_error: Option<String>,
+    /// The generation of the database whose settings it has applied, as far as a running engine can.
+    pub configured: u64,
+    /// The rest takes effect when its engine restarts.
+    pub needs_restart: bool,
 }
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]

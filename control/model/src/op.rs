@@ -223,6 +223,12 @@ pub struct EnsureMember {
     pub users: BTreeMap<Name, String>,
     pub schemas: BTreeSet<Name>,
     pub extensions: BTreeSet<Name>,
+    /// Those that an administrator has added to the allow list.
+    pub allowed_extensions: BTreeSet<Name>,
+    pub locale: Option<String>,
+    pub settings: crate::database::settings::Settings,
+    /// It is this member's turn to restart, if new resources or settings need that.
+    pub may_restart: bool,
     pub restarts: u64,
     pub secret: Digest,
     pub full_after: Timestamp,

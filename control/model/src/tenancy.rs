@@ -26,6 +26,9 @@ pub struct City {
     /// Whether a server that an operator invited needs an administrator's approval. `None`: nobody has decided, so it does not.
     #[serde(default, with = "Since::<3>")]
     pub requires_join_approval: Option<bool>,
+    /// PostgreSQL extensions that an administrator has added to the allow list.
+    #[serde(default, with = "Since::<3>")]
+    pub database_extensions: BTreeSet<Name>,
 }
 
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]

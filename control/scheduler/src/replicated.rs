@@ -122,8 +122,16 @@ impl<'a> Replicated<'a> {
         let feasible =
             self.candidates(board).filter(|slot| !skip(slot.node.id) && self.obstacle(board, slot).is_none());
         let node = feasible.min_by_key(|slot| self.rank(board, slot))?.node.id;
-        board.take(node, self.needs(board));
+        board.take(node, self.needs_on(board.state(), Some(node)));
         Some(node)
+    }
+
+    /// None: on a node that has nothing yet.
+    fn needs_on(self, state: &State, node: Option<NodeId>) -> Resources {
+        match self.data {
+            Data::Volume(volume, _) => Resources { disk_mib: volume.size_mib, ..Resources::default() },
+            Data::Database(database, _) => state.member_needs(database.resources, node),
+        }
     }
 
     pub(crate) fn removal(self, node: NodeId) -> Command {
@@ -161,11 +169,8 @@ impl<'a> Placeable<'a> for Replicated<'a> {
         self.resource.project
     }
 
-    fn needs(self, _: &Board<'a>) -> Resources {
-        match self.data {
-            Data::Volume(volume, _) => Resources { disk_mib: volume.size_mib, ..Resources::default() },
-            Data::Database(database, _) => database.resources,
-        }
+    fn needs(self, board: &Board<'a>) -> Resources {
+        self.needs_on(board.state(), None)
     }
 
     fn obstacle(self, board: &Board<'a>, slot: &Slot<'_>) -> Option<Obstacle> {

@@ -127,6 +127,7 @@ pub fn subject_of(command: &Command) -> Subject {
     match command {
         Command::InitCity(_)
         | Command::SetOvercommit(_)
+        | Command::AllowDatabaseExtension(_)
         | Command::SetJoinApproval(_)
         | Command::CorrectTime(_)
         | Command::SetLegalBasis(_) => Subject::City,

@@ -78,6 +78,7 @@ impl State {
 
     /// The same for who knows already what is allocated there.
     pub fn free_beside(&self, node: &Node, allocated: Resources) -> Resources {
+        let allocated = allocated.plus(self.database_reserve(node.id));
         let Some(rooms) = self.rooms(node, allocated) else { return self.offered(node).minus(allocated) };
         let added: u64 = rooms.added.iter().map(|(_, free)| free).sum();
         let disk_mib = rooms.system_mib.saturating_add(added);
@@ -100,7 +101,7 @@ impl State {
 
     /// What is free on each disk of a node that has more than one.
     pub fn rooms_on(&self, node: &Node) -> Option<Rooms> {
-        self.rooms(node, self.derived.allocated.get(&node.id).copied().unwrap_or_default())
+        self.rooms(node, self.allocated_on(node.id))
     }
 
     /// What is free where images are.

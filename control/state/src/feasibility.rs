@@ -104,11 +104,12 @@ pub fn obstacle_of_member(
             needs: needs.into(),
         })
     };
+    let needs = state.member_needs(database.resources, Some(node.id));
     ban(state, Holding::Unit(Unit::Member(id)), node)
         .or_else(|| refusal(node))
         .or_else(missing)
-        .or_else(|| shortage(database.resources, room))
-        .or_else(|| fits_on_no_disk(state, node, (database.resources.disk_mib, std::iter::empty())))
+        .or_else(|| shortage(needs, room))
+        .or_else(|| fits_on_no_disk(state, node, (needs.disk_mib, std::iter::empty())))
 }
 
 /// Why a node takes nothing at all. A draining node is cordoned too; the drain is the reason.

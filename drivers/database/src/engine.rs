@@ -20,13 +20,16 @@ use rustix::process::{Signal, kill_process};
 use scp_host::process;
 use scp_model::{
     Digest, NodeId, ResourceId, Resources, Timestamp,
-    database::{self, Activity, Position},
+    database::{
+        self, Activity, Position,
+        settings::{self, Setting, Settings},
+    },
     followers::Asked,
     op::EnsureMember,
 };
 use scp_sandbox::Sandboxes;
 use sha2::{Digest as _, Sha256};
-use tokio::time::timeout;
+use tokio::{sync::watch, time::timeout};
 
 use crate::{backup::source::BackupSource, mariadb::MariaDb, postgres::Postgres, reach};
 
@@ -54,6 +57,8 @@ pub(crate) struct Site {
     pub(crate) log: PathBuf,
     pub(crate) me: NodeId,
     pub(crate) resources: Resources,
+    /// Those of the database's owner.
+    pub(crate) settings: watch::Receiver<Settings>,
     pub(crate) secret: Digest,
     pub(crate) database: ResourceId,
     /// Where the proxy of this node is found.
@@ -61,6 +66,16 @@ pub(crate) struct Site {
 }
 
 impl Site {
+    /// Those of the owner's settings that are valid for the engine's memory.
+    pub(crate) fn valid_settings(&self, engine: database::Engine) -> Vec<(&'static Setting, String)> {
+        settings::valid(engine, &self.settings.borrow(), self.resources.memory_mib)
+    }
+
+    /// For a restore, which the owner's timeouts must not end.
+    pub(crate) fn with_default_settings(self) -> Self {
+        Self { settings: watch::channel(Settings::new()).1, ..self }
+    }
+
     /// Runs a line of shell inside. All its programs have to end well.
     pub(crate) async fn shell(&self, script: &str, streams: (Stdio, Stdio)) -> io::Result<()> {
         let words = ["bash", "-o", "pipefail", "-c", script];
@@ -253,7 +268,13 @@ pub(crate) fn whole(stream: impl Into<OwnedFd>) -> io::Result<Stdio> {
 #[async_trait]
 pub(crate) trait Engine: BackupSource {
     /// Makes an empty one.
-    async fn create(&self) -> io::Result<()>;
+    async fn create(&self, locale: Option<&str>) -> io::Result<()>;
+    /// Applies the site's settings to an engine that runs, as far as that is possible without a restart.
+    async fn apply_settings(&self) -> io::Result<()>;
+    /// Whether a restart would apply the rest.
+    async fn needs_restart(&self) -> io::Result<bool> {
+        Ok(false)
+    }
     /// Whether the primary answers from here.
     async fn reach(&self) -> io::Result<()>;
     /// Copies the primary anew; what was there goes.

@@ -24,6 +24,7 @@ mod identity;
 mod replay;
 mod replica;
 mod sessions;
+mod settings;
 mod users;
 
 use std::{
@@ -93,6 +94,8 @@ pub(crate) struct MariaDb {
     scanned: Mutex<Scanned>,
     /// Binlogs up to this transaction are not needed for backups.
     archived: AtomicU64,
+    /// Up to this transaction the open binlog has nothing but probes.
+    idle_until: AtomicU64,
     event_listing: Mutex<Option<JoinHandle<()>>>,
     advisor: Mutex<Option<Advisor>>,
 }
@@ -112,6 +115,7 @@ impl MariaDb {
             stall: Mutex::default(),
             scanned: Mutex::default(),
             archived: AtomicU64::new(0),
+            idle_until: AtomicU64::new(0),
             event_listing: Mutex::default(),
             advisor: Mutex::default(),
         }
@@ -230,6 +234,7 @@ impl MariaDb {
             }
         };
         self.archived.store(0, Ordering::Relaxed);
+        self.idle_until.store(0, Ordering::Relaxed);
         if may_have_clients {
             // Nobody is told that anything is safe before it is known whose word that needs.
             self.ask(&Asked::AnyOf(BTreeSet::new())).await?;
@@ -244,7 +249,8 @@ fn confirmer(node: NodeId) -> String {
 
 #[async_trait]
 impl Engine for MariaDb {
-    async fn create(&self) -> io::Result<()> {
+    /// The locale belongs to each inner database: see [`users::settle`].
+    async fn create(&self, _: Option<&str>) -> io::Result<()> {
         let _ = fs::remove_dir_all(self.data());
         config::write(&self.site)?;
         let (first, password) = (self.site.data.join("first.sql"), quoted(&self.site.password()));
@@ -270,6 +276,10 @@ impl Engine for MariaDb {
         let made = self.site.sandboxes.run(&self.site.name, &words, &[]).await;
         fs::remove_file(&first)?;
         made.map(drop)
+    }
+
+    async fn apply_settings(&self) -> io::Result<()> {
+        self.set_globals().await
     }
 
     async fn reach(&self) -> io::Result<()> {

@@ -18,6 +18,7 @@ mod lead;
 mod monitor;
 mod replica;
 mod sequence;
+mod tuning;
 
 use std::{fs, io, sync::Arc, time::Duration};
 
@@ -39,7 +40,7 @@ use tokio::{
     time::Instant,
 };
 
-use self::{monitor::Monitor, replica::Outage, sequence::Sequence};
+use self::{monitor::Monitor, replica::Outage, sequence::Sequence, tuning::Tuning};
 use crate::{
     backup::{self, Keeper, aside},
     engine::{Engine, Mode, Site, engine_of},
@@ -113,7 +114,10 @@ pub(crate) async fn run(
         let (sequence, health) = (member.sequence.reported(), member.health());
         let fact = MemberFact { database, epoch, generation, revision, run, sequence, health };
         // Positions change all the time, and are asked for when they matter.
-        if said.send_replace(fact.clone()) != fact && facts.try_send(Fact::Member(fact)).is_err() {
+        let is_new = said.send_replace(fact.clone()) != fact;
+        // A failover waits for it, and the agent may have got an older answer to an op afterwards.
+        if (is_new || matches!(fact.run, MemberRun::Halted(_))) && facts.try_send(Fact::Member(fact)).is_err()
+        {
             tracing::debug!(%database, "what a member says waits for the next look");
         }
         tokio::select! {
@@ -147,6 +151,7 @@ struct Member {
     /// The engine has been seen at the end of its log since it started.
     has_read_log: bool,
     monitor: Monitor,
+    tuning: Tuning,
     /// Since when a primary knows that it is to start its engine anew.
     restart_since: Option<Instant>,
     /// Since when a primary that has begun keeps clients waiting.
@@ -179,6 +184,7 @@ impl Member {
             is_stale: false,
             has_read_log: false,
             monitor: Monitor::default(),
+            tuning: Tuning::default(),
             restart_since: None,
             held_since: None,
             bringing: None,
@@ -276,6 +282,8 @@ impl Member {
     fn health(&self) -> MemberHealth {
         MemberHealth {
             oom_kills: self.note.as_ref().map_or(0, |note| note.oom_kills),
+            configured: self.tuning.configured,
+            needs_restart: self.tuning.needs_restart,
             ..self.monitor.health()
         }
     }
@@ -341,44 +349,61 @@ impl Member {
             storage::keep_damaged(&self.place.image())?;
         }
         storage::ensure(&self.place.image(), order.resources.disk_mib, (&data, owner)).await?;
-        let sandbox = Sandbox {
+        self.tuning
+            .settings
+            .send_if_modified(|known| std::mem::replace(known, order.settings.clone()) != *known);
+        self.prepare_sandbox(order).await?;
+        Ok(self.shared_engine())
+    }
+
+    fn sandbox(&mut self, order: &EnsureMember) -> Sandbox {
+        Sandbox {
             name: self.place.sandbox(),
-            first_id,
+            first_id: self.note().first_id,
             memory_mib: order.resources.memory_mib,
             vcpus: order.resources.vcpus,
             root: Root::of_node(),
-            data: data.clone(),
-        };
-        let engine_pid = self.place.running().join("engine.pid");
-        let has_strays = std::mem::take(&mut self.may_have_strays) && process::find(&engine_pid).is_none();
-        if self.is_making || has_strays {
+            data: self.place.paths.mounted(order.database),
+        }
+    }
+
+    /// New resources take effect here, while the engine does not run.
+    async fn prepare_sandbox(&mut self, order: &EnsureMember) -> io::Result<()> {
+        let (sandbox, engine_pid) = (self.sandbox(order), self.place.running().join("engine.pid"));
+        let is_stopped = process::find(&engine_pid).is_none();
+        let has_strays = std::mem::take(&mut self.may_have_strays) && is_stopped;
+        if self.is_making || has_strays || is_stopped && self.place.sandboxes.has_other_limits(&sandbox) {
             // It may still be at it: it ends with the sandbox.
             self.place.sandboxes.remove(&sandbox.name).await?;
             self.is_making = false;
         }
         let is_there = self.place.sandboxes.find(&sandbox.name).is_some();
         self.place.sandboxes.ensure(&sandbox).await?;
-        if !is_there || self.engine.is_none() {
-            let pid = self.place.sandboxes.run.join(&sandbox.name).join("pid");
-            let door = format!("{} {}", order.engine.port(), pid.display());
-            replace(&self.place.running().join("door"), door.as_bytes())?;
-            let site = Site {
-                sandboxes: self.place.sandboxes.clone(),
-                name: sandbox.name,
-                data,
-                owner,
-                pid: engine_pid,
-                log: dir.join("engine.log"),
-                me: self.place.me,
-                resources: order.resources,
-                secret: order.secret,
-                database: order.database,
-                run: self.place.paths.run.clone(),
-            };
-            self.site = Some(site.clone());
-            self.engine = Some(engine_of(order.engine, site));
+        let is_current = |site: &Site| !is_stopped || site.resources == order.resources;
+        if is_there && self.site.as_ref().is_some_and(is_current) {
+            return Ok(());
         }
-        Ok(self.engine.clone().expect("it was made above"))
+        let pid = self.place.sandboxes.run.join(&sandbox.name).join("pid");
+        let door = format!("{} {}", order.engine.port(), pid.display());
+        replace(&self.place.running().join("door"), door.as_bytes())?;
+        let site = Site {
+            sandboxes: self.place.sandboxes.clone(),
+            name: sandbox.name,
+            data: sandbox.data,
+            owner: sandbox.first_id + USER,
+            pid: engine_pid,
+            log: self.place.dir().join("engine.log"),
+            me: self.place.me,
+            resources: order.resources,
+            settings: self.tuning.settings.subscribe(),
+            secret: order.secret,
+            database: order.database,
+            run: self.place.paths.run.clone(),
+        };
+        // Backups hold on to the former engine.
+        (self.site, self.keeper) = (Some(site.clone()), None);
+        self.engine = Some(engine_of(order.engine, site));
+        Ok(())
     }
 
     async fn make_primary(
@@ -391,7 +416,7 @@ impl Member {
             self.is_making = true;
             match &order.from {
                 Some(from) => self.restore(order, from).await?,
-                None => engine.create().await?,
+                None => engine.create(order.locale.as_deref()).await?,
             }
             self.is_making = false;
             self.sequence.reset().await?;
@@ -411,6 +436,7 @@ impl Member {
             engine.promote().await?;
             self.followers(engine).begin_anew();
         }
+        self.tune(engine, order).await;
         self.settle(engine, order).await;
         Ok(())
     }
@@ -418,7 +444,7 @@ impl Member {
     async fn restore(&self, order: &EnsureMember, from: &Restore) -> io::Result<()> {
         let site = self.site.clone().expect("a member that is prepared has its site");
         let (logs, password) = (site.data.join("restore"), site.password());
-        let engine = engine_of(order.engine, Site { secret: from.secret, ..site });
+        let engine = engine_of(order.engine, Site { secret: from.secret, ..site }.with_default_settings());
         backup::restore(&self.place.vaults, from, (&*engine, &password), &logs).await
     }
 

@@ -8,6 +8,7 @@ mod config;
 mod extensions;
 mod health;
 mod history;
+mod settings;
 mod standby;
 pub(crate) mod users;
 
@@ -29,7 +30,7 @@ use scp_model::{
 };
 use tokio::{
     sync::Mutex,
-    time::{sleep, timeout},
+    time::{Instant, sleep, timeout},
 };
 use tokio_postgres::{Client, Config, NoTls, SimpleQueryMessage};
 
@@ -43,6 +44,8 @@ const PORT: u16 = 5432;
 /// Who owns what users make, so that each of them can go.
 const OWNERS: &str = "scp_owners";
 const ANSWERS_WITHIN: Duration = Duration::from_secs(5);
+/// Each attempt to connect costs a process and a line in the log.
+const SLOW_START_POLL: Duration = Duration::from_millis(200);
 /// A replica that connects to its primary lacks log for a moment.
 const LACKING_LOOKS: u32 = 200;
 
@@ -96,7 +99,7 @@ impl Postgres {
         let socket = tokio::net::UnixStream::connect(socket).await?;
         let mut config = Config::new();
         config.user(ADMIN).dbname(database);
-        config.password(self.site.password()).application_name("scpd");
+        config.password(self.site.password()).application_name("scpd").options(settings::OWN_SESSIONS);
         let (client, connection) = config.connect_raw(socket, NoTls).await.map_err(|error| failed(&error))?;
         tokio::spawn(async move { drop(connection.await) });
         Ok(client)
@@ -126,7 +129,9 @@ impl Postgres {
     fn last_words(&self) -> io::Error {
         let log = String::from_utf8_lossy(&fs::read(&self.site.log).unwrap_or_default()).into_owned();
         let is_cause = |line: &&str| ["FATAL:", "PANIC:"].iter().any(|word| line.contains(word));
-        let last = log.lines().rfind(is_cause).or_else(|| log.lines().last());
+        // Each attempt to connect during a start or a stop is logged as fatal, too.
+        let causes = log.lines().filter(|line| !line.contains("the database system is"));
+        let last = causes.rev().find(is_cause).or_else(|| log.lines().last());
         io::Error::other(last.unwrap_or("PostgreSQL ended at once").to_owned())
     }
 
@@ -151,12 +156,13 @@ impl Postgres {
 
 #[async_trait]
 impl Engine for Postgres {
-    async fn create(&self) -> io::Result<()> {
+    async fn create(&self, locale: Option<&str>) -> io::Result<()> {
         let _ = fs::remove_dir_all(self.site.data.join("new"));
         let password = self.site.data.join("password");
         fs::write(&password, self.site.password())?;
         let initdb = program("initdb");
-        let words = [
+        let icu = locale.map(|locale| format!("--icu-locale={locale}"));
+        let mut words = vec![
             &initdb,
             "--pgdata=/data/new",
             "--username=scp",
@@ -167,11 +173,20 @@ impl Engine for Postgres {
             "--locale=C.UTF-8",
             "--data-checksums",
         ];
+        words.extend(icu.iter().flat_map(|locale| ["--locale-provider=icu", locale]));
         let made = self.site.sandboxes.run(&self.site.name, &words, &[]).await;
         fs::remove_file(&password)?;
         made?;
         let _ = fs::remove_dir_all(self.data());
         fs::rename(self.site.data.join("new"), self.data())
+    }
+
+    async fn apply_settings(&self) -> io::Result<()> {
+        self.reload_settings().await
+    }
+
+    async fn needs_restart(&self) -> io::Result<bool> {
+        self.runs_with_other_limits().await
     }
 
     async fn reach(&self) -> io::Result<()> {
@@ -221,10 +236,11 @@ impl Engine for Postgres {
         let postgres = program("postgres");
         let words = [&postgres, "-c", "config_file=/data/conf/postgresql.conf"];
         let answered = async {
-            let mut lacking = 0;
+            let (mut lacking, began) = (0, Instant::now());
             while self.query("SELECT 1").await.is_err() && lacking < LACKING_LOOKS {
                 lacking = if self.lacks_log() { lacking + 1 } else { 0 };
-                sleep(LOOK_EVERY).await;
+                let is_slow = lacking == 0 && began.elapsed() > ANSWERS_WITHIN;
+                sleep(if is_slow { SLOW_START_POLL } else { LOOK_EVERY }).await;
             }
         };
         self.site.launch(&words, answered, || self.last_words()).await

@@ -82,6 +82,15 @@ fn files_max() -> u64 {
     own.unwrap_or(FILES_MAX).min(FILES_MAX)
 }
 
+pub(crate) fn resources(sandbox: &Sandbox) -> Value {
+    json!({
+        "devices": [{ "allow": false, "access": "rwm" }],
+        "memory": { "limit": sandbox.memory_mib << 20 },
+        "cpu": { "quota": sandbox.vcpus * PERIOD, "period": PERIOD },
+        "pids": { "limit": PROCESSES_MAX },
+    })
+}
+
 pub(crate) fn config(sandbox: &Sandbox, root: &Path) -> io::Result<Value> {
     let map = json!([{ "containerID": 0, "hostID": sandbox.first_id, "size": IDS }]);
     let namespaces = ["pid", "ipc", "uts", "mount", "cgroup", "user", "network"];
@@ -106,12 +115,7 @@ pub(crate) fn config(sandbox: &Sandbox, root: &Path) -> io::Result<Value> {
             "uidMappings": map,
             "gidMappings": map,
             "cgroupsPath": group(&sandbox.name),
-            "resources": {
-                "devices": [{ "allow": false, "access": "rwm" }],
-                "memory": { "limit": sandbox.memory_mib << 20 },
-                "cpu": { "quota": sandbox.vcpus * PERIOD, "period": PERIOD },
-                "pids": { "limit": PROCESSES_MAX },
-            },
+            "resources": resources(sandbox),
             "maskedPaths": HIDDEN.map(|path| format!("/proc/{path}")),
             "readonlyPaths": FIXED.map(|path| format!("/proc/{path}")),
             "seccomp": seccomp::filter()?,

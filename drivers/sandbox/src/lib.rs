@@ -86,6 +86,14 @@ impl Sandboxes {
         counters.lines().find_map(|line| line.strip_prefix("oom_kill ")?.parse().ok())
     }
 
+    /// Whether the sandbox is there with other limits for memory or processors. They stay until it is removed.
+    pub fn has_other_limits(&self, sandbox: &Sandbox) -> bool {
+        let config = fs::read(self.dir(&sandbox.name).join("config.json")).unwrap_or_default();
+        let Ok(config) = serde_json::from_slice::<serde_json::Value>(&config) else { return false };
+        let (has, wanted) = (&config["linux"]["resources"], config::resources(sandbox));
+        ["memory", "cpu"].iter().any(|limit| has[limit] != wanted[limit])
+    }
+
     /// Has it there, with nothing in it but what was started before.
     pub async fn ensure(&self, sandbox: &Sandbox) -> io::Result<Pid> {
         if let Some(pid) = self.find(&sandbox.name) {

@@ -12,13 +12,13 @@ use uuid::Uuid;
 use super::{Client, Result, send::Call};
 use crate::v1::{
     AlertTest, AuditCheckQuery, AuditChecks, AuditList, AuditQuery, BackupList, BackupSchedule,
-    ConsoleLogQuery, CopiesExplanation, DatabaseActivity, DatabaseLogQuery, Department, DepartmentCreate,
-    DrainPreview, EventList, EventQuery, Explanation, Flavor, FlavorCreate, GrantSet, Image, Keypair,
-    KeypairCreate, LabelsChange, LabelsSet, List, ListQuery, NetworkTrace, NetworkTraceQuery, Node,
-    NodeRemoveQuery, NodeRestartQuery, OneQuery, Overcommit, PasswordSet, Project, ProjectCreate,
-    ProjectRole, QuotaSet, QuotaUsage, Resource, ResourceKind, ResourceQuotaSet, SignedText, Status, Token,
-    TokenRequest, Treaty, TreatyAccept, TreatyOffer, TreatyOffered, User, UserCreate, UserUpdate, Vm,
-    VmChange, VmCreate, VmStats, Whoami,
+    ConsoleLogQuery, CopiesExplanation, DatabaseActivity, DatabaseExtensionChange, DatabaseExtensions,
+    DatabaseLogQuery, Department, DepartmentCreate, DrainPreview, EventList, EventQuery, Explanation, Flavor,
+    FlavorCreate, GrantSet, Image, Keypair, KeypairCreate, LabelsChange, LabelsSet, List, ListQuery,
+    NetworkTrace, NetworkTraceQuery, Node, NodeRemoveQuery, NodeRestartQuery, OneQuery, Overcommit,
+    PasswordSet, Project, ProjectCreate, ProjectRole, QuotaSet, QuotaUsage, Resource, ResourceKind,
+    ResourceQuotaSet, SignedText, Status, Token, TokenRequest, Treaty, TreatyAccept, TreatyOffer,
+    TreatyOffered, User, UserCreate, UserUpdate, Vm, VmChange, VmCreate, VmStats, Whoami,
 };
 
 /// As long as a node gives any request.
@@ -368,6 +368,17 @@ impl Client {
     /// The end of what a member of a database wrote to its log.
     pub async fn database_log(&self, database: &str, query: &DatabaseLogQuery) -> Result<Bytes> {
         self.bytes(Call::new(Method::GET, &["v1", "databases", database, "log"]).query(query)).await
+    }
+
+    pub async fn database_extensions(&self) -> Result<DatabaseExtensions> {
+        self.get(&["v1", "database-extensions"]).await
+    }
+
+    pub async fn change_database_extensions(
+        &self,
+        change: &DatabaseExtensionChange,
+    ) -> Result<DatabaseExtensions> {
+        self.json(Call::new(Method::PATCH, &["v1", "database-extensions"]).body(change)).await
     }
 
     /// What the members of a database are busy with.

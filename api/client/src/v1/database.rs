@@ -1,5 +1,7 @@
 //! Databases. Their routes are those of all resources.
 
+use std::collections::BTreeMap;
+
 use serde::{Deserialize, Serialize};
 use utoipa::{IntoParams, ToSchema};
 
@@ -52,6 +54,28 @@ pub struct Database {
     /// How it is reached from outside; absent: not at all.
     #[serde(default)]
     pub public: Option<DatabaseOutside>,
+    /// By which it sorts text; absent: the engine's default.
+    #[serde(default)]
+    pub locale: Option<String>,
+    /// Engine settings that its owner has set.
+    #[serde(default)]
+    pub settings: BTreeMap<String, String>,
+}
+
+/// The PostgreSQL extensions that databases of the city may have.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
+pub struct DatabaseExtensions {
+    pub built_in: Vec<String>,
+    /// By an administrator.
+    pub added: Vec<String>,
+}
+
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
+#[serde(deny_unknown_fields)]
+pub struct DatabaseExtensionChange {
+    pub extension: String,
+    /// `false` removes one that was added. Where it is installed it stays.
+    pub allowed: bool,
 }
 
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
@@ -100,6 +124,9 @@ pub struct DatabaseBackup {
     /// What lost primaries had and nobody else, the oldest first. `from` with the time of one as `aside` restores it.
     #[serde(default)]
     pub aside: Vec<DatabaseAside>,
+    /// What they take on each server that holds them, rounded up; 0: not known.
+    #[serde(default)]
+    pub size_mib: u64,
 }
 
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
@@ -155,6 +182,9 @@ pub struct DatabaseMember {
     /// Why a test write does not commit at the primary.
     #[serde(default)]
     pub write_error: Option<String>,
+    /// New resources or settings take effect when it restarts, which members do one at a time.
+    #[serde(default)]
+    pub needs_restart: bool,
 }
 
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
@@ -198,6 +228,9 @@ pub struct DatabaseCreate {
     /// Absent: only VMs of its project reach it.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub public: Option<DatabasePublic>,
+    /// By which it sorts text, for example `pt-PT`. It cannot be changed later.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub locale: Option<String>,
 }
 
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
@@ -205,6 +238,15 @@ pub struct DatabaseCreate {
 pub struct DatabaseChange {
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub members: Option<u8>,
+    /// Members restart one at a time.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub vcpus: Option<u64>,
+    /// Members restart one at a time.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub memory_mib: Option<u64>,
+    /// Engine settings to change; `null` resets one to its default.
+    #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
+    pub settings: BTreeMap<String, Option<String>>,
     /// It can only grow.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub storage_mib: Option<u64>,

@@ -111,6 +111,7 @@ fn verb(command: &Command) -> &'static str {
         Command::AdmitNode(_) => "admit",
         Command::RequestJoin(_) => "request admission of",
         Command::ApproveJoin(_) => "approve",
+        Command::AllowDatabaseExtension(_) => "change the allowed database extensions of",
         Command::SetJoinApproval(_) => "set join approval of",
         Command::ChangeEgress(_) => "change egress of",
         Command::SetNodeSchedulable(it) if it.schedulable => "uncordon",

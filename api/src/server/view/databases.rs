@@ -89,6 +89,7 @@ fn warn_of_members(
     out: &mut Warnings,
 ) {
     let name = names.of(&resource.name, resource.id);
+    let memory_mib = state.spec_of::<Database>(resource.id).map_or(0, |it| it.resources.memory_mib);
     for (id, member) in &status.members {
         let Some(node) = state.nodes.get(id).filter(|node| node.is_up()) else { continue };
         let (server, health) = (&node.profile.name, &member.health);
@@ -105,6 +106,8 @@ fn warn_of_members(
             let message = format!(
                 "database {name} ran out of memory on {server} within the last hour ({kills} in total)"
             );
+            let remedy =
+                format!("{remedy}; for more memory: scpctl db resize {name} --memory {}MiB", memory_mib * 2);
             out.add("database_out_of_memory", message, &remedy).about(&about);
         }
     }

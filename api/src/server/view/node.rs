@@ -98,7 +98,7 @@ pub(crate) fn node(state: &State, agreement: &Agreement, node: &Node, said: Opti
         reserved: resources(profile.reserved),
         overcommit: overcommit(state.overcommit),
         offered: resources(state.offered(node)),
-        allocated: resources(state.derived.allocated.get(&node.id).copied().unwrap_or_default()),
+        allocated: resources(state.allocated_on(node.id)),
         free: resources(state.free(node)),
         vms: vms(state, node),
         engines: engines(state, node),

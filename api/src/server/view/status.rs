@@ -104,7 +104,7 @@ pub(crate) fn status(state: &State, agreement: &Agreement, quorum: Quorum, seen:
         offered: resources(sum(&|node| {
             if node.profile.compute.runs_vms() { state.offered(node) } else { Resources::default() }
         })),
-        allocated: resources(sum(&|node| state.derived.allocated.get(&node.id).copied().unwrap_or_default())),
+        allocated: resources(sum(&|node| state.allocated_on(node.id))),
         overcommit: Some(overcommit(state.overcommit)),
         level: state.level.0,
         time: state.time.into(),
@@ -160,7 +160,7 @@ fn brief(state: &State, agreement: &Agreement, node: &Node, seen: &Seen) -> v1::
         role: node::role(agreement, node.id),
         vms: state.vms_on(node.id).count() as u64,
         offered: resources(state.offered(node)),
-        allocated: resources(state.derived.allocated.get(&node.id).copied().unwrap_or_default()),
+        allocated: resources(state.allocated_on(node.id)),
         api_address: node.profile.api_address.to_string(),
         live: seen.live.get(&node.id).map(node::live),
         answers: seen.contacts.get(&node.id).map(|contact| matches!(contact, Contact::Answers(_))),

@@ -22,7 +22,7 @@ pub(crate) fn disks(state: &State, node: &Node, said: Option<&LiveNode>, names: 
 
 fn system(state: &State, node: &Node, said: Option<&LiveNode>) -> v1::Disk {
     let on_added: u64 = state.disks_on(node.id).map(|(disk, _)| state.promised_on(node.id, disk)).sum();
-    let allocated = state.derived.allocated.get(&node.id).map_or(0, |allocated| allocated.disk_mib);
+    let allocated = state.allocated_on(node.id).disk_mib;
     let copies = state.units_on(node.id).filter(|unit| match unit {
         Unit::Replica(volume) => {
             let replica = state.storage.volumes.get(volume).and_then(|status| status.replicas.get(&node.id));

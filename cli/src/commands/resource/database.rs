@@ -5,6 +5,7 @@ mod changes;
 mod export;
 mod import;
 mod programs;
+mod settings;
 mod shown;
 mod users;
 
@@ -30,6 +31,8 @@ pub enum Command {
     Any(Verb),
     #[command(flatten)]
     Change(Changed),
+    #[command(flatten)]
+    Settings(settings::Command),
     /// Create a database; its password is shown once
     #[command(visible_alias = "add")]
     Create {
@@ -50,6 +53,9 @@ pub enum Command {
         /// Disk of each member [default: 10GiB]
         #[arg(long, aliases = ["size", "disk"], value_name = "SIZE", value_parser = quantity::mib)]
         storage: Option<u64>,
+        /// Sort text by the rules of a language, for example pt-PT; it cannot be changed later
+        #[arg(long)]
+        locale: Option<String>,
         /// Tell clients that a transaction is safe when one server has it: a failover may lose the last ones
         #[arg(long = "async", conflicts_with = "degrade")]
         is_async: bool,
@@ -135,6 +141,9 @@ pub enum Command {
         /// Disk of each member; the logs to apply need room beside the data [default: that of the old one]
         #[arg(long, value_name = "SIZE", value_parser = quantity::mib)]
         storage: Option<u64>,
+        /// On how many servers it is; one suffices to look something up [default: as the old one]
+        #[arg(long, value_parser = clap::value_parser!(u8).range(1..=3))]
+        members: Option<u8>,
     },
     /// Write a dump of it to a file that only you can read
     #[command(visible_alias = "dump")]
@@ -244,6 +253,7 @@ pub async fn run(command: &Command, app: &App) -> Result<()> {
             let (name, order) = changed.order();
             change(name, order, app).await
         }
+        Command::Settings(command) => settings::run(command, app).await,
         Command::Create {
             name,
             engine,
@@ -251,6 +261,7 @@ pub async fn run(command: &Command, app: &App) -> Result<()> {
             memory,
             vcpus,
             storage,
+            locale,
             is_async,
             degrade,
             network,
@@ -266,6 +277,7 @@ pub async fn run(command: &Command, app: &App) -> Result<()> {
                 vcpus: *vcpus,
                 memory_mib: *memory,
                 storage_mib: *storage,
+                locale: locale.clone(),
                 durability: match (is_async, degrade) {
                     (true, _) => Durability::Local,
                     (false, true) => Durability::Degrading,
@@ -279,8 +291,8 @@ pub async fn run(command: &Command, app: &App) -> Result<()> {
             create(order, app).await
         }
         Command::Backup { name } => backups::back_up(name, app).await,
-        Command::Restore { name, to, aside, new, storage } => {
-            backups::restore(name, (*to, *aside, new.as_deref()), *storage, app).await
+        Command::Restore { name, to, aside, new, storage, members } => {
+            backups::restore(name, (*to, *aside, new.as_deref()), *storage, *members, app).await
         }
         Command::Connect { name, user, database, listen, arguments } => {
             let who = Who { name, user: user.as_deref(), database: database.as_deref() };

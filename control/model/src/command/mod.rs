@@ -131,6 +131,7 @@ commands! {
         ApproveJoin(ApproveJoin) = 56,
         SetJoinApproval(SetJoinApproval) = 57,
         ChangeEgress(Box<ChangeEgress>) = 58,
+        AllowDatabaseExtension(AllowDatabaseExtension) = 80,
     }
 }
 

@@ -67,3 +67,10 @@ pub struct ReplacePrimary {
     pub is_planned: bool,
     pub basis: u64,
 }
+
+/// Adds a PostgreSQL extension to the city's allow list, or removes it. Where it is installed it stays.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub struct AllowDatabaseExtension {
+    pub extension: Name,
+    pub is_allowed: bool,
+}

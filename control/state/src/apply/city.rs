@@ -42,6 +42,7 @@ fn begin(init: &InitCity, change: &mut Change<'_>) -> Verdict {
         ca_key_sealed: init.ca_key_sealed.clone(),
         created_at: change.now(),
         requires_join_approval: None,
+        database_extensions: Default::default(),
     });
     change.event(Subject::City, None, EventKind::CityInitialised { name: init.name.clone() });
     let AdmitNode { node, public_key, profile, token: _, secret_digest: _ } = &init.node;

@@ -147,7 +147,7 @@ impl Change<'_> {
     }
 
     /// Changes who there is. It is another revision afterwards.
-    fn database<T>(&mut self, id: ResourceId, change: impl FnOnce(&mut DatabaseStatus) -> T) -> T {
+    pub(super) fn database<T>(&mut self, id: ResourceId, change: impl FnOnce(&mut DatabaseStatus) -> T) -> T {
         let status = self.state.storage.databases.get_mut(&id).expect("a database that changes is known");
         status.revision = self.index;
         change(status)
@@ -297,7 +297,7 @@ impl Change<'_> {
         }
         (member.sequence, member.health) = (member.sequence.max(fact.sequence), health_of(fact));
         if !is_current {
-            return;
+            return self.pass_restart_on(id);
         }
         match &fact.run {
             MemberRun::Serving { settled, level, lost, backup, .. } if is_primary => {
@@ -320,6 +320,7 @@ impl Change<'_> {
             | MemberRun::Starting
             | MemberRun::Failing(_) => {}
         }
+        self.pass_restart_on(id);
     }
 
     /// These nodes have backups of it, and no others.
@@ -396,6 +397,9 @@ impl State {
         if member.sequence < fact.sequence || member.health != health_of(fact) {
             return true;
         }
+        if self.member_to_restart(fact.database, status) != status.restarting {
+            return true;
+        }
         if status.revision != fact.revision {
             return false;
         }
@@ -403,6 +407,7 @@ impl State {
             MemberRun::Serving { settled, level, lost, backup, .. } => {
                 let told = |it: &Backup| (it.full_at, it.checked_at, it.aside.clone(), it.holders.clone());
                 let has_backup = told(&status.backup) != told(backup)
+                    || backup.size_mib != status.backup.size_mib
                     || backup.until.since_ms(status.backup.until) >= BACKUP_NEWS_MS;
                 let is_new = |node: &NodeId| {
                     status.members.get(node).is_some_and(|it| !it.is_confirmed && !it.is_leaving)

@@ -44,6 +44,7 @@ mod city;
 mod connect;
 mod create_vm;
 mod database;
+mod database_settings;
 mod delete_vm;
 mod department;
 mod disk;
@@ -248,6 +249,7 @@ fn effect(command: &Command) -> &dyn Effect {
         Command::AssignReplica(command) => command,
         Command::AssignMember(command) => command,
         Command::ReplacePrimary(command) => command,
+        Command::AllowDatabaseExtension(command) => command,
         Command::CorrectTime(command) => command,
         Command::SetDataRules(command) => command.as_ref(),
         Command::SetDataClass(command) => command,

@@ -74,6 +74,7 @@ fn speaker(command: &Command) -> Speaker {
         | Command::CreateJoinToken(_)
         | Command::RevokeJoinToken(_)
         | Command::ApproveJoin(_)
+        | Command::AllowDatabaseExtension(_)
         | Command::SetJoinApproval(_)
         | Command::ChangeEgress(_)
         | Command::MarkNodeDown(_)

@@ -3,7 +3,7 @@
 use std::collections::BTreeSet;
 
 use scp_model::{
-    Rejection, ResourceId, Resources,
+    Kind, Level, Rejection, ResourceId, ResourceKey, Resources,
     database::{Database, MEMBERS_MAX, NAMES_MAX, Outside, RESOURCES_MIN},
 };
 
@@ -15,7 +15,10 @@ use super::{
     port::next_address,
     quota_suffices,
 };
-use crate::State;
+use crate::{
+    State,
+    feasibility::{Room, shortage},
+};
 
 /// What a password is checked against: 133 characters at PostgreSQL, 41 at MySQL.
 const VERIFIER_BYTES_MAX: usize = 512;
@@ -31,11 +34,13 @@ pub(super) fn database(state: &State, draft: &Draft<'_>, asked: Database) -> Res
         return Err(invalid("resources", why));
     }
     names_fit(&asked)?;
+    settings_fit(&asked)?;
     if let Some(before) = before {
         let stays = [
             ("engine", before.engine == asked.engine),
             ("network", asked.network.is_none() || before.network == asked.network),
             ("secret", before.secret == asked.secret),
+            ("locale", before.locale == asked.locale),
         ];
         if let Some((field, _)) = stays.into_iter().find(|(_, is_same)| !is_same) {
             return Err(invalid(field, "stays: make another database"));
@@ -55,7 +60,45 @@ pub(super) fn database(state: &State, draft: &Draft<'_>, asked: Database) -> Res
     };
     let (takes, took) = (takes(&asked), before.map(takes).unwrap_or_default());
     quota_suffices(state, draft.project, takes.minus(took))?;
+    if let Some(before) = before.filter(|_| state.level >= Level::THIRD) {
+        has_room_to_grow(state, draft.id, before.resources, asked.resources)?;
+    }
     Ok(Database { network, addresses, outside, ..asked })
+}
+
+/// Each member grows on the node where it is. The reserve for test restores is not required: a database that runs out of space or
+/// memory matters more.
+fn has_room_to_grow(
+    state: &State,
+    id: ResourceId,
+    before: Resources,
+    now: Resources,
+) -> Result<(), Rejection> {
+    let members = state.storage.databases.get(&id).into_iter().flat_map(|status| status.members.keys());
+    let lacks = members.filter_map(|node| state.nodes.get(node)).filter_map(|node| {
+        let offered = state.offered_by_system(node);
+        let on_added = state.disks_on(node.id).map(|(disk, _)| state.promised_on(node.id, disk)).sum();
+        let allocated = state.allocated_on(node.id).minus(state.test_restore_reserve(node.id));
+        let free = offered.minus(allocated.minus(Resources { disk_mib: on_added, ..Resources::default() }));
+        Some(format!("{} {}", node.profile.name, shortage(now.minus(before), Room { offered, free })?))
+    });
+    let lacks: Vec<String> = lacks.collect();
+    let database = state.resources.get(&ResourceKey { kind: Kind::Database, id });
+    let Some(database) = database.filter(|_| !lacks.is_empty()) else { return Ok(()) };
+    Err(Rejection::NoRoom {
+        what: format!("database {}", database.name),
+        why: format!("its members grow where they are, and {}", lacks.join(", and ")),
+    })
+}
+
+/// Only their size: which settings there are may differ between releases, so the API and the members check that.
+fn settings_fit(asked: &Database) -> Result<(), Rejection> {
+    const BYTES_MAX: usize = 4 << 10;
+    let settings = asked.settings.iter().map(|(name, value)| name.len() + value.len());
+    match settings.chain(asked.locale.iter().map(String::len)).sum::<usize>() > BYTES_MAX {
+        true => Err(invalid("settings", format!("have more than {BYTES_MAX} bytes"))),
+        false => Ok(()),
+    }
 }
 
 /// Ranges from which one database is reached.

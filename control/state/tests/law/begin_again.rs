@@ -35,6 +35,7 @@ fn beginning() -> NewBeginning {
         ca_key_sealed: vec![1],
         created_at: Timestamp(1),
         requires_join_approval: None,
+        database_extensions: Default::default(),
     };
     NewBeginning { city, node: node_id_of(&public_key), public_key, profile, now: Timestamp(1) }
 }

@@ -12,6 +12,12 @@ use super::{
     source::ClosedLogs,
 };
 
+/// Up to the next step of 64 MiB or an eighth: each change is a Raft entry, and the next files have room.
+fn rounded_mib(bytes: u64) -> u64 {
+    let mib = bytes.div_ceil(1 << 20);
+    mib.next_multiple_of((mib.next_power_of_two() / 8).max(64))
+}
+
 impl Keeping {
     pub(super) async fn run_archive(&self) {
         let mut start = None;
@@ -52,6 +58,7 @@ impl Keeping {
             until: full.map(|full| catalog.complete_until(full)).unwrap_or_default(),
             checked_at: catalog.checked_at(),
             aside: catalog.aside(),
+            size_mib: rounded_mib(self.vaults.size_bytes(id, &holders).await),
             holders: holders.iter().chain(&barred).map(|kept| kept.place.node).collect(),
         };
         self.report.send_modify(|report| report.backup = backup);

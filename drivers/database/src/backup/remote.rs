@@ -99,6 +99,19 @@ impl Vaults {
         Ok(Kept { place, names: list.lines().map(str::to_owned).collect() })
     }
 
+    /// The most that one of these holders stores. Those of release 0.2 do not say.
+    pub(super) async fn size_bytes(&self, id: ResourceId, holders: &[Kept]) -> u64 {
+        let mut most = 0;
+        for holder in holders {
+            let mut text = String::new();
+            let read = async { self.ask(holder.place, id, &["size"]).await?.read_to_string(&mut text).await };
+            if let Ok(Ok(_)) = timeout(LISTED_WITHIN, read).await {
+                most = text.parse().unwrap_or(0).max(most);
+            }
+        }
+        most
+    }
+
     /// What those keep who are to; an error if none of them answers.
     pub(super) async fn kept(
         &self,

@@ -3,7 +3,7 @@
 //! A nonce, then pieces: their length, the highest bit of which marks the last one, and what the STREAM construction (Hoang,
 //! Reyhanitabar, Rogaway and Vizár, 2015) makes of each with XChaCha20-Poly1305.
 
-use std::io;
+use std::{fs, io, os::unix::fs::FileExt, path::Path};
 
 use chacha20poly1305::{
     KeyInit, XChaCha20Poly1305,
@@ -30,6 +30,21 @@ fn broken() -> io::Error {
 pub(super) fn piece(length: u32) -> io::Result<(usize, bool)> {
     let bytes = (length & !LAST) as usize;
     if bytes > PIECE_BYTES + TAG_BYTES { Err(broken()) } else { Ok((bytes, length & LAST != 0)) }
+}
+
+/// Whether a file lacks its last piece. It needs no key and reads four bytes, as all other pieces have one size.
+pub(super) fn is_truncated(path: &Path) -> io::Result<bool> {
+    const LENGTH_BYTES: u64 = 4;
+    const STRIDE: u64 = LENGTH_BYTES + (PIECE_BYTES + TAG_BYTES) as u64;
+    let (file, mut length) = (fs::File::open(path)?, [0; 4]);
+    let size = file.metadata()?.len();
+    let last = NONCE_BYTES as u64 + size.saturating_sub(NONCE_BYTES as u64 + 1) / STRIDE * STRIDE;
+    if size < last + LENGTH_BYTES {
+        return Ok(true);
+    }
+    file.read_exact_at(&mut length, last)?;
+    let ends_here = |(bytes, is_last)| is_last && last + LENGTH_BYTES + bytes as u64 == size;
+    Ok(!piece(u32::from_be_bytes(length)).is_ok_and(ends_here))
 }
 
 /// Reads as much as there is, up to a whole piece.
@@ -121,6 +136,24 @@ mod tests {
                 open((&secret, "full-1"), &mut &sealed[..sealed.len() - 1], &mut Vec::new()).await,
             ];
             assert!(wrong.iter().all(Result::is_err), "{wrong:?}");
+        }
+    }
+
+    #[tokio::test]
+    async fn a_truncated_file_is_recognized_without_the_key() {
+        let file = tempfile::NamedTempFile::new().unwrap();
+        for length in [0, 1, PIECE_BYTES, 2 * PIECE_BYTES, 2 * PIECE_BYTES + 7] {
+            let sealed = sealed(&vec![7; length]).await;
+            let first_piece = NONCE_BYTES + 4 + PIECE_BYTES + TAG_BYTES;
+            for kept in [0, NONCE_BYTES, first_piece.min(sealed.len()), sealed.len() - 1, sealed.len()] {
+                fs::write(&file, &sealed[..kept]).unwrap();
+                assert_eq!(
+                    !is_truncated(file.path()).unwrap(),
+                    kept == sealed.len(),
+                    "{kept} of {} bytes",
+                    sealed.len()
+                );
+            }
         }
     }
 

@@ -131,7 +131,7 @@ impl Trial {
         tried.and(self.clean().await)
     }
 
-    /// Nothing is reserved for a test restore, so it takes only what the node has to spare.
+    /// Placement keeps room for a test restore, but overcommit and growing databases can use it up.
     fn check_capacity(&self) -> io::Result<()> {
         let disk = rustix::fs::statvfs(running(&self.site.run, self.site.database).join("data"))?;
         let used = (disk.f_blocks - disk.f_bavail) * disk.f_frsize;
@@ -176,8 +176,10 @@ impl Trial {
         let (logs, password) = (data.join("restore"), site.password());
         let from = Restore { of: site.database, secret: site.secret, to: Some(self.moment), aside: None };
         let (pid, log) = (site.run.join("trial.pid"), vaults.vault.join("trial.log"));
-        let engine =
-            engine_of(self.engine, Site { name: sandbox.name, data, owner, pid, log, ..site.clone() });
+        let engine = engine_of(
+            self.engine,
+            Site { name: sandbox.name, data, owner, pid, log, ..site.clone() }.with_default_settings(),
+        );
         restore(vaults, &from, (&*engine, &password), &logs).await?;
         match engine.check().await?.map(u64::from) == Some(self.marker) {
             true => Ok(()),

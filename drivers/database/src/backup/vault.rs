@@ -11,9 +11,12 @@ use std::{
 
 use scp_host::file::{make_dir, sync_dir};
 use scp_model::ResourceId;
-use tokio::io::{AsyncReadExt, AsyncWriteExt, BufReader, BufWriter, DuplexStream, duplex};
+use tokio::{
+    io::{AsyncReadExt, AsyncWriteExt, BufReader, BufWriter, DuplexStream, duplex},
+    task::spawn_blocking,
+};
 
-use super::sealed::{NONCE_BYTES, piece};
+use super::sealed::{NONCE_BYTES, is_truncated, piece};
 
 const BUFFER_BYTES: usize = 1 << 20;
 /// Of a database that is no more.
@@ -27,14 +30,19 @@ const CHECK_EVERY_BYTES: usize = 16 << 20;
 const POLL_INTERVAL: Duration = Duration::from_secs(1);
 const HALF: &str = ".half";
 
-/// Does what is asked for in words, on the stream that it gives back: `list`, `put NAME`, `get NAME`, `remove NAME`.
+/// Does what is asked for in words, on the stream that it gives back: `list`, `size`, `put NAME`, `get NAME`, `remove NAME`.
 pub(crate) fn open(vault: &Path, id: ResourceId, words: &[&str]) -> io::Result<DuplexStream> {
     let dir = vault.join(id.to_string());
     let (near, far) = duplex(BUFFER_BYTES);
     match *words {
         ["list"] => {
-            let list: String = names(&dir).iter().map(|name| format!("{name}\n")).collect();
-            tokio::spawn(async move { drop(say(far, list + "\n").await) });
+            let list = move || names(&dir).iter().map(|name| format!("{name}\n")).collect::<String>() + "\n";
+            tokio::spawn(async move { say(far, spawn_blocking(list).await?).await });
+        }
+        ["size"] => {
+            tokio::spawn(
+                async move { say(far, spawn_blocking(move || bytes_in(&dir).to_string()).await?).await },
+            );
         }
         ["put", name] => {
             let path = file(&dir, name)?;
@@ -76,10 +84,29 @@ fn file(dir: &Path, name: &str) -> io::Result<PathBuf> {
     if is_ours { Ok(dir.join(name)) } else { Err(io::Error::other("this is no name of a backup")) }
 }
 
+fn bytes_in(dir: &Path) -> u64 {
+    fs::read_dir(dir)
+        .into_iter()
+        .flatten()
+        .flatten()
+        .filter_map(|entry| Some(entry.metadata().ok()?.len()))
+        .sum()
+}
+
+/// A truncated file becomes an upload that broke off. So it counts for nothing, and the primary has it copied again.
 fn names(dir: &Path) -> Vec<String> {
     let entries = fs::read_dir(dir).into_iter().flatten().flatten();
     let names = entries.filter_map(|entry| entry.file_name().into_string().ok());
     let mut names: Vec<String> = names.filter(|name| !name.ends_with(HALF)).collect();
+    names.retain(|name| {
+        let path = dir.join(name);
+        let is_truncated = is_truncated(&path).unwrap_or(false);
+        if is_truncated {
+            tracing::warn!(path = %path.display(), "a backup file is truncated, and no longer counts");
+            let _ = fs::rename(&path, dir.join(format!("{name}.truncated{HALF}")));
+        }
+        !is_truncated
+    });
     names.sort();
     names
 }
@@ -233,6 +260,9 @@ mod tests {
         unseal((&secret, "full-1"), &mut kept, &mut opened).await.unwrap();
         assert_eq!(opened, b"all");
         assert!(open(&vault, id, &["get", "full-../../etc/passwd"]).is_err());
+        let stored = vault.join(id.to_string());
+        fs::File::options().write(true).open(stored.join("full-1")).unwrap().set_len(30).unwrap();
+        assert!(names(&stored).is_empty(), "a truncated file is not listed");
         open(&vault, id, &["remove", "full-1"]).unwrap();
         assert!(open(&vault, id, &["get", "full-1"]).is_err());
     }

@@ -24,6 +24,9 @@ const ANSWERS_WITHIN: Duration = Duration::from_secs(5);
 /// Before a statement that others stand in the way of is given up, in seconds: less than an answer may take.
 const WAITS_FOR_S: u8 = 3;
 
+/// The platform's own sessions do not take the owner's settings.
+const OWN_SESSIONS: &str = "sql_mode = '', time_zone = '+00:00', wait_timeout = 28800";
+
 /// The columns of a row by their names, as text.
 pub(super) type Line = BTreeMap<String, String>;
 
@@ -89,7 +92,7 @@ impl Client {
             .read_timeout(timeout)
             .write_timeout(timeout)
             .init(vec![format!(
-                "SET lock_wait_timeout = {WAITS_FOR_S}, sql_log_bin = {}, sql_mode = ''",
+                "SET lock_wait_timeout = {WAITS_FOR_S}, sql_log_bin = {}, {OWN_SESSIONS}",
                 u8::from(self.is_replicated)
             )]);
         let inside = |sandbox: Option<Pid>, port: u16| {

@@ -3,6 +3,7 @@
 use std::{fs, io, path::Path};
 
 use scp_host::file::make_dir;
+use scp_model::database::settings::{SQL_MODE_DEFAULT, default_max_connections};
 
 use super::{DATA, PORT, RESERVED_PORT, SOCKET, identity::Identity};
 use crate::engine::{Site, open_to_all, write_settings};
@@ -56,7 +57,7 @@ pub(super) fn write(site: &Site) -> io::Result<()> {
         ("bind_address", "127.0.0.1".into()),
         ("port", PORT.to_string()),
         ("skip_name_resolve", "on".into()),
-        ("max_connections", (memory / 8).clamp(50, 1_000).to_string()),
+        ("max_connections", default_max_connections(memory).to_string()),
         ("extra_port", RESERVED_PORT.to_string()),
         ("extra_max_connections", RESERVED_CONNECTIONS.to_string()),
         ("character_set_server", character_set.into()),
@@ -67,7 +68,7 @@ pub(super) fn write(site: &Site) -> io::Result<()> {
         ("aria_pagecache_buffer_size", format!("{}M", memory / 16)),
         ("key_buffer_size", "1M".into()),
         ("innodb_log_file_size", format!("{}M", (disk / 20).clamp(32, 1_024))),
-        ("sql_mode", "STRICT_TRANS_TABLES,ERROR_FOR_DIVISION_BY_ZERO,NO_AUTO_CREATE_USER".into()),
+        ("sql_mode", SQL_MODE_DEFAULT.into()),
         ("server_id", Identity::replica().0.to_string()),
         ("log_bin", "binlog".into()),
         ("relay_log", "relay".into()),

@@ -1,10 +1,11 @@
 //! The probe's write, and commits that wait for a replica.
 
-use std::{io, path::Path};
+use std::{io, path::Path, sync::atomic::Ordering};
 
 use super::{
     MariaDb, PULSE, WAITS_FOR_REPLICA,
     client::{Client, Way, column},
+    identity::last,
 };
 use crate::engine::ADMIN;
 
@@ -22,8 +23,14 @@ impl MariaDb {
             // Ends a probe that queues behind a waiting one.
             "SET innodb_lock_wait_timeout = 3".to_owned(),
             format!("REPLACE INTO {PULSE} VALUES ({PROBE_ROW}, NOW(3))"),
+            "SELECT @@last_gtid AS at".to_owned(),
         ];
-        client.ask(&statements).await.map(drop)
+        let written = client.ask(&statements).await?;
+        // A probe alone is no reason for the backup to close a binlog.
+        let number = written.first().map_or(0, |line| last(column(line, "at")).1.offset);
+        let follows_idle = |idle_until: u64| (idle_until + 1 == number).then_some(number);
+        let _ = self.idle_until.fetch_update(Ordering::Relaxed, Ordering::Relaxed, follows_idle);
+        Ok(())
     }
 
     /// Only the leader of a group commit waits for the replica. The others wait for it, in the state `Commit`.

@@ -145,8 +145,10 @@ impl BackupSource for MariaDb {
         let applied = self.applied().await?.1.offset;
         if let Some((last, _)) = config::logs(&self.data(), "binlog").last()
             && before(&self.data().join(last))? < applied
+            && self.idle_until.load(Ordering::Relaxed) != applied
         {
             self.run(&["FLUSH BINARY LOGS"]).await?;
+            self.idle_until.store(applied, Ordering::Relaxed);
         }
         let files = config::logs(&self.data(), "binlog");
         let begins: io::Result<Vec<u64>> =

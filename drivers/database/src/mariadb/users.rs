@@ -2,7 +2,10 @@
 
 use std::{collections::BTreeSet, io};
 
-use scp_model::{database::verifiers, op::EnsureMember};
+use scp_model::{
+    database::{locale, verifiers},
+    op::EnsureMember,
+};
 
 use super::{
     CONFIRMS, MariaDb,
@@ -35,7 +38,9 @@ pub(super) async fn settle(client: &Client, asked: &EnsureMember) -> io::Result<
     let mut changes = Vec::new();
     let there = names(client, "SELECT SCHEMA_NAME AS name FROM information_schema.SCHEMATA").await?;
     let new = schemas.iter().filter(|schema| !there.contains(schema.as_str()));
-    changes.extend(new.map(|schema| format!("CREATE DATABASE {}", quoted_name(schema.as_str()))));
+    let collation = asked.locale.as_deref().and_then(locale::mariadb_collation);
+    let collate = collation.map(|name| format!(" CHARACTER SET utf8mb4 COLLATE {name}")).unwrap_or_default();
+    changes.extend(new.map(|schema| format!("CREATE DATABASE {}{collate}", quoted_name(schema.as_str()))));
     let known = format!(
         "SELECT CONCAT(User, ' ', Priv) AS name FROM mysql.global_priv
          WHERE Host = '%' AND User <> '{ADMIN}' AND User NOT LIKE '{CONFIRMS}%'"

@@ -38,7 +38,7 @@ impl Member {
         let has_followers = !look.followers.is_empty() || wanted.others.is_empty();
         let all_follow = wanted.others.iter().all(|node| look.followers.contains_key(node));
         let is_update_due = all_follow && self.is_outdated() && self.place.is_turn_to_restart();
-        if self.is_to_restart(order, has_followers) || is_update_due {
+        if self.is_to_restart(order, has_followers) || is_update_due || self.is_restart_due(order) {
             tracing::info!(database = %self.place.database, is_update_due, "its primary is started anew");
             self.close_to_clients().await?;
             engine.stop().await?;
@@ -66,8 +66,8 @@ impl Member {
         let updated = (self.is_outdated() && !all_follow).then(|| {
             "it runs the version from before the last update, until all replicas follow it".to_owned()
         });
-        let warning =
-            self.watch_disk(engine, order).await?.or_else(|| self.warning.clone()).or(late).or(updated);
+        let unsettled = self.warning.clone().or_else(|| self.tuning.error.clone());
+        let warning = self.watch_disk(engine, order).await?.or(unsettled).or(late).or(updated);
         let warning = warning.or_else(|| engine.advice());
         Ok(MemberRun::Serving { settled: self.settled, warning, level, lost, backup })
     }

@@ -94,6 +94,7 @@ impl Member {
             return Ok(MemberRun::Starting);
         }
         self.sequence.advance(seen.position, self.witnesses(order));
+        self.tune(engine, order).await;
         if seen.is_following {
             return self.follow(engine, order, &seen).await;
         }
@@ -123,7 +124,7 @@ impl Member {
             return Ok(MemberRun::Starting);
         }
         self.outage = None;
-        let is_asked = self.note().restarts < order.restarts;
+        let is_asked = self.note().restarts < order.restarts || self.is_restart_due(order);
         if is_asked || self.is_outdated() && self.place.is_turn_to_restart() {
             tracing::info!(database = %self.place.database, is_asked, "its engine is started anew");
             engine.stop().await?;

@@ -18,6 +18,31 @@ impl Postgres {
             make_dir(&run)?;
         }
         self.site.own(&run)?;
+        self.write_main_config(mode != Mode::Primary)?;
+        write_settings(dir.join("pg_ident.conf"), "")?;
+        fs::File::options().create(true).append(true).open(dir.join("guard.conf"))?;
+        let admin = format!("local all {ADMIN} scram-sha-256\nhost all {ADMIN} 127.0.0.1/32 scram-sha-256\n");
+        let backups = format!("local replication {ADMIN} scram-sha-256\n");
+        let replicas = format!("host replication {ADMIN} 127.0.0.1/32 scram-sha-256\n");
+        let users = format!("host all +{OWNERS} 127.0.0.1/32 scram-sha-256\n");
+        write_settings(dir.join("pg_hba.conf"), [admin, backups, replicas, users].concat())?;
+        let follows = mode == Mode::Replica { follows: true };
+        // A replica that becomes the primary confirms nothing before it was told who does.
+        self.write_role(follows, &Asked::AnyOf(BTreeSet::new()))?;
+        let mark = self.data().join("standby.signal");
+        match mode {
+            Mode::Replica { .. } => {
+                fs::write(&mark, "")?;
+                self.site.own(&mark)
+            }
+            Mode::Primary => match fs::remove_file(mark) {
+                Err(error) if error.kind() != io::ErrorKind::NotFound => Err(error),
+                Ok(()) | Err(_) => Ok(()),
+            },
+        }
+    }
+
+    pub(super) fn write_main_config(&self, is_standby: bool) -> io::Result<()> {
         let memory = self.site.resources.memory_mib;
         let disk = self.site.resources.disk_mib;
         let settings = [
@@ -28,7 +53,6 @@ impl Postgres {
             ("unix_socket_directories", "/data/run".into()),
             ("listen_addresses", "127.0.0.1".into()),
             ("port", PORT.to_string()),
-            ("max_connections", (memory / 8).clamp(50, 1_000).to_string()),
             ("shared_buffers", format!("{}MB", memory / 4)),
             ("effective_cache_size", format!("{}MB", memory / 4 * 3)),
             ("wal_level", "replica".into()),
@@ -52,29 +76,10 @@ impl Postgres {
             ("include_if_exists", "/data/conf/role.conf".into()),
             ("include_if_exists", "/data/conf/guard.conf".into()),
         ];
-        let text: String = settings.iter().map(|(name, value)| format!("{name} = '{value}'\n")).collect();
-        write_settings(dir.join("postgresql.conf"), text)?;
-        write_settings(dir.join("pg_ident.conf"), "")?;
-        fs::File::options().create(true).append(true).open(dir.join("guard.conf"))?;
-        let admin = format!("local all {ADMIN} scram-sha-256\nhost all {ADMIN} 127.0.0.1/32 scram-sha-256\n");
-        let backups = format!("local replication {ADMIN} scram-sha-256\n");
-        let replicas = format!("host replication {ADMIN} 127.0.0.1/32 scram-sha-256\n");
-        let users = format!("host all +{OWNERS} 127.0.0.1/32 scram-sha-256\n");
-        write_settings(dir.join("pg_hba.conf"), [admin, backups, replicas, users].concat())?;
-        let follows = mode == Mode::Replica { follows: true };
-        // A replica that becomes the primary confirms nothing before it was told who does.
-        self.write_role(follows, &Asked::AnyOf(BTreeSet::new()))?;
-        let mark = self.data().join("standby.signal");
-        match mode {
-            Mode::Replica { .. } => {
-                fs::write(&mark, "")?;
-                self.site.own(&mark)
-            }
-            Mode::Primary => match fs::remove_file(mark) {
-                Err(error) if error.kind() != io::ErrorKind::NotFound => Err(error),
-                Ok(()) | Err(_) => Ok(()),
-            },
-        }
+        // The last line for a name counts.
+        let all = settings.into_iter().chain(self.owners_settings(is_standby));
+        let text: String = all.map(|(name, value)| format!("{name} = '{value}'\n")).collect();
+        write_settings(self.conf().join("postgresql.conf"), text)
     }
 
     pub(super) fn conf(&self) -> PathBuf {

@@ -10,10 +10,10 @@ use scp_model::Timestamp;
 use time::{OffsetDateTime, format_description::well_known::Rfc3339};
 use tokio::time::sleep;
 
-use super::{Postgres, failed, program};
+use super::{Postgres, SLOW_START_POLL, failed, program};
 use crate::{
     backup::source::{BackupSource, ClosedLogs, Recovery, ended_early},
-    engine::{ADMIN, Engine, LOOK_EVERY, Log, Mode},
+    engine::{ADMIN, Engine, Log, Mode},
 };
 
 const SEGMENTS_OF_A_FILE: u64 = 0x100;
@@ -167,9 +167,10 @@ impl Postgres {
         // Otherwise it would go on where the later primaries went.
         let timeline = timeline.map(|number| format!("recovery_target_timeline = '{number}'\n"));
         let until = until + &timeline.unwrap_or_default();
+        // As a hot standby it would need the highest `max_connections` that the log has seen.
         let settings = format!(
             "restore_command = 'f=%f; zstd -dqf \"/data/restore/$(echo $f | tr . _).zst\" -o \"%p\"'\n\
-             recovery_target_action = 'promote'\n{until}"
+             recovery_target_action = 'promote'\nhot_standby = off\n{until}"
         );
         fs::write(self.data().join("postgresql.auto.conf"), settings)?;
         let signal = self.data().join("recovery.signal");
@@ -185,7 +186,7 @@ impl Postgres {
             if !self.is_running() {
                 return Err(self.last_words());
             }
-            sleep(LOOK_EVERY).await;
+            sleep(SLOW_START_POLL).await;
         }
         Ok(())
     }

@@ -1,7 +1,9 @@
 //! Databases: as all resources, with a way in and a planned change of the primary.
 
 pub(super) mod activity;
+pub(super) mod extensions;
 mod restore;
+mod settings;
 mod users;
 
 use std::collections::BTreeSet;
@@ -143,6 +145,7 @@ impl Served for Database {
             waiting_commits: member.health.waiting_commits,
             oom_kills: member.health.oom_kills,
             write_error: member.health.write_error.clone(),
+            needs_restart: member.health.needs_restart,
         });
         v1::Database {
             engine: self.engine.word().into(),
@@ -151,7 +154,7 @@ impl Served for Database {
             members: members.collect(),
             primary: status.primary.map(|node| node_reference(state, node)),
             obstacle: obstacle(state, (resource.id, self, &status)),
-            ready: is_ready(resource, self, &status),
+            ready: is_ready(resource, self, &status) && state.is_configured(resource.id),
             vcpus: self.resources.vcpus,
             memory_mib: self.resources.memory_mib,
             storage_mib: self.resources.disk_mib,
@@ -174,7 +177,10 @@ impl Served for Database {
                 until: status.backup.until.into(),
                 checked_at: Some(status.backup.checked_at).filter(|at| at.0 > 0).map(Into::into),
                 aside: status.backup.aside.iter().map(aside).collect(),
+                size_mib: status.backup.size_mib,
             }),
+            locale: self.locale.clone(),
+            settings: self.settings.clone(),
             public: self.outside.as_ref().and_then(|outside| {
                 let allow = outside.from.iter().map(ToString::to_string).collect();
                 Some(v1::DatabaseOutside { address: outside.address?.to_string(), allow })
@@ -189,6 +195,7 @@ impl Served for Database {
         changed.durability = body.durability.map_or(self.durability, durability);
         let name = |text: &str| Name::new(text).map_err(|error| error.to_string());
         users::change(&mut changed, body, invalid)?;
+        settings::change(look.state, &mut changed, body, invalid);
         changed.full_after = body.backup_after.map_or(self.full_after, |after| after.0);
         changed.restarts += u64::from(body.restart == Some(true));
         if let Some(public) = &body.public {
@@ -203,7 +210,8 @@ impl Served for Database {
                 let none = "MariaDB has none; what it can do is there for all its users".to_owned();
                 invalid.take::<(), _>("extension", Err(none))?;
             }
-            changed.extensions.insert(invalid.take("extension", name(extension))?);
+            let allowed = name(extension).and_then(|name| extensions::allowed(look.state, name));
+            changed.extensions.insert(invalid.take("extension", allowed)?);
         }
         if let Some(extension) = &body.without_extension {
             let extension = invalid.take("without_extension", name(extension))?;
@@ -247,7 +255,7 @@ impl Made for Database {
             source.map_or(Resources { vcpus: 1, memory_mib: 1 << 10, disk_mib: 10 << 10 }, |it| it.resources);
         let mut users = source.map(|it| it.users.clone()).unwrap_or_default();
         users.insert(name.clone(), password);
-        Some(Spec::Database(Self {
+        let database = Self {
             engine,
             members: body.members.unwrap_or(3),
             resources: Resources {
@@ -266,7 +274,11 @@ impl Made for Database {
             secret: first.map_or_else(|| Digest(rand::random()), |first| first.secret),
             full_after: Timestamp(0),
             from,
-        }))
+            locale: invalid.take("locale", settings::locale(body.locale.as_deref(), source))?,
+            settings: source.map(|it| it.settings.clone()).unwrap_or_default(),
+        };
+        settings::check_memory(&database, invalid);
+        Some(Spec::Database(database))
     }
 }
 

@@ -146,6 +146,7 @@ pub(super) fn all() -> OpenApiRouter<Server> {
         .routes(routes!(database::connect))
         .routes(routes!(database::activity::show))
         .routes(routes!(database::authority))
+        .routes(routes!(database::extensions::show_allowed, database::extensions::change_allowed))
         .routes(routes!(database::log))
         .routes(routes!(database::switchover))
         .routes(routes!(alert::test))

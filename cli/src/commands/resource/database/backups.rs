@@ -28,6 +28,7 @@ pub(super) async fn restore(
     name: &str,
     (at, aside, new): (Option<Time>, Option<Option<Time>>, Option<&str>),
     storage_mib: Option<u64>,
+    members: Option<u8>,
     app: &App,
 ) -> Result<()> {
     let source = find(name, app).await?;
@@ -47,7 +48,7 @@ pub(super) async fn restore(
         name: new,
         project: app.project(),
         engine: spec.engine.clone(),
-        members: Some(spec.wanted_members),
+        members: members.or(Some(spec.wanted_members)),
         durability: spec.durability,
         network: spec.network.as_ref().map(|network| network.id.clone()),
         password: new_password(),

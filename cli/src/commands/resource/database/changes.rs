@@ -28,16 +28,43 @@ pub enum Changed {
         /// Name or id of the database
         name: String,
     },
-    /// Give it more disk while it runs, or another number of members
+    /// Change its disk, memory, processors or number of members
+    ///
+    /// For memory and processors the members restart one at a time. Clients are disconnected once, when the primary does.
+    #[command(group = clap::ArgGroup::new("size").required(true).multiple(true))]
     Resize {
         /// Name or id of the database
         name: String,
         /// Disk of each member
-        #[arg(long, value_name = "SIZE", value_parser = quantity::mib, required_unless_present = "members")]
+        #[arg(long, value_name = "SIZE", value_parser = quantity::mib, group = "size")]
         storage: Option<u64>,
+        /// Memory of each member
+        #[arg(long, value_name = "SIZE", value_parser = quantity::mib, group = "size")]
+        memory: Option<u64>,
+        /// Processors of each member
+        #[arg(long, value_name = "COUNT", group = "size")]
+        vcpus: Option<u64>,
         /// On how many servers it is to be
-        #[arg(long, value_parser = clap::value_parser!(u8).range(1..=3))]
+        #[arg(long, value_parser = clap::value_parser!(u8).range(1..=3), group = "size")]
         members: Option<u8>,
+    },
+    /// Change settings of its engine, for example work_mem=16MB timezone=Europe/Lisbon
+    ///
+    /// `scpctl db settings NAME` lists them, and says for which the members restart.
+    Set {
+        /// Name or id of the database
+        name: String,
+        /// The settings with their new values
+        #[arg(value_name = "KEY=VALUE", value_parser = assignment, required = true)]
+        settings: Vec<(String, Option<String>)>,
+    },
+    /// Reset settings of its engine to their defaults
+    Unset {
+        /// Name or id of the database
+        name: String,
+        /// Names of the settings
+        #[arg(value_name = "KEY", required = true)]
+        settings: Vec<String>,
     },
     /// Have an extension of the engine in it, for example pg_trgm or postgis
     Extension {
@@ -59,6 +86,11 @@ pub enum Changed {
     },
 }
 
+fn assignment(text: &str) -> Result<(String, Option<String>), &'static str> {
+    let (name, value) = text.split_once('=').ok_or("write KEY=VALUE, for example max_connections=100")?;
+    Ok((name.trim().into(), Some(value.into())))
+}
+
 impl Changed {
     /// Which database, and what it is to be.
     pub fn order(&self) -> (&str, DatabaseChange) {
@@ -77,7 +109,16 @@ impl Changed {
                 change.restart = Some(true);
                 name
             }
-            Self::Resize { name, storage, members } => {
+            Self::Set { name, settings } => {
+                change.settings = settings.iter().cloned().collect();
+                name
+            }
+            Self::Unset { name, settings } => {
+                change.settings = settings.iter().map(|setting| (setting.clone(), None)).collect();
+                name
+            }
+            Self::Resize { name, storage, memory, vcpus, members } => {
+                (change.memory_mib, change.vcpus) = (*memory, *vcpus);
                 (change.storage_mib, change.members) = (*storage, *members);
                 name
             }

@@ -20,7 +20,8 @@ fn member(primary: Option<&str>, it: &DatabaseMember) -> String {
         (true, _, phase) => phase,
     };
     let message = it.message.as_ref().map(|message| format!(": {message}")).unwrap_or_default();
-    format!("{} ({role}, {state}{message})", it.node.name)
+    let restart = if it.up && it.needs_restart { ", waits for its turn to restart" } else { "" };
+    format!("{} ({role}, {state}{restart}{message})", it.node.name)
 }
 
 fn backups(backup: &DatabaseBackup) -> String {
@@ -85,7 +86,24 @@ impl Shown for Database {
             ("two passwords", self.rotating_users.join(", ")),
             ("databases", self.databases.join(", ")),
             ("extensions", self.extensions.join(", ")),
+            ("locale", self.locale.clone().unwrap_or_default()),
+            (
+                "settings",
+                self.settings
+                    .iter()
+                    .map(|(name, value)| format!("{name}={value}"))
+                    .collect::<Vec<_>>()
+                    .join(" "),
+            ),
             ("backups", self.backup.as_ref().map_or_else(|| "none yet".into(), backups)),
+            (
+                "backups take",
+                self.backup
+                    .iter()
+                    .filter(|it| it.size_mib > 0)
+                    .map(|it| format!("up to {} on each holder", mib(it.size_mib)))
+                    .collect(),
+            ),
             ("set aside", set_aside(aside, name)),
         ]
     }

@@ -44,7 +44,7 @@ names! { command_name, COMMANDS, Command:
     DeleteProject CreateUser UpdateUser DeleteUser CreateKeypair DeleteKeypair CreateFlavor DeleteFlavor
     CreateImage AssignImage DeleteImage CreateVm BindVm EvacuateVm SetVmPower RebootVm DeleteVm Report
     CreateResource ChangeResource DeleteResource SetResourceQuota AssignReplica
-    AssignMember ReplacePrimary CorrectTime SetDataRules SetDataClass SetLegalBasis
+    AssignMember ReplacePrimary AllowDatabaseExtension CorrectTime SetDataRules SetDataClass SetLegalBasis
     RecordAccess AddDisk RemoveDisk ChangeVm Amend CreateApiToken RevokeApiToken RecordApiTokenUse
     RequestJoin ApproveJoin SetJoinApproval ChangeEgress
 }

@@ -305,6 +305,9 @@ impl World {
             let members = status.members.iter().map(member).collect::<Vec<_>>().join("; ");
             let primary = status.primary.map_or_else(|| "nobody".into(), |primary| primary.to_string());
             out += &format!("database {id} takes writes on {primary}, members [{members}]\n");
+            if let Some(node) = status.restarting {
+                out += &format!("database {id} restarts its member on {node}\n");
+            }
         }
         for image in self.state.compute.images.values() {
             out += &format!("image {} {:?}\n", image.name, image.replicas);

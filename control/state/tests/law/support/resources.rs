@@ -8,10 +8,10 @@ use scp_model::{
     alert::{Alert, Told},
     backup::{BackupRun, BackupSchedule, Every, VolumeBackup, VolumeBackups},
     command::{
-        AssignMember, AssignReplica, ChangeResource, CreateResource, CreateVm, DeleteResource,
-        ReplacePrimary, SetResourceQuota, VmAttachments,
+        AllowDatabaseExtension, AssignMember, AssignReplica, ChangeResource, CreateResource, CreateVm,
+        DeleteResource, ReplacePrimary, SetResourceQuota, VmAttachments,
     },
-    database::{Backup, Database, Durability, Engine, Position, RESOURCES_MIN},
+    database::{Backup, Database, Durability, Engine, MemberHealth, Position, RESOURCES_MIN},
     fact::{MemberFact, MemberRun},
     network::{
         IpRange,
@@ -88,6 +88,10 @@ pub fn command(world: &mut World, line: &Line<'_>) -> Option<Command> {
             let (node, wanted) = (world.node(line.subject(1)), line.setting("wanted") != Some("no"));
             Command::AssignMember(AssignMember { database, node, wanted, basis })
         }
+        "allow-extension" | "disallow-extension" => Command::AllowDatabaseExtension(AllowDatabaseExtension {
+            extension: words::name(line.subject(0)),
+            is_allowed: line.verb == "allow-extension",
+        }),
         // `replace-primary DATABASE`, and `replace-primary DATABASE planned=yes`.
         "replace-primary" => {
             let (database, basis) = database(world, line, 0);
@@ -127,10 +131,16 @@ fn member_report(world: &mut World, line: &Line<'_>) -> Option<Report> {
             warning: None,
             level: nodes("level"),
             lost: nodes("lost"),
-            backup: Backup::default(),
+            backup: Backup {
+                holders: nodes("holders"),
+                size_mib: line.number("backups").unwrap_or(0),
+                ..Backup::default()
+            },
         },
     };
-    let (sequence, health) = Default::default();
+    let (configured, needs_restart) =
+        (line.number("configured").unwrap_or(0), line.setting("restart").is_some());
+    let (sequence, health) = (0, MemberHealth { configured, needs_restart, ..MemberHealth::default() });
     Some(Report::Member(MemberFact { database, epoch, generation: 1, revision, run, sequence, health }))
 }
 
@@ -206,7 +216,11 @@ fn database_spec(line: &Line<'_>) -> Database {
     Database {
         engine: Engine::Postgres,
         members: line.number("members").map_or(3, |count| u8::try_from(count).expect("a few")),
-        resources: Resources { disk_mib: line.number("size").unwrap_or(1024), ..RESOURCES_MIN },
+        resources: Resources {
+            disk_mib: line.number("size").unwrap_or(1024),
+            memory_mib: line.number("memory").unwrap_or(RESOURCES_MIN.memory_mib),
+            ..RESOURCES_MIN
+        },
         durability: match line.setting("durability") {
             Some("local") => Durability::Local,
             Some("degrading") => Durability::Degrading,
@@ -216,12 +230,14 @@ fn database_spec(line: &Line<'_>) -> Database {
         addresses: BTreeSet::new(),
         users: BTreeMap::new(),
         schemas: BTreeSet::new(),
-        extensions: BTreeSet::new(),
+        extensions: list(line, "extensions").into_iter().map(words::name).collect(),
         secret: Digest([7; 32]),
         restarts: 0,
         outside: None,
         full_after: Timestamp(0),
         from: None,
+        locale: line.setting("locale").map(str::to_owned),
+        settings: line.setting("work_mem").map(|it| ("work_mem".into(), it.into())).into_iter().collect(),
     }
 }
 

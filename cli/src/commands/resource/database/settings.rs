@@ -1,0 +1,82 @@
+//! `scpctl db settings` and `scpctl db allow-extension`.
+
+use scp_client::v1::{DatabaseExtensionChange, DatabaseExtensions};
+use scp_model::database::{Engine, settings};
+
+use super::{super::yes_no, find};
+use crate::{
+    app::App,
+    error::Result,
+    output::{fields, table},
+};
+
+#[derive(Debug, clap::Subcommand)]
+pub enum Command {
+    /// The settings of its engine that can be changed, with their values
+    Settings {
+        /// Name or id of the database
+        name: String,
+    },
+    /// Allow a PostgreSQL extension in all databases of the city, or list the allowed ones
+    ///
+    /// Extensions are installed as the superuser. Some let a database's users read the engine's files or run programs in its sandbox.
+    AllowExtension {
+        /// Name of the extension
+        extension: Option<String>,
+        /// Take it off the list; where it is installed it stays
+        #[arg(long, requires = "extension")]
+        remove: bool,
+    },
+}
+
+#[derive(serde::Serialize)]
+struct Setting {
+    name: &'static str,
+    /// None: it has its default.
+    value: Option<String>,
+    default: &'static str,
+    valid: String,
+    needs_restart: bool,
+}
+
+pub(super) async fn run(command: &Command, app: &App) -> Result<()> {
+    match command {
+        Command::Settings { name } => show_settings(name, app).await,
+        Command::AllowExtension { extension, remove } => {
+            let client = app.client().await?;
+            let change =
+                extension.clone().map(|extension| DatabaseExtensionChange { extension, allowed: !remove });
+            let allowed = match change {
+                Some(change) => client.change_database_extensions(&change).await?,
+                None => client.database_extensions().await?,
+            };
+            app.out.data(&allowed, |DatabaseExtensions { built_in, added }| {
+                let added = if added.is_empty() { "none".into() } else { added.join(", ") };
+                fields([("always allowed", built_in.join(", ")), ("added", added)])
+            })
+        }
+    }
+}
+
+async fn show_settings(name: &str, app: &App) -> Result<()> {
+    let database = find(name, app).await?.spec;
+    let all = Engine::from_word(&database.engine).map(settings::all).unwrap_or_default();
+    let shown = all.iter().map(|setting| Setting {
+        name: setting.name,
+        value: database.settings.get(setting.name).cloned(),
+        default: setting.default,
+        valid: setting.values.describe(database.memory_mib),
+        needs_restart: setting.needs_restart,
+    });
+    app.out.data(&shown.collect::<Vec<_>>(), |all| {
+        let row = |it: &Setting| {
+            let value = match it.value.as_deref() {
+                None => format!("default: {}", it.default),
+                Some("") => "(empty)".into(),
+                Some(value) => value.into(),
+            };
+            [it.name.into(), value, yes_no(it.needs_restart), it.valid.clone()]
+        };
+        table(["SETTING", "VALUE", "RESTARTS", "VALID"], all.iter().map(row))
+    })
+}

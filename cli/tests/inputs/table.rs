@@ -1,0 +1,116 @@
+//! Reads a table, and runs its rows on real servers. `main.rs` describes the format.
+
+use std::{
+    path::Path,
+    process::{Command, Output, Stdio},
+};
+
+use scp_servers::{Options, Server, Servers, now};
+
+const HERE: &str = concat!(env!("CARGO_MANIFEST_DIR"), "/tests/inputs");
+/// For one command; generous, for two loaded cores.
+const PATIENCE_S: u64 = 90;
+/// How `timeout` ends then.
+const TIMED_OUT: i32 = 124;
+
+/// A command, and what is expected of it.
+struct Row<'a> {
+    line: usize,
+    server: &'a str,
+    command: &'a str,
+    exit: i32,
+    texts: Vec<(&'a str, &'a str)>,
+}
+
+fn rows(table: &str) -> Vec<Row<'_>> {
+    let mut rows: Vec<Row<'_>> = Vec::new();
+    let is_played = |text: &&str| *text != "slow" || std::env::var_os("SCP_SLOW_TABLES").is_some();
+    let lines = table
+        .lines()
+        .take_while(is_played)
+        .zip(1..)
+        .filter(|(text, _)| !["", "slow"].contains(text) && !text.starts_with('#'));
+    for (text, line) in lines {
+        let (word, rest) = text.trim().split_once(' ').unwrap();
+        if let Some(server) = word.strip_suffix('$') {
+            let server = if server.is_empty() { "n1" } else { server };
+            rows.push(Row { line, server, command: rest, exit: 0, texts: Vec::new() });
+        } else if word == "exit" {
+            rows.last_mut().unwrap().exit = rest.parse().unwrap();
+        } else {
+            rows.last_mut().unwrap().texts.push((word, rest));
+        }
+    }
+    rows
+}
+
+impl Row<'_> {
+    fn run(&self, server: &Server, folder: &Path, size_mib: u64) -> Output {
+        let programs = Path::new(env!("CARGO_BIN_EXE_scpctl")).parent().unwrap();
+        assert!(
+            programs.join("scpd").exists(),
+            "scpd is not built: cargo nextest run --workspace --test inputs --test scpd -E 'binary(inputs)'"
+        );
+        let mut command = server.command("timeout").unwrap();
+        command.arg((PATIENCE_S + 2 * size_mib).to_string()).args([
+            "bash",
+            "-c",
+            &format!(". \"$HERE/prelude.sh\"; {}", self.command),
+        ]);
+        command.env_clear().env("PATH", format!("{}:/usr/sbin:/usr/bin:/sbin:/bin", programs.display()));
+        command.env("HERE", HERE).env("FOLDER", folder).env("HOME", server.disks());
+        command.env("SIZE_MIB", size_mib.to_string()).stdin(Stdio::null()).output().unwrap()
+    }
+
+    /// What was expected in vain, with all that the command wrote.
+    fn difference(&self, output: &Output) -> Option<String> {
+        let (out, err) = (String::from_utf8_lossy(&output.stdout), String::from_utf8_lossy(&output.stderr));
+        let has = |all: &str, text: &str| all.split_whitespace().collect::<Vec<_>>().join(" ").contains(text);
+        let unmet = self.texts.iter().filter(|(word, text)| match *word {
+            "out" => !has(&out, text),
+            "err" => !has(&err, text),
+            "not" => has(&out, text) || has(&err, text),
+            other => panic!("below line {}: {other:?} is no word of a table", self.line),
+        });
+        let mut unmet: Vec<String> = unmet.map(|(word, text)| format!("{word} {text}")).collect();
+        if output.status.code() != Some(self.exit) {
+            unmet.push(format!("exit {}", self.exit));
+        }
+        let Self { line, command, .. } = self;
+        (!unmet.is_empty())
+            .then(|| format!("{line}: {command}\nexpected {unmet:?}; {}\n{out}{err}", output.status))
+    }
+}
+
+/// Plays tables after each other on new servers, and tells all rows that differ.
+pub fn play(options: &Options, tables: &[&str]) {
+    play_with_data(options, tables, 0);
+}
+
+/// The same for tables that write `$SIZE_MIB` of data. Their rows get more time.
+pub fn play_with_data(options: &Options, tables: &[&str], size_mib: u64) {
+    let mut servers = Servers::build(options).unwrap();
+    for server in &mut servers.servers {
+        server.start().unwrap();
+    }
+    let folder = servers.run.dir.join("files");
+    scp_servers::run(Command::new("cp").arg("-r").arg(format!("{HERE}/files")).arg(&folder)).unwrap();
+    let mut differing = 0;
+    for name in tables {
+        let table = std::fs::read_to_string(format!("{HERE}/{name}.txt")).unwrap();
+        for row in rows(&table) {
+            let began = now();
+            let output = row.run(servers.get(row.server).unwrap(), &folder, size_mib);
+            if std::env::var_os("SCP_TIMED_TABLES").is_some() {
+                let (seconds, out) = (began.elapsed().as_secs_f64(), String::from_utf8_lossy(&output.stdout));
+                eprint!("{seconds:7.1} s  {name}.txt:{}: {:.100}\n{out}", row.line, row.command);
+            }
+            if let Some(difference) = row.difference(&output) {
+                eprintln!("{name}.txt:{difference}");
+                differing += 1;
+                assert_ne!(output.status.code(), Some(TIMED_OUT), "the rows after it would wait as long");
+            }
+        }
+    }
+    assert_eq!(differing, 0, "so many rows differ");
+}

@@ -1,0 +1,64 @@
+//! The locales by which a database sorts text. PostgreSQL uses ICU's rules, and MariaDB the collation that is closest to them.
+
+/// Languages, by the part of their MariaDB collation's name. Those of `unicode_520` sort by Unicode's default rules. Except for
+/// `croatian`, MySQL has the same collations, so that it reads exports.
+const LANGUAGES: &[(&str, &[&str])] = &[
+    ("unicode_520", &["bg", "ca", "de", "el", "en", "fr", "ga", "it", "lb", "nl", "pt"]),
+    ("croatian", &["hr"]),
+    ("czech", &["cs"]),
+    ("danish", &["da", "nb", "nn"]),
+    ("estonian", &["et"]),
+    ("hungarian", &["hu"]),
+    ("icelandic", &["is"]),
+    ("latvian", &["lv"]),
+    ("lithuanian", &["lt"]),
+    ("polish", &["pl"]),
+    ("romanian", &["ro"]),
+    ("slovak", &["sk"]),
+    ("slovenian", &["sl"]),
+    ("spanish", &["es", "gl"]),
+    ("swedish", &["fi", "sv"]),
+    ("turkish", &["tr"]),
+];
+
+/// The stored spelling, `pt-PT`, also of `pt_PT.UTF-8`; none for an unknown language.
+pub fn parse(text: &str) -> Option<String> {
+    let text = text.to_ascii_lowercase();
+    let text = text.strip_suffix(".utf-8").or_else(|| text.strip_suffix(".utf8")).unwrap_or(&text);
+    let locale = match text.split_once(['-', '_']) {
+        None => text.to_owned(),
+        Some((language, country)) => {
+            let is_country = country.len() == 2 && country.bytes().all(|it| it.is_ascii_lowercase());
+            is_country.then(|| format!("{language}-{}", country.to_ascii_uppercase()))?
+        }
+    };
+    mariadb_collation(&locale).map(|_| locale)
+}
+
+pub fn mariadb_collation(locale: &str) -> Option<String> {
+    let language = locale.split('-').next()?;
+    let (name, _) = LANGUAGES.iter().find(|(_, languages)| languages.contains(&language))?;
+    Some(format!("utf8mb4_{name}_ci"))
+}
+
+pub fn languages() -> Vec<&'static str> {
+    let mut all: Vec<&str> = LANGUAGES.iter().flat_map(|(_, languages)| languages.iter().copied()).collect();
+    all.sort_unstable();
+    all
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn locales_are_read_as_people_write_them() {
+        for text in ["pt-PT", "pt_PT", "PT-pt", "pt_PT.UTF-8"] {
+            assert_eq!(parse(text).as_deref(), Some("pt-PT"));
+        }
+        assert_eq!(parse("es").as_deref(), Some("es"));
+        for text in ["", "xx-PT", "pt-", "pt-PT-u-ks-level1", "pt-'';"] {
+            assert_eq!(parse(text), None, "{text}");
+        }
+    }
+}

@@ -1,0 +1,36 @@
+//! The owner's settings in MariaDB. They are set after each start instead of in its file, so that none can keep it from starting.
+
+use std::io;
+
+use scp_model::database::{
+    Engine,
+    settings::{self, SQL_MODE_DEFAULT, Values, default_max_connections, size_kib},
+};
+
+use super::{MariaDb, client::quoted};
+
+impl MariaDb {
+    /// For sessions that begin afterwards. A setting that fails does not hold up the others.
+    pub(super) async fn set_globals(&self) -> io::Result<()> {
+        let (chosen, mut outcome) = (self.site.valid_settings(Engine::Mysql), Ok(()));
+        for setting in settings::all(Engine::Mysql) {
+            let value = chosen.iter().find(|(it, _)| it.name == setting.name).map(|(_, value)| value);
+            let value = match (value, &setting.values) {
+                (Some(size), Values::Size { .. }) => (size_kib(size).unwrap_or_default() << 10).to_string(),
+                (Some(number), Values::Number { .. } | Values::NumberByMemory { .. }) => number.clone(),
+                (Some(text), _) => quoted(text),
+                (None, _) => match setting.name {
+                    "max_connections" => default_max_connections(self.site.resources.memory_mib).to_string(),
+                    "sql_mode" => quoted(SQL_MODE_DEFAULT),
+                    _ => "DEFAULT".into(),
+                },
+            };
+            match self.run(&[&format!("SET GLOBAL {} = {value}", setting.name)]).await {
+                // Each further statement would wait as long.
+                Err(error) if self.here.one("SELECT 1").await.is_err() => return Err(error),
+                set => outcome = outcome.and(set),
+            }
+        }
+        outcome
+    }
+}

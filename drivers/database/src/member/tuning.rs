@@ -1,0 +1,64 @@
+//! Applies the owner's settings to a member's engine, and finds out whether it has to restart for them or for new resources.
+//! The state decides whose turn it is to restart.
+
+use std::time::Duration;
+
+use rustix::process::Pid;
+use scp_host::process;
+use scp_model::{database::settings::Settings, op::EnsureMember};
+use tokio::{sync::watch, time::Instant};
+
+use super::Member;
+use crate::engine::Engine;
+
+/// What a PostgreSQL replica needs also depends on its primary.
+const CHECK_INTERVAL: Duration = Duration::from_secs(1);
+
+#[derive(Default)]
+pub(super) struct Tuning {
+    pub(super) settings: watch::Sender<Settings>,
+    /// The generation whose settings were applied last.
+    pub(super) configured: u64,
+    pub(super) needs_restart: bool,
+    /// Why they cannot be applied.
+    pub(super) error: Option<String>,
+    /// The engine's process and the generation of the last attempt, and its time.
+    checked: Option<(Pid, u64, Instant)>,
+    has_other_limits: bool,
+    /// The engine answered the last check. One that has just restarted may not.
+    is_certain: bool,
+}
+
+impl Member {
+    /// Of an engine that runs. A setting that it refuses is no reason to stop serving.
+    pub(super) async fn tune(&mut self, engine: &dyn Engine, order: &EnsureMember) {
+        let Some(pid) = self.site.as_ref().and_then(|site| process::find(&site.pid)) else { return };
+        let checked = self.tuning.checked.filter(|it| (it.0, it.1) == (pid, order.generation));
+        if checked.is_some_and(|(.., at)| at.elapsed() < CHECK_INTERVAL) {
+            return;
+        }
+        if checked.is_none() || self.tuning.error.is_some() {
+            let sandbox = self.sandbox(order);
+            self.tuning.has_other_limits = self.place.sandboxes.has_other_limits(&sandbox);
+            self.tuning.error = engine.apply_settings().await.err().map(|error| {
+                format!("a setting is not applied: {error}. See them: scpctl db settings {}", order.name())
+            });
+        }
+        let needs_restart = engine.needs_restart().await;
+        let tuning = &mut self.tuning;
+        let needed_restart = tuning.needs_restart;
+        tuning.needs_restart = tuning.has_other_limits || *needs_restart.as_ref().unwrap_or(&needed_restart);
+        if needed_restart && !tuning.needs_restart {
+            tracing::info!(database = %order.database, "a member has restarted with its new settings");
+        }
+        tuning.is_certain = needs_restart.is_ok();
+        if tuning.error.is_none() && tuning.is_certain {
+            tuning.configured = order.generation;
+        }
+        tuning.checked = Some((pid, order.generation, Instant::now()));
+    }
+
+    pub(super) fn is_restart_due(&self, order: &EnsureMember) -> bool {
+        order.may_restart && self.tuning.needs_restart && self.tuning.is_certain
+    }
+}

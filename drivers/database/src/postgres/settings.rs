@@ -1,0 +1,76 @@
+//! The owner's settings in PostgreSQL.
+//!
+//! A standby refuses to start, or pauses its replay, with lower [`LIMITS`] than its primary has. So it keeps the primary's until
+//! the primary has restarted with lower ones, and then needs another restart.
+
+use std::{fs, io, os::unix::fs::FileExt, path::Path};
+
+use scp_model::database::{Engine, settings::default_max_connections};
+
+use super::Postgres;
+
+/// The platform's own sessions do not take the owner's settings.
+pub(super) const OWN_SESSIONS: &str = "-c statement_timeout=0 -c lock_timeout=0 -c idle_in_transaction_session_timeout=0 \
+    -c log_min_duration_statement=-1 -c timezone=UTC -c datestyle=ISO,MDY";
+
+/// Settings that are read at the start only, with the offsets at which `pg_control` has the primary's values. No SQL function
+/// returns those.
+const LIMITS: [(&str, u64); 2] = [("max_connections", 180), ("max_locks_per_transaction", 196)];
+const LOCKS_DEFAULT: u64 = 64;
+/// The layout of `pg_control` that PostgreSQL 13 to 16 have, and where it says so.
+const CONTROL_VERSION: u32 = 1300;
+const CONTROL_VERSION_OFFSET: u64 = 8;
+
+fn is_missing_zone(name: &str, value: &str) -> bool {
+    name == "timezone" && !Path::new("/usr/share/zoneinfo").join(value).is_file()
+}
+
+impl Postgres {
+    fn in_control_file(&self, offset: u64) -> Option<u64> {
+        let file = fs::File::open(self.data().join("global/pg_control")).ok()?;
+        let number = |offset| {
+            let mut bytes = [0; 4];
+            file.read_exact_at(&mut bytes, offset).ok().map(|()| u32::from_ne_bytes(bytes))
+        };
+        number(offset).filter(|_| number(CONTROL_VERSION_OFFSET) == Some(CONTROL_VERSION)).map(u64::from)
+    }
+
+    /// The values of [`LIMITS`] that the engine would start with.
+    fn limits(&self, is_standby: bool) -> [(&'static str, String); 2] {
+        let settings = self.site.valid_settings(Engine::Postgres);
+        let defaults = [default_max_connections(self.site.resources.memory_mib), LOCKS_DEFAULT];
+        std::array::from_fn(|index| {
+            let (name, offset) = LIMITS[index];
+            let set =
+                settings.iter().find(|(it, _)| it.name == name).and_then(|(_, value)| value.parse().ok());
+            let least = self.in_control_file(offset).filter(|_| is_standby).unwrap_or_default();
+            (name, set.unwrap_or(defaults[index]).max(least).to_string())
+        })
+    }
+
+    /// Without a zone that this server lacks: PostgreSQL would not start.
+    pub(super) fn owners_settings(&self, is_standby: bool) -> Vec<(&'static str, String)> {
+        let mut settings = self.site.valid_settings(Engine::Postgres);
+        settings.retain(|(it, value)| !it.needs_restart && !is_missing_zone(it.name, value));
+        settings.into_iter().map(|(it, value)| (it.name, value)).chain(self.limits(is_standby)).collect()
+    }
+
+    pub(super) async fn reload_settings(&self) -> io::Result<()> {
+        self.write_main_config(self.data().join("standby.signal").exists())?;
+        self.query("SELECT pg_reload_conf()").await?;
+        let settings = self.site.valid_settings(Engine::Postgres);
+        match settings.iter().find(|(it, value)| is_missing_zone(it.name, value)) {
+            Some((_, zone)) => {
+                Err(io::Error::other(format!("its server does not know the time zone {zone}")))
+            }
+            None => Ok(()),
+        }
+    }
+
+    pub(super) async fn runs_with_other_limits(&self) -> io::Result<bool> {
+        let columns = LIMITS.map(|(name, _)| format!("current_setting('{name}')")).join(", ");
+        let row = self.query(&format!("SELECT pg_is_in_recovery(), {columns}")).await?.concat();
+        let (is_standby, running) = row.split_first().ok_or(io::ErrorKind::UnexpectedEof)?;
+        Ok(self.limits(is_standby == "t").map(|(_, value)| value) != running)
+    }
+}

@@ -69,3 +69,5 @@ within() {
 . "$HERE/mariadb.sh"
 . "$HERE/database-faults.sh"
 . "$HERE/snapshots.sh"
+. "$HERE/database-settings.sh"
+. "$HERE/large.sh"

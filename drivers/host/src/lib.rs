@@ -4,6 +4,7 @@
 //! |---|---|
 //! | [`file`] | atomic, durable file writes |
 //! | [`process`] | processes that outlive `scpd` |
+//! | [`tripwire`] | detects other programs' writes to a process's file |
 //! | [`watchdog`] | tells a hung process from a busy one |
 //! | [`namespace`] | work inside a network namespace |
 //! | [`gateway`] | TLS connections between the data paths of two nodes |

@@ -135,6 +135,7 @@ commands! {
         RecordVmSnapshot(Box<RecordVmSnapshot>) = 70,
         RevertVm(RevertVm) = 71,
         AcceptReplica(AcceptReplica) = 72,
+        AllowDatabaseExtension(AllowDatabaseExtension) = 80,
     }
 }
 

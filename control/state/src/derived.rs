@@ -299,8 +299,8 @@ pub(crate) fn settle_copy(state: &mut State, image: ImageId, node: NodeId) {
         Some(ReplicaStatus::Assigned) => (false, false),
         Some(ReplicaStatus::Failed { .. }) | None => (used, false),
     };
-    keep(&mut state.derived.copies_missing, image, node, missing);
-    keep(&mut state.derived.copies_idle, image, node, idle);
+    keep(&mut state.derived.copies_missing, (image, node), missing);
+    keep(&mut state.derived.copies_idle, (image, node), idle);
 }
 
 fn keep(set: &mut OrdSet<(ImageId, NodeId)>, member: (ImageId, NodeId), belongs: bool) {

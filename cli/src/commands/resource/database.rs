@@ -292,7 +292,7 @@ pub async fn run(command: &Command, app: &App) -> Result<()> {
         }
         Command::Backup { name } => backups::back_up(name, app).await,
         Command::Restore { name, to, aside, new, storage, members } => {
-            backups::restore(name, (*to, *aside, new.as_deref()), *storage, *members, app).await
+            backups::restore(name, *to, *aside, new.as_deref(), *storage, *members, app).await
         }
         Command::Connect { name, user, database, listen, arguments } => {
             let who = Who { name, user: user.as_deref(), database: database.as_deref() };

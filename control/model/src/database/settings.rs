@@ -151,11 +151,11 @@ pub fn size_kib(text: &str) -> Option<u64> {
 }
 
 fn size_text(kib: u64) -> String {
-    if kib % 1024 == 0 { format!("{}MB", kib / 1024) } else { format!("{kib}kB") }
+    if kib.is_multiple_of(1024) { format!("{}MB", kib / 1024) } else { format!("{kib}kB") }
 }
 
 fn duration_text(ms: u64) -> String {
-    if ms % 1000 == 0 { format!("{}s", ms / 1000) } else { format!("{ms}ms") }
+    if ms.is_multiple_of(1000) { format!("{}s", ms / 1000) } else { format!("{ms}ms") }
 }
 
 fn size_kib_max(memory_mib: u64, share: u64) -> u64 {

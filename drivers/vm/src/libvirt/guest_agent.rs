@@ -137,6 +137,7 @@ impl Agent<'_> {
         let has_ended =
             || self.instance().is_ok_and(|now| now.is_none() || instance.is_some() && now != instance);
         while first.is_none() && !self.is_thawed() && !has_ended() && thaw().is_none() {
+            #[allow(clippy::disallowed_methods, reason = "this process has no async runtime")]
             thread::sleep(RETRY_PAUSE);
         }
         first

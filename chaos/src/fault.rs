@@ -4,7 +4,7 @@
 //! taking one back leaves another alone; they are held by [`crate::delay`]. Only links between servers are met: clients reach every node, and
 //! learn from it what it can do without the others. The exception is `unplug`, which takes everything.
 
-mod databases;
+pub(crate) mod databases;
 
 use std::{
     fs,

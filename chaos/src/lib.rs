@@ -73,9 +73,9 @@
 //! | `delay` | the same held for `delay_ms`, and by chance up to `jitter_ms` longer, so that they overtake each other | what is held goes on its way |
 //! | `fill_disk` | a file takes all space (needs `disk_mib`) | file removed |
 //! | `fill_database` | the same on the disks of databases' members | file removed |
-//! | `crash` | SIGKILL for each `process` of a kind: `head`, `gate`, `copy`, `proxy`, `engine` or `sandbox` | |
+//! | `crash` | SIGKILL for each `process` of a kind: `head`, `gate`, `copy`, `proxy`, `engine`, `dnsmasq` or `sandbox` | |
 //! | `hang` | SIGSTOP for them; with `replaced_within_ms` the platform has to replace them | SIGCONT |
-//! | `damage_replica` | while the server is off, the first VM's replica gets the `damage`: `restore`, `restore_volumes`, `delete` or `truncate`; with `without_others` the other replica's server is off too, and the guest has to wait. After the resync that other server loses power | |
+//! | `damage_replica` | while the server is off, the first VM's replica gets the `damage`: `restore`, `restore_volumes`, `delete` or `truncate`; with `without_others` the other replica's server is off too, and the guest has to wait. After the resync that other server loses power. Of a `standby`: its member gets `restore` or `truncate`, the primary is off too, and the third member lags | |
 //! | `drain` | the primary's node is drained; clients that connect for each transaction may see no error | uncordoned |
 //! | `reinstall` | `scpd` is a new file and is restarted; heads, gates and proxies have to be replaced | |
 //! | `slow_disk` | `scpd` may write `writes_per_s` times a second | as before |
@@ -91,6 +91,7 @@
 //!
 //! `each` meets all nodes one after the other, `majority` more than half at once, the leader among them.
 //! `primary_and_leader` meets the servers of both, or, where they are one, that and another.
+//! `standby` has a member of the database that is not its primary.
 //! `copy_node` has a copy of the first VM's disk, and not the VM. A `power_cut` of the primary may have a `replica_behind_ms`.
 //! `peers` is a target too, or `clients`; without it a link is one to any node that is not met itself.
 //! A `power_cut` may have a `shift_s`, too: the clock when the server is on again. A restart storm

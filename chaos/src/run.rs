@@ -2,6 +2,7 @@
 
 mod alone;
 mod data;
+mod members;
 mod replicas;
 mod targets;
 
@@ -280,7 +281,7 @@ impl Run {
         let neighbour = self.neighbour(step, &targets);
         let note = fault::inject(&mut self.city, step, &targets, &peers)
             .with_context(|| format!("{word} cannot be done"))?;
-        let note = self.play_on_volume(step, &targets)?.or(note);
+        let note = self.play_on_data(step, &targets, load)?.or(note);
         if let Some(neighbour) = neighbour {
             self.write_alone(&neighbour);
         }

@@ -117,7 +117,7 @@ pub struct Step {
     pub replica_behind_ms: u64,
     /// `crash`, `hang`: which processes of the server.
     pub process: Option<String>,
-    /// `hang`: the processes have to be gone, and the guest has to write again, so soon.
+    /// `hang`: the processes have to be gone, and the guest or the database has to take writes again, so soon.
     pub replaced_within_ms: Option<u64>,
     /// `damage_replica`: how.
     pub damage: Option<Damage>,
@@ -266,8 +266,15 @@ impl Scenario {
         if step.replaced_within_ms.is_some() && step.fault != Fault::Hang {
             bail!("replaced_within_ms is for hang");
         }
-        if (step.damage.is_some() || step.replaced_within_ms.is_some()) && !self.city.records {
+        let is_of_member = step.target == Target::Standby;
+        if step.damage.is_some() && !is_of_member && !self.city.records {
             bail!("it is judged by a guest's records: give the city records");
+        }
+        if is_of_member && !matches!(step.damage, None | Some(Damage::Restore | Damage::Truncate)) {
+            bail!("a member of a database is restored or truncated");
+        }
+        if step.replaced_within_ms.is_some() && !self.city.records && self.city.database.is_none() {
+            bail!("it is judged by acknowledged writes: give the city records or a database");
         }
         if step.fault == Fault::Drain && step.target != Target::Primary {
             bail!("it is for the primary");
@@ -283,8 +290,9 @@ impl Scenario {
         {
             bail!("there is no VM: give the city vms");
         }
-        let is_about_database = matches!(step.target, Target::Primary | Target::PrimaryAndLeader)
-            || step.fault == Fault::FillDatabase;
+        let is_about_database =
+            matches!(step.target, Target::Primary | Target::Standby | Target::PrimaryAndLeader)
+                || step.fault == Fault::FillDatabase;
         if is_about_database && self.city.database.is_none() {
             bail!("there is no database: give the city one");
         }

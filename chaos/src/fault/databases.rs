@@ -17,24 +17,34 @@ use crate::{
 };
 
 /// Where a node mounts what its members keep, each in a directory of its own.
-const DATABASES: &str = "/run/scp/databases";
+pub const DATABASES: &str = "/run/scp/databases";
 
 /// The primary's server loses power while one replica lags. That one would win a tie, and must not take over.
 pub fn lose_primary_with_lag(city: &mut City, primary: &str, lag: Duration) -> Result<String> {
     let replicas = city.members.iter().filter(|(name, _)| *name != primary);
     let behind = replicas.max_by_key(|(_, id)| *id).context("there is no replica")?.0.clone();
-    let rules = format!(
-        "add table inet lag; add chain inet lag input {{ type filter hook input priority 0; }}; \
-         add rule inet lag input tcp sport {MESH_PORT} drop"
-    );
-    nft(city, &behind, &rules)?;
-    pause(lag);
-    city.servers.get(primary)?.kill_everything()?;
-    nft(city, &behind, "delete table inet lag")?;
+    while_lagging(city, &behind, lag, |city| city.servers.get(primary)?.kill_everything().map(drop))?;
     let next = wait_until(SOON, || database::primary(city).filter(|next| next != primary));
     let next = next.context("nobody takes over")?;
     ensure!(next != behind, "{behind} was behind, and took over");
     Ok(format!("{behind} was behind; {next} took over"))
+}
+
+/// Injects a fault when the member on `behind` has received nothing for `lag`.
+pub fn while_lagging(
+    city: &mut City,
+    behind: &str,
+    lag: Duration,
+    fault: impl FnOnce(&mut City) -> Result<()>,
+) -> Result<()> {
+    let rules = format!(
+        "add table inet lag; add chain inet lag input {{ type filter hook input priority 0; }}; \
+         add rule inet lag input tcp sport {MESH_PORT} drop"
+    );
+    nft(city, behind, &rules)?;
+    pause(lag);
+    fault(city)?;
+    nft(city, behind, "delete table inet lag")
 }
 
 /// Takes all space that members have.

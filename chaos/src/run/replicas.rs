@@ -1,4 +1,4 @@
-//! Faults of the first VM's disk that are judged by its guest's records: a replica that loses data, a process that hangs.
+//! Faults that are judged by acknowledged writes: a replica that loses data, a process that hangs.
 
 use std::{fs, time::Duration};
 
@@ -9,8 +9,9 @@ use super::{LOOK_EVERY, Run};
 use crate::{
     city::SOON,
     copies,
-    scenario::{Damage, Step},
+    scenario::{Damage, Step, Target},
     volume,
+    workload::Workload,
 };
 
 /// Acknowledged after the backup and before the damage.
@@ -18,10 +19,18 @@ const RECORDS_AT_RISK: usize = 50;
 
 impl Run {
     /// Says what is worth reporting.
-    pub(super) fn play_on_volume(&mut self, step: &Step, targets: &[String]) -> Result<Option<String>> {
+    pub(super) fn play_on_data(
+        &mut self,
+        step: &Step,
+        targets: &[String],
+        load: &Workload,
+    ) -> Result<Option<String>> {
         match (step.damage, step.replaced_within_ms) {
+            (Some(damage), _) if step.target == Target::Standby => {
+                self.damage_member(damage, &targets[0]).map(Some)
+            }
             (Some(damage), _) => self.damage_replica(step, damage, &targets[0]).map(Some),
-            (None, Some(limit)) => self.await_replacement(step, &targets[0], limit).map(Some),
+            (None, Some(limit)) => self.await_replacement(step, &targets[0], limit, load).map(Some),
             (None, None) => Ok(None),
         }
     }
@@ -30,7 +39,13 @@ impl Run {
         self.records.as_ref().context("no guest writes records")
     }
 
-    fn await_replacement(&mut self, step: &Step, name: &str, limit_ms: u64) -> Result<String> {
+    fn await_replacement(
+        &mut self,
+        step: &Step,
+        name: &str,
+        limit_ms: u64,
+        load: &Workload,
+    ) -> Result<String> {
         let (start, part, server) = (now(), step.part()?, self.city.server(name)?);
         let hung = server.pids_of(part)?;
         let is_replaced = || {
@@ -42,8 +57,16 @@ impl Run {
         };
         wait_until(SOON, is_replaced)
             .with_context(|| format!("the hung {part:?} on {name} is not replaced"))?;
-        self.records()?.wait_for(2)?;
-        let note = format!("{part:?} replaced and guest writing after {} ms", start.elapsed().as_millis());
+        let (replaced_ms, rows) = (start.elapsed().as_millis(), load.rows().len() + 2);
+        self.records.iter().try_for_each(|records| records.wait_for(2).map(drop))?;
+        if self.database.is_some() {
+            wait_until(SOON, || (load.rows().len() >= rows).then_some(()))
+                .context("the database takes no row")?;
+        }
+        let note = format!(
+            "{part:?} replaced after {replaced_ms} ms, writes after {} ms",
+            start.elapsed().as_millis()
+        );
         if start.elapsed() > Duration::from_millis(limit_ms) {
             self.violations.push(format!("{note}; {limit_ms} ms are allowed"));
         }

@@ -42,6 +42,15 @@ impl Run {
                 let node = wait_until(SOON, || database::primary(&self.city));
                 vec![node.context("nobody says who takes the database's writes")?]
             }
+            Target::Standby => {
+                let primary = self.choose(&Target::Primary)?;
+                vec![
+                    self.others(&primary)
+                        .choose(&mut self.random)
+                        .context("the city has one node only")?
+                        .clone(),
+                ]
+            }
             Target::PrimaryAndLeader => {
                 let primary = wait_until(SOON, || database::primary(&self.city));
                 let primary = primary.context("nobody says who takes the database's writes")?;

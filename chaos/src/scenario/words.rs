@@ -131,7 +131,9 @@ pub enum Target {
     CopyNode,
     /// The one that takes the database's writes.
     Primary,
-    /// That one and the leader at once; where they are one server, it and another.
+    /// One of the two others.
+    Standby,
+    /// The primary's and the leader at once; where they are one server, it and another.
     PrimaryAndLeader,
     /// Of a cut, as `peers`: where clients are.
     Clients,
@@ -152,6 +154,7 @@ impl From<String> for Target {
             "vm_node" => Self::VmNode,
             "copy_node" => Self::CopyNode,
             "primary" => Self::Primary,
+            "standby" => Self::Standby,
             "primary_and_leader" => Self::PrimaryAndLeader,
             "clients" => Self::Clients,
             "each" => Self::Each,

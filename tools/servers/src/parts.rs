@@ -15,6 +15,7 @@ pub enum Part {
     Copy,
     Proxy,
     Engine,
+    Dnsmasq,
     /// The first process of a sandbox: all others in it end with it.
     Sandbox,
 }
@@ -22,9 +23,12 @@ pub enum Part {
 impl Part {
     /// As scenarios write it.
     pub fn from_word(word: &str) -> Result<Self> {
-        let all = [Self::Head, Self::Gate, Self::Copy, Self::Proxy, Self::Engine, Self::Sandbox];
+        let all =
+            [Self::Head, Self::Gate, Self::Copy, Self::Proxy, Self::Engine, Self::Dnsmasq, Self::Sandbox];
         let found = all.into_iter().find(|part| format!("{part:?}").eq_ignore_ascii_case(word));
-        found.with_context(|| format!("{word:?} is no process: head, gate, copy, proxy, engine or sandbox"))
+        found.with_context(|| {
+            format!("{word:?} is no process: head, gate, copy, proxy, engine, dnsmasq or sandbox")
+        })
     }
 
     fn of(pid: u32) -> Option<Self> {
@@ -37,6 +41,7 @@ impl Part {
             ("scpd", _) => Some(Self::Scpd),
             ("qemu-storage-da", _) => Some(Self::Copy),
             ("postgres" | "mariadbd", _) => Some(Self::Engine),
+            ("dnsmasq", _) => Some(Self::Dnsmasq),
             _ => {
                 let is_first = |line: &str| line.starts_with("NSpid:") && line.ends_with("\t1");
                 read("status")?.lines().any(is_first).then_some(Self::Sandbox)

@@ -28,7 +28,7 @@ const SIMULATED: [&str; 8] = [
 ];
 
 /// These mostly wait for timeouts, and run only in the nightly run.
-const SLOW: [&str; 1] = ["volume-hang"];
+const SLOW: [&str; 3] = ["volume-hang", "database-hang", "member-damage"];
 
 /// The short run of the others, which belongs to the tests.
 pub fn smoke() -> Result<()> {
@@ -48,9 +48,11 @@ pub fn long() -> Result<()> {
     chaos(&Chaos {
         short: false,
         json: false,
-        names: ["database", "mysql", "volume", "volume-full", "replica-damage", "volume-hang"]
+        names: ["database", "mysql", "volume", "volume-full", "replica-damage"]
+            .into_iter()
+            .chain(SLOW)
             .map(str::to_owned)
-            .to_vec(),
+            .collect(),
     })
 }
 

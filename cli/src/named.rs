@@ -4,6 +4,8 @@
 //!
 //! In fenced blocks of documents a line is a command and nothing else; it must parse as it stands.
 
+mod run;
+
 use std::{
     path::{Path, PathBuf},
     sync::LazyLock,

@@ -94,7 +94,7 @@ fn every_subcommand_of_the_manual_is_run_by_a_table_or_the_demo() {
 
 #[test]
 fn only_what_a_row_runs_counts() {
-    let table = "# scpctl vm stop\n$ scpctl --project a vm ls && eventually shows 'a b' node show n1\n  err scpctl vm start\n\
+    let table = "# scpctl vm stop a\n$ scpctl --project a vm ls && eventually shows 'a b' node show n1\n  err scpctl vm start a\n\
                  $ scpctl vm reboot --help";
     assert_eq!(run_by_table(table), ["node show", "vm list"]);
     assert_eq!(

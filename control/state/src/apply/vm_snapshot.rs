@@ -94,7 +94,7 @@ fn missing_volume(vm: &Name, image: &Image, part: &SnapshotPart) -> Rejection {
     let (snapshot, volume, image) = (&part.name, &part.source.name, &image.name);
     let why = format!(
         "{snapshot} includes volume {volume}, which vm {vm} no longer has; attach it again, or if it is deleted: \
-         scpctl volume create {volume} --from-snapshot {image} --vm {vm}"
+         scpctl volume create {volume} --from-image {image} --vm {vm}"
     );
     invalid("snapshot", why)
 }

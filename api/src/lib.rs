@@ -4,6 +4,7 @@
 pub mod audit;
 pub mod cluster;
 mod folders;
+pub mod full_disks;
 pub mod native;
 pub mod server;
 

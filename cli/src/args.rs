@@ -12,7 +12,7 @@ use crate::{
             alert, database, external_network, floating_ip, network, port, router, security_group, subnet,
             volume,
         },
-        status, storage, token, user, vm,
+        status, storage, token, trash, user, vm,
     },
     output::Format,
 };
@@ -51,6 +51,7 @@ Machines:
   keypair      SSH keys put into VMs
   volume       Disks that survive their servers
   db           Databases that survive their servers
+  trash        Deleted VMs, volumes and databases: list, restore, purge
 
 Networks:
   network           What connects the VMs of a project
@@ -187,6 +188,8 @@ pub enum Command {
     Volume(volume::Command),
     #[command(subcommand, visible_aliases = ["database", "databases"])]
     Db(database::Command),
+    #[command(subcommand)]
+    Trash(trash::Command),
     #[command(subcommand, visible_alias = "networks", alias = "net")]
     Network(network::Command),
     #[command(subcommand, visible_aliases = ["security-groups", "sg"], alias = "firewall")]

@@ -40,6 +40,7 @@ pub fn vm(name: &str, phase: v1::VmPhase) -> v1::Vm {
         anti_affinity: None,
         restart: v1::RestartPolicy::OnFailure,
         reboots: 0,
+        protected: false,
         labels: Default::default(),
         generation: 1,
         observed_generation: 1,

@@ -26,7 +26,8 @@ mod startup;
 mod workloads;
 
 pub use consensus::{
-    backup, city_clock, freshness, leader, machine, membership, network, proposal_batcher, proposer, recovery,
+    backup, city_clock, freshness, full_disks, leader, machine, membership, network, proposal_batcher,
+    proposer, recovery,
 };
 pub use federation::{cities, treaty};
 pub use identity::{admit, birthplace, init_city, issuer, leave, log_owner, removal, renewal, second_server};

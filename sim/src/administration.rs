@@ -10,9 +10,9 @@ use scp_model::{
         Access, AdmitNode, Amend, ApproveJoin, ChangeEgress, ChangeResource, CreateApiToken,
         CreateDepartment, CreateFlavor, CreateJoinToken, CreateKeypair, CreateProject, CreateResource,
         CreateUser, DeleteDepartment, DeleteFlavor, DeleteKeypair, DeleteProject, DeleteResource, DeleteUser,
-        RecordAccess, RecordApiTokenUse, ReplacePrimary, RequestJoin, RevokeApiToken, RevokeJoinToken,
-        SetDataClass, SetDataRules, SetJoinApproval, SetLegalBasis, SetOvercommit, SetResourceQuota,
-        UpdateUser,
+        MoveToTrash, RecordAccess, RecordApiTokenUse, ReplacePrimary, RequestJoin, RestoreFromTrash,
+        RevokeApiToken, RevokeJoinToken, SetDataClass, SetDataRules, SetJoinApproval, SetLegalBasis,
+        SetOvercommit, SetProtection, SetResourceQuota, SetTrashRetention, UpdateUser,
     },
     database::{Database, Durability, Engine, RESOURCES_MIN},
     label::LabelValue,
@@ -271,7 +271,18 @@ fn database(rng: &mut SplitMix, id: u128) -> (Command, Vec<Command>) {
         Command::ReplacePrimary(replace),
         delete(Kind::Database, id),
     ];
-    (create(id, false, database_of(members)), later)
+    (create(id, false, database_of(members)), [later, through_trash(rng, Kind::Database, id)].concat())
+}
+
+/// With a retention so short that entries expire within a run.
+fn through_trash(rng: &mut SplitMix, kind: Kind, id: ResourceId) -> Vec<Command> {
+    let subject = Subject::Resource(ResourceKey { kind, id });
+    vec![
+        Command::SetTrashRetention(SetTrashRetention { project: HOME, retention_s: rng.between(5, 60) }),
+        Command::SetProtection(SetProtection { subject, is_protected: rng.chance(200) }),
+        Command::MoveToTrash(MoveToTrash { subject }),
+        Command::RestoreFromTrash(RestoreFromTrash { subject, name: None }),
+    ]
 }
 
 /// Where data may be, and what the law says about it.
@@ -336,7 +347,7 @@ fn backups(rng: &mut SplitMix, id: u128) -> (Command, Vec<Command>) {
         delete(Kind::Volume, id),
         delete(Kind::BackupSchedule, id),
     ];
-    (create(id, false, Spec::Volume(volume)), later)
+    (create(id, false, Spec::Volume(volume)), [later, through_trash(rng, Kind::Volume, id)].concat())
 }
 
 /// Addresses of a small pool, which runs out.
@@ -380,9 +391,10 @@ mod tests {
             CreateDepartment DeleteDepartment CreateJoinToken RevokeJoinToken SetOvercommit SetNodeSchedulable DrainNode
             CreateResource ChangeResource DeleteResource SetResourceQuota ReplacePrimary
             SetDataRules SetDataClass SetLegalBasis RecordAccess AddDisk RemoveDisk CreateApiToken RevokeApiToken
-            RecordApiTokenUse ApproveJoin SetJoinApproval ChangeEgress RequestJoin;
+            RecordApiTokenUse ApproveJoin SetJoinApproval ChangeEgress RequestJoin
+            MoveToTrash RestoreFromTrash PurgeFromTrash SetTrashRetention SetProtection;
         city: InitCity AdmitNode UpdateNode MarkNodeDown MarkNodeUp BindVm EvacuateVm AssignImage AssignReplica AssignMember Report
-            CorrectTime RemoveNode;
+            CorrectTime RemoveNode SetDormant;
     }
 
     #[test]

@@ -132,6 +132,10 @@ impl Things {
         let member = self.members.get(&key)?;
         let order = member.order.clone();
         let run = match (&order.role, member.is_running) {
+            (Role::Dormant, true) => {
+                self.members.get_mut(&key).expect("it was found above").is_primary = false;
+                MemberRun::Starting
+            }
             (_, false) => MemberRun::Starting,
             (Role::Primary { is_new, acks, confirmed, others, may_be_alone }, true) => {
                 if !member.is_made && !is_new {

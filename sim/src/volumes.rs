@@ -203,6 +203,7 @@ impl Copy {
             }
             (self.is_running, self.starts) = (self.defect.is_none(), self.starts + 1);
         }
+        self.is_running &= !order.is_dormant;
         self.serves = order.serves.map(|head| head.epoch).filter(|_| self.is_running);
         self.size_mib = order.size_mib;
     }

@@ -12,17 +12,18 @@ use std::{
 use scp_api::cluster::{Cluster, ClusterError, Consistency};
 use scp_model::{
     Actor, Answer, Command, DepartmentId, Digest, DiskId, ImageId, Name, NodeId, ProjectId, Proposal,
-    RequestId, Resources, VmId,
+    RequestId, Resources, Subject, VmId,
     command::{
         AddDisk, AdmitNode, ChangeVm, CreateDepartment, CreateImage, CreateProject, CreateVm, DeleteImage,
-        DeleteVm, DrainNode, RebootVm, RemoveDisk, SetNodeSchedulable, SetQuota, SetVmPower, VmAttachments,
-        VmSize,
+        DeleteVm, DrainNode, MoveToTrash, PurgeFromTrash, RebootVm, RemoveDisk, RestoreFromTrash,
+        SetNodeSchedulable, SetQuota, SetVmPower, VmAttachments, VmSize,
     },
     disk::{DiskSeen, SIZE_MIB_MIN},
     image::{Firmware, ImageContent, ImageFormat, Origin, Visibility},
     network::spec::{Public, VmNetwork},
     sandbox::{Power, RestartPolicy},
     tenancy::{Quota, QuotaChange},
+    trash::PurgeReason,
     vm::VmSpec,
     volume::VmDisk,
 };
@@ -142,6 +143,8 @@ pub struct Ledger {
     pub vms: BTreeMap<VmId, Power>,
     /// Whose deletion was acknowledged.
     pub deleted: BTreeSet<VmId>,
+    /// Those of them that may be in the trash, and that nobody has asked to restore or purge.
+    trashed: Vec<VmId>,
     /// As VMs.
     pub images: BTreeSet<ImageId>,
     /// Admissions that nobody may get: with a used, an expired and a guessed token. From when on, in the
@@ -174,6 +177,8 @@ pub const TIGHT: ProjectId = ProjectId::from_u128(2);
 const VMS_MAX: usize = 24;
 /// The same of images.
 const IMAGES_MAX: usize = 4;
+/// Beyond this many VMs in the trash, one is restored or purged.
+const TRASHED_MAX: usize = 2;
 /// The image that is always there.
 const IMAGE: ImageId = ImageId::from_u128(1);
 
@@ -323,13 +328,35 @@ impl Ledger {
 
     fn delete_vm(&mut self, vm: VmId) -> Command {
         self.vms.remove(&vm);
-        Command::DeleteVm(DeleteVm { vm })
+        // Odd numbers have a volume, and most of them go to the trash.
+        match vm.0.as_u128() % 8 {
+            0 | 1 | 3 | 5 => Command::MoveToTrash(MoveToTrash { subject: Subject::Vm(vm) }),
+            _ => Command::DeleteVm(DeleteVm { vm }),
+        }
+    }
+
+    /// Restores or purges a VM that was moved to the trash. It may still be stopping, or have expired.
+    fn leave_trash(&mut self, rng: &mut SplitMix) -> Command {
+        let vm = self.trashed.remove(rng.below(self.trashed.len() as u64) as usize);
+        let subject = Subject::Vm(vm);
+        if rng.chance(300) {
+            return Command::PurgeFromTrash(PurgeFromTrash {
+                subject,
+                reason: PurgeReason::Requested,
+                basis: None,
+            });
+        }
+        self.deleted.remove(&vm);
+        Command::RestoreFromTrash(RestoreFromTrash { subject, name: None })
     }
 
     fn change_vm(&mut self, rng: &mut SplitMix) -> What {
         let known: Vec<VmId> = self.vms.keys().copied().collect();
         if known.is_empty() {
             return What::Write(self.create_vm(rng));
+        }
+        if self.trashed.len() > TRASHED_MAX {
+            return What::Write(self.leave_trash(rng));
         }
         let vm = *rng.pick(&known);
         What::Write(match rng.below(5) {
@@ -406,6 +433,13 @@ impl Ledger {
             }
             Command::DeleteVm(delete) => {
                 self.deleted.insert(delete.vm);
+            }
+            Command::MoveToTrash(MoveToTrash { subject: Subject::Vm(vm) }) => {
+                self.deleted.insert(*vm);
+                self.trashed.push(*vm);
+            }
+            Command::RestoreFromTrash(RestoreFromTrash { subject: Subject::Vm(vm), .. }) => {
+                self.vms.insert(*vm, Power::Running);
             }
             _ => {}
         }

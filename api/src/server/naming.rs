@@ -27,6 +27,15 @@ impl Asked {
             let scope = NameScope::Vms(vm.spec.project);
             return Some(Self { scope, name, kind: "vm", of: Some(Subject::Vm(vm.id)) });
         }
+        if let Command::RestoreFromTrash(restore) = command {
+            let entry = state.trashed(restore.subject)?;
+            let scope = match restore.subject {
+                Subject::Resource(key) => NameScope::Resources(key.kind, entry.project),
+                _ => NameScope::Vms(entry.project?),
+            };
+            let name = restore.name.as_ref().unwrap_or(entry.trash_name()).clone();
+            return Some(Self { scope, name, kind: restore.subject.kind(), of: None });
+        }
         let (scope, name, kind) = match command {
             Command::CreateDepartment(it) => (NameScope::Departments, &it.name, "department"),
             Command::CreateProject(it) => (NameScope::Projects(it.department), &it.name, "project"),
@@ -69,6 +78,12 @@ impl Asked {
             | Command::SetVmPower(_)
             | Command::RebootVm(_)
             | Command::DeleteVm(_)
+            | Command::MoveToTrash(_)
+            | Command::RestoreFromTrash(_)
+            | Command::PurgeFromTrash(_)
+            | Command::SetTrashRetention(_)
+            | Command::SetProtection(_)
+            | Command::SetDormant(_)
             | Command::Report(_)
             | Command::ChangeResource(_)
             | Command::DeleteResource(_)

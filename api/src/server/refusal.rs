@@ -52,6 +52,7 @@ impl Call {
             | Rejection::IdTaken { subject }
             | Rejection::InUse { subject, .. }
             | Rejection::Changed { subject }
+            | Rejection::Protected { subject }
             | Rejection::WrongState { subject, .. } => match self.sees(*subject) {
                 true => with_name(state, *subject, rejection),
                 false => rejection.into(),

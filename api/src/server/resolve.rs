@@ -34,6 +34,10 @@ pub(crate) trait Scoped: Sized {
     fn is_public(&self) -> bool {
         false
     }
+    /// It is kept only because the trash needs it.
+    fn is_deleted(&self) -> bool {
+        false
+    }
 }
 
 macro_rules! scoped {
@@ -80,6 +84,10 @@ impl Scoped for Image {
 
     fn is_public(&self) -> bool {
         self.visibility == Visibility::Public
+    }
+
+    fn is_deleted(&self) -> bool {
+        self.is_deleted
     }
 }
 
@@ -176,7 +184,8 @@ impl Call {
     ) -> Result<&T, Problem> {
         let within = project.map(|text| self.find_project(text)).transpose()?.map(|project| project.id);
         let visible = |it: &T| {
-            (it.is_public() || self.allowed(see, Scope::Project(it.project())))
+            !it.is_deleted()
+                && (it.is_public() || self.allowed(see, Scope::Project(it.project())))
                 && within.is_none_or(|project| it.project() == project)
         };
         let by_id = T::Id::from_str(text).ok().and_then(|id| T::get(&self.state, &id));

@@ -30,4 +30,5 @@ mod roles;
 mod status;
 mod tenancy;
 mod tokens;
+mod trash;
 mod wire;

@@ -4,6 +4,7 @@ use data_encoding::BASE64;
 use scp_client::v1;
 
 use super::{
+    deletion,
     resource::security_group::rules,
     vm::{Create, Disk, Restart, rows, show},
 };
@@ -17,15 +18,22 @@ use crate::{
 pub async fn run(order: &Create, app: &App) -> Result<()> {
     let client = app.client().await?;
     let base = request(order, app.project(), app.out)?;
+    if order.protect {
+        deletion::require_protection(app).await?;
+    }
     let mut made = Vec::new();
     for number in 1..=order.count {
         let name = if order.count == 1 { order.name.clone() } else { format!("{}-{number}", order.name) };
         // Our id: when the answer is lost, the repeated request is the same VM.
         let id = Some(uuid::Uuid::now_v7().to_string());
         match client.create_vm(&v1::VmCreate { id, name: name.clone(), ..base.clone() }).await {
-            Ok(vm) => {
+            Ok(mut vm) => {
                 app.out.talk(format!("VM {} is ordered ({}).", vm.name, vm.id));
                 tell_hostname(&vm.name, app.out);
+                if order.protect {
+                    deletion::protect(app, "vms", &vm.id, &vm.name, true).await?;
+                    vm.protected = true;
+                }
                 made.push(vm);
             }
             Err(error) => return Err(ended_at(&name, order.count, (error.into(), &made), app.out)),

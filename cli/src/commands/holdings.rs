@@ -152,7 +152,7 @@ fn rows(holdings: &[v1::Holding]) -> String {
         holdings.iter().map(|it| {
             [
                 it.project.as_ref().map_or_else(|| "(city)".into(), |project| project.name.clone()),
-                kind(&it.kind),
+                format!("{}{}", kind(&it.kind), if it.in_trash { " (trash)" } else { "" }),
                 it.name.clone(),
                 it.node.name.clone(),
                 it.country.clone(),

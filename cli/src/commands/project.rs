@@ -75,12 +75,15 @@ pub enum Command {
     /// Example: scpctl project classify vm web public --project health
     #[command(verbatim_doc_comment)]
     Classify(data_rules::Classify),
-    /// Delete an empty project
+    /// Delete an empty project, and purge its trash
     #[command(visible_aliases = ["rm", "remove"])]
     Delete {
         /// Name or id of the project
         #[arg(id = "project_name", value_name = "PROJECT")]
         name: String,
+        /// Do not ask; a terminal is asked if there is anything in the trash
+        #[arg(long, short)]
+        yes: bool,
     },
 }
 
@@ -158,11 +161,7 @@ pub async fn run(command: &Command, app: &App) -> Result<()> {
         }
         Command::Policy { name, rules } => data_rules::policy(app, name, rules).await,
         Command::Classify(args) => data_rules::classify(app, args).await,
-        Command::Delete { name } => {
-            client.delete_project(name).await?;
-            app.out.talk(format!("Project {name} is deleted."));
-            Ok(())
-        }
+        Command::Delete { name, yes } => super::trash::delete_project(app, name, *yes).await,
     }
 }
 

@@ -7,7 +7,7 @@ use scp_client::v1;
 
 use crate::{
     app::App,
-    commands::{console, create, explain, label, ssh, vm_change},
+    commands::{console, create, deletion, explain, label, ssh, vm_change},
     error::{CliError, Exit, Result},
     output::{bytes, count, duration_ms, fields, mib, table},
     quantity, wait,
@@ -67,9 +67,18 @@ pub enum Command {
     },
     /// Set labels of a VM, or take them away: team=water owner=
     Label(label::Set),
-    /// Delete a VM and its disk
+    /// Switch a VM off and move it to the trash, with its disk
     #[command(visible_aliases = ["rm", "remove"])]
-    Delete(Names),
+    Delete {
+        #[command(flatten)]
+        names: Names,
+        #[command(flatten)]
+        options: deletion::Options,
+    },
+    /// Protect a VM against deletion
+    Protect(Name),
+    /// Allow deleting a VM again
+    Unprotect(Name),
     /// The serial console, interactively; Ctrl-] leaves it
     ///
     /// Everything you type goes to the guest, Ctrl-C included. Ctrl-] leaves the console, and so do Enter, ~ and a dot
@@ -191,6 +200,9 @@ pub struct Create {
     /// Create it without starting it
     #[arg(long)]
     pub stopped: bool,
+    /// Protect it against deletion
+    #[arg(long)]
+    pub protect: bool,
     /// How many
     #[arg(long, default_value_t = 1, value_parser = clap::value_parser!(u16).range(1..=1000))]
     pub count: u16,
@@ -215,7 +227,9 @@ pub async fn run(command: &Command, app: &App) -> Result<()> {
         }
         Command::Resize(order) => vm_change::resize(order, app).await,
         Command::Rename { name, to } => vm_change::rename(name, to, app).await,
-        Command::Delete(Names { names }) => change(app, names, Change::Delete).await,
+        Command::Delete { names, options } => vm_change::delete(&names.names, *options, app).await,
+        Command::Protect(Name { name }) => vm_change::protect(name, true, app).await,
+        Command::Unprotect(Name { name }) => vm_change::protect(name, false, app).await,
         Command::Console(Name { name }) => console::run(name, app).await,
         Command::Ssh(args) => ssh::run(args, app).await,
         Command::Log { name, follow, bytes } => console::log(&name.name, *follow, *bytes, app).await,
@@ -241,7 +255,6 @@ enum Change {
     Start,
     Stop,
     Reboot,
-    Delete,
 }
 
 async fn change(app: &App, names: &[String], change: Change) -> Result<()> {
@@ -256,13 +269,11 @@ async fn change(app: &App, names: &[String], change: Change) -> Result<()> {
             Change::Start => client.start_vm(&vm.id, None).await.map(drop)?,
             Change::Stop => client.stop_vm(&vm.id, None).await.map(drop)?,
             Change::Reboot => client.reboot_vm(&vm.id, None).await.map(drop)?,
-            Change::Delete => client.delete_vm(&vm.id, None).await?,
         }
         let what = match change {
             Change::Start => "is being started",
             Change::Stop => "is being stopped",
             Change::Reboot => "is being rebooted",
-            Change::Delete => "is being deleted",
         };
         app.out.talk(format!("VM {} {what}.", vm.name));
     }
@@ -271,7 +282,6 @@ async fn change(app: &App, names: &[String], change: Change) -> Result<()> {
             Change::Start => wait::Goal::Running,
             Change::Stop => wait::Goal::Stopped,
             Change::Reboot => wait::Goal::Rebooted,
-            Change::Delete => wait::Goal::Gone,
         };
         for vm in &vms {
             let reached = wait::vm(app, client, &vm.id, goal).await?;
@@ -375,7 +385,13 @@ pub fn show(vm: &v1::Vm) -> String {
         ("user data", bytes(vm.user_data_bytes)),
         ("created", vm.created_at.to_string()),
     ];
-    fields(about.into_iter().chain(forwards(vm)).chain(label::row(&vm.labels)))
+    fields(
+        about
+            .into_iter()
+            .chain(deletion::row(vm.protected))
+            .chain(forwards(vm))
+            .chain(label::row(&vm.labels)),
+    )
 }
 
 /// Where it is reached by a port of an address that leads to others, too.

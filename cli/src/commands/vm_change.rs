@@ -1,10 +1,13 @@
-//! `scpctl vm resize` and `scpctl vm rename`: what is changed of VMs that are there.
+//! `scpctl vm resize`, `rename`, `protect` and `delete`: what is changed of VMs that are there.
 
 use scp_client::{client::Client, v1};
 
 use crate::{
     app::App,
-    commands::vm::{show, size},
+    commands::{
+        deletion::{self, Noun, Target},
+        vm::{show, size},
+    },
     error::{CliError, Result},
     wait,
 };
@@ -74,4 +77,45 @@ pub async fn rename(name: &str, to: &str, app: &App) -> Result<()> {
         scp_model::Name::new(to).map_or_else(|_| to.to_owned(), |name| name.hostname().to_string()),
     ));
     app.out.data(&vm, show)
+}
+
+pub async fn protect(name: &str, is_protected: bool, app: &App) -> Result<()> {
+    let vm = app.client().await?.get_vm(name, app.within(name).as_deref()).await?;
+    deletion::protect(app, "vms", &vm.id, &vm.name, is_protected).await
+}
+
+/// Whether it boots from a volume, which would come first among its volumes.
+async fn has_lasting_disk(client: &Client, vm: &v1::Vm) -> Result<bool> {
+    let Some(first) = vm.volumes.first() else { return Ok(false) };
+    Ok(client.get_resource::<v1::Volume>(&first.id, None).await?.spec.boots)
+}
+
+pub async fn delete(names: &[String], options: deletion::Options, app: &App) -> Result<()> {
+    const NOUN: Noun = Noun { collection: "vms", loss: "all data on its disk", needs_yes: false };
+    let client = app.client().await?;
+    // All of them exist, or nothing is done.
+    let mut vms = Vec::new();
+    for name in names {
+        vms.push(client.get_vm(name, app.within(name).as_deref()).await?);
+    }
+    let mut targets = Vec::new();
+    for vm in &vms {
+        // An earlier request has decided where one that is being deleted goes, so nothing is promised.
+        let has_lasting_data = vm.phase != v1::VmPhase::Deleting && has_lasting_disk(client, vm).await?;
+        let (id, name, project, is_protected) = (&vm.id, &vm.name, &vm.project, vm.protected);
+        targets.push(Target { id, name, project, has_lasting_data, is_protected });
+    }
+    let is_repeated = !options.purge && vms.iter().all(|vm| vm.phase == v1::VmPhase::Deleting);
+    let options = deletion::Options { yes: options.yes || is_repeated, ..options };
+    for (vm, deletion) in vms.iter().zip(deletion::confirm(app, &NOUN, &targets, options).await?) {
+        match deletion.skips_trash {
+            true => client.delete_for_good(NOUN.collection, &vm.id).await?,
+            false => client.delete_vm(&vm.id, None).await?,
+        }
+        app.out.talk(format!("VM {} is being deleted.{}", vm.name, deletion.remark(&vm.id)));
+    }
+    for vm in vms.iter().filter(|_| app.global.wait) {
+        wait::vm(app, client, &vm.id, wait::Goal::Gone).await?;
+    }
+    Ok(())
 }

@@ -135,6 +135,11 @@ fn clients_of_databases_stay_connected_through_a_drain_and_a_new_password() {
 }
 
 #[test]
+fn deleted_data_is_restored_from_the_trash() {
+    play(&Options { count: 3, libvirt: true }, &["trash"]);
+}
+
+#[test]
 fn dumps_are_imported_completely_or_refused_and_exports_read_back() {
     play(&Options { count: 1, libvirt: true }, &["dumps"]);
 }

@@ -51,6 +51,6 @@ restored() {
             my) MYSQL_PWD=$password scpctl db connect "$2" -- -BNe 'SELECT DISTINCT n FROM t WHERE n > 0 ORDER BY n; SELECT COUNT(*) FROM big' ;;
         esac
     ) .
-    scpctl db delete "$2" --yes >/dev/null
+    scpctl db delete "$2" --purge >/dev/null
 }
 restored_at() { restored "$1" "$1-$2" --to "$(cat "$2.moment")"; }

@@ -66,5 +66,6 @@ within() {
 
 . "$HERE/databases.sh"
 . "$HERE/dumps.sh"
+. "$HERE/trash.sh"
 . "$HERE/mariadb.sh"
 . "$HERE/database-faults.sh"

@@ -88,9 +88,16 @@ impl Round<'_> {
 /// Where databases are reached on this node: by guests, by members that follow, and by the API.
 pub fn endpoints(state: &State, me: NodeId) -> Endpoints {
     let routers = network::networks_here(state, me);
-    let databases = state.each::<Database>().filter_map(|(resource, database)| {
-        let status = state.storage.databases.get(&resource.id)?;
-        Some((resource.id, endpoint(state, me, (resource.id, database, status), &routers)))
+    let databases = state.resources_and_trash_of(Kind::Database).filter_map(|resource| {
+        let status = state.storage.databases.get(&resource.id).filter(|status| !status.is_dormant)?;
+        let mut endpoint =
+            endpoint(state, me, (resource.id, Database::of(&resource.spec)?, status), &routers);
+        if resource.is_trashed() {
+            // Its members reach each other, and no client reaches them. Its addresses may be another's by now.
+            endpoint.users.clear();
+            endpoint.doors.clear();
+        }
+        Some((resource.id, endpoint))
     });
     let up = state.nodes.values().filter(|node| node.is_up());
     let nodes = up.map(|node| Place { node: node.id, address: node.profile.mesh_address.ip() });
@@ -122,7 +129,7 @@ fn endpoint(
     let place = |node: NodeId| place_of(state, node);
     let follows = match state.role_of(id, me).filter(|_| status.members.contains_key(&me)) {
         Some(Role::Replica { of, .. }) => place(of),
-        Some(Role::Primary { .. } | Role::Halted) | None => None,
+        Some(Role::Primary { .. } | Role::Halted | Role::Dormant) | None => None,
     };
     let serves = |node: &NodeId| state.nodes.get(node).is_some_and(|node| node.is_up() && !node.draining);
     let replicas = status.members.iter().filter(|(node, member)| {

@@ -57,7 +57,7 @@ enum OpKey {
     StopVm { epoch: Epoch, generation: u64 },
     RebootVm { epoch: Epoch, generation: u64, reboots: u64 },
     Remove { epoch: Epoch },
-    EnsureReplica { epoch: Epoch, serves: Option<Epoch>, size_mib: u64, is_stale: bool },
+    EnsureReplica { epoch: Epoch, serves: Option<Epoch>, size_mib: u64, is_stale: bool, is_dormant: bool },
     EnsureHead { epoch: Epoch, revision: u64, size_mib: u64 },
     EnsureMember { epoch: Epoch, revision: u64, generation: u64 },
     RemoveDisk,
@@ -84,6 +84,7 @@ impl OpKey {
                     serves,
                     size_mib: order.size_mib,
                     is_stale: order.required.is_none(),
+                    is_dormant: order.is_dormant,
                 }
             }
             Op::EnsureHead(order) => {

@@ -34,9 +34,10 @@ impl Round<'_> {
     fn replica(&mut self, (id, epoch): (ResourceId, Epoch), volume: &Volume) {
         let serves = self.state.served(id);
         let fact = self.world.replicas.get(&(id, epoch));
+        let is_dormant = serves.is_none() && self.state.is_trashed(Unit::Replica(id).subject());
         let is_as_wanted = fact.is_some_and(|fact| {
             let is_same = fact.serves == serves.map(|head| head.epoch) && fact.size_mib == volume.size_mib;
-            is_same && fact.is_running
+            if is_dormant { !fact.is_running } else { is_same && fact.is_running }
         });
         let Some(status) = self.state.storage.volumes.get(&id) else { return };
         let replica = status.replicas.get(&self.me);
@@ -67,7 +68,8 @@ impl Round<'_> {
         let file = status.began_as.filter(|file| file.replica == epoch);
         let (disk, size_mib) = (replica.disk, volume.size_mib);
         let required = replica.is_in_sync.then(|| status.required_mark());
-        let order = EnsureReplica { volume: id, epoch, disk, size_mib, base, file, serves, required };
+        let order =
+            EnsureReplica { volume: id, epoch, disk, size_mib, base, file, serves, required, is_dormant };
         self.ask(Op::EnsureReplica(Box::new(order)));
     }
 

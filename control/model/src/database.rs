@@ -215,6 +215,9 @@ pub struct DatabaseStatus {
     /// Of what is asked for: what the primary has carried out.
     pub generation: u64,
     pub backup: Backup,
+    /// It is in the trash and its engines are stopped: its members take only disk space.
+    #[serde(default, with = "Since::<3>")]
+    pub is_dormant: bool,
 }
 
 impl DatabaseStatus {

@@ -8,7 +8,7 @@ use serde::{Deserialize, Serialize};
 use crate::{
     Actor, ApiTokenId, Country, DepartmentId, Epoch, FlavorId, ImageId, JoinTokenId, KeypairId, Level, Name,
     NodeId, ProjectId, ResourceKey, Timestamp, UserId, VmId, disk::DiskChange, node::Evidence,
-    residency::DataClass, sandbox::Power, vm::VmPhase,
+    residency::DataClass, sandbox::Power, trash::TrashEvent, vm::VmPhase,
 };
 
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
@@ -292,4 +292,5 @@ pub enum EventKind {
     JoinApproved {
         name: Name,
     },
+    Trash(TrashEvent),
 }

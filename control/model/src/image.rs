@@ -87,6 +87,9 @@ pub struct Image {
     pub content: ImageContent,
     pub replicas: BTreeMap<NodeId, ReplicaStatus>,
     pub created_at: Timestamp,
+    /// It was deleted while the [trash](crate::trash) needed it. It has no name or quota, and goes with its last user.
+    #[serde(default, with = "crate::Since::<3>")]
+    pub is_deleted: bool,
 }
 
 impl Image {

@@ -43,6 +43,7 @@ pub mod sandbox;
 mod shared;
 pub mod tenancy;
 mod text;
+pub mod trash;
 pub mod treaty;
 pub mod unit;
 pub mod units;

@@ -167,6 +167,8 @@ pub struct EnsureReplica {
     pub serves: Option<Serves>,
     /// What it must prove. None: it is stale, and a damaged file may be replaced by an empty one.
     pub required: Option<Mark>,
+    /// Its volume is in the trash and has no head: the file is kept, and no process serves it.
+    pub is_dormant: bool,
 }
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
@@ -260,6 +262,8 @@ pub enum Role {
     },
     /// Follows nobody and takes no writes; says how far it is.
     Halted,
+    /// Keeps its data, and runs nothing.
+    Dormant,
 }
 
 /// Who has to have a transaction before its client is told that it is safe.

@@ -72,6 +72,8 @@ pub enum Rejection {
     /// Of two requests with one key that came at the same time, this one came second.
     #[error("another request with the same Idempotency-Key was carried out")]
     KeyReused,
+    #[error("{subject} is protected against deletion")]
+    Protected { subject: Subject },
 }
 
 fn stays(is_faulty: bool) -> &'static str {

@@ -12,11 +12,12 @@ use std::{collections::BTreeSet, fmt};
 use serde::{Deserialize, Serialize};
 
 use crate::{
-    Name, ProjectId, ResourceId, Timestamp, VmId,
+    Name, ProjectId, ResourceId, Since, Timestamp, VmId,
     alert::Alert,
     backup::BackupSchedule,
     database::Database,
     network::spec::{ExternalNetwork, FloatingIp, Network, Port, Router, SecurityGroup, Subnet},
+    trash::Trashed,
     treaty::Treaty,
     volume::Volume,
 };
@@ -34,6 +35,12 @@ pub struct Resource {
     pub generation: u64,
     pub spec: Spec,
     pub created_at: Timestamp,
+    /// It cannot be deleted.
+    #[serde(default, with = "Since::<3>")]
+    pub is_protected: bool,
+    /// It is deleted, and only its data is kept.
+    #[serde(default, with = "Since::<3>")]
+    pub trashed: Option<Box<Trashed>>,
 }
 
 impl Resource {

@@ -45,6 +45,9 @@ pub struct Project {
     /// What its guests may reach in the servers' networks.
     #[serde(default, with = "Since::<3>")]
     pub egress: BTreeSet<Allowance>,
+    /// None: [`RETENTION_S`](crate::trash::RETENTION_S).
+    #[serde(default, with = "Since::<3>")]
+    pub trash_retention_s: Option<u64>,
 }
 
 /// What a project may have at once. Counted in `apply`, so it cannot race.

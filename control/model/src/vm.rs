@@ -19,7 +19,7 @@ use std::sync::Arc;
 use serde::{Deserialize, Serialize};
 
 use crate::{
-    ImageId, Name, NodeId, ProjectId, Resources, Timestamp, VmId,
+    ImageId, Name, NodeId, ProjectId, Resources, Since, Timestamp, VmId,
     sandbox::{Placement, Power, RestartPolicy},
 };
 
@@ -93,6 +93,12 @@ pub struct Vm {
     pub placement: Option<Placement>,
     pub status: VmStatus,
     pub created_at: Timestamp,
+    /// It cannot be deleted.
+    #[serde(default, with = "Since::<3>")]
+    pub is_protected: bool,
+    /// It is being deleted, and its disk is to be kept in the [trash](crate::trash).
+    #[serde(default, with = "Since::<3>")]
+    pub goes_to_trash: bool,
 }
 
 /// An `Arc` is written as what it holds. serde's own `rc` feature would do the same, but turning it on

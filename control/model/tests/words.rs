@@ -96,7 +96,16 @@ fn a_shared_spec_is_written_as_a_plain_one() {
     let status =
         VmStatus { phase: VmPhase::Pending, since, observed_generation: 0, message: None, failures: 0 };
     let id = VmId::from_u128(1);
-    let vm = Vm { id, spec: spec.clone().into(), generation: 1, placement: None, status, created_at: since };
+    let vm = Vm {
+        id,
+        spec: spec.clone().into(),
+        generation: 1,
+        placement: None,
+        status,
+        created_at: since,
+        is_protected: false,
+        goes_to_trash: false,
+    };
     let json = serde_json::to_value(&vm).expect("a VM is written");
     assert_eq!(json["spec"], serde_json::to_value(&spec).expect("a spec is written"));
     assert_eq!(serde_json::from_value::<Vm>(json).expect("a VM is read"), vm);

@@ -7,10 +7,12 @@
 
 use scp_model::{
     Command, Kind, NodeId, ResourceId, ResourceKey, Unit,
-    command::ReplacePrimary,
+    command::{ReplacePrimary, SetDormant},
     database::{Database, DatabaseStatus, Durability, Member, MemberPhase},
+    holding::Holding,
     node::Node,
 };
+use scp_state::State;
 
 use crate::{
     Round,
@@ -22,23 +24,91 @@ use crate::{
 const FAILING_MS: u64 = 10_000;
 /// So long a primary may take to stop in order; then it is taken for lost.
 const STOP_MS: u64 = 10_000;
+/// A database in the trash stays awake for so long after its last change: its primary moves and reports its backups.
+const AWAKE_MS_MIN: u64 = 90_000;
 
 pub(crate) fn databases<'a>(round: &Round<'a>, board: &mut Board<'a>, room: usize) -> Vec<Command> {
     let state = round.state;
     let mut commands = Vec::new();
+    let mut trashed = Vec::new();
     for (id, status) in &state.storage.databases {
         if commands.len() >= room {
-            break;
+            return commands;
         }
-        let Some(database) = state.spec_of::<Database>(*id) else { continue };
-        let is_planned =
-            replacement(round, (*id, database, status)).filter(|_| !scp_mutant::on("primary-never-replaced"));
-        let replace = |is_planned| {
-            Command::ReplacePrimary(ReplacePrimary { database: *id, is_planned, basis: status.revision })
-        };
-        commands.extend(is_planned.map(replace).or_else(|| next_member((*id, status), round, board)));
+        match state.is_trashed(Unit::Member(*id).subject()) {
+            true => trashed.push((*id, status)),
+            false => commands.extend(next_step(*id, status, round, board)),
+        }
+    }
+    if commands.len() < room {
+        commands.extend(next_step_in_trash(&trashed, round, board));
     }
     commands
+}
+
+/// Whether a database that is in use has fewer members than it is to have.
+pub(crate) fn lacks_members(state: &State) -> bool {
+    state.each::<Database>().any(|(resource, database)| {
+        let status = state.storage.databases.get(&resource.id);
+        status.is_some_and(|status| status.members.len() < usize::from(database.members))
+    })
+}
+
+fn next_step<'a>(
+    id: ResourceId,
+    status: &DatabaseStatus,
+    round: &Round<'a>,
+    board: &mut Board<'a>,
+) -> Option<Command> {
+    let database = round.state.spec_of::<Database>(id)?;
+    let is_planned =
+        replacement(round, (id, database, status)).filter(|_| !scp_mutant::on("primary-never-replaced"));
+    let replace = |is_planned| {
+        Command::ReplacePrimary(ReplacePrimary { database: id, is_planned, basis: status.revision })
+    };
+    is_planned.map(replace).or_else(|| next_member((id, status), round, board))
+}
+
+/// Databases in the trash are dormant, except while their members or backups have to move. One is awake at a time.
+fn next_step_in_trash<'a>(
+    trashed: &[(ResourceId, &DatabaseStatus)],
+    round: &Round<'a>,
+    board: &mut Board<'a>,
+) -> Option<Command> {
+    let set = |database, status: &DatabaseStatus, is_dormant| {
+        Command::SetDormant(SetDormant { database, is_dormant, basis: status.revision })
+    };
+    if let Some((id, status)) = trashed.iter().find(|(_, status)| !status.is_dormant) {
+        let is_steady = status.members.values().all(|it| round.view.now.since_ms(it.since) >= AWAKE_MS_MIN);
+        let is_done = || is_steady && !is_unsettled(*id, status, round);
+        return next_step(*id, status, round, board).or_else(|| is_done().then(|| set(*id, status, true)));
+    }
+    let (id, status) = trashed.iter().find(|(id, status)| {
+        // Last, because a member that it finds a place for takes that room from the board.
+        let mut can_move = || next_member((*id, status), round, board).is_some();
+        !status.members.is_empty()
+            && round.state.obstacle_to_waking(*id).is_none()
+            && (is_unsettled(*id, status, round) || can_move())
+    })?;
+    Some(set(*id, status, false))
+}
+
+/// Whether its engines have work that no command of the scheduler stands for yet.
+fn is_unsettled(id: ResourceId, status: &DatabaseStatus, round: &Round<'_>) -> bool {
+    let Some(primary) = status.primary else { return true };
+    let is_up = |node: &NodeId| round.state.nodes.get(node).is_some_and(Node::is_up);
+    let is_behind = |(node, member): (&NodeId, &Member)| {
+        member.is_leaving || is_up(node) && *node != primary && !member.is_confirmed
+    };
+    let is_misplaced = |node: NodeId| round.is_misplaced(Unit::Member(id), node);
+    let can_hand_over = is_misplaced(primary) && status.confirmed().any(|it| is_up(&it) && !is_misplaced(it));
+    let must_move_backups = |node: &NodeId| {
+        !round.state.nodes.contains_key(node)
+            || round.misplaced.get(node).is_some_and(|holdings| holdings.contains(&Holding::Backup(id)))
+    };
+    status.members.iter().any(is_behind)
+        || can_hand_over
+        || status.backup.holders.iter().any(must_move_backups)
 }
 
 /// Whether another primary is needed, and if so, whether the present one can stop in order.

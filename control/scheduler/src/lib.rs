@@ -8,6 +8,7 @@
 //!                                ├─ databases AssignMember, ReplacePrimary: members of databases, and who takes writes
 //!                                ├─ volumes   AssignReplica: copies of volumes
 //!                                ├─ images    AssignImage: copies where they are needed
+//!                                ├─ trash     PurgeFromTrash: what has expired, or is in the way
 //!                                └─ residency SetDataRules: next rules, when no data is elsewhere any more
 //!  choose_voters   who agrees            explain   why a VM, a volume or a database is where it is
 //!  survives        what may be lost        staying   what a node that is drained cannot get rid of
@@ -48,6 +49,7 @@ mod replicated;
 mod residency;
 mod staying;
 mod survives;
+mod trash;
 mod view;
 mod volumes;
 mod voters;
@@ -63,6 +65,7 @@ pub use crate::{
     explain::{explain, explain_copies},
     staying::staying,
     survives::{Survival, survives, without_spare_room},
+    trash::purges_for_full_disks,
     view::{Suspicion, View, VoterView},
     voters::choose_voters,
 };
@@ -104,6 +107,8 @@ pub fn plan(state: &State, view: &View) -> Vec<Command> {
     commands.extend(images::images(&round, room));
     let room = COMMANDS_MAX - commands.len();
     commands.extend(residency::residency(state, room));
+    let room = COMMANDS_MAX - commands.len();
+    commands.extend(trash::trash(&round, &commands).into_iter().take(room));
     commands
 }
 

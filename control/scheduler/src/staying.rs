@@ -36,7 +36,8 @@ fn obstacle_of_primary<'a>(
     let database = Replicated::find(state, ResourceKey { kind: Kind::Database, id })?;
     let mut members = database.nodes().filter_map(|node| state.nodes.get(&node));
     let has_successor = members.any(|node| node.id != from && node.is_up() && !node.draining);
-    if has_successor || state.storage.databases.get(&id)?.primary != Some(from) {
+    let status = state.storage.databases.get(&id)?;
+    if has_successor || status.primary != Some(from) || database.resource.is_trashed() {
         return None;
     }
     database.place(board, |_| false).is_none().then(|| no_place(board, from, database))

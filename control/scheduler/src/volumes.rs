@@ -51,6 +51,9 @@ fn next_step<'a>(
     if copies.first_beside(state).is_some_and(|vm| vm.placement.is_none()) {
         return None;
     }
+    if copies.resource.is_trashed() && status.replicas.is_empty() {
+        return None;
+    }
     let leaving_disk =
         |node: NodeId| status.replicas.get(&node)?.disk.filter(|disk| disks.contains(&(node, *disk)));
     let replicas = status.replicas.iter().map(|(&node, replica)| {

@@ -181,6 +181,12 @@ pub fn subject_of(command: &Command) -> Subject {
         Command::AddDisk(it) => Subject::Node(it.node),
         Command::RemoveDisk(it) => Subject::Node(it.node),
         Command::Amend(it) => it.subject,
+        Command::MoveToTrash(it) => it.subject,
+        Command::RestoreFromTrash(it) => it.subject,
+        Command::PurgeFromTrash(it) => it.subject,
+        Command::SetTrashRetention(it) => Subject::Project(it.project),
+        Command::SetProtection(it) => it.subject,
+        Command::SetDormant(it) => resource(Kind::Database, it.database),
     }
 }
 
@@ -190,7 +196,7 @@ impl State {
         self.project_of(subject_of(command))
     }
 
-    /// The present name of what is there and has one.
+    /// The present name of what is there, or in the trash, and has one.
     pub fn name_of(&self, subject: Subject) -> Option<&Name> {
         match subject {
             Subject::City => self.city.as_ref().map(|it| &it.name),
@@ -203,7 +209,7 @@ impl State {
             Subject::Keypair(id) => self.tenancy.keypairs.get(&id).map(|it| &it.name),
             Subject::Flavor(id) => self.compute.flavors.get(&id).map(|it| &it.name),
             Subject::Image(id) => self.compute.images.get(&id).map(|it| &it.name),
-            Subject::Vm(id) => self.compute.vms.get(&id).map(|it| &it.spec.name),
+            Subject::Vm(id) => self.vm_spec(id).map(|spec| &spec.name),
             Subject::Resource(key) => self.resources.get(&key).map(|it| &it.name),
         }
     }
@@ -214,7 +220,7 @@ impl State {
             Subject::Project(id) => self.tenancy.projects.contains_key(&id).then_some(id),
             Subject::Keypair(id) => self.tenancy.keypairs.get(&id).map(|it| it.project),
             Subject::Image(id) => self.compute.images.get(&id).map(|it| it.project),
-            Subject::Vm(id) => self.compute.vms.get(&id).map(|it| it.spec.project),
+            Subject::Vm(id) => self.vm_spec(id).map(|spec| spec.project),
             Subject::Resource(key) => self.resources.get(&key).and_then(|it| it.project),
             Subject::City
             | Subject::Node(_)

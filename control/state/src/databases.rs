@@ -41,6 +41,9 @@ impl State {
     /// What the member on a node is to do now.
     pub fn role_of(&self, id: ResourceId, node: NodeId) -> Option<Role> {
         let (database, status) = self.spec_of::<Database>(id).zip(self.storage.databases.get(&id))?;
+        if status.is_dormant {
+            return Some(Role::Dormant);
+        }
         let is_needed = status.members.get(&node).is_some_and(|member| member.is_confirmed);
         let follows = |primary| match primary == node {
             true => self.primary_role(database, status),

@@ -92,7 +92,9 @@ pub(crate) fn rebuild(state: &mut State) -> Result<(), String> {
     // First: what a VM takes depends on its disk.
     for resource in state.resources.clone().values() {
         let scope = NameScope::Resources(resource.spec.kind(), resource.project);
-        gathered.name(scope, &resource.name, Subject::Resource(resource.key()));
+        if !resource.is_trashed() {
+            gathered.name(scope, &resource.name, Subject::Resource(resource.key()));
+        }
         state.derived.resources.add(resource)?;
     }
     machines(state, &mut gathered)?;
@@ -132,10 +134,13 @@ fn machines(state: &mut State, gathered: &mut Gathered) -> Result<(), String> {
         gathered.name(NameScope::Flavors, &flavor.name, Subject::Flavor(flavor.id));
     }
     for image in state.compute.images.clone().values() {
+        image.replicas.keys().for_each(|node| settle_copy(state, image.id, *node));
+        if image.is_deleted {
+            continue;
+        }
         gathered.name(NameScope::Images(image.project), &image.name, Subject::Image(image.id));
         let usage = state.derived.usage.get_mut(&image.project);
         usage.ok_or_else(|| format!("image {} is of no project", image.id))?.images += 1;
-        image.replicas.keys().for_each(|node| settle_copy(state, image.id, *node));
     }
     for ((node, unit), eviction) in &state.evictions.clone() {
         allocate(state, *node, *unit, eviction.takes)?;
@@ -188,9 +193,8 @@ fn volumes(state: &mut State, gathered: &mut Gathered) -> Result<(), String> {
 
 fn databases(state: &mut State, gathered: &mut Gathered) -> Result<(), String> {
     for (id, status) in &state.storage.databases.clone() {
-        let database =
-            state.spec_of::<Database>(*id).ok_or_else(|| format!("database {id} is no resource"))?;
-        let takes = database.resources;
+        state.spec_of::<Database>(*id).ok_or_else(|| format!("database {id} is no resource"))?;
+        let takes = state.takes_of_member(*id);
         for node in status.members.keys() {
             allocate(state, *node, Unit::Member(*id), takes)?;
             gathered.seats.push((*node, Unit::Member(*id)));

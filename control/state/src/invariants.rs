@@ -11,6 +11,7 @@
 //! - Whatever is on a node, or is still to be removed from there, is listed as held there.
 //! - A copy that is not on a system disk is on a disk that its node has.
 //! - A database's primary is one of its members, and there is none while one is chosen.
+//! - An entry of the trash is attached to nothing and has its images; only there a database is dormant.
 //! - An initialised city has a node and an enabled admin; a node that drains takes nothing new; one that is up can
 //!   read what is written at the city's level.
 //! - The watch ring is without gaps, the request table whole, both within their bounds.
@@ -19,7 +20,6 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use scp_model::{
     Epoch, Kind, Level, NodeId, Subject, Unit,
-    database::Database,
     holding::Holding,
     vm::{Vm, VmPhase},
     volume::{Contents, Volume, VolumeStatus},
@@ -53,6 +53,7 @@ fn records_refer_soundly(state: &State) -> Verdict {
     volumes_are_sound(state)?;
     disks_are_sound(state)?;
     databases_are_sound(state)?;
+    trash_is_sound(state)?;
     evictions_are_sound(state)?;
     holdings_are_whole(state)?;
     city_can_be_run(state)
@@ -92,9 +93,7 @@ pub fn check_sampled(state: &State) -> Verdict {
             state.spec_of::<Volume>(volume).map(derived::takes_of_replica).unwrap_or_default()
         }
         Unit::Head(_) => scp_model::Resources::default(),
-        Unit::Member(database) => {
-            state.spec_of::<Database>(database).map(|database| database.resources).unwrap_or_default()
-        }
+        Unit::Member(database) => state.takes_of_member(database),
     });
     let sum = placed.chain(state.evictions_on(*node).map(|eviction| eviction.takes));
     let sum = sum.fold(Default::default(), scp_model::Resources::plus);
@@ -160,7 +159,8 @@ fn references_lead_somewhere(state: &State) -> Verdict {
         {
             return Err(format!("{} is of project {project}, which does not exist", resource.key()));
         }
-        let missing = resource.spec.uses().into_iter().find(|used| !state.resources.contains_key(used));
+        let mut used = resource.spec.uses().into_iter().filter(|_| !resource.is_trashed());
+        let missing = used.find(|used| !state.resources.contains_key(used));
         ensure(missing.is_none(), || format!("{} uses {missing:?}, which is not there", resource.key()))?;
     }
     let stray = state.tenancy.labels.keys().find(|subject| state.name_of(**subject).is_none());
@@ -234,7 +234,7 @@ fn placement_is_sound(state: &State, vm: &Vm) -> Verdict {
 }
 
 fn volumes_are_sound(state: &State) -> Verdict {
-    let known = state.resources_of(Kind::Volume).map(|volume| &volume.id);
+    let known = state.resources_and_trash_of(Kind::Volume).map(|volume| &volume.id);
     ensure(known.eq(state.storage.volumes.keys()), || "volumes and where they are do not match".into())?;
     for (id, status) in &state.storage.volumes {
         let VolumeStatus { replicas, head, epoch, revision, contents, .. } = status;
@@ -276,7 +276,7 @@ fn disks_are_sound(state: &State) -> Verdict {
 }
 
 fn databases_are_sound(state: &State) -> Verdict {
-    let known = state.resources_of(Kind::Database).map(|database| &database.id);
+    let known = state.resources_and_trash_of(Kind::Database).map(|database| &database.id);
     ensure(known.eq(state.storage.databases.keys()), || "databases and where they are do not match".into())?;
     for (id, status) in &state.storage.databases {
         let nodes = status.members.keys().chain(&status.primary);
@@ -300,6 +300,23 @@ fn databases_are_sound(state: &State) -> Verdict {
     }
     let engines = state.storage.engines.keys().all(|node| state.nodes.contains_key(node));
     ensure(engines, || "there are engines of a node that is not there".into())
+}
+
+fn trash_is_sound(state: &State) -> Verdict {
+    for entry in state.trash() {
+        let key = entry.key();
+        let is_attached = entry.made_for.is_some()
+            || state.spec_of::<Volume>(key.id).is_some_and(|it| key.kind == Kind::Volume && it.vm.is_some());
+        ensure(!is_attached && !entry.is_protected, || format!("{key} is in the trash and in use"))?;
+        let has_images = entry.images().all(|image| state.compute.images.contains_key(&image));
+        ensure(has_images, || format!("{key} is in the trash without its image"))?;
+    }
+    for (id, _) in state.storage.databases.iter().filter(|(_, status)| status.is_dormant) {
+        let is_trashed = state.is_trashed(Unit::Member(*id).subject());
+        ensure(is_trashed, || format!("database {id} is dormant and not in the trash"))?;
+    }
+    let unused = state.compute.images.values().find(|it| it.is_deleted && !state.is_image_used(it.id));
+    ensure(unused.is_none(), || format!("a deleted image is kept for nothing: {unused:?}"))
 }
 
 fn holdings_are_whole(state: &State) -> Verdict {

@@ -45,6 +45,7 @@ pub mod residency;
 pub mod resources;
 pub mod snapshot;
 mod tags;
+pub mod trash;
 pub mod treaty;
 pub mod units;
 pub mod volumes;

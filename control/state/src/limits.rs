@@ -115,3 +115,6 @@ pub const SNAPSHOT_FRAME_BYTES_MAX: usize = 1 << 20;
 
 /// Addresses of one node's network interfaces that the state stores.
 pub const INTERFACES_MAX: usize = 64;
+
+/// Entries in one project's trash; beyond it the oldest is purged. Bounds the state of a script that creates and deletes.
+pub const TRASH_OF_PROJECT_MAX: usize = 500;

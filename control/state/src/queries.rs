@@ -5,8 +5,8 @@
 use std::{collections::BTreeSet, ops::RangeInclusive, str::FromStr};
 
 use scp_model::{
-    DepartmentId, Event, FlavorId, ImageId, KeypairId, Kind, Name, NodeId, ProjectId, PublicKey, Subject,
-    Timestamp, Unit, UserId, VmId,
+    DepartmentId, Event, FlavorId, ImageId, KeypairId, Kind, Name, NodeId, ProjectId, PublicKey, ResourceId,
+    ResourceKey, Subject, Timestamp, Unit, UserId, VmId,
     explain::Obstacle,
     flavor::Flavor,
     image::{Image, Visibility},
@@ -254,7 +254,20 @@ impl State {
     }
 
     pub fn image_is_visible(&self, image: &Image, project: ProjectId) -> bool {
-        image.project == project || image.visibility == Visibility::Public
+        !image.is_deleted && (image.project == project || image.visibility == Visibility::Public)
+    }
+
+    /// The volumes that need an image, also those in the trash.
+    pub(crate) fn volumes_from(&self, image: ImageId) -> impl Iterator<Item = &Resource> {
+        let of = |id: u128| (image, ResourceId::from_u128(id));
+        let ids = self.derived.resources.volumes_from.range(of(0)..=of(u128::MAX));
+        ids.filter_map(|(_, id)| {
+            self.resources.get(&ResourceKey { kind: Kind::Volume, id: *id }).map(|it| &**it)
+        })
+    }
+
+    pub(crate) fn is_image_used(&self, image: ImageId) -> bool {
+        self.derived.image_users.contains_key(&image) || self.volumes_from(image).next().is_some()
     }
 
     /// The project's own images and the city's public ones.

@@ -67,7 +67,9 @@ impl State {
     /// A volume that was asked for, whether it is there already or not.
     pub(crate) fn volume_parts(&self, project: ProjectId, (id, volume): (ResourceId, &Volume)) -> Vec<Part> {
         let own = self.class_of(Subject::Resource(ResourceKey { kind: Kind::Volume, id }));
-        let of_vm = volume.vm.filter(|_| volume.is_root).and_then(|vm| self.class_of(Subject::Vm(vm)));
+        let deleted = || Some(self.resources.get(&ResourceKey { kind: Kind::Volume, id })?.deleted_vm()?.id);
+        let vm = volume.vm.or_else(deleted).filter(|_| volume.is_root);
+        let of_vm = vm.and_then(|vm| self.class_of(Subject::Vm(vm)));
         let part = Part { project, class: own.or(of_vm) };
         std::iter::once(part).chain(volume.image.and_then(|image| self.image_part(image))).collect()
     }

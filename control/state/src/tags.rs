@@ -38,11 +38,14 @@ impl State {
                 let vm = self.compute.vms.get(&id)?;
                 let spec = &vm.spec;
                 let size = (&spec.flavor, spec.resources);
-                number(&(&spec.name, size, vm.generation, self.residency.data_classes.get(&subject), labels))
+                let class = self.residency.data_classes.get(&subject);
+                // Outside the hash, so that the tags of release 0.2 stay what they are.
+                number(&(&spec.name, size, vm.generation, class, labels)) ^ u64::from(vm.is_protected)
             }
             Subject::Resource(key) => {
                 let resource = self.resources.get(&key)?;
                 number(&(key, resource.generation, self.residency.data_classes.get(&subject), labels))
+                    ^ u64::from(resource.is_protected)
             }
             Subject::JoinToken(_) => return None,
         })

@@ -120,7 +120,6 @@ impl Databases {
             }
             is_new
         });
-        vault::keep_alive(&self.config.paths.vault(), endpoints.databases.keys());
         let run = &self.config.paths.run;
         let mut silent_s = self.proxy.lock().await;
         if *silent_s >= PROXY_SILENT_S_MAX {
@@ -138,6 +137,11 @@ impl Databases {
             }
         }
         Err(io::Error::other("the proxy does not answer"))
+    }
+
+    /// Marks the backups of these databases as in use, so that the vault keeps them.
+    pub fn retain_backups<'a>(&self, databases: impl IntoIterator<Item = &'a ResourceId>) {
+        vault::keep_alive(&self.config.paths.vault(), databases);
     }
 
     /// Renews the leases of primaries here. The endpoints have everything that the city had decided at that moment.

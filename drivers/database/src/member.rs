@@ -14,6 +14,7 @@
 //! - A member whose data is an older copy (see [`sequence`]) takes no writes and reports no position until it is copied again.
 //! - What a former primary has alone is set aside before it goes.
 
+mod dormant;
 mod lead;
 mod monitor;
 mod replica;
@@ -74,6 +75,19 @@ pub(crate) async fn run(
     let mut member = None;
     loop {
         let order = orders.borrow_and_update().clone();
+        if order.role == Role::Dormant {
+            engine.send_replace(None);
+            let is_stopped = dormant::stop(&place, member.take()).await;
+            said.send_modify(|fact| {
+                (fact.generation, fact.revision, fact.run) =
+                    (order.generation, order.revision, MemberRun::Starting);
+            });
+            tokio::select! {
+                changed = orders.changed() => if changed.is_err() { return },
+                () = tokio::time::sleep(PAUSE), if !is_stopped => {}
+            }
+            continue;
+        }
         let member = member.get_or_insert_with(|| Member::new(place.clone()));
         let turn = {
             let mut turn = std::pin::pin!(member.turn(&order));
@@ -204,7 +218,7 @@ impl Member {
         }
         self.place.lease().set_grantee(match order.role {
             Role::Replica { of, is_needed } => is_needed.then_some(of),
-            Role::Primary { .. } | Role::Halted => None,
+            Role::Primary { .. } | Role::Halted | Role::Dormant => None,
         })?;
         match &order.role {
             Role::Primary { is_new, acks, confirmed, others, may_be_alone } => {
@@ -217,6 +231,7 @@ impl Member {
                 (self.keeper, self.held_since) = (None, None);
                 self.be_replica(&*engine, (order, *is_needed)).await
             }
+            Role::Dormant => Ok(MemberRun::Starting),
             Role::Halted => {
                 (self.keeper, self.held_since) = (None, None);
                 self.halt(&*engine, order).await

@@ -125,6 +125,7 @@ async fn start(dir: &Path) -> Result<[String; 3]> {
                 file: None,
                 serves,
                 required: None,
+                is_dormant: false,
             };
             driver.carry_out(&Op::EnsureReplica(Box::new(order))).await?;
         }

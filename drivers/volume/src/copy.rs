@@ -186,6 +186,10 @@ impl Copies {
             io::ErrorKind::NotFound => DriverError::retryable(&doing, "its image is not on this node yet"),
             _ => disk_error(&doing, &error),
         })?;
+        if order.is_dormant {
+            // No head writes, and the last one's acknowledged writes were flushed.
+            return self.stop(order.volume).await.map_err(failed);
+        }
         // Written before it holds: a head that was served once is never followed by an older one.
         let note = self.paths.volume(order.volume).join("served");
         let before =
@@ -356,12 +360,17 @@ impl Copies {
         }
     }
 
+    async fn stop(&self, volume: ResourceId) -> io::Result<()> {
+        process::kill(&self.paths.running(volume).join("copy.pid")).await?;
+        let _ = fs::remove_file(self.paths.running(volume).join("serves"));
+        Ok(())
+    }
+
     async fn take_away(&self, volume: ResourceId, up_to: Epoch) -> io::Result<()> {
         let epochs = self.epochs(volume)?;
         // The process is the newest copy's.
         if epochs.iter().all(|epoch| *epoch <= up_to) {
-            process::kill(&self.paths.running(volume).join("copy.pid")).await?;
-            let _ = fs::remove_file(self.paths.running(volume).join("serves"));
+            self.stop(volume).await?;
         }
         for epoch in epochs.iter().filter(|epoch| **epoch <= up_to) {
             place::remove(&self.paths, (volume, *epoch))?;
@@ -468,6 +477,7 @@ mod tests {
             file: Some(FileDisk { vm, epoch, replica: Epoch(9) }),
             serves: None,
             required: Some(Mark::EMPTY),
+            is_dormant: false,
         };
         copies.ensure(&order).await.expect("a copy");
         copies.ensure(&order).await.expect("the same copy");

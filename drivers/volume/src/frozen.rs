@@ -162,6 +162,7 @@ mod tests {
             file: None,
             serves: Some(head),
             required: None,
+            is_dormant: false,
         };
         copies.ensure(&order).await.expect("a copy");
         let socket = paths.copy_socket(volume);

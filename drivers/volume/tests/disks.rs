@@ -113,6 +113,7 @@ fn a_copy_is_on_its_disk_after_a_restart_and_never_begins_anew_while_that_is_mis
             file: None,
             serves,
             required: Some(Mark::EMPTY),
+            is_dormant: false,
         };
         copies.ensure(&order).await.expect("a copy");
         io(&paths, "write -P 7 0 8M");

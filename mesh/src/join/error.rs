@@ -64,6 +64,7 @@ impl From<Rejection> for JoinRefusal {
             | Rejection::DiskNeeded { .. }
             | Rejection::NoRoom { .. }
             | Rejection::Changed { .. }
+            | Rejection::Protected { .. }
             | Rejection::KeyReused => Self::Other { why: rejection.to_string() },
         }
     }

@@ -130,32 +130,32 @@ impl Leader {
             heard: heard(&self.observer, &state),
         };
         let commands = scp_scheduler::plan(&state, &view);
-        let answers = join_all(commands.into_iter().map(|command| self.propose(command))).await;
+        let answers = join_all(commands.into_iter().map(|command| propose(&self.proposer, command))).await;
         answers.into_iter().filter(|effective| *effective).count()
     }
+}
 
-    /// Whether the command took effect.
-    async fn propose(&self, command: Command) -> bool {
-        let me = self.proposer.me();
-        let proposal = Proposal {
-            request: RequestId(Uuid::new_v4()),
-            actor: Actor::Leader(me),
-            time: self.now(),
-            command,
-        };
-        let entry = match self.proposer.entry(&proposal).await {
-            Ok(entry) => entry,
-            Err(error) => {
-                tracing::error!(%error, "the scheduler planned a command that cannot be written");
-                return false;
-            }
-        };
-        match propose_here(&self.proposer.raft, entry).await {
-            Proposed::Applied(answer) => effective(&proposal.command, machine::from_answer(&answer)),
-            other => {
-                tracing::debug!(?other, "a planned command was not written");
-                false
-            }
+/// Proposes a command of the scheduler; whether it took effect.
+pub(super) async fn propose(proposer: &Proposer, command: Command) -> bool {
+    let me = proposer.me();
+    let proposal = Proposal {
+        request: RequestId(Uuid::new_v4()),
+        actor: Actor::Leader(me),
+        time: proposer.clock.now(),
+        command,
+    };
+    let entry = match proposer.entry(&proposal).await {
+        Ok(entry) => entry,
+        Err(error) => {
+            tracing::error!(%error, "the scheduler planned a command that cannot be written");
+            return false;
+        }
+    };
+    match propose_here(&proposer.raft, entry).await {
+        Proposed::Applied(answer) => effective(&proposal.command, machine::from_answer(&answer)),
+        other => {
+            tracing::debug!(?other, "a planned command was not written");
+            false
         }
     }
 }

@@ -276,6 +276,7 @@ mod tests {
             quota,
             created_at: at,
             egress: Default::default(),
+            trash_retention_s: None,
         };
         state.tenancy.projects.insert(project, main);
         for number in 0..frames * 16 {

@@ -3,6 +3,7 @@
 pub mod backup;
 pub mod city_clock;
 pub mod freshness;
+pub mod full_disks;
 pub mod leader;
 pub mod machine;
 pub mod membership;

@@ -172,6 +172,8 @@ impl Core {
         self.spawn(city_clock::keep(proposer.clone(), stop.clone()));
         self.spawn(freshness::keep(raft.clone(), fresh, stop.clone()));
         self.spawn(Leader { proposer: proposer.clone(), observer, server_checks }.run(stop.clone()));
+        let relief = crate::full_disks::relieve(proposer.clone(), self.live.clone());
+        self.spawn(until_stopped(relief, stop.clone()));
         self.spawn(membership::keep(proposer.clone(), stop.clone()));
         self.spawn(end_with_agreement(raft.clone(), stop.clone()));
         let watched =

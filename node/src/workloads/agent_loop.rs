@@ -209,6 +209,7 @@ fn summary(op: &Op) -> String {
                 Role::Primary { .. } => "primary",
                 Role::Replica { .. } => "replica",
                 Role::Halted => "halted",
+                Role::Dormant => "dormant",
             };
             format!("ensure member of database {} as {role} revision {}", order.database, order.revision)
         }

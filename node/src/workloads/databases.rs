@@ -60,6 +60,8 @@ async fn renew_leases(
                 databases.renew_leases(&endpoints, at);
             }
             if is_due || **latest.borrow() != endpoints {
+                // Also of dormant databases, which have no endpoint.
+                databases.retain_backups(state.storage.databases.keys());
                 latest.send_replace(Arc::new(endpoints));
                 tell_at = Instant::now() + LOOK_EVERY;
             }

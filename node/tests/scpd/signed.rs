@@ -31,6 +31,7 @@ fn said() -> signed::Said {
         since: NOW.into(),
         until: None,
         forbidden: None,
+        in_trash: false,
     };
     signed::Said::Where(v1::Where {
         city: reference("porto"),

@@ -3,8 +3,8 @@
 //! The city has to go on without what was on it, and to have everything as often as before once the new one has joined.
 
 use scp_model::{
-    Command, Kind, ResourceKey, VmId,
-    command::{DeleteResource, DeleteVm, RemoveNode},
+    Command, Kind, ResourceKey, Subject, VmId,
+    command::{DeleteResource, DeleteVm, RemoveNode, SetProtection},
     holding::Holding,
     image::Image,
     volume::Volume,
@@ -93,7 +93,12 @@ impl City {
         let databases =
             state.storage.databases.keys().filter(|database| state.is_only_member(**database, lost));
         let databases = databases.map(|id| ResourceKey { kind: Kind::Database, id: *id });
-        for key in volumes.chain(databases) {
+        // What is in the trash is purged with the server.
+        for key in volumes.chain(databases).filter(|key| !state.is_trashed(Subject::Resource(*key))) {
+            if state.resources[&key].is_protected {
+                let subject = Subject::Resource(key);
+                self.ask(other, Command::SetProtection(SetProtection { subject, is_protected: false }))?;
+            }
             let vm = state.spec_of::<Volume>(key.id).and_then(|volume| volume.vm);
             match vm {
                 Some(vm) => {

@@ -19,10 +19,13 @@ fn volume_is_level(state: &State, volume: ResourceId) -> bool {
     waits || state.storage.volumes[&volume].replicas.values().all(|replica| replica.is_in_sync)
 }
 
-/// Whether it has as many members as it is to have, and all have everything. One that fits nowhere waits.
+/// Whether it has as many members as it is to have, and all have everything. One that fits nowhere waits, and so may
+/// one in the trash.
 fn database_is_level(status: &DatabaseStatus) -> bool {
     let has_all = |(node, member): (&NodeId, &Member)| member.is_confirmed || status.primary == Some(*node);
-    status.members.is_empty() || status.primary.is_some() && status.members.iter().all(has_all)
+    status.is_dormant
+        || status.members.is_empty()
+        || status.primary.is_some() && status.members.iter().all(has_all)
 }
 
 impl City {

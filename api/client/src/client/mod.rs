@@ -22,6 +22,7 @@ mod records;
 mod send;
 mod tls;
 mod tokens;
+mod trash;
 mod upload;
 mod watch;
 

@@ -69,6 +69,10 @@ impl From<Rejection> for Problem {
             Rejection::KeyReused => Problem::new(Code::KeyReused, detail)
                 .reason("a key names one request: nothing was changed by this one")
                 .remedy("Send a new Idempotency-Key with each new request."),
+            Rejection::Protected { subject } => Problem::new(Code::WrongState, detail).remedy(format!(
+                "If it is to be deleted, remove the protection first: {}",
+                ["scpctl", &noun(subject.kind()), "unprotect", &subject.id()].join(" ")
+            )),
             Rejection::NoRoom { .. } => Problem::new(Code::NoRoom, detail).remedy(
                 "Choose a smaller size, or see what servers and their disks have: scpctl node list; scpctl storage list",
             ),
@@ -169,6 +173,7 @@ mod tests {
             ),
             (Rejection::DataMisplaced { count: 1, first: "vm web on b".into() }, 409),
             (Rejection::Changed { subject }, 412),
+            (Rejection::Protected { subject }, 409),
             (Rejection::NoRoom { what: "vm web".into(), why: "n1 is down".into() }, 409),
         ]
     }

@@ -29,6 +29,7 @@ pub mod tenancy;
 pub mod time;
 pub mod token;
 pub mod trace;
+pub mod trash;
 pub mod treaty;
 pub mod user;
 pub mod vm;
@@ -41,7 +42,7 @@ use utoipa::{IntoParams, ToSchema};
 pub use self::{
     alert::*, audit::*, backup::*, batch::*, database::*, disk::*, egress::*, event::*, flavor::*, image::*,
     join_approval::*, keypair::*, node::*, overcommit::*, problem::*, residency::*, resource::*, status::*,
-    tenancy::*, time::Time, token::*, trace::*, treaty::*, user::*, vm::*,
+    tenancy::*, time::Time, token::*, trace::*, trash::*, treaty::*, user::*, vm::*,
 };
 
 /// Page length when none is asked for.

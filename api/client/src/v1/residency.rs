@@ -146,6 +146,9 @@ pub struct Holding {
     /// The clause that forbids it there by now. It is being moved, if there is room elsewhere.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub forbidden: Option<String>,
+    /// Its owner has deleted it, and it is kept so that it can be restored.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub in_trash: bool,
 }
 
 /// A text that a node has signed: see [`crate::signed`].

@@ -29,6 +29,9 @@ pub struct Resource<T> {
     pub project: Option<Reference>,
     /// Raised by every change.
     pub generation: u64,
+    /// It cannot be deleted.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub protected: bool,
     /// By what users sort it.
     #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
     pub labels: BTreeMap<String, String>,

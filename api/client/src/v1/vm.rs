@@ -107,6 +107,9 @@ pub struct Vm {
     pub anti_affinity: Option<String>,
     pub restart: RestartPolicy,
     pub reboots: u64,
+    /// It cannot be deleted.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub protected: bool,
     /// By what users sort it.
     #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
     pub labels: BTreeMap<String, String>,

@@ -43,6 +43,7 @@ pub(crate) async fn list(call: Call, Params(query): Params<v1::ListQuery>) -> An
         let visible = it.visibility == Visibility::Public
             || call.allowed(Action::ImageRead, Scope::Project(it.project));
         visible
+            && !it.is_deleted
             && filter.keeps(Subject::Image(it.id), &it.name, Some(it.project))
             && filter.phase.is_none_or(|wanted| wanted == view::image_phase(&call.state, it))
     };
@@ -91,8 +92,8 @@ pub(crate) async fn upload(
     };
     call.may(action, Scope::Project(project))?;
     if let Some(there) = call.state.compute.images.get(&id) {
-        let same =
-            (&there.name, there.project, there.visibility) == (&command.name, project, command.visibility);
+        let same = !there.is_deleted
+            && (&there.name, there.project, there.visibility) == (&command.name, project, command.visibility);
         let taken = || Problem::new(Code::IdTaken, "another image has this id").remedy("Make a new id.");
         return if same { call.ok(&view::image(&call.state, there)) } else { Err(taken()) };
     }

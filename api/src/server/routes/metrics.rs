@@ -105,7 +105,12 @@ fn objects(registry: &mut Registry, state: &City) {
     set("node", "draining", nodes(v1::NodePhase::Draining));
     set("node", "down", nodes(v1::NodePhase::Down));
     let images = |wanted| {
-        state.compute.images.values().filter(|image| view::image_phase(state, image) == wanted).count() as u64
+        state
+            .compute
+            .images
+            .values()
+            .filter(|image| !image.is_deleted && view::image_phase(state, image) == wanted)
+            .count() as u64
     };
     set("image", "ready", images(v1::ImagePhase::Ready));
     set("image", "replicating", images(v1::ImagePhase::Replicating));

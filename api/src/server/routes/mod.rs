@@ -21,6 +21,7 @@ mod pull;
 mod residency;
 mod resource;
 mod status;
+mod trash;
 mod user;
 mod vm;
 
@@ -35,6 +36,7 @@ pub(crate) fn all() -> OpenApiRouter<Server> {
         .merge(tenancy())
         .merge(compute())
         .merge(residency())
+        .merge(trash::all())
         .merge(resource::all())
 }
 

@@ -285,15 +285,15 @@ async fn order(mut call: Call, (text, query): (&str, v1::OneQuery), command: fn(
     shown(&call, id)
 }
 
-/// Begin its deletion. It is done when the VM is not found any more.
-#[utoipa::path(delete, path = "/v1/vms/{vm}", tag = "vms", params(("vm", description = "id or name"), v1::OneQuery),
+/// Begin its deletion. It is done when the VM is not found any more; then it is in the trash, unless its disk is ephemeral.
+#[utoipa::path(delete, path = "/v1/vms/{vm}", tag = "vms", params(("vm", description = "id or name"), v1::DeleteQuery),
     responses(
         (status = 204),
         (status = "default", body = Problem, content_type = "application/problem+json")))]
 pub(crate) async fn delete(
     mut call: Call,
     Path(vm): Path<String>,
-    Params(query): Params<v1::OneQuery>,
+    Params(query): Params<v1::DeleteQuery>,
 ) -> Answer {
     if let Some(answer) = call.repeated() {
         return answer.and_then(|()| call.no_content());
@@ -301,7 +301,7 @@ pub(crate) async fn delete(
     let vm: &Vm = call.find(Action::VmRead, &vm, query.project.as_deref())?;
     let id = vm.id;
     call.may(Action::VmManage, Scope::Project(vm.spec.project))?;
-    call.commit(Command::DeleteVm(DeleteVm { vm: id })).await?;
+    call.commit(super::trash::deletion(&call.state, &query, Command::DeleteVm(DeleteVm { vm: id }))).await?;
     call.no_content()
 }
 

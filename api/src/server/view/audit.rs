@@ -101,6 +101,7 @@ fn verb(command: &Command) -> &'static str {
         | Command::DeleteFlavor(_)
         | Command::DeleteImage(_)
         | Command::DeleteVm(_)
+        | Command::MoveToTrash(_)
         | Command::DeleteResource(_) => "delete",
         Command::UpdateNode(_)
         | Command::UpdateUser(_)
@@ -134,6 +135,23 @@ fn verb(command: &Command) -> &'static str {
             Power::Running => "start",
             Power::Stopped => "stop",
         },
+        Command::RestoreFromTrash(_) => "restore",
+        Command::PurgeFromTrash(_) => "purge",
+        Command::SetTrashRetention(_) => "set trash retention of",
+        Command::SetProtection(it) => {
+            if it.is_protected {
+                "protect"
+            } else {
+                "unprotect"
+            }
+        }
+        Command::SetDormant(it) => {
+            if it.is_dormant {
+                "stop engines of"
+            } else {
+                "start engines of"
+            }
+        }
         Command::RebootVm(_) => "reboot",
         Command::Report(_) => "report from",
         Command::RecordAccess(_) => "look at",

@@ -8,7 +8,7 @@ use super::{
     status::Seen,
     warnings::{WARNINGS_EACH, Warnings, named, plural},
 };
-use crate::cluster::{LiveNode, disk_step_mib};
+use crate::{cluster::LiveNode, full_disks::percent_full};
 
 /// Guests' disks grow into what was promised to them: there has to be time to do something.
 const NEARLY_FULL_PERCENT: u64 = 80;
@@ -139,12 +139,6 @@ fn added_disk(state: &State, (node, id, disk): (NodeId, DiskId, &Disk), seen: &S
 
 fn plural_copies(count: usize) -> String {
     if count == 1 { "1 copy".into() } else { format!("{count} copies") }
-}
-
-/// It may have so much more free than what was told.
-fn percent_full(free_mib: u64, all_mib: u64) -> u64 {
-    let (rounded_off, all) = (disk_step_mib(free_mib) - 1, all_mib.max(1));
-    100 - ((free_mib + rounded_off).min(all) * 100).div_ceil(all)
 }
 
 /// Current copies on servers that are up.

@@ -14,15 +14,18 @@ pub(crate) fn drain_preview(
     let vms: Vec<&Vm> = state.vms_on(node).filter(|vm| !vm.is_deleting()).collect();
     let stays = |vm: &Vm| staying.iter().any(|it| it.unit == Unit::Vm(vm.id));
     let loses_its_disk = |vm: &&&Vm| state.root_of(vm.id).is_none() && !stays(vm);
-    let volumes = state.resources_of(Kind::Volume).filter(|volume| state.is_only_copy(volume.id, node));
+    let volumes =
+        state.resources_and_trash_of(Kind::Volume).filter(|volume| state.is_only_copy(volume.id, node));
     let is_alone_here = |image: &&Image| image.holders().eq([node]);
     let images =
         state.compute.images.values().filter(is_alone_here).map(|image| format!("image {}", image.name));
-    let databases = state.resources_of(Kind::Database).filter(|database| {
+    let databases = state.resources_and_trash_of(Kind::Database).filter(|database| {
         state.storage.databases.get(&database.id).is_some_and(|status| status.members.keys().eq([&node]))
     });
-    let volumes = volumes.map(|volume| format!("volume {}", names.of(&volume.name, volume.id)));
-    let databases = databases.map(|database| format!("database {}", names.of(&database.name, database.id)));
+    let data = volumes.chain(databases).map(|it| {
+        let trash = if it.is_trashed() { " (in the trash)" } else { "" };
+        format!("{} {}{trash}", it.key().kind.word(), names.of(&it.name, it.id))
+    });
     let (mut staying_vms, mut staying_databases) = (Vec::new(), Vec::new());
     for it in &staying {
         let Some((_, unit)) = reference(state, it.unit, names) else { continue };
@@ -38,7 +41,7 @@ pub(crate) fn drain_preview(
         staying: staying_vms,
         staying_databases,
         disks_lost: vms.iter().filter(loses_its_disk).map(|vm| vm_reference(vm, names)).collect(),
-        only_copies: volumes.chain(databases).chain(images).collect(),
+        only_copies: data.chain(images).collect(),
     }
 }
 

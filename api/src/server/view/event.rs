@@ -6,7 +6,7 @@ use scp_model::{
 use scp_state::State;
 use serde_json::{Map, Value, json};
 
-use super::{node_reference, vm_phase};
+use super::{node_reference, trash, vm_phase};
 use crate::v1;
 
 pub(crate) fn event(state: &State, event: &Event) -> v1::Event {
@@ -96,6 +96,7 @@ fn word(kind: &EventKind) -> &'static str {
         EventKind::VmRenamed { .. } => "vm_renamed",
         EventKind::VmResized { .. } => "vm_resized",
         EventKind::Labelled => "labelled",
+        EventKind::Trash(event) => trash::word(event),
         EventKind::ResourceCreated { .. } => "created",
         EventKind::ResourceChanged => "changed",
         EventKind::ResourceDeleted { .. } => "deleted",
@@ -186,6 +187,7 @@ fn clause(state: &State, kind: &EventKind) -> String {
         EventKind::VmRenamed { .. } | EventKind::VmResized { .. } | EventKind::Labelled => changed(kind),
         EventKind::VmPhaseChanged { to, message, .. } => phase_clause(*to, message.as_deref()),
         EventKind::VmDeletionStarted => "is being deleted".into(),
+        EventKind::Trash(event) => trash::clause(event),
         EventKind::VmForcedOff { .. } => "did not shut down, and was switched off by force".into(),
         EventKind::GuestForcedOff { vm } => format!("switched VM {vm} off by force"),
         EventKind::EvictionFulfilled { node: id } => format!("is gone from node {}", node(id)),
@@ -362,6 +364,7 @@ fn details(state: &State, kind: &EventKind) -> Value {
         | EventKind::PrimaryChosen { node: id }
         | EventKind::VmForcedOff { node: id }
         | EventKind::EvictionFulfilled { node: id } => json!({ "node": node_reference(state, *id) }),
+        EventKind::Trash(event) => trash::details(event),
         EventKind::GuestForcedOff { vm } => json!({ "vm": vm.to_string() }),
         EventKind::NodeSchedulableSet { schedulable } => json!({ "schedulable": schedulable }),
         EventKind::NodeDown { evidence } => down_details(evidence),

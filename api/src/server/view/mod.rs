@@ -15,6 +15,7 @@ mod residency;
 mod status;
 mod storage;
 mod tenancy;
+mod trash;
 mod vm;
 mod warnings;
 

@@ -74,9 +74,7 @@ pub(crate) fn node(state: &State, agreement: &Agreement, node: &Node, said: Opti
     };
     let profile = &node.profile;
     let added_mib = state.disks_on(node.id).map(|(_, disk)| disk.seen.size_mib).sum();
-    let members = |is_here: &dyn Fn(&DatabaseStatus) -> bool| {
-        state.storage.databases.values().filter(|database| is_here(database)).count() as u64
-    };
+    let members = state.storage.databases.values().filter(|it| it.members.contains_key(&node.id));
     v1::Node {
         id: node.id.to_string(),
         name: profile.name.to_string(),
@@ -102,10 +100,8 @@ pub(crate) fn node(state: &State, agreement: &Agreement, node: &Node, said: Opti
         free: resources(state.free(node)),
         vms: vms(state, node),
         engines: engines(state, node),
-        database_members: members(&|database| database.members.contains_key(&node.id)),
-        database_primaries: members(&|it| {
-            it.primary.or(it.former.filter(|_| it.is_planned)) == Some(node.id)
-        }),
+        database_members: members.count() as u64,
+        database_primaries: primaries(state, node.id),
         disks: state
             .disks_on(node.id)
             .map(|(id, disk)| added_disk(state, (node.id, id, disk), said, Names::Withheld))
@@ -148,4 +144,12 @@ pub(crate) fn applicant(applicant: &Applicant) -> v1::JoinApplicant {
         address: applicant.address.to_string(),
         approved: applicant.is_approved,
     }
+}
+
+/// A drain waits for them. It does not wait for the trash, which has no clients.
+fn primaries(state: &State, node: scp_model::NodeId) -> u64 {
+    let in_use =
+        state.resources_of(scp_model::Kind::Database).filter_map(|it| state.storage.databases.get(&it.id));
+    let is_here = |it: &&DatabaseStatus| it.primary.or(it.former.filter(|_| it.is_planned)) == Some(node);
+    in_use.filter(is_here).count() as u64
 }

@@ -76,7 +76,8 @@ pub(crate) fn holdings(
         let forbidden = state.forbids(*holding, node, period.now).map(|forbidden| forbidden.to_string());
         let entry = entry(state, (*holding, held), (state.location(node), period.at));
         let zone = Some(node.profile.zone.to_string());
-        Some(v1::Holding { node: node_reference(state, node.id), zone, forbidden, ..entry })
+        let in_trash = state.is_kept_for_trash(*holding);
+        Some(v1::Holding { node: node_reference(state, node.id), zone, forbidden, in_trash, ..entry })
     });
     let is_told = |until: Timestamp| until > period.since.unwrap_or(period.at);
     let past = state
@@ -116,6 +117,7 @@ fn entry(
         since: held.since.into(),
         until: None,
         forbidden: None,
+        in_trash: false,
     }
 }
 

@@ -70,6 +70,7 @@ pub(crate) fn vm(state: &State, vm: &Vm) -> v1::Vm {
             RestartPolicy::Never => v1::RestartPolicy::Never,
         },
         reboots: spec.reboots,
+        protected: vm.is_protected,
         labels: labels_of(state, Subject::Vm(vm.id)),
         generation: vm.generation,
         observed_generation: vm.status.observed_generation,

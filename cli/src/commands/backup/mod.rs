@@ -105,7 +105,10 @@ pub async fn run(command: &Command, app: &App) -> Result<()> {
         Command::Run { name } => volumes::run(name, app).await,
         Command::Restore(order) => volumes::restore(order, app).await,
         Command::Delete { names } => {
-            let delete = Verb::Delete { names: names.clone(), yes: true };
+            let delete = Verb::Delete {
+                names: names.clone(),
+                options: crate::commands::deletion::Options { yes: true, purge: false },
+            };
             resource::run::<BackupSchedule>(&delete, app).await
         }
         Command::City { file, passphrase_file } => of_city(file, passphrase_file.as_deref(), app).await,

@@ -69,9 +69,9 @@ fn name_of(text: &str) -> String {
 
 pub async fn run(command: &Command, app: &App) -> Result<()> {
     match command {
-        Command::Any(Verb::Delete { names, yes }) => {
+        Command::Any(Verb::Delete { names, options }) => {
             let names = names.iter().map(|name| name_of(name)).collect();
-            run_verb::<Alert>(&Verb::Delete { names, yes: *yes }, app).await
+            run_verb::<Alert>(&Verb::Delete { names, options: *options }, app).await
         }
         Command::Any(Verb::Show { name }) => {
             run_verb::<Alert>(&Verb::Show { name: name_of(name) }, app).await

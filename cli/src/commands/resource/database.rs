@@ -29,6 +29,8 @@ pub enum Command {
     #[command(flatten)]
     Any(Verb),
     #[command(flatten)]
+    Protection(super::Protection),
+    #[command(flatten)]
     Change(Changed),
     /// Create a database; its password is shown once
     #[command(visible_alias = "add")]
@@ -65,6 +67,9 @@ pub enum Command {
         /// Who may come from outside, for example 203.0.113.0/24 [default: everybody]
         #[arg(long, value_name = "RANGE", value_delimiter = ',', requires = "public")]
         allow: Vec<String>,
+        /// Protect it against deletion
+        #[arg(long)]
+        protect: bool,
     },
     /// Open psql or mariadb, from any machine that reaches a node
     #[command(visible_aliases = ["psql", "shell"])]
@@ -159,14 +164,14 @@ fn url(database: &Resource<Database>, user: &str, password: &str) -> String {
     format!("{engine}://{user}:{password}@{dns_name}:{port}/{name}")
 }
 
-async fn create(order: DatabaseCreate, app: &App) -> Result<()> {
+async fn create(order: DatabaseCreate, is_protected: bool, app: &App) -> Result<()> {
     let client = app.client().await?;
     if order.members == Some(2) && order.durability == Durability::Replicated {
         app.out.talk(
             "With two members, writes wait while one of them is lost. Three members, or --degrade, go on.",
         );
     }
-    let made = client.create_resource::<Database>(&order).await?;
+    let made = super::create_protected::<Database>(app, &order, is_protected).await?;
     explain::warn_if_unplaceable::<Database>(&made.id, app).await;
     let made = if app.global.wait { wait::database(app, client, &made.id).await? } else { made };
     let address = url(&made, &order.name, &order.password);
@@ -240,6 +245,7 @@ pub async fn run(command: &Command, app: &App) -> Result<()> {
     match command {
         Command::Any(Verb::Show { name }) => shown::show_busy(name, app).await,
         Command::Any(verb) => run_verb::<Database>(verb, app).await,
+        Command::Protection(command) => super::protect::<Database>(command, app).await,
         Command::Change(changed) => {
             let (name, order) = changed.order();
             change(name, order, app).await
@@ -256,6 +262,7 @@ pub async fn run(command: &Command, app: &App) -> Result<()> {
             network,
             public,
             allow,
+            protect,
         } => {
             let order = DatabaseCreate {
                 id: Some(uuid::Uuid::now_v7().to_string()),
@@ -276,7 +283,7 @@ pub async fn run(command: &Command, app: &App) -> Result<()> {
                 password: new_password(),
                 ..DatabaseCreate::default()
             };
-            create(order, app).await
+            create(order, *protect, app).await
         }
         Command::Backup { name } => backups::back_up(name, app).await,
         Command::Restore { name, to, aside, new, storage } => {

@@ -17,10 +17,13 @@ use scp_client::v1::{self, Resource, ResourceKind};
 
 use crate::{
     app::App,
-    commands::label,
+    commands::{
+        deletion::{self, Noun, Target},
+        label,
+    },
     error::Result,
     output::{fields, table},
-    terminal, wait,
+    wait,
 };
 
 /// What can be done with every kind.
@@ -43,15 +46,29 @@ pub enum Verb {
     },
     /// Set labels, or take them away: team=water owner=
     Label(label::Set),
-    /// Delete those that nothing uses
+    /// Delete those that nothing uses; volumes and databases go to the trash
     #[command(visible_aliases = ["rm", "remove"])]
     Delete {
         /// Their names or ids
         #[arg(value_name = "NAME", required = true)]
         names: Vec<String>,
-        /// Do not ask; volumes and databases are asked about
-        #[arg(long, short)]
-        yes: bool,
+        #[command(flatten)]
+        options: deletion::Options,
+    },
+}
+
+/// What can be done with kinds that hold data.
+#[derive(Debug, clap::Subcommand)]
+pub enum Protection {
+    /// Protect it against deletion
+    Protect {
+        /// Its name or id
+        name: String,
+    },
+    /// Allow deleting it again
+    Unprotect {
+        /// Its name or id
+        name: String,
     },
 }
 
@@ -65,7 +82,7 @@ pub trait Shown: ResourceKind {
     const IS_OF_CITY: bool = false;
     /// What is lost with it for good, if that is worth a question.
     const LOSS: Option<&str> = None;
-    /// Whether scripts, which cannot be asked about that loss, have to say `--yes`.
+    /// Whether scripts, which cannot be asked about that loss, have to say `--yes` where it is final.
     const NEEDS_YES: bool = true;
 
     fn columns(&self) -> [String; 3];
@@ -94,21 +111,55 @@ pub async fn run<T: Shown>(command: &Verb, app: &App) -> Result<()> {
             let project = within::<T>(app, &order.name);
             label::set::<Resource<T>>(app, (T::PATH, project.as_deref()), order, show).await
         }
-        Verb::Delete { names, yes } => {
-            // All of them exist, or nothing is asked and nothing is done.
-            for name in names {
-                client.get_resource::<T>(name, app.within(name).as_deref()).await?;
-            }
-            if let Some(loss) = T::LOSS.filter(|_| T::NEEDS_YES || terminal::is_there()) {
-                terminal::confirm(&format!("Delete {}, and {loss}?", names.join(", ")), *yes)?;
-            }
-            for name in names {
-                client.delete_resource::<T>(name, app.within(name).as_deref()).await?;
-                app.out.talk(format!("The {} {name} is deleted.", T::WORD));
-            }
-            Ok(())
-        }
+        Verb::Delete { names, options } => delete::<T>(app, names, *options).await,
     }
+}
+
+async fn delete<T: Shown>(app: &App, names: &[String], options: deletion::Options) -> Result<()> {
+    let client = app.client().await?;
+    // All of them exist, or nothing is asked and nothing is done.
+    let mut found = Vec::new();
+    for name in names {
+        found.push(client.get_resource::<T>(name, app.within(name).as_deref()).await?);
+    }
+    let mut deletions = Vec::new();
+    if let Some(loss) = T::LOSS {
+        let targets = found.iter().filter_map(|it| {
+            let (id, name, is_protected) = (&it.id, &it.name, it.protected);
+            Some(Target { id, name, project: it.project.as_ref()?, has_lasting_data: true, is_protected })
+        });
+        let noun = Noun { collection: T::PATH, loss, needs_yes: T::NEEDS_YES };
+        deletions = deletion::confirm(app, &noun, &targets.collect::<Vec<_>>(), options).await?;
+    }
+    for (at, (name, it)) in names.iter().zip(&found).enumerate() {
+        let deletion = deletions.get(at);
+        match deletion.is_some_and(|deletion| deletion.skips_trash) {
+            true => client.delete_for_good(T::PATH, &it.id).await?,
+            false => client.delete_resource::<T>(&it.id, None).await?,
+        }
+        let remark = deletion.map(|deletion| deletion.remark(&it.id)).unwrap_or_default();
+        app.out.talk(format!("The {} {name} is deleted.{remark}", T::WORD));
+    }
+    Ok(())
+}
+
+async fn protect<T: Shown>(command: &Protection, app: &App) -> Result<()> {
+    let (Protection::Protect { name } | Protection::Unprotect { name }) = command;
+    let found = app.client().await?.get_resource::<T>(name, app.within(name).as_deref()).await?;
+    deletion::protect(app, T::PATH, &found.id, &found.name, matches!(command, Protection::Protect { .. }))
+        .await
+}
+
+/// Creates one, and protects it if `is_protected`.
+async fn create_protected<T: Shown>(app: &App, order: &T::Create, is_protected: bool) -> Result<Resource<T>> {
+    if is_protected {
+        deletion::require_protection(app).await?;
+    }
+    let made = app.client().await?.create_resource::<T>(order).await?;
+    if is_protected {
+        deletion::protect(app, T::PATH, &made.id, &made.name, true).await?;
+    }
+    Ok(Resource { protected: is_protected, ..made })
 }
 
 /// The project in which to look a name up.
@@ -159,6 +210,7 @@ pub fn show<T: Shown>(it: &Resource<T>) -> String {
         head.into_iter()
             .chain(it.spec.details())
             .chain([("created", it.created_at.to_string())])
+            .chain(deletion::row(it.protected))
             .chain(label::row(&it.labels)),
     )
 }

@@ -23,6 +23,8 @@ use crate::{
 pub enum Command {
     #[command(flatten)]
     Any(Verb),
+    #[command(flatten)]
+    Protection(super::Protection),
     /// Create a volume
     #[command(visible_alias = "add")]
     Create {
@@ -40,6 +42,9 @@ pub enum Command {
         /// On how many servers it is [default: 2]
         #[arg(long, value_parser = clap::value_parser!(u8).range(1..=3))]
         replicas: Option<u8>,
+        /// Protect it against deletion
+        #[arg(long)]
+        protect: bool,
     },
     /// Give a volume to a VM
     Attach {
@@ -176,8 +181,12 @@ async fn is_free_for(app: &App, volume: &str, vm: &str) -> Result<()> {
 }
 
 pub async fn create(app: &App, order: &VolumeCreate) -> Result<()> {
+    create_as(app, order, false).await
+}
+
+async fn create_as(app: &App, order: &VolumeCreate, is_protected: bool) -> Result<()> {
     let client = app.client().await?;
-    let made = client.create_resource::<Volume>(order).await?;
+    let made = super::create_protected::<Volume>(app, order, is_protected).await?;
     explain::warn_if_unplaceable::<Volume>(&made.id, app).await;
     taken_up(app, order.vm.as_deref()).await?;
     let made = if app.global.wait { wait::volume(app, client, &made.id).await? } else { made };
@@ -189,7 +198,8 @@ pub async fn run(command: &Command, app: &App) -> Result<()> {
         async |volume: &str, change: VolumeChange| super::change::<Volume>(app, volume, &change).await;
     match command {
         Command::Any(verb) => run_verb::<Volume>(verb, app).await,
-        Command::Create { name, size, from_image, vm, replicas } => {
+        Command::Protection(command) => super::protect::<Volume>(command, app).await,
+        Command::Create { name, size, from_image, vm, replicas, protect } => {
             let order = VolumeCreate {
                 id: None,
                 name: name.clone(),
@@ -199,7 +209,7 @@ pub async fn run(command: &Command, app: &App) -> Result<()> {
                 vm: vm.clone(),
                 replicas: *replicas,
             };
-            create(app, &order).await
+            create_as(app, &order, *protect).await
         }
         Command::Attach { volume, vm } => {
             is_free_for(app, volume, vm).await?;

@@ -13,6 +13,7 @@ pub mod image;
 pub mod node;
 pub mod residency;
 pub mod resource;
+pub mod trash;
 
 use std::net::IpAddr;
 
@@ -20,7 +21,7 @@ use serde::{Deserialize, Serialize};
 
 pub use self::{
     amend::*, api_token::*, audit::*, city::*, compute::*, disk::*, egress::*, identity::*, image::*,
-    node::*, residency::*, resource::*,
+    node::*, residency::*, resource::*, trash::*,
 };
 use crate::{
     ApiTokenId, Level, NodeId, RequestId, Timestamp, UserId,
@@ -131,6 +132,12 @@ commands! {
         ApproveJoin(ApproveJoin) = 56,
         SetJoinApproval(SetJoinApproval) = 57,
         ChangeEgress(Box<ChangeEgress>) = 58,
+        MoveToTrash(MoveToTrash) = 59,
+        RestoreFromTrash(RestoreFromTrash) = 60,
+        PurgeFromTrash(PurgeFromTrash) = 61,
+        SetTrashRetention(SetTrashRetention) = 62,
+        SetProtection(SetProtection) = 63,
+        SetDormant(SetDormant) = 64,
     }
 }
 

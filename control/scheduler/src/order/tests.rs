@@ -98,6 +98,7 @@ fn a_node(id: NodeId, server: &Server) -> Node {
 fn a_city(servers: &[Server]) -> State {
     let mut state = State::default();
     let mut image = Image {
+        is_deleted: false,
         id: Default::default(),
         name: name(0),
         project: ProjectId::from_u128(1),
@@ -149,7 +150,16 @@ fn a_vm(number: usize, ask: &Ask) -> Vm {
     let status =
         VmStatus { phase: VmPhase::Pending, since, observed_generation: 0, message: None, failures: 0 };
     let id = VmId::from_u128(number as u128);
-    Vm { id, spec: Arc::new(spec), generation: 1, placement: None, status, created_at: since }
+    Vm {
+        id,
+        spec: Arc::new(spec),
+        generation: 1,
+        placement: None,
+        status,
+        created_at: since,
+        is_protected: false,
+        goes_to_trash: false,
+    }
 }
 
 /// Every node is looked at.

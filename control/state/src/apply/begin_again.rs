@@ -11,12 +11,14 @@
 use std::sync::Arc;
 
 use scp_model::{
-    Actor, EventKind, Level, NodeId, PublicKey, Rejection, Subject, Timestamp, VmId,
+    Actor, EventKind, Level, NodeId, PublicKey, Rejection, ResourceKey, Subject, Timestamp, VmId,
     database::DatabaseStatus,
     image::Image,
     node::NodeProfile,
+    resource::Resource,
     sandbox::Power,
     tenancy::City,
+    trash::PurgeReason,
     vm::{Vm, VmPhase, VmStatus},
     volume::{Contents, VolumeStatus},
 };
@@ -78,6 +80,8 @@ impl State {
         let deleted: Vec<VmId> =
             change.state.compute.vms.values().filter(|vm| vm.is_deleting()).map(|vm| vm.id).collect();
         deleted.into_iter().for_each(|vm| change.settle_deletion(vm));
+        let trash: Vec<ResourceKey> = change.state.trash().map(Resource::key).collect();
+        trash.into_iter().for_each(|key| change.purge(key, PurgeReason::StorageRemoved));
         change.event(Subject::City, None, EventKind::CityBegunAgain { backup_of: self.time });
         let events = change.events;
         // No older server is there that would have to read it.

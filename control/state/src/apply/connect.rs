@@ -49,8 +49,8 @@ impl Change<'_> {
 }
 
 /// What every VM of a project is connected to unless it asks for something else.
-struct Home {
-    network: ResourceId,
+pub(super) struct Home {
+    pub(super) network: ResourceId,
     group: ResourceId,
 }
 
@@ -60,6 +60,11 @@ fn derived_id(of: uuid::Uuid, what: &str) -> ResourceId {
     ResourceId(
         uuid::Builder::from_custom_bytes(*hash.first_chunk().expect("SHA-256 has 32 bytes")).into_uuid(),
     )
+}
+
+/// The id of the volume that a VM boots from.
+pub(crate) fn root_volume_id(vm: VmId) -> ResourceId {
+    derived_id(vm.0, "disk")
 }
 
 fn home_range_v4(state: &State) -> IpRange {
@@ -95,7 +100,7 @@ impl Change<'_> {
         let volume =
             Volume { size_mib, replicas, image: Some(spec.image), vm: Some(id), is_root: true, reverts: 0 };
         let volume = (Spec::Volume(volume), Some(id));
-        self.make(derived_id(id.0, "disk"), (spec.project, &spec.name), volume)
+        self.make(root_volume_id(id), (spec.project, &spec.name), volume)
     }
 
     pub(super) fn connect(&mut self, id: VmId, wanted: &VmNetwork) -> Verdict {
@@ -156,7 +161,7 @@ impl Change<'_> {
     }
 
     /// The project's own network, made when it is first needed.
-    fn home(&mut self, project: ProjectId) -> Result<Home, Rejection> {
+    pub(super) fn home(&mut self, project: ProjectId) -> Result<Home, Rejection> {
         let name = Name::new("default").expect("`default` is a name");
         let there = |state: &State, kind| state.find_resource(kind, Some(project), "default").map(|it| it.id);
         let network = match there(self.state, Kind::Network) {
@@ -195,7 +200,7 @@ impl Change<'_> {
     }
 
     /// Makes a resource under that name, or with a number behind it where that is taken.
-    fn make(
+    pub(super) fn make(
         &mut self,
         id: ResourceId,
         (project, name): (ProjectId, &Name),
@@ -253,7 +258,7 @@ impl Change<'_> {
     }
 
     /// Whether it is a floating address that was taken from the VM, or leads to others too.
-    fn outlives(&self, key: ResourceKey, vm: VmId) -> bool {
+    pub(super) fn outlives(&self, key: ResourceKey, vm: VmId) -> bool {
         let floating = self.state.resources.get(&key).and_then(|it| FloatingIp::of(&it.spec));
         let Some(floating) = floating else { return false };
         let ports = floating.port.into_iter().chain(floating.forwards.iter().map(|forward| forward.port));

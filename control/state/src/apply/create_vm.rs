@@ -3,7 +3,7 @@
 use std::sync::Arc;
 
 use scp_model::{
-    EventKind, Rejection, Resources, Subject,
+    EventKind, Rejection, Resources, Subject, VmId,
     command::{CreateVm, VmAttachments},
     rejection::QuotaResource,
     tenancy::Quota,
@@ -56,19 +56,14 @@ impl Create for CreateVm {
             // A node that is down still holds one of this id.
             return Err(Rejection::IdTaken { subject });
         }
+        if change.state.trashed(subject).is_some() {
+            return Err(Rejection::IdTaken { subject });
+        }
         spec_is_acceptable(spec)?;
         image_fits(change.state, spec)?;
-        change.state.name_is_free(NameScope::Vms(spec.project), &spec.name, "vm")?;
-        if change.state.derived.macs.contains_key(&spec.mac) {
-            return Err(invalid("mac", "another VM has this hardware address"));
-        }
-        room_for("VMs", change.state.compute.vms.len(), VMS_MAX)?;
-        let quota = change.state.known_project(spec.project)?.quota;
-        if !scp_mutant::on("quota-ignored") {
-            quota_suffices(quota, change.state.usage_of(spec.project), spec.resources)?;
-        }
+        may_exist(change.state, spec)?;
 
-        insert(change, self);
+        insert(change, id, spec);
         let flavor = change.state.derived.names.get(&(NameScope::Flavors, spec.flavor.clone()));
         if flavor.is_some_and(|flavor| change.state.compute.nesting.contains(flavor)) {
             change.state.compute.nesting.insert(subject);
@@ -77,6 +72,20 @@ impl Create for CreateVm {
         change.event(subject, Some(spec.project), kind);
         Ok(())
     }
+}
+
+/// That its name and hardware address are free, and that its project may have it.
+pub(super) fn may_exist(state: &State, spec: &VmSpec) -> Verdict {
+    state.name_is_free(NameScope::Vms(spec.project), &spec.name, "vm")?;
+    if state.derived.macs.contains_key(&spec.mac) {
+        return Err(invalid("mac", "another VM has this hardware address"));
+    }
+    room_for("VMs", state.compute.vms.len(), VMS_MAX)?;
+    let quota = state.known_project(spec.project)?.quota;
+    if scp_mutant::on("quota-ignored") {
+        return Ok(());
+    }
+    quota_suffices(quota, state.usage_of(spec.project), spec.resources)
 }
 
 /// Whether a repeated request asks for what was created. What changes later (power, reboots) and what
@@ -134,8 +143,8 @@ fn quota_suffices(quota: Quota, usage: Usage, asked: Resources) -> Verdict {
     rows.try_for_each(|(resource, limit, used, asked)| QuotaRow { resource, limit, used, asked }.check())
 }
 
-fn insert(change: &mut Change<'_>, create: &CreateVm) {
-    let (id, spec, now) = (create.id, &create.spec, change.now());
+pub(super) fn insert(change: &mut Change<'_>, id: VmId, spec: &VmSpec) {
+    let now = change.now();
     let status =
         VmStatus { phase: VmPhase::Pending, since: now, observed_generation: 0, message: None, failures: 0 };
     let state = &mut *change.state;
@@ -146,7 +155,16 @@ fn insert(change: &mut Change<'_>, create: &CreateVm) {
     usage.vms += 1;
     usage.resources = usage.resources.plus(spec.resources);
     let spec = Arc::new(spec.clone());
-    let vm = Vm { id, spec, generation: 1, placement: None, status, created_at: now };
+    let vm = Vm {
+        id,
+        spec,
+        generation: 1,
+        placement: None,
+        status,
+        created_at: now,
+        is_protected: false,
+        goes_to_trash: false,
+    };
     state.derived.pending.insert((now, id));
     state.compute.vms.insert(id, vm);
 }

@@ -45,12 +45,15 @@ use crate::{
     limits::MESSAGE_BYTES_MAX,
 };
 
-fn known(state: &State, id: ResourceId) -> Result<(&Database, &DatabaseStatus), scp_model::Rejection> {
+pub(super) fn known(
+    state: &State,
+    id: ResourceId,
+) -> Result<(&Database, &DatabaseStatus), scp_model::Rejection> {
     let known = state.spec_of::<Database>(id).zip(state.storage.databases.get(&id));
     known.ok_or_else(|| stale(format!("{} is gone", Unit::Member(id).subject())))
 }
 
-fn is_current(status: &DatabaseStatus, basis: u64) -> Verdict {
+pub(super) fn is_current(status: &DatabaseStatus, basis: u64) -> Verdict {
     match status.revision == basis {
         true => Ok(()),
         false => Err(stale(format!("it was made for revision {basis}, this is {}", status.revision))),
@@ -210,7 +213,7 @@ impl Change<'_> {
             }
             is_first
         });
-        let takes = self.state.spec_of::<Database>(id).expect("a database that changes is known").resources;
+        let takes = self.state.takes_of_member(id);
         self.settle_on(Unit::Member(id), node, takes);
         self.database_event(id, EventKind::MemberAssigned { node });
         if is_first {
@@ -243,7 +246,7 @@ impl Change<'_> {
     }
 
     fn take_member_off(&mut self, id: ResourceId, node: NodeId) {
-        let takes = self.state.spec_of::<Database>(id).expect("a database that changes is known").resources;
+        let takes = self.state.takes_of_member(id);
         let Some(member) = self.database(id, |status| status.members.remove(&node)) else { return };
         self.evict(Unit::Member(id), (node, member.epoch), takes);
         self.database_event(id, EventKind::MemberUnassigned { node });
@@ -279,7 +282,9 @@ impl Change<'_> {
     /// What a member says of itself, and of those who follow it.
     pub(super) fn member_seen(&mut self, node: NodeId, fact: &MemberFact) {
         let (id, now) = (fact.database, self.now());
-        let Some(status) = self.state.storage.databases.get_mut(&id) else { return };
+        let Some(status) = self.state.storage.databases.get_mut(&id).filter(|it| !it.is_dormant) else {
+            return;
+        };
         let is_current = status.revision == fact.revision || scp_mutant::on("member-of-old-revision");
         let is_former = status.former == Some(node);
         let is_primary = status.primary == Some(node);
@@ -387,7 +392,7 @@ impl State {
     /// Whether the city does not know yet what a member says, and it matters.
     pub fn is_news(&self, node: NodeId, fact: &MemberFact) -> bool {
         let Some((database, status)) = known(self, fact.database).ok() else { return false };
-        let Some(member) = status.members.get(&node) else { return false };
+        let Some(member) = status.members.get(&node).filter(|_| !status.is_dormant) else { return false };
         let (phase, message) = phase_of(&fact.run);
         let message = message.map(|message| clipped(message, MESSAGE_BYTES_MAX));
         if member.phase != phase || member.message != message {
@@ -469,6 +474,7 @@ pub(super) fn only_member_on(state: &State, node: NodeId) -> Option<&Resource> {
         Unit::Member(database) => Some(database),
         Unit::Vm(_) | Unit::Replica(_) | Unit::Head(_) => None,
     });
-    let lost = databases.find(|database| state.is_only_member(*database, node))?;
+    let is_in_use = |database: ResourceId| !state.is_trashed(Unit::Member(database).subject());
+    let lost = databases.find(|database| state.is_only_member(*database, node) && is_in_use(*database))?;
     state.resources.get(&ResourceKey { kind: Kind::Database, id: lost }).map(|database| &**database)
 }

@@ -4,20 +4,28 @@
 //! still has to remove it; quota and name are free when it goes. Nodes that are down are not waited
 //! for: their orders stay.
 
-use scp_model::{EventKind, Subject, command::DeleteVm, vm::VmPhase};
+use scp_model::{EventKind, Subject, VmId, command::DeleteVm, vm::VmPhase};
 
 use super::{Change, Effect, Verdict};
 
 impl Effect for DeleteVm {
     fn apply(&self, change: &mut Change<'_>) -> Verdict {
-        let vm = change.state.known_vm(self.vm)?;
-        if vm.is_deleting() {
-            return Ok(());
+        change.state.is_unprotected(Subject::Vm(self.vm))?;
+        let is_deleting = change.state.known_vm(self.vm)?.is_deleting();
+        // A final deletion overrides one that is on its way to the trash.
+        change.state.compute.vms.get_mut(&self.vm).expect("the VM was found above").goes_to_trash = false;
+        if !is_deleting {
+            change.begin_deletion(self.vm);
         }
-        let project = vm.spec.project;
-        change.revoke(self.vm, VmPhase::Deleting);
-        change.event(Subject::Vm(self.vm), Some(project), EventKind::VmDeletionStarted);
-        change.settle_deletion(self.vm);
         Ok(())
+    }
+}
+
+impl Change<'_> {
+    pub(super) fn begin_deletion(&mut self, id: VmId) {
+        let project = self.state.project_of(Subject::Vm(id));
+        self.revoke(id, VmPhase::Deleting);
+        self.event(Subject::Vm(id), project, EventKind::VmDeletionStarted);
+        self.settle_deletion(id);
     }
 }

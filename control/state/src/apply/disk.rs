@@ -8,9 +8,11 @@
 use std::collections::BTreeMap;
 
 use scp_model::{
-    DiskId, EventKind, Kind, Name, NodeId, Rejection, ResourceId, ResourceKey, Subject,
+    DiskId, EventKind, Kind, NodeId, Rejection, ResourceId, ResourceKey, Subject,
     command::{AddDisk, RemoveDisk},
     disk::{Disk, DiskChange, DiskSeen},
+    resource::Resource,
+    trash::PurgeReason,
     volume::Volume,
 };
 
@@ -52,10 +54,13 @@ impl Effect for RemoveDisk {
             return Ok(());
         };
         let name = disk.seen.name.clone();
-        if let Some(volume) = lost_with(change.state, key) {
+        let lost = lost_with(change.state, key);
+        if let Some(volume) = lost.iter().find(|volume| !volume.is_trashed()) {
             let is_faulty = disk.faulty_since.is_some();
-            return Err(Rejection::DiskNeeded { disk: name, volume, is_faulty });
+            return Err(Rejection::DiskNeeded { disk: name, volume: volume.name.clone(), is_faulty });
         }
+        let lost: Vec<ResourceKey> = lost.into_iter().map(Resource::key).collect();
+        lost.into_iter().for_each(|key| change.purge(key, PurgeReason::StorageRemoved));
         change.state.storage.disks.get_mut(&key).expect("the disk was found above").is_leaving = true;
         change.event(
             Subject::Node(self.node),
@@ -66,12 +71,13 @@ impl Effect for RemoveDisk {
     }
 }
 
-/// A volume that the city would lose with a disk.
-fn lost_with(state: &State, (node, disk): (NodeId, DiskId)) -> Option<Name> {
-    let is_faulty = state.storage.disks.get(&(node, disk))?.faulty_since.is_some();
-    let mut only = state.copies_on(node, disk).filter(|(volume, _)| state.is_only_copy(*volume, node));
-    let (id, _) = only.find(|(volume, _)| is_faulty || !can_be_copied(state, *volume))?;
-    state.resources.get(&ResourceKey { kind: Kind::Volume, id }).map(|volume| volume.name.clone())
+/// The volumes that the city would lose with a disk.
+fn lost_with(state: &State, (node, disk): (NodeId, DiskId)) -> Vec<&Resource> {
+    let is_faulty = state.storage.disks.get(&(node, disk)).is_some_and(|disk| disk.faulty_since.is_some());
+    let only = state.copies_on(node, disk).filter(|(volume, _)| state.is_only_copy(*volume, node));
+    let lost = only.filter(|(volume, _)| is_faulty || !can_be_copied(state, *volume));
+    lost.filter_map(|(id, _)| state.resources.get(&ResourceKey { kind: Kind::Volume, id }).map(|it| &**it))
+        .collect()
 }
 
 /// Whether there is another copy that can be made level, or a place for one.

@@ -1,7 +1,7 @@
 //! Images.
 
 use scp_model::{
-    EventKind, Kind, NodeId, Rejection, ResourceId, ResourceKey, Subject,
+    EventKind, ImageId, NodeId, Rejection, Subject,
     command::{CreateImage, DeleteImage},
     flavor::RESOURCES_MAX,
     holding::Holding,
@@ -32,7 +32,8 @@ impl Effect for CreateImage {
 fn insert(create: &CreateImage, change: &mut Change<'_>) -> Verdict {
     let subject = Subject::Image(create.id);
     if let Some(image) = change.state.compute.images.get(&create.id) {
-        let same = image.project == create.project
+        let same = !image.is_deleted
+            && image.project == create.project
             && image.name == create.name
             && image.visibility == create.visibility
             && image.content == create.content;
@@ -60,6 +61,7 @@ fn insert(create: &CreateImage, change: &mut Change<'_>) -> Verdict {
         content: create.content.clone(),
         replicas: [(create.held_by, ReplicaStatus::Held)].into(),
         created_at: change.now(),
+        is_deleted: false,
     };
     change.state.derived.names.insert((scope, create.name.clone()), subject);
     change.state.derived.usage.get_mut(&create.project).expect("a project has its usage").images += 1;
@@ -88,30 +90,38 @@ impl Effect for DeleteImage {
     /// Its copies are no longer wanted anywhere; each node drops its own.
     fn apply(&self, change: &mut Change<'_>) -> Verdict {
         let subject = Subject::Image(self.id);
-        let Some(image) = change.state.compute.images.get(&self.id) else {
+        let Some(image) = change.state.compute.images.get(&self.id).filter(|image| !image.is_deleted) else {
             return Err(Rejection::NotFound { subject });
         };
         if let Some(users) = change.state.derived.image_users.get(&self.id) {
             return Err(Rejection::InUse { subject, by: counted(*users, "VM") });
         }
-        let least = (self.id, ResourceId::from_u128(0));
-        let mut volumes = change.state.derived.resources.volumes_from.range(least..);
-        if let Some((_, volume)) = volumes.next().filter(|(image, _)| *image == self.id) {
-            let key = ResourceKey { kind: Kind::Volume, id: *volume };
-            let name =
-                change.state.resources.get(&key).map_or_else(|| volume.to_string(), |it| it.name.to_string());
-            return Err(Rejection::InUse { subject, by: format!("volume {name}") });
+        if let Some(volume) = change.state.volumes_from(self.id).find(|volume| !volume.is_trashed()) {
+            return Err(Rejection::InUse { subject, by: format!("volume {}", volume.name) });
         }
         let (project, name) = (image.project, image.name.clone());
         change.state.derived.names.remove(&(NameScope::Images(project), name));
         change.state.derived.usage.get_mut(&project).expect("a project has its usage").images -= 1;
-        let copies: Vec<NodeId> = image.replicas.keys().copied().collect();
-        change.state.compute.images.remove(&self.id);
-        change.state.residency.data_classes.remove(&subject);
-        change.state.compute.origins.remove(&self.id);
-        change.state.compute.uefi_images.remove(&self.id);
-        copies.into_iter().for_each(|node| derived::settle_copy(change.state, self.id, node));
+        change.state.compute.images.get_mut(&self.id).expect("the image was found above").is_deleted = true;
+        change.state.tenancy.labels.remove(&subject);
+        change.release_image(self.id);
         change.event(subject, Some(project), EventKind::ImageDeleted);
         Ok(())
+    }
+}
+
+impl Change<'_> {
+    /// Removes a deleted image unless something still needs it: the trash, or what was restored from there.
+    pub(super) fn release_image(&mut self, id: ImageId) {
+        let image = self.state.compute.images.get(&id);
+        let Some(image) = image.filter(|image| image.is_deleted && !self.state.is_image_used(id)) else {
+            return;
+        };
+        let copies: Vec<NodeId> = image.replicas.keys().copied().collect();
+        self.state.compute.images.remove(&id);
+        self.state.residency.data_classes.remove(&Subject::Image(id));
+        self.state.compute.origins.remove(&id);
+        self.state.compute.uefi_images.remove(&id);
+        copies.into_iter().for_each(|node| derived::settle_copy(self.state, id, node));
     }
 }

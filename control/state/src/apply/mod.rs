@@ -64,7 +64,9 @@ mod remove_node;
 mod report;
 mod residency;
 mod resource;
+mod restore;
 mod time;
+mod trash;
 mod user;
 mod vm;
 mod volume;
@@ -73,6 +75,7 @@ use scp_model::{
     Actor, Answer, Command, Event, EventKind, Level, ProjectId, Proposal, Rejection, Subject, Timestamp,
 };
 
+pub(crate) use self::connect::root_volume_id;
 use crate::{
     State,
     audit::{AuditNote, Audited, Chain},
@@ -264,6 +267,12 @@ fn effect(command: &Command) -> &dyn Effect {
         Command::ApproveJoin(command) => command,
         Command::SetJoinApproval(command) => command,
         Command::ChangeEgress(command) => command.as_ref(),
+        Command::MoveToTrash(command) => command,
+        Command::RestoreFromTrash(command) => command,
+        Command::PurgeFromTrash(command) => command,
+        Command::SetTrashRetention(command) => command,
+        Command::SetProtection(command) => command,
+        Command::SetDormant(command) => command,
     }
 }
 

@@ -115,10 +115,14 @@ impl Change<'_> {
         if !vm.is_deleting() || self.state.holdout(id).is_some() {
             return;
         }
-        let (project, counts) = (vm.spec.project, self.state.counts(vm));
+        let (project, image, counts) = (vm.spec.project, vm.spec.image, self.state.counts(vm));
+        if vm.goes_to_trash {
+            self.trash_vm(id);
+        }
         self.disconnect(id);
         forget(self.state, id, counts);
         self.event(Subject::Vm(id), Some(project), EventKind::VmDeleted);
+        self.release_image(image);
     }
 
     /// What a node saw of its VM.
@@ -140,7 +144,9 @@ fn forget(state: &mut State, id: VmId, counts: Resources) {
     let vm = state.compute.vms.remove(&id).expect("a VM whose deletion is settled is known");
     state.compute.nesting.remove(&Subject::Vm(id));
     state.compute.file_disks.remove(&id);
-    state.residency.data_classes.remove(&Subject::Vm(id));
+    if state.trashed(Subject::Vm(id)).is_none() {
+        state.residency.data_classes.remove(&Subject::Vm(id));
+    }
     let spec = &vm.spec;
     state.derived.names.remove(&(NameScope::Vms(spec.project), spec.name.clone()));
     state.derived.macs.remove(&spec.mac);

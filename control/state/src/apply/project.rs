@@ -39,6 +39,7 @@ impl Effect for CreateProject {
             quota,
             created_at: now,
             egress: Default::default(),
+            trash_retention_s: None,
         };
         change.state.derived.names.insert((scope, name.clone()), subject);
         change.state.derived.usage.insert(id, Usage::default());
@@ -66,7 +67,7 @@ impl Effect for SetQuota {
 }
 
 impl Effect for DeleteProject {
-    /// Only an empty project goes; roles in it go with it.
+    /// Only an empty project goes; roles in it and its trash go with it.
     fn apply(&self, change: &mut Change<'_>) -> Verdict {
         let subject = Subject::Project(self.id);
         let project = change.state.known_project(self.id)?;
@@ -75,6 +76,7 @@ impl Effect for DeleteProject {
         if let Some(by) = contents(change.state, self.id) {
             return Err(Rejection::InUse { subject, by });
         }
+        change.purge_trash_of(self.id);
         drop_frame(change, self.id);
         take_roles_away(change.state, self.id);
         change.drop_api_tokens_for(self.id);

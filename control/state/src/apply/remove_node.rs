@@ -40,6 +40,7 @@ impl Effect for RemoveNode {
         }
         let name = node.profile.name.clone();
 
+        change.purge_only_copies_on(self.node);
         // VMs first: their volumes' heads go with them.
         let placed: Vec<Unit> = change.state.units_on(self.node).collect();
         for unit in placed {
@@ -87,6 +88,10 @@ fn nothing_depends_on(state: &State, node: &Node) -> Verdict {
             let image = state.compute.images.get(&image).expect("the hold is an image of this state");
             format!("image {}, whose only copy it holds", image.name)
         }
+    };
+    let by = match state.trash_on(node.id).count() {
+        0 => by,
+        count => format!("{by}; the trash has {count} of its copies and members (scpctl trash list -A)"),
     };
     Err(Rejection::InUse { subject: Subject::Node(node.id), by })
 }

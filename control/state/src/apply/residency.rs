@@ -116,7 +116,7 @@ impl Effect for SetLegalBasis {
 /// Of what can declare a class.
 fn project_of(state: &State, subject: Subject) -> Option<ProjectId> {
     match subject {
-        Subject::Vm(id) => state.compute.vms.get(&id).map(|vm| vm.spec.project),
+        Subject::Vm(_) => state.project_of(subject),
         Subject::Image(id) => state.compute.images.get(&id).map(|image| image.project),
         Subject::Resource(key) => {
             let resource = state.resources.get(&key)?;
@@ -164,6 +164,7 @@ impl State {
     pub fn describe(&self, it: &Misplaced) -> String {
         let node = self.nodes.get(&it.node).map_or_else(String::new, |node| node.profile.name.to_string());
         let name = self.residency.holdings.get(&(it.node, it.holding)).map(|held| held.name.to_string());
-        format!("{} {} on {node} ({})", it.holding, name.unwrap_or_default(), it.forbidden)
+        let trash = if self.is_kept_for_trash(it.holding) { " in the trash" } else { "" };
+        format!("{} {}{trash} on {node} ({})", it.holding, name.unwrap_or_default(), it.forbidden)
     }
 }

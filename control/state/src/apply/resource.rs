@@ -3,7 +3,7 @@
 use std::{collections::BTreeSet, sync::Arc};
 
 use scp_model::{
-    EventKind, Kind, Name, Rejection, ResourceKey, Subject, Unit, VmId,
+    EventKind, Kind, Name, ProjectId, Rejection, ResourceKey, Subject, Unit, VmId,
     backup::BackupSchedule,
     command::{ChangeResource, CreateResource, DeleteResource, SetResourceQuota},
     holding::Holding,
@@ -28,7 +28,7 @@ impl Effect for CreateResource {
     fn apply(&self, change: &mut Change<'_>) -> Verdict {
         let kind = self.spec.kind();
         let key = ResourceKey { kind, id: self.id };
-        if let Some(there) = change.state.resources.get(&key) {
+        if let Some(there) = change.state.resources.get(&key).filter(|it| !it.is_trashed()) {
             let draft = Draft { id: self.id, project: there.project, before: Some(&there.spec) };
             let asked = resources::complete(change.state, &draft, self.spec.clone());
             let same =
@@ -70,10 +70,7 @@ impl Effect for ChangeResource {
 
 impl Effect for DeleteResource {
     fn apply(&self, change: &mut Change<'_>) -> Verdict {
-        let resource = change.state.known_resource(self.key)?;
-        if let Some(by) = user_of(change.state, &resource) {
-            return Err(Rejection::InUse { subject: Subject::Resource(self.key), by });
-        }
+        change.state.may_delete(self.key)?;
         change.drop_resource(self.key);
         Ok(())
     }
@@ -108,9 +105,27 @@ fn is_part(user: &Resource) -> bool {
 }
 
 impl State {
-    fn known_resource(&self, key: ResourceKey) -> Result<Arc<Resource>, Rejection> {
-        let known = self.resources.get(&key).cloned();
+    pub(super) fn known_resource(&self, key: ResourceKey) -> Result<Arc<Resource>, Rejection> {
+        let known = self.resources.get(&key).filter(|it| !it.is_trashed()).cloned();
         known.ok_or(Rejection::NotFound { subject: Subject::Resource(key) })
+    }
+
+    pub(super) fn may_delete(&self, key: ResourceKey) -> Verdict {
+        let subject = Subject::Resource(key);
+        if let Some(by) = user_of(self, &*self.known_resource(key)?) {
+            return Err(Rejection::InUse { subject, by });
+        }
+        self.is_unprotected(subject)
+    }
+
+    /// That a project may have one more of a kind, under this name.
+    pub(super) fn may_add(&self, kind: Kind, project: Option<ProjectId>, name: &Name) -> Verdict {
+        if let Some(project) = project {
+            let (limit, used) = (self.quota_of(project, kind), self.count_of(project, kind));
+            self.known_project(project)?;
+            QuotaRow { resource: QuotaResource::Of(kind), limit, used, asked: 1 }.check()?;
+        }
+        self.name_is_free(NameScope::Resources(kind, project), name, kind.word())
     }
 }
 
@@ -122,18 +137,26 @@ impl Change<'_> {
             let owner = if project.is_none() { "a project" } else { "the city" };
             return Err(invalid("project", format!("{} belongs to {owner}", kind.word())));
         }
-        if let Some(project) = project {
-            let (limit, used) = (self.state.quota_of(project, kind), self.state.count_of(project, kind));
-            self.state.known_project(project)?;
-            QuotaRow { resource: QuotaResource::Of(kind), limit, used, asked: 1 }.check()?;
+        let subject = Subject::Resource(ResourceKey { kind, id });
+        if self.state.is_trashed(subject) {
+            return Err(Rejection::IdTaken { subject });
         }
-        self.state.name_is_free(NameScope::Resources(kind, project), &name, kind.word())?;
+        self.state.may_add(kind, project, &name)?;
         room_for("resources", self.state.resources.len(), RESOURCES_MAX)?;
         let spec = resources::complete(self.state, &Draft { id, project, before: None }, spec)?;
 
         let created_at = self.now();
-        let resource =
-            Resource { id, name: name.clone(), project, made_for, generation: 1, spec, created_at };
+        let resource = Resource {
+            id,
+            name: name.clone(),
+            project,
+            made_for,
+            generation: 1,
+            spec,
+            created_at,
+            is_protected: false,
+            trashed: None,
+        };
         let key = resource.key();
         self.state
             .derived
@@ -177,6 +200,7 @@ impl Change<'_> {
             _ => {}
         }
         self.refresh_guests(device_before, self.device(key));
+        before.images().for_each(|image| self.release_image(image));
     }
 
     /// Under a name that is free.
@@ -234,6 +258,15 @@ impl Change<'_> {
             self.settle_backups(before, None);
         }
         self.state.residency.data_classes.remove(&Subject::Resource(key));
+        resource.images().for_each(|image| self.release_image(image));
+        if !resource.is_trashed() {
+            self.release_name(&resource);
+        }
+    }
+
+    /// To its users it is deleted from now on.
+    pub(super) fn release_name(&mut self, resource: &Resource) {
+        let key = resource.key();
         let scope = NameScope::Resources(key.kind, resource.project);
         self.state.derived.names.remove(&(scope, resource.name.clone()));
         let kind = EventKind::ResourceDeleted { name: resource.name.clone() };
@@ -267,7 +300,7 @@ fn device_of(spec: &Spec) -> Option<Device> {
 }
 
 /// What of a project is no more than its frame, and goes with it; else what is still in it.
-pub(super) fn contents(state: &State, project: scp_model::ProjectId) -> Vec<String> {
+pub(super) fn contents(state: &State, project: ProjectId) -> Vec<String> {
     use scp_model::Kind::{Database, FloatingIp, Port, Volume};
     let left = [(Port, "port"), (FloatingIp, "floating address"), (Volume, "volume"), (Database, "database")];
     let left = left.map(|(kind, word)| (state.count_of(project, kind), word));

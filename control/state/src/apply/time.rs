@@ -1,7 +1,11 @@
 //! The city's time, set back.
 
+use std::sync::Arc;
+
 use imbl::OrdMap;
-use scp_model::{EventKind, Subject, Timestamp, command::CorrectTime, node::Liveness};
+use scp_model::{
+    EventKind, ResourceKey, Subject, Timestamp, command::CorrectTime, node::Liveness, resource::Resource,
+};
 
 use super::{Change, Effect, Verdict};
 use crate::derived;
@@ -48,6 +52,14 @@ impl Effect for CorrectTime {
                 token.created_at = to;
             }
         });
+        let trash: Vec<ResourceKey> = state.trash().map(Resource::key).collect();
+        for key in trash {
+            let entry = state.resources.get_mut(&key).and_then(|entry| Arc::make_mut(entry).trashed.as_mut());
+            if let Some(trashed) = entry.filter(|trashed| trashed.deleted_at > to) {
+                trashed.expires_at = to.plus_ms(trashed.expires_at.since_ms(trashed.deleted_at));
+                trashed.deleted_at = to;
+            }
+        }
         derived::rebuild(state).expect("what was sound stays so, whatever the time");
         change.event(Subject::City, None, EventKind::TimeCorrected { from });
         Ok(())

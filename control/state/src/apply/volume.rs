@@ -408,6 +408,7 @@ pub(super) fn only_copy_on(state: &State, node: NodeId) -> Option<&Resource> {
         Unit::Replica(volume) => Some(volume),
         Unit::Vm(_) | Unit::Head(_) | Unit::Member(_) => None,
     });
-    let lost = volumes.find(|volume| state.is_only_copy(*volume, node))?;
+    let is_in_use = |volume: ResourceId| !state.is_trashed(Unit::Replica(volume).subject());
+    let lost = volumes.find(|volume| state.is_only_copy(*volume, node) && is_in_use(*volume))?;
     state.resources.get(&ResourceKey { kind: Kind::Volume, id: lost }).map(|volume| &**volume)
 }

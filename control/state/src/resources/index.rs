@@ -5,7 +5,7 @@ use std::net::{IpAddr, Ipv4Addr};
 
 use imbl::{OrdMap, OrdSet};
 use scp_model::{
-    ImageId, Kind, ProjectId, ResourceId, ResourceKey, Resources, VmId,
+    ImageId, Kind, ProjectId, ResourceId, ResourceKey, Resources, Timestamp, VmId,
     database::Database,
     network::node::{Mac, NetNumber},
     resource::{Resource, Spec},
@@ -37,16 +37,26 @@ pub struct ResourceIndex {
     pub forwarded_by: OrdSet<(ResourceId, ResourceId)>,
     /// Volumes of each VM, the one that it boots from first.
     pub volumes_of: OrdSet<(VmId, bool, ResourceId)>,
-    /// Volumes that began as an image.
+    /// Volumes that need an image.
     pub volumes_from: OrdSet<(ImageId, ResourceId)>,
     /// What volumes and databases take of a project's quota; no entry: nothing.
     pub takes: OrdMap<ProjectId, Resources>,
+    /// The entries of the trash, by when they expire.
+    pub trash: OrdSet<(Timestamp, ResourceKey)>,
+    /// The same by project, and by when they were deleted.
+    pub trash_of: OrdSet<(ProjectId, Timestamp, ResourceKey)>,
 }
 
 impl ResourceIndex {
     /// An error: something of it is given twice.
     pub fn add(&mut self, resource: &Resource) -> Result<(), String> {
         let key = resource.key();
+        self.volumes_from.extend(resource.images().map(|image| (image, key.id)));
+        if let Some((trashed, project)) = resource.trashed.as_ref().zip(resource.project) {
+            self.trash.insert((trashed.expires_at, key));
+            self.trash_of.insert((project, trashed.deleted_at, key));
+            return Ok(());
+        }
         if let Some(project) = resource.project {
             *self.counts.entry((project, key.kind)).or_default() += 1;
             let takes = takes_of(&resource.spec);
@@ -90,7 +100,6 @@ impl ResourceIndex {
                 inside && is_new(&mut self.floating, outside(database), key.id)
             }
             Spec::Volume(volume) => {
-                self.volumes_from.extend(volume.image.map(|image| (image, key.id)));
                 self.volumes_of.extend(volume.vm.map(|vm| (vm, !volume.is_root, key.id)));
                 true
             }
@@ -100,6 +109,14 @@ impl ResourceIndex {
 
     pub fn remove(&mut self, resource: &Resource) {
         let key = resource.key();
+        for image in resource.images() {
+            self.volumes_from.remove(&(image, key.id));
+        }
+        if let Some((trashed, project)) = resource.trashed.as_ref().zip(resource.project) {
+            self.trash.remove(&(trashed.expires_at, key));
+            self.trash_of.remove(&(project, trashed.deleted_at, key));
+            return;
+        }
         if let Some(project) = resource.project {
             let of = (project, key.kind);
             let count = self.counts.get_mut(&of).expect("what there is was counted");
@@ -151,9 +168,6 @@ impl ResourceIndex {
                 forget(&mut self.floating, outside(database));
             }
             Spec::Volume(volume) => {
-                if let Some(image) = volume.image {
-                    self.volumes_from.remove(&(image, key.id));
-                }
                 if let Some(vm) = volume.vm {
                     self.volumes_of.remove(&(vm, !volume.is_root, key.id));
                 }
@@ -169,7 +183,7 @@ fn outside(database: &Database) -> Option<(ResourceId, Ipv4Addr)> {
 }
 
 /// What a resource takes of its project's quota, beside being one.
-fn takes_of(spec: &Spec) -> Resources {
+pub(super) fn takes_of(spec: &Spec) -> Resources {
     match spec {
         Spec::Volume(volume) => Resources { disk_mib: volume.size_mib, ..Resources::default() },
         Spec::Database(database) => database::takes(database),

@@ -10,6 +10,7 @@ mod network;
 pub mod perimeter;
 pub mod policy;
 mod port;
+pub(crate) mod restored;
 pub mod trace;
 mod treaty;
 mod volume;
@@ -142,8 +143,13 @@ impl State {
         T::of(&self.resources.get(&ResourceKey { kind: T::KIND, id })?.spec)
     }
 
-    /// All resources of a kind, in the order of their ids.
+    /// All resources of a kind that are in use, in the order of their ids.
     pub fn resources_of(&self, kind: Kind) -> impl Iterator<Item = &Resource> {
+        self.resources_and_trash_of(kind).filter(|resource| !resource.is_trashed())
+    }
+
+    /// The same with those in the trash.
+    pub fn resources_and_trash_of(&self, kind: Kind) -> impl Iterator<Item = &Resource> {
         let key = |id: u128| ResourceKey { kind, id: ResourceId::from_u128(id) };
         self.resources.range(key(0)..=key(u128::MAX)).map(|(_, resource)| &**resource)
     }
@@ -165,7 +171,7 @@ impl State {
     pub fn find_resource(&self, kind: Kind, owner: Option<ProjectId>, name_or_id: &str) -> Option<&Resource> {
         let get = |id| self.resources.get(&ResourceKey { kind, id }).map(|resource| &**resource);
         let by_id = ResourceId::from_str(name_or_id).ok().and_then(get);
-        by_id.filter(|resource| resource.project == owner).or_else(|| {
+        by_id.filter(|resource| resource.project == owner && !resource.is_trashed()).or_else(|| {
             let name = Name::new(name_or_id).ok()?;
             match self.derived.names.get(&(NameScope::Resources(kind, owner), name))? {
                 Subject::Resource(key) => get(key.id),

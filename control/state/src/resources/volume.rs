@@ -61,7 +61,8 @@ fn has_room_to_grow(state: &State, id: ResourceId, growth_mib: u64) -> Result<()
     let lacks: Vec<String> = copies
         .filter_map(|(node, replica)| {
             let node = state.nodes.get(node)?;
-            let free = state.free_on(node, replica.disk);
+            // The scheduler purges the trash from a disk on which too much is promised.
+            let free = state.free_on(node, replica.disk) + state.reclaimable_mib(node, replica.disk);
             let name = &node.profile.name;
             (free < growth_mib).then(|| format!("the disk of its copy on {name} has {free} MiB left"))
         })

@@ -9,3 +9,4 @@ mod properties;
 mod queries;
 mod residency;
 mod support;
+mod trash;

@@ -54,6 +54,7 @@ impl Server {
             file: None,
             serves,
             required,
+            is_dormant: false,
         };
         self.copies.ensure(&order).await.expect("no I/O error");
         let fact = self.copies.facts(VOLUME, &[].into()).expect("facts")[0];

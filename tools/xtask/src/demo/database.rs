@@ -269,7 +269,7 @@ fn play_engine(city: &mut City, timeline: &mut Timeline, (engine, measures): Mea
     }
     measures.unrestored_rows = Some(undo_mistake(city, (&shop, witness), told)?);
     timeline.reached(format!("{engine}: a deleted table is back in a database of the moment before"));
-    city.scpctl(witness, &["db", "delete", &shop.name, "--yes"])?;
+    city.scpctl(witness, &["db", "delete", &shop.name, "--yes", "--purge"])?;
     Ok(())
 }
 
@@ -315,7 +315,7 @@ fn undo_mistake(city: &City, (shop, witness): (&Shop, &'static str), told: Vec<u
     let restored = Shop::known(city, (shop.engine, &shop.inner), &city.ask(witness, &restore)?)?;
     let mut seen = DatabaseMeasures::default();
     audit(city, (&restored, witness), told, &mut seen)?;
-    city.scpctl(witness, &["db", "delete", &new, "--yes"])?;
+    city.scpctl(witness, &["db", "delete", &new, "--yes", "--purge"])?;
     seen.lost_rows.context("nobody looked")
 }
 

@@ -38,7 +38,7 @@ const OPERATIONS: [&str; 9] = [
     "detach dataN",
     "revert dataN snapshotN",
     "attach dataN ledger",
-    "delete otherN",
+    "delete otherN --purge",
 ];
 /// So much at the beginning of the volume is written and compared.
 const PATTERN_BYTES: u64 = 1 << 20;
@@ -141,7 +141,7 @@ impl Test<'_> {
             played.with_context(|| format!("volume {operation}, with {part:?} killed at step {step}"))?;
         }
         self.volume("detach dataN")?;
-        self.volume("delete dataN")?;
+        self.volume("delete dataN --purge")?;
         self.city.scpctl("n1", &["image", "delete", &format!("snapshot{}", self.round)])?;
         retry(|| {
             let servers = self.city.servers.servers.iter();

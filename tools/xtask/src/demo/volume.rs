@@ -144,7 +144,7 @@ fn backups(city: &City, timeline: &mut Timeline, home: &str) -> Result<()> {
     let ask = |words: &[&str]| city.ask(home, &[words, &["--wait"]].concat());
     let to = folder.to_str().context("the demo's directory has a strange name")?;
     ask(&["backup", "schedule", "extra", "--to", to, "--passphrase-file", "passphrase"])?;
-    city.scpctl(home, &["volume", "delete", "extra"])?;
+    city.scpctl(home, &["volume", "delete", "extra", "--purge"])?;
     ask(&["backup", "restore", "extra", "--as", "extra-again"])?;
     ask(&["volume", "attach", "extra-again", "ledger"])?;
     let read = ["vm", "ssh", "-i", "me.key", "root@ledger", "head -n 1 /dev/vdc"];

@@ -181,6 +181,7 @@ fn shown_as<T: Served>(state: &State, resource: &Resource) -> Option<v1::Resourc
         name: resource.name.to_string(),
         project: resource.project.map(|project| project_reference(state, project)),
         generation: resource.generation,
+        protected: resource.is_protected,
         labels: labels_of(state, Subject::Resource(resource.key())),
         created_at: resource.created_at.into(),
         spec: T::of(&resource.spec)?.view(state, resource),
@@ -287,7 +288,7 @@ fn shown_again<T: Served>(call: &Call, key: ResourceKey) -> Answer {
 async fn delete<T: Served>(
     mut call: Call,
     Path(name): Path<String>,
-    Params(query): Params<v1::OneQuery>,
+    Params(query): Params<v1::DeleteQuery>,
 ) -> Answer {
     if let Some(answer) = call.repeated() {
         return answer.and_then(|()| call.no_content());
@@ -296,19 +297,27 @@ async fn delete<T: Served>(
     let key = resource.key();
     call.may(actions(T::KIND).1, scope(resource.project))?;
     T::of(&resource.spec).map_or(Ok(()), |spec| spec.may_become(&call, None))?;
-    call.commit(Command::DeleteResource(DeleteResource { key })).await?;
+    call.commit(super::trash::deletion(&call.state, &query, Command::DeleteResource(DeleteResource { key })))
+        .await?;
     call.no_content()
 }
 
 impl Call {
     /// A resource, among what the asker may see.
-    fn find_resource(&self, kind: Kind, text: &str, project: Option<&str>) -> Result<&Resource, Problem> {
+    pub(super) fn find_resource(
+        &self,
+        kind: Kind,
+        text: &str,
+        project: Option<&str>,
+    ) -> Result<&Resource, Problem> {
         let (read, _) = actions(kind);
         // Clients send their context's project with every name; what belongs to the city is in no project.
         let project = project.filter(|_| !kind.about().is_of_city);
         let within = project.map(|text| self.find_project(text)).transpose()?.map(|project| project.id);
         let visible = |it: &&Resource| {
-            self.allowed(read, scope(it.project)) && within.is_none_or(|project| it.project == Some(project))
+            !it.is_trashed()
+                && self.allowed(read, scope(it.project))
+                && within.is_none_or(|project| it.project == Some(project))
         };
         let by_id = ResourceId::from_str(text)
             .ok()

@@ -11,7 +11,9 @@ use utoipa::{
 };
 
 use super::Served;
-use crate::v1::{LabelsChange, ListQuery, OneQuery, PROBLEM_JSON, Problem, Resource, ResourceKind};
+use crate::v1::{
+    DeleteQuery, LabelsChange, ListQuery, OneQuery, PROBLEM_JSON, Problem, Resource, ResourceKind,
+};
 
 const JSON: &str = "application/json";
 
@@ -102,7 +104,10 @@ pub(super) fn describe<T: Served>(document: &mut OpenApi) {
         ),
         (HttpMethod::Delete, "delete", format!("Delete a {word} that nothing uses."), None),
     ] {
-        let parameters = OneQuery::into_params(|| Some(ParameterIn::Query));
+        let parameters = match method {
+            HttpMethod::Delete => DeleteQuery::into_params(|| Some(ParameterIn::Query)),
+            _ => OneQuery::into_params(|| Some(ParameterIn::Query)),
+        };
         let operation = operation(&id(verb), summary).parameter(name()).parameters(Some(query(parameters)));
         let operation = operation.request_body(change.map(|change| body(change)));
         let done = match method {

@@ -57,5 +57,5 @@ pub(super) async fn restore(
         storage_mib,
         ..DatabaseCreate::default()
     };
-    create(order, app).await
+    create(order, false, app).await
 }

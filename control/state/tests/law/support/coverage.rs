@@ -47,10 +47,12 @@ names! { command_name, COMMANDS, Command:
     AssignMember ReplacePrimary CorrectTime SetDataRules SetDataClass SetLegalBasis
     RecordAccess AddDisk RemoveDisk ChangeVm Amend CreateApiToken RevokeApiToken RecordApiTokenUse
     RequestJoin ApproveJoin SetJoinApproval ChangeEgress
+    MoveToTrash RestoreFromTrash PurgeFromTrash SetTrashRetention SetProtection SetDormant
 }
 
 names! { rejection_name, REJECTIONS, Rejection:
     NotInitialised AlreadyInitialised NotFound NameTaken IdTaken QuotaExceeded InUse Invalid StalePlan
     StaleEpoch WrongState TokenUnknown TokenExpired TokenUsed ProtocolTooFar BrakeEngaged Forbidden
     LimitReached DataForbidden DataMisplaced DiskNeeded NoRoom Changed KeyReused
+    Protected
 }

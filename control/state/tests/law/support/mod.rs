@@ -6,6 +6,7 @@ pub mod nodes;
 pub mod residency;
 pub mod resources;
 mod tokens;
+mod trash;
 pub mod words;
 
 use std::collections::BTreeMap;

@@ -91,6 +91,7 @@ fn plain(world: &mut World, line: &Line<'_>) -> (Command, Actor) {
         .or_else(|| nodes::command(world, line).map(|command| (command, root)))
         .or_else(|| tenancy(world, line).map(|command| (command, root)))
         .or_else(|| tokens::command(world, line).map(|command| (command, root)))
+        .or_else(|| super::trash::command(world, line).map(|command| (command, root)))
         .or_else(|| vm(world, line).map(|command| (command, root)))
         .or_else(|| resources::command(world, line).map(|command| (command, root)))
         .or_else(|| residency::command(world, line).map(|command| (command, root)))

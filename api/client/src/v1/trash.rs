@@ -1,0 +1,84 @@
+//! The trash, and protection against deletion.
+
+use serde::{Deserialize, Serialize};
+use utoipa::{IntoParams, ToSchema};
+
+use super::{Consistency, Reference, Time};
+
+/// A deleted VM, volume or database that can be restored.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
+pub struct TrashEntry {
+    /// The id that it had, and has again after a restore.
+    pub id: String,
+    /// `vm`, `volume` or `database`.
+    pub kind: String,
+    pub name: String,
+    pub project: Reference,
+    /// Of its disk.
+    pub size_mib: u64,
+    /// Those that it had, floating IPs first. They are not reserved.
+    pub addresses: Vec<String>,
+    pub deleted_at: Time,
+    /// When it is purged, unless its space is needed earlier.
+    pub expires_at: Time,
+}
+
+#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
+#[serde(deny_unknown_fields)]
+pub struct TrashRestore {
+    /// Absent: the name that it had.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub name: Option<String>,
+}
+
+/// Where to look for an entry of the trash.
+#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize, IntoParams)]
+#[serde(deny_unknown_fields)]
+#[into_params(parameter_in = Query)]
+pub struct TrashQuery {
+    /// Only in this project.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub project: Option<String>,
+    /// Only of this kind: `vm`, `volume` or `database`.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub kind: Option<String>,
+}
+
+/// How to delete a VM or a resource.
+#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize, IntoParams)]
+#[serde(deny_unknown_fields)]
+#[into_params(parameter_in = Query)]
+pub struct DeleteQuery {
+    /// Project in which the name is looked up; needed only where several projects have that name.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub project: Option<String>,
+    /// `true`: a VM, volume or database is deleted for good, and does not go to the trash.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub purge: Option<bool>,
+    /// `linearizable` (default) or `stale`.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    #[param(inline)]
+    pub consistency: Option<Consistency>,
+}
+
+#[derive(Debug, Clone, Copy, Default, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
+pub struct TrashSettings {
+    /// For how long a deletion can be undone; 0: deletions are final.
+    pub retention_s: u64,
+    /// False until every server runs release 0.3: there is no trash and no protection.
+    pub available: bool,
+}
+
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
+#[serde(deny_unknown_fields)]
+pub struct TrashSettingsSet {
+    /// For later deletions; 0 switches the trash off. At most 365 days.
+    pub retention_s: u64,
+}
+
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
+#[serde(deny_unknown_fields)]
+pub struct Protection {
+    /// While it is true, a deletion is refused.
+    pub protected: bool,
+}

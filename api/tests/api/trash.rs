@@ -1,0 +1,67 @@
+//! The trash: what a deletion does at each level, and what a refused restore says.
+
+use scp_model::Level;
+use serde_json::{Value, json};
+
+use crate::city::City;
+
+async fn volume(city: &City) -> String {
+    let made = city.post("member", "/v1/volumes", json!({ "name": "data", "size_mib": 10 })).await.ok();
+    made["id"].as_str().expect("an id").to_owned()
+}
+
+async fn trash(city: &City) -> Value {
+    city.get("member", "/v1/trash").await.ok()["items"].clone()
+}
+
+#[tokio::test]
+async fn below_the_third_level_a_deletion_is_final_and_no_trash_is_promised() {
+    let city = City::new().await;
+    city.cluster.state.lock().expect("no panic").rise_to(Level::RESOURCES);
+    volume(&city).await;
+    let settings = city.get("member", "/v1/projects/default/trash-settings").await.ok();
+    assert_eq!(settings, json!({ "retention_s": 0, "available": false }));
+    city.delete("member", "/v1/volumes/data").await.ok();
+    let state = city.cluster.snapshot();
+    assert!(state.storage.volumes.is_empty() && state.level_needed() <= Level::RESOURCES);
+}
+
+#[tokio::test]
+async fn an_entry_is_reached_only_through_the_trash() {
+    let city = City::risen().await;
+    let id = volume(&city).await;
+    city.delete("member", "/v1/volumes/data").await.ok();
+    for path in [format!("/v1/volumes/{id}"), format!("/v1/volumes/{id}/content")] {
+        city.get("admin", &path).await.problem("not_found");
+    }
+    assert_eq!(city.get("member", "/v1/volumes").await.ok()["items"], json!([]));
+    assert_eq!(trash(&city).await[0]["id"], id);
+    city.post("stranger", &format!("/v1/trash/{id}/restore"), json!({})).await.problem("not_found");
+
+    volume(&city).await;
+    let taken = city.post("member", "/v1/trash/data/restore", json!({})).await.problem("name_taken");
+    assert!(taken["remedy"].as_str().is_some_and(|it| it.ends_with("--name data-restored")), "{taken}");
+    city.delete("member", "/v1/volumes/data").await.ok();
+    city.post("member", "/v1/trash/data/restore", json!({})).await.problem("ambiguous");
+    city.post("member", &format!("/v1/trash/{id}/restore"), json!({ "name": "old" })).await.ok();
+
+    city.put("member", "/v1/volumes/old/protection", json!({ "protected": true })).await.ok();
+    assert_eq!(city.get("member", "/v1/volumes/old").await.ok()["protected"], true);
+    let refused = city.delete("admin", "/v1/volumes/old?purge=true").await.problem("wrong_state");
+    assert!(refused["remedy"].as_str().is_some_and(|it| it.ends_with("volume unprotect old")), "{refused}");
+    city.put("member", "/v1/volumes/old/protection", json!({ "protected": false })).await.ok();
+    city.delete("member", "/v1/volumes/old?purge=true").await.ok();
+    assert_eq!(trash(&city).await.as_array().map(Vec::len), Some(1));
+}
+
+#[tokio::test]
+async fn a_disk_is_purged_from_by_a_recent_measurement_only() {
+    let state = City::risen().await.cluster.snapshot();
+    let node = state.nodes.values().next().expect("a node");
+    let is_full = |percent_free: u64, heard_ms_ago| {
+        let disk_mib_free = Some(node.profile.capacity.disk_mib * percent_free / 100);
+        let live = scp_api::cluster::LiveNode { disk_mib_free, heard_ms_ago, ..Default::default() };
+        !scp_api::full_disks::nearly_full(&state, &[(node.id, live)].into()).is_empty()
+    };
+    assert_eq!([is_full(2, 0), is_full(10, 0), is_full(2, 60_000)], [true, false, false]);
+}

@@ -1,0 +1,158 @@
+//! Deleting what holds data, and protecting it: the same for VMs, volumes and databases. A question or a remark promises the
+//! trash only if the city has said that there is one.
+
+use scp_client::v1;
+
+use crate::{
+    app::App,
+    error::{CliError, Exit, Result},
+    terminal,
+};
+
+#[derive(Debug, Clone, Copy, clap::Args)]
+pub struct Options {
+    /// Do not ask; a terminal is asked about VMs, volumes and databases
+    #[arg(long, short)]
+    pub yes: bool,
+    /// Delete a VM, volume or database for good, without the trash
+    #[arg(long)]
+    pub purge: bool,
+}
+
+/// What is to be deleted.
+pub struct Target<'a> {
+    pub id: &'a str,
+    pub name: &'a str,
+    pub project: &'a v1::Reference,
+    /// False for a VM whose disk is not a volume.
+    pub has_lasting_data: bool,
+    pub is_protected: bool,
+}
+
+/// A kind of thing that holds data.
+pub struct Noun {
+    /// Its path in the API.
+    pub collection: &'static str,
+    /// What is lost with one.
+    pub loss: &'static str,
+    /// Whether a final deletion needs `--yes` or `--purge` where nobody can be asked.
+    pub needs_yes: bool,
+}
+
+/// A deletion that was confirmed.
+pub struct Deletion {
+    /// None: it is final.
+    pub retention_s: Option<u64>,
+    /// The request has to say so.
+    pub skips_trash: bool,
+}
+
+impl Deletion {
+    /// The end of the remark that says that it is deleted.
+    pub fn remark(&self, id: &str) -> String {
+        let remark = |seconds| format!(" Undo it within {}: scpctl trash restore {id}", period(seconds));
+        self.retention_s.map(remark).unwrap_or_default()
+    }
+}
+
+/// `7 days`, `36 hours`.
+pub fn period(seconds: u64) -> String {
+    let units = [(86_400, "day"), (3600, "hour"), (60, "minute")];
+    let (size, unit) =
+        units.into_iter().find(|(size, _)| seconds.is_multiple_of(*size)).unwrap_or((1, "second"));
+    crate::output::count(usize::try_from(seconds / size).unwrap_or(usize::MAX), unit)
+}
+
+/// A server of release 0.2 does not know the route, and its city has no trash.
+pub async fn settings(app: &App, project: &str) -> Result<v1::TrashSettings> {
+    match app.client().await?.get_trash_settings(project).await.map_err(CliError::from) {
+        Err(error) if matches!(error.exit, Exit::NotFound) => Ok(v1::TrashSettings::default()),
+        answer => answer,
+    }
+}
+
+/// Finds out what becomes of each target, and asks at a terminal.
+pub async fn confirm(
+    app: &App,
+    noun: &Noun,
+    targets: &[Target<'_>],
+    options: Options,
+) -> Result<Vec<Deletion>> {
+    let mut deletions = Vec::new();
+    for target in targets {
+        if target.is_protected {
+            // The city would refuse it too, but only after the question and the deletions before it.
+            return Err(refusal(noun, target));
+        }
+        let settings = settings(app, &target.project.id).await?;
+        let is_kept = target.has_lasting_data && !options.purge && settings.retention_s > 0;
+        let retention_s = is_kept.then_some(settings.retention_s);
+        deletions.push(Deletion { retention_s, skips_trash: options.purge && settings.available });
+    }
+    let is_final = deletions.iter().any(|deletion| deletion.retention_s.is_none());
+    if terminal::is_there() || noun.needs_yes && is_final && !options.purge {
+        let names: Vec<&str> = targets.iter().map(|target| target.name).collect();
+        terminal::confirm(&question(noun.loss, &names, &deletions), options.yes)?;
+    }
+    Ok(deletions)
+}
+
+fn refusal(noun: &Noun, target: &Target<'_>) -> CliError {
+    let command = ["scpctl", noun.collection.trim_end_matches('s'), "unprotect", target.id].join(" ");
+    CliError::new(Exit::Refused, "wrong_state", format!("{} is protected against deletion", target.name))
+        .remedy(format!("If it is to be deleted, remove the protection first: {command}"))
+}
+
+fn question(loss: &str, names: &[&str], deletions: &[Deletion]) -> String {
+    let lost = names.iter().zip(deletions).filter(|(_, deletion)| deletion.retention_s.is_none());
+    let (all, lost) = (names.join(", "), lost.map(|(name, _)| *name).collect::<Vec<_>>());
+    match deletions.iter().filter_map(|deletion| deletion.retention_s).min() {
+        None => format!("Delete {all}, and {loss}? This cannot be undone."),
+        Some(seconds) if lost.is_empty() => {
+            format!("Delete {all}? It stays in the trash for {}.", period(seconds))
+        }
+        Some(_) => format!("Delete {all}? For {} this cannot be undone.", lost.join(", ")),
+    }
+}
+
+/// Before something is created with `--protect`: fails if the city cannot protect it.
+pub async fn require_protection(app: &App) -> Result<()> {
+    let projects = app.client().await?.list_projects(v1::ListQuery::default()).await?;
+    let Some(any) = projects.items.first() else { return Ok(()) };
+    if settings(app, &any.id).await?.available {
+        return Ok(());
+    }
+    Err(CliError::new(Exit::Refused, "level_too_low", "--protect needs release 0.3 on every server")
+        .remedy("Leave it out, or upgrade the servers first. See which are behind: scpctl status"))
+}
+
+/// Sets or removes the protection of what has this id, and says so.
+pub async fn protect(app: &App, collection: &str, id: &str, name: &str, is_protected: bool) -> Result<()> {
+    app.client().await?.set_protection(collection, id, is_protected).await?;
+    app.out.talk(match is_protected {
+        true => format!("{name} is protected against deletion."),
+        false => format!("{name} can be deleted again."),
+    });
+    Ok(())
+}
+
+/// For `show`.
+pub fn row(is_protected: bool) -> Option<(&'static str, String)> {
+    is_protected.then(|| ("protected", "yes".into()))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn the_question_promises_the_trash_only_for_what_goes_there() {
+        let of = |retention_s| Deletion { retention_s, skips_trash: false };
+        let week = Some(7 * 86_400);
+        let asked = |names: &[&str], deletions: &[Deletion]| question("its disk", names, deletions);
+        assert_eq!(asked(&["a"], &[of(None)]), "Delete a, and its disk? This cannot be undone.");
+        assert_eq!(asked(&["a"], &[of(week)]), "Delete a? It stays in the trash for 7 days.");
+        assert_eq!(asked(&["a", "b"], &[of(week), of(None)]), "Delete a, b? For b this cannot be undone.");
+        assert_eq!(of(None).remark("id"), "");
+    }
+}

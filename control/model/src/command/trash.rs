@@ -1,0 +1,50 @@
+//! The [trash](crate::trash), and protection against deletion. A subject is a VM, or a resource whose kind has a trash.
+
+use serde::{Deserialize, Serialize};
+
+use crate::{Name, ProjectId, ResourceId, Subject, trash::PurgeReason};
+
+/// Deletes as `DeleteVm` and `DeleteResource` do, but keeps the data. The deletion is final if the project's retention is 0,
+/// and for a VM whose disk is not a volume.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
+pub struct MoveToTrash {
+    pub subject: Subject,
+}
+
+/// Atomic. Refused if the name is taken or the quota does not suffice.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub struct RestoreFromTrash {
+    pub subject: Subject,
+    /// None: the name that it had.
+    pub name: Option<Name>,
+}
+
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
+pub struct PurgeFromTrash {
+    pub subject: Subject,
+    pub reason: PurgeReason,
+    /// The generation that the scheduler decided for: it is stale after a restore and another deletion.
+    pub basis: Option<u64>,
+}
+
+/// Applies to later deletions. 0 switches the project's trash off.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
+pub struct SetTrashRetention {
+    pub project: ProjectId,
+    pub retention_s: u64,
+}
+
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
+pub struct SetProtection {
+    pub subject: Subject,
+    pub is_protected: bool,
+}
+
+/// The scheduler starts the engines of a database in the trash so that its members can move, or stops them again.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
+pub struct SetDormant {
+    pub database: ResourceId,
+    pub is_dormant: bool,
+    /// The revision that the decision was made for.
+    pub basis: u64,
+}

@@ -1,0 +1,110 @@
+//! The trash: deleted VMs, volumes and databases that can still be restored.
+//!
+//! ```text
+//!   in use ──MoveToTrash──▶ in the trash ──PurgeFromTrash──▶ gone
+//!      ▲                         │           requested, expired, or its space is needed
+//!      └────RestoreFromTrash─────┘
+//! ```
+//! An entry is the [`Resource`] that holds the data, marked as [`Trashed`]. It keeps its replicas,
+//! and gives up its name, quota, addresses and processes. The entry of a VM is its root volume.
+//! See [decision 41](../../../docs/decisions/0041-the-trash-is-a-mark-on-a-resource.md).
+
+use serde::{Deserialize, Serialize};
+
+use crate::{
+    ImageId, Kind, Name, ResourceId, ResourceKey, Subject, Timestamp, VmId,
+    resource::{Of, Resource, Spec},
+    vm::VmSpec,
+    volume::Volume,
+};
+
+/// How long entries are kept unless their project has its own setting, in seconds: seven days.
+pub const RETENTION_S: u64 = 7 * 24 * 3600;
+/// A year. Anything longer is a job for backups.
+pub const RETENTION_S_MAX: u64 = 365 * 24 * 3600;
+
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Trashed {
+    pub deleted_at: Timestamp,
+    pub expires_at: Timestamp,
+    /// The VM that booted from this volume.
+    pub vm: Option<DeletedVm>,
+}
+
+/// What a restore needs to recreate a VM around its root volume.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub struct DeletedVm {
+    pub id: VmId,
+    pub spec: VmSpec,
+    pub created_at: Timestamp,
+    pub has_nesting: bool,
+    /// Its own security group, ports and floating IP, each after those that it uses.
+    pub parts: Vec<VmPart>,
+    /// Ports and volumes that were attached to it, and outlived it.
+    pub attached: Vec<ResourceKey>,
+    /// Floating IPs that outlived it, each with the port that it led to.
+    pub floating_ips: Vec<(ResourceId, ResourceId)>,
+}
+
+/// A resource that was created for a VM, and deleted with it.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub struct VmPart {
+    pub id: ResourceId,
+    pub name: Name,
+    pub spec: Spec,
+}
+
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
+pub enum PurgeReason {
+    Requested,
+    Expired,
+    /// A disk is nearly full, or something in use needs the capacity.
+    SpaceNeeded,
+    /// Its project's trash has too many entries.
+    TooMany,
+    ProjectDeleted,
+    /// Its only current replica was on a server or disk that is given up.
+    StorageRemoved,
+}
+
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub enum TrashEvent {
+    Entered { expires_at: Timestamp },
+    Restored,
+    Purged { name: Name, reason: PurgeReason },
+    RetentionSet { retention_s: u64 },
+    ProtectionSet { is_protected: bool },
+}
+
+impl Kind {
+    /// Whether resources of this kind hold data: they go to the trash, and can be protected.
+    pub const fn has_trash(self) -> bool {
+        matches!(self, Self::Volume | Self::Database)
+    }
+}
+
+impl Resource {
+    pub fn is_trashed(&self) -> bool {
+        self.trashed.is_some()
+    }
+
+    pub fn deleted_vm(&self) -> Option<&DeletedVm> {
+        self.trashed.as_ref()?.vm.as_ref()
+    }
+
+    /// What users know this entry of the trash as: the VM, if it is a VM's root volume.
+    pub fn trash_subject(&self) -> Subject {
+        self.deleted_vm().map_or(Subject::Resource(self.key()), |vm| Subject::Vm(vm.id))
+    }
+
+    /// The name of [`Self::trash_subject`].
+    pub fn trash_name(&self) -> &Name {
+        self.deleted_vm().map_or(&self.name, |vm| &vm.spec.name)
+    }
+
+    /// The images that have to exist as long as it does.
+    pub fn images(&self) -> impl Iterator<Item = ImageId> + use<> {
+        let base = Volume::of(&self.spec).and_then(|volume| volume.image);
+        base.into_iter().chain(self.deleted_vm().map(|vm| vm.spec.image))
+    }
+}

@@ -1,0 +1,156 @@
+//! The trash gives way -> `PurgeFromTrash`, for an entry that has expired, and for the oldest one of a disk
+//!
+//! - on which something in use would be placed if the trash were not there,
+//! - on which more is promised than it offers, because a volume has grown or the overcommit ratio was lowered, or
+//! - that is nearly full ([`purges_for_full_disks`]).
+//!
+//! One entry of a node is purged at a time, and the next when its space is free, so no more is purged than is needed.
+//! Nothing is purged for a workload that would not fit anyway.
+
+use std::collections::BTreeMap;
+
+use scp_model::{
+    Command, DiskId, NodeId, Resources, Timestamp, Unit,
+    command::{PurgeFromTrash, SetDormant},
+    node::Node,
+    resource::Resource,
+    trash::PurgeReason,
+};
+use scp_state::{State, trash::TrashedCopy};
+
+use crate::{COMMANDS_MAX, Round, board::Board, databases, evacuate, place, volumes};
+
+/// A node that has not freed a purged copy after this long, in milliseconds, is not waited for.
+const REMOVAL_MS_MAX: u64 = 60_000;
+
+/// `planned` is the rest of this round.
+pub(crate) fn trash(round: &Round<'_>, planned: &[Command]) -> Vec<Command> {
+    let (state, now) = (round.state, round.view.now);
+    if state.trash().next().is_none() {
+        return Vec::new();
+    }
+    let has_expired = |entry: &&Resource| entry.trashed.as_ref().is_some_and(|it| it.expires_at <= now);
+    let expired = state.trash().take_while(has_expired).take(COMMANDS_MAX);
+    let expired: Vec<Command> = expired.map(|entry| purge(entry, PurgeReason::Expired)).collect();
+    if !expired.is_empty() {
+        return expired;
+    }
+    let overcommitted = state.nodes_up().find_map(|node| {
+        let mut disks = std::iter::once(None).chain(state.disks_on(node.id).map(|(id, _)| Some(id)));
+        disks.find_map(|disk| {
+            let is_over = state.overcommitted_mib(node, disk) > 0;
+            is_over.then(|| oldest_on(state, node.id, now, |copy| copy.disk == disk))?
+        })
+    });
+    let purged = overcommitted.map(|entry| purge(entry, PurgeReason::SpaceNeeded));
+    // While the round places anything, it is not known yet what will be left waiting.
+    let is_busy =
+        planned.iter().any(|it| destination(state, it).is_some() || matches!(it, Command::SetDormant(_)));
+    purged.or_else(|| (!is_busy && may_be_waiting(round)).then(|| make_room(round))?).into_iter().collect()
+}
+
+/// Purges the oldest entry of each disk that is nearly full; none as a disk stands for the node's system disk. Call it again
+/// only when the free space has been measured again.
+pub fn purges_for_full_disks(
+    state: &State,
+    full: &[(NodeId, Option<DiskId>)],
+    now: Timestamp,
+) -> Vec<Command> {
+    let oldest =
+        full.iter().filter_map(|(node, disk)| oldest_on(state, *node, now, |copy| copy.disk == *disk));
+    let oldest: BTreeMap<_, _> = oldest.map(|entry| (entry.key(), entry)).collect();
+    oldest.into_values().map(|entry| purge(entry, PurgeReason::SpaceNeeded)).collect()
+}
+
+fn purge(entry: &Resource, reason: PurgeReason) -> Command {
+    Command::PurgeFromTrash(PurgeFromTrash {
+        subject: entry.trash_subject(),
+        reason,
+        basis: Some(entry.generation),
+    })
+}
+
+/// None while the node is still freeing space.
+fn oldest_on<'a>(
+    state: &'a State,
+    node: NodeId,
+    now: Timestamp,
+    helps: impl Fn(&TrashedCopy<'a>) -> bool,
+) -> Option<&'a Resource> {
+    if state.evictions_on(node).any(|it| it.takes.disk_mib > 0 && now.since_ms(it.since) < REMOVAL_MS_MAX) {
+        return None;
+    }
+    let entries = state.trash_on(node).filter(helps).map(|copy| copy.entry);
+    entries.min_by_key(|entry| (entry.trashed.as_ref().map(|it| it.deleted_at), entry.key()))
+}
+
+/// A cheap test that spares most rounds the second plan.
+fn may_be_waiting(round: &Round<'_>) -> bool {
+    let state = round.state;
+    let is_in_use = |unit: Unit| !state.is_trashed(unit.subject());
+    state.pending_vms().next().is_some()
+        || state.derived.volumes_to_adjust.iter().any(|id| is_in_use(Unit::Replica(*id)))
+        || databases::lacks_members(state)
+        || !round.misplaced.is_empty()
+        || state.nodes.values().any(|node: &Node| node.draining || !node.is_up())
+        || state.storage.disks.values().any(|disk| !disk.takes_copies())
+}
+
+/// Stops a database of the trash if its memory suffices for what waits, and purges otherwise.
+fn make_room(round: &Round<'_>) -> Option<Command> {
+    let state = round.state;
+    let awake = state
+        .storage
+        .databases
+        .iter()
+        .find(|(id, status)| !status.is_dormant && state.is_trashed(Unit::Member(**id).subject()));
+    if let Some((id, status)) = awake
+        && first_placement(round, &state.without_trash(|takes| Resources { disk_mib: 0, ..takes })).is_some()
+    {
+        return Some(Command::SetDormant(SetDormant {
+            database: *id,
+            is_dormant: true,
+            basis: status.revision,
+        }));
+    }
+    let (node, command) = first_placement(round, &state.without_trash(|takes| takes))?;
+    let needs_system_disk = matches!(command, Command::AssignMember(_));
+    let helps = |copy: &TrashedCopy<'_>| match copy.disk {
+        None => true,
+        Some(disk) => {
+            !needs_system_disk && state.storage.disks.get(&(node, disk)).is_some_and(|it| it.takes_copies())
+        }
+    };
+    Some(purge(oldest_on(state, node, round.view.now, helps)?, PurgeReason::SpaceNeeded))
+}
+
+/// What this round would place first, and where, if the state were `supposed`.
+fn first_placement(round: &Round<'_>, supposed: &State) -> Option<(NodeId, Command)> {
+    let round = Round {
+        state: supposed,
+        view: round.view,
+        suspected: round.suspected.clone(),
+        rising: round.rising.clone(),
+        misplaced: round.misplaced.clone(),
+    };
+    let mut board = Board::new(supposed);
+    let mut commands = place::place(&round, &mut board, 1);
+    commands.extend(evacuate::evacuate(&round, &mut board, COMMANDS_MAX));
+    commands.extend(databases::databases(&round, &mut board, COMMANDS_MAX));
+    commands.extend(volumes::volumes(&round, &mut board, COMMANDS_MAX));
+    commands.into_iter().find_map(|command| Some((destination(supposed, &command)?, command)))
+}
+
+/// The node whose capacity a command takes.
+fn destination(state: &State, command: &Command) -> Option<NodeId> {
+    match command {
+        Command::BindVm(it) => Some(it.node),
+        Command::AssignReplica(it) if it.wanted => Some(it.node),
+        Command::AssignMember(it) if it.wanted => Some(it.node),
+        Command::EvacuateVm(it) => {
+            let vm = state.compute.vms.get(&it.vm)?;
+            Board::new(state).best(vm, |node| Some(node) == vm.node())
+        }
+        _ => None,
+    }
+}

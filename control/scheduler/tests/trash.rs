@@ -1,0 +1,200 @@
+//! The trash gives way to what is in use, oldest first and no further than needed, and its data leaves a drained node.
+
+#[path = "town/mod.rs"]
+mod town;
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use scp_model::{
+    Command, Digest, Epoch, Kind, Report, ResourceId, ResourceKey, Resources, Subject, Timestamp,
+    command::{ChangeResource, CreateResource, DrainNode, MoveToTrash},
+    database::{Backup, Database, DatabaseStatus, Durability, Engine, Position},
+    fact::{MemberFact, MemberRun},
+    op::Role,
+    resource::Spec,
+    trash::RETENTION_S,
+    volume::Volume,
+};
+use scp_scheduler::{View, purges_for_full_disks};
+use town::{PROJECT, Town};
+
+/// Each node has 100,000 MiB of disk and 4 GiB of memory.
+fn city(names: &[&str]) -> Town {
+    let mut town = Town::new(&town::node(names[0]));
+    names[1..].iter().for_each(|name| town.join(&town::node(name)));
+    town.rise();
+    town.rise_to(3);
+    for name in names {
+        town.report(name, vec![Report::Engines([(Engine::Postgres, "15".into())].into())]);
+    }
+    town
+}
+
+fn volume(size_mib: u64) -> Spec {
+    Spec::Volume(Volume { size_mib, replicas: 1, image: None, vm: None, is_root: false, reverts: 0 })
+}
+
+fn database(memory_mib: u64) -> Spec {
+    Spec::Database(Database {
+        engine: Engine::Postgres,
+        members: 1,
+        resources: Resources { vcpus: 1, memory_mib, disk_mib: 1024 },
+        durability: Durability::Replicated,
+        network: None,
+        addresses: BTreeSet::new(),
+        users: BTreeMap::new(),
+        schemas: BTreeSet::new(),
+        extensions: BTreeSet::new(),
+        secret: Digest([7; 32]),
+        restarts: 0,
+        outside: None,
+        full_after: Timestamp(0),
+        from: None,
+    })
+}
+
+fn create(town: &mut Town, number: u128, spec: Spec) -> ResourceKey {
+    let key = ResourceKey { kind: spec.kind(), id: ResourceId::from_u128(number) };
+    let create =
+        CreateResource { id: key.id, name: town::name(&format!("r{number}")), project: Some(PROJECT), spec };
+    town.lead(Command::CreateResource(Box::new(create))).expect("it is within the quota");
+    settle(town);
+    key
+}
+
+fn create_and_delete(town: &mut Town, number: u128, spec: Spec) -> ResourceKey {
+    let key = create(town, number, spec);
+    let is_placed = match key.kind {
+        Kind::Volume => !town.state.storage.volumes[&key.id].replicas.is_empty(),
+        _ => !town.state.storage.databases[&key.id].members.is_empty(),
+    };
+    assert!(is_placed, "{key} found no room");
+    town.lead(Command::MoveToTrash(MoveToTrash { subject: Subject::Resource(key) })).expect("it is unused");
+    key
+}
+
+fn trash(town: &Town) -> Vec<u128> {
+    town.state.trash_of(PROJECT).map(|entry| entry.id.0.as_u128()).collect()
+}
+
+/// Nodes remove at once what they are to remove, and members are at once what they are to be.
+fn round(town: &mut Town) -> bool {
+    town.pass_ms(1_000);
+    let me = *town.state.nodes.keys().next().expect("a city has a node");
+    let (suspicions, heard, servers_there) = Default::default();
+    let view = View { now: town.now, me, leader_since: Timestamp(0), suspicions, heard, servers_there };
+    let evictions: Vec<_> = town.state.evictions.values().copied().collect();
+    let plan = scp_scheduler::plan(&town.state, &view);
+    let is_done = plan.is_empty() && evictions.is_empty();
+    plan.into_iter().for_each(|command| town.lead(command).expect("it fits"));
+    // A round late, so that a plan sees space that is still being freed.
+    for it in evictions {
+        let name = town.node_name(it.node).to_owned();
+        town.report(&name, vec![Report::UnitGone { unit: it.unit, epoch: Epoch(u64::MAX) }]);
+    }
+    for (database, status) in town.state.storage.databases.clone() {
+        for (node, member) in &status.members {
+            let run = match town.state.role_of(database, *node).expect("a member has a role") {
+                Role::Primary { others: level, .. } => MemberRun::Serving {
+                    settled: 1,
+                    warning: None,
+                    level,
+                    lost: BTreeSet::new(),
+                    backup: Backup::default(),
+                },
+                Role::Replica { .. } => MemberRun::Following(Position::default()),
+                Role::Halted => MemberRun::Halted(Position::default()),
+                Role::Dormant => continue,
+            };
+            // The report of one member can raise it for the next.
+            let revision = town.state.storage.databases[&database].revision;
+            let (epoch, health) = (member.epoch, Default::default());
+            let fact = MemberFact { database, epoch, generation: 1, revision, run, sequence: 0, health };
+            let name = town.node_name(*node).to_owned();
+            town.report(&name, vec![Report::Member(fact)]);
+        }
+    }
+    is_done
+}
+
+fn settle(town: &mut Town) {
+    let mut quiet = 0;
+    for _ in 0..100 {
+        quiet = if round(town) { quiet + 1 } else { 0 };
+        if quiet == 3 {
+            return;
+        }
+    }
+    panic!("the city does not come to rest");
+}
+
+#[test]
+fn a_loop_that_creates_and_deletes_never_runs_out_of_disk_or_memory() {
+    let mut town = city(&["n1"]);
+    for number in 1..=10 {
+        create_and_delete(&mut town, number, volume(30_000));
+    }
+    assert_eq!(trash(&town), [8, 9, 10], "the oldest go, and no more than needed");
+    for number in 11..=14 {
+        create_and_delete(&mut town, number, database(3000));
+    }
+    assert_eq!(trash(&town), [8, 9, 10, 11, 12, 13, 14], "memory costs no entry");
+}
+
+#[test]
+fn nothing_is_purged_for_what_would_not_fit_anyway() {
+    let mut town = city(&["n1"]);
+    create_and_delete(&mut town, 1, volume(30_000));
+    create(&mut town, 2, volume(200_000));
+    create(&mut town, 3, database(64_000));
+    assert_eq!(trash(&town), [1]);
+}
+
+#[test]
+fn a_volume_grows_into_the_trash() {
+    let mut town = city(&["n1"]);
+    (1..=2).for_each(|number| _ = create_and_delete(&mut town, number, volume(30_000)));
+    let id = create(&mut town, 3, volume(30_000)).id;
+    let mut grow = |size_mib| {
+        town.lead(Command::ChangeResource(Box::new(ChangeResource { id, basis: 1, spec: volume(size_mib) })))
+    };
+    grow(101_000).expect_err("the disk is smaller");
+    grow(60_000).expect("the trash gives way");
+    settle(&mut town);
+    assert_eq!(trash(&town), [2]);
+}
+
+#[test]
+fn entries_go_when_they_expire_or_their_disk_is_full() {
+    let mut town = city(&["n1"]);
+    (1..=3).for_each(|number| _ = create_and_delete(&mut town, number, volume(10)));
+    let full = [(town.node("n1"), None)];
+    for left in [&[2, 3], &[2, 3]] {
+        for command in purges_for_full_disks(&town.state, &full, town.now) {
+            town.lead(command).expect("it is in the trash");
+        }
+        assert_eq!(trash(&town), left, "the next one waits until the first is removed");
+    }
+    town.pass_ms(RETENTION_S * 1000 - 60_000);
+    settle(&mut town);
+    assert_eq!(trash(&town), [2, 3]);
+    town.pass_ms(60_000);
+    settle(&mut town);
+    assert!(town.state.storage.volumes.is_empty());
+}
+
+#[test]
+fn a_dormant_database_wakes_to_leave_a_drained_node_and_sleeps_again() {
+    let mut town = city(&["n1", "n2"]);
+    let id = create_and_delete(&mut town, 1, database(512)).id;
+    let status = |town: &Town| -> DatabaseStatus { town.state.storage.databases[&id].clone() };
+    settle(&mut town);
+    assert!(status(&town).is_dormant);
+    let node = status(&town).primary.expect("it has a member");
+    town.lead(Command::DrainNode(DrainNode { node })).expect("it is a node");
+    settle(&mut town);
+    town.pass_ms(120_000);
+    settle(&mut town);
+    let moved = status(&town);
+    assert!(moved.is_dormant && moved.members.len() == 1 && !moved.members.contains_key(&node), "{moved:?}");
+}

@@ -1,0 +1,134 @@
+//! Restores an entry of the trash under its old id. Atomic: a refused restore leaves the entry as it was.
+
+use scp_model::{
+    EventKind, Kind, Name, ProjectId, Rejection, ResourceKey, Resources, Subject, Unit, VmId,
+    command::RestoreFromTrash,
+    holding::Holding,
+    network::spec::{FloatingIp, Port},
+    resource::{Resource, Spec},
+    trash::{DeletedVm, TrashEvent},
+    vm::VmSpec,
+    volume::Volume,
+};
+
+use super::{Change, Effect, Verdict, create_vm};
+use crate::{
+    NameScope,
+    resources::{self, Draft, restored},
+};
+
+impl Effect for RestoreFromTrash {
+    fn apply(&self, change: &mut Change<'_>) -> Verdict {
+        let subject = self.subject;
+        let mut entry = change.state.trashed(subject).ok_or(Rejection::NotFound { subject })?.clone();
+        let name = self.name.clone().unwrap_or_else(|| entry.trash_name().clone());
+        let vm = entry.trashed.take().and_then(|trashed| trashed.vm);
+        change.whole(|change| match vm {
+            Some(vm) => change.restore_vm(entry, &vm, &name),
+            None => change.restore_resource(Resource { name, ..entry }),
+        })?;
+        change.trash_event(subject, TrashEvent::Restored);
+        Ok(())
+    }
+}
+
+impl Change<'_> {
+    /// `resource` is the entry without its mark, and with the name that it is to have.
+    fn restore_resource(&mut self, mut resource: Resource) -> Verdict {
+        let (key, name) = (resource.key(), resource.name.clone());
+        let project = resource.project.expect("kinds with a trash belong to projects");
+        self.state.may_add(key.kind, Some(project), &name)?;
+        if let Spec::Database(database) = &mut resource.spec {
+            if let Some(why) = self.state.obstacle_to_waking(key.id) {
+                return Err(Rejection::NoRoom { what: format!("database {name}"), why });
+            }
+            if !database.network.is_some_and(|id| restored::has(self.state, project, Kind::Network, id)) {
+                database.network = Some(self.home(project)?.network);
+            }
+        }
+        let spec = restored::entry(self.state, project, resource.spec.clone())?;
+
+        self.replace_resource(Resource { spec, generation: resource.generation + 1, ..resource });
+        let subject = Subject::Resource(key);
+        self.state
+            .derived
+            .names
+            .insert((NameScope::Resources(key.kind, Some(project)), name.clone()), subject);
+        let holdings = match key.kind {
+            Kind::Database => vec![Holding::Unit(Unit::Member(key.id)), Holding::Backup(key.id)],
+            _ => vec![Holding::Unit(Unit::Replica(key.id)), Holding::VolumeBackup(key.id)],
+        };
+        holdings.into_iter().for_each(|holding| self.state.rename_holding(holding, &name));
+        self.event(subject, Some(project), EventKind::ResourceCreated { name });
+        self.settle_processes(key);
+        Ok(())
+    }
+
+    /// The VM is pending afterwards, as after an evacuation.
+    fn restore_vm(&mut self, mut root: Resource, vm: &DeletedVm, name: &Name) -> Verdict {
+        let (id, project) = (vm.id, vm.spec.project);
+        let spec = VmSpec { name: name.clone(), reboots: 0, ..vm.spec.clone() };
+        // Its disk counts as a volume.
+        let resources = Resources { disk_mib: 0, ..spec.resources };
+        create_vm::may_exist(self.state, &VmSpec { resources, ..spec.clone() })?;
+        create_vm::insert(self, id, &spec);
+        let usage = self.state.derived.usage.get_mut(&project).expect("a project has its usage");
+        usage.resources.disk_mib -= spec.resources.disk_mib;
+        self.state.compute.vms.get_mut(&id).expect("the VM was inserted above").created_at = vm.created_at;
+        if vm.has_nesting {
+            self.state.compute.nesting.insert(Subject::Vm(id));
+        }
+        self.event(Subject::Vm(id), Some(project), EventKind::VmCreated { name: name.clone() });
+
+        // What was named after the VM follows its new name.
+        let renamed = |old: &Name| if *old == vm.spec.name { name.clone() } else { old.clone() };
+        if let Spec::Volume(volume) = &mut root.spec {
+            volume.vm = Some(id);
+        }
+        let root_name = self.free_name((Kind::Volume, project), &renamed(&root.name), root.id);
+        self.restore_resource(Resource { name: root_name, made_for: Some(id), ..root })?;
+        for part in &vm.parts {
+            let is_free =
+                !self.state.resources.contains_key(&ResourceKey { kind: part.spec.kind(), id: part.id });
+            if let Some(spec) = restored::part(self.state, project, part.spec.clone()).filter(|_| is_free) {
+                self.make(part.id, (project, &renamed(&part.name)), (spec, Some(id)))?;
+            }
+        }
+        vm.attached.iter().for_each(|key| self.reattach(project, *key, |spec| attached_to(id, spec)));
+        for (floating, port) in &vm.floating_ips {
+            if self.state.spec_of::<Port>(*port).is_some_and(|port| port.vm == Some(id)) {
+                self.reattach(project, ResourceKey { kind: Kind::FloatingIp, id: *floating }, |spec| {
+                    match spec {
+                        Spec::FloatingIp(it) if it.port.is_none() && it.forwards.is_empty() => {
+                            Some(Spec::FloatingIp(FloatingIp { port: Some(*port), ..it }))
+                        }
+                        _ => None,
+                    }
+                });
+            }
+        }
+        self.connect_if_alone(id);
+        Ok(())
+    }
+
+    /// Changes a resource that outlived a VM, unless it is gone, is used otherwise, or the change is not allowed any more.
+    fn reattach(&mut self, project: ProjectId, key: ResourceKey, change: impl FnOnce(Spec) -> Option<Spec>) {
+        let Ok(before) = self.state.known_resource(key) else { return };
+        let Some(spec) = change(before.spec.clone()).filter(|_| before.project == Some(project)) else {
+            return;
+        };
+        let draft = Draft { id: key.id, project: before.project, before: Some(&before.spec) };
+        if let Ok(spec) = resources::complete(self.state, &draft, spec) {
+            self.respec(key, spec);
+        }
+    }
+}
+
+/// A port or volume that no VM has, as this VM's.
+fn attached_to(vm: VmId, spec: Spec) -> Option<Spec> {
+    match spec {
+        Spec::Port(port) if port.vm.is_none() => Some(Spec::Port(Port { vm: Some(vm), ..port })),
+        Spec::Volume(volume) if volume.vm.is_none() => Some(Spec::Volume(Volume { vm: Some(vm), ..volume })),
+        _ => None,
+    }
+}

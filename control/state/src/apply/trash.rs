@@ -1,0 +1,277 @@
+//! Moves VMs and resources to the [trash](scp_model::trash), purges them, and protects them. [`super::restore`] is the way back.
+//!
+//! # Guarantees
+//! - An entry's replicas, marks and holdings are untouched, so every rule for data applies to it as before.
+//! - An entry has no name, quota or address, and keeps nothing from being deleted.
+//! - Each entry that leaves without a restore has a `Purged` event with the reason.
+
+use std::sync::Arc;
+
+use scp_model::{
+    EventKind, Kind, NodeId, ProjectId, Rejection, ResourceId, ResourceKey, Subject, Unit, VmId,
+    command::{MoveToTrash, PurgeFromTrash, SetDormant, SetProtection, SetTrashRetention},
+    database::{Database, MemberHealth, MemberPhase},
+    resource::{Resource, Spec},
+    trash::{DeletedVm, PurgeReason, RETENTION_S_MAX, TrashEvent, Trashed, VmPart},
+};
+
+use super::{
+    Change, Effect, Verdict,
+    check::{invalid, stale},
+    database,
+    vm::wrong_state,
+};
+use crate::{
+    State,
+    feasibility::{self, Room},
+    limits::TRASH_OF_PROJECT_MAX,
+};
+
+fn holds_no_data() -> Rejection {
+    invalid("subject", "only VMs, volumes and databases have a trash and can be protected")
+}
+
+impl Effect for MoveToTrash {
+    fn apply(&self, change: &mut Change<'_>) -> Verdict {
+        let state = &*change.state;
+        let has_trash = state.project_of(self.subject).is_some_and(|it| state.trash_retention_s(it) > 0);
+        match self.subject {
+            Subject::Vm(id) => {
+                if state.known_vm(id)?.is_deleting() {
+                    return Ok(());
+                }
+                state.is_unprotected(self.subject)?;
+                let vm = change.state.compute.vms.get_mut(&id).expect("the VM was found above");
+                vm.goes_to_trash = has_trash;
+                change.begin_deletion(id);
+            }
+            Subject::Resource(key) if key.kind.has_trash() => {
+                state.may_delete(key)?;
+                if has_trash { change.trash_resource(key, None) } else { change.drop_resource(key) }
+            }
+            _ => return Err(holds_no_data()),
+        }
+        Ok(())
+    }
+}
+
+impl Effect for PurgeFromTrash {
+    fn apply(&self, change: &mut Change<'_>) -> Verdict {
+        let subject = self.subject;
+        let entry = change.state.trashed(subject).ok_or(Rejection::NotFound { subject })?;
+        if self.basis.is_some_and(|basis| basis != entry.generation) {
+            return Err(stale("it was restored and deleted again"));
+        }
+        change.purge(entry.key(), self.reason);
+        Ok(())
+    }
+}
+
+impl Effect for SetTrashRetention {
+    fn apply(&self, change: &mut Change<'_>) -> Verdict {
+        let Self { project, retention_s } = *self;
+        change.state.known_project(project)?;
+        if retention_s > RETENTION_S_MAX {
+            return Err(invalid("retention_s", format!("is at most {RETENTION_S_MAX} seconds (365 days)")));
+        }
+        if change.state.trash_retention_s(project) != retention_s {
+            let known = change.state.tenancy.projects.get_mut(&project).expect("the project was found above");
+            known.trash_retention_s = Some(retention_s);
+            change.trash_event(Subject::Project(project), TrashEvent::RetentionSet { retention_s });
+        }
+        Ok(())
+    }
+}
+
+impl Effect for SetProtection {
+    fn apply(&self, change: &mut Change<'_>) -> Verdict {
+        let Self { subject, is_protected } = *self;
+        let flag = match subject {
+            Subject::Vm(id) => {
+                let vm = change.state.known_vm(id)?;
+                if vm.is_deleting() {
+                    return Err(wrong_state(vm, "being deleted"));
+                }
+                &mut change.state.compute.vms.get_mut(&id).expect("the VM was found above").is_protected
+            }
+            Subject::Resource(key) if key.kind.has_trash() => {
+                let owner = change.state.known_resource(key)?.made_for;
+                let owner = owner.and_then(|vm| change.state.compute.vms.get(&vm));
+                if let Some(vm) = owner.filter(|vm| vm.is_deleting()) {
+                    return Err(wrong_state(vm, "being deleted"));
+                }
+                let resource = change.state.resources.get_mut(&key).expect("the resource was found above");
+                &mut Arc::make_mut(resource).is_protected
+            }
+            _ => return Err(holds_no_data()),
+        };
+        if std::mem::replace(flag, is_protected) != is_protected {
+            change.trash_event(subject, TrashEvent::ProtectionSet { is_protected });
+        }
+        Ok(())
+    }
+}
+
+impl Effect for SetDormant {
+    fn apply(&self, change: &mut Change<'_>) -> Verdict {
+        let (_, status) = database::known(change.state, self.database)?;
+        database::is_current(status, self.basis)?;
+        if !change.state.is_trashed(Unit::Member(self.database).subject()) {
+            return Err(stale("it is not in the trash"));
+        }
+        if let Some(why) = change.state.obstacle_to_waking(self.database).filter(|_| !self.is_dormant) {
+            return Err(stale(why));
+        }
+        change.set_dormant(self.database, self.is_dormant);
+        Ok(())
+    }
+}
+
+impl State {
+    /// That deleting it deletes nothing that is protected. A VM takes its root volume with it.
+    pub(super) fn is_unprotected(&self, subject: Subject) -> Verdict {
+        let is_protected = match subject {
+            Subject::Vm(id) => {
+                if let Some(root) = self.root_of(id) {
+                    self.is_unprotected(Unit::Replica(root).subject())?;
+                }
+                self.compute.vms.get(&id).is_some_and(|vm| vm.is_protected)
+            }
+            Subject::Resource(key) => self.resources.get(&key).is_some_and(|it| it.is_protected),
+            _ => false,
+        };
+        if is_protected { Err(Rejection::Protected { subject }) } else { Ok(()) }
+    }
+
+    /// Which node lacks what for the engines of a dormant database; none: they can start.
+    pub fn obstacle_to_waking(&self, id: ResourceId) -> Option<String> {
+        let needs = self.spec_of::<Database>(id)?.resources.minus(self.takes_of_member(id));
+        self.storage.databases.get(&id)?.members.keys().find_map(|node| {
+            let node = self.nodes.get(node)?;
+            let obstacle = feasibility::shortage(needs, Room::of(self, node))?;
+            Some(format!("{} {obstacle}", node.profile.name))
+        })
+    }
+}
+
+impl Change<'_> {
+    pub(super) fn trash_event(&mut self, subject: Subject, event: TrashEvent) {
+        self.event(subject, self.state.project_of(subject), EventKind::Trash(event));
+    }
+
+    /// Puts a changed record in the place of the one with its key, and updates the index.
+    pub(super) fn replace_resource(&mut self, resource: Resource) {
+        let resource = Arc::new(resource);
+        let before = self.state.resources.insert(resource.key(), resource.clone());
+        self.state.derived.resources.remove(&before.expect("a resource that is replaced is known"));
+        self.state.derived.resources.add(&resource).expect("its addresses were checked");
+    }
+
+    /// Keeps the root volume of a VM that is about to go, with all that a restore needs.
+    pub(super) fn trash_vm(&mut self, id: VmId) {
+        let state = &*self.state;
+        let Some((vm, root)) = state.compute.vms.get(&id).zip(state.root_of(id)) else { return };
+        let mut own = self.made_for(id);
+        own.retain(|key| key.kind != Kind::Volume && !self.outlives(*key, id));
+        let parts = own.iter().filter_map(|key| state.resources.get(key));
+        let parts = parts.map(|it| VmPart { id: it.id, name: it.name.clone(), spec: it.spec.clone() });
+        let devices = state.ports_of(id).map(|(it, _)| it).chain(state.volumes_of(id).map(|(it, _)| it));
+        let floating_ips = state.ports_of(id).filter_map(|(port, _)| {
+            let floating = *state.derived.resources.floating_of.get(&port.id)?;
+            (!own.contains(&ResourceKey { kind: Kind::FloatingIp, id: floating }))
+                .then_some((floating, port.id))
+        });
+        let deleted = DeletedVm {
+            id,
+            spec: (*vm.spec).clone(),
+            created_at: vm.created_at,
+            has_nesting: state.compute.nesting.contains(&Subject::Vm(id)),
+            parts: parts.collect(),
+            attached: devices.filter(|it| it.made_for != Some(id)).map(Resource::key).collect(),
+            floating_ips: floating_ips.collect(),
+        };
+        self.trash_resource(ResourceKey { kind: Kind::Volume, id: root }, Some(deleted));
+    }
+
+    fn trash_resource(&mut self, key: ResourceKey, vm: Option<DeletedVm>) {
+        let mut entry =
+            (**self.state.resources.get(&key).expect("a resource that is deleted is known")).clone();
+        let project = entry.project.expect("kinds with a trash belong to projects");
+        let oldest = self.state.trash_of(project).next().map(Resource::key);
+        if let Some(oldest) = oldest.filter(|_| self.state.trash_of(project).count() >= TRASH_OF_PROJECT_MAX)
+        {
+            self.purge(oldest, PurgeReason::TooMany);
+        }
+        self.release_name(&entry);
+        let deleted_at = self.now();
+        let expires_at = deleted_at.plus_ms(self.state.trash_retention_s(project).saturating_mul(1000));
+        entry.trashed = Some(Box::new(Trashed { deleted_at, expires_at, vm }));
+        (entry.made_for, entry.generation) = (None, entry.generation + 1);
+        if let Spec::Volume(volume) = &mut entry.spec {
+            volume.vm = None;
+        }
+        let subject = entry.trash_subject();
+        self.replace_resource(entry);
+        self.settle_processes(key);
+        self.trash_event(subject, TrashEvent::Entered { expires_at });
+    }
+
+    /// Stops or starts what serves a resource that has entered or left the trash. A new kind adds its arm here.
+    pub(super) fn settle_processes(&mut self, key: ResourceKey) {
+        match key.kind {
+            Kind::Volume => self.settle_head(key.id),
+            Kind::Database => self.set_dormant(key.id, self.state.is_trashed(Subject::Resource(key))),
+            _ => {}
+        }
+    }
+
+    fn set_dormant(&mut self, id: ResourceId, is_dormant: bool) {
+        let (before, now) = (self.state.takes_of_member(id), self.now());
+        let status = self.state.storage.databases.get_mut(&id).expect("a database that changes is known");
+        // Also if it stays awake: a plan that was made for the trash is stale after a restore.
+        status.revision = self.index;
+        if std::mem::replace(&mut status.is_dormant, is_dormant) == is_dormant {
+            return;
+        }
+        status.since = now;
+        for member in status.members.values_mut() {
+            (member.phase, member.since, member.message) = (MemberPhase::Starting, now, None);
+            member.health = MemberHealth { oom_kills: member.health.oom_kills, ..MemberHealth::default() };
+        }
+        let nodes: Vec<NodeId> = status.members.keys().copied().collect();
+        let after = self.state.takes_of_member(id);
+        for node in nodes {
+            let allocated = self.state.derived.allocated.get_mut(&node).expect("a node has its sum");
+            *allocated = allocated.minus(before).plus(after);
+        }
+    }
+
+    /// Deletes an entry for good.
+    pub(super) fn purge(&mut self, key: ResourceKey, reason: PurgeReason) {
+        let entry = self.state.resources.get(&key).expect("an entry that is purged is known");
+        let (subject, name) = (entry.trash_subject(), entry.trash_name().clone());
+        self.trash_event(subject, TrashEvent::Purged { name, reason });
+        self.drop_resource(key);
+        self.state.residency.data_classes.remove(&subject);
+        for subject in [subject, Subject::Resource(key)] {
+            self.state.tenancy.labels.remove(&subject);
+        }
+    }
+
+    /// No entry outlives its project: nobody could be asked about it, and no policy would apply to it.
+    pub(super) fn purge_trash_of(&mut self, project: ProjectId) {
+        let keys: Vec<ResourceKey> = self.state.trash_of(project).map(Resource::key).collect();
+        keys.into_iter().for_each(|key| self.purge(key, PurgeReason::ProjectDeleted));
+    }
+
+    /// Purges the entries that are lost with a node.
+    pub(super) fn purge_only_copies_on(&mut self, node: NodeId) {
+        let is_lost = |key: &ResourceKey| match key.kind {
+            Kind::Database => self.state.is_only_member(key.id, node),
+            _ => self.state.is_only_copy(key.id, node),
+        };
+        let lost: Vec<ResourceKey> =
+            self.state.trash_on(node).map(|it| it.entry.key()).filter(is_lost).collect();
+        lost.into_iter().for_each(|key| self.purge(key, PurgeReason::StorageRemoved));
+    }
+}

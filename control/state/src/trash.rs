@@ -1,0 +1,134 @@
+//! Queries of the [trash](scp_model::trash): what is in it, and what it takes of the nodes.
+
+use scp_model::{
+    DiskId, Kind, Level, NodeId, ProjectId, ResourceId, ResourceKey, Resources, Subject, Timestamp, Unit,
+    VmId, database::Database, holding::Holding, node::Node, resource::Resource, trash::RETENTION_S,
+    vm::VmSpec, volume::Volume,
+};
+
+use crate::{State, apply::root_volume_id, derived};
+
+/// A replica or member of an entry of the trash.
+#[derive(Debug, Clone, Copy)]
+pub struct TrashedCopy<'a> {
+    pub entry: &'a Resource,
+    /// None: the system disk.
+    pub disk: Option<DiskId>,
+    pub takes: Resources,
+}
+
+impl State {
+    /// For how long a deletion in this project can be undone; 0: deletions are final.
+    pub fn trash_retention_s(&self, project: ProjectId) -> u64 {
+        let project = self.tenancy.projects.get(&project).filter(|_| self.level >= Level::THIRD);
+        project.map_or(0, |project| project.trash_retention_s.unwrap_or(RETENTION_S))
+    }
+
+    /// The entry for a deleted VM or resource.
+    pub fn trashed(&self, subject: Subject) -> Option<&Resource> {
+        let key = match subject {
+            Subject::Vm(vm) => ResourceKey { kind: Kind::Volume, id: root_volume_id(vm) },
+            Subject::Resource(key) => key,
+            _ => return None,
+        };
+        let entry = self.resources.get(&key).map(|entry| &**entry);
+        entry.filter(|entry| entry.is_trashed() && entry.trash_subject() == subject)
+    }
+
+    /// The spec of a VM that exists or is in the trash.
+    pub(crate) fn vm_spec(&self, id: VmId) -> Option<&VmSpec> {
+        let deleted = || Some(&self.trashed(Subject::Vm(id))?.deleted_vm()?.spec);
+        self.compute.vms.get(&id).map(|vm| &*vm.spec).or_else(deleted)
+    }
+
+    /// Whether it is a resource in the trash, be it an entry of its own or the disk of a VM.
+    pub fn is_trashed(&self, subject: Subject) -> bool {
+        matches!(subject, Subject::Resource(key) if self.resources.get(&key).is_some_and(|it| it.is_trashed()))
+    }
+
+    /// Whether a holding is data that its owner has deleted, and that is kept so that it can be restored.
+    pub fn is_kept_for_trash(&self, holding: Holding) -> bool {
+        match holding {
+            Holding::Unit(unit) => self.is_trashed(unit.subject()),
+            Holding::Backup(id) => self.is_trashed(Unit::Member(id).subject()),
+            Holding::Image(id) => self
+                .compute
+                .images
+                .get(&id)
+                .is_some_and(|image| image.is_deleted && self.volumes_from(id).all(Resource::is_trashed)),
+            // A schedule decides how long a volume's backups stay.
+            Holding::VolumeBackup(_) | Holding::Log => false,
+        }
+    }
+
+    /// All entries, in the order in which they expire.
+    pub fn trash(&self) -> impl Iterator<Item = &Resource> {
+        self.derived.resources.trash.iter().filter_map(|(_, key)| self.resources.get(key).map(|it| &**it))
+    }
+
+    /// The entries of a project, the oldest first.
+    pub fn trash_of(&self, project: ProjectId) -> impl Iterator<Item = &Resource> {
+        let least = ResourceKey { kind: Kind::ALL[0], id: ResourceId::from_u128(0) };
+        let entries = self.derived.resources.trash_of.range((project, Timestamp(0), least)..);
+        let own = entries.take_while(move |(of, ..)| *of == project);
+        own.filter_map(|(.., key)| self.resources.get(key).map(|it| &**it))
+    }
+
+    /// What the trash has on a node.
+    pub fn trash_on(&self, node: NodeId) -> impl Iterator<Item = TrashedCopy<'_>> {
+        self.units_on(node).filter_map(move |unit| {
+            let Subject::Resource(key) = unit.subject() else { return None };
+            let entry = self.resources.get(&key).filter(|it| it.is_trashed())?;
+            let (disk, takes) = match unit {
+                Unit::Replica(id) => (
+                    self.storage.volumes.get(&id)?.replicas.get(&node)?.disk,
+                    derived::takes_of_replica(self.spec_of::<Volume>(id)?),
+                ),
+                Unit::Member(id) => (None, self.takes_of_member(id)),
+                Unit::Vm(_) | Unit::Head(_) => return None,
+            };
+            Some(TrashedCopy { entry, disk, takes })
+        })
+    }
+
+    /// What each member of a database takes of its node.
+    pub fn takes_of_member(&self, id: ResourceId) -> Resources {
+        let all = self.spec_of::<Database>(id).map(|database| database.resources).unwrap_or_default();
+        match self.storage.databases.get(&id).is_some_and(|status| status.is_dormant) {
+            true => Resources { disk_mib: all.disk_mib, ..Resources::default() },
+            false => all,
+        }
+    }
+
+    /// How much more is promised on a disk than it offers, in MiB; none: its node's system disk.
+    pub fn overcommitted_mib(&self, node: &Node, disk: Option<DiskId>) -> u64 {
+        if let Some(id) = disk {
+            let offered = self.storage.disks.get(&(node.id, id)).map_or(0, |disk| self.offered_on(disk));
+            return self.promised_on(node.id, id).saturating_sub(offered);
+        }
+        let all = self.derived.allocated.get(&node.id).map_or(0, |allocated| allocated.disk_mib);
+        let added: u64 = self.disks_on(node.id).map(|(id, _)| self.promised_on(node.id, id)).sum();
+        all.saturating_sub(added).saturating_sub(self.offered_by_system(node).disk_mib)
+    }
+
+    /// What purging could add to the free capacity of a disk, in MiB.
+    pub(crate) fn reclaimable_mib(&self, node: &Node, disk: Option<DiskId>) -> u64 {
+        let copies = self.trash_on(node.id).filter(|copy| copy.disk == disk);
+        copies.map(|copy| copy.takes.disk_mib).sum::<u64>().saturating_sub(self.overcommitted_mib(node, disk))
+    }
+
+    /// A state for planning only: the trash is gone, and each of its copies has given back `freed` of what it takes.
+    pub fn without_trash(&self, freed: impl Fn(Resources) -> Resources) -> Self {
+        let mut state = self.clone();
+        for node in self.nodes.keys() {
+            for copy in self.trash_on(*node) {
+                let freed = freed(copy.takes);
+                let allocated = state.derived.allocated.get_mut(node).expect("a node has its sum");
+                *allocated = allocated.minus(freed);
+                derived::promise_on(&mut state, (*node, copy.disk), (freed.disk_mib, 0));
+                state.resources.remove(&copy.entry.key());
+            }
+        }
+        state
+    }
+}

@@ -1,0 +1,45 @@
+//! Words about the trash: `trash KIND NAME`, `restore KIND NAME name=OTHER`, `purge KIND NAME`, `protect KIND NAME`.
+
+use scp_model::{Command, Kind, ProjectId, ResourceKey, Subject, VmId, command::*, trash::PurgeReason};
+
+use super::{Line, World, resources, words};
+
+pub fn command(world: &mut World, line: &Line<'_>) -> Option<Command> {
+    Some(match line.verb {
+        "trash" => Command::MoveToTrash(MoveToTrash { subject: subject(world, line) }),
+        "restore" => {
+            let name = line.setting("name").map(words::name);
+            Command::RestoreFromTrash(RestoreFromTrash { subject: subject(world, line), name })
+        }
+        "purge" => {
+            let (reason, basis) = (PurgeReason::Requested, line.number("basis"));
+            Command::PurgeFromTrash(PurgeFromTrash { subject: subject(world, line), reason, basis })
+        }
+        "protect" | "unprotect" => {
+            let is_protected = line.verb == "protect";
+            Command::SetProtection(SetProtection { subject: subject(world, line), is_protected })
+        }
+        "retention" => {
+            let project = ProjectId::from_u128(world.number("project", line.subject(0)));
+            Command::SetTrashRetention(SetTrashRetention {
+                project,
+                retention_s: line.number("s").expect("s=…"),
+            })
+        }
+        "wake" | "sleep" => {
+            let database = resources::id(world, Kind::Database, line.subject(0));
+            let basis = world.state.storage.databases.get(&database).map_or(0, |status| status.revision);
+            Command::SetDormant(SetDormant { database, is_dormant: line.verb == "sleep", basis })
+        }
+        _ => return None,
+    })
+}
+
+fn subject(world: &mut World, line: &Line<'_>) -> Subject {
+    match Kind::from_word(line.subject(0)) {
+        Some(kind) => {
+            Subject::Resource(ResourceKey { kind, id: resources::id(world, kind, line.subject(1)) })
+        }
+        None => Subject::Vm(VmId::from_u128(world.number("vm", line.subject(1)))),
+    }
+}

@@ -399,7 +399,10 @@ fn place_of_head(state: &State, id: ResourceId, status: &VolumeStatus) -> Option
     let mut replicas = status.replicas.iter();
     let needs_resync = |replica: &Replica| !replica.is_in_sync || replica.defect.is_some();
     let has_work = replicas.any(|(node, replica)| needs_resync(replica) && is_there((node, replica)));
-    has_work.then(|| head.or_else(|| state.openable(status).find(may_be_on))).flatten()
+    // If a policy forbids every node with a current replica, the head reads from there and runs beside a new one.
+    let others = status.replicas.iter().filter(|it| state.level >= Level::THIRD && is_there(*it));
+    let mut candidates = state.openable(status).chain(others.map(|(node, _)| *node));
+    has_work.then(|| head.or_else(|| candidates.find(may_be_on))).flatten()
 }
 
 /// A volume that would be lost with a node.

@@ -168,6 +168,19 @@ fn policies_apply_to_the_trash_with_the_class_that_it_had() {
 }
 
 #[test]
+fn a_volume_without_a_vm_leaves_a_node_that_a_new_policy_forbids() {
+    let mut world =
+        city("create-connected web replicas=1\n create volume data replicas=1 vm=web\n bind web b");
+    ok(&mut world, "delete-vm web\n report b gone web\n report b head-closed data\n report b head-gone data");
+    ok(
+        &mut world,
+        "trash volume data\n data-rules default move classes=public,personal policy=personal:home",
+    );
+    let answer = ok(&mut world, "copy data a");
+    assert!(answer.contains("VolumeOpened { node: NodeId(a)"), "{answer}");
+}
+
+#[test]
 fn what_is_final_does_not_enter_the_trash() {
     for script in [
         "create-connected web\n trash vm web",

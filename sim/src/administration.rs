@@ -10,9 +10,10 @@ use scp_model::{
         Access, AdmitNode, AllowDatabaseExtension, Amend, ApproveJoin, ChangeEgress, ChangeResource,
         CreateApiToken, CreateDepartment, CreateFlavor, CreateJoinToken, CreateKeypair, CreateProject,
         CreateResource, CreateUser, DeleteDepartment, DeleteFlavor, DeleteKeypair, DeleteProject,
-        DeleteResource, DeleteUser, RecordAccess, RecordApiTokenUse, ReplacePrimary, RequestJoin,
-        RevokeApiToken, RevokeJoinToken, SetDataClass, SetDataRules, SetJoinApproval, SetLegalBasis,
-        SetOvercommit, SetResourceQuota, UpdateUser,
+        DeleteResource, DeleteUser, MoveToTrash, RecordAccess, RecordApiTokenUse, ReplacePrimary,
+        RequestJoin, RestoreFromTrash, RevokeApiToken, RevokeJoinToken, SetDataClass, SetDataRules,
+        SetJoinApproval, SetLegalBasis, SetOvercommit, SetProtection, SetResourceQuota, SetTrashRetention,
+        UpdateUser,
     },
     database::{Database, Durability, Engine, RESOURCES_MIN},
     label::LabelValue,
@@ -277,7 +278,18 @@ fn database(rng: &mut SplitMix, id: u128) -> (Command, Vec<Command>) {
         }),
         delete(Kind::Database, id),
     ];
-    (create(id, false, database_of(members)), later)
+    (create(id, false, database_of(members)), [later, through_trash(rng, Kind::Database, id)].concat())
+}
+
+/// With a retention so short that entries expire within a run.
+fn through_trash(rng: &mut SplitMix, kind: Kind, id: ResourceId) -> Vec<Command> {
+    let subject = Subject::Resource(ResourceKey { kind, id });
+    vec![
+        Command::SetTrashRetention(SetTrashRetention { project: HOME, retention_s: rng.between(5, 60) }),
+        Command::SetProtection(SetProtection { subject, is_protected: rng.chance(200) }),
+        Command::MoveToTrash(MoveToTrash { subject }),
+        Command::RestoreFromTrash(RestoreFromTrash { subject, name: None }),
+    ]
 }
 
 /// Where data may be, and what the law says about it.
@@ -343,7 +355,7 @@ fn backups(rng: &mut SplitMix, id: u128) -> (Command, Vec<Command>) {
         delete(Kind::Volume, id),
         delete(Kind::BackupSchedule, id),
     ];
-    (create(id, false, Spec::Volume(volume)), later)
+    (create(id, false, Spec::Volume(volume)), [later, through_trash(rng, Kind::Volume, id)].concat())
 }
 
 /// Addresses of a small pool, which runs out.
@@ -388,9 +400,10 @@ mod tests {
             CreateResource ChangeResource DeleteResource SetResourceQuota ReplacePrimary AllowDatabaseExtension
             SetDataRules SetDataClass SetLegalBasis RecordAccess AddDisk RemoveDisk CreateApiToken RevokeApiToken
             RecordApiTokenUse ApproveJoin SetJoinApproval ChangeEgress RequestJoin
-            RecordVmSnapshot RevertVm AcceptReplica;
+            RecordVmSnapshot RevertVm AcceptReplica
+            MoveToTrash RestoreFromTrash PurgeFromTrash SetTrashRetention SetProtection;
         city: InitCity AdmitNode UpdateNode MarkNodeDown MarkNodeUp BindVm EvacuateVm AssignImage AssignReplica AssignMember Report
-            CorrectTime RemoveNode;
+            CorrectTime RemoveNode SetDormant;
     }
 
     #[test]

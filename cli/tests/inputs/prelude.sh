@@ -66,6 +66,7 @@ within() {
 
 . "$HERE/databases.sh"
 . "$HERE/dumps.sh"
+. "$HERE/trash.sh"
 . "$HERE/mariadb.sh"
 . "$HERE/database-faults.sh"
 . "$HERE/snapshots.sh"

@@ -75,6 +75,7 @@ enum OpKey {
         serves: Option<Epoch>,
         size_mib: u64,
         is_stale: bool,
+        is_dormant: bool,
         accepted: Option<u64>,
     },
     EnsureHead {
@@ -112,6 +113,7 @@ impl OpKey {
                     size_mib: order.size_mib,
                     is_stale: order.required.is_none(),
                     accepted: order.accepted,
+                    is_dormant: order.is_dormant,
                 }
             }
             Op::EnsureHead(order) => {

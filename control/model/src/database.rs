@@ -230,6 +230,9 @@ pub struct DatabaseStatus {
     /// The one member that may restart its engine for new resources or settings.
     #[serde(default, with = "Since::<3>")]
     pub restarting: Option<NodeId>,
+    /// It is in the trash and its engines are stopped: its members take only disk space.
+    #[serde(default, with = "Since::<3>")]
+    pub is_dormant: bool,
 }
 
 impl DatabaseStatus {

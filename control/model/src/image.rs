@@ -89,6 +89,9 @@ pub struct Image {
     pub created_at: Timestamp,
     #[serde(default, with = "Since::<3>")]
     pub snapshot: Option<SnapshotPart>,
+    /// It was deleted while the [trash](crate::trash) needed it. It has no name or quota, and goes with its last user.
+    #[serde(default, with = "crate::Since::<3>")]
+    pub is_deleted: bool,
 }
 
 impl Image {

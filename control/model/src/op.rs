@@ -169,6 +169,8 @@ pub struct EnsureReplica {
     pub required: Option<Mark>,
     /// As [`Replica::accepted`](crate::volume::Replica::accepted).
     pub accepted: Option<u64>,
+    /// Its volume is in the trash and has no head: the file is kept, and no process serves it.
+    pub is_dormant: bool,
 }
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
@@ -268,6 +270,8 @@ pub enum Role {
     },
     /// Follows nobody and takes no writes; says how far it is.
     Halted,
+    /// Keeps its data, and runs nothing.
+    Dormant,
 }
 
 /// Who has to have a transaction before its client is told that it is safe.

@@ -43,6 +43,7 @@ fn order(epoch: u64, head_epoch: u64) -> EnsureReplica {
         serves: Some(head(head_epoch)),
         required: Some(Mark::EMPTY),
         accepted: None,
+        is_dormant: false,
     }
 }
 

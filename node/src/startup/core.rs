@@ -31,6 +31,7 @@ use crate::{
     finder::Whereabouts,
     follow::{Follow, SetAddress},
     freshness,
+    full_disks::TrashRelief,
     issuer::Issuer,
     leader::Leader,
     live::LiveNodes,
@@ -174,6 +175,7 @@ impl Core {
         self.spawn(city_clock::keep(proposer.clone(), stop.clone()));
         self.spawn(freshness::keep(raft.clone(), fresh, stop.clone()));
         self.spawn(Leader { proposer: proposer.clone(), observer, server_checks }.run(stop.clone()));
+        self.start_service(TrashRelief { proposer: proposer.clone(), live: self.live.clone() });
         self.spawn(membership::keep(proposer.clone(), stop.clone()));
         self.spawn(end_with_agreement(raft.clone(), stop.clone()));
         let watched =

@@ -74,6 +74,8 @@ impl Service for DatabaseLeases {
                 self.databases.renew_leases(&endpoints, at);
             }
             if is_due || **self.latest.borrow() != endpoints {
+                // Also of dormant databases, which have no endpoint.
+                self.databases.retain_backups(state.storage.databases.keys());
                 self.latest.send_replace(Arc::new(endpoints));
                 self.due_at = Instant::now() + LOOK_EVERY;
             }

@@ -21,6 +21,7 @@ mod pull;
 mod residency;
 mod resource;
 mod status;
+mod trash;
 mod user;
 mod vm;
 mod vm_snapshot;
@@ -36,6 +37,7 @@ pub(crate) fn all() -> OpenApiRouter<Server> {
         .merge(tenancy())
         .merge(compute())
         .merge(residency())
+        .merge(trash::all())
         .merge(resource::all())
 }
 

@@ -13,6 +13,7 @@ pub mod image;
 pub mod node;
 pub mod residency;
 pub mod resource;
+pub mod trash;
 pub mod vm_snapshot;
 
 use std::net::IpAddr;
@@ -21,7 +22,7 @@ use serde::{Deserialize, Serialize};
 
 pub use self::{
     amend::*, api_token::*, audit::*, city::*, compute::*, disk::*, egress::*, identity::*, image::*,
-    node::*, residency::*, resource::*, vm_snapshot::*,
+    node::*, residency::*, resource::*, trash::*, vm_snapshot::*,
 };
 use crate::{
     ApiTokenId, Level, NodeId, RequestId, Timestamp, UserId,
@@ -132,6 +133,12 @@ commands! {
         ApproveJoin(ApproveJoin) = 56,
         SetJoinApproval(SetJoinApproval) = 57,
         ChangeEgress(Box<ChangeEgress>) = 58,
+        MoveToTrash(MoveToTrash) = 59,
+        RestoreFromTrash(RestoreFromTrash) = 60,
+        PurgeFromTrash(PurgeFromTrash) = 61,
+        SetTrashRetention(SetTrashRetention) = 62,
+        SetProtection(SetProtection) = 63,
+        SetDormant(SetDormant) = 64,
         RecordVmSnapshot(Box<RecordVmSnapshot>) = 70,
         RevertVm(RevertVm) = 71,
         AcceptReplica(AcceptReplica) = 72,

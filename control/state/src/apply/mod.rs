@@ -66,7 +66,9 @@ mod remove_node;
 mod report;
 mod residency;
 mod resource;
+mod restore;
 mod time;
+mod trash;
 mod user;
 mod vm;
 mod vm_snapshot;
@@ -76,6 +78,7 @@ use scp_model::{
     Actor, Answer, Command, Event, EventKind, Level, ProjectId, Proposal, Rejection, Subject, Timestamp,
 };
 
+pub(crate) use self::connect::root_volume_id;
 use crate::{
     State,
     audit::{AuditNote, Audited, Chain},
@@ -271,6 +274,12 @@ fn effect(command: &Command) -> &dyn Effect {
         Command::RecordVmSnapshot(command) => command.as_ref(),
         Command::RevertVm(command) => command,
         Command::AcceptReplica(command) => command,
+        Command::MoveToTrash(command) => command,
+        Command::RestoreFromTrash(command) => command,
+        Command::PurgeFromTrash(command) => command,
+        Command::SetTrashRetention(command) => command,
+        Command::SetProtection(command) => command,
+        Command::SetDormant(command) => command,
     }
 }
 

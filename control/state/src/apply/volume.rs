@@ -407,7 +407,10 @@ fn place_of_head(state: &State, id: ResourceId, status: &VolumeStatus) -> Option
     let mut replicas = status.replicas.iter();
     let needs_resync = |replica: &Replica| !replica.is_in_sync || replica.defect.is_some();
     let has_work = replicas.any(|(node, replica)| needs_resync(replica) && is_there((node, replica)));
-    has_work.then(|| head.or_else(|| state.openable(status).find(may_be_on))).flatten()
+    // If a policy forbids every node with a current replica, the head reads from there and runs beside a new one.
+    let others = status.replicas.iter().filter(|it| state.level >= Level::THIRD && is_there(*it));
+    let mut candidates = state.openable(status).chain(others.map(|(node, _)| *node));
+    has_work.then(|| head.or_else(|| candidates.find(may_be_on))).flatten()
 }
 
 /// A volume that would be lost with a node.
@@ -416,6 +419,7 @@ pub(super) fn only_copy_on(state: &State, node: NodeId) -> Option<&Resource> {
         Unit::Replica(volume) => Some(volume),
         Unit::Vm(_) | Unit::Head(_) | Unit::Member(_) => None,
     });
-    let lost = volumes.find(|volume| state.is_only_copy(*volume, node))?;
+    let is_in_use = |volume: ResourceId| !state.is_trashed(Unit::Replica(volume).subject());
+    let lost = volumes.find(|volume| state.is_only_copy(*volume, node) && is_in_use(*volume))?;
     state.resources.get(&ResourceKey { kind: Kind::Volume, id: lost }).map(|volume| &**volume)
 }

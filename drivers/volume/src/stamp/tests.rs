@@ -59,6 +59,7 @@ impl Server {
             serves,
             required,
             accepted,
+            is_dormant: false,
         };
         self.copies.ensure(&order).await.expect("no I/O error");
         let fact = self.copies.facts(VOLUME, &[].into()).expect("facts")[0];

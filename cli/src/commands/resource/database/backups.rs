@@ -60,5 +60,5 @@ pub(super) async fn restore(
         storage_mib,
         ..DatabaseCreate::default()
     };
-    create(order, app).await
+    create(order, false, app).await
 }

@@ -48,10 +48,12 @@ names! { command_name, COMMANDS, Command:
     RecordAccess AddDisk RemoveDisk ChangeVm Amend CreateApiToken RevokeApiToken RecordApiTokenUse
     RequestJoin ApproveJoin SetJoinApproval ChangeEgress
     RecordVmSnapshot RevertVm AcceptReplica
+    MoveToTrash RestoreFromTrash PurgeFromTrash SetTrashRetention SetProtection SetDormant
 }
 
 names! { rejection_name, REJECTIONS, Rejection:
     NotInitialised AlreadyInitialised NotFound NameTaken IdTaken QuotaExceeded InUse Invalid StalePlan
     StaleEpoch WrongState TokenUnknown TokenExpired TokenUsed ProtocolTooFar BrakeEngaged Forbidden
     LimitReached DataForbidden DataMisplaced DiskNeeded NoRoom Changed KeyReused
+    Protected
 }

@@ -49,6 +49,8 @@ fn database(memory_mib: u64) -> Spec {
         restarts: 0,
         outside: None,
         full_after: Timestamp(0),
+        locale: None,
+        settings: Default::default(),
         from: None,
     })
 }

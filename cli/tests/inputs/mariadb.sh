@@ -43,7 +43,7 @@ release_connections() { kill "$(cat holder.pid)" && eventually sql my 'SELECT 1'
 
 # restored DATABASE NEW OPTIONS… : restores, and prints the URL's inner database and the numbers in t. It is deleted afterwards.
 restored() {
-    scpctl db restore "$1" --as "$2" --wait "${@:3}" >"$2.created" || return
+    scpctl db restore "$1" --as "$2" --members 1 --wait "${@:3}" >"$2.created" || return
     local password && password=$(password <"$2.created")
     echo "$1 in $(awk '$1 == "url" { sub(".*/", "", $2); print $2 }' "$2.created"):" $(
         case $1 in

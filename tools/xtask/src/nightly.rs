@@ -4,18 +4,40 @@
 
 use anyhow::Result;
 
-use crate::{args::Chaos, chaos, released, test};
+use crate::{
+    args::Chaos,
+    cargo, chaos,
+    packages::{self, Step},
+    released, test,
+};
 
 /// Where they lie.
 const SCENARIOS: &str = "chaos/nightly";
+/// The one that is a table of `cli/tests/inputs`.
+const LARGE: &str = "large";
 
 /// Plays the named ones; or all, after the steps that the tests leave for the night.
 pub fn nightly(options: &Chaos) -> Result<()> {
     if options.names.is_empty() {
         test::nightly()?;
     }
-    let released = released::binaries(released::NEWEST)?;
-    chaos::play(SCENARIOS, options, Some(&released))
+    let (is_all, mut scenarios) = (options.names.is_empty(), options.clone());
+    scenarios.names.retain(|name| name != LARGE);
+    if is_all || !scenarios.names.is_empty() {
+        chaos::play(SCENARIOS, &scenarios, Some(&released::binaries(released::NEWEST)?))?;
+    }
+    if is_all || scenarios.names != options.names {
+        large()?;
+    }
+    Ok(())
+}
+
+fn large() -> Result<()> {
+    packages::install(&[Step::Build, Step::Servers])?;
+    let mut command = cargo::cargo(&["build", "--locked", "--workspace", "--bin", "scpd", "--test", LARGE]);
+    cargo::run(&mut command)?;
+    let mut command = cargo::cargo(&["test", "--locked", "--workspace", "--test", LARGE]);
+    cargo::run(command.args(["--", "--test-threads=1", "--nocapture"]).env("SCP_TIMED_TABLES", "1"))
 }
 
 /// Says which there are, and what they try.
@@ -23,5 +45,8 @@ pub fn list() -> Result<()> {
     for (name, about) in chaos::scenarios(SCENARIOS)? {
         println!("{name}: {about}");
     }
+    println!(
+        "{LARGE}: Each engine with 2 GB, or SCP_LARGE_MIB, under load: failovers, backups, restores, export and import."
+    );
     Ok(())
 }

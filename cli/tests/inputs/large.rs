@@ -1,0 +1,25 @@
+//! `cargo xtask nightly large`: the table `large.txt` for each engine. `SCP_LARGE_MIB` is the size of the database.
+
+#![allow(clippy::unwrap_used, reason = "helpers of tests fail as tests do")]
+
+#[expect(dead_code, reason = "the other tables use the rest")]
+mod table;
+
+use scp_servers::Options;
+
+const SIZE_MIB_DEFAULT: u64 = 2048;
+
+fn play(engine_table: &str) {
+    let size_mib = std::env::var("SCP_LARGE_MIB").map_or(SIZE_MIB_DEFAULT, |text| text.parse().unwrap());
+    table::play_with_data(&Options { count: 3, libvirt: true }, &[engine_table, "large"], size_mib);
+}
+
+#[test]
+fn a_large_postgresql_keeps_its_rows_through_failovers_restores_and_an_export() {
+    play("large-postgres");
+}
+
+#[test]
+fn a_large_mariadb_keeps_its_rows_through_failovers_restores_and_an_export() {
+    play("large-mariadb");
+}

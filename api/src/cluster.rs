@@ -202,7 +202,7 @@ pub enum LeftVms {
 pub enum ClusterError {
     /// No leader, or no answer in time. The write may or may not have happened: repeat it with the
     /// same request id.
-    #[error("the city cannot agree at the moment: {why}")]
+    #[error("the city has no quorum: {why}")]
     NoQuorum { why: String },
     /// The local disk is full or failing; reads go on.
     #[error("this node is read-only: {why}")]
@@ -215,7 +215,7 @@ pub enum ClusterError {
     CityUnreachable { city: Name, why: String },
     #[error("{node} cannot be reached: {why}")]
     NodeUnreachable { node: NodeId, why: String },
-    #[error("too many requests are under way")]
+    #[error("too many requests are in progress")]
     Overloaded,
     /// Nothing was written: some servers still run a release that could not read it.
     #[error("this needs {needed} of the city, which is at {level}{}", because_of(behind))]
@@ -225,7 +225,7 @@ pub enum ClusterError {
     BadContent { code: &'static str, why: String },
     #[error("{why}")]
     NotFound { why: String },
-    /// A server does not do it, and says who can mend that.
+    /// A server does not do it, and says who can fix that.
     #[error("{why}")]
     Refused { why: String },
     #[error("{why}")]

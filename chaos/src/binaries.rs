@@ -29,7 +29,7 @@ fn build(cargo: &OsStr, order: &[&str], target: &Path) -> Result<()> {
     let mut command = Command::new(cargo);
     // An option may have chosen the target directory, and cargo does not hand options down.
     command.args(order).arg("--target-dir").arg(target).current_dir(env!("CARGO_MANIFEST_DIR"));
-    // What cargo told us of our own package. Build scripts look at it, and would compile TLS anew each time.
+    // What cargo told us of our own package. Build scripts look at it, and would compile TLS again each time.
     let ours = |name: &OsString| {
         let name = name.to_string_lossy();
         name.starts_with("CARGO_PKG_") || name.starts_with("CARGO_MANIFEST_")

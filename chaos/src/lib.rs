@@ -50,11 +50,11 @@
 //! target = "leader"               # leader, follower, random, all, majority, vm_node, primary, each, … or a server's name
 //! after_ms = 1000                 # pause before it
 //! for_ms = 0                      # taken back after so long
-//! repeat = 1                      # each repetition chooses its target anew
+//! repeat = 1                      # each repetition chooses its target again
 //! settle = true                   # the city has to be healthy before the next
 //! vms_back_ms = 5000              # a VM has to be started elsewhere within so long
 //! unavailable_ms_max = 5000       # more is wrong; otherwise it is measured and not judged
-//! vms_stay = false                # no VM may be started anew by it
+//! vms_stay = false                # no VM may be restarted by it
 //! repeat_short = 1                # the same in a short run; also for_ms_short
 //! ```
 //!
@@ -79,7 +79,7 @@
 //! | `drain` | the primary's node is drained; clients that connect for each transaction may see no error | uncordoned |
 //! | `reinstall` | `scpd` is a new file and is restarted; heads, gates and proxies have to be replaced | |
 //! | `slow_disk` | `scpd` may write `writes_per_s` times a second | as before |
-//! | `corrupt` | stopped, a byte of `file` flipped, started | if it refused to start: removed from the city, emptied, joined anew |
+//! | `corrupt` | stopped, a byte of `file` flipped, started | if it refused to start: removed from the city, emptied, joined again |
 //! | `clock` | the wall clock is `shift_s` seconds ahead from then on (0: right again); of all, the clients' too | |
 //! | `join`, `leave` | a server joins or leaves the city | |
 //! | `cordon`, `uncordon` | a node takes no further VMs, or takes them again | |

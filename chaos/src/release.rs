@@ -106,7 +106,7 @@ pub fn tell_downgraded(city: &City, name: &str) -> String {
     }
 }
 
-/// A VM that was started anew although nobody touched it.
+/// A VM that was restarted although nobody touched it.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Move {
     pub text: String,
@@ -135,9 +135,7 @@ pub fn moves(
         let program = if led == Release::Today { "today's" } else { "the released" };
         let (at, vm, server) = (seconds(it.from), &it.vm, &it.server);
         Move {
-            text: format!(
-                "vm {vm} began anew on {server} at {at:.2} s; {leader} led, with {program} program"
-            ),
+            text: format!("vm {vm} restarted on {server} at {at:.2} s; {leader} led, with {program} program"),
             led,
         }
     };

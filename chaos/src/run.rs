@@ -157,7 +157,7 @@ struct Run {
     rows: Vec<Row>,
     /// When a primary that was cut off got a row that nobody else has.
     lone_row_at: Option<Timestamp>,
-    /// Until when it has been judged whether VMs were started anew.
+    /// Until when it has been judged whether VMs were restarted.
     vms_seen: Micros,
     watch: Watch,
     blows: Vec<Blow>,

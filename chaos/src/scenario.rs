@@ -144,7 +144,7 @@ pub struct Step {
     pub settle: bool,
     /// So long, at most, no change may be acknowledged; without it, that is measured only.
     pub unavailable_ms_max: Option<u64>,
-    /// No VM may be started anew by it.
+    /// No VM may be restarted by it.
     #[serde(default)]
     pub vms_stay: bool,
 }

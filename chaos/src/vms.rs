@@ -146,7 +146,7 @@ pub fn late(step: &Step, restarted: Option<Micros>) -> Option<String> {
         return Some(format!("no VM was started elsewhere after {word}"));
     };
     match after_ms.checked_sub(step.scpd_first_ms) {
-        None => Some(format!("a VM was started anew {after_ms} ms after scpd ended, while its server lived")),
+        None => Some(format!("a VM was restarted {after_ms} ms after scpd ended, while its server lived")),
         Some(took_ms) if took_ms > within_ms => {
             Some(format!("a VM was started elsewhere only {took_ms} ms after {word}"))
         }

@@ -34,7 +34,7 @@ pub struct Sighting {
     pub at: Micros,
     /// The server.
     pub node: String,
-    /// The node's id. A server that was emptied and joined anew is another node.
+    /// The node's id. A server that was emptied and joined again is another node.
     pub id: String,
     pub term: u64,
     pub leads: bool,

@@ -223,7 +223,7 @@ impl App {
         .remedy(format!("scpctl login --context {name}")))
     }
 
-    /// A moving sign that something is under way; a plain line where nobody watches.
+    /// A moving sign that something is in progress; a plain line where nobody watches.
     pub fn spinner(&self, text: impl Into<String>) -> indicatif::ProgressBar {
         let text = text.into();
         if !self.out.animated() {

@@ -24,25 +24,25 @@ const TEMPLATE: &str = "\
 {usage-heading} {usage}
 
 Servers (as root, on the server itself):
-  init         Begin a city on this server
+  init         Create a city on this server
   join         Make this server a node of a city
-  recover      Go on after most servers were lost for good
+  recover      Restore the quorum after most servers were lost permanently
   leave        Take this server out of its city
   backup       The city's users, VMs and networks in a file, for new servers
 
 The city:
-  status       How the city is, in one sentence and then in detail
+  status       The city's health, in one sentence and then in detail
   node         Servers: list, cordon, drain, remove
   token        API tokens for programs; join tokens for further servers
   storage      Disks of servers that hold volumes
-  overcommit   How much more than there is may be promised to VMs
-  alert        Who is told of warnings
+  overcommit   Overcommit ratios for processors, memory and disk
+  alert        Alerts by mail or webhook
   events       What happened, or is happening
   explain      Why a VM is where it is, or waits
-  audit        Who did what, from where, with which result
+  audit        The audit log: who did what, from where, with which result
   federate     Treaties with other cities
   where        Where data is, by which law, and since when
-  verify       Whether a signed answer is what a city said
+  verify       Verify the signature of a report or audit export
 
 Machines:
   vm           Virtual machines
@@ -55,9 +55,9 @@ Machines:
 
 Networks:
   network           What connects the VMs of a project
-  security-group    What may come in at VMs
-  floating-ip       Addresses outside that lead to VMs
-  external-network  Where floating addresses come from
+  security-group    Firewall rules for VMs
+  floating-ip       Public addresses for VMs
+  external-network  Where floating IPs come from
   port              VMs' network cards
   subnet            Ranges of a network's addresses
   router            Joins networks to each other and to the outside
@@ -100,10 +100,10 @@ Examples:
 pub struct Cli {
     #[command(flatten)]
     pub global: Global,
-    /// Ask another city, with which there is a treaty; stands before the command
+    /// Query another city under a treaty; goes before the command
     #[arg(long, value_name = "CITY", conflicts_with = "all_cities", help_heading = "Other cities")]
     pub city: Option<String>,
-    /// Ask this city and all that it has a treaty with; stands before the command
+    /// Query this city and all that it has a treaty with; goes before the command
     #[arg(long, help_heading = "Other cities")]
     pub all_cities: bool,
     #[command(subcommand)]
@@ -114,7 +114,7 @@ pub struct Cli {
 #[derive(Debug, Clone, Args)]
 #[command(next_help_heading = "Options of every command")]
 pub struct Global {
-    /// Ask this node, whatever the context says [env: SCP_NODE]
+    /// Use this node instead of those of the context [env: SCP_NODE]
     #[arg(long, global = true, value_name = "ADDRESS[:PORT]", env = "SCP_NODE", hide_env = true)]
     pub node: Option<String>,
     /// Use this context instead of the current one [env: SCP_CONTEXT]
@@ -123,17 +123,17 @@ pub struct Global {
     /// Work in this project (name or id) [env: SCP_PROJECT]
     #[arg(long, global = true, value_name = "NAME", env = "SCP_PROJECT", hide_env = true)]
     pub project: Option<String>,
-    /// Speak to scpd over this unix socket, as root on its server [env: SCP_SOCKET]
+    /// Connect to scpd over this unix socket, as root on its server [env: SCP_SOCKET]
     #[arg(long, global = true, value_name = "PATH", env = "SCP_SOCKET", hide_env = true)]
     pub socket: Option<PathBuf>,
     /// table, for people, or json: the API's own, for programs [env: SCP_OUTPUT]
     #[arg(long, short, global = true, value_enum, default_value_t = Format::Table, env = "SCP_OUTPUT")]
     #[arg(value_name = "FORMAT", hide_env = true, hide_possible_values = true)]
     pub output: Format,
-    /// Take what the node has, without asking the leader, and tell how old it is
+    /// Read the node's own state and show its age; works without a quorum
     #[arg(long, global = true)]
     pub stale: bool,
-    /// Wait until it is really done, and show the progress
+    /// Wait until the operation has finished, and show its progress
     #[arg(long, short, global = true)]
     pub wait: bool,
     /// How long to wait, with --wait and for a city that does not answer
@@ -143,7 +143,7 @@ pub struct Global {
     /// No remarks and no progress on stderr
     #[arg(long, short, global = true)]
     pub quiet: bool,
-    /// Tell what is asked of which node
+    /// Show each request and its node
     #[arg(long, short, global = true, action = clap::ArgAction::Count, conflicts_with = "quiet")]
     pub verbose: u8,
 }

@@ -165,7 +165,7 @@ fn parse(path: &Path, text: &str) -> Result<Contexts> {
         CliError::new(Exit::Usage, "config", format!("{} cannot be understood{place}", path.display()))
             .because(error.message())
             .remedy(format!(
-                "mend the file, or move it away and log in anew: mv {0} {0}.broken && scpctl login",
+                "fix the file, or move it away and log in again: mv {0} {0}.broken && scpctl login",
                 path.display()
             ))
     })

@@ -123,7 +123,7 @@ impl Daemon {
         .because(format!("it runs with {is}"))
         .remedy(match is_run_by_systemd() {
             true => format!(
-                "start it anew with what it is to have, then repeat this command: {}",
+                "restart it with those options, then repeat this command: {}",
                 flags::restart_with(&wanted)
             ),
             false => "stop it, then repeat this command, which starts it".into(),

@@ -1,4 +1,4 @@
-//! What a person sees when something does not work: what happened, why, who can mend it, and the exact
+//! What a person sees when something does not work: what happened, why, who can fix it, and the exact
 //! next command. Never a debug dump.
 //!
 //! ```text
@@ -28,7 +28,7 @@ pub enum Exit {
     Denied = 4,
     /// It stands against something that is there: a taken name, a quota, a state that does not allow it.
     Refused = 5,
-    /// No node could be reached, or the city cannot agree at the moment.
+    /// No node could be reached, or the city has no quorum.
     Unavailable = 6,
     /// `--wait` did not see the end within `--timeout`; the operation goes on.
     Timeout = 7,

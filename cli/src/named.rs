@@ -329,13 +329,13 @@ fn what_lacks_an_argument_is_found() {
 fn remedies_in_strings_and_examples_in_comments_are_read() {
     let source = r##"
         /// scpctl vm explode
-        fn remedy() -> String { format!("Mend it: scpctl node mend {name} \
+        fn remedy() -> String { format!("Fix it: scpctl node fix {name} \
             --now") }
         const RAW: &str = r#"scpctl node list"#; // scpctl nonsense in a plain comment
     "##;
     let found = wrong_in_rust(source, true);
     assert_eq!(found.len(), 2, "{found:?}");
-    assert!(found[1].contains("scpctl node mend X --now"), "{found:?}");
+    assert!(found[1].contains("scpctl node fix X --now"), "{found:?}");
     let text = "```sh\nscpctl vm create web --flavor f\nscpctl vm list # all\n```\n`scpctl vm explode`\n";
     assert_eq!(wrong_in_markdown(text).len(), 2, "an image is missing, and a command");
 }

@@ -31,7 +31,7 @@ const KNOWN: [&str; 10] = [
 const KNOWN_TO_OTHERS: [&str; 5] = ["#ps1", "<powershell", "rem cmd", "<script", "{"];
 const GZIP: &[u8] = b"\x1f\x8b";
 
-/// Reads user data from a file, and says what was mended and what will be ignored.
+/// Reads user data from a file, and says what was fixed and what will be ignored.
 pub fn read(path: &Path, out: Out) -> Result<Vec<u8>> {
     let name = files::shown(path);
     // Converted from UTF-16 it takes half the space.

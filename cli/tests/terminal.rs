@@ -189,7 +189,7 @@ fn a_typed_password_is_not_shown_and_the_terminal_is_given_back() {
     command.env("SCP_CONFIG", place.config());
     let mut child = terminal.start(command);
     terminal.expect("Password of ana: ");
-    // Mistyped, taken back, typed anew.
+    // Mistyped, taken back, typed again.
     terminal.type_keys(format!("wrong\u{15}{PASSWORD}x\u{7f}\r").as_bytes());
     assert!(child.wait().unwrap().success(), "{}", terminal.screen());
     terminal.expect("lisboa");

@@ -191,7 +191,7 @@ async fn link(shared: &Arc<Shared>, peer: &Arc<Peer>) -> Result<Arc<Link>, MeshE
     }
 }
 
-/// Starts a dial when there is no link and none is under way; for those who do not wait.
+/// Starts a dial when there is no link and none is in progress; for those who do not wait.
 fn link_now(shared: &Arc<Shared>, id: NodeId) -> Result<Arc<Link>, MeshError> {
     let unreachable = |why: &str| MeshError::Unreachable { peer: id, why: why.into() };
     let Some(peer) = shared.known_peer(id) else { return Err(unreachable("its address is not known")) };

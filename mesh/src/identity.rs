@@ -294,7 +294,7 @@ impl IdentityDirectory {
 }
 
 fn write_synced(path: &Path, bytes: &[u8]) -> io::Result<()> {
-    // A leftover of a crash may have another mode: it is made anew, not reused.
+    // A leftover of a crash may have another mode: it is recreated, not reused.
     match fs::remove_file(path) {
         Ok(()) => {}
         Err(error) if error.kind() == io::ErrorKind::NotFound => {}

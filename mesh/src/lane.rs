@@ -29,11 +29,11 @@ pub enum Lane {
 pub struct Limits {
     /// Largest request, answer or message, in bytes.
     pub bytes_max: usize,
-    /// Requests under way to (and, separately, from) one peer.
+    /// Requests in progress to (and, separately, from) one peer.
     pub requests_max: usize,
 }
 
-/// Duplex streams under way to (and, separately, from) one peer: open consoles mostly, which last hours
+/// Duplex streams in progress to (and, separately, from) one peer: open consoles mostly, which last hours
 /// and cost one idle task each.
 pub const STREAMS_MAX: usize = 64;
 

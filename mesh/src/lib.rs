@@ -21,7 +21,7 @@
 //! - A stranger reaches the join lane, or one stream that asks who they are, and nothing else. Another city's node reaches
 //!   the streams of its link, once a treaty with its city was found. A node that was removed
 //!   reaches nothing. A member whose certificate ran out reaches the renew lane only, and is renewed there.
-//! - Every queue, frame and number of requests under way is bounded by a constant with its reason.
+//! - Every queue, frame and number of requests in progress is bounded by a constant with its reason.
 //! - A dead peer delays nobody's calls to the living.
 //!
 //! # Caveats

@@ -77,12 +77,12 @@ impl MemoryNetwork {
         self.inner().cut.remove(&(from, to));
     }
 
-    /// How long everything from `from` to `to` is under way.
+    /// How long everything from `from` to `to` is in progress.
     pub fn set_delay(&self, from: NodeId, to: NodeId, delay: Duration) {
         self.inner().delays.insert((from, to), delay);
     }
 
-    /// How long everything is under way on a link of which nothing else was said.
+    /// How long everything is in progress on a link of which nothing else was said.
     pub fn set_delay_everywhere(&self, delay: Duration) {
         self.inner().delay = delay;
     }

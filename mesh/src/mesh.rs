@@ -231,7 +231,7 @@ impl Mesh {
         self.shared.links().iter().map(|link| (link.peer, link.connection.remote_address())).collect()
     }
 
-    /// Says goodbye to all peers, stops and frees the port. Requests under way fail.
+    /// Says goodbye to all peers, stops and frees the port. Requests in progress fail.
     pub async fn shutdown(&self) {
         let shared = &self.shared;
         shared.cancel.cancel();
@@ -364,7 +364,7 @@ impl Shared {
     pub(crate) fn let_go_of_the_port(&self) {
         // Connections hold the socket too.
         self.peers().clear();
-        // quinn keeps the previous socket for packets that are under way: the second move drops ours.
+        // quinn keeps the previous socket for packets that are in progress: the second move drops ours.
         for _ in 0..2 {
             let elsewhere = std::net::UdpSocket::bind((std::net::Ipv4Addr::LOCALHOST, 0));
             if let Err(error) = elsewhere.and_then(|socket| self.endpoint.rebind(socket)) {

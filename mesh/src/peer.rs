@@ -136,7 +136,7 @@ impl Link {
         self.connection.close(code.number().into(), why.as_bytes());
     }
 
-    /// Whether a request or a stream of either end is under way.
+    /// Whether a request or a stream of either end is in progress.
     pub(crate) fn is_in_use(&self) -> bool {
         self.uses.load(Ordering::Relaxed) > 0
     }
@@ -191,7 +191,7 @@ pub(crate) struct Peer {
     pub(crate) id: NodeId,
     state: Mutex<State>,
     outcome: watch::Sender<Outcome>,
-    /// Tells a dial under way that the peer has moved.
+    /// Tells a dial in progress that the peer has moved.
     pub(crate) moved: watch::Sender<u64>,
     asking: [Arc<Semaphore>; Lane::ALL.len()],
     serving: [Arc<Semaphore>; Lane::ALL.len()],
@@ -202,7 +202,7 @@ pub(crate) struct Peer {
 /// What a caller without a link has to do.
 pub(crate) enum Way {
     Link(Arc<Link>),
-    /// Wait for the outcome of the dial that is under way.
+    /// Wait for the outcome of the dial that is in progress.
     Wait,
     /// Start this dial, then wait for its outcome.
     Dial(Dial),

@@ -2,7 +2,7 @@
 //!
 //! ```text
 //!   quiet:  nothing is sent; after [`REST`] without use both ends forget the connection
-//!   in use: a request or a stream is under way ──1.5 s without a word──▶ a ping, so that an end is noticed
+//!   in use: a request or a stream is in progress ──1.5 s without a word──▶ a ping, so that an end is noticed
 //!   owing:  something was sent and no packet came back ──5 s──▶ closed; the next use dials
 //!   expired: a certificate was, so only renewal is served ──5 s──▶ closed; the next use shows the new one
 //! ```

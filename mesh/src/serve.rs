@@ -21,7 +21,7 @@ use crate::{
     wire::{self, Hello, Kind, PREAMBLE_BYTES, Preamble, WireError},
 };
 
-/// Handshakes under way. Each costs two signatures (some 100 µs); a whole city reconnecting at once is
+/// Handshakes in progress. Each costs two signatures (some 100 µs); a whole city reconnecting at once is
 /// served within a second, and a flood cannot take more than this.
 const HANDSHAKES_MAX: usize = 256;
 /// From here on, who dials must first prove that packets reach the address it claims.
@@ -209,7 +209,7 @@ async fn read_opening(
         Kind::Stream => peer.streams_in.clone(),
     };
     let busy =
-        |_| Refusal::new(RefusalKind::Busy, format!("too much of lane {:?} is under way", preamble.lane));
+        |_| Refusal::new(RefusalKind::Busy, format!("too much of lane {:?} is in progress", preamble.lane));
     let permit = serving.try_acquire_owned().map_err(busy)?;
     let header = wire::read_header(receive, preamble.lane.limits().bytes_max).await.map_err(invalid)?;
     let kib = u32::try_from(header.length.div_ceil(1024)).unwrap_or(u32::MAX);

@@ -151,7 +151,7 @@ impl Refusal {
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
 pub enum RefusalKind {
-    /// Too much under way; the same request may succeed in a moment.
+    /// Too much in progress; the same request may succeed in a moment.
     Busy,
     /// Not at this node, or not now (it is not the leader, for one); another may answer.
     NotHere,
@@ -174,7 +174,7 @@ pub enum MeshError {
     /// The request may have been carried out.
     #[error("{peer} did not answer within {timeout_ms} ms")]
     Timeout { peer: NodeId, timeout_ms: u64 },
-    /// The connection broke while the request was under way: it may have been carried out.
+    /// The connection broke while the request was in progress: it may have been carried out.
     #[error("the connection to {peer} broke: {why}")]
     Broken { peer: NodeId, why: String },
     #[error("{peer} refuses: {refusal}")]
@@ -192,8 +192,8 @@ pub enum MeshError {
     /// This node or the peer is no member of the city (any more).
     #[error("{peer} and this node are not members of one city: {why}")]
     NotAMember { peer: NodeId, why: String },
-    /// As many requests as allowed are under way to this peer. Nothing was sent.
-    #[error("too many requests to {peer} are under way")]
+    /// As many requests as allowed are in progress to this peer. Nothing was sent.
+    #[error("too many requests to {peer} are in progress")]
     Busy { peer: NodeId },
     /// Our own mesh was shut down.
     #[error("the mesh is shut down")]

@@ -23,7 +23,7 @@ use tracing_subscriber::EnvFilter;
 static ALLOCATOR: MiMalloc = MiMalloc;
 
 /// Memory that was freed is given back to the kernel after so many milliseconds. Under load it is needed again at once,
-/// or when the next snapshot is due: after the ten that are usual, to give it back and to have it zeroed anew took a
+/// or when the next snapshot is due: after the ten that are usual, to give it back and to have it zeroed again took a
 /// sixth of the CPU.
 const PURGE_DELAY_MS: std::ffi::c_long = 10_000;
 

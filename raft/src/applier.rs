@@ -183,7 +183,7 @@ impl Applier {
         }
     }
 
-    /// Does something after what was handed over before: whoever takes the machine's lock while that is under way
+    /// Does something after what was handed over before: whoever takes the machine's lock while that is in progress
     /// waits for a thread that yields to all others.
     async fn aside<T: Send + 'static>(&self, work: impl FnOnce(&Self) -> T + Send + 'static) -> T {
         let Some(aside) = &self.aside else { return work(self) };

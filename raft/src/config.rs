@@ -41,7 +41,7 @@ pub struct Config {
     pub write_timeout: Duration,
     /// How long a linearizable read waits for its leader, quorum and the local log.
     pub read_timeout: Duration,
-    /// Writes under way at once. Beyond that they are refused: a queue would only add to their age.
+    /// Writes in progress at once. Beyond that they are refused: a queue would only add to their age.
     pub writes_max: usize,
     /// Bytes of one log segment. At least two are allocated at any time: the one written to and a spare, which
     /// is the reserve that keeps elections and started writes going when the disk is full.

@@ -13,8 +13,8 @@ pub enum WriteError {
     /// Nothing was written; this node's disk takes no more.
     #[error("this node is read-only: {why}")]
     ReadOnly { why: String },
-    /// Nothing was written; too many writes are under way. Retry after a pause.
-    #[error("too many writes are under way")]
+    /// Nothing was written; too many writes are in progress. Retry after a pause.
+    #[error("too many writes are in progress")]
     Overloaded,
     /// Nothing was written.
     #[error("a command of {bytes} bytes exceeds the limit of {limit}")]
@@ -47,7 +47,7 @@ pub enum ReadError {
 pub enum ChangeError {
     #[error("this node is not the leader")]
     NotLeader { leader: Option<NodeId> },
-    #[error("another change is under way")]
+    #[error("another change is in progress")]
     InProgress,
     /// Voters are made of learners that have caught up; a group needs a voter.
     #[error("the change is not possible: {0}")]

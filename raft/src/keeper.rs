@@ -1,5 +1,5 @@
 //! Keeps a node's Raft going: publishes its status, takes snapshots when the log grew, waits out a full
-//! disk, opens everything anew after a failed one.
+//! disk, opens everything again after a failed one.
 //!
 //! # When the disk is full
 //! The writer could not allocate its next spare segment; most of the current one is still free. From
@@ -15,7 +15,7 @@
 //!
 //! # When the disk fails
 //! Whatever the writer could not sync is void. openraft is stopped, and every `retry` the log is opened
-//! anew, without the void groups, until that succeeds; then openraft starts again on it. The machine
+//! again, without the void groups, until that succeeds; then openraft starts again on it. The machine
 //! keeps its state, so reads that need no quorum go on meanwhile.
 
 use std::{
@@ -137,7 +137,7 @@ async fn news(core: &Core, roles: &mut Roles, logs: &mut Logs, told: &Told) -> b
     }
 }
 
-/// What a status is made of. On a leader it changes with each answer of a peer; a status is made anew only when it
+/// What a status is made of. On a leader it changes with each answer of a peer; a status is recreated only when it
 /// would say something else.
 struct Told {
     group: RaftServerMetrics<Types>,

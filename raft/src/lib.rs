@@ -22,7 +22,7 @@
 //!   call is applied there. No clock is trusted for that.
 //! - *One leader at most commits*: a partitioned one commits nothing, and its reads fail.
 //! - *A node that returns disturbs nobody*: it asks before it calls an election (pre-vote).
-//! - *A full disk stops writes, not the node*: see `keeper`; a failed one is opened anew by itself.
+//! - *A full disk stops writes, not the node*: see `keeper`; a failed one is reopened by itself.
 //! - *A leader that stops in order hands over first*; one that dies is replaced in a third of a second to half of one ([`config`]).
 //!
 //! # Assumptions

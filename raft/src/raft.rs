@@ -75,7 +75,7 @@ pub(crate) struct Inner {
     status: watch::Sender<Status>,
     stop: watch::Sender<bool>,
     pub(crate) writes: Semaphore,
-    /// Bytes of commands under way: a quarter of a segment, so that they fit the reserve.
+    /// Bytes of commands in progress: a quarter of a segment, so that they fit the reserve.
     pub(crate) write_bytes: Semaphore,
 }
 

@@ -1,7 +1,7 @@
 //! Linearizable reads, many at a time.
 //!
 //! A read may use the answer of any confirmation that *began* after the read did. So reads that arrive
-//! while one confirmation is under way wait for the next, and share it: one round of messages serves
+//! while one confirmation is in progress wait for the next, and share it: one round of messages serves
 //! them all, on the leader as on the others.
 
 use std::{sync::Arc, time::Duration};

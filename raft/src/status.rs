@@ -13,11 +13,11 @@ pub struct Status {
     /// The leader as this node knows it.
     pub leader: Option<NodeId>,
     pub term: u64,
-    /// Voters of the membership in force; of both sets while a change is under way. Empty: this node
+    /// Voters of the membership in force; of both sets while a change is in progress. Empty: this node
     /// belongs to no group yet.
     pub voters: BTreeSet<NodeId>,
     pub learners: BTreeSet<NodeId>,
-    /// A change of voters is under way: its second step is still to come.
+    /// A change of voters is in progress: its second step is still to come.
     pub joint: bool,
     /// Index of the last entry that this node's log holds.
     pub last_log: u64,

@@ -1,8 +1,8 @@
 //! Writes, many at a time.
 //!
-//! One group of commands is under way; those that arrive meanwhile gather and become the next: one message to
+//! One group of commands is in progress; those that arrive meanwhile gather and become the next: one message to
 //! the core, one group in the log, one request to each follower. A lone write never waits. A group that has
-//! [`COMPANY`], and half as many as are under way, does not wait for the one before: one is replicated while the
+//! [`COMPANY`], and half as many as are in progress, does not wait for the one before: one is replicated while the
 //! other is written and applied, in the order in which they were handed over. Each command is an entry of its own,
 //! with its own index and answer: being written together says nothing about being committed together.
 
@@ -33,7 +33,7 @@ use crate::{
 /// A new leader is known some milliseconds before it takes writes.
 const LEADER_PAUSE: Duration = Duration::from_millis(5);
 const LEADER_ATTEMPTS: u32 = 40;
-/// Groups under way: one on the followers' disks, one on its way there. More would be smaller.
+/// Groups in progress: one on the followers' disks, one on its way there. More would be smaller.
 const GROUPS_MAX: usize = 2;
 /// Commands of which a group travels beside another: what a group costs, whatever is in it, is then a small
 /// part of it.
@@ -100,11 +100,11 @@ pub(crate) async fn serve(inner: Weak<Inner>, mut waiting: mpsc::Receiver<Waitin
     let mut under_way = FuturesUnordered::new();
     let mut travelling = 0;
     loop {
-        // Those under way are asked first: a group is handed over before the next one is made.
+        // Those in progress are asked first: a group is handed over before the next one is made.
         tokio::select! {
             biased;
             Some(commands) = under_way.next(), if !under_way.is_empty() => travelling -= commands,
-            // Bounded by the commands that may be under way at once.
+            // Bounded by the commands that may be in progress at once.
             count = waiting.recv_many(&mut next, usize::MAX) => if count == 0 { break },
         }
         // Who has been told that the outcome is unknown need not have it carried out any more.

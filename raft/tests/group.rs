@@ -404,7 +404,7 @@ async fn a_large_group_does_not_wait_for_the_one_before_and_a_small_one_does() {
     assert_eq!(last(), 2 + LARGE, "it takes along what waits");
     ask(LARGE);
     sleep(SEEN).await;
-    assert_eq!(last(), 2 + LARGE, "two are under way");
+    assert_eq!(last(), 2 + LARGE, "two are in progress");
 }
 
 #[tokio::test(start_paused = true)]

@@ -76,7 +76,7 @@ async fn with_another_node_off_an_old_copy_elects_nobody_who_lacks_what_was_ackn
     group.boot_copy(copied, copy).await;
     sleep(SOME).await;
     assert!(nobody_leads(&group), "60 acknowledged lines would be gone");
-    // More than one round of its questions, each under way for a while.
+    // More than one round of its questions, each in progress for a while.
     group.switch.set_latency(Duration::from_millis(20));
     sleep(Duration::from_secs(2)).await;
     for _ in 0..400 {

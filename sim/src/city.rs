@@ -1,7 +1,7 @@
 //! A whole city under one seed: safety phase with faults, then healing and liveness.
 //!
 //! ```text
-//!   every window:  faults begin and end ─▶ clients take answers and ask anew
+//!   every window:  faults begin and end ─▶ clients take answers and ask again
 //!                  ─▶ each host lives through it, from packet to packet; what changed is checked
 //! ```
 
@@ -320,7 +320,7 @@ impl City {
         self.checks.restarted(id);
     }
 
-    /// Its disk is not what it was: what it had done is judged anew.
+    /// Its disk is not what it was: what it had done is judged again.
     pub fn forget(&mut self, at: usize) {
         let id = self.hosts[at].id;
         self.checks.forgotten(id);

@@ -51,7 +51,7 @@ impl Clients {
         Self { rng, think_us, patience_us, clients, stopped: false }
     }
 
-    /// No new requests; those under way are repeated until they are answered.
+    /// No new requests; those in progress are repeated until they are answered.
     pub fn stop(&mut self) {
         self.stopped = true;
     }

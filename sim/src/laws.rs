@@ -20,7 +20,7 @@ use crate::{
 
 /// Within this a server that is off may still be taken for one that has just spoken.
 const OFF_MS_MAX: u64 = 4_000;
-/// A start may be under way for so long when its grant ends, in the server's own time: its confirmation
+/// A start may be in progress for so long when its grant ends, in the server's own time: its confirmation
 /// is good for 3 s, and an op takes less than one, but for a slow hypervisor's.
 const LATE_START_US_MAX: u64 = 5_000_000;
 const LATE_SLOW_START_US_MAX: u64 = LATE_START_US_MAX + 1_500 * SLOW_OP_MS_MAX;

@@ -1,6 +1,6 @@
 //! `--seeds` and `--minutes`: as many seeds at once as there are cores, each in a process of its own.
 //!
-//! Those processes are copies of this one, made by `fork`: starting a program anew, and making the tables that
+//! Those processes are copies of this one, made by `fork`: restarting a program, and making the tables that
 //! openraft's statistics need (25 MB), would cost an eighth of the time.
 
 #![allow(unsafe_code, reason = "fork has no safe form")]

@@ -51,7 +51,7 @@ pub enum PacketKind {
     Datagram(Datagram),
 }
 
-/// All links, and what is under way on them.
+/// All links, and what is in progress on them.
 pub struct Net {
     rng: SplitMix,
     default: Link,
@@ -63,7 +63,7 @@ pub struct Net {
     kernels_off: BTreeMap<NodeId, u64>,
     /// When a server last did not answer who asked whether it is there.
     missed_us: BTreeMap<NodeId, u64>,
-    /// What is under way to each host, by time of arrival, then by number.
+    /// What is in progress to each host, by time of arrival, then by number.
     ways: BTreeMap<NodeId, BTreeMap<(u64, u64), Packet>>,
     next: u64,
     /// The host that lives now has sent something since [`Net::hush`].
@@ -240,7 +240,7 @@ impl Net {
         let mut arrived = Vec::new();
         while let Some(first) = way.first_entry().filter(|first| first.key().0 <= by_us) {
             let packet = first.remove();
-            // A cut also stops what is under way, as a pulled cable does.
+            // A cut also stops what is in progress, as a pulled cable does.
             let apart = self.apart.contains(&packet.from) || self.apart.contains(&packet.to);
             if !apart && !self.cuts.contains(&(packet.from, packet.to)) {
                 arrived.push(packet);
@@ -250,7 +250,7 @@ impl Net {
     }
 }
 
-/// A host's end of the network. A new one is made whenever the host starts: what was under way for the
+/// A host's end of the network. A new one is made whenever the host starts: what was in progress for the
 /// one before finds nobody waiting.
 pub struct SimTransport {
     me: NodeId,

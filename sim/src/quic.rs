@@ -323,7 +323,7 @@ mod tests {
             .expect("it is sent");
     }
 
-    /// Hands over what is under way.
+    /// Hands over what is in progress.
     fn deliver(net: &SharedNet, to: &Socket) {
         let arrived = net.lock().arrived(to.me, u64::MAX);
         for packet in arrived {

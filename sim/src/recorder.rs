@@ -81,7 +81,7 @@ impl Recorder {
         self.push(at_us, what);
     }
 
-    /// The process of that host begins anew: what it was, it is no longer.
+    /// The process of that host starts over: what it was, it is no longer.
     pub fn killed(&mut self, at: usize) {
         self.standings.remove(&at);
     }

@@ -1,7 +1,7 @@
 //! A program's side: callers ask one at a time, their asks travel together.
 //!
-//! While a batch is under way, what is asked meanwhile gathers and becomes the next one, which does not wait for
-//! the answer once it has [`COMPANY`] and half as many as are under way. So batches are as large as the load, and a
+//! While a batch is in progress, what is asked meanwhile gathers and becomes the next one, which does not wait for
+//! the answer once it has [`COMPANY`] and half as many as are in progress. So batches are as large as the load, and a
 //! lone caller never waits.
 
 use std::{collections::BTreeMap, future::Future, sync::Arc};
@@ -18,7 +18,7 @@ use super::{
     read_frame, write_frame,
 };
 
-/// Batches under way: one is carried out while another travels.
+/// Batches in progress: one is carried out while another travels.
 const WINDOW: usize = 2;
 /// Asks of which a batch travels beside another: what a batch costs, whatever is in it, is then a small part of it.
 const COMPANY: usize = 16;
@@ -31,7 +31,7 @@ pub enum NativeError {
     /// The city says no.
     #[error("{0}")]
     Refused(#[from] Failure),
-    /// The stream ended: a write that was under way may have been carried out. Repeat it with the same
+    /// The stream ended: a write that was in progress may have been carried out. Repeat it with the same
     /// request id, at any node.
     #[error("the connection is gone: {why}")]
     Gone { why: String },

@@ -21,11 +21,11 @@
 //! - A read reflects every write acknowledged before it was sent.
 //! - Any node answers; an answer says who leads, and [`NativeCity`] goes there with writes.
 //! - A stream whose token expires or is revoked is closed within three seconds.
-//! - A stream has at most [`BATCHES_MAX`] batches under way, each of at most [`ASKS_MAX`] asks: who sends
+//! - A stream has at most [`BATCHES_MAX`] batches in progress, each of at most [`ASKS_MAX`] asks: who sends
 //!   more is not read from.
 //!
 //! # Caveats
-//! - Asks of one batch are under way together: one does not see another.
+//! - Asks of one batch are in progress together: one does not see another.
 //! - A write is permitted by what this node knows, if it knew itself up to date within
 //!   [`session::FRESH_MS_MAX`]: a role or token that is taken away counts after that time at the latest.
 
@@ -58,7 +58,7 @@ pub use crate::server::event_visibility::SubjectKind;
 const VERSION: u16 = 3;
 /// Asks of one frame: enough to fill a group commit, few enough that the first does not wait for the last.
 pub const ASKS_MAX: usize = 512;
-/// Batches of one stream under way: one on its way to the disk, one gathering behind it, and as many again
+/// Batches of one stream in progress: one on its way to the disk, one gathering behind it, and as many again
 /// for the way there and back.
 pub const BATCHES_MAX: usize = 4;
 /// The largest frame: [`ASKS_MAX`] keys of the largest size, and some.

@@ -104,7 +104,7 @@ impl Native {
 async fn serve_asks(session: Session, reader: impl AsyncRead + Unpin, writer: impl AsyncWrite + Unpin) {
     let (answers, answered) = mpsc::channel(BATCHES_MAX);
     let session = Arc::new(session);
-    // One that ends takes the other with it, and with both the batches that are under way.
+    // One that ends takes the other with it, and with both the batches that are in progress.
     tokio::select! {
         () = ask(session, reader, answers) => {}
         () = answer(writer, answered) => {}

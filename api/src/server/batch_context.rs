@@ -12,7 +12,7 @@ use crate::{
     v1::BATCH_CHANGES_MAX,
 };
 
-/// Given to each change of a batch: it need not find out anew who asks.
+/// Given to each change of a batch: it need not find out again who asks.
 #[derive(Clone)]
 pub(crate) struct BatchContext {
     pub(crate) call: Call,

@@ -4,7 +4,7 @@
 //! API token = "scp_" hex(its id 16 | secret 20)                 always 76 characters
 //! ```
 //! An access token is signed and says everything itself (see [`token`](super::token)). An API token is a secret, of which the
-//! city's state has the hash: so it can be revoked alone, and be limited. Its owner's rights are read anew at each request.
+//! city's state has the hash: so it can be revoked alone, and be limited. Its owner's rights are read again at each request.
 
 use data_encoding::HEXLOWER;
 use scp_model::{

@@ -106,11 +106,11 @@ mod tests {
         let told =
             "this needs level 2 of the city, which is at level 1 because of n2 (release 0.1.0, level 1)";
         assert_eq!((problem.code.as_str(), problem.detail.as_str()), ("level_too_low", told));
-        let remedy = problem.remedy.expect("it can be mended");
+        let remedy = problem.remedy.expect("it can be fixed");
         assert!(remedy.contains("then on each: systemctl restart scpd"), "{remedy}");
         // Nobody is behind: the leader is just about to raise it.
         let problem = Problem::from(ClusterError::LevelTooLow { needed, level, behind: vec![] });
-        assert!(problem.remedy.expect("it can be mended").starts_with("Repeat it in a second"));
+        assert!(problem.remedy.expect("it can be fixed").starts_with("Repeat it in a second"));
     }
 
     #[test]

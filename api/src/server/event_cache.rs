@@ -2,7 +2,7 @@
 //!
 //! One event is told to thousands; putting it into words and JSON takes some ten times as long as copying
 //! them. So its frame is kept while watchers that follow closely still want it. Who is far behind has it
-//! written anew.
+//! rewritten.
 
 use std::{
     collections::BTreeMap,

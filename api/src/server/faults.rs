@@ -1,6 +1,6 @@
 //! All that is wrong with a body, at once and in plain words.
 //!
-//! serde stops at the first fault. So the fault is mended, with a value of a kind that is taken in its place, and the body
+//! serde stops at the first fault. So the fault is fixed, with a value of a kind that is taken in its place, and the body
 //! read again, until nothing is wrong any more or nothing helps.
 
 use serde::de::DeserializeOwned;

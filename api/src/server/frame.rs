@@ -102,7 +102,7 @@ fn header_bounds(request: &Request) -> Result<(), Problem> {
     Ok(())
 }
 
-/// A place among the requests under way. Whether the node is alive can always be asked.
+/// A place among the requests in progress. Whether the node is alive can always be asked.
 fn place(server: &Server, route: &str) -> Result<Option<OwnedSemaphorePermit>, Problem> {
     if route == "/healthz" {
         return Ok(None);
@@ -112,7 +112,7 @@ fn place(server: &Server, route: &str) -> Result<Option<OwnedSemaphorePermit>, P
 }
 
 pub(crate) fn overloaded() -> Problem {
-    Problem::new(Code::Overloaded, "too many requests are under way on this node")
+    Problem::new(Code::Overloaded, "too many requests are in progress on this node")
         .remedy("Try again in a second, or ask another node.")
 }
 

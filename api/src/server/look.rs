@@ -1,6 +1,6 @@
 //! Looks at what others keep to themselves are written down before they are allowed.
 //!
-//! Where the city cannot agree, nothing can be written. Then a look is allowed all the same, since that is when people have to
+//! Where the city has no quorum, nothing can be written. Then a look is allowed all the same, since that is when people have to
 //! see what is wrong, and the log of `scpd` tells of it. Between cities there is no such need: what is not written down is
 //! neither asked nor answered.
 

@@ -96,7 +96,7 @@ impl Passwords {
         work: impl FnOnce() -> T + Send + 'static,
     ) -> Result<T, Problem> {
         let crowded = || {
-            Problem::new(Code::Overloaded, "too many logins are under way")
+            Problem::new(Code::Overloaded, "too many logins are in progress")
                 .remedy("Try again in some seconds.")
         };
         let turn = timeout(TURN_MAX, self.turns.clone().acquire_owned()).await.map_err(|_| crowded())?;

@@ -153,7 +153,7 @@ async fn ones_own_password_needs_the_current_one() {
         ["current_password"]
     );
     let wrong = json!({ "password": "a wholly new sentence", "current_password": "guessed" });
-    // The token is good: 401 would have programs log in anew.
+    // The token is good: 401 would have programs log in again.
     city.put("member", "/v1/users/member/password", wrong).await.problem("forbidden");
     assert_eq!(
         city.put("admin", "/v1/users/member/password", json!({ "password": "short" })).await.invalid(),

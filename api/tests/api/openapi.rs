@@ -126,7 +126,7 @@ async fn what_needs_no_token_says_nothing_about_the_city() {
     let city = City::new().await;
     assert_eq!(&city.ask(Method::GET, "/healthz").send().await.bytes[..], b"ok\n");
     let code = city.ask(Method::GET, "/errors/no_quorum").send().await;
-    assert!(String::from_utf8_lossy(&code.bytes).contains("cannot agree"));
+    assert!(String::from_utf8_lossy(&code.bytes).contains("no quorum"));
     city.ask(Method::GET, "/errors/nonsense").send().await.problem("not_found");
     city.ask(Method::GET, "/metrics").send().await.problem("unauthenticated");
 }

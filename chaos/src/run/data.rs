@@ -58,7 +58,7 @@ impl Run {
     pub(super) fn judge_records(&mut self) -> Result<()> {
         let Some(records) = &self.records else { return Ok(()) };
         self.talk(&format!("each copy is compared with {} records", records.count()));
-        // On a busy machine a head may connect anew at any time, which cuts readers off.
+        // On a busy machine a head may reconnect at any time, which cuts readers off.
         let read = || volume::verdict(&self.city, records);
         let wrong = wait_until(SOON, || read().map_err(|_| pause(LOOK_EVERY)).ok());
         self.violations.extend(wrong.map_or_else(read, Ok)?);

@@ -15,9 +15,9 @@ use crate::{
 /// Two GiB are read and hashed within this.
 const CHECK_TIMEOUT: std::time::Duration = std::time::Duration::from_secs(30);
 
-/// Who did what, from where, with which result
+/// The audit log: who did what, from where, with which result
 ///
-/// Every change is in the audit log, refused ones too, and every look into a console, a disk or a database.
+/// Every change is in the audit log, refused ones too, and every access to a console, a disk or a database.
 #[derive(Debug, clap::Subcommand)]
 pub enum Command {
     List(List),
@@ -34,7 +34,7 @@ pub struct Wanted {
     /// Only from then on: a day, or a time as in 2026-06-30T12:00:00Z
     #[arg(long, value_name = "TIME", value_parser = time)]
     since: Option<v1::Time>,
-    /// Also what servers do by themselves
+    /// Also what servers do automatically
     #[arg(long)]
     nodes: bool,
 }
@@ -51,7 +51,7 @@ impl Wanted {
     }
 }
 
-/// Who did what, the newest entries last
+/// List entries, the newest last
 ///
 /// Members of a project see what concerns it, operators what concerns servers, auditors and administrators all.
 ///
@@ -85,7 +85,7 @@ pub struct Export {
     wanted: Wanted,
 }
 
-/// Whether the audit log is what was applied, to the last byte
+/// Check that no byte of the audit log was changed
 ///
 /// Exits with 1 and names the entry where that is not so.
 ///
@@ -95,7 +95,7 @@ pub struct Export {
 #[derive(Debug, clap::Args)]
 #[command(verbatim_doc_comment)]
 pub struct Verify {
-    /// Look through the files of every node, and not of the asked one only
+    /// Check the files of every node
     #[arg(long)]
     all_nodes: bool,
 }

@@ -240,7 +240,7 @@ impl Signals {
 
 pub async fn log(vm: &str, follow: bool, bytes: Option<u64>, app: &App) -> Result<()> {
     let client = app.client().await?;
-    // By id from here on: a VM that is made anew under the name is another one.
+    // By id from here on: a VM that is recreated under the name is another one.
     let id = client.get_vm(vm, app.within(vm).as_deref()).await?.id;
     let query = v1::ConsoleLogQuery { bytes, ..v1::ConsoleLogQuery::default() };
     let mut seen = client.console_log(&id, &query).await?;

@@ -29,7 +29,7 @@ pub enum Command {
     Show {
         /// The context; the current one when absent
         name: Option<String>,
-        /// Only the certificate of the city's authority, for another machine's scpctl login --ca
+        /// Only the city's CA certificate, for another machine's scpctl login --ca
         #[arg(long)]
         ca: bool,
     },

@@ -18,7 +18,7 @@ pub struct Rules {
     /// countries as places; may be repeated
     #[arg(long = "clause", value_name = "CLAUSE", conflicts_with = "anywhere")]
     clauses: Vec<String>,
-    /// Take all clauses away
+    /// Remove all clauses
     #[arg(long)]
     anywhere: bool,
     /// Move data that is elsewhere first; the new rules are in force when that is done

@@ -15,7 +15,7 @@ pub enum Command {
     /// All departments
     #[command(visible_alias = "ls")]
     List(label::Filter),
-    /// Set labels of a department, or take them away: team=water owner=
+    /// Set labels of a department, or remove them: team=water owner=
     Label(label::Set),
     /// Everything about a department
     #[command(visible_aliases = ["get", "info"])]

@@ -19,13 +19,13 @@ use crate::{
 #[derive(Debug, clap::Args)]
 #[command(verbatim_doc_comment)]
 pub struct Args {
-    /// Go on with what happens
+    /// Keep printing new events
     #[arg(long, short)]
     follow: bool,
-    /// Everything after this sequence number that is still kept
+    /// Everything after this sequence number that is still retained
     #[arg(long, value_name = "SEQUENCE")]
     since: Option<u64>,
-    /// Everything that is still kept
+    /// Everything that is still retained
     #[arg(long, short, conflicts_with = "since")]
     all: bool,
     /// Only about this kind of thing: vm, node, image, user, …

@@ -20,13 +20,13 @@ use crate::{
 /// A treaty is a page of text with two certificates.
 const TREATY_BYTES_MAX: usize = 64 << 10;
 
-/// Treaties with other cities: what each may ask the other
+/// Federation: treaties that let cities query each other
 ///
 /// Both administrators sign a text, and each city keeps it:
 ///   scpctl federate invite valladolid --controller "Town hall, 1 Main Street" --until 2027-12-31
 ///   scpctl federate accept treaty-with-valladolid.txt --controller "Ayuntamiento, Plaza Mayor 1"
 ///
-/// Then people of one city ask the other one, from any of their own servers:
+/// Then users of one city query the other, from any of their own servers:
 ///   scpctl --city valladolid status
 ///   scpctl --all-cities status
 #[derive(Debug, clap::Subcommand)]
@@ -40,7 +40,7 @@ pub enum Command {
         /// Who answers for the data in this city: name and address, as in a contract
         #[arg(long, value_name = "TEXT")]
         controller: String,
-        /// What each city may ask the other: status, nodes, images, projects
+        /// What each city may query: status, nodes, images, projects
         #[arg(long, value_name = "QUESTION", value_delimiter = ',', default_values = ["status", "images"])]
         allow: Vec<Asked>,
         /// Answers are about projects whose data is no more sensitive: public, internal, personal or special
@@ -76,7 +76,7 @@ pub enum Command {
         /// The other city
         city: String,
     },
-    /// Ask and answer nothing for now
+    /// Suspend a treaty: no queries in either direction
     Suspend {
         /// The other city
         city: String,
@@ -86,7 +86,7 @@ pub enum Command {
         /// The other city
         city: String,
     },
-    /// End a treaty for good
+    /// End a treaty permanently
     Leave {
         /// The other city
         city: String,
@@ -98,7 +98,7 @@ pub enum Command {
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq, ValueEnum)]
 pub enum Asked {
-    /// How the other city's cloud is
+    /// The other city's health
     Status,
     /// Its servers
     Nodes,

@@ -20,7 +20,7 @@ pub enum Command {
     /// All flavors
     #[command(visible_alias = "ls")]
     List(label::Filter),
-    /// Set labels of a flavor, or take them away: team=water owner=
+    /// Set labels of a flavor, or remove them: team=water owner=
     Label(label::Set),
     /// Everything about a flavor
     #[command(visible_aliases = ["get", "info"])]

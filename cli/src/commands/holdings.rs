@@ -22,7 +22,7 @@ const CERTIFICATE_BYTES_MAX: usize = 1 << 20;
 
 /// Where data is, by which law, and since when
 ///
-/// Lists everything that holds bytes: VMs, copies of volumes, images and snapshots, members of databases, their backups, and
+/// Lists everything that holds bytes: VMs, replicas of volumes, images and snapshots, members of databases, their backups, and
 /// the city's own log, which is on every node.
 ///
 /// Examples:
@@ -46,9 +46,9 @@ pub struct Where {
     signed: Option<PathBuf>,
 }
 
-/// Whether a signed answer is what a city said
+/// Verify the signature of a report or audit export
 ///
-/// Finds any byte that was changed since. Asks no city.
+/// Finds any byte that was changed since. Works offline.
 ///
 /// Example: scpctl verify health.txt --ca city.pem
 #[derive(Debug, clap::Args)]
@@ -57,7 +57,7 @@ pub struct Verify {
     /// What scpctl where --signed or scpctl audit export wrote
     #[arg(value_name = "FILE")]
     file: PathBuf,
-    /// Certificate of the city's authority [default: that of the current context]
+    /// The city's CA certificate [default: that of the current context]
     #[arg(long, value_name = "FILE")]
     ca: Option<PathBuf>,
 }

@@ -35,7 +35,7 @@ pub enum Command {
         #[command(flatten)]
         label: label::Filter,
     },
-    /// Set labels of an image, or take them away: team=water owner=
+    /// Set labels of an image, or remove them: team=water owner=
     Label(label::Set),
     /// Everything about an image, and where it is
     #[command(visible_aliases = ["get", "info"])]

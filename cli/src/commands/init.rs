@@ -24,7 +24,7 @@ use crate::{
     terminal,
 };
 
-/// Begin a city on this server
+/// Create a city on this server
 ///
 /// Starts scpd if it is not running, makes the city with this server as its first node, remembers it as
 /// the current context, and prints the command that further servers join with.
@@ -41,7 +41,7 @@ pub struct Args {
     /// Its country: two letters (ISO 3166-1)
     #[arg(long, value_name = "CC", required_unless_present = "from_backup")]
     country: Option<String>,
-    /// Go on with this backup of a city whose servers are all lost
+    /// Restore a city whose servers are all lost from this backup
     #[arg(long, value_name = "FILE", conflicts_with_all = ["city", "country", "admin_password_file"])]
     from_backup: Option<PathBuf>,
     /// The passphrase of the backup, from this file (- for stdin); asked for when absent
@@ -49,7 +49,7 @@ pub struct Args {
     passphrase_file: Option<PathBuf>,
     #[command(flatten)]
     server: Server,
-    /// The password of the user admin, from this file (- for stdin); made up and shown once when absent
+    /// The password of the user admin, from this file (- for stdin); generated and shown once when absent
     #[arg(long, value_name = "FILE")]
     admin_password_file: Option<PathBuf>,
 }
@@ -60,7 +60,7 @@ pub struct Server {
     /// This server's name in the city; its hostname when absent
     #[arg(long, value_name = "NAME")]
     pub node_name: Option<String>,
-    /// What dies together with this server: a rack, a room, a site
+    /// This server's failure domain: a rack, a room, a site
     #[arg(long, value_name = "NAME")]
     pub zone: Option<String>,
     /// This server's address, when scpd has to be started here
@@ -179,7 +179,7 @@ async fn begin_again(file: &Path, args: &Args, app: &App) -> Result<()> {
         let rows = lost.iter().map(|it| [it.kind.clone(), it.name.clone(), it.project.clone()]);
         app.out.talk(format!(
             "What was on its old servers is lost. The city knows that there were:\n{}\
-             Delete them, and make them anew from what you have, images first.",
+             Delete them, and recreate them from what you have, images first.",
             table(["LOST", "NAME", "PROJECT"], rows)
         ));
     }

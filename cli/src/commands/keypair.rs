@@ -31,7 +31,7 @@ pub enum Command {
         #[command(flatten)]
         label: label::Filter,
     },
-    /// Set labels of a keypair, or take them away: team=water owner=
+    /// Set labels of a keypair, or remove them: team=water owner=
     Label(label::Set),
     /// Everything about a keypair
     #[command(visible_aliases = ["get", "info"])]
@@ -40,7 +40,7 @@ pub enum Command {
         #[arg(value_name = "KEYPAIR")]
         name: String,
     },
-    /// Give the city a public key, or make a pair
+    /// Upload a public key, or generate a pair
     #[command(visible_aliases = ["add", "import"])]
     Create {
         /// Its name

@@ -13,7 +13,7 @@ pub struct Set {
     /// Its name or id
     #[arg(id = "labelled", value_name = "NAME")]
     pub name: String,
-    /// Labels, such as team=water; `team=` takes one away
+    /// Labels, such as team=water; `team=` removes one
     #[arg(value_name = "KEY=VALUE", required = true, value_parser = label)]
     pub labels: Vec<(String, Option<String>)>,
 }

@@ -32,13 +32,13 @@ pub struct Args {
     /// The user; that of the context when absent
     #[arg(long, short)]
     user: Option<String>,
-    /// The certificate of the city's authority (PEM; - for stdin); that of the context when absent
+    /// The city's CA certificate (PEM; - for stdin); that of the context when absent
     #[arg(long, value_name = "FILE")]
     ca: Option<PathBuf>,
     /// The password from this file (- for stdin) instead of the terminal
     #[arg(long, value_name = "FILE")]
     password_file: Option<PathBuf>,
-    /// How long the token is good for, for example 8h; 12h when absent, at most 90d
+    /// The token's lifetime, for example 8h; 12h when absent, at most 90d
     #[arg(long, value_name = "TIME", value_parser = quantity::seconds)]
     lifetime: Option<u64>,
 }

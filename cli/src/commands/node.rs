@@ -24,7 +24,7 @@ pub enum Command {
     /// All nodes
     #[command(visible_alias = "ls")]
     List(label::Filter),
-    /// Set labels of a node, or take them away: room=cellar owner=
+    /// Set labels of a node, or remove them: room=cellar owner=
     Label(label::Set),
     /// Everything about a node
     #[command(visible_aliases = ["get", "info"])]
@@ -42,7 +42,7 @@ pub enum Command {
         #[arg(long, short)]
         yes: bool,
     },
-    /// Move its VMs away, restart the server, and have it take VMs again
+    /// Drain the node, reboot its server, and uncordon it
     #[command(visible_alias = "reboot")]
     Restart(restart::Args),
     /// End a node's membership
@@ -57,7 +57,7 @@ pub enum Command {
         #[arg(long, short)]
         yes: bool,
     },
-    /// Tell this server where another one is now, when addresses changed and they do not find each other
+    /// Give this server another one's new address, when they do not find each other
     Locate {
         #[command(flatten)]
         name: Name,
@@ -125,7 +125,7 @@ pub async fn run(command: &Command, app: &App) -> Result<()> {
             let node = client.get_node(name).await?;
             if *force {
                 let question = format!(
-                    "Remove {} for good? Its {} start elsewhere, those with ephemeral disks anew from their images.",
+                    "Remove {} for good? Its {} start elsewhere, those with ephemeral disks again from their images.",
                     node.name,
                     vms(&node)
                 );
@@ -171,7 +171,7 @@ async fn drain(app: &App, client: &Client, name: &str, yes: bool) -> Result<()> 
             _ => " Databases that have a replica there do without it meanwhile.",
         };
         let next = match restart::is_needed_to_agree(&all(app, client).await?, &node.id) {
-            true => "is empty, but while it is off the city cannot agree",
+            true => "is empty, but while it is off the city has no quorum",
             false => "can be switched off",
         };
         app.out.talk(format!("{} {next}.{left} After the maintenance: scpctl node uncordon {0}", node.name));
@@ -199,7 +199,7 @@ pub fn consequences(name: &str, preview: &v1::DrainPreview) -> String {
     if !lost.is_empty() {
         let lost = lost.join(", ");
         lines.push(format!(
-            "LOST with everything on them: the ephemeral disks of {lost}. They start anew from their images."
+            "LOST with everything on them: the ephemeral disks of {lost}. They restart from their images."
         ));
     }
     if !preview.only_copies.is_empty() {

@@ -9,11 +9,11 @@ use crate::{
     quantity,
 };
 
-/// How much more than there is may be promised to VMs
+/// Overcommit ratios for processors, memory and disk
 ///
 /// In percent of what the nodes have after their reserve, from 100 (what is there, and no more) to 3200.
-/// One setting for all nodes. What runs stays, also where a node has then promised more than it offers: it
-/// takes no further VMs until there is room again.
+/// One setting for all nodes. A lower ratio can leave a node over its limit. Its VMs stay, and it
+/// gets no new ones until it has free capacity.
 ///
 /// Examples:
 ///   scpctl overcommit show
@@ -24,7 +24,7 @@ pub enum Command {
     /// The ratios, and what they make of the city's capacity
     #[command(visible_aliases = ["get", "info"])]
     Show,
-    /// Change what is given and leave the rest
+    /// Change the given values
     Set(Ratios),
 }
 

@@ -23,7 +23,7 @@ pub enum Command {
     /// Projects that you may see
     #[command(visible_alias = "ls")]
     List(label::Filter),
-    /// Set labels of a project, or take them away: team=water owner=
+    /// Set labels of a project, or remove them: team=water owner=
     Label(label::Set),
     /// Everything about a project
     #[command(visible_aliases = ["get", "info"])]
@@ -43,7 +43,7 @@ pub enum Command {
         #[command(flatten)]
         quota: Limits,
     },
-    /// Show a project's quota, or change what is given of it
+    /// Show a project's quota, or change it
     #[command(visible_alias = "set-quota")]
     Quota {
         /// Name or id of the project
@@ -55,7 +55,7 @@ pub enum Command {
         #[arg(long, value_name = "KIND=NUMBER", value_parser = limit)]
         limit: Vec<(String, u64)>,
     },
-    /// Show where a project's data may be, or change what is given of it
+    /// Show where a project's data may be, or change it
     ///
     /// Examples:
     ///   scpctl project policy health --class personal,special --clause personal:home,eea,adequacy --clause special:eea
@@ -70,7 +70,7 @@ pub enum Command {
         #[command(flatten)]
         rules: data_rules::Rules,
     },
-    /// Say how sensitive a VM, an image, a volume or a database is
+    /// Set the data class of a VM, an image, a volume or a database
     ///
     /// Example: scpctl project classify vm web public --project health
     #[command(verbatim_doc_comment)]

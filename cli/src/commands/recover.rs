@@ -9,10 +9,10 @@ use crate::{
     terminal,
 };
 
-/// Go on after most servers were lost for good
+/// Restore the quorum after most servers were lost permanently
 ///
-/// Only when too few servers are left to agree, and the others will never come back: their disks are destroyed. Run it on the
-/// server that has most of the city's log; it says which. The city goes on with what is there, and the lost servers are removed.
+/// Only when too few servers are left for a quorum, and the others will never come back: their disks are destroyed. Run it on the
+/// server that has most of the city's log; the command shows which. The city continues from that state, and the lost servers are removed.
 ///
 /// Never while the others may still run somewhere: there would be two cities with the same VMs.
 #[derive(Debug, clap::Args)]
@@ -28,14 +28,14 @@ pub async fn run(args: &Args, app: &App) -> Result<()> {
     let left = local.recovery().await?;
     app.out.data(&left, rows)?;
     if left.can_agree {
-        let what = format!("{} can agree: there is nothing to recover", left.city);
+        let what = format!("{} has a quorum: there is nothing to recover", left.city);
         let next = "remove a server that is lost for good: scpctl node remove NODE --force";
         return Err(CliError::new(Exit::Refused, "not_recovered", what).remedy(next));
     }
     let lost: Vec<&LocalRemaining> = left.nodes.iter().filter(|node| node.last_entry.is_none()).collect();
     let names: Vec<&str> = lost.iter().map(|node| node.node_name.as_str()).collect();
     app.out.talk(format!(
-        "{} cannot agree. It goes on with what this server has, and without {}, for good.\n\
+        "{} has no quorum. It continues with this server's state, and permanently without {}.\n\
          If one of them can be brought back, do that instead. If one comes back later, it must not start with the disk it has.",
         left.city,
         names.join(", ")

@@ -72,7 +72,7 @@ pub async fn run(args: &Args, app: &App) -> Result<()> {
         .map_err(|error| CliError::failed(format!("the path of scpctl cannot be told: {error}")))?;
     let mut ssh = Command::new("ssh");
     ssh.arg("-o").arg(format!("ProxyCommand={}", proxy(&program.to_string_lossy(), app, &vm, args.port)));
-    // A name may be given anew to another VM, whose key is another: keys are remembered by id.
+    // A name may be given again to another VM, whose key is another: keys are remembered by id.
     ssh.arg("-o").arg(format!("HostKeyAlias={}", vm.id)).args(["-o", "StrictHostKeyChecking=accept-new"]);
     let known_keys = contexts::path()?.with_file_name("known_hosts");
     ssh.arg("-o").arg(format!("UserKnownHostsFile=\"{}\"", known_keys.display()));

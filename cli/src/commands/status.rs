@@ -12,9 +12,9 @@ use crate::{
     output::{clean, mib, table},
 };
 
-/// How the city is, in one sentence and then in detail
+/// The city's health, in one sentence and then in detail
 ///
-/// When the city cannot agree, the asked node says what it last knew.
+/// When the city has no quorum, the node shows its last known state.
 #[derive(Debug, clap::Args)]
 #[command(verbatim_doc_comment)]
 pub struct Args {}

@@ -22,7 +22,7 @@ pub enum Command {
     /// All disks that hold volumes
     #[command(visible_alias = "ls")]
     List,
-    /// Format an unused disk of a server and have volumes on it; without a disk: list those that are unused
+    /// Format an unused disk of a server for volumes; without a disk: list those that are unused
     Add {
         /// Name or id of the node
         #[arg(id = "node_name", value_name = "NODE")]
@@ -33,7 +33,7 @@ pub enum Command {
         #[arg(long, short)]
         yes: bool,
     },
-    /// Move what is on a disk elsewhere, and have it unused
+    /// Move the replicas off a disk, and stop using it
     #[command(visible_alias = "rm")]
     Remove {
         /// Name or id of the node

@@ -12,7 +12,7 @@ use crate::{
 
 /// API tokens for programs, and join tokens for further servers
 ///
-/// With an API token a program asks in your name: never more than you may at that moment, and less where you say so. It goes
+/// With an API token a program acts in your name: never more than you may at that moment, and less where you say so. It goes
 /// into SCP_TOKEN for scpctl, or into the header Authorization: Bearer TOKEN.
 ///
 /// Without a name a join token is made: it lets one server join, once.
@@ -38,9 +38,9 @@ pub enum Command {
         #[command(flatten)]
         filter: label::Filter,
     },
-    /// Set labels of an API token, or take them away
+    /// Set labels of an API token, or remove them
     Label(label::Set),
-    /// Make a token useless
+    /// Revoke a token
     #[command(visible_aliases = ["rm", "delete", "remove"])]
     Revoke {
         /// Name or id of an API token, or id of a join token
@@ -57,13 +57,13 @@ pub struct Create {
     /// At most what this role may in projects, and nothing else of the city
     #[arg(long, value_enum, requires = "name")]
     role: Option<ProjectRole>,
-    /// It sees and changes nothing
+    /// It can read, and cannot change anything
     #[arg(long, requires = "name")]
     read_only: bool,
     /// Whose token it is; you when absent. For others administrators only
     #[arg(long, requires = "name", value_name = "USER")]
     user: Option<String>,
-    /// How long it is good for, for example 24h or 90d. When absent: an API token until it is revoked, a join token one hour
+    /// Its lifetime, for example 24h or 90d. When absent: an API token until it is revoked, a join token one hour
     #[arg(long, value_name = "TIME", value_parser = quantity::seconds)]
     expires: Option<u64>,
 }

@@ -26,7 +26,7 @@ pub enum Command {
     /// All users
     #[command(visible_alias = "ls")]
     List(label::Filter),
-    /// Set labels of a user, or take them away: team=water owner=
+    /// Set labels of a user, or remove them: team=water owner=
     Label(label::Set),
     /// Everything about a user
     #[command(visible_aliases = ["get", "info"])]
@@ -71,7 +71,7 @@ pub enum Command {
         #[arg(long, value_enum, value_name = "ROLE", required_unless_present = "role")]
         city: Option<CityRole>,
     },
-    /// Take a role away, in a project or over the city
+    /// Remove a role, in a project or over the city
     Revoke {
         #[command(flatten)]
         name: Name,
@@ -82,9 +82,9 @@ pub enum Command {
         #[arg(long, value_enum, value_name = "ROLE", required_unless_present = "within")]
         city: Option<CityRole>,
     },
-    /// Let a user in again
+    /// Enable a disabled user
     Enable(Name),
-    /// Keep a user out without deleting anything
+    /// Block a user without deleting anything
     Disable(Name),
     /// Refuse every token given to a user until now
     #[command(visible_alias = "logout")]

@@ -44,14 +44,14 @@ pub enum Command {
     Show(Name),
     /// Start a stopped VM
     Start(Names),
-    /// Shut a VM down in order; by force when it does not obey
+    /// Shut a VM down gracefully; power it off if it does not respond
     Stop(Names),
     /// Restart the guest in place
     #[command(visible_alias = "restart")]
     Reboot(Names),
     /// Give a VM another size; one that runs has it from its next start on
     ///
-    /// Where its server has no room for it, the VM starts on another one, with its disk. Disks only grow.
+    /// If its server lacks the capacity, the VM starts on another one, with its disk. Disks only grow.
     /// Example: scpctl vm resize web --flavor medium --restart --wait
     #[command(verbatim_doc_comment)]
     Resize(vm_change::Resize),
@@ -71,7 +71,7 @@ pub enum Command {
     Snapshots(Name),
     /// Put all disks of a stopped VM back to a snapshot; what was written since is lost
     Revert(vm_snapshot::Revert),
-    /// Set labels of a VM, or take them away: team=water owner=
+    /// Set labels of a VM, or remove them: team=water owner=
     Label(label::Set),
     /// Switch a VM off and move it to the trash, with its disk
     #[command(visible_aliases = ["rm", "remove"])]
@@ -103,7 +103,7 @@ pub enum Command {
     Log {
         #[command(flatten)]
         name: Name,
-        /// Go on with what comes
+        /// Keep printing new output
         #[arg(long, short)]
         follow: bool,
         /// At most this many bytes from its end
@@ -146,7 +146,7 @@ pub enum Restart {
 pub enum Disk {
     /// It is on several servers, and goes with the VM
     Lasting,
-    /// It is lost: the VM begins again from its image
+    /// It is lost: the VM restarts from its image
     Ephemeral,
 }
 
@@ -164,10 +164,10 @@ pub struct Create {
     /// SSH key to let in (name or id); may be repeated
     #[arg(long, short, visible_alias = "key", aliases = ["key-name", "ssh-key"])]
     pub keypair: Vec<String>,
-    /// Give it an address that is reached from outside
+    /// Give it a floating IP
     #[arg(long)]
     pub public: bool,
-    /// What may come in at this VM: tcp:22, udp:5000-5010, icmp or any; several with commas
+    /// Incoming traffic to allow: tcp:22, udp:5000-5010, icmp or any; several with commas
     #[arg(long, value_name = "PROTOCOL[:PORTS]", value_delimiter = ',')]
     pub allow: Vec<String>,
     /// Network to connect it to; may be repeated [default: the project's own]
@@ -185,7 +185,7 @@ pub struct Create {
     /// Size of its disk, for example 20GiB [default: the flavor's]
     #[arg(long, value_name = "SIZE", value_parser = quantity::disk)]
     pub disk_size: Option<quantity::Disk>,
-    /// On how many servers its disk is [default: 2]
+    /// Number of replicas of its disk [default: 2]
     #[arg(long, value_parser = clap::value_parser!(u8).range(1..=3))]
     pub replicas: Option<u8>,
     /// cloud-init user data; - reads it from stdin

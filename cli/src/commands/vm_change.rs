@@ -20,7 +20,7 @@ pub struct Resize {
     /// Its new size (name or id)
     #[arg(long, short)]
     pub flavor: String,
-    /// Stop it in order and start it again, so that it has its new size at once
+    /// Restart it gracefully, so that it gets its new size now
     #[arg(long)]
     pub restart: bool,
 }

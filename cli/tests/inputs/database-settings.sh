@@ -34,7 +34,7 @@ limits() {
 restart_order() {
     local id && id=$(id_of "$1")
     grep -h "$id" ../n?/scpd.log | sed 's/\x1b\[[0-9;]*m//g' | sort | awk '
-        /its (engine|primary) is started anew/ { printf "%s%s ", busy ? "overlap " : "", /its primary/ ? "primary" : "replica"; busy = 1 }
+        /its (engine|primary) is restarted/ { printf "%s%s ", busy ? "overlap " : "", /its primary/ ? "primary" : "replica"; busy = 1 }
         /has restarted with its new settings/ { busy = 0 }'
     echo .
 }

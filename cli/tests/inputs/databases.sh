@@ -77,4 +77,4 @@ end_rotation() { scpctl db user rotate "$1" "$1" "$2" --wait; }
 own_usr() { mkdir /run/{upper,work} && mount -t overlay -o lowerdir=/usr,upperdir=/run/upper,workdir=/run/work overlay /usr; }
 # As dpkg replaces them.
 update_engines() { for it in /usr/sbin/mariadbd /usr/lib/postgresql/15/bin/postgres; do cp -p $it $it.new && mv $it.new $it; done; }
-restarts() { grep 'started anew' ~/scpd.log; }
+restarts() { grep -E 'its (primary|engine) is restarted' ~/scpd.log; }

@@ -6,7 +6,7 @@ use scp_model::{NodeId, Unit, op::OpSubject};
 pub const PAUSE_MS_MIN: u64 = 1_000;
 
 /// The longest pause, in milliseconds. Long enough that a thousand broken VMs cost next to nothing,
-/// short enough that what a person mended runs again while they watch.
+/// short enough that what a person fixed runs again while they watch.
 pub const PAUSE_MS_MAX: u64 = 300_000;
 
 /// The pause after so many failures in a row: doubling from [`PAUSE_MS_MIN`] to [`PAUSE_MS_MAX`], less

@@ -34,7 +34,7 @@
 //! - An instance with an epoch beyond the state's index is left alone: our copy of the state is old.
 //! - Nothing is started while [`Standing::Behind`] or while the node is marked down: it may be running
 //!   elsewhere by now. What runs goes on running.
-//! - At most one op a subject is under way, and [`STARTS_MAX`], [`FETCHES_MAX`], [`ENDS_MAX`] in all.
+//! - At most one op a subject is in progress, and [`STARTS_MAX`], [`FETCHES_MAX`], [`ENDS_MAX`] in all.
 //! - An [`Agent`] that forgot everything converges to the same.
 //!
 //! # Assumptions
@@ -42,8 +42,8 @@
 //! - The state's index never falls below what this node acted on before (its log is durable).
 //!
 //! # Caveats
-//! - A deletion waits for a stop that is under way: up to [`STOP_GRACE_MS`].
-//! - A guest that shuts itself down in the moment in which its owner starts it anew may end stopped.
+//! - A deletion waits for a stop that is in progress: up to [`STOP_GRACE_MS`].
+//! - A guest that shuts itself down in the moment in which its owner restarts it may end stopped.
 
 mod backoff;
 mod claim;

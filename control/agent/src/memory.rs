@@ -141,7 +141,7 @@ pub(crate) struct Pace {
 pub(crate) enum Leave {
     Now,
     At(Timestamp),
-    /// Another on the same subject is under way.
+    /// Another on the same subject is in progress.
     Busy,
 }
 
@@ -380,7 +380,7 @@ impl VmMemory {
     pub(crate) fn from_state(me: NodeId, vm: &Vm, epoch: Epoch) -> Self {
         let status = &vm.status;
         let (failures, end_counted) = match status.phase {
-            // A new placement begins anew.
+            // A new placement starts over.
             VmPhase::Pending | VmPhase::Bound => (0, false),
             VmPhase::Crashed => (status.failures, true),
             VmPhase::Starting

@@ -19,17 +19,17 @@ use crate::{
     world::World,
 };
 
-/// Starts and reboots under way at once. More at a time make each slower, and a server that comes back
+/// Starts and reboots in progress at once. More at a time make each slower, and a server that comes back
 /// with a hundred VMs would have all of them half started instead of some of them running.
 pub const STARTS_MAX: usize = 8;
 
-/// Image fetches under way at once; one alone fills the link, the second uses its pauses.
+/// Image fetches in progress at once; one alone fills the link, the second uses its pauses.
 pub const FETCHES_MAX: usize = 2;
 
 /// Parts of volumes and databases that are made or changed at once: each takes milliseconds, and a guest may wait for it.
 pub const VOLUMES_MAX: usize = 32;
 
-/// Stops and removals under way at once: they mostly wait for guests to end.
+/// Stops and removals in progress at once: they mostly wait for guests to end.
 pub const ENDS_MAX: usize = 32;
 
 /// For how long what is to be removed holds up every start on the node, in milliseconds, provided that

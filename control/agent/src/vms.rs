@@ -47,7 +47,7 @@ impl<'a> Round<'a> {
         }
     }
 
-    /// A start that is under way, or that failed, may take effect yet or have taken effect, whatever was
+    /// A start that is in progress, or that failed, may take effect yet or have taken effect, whatever was
     /// seen: what is to be stopped is so once that is known, not before.
     fn intent(&self, vm: &Vm, fact: Option<&VmFact>) -> Intent {
         let begins = |op: &Op| matches!(op, Op::EnsureVm(_) | Op::RebootVm { .. });
@@ -66,7 +66,7 @@ impl<'a> Round<'a> {
         let Some(memory) = self.memory.vms.get_mut(&here.vm.id) else { return };
         match here.intent {
             Intent::Restart | Intent::Leave => memory.ended(me, here.vm.id, now),
-            // Stopped in order: what comes next begins anew.
+            // Stopped in order: what comes next starts over.
             Intent::Rest if here.vm.spec.power == Power::Stopped => memory.failures = 0,
             Intent::Rest
             | Intent::Start
@@ -161,7 +161,7 @@ impl<'a> Round<'a> {
             self.images_needed.insert(id);
             if image.holders().next().is_none() {
                 return Err(format!(
-                    "its image {} is on no server any more: create the VM anew from another one",
+                    "its image {} is on no server any more: recreate the VM from another one",
                     image.name
                 ));
             }
@@ -236,7 +236,7 @@ impl<'a> Round<'a> {
                 let pause = || "ended by itself; it is started again with growing pauses".to_owned();
                 (VmPhase::Crashed, Some(failure.or(waits_for).unwrap_or_else(pause)))
             }
-            // It begins paused, until it is connected; and it is paused for a moment when a disk grows or is opened anew.
+            // It begins paused, until it is connected; and it is paused for a moment when a disk grows or is reopened.
             Intent::Resume if starting => match here.vm.status.phase {
                 VmPhase::Running => (VmPhase::Running, failure),
                 _ => (VmPhase::Starting, failure),

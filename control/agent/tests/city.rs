@@ -269,7 +269,7 @@ fn a_vm_of_a_lost_node_runs_elsewhere_within_five_seconds_and_never_twice_in_the
         if elsewhere.flat_map(|(_, server)| server.vms.keys()).any(|id| *id == vm) {
             break after;
         }
-        assert!(after < 10_000, "it is not started anew");
+        assert!(after < 10_000, "it is not restarted");
     };
     assert!(down_after.is_some_and(|after| after <= 3_000), "declared dead after {down_after:?} ms");
     assert!(started_after <= 5_000, "started after {started_after} ms");

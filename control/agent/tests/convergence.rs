@@ -42,7 +42,7 @@ enum Step {
     LoseInstance(usize),
     LoseImage,
     PowerCut,
-    /// The process starts anew: what was under way is either done or not.
+    /// The process restarts: what was in progress is either done or not.
     Restart {
         done: bool,
     },

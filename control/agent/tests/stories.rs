@@ -9,12 +9,12 @@
 //! crash web | shut web | pause web        the guest ends, and the engine tells
 //! noted web                               its driver has noted a reboot, and the guest still runs
 //! lose web | lose cirros | orphan win95   somebody meddles with the server
-//! restart                                 the process starts anew, and looks
+//! restart                                 the process restarts, and looks
 //! power-cut                               the server does
 //! behind | caught-up                      whether the copy of the state follows
 //! wait 1000                               milliseconds pass
 //! plan                                    prints ops and reports; reports reach the state
-//! done | fails retryable disk is full     answers the oldest op that is under way
+//! done | fails retryable disk is full     answers the oldest op that is in progress
 //! done-but-fails                          it took effect, and its answer was lost
 //! run                                     plans and carries out until nothing is left to do now
 //! here | state                            prints the server's instances and images | the state's view
@@ -87,7 +87,7 @@ impl Story {
             ["state"] => return self.state(),
             ["done"] => self.done(),
             ["done-but-fails"] => {
-                let op = self.under_way.first().expect("an op is under way").clone();
+                let op = self.under_way.first().expect("an op is in progress").clone();
                 self.server.carry_out(&op).expect("the server can do it");
                 self.fails("retryable", "its answer was lost");
             }
@@ -142,7 +142,7 @@ impl Story {
                 self.agent.noticed(fact);
                 String::new()
             }
-            // Its driver has noted the reboot that is under way, and the guest still runs.
+            // Its driver has noted the reboot that is in progress, and the guest still runs.
             "noted" => {
                 let vm = self.town.vm(subject);
                 let (id, generation, reboots) = (vm.id, vm.generation, vm.spec.reboots);

@@ -117,7 +117,7 @@ pub struct Database {
     pub schemas: BTreeSet<Name>,
     /// What each of them can do beyond its engine, for example `postgis`.
     pub extensions: BTreeSet<Name>,
-    /// How often its engines were to be started anew.
+    /// How often its engines were to be restarted.
     pub restarts: u64,
     /// How clients reach it who are in none of the project's networks; none: not at all.
     pub outside: Option<Outside>,

@@ -4,7 +4,7 @@
 //!  unused ── AddDisk ──▶ in use ── RemoveDisk ──▶ leaving ── nothing is on it, its node let go of it ──▶ unused
 //!                          │  ▲
 //!       missing or failing ▼  │ back
-//!                         fault: its copies count as away, and are made anew when that lasts
+//!                         fault: its copies count as away, and are recreated when that lasts
 //! ```
 //! A disk is known by an id that is written on it: whatever it is called after the next start of its server, it is found again.
 

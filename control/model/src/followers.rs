@@ -91,7 +91,7 @@ impl Followers {
         self.bound.as_ref().map(|bound| bound.revision)
     }
 
-    /// The engine began anew, and asks whomever it was told last.
+    /// The engine restarted, and asks whomever it was told last.
     pub fn begin_anew(&mut self) {
         (self.asked, self.settled_at, self.before) = (None, None, None);
     }

@@ -2,10 +2,10 @@
 //!
 //! ```text
 //!   guest ── head ─┬─ replica on node A    in sync: has every write that the guest was told of
-//!                  └─ replica on node B    stale: is made level by the head, and then in sync
+//!                  └─ replica on node B    stale: is resynced by the head, and then in sync
 //! ```
 //! The *head* is the one process that writes. It runs where the volume's VM is; a volume without one has a head only while
-//! replicas are made level. A write is acknowledged when every replica in sync has it. Each head has an epoch, and replicas
+//! replicas are resynced. A write is acknowledged when every replica in sync has it. Each head has an epoch, and replicas
 //! take writes of the newest one only: see [decision 30](../../../docs/decisions/0030-one-head-writes-to-all-replicas.md).
 
 use std::collections::{BTreeMap, BTreeSet};

@@ -204,7 +204,7 @@ pub const ALL: &[Mutation] = &[
     m(
         "overlaps-allowed",
         "drivers/volume/src/core/requests.rs",
-        "Writes to the same bytes are under way at once.",
+        "Writes to the same bytes are in progress at once.",
     ),
     m(
         "one-replica-suffices",

@@ -24,7 +24,7 @@ use scp_model::{
 use crate::Round;
 
 /// After which time a failed copy is tried again on the same node, in milliseconds. A full disk or a
-/// broken path is rarely mended sooner.
+/// broken path is rarely fixed sooner.
 pub const RETRY_MS: u64 = 5 * 60_000;
 
 /// For how long a node that is down still counts as holder, in milliseconds: servers restart in this.

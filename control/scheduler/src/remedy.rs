@@ -27,7 +27,7 @@ pub(crate) fn remedy<'a>(state: &State, board: &Board<'a>, unit: impl Placeable<
         .unwrap_or_else(|| add_node(board, unit))
 }
 
-/// What a node lacks once the given standing is mended.
+/// What a node lacks once the given standing is fixed.
 fn obstacle_if<'a>(
     board: &Board<'a>,
     unit: impl Placeable<'a>,

@@ -1,11 +1,11 @@
 //! What the city can lose and go on: the proof behind "Survives any 1 node".
 //!
 //! - **Agreement**: of V voters a majority must be left; those that are down are lost already.
-//! - **VMs**: for each node that is up, its running VMs are taken off and placed anew by the
+//! - **VMs**: for each node that is up, its running VMs are taken off and placed again by the
 //!   scheduler's own rules, largest first, onto what the others have free.
 //!   (A node that is lost within a minute of another one may be held by the brake: see
 //!   [`health`](crate::health).)
-//! - **Images**: each is whole on at least two nodes that are up, so that what starts anew has
+//! - **Images**: each is whole on at least two nodes that are up, so that what restarts has
 //!   something to start from.
 //! - **Volumes and databases**: each has two current copies on such nodes, unless its owner wants only one.
 

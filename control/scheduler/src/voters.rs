@@ -4,7 +4,7 @@
 //! | nodes | voters | because |
 //! |---|---|---|
 //! | 1 | 1 | |
-//! | 2 | 1 | with two, the death of *either* ends agreement; with one, only the death of that one does, and the other is a learner that holds all but perhaps the last moment. Two would never lose an acknowledged write together with one disk, but never survive a death either. A third node mends both |
+//! | 2 | 1 | with two, the death of *either* ends agreement; with one, only the death of that one does, and the other is a learner that holds all but perhaps the last moment. Two would never lose an acknowledged write together with one disk, but never survive a death either. A third node fixes both |
 //! | 3 to 6 | 3 | any one may die |
 //! | 7 and more | 5 | any two may die; more voters make every write slower |
 //!

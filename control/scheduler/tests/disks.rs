@@ -44,7 +44,7 @@ fn city(names: &[&str]) -> Town {
     let create = CreateResource { id: DATA, name: town::name("data"), project: Some(PROJECT), spec };
     town.lead(Command::CreateResource(Box::new(create))).expect("a volume");
     settle(&mut town);
-    // As if somebody had written to it: new copies have to be made level.
+    // As if somebody had written to it: new copies have to be resynced.
     town.state.storage.volumes.get_mut(&DATA).expect("it is there").contents = Contents::Equal;
     town
 }

@@ -68,7 +68,7 @@ fn a_vm_that_starts_where_it_was_off_keeps_its_disk_as_a_volume_of_two_copies() 
     let copy = status.replicas[&node];
     let file = FileDisk { vm: town.vm_id("web"), epoch: before, replica: copy.epoch };
     assert_eq!((status.began_as, copy.is_in_sync), (Some(file), true));
-    assert!(status.contents != Contents::Untouched, "a second copy has to be made level");
+    assert!(status.contents != Contents::Untouched, "a second copy has to be resynced");
     assert_eq!(epoch(&town), before, "its files are found by this grant");
     assert!(town.state.compute.file_disks.is_empty());
     let view = View {

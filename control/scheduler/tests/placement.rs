@@ -112,7 +112,7 @@ fn view(town: &Town) -> View {
     }
 }
 
-/// Feasible nodes of a VM by brute force, with what makes one better than another computed anew here:
+/// Feasible nodes of a VM by brute force, with what makes one better than another computed again here:
 /// the policy in words is in `rank.rs`.
 fn oracle(state: &State, id: VmId) -> Option<NodeId> {
     let vm = state.compute.vms.get(&id).expect("the VM exists");

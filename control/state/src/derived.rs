@@ -1,4 +1,4 @@
-//! What follows from the tables: indices and sums. Kept up to date by `apply`, counted anew by a
+//! What follows from the tables: indices and sums. Kept up to date by `apply`, recounted by a
 //! restored snapshot and by [`crate::invariants`].
 
 use imbl::{OrdMap, OrdSet};
@@ -80,7 +80,7 @@ impl Gathered {
     }
 }
 
-/// Forgets everything derived and counts it anew from the tables.
+/// Forgets everything derived and counts it again from the tables.
 pub(crate) fn rebuild(state: &mut State) -> Result<(), String> {
     state.derived = Derived {
         usage: state.tenancy.projects.keys().map(|id| (*id, Usage::default())).collect(),

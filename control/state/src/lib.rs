@@ -19,7 +19,7 @@
 //!   table and the audit chain.
 //! - A repeated request id is answered by the first answer and applied once.
 //! - Everything derived (sums and indices, see [`State`]) is what a recount would give.
-//! - A VM, and the head of a volume, is granted to at most one node at a time, and not anew while a node that is up may
+//! - A VM, and the head of a volume, is granted to at most one node at a time, and not again while a node that is up may
 //!   still run it ([`State::holdout`]).
 //! - Of each volume that was written to, a replica has everything that was acknowledged (`apply/volume.rs`).
 //!

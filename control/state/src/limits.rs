@@ -1,6 +1,6 @@
 //! Every bound of the state, with its unit and reason.
 //!
-//! What a person sends and exceeds a bound is rejected: they can mend it. What a node reports is
+//! What a person sends and exceeds a bound is rejected: they can fix it. What a node reports is
 //! clipped: a fact must not be lost because it is long.
 
 /// Answers kept for retries. Clients give up after 60 s; this is 60 s at 1,600 commands a second, in

@@ -30,7 +30,7 @@ pub fn node_id_of(key: &PublicKey) -> NodeId {
 }
 
 /// Events between what the watcher asked for and what the ring still has were lost to it: it reads the
-/// state anew and goes on from there.
+/// state again and goes on from there.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, thiserror::Error)]
 #[error("events before {oldest} are no longer kept")]
 pub struct EventsGap {

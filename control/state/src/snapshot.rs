@@ -8,7 +8,7 @@
 //!
 //! # Guarantees
 //! - The same state gives the same bytes on every node of one release, so [`State::digest`] compares
-//!   nodes. Nothing derived is in them; it is counted anew.
+//!   nodes. Nothing derived is in them; it is recounted.
 //! - Writing holds one frame in memory and no lock: it walks a pointer copy of the state.
 //! - Reading takes what any peer sends without panic: each frame has its checksum and its bound, the
 //!   end names the number of rows and a digest of the checksums of all frames before it, and what was read passes

@@ -43,7 +43,7 @@ impl State {
         self.volumes_of(vm).map(|(volume, _)| volume).find(is_lost)
     }
 
-    /// A node that still has to remove what was in a volume of the VM before it was put back. The volume begins anew when it has.
+    /// A node that still has to remove what was in a volume of the VM before it was put back. The volume starts over when it has.
     pub fn old_copy_on(&self, vm: VmId) -> Option<&Node> {
         let is_nowhere =
             |id: &ResourceId| self.storage.volumes.get(id).is_some_and(|status| status.replicas.is_empty());

@@ -277,7 +277,7 @@ pub(crate) trait Engine: BackupSource {
     }
     /// Whether the primary answers from here.
     async fn reach(&self) -> io::Result<()>;
-    /// Copies the primary anew; what was there goes.
+    /// Copies the primary again; what was there goes.
     async fn copy(&self) -> io::Result<()>;
     /// What has been a primary's data becomes a replica's.
     async fn rewind(&self) -> io::Result<()>;

@@ -17,8 +17,8 @@
 //!
 //! # Failure paths
 //! - An engine ends: it is started again at the next look, some 250 ms later.
-//! - The proxy ends: its clients are cut off and come again; `scpd` starts it anew.
-//! - A former primary comes back: what it has that nobody was told of is taken back, or it is copied anew.
+//! - The proxy ends: its clients are cut off and come again; `scpd` restarts it.
+//! - A former primary comes back: what it has that nobody was told of is taken back, or it is copied again.
 
 mod backup;
 mod clients;

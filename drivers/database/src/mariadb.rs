@@ -216,7 +216,7 @@ impl MariaDb {
             Some(own) => own,
             None => {
                 let too_many =
-                    || io::Error::other("it had too many primaries; export it, and import it anew");
+                    || io::Error::other("it had too many primaries; export it, and import it again");
                 let next = Identity::after(signed).ok_or_else(too_many)?;
                 write_settings(kept, next.0.to_string())?;
                 let begin = [

@@ -166,7 +166,7 @@ struct Member {
     has_read_log: bool,
     monitor: Monitor,
     tuning: Tuning,
-    /// Since when a primary knows that it is to start its engine anew.
+    /// Since when a primary knows that it is to restart its engine.
     restart_since: Option<Instant>,
     /// Since when a primary that has begun keeps clients waiting.
     held_since: Option<Instant>,

@@ -3,7 +3,7 @@
 //! # What is measured
 //! - **Throughput** of one TCP connection: between guests of two servers, with bridge, rules and VXLAN; and between the two
 //!   servers by a VXLAN with nothing around it. In turns; medians.
-//! - **Rules** of 10,000 ports on one server: a security group that all of them have is changed, and all rules are loaded anew
+//! - **Rules** of 10,000 ports on one server: a security group that all of them have is changed, and all rules are reloaded
 //!   after somebody deleted them. From the order to the moment when it is carried out, with everything else that is looked at
 //!   then; medians.
 

@@ -198,7 +198,7 @@ mod tests {
         claims.renew(&to(5), &none);
         assert!(answers(&claims));
         assert_eq!(claims.doubtful(&to(5), &none, false), none, "somebody deleted it here: it is still ours");
-        assert_eq!(claims.doubtful(&to(5), &held, true), none, "the process began anew, the server did not");
+        assert_eq!(claims.doubtful(&to(5), &held, true), none, "the process restarted, the server did not");
     }
 
     #[test]
@@ -224,7 +224,7 @@ mod tests {
         assert_eq!(
             claims.doubtful(&to(6), &BTreeSet::new(), true),
             BTreeSet::new(),
-            "ordered anew meanwhile"
+            "ordered again meanwhile"
         );
     }
 

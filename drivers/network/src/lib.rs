@@ -36,7 +36,7 @@
 //! # Guarantees
 //! - Idempotent and level-triggered: each call compares, whatever happened before; what others changed is told.
 //! - Rules first, links then; floating addresses: NAT, route, claim. Nothing passes unseen, nothing is promised too early.
-//! - A router's namespace is never made anew while a tap is in it: that would end the tap, and its guest would have no
+//! - A router's namespace is never recreated while a tap is in it: that would end the tap, and its guest would have no
 //!   network for good. Without its name it gets the name back; in no order any more, it stays until its last tap is gone.
 //! - A network that gets a router, or loses it, changes namespaces under its running guests.
 //! - A guest speaks with its own addresses only. It reaches floating addresses, the outside and what was allowed for its
@@ -156,7 +156,7 @@ pub enum NetworkError {
     )]
     NoUplink { address: Ipv4Addr, interface: Option<String> },
     #[error(
-        "the tap of port {port} is neither on the node nor behind its router: its guest is to be started anew"
+        "the tap of port {port} is neither on the node nor behind its router: its guest is to be restarted"
     )]
     NoTap { port: ResourceId },
     #[error("{}", .0.iter().map(ToString::to_string).collect::<Vec<_>>().join("; "))]

@@ -4,7 +4,7 @@ use std::{fs, os::unix::fs::PermissionsExt, path::Path};
 
 use crate::{Config, dns, tools};
 
-/// Something that the node needs and has not, and the command that mends it.
+/// Something that the node needs and has not, and the command that fixes it.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Missing {
     pub what: String,

@@ -110,9 +110,9 @@ impl Networks {
         blocking(|| Ok(seen::interfaces(&seen::links()?))).await
     }
 
-    /// What this node lacks, each with the command that mends it. Empty: it has all.
+    /// What this node lacks, each with the command that fixes it. Empty: it has all.
     pub async fn missing(&self) -> Vec<Missing> {
-        // It fails only while this process ends, when nobody mends anything.
+        // It fails only while this process ends, when nobody fixes anything.
         self.with(|driver| Ok(driver.missing())).await.unwrap_or_default()
     }
 

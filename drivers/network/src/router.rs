@@ -286,7 +286,7 @@ impl LiveRouter {
         })
     }
 
-    /// Without a name it still is what it was: it gets it back. Made anew it would take its guests' taps with it.
+    /// Without a name it still is what it was: it gets it back. Recreated, it would take its guests' taps with it.
     fn ensure_name(&self) -> Result<Vec<String>, NetworkError> {
         let name = names::namespace(self.number);
         let path = Path::new(NAMES).join(&name);

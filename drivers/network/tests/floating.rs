@@ -173,7 +173,7 @@ fn who_listens_at_a_forwarded_port_hears_on_whichever_node_forwards_it() {
         let other = 3 - entrance - before;
         [entrance, other, before].iter().for_each(|node| drop(city.apply_to(*node, &tenants)));
         for stream in &mut streams {
-            // What was under way, and then what came by the new one.
+            // What was in progress, and then what came by the new one.
             stream.read_exact(&mut [0; 100]).unwrap_or_else(|error| panic!("by node {entrance}: {error}"));
         }
         for (guest, port) in guests.iter().flat_map(|guest| [(guest, 8001), (guest, 8002)]) {

@@ -1,4 +1,4 @@
-//! What others break is mended, and what works is left alone.
+//! What others break is fixed, and what works is left alone.
 
 mod city;
 
@@ -85,7 +85,7 @@ fn a_new_process_takes_over_and_no_packet_is_lost() {
     for _ in 0..5 {
         city.nodes[0].restart();
         city.apply(&tenants);
-        // Rules change under way too.
+        // Rules change in progress too.
         tenants.port_mut("a").rules.rotate_left(1);
         tenants.port_mut("a").groups.push(1);
         city.apply(&tenants);

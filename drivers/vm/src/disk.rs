@@ -49,7 +49,7 @@ pub fn overlay_of(vms: &Path, vm: VmId, epoch: Epoch) -> PathBuf {
     vms.join(vm.to_string()).join(epoch.0.to_string()).join("overlay.qcow2")
 }
 
-/// Links the base file beside the overlay; again when the image was mended since, so that a next start
+/// Links the base file beside the overlay; again when the image was fixed since, so that a next start
 /// stands on the sound one.
 pub fn link_base(base: &Path, link: &Path) -> io::Result<()> {
     let present = match (fs::metadata(base), fs::metadata(link)) {

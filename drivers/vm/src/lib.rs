@@ -57,7 +57,7 @@ pub type Clock = Arc<dyn Fn() -> Timestamp + Send + Sync>;
 /// A driver: an engine that ops are carried out on.
 ///
 /// # Guarantees
-/// - Idempotent: carrying an op out twice is the same as once; a crash between two steps is mended by
+/// - Idempotent: carrying an op out twice is the same as once; a crash between two steps is fixed by
 ///   carrying it out again.
 /// - An op with an epoch lower than that of what is there is refused with [`DriverError::Fenced`].
 /// - Facts are read back from the engine, never from memory.

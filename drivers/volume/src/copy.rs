@@ -6,7 +6,7 @@
 //!
 //! # Guarantees
 //! - **A head that was cut off has written its last byte.** To cut off is to end the export, and to wait until nothing of it is
-//!   under way any more. Only then the next one is served.
+//!   in progress any more. Only then the next one is served.
 //! - A head older than one that was served before is refused, also after a reboot.
 //! - A replica in sync whose file is missing, truncated or outdated is not served, and not changed: see [`stamp`].
 //! - What somebody began and did not finish is finished by the next order.
@@ -117,7 +117,7 @@ pub(crate) async fn cut_off(paths: &Paths, volume: ResourceId, monitor: &mut Mon
     end_exports(monitor, HEAD).await
 }
 
-/// Ends the exports whose ids begin so, and waits until nothing of them is under way.
+/// Ends the exports whose ids begin so, and waits until nothing of them is in progress.
 pub(crate) async fn end_exports(monitor: &mut Monitor, prefix: &str) -> io::Result<()> {
     loop {
         let exports = monitor.order("query-block-exports", json!({})).await?;

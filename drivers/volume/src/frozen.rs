@@ -6,7 +6,7 @@
 //!              ▼ └───── frozen ◀── reader
 //!            saved
 //! ```
-//! The head is cut off for some milliseconds when the filter comes, and when it goes; it connects anew, and the guest waits. If
+//! The head is cut off for some milliseconds when the filter comes, and when it goes; it reconnects, and the guest waits. If
 //! there is no room left for what is saved, the reader gets an error, and not the guest.
 
 use std::{fs, io, path::PathBuf, process::Command};

@@ -15,8 +15,8 @@
 //! - All three go on when `scpd` ends, and a new one finds them. It never starts a head twice by the same grant.
 //!
 //! # Failure paths
-//! - A copy's process ends: its head waits, and asks the city to go on without it; it is started anew within a second.
-//! - The gate ends: it is started anew as soon; heads connect again, and tell copies what they may have forgotten.
+//! - A copy's process ends: its head waits, and asks the city to go on without it; it is restarted within a second.
+//! - The gate ends: it is restarted as soon; heads connect again, and tell copies what they may have forgotten.
 //! - A head ends: its guest is paused. The city grants a new one, and the guest goes on.
 //! - One of them hangs: it is killed after about six seconds without an answer, and then replaced as above.
 //! - A replica's file was deleted, truncated or restored: it is not used, and is resynced in full from a verified one.

@@ -146,7 +146,7 @@ fn a_copy_is_on_its_disk_after_a_restart_and_never_begins_anew_while_that_is_mis
         let seen = look(&disks).await;
         assert_eq!(seen.fault.as_deref(), Some("it is missing"));
         assert!(copies.facts(VOLUME, &disks.away()).expect("the rest is seen").is_empty());
-        let why = copies.ensure(&order).await.expect_err("it does not begin anew").to_string();
+        let why = copies.ensure(&order).await.expect_err("it does not start over").to_string();
         assert!(why.contains("scpctl storage list"), "{why}");
         let newer = EnsureReplica { volume: ResourceId::from_u128(8), ..order.clone() };
         copies.ensure(&newer).await.expect_err("nor does another one");

@@ -9,7 +9,7 @@
 //!
 //! # Guarantees
 //! - The view holds members of the roster only, and of each at most [`FACTS_MAX`] facts.
-//! - A circle whose chitchat stopped is begun anew.
+//! - A circle whose chitchat stopped is restarted.
 //! - A fact is known to the whole cell, and to the voters, some hops later (see `news`); a gauge with
 //!   the next exchanges, which are the rarer the larger the cell.
 //! - What a member sends does not grow with the city: exchanges have a budget (see `link`), and so has news.
@@ -333,7 +333,7 @@ impl Task {
         }
     }
 
-    /// Enters and leaves circles as the roster says; what stopped is begun anew.
+    /// Enters and leaves circles as the roster says; what stopped is restarted.
     async fn take_part(&mut self) {
         let mut wanted = BTreeSet::from([Circle::Cell(self.place.cell)]);
         wanted.extend(self.place.corresponds.then_some(Circle::CityWide));

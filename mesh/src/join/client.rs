@@ -32,7 +32,7 @@ const CONNECT_TIMEOUT: Duration = Duration::from_secs(5);
 /// What QUIC's packets have at most on an Ethernet of 1500 bytes, with IPv6.
 const ETHERNET_BYTES: u16 = 1_452;
 const EXAMINE_TIMEOUT: Duration = Duration::from_secs(5);
-/// The city has to agree on the new member; an election may be under way.
+/// The city has to agree on the new member; an election may be in progress.
 const JOIN_TIMEOUT: Duration = Duration::from_secs(30);
 
 /// What a join needs.

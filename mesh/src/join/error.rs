@@ -178,7 +178,7 @@ impl JoinError {
                     .into()
             }
             Self::Refused(refusal) => refusal.remedy(),
-            Self::Lossy { .. } => "Mend the network first (cable, switch port, MTU), then repeat the same \
+            Self::Lossy { .. } => "Fix the network first (cable, switch port, MTU), then repeat the same \
                  scpctl join. The token has not been used."
                 .into(),
             Self::NoAnswer { .. } => {
@@ -196,7 +196,7 @@ impl JoinError {
             ),
             Self::BadReply { .. } => "Install the city's release of scpd on this server, then repeat".into(),
             Self::Identity(_) | Self::Socket { .. } => {
-                "Mend it on this server (disk, permissions, addresses), then repeat the same scpctl join"
+                "Fix it on this server (disk, permissions, addresses), then repeat the same scpctl join"
                     .into()
             }
         }

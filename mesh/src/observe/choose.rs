@@ -74,7 +74,7 @@ pub(super) fn observers_among(subject: NodeId, seats: &[&Seat]) -> Vec<NodeId> {
 }
 
 /// The observers in the order in which they are told: who stays keeps its turn, who is new comes last. Dealt
-/// anew at each change, the first of them would be told again and again in a city that changes all the time,
+/// again at each change, the first of them would be told again and again in a city that changes all the time,
 /// and the others never.
 pub(super) fn in_turn(before: &[NodeId], observers: Vec<NodeId>) -> Vec<NodeId> {
     let (stay, new): (Vec<_>, Vec<_>) = observers.into_iter().partition(|node| before.contains(node));

@@ -1,4 +1,4 @@
-//! Links all entries anew, from file to file, up to the head in the city's state.
+//! Links all entries again, from file to file, up to the head in the city's state.
 
 use std::{io, path::Path};
 

@@ -3,7 +3,7 @@
 //! ```text
 //!  apply ─▶ Archive::keep ─▶ queue ─▶ writer (a thread) ─▶ DATA_DIR/audit/INDEX.log, a new one every 16 MiB
 //!    │                                                          │
-//!    └─▶ State::audit_head ◀──────── compared by ──────── check, which links all entries anew
+//!    └─▶ State::audit_head ◀──────── compared by ──────── check, which links all entries again
 //! ```
 //! # Guarantees
 //! - An entry is on disk before Raft lets go of it: a snapshot is not written before the files are synced. What a power cut

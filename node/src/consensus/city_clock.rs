@@ -163,7 +163,7 @@ fn millis(time: Duration) -> u64 {
     u64::try_from(time.as_millis()).unwrap_or(u64::MAX)
 }
 
-/// Compares this node's clock with the others' for as long as it runs, and mends the city's time while it leads.
+/// Compares this node's clock with the others' for as long as it runs, and fixes the city's time while it leads.
 pub async fn keep(proposer: Proposer, stop: CancellationToken) {
     let mut ticks = tokio::time::interval(LOOK_INTERVAL);
     ticks.set_missed_tick_behavior(tokio::time::MissedTickBehavior::Delay);

@@ -1,6 +1,6 @@
 //! Proposals of many callers, on their way together.
 //!
-//! While [`BATCHES_MAX`] batches are under way, what is proposed meanwhile gathers and becomes the next
+//! While [`BATCHES_MAX`] batches are in progress, what is proposed meanwhile gathers and becomes the next
 //! one: one request to the leader, one hand-over to Raft, one answer. A lone proposal never waits.
 
 use std::sync::Arc;
@@ -14,7 +14,7 @@ use tokio::sync::{Semaphore, mpsc, oneshot};
 use crate::proposer::{Try, attempt_many};
 use scp_api::cluster::ClusterError;
 
-/// Batches under way: one is being replicated while another travels.
+/// Batches in progress: one is being replicated while another travels.
 const BATCHES_MAX: usize = 2;
 /// Proposals of one batch: as many as one request of the native lane has.
 const BATCH_MAX: usize = 512;

@@ -71,7 +71,7 @@ pub async fn check(member: &Member) -> Result<Vec<NodeId>, LifeError> {
     let refused = |why: String, remedy: String| Err(LifeError::NotRecovered { why, remedy });
     if left.can_agree {
         return refused(
-            format!("{} can agree: there is nothing to recover", left.city),
+            format!("{} has a quorum: there is nothing to recover", left.city),
             "Remove a server that is lost for good: scpctl node remove NODE --force".into(),
         );
     }

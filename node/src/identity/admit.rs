@@ -147,7 +147,9 @@ impl Admitter {
             }
         }
         let why = match status.leader {
-            None => "it has no leader: an election is under way, or a majority of its voters is out of reach",
+            None => {
+                "it has no leader: an election is in progress, or a majority of its voters is out of reach"
+            }
             Some(_) => NO_KEY,
         };
         Err(JoinRefusal::Unavailable { why: why.into() })

@@ -1,7 +1,7 @@
 //! Where this data directory was made: tells a copy from the original, even when no other server is up.
 //!
 //! A file in it remembers the machine, and its own place on the file system. Whoever copies the directory back from a
-//! backup, or to another disk, makes a new file in another place. The file is written anew from time to time, so that
+//! backup, or to another disk, makes a new file in another place. The file is rewritten from time to time, so that
 //! tools that copy only what has changed copy it, too.
 //!
 //! # Caveats
@@ -115,7 +115,7 @@ mod tests {
 
         copy(&original, &backup);
         assert!(is_copy(&backup).expect("it is read"));
-        // Put back over what was written anew since then.
+        // Put back over what was rewritten since then.
         renew(&original).expect("it is written");
         copy(&backup, &original);
         assert!(is_copy(&original).expect("it is read"));

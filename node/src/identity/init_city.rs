@@ -4,7 +4,7 @@
 //!   key, authority, city key ─▶ founding file ─▶ identity (now a member) ─▶ raft group of one
 //!                                                        ─▶ InitCity applied ─▶ founding file removed
 //! ```
-//! A crash before the identity is stored leaves a server without a city: `init` begins anew. After it,
+//! A crash before the identity is stored leaves a server without a city: `init` starts over. After it,
 //! the start of `scpd` finds the founding file and goes on from there.
 
 use std::path::Path;

@@ -29,7 +29,7 @@ const FILE: &str = "city";
 const VERSION: u16 = 1;
 /// An id and its frame.
 const BYTES_MAX: usize = 256;
-/// Requests that were under way when the server left hold its log open for so long at most: more than the
+/// Requests that were in progress when the server left hold its log open for so long at most: more than the
 /// node's own grace at its end.
 const RELEASE_TIMEOUT: Duration = Duration::from_secs(10);
 const RELEASE_PAUSE: Duration = Duration::from_millis(50);

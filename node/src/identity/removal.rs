@@ -6,7 +6,7 @@
 //! - while no other voter holds the city key: without it no node ever joins again, and no certificate is
 //!   renewed.
 //!
-//! Both mend themselves within seconds where they can: other voters are chosen, and a new voter fetches the
+//! Both clear by themselves within seconds where they can: other voters are chosen, and a new voter fetches the
 //! key. A node that is down has neither vote nor key to lose; `RemoveNode` with force is for those.
 //!
 //! This is judged by the node that is asked, on what it knows; nothing in the log depends on it.

@@ -101,7 +101,7 @@ impl ServerChecks {
         self.checks().announced.insert(node, now);
     }
 
-    /// Nodes whose servers are there, or have not been asked for long enough to say that they are not. Asks anew
+    /// Nodes whose servers are there, or have not been asked for long enough to say that they are not. Asks again
     /// where it is time to; called several times a second.
     pub fn servers_there(
         &self,

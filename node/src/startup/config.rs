@@ -26,7 +26,7 @@ pub struct Flags {
     /// TOML file with the same settings; flags win over it
     #[arg(long, env = "SCPD_CONFIG")]
     pub config: Option<PathBuf>,
-    /// Where everything of this node is kept
+    /// Data directory of this node
     #[arg(long)]
     pub data_dir: Option<PathBuf>,
     /// Address to listen on and to be reached at [default: that of the default route]
@@ -44,7 +44,7 @@ pub struct Flags {
     /// Name of the node [default: the host name]
     #[arg(long)]
     pub name: Option<Name>,
-    /// Failure domain: what dies together
+    /// Failure domain: a rack, a room, a site
     #[arg(long)]
     pub zone: Option<Name>,
     /// Country of the server, when it is not the city's (ISO 3166-1, two letters)
@@ -56,13 +56,13 @@ pub struct Flags {
     /// libvirt connection
     #[arg(long)]
     pub libvirt_uri: Option<String>,
-    /// Memory kept for the server itself, in MiB
+    /// Memory reserved for the server itself, in MiB
     #[arg(long)]
     pub reserved_memory_mib: Option<u64>,
     /// Program by which warnings are sent as mail [default: /usr/sbin/sendmail]
     #[arg(long)]
     pub sendmail: Option<PathBuf>,
-    /// How long something has to be the matter, or over, before warnings of it are sent, in seconds [default: 30]
+    /// Seconds that a warning, or its end, must last before it is sent as an alert [default: 30]
     #[arg(long, value_name = "SECONDS")]
     pub alert_after_s: Option<u64>,
     /// Logs as JSON lines

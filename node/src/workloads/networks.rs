@@ -91,7 +91,7 @@ fn ports(order: &NodeNetwork) -> BTreeMap<VmId, Vec<Port>> {
     ports
 }
 
-/// What is in the way of networks on this server, with what mends it.
+/// What is in the way of networks on this server, with what fixes it.
 async fn lacks(driver: &Networks) -> Option<String> {
     let missing = driver.missing().await;
     let told: Vec<String> =

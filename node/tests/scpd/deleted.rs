@@ -142,7 +142,7 @@ async fn a_node_whose_sled_directory_is_deleted_comes_back_whole() {
     let scrub = images.scrub().await.expect("reads");
     assert_eq!((scrub.images_damaged.len(), scrub.chunks_damaged.len()), (0, 0));
     assert_eq!(scrub.chunks_checked, state.compute.images[&IMAGE].content.chunk_count() + 1);
-    assert!(index.exists(), "its records are made anew");
+    assert!(index.exists(), "its records are recreated");
     daemon.shutdown().await;
 }
 

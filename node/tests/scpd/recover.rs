@@ -27,7 +27,7 @@ async fn the_last_of_three_servers_goes_on_alone_with_everything_and_takes_new_o
         .expect("it is written");
     let (status, problem) = locally(&city[2], "/local/recover", "{}").await;
     assert_eq!((status, &*problem.code), (409, "not_recovered"), "{problem:?}");
-    assert!(problem.detail.contains("can agree"), "{problem:?}");
+    assert!(problem.detail.contains("has a quorum"), "{problem:?}");
 
     let last = &city[2];
     eventually("the third has all", async || {

@@ -1,5 +1,5 @@
 //! What earlier releases wrote must stay readable: one folder a format under `tests/golden`.
-//! `REWRITE=1` writes the current format's anew; a released one is never rewritten.
+//! `REWRITE=1` writes the current format's again; a released one is never rewritten.
 
 use std::{collections::BTreeSet, path::PathBuf, sync::Arc};
 

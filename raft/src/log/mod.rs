@@ -52,7 +52,7 @@ pub(crate) use store::Log;
 pub enum LogError {
     #[error(transparent)]
     Disk(#[from] DiskError),
-    /// Synced data was changed. Nothing is cut: replace the disk and let the node join anew.
+    /// Synced data was changed. Nothing is cut: replace the disk and let the node join again.
     #[error("log file {file} is damaged at byte {offset}: {why}")]
     Corrupt { file: String, offset: u64, why: String },
     /// Written by a newer release.

@@ -122,7 +122,7 @@ impl Writer {
         let _ = self.spares.settle();
     }
 
-    /// Makes the records durable, in order. After an error the writer must be opened anew, with
+    /// Makes the records durable, in order. After an error the writer must be reopened, with
     /// [`Self::next_group`] as `void_from`: what it was writing may or may not be there.
     pub(crate) fn commit(&mut self, records: &[Record]) -> Result<(), DiskError> {
         let mut group = GroupBuilder::with_room(records.iter().map(Record::room).sum());

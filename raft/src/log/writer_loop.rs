@@ -1,4 +1,4 @@
-//! Drains jobs into groups: while one sync is under way the next group gathers.
+//! Drains jobs into groups: while one sync is in progress the next group gathers.
 
 use std::io;
 
@@ -11,7 +11,7 @@ use crate::{
     types::Types,
 };
 
-/// Jobs waiting for the writer. A follower's leader has one batch under way, and a leader's own writes
+/// Jobs waiting for the writer. A follower's leader has one batch in progress, and a leader's own writes
 /// are bounded by count and bytes; this only has to be larger than what comes in during one sync.
 pub(crate) const JOBS_MAX: usize = 1024;
 /// Records of one group, roughly. Larger groups would delay their first member for the last.
@@ -24,7 +24,7 @@ pub(crate) struct Space {
     pub(crate) reserve: u64,
     /// Why no spare segment could be made.
     pub(crate) full: Option<DiskError>,
-    /// Why the writer gave up; it must be opened anew.
+    /// Why the writer gave up; it must be reopened.
     pub(crate) failed: Option<DiskError>,
 }
 
@@ -197,7 +197,7 @@ impl WriterLoop {
                         let _ = jobs.blocking_send(Job::Replenish);
                     }
                 });
-                // While another attempt is under way nothing has changed for the better yet.
+                // While another attempt is in progress nothing has changed for the better yet.
                 asked.err().or(before.filter(|_| !self.writer.has_spare()))
             }
         };

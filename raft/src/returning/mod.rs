@@ -26,7 +26,7 @@
 //! # Caveats
 //! - An old copy that nobody can tell takes part: its disk was put back as a whole, block by block, and the only others
 //!   that knew better are off.
-//! - A city with one voter has nobody who could bring it level: see [`OldCopy`], and docs/operating/copies.md.
+//! - A city with one voter has nobody who could resync it: see [`OldCopy`], and docs/operating/copies.md.
 
 mod judge;
 
@@ -278,7 +278,7 @@ async fn ask_others(inner: &Arc<Inner>) {
     // Told with each question once it is known: without it the others would take this node for complete.
     let mut lost = None;
     loop {
-        // A failed disk is opened anew meanwhile.
+        // A failed disk is reopened meanwhile.
         let Some(core) = inner.core() else { return };
         let own = core.log.last().map(Position::from);
         // openraft's metrics name no member until its core task has run, and an empty membership would count as one in which

@@ -7,7 +7,7 @@ use crate::{checks::Violation, entropy::SplitMix};
 
 /// In so many runs of a thousand.
 const CUT_PERMILLE: u64 = 200;
-/// Until it is declared down, and no start that was ordered before can still be under way.
+/// Until it is declared down, and no start that was ordered before can still be in progress.
 const BEFORE_CRASH_MS: u64 = 12_000;
 /// Longer than the first pauses before a guest is started again.
 const AFTER_CRASH_MS: u64 = 3_000;

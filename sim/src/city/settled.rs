@@ -12,7 +12,7 @@ use scp_state::State;
 
 use super::City;
 
-/// Whether all copies have everything. Those of a VM that fits nowhere are made level when it starts.
+/// Whether all copies have everything. Those of a VM that fits nowhere are resynced when it starts.
 fn volume_is_level(state: &State, volume: ResourceId) -> bool {
     let vm = state.spec_of::<Volume>(volume).and_then(|volume| volume.vm);
     let waits = vm.and_then(|vm| state.compute.vms.get(&vm)).is_some_and(|vm| vm.placement.is_none());

@@ -1,7 +1,7 @@
 //! Two cities with a treaty: the production API, links and mesh, on one simulated network.
 //!
 //! ```text
-//!  founded ─▶ treaties signed ─▶ troubles ─▶ healed ─▶ cut apart ─▶ mended ─▶ suspended, resumed ─▶ a server lost in each
+//!  founded ─▶ treaties signed ─▶ troubles ─▶ healed ─▶ cut apart ─▶ healed ─▶ suspended, resumed ─▶ a server lost in each
 //!                                   │                     │            │
 //!       servers fail, links are cut, treaties are    every server   every server sees what the other
 //!       suspended, left and replaced, policies and   takes a write  city wrote, and an image is copied
@@ -61,7 +61,7 @@ const REPEAT_AFTER_MS: u64 = 500;
 /// A city, and one of its hosts.
 type Server = (usize, usize);
 
-/// A request that is under way.
+/// A request that is in progress.
 struct Pending {
     server: Server,
     order: Order,

@@ -1,4 +1,4 @@
-//! Closed loops: so many clients, each with one request under way, for a while.
+//! Closed loops: so many clients, each with one request in progress, for a while.
 
 use std::{future::Future, time::Duration};
 

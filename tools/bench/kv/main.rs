@@ -2,7 +2,7 @@
 //!
 //! # What is measured
 //! Three members of etcd with TLS to clients and between members, and three nodes of a city, all on
-//! loopback, all on one machine; clients are tasks of this process with one request under way each, over
+//! loopback, all on one machine; clients are tasks of this process with one request in progress each, over
 //! one connection to each member on either side. etcd's are spread over its members, as its client does it; ours go
 //! where our client library sends them, writes to the node that leads. Sides take turns (A B A B): a ratio is the median of the
 //! pairs' ratios, its interval the smallest and the largest of them.
@@ -332,7 +332,7 @@ fn print_goal(name: &str, regime: &str, value: f64, sign: &str, goal: f64, unit:
 }
 
 /// Both sides under 64 clients, watched: strace slows them down, so this is not in any ratio. A write is answered when
-/// two of three members have synced it, and a sync covers no more writes than are under way.
+/// two of three members have synced it, and a sync covers no more writes than are in progress.
 async fn count_syncs(regime: &str, both: &Both, dir: &Path) -> Result<()> {
     for ours in [false, true] {
         let pids = if ours { both.city.pids() } else { both.etcd.pids() };

@@ -16,7 +16,7 @@ use scp_state::State;
 use uuid::Uuid;
 
 const ELECTION_MAX: Duration = Duration::from_secs(60);
-/// Proposals of one group: below what a node has under way at most.
+/// Proposals of one group: below what a node has in progress at most.
 pub const GROUP_MAX: usize = 1_024;
 
 pub struct Writer {

@@ -92,7 +92,7 @@ impl Peers {
             peer.probe_service.open(Observer::start(transport.clone(), watchlist));
             let config = GossipConfig { city: self.city, incarnation: SystemClock.now().0 };
             let gossip = Gossip::start(config, transport, roster);
-            // A fact that is too long would be ours to mend, and this one is not.
+            // A fact that is too long would be ours to fix, and this one is not.
             let _ = gossip.set_fact("software", scp_node::server::SOFTWARE);
             self.keep.push(rostering);
             self.watching.push(watching);

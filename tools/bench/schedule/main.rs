@@ -9,7 +9,7 @@
 //!   includes its network, its log and its clients, which are not in ours: the ratio shows the order of size, no more.
 //! - **Decision**: a round's time by what it bound; and a whole round in which one VM waits.
 //! - **Loss**: a fifth of the nodes is lost at once in a city of 10,000 VMs; from the evidence to the
-//!   last of some 2,000 bound anew.
+//!   last of some 2,000 bound again.
 //!
 //! # What is checked, off the clock
 //! All constraints from the records alone; the state's own invariants; the first choice of every

@@ -1,4 +1,4 @@
-//! The report of a made-up run, as it is to look. `REWRITE=1` writes it anew.
+//! The report of a made-up run, as it is to look. `REWRITE=1` writes it again.
 
 mod example;
 

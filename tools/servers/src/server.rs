@@ -24,7 +24,7 @@ const OWN_DIRS: [&str; 4] = ["/var/lib/scp", "/var/lib/libvirt", "/var/log/libvi
 
 /// Makes the mount namespace what it is, says so, and holds it. `$1`: the disks, `$2`: the name.
 ///
-/// /sys is mounted anew because a sysfs shows the network namespace of whoever mounted it; the cgroup
+/// /sys is remounted because a sysfs shows the network namespace of whoever mounted it; the cgroup
 /// mounts below it are carried over. /dev/kvm gets the owner that udev gives it on a real server: with
 /// root's alone libvirt, which asks QEMU's features as QEMU's user, finds its answers outdated every time
 /// and takes half a minute to define a machine.

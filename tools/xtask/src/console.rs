@@ -100,7 +100,7 @@ impl Console {
         self.expect(ANSWER_WITHIN, &["# "]).map(drop)
     }
 
-    /// Starts the guest anew, and logs in again.
+    /// Restarts the guest, and logs in again.
     pub fn restart(&mut self) -> Result<()> {
         self.type_line("systemctl reboot")?;
         self.log_in_after_boot()

@@ -119,7 +119,7 @@ const TABLE: &[(Step, &str, &str)] = &[
     (Step::Verify, "systemd", "systemd-analyze, which checks scpd's unit file"),
 ];
 
-/// Package lists older than this are fetched anew before anything is installed: Debian removes a
+/// Package lists older than this are fetched again before anything is installed: Debian removes a
 /// version from its mirrors some time after the next one is there.
 const LISTS_AGE_MAX: Duration = Duration::from_secs(24 * 3600);
 

@@ -46,7 +46,7 @@ fn git() -> Command {
     git
 }
 
-/// Puts the release's sources there, anew if an earlier run was broken off.
+/// Puts the release's sources there, again if an earlier run was broken off.
 fn check_out(commit: &str, source: &Path) -> Result<()> {
     let mut add = git();
     add.args(["worktree", "add", "--force", "--detach"]).arg(source).arg(commit);

@@ -1,6 +1,6 @@
 //! Changes of many callers, on their way together.
 //!
-//! A person's changes, and a small program's, go each on its own. Once [`ALONE_MAX`] of them are under way, all that
+//! A person's changes, and a small program's, go each on its own. Once [`ALONE_MAX`] of them are in progress, all that
 //! are asked for gather, and travel as one request (`POST /v1/batch`), whose answer tells of each as soon as it is
 //! known. Whoever was not told, for whatever reason, asks again alone, with the same idempotency key.
 
@@ -25,9 +25,9 @@ use super::{
 };
 use crate::v1::{self, BATCH_CHANGES_MAX, BODY_BYTES_MAX, Batch, Change};
 
-/// Changes under way that travel alone.
+/// Changes in progress that travel alone.
 const ALONE_MAX: usize = 16;
-/// Batches under way: one is carried out while another travels.
+/// Batches in progress: one is carried out while another travels.
 const BATCHES_MAX: usize = 2;
 /// Of one change, beside its body: method, path, key, and their names.
 const CHANGE_ROOM_BYTES: usize = 512;

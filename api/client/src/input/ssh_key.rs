@@ -67,7 +67,7 @@ impl KeyError {
                 let format = if kind.starts_with("RSA") { "PEM" } else { "PKCS8" };
                 format!("convert it: ssh-keygen -i -m {format} -f {file} > key.pub; then give key.pub")
             }
-            Self::Damaged => "copy it again, whole; ssh-keygen -y -f PRIVATE_KEY prints it anew".into(),
+            Self::Damaged => "copy it again, whole; ssh-keygen -y -f PRIVATE_KEY prints it again".into(),
             Self::Type(_) | Self::Weak(_) => "make a new pair: ssh-keygen -t ed25519".into(),
             Self::Several(_) | Self::Options => {
                 "give the key itself in place of the file, from its type on: --public-key 'ssh-ed25519 …'"

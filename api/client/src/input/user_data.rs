@@ -11,7 +11,7 @@ const MARKS: [&[u8]; 3] = [b"\xef\xbb\xbf", b"\xff\xfe", b"\xfe\xff"];
 /// With which a script begins, as cloud-init tells it.
 const SCRIPTS: [&str; 3] = ["#!", "#cloud-boothook", "#part-handler"];
 
-/// User data as cloud-init reads it, and what had to be mended for that.
+/// User data as cloud-init reads it, and what had to be fixed for that.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct UserData {
     pub bytes: Vec<u8>,
@@ -19,7 +19,7 @@ pub struct UserData {
     pub mended: Vec<&'static str>,
 }
 
-/// Reads user data; what is mended already stays as it is.
+/// Reads user data; what is fixed already stays as it is.
 pub fn read(bytes: Vec<u8>) -> UserData {
     let mut mended = Vec::new();
     if bytes.starts_with(GZIP) {

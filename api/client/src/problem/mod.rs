@@ -78,9 +78,9 @@ codes! {
     HeadersTooLarge = "headers_too_large", 431, "The request's headers are too large";
     Internal = "internal", 500, "A fault of the platform";
     NodeUnreachable = "node_unreachable", 502, "A node cannot be reached";
-    NoQuorum = "no_quorum", 503, "The city cannot agree at the moment";
+    NoQuorum = "no_quorum", 503, "The city has no quorum";
     ReadOnly = "read_only", 503, "This node is read-only";
-    Overloaded = "overloaded", 503, "Too many requests are under way";
+    Overloaded = "overloaded", 503, "Too many requests are in progress";
     DiskFull = "disk_full", 507, "The node's disk is full";
     Timeout = "timeout", 504, "There was no answer in time";
 }

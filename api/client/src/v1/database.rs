@@ -273,7 +273,7 @@ pub struct DatabaseChange {
     /// The last backup of everything is to be younger than that: otherwise one is made now.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub backup_after: Option<Time>,
-    /// `true`: its engines start anew, replicas first.
+    /// `true`: its engines restart, replicas first.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub restart: Option<bool>,
     #[serde(default, skip_serializing_if = "Option::is_none")]

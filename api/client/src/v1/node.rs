@@ -150,7 +150,7 @@ pub struct DrainPreview {
     /// Databases whose writes no other node can take over: the drain waits for them, too.
     #[serde(default)]
     pub staying_databases: Vec<StayingDatabase>,
-    /// VMs whose disk is a file of this server: it is lost, and they start anew from their images.
+    /// VMs whose disk is a file of this server: it is lost, and they restart from their images.
     pub disks_lost: Vec<Reference>,
     /// What no other node has, in words: `volume archive`. It is copied if there is room elsewhere; what is not is away while
     /// the server is off.

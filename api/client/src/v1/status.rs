@@ -48,7 +48,7 @@ pub struct Status {
     pub term: u64,
     pub applied_index: u64,
     pub voters: u64,
-    /// Nodes that may be lost, whichever they are, before the city cannot agree any more.
+    /// Nodes that may be lost, whichever they are, before the city has no quorum any more.
     pub survives: u64,
     pub nodes_total: u64,
     pub nodes_up: u64,

@@ -77,7 +77,7 @@ pub struct Vm {
     /// Its node is down, so `phase` is only the last one that was reported.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub node_down: bool,
-    /// The grant of the placement: raised whenever it is placed anew.
+    /// The grant of the placement: raised whenever it is placed again.
     pub epoch: Option<u64>,
     pub placed_at: Option<Time>,
     /// Name of the flavor at creation, or when it was resized.

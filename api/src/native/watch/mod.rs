@@ -17,7 +17,7 @@
 //! - After [`Ready`](Note::Ready) every event with a higher number that the filter has and the user may see
 //!   is told, once, in order. A subscription that misses one is told so, and ends.
 //! - It is resumed, at any node, by what [`Subscription::position`] says.
-//! - A node keeps no events for a reader: a stream has a place in the state's ring and one frame under way.
+//! - A node keeps no events for a reader: a stream has a place in the state's ring and one frame in progress.
 //!   Who reads slower than the ring moves on is told the gap ([`WatchEnd::Gap`]) and loses the subscription.
 //!   A program that does not take its events loses the subscription that is behind, and no other
 //!   ([`WatchEnd::FellBehind`]).

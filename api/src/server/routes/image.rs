@@ -128,7 +128,7 @@ pub(crate) async fn upload(
 
 pub(super) fn upload_place(call: &Call) -> Result<OwnedSemaphorePermit, Problem> {
     call.server.shared.uploads.clone().try_acquire_owned().map_err(|_| {
-        Problem::new(Code::Overloaded, "too many uploads are under way on this node")
+        Problem::new(Code::Overloaded, "too many uploads are in progress on this node")
             .remedy("Try again in a minute, or ask another node.")
     })
 }

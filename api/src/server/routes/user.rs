@@ -206,7 +206,7 @@ pub(crate) async fn set_password(
     invalid.finish()?;
     if let Some(current) = body.current_password.filter(|_| own) {
         // Whoever has only stolen a token cannot guess either.
-        // Their token is good: not 401, at which programs would log in anew.
+        // Their token is good: not 401, at which programs would log in again.
         let wrong = |problem: Problem| match problem.code == Code::LoginFailed.text() {
             true => Problem::new(Code::Forbidden, "the present password is another one"),
             false => problem,

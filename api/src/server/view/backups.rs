@@ -27,7 +27,7 @@ pub(super) fn warn(state: &State, names: Names, out: &mut Warnings) {
             None => format!("volume {of} has no backup yet: {why}"),
         };
         let schedule = names.of(&resource.name, resource.id);
-        let remedy = format!("Mend that, then: scpctl backup run {schedule}");
+        let remedy = format!("Fix that, then: scpctl backup run {schedule}");
         out.add("backup_missing", message, remedy).about(volume.id);
     }
 }

@@ -84,7 +84,7 @@ fn undelivered(state: &State, standing: &Standing, out: &mut Warnings) {
         let key = ResourceKey { kind: Kind::Alert, id: *id };
         let Some(alert) = state.resources.get(&key) else { continue };
         let message = format!("warnings do not reach {}: {why}", alert.name);
-        let remedy = format!("Mend it, then try: scpctl alert test {}", alert.name);
+        let remedy = format!("Fix it, then try: scpctl alert test {}", alert.name);
         out.add("alert_undelivered", message, remedy).about(id);
     }
 }

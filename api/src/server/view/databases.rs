@@ -23,7 +23,7 @@ pub(super) fn warn(state: &State, names: Names, out: &mut Warnings) {
         if status.is_lost() {
             let message = format!("database {} was lost with the servers that had it", resource.name);
             let remedy =
-                format!("Make it anew from a dump that you have; first: scpctl db delete {}", resource.name);
+                format!("Recreate it from a dump that you have; first: scpctl db delete {}", resource.name);
             out.add("database_lost", message, remedy);
             continue;
         }

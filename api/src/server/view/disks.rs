@@ -66,7 +66,7 @@ pub(super) fn warn(state: &State, seen: &Seen, out: &mut Warnings) {
     if !gone.is_empty() {
         let count = plural(gone.len() as u64, "volume");
         let message = format!("{count} lost with the servers that had it: {}", named(&gone));
-        let remedy = "Delete them, with their VMs, and make them anew. See which: scpctl volume list";
+        let remedy = "Delete them, with their VMs, and recreate them. See which: scpctl volume list";
         out.add("volume_lost", message, remedy).critical();
     }
     if !state.compute.file_disks.is_empty() {
@@ -120,7 +120,7 @@ fn added_disk(state: &State, node: NodeId, id: DiskId, disk: &Disk, seen: &Seen,
         let copies = plural_copies(state.copies_on(node, id).count());
         let message = format!("disk {name} of {on} cannot be used: {why}; {copies} of volumes on it");
         let remedy = format!(
-            "Bring it back, or replace it. After ten minutes its copies are made anew elsewhere. If it is gone for good: \
+            "Bring it back, or replace it. After ten minutes its copies are recreated elsewhere. If it is gone for good: \
              scpctl storage remove {on} {name}"
         );
         out.add("disk_faulty", message, remedy).about(id).since(Some(since)).critical();

@@ -20,7 +20,7 @@ fn named(node: &Node) -> String {
     format!("node {name} (release {software}, {})", Level(*protocol))
 }
 
-/// Each node that runs an older release than another one: its name, what is so, and what mends it.
+/// Each node that runs an older release than another one: its name, what is so, and what fixes it.
 pub(super) fn behind(state: &State, now: Timestamp) -> Vec<(String, String, String)> {
     let Some(newest) = state.nodes.values().max_by_key(|node| release(&node.profile)) else {
         return Vec::new();

@@ -82,7 +82,7 @@ fn waits_for(state: &State, node: NodeId, id: ResourceId, status: &VolumeStatus,
     let behind = others().find(|(_, replica)| !replica.is_in_sync);
     match behind {
         Some((other, _)) => {
-            format!("volume {name}: its copy on {} is being made level", node_reference(state, *other).name)
+            format!("volume {name}: its replica on {} is being resynced", node_reference(state, *other).name)
         }
         None if others().next().is_some() => format!("volume {name}: a copy elsewhere is about to be made"),
         None => format!("volume {name}: this is its only copy until another disk or server takes one"),

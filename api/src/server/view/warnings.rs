@@ -179,7 +179,7 @@ fn copy_warning(state: &State, copy: ServerCopy, out: &mut Warnings) {
             out.add(
                 "old_copy_mended",
                 format!(
-                    "{name} came back with an old copy of its data and has been brought level ({has} changes)"
+                    "{name} started with an outdated Raft log (was its disk restored?) and has resynced ({has} changes)"
                 ),
                 "If nobody put it back on purpose, look at its disk.",
             )
@@ -190,9 +190,12 @@ fn copy_warning(state: &State, copy: ServerCopy, out: &mut Warnings) {
             let name = name_of(state, node);
             out.add(
                 "old_copy",
-                format!("{name} came back with an old copy of its data ({has}{of} changes) and takes no part yet"),
-                "Wait: it is brought level as soon as the other voters are there. See who is missing: scpctl node list",
-            ).about(name)
+                format!(
+                    "{name} came back with an old copy of its data ({has}{of} changes) and takes no part yet"
+                ),
+                "Wait: it resyncs as soon as the other voters are up. See who is missing: scpctl node list",
+            )
+            .about(name)
         }
     };
 }

@@ -35,11 +35,11 @@ use crate::{
 #[derive(Debug, clap::Subcommand)]
 #[command(verbatim_doc_comment)]
 pub enum Command {
-    /// Have a volume, or all volumes of a project, saved into a folder of a server, the first time at once
+    /// Schedule backups of a volume or project to a folder of a server; the first starts now
     ///
-    /// Backups are encrypted; each takes only the room of what is new in it. Every backup is read back and compared.
+    /// Backups are encrypted; each stores only new data. Every backup is read back and compared.
     Schedule(volumes::Schedule),
-    /// Schedules; with a name, the backups that there are of it
+    /// List schedules; with a name, list its backups
     #[command(visible_alias = "ls")]
     List {
         /// A volume, also a deleted one, or a schedule
@@ -50,7 +50,7 @@ pub enum Command {
         #[command(flatten)]
         label: label::Filter,
     },
-    /// Set labels of a schedule, or take them away: team=water owner=
+    /// Set labels of a schedule, or remove them: team=water owner=
     Label(label::Set),
     /// Everything about a schedule: what was saved when, and what failed
     #[command(visible_aliases = ["get", "info"])]
@@ -72,7 +72,7 @@ pub enum Command {
         #[arg(value_name = "NAME", required = true)]
         names: Vec<String>,
     },
-    /// Write the city's users, projects, VMs, networks and everything else that people asked for into an encrypted file
+    /// Write the city's users, projects, VMs, networks and all other configuration into an encrypted file
     ///
     /// Not in it: disks, images, and rows of databases.
     ///

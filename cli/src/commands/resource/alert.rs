@@ -12,7 +12,7 @@ use crate::{
     error::{CliError, Result},
 };
 
-/// Who is told of what `scpctl status` warns of
+/// Alerts: send the warnings of `scpctl status` by mail or webhook
 ///
 /// Each warning is sent once, and its end once, from one server of the city.
 ///
@@ -25,19 +25,19 @@ use crate::{
 pub enum Command {
     #[command(flatten)]
     Any(Verb),
-    /// Have warnings sent to an address
+    /// Send warnings to a mail address or webhook
     #[command(visible_alias = "create")]
     Add {
-        /// mailto:ADDRESS, or the https:// link of a hook
+        /// mailto:ADDRESS, or the https:// URL of a webhook
         address: String,
         /// Its name [default: after its address]
         #[arg(long)]
         name: Option<String>,
-        /// Mail server that takes the mail, for example smtp://mail.town.example [default: the server's own sendmail]
+        /// SMTP relay, for example smtp://mail.town.example [default: the server's own sendmail]
         #[arg(long, value_name = "smtp://SERVER")]
         relay: Option<String>,
     },
-    /// Send a warning on trial, and say whether it was taken
+    /// Send a test alert, and show whether it was delivered
     Test {
         /// Its name, id or address
         name: String,
@@ -105,7 +105,7 @@ pub async fn run(command: &Command, app: &App) -> Result<()> {
                     return Err(CliError::failed(format!("{name} did not take the warning"))
                         .because(why)
                         .remedy(
-                            "mend what is named, or remove it and add it anew: scpctl alert remove --help",
+                            "fix what is named, or remove it and add it again: scpctl alert remove --help",
                         ));
                 }
             }

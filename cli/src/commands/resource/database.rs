@@ -43,7 +43,7 @@ pub enum Command {
         /// postgres or mysql
         #[arg(long, value_parser = ["postgres", "postgresql", "mysql", "mariadb"], hide_possible_values = true)]
         engine: String,
-        /// On how many servers it is [default: 3]
+        /// Number of members, each on another server [default: 3]
         #[arg(long, value_parser = clap::value_parser!(u8).range(1..=3))]
         members: Option<u8>,
         /// Memory of each member [default: 1GiB]
@@ -58,19 +58,19 @@ pub enum Command {
         /// Sort text by the rules of a language, for example pt-PT; it cannot be changed later
         #[arg(long)]
         locale: Option<String>,
-        /// Tell clients that a transaction is safe when one server has it: a failover may lose the last ones
+        /// Replicate asynchronously: a failover may lose the last committed transactions
         #[arg(long = "async", conflicts_with = "degrade")]
         is_async: bool,
-        /// Go on with one server when all others are lost, instead of waiting for a second one
+        /// Keep accepting writes on one server when all others are lost, instead of waiting for a second one
         #[arg(long)]
         degrade: bool,
         /// Network whose VMs reach it [default: that of the project]
         #[arg(long)]
         network: Option<String>,
-        /// Give it an address outside, too
+        /// Also give it a public address
         #[arg(long)]
         public: bool,
-        /// Who may come from outside, for example 203.0.113.0/24 [default: everybody]
+        /// Who may connect from outside, for example 203.0.113.0/24 [default: everybody]
         #[arg(long, value_name = "RANGE", value_delimiter = ',', requires = "public")]
         allow: Vec<String>,
         /// Protect it against deletion
@@ -82,7 +82,7 @@ pub enum Command {
     Connect {
         /// Name or id of the database
         name: String,
-        /// Who to be [default: the user that it was created with]
+        /// The user [default: the user that it was created with]
         #[arg(long, short = 'U')]
         user: Option<String>,
         /// Which of its databases [default: the one that it was created with]
@@ -91,11 +91,11 @@ pub enum Command {
         /// Only offer it at this port of this machine, for other programs, until Ctrl-C
         #[arg(long, value_name = "PORT")]
         listen: Option<u16>,
-        /// What else the client program is told
+        /// Further arguments for the client program
         #[arg(last = true)]
         arguments: Vec<String>,
     },
-    /// The address for a configuration file
+    /// Print the connection URL
     Url {
         /// Name or id of the database
         name: String,
@@ -106,7 +106,7 @@ pub enum Command {
         /// Name or id of the database
         name: String,
     },
-    /// Have another member take writes; clients wait for a moment, and stay connected
+    /// Make another member the primary; clients wait for a moment, and stay connected
     Switchover {
         /// Name or id of the database
         name: String,
@@ -125,19 +125,19 @@ pub enum Command {
         #[arg(long)]
         server: Option<String>,
     },
-    /// Back up everything now; it is done daily by itself
+    /// Take a full backup now; one is taken daily anyway
     Backup {
         /// Name or id of the database
         name: String,
     },
-    /// Make a new database of the backups of one, as it was at a moment of the last seven days
+    /// Point-in-time recovery (PITR): restore a moment of the last seven days as a new database
     Restore {
         /// Name or id of the database that is backed up
         name: String,
         /// The moment, for example "2026-03-01 14:30" or "2 hours ago", in your time zone [default: the last one that was saved]
         #[arg(long, value_name = "TIME", value_parser = moment)]
         to: Option<Time>,
-        /// With what only a lost primary had, as `scpctl db show` tells it [default: the last]
+        /// Include transactions that only a lost primary had; `scpctl db show` lists them [default: the last]
         #[arg(long, value_name = "TIME", value_parser = moment, conflicts_with = "to")]
         aside: Option<Option<Time>>,
         /// Name of the new database, and of a further user of it [default: the old name with -restored]

@@ -5,7 +5,7 @@ use scp_client::v1::{ExternalNetwork, ExternalNetworkChange, ExternalNetworkCrea
 use super::{Shown, Verb, run as run_verb, yes_no};
 use crate::{app::App, error::Result};
 
-/// External networks: where floating addresses come from
+/// External networks: where floating IPs come from
 ///
 /// A town hall with five free public addresses, on the servers' own network card:
 ///   scpctl external-network create public --range 203.0.113.8/29 --gateway 203.0.113.9
@@ -14,7 +14,7 @@ use crate::{app::App, error::Result};
 pub enum Command {
     #[command(flatten)]
     Any(Verb),
-    /// Say which addresses may be given to VMs
+    /// Define a range of floating IPs
     #[command(visible_alias = "add")]
     Create {
         /// Its name
@@ -38,7 +38,7 @@ pub enum Command {
         #[arg(long)]
         reaches_servers: bool,
     },
-    /// Change what is given, and leave the rest
+    /// Change the given values
     Change {
         /// Its name or id
         name: String,

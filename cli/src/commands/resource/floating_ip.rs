@@ -5,7 +5,7 @@ use scp_client::v1::{FloatingIp, FloatingIpChange, FloatingIpCreate, PortForward
 use super::{Shown, Verb, name as name_of, run as run_verb};
 use crate::{app::App, error::Result};
 
-/// Floating addresses: a VM is reached from outside by one, wherever it runs
+/// Floating IPs: a VM is reached from outside by one, wherever it runs
 ///
 /// Examples:
 ///   scpctl floating-ip create shop --vm web
@@ -20,7 +20,7 @@ use crate::{app::App, error::Result};
 pub enum Command {
     #[command(flatten)]
     Any(Verb),
-    /// Take an address
+    /// Allocate a floating IP
     #[command(visible_alias = "add")]
     Create {
         /// Its name
@@ -35,16 +35,16 @@ pub enum Command {
         #[arg(long, value_name = "NETWORK")]
         external_network: Option<String>,
     },
-    /// Have an address lead to a VM, and to no other
+    /// Attach a floating IP to one VM
     Attach {
-        /// Name or id of the floating address
+        /// Name or id of the floating IP
         name: String,
         /// Name or id of the VM
         vm: String,
     },
-    /// Have a port of an address lead to a VM; other ports may lead to others
+    /// Forward one port of a floating IP to a VM
     Forward {
-        /// Name or id of the floating address, or the address itself
+        /// Name or id of the floating IP, or the address itself
         name: String,
         /// The address's port, for example tcp:443 or udp:53
         #[arg(required_unless_present = "remove", requires = "vm")]
@@ -52,13 +52,13 @@ pub enum Command {
         /// Name or id of the VM, with its port where that is another one: db:22
         #[arg(value_name = "VM[:PORT]")]
         vm: Option<String>,
-        /// A forwarded port that leads nowhere from now on; may be repeated
+        /// Stop forwarding this port; may be repeated
         #[arg(long, value_name = "PORT")]
         remove: Vec<String>,
     },
-    /// Have an address lead nowhere, with all its ports; it stays yours
+    /// Detach a floating IP and its forwarded ports; it stays allocated
     Detach {
-        /// Name or id of the floating address
+        /// Name or id of the floating IP
         name: String,
     },
 }

@@ -44,7 +44,7 @@ pub enum Verb {
         /// Its name or id
         name: String,
     },
-    /// Set labels, or take them away: team=water owner=
+    /// Set labels, or remove them: team=water owner=
     Label(label::Set),
     /// Delete those that nothing uses; volumes and databases go to the trash
     #[command(visible_aliases = ["rm", "remove"])]

@@ -34,11 +34,11 @@ pub enum Command {
         #[arg(long)]
         router: Option<String>,
     },
-    /// Whether something would be let through: by which rule, on which node
+    /// Show whether a connection would pass, by which rule and on which node
     Trace(Trace),
     /// Let the project's VMs reach something in the servers' network; for administrators
     Allow(Destinations),
-    /// Take that back, and cut its connections
+    /// Withdraw that permission, and cut its connections
     Revoke(Destinations),
     /// What the project's VMs may reach in the servers' network
     Allowed,

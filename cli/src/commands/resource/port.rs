@@ -31,23 +31,23 @@ pub enum Command {
         /// Its hardware address [default: one of its own]
         #[arg(long)]
         mac: Option<String>,
-        /// Says what may come in; may be repeated
+        /// A security group; may be repeated
         #[arg(long, value_name = "GROUP")]
         security_group: Vec<String>,
     },
-    /// Give a port to a VM
+    /// Attach a port to a VM
     Attach {
         /// Name or id of the port
         port: String,
         /// Name or id of the VM
         vm: String,
     },
-    /// Take a port away from its VM
+    /// Detach a port from its VM
     Detach {
         /// Name or id of the port
         port: String,
     },
-    /// Give a port other security groups, in place of those that it has
+    /// Replace a port's security groups
     Protect {
         /// Name or id of the port
         port: String,

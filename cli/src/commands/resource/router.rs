@@ -29,7 +29,7 @@ pub enum Command {
     },
     /// Join networks to a router
     Connect(Networks),
-    /// Take networks away from a router
+    /// Remove networks from a router
     Disconnect(Networks),
 }
 

@@ -5,7 +5,7 @@ use scp_client::v1::{SecurityGroup, SecurityGroupChange, SecurityGroupCreate, Se
 use super::{Shown, Verb, run as run_verb, yes_no};
 use crate::{app::App, error::Result};
 
-/// Security groups: what may come in at the VMs that have them
+/// Security groups: firewall rules for incoming traffic of VMs
 ///
 /// The group `default`, which a VM has unless you say otherwise, lets its own members in and nobody else.
 /// Examples:
@@ -22,7 +22,7 @@ pub enum Command {
     Create {
         /// Its name
         name: String,
-        /// What may come in: tcp:22, udp:5000-5010, icmp or any; several with commas
+        /// Incoming traffic to allow: tcp:22, udp:5000-5010, icmp or any; several with commas
         #[arg(long, value_name = "PROTOCOL[:PORTS]", value_delimiter = ',')]
         allow: Vec<String>,
         /// From whom: a range of addresses, or a security group [default: everybody]
@@ -32,9 +32,9 @@ pub enum Command {
         #[arg(long)]
         members: bool,
     },
-    /// Let something in; at once, at every VM that has the group
+    /// Add a rule; it applies immediately to every VM with the group
     Allow(Rules),
-    /// Let something in no longer; connections that remain allowed are not cut
+    /// Remove a rule; connections that remain allowed are not cut
     #[command(visible_alias = "deny")]
     Revoke(Rules),
 }

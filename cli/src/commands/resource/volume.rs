@@ -33,27 +33,27 @@ pub enum Command {
         /// How large it is, for example 20GiB [default: as large as its image]
         #[arg(long, value_name = "SIZE", value_parser = quantity::disk, required_unless_present = "from_image")]
         size: Option<quantity::Disk>,
-        /// Image that it begins as (name or id)
+        /// Image with its initial contents (name or id)
         #[arg(long, aliases = ["image", "snapshot"], value_name = "IMAGE", visible_alias = "from-snapshot")]
         from_image: Option<String>,
         /// VM that gets it
         #[arg(long)]
         vm: Option<String>,
-        /// On how many servers it is [default: 2]
+        /// Number of replicas, each on another server [default: 2]
         #[arg(long, value_parser = clap::value_parser!(u8).range(1..=3))]
         replicas: Option<u8>,
         /// Protect it against deletion
         #[arg(long)]
         protect: bool,
     },
-    /// Give a volume to a VM
+    /// Attach a volume to a VM
     Attach {
         /// Name or id of the volume
         volume: String,
         /// Name or id of the VM
         vm: String,
     },
-    /// Take a volume away from its VM; unmount it in the guest before
+    /// Detach a volume from its VM; unmount it in the guest first
     Detach {
         /// Name or id of the volume
         volume: String,
@@ -67,7 +67,7 @@ pub enum Command {
         #[arg(value_parser = quantity::disk)]
         size: quantity::Disk,
     },
-    /// Keep what is in a volume now, as an image; its VM goes on
+    /// Take a snapshot of a volume, as an image; its VM keeps running
     Snapshot {
         /// Name or id of the volume
         volume: String,
@@ -84,7 +84,7 @@ pub enum Command {
         #[arg(long)]
         vm: Option<String>,
     },
-    /// Have a volume as it was in a snapshot; what was written since is lost
+    /// Revert a volume to a snapshot; later writes are lost
     Revert {
         /// Name or id of the volume; its VM has to be stopped
         volume: String,
@@ -102,19 +102,19 @@ pub enum Command {
         #[arg(long, short)]
         yes: bool,
     },
-    /// Copy what is in a volume now to a file, as a raw disk; its VM goes on
+    /// Export a volume to a raw disk file; its VM keeps running
     Export {
         /// Name or id of the volume
         volume: String,
-        /// Where to; it may not exist yet
+        /// The file; it must not exist yet
         file: PathBuf,
     },
-    /// Where its copies are, and why there are no more: the reason for each node, and the remedy
+    /// Where its replicas are, and why there are no more: the reason for each node, and the remedy
     Explain {
         /// Name or id of the volume
         volume: String,
     },
-    /// Have a volume on more servers, or on fewer
+    /// Change the number of replicas
     Replicas {
         /// Name or id of the volume
         volume: String,
@@ -130,7 +130,7 @@ fn copy(replica: &VolumeReplica) -> String {
     }
     let how = match (replica.up, replica.in_sync) {
         (true, true) => "current",
-        (true, false) => "being made level",
+        (true, false) => "being resynced",
         (false, true) => "current, but its server is down",
         (false, false) => "old, and its server is down",
     };

@@ -2,7 +2,7 @@
 //!
 //! This is no command: it happens before there is a log that could hold one. What people wrote stays: users, projects, VMs,
 //! networks. What was on the servers is lost with them, and is told as lost: a volume or a database without any copy never
-//! begins anew by itself, and a VM whose disk was a file of its server is switched off.
+//! starts over by itself, and a VM whose disk was a file of its server is switched off.
 //!
 //! # Guarantees
 //! - None of the old servers is a member, and no token of theirs lets anybody in.
@@ -125,7 +125,7 @@ impl State {
         let (phase, since, message) = (VmPhase::Pending, self.time, Some(DISK_IS_LOST.into()));
         let status = VmStatus { phase, since, observed_generation: 0, message, failures: 0 };
         let mut vm = Vm { placement: None, status, ..vm.clone() };
-        // It would begin anew from its image.
+        // It would start again from its image.
         if self.root_of(vm.id).is_none() {
             Arc::make_mut(&mut vm.spec).power = Power::Stopped;
             vm.generation += 1;

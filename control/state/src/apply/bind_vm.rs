@@ -4,7 +4,7 @@
 //! - Two plans for one VM, or for the last room on a node, cannot both be carried out: the second is
 //!   stale.
 //! - The epoch is this command's index, so it is above every epoch granted before.
-//! - Nothing runs twice: while a node that is up may still run the VM, it is not granted anew.
+//! - Nothing runs twice: while a node that is up may still run the VM, it is not granted again.
 //! - Its volumes are opened with it: see [`volume`](super::volume).
 
 use scp_model::{Subject, command::BindVm, vm::VmPhase};

@@ -1,7 +1,7 @@
 //! A VM gets another name, or another size.
 //!
 //! ```text
-//!  resized while it runs ─▶ keeps what it has ─(starts anew)─▶ room where it is? ─▶ there, with its new size
+//!  resized while it runs ─▶ keeps what it has ─(restarts)─▶ room where it is? ─▶ there, with its new size
 //!                           (State::sizes)                     room elsewhere?    ─▶ pending, and moves with its disk
 //!                                                              room nowhere?      ─▶ as it was
 //! ```
@@ -156,7 +156,7 @@ impl Change<'_> {
         self.event(subject, Some(project), EventKind::VmResized { flavor: size.flavor.clone() });
     }
 
-    /// It is about to start anew: from now on it has the size that was asked for last, here or elsewhere.
+    /// It is about to restart: from now on it has the size that was asked for last, here or elsewhere.
     pub(super) fn take_up_size(&mut self, id: VmId) {
         if !self.state.compute.sizes.contains_key(&id) {
             return;

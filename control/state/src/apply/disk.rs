@@ -3,7 +3,7 @@
 //! # Guarantees
 //! - A disk that was added stays known until nothing is on it and its node has let go of it.
 //! - While a disk is missing or failing its copies count as away; they are in use again when it is back. The scheduler has
-//!   them made anew when that lasts.
+//!   them recreated when that lasts.
 
 use std::collections::BTreeMap;
 
@@ -80,7 +80,7 @@ fn lost_with(state: &State, node: NodeId, disk: DiskId) -> Vec<&Resource> {
         .collect()
 }
 
-/// Whether there is another copy that can be made level, or a place for one.
+/// Whether there is another copy that can be resynced, or a place for one.
 fn can_be_copied(state: &State, id: ResourceId) -> bool {
     let Some((volume, status)) = state.spec_of::<Volume>(id).zip(state.storage.volumes.get(&id)) else {
         return false;

@@ -2,7 +2,7 @@
 //!
 //! ```text
 //!   off, and started again where it is ─▶ a volume whose first replica is the file
-//!   placed anew                        ─▶ a new volume: the file stayed behind
+//!   placed again                        ─▶ a new volume: the file stayed behind
 //! ```
 //! Until then such a VM goes on as it did: its disk is lost with its server.
 

@@ -204,7 +204,7 @@ impl State {
 }
 
 /// Of two requests with one key the first is carried out, whichever nodes they came to. The API looks, too, but cannot see
-/// what is under way.
+/// what is in progress.
 fn is_one_of_its_key(state: &State, proposal: &Proposal) -> Verdict {
     let is_second =
         state.level >= Level::RESOURCES && state.requests.has_another_of_its_key(&proposal.request);

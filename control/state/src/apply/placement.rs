@@ -83,7 +83,7 @@ impl Change<'_> {
         let vm = self.state.compute.vms.get_mut(&id).expect("a VM whose placement ends is known");
         let waited = derived::wait_of(vm);
         let placement = vm.placement.take();
-        // The next node begins anew: what the last one saw is of no meaning there.
+        // The next node starts over: what the last one saw is of no meaning there.
         vm.status = VmStatus { phase, since, observed_generation: 0, message: None, failures: 0 };
         let (waits, vm) = (derived::wait_of(vm), vm.clone());
         if let Some(waited) = waited {

@@ -392,7 +392,7 @@ impl Change<'_> {
     }
 }
 
-/// Beside the VM. Without one there is a head only while a replica is to be made level.
+/// Beside the VM. Without one there is a head only while a replica is to be resynced.
 fn place_of_head(state: &State, id: ResourceId, status: &VolumeStatus) -> Option<NodeId> {
     if let Some(vm) = state.spec_of::<Volume>(id)?.vm {
         return state.compute.vms.get(&vm)?.node();

@@ -73,7 +73,7 @@ fn check(backup: &State) {
         assert!(vm.status.message.is_some(), "{} says what is the matter", vm.spec.name);
         match state.root_of(vm.id) {
             Some(_) => assert!(!state.may_bind(vm), "{} has no disk to start with", vm.spec.name),
-            None => assert_eq!(vm.spec.power, Power::Stopped, "{} would begin anew", vm.spec.name),
+            None => assert_eq!(vm.spec.power, Power::Stopped, "{} would start over", vm.spec.name),
         }
     }
 }

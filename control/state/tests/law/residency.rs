@@ -264,7 +264,7 @@ fn broken(before: &State, after: &State) -> Option<String> {
     }
     let excused = forbidden(before, after, &known, in_force);
     let now = forbidden(after, after, &there, in_force);
-    // What is left of a volume that begins anew is what was in it before: its old copies, and its backups.
+    // What is left of a volume that starts over is what was in it before: its old copies, and its backups.
     let is_left = |(node, thing): &Place| {
         let left = |state: &State, unit: Unit| state.evictions.contains_key(&(*node, unit));
         let image = |state: &State, id| state.spec_of::<Volume>(id).map(|volume| volume.image);

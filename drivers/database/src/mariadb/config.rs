@@ -101,7 +101,7 @@ pub(super) fn write(site: &Site) -> io::Result<()> {
     write_settings(conf.join("my.cnf"), text)
 }
 
-/// How much of its log of transactions a member keeps. A replica that was away for longer is copied anew.
+/// How much of its log of transactions a member keeps. A replica that was away for longer is copied again.
 pub(super) fn log_bytes_max(site: &Site) -> u64 {
     (site.resources.disk_mib / 10).clamp(64, 4_096) << 20
 }

@@ -19,7 +19,7 @@ const APPLIED_WITHIN: Duration = Duration::from_secs(4);
 
 /// Commits that wait for this long while nothing arrives here wait for an acknowledgement that was lost.
 const STALLED_AFTER: Duration = Duration::from_secs(3);
-/// Before a connection is made anew once more.
+/// Before a connection is recreated once more.
 const JOIN_EVERY: Duration = Duration::from_secs(5);
 /// A connection takes part of a second, and MariaDB tries again by itself.
 const CONNECTED_WITHIN: Duration = Duration::from_secs(2);
@@ -128,7 +128,7 @@ impl MariaDb {
         confirmer(self.site.me)
     }
 
-    /// Whether the connection to the primary is to be made anew. MariaDB 10.11 waits for ever for a replica that came and went
+    /// Whether the connection to the primary is to be recreated. MariaDB 10.11 waits for ever for a replica that came and went
     /// before it was noticed, until another one comes. Reconnecting discards a transaction that has partly arrived, so it is never
     /// done while one is arriving.
     pub(super) fn is_to_join(&self, replica: &Replica, answer: &Answer) -> bool {
@@ -142,7 +142,7 @@ impl MariaDb {
         answer.is_asked != (replica.user == self.confirmer()) || answer.is_asked && is_stalled && !is_new
     }
 
-    /// Whether it is on its way to the primary. One that begins anew all the time does not arrive.
+    /// Whether it is on its way to the primary. One that starts over all the time does not arrive.
     pub(super) async fn is_joining(&self, answer: &Answer) -> io::Result<bool> {
         let joined = *self.joined.lock().unwrap_or_else(PoisonError::into_inner);
         let Some(elapsed) = joined.map(|at| at.elapsed()) else { return Ok(false) };

@@ -40,7 +40,7 @@ impl Member {
         let all_follow = wanted.others.iter().all(|node| look.followers.contains_key(node));
         let is_update_due = all_follow && self.is_outdated() && self.place.is_turn_to_restart();
         if self.is_to_restart(order, has_followers) || is_update_due || self.is_restart_due(order) {
-            tracing::info!(database = %self.place.database, is_update_due, "its primary is started anew");
+            tracing::info!(database = %self.place.database, is_update_due, "its primary is restarted");
             self.close_to_clients().await?;
             engine.stop().await?;
             return Ok(MemberRun::Starting);
@@ -108,7 +108,7 @@ impl Member {
         })
     }
 
-    /// Replicas start anew at once. The primary does when they are back, so that its first clients do not wait for them.
+    /// Replicas restart at once. The primary does when they are back, so that its first clients do not wait for them.
     fn is_to_restart(&mut self, order: &EnsureMember, has_followers: bool) -> bool {
         if self.note().restarts >= order.restarts {
             self.restart_since = None;

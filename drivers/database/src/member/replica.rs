@@ -127,7 +127,7 @@ impl Member {
         self.outage = None;
         let is_asked = self.note().restarts < order.restarts || self.is_restart_due(order);
         if is_asked || self.is_outdated() && self.place.is_turn_to_restart() {
-            tracing::info!(database = %self.place.database, is_asked, "its engine is started anew");
+            tracing::info!(database = %self.place.database, is_asked, "its engine is restarted");
             engine.stop().await?;
             return Ok(MemberRun::Starting);
         }

@@ -1,4 +1,4 @@
-//! What PostgreSQL is started with, and what is written anew when a member gets another role.
+//! What PostgreSQL is started with, and what is rewritten when a member gets another role.
 
 use std::{collections::BTreeSet, fs, io, path::PathBuf};
 
@@ -59,7 +59,7 @@ impl Postgres {
             ("wal_log_hints", "on".into()),
             ("max_wal_size", format!("{}MB", (disk / 10).clamp(64, 4_096))),
             ("min_wal_size", "32MB".into()),
-            // How long a replica may be away before it has to be copied anew: a bound, so that it fills no disk.
+            // How long a replica may be away before it has to be copied again: a bound, so that it fills no disk.
             ("wal_keep_size", format!("{}MB", (disk / 10).clamp(64, 4_096))),
             // WAL that backups still need is kept up to this bound.
             ("max_slot_wal_keep_size", format!("{}MB", disk / 4)),

@@ -76,7 +76,7 @@ fn braces<'a>(elements: impl Iterator<Item = (&'a String, &'a String)>) -> Strin
 }
 
 impl Ruleset {
-    /// Everything anew, in one step: no packet meets half of it.
+    /// Everything again, in one step: no packet meets half of it.
     pub(crate) fn whole(&self) -> String {
         let mut text = String::new();
         for (name, table) in &self.0 {

@@ -170,7 +170,7 @@ impl Images {
             turn,
         };
         let wanted: Vec<Wanted> = chunks.iter().enumerate().map(wanted).collect();
-        // After a failure nothing new is begun, and what is under way is brought home and kept.
+        // After a failure nothing new is begun, and what is in progress is brought home and kept.
         let failure = OnceLock::new();
         futures::stream::iter(wanted)
             .for_each_concurrent(FETCHES_MAX, |wanted| {

@@ -49,7 +49,7 @@ pub struct Images {
     store: Arc<Store>,
     index: Arc<scrub::Index>,
     source: Arc<dyn ChunkSource>,
-    /// Fetches under way.
+    /// Fetches in progress.
     fetches: Mutex<BTreeMap<ImageId, Arc<fetch::Counters>>>,
 }
 
@@ -82,7 +82,7 @@ pub struct ScrubReport {
     pub chunks_checked: u64,
     /// Removed; fetched again by the next `EnsureImage`.
     pub chunks_damaged: Vec<Digest>,
-    /// No longer reported as held, until `EnsureImage` has mended them.
+    /// No longer reported as held, until `EnsureImage` has fixed them.
     pub images_damaged: Vec<ImageId>,
 }
 

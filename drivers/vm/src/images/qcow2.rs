@@ -133,7 +133,7 @@ fn version_3(fields: &Fields<'_>, cluster_bits: u32) -> Result<usize, Refusal> {
     if incompatible & (INCOMPATIBLE_DIRTY | INCOMPATIBLE_CORRUPT) != 0 {
         return Err(Refusal::new(
             "image_dirty",
-            "the image was not closed properly or is marked as corrupt; mend it: `qemu-img check -r all FILE`",
+            "the image was not closed properly or is marked as corrupt; fix it: `qemu-img check -r all FILE`",
         ));
     }
     let known = INCOMPATIBLE_COMPRESSION | INCOMPATIBLE_EXTENDED_L2;

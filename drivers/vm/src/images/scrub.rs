@@ -2,9 +2,9 @@
 //!
 //! A damaged chunk or base file is removed and its images are *wanted* again instead of *held*: they are
 //! no longer reported, the agent orders `EnsureImage` again, and only what is missing is fetched.
-//! A running VM keeps the file it has open; its next start takes the mended one.
+//! A running VM keeps the file it has open; its next start takes the fixed one.
 //!
-//! The index remembers what the scrub under way has checked, so that a restart does not begin anew.
+//! The index remembers what the scrub in progress has checked, so that a restart does not start over.
 //! Losing the index costs reading some chunks twice.
 
 use std::{collections::BTreeSet, fs, io, path::Path};
@@ -20,17 +20,17 @@ use crate::DriverError;
 /// The cache of the index: it holds 32 bytes a chunk.
 const INDEX_CACHE_BYTES: u64 = 4 << 20;
 
-/// What the scrub under way has found sound. All of it can be found again.
+/// What the scrub in progress has found sound. All of it can be found again.
 pub(super) struct Index(sled::Db);
 
 impl Index {
-    /// Opens the index; one that cannot be read is made anew.
+    /// Opens the index; one that cannot be read is recreated.
     pub(super) fn open(path: &Path) -> io::Result<Self> {
         let config = || sled::Config::new().path(path).cache_capacity(INDEX_CACHE_BYTES);
         config()
             .open()
             .or_else(|error| {
-                tracing::warn!(%error, "the chunk index cannot be read and is made anew");
+                tracing::warn!(%error, "the chunk index cannot be read and is recreated");
                 fs::remove_dir_all(path)?;
                 config().open()
             })

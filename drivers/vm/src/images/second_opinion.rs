@@ -49,7 +49,7 @@ pub async fn second_opinion(path: &Path, virtual_bytes: u64) -> Result<Result<()
         _ => Err(Refusal::new(
             "image_corrupt",
             format!(
-                "qemu-img finds the image damaged: {}; mend it: `qemu-img check -r all FILE`",
+                "qemu-img finds the image damaged: {}; fix it: `qemu-img check -r all FILE`",
                 tail(&check)
             ),
         )),

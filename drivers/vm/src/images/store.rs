@@ -162,7 +162,7 @@ pub fn chunk_bytes(index: usize, size_bytes: u64) -> u64 {
     size_bytes.saturating_sub(index as u64 * CHUNK_BYTES).min(CHUNK_BYTES)
 }
 
-/// Tells a full disk from other failures: it mends itself once there is space again.
+/// Tells a full disk from other failures: it clears by itself once there is space again.
 pub fn disk_error(doing: &str, dir: &Path, error: &io::Error) -> DriverError {
     match error.kind() {
         io::ErrorKind::StorageFull | io::ErrorKind::QuotaExceeded => DriverError::DiskFull {

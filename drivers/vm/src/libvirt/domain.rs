@@ -182,7 +182,7 @@ pub(super) fn write_record(connect: &Connect, record: &Record) -> Result<(), Err
     domain.set_metadata(kind, Some(&record.element()), Some(PREFIX), Some(NAMESPACE), flags).map(drop)
 }
 
-/// Defines the domain anew. One that runs takes it at its next start.
+/// Defines the domain again. One that runs takes it at its next start.
 pub(super) fn define(connect: &Connect, xml: &str) -> Result<(), Error> {
     let domain = Domain::define_xml(connect, xml)?;
     // A server that was restarted starts nothing by itself: only the state says what runs where.
@@ -238,7 +238,7 @@ pub(super) fn disk_bytes(connect: &Connect, vm: VmId, target: &str) -> Result<u6
 /// Tells the guest that its disk is larger.
 pub(super) fn grow(connect: &Connect, vm: VmId, target: &str, alias: &str, bytes: u64) -> Result<(), Error> {
     let domain = expect(connect, vm)?;
-    // QEMU learns the new size when it connects anew, and it does that when it reads: a guest may not for hours.
+    // QEMU learns the new size when it reconnects, and it does that when it reads: a guest may not for hours.
     let read = format!("qemu-io -d {alias} \"read 0 512\"");
     domain.qemu_monitor_command(&read, sys::VIR_DOMAIN_QEMU_MONITOR_COMMAND_HMP)?;
     domain.block_resize(target, bytes, sys::VIR_DOMAIN_BLOCK_RESIZE_BYTES).map(drop)

@@ -18,14 +18,14 @@ use crate::DriverError;
 
 /// Starting a guest occupies one for about half a second; the others keep answering.
 const THREADS: usize = 4;
-/// Callers wait beyond this many calls: an agent has one op a VM under way.
+/// Callers wait beyond this many calls: an agent has one op a VM in progress.
 const JOBS_MAX: usize = 256;
 /// A libvirtd that is silent for 4 × 5 s is given up.
 const KEEPALIVE_SECONDS: i32 = 5;
 const KEEPALIVE_COUNT: u32 = 3;
 
 /// Opening a connection to a hanging libvirtd has no keepalive yet. Longer than any call takes that is
-/// under way at all: a guest with much memory on a slow disk starts within a minute.
+/// in progress at all: a guest with much memory on a slow disk starts within a minute.
 const CALL_MAX: Duration = Duration::from_secs(120);
 
 type Job = Box<dyn FnOnce(&Shared) + Send>;

@@ -21,7 +21,7 @@
 //!   removed again.
 //!
 //! # Failure paths
-//! - libvirtd restarts: calls fail as retryable, the connection is opened anew, everything is looked at
+//! - libvirtd restarts: calls fail as retryable, the connection is reopened, everything is looked at
 //!   again. Guests are not affected.
 //! - `scpd` dies between start and the record's "running": the guest runs and is adopted; only its start
 //!   time is missing.
@@ -75,7 +75,7 @@ pub struct Libvirt {
     server: Server,
     consoles: Consoles,
     events: Mutex<Option<mpsc::Receiver<Fact>>>,
-    /// One lock a VM with an op under way: the driver keeps the order even if its caller does not.
+    /// One lock a VM with an op in progress: the driver keeps the order even if its caller does not.
     turns: Mutex<BTreeMap<VmId, Weak<tokio::sync::Mutex<()>>>>,
 }
 
@@ -110,7 +110,7 @@ impl Libvirt {
         })
     }
 
-    /// Waits until no other op on this VM is under way.
+    /// Waits until no other op on this VM is in progress.
     async fn turn(&self, vm: VmId) -> tokio::sync::OwnedMutexGuard<()> {
         let lock = {
             let mut turns = self.turns.lock().unwrap_or_else(PoisonError::into_inner);
@@ -129,7 +129,7 @@ impl Libvirt {
         turns.get(&vm).is_some_and(|lock| lock.strong_count() > 0)
     }
 
-    /// Files of VMs that libvirt knows nothing of, unless an op on them is under way.
+    /// Files of VMs that libvirt knows nothing of, unless an op on them is in progress.
     async fn leftovers(&self, doing: &str) -> Result<Vec<Fact>, DriverError> {
         let files = self.files.clone();
         let vms = tokio::task::spawn_blocking(move || files.vms()).await.expect("listing does not panic");

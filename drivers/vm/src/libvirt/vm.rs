@@ -213,7 +213,7 @@ impl Libvirt {
         let power = if state.is_active() { Power::Rebooting } else { record.power };
         let noted = Record { generation, reboots, power, ..record };
         self.write(&doing, noted).await?;
-        // A guest that is off begins anew when it is next started, which is all a reboot asks for.
+        // A guest that is off starts over when it is next started, which is all a reboot asks for.
         if !state.is_active() {
             return self.told(&doing, vm).await;
         }

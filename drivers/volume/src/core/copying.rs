@@ -164,7 +164,7 @@ impl Core {
         }
     }
 
-    /// It will flush anew when it is level again.
+    /// It will flush again when it is level again.
     pub(super) fn drop_seals(&mut self, node: NodeId) {
         let seals = self.requests.iter().filter(|(_, request)| request.origin == Origin::Seal(node));
         let seals: Vec<Ticket> = seals.map(|(ticket, _)| *ticket).collect();
@@ -179,7 +179,7 @@ impl Core {
         }
     }
 
-    /// Whether there are stale replicas that could be made level now.
+    /// Whether there are stale replicas that could be resynced now.
     pub fn has_work(&self) -> bool {
         let is_stale =
             |replica: &Replica| replica.is_connected && matches!(replica.role, Role::Copying { .. });

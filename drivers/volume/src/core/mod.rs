@@ -132,7 +132,7 @@ pub enum Action {
     /// Have the replica flush what an earlier head left, then find out in which blocks it may differ from the other one, and
     /// say it to [`Core::compared`].
     Compare { node: NodeId, with: NodeId },
-    /// The replica gave an error: connect anew.
+    /// The replica gave an error: reconnect.
     Disconnect { node: NodeId },
 }
 
@@ -181,7 +181,7 @@ pub struct Core {
     me: NodeId,
     revision: u64,
     replicas: BTreeMap<NodeId, Replica>,
-    /// Those under way, and writes that are not flushed yet.
+    /// Those in progress, and writes that are not flushed yet.
     requests: BTreeMap<Ticket, Request>,
     /// Those that wait for others to be done with the same bytes, in the order in which they came.
     waiting: VecDeque<Ticket>,
@@ -192,7 +192,7 @@ pub struct Core {
     next: Ticket,
     /// Of writes that are not flushed yet.
     unflushed_bytes: u64,
-    /// Flushes under way.
+    /// Flushes in progress.
     flushes: usize,
     copies: BTreeMap<Ticket, Copy>,
     /// Parts of writes that a replica gets again, and of which write each is.
@@ -319,7 +319,7 @@ impl Core {
         (replica.is_connected, replica.was_connected) = (true, true);
         match replica.role {
             Role::InSync | Role::Sealing => self.replay(node),
-            // What is under way to others is not sent to it.
+            // What is in progress to others is not sent to it.
             Role::Copying { .. } => self.demote(node),
         }
         self.open();

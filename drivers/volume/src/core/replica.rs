@@ -6,7 +6,7 @@ use scp_model::{Epoch, NodeId, volume::Mark};
 
 use super::{Action, Blocks, Command, Copied, Core, Range, Ticket, admission::Evidence, requests::Request};
 
-/// Writes under way to one replica. QEMU has 16 at once; the others are those that a replica gets again.
+/// Writes in progress to one replica. QEMU has 16 at once; the others are those that a replica gets again.
 const SENT_MAX: usize = 64;
 
 #[derive(Debug)]
@@ -18,11 +18,11 @@ pub(super) struct Replica {
     pub(super) is_in_sync_by_order: bool,
     pub(super) role: Role,
     pub(super) evidence: Evidence,
-    /// What it has written and not flushed since it began to be made level.
+    /// What it has written and not flushed since it began to be resynced.
     pub(super) unflushed: Blocks,
     /// Writes that it is to get, in their order.
     pub(super) todo: VecDeque<Ticket>,
-    /// Of those, and of those under way, what it gets again because it was lost.
+    /// Of those, and of those in progress, what it gets again because it was lost.
     pub(super) owed: BTreeSet<Ticket>,
     /// Writes that it has when nothing is owed any more.
     pub(super) again: Vec<Ticket>,
@@ -87,7 +87,7 @@ impl Core {
         blocks
     }
 
-    /// The replica lacks something from now on, at most what is not flushed: it is made level.
+    /// The replica lacks something from now on, at most what is not flushed: it is resynced.
     pub(super) fn demote(&mut self, node: NodeId) {
         let mut lacks = self.unflushed();
         let Some(replica) = self.replicas.get_mut(&node) else { return };
@@ -160,7 +160,7 @@ impl Core {
                 Some((of, command)) => Some((*of, *command)),
                 None => Some((*ticket, self.requests.get(ticket)?.command)),
             };
-            // Flushed and forgotten meanwhile: only a replica that is made level anew may lack it.
+            // Flushed and forgotten meanwhile: only a replica that is resynced again may lack it.
             let Some((of, command)) = known(&ticket).filter(|(of, _)| self.requests.contains_key(of)) else {
                 replica.todo.pop_front();
                 replica.owed.remove(&ticket);

@@ -306,7 +306,7 @@ impl Core {
 
     /// A replica could not do it. If another one can, it is that replica that has failed; else the guest is told.
     pub(super) fn failed(&mut self, node: NodeId, ticket: Ticket, errno: Errno) {
-        // A part of a write that it was to get again: it is tried anew when the replica is back once more.
+        // A part of a write that it was to get again: it is tried again when the replica is back once more.
         let Some(request) = self.requests.get(&ticket) else {
             self.actions.push(Action::Disconnect { node });
             return self.lost(node);
@@ -318,7 +318,7 @@ impl Core {
             self.actions.push(Action::Disconnect { node });
             return self.lost(node);
         }
-        // Others that have been asked may have done it: they are made level anew.
+        // Others that have been asked may have done it: they are resynced again.
         let others =
             self.replicas.iter().filter(|(other, replica)| **other != node && replica.sent.contains(&ticket));
         let others: Vec<NodeId> = others.map(|(other, _)| *other).collect();

@@ -14,7 +14,7 @@
 //!
 //! # Failure paths
 //! - It is missing at the start, or comes back: each look tries to mount it.
-//! - It fails: what uses it is ended, so that it can be mounted anew, and the city is told why it is away.
+//! - It fails: what uses it is ended, so that it can be remounted, and the city is told why it is away.
 //! - It does not answer: it is away after [`HANGS_AFTER`], and nothing here waits for it.
 
 mod device;
@@ -90,7 +90,7 @@ struct Note {
     size_mib: u64,
 }
 
-/// A look at a disk that is under way.
+/// A look at a disk that is in progress.
 #[derive(Clone)]
 struct Check {
     begun: Instant,
@@ -149,7 +149,7 @@ impl Disks {
         let Err(why) = self.check(disk).await else { return Ok(()) };
         place::end_users(&self.paths, disk).await;
         let at = self.mountpoint(disk);
-        // It is mounted anew by the next look, if it can be.
+        // It is remounted by the next look, if it can be.
         if let Err(error) = run("umount", &["--lazy", &at.to_string_lossy()]).await {
             tracing::warn!(%disk, error, "a disk that failed stays mounted");
         }

@@ -24,7 +24,7 @@ use crate::{
     nbd::{Kind, REQUEST_BYTES_MAX, Reply, Request, server},
 };
 
-/// QEMU has 16 requests under way. Whoever sends more waits.
+/// QEMU has 16 requests in progress. Whoever sends more waits.
 const ASKED_MAX: usize = 64;
 const BUFFER_BYTES: usize = 256 << 10;
 /// A guest that asks for nothing for so long is at rest.
@@ -97,7 +97,7 @@ async fn speak(
     }
 }
 
-/// When the volume has grown and the guest waits for nothing: it is told the size when it connects anew.
+/// When the volume has grown and the guest waits for nothing: it is told the size when it reconnects.
 async fn grown_and_at_rest(mut size: watch::Receiver<u64>, room: &Semaphore) {
     if size.changed().await.is_err() {
         std::future::pending::<()>().await;

@@ -86,7 +86,7 @@ pub(super) struct Link {
     pub(super) identity: PathBuf,
 }
 
-/// What is under way: since when, and how much is to come back.
+/// What is in progress: since when, and how much is to come back.
 #[derive(Default)]
 struct UnderWay {
     asked: Mutex<BTreeMap<Ticket, Pending>>,

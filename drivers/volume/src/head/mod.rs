@@ -41,7 +41,7 @@ use crate::{
     paths::Paths,
 };
 
-/// A copy is made level by so many bytes a second, so that guests have most of disk and network.
+/// A copy is resynced by so many bytes a second, so that guests have most of disk and network.
 const COPY_BYTES_A_SECOND: u64 = 64 << 20;
 const COPY_EVERY: Duration = Duration::from_millis(20);
 /// Replicas store a new mark so often while the guest writes. It costs each of them two flushes.
@@ -130,7 +130,7 @@ struct Head {
 
 /// A head that closes takes no new requests, finishes those that it has, and flushes: then its copies are equal.
 struct Closing {
-    /// None while requests are under way.
+    /// None while requests are in progress.
     flush: Option<Ticket>,
     done: oneshot::Sender<()>,
 }
@@ -289,7 +289,7 @@ impl Head {
                 Action::Answer { ticket, result } => is_over |= self.answer(ticket, result),
                 Action::Forget { ticket } => drop(self.kept.remove(&ticket)),
                 Action::Compare { node, with } => self.compare(node, with),
-                // The link notices that nobody sends any more, and connects anew.
+                // The link notices that nobody sends any more, and reconnects.
                 Action::Disconnect { node } => drop(self.senders.remove(&node)),
             }
         }

@@ -25,7 +25,7 @@ pub(super) async fn backup(
     let member = daemon.member().ok_or(LifeError::NoMember)?;
     if !asked.stale {
         member.proposer.raft.linearizable().await.map_err(|error| LifeError::Backup {
-            why: format!("the city cannot agree at the moment: {error}"),
+            why: format!("the city has no quorum: {error}"),
             remedy: "To take what this server has: scpctl backup city FILE --stale".into(),
         })?;
     }

@@ -5,7 +5,7 @@
 //!                                                                      └▶ noted in the schedule ─▶ old ones go ─▶ over
 //! ```
 //! Each server that sees the folder runs this; whose claim is committed first does the work. A claim ends with the run, or when
-//! its server is down or has started anew. Schedules that share a repository run one after another, because restic finishes and
+//! its server is down or has restarted. Schedules that share a repository run one after another, because restic finishes and
 //! removes backups only under an exclusive lock.
 //!
 //! The volumes of one VM are taken at one instant. Where that fails, they are saved one after another, and not as a set.

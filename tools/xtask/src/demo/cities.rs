@@ -2,7 +2,7 @@
 //!
 //! ```text
 //!   Águeda: n1, n2  ──treaty──  Manchester: n3, n4
-//!     questions across ─ personal data refused, then allowed ─ the cable between them cut, and mended
+//!     questions across ─ personal data refused, then allowed ─ the cable between them cut and restored
 //!     where the data is, signed, and checked elsewhere ─ one byte of the audit log changed, and found
 //! ```
 //! Each finding comes from what `scpctl` prints or how it ends, never from what was to be expected.
@@ -109,7 +109,7 @@ fn scenes(city: &mut City, timeline: &mut Timeline, found: &mut Findings) -> Res
     sign(city, found)?;
     timeline.reached("where the data is: signed in one city, checked in the other");
     cut(city, found)?;
-    timeline.reached("the link was cut, and mended");
+    timeline.reached("the link was cut and restored");
     suspend(city, found)?;
     timeline.reached("the treaty was suspended");
     tamper(city, found)?;
@@ -199,7 +199,7 @@ fn cut(city: &mut City, found: &mut Findings) -> Result<()> {
     found.writable_while_cut = Some(["n1", "n3"].iter().filter(|server| writes(server)).count());
     filter(city, "delete table inet cut")?;
     let back = wait_until(SOON, || city.scpctl("n1", &["--city", "manchester", "status"]).ok());
-    back.context("manchester does not answer after the link was mended").map(drop)
+    back.context("manchester does not answer after the link was restored").map(drop)
 }
 
 fn address(city: &City, name: &str) -> Result<String> {

@@ -263,7 +263,7 @@ fn play_engine(
     timeline.reached(format!("{engine}: {} is back, and follows the new primary", shop.primary));
     city.scpctl(witness, &["db", "restart", &shop.name, "--wait"])?;
     audit(city, &shop, witness, told.clone(), measures)?;
-    timeline.reached(format!("{engine}: its engines were started anew, and it has the same rows"));
+    timeline.reached(format!("{engine}: its engines were restarted, and it has the same rows"));
     if engine == "postgres" {
         greet_from_outside(city, &shop, witness)?;
         timeline.reached(format!("{engine}: it is reached from outside, until it is private again"));

@@ -1,4 +1,4 @@
-//! Every operation on a volume survives kill -9 of any process that takes part, at any step, and nobody has to mend anything.
+//! Every operation on a volume survives kill -9 of any process that takes part, at any step, and nobody has to fix anything.
 //!
 //! A *step* is the beginning or the end of an op on some server, as its `scpd` logs it. A *round* takes a volume through all
 //! operations, and in each of them kills one kind of process at the same step. Afterwards the operation has to complete, with
@@ -85,7 +85,7 @@ fn play(city: &mut City, extent: Extent) -> Result<()> {
         let damage = acknowledged.compare(&copy);
         ensure!(damage == Damage::default(), "the guest's root disk: {damage:?}");
     }
-    ensure!(acknowledged.runs.len() == 1, "the guest was started anew");
+    ensure!(acknowledged.runs.len() == 1, "the guest was restarted");
     ensure!(test.kills > 0, "no step was seen in the logs");
     progress!(
         "{} kills in {} rounds; none of {} records is lost",

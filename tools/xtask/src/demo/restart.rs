@@ -48,10 +48,8 @@ pub fn alone(city: &mut City, timeline: &mut Timeline, measures: &mut Measures) 
     let began = restart_scpd(city, timeline)?;
     let moved = |watch: &ProcessWatch| watch.seen().begun_after(began);
     measures.restart_vms_moved = Some(watches.values().map(moved).sum());
-    timeline.reached(format!(
-        "VMs that were started anew since then: {}",
-        watches.values().map(moved).sum::<u64>()
-    ));
+    timeline
+        .reached(format!("VMs that were restarted since then: {}", watches.values().map(moved).sum::<u64>()));
     for leaves_vms in [true, false] {
         restart_server(city, timeline, leaves_vms)?;
     }

@@ -59,7 +59,7 @@ pub struct Measures {
     pub old_epoch_writes: Option<u64>,
     /// How many times a VM was seen running twice while `scpd` was restarted, and after its server lost power.
     pub restart_double_runs: Option<u64>,
-    /// How many times a VM was started anew because `scpd` was restarted.
+    /// How many times a VM was restarted because `scpd` was restarted.
     pub restart_vms_moved: Option<u64>,
     /// From the loss of a server, whose `scpd` was gone before, to its VMs' processes elsewhere.
     pub grace_death_s: Option<f64>,

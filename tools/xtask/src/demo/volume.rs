@@ -2,7 +2,7 @@
 //! under it.
 //!
 //! ```text
-//!   a copy's server is killed ─▶ the guest pauses and goes on ─▶ the server is back, its copy is made level
+//!   a copy's server is killed ─▶ the guest pauses and goes on ─▶ the server is back, its copy is resynced
 //!   the VM's server stands still ─▶ the VM runs elsewhere, with its disk ─▶ the old server wakes, and can write nothing
 //!   a second disk comes, grows, goes and is put back to a snapshot ─▶ the guest runs on
 //! ```
@@ -102,7 +102,7 @@ fn lose_a_copy(
     timeline.reached(format!("the guest goes on after {:.2} s, with one copy", gap.as_secs_f64()));
     city.start(copy)?;
     let level = wait_until(SOON, || current(city, home).filter(|copies| copies.len() == 2));
-    level.context("the copy is not made level")?;
+    level.context("the copy is not resynced")?;
     timeline.reached(format!("{copy} is back, and its copy level again"));
     Ok(copy)
 }

@@ -32,7 +32,7 @@ pub struct Sightings {
 }
 
 impl Sightings {
-    /// How many processes were begun after that moment: the VM was started anew so often, there or elsewhere.
+    /// How many processes were begun after that moment: the VM was restarted so often, there or elsewhere.
     pub fn begun_after(&self, moment: Instant) -> u64 {
         self.first.values().filter(|(at, _)| *at > moment).count() as u64
     }
@@ -201,7 +201,7 @@ mod tests {
         let (restart, lost) = (now() + Duration::from_millis(1500), now() + Duration::from_millis(5500));
         assert_eq!((seen.begun_after(restart), seen.elsewhere(restart, "n1")), (0, None));
         assert!(seen.last_on("n1"));
-        // The same server starts it anew, then another one.
+        // The same server restarts it, then another one.
         seen.add(at(5), &BTreeMap::from([(8, "n1".to_owned())]), &mut were_double);
         assert_eq!((seen.begun_after(restart), seen.elsewhere(restart, "n1")), (1, None));
         seen.add(at(9), &alive(&[2]), &mut were_double);

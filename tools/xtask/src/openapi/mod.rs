@@ -46,7 +46,7 @@ fn python() -> Result<PathBuf> {
     let name = format!("openapi-{}", TOOLS.join("-").replace("==", "-"));
     let dir = guest::cache_dir()?.join(name);
     let python = dir.join("bin/python");
-    // Written last: an installation that was broken off is made anew.
+    // Written last: an installation that was broken off is recreated.
     let whole = dir.join("whole");
     if whole.exists() {
         return Ok(python);

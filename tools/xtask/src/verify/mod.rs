@@ -36,7 +36,7 @@ const CHECKS: &[Check] = &[
     ("registry hosts", tidy::no_registry_is_named),
     ("purity", tidy::pure_crates_stay_pure),
     ("dead files", tidy::every_file_is_reached),
-    ("glossary", words::forbidden_names),
+    ("glossary", words::words_are_standard),
     ("decisions", docs::decisions_are_numbered_and_whole),
     ("links", docs::links_lead_somewhere),
     ("invariants", docs::invariants_name_their_tests),
@@ -58,7 +58,7 @@ pub fn verify() -> Result<()> {
     let unit = cargo::read(unit::PATH).and_then(|unit| unit::complaints(&unit));
     report("unit file", &unit.unwrap_or_else(|error| vec![format!("{error:#}")]), &mut failed);
     let format = cargo::run(&mut cargo(&["fmt", "--all", "--check"]));
-    report("format", &problem(format, "mend it with `cargo xtask fix`"), &mut failed);
+    report("format", &problem(format, "fix it with `cargo xtask fix`"), &mut failed);
     let lints = cargo::run(&mut cargo(&[
         "clippy",
         "--quiet",
@@ -69,7 +69,7 @@ pub fn verify() -> Result<()> {
         "--deny",
         "warnings",
     ]));
-    report("lints", &problem(lints, "some mend themselves with `cargo xtask fix`"), &mut failed);
+    report("lints", &problem(lints, "some are fixed by `cargo xtask fix`"), &mut failed);
     if !failed.is_empty() {
         bail!("verify failed: {}", failed.join(", "));
     }
@@ -92,7 +92,7 @@ fn report(name: &'static str, findings: &[String], failed: &mut Vec<&'static str
     failed.push(name);
 }
 
-/// `cargo xtask fix`: what of that mends itself.
+/// `cargo xtask fix`: fixes what can be fixed automatically.
 pub fn fix() -> Result<()> {
     packages::install(&[Step::Build])?;
     cargo::run(&mut cargo(&[

@@ -1,89 +1,48 @@
-//! Names: one idea, one word. The words that the glossary forbids, as parts of identifiers.
+//! Non-standard words that the glossary replaces, in documents, comments and messages.
 
-use super::{Findings, rust::identifiers, tree::Tree};
+use super::{Findings, tree::Tree};
 
-/// A word, and what to say instead.
-const FORBIDDEN: [(&str, &str); 9] = [
-    ("host", "node (a server with our binary), server, or address"),
-    ("hosts", "nodes"),
-    ("manager", "the thing itself: what does it hold?"),
-    ("helper", "what it does"),
-    ("helpers", "what they do"),
-    ("util", "what is in it"),
-    ("utils", "what is in it"),
-    ("common", "what is in it"),
-    ("handler", "what it does with what it is given"),
+/// A phrase, and what to write instead.
+const REFUSED: [(&str, &str); 8] = [
+    ("anew", "again, restart, recreate or reconnect"),
+    ("mend", "fix or repair"),
+    ("mends", "fixes or repairs"),
+    ("mended", "fixed or repaired"),
+    ("brought level", "resynced"),
+    ("made level", "resynced"),
+    ("under way", "in progress"),
+    ("city cannot agree", "no quorum"),
 ];
 
-/// Where (a path's beginning), which identifier or lower-case word, and why: names that other people gave, or where the word
-/// means what it says.
-const ALLOWED: [(&str, &str, &str); 17] = [
-    ("", "scp_host", "the crate for the operating system that drivers run on"),
-    ("", "tokio_util", "a crate's name"),
-    ("", "hyper_util", "a crate's name"),
-    ("", "HOST", "HTTP's header of that name"),
-    ("", "CommonName", "X.509's field of that name"),
-    ("", "Manager", "the role's name in OpenStack: reader, member, manager"),
-    ("", "manager", "the role's name in OpenStack: reader, member, manager"),
-    ("", "RaftNetworkV2", "openraft's trait"),
-    ("mesh/src/", "handler", "a StreamHandler, see below"),
-    ("", "StreamHandler", "the mesh's port for whole streams; what it does is up to who registers it"),
-    ("api/client/src/client/", "host", "the part of a URL (RFC 3986)"),
-    ("cli/src/", "host", "the part of a URL (RFC 3986)"),
-    ("node/src/", "host_name", "the machine's own name, as gethostname calls it"),
-    ("api/tests/", "manager", "the role's name in OpenStack: reader, member, manager"),
-    ("raft/tests/", "common", "cargo's own name for what several test programs share"),
-    ("sim/", "host", "a machine of the simulation, which is not always a node of the city"),
-    ("sim/", "hosts", "machines of the simulation, which are not always nodes of the city"),
-];
+/// Decisions are never edited, and these two files list the words.
+const EXEMPT: [&str; 3] = ["docs/decisions/", "docs/glossary.md", "tools/xtask/src/verify/words.rs"];
 
-/// Identifiers with forbidden words.
-pub fn forbidden_names(tree: &Tree) -> Findings {
+/// Refused phrases outside of code. Identifiers are not checked: released ones must stay.
+pub fn words_are_standard(tree: &Tree) -> Findings {
     let mut findings = Findings::new();
-    for (path, file) in tree.rust() {
-        for (line, identifier) in identifiers(&file.code) {
-            if let Some(instead) = objection(path, identifier) {
-                findings.push(format!("{path}:{line}: {identifier}: say {instead}"));
-            }
+    let files = tree.rust().chain(tree.markdown());
+    for (path, file) in files.filter(|(path, _)| !EXEMPT.iter().any(|exempt| path.starts_with(exempt))) {
+        let mut code = file.code.lines().filter(|_| path.ends_with(".rs"));
+        for (at, line) in file.text.lines().enumerate() {
+            let code = code.next().unwrap_or_default();
+            let is_in_prose = |phrase: &str| count(line, phrase) > count(code, phrase);
+            let found = REFUSED.iter().filter(|(phrase, _)| is_in_prose(phrase));
+            findings.extend(
+                found.map(|(phrase, instead)| format!("{path}:{}: {phrase}: write {instead}", at + 1)),
+            );
         }
     }
-    findings.dedup();
     findings
 }
 
-fn objection(path: &str, identifier: &str) -> Option<&'static str> {
-    let words = words_of(identifier);
-    // A word alone is allowed in a place only: everywhere it would be no longer forbidden.
-    let holds = |allowed: &str| words.iter().any(|word| word == allowed);
-    let names = |place: &str, allowed: &str| allowed == identifier || (!place.is_empty() && holds(allowed));
-    if ALLOWED.iter().any(|(place, allowed, _)| path.starts_with(place) && names(place, allowed)) {
-        return None;
-    }
-    if words.len() > 1 && words[0] == "do" && identifier.starts_with("do_") {
-        return Some("what it does, without `do_`");
-    }
-    if words.len() > 1 && words.last().is_some_and(|word| word == "v2") {
-        return Some("what is different about it");
-    }
-    FORBIDDEN.iter().find(|(word, _)| words.iter().any(|own| own == word)).map(|(_, instead)| *instead)
-}
-
-/// `snake_case`, `CamelCase` and `SCREAMING_CASE` in lower-case words.
-fn words_of(identifier: &str) -> Vec<String> {
-    let mut words = Vec::new();
-    for part in identifier.split('_').filter(|part| !part.is_empty()) {
-        let mut word = String::new();
-        let mut was_lower = false;
-        for c in part.chars() {
-            if c.is_uppercase() && was_lower {
-                words.push(std::mem::take(&mut word));
-            }
-            was_lower = c.is_lowercase() || c.is_numeric();
-            word.extend(c.to_lowercase());
-        }
-        words.push(word);
-    }
-    words
+/// How often a phrase occurs as whole words, in any case.
+fn count(line: &str, phrase: &str) -> usize {
+    let line = line.to_lowercase();
+    let is_whole = |at: &usize| {
+        !line[..*at].ends_with(super::rust::is_word)
+            && !line[at + phrase.len()..].starts_with(super::rust::is_word)
+    };
+    line.match_indices(phrase).map(|(at, _)| at).filter(is_whole).count()
 }
 
 #[cfg(test)]
@@ -91,34 +50,17 @@ mod tests {
     use super::*;
 
     #[test]
-    fn forbidden_words_are_found_in_every_case() {
-        for name in
-            ["host", "VmManager", "HOST_NAME", "request_handler", "do_it", "apply_v2", "ApplyV2", "Utils"]
-        {
-            assert!(objection("a/src/lib.rs", name).is_some(), "{name}");
-        }
-    }
-
-    #[test]
-    fn words_that_only_contain_one_are_left_alone() {
-        for name in
-            ["hostname", "ghost", "commonly", "utility", "handle", "RaftNetworkV2Ext", "do", "tokio_util"]
-        {
-            assert!(objection("a/src/lib.rs", name).is_none(), "{name}");
-        }
-    }
-
-    #[test]
-    fn an_exception_holds_where_it_was_made() {
-        assert!(objection("cli/src/app.rs", "host").is_none());
-        assert!(objection("sim/src/city.rs", "HostPort").is_none());
-        assert!(objection("raft/src/lib.rs", "host").is_some());
-        assert!(objection("raft/src/lib.rs", "VmManager").is_some());
-    }
-
-    #[test]
-    fn comments_and_strings_may_say_it() {
-        let tree = Tree::of(&[("a/src/lib.rs", "//! The host.\nlet x = \"host\";\nfn helper() {}\n")]);
-        assert_eq!(forbidden_names(&tree), ["a/src/lib.rs:3: helper: say what it does"]);
+    fn refused_words_are_found_in_prose_and_not_in_code() {
+        let tree = Tree::of(&[
+            (
+                "a/src/lib.rs",
+                "let mended = begin_anew(); // recommended\nfail(\"Mend it\");\n// It starts anew.\n",
+            ),
+            ("docs/a.md", "The replica is\nmade level.\n"),
+            ("docs/decisions/0001-a.md", "anew"),
+        ]);
+        let places: Vec<_> =
+            words_are_standard(&tree).iter().map(|it| it.split(": ").next().map(str::to_owned)).collect();
+        assert_eq!(places, ["a/src/lib.rs:2", "a/src/lib.rs:3", "docs/a.md:2"].map(|it| Some(it.to_owned())));
     }
 }

@@ -6,23 +6,23 @@ use crate::quantity;
 
 #[derive(Debug, clap::Subcommand)]
 pub enum Changed {
-    /// Give it an address outside, or change who may come by it
+    /// Give it a public address, or change who may connect to it
     Public {
         /// Name or id of the database
         name: String,
-        /// Who may come, for example 203.0.113.0/24 [default: everybody]
+        /// Who may connect, for example 203.0.113.0/24 [default: everybody]
         #[arg(long, value_name = "RANGE", value_delimiter = ',')]
         allow: Vec<String>,
         /// External network that the address is in [default: any that has a free one]
         #[arg(long, value_name = "NETWORK")]
         external_network: Option<String>,
     },
-    /// Take its address outside away: only VMs of its project reach it then
+    /// Remove its public address: only VMs of its project reach it then
     Private {
         /// Name or id of the database
         name: String,
     },
-    /// Start its engines anew, replicas first; clients are cut off for a moment
+    /// Restart its engines, replicas first; clients are cut off for a moment
     #[command(visible_alias = "reboot")]
     Restart {
         /// Name or id of the database
@@ -44,7 +44,7 @@ pub enum Changed {
         /// Processors of each member
         #[arg(long, value_name = "COUNT", group = "size")]
         vcpus: Option<u64>,
-        /// On how many servers it is to be
+        /// Number of members
         #[arg(long, value_parser = clap::value_parser!(u8).range(1..=3), group = "size")]
         members: Option<u8>,
     },
@@ -66,13 +66,13 @@ pub enum Changed {
         #[arg(value_name = "KEY", required = true)]
         settings: Vec<String>,
     },
-    /// Have an extension of the engine in it, for example pg_trgm or postgis
+    /// Install an extension, for example pg_trgm or postgis
     Extension {
         /// Name or id of the database
         name: String,
         /// Name of the extension
         extension: String,
-        /// Ask for it no longer; where it was made it stays
+        /// Stop installing it in new databases; existing ones keep it
         #[arg(long)]
         remove: bool,
     },

@@ -35,7 +35,7 @@ pub struct Args {
     /// Which of its databases [default: the one that it was created with]
     #[arg(long, short = 'd')]
     database: Option<String>,
-    /// Who to be [default: the user that it was created with]
+    /// The user [default: the user that it was created with]
     #[arg(long, short = 'U')]
     user: Option<String>,
 }

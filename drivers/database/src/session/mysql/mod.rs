@@ -82,7 +82,7 @@ pub(super) struct Session {
     /// The client's last packet was full.
     is_continued: bool,
     is_pinned: bool,
-    /// It has logged in anew, at the engine: its packets pass unread.
+    /// It has logged in again, at the engine: its packets pass unread.
     is_opaque: bool,
     looks_ahead: bool,
     /// The last statement that the engine ran was ours.

@@ -60,7 +60,7 @@ async fn what_is_saved_comes_back_and_what_broke_off_is_no_backup() {
     let folder = dir.path().to_str().expect("a path in UTF-8");
     let wrong = open(folder, "another passphrase", KEY).await.expect_err("is refused");
     assert!(wrong.to_string().contains("does not open them"), "{wrong}");
-    open(folder, "a passphrase", "the key of a city that began anew").await.expect("the passphrase opens it");
+    open(folder, "a passphrase", "the key of a city that restarted").await.expect("the passphrase opens it");
 }
 
 #[tokio::test]

@@ -90,7 +90,7 @@ restore_moment() {
     local at && at=$(cat "$1.moment")
     scpctl db restore "$(large)" --to "$(date -u -d "@$at" +%FT%TZ)" --as "$1" --members 1 --wait --timeout 7200 | password >"$1.password" &&
         has_rows "$1" "$1" "${at}000" && echo "$(awk -v at="${at}000" '$1 > at' ledger.rows | wc -l) too late" &&
-        has_no_oom_kills "$1" && scpctl db delete "$1" --yes >/dev/null
+        has_no_oom_kills "$1" && scpctl db delete "$1" --yes --purge >/dev/null
 }
 has_no_oom_kills() { ! scpctl db show "$1" --output json | grep '"oom_kills": [1-9]'; }
 

@@ -88,6 +88,8 @@ has_rows() {
 note_moment() { echo $((EPOCHSECONDS + 2 + RANDOM % 8)) >"$1.moment" && note_checksum "$1" && sleep 10; }
 restore_moment() {
     local at && at=$(cat "$1.moment")
+    # A new primary reports the backups only when it has archived for the first time.
+    eventually shows 'everything at' db show "$(large)"
     scpctl db restore "$(large)" --to "$(date -u -d "@$at" +%FT%TZ)" --as "$1" --members 1 --wait --timeout 7200 | password >"$1.password" &&
         has_rows "$1" "$1" "${at}000" && echo "$(awk -v at="${at}000" '$1 > at' ledger.rows | wc -l) too late" &&
         has_no_oom_kills "$1" && scpctl db delete "$1" --yes >/dev/null

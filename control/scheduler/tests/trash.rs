@@ -138,7 +138,7 @@ fn a_loop_that_creates_and_deletes_never_runs_out_of_disk_or_memory() {
     }
     assert_eq!(trash(&town), [8, 9, 10], "the oldest go, and no more than needed");
     for number in 11..=14 {
-        create_and_delete(&mut town, number, database(3000));
+        create_and_delete(&mut town, number, database(1500));
     }
     assert_eq!(trash(&town), [8, 9, 10, 11, 12, 13, 14], "memory costs no entry");
 }

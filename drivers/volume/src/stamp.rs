@@ -117,7 +117,10 @@ impl ReplicaFiles {
 
     /// Whether the file was restored or replaced without its stamp, whose mark then proves nothing.
     fn was_replaced_alone(&self, stamp: &Stamp, file: &fs::Metadata) -> io::Result<bool> {
-        let is_original = changed_at(&fs::metadata(self.stamp_path())?) <= stamp.written_at + STAMP_LAG;
+        let own = fs::metadata(self.stamp_path())?;
+        // A copy of the stamp has a later change time, whether or not it keeps the modification time.
+        let is_original =
+            own.modified()? == changed_at(&own) && changed_at(&own) <= stamp.written_at + STAMP_LAG;
         let is_set_back =
             stamp.modified_at.is_some_and(|at| file.modified().is_ok_and(|now| now + FILE_LAG < at));
         let is_late = changed_at(file) > stamp.written_at + FILE_LAG_MAX;

@@ -90,6 +90,7 @@ pub enum MutantTarget {
 }
 
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq, Args)]
+#[group(skip)]
 pub struct Demo {
     #[arg(value_enum, default_value_t)]
     pub part: Part,
@@ -117,6 +118,7 @@ pub enum Part {
 
 /// Which scenarios run, and how.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Args)]
+#[group(skip)]
 pub struct Chaos {
     /// Run the short version of each scenario
     #[arg(long)]
@@ -152,6 +154,7 @@ mod tests {
 
     #[test]
     fn wrong_command_lines_are_refused() {
+        <Task as clap::CommandFactory>::command().debug_assert();
         for right in ["demo --end", "demo --json volume --keep", "nightly --list", "mutants demo ready_s"] {
             assert!(parse_line(right).is_ok(), "{right}");
         }

@@ -261,8 +261,8 @@ mod tests {
         assert_eq!(opened, b"all");
         assert!(open(&vault, id, &["get", "full-../../etc/passwd"]).is_err());
         let stored = vault.join(id.to_string());
-        fs::File::options().write(true).open(stored.join("full-1")).unwrap().set_len(30).unwrap();
-        assert!(names(&stored).is_empty(), "a truncated file is not listed");
+        fs::write(stored.join("full-3"), &fs::read(stored.join("full-1")).unwrap()[..30]).unwrap();
+        assert_eq!(names(&stored), ["full-1"], "a truncated file is not listed");
         open(&vault, id, &["remove", "full-1"]).unwrap();
         assert!(open(&vault, id, &["get", "full-1"]).is_err());
     }

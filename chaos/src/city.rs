@@ -137,6 +137,13 @@ impl City {
         self.spawn_scpd(name)
     }
 
+    /// Whether the warning follows from how the scenario sets the city up.
+    fn expects(&self, warning: &v1::Warning) -> bool {
+        let has_no_room_for_backups = self.disk_mib.is_some_and(|mib| mib < BACKUP_RESERVE_MIB);
+        let is_about_backups = warning.code == "service_failing" && warning.message.contains("city-backups");
+        EXPECTED.contains(&&*warning.code) || (has_no_room_for_backups && is_about_backups)
+    }
+
     /// Of a data directory of limited size, up to that limit.
     pub fn resize_disk(&self, name: &str, mib: u64) -> Result<()> {
         let mib = mib.min(self.disk_mib.context("the city has no disk_mib")?);
@@ -302,8 +309,7 @@ impl City {
             if status.leader.is_none() || status.health == v1::Health::Unavailable {
                 return Some(format!("{name} says: {}", status.sentence));
             }
-            if let Some(warning) = status.warnings.iter().find(|warning| !EXPECTED.contains(&&*warning.code))
-            {
+            if let Some(warning) = status.warnings.iter().find(|warning| !self.expects(warning)) {
                 return Some(format!("{name} warns: {}", warning.message));
             }
             if (status.nodes_total, status.nodes_up) != (members, members) {
@@ -353,6 +359,9 @@ fn last_error(log: &str) -> Option<String> {
 /// Warnings about what was asked for: servers without VMs or of two releases, what the earlier one made, and copies that were dealt with.
 const EXPECTED: [&str; 5] =
     ["mixed_releases", "no_compute", "old_copy_mended", "second_server", "disk_on_one_server"];
+
+/// A node writes its daily backup only while this much of its disk is free.
+const BACKUP_RESERVE_MIB: u64 = 512;
 
 /// What a city under this crate's load applies while all its nodes are asked.
 const APPLIED_APART_MAX: u64 = 2000;

@@ -300,7 +300,8 @@ impl Run {
         let healthy = match step.settle {
             true => {
                 let healthy = self.settle_with_data(load, word);
-                self.talk(&format!("healthy again after {word}"));
+                let verdict = if healthy.is_some() { "healthy again" } else { "NOT healthy" };
+                self.talk(&format!("{verdict} after {word}"));
                 healthy
             }
             false => None,

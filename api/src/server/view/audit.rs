@@ -135,27 +135,15 @@ fn verb(command: &Command) -> &'static str {
         Command::ReplacePrimary(_) => "replace primary of",
         Command::BindVm(_) => "place",
         Command::EvacuateVm(_) => "evacuate",
-        Command::SetVmPower(it) => match it.power {
-            Power::Running => "start",
-            Power::Stopped => "stop",
-        },
+        Command::SetVmPower(it) if it.power == Power::Running => "start",
+        Command::SetVmPower(_) => "stop",
         Command::RestoreFromTrash(_) => "restore",
         Command::PurgeFromTrash(_) => "purge",
         Command::SetTrashRetention(_) => "set trash retention of",
-        Command::SetProtection(it) => {
-            if it.is_protected {
-                "protect"
-            } else {
-                "unprotect"
-            }
-        }
-        Command::SetDormant(it) => {
-            if it.is_dormant {
-                "stop engines of"
-            } else {
-                "start engines of"
-            }
-        }
+        Command::SetProtection(it) if it.is_protected => "protect",
+        Command::SetProtection(_) => "unprotect",
+        Command::SetDormant(it) if it.is_dormant => "stop engines of",
+        Command::SetDormant(_) => "start engines of",
         Command::RebootVm(_) => "reboot",
         Command::Report(_) => "report from",
         Command::RecordAccess(_) => "look at",

@@ -74,11 +74,8 @@ fn word(kind: &EventKind) -> &'static str {
         EventKind::FlavorCreated { .. } => "flavor_created",
         EventKind::FlavorDeleted => "flavor_deleted",
         EventKind::ImageCreated { .. } => "image_created",
-        EventKind::ImageAssigned { .. } => "image_assigned",
-        EventKind::ImageReplicated { .. } => "image_replicated",
-        EventKind::ImageReplicaFailed { .. } => "image_replica_failed",
-        EventKind::ImageUnassigned { .. } => "image_unassigned",
-        EventKind::ImageReplicaGone { .. } => "image_replica_gone",
+        EventKind::ImageAssigned { .. } | EventKind::ImageReplicated { .. } | EventKind::ImageReplicaFailed { .. }
+        | EventKind::ImageUnassigned { .. } | EventKind::ImageReplicaGone { .. } => image_copy_word(kind),
         EventKind::ImageDeleted => "image_deleted",
         EventKind::VmCreated { .. } => "vm_created",
         EventKind::VmBound { .. } => "vm_bound",
@@ -119,6 +116,16 @@ fn word(kind: &EventKind) -> &'static str {
         EventKind::DataClassSet { .. } => "data_class_set",
         EventKind::LegalBasisSet { .. } => "legal_basis_set",
         EventKind::DiskChanged { to, .. } => disk_word(to),
+    }
+}
+
+fn image_copy_word(kind: &EventKind) -> &'static str {
+    match kind {
+        EventKind::ImageAssigned { .. } => "image_assigned",
+        EventKind::ImageReplicated { .. } => "image_replicated",
+        EventKind::ImageReplicaFailed { .. } => "image_replica_failed",
+        EventKind::ImageUnassigned { .. } => "image_unassigned",
+        _ => "image_replica_gone",
     }
 }
 
@@ -176,13 +183,8 @@ fn clause(state: &State, kind: &EventKind) -> String {
         | EventKind::KeypairDeleted | EventKind::FlavorDeleted | EventKind::ImageDeleted
         | EventKind::VmDeleted => "was deleted".into(),
         EventKind::ResourceDeleted { name } => format!("was deleted; its name was {name}"),
-        EventKind::ImageAssigned { node: id } => format!("is to be copied to node {}", node(id)),
-        EventKind::ImageReplicated { node: id } => format!("is whole on node {}", node(id)),
-        EventKind::ImageReplicaFailed { node: id, message } => {
-            format!("could not be copied to node {}: {message}", node(id))
-        }
-        EventKind::ImageUnassigned { node: id } => format!("is no longer wanted on node {}", node(id)),
-        EventKind::ImageReplicaGone { node: id } => format!("is gone from node {}", node(id)),
+        EventKind::ImageAssigned { node: id } | EventKind::ImageReplicated { node: id } | EventKind::ImageReplicaFailed { node: id, .. }
+        | EventKind::ImageUnassigned { node: id } | EventKind::ImageReplicaGone { node: id } => image_copy_clause(kind, &node(id)),
         EventKind::VmBound { node: id, .. } => format!("was placed on node {}", node(id)),
         EventKind::VmEvacuated { node: id, .. } => format!("was taken away from node {}", node(id)),
         EventKind::VmPowerSet { power } => format!("is to be {}", power_word(*power)),
@@ -216,6 +218,18 @@ fn clause(state: &State, kind: &EventKind) -> String {
         | EventKind::LevelRaised { .. }
         | EventKind::TimeCorrected { .. }
         | EventKind::CityBegunAgain { .. } => city_clause(kind),
+    }
+}
+
+fn image_copy_clause(kind: &EventKind, node: &str) -> String {
+    match kind {
+        EventKind::ImageAssigned { .. } => format!("is to be copied to node {node}"),
+        EventKind::ImageReplicated { .. } => format!("is whole on node {node}"),
+        EventKind::ImageReplicaFailed { message, .. } => {
+            format!("could not be copied to node {node}: {message}")
+        }
+        EventKind::ImageUnassigned { .. } => format!("is no longer wanted on node {node}"),
+        _ => format!("is gone from node {node}"),
     }
 }
 
@@ -392,21 +406,6 @@ fn details(state: &State, kind: &EventKind) -> Value {
         EventKind::DataClassSet { class } => json!({ "class": class }),
         EventKind::LegalBasisSet { country } => json!({ "country": country }),
         EventKind::VmPhaseChanged { from, to, message } => phase_details(*from, *to, message.as_deref()),
-        EventKind::SettingsChanged | EventKind::NodeChanged | EventKind::NodeDrainStarted
-        | EventKind::NodeUp | EventKind::JoinTokenCreated | EventKind::JoinTokenRevoked
-        | EventKind::ApiTokenRevoked
-        | EventKind::DepartmentDeleted
-        | EventKind::ProjectQuotaSet
-        | EventKind::ProjectDeleted
-        | EventKind::UserChanged
-        | EventKind::UserDeleted
-        | EventKind::KeypairDeleted
-        | EventKind::FlavorDeleted
-        | EventKind::ImageDeleted
-        | EventKind::VmRebootAsked
-        | EventKind::Labelled
-        | EventKind::VmDeletionStarted
-        | EventKind::VmDeleted
-        | EventKind::ResourceChanged => Value::Null,
+        _ => Value::Null,
     }
 }

@@ -84,6 +84,29 @@ pub fn command(world: &mut World, line: &Line<'_>) -> Option<Command> {
                 basis: line.number("basis").unwrap_or(known),
             })
         }
+        // `member DATABASE NODE`, and `member DATABASE NODE wanted=no`.
+        "member" => {
+            let (database, basis) = database(world, line, 0);
+            let (node, wanted) = (world.node(line.subject(1)), line.setting("wanted") != Some("no"));
+            Command::AssignMember(AssignMember { database, node, wanted, basis })
+        }
+        "allow-extension" | "disallow-extension" => Command::AllowDatabaseExtension(AllowDatabaseExtension {
+            extension: words::name(line.subject(0)),
+            is_allowed: line.verb == "allow-extension",
+        }),
+        // `replace-primary DATABASE`, and `replace-primary DATABASE planned=yes`.
+        "replace-primary" => {
+            let (database, basis) = database(world, line, 0);
+            let is_planned = line.setting("planned") == Some("yes");
+            Command::ReplacePrimary(ReplacePrimary { database, is_planned, basis })
+        }
+        _ => return recovery(world, line),
+    })
+}
+
+/// Snapshots of VMs, and damaged replicas.
+fn recovery(world: &mut World, line: &Line<'_>) -> Option<Command> {
+    Some(match line.verb {
         // `snapshot VM NAME disks=VOLUME:IMAGE,VOLUME:IMAGE`
         "snapshot" => {
             let (vm, name) =
@@ -109,22 +132,6 @@ pub fn command(world: &mut World, line: &Line<'_>) -> Option<Command> {
         "accept" => {
             let volume = id(world, Kind::Volume, line.subject(0));
             Command::AcceptReplica(AcceptReplica { volume, node: world.node(line.subject(1)) })
-        }
-        // `member DATABASE NODE`, and `member DATABASE NODE wanted=no`.
-        "member" => {
-            let (database, basis) = database(world, line, 0);
-            let (node, wanted) = (world.node(line.subject(1)), line.setting("wanted") != Some("no"));
-            Command::AssignMember(AssignMember { database, node, wanted, basis })
-        }
-        "allow-extension" | "disallow-extension" => Command::AllowDatabaseExtension(AllowDatabaseExtension {
-            extension: words::name(line.subject(0)),
-            is_allowed: line.verb == "allow-extension",
-        }),
-        // `replace-primary DATABASE`, and `replace-primary DATABASE planned=yes`.
-        "replace-primary" => {
-            let (database, basis) = database(world, line, 0);
-            let is_planned = line.setting("planned") == Some("yes");
-            Command::ReplacePrimary(ReplacePrimary { database, is_planned, basis })
         }
         _ => return None,
     })

@@ -3,6 +3,7 @@
 #![allow(clippy::unwrap_used, reason = "helpers of tests fail as tests do")]
 
 #[expect(dead_code, reason = "the other tables use the rest")]
+#[path = "inputs/table.rs"]
 mod table;
 
 use scp_servers::Options;

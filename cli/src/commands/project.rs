@@ -51,7 +51,8 @@ pub enum Command {
         name: String,
         #[command(flatten)]
         quota: Limits,
-        /// At most so many of a kind: network, subnet, router, security-group, port or floating-ip; may be repeated
+        /// Limit for one kind: network, subnet, router, security-group, port, floating-ip, volume, database or
+        /// backup-schedule; may be repeated
         #[arg(long, value_name = "KIND=NUMBER", value_parser = limit)]
         limit: Vec<(String, u64)>,
     },

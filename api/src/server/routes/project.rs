@@ -197,7 +197,7 @@ pub(crate) async fn set_quota(
 #[utoipa::path(put, path = "/v1/projects/{project}/quota/{kind}", tag = "tenancy", request_body = v1::ResourceQuotaSet,
     params(
         ("project", description = "id, name or department/name"),
-        ("kind", description = "network, subnet, router, security_group, port, floating_ip or volume")),
+        ("kind", description = "network, subnet, router, security_group, port, floating_ip, volume, database or backup_schedule")),
     responses(
         (status = 200, body = v1::QuotaUsage),
         (status = "default", body = Problem, content_type = "application/problem+json")))]

@@ -36,6 +36,8 @@ struct Member {
     is_running: bool,
     /// It takes writes.
     is_primary: bool,
+    /// It was the primary when its database went to the trash, and has had no other role since.
+    is_dormant_primary: bool,
     is_made: bool,
     timeline: u64,
     rows: Vec<u64>,
@@ -64,7 +66,8 @@ impl Databases {
         let member = |node: NodeId| things.members.get(&(node, database));
         let lacks = |node: &NodeId| member(*node).is_none_or(|it| it.rows.binary_search(last).is_err());
         let laggard = status.confirmed().find(lacks)?;
-        if status.primary.and_then(member).is_some_and(|chosen| !chosen.is_primary) {
+        let is_newly_chosen = |chosen: &Member| !chosen.is_primary && !chosen.is_dormant_primary;
+        if status.primary.and_then(member).is_some_and(is_newly_chosen) {
             return Some(format!(
                 "a member is confirmed without row {last}: database {database} on {laggard}"
             ));
@@ -93,6 +96,7 @@ impl Databases {
                     order: (**order).clone(),
                     is_running: true,
                     is_primary: false,
+                    is_dormant_primary: false,
                     is_made: false,
                     timeline: 0,
                     rows: Vec::new(),
@@ -129,11 +133,12 @@ impl Databases {
 impl Things {
     fn look(&mut self, key: (NodeId, ResourceId)) -> Option<Fact> {
         let (me, database) = key;
-        let member = self.members.get(&key)?;
+        let member = self.members.get_mut(&key)?;
         let order = member.order.clone();
+        member.is_dormant_primary &= matches!(order.role, Role::Dormant | Role::Primary { .. });
         let run = match (&order.role, member.is_running) {
             (Role::Dormant, true) => {
-                self.members.get_mut(&key).expect("it was found above").is_primary = false;
+                member.is_dormant_primary |= std::mem::take(&mut member.is_primary);
                 MemberRun::Starting
             }
             (_, false) => MemberRun::Starting,

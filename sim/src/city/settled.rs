@@ -8,7 +8,7 @@ use scp_model::{
     vm::{Vm, VmPhase},
     volume::Volume,
 };
-use scp_state::State;
+use scp_state::{State, feasibility};
 
 use super::City;
 
@@ -17,6 +17,17 @@ fn volume_is_level(state: &State, volume: ResourceId) -> bool {
     let vm = state.spec_of::<Volume>(volume).and_then(|volume| volume.vm);
     let waits = vm.and_then(|vm| state.compute.vms.get(&vm)).is_some_and(|vm| vm.placement.is_none());
     waits || state.storage.volumes[&volume].replicas.values().all(|replica| replica.is_in_sync)
+}
+
+/// A revert discards a volume's replicas. The new ones wait while no node accepts them, as when all nodes are drained.
+fn has_unplaceable_volume(state: &State, vm: &Vm) -> bool {
+    state.volumes_of(vm.id).any(|(resource, volume)| {
+        let refuses = |node: &Node| {
+            let room = feasibility::Room { offered: state.offered(node), free: state.free(node) };
+            feasibility::obstacle_of_replica(state, resource.id, volume, node, room).is_some()
+        };
+        state.storage.volumes[&resource.id].replicas.is_empty() && state.nodes.values().all(refuses)
+    })
 }
 
 /// Whether it has as many members as it is to have, and all have everything. One that fits nowhere waits, and so may
@@ -37,7 +48,7 @@ impl City {
         let same = states.iter().all(|(_, state)| state.index == first.index);
         let whole = first.index >= self.laws.index();
         let up = first.nodes.values().all(Node::is_up);
-        let vms = first.compute.vms.values().all(|vm| self.vm_is_as_wanted(vm));
+        let vms = first.compute.vms.values().all(|vm| self.vm_is_as_wanted(first, vm));
         let raised = first.level == Level::KNOWN;
         let level = first.storage.volumes.keys().all(|volume| volume_is_level(first, *volume));
         let databases = first.storage.databases.values().all(database_is_level);
@@ -76,7 +87,7 @@ impl City {
         self.papers.as_ref()?.overdue(&self.hosts)
     }
 
-    fn vm_is_as_wanted(&self, vm: &Vm) -> bool {
+    fn vm_is_as_wanted(&self, state: &State, vm: &Vm) -> bool {
         let runs = |node: NodeId| {
             let host = self.hosts.iter().find(|host| host.id == node);
             host.is_some_and(|host| host.world.running().iter().any(|(id, _)| *id == vm.id))
@@ -87,6 +98,7 @@ impl City {
             (Power::Running, VmPhase::Crashed) => vm.spec.restart == RestartPolicy::Never,
             // It fits nowhere: the workload asks for more than there is, now and then.
             (_, VmPhase::Pending) => true,
+            (Power::Running, VmPhase::Bound) => has_unplaceable_volume(state, vm),
             (Power::Stopped, VmPhase::Stopped) => !vm.node().is_some_and(runs),
             (Power::Running | Power::Stopped, _) => false,
         }
@@ -102,7 +114,7 @@ impl City {
             .compute
             .vms
             .values()
-            .filter(|vm| !self.vm_is_as_wanted(vm))
+            .filter(|vm| !self.vm_is_as_wanted(first, vm))
             .map(|vm| format!("{} {:?}/{:?} on {:?}", vm.spec.name, vm.spec.power, vm.status, vm.node()))
             .take(5)
             .collect();

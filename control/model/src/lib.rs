@@ -15,6 +15,7 @@
 //! [`resource`]: one record and the same commands for all kinds.
 
 pub mod alert;
+pub mod app;
 pub mod backup;
 pub mod command;
 pub mod database;
@@ -39,6 +40,7 @@ pub mod rejection;
 pub mod released;
 pub mod residency;
 pub mod resource;
+pub mod routing;
 pub mod sandbox;
 mod shared;
 pub mod tenancy;

@@ -199,3 +199,11 @@ pub enum VmDisk {
     /// A volume of its own, which goes with the VM.
     Volume { replicas: u8 },
 }
+
+/// Where a share's server takes NFS, in its network namespace. The mount protocol of NFS 3 is at the next port.
+pub const NFS_PORT: u16 = 2049;
+
+/// The name of the network namespace of a share's server.
+pub fn share_namespace(volume: crate::ResourceId) -> String {
+    format!("scp-share-{volume}")
+}

@@ -20,6 +20,10 @@ const MAY_USE: &[(&str, &[&str])] = &[
     ("scp-volume", &["scp-mutant", "scp-model", "scp-mesh", "scp-host", "scp-drivers"]),
     ("scp-sandbox", &["scp-host"]),
     ("scp-database", &["scp-mutant", "scp-model", "scp-drivers", "scp-sandbox", "scp-network", "scp-host"]),
+    ("scp-router", &["scp-mutant", "scp-model", "scp-mesh", "scp-host"]),
+    ("scp-share", &["scp-mutant", "scp-model", "scp-host"]),
+    ("scp-app", &["scp-mutant", "scp-model", "scp-host", "scp-sandbox"]),
+    ("scp-package", &["scp-model"]),
     ("scp-client", &["scp-model"]),
     ("scp-api", &["scp-mutant", "scp-model", "scp-codec", "scp-state", "scp-client"]),
     (
@@ -38,10 +42,13 @@ const MAY_USE: &[(&str, &[&str])] = &[
             "scp-network",
             "scp-volume",
             "scp-database",
+            "scp-router",
+            "scp-share",
+            "scp-app",
             "scp-api",
         ],
     ),
-    ("scp-cli", &["scp-model", "scp-client"]),
+    ("scp-cli", &["scp-model", "scp-client", "scp-package"]),
     (
         "scp-sim",
         &[

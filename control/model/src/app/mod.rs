@@ -1,0 +1,160 @@
+//! Applications: a package that runs as instances in sandboxes, behind the router of every node.
+//!
+//! ```text
+//!   App { template } ──a change of the template──▶ Release ──build──▶ release task ──▶ instances ──▶ live
+//! ```
+//! | module | contents |
+//! |---|---|
+//! | this one | what users ask for |
+//! | [`status`] | releases and instances, as the state stores them |
+//! | [`order`] | what an agent orders from the driver, and what the driver reports |
+//! | [`settings`] | what an administrator sets once for the city |
+
+pub mod order;
+pub mod settings;
+
+use std::{
+    collections::{BTreeMap, BTreeSet},
+    fmt,
+};
+
+use serde::{Deserialize, Serialize};
+
+use crate::{Epoch, Name, ResourceId};
+
+/// Where a web process listens in its sandbox: the value of `PORT`.
+pub const PORT: u16 = 8080;
+/// Where the package is in a sandbox.
+pub const CODE_DIR: &str = "/app";
+
+/// One sandbox of an application. It never moves: its replacement has another epoch.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
+pub struct InstanceKey {
+    pub app: ResourceId,
+    /// The index of the command that placed it, and therefore unique in the city.
+    pub epoch: Epoch,
+}
+
+impl InstanceKey {
+    /// The name of its network namespace.
+    pub fn namespace(self) -> String {
+        format!("scp-instance-{}", self.epoch.0)
+    }
+}
+
+/// What serves a package.
+#[derive(Debug, Clone, Copy, Default, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
+pub enum Runtime {
+    #[default]
+    Static,
+    Php,
+    Python,
+    Node,
+    Java,
+    /// The package is an OCI image archive, and brings its own root file system.
+    Oci,
+}
+
+impl Runtime {
+    pub const ALL: [Self; 6] = [Self::Static, Self::Php, Self::Python, Self::Node, Self::Java, Self::Oci];
+
+    pub const fn word(self) -> &'static str {
+        match self {
+            Self::Static => "static",
+            Self::Php => "php",
+            Self::Python => "python",
+            Self::Node => "node",
+            Self::Java => "java",
+            Self::Oci => "oci",
+        }
+    }
+
+    pub fn from_word(word: &str) -> Option<Self> {
+        Self::ALL.into_iter().find(|runtime| runtime.word() == word)
+    }
+}
+
+impl fmt::Display for Runtime {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.write_str(self.word())
+    }
+}
+
+/// How a package is built and started. Directories are relative to the package unless a field says otherwise.
+#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Program {
+    pub runtime: Runtime,
+    /// A root file system that an administrator has added, such as `php7.4`; none: the node's own packages.
+    pub root: Option<Name>,
+    /// Dependencies have to be installed, or there is a `build_command`.
+    pub needs_build: bool,
+    /// Runs in the build, after dependencies are installed. All commands are run by `sh -c`.
+    pub build_command: Option<String>,
+    /// Runs once for each release, with its databases and shares, before its instances start.
+    pub release_command: Option<String>,
+    /// The web process; none: the runtime's own server, or the entry point of an OCI image.
+    pub command: Option<String>,
+    /// What PHP and the static runtime serve; empty: the whole package.
+    pub document_root: String,
+    /// The URL path below which it is served, such as `/market`; empty: `/`.
+    pub prefix: String,
+    /// URL paths that are served from directories, without the web process.
+    pub static_dirs: BTreeMap<String, String>,
+    /// Absolute paths outside the package that an instance can write to. They end with the instance.
+    pub writable: BTreeSet<String>,
+    /// Settings of `php.ini`.
+    pub php_settings: BTreeMap<String, String>,
+    /// The web server in the sandbox uses TLS itself, for rewrite rules that test `%{HTTPS}`.
+    pub has_inner_tls: bool,
+    pub health: HealthCheck,
+}
+
+/// When an instance counts as started.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub struct HealthCheck {
+    pub kind: HealthKind,
+    /// A new instance that is not healthy by then has failed.
+    pub timeout_s: u32,
+}
+
+impl Default for HealthCheck {
+    fn default() -> Self {
+        Self { kind: HealthKind::Automatic, timeout_s: 60 }
+    }
+}
+
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub enum HealthKind {
+    /// The application's first page has a status below 500, and is not an empty 200 of PHP.
+    Automatic,
+    /// This path has a status of 2xx or 3xx.
+    Http { path: String },
+    /// The port accepts connections.
+    Port,
+    /// The process runs. For workers, which serve nothing.
+    Process,
+}
+
+/// A directory of an instance that is on a share.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Mount {
+    /// Relative to the package, or absolute.
+    pub path: String,
+    /// The share's volume.
+    pub share: ResourceId,
+    /// Relative to the share; empty: all of it. If it does not exist, it is created with the package's files at `path`.
+    pub directory: String,
+}
+
+/// A database that answers at `localhost` in the sandbox.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Binding {
+    pub database: ResourceId,
+    pub user: Name,
+    pub password: String,
+    pub schema: Name,
+    /// Any user name, password and database name is accepted in the sandbox, and stands for the three above.
+    pub accepts_any_login: bool,
+    /// Of `DATABASE_URL`; none: `postgresql` or `mysql`.
+    pub scheme: Option<String>,
+}

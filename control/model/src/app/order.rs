@@ -1,0 +1,114 @@
+//! What an agent orders from the application driver, and what the driver reports.
+
+use std::{collections::BTreeMap, net::IpAddr};
+
+use serde::{Deserialize, Serialize};
+
+use super::{Binding, InstanceKey, Mount, Program, settings::Registries};
+use crate::{
+    Digest, Name, ResourceId,
+    database::Engine,
+    network::{IpRange, node::Mac},
+};
+
+/// An instance on this node. The order never changes while the instance exists.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub struct EnsureInstance {
+    pub key: InstanceKey,
+    /// Of the application.
+    pub name: Name,
+    /// What logs call it, such as `web.0`, `build` or `cron.cleanup`.
+    pub label: String,
+    pub release: u64,
+    pub work: Work,
+    /// The file in the image store: a tar archive, compressed with zstd, of the package or of a build's result.
+    pub code: Digest,
+    /// The same for [`Program::root`].
+    pub root: Option<Digest>,
+    pub program: Program,
+    /// Complete, except for what the runtime adds.
+    pub env: BTreeMap<String, String>,
+    pub memory_mib: u64,
+    pub vcpus: u64,
+    /// At most one for each engine.
+    pub databases: BTreeMap<Engine, Binding>,
+    pub mounts: Vec<Mount>,
+    /// The application's host names. Health checks send the first.
+    pub hosts: Vec<String>,
+    /// None: it has only loopback.
+    pub card: Option<InstanceCard>,
+}
+
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub enum Work {
+    /// Serves until it is removed.
+    Web,
+    /// Installs dependencies. It may be repeated.
+    Build(Registries),
+    /// Runs a command once at most, even if the node restarts.
+    Task { command: String },
+    /// Waits for a user's terminal, and runs a command on it.
+    Terminal { command: String },
+}
+
+/// An instance's port on its project's network.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub struct InstanceCard {
+    pub port: ResourceId,
+    pub mac: Mac,
+    pub addresses: Vec<CardAddress>,
+    /// The DNS search domain.
+    pub domain: String,
+}
+
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
+pub struct CardAddress {
+    pub address: IpAddr,
+    pub subnet: IpRange,
+    /// Also the DNS server.
+    pub gateway: IpAddr,
+}
+
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub struct InstanceFact {
+    pub key: InstanceKey,
+    pub run: InstanceRun,
+}
+
+/// The values of a steady instance are constant, so they cause no reports.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub enum InstanceRun {
+    /// A web instance that has not been healthy yet, or a build or task in progress.
+    Starting,
+    Healthy(Load),
+    /// A web instance that was healthy, and why it is not now. Its node restarts the process.
+    Unhealthy(String),
+    /// A build or task has ended with status 0.
+    Succeeded,
+    /// A build or task has failed, or a web instance did not become healthy. It is not started again.
+    Failed { why: String, exit_code: Option<i32> },
+}
+
+/// How much of its processor time an instance has used lately.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
+pub enum Load {
+    /// Less than a quarter.
+    Low,
+    Normal,
+    /// More than 70 %.
+    High,
+}
+
+/// A line of an application's log.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub struct LogLine {
+    /// By its node's clock, in microseconds since 1970.
+    pub time_us: u64,
+    /// An instance's label, or `router`.
+    pub source: String,
+    /// 0 for the router.
+    pub release: u64,
+    /// Of the instance; 0 for the router.
+    pub epoch: u64,
+    pub text: String,
+}

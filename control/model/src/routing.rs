@@ -1,0 +1,92 @@
+//! The configuration of a node's router, which a pure function derives from the state.
+//!
+//! ```text
+//!   client ─▶ route (host, path) ─┐
+//!   client ─▶ TCP listener ───────┴─▶ pool ─▶ backend here, or through the gateway on its node
+//! ```
+
+use std::{collections::BTreeMap, net::SocketAddr};
+
+use serde::{Deserialize, Serialize};
+
+use crate::{ResourceId, endpoint::Place};
+
+#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Routing {
+    /// Where HTTP and HTTPS are served; none: nowhere.
+    pub http: Option<SocketAddr>,
+    pub https: Option<SocketAddr>,
+    pub routes: Vec<HttpRoute>,
+    pub listeners: Vec<TcpRoute>,
+    /// By names of letters, digits and dashes.
+    pub pools: BTreeMap<String, Pool>,
+    /// For a host, the first that names it is used, and otherwise the first whose wildcard matches.
+    pub certificates: Vec<HostCertificate>,
+    /// ACME's HTTP-01 answers, by token.
+    pub challenges: BTreeMap<String, String>,
+}
+
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub struct HttpRoute {
+    /// In lower case.
+    pub host: String,
+    /// Whole segments, such as `/market`; empty: everything. The longest match wins, and the path is passed on unchanged.
+    pub path: String,
+    pub pool: String,
+    /// Plain HTTP is served too, instead of being redirected to HTTPS.
+    pub allows_http: bool,
+    /// Whose log the requests go to.
+    pub owner: ResourceId,
+}
+
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub struct TcpRoute {
+    /// A named network namespace; none: the server's own.
+    pub namespace: Option<String>,
+    pub address: SocketAddr,
+    pub pool: String,
+}
+
+#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Pool {
+    /// Without any, HTTP is answered with 503, and a TCP client waits for one for a few seconds.
+    pub backends: Vec<Backend>,
+    pub check: Check,
+    /// A cookie keeps a browser with its backend.
+    pub is_sticky: bool,
+    /// Backends speak TLS, with a certificate that is not verified.
+    pub has_inner_tls: bool,
+}
+
+#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub enum Check {
+    /// The port accepts connections.
+    #[default]
+    Connect,
+    /// Any HTTP response counts, so an application whose database fails over stays in use.
+    Responds { host: String, path: String },
+    /// A status of 2xx or 3xx counts.
+    Succeeds { host: String, path: String },
+}
+
+/// Connections to a backend are closed when it leaves its pool.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Backend {
+    /// Unique in the city: letters, digits and dashes.
+    pub id: String,
+    pub place: Place,
+    /// The named network namespace on that node from which `address` is reached.
+    pub namespace: String,
+    pub address: SocketAddr,
+    /// It gets no new requests, and those in progress may finish.
+    pub is_draining: bool,
+}
+
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub struct HostCertificate {
+    /// Host names, or wildcards such as `*.example.org`.
+    pub hosts: Vec<String>,
+    /// PEM.
+    pub chain: String,
+    pub key: String,
+}

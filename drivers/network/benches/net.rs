@@ -127,7 +127,7 @@ fn order(first: u16) -> NodeNetwork {
         let [high, low] = number.to_be_bytes();
         LocalPort {
             id: ResourceId::from_u128(number.into()),
-            vm: VmId::from_u128(number.into()),
+            vm: Some(VmId::from_u128(number.into())),
             mac: [2, 0, 0, 0, high, low],
             addresses: vec![IpAddr::V4(Ipv4Addr::new(10, 0, high, low))],
             hostname: Name::new(format!("vm-{number}")).expect("a name"),

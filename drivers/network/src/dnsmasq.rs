@@ -167,8 +167,13 @@ impl Dnsmasq {
         Err(failed(Errno::TIMEDOUT))
     }
 
+    /// Its files stay.
+    pub(crate) fn stop(&mut self) -> Result<(), NetworkError> {
+        self.end(&[Signal::TERM, Signal::KILL])
+    }
+
     pub(crate) fn remove(&mut self) -> Result<(), NetworkError> {
-        self.end(&[Signal::TERM, Signal::KILL])?;
+        self.stop()?;
         match fs::remove_dir_all(&self.dir) {
             Err(error) if error.kind() != io::ErrorKind::NotFound => {
                 Err(NetworkError::file(&self.dir, &error))

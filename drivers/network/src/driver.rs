@@ -19,8 +19,8 @@ use crate::{
     missing, names,
     namespace::{NAMES, Namespace},
     node::{Held, NodeSide},
-    router::{LiveRouter, ordered_taps},
-    seen, tools,
+    router::{LiveRouter, ordered_taps, remove_taps},
+    seen,
     tunnel::{TunnelLayer, Vxlan},
 };
 
@@ -106,11 +106,12 @@ impl Driver {
 
     pub(crate) fn apply(&mut self, order: &NodeNetwork) -> Result<Vec<Repair>, NetworkError> {
         self.ports = ports(order);
-        if order.routers.is_empty() && self.routers.is_empty() && self.node.is_unused() {
+        let has_routers = !(order.routers.is_empty() && self.routers.is_empty());
+        if !has_routers && order.own.is_none() && self.node.is_unused() {
             // A server without tenant networks need not even have the tools.
             return Ok(vec![]);
         }
-        if !missing::has_bridge_filter() {
+        if has_routers && !missing::has_bridge_filter() {
             return Err(NetworkError::Lacks(missing::bridge_filter()));
         }
         // Without these rules no guest gets a way to anywhere.
@@ -145,7 +146,7 @@ impl Driver {
         let routers: BTreeSet<_> = self.routers.keys().copied().collect();
         take(None, self.node.connect(order, &routers));
         if routers.is_empty() {
-            take(None, self.node.leave());
+            take(None, if order.own.is_some() { self.node.stop_resolver() } else { self.node.leave() });
         }
         match failures.len() {
             0 => Ok(repairs),
@@ -225,10 +226,8 @@ impl Driver {
     pub(crate) fn remove_tap(&mut self, port: ResourceId) -> Result<(), NetworkError> {
         let tap = names::tap(port);
         self.routers.values_mut().for_each(|router| router.forget(&tap));
-        let remove = || match seen::devices()?.contains_key(&tap) {
-            true => tools::batch("ip", &[format!("link del dev {tap}")]),
-            false => Ok(()),
-        };
+        let taps = [tap].into();
+        let remove = || remove_taps(&taps);
         remove()?;
         self.routers.values().try_for_each(|router| router.inside(remove))
     }

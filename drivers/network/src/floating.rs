@@ -4,6 +4,8 @@
 //! outside ── who has 10.77.0.200? ─▶ proxy entry ── route (table 53000) ─▶ transit link ─▶ router: NAT ─▶ guest
 //! outside ◀── uplink's gateway ◀── table of the uplink (53001 …) ◀── rule: from 10.77.0.200 ◀── router ◀──┘
 //! ```
+//! The server's own floating address has a local route instead of the proxy entry and the route to a router. It is on no
+//! interface, so nothing takes it for one of the server's addresses or chooses it as a source.
 //!
 //! # Who answers
 //! An order may be old: its node may be cut off from the city, and still be heard where the address is. Therefore
@@ -20,6 +22,7 @@
 
 use std::{
     collections::{BTreeMap, BTreeSet},
+    fmt::Display,
     net::Ipv4Addr,
 };
 
@@ -39,13 +42,24 @@ const PRIORITY_BACK: u32 = 531;
 /// So many uplinks have a table.
 const UPLINKS_MAX: u32 = 900;
 
+/// Marks the route of the server's own floating address among the kernel's in the table `local`.
+pub(crate) const LOCAL_METRIC: u32 = 53000;
+
 /// What is ordered of an address.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub(crate) struct Ordered {
-    router: NetNumber,
     pub(crate) uplink: usize,
     /// Where it is answered for.
     pub(crate) device: String,
+    /// None: it leads to the server itself. Flattened, as release 0.2 stored it.
+    #[serde(flatten)]
+    behind: Option<Behind>,
+}
+
+/// Where a tenant's address leads.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+struct Behind {
+    router: NetNumber,
     leads_to: LeadsTo,
 }
 
@@ -57,12 +71,18 @@ pub(crate) fn ordered(order: &NodeNetwork, devices: &Devices) -> BTreeMap<Ipv4Ad
         .routers
         .iter()
         .flat_map(|(router, behind)| behind.floating.iter().map(move |one| (router, one)));
+    let on = |uplink: usize, behind| Some(Ordered { uplink, device: devices.get(uplink)?.clone()?, behind });
     let ordered = all.filter_map(|(router, floating)| {
-        let device = devices.get(floating.uplink)?.clone()?;
-        let leads_to = floating.leads_to.clone();
-        Some((floating.address, Ordered { router: *router, uplink: floating.uplink, device, leads_to }))
+        let behind = Behind { router: *router, leads_to: floating.leads_to.clone() };
+        Some((floating.address, on(floating.uplink, Some(behind))?))
     });
-    ordered.collect()
+    let own = order.own.as_ref().and_then(|own| Some((own.address, on(own.uplink, None)?)));
+    ordered.chain(own).collect()
+}
+
+/// The key of the route that delivers an address to the server itself.
+pub(crate) fn local_route(address: impl Display) -> String {
+    format!("local {address} table local metric {LOCAL_METRIC}")
 }
 
 /// An address that was ordered.
@@ -126,24 +146,39 @@ pub(crate) struct Ways {
     pub(crate) routes: Entries,
     pub(crate) rules: Entries,
     pub(crate) proxies: Entries,
+    /// Local routes: the kernel answers ARP for them, as it does for proxy entries.
+    pub(crate) locals: Entries,
 }
 
 impl Ways {
-    pub(crate) fn of(claims: &Claims, uplinks: &[Uplink], devices: &Devices) -> Self {
+    pub(crate) fn of(
+        claims: &Claims,
+        uplinks: &[Uplink],
+        devices: &Devices,
+        routers: &BTreeSet<NetNumber>,
+    ) -> Self {
         let mut ways = Self::default();
         let mut used = BTreeSet::new();
         for (address, ordered) in claims.answered() {
             used.insert(ordered.uplink);
-            let (router, device) = (ordered.router, &ordered.device);
+            let table = table(ordered.uplink);
+            ways.rules.insert(format!("pref {PRIORITY_BACK} from {address} lookup {table}"), String::new());
+            let Some(Behind { router, .. }) = ordered.behind else {
+                ways.locals.insert(local_route(address), "dev lo scope host".into());
+                continue;
+            };
             let way =
                 format!("via {} dev {}", names::transit_address(router, End::Router), names::transit(router));
             ways.routes.insert(format!("{address} table {TABLE}"), way);
-            let table = table(ordered.uplink);
-            ways.rules.insert(format!("pref {PRIORITY_BACK} from {address} lookup {table}"), String::new());
-            ways.proxies.insert(format!("proxy {address} dev {device}"), String::new());
+            ways.proxies.insert(format!("proxy {address} dev {}", ordered.device), String::new());
         }
         if !used.is_empty() {
             ways.rules.insert(format!("pref {PRIORITY} lookup {TABLE}"), String::new());
+            // Replies to this node's guests would otherwise leave by the uplink's gateway.
+            for router in routers {
+                let (address, link) = (names::transit_address(*router, End::Router), names::transit(*router));
+                ways.routes.insert(format!("{address} table {TABLE}"), format!("dev {link} scope link"));
+            }
         }
         for place in used {
             let (Some(uplink), Some(Some(device))) = (uplinks.get(place), devices.get(place)) else {
@@ -183,7 +218,21 @@ mod tests {
 
     fn to(last: u8) -> BTreeMap<Ipv4Addr, Ordered> {
         let leads_to = LeadsTo::Port(Ipv4Addr::new(10, 0, 0, last));
-        [(ADDRESS, Ordered { router: NetNumber(1), uplink: 0, device: "eth0".into(), leads_to })].into()
+        let behind = Some(Behind { router: NetNumber(1), leads_to });
+        [(ADDRESS, Ordered { uplink: 0, device: "eth0".into(), behind })].into()
+    }
+
+    #[test]
+    fn claims_of_release_0_2_are_read_and_the_servers_own_is_stored_beside_them() {
+        let stored = r#"{"10.77.0.200":{"ordered":
+            {"router":1,"uplink":0,"device":"eth0","leads_to":{"Port":"10.0.0.5"}},"is_lost":true}}"#;
+        let (mut claims, mut ordered) = (Claims::default(), to(5));
+        claims.renew(&ordered, &[ADDRESS].into());
+        assert_eq!(serde_json::from_str::<Claims>(stored).expect("is understood"), claims);
+        ordered.insert([10, 77, 0, 210].into(), Ordered { uplink: 0, device: "eth0".into(), behind: None });
+        claims.renew(&ordered, &BTreeSet::new());
+        let stored = serde_json::to_string(&claims).expect("has a form in JSON");
+        assert_eq!(serde_json::from_str::<Claims>(&stored).expect("is understood"), claims);
     }
 
     fn answers(claims: &Claims) -> bool {
@@ -239,7 +288,7 @@ mod tests {
             vlan: None,
             reaches_servers: false,
         };
-        let ways = Ways::of(&claims, &[uplink], &vec![Some("eth0".into())]);
+        let ways = Ways::of(&claims, &[uplink], &vec![Some("eth0".into())], &[NetNumber(1)].into());
         let lines =
             |entries: &Entries| entries.iter().map(|(key, rest)| format!("{key} {rest}")).collect::<Vec<_>>();
         assert_eq!(
@@ -247,6 +296,7 @@ mod tests {
             [
                 "10.77.0.0/24 table 53001 dev eth0 scope link",
                 "10.77.0.200 table 53000 via 100.64.0.10 dev scpr1",
+                "100.64.0.10 table 53000 dev scpr1 scope link",
                 "default table 53001 via 10.77.0.1 dev eth0 onlink"
             ]
         );

@@ -9,8 +9,8 @@ use scp_model::{
         egress::{Allowance, InterfaceAddress, Perimeter, Tenant},
         node::{
             DnsName, Entrance, Floating, Forward, ForwardProtocol, LeadsTo, LocalPort, NetNumber,
-            NodeNetwork, Policy, Protocol, RemotePort, Router, Rule, Segment, Service, Source, Subnet,
-            Uplink,
+            NodeNetwork, OwnFloating, Policy, Protocol, RemotePort, Router, Rule, Segment, Service, Source,
+            Subnet, Uplink,
         },
     },
 };
@@ -65,7 +65,7 @@ pub(crate) fn shop() -> Router {
     ];
     let web = LocalPort {
         id: ResourceId::from_u128(1),
-        vm: VmId::from_u128(2),
+        vm: Some(VmId::from_u128(2)),
         mac: [2, 0, 0, 0, 0, 5],
         addresses: addresses(5),
         hostname: name("web.blue"),
@@ -176,6 +176,7 @@ fn a_node_is_protected_as_reviewed() {
             tenants: [(ProjectId::from_u128(1), tenant.clone())].into(),
             forwarded: [([10, 77, 0, 200].into(), 8080)].into(),
             opened: ["eth0".into()].into(),
+            own: Some(OwnFloating { address: [10, 77, 0, 210].into(), uplink: 0, ports: [80, 443].into() }),
         };
         rules::node::rules(&around).whole()
     });

@@ -21,11 +21,24 @@
 //! Nothing else is translated: guests and their rules see the client's own address. The map from port to guest is the same on
 //! every node, so that another entrance goes on with connections of which it has never heard.
 //!
+//! # The server's own floating address
+//! The application router listens at 0.0.0.0 in the node's namespace. The node whose order has `own` holds that address:
+//! ```text
+//! client ─▶ uplink ─▶ rules: its TCP ports and ping only ─▶ local route ─▶ listener, which sees the client's address
+//! client ◀── uplink's gateway ◀── table of the uplink ◀── rule: from the address ◀──┘
+//! ```
+//! It is claimed like any floating address (see `floating`) and needs no router on the node. The rules come before the route
+//! and go after it.
+//!
 //! # The life of a guest's tap
 //! 1. [`Networks::apply`] with an order that has the port: rules, gateway, DHCP and names are there.
 //! 2. [`Networks::prepare`]: the tap is in the node's namespace, where the hypervisor opens it, with the guest held.
 //! 3. [`Networks::plug`]: it goes behind its router; the guest may run. At its next start, from 2 on.
 //! 4. [`Networks::remove_tap`], once it is in no order any more.
+//!
+//! An application instance has a veth pair instead. After step 1 its driver creates the host end in the node's namespace,
+//! named [`tap`], and gives the sandbox's end the port's MAC, its addresses and [`mtu`]; step 2 is left out. The link may
+//! vanish with its sandbox at any moment, which is neither a failure nor a repair. An instance gets no metadata.
 //!
 //! # Who does what
 //! - Pure: `links`, `rules`, `dns`, `floating` make of an order what is to be there, as texts for the tools.
@@ -49,12 +62,14 @@
 //! # Assumptions
 //! - Root, the packages and kernel modules that [`Networks::missing`] looks for, `KillMode=process`.
 //! - Subnets of one router do not overlap each other, nor 100.64.0.0/10 and 169.254.0.0/16. IPv6 ones are /64.
+//! - `arp_ignore` is 0 on the uplink of the server's own floating address; otherwise [`Networks::apply`] says so.
 //! - Guests' IPv6 interfaces have the address of their hardware (EUI-64), as in OpenStack.
 //!
 //! # Caveats
 //! - Broadcast and multicast stay on their node, and reach no other guest there either: no VRRP, no mDNS.
 //! - Only IPv4 goes outside.
 //! - Other rules on the server (Docker's, a firewall's) may drop what these let through.
+//! - Whoever flushes the server's rules opens all its ports at its own floating address, until the next [`Networks::apply`].
 //! - VXLAN is neither encrypted nor signed: who can send as a member's address is heard.
 
 mod arp;

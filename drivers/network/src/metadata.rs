@@ -58,11 +58,12 @@ impl Listener {
         Self { guests, task: task.abort_handle() }
     }
 
-    /// Whose addresses are whose from now on.
+    /// Whose addresses are whose from now on. Application instances are left out: their connections are closed unanswered.
     pub(crate) fn know(&self, router: &Router) {
         let ports = router.segments.values().flat_map(|segment| &segment.here);
-        let guests =
-            ports.flat_map(|port| port.addresses.iter().map(|address| (*address, (port.id, port.vm))));
+        let guests = ports.flat_map(|port| {
+            port.addresses.iter().filter_map(|address| Some((*address, (port.id, port.vm?))))
+        });
         *self.guests.lock().unwrap_or_else(PoisonError::into_inner) = guests.collect();
     }
 }

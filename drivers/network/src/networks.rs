@@ -74,7 +74,8 @@ impl Networks {
         self.with(move |driver| driver.prepare(port)).await
     }
 
-    /// The guest has opened its taps and does not run yet: they go behind their router.
+    /// The guest has opened its taps and does not run yet: they go behind their router. For an application instance
+    /// it is called without [`Self::prepare`], once the host end of its veth pair is in the server's namespace.
     pub async fn plug(&self, port: ResourceId) -> Result<(), NetworkError> {
         self.with(move |driver| driver.plug(port)).await
     }

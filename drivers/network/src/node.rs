@@ -18,7 +18,7 @@ use crate::{
     Config, NetworkError,
     arp::{self, Speaker},
     dns,
-    dnsmasq::Dnsmasq,
+    dnsmasq::{self, Dnsmasq},
     driver,
     entries::{Entries, Verbs, changes, differences},
     floating::{self, Claims, Ways},
@@ -48,6 +48,7 @@ pub(crate) struct NodeSide {
     ways: Option<Ways>,
     claims: Claims,
     uplinks: Vec<Uplink>,
+    routers: BTreeSet<NetNumber>,
     found: Found,
     held: Held,
     resolver: Dnsmasq,
@@ -71,17 +72,24 @@ impl NodeSide {
             ways: None,
             claims,
             uplinks: vec![],
+            routers: BTreeSet::new(),
             found: Found::default(),
             held,
         }
     }
 
-    /// Nothing was made here since the server came up.
+    /// Nothing was made here since the server came up, and no address is remembered from before. The resolver's directory
+    /// is the mark: it is made before the rules and removed after them.
     pub(crate) fn is_unused(&self) -> bool {
-        !self.resolver.dir().exists()
+        !self.resolver.dir().exists() && self.claims.known().is_empty()
     }
 
-    /// The last router went: the server is as it was, but for its settings.
+    /// The last router went, and the server's own floating address stays.
+    pub(crate) fn stop_resolver(&mut self) -> Result<Vec<String>, NetworkError> {
+        self.resolver.stop().map(|()| vec![])
+    }
+
+    /// The last router and the last address went: the server is as it was, but for its settings.
     pub(crate) fn leave(&mut self) -> Result<Vec<String>, NetworkError> {
         self.rules.remove()?;
         self.resolver.remove()?;
@@ -90,8 +98,16 @@ impl NodeSide {
 
     /// Before any guest has a way to anywhere: the rules, and the end of what is no longer ordered.
     pub(crate) fn protect(&mut self, order: &NodeNetwork) -> Result<Vec<String>, NetworkError> {
+        let mark = self.resolver.dir();
+        dnsmasq::make_readable_dir(mark).map_err(|error| NetworkError::file(mark, &error))?;
         let rows = seen::links()?;
         let found = Found::of(order, &rows, self.config.own_address);
+        // Before the rules that close it go: all of the server would be reachable at the address.
+        let mut locals = seen::locals()?;
+        if let Some(own) = &order.own {
+            locals.remove(&floating::local_route(own.address));
+        }
+        tools::batch("ip", &changes(Verbs::ROUTE, &Entries::new(), &locals))?;
         let ordered = floating::ordered(order, &found.devices);
         let gone: BTreeSet<_> =
             self.claims.known().into_iter().filter(|old| !ordered.contains_key(old)).collect();
@@ -116,7 +132,10 @@ impl NodeSide {
     ) -> Result<Vec<String>, NetworkError> {
         let rows = seen::links()?;
         let found = Found::of(order, &rows, self.config.own_address);
-        let mut wanted = Links { links: found.vlans.clone(), ..Links::default() };
+        let mut wanted = Links::default();
+        if !routers.is_empty() || order.own.is_some() {
+            wanted.links = found.vlans.clone();
+        }
         for router in routers {
             let name = names::transit(*router);
             let mtu = Some(names::mtu(self.config.own_address));
@@ -133,8 +152,8 @@ impl NodeSide {
         // Prepared for guests that were never started.
         let ordered: BTreeSet<_> = order.routers.values().flat_map(router::ordered_taps).collect();
         let is_stray = |row: &&LinkRow| names::is_tap(row.name()) && !ordered.contains(row.name());
-        let stray = rows.iter().filter(is_stray).map(|row| format!("link del dev {}", row.name())).collect();
-        tools::batch("ip", &[stray, steps.remove, steps.ip].concat())?;
+        router::remove_taps(&rows.iter().filter(is_stray).map(|row| row.name().into()).collect())?;
+        tools::batch("ip", &[steps.remove, steps.ip].concat())?;
         for router in routers {
             let link = names::transit(*router);
             settings::ensure(&format!("ipv4/conf/{link}/forwarding"), "1")?;
@@ -142,14 +161,19 @@ impl NodeSide {
             settings::ensure(&format!("ipv4/conf/{link}/send_redirects"), "0")?;
         }
         self.links = Some(wanted);
-        (self.uplinks, self.found) = (order.uplinks.clone(), found);
+        (self.uplinks, self.routers, self.found) = (order.uplinks.clone(), routers.clone(), found);
+        let own_device = order.own.as_ref().and_then(|own| self.found.device(own.uplink)).map(String::from);
+        own_device.as_deref().map_or(Ok(()), uplinks::settle_own)?;
+        // Before the resolver: a takeover does not wait for its health check.
+        let claimed = self.claim(order);
         if let Some(router) = routers.first() {
             let listener = (names::transit_address(*router, End::Node), RESOLVER_PORT).into();
             let failure = self.resolver.ensure(&dns::of_node(), Some(listener))?;
             repairs.extend(failure.map(|failure| format!("the resolver {failure}")));
         }
-        repairs.extend(self.claim(order)?);
+        repairs.extend(claimed?);
         self.found.check(order)?;
+        own_device.as_deref().map_or(Ok(()), uplinks::check_arp)?;
         Ok(repairs)
     }
 
@@ -193,7 +217,7 @@ impl NodeSide {
 
     /// Way first, then the claim: who is answered finds the guest.
     fn answer(&mut self, seen: &Ways) -> Result<Vec<String>, NetworkError> {
-        let wanted = Ways::of(&self.claims, &self.uplinks, &self.found.devices);
+        let wanted = Ways::of(&self.claims, &self.uplinks, &self.found.devices, &self.routers);
         let mut repairs = Vec::new();
         if let Some(done) = self.ways.take() {
             repairs.extend(differences(
@@ -204,6 +228,8 @@ impl NodeSide {
             repairs.extend(differences("rule", &done.rules, &seen.rules));
             let proxies = expected(done.proxies, &wanted.proxies, &seen.proxies);
             repairs.extend(differences("neighbour", &proxies, &seen.proxies));
+            let locals = expected(done.locals, &wanted.locals, &seen.locals);
+            repairs.extend(differences("route", &locals, &seen.locals));
         }
         let proxies = changes(Verbs::NEIGHBOUR, &wanted.proxies, &seen.proxies);
         let (gone, new): (Vec<_>, Vec<_>) =
@@ -213,7 +239,10 @@ impl NodeSide {
         if !new.is_empty() {
             self.found.devices.iter().flatten().try_for_each(|device| uplinks::settle(device))?;
         }
-        tools::batch("ip", &[gone, routes, rules, new].concat())?;
+        let (gone_locals, new_locals): (Vec<_>, Vec<_>) = changes(Verbs::ROUTE, &wanted.locals, &seen.locals)
+            .into_iter()
+            .partition(|line| line.starts_with(Verbs::ROUTE.remove));
+        tools::batch("ip", &[gone, gone_locals, routes, rules, new, new_locals].concat())?;
         let (before, now) = (addresses(seen), addresses(&wanted));
         let taken: BTreeSet<_> = now.difference(&before).copied().collect();
         self.hold(&now, &taken)?;
@@ -289,7 +318,11 @@ fn claims_path(config: &Config) -> PathBuf {
 }
 
 fn addresses(ways: &Ways) -> BTreeSet<Ipv4Addr> {
-    ways.proxies.keys().filter_map(|key| key.split(' ').nth(1)?.parse().ok()).collect()
+    ways.proxies
+        .keys()
+        .chain(ways.locals.keys())
+        .filter_map(|key| key.split(' ').nth(1)?.parse().ok())
+        .collect()
 }
 
 /// In the network namespace of the calling thread.
@@ -331,5 +364,6 @@ fn surroundings(config: &Config, order: &NodeNetwork, rows: &[LinkRow]) -> Surro
         tenants,
         forwarded: tcp.map(|(address, forward)| (address, forward.port)).collect(),
         opened: BTreeSet::new(),
+        own: order.own.clone(),
     }
 }

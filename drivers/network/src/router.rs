@@ -68,7 +68,11 @@ impl LiveRouter {
                     fs::remove_file(&path).map_err(|error| NetworkError::file(&path, &error))?;
                 }
                 tools::run("ip", &["netns", "add", &name], "")?;
-                Namespace::open(&name).map_err(|error| NetworkError::namespace(&name, &error))?
+                let new = Namespace::open(&name).map_err(|error| NetworkError::namespace(&name, &error))?;
+                // Before taps are handed over to it, which would give themselves addresses.
+                let set = |(name, value): &(&str, &str)| settings::ensure(name, value).map(drop);
+                inside(number, &new, || settings::ROUTER.iter().try_for_each(set))?;
+                new
             }
         };
         let watch = inside(number, &namespace, || {
@@ -171,7 +175,13 @@ impl LiveRouter {
         let wanted = Links::of_router(&Place { router: self.number, node, taps: &taps }, order);
         let steps = wanted.steps_from(&seen);
         self.order = Some(order.clone());
-        self.carry_out(&steps)?;
+        if let Err(error) = self.carry_out(&steps) {
+            if self.inside(|| seen::vanished(&taps))?.is_empty() {
+                return Err(error);
+            }
+            // A veth vanished with its sandbox meanwhile. Nothing is known now, so the next attempt reads what is left.
+            return self.connect(order, node, true).map(|_| repairs);
+        }
         self.known = Some(wanted.beside_ports_of(&seen));
         Ok(repairs)
     }
@@ -243,26 +253,36 @@ impl LiveRouter {
         let gone: Vec<_> =
             known.links.keys().filter_map(|name| Some((name.clone(), elsewhere(name)?))).collect();
         let (taps, others): (Vec<_>, Vec<_>) = gone.into_iter().partition(|(name, _)| names::is_tap(name));
-        let moved =
-            taps.iter().map(|(name, to)| format!("link set dev {name} netns {}", names::namespace(*to)));
+        let moves: Vec<_> = taps
+            .iter()
+            .map(|(name, to)| format!("link set dev {name} netns {}", names::namespace(*to)))
+            .collect();
         let is_tunnel = |name: &String| matches!(known.links[name].kind, Kind::Tunnel(_));
         let (tunnels, bridges): (Vec<_>, Vec<_>) =
             others.iter().map(|(name, _)| name.clone()).partition(is_tunnel);
-        let steps: Vec<_> = moved.chain(bridges.iter().map(|name| format!("link del dev {name}"))).collect();
-        self.inside(|| tools::batch("ip", &steps).and(self.tunnels.remove(&tunnels)))?;
+        let steps: Vec<_> = bridges.iter().map(|name| format!("link del dev {name}")).collect();
+        let leaving = taps.iter().map(|(name, _)| name.clone()).collect();
+        self.inside(|| {
+            clear_taps(&leaving, &moves).and(tools::batch("ip", &steps)).and(self.tunnels.remove(&tunnels))
+        })?;
         taps.iter().chain(&others).for_each(|(name, _)| self.forget(name));
         Ok(taps)
     }
 
     /// A tap came, and its place in a bridge is still to be made.
     pub(crate) fn add_tap(&mut self, tap: &str) {
+        // An earlier link of that name took its forwarding entry along.
+        self.forget(tap);
         self.known.iter_mut().for_each(|known| known.add_tap(tap));
     }
 
     /// A tap that its guest has opened comes in, to its bridge. Says whether it is there.
     pub(crate) fn take_in(&mut self, tap: &str, node: IpAddr) -> Result<bool, NetworkError> {
         if seen::devices()?.contains_key(tap) {
-            tools::batch("ip", &[format!("link set dev {tap} netns {}", names::namespace(self.number))])?;
+            let taps = [tap.to_owned()].into();
+            // The veth of the port's previous sandbox: the kernel takes its time over a namespace.
+            self.inside(|| remove_taps(&taps))?;
+            clear_taps(&taps, &[format!("link set dev {tap} netns {}", names::namespace(self.number))])?;
             self.add_tap(tap);
         }
         let order = self.order.clone().ok_or(NetworkError::UnknownRouter { router: self.number })?;
@@ -317,6 +337,20 @@ impl LiveRouter {
 pub(crate) fn ordered_taps(order: &Router) -> BTreeSet<String> {
     let ports = order.segments.values().flat_map(|segment| &segment.here);
     ports.map(|port| names::tap(port.id)).collect()
+}
+
+/// Deletes those of the taps that are in the calling thread's namespace.
+pub(crate) fn remove_taps(taps: &BTreeSet<String>) -> Result<(), NetworkError> {
+    let gone = seen::vanished(taps)?;
+    clear_taps(taps, &taps.difference(&gone).map(|tap| format!("link del dev {tap}")).collect::<Vec<_>>())
+}
+
+/// Runs steps that take the taps out of the calling thread's namespace. A veth that vanished by itself is no failure.
+fn clear_taps(taps: &BTreeSet<String>, steps: &[String]) -> Result<(), NetworkError> {
+    match tools::batch("ip", steps) {
+        Err(_) if seen::vanished(taps)? == *taps => Ok(()),
+        done => done,
+    }
 }
 
 /// Floating addresses that lead elsewhere than before.

@@ -118,6 +118,7 @@ struct RouteRow {
     dev: Option<String>,
     table: Option<String>,
     scope: Option<String>,
+    metric: Option<u32>,
     #[serde(default)]
     flags: Vec<String>,
 }
@@ -183,6 +184,12 @@ pub(crate) fn devices() -> Result<BTreeMap<String, (u64, u64)>, NetworkError> {
     Ok(text.lines().filter_map(device).collect())
 }
 
+/// Those of the links that are not there.
+pub(crate) fn vanished(links: &BTreeSet<String>) -> Result<BTreeSet<String>, NetworkError> {
+    let devices = devices()?;
+    Ok(links.iter().filter(|link| !devices.contains_key(*link)).cloned().collect())
+}
+
 /// All that is in a router's namespace.
 pub(crate) fn router(number: NetNumber, layer: &dyn TunnelLayer) -> Result<Links, NetworkError> {
     let (tunnels, destinations) = layer.observe(number)?;
@@ -202,6 +209,10 @@ pub(crate) fn router(number: NetNumber, layer: &dyn TunnelLayer) -> Result<Links
         }
     }
     seen.forwarding = forwarding(&read("bridge", &["fdb", "show"])?);
+    // A veth vanishes with its sandbox, also between two of the readings above.
+    for port in vanished(&seen.ports())? {
+        seen.forget(&port);
+    }
     Ok(seen)
 }
 
@@ -315,7 +326,7 @@ impl LinkRow {
 
 /// What the node's namespace has for floating addresses; proxy entries: for these only, others may have theirs.
 pub(crate) fn ways(ours: &BTreeSet<Ipv4Addr>) -> Result<Ways, NetworkError> {
-    let mut ways = Ways { proxies: proxies(ours)?, ..Ways::default() };
+    let mut ways = Ways { proxies: proxies(ours)?, locals: locals()?, ..Ways::default() };
     for row in read::<RuleRow>("ip", &["-4", "rule", "show"])? {
         if floating::is_our_rule(row.priority) {
             ways.rules.insert(row.words(), String::new());
@@ -329,6 +340,13 @@ pub(crate) fn ways(ours: &BTreeSet<Ipv4Addr>) -> Result<Ways, NetworkError> {
         ways.routes.insert(format!("{} table {table}", row.dst), row.way());
     }
     Ok(ways)
+}
+
+/// The routes that deliver floating addresses to the server itself.
+pub(crate) fn locals() -> Result<Entries, NetworkError> {
+    let rows = read::<RouteRow>("ip", &["-4", "route", "show", "table", "local"])?;
+    let ours = rows.iter().filter(|row| row.metric == Some(floating::LOCAL_METRIC));
+    Ok(ours.map(|row| (floating::local_route(&row.dst), row.way())).collect())
 }
 
 /// The addresses that the kernel answers for, of these.

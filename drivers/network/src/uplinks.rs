@@ -9,7 +9,7 @@ use std::{
 use scp_model::network::node::{NodeNetwork, Uplink};
 
 use crate::{
-    Config, NetworkError,
+    Config, Missing, NetworkError,
     arp::Speaker,
     floating::Devices,
     links::{Kind, Link},
@@ -42,10 +42,16 @@ impl Found {
     /// Floating addresses that cannot be answered for, and what a person can do.
     pub(crate) fn check(&self, order: &NodeNetwork) -> Result<(), NetworkError> {
         let used = order.routers.values().flat_map(|router| &router.floating);
-        let homeless = used.filter(|floating| !matches!(self.devices.get(floating.uplink), Some(Some(_))));
-        let Some(floating) = homeless.min_by_key(|floating| floating.address) else { return Ok(()) };
-        let interface = order.uplinks.get(floating.uplink).and_then(|uplink| uplink.interface.clone());
-        Err(NetworkError::NoUplink { address: floating.address, interface })
+        let own = order.own.iter().map(|own| (own.address, own.uplink));
+        let used = used.map(|floating| (floating.address, floating.uplink)).chain(own);
+        let homeless = used.filter(|(_, uplink)| self.device(*uplink).is_none());
+        let Some((address, uplink)) = homeless.min() else { return Ok(()) };
+        let interface = order.uplinks.get(uplink).and_then(|uplink| uplink.interface.clone());
+        Err(NetworkError::NoUplink { address, interface })
+    }
+
+    pub(crate) fn device(&self, uplink: usize) -> Option<&str> {
+        self.devices.get(uplink)?.as_deref()
     }
 }
 
@@ -122,6 +128,25 @@ pub(crate) fn settle(device: &str) -> Result<(), NetworkError> {
     settings::ensure("ipv4/conf/all/send_redirects", "0")?;
     settings::ensure(&format!("ipv4/conf/{device}/send_redirects"), "0")?;
     settings::ensure(&format!("ipv4/conf/{device}/forwarding"), "1").map(drop)
+}
+
+/// Keeps the server's own floating address out of its ARP requests. A former holder that was cut off would otherwise draw
+/// the neighbours back to itself, without an announcement that the new holder could hear.
+pub(crate) fn settle_own(device: &str) -> Result<(), NetworkError> {
+    settings::ensure(&format!("ipv4/conf/{device}/arp_announce"), "2").map(drop)
+}
+
+/// The kernel answers ARP for a local route only where `arp_ignore` is 0. An administrator's other choice is not overruled.
+pub(crate) fn check_arp(device: &str) -> Result<(), NetworkError> {
+    for name in ["all", device].map(|of| format!("ipv4/conf/{of}/arp_ignore")) {
+        if !settings::is(&name, "0")? {
+            return Err(NetworkError::Lacks(Missing {
+                what: format!("ARP replies on {device} for the application router's address"),
+                command: format!("sysctl -w net/{name}=0"),
+            }));
+        }
+    }
+    Ok(())
 }
 
 #[cfg(test)]

@@ -58,6 +58,7 @@ for link in $(ip -o link show | cut -d' ' -f2 | cut -d: -f1 | cut -d@ -f1); do
     case $link in lo | eth0) ;; *) ip link delete "$link" 2>/dev/null ;; esac
 done
 ip neigh show proxy | while read -r address _ device _; do ip neigh delete proxy "$address" dev "$device"; done
+ip -4 route flush table local proto boot
 ip rule flush
 ip rule add priority 32766 lookup main
 ip rule add priority 32767 lookup default

@@ -50,6 +50,18 @@ pub struct NodeNetwork {
     pub platform_ports: BTreeSet<u16>,
     /// The projects that have routers here.
     pub tenants: BTreeMap<ProjectId, Tenant>,
+    /// The application router's address, on the one node that holds it. Every node has it in `floating` too.
+    pub own: Option<OwnFloating>,
+}
+
+/// A floating address that leads to the server itself: to TCP ports on which a process listens at 0.0.0.0.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub struct OwnFloating {
+    pub address: Ipv4Addr,
+    /// The uplink on which it is answered for: place in [`NodeNetwork::uplinks`].
+    pub uplink: usize,
+    /// Only these and ping are reachable at the address. [`NodeNetwork::platform_ports`] never are.
+    pub ports: BTreeSet<u16>,
 }
 
 /// One router, and everything behind it on this node.
@@ -114,7 +126,8 @@ pub struct Subnet {
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct LocalPort {
     pub id: ResourceId,
-    pub vm: VmId,
+    /// None: an application instance. Its link is the host end of a veth pair, and it gets no metadata.
+    pub vm: Option<VmId>,
     pub mac: Mac,
     /// At most one of each family in each subnet.
     pub addresses: Vec<IpAddr>,

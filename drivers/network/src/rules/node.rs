@@ -12,7 +12,10 @@ use std::{
 
 use scp_model::{
     ProjectId,
-    network::egress::{Perimeter, Step, TUNNEL_PORT, Tenant},
+    network::{
+        egress::{Perimeter, Step, TUNNEL_PORT, Tenant},
+        node::OwnFloating,
+    },
 };
 
 use super::{Chain, Ruleset, Table, router::protocol};
@@ -38,6 +41,7 @@ pub(crate) struct Surroundings {
     pub(crate) forwarded: BTreeSet<(Ipv4Addr, u16)>,
     /// Interfaces that forwarded nothing before we had them do it.
     pub(crate) opened: BTreeSet<String>,
+    pub(crate) own: Option<OwnFloating>,
 }
 
 pub(crate) fn rules(around: &Surroundings) -> Ruleset {
@@ -53,6 +57,7 @@ pub(crate) fn rules(around: &Surroundings) -> Ruleset {
     table.set("floating", "type ipv4_addr").extend(elements(floating));
     table.set("forwarded", "type ipv4_addr . inet_service").extend(elements(forwarded));
     add_tenants(&mut table, &around.tenants);
+    add_own(&mut table, around.own.as_ref());
     table.chain("perimeter", Chain::new(steps.iter().map(|step| step_rule(*step)).collect()));
 
     // Tunnels carry connections that their routers track already; tracked here, too, they would fill this table.
@@ -79,6 +84,23 @@ pub(crate) fn rules(around: &Surroundings) -> Ruleset {
 
 fn elements(keys: impl IntoIterator<Item: ToString>) -> Entries {
     keys.into_iter().map(|key| (key.to_string(), String::new())).collect()
+}
+
+/// Closes the server's own floating address but for its ports. This happens before destination NAT, which would lead past
+/// the input chain to ports that others (Docker) publish on every local address.
+fn add_own(table: &mut Table, own: Option<&OwnFloating>) {
+    table.set("own", "type ipv4_addr").extend(elements(own.map(|own| own.address)));
+    table.set("own_ports", "type inet_service").extend(elements(own.iter().flat_map(|own| &own.ports)));
+    let hook = "type filter hook prerouting priority mangle; policy accept;";
+    table.chain("arrival", Chain::hooked(hook, vec!["iifname != \"lo\" ip daddr @own jump to_own".into()]));
+    let rules = [
+        "tcp dport @platform_ports drop",
+        "tcp dport @own_ports accept",
+        // Path MTU discovery needs the errors.
+        "icmp type { echo-request, destination-unreachable, time-exceeded } accept",
+        "drop",
+    ];
+    table.chain("to_own", Chain::new(rules.map(Into::into).into()));
 }
 
 type TenantRules = fn(&Tenant) -> Vec<String>;
@@ -145,6 +167,8 @@ fn replies_then_limit() -> Vec<String> {
 fn from_guests() -> Vec<String> {
     let mut rules = replies_then_limit();
     rules.extend(["udp", "tcp"].map(|it| format!("ip daddr {TRANSIT} {it} dport {RESOLVER_PORT} accept")));
+    // The chain `to_own` has dropped what is not for its ports.
+    rules.push("ip daddr @own accept".into());
     // Also at an address that the server got after these rules were made.
     rules.push(format!("{TO_PLATFORM_PORT} drop"));
     rules.extend(["jump perimeter".into(), "drop".into()]);

@@ -82,6 +82,11 @@ impl City {
         format!("scp-{}-{what}", self.servers.run.id)
     }
 
+    /// A namespace without a link yet; `suffix` tells several of one port apart.
+    pub fn sandbox(&self, port: &tenants::Port, suffix: &str) -> Guest {
+        Guest::new(&self.name(&format!("{}{suffix}", port.name)), port.name)
+    }
+
     /// Somebody on the servers' own network, who is no server.
     pub fn outsider(&self, name: &str, address: &str) -> Guest {
         let guest = Guest::new(&self.name(name), name);
@@ -157,21 +162,31 @@ impl City {
 
     /// A guest on a node: its tap is prepared, opened, and plugged in.
     pub fn guest(&self, port: &tenants::Port) -> Guest {
-        let guest = Guest::new(&self.name(port.name), port.name);
+        let guest = self.sandbox(port, "");
         self.boot(&guest, port);
         guest
     }
 
-    /// As a hypervisor would do it.
-    pub fn boot(&self, guest: &Guest, port: &tenants::Port) {
-        let node = &self.nodes[port.node];
+    /// A veth pair from the port's server to the guest.
+    pub fn wire(&self, guest: &Guest, port: &tenants::Port) {
         let (tap, server) = (scp_network::tap(port.id()), self.name(&format!("n{}", port.node + 1)));
         let mac = port.mac_text();
         let peer = format!("peer name eth0 address {mac} mtu 1450 netns {}", guest.namespace);
         ip(&format!("link add {tap} netns {server} type veth {peer}"));
-        let (id, name) = (port.id(), tap.clone());
-        node.run(move |networks| async move {
-            assert_eq!(networks.prepare(id).await.expect("the port is ordered"), name);
+    }
+
+    /// As a hypervisor would do it, or the driver of instances.
+    pub fn boot(&self, guest: &Guest, port: &tenants::Port) {
+        self.wire(guest, port);
+        self.plug(guest, port);
+    }
+
+    pub fn plug(&self, guest: &Guest, port: &tenants::Port) {
+        let (id, is_instance) = (port.id(), port.is_instance);
+        self.nodes[port.node].run(move |networks| async move {
+            if !is_instance {
+                assert_eq!(networks.prepare(id).await.expect("the port is ordered"), scp_network::tap(id));
+            }
             networks.plug(id).await.expect("goes behind its router");
         });
         guest.ip("link set eth0 up");

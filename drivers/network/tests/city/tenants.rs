@@ -11,8 +11,8 @@ use scp_model::{
         IpRange,
         egress::{Allowance, CONNECTIONS_MAX, Tenant},
         node::{
-            DnsName, Entrance, Floating, LocalPort, NetNumber, NodeNetwork, Policy, Protocol, RemotePort,
-            Router, Rule, Segment, Source, Subnet, Uplink,
+            DnsName, Entrance, Floating, LocalPort, NetNumber, NodeNetwork, OwnFloating, Policy, Protocol,
+            RemotePort, Router, Rule, Segment, Source, Subnet, Uplink,
         },
     },
 };
@@ -39,6 +39,8 @@ pub struct Port {
     pub number: u8,
     pub groups: Vec<u8>,
     pub rules: Vec<Rule>,
+    /// Of an application instance, not of a VM.
+    pub is_instance: bool,
 }
 
 #[derive(Debug, Clone, Default)]
@@ -50,6 +52,8 @@ pub struct Tenants {
     pub floating: Vec<(&'static str, Floating)>,
     /// Floating addresses whose ports are forwarded, and the node that does it. For cities with one router.
     pub forwarded: Option<(usize, Vec<Floating>)>,
+    /// The address that leads to a server itself, and the node that holds it.
+    pub own: Option<(usize, OwnFloating)>,
     pub closed: BTreeSet<u32>,
     /// By router; each router is a project of its own.
     pub allowed: BTreeMap<u32, BTreeSet<Allowance>>,
@@ -78,7 +82,7 @@ pub fn open() -> Vec<Rule> {
 
 impl Port {
     pub fn new(name: &'static str, node: usize, network: u32, number: u8) -> Self {
-        Self { name, node, network, number, groups: vec![], rules: open() }
+        Self { name, node, network, number, groups: vec![], rules: open(), is_instance: false }
     }
 
     pub fn id(&self) -> ResourceId {
@@ -155,7 +159,8 @@ impl Tenants {
             members: others.map(|(_, address)| *address).collect(),
             routers: routers.map(|router| (NetNumber(router), self.router(router, node, servers))).collect(),
             uplinks: self.uplinks.clone(),
-            floating: self.addresses_outside().collect(),
+            floating: self.addresses_outside().chain(self.own.iter().map(|(_, own)| own.address)).collect(),
+            own: self.own.clone().filter(|(holder, _)| *holder == node).map(|(_, own)| own),
         }
     }
 
@@ -196,7 +201,7 @@ impl Tenants {
             }
             segment.here.push(LocalPort {
                 id: port.id(),
-                vm: VmId::from_u128(port.id().0.as_u128()),
+                vm: (!port.is_instance).then(|| VmId::from_u128(port.id().0.as_u128())),
                 mac: port.mac(),
                 addresses,
                 hostname: Name::new(port.name).expect("a name"),

@@ -1,0 +1,139 @@
+//! Ports of application instances: veth pairs that are plugged without being prepared, and vanish with their sandboxes.
+
+mod city;
+
+use std::{
+    io::{self, Write},
+    net::TcpListener,
+};
+
+use city::{
+    City,
+    tenants::{Network, Port, Tenants, group},
+    until,
+};
+use scp_model::network::node::{Protocol, Rule, Source};
+use tokio::io::AsyncWriteExt;
+
+fn instance(name: &'static str, node: usize, number: u8) -> Port {
+    Port { is_instance: true, ..Port::new(name, node, 101, number) }
+}
+
+fn tenants(ports: Vec<Port>) -> Tenants {
+    Tenants {
+        networks: vec![Network::new(1, 101, "10.0.0.0/24", "fd53:1::/64")],
+        ports,
+        ..Tenants::default()
+    }
+}
+
+#[test]
+fn an_instance_has_the_network_of_a_vm_but_no_metadata() {
+    let city = City::new(2);
+    let mut tenants = tenants(vec![instance("a", 0, 11), instance("b", 1, 12), Port::new("vm", 0, 101, 13)]);
+    tenants.port_mut("a").groups = vec![1];
+    tenants.port_mut("b").rules = vec![Rule { protocol: Protocol::Any, from: Source::Group(group(1)) }];
+    let world = city.outsider("world", "10.77.0.1/24");
+    world.ip("address add 203.0.113.5/32 dev lo");
+    world.serve(80);
+    city.ip(0, "route add default via 10.77.0.1");
+    city.apply(&tenants);
+    let guests = city.guests(&tenants);
+    let a = &guests["a"];
+    assert_eq!(a.asks("10.0.0.12", 80).as_deref(), Some("b"));
+    assert_eq!(guests["vm"].asks("10.0.0.12", 80), None, "it is not in the group");
+    assert_eq!(a.is_seen_as("203.0.113.5", 80).as_deref(), Some("10.77.0.11"));
+    until("names are found", || {
+        a.says("busybox nslookup b.tenant_1.internal 10.0.0.1").contains("10.0.0.12")
+    });
+    a.ip("address add 10.0.0.77/24 dev eth0");
+    assert!(a.is_heard_as("10.0.0.11", &guests["vm"], "10.0.0.13"));
+    assert!(!a.is_heard_as("10.0.0.77", &guests["vm"], "10.0.0.13"));
+
+    // Full frames and offloaded segments cross the tunnel.
+    assert!(a.says("busybox ping -c 1 -s 1422 10.0.0.12").contains("1 packets received"));
+    let listener = guests["b"].inside(|| TcpListener::bind("0.0.0.0:81")).expect("the port is free");
+    let text = "0123456789".repeat(400_000);
+    std::thread::scope(|scope| {
+        let stream = a.listen("10.0.0.12", 81);
+        scope.spawn(|| listener.accept().expect("it came").0.write_all(text.as_bytes()));
+        assert!(io::read_to_string(stream).expect("all arrives") == text);
+    });
+
+    city.nodes[0].run(|networks| async move {
+        let mut visits = networks.metadata().expect("is taken once");
+        tokio::spawn(async move {
+            while let Some((mut stream, ..)) = visits.recv().await {
+                stream.write_all(b"metadata").await.expect("the guest waits");
+            }
+        });
+    });
+    assert_eq!(guests["vm"].asks("169.254.169.254", 80).as_deref(), Some("metadata"));
+    assert_eq!(a.asks("169.254.169.254", 80).unwrap_or_default(), "");
+}
+
+#[test]
+fn a_link_waits_to_be_plugged_and_the_next_sandbox_of_its_port_replaces_it() {
+    let (city, mut tenants) = (City::new(1), tenants(vec![instance("a", 0, 11), instance("b", 0, 12)]));
+    city.apply(&tenants);
+    let b = city.guest(tenants.port("b"));
+    b.configure(&tenants);
+    let start = |suffix: &str, tenants: &Tenants, is_repaired_between: bool| {
+        let (port, sandbox) = (tenants.port("a"), city.sandbox(tenants.port("a"), suffix));
+        city.wire(&sandbox, port);
+        if is_repaired_between {
+            city.apply(tenants);
+        }
+        city.plug(&sandbox, port);
+        sandbox.configure(tenants);
+        sandbox.serve(80);
+        assert_eq!(b.asks("10.0.0.11", 80).as_deref(), Some("a"), "sandbox {suffix}");
+        city.apply(tenants);
+        sandbox
+    };
+    start("1", &tenants, true).ip("link del eth0");
+    start("2", &tenants, false);
+    // The link of the second one is still there.
+    start("3", &tenants, false).ip("link del eth0");
+    city.apply(&tenants);
+    let last = start("4", &tenants, false);
+
+    // The network gets a router: one link goes along, and the other vanished unnoticed.
+    last.ip("link del eth0");
+    tenants.networks[0].router = 2;
+    city.apply(&tenants);
+    let last = start("5", &tenants, false);
+    let id = tenants.port("a").id();
+    for _ in 0..2 {
+        city.nodes[0]
+            .run(move |networks| async move { networks.remove_tap(id).await })
+            .expect("it may be gone");
+    }
+    assert!(!last.says("ip link").contains("eth0"));
+    city.apply(&tenants);
+}
+
+#[test]
+fn links_that_vanish_during_an_order_are_no_failure_and_no_repair() {
+    const NAMES: [&str; 8] = ["a", "b", "c", "d", "e", "f", "g", "h"];
+    let city = City::new(1);
+    let ports: Vec<_> = NAMES.into_iter().zip(11..).map(|(name, number)| instance(name, 0, number)).collect();
+    let (all, one) = (tenants(ports.clone()), tenants(ports[..1].to_vec()));
+    city.apply(&all);
+    let sandboxes: Vec<_> = ports.iter().map(|port| city.guest(port)).collect();
+    std::thread::scope(|scope| {
+        let ending = scope.spawn(|| {
+            for sandbox in &sandboxes {
+                // Without it, all would be gone before the first order has read anything.
+                scp_servers::pause(std::time::Duration::from_millis(70));
+                sandbox.ip("link del eth0");
+            }
+        });
+        while !ending.is_finished() {
+            city.apply(&one);
+            city.apply(&all);
+        }
+    });
+    city.apply(&Tenants::default());
+    assert!(!city.on_server(0, "ip netns").contains("scp-router-1"));
+}

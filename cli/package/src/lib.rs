@@ -1,1 +1,38 @@
-//! Packages.
+//! Reads an application's package, detects how to run it, and writes it in the one form that servers accept.
+//!
+//! ```text
+//!   directory, ZIP, tar, WAR, JAR, OCI archive ──Package::open──▶ Package ──write──▶ tar.zst
+//!                                                                    │ detect
+//!   flags over scp.toml over manifest.yml over Procfile = stated     ▼
+//!                                       stated over detected ──▶ Program, and the other Settings
+//! ```
+//! [`prepare`] does all of this for a push.
+//!
+//! Guarantees:
+//! - None of the package's code runs, and nothing is unpacked under its own name: an archive's bytes go to one
+//!   anonymous temporary file. Memory grows with the number of entries, not with their size.
+//! - No entry, symbolic link or relative path in the settings leaves the package.
+//! - [`Limits`] hold for the bytes that are read, whatever an archive's headers claim.
+//! - The same input gives the same bytes. `scp.toml` and `manifest.yml` may hold secrets, and are never written.
+//!
+//! Every failure is an [`Error`] that names the cause, and the entry or the line. Output that was written before an
+//! error is incomplete and must be discarded.
+
+mod config;
+mod detect;
+mod error;
+mod package;
+pub mod path;
+mod prepare;
+mod read;
+mod tree;
+mod write;
+
+pub use config::{
+    CronJob, Database, Instances, Manifest, ManifestQuery, Parsed, RuntimeChoice, Settings, SharedDirectory,
+    parse_health, parse_manifest, parse_procfile, parse_toml,
+};
+pub use detect::{Detection, Files, Finding, Topic, detect};
+pub use error::{Error, ErrorKind, Result};
+pub use package::{Kind, Limits, Overlay, Package};
+pub use prepare::{Prepared, Request, prepare};

@@ -1,0 +1,79 @@
+//! Settings, and the files that state them.
+
+mod manifest;
+mod procfile;
+mod scp_toml;
+mod settings;
+mod values;
+
+use std::{fs::File, io::Read, path::Path};
+
+pub(crate) use manifest::parse_vars;
+pub use manifest::{Manifest, ManifestQuery, parse_manifest};
+pub use procfile::parse_procfile;
+pub use scp_toml::parse_toml;
+pub use settings::{CronJob, Database, Instances, RuntimeChoice, Settings, SharedDirectory};
+pub use values::parse_health;
+pub(crate) use values::{directory as shared_directory, prefix};
+
+use crate::{Error, Result};
+
+/// Of a configuration file.
+pub(crate) const FILE_BYTES_MAX: u64 = 1 << 20;
+
+/// What one file states.
+#[derive(Debug, Clone, Default, PartialEq, Eq)]
+pub struct Parsed {
+    pub settings: Settings,
+    pub warnings: Vec<String>,
+}
+
+pub(crate) fn read_text(path: &Path) -> Result<String> {
+    let mut bytes = Vec::new();
+    File::open(path)
+        .and_then(|file| file.take(FILE_BYTES_MAX + 1).read_to_end(&mut bytes))
+        .map_err(|error| Error::unreadable(path, &error))?;
+    decode(&path.display().to_string(), &bytes)
+}
+
+/// UTF-8, or UTF-16 with a byte order mark as PowerShell writes it. Lines end with `\n` in the result.
+pub(crate) fn decode(file: &str, bytes: &[u8]) -> Result<String> {
+    if bytes.len() as u64 > FILE_BYTES_MAX {
+        return Err(Error::settings(format!("{file} exceeds the limit of 1 MiB for a configuration file")));
+    }
+    let invalid = |line: usize| at_line(file, line, "the text is not UTF-8. Save the file as UTF-8");
+    let utf16 = |unit: fn([u8; 2]) -> u16| {
+        let units: Vec<u16> = bytes.chunks_exact(2).map(|pair| unit([pair[0], pair[1]])).collect();
+        String::from_utf16(&units).map_err(|_| invalid(1))
+    };
+    let text = match bytes {
+        [0xff, 0xfe, ..] => utf16(u16::from_le_bytes)?,
+        [0xfe, 0xff, ..] => utf16(u16::from_be_bytes)?,
+        _ if bytes.contains(&0) => return Err(invalid(1)),
+        _ => str::from_utf8(bytes).map_err(|error| invalid(line_at(bytes, error.valid_up_to())))?.to_owned(),
+    };
+    Ok(plain_lines(&text))
+}
+
+fn plain_lines(text: &str) -> String {
+    text.trim_start_matches('\u{feff}').replace("\r\n", "\n").replace('\r', "\n")
+}
+
+/// The number of the line that holds a byte, from 1.
+pub(crate) fn line_at(text: impl AsRef<[u8]>, offset: usize) -> usize {
+    text.as_ref().iter().take(offset).filter(|byte| **byte == b'\n').count() + 1
+}
+
+fn at_line(file: &str, line: usize, message: &str) -> Error {
+    Error::settings(format!("{file}, line {line}: {message}"))
+}
+
+/// The known word that an unknown one probably stands for.
+fn nearest<'a>(word: &str, known: &[&'a str]) -> Option<&'a str> {
+    let word = word.to_lowercase();
+    let scored = known.iter().map(|candidate| (strsim::jaro_winkler(&word, candidate), *candidate));
+    scored
+        .filter(|(score, _)| *score > 0.82)
+        .max_by(|a, b| a.0.total_cmp(&b.0))
+        .map(|(_, candidate)| candidate)
+}

@@ -1,0 +1,219 @@
+//! What one source (flags, a file, or detection) says about an application.
+
+use std::{collections::BTreeMap, fmt, path::PathBuf, str::FromStr};
+
+use scp_model::{
+    Name,
+    app::{HealthKind, Program, Runtime},
+    database::Engine,
+};
+
+use super::values;
+use crate::{Error, Overlay, Result};
+
+/// `None` and a missing key of a map mean "not stated". An empty command or list means "none", and so overrides a
+/// lower source.
+#[derive(Debug, Clone, Default, PartialEq, Eq)]
+pub struct Settings {
+    pub name: Option<Name>,
+    pub runtime: Option<RuntimeChoice>,
+    pub command: Option<String>,
+    pub build: Option<String>,
+    pub release: Option<String>,
+    pub instances: Option<Instances>,
+    pub memory_mib: Option<u64>,
+    pub vcpus: Option<u64>,
+    pub env: BTreeMap<String, String>,
+    pub databases: Option<Vec<Database>>,
+    pub shared: Option<Vec<SharedDirectory>>,
+    /// Of the application's own share.
+    pub share_size_mib: Option<u64>,
+    pub writable: Option<Vec<String>>,
+    /// From URL path to directory.
+    pub static_dirs: BTreeMap<String, String>,
+    pub prefix: Option<String>,
+    pub document_root: Option<String>,
+    /// From the path in the package to the local file.
+    pub overlays: BTreeMap<String, PathBuf>,
+    pub php: BTreeMap<String, String>,
+    pub inner_tls: Option<bool>,
+    pub cron: Option<Vec<CronJob>>,
+    pub health: Option<HealthKind>,
+    pub health_timeout_s: Option<u32>,
+    /// Host names in lower case, each possibly with a path. Empty: the application has no route at all.
+    pub routes: Option<Vec<String>>,
+}
+
+/// `php`, or `php7.4` for PHP in the root file system of that name.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub struct RuntimeChoice {
+    pub runtime: Runtime,
+    pub root: Option<Name>,
+}
+
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub struct Instances {
+    pub min: u32,
+    pub max: u32,
+}
+
+/// At least one of `name` and `engine` is set.
+#[derive(Debug, Clone, Default, PartialEq, Eq)]
+pub struct Database {
+    /// Without an engine, the database must exist.
+    pub name: Option<Name>,
+    /// The database is created if it does not exist.
+    pub engine: Option<Engine>,
+    /// Of `DATABASE_URL`.
+    pub scheme: Option<String>,
+    pub any_login: Option<bool>,
+}
+
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub struct SharedDirectory {
+    /// Relative to the package, or absolute.
+    pub path: String,
+    /// None: the application's own share.
+    pub share: Option<Name>,
+}
+
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub struct CronJob {
+    pub name: Name,
+    /// Five fields, or a word such as `@daily`. Only its shape is checked here.
+    pub schedule: String,
+    pub command: String,
+}
+
+impl Settings {
+    /// These settings, completed from a lower source. Maps are merged by key; a list replaces the lower one.
+    #[must_use]
+    pub fn over(self, lower: Self) -> Self {
+        fn merged<V>(upper: BTreeMap<String, V>, lower: BTreeMap<String, V>) -> BTreeMap<String, V> {
+            lower.into_iter().chain(upper).collect()
+        }
+        Self {
+            name: self.name.or(lower.name),
+            runtime: self.runtime.or(lower.runtime),
+            command: self.command.or(lower.command),
+            build: self.build.or(lower.build),
+            release: self.release.or(lower.release),
+            instances: self.instances.or(lower.instances),
+            memory_mib: self.memory_mib.or(lower.memory_mib),
+            vcpus: self.vcpus.or(lower.vcpus),
+            env: merged(self.env, lower.env),
+            databases: self.databases.or(lower.databases),
+            shared: self.shared.or(lower.shared),
+            share_size_mib: self.share_size_mib.or(lower.share_size_mib),
+            writable: self.writable.or(lower.writable),
+            static_dirs: merged(self.static_dirs, lower.static_dirs),
+            prefix: self.prefix.or(lower.prefix),
+            document_root: self.document_root.or(lower.document_root),
+            overlays: merged(self.overlays, lower.overlays),
+            php: merged(self.php, lower.php),
+            inner_tls: self.inner_tls.or(lower.inner_tls),
+            cron: self.cron.or(lower.cron),
+            health: self.health.or(lower.health),
+            health_timeout_s: self.health_timeout_s.or(lower.health_timeout_s),
+            routes: self.routes.or(lower.routes),
+        }
+    }
+
+    /// Sets the fields of a program that these settings state. A build command sets `needs_build`; nothing clears it.
+    pub fn apply(&self, program: &mut Program) {
+        fn set<T>(field: &mut T, stated: Option<T>) {
+            if let Some(stated) = stated {
+                *field = stated;
+            }
+        }
+        let command = |stated: &Option<String>| {
+            stated.clone().map(|command| Some(command).filter(|command| !command.trim().is_empty()))
+        };
+        set(&mut program.runtime, self.runtime.as_ref().map(|choice| choice.runtime));
+        set(&mut program.root, self.runtime.as_ref().map(|choice| choice.root.clone()));
+        set(&mut program.command, command(&self.command));
+        set(&mut program.build_command, command(&self.build));
+        set(&mut program.release_command, command(&self.release));
+        set(&mut program.document_root, self.document_root.clone());
+        set(&mut program.prefix, self.prefix.clone());
+        set(&mut program.writable, self.writable.clone().map(|paths| paths.into_iter().collect()));
+        set(&mut program.has_inner_tls, self.inner_tls);
+        set(&mut program.health.kind, self.health.clone());
+        set(&mut program.health.timeout_s, self.health_timeout_s);
+        program.static_dirs.extend(self.static_dirs.clone());
+        program.static_dirs.retain(|_, directory| !directory.is_empty());
+        program.php_settings.extend(self.php.clone());
+        program.needs_build |= program.build_command.is_some();
+    }
+
+    /// The overlays, for [`crate::Package::write`].
+    pub fn overlay_files(&self) -> Vec<Overlay> {
+        self.overlays
+            .iter()
+            .map(|(path, source)| Overlay { path: path.clone(), source: source.clone() })
+            .collect()
+    }
+
+    /// Checks and normalises settings that were filled from flags. The parsers of files do so themselves.
+    pub fn validated(self) -> Result<Self> {
+        values::validate(self).map_err(Error::settings)
+    }
+}
+
+impl From<Runtime> for RuntimeChoice {
+    fn from(runtime: Runtime) -> Self {
+        Self { runtime, root: None }
+    }
+}
+
+impl FromStr for RuntimeChoice {
+    type Err = String;
+
+    fn from_str(text: &str) -> std::result::Result<Self, String> {
+        let word = text.trim().to_lowercase().replace([' ', '-', ':', '@'], "");
+        let (language, version) =
+            word.split_at(word.find(|c: char| c.is_ascii_digit()).unwrap_or(word.len()));
+        let runtime = match language {
+            "nodejs" => Some(Runtime::Node),
+            "docker" => Some(Runtime::Oci),
+            "tomcat" if version.is_empty() => Some(Runtime::Java),
+            _ => Runtime::from_word(language),
+        };
+        let unknown =
+            || format!("{text:?} is not a runtime: use php, php7.4, python, node, java, static or oci");
+        match (runtime.ok_or_else(unknown)?, version) {
+            // The versions of the node's own packages need no other root.
+            (runtime, "")
+            | (runtime @ Runtime::Php, "8" | "8.2")
+            | (runtime @ Runtime::Python, "3" | "3.11")
+            | (runtime @ Runtime::Java, "17") => Ok(runtime.into()),
+            (Runtime::Static | Runtime::Oci, _) => Err(unknown()),
+            (runtime, _) => {
+                let version =
+                    if runtime == Runtime::Php && matches!(version, "7" | "74") { "7.4" } else { version };
+                Ok(Self {
+                    runtime,
+                    root: Some(Name::new(format!("{runtime}{version}")).map_err(|_| unknown())?),
+                })
+            }
+        }
+    }
+}
+
+impl fmt::Display for RuntimeChoice {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.write_str(self.root.as_ref().map_or(self.runtime.word(), Name::as_str))
+    }
+}
+
+/// An engine, or else the name of an existing database.
+impl FromStr for Database {
+    type Err = String;
+
+    fn from_str(text: &str) -> std::result::Result<Self, String> {
+        Ok(match Engine::from_word(&text.trim().to_lowercase()) {
+            Some(engine) => Self { engine: Some(engine), ..Self::default() },
+            None => Self { name: Some(values::name(text)?), ..Self::default() },
+        })
+    }
+}

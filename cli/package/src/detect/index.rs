@@ -1,0 +1,112 @@
+//! Look-ups in a package's list of files.
+
+use std::collections::BTreeSet;
+
+use regex::Regex;
+
+use super::Files;
+use crate::path;
+
+/// Directories of other people's code, and of code that does not run in production.
+const FOREIGN: [&str; 14] = [
+    "vendor",
+    "node_modules",
+    "bower_components",
+    "site-packages",
+    "third_party",
+    "test",
+    "tests",
+    "__tests__",
+    "fixtures",
+    "doc",
+    "docs",
+    "example",
+    "examples",
+    ".github",
+];
+
+pub(super) struct Index<'a> {
+    source: &'a dyn Files,
+    pub files: BTreeSet<String>,
+    pub directories: BTreeSet<String>,
+}
+
+impl<'a> Index<'a> {
+    pub fn new(source: &'a dyn Files) -> Self {
+        let mut index = Self { source, files: BTreeSet::new(), directories: BTreeSet::new() };
+        for name in source.list() {
+            // The parent of "a/b/" is "a/b".
+            let mut directory = path::parent(&name);
+            while !directory.is_empty() && index.directories.insert(directory.to_owned()) {
+                directory = path::parent(directory);
+            }
+            if !name.ends_with('/') {
+                index.files.insert(name);
+            }
+        }
+        index
+    }
+
+    pub fn has(&self, file: &str) -> bool {
+        self.files.contains(file)
+    }
+
+    pub fn first_of<'n>(&self, files: &[&'n str]) -> Option<&'n str> {
+        files.iter().copied().find(|file| self.has(file))
+    }
+
+    /// Empty if the file is missing.
+    pub fn text(&self, file: &str) -> String {
+        let bytes = self.source.read(file).unwrap_or_default();
+        match bytes.strip_prefix(b"\xff\xfe") {
+            // PowerShell's `pip freeze > requirements.txt`.
+            Some(wide) => wide.iter().step_by(2).map(|byte| char::from(*byte)).collect(),
+            None => String::from_utf8_lossy(&bytes).trim_start_matches('\u{feff}').to_owned(),
+        }
+    }
+
+    /// The files below a directory other than the root.
+    pub fn below(&self, directory: &str) -> impl Iterator<Item = &str> {
+        // '0' follows '/'.
+        self.files.range(format!("{directory}/")..format!("{directory}0")).map(String::as_str)
+    }
+
+    /// The application's own files that match, the shallowest first.
+    pub fn own(&self, matches: impl Fn(&str) -> bool) -> Vec<&str> {
+        let mut files: Vec<&str> =
+            self.files.iter().map(String::as_str).filter(|file| matches(file) && !is_foreign(file)).collect();
+        files.sort_by_cached_key(|file| depth(file));
+        files
+    }
+
+    pub fn own_named(&self, name: &str) -> Vec<&str> {
+        self.own(|file| path::file_name(file) == name)
+    }
+
+    pub fn own_with_extension(&self, extensions: &[&str]) -> Vec<&str> {
+        self.own(|file| extensions.contains(&&*path::extension(file)))
+    }
+}
+
+pub(super) fn is_foreign(name: &str) -> bool {
+    name.split('/').any(|part| FOREIGN.contains(&part))
+}
+
+/// 0 in the root.
+pub(super) fn depth(name: &str) -> usize {
+    name.matches('/').count()
+}
+
+pub(super) fn pattern(text: &str) -> Regex {
+    // Unicode's word boundaries are many times slower.
+    Regex::new(&text.replace(r"\b", r"(?-u:\b)").replace(r"\w", "[0-9A-Za-z_]"))
+        .expect("the pattern is valid")
+}
+
+/// One word for `sh`.
+pub(super) fn quoted(word: &str) -> String {
+    match word.chars().all(|c| c.is_ascii_alphanumeric() || "._/:-".contains(c)) {
+        true => word.to_owned(),
+        false => format!("'{}'", word.replace('\'', r"'\''")),
+    }
+}

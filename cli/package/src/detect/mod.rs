@@ -1,0 +1,147 @@
+//! Detection: one pure function from a package's files to settings, with the evidence for each.
+
+mod htaccess;
+mod index;
+mod node;
+mod php;
+mod python;
+mod runtime;
+mod shared;
+
+use std::fmt;
+
+use scp_model::app::{Program, Runtime};
+
+use self::index::Index;
+use crate::{Error, Kind, Result, Settings};
+
+/// The files of a package.
+pub trait Files {
+    /// Normalised paths. Those of directories end with `/`, and are needed only for empty ones.
+    fn list(&self) -> Vec<String>;
+    /// The file's content, or at least its first MiB; none if it cannot be read.
+    fn read(&self, path: &str) -> Option<Vec<u8>>;
+}
+
+#[derive(Debug, Clone, Default, PartialEq, Eq)]
+pub struct Detection {
+    /// What was detected. The runtime is always set.
+    pub settings: Settings,
+    /// Dependencies have to be installed.
+    pub needs_build: bool,
+    pub findings: Vec<Finding>,
+}
+
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub struct Finding {
+    pub topic: Topic,
+    /// The evidence. A directory ends with `/`.
+    pub file: String,
+    /// From 1.
+    pub line: Option<usize>,
+    /// What follows from it.
+    pub reason: String,
+}
+
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum Topic {
+    Runtime,
+    DocumentRoot,
+    Command,
+    Dependencies,
+    Build,
+    Release,
+    Static,
+    Shared,
+    InnerTls,
+    Prefix,
+    /// Sets nothing: the user should act.
+    Warning,
+}
+
+impl Detection {
+    /// The stated settings over the detected ones.
+    pub fn settings_under(&self, stated: &Settings) -> Settings {
+        stated.clone().over(self.settings.clone())
+    }
+
+    pub fn program(&self, stated: &Settings) -> Program {
+        let mut program = Program { needs_build: self.needs_build, ..Program::default() };
+        self.settings_under(stated).apply(&mut program);
+        program
+    }
+
+    fn note(&mut self, topic: Topic, file: &str, reason: impl Into<String>) {
+        self.findings.push(Finding::new(topic, file, reason));
+    }
+
+    fn note_at(&mut self, topic: Topic, file: &str, line: usize, reason: impl Into<String>) {
+        self.findings.push(Finding { line: Some(line), ..Finding::new(topic, file, reason) });
+    }
+}
+
+impl Finding {
+    pub(crate) fn new(topic: Topic, file: &str, reason: impl Into<String>) -> Self {
+        Self { topic, file: file.to_owned(), line: None, reason: reason.into() }
+    }
+}
+
+impl fmt::Display for Finding {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        let line = self.line.map(|line| format!(":{line}")).unwrap_or_default();
+        // A package's text must not control the terminal.
+        f.write_str(&format!("{}{line}: {}", self.file, self.reason).replace(char::is_control, "?"))
+    }
+}
+
+/// Detects how to run a package. Of `stated` it uses the runtime, the commands, the document root and
+/// Django's settings module, to settle what the files leave open.
+pub fn detect(files: &dyn Files, stated: &Settings) -> Result<Detection> {
+    let index = Index::new(files);
+    let mut found = Detection::default();
+    let runtime = runtime::choose(&index, stated, &mut found)?;
+    found.settings.runtime = Some(runtime.into());
+    match runtime {
+        Runtime::Php | Runtime::Static => {
+            let detected = runtime::document_root(&index, runtime, &mut found);
+            let root = stated.document_root.clone().unwrap_or(detected);
+            htaccess::inspect(&index, &root, &mut found);
+            if runtime == Runtime::Php {
+                let written = php::inspect(&index, stated, &root, &mut found);
+                shared::inspect(&index, written, &mut found);
+            }
+        }
+        Runtime::Python => {
+            let written = python::inspect(&index, stated, &mut found)?;
+            shared::inspect(&index, written, &mut found);
+        }
+        Runtime::Node => {
+            let written = node::inspect(&index, stated, &mut found)?;
+            shared::inspect(&index, written, &mut found);
+        }
+        Runtime::Java => check_java(&index, stated)?,
+        Runtime::Oci => {}
+    }
+    Ok(found)
+}
+
+pub(crate) fn kind(files: &dyn Files) -> Kind {
+    runtime::kind(&Index::new(files)).0
+}
+
+fn has_command(stated: &Settings) -> bool {
+    stated.command.as_ref().is_some_and(|command| !command.trim().is_empty())
+}
+
+fn check_java(index: &Index<'_>, stated: &Settings) -> Result<()> {
+    match runtime::kind(index).0 {
+        _ if has_command(stated) => Ok(()),
+        Kind::War => Ok(()),
+        Kind::Jar if runtime::has_main_class(index) => Ok(()),
+        Kind::Jar => Err(Error::detection(
+            "the JAR cannot be started: META-INF/MANIFEST.MF has no Main-Class. Push the executable JAR, or state \
+             the command with --command 'java -cp app.jar CLASS'",
+        )),
+        Kind::Files | Kind::Oci => Err(runtime::java_advice(index)),
+    }
+}

@@ -1,0 +1,127 @@
+//! Node: a server, or only the tools that build another project's assets.
+
+use scp_model::app::Runtime;
+use serde_json::Value;
+
+use super::{
+    Detection, Topic, has_command,
+    index::{Index, quoted},
+    runtime::{self, Candidate, Strength},
+    shared::{self, Written},
+};
+use crate::{Error, Result, Settings, path};
+
+const FILE: &str = "package.json";
+const SERVERS: [&str; 9] =
+    ["express", "koa", "fastify", "@hapi/hapi", "hono", "next", "nuxt", "@nestjs/core", "restify"];
+const BUNDLERS: [&str; 5] = ["vite", "react-scripts", "@angular/cli", "@vue/cli-service", "parcel"];
+/// A start script with one of these is a developer's watcher.
+const WATCHERS: [&str; 14] = [
+    "vite",
+    "react-scripts",
+    "ng",
+    "vue-cli-service",
+    "parcel",
+    "webpack",
+    "webpack-dev-server",
+    "gulp",
+    "grunt",
+    "browser-sync",
+    "live-server",
+    "wp-scripts",
+    "sass",
+    "tailwindcss",
+];
+const MAIN_FILES: [&str; 6] = ["server.js", "app.js", "index.js", "main.js", "server.mjs", "index.mjs"];
+
+/// Null if it is missing or invalid.
+fn manifest(index: &Index<'_>) -> Value {
+    serde_json::from_str(&index.text(FILE)).unwrap_or_default()
+}
+
+fn start_script(manifest: &Value) -> Option<&str> {
+    let script = manifest["scripts"]["start"].as_str()?;
+    (!script.split_whitespace().any(|word| WATCHERS.contains(&word))).then_some(script)
+}
+
+fn main_file(index: &Index<'_>, manifest: &Value) -> Option<String> {
+    let named = manifest["main"].as_str().and_then(|main| path::normalise(main).ok());
+    let named = named.into_iter().flat_map(|main| [format!("{main}.js"), main]);
+    let files: Vec<String> =
+        named.chain(MAIN_FILES.map(String::from)).filter(|file| index.has(file)).collect();
+    files.iter().find(|file| listens(index, file)).or(files.first()).cloned()
+}
+
+fn listens(index: &Index<'_>, file: &str) -> bool {
+    let text = index.text(file);
+    text.contains(".listen(") && (text.contains("require(") || text.contains("import "))
+}
+
+pub(super) fn candidate(index: &Index<'_>) -> Option<Candidate> {
+    let manifest = manifest(index);
+    let server = main_file(index, &manifest).filter(|file| listens(index, file));
+    let has_server = SERVERS.iter().any(|name| manifest["dependencies"].get(name).is_some());
+    let strength = match start_script(&manifest) {
+        _ if server.is_some() => Strength::EntryPoint,
+        Some(_) if has_server => Strength::EntryPoint,
+        Some(_) => Strength::Code,
+        None if index.has(FILE) => Strength::Hint,
+        None => return None,
+    };
+    let file = if index.has(FILE) { FILE.to_owned() } else { server? };
+    Some(Candidate { runtime: Runtime::Node, strength, file })
+}
+
+/// The sources of a browser application would be served as a blank page.
+pub(super) fn check_front_end(index: &Index<'_>, stated: &Settings) -> Result<()> {
+    let manifest = manifest(index);
+    let uses = |name: &&str| {
+        ["dependencies", "devDependencies"].iter().any(|list| manifest[list].get(name).is_some())
+    };
+    let is_unbuilt =
+        start_script(&manifest).is_none() && stated.build.is_none() && runtime::built_root(index).is_none();
+    match BUNDLERS.into_iter().find(uses) {
+        Some(bundler) if is_unbuilt && index.own_with_extension(&["php"]).is_empty() => {
+            Err(Error::detection(format!(
+                "the package holds the sources of a browser application ({FILE} uses {bundler}), but not the built \
+             files. Run `npm install && npm run build`, and push again"
+            )))
+        }
+        _ => Ok(()),
+    }
+}
+
+pub(super) fn inspect(index: &Index<'_>, stated: &Settings, found: &mut Detection) -> Result<Vec<Written>> {
+    if index.has(FILE)
+        && let Err(error) = serde_json::from_str::<Value>(&index.text(FILE))
+    {
+        return Err(Error::detection(format!("{FILE} is not valid JSON: {error}")));
+    }
+    let manifest = manifest(index);
+    let has_dependencies = manifest["dependencies"].as_object().is_some_and(|list| !list.is_empty());
+    let is_installed = index.below("node_modules").next().is_some();
+    if (has_dependencies || manifest["scripts"]["build"].is_string()) && !is_installed {
+        found.needs_build = true;
+        found.note(Topic::Dependencies, FILE, "the package has no node_modules/, so it is built with npm");
+    }
+    let main = main_file(index, &manifest);
+    let (command, file) = match (manifest["scripts"]["start"].is_string(), &main) {
+        (true, Some(main)) if start_script(&manifest).is_none() && listens(index, main) => {
+            (format!("node {}", quoted(main)), main.as_str())
+        }
+        (true, _) => ("npm start".to_owned(), FILE),
+        (false, Some(main)) => (format!("node {}", quoted(main)), main.as_str()),
+        (false, None) if has_command(stated) => (String::new(), FILE),
+        (false, None) => {
+            return Err(Error::detection(format!(
+                "no command was detected: there is neither a start script in {FILE} nor a main file. State it, \
+                 for example with --command 'node src/server.js'"
+            )));
+        }
+    };
+    if !command.is_empty() {
+        found.note(Topic::Command, file, format!("the command is `{command}`"));
+        found.settings.command = Some(command);
+    }
+    Ok(shared::upload_settings(index, &["js", "mjs", "cjs", "ts"]))
+}

@@ -1,0 +1,200 @@
+//! Django's settings, as far as their text shows them. What is computed or read from the environment stays unknown.
+
+use std::{collections::BTreeMap, sync::LazyLock};
+
+use regex::Regex;
+
+use super::gunicorn;
+use crate::{
+    Settings,
+    config::{self, line_at},
+    detect::{
+        Detection, Topic,
+        index::{Index, depth, pattern, quoted},
+        shared::Written,
+    },
+    path,
+};
+
+const MODULE_VARIABLE: &str = "DJANGO_SETTINGS_MODULE";
+/// Of `from .base import *`; it also ends cycles.
+const IMPORT_DEPTH_MAX: usize = 3;
+const IMPORTS_MAX: usize = 4;
+
+static MODULE: LazyLock<Regex> =
+    LazyLock::new(|| pattern(r#"DJANGO_SETTINGS_MODULE['"][\s,\]=]*['"]([\w.]+)"#));
+static IMPORT: LazyLock<Regex> = LazyLock::new(|| pattern(r"(?m)^from\s+(\.?)([\w.]+)\s+import\s+\*"));
+static ASSIGNMENT: LazyLock<Regex> = LazyLock::new(|| pattern(r"(?m)^([A-Z_]+)\s*=\s*([^#\r\n]+)"));
+static LITERAL: LazyLock<Regex> = LazyLock::new(|| pattern(r#"['"]([^'"]*)['"]"#));
+static ANCHOR: LazyLock<Regex> = LazyLock::new(|| pattern(r"\b(__file__|[A-Z][A-Z_]+)\b"));
+static UP: LazyLock<Regex> = LazyLock::new(|| pattern(r"dirname\(|\.parents\[([0-9])\]|\.parent\b"));
+
+struct Assignment {
+    file: String,
+    line: usize,
+    expression: String,
+    /// The expression as a path: in the package, or absolute.
+    path: Option<String>,
+}
+
+type Assignments = BTreeMap<String, Assignment>;
+
+pub(super) fn manage_py<'a>(index: &'a Index<'_>) -> Option<&'a str> {
+    let is_django = |file: &&str| depth(file) <= 1 && index.text(file).to_lowercase().contains("django");
+    index.own_named("manage.py").into_iter().find(is_django)
+}
+
+pub(super) fn inspect(
+    index: &Index<'_>,
+    manage: &str,
+    stated: &Settings,
+    found: &mut Detection,
+) -> Option<Written> {
+    let base = path::parent(manage);
+    let module = stated.env.get(MODULE_VARIABLE).cloned();
+    let module = module.or_else(|| Some(MODULE.captures(&index.text(manage))?[1].to_owned()));
+    let mut settings = Assignments::new();
+    let file = module.and_then(|module| module_file(index, base, &module));
+    if let Some(file) = file.or_else(|| Some((*index.own_named("settings.py").first()?).to_owned())) {
+        read(index, base, &file, 0, &mut settings);
+    }
+    command(index, base, &settings, found);
+    let manage_command = |task: &str| format!("python {} {task} --noinput", quoted(manage));
+    found.settings.release = Some(manage_command("migrate"));
+    found.note(Topic::Release, manage, "each release runs `migrate` first");
+    // Without STATIC_ROOT, collectstatic fails.
+    if let Some(root) = settings.get("STATIC_ROOT") {
+        found.settings.build = Some(manage_command("collectstatic"));
+        found.note_at(Topic::Build, &root.file, root.line, "the build runs `collectstatic`");
+    }
+    serve(&settings, "STATIC", found);
+    serve(&settings, "MEDIA", found);
+    warn(index, &settings, found);
+    let media = settings.get("MEDIA_ROOT")?;
+    let (file, evidence) = (media.file.clone(), "it is Django's MEDIA_ROOT".to_owned());
+    Some(Written {
+        directory: media.path.clone()?,
+        file,
+        line: Some(media.line),
+        evidence,
+        is_certain: false,
+    })
+}
+
+fn module_file(index: &Index<'_>, base: &str, module: &str) -> Option<String> {
+    let stem = path::join(base, &module.replace('.', "/"));
+    [format!("{stem}.py"), format!("{stem}/__init__.py")].into_iter().find(|file| index.has(file))
+}
+
+fn read(index: &Index<'_>, base: &str, file: &str, depth: usize, settings: &mut Assignments) {
+    let text = index.text(file);
+    for import in IMPORT.captures_iter(&text).take(IMPORTS_MAX).filter(|_| depth < IMPORT_DEPTH_MAX) {
+        let from = if import[1].is_empty() { base } else { path::parent(file) };
+        if let Some(imported) = module_file(index, from, &import[2]) {
+            read(index, base, &imported, depth + 1, settings);
+        }
+    }
+    for (line, assignment) in
+        (1..).zip(text.lines()).filter_map(|(line, text)| Some((line, ASSIGNMENT.captures(text)?)))
+    {
+        let expression = assignment[2].trim().to_owned();
+        let path = evaluate(&expression, file, settings);
+        settings
+            .insert(assignment[1].to_owned(), Assignment { file: file.to_owned(), line, expression, path });
+    }
+}
+
+/// Understands `__file__` and earlier names, `dirname`, `.parent`, and the strings that are joined to them.
+fn evaluate(expression: &str, file: &str, settings: &Assignments) -> Option<String> {
+    let is_complete = expression.matches('(').count() == expression.matches(')').count();
+    if !is_complete || expression.contains(['{', '%']) {
+        return None;
+    }
+    let code = LITERAL.replace_all(expression, "");
+    if ["env", "config(", " if "].iter().any(|word| code.contains(word)) {
+        return None;
+    }
+    let literals: Vec<String> =
+        LITERAL.captures_iter(expression).map(|literal| literal[1].to_owned()).collect();
+    let mut start = match ANCHOR.find(&code).map(|anchor| anchor.as_str()) {
+        Some("__file__") => file.to_owned(),
+        Some(name) => settings.get(name)?.path.clone()?,
+        None if code.trim().is_empty() && !literals.is_empty() => {
+            return config::shared_directory(&literals.concat()).ok();
+        }
+        None => return None,
+    };
+    for up in UP.captures_iter(&code) {
+        let extra: usize = up.get(1).and_then(|index| index.as_str().parse().ok()).unwrap_or_default();
+        start += &"/..".repeat(extra + 1);
+    }
+    let inside = path::normalise(&format!("./{start}/{}", literals.join("/"))).ok()?;
+    Some(if start.starts_with('/') && !start.starts_with("/..") { format!("/{inside}") } else { inside })
+}
+
+fn literal(assignment: &Assignment) -> Option<&str> {
+    let found = LITERAL.captures(&assignment.expression)?;
+    Some(found.get(1)?.as_str()).filter(|_| found[0].len() == assignment.expression.len())
+}
+
+fn command(index: &Index<'_>, base: &str, settings: &Assignments, found: &mut Detection) {
+    let named = settings.get("WSGI_APPLICATION").and_then(|setting| {
+        let (module, object) = literal(setting)?.rsplit_once('.')?;
+        Some((module_file(index, base, module)?, format!("{module}:{object}")))
+    });
+    let by_file = || {
+        let file = index.own_named("wsgi.py").into_iter().find(|file| path::is_within(file, base))?;
+        let module = file[base.len()..].trim_start_matches('/').trim_end_matches(".py").replace('/', ".");
+        Some((file.to_owned(), format!("{module}:application")))
+    };
+    if let Some((file, target)) = named.or_else(by_file) {
+        let command = gunicorn(base, &target);
+        found.note(Topic::Command, &file, format!("the command is `{command}`"));
+        found.settings.command = Some(command);
+    }
+}
+
+/// Django itself serves neither static files nor media in production.
+fn serve(settings: &Assignments, family: &str, found: &mut Detection) {
+    let Some(url) = settings.get(&format!("{family}_URL")) else { return };
+    let root = settings.get(&format!("{family}_ROOT")).and_then(|root| root.path.as_deref());
+    let directory = root.and_then(|root| config::shared_directory(root).ok());
+    match (literal(url).map(config::prefix), directory) {
+        (Some(Ok(prefix)), Some(directory)) if !prefix.is_empty() => {
+            found.note_at(
+                Topic::Static,
+                &url.file,
+                url.line,
+                format!("{prefix}/ is served from {directory}/"),
+            );
+            found.settings.static_dirs.insert(prefix, directory);
+        }
+        (Some(Ok(prefix)), None) => {
+            let reason = format!(
+                "{family}_ROOT is not set to a plain path, so {prefix}/ is not served. Set it, or name the directory \
+                 under [static] in scp.toml"
+            );
+            found.note_at(Topic::Warning, &url.file, url.line, reason);
+        }
+        _ => {}
+    }
+}
+
+fn warn(index: &Index<'_>, settings: &Assignments, found: &mut Detection) {
+    if let Some(hosts) = settings.get("ALLOWED_HOSTS").filter(|hosts| hosts.expression == "[]") {
+        let reason = "ALLOWED_HOSTS is empty, so Django answers every request with 400. Add the application's host names";
+        found.note_at(Topic::Warning, &hosts.file, hosts.line, reason);
+    }
+    let Some(databases) = settings.get("DATABASES") else { return };
+    let mut texts =
+        settings.values().map(|setting| &setting.file).collect::<std::collections::BTreeSet<_>>().into_iter();
+    let reads_url = texts.any(|file| index.text(file).to_lowercase().contains("database_url"));
+    let text = index.text(&databases.file);
+    if let Some(offset) =
+        text.find("backends.sqlite3").filter(|_| !reads_url && text.matches("db.backends.").count() == 1)
+    {
+        let reason = "the database is SQLite: each instance has its own file, which is lost with the instance. Read \
+                      DATABASE_URL in the settings, and push with --db postgres";
+        found.note_at(Topic::Warning, &databases.file, line_at(&text, offset), reason);
+    }
+}

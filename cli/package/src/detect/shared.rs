@@ -1,0 +1,166 @@
+//! Directories that an application probably writes to, and that its instances should therefore share.
+//!
+//! A share is seeded once and then hides what later releases bring. So a directory with code is never shared, and a
+//! name that is as often used for shipped files counts only while the directory is empty.
+
+use std::sync::LazyLock;
+
+use regex::Regex;
+
+use super::{
+    Detection, Finding, Topic,
+    index::{Index, depth, is_foreign, pattern},
+};
+use crate::{SharedDirectory, config, path};
+
+const USUAL: [&str; 14] = [
+    "uploads",
+    "upload",
+    "uploaded",
+    "uploaded_files",
+    "user_uploads",
+    "userfiles",
+    "attachments",
+    "avatars",
+    "media",
+    "files",
+    "cache",
+    "thumbs",
+    "thumbnails",
+    "subidas",
+];
+const USUAL_IF_EMPTY: [&str; 7] =
+    ["data", "storage", "documents", "photos", "downloads", "exports", "sessions"];
+/// Below these, a usual name belongs to the code.
+const CODE_DIRECTORIES: [&str; 16] = [
+    "src",
+    "lib",
+    "libs",
+    "libraries",
+    "system",
+    "core",
+    "themes",
+    "templates",
+    "views",
+    "plugins",
+    "static",
+    "dist",
+    "js",
+    "css",
+    "wp-admin",
+    "wp-includes",
+];
+/// Frameworks keep compiled code there, which belongs to one release.
+const COMPILED: [&str; 5] = ["var/cache", "app/cache", "bootstrap/cache", "storage/framework", "tmp/cache"];
+const CODE: [&str; 18] = [
+    "php", "phtml", "inc", "py", "js", "mjs", "cjs", "ts", "jsx", "tsx", "vue", "css", "twig", "tpl", "ejs",
+    "sh", "class", "jar",
+];
+const DEPTH_MAX: usize = 3;
+/// Of an index.php that only prevents a listing.
+const GUARD_BYTES_MAX: usize = 2000;
+
+static UPLOAD_SETTING: LazyLock<Regex> = LazyLock::new(|| {
+    pattern(
+        r#"(?i)(?:upload_?(?:folder|dir|directory|path)['"\]\s]*=|multer\(\{\s*dest\s*:)([^\n'"]*)['"]([\w./-]+)['"]\s*(?:[;)}\n]|$)"#,
+    )
+});
+static GUARD: LazyLock<Regex> =
+    LazyLock::new(|| pattern(r"(?m)^[^*/#\n]*(\$|\b(include|require|function|class))"));
+
+/// A directory that the code shows to be written to. It need not exist.
+pub(super) struct Written {
+    pub directory: String,
+    pub file: String,
+    pub line: Option<usize>,
+    pub evidence: String,
+    /// The directory is for uploads by definition, so scripts in it are not the application's code.
+    pub is_certain: bool,
+}
+
+pub(super) fn inspect(index: &Index<'_>, mut written: Vec<Written>, found: &mut Detection) {
+    written.extend(index.directories.iter().filter_map(|directory| by_name(index, directory)));
+    written.retain(|candidate| config::shared_directory(&candidate.directory).is_ok());
+    // Outer directories first; of equal ones, the first keeps its evidence.
+    written.sort_by(|a, b| a.directory.cmp(&b.directory));
+    written.dedup_by(|later, earlier| later.directory == earlier.directory);
+    let mut shared: Vec<SharedDirectory> = Vec::new();
+    for Written { directory, file, line, evidence, is_certain } in written {
+        let is_compiled = COMPILED.iter().any(|compiled| path::is_within(&directory, compiled));
+        let is_covered = shared.iter().any(|outer| path::is_within(&directory, &outer.path));
+        if is_compiled || is_covered || index.has(&directory) || (!is_certain && has_code(index, &directory))
+        {
+            continue;
+        }
+        let reason = format!("{directory}/ is shared between instances: {evidence}");
+        found.findings.push(Finding { topic: Topic::Shared, file, line, reason });
+        let is_sqlite = |file: &&str| ["sqlite", "sqlite3", "db"].contains(&&*path::extension(file));
+        if let Some(database) = index.below(&directory).find(is_sqlite) {
+            let reason =
+                "SQLite's locks do not work across servers. Use --instances 1, or a managed database";
+            found.note(Topic::Warning, database, reason);
+        }
+        shared.push(SharedDirectory { path: directory, share: None });
+    }
+    found.settings.shared = Some(shared).filter(|shared| !shared.is_empty());
+}
+
+fn by_name(index: &Index<'_>, directory: &str) -> Option<Written> {
+    let name = path::file_name(directory).to_lowercase();
+    let is_empty = || index.below(directory).all(|file| is_placeholder(index, file));
+    let holds_compiled = || index.directories.contains(&format!("{directory}/framework"));
+    let is_usual =
+        USUAL.contains(&&*name) || (USUAL_IF_EMPTY.contains(&&*name) && is_empty() && !holds_compiled());
+    let is_in_code = path::parent(directory).split('/').any(|part| CODE_DIRECTORIES.contains(&part));
+    // Deep in a package, "media" and "files" are usually part of a module.
+    let is_near = depth(directory) <= 1 || name.contains("upload") || is_empty();
+    (is_usual && is_near && depth(directory) <= DEPTH_MAX && !is_in_code && !is_foreign(directory)).then(
+        || Written {
+            directory: directory.to_owned(),
+            file: format!("{directory}/"),
+            line: None,
+            evidence: "its name suggests that the application writes to it".to_owned(),
+            is_certain: false,
+        },
+    )
+}
+
+fn is_placeholder(index: &Index<'_>, file: &str) -> bool {
+    let name = path::file_name(file).to_lowercase();
+    match &*name {
+        "index.php" => {
+            let text = index.text(file);
+            text.len() <= GUARD_BYTES_MAX && !GUARD.is_match(&text)
+        }
+        "index.html" | "index.htm" | "web.config" | "empty" | "_dummy" => true,
+        _ => name.starts_with('.') || name.starts_with("readme"),
+    }
+}
+
+fn has_code(index: &Index<'_>, directory: &str) -> bool {
+    index.below(directory).any(|file| CODE.contains(&&*path::extension(file)) && !is_placeholder(index, file))
+}
+
+/// Flask's `UPLOAD_FOLDER`, multer's `dest` and the like.
+pub(super) fn upload_settings(index: &Index<'_>, extensions: &[&str]) -> Vec<Written> {
+    let in_file = |file: &str| {
+        let text = index.text(file);
+        let setting = UPLOAD_SETTING.captures(&text)?;
+        let is_beside = ["__dirname", "__file__", "root_path"].iter().any(|word| setting[1].contains(word));
+        let directory = match is_beside {
+            true => path::normalise(&format!("./{}/{}", path::parent(file), &setting[2])).ok()?,
+            false => config::shared_directory(&setting[2]).ok()?,
+        };
+        let line = Some(config::line_at(&text, setting.get(0)?.start()));
+        let evidence = "this line sets it as the directory for uploads".to_owned();
+        let is_temporary = directory == "/tmp";
+        (!is_temporary).then(|| Written {
+            directory,
+            file: file.to_owned(),
+            line,
+            evidence,
+            is_certain: false,
+        })
+    };
+    index.own_with_extension(extensions).into_iter().filter_map(in_file).collect()
+}

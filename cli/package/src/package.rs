@@ -1,0 +1,369 @@
+//! A package after reading: without its top folder, unwrapped, and with its links checked.
+
+use std::{
+    collections::BTreeMap,
+    io::Write,
+    path::{Path, PathBuf},
+};
+
+use crate::{
+    Error, ErrorKind, Files, Result, detect, path,
+    read::{self, Unpacked},
+    tree::{Entry, FileEntry, Location, Tree},
+    write,
+};
+
+/// May hold secrets, and are therefore never written.
+pub(crate) const CONFIG_FILES: [&str; 3] = ["scp.toml", "manifest.yml", "manifest.yaml"];
+pub(crate) const PROCFILE: &str = "Procfile";
+pub(crate) const VENV_MARKER: &str = "pyvenv.cfg";
+/// Directories that mean something by their name, even if they are alone.
+const NO_TOP_FOLDERS: [&str; 3] = ["public", "WEB-INF", "META-INF"];
+/// Detection reads no more of a file.
+const READ_BYTES_MAX: u64 = 1 << 20;
+/// A WAR in a ZIP in a ZIP, as downloads of build artifacts are.
+const NESTING_MAX: usize = 2;
+
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub struct Limits {
+    /// Of all files, unpacked.
+    pub bytes: u64,
+    /// Files, directories and links.
+    pub entries: usize,
+}
+
+impl Default for Limits {
+    fn default() -> Self {
+        Self { bytes: 2 << 30, entries: 200_000 }
+    }
+}
+
+impl Limits {
+    const REMEDY: &str = "Leave out backups, dumps and uploads; in a directory, list them in .scpignore";
+
+    pub(crate) fn check_bytes(self, bytes: u64, name: &str) -> Result<()> {
+        if bytes <= self.bytes {
+            return Ok(());
+        }
+        Err(Error::package(format!(
+            "the package exceeds the limit of {} MiB unpacked at {name:?}. {}",
+            self.bytes >> 20,
+            Self::REMEDY
+        )))
+    }
+
+    pub(crate) fn check_entries(self, entries: usize, name: &str) -> Result<()> {
+        if entries <= self.entries {
+            return Ok(());
+        }
+        Err(Error::package(format!(
+            "the package exceeds the limit of {} entries at {name:?}. {}",
+            self.entries,
+            Self::REMEDY
+        )))
+    }
+}
+
+/// What a package is written as.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum Kind {
+    /// Its files.
+    Files,
+    /// The single file `app.war`.
+    War,
+    /// The single file `app.jar`.
+    Jar,
+    /// The files of an OCI image layout or of `docker save`.
+    Oci,
+}
+
+/// A local file that is laid over the package.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub struct Overlay {
+    /// In the package, or inside its WAR or JAR.
+    pub path: String,
+    pub source: PathBuf,
+}
+
+/// As [`Files`], a WAR or JAR shows what is inside it.
+#[derive(Debug, Clone)]
+pub struct Package {
+    tree: Tree,
+    kind: Kind,
+    limits: Limits,
+    /// The ZIP that the tree is identical to. A WAR or JAR is then written unchanged, signatures included.
+    original: Option<FileEntry>,
+    config: BTreeMap<&'static str, FileEntry>,
+    top_folder: String,
+    warnings: Vec<String>,
+}
+
+impl Package {
+    pub fn open(path: impl AsRef<Path>) -> Result<Self> {
+        Self::open_with(path.as_ref(), Limits::default())
+    }
+
+    pub fn open_with(path: &Path, limits: Limits) -> Result<Self> {
+        let metadata = path.metadata().map_err(|error| Error::unreadable(path, &error))?;
+        let unpacked = if metadata.is_dir() {
+            read::directory(path, limits)
+        } else if metadata.is_file() {
+            read::archive(&read::local_file(path, &metadata), limits)
+        } else {
+            Err(Error::package("it is not a file or a directory. Save the archive to a file, and push that"))
+        };
+        let mut package = Self {
+            tree: Tree::default(),
+            kind: Kind::Files,
+            limits,
+            original: None,
+            config: BTreeMap::new(),
+            top_folder: String::new(),
+            warnings: Vec::new(),
+        };
+        match unpacked.and_then(|unpacked| package.adopt(unpacked, &path.to_string_lossy(), 0)) {
+            Ok(()) => Ok(package),
+            Err(error) if error.kind == ErrorKind::Package => {
+                Err(Error::package(format!("{}: {error}", path.display())))
+            }
+            Err(error) => Err(error),
+        }
+    }
+
+    pub fn kind(&self) -> Kind {
+        self.kind
+    }
+
+    /// The folders that were removed from the start of all paths; empty if there were none.
+    pub fn top_folder(&self) -> &str {
+        &self.top_folder
+    }
+
+    /// What was left out, other than litter and configuration.
+    pub fn warnings(&self) -> &[String] {
+        &self.warnings
+    }
+
+    pub fn file_count(&self) -> usize {
+        self.tree.files().count()
+    }
+
+    /// Of all files, unpacked.
+    pub fn size_bytes(&self) -> u64 {
+        self.tree.files().map(|(_, file)| file.content.size).sum()
+    }
+
+    /// Writes the normalised tar.zst.
+    pub fn write(&self, overlays: &[Overlay], writer: impl Write) -> Result<()> {
+        let Self { tree, kind, original, .. } = self.clone().with_overlays(overlays)?;
+        let name = match kind {
+            Kind::Files | Kind::Oci => return write::tar_zst(&tree, writer),
+            Kind::War => "app.war",
+            Kind::Jar => "app.jar",
+        };
+        let file = match original {
+            Some(file) => file,
+            None => write::zip(&tree)?,
+        };
+        // The time of a download says nothing about the application.
+        let file = FileEntry { mtime_s: write::FIXED_MTIME_S, is_executable: false, ..file };
+        write::tar_zst(&Tree { entries: [(name.to_owned(), Entry::File(file))].into() }, writer)
+    }
+
+    pub fn with_overlays(mut self, overlays: &[Overlay]) -> Result<Self> {
+        for Overlay { path, source } in overlays {
+            let metadata = source.metadata().map_err(|error| Error::unreadable(source, &error))?;
+            if !metadata.is_file() {
+                return Err(Error::settings(format!(
+                    "the overlay {} is not a file. Name each file separately",
+                    source.display()
+                )));
+            }
+            self.replace(path, read::local_file(source, &metadata))?;
+        }
+        Ok(self)
+    }
+
+    /// Lays one of the package's own files over another path.
+    pub(crate) fn copy_within(&mut self, source: &str, path: &str) -> Result<()> {
+        let file = self.tree.file(source).cloned().ok_or_else(|| {
+            Error::settings(format!(
+                "the overlay {source:?} is not in the archive. To use a local file, put scp.toml beside the archive"
+            ))
+        })?;
+        self.replace(path, file)
+    }
+
+    fn replace(&mut self, path: &str, mut file: FileEntry) -> Result<()> {
+        let refusal = |fault: &str| Error::settings(format!("the overlay's path {path:?} {fault}"));
+        let name = path::normalise(path).map_err(|fault| refusal(&fault.to_string()))?;
+        let name =
+            path::join(&self.tree.resolve(path::parent(&name)).map_err(refusal)?, path::file_name(&name));
+        if self.kind == Kind::Oci {
+            return Err(refusal("cannot be laid over an OCI image. Build the file into the image"));
+        }
+        if self.tree.is_directory(&name) {
+            return Err(refusal("is a directory of the package. Add the file's name"));
+        }
+        if CONFIG_FILES.contains(&&*name) {
+            return Err(refusal("is a configuration file, which is never deployed"));
+        }
+        if let Some(Entry::File(old)) = self.tree.entries.remove(&name) {
+            file.is_executable |= old.is_executable;
+        }
+        self.original = None;
+        self.tree.insert(name.clone(), Entry::File(file))?;
+        self.tree.check_links()?;
+        self.limits.check_bytes(self.size_bytes(), &name)
+    }
+
+    /// Leaves out a local file with settings, if it is in the package's directory.
+    pub(crate) fn omit_local(&mut self, local: &Path) {
+        let Ok(local) = local.canonicalize() else { return };
+        self.tree.entries.retain(|_, entry| match entry {
+            Entry::File(file) => !matches!(&file.content.location, Location::Local(path) if *path == local),
+            Entry::Directory | Entry::Link(_) => true,
+        });
+    }
+
+    /// Makes a directory or an archive inside the package the package. Returns whether there is one at the path.
+    pub(crate) fn narrow(&mut self, name: &str) -> Result<bool> {
+        let unpacked = if let Some(file) = self.tree.file(name) {
+            read::archive(file, self.limits)?
+        } else if matches!(self.tree.entries.get(name), Some(Entry::Directory)) {
+            Unpacked { tree: std::mem::take(&mut self.tree).subtree(name), original: None }
+        } else {
+            return Ok(false);
+        };
+        self.adopt(unpacked, name, 1).map(|()| true)
+    }
+
+    /// `scp.toml`, `manifest.yml`, `manifest.yaml` or `Procfile` from the package's root.
+    pub(crate) fn config_file(&self, name: &str) -> Option<&FileEntry> {
+        self.config.get(name)
+    }
+
+    pub(crate) fn has_directory(&self, name: &str) -> bool {
+        self.tree.is_directory(name)
+    }
+
+    fn adopt(&mut self, unpacked: Unpacked, name: &str, depth: usize) -> Result<()> {
+        (self.tree, self.original) = (unpacked.tree, unpacked.original);
+        let entries = self.tree.entries.len();
+        self.drop_virtual_environments();
+        let is_war = path::extension(name) == "war" && self.original.is_some();
+        let has_top_folder = self.strip_top_folder();
+        self.tree.check_links()?;
+        for name in CONFIG_FILES.into_iter().chain([PROCFILE]) {
+            if let Some(file) = self.tree.file(name) {
+                self.config.entry(name).or_insert_with(|| file.clone());
+            }
+        }
+        self.drop_config_files();
+        if has_top_folder || self.tree.entries.len() != entries {
+            self.original = None;
+        }
+        if self.tree.files().next().is_none() {
+            return Err(Error::package(
+                "the package is empty: it has no files of an application. Check the path, and .cfignore or \
+                 .scpignore if there is one",
+            ));
+        }
+        if let Some((name, file)) = self.wrapped_archive().filter(|_| depth < NESTING_MAX) {
+            let within = |error: Error| Error { message: format!("{name}: {error}"), ..error };
+            let unpacked = read::archive(&file, self.limits).map_err(within)?;
+            return self.adopt(unpacked, &name, depth + 1).map_err(within);
+        }
+        // A WAR of pages only needs no WEB-INF.
+        if is_war && detect::kind(self) != Kind::War {
+            self.tree.insert("WEB-INF".to_owned(), Entry::Directory)?;
+        }
+        self.kind = detect::kind(self);
+        Ok(())
+    }
+
+    /// If a configuration file is a link, its target holds the secrets.
+    fn drop_config_files(&mut self) {
+        for name in CONFIG_FILES {
+            if self.tree.file(name).is_some()
+                && let Ok(target) = self.tree.resolve(name)
+            {
+                self.tree.entries.remove(&target);
+                self.tree.entries.remove(name);
+            }
+        }
+    }
+
+    /// They hold absolute paths of the developer's computer, and the build creates a new one.
+    fn drop_virtual_environments(&mut self) {
+        let markers = self.tree.files().filter(|(name, _)| path::file_name(name) == VENV_MARKER);
+        let directories: Vec<String> = markers.map(|(name, _)| path::parent(name).to_owned()).collect();
+        for directory in directories.into_iter().filter(|directory| !directory.is_empty()) {
+            self.tree.remove(&directory);
+            self.warnings.push(format!("{directory}/ is a Python virtual environment, and is left out"));
+        }
+    }
+
+    fn strip_top_folder(&mut self) -> bool {
+        let mut top = String::new();
+        for (index, (name, entry)) in self.tree.entries.iter().enumerate() {
+            let is_folder =
+                matches!(entry, Entry::Directory) && !NO_TOP_FOLDERS.contains(&path::file_name(name));
+            if !is_folder || !self.tree.entries.keys().skip(index).all(|other| path::is_within(other, name)) {
+                break;
+            }
+            top.clone_from(name);
+        }
+        if top.is_empty() {
+            return false;
+        }
+        self.tree = std::mem::take(&mut self.tree).subtree(&top);
+        self.top_folder = path::join(&self.top_folder, &top);
+        true
+    }
+
+    /// The package's only archive, if nothing but documents and dumps comes with it.
+    fn wrapped_archive(&mut self) -> Option<(String, FileEntry)> {
+        let is_companion = |name: &str| {
+            ["", "md", "txt", "pdf", "sql", "sha1", "sha256", "md5", "asc"].contains(&&*path::extension(name))
+                || name.ends_with(".sql.gz")
+        };
+        let (name, file) = {
+            let mut others = self.tree.files().filter(|(name, _)| !is_companion(name));
+            let (name, file) = others.next().filter(|_| others.next().is_none())?;
+            (name.to_owned(), file.clone())
+        };
+        let left_out: Vec<&str> = self
+            .tree
+            .files()
+            .map(|(other, _)| other)
+            .filter(|other| *other != name && *other != PROCFILE)
+            .collect();
+        let is_wrapped = match &*path::extension(&name) {
+            // A start script in bin/ is part of an application.
+            "war" | "jar" => left_out.iter().all(|other| !other.starts_with("bin/")),
+            "zip" | "tar" | "tgz" | "gz" | "zst" => left_out.is_empty(),
+            _ => false,
+        };
+        if is_wrapped && let Some(first) = left_out.first() {
+            let count = left_out.len();
+            self.warnings.push(format!("only {name} is deployed; files left out: {count}, such as {first}"));
+        }
+        is_wrapped.then_some((name, file))
+    }
+}
+
+impl Files for Package {
+    fn list(&self) -> Vec<String> {
+        let listed = |(name, entry): (&String, &Entry)| match entry {
+            Entry::Directory => Some(format!("{name}/")),
+            Entry::File(_) => Some(name.clone()),
+            Entry::Link(_) => self.tree.file(name).map(|_| name.clone()),
+        };
+        self.tree.entries.iter().filter_map(listed).collect()
+    }
+
+    fn read(&self, path: &str) -> Option<Vec<u8>> {
+        self.tree.file(path)?.content.head(READ_BYTES_MAX).ok()
+    }
+}

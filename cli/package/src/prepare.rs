@@ -1,0 +1,294 @@
+//! Everything that a push does before it contacts a server.
+
+use std::{
+    collections::BTreeMap,
+    io::Write,
+    path::{Path, PathBuf},
+};
+
+use scp_model::{
+    Name,
+    app::{Program, Runtime},
+};
+
+use crate::{
+    Detection, Error, Finding, Kind, ManifestQuery, Package, Parsed, Result, Settings, Topic, config, detect,
+    package::PROCFILE, parse_manifest, parse_procfile, parse_toml, path,
+};
+
+const TOML: [&str; 1] = ["scp.toml"];
+const MANIFESTS: [&str; 2] = ["manifest.yml", "manifest.yaml"];
+
+#[derive(Debug, Clone, Default)]
+pub struct Request {
+    /// The package. None: the manifest's `path`, or the working directory.
+    pub path: Option<PathBuf>,
+    /// An `scp.toml` to use instead of the one beside or in the package.
+    pub config: Option<PathBuf>,
+    /// The same for `manifest.yml`.
+    pub manifest: Option<PathBuf>,
+    /// Values of the manifest's `((name))`. They win over `vars_files`, of which the last wins.
+    pub vars: BTreeMap<String, String>,
+    pub vars_files: Vec<PathBuf>,
+    pub flags: Settings,
+}
+
+/// A package with its stated settings. Detection is a second step, because the stated name leads to the existing
+/// application, whose runtime and command may settle what the package leaves open.
+#[derive(Debug, Clone)]
+pub struct Prepared {
+    /// With the overlays laid over it.
+    pub package: Package,
+    /// Flags over `scp.toml` over `manifest.yml` over `Procfile`.
+    pub stated: Settings,
+    /// From the name of the package's file or directory, for when none is stated.
+    pub default_name: Option<Name>,
+    /// The configuration files that were used.
+    pub sources: Vec<String>,
+    /// About the package and those files. Detection has its own.
+    pub warnings: Vec<String>,
+}
+
+impl Prepared {
+    /// Detects what is not stated. `earlier` is what earlier pushes stated; it ranks below `stated`. Findings about
+    /// settings that either of them overrides are dropped.
+    pub fn detect(&self, earlier: &Settings) -> Result<Detection> {
+        let stated = self.stated.clone().over(earlier.clone());
+        let mut detection = detect(&self.package, &stated)?;
+        let program = detection.program(&stated);
+        detection.findings.retain(|finding| !is_overridden(finding.topic, &stated));
+        if let Some(shared) = &stated.shared.as_ref().filter(|shared| !shared.is_empty()) {
+            for found in detection.settings.shared.iter().flatten() {
+                let overlaps =
+                    |path: &str| path::is_within(&found.path, path) || path::is_within(path, &found.path);
+                if !shared.iter().any(|directory| overlaps(&directory.path)) {
+                    let reason = "it is probably written to, but is not among the stated shared directories";
+                    detection.findings.push(Finding::new(
+                        Topic::Warning,
+                        &format!("{}/", found.path),
+                        reason,
+                    ));
+                }
+            }
+        }
+        self.check(&program)?;
+        Ok(detection)
+    }
+
+    /// Writes the normalised tar.zst, with the overlays.
+    pub fn write(&self, writer: impl Write) -> Result<()> {
+        self.package.write(&[], writer)
+    }
+
+    fn check(&self, program: &Program) -> Result<()> {
+        let root = &program.document_root;
+        let is_served = matches!(program.runtime, Runtime::Php | Runtime::Static);
+        if is_served && program.build_command.is_none() && !self.package.has_directory(root) {
+            let hint = match self.package.top_folder() {
+                "" => "Correct it, or use \".\" for the whole package".to_owned(),
+                top => format!("Paths start below the top folder {top}/; use \".\" for that folder itself"),
+            };
+            return Err(Error::settings(format!(
+                "the document root {root:?} is not a directory of the package. {hint}"
+            )));
+        }
+        Ok(())
+    }
+}
+
+fn is_overridden(topic: Topic, stated: &Settings) -> bool {
+    match topic {
+        Topic::Runtime => stated.runtime.is_some(),
+        Topic::DocumentRoot => stated.document_root.is_some(),
+        Topic::Command => stated.command.is_some(),
+        Topic::Build => stated.build.is_some(),
+        Topic::Release => stated.release.is_some(),
+        Topic::Shared => stated.shared.is_some(),
+        Topic::InnerTls => stated.inner_tls.is_some(),
+        Topic::Prefix => stated.prefix.is_some(),
+        Topic::Dependencies | Topic::Static | Topic::Warning => false,
+    }
+}
+
+/// Opens the package and reads its configuration.
+pub fn prepare(request: &Request) -> Result<Prepared> {
+    let flags = request.flags.clone().validated()?;
+    let start = request.path.clone().unwrap_or_else(|| ".".into());
+    start.metadata().map_err(|error| Error::unreadable(&start, &error))?;
+    // A directory is opened last, since its manifest may point to a small part of it.
+    let mut archive = if start.is_dir() { None } else { Some(Package::open(&start)?) };
+    let toml = Source::find(request.config.as_deref(), &TOML, &start, archive.as_ref())?;
+    let manifest_file = Source::find(request.manifest.as_deref(), &MANIFESTS, &start, archive.as_ref())?;
+    let mut from_toml = toml.as_ref().map(|file| parse_toml(&file.name, &file.text)).transpose()?;
+    let name = flags.name.as_ref().or(from_toml.as_ref().and_then(|parsed| parsed.settings.name.as_ref()));
+    let query = ManifestQuery { name: name.map(Name::to_string), vars: vars(request)? };
+    let manifest = manifest_file.as_ref().map(|file| parse_manifest(&file.name, &file.text, &query));
+    let mut manifest = manifest.transpose()?.unwrap_or_default();
+
+    let mut location = start.clone();
+    if let (Some(file), Some(path)) = (&manifest_file, &manifest.path) {
+        match (&file.local, &mut archive) {
+            (Some(local), None) if request.manifest.is_none() || request.path.is_none() => {
+                location = manifest_target(request, local, path)?;
+            }
+            (None, Some(package)) => manifest.warnings.extend(narrow(package, &file.name, path)?),
+            // The caller named the package.
+            _ => {}
+        }
+    }
+    let mut package = archive.map_or_else(|| Package::open(&location), Ok)?;
+    let toml = match toml {
+        Some(file) => Some(file),
+        None => Source::packaged(&package, &TOML)?,
+    };
+    if let (Some(file), None) = (&toml, &from_toml) {
+        from_toml = Some(parse_toml(&file.name, &file.text)?);
+    }
+    let mut from_toml = from_toml.unwrap_or_default();
+    if let Some(file) = &toml {
+        file.locate_overlays(&mut from_toml.settings, &mut package)?;
+    }
+    let procfile = Source::packaged(&package, &[PROCFILE])?;
+    let from_procfile =
+        procfile.as_ref().map(|file| parse_procfile(&file.text)).transpose()?.unwrap_or_default();
+
+    let files: Vec<Source> = [toml, manifest_file, procfile].into_iter().flatten().collect();
+    for local in files.iter().filter_map(|file| file.local.as_ref()).chain(&request.vars_files) {
+        package.omit_local(local);
+    }
+    let mut warnings = package.warnings().to_vec();
+    let mut stated = flags;
+    for parsed in
+        [from_toml, Parsed { settings: manifest.settings, warnings: manifest.warnings }, from_procfile]
+    {
+        stated = stated.over(parsed.settings);
+        warnings.extend(parsed.warnings);
+    }
+    warnings.extend(renamed_archive_warning(package.kind(), &stated));
+    Ok(Prepared {
+        package: package.with_overlays(&stated.overlay_files())?,
+        stated,
+        default_name: default_name(&start),
+        sources: files.into_iter().map(|file| file.name).collect(),
+        warnings,
+    })
+}
+
+/// A configuration file.
+struct Source {
+    name: String,
+    text: String,
+    /// None: it came with the package's files.
+    local: Option<PathBuf>,
+}
+
+impl Source {
+    /// The file that the caller named, or the one in the directory, or beside the archive, or in the archive.
+    fn find(
+        named: Option<&Path>,
+        names: &[&str],
+        start: &Path,
+        archive: Option<&Package>,
+    ) -> Result<Option<Self>> {
+        let directory = if archive.is_some() { start.parent().unwrap_or(start) } else { start };
+        let nearby = names.iter().map(|name| directory.join(name)).find(|path| path.is_file());
+        match (named.map(Path::to_owned).or(nearby), archive) {
+            (Some(path), _) => {
+                let name = path.strip_prefix(".").unwrap_or(&path).display().to_string();
+                Ok(Some(Self { name, text: config::read_text(&path)?, local: Some(path) }))
+            }
+            (None, Some(package)) => Self::packaged(package, names),
+            (None, None) => Ok(None),
+        }
+    }
+
+    fn packaged(package: &Package, names: &[&str]) -> Result<Option<Self>> {
+        let Some((name, file)) = names.iter().find_map(|name| Some((*name, package.config_file(name)?)))
+        else {
+            return Ok(None);
+        };
+        let bytes = file.content.head(config::FILE_BYTES_MAX + 1);
+        let bytes = bytes.map_err(|error| Error::unreadable(Path::new(name), &error))?;
+        Ok(Some(Self { name: name.to_owned(), text: config::decode(name, &bytes)?, local: None }))
+    }
+
+    /// A local `scp.toml` names files near it. One in an archive names files of that archive.
+    fn locate_overlays(&self, settings: &mut Settings, package: &mut Package) -> Result<()> {
+        for (path, source) in std::mem::take(&mut settings.overlays) {
+            match &self.local {
+                Some(local) => _ = settings.overlays.insert(path, near(local, &source, "the overlay")?),
+                None => package.copy_within(&source.to_string_lossy(), &path)?,
+            }
+        }
+        Ok(())
+    }
+}
+
+/// A path that a configuration file names. With links followed, it must be in that file's directory or below.
+fn near(file: &Path, relative: &Path, subject: &str) -> Result<PathBuf> {
+    let real = |path: &Path| {
+        let fault =
+            |error| format!("{}: cannot read {subject} {}: {error}", file.display(), relative.display());
+        path.canonicalize().map_err(|error| Error::settings(fault(error)))
+    };
+    let directory = real(&file.with_file_name("."))?;
+    let target = real(&directory.join(relative))?;
+    if !target.starts_with(&directory) {
+        return Err(Error::settings(format!(
+            "{}: {subject} {} is outside {}. Name it on the command line instead",
+            file.display(),
+            relative.display(),
+            directory.display()
+        )));
+    }
+    Ok(target)
+}
+
+/// Only a manifest that the caller named may point outside its directory.
+fn manifest_target(request: &Request, manifest: &Path, path: &str) -> Result<PathBuf> {
+    match request.manifest {
+        Some(_) => Ok(manifest.with_file_name(".").join(path)),
+        None => near(manifest, Path::new(path), "the path"),
+    }
+}
+
+/// Follows the `path` of a manifest in an archive. Returns a warning if nothing is there.
+fn narrow(package: &mut Package, file: &str, path: &str) -> Result<Option<String>> {
+    let inside =
+        path::normalise(path).map_err(|fault| Error::settings(format!("{file}: path: {path:?} {fault}")))?;
+    let is_found = inside.is_empty() || package.kind() != Kind::Files || package.narrow(&inside)?;
+    Ok((!is_found)
+        .then(|| format!("{file}: path: {path:?} is not in the archive, so the whole archive is used")))
+}
+
+fn vars(request: &Request) -> Result<BTreeMap<String, String>> {
+    let mut vars = BTreeMap::new();
+    for file in &request.vars_files {
+        vars.extend(config::parse_vars(&file.display().to_string(), &config::read_text(file)?)?);
+    }
+    vars.extend(request.vars.clone());
+    Ok(vars)
+}
+
+fn renamed_archive_warning(kind: Kind, stated: &Settings) -> Option<String> {
+    let name = match kind {
+        Kind::War => "app.war",
+        Kind::Jar => "app.jar",
+        Kind::Files | Kind::Oci => return None,
+    };
+    let command = stated.command.as_ref().filter(|command| !command.is_empty())?;
+    (!command.contains(name))
+        .then(|| format!("the package is deployed as {name}, which the command does not name"))
+}
+
+/// `Market_2.1.tar.gz` gives `market`: the next version is then a release of the same application.
+fn default_name(start: &Path) -> Option<Name> {
+    let real = if start.is_dir() { start.canonicalize().ok()? } else { start.to_owned() };
+    let file = real.file_name()?.to_string_lossy().to_lowercase();
+    let stem = if start.is_dir() { &file } else { file.split('.').next()? };
+    let mut words = stem.split(|c: char| !c.is_ascii_alphanumeric()).filter(|word| !word.is_empty());
+    let is_version = |word: &&str| word.trim_start_matches('v').bytes().all(|byte| byte.is_ascii_digit());
+    let first = words.next().filter(|_| stem.is_ascii())?;
+    let rest = words.take_while(|word| start.is_dir() || !is_version(word));
+    Name::new([first].into_iter().chain(rest).collect::<Vec<_>>().join("-")).ok()
+}

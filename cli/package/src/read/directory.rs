@@ -1,0 +1,91 @@
+//! A local directory. Files stay where they are until the package is written.
+
+use std::{
+    fs, io,
+    os::unix::ffi::OsStrExt,
+    path::{Path, PathBuf},
+};
+
+use ignore::gitignore::{Gitignore, GitignoreBuilder};
+
+use super::{Builder, local_file, special_file};
+use crate::{
+    Error, Result, config,
+    package::{CONFIG_FILES, VENV_MARKER},
+    path,
+    tree::Entry,
+};
+
+/// In the root, with the patterns of `.gitignore`. The later file wins.
+const IGNORE_FILES: [&str; 2] = [".cfignore", ".scpignore"];
+
+pub(super) fn read(root: &Path, builder: &mut Builder) -> Result<()> {
+    let root = root.canonicalize().map_err(|error| Error::unreadable(root, &error))?;
+    let ignored = ignore_rules(&root)?;
+    let mut pending = vec![root.clone()];
+    while let Some(directory) = pending.pop() {
+        for local in children(&directory).map_err(|error| Error::unreadable(&directory, &error))? {
+            let unreadable = |error| Error::unreadable(&local, &error);
+            let relative = local.strip_prefix(&root).expect("the walk stays below its root");
+            let raw = path::from_bytes(relative.as_os_str().as_bytes());
+            let metadata = local.symlink_metadata().map_err(unreadable)?;
+            // Configuration is read even if it is ignored; it is never written.
+            let is_ignored =
+                ignored.matched(relative, metadata.is_dir()).is_ignore() && !CONFIG_FILES.contains(&&*raw);
+            if is_ignored || IGNORE_FILES.contains(&&*raw) {
+                continue;
+            }
+            let Some(name) = builder.admit(&raw)? else { continue };
+            let entry = if metadata.is_dir() {
+                // Of a virtual environment only the marker is listed, by which the package then drops it.
+                let marker = local.join(VENV_MARKER);
+                match marker.metadata() {
+                    Ok(found) => builder
+                        .insert(path::join(&name, VENV_MARKER), Entry::File(local_file(&marker, &found)))?,
+                    Err(_) => pending.push(local.clone()),
+                }
+                Entry::Directory
+            } else if metadata.is_symlink() {
+                Entry::Link(link_target(&root, &local, &name).map_err(unreadable)?)
+            } else if metadata.is_file() {
+                builder.count_bytes(&name, metadata.len())?;
+                Entry::File(local_file(&local, &metadata))
+            } else {
+                return Err(special_file(&name));
+            };
+            builder.insert(name, entry)?;
+        }
+    }
+    Ok(())
+}
+
+fn children(directory: &Path) -> io::Result<Vec<PathBuf>> {
+    let mut children =
+        fs::read_dir(directory)?.map(|child| Ok(child?.path())).collect::<io::Result<Vec<_>>>()?;
+    children.sort_by(|a, b| a.as_os_str().cmp(b.as_os_str()));
+    Ok(children)
+}
+
+/// An absolute link into the directory, as frameworks create them, becomes relative.
+fn link_target(root: &Path, link: &Path, name: &str) -> io::Result<String> {
+    let target = fs::read_link(link)?;
+    let text = |target: &Path| path::from_bytes(target.as_os_str().as_bytes());
+    if target.is_absolute()
+        && let Ok(inside) = target.canonicalize().unwrap_or_else(|_| target.clone()).strip_prefix(root)
+    {
+        let relative = "../".repeat(name.matches('/').count()) + &text(inside);
+        return Ok(if relative.is_empty() { ".".to_owned() } else { relative });
+    }
+    Ok(text(&target))
+}
+
+fn ignore_rules(root: &Path) -> Result<Gitignore> {
+    let mut rules = GitignoreBuilder::new(root);
+    for name in IGNORE_FILES.into_iter().filter(|name| root.join(name).is_file()) {
+        for (index, line) in config::read_text(&root.join(name))?.lines().enumerate() {
+            let invalid = |error| Error::settings(format!("{name}, line {}: {error}", index + 1));
+            rules.add_line(None, line.trim_start()).map_err(invalid)?;
+        }
+    }
+    rules.build().map_err(|error| Error::settings(format!("the ignore patterns are invalid: {error}")))
+}

@@ -1,0 +1,220 @@
+//! Turns a directory or an archive into a [`Tree`], within the limits.
+
+mod directory;
+mod tar;
+mod zip;
+
+use std::{
+    cell::Cell,
+    fmt::Display,
+    fs::{self, File},
+    io::{self, BufReader, Read, Seek, SeekFrom},
+    os::unix::fs::{FileExt, MetadataExt},
+    path::Path,
+    rc::Rc,
+    sync::Arc,
+};
+
+use crate::{
+    Error, Limits, Result, path,
+    tree::{Content, Entry, FileEntry, Location, Tree},
+};
+
+const BUFFER_BYTES: usize = 64 << 10;
+/// What file managers, version control and Python leave behind.
+const JUNK: [&str; 10] = [
+    "__MACOSX",
+    ".DS_Store",
+    ".AppleDouble",
+    "Icon\r",
+    "Thumbs.db",
+    "desktop.ini",
+    ".git",
+    ".hg",
+    ".svn",
+    "__pycache__",
+];
+const UNSUPPORTED: [(&[u8], &str); 5] = [
+    (b"\xfd7zXZ\0", "xz"),
+    (b"BZh", "bzip2"),
+    (b"7z\xbc\xaf\x27\x1c", "7z"),
+    (b"Rar!\x1a\x07", "RAR"),
+    (b"\x04\x22\x4d\x18", "LZ4"),
+];
+const FORMATS: &str = "A package is a directory, a ZIP, a tar archive (plain, gzip or zstd), a WAR, a JAR or an OCI \
+    image archive";
+
+pub(crate) struct Unpacked {
+    pub tree: Tree,
+    /// The ZIP archive itself, if all its entries are in the tree under their own names.
+    pub original: Option<FileEntry>,
+}
+
+pub(crate) fn local_file(path: &Path, metadata: &fs::Metadata) -> FileEntry {
+    FileEntry {
+        content: Content { location: Location::Local(path.to_owned()), size: metadata.len() },
+        mtime_s: metadata.mtime().try_into().unwrap_or_default(),
+        is_executable: metadata.mode() & 0o100 != 0,
+    }
+}
+
+pub(crate) fn directory(root: &Path, limits: Limits) -> Result<Unpacked> {
+    let mut builder = Builder::new(limits);
+    directory::read(root, &mut builder)?;
+    Ok(Unpacked { tree: builder.tree, original: None })
+}
+
+/// Reads an archive, whose format is detected from its content.
+pub(crate) fn archive(file: &FileEntry, limits: Limits) -> Result<Unpacked> {
+    let unreadable = |error: io::Error| Error::io(format!("cannot read the file: {error}"));
+    let head = file.content.head(tar::BLOCK_BYTES).map_err(unreadable)?;
+    let mut reader = BufReader::with_capacity(BUFFER_BYTES, file.content.open().map_err(unreadable)?);
+    let mut builder = Builder::new(limits);
+    let mut original = None;
+    if head.is_empty() {
+        return Err(Error::package("the file is empty. Copy or create it again"));
+    } else if tar::is_tar(&head) {
+        tar::read(reader, &mut builder)?;
+    } else if head.starts_with(b"\x1f\x8b") {
+        tar::read(flate2::bufread::MultiGzDecoder::new(reader), &mut builder)?;
+    } else if matches!(head[..], [0x28, 0xb5, 0x2f, 0xfd, ..] | [0x50..=0x5f, 0x2a, 0x4d, 0x18, ..]) {
+        tar::read(zstd::Decoder::with_buffer(reader).map_err(unreadable)?, &mut builder)?;
+    } else if let Some((_, format)) = UNSUPPORTED.iter().find(|(magic, _)| head.starts_with(magic)) {
+        return Err(Error::package(format!(
+            "the {format} format is not supported. Unpack the file and push the directory. {FORMATS}"
+        )));
+    } else if zip::has_end_record(&mut reader).map_err(unreadable)? {
+        zip::read(reader, &mut builder)?;
+        original = Some(file.clone()).filter(|_| builder.is_verbatim);
+    } else if head.starts_with(b"PK") {
+        return Err(Error::damaged("at its end", "the ZIP directory is missing"));
+    } else {
+        let is_page = head.trim_ascii_start().get(..5).is_some_and(|start| {
+            start.eq_ignore_ascii_case(b"<!doc") || start.eq_ignore_ascii_case(b"<html")
+        });
+        let nature = if is_page { "an HTML page, not an archive" } else { "not an archive" };
+        return Err(Error::package(format!(
+            "the file is {nature}. {FORMATS}; to push a single file, push its directory"
+        )));
+    }
+    Ok(Unpacked { tree: builder.tree, original })
+}
+
+fn is_junk(name: &str) -> bool {
+    name.split('/')
+        .any(|part| part.starts_with("._") || JUNK.iter().any(|junk| junk.eq_ignore_ascii_case(part)))
+}
+
+fn special_file(name: &str) -> Error {
+    Error::package(format!(
+        "{name:?} is a device, a pipe or a socket. A package holds only files, directories and links: remove it"
+    ))
+}
+
+/// Collects entries, and counts them and their bytes.
+struct Builder {
+    tree: Tree,
+    limits: Limits,
+    entries: usize,
+    bytes: u64,
+    spool: Option<Arc<File>>,
+    spool_bytes: u64,
+    buffer: Vec<u8>,
+    is_verbatim: bool,
+}
+
+impl Builder {
+    fn new(limits: Limits) -> Self {
+        Self {
+            tree: Tree::default(),
+            limits,
+            entries: 0,
+            bytes: 0,
+            spool: None,
+            spool_bytes: 0,
+            buffer: vec![0; BUFFER_BYTES],
+            is_verbatim: true,
+        }
+    }
+
+    /// Counts an entry and returns its path; none if it is left out.
+    fn admit(&mut self, raw: &str) -> Result<Option<String>> {
+        self.entries += 1;
+        self.limits.check_entries(self.entries.max(self.tree.entries.len()), raw)?;
+        let name = path::normalise(raw).map_err(|fault| {
+            let shown: String = raw.chars().take(200).collect();
+            Error::package(format!(
+                "the entry {shown:?} {fault}. Create the archive from inside the application's directory"
+            ))
+        })?;
+        let is_kept = !name.is_empty() && !is_junk(&name);
+        self.is_verbatim &= is_kept && name == raw.trim_end_matches('/');
+        Ok(is_kept.then_some(name))
+    }
+
+    fn insert(&mut self, name: String, entry: Entry) -> Result<()> {
+        if let Entry::Link(target) = &entry
+            && (target.is_empty() || target.len() > path::PATH_BYTES_MAX || target.contains('\0'))
+        {
+            return Err(Error::package(format!("the symbolic link {name:?} has no valid target. Remove it")));
+        }
+        self.tree.insert(name.clone(), entry)?;
+        self.limits.check_entries(self.tree.entries.len(), &name)
+    }
+
+    fn count_bytes(&mut self, name: &str, bytes: u64) -> Result<()> {
+        self.bytes = self.bytes.saturating_add(bytes);
+        self.limits.check_bytes(self.bytes, name)
+    }
+
+    /// Copies an entry's bytes to the temporary file. They must be as many as its header declares.
+    fn spool(&mut self, name: &str, size: u64, reader: &mut dyn Read) -> Result<Content> {
+        self.count_bytes(name, size)?;
+        let file = match &self.spool {
+            Some(file) => file.clone(),
+            None => self.spool.insert(Arc::new(tempfile::tempfile().map_err(Error::temporary)?)).clone(),
+        };
+        let damaged = |cause: &dyn Display| Error::damaged(format_args!("in {name:?}"), cause);
+        let offset = self.spool_bytes;
+        let mut copied = 0;
+        loop {
+            let count = reader.read(&mut self.buffer).map_err(|error| damaged(&error))?;
+            if count == 0 && copied == size {
+                self.spool_bytes += size;
+                return Ok(Content { location: Location::Spooled { file, offset }, size });
+            }
+            if count == 0 || copied + count as u64 > size {
+                return Err(damaged(&format_args!("it does not have the declared size of {size} bytes")));
+            }
+            file.write_all_at(&self.buffer[..count], offset + copied).map_err(Error::temporary)?;
+            copied += count as u64;
+        }
+    }
+}
+
+/// Fails when an allowance of bytes is used up. It bounds the metadata that archive libraries read into memory.
+struct Metered<R> {
+    inner: R,
+    allowance: Rc<Cell<u64>>,
+}
+
+impl<R: Read> Read for Metered<R> {
+    fn read(&mut self, buffer: &mut [u8]) -> io::Result<usize> {
+        if self.allowance.get() == 0 {
+            return Err(io::Error::other("its metadata is too large"));
+        }
+        let count = self.inner.read(buffer)?;
+        self.allowance.set(self.allowance.get().saturating_sub(count as u64));
+        Ok(count)
+    }
+}
+
+impl<R: Seek> Seek for Metered<R> {
+    fn seek(&mut self, to: SeekFrom) -> io::Result<u64> {
+        self.inner.seek(to)
+    }
+
+    fn stream_position(&mut self) -> io::Result<u64> {
+        self.inner.stream_position()
+    }
+}

@@ -1,0 +1,166 @@
+//! ZIP archives, which WARs and JARs are too.
+
+use std::{
+    cell::Cell,
+    collections::HashMap,
+    io::{self, Read, Seek, SeekFrom},
+    rc::Rc,
+};
+
+use zip::{CompressionMethod, ExtraField, ZipArchive, read::ZipFile};
+
+use super::{Builder, Metered, special_file};
+use crate::{
+    Error, Result, path,
+    tree::{self, Entry, FileEntry},
+};
+
+/// The end record and the longest comment after it.
+const TAIL_BYTES_MAX: u64 = 22 + 65_535;
+/// The library holds the central directory in memory. This is over 300 bytes for each of 200,000 entries.
+const DIRECTORY_BYTES_MAX: u64 = 64 << 20;
+const TYPE_MASK: u32 = 0o170_000;
+const TYPE_DIRECTORY: u32 = 0o040_000;
+const TYPE_LINK: u32 = 0o120_000;
+const TYPE_PIPE: u32 = 0o010_000;
+const TYPE_FILE: u32 = 0o100_000;
+
+/// A ZIP is recognised by its end, since an executable JAR starts with a shell script.
+pub(super) fn has_end_record(reader: &mut (impl Read + Seek)) -> io::Result<bool> {
+    let size = reader.seek(SeekFrom::End(0))?;
+    reader.seek(SeekFrom::Start(size.saturating_sub(TAIL_BYTES_MAX)))?;
+    let mut tail = Vec::new();
+    reader.read_to_end(&mut tail)?;
+    Ok(tail.windows(4).rev().any(|window| window == b"PK\x05\x06"))
+}
+
+pub(super) fn read(mut reader: impl Read + Seek, builder: &mut Builder) -> Result<()> {
+    let damaged = |error: &dyn std::fmt::Display| Error::damaged("in its ZIP directory", error);
+    let mut magic = [0; 4];
+    reader.rewind().and_then(|()| reader.read_exact(&mut magic)).map_err(|error| damaged(&error))?;
+    let allowance = Rc::new(Cell::new(DIRECTORY_BYTES_MAX));
+    let archive = ZipArchive::new(Metered { inner: reader, allowance: allowance.clone() });
+    if allowance.replace(u64::MAX) == 0 {
+        return Err(damaged(&"it is unreadable, or exceeds the limit of 64 MiB"));
+    }
+    let mut archive = archive.map_err(|error| damaged(&error))?;
+    // A truncated archive can end with a stored JAR, whose directory the library then finds.
+    if magic == *b"PK\x03\x04" && archive.offset() != 0 {
+        return Err(damaged(&"it does not describe the start of the file"));
+    }
+    check_directory(&mut archive, builder)?;
+    for index in 0..archive.len() {
+        let place = format!("in {:?}", archive.name_for_index(index).unwrap_or_default());
+        add(&mut archive.by_index(index).map_err(|error| Error::damaged(place, error))?, builder)?;
+    }
+    mark_scripts(builder)?;
+    let start = archive.central_directory_start();
+    match conflicting_duplicate(archive.into_inner(), start).map_err(|error| damaged(&error))? {
+        Some(name) => Err(tree::duplicate(&name)),
+        None => Ok(()),
+    }
+}
+
+/// Refuses what the directory already shows, before anything is unpacked.
+fn check_directory(archive: &mut ZipArchive<impl Read + Seek>, builder: &Builder) -> Result<()> {
+    if let Some(name) = archive.name_for_index(builder.limits.entries) {
+        builder.limits.check_entries(archive.len(), name)?;
+    }
+    let mut bytes = 0_u64;
+    for index in 0..archive.len() {
+        let place = format!("in {:?}", archive.name_for_index(index).unwrap_or_default());
+        let file = archive.by_index_raw(index).map_err(|error| Error::damaged(place, error))?;
+        let name = entry_name(&file);
+        if file.encrypted() {
+            return Err(Error::package(format!(
+                "{name:?} is encrypted. Unpack the archive with its password, and push the directory"
+            )));
+        }
+        if !matches!(file.compression(), CompressionMethod::Stored | CompressionMethod::Deflated) {
+            return Err(Error::package(format!(
+                "{name:?} is compressed with a method other than Deflate, which is not supported. Unpack the \
+                 archive, and push the directory"
+            )));
+        }
+        bytes = bytes.saturating_add(file.size());
+        builder.limits.check_bytes(bytes, &name)?;
+    }
+    Ok(())
+}
+
+/// macOS and Linux write UTF-8 without setting its flag. Other names are CP437.
+fn entry_name(file: &ZipFile<'_, impl Read>) -> String {
+    str::from_utf8(file.name_raw()).unwrap_or(file.name()).to_owned()
+}
+
+fn add(file: &mut ZipFile<'_, impl Read>, builder: &mut Builder) -> Result<()> {
+    let raw = entry_name(file);
+    let Some(name) = builder.admit(&raw)? else { return Ok(()) };
+    let mode = file.unix_mode().unwrap_or_default();
+    let content = builder.spool(&name, file.size(), file)?;
+    let entry = match mode & TYPE_MASK {
+        _ if raw.ends_with(['/', '\\']) => Entry::Directory,
+        TYPE_DIRECTORY if content.size == 0 => Entry::Directory,
+        TYPE_LINK => {
+            let target = content.head(path::PATH_BYTES_MAX as u64 + 1).map_err(Error::temporary)?;
+            Entry::Link(path::from_bytes(&target))
+        }
+        TYPE_PIPE | 0o020_000 | 0o060_000 | 0o140_000 if content.size == 0 => {
+            return Err(special_file(&name));
+        }
+        // Some Java tools set every bit of the mode.
+        kind => {
+            let is_executable = matches!(kind, 0 | TYPE_FILE) && mode & 0o100 != 0;
+            Entry::File(FileEntry { content, mtime_s: mtime_s(file).unwrap_or_default(), is_executable })
+        }
+    };
+    builder.insert(name, entry)
+}
+
+/// The DOS time has no zone. It is read as UTC, so that the result is the same everywhere.
+fn mtime_s(file: &ZipFile<'_, impl Read>) -> Option<u64> {
+    let exact = file.extra_data_fields().find_map(|field| match field {
+        ExtraField::ExtendedTimestamp(stamp) => stamp.mod_time(),
+        _ => None,
+    });
+    if let Some(seconds) = exact {
+        return Some(seconds.into());
+    }
+    let dos = file.last_modified()?;
+    let date =
+        time::Date::from_calendar_date(dos.year().into(), dos.month().try_into().ok()?, dos.day()).ok()?;
+    date.with_hms(dos.hour(), dos.minute(), dos.second()).ok()?.assume_utc().unix_timestamp().try_into().ok()
+}
+
+/// Archives from Windows have no modes. If no file is executable, those that start with `#!` become so.
+fn mark_scripts(builder: &mut Builder) -> Result<()> {
+    if builder.tree.files().any(|(_, file)| file.is_executable) {
+        return Ok(());
+    }
+    for entry in builder.tree.entries.values_mut() {
+        if let Entry::File(file) = entry {
+            file.is_executable = file.content.head(2).map_err(Error::temporary)? == b"#!";
+        }
+    }
+    Ok(())
+}
+
+/// The library silently keeps the last of the entries with one name, so this reads the central directory again.
+/// Java's build tools repeat licences and the like in `META-INF/`, which is harmless.
+fn conflicting_duplicate(mut reader: impl Read + Seek, start: u64) -> io::Result<Option<String>> {
+    reader.seek(SeekFrom::Start(start))?;
+    let mut seen = HashMap::new();
+    let mut header = [0; 46];
+    while reader.read_exact(&mut header).is_ok() && header.starts_with(b"PK\x01\x02") {
+        let length = |at: usize| usize::from(u16::from_le_bytes([header[at], header[at + 1]]));
+        let mut rest = vec![0; length(28) + length(30) + length(32)];
+        reader.read_exact(&mut rest)?;
+        let name = &rest[..length(28)];
+        let crc_and_size = [&header[16..20], &header[24..28]].concat();
+        let earlier = seen.insert(name.to_vec(), crc_and_size.clone());
+        if earlier.is_some_and(|earlier| earlier != crc_and_size) && !name.starts_with(b"META-INF/") {
+            return Ok(Some(String::from_utf8_lossy(name).into_owned()));
+        }
+    }
+    Ok(None)
+}

@@ -157,6 +157,7 @@ pub fn prepare(request: &Request) -> Result<Prepared> {
         package.omit_local(local);
     }
     let mut warnings = package.warnings().to_vec();
+    warnings.extend(files.iter().filter_map(|file| file.shadow_warning(&start, &package)));
     let mut stated = flags;
     for parsed in
         [from_toml, Parsed { settings: manifest.settings, warnings: manifest.warnings }, from_procfile]
@@ -210,6 +211,13 @@ impl Source {
         let bytes = file.content.head(config::FILE_BYTES_MAX + 1);
         let bytes = bytes.map_err(|error| Error::unreadable(Path::new(name), &error))?;
         Ok(Some(Self { name: name.to_owned(), text: config::decode(name, &bytes)?, local: None }))
+    }
+
+    /// A file beside an archive may be another application's, so it does not replace the archive's own silently.
+    fn shadow_warning(&self, start: &Path, package: &Package) -> Option<String> {
+        let name = self.local.as_ref()?.file_name()?.to_str()?;
+        (!start.is_dir() && package.config_file(name).is_some())
+            .then(|| format!("{} is used instead of the {name} in the archive", self.name))
     }
 
     /// A local `scp.toml` names files near it. One in an archive names files of that archive.

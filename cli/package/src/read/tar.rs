@@ -64,8 +64,11 @@ pub(super) fn read(mut reader: impl Read, builder: &mut Builder) -> Result<()> {
     if trailer.read_exact(&mut block).is_err() || block.iter().any(|byte| *byte != 0) {
         return Err(Error::damaged(&place, "the end marker is missing"));
     }
-    io::copy(&mut trailer, &mut io::sink()).map_err(|error| Error::damaged("at its end", error))?;
-    Ok(())
+    match io::copy(&mut trailer, &mut io::sink()) {
+        // macOS's tar pads its output with zeros after the gzip stream, whose checksum is verified by then.
+        Err(error) if error.to_string() != "invalid gzip header" => Err(Error::damaged("at its end", error)),
+        _ => Ok(()),
+    }
 }
 
 fn add(raw: &str, entry: &mut tar::Entry<'_, impl Read>, builder: &mut Builder) -> Result<()> {

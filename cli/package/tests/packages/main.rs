@@ -1,0 +1,8 @@
+//! Packages as people make them: with `zip`, `tar` and Python, at test time.
+
+mod archives;
+mod configuration;
+mod detection;
+mod properties;
+mod pushes;
+mod support;

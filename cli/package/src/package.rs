@@ -306,10 +306,12 @@ impl Package {
 
     fn strip_top_folder(&mut self) -> bool {
         let mut top = String::new();
-        for (index, (name, entry)) in self.tree.entries.iter().enumerate() {
+        let last = self.tree.entries.keys().next_back();
+        for ((name, entry), next) in self.tree.entries.iter().zip(self.tree.entries.keys().skip(1)) {
             let is_folder =
                 matches!(entry, Entry::Directory) && !NO_TOP_FOLDERS.contains(&path::file_name(name));
-            if !is_folder || !self.tree.entries.keys().skip(index).all(|other| path::is_within(other, name)) {
+            // The paths are sorted, so all between these two are below it as well.
+            if !is_folder || !last.into_iter().chain([next]).all(|other| path::is_within(other, name)) {
                 break;
             }
             top.clone_from(name);

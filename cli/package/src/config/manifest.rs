@@ -109,7 +109,9 @@ pub(crate) fn parse_vars(file: &str, text: &str) -> Result<BTreeMap<String, Stri
 fn document(text: &str) -> Checked<Mapping> {
     let mut value: Value = serde_yaml_ng::from_str(text).map_err(|error| {
         let has_tabs = text.lines().any(|line| line.trim_start_matches(' ').starts_with('\t'));
-        format!("invalid YAML: {error}{}", if has_tabs { ". Indent with spaces, not tabs" } else { "" })
+        let hint =
+            if has_tabs { ". Indent with spaces, not tabs".to_owned() } else { super::paste_hint(text) };
+        format!("invalid YAML: {error}{hint}")
     })?;
     merge(&mut value)?;
     match value {

@@ -64,6 +64,18 @@ pub(crate) fn line_at(text: impl AsRef<[u8]>, offset: usize) -> usize {
     text.as_ref().iter().take(offset).filter(|byte| **byte == b'\n').count() + 1
 }
 
+/// Advice for a syntax error in a text that was pasted from a document.
+fn paste_hint(text: &str) -> String {
+    match text.find(['\u{a0}', '\u{200b}', '“', '”', '‘', '’']) {
+        Some(offset) => format!(
+            ". Line {} has a non-breaking or invisible space, or a curly quotation mark: type it again",
+            line_at(text, offset)
+        ),
+        None if text.starts_with("```") => ". Remove the lines with ``` around the text".to_owned(),
+        None => String::new(),
+    }
+}
+
 fn at_line(file: &str, line: usize, message: &str) -> Error {
     Error::settings(format!("{file}, line {line}: {message}"))
 }

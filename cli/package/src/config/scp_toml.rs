@@ -58,7 +58,11 @@ pub fn parse_toml(file: &str, text: &str) -> Result<Parsed> {
     // The library's own rendering quotes the line, which may hold a secret.
     let table = DeTable::parse(&text).map_err(|error| {
         let line = line_at(&text, error.span().map_or(0, |span| span.start));
-        at_line(file, line, &format!("invalid TOML: {}", error.message().trim_end()))
+        at_line(
+            file,
+            line,
+            &format!("invalid TOML: {}{}", error.message().trim_end(), super::paste_hint(&text)),
+        )
     })?;
     let root = Spanned::new(0..0, DeValue::Table(table.into_inner()));
     let root = Node { file, text: &text, key: "", label: String::new(), start: 0, value: &root };

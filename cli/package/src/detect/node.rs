@@ -65,6 +65,8 @@ pub(super) fn candidate(index: &Index<'_>) -> Option<Candidate> {
         _ if server.is_some() => Strength::EntryPoint,
         Some(_) if has_server => Strength::EntryPoint,
         Some(_) => Strength::Code,
+        // An invalid file must lead to its error, not to another runtime.
+        None if has_server || (index.has(FILE) && manifest.is_null()) => Strength::Code,
         None if index.has(FILE) => Strength::Hint,
         None => return None,
     };

@@ -1,6 +1,6 @@
 //! PHP: Composer, code that PHP 8 no longer runs, and the directories that the code writes to.
 
-use std::sync::LazyLock;
+use std::{collections::BTreeSet, sync::LazyLock};
 
 use regex::Regex;
 use serde_json::Value;
@@ -151,10 +151,13 @@ fn directories_in(index: &Index<'_>, root: &str, file: &str, text: &str) -> Vec<
 /// The first construct that works in PHP 7.4 but not in PHP 8, and its offset.
 fn legacy_construct(text: &str) -> Option<(usize, String)> {
     // Separating code from comments costs more than looking for a suspect first.
-    let repeats_name = |class: regex::Captures<'_>| {
-        METHOD.captures_iter(text).any(|method| method[2].eq_ignore_ascii_case(&class[1]))
+    let repeats_name = || {
+        let classes: BTreeSet<String> =
+            CLASS.captures_iter(text).map(|class| class[1].to_lowercase()).collect();
+        !classes.is_empty()
+            && METHOD.captures_iter(text).any(|method| classes.contains(&method[2].to_lowercase()))
     };
-    if !REMOVED.is_match(text) && (NAMESPACE.is_match(text) || !CLASS.captures_iter(text).any(repeats_name)) {
+    if !REMOVED.is_match(text) && (NAMESPACE.is_match(text) || !repeats_name()) {
         return None;
     }
     let code = code_only(text);

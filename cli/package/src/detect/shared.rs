@@ -88,8 +88,17 @@ pub(super) fn inspect(index: &Index<'_>, mut written: Vec<Written>, found: &mut 
     for Written { directory, file, line, evidence, is_certain } in written {
         let is_compiled = COMPILED.iter().any(|compiled| path::is_within(&directory, compiled));
         let is_covered = shared.iter().any(|outer| path::is_within(&directory, &outer.path));
-        if is_compiled || is_covered || index.has(&directory) || (!is_certain && has_code(index, &directory))
-        {
+        if is_compiled || is_covered || index.has(&directory) {
+            continue;
+        }
+        if let Some(code) = code_in(index, &directory).filter(|_| !is_certain) {
+            if holds_uploads(index, &directory) {
+                let reason = format!(
+                    "{directory}/ is not shared, because this file is code. If the application stores uploads \
+                     there, list it under shared in scp.toml"
+                );
+                found.note(Topic::Warning, code, reason);
+            }
             continue;
         }
         let reason = format!("{directory}/ is shared between instances: {evidence}");
@@ -137,8 +146,16 @@ fn is_placeholder(index: &Index<'_>, file: &str) -> bool {
     }
 }
 
-fn has_code(index: &Index<'_>, directory: &str) -> bool {
-    index.below(directory).any(|file| CODE.contains(&&*path::extension(file)) && !is_placeholder(index, file))
+fn code_in<'a>(index: &'a Index<'_>, directory: &str) -> Option<&'a str> {
+    index
+        .below(directory)
+        .find(|file| CODE.contains(&&*path::extension(file)) && !is_placeholder(index, file))
+}
+
+/// A stray script must not silently cost the uploads.
+fn holds_uploads(index: &Index<'_>, directory: &str) -> bool {
+    let is_document = |file: &str| ["jpg", "jpeg", "png", "pdf"].contains(&&*path::extension(file));
+    path::file_name(directory).to_lowercase().contains("upload") && index.below(directory).any(is_document)
 }
 
 /// Flask's `UPLOAD_FOLDER`, multer's `dest` and the like.

@@ -67,6 +67,7 @@ fn check_directory(archive: &mut ZipArchive<impl Read + Seek>, builder: &Builder
         builder.limits.check_entries(archive.len(), name)?;
     }
     let mut bytes = 0_u64;
+    let mut unclaimed = archive.central_directory_start();
     for index in 0..archive.len() {
         let place = format!("in {:?}", archive.name_for_index(index).unwrap_or_default());
         let file = archive.by_index_raw(index).map_err(|error| Error::damaged(place, error))?;
@@ -82,6 +83,10 @@ fn check_directory(archive: &mut ZipArchive<impl Read + Seek>, builder: &Builder
                  archive, and push the directory"
             )));
         }
+        // Entries that share their data would have it decompressed over and over.
+        unclaimed = unclaimed
+            .checked_sub(file.compressed_size())
+            .ok_or_else(|| Error::damaged(format_args!("in {name:?}"), "its data overlaps other entries"))?;
         bytes = bytes.saturating_add(file.size());
         builder.limits.check_bytes(bytes, &name)?;
     }

@@ -44,6 +44,7 @@ fn modes_links_and_meaningful_folders_are_kept() {
         ("put top/public/index.php x; zipped top", "=public/ public/index.php=x"),
         ("put s/a x; put s/run x; chmod 4700 s/run; mkdir s/empty; zipped s", "=a=x empty/ run*=x"),
         (r##"pyzip 'add("run", "#!/bin/sh"); add("a", "x")'"##, "=a=x run*=#!/bin/sh"),
+        ("put s/a x; put s-b y; zipped s s-b", "=s/ s-b=y s/a=x"),
         ("put s/a x; ln s/a s/b; tar -cf p s", "=a=x b=x"),
         ("put s/a x; mkdir s/d; ln -s ../a s/d/l; tar -cf p s", "=a=x d/ d/l->../a"),
         ("put s/a x; ln -s a s/l; ln -s later s/m; zipped s", "=a=x l->a m->later"),
@@ -105,6 +106,10 @@ fn unusable_archives_are_refused_with_the_cause() {
         (r#"pyzip 'add("d/a", "1"); add(r"d\a", "2")'"#, r#""d/a" is in the package twice"#),
         (r#"pytar 'add("a"); add("a/b")'"#, r#""a/b" is below "a""#),
         ("truncate -s 1M a; echo x >> a; tar --format=pax -Scf p a", "sparse"),
+        (
+            r#"pyzip 'import copy, os; add("a", os.urandom(999)); b = copy.copy(z.filelist[0]); b.filename = "b"; z.filelist.append(b)'"#,
+            r#"in "b" & overlaps"#,
+        ),
         ("pyzip pass", "package is empty"),
         ("pytar pass", "package is empty"),
         ("mkdir -p p/d; put p/.DS_Store x; put p/scp.toml ''", "package is empty"),
@@ -179,8 +184,10 @@ const JAVA: &str = "put w/WEB-INF/web.xml old; put w/index.jsp x; (cd w; zip -qr
 /// Unpacks the written package into `o/`.
 fn unpack(scratch: &Scratch, overlays: &[Overlay]) {
     let mut bytes = Vec::new();
-    scratch.open().unwrap().write(overlays, &mut bytes).unwrap();
-    tar::Archive::new(zstd::Decoder::new(&bytes[..]).unwrap()).unpack(scratch.path("o")).unwrap();
+    scratch.open().and_then(|package| package.write(overlays, &mut bytes)).expect("the package is written");
+    let unpacked =
+        zstd::Decoder::new(&bytes[..]).and_then(|tar| tar::Archive::new(tar).unpack(scratch.path("o")));
+    unpacked.expect("it is a tar.zst");
 }
 
 #[test]

@@ -63,6 +63,7 @@ fn toml_is_normalised_or_refused_with_its_line() {
         ("[env]\nKEY = hunter2", "line 2 & !hunter2"),
         ("env = ['KEY=hunter2']", "expected a table & !hunter2"),
         ("instances = { min = 3, max = 2 }", "above the maximum"),
+        ("\nname =\u{a0}'a'", "Line 2 has a non-breaking"),
         ("instances = -1", "not a whole number"),
         ("memory = '1.024G'", "not a size"),
         ("runtime = 'ruby'", "not a runtime"),
@@ -117,6 +118,7 @@ fn manifest_keys_are_translated_or_reported() {
         ),
         ("name: a\nmemory: much", "line 2: memory & not a size"),
         ("applications:\n\t- name: a", "invalid YAML & line 2 & tabs"),
+        ("name:\u{a0}a\nmemory: 1G", "Line 1 has a non-breaking"),
         ("applications:\n  name: a", "must be a list"),
     ];
     let query = ManifestQuery { name: Some("b".into()), vars: [("n".into(), "4".into())].into() };

@@ -111,7 +111,8 @@ fn commands_and_builds_follow_the_framework() {
             "server.js=require('http').createServer().listen(1) | index.html",
             "node server.js & needs_build=false",
         ),
-        ("package.json={,} | index.js", "not valid JSON & line 1"),
+        (r#"package.json={"dependencies":{"express":"4"}} | public/index.html"#, "no command"),
+        ("package.json={,} | public/index.html", "not valid JSON & line 1"),
         (r#"index.php | composer.json={"require":{"a/b":"1"}}"#, "needs_build=true"),
         (r#"index.php | composer.json={"require":{"a/b":"1"}} | vendor/autoload.php"#, "needs_build=false"),
         (r#"index.php | composer.json={"require":{"php":"8","ext-gd":"*"}}"#, "needs_build=false"),
@@ -179,6 +180,7 @@ fn written_directories_are_shared_unless_they_hold_code() {
         ("index.php=file_put_contents('conf/db.php', 1); | conf/app.php", "!shared"),
         ("index.php | files/shop.sqlite", "shared = [files] & SQLite's locks"),
         ("app.py=app = Flask()\napp.config['UPLOAD_FOLDER'] = 'static/pics'\n", "shared = [static/pics]"),
+        ("index.php | uploads/a.jpg | uploads/x.js", "!shared = & Warning uploads/x.js"),
         ("index.html | media/a.png", "!shared"),
     ];
     check(&rows, outcome);

@@ -15,7 +15,7 @@ use super::{
 };
 use crate::{Error, Result, Settings, config::line_at, path};
 
-const DEPENDENCY_FILES: [&str; 4] = ["requirements.txt", "pyproject.toml", "Pipfile", "setup.py"];
+const DEPENDENCY_FILES: [&str; 4] = ["requirements.txt", "pyproject.toml", "setup.py", "Pipfile"];
 /// In order of preference.
 const USUAL_MODULES: [&str; 7] =
     ["wsgi.py", "asgi.py", "app.py", "main.py", "application.py", "server.py", "run.py"];
@@ -95,6 +95,11 @@ pub(super) fn candidate(index: &Index<'_>) -> Option<Candidate> {
 pub(super) fn inspect(index: &Index<'_>, stated: &Settings, found: &mut Detection) -> Result<Vec<Written>> {
     found.needs_build = true;
     match index.first_of(&DEPENDENCY_FILES) {
+        Some(file @ "Pipfile") => found.note(
+            Topic::Warning,
+            file,
+            "builds do not read it. Run `pipenv requirements > requirements.txt`, and push again",
+        ),
         Some(file) => found.note(Topic::Dependencies, file, "its dependencies are installed with pip"),
         None => found.note(
             Topic::Warning,

@@ -93,6 +93,7 @@ fn commands_and_builds_follow_the_framework() {
             "uvicorn --host 0.0.0.0 --port $PORT api.main:api",
         ),
         ("wsgi.py=def application(environ, start):", "wsgi:application & requirements.txt: it is missing"),
+        ("Pipfile | main.py", "Warning Pipfile & pipenv requirements"),
         ("requirements.txt | main.py", "command = python main.py"),
         ("requirements.txt | tool.py", "no command & --command"),
         (

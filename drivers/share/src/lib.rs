@@ -1,1 +1,150 @@
-//! Shares.
+//! Shares: a file system on a replicated volume, which many nodes and VMs use at once.
+//!
+//! ```text
+//!  any node                        the node of the volume's head
+//!  sandbox ─▶ FUSE ─▶ client ─▶ router ═▶ ganesha ─▶ ext4 ─▶ loop ─▶ FUSE ─▶ export ─NBD─▶ head
+//!                  share-client         share-server                       share-export
+//! ```
+//!
+//! # Guarantees
+//! - A write, a truncation, or a change of a name that has returned at a client is durable. So is a change of a regular file's
+//!   mode or times; a directory's follows within about a second.
+//! - A takeover is a pause: clients repeat their requests, and file handles are the same on every node.
+//! - Only a blank volume is formatted: see `server::filesystem`.
+//! - An export talks to one head only. A file system with cached blocks never meets a later head.
+//! - The ext4 is mounted only in ganesha's own mount namespace, and the export is outside it. So an export that ends never has
+//!   to unmount what depends on itself, which would block every loop device of the machine. Loop devices clear themselves.
+//! - All three processes outlive `scpd`, and a new one finds them.
+//!
+//! # Failure paths
+//! - Ganesha or the export ends or hangs, or ext4 reports an error: the whole server is replaced, and the file system is
+//!   checked if it is marked as damaged.
+//! - The head blocks: clients wait. [`Shares::stop_serving`] ends the server by force.
+//! - The head ends: the export kills ganesha, so that no client sees an error, and ends.
+//! - There is no server: callers wait, and can be killed.
+//! - A client ends or hangs: [`Shares::mount`] mounts again, with a new [`Shares::generation`]. Earlier bind mounts are dead.
+
+mod client;
+mod fuse;
+mod rpc;
+mod server;
+
+use std::{
+    collections::BTreeMap,
+    fs, io,
+    path::{Path, PathBuf},
+    process::Command,
+    sync::{Arc, Mutex, MutexGuard, PoisonError},
+};
+
+use scp_model::{Epoch, ResourceId};
+use serde::Serialize;
+
+#[derive(Debug, Clone)]
+pub struct Config {
+    /// What handles [`run`].
+    pub program: PathBuf,
+    /// A directory that does not outlive a boot.
+    pub run: PathBuf,
+    /// Where clients ask for a connection to a share's server.
+    pub router_socket: PathBuf,
+}
+
+/// A share whose head is on this node.
+#[derive(Debug, Clone)]
+pub struct Server {
+    pub volume: ResourceId,
+    /// The head's.
+    pub epoch: Epoch,
+    pub size_mib: u64,
+    /// Where the head serves NBD.
+    pub head_socket: PathBuf,
+}
+
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub struct Usage {
+    pub used_bytes: u64,
+    /// Less than the volume's size, by the file system's own structures.
+    pub total_bytes: u64,
+}
+
+/// The servers and clients of one node. Calls for different shares do not wait for each other.
+pub struct Shares {
+    config: Config,
+    servers: PerShare<server::State>,
+    clients: PerShare<client::State>,
+    usage: Mutex<BTreeMap<ResourceId, Usage>>,
+}
+
+impl Shares {
+    pub fn new(config: Config) -> Self {
+        Self { config, servers: PerShare::default(), clients: PerShare::default(), usage: Mutex::default() }
+    }
+}
+
+/// Runs the program as one of this crate's processes, if the arguments name one.
+pub fn run(arguments: &[String]) -> Option<io::Result<()>> {
+    let [word, config] = arguments else { return None };
+    let run = match word.as_str() {
+        client::COMMAND => |config| client::run(serde_json::from_str(config)?),
+        server::export::COMMAND => |config| server::export::run(serde_json::from_str(config)?),
+        server::ganesha::COMMAND => |config| server::ganesha::run(&serde_json::from_str(config)?),
+        _ => return None,
+    };
+    Some(run(config))
+}
+
+#[derive(Default)]
+struct PerShare<T>(Mutex<BTreeMap<ResourceId, Arc<tokio::sync::Mutex<T>>>>);
+
+impl<T: Default> PerShare<T> {
+    async fn lock(&self, volume: ResourceId) -> tokio::sync::OwnedMutexGuard<T> {
+        let state = lock(&self.0).entry(volume).or_default().clone();
+        state.lock_owned().await
+    }
+}
+
+fn lock<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
+    mutex.lock().unwrap_or_else(PoisonError::into_inner)
+}
+
+/// The volumes that have an entry `PREFIXVOLUME` in a directory.
+fn volumes_in(dir: &Path, prefix: &str) -> Vec<ResourceId> {
+    let names = fs::read_dir(dir).into_iter().flatten().flatten().map(|entry| entry.file_name());
+    let mut volumes: Vec<_> =
+        names.filter_map(|name| name.to_str()?.strip_prefix(prefix)?.parse().ok().map(ResourceId)).collect();
+    volumes.sort();
+    volumes
+}
+
+fn own_command(program: &Path, word: &str, config: &impl Serialize) -> io::Result<Command> {
+    let mut command = Command::new(program);
+    command.arg(word).arg(serde_json::to_string(config)?);
+    Ok(command)
+}
+
+/// Runs a program to its end. The error has what it printed.
+fn tool(command: &mut Command) -> io::Result<()> {
+    let program = command.get_program().display().to_string();
+    let output = command.output().map_err(|error| io::Error::other(format!("{program}: {error}")))?;
+    if output.status.success() {
+        return Ok(());
+    }
+    let text = String::from_utf8_lossy(&output.stderr).split_whitespace().collect::<Vec<_>>().join(" ");
+    Err(io::Error::other(format!("{program} failed ({}): {text}", output.status)))
+}
+
+fn last_line(log: &Path) -> String {
+    let text = fs::read(log).unwrap_or_default();
+    String::from_utf8_lossy(&text).lines().last().unwrap_or("it logged nothing").to_owned()
+}
+
+fn ignore_missing(result: io::Result<()>) -> io::Result<()> {
+    result.or_else(|error| if error.kind() == io::ErrorKind::NotFound { Ok(()) } else { Err(error) })
+}
+
+/// Differs between calls and processes. Not for secrets.
+fn random() -> u32 {
+    use std::hash::{BuildHasher, RandomState};
+    RandomState::new().hash_one(()) as u32
+}

@@ -1,0 +1,106 @@
+//! Mounts shares on a node: one process `share-client` for each, which turns FUSE requests into NFS 3.
+
+mod filesystem;
+mod inodes;
+mod nfs;
+mod operations;
+
+use std::{fs, io, path::PathBuf, time::SystemTime};
+
+use scp_host::{
+    process,
+    watchdog::{PROBE_INTERVAL, Watchdog},
+};
+use scp_model::ResourceId;
+use serde::{Deserialize, Serialize};
+use tokio::time::Instant;
+
+use crate::{Shares, fuse::Daemon, ignore_missing, own_command};
+
+pub const COMMAND: &str = "share-client";
+const PREFIX: &str = "client-";
+
+#[derive(Serialize, Deserialize)]
+pub struct Config {
+    volume: ResourceId,
+    router_socket: PathBuf,
+    daemon: Daemon,
+}
+
+pub fn run(config: Config) -> io::Result<()> {
+    let runtime = tokio::runtime::Builder::new_multi_thread().worker_threads(1).enable_all().build()?;
+    let share = operations::Share::new(nfs::Nfs::new(config.volume, config.router_socket));
+    // Without `default_permissions`: every caller counts as the owner.
+    config.daemon.serve(filesystem::Mount::new(share, runtime.handle().clone()), "rootmode=40000,allow_other")
+}
+
+#[derive(Default)]
+pub struct State {
+    probed: Option<Instant>,
+    watchdog: Watchdog,
+}
+
+impl Shares {
+    fn client_dir(&self, volume: ResourceId) -> PathBuf {
+        self.config.run.join(format!("{PREFIX}{volume}"))
+    }
+
+    fn client(&self, volume: ResourceId) -> Daemon {
+        let mount_point = self.config.run.join("mounts").join(volume.to_string());
+        Daemon { files: self.client_dir(volume).join("client"), mount_point }
+    }
+
+    /// Has the share mounted, and returns where. It does not wait for the share's server, but every access to that path does.
+    pub async fn mount(&self, volume: ResourceId) -> io::Result<PathBuf> {
+        let mut state = self.clients.lock(volume).await;
+        let daemon = self.client(volume);
+        if self.generation(volume).is_some() {
+            if state.probed.is_some_and(|probed| probed.elapsed() < PROBE_INTERVAL) {
+                return Ok(daemon.mount_point);
+            }
+            state.probed = Some(Instant::now());
+            if !state.watchdog.is_hung(&daemon.pid_file(), daemon.answers().await) {
+                return Ok(daemon.mount_point);
+            }
+            tracing::warn!(%volume, "replacing a share's client, which hangs");
+        }
+        self.end_client(volume).await?;
+        scp_host::file::make_dir(&self.client_dir(volume))?;
+        fs::create_dir_all(&daemon.mount_point)?;
+        let config =
+            Config { volume, router_socket: self.config.router_socket.clone(), daemon: daemon.clone() };
+        process::start(
+            &own_command(&self.config.program, COMMAND, &config)?,
+            &daemon.pid_file(),
+            &daemon.log(),
+        )?;
+        daemon.wait_until_mounted().await?;
+        let now = SystemTime::UNIX_EPOCH.elapsed().unwrap_or_default().as_micros();
+        scp_host::file::replace(&self.client_dir(volume).join("generation"), now.to_string().as_bytes())?;
+        Ok(daemon.mount_point)
+    }
+
+    /// Removes the mount. Whoever still uses it, or waits for it, gets an error at once.
+    pub async fn unmount(&self, volume: ResourceId) -> io::Result<()> {
+        let _state = self.clients.lock(volume).await;
+        self.end_client(volume).await?;
+        ignore_missing(fs::remove_dir(self.client(volume).mount_point))?;
+        ignore_missing(fs::remove_dir_all(self.client_dir(volume)))
+    }
+
+    /// The shares for which [`Self::unmount`] has something to do.
+    pub fn mounted(&self) -> Vec<ResourceId> {
+        crate::volumes_in(&self.config.run, PREFIX)
+    }
+
+    /// Differs for each new mount; bind mounts of an earlier one are dead. None: there is no working mount.
+    pub fn generation(&self, volume: ResourceId) -> Option<u64> {
+        process::find(&self.client(volume).pid_file())?;
+        fs::read_to_string(self.client_dir(volume).join("generation")).ok()?.parse().ok()
+    }
+
+    async fn end_client(&self, volume: ResourceId) -> io::Result<()> {
+        ignore_missing(fs::remove_file(self.client_dir(volume).join("generation")))?;
+        self.client(volume).end().await
+    }
+}

@@ -1,0 +1,168 @@
+//! Calls to a share's server, wherever it is now. They are repeated until a server answers.
+
+use std::{
+    io,
+    path::PathBuf,
+    sync::{
+        Arc,
+        atomic::{AtomicU64, Ordering},
+    },
+    time::Duration,
+};
+
+use nfs3_types::{
+    nfs3::{NFS_PROGRAM, Nfs3Result, nfs_fh3, nfsstat3},
+    xdr_codec::{Pack, Unpack},
+};
+use rustix::io::Errno;
+use scp_model::ResourceId;
+use tokio::{
+    io::AsyncWriteExt,
+    net::UnixStream,
+    sync::{Mutex, OnceCell},
+    time::{sleep, timeout},
+};
+
+use crate::rpc::Connection;
+
+/// A call without an answer for so long ends its connection: the server may be fenced. It doubles for each repetition, so that a
+/// slow server can finish.
+const CALL_TIMEOUT: Duration = Duration::from_secs(3);
+const DOUBLINGS_MAX: u32 = 3;
+const CONNECT_TIMEOUT: Duration = Duration::from_secs(2);
+const RETRY_INTERVAL: Duration = Duration::from_millis(100);
+/// A server that has lost its disk answers with errors until it is replaced. After so many, an error is believed.
+const SERVER_ERRORS_MAX: u32 = 300;
+
+pub struct Nfs {
+    volume: ResourceId,
+    router_socket: PathBuf,
+    connection: Mutex<Option<Arc<Connection>>>,
+    connections_made: AtomicU64,
+    root: OnceCell<nfs_fh3>,
+}
+
+pub struct Answer<T> {
+    pub result: Result<T, Errno>,
+    /// An earlier attempt may have been carried out.
+    pub was_repeated: bool,
+}
+
+impl<T> Answer<T> {
+    /// The result, in which `error` counts as success if an earlier attempt can have caused it.
+    pub fn unless_repeated(self, error: Errno) -> Result<Option<T>, Errno> {
+        match self.result {
+            Err(found) if found == error && self.was_repeated => Ok(None),
+            result => result.map(Some),
+        }
+    }
+}
+
+impl Nfs {
+    pub fn new(volume: ResourceId, router_socket: PathBuf) -> Self {
+        Self {
+            volume,
+            router_socket,
+            connection: Mutex::default(),
+            connections_made: 0.into(),
+            root: OnceCell::new(),
+        }
+    }
+
+    /// If it is the same before and after some calls, one server has answered them all.
+    pub fn connections_made(&self) -> u64 {
+        self.connections_made.load(Ordering::Relaxed)
+    }
+
+    pub async fn root(&self) -> nfs_fh3 {
+        let ask = async || self.connect("-mount").await?.root().await;
+        self.root.get_or_init(|| until_success(ask)).await.clone()
+    }
+
+    pub async fn call<T: Unpack, E: Unpack>(
+        &self,
+        procedure: NFS_PROGRAM,
+        arguments: &impl Pack,
+    ) -> Answer<T> {
+        let (mut timeouts, mut server_errors, mut was_repeated) = (0, 0, false);
+        loop {
+            let connection = self.connection().await;
+            let limit = CALL_TIMEOUT * (1 << timeouts.min(DOUBLINGS_MAX));
+            match timeout(limit, connection.nfs::<Nfs3Result<T, E>>(procedure, arguments)).await {
+                Ok(Ok(Nfs3Result::Ok(result))) => return Answer { result: Ok(result), was_repeated },
+                Ok(Ok(Nfs3Result::Err((nfsstat3::NFS3ERR_JUKEBOX, _)))) => {}
+                Ok(Ok(Nfs3Result::Err((status, _)))) => {
+                    let error = errno(status);
+                    server_errors += 1;
+                    if !matches!(error, Errno::IO | Errno::ROFS) || server_errors > SERVER_ERRORS_MAX {
+                        return Answer { result: Err(error), was_repeated };
+                    }
+                }
+                Ok(Err(error)) if error.kind() == io::ErrorKind::InvalidData => {
+                    tracing::warn!(%error, %procedure, "the share's server does not accept a call");
+                    return Answer { result: Err(Errno::IO), was_repeated };
+                }
+                Ok(Err(_)) => connection.close(),
+                Err(_) => {
+                    tracing::warn!(%procedure, "the share's server does not answer; connecting again");
+                    timeouts += 1;
+                    connection.close();
+                }
+            }
+            was_repeated = true;
+            sleep(RETRY_INTERVAL).await;
+        }
+    }
+
+    async fn connection(&self) -> Arc<Connection> {
+        let mut current = self.connection.lock().await;
+        if let Some(connection) = current.as_ref().filter(|connection| !connection.is_closed()) {
+            return connection.clone();
+        }
+        let connection = until_success(|| self.connect("")).await;
+        self.connections_made.fetch_add(1, Ordering::Relaxed);
+        current.insert(Arc::new(connection)).clone()
+    }
+
+    async fn connect(&self, suffix: &str) -> io::Result<Connection> {
+        let mut stream = UnixStream::connect(&self.router_socket).await?;
+        stream.write_all(format!("pool share-{}{suffix}\n", self.volume).as_bytes()).await?;
+        scp_host::gateway::answer(&mut stream).await?;
+        Ok(Connection::new(stream))
+    }
+}
+
+async fn until_success<T, F: Future<Output = io::Result<T>>>(attempt: impl Fn() -> F) -> T {
+    let mut is_first = true;
+    loop {
+        match timeout(CONNECT_TIMEOUT, attempt()).await.unwrap_or_else(|elapsed| Err(elapsed.into())) {
+            Ok(result) => return result,
+            Err(error) if is_first => tracing::warn!(%error, "waiting for the share's server"),
+            Err(_) => {}
+        }
+        is_first = false;
+        sleep(RETRY_INTERVAL).await;
+    }
+}
+
+fn errno(status: nfsstat3) -> Errno {
+    match status {
+        nfsstat3::NFS3ERR_PERM => Errno::PERM,
+        nfsstat3::NFS3ERR_NOENT => Errno::NOENT,
+        nfsstat3::NFS3ERR_ACCES => Errno::ACCESS,
+        nfsstat3::NFS3ERR_EXIST => Errno::EXIST,
+        nfsstat3::NFS3ERR_XDEV => Errno::XDEV,
+        nfsstat3::NFS3ERR_NOTDIR => Errno::NOTDIR,
+        nfsstat3::NFS3ERR_ISDIR => Errno::ISDIR,
+        nfsstat3::NFS3ERR_INVAL | nfsstat3::NFS3ERR_BADTYPE | nfsstat3::NFS3ERR_BAD_COOKIE => Errno::INVAL,
+        nfsstat3::NFS3ERR_FBIG => Errno::FBIG,
+        nfsstat3::NFS3ERR_NOSPC | nfsstat3::NFS3ERR_DQUOT => Errno::NOSPC,
+        nfsstat3::NFS3ERR_ROFS => Errno::ROFS,
+        nfsstat3::NFS3ERR_MLINK => Errno::MLINK,
+        nfsstat3::NFS3ERR_NAMETOOLONG => Errno::NAMETOOLONG,
+        nfsstat3::NFS3ERR_NOTEMPTY => Errno::NOTEMPTY,
+        nfsstat3::NFS3ERR_STALE | nfsstat3::NFS3ERR_BADHANDLE => Errno::STALE,
+        nfsstat3::NFS3ERR_NOTSUPP => Errno::NOTSUP,
+        _ => Errno::IO,
+    }
+}

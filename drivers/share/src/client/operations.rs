@@ -1,0 +1,296 @@
+//! File operations in terms of NFS 3. Each is durable when it returns, and may be carried out twice.
+
+use std::sync::{Mutex, MutexGuard};
+
+use fuser::FUSE_ROOT_ID;
+use nfs3_types::{
+    nfs3::{self, NFS_PROGRAM, Nfs3Option, diropargs3, fattr3, ftype3, nfs_fh3, sattr3},
+    xdr_codec::{Opaque, Void},
+};
+use rustix::io::{Errno, Result};
+
+use super::{
+    inodes::{self, Inodes},
+    nfs::Nfs,
+};
+
+const NAME_BYTES_MAX: usize = 255;
+/// About what the kernel takes at once.
+const LISTING_BYTES: u32 = 24 << 10;
+
+/// Calls a procedure. The details of a failure are not read.
+macro_rules! call {
+    ($share:expr, $procedure:ident, $arguments:expr => $result:ident) => {
+        $share.nfs.call::<nfs3::$result, Void>(NFS_PROGRAM::$procedure, &$arguments).await
+    };
+}
+
+/// A name in a directory.
+pub struct Name {
+    pub parent: u64,
+    pub name: Vec<u8>,
+}
+
+pub struct Entry {
+    pub inode: u64,
+    pub handle: nfs_fh3,
+    pub attributes: fattr3,
+}
+
+pub struct Listed {
+    pub inode: u64,
+    pub kind: ftype3,
+    pub name: Vec<u8>,
+    /// Where the listing continues after it, also at another server.
+    pub cookie: u64,
+}
+
+pub struct Share {
+    nfs: Nfs,
+    inodes: Mutex<Inodes>,
+}
+
+fn with_mode(mode: u32) -> sattr3 {
+    sattr3 { mode: Nfs3Option::Some(mode & 0o7777), ..sattr3::default() }
+}
+
+fn copy(place: &diropargs3<'_>) -> diropargs3<'static> {
+    diropargs3 { dir: place.dir.clone(), name: place.name.clone_to_owned() }
+}
+
+impl Share {
+    pub fn new(nfs: Nfs) -> Self {
+        Self { nfs, inodes: Mutex::default() }
+    }
+
+    pub fn inodes(&self) -> MutexGuard<'_, Inodes> {
+        crate::lock(&self.inodes)
+    }
+
+    async fn handle(&self, inode: u64) -> Result<nfs_fh3> {
+        if inode == FUSE_ROOT_ID {
+            return Ok(self.nfs.root().await);
+        }
+        self.inodes().handle(inode).ok_or(Errno::STALE)
+    }
+
+    async fn place(&self, name: &Name) -> Result<diropargs3<'static>> {
+        if name.name.len() > NAME_BYTES_MAX {
+            return Err(Errno::NAMETOOLONG);
+        }
+        Ok(diropargs3 { dir: self.handle(name.parent).await?, name: name.name.clone().into() })
+    }
+
+    async fn entry(&self, handle: nfs_fh3, attributes: Nfs3Option<fattr3>) -> Result<Entry> {
+        let attributes = match attributes {
+            Nfs3Option::Some(attributes) => attributes,
+            Nfs3Option::None => self.attributes_of(handle.clone()).await?,
+        };
+        Ok(Entry { inode: inodes::number(attributes.fileid, &handle), handle, attributes })
+    }
+
+    async fn attributes_of(&self, object: nfs_fh3) -> Result<fattr3> {
+        Ok(call!(self, NFSPROC3_GETATTR, nfs3::GETATTR3args { object } => GETATTR3resok)
+            .result?
+            .obj_attributes)
+    }
+
+    pub async fn attributes(&self, inode: u64) -> Result<fattr3> {
+        self.attributes_of(self.handle(inode).await?).await
+    }
+
+    pub async fn lookup(&self, name: &Name) -> Result<Entry> {
+        let what = self.place(name).await?;
+        let found = call!(self, NFSPROC3_LOOKUP, nfs3::LOOKUP3args { what } => LOOKUP3resok).result?;
+        self.entry(found.object, found.obj_attributes).await
+    }
+
+    pub async fn set_attributes(&self, inode: u64, new_attributes: sattr3) -> Result<fattr3> {
+        self.set_attributes_of(self.handle(inode).await?, new_attributes).await
+    }
+
+    async fn set_attributes_of(&self, object: nfs_fh3, new_attributes: sattr3) -> Result<fattr3> {
+        let commit = nfs3::COMMIT3args { file: object.clone(), offset: 0, count: 0 };
+        let change = nfs3::SETATTR3args { object, new_attributes, guard: Nfs3Option::None };
+        // Ganesha does not sync a change of attributes. A commit does, if the same server gets it.
+        loop {
+            let connections = self.nfs.connections_made();
+            let changed = call!(self, NFSPROC3_SETATTR, change => SETATTR3resok).result?;
+            let attributes = self.entry(change.object.clone(), changed.obj_wcc.after).await?.attributes;
+            if attributes.type_ == ftype3::NF3REG {
+                call!(self, NFSPROC3_COMMIT, commit => COMMIT3resok).result?;
+            }
+            if self.nfs.connections_made() == connections {
+                return Ok(attributes);
+            }
+        }
+    }
+
+    /// `flags` are those of `open`.
+    pub async fn create(&self, name: &Name, mode: u32, flags: i32) -> Result<Entry> {
+        let how = nfs3::createhow3::GUARDED(with_mode(mode));
+        let arguments = nfs3::CREATE3args { where_: self.place(name).await?, how };
+        let answer = call!(self, NFSPROC3_CREATE, arguments => CREATE3resok);
+        match answer.result {
+            Ok(nfs3::CREATE3resok { obj: Nfs3Option::Some(handle), obj_attributes, .. }) => {
+                return self.entry(handle, obj_attributes).await;
+            }
+            Ok(_) => return self.lookup(name).await,
+            Err(Errno::EXIST) if answer.was_repeated || flags & libc::O_EXCL == 0 => {}
+            Err(error) => return Err(error),
+        }
+        // An earlier attempt has created it, or another node.
+        let mut entry = self.lookup(name).await?;
+        let is_empty = entry.attributes.size == 0;
+        if entry.attributes.type_ != ftype3::NF3REG || (flags & libc::O_EXCL != 0 && !is_empty) {
+            return Err(Errno::EXIST);
+        }
+        if flags & libc::O_TRUNC != 0 && !is_empty {
+            let empty = sattr3 { size: Nfs3Option::Some(0), ..sattr3::default() };
+            entry.attributes = self.set_attributes_of(entry.handle.clone(), empty).await?;
+        }
+        Ok(entry)
+    }
+
+    pub async fn make_dir(&self, name: &Name, mode: u32) -> Result<Entry> {
+        let arguments = nfs3::MKDIR3args { where_: self.place(name).await?, attributes: with_mode(mode) };
+        call!(self, NFSPROC3_MKDIR, arguments => MKDIR3resok).unless_repeated(Errno::EXIST)?;
+        self.lookup(name).await
+    }
+
+    pub async fn make_node(&self, name: &Name, mode: u32) -> Result<Entry> {
+        let what = match mode & libc::S_IFMT {
+            libc::S_IFREG => return self.create(name, mode, libc::O_EXCL).await,
+            libc::S_IFIFO => nfs3::mknoddata3::NF3FIFO(with_mode(mode)),
+            libc::S_IFSOCK => nfs3::mknoddata3::NF3SOCK(with_mode(mode)),
+            _ => return Err(Errno::PERM),
+        };
+        let arguments = nfs3::MKNOD3args { where_: self.place(name).await?, what };
+        call!(self, NFSPROC3_MKNOD, arguments => MKNOD3resok).unless_repeated(Errno::EXIST)?;
+        self.lookup(name).await
+    }
+
+    pub async fn symlink(&self, name: &Name, target: Vec<u8>) -> Result<Entry> {
+        let symlink =
+            nfs3::symlinkdata3 { symlink_attributes: with_mode(0o777), symlink_data: target.into() };
+        let arguments = nfs3::SYMLINK3args { where_: self.place(name).await?, symlink };
+        call!(self, NFSPROC3_SYMLINK, arguments => SYMLINK3resok).unless_repeated(Errno::EXIST)?;
+        self.lookup(name).await
+    }
+
+    pub async fn read_link(&self, inode: u64) -> Result<Vec<u8>> {
+        let arguments = nfs3::READLINK3args { symlink: self.handle(inode).await? };
+        Ok(call!(self, NFSPROC3_READLINK, arguments => READLINK3resok).result?.data.0.into_owned())
+    }
+
+    pub async fn link(&self, inode: u64, name: &Name) -> Result<Entry> {
+        self.link_at(self.handle(inode).await?, self.place(name).await?).await?;
+        self.lookup(name).await
+    }
+
+    async fn link_at(&self, file: nfs_fh3, link: diropargs3<'_>) -> Result<()> {
+        call!(self, NFSPROC3_LINK, nfs3::LINK3args { file, link } => LINK3resok)
+            .unless_repeated(Errno::EXIST)
+            .map(drop)
+    }
+
+    /// Before a name is removed: gives the file a hidden one, if it is open on this node.
+    async fn keep_if_open(&self, name: &Name) -> Result<()> {
+        if !self.inodes().has_open_files() {
+            return Ok(());
+        }
+        let entry = self.lookup(name).await?;
+        if !self.inodes().needs_hiding(entry.inode) {
+            return Ok(());
+        }
+        // In the root, where it keeps no directory from being removed.
+        let name = format!(".nfs{:016x}{:08x}", entry.inode, crate::random()).into_bytes();
+        let hidden = self.place(&Name { parent: FUSE_ROOT_ID, name }).await?;
+        self.link_at(entry.handle, copy(&hidden)).await?;
+        let unused = self.inodes().hide(entry.inode, hidden);
+        match unused {
+            Some(unused) => self.remove_at(unused).await,
+            None => Ok(()),
+        }
+    }
+
+    pub async fn remove(&self, name: &Name) -> Result<()> {
+        // Files must be removable from a full share.
+        let _ = self.keep_if_open(name).await;
+        self.remove_at(self.place(name).await?).await
+    }
+
+    pub async fn remove_at(&self, object: diropargs3<'_>) -> Result<()> {
+        call!(self, NFSPROC3_REMOVE, nfs3::REMOVE3args { object } => REMOVE3resok)
+            .unless_repeated(Errno::NOENT)
+            .map(drop)
+    }
+
+    pub async fn remove_dir(&self, name: &Name) -> Result<()> {
+        let arguments = nfs3::RMDIR3args { object: self.place(name).await? };
+        call!(self, NFSPROC3_RMDIR, arguments => RMDIR3resok).unless_repeated(Errno::NOENT).map(drop)
+    }
+
+    pub async fn rename(&self, from: &Name, to: &Name) -> Result<()> {
+        // Usually there is no such file.
+        let _ = self.keep_if_open(to).await;
+        let arguments = nfs3::RENAME3args { from: self.place(from).await?, to: self.place(to).await? };
+        match call!(self, NFSPROC3_RENAME, arguments => RENAME3resok).unless_repeated(Errno::NOENT)? {
+            Some(_) => Ok(()),
+            None => self.lookup(to).await.map(drop),
+        }
+    }
+
+    /// Returns less than `size` only at the end of the file.
+    pub async fn read(&self, inode: u64, offset: u64, size: u32) -> Result<Vec<u8>> {
+        let (file, mut bytes) = (self.handle(inode).await?, Vec::new());
+        loop {
+            let done = bytes.len() as u32;
+            let arguments =
+                nfs3::READ3args { file: file.clone(), offset: offset + u64::from(done), count: size - done };
+            let part = call!(self, NFSPROC3_READ, arguments => READ3resok).result?;
+            bytes.extend_from_slice(&part.data);
+            if part.eof || part.data.is_empty() || bytes.len() >= size as usize {
+                return Ok(bytes);
+            }
+        }
+    }
+
+    /// Returns how many bytes were written.
+    pub async fn write(&self, inode: u64, offset: u64, bytes: Vec<u8>) -> Result<u32> {
+        let (file, count) = (self.handle(inode).await?, bytes.len() as u32);
+        let stable = nfs3::stable_how::FILE_SYNC;
+        let arguments = nfs3::WRITE3args { file, offset, count, stable, data: Opaque::owned(bytes) };
+        Ok(call!(self, NFSPROC3_WRITE, arguments => WRITE3resok).result?.count)
+    }
+
+    pub async fn list(&self, inode: u64, cookie: u64) -> Result<Vec<Listed>> {
+        let arguments = nfs3::READDIRPLUS3args {
+            dir: self.handle(inode).await?,
+            cookie,
+            cookieverf: nfs3::cookieverf3::default(),
+            dircount: LISTING_BYTES,
+            maxcount: LISTING_BYTES,
+        };
+        let listing = call!(self, NFSPROC3_READDIRPLUS, arguments => READDIRPLUS3resok).result?;
+        let listed = |entry: nfs3::entryplus3<'_>| Listed {
+            inode: match &entry.name_handle {
+                Nfs3Option::Some(handle) => inodes::number(entry.fileid, handle),
+                Nfs3Option::None => entry.fileid,
+            },
+            kind: match entry.name_attributes {
+                Nfs3Option::Some(attributes) => attributes.type_,
+                // Only `.` and `..` come without.
+                Nfs3Option::None => ftype3::NF3DIR,
+            },
+            name: entry.name.0.into_owned(),
+            cookie: entry.cookie,
+        };
+        Ok(listing.reply.entries.into_inner().into_iter().map(listed).collect())
+    }
+
+    pub async fn usage(&self) -> Result<nfs3::FSSTAT3resok> {
+        let arguments = nfs3::FSSTAT3args { fsroot: self.nfs.root().await };
+        call!(self, NFSPROC3_FSSTAT, arguments => FSSTAT3resok).result
+    }
+}

@@ -1,0 +1,102 @@
+//! What the two FUSE processes have in common: how they mount, answer probes, and are ended.
+
+use std::{
+    ffi::CString,
+    fs,
+    io::{self, Write},
+    os::{fd::AsRawFd, unix::net::UnixListener},
+    path::{Path, PathBuf},
+    time::Duration,
+};
+
+use fuser::{Filesystem, Session, SessionACL};
+use rustix::{
+    io::Errno,
+    mount::{MountFlags, UnmountFlags},
+};
+use scp_host::{process, watchdog::PROBE_INTERVAL};
+use serde::{Deserialize, Serialize};
+use tokio::{io::AsyncReadExt, net::UnixStream, time::timeout};
+
+/// The largest read or write of the kernel.
+pub const TRANSFER_BYTES_MAX: u32 = 1 << 20;
+const START_TIMEOUT: Duration = Duration::from_secs(20);
+pub const POLL_INTERVAL: Duration = Duration::from_millis(10);
+
+/// A FUSE process and its mount.
+#[derive(Debug, Clone, Serialize, Deserialize)]
+pub struct Daemon {
+    /// Its pid file, log and probe socket differ from this in their extensions.
+    pub files: PathBuf,
+    pub mount_point: PathBuf,
+}
+
+impl Daemon {
+    pub fn pid_file(&self) -> PathBuf {
+        self.files.with_extension("pid")
+    }
+
+    pub fn log(&self) -> PathBuf {
+        self.files.with_extension("log")
+    }
+
+    fn socket(&self) -> PathBuf {
+        self.files.with_extension("sock")
+    }
+
+    /// In the process: mounts, and serves until the connection is aborted. `options` are the kernel's.
+    pub fn serve(&self, filesystem: impl Filesystem, options: &str) -> io::Result<()> {
+        let device = fs::File::options().read(true).write(true).open("/dev/fuse");
+        let device = device.map_err(|error| io::Error::other(format!("cannot open /dev/fuse: {error}")))?;
+        let options = CString::new(format!("fd={},user_id=0,group_id=0,{options}", device.as_raw_fd()))?;
+        let flags = MountFlags::NOSUID | MountFlags::NODEV | MountFlags::NOATIME;
+        rustix::mount::mount("scp-share", &self.mount_point, "fuse.scp-share", flags, options.as_c_str())?;
+        crate::ignore_missing(fs::remove_file(self.socket()))?;
+        let probes = UnixListener::bind(self.socket())?;
+        // Not through the mount: a caller of that cannot give up, and would wait for the share's server too.
+        std::thread::spawn(move || {
+            probes.incoming().flatten().for_each(|mut probe| drop(probe.write(b"\n")))
+        });
+        Session::from_fd(filesystem, device.into(), SessionACL::All).run()
+    }
+
+    pub async fn answers(&self) -> bool {
+        let probe = async { UnixStream::connect(self.socket()).await?.read_u8().await };
+        matches!(timeout(PROBE_INTERVAL, probe).await, Ok(Ok(_)))
+    }
+
+    /// Waits until a process that was just started has mounted.
+    pub async fn wait_until_mounted(&self) -> io::Result<()> {
+        let mounted = async {
+            while process::find(&self.pid_file()).is_some() {
+                if self.answers().await {
+                    return true;
+                }
+                tokio::time::sleep(POLL_INTERVAL).await;
+            }
+            false
+        };
+        if timeout(START_TIMEOUT, mounted).await == Ok(true) {
+            return Ok(());
+        }
+        let (path, cause) = (self.mount_point.display(), crate::last_line(&self.log()));
+        Err(io::Error::other(format!("cannot mount {path}: {cause}")))
+    }
+
+    /// Fails every request, unmounts, and only then kills the process.
+    pub async fn end(&self) -> io::Result<()> {
+        abort_and_unmount(&self.mount_point)?;
+        process::kill(&self.pid_file()).await?;
+        // It may have been about to mount.
+        abort_and_unmount(&self.mount_point)
+    }
+}
+
+/// A forced unmount aborts the connection, as a write to `/sys/fs/fuse/connections/N/abort` does. It needs no fusectl, and
+/// cannot hit another connection that has been given the same number.
+fn abort_and_unmount(path: &Path) -> io::Result<()> {
+    match rustix::mount::unmount(path, UnmountFlags::FORCE | UnmountFlags::DETACH) {
+        Ok(()) | Err(Errno::INVAL | Errno::NOENT) => Ok(()),
+        Err(error) => Err(io::Error::other(format!("cannot unmount {}: {error}", path.display()))),
+    }
+}

@@ -1,0 +1,140 @@
+//! One connection of ONC RPC (RFC 5531), with many calls in flight.
+
+use std::{
+    collections::HashMap,
+    io,
+    sync::{
+        Arc, Mutex,
+        atomic::{AtomicU32, Ordering},
+    },
+};
+
+use nfs3_types::{
+    mount,
+    nfs3::{self, NFS_PROGRAM, nfs_fh3},
+    rpc::{self, accept_stat_data, fragment_header, msg_body, opaque_auth, reply_body, rpc_msg},
+    xdr_codec::{Opaque, Pack, Unpack},
+};
+use tokio::{
+    io::{AsyncRead, AsyncReadExt, AsyncWrite, AsyncWriteExt, BufReader},
+    sync::{mpsc, oneshot},
+    task::AbortHandle,
+};
+
+use crate::{fuse::TRANSFER_BYTES_MAX, lock};
+
+const REPLY_BYTES_MAX: usize = 2 * TRANSFER_BYTES_MAX as usize;
+const MOUNTPROC3_MNT: u32 = 1;
+
+/// The calls that wait for a reply, by transaction id. None: the connection is closed.
+type Waiting = Mutex<Option<HashMap<u32, oneshot::Sender<Vec<u8>>>>>;
+
+pub struct Connection {
+    requests: mpsc::UnboundedSender<Vec<u8>>,
+    waiting: Arc<Waiting>,
+    task: AbortHandle,
+}
+
+impl Connection {
+    pub fn new(stream: impl AsyncRead + AsyncWrite + Send + 'static) -> Self {
+        let (requests, mut queue) = mpsc::unbounded_channel::<Vec<u8>>();
+        let waiting = Arc::new(Mutex::new(Some(HashMap::new())));
+        let shared = waiting.clone();
+        let task = tokio::spawn(async move {
+            let (from, mut to) = tokio::io::split(stream);
+            let send = async {
+                while let Some(request) = queue.recv().await {
+                    to.write_all(&request).await?;
+                }
+                io::Result::Ok(())
+            };
+            tokio::select! {
+                _ = send => {}
+                _ = receive(BufReader::new(from), &shared) => {}
+            }
+            lock(&shared).take();
+        });
+        Self { requests, waiting, task: task.abort_handle() }
+    }
+
+    /// Fails all calls.
+    pub fn close(&self) {
+        self.task.abort();
+        lock(&self.waiting).take();
+    }
+
+    pub fn is_closed(&self) -> bool {
+        lock(&self.waiting).is_none()
+    }
+
+    pub async fn nfs<R: Unpack>(&self, procedure: NFS_PROGRAM, arguments: &impl Pack) -> io::Result<R> {
+        self.call(nfs3::PROGRAM, procedure as u32, arguments).await
+    }
+
+    /// Asks the mount protocol for the handle of `/`.
+    pub async fn root(&self) -> io::Result<nfs_fh3> {
+        match self.call(mount::PROGRAM, MOUNTPROC3_MNT, &mount::dirpath(Opaque::borrowed(b"/"))).await? {
+            mount::mountres3::Ok(mounted) => Ok(nfs_fh3 { data: Opaque::owned(mounted.fhandle.0.to_vec()) }),
+            mount::mountres3::Err(status) => {
+                Err(io::Error::other(format!("the mount was refused: {status}")))
+            }
+        }
+    }
+
+    async fn call<R: Unpack>(&self, prog: u32, proc: u32, arguments: &impl Pack) -> io::Result<R> {
+        // Unique across connections: the server's cache of replies may take a new connection for an earlier one.
+        static NEXT_ID: std::sync::LazyLock<AtomicU32> = std::sync::LazyLock::new(|| crate::random().into());
+        let xid = NEXT_ID.fetch_add(1, Ordering::Relaxed);
+        let (cred, verf) = (opaque_auth::auth_unix(&rpc::auth_unix::default()), opaque_auth::default());
+        let call =
+            rpc::call_body { rpcvers: rpc::RPC_VERSION_2, prog, vers: nfs3::VERSION, proc, cred, verf };
+        let header = rpc_msg { xid, body: msg_body::CALL(call) };
+        let length = header.packed_size() + arguments.packed_size();
+        let mut request = Vec::with_capacity(4 + length);
+        request.extend(fragment_header::new(length as u32, true).into_xdr_buf());
+        header.pack(&mut request).and_then(|_| arguments.pack(&mut request)).map_err(io::Error::other)?;
+
+        let closed = || io::Error::other("the connection has ended");
+        let (sender, reply) = oneshot::channel();
+        lock(&self.waiting).as_mut().ok_or_else(closed)?.insert(xid, sender);
+        self.requests.send(request).map_err(|_| closed())?;
+        let reply = reply.await.map_err(|_| closed())?;
+        let mut rest = reply.as_slice();
+        match rpc_msg::unpack(&mut rest).map_err(io::Error::other)?.0.body {
+            msg_body::REPLY(reply_body::MSG_ACCEPTED(rpc::accepted_reply {
+                reply_data: accept_stat_data::SUCCESS,
+                ..
+            })) => Ok(R::unpack(&mut rest).map_err(io::Error::other)?.0),
+            other => {
+                Err(io::Error::new(io::ErrorKind::InvalidData, format!("the call was refused: {other:?}")))
+            }
+        }
+    }
+}
+
+impl Drop for Connection {
+    fn drop(&mut self) {
+        self.close();
+    }
+}
+
+async fn receive(mut from: impl AsyncRead + Unpin, waiting: &Waiting) -> io::Result<()> {
+    let mut reply = Vec::new();
+    loop {
+        let fragment = fragment_header { header: from.read_u32().await? };
+        let (start, end) = (reply.len(), reply.len() + fragment.fragment_length() as usize);
+        if end > REPLY_BYTES_MAX {
+            return Err(io::Error::other("a reply is too long"));
+        }
+        reply.resize(end, 0);
+        from.read_exact(&mut reply[start..]).await?;
+        if fragment.eof() {
+            let reply = std::mem::take(&mut reply);
+            let xid = reply.first_chunk().map(|xid| u32::from_be_bytes(*xid));
+            if let Some(caller) = xid.and_then(|xid| lock(waiting).as_mut()?.remove(&xid)) {
+                // The caller may have been killed.
+                let _ = caller.send(reply);
+            }
+        }
+    }
+}

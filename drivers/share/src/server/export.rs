@@ -1,0 +1,191 @@
+//! `share-export`: shows a head's volume as a file, for a loop device. A kernel may have no NBD client.
+//!
+//! It is not qemu-storage-daemon's FUSE export, because this one must answer `getattr` while the head blocks: every
+//! `mount -o loop` of the machine asks for the attributes of every loop device's file. It also keeps no second page cache.
+
+use std::{
+    io,
+    ops::Range,
+    path::Path,
+    sync::mpsc,
+    time::{Duration, UNIX_EPOCH},
+};
+
+use fuser::{
+    FUSE_ROOT_ID, FileAttr, FileType, Filesystem, KernelConfig, ReplyAttr, ReplyData, ReplyEmpty, ReplyOpen,
+    ReplyWrite, Request, consts::FOPEN_DIRECT_IO,
+};
+use serde::{Deserialize, Serialize};
+
+use super::{Files, nbd::Head};
+use crate::fuse::TRANSFER_BYTES_MAX;
+
+pub const COMMAND: &str = "share-export";
+/// The inherited descriptor of the head's socket file. A later head has another file at the same path.
+const HEAD_SOCKET: &str = "/proc/self/fd/3";
+const SECTOR_BYTES: u64 = 512;
+const RETRY_INTERVAL: Duration = Duration::from_millis(200);
+
+#[derive(Serialize, Deserialize)]
+pub struct Config {
+    pub files: Files,
+    pub size: u64,
+}
+
+pub fn run(Config { files, size }: Config) -> io::Result<()> {
+    // Its allocations must not wait for writes that it has to carry out itself. A container may not permit this.
+    let _ = rustix::process::configure_io_flusher_behavior(true);
+    let (jobs, queue) = mpsc::channel::<Job>();
+    let daemon = files.export();
+    std::thread::spawn(move || {
+        let mut disk = Disk { files, head: None };
+        queue.iter().for_each(|job| job(&mut disk));
+    });
+    daemon.serve(Export { size, jobs }, "rootmode=100000")
+}
+
+type Job = Box<dyn FnOnce(&mut Disk) + Send>;
+
+struct Disk {
+    files: Files,
+    head: Option<Head>,
+}
+
+impl Disk {
+    /// Repeats a request until it succeeds: ext4 gives up at the first error. A head disconnects when its volume has grown.
+    fn retry<T>(&mut self, request: impl Fn(&mut Head) -> io::Result<T>) -> T {
+        let mut has_failed = false;
+        loop {
+            let head = self.head.take().map_or_else(|| Head::connect(Path::new(HEAD_SOCKET)), Ok);
+            match head.and_then(|mut head| Ok((request(&mut head)?, head))) {
+                Ok((result, head)) => {
+                    self.head = Some(head);
+                    return result;
+                }
+                Err(error) if error.kind() == io::ErrorKind::ConnectionRefused => {
+                    tracing::warn!("the head has ended, so the share's server ends");
+                    self.files.kill_ganesha();
+                    std::process::exit(1);
+                }
+                Err(_) if has_failed => std::thread::park_timeout(RETRY_INTERVAL),
+                Err(error) => {
+                    tracing::warn!(%error, "a request to the head failed, and is repeated");
+                    has_failed = true;
+                }
+            }
+        }
+    }
+
+    fn read(&mut self, range: Range<u64>) -> Vec<u8> {
+        let Range { start, end } = whole_sectors(&range);
+        let mut bytes = self.retry(|head| head.read(start, (end - start) as usize));
+        bytes.truncate((range.end - start) as usize);
+        bytes.drain(..(range.start - start) as usize);
+        bytes
+    }
+
+    fn write(&mut self, offset: u64, mut bytes: Vec<u8>) {
+        let range = offset..offset + bytes.len() as u64;
+        let sectors = whole_sectors(&range);
+        if sectors != range {
+            let mut whole = self.read(sectors.clone());
+            whole[(offset - sectors.start) as usize..][..bytes.len()].copy_from_slice(&bytes);
+            bytes = whole;
+        }
+        self.retry(|head| head.write(sectors.start, &bytes));
+    }
+}
+
+fn whole_sectors(range: &Range<u64>) -> Range<u64> {
+    range.start / SECTOR_BYTES * SECTOR_BYTES..range.end.next_multiple_of(SECTOR_BYTES)
+}
+
+struct Export {
+    size: u64,
+    jobs: mpsc::Sender<Job>,
+}
+
+impl Export {
+    fn queue(&self, job: impl FnOnce(&mut Disk) + Send + 'static) {
+        // A reply that is dropped answers with an error.
+        let _ = self.jobs.send(Box::new(job));
+    }
+}
+
+impl Filesystem for Export {
+    fn init(&mut self, _: &Request<'_>, config: &mut KernelConfig) -> Result<(), i32> {
+        config.set_max_write(TRANSFER_BYTES_MAX).map(drop).map_err(|_| libc::EINVAL)
+    }
+
+    fn getattr(&mut self, _: &Request<'_>, _: u64, _: Option<u64>, reply: ReplyAttr) {
+        let attributes = FileAttr {
+            ino: FUSE_ROOT_ID,
+            size: self.size,
+            blocks: self.size / SECTOR_BYTES,
+            atime: UNIX_EPOCH,
+            mtime: UNIX_EPOCH,
+            ctime: UNIX_EPOCH,
+            crtime: UNIX_EPOCH,
+            kind: FileType::RegularFile,
+            perm: 0o600,
+            nlink: 1,
+            uid: 0,
+            gid: 0,
+            rdev: 0,
+            blksize: 4096,
+            flags: 0,
+        };
+        reply.attr(&Duration::from_secs(u32::MAX.into()), &attributes);
+    }
+
+    fn open(&mut self, _: &Request<'_>, _: u64, _: i32, reply: ReplyOpen) {
+        reply.opened(0, FOPEN_DIRECT_IO);
+    }
+
+    fn read(
+        &mut self,
+        _: &Request<'_>,
+        _: u64,
+        _: u64,
+        offset: i64,
+        size: u32,
+        _: i32,
+        _: Option<u64>,
+        reply: ReplyData,
+    ) {
+        let range = offset as u64..self.size.min(offset as u64 + u64::from(size));
+        if range.is_empty() {
+            return reply.data(&[]);
+        }
+        self.queue(move |disk| reply.data(&disk.read(range)));
+    }
+
+    fn write(
+        &mut self,
+        _: &Request<'_>,
+        _: u64,
+        _: u64,
+        offset: i64,
+        data: &[u8],
+        _: u32,
+        _: i32,
+        _: Option<u64>,
+        reply: ReplyWrite,
+    ) {
+        if offset as u64 + data.len() as u64 > self.size {
+            return reply.error(libc::ENOSPC);
+        }
+        let (bytes, length) = (data.to_vec(), data.len() as u32);
+        self.queue(move |disk| {
+            disk.write(offset as u64, bytes);
+            reply.written(length);
+        });
+    }
+
+    fn fsync(&mut self, _: &Request<'_>, _: u64, _: u64, _: bool, reply: ReplyEmpty) {
+        self.queue(move |disk| {
+            disk.retry(Head::flush);
+            reply.ok();
+        });
+    }
+}

@@ -1,0 +1,176 @@
+//! The ext4 of a share: formatted, checked, mounted and grown.
+//!
+//! A volume is formatted only if it holds zeros wherever an ext4 has a superblock or a backup of it, and in its first
+//! megabytes; or if its first sector, which ext4 does not use, says that formatting was interrupted. That mark is written first
+//! and removed last. mke2fs would erase it, so it writes to a sparse file, which is then copied.
+
+use std::{
+    fs::{self, File},
+    io,
+    ops::Range,
+    os::unix::fs::{FileExt, MetadataExt, chown},
+    path::{Path, PathBuf},
+    process::Command,
+};
+
+use rustix::{fs::SeekFrom, io::Errno};
+
+use crate::tool;
+
+/// The directory that clients see. `lost+found` is beside it.
+pub const EXPORTED: &str = "files";
+/// The user and group of every file.
+pub const OWNER: u32 = 65534;
+
+const FORMATTING: &[u8] =
+    b"Storm Cloud Platform: this share is being formatted, and has never held a file.\n";
+const MIB: u64 = 1 << 20;
+const BLOCK_BYTES: u64 = 4096;
+const GROUP_BYTES: u64 = 128 * MIB;
+/// ext4 leaves out a last group that is too small for its own tables.
+const GROWTH_BYTES_MIN: u64 = 4 * MIB;
+const SUPERBLOCK_OFFSET: u64 = 1024;
+/// Without `dirsync` a takeover loses acknowledged files. Inode tables have checksums, and need not be zeroed.
+const MOUNT_OPTIONS: &str =
+    "loop,dirsync,commit=1,noatime,nosuid,nodev,noexec,noinit_itable,errors=remount-ro";
+
+/// Mounts the volume in the file `disk`, after formatting, repairing or growing it if necessary. `scratch` is an empty directory.
+pub fn mount(disk: &Path, scratch: &Path, at: &Path) -> io::Result<()> {
+    let file = File::options().read(true).write(true).open(disk)?;
+    if read(&file, 0..FORMATTING.len() as u64)? == FORMATTING || is_blank(&file)? {
+        format(&file, scratch)?;
+    }
+    let damaged = |error| {
+        io::Error::other(format!(
+            "the share's file system is damaged, and was not formatted again ({error}). Restore a snapshot or a backup of it"
+        ))
+    };
+    tool(Command::new("dumpe2fs").arg("-h").arg(disk)).map_err(damaged)?;
+    if Superblock::read(&file)?.has_errors() {
+        check(disk, &["-f", "-p"]).map_err(damaged)?;
+    }
+    if Superblock::read(&file)?.blocks() * BLOCK_BYTES + GROWTH_BYTES_MIN <= file.metadata()?.len() {
+        grow(disk)?;
+    }
+    tool(Command::new("mount").args(["-t", "ext4", "-o", MOUNT_OPTIONS]).arg(disk).arg(at))?;
+    // Without it, older kernels write one page at a time.
+    if let Err(error) = tool(Command::new("losetup").arg("--direct-io=on").arg(device(at)?)) {
+        tracing::warn!(%error, "the share's loop device has no direct I/O");
+    }
+    Ok(())
+}
+
+/// Lets the unmounted file system fill its volume. A mounted one grows only with `CAP_SYS_RESOURCE`, which a container may lack.
+///
+/// With `meta_bg` nothing is moved. resize2fs marks the file system as faulty until it has finished, so after a crash it is
+/// repaired, and grown again.
+fn grow(disk: &Path) -> io::Result<()> {
+    // Replays the journal.
+    check(disk, &["-p"])?;
+    tool(Command::new("resize2fs").arg("-f").arg(disk))
+}
+
+/// The loop device of a mounted file system.
+pub fn device(at: &Path) -> io::Result<PathBuf> {
+    let number = fs::metadata(at)?.dev();
+    let link =
+        fs::read_link(format!("/sys/dev/block/{}:{}", rustix::fs::major(number), rustix::fs::minor(number)))?;
+    Ok(Path::new("/dev").join(link.file_name().unwrap_or_default()))
+}
+
+/// Whether the kernel has met an error in the file system on a loop device, and made it read-only.
+pub fn has_failed(device: &Path) -> bool {
+    let count = Path::new("/sys/fs/ext4").join(device.file_name().unwrap_or_default()).join("errors_count");
+    fs::read_to_string(count).is_ok_and(|count| count.trim() != "0")
+}
+
+fn read(file: &File, range: Range<u64>) -> io::Result<Vec<u8>> {
+    let mut bytes = vec![0; (range.end - range.start) as usize];
+    file.read_exact_at(&mut bytes, range.start).map(|()| bytes)
+}
+
+fn megabytes(range: Range<u64>) -> impl Iterator<Item = Range<u64>> {
+    range.clone().step_by(MIB as usize).map(move |start| start..range.end.min(start + MIB))
+}
+
+fn is_blank(file: &File) -> io::Result<bool> {
+    let size = file.metadata()?.len();
+    // A small file system has no backup of its superblock.
+    let start = if size < GROUP_BYTES + 8 * MIB { size } else { 8 * MIB };
+    let groups = [3_u64, 5, 7].into_iter().flat_map(|base| (0..12).map(move |power| base.pow(power)));
+    let backups = groups.map(|group| group * GROUP_BYTES).filter(|offset| *offset < size);
+    // The first block alone: it decides at every start but the first.
+    let ranges = std::iter::once(0..BLOCK_BYTES).chain(megabytes(0..start));
+    let zeros = vec![0; MIB as usize];
+    for range in ranges.chain(backups.map(|offset| offset..offset + BLOCK_BYTES)) {
+        if !zeros.starts_with(&read(file, range)?) {
+            return Ok(false);
+        }
+    }
+    Ok(true)
+}
+
+fn format(volume: &File, scratch: &Path) -> io::Result<()> {
+    let (path, content) = (scratch.join("image"), scratch.join("content"));
+    fs::create_dir_all(content.join(EXPORTED))?;
+    chown(content.join(EXPORTED), Some(OWNER), Some(OWNER))?;
+    let image = File::create_new(&path)?;
+    image.set_len(volume.metadata()?.len())?;
+    let options = "-q -t ext4 -T default -b 4096 -m 0 -O metadata_csum,meta_bg,^resize_inode";
+    let sparse = ["-E", "nodiscard,lazy_itable_init=1,lazy_journal_init=1", "-d"];
+    tool(Command::new("mke2fs").args(options.split(' ')).args(sparse).arg(&content).arg(&path))?;
+
+    volume.write_all_at(FORMATTING, 0)?;
+    volume.sync_all()?;
+    let mut end = SUPERBLOCK_OFFSET;
+    loop {
+        let start = match rustix::fs::seek(&image, SeekFrom::Data(end)) {
+            Err(Errno::NXIO) => break,
+            start => start?,
+        };
+        end = rustix::fs::seek(&image, SeekFrom::Hole(start))?;
+        for range in megabytes(start..end) {
+            volume.write_all_at(&read(&image, range.clone())?, range.start)?;
+        }
+    }
+    volume.sync_all()?;
+    volume.write_all_at(&[0; FORMATTING.len()], 0)?;
+    volume.sync_all()?;
+    fs::remove_file(path)
+}
+
+/// Makes only the repairs that are safe without a person.
+fn check(disk: &Path, options: &[&str]) -> io::Result<()> {
+    let status = Command::new("e2fsck").args(options).arg(disk).status()?;
+    match status.code() {
+        // Nothing was wrong, or it was corrected.
+        Some(0..=3) => Ok(()),
+        _ => Err(io::Error::other(format!("e2fsck cannot repair it safely: {status}"))),
+    }
+}
+
+struct Superblock(Vec<u8>);
+
+impl Superblock {
+    const BLOCKS_LOW: Range<usize> = 0x4..0x8;
+    const STATE: Range<usize> = 0x3a..0x3c;
+    const BLOCKS_HIGH: Range<usize> = 0x150..0x154;
+    const ERROR_COUNT: Range<usize> = 0x194..0x198;
+    const STATE_ERRORS: u64 = 2;
+
+    fn read(file: &File) -> io::Result<Self> {
+        read(file, SUPERBLOCK_OFFSET..2 * SUPERBLOCK_OFFSET).map(Self)
+    }
+
+    fn field(&self, bytes: Range<usize>) -> u64 {
+        self.0[bytes].iter().rev().fold(0, |number, byte| number << 8 | u64::from(*byte))
+    }
+
+    fn blocks(&self) -> u64 {
+        self.field(Self::BLOCKS_HIGH) << 32 | self.field(Self::BLOCKS_LOW)
+    }
+
+    fn has_errors(&self) -> bool {
+        self.field(Self::STATE) & Self::STATE_ERRORS != 0 || self.field(Self::ERROR_COUNT) != 0
+    }
+}

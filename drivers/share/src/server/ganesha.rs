@@ -1,0 +1,129 @@
+//! `share-server`: mounts a share's file system in a root of its own, and becomes nfs-ganesha.
+//!
+//! It starts in the share's network namespace and a new mount namespace. The new root has no other share, so equal UUIDs do not
+//! meet, and none of the node's other mounts, which it would keep busy.
+
+use std::{
+    fs, io,
+    os::unix::{fs::symlink, process::CommandExt},
+    path::Path,
+    process::Command,
+    time::Duration,
+};
+
+use rustix::mount::{MountFlags, UnmountFlags, mount, mount_bind, mount_remount, unmount};
+use scp_host::process;
+use scp_model::volume::NFS_PORT;
+
+use super::{
+    Files,
+    filesystem::{self, EXPORTED, OWNER},
+};
+use crate::fuse::{POLL_INTERVAL, TRANSFER_BYTES_MAX};
+
+pub const COMMAND: &str = "share-server";
+const RPCBIND_TIMEOUT: Duration = Duration::from_secs(20);
+
+pub fn run(files: &Files) -> io::Result<()> {
+    let (root, disk) = (files.0.join("root"), files.export().mount_point);
+    let report = |files: &Files, error: io::Error| {
+        // It is also returned.
+        let _ = fs::write(files.problem(), error.to_string());
+        error
+    };
+    make_root(&root, files).map_err(|error| report(files, error))?;
+    let share = root.join("share");
+    filesystem::mount(&disk, &root.join("tmp"), &share).map_err(|error| report(files, error))?;
+    let device = filesystem::device(&share)?;
+    // Ganesha reads the UUID from it.
+    bind(&device, &root)?;
+    std::env::set_current_dir(&root)?;
+    rustix::process::pivot_root(".", ".")?;
+    unmount(".", UnmountFlags::DETACH)?;
+    std::env::set_current_dir("/")?;
+
+    let files = Files("/state".into());
+    start_rpcbind(&files).map_err(|error| report(&files, error))?;
+    fs::write("/run/ganesha.conf", configuration())?;
+    fs::write(files.device(), device.as_os_str().as_encoded_bytes())?;
+    // Clients recognise a new server by this number, and send again what it may have lost. The default is a time in seconds.
+    let instance = (crate::random() >> 1).to_string();
+    let options =
+        ["-F", "-L", "STDERR", "-f", "/run/ganesha.conf", "-p", "/run/ganesha.pid", "-E", &instance];
+    let error = Command::new("ganesha.nfsd").args(options).exec();
+    Err(report(&files, missing("ganesha.nfsd", &error)))
+}
+
+fn missing(program: &str, cause: &dyn std::fmt::Display) -> io::Error {
+    io::Error::other(format!(
+        "{program} does not start: {cause}. Install it on this server: apt-get install nfs-ganesha-vfs rpcbind"
+    ))
+}
+
+fn make_root(root: &Path, files: &Files) -> io::Result<()> {
+    fs::create_dir_all(root)?;
+    mount("tmpfs", root, "tmpfs", MountFlags::NOSUID, c"mode=755")?;
+    for dir in ["dev", "proc", "run/rpcbind", "share", "state", "tmp", "var/lib/nfs/ganesha"] {
+        fs::create_dir_all(root.join(dir))?;
+    }
+    symlink("/run", root.join("var/run"))?;
+    for name in ["usr", "etc", "bin", "sbin", "lib", "lib64"] {
+        let (outside, inside) = (Path::new("/").join(name), root.join(name));
+        if let Ok(target) = fs::read_link(&outside) {
+            symlink(target, inside)?;
+        } else if outside.exists() {
+            fs::create_dir(&inside)?;
+            mount_bind(&outside, &inside)?;
+            mount_remount(&inside, MountFlags::BIND | MountFlags::RDONLY, "")?;
+        }
+    }
+    ["/dev/null", "/dev/urandom"].iter().try_for_each(|device| bind(Path::new(device), root))?;
+    mount("proc", root.join("proc"), "proc", MountFlags::NOSUID | MountFlags::NODEV, None)?;
+    Ok(mount_bind(&files.0, root.join("state"))?)
+}
+
+fn bind(device: &Path, root: &Path) -> io::Result<()> {
+    let inside = root.join("dev").join(device.file_name().unwrap_or_default());
+    fs::File::create(&inside)?;
+    Ok(mount_bind(device, inside)?)
+}
+
+/// Ganesha does not serve NFS 3 without registering. No client asks rpcbind.
+fn start_rpcbind(files: &Files) -> io::Result<()> {
+    let (pid_file, log) = (files.rpcbind(), files.rpcbind().with_extension("log"));
+    process::start(Command::new("rpcbind").arg("-f"), &pid_file, &log)?;
+    for _ in 0..RPCBIND_TIMEOUT.as_millis() / POLL_INTERVAL.as_millis() {
+        if std::os::unix::net::UnixStream::connect("/run/rpcbind.sock").is_ok() {
+            return Ok(());
+        }
+        if process::find(&pid_file).is_none() {
+            break;
+        }
+        std::thread::park_timeout(POLL_INTERVAL);
+    }
+    Err(missing("rpcbind", &crate::last_line(&log)))
+}
+
+/// A handle consists of `Export_Id`, the UUID, and the inode's number and generation, so it is valid on every node.
+fn configuration() -> String {
+    let mount_port = NFS_PORT + 1;
+    format!(
+        r#"
+NFS_CORE_PARAM {{
+    NFS_Port = {NFS_PORT}; MNT_Port = {mount_port}; Protocols = 3, 4; mount_path_pseudo = true;
+    Enable_NLM = false; Enable_RQUOTA = false; Enable_UDP = false;
+}}
+NFS_KRB5 {{ Active_krb5 = false; }}
+NFSv4 {{ Graceless = true; Minor_Versions = 1, 2; UseGetpwnam = true; Only_Numeric_Owners = true; }}
+MDCACHE {{ Entries_HWMark = 10000; Dir_Chunk = 0; }}
+EXPORT {{
+    Export_Id = 1; Path = /share/{EXPORTED}; Pseudo = /;
+    Protocols = 3, 4; Transports = TCP; SecType = sys; PrivilegedPort = false; Access_Type = RW;
+    Squash = All; Anonymous_Uid = {OWNER}; Anonymous_Gid = {OWNER};
+    MaxRead = {TRANSFER_BYTES_MAX}; MaxWrite = {TRANSFER_BYTES_MAX};
+    PrefRead = {TRANSFER_BYTES_MAX}; PrefWrite = {TRANSFER_BYTES_MAX};
+    FSAL {{ Name = VFS; fsid_type = uuid; }}
+}}
+"#
+    )
+}

@@ -1,0 +1,344 @@
+//! Starts, checks and stops the server of a share. Its processes are one unit: if one fails, all are replaced.
+
+pub mod export;
+mod filesystem;
+pub mod ganesha;
+mod nbd;
+
+use std::{
+    fs, io,
+    net::Ipv4Addr,
+    os::unix::fs::MetadataExt,
+    path::{Path, PathBuf},
+    process::Command,
+    time::Duration,
+};
+
+use nfs3_types::nfs3::{FSSTAT3args, FSSTAT3res, NFS_PROGRAM, Nfs3Result, nfs_fh3};
+use rustix::{
+    fs::{Mode, OFlags},
+    process::{Signal, kill_process_group},
+};
+use scp_host::{
+    namespace::{NAMES, Namespace},
+    process,
+    watchdog::{PROBE_INTERVAL, Watchdog},
+};
+use scp_model::{
+    Epoch, ResourceId,
+    volume::{NFS_PORT, share_namespace},
+};
+use serde::{Deserialize, Serialize};
+use tokio::time::{Instant, timeout};
+
+use crate::{
+    Server, Shares, Usage,
+    fuse::{Daemon, POLL_INTERVAL},
+    ignore_missing, lock, own_command,
+    rpc::Connection,
+    tool,
+};
+
+const PREFIX: &str = "server-";
+/// How long `serve` waits for a server that it has started. The start continues after that.
+const START_WAIT: Duration = Duration::from_secs(5);
+/// How long an unmount may take before the server is ended by force.
+const UNMOUNT_TIMEOUT: Duration = Duration::from_secs(3);
+/// The time before a start that has failed is repeated.
+const RESTART_DELAY: Duration = Duration::from_secs(3);
+
+/// The run directory of one server.
+#[derive(Clone, Serialize, Deserialize)]
+pub struct Files(PathBuf);
+
+impl Files {
+    fn export(&self) -> Daemon {
+        Daemon { files: self.0.join("export"), mount_point: self.0.join("disk") }
+    }
+
+    fn ganesha(&self) -> PathBuf {
+        self.0.join("ganesha.pid")
+    }
+
+    fn rpcbind(&self) -> PathBuf {
+        self.0.join("rpcbind.pid")
+    }
+
+    /// Names the loop device, once the file system is ready and ganesha starts.
+    fn device(&self) -> PathBuf {
+        self.0.join("device")
+    }
+
+    /// What went wrong at the start.
+    fn problem(&self) -> PathBuf {
+        self.0.join("problem")
+    }
+
+    fn record(&self) -> Option<Record> {
+        serde_json::from_slice(&fs::read(self.0.join("server.json")).ok()?).ok()
+    }
+
+    /// Kills everything in ganesha's mount namespace, which unmounts the file system.
+    fn kill_ganesha(&self) {
+        for pid in [self.ganesha(), self.rpcbind()].iter().filter_map(|file| process::find(file)) {
+            // It may have ended.
+            let _ = kill_process_group(pid, Signal::KILL);
+        }
+    }
+
+    async fn stop(&self, unmount_timeout: Duration) -> io::Result<()> {
+        // First, so that it cannot pass the errors of an aborted export on to clients.
+        self.kill_ganesha();
+        let unmounted = async || {
+            process::wait_for_end(&self.ganesha()).await?;
+            process::kill(&self.rpcbind()).await
+        };
+        // What clients were told is in the journal, so the unmount is not needed.
+        let _ = timeout(unmount_timeout, unmounted()).await;
+        self.export().end().await?;
+        unmounted().await?;
+        [self.device(), self.problem()].iter().try_for_each(|file| ignore_missing(fs::remove_file(file)))
+    }
+}
+
+/// What a server was started for.
+#[derive(Serialize, Deserialize)]
+struct Record {
+    epoch: Epoch,
+    size: u64,
+    /// Of the head's socket file, which the export holds open.
+    socket_inode: u64,
+}
+
+#[derive(Default)]
+pub struct State {
+    last: Option<Outcome>,
+    probe: Option<Probe>,
+    watchdog: Watchdog,
+}
+
+/// What `serve` returns without looking again.
+struct Outcome {
+    epoch: Epoch,
+    until: Instant,
+    result: Result<(), String>,
+}
+
+struct Probe {
+    connection: Connection,
+    root: nfs_fh3,
+}
+
+impl Shares {
+    fn server_files(&self, volume: ResourceId) -> Files {
+        Files(self.config.run.join(format!("{PREFIX}{volume}")))
+    }
+
+    /// Has the share served. `Ok`: it has answered a request within about a second. An error says why not; call again.
+    ///
+    /// It takes some seconds at most, and may be cancelled.
+    pub async fn serve(&self, server: &Server) -> io::Result<()> {
+        let mut state = self.servers.lock(server.volume).await;
+        if let Some(last) =
+            state.last.as_ref().filter(|it| it.epoch == server.epoch && Instant::now() < it.until)
+        {
+            return last.result.clone().map_err(io::Error::other);
+        }
+        let result = self.reconcile(server, &mut state).await.map_err(|error| error.to_string());
+        let has_failed = result.is_err() && self.server_files(server.volume).problem().exists();
+        let valid_for = if has_failed { RESTART_DELAY } else { PROBE_INTERVAL };
+        state.last =
+            Some(Outcome { epoch: server.epoch, until: Instant::now() + valid_for, result: result.clone() });
+        result.map_err(io::Error::other)
+    }
+
+    /// Ends the share's server: with an unmount if the head answers, and by force after three seconds if not.
+    pub async fn stop_serving(&self, volume: ResourceId) -> io::Result<()> {
+        let mut state = self.servers.lock(volume).await;
+        *state = State::default();
+        lock(&self.usage).remove(&volume);
+        let files = self.server_files(volume);
+        if !files.0.exists() {
+            return Ok(());
+        }
+        files.stop(UNMOUNT_TIMEOUT).await?;
+        let namespace = share_namespace(volume);
+        if Path::new(NAMES).join(&namespace).exists() {
+            ip(format!("netns delete {namespace}")).await?;
+        }
+        fs::remove_dir_all(&files.0)
+    }
+
+    /// The shares for which [`Self::stop_serving`] has something to do, whether or not they answer.
+    pub fn served(&self) -> Vec<(ResourceId, Epoch)> {
+        let epoch =
+            |volume| self.server_files(volume).record().map(|record| record.epoch).unwrap_or_default();
+        crate::volumes_in(&self.config.run, PREFIX)
+            .into_iter()
+            .map(|volume| (volume, epoch(volume)))
+            .collect()
+    }
+
+    /// As of the last probe of [`Self::serve`] that was answered.
+    pub fn usage(&self, volume: ResourceId) -> Option<Usage> {
+        lock(&self.usage).get(&volume).copied()
+    }
+
+    async fn reconcile(&self, server: &Server, state: &mut State) -> io::Result<()> {
+        let files = self.server_files(server.volume);
+        if let Some(record) = files.record() {
+            if record.epoch > server.epoch {
+                return Err(io::Error::other(format!(
+                    "the share is served at the later epoch {}",
+                    record.epoch.0
+                )));
+            }
+            let socket = fs::metadata(&server.head_socket).map(|socket| socket.ino());
+            if record.epoch != server.epoch || socket.is_ok_and(|inode| inode != record.socket_inode) {
+                files.stop(Duration::ZERO).await?;
+            } else {
+                let answer = self.probe(server.volume, state).await;
+                let Some(reason) = reason_to_replace(server, &record, state, answer.is_ok(), &files).await
+                else {
+                    return verdict(&files, answer);
+                };
+                tracing::warn!(volume = %server.volume, reason, "replacing a share's server");
+                // A start that fails slowly has not been reported yet.
+                if answer.is_err() && files.problem().exists() {
+                    let problem = verdict(&files, answer);
+                    return files.stop(UNMOUNT_TIMEOUT).await.and(problem);
+                }
+                files.stop(UNMOUNT_TIMEOUT).await?;
+            }
+        }
+        state.probe = None;
+        self.start(server, &files).await?;
+        let deadline = Instant::now() + START_WAIT;
+        loop {
+            let answer = self.probe(server.volume, state).await;
+            if answer.is_ok() || Instant::now() > deadline || process::find(&files.ganesha()).is_none() {
+                return verdict(&files, answer);
+            }
+            tokio::time::sleep(POLL_INTERVAL).await;
+        }
+    }
+
+    async fn start(&self, server: &Server, files: &Files) -> io::Result<()> {
+        let socket = rustix::fs::open(&server.head_socket, OFlags::PATH | OFlags::CLOEXEC, Mode::empty());
+        let socket = socket.map_err(|error| no_head(&error.into()))?;
+        let size = head_size(server).await?;
+        let record = Record { epoch: server.epoch, size, socket_inode: rustix::fs::fstat(&socket)?.st_ino };
+        scp_host::file::make_dir(&files.0)?;
+        scp_host::file::replace(&files.0.join("server.json"), &serde_json::to_vec(&record)?)?;
+        let namespace = share_namespace(server.volume);
+        // It stays when the server is replaced: the router may hold it open.
+        if Namespace::open(&namespace).is_err() {
+            ignore_missing(fs::remove_file(Path::new(NAMES).join(&namespace)))?;
+            ip(format!("netns add {namespace}")).await?;
+        }
+        ip(format!("-n {namespace} link set lo up")).await?;
+
+        let (export, program) = (files.export(), &self.config.program);
+        fs::File::create(&export.mount_point)?;
+        let command = own_command(program, export::COMMAND, &export::Config { files: files.clone(), size })?;
+        process::start_holding(&command, &export.pid_file(), &export.log(), Some(socket))?;
+        export.wait_until_mounted().await?;
+
+        let inner = own_command(program, ganesha::COMMAND, files)?;
+        let mut command = Command::new("nsenter");
+        command.arg(format!("--net={NAMES}/{namespace}")).args([
+            "unshare",
+            "--mount",
+            "--propagation=private",
+        ]);
+        command.arg(program).args(inner.get_args());
+        process::start(&command, &files.ganesha(), &files.ganesha().with_extension("log"))
+    }
+
+    /// Asks ganesha for the share's usage.
+    async fn probe(&self, volume: ResourceId, state: &mut State) -> io::Result<()> {
+        if !self.server_files(volume).device().exists() {
+            return Err(io::Error::other("its file system is being formatted, checked or mounted"));
+        }
+        let ask = async {
+            let probe = match state.probe.take().filter(|probe| !probe.connection.is_closed()) {
+                Some(probe) => probe,
+                None => {
+                    let root = connect(volume, NFS_PORT + 1)?.root().await?;
+                    Probe { connection: connect(volume, NFS_PORT)?, root }
+                }
+            };
+            let arguments = FSSTAT3args { fsroot: probe.root.clone() };
+            let answer: FSSTAT3res = probe.connection.nfs(NFS_PROGRAM::NFSPROC3_FSSTAT, &arguments).await?;
+            state.probe = Some(probe);
+            match answer {
+                Nfs3Result::Ok(it) => Ok(Usage { used_bytes: it.tbytes - it.fbytes, total_bytes: it.tbytes }),
+                Nfs3Result::Err((status, _)) => Err(io::Error::other(status.to_string())),
+            }
+        };
+        let usage = timeout(PROBE_INTERVAL, ask).await??;
+        lock(&self.usage).insert(volume, usage);
+        Ok(())
+    }
+}
+
+async fn reason_to_replace(
+    server: &Server,
+    record: &Record,
+    state: &mut State,
+    has_answered: bool,
+    files: &Files,
+) -> Option<&'static str> {
+    let export = files.export();
+    let device = fs::read_to_string(files.device()).ok();
+    if [files.ganesha(), export.pid_file()].iter().any(|file| process::find(file).is_none()) {
+        Some("one of its processes has ended")
+    } else if state.watchdog.is_hung(&export.pid_file(), export.answers().await) {
+        Some("its export hangs")
+    } else if device.is_some() && state.watchdog.is_hung(&files.ganesha(), has_answered) {
+        Some("ganesha hangs")
+    } else if filesystem::has_failed(Path::new(&device?)) {
+        Some("its file system has an error")
+    } else if server.size_mib << 20 > record.size
+        && head_size(server).await.is_ok_and(|size| size > record.size)
+    {
+        Some("its volume has grown")
+    } else {
+        None
+    }
+}
+
+fn verdict(files: &Files, answer: io::Result<()>) -> io::Result<()> {
+    if let Ok(problem) = fs::read_to_string(files.problem()) {
+        return Err(io::Error::other(problem));
+    }
+    answer.map_err(|error| match process::find(&files.ganesha()) {
+        Some(_) => io::Error::other(format!("the share's server does not answer yet: {error}")),
+        None => {
+            let cause = crate::last_line(&files.ganesha().with_extension("log"));
+            io::Error::other(format!("the share's server has ended: {cause}"))
+        }
+    })
+}
+
+fn no_head(error: &io::Error) -> io::Error {
+    io::Error::other(format!("the head of the share's volume does not answer: {error}"))
+}
+
+async fn head_size(server: &Server) -> io::Result<u64> {
+    let socket = server.head_socket.clone();
+    let head = tokio::task::spawn_blocking(move || nbd::Head::connect(&socket)).await?;
+    head.map(|head| head.size).map_err(|error| no_head(&error))
+}
+
+async fn ip(words: String) -> io::Result<()> {
+    tokio::task::spawn_blocking(move || tool(Command::new("ip").args(words.split(' ')))).await?
+}
+
+fn connect(volume: ResourceId, port: u16) -> io::Result<Connection> {
+    // On loopback the kernel answers at once, unless the server's backlog is full.
+    let connect = || std::net::TcpStream::connect_timeout(&(Ipv4Addr::LOCALHOST, port).into(), POLL_INTERVAL);
+    let stream = Namespace::open(&share_namespace(volume))?.run(connect)??;
+    stream.set_nonblocking(true)?;
+    Ok(Connection::new(tokio::net::TcpStream::from_std(stream)?))
+}

@@ -1,0 +1,80 @@
+//! A blocking NBD client of a head, with one request in flight: a loop device sends no more.
+
+use std::{
+    io::{self, Read, Write},
+    os::unix::net::UnixStream,
+    path::Path,
+    time::Duration,
+};
+
+/// What a head calls its export.
+const EXPORT: &[u8] = b"disk";
+const GREETING: &[u8; 16] = b"NBDMAGICIHAVEOPT";
+/// Fixed newstyle, no zeroes.
+const CLIENT_FLAGS: u32 = 0b11;
+const OPTION_EXPORT_NAME: u32 = 1;
+const REQUEST_MAGIC: u32 = 0x2560_9513;
+const REPLY_MAGIC: u32 = 0x6744_6698;
+const HANDSHAKE_TIMEOUT: Duration = Duration::from_secs(2);
+
+enum Kind {
+    Read = 0,
+    Write = 1,
+    Flush = 3,
+}
+
+pub struct Head {
+    stream: UnixStream,
+    pub size: u64,
+}
+
+impl Head {
+    pub fn connect(socket: &Path) -> io::Result<Self> {
+        let mut stream = UnixStream::connect(socket)?;
+        stream.set_read_timeout(Some(HANDSHAKE_TIMEOUT))?;
+        if !read_array::<18>(&mut stream)?.starts_with(GREETING) {
+            return Err(io::Error::other("the head does not speak NBD"));
+        }
+        let [flags, option, length] =
+            [CLIENT_FLAGS, OPTION_EXPORT_NAME, EXPORT.len() as u32].map(u32::to_be_bytes);
+        stream.write_all(&[&flags, &GREETING[8..], &option, &length, EXPORT].concat())?;
+        let size = u64::from_be_bytes(read_array(&mut stream)?);
+        let _flags: [u8; 2] = read_array(&mut stream)?;
+        stream.set_read_timeout(None)?;
+        Ok(Self { stream, size })
+    }
+
+    pub fn read(&mut self, offset: u64, length: usize) -> io::Result<Vec<u8>> {
+        self.request(Kind::Read, offset, length, &[])?;
+        let mut bytes = vec![0; length];
+        self.stream.read_exact(&mut bytes)?;
+        Ok(bytes)
+    }
+
+    pub fn write(&mut self, offset: u64, bytes: &[u8]) -> io::Result<()> {
+        self.request(Kind::Write, offset, bytes.len(), bytes)
+    }
+
+    pub fn flush(&mut self) -> io::Result<()> {
+        self.request(Kind::Flush, 0, 0, &[])
+    }
+
+    fn request(&mut self, kind: Kind, offset: u64, length: usize, payload: &[u8]) -> io::Result<()> {
+        let [magic, kind, length] = [REQUEST_MAGIC, kind as u32, length as u32].map(u32::to_be_bytes);
+        self.stream
+            .write_all(&[&magic[..], &kind, &[0; 8], &offset.to_be_bytes(), &length, payload].concat())?;
+        let reply: [u8; 16] = read_array(&mut self.stream)?;
+        if reply[..4] != REPLY_MAGIC.to_be_bytes() {
+            return Err(io::Error::other("the head sent no NBD reply"));
+        }
+        match reply[4..8] {
+            [0, 0, 0, 0] => Ok(()),
+            _ => Err(io::Error::other(format!("the head answered with error {}", reply[7]))),
+        }
+    }
+}
+
+fn read_array<const N: usize>(stream: &mut UnixStream) -> io::Result<[u8; N]> {
+    let mut bytes = [0; N];
+    stream.read_exact(&mut bytes).map(|()| bytes)
+}

@@ -1,0 +1,78 @@
+//! Shares on real ganesha, ext4 and FUSE, with qemu-nbd as the head. This program is also the one that the driver starts.
+//!
+//! Each test runs in mount, network and pid namespaces of its own, so nothing outlives it.
+
+#![allow(clippy::unwrap_used)]
+
+mod clients;
+mod rig;
+mod servers;
+
+use std::process::{Command, ExitCode};
+
+use rig::Rig;
+
+macro_rules! tests {
+    ($($module:ident::$test:ident),* $(,)?) => {
+        &[$((stringify!($test), $module::$test as fn(&mut Rig))),*]
+    };
+}
+
+type Test = (&'static str, fn(&mut Rig));
+
+const TESTS: &[Test] = tests![
+    servers::a_takeover_is_a_pause_and_loses_nothing,
+    servers::a_frozen_head_is_left_by_force,
+    servers::a_full_share_says_so_and_grows,
+    servers::only_a_blank_volume_is_formatted,
+    servers::a_copy_of_a_share_is_served_beside_it,
+    servers::failed_processes_are_replaced,
+    clients::every_user_owns_the_files,
+    clients::two_nodes_see_the_same_files,
+    clients::a_caller_without_a_server_can_be_freed,
+];
+const NIGHTLY: &[Test] = tests![servers::hung_processes_are_replaced, clients::large_files_and_directories];
+
+const INSIDE: &str = "--inside";
+/// The shell stays the first process: when it ends, the kernel kills all others, even if the test waits for a mount.
+const ISOLATE: &str = r#"mount -t tmpfs -o mode=755 tmpfs /run && timeout -s KILL 300 "$@"; exit $?"#;
+
+fn main() -> ExitCode {
+    tracing_subscriber::fmt().with_writer(std::io::stderr).with_ansi(false).init();
+    let arguments: Vec<String> = std::env::args().skip(1).collect();
+    if let Some(result) = scp_share::run(&arguments) {
+        result.unwrap();
+        return ExitCode::SUCCESS;
+    }
+    let has = |flag: &str| arguments.iter().any(|argument| argument == flag);
+    let filter = arguments.iter().find(|argument| !argument.starts_with('-') && *argument != "terse");
+    let ordinary = if has("--ignored") { &[] } else { TESTS };
+    let with_nightly = ["--ignored", "--include-ignored", "--list", INSIDE].into_iter().any(has);
+    let all = ordinary.iter().chain(if with_nightly { NIGHTLY } else { &[] });
+    let mut result = ExitCode::SUCCESS;
+    for (name, test) in all.filter(|(name, _)| filter.is_none_or(|filter| name.contains(filter.as_str()))) {
+        if has("--list") {
+            println!("{name}: test");
+        } else if has(INSIDE) {
+            test(&mut Rig::new());
+        } else {
+            let mut isolated = Command::new("unshare");
+            isolated.args([
+                "--mount",
+                "--net",
+                "--pid",
+                "--kill-child",
+                "--mount-proc",
+                "sh",
+                "-c",
+                ISOLATE,
+                "sh",
+            ]);
+            let status =
+                isolated.arg(std::env::current_exe().unwrap()).args([INSIDE, name]).status().unwrap();
+            println!("test {name} ... {}", if status.success() { "ok" } else { "FAILED" });
+            result = if status.success() { result } else { ExitCode::FAILURE };
+        }
+    }
+    result
+}

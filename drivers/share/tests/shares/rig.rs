@@ -1,0 +1,157 @@
+//! Two nodes, a router that connects them, and heads.
+
+use std::{
+    fs, io,
+    path::{Path, PathBuf},
+    process::{Child, Command},
+    time::Duration,
+};
+
+use rustix::process::{Pid, Signal, kill_process};
+use scp_host::{gateway, namespace::Namespace, process};
+use scp_model::{
+    Epoch, ResourceId,
+    volume::{NFS_PORT, share_namespace},
+};
+use scp_share::{Config, Server, Shares};
+use tokio::{
+    net::{TcpStream, UnixListener, UnixStream},
+    runtime::Runtime,
+    time::Instant,
+};
+
+const ROUTER: &str = "/run/router.sock";
+const DEADLINE: Duration = Duration::from_secs(90);
+
+pub struct Rig {
+    pub runtime: Runtime,
+    pub nodes: [Shares; 2],
+    heads: Vec<Child>,
+}
+
+pub fn volume(number: u8) -> ResourceId {
+    ResourceId(format!("00000000-0000-4000-8000-0000000000{number:02x}").parse().unwrap())
+}
+
+pub fn image(volume: ResourceId) -> PathBuf {
+    format!("/run/{volume}.img").into()
+}
+
+pub fn node(index: usize) -> Shares {
+    let program = std::env::current_exe().unwrap();
+    Shares::new(Config { program, run: format!("/run/n{index}").into(), router_socket: ROUTER.into() })
+}
+
+pub fn wait_until(what: &str, mut condition: impl FnMut() -> bool) {
+    let start = Instant::now();
+    while !condition() {
+        assert!(start.elapsed() < DEADLINE, "timed out waiting until {what}");
+        std::thread::park_timeout(Duration::from_millis(20));
+    }
+}
+
+/// The process of a pid file below `/run`.
+pub fn pid(file: &str) -> Pid {
+    process::find(&Path::new("/run").join(file).with_extension("pid")).unwrap()
+}
+
+pub fn shell(dir: &Path, script: &str) {
+    assert!(Command::new("sh").args(["-exc", script]).current_dir(dir).status().unwrap().success());
+}
+
+/// Bytes that differ for each seed and position.
+pub fn content(seed: usize, length: usize) -> Vec<u8> {
+    let mut bytes: Vec<u8> =
+        (0..length.min(65521)).map(|at| ((at + seed) * 2_654_435_761 >> 11) as u8).collect();
+    while bytes.len() < length {
+        bytes.extend_from_within(..bytes.len().min(length - bytes.len()));
+    }
+    bytes
+}
+
+async fn route(mut client: UnixStream) -> io::Result<()> {
+    let request = gateway::read_request(&mut client).await?;
+    let pool = request.strip_prefix("pool share-").unwrap();
+    let (id, port) = pool.strip_suffix("-mount").map_or((pool, NFS_PORT), |id| (id, NFS_PORT + 1));
+    let namespace = Namespace::open(&share_namespace(ResourceId(id.parse().unwrap())))?;
+    let server = namespace.run(|| std::net::TcpStream::connect(("127.0.0.1", port)))??;
+    server.set_nonblocking(true)?;
+    server.set_nodelay(true)?;
+    gateway::reply(&mut client, &Ok(())).await?;
+    gateway::pass_to_other(client, TcpStream::from_std(server)?).await
+}
+
+impl Rig {
+    pub fn new() -> Self {
+        let runtime = Runtime::new().unwrap();
+        let listener = runtime.block_on(async { UnixListener::bind(ROUTER) }).unwrap();
+        runtime.spawn(async move {
+            while let Ok((client, _)) = listener.accept().await {
+                tokio::spawn(route(client));
+            }
+        });
+        Self { runtime, nodes: [node(0), node(1)], heads: Vec::new() }
+    }
+
+    /// Starts a head with the next epoch, on an image that is created or extended.
+    pub fn head(&mut self, volume: ResourceId, size_mib: u64) -> Server {
+        let file = fs::File::options().create(true).append(true).open(image(volume)).unwrap();
+        file.set_len(size_mib << 20).unwrap();
+        let head_socket = PathBuf::from(format!("/run/{volume}.sock"));
+        let _ = fs::remove_file(&head_socket);
+        let mut command = Command::new("qemu-nbd");
+        command.args(["--persistent", "--shared=8", "--export-name=disk", "--socket"]).arg(&head_socket);
+        command
+            .arg("--image-opts")
+            .arg(format!("driver=file,locking=off,filename={}", image(volume).display()));
+        self.heads.push(command.spawn().unwrap());
+        wait_until("the head listens", || head_socket.exists());
+        Server { volume, epoch: Epoch(self.heads.len() as u64), size_mib, head_socket }
+    }
+
+    pub fn signal_head(&self, server: &Server, signal: Signal) {
+        kill_process(Pid::from_child(&self.heads[server.epoch.0 as usize - 1]), signal).unwrap();
+    }
+
+    pub fn try_serve(&self, node: usize, server: &Server) -> io::Result<()> {
+        self.runtime.block_on(self.nodes[node].serve(server))
+    }
+
+    pub fn serve(&self, node: usize, server: &Server) {
+        wait_until("the share is served", || {
+            self.try_serve(node, server).inspect_err(|error| eprintln!("{error}")).is_ok()
+        });
+    }
+
+    pub fn stop(&self, node: usize, volume: ResourceId) {
+        self.runtime.block_on(self.nodes[node].stop_serving(volume)).unwrap();
+    }
+
+    pub fn mount(&self, node: usize, volume: ResourceId) -> PathBuf {
+        self.runtime.block_on(self.nodes[node].mount(volume)).unwrap()
+    }
+
+    /// A share that is served by the first node.
+    pub fn share(&mut self, size_mib: u64) -> Server {
+        let server = self.head(volume(1), size_mib);
+        self.serve(0, &server);
+        server
+    }
+}
+
+impl Drop for Rig {
+    fn drop(&mut self) {
+        if std::thread::panicking() {
+            let _ = Command::new("sh").args(["-c", "tail -n 20 /run/n?/*-*/*.log"]).status();
+        }
+        for node in &self.nodes {
+            for volume in node.mounted() {
+                self.runtime.block_on(node.unmount(volume)).unwrap();
+            }
+            for (volume, _) in node.served() {
+                self.runtime.block_on(node.stop_serving(volume)).unwrap();
+            }
+            assert!(node.mounted().is_empty() && node.served().is_empty());
+        }
+    }
+}

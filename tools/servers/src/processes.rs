@@ -3,7 +3,8 @@
 use std::{
     fs::{self, File},
     os::unix::fs::MetadataExt,
-    path::Path,
+    path::{Path, PathBuf},
+    process::Command,
     time::Duration,
 };
 
@@ -56,12 +57,17 @@ pub(crate) struct Inside {
     network: u64,
     /// Its mount namespace, which a process keeps that enters a further network namespace. None: it is off.
     mounts: Option<Held>,
-    /// Network namespaces of the sandboxes that run on it.
+    /// Network namespaces of the sandboxes and share servers that run on it, which have their own mounts too.
     sandboxes: Vec<Held>,
+    anchor: Option<u32>,
 }
 
 /// Where `scpd` notes the first process of each sandbox.
 const SANDBOXES: &str = "run/scp/databases/sandboxes";
+
+/// Runs in a server's mount namespace, whose `/run` is its own. A forced unmount aborts a FUSE connection.
+pub(crate) const ABORT_SHARES: &str = r"grep -o ' /run/scp/shares/[^ ]* fuse.scp-share ' /proc/self/mounts | cut -d' ' -f2 |
+    xargs --no-run-if-empty umount --force --lazy --no-canonicalize --internal-only";
 
 /// A namespace that is held: the number of one that is gone is another's at once, whose processes would be killed.
 #[derive(Debug)]
@@ -75,8 +81,11 @@ fn sandboxes(anchor: u32) -> Vec<Held> {
     let notes = fs::read_dir(dir).into_iter().flatten().flatten().map(|entry| entry.path().join("pid"));
     let first =
         notes.filter_map(|note| fs::read_to_string(note).ok()?.split(' ').next()?.parse::<u32>().ok());
-    let network = first.filter_map(|pid| {
-        let file = File::open(format!("/proc/{pid}/ns/net")).ok()?;
+    let named = fs::read_dir(format!("/proc/{anchor}/root/run/netns")).into_iter().flatten().flatten();
+    let shares = named.filter(|entry| entry.file_name().to_string_lossy().starts_with("scp-share-"));
+    let paths = first.map(|pid| format!("/proc/{pid}/ns/net").into()).chain(shares.map(|entry| entry.path()));
+    let network = paths.filter_map(|path: PathBuf| {
+        let file = File::open(path).ok()?;
         Some(Held { inode: file.metadata().ok()?.ino(), _file: file })
     });
     let own = namespace_of_pid(std::process::id());
@@ -92,8 +101,9 @@ impl Inside {
         });
         // The machine's own is no server's, whatever a file says.
         let own = mounts_of_pid(std::process::id());
-        let sandboxes = anchor.map(sandboxes).unwrap_or_default();
-        Self { network, mounts: mounts.filter(|mounts| Some(mounts.inode) != own), sandboxes }
+        let mounts = mounts.filter(|mounts| Some(mounts.inode) != own);
+        let anchor = anchor.filter(|_| mounts.is_some());
+        Self { network, mounts, sandboxes: anchor.map(sandboxes).unwrap_or_default(), anchor }
     }
 
     fn has(&self, pid: u32) -> bool {
@@ -119,8 +129,21 @@ impl Inside {
         Ok(())
     }
 
+    /// Aborts the FUSE connections of its shares, so that nothing waits for a process that is being killed.
+    fn abort_shares(&self) -> Result<()> {
+        let has_shares = |pid: &u32| Path::new(&format!("/proc/{pid}/root/run/scp/shares")).exists();
+        let Some(anchor) = self.anchor.filter(has_shares) else { return Ok(()) };
+        // Without power, nothing reacts to the errors.
+        self.signal(Signal::STOP)?;
+        let mut command = Command::new("nsenter");
+        command.args(["--target", &anchor.to_string(), "--mount", "sh", "-c", ABORT_SHARES]);
+        // The server may be ending already, and is killed in any case.
+        command.output().map(drop).context("the shares of a server cannot be aborted")
+    }
+
     /// SIGKILL for all of it, until nothing is left: a process that forks while it is killed is met in the next round.
     pub(crate) fn kill(&self) -> Result<usize> {
+        self.abort_shares()?;
         let mut killed = 0;
         let done = clock::wait_until(Duration::from_secs(20), || {
             let pids = self.pids().ok()?;

@@ -50,6 +50,11 @@ for anchor in "$2"/*/anchor; do
     mounts=$(readlink "/proc/$pid/ns/mnt") && stat=$(cat "/proc/$pid/stat") || continue
     set -- "$1" "$2" ${stat##*) }
     [ "${22}" = "$began" ] && [ "$mounts" != "$own" ] || continue
+    for share in "/proc/$pid/root/run/netns"/scp-share-*; do
+        # Held open, so that its number stays its own.
+        { inode=$(stat -L -c %i /dev/fd/3) && kill -9 $(find /proc/[0-9]*/ns/net -printf '%l %h\n' | grep -F "net:[$inode] " | cut -d/ -f3); } 3<"$share"
+    done
+    nsenter --target "$pid" --mount sh -c "$ABORT_SHARES"
     # The anchor last: the number of a namespace that is gone is another's at once.
     while pids=$(find /proc/[0-9]*/ns/mnt -printf '%l %h\n' | grep -F "$mounts " | cut -d/ -f3 | grep -vx "$pid"); do
         kill -9 $pids
@@ -81,6 +86,7 @@ impl Reaper {
         let mut child = Command::new("sh")
             .args(["-c", REAPER, "reaper", &run.id])
             .arg(&run.dir)
+            .env("ABORT_SHARES", processes::ABORT_SHARES)
             .stdin(Stdio::piped())
             .stdout(Stdio::null())
             .stderr(Stdio::null())

@@ -5,6 +5,7 @@
 #![allow(clippy::unwrap_used)]
 
 mod clients;
+mod power;
 mod rig;
 mod servers;
 
@@ -27,6 +28,7 @@ const TESTS: &[Test] = tests![
     servers::only_a_blank_volume_is_formatted,
     servers::a_copy_of_a_share_is_served_beside_it,
     servers::failed_processes_are_replaced,
+    power::a_power_cut_leaves_nothing_behind,
     clients::every_user_owns_the_files,
     clients::two_nodes_see_the_same_files,
     clients::a_caller_without_a_server_can_be_freed,
@@ -35,13 +37,17 @@ const NIGHTLY: &[Test] = tests![servers::hung_processes_are_replaced, clients::l
 
 const INSIDE: &str = "--inside";
 /// The shell stays the first process: when it ends, the kernel kills all others, even if the test waits for a mount.
-const ISOLATE: &str = r#"mount -t tmpfs -o mode=755 tmpfs /run && timeout -s KILL 300 "$@"; exit $?"#;
+/// Test servers of other pid namespaces would look abandoned, so `/var/tmp` hides them.
+const ISOLATE: &str = r#"mount -t tmpfs -o mode=755 tmpfs /run && mount -t tmpfs tmpfs /var/tmp && timeout -s KILL 300 "$@"; exit $?"#;
 
 fn main() -> ExitCode {
     tracing_subscriber::fmt().with_writer(std::io::stderr).with_ansi(false).init();
     let arguments: Vec<String> = std::env::args().skip(1).collect();
     if let Some(result) = scp_share::run(&arguments) {
         result.unwrap();
+        return ExitCode::SUCCESS;
+    }
+    if power::play(&arguments) {
         return ExitCode::SUCCESS;
     }
     let has = |flag: &str| arguments.iter().any(|argument| argument == flag);

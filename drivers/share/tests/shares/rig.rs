@@ -20,7 +20,7 @@ use tokio::{
     time::Instant,
 };
 
-const ROUTER: &str = "/run/router.sock";
+pub const ROUTER: &str = "/run/router.sock";
 const DEADLINE: Duration = Duration::from_secs(90);
 
 pub struct Rig {

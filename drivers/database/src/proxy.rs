@@ -4,6 +4,7 @@
 //! ```text
 //!   guests            ──▶ database's address in their network ─┐
 //!   replicas here     ──▶ 127.0.0.1 of their sandbox ──────────┼─▶ primary, or a replica ─▶ gate of its node ─▶ engine
+//!   applications      ──▶ localhost ──▶ proxy's socket ────────┤
 //!   scpctl db connect ──▶ API ──▶ proxy's socket ──────────────┘
 //! ```
 //! `route` finds the member. Bytes of replicas are passed on as they are; clients have a `session`, which encrypts their connection,
@@ -23,6 +24,7 @@ use rustix::process::Pid;
 use scp_host::{keepalive::Socket, namespace::Namespace, process};
 use scp_model::{
     NodeId, ResourceId,
+    app::Binding,
     endpoint::{Endpoint, Endpoints},
     network::node::NetNumber,
 };
@@ -111,6 +113,14 @@ impl Proxy {
         if let Some(orders) = line.strip_prefix("endpoints ") {
             self.known.send_replace(Arc::new(serde_json::from_str(orders)?));
             return stream.write_all(b"ok\n").await;
+        }
+        if let Some(binding) = line.strip_prefix("bound ") {
+            // The parser's message could quote the password.
+            let binding: Binding =
+                serde_json::from_str(binding).map_err(|_| io::Error::other("the binding is malformed"))?;
+            let route = self.route(binding.database, Wanted::Write);
+            let route = Route { any_login_as: binding.accepts_any_login.then_some(binding), ..route };
+            return session::serve(&route, Box::new(stream)).await;
         }
         match line.trim_end().split(' ').collect::<Vec<_>>()[..] {
             ["open", id, wanted] if line.len() <= HELLO_BYTES_MAX => {
@@ -210,7 +220,7 @@ impl Proxy {
 
     fn route(&self, database: ResourceId, wanted: Wanted) -> Route {
         let (way, known, clients) = (self.way.clone(), self.known.subscribe(), self.clients.clone());
-        Route { database, wanted, way, known, clients }
+        Route { database, wanted, way, known, clients, any_login_as: None }
     }
 
     async fn serve(&self, database: ResourceId, wanted: Wanted, client: Box<dyn Stream>) -> io::Result<()> {

@@ -15,6 +15,7 @@ use std::{
 
 use scp_model::{
     Epoch, Name, ResourceId,
+    app::Binding,
     database::{Engine, verifiers},
     endpoint::{Endpoint, Endpoints, Place},
 };
@@ -101,6 +102,8 @@ pub(crate) struct Route {
     pub(crate) way: Way,
     pub(crate) known: watch::Receiver<Arc<Endpoints>>,
     pub(crate) clients: Clients,
+    /// Whatever login the client offers, the session uses this one. Only root on this node can ask for that.
+    pub(crate) any_login_as: Option<Binding>,
 }
 
 impl Route {

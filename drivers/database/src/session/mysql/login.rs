@@ -130,9 +130,15 @@ pub(in crate::session) async fn log_in(ends: &mut Ends, route: &Route) -> io::Re
         put(&mut client.output, number, &[&[END], METHOD, b"\0", &greeting.challenge, b"\0"]);
         (proof, number) = (next(client).await?[4..].to_vec(), number.wrapping_add(2));
     }
-    let user = String::from_utf8_lossy(hello.user).into_owned();
-    let digest =
-        route.verifiers(&user).iter().find_map(|verifier| check(verifier, &greeting.challenge, &proof));
+    let bound = route.any_login_as.as_ref();
+    let user =
+        bound.map_or_else(|| String::from_utf8_lossy(hello.user).into_owned(), |it| it.user.to_string());
+    let digest = match bound {
+        Some(binding) => Some(Sha1::digest(&binding.password).to_vec()),
+        None => {
+            route.verifiers(&user).iter().find_map(|verifier| check(verifier, &greeting.challenge, &proof))
+        }
+    };
     let Some(digest) = digest else {
         let why = format!(
             "#28000Access denied for user '{user}' (using password: {})",
@@ -143,14 +149,15 @@ pub(in crate::session) async fn log_in(ends: &mut Ends, route: &Route) -> io::Re
         return Err(io::ErrorKind::PermissionDenied.into());
     };
     let login = Login { head: hello.head, user, digest };
-    let outcome = login.at_engine(engine, &greeting, hello.database).await?;
+    let database = bound.map_or(hello.database, |binding| binding.schema.as_str().as_bytes());
+    let outcome = login.at_engine(engine, &greeting, database).await?;
     put(&mut client.output, number, &[&outcome[4..]]);
     // Some clients compress whatever the greeting says. Their sessions cannot move.
     if capabilities(&login.head, IN_ANSWER) & COMPRESSION != 0 {
         client.pass_unread();
         engine.pass_unread();
     }
-    if outcome[4] == OK { Ok(Session::new(login, alias, route.memory())) } else { Err(refused(&outcome)) }
+    if outcome[4] == OK { Ok(Session::new(login, alias, route)) } else { Err(refused(&outcome)) }
 }
 
 async fn next(wire: &mut Wire) -> io::Result<BytesMut> {

@@ -1,5 +1,6 @@
 //! Sessions of MariaDB. Settings, the current database, the last inserted id and prepared statements move.
 
+mod bound;
 mod login;
 mod replies;
 mod state;
@@ -13,6 +14,7 @@ use std::{
 use async_trait::async_trait;
 use bytes::{BufMut, BytesMut};
 use regex::bytes::Regex;
+use scp_model::Name;
 use tokio::sync::Semaphore;
 
 pub(super) use self::login::log_in;
@@ -75,6 +77,8 @@ pub(super) struct Session {
     login: Login,
     /// The connection's id as the client knows it.
     alias: Alias,
+    /// The database that stands for every one that the client selects.
+    bound_schema: Option<Name>,
     replies: Replies,
     statements: Statements,
     memory: Arc<Semaphore>,
@@ -90,11 +94,12 @@ pub(super) struct Session {
 }
 
 impl Session {
-    fn new(login: Login, alias: Alias, memory: Arc<Semaphore>) -> Self {
+    fn new(login: Login, alias: Alias, route: &Route) -> Self {
         Self {
             login,
             alias,
-            memory,
+            bound_schema: route.any_login_as.as_ref().map(|binding| binding.schema.clone()),
+            memory: route.memory(),
             replies: Replies::default(),
             statements: Statements::default(),
             saved: Saved::default(),
@@ -198,15 +203,18 @@ impl Protocol for Session {
             }
             return Ok(());
         }
-        let [command] = bytes_at(packet, 4)?;
+        let [mut command] = bytes_at(packet, 4)?;
         let mut body = packet[5..].to_vec();
+        if let Some(schema) = self.bound_schema.as_ref().filter(|_| packet.len() < HEAD_BYTES) {
+            bound::redirect(schema, &mut command, &mut body);
+        }
         self.command(command, &mut body)?;
         let after = before + 5 + body.len() - packet.len();
         if after != before && after >= FULL {
             return Err(io::Error::other("a packet has no room for the types of its values"));
         }
         to.put_uint_le(after as u64, 3);
-        to.put_slice(&packet[3..5]);
+        to.put_slice(&[packet[3], command]);
         to.put_slice(&body);
         Ok(())
     }

@@ -44,17 +44,27 @@ pub(super) struct Login {
 
 pub(in crate::session) async fn log_in(ends: &mut Ends, route: &Route) -> io::Result<Session> {
     let (mut parameters, certificate) = greet(ends, route).await?;
-    let user = parameters.remove(&b"user"[..]).unwrap_or_default();
+    let mut user = parameters.remove(&b"user"[..]).unwrap_or_default();
+    if let Some(binding) = &route.any_login_as {
+        user = binding.user.as_str().into();
+        parameters.insert(b"database".into(), binding.schema.as_str().into());
+    }
     parameters.entry(b"database".into()).or_insert_with(|| user.clone());
     let user = String::from_utf8_lossy(&user).into_owned();
     let digest = certificate.as_ref().map(|it| &it.digest[..]);
-    let Some(proven) = authenticate(&mut ends.client, &verifiers(route, &user), digest).await? else {
+    let proven = match &route.any_login_as {
+        Some(binding) => scram::check_password(&binding.password, &verifiers(route, &user)),
+        None => authenticate(&mut ends.client, &verifiers(route, &user), digest).await?,
+    };
+    let Some(proven) = proven else {
         let why = format!("password authentication failed for user \"{user}\"");
         put(&mut ends.client.output, b'E', &[b"SFATAL\0VFATAL\0C28P01\0M", why.as_bytes(), &[0; 2]]);
         route.note_refusal(&user);
         return Err(io::ErrorKind::PermissionDenied.into());
     };
-    put(&mut ends.client.output, b'R', &[&LAST_WORD, proven.last_word.as_bytes()]);
+    if let Some(last_word) = &proven.last_word {
+        put(&mut ends.client.output, b'R', &[&LAST_WORD, last_word.as_bytes()]);
+    }
     // Proxy and engine learn of a rotation at different moments. The engine may do so between two tries.
     let former = former_role(&user);
     let roles = if proven.place == 0 { vec![user, former] } else { vec![former.clone(), user, former] };

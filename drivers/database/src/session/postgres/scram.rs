@@ -1,8 +1,13 @@
 //! SCRAM-SHA-256 (RFC 5802), both sides. A client's proof gives its `ClientKey` to whoever has the verifier, and that key logs in
-//! at the engine. Libraries log in with a password only, which the proxy never has.
+//! at the engine. Libraries log in with a password only, which the proxy has only for an application's binding.
+
+use std::{
+    collections::BTreeMap,
+    sync::{Mutex, PoisonError},
+};
 
 use data_encoding::BASE64;
-use ring::hmac;
+use ring::{hmac, pbkdf2};
 use sha2::{Digest as _, Sha256};
 
 use crate::session::xor;
@@ -68,7 +73,29 @@ pub(super) struct Proven {
     /// Which of the verifiers.
     pub(super) place: usize,
     pub(super) client_key: Vec<u8>,
-    pub(super) last_word: String,
+    /// None: the client was not challenged.
+    pub(super) last_word: Option<String>,
+}
+
+/// Logs in with a password. Deriving its key takes milliseconds, and a web page may log in many times, so keys are kept.
+pub(super) fn check_password(password: &str, verifiers: &[Verifier]) -> Option<Proven> {
+    const KEPT_MAX: usize = 4096;
+    static KEYS: Mutex<BTreeMap<[u8; 32], Vec<u8>>> = Mutex::new(BTreeMap::new());
+    let Verifier { rounds, salt, .. } = verifiers.first()?;
+    let id = Sha256::digest(format!("{rounds}:{salt}:{password}")).into();
+    let (rounds, salt) = (rounds.parse().ok()?, decode(salt)?);
+    let mut keys = KEYS.lock().unwrap_or_else(PoisonError::into_inner);
+    if keys.len() >= KEPT_MAX {
+        keys.clear();
+    }
+    let client_key = keys.entry(id).or_insert_with(|| {
+        let (password, mut salted) = (stringprep::saslprep(password).unwrap_or(password.into()), [0; 32]);
+        pbkdf2::derive(pbkdf2::PBKDF2_HMAC_SHA256, rounds, &salt, password.as_bytes(), &mut salted);
+        sign(&salted, "Client Key").as_ref().to_vec()
+    });
+    let place =
+        verifiers.iter().position(|verifier| Sha256::digest(&client_key)[..] == verifier.stored_key)?;
+    Some(Proven { place, client_key: client_key.clone(), last_word: None })
 }
 
 impl Challenge {
@@ -106,7 +133,7 @@ impl Challenge {
             (Sha256::digest(&client_key)[..] == verifier.stored_key).then_some(Proven {
                 place,
                 client_key,
-                last_word,
+                last_word: Some(last_word),
             })
         })
     }
@@ -139,7 +166,7 @@ mod tests {
         let verifiers = [verifier];
         assert!(later.check(&said(&client), &verifiers).is_none(), "a proof is good once");
         let proven = challenge.check(&said(&client), &verifiers);
-        proven.map(|proven| client.finish(proven.last_word.as_bytes()).unwrap()).is_some()
+        proven.map(|proven| client.finish(proven.last_word.unwrap().as_bytes()).unwrap()).is_some()
     }
 
     #[test]

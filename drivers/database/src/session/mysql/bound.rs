@@ -1,0 +1,34 @@
+//! Sessions of an application whose own login and database name stand for those of its binding.
+
+use std::sync::LazyLock;
+
+use regex::bytes::Regex;
+use scp_model::Name;
+
+use super::{CHANGE_USER, QUERY, RESET_SESSION, USE};
+use crate::session::pattern;
+
+const SYSTEM_SCHEMAS: [&str; 4] = ["information_schema", "mysql", "performance_schema", "sys"];
+
+static PLAIN_USE: LazyLock<Regex> =
+    LazyLock::new(|| pattern(r"^\s*use(?:\s*`([^`]+)`|\s+([^\s;`]+))[\s;]*$"));
+
+/// Replaces a command that would leave the bound database or user by one that has the same reply.
+pub(super) fn redirect(schema: &Name, command: &mut u8, body: &mut Vec<u8>) {
+    let selected = match *command {
+        USE => Some(&body[..]),
+        QUERY => {
+            PLAIN_USE.captures(body).and_then(|found| found.get(1).or(found.get(2))).map(|it| it.as_bytes())
+        }
+        // PHP logs in again to reset a persistent connection.
+        CHANGE_USER => {
+            (*command, *body) = (RESET_SESSION, Vec::new());
+            None
+        }
+        _ => None,
+    };
+    let is_system = |name: &[u8]| SYSTEM_SCHEMAS.iter().any(|it| name.eq_ignore_ascii_case(it.as_bytes()));
+    if selected.is_some_and(|name| !is_system(name)) {
+        (*command, *body) = (USE, schema.as_str().into());
+    }
+}

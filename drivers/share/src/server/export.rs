@@ -17,7 +17,7 @@ use fuser::{
 };
 use serde::{Deserialize, Serialize};
 
-use super::{Files, nbd::Head};
+use super::{Files, filesystem::SUPERBLOCK, nbd::Head};
 use crate::fuse::TRANSFER_BYTES_MAX;
 
 pub const COMMAND: &str = "share-export";
@@ -38,7 +38,7 @@ pub fn run(Config { files, size }: Config) -> io::Result<()> {
     let (jobs, queue) = mpsc::channel::<Job>();
     let daemon = files.export();
     std::thread::spawn(move || {
-        let mut disk = Disk { files, head: None };
+        let mut disk = Disk { files, head: None, superblock: None };
         queue.iter().for_each(|job| job(&mut disk));
     });
     daemon.serve(Export { size, jobs }, "rootmode=100000")
@@ -49,6 +49,9 @@ type Job = Box<dyn FnOnce(&mut Disk) + Send>;
 struct Disk {
     files: Files,
     head: Option<Head>,
+    /// resize2fs and e2fsck write a superblock field by field, and a crash in between would leave it with a wrong checksum. The
+    /// fields are collected here until the next other request, and written at once.
+    superblock: Option<Vec<u8>>,
 }
 
 impl Disk {
@@ -77,6 +80,7 @@ impl Disk {
     }
 
     fn read(&mut self, range: Range<u64>) -> Vec<u8> {
+        self.write_superblock();
         let Range { start, end } = whole_sectors(&range);
         let mut bytes = self.retry(|head| head.read(start, (end - start) as usize));
         bytes.truncate((range.end - start) as usize);
@@ -86,6 +90,13 @@ impl Disk {
 
     fn write(&mut self, offset: u64, mut bytes: Vec<u8>) {
         let range = offset..offset + bytes.len() as u64;
+        if SUPERBLOCK.start <= range.start && range.end <= SUPERBLOCK.end {
+            let mut superblock = self.superblock.take().unwrap_or_else(|| self.read(SUPERBLOCK));
+            superblock[(offset - SUPERBLOCK.start) as usize..][..bytes.len()].copy_from_slice(&bytes);
+            self.superblock = Some(superblock);
+            return;
+        }
+        self.write_superblock();
         let sectors = whole_sectors(&range);
         if sectors != range {
             let mut whole = self.read(sectors.clone());
@@ -93,6 +104,17 @@ impl Disk {
             bytes = whole;
         }
         self.retry(|head| head.write(sectors.start, &bytes));
+    }
+
+    fn write_superblock(&mut self) {
+        if let Some(superblock) = self.superblock.take() {
+            self.retry(|head| head.write(SUPERBLOCK.start, &superblock));
+        }
+    }
+
+    fn flush(&mut self) {
+        self.write_superblock();
+        self.retry(Head::flush);
     }
 }
 
@@ -184,7 +206,7 @@ impl Filesystem for Export {
 
     fn fsync(&mut self, _: &Request<'_>, _: u64, _: u64, _: bool, reply: ReplyEmpty) {
         self.queue(move |disk| {
-            disk.retry(Head::flush);
+            disk.flush();
             reply.ok();
         });
     }

@@ -21,6 +21,7 @@ use crate::tool;
 pub const EXPORTED: &str = "files";
 /// The user and group of every file.
 pub const OWNER: u32 = 65534;
+pub const SUPERBLOCK: Range<u64> = 1024..2048;
 
 const FORMATTING: &[u8] =
     b"Storm Cloud Platform: this share is being formatted, and has never held a file.\n";
@@ -29,7 +30,6 @@ const BLOCK_BYTES: u64 = 4096;
 const GROUP_BYTES: u64 = 128 * MIB;
 /// ext4 leaves out a last group that is too small for its own tables.
 const GROWTH_BYTES_MIN: u64 = 4 * MIB;
-const SUPERBLOCK_OFFSET: u64 = 1024;
 /// Without `dirsync` a takeover loses acknowledged files. Inode tables have checksums, and need not be zeroed.
 const MOUNT_OPTIONS: &str =
     "loop,dirsync,commit=1,noatime,nosuid,nodev,noexec,noinit_itable,errors=remount-ro";
@@ -122,7 +122,7 @@ fn format(volume: &File, scratch: &Path) -> io::Result<()> {
 
     volume.write_all_at(FORMATTING, 0)?;
     volume.sync_all()?;
-    let mut end = SUPERBLOCK_OFFSET;
+    let mut end = SUPERBLOCK.start;
     loop {
         let start = match rustix::fs::seek(&image, SeekFrom::Data(end)) {
             Err(Errno::NXIO) => break,
@@ -159,7 +159,7 @@ impl Superblock {
     const STATE_ERRORS: u64 = 2;
 
     fn read(file: &File) -> io::Result<Self> {
-        read(file, SUPERBLOCK_OFFSET..2 * SUPERBLOCK_OFFSET).map(Self)
+        read(file, SUPERBLOCK).map(Self)
     }
 
     fn field(&self, bytes: Range<usize>) -> u64 {

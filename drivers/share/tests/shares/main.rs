@@ -33,7 +33,11 @@ const TESTS: &[Test] = tests![
     clients::two_nodes_see_the_same_files,
     clients::a_caller_without_a_server_can_be_freed,
 ];
-const NIGHTLY: &[Test] = tests![servers::hung_processes_are_replaced, clients::large_files_and_directories];
+const NIGHTLY: &[Test] = tests![
+    servers::a_growth_survives_a_crash_at_any_write,
+    servers::hung_processes_are_replaced,
+    clients::large_files_and_directories
+];
 
 const INSIDE: &str = "--inside";
 /// The shell stays the first process: when it ends, the kernel kills all others, even if the test waits for a mount.

@@ -1,7 +1,9 @@
 //! Two nodes, a router that connects them, and heads.
 
 use std::{
-    fs, io,
+    fs,
+    io::{self, Read, Write},
+    os::unix::net,
     path::{Path, PathBuf},
     process::{Child, Command},
     time::Duration,
@@ -79,6 +81,37 @@ async fn route(mut client: UnixStream) -> io::Result<()> {
     server.set_nodelay(true)?;
     gateway::reply(&mut client, &Ok(())).await?;
     gateway::pass_to_other(client, TcpStream::from_std(server)?).await
+}
+
+/// A relay to a head that passes so many writes, and then ends.
+pub fn failing_head(server: &Server, mut writes: usize) -> Server {
+    let (head, head_socket) =
+        (server.head_socket.clone(), PathBuf::from(format!("/run/failing-{writes}.sock")));
+    let listener = net::UnixListener::bind(&head_socket).unwrap();
+    // Returns `Ok` at the write that it does not pass.
+    let mut relay = move |mut client: &net::UnixStream| -> io::Result<()> {
+        let mut head = net::UnixStream::connect(&head)?;
+        let (mut from, mut to) = (head.try_clone()?, client.try_clone()?);
+        std::thread::spawn(move || io::copy(&mut from, &mut to));
+        const HANDSHAKE_BYTES: u64 = 24;
+        io::copy(&mut client.take(HANDSHAKE_BYTES), &mut head)?;
+        loop {
+            let mut request = [0; 28];
+            client.read_exact(&mut request)?;
+            let is_write = request[7] == 1;
+            let Some(left) = writes.checked_sub(is_write.into()) else { return Ok(()) };
+            writes = left;
+            head.write_all(&request)?;
+            let length = if is_write { u32::from_be_bytes(*request.last_chunk().unwrap()) } else { 0 };
+            io::copy(&mut client.take(length.into()), &mut head)?;
+        }
+    };
+    std::thread::spawn(move || {
+        let client = listener.incoming().flatten().find(|client| relay(client).is_ok()).unwrap();
+        drop(listener);
+        client.shutdown(std::net::Shutdown::Both)
+    });
+    Server { head_socket, ..server.clone() }
 }
 
 impl Rig {

@@ -141,6 +141,31 @@ pub fn a_full_share_says_so_and_grows(rig: &mut Rig) {
     assert!(fs::read(dir.join("large")).unwrap() == bytes);
 }
 
+/// The driver talks to the head through a relay, which drops everything from a certain write on.
+pub fn a_growth_survives_a_crash_at_any_write(rig: &mut Rig) {
+    let small = rig.share(32);
+    let dir = rig.mount(0, small.volume);
+    fs::write(dir.join("file"), content(3, 1 << 20)).unwrap();
+    rig.stop(0, small.volume);
+    let before = fs::read(image(small.volume)).unwrap();
+    for writes in 0.. {
+        fs::write(image(small.volume), &before).unwrap();
+        let grown = rig.head(small.volume, 300);
+        let failing = rig::failing_head(&grown, writes);
+        let has_finished = rig.try_serve(0, &failing).is_ok();
+        rig.stop(0, small.volume);
+        rig.serve(0, &grown);
+        assert!(rig.nodes[0].usage(small.volume).unwrap().total_bytes > 250 << 20);
+        assert!(fs::read(dir.join("file")).unwrap() == content(3, 1 << 20));
+        rig.stop(0, small.volume);
+        let check = Command::new("e2fsck").arg("-fn").arg(image(small.volume)).output().unwrap();
+        assert!(check.status.success(), "after {writes} writes: {check:?}");
+        if has_finished {
+            return assert!(writes > 5);
+        }
+    }
+}
+
 pub fn only_a_blank_volume_is_formatted(rig: &mut Rig) {
     let mark = b"Storm Cloud Platform: this share is being formatted, and has never held a file.\n";
     fs::write(image(volume(1)), [mark.as_slice(), &content(0, 1 << 20)].concat()).unwrap();

@@ -5,7 +5,7 @@ mod inodes;
 mod nfs;
 mod operations;
 
-use std::{fs, io, path::PathBuf, time::SystemTime};
+use std::{fs, io, os::unix::fs::PermissionsExt, path::PathBuf, time::SystemTime};
 
 use scp_host::{
     process,
@@ -18,6 +18,7 @@ use tokio::time::Instant;
 use crate::{Shares, fuse::Daemon, ignore_missing, own_command};
 
 pub const COMMAND: &str = "share-client";
+const MOUNTS: &str = "mounts";
 const PREFIX: &str = "client-";
 
 #[derive(Serialize, Deserialize)]
@@ -46,11 +47,13 @@ impl Shares {
     }
 
     fn client(&self, volume: ResourceId) -> Daemon {
-        let mount_point = self.config.run.join("mounts").join(volume.to_string());
+        let mount_point = self.config.run.join(MOUNTS).join(volume.to_string());
         Daemon { files: self.client_dir(volume).join("client"), mount_point }
     }
 
-    /// Has the share mounted, and returns where. It does not wait for the share's server, but every access to that path does.
+    /// Has the share mounted, and returns where; only root can reach that.
+    ///
+    /// It does not wait for the share's server, but every access to that path does.
     pub async fn mount(&self, volume: ResourceId) -> io::Result<PathBuf> {
         let mut state = self.clients.lock(volume).await;
         let daemon = self.client(volume);
@@ -67,6 +70,8 @@ impl Shares {
         self.end_client(volume).await?;
         scp_host::file::make_dir(&self.client_dir(volume))?;
         fs::create_dir_all(&daemon.mount_point)?;
+        // Whoever reaches a mount owns its files. Sandboxes get bind mounts.
+        fs::set_permissions(self.config.run.join(MOUNTS), fs::Permissions::from_mode(0o700))?;
         let config =
             Config { volume, router_socket: self.config.router_socket.clone(), daemon: daemon.clone() };
         process::start(

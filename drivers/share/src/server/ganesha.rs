@@ -22,6 +22,9 @@ use super::{
 use crate::fuse::{POLL_INTERVAL, TRANSFER_BYTES_MAX};
 
 pub const COMMAND: &str = "share-server";
+/// Tenants send it requests. It keeps what it needs to act as the files' owner and to open them by handle.
+const CAPABILITIES: &str =
+    "--bounding-set=-all,+chown,+dac_override,+dac_read_search,+fowner,+fsetid,+setuid,+setgid";
 const RPCBIND_TIMEOUT: Duration = Duration::from_secs(20);
 
 pub fn run(files: &Files) -> io::Result<()> {
@@ -31,6 +34,7 @@ pub fn run(files: &Files) -> io::Result<()> {
         let _ = fs::write(files.problem(), error.to_string());
         error
     };
+    check_installed().map_err(|error| report(files, error))?;
     make_root(&root, files).map_err(|error| report(files, error))?;
     let share = root.join("share");
     filesystem::mount(&disk, &root.join("tmp"), &share).map_err(|error| report(files, error))?;
@@ -50,14 +54,18 @@ pub fn run(files: &Files) -> io::Result<()> {
     let instance = (crate::random() >> 1).to_string();
     let options =
         ["-F", "-L", "STDERR", "-f", "/run/ganesha.conf", "-p", "/run/ganesha.pid", "-E", &instance];
-    let error = Command::new("ganesha.nfsd").args(options).exec();
-    Err(report(&files, missing("ganesha.nfsd", &error)))
+    Err(Command::new("setpriv").args(["--no-new-privs", CAPABILITIES, "ganesha.nfsd"]).args(options).exec())
 }
 
-fn missing(program: &str, cause: &dyn std::fmt::Display) -> io::Error {
-    io::Error::other(format!(
-        "{program} does not start: {cause}. Install it on this server: apt-get install nfs-ganesha-vfs rpcbind"
-    ))
+fn check_installed() -> io::Result<()> {
+    let path = std::env::var_os("PATH").unwrap_or_default();
+    let is_missing = |program: &&str| !std::env::split_paths(&path).any(|dir| dir.join(program).exists());
+    match ["ganesha.nfsd", "rpcbind"].into_iter().find(is_missing) {
+        None => Ok(()),
+        Some(program) => Err(io::Error::other(format!(
+            "{program} is not installed on the share's server. Run there: apt-get install nfs-ganesha nfs-ganesha-vfs rpcbind"
+        ))),
+    }
 }
 
 fn make_root(root: &Path, files: &Files) -> io::Result<()> {
@@ -78,7 +86,13 @@ fn make_root(root: &Path, files: &Files) -> io::Result<()> {
         }
     }
     ["/dev/null", "/dev/urandom"].iter().try_for_each(|device| bind(Path::new(device), root))?;
-    mount("proc", root.join("proc"), "proc", MountFlags::NOSUID | MountFlags::NODEV, None)?;
+    mount(
+        "proc",
+        root.join("proc"),
+        "proc",
+        MountFlags::RDONLY | MountFlags::NOSUID | MountFlags::NODEV,
+        None,
+    )?;
     Ok(mount_bind(&files.0, root.join("state"))?)
 }
 
@@ -101,7 +115,7 @@ fn start_rpcbind(files: &Files) -> io::Result<()> {
         }
         std::thread::park_timeout(POLL_INTERVAL);
     }
-    Err(missing("rpcbind", &crate::last_line(&log)))
+    Err(io::Error::other(format!("rpcbind does not start: {}", crate::last_line(&log))))
 }
 
 /// A handle consists of `Export_Id`, the UUID, and the inode's number and generation, so it is valid on every node.

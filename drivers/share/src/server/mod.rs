@@ -198,8 +198,11 @@ impl Shares {
                 files.stop(Duration::ZERO).await?;
             } else {
                 let answer = self.probe(server.volume, state).await;
-                let Some(reason) = reason_to_replace(server, &record, state, answer.is_ok(), &files).await
-                else {
+                let export = process::find(&files.export().pid_file());
+                let is_outdated = answer.is_ok()
+                    && export.is_some_and(|pid| process::is_outdated(pid, &self.config.program));
+                let reason = reason_to_replace(server, &record, state, answer.is_ok(), &files).await;
+                let Some(reason) = reason.or(is_outdated.then_some("scpd was upgraded")) else {
                     return verdict(&files, answer);
                 };
                 tracing::warn!(volume = %server.volume, reason, "replacing a share's server");

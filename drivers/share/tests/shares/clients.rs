@@ -40,6 +40,7 @@ pub fn every_user_owns_the_files(rig: &mut Rig) {
         command.args(["-ec", HABITS, "/run/bound"]).env("PATH", "/usr/bin:/bin").current_dir("/");
         assert!(command.uid(user).gid(user).status().unwrap().success());
     }
+    assert!(!Command::new("test").arg("-r").arg(&dir).uid(101_000).status().unwrap().success());
     assert_eq!(fs::read_to_string(dir.join("uploads/common")).unwrap(), "101000\n201000\n");
 }
 

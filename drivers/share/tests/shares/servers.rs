@@ -14,7 +14,7 @@ use std::{
 };
 
 use rustix::process::{Signal, kill_process};
-use scp_share::Server;
+use scp_share::{Config, Server, Shares};
 
 use crate::rig::{self, Rig, content, image, pid, shell, volume, wait_until};
 
@@ -248,6 +248,10 @@ fn replace_each_process(rig: &mut Rig, signal: Signal) {
                     .is_some_and(|new| new != old)
         });
     }
+    let (old, program) = (pid(&file("export")), PathBuf::from("/run/upgraded"));
+    fs::copy(std::env::current_exe().unwrap(), &program).unwrap();
+    rig.nodes[0] = Shares::new(Config { program, run: "/run/n0".into(), router_socket: rig::ROUTER.into() });
+    wait_until("it is upgraded", || rig.try_serve(0, &server).is_ok() && pid(&file("export")) != old);
     writer.wait_for_progress();
     writer.verify(&dir);
 

@@ -4,7 +4,10 @@ use std::{
     ffi::CString,
     fs,
     io::{self, Write},
-    os::{fd::AsRawFd, unix::net::UnixListener},
+    os::{
+        fd::{AsRawFd, OwnedFd},
+        unix::net::UnixListener,
+    },
     path::{Path, PathBuf},
     time::Duration,
 };
@@ -22,6 +25,12 @@ use tokio::{io::AsyncReadExt, net::UnixStream, time::timeout};
 pub const TRANSFER_BYTES_MAX: u32 = 1 << 20;
 const START_TIMEOUT: Duration = Duration::from_secs(20);
 pub const POLL_INTERVAL: Duration = Duration::from_millis(10);
+
+/// A new connection. It is aborted when its last descriptor is closed.
+pub fn open_device() -> io::Result<OwnedFd> {
+    let device = fs::File::options().read(true).write(true).open("/dev/fuse");
+    device.map(OwnedFd::from).map_err(|error| io::Error::other(format!("cannot open /dev/fuse: {error}")))
+}
 
 /// A FUSE process and its mount.
 #[derive(Debug, Clone, Serialize, Deserialize)]
@@ -45,9 +54,7 @@ impl Daemon {
     }
 
     /// In the process: mounts, and serves until the connection is aborted. `options` are the kernel's.
-    pub fn serve(&self, filesystem: impl Filesystem, options: &str) -> io::Result<()> {
-        let device = fs::File::options().read(true).write(true).open("/dev/fuse");
-        let device = device.map_err(|error| io::Error::other(format!("cannot open /dev/fuse: {error}")))?;
+    pub fn serve(&self, device: OwnedFd, filesystem: impl Filesystem, options: &str) -> io::Result<()> {
         let options = CString::new(format!("fd={},user_id=0,group_id=0,{options}", device.as_raw_fd()))?;
         let flags = MountFlags::NOSUID | MountFlags::NODEV | MountFlags::NOATIME;
         rustix::mount::mount("scp-share", &self.mount_point, "fuse.scp-share", flags, options.as_c_str())?;
@@ -57,7 +64,7 @@ impl Daemon {
         std::thread::spawn(move || {
             probes.incoming().flatten().for_each(|mut probe| drop(probe.write(b"\n")))
         });
-        Session::from_fd(filesystem, device.into(), SessionACL::All).run()
+        Session::from_fd(filesystem, device, SessionACL::All).run()
     }
 
     pub async fn answers(&self) -> bool {

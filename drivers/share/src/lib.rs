@@ -14,14 +14,14 @@
 //! - An export talks to one head only. A file system with cached blocks never meets a later head.
 //! - The ext4 is mounted only in ganesha's own mount namespace, and the export is outside it. So an export that ends never has
 //!   to unmount what depends on itself, which would block every loop device of the machine. Loop devices clear themselves.
-//! - All three processes outlive `scpd`, and a new one finds them. An upgrade replaces servers, which is a pause. A client stays
+//! - All processes outlive `scpd`, and a new one finds them. An upgrade replaces servers, which is a pause. A client stays
 //!   until its share is unmounted, because replacing it would break open files.
 //!
 //! # Failure paths
 //! - Ganesha or the export ends or hangs, or ext4 reports an error: the whole server is replaced, and the file system is
 //!   checked if it is marked as damaged.
 //! - The head blocks: clients wait. [`Shares::stop_serving`] ends the server by force.
-//! - The head ends: the export kills ganesha, so that no client sees an error, and ends.
+//! - The head ends: so does the export. Whenever the export ends, its guard kills ganesha before the disk fails.
 //! - There is no server: callers wait, and can be killed. One that the kernel has queued behind another caller ends with that one,
 //!   or at [`Shares::unmount`].
 //! - A client ends or hangs: [`Shares::mount`] mounts again, with a new [`Shares::generation`]. Earlier bind mounts are dead.
@@ -90,6 +90,7 @@ pub fn run(arguments: &[String]) -> Option<io::Result<()>> {
     let run = match word.as_str() {
         client::COMMAND => |config| client::run(serde_json::from_str(config)?),
         server::export::COMMAND => |config| server::export::run(serde_json::from_str(config)?),
+        server::export::GUARD_COMMAND => |config| server::export::guard(&serde_json::from_str(config)?),
         server::ganesha::COMMAND => |config| server::ganesha::run(&serde_json::from_str(config)?),
         _ => return None,
     };

@@ -32,7 +32,11 @@ pub fn run(config: Config) -> io::Result<()> {
     let runtime = tokio::runtime::Builder::new_multi_thread().worker_threads(1).enable_all().build()?;
     let share = operations::Share::new(nfs::Nfs::new(config.volume, config.router_socket));
     // Without `default_permissions`: every caller counts as the owner.
-    config.daemon.serve(filesystem::Mount::new(share, runtime.handle().clone()), "rootmode=40000,allow_other")
+    config.daemon.serve(
+        crate::fuse::open_device()?,
+        filesystem::Mount::new(share, runtime.handle().clone()),
+        "rootmode=40000,allow_other",
+    )
 }
 
 #[derive(Default)]

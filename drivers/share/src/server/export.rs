@@ -6,7 +6,7 @@
 use std::{
     io,
     ops::Range,
-    path::Path,
+    path::{Path, PathBuf},
     sync::mpsc,
     time::{Duration, UNIX_EPOCH},
 };
@@ -15,12 +15,18 @@ use fuser::{
     FUSE_ROOT_ID, FileAttr, FileType, Filesystem, KernelConfig, ReplyAttr, ReplyData, ReplyEmpty, ReplyOpen,
     ReplyWrite, Request, consts::FOPEN_DIRECT_IO,
 };
+use rustix::{
+    event::{PollFd, PollFlags, poll},
+    process::{PidfdFlags, pidfd_open},
+};
+use scp_host::process;
 use serde::{Deserialize, Serialize};
 
 use super::{Files, filesystem::SUPERBLOCK, nbd::Head};
 use crate::fuse::TRANSFER_BYTES_MAX;
 
 pub const COMMAND: &str = "share-export";
+pub const GUARD_COMMAND: &str = "share-guard";
 /// The inherited descriptor of the head's socket file. A later head has another file at the same path.
 const HEAD_SOCKET: &str = "/proc/self/fd/3";
 const SECTOR_BYTES: u64 = 512;
@@ -28,26 +34,39 @@ const RETRY_INTERVAL: Duration = Duration::from_millis(200);
 
 #[derive(Serialize, Deserialize)]
 pub struct Config {
+    pub program: PathBuf,
     pub files: Files,
     pub size: u64,
 }
 
-pub fn run(Config { files, size }: Config) -> io::Result<()> {
+pub fn run(Config { program, files, size }: Config) -> io::Result<()> {
     // Its allocations must not wait for writes that it has to carry out itself. A container may not permit this.
     let _ = rustix::process::configure_io_flusher_behavior(true);
     let (jobs, queue) = mpsc::channel::<Job>();
-    let daemon = files.export();
+    let device = crate::fuse::open_device()?;
+    let guard = crate::own_command(&program, GUARD_COMMAND, &files)?;
+    process::start_holding(&guard, &files.guard(), &files.export().log(), Some(device.try_clone()?))?;
     std::thread::spawn(move || {
-        let mut disk = Disk { files, head: None, superblock: None };
+        let mut disk = Disk { head: None, superblock: None };
         queue.iter().for_each(|job| job(&mut disk));
     });
-    daemon.serve(Export { size, jobs }, "rootmode=100000")
+    files.export().serve(device, Export { size, jobs }, "rootmode=100000")
+}
+
+/// `share-guard`: holds the FUSE connection open until the export has ended and ganesha is killed. ext4 reports success for a
+/// change of a directory whose commit fails, so ganesha must never see the disk fail.
+pub fn guard(files: &Files) -> io::Result<()> {
+    let export = process::find(&files.export().pid_file());
+    if let Some(export) = export.and_then(|pid| pidfd_open(pid, PidfdFlags::empty()).ok()) {
+        rustix::io::retry_on_intr(|| poll(&mut [PollFd::new(&export, PollFlags::IN)], None))?;
+    }
+    files.kill_ganesha();
+    Ok(())
 }
 
 type Job = Box<dyn FnOnce(&mut Disk) + Send>;
 
 struct Disk {
-    files: Files,
     head: Option<Head>,
     /// resize2fs and e2fsck write a superblock field by field, and a crash in between would leave it with a wrong checksum. The
     /// fields are collected here until the next other request, and written at once.
@@ -67,7 +86,6 @@ impl Disk {
                 }
                 Err(error) if error.kind() == io::ErrorKind::ConnectionRefused => {
                     tracing::warn!("the head has ended, so the share's server ends");
-                    self.files.kill_ganesha();
                     std::process::exit(1);
                 }
                 Err(_) if has_failed => std::thread::park_timeout(RETRY_INTERVAL),

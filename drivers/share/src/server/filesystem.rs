@@ -31,8 +31,9 @@ const GROUP_BYTES: u64 = 128 * MIB;
 /// ext4 leaves out a last group that is too small for its own tables.
 const GROWTH_BYTES_MIN: u64 = 4 * MIB;
 /// Without `dirsync` a takeover loses acknowledged files. Inode tables have checksums, and need not be zeroed.
-const MOUNT_OPTIONS: &str =
-    "loop,dirsync,commit=1,noatime,nosuid,nodev,noexec,noinit_itable,errors=remount-ro";
+/// After an error the driver has the file system checked. `remount-ro` would abort the journal, and lose changes that ext4 then
+/// reports as done.
+const MOUNT_OPTIONS: &str = "loop,dirsync,commit=1,noatime,nosuid,nodev,noexec,noinit_itable,errors=continue";
 
 /// Mounts the volume in the file `disk`, after formatting, repairing or growing it if necessary. `scratch` is an empty directory.
 pub fn mount(disk: &Path, scratch: &Path, at: &Path) -> io::Result<()> {
@@ -78,7 +79,7 @@ pub fn device(at: &Path) -> io::Result<PathBuf> {
     Ok(Path::new("/dev").join(link.file_name().unwrap_or_default()))
 }
 
-/// Whether the kernel has met an error in the file system on a loop device, and made it read-only.
+/// Whether the kernel has met an error in the file system on a loop device.
 pub fn has_failed(device: &Path) -> bool {
     let count = Path::new("/sys/fs/ext4").join(device.file_name().unwrap_or_default()).join("errors_count");
     fs::read_to_string(count).is_ok_and(|count| count.trim() != "0")

@@ -60,6 +60,10 @@ impl Files {
         self.0.join("ganesha.pid")
     }
 
+    fn guard(&self) -> PathBuf {
+        self.0.join("guard.pid")
+    }
+
     fn rpcbind(&self) -> PathBuf {
         self.0.join("rpcbind.pid")
     }
@@ -96,6 +100,7 @@ impl Files {
         // What clients were told is in the journal, so the unmount is not needed.
         let _ = timeout(unmount_timeout, unmounted()).await;
         self.export().end().await?;
+        process::kill(&self.guard()).await?;
         unmounted().await?;
         [self.device(), self.problem()].iter().try_for_each(|file| ignore_missing(fs::remove_file(file)))
     }
@@ -243,7 +248,11 @@ impl Shares {
 
         let (export, program) = (files.export(), &self.config.program);
         fs::File::create(&export.mount_point)?;
-        let command = own_command(program, export::COMMAND, &export::Config { files: files.clone(), size })?;
+        let command = own_command(
+            program,
+            export::COMMAND,
+            &export::Config { program: program.clone(), files: files.clone(), size },
+        )?;
         process::start_holding(&command, &export.pid_file(), &export.log(), Some(socket))?;
         export.wait_until_mounted().await?;
 
@@ -294,7 +303,7 @@ async fn reason_to_replace(
 ) -> Option<&'static str> {
     let export = files.export();
     let device = fs::read_to_string(files.device()).ok();
-    if [files.ganesha(), export.pid_file()].iter().any(|file| process::find(file).is_none()) {
+    if [files.ganesha(), export.pid_file(), files.guard()].iter().any(|file| process::find(file).is_none()) {
         Some("one of its processes has ended")
     } else if state.watchdog.is_hung(&export.pid_file(), export.answers().await) {
         Some("its export hangs")

@@ -27,6 +27,7 @@ const TESTS: &[Test] = tests![
     servers::a_full_share_says_so_and_grows,
     servers::only_a_blank_volume_is_formatted,
     servers::a_copy_of_a_share_is_served_beside_it,
+    servers::an_export_that_ends_acknowledges_nothing,
     servers::failed_processes_are_replaced,
     power::a_power_cut_leaves_nothing_behind,
     clients::every_user_owns_the_files,

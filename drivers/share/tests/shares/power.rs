@@ -49,14 +49,14 @@ fn server_with_a_share() -> (Servers, File) {
     let device =
         fs::read_to_string(server.path(&format!("/run/scp/shares/server-{}/device", volume(1))).unwrap());
     let backing = File::open(device.unwrap().replace("/dev/", "/sys/block/") + "/loop/backing_file").unwrap();
-    assert!(share_processes() >= 4);
+    assert!(share_processes() >= 5);
     (servers, backing)
 }
 
 fn share_processes() -> usize {
     let lines =
         fs::read_dir("/proc").unwrap().flatten().filter_map(|it| fs::read(it.path().join("cmdline")).ok());
-    let words = ["ganesha.nfsd\0", "rpcbind\0", "share-export\0", "share-client\0"];
+    let words = ["ganesha.nfsd\0", "rpcbind\0", "share-export\0", "share-guard\0", "share-client\0"];
     lines.filter(|line| words.iter().any(|word| String::from_utf8_lossy(line).contains(word))).count()
 }
 

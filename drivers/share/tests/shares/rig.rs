@@ -64,7 +64,7 @@ pub fn shell(dir: &Path, script: &str) {
 /// Bytes that differ for each seed and position.
 pub fn content(seed: usize, length: usize) -> Vec<u8> {
     let mut bytes: Vec<u8> =
-        (0..length.min(65521)).map(|at| ((at + seed) * 2_654_435_761 >> 11) as u8).collect();
+        (0..length.min(65521)).map(|at| (((at + seed) * 2_654_435_761) >> 11) as u8).collect();
     while bytes.len() < length {
         bytes.extend_from_within(..bytes.len().min(length - bytes.len()));
     }
@@ -140,6 +140,19 @@ impl Rig {
         self.heads.push(command.spawn().unwrap());
         wait_until("the head listens", || head_socket.exists());
         Server { volume, epoch: Epoch(self.heads.len() as u64), size_mib, head_socket }
+    }
+
+    /// One socket for successive heads. To the driver they are one head, which disconnects when its volume has grown.
+    pub fn lasting(&self, server: &Server) -> Server {
+        let (head, head_socket) = (server.head_socket.clone(), PathBuf::from("/run/lasting.sock"));
+        let listener = self.runtime.block_on(async { UnixListener::bind(&head_socket) }).unwrap();
+        self.runtime.spawn(async move {
+            while let Ok((client, _)) = listener.accept().await {
+                let head = UnixStream::connect(head.clone());
+                tokio::spawn(async move { gateway::pass_to_other(client, head.await?).await });
+            }
+        });
+        Server { head_socket, ..server.clone() }
     }
 
     pub fn signal_head(&self, server: &Server, signal: Signal) {

@@ -122,7 +122,9 @@ pub fn a_frozen_head_is_left_by_force(rig: &mut Rig) {
 }
 
 pub fn a_full_share_says_so_and_grows(rig: &mut Rig) {
-    let small = rig.share(32);
+    let head = rig.head(volume(1), 32);
+    let small = rig.lasting(&head);
+    rig.serve(0, &small);
     let dir = rig.mount(0, small.volume);
     let bytes = content(1, 36 << 20);
     assert_eq!(fs::write(dir.join("large"), &bytes).unwrap_err().kind(), ErrorKind::StorageFull);
@@ -132,7 +134,10 @@ pub fn a_full_share_says_so_and_grows(rig: &mut Rig) {
     });
     let written = fs::metadata(dir.join("large")).unwrap().len() as usize;
 
-    let grown = Server { epoch: small.epoch, ..rig.head(small.volume, 300) };
+    rig.head(small.volume, 300);
+    rig.signal_head(&head, Signal::KILL);
+    fs::set_permissions(dir.join("large"), fs::Permissions::from_mode(0o600)).unwrap();
+    let grown = Server { size_mib: 300, ..small.clone() };
     wait_until("it has grown", || {
         rig.serve(0, &grown);
         rig.nodes[0].usage(small.volume).is_some_and(|usage| usage.total_bytes > 250 << 20)
@@ -225,6 +230,30 @@ pub fn a_copy_of_a_share_is_served_beside_it(rig: &mut Rig) {
     assert!(!fs::read_to_string(mounts).unwrap().contains("fuse"));
 }
 
+pub fn an_export_that_ends_acknowledges_nothing(rig: &mut Rig) {
+    let old = rig.share(32);
+    let dir = rig.mount(0, old.volume);
+    // Has ext4 read all that the next one needs.
+    fs::create_dir(dir.join("first")).unwrap();
+    rig.signal_head(&old, Signal::STOP);
+    let mut caller = Command::new("mkdir").arg(dir.join("second")).spawn().unwrap();
+    let [ganesha, export] =
+        ["ganesha", "export"].map(|name| pid(&format!("n0/server-{}/{name}", old.volume)));
+    let threads_wait = || {
+        let threads = fs::read_dir(format!("/proc/{}/task", ganesha.as_raw_nonzero())).into_iter().flatten();
+        threads
+            .flatten()
+            .any(|it| fs::read_to_string(it.path().join("stat")).is_ok_and(|it| it.contains(") D ")))
+    };
+    wait_until("the server waits for its journal", threads_wait);
+    kill_process(export, Signal::KILL).unwrap();
+    wait_until("it waits no more", || !threads_wait());
+    let new = rig.head(old.volume, 32);
+    rig.serve(0, &new);
+    assert!(caller.wait().unwrap().success());
+    assert!(dir.join("second").is_dir());
+}
+
 fn replace_each_process(rig: &mut Rig, signal: Signal) {
     let server = rig.share(256);
     let dir = rig.mount(0, server.volume).join("a");
@@ -248,6 +277,11 @@ fn replace_each_process(rig: &mut Rig, signal: Signal) {
                     .is_some_and(|new| new != old)
         });
     }
+    let (old, device) = (pid(&file("export")), loop_device(0, &server));
+    fs::write(device.replace("/dev/", "/sys/fs/ext4/") + "/trigger_fs_error", "a test").unwrap();
+    wait_until("it is checked", || rig.try_serve(0, &server).is_ok() && pid(&file("export")) != old);
+    writer.wait_for_progress();
+
     let (old, program) = (pid(&file("export")), PathBuf::from("/run/upgraded"));
     fs::copy(std::env::current_exe().unwrap(), &program).unwrap();
     rig.nodes[0] = Shares::new(Config { program, run: "/run/n0".into(), router_socket: rig::ROUTER.into() });

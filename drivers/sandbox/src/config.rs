@@ -4,7 +4,7 @@ use std::{io, path::Path};
 
 use serde_json::{Value, json};
 
-use crate::{IDS, Sandbox, USER, root::PIECES, seccomp};
+use crate::{Custom, IDS, Sandbox, USER, root::PIECES, seccomp};
 
 /// Reaps what others leave behind, and does nothing else.
 const FIRST: &str = "while [ -x /bin/sleep ]; do sleep 3600 & wait; done";
@@ -31,11 +31,22 @@ fn mount(to: &str, kind: &str, from: &str, options: &[&str]) -> Value {
     json!({ "destination": to, "type": kind, "source": from, "options": options })
 }
 
-fn mounts(sandbox: &Sandbox) -> Vec<Value> {
-    let memory = format!("size={}m", (sandbox.memory_mib / 4).max(64));
-    let bind = ["bind", "ro", "nosuid", "nodev", "private"];
-    let tree = &sandbox.root.tree;
-    let mut mounts = vec![
+/// What all kinds of sandbox have.
+struct Common<'a> {
+    name: &'a str,
+    first_id: u32,
+    memory_mib: u64,
+    vcpus: u64,
+}
+
+const READ_ONLY: [&str; 5] = ["bind", "ro", "nosuid", "nodev", "private"];
+
+fn tmpfs_size(memory_mib: u64) -> String {
+    format!("size={}m", (memory_mib / 4).max(64))
+}
+
+fn kernel_mounts(memory_mib: u64) -> Vec<Value> {
+    vec![
         mount("/proc", "proc", "proc", &["nosuid", "noexec", "nodev"]),
         mount("/dev", "tmpfs", "tmpfs", &["nosuid", "strictatime", "mode=755", "size=64k"]),
         mount(
@@ -45,25 +56,44 @@ fn mounts(sandbox: &Sandbox) -> Vec<Value> {
             &["nosuid", "noexec", "newinstance", "ptmxmode=0666", "mode=0620"],
         ),
         // PostgreSQL's parallel queries need it.
-        mount("/dev/shm", "tmpfs", "shm", &["nosuid", "noexec", "nodev", "mode=1777", &memory]),
-        mount("/tmp", "tmpfs", "tmpfs", &["nosuid", "nodev", "mode=1777", &memory]),
+        mount(
+            "/dev/shm",
+            "tmpfs",
+            "shm",
+            &["nosuid", "noexec", "nodev", "mode=1777", &tmpfs_size(memory_mib)],
+        ),
+        mount("/sys/fs/cgroup", "cgroup", "cgroup", &["ro", "nosuid", "noexec", "nodev"]),
+    ]
+}
+
+fn bind(from: &Path, to: &str) -> Vec<Value> {
+    let mut mounts = vec![mount(to, "bind", &from.to_string_lossy(), &READ_ONLY)];
+    if to == "/usr" {
+        // Whatever the administrator put there is not for tenants.
+        mounts.push(mount("/usr/local", "tmpfs", "tmpfs", &["ro", "size=4k"]));
+    }
+    mounts
+}
+
+fn mounts(sandbox: &Sandbox) -> Vec<Value> {
+    let tree = &sandbox.root.tree;
+    let mut mounts = kernel_mounts(sandbox.memory_mib);
+    mounts.extend([
+        mount("/tmp", "tmpfs", "tmpfs", &["nosuid", "nodev", "mode=1777", &tmpfs_size(sandbox.memory_mib)]),
         mount("/var/tmp", "tmpfs", "tmpfs", &["nosuid", "nodev", "mode=1777", "size=16m"]),
         mount("/run", "tmpfs", "tmpfs", &["nosuid", "nodev", "mode=1777", "size=16m"]),
-        mount("/usr", "bind", &tree.join("usr").to_string_lossy(), &bind),
-        // Whatever the administrator put there is not for tenants.
-        mount("/usr/local", "tmpfs", "tmpfs", &["ro", "size=4k"]),
-        mount("/sys/fs/cgroup", "cgroup", "cgroup", &["ro", "nosuid", "noexec", "nodev"]),
         mount(
             "/data",
             "bind",
             &sandbox.data.to_string_lossy(),
             &["bind", "rw", "nosuid", "nodev", "private"],
         ),
-    ];
+    ]);
+    mounts.extend(bind(&tree.join("usr"), "/usr"));
     for piece in PIECES {
         let from = tree.join("etc").join(piece);
         if from.exists() {
-            mounts.push(mount(&format!("/etc/{piece}"), "bind", &from.to_string_lossy(), &bind));
+            mounts.extend(bind(&from, &format!("/etc/{piece}")));
         }
     }
     mounts
@@ -84,16 +114,35 @@ fn files_max() -> u64 {
     own.unwrap_or(FILES_MAX).min(FILES_MAX)
 }
 
-pub(crate) fn resources(sandbox: &Sandbox) -> Value {
+pub(crate) fn resources(memory_mib: u64, vcpus: u64) -> Value {
     json!({
         "devices": [{ "allow": false, "access": "rwm" }],
-        "memory": { "limit": sandbox.memory_mib << 20 },
-        "cpu": { "quota": sandbox.vcpus * PERIOD, "period": PERIOD },
+        "memory": { "limit": memory_mib << 20 },
+        "cpu": { "quota": vcpus * PERIOD, "period": PERIOD },
         "pids": { "limit": PROCESSES_MAX },
     })
 }
 
 pub(crate) fn config(sandbox: &Sandbox, root: &Path) -> io::Result<Value> {
+    let Sandbox { ref name, first_id, memory_mib, vcpus, .. } = *sandbox;
+    common(&Common { name, first_id, memory_mib, vcpus }, root, &mounts(sandbox))
+}
+
+pub(crate) fn custom(sandbox: &Custom) -> io::Result<Value> {
+    let Custom { ref name, first_id, memory_mib, vcpus, .. } = *sandbox;
+    let mut mounts = kernel_mounts(memory_mib);
+    mounts.extend(sandbox.binds.iter().flat_map(|it| bind(&it.from, &it.to)));
+    let mut config = common(&Common { name, first_id, memory_mib, vcpus }, &sandbox.root, &mounts)?;
+    config["root"]["readonly"] = false.into();
+    config["process"]["args"] = json!(sandbox.first_process);
+    // runc is started in it: see `Sandboxes::runc_in`.
+    if let Some(namespaces) = config["linux"]["namespaces"].as_array_mut() {
+        namespaces.retain(|namespace| namespace["type"] != "network");
+    }
+    Ok(config)
+}
+
+fn common(sandbox: &Common, root: &Path, mounts: &[Value]) -> io::Result<Value> {
     let map = json!([{ "containerID": 0, "hostID": sandbox.first_id, "size": IDS }]);
     let namespaces = ["pid", "ipc", "uts", "mount", "cgroup", "user", "network"];
     let files = json!([{ "type": "RLIMIT_NOFILE", "hard": files_max(), "soft": files_max() }]);
@@ -111,13 +160,13 @@ pub(crate) fn config(sandbox: &Sandbox, root: &Path) -> io::Result<Value> {
             "capabilities": {},
             "rlimits": files,
         },
-        "mounts": mounts(sandbox),
+        "mounts": mounts,
         "linux": {
             "namespaces": namespaces.map(|kind| json!({ "type": kind })),
             "uidMappings": map,
             "gidMappings": map,
-            "cgroupsPath": group(&sandbox.name),
-            "resources": resources(sandbox),
+            "cgroupsPath": group(sandbox.name),
+            "resources": resources(sandbox.memory_mib, sandbox.vcpus),
             "maskedPaths": HIDDEN.map(|path| format!("/proc/{path}")),
             "readonlyPaths": FIXED.map(|path| format!("/proc/{path}")),
             "seccomp": seccomp::filter()?,

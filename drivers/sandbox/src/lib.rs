@@ -5,6 +5,7 @@
 //!   Sandboxes::ensure ─▶ first process, which only waits ─▶ start: a program that goes on by itself
 //!                                                          run:   one that is waited for
 //! ```
+//! A [`Custom`] sandbox has the same limits, over a root directory and a network namespace that its caller has prepared.
 //!
 //! # Guarantees
 //! - A range of user ids of its own, no capabilities, no system calls but those on the list, bounds for memory, processors
@@ -16,6 +17,8 @@
 //! - Root, `runc`, and the list of system calls of Debian's `golang-github-containers-common`.
 
 mod config;
+mod custom;
+mod group;
 mod root;
 mod seccomp;
 
@@ -30,13 +33,19 @@ use rustix::process::{Pid, Signal, kill_process};
 use scp_host::{file::make_dir, process};
 use tokio::process::Command;
 
-pub use self::root::Root;
+pub use self::{
+    custom::{Bind, Custom, Output as ProcessOutput, Process},
+    group::Group,
+    root::Root,
+};
 
 /// So many user ids each sandbox has.
 pub const IDS: u32 = 1 << 16;
 /// Who a program is inside. Never root: PostgreSQL refuses to be that, mapped or not.
 pub const USER: u32 = 1000;
 
+/// In a sandbox's directory: leads to the network namespace that it was given.
+const NETWORK_LINK: &str = "network";
 const GONE_WITHIN: Duration = Duration::from_secs(10);
 const LOOK_EVERY: Duration = Duration::from_millis(5);
 
@@ -67,7 +76,24 @@ impl Sandboxes {
     }
 
     fn runc(&self) -> Command {
-        let mut command = Command::new("runc");
+        self.with_state(Command::new("runc"))
+    }
+
+    /// For creating a sandbox and starting its processes. Those of a [`Custom`] sandbox inherit their network namespace from
+    /// runc, because `runc exec` before 1.2 cannot enter one that the sandbox's user namespace does not own.
+    fn runc_in(&self, name: &str) -> io::Result<Command> {
+        match fs::read_link(self.dir(name).join(NETWORK_LINK)) {
+            Ok(network) => {
+                let mut command = Command::new("nsenter");
+                command.arg(format!("--net={}", network.display())).arg("runc");
+                Ok(self.with_state(command))
+            }
+            Err(error) if error.kind() == io::ErrorKind::NotFound => Ok(self.runc()),
+            Err(error) => Err(error),
+        }
+    }
+
+    fn with_state(&self, mut command: Command) -> Command {
         command.arg("--root").arg(self.run.join("runc")).stdin(Stdio::null());
         command
     }
@@ -79,18 +105,15 @@ impl Sandboxes {
 
     /// How many of its processes the kernel has killed for lack of memory, if the sandbox is there.
     pub fn oom_kills(&self, name: &str) -> Option<u64> {
-        let group = PathBuf::from(format!("/proc/{}/root/sys/fs/cgroup", self.find(name)?.as_raw_nonzero()));
-        // Of cgroup v2, and of v1.
-        let files = ["memory.events", "memory/memory.oom_control"];
-        let counters = files.into_iter().find_map(|file| fs::read_to_string(group.join(file)).ok())?;
-        counters.lines().find_map(|line| line.strip_prefix("oom_kill ")?.parse().ok())
+        Group::of(self.find(name)?).ok()?.oom_kills()
     }
 
     /// Whether the sandbox is there with other limits for memory or processors. They stay until it is removed.
     pub fn has_other_limits(&self, sandbox: &Sandbox) -> bool {
         let config = fs::read(self.dir(&sandbox.name).join("config.json")).unwrap_or_default();
         let Ok(config) = serde_json::from_slice::<serde_json::Value>(&config) else { return false };
-        let (has, wanted) = (&config["linux"]["resources"], config::resources(sandbox));
+        let (has, wanted) =
+            (&config["linux"]["resources"], config::resources(sandbox.memory_mib, sandbox.vcpus));
         ["memory", "cpu"].iter().any(|limit| has[limit] != wanted[limit])
     }
 
@@ -99,25 +122,37 @@ impl Sandboxes {
         if let Some(pid) = self.find(&sandbox.name) {
             return Ok(pid);
         }
-        self.remove(&sandbox.name).await?;
-        let dir = self.dir(&sandbox.name);
+        make_dir(&self.run)?;
+        let root = root::ensure(&self.run)?;
+        self.replace(&sandbox.name, &config::config(sandbox, &root)?, None).await
+    }
+
+    async fn replace(
+        &self,
+        name: &str,
+        config: &serde_json::Value,
+        network: Option<&Path>,
+    ) -> io::Result<Pid> {
+        self.remove(name).await?;
+        let dir = self.dir(name);
         make_dir(&self.run)?;
         make_dir(&dir)?;
-        let root = root::ensure(&self.run)?;
-        let config = config::config(sandbox, &root)?;
-        fs::write(dir.join("config.json"), serde_json::to_vec_pretty(&config)?)?;
+        if let Some(network) = network {
+            std::os::unix::fs::symlink(network, dir.join(NETWORK_LINK))?;
+        }
+        fs::write(dir.join("config.json"), serde_json::to_vec_pretty(config)?)?;
         let log = fs::File::create(dir.join("log"))?;
         let raw = dir.join("runc.pid");
-        let mut create = self.runc();
-        create.arg("create").arg("--bundle").arg(&dir).arg("--pid-file").arg(&raw).arg(&sandbox.name);
+        let mut create = self.runc_in(name)?;
+        create.arg("create").arg("--bundle").arg(&dir).arg("--pid-file").arg(&raw).arg(name);
         // Its first process keeps these open, and would keep ours.
         let done = create.stdout(log.try_clone()?).stderr(log).status().await?;
         if !done.success() {
             return Err(said(&dir.join("log"), "runc create"));
         }
-        checked(self.runc().arg("start").arg(&sandbox.name)).await?;
+        checked(self.runc().arg("start").arg(name)).await?;
         process::note(fs::read_to_string(&raw)?.trim().parse().map_err(io::Error::other)?, &dir.join("pid"))?;
-        self.find(&sandbox.name).ok_or_else(|| said(&dir.join("log"), "the sandbox ended at once"))
+        self.find(name).ok_or_else(|| said(&dir.join("log"), "the sandbox ended at once"))
     }
 
     /// A program inside, described in a file that only we read: on a command line everybody sees passwords.
@@ -137,7 +172,7 @@ impl Sandboxes {
         let mut file = tempfile::NamedTempFile::new_in(self.dir(name))?;
         serde_json::to_writer(&mut file, &process)?;
         let file = file.into_temp_path();
-        let mut command = self.runc();
+        let mut command = self.runc_in(name)?;
         command.arg("exec").arg("--process").arg(&file).arg(name);
         Ok((command, file))
     }
@@ -172,7 +207,7 @@ impl Sandboxes {
     pub async fn start(&self, name: &str, program: &[&str], pid: &Path, log: &Path) -> io::Result<()> {
         let log = fs::File::options().create(true).append(true).open(log)?;
         let raw = self.dir(name).join("exec.pid");
-        let mut command = self.runc();
+        let mut command = self.runc_in(name)?;
         command.arg("exec").arg("--detach").arg("--pid-file").arg(&raw);
         command.arg("--user").arg(format!("{USER}:{USER}")).args(["--cwd", "/data", "--no-new-privs", name]);
         let done = command.args(program).stdout(log.try_clone()?).stderr(log).status().await?;

@@ -1,0 +1,48 @@
+//! The counters of a sandbox's control group, of version 1 or 2.
+
+use std::{
+    fs::{self, File},
+    io,
+    os::fd::AsRawFd,
+    time::Duration,
+};
+
+use rustix::process::Pid;
+
+/// A sandbox's `/sys/fs/cgroup`. If its root is writable, open this before a tenant's process can rename `/sys`.
+#[derive(Debug)]
+pub struct Group(File);
+
+impl Group {
+    /// That of a sandbox's first process.
+    pub fn of(first: Pid) -> io::Result<Self> {
+        File::open(format!("/proc/{}/root/sys/fs/cgroup", first.as_raw_nonzero())).map(Self)
+    }
+
+    fn read(&self, file: &str) -> Option<String> {
+        fs::read_to_string(format!("/proc/self/fd/{}/{file}", self.0.as_raw_fd())).ok()
+    }
+
+    /// How many processes the kernel has killed for lack of memory.
+    pub fn oom_kills(&self) -> Option<u64> {
+        let counters = self.read("memory.events").or_else(|| self.read("memory/memory.oom_control"))?;
+        counters.lines().find_map(|line| line.strip_prefix("oom_kill ")?.parse().ok())
+    }
+
+    pub fn cpu_time(&self) -> Option<Duration> {
+        if let Some(nanoseconds) = self.read("cpuacct/cpuacct.usage") {
+            return nanoseconds.trim().parse().ok().map(Duration::from_nanos);
+        }
+        let counters = self.read("cpu.stat")?;
+        counters
+            .lines()
+            .find_map(|line| line.strip_prefix("usage_usec ")?.parse().ok())
+            .map(Duration::from_micros)
+    }
+
+    /// All its processes, by the caller's numbers.
+    pub fn processes(&self) -> Vec<Pid> {
+        let list = self.read("cgroup.procs").or_else(|| self.read("pids/cgroup.procs")).unwrap_or_default();
+        list.lines().filter_map(|line| Pid::from_raw(line.parse().ok()?)).collect()
+    }
+}

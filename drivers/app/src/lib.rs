@@ -1,1 +1,64 @@
-//! Applications.
+//! Instances of applications on a node: web processes, builds, tasks and terminals, each in a sandbox.
+//!
+//! ```text
+//!  scpd: driver ──creates──▶ network namespace, veth pair
+//!               ──starts───▶ supervisor (`app-instance`), one for each instance ──▶ state file, logs
+//!                              ├─ jobs (`app-job`): unpack, pack, seed and mount a share
+//!                              ├─ sandbox: the runtime's process, on a disk of its own
+//!                              └─ listeners in the sandbox ──▶ database proxy, mail relay, router
+//! ```
+//! | module | job |
+//! |---|---|
+//! | `driver` | what `scpd` calls |
+//! | `layout` | where an instance's files are |
+//! | `network` | its namespace and card |
+//! | `filesystem` | its disk, root directory and copy of the code |
+//! | `runtime` | the command and configuration for each runtime |
+//! | `supervisor` | runs, checks and restarts the process |
+//! | `job` | work on tenants' files, in processes of its own |
+//! | `logs` | writes, masks and merges log lines |
+//! | `tree` | paths that cannot leave a directory |
+//!
+//! # Guarantees
+//! - Instances outlive `scpd`, and a new `scpd` finds them.
+//! - A task or terminal runs once at most: a durable record precedes its start.
+//! - All that an instance writes, except to shares, is on one file system of bounded size, and ends with the instance.
+//! - Each application has its own range of user ids on a node. Archives are unpacked by that user in a `chroot`, and no
+//!   link in an archive or a share redirects a mount or a write of root.
+//! - A share's directory is seeded once, and appears with all its files.
+//! - `scpd` never touches a share.
+//!
+//! # Failure paths
+//! - A web process ends or stays silent before its first successful check: `Failed`. Afterwards: `Unhealthy`, and it is
+//!   restarted in its sandbox with backoff.
+//! - A supervisor dies or hangs, or a share's mount dies: the sandbox is killed and the instance is absent, so that the next
+//!   `ensure` starts it again. A task that had started is `Failed` instead.
+//! - The node restarts: the same, and archives are unpacked again, because they were not synced.
+//! - `scpd` is upgraded: supervisors keep running the old program until their instances end.
+
+mod driver;
+mod filesystem;
+mod job;
+mod layout;
+mod logs;
+mod network;
+mod runtime;
+mod supervisor;
+mod tool;
+mod tree;
+
+use std::io;
+
+pub use driver::Instances;
+pub use layout::{City, Config, Inputs, Limits};
+pub use runtime::installed::{ROOTS, make_root, packages, runtimes};
+
+/// Runs the program as a supervisor or a job, if its arguments say so. Both names start with `app-`. Call it before any
+/// thread is started.
+pub fn run(arguments: &[String]) -> Option<io::Result<()>> {
+    match arguments {
+        [name, file] if name == supervisor::COMMAND => Some(supervisor::main(file.as_ref())),
+        [name, job] if name == job::COMMAND => Some(job::main(job)),
+        _ => None,
+    }
+}

@@ -1,0 +1,346 @@
+//! What `scpd` calls. All state is in files, so a new `scpd` continues where the last one stopped.
+
+use std::{
+    collections::{BTreeMap, BTreeSet},
+    fs::{self, File},
+    io,
+    os::unix::fs::{PermissionsExt, chown},
+    path::PathBuf,
+    process::Command,
+    sync::{Mutex, MutexGuard, PoisonError},
+    time::Duration,
+};
+
+use rustix::process::{Signal, kill_process, kill_process_group};
+use scp_host::{
+    file::{make_dir, replace, sync_dir},
+    process,
+    watchdog::{PROBE_INTERVAL, Watchdog},
+};
+use scp_model::{
+    Digest, ResourceId,
+    app::{
+        InstanceKey,
+        order::{EnsureInstance, InstanceFact, InstanceRun, LogLine},
+    },
+};
+use scp_sandbox::IDS;
+use tokio::{
+    net::UnixStream,
+    time::{Instant, sleep, timeout},
+};
+
+use crate::{
+    filesystem,
+    layout::{City, Config, Inputs, Paths, Spec, TERMINAL_SOCKET, key_of, names, read_json},
+    logs, network, supervisor,
+    tool::ignore_missing,
+    tree::through,
+};
+
+/// The user ids of applications. Those of databases start at `0x4000_0000`; the first range here owns added roots.
+const IDS_OF_APPS: std::ops::Range<u32> = filesystem::OWNER_OF_ROOTS + IDS..0x7000_0000;
+const POLL_INTERVAL: Duration = Duration::from_millis(10);
+/// Beyond the time for requests in progress: for the process to exit, and for the supervisor to clean up.
+const EXIT_WITHIN: Duration = Duration::from_secs(10);
+/// An absent instance that was not ordered again for so long is not wanted.
+const ABANDONED_AFTER: Duration = Duration::from_secs(60);
+
+/// The instances of a node.
+pub struct Instances {
+    config: Config,
+    /// Instances that are being created or removed.
+    claimed: Mutex<BTreeSet<InstanceKey>>,
+    /// Held while ids and unpacked archives are given to an instance, or deleted.
+    store: Mutex<()>,
+    heartbeats: Mutex<Heartbeats>,
+}
+
+#[derive(Default)]
+struct Heartbeats {
+    watchdog: Watchdog,
+    read_at: Option<Instant>,
+    last: BTreeMap<InstanceKey, Vec<u8>>,
+}
+
+struct Claim<'a>(&'a Instances, InstanceKey);
+
+impl Drop for Claim<'_> {
+    fn drop(&mut self) {
+        lock(&self.0.claimed).remove(&self.1);
+    }
+}
+
+pub(crate) fn lock<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
+    mutex.lock().unwrap_or_else(PoisonError::into_inner)
+}
+
+impl Instances {
+    pub fn new(config: Config) -> Self {
+        Self { config, claimed: Mutex::default(), store: Mutex::default(), heartbeats: Mutex::default() }
+    }
+
+    /// Starts the instance's supervisor, unless the instance exists. Only then is a new veth pair created.
+    pub async fn ensure(&self, order: &EnsureInstance, inputs: &Inputs) -> io::Result<InstanceFact> {
+        let (key, paths) = (order.key, self.config.instance(order.key));
+        let _claim = self.claim(key).await;
+        if let Some(run) = state(&paths)? {
+            return Ok(InstanceFact { key, run });
+        }
+        filesystem::release(&paths).await?;
+        let spec = self.write_spec(order, inputs)?;
+        network::ensure(&spec).await?;
+        let mut command = Command::new(&self.config.program);
+        command.arg(supervisor::COMMAND).arg(paths.spec());
+        process::start(&command, &paths.pid(), &paths.pid().with_extension("log"))?;
+        Ok(InstanceFact { key, run: InstanceRun::Starting })
+    }
+
+    /// Also kills hung supervisors, and the sandboxes of dead ones.
+    pub fn observe(&self) -> io::Result<Vec<InstanceFact>> {
+        let keys = self.keys()?;
+        self.kill_hung(&keys);
+        let mut facts = Vec::new();
+        for key in keys {
+            let paths = self.config.instance(key);
+            if process::find(&paths.pid()).is_none()
+                && let Some(_claim) = self.try_claim(key)
+                && process::find(&paths.pid()).is_none()
+                && let Some(first) = paths.sandboxes.find(&paths.sandbox)
+            {
+                // It may have ended since.
+                let _ = kill_process(first, Signal::KILL);
+            }
+            facts.extend(state(&paths)?.map(|run| InstanceFact { key, run }));
+        }
+        Ok(facts)
+    }
+
+    /// Lets requests in progress finish, then removes all of the instance but its log lines.
+    pub async fn remove(&self, key: InstanceKey) -> io::Result<()> {
+        let _claim = self.claim(key).await;
+        let pid = self.config.instance(key).pid();
+        if let Some(supervisor) = process::find(&pid) {
+            // Both signals fail only if it has ended.
+            let _ = kill_process(supervisor, Signal::TERM);
+            let ended = async {
+                while process::find(&pid).is_some() {
+                    sleep(POLL_INTERVAL).await;
+                }
+            };
+            if timeout(self.config.limits.drain + EXIT_WITHIN, ended).await.is_err() {
+                let _ = kill_process_group(supervisor, Signal::KILL);
+                process::wait_for_end(&pid).await?;
+            }
+        }
+        self.delete(key).await
+    }
+
+    /// The archive of a build that has `Succeeded`, until the build is removed.
+    pub fn build_result(&self, key: InstanceKey) -> PathBuf {
+        self.config.instance(key).result()
+    }
+
+    /// Running instances follow within a second.
+    pub fn set_city(&self, city: &City) -> io::Result<()> {
+        if read_json(&self.config.city()).ok().flatten().as_ref() == Some(city) {
+            return Ok(());
+        }
+        make_dir(&self.config.run)?;
+        replace(&self.config.city(), &serde_json::to_vec(city)?)
+    }
+
+    /// Deletes the logs of other applications and the unpacked copies of other archives, unless an instance uses them, and
+    /// what absent instances have left behind. It blocks while it deletes.
+    pub fn retain(&self, apps: &BTreeSet<ResourceId>, archives: &BTreeSet<Digest>) -> io::Result<()> {
+        let abandoned = self.delete_abandoned();
+        let Config { data, run, logs, .. } = &self.config;
+        let trash = data.join("trash");
+        ignore_missing(fs::remove_dir_all(&trash))?;
+        let store = lock(&self.store);
+        let (mut apps, mut archives) = (apps.clone(), archives.clone());
+        for key in self.keys()? {
+            apps.insert(key.app);
+            archives.extend(archives_of(&self.config.instance(key))?);
+        }
+        for name in names(&data.join("unpacked"))? {
+            let digest = name.split('.').next().and_then(|digest| digest.parse().ok());
+            if !digest.is_some_and(|digest| archives.contains(&digest)) {
+                make_dir(&trash)?;
+                ignore_missing(fs::remove_file(run.join("unpacked").join(&name)))?;
+                fs::rename(data.join("unpacked").join(&name), trash.join(&name))?;
+            }
+        }
+        let is_gone = |name: &String| name.parse().is_ok_and(|app| !apps.contains(&app));
+        for name in names(&data.join("ids"))?.into_iter().filter(is_gone) {
+            fs::remove_file(data.join("ids").join(name))?;
+        }
+        for name in names(logs)?.into_iter().filter(is_gone) {
+            fs::remove_dir_all(logs.join(name))?;
+        }
+        drop(store);
+        ignore_missing(fs::remove_dir_all(&trash)).and(abandoned)
+    }
+
+    /// The newest `limit` lines after `since_us`, oldest first.
+    pub fn logs(&self, app: ResourceId, since_us: u64, limit: usize) -> Vec<LogLine> {
+        logs::read(&self.config.logs.join(app.to_string()), since_us, limit)
+    }
+
+    /// Connects to the terminal of a `Work::Terminal`, which takes one connection. Closing it ends the command; shutting
+    /// down only its writing half sends the end of input.
+    pub async fn attach(&self, key: InstanceKey) -> io::Result<UnixStream> {
+        let (paths, deadline) = (self.config.instance(key), Instant::now() + self.config.limits.attach);
+        loop {
+            match state(&paths)? {
+                Some(InstanceRun::Starting) if Instant::now() < deadline => {}
+                Some(InstanceRun::Failed { why, .. }) => return Err(io::Error::other(why)),
+                _ => return Err(io::Error::other("the instance does not wait for a terminal")),
+            }
+            let dir = File::open(&paths.run)?;
+            match UnixStream::connect(through(&dir).join(TERMINAL_SOCKET)).await {
+                Err(error) if error.kind() == io::ErrorKind::NotFound => sleep(POLL_INTERVAL).await,
+                Err(_) => return Err(io::Error::other("the instance's terminal is in use")),
+                Ok(stream) => return Ok(stream),
+            }
+        }
+    }
+
+    fn try_claim(&self, key: InstanceKey) -> Option<Claim<'_>> {
+        let is_free = lock(&self.claimed).insert(key);
+        is_free.then(|| Claim(self, key))
+    }
+
+    async fn claim(&self, key: InstanceKey) -> Claim<'_> {
+        loop {
+            match self.try_claim(key) {
+                Some(claim) => return claim,
+                None => sleep(POLL_INTERVAL).await,
+            }
+        }
+    }
+
+    /// Of all instances that have files, absent ones too.
+    fn keys(&self) -> io::Result<BTreeSet<InstanceKey>> {
+        let mut all = names(&self.config.data.join("instances"))?;
+        all.extend(names(&self.config.run.join("instances"))?);
+        Ok(all.iter().filter_map(|name| key_of(name)).collect())
+    }
+
+    fn write_spec(&self, order: &EnsureInstance, inputs: &Inputs) -> io::Result<Spec> {
+        let _store = lock(&self.store);
+        let (config, paths) = (self.config.clone(), self.config.instance(order.key));
+        for base in [&config.data, &config.run] {
+            make_dir(base)?;
+            make_dir(&base.join("instances"))?;
+        }
+        for private in [config.data.join("unpacked"), config.run.join("unpacked"), paths.data.clone()] {
+            fs::create_dir_all(&private)?;
+            fs::set_permissions(private, fs::Permissions::from_mode(0o700))?;
+        }
+        let first_id = self.first_id(order.key.app)?;
+        ignore_missing(fs::remove_dir_all(&paths.run))?;
+        fs::create_dir(&paths.run)?;
+        // runc passes through as the sandbox's root. The node's users cannot read the tenant's files.
+        chown(&paths.run, None, Some(first_id))?;
+        fs::set_permissions(&paths.run, fs::Permissions::from_mode(0o710))?;
+        let spec = Spec { config, order: order.clone(), inputs: inputs.clone(), first_id };
+        replace(&paths.spec(), &serde_json::to_vec(&spec)?)?;
+        Ok(spec)
+    }
+
+    /// Instances of one application share their ids, so that they can share one unpacked copy of the code.
+    fn first_id(&self, app: ResourceId) -> io::Result<u32> {
+        let dir = self.config.data.join("ids");
+        if let Some(first) = read_json(&dir.join(app.to_string()))? {
+            return Ok(first);
+        }
+        make_dir(&dir)?;
+        sync_dir(&self.config.data)?;
+        let read = |name: &String| read_json::<u32>(&dir.join(name)).ok().flatten();
+        let taken: BTreeSet<u32> = names(&dir)?.iter().filter_map(read).collect();
+        let free = IDS_OF_APPS.step_by(IDS as usize).find(|first| !taken.contains(first));
+        let first =
+            free.ok_or_else(|| io::Error::other("this server has no user ids for another application"))?;
+        replace(&dir.join(app.to_string()), first.to_string().as_bytes())?;
+        Ok(first)
+    }
+
+    /// A supervisor's event loop, which also serves its listeners, changes the heartbeat file every second.
+    fn kill_hung(&self, keys: &BTreeSet<InstanceKey>) {
+        let mut heartbeats = lock(&self.heartbeats);
+        if heartbeats.read_at.is_some_and(|at| at.elapsed() < PROBE_INTERVAL) {
+            return;
+        }
+        heartbeats.read_at = Some(Instant::now());
+        let mut before = std::mem::take(&mut heartbeats.last);
+        for &key in keys {
+            let paths = self.config.instance(key);
+            let now = fs::read(paths.heartbeat()).unwrap_or_default();
+            if heartbeats.watchdog.is_hung(&paths.pid(), before.remove(&key).as_ref() != Some(&now)) {
+                tracing::warn!(app = %key.app, epoch = key.epoch.0, "killing an instance's hung supervisor");
+                process::signal_kill(&paths.pid());
+            }
+            heartbeats.last.insert(key, now);
+        }
+        for key in before.into_keys() {
+            heartbeats.watchdog.is_hung(&self.config.instance(key).pid(), true);
+        }
+    }
+
+    async fn delete(&self, key: InstanceKey) -> io::Result<()> {
+        let paths = self.config.instance(key);
+        filesystem::release(&paths).await?;
+        network::remove(key).await?;
+        ignore_missing(fs::remove_dir_all(&paths.run))?;
+        ignore_missing(fs::remove_dir_all(&paths.data))
+    }
+
+    /// Nobody removes an instance that is absent and no longer wanted.
+    fn delete_abandoned(&self) -> io::Result<()> {
+        for key in self.keys()? {
+            let paths = self.config.instance(key);
+            let is_recent = |file: PathBuf| {
+                let changed = fs::metadata(file).and_then(|file| file.modified());
+                changed.is_ok_and(|at| at.elapsed().unwrap_or_default() < ABANDONED_AFTER)
+            };
+            let Some(_claim) = self.try_claim(key) else { continue };
+            if state(&paths)?.is_some() || is_recent(paths.heartbeat()) || is_recent(paths.spec()) {
+                continue;
+            }
+            // On a thread of its own, because the caller's may belong to a runtime.
+            let delete = || {
+                tokio::runtime::Builder::new_current_thread().enable_all().build()?.block_on(self.delete(key))
+            };
+            std::thread::scope(|scope| scope.spawn(delete).join())
+                .unwrap_or_else(|panic| std::panic::resume_unwind(panic))?;
+        }
+        Ok(())
+    }
+}
+
+/// None: the instance is absent.
+fn state(paths: &Paths) -> io::Result<Option<InstanceRun>> {
+    // First, because a supervisor writes its last state and then exits.
+    let is_supervised = process::find(&paths.pid()).is_some();
+    match read_json(&paths.state())? {
+        Some(ended @ (InstanceRun::Succeeded | InstanceRun::Failed { .. })) => Ok(Some(ended)),
+        run if is_supervised => Ok(run.or(Some(InstanceRun::Starting))),
+        _ => read_json(&paths.outcome()),
+    }
+}
+
+/// Reads only the fields that it needs: an earlier release may have written the file.
+fn archives_of(paths: &Paths) -> io::Result<Vec<Digest>> {
+    #[derive(serde::Deserialize)]
+    struct Archives {
+        code: Digest,
+        root: Option<Digest>,
+    }
+    #[derive(serde::Deserialize)]
+    struct WithOrder {
+        order: Archives,
+    }
+    let spec = read_json::<WithOrder>(&paths.spec())?;
+    Ok(spec.into_iter().flat_map(|spec| [Some(spec.order.code), spec.order.root]).flatten().collect())
+}

@@ -1,0 +1,190 @@
+//! Unpacks and packs tar archives, as an unprivileged user in a `chroot`: links resolve as they will in the sandbox, and
+//! cannot lead out. Only directories, files and links are kept, without special permission bits or extended attributes.
+
+use std::{
+    cell::Cell,
+    collections::HashSet,
+    fs::{self, File},
+    io::{self, Read},
+    os::unix::fs::{MetadataExt, OpenOptionsExt, chown, symlink},
+    path::{Path, PathBuf},
+    time::{Duration, UNIX_EPOCH},
+};
+
+use tar::{Archive, Builder, Entry, EntryType, Header};
+
+use super::{Transfer, confine};
+use crate::{
+    tool::Context,
+    tree::{relative, remove_any},
+};
+
+/// Each entry counts for at least this, which bounds their number too.
+const BLOCK_BYTES: u64 = 4096;
+/// Of the headers of one entry, which are read into memory.
+const HEADER_BYTES_MAX: u64 = 1 << 20;
+const WHITEOUT: &str = ".wh.";
+const OPAQUE: &str = ".wh..opq";
+
+/// What may still be unpacked or packed.
+pub(super) struct Budget {
+    mib_max: u64,
+    bytes: u64,
+}
+
+impl Budget {
+    pub(super) fn new(mib_max: u64) -> Self {
+        Self { mib_max, bytes: 0 }
+    }
+
+    fn charge(&mut self, bytes: u64) -> io::Result<()> {
+        self.bytes = self.bytes.saturating_add(bytes.max(BLOCK_BYTES));
+        match self.bytes > self.mib_max << 20 {
+            true => Err(io::Error::other(format!("its files are larger than {} MiB", self.mib_max))),
+            false => Ok(()),
+        }
+    }
+}
+
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub(super) enum Kind {
+    Plain,
+    /// Of an image: its whiteouts delete files of earlier layers.
+    Layer,
+}
+
+/// Fails when more is read than has been allowed.
+struct Metered<'a, R> {
+    reader: R,
+    allowed: &'a Cell<u64>,
+}
+
+impl<R: Read> Read for Metered<'_, R> {
+    fn read(&mut self, buffer: &mut [u8]) -> io::Result<usize> {
+        let length = self.reader.read(buffer)?;
+        let left = self.allowed.get().checked_sub(length as u64);
+        self.allowed.set(left.ok_or_else(|| io::Error::other("an entry's header is too large"))?);
+        Ok(length)
+    }
+}
+
+/// Creates the destination and makes it the root directory.
+pub(super) fn enter(transfer: &Transfer) -> io::Result<()> {
+    fs::create_dir(&transfer.to)?;
+    chown(&transfer.to, Some(transfer.owner), Some(transfer.owner))?;
+    confine(&transfer.to, transfer.owner)
+}
+
+pub(super) fn unpack(transfer: &Transfer) -> io::Result<()> {
+    let file = File::open(&transfer.from).context(transfer.from.display())?;
+    enter(transfer)?;
+    extract(zstd::Decoder::new(file)?, Kind::Plain, &mut Budget::new(transfer.mib_max))
+}
+
+/// Into the root directory.
+pub(super) fn extract(reader: impl Read, kind: Kind, budget: &mut Budget) -> io::Result<()> {
+    let allowed = Cell::new(HEADER_BYTES_MAX);
+    let mut archive = Archive::new(Metered { reader, allowed: &allowed });
+    let mut in_layer = HashSet::new();
+    for entry in archive.entries()? {
+        let mut entry = entry?;
+        budget.charge(entry.size())?;
+        allowed.set(entry.size() + HEADER_BYTES_MAX);
+        let path = Path::new("/").join(relative(entry.path()?)?);
+        let (Some(parent), Some(name)) = (path.parent(), path.file_name()) else { continue };
+        match name.to_str().and_then(|name| name.strip_prefix(WHITEOUT)).filter(|_| kind == Kind::Layer) {
+            Some(OPAQUE) => remove_earlier(parent, &in_layer),
+            Some("" | "." | "..") => Ok(()),
+            Some(name) if in_layer.contains(&parent.join(name)) => Ok(()),
+            Some(name) => remove_any(&parent.join(name)),
+            None => {
+                if kind == Kind::Layer {
+                    in_layer.extend(path.ancestors().map(Path::to_owned));
+                }
+                // Parents without entries of their own take space too.
+                let missing = parent.ancestors().take_while(|dir| !dir.exists()).count();
+                (0..missing).try_for_each(|_| budget.charge(0))?;
+                fs::create_dir_all(parent).and_then(|()| create(&mut entry, &path))
+            }
+        }
+        .context(path.display())?;
+        io::copy(&mut entry, &mut io::sink())?;
+        allowed.set(HEADER_BYTES_MAX);
+    }
+    Ok(())
+}
+
+fn create(entry: &mut Entry<impl Read>, path: &Path) -> io::Result<()> {
+    let target = entry.link_name()?.unwrap_or_default().into_owned();
+    match entry.header().entry_type() {
+        EntryType::Directory if fs::symlink_metadata(path).is_ok_and(|found| found.is_dir()) => Ok(()),
+        EntryType::Directory => remove_any(path).and_then(|()| fs::create_dir(path)),
+        EntryType::Symlink => remove_any(path).and_then(|()| symlink(target, path)),
+        EntryType::Link => remove_any(path).and_then(|()| fs::hard_link(relative(target)?, path)),
+        EntryType::Regular | EntryType::Continuous | EntryType::GNUSparse => {
+            remove_any(path)?;
+            let mode = if entry.header().mode()? & 0o111 == 0 { 0o644 } else { 0o755 };
+            let mut file = File::options().write(true).create_new(true).mode(mode).open(path)?;
+            if io::copy(entry, &mut file)? != entry.size() {
+                return Err(io::Error::other("the archive ends within this file"));
+            }
+            let modified =
+                UNIX_EPOCH.checked_add(Duration::from_secs(entry.header().mtime().unwrap_or_default()));
+            file.set_modified(modified.unwrap_or(UNIX_EPOCH))
+        }
+        _ => Ok(()),
+    }
+}
+
+/// Removes what earlier layers have put below a directory.
+fn remove_earlier(dir: &Path, in_layer: &HashSet<PathBuf>) -> io::Result<()> {
+    for entry in fs::read_dir(dir).into_iter().flatten() {
+        let entry = entry?;
+        if !in_layer.contains(&entry.path()) {
+            remove_any(&entry.path())?;
+        } else if entry.file_type()?.is_dir() {
+            remove_earlier(&entry.path(), in_layer)?;
+        }
+    }
+    Ok(())
+}
+
+pub(super) fn pack(transfer: &Transfer) -> io::Result<()> {
+    let file = File::create(&transfer.to)?;
+    confine(&transfer.from, transfer.owner)?;
+    let mut archive = Builder::new(zstd::Encoder::new(file, zstd::DEFAULT_COMPRESSION_LEVEL)?);
+    let (mut budget, mut pending) = (Budget::new(transfer.mib_max), vec![PathBuf::new()]);
+    while let Some(dir) = pending.pop() {
+        for entry in fs::read_dir(Path::new("/").join(&dir)).context(dir.display())? {
+            let entry = entry?;
+            let (path, metadata) = (dir.join(entry.file_name()), entry.metadata()?);
+            budget.charge(metadata.len())?;
+            append(&mut archive, &path, &metadata).context(path.display())?;
+            if metadata.is_dir() {
+                pending.push(path);
+            }
+        }
+    }
+    archive.into_inner()?.finish().map(drop)
+}
+
+fn append(archive: &mut Builder<impl io::Write>, path: &Path, metadata: &fs::Metadata) -> io::Result<()> {
+    let mut header = Header::new_gnu();
+    header.set_mode(metadata.mode() & 0o777);
+    header.set_mtime(metadata.mtime().max(0) as u64);
+    header.set_uid(0);
+    header.set_gid(0);
+    header.set_size(0);
+    if metadata.is_symlink() {
+        header.set_entry_type(EntryType::Symlink);
+        archive.append_link(&mut header, path, fs::read_link(path)?)
+    } else if metadata.is_dir() {
+        header.set_entry_type(EntryType::Directory);
+        archive.append_data(&mut header, path, io::empty())
+    } else if metadata.is_file() {
+        header.set_size(metadata.len());
+        archive.append_data(&mut header, path, File::open(path)?)
+    } else {
+        Ok(())
+    }
+}

@@ -1,0 +1,135 @@
+//! Turns an OCI image layout, or the archive of `docker save`, into a root directory.
+
+use std::{
+    collections::BTreeMap,
+    io::{self, BufRead, BufReader},
+};
+
+use serde::{Deserialize, Serialize, de::DeserializeOwned};
+
+use super::{
+    Transfer,
+    archive::{Budget, Kind, enter, extract},
+};
+use crate::{tool::Context, tree::Tree};
+
+/// An index can name another index.
+const INDEX_DEPTH_MAX: usize = 4;
+/// All are open at once. Docker allows 127.
+const LAYERS_MAX: usize = 256;
+
+/// How an image is started.
+#[derive(Debug, Clone, Default, Serialize, Deserialize)]
+#[serde(default, rename_all = "PascalCase")]
+pub(crate) struct ImageConfig {
+    pub(crate) entrypoint: Option<Vec<String>>,
+    pub(crate) cmd: Option<Vec<String>>,
+    pub(crate) env: Option<Vec<String>>,
+    pub(crate) working_dir: Option<String>,
+    pub(crate) exposed_ports: Option<BTreeMap<String, serde_json::Value>>,
+}
+
+#[derive(Deserialize)]
+struct ConfigFile {
+    architecture: Option<String>,
+    config: Option<ImageConfig>,
+}
+
+/// An index or a manifest.
+#[derive(Deserialize)]
+struct Document {
+    #[serde(default)]
+    manifests: Vec<Descriptor>,
+    config: Option<Descriptor>,
+    #[serde(default)]
+    layers: Vec<Descriptor>,
+}
+
+#[derive(Deserialize)]
+struct Descriptor {
+    digest: String,
+    platform: Option<Platform>,
+}
+
+#[derive(Deserialize)]
+struct Platform {
+    architecture: String,
+}
+
+/// The paths of an image's parts, as `docker save` lists them.
+#[derive(Deserialize)]
+#[serde(rename_all = "PascalCase")]
+struct Parts {
+    config: String,
+    layers: Vec<String>,
+}
+
+impl Descriptor {
+    fn path(&self) -> String {
+        format!("blobs/{}", self.digest.replace(':', "/"))
+    }
+}
+
+fn architecture() -> &'static str {
+    match std::env::consts::ARCH {
+        "x86_64" => "amd64",
+        "aarch64" => "arm64",
+        other => other,
+    }
+}
+
+fn parse<T: DeserializeOwned>(layout: &Tree, path: &str) -> io::Result<T> {
+    serde_json::from_str(&layout.read(path).context(path)?).context(path)
+}
+
+fn parts(layout: &Tree) -> io::Result<Parts> {
+    if !layout.has("index.json") {
+        let images: Vec<Parts> = parse(layout, "manifest.json")?;
+        return images.into_iter().next().ok_or_else(|| io::Error::other("manifest.json lists no image"));
+    }
+    let mut document: Document = parse(layout, "index.json")?;
+    for _ in 0..INDEX_DEPTH_MAX {
+        if let Some(config) = &document.config {
+            return Ok(Parts {
+                config: config.path(),
+                layers: document.layers.iter().map(Descriptor::path).collect(),
+            });
+        }
+        let fits = |it: &&Descriptor| it.platform.as_ref().is_none_or(|it| it.architecture == architecture());
+        let Some(next) = document.manifests.iter().find(fits) else { break };
+        document = parse(layout, &next.path())?;
+    }
+    Err(io::Error::other(format!("index.json lists no image for {}", architecture())))
+}
+
+/// Returns the [`ImageConfig`] as JSON.
+pub(super) fn apply_layers(transfer: &Transfer) -> io::Result<String> {
+    let layout = Tree::rooted(&transfer.from, None)?;
+    let parts = parts(&layout)?;
+    let ConfigFile { architecture: built_for, config } = parse(&layout, &parts.config)?;
+    if let Some(other) = built_for.filter(|it| it != architecture()) {
+        let own = architecture();
+        return Err(io::Error::other(format!("it was built for {other}; build it for linux/{own}")));
+    }
+    if parts.layers.len() > LAYERS_MAX {
+        return Err(io::Error::other(format!("it has more than {LAYERS_MAX} layers")));
+    }
+    let layers: io::Result<Vec<_>> =
+        parts.layers.iter().map(|path| layout.file(path).context(path)).collect();
+    let (layers, mut budget) = (layers?, Budget::new(transfer.mib_max));
+    drop(layout);
+    enter(transfer)?;
+    for layer in layers {
+        let mut layer = BufReader::new(layer);
+        match layer.fill_buf()? {
+            [0x1f, 0x8b, ..] => {
+                extract(flate2::bufread::MultiGzDecoder::new(layer), Kind::Layer, &mut budget)
+            }
+            [0x28, 0xb5, 0x2f, 0xfd, ..] => {
+                extract(zstd::Decoder::with_buffer(layer)?, Kind::Layer, &mut budget)
+            }
+            _ => extract(layer, Kind::Layer, &mut budget),
+        }?;
+    }
+    Ok(serde_json::to_string(&config.unwrap_or_default())?)
+}

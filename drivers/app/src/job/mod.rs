@@ -1,0 +1,87 @@
+//! Work on tenants' files. Each job is a process of its own: it can enter a `chroot` and drop privileges, it can block on a
+//! share, and its memory is returned when it ends.
+
+mod archive;
+pub(crate) mod image;
+mod share;
+mod war;
+
+use std::{
+    io,
+    path::{Path, PathBuf},
+};
+
+use rustix::{
+    process::{Gid, Signal, Uid, chdir, chroot, getppid, set_parent_process_death_signal},
+    thread::{set_thread_gid, set_thread_groups, set_thread_uid},
+};
+use serde::{Deserialize, Serialize};
+use tokio::process::Command;
+
+pub(crate) use self::share::MountShare;
+use crate::{layout::Spec, tool};
+
+pub(crate) const COMMAND: &str = "app-job";
+
+#[derive(Debug, Serialize, Deserialize)]
+pub(crate) enum Job {
+    /// From a tar archive that is compressed with zstd, to a new directory.
+    Unpack(Transfer),
+    /// From an unpacked image archive, to a new directory. Returns the image's configuration.
+    ApplyLayers(Transfer),
+    /// The reverse of `Unpack`.
+    Pack(Transfer),
+    MountShare(MountShare),
+    /// Returns whether a WAR, or a directory with its contents, uses `javax.servlet`.
+    InspectWar {
+        code: PathBuf,
+        war: String,
+        owner: u32,
+    },
+}
+
+#[derive(Debug, Serialize, Deserialize)]
+pub(crate) struct Transfer {
+    pub(crate) from: PathBuf,
+    pub(crate) to: PathBuf,
+    /// Does the work, and owns the files.
+    pub(crate) owner: u32,
+    pub(crate) mib_max: u64,
+}
+
+impl Job {
+    pub(crate) async fn run(&self, spec: &Spec) -> io::Result<String> {
+        // Not the configured program, which may have been upgraded.
+        let mut command = Command::new("/proc/self/exe");
+        command.arg0(&spec.config.program).arg(COMMAND).arg(serde_json::to_string(self)?);
+        serde_json::from_str::<Result<String, String>>(&tool::run(&mut command).await?)?
+            .map_err(io::Error::other)
+    }
+}
+
+pub(crate) fn main(job: &str) -> io::Result<()> {
+    set_parent_process_death_signal(Some(Signal::KILL))?;
+    let result = match serde_json::from_str(job)? {
+        Job::Unpack(transfer) => archive::unpack(&transfer).map(|()| String::new()),
+        Job::ApplyLayers(transfer) => image::apply_layers(&transfer),
+        Job::Pack(transfer) => archive::pack(&transfer).map(|()| String::new()),
+        Job::MountShare(mount) => mount.run().map(|()| String::new()),
+        Job::InspectWar { code, war, owner } => {
+            confine(&code, owner).and_then(|()| war::uses_javax(war.as_ref())).map(|uses| uses.to_string())
+        }
+    };
+    Ok(serde_json::to_writer(io::stdout(), &result.map_err(|error| error.to_string()))?)
+}
+
+/// Makes `dir` the root directory, and becomes `owner`. The process has one thread.
+fn confine(dir: &Path, owner: u32) -> io::Result<()> {
+    let parent = getppid();
+    chroot(dir)?;
+    chdir("/")?;
+    set_thread_groups(&[])?;
+    set_thread_gid(Gid::from_raw(owner))?;
+    set_thread_uid(Uid::from_raw(owner))?;
+    // The change of user has cleared it.
+    set_parent_process_death_signal(Some(Signal::KILL))?;
+    if getppid() == parent { Ok(()) } else { Err(io::Error::other("the supervisor has ended")) }
+}

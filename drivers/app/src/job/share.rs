@@ -1,0 +1,106 @@
+//! Mounts a directory of a share in an instance's root, and seeds it first if it does not exist. Other instances and VMs can
+//! change the share at any time, so all paths in it are resolved from open directories, without links.
+
+use std::{
+    fs::{self, File},
+    io,
+    os::unix::fs::{MetadataExt, OpenOptionsExt, symlink},
+    path::{Path, PathBuf},
+};
+
+use rustix::{
+    fs::{CWD, RenameFlags, renameat_with},
+    io::Errno,
+    mount::{MountFlags, MountPropagationFlags, mount_bind, mount_change, mount_remount},
+};
+use serde::{Deserialize, Serialize};
+
+use crate::{
+    tool::Context,
+    tree::{Tree, relative, remove_any, through},
+};
+
+#[derive(Debug, Serialize, Deserialize)]
+pub(crate) struct MountShare {
+    /// Where the share is mounted on the node.
+    pub(crate) share: PathBuf,
+    pub(crate) directory: String,
+    /// The instance's root, and the mount point in it.
+    pub(crate) root: PathBuf,
+    pub(crate) path: PathBuf,
+    /// The same mount point without other shares above it: the files to seed from.
+    pub(crate) seed: PathBuf,
+    pub(crate) owner: u32,
+    /// Of the instance, for a temporary name that no other instance uses.
+    pub(crate) epoch: u64,
+}
+
+impl MountShare {
+    pub(super) fn run(&self) -> io::Result<()> {
+        let share = Tree::without_links(&self.share, Some(self.owner))?;
+        let directory = relative(&self.directory)?;
+        let source = match share.dir(&directory) {
+            Err(error) if error.kind() == io::ErrorKind::NotFound => {
+                self.seed(&share, &directory).context("cannot copy the package's files to the share")?;
+                share.dir(&directory)
+            }
+            opened => opened,
+        }?;
+        let root = Tree::without_links(&self.root, Some(self.owner))?;
+        mount_bind(through(&source), through(&root.make_dirs(&self.path)?))?;
+        let mounted = root.dir(&self.path)?;
+        // Otherwise a mount below it would appear in all instances.
+        mount_change(through(&mounted), MountPropagationFlags::PRIVATE)?;
+        Ok(mount_remount(through(&mounted), MountFlags::BIND | MountFlags::NOSUID | MountFlags::NODEV, "")?)
+    }
+
+    /// Copies to a temporary directory and renames that, so the first instance to finish wins.
+    fn seed(&self, share: &Tree, directory: &Path) -> io::Result<()> {
+        if fs::read_dir(&self.seed)?.next().is_none() {
+            // Never by a rename, which could replace another instance's empty directory.
+            return share.make_dirs(directory).map(drop);
+        }
+        let temporary = directory.with_file_name(format!(".scp-seed-{}", self.epoch));
+        let ((parent, from), (_parent, to)) = (share.entry(&temporary)?, share.entry(directory)?);
+        remove_any(&from)?;
+        copy(&self.seed, share, &temporary)?;
+        let renamed = match renameat_with(CWD, &from, CWD, &to, RenameFlags::NOREPLACE) {
+            // NFS has no such flag. The winner's directory has files, so a plain rename fails too.
+            Err(Errno::INVAL | Errno::NOSYS | Errno::NOTSUP) => rustix::fs::rename(&from, &to),
+            renamed => renamed,
+        };
+        match renamed {
+            Ok(()) => sync(&parent),
+            Err(Errno::EXIST | Errno::NOTEMPTY) => remove_any(&from),
+            Err(error) => Err(error.into()),
+        }
+    }
+}
+
+fn copy(from: &Path, share: &Tree, to: &Path) -> io::Result<()> {
+    let dir = share.make_dirs(to)?;
+    for entry in fs::read_dir(from)? {
+        let entry = entry?;
+        let (metadata, new) = (entry.metadata()?, through(&dir).join(entry.file_name()));
+        if metadata.is_dir() {
+            copy(&entry.path(), share, &to.join(entry.file_name()))?;
+        } else if metadata.is_symlink() {
+            symlink(fs::read_link(entry.path())?, new)?;
+        } else if metadata.is_file() {
+            let mut file =
+                File::options().write(true).create_new(true).mode(metadata.mode() & 0o755).open(new)?;
+            io::copy(&mut File::open(entry.path())?, &mut file)?;
+            share.give(&file);
+            sync(&file)?;
+        }
+    }
+    sync(&dir)
+}
+
+/// A file system whose operations are all synchronous may not implement it.
+fn sync(file: &File) -> io::Result<()> {
+    match rustix::fs::fsync(file) {
+        Ok(()) | Err(Errno::INVAL | Errno::NOSYS) => Ok(()),
+        Err(error) => Err(error.into()),
+    }
+}

@@ -1,0 +1,83 @@
+//! Finds out whether a web application was written for `javax.servlet` or for `jakarta.servlet`.
+
+use std::{
+    fs::{self, File},
+    io::{self, Cursor, Read, Seek},
+    path::Path,
+};
+
+use zip::ZipArchive;
+
+/// Of a class, a page or a library that is read into memory.
+const FILE_BYTES_MAX: u64 = 64 << 20;
+/// Of all that is decompressed.
+const READ_BYTES_MAX: u64 = 1 << 30;
+
+/// How many files name each API.
+#[derive(Default)]
+struct Votes {
+    javax: u64,
+    jakarta: u64,
+    read_bytes: u64,
+}
+
+/// Its own classes and pages decide; if they name neither API, its libraries do.
+pub(super) fn uses_javax(war: &Path) -> io::Result<bool> {
+    let mut votes = Votes::default();
+    for extensions in [&[".class", ".jsp", ".jspx", ".jspf", ".tag", "web.xml"][..], &[".jar"]] {
+        match war.is_dir() {
+            true => votes.count_dir(war, extensions)?,
+            false => votes.count_zip(File::open(war)?, extensions)?,
+        }
+        if votes.javax + votes.jakarta > 0 {
+            break;
+        }
+    }
+    Ok(votes.javax > votes.jakarta)
+}
+
+impl Votes {
+    fn count_dir(&mut self, dir: &Path, extensions: &[&str]) -> io::Result<()> {
+        for entry in fs::read_dir(dir)? {
+            let entry = entry?;
+            if entry.file_type()?.is_dir() {
+                self.count_dir(&entry.path(), extensions)?;
+            } else if entry.file_type()?.is_file() {
+                self.count(&entry.file_name().to_string_lossy(), File::open(entry.path())?, extensions)?;
+            }
+        }
+        Ok(())
+    }
+
+    fn count_zip(&mut self, zip: impl Read + Seek, extensions: &[&str]) -> io::Result<()> {
+        let mut zip = ZipArchive::new(zip)?;
+        for index in 0..zip.len() {
+            let file = zip.by_index(index)?;
+            let name = file.name().to_owned();
+            self.count(&name, file, extensions)?;
+        }
+        Ok(())
+    }
+
+    fn count(&mut self, name: &str, file: impl Read, extensions: &[&str]) -> io::Result<()> {
+        if self.read_bytes > READ_BYTES_MAX || !extensions.iter().any(|extension| name.ends_with(extension)) {
+            return Ok(());
+        }
+        let mut bytes = Vec::new();
+        self.read_bytes += file.take(FILE_BYTES_MAX).read_to_end(&mut bytes)? as u64;
+        if name.ends_with(".jar") {
+            // Tomcat reports a damaged library better.
+            let _ = self.count_zip(Cursor::new(bytes), &[".class"]);
+            return Ok(());
+        }
+        let text = String::from_utf8_lossy(&bytes);
+        let names = |api: &str| {
+            ["/servlet", ".servlet", "/ws/rs", "/faces", ".faces"]
+                .iter()
+                .any(|it| text.contains(&format!("{api}{it}")))
+        };
+        self.javax += u64::from(names("javax"));
+        self.jakarta += u64::from(names("jakarta"));
+        Ok(())
+    }
+}

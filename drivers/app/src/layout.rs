@@ -1,0 +1,209 @@
+//! The driver's configuration, and where its files are.
+//!
+//! ```text
+//!  DATA/ids/APP                    the application's first user id
+//!  DATA/unpacked/DIGEST.KIND/      an archive's files
+//!  DATA/instances/APP.EPOCH/       disk.img, a task's outcome, a build's result.tar.zst
+//!  RUN/unpacked/DIGEST.KIND        the lock for unpacking; not empty: unpacked since the last boot
+//!  RUN/instances/APP.EPOCH/        spec.json, state, heartbeat, supervisor.{pid,log}, terminal.sock, disk/
+//!  RUN/city.json
+//! ```
+
+use std::{
+    collections::BTreeMap,
+    fs, io,
+    path::{Path, PathBuf},
+    time::Duration,
+};
+
+use scp_model::{
+    Epoch, ResourceId,
+    app::{
+        InstanceKey,
+        order::{EnsureInstance, Work},
+        settings::MailRelay,
+    },
+};
+use scp_sandbox::{Sandboxes, USER};
+use serde::{Deserialize, Serialize, de::DeserializeOwned};
+
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Config {
+    /// Calls [`crate::run`].
+    pub program: PathBuf,
+    /// Outlasts a reboot. All paths are absolute.
+    pub data: PathBuf,
+    /// Is empty after a reboot. Other users must be able to pass through its parents.
+    pub run: PathBuf,
+    pub logs: PathBuf,
+    pub database_socket: PathBuf,
+    pub router_socket: PathBuf,
+    /// Of an instance's card.
+    pub mtu: u32,
+    pub limits: Limits,
+}
+
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Limits {
+    /// What an instance can write outside shares.
+    pub disk_mib: u64,
+    pub build_disk_mib: u64,
+    /// The size of an archive's files.
+    pub unpacked_mib: u64,
+    pub build_time: Duration,
+    /// A web process that has not answered for so long is restarted, and is `Unhealthy` after a third of it. It is much
+    /// longer than the failover of a share or a database.
+    pub silence: Duration,
+    /// For requests in progress when an instance is removed.
+    pub drain: Duration,
+    /// For a user to attach to a terminal.
+    pub attach: Duration,
+}
+
+impl Default for Limits {
+    fn default() -> Self {
+        Self {
+            disk_mib: 1024,
+            build_disk_mib: 4096,
+            unpacked_mib: 4096,
+            build_time: Duration::from_secs(30 * 60),
+            silence: Duration::from_secs(90),
+            drain: Duration::from_secs(20),
+            attach: Duration::from_secs(60),
+        }
+    }
+}
+
+/// What the node has prepared for an order.
+#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Inputs {
+    /// The files of the order's archives.
+    pub code: PathBuf,
+    pub root: Option<PathBuf>,
+    /// Where the order's shares are mounted.
+    pub shares: BTreeMap<ResourceId, PathBuf>,
+    /// With a card: the name of the outer end of its veth pair. That end is down; the process starts when it is up.
+    pub link: Option<String>,
+}
+
+/// What all instances have in common.
+#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub struct City {
+    pub mail: Option<MailRelay>,
+    pub ca_pem: String,
+}
+
+/// All that a supervisor is given.
+#[derive(Debug, Clone, Serialize, Deserialize)]
+pub(crate) struct Spec {
+    pub(crate) config: Config,
+    pub(crate) order: EnsureInstance,
+    pub(crate) inputs: Inputs,
+    pub(crate) first_id: u32,
+}
+
+impl Spec {
+    /// The node's user and group id for the sandbox's user.
+    pub(crate) fn owner(&self) -> u32 {
+        self.first_id + USER
+    }
+
+    pub(crate) fn paths(&self) -> Paths {
+        self.config.instance(self.order.key)
+    }
+
+    pub(crate) fn runs_once(&self) -> bool {
+        matches!(self.order.work, Work::Task { .. } | Work::Terminal { .. })
+    }
+}
+
+impl Config {
+    pub(crate) fn instance(&self, key: InstanceKey) -> Paths {
+        let name = format!("{}.{}", key.app, key.epoch.0);
+        Paths {
+            data: self.data.join("instances").join(&name),
+            run: self.run.join("instances").join(&name),
+            sandboxes: Sandboxes { run: self.run.join("sandboxes") },
+            sandbox: format!("app-{}-{}", key.app, key.epoch.0),
+        }
+    }
+
+    pub(crate) fn city(&self) -> PathBuf {
+        self.run.join("city.json")
+    }
+}
+
+/// The files of one instance.
+#[derive(Debug, Clone)]
+pub(crate) struct Paths {
+    pub(crate) data: PathBuf,
+    pub(crate) run: PathBuf,
+    pub(crate) sandboxes: Sandboxes,
+    pub(crate) sandbox: String,
+}
+
+pub(crate) const TERMINAL_SOCKET: &str = "terminal.sock";
+
+impl Paths {
+    pub(crate) fn spec(&self) -> PathBuf {
+        self.run.join("spec.json")
+    }
+
+    pub(crate) fn state(&self) -> PathBuf {
+        self.run.join("state")
+    }
+
+    pub(crate) fn heartbeat(&self) -> PathBuf {
+        self.run.join("heartbeat")
+    }
+
+    pub(crate) fn pid(&self) -> PathBuf {
+        self.run.join("supervisor.pid")
+    }
+
+    /// Where the image is mounted.
+    pub(crate) fn disk(&self) -> PathBuf {
+        self.run.join("disk")
+    }
+
+    /// The sandbox's `/`.
+    pub(crate) fn root(&self) -> PathBuf {
+        self.disk().join("root")
+    }
+
+    pub(crate) fn image(&self) -> PathBuf {
+        self.data.join("disk.img")
+    }
+
+    /// How a task counts if its supervisor is gone.
+    pub(crate) fn outcome(&self) -> PathBuf {
+        self.data.join("outcome")
+    }
+
+    pub(crate) fn result(&self) -> PathBuf {
+        self.data.join("result.tar.zst")
+    }
+}
+
+/// The names in a directory; none if it does not exist.
+pub(crate) fn names(dir: &Path) -> io::Result<Vec<String>> {
+    match fs::read_dir(dir) {
+        Ok(entries) => entries.map(|entry| Ok(entry?.file_name().to_string_lossy().into_owned())).collect(),
+        Err(error) if error.kind() == io::ErrorKind::NotFound => Ok(Vec::new()),
+        Err(error) => Err(error),
+    }
+}
+
+pub(crate) fn key_of(name: &str) -> Option<InstanceKey> {
+    let (app, epoch) = name.split_once('.')?;
+    Some(InstanceKey { app: app.parse().ok()?, epoch: Epoch(epoch.parse().ok()?) })
+}
+
+/// None if the file does not exist.
+pub(crate) fn read_json<T: DeserializeOwned>(path: &Path) -> io::Result<Option<T>> {
+    match fs::read(path) {
+        Ok(bytes) => Ok(Some(serde_json::from_slice(&bytes)?)),
+        Err(error) if error.kind() == io::ErrorKind::NotFound => Ok(None),
+        Err(error) => Err(error),
+    }
+}

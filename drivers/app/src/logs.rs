@@ -1,0 +1,252 @@
+//! The logs of an application on a node: files with one JSON [`LogLine`] a line. All its instances append to one file, which
+//! bounds the application however many instances come and go.
+
+use std::{
+    fs::{self, DirBuilder, File},
+    io::{self, Write},
+    os::unix::fs::{DirBuilderExt, FileExt, MetadataExt, OpenOptionsExt},
+    path::{Path, PathBuf},
+    sync::Mutex,
+    time::UNIX_EPOCH,
+};
+
+use rustix::fs::{FlockOperation, flock};
+use scp_model::app::order::{EnsureInstance, LogLine, Work};
+use tokio::io::{AsyncRead, AsyncReadExt};
+
+use crate::{
+    driver::lock,
+    layout::{Spec, names},
+};
+
+const FILE: &str = "instances.log";
+/// Of the file, and of its predecessor.
+const FILE_BYTES_MAX: u64 = 4 << 20;
+const LINE_BYTES_MAX: usize = 8 << 10;
+/// For each instance. The supervisor's CPU time and the disk's bandwidth are outside the sandbox's limits.
+const BYTES_A_SECOND_MAX: usize = 1 << 20;
+const READ_BYTES: usize = 64 << 10;
+/// Several processes append to a file, so its lines are in order only within this time.
+const DISORDER_US: u64 = 1_000_000;
+const MASK: &str = "***";
+const SECRET_NAMES: [&str; 9] =
+    ["PASS", "PWD", "SECRET", "TOKEN", "KEY", "CREDENTIAL", "PRIVATE", "SALT", "DSN"];
+/// Shorter values, such as `1` or `false`, would mask ordinary text.
+const SECRET_BYTES_MIN: usize = 6;
+
+/// Writes an instance's lines.
+pub(crate) struct Log {
+    file: PathBuf,
+    template: LogLine,
+    /// The longest first.
+    secrets: Vec<String>,
+    rate: Mutex<Rate>,
+}
+
+#[derive(Default)]
+struct Rate {
+    last_us: u64,
+    second: u64,
+    bytes: usize,
+    dropped_lines: u64,
+}
+
+impl Log {
+    pub(crate) fn new(spec: &Spec) -> Self {
+        let order = &spec.order;
+        let (source, release, epoch) = (order.label.clone(), order.release, order.key.epoch.0);
+        Self {
+            file: spec.config.logs.join(order.key.app.to_string()).join(FILE),
+            template: LogLine { time_us: 0, source, release, epoch, text: String::new() },
+            secrets: secrets(order),
+            rate: Mutex::default(),
+        }
+    }
+
+    pub(crate) fn mask(&self, text: &str) -> String {
+        self.secrets.iter().fold(text.to_owned(), |text, secret| text.replace(secret, MASK))
+    }
+
+    /// A line of the platform's own. It is never dropped, so its caller bounds how often it comes.
+    pub(crate) fn note(&self, text: &str) {
+        let (mut rate, mut batch) = (lock(&self.rate), Vec::new());
+        self.encode_dropped(&mut rate, &mut batch);
+        self.encode(&mut rate, self.bounded(format!("[scp] {text}").as_bytes()), &mut batch);
+        self.append(&batch);
+    }
+
+    /// Copies a process's output until its end.
+    pub(crate) async fn capture(&self, mut output: impl AsyncRead + Unpin) {
+        let (mut chunk, mut line) = (vec![0; 16 << 10], Vec::new());
+        while let Ok(length @ 1..) = output.read(&mut chunk).await {
+            self.write_output(&chunk[..length], &mut line);
+            if lock(&self.rate).bytes >= BYTES_A_SECOND_MAX {
+                // Bounds the CPU time for discarding, too.
+                tokio::time::sleep(std::time::Duration::from_millis(1)).await;
+            }
+        }
+        self.write_output(if line.is_empty() { b"" } else { b"\n" }, &mut line);
+    }
+
+    /// `line` holds the start of a line from the last call.
+    fn write_output(&self, output: &[u8], line: &mut Vec<u8>) {
+        let (mut rate, mut batch) = (lock(&self.rate), Vec::new());
+        let second = now_us() / 1_000_000;
+        if second != rate.second {
+            (rate.second, rate.bytes) = (second, 0);
+            self.encode_dropped(&mut rate, &mut batch);
+        }
+        for piece in output.split_inclusive(|byte| *byte == b'\n') {
+            let free = self.kept_bytes().saturating_sub(line.len());
+            line.extend_from_slice(&piece[..piece.len().min(free)]);
+            if !piece.ends_with(b"\n") {
+                break;
+            }
+            match rate.bytes < BYTES_A_SECOND_MAX {
+                true => self.encode(&mut rate, self.bounded(line), &mut batch),
+                false => rate.dropped_lines += 1,
+            }
+            line.clear();
+        }
+        self.append(&batch);
+    }
+
+    /// Enough of a line to recognise a secret that crosses its limit.
+    fn kept_bytes(&self) -> usize {
+        LINE_BYTES_MAX + self.secrets.first().map_or(1, String::len)
+    }
+
+    fn bounded(&self, line: &[u8]) -> String {
+        let text = String::from_utf8_lossy(line);
+        let text = text.trim_end_matches(['\r', '\n']);
+        if text.len() <= LINE_BYTES_MAX {
+            return self.mask(text);
+        }
+        let mut end = (0..=LINE_BYTES_MAX).rfind(|at| text.is_char_boundary(*at)).unwrap_or_default();
+        for secret in &self.secrets {
+            let crossing = text.match_indices(secret).find(|(at, _)| *at < end && at + secret.len() > end);
+            end = crossing.map_or(end, |(at, _)| at);
+        }
+        self.mask(&text[..end]) + " [truncated]"
+    }
+
+    fn encode_dropped(&self, rate: &mut Rate, batch: &mut Vec<u8>) {
+        if let lines @ 1.. = std::mem::take(&mut rate.dropped_lines) {
+            self.encode(
+                rate,
+                format!("[scp] dropped {lines} lines: an instance can log 1 MiB a second"),
+                batch,
+            );
+        }
+    }
+
+    fn encode(&self, rate: &mut Rate, text: String, batch: &mut Vec<u8>) {
+        // Distinct times keep an instance's lines in order, and let a reader continue after any line.
+        rate.last_us = now_us().max(rate.last_us + 1);
+        let before = batch.len();
+        let line = LogLine { time_us: rate.last_us, text, ..self.template.clone() };
+        serde_json::to_writer(&mut *batch, &line).expect("a line is JSON, and memory takes it");
+        batch.push(b'\n');
+        rate.bytes += batch.len() - before;
+    }
+
+    /// A full disk loses lines, and does not stop the application.
+    fn append(&self, batch: &[u8]) {
+        if !batch.is_empty() {
+            let _ = self.open().and_then(|mut file| file.write_all(batch));
+        }
+    }
+
+    fn open(&self) -> io::Result<File> {
+        let open = || File::options().append(true).create(true).mode(0o600).open(&self.file);
+        let file = open().or_else(|_| {
+            DirBuilder::new().recursive(true).mode(0o700).create(self.file.parent().unwrap_or(&self.file))?;
+            open()
+        })?;
+        let opened = file.metadata()?;
+        if opened.len() < FILE_BYTES_MAX || flock(&file, FlockOperation::NonBlockingLockExclusive).is_err() {
+            return Ok(file);
+        }
+        // Another instance may have rotated it before the lock was taken.
+        if fs::metadata(&self.file).is_ok_and(|named| named.ino() == opened.ino()) {
+            fs::rename(&self.file, self.file.with_extension("log.1"))?;
+        }
+        open()
+    }
+}
+
+fn now_us() -> u64 {
+    UNIX_EPOCH.elapsed().unwrap_or_default().as_micros() as u64
+}
+
+fn secrets(order: &EnsureInstance) -> Vec<String> {
+    let is_secret = |name: &str| SECRET_NAMES.iter().any(|part| name.to_uppercase().contains(part));
+    let named = order.env.iter().filter(|(name, _)| is_secret(name)).flat_map(|(_, value)| value.lines());
+    let mut urls: Vec<&String> = order.env.values().collect();
+    if let Work::Build(registries) = &order.work {
+        urls.extend([&registries.pypi, &registries.npm, &registries.composer].into_iter().flatten());
+    }
+    let guessed = named.chain(urls.into_iter().filter_map(|url| password_in(url)));
+    let bound = order.databases.values().map(|binding| binding.password.as_str()).filter(|it| !it.is_empty());
+    let mut secrets: Vec<String> =
+        guessed.filter(|it| it.len() >= SECRET_BYTES_MIN).chain(bound).map(str::to_owned).collect();
+    // As they are in VCAP_SERVICES, and in the lines of programs that log JSON.
+    let escape = |secret: &String| secret.replace('\\', "\\\\").replace('"', "\\\"");
+    secrets.extend(secrets.iter().map(escape).collect::<Vec<_>>());
+    secrets.sort_by(|a, b| b.len().cmp(&a.len()).then(a.cmp(b)));
+    secrets.dedup();
+    secrets
+}
+
+fn password_in(url: &str) -> Option<&str> {
+    let authority = url.split_once("://")?.1.split('/').next()?;
+    Some(authority.rsplit_once('@')?.0.split_once(':')?.1)
+}
+
+/// The newest `limit` lines after `since_us` of all logs in a directory, oldest first.
+pub(crate) fn read(dir: &Path, since_us: u64, limit: usize) -> Vec<LogLine> {
+    let mut names = names(dir).unwrap_or_default();
+    names.retain(|name| name.ends_with(".log") || name.ends_with(".log.1"));
+    // A file is opened before its predecessor, so a rotation in between shows it twice and does not hide it.
+    names.sort();
+    let (mut lines, mut seen) = (Vec::new(), Vec::new());
+    for file in names.iter().filter_map(|name| File::open(dir.join(name)).ok()).collect::<Vec<_>>() {
+        let Ok(metadata) = file.metadata() else { continue };
+        if !seen.contains(&metadata.ino()) {
+            seen.push(metadata.ino());
+            lines.extend(read_end(&file, metadata.len(), since_us, limit).into_iter().rev());
+        }
+    }
+    lines.sort_by_key(|line| line.time_us);
+    lines.split_off(lines.len().saturating_sub(limit))
+}
+
+/// Reads backwards, so that following a log costs little. Returns the newest first, and skips damaged lines.
+fn read_end(file: &File, mut end: u64, mut since_us: u64, limit: usize) -> Vec<LogLine> {
+    let (mut lines, mut rest) = (Vec::<LogLine>::new(), Vec::new());
+    while end > 0 {
+        let start = end.saturating_sub(READ_BYTES as u64);
+        let mut chunk = vec![0; (end - start) as usize];
+        if file.read_exact_at(&mut chunk, start).is_err() {
+            break;
+        }
+        chunk.append(&mut rest);
+        end = start;
+        let mut pieces = chunk.split(|byte| *byte == b'\n');
+        if start > 0 {
+            rest = pieces.next().unwrap_or_default().to_vec();
+        }
+        for line in pieces.rev().filter_map(|piece| serde_json::from_slice::<LogLine>(piece).ok()) {
+            if line.time_us.saturating_add(DISORDER_US) < since_us {
+                return lines;
+            }
+            if line.time_us > since_us {
+                lines.push(line);
+                if lines.len() >= limit && lines.len() <= limit.max(1) {
+                    since_us = lines.iter().map(|line| line.time_us).min().unwrap_or(since_us);
+                }
+            }
+        }
+    }
+    lines
+}

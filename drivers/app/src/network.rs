@@ -1,0 +1,90 @@
+//! An instance's network namespace, and its card.
+
+use std::{
+    io,
+    path::{Path, PathBuf},
+    time::Duration,
+};
+
+use scp_host::namespace::{NAMES, Namespace};
+use scp_model::app::{InstanceKey, order::InstanceCard};
+use tokio::process::Command;
+
+use crate::{layout::Spec, tool};
+
+const CARD: &str = "eth0";
+const CARRIER_POLL: Duration = Duration::from_millis(50);
+/// The node connects the card right after `ensure`.
+const CARRIER_WITHIN: Duration = Duration::from_secs(60);
+
+pub(crate) fn path(key: InstanceKey) -> PathBuf {
+    Path::new(NAMES).join(key.namespace())
+}
+
+async fn ip(arguments: &str) -> io::Result<String> {
+    tool::run(Command::new("ip").args(arguments.split(' '))).await
+}
+
+/// Keeps a namespace that exists, because the router may have it open. The card is always new, so that its outer end is
+/// where the caller expects it.
+pub(crate) async fn ensure(spec: &Spec) -> io::Result<()> {
+    let (key, name) = (spec.order.key, spec.order.key.namespace());
+    if Namespace::open(&name).is_ok() {
+        remove_card(key).await?;
+    } else {
+        remove(key).await?;
+        ip(&format!("netns add {name}")).await?;
+    }
+    // Images often listen at port 80, and a sandbox has no capabilities.
+    Namespace::open(&name)?
+        .run(|| std::fs::write("/proc/sys/net/ipv4/ip_unprivileged_port_start", "0"))??;
+    ip(&format!("-n {name} link set lo up")).await?;
+    match (&spec.order.card, &spec.inputs.link) {
+        (None, _) => Ok(()),
+        (Some(card), Some(link)) => add_card(&name, card, link, spec.config.mtu).await,
+        (Some(_), None) => Err(io::Error::other("an instance with a card needs the name of a link")),
+    }
+}
+
+async fn add_card(name: &str, card: &InstanceCard, link: &str, mtu: u32) -> io::Result<()> {
+    let mac = card.mac.map(|byte| format!("{byte:02x}")).join(":");
+    ip(&format!("link add {link} mtu {mtu} type veth peer name {CARD} address {mac} mtu {mtu} netns {name}"))
+        .await?;
+    ip(&format!("-n {name} link set {CARD} up")).await?;
+    for it in &card.addresses {
+        let flags = if it.address.is_ipv6() { " nodad" } else { "" };
+        ip(&format!("-n {name} address add {}/{} dev {CARD}{flags}", it.address, it.subnet.prefix())).await?;
+        ip(&format!("-n {name} route replace default via {} dev {CARD}", it.gateway)).await?;
+    }
+    Ok(())
+}
+
+/// Both ends are gone on return, whereas the kernel removes a namespace later, when nobody has it open.
+async fn remove_card(key: InstanceKey) -> io::Result<()> {
+    let name = key.namespace();
+    if ip(&format!("-n {name} link show {CARD}")).await.is_ok() {
+        ip(&format!("-n {name} link delete {CARD}")).await?;
+    }
+    Ok(())
+}
+
+pub(crate) async fn remove(key: InstanceKey) -> io::Result<()> {
+    if path(key).exists() {
+        remove_card(key).await?;
+        ip(&format!("netns delete {}", key.namespace())).await?;
+    }
+    Ok(())
+}
+
+pub(crate) async fn wait_for_carrier(key: InstanceKey) -> io::Result<()> {
+    let connected = async {
+        let mut pause = CARRIER_POLL;
+        while !ip(&format!("-n {} link show {CARD}", key.namespace())).await?.contains("LOWER_UP") {
+            tokio::time::sleep(pause).await;
+            pause = (pause + CARRIER_POLL).min(10 * CARRIER_POLL);
+        }
+        Ok(())
+    };
+    let late = |_| io::Error::other("the server did not connect the instance to its project's network");
+    tokio::time::timeout(CARRIER_WITHIN, connected).await.map_err(late)?
+}

@@ -1,0 +1,114 @@
+//! Apache for PHP and for static files, with one generated configuration file.
+
+use std::io;
+
+use rustix::process::Signal;
+use scp_model::app::{CODE_DIR, PORT, Runtime};
+
+use super::{Launch, Site, php, shell, url_path};
+use crate::filesystem::PLATFORM_DIR;
+
+/// What `.htaccess` files commonly use.
+const MODULES: &str = "authz_core authz_host authz_user authz_groupfile authn_core authn_file auth_basic access_compat \
+    alias dir env mime rewrite setenvif headers expires filter deflate autoindex negotiation remoteip reqtimeout";
+/// What a PHP process typically needs beyond shared memory.
+const WORKER_MIB: u64 = 20;
+
+pub(super) fn prepare(site: &Site, launch: &mut Launch) -> io::Result<()> {
+    let (order, files) = (&site.spec.order, site.files);
+    let documents = format!("{CODE_DIR}{}", url_path(&order.program.document_root)?);
+    if files.root.dir(&documents).is_err() {
+        let name = &order.program.document_root;
+        return Err(io::Error::other(format!("the package has no directory {name} to be its document root")));
+    }
+    let mut text = format!("Define PORT {PORT}\n");
+    text.extend(MODULES.split(' ').map(load));
+    text += &workers(site)?;
+    let host = order.hosts.iter().find(|host| !host.contains('*')).map_or("localhost", String::as_str);
+    // With the scheme, so that Apache's own redirects keep it.
+    text += &format!("ServerName {}\n", quoted(&format!("https://{host}:443")));
+    text += include_str!("apache.conf");
+    text += &directories(site, &documents)?;
+    if let Some(identity) = site.tls {
+        let path = format!("{PLATFORM_DIR}/tls.pem");
+        files.own.write(&path, &identity.pem, 0o400)?;
+        text += &format!("{}SSLEngine on\nSSLCertificateFile {path}\n", load("ssl"));
+    }
+    files.platform.write("apache.conf", text, 0o644)?;
+    // A crash leaves the pid file behind.
+    let command =
+        format!("rm -f /run/apache2.pid; exec /usr/sbin/apache2 -f {PLATFORM_DIR}/apache.conf -DFOREGROUND");
+    launch.process.arguments = shell(&command);
+    launch.graceful_signal = Some(Signal::WINCH);
+    Ok(())
+}
+
+fn load(module: &str) -> String {
+    format!("LoadModule {module}_module {}/mod_{module}.so\n", php::MODULES)
+}
+
+fn quoted(text: &str) -> String {
+    format!("\"{}\"", text.replace(['\n', '\r'], "").replace('\\', "\\\\").replace('"', "\\\""))
+}
+
+fn workers(site: &Site) -> io::Result<String> {
+    if site.spec.order.program.runtime == Runtime::Static {
+        let limits =
+            "StartServers 1\nServerLimit 4\nThreadsPerChild 32\nMaxRequestWorkers 128\nMinSpareThreads 4\n";
+        return Ok(format!("{}{limits}DirectoryIndex index.html index.htm\n", load("mpm_event")));
+    }
+    let version =
+        php::version(&site.files.programs).ok_or_else(|| io::Error::other("its root has no PHP"))?;
+    let module = if version.starts_with("7.") { "php7_module" } else { "php_module" };
+    let workers = (site.spec.order.memory_mib / WORKER_MIB).clamp(4, 256);
+    // An idle connection would hold a process.
+    Ok(format!(
+        "{}LoadModule {module} {}/libphp{version}.so\n\
+         StartServers 2\nMinSpareServers 2\nMaxSpareServers 6\nMaxRequestWorkers {workers}\n\
+         MaxConnectionsPerChild 2000\nKeepAlive Off\nDirectoryIndex index.php index.html index.htm\n\
+         <FilesMatch \"\\.(php|phtml)$\">\n  SetHandler application/x-httpd-php\n</FilesMatch>\n",
+        load("mpm_prefork"),
+        php::MODULES,
+    ))
+}
+
+fn directories(site: &Site, documents: &str) -> io::Result<String> {
+    let prefix = &site.prefix;
+    // A link instead of an alias, so that DOCUMENT_ROOT followed by a URL's path is the file.
+    let (top, served) = match prefix.is_empty() {
+        true => (documents.to_owned(), documents.to_owned()),
+        false => (format!("{PLATFORM_DIR}/www"), format!("{PLATFORM_DIR}/www{prefix}")),
+    };
+    let mut text = format!("DocumentRoot {}\n", quoted(&top));
+    if !prefix.is_empty() {
+        site.files.platform.link(format!("www{prefix}"), documents)?;
+        text += &format!("RedirectMatch ^/$ {}\n", quoted(&format!("{prefix}/")));
+        text += &format!("<Directory {}>\n  Require all granted\n</Directory>\n", quoted(&top));
+    }
+    text += &format!(
+        "<Directory {}>\n  AllowOverride All\n  CGIPassAuth On\n  Require all granted\n",
+        quoted(&served)
+    );
+    if site.spec.order.program.runtime == Runtime::Php
+        && has_front_controller(&site.files.root.list(documents))
+    {
+        text += &format!("  FallbackResource {}\n", quoted(&format!("{prefix}/index.php")));
+    }
+    text += "</Directory>\n";
+    for it in &site.static_dirs {
+        let (url, dir) = (quoted(&format!("{}/", it.url)), quoted(&format!("{}/", it.dir)));
+        text += &format!(
+            "Alias {url} {dir}\n<Directory {dir}>\n  Require all granted\n  FallbackResource disabled\n  \
+             <FilesMatch \"\\.(php|phtml)$\">\n    Require all denied\n  </FilesMatch>\n</Directory>\n"
+        );
+    }
+    Ok(text)
+}
+
+/// Whether `index.php` handles the paths that are no files, and no `.htaccess` says so. In a site of many scripts such a path
+/// is a 404. WordPress has many, and writes its `.htaccess` on one instance only.
+fn has_front_controller(names: &[String]) -> bool {
+    let has = |name: &str| names.iter().any(|it| it == name);
+    let is_alone = names.iter().filter(|name| name.ends_with(".php")).count() == 1;
+    has("index.php") && (is_alone && !has(".htaccess") || has("wp-blog-header.php"))
+}

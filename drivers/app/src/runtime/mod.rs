@@ -1,0 +1,218 @@
+//! What each runtime needs to run: a command, variables and configuration files.
+
+mod apache;
+mod build;
+pub(crate) mod installed;
+mod java;
+pub(crate) mod media_types;
+mod php;
+
+use std::{collections::BTreeMap, io};
+
+use rustix::process::Signal;
+use scp_model::app::{PORT, Program, Runtime, order::Work};
+use scp_sandbox::Process;
+
+use crate::{
+    filesystem::{Filesystem, PLATFORM_DIR},
+    job::image::ImageConfig,
+    layout::Spec,
+    supervisor::{city::CA_BUNDLE, tls::Identity},
+    tree::relative,
+};
+
+/// Where the process listens when the supervisor's front server has [`PORT`].
+const INNER_PORT: u16 = PORT + 1;
+const PATH: &str = "/usr/local/sbin:/usr/local/bin:/usr/sbin:/usr/bin:/sbin:/bin";
+/// A virtual environment holds absolute paths, so it is built where it will run.
+const VENV: &str = "/app/.scp/venv";
+/// Python's servers that do not read `SCRIPT_NAME`.
+const ASGI_SERVERS: [&str; 5] = ["uvicorn", "daphne", "hypercorn", "granian", "fastapi"];
+
+/// How an instance's process is run.
+pub(crate) struct Launch {
+    pub(crate) process: Process,
+    /// Where the process listens.
+    pub(crate) port: u16,
+    pub(crate) front: Option<Front>,
+    /// It finishes requests in progress when its main process gets this signal.
+    pub(crate) graceful_signal: Option<Signal>,
+    /// A path below the prefix that has status 200 only if the server has loaded the application.
+    pub(crate) ready_path: Option<&'static str>,
+}
+
+/// What the supervisor does in front of a process that cannot do it itself.
+#[derive(Debug, Clone, Default)]
+pub(crate) struct Front {
+    pub(crate) prefix: String,
+    /// The process expects paths without the prefix.
+    pub(crate) strips_prefix: bool,
+    pub(crate) static_dirs: Vec<StaticDir>,
+}
+
+#[derive(Debug, Clone)]
+pub(crate) struct StaticDir {
+    /// With the prefix, and without a final `/`.
+    pub(crate) url: String,
+    /// In the sandbox.
+    pub(crate) dir: String,
+}
+
+/// What a runtime decides from.
+struct Site<'a> {
+    spec: &'a Spec,
+    files: &'a Filesystem,
+    tls: Option<&'a Identity>,
+    prefix: String,
+    static_dirs: Vec<StaticDir>,
+}
+
+/// Empty, or with a leading and no final `/`.
+pub(crate) fn url_path(path: &str) -> io::Result<String> {
+    Ok(relative(path)?.iter().map(|name| format!("/{}", name.display())).collect())
+}
+
+fn shell(command: &str) -> Vec<String> {
+    vec!["/bin/sh".into(), "-c".into(), command.into()]
+}
+
+/// Writes the runtime's configuration to the instance's files.
+pub(crate) async fn prepare(spec: &Spec, files: &Filesystem, tls: Option<&Identity>) -> io::Result<Launch> {
+    let program = &spec.order.program;
+    let prefix = url_path(&program.prefix)?;
+    let site =
+        Site { spec, files, tls, static_dirs: static_dirs(program, &prefix, &files.code_dir)?, prefix };
+    let process = Process {
+        arguments: Vec::new(),
+        environment: environment(&site)?,
+        directory: files.code_dir.clone(),
+    };
+    let mut launch = Launch { process, port: PORT, front: None, graceful_signal: None, ready_path: None };
+    if program.runtime == Runtime::Php {
+        php::configure(&site, &mut launch)?;
+    }
+    match &spec.order.work {
+        Work::Web => web(&site, &mut launch).await?,
+        Work::Build(registries) => build::prepare(&site, registries, &mut launch)?,
+        Work::Task { command } | Work::Terminal { command } => launch.process.arguments = shell(command),
+    }
+    launch.process.environment.insert("PORT".into(), launch.port.to_string());
+    Ok(launch)
+}
+
+/// The longest URL first.
+fn static_dirs(program: &Program, prefix: &str, code_dir: &str) -> io::Result<Vec<StaticDir>> {
+    let mut dirs = Vec::new();
+    for (url, dir) in &program.static_dirs {
+        let url = url_path(url)?;
+        let has_prefix = url.strip_prefix(prefix).is_some_and(|rest| rest.starts_with('/'));
+        let dir = format!("/{}", relative(std::path::Path::new(code_dir).join(dir))?.display());
+        dirs.push(StaticDir { url: if has_prefix { url } else { format!("{prefix}{url}") }, dir });
+    }
+    dirs.sort_by_key(|it| std::cmp::Reverse(it.url.len()));
+    Ok(dirs)
+}
+
+/// The order's variables override an image's, which override the runtime's.
+fn environment(site: &Site) -> io::Result<BTreeMap<String, String>> {
+    let order = &site.spec.order;
+    let mut defaults = vec![("PATH", PATH), ("HOME", "/tmp"), ("USER", "user"), ("LANG", "C.UTF-8")];
+    let trust = ["SSL_CERT_FILE", "REQUESTS_CA_BUNDLE", "CURL_CA_BUNDLE", "NODE_EXTRA_CA_CERTS", "PIP_CERT"];
+    defaults.extend(trust.map(|name| (name, CA_BUNDLE)));
+    if matches!(order.work, Work::Terminal { .. }) {
+        defaults.push(("TERM", "xterm"));
+    }
+    match order.program.runtime {
+        Runtime::Python => {
+            let workers = if order.memory_mib >= 256 { "2" } else { "1" };
+            defaults.extend([("PYTHONUNBUFFERED", "1"), ("VIRTUAL_ENV", VENV), ("WEB_CONCURRENCY", workers)]);
+            defaults.push(("UVICORN_HOST", "0.0.0.0"));
+            if !site.prefix.is_empty() {
+                defaults.extend([("SCRIPT_NAME", &*site.prefix), ("UVICORN_ROOT_PATH", &site.prefix)]);
+            }
+        }
+        Runtime::Node => {
+            defaults.extend([("NODE_ENV", "production"), ("npm_config_update_notifier", "false")])
+        }
+        Runtime::Static | Runtime::Php | Runtime::Java | Runtime::Oci => {}
+    }
+    let of_image = site.files.image.iter().flat_map(|image| image.env.iter().flatten());
+    defaults.extend(of_image.filter_map(|pair| pair.split_once('=')));
+    let mut environment: BTreeMap<_, _> =
+        defaults.into_iter().map(|(name, value)| (name.into(), value.into())).collect();
+    environment.extend(order.env.clone());
+    let first = match order.program.runtime {
+        Runtime::Python => {
+            // For a package without dependencies, which has no virtual environment.
+            site.files.platform.link("bin/python", "/usr/bin/python3")?;
+            format!("{VENV}/bin:")
+        }
+        Runtime::Node => format!("{}/node_modules/.bin:", site.files.code_dir),
+        Runtime::Static | Runtime::Php | Runtime::Java | Runtime::Oci => String::new(),
+    };
+    let path: &mut String = environment.entry("PATH".into()).or_default();
+    *path = format!("{first}{path}:{PLATFORM_DIR}/bin");
+    Ok(environment)
+}
+
+async fn web(site: &Site<'_>, launch: &mut Launch) -> io::Result<()> {
+    let program = &site.spec.order.program;
+    let command = program.command.as_deref();
+    let mut strips_prefix = true;
+    launch.process.arguments = match (program.runtime, command) {
+        (Runtime::Static | Runtime::Php, None) => return apache::prepare(site, launch),
+        (Runtime::Java, None) => {
+            let server = java::prepare(site, launch).await?;
+            strips_prefix = server == java::Server::OwnServer;
+            std::mem::take(&mut launch.process.arguments)
+        }
+        (Runtime::Oci, None) => entry_point(site.files.image.as_ref())?,
+        (Runtime::Node, None) => shell("exec npm start"),
+        (Runtime::Python, None) => {
+            return Err(io::Error::other(
+                "it has no start command; add a Procfile with a line `web: COMMAND`",
+            ));
+        }
+        (runtime, Some(command)) => {
+            strips_prefix = runtime != Runtime::Python || ASGI_SERVERS.iter().any(|it| command.contains(it));
+            shell(command)
+        }
+    };
+    let exposed = site.files.image.as_ref().and_then(exposed_port).filter(|port| *port != PORT);
+    let is_needed =
+        site.tls.is_some() || !site.static_dirs.is_empty() || strips_prefix && !site.prefix.is_empty();
+    if is_needed || exposed.is_some() || program.runtime == Runtime::Python && !site.prefix.is_empty() {
+        launch.port = exposed.unwrap_or(INNER_PORT);
+        launch.front =
+            Some(Front { prefix: site.prefix.clone(), strips_prefix, static_dirs: site.static_dirs.clone() });
+    }
+    if program.runtime == Runtime::Python {
+        let environment = &mut launch.process.environment;
+        environment.entry("UVICORN_PORT".into()).or_insert(launch.port.to_string());
+        if strips_prefix && !site.spec.order.env.contains_key("SCRIPT_NAME") {
+            environment.remove("SCRIPT_NAME");
+        }
+    }
+    Ok(())
+}
+
+fn entry_point(image: Option<&ImageConfig>) -> io::Result<Vec<String>> {
+    let parts = image.into_iter().flat_map(|image| [&image.entrypoint, &image.cmd]).flatten().flatten();
+    let arguments: Vec<String> = parts.cloned().collect();
+    match arguments.is_empty() {
+        true => {
+            Err(io::Error::other("the image has neither an Entrypoint nor a Cmd; push it with a command"))
+        }
+        false => Ok(arguments),
+    }
+}
+
+/// An image's only TCP port. `PORT` is set to it, so it does not matter whether the image reads that.
+fn exposed_port(image: &ImageConfig) -> Option<u16> {
+    let ports = image.exposed_ports.iter().flat_map(BTreeMap::keys);
+    let ports: Vec<u16> = ports.filter_map(|port| port.trim_end_matches("/tcp").parse().ok()).collect();
+    match ports[..] {
+        [port] => Some(port),
+        _ => None,
+    }
+}

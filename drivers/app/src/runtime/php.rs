@@ -1,0 +1,69 @@
+//! PHP's settings, for its web server and its command line.
+
+use std::{collections::BTreeMap, io};
+
+use super::{Launch, Site};
+use crate::{filesystem::PLATFORM_DIR, supervisor::city::CA_BUNDLE, tree::Tree};
+
+pub(super) const MODULES: &str = "/usr/lib/apache2/modules";
+
+/// The newest version for which a root has Apache's module, such as `8.2`.
+pub(super) fn version(programs: &Tree) -> Option<String> {
+    let version = |name: &String| Some(name.strip_prefix("libphp")?.strip_suffix(".so")?.to_owned());
+    programs.list(MODULES).iter().rev().find_map(version)
+}
+
+pub(super) fn configure(site: &Site, launch: &mut Launch) -> io::Result<()> {
+    let order = &site.spec.order;
+    let memory_limit = format!("{}M", (order.memory_mib / 2).max(128));
+    let defaults = [
+        ("memory_limit", &*memory_limit),
+        ("upload_max_filesize", "128M"),
+        ("post_max_size", "128M"),
+        // Without `E`, `$_ENV` is empty.
+        ("variables_order", "EGPCS"),
+        // Otherwise old pages that start with `<?` are sent as text.
+        ("short_open_tag", "On"),
+        ("display_errors", "Off"),
+        ("log_errors", "On"),
+        ("expose_php", "Off"),
+        ("session.save_path", "/tmp"),
+        // Debian leaves old sessions to a cron job.
+        ("session.gc_probability", "1"),
+        ("sendmail_path", "/usr/sbin/sendmail -t -i"),
+        ("mysqli.default_socket", "/run/mysqld/mysqld.sock"),
+        ("pdo_mysql.default_socket", "/run/mysqld/mysqld.sock"),
+        ("openssl.cafile", CA_BUNDLE),
+        ("curl.cainfo", CA_BUNDLE),
+    ];
+    let mut settings = BTreeMap::from(defaults);
+    settings.extend(order.program.php_settings.iter().map(|(name, value)| (&**name, &**value)));
+    let prepended = format!("{PLATFORM_DIR}/php/compatibility.php");
+    let mut text = String::new();
+    if version(&site.files.programs).is_some_and(|version| version.starts_with("7.")) {
+        site.files.platform.write("php/compatibility.php", include_str!("compatibility.php"), 0o644)?;
+        if let Some(own) = settings.insert("auto_prepend_file", &prepended) {
+            settings.insert("scp.auto_prepend_file", own);
+        }
+    }
+    for (name, value) in settings {
+        text += &format!("{name} = {}\n", ini_value(value));
+    }
+    site.files.platform.write("php/scp.ini", text, 0o644)?;
+    // The empty first entry stands for Debian's directory, which loads the extensions.
+    let directories = launch.process.environment.entry("PHP_INI_SCAN_DIR".into()).or_default();
+    *directories += &format!(":{PLATFORM_DIR}/php");
+    Ok(())
+}
+
+/// Keywords and expressions such as `Off` and `E_ALL & ~E_NOTICE` must not be quoted; all else must.
+fn ini_value(value: &str) -> String {
+    let is_word = value.bytes().all(|byte| byte.is_ascii_alphanumeric() || b"_-.".contains(&byte));
+    let is_expression = value.contains("E_")
+        && value.bytes().all(|byte| byte.is_ascii_uppercase() || b"_ &|~^()".contains(&byte));
+    let is_quoted = value.len() > 1 && value.starts_with('"') && value.ends_with('"');
+    match is_word || is_expression || is_quoted {
+        true => value.to_owned(),
+        false => format!("\"{}\"", value.replace('\\', "\\\\").replace('"', "\\\"")),
+    }
+}

@@ -1,0 +1,3 @@
+<Context>
+  <Valve className="org.apache.catalina.valves.HealthCheckValve" path="READY_PATH" />
+</Context>

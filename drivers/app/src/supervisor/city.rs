@@ -1,0 +1,94 @@
+//! The files in a sandbox that depend on the city's settings: trusted certificates, and `sendmail`.
+
+use std::{fs, io, os::unix::fs::MetadataExt, sync::Arc, time::Duration};
+
+use rustls::pki_types::{CertificateDer, pem::PemObject};
+use scp_model::app::Runtime;
+use sha1::{Digest, Sha1};
+
+use super::Instance;
+use crate::{
+    filesystem::{Filesystem, PLATFORM_DIR},
+    layout::{City, read_json},
+    tree::{Tree, relative},
+};
+
+/// In a sandbox.
+pub(crate) const CA_BUNDLE: &str = "/run/scp/ca-certificates.crt";
+const SYSTEM_BUNDLE: &str = "/etc/ssl/certs/ca-certificates.crt";
+/// The bundle that an image came with.
+const IMAGE_BUNDLE: &str = "image-certificates.crt";
+const POLL_INTERVAL: Duration = Duration::from_secs(1);
+
+pub(super) fn read(instance: &Instance) -> City {
+    read_json(&instance.spec.config.city()).ok().flatten().unwrap_or_default()
+}
+
+/// Writes the files now, and again whenever the settings change.
+pub(super) fn follow(instance: &Arc<Instance>, files: &Filesystem) -> io::Result<()> {
+    if let (Some(_), Ok(bundle)) = (&files.image, files.root.read(SYSTEM_BUNDLE)) {
+        files.platform.write(IMAGE_BUNDLE, bundle, 0o644)?;
+    }
+    files.root.link(SYSTEM_BUNDLE, CA_BUNDLE)?;
+    if instance.spec.order.program.runtime == Runtime::Java {
+        files.root.link("/etc/ssl/certs/java/cacerts", &format!("{PLATFORM_DIR}/cacerts"))?;
+    }
+    let platform = Tree::without_links(&instance.paths.root().join(relative(PLATFORM_DIR)?), None)?;
+    let file = instance.spec.config.city();
+    let version = move || fs::metadata(&file).ok().map(|file| (file.ino(), file.mtime(), file.mtime_nsec()));
+    let (mut written, instance) = (version(), instance.clone());
+    write(&instance, &platform)?;
+    tokio::spawn(async move {
+        loop {
+            tokio::time::sleep(POLL_INTERVAL).await;
+            let current = version();
+            // The instance's disk may be full now, and not later.
+            if current != written && write(&instance, &platform).is_ok() {
+                written = current;
+            }
+        }
+    });
+    Ok(())
+}
+
+fn write(instance: &Instance, platform: &Tree) -> io::Result<()> {
+    let (city, order) = (read(instance), &instance.spec.order);
+    let bundles =
+        [fs::read_to_string(SYSTEM_BUNDLE), platform.read(IMAGE_BUNDLE)].map(Result::unwrap_or_default);
+    let bundle = [&*bundles[0], &bundles[1], &city.ca_pem].join("\n");
+    if order.program.runtime == Runtime::Java {
+        platform.write("cacerts", java_key_store(&bundle), 0o644)?;
+    }
+    platform.write("ca-certificates.crt", bundle, 0o644)?;
+    // msmtp uses it for a mail without a From header.
+    let sender = city.mail.map_or_else(|| format!("{}@localhost", order.name), |relay| relay.sender);
+    platform.write(
+        "bin/sendmail",
+        include_str!("sendmail.sh").replace("SENDER", &sender.replace('\'', r"'\''")),
+        0o755,
+    )
+}
+
+/// In the format JKS, with the customary password. `keytool` would take a second for each instance.
+fn java_key_store(bundle: &str) -> Vec<u8> {
+    const MAGIC: u32 = 0xFEED_FEED;
+    const VERSION: u32 = 2;
+    const TRUSTED_CERTIFICATE: u32 = 2;
+    let text = |text: &str| [&(text.len() as u16).to_be_bytes(), text.as_bytes()].concat();
+    let certificates: Vec<_> = CertificateDer::pem_slice_iter(bundle.as_bytes()).flatten().collect();
+    let mut store = [MAGIC, VERSION, certificates.len() as u32].map(u32::to_be_bytes).concat();
+    for (alias, certificate) in certificates.iter().enumerate() {
+        store.extend(TRUSTED_CERTIFICATE.to_be_bytes());
+        store.extend(text(&alias.to_string()));
+        // When it was added.
+        store.extend(0u64.to_be_bytes());
+        store.extend(text("X.509"));
+        store.extend((certificate.len() as u32).to_be_bytes());
+        store.extend(certificate.iter());
+    }
+    let password: Vec<u8> = "changeit".encode_utf16().flat_map(u16::to_be_bytes).collect();
+    let checksum =
+        Sha1::new().chain_update(password).chain_update("Mighty Aphrodite").chain_update(&store).finalize();
+    store.extend(checksum);
+    store
+}

@@ -1,0 +1,180 @@
+//! SMTP at `localhost:25` in the sandbox. There is no queue: a mail is accepted only when the city's relay has accepted it.
+
+use std::{io, sync::Arc, time::Duration};
+
+use lettre::{Address, AsyncSmtpTransport, AsyncTransport, Tokio1Executor, address::Envelope};
+use tokio::{
+    io::{AsyncBufReadExt, AsyncReadExt, AsyncWriteExt, BufReader},
+    net::TcpStream,
+    sync::Semaphore,
+    time::timeout,
+};
+
+use super::{Instance, city, net};
+
+pub(super) const PORT: u16 = 25;
+const SESSIONS_MAX: usize = 32;
+/// A mail is held in memory while it is sent.
+const MAILS_MAX: usize = 2;
+const MAIL_BYTES_MAX: usize = 25 << 20;
+const COMMAND_BYTES_MAX: usize = 4096;
+const RECIPIENTS_MAX: usize = 1000;
+/// RFC 5321, section 4.5.3.2.7.
+const IDLE_TIMEOUT: Duration = Duration::from_secs(300);
+const RELAY_TIMEOUT: Duration = Duration::from_secs(60);
+const NO_RELAY: &str = "the city has no mail relay; an administrator sets one: \
+    scpctl app settings --mail-relay smtp://mail.example.org --mail-sender noreply@example.org";
+
+pub(super) fn listen(instance: &Arc<Instance>) -> io::Result<()> {
+    let mails = Arc::new(Semaphore::new(MAILS_MAX));
+    for listener in instance.network.listen_at_localhost(PORT)? {
+        let (instance, mails) = (instance.clone(), mails.clone());
+        net::serve(listener, SESSIONS_MAX, move |stream| {
+            let (instance, mails) = (instance.clone(), mails.clone());
+            Session { instance, mails, stream: BufReader::new(stream), recipients: Vec::new() }.run()
+        });
+    }
+    Ok(())
+}
+
+struct Session {
+    instance: Arc<Instance>,
+    mails: Arc<Semaphore>,
+    stream: BufReader<TcpStream>,
+    recipients: Vec<Address>,
+}
+
+impl Session {
+    async fn run(mut self) -> io::Result<()> {
+        self.reply("220 localhost ESMTP").await?;
+        loop {
+            let line = String::from_utf8_lossy(&self.line(COMMAND_BYTES_MAX).await?).into_owned();
+            let (verb, argument) = line.split_once(' ').unwrap_or((&line, ""));
+            let verb = verb.to_ascii_uppercase();
+            if matches!(&*verb, "EHLO" | "HELO" | "MAIL" | "RSET") {
+                self.recipients.clear();
+            }
+            let reply = match &*verb {
+                "EHLO" => format!(
+                    "250-localhost\r\n250-8BITMIME\r\n250-AUTH PLAIN LOGIN\r\n250 SIZE {MAIL_BYTES_MAX}"
+                ),
+                "HELO" | "MAIL" | "RSET" | "NOOP" => "250 OK".into(),
+                "AUTH" => self.authenticate(argument).await?.into(),
+                "RCPT" => self.add_recipient(argument).into(),
+                "DATA" if self.recipients.is_empty() => "503 5.5.1 no valid recipients".into(),
+                "DATA" => self.receive().await?,
+                "QUIT" => return self.reply("221 bye").await,
+                _ => "502 5.5.1 not implemented".into(),
+            };
+            self.reply(&reply).await?;
+        }
+    }
+
+    async fn reply(&mut self, text: &str) -> io::Result<()> {
+        self.stream.write_all(format!("{text}\r\n").as_bytes()).await
+    }
+
+    /// Without its ending. A longer line ends the session.
+    async fn line(&mut self, bytes_max: usize) -> io::Result<Vec<u8>> {
+        let mut line = Vec::new();
+        timeout(IDLE_TIMEOUT, (&mut self.stream).take(bytes_max as u64).read_until(b'\n', &mut line))
+            .await??;
+        if line.pop() != Some(b'\n') {
+            self.reply("500 5.5.2 the line is too long").await?;
+            return Err(io::ErrorKind::UnexpectedEof.into());
+        }
+        while line.pop_if(|byte| *byte == b'\r').is_some() {}
+        Ok(line)
+    }
+
+    /// Accepts any login, because old code has one built in. Only the instance can connect.
+    async fn authenticate(&mut self, argument: &str) -> io::Result<&'static str> {
+        let (mechanism, initial) = argument.split_once(' ').unwrap_or((argument, ""));
+        let prompts: &[&str] = match &*mechanism.to_ascii_uppercase() {
+            "PLAIN" => &["334 "],
+            "LOGIN" => &["334 VXNlcm5hbWU6", "334 UGFzc3dvcmQ6"],
+            _ => return Ok("504 5.5.4 unknown mechanism"),
+        };
+        for prompt in &prompts[usize::from(!initial.is_empty())..] {
+            self.reply(prompt).await?;
+            self.line(COMMAND_BYTES_MAX).await?;
+        }
+        Ok("235 2.7.0 OK")
+    }
+
+    fn add_recipient(&mut self, argument: &str) -> &'static str {
+        let path = argument.split_once(':').map_or("", |(_, path)| path);
+        let address =
+            path.split_once('<').map_or(path, |(_, rest)| rest.split('>').next().unwrap_or_default());
+        match address.trim().parse() {
+            Ok(_) if self.recipients.len() >= RECIPIENTS_MAX => "452 4.5.3 too many recipients",
+            Ok(address) => {
+                self.recipients.push(address);
+                "250 OK"
+            }
+            Err(_) => "553 5.1.3 this is not a mail address",
+        }
+    }
+
+    async fn receive(&mut self) -> io::Result<String> {
+        let _permit = self.mails.clone().acquire_owned().await.map_err(io::Error::other)?;
+        self.reply("354 end with a line that is a single dot").await?;
+        let mut mail = Vec::new();
+        loop {
+            let line = self.line(MAIL_BYTES_MAX).await?;
+            if line == b"." {
+                break;
+            }
+            if mail.len() <= MAIL_BYTES_MAX {
+                // A lone CR is a line ending to some relays, and could end the mail there.
+                let text = line.strip_prefix(b".").unwrap_or(&line).iter();
+                mail.extend(text.map(|byte| if *byte == b'\r' { b' ' } else { *byte }));
+                mail.extend(b"\r\n");
+            }
+        }
+        let recipients = std::mem::take(&mut self.recipients);
+        let Err(Refusal { code, why }) = self.send(recipients, &mail).await else {
+            return Ok("250 2.0.0 sent".into());
+        };
+        let why = why.replace(['\r', '\n'], " ");
+        self.instance.log.note(&format!("a mail was not sent: {why}"));
+        Ok(format!("{code} {why}"))
+    }
+
+    async fn send(&self, recipients: Vec<Address>, mail: &[u8]) -> Result<(), Refusal> {
+        let temporary = |why: String| Refusal { code: "451 4.3.0", why };
+        if mail.len() > MAIL_BYTES_MAX {
+            return Err(Refusal {
+                code: "552 5.3.4",
+                why: format!("it is larger than {} MiB", MAIL_BYTES_MAX >> 20),
+            });
+        }
+        let relay = city::read(&self.instance).mail.ok_or_else(|| temporary(NO_RELAY.into()))?;
+        let sender = relay
+            .sender
+            .parse()
+            .map_err(|error| temporary(format!("the city's mail sender is wrong: {error}")))?;
+        let envelope =
+            Envelope::new(Some(sender), recipients).map_err(|error| temporary(error.to_string()))?;
+        // The error could show the URL's password.
+        let transport = AsyncSmtpTransport::<Tokio1Executor>::from_url(&relay.url);
+        let transport =
+            transport.map_err(|_| temporary("the URL of the city's mail relay is wrong".into()))?;
+        let transport = transport.build::<Tokio1Executor>();
+        // lettre ends the last line itself.
+        let sent = transport.send_raw(&envelope, mail.strip_suffix(b"\r\n").unwrap_or(mail));
+        match timeout(RELAY_TIMEOUT, sent).await {
+            Ok(Ok(_)) => Ok(()),
+            Ok(Err(error)) if error.is_permanent() => {
+                Err(Refusal { code: "554 5.0.0", why: format!("the city's mail relay refused it: {error}") })
+            }
+            Ok(Err(error)) => Err(temporary(format!("the city's mail relay did not take it: {error}"))),
+            Err(_) => Err(temporary("the city's mail relay did not answer in time".into())),
+        }
+    }
+}
+
+struct Refusal {
+    code: &'static str,
+    why: String,
+}

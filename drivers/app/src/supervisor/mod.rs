@@ -1,0 +1,246 @@
+//! The process that runs one instance. It has one thread, which never waits for a share, and it exits when the instance has
+//! ended.
+//!
+//! ```text
+//!  files ─▶ runtime's configuration ─▶ listeners ─▶ shares ─▶ sandbox ─▶ carrier ─▶ web | build | task | terminal
+//! ```
+
+pub(crate) mod city;
+mod front;
+mod health;
+mod load;
+mod mail;
+mod net;
+pub(crate) mod relay;
+mod sandbox;
+mod static_files;
+mod terminal;
+pub(crate) mod tls;
+mod web;
+
+use std::{
+    fs, io,
+    path::{Path, PathBuf},
+    sync::Arc,
+    time::Duration,
+};
+
+use rustix::process::{Resource, Rlimit, getpid, getrlimit, set_child_subreaper, setrlimit, umask};
+use scp_host::file::{replace, sync_dir};
+use scp_model::app::{
+    CODE_DIR,
+    order::{InstanceRun, Work},
+};
+use tokio::{
+    signal::unix::{SignalKind, signal},
+    time::{sleep, timeout},
+};
+
+use self::{
+    net::Network,
+    sandbox::{Exit, Sandbox},
+    tls::Identity,
+};
+use crate::{
+    filesystem,
+    job::{Job, Transfer},
+    layout::{Paths, Spec, read_json},
+    logs::Log,
+    network, runtime,
+    runtime::Launch,
+    tool::Context,
+    tree::relative,
+};
+
+pub(crate) const COMMAND: &str = "app-instance";
+const HEARTBEAT_INTERVAL: Duration = Duration::from_secs(1);
+const SHARE_CHECK_INTERVAL: Duration = Duration::from_secs(5);
+/// For static files, which may be on a share, and for name resolution.
+const BLOCKING_THREADS_MAX: usize = 16;
+
+/// What all parts of a supervisor use.
+struct Instance {
+    spec: Spec,
+    paths: Paths,
+    log: Log,
+    network: Network,
+}
+
+/// An instance whose process can be started.
+struct Prepared {
+    sandbox: Sandbox,
+    launch: Launch,
+    tls: Option<Identity>,
+    /// Mount points, relative to the root.
+    shares: Vec<PathBuf>,
+}
+
+pub(crate) fn main(file: &Path) -> io::Result<()> {
+    let spec: Spec =
+        read_json(file)?.ok_or_else(|| io::Error::other(format!("{} does not exist", file.display())))?;
+    umask(rustix::fs::Mode::from_raw_mode(0o022));
+    // runc exits after it has started a process, whose exit status is needed here.
+    set_child_subreaper(Some(getpid()))?;
+    let maximum = getrlimit(Resource::Nofile).maximum;
+    setrlimit(Resource::Nofile, Rlimit { current: maximum, maximum })?;
+    let network = Network::open(spec.order.key)?;
+    let instance = Arc::new(Instance { paths: spec.paths(), log: Log::new(&spec), network, spec });
+    let mut builder = tokio::runtime::Builder::new_current_thread();
+    let runtime = builder.enable_all().max_blocking_threads(BLOCKING_THREADS_MAX).build()?;
+    let result = runtime.block_on(supervise(&instance));
+    // A thread may be waiting for a share.
+    runtime.shutdown_background();
+    result
+}
+
+async fn supervise(instance: &Arc<Instance>) -> io::Result<()> {
+    let mut terminate = signal(SignalKind::terminate())?;
+    tokio::spawn(beat(instance.paths.heartbeat()));
+    let prepared = tokio::select! {
+        prepared = prepare(instance) => prepared,
+        _ = terminate.recv() => return Ok(()),
+    };
+    let ended = match &prepared {
+        Err(error) => Some(failed(error.to_string())),
+        Ok(prepared) => tokio::select! {
+            ended = work(instance, prepared) => Some(ended.unwrap_or_else(|error| failed(error.to_string()))),
+            why = broken(instance, prepared) => {
+                instance.log.note(&why);
+                None
+            }
+            _ = terminate.recv() => {
+                web::stop(instance, prepared).await;
+                instance.log.note("stopped");
+                None
+            }
+        },
+    };
+    if let Ok(prepared) = &prepared {
+        prepared.sandbox.kill_processes().await;
+    }
+    if let Some(ended) = ended {
+        instance.finish(ended)?;
+    }
+    filesystem::release(&instance.paths).await
+}
+
+fn failed(why: String) -> InstanceRun {
+    InstanceRun::Failed { why, exit_code: None }
+}
+
+async fn beat(file: PathBuf) {
+    for count in 0u64.. {
+        // If /run is full, the driver replaces this process.
+        let _ = fs::write(&file, count.to_string());
+        sleep(HEARTBEAT_INTERVAL).await;
+    }
+}
+
+async fn prepare(instance: &Arc<Instance>) -> io::Result<Prepared> {
+    let spec = &instance.spec;
+    runtime::installed::check(spec)?;
+    let files = filesystem::prepare(spec).await?;
+    let tls = spec.order.program.has_inner_tls.then(Identity::new).transpose()?;
+    let launch = runtime::prepare(spec, &files, tls.as_ref()).await?;
+    city::follow(instance, &files)?;
+    relay::listen(instance, &files, launch.port).context("cannot listen in the sandbox")?;
+    mail::listen(instance).context("cannot listen for mail in the sandbox")?;
+    // A build's result is the package's own files.
+    let is_build = matches!(spec.order.work, Work::Build(_));
+    let shares = if is_build { Vec::new() } else { files.mount_shares(spec).await? };
+    let sandbox = Sandbox::create(instance, files.binds).await.context("cannot create the sandbox")?;
+    if spec.order.card.is_some() {
+        network::wait_for_carrier(spec.order.key).await?;
+    }
+    if let Some(front) = &launch.front {
+        front::listen(instance, front, &sandbox, launch.port, tls.as_ref())?;
+    }
+    Ok(Prepared { sandbox, launch, tls, shares })
+}
+
+/// Returns the instance's last state.
+async fn work(instance: &Arc<Instance>, prepared: &Prepared) -> io::Result<InstanceRun> {
+    let Prepared { sandbox, launch, .. } = prepared;
+    let exit = match &instance.spec.order.work {
+        Work::Web => return web::serve(instance, prepared).await,
+        Work::Build(_) => return build(instance, prepared).await,
+        Work::Task { .. } => {
+            instance.record_start()?;
+            sandbox.start(&launch.process).await?.exit().await
+        }
+        Work::Terminal { .. } => terminal::serve(instance, prepared).await?,
+    };
+    Ok(outcome(&exit, "the command"))
+}
+
+fn outcome(exit: &Exit, subject: &str) -> InstanceRun {
+    match exit.code {
+        0 => InstanceRun::Succeeded,
+        code => InstanceRun::Failed { why: format!("{subject} {}", exit.description), exit_code: Some(code) },
+    }
+}
+
+async fn build(instance: &Instance, prepared: &Prepared) -> io::Result<InstanceRun> {
+    let (spec, limit) = (&instance.spec, instance.spec.config.limits.build_time);
+    let exit = timeout(limit, prepared.sandbox.start(&prepared.launch.process).await?.exit()).await;
+    let exit =
+        exit.map_err(|_| io::Error::other(format!("the build did not finish within {} s", limit.as_secs())))?;
+    if exit.code == 0 {
+        prepared.sandbox.kill_processes().await;
+        let (from, to) = (instance.paths.root().join(relative(CODE_DIR)?), instance.paths.result());
+        let pack =
+            Job::Pack(Transfer { from, to, owner: spec.owner(), mib_max: spec.config.limits.unpacked_mib });
+        pack.run(spec).await.context("cannot pack the build's result")?;
+    }
+    Ok(outcome(&exit, "the build"))
+}
+
+/// Returns when only a new instance can help, and why.
+async fn broken(instance: &Instance, prepared: &Prepared) -> String {
+    let lost_share = async {
+        loop {
+            sleep(SHARE_CHECK_INTERVAL).await;
+            for share in &prepared.shares {
+                let (root, path) = (prepared.sandbox.root(), share.clone());
+                let opened = tokio::task::spawn_blocking(move || root.dir(path).map(drop)).await;
+                if matches!(opened, Ok(Err(error)) if error.kind() == io::ErrorKind::NotConnected) {
+                    return format!("the server's mount of the share at /{} has ended", share.display());
+                }
+            }
+        }
+    };
+    tokio::select! {
+        () = prepared.sandbox.ended() => "the sandbox's first process has ended".into(),
+        // A task gets errors from the share, and decides by itself.
+        why = lost_share, if instance.spec.order.work == Work::Web && !prepared.shares.is_empty() => why,
+    }
+}
+
+impl Instance {
+    fn report(&self, run: &InstanceRun) -> io::Result<()> {
+        let temporary = self.paths.state().with_extension("new");
+        fs::write(&temporary, serde_json::to_vec(run)?)?;
+        fs::rename(temporary, self.paths.state())
+    }
+
+    /// From now on the instance is never absent, so it is never started again.
+    fn record_start(&self) -> io::Result<()> {
+        let why = "the command was interrupted, by a restart of its server for example, and is not run again";
+        replace(&self.paths.outcome(), &serde_json::to_vec(&failed(why.into()))?)?;
+        self.paths.data.ancestors().skip(1).take(3).try_for_each(sync_dir)
+    }
+
+    fn finish(&self, mut ended: InstanceRun) -> io::Result<()> {
+        if let InstanceRun::Failed { why, .. } = &mut ended {
+            *why = self.log.mask(why);
+            self.log.note(&format!("failed: {why}"));
+        } else {
+            self.log.note("exited with status 0");
+        }
+        if self.spec.runs_once() {
+            // If this fails, the record of the start remains, and the state below is right until a reboot.
+            let _ = replace(&self.paths.outcome(), &serde_json::to_vec(&ended)?);
+        }
+        self.report(&ended)
+    }
+}

@@ -1,0 +1,136 @@
+//! Sockets in the instance's network namespace. The supervisor itself stays in the node's, to reach the mail relay.
+
+use std::{
+    fs::{self, File},
+    io,
+    net::{Ipv4Addr, SocketAddr},
+    os::fd::AsFd,
+    sync::Arc,
+    time::Duration,
+};
+
+use rustix::{
+    process::Pid,
+    thread::{LinkNameSpaceType, move_into_link_name_space},
+};
+use scp_model::app::InstanceKey;
+use tokio::{
+    net::{TcpListener, TcpSocket, TcpStream},
+    sync::Semaphore,
+};
+
+/// After an error of `accept`, such as a lack of descriptors.
+const ACCEPT_PAUSE: Duration = Duration::from_millis(100);
+const BACKLOG: u32 = 1024;
+
+pub(super) struct Network {
+    node: File,
+    instance: File,
+}
+
+impl Network {
+    pub(super) fn open(key: InstanceKey) -> io::Result<Self> {
+        Ok(Self {
+            node: File::open("/proc/thread-self/ns/net")?,
+            instance: File::open(crate::network::path(key))?,
+        })
+    }
+
+    /// The calling thread enters the namespace for one system call.
+    fn socket(&self, address: SocketAddr) -> io::Result<TcpSocket> {
+        let enter =
+            |namespace: &File| move_into_link_name_space(namespace.as_fd(), Some(LinkNameSpaceType::Network));
+        enter(&self.instance)?;
+        let socket = if address.is_ipv4() { TcpSocket::new_v4() } else { TcpSocket::new_v6() };
+        enter(&self.node).expect("a thread can return to the namespace that it came from");
+        socket
+    }
+
+    /// To a port on loopback.
+    pub(super) async fn connect(&self, port: u16) -> io::Result<TcpStream> {
+        let address = (Ipv4Addr::LOCALHOST, port).into();
+        let stream = self.socket(address)?.connect(address).await?;
+        stream.set_nodelay(true)?;
+        Ok(stream)
+    }
+
+    pub(super) fn listen(&self, address: SocketAddr) -> io::Result<TcpListener> {
+        let socket = self.socket(address)?;
+        socket.set_reuseaddr(true)?;
+        // Accepted connections inherit it.
+        socket.set_nodelay(true)?;
+        if address.is_ipv6() && address.ip().is_unspecified() {
+            rustix::net::sockopt::set_ipv6_v6only(&socket, false)?;
+        }
+        socket.bind(address)?;
+        socket.listen(BACKLOG)
+    }
+
+    /// At 127.0.0.1, and at ::1 if the kernel has IPv6.
+    pub(super) fn listen_at_localhost(&self, port: u16) -> io::Result<Vec<TcpListener>> {
+        let v6 = self.listen((std::net::Ipv6Addr::LOCALHOST, port).into()).ok();
+        Ok([self.listen((Ipv4Addr::LOCALHOST, port).into())?].into_iter().chain(v6).collect())
+    }
+}
+
+/// A TCP or Unix listener.
+pub(super) trait Listener: Send + Sync + 'static {
+    type Stream: Send;
+    fn next(&self) -> impl Future<Output = io::Result<Self::Stream>> + Send;
+}
+
+impl Listener for TcpListener {
+    type Stream = TcpStream;
+    async fn next(&self) -> io::Result<TcpStream> {
+        Ok(self.accept().await?.0)
+    }
+}
+
+impl Listener for tokio::net::UnixListener {
+    type Stream = tokio::net::UnixStream;
+    async fn next(&self) -> io::Result<Self::Stream> {
+        Ok(self.accept().await?.0)
+    }
+}
+
+/// Serves each connection in a task. Beyond `connections_max`, which bounds the supervisor's memory, clients wait.
+pub(super) fn serve<L: Listener, F: Future<Output = io::Result<()>> + Send + 'static>(
+    listener: L,
+    connections_max: usize,
+    handle: impl Fn(L::Stream) -> F + Send + 'static,
+) {
+    let permits = Arc::new(Semaphore::new(connections_max));
+    tokio::spawn(async move {
+        while let Ok(permit) = permits.clone().acquire_owned().await {
+            let Ok(stream) = listener.next().await else {
+                tokio::time::sleep(ACCEPT_PAUSE).await;
+                continue;
+            };
+            let connection = handle(stream);
+            tokio::spawn(async move {
+                // An error ends the connection, which is all that the peer can be told.
+                let _ = connection.await;
+                drop(permit);
+            });
+        }
+    });
+}
+
+#[derive(Clone, Copy)]
+pub(super) enum TcpState {
+    Established = 0x01,
+    Listening = 0x0A,
+}
+
+/// The local ports of TCP sockets in the namespace of a process.
+pub(super) fn ports(process: Pid, state: TcpState) -> Vec<u16> {
+    let read = |table| {
+        fs::read_to_string(format!("/proc/{}/net/{table}", process.as_raw_nonzero())).unwrap_or_default()
+    };
+    let port = |line: &str| {
+        let fields: Vec<&str> = line.split_whitespace().take(4).collect();
+        let is_wanted = u8::from_str_radix(fields.get(3)?, 16) == Ok(state as u8);
+        u16::from_str_radix(fields.get(1)?.rsplit(':').next()?, 16).ok().filter(|_| is_wanted)
+    };
+    (read("tcp") + &read("tcp6")).lines().filter_map(port).collect()
+}

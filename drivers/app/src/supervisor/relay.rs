@@ -1,0 +1,97 @@
+//! Listeners in the sandbox that lead to the node's database proxy and router.
+
+use std::{
+    fs, io,
+    net::Ipv4Addr,
+    os::unix::fs::PermissionsExt,
+    path::PathBuf,
+    sync::{
+        Arc,
+        atomic::{AtomicBool, Ordering},
+    },
+};
+
+use scp_model::database::Engine;
+use tokio::{
+    io::{AsyncRead, AsyncWrite, AsyncWriteExt, copy_bidirectional},
+    net::{UnixListener, UnixStream},
+};
+
+use super::{
+    Instance,
+    net::{self, Listener},
+};
+use crate::{filesystem::Filesystem, tree::remove_any};
+
+/// What the application's own host names resolve to in its sandbox.
+pub(crate) const OWN_ADDRESS: Ipv4Addr = Ipv4Addr::new(127, 0, 0, 2);
+/// For each listener.
+const CONNECTIONS_MAX: usize = 512;
+
+struct Target {
+    instance: Arc<Instance>,
+    name: &'static str,
+    socket: PathBuf,
+    /// The first line of each connection.
+    greeting: String,
+    is_down: AtomicBool,
+}
+
+/// The port, and the sockets that clients try by default.
+fn addresses(engine: Engine) -> (u16, [&'static str; 2]) {
+    match engine {
+        Engine::Postgres => (5432, ["run/postgresql/.s.PGSQL.5432", "tmp/.s.PGSQL.5432"]),
+        Engine::Mysql => (3306, ["run/mysqld/mysqld.sock", "tmp/mysql.sock"]),
+    }
+}
+
+/// Whether a listener of the supervisor has the port.
+pub(super) fn is_own_port(port: u16) -> bool {
+    [super::mail::PORT, 80, 443].contains(&port)
+        || Engine::ALL.iter().any(|engine| addresses(*engine).0 == port)
+}
+
+/// `process_port` stays free for the process, which binds it on all addresses.
+pub(super) fn listen(instance: &Arc<Instance>, files: &Filesystem, process_port: u16) -> io::Result<()> {
+    let (config, order) = (&instance.spec.config, &instance.spec.order);
+    let target = |name, socket: &PathBuf, greeting| {
+        let (instance, socket) = (instance.clone(), socket.clone());
+        Arc::new(Target { instance, name, socket, greeting, is_down: AtomicBool::new(false) })
+    };
+    for (engine, binding) in &order.databases {
+        let greeting = format!("bound {}\n", serde_json::to_string(binding)?);
+        let (proxy, (port, sockets)) =
+            (target("database proxy", &config.database_socket, greeting), addresses(*engine));
+        instance.network.listen_at_localhost(port)?.into_iter().for_each(|listener| proxy.serve(listener));
+        for path in sockets {
+            let (_dir, path) = files.root.entry(path)?;
+            remove_any(&path)?;
+            proxy.serve(UnixListener::bind(&path)?);
+            fs::set_permissions(path, fs::Permissions::from_mode(0o777))?;
+        }
+    }
+    for (scheme, port) in [("http", 80), ("https", 443)] {
+        if !order.hosts.is_empty() && port != process_port {
+            let router = target("router", &config.router_socket, format!("{scheme} 127.0.0.1\n"));
+            router.serve(instance.network.listen((OWN_ADDRESS, port).into())?);
+        }
+    }
+    Ok(())
+}
+
+impl Target {
+    fn serve<L: Listener<Stream: AsyncRead + AsyncWrite + Unpin + 'static>>(self: &Arc<Self>, listener: L) {
+        let target = self.clone();
+        net::serve(listener, CONNECTIONS_MAX, move |client| target.clone().relay(client));
+    }
+
+    async fn relay(self: Arc<Self>, mut client: impl AsyncRead + AsyncWrite + Unpin) -> io::Result<()> {
+        let connected = UnixStream::connect(&self.socket).await;
+        if let (Err(error), false) = (&connected, self.is_down.swap(connected.is_err(), Ordering::Relaxed)) {
+            self.instance.log.note(&format!("cannot reach the server's {}: {error}", self.name));
+        }
+        let mut server = connected?;
+        server.write_all(self.greeting.as_bytes()).await?;
+        copy_bidirectional(&mut client, &mut server).await.map(drop)
+    }
+}

@@ -1,0 +1,205 @@
+//! The instance's sandbox, and the processes in it.
+
+use std::{
+    cell::{Cell, RefCell},
+    io,
+    os::unix::fs::fchown,
+    path::Path,
+    sync::Arc,
+    time::Duration,
+};
+
+use rustix::process::{Pid, PidfdFlags, Signal, WaitOptions, WaitStatus, kill_process, pidfd_open, waitpid};
+use scp_sandbox::{Bind, Custom, Group, Process, ProcessOutput};
+use tokio::{
+    net::unix::pipe,
+    task::JoinHandle,
+    time::{sleep, timeout},
+};
+
+use super::Instance;
+use crate::{filesystem::PLATFORM_DIR, network, tool::Context, tree::Tree};
+
+const POLL_INTERVAL: Duration = Duration::from_millis(10);
+/// Killed processes end immediately, unless they wait for a share.
+const KILLED_WITHIN: Duration = Duration::from_secs(3);
+
+pub(super) struct Sandbox {
+    instance: Arc<Instance>,
+    first: Pid,
+    first_fd: pipe::Receiver,
+    group: Group,
+    root: Arc<Tree>,
+    /// The process that was started last.
+    main: Cell<Option<Pid>>,
+    capture: RefCell<Option<JoinHandle<()>>>,
+}
+
+pub(super) struct Running<'a> {
+    sandbox: &'a Sandbox,
+    oom_kills: u64,
+    status: JoinHandle<Option<WaitStatus>>,
+}
+
+pub(super) struct Exit {
+    /// As a shell reports it: 128 and more for a signal.
+    pub(super) code: i32,
+    /// A predicate, such as `exited with status 3`.
+    pub(super) description: String,
+}
+
+/// Becomes readable when the process has ended. It is no pipe, but that type waits for a descriptor without `unsafe`.
+fn watch(pid: Pid) -> io::Result<pipe::Receiver> {
+    pipe::Receiver::from_owned_fd_unchecked(pidfd_open(pid, PidfdFlags::empty())?)
+}
+
+impl Sandbox {
+    pub(super) async fn create(instance: &Arc<Instance>, binds: Vec<Bind>) -> io::Result<Self> {
+        let (order, paths) = (&instance.spec.order, &instance.paths);
+        let custom = Custom {
+            name: paths.sandbox.clone(),
+            first_id: instance.spec.first_id,
+            memory_mib: order.memory_mib,
+            vcpus: order.vcpus.max(1),
+            root: paths.root(),
+            binds,
+            network: network::path(order.key),
+            first_process: vec![format!("{PLATFORM_DIR}/init"), "-P".into()],
+        };
+        let first = paths.sandboxes.create(&custom).await?;
+        let root = Tree::rooted(Path::new(&format!("/proc/{}/root", first.as_raw_nonzero())), None)?;
+        Ok(Self {
+            instance: instance.clone(),
+            first,
+            first_fd: watch(first)?,
+            group: Group::of(first)?,
+            root: Arc::new(root),
+            main: Cell::default(),
+            capture: RefCell::default(),
+        })
+    }
+
+    /// The files as the sandbox sees them. Any access can wait for a share.
+    pub(super) fn root(&self) -> Arc<Tree> {
+        self.root.clone()
+    }
+
+    pub(super) fn group(&self) -> &Group {
+        &self.group
+    }
+
+    pub(super) fn first(&self) -> Pid {
+        self.first
+    }
+
+    pub(super) async fn ended(&self) {
+        // An error means that the runtime is shutting down.
+        let _ = self.first_fd.readable().await;
+    }
+
+    /// Starts a process whose output goes to the log.
+    pub(super) async fn start(&self, process: &Process) -> io::Result<Running<'_>> {
+        let (reader, writer) = io::pipe()?;
+        // So that the process can open /dev/stdout.
+        fchown(&writer, Some(self.instance.spec.owner()), Some(self.instance.spec.owner()))?;
+        let (reader, instance) = (pipe::Receiver::from_owned_fd(reader.into())?, self.instance.clone());
+        self.capture.replace(Some(tokio::spawn(async move { instance.log.capture(reader).await })));
+        self.start_with(process, ProcessOutput::Pipe(writer.into())).await
+    }
+
+    pub(super) async fn start_with(
+        &self,
+        process: &Process,
+        output: ProcessOutput,
+    ) -> io::Result<Running<'_>> {
+        let (paths, oom_kills) = (&self.instance.paths, self.oom_kills());
+        let pid = paths
+            .sandboxes
+            .spawn(&paths.sandbox, process, output)
+            .await
+            .context("cannot start the process")?;
+        self.main.set(Some(pid));
+        let ended = watch(pid)?;
+        // A task of its own: the sandbox cannot end before this process has been waited for.
+        let status = tokio::spawn(async move {
+            ended.readable().await.ok()?;
+            Some(waitpid(Some(pid), WaitOptions::empty()).ok()??.1)
+        });
+        Ok(Running { sandbox: self, oom_kills, status })
+    }
+
+    pub(super) fn oom_kills(&self) -> u64 {
+        self.group.oom_kills().unwrap_or_default()
+    }
+
+    /// All but the first.
+    fn processes(&self) -> Vec<Pid> {
+        self.group.processes().into_iter().filter(|pid| *pid != self.first).collect()
+    }
+
+    pub(super) fn signal_main(&self, signal: Signal) {
+        if let Some(main) = self.main.get().filter(|main| self.processes().contains(main)) {
+            // It may have ended since.
+            let _ = kill_process(main, signal);
+        }
+    }
+
+    pub(super) fn signal_all(&self, signal: Signal) {
+        for pid in self.processes() {
+            let _ = kill_process(pid, signal);
+        }
+    }
+
+    pub(super) async fn wait_until_empty(&self) {
+        while !self.processes().is_empty() {
+            sleep(POLL_INTERVAL).await;
+        }
+    }
+
+    /// Kills all processes but the first, and logs the rest of their output.
+    pub(super) async fn kill_processes(&self) {
+        let killed = async {
+            while !self.processes().is_empty() {
+                self.signal_all(Signal::KILL);
+                sleep(POLL_INTERVAL).await;
+            }
+            if let Some(capture) = self.capture.take() {
+                let _ = capture.await;
+            }
+        };
+        // Whatever remains ends with the sandbox.
+        let _ = timeout(KILLED_WITHIN, killed).await;
+    }
+}
+
+impl Running<'_> {
+    /// Whether the kernel has killed any process for lack of memory since this one was started.
+    pub(super) fn ran_out_of_memory(&self) -> bool {
+        self.sandbox.oom_kills() > self.oom_kills
+    }
+
+    /// Can be cancelled, and returns once.
+    pub(super) async fn exit(&mut self) -> Exit {
+        let status = (&mut self.status).await.ok().flatten();
+        let signal = status.and_then(WaitStatus::terminating_signal);
+        let code =
+            status.and_then(WaitStatus::exit_status).or(signal.map(|signal| 128 + signal)).unwrap_or(255);
+        let description = match signal {
+            _ if code != 0 && self.ran_out_of_memory() => self.sandbox.instance.out_of_memory(),
+            Some(signal) => format!("was killed by signal {signal}"),
+            None if code == 127 => "exited with status 127: a command was not found".into(),
+            None => format!("exited with status {code}"),
+        };
+        Exit { code, description }
+    }
+}
+
+impl Instance {
+    pub(super) fn out_of_memory(&self) -> String {
+        let (name, mib) = (&self.spec.order.name, self.spec.order.memory_mib);
+        format!(
+            "ran out of memory ({mib} MiB); give it more: scpctl app scale {name} --memory {}MiB",
+            2 * mib
+        )
+    }
+}

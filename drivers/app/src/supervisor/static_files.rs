@@ -1,0 +1,132 @@
+//! Serves the files of static directories, as the sandbox sees them and with its user's permissions.
+
+use std::{
+    ffi::OsString,
+    fs::{File, Metadata},
+    io,
+    ops::Range,
+    os::unix::{
+        ffi::OsStringExt,
+        fs::{FileExt, MetadataExt},
+    },
+    path::{Path, PathBuf},
+    sync::Arc,
+};
+
+use bytes::Bytes;
+use http_body_util::{BodyExt, StreamBody};
+use hyper::{HeaderMap, Method, Response, StatusCode, body::Frame, header};
+use rustix::{
+    process::{Gid, Uid},
+    thread::{set_thread_res_gid, set_thread_res_uid},
+};
+use tokio::task::spawn_blocking;
+
+use super::front::{Body, empty};
+use crate::{runtime::media_types, tree::Tree};
+
+const CHUNK_BYTES: u64 = 64 << 10;
+
+pub(super) struct StaticFiles {
+    pub(super) root: Arc<Tree>,
+    pub(super) owner: u32,
+}
+
+impl StaticFiles {
+    /// None: there is no such file, and the process gets the request.
+    pub(super) async fn serve(
+        &self,
+        method: &Method,
+        headers: &HeaderMap,
+        dir: &str,
+        rest: &str,
+    ) -> Option<Response<Body>> {
+        if ![Method::GET, Method::HEAD].contains(method) {
+            return None;
+        }
+        let (path, root, owner) = (file_path(dir, rest)?, self.root.clone(), self.owner);
+        let extension = path.extension().unwrap_or_default().to_ascii_lowercase();
+        let (file, metadata) = spawn_blocking(move || open_as(owner, &root, &path)).await.ok()?.ok()?;
+        let kind =
+            media_types::all().find(|(it, _)| extension == *it).map_or("application/octet-stream", |it| it.1);
+        let (length, text) = (metadata.len(), |name| headers.get(name).and_then(|value| value.to_str().ok()));
+        let tag = format!("\"{length:x}-{:x}-{:x}\"", metadata.mtime(), metadata.mtime_nsec());
+        let mut response = Response::builder()
+            .header(header::ETAG, &tag)
+            .header(header::ACCEPT_RANGES, "bytes")
+            .header(header::X_CONTENT_TYPE_OPTIONS, "nosniff");
+        if text(header::IF_NONE_MATCH).is_some_and(|tags| tags.contains(&tag)) {
+            return response.status(StatusCode::NOT_MODIFIED).body(empty(StatusCode::OK).into_body()).ok();
+        }
+        let is_current = text(header::IF_RANGE).is_none_or(|known| known == tag);
+        let range = text(header::RANGE).filter(|_| is_current).and_then(|range| parse_range(range, length));
+        if let Some(Range { start, end }) = range {
+            let span = format!("bytes {start}-{}/{length}", end - 1);
+            response = response.status(StatusCode::PARTIAL_CONTENT).header(header::CONTENT_RANGE, span);
+        }
+        let range = range.unwrap_or(0..length);
+        let response = response
+            .header(header::CONTENT_TYPE, kind)
+            .header(header::CONTENT_LENGTH, range.end - range.start);
+        response.body(body(file, range)).ok()
+    }
+}
+
+/// None for hidden files and for `..`.
+fn file_path(dir: &str, encoded: &str) -> Option<PathBuf> {
+    let mut pieces = encoded.split('%');
+    let mut bytes = pieces.next()?.as_bytes().to_vec();
+    for piece in pieces {
+        bytes.push(u8::from_str_radix(piece.get(..2)?, 16).ok()?);
+        bytes.extend(piece.get(2..)?.as_bytes());
+    }
+    if bytes.split(|byte| *byte == b'/').any(|name| name.starts_with(b".") && name != b".well-known") {
+        return None;
+    }
+    if bytes.ends_with(b"/") {
+        bytes.extend(b"index.html");
+    }
+    Some(OsString::from_vec([dir.as_bytes(), &bytes].concat()).into())
+}
+
+/// Only the calling thread changes its ids.
+fn open_as(owner: u32, root: &Tree, path: &Path) -> io::Result<(File, Metadata)> {
+    let opened = (|| {
+        set_thread_res_gid(None, Gid::from_raw(owner), None)?;
+        set_thread_res_uid(None, Uid::from_raw(owner), None)?;
+        let file = root.file(path)?;
+        let metadata = file.metadata()?;
+        Ok((file, metadata))
+    })();
+    set_thread_res_uid(None, Uid::ROOT, None)?;
+    set_thread_res_gid(None, Gid::ROOT, None)?;
+    opened
+}
+
+/// One range within the file. For anything else all of the file is sent.
+fn parse_range(header: &str, length: u64) -> Option<Range<u64>> {
+    let range = match header.strip_prefix("bytes=")?.split_once('-')? {
+        ("", last) => length.saturating_sub(last.parse().ok()?)..length,
+        (first, "") => first.parse().ok()?..length,
+        (first, last) => first.parse().ok()?..last.parse::<u64>().ok()?.saturating_add(1).min(length),
+    };
+    (!range.is_empty()).then_some(range)
+}
+
+fn body(file: File, range: Range<u64>) -> Body {
+    let file = Arc::new(file);
+    let chunks = futures::stream::try_unfold(range, move |range| {
+        let file = file.clone();
+        async move {
+            if range.is_empty() {
+                return Ok(None);
+            }
+            let (start, length) = (range.start, CHUNK_BYTES.min(range.end - range.start));
+            let mut chunk = vec![0; length as usize];
+            let chunk =
+                spawn_blocking(move || file.read_exact_at(&mut chunk, start).map(|()| chunk)).await??;
+            Ok(Some((Frame::data(Bytes::from(chunk)), start + length..range.end)))
+        }
+    });
+    StreamBody::new(chunks).boxed_unsync()
+}

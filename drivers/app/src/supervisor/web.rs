@@ -1,0 +1,238 @@
+//! The life of a web process.
+//!
+//! ```text
+//!  Starting ──a good check──▶ Healthy ◀──any response── Unhealthy
+//!     │ exit, timeout            └──exit, silence──────────▲ restart in place, with backoff
+//!     ▼
+//!  Failed
+//! ```
+
+use std::{cell::Cell, convert::Infallible, io, time::Duration};
+
+use rustix::process::Signal;
+use scp_model::app::{
+    HealthKind, PORT,
+    order::{InstanceRun, Work},
+};
+use tokio::time::{Instant, sleep, timeout, timeout_at};
+
+use super::{
+    Instance, Prepared,
+    health::{self, Verdict},
+    load::Meter,
+    net::{self, TcpState},
+    sandbox::Running,
+};
+
+/// Between checks while nothing listens, and while the answers are bad.
+const SILENT_INTERVAL: Duration = Duration::from_millis(50);
+const BAD_INTERVAL: Duration = Duration::from_secs(1);
+/// Checks of a healthy process come so many times within [`crate::Limits::silence`].
+const CHECKS_IN_SILENCE: u32 = 9;
+const LOAD_INTERVAL: Duration = Duration::from_secs(1);
+const BACKOFF_MIN: Duration = Duration::from_millis(250);
+const BACKOFF_MAX: Duration = Duration::from_secs(30);
+/// A process that ran for so long is restarted after the shortest pause.
+const STABLE_AFTER: Duration = Duration::from_secs(60);
+/// For a process to exit after its last request.
+const EXIT_WITHIN: Duration = Duration::from_secs(5);
+
+/// Returns only if the process does not become healthy.
+pub(super) async fn serve(instance: &Instance, prepared: &Prepared) -> io::Result<InstanceRun> {
+    let (sandbox, process) = (&prepared.sandbox, &prepared.launch.process);
+    instance.log.note(&format!("starting release {}", instance.spec.order.release));
+    let mut running = sandbox.start(process).await?;
+    tokio::select! {
+        exit = running.exit() => {
+            let why = format!("the process {}", exit.description);
+            return Ok(InstanceRun::Failed { why, exit_code: Some(exit.code) });
+        }
+        started = become_healthy(instance, prepared) => if let Err(why) = started {
+            let memory = running.ran_out_of_memory().then(|| format!("; it {}", instance.out_of_memory()));
+            return Ok(super::failed(why + &memory.unwrap_or_default()));
+        }
+    }
+    let watch = Watch { instance, prepared, is_healthy: Cell::new(false), meter: Meter::new().into() };
+    watch.healthy();
+    let never = tokio::select! {
+        never = watch.keep_running(running) => never,
+        never = watch.measure() => never,
+    };
+    match never {}
+}
+
+fn start_timeout(instance: &Instance) -> Duration {
+    Duration::from_secs(instance.spec.order.program.health.timeout_s.into())
+}
+
+async fn become_healthy(instance: &Instance, prepared: &Prepared) -> Result<(), String> {
+    // The check of a worker only waits, and cannot be late.
+    let is_worker = instance.spec.order.program.health.kind == HealthKind::Process;
+    let (limit, start) = (start_timeout(instance), Instant::now());
+    let deadline = start + if is_worker { limit.max(STABLE_AFTER) } else { limit };
+    let mut last = String::new();
+    let cause = loop {
+        let asked_at = Instant::now();
+        let (why, pause) = match timeout_at(deadline, health::check(instance, prepared)).await {
+            Ok(Verdict::Good) => return Ok(()),
+            Ok(Verdict::Bad(why)) => {
+                if why != last {
+                    instance.log.note(&format!("health check: {why}"));
+                }
+                (why, BAD_INTERVAL)
+            }
+            Ok(Verdict::Silent(why)) => (why, SILENT_INTERVAL.max(start.elapsed() / 20).min(BAD_INTERVAL)),
+            // A check that the deadline has cut short says less than the one before it.
+            Err(_) if !last.is_empty() && asked_at.elapsed() < limit / 2 => break last,
+            Err(_) => break "the process accepts connections, but does not respond".into(),
+        };
+        last = why;
+        if timeout_at(deadline, sleep(pause)).await.is_err() {
+            break last;
+        }
+    };
+    Err(format!("it was not healthy within {} s: {cause}", limit.as_secs()))
+}
+
+/// Watches a process that has been healthy.
+struct Watch<'a> {
+    instance: &'a Instance,
+    prepared: &'a Prepared,
+    is_healthy: Cell<bool>,
+    meter: std::cell::RefCell<Meter>,
+}
+
+impl<'a> Watch<'a> {
+    /// If /run is full the last state stands, which is better than ending the application.
+    fn report(&self, run: &InstanceRun) {
+        let _ = self.instance.report(run);
+    }
+
+    fn healthy(&self) {
+        if !self.is_healthy.replace(true) {
+            self.instance.log.note("healthy");
+            self.report(&InstanceRun::Healthy(self.meter.borrow().load()));
+        }
+    }
+
+    fn unhealthy(&self, why: &str) {
+        self.is_healthy.set(false);
+        self.report(&InstanceRun::Unhealthy(self.instance.log.mask(why)));
+    }
+
+    async fn keep_running(&self, first: Running<'a>) -> Infallible {
+        let (mut started, mut backoff) = (Ok(first), BACKOFF_MIN);
+        loop {
+            let start = Instant::now();
+            let why = match started {
+                Ok(mut running) => tokio::select! {
+                    exit = running.exit() => format!("the process {}", exit.description),
+                    why = self.until_hung() => why,
+                },
+                Err(error) => io::Error::to_string(&error),
+            };
+            self.unhealthy(&why);
+            self.prepared.sandbox.kill_processes().await;
+            if start.elapsed() > STABLE_AFTER {
+                backoff = BACKOFF_MIN;
+            }
+            self.instance.log.note(&why);
+            self.instance.log.note(&format!("restarting in {:.2} s", backoff.as_secs_f64()));
+            sleep(backoff).await;
+            backoff = (2 * backoff).min(BACKOFF_MAX);
+            started = self.prepared.sandbox.start(&self.prepared.launch.process).await;
+        }
+    }
+
+    /// Returns when the process has been silent for too long.
+    async fn until_hung(&self) -> String {
+        let silence = self.instance.spec.config.limits.silence;
+        let interval = silence / CHECKS_IN_SILENCE;
+        let mut deadline = Instant::now() + silence.max(start_timeout(self.instance));
+        let mut complaint = None;
+        loop {
+            if self.is_healthy.get() {
+                sleep(interval).await;
+                deadline = Instant::now() + silence;
+            }
+            let mut answer = std::pin::pin!(self.answer());
+            let answer = match timeout(silence / 3, &mut answer).await {
+                Ok(answer) => answer,
+                Err(_) => {
+                    if self.is_healthy.get() {
+                        let why = format!("the process has not responded for {} s", (silence / 3).as_secs());
+                        self.instance.log.note(&format!("health check: {why}"));
+                        self.unhealthy(&why);
+                    }
+                    let Ok(answer) = timeout_at(deadline, answer).await else {
+                        return format!("the process has not responded for {} s", silence.as_secs());
+                    };
+                    answer
+                }
+            };
+            if let Some(why) = answer.as_ref().filter(|_| answer != complaint) {
+                self.instance.log.note(&format!("health check: {why}"));
+            }
+            complaint = answer;
+            self.healthy();
+        }
+    }
+
+    /// Waits for any response, and returns what is wrong with it.
+    async fn answer(&self) -> Option<String> {
+        let mut pause = SILENT_INTERVAL;
+        loop {
+            match health::check(self.instance, self.prepared).await {
+                Verdict::Good => return None,
+                Verdict::Bad(why) => return Some(why),
+                Verdict::Silent(_) => sleep(pause).await,
+            }
+            pause = (pause + SILENT_INTERVAL).min(BAD_INTERVAL);
+        }
+    }
+
+    /// Also logs when the kernel kills a worker, which the main process survives.
+    async fn measure(&self) -> Infallible {
+        let sandbox = &self.prepared.sandbox;
+        let sample = || (Instant::now(), sandbox.group().cpu_time().unwrap_or_default(), sandbox.oom_kills());
+        let mut before = sample();
+        loop {
+            sleep(LOAD_INTERVAL).await;
+            let (now, load) = (sample(), self.meter.borrow().load());
+            self.meter.borrow_mut().record(
+                now.1.saturating_sub(before.1),
+                now.0 - before.0,
+                self.instance.spec.order.vcpus,
+            );
+            if self.is_healthy.get() && self.meter.borrow().load() != load {
+                self.report(&InstanceRun::Healthy(self.meter.borrow().load()));
+            }
+            if self.is_healthy.get() && now.2 > before.2 {
+                self.instance.log.note(&format!("a process {}", self.instance.out_of_memory()));
+            }
+            before = now;
+        }
+    }
+}
+
+/// Lets requests in progress finish, and asks the processes to exit. The listeners work meanwhile.
+pub(super) async fn stop(instance: &Instance, prepared: &Prepared) {
+    let (sandbox, drain) = (&prepared.sandbox, instance.spec.config.limits.drain);
+    let deadline = Instant::now() + drain;
+    // After each timeout the caller kills what is left.
+    if let Some(signal) = prepared.launch.graceful_signal {
+        sandbox.signal_main(signal);
+        let _ = timeout_at(deadline, sandbox.wait_until_empty()).await;
+        return;
+    }
+    // Most programs exit immediately on SIGTERM. The router closes its connections when their requests have ended.
+    let is_web = instance.spec.order.work == Work::Web;
+    while is_web
+        && Instant::now() < deadline
+        && net::ports(sandbox.first(), TcpState::Established).contains(&PORT)
+    {
+        sleep(SILENT_INTERVAL).await;
+    }
+    sandbox.signal_all(Signal::TERM);
+    let _ = timeout(EXIT_WITHIN.min(drain), sandbox.wait_until_empty()).await;
+}

@@ -21,7 +21,7 @@ use std::{
 use rustix::{
     fs::{FlockOperation, flock},
     io::Errno,
-    mount::{MountFlags, MountPropagationFlags, UnmountFlags, mount, mount_change, unmount},
+    mount::{MountFlags, MountPropagationFlags, UnmountFlags, mount, mount_bind, mount_change, unmount},
 };
 use scp_model::{
     Digest,
@@ -248,13 +248,17 @@ fn link_node(paths: &Paths, root: &Tree) -> io::Result<Vec<Bind>> {
     }
     root.link("etc/os-release", "/usr/lib/os-release")?;
     root.link("etc/localtime", "/usr/share/zoneinfo/Etc/UTC")?;
+    // runc, in a user namespace, cannot bind a directory without the mounts below it, such as a partition for /usr/local.
+    let usr = paths.disk().join("usr");
+    fs::create_dir(&usr)?;
+    mount_bind("/usr", &usr)?;
+    mount_change(&usr, MountPropagationFlags::PRIVATE)?;
     // /usr/sbin with one more file.
     let sbin = paths.disk().join("sbin");
     fs::create_dir(&sbin)?;
     overlay(paths, Path::new("/usr/sbin"), &sbin, 0)?;
     Tree::rooted(&sbin, None)?.link("sendmail", &format!("{PLATFORM_DIR}/bin/sendmail"))?;
-    let mut binds =
-        vec![Bind { from: "/usr".into(), to: "/usr".into() }, Bind { from: sbin, to: "/usr/sbin".into() }];
+    let mut binds = vec![Bind { from: usr, to: "/usr".into() }, Bind { from: sbin, to: "/usr/sbin".into() }];
     for path in NODE_ETC.iter().flat_map(|pattern| matches(Path::new("/etc"), pattern)) {
         if path.is_dir() {
             root.make_dirs(&path)?;
@@ -339,6 +343,9 @@ impl Filesystem {
     /// a link at the end of the path is replaced, and any other is refused.
     fn directory(&self, spec: &Spec, path: &str) -> io::Result<PathBuf> {
         let (path, root) = (relative(Path::new(&self.code_dir).join(path))?, spec.paths().root());
+        if self.root.file(&path).is_ok() {
+            return Err(io::Error::other("it is a file; name its directory"));
+        }
         let dir = match self.image.is_none() && path.starts_with(relative(CODE_DIR)?) {
             true => Tree::without_links(&root, Some(spec.owner()))?.force_dir(&path)?,
             false => self.own.make_dirs(&path)?,

@@ -32,10 +32,12 @@ pub(crate) enum Job {
     /// The reverse of `Unpack`.
     Pack(Transfer),
     MountShare(MountShare),
-    /// Returns whether a WAR, or a directory with its contents, uses `javax.servlet`.
+    /// Returns whether a WAR, or a directory with its contents, uses `javax.servlet`. Extracts the `shared` directories of a
+    /// WAR beside it, to seed shares from.
     InspectWar {
         code: PathBuf,
         war: String,
+        shared: Vec<PathBuf>,
         owner: u32,
     },
 }
@@ -66,9 +68,10 @@ pub(crate) fn main(job: &str) -> io::Result<()> {
         Job::ApplyLayers(transfer) => image::apply_layers(&transfer),
         Job::Pack(transfer) => archive::pack(&transfer).map(|()| String::new()),
         Job::MountShare(mount) => mount.run().map(|()| String::new()),
-        Job::InspectWar { code, war, owner } => {
-            confine(&code, owner).and_then(|()| war::uses_javax(war.as_ref())).map(|uses| uses.to_string())
-        }
+        Job::InspectWar { code, war, shared, owner } => confine(&code, owner)
+            .and_then(|()| war::extract(war.as_ref(), &shared))
+            .and_then(|()| war::uses_javax(war.as_ref()))
+            .map(|uses| uses.to_string()),
     };
     Ok(serde_json::to_writer(io::stdout(), &result.map_err(|error| error.to_string()))?)
 }

@@ -1,9 +1,9 @@
-//! Finds out whether a web application was written for `javax.servlet` or for `jakarta.servlet`.
+//! Reads a WAR: whether it was written for `javax.servlet` or for `jakarta.servlet`, and the files of its shared directories.
 
 use std::{
     fs::{self, File},
     io::{self, Cursor, Read, Seek},
-    path::Path,
+    path::{Path, PathBuf},
 };
 
 use zip::ZipArchive;
@@ -34,6 +34,23 @@ pub(super) fn uses_javax(war: &Path) -> io::Result<bool> {
         }
     }
     Ok(votes.javax > votes.jakarta)
+}
+
+/// Into the current directory, which is on the instance's bounded disk.
+pub(super) fn extract(war: &Path, dirs: &[PathBuf]) -> io::Result<()> {
+    if dirs.is_empty() || war.is_dir() {
+        return Ok(());
+    }
+    let mut zip = ZipArchive::new(File::open(war)?)?;
+    for index in 0..zip.len() {
+        let mut file = zip.by_index(index)?;
+        let is_wanted = |path: &PathBuf| file.is_file() && dirs.iter().any(|dir| path.starts_with(dir));
+        if let Some(path) = file.enclosed_name().filter(is_wanted) {
+            fs::create_dir_all(path.parent().unwrap_or(&path))?;
+            io::copy(&mut file, &mut File::create(path)?)?;
+        }
+    }
+    Ok(())
 }
 
 impl Votes {

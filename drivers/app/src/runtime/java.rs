@@ -9,7 +9,7 @@ use super::{
     installed::{CATALINA, migration_tool},
     media_types, shell,
 };
-use crate::{job::Job, tool::Context, tree::relative};
+use crate::{filesystem::PLATFORM_DIR, job::Job, tool::Context, tree::relative};
 
 /// Tomcat's configuration and working files.
 const BASE: &str = "/var/lib/tomcat";
@@ -43,19 +43,17 @@ pub(super) async fn prepare(site: &Site<'_>, launch: &mut Launch) -> io::Result<
             "the package has neither a WAR nor a JAR; push one, or give a start command",
         ));
     }
-    configure_tomcat(site, if has("app.war") { "app.war" } else { "." }).await?;
+    configure_tomcat(site)?;
+    let deploy = deploy(site, if has("app.war") { "app.war" } else { "." }).await?;
     environment.insert("CATALINA_BASE".into(), BASE.into());
     launch.process.arguments =
-        shell(&format!("CATALINA_OPTS=\"-Dscp.port=$PORT $CATALINA_OPTS\" exec {CATALINA} run"));
+        shell(&format!("{deploy}CATALINA_OPTS=\"-Dscp.port=$PORT $CATALINA_OPTS\" exec {CATALINA} run"));
     launch.ready_path = Some(READY_PATH);
     Ok(Server::Tomcat)
 }
 
-async fn configure_tomcat(site: &Site<'_>, war: &str) -> io::Result<()> {
-    let (spec, own) = (site.spec, &site.files.own);
-    let code = spec.paths().root().join(relative(CODE_DIR)?);
-    let inspect = Job::InspectWar { code, war: war.into(), owner: spec.owner() };
-    let uses_javax = inspect.run(spec).await.context("the WAR cannot be read")? == "true";
+fn configure_tomcat(site: &Site) -> io::Result<()> {
+    let own = &site.files.own;
     for dir in ["conf", "lib", "logs", "temp", "work", "webapps", "webapps-javaee"] {
         own.make_dirs(format!("{BASE}/{dir}"))?;
     }
@@ -76,15 +74,35 @@ async fn configure_tomcat(site: &Site<'_>, war: &str) -> io::Result<()> {
     for (name, text) in files {
         own.write(format!("{BASE}/conf/{name}"), text, 0o644)?;
     }
-    // Tomcat converts what is in this directory from `javax` to `jakarta` when it starts.
-    let dir = if uses_javax { "webapps-javaee" } else { "webapps" };
-    if let Some(tool) = migration_tool(&site.files.programs) {
-        own.link(format!("{BASE}/lib/migration.jar"), &tool)?;
-    }
+    migration_tool(&site.files.programs)
+        .map_or(Ok(()), |tool| own.link(format!("{BASE}/lib/migration.jar"), &tool))
+}
+
+/// Puts the application where Tomcat finds it. Returns shell commands that have to run before Tomcat.
+async fn deploy(site: &Site<'_>, war: &str) -> io::Result<String> {
+    let (spec, own) = (site.spec, &site.files.own);
+    let in_package = spec.order.mounts.iter().filter(|mount| !mount.path.starts_with('/'));
+    let mut shared = in_package.map(|mount| relative(&mount.path)).collect::<io::Result<Vec<_>>>()?;
+    shared.sort();
+    shared.dedup_by(|inner, outer| inner.starts_with(outer));
+    let code = spec.paths().root().join(relative(CODE_DIR)?);
+    let inspect = Job::InspectWar { code, war: war.into(), shared: shared.clone(), owner: spec.owner() };
+    let uses_javax = inspect.run(spec).await.context("the WAR cannot be read")? == "true";
     // The file's name is the context path.
     let context = site.prefix.strip_prefix('/').map_or("ROOT".into(), |path| path.replace('/', "#"));
-    match war {
-        "." => own.link(format!("{BASE}/{dir}/{context}"), CODE_DIR),
-        _ => own.link(format!("{BASE}/{dir}/{context}.war"), &format!("{CODE_DIR}/{war}")),
+    if !shared.is_empty() && (uses_javax || war != ".") {
+        site.files.platform.write("expand-war", include_str!("tomcat/expand-war.sh"), 0o755)?;
+        let quote = |text: String| format!(" '{}'", text.replace('\'', r"'\''"));
+        let arguments = [war.to_owned(), context, uses_javax.to_string()].into_iter();
+        let arguments: String =
+            arguments.chain(shared.iter().map(|dir| dir.display().to_string())).map(quote).collect();
+        return Ok(format!("{PLATFORM_DIR}/expand-war{arguments} && "));
     }
+    // Tomcat converts what is in this directory from `javax` to `jakarta` when it starts.
+    let dir = if uses_javax { "webapps-javaee" } else { "webapps" };
+    match war {
+        "." => own.link(format!("{BASE}/{dir}/{context}"), CODE_DIR)?,
+        _ => own.link(format!("{BASE}/{dir}/{context}.war"), &format!("{CODE_DIR}/{war}"))?,
+    }
+    Ok(String::new())
 }

@@ -118,9 +118,9 @@ async fn supervise(instance: &Arc<Instance>) -> io::Result<()> {
     if let Ok(prepared) = &prepared {
         prepared.sandbox.kill_processes().await;
     }
-    if let Some(ended) = ended {
-        instance.finish(ended)?;
-    }
+    // An instance that becomes absent is cleaned up by the driver. One that has ended stays, without its memory and disk.
+    let Some(ended) = ended else { return Ok(()) };
+    instance.finish(ended)?;
     filesystem::release(&instance.paths).await
 }
 

@@ -32,6 +32,24 @@ pub(super) struct StaticFiles {
     pub(super) owner: u32,
 }
 
+/// Closing a file on a share can block too.
+struct OpenFile(Option<File>);
+
+impl OpenFile {
+    fn read(&self, start: u64, length: u64) -> io::Result<Bytes> {
+        let mut chunk = vec![0; length as usize];
+        self.0.as_ref().expect("only `drop` takes the file").read_exact_at(&mut chunk, start)?;
+        Ok(chunk.into())
+    }
+}
+
+impl Drop for OpenFile {
+    fn drop(&mut self) {
+        let file = self.0.take();
+        spawn_blocking(move || drop(file));
+    }
+}
+
 impl StaticFiles {
     /// None: there is no such file, and the process gets the request.
     pub(super) async fn serve(
@@ -90,13 +108,13 @@ fn file_path(dir: &str, encoded: &str) -> Option<PathBuf> {
 }
 
 /// Only the calling thread changes its ids.
-fn open_as(owner: u32, root: &Tree, path: &Path) -> io::Result<(File, Metadata)> {
+fn open_as(owner: u32, root: &Tree, path: &Path) -> io::Result<(OpenFile, Metadata)> {
     let opened = (|| {
         set_thread_res_gid(None, Gid::from_raw(owner), None)?;
         set_thread_res_uid(None, Uid::from_raw(owner), None)?;
         let file = root.file(path)?;
         let metadata = file.metadata()?;
-        Ok((file, metadata))
+        Ok((OpenFile(Some(file)), metadata))
     })();
     set_thread_res_uid(None, Uid::ROOT, None)?;
     set_thread_res_gid(None, Gid::ROOT, None)?;
@@ -113,7 +131,7 @@ fn parse_range(header: &str, length: u64) -> Option<Range<u64>> {
     (!range.is_empty()).then_some(range)
 }
 
-fn body(file: File, range: Range<u64>) -> Body {
+fn body(file: OpenFile, range: Range<u64>) -> Body {
     let file = Arc::new(file);
     let chunks = futures::stream::try_unfold(range, move |range| {
         let file = file.clone();
@@ -122,10 +140,8 @@ fn body(file: File, range: Range<u64>) -> Body {
                 return Ok(None);
             }
             let (start, length) = (range.start, CHUNK_BYTES.min(range.end - range.start));
-            let mut chunk = vec![0; length as usize];
-            let chunk =
-                spawn_blocking(move || file.read_exact_at(&mut chunk, start).map(|()| chunk)).await??;
-            Ok(Some((Frame::data(Bytes::from(chunk)), start + length..range.end)))
+            let chunk = spawn_blocking(move || file.read(start, length)).await??;
+            Ok(Some((Frame::data(chunk), start + length..range.end)))
         }
     });
     StreamBody::new(chunks).boxed_unsync()

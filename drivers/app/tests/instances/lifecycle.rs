@@ -1,17 +1,220 @@
 //! Tasks, crashes, limits and logs, whatever the runtime.
 
-use scp_model::app::{Runtime, order::InstanceRun};
+use std::{collections::BTreeSet, fs, time::Duration};
 
-use crate::node::Node;
+use rustix::process::{Signal, kill_process};
+use scp_app::{Instances, Limits};
+use scp_model::app::{
+    HealthKind, Runtime,
+    order::{InstanceRun, Load, LogLine},
+};
 
-crate::tests!(a_task_reports_its_exit_status_and_sees_nothing_of_the_node);
+use crate::node::{App, Node, sh, until};
+
+crate::tests!(
+    a_task_reports_its_exit_status_and_sees_nothing_of_the_node,
+    a_task_never_runs_twice_and_a_web_instance_is_absent_after_a_reboot,
+    a_start_that_fails_names_its_cause,
+    a_crashed_or_silent_process_is_restarted_and_an_error_page_is_not,
+    logs_are_masked_merged_and_bounded,
+    retain_deletes_only_what_is_neither_named_nor_used;
+    nightly: a_hung_supervisor_is_replaced, load_follows_the_cpu_time
+);
 
 async fn a_task_reports_its_exit_status_and_sees_nothing_of_the_node() {
     let node = Node::new();
     let app = node.app(Runtime::Static, &[("a", "text")]);
     let look = "cat a; echo; id -u; grep CapEff /proc/self/status; ls -d /etc/shadow /root /usr/local/* 2>/dev/null; \
-        touch /etc/x /usr/sbin/x /run/scp/x 2>&1 | wc -l";
-    assert_eq!(node.output(&app, look).await, "text\n1000\nCapEff:\t0000000000000000\n3");
+        touch /etc/x /usr/sbin/x /run/scp/x 2>&1 | wc -l; readlink /proc/self/ns/net /proc/1/ns/net";
+    let task = node.task(&app, look);
+    assert_eq!(node.run(&task).await, InstanceRun::Succeeded);
+    let network = sh(node.dir.path(), &format!("stat -c net:[%i] /run/netns/{}", task.order.key.namespace()));
+    let expected = format!(
+        "text\n1000\nCapEff:\t0000000000000000\n3\n{network}\n{network}\n[scp] exited with status 0\n"
+    );
+    assert_eq!(node.log(&task), expected);
     let failed = InstanceRun::Failed { why: "the command exited with status 3".into(), exit_code: Some(3) };
     assert_eq!(node.run(&node.task(&app, "exit 3")).await, failed);
+}
+
+async fn a_task_never_runs_twice_and_a_web_instance_is_absent_after_a_reboot() {
+    let node = Node::new();
+    let web = node.app(Runtime::Static, &[("index.html", "up")]);
+    let (done, task) = (node.task(&web, "echo ran"), node.task(&web, "echo ran; sleep 1000"));
+    node.ensure(&task).await;
+    tokio::join!(node.start(&web), node.run(&done), node.logged(&task, "ran"));
+    let adopted = Instances::new(node.config.clone()).ensure(&web.order, &web.inputs).await.unwrap();
+    assert!(matches!(adopted.run, InstanceRun::Healthy(_)));
+
+    for app in [&web, &task] {
+        kill_process(node.supervisor(app), Signal::KILL).unwrap();
+    }
+    until("the instance to be absent", async || node.state(&web).is_none().then_some(())).await;
+    until("its sandbox to end", async || (web.get("/").await == " 000").then_some(())).await;
+    let is_interrupted = |run| matches!(run, InstanceRun::Failed { why, .. } if why.contains("interrupted"));
+    until("the task to fail", async || is_interrupted(node.state(&task)?).then_some(())).await;
+
+    // What a reboot does: no process, mount or file in /run is left, and unsynced files may be damaged.
+    let reboot = "until ! pgrep -f \"app-instanc[e] $PWD\"; do :; done
+        for name in $(ls run/apps/sandboxes/runc); do runc --root run/apps/sandboxes/runc delete --force $name; done
+        umount -l run; mount -t tmpfs -o mode=755 tmpfs run; ip -all netns delete; truncate -s 0 data/unpacked/*/tree/*";
+    sh(node.dir.path(), reboot);
+    assert_eq!(node.state(&web), None);
+    assert!(is_interrupted(node.ensure(&task).await));
+    assert_eq!(node.ensure(&done).await, InstanceRun::Succeeded);
+    node.start(&web).await;
+    assert_eq!(web.get("/").await, "up 200");
+    assert_eq!([&done, &task].map(|it| node.log(it).matches("ran").count()), [1, 1]);
+}
+
+fn with_command(node: &Node, command: &str) -> App {
+    let mut app = node.app(Runtime::Static, &[]);
+    app.order.program.command = Some(command.into());
+    app
+}
+
+async fn a_start_that_fails_names_its_cause() {
+    let node = Node::new();
+    let mut hungry = with_command(&node, "tail /dev/zero");
+    hungry.order.memory_mib = 64;
+    let mut elsewhere = with_command(&node, "busybox httpd -f -p 3000");
+    elsewhere.order.program.health.timeout_s = 2;
+    let mut not_found = with_command(&node, "busybox httpd -f -p $PORT");
+    not_found.order.program.health.kind = HealthKind::Http { path: "/ready".into() };
+    not_found.order.program.health.timeout_s = 3;
+    let mut old = node.app(Runtime::Php, &[]);
+    old.order.program.root = Some("php7.4".parse().unwrap());
+    // In this test's mount namespace.
+    sh(node.dir.path(), "[ ! -d /usr/share/tomcat10 ] || mount -t tmpfs tmpfs /usr/share/tomcat10");
+    let cases = [
+        (with_command(&node, "exit 0"), "the process exited with status 0"),
+        (with_command(&node, "no-such-program"), "a command was not found"),
+        (hungry, "ran out of memory (64 MiB); give it more: scpctl app scale shop --memory 128MiB"),
+        (elsewhere, "does not listen at port 8080 (the variable PORT), but at port 3000"),
+        (not_found, "GET /ready returned 404 Not Found"),
+        (old, "scpctl app runtime add php7.4"),
+        (
+            node.app(Runtime::Java, &[]),
+            "apt install --no-install-recommends openjdk-17-jre-headless tomcat10-common",
+        ),
+    ];
+    let fails = async |(app, cause): (App, &str)| {
+        let why = node.failure(&app).await;
+        assert!(why.contains(cause), "{why}");
+    };
+    futures::future::join_all(cases.map(fails)).await;
+}
+
+async fn a_crashed_or_silent_process_is_restarted_and_an_error_page_is_not() {
+    let node = Node::with(Limits { silence: Duration::from_secs(3), ..Limits::default() });
+    let page = r#"<?php if (isset($_GET["run"])) system($_GET["run"]);
+        http_response_code(file_exists("broken") ? 500 : 200); echo "up";"#;
+    let app = node.app(Runtime::Php, &[("index.php", page)]);
+    node.start(&app).await;
+    assert_eq!(app.get("/?run=touch+broken").await, "up 500");
+    node.logged(&app, "health check: GET / returned 500").await;
+    assert!(!node.log(&app).contains("restarting"));
+    for (signal, cause) in [("KILL", "was killed by signal 9"), ("STOP", "has not responded for 3 s")] {
+        let script = format!("/?run=kill+-{signal}+$(cat+/run/apache2.pid)+$(pidof+apache2)");
+        app.curl(&script, &["-m", "1"]).await;
+        node.logged(&app, cause).await;
+        let is_back = async || {
+            let is_healthy = matches!(node.state(&app)?, InstanceRun::Healthy(_));
+            (is_healthy && node.log(&app).rsplit(cause).next()?.contains("[scp] healthy")).then_some(())
+        };
+        until("the restart", is_back).await;
+        // In place: its files are still there.
+        assert_eq!(app.get("/").await, "up 500");
+    }
+}
+
+async fn a_hung_supervisor_is_replaced() {
+    let node = Node::new();
+    let app = node.app(Runtime::Static, &[("index.html", "up")]);
+    node.start(&app).await;
+    kill_process(node.supervisor(&app), Signal::STOP).unwrap();
+    until("the instance to be absent", async || node.state(&app).is_none().then_some(())).await;
+    node.start(&app).await;
+    assert_eq!(app.get("/").await, "up 200");
+}
+
+async fn load_follows_the_cpu_time() {
+    let node = Node::new();
+    let mut worker = with_command(&node, "sleep 12; timeout 40 sha256sum /dev/zero; sleep 1000");
+    worker.order.program.health.kind = HealthKind::Process;
+    node.start(&worker).await;
+    let mut seen = Vec::new();
+    let is_done = async || {
+        seen.extend(node.state(&worker).filter(|run| seen.last() != Some(run)));
+        (seen.len() == 6).then_some(())
+    };
+    until("six levels", is_done).await;
+    assert_eq!(
+        seen,
+        [Load::Normal, Load::Low, Load::Normal, Load::High, Load::Normal, Load::Low]
+            .map(InstanceRun::Healthy)
+    );
+}
+
+async fn logs_are_masked_merged_and_bounded() {
+    let node = Node::new();
+    let mut app = node.app(Runtime::Static, &[]);
+    let env = [
+        ("API_TOKEN", "t0ps3cret"),
+        ("CACHE", "redis://u:hunter22@h/0"),
+        ("USE_KEY", "1"),
+        ("COLOUR", "turquoise"),
+    ];
+    app.order.env.extend(env.map(|(name, value)| (name.into(), value.into())));
+    let script =
+        r"echo $API_TOKEN $CACHE $USE_KEY $COLOUR >&2; printf '%8190s%s\n' x $API_TOKEN; printf 'caf\351'";
+    let expected = format!("*** redis://u:***@h/0 1 turquoise\n{:>8190} [truncated]\ncaf\u{fffd}", "x");
+    assert_eq!(node.output(&app, script).await, expected);
+
+    let own = node.driver.logs(node.app, 0, usize::MAX);
+    let dir = node.config.logs.join(node.app.to_string());
+    let router = LogLine {
+        time_us: own[0].time_us - 1,
+        source: "router".into(),
+        release: 0,
+        epoch: 0,
+        text: "GET /".into(),
+    };
+    fs::write(dir.join("router.log.1"), serde_json::to_string(&router).unwrap() + "\n{\"torn").unwrap();
+    assert_eq!(node.driver.logs(node.app, 0, 100), [&[router][..], &own].concat());
+    assert_eq!(node.driver.logs(node.app, 0, 2), own[2..]);
+    assert_eq!(node.driver.logs(node.app, own[0].time_us, 100), own[1..]);
+
+    // Both files are almost full.
+    for name in ["instances.log", "instances.log.1"] {
+        fs::write(dir.join(name), vec![b'\n'; (4 << 20) - 1000]).unwrap();
+    }
+    let flood = node.task(&app, "seq 1000000");
+    assert_eq!(node.run(&flood).await, InstanceRun::Succeeded);
+    let bytes: u64 = fs::read_dir(&dir).unwrap().map(|file| file.unwrap().metadata().unwrap().len()).sum();
+    assert!(
+        bytes < 9 << 20 && fs::metadata(dir.join("instances.log.1")).unwrap().len() >= 4 << 20,
+        "{bytes}"
+    );
+    let newest = node.driver.logs(node.app, 0, 2);
+    assert!(newest[0].text.contains("[scp] dropped") && newest[1].text.contains("exited"), "{newest:?}");
+}
+
+async fn retain_deletes_only_what_is_neither_named_nor_used() {
+    let node = Node::new();
+    let apps = ["used", "named", "neither"]
+        .map(|name| node.task(&node.app(Runtime::Static, &[(name, "")]), "echo ran"));
+    futures::future::join_all(apps.iter().map(|app| node.run(app))).await;
+    for app in &apps[1..] {
+        node.driver.remove(app.order.key).await.unwrap();
+    }
+    node.driver.retain(&BTreeSet::new(), &[apps[1].order.code].into()).unwrap();
+    assert_eq!(sh(&node.config.data, "find unpacked -type f -printf '%f\\n' | sort"), "named\nused");
+    assert!(node.log(&apps[2]).contains("ran"));
+    // Nobody will order or remove it again: its supervisor died before the task started, two minutes ago.
+    let abandon = "until ! pgrep -f \"app-instanc[e] $PWD\"; do :; done
+        rm data/instances/*/outcome run/apps/instances/*/state; touch -d -2min run/apps/instances/*/*";
+    sh(node.dir.path(), abandon);
+    node.driver.retain(&BTreeSet::new(), &BTreeSet::new()).unwrap();
+    assert_eq!(sh(node.dir.path(), "find data logs /run/netns -type f"), "");
 }

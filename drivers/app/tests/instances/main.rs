@@ -3,9 +3,13 @@
 
 #![allow(clippy::unwrap_used, reason = "tests")]
 
+mod files;
 mod lifecycle;
 mod node;
 mod php;
+mod registries;
+mod runtimes;
+mod services;
 
 use std::{
     pin::Pin,
@@ -39,7 +43,10 @@ fn main() -> ExitCode {
         result.unwrap();
         return ExitCode::SUCCESS;
     }
-    let mut all = [lifecycle::TESTS, php::TESTS].into_iter().flatten();
+    let mut all =
+        [files::TESTS, lifecycle::TESTS, php::TESTS, runtimes::TESTS, services::TESTS, registries::TESTS]
+            .into_iter()
+            .flatten();
     if let Ok(name) = std::env::var(INSIDE) {
         let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build().unwrap();
         runtime.block_on((all.find(|test| test.name == name).unwrap().run)());

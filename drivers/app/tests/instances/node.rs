@@ -11,7 +11,6 @@ use std::{
 };
 
 use scp_app::{Config, Inputs, Instances, Limits};
-use scp_host::namespace::Namespace;
 use scp_model::{
     Digest, Epoch, ResourceId,
     app::{
@@ -245,10 +244,6 @@ impl Drop for Node {
 }
 
 impl App {
-    pub fn namespace(&self) -> Namespace {
-        Namespace::open(&self.order.key.namespace()).unwrap()
-    }
-
     /// A request as the router sends it. Returns the body, a blank and the status.
     pub async fn get(&self, path: &str) -> String {
         self.curl(path, &[]).await

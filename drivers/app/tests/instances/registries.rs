@@ -1,0 +1,123 @@
+//! What is fetched from this machine's registries: dependencies, and the root for PHP 7.4.
+
+use std::sync::Arc;
+
+use scp_host::namespace::Namespace;
+use scp_model::app::{Runtime, order::Work, settings::Registries};
+use tokio::{
+    io::{AsyncBufReadExt, AsyncWriteExt, BufReader, copy_bidirectional},
+    net::{TcpListener, TcpStream},
+};
+
+use crate::{
+    node::{App, Node, sh},
+    runtimes::built,
+    services::{GATEWAY, add_card, connect_card, relay},
+};
+
+crate::tests!(; nightly: pip_and_npm_fetch_through_the_card, php_7_4_runs_what_8_does_not);
+
+/// The network of the process that started this test.
+fn outside() -> Namespace {
+    Namespace::of_process(rustix::process::getppid().unwrap()).unwrap()
+}
+
+/// An HTTPS proxy, which is all the network that a build has here. Returns its port.
+async fn proxy() -> u16 {
+    let (listener, outside) = (TcpListener::bind("0.0.0.0:0").await.unwrap(), Arc::new(outside()));
+    let port = listener.local_addr().unwrap().port();
+    let tunnel = async |mut client: BufReader<TcpStream>, outside: Arc<Namespace>| {
+        let mut head = String::new();
+        while client.read_line(&mut head).await? > 2 {}
+        let address = head.split(' ').nth(1).unwrap_or_default();
+        let server = outside.run(|| std::net::TcpStream::connect(address))??;
+        server.set_nonblocking(true)?;
+        client.write_all(b"HTTP/1.1 200 OK\r\n\r\n").await?;
+        copy_bidirectional(&mut client, &mut TcpStream::from_std(server)?).await
+    };
+    tokio::spawn(async move {
+        loop {
+            tokio::spawn(tunnel(BufReader::new(listener.accept().await.unwrap().0), outside.clone()));
+        }
+    });
+    port
+}
+
+/// Builds with the registries that this machine's pip and npm use.
+async fn built_online(node: &Node, app: &App) -> App {
+    let configured = |script| Some(sh(node.dir.path(), script)).filter(|url| !url.is_empty());
+    let pypi = configured("echo ${PIP_INDEX_URL:-$(pip config get global.index-url || true)}");
+    let registries = Registries { pypi, npm: configured("npm config get registry"), composer: None };
+    let mut build = node.another(app, Work::Build(registries));
+    build.order.env.insert("https_proxy".into(), format!("http://{GATEWAY}:{}", proxy().await));
+    build.order.memory_mib = 1024;
+    add_card(&mut build);
+    node.ensure(&build).await;
+    connect_card(node);
+    built(node, app, &build).await
+}
+
+async fn pip_and_npm_fetch_through_the_card() {
+    let node = Node::new();
+    let flask = "import flask\napp = flask.Flask('a')\napp.get('/page')(lambda: flask.url_for('<lambda>', _external=True))";
+    let asgi = "async def app(scope, _, send):\n \
+        await send({'type': 'http.response.start', 'status': 200})\n \
+        await send({'type': 'http.response.body', 'body': f\"{scope['scheme']} {scope['path']}\".encode()})";
+    let express =
+        r#"require("express")().get("/page", (_, r) => r.send("express")).listen(process.env.PORT)"#;
+    let project = "[project]\nname = 'a'\nversion = '1'\ndependencies = ['flask']";
+    let cases = [
+        (
+            Runtime::Python,
+            [("pyproject.toml", project), ("a.py", flask)],
+            "gunicorn a:app",
+            "https://shop.example.org/shop/page",
+        ),
+        (
+            Runtime::Python,
+            [("requirements.txt", ""), ("a.py", asgi)],
+            "uvicorn --lifespan off a:app",
+            "https /shop/page",
+        ),
+        (
+            Runtime::Node,
+            [("package.json", r#"{"dependencies":{"express":"4"}}"#), ("a.js", express)],
+            "node a.js",
+            "express",
+        ),
+    ];
+    for (runtime, files, command, page) in cases {
+        let mut app = node.app(runtime, &files);
+        (app.order.program.command, app.order.program.prefix) = (Some(command.into()), "/shop".into());
+        let web = built_online(&node, &app).await;
+        node.start(&web).await;
+        assert_eq!(web.get("/shop/page").await, format!("{page} 200"));
+    }
+}
+
+/// `SCP_TEST_PHP74` can name an archive that was made before.
+async fn php_7_4_runs_what_8_does_not() {
+    let node = Node::new();
+    let archive = std::env::var_os("SCP_TEST_PHP74").map(Into::into).unwrap_or_else(|| {
+        let archive = node.dir.path().join("php7.4.tar.zst");
+        outside().run(|| scp_app::make_root("php7.4", None, &archive)).unwrap().unwrap();
+        archive
+    });
+    let page = r#"<?php ini_set("session.save_handler", "user");
+        class Page { function Page() { echo OWN, " ", PHP_MAJOR_VERSION, " ", (int) extension_loaded("mysqli"); } }
+        new Page();"#;
+    let mut app = node.app(Runtime::Php, &[("index.php", page), ("own.php", "<?php const OWN = 'own';")]);
+    app.order.program.php_settings.insert("auto_prepend_file".into(), "/app/own.php".into());
+    let mut modern = node.another(&app, Work::Web);
+    modern.order.program.health.timeout_s = 5;
+    assert!(node.failure(&modern).await.contains("empty page"));
+    let (digest, file) = node.store(&archive);
+    (app.order.program.root, app.order.root, app.inputs.root) =
+        ("php7.4".parse().ok(), Some(digest), Some(file));
+    node.start(&app).await;
+    assert_eq!(app.get("/").await, "own 7 1 200");
+    let received = relay(&node, "").await;
+    let script = r#"php -r 'echo (int) mail("a@example.org", "Hi", "from 7.4");'; touch /usr/bin/x 2>/dev/null || echo"#;
+    assert_eq!(node.output(&app, script).await, "1");
+    assert!(received.lock().unwrap().contains("from 7.4"));
+}

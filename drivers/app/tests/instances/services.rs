@@ -1,0 +1,177 @@
+//! What the node and the city provide to an instance: its card, mail, trusted certificates and terminals.
+
+use std::{
+    sync::{Arc, Mutex},
+    time::Duration,
+};
+
+use scp_app::{City, Limits};
+use scp_model::app::{
+    Runtime,
+    order::{CardAddress, InstanceCard, InstanceRun, Work},
+    settings::MailRelay,
+};
+use tokio::{
+    io::{AsyncBufReadExt, AsyncReadExt, AsyncWriteExt, BufReader},
+    net::TcpListener,
+};
+
+use crate::node::{App, Node, id, sh, until};
+
+crate::tests!(
+    a_card_is_connected_before_the_start_and_its_peers_are_not_trusted,
+    mail_is_accepted_only_when_the_relay_has_it,
+    a_terminal_runs_its_command_for_the_user_who_attaches
+);
+
+pub const GATEWAY: &str = "10.9.0.1";
+pub const ADDRESS: &str = "10.9.0.5";
+
+/// The test's own namespace stands for the project's network.
+pub fn add_card(app: &mut App) {
+    let address = |address: &str, subnet: &str, gateway: &str| CardAddress {
+        address: address.parse().unwrap(),
+        subnet: subnet.parse().unwrap(),
+        gateway: gateway.parse().unwrap(),
+    };
+    let addresses =
+        vec![address(ADDRESS, "10.9.0.0/24", GATEWAY), address("fd09::5", "fd09::/64", "fd09::1")];
+    app.order.card = Some(InstanceCard {
+        port: id(5),
+        mac: [2, 0, 0, 0, 0, 5],
+        addresses,
+        domain: "town.internal".into(),
+    });
+    app.inputs.link = Some("card".into());
+}
+
+pub fn connect_card(node: &Node) {
+    sh(node.dir.path(), &format!("ip address add {GATEWAY}/24 dev card; ip link set card up"));
+}
+
+async fn a_card_is_connected_before_the_start_and_its_peers_are_not_trusted() {
+    let node = Node::new();
+    let page = r#"<?php echo $_SERVER["REMOTE_ADDR"], " ", $_SERVER["HTTPS"] ?? "off", " ", $_SERVER["HTTP_X_FORWARDED_PROTO"] ?? "-";"#;
+    let look = r#"<?php system("ip -o link show eth0; ip route; ip -6 route; cat /etc/resolv.conf");"#;
+    let mut app = node.app(Runtime::Php, &[("index.php", page), ("look.php", look)]);
+    add_card(&mut app);
+    node.ensure(&app).await;
+    until("the sandbox", async || {
+        sh(&node.config.run, "cat sandboxes/*/pid || true").contains(' ').then_some(())
+    })
+    .await;
+    node.output(&node.app(Runtime::Static, &[]), "true").await;
+    assert_eq!((node.state(&app), node.log(&app)), (Some(InstanceRun::Starting), String::new()));
+    connect_card(&node);
+    node.start(&app).await;
+    let seen = app.get("/look.php").await;
+    for text in [
+        "mtu 1400",
+        "02:00:00:00:00:05",
+        "default via 10.9.0.1",
+        "default via fd09::1",
+        "nameserver 10.9.0.1",
+        "search town.internal",
+    ] {
+        assert!(seen.contains(text), "{seen}");
+    }
+    let claim = format!(
+        "curl -s --noproxy '*' -H 'X-Forwarded-For: 198.51.100.7' -H 'X-Forwarded-Proto: https' {ADDRESS}:8080"
+    );
+    assert_eq!(sh(node.dir.path(), &claim), "10.9.0.1 off -");
+    node.driver.remove(app.order.key).await.unwrap();
+    assert!(!sh(node.dir.path(), "ip link").contains("card"));
+}
+
+/// A mail relay that refuses recipients named `nobody`. Returns all that it has been sent.
+pub async fn relay(node: &Node, ca_pem: &str) -> Arc<Mutex<String>> {
+    let (listener, all) = (TcpListener::bind("127.0.0.1:0").await.unwrap(), Arc::<Mutex<String>>::default());
+    let mail = MailRelay {
+        url: format!("smtp://{}", listener.local_addr().unwrap()),
+        sender: "city@example.org".into(),
+    };
+    node.driver.set_city(&City { mail: Some(mail), ca_pem: ca_pem.into() }).unwrap();
+    let received = all.clone();
+    tokio::spawn(async move {
+        loop {
+            let (reader, mut writer) = listener.accept().await.unwrap().0.into_split();
+            let (mut lines, mut is_data) = (BufReader::new(reader).lines(), false);
+            writer.write_all(b"220 relay\r\n").await.unwrap();
+            while let Ok(Some(line)) = lines.next_line().await {
+                *received.lock().unwrap() += &format!("{line}\n");
+                is_data = is_data && line != ".";
+                let reply = match &*line {
+                    _ if is_data => continue,
+                    "DATA" => "354 go on\r\n",
+                    line if line.contains("<nobody@") => "550 no such user\r\n",
+                    _ => "250-OK\r\n250 8BITMIME\r\n",
+                };
+                is_data = line == "DATA";
+                let _ = writer.write_all(reply.as_bytes()).await;
+            }
+        }
+    });
+    all
+}
+
+async fn mail_is_accepted_only_when_the_relay_has_it() {
+    let node = Node::new();
+    let page = r#"<?php echo isset($_GET["to"]) ? (int) mail($_GET["to"], "Hi", "one\n.\nγειά", "From: shop@example.org")
+        : substr_count(file_get_contents("/etc/ssl/certs/ca-certificates.crt"), "the city's CA");"#;
+    let app = node.app(Runtime::Php, &[("index.php", page)]);
+    node.start(&app).await;
+    assert_eq!([app.get("/?to=a@example.org").await, app.get("/").await], ["0 200", "0 200"]);
+    node.logged(&app, "a mail was not sent: the city has no mail relay").await;
+
+    let received = relay(&node, "the city's CA").await;
+    assert_eq!(app.get("/?to=a@example.org").await, "1 200");
+    let mail = received.lock().unwrap().clone();
+    for text in [
+        "MAIL FROM:<city@example.org>",
+        "RCPT TO:<a@example.org>",
+        "From: shop@example.org",
+        "\none\n..\nγειά\n.\n",
+    ] {
+        assert!(mail.contains(text), "{mail}");
+    }
+    assert_eq!(app.get("/?to=nobody@example.org").await, "0 200");
+    node.logged(&app, "no such user").await;
+    until("the certificate", async || (app.get("/").await == "1 200").then_some(())).await;
+
+    let session = r"printf 'EHLO x\nAUTH LOGIN\neA==\neA==\nMAIL FROM:<>\nRCPT TO:<b@example.org>\nDATA\nhi\n.\nQUIT\n' | sendmail -bs";
+    assert!(
+        node.output(&app, session).await.contains(
+            "235 2.7.0 OK\n250 OK\n250 OK\n354 end with a line that is a single dot\n250 2.0.0 sent"
+        )
+    );
+}
+
+async fn a_terminal_runs_its_command_for_the_user_who_attaches() {
+    let node = Node::with(Limits { attach: Duration::from_secs(100), ..Limits::default() });
+    let mut app = node.app(Runtime::Static, &[]);
+    app.order.env.insert("COLUMNS".into(), "132".into());
+    let [shell, piped, closed] =
+        ["sh", "wc -l", "sleep 1000"].map(|it| node.another(&app, Work::Terminal { command: it.into() }));
+    let talk = async |app: &App, input: &str| {
+        node.ensure(app).await;
+        let (mut stream, mut output) = (node.driver.attach(app.order.key).await.unwrap(), String::new());
+        stream.write_all(input.as_bytes()).await.unwrap();
+        stream.shutdown().await.unwrap();
+        stream.read_to_string(&mut output).await.unwrap();
+        (output, node.run(app).await)
+    };
+    let (output, run) = talk(&shell, "stty size; tty; seq 20000; exit 4\n").await;
+    assert!(output.contains("24 132\r\n/dev/pts/0\r\n") && output.ends_with("\r\n20000\r\n"), "{output}");
+    assert!(matches!(run, InstanceRun::Failed { exit_code: Some(4), .. }), "{run:?}");
+    assert_eq!(talk(&piped, "a\nb\n").await, ("a\r\nb\r\n2\r\n".into(), InstanceRun::Succeeded));
+    assert!(node.driver.attach(piped.order.key).await.is_err());
+    node.ensure(&closed).await;
+    drop(node.driver.attach(closed.order.key).await.unwrap());
+    assert!(node.failure(&closed).await.contains("terminal was closed"));
+
+    let impatient = Node::with(Limits { attach: Duration::from_millis(10), ..Limits::default() });
+    let unused =
+        impatient.another(&impatient.app(Runtime::Static, &[]), Work::Terminal { command: "sh".into() });
+    drop(node);
+    assert!(impatient.failure(&unused).await.contains("nobody attached"));
+}

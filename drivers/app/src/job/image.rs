@@ -26,7 +26,14 @@ pub(crate) struct ImageConfig {
     pub(crate) cmd: Option<Vec<String>>,
     pub(crate) env: Option<Vec<String>>,
     pub(crate) working_dir: Option<String>,
-    pub(crate) exposed_ports: Option<BTreeMap<String, serde_json::Value>>,
+    exposed_ports: Option<BTreeMap<String, serde_json::Value>>,
+}
+
+impl ImageConfig {
+    pub(crate) fn tcp_ports(&self) -> Vec<u16> {
+        let ports = self.exposed_ports.iter().flat_map(BTreeMap::keys);
+        ports.filter_map(|port| port.trim_end_matches("/tcp").parse().ok()).collect()
+    }
 }
 
 #[derive(Deserialize)]

@@ -207,12 +207,10 @@ fn entry_point(image: Option<&ImageConfig>) -> io::Result<Vec<String>> {
     }
 }
 
-/// An image's only TCP port. `PORT` is set to it, so it does not matter whether the image reads that.
+/// An image's only TCP port, or its port for HTTP. `PORT` is set to it, so it does not matter whether the image reads that.
 fn exposed_port(image: &ImageConfig) -> Option<u16> {
-    let ports = image.exposed_ports.iter().flat_map(BTreeMap::keys);
-    let ports: Vec<u16> = ports.filter_map(|port| port.trim_end_matches("/tcp").parse().ok()).collect();
-    match ports[..] {
-        [port] => Some(port),
-        _ => None,
+    match &image.tcp_ports()[..] {
+        [port] => Some(*port),
+        ports => [PORT, 80].into_iter().find(|port| ports.contains(port)),
     }
 }

@@ -143,7 +143,7 @@ async fn prepare(instance: &Arc<Instance>) -> io::Result<Prepared> {
     let tls = spec.order.program.has_inner_tls.then(Identity::new).transpose()?;
     let launch = runtime::prepare(spec, &files, tls.as_ref()).await?;
     city::follow(instance, &files)?;
-    relay::listen(instance, &files, launch.port).context("cannot listen in the sandbox")?;
+    relay::listen(instance, &files).context("cannot listen in the sandbox")?;
     mail::listen(instance).context("cannot listen for mail in the sandbox")?;
     // A build's result is the package's own files.
     let is_build = matches!(spec.order.work, Work::Build(_));

@@ -51,8 +51,7 @@ pub(super) fn is_own_port(port: u16) -> bool {
         || Engine::ALL.iter().any(|engine| addresses(*engine).0 == port)
 }
 
-/// `process_port` stays free for the process, which binds it on all addresses.
-pub(super) fn listen(instance: &Arc<Instance>, files: &Filesystem, process_port: u16) -> io::Result<()> {
+pub(super) fn listen(instance: &Arc<Instance>, files: &Filesystem) -> io::Result<()> {
     let (config, order) = (&instance.spec.config, &instance.spec.order);
     let target = |name, socket: &PathBuf, greeting| {
         let (instance, socket) = (instance.clone(), socket.clone());
@@ -70,8 +69,10 @@ pub(super) fn listen(instance: &Arc<Instance>, files: &Filesystem, process_port:
             fs::set_permissions(path, fs::Permissions::from_mode(0o777))?;
         }
     }
+    // An image binds its ports on all addresses, so they have to stay free.
+    let exposed = files.image.as_ref().map(|image| image.tcp_ports()).unwrap_or_default();
     for (scheme, port) in [("http", 80), ("https", 443)] {
-        if !order.hosts.is_empty() && port != process_port {
+        if !order.hosts.is_empty() && !exposed.contains(&port) {
             let router = target("router", &config.router_socket, format!("{scheme} 127.0.0.1\n"));
             router.serve(instance.network.listen((OWN_ADDRESS, port).into())?);
         }

@@ -98,8 +98,8 @@ async fn an_image_runs_with_its_layers_and_its_configuration() {
     sh(&base, "mkdir usr/bin; cp /bin/busybox usr/bin; for name in sh ls httpd printf; do ln -s busybox usr/bin/$name; done
         ln -s /usr/bin bin; ln -s /srv/hosts etc");
     let config = json!({ "config": {
-        "Entrypoint": ["/bin/sh", "-c"], "Cmd": ["echo $A $B $PORT $PWD old/* * >facts; exec httpd -f -p 80"],
-        "Env": ["PATH=/bin", "A=image", "B=image"], "WorkingDir": "/srv", "ExposedPorts": { "80/tcp": {} },
+        "Entrypoint": ["/bin/sh", "-c"], "Cmd": ["echo $A $B $PORT $PWD old/* * >facts; httpd -p 443 && exec httpd -f -p 80"],
+        "Env": ["PATH=/bin", "A=image", "B=image"], "WorkingDir": "/srv", "ExposedPorts": { "80/tcp": {}, "443/tcp": {} },
     }});
     let digest = |name| json!({ "digest": format!("sha256:{name}") });
     let manifest = json!({ "config": digest("config"), "layers": [digest("base"), digest("top")] });

@@ -86,7 +86,10 @@ pub enum InstanceRun {
     /// A build or task has ended with status 0.
     Succeeded,
     /// A build or task has failed, or a web instance did not become healthy. It is not started again.
-    Failed { why: String, exit_code: Option<i32> },
+    Failed {
+        why: String,
+        exit_code: Option<i32>,
+    },
 }
 
 /// How much of its processor time an instance has used lately.

@@ -1,0 +1,207 @@
+//! Certificates by ACME with the HTTP-01 challenge, in steps:
+//!
+//! ```text
+//!  Account::create or ::restore ─▶ account.order(host) ─▶ order.challenge() to all routers ─▶ order.finish()
+//! ```
+//! Each step has a deadline. Nothing is retried here: a CA limits failed orders, so the caller decides when to try again.
+
+use std::{error::Error as _, io, sync::Arc, time::Duration};
+
+use hyper_util::{client::legacy::Client, rt::TokioExecutor};
+use instant_acme::{
+    AccountBuilder, AuthorizationStatus, ChallengeType, Error, Identifier, NewAccount, NewOrder, OrderStatus,
+    Problem, RetryPolicy,
+};
+use rustls::{ClientConfig, RootCertStore, crypto::ring};
+
+use crate::certificate::read_certificates;
+
+const STEP_TIMEOUT: Duration = Duration::from_secs(30);
+const FINISH_TIMEOUT: Duration = Duration::from_secs(180);
+const POLLING: RetryPolicy = RetryPolicy::new().backoff(1.5).timeout(Duration::from_secs(80));
+
+/// A certificate authority that speaks ACME.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub struct Directory {
+    pub url: String,
+    /// An e-mail address for the CA's notices.
+    pub contact: Option<String>,
+    /// PEM: the CAs to trust for the connection to `url`, instead of the system's.
+    pub root: Option<String>,
+}
+
+#[derive(Clone)]
+pub struct Account {
+    inner: instant_acme::Account,
+    credentials: String,
+}
+
+/// An entry for `Routing::challenges`.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub struct Challenge {
+    pub token: String,
+    pub key_authorization: String,
+}
+
+pub struct Order {
+    inner: instant_acme::Order,
+    host: String,
+    challenge: Option<Challenge>,
+}
+
+/// Both in PEM.
+pub struct Issued {
+    pub chain: String,
+    pub key: String,
+}
+
+impl Account {
+    /// Registers a new account, and thereby agrees to the CA's terms of service.
+    pub async fn create(directory: &Directory) -> io::Result<Self> {
+        let contact = directory.contact.as_ref().map(|it| format!("mailto:{it}"));
+        let contact: Vec<&str> = contact.as_deref().into_iter().collect();
+        let new =
+            NewAccount { contact: &contact, terms_of_service_agreed: true, only_return_existing: false };
+        let created = builder(directory)?.create(&new, directory.url.clone(), None);
+        let action = format!("create an ACME account at {}", directory.url);
+        let (inner, credentials) = step(&action, STEP_TIMEOUT, created).await?;
+        Ok(Self { inner, credentials: serde_json::to_string(&credentials)? })
+    }
+
+    /// The account of stored [`Self::credentials`]. They name the URL at which they were created, and that one is used.
+    pub async fn restore(directory: &Directory, credentials: &str) -> io::Result<Self> {
+        let parsed = serde_json::from_str(credentials)
+            .map_err(|_| io::Error::other("the stored credentials of the ACME account are damaged"))?;
+        let action = format!("use the ACME account at {}", directory.url);
+        let inner = step(&action, STEP_TIMEOUT, builder(directory)?.from_credentials(parsed)).await?;
+        Ok(Self { inner, credentials: credentials.to_owned() })
+    }
+
+    /// A secret: it holds the account's private key.
+    pub fn credentials(&self) -> &str {
+        &self.credentials
+    }
+
+    pub async fn order(&self, host: &str) -> io::Result<Order> {
+        let start = async {
+            let mut inner = self.inner.new_order(&NewOrder::new(&[Identifier::Dns(host.to_owned())])).await?;
+            let mut challenge = None;
+            if let Some(mut authorization) = inner.authorizations().next().await.transpose()?
+                && authorization.status != AuthorizationStatus::Valid
+            {
+                let offered = authorization.challenge(ChallengeType::Http01).ok_or(NO_HTTP_CHALLENGE)?;
+                let key_authorization = offered.key_authorization().as_str().to_owned();
+                challenge = Some(Challenge { token: offered.token.clone(), key_authorization });
+            }
+            Ok(Order { inner, host: host.to_owned(), challenge })
+        };
+        step(&format!("order a certificate for {host}"), STEP_TIMEOUT, start).await
+    }
+}
+
+const NO_HTTP_CHALLENGE: Error = Error::Unsupported("the HTTP-01 challenge for this name");
+
+impl Order {
+    /// What every router must serve before [`Self::finish`]. None: the CA remembers an earlier proof for this host.
+    pub fn challenge(&self) -> Option<&Challenge> {
+        self.challenge.as_ref()
+    }
+
+    /// Has the CA fetch the challenge, and gets a certificate for a new key.
+    pub async fn finish(self) -> io::Result<Issued> {
+        let Self { mut inner, host, .. } = self;
+        let finish = async {
+            if let Some(mut authorization) = inner.authorizations().next().await.transpose()?
+                && authorization.status == AuthorizationStatus::Pending
+            {
+                authorization.challenge(ChallengeType::Http01).ok_or(NO_HTTP_CHALLENGE)?.set_ready().await?;
+            }
+            match inner.poll_ready(&POLLING).await {
+                Ok(OrderStatus::Ready) => {}
+                other => {
+                    let cause = failed_challenge(&mut inner).await.map(Error::Api).or(other.err());
+                    return Err(cause.unwrap_or(Error::Other("the CA rejected the order".into())));
+                }
+            }
+            let key = inner.finalize().await?;
+            Ok(Issued { chain: inner.poll_certificate(&POLLING).await?, key })
+        };
+        step(&format!("get a certificate for {host}"), FINISH_TIMEOUT, finish).await
+    }
+}
+
+/// The reason for an invalid order is in its challenge.
+async fn failed_challenge(order: &mut instant_acme::Order) -> Option<Problem> {
+    let mut authorizations = order.authorizations();
+    let mut authorization = authorizations.next().await?.ok()?;
+    authorization.refresh().await.ok()?.challenges.iter().find_map(|challenge| challenge.error.clone())
+}
+
+fn builder(directory: &Directory) -> io::Result<AccountBuilder> {
+    if !directory.url.starts_with("https://") {
+        return Err(io::Error::other(format!(
+            "the ACME directory {:?} is not an https:// URL",
+            directory.url
+        )));
+    }
+    let Some(root) = &directory.root else {
+        return instant_acme::Account::builder()
+            .map_err(|error| io::Error::other(format!("cannot load the system's trusted CAs: {error}")));
+    };
+    let unusable = |error: &dyn std::fmt::Display| {
+        io::Error::other(format!("cannot use the root certificate of the ACME server: {error}"))
+    };
+    let mut roots = RootCertStore::empty();
+    for certificate in read_certificates(root).map_err(|error| unusable(&error))? {
+        roots.add(certificate).map_err(|error| unusable(&error))?;
+    }
+    let tls = ClientConfig::builder_with_provider(Arc::new(ring::default_provider()))
+        .with_safe_default_protocol_versions()
+        .map_err(io::Error::other)?
+        .with_root_certificates(roots)
+        .with_no_client_auth();
+    let connector = hyper_rustls::HttpsConnectorBuilder::new().with_tls_config(tls).https_only();
+    let client = Client::builder(TokioExecutor::new()).build(connector.enable_http1().build());
+    Ok(instant_acme::Account::builder_with_http(Box::new(client)))
+}
+
+async fn step<T>(
+    action: &str,
+    patience: Duration,
+    work: impl Future<Output = Result<T, Error>>,
+) -> io::Result<T> {
+    let result = tokio::time::timeout(patience, work).await.unwrap_or(Err(Error::Timeout(None)));
+    result.map_err(|error| io::Error::other(format!("cannot {action}: {}", explain(&error))))
+}
+
+fn explain(error: &Error) -> String {
+    match error {
+        Error::Api(problem) => {
+            let detail = problem.detail.as_deref().unwrap_or("no reason given");
+            format!("the CA answered \"{detail}\"{}", advice(problem))
+        }
+        Error::Timeout(_) => "the CA did not answer in time".to_owned(),
+        Error::Json(_) => "the answer is not ACME; check the directory's URL".to_owned(),
+        _ => {
+            let causes = std::iter::successors(error.source(), |cause| (*cause).source());
+            let text = causes.fold(error.to_string(), |text, cause| format!("{text}: {cause}"));
+            let is_untrusted = text.contains("UnknownIssuer");
+            text + if is_untrusted { "; set the root certificate of the ACME server" } else { "" }
+        }
+    }
+}
+
+fn advice(problem: &Problem) -> &'static str {
+    match problem.r#type.as_deref().and_then(|it| it.rsplit(':').next()).unwrap_or_default() {
+        "dns" => "; create a DNS record that points the name to the router's address",
+        "connection" => "; the name must point to the router's address, and the CA must reach port 80 there",
+        "unauthorized" | "incorrectResponse" => {
+            "; check that the name points to the router's address and not to another web server"
+        }
+        "caa" => "; the domain's CAA record does not allow this CA",
+        "rateLimited" => "; wait until the CA's rate limit has passed",
+        "rejectedIdentifier" => "; this CA does not issue certificates for the name, so upload one",
+        "invalidContact" | "unsupportedContact" => "; correct the contact's e-mail address",
+        _ => "",
+    }
+}

@@ -1,0 +1,122 @@
+//! Reads certificates and keys in the PEM forms that people have.
+
+use std::{io, net::IpAddr};
+
+use rustls::{
+    crypto::ring::sign::any_supported_type,
+    pki_types::{CertificateDer, PrivateKeyDer, pem::PemObject},
+    sign::CertifiedKey,
+};
+use scp_model::Timestamp;
+use x509_parser::{
+    certificate::X509Certificate, extensions::GeneralName, parse_x509_certificate, time::ASN1Time,
+};
+
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub struct CertificateInfo {
+    /// In lower case: host names, wildcards such as `*.example.org`, and IP addresses.
+    pub hosts: Vec<String>,
+    pub not_before: Timestamp,
+    pub not_after: Timestamp,
+    pub issuer: String,
+    /// The certificates alone, in PEM, the leaf first. Store this one: the uploaded file may hold the key too.
+    pub chain: String,
+}
+
+/// Verifies that the router can serve this certificate with this key. Its validity period and its issuer are not judged.
+///
+/// The chain may be in any order, both texts may be the same combined file, and the key may be PKCS #8, PKCS #1 or SEC 1.
+pub fn inspect(chain: &str, key: &str) -> io::Result<CertificateInfo> {
+    let certified = load(chain, key)?;
+    let leaf = parse(&certified.cert[0])?;
+    let names = leaf.subject_alternative_name().ok().flatten();
+    let hosts: Vec<String> = names.iter().flat_map(|it| &it.value.general_names).filter_map(host).collect();
+    if hosts.is_empty() {
+        return Err(invalid(
+            "the certificate names no host: browsers require a subject alternative name (SAN), so request one that has it",
+        ));
+    }
+    let timestamp = |time: ASN1Time| Timestamp(u64::try_from(time.timestamp()).unwrap_or(0) * 1000);
+    Ok(CertificateInfo {
+        hosts,
+        not_before: timestamp(leaf.validity().not_before),
+        not_after: timestamp(leaf.validity().not_after),
+        issuer: leaf.issuer().to_string(),
+        chain: certified.cert.iter().map(to_pem).collect(),
+    })
+}
+
+/// The chain of the result starts with the key's certificate.
+pub(crate) fn load(chain: &str, key: &str) -> io::Result<CertifiedKey> {
+    let certificates = read_certificates(chain)?;
+    let key = any_supported_type(&read_key(key)?).map_err(|_| {
+        invalid("the private key is damaged or of an unsupported type: use RSA with 2048 to 4096 bits, ECDSA P-256 or P-384, or Ed25519")
+    })?;
+    let parsed = certificates.iter().map(parse).collect::<io::Result<Vec<_>>>()?;
+    let public = key.public_key();
+    let leaf = parsed.iter().position(|it| public.as_deref() == Some(it.public_key().raw)).ok_or_else(|| {
+        invalid("the private key does not belong to the certificate: use the key with which the certificate was requested")
+    })?;
+    let mut rest: Vec<usize> =
+        (0..parsed.len()).filter(|it| certificates[*it] != certificates[leaf]).collect();
+    let (mut order, mut last) = (vec![leaf], leaf);
+    while let Some(at) = rest.iter().position(|it| parsed[*it].subject() == parsed[last].issuer()) {
+        last = rest.remove(at);
+        order.push(last);
+    }
+    Ok(CertifiedKey::new(order.into_iter().chain(rest).map(|it| certificates[it].clone()).collect(), key))
+}
+
+/// At least one.
+pub(crate) fn read_certificates(pem: &str) -> io::Result<Vec<CertificateDer<'static>>> {
+    let certificates = CertificateDer::pem_slice_iter(tidy(pem).as_bytes())
+        .collect::<Result<Vec<_>, _>>()
+        .map_err(|_| invalid("the certificate file is damaged or incomplete: it is not valid PEM"))?;
+    if certificates.is_empty() {
+        return Err(invalid(
+            "the certificate file has no \"BEGIN CERTIFICATE\" block: convert it to PEM, with `openssl x509 -inform der`, `openssl pkcs7 -print_certs` or `openssl pkcs12 -nodes`",
+        ));
+    }
+    Ok(certificates)
+}
+
+fn read_key(pem: &str) -> io::Result<PrivateKeyDer<'static>> {
+    if pem.contains("BEGIN ENCRYPTED PRIVATE KEY") || pem.contains("Proc-Type: 4,ENCRYPTED") {
+        return Err(invalid(
+            "the private key is protected by a passphrase: remove it with `openssl pkey -in KEY_FILE -out plain.key`",
+        ));
+    }
+    PrivateKeyDer::from_pem_slice(tidy(pem).as_bytes())
+        .map_err(|_| invalid("the key file has no complete \"BEGIN PRIVATE KEY\" block in PEM"))
+}
+
+/// Removes byte order marks and indentation, and separates files that were joined without a line break.
+fn tidy(pem: &str) -> String {
+    let pem = pem.replace('\u{feff}', "").replace("----------BEGIN", "-----\n-----BEGIN");
+    pem.split(['\r', '\n']).map(str::trim).filter(|it| !it.is_empty()).flat_map(|it| [it, "\n"]).collect()
+}
+
+fn parse<'a>(der: &'a CertificateDer<'_>) -> io::Result<X509Certificate<'a>> {
+    let parsed = parse_x509_certificate(der);
+    Ok(parsed.map_err(|error| invalid(&format!("a certificate in the file is damaged: {error}")))?.1)
+}
+
+fn host(name: &GeneralName<'_>) -> Option<String> {
+    match *name {
+        GeneralName::DNSName(name) => Some(name.to_ascii_lowercase()),
+        GeneralName::IPAddress(bytes) => {
+            let v4 = <[u8; 4]>::try_from(bytes).map(IpAddr::from);
+            v4.or_else(|_| <[u8; 16]>::try_from(bytes).map(IpAddr::from)).ok().map(|it| it.to_string())
+        }
+        _ => None,
+    }
+}
+
+fn to_pem(der: &CertificateDer<'_>) -> String {
+    let lines: String = der.chunks(48).map(|line| data_encoding::BASE64.encode(line) + "\n").collect();
+    format!("-----BEGIN CERTIFICATE-----\n{lines}-----END CERTIFICATE-----\n")
+}
+
+fn invalid(text: &str) -> io::Error {
+    io::Error::new(io::ErrorKind::InvalidData, text)
+}

@@ -1,0 +1,40 @@
+//! Bounds on what clients and backends can make the router hold.
+
+use std::time::Duration;
+
+use serde::{Deserialize, Serialize};
+
+/// The request line and all headers of a request.
+pub(crate) const HEADER_BYTES_MAX: usize = 64 << 10;
+
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Limits {
+    /// Client connections in all. Fewer if the process may not open two files for each.
+    pub connections: usize,
+    /// From one IPv4 address or IPv6 /64. Loopback is exempt: a local proxy stands for many clients.
+    pub connections_per_client: usize,
+    /// For the TLS handshake, and for a request's headers.
+    pub header_time: Duration,
+    /// Between two requests of a connection, and between two pieces of a request's body.
+    pub idle_time: Duration,
+    /// Until a backend's response starts, and between two pieces of it.
+    pub response_time: Duration,
+    /// Without a byte in either direction of a WebSocket or a TCP listener's connection.
+    pub stream_idle_time: Duration,
+    /// For the connections of a process that has been replaced.
+    pub drain_time: Duration,
+}
+
+impl Default for Limits {
+    fn default() -> Self {
+        Self {
+            connections: 30_000,
+            connections_per_client: 2_000,
+            header_time: Duration::from_secs(10),
+            idle_time: Duration::from_secs(75),
+            response_time: Duration::from_secs(300),
+            stream_idle_time: Duration::from_secs(3_600),
+            drain_time: Duration::from_secs(600),
+        }
+    }
+}

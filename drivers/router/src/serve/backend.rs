@@ -1,0 +1,135 @@
+//! A backend: how it is reached, its health, and its load.
+
+use std::{
+    io,
+    net::SocketAddr,
+    ops::Deref,
+    sync::{
+        Arc, Mutex,
+        atomic::{AtomicUsize, Ordering::Relaxed},
+    },
+    time::Duration,
+};
+
+use scp_host::gateway::Stream;
+use scp_model::{endpoint::Place, routing};
+use tokio::time::timeout;
+use tokio_util::sync::CancellationToken;
+
+use super::{http::upstream::IdleConnections, sockets::Sockets, tunnel::Peer};
+use crate::{Health, digest, lock};
+
+pub(super) struct Backend {
+    pub id: String,
+    /// The sticky cookie's value.
+    pub cookie: String,
+    pub address: SocketAddr,
+    place: Place,
+    namespace: String,
+    /// None: it is on this node.
+    peer: Option<Arc<Peer>>,
+    active: AtomicUsize,
+    pub condition: Mutex<Condition>,
+    pub idle: IdleConnections,
+    /// It has left its pool.
+    pub removed: CancellationToken,
+}
+
+#[derive(Default)]
+pub(super) struct Condition {
+    pub health: Health,
+    /// To a client, since the last check.
+    pub has_responded: bool,
+    pub is_being_checked: bool,
+    /// The last check connected and got no response in time.
+    pub was_slow: bool,
+}
+
+/// Counts as one active request or connection.
+pub(super) struct Lease(Arc<Backend>);
+
+impl Deref for Lease {
+    type Target = Arc<Backend>;
+
+    fn deref(&self) -> &Arc<Backend> {
+        &self.0
+    }
+}
+
+impl Drop for Lease {
+    fn drop(&mut self) {
+        self.0.active.fetch_sub(1, Relaxed);
+    }
+}
+
+impl Backend {
+    pub fn new(spec: &routing::Backend, peer: Option<Arc<Peer>>) -> Arc<Self> {
+        Arc::new(Self {
+            id: spec.id.clone(),
+            cookie: digest(spec.id.as_bytes()),
+            address: spec.address,
+            place: spec.place,
+            namespace: spec.namespace.clone(),
+            peer,
+            active: AtomicUsize::new(0),
+            condition: Mutex::default(),
+            idle: IdleConnections::default(),
+            removed: CancellationToken::new(),
+        })
+    }
+
+    pub fn is(&self, spec: &routing::Backend) -> bool {
+        let routing::Backend { id, place, namespace, address, is_draining: _ } = spec;
+        (id, place, namespace, address) == (&self.id, &self.place, &self.namespace, &self.address)
+    }
+
+    pub fn lease(self: &Arc<Self>) -> Lease {
+        self.active.fetch_add(1, Relaxed);
+        Lease(self.clone())
+    }
+
+    pub fn active(&self) -> usize {
+        self.active.load(Relaxed)
+    }
+
+    pub fn health(&self) -> Health {
+        let is_unreachable = self.peer.as_ref().is_some_and(|peer| peer.is_unreachable());
+        if is_unreachable { Health::Unhealthy } else { lock(&self.condition).health }
+    }
+
+    pub fn close(&self) {
+        self.removed.cancel();
+        self.idle.clear();
+    }
+
+    /// Does `work`, unless the backend leaves its pool first.
+    pub async fn while_member<T>(&self, work: impl Future<Output = io::Result<T>>) -> io::Result<T> {
+        tokio::select! {
+            biased;
+            () = self.removed.cancelled() => Err(io::Error::other("the backend has left its pool")),
+            result = work => result,
+        }
+    }
+
+    /// A failure makes the backend unhealthy.
+    pub async fn connect(&self, sockets: &Sockets, patience: Duration) -> io::Result<Box<dyn Stream>> {
+        let connect = async {
+            if let Some(peer) = &self.peer {
+                return Ok(Box::new(peer.open(&self.id).await?) as Box<dyn Stream>);
+            }
+            let socket = sockets.create(Some(&self.namespace), self.address).await?;
+            socket.set_nodelay(true)?;
+            Ok(Box::new(socket.connect(self.address).await?))
+        };
+        let result = timeout(patience, self.while_member(connect)).await;
+        result.unwrap_or_else(|_| Err(io::ErrorKind::TimedOut.into())).inspect_err(|error| self.fail(error))
+    }
+
+    pub fn fail(&self, error: &io::Error) {
+        let before = std::mem::replace(&mut lock(&self.condition).health, Health::Unhealthy);
+        if before != Health::Unhealthy && !self.removed.is_cancelled() {
+            tracing::info!(backend = self.id, %error, "a backend is unhealthy");
+        }
+        self.idle.clear();
+    }
+}

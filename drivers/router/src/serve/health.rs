@@ -1,0 +1,108 @@
+//! Active health checks. Their cost follows the traffic, not the number of pools.
+
+use std::{io, sync::Arc, time::Duration};
+
+use hyper::{Request, header};
+use scp_model::routing::Check;
+use tokio::time::{Instant, sleep, timeout};
+
+use super::{
+    Server,
+    backend::Backend,
+    http::upstream::{self, RequestBody},
+    pool::{LAST_CONNECT_TIMEOUT, Pool},
+};
+use crate::{Health, lock};
+
+const TICK: Duration = Duration::from_millis(500);
+const INTERVAL: Duration = Duration::from_secs(2);
+/// A pool is in use for this long after a request.
+const IN_USE: Duration = Duration::from_secs(60);
+/// Pools that are not in use are checked rarely, and only a few in each tick.
+const UNUSED_INTERVAL: Duration = Duration::from_secs(30);
+const UNUSED_PER_TICK: usize = 4;
+const RESPONSE_TIMEOUT: Duration = Duration::from_secs(3);
+
+pub(super) async fn run(server: &Arc<Server>) {
+    loop {
+        sleep(TICK).await;
+        let (table, now) = (server.table(), Instant::now());
+        let mut unused = Vec::new();
+        for pool in table.pools.values() {
+            pool.backends().for_each(|backend| backend.idle.expire(now));
+            let mut usage = lock(&pool.usage);
+            if std::mem::take(&mut usage.is_used) || pool.backends().any(|backend| backend.active() > 0) {
+                usage.used_at = Some(now);
+            }
+            let (checked_at, is_in_use) =
+                (usage.checked_at, usage.used_at.is_some_and(|at| now - at < IN_USE));
+            drop(usage);
+            if is_in_use && checked_at.is_none_or(|at| now - at >= INTERVAL) {
+                check_pool(server, pool, now);
+            } else if checked_at.is_none_or(|at| now - at >= UNUSED_INTERVAL) {
+                unused.push((checked_at, pool));
+            }
+        }
+        unused.sort_unstable_by_key(|(checked_at, _)| *checked_at);
+        unused.iter().take(UNUSED_PER_TICK).for_each(|(_, pool)| check_pool(server, pool, now));
+    }
+}
+
+fn check_pool(server: &Arc<Server>, pool: &Arc<Pool>, now: Instant) {
+    lock(&pool.usage).checked_at = Some(now);
+    for member in pool.members.iter().filter(|member| !member.is_draining) {
+        let mut condition = lock(&member.backend.condition);
+        // A response to a client proves as much as these two kinds of check.
+        let is_proven = std::mem::take(&mut condition.has_responded)
+            && condition.health == Health::Healthy
+            && matches!(pool.check, Check::Connect | Check::Responds { .. });
+        if !is_proven && !std::mem::replace(&mut condition.is_being_checked, true) {
+            tokio::spawn(check_backend(server.clone(), pool.clone(), member.backend.clone()));
+        }
+    }
+}
+
+async fn check_backend(server: Arc<Server>, pool: Arc<Pool>, backend: Arc<Backend>) {
+    let result = probe(&server, &pool, &backend).await;
+    let mut condition = lock(&backend.condition);
+    condition.is_being_checked = false;
+    let was_slow = std::mem::replace(&mut condition.was_slow, matches!(result, Ok(Outcome::Slow)));
+    let error = match result {
+        Ok(Outcome::Passed) => return condition.health = Health::Healthy,
+        // One slow page is no reason to move everybody's sessions.
+        Ok(Outcome::Slow) if !was_slow => return,
+        Ok(Outcome::Slow) => io::Error::other("two health checks got no response in time"),
+        Err(error) => error,
+    };
+    drop(condition);
+    backend.fail(&error);
+}
+
+enum Outcome {
+    Passed,
+    Slow,
+}
+
+async fn probe(server: &Server, pool: &Pool, backend: &Arc<Backend>) -> io::Result<Outcome> {
+    let stream = backend.connect(&server.sockets, LAST_CONNECT_TIMEOUT).await?;
+    let (Check::Responds { host, path } | Check::Succeeds { host, path }) = &pool.check else {
+        return Ok(Outcome::Passed);
+    };
+    let request = Request::get(if path.is_empty() { "/" } else { path })
+        .header(header::HOST, if host.is_empty() { backend.address.to_string() } else { host.clone() })
+        .header(header::USER_AGENT, "scp-router-health-check")
+        .header(header::CONNECTION, "close")
+        .header("x-forwarded-proto", "https")
+        .body(RequestBody::default())
+        .map_err(io::Error::other)?;
+    let exchange = async {
+        let mut sender = upstream::handshake(server, backend, stream, pool.has_inner_tls, false).await?;
+        sender.send_request(request).await.map_err(io::Error::other)
+    };
+    let Ok(response) = timeout(RESPONSE_TIMEOUT, exchange).await else { return Ok(Outcome::Slow) };
+    let status = response?.status();
+    if matches!(pool.check, Check::Succeeds { .. }) && !status.is_success() && !status.is_redirection() {
+        return Err(io::Error::other(format!("the health check got the status {status}")));
+    }
+    Ok(Outcome::Passed)
+}

@@ -1,0 +1,169 @@
+//! Sends a request to a backend, and to another one where that is safe.
+
+use std::{pin::pin, sync::Arc};
+
+use hyper::{
+    Method, Request, Response,
+    body::{Body, Incoming},
+    header::{self, HeaderValue},
+    http::request::Parts,
+};
+use tokio::time::timeout;
+
+use super::{
+    Client, headers,
+    pages::Failure,
+    response::Record,
+    upstream::{self, Connection, RequestBody, Upload},
+};
+use crate::{
+    lock,
+    serve::{
+        backend::Lease,
+        pool::{Choice, Pool},
+    },
+};
+
+const BACKENDS_TRIED_MAX: usize = 8;
+/// A request that crashes its backend must not crash them all.
+const BACKENDS_SENT_TO_MAX: usize = 2;
+
+pub(super) struct Forward<'a> {
+    client: &'a Client,
+    host: &'a str,
+    head: Parts,
+    /// None once a backend may have read from it.
+    body: Option<RequestBody>,
+    upload: Option<Arc<Upload>>,
+    /// It may be sent twice.
+    is_repeatable: bool,
+    is_websocket: bool,
+}
+
+pub(super) struct Forwarded {
+    pub response: Response<Incoming>,
+    pub lease: Lease,
+    pub reusable: Option<Connection>,
+    /// The sticky cookie's name, if the client does not have it for this backend.
+    pub new_cookie: Option<String>,
+}
+
+enum Failed {
+    /// The backend has seen nothing of the request.
+    NotSent,
+    Sent,
+    Finally(Failure),
+}
+
+impl<'a> Forward<'a> {
+    pub fn new(
+        client: &'a Client,
+        host: &'a str,
+        mut head: Parts,
+        body: RequestBody,
+        is_websocket: bool,
+    ) -> Self {
+        let is_repeatable = matches!(head.method, Method::GET | Method::HEAD) && body.is_end_stream();
+        if is_websocket {
+            headers::set_websocket(&mut head.headers);
+        } else if !is_repeatable {
+            headers::set_close(&mut head.headers);
+        }
+        if !body.is_end_stream() && !head.headers.contains_key(header::CONTENT_LENGTH) {
+            head.headers.insert(header::TRANSFER_ENCODING, HeaderValue::from_static("chunked"));
+        }
+        Self { client, host, head, upload: body.upload(), body: Some(body), is_repeatable, is_websocket }
+    }
+
+    pub async fn run(mut self, record: &mut Record) -> Result<Forwarded, Failure> {
+        let (mut tried, mut sent, mut failure) = (Vec::new(), 0, Failure::NoBackend);
+        while tried.len() < BACKENDS_TRIED_MAX && sent < BACKENDS_SENT_TO_MAX {
+            // Looked up each time: the failure may be due to a new configuration.
+            let table = self.client.server.table();
+            let Some(pool) = table.route(self.host, self.head.uri.path()).and_then(|it| it.pool.clone())
+            else {
+                break;
+            };
+            drop(table);
+            let sticky = pool.cookie.as_ref().and_then(|name| headers::cookie(&self.head.headers, name));
+            let Some(choice) = pool.choose(&tried, sticky) else { break };
+            let has_cookie = sticky == Some(&choice.lease.cookie);
+            record.backend = Some(choice.lease.clone());
+            match self.attempt(&pool, &choice).await {
+                Ok((response, connection)) => {
+                    lock(&choice.lease.condition).has_responded = true;
+                    let reusable = self.may_share_connection().then_some(connection);
+                    let new_cookie = if has_cookie { None } else { pool.cookie.clone() };
+                    return Ok(Forwarded { response, lease: choice.lease, reusable, new_cookie });
+                }
+                Err(Failed::NotSent) => failure = Failure::Unreachable,
+                Err(Failed::Sent) if self.is_repeatable => (sent, failure) = (sent + 1, Failure::BadResponse),
+                Err(Failed::Sent) => return Err(Failure::BadResponse),
+                Err(Failed::Finally(failure)) => return Err(failure),
+            }
+            tried.push(choice.lease.clone());
+        }
+        Err(failure)
+    }
+
+    /// A backend may close an idle connection just as a request is sent, and only a repeatable request survives that.
+    fn may_share_connection(&self) -> bool {
+        self.is_repeatable && !self.is_websocket
+    }
+
+    async fn attempt(
+        &mut self,
+        pool: &Pool,
+        choice: &Choice,
+    ) -> Result<(Response<Incoming>, Connection), Failed> {
+        let backend = &choice.lease;
+        if self.may_share_connection()
+            && let Some(mut connection) = backend.idle.take(pool.has_inner_tls).await
+        {
+            match self.send(&mut connection).await {
+                Ok(response) => return Ok((response, connection)),
+                Err(Failed::NotSent | Failed::Sent) => {}
+                Err(failed) => return Err(failed),
+            }
+        }
+        let server = &self.client.server;
+        // Boxed: it is large, and most requests do not need it.
+        let connect = Box::pin(async {
+            let stream = backend.connect(&server.sockets, choice.connect_timeout).await?;
+            upstream::handshake(server, backend, stream, pool.has_inner_tls, self.is_websocket).await
+        });
+        let sender = connect.await.map_err(|_| Failed::NotSent)?;
+        let mut connection = Connection { sender, has_tls: pool.has_inner_tls };
+        Ok((self.send(&mut connection).await?, connection))
+    }
+
+    async fn send(&mut self, connection: &mut Connection) -> Result<Response<Incoming>, Failed> {
+        let mut request = Request::new(self.body.take().unwrap_or_default());
+        *request.method_mut() = self.head.method.clone();
+        *request.uri_mut() = self.head.uri.clone();
+        *request.headers_mut() = self.head.headers.clone();
+        let mut response = pin!(connection.sender.try_send_request(request));
+        let limits = &self.client.server.settings.limits;
+        let state = || self.upload.as_ref().map(|upload| upload.state()).unwrap_or_default();
+        // The time limits apply between pieces of the request's body, so an upload may take any time.
+        let mut error = loop {
+            let before = state();
+            let patience = if before.is_in_progress { limits.idle_time } else { limits.response_time };
+            match timeout(patience, &mut response).await {
+                Ok(Ok(response)) => return Ok(response),
+                Ok(Err(error)) => break error,
+                Err(_) if state() != before => {}
+                Err(_) if before.awaits_client => return Err(Failed::Finally(Failure::SlowBody)),
+                Err(_) => return Err(Failed::Finally(Failure::Timeout)),
+            }
+        };
+        match error.take_message() {
+            Some(unsent) => {
+                self.body = Some(unsent.into_body());
+                Err(Failed::NotSent)
+            }
+            None if state().has_failed => Err(Failed::Finally(Failure::BadBody)),
+            None => Err(Failed::Sent),
+        }
+    }
+}

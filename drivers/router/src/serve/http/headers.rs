@@ -1,0 +1,151 @@
+//! The headers that the router reads, removes and sets.
+
+use std::borrow::Cow;
+
+use hyper::{
+    HeaderMap, Uri, Version,
+    header::{self, HeaderName, HeaderValue},
+    http::request::Parts,
+};
+
+use super::{Client, Scheme};
+
+const FORWARDED_FOR: HeaderName = HeaderName::from_static("x-forwarded-for");
+const FORWARDED_PROTO: HeaderName = HeaderName::from_static("x-forwarded-proto");
+const FORWARDED_HOST: HeaderName = HeaderName::from_static("x-forwarded-host");
+const FORWARDED_PORT: HeaderName = HeaderName::from_static("x-forwarded-port");
+
+/// The host that a request names.
+pub(super) struct Host<'a> {
+    /// In lower case, without a port or a final dot.
+    pub name: Cow<'a, str>,
+    port: Option<&'a str>,
+}
+
+/// The `Host` for the backend. None: it is missing or ambiguous.
+pub(super) fn authority(head: &Parts) -> Option<HeaderValue> {
+    let mut hosts = head.headers.get_all(header::HOST).iter();
+    match (head.uri.authority(), hosts.next(), hosts.next()) {
+        (_, _, Some(_)) => None,
+        (Some(authority), ..) => authority.as_str().try_into().ok(),
+        (None, host, _) => host.cloned(),
+    }
+}
+
+impl<'a> Host<'a> {
+    pub fn parse(authority: &'a HeaderValue) -> Option<Self> {
+        let text = authority.to_str().ok()?;
+        let (name, port) = match text.rsplit_once(':') {
+            Some((name, port)) if !text.ends_with(']') => (name, Some(port)),
+            _ => (text, None),
+        };
+        let is_port = |port: &str| port.bytes().all(|it| it.is_ascii_digit()) && port.parse::<u16>().is_ok();
+        let name = name.strip_suffix('.').unwrap_or(name);
+        let has_capitals = name.bytes().any(|it| it.is_ascii_uppercase());
+        let name = if has_capitals { name.to_ascii_lowercase().into() } else { Cow::Borrowed(name) };
+        (!name.is_empty() && port.is_none_or(is_port)).then_some(Self { name, port })
+    }
+}
+
+fn tokens<'a>(headers: &'a HeaderMap, name: &HeaderName) -> impl Iterator<Item = &'a str> {
+    headers.get_all(name).iter().filter_map(|it| it.to_str().ok()).flat_map(|it| it.split(',')).map(str::trim)
+}
+
+/// Other upgrades are ignored: after one to `h2c`, a client could send the backend any `X-Forwarded-For`.
+pub(super) fn wants_websocket(head: &Parts) -> bool {
+    let has = |name, token| tokens(&head.headers, &name).any(|it| it.eq_ignore_ascii_case(token));
+    head.version == Version::HTTP_11
+        && has(header::UPGRADE, "websocket")
+        && has(header::CONNECTION, "upgrade")
+}
+
+pub(super) fn set_websocket(headers: &mut HeaderMap) {
+    headers.insert(header::CONNECTION, HeaderValue::from_static("Upgrade"));
+    headers.insert(header::UPGRADE, HeaderValue::from_static("websocket"));
+}
+
+pub(super) fn set_close(headers: &mut HeaderMap) {
+    headers.insert(header::CONNECTION, HeaderValue::from_static("close"));
+}
+
+fn is_hop_by_hop(name: &str) -> bool {
+    matches!(
+        name,
+        "connection"
+            | "keep-alive"
+            | "proxy-authenticate"
+            | "proxy-authorization"
+            | "proxy-connection"
+            | "te"
+            | "trailer"
+            | "transfer-encoding"
+            | "upgrade"
+    )
+}
+
+/// Applications trust these to come from the router. CGI reads `_` as `-`, and turns `Proxy` into `HTTP_PROXY`.
+fn is_reserved(name: &str) -> bool {
+    let name = if name.contains('_') { name.replace('_', "-").into() } else { Cow::Borrowed(name) };
+    name.starts_with("x-forwarded-") || matches!(&*name, "forwarded" | "x-real-ip" | "proxy")
+}
+
+/// Removes the hop-by-hop headers, those that `Connection` names, and those that `is_unwanted`.
+fn remove(headers: &mut HeaderMap, is_unwanted: impl Fn(&str) -> bool) {
+    let is_chunked = headers.contains_key(header::TRANSFER_ENCODING);
+    let listed: Vec<&str> = tokens(headers, &header::CONNECTION).collect();
+    let is_removed = |name: &str| {
+        is_hop_by_hop(name)
+            || is_unwanted(name)
+            || (is_chunked && name == "content-length")
+            || listed.iter().any(|it| it.eq_ignore_ascii_case(name))
+    };
+    for name in headers.keys().filter(|name| is_removed(name.as_str())).cloned().collect::<Vec<_>>() {
+        headers.remove(name);
+    }
+}
+
+/// Turns a client's request into one for a backend.
+pub(super) fn prepare_request(head: &mut Parts, client: &Client, authority: &HeaderValue, host: &Host<'_>) {
+    let headers = &mut head.headers;
+    // hyper answers `Expect` itself when the body is first read.
+    remove(headers, |name| is_reserved(name) || name == "expect");
+    if headers.get_all(header::COOKIE).iter().nth(1).is_some() {
+        let cookies: Vec<&[u8]> = headers.get_all(header::COOKIE).iter().map(HeaderValue::as_bytes).collect();
+        if let Ok(joined) = HeaderValue::from_bytes(&cookies.join(&b"; "[..])) {
+            headers.insert(header::COOKIE, joined);
+        }
+    }
+    let (scheme, default_port) = match client.scheme {
+        Scheme::Http => ("http", "80"),
+        Scheme::Https => ("https", "443"),
+    };
+    let port = host.port.and_then(|port| port.try_into().ok());
+    headers.insert(header::HOST, authority.clone());
+    headers.insert(FORWARDED_FOR, client.address.clone());
+    headers.insert(FORWARDED_PROTO, HeaderValue::from_static(scheme));
+    headers.insert(FORWARDED_HOST, authority.clone());
+    headers.insert(FORWARDED_PORT, port.unwrap_or_else(|| HeaderValue::from_static(default_port)));
+    if head.uri.authority().is_some() {
+        head.uri = head.uri.path_and_query().cloned().map(Uri::from).unwrap_or_default();
+    }
+    head.version = Version::HTTP_11;
+}
+
+pub(super) fn prepare_response(headers: &mut HeaderMap) {
+    remove(headers, |_| false);
+}
+
+/// The value of a cookie, after [`prepare_request`]. Other cookies may hold any bytes.
+pub(super) fn cookie<'a>(headers: &'a HeaderMap, name: &str) -> Option<&'a str> {
+    let mut cookies = headers.get(header::COOKIE)?.as_bytes().split(|byte| *byte == b';');
+    let value = cookies.find_map(|it| it.trim_ascii().strip_prefix(name.as_bytes())?.strip_prefix(b"="))?;
+    str::from_utf8(value).ok()
+}
+
+/// Browsers drop a `Secure` cookie that comes over plain HTTP.
+pub(super) fn set_cookie(headers: &mut HeaderMap, name: &str, value: &str, scheme: Scheme) {
+    let secure = if scheme == Scheme::Https { "; Secure" } else { "" };
+    if let Ok(cookie) = format!("{name}={value}; Path=/{secure}; HttpOnly; SameSite=Lax").try_into() {
+        headers.append(header::SET_COOKIE, cookie);
+    }
+}

@@ -1,0 +1,82 @@
+//! The responses that the router makes itself.
+
+use bytes::Bytes;
+use hyper::{
+    Method, Response, StatusCode,
+    header::{self, HeaderValue},
+    http::request::Parts,
+};
+
+use super::response::Content;
+
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(super) enum Failure {
+    BadHost,
+    Connect,
+    NoRoute,
+    BadBody,
+    SlowBody,
+    NoBackend,
+    Unreachable,
+    BadResponse,
+    Timeout,
+}
+
+pub(super) fn error(failure: Failure, host: &str) -> Response<Content> {
+    let host = escape(host);
+    let (status, text) = match failure {
+        Failure::BadHost => (StatusCode::BAD_REQUEST, "The request has no valid Host header.".to_owned()),
+        Failure::Connect => (StatusCode::NOT_IMPLEMENTED, "This server is not a forward proxy.".to_owned()),
+        Failure::NoRoute => {
+            (StatusCode::NOT_FOUND, format!("No application is published at this address of {host}."))
+        }
+        Failure::BadBody => (StatusCode::BAD_REQUEST, "The request's body is incomplete.".to_owned()),
+        Failure::SlowBody => (StatusCode::REQUEST_TIMEOUT, "The request's body stopped arriving.".to_owned()),
+        Failure::NoBackend => {
+            (StatusCode::SERVICE_UNAVAILABLE, format!("{host} is not running. Please try again later."))
+        }
+        Failure::Unreachable => {
+            (StatusCode::BAD_GATEWAY, format!("{host} cannot be reached. Please try again later."))
+        }
+        Failure::BadResponse => (StatusCode::BAD_GATEWAY, format!("{host} sent no valid response.")),
+        Failure::Timeout => (StatusCode::GATEWAY_TIMEOUT, format!("{host} did not respond in time.")),
+    };
+    let page = format!(
+        "<!doctype html>\n<html lang=\"en\"><title>{status}</title>\n<h1>{status}</h1>\n<p>{text}</p></html>\n"
+    );
+    respond(status, "text/html; charset=utf-8", page)
+}
+
+pub(super) fn challenge(key_authorization: &str) -> Response<Content> {
+    respond(StatusCode::OK, "text/plain", key_authorization.to_owned())
+}
+
+pub(super) fn redirect(head: &Parts, host: &str, https_port: Option<u16>) -> Response<Content> {
+    let port = https_port.filter(|port| *port != 443).map(|port| format!(":{port}")).unwrap_or_default();
+    let target = head.uri.path_and_query().map(|it| it.as_str()).filter(|it| it.starts_with('/'));
+    let Ok(location) = format!("https://{host}{port}{}", target.unwrap_or("/")).try_into() else {
+        return error(Failure::BadHost, host);
+    };
+    // 308 keeps the method and the body; 301 is understood by every old client.
+    let is_read = matches!(head.method, Method::GET | Method::HEAD);
+    let status = if is_read { StatusCode::MOVED_PERMANENTLY } else { StatusCode::PERMANENT_REDIRECT };
+    let mut response = respond(status, "text/plain", String::new());
+    response.headers_mut().insert(header::LOCATION, location);
+    response
+}
+
+fn respond(status: StatusCode, content_type: &'static str, text: String) -> Response<Content> {
+    let mut response = Response::new(Content::Own(Bytes::from(text).into()));
+    *response.status_mut() = status;
+    response.headers_mut().insert(header::CONTENT_TYPE, HeaderValue::from_static(content_type));
+    response.headers_mut().insert(header::CACHE_CONTROL, HeaderValue::from_static("no-store"));
+    response
+}
+
+fn escape(text: &str) -> String {
+    let escape = |letter: char| match letter {
+        '<' | '>' | '&' | '"' | '\'' => format!("&#{};", u32::from(letter)),
+        _ => letter.to_string(),
+    };
+    text.chars().take(255).map(escape).collect()
+}

@@ -1,0 +1,153 @@
+//! The listening TCP sockets. What a socket serves is looked up for each connection, so a change does not rebind it.
+
+use std::{collections::BTreeMap, fmt, io, net::SocketAddr, sync::Arc, time::Duration};
+
+use rustix::net::sockopt;
+use serde::{Deserialize, Serialize};
+use tokio::{net::TcpListener, time::sleep};
+use tokio_util::task::AbortOnDropHandle;
+
+use super::{
+    ACCEPT_RETRY_DELAY, Server,
+    http::{self, Scheme},
+    sockets::namespace_id,
+    tcp,
+};
+
+const BACKLOG: u32 = 4096;
+
+#[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
+pub(super) struct Endpoint {
+    pub namespace: Option<String>,
+    pub address: SocketAddr,
+}
+
+impl fmt::Display for Endpoint {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        write!(f, "port {} of {}", self.address.port(), self.address.ip())?;
+        self.namespace.iter().try_for_each(|name| write!(f, " in the namespace {name}"))
+    }
+}
+
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub(super) enum Service {
+    Web(Scheme),
+    Pool(String),
+}
+
+#[derive(Clone)]
+pub(super) struct Bound {
+    pub socket: Arc<TcpListener>,
+    pub namespace_id: Option<u64>,
+}
+
+struct Listener {
+    bound: Bound,
+    task: AbortOnDropHandle<()>,
+}
+
+#[derive(Default)]
+pub(super) struct Listeners {
+    open: BTreeMap<Endpoint, Listener>,
+    /// From the previous process, until the first configuration.
+    pub inherited: BTreeMap<Endpoint, Bound>,
+    problems: Vec<String>,
+}
+
+impl Listeners {
+    pub fn problems(&self) -> &[String] {
+        &self.problems
+    }
+
+    pub fn bound(&self) -> Vec<(Endpoint, Bound)> {
+        self.open.iter().map(|(endpoint, listener)| (endpoint.clone(), listener.bound.clone())).collect()
+    }
+
+    /// Closes the sockets that are no longer configured, and binds the missing ones.
+    pub async fn reconcile(&mut self, server: &Arc<Server>) {
+        let (table, is_retired) = (server.table(), server.retired.is_cancelled());
+        let mut ids = BTreeMap::new();
+        let mut wanted = BTreeMap::new();
+        for endpoint in table.services.keys().filter(|_| !is_retired) {
+            match endpoint.namespace.as_deref().map(|it| *ids.entry(it).or_insert_with(|| namespace_id(it))) {
+                Some(None) => None,
+                id => wanted.insert(endpoint, id.flatten()),
+            };
+        }
+        let is_stale = |(endpoint, listener): &(&Endpoint, &Listener)| {
+            wanted.get(endpoint) != Some(&listener.bound.namespace_id)
+        };
+        for endpoint in self.open.iter().filter(is_stale).map(|it| it.0.clone()).collect::<Vec<_>>() {
+            if let Some(Listener { task, .. }) = self.open.remove(&endpoint) {
+                task.abort();
+                // Its port may be needed right away.
+                let _ = task.await;
+            }
+        }
+        let mut inherited = std::mem::take(&mut self.inherited);
+        inherited.retain(|endpoint, bound| wanted.get(endpoint) == Some(&bound.namespace_id));
+        self.problems.clear();
+        for (endpoint, namespace_id) in wanted {
+            if self.open.contains_key(endpoint) {
+                continue;
+            }
+            let socket = match inherited.remove(endpoint) {
+                Some(bound) => Ok(bound.socket),
+                None => bind(server, endpoint).await.map(Arc::new),
+            };
+            match socket {
+                Ok(socket) => {
+                    let task = tokio::spawn(accept(server.clone(), endpoint.clone(), socket.clone()));
+                    let (bound, task) = (Bound { socket, namespace_id }, AbortOnDropHandle::new(task));
+                    self.open.insert(endpoint.clone(), Listener { bound, task });
+                }
+                Err(error) if error.kind() == io::ErrorKind::NotFound => {}
+                Err(error) => self.problems.push(describe(endpoint, &error)),
+            }
+        }
+    }
+}
+
+fn describe(endpoint: &Endpoint, error: &io::Error) -> String {
+    if error.kind() != io::ErrorKind::AddrInUse {
+        return format!("the router cannot listen on {endpoint}: {error}");
+    }
+    let namespace = endpoint.namespace.as_ref().map(|name| format!(" -N {name}")).unwrap_or_default();
+    let port = endpoint.address.port();
+    format!(
+        "the router cannot listen on {endpoint}: the port is in use; `ss{namespace} -ltnp sport = :{port}` shows by which program"
+    )
+}
+
+async fn bind(server: &Server, endpoint: &Endpoint) -> io::Result<TcpListener> {
+    let socket = server.sockets.create(endpoint.namespace.as_deref(), endpoint.address).await?;
+    socket.set_reuseaddr(true)?;
+    // A floating IP is bound before it arrives.
+    if endpoint.address.is_ipv4() {
+        sockopt::set_ip_freebind(&socket, true)?;
+    } else {
+        sockopt::set_ipv6_freebind(&socket, true)?;
+    }
+    // Accepted sockets inherit these. The probes find a client that has vanished.
+    socket.set_nodelay(true)?;
+    socket.set_keepalive(true)?;
+    sockopt::set_tcp_keepidle(&socket, Duration::from_secs(60))?;
+    sockopt::set_tcp_keepintvl(&socket, Duration::from_secs(10))?;
+    socket.bind(endpoint.address)?;
+    socket.listen(BACKLOG)
+}
+
+async fn accept(server: Arc<Server>, endpoint: Endpoint, socket: Arc<TcpListener>) {
+    loop {
+        let Ok((stream, from)) = socket.accept().await else {
+            sleep(ACCEPT_RETRY_DELAY).await;
+            continue;
+        };
+        let address = from.ip().to_canonical();
+        match server.table().services.get(&endpoint) {
+            Some(Service::Web(scheme)) => http::spawn(&server, Box::new(stream), *scheme, address),
+            Some(Service::Pool(name)) => tcp::spawn(&server, stream, name.clone(), address),
+            None => {}
+        }
+    }
+}

@@ -1,0 +1,86 @@
+//! The server of `router.sock`. The protocol is in [`crate::control`].
+
+use std::{fs, io, net::IpAddr, os::unix::fs::PermissionsExt, path::Path, sync::Arc};
+
+use scp_host::gateway::{self, reply};
+use tokio::{
+    net::{UnixListener, UnixStream},
+    time::sleep,
+};
+
+use super::{
+    ACCEPT_RETRY_DELAY, Server, handover,
+    http::{self, Scheme},
+    tcp, tunnel,
+};
+use crate::control::{self, TUNNEL};
+
+/// Replaces the previous process's socket in one step.
+pub(super) fn bind(run: &Path) -> io::Result<UnixListener> {
+    let temporary = run.join("router.new");
+    let _ = fs::remove_file(&temporary);
+    let listener = UnixListener::bind(&temporary)?;
+    fs::set_permissions(&temporary, fs::Permissions::from_mode(0o600))?;
+    fs::rename(&temporary, control::socket(run))?;
+    Ok(listener)
+}
+
+pub(super) async fn accept(server: &Arc<Server>, listener: UnixListener) {
+    loop {
+        let Ok((stream, _)) = listener.accept().await else {
+            sleep(ACCEPT_RETRY_DELAY).await;
+            continue;
+        };
+        let served = serve(server.clone(), stream);
+        tokio::spawn(async {
+            if let Err(error) = served.await {
+                tracing::debug!(%error, "a connection to the router's socket failed");
+            }
+        });
+    }
+}
+
+async fn serve(server: Arc<Server>, mut stream: UnixStream) -> io::Result<()> {
+    let counted = server.connections.token();
+    let line = gateway::read_request(&mut stream).await?;
+    match line.split_once(' ').unwrap_or((&line, "")) {
+        ("pool", name) => relay(stream, tcp::open_pool(&server, name).await).await,
+        ("backend", id) => relay(stream, tcp::open_local(&server, id).await).await,
+        _ if line == TUNNEL => {
+            reply(&mut stream, &Ok(())).await?;
+            tunnel::serve(&server, stream).await.map_err(io::Error::other)
+        }
+        (scheme @ ("http" | "https"), address) => {
+            let scheme = if scheme == "http" { Scheme::Http } else { Scheme::Https };
+            let address: IpAddr = address.parse().map_err(io::Error::other)?;
+            http::spawn(&server, Box::new(stream), scheme, address.to_canonical());
+            Ok(())
+        }
+        ("status", "") => control::send(&mut stream, &server.status().await?).await,
+        ("stats", "") => control::send(&mut stream, &server.stats()).await,
+        ("configure", "") => {
+            let result = server.configure(control::read_message(&mut stream).await?).await;
+            let mut status = server.status().await?;
+            status
+                .problems
+                .extend(result.err().map(|it| format!("the router rejects its configuration: {it}")));
+            control::send(&mut stream, &status).await
+        }
+        ("watch", "") => {
+            drop(counted);
+            handover::publish(&server, stream).await
+        }
+        ("takeover", "") => handover::hand_over(&server, stream).await,
+        _ => reply(&mut stream, &Err(io::Error::other(format!("unknown request {line:?}")))).await,
+    }
+}
+
+async fn relay(mut stream: UnixStream, opened: io::Result<tcp::Opened>) -> io::Result<()> {
+    match opened {
+        Ok(opened) => {
+            reply(&mut stream, &Ok(())).await?;
+            opened.relay(stream, None).await
+        }
+        Err(error) => reply(&mut stream, &Err(error)).await,
+    }
+}

@@ -1,0 +1,132 @@
+//! The router's process.
+
+mod access_log;
+mod backend;
+mod clients;
+mod handover;
+mod health;
+mod http;
+mod listeners;
+mod local;
+mod pool;
+mod sockets;
+mod table;
+mod tcp;
+mod tls;
+mod tunnel;
+
+use std::{io, path::PathBuf, sync::Arc, time::Duration};
+
+use scp_model::NodeId;
+use serde::{Deserialize, Serialize};
+use tokio::{
+    sync::{Mutex, watch},
+    time::{sleep, timeout},
+};
+use tokio_rustls::{TlsAcceptor, TlsConnector};
+use tokio_util::{sync::CancellationToken, task::TaskTracker};
+
+use self::{access_log::AccessLog, clients::Clients, listeners::Listeners, sockets::Sockets, table::Table};
+use crate::{Limits, Stats, control::Status};
+
+/// Namespaces come and go, and ports become free.
+const REBIND_INTERVAL: Duration = Duration::from_millis(250);
+/// After `accept` has failed, as a rule for lack of file descriptors.
+const ACCEPT_RETRY_DELAY: Duration = Duration::from_millis(50);
+
+/// The process's argument.
+#[derive(Debug, Clone, Serialize, Deserialize)]
+pub(crate) struct Settings {
+    pub run: PathBuf,
+    pub logs: PathBuf,
+    pub identity: PathBuf,
+    pub me: NodeId,
+    pub gate_port: u16,
+    pub limits: Limits,
+}
+
+struct Server {
+    settings: Settings,
+    table: watch::Sender<Arc<Table>>,
+    /// Held while the configuration changes.
+    listeners: Mutex<Listeners>,
+    sockets: Sockets,
+    clients: Arc<Clients>,
+    log: AccessLog,
+    acceptor: TlsAcceptor,
+    connector: TlsConnector,
+    /// A newer process has taken over.
+    retired: CancellationToken,
+    /// What a retired process waits for.
+    connections: TaskTracker,
+}
+
+/// Serves until a newer process has taken over and the connections have ended.
+pub(crate) async fn run(settings: Settings) -> io::Result<()> {
+    let table = watch::Sender::<Arc<Table>>::default();
+    let server = Arc::new(Server {
+        listeners: Mutex::default(),
+        sockets: Sockets::start()?,
+        clients: Clients::new(&settings.limits),
+        log: AccessLog::new(settings.logs.clone()),
+        acceptor: tls::acceptor(table.subscribe())?,
+        connector: tls::connector()?,
+        retired: CancellationToken::new(),
+        connections: TaskTracker::new(),
+        settings,
+        table,
+    });
+    let predecessor = handover::inherit(&server).await;
+    let socket = local::bind(&server.settings.run)?;
+    if let Some(predecessor) = predecessor {
+        predecessor.retire().await;
+    }
+    // In one task with the exit, so that a panic in any of them ends the process and a new one is started.
+    tokio::select! {
+        () = local::accept(&server, socket) => {}
+        () = server.rebind() => {}
+        () = health::run(&server) => {}
+        () = server.log.run() => {}
+        () = handover::drain(&server) => {}
+    }
+    let _ = timeout(Duration::from_secs(1), server.log.flush()).await;
+    Ok(())
+}
+
+impl Server {
+    fn table(&self) -> Arc<Table> {
+        self.table.borrow().clone()
+    }
+
+    async fn configure(self: &Arc<Self>, json: Vec<u8>) -> io::Result<()> {
+        let mut listeners = self.listeners.lock().await;
+        let (server, old) = (self.clone(), self.table());
+        // Parsing many keys takes a while.
+        let build = tokio::task::spawn_blocking(move || Table::build(json, &old, &server.settings));
+        let table = Arc::new(build.await??);
+        self.table.send_replace(table.clone()).close_backends_missing_from(&table);
+        listeners.reconcile(self).await;
+        Ok(())
+    }
+
+    async fn rebind(self: &Arc<Self>) {
+        loop {
+            sleep(REBIND_INTERVAL).await;
+            self.listeners.lock().await.reconcile(self).await;
+        }
+    }
+
+    /// Needs both threads that a client's request needs.
+    async fn status(&self) -> io::Result<Status> {
+        self.sockets.probe().await?;
+        let listeners = self.listeners.lock().await;
+        let table = self.table();
+        let problems = listeners.problems().iter().chain(&table.problems).cloned().collect();
+        Ok(Status { pid: std::process::id(), digest: table.digest.clone(), problems })
+    }
+
+    fn stats(&self) -> Stats {
+        let pools = self.table().pools.iter().map(|(name, pool)| (name.clone(), pool.stats())).collect();
+        Stats { connections: self.clients.count(), refused_connections: self.clients.refused(), pools }
+    }
+}

@@ -1,0 +1,109 @@
+//! A pool: chooses a backend, and counts requests.
+
+use std::{
+    sync::{Arc, Mutex},
+    time::Duration,
+};
+
+use scp_model::routing::{self, Check};
+use tokio::time::Instant;
+
+use super::backend::{Backend, Lease};
+use crate::{BackendStats, Health, LATENCY_BOUNDS_MS, PoolStats, digest, lock};
+
+/// A dead server sends no reset, so only time tells.
+pub(super) const CONNECT_TIMEOUT: Duration = Duration::from_secs(1);
+/// When no other healthy backend is left, a slow one is better than an error.
+pub(super) const LAST_CONNECT_TIMEOUT: Duration = Duration::from_secs(3);
+
+pub(super) struct Member {
+    pub backend: Arc<Backend>,
+    pub is_draining: bool,
+}
+
+pub(super) struct Pool {
+    pub members: Vec<Member>,
+    pub check: Check,
+    pub has_inner_tls: bool,
+    /// The sticky cookie's name. It differs between pools, because one host may have several.
+    pub cookie: Option<String>,
+    pub usage: Arc<Mutex<Usage>>,
+}
+
+/// Outlives a change of the pool.
+#[derive(Default)]
+pub(super) struct Usage {
+    pub stats: PoolStats,
+    /// Takes turns among equally loaded backends.
+    turn: usize,
+    /// Set by requests, and turned into `used_at` by the health checks.
+    pub is_used: bool,
+    pub used_at: Option<Instant>,
+    pub checked_at: Option<Instant>,
+}
+
+pub(super) struct Choice {
+    pub lease: Lease,
+    pub connect_timeout: Duration,
+}
+
+impl Pool {
+    pub fn new(name: &str, spec: &routing::Pool, members: Vec<Member>, before: Option<&Self>) -> Self {
+        let pool = Self {
+            members,
+            check: spec.check.clone(),
+            has_inner_tls: spec.has_inner_tls,
+            cookie: spec.is_sticky.then(|| format!("scp_route_{}", &digest(name.as_bytes())[..8])),
+            usage: before.map(|pool| pool.usage.clone()).unwrap_or_default(),
+        };
+        let is_same = |before: &Self| {
+            before.check == pool.check
+                && before.backends().map(Arc::as_ptr).eq(pool.backends().map(Arc::as_ptr))
+        };
+        if !before.is_some_and(is_same) {
+            lock(&pool.usage).checked_at = None;
+        }
+        pool
+    }
+
+    pub fn backends(&self) -> impl Iterator<Item = &Arc<Backend>> {
+        self.members.iter().map(|member| &member.backend)
+    }
+
+    /// Among the backends that have not been tried: a healthy one, then the cookie's, then the least busy one.
+    pub fn choose(&self, tried: &[Arc<Backend>], sticky: Option<&str>) -> Option<Choice> {
+        let turn = {
+            let mut usage = lock(&self.usage);
+            usage.is_used = true;
+            usage.turn = usage.turn.wrapping_add(1);
+            usage.turn
+        };
+        let candidates = || {
+            let serving = self.members.iter().filter(|it| !it.is_draining).map(|it| &it.backend);
+            serving.filter(|backend| !tried.iter().any(|it| Arc::ptr_eq(it, backend)))
+        };
+        let is_usable = |backend: &&Arc<Backend>| backend.health() != Health::Unhealthy;
+        let usable = candidates().filter(is_usable).count();
+        let eligible = || candidates().filter(|backend| usable == 0 || is_usable(backend));
+        let first = turn.checked_rem(eligible().count())?;
+        let rotated = eligible().skip(first).chain(eligible().take(first));
+        let backend = rotated.min_by_key(|it| (sticky != Some(&it.cookie), it.active()))?;
+        let is_last = usable == 1 || candidates().count() == 1;
+        let connect_timeout = if is_last { LAST_CONNECT_TIMEOUT } else { CONNECT_TIMEOUT };
+        Some(Choice { lease: backend.lease(), connect_timeout })
+    }
+
+    pub fn count_request(&self, status: u16, latency: Duration) {
+        let micros = u64::try_from(latency.as_micros()).unwrap_or(u64::MAX);
+        let stats = &mut lock(&self.usage).stats;
+        stats.requests[usize::from(status / 100).clamp(1, 5) - 1] += 1;
+        stats.latency[LATENCY_BOUNDS_MS.partition_point(|bound| bound * 1000 < micros)] += 1;
+        stats.latency_sum_us += micros;
+    }
+
+    pub fn stats(&self) -> PoolStats {
+        let stats =
+            |it: &Arc<Backend>| (it.id.clone(), BackendStats { health: it.health(), active: it.active() });
+        PoolStats { backends: self.backends().map(stats).collect(), ..lock(&self.usage).stats.clone() }
+    }
+}

@@ -1,0 +1,131 @@
+//! One configuration, indexed for lookups. Backends, tunnels and counters carry over from the previous one.
+
+use std::{
+    collections::{BTreeMap, HashMap, HashSet},
+    io,
+    sync::Arc,
+};
+
+use scp_model::{
+    ResourceId,
+    endpoint::Place,
+    routing::{self, Routing},
+};
+
+use super::{
+    Settings,
+    backend::Backend,
+    http::Scheme,
+    listeners::{Endpoint, Service},
+    pool::{Member, Pool},
+    tls::Certificates,
+    tunnel::Peer,
+};
+use crate::digest;
+
+#[derive(Default)]
+pub(super) struct Table {
+    /// As it was received, for a successor.
+    pub json: Vec<u8>,
+    pub digest: String,
+    pub problems: Vec<String>,
+    pub services: BTreeMap<Endpoint, Service>,
+    pub https_port: Option<u16>,
+    /// By host, the longest path first.
+    routes: HashMap<String, Vec<Arc<Route>>>,
+    pub pools: HashMap<String, Arc<Pool>>,
+    /// What other nodes may open, by id.
+    pub local: HashMap<String, Arc<Backend>>,
+    peers: Vec<Arc<Peer>>,
+    pub certificates: Certificates,
+    pub challenges: BTreeMap<String, String>,
+}
+
+pub(super) struct Route {
+    pub host: String,
+    path: String,
+    pub pool: Option<Arc<Pool>>,
+    pub allows_http: bool,
+    pub owner: ResourceId,
+}
+
+impl Table {
+    pub fn build(json: Vec<u8>, old: &Self, settings: &Settings) -> io::Result<Self> {
+        let routing: Routing = serde_json::from_slice(&json)?;
+        let https_port = routing.https.map(|address| address.port());
+        let mut table = Self { digest: digest(&json), json, https_port, ..Self::default() };
+        table.add_services(&routing);
+        table.certificates =
+            Certificates::build(&routing.certificates, &old.certificates, &mut table.problems);
+        table.challenges = routing.challenges;
+        for (name, pool) in routing.pools {
+            table.add_pool(name, pool, old, settings);
+        }
+        for route in routing.routes {
+            let routing::HttpRoute { host, path, pool, allows_http, owner } = route;
+            let (path, pool) = (path.trim_end_matches('/').to_owned(), table.pools.get(&pool).cloned());
+            let routes = table.routes.entry(host.clone()).or_default();
+            let at = routes.partition_point(|other| other.path.len() >= path.len());
+            routes.insert(at, Arc::new(Route { host, path, pool, allows_http, owner }));
+        }
+        Ok(table)
+    }
+
+    /// `host` is in lower case and has no port.
+    pub fn route(&self, host: &str, path: &str) -> Option<&Arc<Route>> {
+        self.routes.get(host)?.iter().find(|route| {
+            let rest = path.strip_prefix(&route.path);
+            route.path.is_empty() || rest.is_some_and(|rest| rest.is_empty() || rest.starts_with('/'))
+        })
+    }
+
+    pub fn close_backends_missing_from(&self, new: &Self) {
+        let staying: HashSet<_> = new.backends().map(Arc::as_ptr).collect();
+        self.backends().filter(|it| !staying.contains(&Arc::as_ptr(it))).for_each(|it| it.close());
+    }
+
+    fn backends(&self) -> impl Iterator<Item = &Arc<Backend>> {
+        self.pools.values().flat_map(|pool| pool.backends()).chain(self.local.values())
+    }
+
+    fn add_services(&mut self, routing: &Routing) {
+        let web = [(routing.http, Scheme::Http), (routing.https, Scheme::Https)];
+        let web = web.into_iter().filter_map(|(address, scheme)| {
+            Some((Endpoint { namespace: None, address: address? }, Service::Web(scheme)))
+        });
+        let tcp = routing.listeners.iter().cloned().map(|routing::TcpRoute { namespace, address, pool }| {
+            (Endpoint { namespace, address }, Service::Pool(pool))
+        });
+        for (endpoint, service) in web.chain(tcp) {
+            if *self.services.entry(endpoint.clone()).or_insert_with(|| service.clone()) != service {
+                self.problems.push(format!("{endpoint} is configured twice; only its first use is served"));
+            }
+        }
+    }
+
+    fn add_pool(&mut self, name: String, mut spec: routing::Pool, old: &Self, settings: &Settings) {
+        let before = old.pools.get(&name).map(Arc::as_ref);
+        let mut members = Vec::new();
+        for wanted in std::mem::take(&mut spec.backends) {
+            let peer = (wanted.place.node != settings.me).then(|| self.peer(wanted.place, old, settings));
+            if peer.is_none() && !self.local.contains_key(&wanted.id) {
+                let known = old.local.get(&wanted.id).filter(|it| it.is(&wanted)).cloned();
+                self.local.insert(wanted.id.clone(), known.unwrap_or_else(|| Backend::new(&wanted, None)));
+            }
+            let known = before.and_then(|pool| pool.backends().find(|it| it.is(&wanted))).cloned();
+            let backend = known.unwrap_or_else(|| Backend::new(&wanted, peer));
+            members.push(Member { backend, is_draining: wanted.is_draining });
+        }
+        let pool = Pool::new(&name, &spec, members, before);
+        self.pools.insert(name, Arc::new(pool));
+    }
+
+    fn peer(&mut self, place: Place, old: &Self, settings: &Settings) -> Arc<Peer> {
+        let find = |table: &Self| table.peers.iter().find(|peer| peer.place == place).cloned();
+        find(self).unwrap_or_else(|| {
+            let peer = find(old).unwrap_or_else(|| Arc::new(Peer::start(place, settings)));
+            self.peers.push(peer.clone());
+            peer
+        })
+    }
+}

@@ -1,0 +1,145 @@
+//! Byte streams to backends: load balancers, NFS, WebSockets, and what other nodes open.
+
+use std::{
+    io,
+    net::IpAddr,
+    sync::{
+        Arc,
+        atomic::{AtomicBool, Ordering::Relaxed},
+    },
+    time::Duration,
+};
+
+use scp_host::gateway::Stream;
+use tokio::{
+    io::{AsyncRead, AsyncReadExt, AsyncWrite, AsyncWriteExt},
+    net::TcpStream,
+    time::{sleep, timeout},
+};
+
+use super::{
+    Server,
+    backend::Lease,
+    pool::{Choice, LAST_CONNECT_TIMEOUT},
+};
+use crate::lock;
+
+/// Less than the 5 s for which `gateway::answer` waits.
+const BACKEND_WAIT: Duration = Duration::from_secs(4);
+const RETRY_DELAY: Duration = Duration::from_millis(200);
+/// Another node may learn of a new backend a moment before this one.
+const CONFIGURATION_WAIT: Duration = Duration::from_millis(500);
+const BUFFER_BYTES: usize = 32 << 10;
+
+pub(super) struct Opened {
+    pub lease: Lease,
+    pub stream: Box<dyn Stream>,
+}
+
+/// Serves a connection to a TCP listener.
+pub(super) fn spawn(server: &Arc<Server>, client: TcpStream, pool: String, address: IpAddr) {
+    let Some(permit) = server.clients.admit(address) else { return };
+    let (connections, server) = (&server.connections, server.clone());
+    connections.spawn(async move {
+        let _permit = permit;
+        let opened = open_pool(&server, &pool).await?;
+        opened.relay(client, Some(server.settings.limits.stream_idle_time)).await
+    });
+}
+
+/// Waits a few seconds for a backend that accepts.
+pub(super) async fn open_pool(server: &Server, name: &str) -> io::Result<Opened> {
+    let mut reason = "it has none".to_owned();
+    let search = async {
+        let (mut tables, mut tried) = (server.table.subscribe(), Vec::new());
+        loop {
+            let pool = tables.borrow_and_update().pools.get(name).cloned();
+            let choice = pool.as_ref().and_then(|pool| pool.choose(&tried, None));
+            let (Some(pool), Some(Choice { lease, connect_timeout })) = (pool, choice) else {
+                tried.clear();
+                let _ = timeout(RETRY_DELAY, tables.changed()).await;
+                continue;
+            };
+            reason = format!("{} does not answer", lease.id);
+            match lease.connect(&server.sockets, connect_timeout).await {
+                Ok(stream) => {
+                    lock(&pool.usage).stats.tcp_connections += 1;
+                    return Opened { lease, stream };
+                }
+                Err(error) => reason = format!("{}: {error}", lease.id),
+            }
+            tried.push(lease.clone());
+        }
+    };
+    let opened = timeout(BACKEND_WAIT, search).await;
+    opened.map_err(|_| io::Error::other(format!("no backend of the pool {name} is available: {reason}")))
+}
+
+/// Opens a backend of this node for another node.
+pub(super) async fn open_local(server: &Server, id: &str) -> io::Result<Opened> {
+    let mut tables = server.table.subscribe();
+    let _ = timeout(CONFIGURATION_WAIT, tables.wait_for(|table| table.local.contains_key(id))).await;
+    let lease = server.table().local.get(id).map(|backend| backend.lease());
+    let lease = lease.ok_or_else(|| io::Error::other(format!("there is no backend {id} on this server")))?;
+    Ok(Opened { stream: lease.connect(&server.sockets, LAST_CONNECT_TIMEOUT).await?, lease })
+}
+
+impl Opened {
+    /// Copies both ways until both have ended, the backend leaves its pool, or nothing moves for `idle_time`.
+    pub async fn relay(self, client: impl Stream, idle_time: Option<Duration>) -> io::Result<()> {
+        let (from_client, to_client) = tokio::io::split(client);
+        let (from_backend, to_backend) = tokio::io::split(self.stream);
+        let has_moved = AtomicBool::new(false);
+        let upload = async {
+            match copy(from_client, to_backend, &has_moved).await {
+                Err(Failed::Read(error)) => Err(error),
+                // A backend that refuses the rest may have sent its reason.
+                Ok(()) | Err(Failed::Write(_)) => Ok(()),
+            }
+        };
+        let download = async {
+            let result = copy(from_backend, to_client, &has_moved).await;
+            result.map_err(|(Failed::Read(error) | Failed::Write(error))| error)
+        };
+        let both = async { tokio::try_join!(upload, download).map(drop) };
+        tokio::select! {
+            result = self.lease.while_member(both) => result,
+            () = until_idle(&has_moved, idle_time) => Err(io::ErrorKind::TimedOut.into()),
+        }
+    }
+}
+
+async fn until_idle(has_moved: &AtomicBool, idle_time: Option<Duration>) {
+    const STEPS: u32 = 4;
+    let Some(idle_time) = idle_time else { return std::future::pending().await };
+    let mut quiet = 0;
+    while quiet < STEPS {
+        sleep(idle_time / STEPS).await;
+        quiet = if has_moved.swap(false, Relaxed) { 0 } else { quiet + 1 };
+    }
+}
+
+enum Failed {
+    Read(io::Error),
+    Write(io::Error),
+}
+
+async fn copy(
+    mut from: impl AsyncRead + Unpin,
+    mut to: impl AsyncWrite + Unpin,
+    has_moved: &AtomicBool,
+) -> Result<(), Failed> {
+    // Most WebSockets never need more.
+    let mut buffer = Vec::with_capacity(2 << 10);
+    while from.read_buf(&mut buffer).await.map_err(Failed::Read)? > 0 {
+        has_moved.store(true, Relaxed);
+        to.write_all(&buffer).await.map_err(Failed::Write)?;
+        to.flush().await.map_err(Failed::Write)?;
+        let was_full = buffer.len() == buffer.capacity();
+        buffer.clear();
+        if was_full {
+            buffer.reserve_exact(BUFFER_BYTES);
+        }
+    }
+    to.shutdown().await.map_err(Failed::Write)
+}

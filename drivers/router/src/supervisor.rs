@@ -1,0 +1,248 @@
+//! The side of `scpd`: starts, configures, probes and replaces the router's process.
+
+use std::{
+    fs, io,
+    path::{Path, PathBuf},
+    process::Command,
+    time::Duration,
+};
+
+use rustix::process::Pid;
+use scp_host::{
+    file::make_dir,
+    process,
+    watchdog::{PROBE_INTERVAL, Watchdog},
+};
+use scp_model::{NodeId, routing::Routing};
+use tokio::{
+    sync::Mutex,
+    time::{Instant, sleep, timeout},
+};
+
+use crate::{
+    Limits, SERVE, Stats,
+    control::{self, Status},
+    digest,
+    serve::Settings,
+};
+
+const START_TIMEOUT: Duration = Duration::from_secs(15);
+const REQUEST_TIMEOUT: Duration = Duration::from_secs(10);
+const POLL_INTERVAL: Duration = Duration::from_millis(10);
+/// After a new program has failed to take over.
+const UPGRADE_RETRY_DELAY: Duration = Duration::from_secs(30);
+/// Starts the names of the pid files of processes that have been replaced and finish their connections.
+const RETIRED: &str = "retired-";
+
+#[derive(Debug, Clone)]
+pub struct Config {
+    /// A program that passes its arguments to [`crate::run`].
+    pub program: PathBuf,
+    /// For the socket, the pid files and the process's own log.
+    pub run: PathBuf,
+    /// Access logs are `OWNER_ID/router.log` in it.
+    pub logs: PathBuf,
+    pub identity: PathBuf,
+    pub me: NodeId,
+    /// Of all nodes' gateways.
+    pub gate_port: u16,
+}
+
+pub struct Router {
+    config: Config,
+    limits: Limits,
+    state: Mutex<State>,
+}
+
+#[derive(Default)]
+struct State {
+    watchdog: Watchdog,
+    /// The last configuration, so that an unchanged one is not serialised again.
+    routing: Routing,
+    digest: String,
+    failed_upgrade: Option<FailedUpgrade>,
+}
+
+struct FailedUpgrade {
+    at: Instant,
+    reason: String,
+}
+
+impl Router {
+    pub fn new(config: Config) -> Self {
+        Self::with_limits(config, Limits::default())
+    }
+
+    pub fn with_limits(config: Config, limits: Limits) -> Self {
+        Self { config, limits, state: Mutex::default() }
+    }
+
+    /// Makes the process serve `routing`. To be called at each change and every second: it is also the health check.
+    ///
+    /// An error may concern only a part, such as one port. Everything else is served then.
+    pub async fn apply(&self, routing: &Routing) -> io::Result<()> {
+        let mut state = self.state.lock().await;
+        let is_empty = *routing == Routing::default();
+        self.reap_retired(is_empty).await?;
+        if is_empty {
+            return self.stop().await;
+        }
+        if state.routing != *routing {
+            state.digest = digest(&serde_json::to_vec(routing)?);
+            state.routing = routing.clone();
+        }
+        let mut status = self.ensure_process(&mut state).await?;
+        if status.digest != state.digest {
+            status = self.configure(routing).await?;
+        }
+        if let Err(error) = process::bound_logs(&self.config.run) {
+            tracing::debug!(%error, "cannot rotate the router's own log");
+        }
+        status.problems.extend(state.failed_upgrade.as_ref().map(|failed| failed.reason.clone()));
+        if status.problems.is_empty() { Ok(()) } else { Err(io::Error::other(status.problems.join("; "))) }
+    }
+
+    /// Empty while no process runs.
+    pub async fn stats(&self) -> io::Result<Stats> {
+        if process::find(&self.pid_file()).is_none() {
+            return Ok(Stats::default());
+        }
+        let stats = async { control::receive(&mut control::request(&self.config.run, "stats").await?).await };
+        timeout(PROBE_INTERVAL * 2, stats).await.map_err(|_| self.silent())?
+    }
+
+    fn pid_file(&self) -> PathBuf {
+        self.config.run.join("router.pid")
+    }
+
+    fn log_file(&self) -> PathBuf {
+        self.config.run.join("router.log")
+    }
+
+    fn silent(&self) -> io::Error {
+        let text = format!("the router does not answer; its log is {}", self.log_file().display());
+        io::Error::new(io::ErrorKind::TimedOut, text)
+    }
+
+    fn command(&self) -> io::Result<Command> {
+        let Config { program, run, logs, identity, me, gate_port } = self.config.clone();
+        let settings = Settings { run, logs, identity, me, gate_port, limits: self.limits };
+        let mut command = Command::new(program);
+        command.arg(SERVE).arg(serde_json::to_string(&settings)?);
+        Ok(command)
+    }
+
+    async fn ensure_process(&self, state: &mut State) -> io::Result<Status> {
+        let file = self.pid_file();
+        if let Some(pid) = process::find(&file) {
+            let status = self.probe(PROBE_INTERVAL).await;
+            if state.watchdog.is_hung(&file, status.is_some()) {
+                tracing::warn!("the router does not answer, and is replaced");
+                process::kill(&file).await?;
+            } else if let Some(status) = status {
+                return Ok(self.upgrade_if_outdated(pid, state).await?.unwrap_or(status));
+            } else if process::find(&file).is_some() {
+                return Err(self.silent());
+            }
+        }
+        state.failed_upgrade = None;
+        self.start().await
+    }
+
+    /// Returns the new process's status. If it does not start, the old process continues.
+    async fn upgrade_if_outdated(&self, old: Pid, state: &mut State) -> io::Result<Option<Status>> {
+        let file = self.pid_file();
+        if process::runs(&file, &self.command()?) {
+            state.failed_upgrade = None;
+            return Ok(None);
+        }
+        if state.failed_upgrade.as_ref().is_some_and(|failed| failed.at.elapsed() < UPGRADE_RETRY_DELAY) {
+            return Ok(None);
+        }
+        let retired = self.config.run.join(format!("{RETIRED}{}.pid", old.as_raw_nonzero()));
+        // The file's age is the time for which the process has been draining.
+        fs::File::open(&file)?.set_modified(std::time::SystemTime::now())?;
+        fs::rename(&file, &retired)?;
+        match self.start().await {
+            Ok(status) => {
+                state.failed_upgrade = None;
+                Ok(Some(status))
+            }
+            Err(error) => {
+                fs::rename(&retired, &file)?;
+                let reason = format!("the router still runs the previous program: {error}");
+                state.failed_upgrade = Some(FailedUpgrade { at: Instant::now(), reason });
+                Ok(None)
+            }
+        }
+    }
+
+    async fn start(&self) -> io::Result<Status> {
+        let (file, log) = (self.pid_file(), self.log_file());
+        make_dir(&self.config.run)?;
+        process::start(&self.command()?, &file, &log)?;
+        if let Some(status) = self.probe(START_TIMEOUT).await {
+            return Ok(status);
+        }
+        process::kill(&file).await?;
+        Err(io::Error::other(format!("the router's process did not start; its log is {}", log.display())))
+    }
+
+    /// The status of the process in the pid file, unless it ends or is silent for that long.
+    async fn probe(&self, patience: Duration) -> Option<Status> {
+        let request = async || -> io::Result<Status> {
+            control::receive(&mut control::request(&self.config.run, "status").await?).await
+        };
+        let poll = async {
+            loop {
+                let pid = process::find(&self.pid_file())?.as_raw_nonzero().get().unsigned_abs();
+                // During a takeover the previous process answers.
+                match request().await {
+                    Ok(status) if status.pid == pid => return Some(status),
+                    Ok(_) | Err(_) => sleep(POLL_INTERVAL).await,
+                }
+            }
+        };
+        timeout(patience, poll).await.ok().flatten()
+    }
+
+    async fn configure(&self, routing: &Routing) -> io::Result<Status> {
+        let exchange = async {
+            let mut stream = control::request(&self.config.run, "configure").await?;
+            control::send(&mut stream, routing).await?;
+            control::receive(&mut stream).await
+        };
+        timeout(REQUEST_TIMEOUT, exchange).await.map_err(|_| self.silent())?
+    }
+
+    async fn stop(&self) -> io::Result<()> {
+        end(&self.pid_file()).await?;
+        remove(&control::socket(&self.config.run))
+    }
+
+    /// Forgets replaced processes that have ended, and ends those that are overdue, or all.
+    async fn reap_retired(&self, all: bool) -> io::Result<()> {
+        for entry in fs::read_dir(&self.config.run).into_iter().flatten().flatten() {
+            if !entry.file_name().to_string_lossy().starts_with(RETIRED) {
+                continue;
+            }
+            let age = entry.metadata()?.modified()?.elapsed().unwrap_or_default();
+            if all || age > self.limits.drain_time + START_TIMEOUT || process::find(&entry.path()).is_none() {
+                end(&entry.path()).await?;
+            }
+        }
+        Ok(())
+    }
+}
+
+async fn end(pid_file: &Path) -> io::Result<()> {
+    process::kill(pid_file).await?;
+    remove(pid_file)
+}
+
+fn remove(path: &Path) -> io::Result<()> {
+    match fs::remove_file(path) {
+        Err(error) if error.kind() != io::ErrorKind::NotFound => Err(error),
+        Ok(()) | Err(_) => Ok(()),
+    }
+}

@@ -1,0 +1,8 @@
+//! The router as a real process, with real sockets. Each test has network and mount namespaces of its own, so its ports are free.
+
+#![allow(clippy::unwrap_used, reason = "tests")]
+
+mod client;
+mod origin;
+mod web;
+mod world;

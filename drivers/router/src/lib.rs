@@ -21,7 +21,7 @@
 //! | what | result |
 //! |---|---|
 //! | a backend refuses, or is silent for 1 s | the request goes to another; the backend is avoided until it passes a check |
-//! | a server dies | its tunnel misses a ping within 1.5 s, and all its backends are avoided |
+//! | a server dies | its tunnel misses a ping within 1.5 s, its backends are avoided, and waiting GETs go elsewhere |
 //! | all backends look unhealthy | they are tried anyway |
 //! | a port is taken, a certificate is invalid | [`Router::apply`] reports it; the rest is served, and binding is retried |
 //! | a namespace is missing or replaced | its listeners are bound when it is there |

@@ -92,9 +92,16 @@ impl Backend {
         self.active.load(Relaxed)
     }
 
+    pub fn is_remote(&self) -> bool {
+        self.peer.is_some()
+    }
+
+    pub fn is_server_unreachable(&self) -> bool {
+        self.peer.as_ref().is_some_and(|peer| peer.is_unreachable())
+    }
+
     pub fn health(&self) -> Health {
-        let is_unreachable = self.peer.as_ref().is_some_and(|peer| peer.is_unreachable());
-        if is_unreachable { Health::Unhealthy } else { lock(&self.condition).health }
+        if self.is_server_unreachable() { Health::Unhealthy } else { lock(&self.condition).health }
     }
 
     pub fn close(&self) {

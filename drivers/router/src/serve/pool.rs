@@ -93,6 +93,10 @@ impl Pool {
         Some(Choice { lease: backend.lease(), connect_timeout })
     }
 
+    pub fn has_usable_backend(&self) -> bool {
+        self.members.iter().any(|it| !it.is_draining && it.backend.health() != Health::Unhealthy)
+    }
+
     pub fn count_request(&self, status: u16, latency: Duration) {
         let micros = u64::try_from(latency.as_micros()).unwrap_or(u64::MAX);
         let stats = &mut lock(&self.usage).stats;

@@ -2,7 +2,13 @@
 
 #![allow(clippy::unwrap_used, reason = "tests")]
 
+mod backends;
+mod certificates;
 mod client;
+mod limits;
+mod logs;
 mod origin;
+mod process;
+mod tcp;
 mod web;
 mod world;

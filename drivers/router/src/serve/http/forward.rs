@@ -1,6 +1,6 @@
 //! Sends a request to a backend, and to another one where that is safe.
 
-use std::{pin::pin, sync::Arc};
+use std::{pin::pin, sync::Arc, time::Duration};
 
 use hyper::{
     Method, Request, Response,
@@ -8,7 +8,7 @@ use hyper::{
     header::{self, HeaderValue},
     http::request::Parts,
 };
-use tokio::time::timeout;
+use tokio::time::{sleep, timeout};
 
 use super::{
     Client, headers,
@@ -27,6 +27,7 @@ use crate::{
 const BACKENDS_TRIED_MAX: usize = 8;
 /// A request that crashes its backend must not crash them all.
 const BACKENDS_SENT_TO_MAX: usize = 2;
+const SERVER_POLL_INTERVAL: Duration = Duration::from_millis(250);
 
 pub(super) struct Forward<'a> {
     client: &'a Client,
@@ -49,8 +50,8 @@ pub(super) struct Forwarded {
 }
 
 enum Failed {
-    /// The backend has seen nothing of the request.
-    NotSent,
+    /// The backend has seen nothing of the request, or the request is repeatable and the backend's server is lost.
+    Undelivered,
     Sent,
     Finally(Failure),
 }
@@ -89,14 +90,20 @@ impl<'a> Forward<'a> {
             let Some(choice) = pool.choose(&tried, sticky) else { break };
             let has_cookie = sticky == Some(&choice.lease.cookie);
             record.backend = Some(choice.lease.clone());
-            match self.attempt(&pool, &choice).await {
+            let may_abandon = self.is_repeatable && choice.lease.is_remote();
+            let result = tokio::select! {
+                biased;
+                result = self.attempt(&pool, &choice) => result,
+                () = until_server_is_lost(&pool, &choice.lease), if may_abandon => Err(Failed::Undelivered),
+            };
+            match result {
                 Ok((response, connection)) => {
                     lock(&choice.lease.condition).has_responded = true;
                     let reusable = self.may_share_connection().then_some(connection);
                     let new_cookie = if has_cookie { None } else { pool.cookie.clone() };
                     return Ok(Forwarded { response, lease: choice.lease, reusable, new_cookie });
                 }
-                Err(Failed::NotSent) => failure = Failure::Unreachable,
+                Err(Failed::Undelivered) => failure = Failure::Unreachable,
                 Err(Failed::Sent) if self.is_repeatable => (sent, failure) = (sent + 1, Failure::BadResponse),
                 Err(Failed::Sent) => return Err(Failure::BadResponse),
                 Err(Failed::Finally(failure)) => return Err(failure),
@@ -122,7 +129,7 @@ impl<'a> Forward<'a> {
         {
             match self.send(&mut connection).await {
                 Ok(response) => return Ok((response, connection)),
-                Err(Failed::NotSent | Failed::Sent) => {}
+                Err(Failed::Undelivered | Failed::Sent) => {}
                 Err(failed) => return Err(failed),
             }
         }
@@ -132,7 +139,7 @@ impl<'a> Forward<'a> {
             let stream = backend.connect(&server.sockets, choice.connect_timeout).await?;
             upstream::handshake(server, backend, stream, pool.has_inner_tls, self.is_websocket).await
         });
-        let sender = connect.await.map_err(|_| Failed::NotSent)?;
+        let sender = connect.await.map_err(|_| Failed::Undelivered)?;
         let mut connection = Connection { sender, has_tls: pool.has_inner_tls };
         Ok((self.send(&mut connection).await?, connection))
     }
@@ -160,10 +167,17 @@ impl<'a> Forward<'a> {
         match error.take_message() {
             Some(unsent) => {
                 self.body = Some(unsent.into_body());
-                Err(Failed::NotSent)
+                Err(Failed::Undelivered)
             }
             None if state().has_failed => Err(Failed::Finally(Failure::BadBody)),
             None => Err(Failed::Sent),
         }
+    }
+}
+
+/// Returns when another backend is a better hope, which is seconds before the city declares the server dead.
+async fn until_server_is_lost(pool: &Pool, backend: &Lease) {
+    while !(backend.is_server_unreachable() && pool.has_usable_backend()) {
+        sleep(SERVER_POLL_INTERVAL).await;
     }
 }

@@ -1,0 +1,126 @@
+//! Uploaded certificates as OpenSSL makes them, and ACME against pebble.
+
+use std::{fs, path::Path, process::Stdio};
+
+use scp_model::routing::{HostCertificate, Routing};
+use scp_router::{
+    acme::{Account, Directory},
+    inspect,
+};
+use tokio::{
+    net::TcpStream,
+    process::{Child, Command},
+};
+
+use crate::{client::*, origin::*, world::*};
+
+/// Makes `ca.pem`, and with it `NAME.pem` and `NAME.key` for `ec` and `rsa`.
+fn issue(dir: &Path, names: &str) -> impl Fn(&str) -> String + use<> {
+    sh(&format!(
+        "cd {}
+        openssl req -x509 -newkey ed25519 -nodes -keyout ca.key -out ca.pem -subj /CN=Town
+        openssl ecparam -name prime256v1 -genkey -out ec.key
+        openssl genrsa -traditional -out rsa.key 2048
+        for name in ec rsa; do
+            openssl req -x509 -CA ca.pem -CAkey ca.key -key $name.key -out $name.pem -subj /CN=leaf -days 10 \\
+                -addext subjectAltName={names} -addext basicConstraints=CA:FALSE
+        done",
+        dir.display()
+    ));
+    let dir = dir.to_owned();
+    move |script| sh(&format!("cd {}; {script}", dir.display()))
+}
+
+#[test]
+fn uploaded_certificates_are_read_in_their_usual_forms_and_mistakes_are_explained() {
+    let dir = tempfile::tempdir().unwrap();
+    let run = issue(dir.path(), "DNS:Shop.example.org,DNS:*.example.org,IP:10.0.0.1");
+    let [ca, leaf, key] = ["cat ca.pem", "cat rsa.pem", "cat rsa.key"].map(&run);
+    let info = inspect(&format!("{leaf}{ca}"), &key).unwrap();
+    assert_eq!(info.hosts, [HOST, "*.example.org", "10.0.0.1"]);
+    assert_eq!((info.issuer.as_str(), info.not_after.0 - info.not_before.0), ("CN=Town", 10 * 86_400_000));
+    assert_eq!(info.chain, format!("{leaf}{ca}"));
+    let windows = |text: &str| format!("\u{feff}{}", text.replace('\n', " \r\n  "));
+    let bundle = run("openssl pkcs12 -export -in rsa.pem -inkey rsa.key -certfile ca.pem -passout pass: | \
+                      openssl pkcs12 -nodes -passin pass:");
+    assert_eq!(inspect(&bundle, &bundle).unwrap(), info);
+    assert_eq!(inspect(&format!("{}{leaf}{leaf}", ca.trim()), &key).unwrap(), info);
+    assert_eq!(inspect(&windows(&info.chain), &windows(&key)).unwrap(), info);
+    inspect(&run("cat ec.pem"), &run("cat ec.key")).unwrap();
+    for (chain, key, reason) in [
+        (&*leaf, run("cat ec.key"), "does not belong"),
+        (&leaf, run("openssl pkey -in rsa.key -aes128 -passout pass:word"), "passphrase"),
+        (&leaf, run("openssl rsa -in rsa.key -traditional -aes128 -passout pass:word"), "passphrase"),
+        (&leaf, run("openssl genrsa 1024"), "unsupported"),
+        (&leaf, leaf.clone(), "BEGIN PRIVATE KEY"),
+        (&key, key.clone(), "BEGIN CERTIFICATE"),
+        (&leaf[..300], key.clone(), "damaged"),
+        (&ca, run("cat ca.key"), "names no host"),
+    ] {
+        let error = inspect(chain, &key).unwrap_err().to_string();
+        assert!(error.contains(reason), "{reason}: {error}");
+    }
+}
+
+/// Its DNS server resolves every name to 127.0.0.1.
+async fn start_pebble(dir: &Path) -> (Directory, [Child; 2]) {
+    let run = issue(dir, "IP:127.0.0.1");
+    let config = serde_json::json!({ "pebble": {
+        "listenAddress": "127.0.0.1:14000", "managementListenAddress": "127.0.0.1:15000",
+        "certificate": "ec.pem", "privateKey": "ec.key", "httpPort": 8080, "tlsPort": 8443,
+    }});
+    fs::write(dir.join("pebble.json"), config.to_string()).unwrap();
+    let start = |line: &str| {
+        let mut command = Command::new("env");
+        command
+            .args(line.split(' '))
+            .current_dir(dir)
+            .stdout(Stdio::null())
+            .stderr(Stdio::null())
+            .kill_on_drop(true)
+            .spawn()
+            .unwrap()
+    };
+    let children = [
+        "pebble-challtestsrv -dns01=127.0.0.1:8053 -management=127.0.0.1:8055 -http01= -https01= -tlsalpn01= -defaultIPv6=",
+        "PEBBLE_VA_NOSLEEP=1 PEBBLE_WFE_NONCEREJECT=0 PEBBLE_AUTHZREUSE=100 pebble -config pebble.json -dnsserver 127.0.0.1:8053",
+    ]
+    .map(start);
+    for address in ["127.0.0.1:14000", "127.0.0.1:15000", "127.0.0.1:8053"] {
+        until("pebble listens", async || TcpStream::connect(address).await.is_ok()).await;
+    }
+    let (url, contact) = ("https://127.0.0.1:14000/dir".into(), Some("it@example.org".into()));
+    (Directory { url, contact, root: Some(run("cat rsa.pem ca.pem")) }, children)
+}
+
+#[tokio::test]
+async fn acme_issues_a_certificate_for_a_challenge_that_the_router_serves() {
+    let world = World::new();
+    let _origin = Origin::start("a");
+    let (directory, _pebble) = start_pebble(world.dir.path()).await;
+    let untrusted = Directory { root: Some(certificate("other").chain), ..directory.clone() };
+    let error = Account::create(&untrusted).await.err().unwrap().to_string();
+    assert!(error.contains("set the root certificate"), "{error}");
+    let created = Account::create(&directory).await.unwrap();
+    let account = Account::restore(&directory, created.credentials()).await.unwrap();
+    let error = account.order("closed.example.org").await.unwrap().finish().await.err().unwrap().to_string();
+    assert!(error.contains("closed.example.org") && error.contains("must reach port 80"), "{error}");
+
+    let mut routing = Routing { certificates: Vec::new(), ..routing([world.near.backend("a")]) };
+    routing.routes[0].allows_http = false;
+    let order = account.order(HOST).await.unwrap();
+    let challenge = order.challenge().unwrap().clone();
+    routing.challenges.insert(challenge.token, challenge.key_authorization);
+    world.apply(&routing).await;
+    let issued = order.finish().await.unwrap();
+    let hosts = inspect(&issued.chain, &issued.key).unwrap().hosts;
+    routing.certificates.push(HostCertificate { hosts, chain: issued.chain, key: issued.key });
+    routing.challenges.clear();
+    world.apply(&routing).await;
+    let root = sh("curl -sk --noproxy '*' https://127.0.0.1:15000/roots/0");
+    assert_eq!(Client::https(&root).await.get("/").await.backend(), "a");
+
+    let renewal = account.order(HOST).await.unwrap();
+    assert!(renewal.challenge().is_none());
+    assert_ne!(renewal.finish().await.unwrap().key, routing.certificates[0].key);
+}

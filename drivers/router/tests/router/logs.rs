@@ -1,0 +1,77 @@
+//! Access logs and counters.
+
+use std::{fs, path::Path};
+
+use scp_model::app::order::LogLine;
+
+use crate::{client::*, origin::*, world::*};
+
+fn lines(path: &Path) -> Vec<LogLine> {
+    let text = fs::read_to_string(path).unwrap_or_default();
+    let complete = text.split_inclusive('\n').filter(|line| line.ends_with('\n'));
+    complete.map(|line| serde_json::from_str(line).unwrap()).collect()
+}
+
+#[tokio::test]
+async fn requests_are_counted_and_logged_without_their_query() {
+    let world = World::new();
+    let origin = Origin::start("a");
+    let mut routing = routing([world.near.backend("a")]);
+    world.apply(&routing).await;
+    post("/collect?password=secret", "12345").await.backend();
+    assert_eq!(get("/crash").await.status, 502);
+    let abandoned = tokio::spawn(get("/hold"));
+    origin.wait_for("GET /hold").await;
+    assert_eq!(world.near.stats().await.backends["a"].active, 1);
+    abandoned.abort();
+    let log = world.near.config.logs.join(OWNER.to_string()).join("router.log");
+    until("three lines are written", async || lines(&log).len() == 3).await;
+    let logged = lines(&log);
+    for (line, start) in logged.iter().zip([
+        "POST shop.example.org /collect 200 bytes=5 duration=",
+        "GET shop.example.org /crash 502 ",
+        "GET shop.example.org /hold 499 bytes=0 ",
+    ]) {
+        assert!(
+            line.text.starts_with(start) && line.text.ends_with("ms backend=a client=127.0.0.1"),
+            "{line:?}"
+        );
+        assert_eq!(line.source, "router");
+    }
+    routing.challenges.insert("a".into(), "change".into());
+    world.apply(&routing).await;
+    let stats = world.near.stats().await;
+    assert_eq!((stats.requests, stats.latency.iter().sum::<u64>()), ([0, 1, 0, 1, 1], 3));
+}
+
+#[tokio::test]
+async fn the_log_is_rotated_and_a_full_or_hung_disk_costs_only_lines() {
+    let world = World::new();
+    let dir = world.near.config.logs.join(OWNER.to_string());
+    let [log, old, filler] = ["router.log", "router.log.1", "filler"].map(|name| dir.join(name));
+    sh(&format!("mkdir -p {0}; mount -t tmpfs -o size=3m none {0}", dir.display()));
+    world.apply(&routing([])).await;
+    let (mut client, long) = (Client::plain().await, format!("/{}", "x".repeat(1000)));
+    let mut send = async |count| {
+        for _ in 0..count {
+            assert_eq!(client.get(&long).await.status, 503);
+        }
+    };
+    send(1100).await;
+    until("all lines are written", async || lines(&old).len() + lines(&log).len() == 1100).await;
+    assert!([&old, &log].iter().all(|file| file.metadata().unwrap().len() <= 1 << 20));
+
+    assert!(fs::write(&filler, vec![0; 3 << 20]).is_err());
+    send(300).await;
+    fs::remove_file(filler).unwrap();
+    let is_logged = async || {
+        get("/after").await;
+        lines(&log).last().is_some_and(|line| line.text.contains("/after"))
+    };
+    until("logging resumes with whole lines", is_logged).await;
+
+    // Opening a pipe without a reader never returns.
+    sh(&format!("cd {}; mkfifo pipe; mv pipe router.log", dir.display()));
+    send(1100).await;
+    sh(&format!("umount --lazy {}", dir.display()));
+}

@@ -1,0 +1,142 @@
+//! The process: started, stopped, replaced and upgraded.
+
+use std::{cell::Cell, fs, net::TcpListener};
+
+use rustix::process::{Signal, kill_process};
+use scp_model::routing::Routing;
+use scp_router::Router;
+use tokio::net::TcpStream;
+
+use crate::{
+    client::*,
+    origin::*,
+    tcp::{BALANCER, listener},
+    world::*,
+};
+
+#[tokio::test]
+async fn the_process_runs_only_with_a_configuration_and_outlives_its_supervisor() {
+    let world = World::new();
+    let _origin = Origin::start("a");
+    world.apply(&Routing::default()).await;
+    assert!(world.near.pid().is_none() && world.near.router.stats().await.unwrap().pools.is_empty());
+    let routing = routing([world.near.backend("a")]);
+    world.apply(&routing).await;
+    let (pid, mut socket) = (world.near.pid().unwrap(), websocket(tcp(HTTP).await).await);
+    let restarted = Router::new(world.near.config.clone());
+    until("it answers", async || restarted.apply(&routing).await.is_ok()).await;
+    assert_eq!(world.near.pid(), Some(pid));
+    assert_echoes(&mut socket).await;
+
+    let (secret, run) =
+        (routing.certificates[0].key.lines().nth(1).unwrap(), world.near.config.run.display());
+    assert_eq!(
+        sh(&format!("grep -rlF -- '{secret}' {run} /proc/{}/cmdline || true", pid.as_raw_nonzero())),
+        ""
+    );
+    world.apply(&Routing::default()).await;
+    assert!(world.near.pid().is_none() && TcpStream::connect(HTTP).await.is_err());
+}
+
+#[tokio::test]
+async fn a_dead_or_hung_process_is_replaced() {
+    let world = World::new();
+    let _origin = Origin::start("a");
+    let routing = routing([world.near.backend("a")]);
+    world.apply(&routing).await;
+    for signal in [Signal::KILL, Signal::STOP] {
+        let old = world.near.pid().unwrap();
+        kill_process(old, signal).unwrap();
+        let is_replaced =
+            async || world.near.router.apply(&routing).await.is_ok() && world.near.pid() != Some(old);
+        until("it is replaced", is_replaced).await;
+        get("/").await.backend();
+    }
+}
+
+#[tokio::test]
+async fn a_taken_port_is_reported_and_bound_when_it_is_free() {
+    let world = World::new();
+    let _origin = Origin::start("a");
+    let mut routing = routing([world.near.backend("a")]);
+    let other = TcpListener::bind(HTTPS).unwrap();
+    let error = world.near.router.apply(&routing).await.unwrap_err().to_string();
+    assert!(error.contains("port 8443 of 127.0.0.1"), "{error}");
+    assert!(sh(error.split('`').nth(1).unwrap()).contains(HTTPS));
+    assert!(world.near.router.apply(&routing).await.is_err(), "it is reported until it is solved");
+    let mut client = Client::plain().await;
+    client.get("/").await.backend();
+    drop(other);
+    until("it listens", async || world.near.router.apply(&routing).await.is_ok()).await;
+
+    // The same port on all addresses, and a floating IP that is elsewhere.
+    (routing.http, routing.https) = ("0.0.0.0:8080".parse().ok(), "192.0.2.1:443".parse().ok());
+    world.apply(&routing).await;
+    client.get("/").await.backend();
+    sh("ip address add 192.0.2.1/32 dev lo");
+    Client::over(tcp("192.0.2.1:8080").await).await.get("/").await.backend();
+    secure(tcp("192.0.2.1:443").await, HOST, &routing.certificates[0].chain, "h2").await.unwrap();
+}
+
+#[tokio::test]
+async fn an_upgrade_under_load_fails_no_request_and_keeps_connections() {
+    let world = World::new();
+    world.far.start_gateway().await;
+    let _origins = ["near", "far"].map(Origin::start);
+    let mut routing = routing([world.near.backend("near"), world.far.backend("far")]);
+    routing.listeners.push(listener(None));
+    world.apply_to_both(&routing).await;
+    until("both are used", async || get("/").await.backend() == "far").await;
+    let mut sockets = [websocket(tcp(HTTP).await).await, websocket(tcp(HTTP).await).await];
+    let (old, mut kept) = ([world.near.pid(), world.far.pid()], Client::plain().await);
+    kept.get("/").await.backend();
+    world.install(env!("CARGO_BIN_EXE_scp-router"));
+    let (is_over, answered) = (Cell::new(false), Cell::new(0));
+    let load = async |address| {
+        while !is_over.get() {
+            let mut client = Client::over(tcp(address).await).await;
+            assert_eq!(client.send(request("POST", "/collect"), full("order")).await.text, "order");
+            answered.set(answered.get() + 1);
+        }
+    };
+    let upgrade = async {
+        world.apply_to_both(&routing).await;
+        let before = answered.get();
+        until("requests are answered", async || answered.get() > before + 50).await;
+        until("the far one is used", async || get("/").await.backend() == "far").await;
+        is_over.set(true);
+    };
+    tokio::join!(load(HTTP), load(HTTP), load(BALANCER), upgrade);
+    assert!(world.near.pid() != old[0] && world.far.pid() != old[1]);
+    assert_eq!(kept.get("/").await.header("connection"), "close");
+    for socket in &mut sockets {
+        assert_echoes(socket).await;
+    }
+
+    // The old processes follow the configuration, and end with their last connection.
+    pool(&mut routing).backends.clear();
+    world.apply_to_both(&routing).await;
+    for socket in sockets {
+        assert_eq!(rest(socket).await, "");
+    }
+    let have_ended = async || {
+        world.apply_to_both(&routing).await;
+        world.near.pid_files().len() + world.far.pid_files().len() == 2
+    };
+    until("the old processes have ended", have_ended).await;
+    assert!(
+        old.iter().all(|pid| fs::read_link(format!("/proc/{}/exe", pid.unwrap().as_raw_nonzero())).is_err())
+    );
+}
+
+#[tokio::test]
+async fn the_old_process_continues_if_the_new_program_does_not_start() {
+    let world = World::new();
+    let _origins = ["a", "b"].map(Origin::start);
+    world.apply(&routing([world.near.backend("a")])).await;
+    let old = world.near.pid();
+    world.install("/bin/false");
+    let error = world.near.router.apply(&routing([world.near.backend("b")])).await.unwrap_err().to_string();
+    assert!(error.contains("still runs the previous program"), "{error}");
+    assert_eq!((world.near.pid(), get("/").await.backend().as_str()), (old, "b"));
+}

@@ -1,0 +1,109 @@
+//! TCP listeners, and byte streams through the router's socket.
+
+use std::os::unix::fs::PermissionsExt;
+
+use scp_host::{gateway, namespace::Namespace};
+use scp_model::routing::{Pool, TcpRoute};
+use scp_router::{open_backend, open_for_peer, open_pool};
+use tokio::{
+    io::{AsyncReadExt, AsyncWriteExt},
+    net::{TcpSocket, TcpStream},
+};
+
+use crate::{client::*, origin::*, world::*};
+
+pub const BALANCER: &str = "127.0.0.1:5000";
+
+pub fn listener(namespace: Option<&str>) -> TcpRoute {
+    TcpRoute { namespace: namespace.map(Into::into), address: BALANCER.parse().unwrap(), pool: POOL.into() }
+}
+
+#[tokio::test]
+async fn a_listener_passes_bytes_and_half_closes_to_local_and_remote_backends() {
+    let world = World::new();
+    world.far.start_gateway().await;
+    let _echo = echo("a");
+    for node in [&world.near, &world.far] {
+        let mut routing = routing([node.backend("a")]);
+        routing.listeners.push(listener(None));
+        world.apply_to_both(&routing).await;
+        // A client that does not read must not stall the tunnel for the next one.
+        let mut stalled = tcp(BALANCER).await;
+        let stalled =
+            tokio::spawn(async move { tokio::io::copy(&mut tokio::io::repeat(0), &mut stalled).await });
+        let sent: Vec<u8> = (0..1_000_000_u32).flat_map(u32::to_le_bytes).collect();
+        let (mut from, mut to) = tcp(BALANCER).await.into_split();
+        let mut received = Vec::new();
+        let send = async { to.write_all(&sent).await.and(to.shutdown().await) };
+        soon(async { tokio::try_join!(send, from.read_to_end(&mut received)) }).await.unwrap();
+        assert!(received[0] == b'a' && received[1..] == sent);
+        stalled.abort();
+    }
+    assert_eq!(world.near.stats().await.tcp_connections, 4);
+}
+
+#[tokio::test]
+async fn a_listener_follows_its_namespace() {
+    let world = World::new();
+    let _echo = echo("a");
+    let mut routing = routing([world.near.backend("a")]);
+    routing.listeners.push(listener(Some("tenant")));
+    world.apply(&routing).await;
+    for _ in 0..2 {
+        add_namespace("tenant");
+        let connect = async || {
+            let socket = Namespace::open("tenant")?.run(TcpSocket::new_v4)??;
+            socket.connect(BALANCER.parse().unwrap()).await
+        };
+        until("it listens", async || connect().await.is_ok()).await;
+        read_through(&mut connect().await.unwrap(), "a").await;
+        sh("ip netns delete tenant");
+    }
+    assert!(TcpStream::connect(BALANCER).await.is_err());
+}
+
+#[tokio::test]
+async fn a_client_of_a_pool_waits_for_a_backend_and_is_closed_when_it_leaves() {
+    let world = World::new();
+    world.far.start_gateway().await;
+    let _echoes = ["a", "b"].map(echo);
+    let run = &world.near.config.run;
+    world.apply(&routing([])).await;
+    assert_eq!(scp_router::socket(run).metadata().unwrap().permissions().mode() & 0o777, 0o600);
+    let mut routing = routing([world.far.backend("a")]);
+    let (stream, ()) = tokio::join!(open_pool(run, POOL), world.apply_to_both(&routing));
+    let mut stream = stream.unwrap();
+    read_through(&mut stream, "a").await;
+
+    pool(&mut routing).backends[0].is_draining = true;
+    pool(&mut routing).backends.push(world.near.backend("b"));
+    routing.pools.insert("other".into(), Pool::default());
+    routing.https = None;
+    world.apply_to_both(&routing).await;
+    assert_echoes(&mut stream).await;
+    read_through(&mut open_pool(run, POOL).await.unwrap(), "b").await;
+
+    pool(&mut routing).backends.remove(0);
+    world.apply(&routing).await;
+    assert_eq!(rest(stream).await, "");
+    let error = open_pool(run, "other").await.unwrap_err().to_string();
+    assert_eq!(error, "no backend of the pool other is available: it has none");
+}
+
+#[tokio::test]
+async fn other_nodes_reach_only_the_backends_of_this_node() {
+    let world = World::new();
+    world.far.start_gateway().await;
+    let _echoes = ["a", "b"].map(echo);
+    world.apply_to_both(&routing([world.near.backend("a"), world.far.backend("b")])).await;
+    let (far, address) = (world.far.place, (world.far.place.address, GATE_PORT).into());
+    let mut stream = gateway::reach(&world.near.config.identity, far.node, address).await.unwrap();
+    stream.write_all(b"backend b\n").await.unwrap();
+    gateway::answer(&mut stream).await.unwrap();
+    read_through(&mut stream, "b").await;
+    let run = &world.far.config.run;
+    assert_eq!(open_backend(run, "a").await.unwrap_err().to_string(), "there is no backend a on this server");
+    for line in ["router takeover", "watch", "pool shop", "backend b\nwatch"] {
+        assert!(open_for_peer(run, line).await.is_err(), "{line}");
+    }
+}

@@ -20,6 +20,7 @@ use scp_model::{
     Answer, Digest, DiskId, ImageId, JoinTokenId, Level, Name, NodeId, Proposal, ResourceId, ResourceKey,
     Timestamp, VmId,
     alert::Alert,
+    app::InstanceKey,
     disk::DiskSeen,
     explain::{CopiesExplanation, Explanation, Staying},
     image::{Firmware, Image, ImageContent},
@@ -307,7 +308,7 @@ pub trait Cluster: Send + Sync + 'static {
     fn certificate(&self) -> Result<String, ClusterError>;
     /// Why a VM is where it is, or waits, as of that state.
     async fn explain(&self, state: &State, vm: VmId) -> Result<Explanation, ClusterError>;
-    /// The same for a volume or a database.
+    /// The same for a volume, a database or an application.
     fn explain_copies(&self, state: &State, key: ResourceKey) -> Result<CopiesExplanation, ClusterError>;
     /// Takes an image's bytes in on this node: checked, chunked, on disk.
     async fn take_image(&self, image: ImageId, body: ByteStream) -> Result<ImageContent, ClusterError>;
@@ -337,6 +338,8 @@ pub trait Cluster: Send + Sync + 'static {
     async fn connect(&self, vm: VmId, port: u16) -> Result<Box<dyn Duplex>, ClusterError>;
     /// Opens a connection to a database's primary, wherever it is.
     async fn connect_database(&self, database: ResourceId) -> Result<Box<dyn Duplex>, ClusterError>;
+    /// Opens the terminal of a task that waits for one.
+    async fn terminal(&self, node: NodeId, instance: InstanceKey) -> Result<Box<dyn Duplex>, ClusterError>;
     /// The authority, in PEM, that clients of databases have to trust: the one that browsers do.
     fn database_authority(&self) -> Result<String, ClusterError>;
     /// The text of a treaty for another city to accept, signed by this one; `by` is the user who signs.

@@ -13,7 +13,13 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use scp_codec::CodecError;
-use scp_model::{DiskId, ResourceId, VmId, database::Activity, disk::Device};
+use scp_model::{
+    DiskId, ResourceId, VmId,
+    app::order::{LogFilter, LogLine},
+    database::Activity,
+    disk::Device,
+    site::Issued,
+};
 use serde::{Serialize, de::DeserializeOwned};
 
 use crate::{
@@ -133,5 +139,11 @@ requests! {
         [20] ListDevices {} -> Result<Vec<Device>, String>;
         /// Formats an unused disk for volumes. A disk that holds volumes keeps its own id.
         [21] FormatDisk { device: String, disk: DiskId } -> Result<AddedDisk, String>;
+        /// The node's lines of the log of an application or a load balancer.
+        [30] GetAppLog { owner: ResourceId, filter: LogFilter } -> Vec<LogLine>;
+        /// Whether a backend passes the health check of the node's router; none: the router does not know it.
+        [31] GetBackendHealth { pool: String, backend: String } -> Option<bool>;
+        /// Reads a certificate chain and its key, and lists the host names that it is valid for.
+        [32] InspectCertificate { chain: String, key: String } -> Result<(Issued, Vec<String>), String>;
     }
 }

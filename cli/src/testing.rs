@@ -80,6 +80,8 @@ pub fn node(name: &str) -> v1::Node {
         vms: 2,
         database_members: 0,
         database_primaries: 0,
+        app_instances: 0,
+        shares_served: 0,
         engines: vec!["postgres 15.14".into()],
         disks: vec![],
         orphans: Vec::new(),

@@ -7,7 +7,7 @@
 //! | `consensus/` | Connects the state to Raft: writes, reads, the leader's loops, and recovery after the loss of quorum. |
 //! | `peers/` | Requests between the nodes of a city, and what each node knows about the others. |
 //! | `listeners/` | Serves the API on HTTPS and on the local socket, and gives the API access to the city. |
-//! | `workloads/` | Runs what is placed on this node: VMs, images, networks, volumes and databases. |
+//! | `workloads/` | Runs what is placed on this node: VMs, images, networks, volumes, databases and applications. |
 //! | `federation/` | Treaties and links with other cities. |
 //! | `alerts/` | Sends the warnings of `status` by mail and webhook. |
 //! | `audit/` | Writes and verifies this node's audit log. |
@@ -34,7 +34,7 @@ pub use identity::{admit, birthplace, init_city, issuer, leave, log_owner, remov
 pub use listeners::{cluster_access, local, serve};
 pub use peers::{contacts, facts, finder, follow, live, profile, server_checks, service, wire};
 pub use startup::{addresses, config, core, daemon, member, release, server, services};
-pub use workloads::{agent_loop, chunks, databases, metadata, networks, reboot, scrub, volume_backups};
+pub use workloads::{agent_loop, apps, chunks, databases, metadata, networks, reboot, scrub, volume_backups};
 
 use listeners::cluster_errors;
 use workloads::{database_certificates, disks, vm_capture, volumes};

@@ -41,14 +41,18 @@ fn main() -> Result<ExitCode> {
     if let Ok(name) = std::env::var("SCPD_SEEDED_BUG") {
         assert!(scp_mutant::select(&name), "there is no seeded bug {name}");
     }
-    // The processes that volumes and databases have are this program, too: see scp-volume and scp-database.
+    // The processes of the data paths are this program, too. Each driver has a prefix.
     let arguments: Vec<String> = std::env::args().skip(1).collect();
-    if arguments.first().is_some_and(|word| ["volume-", "database-"].iter().any(|it| word.starts_with(it))) {
+    let prefixes = ["volume-", "database-", "router-", "share-", "app-"];
+    if let Some(word) = arguments.first().filter(|word| prefixes.iter().any(|it| word.starts_with(it))) {
         tracing_subscriber::fmt().with_writer(std::io::stderr).with_ansi(false).init();
-        let ended = scp_volume::run(&arguments, scp_node::databases::behind_gate)
-            .or_else(|| scp_database::run(&arguments));
-        let ended = ended.context("this is not how a process of a volume or a database is started")?;
-        return ended.map(|()| ExitCode::SUCCESS).context("a process of a volume or a database failed");
+        let ended = scp_volume::run(&arguments, scp_node::apps::behind_gate)
+            .or_else(|| scp_database::run(&arguments))
+            .or_else(|| scp_router::run(&arguments))
+            .or_else(|| scp_share::run(&arguments))
+            .or_else(|| scp_app::run(&arguments));
+        let ended = ended.with_context(|| format!("{word} is not started with these arguments"))?;
+        return ended.map(|()| ExitCode::SUCCESS).with_context(|| format!("{word} failed"));
     }
     if let Some(ended) = scp_drivers::freeze::run(&arguments) {
         return ended.map(|()| ExitCode::SUCCESS).context("cannot freeze or thaw a guest");

@@ -328,7 +328,8 @@ pub fn home_only() -> DataRules {
 /// A volume that is saved, and deleted before or after its schedule.
 fn backups(rng: &mut SplitMix, id: u128) -> (Command, Vec<Command>) {
     let id = ResourceId::from_u128(id);
-    let volume = Volume { size_mib: 1, replicas: 1, image: None, vm: None, is_root: false, reverts: 0 };
+    let volume =
+        Volume { size_mib: 1, replicas: 1, image: None, vm: None, is_root: false, reverts: 0, share: None };
     let spec = |run: Option<BackupRun>, last: Option<VolumeBackup>| {
         let saved = VolumeBackups { last, ..VolumeBackups::default() };
         Spec::BackupSchedule(BackupSchedule {

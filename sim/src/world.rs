@@ -125,6 +125,7 @@ impl World {
             connections: Arc::new(Unconnected),
             volumes: None,
             databases: None,
+            apps: None,
         }
     }
 

@@ -15,6 +15,9 @@ pub fn release_node(name: &str, hold: Hold) -> String {
         Hold::Members(_) => {
             format!("Move its databases away first: scpctl node drain {name} --wait. Then repeat it.")
         }
+        Hold::Instances(_) => {
+            format!("Move its applications away first: scpctl node drain {name} --wait. Then repeat it.")
+        }
         Hold::Evictions(_) => format!(
             "Wait: it removes them within seconds while it is up. If it will never come back: scpctl node remove \
              {name} --force"

@@ -50,6 +50,10 @@ subject_kinds! {
     Alert = "alert", Subject::Resource(ResourceKey { kind: Kind::Alert, .. }),
     BackupSchedule = "backup_schedule", Subject::Resource(ResourceKey { kind: Kind::BackupSchedule, .. }),
     ApiToken = "api_token", Subject::ApiToken(_),
+    App = "app", Subject::Resource(ResourceKey { kind: Kind::App, .. }),
+    LoadBalancer = "load_balancer", Subject::Resource(ResourceKey { kind: Kind::LoadBalancer, .. }),
+    Certificate = "certificate", Subject::Resource(ResourceKey { kind: Kind::Certificate, .. }),
+    AppSettings = "app_settings", Subject::Resource(ResourceKey { kind: Kind::AppSettings, .. }),
 }
 
 impl SubjectKind {

@@ -66,7 +66,7 @@ async fn bounded(
         Ok(place) => place,
         Err(problem) => return problem.into_response(),
     };
-    let is_upload = *method == Method::PUT && route == "/v1/images/{image}"
+    let is_upload = *method == Method::PUT && matches!(route, "/v1/images/{image}" | "/v1/packages/{id}")
         || *method == Method::POST && route == "/v1/vms/{vm}/snapshots";
     let upload = is_upload.then(|| request.extensions_mut().get_or_insert_default::<PermitSlot>().clone());
     let work = AssertUnwindSafe(next.run(request)).catch_unwind();

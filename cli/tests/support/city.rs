@@ -437,6 +437,14 @@ impl Cluster for TestCluster {
         lacks("databases")
     }
 
+    async fn terminal(
+        &self,
+        _: NodeId,
+        _: scp_model::app::InstanceKey,
+    ) -> Result<Box<dyn Duplex>, ClusterError> {
+        Err(ClusterError::NotFound { why: "no instance runs in this test".into() })
+    }
+
     fn database_authority(&self) -> Result<String, ClusterError> {
         lacks("databases")
     }

@@ -18,6 +18,7 @@ pub(crate) fn pause_ms(node: NodeId, subject: OpSubject, failures: u32) -> u64 {
     let id = match subject {
         OpSubject::Image(image) => image.0.as_u128(),
         OpSubject::Disk(disk) => disk.0.as_u128(),
+        OpSubject::Unit(Unit::Instance(key)) => key.epoch.0.into(),
         OpSubject::Unit(Unit::Vm(vm)) => vm.0.as_u128(),
         OpSubject::Unit(Unit::Replica(volume) | Unit::Head(volume) | Unit::Member(volume)) => {
             volume.0.as_u128()

@@ -21,7 +21,7 @@
 //!    half of it is left.
 //! 2. **Volumes**: copies served to the head that the state names, heads run with the copies that it names. What a head
 //!    says of its copies is told at once: a guest may be waiting for it.
-//!    Members of databases are told their roles.
+//!    Members of databases are given their roles, and instances of applications are started.
 //! 3. **VMs** placed here: started, stopped, rebooted, restarted by policy. An instance with the
 //!    granted epoch is *adopted*: nothing is done to it.
 //! 4. **Images**: fetched where assigned or needed by a VM, dropped when neither.
@@ -50,10 +50,12 @@ mod claim;
 pub mod databases;
 mod disks;
 mod images;
+mod instances;
 mod memory;
 pub mod network;
 mod report;
 mod round;
+pub mod routing;
 mod vm;
 mod vms;
 mod volumes;
@@ -171,6 +173,8 @@ impl Agent {
                 | Op::EnsureHead(_)
                 | Op::RemoveDisk { .. }
                 | Op::EnsureMember(_)
+                | Op::EnsureInstance(_)
+                | Op::StoreBuild(_)
                 | Op::EnsureImage(_)
                 | Op::RemoveImage { .. } => Some(Failure { class: FailureClass::Fenced, message }),
             },

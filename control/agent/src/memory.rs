@@ -89,6 +89,8 @@ enum OpKey {
         generation: u64,
     },
     RemoveDisk,
+    EnsureInstance,
+    StoreBuild,
 }
 
 impl OpKey {
@@ -105,6 +107,8 @@ impl OpKey {
             }
             Op::RemoveVm { epoch, .. } | Op::RemoveUnit { epoch, .. } => Self::Remove { epoch: *epoch },
             Op::RemoveDisk { .. } => Self::RemoveDisk,
+            Op::EnsureInstance(_) => Self::EnsureInstance,
+            Op::StoreBuild(_) => Self::StoreBuild,
             Op::EnsureReplica(order) => {
                 let serves = order.serves.map(|head| head.epoch);
                 Self::EnsureReplica {
@@ -328,6 +332,8 @@ enum ReportKey {
     Proof(ResourceId),
     Replica(ResourceId),
     Member(ResourceId),
+    Instance(Epoch),
+    AppSupport,
     Engines,
     Disks,
     Closed(ResourceId, Epoch),
@@ -349,6 +355,9 @@ impl ReportKey {
             Report::ReplicaChecked { volume, .. } => Self::Replica(*volume),
             Report::HeadClosed { volume, epoch } => Self::Closed(*volume, *epoch),
             Report::Member(fact) => Self::Member(fact.database),
+            Report::Instance(fact) => Self::Instance(fact.key.epoch),
+            Report::Built { key, .. } => Self::Instance(key.epoch),
+            Report::AppSupport(_) => Self::AppSupport,
             Report::Engines(_) => Self::Engines,
             Report::Disks(_) => Self::Disks,
             Report::ImageHeld { image } | Report::ImageGone { image } | Report::ImageFailed { image, .. } => {

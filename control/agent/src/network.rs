@@ -9,19 +9,21 @@ use std::{
 };
 
 use scp_model::{
-    Kind, Name, NodeId, ProjectId, ResourceId, ResourceKey,
+    Kind, Name, NodeId, ProjectId, ResourceId, ResourceKey, Unit,
     database::Database,
     network::{
         egress::{CONNECTIONS_MAX, Tenant},
         node::{
             DnsName, Entrance, Floating, Forward, ForwardProtocol, LeadsTo, LocalPort, NetNumber,
-            NodeNetwork, Policy, Protocol, RemotePort, Router, Rule, Segment, Service, Source, Subnet,
+            NodeNetwork, OwnFloating, Policy, Protocol, RemotePort, Router, Rule, Segment, Service, Source,
+            Subnet,
         },
         spec::{self, ExternalNetwork, FloatingIp, Network, Port},
     },
     op::Card,
     resource::{Of, Resource},
     vm::Vm,
+    volume::{NFS_PORT, Volume},
 };
 use scp_state::State;
 
@@ -41,6 +43,7 @@ pub(crate) fn cards(state: &State, vm: &Vm) -> Vec<Card> {
 pub fn node_network(state: &State, me: NodeId) -> NodeNetwork {
     let uplinks: Vec<ResourceId> = state.each::<ExternalNetwork>().map(|(network, _)| network.id).collect();
     let mut network = state.surroundings_of(me);
+    network.own = router_address(state, me, &uplinks);
     for (number, domain) in domains_here(state, me) {
         let builder = Builder { state, me, uplinks: &uplinks, router: Router::default() };
         network.routers.insert(number, builder.build(&domain));
@@ -59,6 +62,18 @@ pub fn node_network(state: &State, me: NodeId) -> NodeNetwork {
     network
 }
 
+/// The floating IP of the applications' router, if this node answers at it.
+fn router_address(state: &State, me: NodeId, uplinks: &[ResourceId]) -> Option<OwnFloating> {
+    let (external, address) = state.app_settings().address.filter(|_| state.apps.router_node == Some(me))?;
+    let uplink = uplinks.iter().position(|network| *network == external)?;
+    Some(OwnFloating { address, uplink, ports: crate::routing::ports(state) })
+}
+
+/// The number of the router that a network is behind.
+pub(crate) fn router_of(state: &State, network: ResourceId) -> Option<NetNumber> {
+    Domain::around(state, network).map(|domain| domain.number)
+}
+
 /// Networks that have ports on a node or are entered there, and those that a router joins to them, with the numbers of their
 /// routers.
 pub(crate) fn networks_here(state: &State, me: NodeId) -> Vec<(ResourceId, NetNumber)> {
@@ -68,6 +83,11 @@ pub(crate) fn networks_here(state: &State, me: NodeId) -> Vec<(ResourceId, NetNu
 
 fn domains_here(state: &State, me: NodeId) -> BTreeMap<NetNumber, Domain> {
     let guests = state.vms_on(me).flat_map(|vm| state.ports_of(vm.id)).map(|(_, port)| port.network);
+    let instances = state.units_on(me).filter_map(|unit| match unit {
+        Unit::Instance(key) => Some(state.port_of_instance(state.instance(key)?)?.1.network),
+        Unit::Vm(_) | Unit::Replica(_) | Unit::Head(_) | Unit::Member(_) => None,
+    });
+    let guests = guests.chain(instances);
     let entered =
         state.each::<Database>().filter(|(it, database)| is_entered_here(state, me, it.id, database));
     let forwarding = state.forwarding().filter(|(joined, _, _)| state.entrance(joined.id) == Some(me));
@@ -198,33 +218,41 @@ impl Builder<'_> {
                     .push(DnsName { name, addresses: database.addresses.iter().copied().collect() });
             }
         }
+        for (resource, volume) in state.users_of(key).filter_map(|it| Some((it, Volume::of(&it.spec)?))) {
+            let Some(address) = volume.share.and_then(|share| share.address).map(IpAddr::V4) else {
+                continue;
+            };
+            let (first_port, last_port) = (NFS_PORT, NFS_PORT + 1);
+            segment.services.push(Service { address, first_port, last_port, outside: BTreeSet::new() });
+            let name = Name::new(format!("{}.share", resource.name));
+            self.router.names.extend(name.map(|name| DnsName { name, addresses: vec![address] }));
+        }
         for (resource, port) in state.users_of(key).filter_map(|user| Some((user, Port::of(&user.spec)?))) {
-            let vm = port.vm.and_then(|vm| state.compute.vms.get(&vm));
-            let name = vm.map_or_else(|| resource.name.clone(), |vm| vm.spec.name.clone());
-            let addresses: Vec<IpAddr> = port.addresses.iter().copied().collect();
-            let hostname = name.hostname();
-            if hostname != name {
-                self.router.names.push(DnsName { name: hostname.clone(), addresses: addresses.clone() });
-            }
-            self.router.names.push(DnsName { name, addresses: addresses.clone() });
-            let (Some(vm), Some(mac)) = (vm, port.mac) else { continue };
-            match vm.node() {
-                None => {}
-                Some(node) if node == self.me => {
-                    let policy = self.policy(port);
-                    self.floating(resource, port);
-                    let (id, vm) = (resource.id, vm.id);
-                    segment.here.push(LocalPort { id, vm, mac, addresses, hostname, policy });
-                }
-                Some(node) => {
-                    if let Some(node) = state.nodes.get(&node) {
-                        let node = node.profile.mesh_address.ip();
-                        segment.elsewhere.push(RemotePort { mac, addresses, node });
-                    }
-                }
-            }
+            self.port(&mut segment, resource, port);
         }
         segment
+    }
+
+    fn port(&mut self, segment: &mut Segment, resource: &Resource, port: &Port) {
+        let state = self.state;
+        let vm = port.vm.and_then(|vm| state.compute.vms.get(&vm));
+        let name = vm.map_or_else(|| resource.name.clone(), |vm| vm.spec.name.clone());
+        let addresses: Vec<IpAddr> = port.addresses.iter().copied().collect();
+        let hostname = name.hostname();
+        if hostname != name {
+            self.router.names.push(DnsName { name: hostname.clone(), addresses: addresses.clone() });
+        }
+        self.router.names.push(DnsName { name, addresses: addresses.clone() });
+        let instance = state.derived.instance_ports.get(&resource.id).and_then(|key| state.instance(*key));
+        let node = vm.and_then(Vm::node).or(instance.map(|instance| instance.node));
+        let Some((node, mac)) = node.zip(port.mac) else { return };
+        if node == self.me {
+            let policy = self.policy(port);
+            self.floating(resource, port);
+            segment.here.push(LocalPort { id: resource.id, vm: port.vm, mac, addresses, hostname, policy });
+        } else if let Some(node) = state.nodes.get(&node) {
+            segment.elsewhere.push(RemotePort { mac, addresses, node: node.profile.mesh_address.ip() });
+        }
     }
 
     /// A database, as guests reach it; and clients from outside, if they come through this node.
@@ -296,6 +324,7 @@ fn everybody() -> Policy {
 pub fn is_same(a: &State, b: &State) -> bool {
     a.resources.ptr_eq(&b.resources)
         && a.compute.vms.ptr_eq(&b.compute.vms)
+        && a.apps.router_node == b.apps.router_node
         && a.nodes.ptr_eq(&b.nodes)
         && a.tenancy.projects.ptr_eq(&b.tenancy.projects)
 }

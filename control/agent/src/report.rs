@@ -27,11 +27,13 @@ pub(crate) fn orphan(unit: Unit, epoch: Epoch) -> Orphan {
         Unit::Replica(volume) => (volume.to_string(), "a copy"),
         Unit::Head(volume) => (volume.to_string(), "a head"),
         Unit::Member(database) => (database.to_string(), "a member"),
+        Unit::Instance(key) => (key.app.to_string(), "an instance"),
     };
     let of = match unit {
         Unit::Vm(_) => "VM",
         Unit::Replica(_) | Unit::Head(_) => "volume",
         Unit::Member(_) => "database",
+        Unit::Instance(_) => "deleted application",
     };
     Orphan { name, detail: format!("{what} with epoch {} of a {of} that the city does not know", epoch.0) }
 }

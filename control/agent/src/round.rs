@@ -32,6 +32,9 @@ pub const VOLUMES_MAX: usize = 32;
 /// Stops and removals in progress at once: they mostly wait for guests to end.
 pub const ENDS_MAX: usize = 32;
 
+/// Instances of applications that are started or removed at once.
+pub const INSTANCES_MAX: usize = 64;
+
 /// For how long what is to be removed holds up every start on the node, in milliseconds, provided that
 /// it was tried [`REMOVAL_TRIES_STRICT`] times. One broken disk must not keep a whole node out of
 /// service for good; the VM concerned itself never starts beside its old instance.
@@ -103,6 +106,7 @@ impl<'a> Round<'a> {
         round.disks();
         round.volumes();
         round.databases();
+        round.instances();
         round.vms();
         round.images();
         round.orphans();
@@ -160,7 +164,7 @@ impl<'a> Round<'a> {
                 Unit::Head(_) if self.is_detaching(*unit) && self.now.since_ms(since) < DETACH_MS => {
                     self.wake(since.plus_ms(DETACH_MS));
                 }
-                Unit::Head(_) | Unit::Replica(_) | Unit::Member(_) => {
+                Unit::Head(_) | Unit::Replica(_) | Unit::Member(_) | Unit::Instance(_) => {
                     self.ask(Op::RemoveUnit { unit: *unit, epoch: *epoch })
                 }
             }
@@ -192,7 +196,7 @@ impl<'a> Round<'a> {
     fn guest_of(&self, unit: Unit) -> Option<VmId> {
         match unit {
             Unit::Head(volume) => self.state.spec_of::<Volume>(volume)?.vm,
-            Unit::Vm(_) | Unit::Replica(_) | Unit::Member(_) => None,
+            Unit::Vm(_) | Unit::Replica(_) | Unit::Member(_) | Unit::Instance(_) => None,
         }
     }
 
@@ -251,7 +255,9 @@ impl<'a> Round<'a> {
                     }
                     self.tell(Report::UnitGone { unit, epoch });
                 }
-                Unit::Replica(_) | Unit::Member(_) => self.tell(Report::UnitGone { unit, epoch }),
+                Unit::Replica(_) | Unit::Member(_) | Unit::Instance(_) => {
+                    self.tell(Report::UnitGone { unit, epoch })
+                }
             }
         }
     }
@@ -329,6 +335,7 @@ enum OpClass {
     Start,
     Fetch,
     Volume,
+    Instance,
     End,
 }
 
@@ -337,6 +344,10 @@ fn class_of(op: &Op) -> (OpClass, usize) {
         Op::EnsureVm(_) | Op::RebootVm { .. } => (OpClass::Start, STARTS_MAX),
         Op::EnsureImage(_) => (OpClass::Fetch, FETCHES_MAX),
         Op::EnsureReplica(_) | Op::EnsureHead(_) | Op::EnsureMember(_) => (OpClass::Volume, VOLUMES_MAX),
+        // Apart from the others: an instance that drains must not hold up the failover of a volume.
+        Op::EnsureInstance(_) | Op::StoreBuild(_) | Op::RemoveUnit { unit: Unit::Instance(_), .. } => {
+            (OpClass::Instance, INSTANCES_MAX)
+        }
         Op::StopVm { .. }
         | Op::RemoveVm { .. }
         | Op::RemoveUnit { .. }

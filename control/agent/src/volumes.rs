@@ -25,7 +25,9 @@ impl Round<'_> {
             }
             match unit {
                 Unit::Replica(_) => self.replica(id, epoch, volume),
-                Unit::Head(_) | Unit::Vm(_) | Unit::Member(_) => self.head(id, epoch, volume, status),
+                Unit::Head(_) | Unit::Vm(_) | Unit::Member(_) | Unit::Instance(_) => {
+                    self.head(id, epoch, volume, status)
+                }
             }
         }
     }

@@ -4,9 +4,11 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use scp_model::{
     DiskId, Epoch, Fact, ImageId, Op, ResourceId, Unit, VmId,
+    app::{InstanceKey, order::InstanceRun, settings::AppSupport},
     database::Engine,
     disk::DiskSeen,
     fact::{HeadFact, HeadRun, MemberFact, ReplicaFact, VmFact},
+    image::ImageContent,
     node::Orphan,
 };
 
@@ -22,6 +24,10 @@ pub(crate) struct World {
     pub(crate) replicas: BTreeMap<(ResourceId, Epoch), ReplicaFact>,
     pub(crate) heads: BTreeMap<(ResourceId, Epoch), HeadFact>,
     pub(crate) members: BTreeMap<(ResourceId, Epoch), MemberFact>,
+    pub(crate) instances: BTreeMap<InstanceKey, InstanceRun>,
+    /// Results of builds that were stored. No observation shows them: after a restart they are stored again.
+    pub(crate) builds: BTreeMap<InstanceKey, ImageContent>,
+    pub(crate) app_support: AppSupport,
     pub(crate) engines: BTreeMap<Engine, String>,
     /// Disks that were added for volumes.
     pub(crate) disks: BTreeMap<DiskId, DiskSeen>,
@@ -51,6 +57,8 @@ impl World {
         self.replicas.clear();
         self.heads.clear();
         self.members.clear();
+        self.instances.clear();
+        self.app_support = AppSupport::default();
         self.engines.clear();
         self.disks.clear();
         self.images.clear();
@@ -81,7 +89,12 @@ impl World {
                 Fact::Disk { disk, seen } => {
                     self.disks.insert(disk, seen);
                 }
+                Fact::Instance(fact) => {
+                    self.instances.insert(fact.key, fact.run);
+                }
+                Fact::AppSupport(support) => self.app_support = support,
                 Fact::VmGone { .. }
+                | Fact::BuildStored { .. }
                 | Fact::ImageGone { .. }
                 | Fact::UnitGone { .. }
                 | Fact::DiskGone { .. } => {}
@@ -101,7 +114,8 @@ impl World {
         let replicas = self.replicas.keys().map(|(volume, epoch)| (Unit::Replica(*volume), *epoch));
         let heads = self.heads.keys().map(|(volume, epoch)| (Unit::Head(*volume), *epoch));
         let members = self.members.keys().map(|(database, epoch)| (Unit::Member(*database), *epoch));
-        vms.chain(replicas).chain(heads).chain(members)
+        let instances = self.instances.keys().map(|key| (Unit::Instance(*key), key.epoch));
+        vms.chain(replicas).chain(heads).chain(members).chain(instances)
     }
 
     /// Whether anything of the unit at or below the epoch was seen.
@@ -111,6 +125,7 @@ impl World {
             Unit::Replica(id) => self.replicas.range((id, Epoch(0))..=(id, up_to)).next().is_some(),
             Unit::Head(id) => self.heads.range((id, Epoch(0))..=(id, up_to)).next().is_some(),
             Unit::Member(id) => self.members.range((id, Epoch(0))..=(id, up_to)).next().is_some(),
+            Unit::Instance(key) => self.instances.contains_key(&key),
         }
     }
 
@@ -135,6 +150,10 @@ impl World {
             Fact::Disk { disk, seen } => {
                 self.disks.insert(disk, seen);
             }
+            Fact::Instance(fact) if self.is_removed(Unit::Instance(fact.key), fact.key.epoch) => {}
+            Fact::Instance(fact) => drop(self.instances.insert(fact.key, fact.run)),
+            Fact::BuildStored { key, content } => drop(self.builds.insert(key, content)),
+            Fact::AppSupport(support) => self.app_support = support,
             Fact::DiskGone { disk } => {
                 self.disks.remove(&disk);
             }
@@ -192,7 +211,12 @@ impl World {
             Op::RemoveImage { image } => {
                 self.images.remove(image);
             }
-            Op::EnsureImage(_) | Op::StopVm { .. } | Op::RebootVm { .. } | Op::RemoveDisk { .. } => {}
+            Op::EnsureInstance(_)
+            | Op::StoreBuild(_)
+            | Op::EnsureImage(_)
+            | Op::StopVm { .. }
+            | Op::RebootVm { .. }
+            | Op::RemoveDisk { .. } => {}
         }
         facts.into_iter().for_each(|fact| self.learn(fact));
     }
@@ -203,6 +227,10 @@ impl World {
             Unit::Replica(of) => self.replicas.retain(|(id, epoch), _| *id != of || *epoch > up_to),
             Unit::Head(of) => self.heads.retain(|(id, epoch), _| *id != of || *epoch > up_to),
             Unit::Member(of) => self.members.retain(|(id, epoch), _| *id != of || *epoch > up_to),
+            Unit::Instance(key) => {
+                self.instances.remove(&key);
+                self.builds.remove(&key);
+            }
         }
     }
 

@@ -43,6 +43,7 @@ fn town() -> Town {
         vm: Some(WEB),
         is_root: false,
         reverts: 0,
+        share: None,
     });
     let project = Some(other.spec.project);
     let create = CreateResource { id: DATA, name: town::name("data"), project, spec };

@@ -304,4 +304,8 @@ pub enum EventKind {
         node: NodeId,
     },
     Trash(TrashEvent),
+    App(crate::app::status::AppEvent),
+    RouterAddressMoved {
+        node: NodeId,
+    },
 }

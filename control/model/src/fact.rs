@@ -6,8 +6,10 @@ use serde::{Deserialize, Serialize};
 
 use crate::{
     DiskId, Epoch, ImageId, NodeId, ResourceId, Timestamp, Unit, VmId,
+    app::{InstanceKey, order::InstanceFact, settings::AppSupport},
     database::{Backup, Engine, MemberHealth, Position},
     disk::DiskSeen,
+    image::ImageContent,
     network::egress::InterfaceAddress,
     node::Orphan,
     vm::VmPhase,
@@ -52,6 +54,13 @@ pub enum Fact {
     DiskGone {
         disk: DiskId,
     },
+    Instance(InstanceFact),
+    /// The result of this build is in the image store.
+    BuildStored {
+        key: InstanceKey,
+        content: ImageContent,
+    },
+    AppSupport(AppSupport),
 }
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
@@ -262,6 +271,14 @@ pub enum Report {
         revision: u64,
         defect: Option<Defect>,
     },
+    /// Of no effect when the instance is not placed on this node.
+    Instance(InstanceFact),
+    /// A build has succeeded, and this node holds its result.
+    Built {
+        key: InstanceKey,
+        content: ImageContent,
+    },
+    AppSupport(AppSupport),
 }
 
 /// The most reports in one command: a batch stays well under a mesh frame.

@@ -92,6 +92,10 @@ pub struct Image {
     /// It was deleted while the [trash](crate::trash) needed it. It has no name or quota, and goes with its last user.
     #[serde(default, with = "crate::Since::<3>")]
     pub is_deleted: bool,
+    /// It is no disk, but an application's package, a build's result or a runtime's root file system. It is stored and
+    /// replicated as a deleted image is, without name or quota, and the scheduler deletes it when nothing uses it.
+    #[serde(default, with = "Since::<3>")]
+    pub is_archive: bool,
 }
 
 impl Image {

@@ -43,6 +43,7 @@ pub mod resource;
 pub mod routing;
 pub mod sandbox;
 mod shared;
+pub mod site;
 pub mod tenancy;
 mod text;
 pub mod trash;

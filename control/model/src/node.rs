@@ -108,6 +108,8 @@ pub struct Node {
     /// The addresses of its network interfaces, as it last reported them. Empty where VMs are switched off.
     #[serde(default, with = "Since::<3>")]
     pub interfaces: BTreeSet<InterfaceAddress>,
+    #[serde(default, with = "Since::<3>")]
+    pub app_support: crate::app::settings::AppSupport,
 }
 
 impl Node {

@@ -10,6 +10,7 @@ use std::{
 
 use crate::{
     Digest, DiskId, Epoch, ImageId, Name, NodeId, ResourceId, Resources, Timestamp, Unit, VmId,
+    app::{InstanceKey, order::EnsureInstance},
     database::{Engine, Restore},
     image::{Firmware, ImageContent, ImageFormat},
     volume::{Contents, FileDisk, Mark},
@@ -40,6 +41,10 @@ pub enum Op {
     RemoveUnit { unit: Unit, epoch: Epoch },
     /// Let go of a disk on which nothing is left: it is unused afterwards.
     RemoveDisk { disk: DiskId },
+    /// Have the instance started. What comes of it is seen later.
+    EnsureInstance(Box<EnsureInstance>),
+    /// Put the result of a build that has succeeded into the image store, as [`InstanceKey::archive`].
+    StoreBuild(InstanceKey),
 }
 
 impl Op {
@@ -55,6 +60,8 @@ impl Op {
             Self::EnsureReplica(order) => OpSubject::Unit(Unit::Replica(order.volume)),
             Self::EnsureHead(order) => OpSubject::Unit(Unit::Head(order.volume)),
             Self::EnsureMember(order) => OpSubject::Unit(Unit::Member(order.database)),
+            Self::EnsureInstance(order) => OpSubject::Unit(Unit::Instance(order.key)),
+            Self::StoreBuild(key) => OpSubject::Unit(Unit::Instance(*key)),
             Self::RemoveUnit { unit, .. } => OpSubject::Unit(*unit),
             Self::RemoveDisk { disk } => OpSubject::Disk(*disk),
         }

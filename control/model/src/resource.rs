@@ -14,9 +14,11 @@ use serde::{Deserialize, Serialize};
 use crate::{
     Name, ProjectId, ResourceId, Since, Timestamp, VmId,
     alert::Alert,
+    app::{App, settings::AppSettings},
     backup::BackupSchedule,
     database::Database,
     network::spec::{ExternalNetwork, FloatingIp, Network, Port, Router, SecurityGroup, Subnet},
+    site::{Certificate, Front, LoadBalancer, Site},
     trash::Trashed,
     treaty::Treaty,
     volume::Volume,
@@ -112,6 +114,10 @@ kinds! {
         Treaty(Treaty) = of_city("treaty"),
         Alert(Alert) = of_city("alert"),
         BackupSchedule(BackupSchedule) = of_project("backup_schedule", 50),
+        App(App) = of_project("app", 50),
+        LoadBalancer(LoadBalancer) = of_project("load_balancer", 20),
+        Certificate(Certificate) = of_project("certificate", 200),
+        AppSettings(AppSettings) = of_city("app_settings"),
     }
 }
 
@@ -161,8 +167,38 @@ impl Spec {
                 let external = external.map(key(Kind::ExternalNetwork));
                 database.network.iter().map(key(Kind::Network)).chain(external).collect()
             }
+            Self::Volume(volume) => volume
+                .share
+                .iter()
+                .filter_map(|share| share.network.as_ref())
+                .map(key(Kind::Network))
+                .collect(),
+            Self::App(app) => {
+                let groups = app.groups.iter().flatten().map(key(Kind::SecurityGroup));
+                let databases = app.template.databases.values().map(|it| key(Kind::Database)(&it.database));
+                let shares = app.template.mounts.iter().map(|it| key(Kind::Volume)(&it.share));
+                app.network
+                    .iter()
+                    .map(key(Kind::Network))
+                    .chain(groups)
+                    .chain(databases)
+                    .chain(shares)
+                    .collect()
+            }
+            Self::AppSettings(settings) => {
+                settings.address.iter().map(|(external, _)| key(Kind::ExternalNetwork)(external)).collect()
+            }
             // Backup schedules too: backups outlive their volume.
             _ => BTreeSet::new(),
+        }
+    }
+
+    /// Its host names, if the router serves it by HTTP.
+    pub fn site(&self) -> Option<&Site> {
+        match self {
+            Self::App(App { site, .. })
+            | Self::LoadBalancer(LoadBalancer { front: Front::Http(site), .. }) => Some(site),
+            _ => None,
         }
     }
 }

@@ -9,7 +9,7 @@ use std::{collections::BTreeMap, net::SocketAddr};
 
 use serde::{Deserialize, Serialize};
 
-use crate::{ResourceId, endpoint::Place};
+use crate::{Epoch, ResourceId, ResourceKey, endpoint::Place};
 
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Routing {
@@ -89,4 +89,14 @@ pub struct HostCertificate {
     /// PEM.
     pub chain: String,
     pub key: String,
+}
+
+/// The name of the pool of an application or a load balancer.
+pub fn pool_name(owner: ResourceKey) -> String {
+    format!("{}-{}", owner.kind.word().replace('_', "-"), owner.id)
+}
+
+/// The id of a load balancer's backend, by the placement of its VM.
+pub fn member_id(balancer: ResourceId, placement: Epoch) -> String {
+    format!("member-{}-{}", balancer.0.simple(), placement.0)
 }

@@ -1,4 +1,4 @@
-//! The trash: deleted VMs, volumes and databases that can still be restored.
+//! The trash: deleted VMs, volumes, databases and applications that can still be restored.
 //!
 //! ```text
 //!   in use ──MoveToTrash──▶ in the trash ──PurgeFromTrash──▶ gone
@@ -79,7 +79,7 @@ pub enum TrashEvent {
 impl Kind {
     /// Whether resources of this kind hold data: they go to the trash, and can be protected.
     pub const fn has_trash(self) -> bool {
-        matches!(self, Self::Volume | Self::Database)
+        matches!(self, Self::Volume | Self::Database | Self::App)
     }
 }
 

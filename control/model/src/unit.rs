@@ -12,7 +12,10 @@ use std::fmt;
 
 use serde::{Deserialize, Serialize};
 
-use crate::{DiskId, Epoch, Kind, NodeId, ResourceId, ResourceKey, Resources, Subject, Timestamp, VmId};
+use crate::{
+    DiskId, Epoch, Kind, NodeId, ResourceId, ResourceKey, Resources, Subject, Timestamp, VmId,
+    app::InstanceKey,
+};
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
 pub enum Unit {
@@ -23,6 +26,8 @@ pub enum Unit {
     Head(ResourceId),
     /// One of those who keep a database.
     Member(ResourceId),
+    /// A sandbox of an application.
+    Instance(InstanceKey),
 }
 
 impl Unit {
@@ -32,6 +37,7 @@ impl Unit {
             Self::Vm(vm) => Subject::Vm(vm),
             Self::Replica(id) | Self::Head(id) => Subject::Resource(ResourceKey { kind: Kind::Volume, id }),
             Self::Member(id) => Subject::Resource(ResourceKey { kind: Kind::Database, id }),
+            Self::Instance(key) => Subject::Resource(ResourceKey { kind: Kind::App, id: key.app }),
         }
     }
 }
@@ -43,6 +49,7 @@ impl fmt::Display for Unit {
             Self::Replica(volume) => write!(f, "a copy of volume {volume}"),
             Self::Head(volume) => write!(f, "the head of volume {volume}"),
             Self::Member(database) => write!(f, "a member of database {database}"),
+            Self::Instance(key) => write!(f, "instance {} of app {}", key.epoch.0, key.app),
         }
     }
 }
@@ -72,7 +79,7 @@ impl Eviction {
     pub fn vm(&self) -> Option<VmId> {
         match self.unit {
             Unit::Vm(vm) => Some(vm),
-            Unit::Replica(_) | Unit::Head(_) | Unit::Member(_) => None,
+            Unit::Replica(_) | Unit::Head(_) | Unit::Member(_) | Unit::Instance(_) => None,
         }
     }
 }

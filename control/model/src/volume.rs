@@ -8,11 +8,14 @@
 //! replicas are resynced. A write is acknowledged when every replica in sync has it. Each head has an epoch, and replicas
 //! take writes of the newest one only: see [decision 30](../../../docs/decisions/0030-one-head-writes-to-all-replicas.md).
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::{
+    collections::{BTreeMap, BTreeSet},
+    net::Ipv4Addr,
+};
 
 use serde::{Deserialize, Serialize};
 
-use crate::{DiskId, Epoch, ImageId, NodeId, Since, Timestamp, VmId, sandbox::Placement};
+use crate::{DiskId, Epoch, ImageId, NodeId, ResourceId, Since, Timestamp, VmId, sandbox::Placement};
 
 /// The most replicas: a fourth would cost every write more than it could ever save.
 pub const REPLICAS_MAX: u8 = 3;
@@ -35,6 +38,17 @@ pub struct Volume {
     /// How often it was reverted to the image that it already began as.
     #[serde(default, with = "Since::<3>")]
     pub reverts: u64,
+    /// It holds a file system that the platform serves by NFS.
+    #[serde(default, with = "Since::<3>")]
+    pub share: Option<Share>,
+}
+
+/// Where VMs mount a share. Both are decided in `apply`.
+#[derive(Debug, Clone, Copy, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Share {
+    /// None asked for: the project's own.
+    pub network: Option<ResourceId>,
+    pub address: Option<Ipv4Addr>,
 }
 
 impl Volume {
@@ -64,6 +78,9 @@ pub struct VolumeStatus {
     /// Replicas in sync that the head does not use, because they may lack acknowledged writes.
     #[serde(default, with = "Since::<3>")]
     pub refused: BTreeSet<NodeId>,
+    /// Of a share: the node that serves it, and has its head.
+    #[serde(default, with = "Since::<3>")]
+    pub server: Option<NodeId>,
 }
 
 impl Default for VolumeStatus {
@@ -78,6 +95,7 @@ impl Default for VolumeStatus {
             mark: Mark::EMPTY,
             opened_as: None,
             refused: BTreeSet::new(),
+            server: None,
         }
     }
 }
@@ -204,6 +222,6 @@ pub enum VmDisk {
 pub const NFS_PORT: u16 = 2049;
 
 /// The name of the network namespace of a share's server.
-pub fn share_namespace(volume: crate::ResourceId) -> String {
+pub fn share_namespace(volume: ResourceId) -> String {
     format!("scp-share-{volume}")
 }

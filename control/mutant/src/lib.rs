@@ -71,6 +71,11 @@ pub const ALL: &[Mutation] = &[
     ),
     m("old-copy-votes", "raft/src/returning/mod.rs", "A node whose disk was put back takes part at once."),
     m(
+        "last-instance-unguarded",
+        "control/scheduler/src/apps.rs",
+        "A rollout switches to new instances before they are healthy.",
+    ),
+    m(
         "grace-missing",
         "control/scheduler/src/departure.rs",
         "VMs leave a server whose scpd is being restarted.",

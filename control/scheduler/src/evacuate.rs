@@ -113,7 +113,7 @@ fn movable<'a>(
 fn vms_among(state: &State, units: impl Iterator<Item = Unit>) -> impl Iterator<Item = &Vm> {
     units.filter_map(|unit| match unit {
         Unit::Vm(vm) => state.compute.vms.get(&vm),
-        Unit::Replica(_) | Unit::Head(_) | Unit::Member(_) => None,
+        Unit::Replica(_) | Unit::Head(_) | Unit::Member(_) | Unit::Instance(_) => None,
     })
 }
 

@@ -5,14 +5,17 @@
 //! placed its own share is given back first, so its node is feasible unless something changed.
 
 use scp_model::{
-    ResourceKey, Timestamp, VmId,
+    ResourceId, ResourceKey, Timestamp, VmId,
+    app::status::{Job, ReleasePhase},
     explain::{CopiesExplanation, Explanation, NodeVerdict, Obstacle},
     holding::Holding,
+    sandbox::Power,
     vm::{Vm, VmPhase},
 };
 use scp_state::{State, feasibility};
 
 use crate::{
+    apps::NewInstance,
     board::{Board, Slot},
     placeable::Placeable,
     remedy::{remedy, start_server},
@@ -47,6 +50,41 @@ pub fn explain_copies(state: &State, key: ResourceKey) -> Option<CopiesExplanati
     });
     let (summary, remedy) = judge_copies(&board, copies, &nodes);
     Some(CopiesExplanation { summary, nodes, remedy })
+}
+
+/// Where the instances of an application are, and why one that it needs has no node.
+pub fn explain_app(state: &State, id: ResourceId) -> Option<CopiesExplanation> {
+    let (app, board) = (state.app(id)?, Board::new(state));
+    let (name, status) = (&app.resource.name, app.status);
+    let Some((number, release)) = status.next.or(status.live).zip(status.newest()) else {
+        let summary = format!("{name} has no release that works.");
+        let remedy = Some(format!("See `scpctl app releases {name}` and `scpctl app logs {name}`."));
+        return Some(CopiesExplanation { summary, nodes: Vec::new(), remedy });
+    };
+    let (job, wanted) = match release.phase {
+        ReleasePhase::Building => (Job::Build, 1),
+        ReleasePhase::Preparing => (Job::Release, 1),
+        _ if app.spec.power == Power::Stopped => (Job::Web(0), 0),
+        _ => (Job::Web(0), usize::from(status.wanted)),
+    };
+    let new = NewInstance::of(app, number, job)?;
+    let nodes = verdicts(&board, |slot| new.obstacle(&board, slot));
+    let placed = status.instances.values().filter(|it| it.release == number && it.draining_since.is_none());
+    let placed = placed.filter(|it| it.job == job || it.is_web() && matches!(job, Job::Web(_)));
+    let places: Vec<&str> =
+        placed.filter_map(|it| Some(state.nodes.get(&it.node)?.profile.name.as_str())).collect();
+    let on = if places.is_empty() { String::new() } else { format!(", on {}", places.join(", ")) };
+    let (phase, count) = (release.phase.word(), places.len());
+    let mut summary =
+        format!("Release {number} of {name} is {phase}, with {count} of {wanted} instances{on}.");
+    let is_stuck = count < wanted && nodes.iter().all(|verdict| verdict.obstacle.is_some());
+    if is_stuck {
+        summary.push_str(" No node is feasible for another one.");
+    }
+    if let Some(failures) = &status.failures {
+        summary = format!("{summary} The last instance did not start: {}", failures.why);
+    }
+    Some(CopiesExplanation { summary, nodes, remedy: is_stuck.then(|| remedy(state, &board, new)) })
 }
 
 /// The summary and the remedy.

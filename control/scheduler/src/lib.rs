@@ -7,6 +7,8 @@
 //!  View  ──┘                     ├─ place     BindVm: pending VMs, filter then rank
 //!                                ├─ databases AssignMember, ReplacePrimary: members of databases, and who takes writes
 //!                                ├─ volumes   AssignReplica: copies of volumes
+//!                                ├─ routing   ServeShare, MoveRouterAddress: where shares and the router's address are
+//!                                ├─ apps      StepApp: rollouts, instances, tasks, scaling and cron
 //!                                ├─ images    AssignImage: copies where they are needed
 //!                                ├─ trash     PurgeFromTrash: what has expired, or is in the way
 //!                                └─ residency SetDataRules: next rules, when no data is elsewhere any more
@@ -33,6 +35,7 @@
 //! look at few nodes ([`order`]). VMs that are where they should be cost nothing: those that wait, the
 //! members of groups and the copies that are due are indices of the state. The state is not copied.
 
+pub mod apps;
 mod board;
 mod databases;
 mod departure;
@@ -47,6 +50,7 @@ pub mod rank;
 mod remedy;
 mod replicated;
 mod residency;
+mod routing;
 mod staying;
 mod survives;
 mod trash;
@@ -62,7 +66,7 @@ use scp_state::State;
 use crate::board::Board;
 pub use crate::{
     departure::REBUILD_MS,
-    explain::{explain, explain_copies},
+    explain::{explain, explain_app, explain_copies},
     staying::staying,
     survives::{Survival, survives, without_spare_room},
     trash::purges_for_full_disks,
@@ -103,6 +107,10 @@ pub fn plan(state: &State, view: &View) -> Vec<Command> {
     commands.extend(databases::databases(&round, &mut board, room / 4));
     let room = COMMANDS_MAX - commands.len();
     commands.extend(volumes::volumes(&round, &mut board, room / 2));
+    let room = COMMANDS_MAX - commands.len();
+    commands.extend(routing::routing(&round, room / 4));
+    let room = COMMANDS_MAX - commands.len();
+    commands.extend(apps::apps(&round, &mut board, room / 2));
     let room = COMMANDS_MAX - commands.len();
     commands.extend(images::images(&round, room));
     let room = COMMANDS_MAX - commands.len();

@@ -154,6 +154,7 @@ fn add_node<'a, P: Placeable<'a>>(board: &Board<'a>, unit: P) -> String {
     let needs = unit.needs(board);
     let size = match needs {
         Resources { vcpus: 0, memory_mib: 0, disk_mib } => format!("{disk_mib} MiB of disk to give"),
+        Resources { vcpus: 0, memory_mib, disk_mib: 0 } => format!("{memory_mib} MiB of memory to give"),
         Resources { vcpus, memory_mib, disk_mib } => {
             format!("{vcpus} vCPUs, {memory_mib} MiB of memory and {disk_mib} MiB of disk to give")
         }

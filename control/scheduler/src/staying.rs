@@ -1,10 +1,16 @@
 //! What keeps a node from becoming empty: its units for which there is no place elsewhere, and why. The same board decides as
 //! when they are moved.
 
-use scp_model::{Kind, NodeId, ResourceId, ResourceKey, Unit, explain::Staying, vm::Vm};
+use scp_model::{Kind, NodeId, ResourceId, ResourceKey, Unit, app::InstanceKey, explain::Staying, vm::Vm};
 use scp_state::State;
 
-use crate::{board::Board, evacuate, placeable::Placeable, replicated::Replicated};
+use crate::{
+    apps::NewInstance,
+    board::{Board, Slot},
+    evacuate,
+    placeable::Placeable,
+    replicated::Replicated,
+};
 
 /// So many nodes are named with what they lack.
 const NODES_NAMED: usize = 3;
@@ -19,6 +25,7 @@ pub fn staying(state: &State, node: NodeId) -> Vec<Staying> {
         let why = match unit {
             Unit::Vm(vm) => obstacle(state, &mut board, state.compute.vms.get(&vm)?, node),
             Unit::Member(database) => obstacle_of_primary(state, &mut board, database, node),
+            Unit::Instance(key) => obstacle_of_instance(state, &mut board, key, node),
             // A drain does not wait for them.
             Unit::Replica(_) | Unit::Head(_) => None,
         };
@@ -42,6 +49,24 @@ fn obstacle_of_primary<'a>(
         return None;
     }
     database.place(board, |_| false).is_none().then(|| no_place(board, from, database))
+}
+
+/// Why the last healthy instance of an application has to stay. Where a replacement fits, its place is taken.
+fn obstacle_of_instance<'a>(
+    state: &'a State,
+    board: &mut Board<'a>,
+    key: InstanceKey,
+    from: NodeId,
+) -> Option<String> {
+    let (app, instance) = state.app(key.app).zip(state.instance(key))?;
+    let new = NewInstance::of(app, instance.release, instance.job).filter(|_| instance.is_web())?;
+    let fits = |slot: &&Slot<'_>| slot.node.id != from && new.obstacle(board, slot).is_none();
+    if let Some(to) = board.slots.iter().find(fits).map(|slot| slot.node.id) {
+        board.take(to, instance.takes);
+        return None;
+    }
+    let has_others = app.status.web_of(instance.release).any(|(_, it)| it.node != from && it.is_healthy());
+    (!has_others && instance.draining_since.is_none()).then(|| no_place(board, from, new))
 }
 
 /// Why a VM cannot leave. Where it can, its place is taken: the next one finds less room.

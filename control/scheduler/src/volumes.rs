@@ -34,7 +34,7 @@ pub(crate) fn volumes<'a>(round: &Round<'a>, board: &mut Board<'a>, room: usize)
     for node in state.nodes.values() {
         due.extend(round.leaving(node).filter_map(|unit| match unit {
             Unit::Replica(volume) => Some(volume),
-            Unit::Vm(_) | Unit::Head(_) | Unit::Member(_) => None,
+            Unit::Vm(_) | Unit::Head(_) | Unit::Member(_) | Unit::Instance(_) => None,
         }));
     }
     due.into_iter().filter_map(|id| next_step(id, round, &disks, board)).take(room).collect()

@@ -40,6 +40,7 @@ fn city(names: &[&str]) -> Town {
         vm: None,
         is_root: false,
         reverts: 0,
+        share: None,
     });
     let create = CreateResource { id: DATA, name: town::name("data"), project: Some(PROJECT), spec };
     town.lead(Command::CreateResource(Box::new(create))).expect("a volume");

@@ -81,7 +81,9 @@ fn reports(town: &Town) -> Vec<(NodeId, Report)> {
         let (unit, epoch) = (it.unit, Epoch(u64::MAX));
         let gone = match unit {
             Unit::Vm(vm) => Report::VmGone { vm, epoch },
-            Unit::Replica(_) | Unit::Head(_) | Unit::Member(_) => Report::UnitGone { unit, epoch },
+            Unit::Replica(_) | Unit::Head(_) | Unit::Member(_) | Unit::Instance(_) => {
+                Report::UnitGone { unit, epoch }
+            }
         };
         (it.node, gone)
     });
@@ -116,7 +118,15 @@ fn filled() -> Town {
         });
     }
     for (id, replicas) in [(1, 2), (2, 3)] {
-        let volume = Volume { size_mib: 1000, replicas, image: None, vm: None, is_root: false, reverts: 0 };
+        let volume = Volume {
+            size_mib: 1000,
+            replicas,
+            image: None,
+            vm: None,
+            is_root: false,
+            reverts: 0,
+            share: None,
+        };
         let create = CreateResource {
             id: ResourceId::from_u128(id),
             name: town::name(&format!("volume{id}")),

@@ -31,7 +31,15 @@ fn city(names: &[&str]) -> Town {
 }
 
 fn volume(size_mib: u64) -> Spec {
-    Spec::Volume(Volume { size_mib, replicas: 1, image: None, vm: None, is_root: false, reverts: 0 })
+    Spec::Volume(Volume {
+        size_mib,
+        replicas: 1,
+        image: None,
+        vm: None,
+        is_root: false,
+        reverts: 0,
+        share: None,
+    })
 }
 
 fn database(memory_mib: u64) -> Spec {

@@ -6,6 +6,7 @@ use imbl::{OrdMap, OrdSet, Vector};
 use scp_model::{
     ApiTokenId, Country, DepartmentId, DiskId, FlavorId, ImageId, KeypairId, Kind, NodeId, ProjectId,
     ResourceId, Resources, Subject, Timestamp, UserId, VmId,
+    app::status::AppStatus,
     database::{DatabaseStatus, Engine},
     disk::Disk,
     flavor::Flavor,
@@ -66,6 +67,14 @@ pub struct StorageTables {
     pub disks: OrdMap<(NodeId, DiskId), Disk>,
 }
 
+/// The releases and instances of applications, and their router.
+#[derive(Debug, Clone, Default, PartialEq)]
+pub struct AppTables {
+    pub statuses: OrdMap<ResourceId, Arc<AppStatus>>,
+    /// The node that answers at the router's floating IP. It may have been removed since.
+    pub router_node: Option<NodeId>,
+}
+
 /// Where data may be, is, and was.
 #[derive(Debug, Clone, Default, PartialEq)]
 pub struct ResidencyTables {
@@ -98,6 +107,7 @@ impl State {
             resources,
             compute,
             storage,
+            apps,
             residency,
             index: _,
             time: _,
@@ -116,6 +126,8 @@ impl State {
             && resources.ptr_eq(&before.resources)
             && compute.is_unchanged(&before.compute)
             && storage.is_unchanged(&before.storage)
+            && apps.statuses.ptr_eq(&before.apps.statuses)
+            && apps.router_node == before.apps.router_node
             && residency.is_unchanged(&before.residency)
     }
 }

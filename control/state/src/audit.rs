@@ -115,6 +115,7 @@ pub fn created(command: &Command) -> Option<(&Name, Option<ProjectId>)> {
         Command::CreateKeypair(it) => (&it.name, Some(it.project)),
         Command::CreateFlavor(it) => (&it.name, None),
         Command::CreateImage(it) => (&it.name, Some(it.project)),
+        Command::CreateArchive(it) => (&it.name, Some(it.project)),
         Command::CreateVm(it) => (&it.spec.name, Some(it.spec.project)),
         Command::CreateResource(it) => (&it.name, it.project),
         _ => return None,
@@ -129,6 +130,7 @@ pub fn subject_of(command: &Command) -> Subject {
         | Command::SetOvercommit(_)
         | Command::AllowDatabaseExtension(_)
         | Command::SetJoinApproval(_)
+        | Command::MoveRouterAddress(_)
         | Command::CorrectTime(_)
         | Command::SetLegalBasis(_) => Subject::City,
         Command::CreateJoinToken(it) => Subject::JoinToken(it.id),
@@ -190,6 +192,12 @@ pub fn subject_of(command: &Command) -> Subject {
         Command::PurgeFromTrash(it) => it.subject,
         Command::SetTrashRetention(it) => Subject::Project(it.project),
         Command::SetProtection(it) => it.subject,
+        Command::CreateArchive(it) => Subject::Image(it.id),
+        Command::DeleteArchive(it) => Subject::Image(it.id),
+        Command::StepApp(it) => resource(Kind::App, it.app),
+        Command::RunTask(it) => resource(Kind::App, it.app),
+        Command::CancelTask(it) => resource(Kind::App, it.app),
+        Command::ServeShare(it) => resource(Kind::Volume, it.volume),
         Command::SetDormant(it) => resource(Kind::Database, it.database),
     }
 }

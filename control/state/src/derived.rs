@@ -4,6 +4,7 @@
 use imbl::{OrdMap, OrdSet};
 use scp_model::{
     DiskId, ImageId, Name, NodeId, ProjectId, ResourceId, Resources, Subject, Timestamp, Unit, VmId,
+    app::InstanceKey,
     database::Database,
     image::ReplicaStatus,
     vm::{Vm, VmPhase},
@@ -44,6 +45,8 @@ pub struct Derived {
     pub copies_idle: OrdSet<(ImageId, NodeId)>,
     /// Volumes that have fewer or more replicas than they are to have.
     pub volumes_to_adjust: OrdSet<ResourceId>,
+    /// The instance that each of its ports belongs to.
+    pub instance_ports: OrdMap<ResourceId, InstanceKey>,
     pub resources: ResourceIndex,
 }
 
@@ -101,6 +104,7 @@ pub(crate) fn rebuild(state: &mut State) -> Result<(), String> {
     vms(state, &mut gathered)?;
     volumes(state, &mut gathered)?;
     databases(state, &mut gathered)?;
+    apps(state, &mut gathered)?;
     gathered.put_in(state)
 }
 
@@ -203,6 +207,19 @@ fn databases(state: &mut State, gathered: &mut Gathered) -> Result<(), String> {
     Ok(())
 }
 
+fn apps(state: &mut State, gathered: &mut Gathered) -> Result<(), String> {
+    for (app, status) in &state.apps.statuses.clone() {
+        for (epoch, instance) in &status.instances {
+            let key = InstanceKey { app: *app, epoch: *epoch };
+            allocate(state, instance.node, Unit::Instance(key), instance.takes)?;
+            gathered.seats.push((instance.node, Unit::Instance(key)));
+            seat_beside(state, Unit::Instance(key), instance.node);
+            state.derived.instance_ports.extend(instance.port.map(|port| (port, key)));
+        }
+    }
+    Ok(())
+}
+
 /// What a copy of a volume takes of its node.
 pub(crate) fn takes_of_replica(volume: &Volume) -> Resources {
     Resources { disk_mib: volume.size_mib, ..Resources::default() }
@@ -255,27 +272,30 @@ fn group_of(state: &State, unit: Unit, node: NodeId) -> Option<(ProjectId, Name,
     Some((spec.project, spec.anti_affinity.clone()?, node, id))
 }
 
-/// The image that a unit needs on its node.
-fn image_of(state: &State, unit: Unit) -> Option<ImageId> {
-    match unit {
+/// The images that a unit needs on its node.
+fn images_of(state: &State, unit: Unit) -> impl Iterator<Item = ImageId> + use<> {
+    let (image, archives) = match unit {
         Unit::Vm(id) => {
-            let vm = state.compute.vms.get(&id)?;
-            state.root_of(id).is_none().then_some(vm.spec.image)
+            let vm = state.compute.vms.get(&id).filter(|_| state.root_of(id).is_none());
+            (vm.map(|vm| vm.spec.image), None)
         }
-        Unit::Replica(volume) => state.spec_of::<Volume>(volume)?.image,
-        Unit::Head(_) | Unit::Member(_) => None,
-    }
+        Unit::Replica(volume) => (state.spec_of::<Volume>(volume).and_then(|volume| volume.image), None),
+        Unit::Instance(key) => (None, state.instance(key).map(|instance| instance.archives.clone())),
+        Unit::Head(_) | Unit::Member(_) => (None, None),
+    };
+    image.into_iter().chain(archives.into_iter().flatten())
 }
 
 fn seat_beside(state: &mut State, unit: Unit, node: NodeId) {
     if let Some(member) = group_of(state, unit, node) {
         state.derived.groups.insert(member);
     }
-    let Some(image) = image_of(state, unit) else { return };
-    let users = state.derived.image_users_on.entry((image, node)).or_default();
-    *users += 1;
-    if *users == 1 {
-        settle_copy(state, image, node);
+    for image in images_of(state, unit) {
+        let users = state.derived.image_users_on.entry((image, node)).or_default();
+        *users += 1;
+        if *users == 1 {
+            settle_copy(state, image, node);
+        }
     }
 }
 
@@ -285,12 +305,14 @@ pub(crate) fn unseat(state: &mut State, unit: Unit, node: NodeId) {
     if let Some(member) = group_of(state, unit, node) {
         state.derived.groups.remove(&member);
     }
-    let Some(image) = image_of(state, unit) else { return };
-    let users = state.derived.image_users_on.get_mut(&(image, node)).expect("an image in use has its count");
-    *users -= 1;
-    if *users == 0 {
-        state.derived.image_users_on.remove(&(image, node));
-        settle_copy(state, image, node);
+    for image in images_of(state, unit) {
+        let users =
+            state.derived.image_users_on.get_mut(&(image, node)).expect("an image in use has its count");
+        *users -= 1;
+        if *users == 0 {
+            state.derived.image_users_on.remove(&(image, node));
+            settle_copy(state, image, node);
+        }
     }
 }
 

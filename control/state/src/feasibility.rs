@@ -2,7 +2,8 @@
 //! and for who applies the plan.
 
 use scp_model::{
-    ImageId, ProjectId, ResourceId, Resources, Unit,
+    Epoch, ImageId, ProjectId, ResourceId, Resources, Unit,
+    app::{InstanceKey, Program, Runtime},
     database::{Database, DatabaseStatus},
     explain::Obstacle,
     holding::Holding,
@@ -118,6 +119,36 @@ pub fn obstacle_of_member(
         .or_else(missing)
         .or_else(|| shortage(needs, room))
         .or_else(|| fits_on_no_disk(state, node, needs.disk_mib, std::iter::empty()))
+}
+
+/// The same for an instance of a release, which takes so much.
+pub fn obstacle_of_instance(
+    state: &State,
+    app: ResourceId,
+    program: &Program,
+    needs: Resources,
+    node: &Node,
+    room: Room,
+) -> Option<Obstacle> {
+    let runtime = if program.root.is_some() { Runtime::Oci } else { program.runtime };
+    let missing = || {
+        let engine = if runtime == Runtime::Oci { "runc".into() } else { format!("{runtime} runtime") };
+        (!node.app_support.runtimes.contains_key(&runtime)).then_some(Obstacle::NoEngine { engine })
+    };
+    ban_of_app(state, app, node).or_else(|| refusal(node)).or_else(missing).or_else(|| shortage(needs, room))
+}
+
+/// The clause that keeps an application's instances, and its requests, from a node.
+pub fn ban_of_app(state: &State, app: ResourceId, node: &Node) -> Option<Obstacle> {
+    ban(state, Holding::Unit(Unit::Instance(InstanceKey { app, epoch: Epoch(0) })), node)
+}
+
+/// The same for the server of a share. A cordoned node may serve one, because it has a replica already.
+pub fn obstacle_of_share_server(state: &State, volume: ResourceId, node: &Node) -> Option<Obstacle> {
+    let missing = || Obstacle::NoEngine { engine: "NFS server".into() };
+    ban(state, Holding::Unit(Unit::Head(volume)), node)
+        .or_else(|| (!node.is_up()).then_some(Obstacle::Down))
+        .or_else(|| (!node.app_support.serves_shares).then(missing))
 }
 
 /// Why a node takes nothing at all. A draining node is cordoned too; the drain is the reason.

@@ -19,7 +19,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use scp_model::{
-    Epoch, Kind, Level, NodeId, Subject, Unit,
+    Epoch, Kind, Level, NodeId, ResourceKey, Subject, Unit,
     holding::Holding,
     vm::{Vm, VmPhase},
     volume::{Contents, Volume, VolumeStatus},
@@ -53,6 +53,7 @@ fn records_refer_soundly(state: &State) -> Verdict {
     volumes_are_sound(state)?;
     disks_are_sound(state)?;
     databases_are_sound(state)?;
+    apps_are_sound(state)?;
     trash_is_sound(state)?;
     evictions_are_sound(state)?;
     holdings_are_whole(state)?;
@@ -94,6 +95,7 @@ pub fn check_sampled(state: &State) -> Verdict {
         }
         Unit::Head(_) => scp_model::Resources::default(),
         Unit::Member(database) => state.takes_of_member(database),
+        Unit::Instance(key) => state.instance(key).map(|instance| instance.takes).unwrap_or_default(),
     });
     let sum = placed.chain(state.evictions_on(*node).map(|eviction| eviction.takes));
     let sum = sum.fold(Default::default(), scp_model::Resources::plus);
@@ -302,6 +304,22 @@ fn databases_are_sound(state: &State) -> Verdict {
     ensure(engines, || "there are engines of a node that is not there".into())
 }
 
+fn apps_are_sound(state: &State) -> Verdict {
+    let known = state.resources_and_trash_of(Kind::App).map(|app| &app.id);
+    ensure(known.eq(state.apps.statuses.keys()), || "applications and their statuses do not match".into())?;
+    let missing = state.archives_in_use().into_iter().find(|id| !state.compute.images.contains_key(id));
+    ensure(missing.is_none(), || format!("archive {missing:?} is in use and does not exist"))?;
+    for (id, status) in &state.apps.statuses {
+        let of_instances = status.instances.values().map(|instance| instance.release);
+        let mut releases = status.live.into_iter().chain(status.next).chain(of_instances);
+        ensure(releases.all(|it| status.releases.contains_key(&it)), || format!("app {id} lacks a release"))?;
+        let mut ports = status.instances.values().filter_map(|instance| instance.port);
+        let has_ports = ports.all(|id| state.resources.contains_key(&ResourceKey { kind: Kind::Port, id }));
+        ensure(has_ports, || format!("an instance of app {id} has lost its port"))?;
+    }
+    Ok(())
+}
+
 fn trash_is_sound(state: &State) -> Verdict {
     for entry in state.trash() {
         let key = entry.key();
@@ -315,7 +333,11 @@ fn trash_is_sound(state: &State) -> Verdict {
         let is_trashed = state.is_trashed(Unit::Member(*id).subject());
         ensure(is_trashed, || format!("database {id} is dormant and not in the trash"))?;
     }
-    let unused = state.compute.images.values().find(|it| it.is_deleted && !state.is_image_used(it.id));
+    let unused = state
+        .compute
+        .images
+        .values()
+        .find(|it| it.is_deleted && !it.is_archive && !state.is_image_used(it.id));
     ensure(unused.is_none(), || format!("a deleted image is kept for nothing: {unused:?}"))
 }
 

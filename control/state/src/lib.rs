@@ -28,6 +28,7 @@
 
 pub mod alert_queue;
 pub mod apply;
+pub mod apps;
 mod areas;
 pub mod audit;
 pub mod backups_due;
@@ -67,7 +68,7 @@ use scp_model::{
 };
 
 pub use apply::{Applied, begin_again::NewBeginning};
-pub use areas::{ComputeTables, ResidencyTables, StorageTables, TenancyTables};
+pub use areas::{AppTables, ComputeTables, ResidencyTables, StorageTables, TenancyTables};
 pub use derived::Derived;
 pub use queries::{EventsGap, Hold, node_id_of, use_is_due};
 pub use requests::{BODY_BYTES, Requests};
@@ -94,6 +95,7 @@ pub struct State {
     pub tenancy: TenancyTables,
     pub compute: ComputeTables,
     pub storage: StorageTables,
+    pub apps: AppTables,
     pub residency: ResidencyTables,
 
     /// What follows from the tables.

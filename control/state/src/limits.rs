@@ -118,3 +118,21 @@ pub const INTERFACES_MAX: usize = 64;
 
 /// Entries in one project's trash; beyond it the oldest is purged. Bounds the state of a script that creates and deletes.
 pub const TRASH_OF_PROJECT_MAX: usize = 500;
+
+/// Of what a release is made of, encoded. With [`RELEASES_MAX`] an application's status fits a snapshot's frame.
+pub const TEMPLATE_BYTES_MAX: usize = 48 << 10;
+/// The releases of an application that are kept for a rollback.
+pub const RELEASES_KEPT: usize = 10;
+/// With older ones whose instances still drain.
+pub const RELEASES_MAX: usize = 14;
+/// Of a task or a cron job. Anything longer belongs in a script of the package.
+pub const COMMAND_BYTES_MAX: usize = 2 << 10;
+pub const CRON_JOBS_MAX: usize = 20;
+/// Tasks of one application that wait or run. They count against no quota.
+pub const TASKS_ACTIVE_MAX: usize = 8;
+/// Tasks of one application that are listed after their end.
+pub const TASKS_KEPT: usize = 30;
+/// Of a package, a build's result or a runtime, compressed.
+pub const ARCHIVE_BYTES_MAX: u64 = 4 << 30;
+/// Archives of one project that nothing uses: they count against no quota.
+pub const ARCHIVES_UNUSED_MAX: usize = 100;

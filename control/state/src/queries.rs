@@ -47,6 +47,8 @@ pub enum Hold {
     Replicas(u64),
     /// So many members of databases are on it.
     Members(u64),
+    /// So many instances of applications are on it.
+    Instances(u64),
     /// So many VMs, volumes and databases that it no longer owns it has yet to remove.
     Evictions(u64),
     /// It has the only copy.
@@ -64,12 +66,13 @@ impl State {
 impl State {
     /// What the city would lose with a node, or still waits for from it; none: nothing.
     pub fn hold(&self, node: NodeId) -> Option<Hold> {
-        let (mut vms, mut replicas, mut members) = (0, 0, 0);
+        let (mut vms, mut replicas, mut members, mut instances) = (0, 0, 0, 0);
         for unit in self.units_on(node) {
             match unit {
                 Unit::Vm(_) => vms += 1,
                 Unit::Replica(_) => replicas += 1,
                 Unit::Member(_) => members += 1,
+                Unit::Instance(_) => instances += 1,
                 // It keeps no data, and follows its VM or a replica.
                 Unit::Head(_) => {}
             }
@@ -82,6 +85,9 @@ impl State {
         }
         if members > 0 {
             return Some(Hold::Members(members));
+        }
+        if instances > 0 {
+            return Some(Hold::Instances(instances));
         }
         let evicted = self.evictions_on(node).count() as u64;
         if evicted > 0 {

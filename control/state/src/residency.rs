@@ -99,6 +99,21 @@ impl State {
         part(id).into_iter().chain(source.and_then(|source| part(source.of))).collect()
     }
 
+    /// An instance handles what is in its databases and shares.
+    fn parts_of_app(&self, id: ResourceId) -> Vec<Part> {
+        let key = ResourceKey { kind: Kind::App, id };
+        let Some(app) = self.resources.get(&key) else { return Vec::new() };
+        let own = app.project.map(|project| Part { project, class: self.class_of(Subject::Resource(key)) });
+        let used = app.spec.uses().into_iter().flat_map(|used| match used.kind {
+            Kind::Database => self.parts_of_database(used.id),
+            Kind::Volume => self.parts_of_volume(used.id),
+            _ => Vec::new(),
+        });
+        // Its package has the project's class.
+        let package = app.project.map(|project| Part { project, class: None });
+        own.into_iter().chain(package).chain(used).collect()
+    }
+
     /// Whose bytes a holding has; none: it is of the city, or its owner has deleted it.
     fn parts_of(&self, holding: Holding) -> Vec<Part> {
         match holding {
@@ -109,6 +124,7 @@ impl State {
             Holding::Unit(Unit::Member(database)) | Holding::Backup(database) => {
                 self.parts_of_database(database)
             }
+            Holding::Unit(Unit::Instance(key)) => self.parts_of_app(key.app),
             Holding::Image(image) => self.image_part(image).into_iter().collect(),
             Holding::Log => Vec::new(),
         }
@@ -290,6 +306,7 @@ impl State {
                 resource(Kind::Volume, id)
             }
             Holding::Unit(Unit::Member(id)) | Holding::Backup(id) => resource(Kind::Database, id),
+            Holding::Unit(Unit::Instance(key)) => resource(Kind::App, key.app),
             Holding::Image(id) => {
                 self.compute.images.get(&id).map(|image| (Some(image.project), image.name.clone()))
             }

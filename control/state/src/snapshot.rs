@@ -123,7 +123,7 @@ fn rows(state: &State) -> impl Iterator<Item = RowOf<'_>> {
     let quotas = state.tenancy.resource_quotas.iter();
     let known_from =
         (state.residency.holdings_known_from > Timestamp(0)).then_some(state.residency.holdings_known_from);
-    let tables: [Rows<'_>; 34] = [
+    let tables: [Rows<'_>; 36] = [
         Box::new(std::iter::once(RowOf::Head(Box::new(head)))),
         Box::new(level.into_iter()),
         Box::new(state.city.iter().map(RowOf::City)),
@@ -146,6 +146,8 @@ fn rows(state: &State) -> impl Iterator<Item = RowOf<'_>> {
         Box::new(state.storage.databases.iter().map(|(id, status)| RowOf::Database(*id, status))),
         Box::new(state.storage.engines.iter().map(|(id, engines)| RowOf::Engines(*id, engines))),
         Box::new(state.storage.disks.iter().map(|((node, id), disk)| RowOf::Disk(*node, *id, disk))),
+        Box::new(state.apps.statuses.iter().map(|(id, status)| RowOf::App(*id, status))),
+        Box::new(state.apps.router_node.map(RowOf::RouterNode).into_iter()),
         Box::new(state.compute.nesting.iter().copied().map(RowOf::Nesting)),
         Box::new(state.residency.projects.iter().map(|(id, residency)| RowOf::Residency(*id, residency))),
         Box::new(
@@ -176,7 +178,9 @@ fn eviction_row(eviction: &Eviction) -> RowOf<'_> {
     let Eviction { unit, node, epoch, takes: resources, disk: _, since } = *eviction;
     match unit {
         Unit::Vm(vm) => RowOf::Eviction(Box::new(VmEviction { vm, node, epoch, resources, since })),
-        Unit::Replica(_) | Unit::Head(_) | Unit::Member(_) => RowOf::UnitEviction(eviction),
+        Unit::Replica(_) | Unit::Head(_) | Unit::Member(_) | Unit::Instance(_) => {
+            RowOf::UnitEviction(eviction)
+        }
     }
 }
 
@@ -313,6 +317,8 @@ fn insert(state: &mut State, row: Row) -> Result<bool, SnapshotError> {
         Row::Database(id, status) => state.storage.databases.insert(id, status).is_none(),
         Row::Engines(node, engines) => state.storage.engines.insert(node, engines).is_none(),
         Row::Disk(node, id, disk) => state.storage.disks.insert((node, id), disk).is_none(),
+        Row::App(id, status) => state.apps.statuses.insert(id, Arc::from(status)).is_none(),
+        Row::RouterNode(node) => state.apps.router_node.replace(node).is_none(),
         Row::Nesting(subject) => state.compute.nesting.insert(subject).is_none(),
         Row::Resource(resource) => state.resources.insert(resource.key(), Arc::from(resource)).is_none(),
         Row::ResourceQuota(project, kind, limit) => {

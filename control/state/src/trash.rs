@@ -51,11 +51,9 @@ impl State {
         match holding {
             Holding::Unit(unit) => self.is_trashed(unit.subject()),
             Holding::Backup(id) => self.is_trashed(Unit::Member(id).subject()),
-            Holding::Image(id) => self
-                .compute
-                .images
-                .get(&id)
-                .is_some_and(|image| image.is_deleted && self.volumes_from(id).all(Resource::is_trashed)),
+            Holding::Image(id) => self.compute.images.get(&id).is_some_and(|image| {
+                image.is_deleted && !image.is_archive && self.volumes_from(id).all(Resource::is_trashed)
+            }),
             // A schedule decides how long a volume's backups stay.
             Holding::VolumeBackup(_) | Holding::Log => false,
         }
@@ -85,7 +83,7 @@ impl State {
                     derived::takes_of_replica(self.spec_of::<Volume>(id)?),
                 ),
                 Unit::Member(id) => (None, self.takes_of_member(id)),
-                Unit::Vm(_) | Unit::Head(_) => return None,
+                Unit::Vm(_) | Unit::Head(_) | Unit::Instance(_) => return None,
             };
             Some(TrashedCopy { entry, disk, takes })
         })

@@ -21,6 +21,7 @@ impl State {
             Unit::Member(database) => {
                 return self.storage.databases.get(&database)?.members.get(&node).map(|member| member.epoch);
             }
+            Unit::Instance(key) => return self.instance(key).filter(|it| it.node == node).map(|_| key.epoch),
         };
         placement.filter(|placement| placement.node == node).map(|placement| placement.epoch)
     }
@@ -31,6 +32,7 @@ impl State {
             Unit::Vm(vm) => self.compute.vms.contains_key(&vm),
             Unit::Replica(volume) | Unit::Head(volume) => self.storage.volumes.contains_key(&volume),
             Unit::Member(database) => self.storage.databases.contains_key(&database),
+            Unit::Instance(key) => self.apps.statuses.contains_key(&key.app),
         }
     }
 
@@ -47,7 +49,7 @@ impl State {
         let seats = self.derived.seats.range(of(0)..=of(u128::MAX));
         seats.filter_map(|(_, unit)| match unit {
             Unit::Vm(vm) => self.compute.vms.get(vm),
-            Unit::Replica(_) | Unit::Head(_) | Unit::Member(_) => None,
+            Unit::Replica(_) | Unit::Head(_) | Unit::Member(_) | Unit::Instance(_) => None,
         })
     }
 

@@ -48,13 +48,13 @@ pub(crate) const TRANSIT_PREFIX: &str = "scpr";
 pub(crate) const VLAN_PREFIX: &str = "scpv";
 /// How names of all taps begin.
 pub(crate) const PORT_PREFIX: &str = "p-";
-const ROUTER_PREFIX: &str = "scp-router-";
+const ROUTER_PREFIX: &str = NetNumber::NAMESPACE_PREFIX;
 
 /// The router's end of its transit link.
 pub(crate) const OUTSIDE: &str = "ext";
 
 pub fn namespace(router: NetNumber) -> String {
-    format!("{ROUTER_PREFIX}{}", router.0)
+    router.namespace()
 }
 
 /// The router whose namespace has that name.

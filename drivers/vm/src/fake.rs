@@ -394,6 +394,8 @@ impl Driver for Fake {
             | Op::EnsureReplica(_)
             | Op::EnsureHead(_)
             | Op::EnsureMember(_)
+            | Op::EnsureInstance(_)
+            | Op::StoreBuild(_)
             | Op::RemoveDisk { .. }
             | Op::RemoveUnit { .. } => {
                 Err(DriverError::terminal("carrying out a VM op", "this op is about no VM"))

@@ -17,17 +17,29 @@ pub struct Drivers {
     hypervisor: Arc<dyn Hypervisor>,
     volumes: Arc<dyn Driver>,
     databases: Arc<dyn Driver>,
+    instances: Arc<dyn Driver>,
 }
 
 impl Drivers {
-    /// Without volumes and databases.
+    /// Without volumes, databases and applications.
     pub fn new(images: Arc<Images>, hypervisor: Arc<dyn Hypervisor>) -> Self {
-        Self { images, hypervisor, volumes: Arc::new(Nothing), databases: Arc::new(Nothing) }
+        Self {
+            images,
+            hypervisor,
+            volumes: Arc::new(Nothing),
+            databases: Arc::new(Nothing),
+            instances: Arc::new(Nothing),
+        }
     }
 
     #[must_use]
-    pub fn with(self, volumes: Arc<dyn Driver>, databases: Arc<dyn Driver>) -> Self {
-        Self { volumes, databases, ..self }
+    pub fn with(
+        self,
+        volumes: Arc<dyn Driver>,
+        databases: Arc<dyn Driver>,
+        instances: Arc<dyn Driver>,
+    ) -> Self {
+        Self { volumes, databases, instances, ..self }
     }
 }
 
@@ -41,22 +53,29 @@ impl Driver for Drivers {
                 self.volumes.carry_out(op).await
             }
             OpSubject::Unit(Unit::Member(_)) => self.databases.carry_out(op).await,
+            OpSubject::Unit(Unit::Instance(_)) => self.instances.carry_out(op).await,
         }
     }
 
     /// All or nothing: with one engine unreachable, what it holds is unknown, not gone.
     async fn observe(&self) -> Result<Vec<Fact>, DriverError> {
-        let (images, vms, volumes, databases) = tokio::try_join!(
+        let (images, vms, volumes, databases, instances) = tokio::try_join!(
             self.images.observe(),
             self.hypervisor.observe(),
             self.volumes.observe(),
-            self.databases.observe()
+            self.databases.observe(),
+            self.instances.observe()
         )?;
-        Ok([images, vms, volumes, databases].concat())
+        Ok([images, vms, volumes, databases, instances].concat())
     }
 
     fn events(&self) -> Option<mpsc::Receiver<Fact>> {
-        let sources = [self.hypervisor.events(), self.volumes.events(), self.databases.events()];
+        let sources = [
+            self.hypervisor.events(),
+            self.volumes.events(),
+            self.databases.events(),
+            self.instances.events(),
+        ];
         let sources: Vec<_> = sources.into_iter().flatten().collect();
         if sources.is_empty() {
             return None;
@@ -76,7 +95,7 @@ impl Driver for Drivers {
     }
 }
 
-/// Where no VMs run there are neither volumes nor databases.
+/// Where no VMs run there is nothing else either.
 struct Nothing;
 
 #[async_trait]
@@ -84,7 +103,7 @@ impl Driver for Nothing {
     async fn carry_out(&self, _op: &Op) -> Result<Vec<Fact>, DriverError> {
         Err(DriverError::terminal(
             "keeping data",
-            "this server runs no VMs, and keeps neither volumes nor databases",
+            "this server runs no VMs, and has no volumes, databases or applications",
         ))
     }
 

@@ -380,7 +380,9 @@ impl Driver for Volumes {
                 removed.map_err(|why| DriverError::retryable("letting go of a disk", why))?;
                 Ok(vec![Fact::DiskGone { disk: *disk }])
             }
-            Op::RemoveUnit { unit: Unit::Vm(_) | Unit::Member(_), .. }
+            Op::RemoveUnit { unit: Unit::Vm(_) | Unit::Member(_) | Unit::Instance(_), .. }
+            | Op::EnsureInstance(_)
+            | Op::StoreBuild(_)
             | Op::EnsureMember(_)
             | Op::EnsureVm(_)
             | Op::StopVm { .. }

@@ -173,7 +173,12 @@ impl Alerts {
                 continue;
             }
             memory.busy.insert(id);
-            tries.spawn(send_all(self.post.clone(), id, Alert::clone(alert), notices));
+            tries.spawn(send_all(
+                self.post.within(&self.proposer.published.state()),
+                id,
+                Alert::clone(alert),
+                notices,
+            ));
         }
     }
 

@@ -10,7 +10,8 @@ use scp_api::{
     input::alert::{self, Destination},
     v1::{Notice, NoticeEvent, Severity},
 };
-use scp_model::{Timestamp, alert::Alert};
+use scp_model::{Timestamp, alert::Alert, app::settings::MailRelay};
+use scp_state::State;
 use sha2::{Digest, Sha256};
 use tokio::{
     io::{AsyncReadExt, AsyncWriteExt},
@@ -31,13 +32,27 @@ const COMPLAINT_BYTES_MAX: u64 = 1 << 10;
 pub struct Post {
     /// The server's own program for mail.
     pub sendmail: PathBuf,
+    /// The city's relay, for alerts that name none, and its sender address for all.
+    city: Option<MailRelay>,
 }
 
 impl Post {
+    pub fn new(sendmail: PathBuf) -> Self {
+        Self { sendmail, city: None }
+    }
+
+    /// With the city's present settings.
+    pub fn within(&self, state: &State) -> Self {
+        Self { city: state.app_settings().mail.clone(), ..self.clone() }
+    }
+
     /// Until it is taken; or why it was not.
     pub async fn send(&self, to: &Alert, notice: &Notice) -> Result<(), String> {
         let sent = async {
-            match (alert::read(&to.address)?, &to.relay) {
+            let mail =
+                |to: &str, notice| mail(self.city.as_ref().map(|city| city.sender.as_str()), to, notice);
+            match (alert::read(&to.address)?, to.relay.as_ref().or(self.city.as_ref().map(|city| &city.url)))
+            {
                 (Destination::Hook(url), _) => hook(url.as_str(), notice).await,
                 (Destination::Mail(address), Some(relay)) => by_relay(relay, mail(&address, notice)?).await,
                 (Destination::Mail(address), None) => {
@@ -131,14 +146,14 @@ async fn by_relay(relay: &str, message: Message) -> Result<(), String> {
     server.send(message).await.map(drop).map_err(|error| with_causes(&error))
 }
 
-fn mail(to: &str, notice: &Notice) -> Result<Message, String> {
+fn mail(from: Option<&str>, to: &str, notice: &Notice) -> Result<Message, String> {
     let domain = to.rsplit_once('@').map_or("localhost", |(_, domain)| domain);
     let address = |text: String| text.parse().map_err(|error| format!("{text}: {error}"));
     let identity = format!("{} {} {:?} {}", notice.city, notice.id, notice.event, notice.since);
     // The same on every server, so that a mail program shows a warning once that two of them sent.
     let identity = data_encoding::HEXLOWER.encode(&Sha256::digest(identity)[..16]);
     let message = Message::builder()
-        .from(address(format!("scpd@{domain}"))?)
+        .from(address(from.map_or_else(|| format!("scpd@{domain}"), str::to_owned))?)
         .to(address(to.to_owned())?)
         .subject(subject(notice))
         .message_id(Some(format!("<{identity}@{domain}>")))

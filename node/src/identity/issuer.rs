@@ -73,6 +73,15 @@ impl Issuer {
             .map_err(not_here)
     }
 
+    /// Certifies the key with which a member's router answers for host names that have no certificate of their own.
+    pub fn certify_router(&self, node: NodeId, public_half: &[u8]) -> Result<HttpsPapers, Refusal> {
+        self.subject(node)?;
+        let names = scp_agent::routing::certified_names(&self.published.state());
+        let service = scp_mesh::authority::Service { names, addresses: Vec::new() };
+        https::issue_for_service(&self.https_authority()?, public_half, &service, self.clock.now())
+            .map_err(not_here)
+    }
+
     fn https_authority(&self) -> Result<Authority, Refusal> {
         let key = self.city_key().map_err(not_here)?;
         https::https_authority(self.authority().map_err(not_here)?, &key).map_err(not_here)

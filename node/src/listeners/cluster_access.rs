@@ -24,6 +24,7 @@ use scp_model::{
     Answer, Command, Digest, ImageId, JoinTokenId, NodeId, Proposal, ResourceId, ResourceKey, Timestamp,
     VmId,
     alert::Alert,
+    app::InstanceKey,
     command::{RemoveDisk, RemoveNode},
     explain::{CopiesExplanation, Explanation, Staying},
     image::{CHUNK_BYTES, Firmware, Image, ImageContent},
@@ -209,7 +210,10 @@ impl Cluster for ClusterAccess {
         let state = self.proposer.published.state();
         let city = state.city.as_ref().map(|city| city.name.to_string()).unwrap_or_default();
         let sent_by = state.nodes.get(&self.me()).map(|node| node.profile.name.to_string());
-        self.post.send(alert, &post::on_trial(city, sent_by.unwrap_or_default(), self.now())).await
+        self.post
+            .within(&state)
+            .send(alert, &post::on_trial(city, sent_by.unwrap_or_default(), self.now()))
+            .await
     }
 
     fn without_spare_room(&self, state: &State) -> Option<(NodeId, VmId)> {
@@ -276,7 +280,10 @@ impl Cluster for ClusterAccess {
     }
 
     fn explain_copies(&self, state: &State, key: ResourceKey) -> Result<CopiesExplanation, ClusterError> {
-        let explained = scp_scheduler::explain_copies(&state.at(self.now()), key);
+        let explained = match key.kind {
+            scp_model::Kind::App => scp_scheduler::explain_app(&state.at(self.now()), key.id),
+            _ => scp_scheduler::explain_copies(&state.at(self.now()), key),
+        };
         explained.ok_or_else(|| ClusterError::NotFound {
             why: format!("{} {} does not exist", key.kind.word(), key.id),
         })
@@ -380,6 +387,16 @@ impl Cluster for ClusterAccess {
         let why = "this server has no databases; ask another one".into();
         let databases = self.engines.databases.as_ref().ok_or(ClusterError::NotFound { why })?;
         Ok(Box::new(databases.open(database).await.map_err(internal)?))
+    }
+
+    async fn terminal(&self, node: NodeId, instance: InstanceKey) -> Result<Box<dyn Duplex>, ClusterError> {
+        if let Some(apps) = self.engines.apps.as_ref().filter(|_| node == self.me()) {
+            let opened = apps.terminal(instance).await;
+            return Ok(Box::new(opened.map_err(|error| ClusterError::NotFound { why: error.to_string() })?));
+        }
+        let opening = wire::pack(&Opening::Terminal { instance }).map_err(internal)?;
+        let opened = self.proposer.transport.open(node, opening, ASK_TIMEOUT).await;
+        Ok(Box::new(opened.map_err(|error| unreachable(node, error))?))
     }
 
     fn database_authority(&self) -> Result<String, ClusterError> {

@@ -145,6 +145,19 @@ impl Service for NodeService {
                 let (proposer, engines) = (parts.admitter.proposer.clone(), parts.engines.clone());
                 Ok(Box::new(move |duplex| Box::pin(vm_capture::hold(proposer, engines, vm, volumes, duplex))))
             }
+            Opening::Terminal { instance } => {
+                let apps = parts
+                    .engines
+                    .apps
+                    .as_ref()
+                    .ok_or_else(|| not_found("this server runs no applications"))?;
+                let mut terminal = apps.terminal(instance).await.map_err(not_found)?;
+                Ok(Box::new(move |mut duplex| {
+                    Box::pin(async move {
+                        let _ = tokio::io::copy_bidirectional(&mut terminal, &mut duplex).await;
+                    })
+                }))
+            }
             Opening::Connection { vm, port } => {
                 let opened = parts.engines.connections.open(vm, port).await;
                 let mut guest =
@@ -207,6 +220,7 @@ impl Parts {
             PeerRequest::CertifyDatabase(it) => {
                 it.reply(&self.issuer.certify_database(from, it.database, &it.public_half)?)
             }
+            PeerRequest::CertifyRouter(it) => it.reply(&self.issuer.certify_router(from, &it.public_half)?),
             PeerRequest::GetClock(it) => it.reply(&proposer.clock.own()),
             PeerRequest::GetWhereabouts(it) => it.reply(&(self.whereabouts)()),
             PeerRequest::GetStanding(it) => it.reply(&self.contacts.own()),
@@ -241,6 +255,17 @@ impl Parts {
             }
             NodeRequest::GetDatabaseActivity(it) => {
                 it.reply(&databases()?.activity(it.database).await.map_err(not_found)?)
+            }
+            NodeRequest::GetAppLog(it) => it.reply(&match &engines.apps {
+                Some(apps) => apps.log(it.owner, it.filter.clone()).await,
+                None => Vec::new(),
+            }),
+            NodeRequest::GetBackendHealth(it) => it.reply(&match &engines.apps {
+                Some(apps) => apps.backend_health(&it.pool, &it.backend).await,
+                None => None,
+            }),
+            NodeRequest::InspectCertificate(it) => {
+                it.reply(&crate::apps::inspect_certificate(&it.chain, &it.key))
             }
             NodeRequest::Reboot(it) => it.reply(&reboot::reboot(proposer, it.vms).await),
             NodeRequest::CheckAudit(it) => {

@@ -55,6 +55,8 @@ scp_api::requests! {
         [19, 2] ListBackups { schedule: ResourceId } -> Vec<SavedVolume>;
         /// Certifies the key with which the sender's proxy answers for a database. Only voters can.
         [22] CertifyDatabase { database: ResourceId, public_half: Bytes } -> HttpsPapers;
+        /// The same for the sender's router.
+        [33] CertifyRouter { public_half: Bytes } -> HttpsPapers;
     }
 }
 
@@ -104,6 +106,10 @@ pub enum Opening {
     HoldVm {
         vm: VmId,
         volumes: Vec<ResourceId>,
+    },
+    /// The terminal of a task.
+    Terminal {
+        instance: scp_model::app::InstanceKey,
     },
 }
 

@@ -109,7 +109,7 @@ impl Member {
             live: core.live.clone(),
             cities: cities.clone(),
             contacts: core.contacts.clone(),
-            post: Post { sendmail: start.config.sendmail.clone() },
+            post: Post::new(start.config.sendmail.clone()),
             audit: audit.clone(),
         });
         let https = serve::Certificate::new(&start.identity)?;
@@ -237,7 +237,7 @@ fn start_city_services(start: &Start, core: &Core, cluster: &Arc<dyn Cluster>, a
         proposer: proposer.clone(),
         cluster: cluster.clone(),
         contacts: core.contacts.clone(),
-        post: Post { sendmail: start.config.sendmail.clone() },
+        post: Post::new(start.config.sendmail.clone()),
         data_dir: data_dir.clone(),
         after_s: start.config.alert_after_s,
     };
@@ -247,12 +247,13 @@ fn start_city_services(start: &Start, core: &Core, cluster: &Arc<dyn Cluster>, a
     core.start_service(CityBackups { data_dir: data_dir.clone(), published: proposer.published.clone() });
     core.start_service(VolumeBackups { proposer: proposer.clone(), cluster: cluster.clone() }.into_service());
     core.start_service(ImageScrub(start.server.images.clone()));
+    crate::apps::start_acme(core);
     if let Some(archive) = audit {
         core.start_service(AuditRepair::new(archive, proposer.clone()));
     }
 }
 
-/// The services for networks, databases and volumes, where this server has them.
+/// The services for networks, databases, applications and volumes, where this server has them.
 fn start_workload_services(server: &Server, core: &Core, issuer: &Arc<Issuer>) {
     let (proposer, published, fresh) = (&core.proposer, &core.proposer.published, &core.fresh);
     if let Some(networks) = &server.networks {
@@ -269,6 +270,9 @@ fn start_workload_services(server: &Server, core: &Core, issuer: &Arc<Issuer>) {
         let leases = DatabaseLeases::new(databases.clone(), published.clone(), fresh.clone());
         core.start_service(leases.proxy(server.engines.volumes.clone()));
         core.start_service(leases);
+    }
+    if let Some(apps) = &server.engines.apps {
+        apps.start_services(core, issuer);
     }
     if let Some(volumes) = server.engines.volumes.clone() {
         core.start_service(ProcessWatchdog::new(volumes.clone()));

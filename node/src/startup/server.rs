@@ -18,6 +18,7 @@ use tokio::sync::watch;
 
 use crate::{
     admit::COUNTRY_UNKNOWN,
+    apps::{Applications, InstanceDriver, VolumesAndShares},
     chunks::{Engines, MeshChunks},
     config::{Accelerator, Config, Names, default_zone, host_name},
     networks::TenantNetworks,
@@ -85,11 +86,17 @@ impl Server {
         let volumes = volumes(config, &images)?;
         let databases = databases(config)?;
         let mut driver = Drivers::new(images.clone(), hypervisor.clone());
-        if let Some((volumes, databases)) = volumes.clone().zip(databases.clone()) {
-            driver = driver.with(volumes, databases);
+        let apps = apps(config, &images, volumes.clone(), networks.clone())?;
+        if let Some((apps, databases)) = apps.clone().zip(databases.clone()) {
+            driver = driver.with(
+                Arc::new(VolumesAndShares(apps.clone())),
+                databases,
+                Arc::new(InstanceDriver(apps)),
+            );
         }
         let driver = Arc::new(driver);
-        let engines = Engines { driver, hypervisor, images: images.clone(), connections, volumes, databases };
+        let engines =
+            Engines { driver, hypervisor, images: images.clone(), connections, volumes, databases, apps };
         Ok(Self { networks, engines, images, chunks, compute, capacity, release: Release::default() })
     }
 
@@ -157,6 +164,18 @@ fn databases(config: &Config) -> Result<Option<Arc<Databases>>> {
         gate_port: config.mesh_address.port(),
         program: std::env::current_exe().context("cannot tell where this program is")?,
     })))
+}
+
+/// Instances of applications, the router, and shares.
+fn apps(
+    config: &Config,
+    images: &Arc<Images>,
+    volumes: Option<Arc<Volumes>>,
+    networks: Option<Arc<TenantNetworks>>,
+) -> Result<Option<Arc<Applications>>> {
+    let Some(volumes) = volumes else { return Ok(None) };
+    let me = IdentityDirectory::open(&config.data_dir.join("identity"))?.load_or_create_key()?.id();
+    Ok(Some(Arc::new(Applications::new(config, me, images.clone(), volumes, networks)?)))
 }
 
 fn volumes_run_dir(config: &Config) -> PathBuf {

@@ -216,6 +216,10 @@ fn summary(op: &Op) -> String {
             };
             format!("ensure member of database {} as {role} revision {}", order.database, order.revision)
         }
+        Op::EnsureInstance(order) => {
+            format!("ensure {} of app {} epoch {}", order.label, order.name, order.key.epoch.0)
+        }
+        Op::StoreBuild(key) => format!("store the build of app {} epoch {}", key.app, key.epoch.0),
         Op::RemoveUnit { unit, epoch } => format!("remove {unit} epoch {}", epoch.0),
         Op::RemoveDisk { disk } => format!("let go of disk {disk}"),
     }

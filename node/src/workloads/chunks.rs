@@ -98,6 +98,7 @@ pub struct Engines {
     /// None: this server has no volumes.
     pub volumes: Option<Arc<Volumes>>,
     pub databases: Option<Arc<Databases>>,
+    pub apps: Option<Arc<crate::apps::Applications>>,
 }
 
 /// Serves a peer's request for a chunk.

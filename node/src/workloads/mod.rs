@@ -1,6 +1,7 @@
 //! Runs what is placed on this node: VMs, images, networks, volumes and databases.
 
 pub mod agent_loop;
+pub mod apps;
 pub mod chunks;
 pub(crate) mod database_certificates;
 pub mod databases;

@@ -7,7 +7,7 @@
 //! ```
 
 use std::{
-    collections::BTreeMap,
+    collections::{BTreeMap, BTreeSet},
     net::{IpAddr, SocketAddr},
     sync::{Arc, PoisonError, RwLock},
     time::Duration,
@@ -62,6 +62,7 @@ struct Port {
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 struct InForce {
     ports: BTreeMap<VmId, Vec<Port>>,
+    instance_ports: BTreeSet<ResourceId>,
     /// What is in the way of the latest order.
     trouble: Option<String>,
 }
@@ -80,15 +81,20 @@ pub struct TenantNetworks {
     visits: Mutex<Option<Visits>>,
 }
 
-fn ports(order: &NodeNetwork) -> BTreeMap<VmId, Vec<Port>> {
-    let mut ports: BTreeMap<VmId, Vec<Port>> = BTreeMap::new();
-    for (router, port) in order.routers.iter().flat_map(|(number, router)| {
-        router.segments.values().flat_map(|segment| &segment.here).map(move |port| (*number, port))
-    }) {
-        let (id, addresses) = (port.id, port.addresses.clone());
-        ports.entry(port.vm).or_default().push(Port { id, router, addresses });
+impl InForce {
+    fn of(order: &NodeNetwork, trouble: Option<String>) -> Self {
+        let mut in_force = Self { trouble, ..Self::default() };
+        for (router, port) in order.routers.iter().flat_map(|(number, router)| {
+            router.segments.values().flat_map(|segment| &segment.here).map(move |port| (*number, port))
+        }) {
+            let (id, addresses) = (port.id, port.addresses.clone());
+            match port.vm {
+                Some(vm) => in_force.ports.entry(vm).or_default().push(Port { id, router, addresses }),
+                None => drop(in_force.instance_ports.insert(id)),
+            }
+        }
+        in_force
     }
-    ports
 }
 
 /// What is in the way of networks on this server, with what fixes it.
@@ -188,8 +194,24 @@ impl TenantNetworks {
         let done = self.driver.apply(order).await;
         let trouble = done.as_ref().err().map(ToString::to_string);
         // Those whose router is in order may go on, whatever else is in the way: the driver refuses the others.
-        self.in_force.send_replace(InForce { ports: ports(order), trouble });
+        self.in_force.send_replace(InForce::of(order, trouble));
         done
+    }
+
+    /// Waits until the port of an instance is in force.
+    pub async fn await_port(&self, port: ResourceId) -> Result<(), String> {
+        let mut in_force = self.in_force.subscribe();
+        if let Ok(Ok(_)) =
+            timeout(IN_FORCE_WITHIN, in_force.wait_for(|it| it.instance_ports.contains(&port))).await
+        {
+            return Ok(());
+        }
+        Err(self.in_force.borrow().trouble.clone().unwrap_or_else(|| "its port is not on this server".into()))
+    }
+
+    /// Connects the link of an instance.
+    pub async fn plug(&self, port: ResourceId) -> Result<(), NetworkError> {
+        self.driver.plug(port).await
     }
 
     /// The ports of a VM here, as soon as they are in force.

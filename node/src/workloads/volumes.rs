@@ -83,7 +83,9 @@ impl Service for ProcessWatchdog {
         let bound = |dir: &Path| {
             process::bound_logs(dir).with_context(|| format!("cannot rotate a log in {}", dir.display()))
         };
-        bound(run).and(bound(&run.with_file_name("databases")))
+        let others =
+            ["databases", "router", "shares", "apps/instances"].map(|name| bound(&run.with_file_name(name)));
+        others.into_iter().fold(bound(run), Result::and)
     }
 
     async fn wait(&mut self) {

@@ -47,6 +47,7 @@ async fn engines(engine: &Engine, config: &Config) -> server::Server {
             connections: Arc::new(Unconnected),
             volumes: None,
             databases: None,
+            apps: None,
         },
         images,
         chunks,

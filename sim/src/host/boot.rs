@@ -127,7 +127,7 @@ impl Boot {
             live: core.live.clone(),
             cities: cities.clone(),
             contacts: core.contacts.clone(),
-            post: Post { sendmail: "/nowhere".into() },
+            post: Post::new("/nowhere".into()),
             audit: None,
         });
         let api = mesh.map(|mesh| open_to_cities(&core, cluster.clone(), cities, mesh));

@@ -120,6 +120,12 @@ impl Client {
         self.socket(&["v1", "databases", database, "connect"], &pairs(&query)).await
     }
 
+    /// Opens the terminal of a task that waits for one.
+    pub async fn task_terminal(&self, app: &str, project: Option<&str>, task: u64) -> Result<Console> {
+        let query = OneQuery { project: project.map(Into::into), consistency: None };
+        self.socket(&["v1", "apps", app, "tasks", &task.to_string(), "terminal"], &pairs(&query)).await
+    }
+
     async fn socket(&self, path: &[&str], query: &[(String, String)]) -> Result<Console> {
         let mut tried = Vec::new();
         for round in 0..self.address_count() {

@@ -12,6 +12,7 @@
 //! [`ClientError::Problem`] is the server's own account, with its remedy. [`ClientError::Unreachable`]:
 //! nobody was asked. [`ClientError::Lost`]: asked, and the answer is not known.
 
+mod apps;
 mod batcher;
 mod calls;
 mod console;

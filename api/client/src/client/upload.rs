@@ -1,11 +1,17 @@
 //! Whole disks on their way up and down. They are streamed, never held in memory.
 
-use std::{fs::Metadata, io, path::PathBuf, sync::Arc};
+use std::{
+    fs::Metadata,
+    io,
+    path::{Path, PathBuf},
+    sync::Arc,
+};
 
 use bytes::Bytes;
 use futures::{Stream, TryStreamExt};
 use reqwest::{Body, Method, header};
 use scp_model::{ImageId, RequestId};
+use serde::de::DeserializeOwned;
 use tokio::{
     io::AsyncReadExt,
     time::{Instant, sleep},
@@ -52,6 +58,19 @@ impl Unchanged {
     }
 }
 
+/// Where bytes are sent.
+struct Destination {
+    collection: &'static str,
+    id: ImageId,
+    query: Vec<(String, String)>,
+}
+
+impl Destination {
+    fn image(id: ImageId, about: &ImageUpload) -> Self {
+        Self { collection: "images", id, query: pairs(about) }
+    }
+}
+
 type Progress = Arc<dyn Fn(u64, u64) + Send + Sync>;
 
 impl Client {
@@ -65,7 +84,24 @@ impl Client {
         progress: impl Fn(u64, u64) + Send + Sync + 'static,
     ) -> Result<Image> {
         let progress: Progress = Arc::new(progress);
-        self.until_taken(async |key, round| self.upload_once(upload, key, round, progress.clone()).await)
+        let to = Destination::image(upload.id, &upload.about);
+        self.until_taken(async |key, round| {
+            self.upload_once(&upload.file, &to, key, round, progress.clone()).await
+        })
+        .await
+    }
+
+    /// The same for the tar.zst of a package.
+    pub async fn upload_package(
+        &self,
+        id: ImageId,
+        about: &v1::PackageUpload,
+        file: &Path,
+        progress: impl Fn(u64, u64) + Send + Sync + 'static,
+    ) -> Result<v1::Package> {
+        let progress: Progress = Arc::new(progress);
+        let to = Destination { collection: "packages", id, query: pairs(about) };
+        self.until_taken(async |key, round| self.upload_once(file, &to, key, round, progress.clone()).await)
             .await
     }
 
@@ -73,7 +109,7 @@ impl Client {
     pub async fn snapshot_volume(&self, id: ImageId, about: &ImageUpload) -> Result<Image> {
         self.until_taken(async |key, round| {
             let address = self.address(round);
-            self.put_image(id, about, key, &address, Body::default(), 0).await
+            self.put(&Destination::image(id, about), key, &address, Body::default(), 0).await
         })
         .await
     }
@@ -141,18 +177,19 @@ impl Client {
         }
     }
 
-    async fn upload_once(
+    async fn upload_once<T: DeserializeOwned>(
         &self,
-        upload: &Upload,
+        file: &Path,
+        to: &Destination,
         key: RequestId,
         round: usize,
         progress: Progress,
-    ) -> Result<Image> {
-        let io = |source| ClientError::Io { doing: format!("reading {}", upload.file.display()), source };
-        let open = tokio::fs::File::open(&upload.file).await.map_err(io)?;
+    ) -> Result<T> {
+        let io = |source| ClientError::Io { doing: format!("reading {}", file.display()), source };
+        let open = tokio::fs::File::open(file).await.map_err(io)?;
         let before = open.metadata().await.map_err(io)?;
         let total = before.len();
-        let same = Unchanged { file: upload.file.clone(), before };
+        let same = Unchanged { file: file.to_owned(), before };
         let last = same.clone();
         let mut sent = 0u64;
         progress(0, total);
@@ -163,8 +200,7 @@ impl Client {
             std::future::ready(if sent < total { Ok(chunk) } else { last.check().map(|()| chunk) })
         });
         let address = self.address(round);
-        let taken =
-            self.put_image(upload.id, &upload.about, key, &address, Body::wrap_stream(bytes), total).await;
+        let taken = self.put(to, key, &address, Body::wrap_stream(bytes), total).await;
         match taken {
             Err(ClientError::Lost { .. } | ClientError::Unreachable { .. }) => {
                 same.check().map_err(io).and(taken)
@@ -173,17 +209,16 @@ impl Client {
         }
     }
 
-    async fn put_image(
+    async fn put<T: DeserializeOwned>(
         &self,
-        id: ImageId,
-        about: &ImageUpload,
+        to: &Destination,
         key: RequestId,
         address: &str,
         body: Body,
         length: u64,
-    ) -> Result<Image> {
-        let mut url = self.url(address, &["v1", "images", &id.to_string()])?;
-        url.query_pairs_mut().extend_pairs(pairs(about));
+    ) -> Result<T> {
+        let mut url = self.url(address, &["v1", to.collection, &to.id.to_string()])?;
+        url.query_pairs_mut().extend_pairs(&to.query);
         let request = self
             .request(Method::PUT, url)
             .header(v1::IDEMPOTENCY_KEY, key.to_string())

@@ -142,6 +142,7 @@ impl Problem {
 fn noun(kind: &str) -> String {
     match kind.replace(['_', ' '], "-").as_str() {
         "backup-schedule" => "backup".to_owned(),
+        "load-balancer" => "lb".to_owned(),
         "treaty" => "federate".to_owned(),
         noun => noun.to_owned(),
     }

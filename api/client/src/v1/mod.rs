@@ -8,6 +8,7 @@
 //! - Creations carry an optional `id`, made by the client: a repeated request is then the same request.
 
 pub mod alert;
+pub mod app;
 pub mod audit;
 pub mod backup;
 pub mod batch;
@@ -24,6 +25,7 @@ pub mod overcommit;
 pub mod problem;
 pub mod residency;
 pub mod resource;
+pub mod router;
 pub mod status;
 pub mod tenancy;
 pub mod time;
@@ -41,9 +43,10 @@ use serde::{Deserialize, Serialize};
 use utoipa::{IntoParams, ToSchema};
 
 pub use self::{
-    alert::*, audit::*, backup::*, batch::*, database::*, disk::*, egress::*, event::*, flavor::*, image::*,
-    join_approval::*, keypair::*, node::*, overcommit::*, problem::*, residency::*, resource::*, status::*,
-    tenancy::*, time::Time, token::*, trace::*, trash::*, treaty::*, user::*, vm::*, vm_snapshot::*,
+    alert::*, app::*, audit::*, backup::*, batch::*, database::*, disk::*, egress::*, event::*, flavor::*,
+    image::*, join_approval::*, keypair::*, node::*, overcommit::*, problem::*, residency::*, resource::*,
+    router::*, status::*, tenancy::*, time::Time, token::*, trace::*, trash::*, treaty::*, user::*, vm::*,
+    vm_snapshot::*,
 };
 
 /// Page length when none is asked for.

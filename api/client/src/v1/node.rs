@@ -87,6 +87,12 @@ pub struct Node {
     /// How many of them take the writes of their database, or are still handing that over.
     #[serde(default)]
     pub database_primaries: u64,
+    /// Instances of applications that it runs, or has still to remove.
+    #[serde(default)]
+    pub app_instances: u64,
+    /// The shares that it serves.
+    #[serde(default)]
+    pub shares_served: u64,
     /// Engines for databases that it has, with their versions.
     #[serde(default)]
     pub engines: Vec<String>,
@@ -150,6 +156,9 @@ pub struct DrainPreview {
     /// Databases whose writes no other node can take over: the drain waits for them, too.
     #[serde(default)]
     pub staying_databases: Vec<StayingDatabase>,
+    /// Applications whose last healthy instance is there and fits on no other node, in words.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub staying_apps: Vec<String>,
     /// VMs whose disk is a file of this server: it is lost, and they restart from their images.
     pub disks_lost: Vec<Reference>,
     /// What no other node has, in words: `volume archive`. It is copied if there is room elsewhere; what is not is away while

@@ -6,8 +6,9 @@ use serde::{Deserialize, Serialize, de::DeserializeOwned};
 use utoipa::ToSchema;
 
 use super::{
-    Alert, AlertCreate, BackupSchedule, BackupScheduleChange, BackupScheduleCreate, Database, DatabaseChange,
-    DatabaseCreate, Reference, Time,
+    Alert, AlertCreate, App, AppChange, AppCreate, BackupSchedule, BackupScheduleChange,
+    BackupScheduleCreate, Certificate, CertificateCreate, Database, DatabaseChange, DatabaseCreate,
+    LoadBalancer, LoadBalancerChange, LoadBalancerCreate, Reference, Share, Time,
 };
 
 /// A kind of resource: where it is, and what is asked for to make or change one.
@@ -78,6 +79,9 @@ kinds! {
     Database, "databases", "database", DatabaseCreate, DatabaseChange;
     Alert, "alerts", "alert", AlertCreate, NothingToChange;
     BackupSchedule, "backup-schedules", "backup schedule", BackupScheduleCreate, BackupScheduleChange;
+    App, "apps", "app", AppCreate, AppChange;
+    LoadBalancer, "load-balancers", "load balancer", LoadBalancerCreate, LoadBalancerChange;
+    Certificate, "certificates", "certificate", CertificateCreate, NothingToChange;
 }
 
 /// Of kinds that stay as they were made.
@@ -380,6 +384,9 @@ pub struct Volume {
     pub boots: bool,
     /// Where it can be written to now.
     pub written_on: Option<Reference>,
+    /// It is a share: the platform serves its file system by NFS, on the node where it is written to.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub share: Option<Share>,
 }
 
 /// A copy of a volume.
@@ -420,6 +427,12 @@ pub struct VolumeCreate {
     /// 1 to 3; 2 when absent.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub replicas: Option<u8>,
+    /// It is a share. One that begins as an image needs an operator, because a server's kernel mounts it.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub share: bool,
+    /// Id or name of the network in which VMs mount a share; the project's own when absent.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub network: Option<String>,
 }
 
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
@@ -439,6 +452,9 @@ pub struct VolumeChange {
     /// Revert it even if it began as `image`.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub revert: bool,
+    /// Turn it into a share, for good. Needs an operator, as reverting a share does.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub share: bool,
 }
 
 /// How a new VM is connected, where it is not to be as usual.

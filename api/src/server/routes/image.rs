@@ -224,7 +224,7 @@ fn may_be_here(call: &Call, about: &About) -> Result<(), Problem> {
         .remedy("Ask a node where it may be: repeat it with --node ADDRESS; for addresses: scpctl node list"))
 }
 
-fn content_length(request: &Request) -> Result<u64, Problem> {
+pub(super) fn content_length(request: &Request) -> Result<u64, Problem> {
     let header = request.headers().get(header::CONTENT_LENGTH);
     let length = header.and_then(|value| value.to_str().ok()).and_then(|text| text.parse::<u64>().ok());
     match length {
@@ -239,7 +239,11 @@ fn content_length(request: &Request) -> Result<u64, Problem> {
 }
 
 /// The body as it arrives; an error when it stalls, breaks off, or is not as long as it said.
-fn measured(body: Body, length: u64, idle: Duration) -> impl Stream<Item = io::Result<Bytes>> + Send {
+pub(super) fn measured(
+    body: Body,
+    length: u64,
+    idle: Duration,
+) -> impl Stream<Item = io::Result<Bytes>> + Send {
     let start = Some((body.into_data_stream(), length));
     stream::unfold(start, move |rest: Option<(BodyDataStream, u64)>| async move {
         let (mut body, left) = rest?;

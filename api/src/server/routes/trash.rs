@@ -34,6 +34,7 @@ pub(super) fn all() -> OpenApiRouter<Server> {
         .routes(routes!(protect_vm))
         .routes(routes!(protect_volume))
         .routes(routes!(protect_database))
+        .routes(routes!(protect_app))
 }
 
 /// The command for a deletion: `for_good`, unless the subject goes to the trash.
@@ -296,5 +297,21 @@ pub(crate) async fn protect_database(
 ) -> Answer {
     let subject =
         Subject::Resource(call.find_resource(Kind::Database, &name, query.project.as_deref())?.key());
+    protect(call, subject, body).await
+}
+
+/// Protect an application against deletion, or remove the protection.
+#[utoipa::path(put, path = "/v1/apps/{name}/protection", tag = "trash", request_body = v1::Protection,
+    params(("name", description = "id or name"), v1::OneQuery),
+    responses(
+        (status = 200, body = v1::Protection),
+        (status = "default", body = Problem, content_type = "application/problem+json")))]
+pub(crate) async fn protect_app(
+    call: Call,
+    Path(name): Path<String>,
+    Params(query): Params<v1::OneQuery>,
+    Body(body): Body<v1::Protection>,
+) -> Answer {
+    let subject = Subject::Resource(call.find_resource(Kind::App, &name, query.project.as_deref())?.key());
     protect(call, subject, body).await
 }

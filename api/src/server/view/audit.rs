@@ -74,7 +74,8 @@ fn looked(access: &RecordAccess, on: &str) -> String {
         (Access::ConsoleLog, _) => format!("read console log of {on}"),
         (Access::Connection { port }, _) => format!("connect to port {port} of {on}"),
         (Access::Content, _) => format!("read content of {on}"),
-        (Access::DatabaseLog, _) => format!("read log of {on}"),
+        (Access::Environment, _) => format!("read variables of {on}"),
+        (Access::DatabaseLog | Access::AppLog, _) => format!("read log of {on}"),
         (Access::DatabaseConnection, _) => format!("connect to {on}"),
     }
 }
@@ -144,6 +145,13 @@ fn verb(command: &Command) -> &'static str {
         Command::SetProtection(_) => "unprotect",
         Command::SetDormant(it) if it.is_dormant => "stop engines of",
         Command::SetDormant(_) => "start engines of",
+        Command::CreateArchive(_) => "upload package as",
+        Command::DeleteArchive(_) => "delete unused package",
+        Command::StepApp(_) => "roll out",
+        Command::RunTask(_) => "run task of",
+        Command::CancelTask(_) => "cancel task of",
+        Command::ServeShare(_) => "place server of",
+        Command::MoveRouterAddress(_) => "move router address of",
         Command::RebootVm(_) => "reboot",
         Command::Report(_) => "report from",
         Command::RecordAccess(_) => "look at",

@@ -103,7 +103,7 @@ fn fails(state: &State, node: &str, failing: &Failing, names: Names, out: &mut W
             let name = names.of(&volume.name, volume.id);
             (id.to_string(), format!("volume {name}"), format!("scpctl volume show {name}"))
         }
-        OpSubject::Unit(Unit::Vm(_) | Unit::Member(_)) => return,
+        OpSubject::Unit(Unit::Vm(_) | Unit::Member(_) | Unit::Instance(_)) => return,
         OpSubject::Disk(id) => {
             let disk = state.storage.disks.iter().find(|((_, known), _)| known == id);
             let Some((_, disk)) = disk else { return };

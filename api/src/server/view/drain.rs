@@ -27,13 +27,14 @@ pub(crate) fn drain_preview(
         let trash = if it.is_trashed() { " (in the trash)" } else { "" };
         format!("{} {}{trash}", it.key().kind.word(), names.of(&it.name, it.id))
     });
-    let (mut staying_vms, mut staying_databases) = (Vec::new(), Vec::new());
+    let (mut staying_vms, mut staying_databases, mut staying_apps) = (Vec::new(), Vec::new(), Vec::new());
     for it in &staying {
         let Some((_, unit)) = reference(state, it.unit, names) else { continue };
         let why = names.words(&it.why).to_owned();
         match it.unit {
             Unit::Vm(_) => staying_vms.push(v1::StayingVm { vm: unit, why }),
             Unit::Member(_) => staying_databases.push(v1::StayingDatabase { database: unit, why }),
+            Unit::Instance(_) => staying_apps.push(format!("app {}: {why}", unit.name)),
             Unit::Replica(_) | Unit::Head(_) => {}
         }
     }
@@ -41,6 +42,7 @@ pub(crate) fn drain_preview(
         vms: vms.len() as u64,
         staying: staying_vms,
         staying_databases,
+        staying_apps,
         disks_lost: vms.iter().filter(loses_its_disk).map(|vm| vm_reference(vm, names)).collect(),
         only_copies: data.chain(images).collect(),
     }
@@ -54,6 +56,7 @@ fn vm_reference(vm: &Vm, names: Names) -> v1::Reference {
 pub(super) fn reference(state: &State, unit: Unit, names: Names) -> Option<(&'static str, v1::Reference)> {
     let (kind, id) = match unit {
         Unit::Vm(vm) => return Some(("VM", vm_reference(state.compute.vms.get(&vm)?, names))),
+        Unit::Instance(key) => (Kind::App, key.app),
         Unit::Member(id) => (Kind::Database, id),
         Unit::Replica(id) | Unit::Head(id) => (Kind::Volume, id),
     };

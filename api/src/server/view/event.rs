@@ -6,7 +6,7 @@ use scp_model::{
 use scp_state::State;
 use serde_json::{Map, Value, json};
 
-use super::{node_reference, trash, vm_phase};
+use super::{app_notices, node_reference, trash, vm_phase};
 use crate::v1;
 
 pub(crate) fn event(state: &State, event: &Event) -> v1::Event {
@@ -97,6 +97,8 @@ fn word(kind: &EventKind) -> &'static str {
         EventKind::ReplicaAccepted { .. } => "replica_accepted",
         EventKind::Labelled => "labelled",
         EventKind::Trash(event) => trash::word(event),
+        EventKind::App(event) => app_notices::word(event),
+        EventKind::RouterAddressMoved { .. } => "router_address_moved",
         EventKind::ResourceCreated { .. } => "created",
         EventKind::ResourceChanged => "changed",
         EventKind::ResourceDeleted { .. } => "deleted",
@@ -196,6 +198,8 @@ fn clause(state: &State, kind: &EventKind) -> String {
         EventKind::VmPhaseChanged { to, message, .. } => phase_clause(*to, message.as_deref()),
         EventKind::VmDeletionStarted => "is being deleted".into(),
         EventKind::Trash(event) => trash::clause(event),
+        EventKind::App(event) => app_notices::clause(state, event),
+        EventKind::RouterAddressMoved { node } => format!("has its router's address on node {}", node_reference(state, *node).name),
         EventKind::VmForcedOff { .. } => "did not shut down, and was switched off by force".into(),
         EventKind::GuestForcedOff { vm } => format!("switched VM {vm} off by force"),
         EventKind::EvictionFulfilled { node: id } => format!("is gone from node {}", node(id)),
@@ -388,6 +392,8 @@ fn details(state: &State, kind: &EventKind) -> Value {
         | EventKind::VmForcedOff { node: id }
         | EventKind::EvictionFulfilled { node: id } => json!({ "node": node_reference(state, *id) }),
         EventKind::Trash(event) => trash::details(event),
+        EventKind::App(event) => app_notices::details(event),
+        EventKind::RouterAddressMoved { node } => json!({ "node": node.to_string() }),
         EventKind::GuestForcedOff { vm } => json!({ "vm": vm.to_string() }),
         EventKind::NodeSchedulableSet { schedulable } => json!({ "schedulable": schedulable }),
         EventKind::NodeDown { evidence } => down_details(evidence),

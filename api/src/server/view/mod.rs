@@ -1,6 +1,8 @@
 //! From the state's words to the wire's. Pure: a state and a thing in, what is shown out.
 
 mod access;
+mod app;
+mod app_notices;
 mod audit;
 mod backups;
 mod clocks;
@@ -25,6 +27,7 @@ use scp_model::{NodeId, ProjectId, Subject};
 use scp_state::State;
 
 pub(crate) use self::{
+    app::{app, app_settings, issued, router_addresses, task},
     audit::{audit_check, audit_entry},
     drain::drain_preview,
     event::event,

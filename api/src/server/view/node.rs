@@ -102,6 +102,13 @@ pub(crate) fn node(state: &State, agreement: &Agreement, node: &Node, said: Opti
         engines: engines(state, node),
         database_members: members.count() as u64,
         database_primaries: primaries(state, node.id),
+        app_instances: instances(state, node.id),
+        shares_served: state
+            .storage
+            .volumes
+            .iter()
+            .filter(|(id, it)| it.server == Some(node.id) && state.is_share_in_use(**id))
+            .count() as u64,
         disks: state
             .disks_on(node.id)
             .map(|(id, disk)| added_disk(state, node.id, id, disk, said, Names::Withheld))
@@ -152,4 +159,9 @@ fn primaries(state: &State, node: scp_model::NodeId) -> u64 {
         state.resources_of(scp_model::Kind::Database).filter_map(|it| state.storage.databases.get(&it.id));
     let is_here = |it: &&DatabaseStatus| it.primary.or(it.former.filter(|_| it.is_planned)) == Some(node);
     in_use.filter(is_here).count() as u64
+}
+
+fn instances(state: &State, node: scp_model::NodeId) -> u64 {
+    let units = state.units_on(node).chain(state.evictions_on(node).map(|eviction| eviction.unit));
+    units.filter(|unit| matches!(unit, scp_model::Unit::Instance(_))).count() as u64
 }

@@ -28,7 +28,7 @@ fn system(state: &State, node: &Node, said: Option<&LiveNode>) -> v1::Disk {
             let replica = state.storage.volumes.get(volume).and_then(|status| status.replicas.get(&node.id));
             replica.is_some_and(|replica| replica.disk.is_none())
         }
-        Unit::Vm(_) | Unit::Head(_) | Unit::Member(_) => false,
+        Unit::Vm(_) | Unit::Head(_) | Unit::Member(_) | Unit::Instance(_) => false,
     });
     v1::Disk {
         id: None,

@@ -12,7 +12,7 @@ use scp_model::{
 use scp_state::State;
 
 use super::{
-    Names, access, backups, clocks, contacts, databases, disks, drain, release, residency,
+    Names, access, app_notices, backups, clocks, contacts, databases, disks, drain, release, residency,
     status::{Quorum, Seen, grace_left_ms},
 };
 use crate::{
@@ -108,6 +108,7 @@ pub(super) fn warnings(state: &State, agreement: &Agreement, quorum: Quorum, see
     clocks::warn(state, seen, &mut out);
     disks::warn(state, seen, &mut out);
     databases::warn(state, seen.names, &mut out);
+    app_notices::warn(state, seen.names, &mut out);
     backups::warn(state, seen.names, &mut out);
     access::warn(state, seen.names, &mut out);
     for (place, (code, message)) in residency::matters(state, seen.at).into_iter().enumerate() {

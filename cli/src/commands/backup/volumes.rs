@@ -371,8 +371,7 @@ async fn restore_one(schedule: &str, backup: &Backup, name: String, app: &App) -
         project: app.project(),
         size_mib: None,
         image: Some(made.id),
-        vm: None,
-        replicas: None,
+        ..VolumeCreate::default()
     };
     resource::volume::create(app, &volume).await
 }

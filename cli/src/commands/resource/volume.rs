@@ -228,6 +228,7 @@ pub async fn run(command: &Command, app: &App) -> Result<()> {
                 image: from_image.clone(),
                 vm: vm.clone(),
                 replicas: *replicas,
+                ..VolumeCreate::default()
             };
             create_as(app, &order, *protect).await
         }
@@ -259,7 +260,7 @@ pub async fn run(command: &Command, app: &App) -> Result<()> {
                 size_mib: None,
                 image: Some(image.id),
                 vm: vm.clone(),
-                replicas: None,
+                ..VolumeCreate::default()
             };
             create(app, &order).await
         }

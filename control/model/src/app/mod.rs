@@ -10,8 +10,10 @@
 //! | [`order`] | what an agent orders from the driver, and what the driver reports |
 //! | [`settings`] | what an administrator sets once for the city |
 
+pub mod cron;
 pub mod order;
 pub mod settings;
+pub mod status;
 
 use std::{
     collections::{BTreeMap, BTreeSet},
@@ -20,12 +22,69 @@ use std::{
 
 use serde::{Deserialize, Serialize};
 
-use crate::{Epoch, Name, ResourceId};
+use crate::{Epoch, ImageId, Name, ResourceId, database::Engine, sandbox::Power, site::Site};
 
 /// Where a web process listens in its sandbox: the value of `PORT`.
 pub const PORT: u16 = 8080;
 /// Where the package is in a sandbox.
 pub const CODE_DIR: &str = "/app";
+
+/// Of web instances. More belong in several applications.
+pub const INSTANCES_MAX: u8 = 50;
+/// Of each instance, unless its owner says otherwise.
+pub const MEMORY_MIB: u64 = 512;
+
+/// What is asked for.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub struct App {
+    /// Each change creates a release.
+    pub template: Template,
+    pub scale: Scale,
+    pub power: Power,
+    pub site: Site,
+    /// Where its instances have their ports. None asked for: the project's own network.
+    pub network: Option<ResourceId>,
+    /// Of those ports. None asked for: the project's `default`.
+    pub groups: Option<BTreeSet<ResourceId>>,
+    pub cron: BTreeMap<Name, CronJob>,
+}
+
+/// What a release is made of.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Template {
+    /// An [archive](crate::image::Image::is_archive).
+    pub package: ImageId,
+    pub program: Program,
+    pub env: BTreeMap<String, String>,
+    pub memory_mib: u64,
+    /// The most that an instance can use. Nothing is reserved on its node.
+    pub vcpus: u64,
+    /// One for each engine, because each engine has one port at `localhost`.
+    pub databases: BTreeMap<Engine, Binding>,
+    pub mounts: Vec<Mount>,
+    /// How often a restart was requested.
+    pub restarts: u64,
+}
+
+/// The number of web instances follows their load between these bounds.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Scale {
+    pub min: u8,
+    pub max: u8,
+}
+
+impl Default for Scale {
+    fn default() -> Self {
+        Self { min: 2, max: 2 }
+    }
+}
+
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub struct CronJob {
+    /// A [`cron::Schedule`].
+    pub schedule: String,
+    pub command: String,
+}
 
 /// One sandbox of an application. It never moves: its replacement has another epoch.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
@@ -39,6 +98,11 @@ impl InstanceKey {
     /// The name of its network namespace.
     pub fn namespace(self) -> String {
         format!("scp-instance-{}", self.epoch.0)
+    }
+
+    /// The id of the archive that it produces if it is a build.
+    pub fn archive(self) -> ImageId {
+        ImageId::from_u128(self.app.0.as_u128() ^ u128::from(self.epoch.0))
     }
 }
 

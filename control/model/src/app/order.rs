@@ -115,3 +115,23 @@ pub struct LogLine {
     pub epoch: u64,
     pub text: String,
 }
+
+/// Which lines of a log are wanted: the newest that match.
+#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub struct LogFilter {
+    pub since_us: u64,
+    pub lines_max: u64,
+    /// The beginning of a source.
+    pub source: Option<String>,
+    pub release: Option<u64>,
+    pub epoch: Option<u64>,
+}
+
+impl LogFilter {
+    pub fn matches(&self, line: &LogLine) -> bool {
+        line.time_us > self.since_us
+            && self.source.as_ref().is_none_or(|source| line.source.starts_with(source))
+            && self.release.is_none_or(|release| release == line.release)
+            && self.epoch.is_none_or(|epoch| epoch == line.epoch)
+    }
+}

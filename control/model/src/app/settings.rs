@@ -1,6 +1,11 @@
 //! What an administrator sets once for all applications of a city.
 
+use std::{collections::BTreeMap, net::Ipv4Addr};
+
 use serde::{Deserialize, Serialize};
+
+use super::Runtime;
+use crate::{ImageId, Name, ResourceId, site::Issued};
 
 /// Where builds fetch dependencies; none: the default of the package manager.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
@@ -17,4 +22,81 @@ pub struct MailRelay {
     pub url: String,
     /// The envelope sender of all mail.
     pub sender: String,
+}
+
+/// A city has one such resource at most. The first application or load balancer creates it with the defaults.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub struct AppSettings {
+    /// Each application has a host name below it.
+    pub domain: String,
+    /// For all names below `domain`; none: the city's CA issues one.
+    pub wildcard: Option<Issued>,
+    pub http_port: u16,
+    pub https_port: u16,
+    /// The router is to have a floating IP as soon as an external network has one.
+    pub wants_address: bool,
+    /// The external network and the address. Decided in `apply` where it is left open.
+    pub address: Option<(ResourceId, Ipv4Addr)>,
+    pub mail: Option<MailRelay>,
+    pub acme: Option<Acme>,
+    pub registries: Registries,
+    /// Root file systems that applications can name, such as `php7.4`.
+    pub roots: BTreeMap<Name, AddedRoot>,
+}
+
+impl AppSettings {
+    pub const ID: ResourceId = ResourceId::from_u128(1);
+    pub const NAME: &str = "applications";
+
+    /// The URL of a host name that the router serves.
+    pub fn url(&self, host: &str, path: &str) -> String {
+        match self.https_port {
+            443 => format!("https://{host}{path}"),
+            port => format!("https://{host}:{port}{path}"),
+        }
+    }
+}
+
+impl Default for AppSettings {
+    fn default() -> Self {
+        Self {
+            domain: "apps.internal".into(),
+            wildcard: None,
+            http_port: 80,
+            https_port: 443,
+            wants_address: true,
+            address: None,
+            mail: None,
+            acme: None,
+            registries: Registries::default(),
+            roots: BTreeMap::new(),
+        }
+    }
+}
+
+/// The certificate authority that issues certificates for further host names.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Acme {
+    /// The URL of its directory.
+    pub directory: String,
+    pub contact: Option<String>,
+    /// PEM of the CA that signed the directory's own certificate; none: the system's are trusted.
+    pub root: Option<String>,
+    /// The account's credentials, once the leader has registered one.
+    pub account: Option<String>,
+}
+
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub struct AddedRoot {
+    pub archive: ImageId,
+    /// It gets no security updates.
+    pub is_end_of_life: bool,
+}
+
+/// What a node has installed for applications.
+#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub struct AppSupport {
+    /// With their versions. [`Runtime::Oci`] stands for sandboxes as such, which added roots need too.
+    pub runtimes: BTreeMap<Runtime, String>,
+    pub serves_shares: bool,
 }

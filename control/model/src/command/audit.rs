@@ -31,6 +31,10 @@ pub enum Access {
     Question,
     /// This city asks another one.
     QuestionAbroad,
+    /// The variables of an application.
+    Environment,
+    /// Of an application or a load balancer.
+    AppLog,
 }
 
 /// The other side of a treaty.

@@ -3,6 +3,7 @@
 
 pub mod amend;
 pub mod api_token;
+pub mod app;
 pub mod audit;
 pub mod city;
 pub mod compute;
@@ -21,7 +22,7 @@ use std::net::IpAddr;
 use serde::{Deserialize, Serialize};
 
 pub use self::{
-    amend::*, api_token::*, audit::*, city::*, compute::*, disk::*, egress::*, identity::*, image::*,
+    amend::*, api_token::*, app::*, audit::*, city::*, compute::*, disk::*, egress::*, identity::*, image::*,
     node::*, residency::*, resource::*, trash::*, vm_snapshot::*,
 };
 use crate::{
@@ -139,9 +140,16 @@ commands! {
         SetTrashRetention(SetTrashRetention) = 62,
         SetProtection(SetProtection) = 63,
         SetDormant(SetDormant) = 64,
+        CreateArchive(Box<CreateArchive>) = 65,
+        DeleteArchive(DeleteArchive) = 66,
+        StepApp(Box<StepApp>) = 67,
+        RunTask(Box<RunTask>) = 68,
+        CancelTask(CancelTask) = 69,
         RecordVmSnapshot(Box<RecordVmSnapshot>) = 70,
         RevertVm(RevertVm) = 71,
         AcceptReplica(AcceptReplica) = 72,
+        ServeShare(ServeShare) = 73,
+        MoveRouterAddress(MoveRouterAddress) = 74,
         AllowDatabaseExtension(AllowDatabaseExtension) = 80,
     }
 }

@@ -31,6 +31,12 @@ pub struct NetNumber(pub u32);
 impl NetNumber {
     /// So many transit links of eight addresses each fit 100.64.0.0/10.
     pub const MAX: Self = Self((1 << 19) - 1);
+    pub const NAMESPACE_PREFIX: &str = "scp-router-";
+
+    /// The name of a router's network namespace.
+    pub fn namespace(self) -> String {
+        format!("{}{}", Self::NAMESPACE_PREFIX, self.0)
+    }
 }
 
 /// All networks of one node.

@@ -92,6 +92,7 @@ fn a_node(id: NodeId, server: &Server) -> Node {
         joined_at,
         orphans,
         interfaces: Default::default(),
+        app_support: Default::default(),
     }
 }
 
@@ -100,6 +101,7 @@ fn a_city(servers: &[Server]) -> State {
     let mut image = Image {
         snapshot: None,
         is_deleted: false,
+        is_archive: false,
         id: Default::default(),
         name: name(0),
         project: ProjectId::from_u128(1),

@@ -82,6 +82,7 @@ pub(super) fn enrol(change: &mut Change<'_>, id: NodeId, key: PublicKey, profile
         joined_at: change.now(),
         orphans: Vec::new(),
         interfaces: Default::default(),
+        app_support: Default::default(),
     };
     let name = profile.name.clone();
     change.state.derived.names.insert((NameScope::Nodes, name.clone()), Subject::Node(id));

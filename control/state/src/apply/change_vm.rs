@@ -124,7 +124,7 @@ impl Change<'_> {
             return Ok(());
         }
         let before = Spec::Volume(volume);
-        let draft = Draft { id, project: Some(vm.spec.project), before: Some(&before) };
+        let draft = Draft { id, name: &vm.spec.name, project: Some(vm.spec.project), before: Some(&before) };
         let spec = resources::complete(self.state, &draft, Spec::Volume(Volume { size_mib, ..volume }))?;
         self.respec(ResourceKey { kind: Kind::Volume, id }, spec);
         Ok(())

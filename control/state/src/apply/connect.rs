@@ -13,7 +13,6 @@ use std::{collections::BTreeSet, net::Ipv6Addr, sync::Arc};
 use scp_model::{
     Kind, Level, Name, ProjectId, Rejection, ResourceId, ResourceKey, VmId,
     command::CreateResource,
-    database::Database,
     network::{
         IpRange,
         spec::{FloatingIp, Network, NewPort, Port, Public, Router, SecurityGroup, Subnet, VmNetwork},
@@ -32,19 +31,43 @@ const HOME_RANGES: [&str; 4] = ["10.200.0.0/16", "10.201.0.0/16", "172.29.0.0/16
 const INDEXED: &str = "the index names what is there";
 
 impl Change<'_> {
-    /// A database in its project's own network, which is made when it is first needed.
-    pub(super) fn create_at_home(
-        &mut self,
-        asked: &CreateResource,
-        database: &Database,
-        project: ProjectId,
-    ) -> Verdict {
+    /// A database, share or application. Its project's own network and security group are its defaults, and are made when
+    /// they are first needed.
+    pub(super) fn create_at_home(&mut self, asked: &CreateResource, project: ProjectId) -> Verdict {
         self.state.known_project(project)?;
         self.whole(|change| {
-            let home = change.home(project)?;
-            let spec = Spec::Database(Database { network: Some(home.network), ..database.clone() });
+            let mut spec = asked.spec.clone();
+            change.fill_in_home(project, &mut spec)?;
             change.create_resource(CreateResource { spec, ..asked.clone() }, None)
         })
+    }
+
+    pub(super) fn fill_in_home(&mut self, project: ProjectId, spec: &mut Spec) -> Verdict {
+        if !needs_home(spec) {
+            return Ok(());
+        }
+        let home = self.home(project)?;
+        let network = match spec {
+            Spec::Database(database) => &mut database.network,
+            Spec::Volume(Volume { share: Some(share), .. }) => &mut share.network,
+            Spec::App(app) => {
+                app.groups.get_or_insert_with(|| [home.group].into());
+                &mut app.network
+            }
+            _ => return Ok(()),
+        };
+        network.get_or_insert(home.network);
+        Ok(())
+    }
+}
+
+/// Whether a request leaves its network or its security groups to the project's defaults.
+pub(super) fn needs_home(spec: &Spec) -> bool {
+    match spec {
+        Spec::Database(database) => database.network.is_none(),
+        Spec::Volume(volume) => volume.share.is_some_and(|share| share.network.is_none()),
+        Spec::App(app) => app.network.is_none() || app.groups.is_none(),
+        _ => false,
     }
 }
 
@@ -55,7 +78,7 @@ pub(super) struct Home {
 }
 
 /// An id that follows from another one.
-fn derived_id(of: uuid::Uuid, what: &str) -> ResourceId {
+pub(super) fn derived_id(of: uuid::Uuid, what: &str) -> ResourceId {
     let hash: [u8; 32] = Sha256::new().chain_update(what).chain_update(of.as_bytes()).finalize().into();
     ResourceId(
         uuid::Builder::from_custom_bytes(*hash.first_chunk().expect("SHA-256 has 32 bytes")).into_uuid(),
@@ -97,8 +120,15 @@ impl Change<'_> {
         let size_mib = spec.resources.disk_mib;
         let usage = self.state.derived.usage.get_mut(&spec.project).expect("a project has its usage");
         usage.resources.disk_mib -= size_mib;
-        let volume =
-            Volume { size_mib, replicas, image: Some(spec.image), vm: Some(id), is_root: true, reverts: 0 };
+        let volume = Volume {
+            size_mib,
+            replicas,
+            image: Some(spec.image),
+            vm: Some(id),
+            is_root: true,
+            reverts: 0,
+            share: None,
+        };
         self.make(root_volume_id(id), spec.project, &spec.name, Spec::Volume(volume), Some(id))
     }
 
@@ -275,6 +305,10 @@ impl Change<'_> {
                 Spec::Port(mut port) => {
                     port.groups.remove(&key.id);
                     Spec::Port(port)
+                }
+                Spec::App(mut app) => {
+                    app.groups.iter_mut().for_each(|groups| groups.retain(|group| *group != key.id));
+                    Spec::App(app)
                 }
                 Spec::SecurityGroup(mut group) => {
                     group.rules.retain(|rule| rule.from != scp_model::network::node::Source::Group(key.id));

@@ -477,7 +477,7 @@ fn successor(state: &State, id: ResourceId) -> Option<NodeId> {
 pub(super) fn only_member_on(state: &State, node: NodeId) -> Option<&Resource> {
     let mut databases = state.units_on(node).filter_map(|unit| match unit {
         Unit::Member(database) => Some(database),
-        Unit::Vm(_) | Unit::Replica(_) | Unit::Head(_) => None,
+        Unit::Vm(_) | Unit::Replica(_) | Unit::Head(_) | Unit::Instance(_) => None,
     });
     let is_in_use = |database: ResourceId| !state.is_trashed(Unit::Member(database).subject());
     let lost = databases.find(|database| state.is_only_member(*database, node) && is_in_use(*database))?;

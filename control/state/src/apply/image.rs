@@ -63,6 +63,7 @@ fn insert(create: &CreateImage, change: &mut Change<'_>) -> Verdict {
         created_at: change.now(),
         snapshot: None,
         is_deleted: false,
+        is_archive: false,
     };
     change.state.derived.names.insert((scope, create.name.clone()), subject);
     change.state.derived.usage.get_mut(&create.project).expect("a project has its usage").images += 1;
@@ -115,11 +116,15 @@ impl Change<'_> {
     /// Removes a deleted image unless something still needs it: the trash, or what was restored from there.
     pub(super) fn release_image(&mut self, id: ImageId) {
         let image = self.state.compute.images.get(&id);
-        let Some(image) = image.filter(|image| image.is_deleted && !self.state.is_image_used(id)) else {
-            return;
-        };
+        if image.is_some_and(|image| image.is_deleted && !self.state.is_image_used(id)) {
+            self.forget_image(id);
+        }
+    }
+
+    /// Its copies are no longer wanted anywhere.
+    pub(super) fn forget_image(&mut self, id: ImageId) {
+        let Some(image) = self.state.compute.images.remove(&id) else { return };
         let copies: Vec<NodeId> = image.replicas.keys().copied().collect();
-        self.state.compute.images.remove(&id);
         self.state.residency.data_classes.remove(&Subject::Image(id));
         self.state.compute.origins.remove(&id);
         self.state.compute.uefi_images.remove(&id);

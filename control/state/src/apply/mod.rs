@@ -35,6 +35,10 @@ mod access;
 mod admit_node;
 mod amend;
 mod api_token;
+mod app;
+mod app_instance;
+mod app_step;
+mod archive;
 mod assign_image;
 mod backup;
 pub mod begin_again;
@@ -67,6 +71,7 @@ mod report;
 mod residency;
 mod resource;
 mod restore;
+mod routing;
 mod time;
 mod trash;
 mod user;
@@ -280,6 +285,13 @@ fn effect(command: &Command) -> &dyn Effect {
         Command::SetTrashRetention(command) => command,
         Command::SetProtection(command) => command,
         Command::SetDormant(command) => command,
+        Command::CreateArchive(command) => command.as_ref(),
+        Command::DeleteArchive(command) => command,
+        Command::StepApp(command) => command.as_ref(),
+        Command::RunTask(command) => command.as_ref(),
+        Command::CancelTask(command) => command,
+        Command::ServeShare(command) => command,
+        Command::MoveRouterAddress(command) => command,
     }
 }
 

@@ -68,6 +68,7 @@ fn speaker(command: &Command) -> Speaker {
         Command::DrainNode(drain) => Speaker::Node(drain.node),
         Command::RemoveNode(remove) => Speaker::Node(remove.node),
         Command::CreateImage(create) => Speaker::Node(create.held_by),
+        Command::CreateArchive(create) => Speaker::Node(create.held_by),
         Command::InitCity(_) | Command::AdmitNode(_) | Command::RequestJoin(_) => Speaker::Stranger,
         Command::Amend(amend) => amend.command.as_ref().map_or(Speaker::Owner, speaker),
         Command::SetOvercommit(_)
@@ -108,6 +109,12 @@ fn speaker(command: &Command) -> Speaker {
         | Command::SetTrashRetention(_)
         | Command::SetProtection(_)
         | Command::SetDormant(_)
+        | Command::DeleteArchive(_)
+        | Command::StepApp(_)
+        | Command::RunTask(_)
+        | Command::CancelTask(_)
+        | Command::ServeShare(_)
+        | Command::MoveRouterAddress(_)
         | Command::CreateResource(_)
         | Command::ChangeResource(_)
         | Command::DeleteResource(_)

@@ -52,7 +52,7 @@ impl Change<'_> {
         match unit {
             Unit::Vm(vm) => self.settle_deletion(vm),
             Unit::Head(volume) => self.settle_head(volume),
-            Unit::Replica(_) | Unit::Member(_) => {}
+            Unit::Replica(_) | Unit::Member(_) | Unit::Instance(_) => {}
         }
     }
 }

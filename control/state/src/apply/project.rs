@@ -77,6 +77,7 @@ impl Effect for DeleteProject {
             return Err(Rejection::InUse { subject, by });
         }
         change.purge_trash_of(self.id);
+        change.drop_archives_of(self.id);
         drop_frame(change, self.id);
         take_roles_away(change.state, self.id);
         change.drop_api_tokens_for(self.id);
@@ -99,7 +100,7 @@ fn contents(state: &State, project: ProjectId) -> Option<String> {
 
 /// Networks, routers and groups without anybody in them, and schedules of backups, go with their project; who uses others first.
 fn drop_frame(change: &mut Change<'_>, project: ProjectId) {
-    for kind in [Kind::Router, Kind::Network, Kind::SecurityGroup, Kind::BackupSchedule] {
+    for kind in [Kind::Router, Kind::Network, Kind::SecurityGroup, Kind::BackupSchedule, Kind::Certificate] {
         let of_project = change.state.resources_of(kind).filter(|it| it.project == Some(project));
         let keys: Vec<ResourceKey> = of_project.map(Resource::key).collect();
         keys.into_iter().for_each(|key| change.drop_resource(key));

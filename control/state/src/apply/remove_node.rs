@@ -41,6 +41,7 @@ impl Effect for RemoveNode {
         let name = node.profile.name.clone();
 
         change.purge_only_copies_on(self.node);
+        change.end_share_servers_on(self.node);
         // VMs first: their volumes' heads go with them.
         let placed: Vec<Unit> = change.state.units_on(self.node).collect();
         for unit in placed {
@@ -49,6 +50,7 @@ impl Effect for RemoveNode {
                 Unit::Replica(volume) => change.drop_replica(volume, self.node),
                 Unit::Head(volume) => change.settle_head(volume),
                 Unit::Member(database) => change.lose_member(database, self.node),
+                Unit::Instance(key) => change.abandon_instance(key, "its server was removed"),
             }
         }
         let evicted: Vec<Unit> = change.state.evictions_on(self.node).map(|eviction| eviction.unit).collect();
@@ -80,6 +82,9 @@ fn nothing_depends_on(state: &State, node: &Node) -> Verdict {
         }
         Some(Hold::Members(members)) => {
             format!("{} of databases on it: drain it first", counted(members, "member"))
+        }
+        Some(Hold::Instances(instances)) => {
+            format!("{} of applications on it: drain it first", counted(instances, "instance"))
         }
         Some(Hold::Evictions(evicted)) => {
             format!("{} that it has not yet removed", counted(evicted, "VM, volume or database"))

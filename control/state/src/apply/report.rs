@@ -85,6 +85,13 @@ fn take(change: &mut Change<'_>, node: NodeId, report: &Report) {
                 |(engine, version): (&Engine, &String)| (*engine, clipped(version, SOFTWARE_BYTES_MAX));
             change.state.storage.engines.insert(node, engines.iter().map(clip).collect());
         }
+        Report::Instance(fact) => change.instance_seen(node, fact),
+        Report::Built { key, content } => change.build_stored(node, *key, content),
+        Report::AppSupport(support) => {
+            let mut support = support.clone();
+            support.runtimes.values_mut().for_each(|version| *version = clipped(version, SOFTWARE_BYTES_MAX));
+            change.state.nodes.get_mut(&node).expect("the batch's node is known").app_support = support;
+        }
         Report::Disks(found) => disks_seen(change, node, found),
         Report::Interfaces(found) => {
             let known = change.state.nodes.get_mut(&node).expect("the batch's node is known");

@@ -29,7 +29,8 @@ impl Effect for CreateResource {
         let kind = self.spec.kind();
         let key = ResourceKey { kind, id: self.id };
         if let Some(there) = change.state.resources.get(&key).filter(|it| !it.is_trashed()) {
-            let draft = Draft { id: self.id, project: there.project, before: Some(&there.spec) };
+            let draft =
+                Draft { id: self.id, name: &there.name, project: there.project, before: Some(&there.spec) };
             let asked = resources::complete(change.state, &draft, self.spec.clone());
             let same =
                 there.name == self.name && there.project == self.project && asked.as_ref() == Ok(&there.spec);
@@ -39,10 +40,8 @@ impl Effect for CreateResource {
         if matches!(&self.spec, Spec::Volume(volume) if volume.is_root) {
             return Err(invalid("is_root", "the disk that a VM boots from is made with the VM"));
         }
-        if let (Spec::Database(database), Some(project)) = (&self.spec, self.project)
-            && database.network.is_none()
-        {
-            return change.create_at_home(self, database, project);
+        if let Some(project) = self.project.filter(|_| super::connect::needs_home(&self.spec)) {
+            return change.create_at_home(self, project);
         }
         change.create_resource(self.clone(), None)
     }
@@ -59,12 +58,28 @@ impl Effect for ChangeResource {
                 before.name
             )));
         }
-        let draft = Draft { id: self.id, project: before.project, before: Some(&before.spec) };
-        let spec = resources::complete(change.state, &draft, self.spec.clone())?;
-        if spec != before.spec {
-            change.respec(key, spec);
+        let apply = |change: &mut Change<'_>, spec: Spec| {
+            let draft = Draft {
+                id: self.id,
+                name: &before.name,
+                project: before.project,
+                before: Some(&before.spec),
+            };
+            let spec = resources::complete(change.state, &draft, spec)?;
+            if spec != before.spec {
+                change.respec(key, spec);
+            }
+            Ok(())
+        };
+        let is_share = |spec: &Spec| Volume::of(spec).is_some_and(|volume| volume.share.is_some());
+        match before.project.filter(|_| is_share(&self.spec) && !is_share(&before.spec)) {
+            None => apply(change, self.spec.clone()),
+            Some(project) => change.whole(|change| {
+                let mut spec = self.spec.clone();
+                change.fill_in_home(project, &mut spec)?;
+                apply(change, spec)
+            }),
         }
-        Ok(())
     }
 }
 
@@ -143,7 +158,7 @@ impl Change<'_> {
         }
         self.state.may_add(kind, project, &name)?;
         room_for("resources", self.state.resources.len(), RESOURCES_MAX)?;
-        let spec = resources::complete(self.state, &Draft { id, project, before: None }, spec)?;
+        let spec = resources::complete(self.state, &Draft { id, name: &name, project, before: None }, spec)?;
 
         let created_at = self.now();
         let resource = Resource {
@@ -168,8 +183,10 @@ impl Change<'_> {
         match kind {
             Kind::Volume => self.begin_volume(id),
             Kind::Database => self.begin_database(id),
+            Kind::App => self.change_app(id),
             _ => {}
         }
+        self.settle_app_settings(kind);
         self.refresh_guests(None, self.device(key));
         Ok(())
     }
@@ -193,6 +210,7 @@ impl Change<'_> {
         match &before.spec {
             Spec::Volume(volume) => self.change_volume(key.id, volume),
             Spec::Database(database) => self.change_database(key.id, database),
+            Spec::App(_) => self.change_app(key.id),
             Spec::BackupSchedule(before) => {
                 let now = self.state.spec_of::<BackupSchedule>(key.id).cloned();
                 self.settle_backups(before, now.as_ref());
@@ -249,6 +267,7 @@ impl Change<'_> {
         match key.kind {
             Kind::Volume => self.end_volume(key.id),
             Kind::Database => self.end_database(key.id),
+            Kind::App => self.end_app(key.id),
             _ => {}
         }
         self.refresh_guests(self.device(key), None);
@@ -292,8 +311,20 @@ fn device_of(spec: &Spec) -> Option<Device> {
 
 /// What of a project is no more than its frame, and goes with it; else what is still in it.
 pub(super) fn contents(state: &State, project: ProjectId) -> Vec<String> {
-    use scp_model::Kind::{Database, FloatingIp, Port, Volume};
-    let left = [(Port, "port"), (FloatingIp, "floating address"), (Volume, "volume"), (Database, "database")];
+    let left = [
+        (Kind::Port, "port"),
+        (Kind::FloatingIp, "floating address"),
+        (Kind::Volume, "volume"),
+        (Kind::Database, "database"),
+        (Kind::App, "app"),
+        (Kind::LoadBalancer, "load balancer"),
+    ];
     let left = left.map(|(kind, word)| (state.count_of(project, kind), word));
-    left.into_iter().filter(|(count, _)| *count > 0).map(|(count, word)| counted(count, word)).collect()
+    let roots = state.app_settings().roots.values().filter_map(|it| state.compute.images.get(&it.archive));
+    let roots = (roots.filter(|archive| archive.project == project).count() as u64, "added runtime");
+    left.into_iter()
+        .chain([roots])
+        .filter(|(count, _)| *count > 0)
+        .map(|(count, word)| counted(count, word))
+        .collect()
 }

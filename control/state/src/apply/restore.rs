@@ -38,15 +38,12 @@ impl Change<'_> {
         let (key, name) = (resource.key(), resource.name.clone());
         let project = resource.project.expect("kinds with a trash belong to projects");
         self.state.may_add(key.kind, Some(project), &name)?;
-        if let Spec::Database(database) = &mut resource.spec {
-            if let Some(why) = self.state.obstacle_to_waking(key.id) {
-                return Err(Rejection::NoRoom { what: format!("database {name}"), why });
-            }
-            if !database.network.is_some_and(|id| restored::has(self.state, project, Kind::Network, id)) {
-                database.network = Some(self.home(project)?.network);
-            }
+        if let Some(why) = self.state.obstacle_to_waking(key.id).filter(|_| key.kind == Kind::Database) {
+            return Err(Rejection::NoRoom { what: format!("database {name}"), why });
         }
-        let spec = restored::entry(self.state, project, resource.spec.clone())?;
+        restored::forget_lost_networks(self.state, project, &mut resource.spec);
+        self.fill_in_home(project, &mut resource.spec)?;
+        let spec = restored::entry(self.state, key, project, resource.spec.clone())?;
 
         self.replace_resource(Resource { spec, generation: resource.generation + 1, ..resource });
         let subject = Subject::Resource(key);
@@ -56,6 +53,7 @@ impl Change<'_> {
             .insert((NameScope::Resources(key.kind, Some(project)), name.clone()), subject);
         let holdings = match key.kind {
             Kind::Database => vec![Holding::Unit(Unit::Member(key.id)), Holding::Backup(key.id)],
+            Kind::App => Vec::new(),
             _ => vec![Holding::Unit(Unit::Replica(key.id)), Holding::VolumeBackup(key.id)],
         };
         holdings.into_iter().for_each(|holding| self.state.rename_holding(holding, &name));
@@ -117,7 +115,8 @@ impl Change<'_> {
         let Some(spec) = change(before.spec.clone()).filter(|_| before.project == Some(project)) else {
             return;
         };
-        let draft = Draft { id: key.id, project: before.project, before: Some(&before.spec) };
+        let draft =
+            Draft { id: key.id, name: &before.name, project: before.project, before: Some(&before.spec) };
         if let Ok(spec) = resources::complete(self.state, &draft, spec) {
             self.respec(key, spec);
         }

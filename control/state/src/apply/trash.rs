@@ -28,7 +28,7 @@ use crate::{
 };
 
 fn holds_no_data() -> Rejection {
-    invalid("subject", "only VMs, volumes and databases have a trash and can be protected")
+    invalid("subject", "only VMs, volumes, databases and applications have a trash and can be protected")
 }
 
 impl Effect for MoveToTrash {
@@ -220,6 +220,7 @@ impl Change<'_> {
     pub(super) fn settle_processes(&mut self, key: ResourceKey) {
         match key.kind {
             Kind::Volume => self.settle_head(key.id),
+            Kind::App => self.settle_app_in_trash(key.id),
             Kind::Database => self.set_dormant(key.id, self.state.is_trashed(Subject::Resource(key))),
             _ => {}
         }

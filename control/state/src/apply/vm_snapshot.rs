@@ -79,8 +79,12 @@ impl Effect for RevertVm {
                 is_reachable(&state, image)?;
                 let reverts = volume.reverts + u64::from(volume.image == Some(image.id));
                 let spec = Spec::Volume(Volume { image: Some(image.id), reverts, ..*volume });
-                let draft =
-                    Draft { id: resource.id, project: resource.project, before: Some(&resource.spec) };
+                let draft = Draft {
+                    id: resource.id,
+                    name: &resource.name,
+                    project: resource.project,
+                    before: Some(&resource.spec),
+                };
                 let spec = resources::complete(change.state, &draft, spec)?;
                 change.respec(resource.key(), spec);
             }

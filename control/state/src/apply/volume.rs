@@ -385,17 +385,20 @@ impl Change<'_> {
             .units_on(node)
             .filter_map(|unit| match unit {
                 Unit::Replica(volume) | Unit::Head(volume) => Some(volume),
-                Unit::Vm(_) | Unit::Member(_) => None,
+                Unit::Vm(_) | Unit::Member(_) | Unit::Instance(_) => None,
             })
             .collect();
         volumes.into_iter().for_each(|volume| self.settle_head(volume));
     }
 }
 
-/// Beside the VM. Without one there is a head only while a replica is to be resynced.
+/// Beside the VM, or the share's server. Otherwise there is a head only while a replica is to be resynced.
 fn place_of_head(state: &State, id: ResourceId, status: &VolumeStatus) -> Option<NodeId> {
     if let Some(vm) = state.spec_of::<Volume>(id)?.vm {
         return state.compute.vms.get(&vm)?.node();
+    }
+    if status.server.is_some() && state.is_share_in_use(id) {
+        return status.server;
     }
     let is_up = |node: &NodeId| state.nodes.get(node).is_some_and(|node| node.is_up());
     let is_there = |(node, replica): (&NodeId, &Replica)| state.is_there(*node, replica);
@@ -417,7 +420,7 @@ fn place_of_head(state: &State, id: ResourceId, status: &VolumeStatus) -> Option
 pub(super) fn only_copy_on(state: &State, node: NodeId) -> Option<&Resource> {
     let mut volumes = state.units_on(node).filter_map(|unit| match unit {
         Unit::Replica(volume) => Some(volume),
-        Unit::Vm(_) | Unit::Head(_) | Unit::Member(_) => None,
+        Unit::Vm(_) | Unit::Head(_) | Unit::Member(_) | Unit::Instance(_) => None,
     });
     let is_in_use = |volume: ResourceId| !state.is_trashed(Unit::Replica(volume).subject());
     let lost = volumes.find(|volume| state.is_only_copy(*volume, node) && is_in_use(*volume))?;

@@ -82,6 +82,9 @@ pub(super) fn can_be_reached(state: &State, draft: &Draft<'_>, port: ResourceId)
     let key = ResourceKey { kind: Kind::Port, id: port };
     let known = state.resources.get(&key).filter(|port| port.project == draft.project);
     let known = known.ok_or(Rejection::NotFound { subject: Subject::Resource(key) })?;
+    if state.derived.instance_ports.contains_key(&port) {
+        return Err(invalid("port", "belongs to an instance of an application, which the router serves"));
+    }
     match Port::of(&known.spec).is_some_and(|port| port.addresses.iter().any(IpAddr::is_ipv4)) {
         true => Ok(()),
         false => Err(invalid("port", "has no IPv4 address to lead to")),

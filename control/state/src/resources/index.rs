@@ -8,7 +8,9 @@ use scp_model::{
     ImageId, Kind, ProjectId, ResourceId, ResourceKey, Resources, Timestamp, VmId,
     database::Database,
     network::node::{Mac, NetNumber},
-    resource::{Resource, Spec},
+    resource::{Of, Resource, Spec},
+    site::Certificate,
+    volume::Volume,
 };
 
 use super::database;
@@ -39,6 +41,10 @@ pub struct ResourceIndex {
     pub volumes_of: OrdSet<(VmId, bool, ResourceId)>,
     /// Volumes that need an image.
     pub volumes_from: OrdSet<(ImageId, ResourceId)>,
+    /// Host names that projects have taken, each with a route's path and the resource that has it. A certificate has no path.
+    pub hosts: OrdSet<(String, Option<String>, ResourceKey)>,
+    /// Labels below the city's domain.
+    pub subdomains: OrdMap<String, ResourceKey>,
     /// What volumes and databases take of a project's quota; no entry: nothing.
     pub takes: OrdMap<ProjectId, Resources>,
     /// The entries of the trash, by when they expire.
@@ -69,6 +75,7 @@ impl ResourceIndex {
         if let Some(vm) = resource.made_for {
             self.made_for.insert((vm, key));
         }
+        self.hosts.extend(hosts_of(resource));
         let is_new = match &resource.spec {
             Spec::Network(network) => is_new(&mut self.numbers, network.number, key),
             Spec::Router(router) => is_new(&mut self.numbers, router.number, key),
@@ -96,9 +103,10 @@ impl ResourceIndex {
             }
             Spec::Volume(volume) => {
                 self.volumes_of.extend(volume.vm.map(|vm| (vm, !volume.is_root, key.id)));
-                true
+                is_new(&mut self.addresses, share_address(volume), key)
             }
-            _ => true,
+            Spec::AppSettings(settings) => is_new(&mut self.floating, settings.address, key.id),
+            spec => is_new(&mut self.subdomains, spec.site().and_then(|site| site.subdomain.clone()), key),
         };
         if is_new { Ok(()) } else { Err(format!("something of {key} is given to another one, too")) }
     }
@@ -133,6 +141,9 @@ impl ResourceIndex {
         if let Some(vm) = resource.made_for {
             self.made_for.remove(&(vm, key));
         }
+        for host in hosts_of(resource) {
+            self.hosts.remove(&host);
+        }
         match &resource.spec {
             Spec::Network(network) => forget(&mut self.numbers, network.number),
             Spec::Router(router) => forget(&mut self.numbers, router.number),
@@ -162,10 +173,23 @@ impl ResourceIndex {
                 if let Some(vm) = volume.vm {
                     self.volumes_of.remove(&(vm, !volume.is_root, key.id));
                 }
+                forget(&mut self.addresses, share_address(volume));
             }
-            _ => {}
+            Spec::AppSettings(settings) => forget(&mut self.floating, settings.address),
+            spec => forget(&mut self.subdomains, spec.site().and_then(|site| site.subdomain.clone())),
         }
     }
+}
+
+fn hosts_of(resource: &Resource) -> impl Iterator<Item = (String, Option<String>, ResourceKey)> {
+    let routes = resource.spec.site().into_iter().flat_map(|site| &site.routes);
+    let routes = routes.map(|route| (route.host.clone(), Some(route.path.clone()), resource.key()));
+    routes.chain(Certificate::of(&resource.spec).map(|it| (it.host.clone(), None, resource.key())))
+}
+
+fn share_address(volume: &Volume) -> Option<(ResourceId, IpAddr)> {
+    let share = volume.share?;
+    share.network.zip(share.address.map(IpAddr::V4))
 }
 
 /// Its address outside, and in which network that is.
@@ -179,6 +203,7 @@ pub(super) fn takes_of(spec: &Spec) -> Resources {
     match spec {
         Spec::Volume(volume) => Resources { disk_mib: volume.size_mib, ..Resources::default() },
         Spec::Database(database) => database::takes(database),
+        Spec::App(app) => super::app::takes(app),
         _ => Resources::default(),
     }
 }

@@ -1,6 +1,8 @@
 //! Resources: how they are found, and what a new or changed one has to be ([`complete`]).
 
 mod alert;
+mod app;
+mod app_settings;
 mod backup;
 mod database;
 mod external;
@@ -11,6 +13,7 @@ pub mod perimeter;
 pub mod policy;
 mod port;
 pub(crate) mod restored;
+mod site;
 pub mod trace;
 mod treaty;
 mod volume;
@@ -33,6 +36,7 @@ use crate::{NameScope, State};
 pub(crate) struct Draft<'a> {
     pub(crate) id: ResourceId,
     pub(crate) project: Option<ProjectId>,
+    pub(crate) name: &'a Name,
     /// What it is now; none: it is new.
     pub(crate) before: Option<&'a Spec>,
 }
@@ -64,6 +68,10 @@ pub(crate) fn complete(state: &State, draft: &Draft<'_>, spec: Spec) -> Result<S
         Spec::Treaty(asked) => treaty::treaty(state, draft, asked).map(Spec::Treaty),
         Spec::Alert(asked) => alert::alert(draft, asked).map(Spec::Alert),
         Spec::BackupSchedule(asked) => backup::schedule(state, draft, asked).map(Spec::BackupSchedule),
+        Spec::App(asked) => app::app(state, draft, asked).map(Spec::App),
+        Spec::LoadBalancer(asked) => site::load_balancer(state, draft, asked).map(Spec::LoadBalancer),
+        Spec::Certificate(asked) => site::certificate(state, draft, asked).map(Spec::Certificate),
+        Spec::AppSettings(asked) => app_settings::settings(state, draft, asked).map(Spec::AppSettings),
     }
 }
 
@@ -75,6 +83,10 @@ pub(crate) fn held_by(state: &State, resource: &Resource) -> Option<String> {
                 let addresses = match &user.spec {
                     Spec::Port(port) => &port.addresses,
                     Spec::Database(database) => &database.addresses,
+                    Spec::Volume(volume) => {
+                        let address = volume.share.and_then(|share| share.address);
+                        return address.is_some_and(|at| subnet.range.contains(at.into()));
+                    }
                     _ => return false,
                 };
                 addresses.iter().any(|at| subnet.range.contains(*at))
@@ -82,6 +94,10 @@ pub(crate) fn held_by(state: &State, resource: &Resource) -> Option<String> {
             let mut users = state.users_of(ResourceKey { kind: Kind::Network, id: subnet.network });
             users.find(within).map(|user| format!("{} {}", user.spec.kind().word(), user.name))
         }
+        Spec::Port(_) if state.derived.instance_ports.contains_key(&resource.id) => {
+            Some("an instance of an application".into())
+        }
+        Spec::AppSettings(_) => Some("the router".into()),
         Spec::Port(_) => {
             let floating = state.derived.resources.floating_of.get(&resource.id);
             let whole = floating.and_then(|id| {

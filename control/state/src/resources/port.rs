@@ -33,6 +33,12 @@ pub(super) fn security_group(asked: SecurityGroup) -> Result<SecurityGroup, Reje
 
 pub(super) fn port(state: &State, draft: &Draft<'_>, asked: Port) -> Result<Port, Rejection> {
     let before = draft.own::<Port>();
+    if state.derived.instance_ports.contains_key(&draft.id) {
+        return Err(invalid(
+            "port",
+            "belongs to an instance of an application: change the application instead",
+        ));
+    }
     if before.is_some_and(|before| before.network != asked.network) {
         return Err(invalid("network", "stays: delete the port and make another"));
     }

@@ -14,6 +14,7 @@ use scp_model::{
         spec::{FloatingIp, Port, SecurityGroup},
     },
     resource::Spec,
+    volume::Volume,
 };
 
 use super::{
@@ -31,10 +32,38 @@ pub(crate) fn has(state: &State, project: ProjectId, kind: Kind, id: ResourceId)
     found.is_some_and(|it| it.project == Some(project) && !it.is_trashed())
 }
 
+/// Leaves open what an entry of the trash had of networks and security groups that are gone.
+pub(crate) fn forget_lost_networks(state: &State, project: ProjectId, spec: &mut Spec) {
+    let network = match spec {
+        Spec::Database(database) => &mut database.network,
+        Spec::Volume(Volume { share: Some(share), .. }) => &mut share.network,
+        Spec::App(app) => {
+            let exists = |group: &ResourceId| has(state, project, Kind::SecurityGroup, *group);
+            app.groups.iter_mut().for_each(|groups| groups.retain(exists));
+            &mut app.network
+        }
+        _ => return,
+    };
+    network.take_if(|id| !has(state, project, Kind::Network, *id));
+}
+
 /// Checks the quota for an entry of the trash, and decides its addresses.
-pub(crate) fn entry(state: &State, project: ProjectId, spec: Spec) -> Result<Spec, Rejection> {
+pub(crate) fn entry(
+    state: &State,
+    key: ResourceKey,
+    project: ProjectId,
+    spec: Spec,
+) -> Result<Spec, Rejection> {
     quota_suffices(state, Some(project), takes_of(&spec))?;
-    let Spec::Database(database) = spec else { return Ok(spec) };
+    let database = match spec {
+        Spec::Database(database) => database,
+        Spec::App(app) => return super::app::restored(state, key, project, app).map(Spec::App),
+        Spec::Volume(volume) => {
+            let share = volume.share.map(|share| super::volume::share_address(state, share)).transpose()?;
+            return Ok(Spec::Volume(Volume { share, ..volume }));
+        }
+        spec => return Ok(spec),
+    };
     let addresses = match database.network {
         Some(network) => addresses(state, network, &database.addresses)?,
         None => BTreeSet::new(),

@@ -1,14 +1,17 @@
 //! What a volume may be.
 
+use std::net::IpAddr;
+
 use scp_model::{
     Kind, ProjectId, Rejection, ResourceId, ResourceKey, Resources, Subject, Unit, VmId,
     holding::Holding,
     node::Node,
+    resource::Resource,
     vm::VmPhase,
-    volume::{REPLICAS_MAX, SIZE_MIB_MAX, Volume},
+    volume::{REPLICAS_MAX, SIZE_MIB_MAX, Share, Volume},
 };
 
-use super::{Draft, invalid, quota_suffices};
+use super::{Draft, invalid, network::subnets, port::next_address, quota_suffices};
 use crate::State;
 
 /// Volumes of one VM, the one that it boots from among them.
@@ -52,7 +55,54 @@ pub(super) fn volume(state: &State, draft: &Draft<'_>, asked: Volume) -> Result<
     let disk_mib = asked.size_mib - before.map_or(0, |before| before.size_mib);
     quota_suffices(state, draft.project, Resources { disk_mib, ..Resources::default() })?;
     has_room_to_grow(state, draft.id, disk_mib)?;
-    Ok(asked)
+    Ok(Volume { share: share(state, draft, &asked)?, ..asked })
+}
+
+/// ext4 needs room for its journal.
+const SHARE_MIB_MIN: u64 = 64;
+
+fn share(state: &State, draft: &Draft<'_>, asked: &Volume) -> Result<Option<Share>, Rejection> {
+    let before = draft.own::<Volume>();
+    let Some(share) = before.and_then(|before| before.share).or(asked.share) else { return Ok(None) };
+    if asked.vm.is_some() {
+        return Err(invalid(
+            "vm",
+            format!("{0} is a share, which VMs mount by NFS: scpctl share show {0}", draft.name),
+        ));
+    }
+    if asked.size_mib < SHARE_MIB_MIN {
+        return Err(invalid("size_mib", format!("a share has at least {SHARE_MIB_MIN} MiB")));
+    }
+    let key = ResourceKey { kind: Kind::Volume, id: draft.id };
+    let is_running =
+        |user: &&Resource| state.apps.statuses.get(&user.id).is_some_and(|it| !it.instances.is_empty());
+    if before.is_some_and(|before| asked.is_reverted_from(before))
+        && let Some(Resource { name, .. }) = state.users_of(key).find(is_running)
+    {
+        let by = format!("app {name}, which runs: scpctl app stop {name} --wait");
+        return Err(Rejection::InUse { subject: Subject::Resource(key), by });
+    }
+    match before.is_some_and(|before| before.share.is_some()) {
+        true => Ok(Some(share)),
+        false => share_address(state, share).map(Some),
+    }
+}
+
+/// The share with an IPv4 address of its network: the one that it names if that is free.
+pub(super) fn share_address(state: &State, share: Share) -> Result<Share, Rejection> {
+    let network = share.network.ok_or_else(|| invalid("network", "is needed"))?;
+    let subnet = subnets(state, network).find(|subnet| subnet.range.is_ipv4());
+    let subnet =
+        subnet.ok_or_else(|| invalid("network", "has no IPv4 subnet, in which VMs could reach a share"))?;
+    let is_free = |at: &IpAddr| {
+        subnet.range.contains(*at) && !state.derived.resources.addresses.contains_key(&(network, *at))
+    };
+    let kept = share.address.map(IpAddr::V4).filter(is_free);
+    let address = match kept.map_or_else(|| next_address(state, subnet), Ok)? {
+        IpAddr::V4(address) => Some(address),
+        IpAddr::V6(_) => None,
+    };
+    Ok(Share { address, ..share })
 }
 
 /// Each copy grows on the disk where it is.

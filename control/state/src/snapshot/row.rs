@@ -5,6 +5,7 @@ use std::collections::BTreeMap;
 use scp_model::{
     Answer, Country, Digest, DiskId, Epoch, Event, ImageId, Kind, Level, NodeId, ProjectId, RequestId,
     ResourceId, Resources, Subject, Timestamp, VmId,
+    app::status::AppStatus,
     database::{DatabaseStatus, Engine},
     disk::Disk,
     flavor::Flavor,
@@ -70,6 +71,8 @@ pub(super) enum Row {
     FileDisk(VmId),
     UefiImage(ImageId),
     ApiToken(Box<ApiToken>),
+    App(ResourceId, Box<AppStatus>),
+    RouterNode(NodeId),
 }
 
 /// The eviction of a VM, as the first level has it.
@@ -124,6 +127,8 @@ pub(super) enum RowOf<'a> {
     FileDisk(VmId),
     UefiImage(ImageId),
     ApiToken(&'a ApiToken),
+    App(ResourceId, &'a AppStatus),
+    RouterNode(NodeId),
 }
 
 /// What is there once.

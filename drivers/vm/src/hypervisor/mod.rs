@@ -163,6 +163,8 @@ impl Driver for Absent {
             | Op::EnsureReplica(_)
             | Op::EnsureHead(_)
             | Op::EnsureMember(_)
+            | Op::EnsureInstance(_)
+            | Op::StoreBuild(_)
             | Op::RemoveDisk { .. }
             | Op::RemoveUnit { .. } => Ok(Vec::new()),
         }

@@ -161,6 +161,8 @@ impl Driver for Images {
             | Op::EnsureReplica(_)
             | Op::EnsureHead(_)
             | Op::EnsureMember(_)
+            | Op::EnsureInstance(_)
+            | Op::StoreBuild(_)
             | Op::RemoveDisk { .. }
             | Op::RemoveUnit { .. } => {
                 Err(DriverError::terminal("carrying out an image op", "this op is about a VM"))

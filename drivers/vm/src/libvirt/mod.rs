@@ -211,6 +211,8 @@ impl Driver for Libvirt {
             | Op::EnsureReplica(_)
             | Op::EnsureHead(_)
             | Op::EnsureMember(_)
+            | Op::EnsureInstance(_)
+            | Op::StoreBuild(_)
             | Op::RemoveDisk { .. }
             | Op::RemoveUnit { .. } => {
                 Err(DriverError::terminal("carrying out a VM op", "this op is about no VM"))

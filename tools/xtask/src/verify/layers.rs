@@ -87,7 +87,7 @@ const MAY_USE: &[(&str, &[&str])] = &[
 
 /// Crates without I/O, clock or randomness, and all that they may use from outside.
 const PURE: [&str; 4] = ["scp-model", "scp-state", "scp-scheduler", "scp-agent"];
-const PURE_MAY_USE: [&str; 7] = ["serde", "thiserror", "uuid", "imbl", "sha2", "time", "toml"];
+const PURE_MAY_USE: [&str; 8] = ["serde", "serde_json", "thiserror", "uuid", "imbl", "sha2", "time", "toml"];
 
 /// Dependencies that point the wrong way, from `cargo metadata`.
 pub fn directions(metadata: &Value) -> Findings {

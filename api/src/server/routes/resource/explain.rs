@@ -1,4 +1,4 @@
-//! Why a volume or a database is where it is.
+//! Why a volume, a database or an application is where it is.
 
 use axum::extract::Path;
 use scp_model::{Kind, ResourceKey, explain::CopiesExplanation};
@@ -38,6 +38,20 @@ pub(crate) async fn explain_database(
     Params(query): Params<v1::OneQuery>,
 ) -> Answer {
     explain(&call, call.find_resource(Kind::Database, &name, query.project.as_deref())?.key())
+}
+
+/// Where its instances are, and why there are no more: one line a node.
+#[utoipa::path(get, path = "/v1/apps/{name}/explain", tag = "resources",
+    params(("name", description = "id or name"), v1::OneQuery),
+    responses(
+        (status = 200, body = v1::CopiesExplanation),
+        (status = "default", body = Problem, content_type = "application/problem+json")))]
+pub(crate) async fn explain_app(
+    call: Call,
+    Path(name): Path<String>,
+    Params(query): Params<v1::OneQuery>,
+) -> Answer {
+    explain(&call, call.find_resource(Kind::App, &name, query.project.as_deref())?.key())
 }
 
 fn explain(call: &Call, key: ResourceKey) -> Answer {

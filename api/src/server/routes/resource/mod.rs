@@ -2,11 +2,14 @@
 //! [`Served`]: how it is shown, and what is made of a request.
 
 mod alert;
+mod app;
 pub(super) mod backup;
+mod certificate;
 mod database;
 mod egress;
 mod explain;
 mod external;
+mod load_balancer;
 mod network;
 mod openapi;
 mod port;
@@ -75,6 +78,11 @@ pub(crate) trait Made: Served {
 
     /// What is asked for; what is not valid is said to `invalid`, and none is answered.
     fn asked(look: &Look<'_>, body: &Self::Create, invalid: &mut Invalid) -> Option<Spec>;
+
+    /// What creating it needs beyond the right to manage this kind.
+    fn may_be_made(&self, _call: &Call) -> Result<(), Problem> {
+        Ok(())
+    }
 }
 
 /// Finds what a request refers to: things of the same project, or of the city.
@@ -137,6 +145,7 @@ pub(super) fn all() -> OpenApiRouter<Server> {
     openapi::describe::<BackupSchedule>(&mut document);
     OpenApiRouter::with_openapi(document)
         .merge(router.into())
+        .merge(applications())
         .routes(routes!(trace::show))
         .routes(routes!(egress::show_egress, egress::change_egress))
         .routes(routes!(treaty::offer))
@@ -153,6 +162,36 @@ pub(super) fn all() -> OpenApiRouter<Server> {
         .routes(routes!(alert::test))
         .routes(routes!(backup::run_backups))
         .routes(routes!(backup::list_backups))
+}
+
+/// Applications, load balancers and certificates.
+fn applications() -> OpenApiRouter<Server> {
+    use scp_model::{
+        app::App,
+        site::{Certificate, LoadBalancer},
+    };
+    let one = patch(change::<Certificate>).get(show::<Certificate>).delete(delete::<Certificate>);
+    let router = routes_of::<App>()
+        .merge(routes_of::<LoadBalancer>())
+        .route("/v1/certificates", get(list::<Certificate>).post(certificate::set))
+        .route("/v1/certificates/{name}", one);
+    let mut document = utoipa::openapi::OpenApi::default();
+    openapi::describe::<App>(&mut document);
+    openapi::describe::<LoadBalancer>(&mut document);
+    openapi::describe::<Certificate>(&mut document);
+    OpenApiRouter::with_openapi(document)
+        .merge(router.into())
+        .routes(routes!(explain::explain_app))
+        .routes(routes!(app::access::app_env))
+        .routes(routes!(app::access::app_log))
+        .routes(routes!(app::access::run_task))
+        .routes(routes!(app::access::cancel_task))
+        .routes(routes!(app::access::task_terminal))
+        .routes(routes!(app::access::load_balancer_log))
+        .routes(routes!(app::package::upload_package))
+        .routes(routes!(app::settings::show_app_settings, app::settings::change_app_settings))
+        .routes(routes!(app::settings::router_authority))
+        .routes(routes!(load_balancer::load_balancer_health))
 }
 
 fn routes_of<T: Made>() -> Router<Server> {
@@ -241,8 +280,9 @@ async fn create<T: Made>(mut call: Call, Body(body): Body<Labelled<T::Create>>) 
     let labels = labels::changes(&labels, &mut invalid);
     invalid.finish()?;
     call.labels = labels;
-    let id = valid(id);
-    let create = CreateResource { id, name: valid(name), project, spec: valid(spec) };
+    let (id, spec) = (valid(id), valid(spec));
+    T::of(&spec).map_or(Ok(()), |spec| spec.may_be_made(&call))?;
+    let create = CreateResource { id, name: valid(name), project, spec };
     call.commit(Command::CreateResource(Box::new(create))).await?;
     let key = ResourceKey { kind: T::KIND, id };
     let made = call.state.resources.get(&key);

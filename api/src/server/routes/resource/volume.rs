@@ -5,11 +5,11 @@ use scp_model::{
     Command, Kind, Subject,
     command::{AcceptReplica, Access},
     resource::{Resource, Spec},
-    volume::{REPLICAS, VmDisk, Volume},
+    volume::{REPLICAS, Share, VmDisk, Volume},
 };
 use scp_state::State;
 
-use super::{Look, Made, Served, scope, shown_again, vm_reference};
+use super::{Look, Made, Served, reference, scope, shown_again, vm_reference};
 use crate::{
     cluster::ByteStream,
     server::{
@@ -57,6 +57,7 @@ impl Served for Volume {
             vm: self.vm.map(|vm| vm_reference(state, vm)),
             boots: self.is_root,
             written_on: status.and_then(|status| status.head).map(|head| node_reference(state, head.node)),
+            share: self.share.map(|share| share_view(state, resource, share)),
         }
     }
 
@@ -78,7 +79,32 @@ impl Served for Volume {
             (body.size_mib.unwrap_or(self.size_mib), body.replicas.unwrap_or(self.replicas));
         invalid.check(!body.revert || body.image.is_some(), "revert", "needs the image to revert to");
         let reverts = self.reverts + u64::from(body.revert && image == self.image);
-        Some(Spec::Volume(Self { size_mib, replicas, vm, image, reverts, ..*self }))
+        let share = self.share.or(body.share.then(Share::default));
+        Some(Spec::Volume(Self { size_mib, replicas, vm, image, reverts, share, ..*self }))
+    }
+
+    fn may_become(&self, call: &Call, after: Option<&Self>) -> Result<(), Problem> {
+        let is_foreign =
+            |after: &Self| after.share.is_some() && (self.share.is_none() || after.is_reverted_from(self));
+        if after.is_some_and(is_foreign) { may_mount_foreign(call) } else { Ok(()) }
+    }
+}
+
+/// A server's kernel mounts a share, and a crafted file system can attack a kernel.
+fn may_mount_foreign(call: &Call) -> Result<(), Problem> {
+    call.may(Action::CityResourceManage, Scope::City).map_err(|problem| {
+        problem.remedy("Ask an operator: a share's contents come from an image or a backup only with an operator's consent.")
+    })
+}
+
+fn share_view(state: &State, resource: &Resource, share: Share) -> v1::Share {
+    let project = resource.project.and_then(|project| state.tenancy.projects.get(&project));
+    let apps = state.users_of(resource.key()).filter(|user| user.spec.kind() == Kind::App);
+    v1::Share {
+        network: share.network.map(|network| reference(state, Kind::Network, network)),
+        address: share.address.map(|address| address.to_string()),
+        dns_name: format!("{}.share.{}.internal", resource.name, project.map_or("", |it| it.name.as_str())),
+        apps: apps.map(|app| reference(state, Kind::App, app.id)).collect(),
     }
 }
 
@@ -100,6 +126,14 @@ impl Made for Volume {
             None => None,
             Some(text) => Some(invalid.take("vm", look.find_vm(text))?),
         };
+        let network = match body.network.as_deref() {
+            None => None,
+            Some(text) => Some(invalid.take("network", look.find(Kind::Network, text))?),
+        };
+        invalid.check(network.is_none() || body.share, "network", "is for shares");
+        let has_server = !body.share || look.state.nodes.values().any(|node| node.app_support.serves_shares);
+        let why = "no server can serve one. On each that is to: apt-get install nfs-ganesha nfs-ganesha-vfs rpcbind fuse3";
+        invalid.check(has_server, "share", why);
         let least = image.map(|image| image.content.virtual_size_bytes.div_ceil(1 << 20));
         let size =
             body.size_mib.or(least).ok_or("is needed: without an image nothing says how large it is to be");
@@ -112,7 +146,12 @@ impl Made for Volume {
             vm,
             is_root: false,
             reverts: 0,
+            share: body.share.then_some(Share { network, address: None }),
         }))
+    }
+
+    fn may_be_made(&self, call: &Call) -> Result<(), Problem> {
+        if self.share.is_some() && self.image.is_some() { may_mount_foreign(call) } else { Ok(()) }
     }
 }
 

@@ -1,0 +1,56 @@
+//! Applications and their router, beyond what all resources have.
+
+use reqwest::Method;
+
+use super::{Client, Result, send::Call};
+use crate::v1::{
+    AppEnv, AppLog, AppLogQuery, AppSettings, AppSettingsChange, AppTask, AppTaskCreate, LoadBalancerHealth,
+    OneQuery,
+};
+
+fn within(project: Option<&str>) -> OneQuery {
+    OneQuery { project: project.map(Into::into), consistency: None }
+}
+
+impl Client {
+    pub async fn app_env(&self, app: &str, project: Option<&str>) -> Result<AppEnv> {
+        self.json(Call::new(Method::GET, &["v1", "apps", app, "env"]).query(&within(project))).await
+    }
+
+    /// A `collection` is `apps` or `load-balancers`.
+    pub async fn app_log(&self, collection: &str, name: &str, query: &AppLogQuery) -> Result<AppLog> {
+        self.json(Call::new(Method::GET, &["v1", collection, name, "log"]).query(query)).await
+    }
+
+    pub async fn run_task(&self, app: &str, project: Option<&str>, task: &AppTaskCreate) -> Result<AppTask> {
+        self.json(Call::new(Method::POST, &["v1", "apps", app, "tasks"]).query(&within(project)).body(task))
+            .await
+    }
+
+    pub async fn cancel_task(&self, app: &str, project: Option<&str>, task: u64) -> Result<()> {
+        let path = ["v1", "apps", app, "tasks", &task.to_string()];
+        self.bytes(Call::new(Method::DELETE, &path).query(&within(project))).await.map(drop)
+    }
+
+    pub async fn load_balancer_health(
+        &self,
+        name: &str,
+        project: Option<&str>,
+    ) -> Result<LoadBalancerHealth> {
+        self.json(Call::new(Method::GET, &["v1", "load-balancers", name, "health"]).query(&within(project)))
+            .await
+    }
+
+    pub async fn app_settings(&self) -> Result<AppSettings> {
+        self.json(Call::new(Method::GET, &["v1", "app-settings"])).await
+    }
+
+    pub async fn change_app_settings(&self, change: &AppSettingsChange) -> Result<AppSettings> {
+        self.json(Call::new(Method::PATCH, &["v1", "app-settings"]).body(change)).await
+    }
+
+    /// PEM of the city's CA, which signs the router's certificates unless others are set.
+    pub async fn router_authority(&self) -> Result<bytes::Bytes> {
+        self.bytes(Call::new(Method::GET, &["v1", "app-settings", "ca"])).await
+    }
+}

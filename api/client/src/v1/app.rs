@@ -1,0 +1,396 @@
+//! Applications: their settings, releases, instances, tasks and logs.
+
+use std::collections::BTreeMap;
+
+use scp_model::app::{HealthCheck, HealthKind, Program, Runtime};
+use serde::{Deserialize, Serialize};
+use utoipa::{IntoParams, ToSchema};
+
+use super::{Reference, Time};
+
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
+pub struct App {
+    pub phase: AppPhase,
+    /// Why it is not running as it should, or what its rollout waits for.
+    pub message: Option<String>,
+    /// Where it answers; absent for a worker.
+    pub url: Option<String>,
+    /// All of its host names, with their paths: its own routes, and then its name below the city's domain.
+    pub routes: Vec<String>,
+    /// The addresses to which those names have to resolve.
+    pub router_addresses: Vec<String>,
+    /// Plain HTTP is served too.
+    pub allow_http: bool,
+    /// The release that gets requests.
+    pub release: Option<u64>,
+    /// The release that is being rolled out.
+    pub next_release: Option<u64>,
+    /// As `php` or `php7.4`.
+    pub runtime: String,
+    pub warnings: Vec<String>,
+    /// The id of its package.
+    pub package: String,
+    pub program: AppProgram,
+    /// The names of its variables. Members of the project read the values at `/v1/apps/{name}/env`.
+    pub env: Vec<String>,
+    /// Of each instance.
+    pub memory_mib: u64,
+    pub vcpus: u64,
+    pub min_instances: u8,
+    pub max_instances: u8,
+    pub wanted_instances: u8,
+    pub instances: Vec<AppInstance>,
+    pub databases: Vec<AppDatabase>,
+    pub mounts: Vec<AppMount>,
+    pub network: Option<Reference>,
+    pub security_groups: Vec<Reference>,
+    pub cron: BTreeMap<String, CronJob>,
+    /// The oldest first.
+    pub releases: Vec<AppRelease>,
+    /// The oldest first.
+    pub tasks: Vec<AppTask>,
+}
+
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
+#[serde(rename_all = "snake_case")]
+pub enum AppPhase {
+    /// A release is being rolled out. The live one, if there is one, serves meanwhile.
+    Deploying,
+    /// All instances of the live release are healthy.
+    Running,
+    /// Some are.
+    Degraded,
+    /// None is.
+    Unavailable,
+    /// No release has become live.
+    Failed,
+    Stopping,
+    Stopped,
+}
+
+impl AppPhase {
+    pub const fn word(self) -> &'static str {
+        match self {
+            Self::Deploying => "deploying",
+            Self::Running => "running",
+            Self::Degraded => "degraded",
+            Self::Unavailable => "unavailable",
+            Self::Failed => "failed",
+            Self::Stopping => "stopping",
+            Self::Stopped => "stopped",
+        }
+    }
+}
+
+/// How a package is built and started. `docs/app-configuration.md` describes the settings.
+#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
+#[serde(default, deny_unknown_fields)]
+pub struct AppProgram {
+    /// `static`, `php`, `python`, `node`, `java` or `oci`.
+    pub runtime: String,
+    /// A runtime that an administrator has added, such as `php7.4`.
+    pub root: Option<String>,
+    pub needs_build: bool,
+    pub build_command: Option<String>,
+    pub release_command: Option<String>,
+    pub command: Option<String>,
+    pub document_root: String,
+    pub prefix: String,
+    pub static_dirs: BTreeMap<String, String>,
+    pub writable: Vec<String>,
+    pub php_settings: BTreeMap<String, String>,
+    pub inner_tls: bool,
+    /// A path, `port` or `process`; the first page when absent.
+    pub health_check: Option<String>,
+    /// 60 when absent.
+    pub health_timeout_s: Option<u32>,
+}
+
+impl From<&Program> for AppProgram {
+    fn from(program: &Program) -> Self {
+        let it = program.clone();
+        Self {
+            runtime: it.runtime.word().into(),
+            root: it.root.map(|root| root.to_string()),
+            needs_build: it.needs_build,
+            build_command: it.build_command,
+            release_command: it.release_command,
+            command: it.command,
+            document_root: it.document_root,
+            prefix: it.prefix,
+            static_dirs: it.static_dirs,
+            writable: it.writable.into_iter().collect(),
+            php_settings: it.php_settings,
+            inner_tls: it.has_inner_tls,
+            health_check: match it.health.kind {
+                HealthKind::Automatic => None,
+                HealthKind::Http { path } => Some(path),
+                HealthKind::Port => Some("port".into()),
+                HealthKind::Process => Some("process".into()),
+            },
+            health_timeout_s: Some(it.health.timeout_s),
+        }
+    }
+}
+
+impl TryFrom<&AppProgram> for Program {
+    type Error = String;
+
+    fn try_from(program: &AppProgram) -> Result<Self, String> {
+        let it = program.clone();
+        let words = Runtime::ALL.map(Runtime::word).join(", ");
+        let runtime =
+            Runtime::from_word(&it.runtime).ok_or_else(|| format!("the runtime is one of {words}"))?;
+        let kind = match it.health_check.as_deref() {
+            None => HealthKind::Automatic,
+            Some("port") => HealthKind::Port,
+            Some("process") => HealthKind::Process,
+            Some(path) if path.starts_with('/') && path.bytes().all(|c| c.is_ascii_graphic()) => {
+                HealthKind::Http { path: path.into() }
+            }
+            Some(_) => return Err("the health check is a path such as /health, port, or process".into()),
+        };
+        Ok(Self {
+            runtime,
+            root: it.root.map(scp_model::Name::new).transpose().map_err(|error| error.to_string())?,
+            needs_build: it.needs_build || it.build_command.is_some(),
+            build_command: it.build_command,
+            release_command: it.release_command,
+            command: it.command,
+            document_root: it.document_root,
+            prefix: it.prefix,
+            static_dirs: it.static_dirs,
+            writable: it.writable.into_iter().collect(),
+            php_settings: it.php_settings,
+            has_inner_tls: it.inner_tls,
+            health: HealthCheck {
+                kind,
+                timeout_s: it.health_timeout_s.unwrap_or(HealthCheck::default().timeout_s),
+            },
+        })
+    }
+}
+
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
+pub struct AppInstance {
+    /// As `web.0`, `build`, `release` or `task.3`.
+    pub name: String,
+    /// Unique in the city. Log lines have it too.
+    pub epoch: u64,
+    pub release: u64,
+    pub node: Reference,
+    /// `starting`, `healthy`, `unhealthy`, `failed`, `draining`, `running` (a build or task), or `unreachable` (its node is down).
+    pub phase: String,
+    /// Of a healthy one: `low`, `normal` or `high`.
+    pub load: Option<String>,
+    pub message: Option<String>,
+    pub since: Time,
+    pub addresses: Vec<String>,
+}
+
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
+pub struct AppRelease {
+    pub number: u64,
+    /// `building`, `preparing`, `starting`, `live`, `retired`, `failed` or `cancelled`.
+    pub phase: String,
+    /// Why it failed.
+    pub message: Option<String>,
+    /// How it differs from the release before, such as `package` or `env`.
+    pub changes: Vec<String>,
+    /// The SHA-256 of its package.
+    pub digest: String,
+    pub created_at: Time,
+}
+
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
+pub struct AppTask {
+    pub number: u64,
+    pub command: String,
+    /// The cron job that started it.
+    pub cron: Option<String>,
+    pub terminal: bool,
+    /// `pending`, `running`, `succeeded` or `failed`.
+    pub phase: String,
+    pub message: Option<String>,
+    pub exit_code: Option<i32>,
+    /// Of its instance, by which its log lines are found.
+    pub epoch: Option<u64>,
+    pub created_at: Time,
+}
+
+/// A bound database. Its password is in the application's environment only.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
+pub struct AppDatabase {
+    pub database: Reference,
+    pub engine: String,
+    pub user: String,
+    pub schema: String,
+    pub any_login: bool,
+    pub scheme: Option<String>,
+}
+
+/// Binds a database, in place of any other of its engine. The user and the schema have to exist in it.
+#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
+#[serde(default, deny_unknown_fields)]
+pub struct AppBind {
+    /// Id or name.
+    pub database: String,
+    /// If the database is bound already, what is absent stays.
+    pub user: Option<String>,
+    pub password: Option<String>,
+    pub schema: Option<String>,
+    /// At `localhost` in the sandbox any login stands for this one.
+    pub any_login: Option<bool>,
+    /// Of `DATABASE_URL`; empty: the default.
+    pub scheme: Option<String>,
+}
+
+/// A directory of each instance that is on a share.
+#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
+#[serde(deny_unknown_fields)]
+pub struct AppMount {
+    /// Relative to the package, or absolute.
+    pub path: String,
+    /// Id or name; answers have the name.
+    pub share: String,
+    /// Relative to the share; empty: all of it.
+    #[serde(default)]
+    pub directory: String,
+}
+
+#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
+#[serde(deny_unknown_fields)]
+pub struct CronJob {
+    /// The five fields of crontab(5), in UTC.
+    pub schedule: String,
+    pub command: String,
+}
+
+#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
+#[serde(deny_unknown_fields)]
+pub struct AppCreate {
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub id: Option<String>,
+    pub name: String,
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub project: Option<String>,
+    /// Id or name; the project's own when absent.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub network: Option<String>,
+    /// With `package` and `program` at least.
+    pub settings: AppChange,
+}
+
+/// What is absent stays. A change of anything from `package` to `rollback` creates a release.
+#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
+#[serde(default, deny_unknown_fields)]
+pub struct AppChange {
+    /// The id under which it was uploaded to `/v1/packages/{id}`.
+    pub package: Option<String>,
+    pub program: Option<AppProgram>,
+    /// `null` removes a variable.
+    pub env: BTreeMap<String, Option<String>>,
+    pub memory_mib: Option<u64>,
+    pub vcpus: Option<u64>,
+    pub bind: Vec<AppBind>,
+    /// Ids or names of databases.
+    pub unbind: Vec<String>,
+    /// Replaces all.
+    pub mounts: Option<Vec<AppMount>>,
+    pub restart: bool,
+    /// Returns to the package, program and variables of this release; 0: of the last one that was live and differs.
+    pub rollback: Option<u64>,
+    pub min_instances: Option<u8>,
+    pub max_instances: Option<u8>,
+    pub running: Option<bool>,
+    /// `HOST` or `HOST/PATH`.
+    pub add_routes: Vec<String>,
+    pub remove_routes: Vec<String>,
+    pub allow_http: Option<bool>,
+    /// Ids or names; replaces all.
+    pub security_groups: Option<Vec<String>>,
+    /// Adds or replaces jobs.
+    pub cron: BTreeMap<String, CronJob>,
+    pub remove_cron: Vec<String>,
+}
+
+/// The variables that users have set.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
+pub struct AppEnv {
+    pub env: BTreeMap<String, String>,
+}
+
+#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
+#[serde(deny_unknown_fields)]
+pub struct AppTaskCreate {
+    /// Run by `sh -c`.
+    pub command: String,
+    /// It waits for a connection to `/v1/apps/{name}/tasks/{task}/terminal`.
+    #[serde(default)]
+    pub terminal: bool,
+}
+
+#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize, IntoParams)]
+#[serde(deny_unknown_fields)]
+#[into_params(parameter_in = Query)]
+pub struct AppLogQuery {
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub project: Option<String>,
+    /// The newest so many lines, 1 to 5000; 200 when absent.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub lines: Option<u64>,
+    /// Only lines after this time, in microseconds since 1970.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub since_us: Option<u64>,
+    /// Only lines whose source begins with this, such as `web` or `router`.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub source: Option<String>,
+    /// Only lines of this release's instances.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub release: Option<u64>,
+    /// Only lines of this instance.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub epoch: Option<u64>,
+}
+
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
+pub struct AppLog {
+    /// Of all nodes, in the order of time.
+    pub lines: Vec<AppLogLine>,
+    /// Nodes whose lines are missing, because they did not answer.
+    pub unreachable: Vec<String>,
+}
+
+#[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize, ToSchema)]
+pub struct AppLogLine {
+    /// By its node's clock, in microseconds since 1970.
+    pub time_us: u64,
+    pub node: String,
+    /// An instance's name, `cron.JOB`, or `router`.
+    pub source: String,
+    /// 0 for the router.
+    pub release: u64,
+    pub epoch: u64,
+    pub text: String,
+}
+
+#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize, IntoParams)]
+#[serde(deny_unknown_fields)]
+#[into_params(parameter_in = Query)]
+pub struct PackageUpload {
+    /// Of the application or runtime that it is for.
+    pub name: String,
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub project: Option<String>,
+    /// It is a runtime's root file system, which all projects may use.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub runtime: bool,
+}
+
+/// An uploaded package. It is deleted after an hour unless an application uses it.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
+pub struct Package {
+    pub id: String,
+    pub size_bytes: u64,
+    pub digest: String,
+}

@@ -1,0 +1,202 @@
+//! Load balancers, certificates, and the city's settings for applications and their router.
+
+use std::collections::BTreeMap;
+
+use serde::{Deserialize, Serialize};
+use utoipa::ToSchema;
+
+use super::{Reference, Time};
+
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
+pub struct LoadBalancer {
+    /// `http` (the router ends TLS, and chooses by host name) or `tcp`.
+    pub protocol: String,
+    /// Of an HTTP one.
+    pub url: Option<String>,
+    pub routes: Vec<String>,
+    pub allow_http: bool,
+    /// Of a TCP one: its port on the router's addresses.
+    pub port: Option<u16>,
+    pub router_addresses: Vec<String>,
+    pub member_port: u16,
+    pub members: Vec<Reference>,
+    /// VMs with all of these labels are members.
+    pub selector: BTreeMap<String, String>,
+    pub health_path: Option<String>,
+    pub sticky: bool,
+}
+
+#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
+#[serde(deny_unknown_fields)]
+pub struct LoadBalancerCreate {
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub id: Option<String>,
+    pub name: String,
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub project: Option<String>,
+    /// `http` or `tcp`.
+    pub protocol: String,
+    /// Of a TCP one; a free one from 20000 to 29999 when absent. Other ports need an operator.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub port: Option<u16>,
+    /// With `member_port` at least, unless it is 80 of an HTTP one.
+    #[serde(default)]
+    pub settings: LoadBalancerChange,
+}
+
+/// What is absent stays.
+#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
+#[serde(default, deny_unknown_fields)]
+pub struct LoadBalancerChange {
+    pub member_port: Option<u16>,
+    /// Ids or names of VMs.
+    pub add_members: Vec<String>,
+    pub remove_members: Vec<String>,
+    /// Replaces the selector.
+    pub selector: Option<BTreeMap<String, String>>,
+    /// Empty: members are healthy while their port accepts connections.
+    pub health_path: Option<String>,
+    pub sticky: Option<bool>,
+    pub add_routes: Vec<String>,
+    pub remove_routes: Vec<String>,
+    pub allow_http: Option<bool>,
+}
+
+/// What the routers' health checks say of a load balancer's members.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
+pub struct LoadBalancerHealth {
+    pub members: Vec<MemberHealth>,
+}
+
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
+pub struct MemberHealth {
+    pub vm: Reference,
+    /// Absent: it does not run, or its node did not answer.
+    pub healthy: Option<bool>,
+}
+
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
+pub struct Certificate {
+    pub host: String,
+    /// The city obtains and renews it by ACME; otherwise it was uploaded.
+    pub acme: bool,
+    /// Absent until ACME has issued it. The city's CA stands in meanwhile.
+    pub issued: Option<IssuedCertificate>,
+    /// Why the last ACME order failed.
+    pub failure: Option<String>,
+}
+
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
+pub struct IssuedCertificate {
+    pub issuer: String,
+    pub expires_at: Time,
+}
+
+/// A certificate chain, the leaf first, and its key. Both are PEM.
+#[derive(Clone, Default, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
+#[serde(deny_unknown_fields)]
+pub struct CertificateFiles {
+    pub chain: String,
+    pub key: String,
+}
+
+impl std::fmt::Debug for CertificateFiles {
+    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
+        f.write_str("CertificateFiles")
+    }
+}
+
+/// Sets the certificate of a host name, in place of the one that it has.
+#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
+#[serde(deny_unknown_fields)]
+pub struct CertificateCreate {
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub id: Option<String>,
+    /// The host name.
+    pub name: String,
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub project: Option<String>,
+    /// By ACME when absent.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub files: Option<CertificateFiles>,
+}
+
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
+pub struct AppSettings {
+    /// Each application has a host name below it.
+    pub domain: String,
+    /// The uploaded certificate for those names; absent: the city's CA issues one.
+    pub wildcard: Option<IssuedCertificate>,
+    pub http_port: u16,
+    pub https_port: u16,
+    /// The router's floating IP.
+    pub address: Option<String>,
+    /// The node that answers at it.
+    pub address_on: Option<Reference>,
+    /// The floating IP, or else the servers' own addresses.
+    pub router_addresses: Vec<String>,
+    /// Without its password.
+    pub mail_relay: Option<String>,
+    pub mail_sender: Option<String>,
+    pub acme_directory: Option<String>,
+    pub acme_contact: Option<String>,
+    /// By package manager, without passwords.
+    pub registries: BTreeMap<String, String>,
+    pub runtimes: Vec<AppRuntime>,
+}
+
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
+pub struct AppRuntime {
+    pub name: String,
+    /// Absent for an added one.
+    pub version: Option<String>,
+    /// An administrator has added it; otherwise it is from the servers' packages.
+    pub added: bool,
+    pub end_of_life: bool,
+    /// The nodes that can run it.
+    pub nodes: Vec<String>,
+}
+
+/// What is absent stays, and an empty text removes a setting.
+#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
+#[serde(default, deny_unknown_fields)]
+pub struct AppSettingsChange {
+    pub domain: Option<String>,
+    /// For `*.DOMAIN`; an empty chain removes it.
+    pub wildcard: Option<CertificateFiles>,
+    pub http_port: Option<u16>,
+    pub https_port: Option<u16>,
+    /// An address of an external network, `auto` or `none`.
+    pub address: Option<String>,
+    /// `smtp://…` or `smtps://…`.
+    pub mail_relay: Option<String>,
+    pub mail_sender: Option<String>,
+    pub acme_directory: Option<String>,
+    pub acme_contact: Option<String>,
+    /// PEM of the CA that signed the directory's own certificate.
+    pub acme_root: Option<String>,
+    /// URLs for `pypi`, `npm` and `composer`.
+    pub registries: BTreeMap<String, String>,
+    /// Adds or replaces runtimes, by name.
+    pub runtimes: BTreeMap<String, AppRuntimeAdd>,
+    pub remove_runtimes: Vec<String>,
+}
+
+#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
+#[serde(deny_unknown_fields)]
+pub struct AppRuntimeAdd {
+    /// The id under which its root file system was uploaded to `/v1/packages/{id}`.
+    pub package: String,
+    #[serde(default)]
+    pub end_of_life: bool,
+}
+
+/// Where VMs mount a share.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
+pub struct Share {
+    pub network: Option<Reference>,
+    pub address: Option<String>,
+    pub dns_name: String,
+    /// The applications that mount it.
+    pub apps: Vec<Reference>,
+}

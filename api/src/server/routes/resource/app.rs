@@ -1,0 +1,227 @@
+//! Applications: what is made of a request.
+
+pub(super) mod access;
+pub(super) mod package;
+pub(super) mod settings;
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use scp_model::{
+    ImageId, Kind, Name,
+    app::{App, Binding, CronJob, MEMORY_MIB, Mount, Program, Scale, Template, status::Release},
+    database::Database,
+    resource::{Resource, Spec},
+    sandbox::Power,
+    site::{Route, Site},
+};
+use scp_state::State;
+
+use super::{Look, Made, Served};
+use crate::{
+    server::{invalid::Invalid, view},
+    v1::{self, NewResource},
+};
+
+impl Served for App {
+    type View = v1::App;
+    type Create = v1::AppCreate;
+    type Change = v1::AppChange;
+
+    fn view(&self, state: &State, resource: &Resource) -> Self::View {
+        view::app(state, state.app(resource.id).expect("an application has its status"))
+    }
+
+    fn changed(&self, look: &Look<'_>, body: &Self::Change, invalid: &mut Invalid) -> Option<Spec> {
+        let mut app = self.clone();
+        if let Some(number) = body.rollback {
+            let Template { package, program, env, .. } =
+                &invalid.take("rollback", earlier(look, self, number))?.template;
+            (app.template.package, app.template.program, app.template.env) =
+                (*package, program.clone(), env.clone());
+        }
+        change_template(look, &mut app.template, body, invalid);
+        // One bound alone takes the other along.
+        let min = body.min_instances.unwrap_or(self.scale.min.min(body.max_instances.unwrap_or(u8::MAX)));
+        app.scale = Scale { min, max: body.max_instances.unwrap_or(self.scale.max.max(min)) };
+        app.power = body
+            .running
+            .map_or(self.power, |is_running| if is_running { Power::Running } else { Power::Stopped });
+        change_site(&mut app.site, &body.add_routes, &body.remove_routes, body.allow_http, invalid);
+        if let Some(groups) = &body.security_groups {
+            let found = groups
+                .iter()
+                .map(|text| invalid.take("security_groups", look.find(Kind::SecurityGroup, text)));
+            app.groups = Some(found.flatten().collect());
+        }
+        for name in &body.remove_cron {
+            let job = Name::new(name).ok().and_then(|name| app.cron.remove(&name));
+            invalid.check(job.is_some(), "remove_cron", format!("there is no job {name}"));
+        }
+        for (name, job) in &body.cron {
+            let job = CronJob { schedule: job.schedule.clone(), command: job.command.clone() };
+            app.cron.extend(invalid.take("cron", Name::new(name)).map(|name| (name, job)));
+        }
+        Some(Spec::App(app))
+    }
+}
+
+impl Made for App {
+    fn head(body: &Self::Create) -> NewResource<'_> {
+        body.head()
+    }
+
+    fn asked(look: &Look<'_>, body: &Self::Create, invalid: &mut Invalid) -> Option<Spec> {
+        let network = match body.network.as_deref() {
+            None => None,
+            Some(text) => Some(invalid.take("network", look.find(Kind::Network, text))?),
+        };
+        invalid.check(
+            body.settings.package.is_some(),
+            "package",
+            "is needed: upload one to /v1/packages/{id}",
+        );
+        invalid.check(body.settings.program.is_some(), "program", "is needed, with its runtime at least");
+        let template = Template {
+            package: ImageId::default(),
+            program: Program::default(),
+            env: BTreeMap::new(),
+            memory_mib: MEMORY_MIB,
+            vcpus: 1,
+            databases: BTreeMap::new(),
+            mounts: Vec::new(),
+            restarts: 0,
+        };
+        let (scale, site, cron) = (Scale::default(), Site::default(), BTreeMap::new());
+        Self { template, scale, power: Power::Running, site, network, groups: None, cron }.changed(
+            look,
+            &body.settings,
+            invalid,
+        )
+    }
+}
+
+/// The release to return to.
+fn earlier<'a>(look: &Look<'a>, app: &App, number: u64) -> Result<&'a Release, String> {
+    let key =
+        app.site.subdomain.as_ref().and_then(|label| look.state.derived.resources.subdomains.get(label));
+    let record = key.and_then(|key| look.state.app(key.id)).ok_or("a new application has no releases")?;
+    let list = format!("scpctl app releases {}", record.resource.name);
+    let mut were_live = record.status.releases.iter().rev().filter(|(_, release)| release.phase.was_live());
+    let differs = |it: &Template| {
+        (it.package, &it.program, &it.env) != (app.template.package, &app.template.program, &app.template.env)
+    };
+    let found = match number {
+        0 => were_live
+            .find(|(_, it)| differs(&it.template))
+            .ok_or_else(|| format!("no other release was live: {list}")),
+        _ => were_live
+            .find(|(it, _)| **it == number)
+            .ok_or_else(|| format!("release {number} was never live, or is not kept: {list}")),
+    };
+    found.map(|(_, release)| release)
+}
+
+fn change_template(look: &Look<'_>, template: &mut Template, body: &v1::AppChange, invalid: &mut Invalid) {
+    if let Some(package) =
+        body.package.as_deref().and_then(|id| invalid.take("package", id.parse::<ImageId>()))
+    {
+        template.package = package;
+    }
+    if let Some(program) = body.program.as_ref().and_then(|it| invalid.take("program", Program::try_from(it)))
+    {
+        template.program = program;
+    }
+    for (name, value) in &body.env {
+        invalid.check(name != "PORT" || value.is_none(), "env", "the platform sets PORT");
+        match value {
+            Some(value) => template.env.insert(name.clone(), value.clone()),
+            None => template.env.remove(name),
+        };
+    }
+    template.memory_mib = body.memory_mib.unwrap_or(template.memory_mib);
+    template.vcpus = body.vcpus.unwrap_or(template.vcpus);
+    template.restarts += u64::from(body.restart);
+    for text in &body.unbind {
+        let Some(id) = invalid.take("unbind", look.find(Kind::Database, text)) else { continue };
+        invalid.check(
+            template.databases.values().any(|it| it.database == id),
+            "unbind",
+            format!("{text} is not bound"),
+        );
+        template.databases.retain(|_, binding| binding.database != id);
+    }
+    for asked in &body.bind {
+        bind(look, template, asked, invalid);
+    }
+    if let Some(mounts) = &body.mounts {
+        let mount = |it: &v1::AppMount| {
+            let share = invalid.take("mounts", look.find(Kind::Volume, &it.share))?;
+            Some(Mount { path: it.path.trim_end_matches('/').into(), share, directory: it.directory.clone() })
+        };
+        template.mounts = mounts.iter().filter_map(mount).collect();
+    }
+}
+
+fn bind(look: &Look<'_>, template: &mut Template, asked: &v1::AppBind, invalid: &mut Invalid) -> Option<()> {
+    let id = invalid.take("bind.database", look.find(Kind::Database, &asked.database))?;
+    let database = look.state.spec_of::<Database>(id)?;
+    let before = template.databases.get(&database.engine).filter(|before| before.database == id);
+    let mut existing = |field: &str, asked: Option<&str>, before: Option<&Name>, known: BTreeSet<&Name>| {
+        let name =
+            asked.or(before.map(Name::as_str)).ok_or_else(|| "is needed".to_owned()).and_then(|name| {
+                let found = known.into_iter().find(|it| it.as_str() == name).cloned();
+                found.ok_or_else(|| format!("the database has no {name}"))
+            });
+        invalid.take(field, name)
+    };
+    let user = existing(
+        "bind.user",
+        asked.user.as_deref(),
+        before.map(|it| &it.user),
+        database.users.keys().collect(),
+    );
+    let schema = existing(
+        "bind.schema",
+        asked.schema.as_deref(),
+        before.map(|it| &it.schema),
+        database.schemas.iter().collect(),
+    );
+    let password = asked.password.clone().or_else(|| before.map(|it| it.password.clone()));
+    let scheme =
+        asked.scheme.clone().or_else(|| before.and_then(|it| it.scheme.clone())).filter(|it| !it.is_empty());
+    let is_scheme = |text: &String| text.chars().all(|c| c.is_ascii_alphanumeric() || "+-.:".contains(c));
+    invalid.check(
+        scheme.iter().all(is_scheme),
+        "bind.scheme",
+        "is a URL scheme such as postgres or mysql+pymysql",
+    );
+    let binding = Binding {
+        database: id,
+        password: invalid.take("bind.password", password.ok_or("is needed"))?,
+        user: user?,
+        schema: schema?,
+        accepts_any_login: asked.any_login.or(before.map(|it| it.accepts_any_login)).unwrap_or(false),
+        scheme,
+    };
+    template.databases.insert(database.engine, binding);
+    Some(())
+}
+
+pub(super) fn change_site(
+    site: &mut Site,
+    add: &[String],
+    remove: &[String],
+    allow_http: Option<bool>,
+    invalid: &mut Invalid,
+) {
+    for text in remove {
+        let Some(route) = invalid.take("remove_routes", text.parse::<Route>()) else { continue };
+        invalid.check(
+            site.routes.remove(&route),
+            "remove_routes",
+            format!("{route} is not one of its own routes"),
+        );
+    }
+    site.routes.extend(add.iter().filter_map(|text| invalid.take("add_routes", text.parse::<Route>())));
+    site.allows_http = allow_http.unwrap_or(site.allows_http);
+}

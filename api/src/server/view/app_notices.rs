@@ -1,0 +1,165 @@
+//! Events and warnings of applications, shares and certificates.
+
+use scp_model::{
+    Timestamp,
+    app::status::AppEvent,
+    sandbox::Power,
+    site::{Certificate, Issued},
+    volume::Volume,
+};
+use scp_state::{State, apps::AppRecord};
+use serde_json::{Value, json};
+
+use super::{
+    Names,
+    app::{end_of_life, healthy, standing},
+    node_reference,
+    warnings::{WARNINGS_EACH, Warnings, named},
+};
+use crate::v1;
+
+/// Replacing an instance or a share's server takes seconds.
+const RECOVERED_WITHIN_MS: u64 = 60_000;
+/// Time to buy a certificate.
+const EXPIRY_NOTICE_MS: u64 = 21 * 24 * 3600 * 1000;
+
+pub(super) fn word(event: &AppEvent) -> &'static str {
+    match event {
+        AppEvent::ReleaseCreated { .. } => "release_created",
+        AppEvent::ReleaseLive { .. } => "release_live",
+        AppEvent::ReleaseFailed { .. } => "release_failed",
+        AppEvent::InstancePlaced { .. } => "instance_placed",
+        AppEvent::InstanceUnhealthy { .. } => "instance_unhealthy",
+        AppEvent::InstanceFailed { .. } => "instance_failed",
+        AppEvent::TaskCreated { .. } => "task_created",
+        AppEvent::TaskEnded { .. } => "task_ended",
+        AppEvent::Scaled { .. } => "scaled",
+    }
+}
+
+pub(super) fn clause(state: &State, event: &AppEvent) -> String {
+    let name = |node| node_reference(state, node).name;
+    match event {
+        AppEvent::ReleaseCreated { release } => format!("has the new release {release}"),
+        AppEvent::ReleaseLive { release } => format!("serves release {release}"),
+        AppEvent::ReleaseFailed { release, why } => format!("could not roll out release {release}: {why}"),
+        AppEvent::InstancePlaced { job, release, node } => {
+            format!("starts {} of release {release} on node {}", job.label(), name(*node))
+        }
+        AppEvent::InstanceUnhealthy { job, node, why } => {
+            format!("has the unhealthy instance {} on node {}: {why}", job.label(), name(*node))
+        }
+        AppEvent::InstanceFailed { job, node, why } => {
+            format!("lost {} on node {}: {why}", job.label(), name(*node))
+        }
+        AppEvent::TaskCreated { task } => format!("has the new task {task}"),
+        AppEvent::TaskEnded { task, failure: None } => format!("has finished task {task}"),
+        AppEvent::TaskEnded { task, failure: Some(why) } => format!("could not finish task {task}: {why}"),
+        AppEvent::Scaled { instances } => format!("scales to {instances} instances because of its load"),
+    }
+}
+
+pub(super) fn details(event: &AppEvent) -> Value {
+    match event {
+        AppEvent::ReleaseCreated { release } | AppEvent::ReleaseLive { release } => {
+            json!({ "release": release })
+        }
+        AppEvent::ReleaseFailed { release, why } => json!({ "release": release, "why": why }),
+        AppEvent::InstancePlaced { job, release, node } => {
+            json!({ "instance": job.label(), "release": release, "node": node.to_string() })
+        }
+        AppEvent::InstanceUnhealthy { job, node, why } | AppEvent::InstanceFailed { job, node, why } => {
+            json!({ "instance": job.label(), "node": node.to_string(), "why": why })
+        }
+        AppEvent::TaskCreated { task } => json!({ "task": task }),
+        AppEvent::TaskEnded { task, failure } => json!({ "task": task, "why": failure }),
+        AppEvent::Scaled { instances } => json!({ "instances": instances }),
+    }
+}
+
+pub(super) fn warn(state: &State, names: Names, out: &mut Warnings) {
+    let running = || state.apps().filter(|app| app.spec.power == Power::Running);
+    let short = running()
+        .filter(|app| app.status.live.is_some() && healthy(state, *app) < usize::from(app.status.wanted));
+    short
+        .filter(|app| is_lasting(state, *app))
+        .take(WARNINGS_EACH)
+        .for_each(|app| warn_of_app(state, app, names, out));
+    let old = running()
+        .filter_map(|app| Some((names.of(&app.resource.name, app.resource.id), end_of_life(state, app)?)));
+    let old: Vec<String> = old.map(|(name, root)| format!("{name} ({root})")).collect();
+    if !old.is_empty() {
+        let message = format!("applications run on a runtime that gets no security updates: {}", named(&old));
+        out.add(
+            "runtime_end_of_life",
+            message,
+            "Port them to a current runtime. See those: scpctl app runtime list",
+        );
+    }
+    warn_of_shares(state, names, out);
+    for (resource, certificate) in state.each::<Certificate>() {
+        let (host, failure) = (names.words(&certificate.host), certificate.failure.as_ref());
+        let message = match failure.filter(|_| certificate.is_acme) {
+            Some((_, why)) => Some(format!("ACME issued no certificate for {host}: {}", names.words(why))),
+            None => expiry(state.time, certificate.issued.as_ref(), certificate.is_acme, host),
+        };
+        if let Some(message) = message {
+            out.add("route_certificate", message, "See the routes' certificates: scpctl certificate list")
+                .about(resource.id);
+        }
+    }
+    let settings = state.app_settings();
+    if let Some(message) =
+        expiry(state.time, settings.wildcard.as_ref(), false, &format!("*.{}", settings.domain))
+    {
+        out.add("route_certificate", message, "Upload a new one: scpctl app settings --help");
+    }
+}
+
+/// An application that has lost all of its healthy instances is reported at once.
+fn is_lasting(state: &State, app: AppRecord<'_>) -> bool {
+    let changes = app
+        .status
+        .instances
+        .values()
+        .filter(|it| it.is_web())
+        .map(|it| it.placed_at)
+        .chain([app.status.scaled_at]);
+    let is_old = changes.max().is_some_and(|at| state.time.since_ms(at) >= RECOVERED_WITHIN_MS);
+    is_old || app.status.failures.is_some() || healthy(state, app) == 0
+}
+
+fn warn_of_app(state: &State, app: AppRecord<'_>, names: Names, out: &mut Warnings) {
+    let (id, healthy, wanted) = (app.resource.id, healthy(state, app), app.status.wanted);
+    let name = names.of(&app.resource.name, id);
+    let why = standing(state, app).1.map_or_else(String::new, |why| format!(": {}", names.words(&why)));
+    let message = format!("app {name} has {healthy} of {wanted} healthy instances{why}");
+    let remedy = format!("See why: scpctl app explain {name}");
+    match healthy {
+        0 => drop(out.add("app_unavailable", message, remedy).about(id).critical()),
+        _ => drop(out.add("app_degraded", message, remedy).about(id)),
+    }
+}
+
+fn warn_of_shares(state: &State, names: Names, out: &mut Warnings) {
+    let shares = state.each::<Volume>().filter(|(it, volume)| {
+        let head = state.storage.volumes.get(&it.id).and_then(|status| status.head);
+        let is_served = head.and_then(|head| state.nodes.get(&head.node)).is_some_and(|node| node.is_up());
+        volume.share.is_some() && !is_served && state.time.since_ms(it.created_at) >= RECOVERED_WITHIN_MS
+    });
+    for (resource, _) in shares.take(WARNINGS_EACH) {
+        let name = names.of(&resource.name, resource.id);
+        let message = format!("share {name} has no server at the moment, and its clients wait");
+        out.add("share_unavailable", message, format!("See its replicas: scpctl volume explain {name}"))
+            .about(resource.id)
+            .critical();
+    }
+}
+
+/// ACME's certificates may live for days only, and are renewed in time.
+fn expiry(now: Timestamp, issued: Option<&Issued>, is_acme: bool, host: &str) -> Option<String> {
+    let notice_ms = if is_acme { 0 } else { EXPIRY_NOTICE_MS };
+    let end = issued.map(|it| it.not_after).filter(|end| end.since_ms(now) <= notice_ms)?;
+    let verb = if end <= now { "expired" } else { "expires" };
+    Some(format!("the certificate of {host} {verb} at {}", v1::Time::from(end)))
+}

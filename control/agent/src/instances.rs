@@ -1,0 +1,152 @@
+//! Instances of applications on this node.
+
+mod environment;
+
+use std::net::IpAddr;
+
+use scp_model::{
+    ImageId, Level, Op, Report, Unit,
+    app::{
+        InstanceKey,
+        order::{CardAddress, EnsureInstance, InstanceCard, InstanceFact, InstanceRun, Work},
+        status::{Instance, Job},
+    },
+    op::OpSubject,
+};
+use scp_state::{State, apps::AppRecord};
+
+use crate::{FailureClass, report, round::Round};
+
+/// Tries after which an instance that cannot be started has failed, so that its owner learns why.
+const START_TRIES: u32 = 4;
+
+impl Round<'_> {
+    pub(crate) fn instances(&mut self) {
+        let state = self.state;
+        for unit in state.units_on(self.me).collect::<Vec<_>>() {
+            if let Unit::Instance(key) = unit
+                && let Some((app, instance)) = state.app(key.app).zip(state.instance(key))
+            {
+                self.instance_of_app(key, app, instance);
+            }
+        }
+        let known = state.nodes.get(&self.me).map(|node| &node.app_support);
+        if state.level >= Level::THIRD && known.is_some_and(|known| *known != self.world.app_support) {
+            self.tell(Report::AppSupport(self.world.app_support.clone()));
+        }
+    }
+
+    fn instance_of_app(&mut self, key: InstanceKey, app: AppRecord<'_>, instance: &Instance) {
+        let has_ended = matches!(instance.run, InstanceRun::Failed { .. });
+        let seen = match self.world.instances.get(&key) {
+            _ if has_ended => return,
+            Some(InstanceRun::Succeeded) if instance.job == Job::Build => self.store_build(key),
+            Some(run) => Some(run.clone()),
+            None if instance.draining_since.is_some() => Some(InstanceRun::Starting),
+            // After a restart of the server it gets no requests until it is healthy again.
+            None => self.start_instance(key, app, instance).or(Some(InstanceRun::Starting)),
+        };
+        if let Some(run) = seen.map(clipped).filter(|run| instance.is_news(run)) {
+            self.tell(Report::Instance(InstanceFact { key, run }));
+        }
+    }
+
+    /// Answers with its failure, if it keeps failing.
+    fn store_build(&mut self, key: InstanceKey) -> Option<InstanceRun> {
+        match self.world.builds.get(&key) {
+            Some(content) => self.tell(Report::Built { key, content: content.clone() }),
+            None => self.ask(Op::StoreBuild(key)),
+        }
+        self.given_up(key)
+    }
+
+    /// Likewise.
+    fn start_instance(
+        &mut self,
+        key: InstanceKey,
+        app: AppRecord<'_>,
+        instance: &Instance,
+    ) -> Option<InstanceRun> {
+        let missing: Vec<ImageId> =
+            instance.archives.iter().copied().filter(|id| !self.world.images.contains(id)).collect();
+        if missing.is_empty() && self.may_serve {
+            self.ask(Op::EnsureInstance(Box::new(order(self.state, key, app, instance)?)));
+        }
+        self.images_needed.extend(missing);
+        self.given_up(key)
+    }
+
+    fn given_up(&self, key: InstanceKey) -> Option<InstanceRun> {
+        let pace = self.memory.pace(OpSubject::Unit(Unit::Instance(key)))?;
+        let failure = pace
+            .failure
+            .as_ref()
+            .filter(|it| it.class == FailureClass::Terminal || pace.attempts >= START_TRIES)?;
+        Some(InstanceRun::Failed { why: failure.message.clone(), exit_code: None })
+    }
+}
+
+/// As the state keeps it.
+fn clipped(run: InstanceRun) -> InstanceRun {
+    match run {
+        InstanceRun::Unhealthy(why) => InstanceRun::Unhealthy(report::message(why)),
+        InstanceRun::Failed { why, exit_code } => {
+            InstanceRun::Failed { why: report::message(why), exit_code }
+        }
+        InstanceRun::Starting | InstanceRun::Healthy(_) | InstanceRun::Succeeded => run,
+    }
+}
+
+fn order(state: &State, key: InstanceKey, app: AppRecord<'_>, instance: &Instance) -> Option<EnsureInstance> {
+    let release = app.status.releases.get(&instance.release)?;
+    let template = &release.template;
+    let digest = |id: &ImageId| Some(state.compute.images.get(id)?.content.digest);
+    let (work, label) = match instance.job {
+        Job::Web(_) => (Work::Web, None),
+        Job::Build => (Work::Build(state.app_settings().registries.clone()), None),
+        Job::Release => (Work::Task { command: template.program.release_command.clone()? }, None),
+        Job::Task(number) => {
+            let task = app.status.tasks.get(&number)?;
+            let command = task.command.clone();
+            let work = if task.is_terminal { Work::Terminal { command } } else { Work::Task { command } };
+            (work, task.cron.as_ref().map(|job| format!("cron.{job}")))
+        }
+    };
+    let routes = state.routes_of(&app.spec.site);
+    let mut hosts: Vec<String> = routes.iter().map(|route| route.host.clone()).collect();
+    hosts.dedup();
+    // A build is used again with other databases and shares, so it sees none.
+    let has_services = instance.job != Job::Build;
+    Some(EnsureInstance {
+        key,
+        name: app.resource.name.clone(),
+        label: label.unwrap_or_else(|| instance.job.label()),
+        release: instance.release,
+        work,
+        code: digest(instance.archives.first()?)?,
+        root: release.root.as_ref().and_then(digest),
+        program: template.program.clone(),
+        env: environment::of(state, app, template, instance, &routes),
+        memory_mib: instance.takes.memory_mib,
+        vcpus: template.vcpus,
+        databases: if has_services { template.databases.clone() } else { Default::default() },
+        mounts: if has_services { template.mounts.clone() } else { Vec::new() },
+        hosts,
+        card: card(state, app, instance),
+    })
+}
+
+fn card(state: &State, app: AppRecord<'_>, instance: &Instance) -> Option<InstanceCard> {
+    let (id, port) = state.port_of_instance(instance)?;
+    let address = |address: &IpAddr| {
+        let subnet = state.subnets_of(port.network).find(|subnet| subnet.range.contains(*address))?;
+        Some(CardAddress { address: *address, subnet: subnet.range, gateway: subnet.gateway? })
+    };
+    let project = state.tenancy.projects.get(&app.resource.project?)?;
+    Some(InstanceCard {
+        port: id,
+        mac: port.mac?,
+        addresses: port.addresses.iter().filter_map(address).collect(),
+        domain: format!("{}.internal", project.name),
+    })
+}

@@ -1,0 +1,107 @@
+//! The environment variables of an instance, as Heroku and Cloud Foundry set them. The user's own take precedence, except
+//! for `PORT`.
+
+use std::collections::BTreeMap;
+
+use scp_model::{
+    Kind, ResourceKey, Subject,
+    app::{
+        Binding, PORT, Template,
+        status::{Instance, Job},
+    },
+    database::Engine,
+    site::Route,
+};
+use scp_state::{State, apps::AppRecord};
+use serde_json::{Value, json};
+
+/// Not `localhost`: to MySQL's clients that means a socket, whatever the port.
+const HOST: &str = "127.0.0.1";
+
+pub(super) fn of(
+    state: &State,
+    app: AppRecord<'_>,
+    template: &Template,
+    instance: &Instance,
+    routes: &[Route],
+) -> BTreeMap<String, String> {
+    let mut env: BTreeMap<String, String> = BTreeMap::new();
+    let mut set = |name: &str, value: String| drop(env.insert(name.to_owned(), value));
+    let application = json!({
+        "application_id": app.resource.id.to_string(),
+        "application_name": app.resource.name.as_str(),
+        "application_uris": routes.iter().map(Route::to_string).collect::<Vec<_>>(),
+        "limits": { "mem": template.memory_mib },
+    });
+    set("VCAP_APPLICATION", application.to_string());
+    set("MEMORY_LIMIT", format!("{}m", template.memory_mib));
+    set("SCP_RELEASE", instance.release.to_string());
+    if let Some(route) = routes.first() {
+        set("SCP_URL", state.app_settings().url(&route.host, &template.program.prefix));
+    }
+    if let Job::Web(index) = instance.job {
+        set("CF_INSTANCE_INDEX", index.to_string());
+    }
+    let services = template
+        .databases
+        .iter()
+        .map(|(engine, binding)| (label(*engine), [service(state, *engine, binding)]));
+    set("VCAP_SERVICES", json!(services.collect::<BTreeMap<_, _>>()).to_string());
+    if let Some((engine, binding)) = template.databases.first_key_value() {
+        set("DATABASE_URL", url(*engine, binding));
+        set("DB_HOST", HOST.into());
+        set("DB_PORT", engine.port().to_string());
+        set("DB_NAME", binding.schema.to_string());
+        set("DB_USER", binding.user.to_string());
+        set("DB_PASSWORD", binding.password.clone());
+    }
+    env.extend(template.env.clone());
+    env.insert("PORT".into(), PORT.to_string());
+    env
+}
+
+const fn label(engine: Engine) -> &'static str {
+    match engine {
+        Engine::Postgres => "postgresql",
+        Engine::Mysql => "mysql",
+    }
+}
+
+fn url(engine: Engine, binding: &Binding) -> String {
+    let Binding { user, password, schema, scheme, .. } = binding;
+    let scheme = scheme.as_deref().unwrap_or(label(engine));
+    format!("{scheme}://{user}:{}@{HOST}:{}/{schema}", escaped(password), engine.port())
+}
+
+/// Percent-encoded (RFC 3986).
+fn escaped(text: &str) -> String {
+    let is_plain = |byte: u8| byte.is_ascii_alphanumeric() || b"-._~".contains(&byte);
+    text.bytes()
+        .map(|byte| if is_plain(byte) { char::from(byte).to_string() } else { format!("%{byte:02X}") })
+        .collect()
+}
+
+fn service(state: &State, engine: Engine, binding: &Binding) -> Value {
+    let name = state.name_of(Subject::Resource(ResourceKey { kind: Kind::Database, id: binding.database }));
+    let (name, label, port) = (name.map(|name| name.as_str()), label(engine), engine.port());
+    let Binding { user, password, schema, .. } = binding;
+    json!({
+        "name": name,
+        "instance_name": name,
+        "binding_name": null,
+        "label": label,
+        "plan": "replicated",
+        "tags": [label, engine.word(), "relational"],
+        "volume_mounts": [],
+        "credentials": {
+            "uri": url(engine, binding),
+            "jdbcUrl": format!("jdbc:{label}://{HOST}:{port}/{schema}?user={user}&password={}", escaped(password)),
+            "hostname": HOST,
+            "host": HOST,
+            "port": port,
+            "name": schema.as_str(),
+            "username": user.as_str(),
+            "password": password,
+        },
+    })
+}

@@ -1,0 +1,228 @@
+//! The configuration of this node's router, from the state. The node adds the certificate that the city's CA issues to it.
+//!
+//! A node where a project's data may not be serves none of its routes: requests pass through the router in plain text.
+
+use std::{
+    collections::BTreeSet,
+    net::{IpAddr, Ipv4Addr, SocketAddr},
+};
+
+use scp_model::{
+    Epoch, NodeId, ResourceId, Unit,
+    app::{HealthKind, InstanceKey, PORT},
+    endpoint::Place,
+    holding::Holding,
+    network::node::NetNumber,
+    node::Node,
+    resource::Resource,
+    routing::{Backend, Check, HostCertificate, HttpRoute, Pool, Routing, TcpRoute, member_id, pool_name},
+    site::{Certificate, Front, Issued, LoadBalancer, Site},
+    vm::VmPhase,
+    volume::{NFS_PORT, Volume, share_namespace},
+};
+use scp_state::{State, apps::AppRecord, feasibility};
+
+use crate::network;
+
+pub fn routing(state: &State, me: NodeId) -> Routing {
+    let Some(node) = state.nodes.get(&me) else { return Routing::default() };
+    let mut builder = Builder { state, node, routing: Routing::default() };
+    state.apps().for_each(|app| builder.app(app));
+    state.each::<LoadBalancer>().for_each(|(resource, balancer)| builder.balancer(resource, balancer));
+    builder.shares();
+    builder.certificates();
+    builder.routing
+}
+
+/// Whether two states give the same configuration, by a comparison of pointers; it may miss that they do.
+pub fn is_same(a: &State, b: &State) -> bool {
+    a.has_machines_of(b) && a.tenancy.labels.ptr_eq(&b.tenancy.labels)
+}
+
+/// The names that the router's certificate from the city's CA has.
+pub fn certified_names(state: &State) -> Vec<String> {
+    let hosts: BTreeSet<&String> = state.derived.resources.hosts.iter().map(|(host, ..)| host).collect();
+    let lacks_one = |host: &&String| state.certificate_of(host).is_none_or(|(_, it)| it.issued.is_none());
+    let wildcard = format!("*.{}", state.app_settings().domain);
+    std::iter::once(wildcard).chain(hosts.into_iter().filter(lacks_one).cloned()).collect()
+}
+
+/// The TCP ports of the router's addresses.
+pub(crate) fn ports(state: &State) -> BTreeSet<u16> {
+    let balancers = state.each::<LoadBalancer>().filter_map(|(_, balancer)| match balancer.front {
+        Front::Tcp(port) => port,
+        Front::Http(_) => None,
+    });
+    balancers.chain([state.app_settings().http_port, state.app_settings().https_port]).collect()
+}
+
+fn everywhere(port: u16) -> SocketAddr {
+    (Ipv4Addr::UNSPECIFIED, port).into()
+}
+
+struct Builder<'a> {
+    state: &'a State,
+    node: &'a Node,
+    routing: Routing,
+}
+
+impl Builder<'_> {
+    fn place(&self, node: NodeId) -> Option<Place> {
+        Some(Place { node, address: self.state.nodes.get(&node)?.profile.mesh_address.ip() })
+    }
+
+    fn site(&mut self, resource: &Resource, site: &Site) {
+        let settings = self.state.app_settings();
+        self.routing.http = Some(everywhere(settings.http_port));
+        self.routing.https = Some(everywhere(settings.https_port));
+        self.routing.routes.extend(self.state.routes_of(site).into_iter().map(|route| HttpRoute {
+            host: route.host,
+            path: route.path,
+            pool: pool_name(resource.key()),
+            allows_http: site.allows_http,
+            owner: resource.id,
+        }));
+    }
+
+    fn app(&mut self, app: AppRecord<'_>) {
+        let (state, id) = (self.state, app.resource.id);
+        if feasibility::ban_of_app(state, id, self.node).is_some() {
+            return;
+        }
+        let program =
+            app.status.live.and_then(|live| app.status.releases.get(&live)).map(|it| &it.template.program);
+        if program.is_some_and(|program| program.health.kind == HealthKind::Process) {
+            return;
+        }
+        self.site(app.resource, &app.spec.site);
+        let backend = |epoch: Epoch, node: NodeId, is_draining: bool| {
+            let (namespace, address) =
+                (InstanceKey { app: id, epoch }.namespace(), (Ipv4Addr::LOCALHOST, PORT).into());
+            Some(Backend {
+                id: format!("instance-{}", epoch.0),
+                place: self.place(node)?,
+                namespace,
+                address,
+                is_draining,
+            })
+        };
+        let serving = serving(app);
+        let web = app.status.instances.iter().filter(|(_, instance)| instance.is_web());
+        let placed = web.filter_map(|(epoch, it)| backend(*epoch, it.node, !serving.contains(epoch)));
+        // An evicted instance finishes its requests, unless its node is down.
+        let unit = |epoch| Unit::Instance(InstanceKey { app: id, epoch: Epoch(epoch) });
+        let evicted =
+            state.derived.evictions_of.range((unit(0), NodeId(0))..=(unit(u64::MAX), NodeId(u64::MAX)));
+        let evicted = evicted.filter(|(_, node)| state.nodes.get(node).is_some_and(Node::is_up));
+        let evicted = evicted
+            .filter_map(|(unit, node)| backend(state.evictions.get(&(*node, *unit))?.epoch, *node, true));
+        let pool = Pool {
+            backends: placed.chain(evicted).collect(),
+            // Each instance's own node checks it by HTTP.
+            check: Check::Connect,
+            is_sticky: true,
+            has_inner_tls: program.is_some_and(|program| program.has_inner_tls),
+        };
+        self.routing.pools.insert(pool_name(app.resource.key()), pool);
+    }
+
+    fn balancer(&mut self, resource: &Resource, balancer: &LoadBalancer) {
+        let state = self.state;
+        let members = state.balanced_vms(resource, balancer);
+        if members
+            .iter()
+            .any(|vm| feasibility::ban(state, Holding::Unit(Unit::Vm(vm.id)), self.node).is_some())
+        {
+            return;
+        }
+        let backends = members.iter().filter_map(|vm| {
+            let (_, port) = state.ports_of(vm.id).min_by_key(|(_, port)| port.mac != Some(vm.spec.mac))?;
+            let address = port.addresses.iter().min_by_key(|address| address.is_ipv6())?;
+            Some(Backend {
+                id: member_id(resource.id, vm.placement?.epoch),
+                place: self.place(vm.node()?)?,
+                namespace: network::router_of(state, port.network)?.namespace(),
+                address: (*address, balancer.member_port).into(),
+                is_draining: vm.status.phase != VmPhase::Running,
+            })
+        });
+        let backends = backends.collect();
+        let host = match &balancer.front {
+            Front::Http(site) => {
+                self.site(resource, site);
+                state.routes_of(site).into_iter().next().map(|route| route.host)
+            }
+            Front::Tcp(port) => {
+                let listener = |port| TcpRoute {
+                    namespace: None,
+                    address: everywhere(port),
+                    pool: pool_name(resource.key()),
+                };
+                self.routing.listeners.extend(port.map(listener));
+                None
+            }
+        };
+        let host = host.unwrap_or_else(|| resource.name.to_string());
+        let check =
+            balancer.health_path.clone().map_or(Check::Connect, |path| Check::Succeeds { host, path });
+        let pool = Pool { backends, check, is_sticky: balancer.is_sticky, has_inner_tls: false };
+        self.routing.pools.insert(pool_name(resource.key()), pool);
+    }
+
+    /// For this node's own mounts, and for VMs at each share's address in their network.
+    fn shares(&mut self) {
+        let state = self.state;
+        let routers: Vec<(ResourceId, NetNumber)> = network::networks_here(state, self.node.id);
+        for (resource, volume) in state.each::<Volume>() {
+            let Some(share) = volume.share else { continue };
+            let (id, head) =
+                (resource.id, state.storage.volumes.get(&resource.id).and_then(|status| status.head));
+            let router = routers.iter().find(|(network, _)| Some(*network) == share.network);
+            for (port, pool) in
+                [(NFS_PORT, format!("share-{id}")), (NFS_PORT + 1, format!("share-{id}-mount"))]
+            {
+                let server = head.and_then(|head| {
+                    let (namespace, address) = (share_namespace(id), (Ipv4Addr::LOCALHOST, port).into());
+                    let (id, place) = (format!("{pool}-{}", head.epoch.0), self.place(head.node)?);
+                    Some(Backend { id, place, namespace, address, is_draining: false })
+                });
+                if let Some(((_, router), address)) = router.zip(share.address) {
+                    let address = (IpAddr::V4(address), port).into();
+                    let namespace = Some(router.namespace());
+                    self.routing.listeners.push(TcpRoute { namespace, address, pool: pool.clone() });
+                }
+                self.routing
+                    .pools
+                    .insert(pool, Pool { backends: server.into_iter().collect(), ..Pool::default() });
+            }
+        }
+    }
+
+    fn certificates(&mut self) {
+        if self.routing.https.is_none() {
+            return;
+        }
+        let of = |host: String, it: &Issued| HostCertificate {
+            hosts: vec![host],
+            chain: it.chain.clone(),
+            key: it.key.clone(),
+        };
+        for (_, certificate) in self.state.each::<Certificate>() {
+            self.routing
+                .certificates
+                .extend(certificate.issued.as_ref().map(|it| of(certificate.host.clone(), it)));
+            self.routing.challenges.extend(certificate.challenge.clone());
+        }
+        let settings = self.state.app_settings();
+        self.routing
+            .certificates
+            .extend(settings.wildcard.as_ref().map(|it| of(format!("*.{}", settings.domain), it)));
+    }
+}
+
+/// The instances that get new requests: the healthy ones of the live release. If none is, its others may still answer.
+pub fn serving(app: AppRecord<'_>) -> BTreeSet<Epoch> {
+    let live = || app.status.live.into_iter().flat_map(|live| app.status.web_of(live));
+    let healthy: BTreeSet<Epoch> = live().filter(|(_, it)| it.is_healthy()).map(|(epoch, _)| epoch).collect();
+    if healthy.is_empty() { live().map(|(epoch, _)| epoch).collect() } else { healthy }
+}

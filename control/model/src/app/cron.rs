@@ -1,0 +1,142 @@
+//! Schedules of cron jobs: the five fields of crontab(5), in UTC.
+
+use std::{ops::RangeInclusive, str::FromStr};
+
+use crate::Timestamp;
+
+pub const MINUTE_MS: u64 = 60_000;
+const MONTHS: [&str; 12] =
+    ["jan", "feb", "mar", "apr", "may", "jun", "jul", "aug", "sep", "oct", "nov", "dec"];
+const WEEKDAYS: [&str; 7] = ["sun", "mon", "tue", "wed", "thu", "fri", "sat"];
+
+/// Each field is a set of bits.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub struct Schedule {
+    minutes: u64,
+    hours: u64,
+    days: u64,
+    months: u64,
+    weekdays: u64,
+    /// Both day fields are restricted, and then either suffices.
+    is_either_day: bool,
+}
+
+impl FromStr for Schedule {
+    type Err = String;
+
+    fn from_str(text: &str) -> Result<Self, String> {
+        let text = text.trim().to_ascii_lowercase();
+        let expanded = match text.as_str() {
+            "@hourly" => "0 * * * *",
+            "@daily" | "@midnight" => "0 0 * * *",
+            "@weekly" => "0 0 * * 0",
+            "@monthly" => "0 0 1 * *",
+            "@yearly" | "@annually" => "0 0 1 1 *",
+            fields => fields,
+        };
+        let [minute, hour, day, month, weekday] = expanded.split_whitespace().collect::<Vec<_>>()[..] else {
+            return Err(format!(
+                "{text:?} is not a schedule: write minute, hour, day, month and weekday, as in \"30 2 * * *\", or @daily"
+            ));
+        };
+        let weekdays = field(weekday, "weekday", 0..=7, &WEEKDAYS)?;
+        Ok(Self {
+            minutes: field(minute, "minute", 0..=59, &[])?,
+            hours: field(hour, "hour", 0..=23, &[])?,
+            days: field(day, "day", 1..=31, &[])?,
+            months: field(month, "month", 1..=12, &MONTHS)?,
+            // 7 is Sunday, too.
+            weekdays: weekdays | weekdays >> 7,
+            is_either_day: !day.starts_with('*') && !weekday.starts_with('*'),
+        })
+    }
+}
+
+fn field(text: &str, what: &str, range: RangeInclusive<u8>, names: &[&str]) -> Result<u64, String> {
+    let (least, most) = (*range.start(), *range.end());
+    let wrong = || {
+        format!("{text:?} is no valid {what}: use *, numbers from {least} to {most}, ranges, lists and steps")
+    };
+    let number = |word: &str| {
+        let named = (least..).zip(names).find(|(_, name)| **name == word).map(|(number, _)| number);
+        named.or_else(|| word.parse().ok()).filter(|number| range.contains(number)).ok_or_else(wrong)
+    };
+    let mut bits = 0;
+    for part in text.split(',') {
+        let (span, step) = part.split_once('/').map_or((part, None), |(span, step)| (span, Some(step)));
+        let (first, last) = match span.split_once('-') {
+            _ if span == "*" => (least, most),
+            Some((first, last)) => (number(first)?, number(last)?),
+            None if step.is_some() => (number(span)?, most),
+            None => (number(span)?, number(span)?),
+        };
+        let step: usize = step.map_or(Ok(1), str::parse).map_err(|_| wrong())?;
+        if step == 0 || first > last {
+            return Err(wrong());
+        }
+        (first..=last).step_by(step).for_each(|value| bits |= 1 << value);
+    }
+    Ok(bits)
+}
+
+impl Schedule {
+    /// The start of the last minute after `after`, and up to `now`, in which the job is due. It looks at each minute.
+    pub fn last_due(&self, after: Timestamp, now: Timestamp) -> Option<Timestamp> {
+        let minutes = after.0 / MINUTE_MS + 1..=now.0 / MINUTE_MS;
+        minutes.rev().map(|minute| Timestamp(minute * MINUTE_MS)).find(|at| self.matches(*at))
+    }
+
+    fn matches(&self, at: Timestamp) -> bool {
+        let seconds = i64::try_from(at.0 / 1000).unwrap_or(i64::MAX);
+        let Ok(at) = time::OffsetDateTime::from_unix_timestamp(seconds) else { return false };
+        let has = |bits: u64, value: u8| bits >> value & 1 == 1;
+        let (day, weekday) =
+            (has(self.days, at.day()), has(self.weekdays, at.weekday().number_days_from_sunday()));
+        has(self.minutes, at.minute())
+            && has(self.hours, at.hour())
+            && has(self.months, at.month().into())
+            && if self.is_either_day { day || weekday } else { day && weekday }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    /// Thursday, 1 January 1970, is day 0.
+    fn at(day: u64, hour: u64, minute: u64) -> Timestamp {
+        Timestamp(((day * 24 + hour) * 60 + minute) * MINUTE_MS)
+    }
+
+    #[test]
+    fn a_schedule_is_due_as_crontab_has_it() {
+        for (text, last) in [
+            ("* * * * *", Some(at(9, 12, 7))),
+            ("*/15 * * * *", Some(at(9, 12, 0))),
+            ("30 2 * * *", Some(at(9, 2, 30))),
+            (" @Daily ", Some(at(9, 0, 0))),
+            ("0 8-10,22 * * mon-fri", Some(at(8, 22, 0))),
+            ("0 0 * * 7", Some(at(3, 0, 0))),
+            ("0 0 7 * sun", Some(at(6, 0, 0))),
+            ("0 0 1 feb *", None),
+        ] {
+            assert_eq!(text.parse::<Schedule>().unwrap().last_due(at(0, 0, 0), at(9, 12, 7)), last, "{text}");
+        }
+        let every_minute: Schedule = "* * * * *".parse().unwrap();
+        assert_eq!(every_minute.last_due(at(1, 0, 0), at(1, 0, 0).plus_ms(59_999)), None);
+    }
+
+    #[test]
+    fn a_wrong_schedule_names_its_field() {
+        for (text, cause) in [
+            ("* * * *", "not a schedule"),
+            ("60 * * * *", "valid minute"),
+            ("* 5-3 * * *", "valid hour"),
+            ("*/0 * * * *", "valid minute"),
+            ("* * 0 * *", "valid day"),
+        ] {
+            let error = text.parse::<Schedule>().unwrap_err();
+            assert!(error.contains(cause), "{text}: {error}");
+        }
+    }
+}

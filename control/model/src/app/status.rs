@@ -1,0 +1,206 @@
+//! The releases, instances and tasks of an application.
+//!
+//! ```text
+//!  release:   Building ─▶ Preparing ─▶ Starting ─▶ Live ─▶ Retired
+//!                 └───────────┴───────────┴─▶ Failed, or Cancelled by a newer release
+//!  instance:  Starting ─▶ Healthy ⇄ Unhealthy ─▶ draining ─▶ evicted
+//!                 └─▶ Failed ─▶ replaced after a pause
+//! ```
+
+use std::collections::BTreeMap;
+
+use serde::{Deserialize, Serialize};
+
+use super::{Template, order::InstanceRun};
+use crate::{Epoch, ImageId, Name, NodeId, ResourceId, Resources, Timestamp};
+
+#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub struct AppStatus {
+    /// The index of the last change of its releases or placements. A plan is valid for one revision.
+    pub revision: u64,
+    /// By their numbers, from 1.
+    pub releases: BTreeMap<u64, Release>,
+    /// The release that gets requests.
+    pub live: Option<u64>,
+    /// The release that is being rolled out.
+    pub next: Option<u64>,
+    /// How many web instances it is to have, within its [`Scale`](super::Scale).
+    pub wanted: u8,
+    pub scaled_at: Timestamp,
+    pub instances: BTreeMap<Epoch, Instance>,
+    /// By their numbers, from 1.
+    pub tasks: BTreeMap<u64, Task>,
+    /// For each cron job: runs that were due up to this time have been handled.
+    pub cron_handled: BTreeMap<Name, Timestamp>,
+    /// Instances of the live release that did not start, since one last did.
+    pub failures: Option<Failures>,
+}
+
+impl AppStatus {
+    /// The web instances of a release that are not draining.
+    pub fn web_of(&self, release: u64) -> impl Iterator<Item = (Epoch, &Instance)> {
+        let all = self.instances.iter().map(|(epoch, instance)| (*epoch, instance));
+        all.filter(move |(_, it)| it.release == release && it.is_web() && it.draining_since.is_none())
+    }
+
+    /// The release that the application's template describes.
+    pub fn newest(&self) -> Option<&Release> {
+        self.releases.get(&self.next.or(self.live)?)
+    }
+}
+
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Failures {
+    pub count: u32,
+    /// Of the last one.
+    pub node: NodeId,
+    pub why: String,
+}
+
+/// An immutable version of an application.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Release {
+    pub template: Template,
+    /// What instances run: the package, or the result of its build. None: it is not built yet.
+    pub code: Option<ImageId>,
+    /// The archive of [`Program::root`](super::Program::root).
+    pub root: Option<ImageId>,
+    pub phase: ReleasePhase,
+    pub created_at: Timestamp,
+}
+
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub enum ReleasePhase {
+    Building,
+    /// Its release command runs.
+    Preparing,
+    Starting,
+    Live,
+    /// It was live.
+    Retired,
+    Failed(String),
+    Cancelled,
+}
+
+impl ReleasePhase {
+    pub const fn word(&self) -> &'static str {
+        match self {
+            Self::Building => "building",
+            Self::Preparing => "preparing",
+            Self::Starting => "starting",
+            Self::Live => "live",
+            Self::Retired => "retired",
+            Self::Failed(_) => "failed",
+            Self::Cancelled => "cancelled",
+        }
+    }
+
+    pub const fn was_live(&self) -> bool {
+        matches!(self, Self::Live | Self::Retired)
+    }
+}
+
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Instance {
+    pub node: NodeId,
+    pub release: u64,
+    pub job: Job,
+    /// What it takes of its node.
+    pub takes: Resources,
+    /// The archives that its node needs for it.
+    pub archives: Vec<ImageId>,
+    /// None: its network had no room.
+    pub port: Option<ResourceId>,
+    pub run: InstanceRun,
+    /// When `run` last changed.
+    pub since: Timestamp,
+    pub placed_at: Timestamp,
+    /// Since when it gets no new requests.
+    pub draining_since: Option<Timestamp>,
+}
+
+impl Instance {
+    pub fn is_web(&self) -> bool {
+        matches!(self.job, Job::Web(_))
+    }
+
+    pub fn is_healthy(&self) -> bool {
+        matches!(self.run, InstanceRun::Healthy(_))
+    }
+
+    /// Whether a report would change it. A failure is final, and a build reports its result instead of its success.
+    pub fn is_news(&self, run: &InstanceRun) -> bool {
+        let is_final = matches!(self.run, InstanceRun::Failed { .. });
+        let fits = match run {
+            InstanceRun::Succeeded => matches!(self.job, Job::Release | Job::Task(_)),
+            InstanceRun::Failed { .. } => true,
+            InstanceRun::Starting | InstanceRun::Healthy(_) | InstanceRun::Unhealthy(_) => self.is_web(),
+        };
+        fits && !is_final && self.run != *run
+    }
+}
+
+/// What an instance is for.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
+pub enum Job {
+    /// With its index among the instances of its release.
+    Web(u8),
+    Build,
+    /// Runs the release command.
+    Release,
+    /// Runs the task with this number.
+    Task(u64),
+}
+
+impl Job {
+    /// What logs and events call it.
+    pub fn label(self) -> String {
+        match self {
+            Self::Web(index) => format!("web.{index}"),
+            Self::Build => "build".into(),
+            Self::Release => "release".into(),
+            Self::Task(number) => format!("task.{number}"),
+        }
+    }
+}
+
+/// A command that runs once at most, with the live release.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Task {
+    /// Chosen by the client, so that a repeated request starts no second task. None: a cron job started it.
+    pub id: Option<ResourceId>,
+    pub cron: Option<Name>,
+    pub command: String,
+    pub is_terminal: bool,
+    pub phase: TaskPhase,
+    /// Of its instance, once it has had one.
+    pub epoch: Option<Epoch>,
+    pub created_at: Timestamp,
+}
+
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub enum TaskPhase {
+    Pending,
+    Running,
+    Succeeded,
+    Failed { why: String, exit_code: Option<i32> },
+}
+
+impl Task {
+    pub fn has_ended(&self) -> bool {
+        !matches!(self.phase, TaskPhase::Pending | TaskPhase::Running)
+    }
+}
+
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub enum AppEvent {
+    ReleaseCreated { release: u64 },
+    ReleaseLive { release: u64 },
+    ReleaseFailed { release: u64, why: String },
+    InstancePlaced { job: Job, release: u64, node: NodeId },
+    InstanceUnhealthy { job: Job, node: NodeId, why: String },
+    InstanceFailed { job: Job, node: NodeId, why: String },
+    TaskCreated { task: u64 },
+    TaskEnded { task: u64, failure: Option<String> },
+    Scaled { instances: u8 },
+}

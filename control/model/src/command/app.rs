@@ -1,0 +1,90 @@
+//! Applications, shares and the router. Users create and change applications as [resources](super::resource).
+
+use serde::{Deserialize, Serialize};
+
+use crate::{
+    Epoch, ImageId, Name, NodeId, ProjectId, ResourceId, Timestamp,
+    app::status::Job,
+    image::{ImageContent, Visibility},
+};
+
+/// Stores a package or a runtime's root file system. Proposed by the node that has the bytes on disk.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub struct CreateArchive {
+    pub id: ImageId,
+    pub project: ProjectId,
+    /// What `scpctl where` calls it. It need not be unique.
+    pub name: Name,
+    pub visibility: Visibility,
+    pub content: ImageContent,
+    pub held_by: NodeId,
+}
+
+/// Refused as stale while something uses the archive.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
+pub struct DeleteArchive {
+    pub id: ImageId,
+}
+
+/// The scheduler's next step for an application. Refused as stale when the application has changed since `basis`.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub struct StepApp {
+    pub app: ResourceId,
+    pub basis: u64,
+    pub step: AppStep,
+}
+
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub enum AppStep {
+    Place {
+        release: u64,
+        job: Job,
+        node: NodeId,
+    },
+    /// The web instance gets no new requests. Refused if it is the last healthy one of a running application.
+    Drain(Epoch),
+    /// Evicts a web instance that has drained or failed, or a build that is not needed any more.
+    Remove(Epoch),
+    /// Gives up an instance whose node is lost, or that has taken too long.
+    Abandon {
+        epoch: Epoch,
+        why: String,
+    },
+    /// The next release becomes live, and the instances of the former one drain. Refused without a healthy instance.
+    Promote,
+    Scale(u8),
+    /// Starts the run of a cron job that was due at this time, unless its last run has not ended.
+    RunCron {
+        job: Name,
+        due: Timestamp,
+    },
+}
+
+/// Runs a command once, with the live release.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub struct RunTask {
+    pub app: ResourceId,
+    pub id: ResourceId,
+    pub command: String,
+    pub is_terminal: bool,
+}
+
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
+pub struct CancelTask {
+    pub app: ResourceId,
+    pub task: u64,
+}
+
+/// Moves a share's server, with the head of its volume. Refused as stale when the volume has changed since `basis`.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
+pub struct ServeShare {
+    pub volume: ResourceId,
+    pub node: NodeId,
+    pub basis: u64,
+}
+
+/// This node answers at the router's floating IP from now on.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
+pub struct MoveRouterAddress {
+    pub node: NodeId,
+}

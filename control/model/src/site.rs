@@ -1,0 +1,163 @@
+//! What the router serves for a project: host names with their certificates, and load balancers for VMs.
+
+use std::collections::BTreeSet;
+
+use serde::{Deserialize, Serialize};
+
+use crate::{Timestamp, VmId, label::Labels};
+
+/// The host names of an application or of an HTTP load balancer.
+#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Site {
+    /// Its label below the city's domain. Decided in `apply`.
+    pub subdomain: Option<String>,
+    /// Further host names. Each belongs to the first project that uses it.
+    pub routes: BTreeSet<Route>,
+    /// Plain HTTP is served too, instead of being redirected to HTTPS.
+    pub allows_http: bool,
+}
+
+#[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
+pub struct Route {
+    pub host: String,
+    /// Such as `/market`; empty: everything.
+    pub path: String,
+}
+
+impl std::fmt::Display for Route {
+    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
+        write!(f, "{}{}", self.host, self.path)
+    }
+}
+
+impl std::str::FromStr for Route {
+    type Err = String;
+
+    /// Reads `HOST`, `HOST/PATH`, or a URL.
+    fn from_str(text: &str) -> Result<Self, String> {
+        let text = text.trim();
+        let bare =
+            ["https://", "http://"].iter().find_map(|scheme| text.strip_prefix(scheme)).unwrap_or(text);
+        let (host, path) = bare.find('/').map_or((bare, ""), |at| bare.split_at(at));
+        let route = Self {
+            host: host.trim_end_matches('.').to_ascii_lowercase(),
+            path: path.trim_end_matches('/').to_owned(),
+        };
+        check_host(&route.host).and_then(|()| check_url_path(&route.path))?;
+        Ok(route)
+    }
+}
+
+/// That a text is a DNS name in lower case (RFC 1123), and not an address.
+pub fn check_host(host: &str) -> Result<(), String> {
+    let is_label = |label: &str| {
+        (1..=63).contains(&label.len())
+            && label.bytes().all(|c| c.is_ascii_lowercase() || c.is_ascii_digit() || c == b'-')
+            && !label.starts_with('-')
+            && !label.ends_with('-')
+    };
+    let is_address = host.rsplit('.').next().is_some_and(|last| last.bytes().all(|c| c.is_ascii_digit()));
+    match host.len() <= 253 && host.split('.').all(is_label) && !is_address {
+        true => Ok(()),
+        false if !host.is_ascii() => Err(format!("{host:?} has letters outside ASCII: give its xn-- form")),
+        false => {
+            Err(format!("{host:?} is not a host name such as market.example.org (no port, no wildcard)"))
+        }
+    }
+}
+
+/// That a text is empty, or whole segments of a URL's path.
+pub fn check_url_path(path: &str) -> Result<(), String> {
+    let is_plain = |c: char| c.is_ascii_alphanumeric() || "-._~".contains(c);
+    let is_segment = |it: &str| !matches!(it, "" | "." | "..") && it.chars().all(is_plain);
+    let segments = path.strip_prefix('/').is_some_and(|rest| rest.split('/').all(is_segment));
+    match path.is_empty() || segments && path.len() <= 200 {
+        true => Ok(()),
+        false => Err(format!("{path:?} is not a path such as /market: use letters, digits and -._~")),
+    }
+}
+
+/// The certificate of a host name. Without one, the city's CA issues one.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Certificate {
+    pub host: String,
+    /// The leader obtains and renews it by ACME. Otherwise a user has uploaded it.
+    pub is_acme: bool,
+    pub issued: Option<Issued>,
+    /// The HTTP-01 challenge in progress: its token, and what routers answer.
+    pub challenge: Option<(String, String)>,
+    /// When the last ACME order failed, and why.
+    pub failure: Option<(Timestamp, String)>,
+}
+
+#[derive(Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Issued {
+    /// PEM.
+    pub chain: String,
+    pub key: String,
+    pub issuer: String,
+    pub not_before: Timestamp,
+    pub not_after: Timestamp,
+}
+
+/// Without the key.
+impl std::fmt::Debug for Issued {
+    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
+        write!(f, "Issued({:?} until {})", self.issuer, self.not_after.0)
+    }
+}
+
+impl Issued {
+    /// Whether two thirds of its lifetime have passed.
+    pub fn is_due(&self, now: Timestamp) -> bool {
+        now.since_ms(self.not_before) >= self.not_after.since_ms(self.not_before) / 3 * 2
+    }
+}
+
+/// Spreads requests or connections over VMs of a project.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub struct LoadBalancer {
+    pub front: Front,
+    /// Where members listen.
+    pub member_port: u16,
+    /// A VM that no longer exists is ignored.
+    pub members: BTreeSet<VmId>,
+    /// The project's VMs that have all of these labels are members too; empty: none are.
+    pub selector: Labels,
+    /// A member is healthy while this path has a status of 2xx or 3xx; none: while its port accepts connections.
+    pub health_path: Option<String>,
+    pub is_sticky: bool,
+}
+
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub enum Front {
+    Http(Site),
+    /// A port of the router's addresses; none asked for: a free one of [`BALANCER_PORTS`].
+    Tcp(Option<u16>),
+}
+
+/// The TCP ports that projects may take. Others need an administrator, because a server may use them itself.
+pub const BALANCER_PORTS: std::ops::RangeInclusive<u16> = 20_000..=29_999;
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_route_is_read_as_people_write_it() {
+        for (text, expected) in [
+            ("Mercado.Example.org.", Ok("mercado.example.org")),
+            ("https://example.org/market/", Ok("example.org/market")),
+            ("example.org:8443", Err("no port")),
+            ("10.0.0.1", Err("not a host name")),
+            ("águeda.pt", Err("xn--")),
+            ("example.org/a/../b", Err("not a path")),
+        ] {
+            match (text.parse::<Route>(), expected) {
+                (Ok(route), Ok(expected)) => assert_eq!(route.to_string(), expected),
+                (Err(error), Err(cause)) => assert!(error.contains(cause), "{text}: {error}"),
+                (found, _) => panic!("{text}: {found:?}"),
+            }
+        }
+    }
+}

@@ -1,0 +1,391 @@
+//! Applications -> `StepApp`: one step for each application and round.
+//!
+//! ```text
+//!  lost or overdue instances ─▶ finished ones ─▶ the rollout ─▶ the live release ─▶ tasks ─▶ scaling ─▶ cron
+//! ```
+//! - A rollout starts all new instances beside the old ones, and switches when they are healthy. Where the nodes have no room
+//!   for that, it switches to as many as fit; where none fits, it first drains one old instance, but never the last.
+//! - Instances spread over nodes and zones. One that has to leave its node, or has been unhealthy for long, is drained only
+//!   after its replacement is healthy.
+
+use std::cmp::Reverse;
+
+use scp_model::{
+    Command, Epoch, NodeId, Resources, Timestamp, Unit,
+    app::{
+        InstanceKey, Template,
+        cron::{MINUTE_MS, Schedule},
+        order::{InstanceRun, Load},
+        status::{Instance, Job, ReleasePhase, TaskPhase},
+    },
+    command::{AppStep, DeleteArchive, StepApp},
+    explain::Obstacle,
+    sandbox::Power,
+};
+use scp_state::{
+    apps::{AppRecord, takes_of_instance},
+    feasibility,
+};
+
+use crate::{
+    Round,
+    board::{Board, Slot},
+    placeable::Placeable,
+};
+
+/// Routers learn of a drain in milliseconds. Requests in progress keep their network for this long, and get more time after it.
+pub const DRAIN_MS: u64 = 10_000;
+/// Its node has restarted the process for so long, to no avail.
+const UNHEALTHY_MS: u64 = 120_000;
+/// Beyond the health check's timeout: for fetching and unpacking a release.
+const FETCH_MS: u64 = 10 * MINUTE_MS;
+const BUILD_MS: u64 = 60 * MINUTE_MS;
+const TASK_MS: u64 = 24 * 60 * MINUTE_MS;
+/// The pause before a failed instance is replaced doubles between these.
+const RETRY_MS: std::ops::RangeInclusive<u64> = 2_000..=5 * MINUTE_MS;
+/// For so long the load must have been high before an instance is added, and low before one is removed.
+pub const SCALE_UP_MS: u64 = 30_000;
+pub const SCALE_DOWN_MS: u64 = 5 * MINUTE_MS;
+/// A run that was due while there was no leader is made up for within this time.
+const CRON_LATE_MS: u64 = 5 * MINUTE_MS;
+/// An uploaded package is used within seconds; the rest is for people who use the API by hand.
+const ARCHIVE_UNUSED_MS: u64 = 60 * MINUTE_MS;
+
+pub(crate) fn apps<'a>(round: &Round<'a>, board: &mut Board<'a>, room: usize) -> Vec<Command> {
+    let steps = round.state.apps().filter_map(|app| {
+        let step = Plan { round, app }.next_step(board)?;
+        Some(Command::StepApp(Box::new(StepApp { app: app.resource.id, basis: app.status.revision, step })))
+    });
+    steps.chain(unused_archives(round)).take(room).collect()
+}
+
+fn unused_archives(round: &Round<'_>) -> Vec<Command> {
+    let images = round.state.compute.images.values();
+    let mut old = images
+        .filter(|it| it.is_archive && round.view.now.since_ms(it.created_at) >= ARCHIVE_UNUSED_MS)
+        .peekable();
+    let used = old.peek().map(|_| round.state.archives_in_use()).unwrap_or_default();
+    old.filter(|it| !used.contains(&it.id))
+        .map(|it| Command::DeleteArchive(DeleteArchive { id: it.id }))
+        .collect()
+}
+
+/// One more instance of a release.
+#[derive(Clone, Copy)]
+pub(crate) struct NewInstance<'a> {
+    app: AppRecord<'a>,
+    release: u64,
+    template: &'a Template,
+    job: Job,
+}
+
+impl<'a> NewInstance<'a> {
+    pub(crate) fn of(app: AppRecord<'a>, release: u64, job: Job) -> Option<Self> {
+        Some(Self { app, release, template: &app.status.releases.get(&release)?.template, job })
+    }
+
+    /// How many web instances of its release a node has.
+    fn mates_on(self, node: NodeId) -> usize {
+        self.app.status.web_of(self.release).filter(|(_, it)| it.node == node).count()
+    }
+}
+
+impl<'a> Placeable<'a> for NewInstance<'a> {
+    type Rank = (usize, bool, usize, Reverse<u64>, NodeId);
+    const SIZE_WORD: &'static str = "--memory";
+
+    fn project(self) -> Option<scp_model::ProjectId> {
+        self.app.resource.project
+    }
+
+    fn needs(self, _: &Board<'a>) -> Resources {
+        takes_of_instance(self.template, self.job)
+    }
+
+    fn obstacle(self, board: &Board<'a>, slot: &Slot<'_>) -> Option<Obstacle> {
+        let (id, program) = (self.app.resource.id, &self.template.program);
+        feasibility::obstacle_of_instance(
+            board.state(),
+            id,
+            program,
+            self.needs(board),
+            slot.node,
+            slot.room(),
+        )
+    }
+
+    fn rank(self, board: &Board<'a>, slot: &Slot<'_>) -> Self::Rank {
+        let (status, node) = (self.app.status, slot.node.id);
+        let zones = status.web_of(self.release).filter_map(|(_, it)| board.slot(it.node));
+        let zone_mates = zones.filter(|other| other.zone == slot.zone).count();
+        let has_failed = status.failures.as_ref().is_some_and(|failures| failures.node == node);
+        (self.mates_on(node), has_failed, zone_mates, Reverse(slot.free.memory_mib), node)
+    }
+
+    fn uses_added_disks(self, _: &Board<'a>) -> bool {
+        false
+    }
+}
+
+struct Plan<'r, 'a> {
+    round: &'r Round<'a>,
+    app: AppRecord<'a>,
+}
+
+type Placed<'a> = (Epoch, &'a Instance);
+
+impl<'a> Plan<'_, 'a> {
+    fn next_step(&self, board: &mut Board<'a>) -> Option<AppStep> {
+        self.abandon()
+            .or_else(|| self.clear_away())
+            .or_else(|| self.roll_out(board))
+            .or_else(|| self.keep_live(board))
+            .or_else(|| self.start_task(board))
+            .or_else(|| self.scale())
+            .or_else(|| self.cron())
+    }
+
+    fn age_ms(&self, since: Timestamp) -> u64 {
+        self.round.view.now.since_ms(since)
+    }
+
+    fn instances(&self) -> impl Iterator<Item = Placed<'a>> + use<'a> {
+        self.app.status.instances.iter().map(|(epoch, instance)| (*epoch, instance))
+    }
+
+    fn web_of(&self, release: Option<u64>) -> Vec<Placed<'a>> {
+        release.into_iter().flat_map(|release| self.app.status.web_of(release)).collect()
+    }
+
+    fn is_serving(&self, instance: &Instance) -> bool {
+        let is_up = self.round.state.nodes.get(&instance.node).is_some_and(|node| node.is_up());
+        instance.is_healthy() && is_up && !self.round.is_suspected(instance.node)
+    }
+
+    fn serving(&self, instances: &[Placed<'a>]) -> usize {
+        instances.iter().filter(|(_, it)| self.is_serving(it)).count()
+    }
+
+    fn abandon(&self) -> Option<AppStep> {
+        self.instances().find_map(|(epoch, instance)| {
+            let node = self.round.state.nodes.get(&instance.node)?;
+            let timeout_s =
+                self.app.status.releases.get(&instance.release)?.template.program.health.timeout_s;
+            let limit_ms = match instance.job {
+                Job::Web(_) => u64::from(timeout_s) * 1000 + FETCH_MS,
+                Job::Build | Job::Release => BUILD_MS,
+                Job::Task(_) => TASK_MS,
+            };
+            let is_overdue = instance.run == InstanceRun::Starting && self.age_ms(instance.since) >= limit_ms;
+            let why = match () {
+                () if self.round.is_lost(node) => format!("its server {} was lost", node.profile.name),
+                () if is_overdue => format!("it took more than {} minutes", limit_ms / MINUTE_MS),
+                () => return None,
+            };
+            Some(AppStep::Abandon { epoch, why })
+        })
+    }
+
+    /// Instances that have drained or failed, and those that no release needs any more.
+    fn clear_away(&self) -> Option<AppStep> {
+        let status = self.app.status;
+        let failures = status.failures.as_ref().map_or(0, |failures| failures.count.min(16));
+        let pause_ms = (RETRY_MS.start() << failures.saturating_sub(1)).min(*RETRY_MS.end());
+        self.instances().find_map(|(epoch, instance)| {
+            let is_current = [status.live, status.next].contains(&Some(instance.release));
+            let has_served = status.releases.get(&instance.release)?.phase.was_live();
+            let is_stopped = self.app.spec.power == Power::Stopped;
+            match (instance.job, instance.draining_since) {
+                (Job::Web(_), Some(since)) => (!has_served || is_stopped || self.age_ms(since) >= DRAIN_MS)
+                    .then_some(AppStep::Remove(epoch)),
+                (Job::Web(_), None) if !is_current || is_stopped => Some(AppStep::Drain(epoch)),
+                (Job::Web(_), None) => {
+                    let has_failed = matches!(instance.run, InstanceRun::Failed { .. });
+                    (has_failed && self.age_ms(instance.since) >= pause_ms).then_some(AppStep::Remove(epoch))
+                }
+                (Job::Build, _) => {
+                    (!is_current || self.must_leave(epoch, instance)).then_some(AppStep::Remove(epoch))
+                }
+                // They end by themselves: half a migration is worse than a whole one.
+                (Job::Release | Job::Task(_), _) => None,
+            }
+        })
+    }
+
+    fn must_leave(&self, epoch: Epoch, instance: &Instance) -> bool {
+        let unit = Unit::Instance(InstanceKey { app: self.app.resource.id, epoch });
+        self.round.state.nodes.get(&instance.node).is_some_and(|node| self.round.must_leave(unit, node))
+    }
+
+    /// The best node for it.
+    fn node_for(&self, board: &Board<'a>, new: NewInstance<'a>) -> Option<NodeId> {
+        let slots = board.slots.iter().filter(|slot| !self.round.is_suspected(slot.node.id));
+        let feasible = slots.filter(|slot| new.obstacle(board, slot).is_none());
+        feasible.min_by_key(|slot| new.rank(board, slot)).map(|slot| slot.node.id)
+    }
+
+    fn place(&self, board: &mut Board<'a>, release: u64, job: Job) -> Option<AppStep> {
+        let new = NewInstance::of(self.app, release, job)?;
+        let node = self.node_for(board, new)?;
+        board.take(node, new.needs(board));
+        Some(AppStep::Place { release, job, node })
+    }
+
+    /// A web instance with the lowest index that is free.
+    fn next_web(&self, release: u64) -> Job {
+        let is_free = |job: &Job| self.app.status.web_of(release).all(|(_, it)| it.job != *job);
+        (0..u8::MAX).map(Job::Web).find(is_free).unwrap_or(Job::Web(u8::MAX))
+    }
+
+    fn roll_out(&self, board: &mut Board<'a>) -> Option<AppStep> {
+        let number = self.app.status.next?;
+        let runs = |job: Job| self.instances().any(|(_, it)| it.job == job);
+        match self.app.status.releases.get(&number)?.phase {
+            ReleasePhase::Building if !runs(Job::Build) => self.place(board, number, Job::Build),
+            ReleasePhase::Preparing if !runs(Job::Release) => self.place(board, number, Job::Release),
+            ReleasePhase::Starting if self.app.spec.power == Power::Running => {
+                self.switch_over(board, number)
+            }
+            _ => None,
+        }
+    }
+
+    fn switch_over(&self, board: &mut Board<'a>, number: u64) -> Option<AppStep> {
+        let status = self.app.status;
+        let (new, old) = (self.web_of(Some(number)), self.web_of(status.live));
+        if new.len() < usize::from(status.wanted)
+            && let Some(step) = self.place(board, number, self.next_web(number))
+        {
+            return Some(step);
+        }
+        if scp_mutant::on("last-instance-unguarded") && !new.is_empty() {
+            return Some(AppStep::Promote);
+        }
+        // One that was healthy and crashes now has failed as much as one that never started.
+        let relapsed = new.iter().find(|(_, it)| matches!(it.run, InstanceRun::Unhealthy(_)));
+        if let Some((epoch, _)) = relapsed.filter(|(_, it)| self.age_ms(it.since) >= UNHEALTHY_MS) {
+            return Some(AppStep::Drain(*epoch));
+        }
+        let healthy = self.serving(&new);
+        if healthy > 0 && (healthy == new.len() || self.serving(&old) == 0) {
+            return Some(AppStep::Promote);
+        }
+        let is_making_room =
+            self.instances().any(|(_, it)| it.draining_since.is_some()) || self.awaits_removal();
+        if !new.is_empty() || is_making_room {
+            return None;
+        }
+        // No node has room: an old instance gives way, if that is enough and another one serves.
+        let wanted = NewInstance::of(self.app, number, Job::Web(0))?;
+        let makes_room = |(_, instance): &&Placed<'a>| {
+            let others = self.serving(&old) - usize::from(self.is_serving(instance));
+            board.slot(instance.node).is_some_and(|slot| {
+                let slot = Slot { free: slot.free.plus(instance.takes), ..*slot };
+                (others > 0 || !instance.is_healthy()) && wanted.obstacle(board, &slot).is_none()
+            })
+        };
+        old.iter().find(makes_room).map(|(epoch, _)| AppStep::Drain(*epoch))
+    }
+
+    /// Whether a node that is up has still to remove one of its instances.
+    fn awaits_removal(&self) -> bool {
+        let state = self.round.state;
+        let unit = |epoch| Unit::Instance(InstanceKey { app: self.app.resource.id, epoch: Epoch(epoch) });
+        let mut evicted =
+            state.derived.evictions_of.range((unit(0), NodeId(0))..=(unit(u64::MAX), NodeId(u64::MAX)));
+        evicted.any(|(_, node)| state.nodes.get(node).is_some_and(|node| node.is_up()))
+    }
+
+    /// While new instances start, they stand in for missing old ones.
+    fn keep_live(&self, board: &mut Board<'a>) -> Option<AppStep> {
+        let status = self.app.status;
+        let number = status.live.filter(|_| self.app.spec.power == Power::Running)?;
+        if status.next.is_some_and(|next| status.web_of(next).next().is_some()) {
+            return None;
+        }
+        let is_sick = |it: &Instance| {
+            matches!(it.run, InstanceRun::Unhealthy(_)) && self.age_ms(it.since) >= UNHEALTHY_MS
+        };
+        let (leaving, staying): (Vec<_>, Vec<_>) = self
+            .web_of(Some(number))
+            .into_iter()
+            .partition(|(epoch, it)| self.must_leave(*epoch, it) || is_sick(it));
+        let wanted = usize::from(status.wanted);
+        let may_grow = staying.len() + leaving.len() < 2 * wanted;
+        if may_grow
+            && (staying.len() < wanted || self.is_crowded(board, number, &staying))
+            && let Some(step) = self.place(board, number, self.next_web(number))
+        {
+            return Some(step);
+        }
+        if staying.iter().any(|(_, it)| it.run == InstanceRun::Starting) {
+            return None;
+        }
+        let on_same_node = |node: NodeId| staying.iter().filter(|(_, it)| it.node == node).count();
+        let surplus = staying.iter().filter(|_| staying.len() > wanted);
+        let surplus =
+            surplus.max_by_key(|(epoch, it)| (!self.is_serving(it), on_same_node(it.node), Reverse(*epoch)));
+        // With too many sick ones there would be no room for a replacement.
+        let sick = leaving.iter().find(|(_, it)| !it.is_healthy() && !may_grow);
+        let replaced = leaving.first().filter(|_| self.serving(&staying) > 0);
+        let keeps_one = |(_, it): &&Placed<'a>| {
+            !it.is_healthy() || self.serving(&staying) > usize::from(self.is_serving(it))
+        };
+        replaced.or(sick).or(surplus.filter(keeps_one)).map(|(epoch, _)| AppStep::Drain(*epoch))
+    }
+
+    /// Whether one more instance, and then one less, would spread them better.
+    fn is_crowded(&self, board: &Board<'a>, release: u64, staying: &[Placed<'a>]) -> bool {
+        let Some(new) = NewInstance::of(self.app, release, Job::Web(0)) else { return false };
+        let most = staying.iter().map(|(_, it)| new.mates_on(it.node)).max().unwrap_or(0);
+        let status = self.app.status;
+        let is_steady = staying.len() == usize::from(status.wanted) && self.serving(staying) == staying.len();
+        let is_emptier = |node: NodeId| {
+            new.mates_on(node) + 1 < most
+                && status.failures.as_ref().is_none_or(|failures| failures.node != node)
+        };
+        most > 1 && is_steady && status.next.is_none() && self.node_for(board, new).is_some_and(is_emptier)
+    }
+
+    fn start_task(&self, board: &mut Board<'a>) -> Option<AppStep> {
+        let (number, _) = self.app.status.tasks.iter().find(|(_, task)| task.phase == TaskPhase::Pending)?;
+        self.place(board, self.app.status.live?, Job::Task(*number))
+    }
+
+    fn scale(&self) -> Option<AppStep> {
+        let (status, scale) = (self.app.status, self.app.spec.scale);
+        let web = self.web_of(status.live);
+        if scale.min == scale.max || status.next.is_some() || web.is_empty() {
+            return None;
+        }
+        let lasting = |load: Load, for_ms: u64| {
+            let has_it = |it: &Instance| {
+                it.run == InstanceRun::Healthy(load) && self.age_ms(it.since.max(status.scaled_at)) >= for_ms
+            };
+            web.iter().filter(|(_, it)| has_it(it)).count()
+        };
+        let is_complete = web.len() == usize::from(status.wanted);
+        match () {
+            () if status.wanted < scale.max
+                && is_complete
+                && 2 * lasting(Load::High, SCALE_UP_MS) >= web.len() =>
+            {
+                Some(AppStep::Scale(status.wanted + 1))
+            }
+            () if status.wanted > scale.min && lasting(Load::Low, SCALE_DOWN_MS) == web.len() => {
+                Some(AppStep::Scale(status.wanted - 1))
+            }
+            () => None,
+        }
+    }
+
+    fn cron(&self) -> Option<AppStep> {
+        let (status, now) = (self.app.status, self.round.view.now);
+        status.live.filter(|_| self.app.spec.power == Power::Running)?;
+        self.app.spec.cron.iter().find_map(|(name, job)| {
+            let after = Timestamp(now.0.saturating_sub(CRON_LATE_MS)).max(*status.cron_handled.get(name)?);
+            let due = job.schedule.parse::<Schedule>().ok()?.last_due(after, now)?;
+            Some(AppStep::RunCron { job: name.clone(), due })
+        })
+    }
+}

@@ -1,0 +1,58 @@
+//! Which node serves each share -> `ServeShare`, and which answers at the router's floating IP -> `MoveRouterAddress`. Both
+//! stay where they are for as long as they can, because each move is a pause for clients.
+
+use scp_model::{
+    Command, NodeId, ResourceId, Unit,
+    command::{MoveRouterAddress, ServeShare},
+    node::Node,
+    volume::Volume,
+};
+use scp_state::feasibility;
+
+use crate::Round;
+
+pub(crate) fn routing(round: &Round<'_>, room: usize) -> Vec<Command> {
+    // Only cities whose nodes serve shares pay for the look at all volumes.
+    let has_servers = round.state.nodes.values().any(|node| node.app_support.serves_shares);
+    let volumes = has_servers.then(|| round.state.each::<Volume>()).into_iter().flatten();
+    let shares = volumes.filter(|(_, volume)| volume.share.is_some());
+    let shares = shares.filter_map(|(resource, _)| share_server(round, resource.id));
+    router_address(round).into_iter().chain(shares).take(room).collect()
+}
+
+fn share_server(round: &Round<'_>, volume: ResourceId) -> Option<Command> {
+    let state = round.state;
+    let status = state.storage.volumes.get(&volume)?;
+    let can_serve = |node: &Node| {
+        feasibility::obstacle_of_share_server(state, volume, node).is_none() && !round.is_suspected(node.id)
+    };
+    let stays = |node: &Node| !round.must_leave(Unit::Head(volume), node);
+    let present = status.server.and_then(|node| state.nodes.get(&node)).filter(|node| !round.is_lost(node));
+    if present.is_some_and(|node| stays(node) && (node.app_support.serves_shares || !node.is_up())) {
+        return None;
+    }
+    // Beside a current replica if possible. Without any there is nothing to serve.
+    let openable: Vec<NodeId> = state.openable(status).collect();
+    let candidates =
+        state.nodes.values().filter(|node| can_serve(node) && (stays(node) || present.is_none()));
+    let draw = |node: &Node| node.id.0 ^ (volume.0.as_u128() as u64);
+    let best = candidates.min_by_key(|node| (!stays(node), !openable.contains(&node.id), draw(node)));
+    let node =
+        best.map(|node| node.id).filter(|node| !openable.is_empty() && Some(*node) != status.server)?;
+    Some(Command::ServeShare(ServeShare { volume, node, basis: status.revision }))
+}
+
+/// It moves as soon as its node is declared down, even if only `scpd` is missing: that node's routes are out of date.
+fn router_address(round: &Round<'_>) -> Option<Command> {
+    let state = round.state;
+    state.app_settings().address?;
+    let home = state.city.as_ref()?.country;
+    // Requests pass through it in plain text, so it is at home if possible.
+    let drawbacks =
+        |node: &Node| (!node.profile.compute.runs_vms(), node.profile.country != home, node.draining);
+    let candidates = state.nodes_up().filter(|node| !round.is_suspected(node.id));
+    let best = candidates.min_by_key(|node| (drawbacks(node), node.id))?;
+    let present = state.apps.router_node.and_then(|node| state.nodes.get(&node)).filter(|node| node.is_up());
+    let is_better = present.is_none_or(|present| drawbacks(best) < drawbacks(present));
+    is_better.then_some(Command::MoveRouterAddress(MoveRouterAddress { node: best.id }))
+}

@@ -1,0 +1,247 @@
+//! The releases and tasks of an application. Its instances are in [`super::app_instance`].
+//!
+//! # Guarantees
+//! - Each change of the template creates a release, and cancels the one that was being rolled out.
+//! - When a release fails, the template is that of the live release again, so the next change starts from what works.
+//! - A release command and a task run once at most.
+
+use std::sync::Arc;
+
+use scp_model::{
+    Epoch, EventKind, Kind, Name, Rejection, ResourceId, ResourceKey, Subject,
+    app::{
+        App, InstanceKey, Template,
+        status::{AppEvent, AppStatus, Release, ReleasePhase, Task, TaskPhase},
+    },
+    command::{CancelTask, RunTask},
+    network::spec::Port,
+    resource::Spec,
+};
+
+use super::{
+    Change, Effect, Verdict,
+    check::{bytes_within, invalid, room_for},
+};
+use crate::limits::{COMMAND_BYTES_MAX, RELEASES_KEPT, TASKS_ACTIVE_MAX, TASKS_KEPT};
+
+pub(super) const KNOWN: &str = "an application that changes is known";
+
+fn key_of(id: ResourceId) -> ResourceKey {
+    ResourceKey { kind: Kind::App, id }
+}
+
+impl Effect for RunTask {
+    fn apply(&self, change: &mut Change<'_>) -> Verdict {
+        let name = change.state.known_resource(key_of(self.app))?.name.clone();
+        let status = change.state.app(self.app).expect(KNOWN).status;
+        if status.tasks.values().any(|task| task.id == Some(self.id)) {
+            return Ok(());
+        }
+        bytes_within("command", self.command.len(), COMMAND_BYTES_MAX)?;
+        if status.live.is_none() {
+            return Err(invalid("app", format!("{name} has no live release yet: scpctl app show {name}")));
+        }
+        let active = status.tasks.values().filter(|task| !task.has_ended()).count();
+        room_for("running tasks of one application", active, TASKS_ACTIVE_MAX)?;
+        change.add_task(self.app, Some(self.id), None, self.command.clone(), self.is_terminal);
+        Ok(())
+    }
+}
+
+impl Effect for CancelTask {
+    fn apply(&self, change: &mut Change<'_>) -> Verdict {
+        change.state.known_resource(key_of(self.app))?;
+        let task = change.state.app(self.app).expect(KNOWN).status.tasks.get(&self.task);
+        let task =
+            task.ok_or_else(|| -> Rejection { invalid("task", format!("there is no task {}", self.task)) })?;
+        if !task.has_ended() {
+            if let Some(epoch) = task.epoch {
+                change.remove_instance(InstanceKey { app: self.app, epoch });
+            }
+            change.fail_task(self.app, self.task, "it was cancelled", None);
+        }
+        Ok(())
+    }
+}
+
+impl Change<'_> {
+    pub(super) fn app_event(&mut self, id: ResourceId, event: AppEvent) {
+        let subject = Subject::Resource(key_of(id));
+        self.event(subject, self.state.project_of(subject), EventKind::App(event));
+    }
+
+    /// For a change that makes earlier plans stale.
+    pub(super) fn app_status(&mut self, id: ResourceId) -> &mut AppStatus {
+        let status = Arc::make_mut(self.state.apps.statuses.entry(id).or_default());
+        status.revision = self.index;
+        status
+    }
+
+    /// The application is new, or has another spec.
+    pub(super) fn change_app(&mut self, id: ResourceId) {
+        let (app, now) = (self.state.spec_of::<App>(id).expect(KNOWN).clone(), self.now());
+        let status = self.app_status(id);
+        status.wanted = status.wanted.clamp(app.scale.min, app.scale.max);
+        status.cron_handled.retain(|job, _| app.cron.contains_key(job));
+        for job in app.cron.keys() {
+            status.cron_handled.entry(job.clone()).or_insert(now);
+        }
+        let ports: Vec<ResourceId> = status.instances.values().filter_map(|instance| instance.port).collect();
+        if status.newest().is_none_or(|release| release.template != app.template) {
+            self.create_release(id, app.template);
+        }
+        let groups = app.groups.unwrap_or_default();
+        for id in ports {
+            let port = self.state.spec_of::<Port>(id).filter(|port| port.groups != groups).cloned();
+            if let Some(port) = port {
+                let spec = Spec::Port(Port { groups: groups.clone(), ..port });
+                self.respec(ResourceKey { kind: Kind::Port, id }, spec);
+            }
+        }
+    }
+
+    fn create_release(&mut self, id: ResourceId, template: Template) {
+        let roots = &self.state.app_settings().roots;
+        let root = template.program.root.as_ref().and_then(|name| roots.get(name)).map(|root| root.archive);
+        let created_at = self.now();
+        let status = self.app_status(id);
+        if let Some(release) = status.next.take().and_then(|next| status.releases.get_mut(&next)) {
+            release.phase = ReleasePhase::Cancelled;
+        }
+        if status.newest().is_some_and(|live| live.template == template) {
+            return;
+        }
+        let is_same_code = |it: &&Release| {
+            it.template.package == template.package && it.template.program == template.program
+        };
+        let built = status.releases.values().filter(is_same_code).find_map(|release| release.code);
+        let code = if template.program.needs_build { built } else { Some(template.package) };
+        let number = status.releases.keys().next_back().map_or(1, |last| last + 1);
+        let phase = ReleasePhase::Building;
+        status.releases.insert(number, Release { template, code, root, phase, created_at });
+        status.next = Some(number);
+        advance(status, number);
+        prune_releases(status);
+        self.app_event(id, AppEvent::ReleaseCreated { release: number });
+    }
+
+    /// Of no effect unless the release is being rolled out.
+    pub(super) fn fail_release(&mut self, id: ResourceId, number: u64, why: String) {
+        let status = self.app_status(id);
+        if status.next.take_if(|next| *next == number).is_none() {
+            return;
+        }
+        status.releases.get_mut(&number).expect(KNOWN).phase = ReleasePhase::Failed(why.clone());
+        let live = status.newest().map(|live| live.template.clone());
+        self.app_event(id, AppEvent::ReleaseFailed { release: number, why });
+        let app = self.state.app(id).expect(KNOWN);
+        let reverted = live.map(|template| Spec::App(App { template, ..app.spec.clone() }));
+        let exists = |key: &ResourceKey| self.state.resources.get(key).is_some_and(|it| !it.is_trashed());
+        if let Some(spec) =
+            reverted.filter(|spec| !app.resource.is_trashed() && spec.uses().iter().all(exists))
+        {
+            self.respec(key_of(id), spec);
+        }
+    }
+
+    pub(super) fn add_task(
+        &mut self,
+        app: ResourceId,
+        id: Option<ResourceId>,
+        cron: Option<Name>,
+        command: String,
+        is_terminal: bool,
+    ) {
+        let (phase, created_at) = (TaskPhase::Pending, self.now());
+        let tasks = &mut self.app_status(app).tasks;
+        let number = tasks.keys().next_back().map_or(1, |last| last + 1);
+        let is_cron = cron.is_some();
+        tasks.insert(number, Task { id, cron, command, is_terminal, phase, epoch: None, created_at });
+        let ended: Vec<u64> =
+            tasks.iter().filter(|(_, task)| task.has_ended()).map(|(number, _)| *number).collect();
+        ended.iter().rev().skip(TASKS_KEPT).for_each(|number| drop(tasks.remove(number)));
+        if !is_cron {
+            self.app_event(app, AppEvent::TaskCreated { task: number });
+        }
+    }
+
+    pub(super) fn fail_task(&mut self, app: ResourceId, number: u64, why: &str, exit_code: Option<i32>) {
+        self.end_task(app, number, TaskPhase::Failed { why: why.to_owned(), exit_code });
+    }
+
+    pub(super) fn end_task(&mut self, app: ResourceId, number: u64, phase: TaskPhase) {
+        let Some(task) = self.app_status(app).tasks.get_mut(&number).filter(|task| !task.has_ended()) else {
+            return;
+        };
+        let failure = match &phase {
+            TaskPhase::Failed { why, .. } => Some(why.clone()),
+            TaskPhase::Pending | TaskPhase::Running | TaskPhase::Succeeded => None,
+        };
+        task.phase = phase;
+        // Cron jobs that succeed every minute would push all other events out.
+        if failure.is_some() || task.cron.is_none() {
+            self.app_event(app, AppEvent::TaskEnded { task: number, failure });
+        }
+    }
+
+    /// An application in the trash has its releases, and no instances. One that is restored starts its live release.
+    pub(super) fn settle_app_in_trash(&mut self, id: ResourceId) {
+        if !self.state.is_trashed(Subject::Resource(key_of(id))) {
+            return self.change_app(id);
+        }
+        self.remove_instances(id);
+        let status = self.app_status(id);
+        if let Some(release) = status.next.take().and_then(|next| status.releases.get_mut(&next)) {
+            release.phase = ReleasePhase::Cancelled;
+        }
+        for task in status.tasks.values_mut().filter(|task| !task.has_ended()) {
+            task.phase = TaskPhase::Failed { why: "the application was deleted".into(), exit_code: None };
+        }
+    }
+
+    /// Its record goes in a moment. The scheduler deletes its archives.
+    pub(super) fn end_app(&mut self, id: ResourceId) {
+        self.remove_instances(id);
+        self.state.apps.statuses.remove(&id);
+    }
+
+    fn remove_instances(&mut self, app: ResourceId) {
+        let epochs: Vec<Epoch> = self.app_status(app).instances.keys().copied().collect();
+        epochs.into_iter().for_each(|epoch| self.remove_instance(InstanceKey { app, epoch }));
+    }
+}
+
+/// Takes a release that has its code past the build, and past the release command if that has succeeded before with the
+/// same code and databases. So a restart and a rollback run no migration.
+pub(super) fn advance(status: &mut AppStatus, number: u64) {
+    let Some(release) = status.releases.get(&number).filter(|release| release.code.is_some()) else { return };
+    let own = &release.template;
+    let databases =
+        |it: &Template| it.databases.values().map(|it| (it.database, it.schema.clone())).collect::<Vec<_>>();
+    let has_run = status.releases.values().filter(|other| other.phase.was_live()).any(|other| {
+        let other = &other.template;
+        other.package == own.package
+            && other.program.release_command == own.program.release_command
+            && databases(other) == databases(own)
+    });
+    let is_due = own.program.release_command.is_some() && !has_run;
+    status.releases.get_mut(&number).expect(KNOWN).phase =
+        if is_due { ReleasePhase::Preparing } else { ReleasePhase::Starting };
+}
+
+/// Forgets the oldest releases, and of those first the ones that were never live.
+pub(super) fn prune_releases(status: &mut AppStatus) {
+    while status.releases.len() > RELEASES_KEPT {
+        let last = status.releases.keys().next_back().copied();
+        let is_needed = |number: u64| {
+            [status.live, status.next, last].contains(&Some(number))
+                || status.instances.values().any(|instance| instance.release == number)
+        };
+        let spare = status.releases.iter().filter(|(number, _)| !is_needed(**number));
+        let Some((number, _)) = spare.min_by_key(|(number, it)| (it.phase.was_live(), **number)) else {
+            return;
+        };
+        let number = *number;
+        status.releases.remove(&number);
+    }
+}

@@ -1,0 +1,191 @@
+//! The instances of an application: their placement, what their nodes report, and their end.
+
+use std::{collections::BTreeSet, sync::Arc};
+
+use scp_model::{
+    Epoch, Kind, Name, NodeId, Rejection, ResourceId, ResourceKey, Unit,
+    app::{
+        InstanceKey,
+        order::{InstanceFact, InstanceRun},
+        status::{AppEvent, Failures, Instance, Job, ReleasePhase, TaskPhase},
+    },
+    command::CreateArchive,
+    image::{ImageContent, Visibility},
+    network::spec::Port,
+    resource::Spec,
+};
+
+use super::{
+    Change,
+    app::{KNOWN, advance, prune_releases},
+    check::clipped,
+    connect::derived_id,
+};
+use crate::{apps::takes_of_instance, limits::MESSAGE_BYTES_MAX};
+
+impl Change<'_> {
+    /// This command's index is the instance's epoch. An instance that gets no port has failed, and says why.
+    pub(super) fn place_instance(&mut self, app: ResourceId, number: u64, job: Job, node: NodeId) {
+        let (key, now) = (InstanceKey { app, epoch: Epoch(self.index) }, self.now());
+        let port = self.whole(|change| change.make_port(key, job));
+        let status = self.app_status(app);
+        let release = status.releases.get(&number).expect(KNOWN);
+        let takes = takes_of_instance(&release.template, job);
+        let code = release.code.unwrap_or(release.template.package);
+        let instance = Instance {
+            node,
+            release: number,
+            job,
+            takes,
+            archives: std::iter::once(code).chain(release.root.filter(|root| *root != code)).collect(),
+            port: port.as_ref().ok().copied(),
+            run: InstanceRun::Starting,
+            since: now,
+            placed_at: now,
+            draining_since: None,
+        };
+        status.instances.insert(key.epoch, instance);
+        let task = match job {
+            Job::Task(number) => status.tasks.get_mut(&number),
+            Job::Web(_) | Job::Build | Job::Release => None,
+        };
+        match task {
+            Some(task) => (task.phase, task.epoch) = (TaskPhase::Running, Some(key.epoch)),
+            None => self.app_event(app, AppEvent::InstancePlaced { job, release: number, node }),
+        }
+        self.settle_on(Unit::Instance(key), node, takes);
+        match port {
+            Ok(port) => drop(self.state.derived.instance_ports.insert(port, key)),
+            Err(why) => self.fail_instance(key, &format!("it has no port on its network: {why}"), None),
+        }
+    }
+
+    fn make_port(&mut self, key: InstanceKey, job: Job) -> Result<ResourceId, Rejection> {
+        let app = self.state.app(key.app).expect(KNOWN);
+        let (project, network) = app.resource.project.zip(app.spec.network).expect("an application has both");
+        let id = derived_id(key.app.0, &format!("port {}", key.epoch.0));
+        let name = Name::new(format!("{}-{}", app.resource.name, job.label().replace('.', "-")));
+        let name = name.unwrap_or_else(|_| app.resource.name.clone());
+        let groups = app.spec.groups.clone().unwrap_or_default();
+        let port = Port { network, vm: None, mac: None, addresses: BTreeSet::new(), groups };
+        if self.state.resources.contains_key(&ResourceKey { kind: Kind::Port, id }) {
+            return Err(super::check::invalid("id", "another port has it"));
+        }
+        self.make(id, project, &name, Spec::Port(port), None).map(|()| id)
+    }
+
+    /// Its node is to remove it.
+    pub(super) fn remove_instance(&mut self, key: InstanceKey) {
+        let Some(Instance { node, takes, port, .. }) = self.state.instance(key).cloned() else { return };
+        self.evict(Unit::Instance(key), node, key.epoch, takes);
+        let status = self.app_status(key.app);
+        status.instances.remove(&key.epoch);
+        prune_releases(status);
+        if let Some(id) = port {
+            self.state.derived.instance_ports.remove(&id);
+            self.drop_resource(ResourceKey { kind: Kind::Port, id });
+        }
+    }
+
+    /// Its node is lost or it has taken too long. A web instance or a build on a lost node is simply placed again.
+    pub(super) fn abandon_instance(&mut self, key: InstanceKey, why: &str) {
+        let Some(Instance { node, job, .. }) = self.state.instance(key).cloned() else { return };
+        let is_up = self.state.nodes.get(&node).is_some_and(|node| node.is_up());
+        if is_up || matches!(job, Job::Release | Job::Task(_)) {
+            return self.fail_instance(key, why, None);
+        }
+        self.app_event(key.app, AppEvent::InstanceFailed { job, node, why: clipped(why, MESSAGE_BYTES_MAX) });
+        self.remove_instance(key);
+    }
+
+    fn fail_instance(&mut self, key: InstanceKey, why: &str, exit_code: Option<i32>) {
+        let Some(Instance { node, job, release, .. }) = self.state.instance(key).cloned() else { return };
+        let (why, now) = (clipped(why, MESSAGE_BYTES_MAX), self.now());
+        let status = self.app_status(key.app);
+        if matches!(job, Job::Web(_)) && status.live == Some(release) {
+            // It stays until its pause is over.
+            let count = status.failures.as_ref().map_or(1, |failures| failures.count.saturating_add(1));
+            status.failures = Some(Failures { count, node, why: why.clone() });
+            let instance = status.instances.get_mut(&key.epoch).expect(KNOWN);
+            (instance.run, instance.since) = (InstanceRun::Failed { why: why.clone(), exit_code }, now);
+            return self.app_event(key.app, AppEvent::InstanceFailed { job, node, why });
+        }
+        self.remove_instance(key);
+        match job {
+            Job::Web(_) => {
+                self.fail_release(key.app, release, format!("{} did not start: {why}", job.label()))
+            }
+            Job::Build => self.fail_release(key.app, release, format!("the build failed: {why}")),
+            Job::Release => self.fail_release(key.app, release, format!("the release command failed: {why}")),
+            Job::Task(number) => self.fail_task(key.app, number, &why, exit_code),
+        }
+    }
+
+    pub(super) fn instance_seen(&mut self, node: NodeId, fact: &InstanceFact) {
+        let key = fact.key;
+        let known = self.state.instance(key).filter(|it| it.node == node && it.is_news(&fact.run)).cloned();
+        let Some(Instance { job, release, run: before, .. }) = known else { return };
+        match (&fact.run, job) {
+            (InstanceRun::Failed { why, exit_code }, _) => self.fail_instance(key, why, *exit_code),
+            (InstanceRun::Succeeded, Job::Release) => {
+                self.remove_instance(key);
+                let status = self.app_status(key.app);
+                if status.next == Some(release) {
+                    status.releases.get_mut(&release).expect(KNOWN).phase = ReleasePhase::Starting;
+                }
+            }
+            (InstanceRun::Succeeded, Job::Task(number)) => {
+                self.remove_instance(key);
+                self.end_task(key.app, number, TaskPhase::Succeeded);
+            }
+            (InstanceRun::Unhealthy(why), Job::Web(_)) => {
+                let why = clipped(why, MESSAGE_BYTES_MAX);
+                if !matches!(before, InstanceRun::Unhealthy(_)) {
+                    self.app_event(key.app, AppEvent::InstanceUnhealthy { job, node, why: why.clone() });
+                }
+                self.set_run(key, InstanceRun::Unhealthy(why));
+            }
+            (run @ (InstanceRun::Healthy(_) | InstanceRun::Starting), Job::Web(_)) => {
+                self.set_run(key, run.clone())
+            }
+            _ => {}
+        }
+    }
+
+    fn set_run(&mut self, key: InstanceKey, run: InstanceRun) {
+        let now = self.now();
+        let status = Arc::make_mut(self.state.apps.statuses.get_mut(&key.app).expect(KNOWN));
+        let instance = status.instances.get_mut(&key.epoch).expect(KNOWN);
+        if instance.run == InstanceRun::Starting && matches!(run, InstanceRun::Healthy(_)) {
+            status.failures = None;
+        }
+        // Another cause does not shorten the time for which it has been unhealthy.
+        if !matches!((&instance.run, &run), (InstanceRun::Unhealthy(_), InstanceRun::Unhealthy(_))) {
+            instance.since = now;
+        }
+        instance.run = run;
+    }
+
+    pub(super) fn build_stored(&mut self, node: NodeId, key: InstanceKey, content: &ImageContent) {
+        let build = self.state.instance(key).filter(|it| it.node == node && it.job == Job::Build);
+        let Some(number) = build.map(|build| build.release) else { return };
+        let resource = self.state.app(key.app).expect(KNOWN).resource;
+        let archive = CreateArchive {
+            id: key.archive(),
+            project: resource.project.expect("an application has a project"),
+            name: resource.name.clone(),
+            visibility: Visibility::Private,
+            content: content.clone(),
+            held_by: node,
+        };
+        if let Err(why) = self.create_archive(&archive) {
+            return self.fail_instance(key, &format!("its result cannot be stored: {why}"), None);
+        }
+        let status = self.app_status(key.app);
+        status.releases.get_mut(&number).expect(KNOWN).code = Some(archive.id);
+        if status.next == Some(number) {
+            advance(status, number);
+        }
+        self.remove_instance(key);
+    }
+}

@@ -1,0 +1,140 @@
+//! The scheduler's steps for an application, checked again against the state at their place in the log.
+//!
+//! # Guarantees
+//! - No step takes the last healthy instance from a running application, whatever was planned.
+//! - A release becomes live only with a healthy instance on a node that is up.
+
+use scp_model::{
+    Epoch, Name, NodeId, Timestamp,
+    app::{
+        InstanceKey,
+        order::InstanceRun,
+        status::{AppEvent, Job, ReleasePhase, TaskPhase},
+    },
+    command::{AppStep, StepApp},
+    sandbox::Power,
+};
+
+use super::{
+    Change, Effect, Verdict,
+    app::KNOWN,
+    check::{stale, unfit},
+};
+use crate::{
+    State,
+    apps::{AppRecord, takes_of_instance},
+    feasibility::{self, Room},
+    limits::TASKS_ACTIVE_MAX,
+};
+
+impl Effect for StepApp {
+    fn apply(&self, change: &mut Change<'_>) -> Verdict {
+        let (id, state) = (self.app, &*change.state);
+        let app = state.app(id).filter(|app| !app.resource.is_trashed() && app.status.revision == self.basis);
+        let app = app.ok_or_else(|| stale("the application has changed meanwhile"))?;
+        check(state, app, &self.step)?;
+        let (key, now) = (|epoch: Epoch| InstanceKey { app: id, epoch }, change.now());
+        match &self.step {
+            AppStep::Place { release, job, node } => change.place_instance(id, *release, *job, *node),
+            AppStep::Drain(epoch) => {
+                change
+                    .app_status(id)
+                    .instances
+                    .get_mut(epoch)
+                    .expect(KNOWN)
+                    .draining_since
+                    .get_or_insert(now);
+            }
+            AppStep::Remove(epoch) => change.remove_instance(key(*epoch)),
+            AppStep::Abandon { epoch, why } => change.abandon_instance(key(*epoch), why),
+            AppStep::Promote => promote(change, self),
+            AppStep::Scale(instances) => {
+                let status = change.app_status(id);
+                (status.wanted, status.scaled_at) = (*instances, now);
+                change.app_event(id, AppEvent::Scaled { instances: *instances });
+            }
+            AppStep::RunCron { job, due } => run_cron(change, self, job, *due),
+        }
+        Ok(())
+    }
+}
+
+fn check(state: &State, app: AppRecord<'_>, step: &AppStep) -> Verdict {
+    let AppRecord { spec, status, .. } = app;
+    let is_up = |node: NodeId| state.nodes.get(&node).is_some_and(|node| node.is_up());
+    let serving = |release: Option<u64>| {
+        let all = release.into_iter().flat_map(|release| status.web_of(release));
+        all.filter(|(_, it)| it.is_healthy() && is_up(it.node))
+            .map(|(epoch, _)| epoch)
+            .collect::<Vec<Epoch>>()
+    };
+    let is_guarded = !scp_mutant::on("last-instance-unguarded");
+    let holds = match step {
+        AppStep::Place { release, job, node } => return may_place(state, app, *release, *job, *node),
+        AppStep::Drain(epoch) => {
+            let is_last = spec.power == Power::Running && serving(status.live) == [*epoch];
+            status.instances.get(epoch).is_some_and(|it| it.is_web()) && !(is_last && is_guarded)
+        }
+        AppStep::Remove(epoch) => status.instances.get(epoch).is_some_and(|it| match it.job {
+            Job::Web(_) => it.draining_since.is_some() || matches!(it.run, InstanceRun::Failed { .. }),
+            Job::Build => true,
+            Job::Release | Job::Task(_) => false,
+        }),
+        AppStep::Abandon { epoch, .. } => {
+            status.instances.get(epoch).is_some_and(|it| !is_up(it.node) || it.run == InstanceRun::Starting)
+        }
+        AppStep::Promote => status.next.is_some() && (!serving(status.next).is_empty() || !is_guarded),
+        AppStep::Scale(instances) => (spec.scale.min..=spec.scale.max).contains(instances),
+        AppStep::RunCron { job, due } => status.cron_handled.get(job).is_some_and(|handled| handled < due),
+    };
+    if holds { Ok(()) } else { Err(stale("the application's instances have changed meanwhile")) }
+}
+
+fn may_place(state: &State, app: AppRecord<'_>, number: u64, job: Job, node: NodeId) -> Verdict {
+    let status = app.status;
+    let release = status.releases.get(&number).ok_or_else(|| stale("the release is gone"))?;
+    let is_placed = |job: Job| status.instances.values().any(|it| it.job == job && it.release == number);
+    let is_due = match job {
+        Job::Web(_) => matches!(release.phase, ReleasePhase::Starting | ReleasePhase::Live),
+        Job::Build => release.phase == ReleasePhase::Building && !is_placed(job),
+        Job::Release => release.phase == ReleasePhase::Preparing && !is_placed(job),
+        Job::Task(task) => {
+            release.phase == ReleasePhase::Live
+                && status.tasks.get(&task).is_some_and(|it| it.phase == TaskPhase::Pending)
+        }
+    };
+    let node = state.nodes.get(&node).filter(|_| is_due).ok_or_else(|| stale("no such instance is due"))?;
+    let (template, room) = (&release.template, Room::of(state, node));
+    let needs = takes_of_instance(template, job);
+    match feasibility::obstacle_of_instance(state, app.resource.id, &template.program, needs, node, room) {
+        Some(obstacle) => Err(unfit(format!("app {}", app.resource.name), node, obstacle)),
+        None => Ok(()),
+    }
+}
+
+fn promote(change: &mut Change<'_>, step: &StepApp) {
+    let now = change.now();
+    let status = change.app_status(step.app);
+    let Some(release) = status.next.take() else { return };
+    if let Some(former) = status.live.replace(release).and_then(|former| status.releases.get_mut(&former)) {
+        former.phase = ReleasePhase::Retired;
+    }
+    status.releases.get_mut(&release).expect(KNOWN).phase = ReleasePhase::Live;
+    (status.failures, status.scaled_at) = (None, now);
+    for old in status.instances.values_mut().filter(|it| it.is_web() && it.release != release) {
+        old.draining_since.get_or_insert(now);
+    }
+    change.app_event(step.app, AppEvent::ReleaseLive { release });
+}
+
+fn run_cron(change: &mut Change<'_>, step: &StepApp, job: &Name, due: Timestamp) {
+    let app = change.state.app(step.app).expect(KNOWN);
+    let active: Vec<_> = app.status.tasks.values().filter(|task| !task.has_ended()).collect();
+    let is_busy =
+        active.len() >= TASKS_ACTIVE_MAX || active.iter().any(|task| task.cron.as_ref() == Some(job));
+    let command = app.spec.cron.get(job).filter(|_| !is_busy).map(|job| job.command.clone());
+    change.app_status(step.app).cron_handled.insert(job.clone(), due);
+    if let Some(command) = command {
+        change.add_task(step.app, None, Some(job.clone()), command, false);
+    }
+}

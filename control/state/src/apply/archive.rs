@@ -1,0 +1,87 @@
+//! Archives: packages, results of builds and runtimes, which are stored and replicated as images are.
+
+use scp_model::{
+    ImageId, ProjectId, Rejection, Subject,
+    command::{CreateArchive, DeleteArchive},
+    holding::Holding,
+    image::{Image, ReplicaStatus},
+};
+
+use super::{
+    Change, Effect, Verdict,
+    check::{invalid, room_for, stale, unfit},
+};
+use crate::{
+    derived, feasibility,
+    limits::{ARCHIVE_BYTES_MAX, ARCHIVES_UNUSED_MAX, IMAGES_MAX},
+};
+
+impl Effect for CreateArchive {
+    fn apply(&self, change: &mut Change<'_>) -> Verdict {
+        let state = &*change.state;
+        if !state.compute.images.contains_key(&self.id) {
+            let used = state.archives_in_use();
+            let own = state.compute.images.values().filter(|it| it.is_archive && it.project == self.project);
+            room_for(
+                "unused packages",
+                own.filter(|it| !used.contains(&it.id)).count(),
+                ARCHIVES_UNUSED_MAX,
+            )?;
+        }
+        change.create_archive(self)
+    }
+}
+
+impl Effect for DeleteArchive {
+    fn apply(&self, change: &mut Change<'_>) -> Verdict {
+        let is_archive = change.state.compute.images.get(&self.id).is_some_and(|image| image.is_archive);
+        if !is_archive || change.state.archives_in_use().contains(&self.id) {
+            return Err(stale("it is gone, or in use"));
+        }
+        change.forget_image(self.id);
+        Ok(())
+    }
+}
+
+impl Change<'_> {
+    pub(super) fn create_archive(&mut self, asked: &CreateArchive) -> Verdict {
+        let CreateArchive { id, project, name, visibility, content, held_by } = asked.clone();
+        if let Some(there) = self.state.compute.images.get(&id) {
+            let is_same = there.is_archive && there.project == project && there.content == content;
+            return if is_same { Ok(()) } else { Err(Rejection::IdTaken { subject: Subject::Image(id) }) };
+        }
+        if !(1..=ARCHIVE_BYTES_MAX).contains(&content.size_bytes) {
+            return Err(invalid("package", format!("has 1 to {ARCHIVE_BYTES_MAX} bytes, compressed")));
+        }
+        self.state.known_project(project)?;
+        let node = self.state.known_node(held_by)?;
+        if let Some(obstacle) = feasibility::ban_of_new_image(self.state, project, visibility, node) {
+            return Err(unfit(format!("the package of {name}"), node, obstacle));
+        }
+        room_for("images", self.state.compute.images.len(), IMAGES_MAX)?;
+        let archive = Image {
+            id,
+            name,
+            project,
+            visibility,
+            content,
+            replicas: [(held_by, ReplicaStatus::Held)].into(),
+            created_at: self.now(),
+            snapshot: None,
+            is_deleted: true,
+            is_archive: true,
+        };
+        self.state.compute.images.insert(id, archive);
+        self.state.begin_holding(Holding::Image(id), held_by);
+        derived::settle_copy(self.state, id, held_by);
+        Ok(())
+    }
+
+    /// A former runtime that other projects' releases still use stays until they are gone.
+    pub(super) fn drop_archives_of(&mut self, project: ProjectId) {
+        let used = self.state.archives_in_use();
+        let own = self.state.compute.images.values().filter(|it| it.is_archive && it.project == project);
+        let unused: Vec<ImageId> = own.map(|it| it.id).filter(|id| !used.contains(id)).collect();
+        unused.into_iter().for_each(|id| self.forget_image(id));
+    }
+}

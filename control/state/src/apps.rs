@@ -1,0 +1,126 @@
+//! Queries of applications, shares and the router.
+
+use std::{collections::BTreeSet, sync::LazyLock};
+
+use scp_model::{
+    ImageId, Kind, ResourceId, ResourceKey, Resources,
+    app::{
+        App, InstanceKey, Template,
+        settings::AppSettings,
+        status::{AppStatus, Instance, Job},
+    },
+    network::spec::Port,
+    resource::{Of, Resource},
+    site::{Certificate, LoadBalancer, Route, Site},
+    vm::Vm,
+    volume::Volume,
+};
+
+use crate::State;
+
+/// Compilers and package managers need more than most applications, in MiB.
+const BUILD_MEMORY_MIB: u64 = 1024;
+
+/// What an instance of a release takes of its node.
+pub fn takes_of_instance(template: &Template, job: Job) -> Resources {
+    let least = if job == Job::Build { BUILD_MEMORY_MIB } else { 0 };
+    Resources { memory_mib: template.memory_mib.max(least), ..Resources::default() }
+}
+
+/// An application with what is asked for, and what there is.
+#[derive(Debug, Clone, Copy)]
+pub struct AppRecord<'a> {
+    pub resource: &'a Resource,
+    pub spec: &'a App,
+    pub status: &'a AppStatus,
+}
+
+impl State {
+    /// One in use, or in the trash.
+    pub fn app(&self, id: ResourceId) -> Option<AppRecord<'_>> {
+        let resource = self.resources.get(&ResourceKey { kind: Kind::App, id })?;
+        Some(AppRecord { resource, spec: App::of(&resource.spec)?, status: self.apps.statuses.get(&id)? })
+    }
+
+    /// Those in use.
+    pub fn apps(&self) -> impl Iterator<Item = AppRecord<'_>> {
+        self.resources_of(Kind::App).filter_map(|resource| self.app(resource.id))
+    }
+
+    pub fn instance(&self, key: InstanceKey) -> Option<&Instance> {
+        self.apps.statuses.get(&key.app)?.instances.get(&key.epoch)
+    }
+
+    /// The city's settings, or the defaults.
+    pub fn app_settings(&self) -> &AppSettings {
+        static DEFAULT: LazyLock<AppSettings> = LazyLock::new(AppSettings::default);
+        self.spec_of::<AppSettings>(AppSettings::ID).unwrap_or(&DEFAULT)
+    }
+
+    /// Where a site answers: its own routes first, and then its name below the city's domain.
+    pub fn routes_of(&self, site: &Site) -> Vec<Route> {
+        let domain = &self.app_settings().domain;
+        let own = site
+            .subdomain
+            .iter()
+            .map(|label| Route { host: format!("{label}.{domain}"), path: String::new() });
+        site.routes.iter().cloned().chain(own).collect()
+    }
+
+    /// The resources that have taken a host name, each with its route's path; a certificate has none.
+    pub fn takers_of<'a>(&'a self, host: &'a str) -> impl Iterator<Item = (Option<&'a str>, &'a Resource)> {
+        let least = ResourceKey { kind: Kind::ALL[0], id: ResourceId::from_u128(0) };
+        let all = self.derived.resources.hosts.range((host.to_owned(), None, least)..);
+        let all = all.take_while(move |(of, ..)| of == host);
+        all.filter_map(|(_, path, key)| Some((path.as_deref(), &**self.resources.get(key)?)))
+    }
+
+    pub fn certificate_of<'a>(&'a self, host: &'a str) -> Option<(&'a Resource, &'a Certificate)> {
+        self.takers_of(host).find_map(|(_, resource)| Some((resource, Certificate::of(&resource.spec)?)))
+    }
+
+    /// The archives that applications, those in the trash included, and the city's settings refer to.
+    pub fn archives_in_use(&self) -> BTreeSet<ImageId> {
+        let mut used: BTreeSet<ImageId> =
+            self.app_settings().roots.values().map(|root| root.archive).collect();
+        for (id, status) in &self.apps.statuses {
+            used.extend(self.spec_of::<App>(*id).map(|app| app.template.package));
+            for release in status.releases.values() {
+                used.extend(
+                    [Some(release.template.package), release.code, release.root].into_iter().flatten(),
+                );
+            }
+        }
+        used
+    }
+
+    /// Whether a volume is a share that is to be served.
+    pub fn is_share_in_use(&self, id: ResourceId) -> bool {
+        let resource =
+            self.resources.get(&ResourceKey { kind: Kind::Volume, id }).filter(|it| !it.is_trashed());
+        resource.and_then(|it| Volume::of(&it.spec)).is_some_and(|volume| volume.share.is_some())
+    }
+
+    /// The members of a load balancer.
+    pub fn balanced_vms<'a>(&'a self, resource: &Resource, balancer: &'a LoadBalancer) -> Vec<&'a Vm> {
+        let is_selected = |vm: &&Vm| {
+            let labels = self.tenancy.labels.get(&scp_model::Subject::Vm(vm.id));
+            labels.is_some_and(|labels| {
+                balancer.selector.iter().all(|(key, value)| labels.get(key) == Some(value))
+            })
+        };
+        let mut members: Vec<&Vm> =
+            balancer.members.iter().filter_map(|id| self.compute.vms.get(id)).collect();
+        if !balancer.selector.is_empty() {
+            let others = self.compute.vms.values().filter(|vm| !balancer.members.contains(&vm.id));
+            members.extend(others.filter(is_selected));
+        }
+        members.retain(|vm| Some(vm.spec.project) == resource.project && !vm.is_deleting());
+        members
+    }
+
+    /// The port of an instance.
+    pub fn port_of_instance(&self, instance: &Instance) -> Option<(ResourceId, &Port)> {
+        instance.port.and_then(|id| Some((id, self.spec_of::<Port>(id)?)))
+    }
+}

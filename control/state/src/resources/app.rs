@@ -1,0 +1,182 @@
+//! What an application may be.
+
+use std::collections::BTreeSet;
+
+use scp_model::{
+    Kind, ProjectId, Rejection, ResourceKey, Resources, Subject,
+    app::{App, INSTANCES_MAX, Program, Scale, Template, cron::Schedule},
+    control_character,
+    database::Database,
+    resource::Spec,
+    site::check_url_path,
+};
+
+use super::{Draft, invalid, quota_suffices, restored::has, site};
+use crate::{
+    State,
+    limits::{COMMAND_BYTES_MAX, CRON_JOBS_MAX, RELEASES_MAX, TEMPLATE_BYTES_MAX},
+};
+
+/// In MiB: a web server with one process, and a large Java heap.
+const MEMORY_MIB: std::ops::RangeInclusive<u64> = 64..=65_536;
+const VCPUS: std::ops::RangeInclusive<u64> = 1..=64;
+const MOUNTS_MAX: usize = 32;
+
+pub(super) fn app(state: &State, draft: &Draft<'_>, asked: App) -> Result<App, Rejection> {
+    let before = draft.own::<App>();
+    let Scale { min, max } = asked.scale;
+    if !(1..=max).contains(&min) || max > INSTANCES_MAX {
+        let why = format!("are from 1 to {INSTANCES_MAX}, and the minimum is at most the maximum");
+        return Err(invalid("instances", why));
+    }
+    if before.is_none_or(|before| before.template != asked.template) {
+        template(state, draft.project, &asked.template)?;
+        if state.apps.statuses.get(&draft.id).is_some_and(|status| status.releases.len() >= RELEASES_MAX) {
+            return Err(invalid("template", "too many releases are still draining: try again in a minute"));
+        }
+    }
+    cron(&asked)?;
+    let network = before.and_then(|before| before.network).or(asked.network);
+    if asked.network.is_some_and(|asked| Some(asked) != network) {
+        return Err(invalid("network", "cannot change: push the package as another application"));
+    }
+    let groups = asked.groups.clone().or_else(|| before.and_then(|before| before.groups.clone()));
+    let key = ResourceKey { kind: Kind::App, id: draft.id };
+    let site = site::site(state, key, draft, before.map(|before| &before.site), asked.site.clone())?;
+    quota_suffices(state, draft.project, takes(&asked).minus(before.map(takes).unwrap_or_default()))?;
+    Ok(App { network, groups, site, ..asked })
+}
+
+/// What a project's quota counts. The further instances of a rollout, builds and tasks do not count.
+pub(super) fn takes(app: &App) -> Resources {
+    Resources {
+        memory_mib: app.template.memory_mib.saturating_mul(app.scale.max.into()),
+        ..Resources::default()
+    }
+}
+
+/// An application as it returns from the trash: without the host names that others have taken meanwhile.
+pub(super) fn restored(
+    state: &State,
+    key: ResourceKey,
+    project: ProjectId,
+    mut app: App,
+) -> Result<App, Rejection> {
+    let used = Spec::App(app.clone()).uses();
+    if let Some(gone) = used.into_iter().find(|used| !has(state, project, used.kind, used.id)) {
+        let (word, name) = (gone.kind.word(), state.name_of(Subject::Resource(gone)));
+        return Err(match name {
+            Some(name) => invalid(word, format!("{name} is in the trash too: scpctl trash restore {name}")),
+            None => invalid(word, "that the application used is deleted: push the package again"),
+        });
+    }
+    app.site = site::restored(state, key, project, app.site);
+    Ok(app)
+}
+
+fn template(state: &State, project: Option<ProjectId>, asked: &Template) -> Result<(), Rejection> {
+    let package = state.compute.images.get(&asked.package);
+    if !package.is_some_and(|it| it.is_archive && Some(it.project) == project) {
+        return Err(invalid("package", "was not uploaded to this project, or has expired: push it again"));
+    }
+    for (field, range, value) in [("memory_mib", MEMORY_MIB, asked.memory_mib), ("vcpus", VCPUS, asked.vcpus)]
+    {
+        if !range.contains(&value) {
+            return Err(invalid(
+                field,
+                format!("{value} is not within {} to {}", range.start(), range.end()),
+            ));
+        }
+    }
+    if scp_codec::to_payload(asked).map_or(true, |bytes| bytes.len() > TEMPLATE_BYTES_MAX) {
+        return Err(invalid(
+            "env",
+            format!("and the other settings have more than {TEMPLATE_BYTES_MAX} bytes"),
+        ));
+    }
+    let is_variable = |name: &str| {
+        name.starts_with(|c: char| c.is_ascii_alphabetic() || c == '_')
+            && name.chars().all(|c| c.is_ascii_alphanumeric() || "_.-".contains(c))
+    };
+    if let Some((name, _)) = asked.env.iter().find(|(name, value)| !is_variable(name) || value.contains('\0'))
+    {
+        return Err(invalid(
+            "env",
+            format!("{name:?} is not a variable such as SITE_NAME, or its value has a NUL"),
+        ));
+    }
+    program(state, &asked.program)?;
+    for (engine, binding) in &asked.databases {
+        let database = state.spec_of::<Database>(binding.database);
+        if database.is_none_or(|database| database.engine != *engine) {
+            return Err(invalid("databases", format!("the bound database is not {}", engine.product())));
+        }
+    }
+    mounts(state, asked)
+}
+
+fn program(state: &State, asked: &Program) -> Result<(), Rejection> {
+    if let Some(root) = asked.root.as_ref().filter(|root| !state.app_settings().roots.contains_key(*root)) {
+        let why = format!(
+            "{root} is not installed in this city; an administrator adds it: scpctl app runtime add {root}"
+        );
+        return Err(invalid("runtime", why));
+    }
+    let mut url_paths = asked.static_dirs.keys().filter(|path| *path != "/").chain([&asked.prefix]);
+    url_paths
+        .try_for_each(|path| check_url_path(path.trim_end_matches('/')))
+        .map_err(|why| invalid("prefix", why))?;
+    let mut directories = asked.static_dirs.values().chain(&asked.writable).chain([&asked.document_root]);
+    directories.try_for_each(|path| directory("directories", path))?;
+    let mut settings = asked.php_settings.iter().flat_map(|(name, value)| [name, value]);
+    if settings.any(|text| control_character(text).is_some()) {
+        return Err(invalid("php", "settings have one line each"));
+    }
+    match (1..=3600).contains(&asked.health.timeout_s) {
+        true => Ok(()),
+        false => Err(invalid("health_timeout_s", "is from 1 to 3600")),
+    }
+}
+
+fn mounts(state: &State, asked: &Template) -> Result<(), Rejection> {
+    if asked.mounts.len() > MOUNTS_MAX {
+        return Err(Rejection::LimitReached { what: "shared directories".into(), limit: MOUNTS_MAX as u64 });
+    }
+    let mut paths = BTreeSet::new();
+    for mount in &asked.mounts {
+        directory("mounts", &mount.path).and_then(|()| directory("mounts", &mount.directory))?;
+        if matches!(mount.path.as_str(), "" | "/")
+            || mount.directory.starts_with('/')
+            || !paths.insert(&mount.path)
+        {
+            return Err(invalid("mounts", format!("{:?} must be one directory, named once", mount.path)));
+        }
+        if !state.is_share_in_use(mount.share) {
+            return Err(invalid("mounts", format!("{} is on a volume that is not a share", mount.path)));
+        }
+    }
+    Ok(())
+}
+
+fn directory(field: &str, path: &str) -> Result<(), Rejection> {
+    match control_character(path).is_some() || path.split('/').any(|part| part == "..") {
+        true => Err(invalid(field, format!("{path:?} has \"..\" or a control character"))),
+        false => Ok(()),
+    }
+}
+
+fn cron(asked: &App) -> Result<(), Rejection> {
+    if asked.cron.len() > CRON_JOBS_MAX {
+        return Err(Rejection::LimitReached { what: "cron jobs".into(), limit: CRON_JOBS_MAX as u64 });
+    }
+    for job in asked.cron.values() {
+        if job.schedule.len() > 200 {
+            return Err(invalid("schedule", "has more than 200 bytes"));
+        }
+        job.schedule.parse::<Schedule>().map_err(|why| invalid("schedule", why))?;
+        if !(1..=COMMAND_BYTES_MAX).contains(&job.command.len()) {
+            return Err(invalid("command", format!("has 1 to {COMMAND_BYTES_MAX} bytes")));
+        }
+    }
+    Ok(())
+}

@@ -1,0 +1,71 @@
+//! What the city's settings for applications may be.
+
+use scp_model::{Rejection, app::settings::AppSettings, site::check_host};
+
+use super::{
+    Draft,
+    external::{external_with_room, free_address},
+    invalid,
+    site::{is_below, is_port_taken, issued_fits},
+};
+use crate::State;
+
+/// With a certificate, its key and the root of an ACME directory.
+const BYTES_MAX: usize = 160 << 10;
+
+pub(super) fn settings(
+    state: &State,
+    draft: &Draft<'_>,
+    asked: AppSettings,
+) -> Result<AppSettings, Rejection> {
+    let before = state.app_settings();
+    if draft.id != AppSettings::ID {
+        return Err(invalid("id", "a city has one set of settings"));
+    }
+    check_host(&asked.domain).map_err(|why| invalid("domain", why))?;
+    let mut hosts = state.derived.resources.hosts.iter().map(|(host, ..)| host);
+    if let Some(host) = hosts.find(|host| is_below(host, &asked.domain)) {
+        return Err(invalid(
+            "domain",
+            format!("a project uses {host}, and the city assigns all names below its domain"),
+        ));
+    }
+    for (port, former) in [(asked.http_port, before.http_port), (asked.https_port, before.https_port)] {
+        if port != former && is_port_taken(state, port) || asked.http_port == asked.https_port {
+            return Err(invalid("port", format!("{port} is in use")));
+        }
+    }
+    asked.wildcard.iter().try_for_each(issued_fits)?;
+    if scp_codec::to_payload(&asked).map_or(true, |bytes| bytes.len() > BYTES_MAX) {
+        return Err(invalid("settings", format!("have more than {BYTES_MAX} bytes")));
+    }
+    roots(state, &asked)?;
+    let address = match asked.address {
+        _ if !asked.wants_address => None,
+        Some(address) if Some(address) == before.address => Some(address),
+        Some((external, address)) => Some((external, free_address(state, external, Some(address))?)),
+        None => before.address.or_else(|| {
+            let external = external_with_room(state).ok()?;
+            Some((external, free_address(state, external, None).ok()?))
+        }),
+    };
+    Ok(AppSettings { address, ..asked })
+}
+
+fn roots(state: &State, asked: &AppSettings) -> Result<(), Rejection> {
+    for (name, root) in &asked.roots {
+        if !state.compute.images.get(&root.archive).is_some_and(|image| image.is_archive) {
+            return Err(invalid(
+                "runtime",
+                format!("the archive of {name} was not uploaded, or has expired"),
+            ));
+        }
+    }
+    for app in state.apps() {
+        let root = app.spec.template.program.root.as_ref().filter(|root| !asked.roots.contains_key(*root));
+        if let Some(root) = root.filter(|root| state.app_settings().roots.contains_key(*root)) {
+            return Err(invalid("runtime", format!("app {} runs on {root}", app.resource.name)));
+        }
+    }
+    Ok(())
+}

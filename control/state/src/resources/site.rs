@@ -1,0 +1,185 @@
+//! Host names, certificates and load balancers. A host name belongs to the first project that uses it, for as long as it does.
+
+use scp_model::{
+    Kind, Name, ProjectId, Rejection, ResourceKey, Subject,
+    site::{
+        BALANCER_PORTS, Certificate, Front, Issued, LoadBalancer, Route, Site, check_host, check_url_path,
+    },
+};
+
+use super::{Draft, invalid};
+use crate::{
+    State,
+    limits::{CA_BYTES_MAX, MESSAGE_BYTES_MAX},
+};
+
+const ROUTES_MAX: usize = 100;
+const MEMBERS_MAX: usize = 200;
+/// Leaves room for a number in a DNS label.
+const STEM_BYTES_MAX: usize = 55;
+
+pub(super) fn site(
+    state: &State,
+    key: ResourceKey,
+    draft: &Draft<'_>,
+    before: Option<&Site>,
+    asked: Site,
+) -> Result<Site, Rejection> {
+    if asked.routes.len() > ROUTES_MAX {
+        return Err(Rejection::LimitReached { what: "routes".into(), limit: ROUTES_MAX as u64 });
+    }
+    let mut new = asked.routes.iter().filter(|route| before.is_none_or(|it| !it.routes.contains(route)));
+    new.try_for_each(|route| route_is_free(state, key, draft.project, route))?;
+    let kept = before.and_then(|before| before.subdomain.clone());
+    Ok(Site { subdomain: kept.or_else(|| free_subdomain(state, draft.name, draft.project)), ..asked })
+}
+
+pub(super) fn restored(state: &State, key: ResourceKey, project: ProjectId, mut site: Site) -> Site {
+    site.routes.retain(|route| route_is_free(state, key, Some(project), route).is_ok());
+    let kept = site.subdomain.take().filter(|label| !state.derived.resources.subdomains.contains_key(label));
+    let other = || free_subdomain(state, state.name_of(Subject::Resource(key))?, Some(project));
+    Site { subdomain: kept.or_else(other), ..site }
+}
+
+/// `market`, or else `market-PROJECT`, or else with a number.
+fn free_subdomain(state: &State, name: &Name, project: Option<ProjectId>) -> Option<String> {
+    let label = |text: &str| {
+        let mut label = text.to_ascii_lowercase().replace(['.', '_'], "-");
+        label.truncate(STEM_BYTES_MAX);
+        label.trim_end_matches('-').to_owned()
+    };
+    let project = &state.tenancy.projects.get(&project?)?.name;
+    let (plain, with_project) = (label(name.as_str()), label(&format!("{name}-{project}")));
+    let numbered = (2..).map(|number: u32| format!("{with_project}-{number}"));
+    let mut all = [plain, with_project.clone()].into_iter().chain(numbered);
+    all.find(|label| !state.derived.resources.subdomains.contains_key(label))
+}
+
+fn route_is_free(
+    state: &State,
+    key: ResourceKey,
+    project: Option<ProjectId>,
+    route: &Route,
+) -> Result<(), Rejection> {
+    check_url_path(&route.path).map_err(|why| invalid("route", why))?;
+    host_is_free(state, project, &route.host)?;
+    let mut others = state.takers_of(&route.host).filter(|(_, other)| other.key() != key);
+    match others.find(|(path, _)| *path == Some(route.path.as_str())) {
+        Some((_, other)) => {
+            let word = other.spec.kind().word().replace('_', " ");
+            Err(invalid("route", format!("{route} leads to {word} {}: remove it there first", other.name)))
+        }
+        None => Ok(()),
+    }
+}
+
+/// Whether a host name is the city's domain, or below it.
+pub(super) fn is_below(host: &str, domain: &str) -> bool {
+    host.strip_suffix(domain).is_some_and(|rest| rest.is_empty() || rest.ends_with('.'))
+}
+
+fn host_is_free(state: &State, project: Option<ProjectId>, host: &str) -> Result<(), Rejection> {
+    check_host(host).map_err(|why| invalid("host", why))?;
+    let domain = &state.app_settings().domain;
+    if is_below(host, domain) {
+        return Err(invalid(
+            "host",
+            format!("the city assigns the names below {domain}: choose another domain"),
+        ));
+    }
+    // The router's certificate would be valid for a server or a database of the city.
+    if !host.contains('.') || is_below(host, "internal") || is_below(host, "db") {
+        return Err(invalid(
+            "host",
+            format!("{host} is reserved for the city's own names: use a name of your domain"),
+        ));
+    }
+    match state.takers_of(host).any(|(_, other)| other.project != project) {
+        true => Err(invalid("host", format!("{host} belongs to another project"))),
+        false => Ok(()),
+    }
+}
+
+pub(super) fn certificate(
+    state: &State,
+    draft: &Draft<'_>,
+    asked: Certificate,
+) -> Result<Certificate, Rejection> {
+    match draft.own::<Certificate>() {
+        Some(before) if before.host != asked.host => return Err(invalid("host", "cannot change")),
+        Some(_) => {}
+        None => host_is_free(state, draft.project, &asked.host)?,
+    }
+    if state.certificate_of(&asked.host).is_some_and(|(other, _)| other.id != draft.id) {
+        return Err(invalid("host", format!("{} has a certificate already", asked.host)));
+    }
+    if !asked.is_acme && asked.issued.is_none() {
+        return Err(invalid("chain", "is needed, with its key, unless ACME is to issue the certificate"));
+    }
+    let texts = asked.challenge.iter().flat_map(|(token, answer)| [token, answer]);
+    if texts.chain(asked.failure.iter().map(|(_, why)| why)).any(|text| text.len() > MESSAGE_BYTES_MAX) {
+        return Err(invalid("challenge", format!("has more than {MESSAGE_BYTES_MAX} bytes")));
+    }
+    asked.issued.iter().try_for_each(issued_fits)?;
+    Ok(asked)
+}
+
+pub(super) fn issued_fits(issued: &Issued) -> Result<(), Rejection> {
+    match issued.chain.len() + issued.key.len() + issued.issuer.len() > CA_BYTES_MAX {
+        true => Err(invalid("chain", format!("and key have more than {CA_BYTES_MAX} bytes"))),
+        false => Ok(()),
+    }
+}
+
+pub(super) fn load_balancer(
+    state: &State,
+    draft: &Draft<'_>,
+    asked: LoadBalancer,
+) -> Result<LoadBalancer, Rejection> {
+    if asked.member_port == 0 {
+        return Err(invalid("member_port", "is from 1 to 65535"));
+    }
+    if asked.members.len() > MEMBERS_MAX || asked.selector.len() > crate::limits::LABELS_MAX {
+        return Err(Rejection::LimitReached { what: "members".into(), limit: MEMBERS_MAX as u64 });
+    }
+    let is_path =
+        |path: &str| path.starts_with('/') && path.len() <= 200 && path.bytes().all(|c| c.is_ascii_graphic());
+    if asked.health_path.as_deref().is_some_and(|path| !is_path(path)) {
+        return Err(invalid("health_path", "is a path such as /health"));
+    }
+    let key = ResourceKey { kind: Kind::LoadBalancer, id: draft.id };
+    let front = match (draft.own::<LoadBalancer>().map(|before| &before.front), asked.front.clone()) {
+        (None, Front::Http(asked)) => Front::Http(site(state, key, draft, None, asked)?),
+        (Some(Front::Http(before)), Front::Http(asked)) => {
+            Front::Http(site(state, key, draft, Some(before), asked)?)
+        }
+        (None, Front::Tcp(port)) => Front::Tcp(Some(free_port(state, port)?)),
+        (Some(Front::Tcp(before)), Front::Tcp(port)) if port.is_none() || port == *before => {
+            Front::Tcp(*before)
+        }
+        (Some(_), _) => {
+            return Err(invalid("protocol", "and port cannot change: create another load balancer"));
+        }
+    };
+    Ok(LoadBalancer { front, ..asked })
+}
+
+/// Whether the platform or a load balancer listens on this TCP port of the servers.
+pub(super) fn is_port_taken(state: &State, port: u16) -> bool {
+    let mut nodes = state.nodes.values().flat_map(|it| [it.profile.mesh_address, it.profile.api_address]);
+    port == 0
+        || nodes.any(|address| address.port() == port)
+        || state.each::<LoadBalancer>().any(|(_, other)| other.front == Front::Tcp(Some(port)))
+}
+
+fn free_port(state: &State, wanted: Option<u16>) -> Result<u16, Rejection> {
+    let settings = state.app_settings();
+    let is_free = |port: &u16| {
+        ![settings.http_port, settings.https_port].contains(port) && !is_port_taken(state, *port)
+    };
+    match wanted {
+        Some(port) if is_free(&port) => Ok(port),
+        Some(port) => Err(invalid("port", format!("{port} is in use: leave it out to get a free one"))),
+        None => BALANCER_PORTS.into_iter().find(is_free).ok_or_else(|| invalid("port", "none is free")),
+    }
+}

@@ -1,0 +1,134 @@
+//! Obtains and renews certificates by ACME, on the leader, one at a time.
+//!
+//! ```text
+//!  order ─▶ the challenge is committed ─▶ every router answers it ─▶ the CA validates ─▶ the certificate is committed
+//! ```
+//! A leader that is replaced meanwhile leaves a challenge behind, and the next one orders again.
+
+use std::time::Duration;
+
+use anyhow::{Context, Result};
+use scp_model::{
+    Actor, Command, ResourceId, ResourceKey, Timestamp,
+    app::settings::{Acme, AppSettings},
+    command::ChangeResource,
+    resource::{Of, Spec},
+    site::{Certificate, Issued},
+};
+use scp_router::acme::{Account, Directory};
+use scp_state::{State, limits::MESSAGE_BYTES_MAX};
+
+use super::inspect_certificate;
+use crate::{proposer::Proposer, services::Service};
+
+const ROUND_INTERVAL: Duration = Duration::from_secs(1);
+/// Followers apply a commit, and configure their routers, within this.
+const SPREAD: Duration = Duration::from_secs(1);
+/// Let's Encrypt allows five failed validations an hour for a host name.
+const RETRY_MS: u64 = 15 * 60_000;
+
+pub(super) struct AcmeOrders(pub(super) Proposer);
+
+/// A certificate that has a route, and is missing or old.
+fn due(state: &State, now: Timestamp) -> Option<(ResourceId, String)> {
+    let is_due = |it: &Certificate| {
+        it.is_acme
+            && it.issued.as_ref().is_none_or(|issued| issued.is_due(now))
+            && it.failure.as_ref().is_none_or(|(at, _)| now.since_ms(*at) >= RETRY_MS)
+            && state.takers_of(&it.host).any(|(path, _)| path.is_some())
+    };
+    state
+        .each::<Certificate>()
+        .find(|(_, it)| is_due(it))
+        .map(|(resource, it)| (resource.id, it.host.clone()))
+}
+
+impl AcmeOrders {
+    /// Of no effect if the resource is gone, or `change` returns nothing.
+    async fn change<T: Of>(&self, id: ResourceId, change: impl FnOnce(&T) -> Option<Spec>) -> Result<()> {
+        let state = self.0.published.state();
+        let resource = state.resources.get(&ResourceKey { kind: T::KIND, id });
+        let changed = resource.and_then(|it| {
+            Some(ChangeResource { id, basis: it.generation, spec: change(T::of(&it.spec)?)? })
+        });
+        let Some(changed) = changed else { return Ok(()) };
+        Ok(self
+            .0
+            .command(Actor::Leader(self.0.me()), Command::ChangeResource(Box::new(changed)))
+            .await?
+            .result?)
+    }
+
+    /// Unless a user has uploaded a certificate meanwhile.
+    async fn change_certificate(&self, id: ResourceId, change: impl FnOnce(&mut Certificate)) -> Result<()> {
+        let changed = |before: &Certificate| {
+            let mut certificate = Some(before.clone()).filter(|it| it.is_acme)?;
+            change(&mut certificate);
+            Some(Spec::Certificate(certificate))
+        };
+        self.change(id, changed).await
+    }
+
+    async fn account(&self, acme: &Acme) -> Result<Account> {
+        let directory =
+            Directory { url: acme.directory.clone(), contact: acme.contact.clone(), root: acme.root.clone() };
+        if let Some(credentials) = &acme.account {
+            return Ok(Account::restore(&directory, credentials).await?);
+        }
+        let account = Account::create(&directory).await?;
+        let stored = |settings: &AppSettings| {
+            let registered = Acme { account: Some(account.credentials().to_owned()), ..acme.clone() };
+            let settings = Some(settings.clone()).filter(|it| it.acme.as_ref() == Some(acme))?;
+            Some(Spec::AppSettings(AppSettings { acme: Some(registered), ..settings }))
+        };
+        self.change(AppSettings::ID, stored).await?;
+        Ok(account)
+    }
+
+    async fn obtain(&self, acme: &Acme, id: ResourceId, host: &str) -> Result<Issued> {
+        let order = self.account(acme).await?.order(host).await?;
+        if let Some(challenge) = order.challenge() {
+            let challenge = (challenge.token.clone(), challenge.key_authorization.clone());
+            self.change_certificate(id, |it| it.challenge = Some(challenge)).await?;
+            tokio::time::sleep(SPREAD).await;
+        }
+        let issued = order.finish().await?;
+        Ok(inspect_certificate(&issued.chain, &issued.key).map_err(anyhow::Error::msg)?.0)
+    }
+}
+
+impl Service for AcmeOrders {
+    const NAME: &str = "acme";
+
+    /// A failed order is the certificate's matter, and shows there.
+    async fn reconcile(&mut self) -> Result<()> {
+        let (state, is_leader) =
+            (self.0.published.state(), self.0.raft.status().borrow().leader == Some(self.0.me()));
+        let acme = state.app_settings().acme.as_ref().filter(|_| is_leader);
+        let Some((acme, (id, host))) = acme.and_then(|acme| Some((acme, due(&state, self.0.clock.now())?)))
+        else {
+            return Ok(());
+        };
+        let (outcome, now) = (self.obtain(acme, id, &host).await, self.0.clock.now());
+        let record = |it: &mut Certificate| {
+            (it.challenge, it.failure) = (None, None);
+            match outcome {
+                Ok(issued) => it.issued = Some(issued),
+                Err(error) => it.failure = Some((now, format!("{error:#}").chars().scan(0, fits).collect())),
+            }
+        };
+        self.change_certificate(id, record)
+            .await
+            .with_context(|| format!("the certificate of {host} is not stored"))
+    }
+
+    async fn wait(&mut self) {
+        tokio::time::sleep(ROUND_INTERVAL).await;
+    }
+}
+
+/// Passes characters while their bytes fit a message of the state.
+fn fits(bytes: &mut usize, character: char) -> Option<char> {
+    *bytes += character.len_utf8();
+    (*bytes <= MESSAGE_BYTES_MAX).then_some(character)
+}

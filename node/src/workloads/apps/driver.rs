@@ -1,0 +1,160 @@
+//! The agent's ops on instances: brings together their archives, shares and network ports.
+
+use std::{collections::BTreeMap, io, sync::Arc, time::Duration};
+
+use async_trait::async_trait;
+use scp_app::Inputs;
+use scp_drivers::{Driver, DriverError};
+use scp_model::{
+    Digest, Fact, Op, Unit,
+    app::{
+        InstanceKey,
+        order::{EnsureInstance, InstanceFact, InstanceRun},
+    },
+};
+use tokio::{sync::mpsc, time::Instant};
+use tokio_util::io::ReaderStream;
+
+use super::Applications;
+
+/// A rollout waits for each instance's first report.
+const POLL_INTERVAL: Duration = Duration::from_millis(100);
+const POLL_INTERVAL_AT_REST: Duration = Duration::from_millis(500);
+/// A change is sent again after this, because an older observation may have overtaken it.
+const REPEAT_AFTER: Duration = Duration::from_secs(1);
+const EVENTS_MAX: usize = 256;
+const READ_BYTES: usize = 1 << 20;
+
+pub struct InstanceDriver(pub Arc<Applications>);
+
+impl Applications {
+    async fn ensure(&self, order: &EnsureInstance) -> io::Result<InstanceFact> {
+        let file = |digest: Digest| self.images.bases().join(format!("{digest}.img"));
+        let port = order.card.as_ref().map(|card| card.port);
+        let mut inputs = Inputs {
+            code: file(order.code),
+            root: order.root.map(file),
+            shares: BTreeMap::new(),
+            link: port.map(scp_network::tap),
+        };
+        for mount in &order.mounts {
+            inputs.shares.insert(mount.share, self.shares.mount(mount.share).await?);
+        }
+        // A link whose port is in no order yet would be deleted as stray.
+        if let Some(port) = port {
+            self.networks_with(port).await?;
+        }
+        let fact = self.instances.ensure(order, &inputs).await?;
+        if let Some(port) = port.filter(|_| fact.run == InstanceRun::Starting)
+            && let Err(error) = self.networks_with(port).await?.plug(port).await
+        {
+            // Its process waits for the link, and has not started.
+            self.instances.remove(order.key).await?;
+            return Err(io::Error::other(error));
+        }
+        Ok(fact)
+    }
+
+    async fn store_build(&self, key: InstanceKey) -> io::Result<Fact> {
+        let file = tokio::fs::File::open(self.instances.build_result(key)).await?;
+        let stored =
+            self.images.take_disk(key.archive(), ReaderStream::with_capacity(file, READ_BYTES)).await;
+        Ok(Fact::BuildStored { key, content: stored.map_err(io::Error::other)? })
+    }
+
+    pub(super) async fn instance_facts(self: &Arc<Self>) -> io::Result<Vec<InstanceFact>> {
+        let apps = self.clone();
+        tokio::task::spawn_blocking(move || apps.instances.observe()).await.map_err(io::Error::other)?
+    }
+
+    /// Sends what has changed, until nobody listens.
+    async fn watch(self: Arc<Self>, events: mpsc::Sender<Fact>) {
+        let mut known: BTreeMap<InstanceKey, (InstanceRun, Option<Instant>)> = BTreeMap::new();
+        let mut support = self.support();
+        while !events.is_closed() {
+            let is_busy = known.values().any(|(run, _)| *run == InstanceRun::Starting);
+            tokio::time::sleep(if is_busy { POLL_INTERVAL } else { POLL_INTERVAL_AT_REST }).await;
+            let Ok(facts) = self.instance_facts().await else { continue };
+            let (mut before, mut news) = (std::mem::take(&mut known), Vec::new());
+            for InstanceFact { key, run } in facts {
+                let (is_due, repeat_at) = match before.remove(&key).filter(|(old, _)| *old == run) {
+                    None => (true, Some(Instant::now() + REPEAT_AFTER)),
+                    Some((_, Some(at))) if at <= Instant::now() => (true, None),
+                    Some((_, at)) => (false, at),
+                };
+                news.extend(is_due.then(|| Fact::Instance(InstanceFact { key, run: run.clone() })));
+                known.insert(key, (run, repeat_at));
+            }
+            news.extend(before.into_keys().map(|key| Fact::UnitGone { unit: Unit::Instance(key) }));
+            let former = std::mem::replace(&mut support, self.support());
+            news.extend((former != support).then(|| Fact::AppSupport(support.clone())));
+            // What does not fit is found by the next observation.
+            news.into_iter().for_each(|fact| drop(events.try_send(fact)));
+        }
+    }
+}
+
+#[async_trait]
+impl Driver for InstanceDriver {
+    async fn carry_out(&self, op: &Op) -> Result<Vec<Fact>, DriverError> {
+        let (doing, done) = match op {
+            Op::EnsureInstance(order) => {
+                ("starting the instance", self.0.ensure(order).await.map(|fact| vec![Fact::Instance(fact)]))
+            }
+            Op::StoreBuild(key) => {
+                let held = Fact::ImageHeld { image: key.archive() };
+                ("storing the build's result", self.0.store_build(*key).await.map(|fact| vec![held, fact]))
+            }
+            Op::RemoveUnit { unit: unit @ Unit::Instance(key), .. } => {
+                let removed = self.0.instances.remove(*key).await;
+                ("removing the instance", removed.map(|()| vec![Fact::UnitGone { unit: *unit }]))
+            }
+            _ => {
+                return Err(DriverError::terminal(
+                    "carrying out an op on an instance",
+                    "this op is about something else",
+                ));
+            }
+        };
+        done.map_err(|error| DriverError::retryable(doing, error))
+    }
+
+    async fn observe(&self) -> Result<Vec<Fact>, DriverError> {
+        let facts = self
+            .0
+            .instance_facts()
+            .await
+            .map_err(|error| DriverError::retryable("looking at instances", error))?;
+        Ok(facts.into_iter().map(Fact::Instance).chain([Fact::AppSupport(self.0.support())]).collect())
+    }
+
+    fn events(&self) -> Option<mpsc::Receiver<Fact>> {
+        let (facts, events) = mpsc::channel(EVENTS_MAX);
+        tokio::spawn(self.0.clone().watch(facts));
+        Some(events)
+    }
+}
+
+/// The driver of volumes, which ends a share's server before its head, so that the file system is unmounted cleanly.
+pub struct VolumesAndShares(pub Arc<Applications>);
+
+#[async_trait]
+impl Driver for VolumesAndShares {
+    async fn carry_out(&self, op: &Op) -> Result<Vec<Fact>, DriverError> {
+        if let Op::RemoveUnit { unit: Unit::Head(volume), epoch } = op
+            && self.0.shares.served().iter().any(|(served, since)| served == volume && since <= epoch)
+        {
+            let stopped = self.0.shares.stop_serving(*volume).await;
+            stopped.map_err(|error| DriverError::retryable("stopping the share's server", error))?;
+        }
+        self.0.volumes.carry_out(op).await
+    }
+
+    async fn observe(&self) -> Result<Vec<Fact>, DriverError> {
+        self.0.volumes.observe().await
+    }
+
+    fn events(&self) -> Option<mpsc::Receiver<Fact>> {
+        self.0.volumes.events()
+    }
+}

@@ -1,0 +1,199 @@
+//! Applications on this server: their instances, the router, and shares.
+//!
+//! | module | job |
+//! |---|---|
+//! | `driver` | carries out the agent's ops on instances |
+//! | `router` | gives the router its configuration, and a certificate of the city's CA |
+//! | `shares` | serves the shares whose heads are here, and keeps those mounted that instances need |
+//! | `upkeep` | gives instances the city's settings, and deletes what nothing needs |
+//! | `acme` | obtains and renews certificates, on the leader |
+//!
+//! A node that does not know itself up to date changes nothing: what runs keeps running.
+
+mod acme;
+mod driver;
+mod router;
+mod shares;
+mod upkeep;
+
+use std::{
+    io,
+    path::{Path, PathBuf},
+    sync::{Arc, Mutex, PoisonError},
+};
+
+use async_trait::async_trait;
+use scp_app::Instances;
+use scp_drivers::Images;
+use scp_host::gateway::{Others, Stream};
+use scp_model::{
+    NodeId, ResourceId,
+    app::{
+        InstanceKey,
+        order::{LogFilter, LogLine},
+        settings::AppSupport,
+    },
+    site::Issued,
+};
+use scp_router::{Health, Router};
+use scp_share::Shares;
+use scp_volume::Volumes;
+use tokio::net::UnixStream;
+
+pub use self::driver::{InstanceDriver, VolumesAndShares};
+use crate::{config::Config, core::Core, issuer::Issuer, networks::TenantNetworks};
+
+/// Of a node's reply with log lines: well below a mesh frame.
+const LOG_BYTES_MAX: usize = 512 << 10;
+/// So many lines are searched for those of one source.
+const LINES_SEARCHED: usize = 100_000;
+
+pub struct Applications {
+    instances: Instances,
+    shares: Shares,
+    router: Router,
+    images: Arc<Images>,
+    volumes: Arc<Volumes>,
+    networks: Option<Arc<TenantNetworks>>,
+    router_run: PathBuf,
+    /// As it was last found.
+    support: Mutex<AppSupport>,
+}
+
+impl Applications {
+    pub fn new(
+        config: &Config,
+        me: NodeId,
+        images: Arc<Images>,
+        volumes: Arc<Volumes>,
+        networks: Option<Arc<TenantNetworks>>,
+    ) -> io::Result<Self> {
+        let (program, data) = (std::env::current_exe()?, std::path::absolute(&config.data_dir)?);
+        let volumes_run = std::path::absolute(&volumes.paths().run)?;
+        let run = |name: &str| volumes_run.with_file_name(name);
+        let (logs, router_socket) = (data.join("app-logs"), scp_router::socket(&run("router")));
+        let databases = scp_database::Paths { data: data.join("databases"), run: run("databases") };
+        let instances = Instances::new(scp_app::Config {
+            program: program.clone(),
+            data: data.join("apps"),
+            run: run("apps"),
+            logs: logs.clone(),
+            database_socket: databases.proxy_socket(),
+            router_socket: router_socket.clone(),
+            mtu: scp_network::mtu(config.mesh_address.ip()),
+            limits: scp_app::Limits::default(),
+        });
+        let shares =
+            Shares::new(scp_share::Config { program: program.clone(), run: run("shares"), router_socket });
+        let (identity, gate_port) = (data.join("identity"), config.mesh_address.port());
+        let router =
+            Router::new(scp_router::Config { program, run: run("router"), logs, identity, me, gate_port });
+        let support = Mutex::new(find_support());
+        Ok(Self { instances, shares, router, images, volumes, networks, router_run: run("router"), support })
+    }
+
+    pub fn start_services(self: &Arc<Self>, core: &Core, issuer: &Arc<Issuer>) {
+        let (proposer, fresh) = (&core.proposer, &core.fresh);
+        let certificate = router::RouterCertificate::new(self, proposer.clone(), issuer.clone());
+        core.start_service(router::RouterConfiguration::new(
+            self.clone(),
+            proposer,
+            fresh.clone(),
+            certificate.follow(),
+        ));
+        core.start_service(certificate);
+        core.start_service(shares::ShareProcesses::new(self.clone(), proposer, fresh.clone()));
+        core.start_service(upkeep::Upkeep::new(self.clone(), proposer, fresh.clone(), issuer.clone()));
+    }
+
+    /// Waits until an instance's port is in this node's networks, and returns them.
+    async fn networks_with(&self, port: ResourceId) -> io::Result<&TenantNetworks> {
+        let networks =
+            self.networks.as_deref().ok_or_else(|| io::Error::other("this server has no tenant networks"))?;
+        networks.await_port(port).await.map(|()| networks).map_err(io::Error::other)
+    }
+
+    fn support(&self) -> AppSupport {
+        self.support.lock().unwrap_or_else(PoisonError::into_inner).clone()
+    }
+
+    /// The newest lines that match and fit a reply.
+    pub async fn log(self: &Arc<Self>, owner: ResourceId, filter: LogFilter) -> Vec<LogLine> {
+        let apps = self.clone();
+        let read = tokio::task::spawn_blocking(move || {
+            let wanted = usize::try_from(filter.lines_max).unwrap_or(usize::MAX).min(LINES_SEARCHED);
+            let is_narrow = filter.source.is_some() || filter.release.is_some() || filter.epoch.is_some();
+            let all =
+                apps.instances.logs(owner, filter.since_us, if is_narrow { LINES_SEARCHED } else { wanted });
+            let mut bytes = 0;
+            let fits = |line: &LogLine| {
+                bytes += line.text.len() + line.source.len() + size_of::<LogLine>();
+                bytes <= LOG_BYTES_MAX
+            };
+            let newest =
+                all.into_iter().rev().filter(|line| filter.matches(line)).take(wanted).take_while(fits);
+            let mut lines: Vec<LogLine> = newest.collect();
+            lines.reverse();
+            lines
+        });
+        read.await.expect("reading a log does not panic")
+    }
+
+    pub async fn backend_health(&self, pool: &str, backend: &str) -> Option<bool> {
+        match self.router.stats().await.ok()?.pools.get(pool)?.backends.get(backend)?.health {
+            Health::Unknown => None,
+            Health::Healthy => Some(true),
+            Health::Unhealthy => Some(false),
+        }
+    }
+
+    pub async fn terminal(&self, instance: InstanceKey) -> io::Result<UnixStream> {
+        self.instances.attach(instance).await
+    }
+}
+
+/// The service that every node runs, because any node may lead.
+pub fn start_acme(core: &Core) {
+    core.start_service(acme::AcmeOrders(core.proposer.clone()));
+}
+
+/// Reads dpkg's database, so it is called seldom.
+fn find_support() -> AppSupport {
+    let has = |program: &str| {
+        ["/usr/bin", "/usr/sbin", "/sbin"].iter().any(|dir| Path::new(dir).join(program).exists())
+    };
+    let runtimes = if has("runc") { scp_app::runtimes() } else { Default::default() };
+    AppSupport {
+        runtimes,
+        serves_shares: has("ganesha.nfsd") && has("rpcbind") && Path::new("/dev/fuse").exists(),
+    }
+}
+
+/// A certificate and its key as the state stores them, and the host names that it is valid for.
+pub fn inspect_certificate(chain: &str, key: &str) -> Result<(Issued, Vec<String>), String> {
+    let it = scp_router::inspect(chain, key).map_err(|error| error.to_string())?;
+    let (not_before, not_after) = (it.not_before, it.not_after);
+    Ok((Issued { chain: it.chain, key: key.to_owned(), issuer: it.issuer, not_before, not_after }, it.hosts))
+}
+
+/// What other nodes reach through the gateway beside volumes, whose places are given.
+pub fn behind_gate(volumes: &scp_volume::Paths) -> Box<dyn Others> {
+    let (router, databases) = (volumes.run.with_file_name("router"), crate::databases::behind_gate(volumes));
+    Box::new(BehindGate { router, databases })
+}
+
+struct BehindGate {
+    /// Its run directory.
+    router: PathBuf,
+    databases: Box<dyn Others>,
+}
+
+#[async_trait]
+impl Others for BehindGate {
+    async fn open(&self, wanted: &str) -> io::Result<Box<dyn Stream>> {
+        match scp_router::is_peer_request(wanted) {
+            true => Ok(Box::new(scp_router::open_for_peer(&self.router, wanted).await?)),
+            false => self.databases.open(wanted).await,
+        }
+    }
+}

@@ -1,0 +1,128 @@
+//! Serves the shares whose heads are on this node, and keeps those mounted that its instances use.
+
+use std::{
+    collections::{BTreeMap, BTreeSet},
+    sync::Arc,
+    time::Duration,
+};
+
+use anyhow::{Context, Result};
+use futures::future::join_all;
+use scp_model::{NodeId, ResourceId, Unit, volume::Volume};
+use scp_share::Server;
+use scp_state::State;
+use tokio::{sync::watch, time::Instant};
+
+use super::Applications;
+use crate::{freshness, machine::Published, proposer::Proposer, services::Service};
+
+/// Part of the time that a takeover takes.
+const ROUND_INTERVAL: Duration = Duration::from_millis(100);
+/// A share that is served or mounted is probed so often.
+const PROBE_INTERVAL: Duration = Duration::from_secs(1);
+/// An instance that was placed a moment ago may have mounted it.
+const UNMOUNT_AFTER: Duration = Duration::from_secs(10);
+
+pub(super) struct ShareProcesses {
+    apps: Arc<Applications>,
+    me: NodeId,
+    published: Published,
+    fresh: watch::Receiver<Option<Instant>>,
+    /// The last state that was known to be current.
+    known: Option<Arc<State>>,
+    unused_since: BTreeMap<ResourceId, Instant>,
+    has_failed: bool,
+}
+
+impl ShareProcesses {
+    pub(super) fn new(
+        apps: Arc<Applications>,
+        proposer: &Proposer,
+        fresh: watch::Receiver<Option<Instant>>,
+    ) -> Self {
+        let (me, published) = (proposer.me(), proposer.published.clone());
+        Self { apps, me, published, fresh, known: None, unused_since: BTreeMap::new(), has_failed: false }
+    }
+
+    fn servers(&self, state: &State) -> Vec<Server> {
+        let heads = state.units_on(self.me).filter_map(|unit| {
+            let Unit::Head(volume) = unit else { return None };
+            let spec = state.spec_of::<Volume>(volume).filter(|_| state.is_share_in_use(volume))?;
+            state.storage.volumes.get(&volume).filter(|status| status.server == Some(self.me))?;
+            let head_socket = self.apps.volumes.paths().guest_socket(volume);
+            Some(Server { volume, epoch: state.grant(unit, self.me)?, size_mib: spec.size_mib, head_socket })
+        });
+        heads.collect()
+    }
+
+    /// Of all releases of the applications that have instances here, evicted ones included.
+    fn used(&self, state: &State) -> BTreeSet<ResourceId> {
+        let units = state.units_on(self.me).chain(state.evictions_on(self.me).map(|eviction| eviction.unit));
+        let apps =
+            units.filter_map(|unit| if let Unit::Instance(key) = unit { state.app(key.app) } else { None });
+        let mounts =
+            apps.flat_map(|app| app.status.releases.values()).flat_map(|release| &release.template.mounts);
+        mounts.map(|mount| mount.share).collect()
+    }
+
+    async fn serve(&self, state: &State) -> Result<()> {
+        let (shares, wanted) = (&self.apps.shares, self.servers(state));
+        let left =
+            shares.served().into_iter().filter(|(volume, _)| wanted.iter().all(|it| it.volume != *volume));
+        let stopped = join_all(left.map(|(volume, _)| shares.stop_serving(volume)).collect::<Vec<_>>());
+        let served = join_all(wanted.iter().map(|server| shares.serve(server)).collect::<Vec<_>>());
+        let (stopped, served) = tokio::join!(stopped, served);
+        for (server, outcome) in wanted.iter().zip(served) {
+            let name = state.name_of(Unit::Head(server.volume).subject()).map(ToString::to_string);
+            outcome.with_context(|| format!("share {} is not served", name.unwrap_or_default()))?;
+        }
+        stopped.into_iter().collect::<Result<(), _>>().context("a share's former server does not end")
+    }
+
+    async fn keep_mounts(&mut self, state: &State) -> Result<()> {
+        let (used, mounted) = (self.used(state), self.apps.shares.mounted());
+        self.unused_since.retain(|volume, _| mounted.contains(volume) && !used.contains(volume));
+        let mut outcome = Ok(());
+        for volume in mounted {
+            let done = match used.contains(&volume) {
+                true => self.apps.shares.mount(volume).await.map(drop),
+                false
+                    if self.unused_since.entry(volume).or_insert_with(Instant::now).elapsed()
+                        < UNMOUNT_AFTER =>
+                {
+                    Ok(())
+                }
+                false => self.apps.shares.unmount(volume).await,
+            };
+            outcome = outcome.and(done);
+        }
+        outcome.context("a share's mount does not work")
+    }
+}
+
+impl Service for ShareProcesses {
+    const NAME: &str = "shares";
+
+    async fn reconcile(&mut self) -> Result<()> {
+        if freshness::is_caught_up(&self.fresh) {
+            self.known = Some(self.published.state());
+        }
+        let Some(state) = self.known.clone() else { return Ok(()) };
+        let outcome = self.serve(&state).await.and(self.keep_mounts(&state).await);
+        self.has_failed = outcome.is_err();
+        outcome
+    }
+
+    async fn wait(&mut self) {
+        let Some(known) = self.known.as_ref().filter(|_| !self.has_failed) else {
+            return tokio::time::sleep(ROUND_INTERVAL).await;
+        };
+        let mut applied = self.published.applied();
+        let is_same = || known.storage.volumes.ptr_eq(&self.published.state().storage.volumes);
+        let changed = async { while is_same() && applied.changed().await.is_ok() {} };
+        let _ = tokio::time::timeout(PROBE_INTERVAL, changed).await;
+        if !freshness::is_caught_up(&self.fresh) {
+            tokio::time::sleep(ROUND_INTERVAL).await;
+        }
+    }
+}

@@ -1,0 +1,106 @@
+//! Gives instances the city's mail relay and CA, notices newly installed runtimes, and deletes what nothing needs any more.
+
+use std::{
+    collections::BTreeSet,
+    sync::{Arc, PoisonError},
+    time::Duration,
+};
+
+use anyhow::{Context, Result};
+use scp_model::{Digest, Kind, NodeId, ResourceId, app::order::InstanceRun};
+use scp_state::State;
+use tokio::{sync::watch, time::Instant};
+
+use super::{Applications, find_support};
+use crate::{freshness, issuer::Issuer, machine::Published, proposer::Proposer, services::Service};
+
+const ROUND_INTERVAL: Duration = Duration::from_millis(500);
+const CLEAN_INTERVAL: Duration = Duration::from_secs(30);
+
+pub(super) struct Upkeep {
+    apps: Arc<Applications>,
+    me: NodeId,
+    published: Published,
+    fresh: watch::Receiver<Option<Instant>>,
+    issuer: Arc<Issuer>,
+    /// None: not since `scpd` started.
+    cleaned_at: Option<Instant>,
+    ca_pem: Option<String>,
+}
+
+impl Upkeep {
+    pub(super) fn new(
+        apps: Arc<Applications>,
+        proposer: &Proposer,
+        fresh: watch::Receiver<Option<Instant>>,
+        issuer: Arc<Issuer>,
+    ) -> Self {
+        let (me, published) = (proposer.me(), proposer.published.clone());
+        Self { apps, me, published, fresh, issuer, cleaned_at: None, ca_pem: None }
+    }
+
+    /// The former `scpd` may have ended between starting an instance and connecting it.
+    async fn connect_starting(&self, state: &State) -> Result<()> {
+        let starting =
+            self.apps.instance_facts().await?.into_iter().filter(|fact| fact.run == InstanceRun::Starting);
+        let ports: Vec<ResourceId> = starting.filter_map(|fact| state.instance(fact.key)?.port).collect();
+        for port in ports {
+            self.apps.networks_with(port).await?.plug(port).await?;
+        }
+        Ok(())
+    }
+
+    /// The archives of each application's live release and of the one before it stay unpacked, for a fast rollback.
+    fn kept_archives(&self, state: &State) -> BTreeSet<Digest> {
+        let releases = state.apps().flat_map(|app| {
+            app.status.releases.values().rev().filter(|release| release.phase.was_live()).take(2)
+        });
+        let images =
+            releases.flat_map(|it| [it.code, it.root]).filter_map(|id| state.compute.images.get(&id?));
+        images
+            .filter(|image| image.replicas.contains_key(&self.me))
+            .map(|image| image.content.digest)
+            .collect()
+    }
+}
+
+impl Service for Upkeep {
+    const NAME: &str = "app-upkeep";
+
+    async fn reconcile(&mut self) -> Result<()> {
+        if !freshness::is_caught_up(&self.fresh) {
+            return Ok(());
+        }
+        let state = self.published.state();
+        if self.ca_pem.is_none() {
+            self.ca_pem = self.issuer.directory.load_https()?.map(|https| https.authority_pem());
+        }
+        if state.resources_of(Kind::AppSettings).next().is_some() {
+            let (mail, ca_pem) = (state.app_settings().mail.clone(), self.ca_pem.clone().unwrap_or_default());
+            self.apps
+                .instances
+                .set_city(&scp_app::City { mail, ca_pem })
+                .context("instances get no settings")?;
+        }
+        if self.cleaned_at.is_some_and(|at| at.elapsed() < CLEAN_INTERVAL) {
+            return Ok(());
+        }
+        if self.cleaned_at.replace(Instant::now()).is_none() {
+            self.connect_starting(&state).await?;
+        }
+        let owners =
+            [Kind::App, Kind::LoadBalancer].into_iter().flat_map(|kind| state.resources_and_trash_of(kind));
+        let (owners, archives) = (owners.map(|owner| owner.id).collect(), self.kept_archives(&state));
+        let apps = self.apps.clone();
+        let cleaned = tokio::task::spawn_blocking(move || {
+            let support = find_support();
+            *apps.support.lock().unwrap_or_else(PoisonError::into_inner) = support;
+            apps.instances.retain(&owners, &archives)
+        });
+        cleaned.await?.context("what deleted applications have left cannot be removed")
+    }
+
+    async fn wait(&mut self) {
+        tokio::time::sleep(ROUND_INTERVAL).await;
+    }
+}

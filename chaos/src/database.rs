@@ -7,6 +7,7 @@ use std::{
     collections::{BTreeMap, BTreeSet},
     fs,
     path::{Path, PathBuf},
+    sync::LazyLock,
     time::Duration,
 };
 
@@ -25,6 +26,7 @@ use crate::{
 };
 
 const NAME: &str = "rows";
+static PASSWORD: LazyLock<String> = LazyLock::new(|| uuid::Uuid::new_v4().to_string());
 const LOOK_EVERY: Duration = Duration::from_millis(200);
 /// Of each kind this many are told.
 const TOLD_MAX: usize = 5;
@@ -70,7 +72,7 @@ impl Database {
 /// Has the city make it, with a member on each of three nodes.
 pub fn supply(city: &City, engine: Engine) -> Result<Database> {
     let asked = city.members.keys().next().context("there is no city")?;
-    let password = uuid::Uuid::new_v4().to_string();
+    let password = PASSWORD.clone();
     let order = v1::DatabaseCreate {
         name: NAME.into(),
         engine: match engine {
@@ -99,6 +101,14 @@ pub fn supply(city: &City, engine: Engine) -> Result<Database> {
         city.runtime.block_on(database.numbers(&node, statement)).context("its table cannot be made")?;
     }
     Ok(database)
+}
+
+/// Commits a row that no check counts, through the proxy of this server.
+pub fn commit_through(city: &City, server: &str) -> Result<()> {
+    let found = find(city, server).context("nobody knows the database")?;
+    let engine = if found.engine == "postgres" { Engine::Postgres } else { Engine::Mysql };
+    let (database, node) = (Database { id: NAME.into(), engine, password: PASSWORD.clone() }, city.local(server)?);
+    city.runtime.block_on(database.numbers(&node, "INSERT INTO visits VALUES (0)")).map(drop)
 }
 
 fn find(city: &City, asked: &str) -> Option<v1::Database> {

@@ -23,7 +23,11 @@ pub const DATABASES: &str = "/run/scp/databases";
 pub fn lose_primary_with_lag(city: &mut City, primary: &str, lag: Duration) -> Result<String> {
     let replicas = city.members.iter().filter(|(name, _)| *name != primary);
     let behind = replicas.max_by_key(|(_, id)| *id).context("there is no replica")?.0.clone();
-    while_lagging(city, &behind, lag, |city| city.servers.get(primary)?.kill_everything().map(drop))?;
+    while_lagging(city, &behind, lag, |city| {
+        // The workload's writer may be connected through the lagging node, and then commits nothing meanwhile.
+        database::commit_through(city, primary)?;
+        city.servers.get(primary)?.kill_everything().map(drop)
+    })?;
     let next = wait_until(SOON, || database::primary(city).filter(|next| next != primary));
     let next = next.context("nobody takes over")?;
     ensure!(next != behind, "{behind} was behind, and took over");

@@ -11,7 +11,7 @@ const FUZZ_SECONDS: u64 = 20;
 #[derive(Debug, Clone, PartialEq, Eq, Parser)]
 #[command(bin_name = "cargo xtask")]
 pub enum Task {
-    /// Three servers, one city, and a VM that survives the loss of its server
+    /// Three servers, one city, and an application and a VM that survive the loss of their server
     Demo {
         #[command(flatten)]
         options: Demo,
@@ -26,6 +26,9 @@ pub enum Task {
         #[arg(required = true, trailing_var_arg = true, allow_hyphen_values = true)]
         command: Vec<String>,
     },
+    /// Started by `demo --keep`
+    #[command(hide = true)]
+    Forward { to: std::net::SocketAddr },
     /// Run all tests, or the named steps
     Test {
         #[arg(value_parser = PossibleValuesParser::new(test::steps()))]
@@ -105,8 +108,13 @@ pub struct Demo {
 /// A part of the demo.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq, ValueEnum)]
 pub enum Part {
+    /// A city, an application, a VM, and the loss of their server
     #[default]
+    Tour,
+    /// VMs, networks, volumes and databases
     All,
+    /// Releases of an application under load, and the loss of its server
+    App,
     Network,
     Volume,
     Database,

@@ -39,6 +39,7 @@ const STEPS: &[TestStep] = &[
     ("cities", || {
         demo::demo(args::Demo { part: args::Part::Cities, ..args::Demo::default() }).map(|()| ONE_PASSED)
     }),
+    ("apps", || with_apps(&["wordpress"])),
     ("demo", || demo::demo(args::Demo { keep: true, ..args::Demo::default() }).map(|()| ONE_PASSED)),
     ("story", || story().map(|()| ONE_PASSED)),
 ];
@@ -57,6 +58,11 @@ const NIGHTLY: &[TestStep] = &[
     ("simulated-chaos", || crate::chaos::simulated().map(|()| ONE_PASSED)),
     ("long-chaos", || crate::chaos::long().map(|()| ONE_PASSED)),
     ("all-interruptions", || interruptions::check(Extent::All).map(|()| ONE_PASSED)),
+    ("more-apps", || with_apps(&["wagtail", "tomcat", "legacy-php"])),
+    ("slow-drivers", slow_drivers),
+    ("whole-demo", || {
+        demo::demo(args::Demo { part: args::Part::All, ..args::Demo::default() }).map(|()| ONE_PASSED)
+    }),
     ("restart", || {
         demo::demo(args::Demo { part: args::Part::Restart, ..args::Demo::default() }).map(|()| ONE_PASSED)
     }),
@@ -131,7 +137,7 @@ pub fn nightly() -> Result<()> {
 }
 
 fn run(steps: &[&TestStep]) -> Result<()> {
-    packages::install(&[Step::Build, Step::Browser, Step::Guest, Step::Servers])?;
+    packages::install(&[Step::Build, Step::Browser, Step::Guest, Step::Runtimes, Step::Servers])?;
     // What an earlier run, broken off, may have kept.
     end_kept()?;
     let mut counts = Counts::default();
@@ -201,6 +207,21 @@ fn tests() -> Result<Counts> {
         false => cargo(&["test", "--locked", "--workspace", "--all-targets", "--no-fail-fast"]),
     };
     run_counted(command.env("SCP_GUEST_IMAGE", guest))
+}
+
+/// `demo app`, and then third-party applications on its city.
+fn with_apps(names: &[&str]) -> Result<Counts> {
+    let played = demo::demo(args::Demo { part: args::Part::App, keep: true, json: false });
+    let checked = played.and_then(|()| names.iter().try_for_each(|name| demo::app::third_party::check(name)));
+    end_kept().and(checked).map(|()| Counts { passed: 1 + names.len(), failed: 0 })
+}
+
+/// The tests of instances, shares and the router that take long, or install from registries.
+fn slow_drivers() -> Result<Counts> {
+    packages::install(&[Step::Debian])?;
+    let tests = ["--test", "instances", "--test", "shares", "--test", "router"];
+    let words = [&["test", "--locked", "--workspace"][..], &tests, &["--", "--ignored", "--test-threads", "1"]];
+    run_counted(&mut cargo(&words.concat()))
 }
 
 fn doc_tests() -> Result<Counts> {

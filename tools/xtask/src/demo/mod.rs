@@ -1,10 +1,11 @@
-//! `cargo xtask demo`: three servers, one city, a VM that survives the death of its server.
+//! `cargo xtask demo`: three servers, one city, and an application and a VM that survive the death of their server.
 //!
 //! ```text
-//! servers on ─ init ─ join, join ─ image, keypair ─ vm create ─ log in ─ same list from all three
-//!      kill -9 everything on the VM's server ─ declared dead ─ VM's process elsewhere ─ guest up
+//! servers on ─ init ─ join, join ─ app push ─ vm create ─ log in ─ same list from all three
+//!      kill -9 everything on their server ─ declared dead ─ VM's process elsewhere ─ guest up ─ no order is lost
 //!      the server is switched on again ─ it removes what it no longer owns ─ nothing ran twice
 //! ```
+//! That is the tour. `demo all` has networks, volumes and databases in place of the application.
 //!
 //! # Guarantees
 //! - What is measured is looked at from outside: VM processes are counted in the machine's process
@@ -13,6 +14,7 @@
 //!   return, lists that differ. Slow numbers are marked, and do not fail: the machine may be busy.
 //! - Whatever happens, nothing is left behind, except with `--keep`.
 
+pub mod app;
 mod cities;
 mod city;
 pub mod database;
@@ -65,6 +67,8 @@ pub fn demo(options: args::Demo) -> Result<()> {
     let mut city = City::build(&binaries, &guest, &Options::default())?;
     let told = match options.part {
         args::Part::All | args::Part::Cities => play(&mut city, &mut timeline, &mut measures),
+        args::Part::Tour => tour(&mut city, &mut timeline, &mut measures),
+        args::Part::App => app::alone(&mut city, &mut timeline, &mut measures),
         args::Part::Network => network::alone(&mut city, &mut timeline, &mut measures),
         args::Part::Volume => volume::alone(&mut city, &mut timeline, &mut measures),
         args::Part::Restart => restart::alone(&mut city, &mut timeline, &mut measures),
@@ -81,7 +85,10 @@ pub fn demo(options: args::Demo) -> Result<()> {
         println!("{:#}", timeline.json(&measures));
     }
     if options.keep {
+        let has_shop = told.is_ok() && options.part == args::Part::Tour;
+        let url = has_shop.then(|| app::forward::start(&city)).transpose();
         keep(city)?;
+        url?.into_iter().for_each(|url| eprintln!("Open the shop in your browser:\n\n  {url}\n"));
     } else {
         city.servers.end()?;
         progress!("everything is cleaned up");
@@ -93,13 +100,25 @@ pub fn demo(options: args::Demo) -> Result<()> {
     }
 }
 
+fn tour(city: &mut City, timeline: &mut Timeline, measures: &mut Measures) -> Result<()> {
+    found(city, timeline, measures)?;
+    supply(city, timeline)?;
+    let mut shop = app::Shop::open(city, timeline, measures)?;
+    let mut vm = String::new();
+    shop.gather(city, timeline, |timeline| create(city, timeline, measures).map(|id| vm = id))?;
+    look_inside(city, timeline)?;
+    compare_lists(city, timeline)?;
+    shop.prepare_for_loss()?;
+    lose_a_server(city, timeline, measures, &vm, Some(shop))
+}
+
 fn play(city: &mut City, timeline: &mut Timeline, measures: &mut Measures) -> Result<()> {
     found(city, timeline, measures)?;
     supply(city, timeline)?;
     let vm = create(city, timeline, measures)?;
     look_inside(city, timeline)?;
     compare_lists(city, timeline)?;
-    lose_a_server(city, timeline, measures, &vm)?;
+    lose_a_server(city, timeline, measures, &vm, None)?;
     network::play(city, timeline, measures)?;
     volume::play(city, timeline, measures)?;
     database::play(city, timeline, measures)
@@ -223,7 +242,7 @@ fn compare_lists(city: &City, timeline: &mut Timeline) -> Result<()> {
 }
 
 /// Kills the VM's server, waits for the VM elsewhere, brings the server back.
-fn lose_a_server(city: &mut City, timeline: &mut Timeline, measures: &mut Measures, vm: &str) -> Result<()> {
+fn lose_a_server(city: &mut City, timeline: &mut Timeline, measures: &mut Measures, vm: &str, shop: Option<app::Shop>) -> Result<()> {
     let lost = node_of(&city.ask("n1", &["vm", "show", "web"])?);
     let lost = SERVERS.into_iter().find(|server| *server == lost).context("the VM is on no server")?;
     let witness = SERVERS.into_iter().find(|server| *server != lost).context("there is no other server")?;
@@ -254,6 +273,7 @@ fn lose_a_server(city: &mut City, timeline: &mut Timeline, measures: &mut Measur
     guest_is_up(city, witness)?;
     let up = timeline.reached("the guest is up again, its console answers");
     measures.guest_up_s = Some(seconds(up - killed_at));
+    shop.map_or(Ok(()), |shop| shop.close(city, timeline, measures, lost, killed_at))?;
 
     bring_back(city, timeline, measures, lost, witness)?;
     let seen = processes.end();

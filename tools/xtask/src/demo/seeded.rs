@@ -1,4 +1,4 @@
-//! `cargo xtask mutants demo`: the demo's figures about volumes and databases are measured, for each goes wrong with a seeded bug.
+//! `cargo xtask mutants demo`: the demo's figures about volumes, databases and applications are measured, for each goes wrong with a seeded bug.
 
 use anyhow::{Result, ensure};
 use scp_servers::Options;
@@ -15,7 +15,7 @@ use crate::{
 };
 
 /// Each figure, and the bug that has to spoil it.
-const FIGURES: [(&str, &str); 14] = [
+const FIGURES: [(&str, &str); 20] = [
     ("volume_acked_records", "lost-copy-awaited"),
     ("volume_lost_records", "missing-forgotten"),
     ("old_epoch_writes", "old-head-served"),
@@ -30,6 +30,12 @@ const FIGURES: [(&str, &str); 14] = [
     ("mysql_lost_rows", "replicas-not-awaited"),
     ("mysql_doubled_rows", "row-repeated"),
     ("mysql_failover_s", "death-noticed-late"),
+    ("app_push_s", "copy-begins-late"),
+    ("app_deploy_failed_requests", "last-instance-unguarded"),
+    ("app_outage_s", "death-noticed-late"),
+    ("app_acked_orders", "bindings-forgotten"),
+    ("app_lost_orders", "replicas-not-awaited"),
+    ("app_lost_uploads", "mounts-forgotten"),
 ];
 
 /// Plays the named figures, or all, each on a new city.
@@ -72,6 +78,9 @@ pub fn check(names: &[String]) -> Result<()> {
 /// The part of the demo in which the figure is measured.
 fn measure(city: &mut City, figure: &str, measures: &mut Measures) -> Result<()> {
     let timeline = &mut Timeline::begin();
+    if figure.starts_with("app_") {
+        return super::app::alone(city, timeline, measures);
+    }
     super::found(city, timeline, measures)?;
     super::supply(city, timeline)?;
     let (engine, measures) = match figure.split('_').next() {

@@ -16,6 +16,9 @@ pub const OTHERS_OUTAGE_S_MAX: f64 = 1.0;
 pub const REPLICA_PAUSE_S_MAX: f64 = 1.0;
 pub const DATABASE_CREATE_S_MAX: f64 = 30.0;
 pub const FAILOVER_S_MAX: f64 = 5.0;
+pub const APP_PUSH_S_MAX: f64 = 30.0;
+pub const APP_ROLLBACK_S_MAX: f64 = 5.0;
+pub const APP_OUTAGE_S_MAX: f64 = 8.0;
 
 /// Milestones since the servers were switched on, in the order in which they happened.
 #[derive(Debug)]
@@ -65,6 +68,23 @@ pub struct Measures {
     pub grace_death_s: Option<f64>,
     pub postgres: DatabaseMeasures,
     pub mysql: DatabaseMeasures,
+    pub app: AppMeasures,
+}
+
+/// Of the shop, as its customers saw it.
+#[derive(Debug, Clone, Default)]
+pub struct AppMeasures {
+    /// From `app push`, with a new database and its dump, to the first page.
+    pub push_s: Option<f64>,
+    /// Requests that failed during a deployment, a broken one and a rollback.
+    pub deploy_failed_requests: Option<u64>,
+    pub rollback_s: Option<f64>,
+    /// The longest time without an acknowledged order, or without an acknowledged upload, after a server was killed.
+    pub outage_s: Option<f64>,
+    pub acked_orders: Option<u64>,
+    /// Acknowledged, and not there in the end.
+    pub lost_orders: Option<u64>,
+    pub lost_uploads: Option<u64>,
 }
 
 /// Of one engine.
@@ -115,23 +135,20 @@ impl Timeline {
             text.push_str(&format!("{at:9.2}  {what}\n"));
         }
         text.push_str("\nMeasured:\n");
+        // Each part of the demo measures only some of the figures.
         for (name, value, goal) in measures.goals() {
-            let (mark, goal) = match (value, goal) {
-                (Some(value), Some(goal)) if value <= goal => ("ok  ", format!("goal: at most {goal}")),
-                (Some(_), Some(goal)) => ("slow", format!("goal: at most {goal}, on an idle machine")),
-                (None, Some(goal)) => ("    ", format!("goal: at most {goal}; it did not come to it")),
-                (_, None) => ("    ", String::new()),
+            let Some(value) = value else { continue };
+            let (mark, goal) = match goal {
+                Some(goal) if value <= goal => ("ok  ", format!("goal: at most {goal}")),
+                Some(goal) => ("slow", format!("goal: at most {goal}, on an idle machine")),
+                None => ("    ", String::new()),
             };
-            let value = value.map_or("-".to_owned(), |value| format!("{value:.2}"));
-            text.push_str(&format!("  {mark}  {name:<20} {value:>8}  {goal}\n"));
+            text.push_str(&format!("  {mark}  {name:<26} {value:>8.2}  {goal}\n"));
         }
         for (name, value, promise, is_kept) in measures.promises() {
-            let (mark, value) = match value {
-                Some(value) if is_kept(value) => ("ok  ", value.to_string()),
-                Some(value) => ("BAD ", value.to_string()),
-                None => ("    ", "-".to_owned()),
-            };
-            text.push_str(&format!("  {mark}  {name:<20} {value:>8}  promise: {promise}\n"));
+            let Some(value) = value else { continue };
+            let mark = if is_kept(value) { "ok  " } else { "BAD " };
+            text.push_str(&format!("  {mark}  {name:<26} {value:>8}  promise: {promise}\n"));
         }
         text
     }
@@ -156,7 +173,7 @@ impl Timeline {
 type Promise = (&'static str, Option<u64>, &'static str, fn(u64) -> bool);
 
 impl Measures {
-    fn promises(&self) -> [Promise; 16] {
+    fn promises(&self) -> [Promise; 20] {
         [
             ("double_runs", self.double_runs, "0", |runs| runs == 0),
             ("restart_double_runs", self.restart_double_runs, "0", |runs| runs == 0),
@@ -174,6 +191,10 @@ impl Measures {
             ("mysql_lost_rows", self.mysql.lost_rows, "0", |rows| rows == 0),
             ("mysql_doubled_rows", self.mysql.doubled_rows, "0", |rows| rows == 0),
             ("mysql_unrestored_rows", self.mysql.unrestored_rows, "0", |rows| rows == 0),
+            ("app_deploy_failed_requests", self.app.deploy_failed_requests, "0", |requests| requests == 0),
+            ("app_acked_orders", self.app.acked_orders, "500 or more", |orders| orders >= 500),
+            ("app_lost_orders", self.app.lost_orders, "0", |orders| orders == 0),
+            ("app_lost_uploads", self.app.lost_uploads, "0", |uploads| uploads == 0),
         ]
     }
 
@@ -195,7 +216,7 @@ impl Measures {
         (!is_kept(value?)).then_some(value?.to_string())
     }
 
-    fn goals(&self) -> [(&'static str, Option<f64>, Option<f64>); 14] {
+    fn goals(&self) -> [(&'static str, Option<f64>, Option<f64>); 17] {
         [
             ("ready_s", self.ready_s, Some(READY_S_MAX)),
             ("vm_active_s", self.vm_active_s, None),
@@ -211,6 +232,9 @@ impl Measures {
             ("pg_failover_s", self.postgres.failover_s, Some(FAILOVER_S_MAX)),
             ("mysql_create_s", self.mysql.create_s, Some(DATABASE_CREATE_S_MAX)),
             ("mysql_failover_s", self.mysql.failover_s, Some(FAILOVER_S_MAX)),
+            ("app_push_s", self.app.push_s, Some(APP_PUSH_S_MAX)),
+            ("app_rollback_s", self.app.rollback_s, Some(APP_ROLLBACK_S_MAX)),
+            ("app_outage_s", self.app.outage_s, Some(APP_OUTAGE_S_MAX)),
         ]
     }
 }
@@ -237,8 +261,8 @@ mod tests {
         });
         assert!(shown.find("sunrise") < shown.find("sunset"), "{shown}");
         assert!(shown.contains("     2.50  sunset\n"), "{shown}");
-        assert!(shown.contains("slow  declared_dead_s          3.50"), "{shown}");
-        assert!(shown.contains("ok    double_runs                 0"), "{shown}");
+        assert!(shown.contains("slow  declared_dead_s                3.50"), "{shown}");
+        assert!(shown.contains("ok    double_runs                       0"), "{shown}");
         let json = timeline.json(&Measures::default());
         for name in ["ready_s", "vm_active_s", "declared_dead_s", "vm_restarted_s", "double_runs"] {
             assert!(json.get(name).is_some(), "{name}");

@@ -1,0 +1,202 @@
+//! Customers of the shop: clients outside the city that place orders and upload files through the router, by HTTPS.
+
+use std::{
+    collections::BTreeSet,
+    fs,
+    path::PathBuf,
+    process::Stdio,
+    sync::{
+        Arc, Mutex, MutexGuard, PoisonError,
+        atomic::{AtomicBool, AtomicU64, Ordering},
+    },
+    thread::JoinHandle,
+    time::{Duration, Instant},
+};
+
+use anyhow::{Context, Result, ensure};
+use scp_servers::{Outsider, now, pause};
+
+const ORDERING: usize = 2;
+const PACE: Duration = Duration::from_millis(20);
+const UPLOAD_PACE: Duration = Duration::from_millis(100);
+/// In seconds. A busy machine must not turn a slow answer into a failed one.
+const PATIENCE_S: u64 = 30;
+/// While a server dies: the next request shows sooner when the shop is back.
+const PATIENCE_IN_OUTAGE_S: u64 = 1;
+
+/// How the shop is reached.
+#[derive(Debug, Clone)]
+pub struct Browser {
+    pub client: Outsider,
+    pub host: String,
+    /// The router's floating IP.
+    pub address: String,
+    /// Has the city's CA as `ca.pem`.
+    pub dir: PathBuf,
+}
+
+impl Browser {
+    /// The bodies of the answers, which all have to be a success.
+    pub fn curl(&self, timeout_s: u64, options: &[&str], paths: &[String]) -> Result<String> {
+        let (host, mut curl) = (&self.host, self.client.command("curl"));
+        curl.current_dir(&self.dir).args(["--silent", "--show-error", "--fail", "--noproxy", "*", "--cacert", "ca.pem"]);
+        curl.args(["--max-time", &timeout_s.to_string(), "--resolve", &format!("{host}:443:{}", self.address)]);
+        curl.args(options).args(paths.iter().map(|path| format!("https://{host}{path}")));
+        let done = curl.stdin(Stdio::null()).output().context("curl cannot be started")?;
+        ensure!(done.status.success(), "{}", String::from_utf8_lossy(&done.stderr).trim());
+        Ok(String::from_utf8_lossy(&done.stdout).into_owned())
+    }
+
+    pub fn get(&self, path: &str) -> Result<String> {
+        self.curl(PATIENCE_S, &[], &[path.to_owned()])
+    }
+}
+
+/// What the shop has acknowledged, with when, and what has failed.
+#[derive(Debug, Clone, Default)]
+pub struct Ledger {
+    pub orders: Vec<(Instant, u64)>,
+    pub uploads: Vec<(Instant, u64)>,
+    pub failures: Vec<String>,
+}
+
+impl Ledger {
+    /// The longest time without an acknowledged order, or without an acknowledged upload, from one moment to another.
+    pub fn longest_gap(&self, from: Instant, to: Instant) -> Duration {
+        let gap = |acknowledged: &[(Instant, u64)]| {
+            let within = acknowledged.iter().map(|(at, _)| *at).filter(|at| (from..to).contains(at));
+            let times: Vec<Instant> = std::iter::once(from).chain(within).chain([to]).collect();
+            times.windows(2).map(|pair| pair[1].saturating_duration_since(pair[0])).max().unwrap_or_default()
+        };
+        gap(&self.orders).max(gap(&self.uploads))
+    }
+
+    /// How many acknowledged orders the shop does not have.
+    pub fn lost_orders(&self, browser: &Browser) -> Result<u64> {
+        let listed = browser.get("/?orders")?;
+        let listed: BTreeSet<u64> = listed.lines().filter_map(|line| line.parse().ok()).collect();
+        Ok(self.orders.iter().filter(|(_, number)| !listed.contains(number)).count() as u64)
+    }
+
+    /// How many acknowledged uploads the shop does not return unchanged.
+    pub fn lost_uploads(&self, browser: &Browser) -> Result<u64> {
+        let paths: Vec<String> = self.uploads.iter().map(|(_, number)| format!("/uploads/{number}.bin")).collect();
+        let served = browser.curl(PATIENCE_S, &["--no-fail"], &paths)?;
+        Ok(self.uploads.iter().filter(|(_, number)| !served.contains(&content(*number))).count() as u64)
+    }
+}
+
+/// Some KiB that no other upload has.
+fn content(number: u64) -> String {
+    format!("<upload {number}>\n").repeat(400)
+}
+
+#[derive(Debug)]
+struct Shared {
+    browser: Browser,
+    ledger: Mutex<Ledger>,
+    next: AtomicU64,
+    patience_s: AtomicU64,
+    is_over: AtomicBool,
+}
+
+impl Shared {
+    fn ledger(&self) -> MutexGuard<'_, Ledger> {
+        self.ledger.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+
+    fn post(&self, options: &[&str], expected: &str) -> bool {
+        let answer = self.browser.curl(self.patience_s.load(Ordering::Relaxed), options, &["/".to_owned()]);
+        let failure = match answer {
+            Ok(body) if body.trim() == expected => return true,
+            Ok(body) => format!("the shop answered {body:?}"),
+            Err(error) => error.to_string(),
+        };
+        self.ledger().failures.push(failure);
+        false
+    }
+
+    fn order(&self, number: u64) {
+        if self.post(&["--data", &format!("product=1&number={number}")], &format!("ordered {number}")) {
+            self.ledger().orders.push((now(), number));
+        }
+        pause(PACE);
+    }
+
+    fn upload(&self, number: u64) {
+        let form = format!("photo=@upload;filename={number}.bin");
+        let is_written = fs::write(self.browser.dir.join("upload"), content(number)).is_ok();
+        if is_written && self.post(&["--form", &form], &format!("stored {number}")) {
+            self.ledger().uploads.push((now(), number));
+        }
+        pause(UPLOAD_PACE);
+    }
+}
+
+#[derive(Debug)]
+pub struct Customers {
+    shared: Arc<Shared>,
+    threads: Vec<JoinHandle<()>>,
+}
+
+impl Customers {
+    pub fn start(browser: Browser) -> Self {
+        let (ledger, next, is_over) = (Mutex::default(), AtomicU64::new(1), AtomicBool::new(false));
+        let shared = Arc::new(Shared { browser, ledger, next, patience_s: AtomicU64::new(PATIENCE_S), is_over });
+        let spawn = |act: fn(&Shared, u64)| {
+            let shared = shared.clone();
+            std::thread::spawn(move || {
+                while !shared.is_over.load(Ordering::Relaxed) {
+                    act(&shared, shared.next.fetch_add(1, Ordering::Relaxed));
+                }
+            })
+        };
+        let threads = (0..ORDERING).map(|_| spawn(Shared::order)).chain([spawn(Shared::upload)]).collect();
+        Self { shared, threads }
+    }
+
+    pub fn ledger(&self) -> Ledger {
+        self.shared.ledger().clone()
+    }
+
+    pub fn orders(&self) -> usize {
+        self.shared.ledger().orders.len()
+    }
+
+    /// Returns when the requests with the former patience have ended.
+    pub fn expect_outage(&self) {
+        self.shared.patience_s.store(PATIENCE_IN_OUTAGE_S, Ordering::Relaxed);
+        pause(Duration::from_secs(PATIENCE_IN_OUTAGE_S));
+    }
+
+    pub fn end(mut self) -> Ledger {
+        self.halt();
+        self.ledger()
+    }
+
+    fn halt(&mut self) {
+        self.shared.is_over.store(true, Ordering::Relaxed);
+        self.threads.drain(..).for_each(|thread| thread.join().expect("a customer does not panic"));
+    }
+}
+
+impl Drop for Customers {
+    fn drop(&mut self) {
+        self.halt();
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn an_outage_is_the_longest_gap_of_orders_or_of_uploads_and_may_last_to_the_end() {
+        let start = now();
+        let at = |s: u64| start + Duration::from_secs(s);
+        let times = |all: &[u64]| all.iter().map(|s| (at(*s), *s)).collect();
+        let ledger = Ledger { orders: times(&[1, 4, 5, 9]), uploads: times(&[1, 7, 9]), failures: Vec::new() };
+        assert_eq!(ledger.longest_gap(at(0), at(10)), Duration::from_secs(6));
+        assert_eq!(ledger.longest_gap(at(0), at(30)), Duration::from_secs(21));
+    }
+}

@@ -1,0 +1,195 @@
+//! The part of the demo about applications: an unchanged PHP shop with MySQL and uploads.
+//!
+//! ```text
+//! app push ─ customers order and upload ─ a second release ─ a broken one ─ rollback
+//!     router address, share, primary and an instance on one server ─ kill -9 ─ nothing acknowledged is lost
+//! ```
+//! All figures are what customers outside the city saw.
+
+mod customers;
+pub mod forward;
+pub mod third_party;
+
+use std::{fs, process::Command, time::Instant};
+
+use anyhow::{Context, Result, bail, ensure};
+use scp_servers::{now, pause, wait_until};
+use serde_json::Value;
+
+pub use self::customers::Browser;
+use self::customers::Customers;
+use super::{
+    City, SERVERS,
+    city::SOON,
+    network::FLOATING,
+    timeline::{Measures, Timeline, seconds},
+};
+use crate::cargo;
+
+const CLIENT: &str = "10.77.0.201";
+/// Before the server is killed, and after. Neither alone reaches the promise of 500.
+const ORDERS_EACH_SIDE: usize = 280;
+/// `scpctl` is not asked more often.
+const ASK_EVERY: std::time::Duration = std::time::Duration::from_millis(200);
+
+/// A shop that is pushed, with its customers.
+pub struct Shop {
+    pub browser: Browser,
+    customers: Customers,
+    /// Orders that were acknowledged before a server was killed.
+    orders_before: usize,
+}
+
+pub fn alone(city: &mut City, timeline: &mut Timeline, measures: &mut Measures) -> Result<()> {
+    super::found(city, timeline, measures)?;
+    let mut shop = Shop::open(city, timeline, measures)?;
+    shop.deploy(city, timeline, measures)?;
+    let server = shop.gather(city, timeline, |_| Ok(()))?;
+    shop.prepare_for_loss()?;
+    let killed_at = timeline.reached(format!("kill -9 for everything on {server}"));
+    city.servers.get(server)?.kill_everything()?;
+    shop.close(city, timeline, measures, server, killed_at)?;
+    city.start(server)?;
+    let is_back = || (city.ask(server, &["status"]).ok()?["nodes_up"] == 3).then_some(());
+    until(is_back).with_context(|| format!("{server} does not come back"))?;
+    timeline.reached(format!("{server} is back in the city"));
+    Ok(())
+}
+
+fn until<T>(mut found: impl FnMut() -> Option<T>) -> Option<T> {
+    wait_until(SOON, || found().or_else(|| {
+        pause(ASK_EVERY);
+        None
+    }))
+}
+
+fn text(value: &Value) -> String {
+    value.as_str().unwrap_or_default().to_owned()
+}
+
+/// The servers with a healthy instance of the live release, once the application has all of them.
+fn servers_of(city: &City, asked: &str, name: &str) -> Option<Vec<String>> {
+    let app = city.ask(asked, &["app", "show", name]).ok().filter(|app| app["phase"] == "running")?;
+    let healthy = app["instances"].as_array()?.iter().filter(|instance| instance["phase"] == "healthy");
+    Some(healthy.map(|instance| text(&instance["node"]["name"])).collect())
+}
+
+/// Puts a version of the shop into the servers' directory, as a ZIP with a top folder.
+fn pack(city: &City, name: &str, change: impl Fn(String) -> String) -> Result<()> {
+    let (from, dir) = (cargo::root().join("examples"), city.share().join(name));
+    scp_servers::run(Command::new("cp").arg("-r").arg(from.join("shop")).arg(&dir))?;
+    fs::write(dir.join("index.php"), change(fs::read_to_string(dir.join("index.php"))?))?;
+    fs::copy(from.join("shop.sql"), city.share().join("shop.sql"))?;
+    scp_servers::run(Command::new("zip").current_dir(city.share()).args(["-qrm", &format!("{name}.zip"), name]))
+}
+
+impl Shop {
+    /// Pushes it, with a new database.
+    pub fn open(city: &City, timeline: &mut Timeline, measures: &mut Measures) -> Result<Self> {
+        city.scpctl("n1", &["external-network", "create", "public", "--range", FLOATING])?;
+        pack(city, "shop", |page| page)?;
+        pack(city, "shop-2", |page| page.replace("VERSION = 1", "VERSION = 2"))?;
+        let begun = timeline.reached("scpctl app push shop.zip --name shop --db mysql --import shop.sql --wait");
+        let words = ["app", "push", "shop.zip", "--name", "shop", "--db", "mysql", "--import", "shop.sql", "--wait"];
+        let app = city.ask("n1", &words)?;
+        fs::write(city.share().join("ca.pem"), city.scpctl("n1", &["app", "ca"])?)?;
+        let client = city.servers.outsider("customer", CLIENT)?;
+        let (host, address) = (text(&app["routes"][0]), text(&app["router_addresses"][0]));
+        let browser = Browser { client, host, address, dir: city.share() };
+        let page = browser.get("/").context("the shop does not answer after its push")?;
+        ensure!(page.contains("Pastéis de Águeda"), "the shop lacks the products of its dump: {page}");
+        let at = timeline.reached(format!("the shop answers at {}, from its imported database", text(&app["url"])));
+        measures.app.push_s = Some(seconds(at - begun));
+        Ok(Self { customers: Customers::start(browser.clone()), browser, orders_before: 0 })
+    }
+
+    fn shows(&self, version: u32) -> Result<()> {
+        let page = self.browser.get("/")?;
+        ensure!(page.contains(&format!("Version {version},")), "the shop is not at version {version}: {page}");
+        Ok(())
+    }
+
+    /// A second release, a broken one, and a rollback, while customers go on.
+    fn deploy(&self, city: &City, timeline: &mut Timeline, measures: &mut Measures) -> Result<()> {
+        let deployed = self.push_releases(city, timeline, measures);
+        let failures = self.customers.ledger().failures;
+        measures.app.deploy_failed_requests = Some(failures.len() as u64);
+        let first = failures.first().map_or_else(String::new, |why| format!(", the first with: {why}"));
+        timeline.reached(format!("{} requests failed during those deployments{first}", failures.len()));
+        deployed
+    }
+
+    fn push_releases(&self, city: &City, timeline: &mut Timeline, measures: &mut Measures) -> Result<()> {
+        city.scpctl("n2", &["app", "push", "shop-2.zip", "--name", "shop", "--wait"])?;
+        self.shows(2)?;
+        timeline.reached("the second release serves");
+        pack(city, "shop-3", |page| page.replace("const VERSION = 1;", "const VERSION = ;"))?;
+        let Err(refusal) = city.scpctl("n3", &["app", "push", "shop-3.zip", "--name", "shop", "--wait"]) else {
+            pause(std::time::Duration::from_secs(2));
+            bail!("a release with a syntax error was deployed");
+        };
+        ensure!(refusal.to_string().contains("syntax error"), "the push does not show the cause: {refusal}");
+        self.shows(2)?;
+        let begun = timeline.reached("a broken release is refused with PHP's own message; the second one keeps serving");
+        city.scpctl("n1", &["app", "rollback", "shop"])?;
+        self.shows(1)?;
+        measures.app.rollback_s = Some(seconds(timeline.reached("scpctl app rollback: the first release serves") - begun));
+        Ok(())
+    }
+
+    /// Drains the other servers for a moment, so that one has the router's address, the share, the primary, an instance,
+    /// and whatever `meanwhile` creates.
+    pub fn gather(&self, city: &City, timeline: &mut Timeline, meanwhile: impl FnOnce(&mut Timeline) -> Result<()>) -> Result<&'static str> {
+        let primary = text(&city.ask("n1", &["db", "show", "shop"])?["primary"]["name"]);
+        let server = SERVERS.into_iter().find(|server| *server == primary).context("the database has no primary")?;
+        let others: Vec<&str> = SERVERS.into_iter().filter(|other| *other != server).collect();
+        others.iter().try_for_each(|other| city.scpctl(server, &["node", "drain", other, "--yes"]).map(drop))?;
+        let is_there = |words: &[&str], field: &str| city.ask(server, words).is_ok_and(|it| it[field]["name"] == server);
+        let has_all = || {
+            is_there(&["app", "settings"], "address_on")
+                && is_there(&["share", "show", "shop-files"], "written_on")
+                && is_there(&["db", "show", "shop"], "primary")
+                && servers_of(city, server, "shop").is_some_and(|on| on.iter().any(|it| it == server))
+        };
+        until(|| has_all().then_some(())).with_context(|| format!("the shop's parts do not move to {server}"))?;
+        meanwhile(timeline)?;
+        others.iter().try_for_each(|other| city.scpctl(server, &["node", "uncordon", other]).map(drop))?;
+        let is_spread = || servers_of(city, server, "shop").is_some_and(|on| on.len() == 2 && on[0] != on[1]);
+        let survives = || city.ask(server, &["status"]).is_ok_and(|status| status["survives"].as_u64() >= Some(1));
+        until(|| (is_spread() && survives()).then_some(())).context("the city does not become redundant again")?;
+        ensure!(has_all(), "the shop's parts have not stayed on {server}");
+        timeline.reached(format!("{server} has the router's address, the share, the database's primary and an instance"));
+        Ok(server)
+    }
+
+    pub fn prepare_for_loss(&mut self) -> Result<()> {
+        until(|| (self.customers.orders() >= ORDERS_EACH_SIDE).then_some(())).context("the shop takes no orders")?;
+        self.customers.expect_outage();
+        self.orders_before = self.customers.orders();
+        Ok(())
+    }
+
+    /// Waits for the shop to recover from the loss of a server, and compares it with what customers were told.
+    pub fn close(self, city: &City, timeline: &mut Timeline, measures: &mut Measures, lost: &str, killed_at: Instant) -> Result<()> {
+        let witness = SERVERS.into_iter().find(|server| *server != lost).context("there is no other server")?;
+        let has_recovered = || {
+            let ledger = self.customers.ledger();
+            let has_uploads = ledger.uploads.iter().filter(|(at, _)| *at > killed_at).count() > 10;
+            (has_uploads && ledger.orders.len() >= self.orders_before + ORDERS_EACH_SIDE).then_some(())
+        };
+        let (recovered, end) = (until(has_recovered), now());
+        let ledger = self.customers.end();
+        let outage = ledger.longest_gap(killed_at, end);
+        measures.app.outage_s = Some(seconds(outage));
+        measures.app.acked_orders = Some(ledger.orders.len() as u64);
+        recovered.with_context(|| format!("the shop does not recover: {:?}", ledger.failures.last()))?;
+        timeline.reached_at(killed_at + outage, "the shop takes orders and uploads again");
+        let on = until(|| servers_of(city, witness, "shop")).context("the lost instance is not replaced")?;
+        timeline.reached(format!("its instances are on {}", on.join(" and ")));
+        measures.app.lost_orders = Some(ledger.lost_orders(&self.browser)?);
+        measures.app.lost_uploads = Some(ledger.lost_uploads(&self.browser)?);
+        let (orders, uploads) = (ledger.orders.len(), ledger.uploads.len());
+        timeline.reached(format!("the shop is compared with {orders} acknowledged orders and {uploads} uploads"));
+        Ok(())
+    }
+}

@@ -1,0 +1,51 @@
+//! Unmodified third-party applications on the kept city of `demo app`. Each is a script, which installs the application from its
+//! registry, pushes it, logs in and uploads (`before`), and checks that again after a server was killed (`after`).
+
+use std::fs;
+
+use anyhow::{Context, Result, ensure};
+
+use super::{SERVERS, servers_of, text, until};
+use crate::{cargo, demo::City, packages, progress};
+
+/// Runs the script `tools/xtask/apps/NAME.sh`, whose application is called NAME.
+pub fn check(name: &str) -> Result<()> {
+    let mut city = City::kept()?;
+    packages::update_lists()?;
+    let dir = city.share().join(name);
+    fs::create_dir_all(&dir)?;
+    // On this machine, which reaches the registries; the servers do not.
+    let mut fetch = std::process::Command::new("bash");
+    run(fetch.arg(script(name)).arg("fetch").current_dir(&dir), name, "fetch")?;
+    on(&city, "n1", name, "before")?;
+    let holder = text(&city.ask("n1", &["app", "settings"])?["address_on"]["name"]);
+    let instances = until(|| servers_of(&city, "n1", name)).with_context(|| format!("{name} does not run"))?;
+    let lost = instances.iter().find(|server| **server == holder).unwrap_or(&instances[0]).clone();
+    let witness = SERVERS.into_iter().find(|server| *server != lost).context("there is no other server")?;
+    let survives = || (city.ask(witness, &["status"]).ok()?["survives"].as_u64() >= Some(1)).then_some(());
+    until(survives).context("the city would not survive the loss of a server")?;
+    progress!("kill -9 for everything on {lost}");
+    city.servers.get(&lost)?.kill_everything()?;
+    let is_replaced = || servers_of(&city, witness, name).filter(|on| !on.contains(&lost));
+    let checked = until(is_replaced).with_context(|| format!("{name} does not recover"));
+    let checked = checked.and_then(|_| on(&city, witness, name, "after"));
+    city.start(&lost)?;
+    let is_back = || (city.ask(witness, &["status"]).ok()?["nodes_up"] == 3).then_some(());
+    until(is_back).with_context(|| format!("{lost} does not come back"))?;
+    checked.and_then(|()| on(&city, witness, name, "delete"))
+}
+
+fn script(name: &str) -> std::path::PathBuf {
+    cargo::root().join(format!("tools/xtask/apps/{name}.sh"))
+}
+
+fn on(city: &City, server: &str, name: &str, phase: &str) -> Result<()> {
+    run(&mut city.command(server, &["env", "-C", name, "bash", &script(name).to_string_lossy(), phase])?, name, phase)
+}
+
+fn run(command: &mut std::process::Command, name: &str, phase: &str) -> Result<()> {
+    progress!("{name}: {phase}");
+    let status = command.stdin(std::process::Stdio::null()).stdout(std::io::stderr()).status()?;
+    ensure!(status.success(), "{name}.sh {phase} failed ({status}); its messages are above");
+    Ok(())
+}

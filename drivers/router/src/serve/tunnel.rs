@@ -160,13 +160,14 @@ async fn ping(mut pings: PingPong, is_unreachable: &AtomicBool) {
     loop {
         sleep(PING_INTERVAL).await;
         let mut pong = std::pin::pin!(pings.ping(Ping::opaque()));
-        if timeout(CONNECT_TIMEOUT, &mut pong).await.is_err() {
+        let mut answer = timeout(CONNECT_TIMEOUT, &mut pong).await;
+        if answer.is_err() {
             is_unreachable.store(true, Relaxed);
-            if !matches!(timeout(PING_TIMEOUT, pong).await, Ok(Ok(_))) {
-                return;
-            }
-            is_unreachable.store(false, Relaxed);
+            answer = timeout(PING_TIMEOUT, pong).await;
         }
+        let Ok(Ok(_)) = answer else { return };
+        // After each pong: an earlier tunnel that is still draining may have set it.
+        is_unreachable.store(false, Relaxed);
     }
 }
 

@@ -86,6 +86,8 @@ async fn forwarding_headers_are_the_routers_and_hop_by_hop_headers_end_here() {
     }
 
     let mut client = Client::https(root).await;
+    let head = client.send(request("HEAD", "/large"), full("")).await;
+    assert_eq!((head.header("content-length"), head.text.as_str()), ("16777216", ""));
     let reply = client.get("/close").await;
     assert_eq!((reply.header("x-hop"), reply.header("connection")), ("", ""));
     assert!(client.get("/").await.text.contains("x-forwarded-proto: https\n"));

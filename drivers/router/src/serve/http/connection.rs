@@ -176,7 +176,8 @@ async fn serve_http2(client: Arc<Client>, stream: Box<dyn Stream>) {
         tokio::select! {
             biased;
             _ = &mut connection => return,
-            () = sleep(WATCH_INTERVAL) => {}
+            () = server.retired.cancelled(), if !is_closing => {}
+            () = sleep(idle_time / 16) => {}
         }
         let (silent, is_busy) = (silence.measure(&client), client.is_busy());
         if silent >= if is_busy { client.stall_time() } else { idle_time + LINGER } {

@@ -36,6 +36,8 @@ pub enum Step {
     Verify,
     /// Measuring beside etcd.
     BesideEtcd,
+    /// Measuring the router beside HAProxy.
+    BesideHaproxy,
     /// Measuring databases beside Patroni.
     BesidePatroni,
     /// Measuring volumes beside QEMU's quorum.
@@ -54,6 +56,9 @@ pub enum Step {
 const TABLE: &[(Step, &str, &str)] = &[
     (Step::BesideEtcd, "etcd-server", "the peer that the city is measured beside"),
     (Step::BesideEtcd, "strace", "counts both sides' syncs"),
+    (Step::BesideHaproxy, "haproxy", "the peer that the router is measured beside"),
+    (Step::BesideHaproxy, "iproute2", "the benchmark's own network"),
+    (Step::BesideHaproxy, "wrk", "sends requests to both"),
     (Step::BesidePatroni, "etcd-server", "where Patroni agrees"),
     (Step::BesidePatroni, "haproxy", "finds Patroni's primary"),
     (Step::BesidePatroni, "patroni", "the peer that databases are measured beside"),

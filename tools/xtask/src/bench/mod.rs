@@ -67,6 +67,7 @@ fn beside(bench: &str) -> &'static [Step] {
     match bench {
         "gossip" => &[Step::BesideSerf],
         "kv" => &[Step::BesideEtcd],
+        "router" => &[Step::BesideHaproxy],
         "volume" => &[Step::Servers, Step::BesideQuorum],
         _ => &[],
     }

@@ -203,3 +203,20 @@ async fn a_connection_survives_pauses_at_any_point() {
     }
     assert!(origin.state.connections.load(SeqCst) < before + 3, "connections to the backend are reused");
 }
+
+#[tokio::test]
+async fn a_slow_reader_gets_the_end_of_a_response_that_the_backend_has_finished() {
+    let world = World::new();
+    let _origin = Origin::start("a");
+    world.apply(&routing([world.near.backend("a")])).await;
+    // Around the size of the socket's buffer, so that some responses end in the router's own buffer.
+    let fetch = async |length: usize| {
+        let mut stream = UnixStream::connect(scp_router::socket(&world.near.config.run)).await.unwrap();
+        let head = format!("POST /collect HTTP/1.1\r\nHost: {HOST}\r\nContent-Length: {length}\r\n\r\n");
+        stream.write_all(format!("http 10.0.0.1\n{head}{}", "#".repeat(length)).as_bytes()).await.unwrap();
+        tokio::time::sleep(std::time::Duration::from_millis(1500)).await;
+        stream.write_all(b"GET / HTTP/1.0\r\n\r\n").await.unwrap();
+        assert_eq!(rest(stream).await.matches('#').count(), length);
+    };
+    futures::future::join_all((3..16).map(|step| fetch(step * 32_000))).await;
+}

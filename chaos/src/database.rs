@@ -107,7 +107,8 @@ pub fn supply(city: &City, engine: Engine) -> Result<Database> {
 pub fn commit_through(city: &City, server: &str) -> Result<()> {
     let found = find(city, server).context("nobody knows the database")?;
     let engine = if found.engine == "postgres" { Engine::Postgres } else { Engine::Mysql };
-    let (database, node) = (Database { id: NAME.into(), engine, password: PASSWORD.clone() }, city.local(server)?);
+    let (database, node) =
+        (Database { id: NAME.into(), engine, password: PASSWORD.clone() }, city.local(server)?);
     city.runtime.block_on(database.numbers(&node, "INSERT INTO visits VALUES (0)")).map(drop)
 }
 

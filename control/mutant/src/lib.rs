@@ -298,6 +298,11 @@ pub const OF_DATA: &[Mutation] = &[
         "tools/xtask/src/demo/writer.sh",
         "After a broken connection the client repeats its last row.",
     ),
+    m(
+        "share-is-local",
+        "node/src/workloads/apps/driver.rs",
+        "Instances get a directory of their server for a share.",
+    ),
     m("lease-never-ends", "drivers/database/src/lease.rs", "A primary that is cut off goes on answering."),
 ];
 

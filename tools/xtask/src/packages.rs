@@ -98,6 +98,7 @@ const TABLE: &[(Step, &str, &str)] = &[
     (Step::Runtimes, "nodejs", "the Node runtime"),
     (Step::Runtimes, "npm", "installs Node's dependencies"),
     (Step::Runtimes, "openjdk-17-jdk-headless", "the Java runtime, and compiles the servlets of tests"),
+    (Step::Runtimes, "openssl", "makes certificates in the router's tests"),
     (Step::Runtimes, "pebble", "an ACME server for tests"),
     (Step::Runtimes, "python3-venv", "the Python runtime"),
     (Step::Runtimes, "rsync", "copies to shares, in tests"),

@@ -220,7 +220,8 @@ fn with_apps(names: &[&str]) -> Result<Counts> {
 fn slow_drivers() -> Result<Counts> {
     packages::install(&[Step::Debian])?;
     let tests = ["--test", "instances", "--test", "shares", "--test", "router"];
-    let words = [&["test", "--locked", "--workspace"][..], &tests, &["--", "--ignored", "--test-threads", "1"]];
+    let words =
+        [&["test", "--locked", "--workspace"][..], &tests, &["--", "--ignored", "--test-threads", "1"]];
     run_counted(&mut cargo(&words.concat()))
 }
 

@@ -1,6 +1,6 @@
 //! The agent's ops on instances: brings together their archives, shares and network ports.
 
-use std::{collections::BTreeMap, io, sync::Arc, time::Duration};
+use std::{collections::BTreeMap, io, os::unix::fs::PermissionsExt, sync::Arc, time::Duration};
 
 use async_trait::async_trait;
 use scp_app::Inputs;
@@ -38,7 +38,13 @@ impl Applications {
             link: port.map(scp_network::tap),
         };
         for mount in &order.mounts {
-            inputs.shares.insert(mount.share, self.shares.mount(mount.share).await?);
+            let mut dir = self.shares.mount(mount.share).await?;
+            if scp_mutant::on("share-is-local") {
+                dir = self.router_run.with_file_name(mount.share.to_string());
+                tokio::fs::create_dir_all(&dir).await?;
+                tokio::fs::set_permissions(&dir, PermissionsExt::from_mode(0o777)).await?;
+            }
+            inputs.shares.insert(mount.share, dir);
         }
         // A link whose port is in no order yet would be deleted as stray.
         if let Some(port) = port {

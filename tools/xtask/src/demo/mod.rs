@@ -242,7 +242,13 @@ fn compare_lists(city: &City, timeline: &mut Timeline) -> Result<()> {
 }
 
 /// Kills the VM's server, waits for the VM elsewhere, brings the server back.
-fn lose_a_server(city: &mut City, timeline: &mut Timeline, measures: &mut Measures, vm: &str, shop: Option<app::Shop>) -> Result<()> {
+fn lose_a_server(
+    city: &mut City,
+    timeline: &mut Timeline,
+    measures: &mut Measures,
+    vm: &str,
+    shop: Option<app::Shop>,
+) -> Result<()> {
     let lost = node_of(&city.ask("n1", &["vm", "show", "web"])?);
     let lost = SERVERS.into_iter().find(|server| *server == lost).context("the VM is on no server")?;
     let witness = SERVERS.into_iter().find(|server| *server != lost).context("there is no other server")?;

@@ -33,9 +33,9 @@ const FIGURES: [(&str, &str); 20] = [
     ("app_push_s", "copy-begins-late"),
     ("app_deploy_failed_requests", "last-instance-unguarded"),
     ("app_outage_s", "death-noticed-late"),
-    ("app_acked_orders", "bindings-forgotten"),
+    ("app_acked_orders", "primary-never-replaced"),
     ("app_lost_orders", "replicas-not-awaited"),
-    ("app_lost_uploads", "mounts-forgotten"),
+    ("app_lost_uploads", "share-is-local"),
 ];
 
 /// Plays the named figures, or all, each on a new city.

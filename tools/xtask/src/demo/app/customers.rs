@@ -17,8 +17,11 @@ use anyhow::{Context, Result, ensure};
 use scp_servers::{Outsider, now, pause};
 
 const ORDERING: usize = 2;
-const PACE: Duration = Duration::from_millis(20);
-const UPLOAD_PACE: Duration = Duration::from_millis(100);
+const PACE: Duration = Duration::from_millis(100);
+const PACE_IN_OUTAGE: Duration = Duration::from_millis(20);
+/// From then on customers only browse until a server dies, so the promise of 500 orders needs a recovery.
+const ORDERS_BEFORE_OUTAGE_MAX: usize = 400;
+const UPLOAD_PACE: Duration = Duration::from_millis(150);
 /// In seconds. A busy machine must not turn a slow answer into a failed one.
 const PATIENCE_S: u64 = 30;
 /// While a server dies: the next request shows sooner when the shop is back.
@@ -39,8 +42,21 @@ impl Browser {
     /// The bodies of the answers, which all have to be a success.
     pub fn curl(&self, timeout_s: u64, options: &[&str], paths: &[String]) -> Result<String> {
         let (host, mut curl) = (&self.host, self.client.command("curl"));
-        curl.current_dir(&self.dir).args(["--silent", "--show-error", "--fail", "--noproxy", "*", "--cacert", "ca.pem"]);
-        curl.args(["--max-time", &timeout_s.to_string(), "--resolve", &format!("{host}:443:{}", self.address)]);
+        curl.current_dir(&self.dir).args([
+            "--silent",
+            "--show-error",
+            "--fail",
+            "--noproxy",
+            "*",
+            "--cacert",
+            "ca.pem",
+        ]);
+        curl.args([
+            "--max-time",
+            &timeout_s.to_string(),
+            "--resolve",
+            &format!("{host}:443:{}", self.address),
+        ]);
         curl.args(options).args(paths.iter().map(|path| format!("https://{host}{path}")));
         let done = curl.stdin(Stdio::null()).output().context("curl cannot be started")?;
         ensure!(done.status.success(), "{}", String::from_utf8_lossy(&done.stderr).trim());
@@ -80,7 +96,8 @@ impl Ledger {
 
     /// How many acknowledged uploads the shop does not return unchanged.
     pub fn lost_uploads(&self, browser: &Browser) -> Result<u64> {
-        let paths: Vec<String> = self.uploads.iter().map(|(_, number)| format!("/uploads/{number}.bin")).collect();
+        let paths: Vec<String> =
+            self.uploads.iter().map(|(_, number)| format!("/uploads/{number}.bin")).collect();
         let served = browser.curl(PATIENCE_S, &["--no-fail"], &paths)?;
         Ok(self.uploads.iter().filter(|(_, number)| !served.contains(&content(*number))).count() as u64)
     }
@@ -117,10 +134,15 @@ impl Shared {
     }
 
     fn order(&self, number: u64) {
-        if self.post(&["--data", &format!("product=1&number={number}")], &format!("ordered {number}")) {
+        let expects_outage = self.patience_s.load(Ordering::Relaxed) == PATIENCE_IN_OUTAGE_S;
+        if !expects_outage && self.ledger().orders.len() >= ORDERS_BEFORE_OUTAGE_MAX {
+            let failure = self.browser.get("/").err();
+            self.ledger().failures.extend(failure.map(|error| error.to_string()));
+        } else if self.post(&["--data", &format!("product=1&number={number}")], &format!("ordered {number}"))
+        {
             self.ledger().orders.push((now(), number));
         }
-        pause(PACE);
+        pause(if expects_outage { PACE_IN_OUTAGE } else { PACE });
     }
 
     fn upload(&self, number: u64) {
@@ -142,7 +164,8 @@ pub struct Customers {
 impl Customers {
     pub fn start(browser: Browser) -> Self {
         let (ledger, next, is_over) = (Mutex::default(), AtomicU64::new(1), AtomicBool::new(false));
-        let shared = Arc::new(Shared { browser, ledger, next, patience_s: AtomicU64::new(PATIENCE_S), is_over });
+        let shared =
+            Arc::new(Shared { browser, ledger, next, patience_s: AtomicU64::new(PATIENCE_S), is_over });
         let spawn = |act: fn(&Shared, u64)| {
             let shared = shared.clone();
             std::thread::spawn(move || {
@@ -195,7 +218,8 @@ mod tests {
         let start = now();
         let at = |s: u64| start + Duration::from_secs(s);
         let times = |all: &[u64]| all.iter().map(|s| (at(*s), *s)).collect();
-        let ledger = Ledger { orders: times(&[1, 4, 5, 9]), uploads: times(&[1, 7, 9]), failures: Vec::new() };
+        let ledger =
+            Ledger { orders: times(&[1, 4, 5, 9]), uploads: times(&[1, 7, 9]), failures: Vec::new() };
         assert_eq!(ledger.longest_gap(at(0), at(10)), Duration::from_secs(6));
         assert_eq!(ledger.longest_gap(at(0), at(30)), Duration::from_secs(21));
     }

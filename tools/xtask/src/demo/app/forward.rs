@@ -40,7 +40,9 @@ pub fn run(to: SocketAddr) -> Result<()> {
     for client in listener.incoming().flatten() {
         std::thread::spawn(move || {
             let router = TcpStream::connect(to)?;
-            let copy = |mut from: &TcpStream, mut to: &TcpStream| io::copy(&mut from, &mut to).and(to.shutdown(Shutdown::Write));
+            let copy = |mut from: &TcpStream, mut to: &TcpStream| {
+                io::copy(&mut from, &mut to).and(to.shutdown(Shutdown::Write))
+            };
             std::thread::scope(|scope| {
                 scope.spawn(|| copy(&client, &router));
                 copy(&router, &client)

@@ -57,10 +57,12 @@ pub fn alone(city: &mut City, timeline: &mut Timeline, measures: &mut Measures) 
 }
 
 fn until<T>(mut found: impl FnMut() -> Option<T>) -> Option<T> {
-    wait_until(SOON, || found().or_else(|| {
-        pause(ASK_EVERY);
-        None
-    }))
+    wait_until(SOON, || {
+        found().or_else(|| {
+            pause(ASK_EVERY);
+            None
+        })
+    })
 }
 
 fn text(value: &Value) -> String {
@@ -80,7 +82,11 @@ fn pack(city: &City, name: &str, change: impl Fn(String) -> String) -> Result<()
     scp_servers::run(Command::new("cp").arg("-r").arg(from.join("shop")).arg(&dir))?;
     fs::write(dir.join("index.php"), change(fs::read_to_string(dir.join("index.php"))?))?;
     fs::copy(from.join("shop.sql"), city.share().join("shop.sql"))?;
-    scp_servers::run(Command::new("zip").current_dir(city.share()).args(["-qrm", &format!("{name}.zip"), name]))
+    scp_servers::run(Command::new("zip").current_dir(city.share()).args([
+        "-qrm",
+        &format!("{name}.zip"),
+        name,
+    ]))
 }
 
 impl Shop {
@@ -89,8 +95,10 @@ impl Shop {
         city.scpctl("n1", &["external-network", "create", "public", "--range", FLOATING])?;
         pack(city, "shop", |page| page)?;
         pack(city, "shop-2", |page| page.replace("VERSION = 1", "VERSION = 2"))?;
-        let begun = timeline.reached("scpctl app push shop.zip --name shop --db mysql --import shop.sql --wait");
-        let words = ["app", "push", "shop.zip", "--name", "shop", "--db", "mysql", "--import", "shop.sql", "--wait"];
+        let begun =
+            timeline.reached("scpctl app push shop.zip --name shop --db mysql --import shop.sql --wait");
+        let words =
+            ["app", "push", "shop.zip", "--name", "shop", "--db", "mysql", "--import", "shop.sql", "--wait"];
         let app = city.ask("n1", &words)?;
         fs::write(city.share().join("ca.pem"), city.scpctl("n1", &["app", "ca"])?)?;
         let client = city.servers.outsider("customer", CLIENT)?;
@@ -98,14 +106,18 @@ impl Shop {
         let browser = Browser { client, host, address, dir: city.share() };
         let page = browser.get("/").context("the shop does not answer after its push")?;
         ensure!(page.contains("Pastéis de Águeda"), "the shop lacks the products of its dump: {page}");
-        let at = timeline.reached(format!("the shop answers at {}, from its imported database", text(&app["url"])));
+        let at = timeline
+            .reached(format!("the shop answers at {}, from its imported database", text(&app["url"])));
         measures.app.push_s = Some(seconds(at - begun));
         Ok(Self { customers: Customers::start(browser.clone()), browser, orders_before: 0 })
     }
 
     fn shows(&self, version: u32) -> Result<()> {
         let page = self.browser.get("/")?;
-        ensure!(page.contains(&format!("Version {version},")), "the shop is not at version {version}: {page}");
+        ensure!(
+            page.contains(&format!("Version {version},")),
+            "the shop is not at version {version}: {page}"
+        );
         Ok(())
     }
 
@@ -124,54 +136,80 @@ impl Shop {
         self.shows(2)?;
         timeline.reached("the second release serves");
         pack(city, "shop-3", |page| page.replace("const VERSION = 1;", "const VERSION = ;"))?;
-        let Err(refusal) = city.scpctl("n3", &["app", "push", "shop-3.zip", "--name", "shop", "--wait"]) else {
+        let Err(refusal) = city.scpctl("n3", &["app", "push", "shop-3.zip", "--name", "shop", "--wait"])
+        else {
             pause(std::time::Duration::from_secs(2));
             bail!("a release with a syntax error was deployed");
         };
         ensure!(refusal.to_string().contains("syntax error"), "the push does not show the cause: {refusal}");
         self.shows(2)?;
-        let begun = timeline.reached("a broken release is refused with PHP's own message; the second one keeps serving");
+        let begun = timeline
+            .reached("a broken release is refused with PHP's own message; the second one keeps serving");
         city.scpctl("n1", &["app", "rollback", "shop"])?;
         self.shows(1)?;
-        measures.app.rollback_s = Some(seconds(timeline.reached("scpctl app rollback: the first release serves") - begun));
+        measures.app.rollback_s =
+            Some(seconds(timeline.reached("scpctl app rollback: the first release serves") - begun));
         Ok(())
     }
 
     /// Drains the other servers for a moment, so that one has the router's address, the share, the primary, an instance,
     /// and whatever `meanwhile` creates.
-    pub fn gather(&self, city: &City, timeline: &mut Timeline, meanwhile: impl FnOnce(&mut Timeline) -> Result<()>) -> Result<&'static str> {
+    pub fn gather(
+        &self,
+        city: &City,
+        timeline: &mut Timeline,
+        meanwhile: impl FnOnce(&mut Timeline) -> Result<()>,
+    ) -> Result<&'static str> {
         let primary = text(&city.ask("n1", &["db", "show", "shop"])?["primary"]["name"]);
-        let server = SERVERS.into_iter().find(|server| *server == primary).context("the database has no primary")?;
+        let server =
+            SERVERS.into_iter().find(|server| *server == primary).context("the database has no primary")?;
         let others: Vec<&str> = SERVERS.into_iter().filter(|other| *other != server).collect();
-        others.iter().try_for_each(|other| city.scpctl(server, &["node", "drain", other, "--yes"]).map(drop))?;
-        let is_there = |words: &[&str], field: &str| city.ask(server, words).is_ok_and(|it| it[field]["name"] == server);
+        others
+            .iter()
+            .try_for_each(|other| city.scpctl(server, &["node", "drain", other, "--yes"]).map(drop))?;
+        let is_there =
+            |words: &[&str], field: &str| city.ask(server, words).is_ok_and(|it| it[field]["name"] == server);
         let has_all = || {
             is_there(&["app", "settings"], "address_on")
                 && is_there(&["share", "show", "shop-files"], "written_on")
                 && is_there(&["db", "show", "shop"], "primary")
                 && servers_of(city, server, "shop").is_some_and(|on| on.iter().any(|it| it == server))
         };
-        until(|| has_all().then_some(())).with_context(|| format!("the shop's parts do not move to {server}"))?;
+        until(|| has_all().then_some(()))
+            .with_context(|| format!("the shop's parts do not move to {server}"))?;
         meanwhile(timeline)?;
         others.iter().try_for_each(|other| city.scpctl(server, &["node", "uncordon", other]).map(drop))?;
         let is_spread = || servers_of(city, server, "shop").is_some_and(|on| on.len() == 2 && on[0] != on[1]);
-        let survives = || city.ask(server, &["status"]).is_ok_and(|status| status["survives"].as_u64() >= Some(1));
-        until(|| (is_spread() && survives()).then_some(())).context("the city does not become redundant again")?;
+        let survives =
+            || city.ask(server, &["status"]).is_ok_and(|status| status["survives"].as_u64() >= Some(1));
+        until(|| (is_spread() && survives()).then_some(()))
+            .context("the city does not become redundant again")?;
         ensure!(has_all(), "the shop's parts have not stayed on {server}");
-        timeline.reached(format!("{server} has the router's address, the share, the database's primary and an instance"));
+        timeline.reached(format!(
+            "{server} has the router's address, the share, the database's primary and an instance"
+        ));
         Ok(server)
     }
 
     pub fn prepare_for_loss(&mut self) -> Result<()> {
-        until(|| (self.customers.orders() >= ORDERS_EACH_SIDE).then_some(())).context("the shop takes no orders")?;
+        until(|| (self.customers.orders() >= ORDERS_EACH_SIDE).then_some(()))
+            .context("the shop takes no orders")?;
         self.customers.expect_outage();
         self.orders_before = self.customers.orders();
         Ok(())
     }
 
     /// Waits for the shop to recover from the loss of a server, and compares it with what customers were told.
-    pub fn close(self, city: &City, timeline: &mut Timeline, measures: &mut Measures, lost: &str, killed_at: Instant) -> Result<()> {
-        let witness = SERVERS.into_iter().find(|server| *server != lost).context("there is no other server")?;
+    pub fn close(
+        self,
+        city: &City,
+        timeline: &mut Timeline,
+        measures: &mut Measures,
+        lost: &str,
+        killed_at: Instant,
+    ) -> Result<()> {
+        let witness =
+            SERVERS.into_iter().find(|server| *server != lost).context("there is no other server")?;
         let has_recovered = || {
             let ledger = self.customers.ledger();
             let has_uploads = ledger.uploads.iter().filter(|(at, _)| *at > killed_at).count() > 10;
@@ -189,7 +227,8 @@ impl Shop {
         measures.app.lost_orders = Some(ledger.lost_orders(&self.browser)?);
         measures.app.lost_uploads = Some(ledger.lost_uploads(&self.browser)?);
         let (orders, uploads) = (ledger.orders.len(), ledger.uploads.len());
-        timeline.reached(format!("the shop is compared with {orders} acknowledged orders and {uploads} uploads"));
+        timeline
+            .reached(format!("the shop is compared with {orders} acknowledged orders and {uploads} uploads"));
         Ok(())
     }
 }

@@ -19,7 +19,8 @@ pub fn check(name: &str) -> Result<()> {
     run(fetch.arg(script(name)).arg("fetch").current_dir(&dir), name, "fetch")?;
     on(&city, "n1", name, "before")?;
     let holder = text(&city.ask("n1", &["app", "settings"])?["address_on"]["name"]);
-    let instances = until(|| servers_of(&city, "n1", name)).with_context(|| format!("{name} does not run"))?;
+    let instances =
+        until(|| servers_of(&city, "n1", name)).with_context(|| format!("{name} does not run"))?;
     let lost = instances.iter().find(|server| **server == holder).unwrap_or(&instances[0]).clone();
     let witness = SERVERS.into_iter().find(|server| *server != lost).context("there is no other server")?;
     let survives = || (city.ask(witness, &["status"]).ok()?["survives"].as_u64() >= Some(1)).then_some(());
@@ -40,7 +41,11 @@ fn script(name: &str) -> std::path::PathBuf {
 }
 
 fn on(city: &City, server: &str, name: &str, phase: &str) -> Result<()> {
-    run(&mut city.command(server, &["env", "-C", name, "bash", &script(name).to_string_lossy(), phase])?, name, phase)
+    run(
+        &mut city.command(server, &["env", "-C", name, "bash", &script(name).to_string_lossy(), phase])?,
+        name,
+        phase,
+    )
 }
 
 fn run(command: &mut std::process::Command, name: &str, phase: &str) -> Result<()> {

@@ -149,6 +149,15 @@ pub struct Standing {
     pub failing_services: Vec<ServiceHealth>,
 }
 
+/// What a node's router has served for one application or load balancer, since it started.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub struct PoolTraffic {
+    pub name: String,
+    /// By status class, from 1xx to 5xx.
+    pub requests: [u64; 5],
+    pub latency_sum_us: u64,
+}
+
 /// How a service of a node has done since `scpd` started.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct ServiceHealth {
@@ -284,6 +293,10 @@ pub trait Cluster: Send + Sync + 'static {
     ) -> Result<Bytes, ClusterError>;
     /// The health of this node's services.
     fn services(&self) -> Vec<ServiceHealth>;
+    /// Empty on a node without a router.
+    async fn traffic(&self) -> Vec<PoolTraffic> {
+        Vec::new()
+    }
     /// Servers that came as a copy lately, as far as this node was told.
     fn copies(&self) -> Vec<ServerCopy>;
     /// What nodes say of themselves, as far as this one heard; also without a majority.

@@ -14,8 +14,8 @@ use scp_api::{
     audit::{AuditFound, AuditSearch},
     cluster::{
         Agreement, ByteStream, CityQuestion, Cluster, ClusterError, Consistency, Contact, Duplex, JoinHint,
-        LiveNode, OpenFolder, OpenedFolder, SavedVolume, ServerCopy, ServiceHealth, SignedTreaty, Snapshot,
-        TreatyTerms, VmCapture, node_of,
+        LiveNode, OpenFolder, OpenedFolder, PoolTraffic, SavedVolume, ServerCopy, ServiceHealth,
+        SignedTreaty, Snapshot, TreatyTerms, VmCapture, node_of,
     },
     requests::{FormatDisk, NodeRequest},
 };
@@ -188,6 +188,11 @@ impl Cluster for ClusterAccess {
 
     fn services(&self) -> Vec<ServiceHealth> {
         self.contacts.services.health()
+    }
+
+    async fn traffic(&self) -> Vec<PoolTraffic> {
+        let Some(apps) = &self.engines.apps else { return Vec::new() };
+        apps.traffic().await
     }
 
     fn copies(&self) -> Vec<ServerCopy> {

@@ -1,5 +1,6 @@
 //! `/metrics`: the city and this node's API in Prometheus' text format.
 
+mod apps;
 mod databases;
 
 use std::{collections::BTreeMap, sync::atomic::AtomicU64};
@@ -48,6 +49,7 @@ pub(crate) async fn show(State(server): State<Server>, mut parts: Parts) -> Answ
     objects(&mut registry, &state);
     capacity(&mut registry, &state);
     databases::register(&mut registry, &state);
+    apps::register(&mut registry, &state, &cluster.traffic().await);
     live(&mut registry, &state, &cluster.live_nodes());
     services(&mut registry, &cluster.services());
     let mut text = String::new();

@@ -23,6 +23,7 @@ use std::{
 };
 
 use async_trait::async_trait;
+use scp_api::cluster::PoolTraffic;
 use scp_app::Instances;
 use scp_drivers::Images;
 use scp_host::gateway::{Others, Stream};
@@ -145,6 +146,13 @@ impl Applications {
             Health::Healthy => Some(true),
             Health::Unhealthy => Some(false),
         }
+    }
+
+    pub async fn traffic(&self) -> Vec<PoolTraffic> {
+        let pools = self.router.stats().await.unwrap_or_default().pools.into_iter();
+        pools
+            .map(|(name, it)| PoolTraffic { name, requests: it.requests, latency_sum_us: it.latency_sum_us })
+            .collect()
     }
 
     pub async fn terminal(&self, instance: InstanceKey) -> io::Result<UnixStream> {

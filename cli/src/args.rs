@@ -9,8 +9,8 @@ use crate::{
         audit, backup, completions, context, department, events, explain, federate, flavor, holdings, image,
         init, join, keypair, leave, login, manual, node, overcommit, project, recover,
         resource::{
-            alert, database, external_network, floating_ip, network, port, router, security_group, subnet,
-            volume,
+            alert, application, database, external_network, floating_ip, network, port, router,
+            security_group, subnet, volume,
         },
         status, storage, token, trash, user, vm,
     },
@@ -43,6 +43,9 @@ The city:
   federate     Treaties with other cities
   where        Where data is, by which law, and since when
   verify       Verify the signature of a report or audit export
+
+Applications:
+  app          Push a package, and get a service at an HTTPS address
 
 Machines:
   vm           Virtual machines
@@ -82,6 +85,7 @@ Exit codes: 0 done, 1 failed, 2 usage, 3 not found, 4 denied, 5 refused, 6 unava
 
 Examples:
   scpctl init --city lisboa --country PT
+  scpctl app push market.zip --name market --db mysql --import market.sql
   scpctl vm create web --image debian-12 --keypair me --public --allow tcp:22,tcp:80 --wait
   scpctl vm ssh web
   scpctl vm list --output json --node 10.0.0.3
@@ -176,6 +180,8 @@ pub enum Command {
     Federate(federate::Command),
     Where(holdings::Where),
     Verify(holdings::Verify),
+    #[command(subcommand, visible_alias = "apps", alias = "application")]
+    App(application::Command),
     #[command(subcommand, visible_aliases = ["vms", "server"], alias = "instance")]
     Vm(vm::Command),
     #[command(subcommand, visible_alias = "images")]

@@ -52,8 +52,8 @@ use crate::{
         audit, backup, completions, context, department, events, explain, federate, flavor, holdings, image,
         init, join, keypair, leave, login, manual, node, overcommit, project, recover,
         resource::{
-            alert, database, external_network, floating_ip, network, port, router, security_group, subnet,
-            volume,
+            alert, application, database, external_network, floating_ip, network, port, router,
+            security_group, subnet, volume,
         },
         status, storage, token, trash, user, vm,
     },
@@ -108,6 +108,7 @@ async fn run(command: Command, app: &App) -> Result<()> {
         Command::Federate(command) => federate::run(&command, app).await,
         Command::Where(args) => holdings::run(&args, app).await,
         Command::Verify(args) => holdings::verify(&args, app).await,
+        Command::App(command) => application::run(&command, app).await,
         Command::Vm(command) => vm::run(&command, app).await,
         Command::Image(command) => image::run(&command, app).await,
         Command::Flavor(command) => flavor::run(&command, app).await,

@@ -13,6 +13,13 @@ pub fn mib(text: &str) -> Result<u64, String> {
     }
 }
 
+/// `KEY=VALUE`. The value may be empty.
+pub fn assignment(text: &str) -> Result<(String, String), &'static str> {
+    let (key, value) =
+        text.split_once('=').filter(|(key, _)| !key.trim().is_empty()).ok_or("write KEY=VALUE")?;
+    Ok((key.trim().into(), value.into()))
+}
+
 /// A size of a disk. Who comes from OpenStack types `20` and means GiB.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct Disk {

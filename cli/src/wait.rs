@@ -155,7 +155,7 @@ async fn pause(watch: &mut Watch, deadline: Instant) {
     }
 }
 
-fn timeout(app: &App, what: &str) -> CliError {
+pub fn timeout(app: &App, what: &str) -> CliError {
     let seconds = app.global.timeout;
     CliError::new(Exit::Timeout, "timeout", format!("not done after {seconds} s: {what}"))
         .because("it goes on by itself; only the waiting has ended")

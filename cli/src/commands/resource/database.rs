@@ -5,6 +5,7 @@ mod changes;
 mod export;
 mod import;
 mod programs;
+mod seed;
 mod settings;
 mod shown;
 mod users;
@@ -15,6 +16,7 @@ use scp_client::v1::{
     Resource, Time,
 };
 
+pub(super) use self::seed::{Seed, seed};
 use self::{changes::Changed, programs::Who, users::UserCommand};
 use super::{Shown, Verb, run as run_verb};
 use crate::{app::App, commands::explain, error::Result, moment::moment, output::fields, quantity, wait};
@@ -161,7 +163,7 @@ pub enum Command {
 }
 
 /// Of letters that need no quoting anywhere and are not taken for each other: 139 bits.
-fn new_password() -> String {
+pub(super) fn new_password() -> String {
     const LETTERS: &[u8] = b"ABCDEFGHJKLMNPQRSTUVWXYZabcdefghijkmnopqrstuvwxyz23456789";
     let mut random = rand::rng();
     (0..24).map(|_| char::from(LETTERS[random.random_range(0..LETTERS.len())])).collect()

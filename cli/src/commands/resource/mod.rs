@@ -2,6 +2,7 @@
 //! shown ([`Shown`]), and what makes and changes one.
 
 pub mod alert;
+pub mod application;
 pub(super) mod copies;
 pub mod database;
 pub mod external_network;
@@ -21,7 +22,7 @@ use crate::{
         deletion::{self, Noun, Target},
         label,
     },
-    error::Result,
+    error::{CliError, Exit, Result},
     output::{fields, table},
     wait,
 };
@@ -46,7 +47,7 @@ pub enum Verb {
     },
     /// Set labels, or remove them: team=water owner=
     Label(label::Set),
-    /// Delete those that nothing uses; volumes and databases go to the trash
+    /// Delete those that nothing uses; applications, volumes and databases go to the trash
     #[command(visible_aliases = ["rm", "remove"])]
     Delete {
         /// Their names or ids
@@ -89,6 +90,11 @@ pub trait Shown: ResourceKind {
 
     /// What `show` tells beside name, id, project and age.
     fn details(&self) -> Vec<(&'static str, String)>;
+
+    /// A remark about what its deletion does not delete.
+    fn left_behind(&self) -> Option<String> {
+        None
+    }
 }
 
 pub async fn run<T: Shown>(command: &Verb, app: &App) -> Result<()> {
@@ -139,6 +145,7 @@ async fn delete<T: Shown>(app: &App, names: &[String], options: deletion::Option
         }
         let remark = deletion.map(|deletion| deletion.remark(&it.id)).unwrap_or_default();
         app.out.talk(format!("The {} {name} is deleted.{remark}", T::WORD));
+        it.spec.left_behind().into_iter().for_each(|remark| app.out.talk(remark));
     }
     Ok(())
 }
@@ -160,6 +167,17 @@ async fn create_protected<T: Shown>(app: &App, order: &T::Create, is_protected: 
         deletion::protect(app, T::PATH, &made.id, &made.name, true).await?;
     }
     Ok(Resource { protected: is_protected, ..made })
+}
+
+async fn find_if_any<T: ResourceKind>(
+    app: &App,
+    name: &str,
+    project: Option<&str>,
+) -> Result<Option<Resource<T>>> {
+    match app.client().await?.get_resource(name, project).await.map_err(CliError::from) {
+        Err(error) if error.exit == Exit::NotFound => Ok(None),
+        found => found.map(Some),
+    }
 }
 
 /// The project in which to look a name up.

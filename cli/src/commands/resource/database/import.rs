@@ -25,6 +25,8 @@ const PSQL_SQL_ERROR: i32 = 3;
 /// MariaDB's warnings that it stored another value than the given one, which it does outside strict mode.
 const VALUE_WARNINGS: [u16; 6] = [1048, 1264, 1265, 1292, 1366, 1406];
 const WARNINGS_SHOWN_MAX: usize = 5;
+pub(super) const INCOMPLETE: &str =
+    "the import is incomplete: MariaDB does not undo the statements that it has already committed";
 
 #[derive(Debug, Clone, clap::Args)]
 pub struct Args {
@@ -41,27 +43,41 @@ pub struct Args {
     /// Accept a dump without its usual last lines, because you have edited or written it
     #[arg(long)]
     edited: bool,
+    /// Standard output belongs to another command.
+    #[arg(skip)]
+    is_step: bool,
 }
 
 pub async fn run(args: &Args, app: &App) -> Result<()> {
     let who = Who { name: &args.name, user: None, database: args.database.as_deref() };
     let (owned, out, flags) = (args.clone(), app.out, args.flags(app));
-    let report = programs::through_tunnel(who, app, move |target| {
-        let (file, _spooled) = files::whole(&owned.file)?;
-        let options = Options { engine: target.engine, only: owned.only.clone(), is_edited: owned.edited };
-        Import { args: &owned, flags, file: &file, options, target, out }.run()
-    })
-    .await?;
+    let report = programs::through_tunnel(who, app, move |target| import(&owned, flags, target, out)).await?;
+    summarise(args, &report, app);
+    Ok(())
+}
+
+pub(super) fn import(args: &Args, flags: String, target: &Target, out: Out) -> Result<Report> {
+    let (file, _spooled) = files::whole(&args.file)?;
+    let options = Options { engine: target.engine, only: args.only.clone(), is_edited: args.edited };
+    Import { args, flags, file: &file, options, target, out }.run()
+}
+
+pub(super) fn summarise(args: &Args, report: &Report, app: &App) {
     app.out.talk(format!("Imported {} into {}.", files::shown(&args.file), args.name));
     for (note, times) in &report.notes {
         app.out.talk(format!("  adapted: {note} ({})", count(*times, "time")));
     }
-    Ok(())
 }
 
 impl Args {
+    /// For an import that is a step of another command.
+    pub(super) fn of(name: &str, database: &str, file: &Path) -> Self {
+        let database = Some(database.into());
+        Self { name: name.into(), file: file.into(), database, only: None, edited: false, is_step: true }
+    }
+
     /// The options to repeat in a remedy.
-    fn flags(&self, app: &App) -> String {
+    pub(super) fn flags(&self, app: &App) -> String {
         let options =
             [("--project", &app.global.project), ("--database", &self.database), ("--only", &self.only)];
         let options = options
@@ -72,7 +88,7 @@ impl Args {
 }
 
 /// A word as a shell needs it.
-fn quoted(word: &str) -> String {
+pub fn quoted(word: &str) -> String {
     match word.chars().all(|c| c.is_alphanumeric() || "-_./".contains(c)) {
         true => word.to_owned(),
         false => format!("'{}'", word.replace('\'', r"'\''")),
@@ -185,9 +201,7 @@ impl Import<'_> {
             Err(error) => self.refusal(error),
         };
         Err(error.because(match progress.has_started {
-            true => {
-                "the import is incomplete: MariaDB does not undo the statements that it has already committed"
-            }
+            true => INCOMPLETE,
             false => "nothing was imported",
         }))
     }
@@ -232,7 +246,7 @@ impl Import<'_> {
                         self.out.talk(&line);
                     }
                 }
-            } else if self.target.engine == Engine::MariaDb {
+            } else if self.target.engine == Engine::MariaDb && !self.args.is_step {
                 // The import goes on if nobody reads its output.
                 let _ = self.out.raw(&[&bytes[..], b"\n"].concat());
             }

@@ -22,7 +22,7 @@ pub struct Who<'a> {
 }
 
 /// What a client program needs to connect through the tunnel.
-#[derive(Debug, Clone)]
+#[derive(Clone)]
 pub struct Target {
     /// The name of the managed database.
     pub name: String,
@@ -30,7 +30,9 @@ pub struct Target {
     /// The database within it.
     pub database: String,
     pub user: String,
-    port: u16,
+    /// None: the program asks for it, or finds it in its environment.
+    pub password: Option<String>,
+    pub port: u16,
 }
 
 impl Target {
@@ -38,14 +40,19 @@ impl Target {
         let mut command = Command::new(program);
         command.args(["--host=127.0.0.1", "--port", &self.port.to_string(), "--username", &self.user]);
         command.args(["--dbname", &self.database]);
+        command.envs(self.password.iter().map(|password| ("PGPASSWORD", password)));
         command
     }
 
     /// The caller adds the database's name, after its own options.
     pub fn mariadb(&self, program: &str) -> Command {
         let mut command = Command::new(program);
+        // A password in ~/.my.cnf would win over ours.
+        command.args(self.password.as_ref().map(|_| "--no-defaults"));
         command.args(["--host=127.0.0.1", "--port", &self.port.to_string(), "--user", &self.user]);
-        if std::env::var_os("MYSQL_PWD").is_none() {
+        if let Some(password) = &self.password {
+            command.env("MYSQL_PWD", password);
+        } else if std::env::var_os("MYSQL_PWD").is_none() {
             command.arg("--password");
         }
         command
@@ -94,6 +101,7 @@ pub async fn through_tunnel<T: Send + 'static>(
         engine: if spec.engine == "mysql" { Engine::MariaDb } else { Engine::Postgres },
         database: who.database.unwrap_or_else(|| spec.main(&database.name, &spec.databases)).to_owned(),
         user: who.user.unwrap_or_else(|| spec.main(&database.name, &spec.users)).to_owned(),
+        password: None,
         port: tunnel.port,
     };
     let mut working = tokio::task::spawn_blocking(move || work(&target));

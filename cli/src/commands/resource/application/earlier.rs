@@ -1,0 +1,109 @@
+//! What a push keeps of the program that an application already has.
+//!
+//! The city does not record which settings were stated and which were detected. So a setting is kept where detection has
+//! nothing to say, and a push names each detected value that replaces another.
+
+use scp_client::v1;
+use scp_model::app::{HealthKind, Program, Runtime};
+use scp_package::{Prepared, RuntimeChoice, Settings, SharedDirectory};
+
+/// The settings that rank below the stated ones and above the detected ones.
+pub fn settings(before: &v1::App, prepared: &Prepared) -> Settings {
+    let shared = before.mounts.iter().map(|it| SharedDirectory { path: it.path.clone(), share: None });
+    let shared = Some(shared.collect::<Vec<_>>()).filter(|shared| !shared.is_empty());
+    let Ok(program) = Program::try_from(&before.program) else {
+        return Settings { shared, ..Settings::default() };
+    };
+    let detected = prepared.detect(&Settings::default()).ok();
+    let detected = detected.map(|found| found.settings_under(&prepared.stated));
+    Settings { shared, ..kept(program, detected, &prepared.stated, prepared.sources.is_empty()) }
+}
+
+/// `found` is what the package gives by itself; none if that is not enough to run it. Settings that have no flag are kept
+/// only if the package `has_no_files` of configuration, so that deleting a line from such a file has an effect.
+fn kept(before: Program, found: Option<Settings>, stated: &Settings, has_no_files: bool) -> Settings {
+    let is_undecided = found.is_none();
+    let found = found.unwrap_or_else(|| stated.clone());
+    let is_same_runtime = found.runtime.as_ref().is_none_or(|it| {
+        // Any package with an index.html looks static, and serving it so would publish its source code.
+        it.runtime == before.runtime
+            || it.runtime == Runtime::Static && stated.runtime.is_none() && before.command.is_some()
+    });
+    let mut kept = Settings {
+        prefix: Some(before.prefix).filter(|prefix| !prefix.is_empty() && found.prefix.is_none()),
+        health: Some(before.health.kind).filter(|kind| *kind != HealthKind::Automatic),
+        health_timeout_s: has_no_files.then_some(before.health.timeout_s),
+        ..Settings::default()
+    };
+    if !is_same_runtime {
+        return kept;
+    }
+    kept.runtime = Some(RuntimeChoice { runtime: before.runtime, root: before.root });
+    kept.command = before.command.filter(|it| found.command.as_ref().is_none_or(|found| !is_like(it, found)));
+    kept.document_root = Some(before.document_root).filter(|root| is_undecided && !root.is_empty());
+    if has_no_files {
+        kept.build = before.build_command.filter(|_| found.build.is_none());
+        kept.release = before.release_command.filter(|_| found.release.is_none());
+        kept.inner_tls = (before.has_inner_tls && found.inner_tls.is_none()).then_some(true);
+        kept.writable = Some(before.writable.into_iter().collect::<Vec<_>>()).filter(|it| !it.is_empty());
+        kept.php = before.php_settings;
+    }
+    kept
+}
+
+/// Detected commands differ in one word only: the module or file that they start.
+fn is_like(command: &str, detected: &str) -> bool {
+    let (own, detected) = (command.split(' '), detected.split(' '));
+    own.clone().count() == detected.clone().count() && own.zip(detected).filter(|(a, b)| a != b).count() <= 1
+}
+
+/// A line for each main setting that a push changes.
+pub fn changes(before: &v1::AppProgram, now: &v1::AppProgram) -> Vec<String> {
+    let values = |it: &v1::AppProgram| {
+        [
+            ("runtime", it.root.clone().unwrap_or_else(|| it.runtime.clone())),
+            ("command", it.command.clone().unwrap_or_default()),
+            ("build command", it.build_command.clone().unwrap_or_default()),
+            ("release command", it.release_command.clone().unwrap_or_default()),
+            ("document root", it.document_root.clone()),
+            ("prefix", it.prefix.clone()),
+        ]
+    };
+    let pairs = values(before).into_iter().zip(values(now)).filter(|(before, now)| before != now);
+    pairs.map(|((word, before), (_, now))| format!("the {word} changes from {before:?} to {now:?}")).collect()
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    fn after(before: &Program, runtime: Runtime, command: Option<&str>) -> Program {
+        let found = Settings {
+            runtime: Some(runtime.into()),
+            command: command.map(Into::into),
+            ..Settings::default()
+        };
+        let mut program = Program::default();
+        kept(before.clone(), Some(found.clone()), &Settings::default(), true).over(found).apply(&mut program);
+        program
+    }
+
+    #[test]
+    fn an_added_runtime_and_a_prefix_are_kept_until_the_language_changes() {
+        let root = Some("php7.4".parse().unwrap());
+        let before = Program { runtime: Runtime::Php, root, prefix: "/market".into(), ..Program::default() };
+        assert_eq!(after(&before, Runtime::Php, None), before);
+        let node = after(&before, Runtime::Node, Some("npm start"));
+        assert_eq!((node.runtime, node.root), (Runtime::Node, None));
+    }
+
+    #[test]
+    fn a_stated_command_is_kept_and_a_detected_one_is_detected_again() {
+        let with =
+            |it: &str| Program { runtime: Runtime::Node, command: Some(it.into()), ..Program::default() };
+        let stated = with("node --max-old-space-size=200 a.js");
+        assert_eq!(after(&stated, Runtime::Node, Some("node b.js")), stated);
+        assert_eq!(after(&stated, Runtime::Static, None), stated);
+        assert_eq!(after(&with("node a.js"), Runtime::Node, Some("node b.js")), with("node b.js"));
+    }
+}

@@ -1,0 +1,358 @@
+//! `scpctl app push`: reads the package, uploads it while its databases and shares are prepared, and rolls it out.
+
+use std::path::{Path, PathBuf};
+
+use indicatif::ProgressBar;
+use scp_client::{
+    client::Client,
+    v1::{self, AppChange},
+};
+use scp_model::{
+    Name,
+    app::{HealthKind, Runtime},
+};
+use scp_package::{ErrorKind, Instances, Prepared, Request, RuntimeChoice, Settings, SharedDirectory, Topic};
+
+use super::{
+    super::find_if_any,
+    Application, earlier, rollout,
+    services::{BindOptions, DatabaseOptions, Owner, Wanted},
+};
+use crate::{
+    app::App,
+    commands::image::bar,
+    error::{CliError, Result},
+    files,
+    output::{bytes, count},
+    quantity,
+};
+
+/// A smaller upload is over before a bar could be read.
+const BAR_FROM_BYTES: u64 = 32 << 20;
+
+#[derive(Debug, clap::Args)]
+pub struct Args {
+    /// A directory, ZIP, tar, WAR, JAR or OCI image archive [default: the working directory]
+    path: Option<PathBuf>,
+    /// Name of the application [default: from scp.toml, manifest.yml or the package's file name]
+    #[arg(long)]
+    name: Option<Name>,
+    /// mysql or postgres to create a database, or the name of an existing one
+    #[arg(long, value_name = "ENGINE|NAME")]
+    db: Vec<scp_package::Database>,
+    /// A dump to import, if the database has no tables
+    #[arg(long, value_name = "DUMP")]
+    import: Option<PathBuf>,
+    #[command(flatten)]
+    binding: BindOptions,
+    #[command(flatten)]
+    database: DatabaseOptions,
+    /// php, php7.4, python, node, java, static or oci [default: detected]
+    #[arg(long)]
+    runtime: Option<RuntimeChoice>,
+    /// The web process, which must listen on 0.0.0.0:$PORT [default: detected]
+    #[arg(long, short)]
+    command: Option<String>,
+    /// Number of instances, or a range to scale by load [default: 2]
+    #[arg(long, short, value_name = "N|MIN-MAX", value_parser = instances)]
+    instances: Option<Instances>,
+    /// Memory of each instance
+    #[arg(long, short, value_name = "SIZE", value_parser = quantity::mib)]
+    memory: Option<u64>,
+    /// Processors of each instance [default: 1]
+    #[arg(long, value_name = "COUNT")]
+    vcpus: Option<u64>,
+    /// An environment variable
+    #[arg(long, short, value_name = "KEY=VALUE", value_parser = quantity::assignment)]
+    env: Vec<(String, String)>,
+    /// A directory that all instances share, such as uploads; '' for none [default: detected]
+    #[arg(long, value_name = "DIR")]
+    shared: Vec<String>,
+    /// Size of the share that holds those directories [default: 1GiB]
+    #[arg(long, value_name = "SIZE", value_parser = quantity::mib)]
+    share_size: Option<u64>,
+    /// The URL path below which it is served
+    #[arg(long, value_name = "PATH")]
+    prefix: Option<String>,
+    /// A further host name
+    #[arg(long, value_name = "HOST[/PATH]")]
+    route: Vec<String>,
+    /// Lay a local file over a path in the package
+    #[arg(long, value_name = "FILE:PATH", value_parser = overlay)]
+    overlay: Vec<(String, PathBuf)>,
+    /// A URL path that must answer 2xx or 3xx, or port, process or automatic
+    #[arg(long, value_name = "CHECK", value_parser = scp_package::parse_health)]
+    health_check: Option<HealthKind>,
+    /// An scp.toml to use instead of the one in or beside the package
+    #[arg(long, value_name = "FILE")]
+    config: Option<PathBuf>,
+    /// A manifest.yml to use instead of the one in or beside the package
+    #[arg(long, short = 'f', value_name = "FILE")]
+    manifest: Option<PathBuf>,
+    /// The value of a ((name)) in the manifest
+    #[arg(long, value_name = "NAME=VALUE", value_parser = quantity::assignment)]
+    var: Vec<(String, String)>,
+    /// A YAML file with such values
+    #[arg(long, value_name = "FILE")]
+    vars_file: Vec<PathBuf>,
+    /// Network of a new application [default: that of the project]
+    #[arg(long)]
+    network: Option<String>,
+    /// Do not wait for the rollout; a new database and its import are still waited for
+    #[arg(long)]
+    no_wait: bool,
+}
+
+pub fn instances(text: &str) -> std::result::Result<Instances, &'static str> {
+    let (min, max) = text.split_once('-').unwrap_or((text, text));
+    match (min.trim().parse(), max.trim().parse()) {
+        (Ok(0), Ok(_)) => Err("it needs at least one; to have none: scpctl app stop NAME"),
+        (Ok(min), Ok(max)) if min <= max => Ok(Instances { min, max }),
+        _ => Err("write a number such as 2, or a range such as 2-6"),
+    }
+}
+
+/// The minimum and the maximum for the API, which refuses what is too large.
+pub fn bounds(instances: Option<Instances>) -> (Option<u8>, Option<u8>) {
+    let narrow = |count| u8::try_from(count).unwrap_or(u8::MAX);
+    instances.map(|it| (narrow(it.min), narrow(it.max))).unzip()
+}
+
+fn overlay(text: &str) -> std::result::Result<(String, PathBuf), &'static str> {
+    let (file, path) = text.rsplit_once(':').ok_or("write FILE:PATH, for example prod.php:config/db.php")?;
+    Ok((path.into(), file.into()))
+}
+
+impl From<scp_package::Error> for CliError {
+    fn from(error: scp_package::Error) -> Self {
+        match error.kind {
+            ErrorKind::Io => Self::failed(error.message),
+            ErrorKind::Package | ErrorKind::Settings | ErrorKind::Detection => Self::usage(error.message),
+        }
+    }
+}
+
+impl Args {
+    fn request(&self) -> Request {
+        let shared = self.shared.iter().filter(|path| !path.is_empty());
+        let shared = shared.map(|path| SharedDirectory { path: path.clone(), share: None });
+        let flags = Settings {
+            name: self.name.clone(),
+            runtime: self.runtime.clone(),
+            command: self.command.clone(),
+            instances: self.instances,
+            memory_mib: self.memory,
+            vcpus: self.vcpus,
+            env: self.env.iter().cloned().collect(),
+            databases: Some(self.db.clone()).filter(|all| !all.is_empty()),
+            shared: (!self.shared.is_empty()).then(|| shared.collect()),
+            share_size_mib: self.share_size,
+            prefix: self.prefix.clone(),
+            overlays: self.overlay.iter().cloned().collect(),
+            health: self.health_check.clone(),
+            routes: Some(self.route.clone()).filter(|all| !all.is_empty()),
+            ..Settings::default()
+        };
+        Request {
+            path: self.path.clone(),
+            config: self.config.clone(),
+            manifest: self.manifest.clone(),
+            vars: self.var.iter().cloned().collect(),
+            vars_files: self.vars_file.clone(),
+            flags,
+        }
+    }
+
+    /// The flags about a database are for the first one.
+    fn databases(&self, settings: &Settings, owner: &Owner<'_>) -> Result<Vec<Wanted<'_>>> {
+        let has_flags = self.import.is_some()
+            || !self.database.db_setting.is_empty()
+            || self.binding.db_name.is_some()
+            || self.binding.any_login.is_some()
+            || self.binding.scheme.is_some();
+        let mut stated = settings.databases.clone().unwrap_or_default();
+        if has_flags && stated.is_empty() {
+            let [bound] = owner.bound else {
+                return Err(CliError::usage("there are options for a database, but no database is named")
+                    .remedy("add --db mysql, --db postgres, or --db with the name of an existing one"));
+            };
+            stated
+                .push(scp_package::Database { name: bound.database.name.parse().ok(), ..Default::default() });
+        }
+        let wanted = stated.into_iter().enumerate().map(|(at, it)| {
+            let is_first = at == 0;
+            let flags = if is_first { self.binding.clone() } else { BindOptions::default() };
+            let (any_login, scheme) = (flags.any_login.or(it.any_login), flags.scheme.or(it.scheme));
+            let db_setting = if is_first { self.database.db_setting.clone() } else { Vec::new() };
+            let unnamed = || it.engine.map(|engine| owner.database_name(engine, is_first));
+            Wanted {
+                name: it.name.map(|name| name.to_string()).or_else(unnamed).unwrap_or_default(),
+                engine: it.engine,
+                binding: BindOptions { db_name: flags.db_name, any_login, scheme },
+                options: DatabaseOptions { db_setting, ..self.database },
+                dump: self.import.as_deref().filter(|_| is_first),
+            }
+        });
+        Ok(wanted.collect())
+    }
+}
+
+pub async fn run(args: &Args, app: &App) -> Result<()> {
+    if let Some(dump) = args.import.as_ref().filter(|dump| !files::is_stdin(dump)) {
+        std::fs::File::open(dump).map_err(|error| CliError::file(dump, &error))?;
+    }
+    let prepared = scp_package::prepare(&args.request())?;
+    let name = prepared.stated.name.as_ref().or(prepared.default_name.as_ref()).map(ToString::to_string);
+    let name =
+        name.ok_or_else(|| CliError::usage("the application has no name").remedy("add --name NAME"))?;
+    let existing = find_if_any::<v1::App>(app, &name, app.project().as_deref()).await?;
+    let before = existing.as_ref().map(|it| &it.spec);
+    let network = before.and_then(|it| it.network.as_ref());
+    if network.zip(args.network.as_ref()).is_some_and(|(has, asked)| has.name != *asked && has.id != *asked) {
+        return Err(CliError::usage(format!("{name} is in another network, which cannot change"))
+            .remedy("leave --network out, or push the package under another name"));
+    }
+    let (settings, program) = detect(&prepared, &name, before, app)?;
+    require_runtime(&program, app).await?;
+    let owner = Owner {
+        name: &name,
+        project: existing.as_ref().and_then(|it| Some(it.project.as_ref()?.id.clone())).or(app.project()),
+        network: network.map(|it| it.id.clone()).or(args.network.clone()),
+        is_php: program.runtime == Runtime::Php.word(),
+        bound: before.map_or(&[], |it| &it.databases),
+    };
+    let mounted = before.map_or(&[][..], |it| &it.mounts);
+    let mounts = owner.mounts(settings.shared.as_deref().unwrap_or_default(), mounted);
+    for gone in mounted.iter().filter(|old| !mounts.iter().any(|it| it.path == old.path)) {
+        app.out.talk(format!("  {} is no longer shared; its files stay on {}", gone.path, gone.share));
+    }
+    let databases = args.databases(&settings, &owner)?;
+    // Not `try_join`: a failed upload must not interrupt an import.
+    let (bind, shares, package) = tokio::join!(
+        futures::future::join_all(databases.iter().map(|it| owner.bind(it, app))),
+        owner.create_shares(&mounts, settings.share_size_mib, app),
+        pack_and_upload(prepared, &owner, app),
+    );
+    let change = AppChange {
+        package: Some(package?.id),
+        program: Some(program),
+        mounts: shares.map(|()| Some(mounts))?,
+        bind: bind.into_iter().collect::<Result<_>>()?,
+        ..change_of(settings, before)
+    };
+    let client = app.client().await?;
+    let pushed = match &existing {
+        Some(existing) => client.change_resource::<v1::App>(&existing.id, None, &change).await?,
+        None => {
+            let (id, Owner { project, network, .. }) = (Some(uuid::Uuid::now_v7().to_string()), owner);
+            let order = v1::AppCreate { id, name: name.clone(), project, network, settings: change };
+            client.create_resource::<v1::App>(&order).await?
+        }
+    };
+    let pushed = if args.no_wait { pushed } else { rollout::follow(pushed, app).await? };
+    report(&pushed, app)
+}
+
+/// Returns all settings and the program, and prints how they were found.
+fn detect(
+    prepared: &Prepared,
+    name: &str,
+    before: Option<&v1::App>,
+    app: &App,
+) -> Result<(Settings, v1::AppProgram)> {
+    let earlier = before.map(|before| earlier::settings(before, prepared)).unwrap_or_default();
+    let (found, stated) = (prepared.detect(&earlier)?, prepared.stated.clone().over(earlier));
+    let (program, package) = (v1::AppProgram::from(&found.program(&stated)), &prepared.package);
+    let runtime = program.root.as_ref().unwrap_or(&program.runtime);
+    let (files, size) = (count(package.file_count(), "file"), bytes(package.size_bytes()));
+    app.out.talk(format!("Pushing {name}: {runtime}, {files}, {size}."));
+    prepared.sources.iter().for_each(|file| app.out.talk(format!("  settings from {file}")));
+    let (warnings, findings): (Vec<_>, Vec<_>) =
+        found.findings.iter().partition(|it| it.topic == Topic::Warning);
+    findings.iter().for_each(|finding| app.out.talk(format!("  {finding}")));
+    for line in before.map(|before| earlier::changes(&before.program, &program)).unwrap_or_default() {
+        app.out.talk(format!("  {line}"));
+    }
+    for warning in prepared.warnings.iter().cloned().chain(warnings.iter().map(ToString::to_string)) {
+        app.out.talk(format!("warning: {warning}"));
+    }
+    Ok((found.settings_under(&stated), program))
+}
+
+/// The city would refuse it too, but only after the upload and the database.
+async fn require_runtime(program: &v1::AppProgram, app: &App) -> Result<()> {
+    let Some(root) = &program.root else { return Ok(()) };
+    match app.client().await?.app_settings().await {
+        Ok(city) if !city.runtimes.iter().any(|it| it.name == *root) => {
+            Err(CliError::not_found(format!("the city has no runtime {root}"))
+                .remedy(format!("an administrator adds it: scpctl app runtime add {root}")))
+        }
+        _ => Ok(()),
+    }
+}
+
+/// Routes are only added, since others may have been added by hand. Stated cron jobs replace all others.
+fn change_of(settings: Settings, before: Option<&v1::App>) -> AppChange {
+    let (min_instances, max_instances) = bounds(settings.instances);
+    let is_dropped = |name: &&String| {
+        settings.cron.as_ref().is_some_and(|jobs| !jobs.iter().any(|job| job.name.as_str() == *name))
+    };
+    let remove_cron = before.iter().flat_map(|it| it.cron.keys()).filter(is_dropped).cloned().collect();
+    let jobs = settings.cron.into_iter().flatten();
+    AppChange {
+        env: settings.env.into_iter().map(|(name, value)| (name, Some(value))).collect(),
+        memory_mib: settings.memory_mib,
+        vcpus: settings.vcpus,
+        min_instances,
+        max_instances,
+        running: Some(true),
+        add_routes: settings.routes.unwrap_or_default(),
+        cron: jobs
+            .map(|it| (it.name.to_string(), v1::CronJob { schedule: it.schedule, command: it.command }))
+            .collect(),
+        remove_cron,
+        ..AppChange::default()
+    }
+}
+
+pub fn temporary_file() -> Result<tempfile::NamedTempFile> {
+    tempfile::NamedTempFile::new().map_err(|error| {
+        CliError::file(&std::env::temp_dir(), &error).remedy("set TMPDIR to a directory with free space")
+    })
+}
+
+async fn pack_and_upload(prepared: Prepared, owner: &Owner<'_>, app: &App) -> Result<v1::Package> {
+    let file = temporary_file()?;
+    let packing = tokio::task::spawn_blocking(move || prepared.write(file.as_file()).map(|()| file));
+    let file = packing.await.expect("packing does not panic")?;
+    let about = v1::PackageUpload { name: owner.name.into(), project: owner.project.clone(), runtime: false };
+    upload(file.path(), &about, app).await
+}
+
+pub async fn upload(file: &Path, about: &v1::PackageUpload, app: &App) -> Result<v1::Package> {
+    let length = file.metadata().map_err(|error| CliError::file(file, &error))?.len();
+    let bar =
+        if app.out.animated() && length >= BAR_FROM_BYTES { bar(length) } else { ProgressBar::hidden() };
+    let (client, moved) = (app.client().await?, bar.clone());
+    let progress = move |sent, _| moved.set_position(sent);
+    let package = client.upload_package(Client::new_image_id(), about, file, progress).await;
+    bar.finish_and_clear();
+    let package = package?;
+    app.out.talk(format!("Uploaded {}.", bytes(length)));
+    Ok(package)
+}
+
+fn report(pushed: &Application, app: &App) -> Result<()> {
+    let (name, it) = (&pushed.name, &pushed.spec);
+    it.warnings.iter().for_each(|warning| app.out.talk(format!("warning: {warning}")));
+    app.out.talk(match (it.next_release, it.release) {
+        (Some(next), _) => format!("Release {next} is being rolled out. See how far: scpctl app show {name}"),
+        (None, live) => format!("Release {} of {name} is live.", live.unwrap_or_default()),
+    });
+    if let Some(host) = it.routes.first().and_then(|route| route.split('/').next()) {
+        app.out.talk(format!("{host} must resolve to {}.", it.router_addresses.join(" or ")));
+        app.out
+            .talk("Unless it has a certificate of its own, clients must trust the city's CA: scpctl app ca");
+    }
+    app.out.data(pushed, |it| it.spec.url.iter().map(|url| format!("{url}\n")).collect())
+}

@@ -1,0 +1,166 @@
+//! Waits until a change of an application has taken effect, and says why if it has not.
+
+use std::{collections::BTreeMap, time::Duration};
+
+use scp_client::{
+    client::Client,
+    v1::{self, AppLogQuery, AppPhase, ResourceKind},
+};
+use tokio::time::{Instant, sleep};
+
+use super::{
+    Application,
+    logs::{self, Tail},
+    shown,
+};
+use crate::{
+    app::App,
+    commands::explain,
+    error::{CliError, Exit, Result},
+    wait::{self, Verdict},
+};
+
+/// Short, because a rollback has five seconds.
+const POLL: Duration = Duration::from_millis(150);
+/// Draining instances make room within this time.
+const UNPLACEABLE_FOR: Duration = Duration::from_secs(10);
+const FAILURE_LINES: u64 = 30;
+
+/// `release` is the one that the change has created.
+fn judge(it: &v1::App, release: Option<u64>) -> Verdict {
+    let Some(number) = release else {
+        let (healthy, wanted) = (shown::healthy(it), usize::from(it.wanted_instances));
+        return match it.phase {
+            AppPhase::Stopped => Verdict::Reached,
+            AppPhase::Running if shown::serving(it).count() == wanted => Verdict::Reached,
+            AppPhase::Failed => Verdict::Hopeless(it.message.clone().unwrap_or("no release works".into())),
+            AppPhase::Stopping => Verdict::Waiting("stopping".into()),
+            _ => Verdict::Waiting(format!("{healthy} of {wanted} instances are healthy")),
+        };
+    };
+    let Some(found) = it.releases.iter().find(|it| it.number == number) else {
+        return Verdict::Hopeless("later releases have replaced it".into());
+    };
+    match found.phase.as_str() {
+        "live" | "retired" => Verdict::Reached,
+        "failed" => Verdict::Hopeless(found.message.clone().unwrap_or_default()),
+        "cancelled" => Verdict::Hopeless("a later change has cancelled it".into()),
+        _ if matches!(it.phase, AppPhase::Stopped | AppPhase::Stopping) => {
+            Verdict::Hopeless("the application was stopped meanwhile".into())
+        }
+        phase => Verdict::Waiting(format!("release {number} is {phase}")),
+    }
+}
+
+/// Waits for the application as a change has returned it, and returns its last state.
+pub async fn follow(changed: Application, app: &App) -> Result<Application> {
+    let client = app.client().await?.clone().with_consistency(v1::Consistency::Linearizable);
+    let is_stopped = matches!(changed.spec.phase, AppPhase::Stopped | AppPhase::Stopping);
+    let (id, release) = (changed.id.clone(), changed.spec.next_release.filter(|_| !is_stopped));
+    let deadline = Instant::now() + Duration::from_secs(app.global.timeout);
+    let (mut now, mut progress) = (changed, Progress::new(&id, release, app));
+    loop {
+        let verdict = judge(&now.spec, release);
+        progress.print(&now, &verdict).await;
+        match verdict {
+            Verdict::Reached => return Ok(now),
+            Verdict::Hopeless(why) => return Err(failure(&now, release, why, &client).await),
+            Verdict::Waiting(what) if Instant::now() >= deadline => {
+                let error = now.spec.message.iter().fold(wait::timeout(app, &what), CliError::because);
+                return Err(error.remedy(format!("scpctl app show {0}; scpctl app logs {0}", now.name)));
+            }
+            Verdict::Waiting(_) => progress.check_placement(&now, &client).await?,
+        }
+        sleep(POLL).await;
+        match client.get_resource(&id, None).await.map_err(CliError::from) {
+            Ok(found) => now = found,
+            Err(error) if error.exit == Exit::Unavailable => app.out.detail(&error.what),
+            Err(error) => return Err(error),
+        }
+    }
+}
+
+async fn failure(now: &Application, release: Option<u64>, why: String, client: &Client) -> CliError {
+    let name = &now.name;
+    let what = release.map_or(format!("{name} does not run"), |it| format!("release {it} of {name} failed"));
+    let mut error = CliError::failed(match now.spec.release {
+        Some(live) if shown::healthy(&now.spec) > 0 => format!("{what}; release {live} keeps serving"),
+        _ => what,
+    });
+    error.why.extend(why.lines().map(str::to_owned));
+    // The last lines may not be written yet.
+    sleep(logs::POLL).await;
+    let query = AppLogQuery { lines: Some(FAILURE_LINES), release, ..AppLogQuery::default() };
+    if let Ok(log) = client.app_log(v1::App::PATH, &now.id, &query).await {
+        error.why.extend(log.lines.iter().map(logs::brief));
+    }
+    error.remedy(format!("correct that and repeat the command. The whole log: scpctl app logs {name}"))
+}
+
+struct Progress<'a> {
+    app: &'a App,
+    release: Option<u64>,
+    said: String,
+    /// The phase of each instance that was printed last, by epoch.
+    phases: BTreeMap<u64, String>,
+    tail: Tail<'a>,
+    /// When the log was read last, while a build or release command may still add to it.
+    read_at: Option<Instant>,
+    explained_at: Instant,
+    placeable_at: Instant,
+}
+
+impl<'a> Progress<'a> {
+    fn new(id: &'a str, release: Option<u64>, app: &'a App) -> Self {
+        let query = AppLogQuery { lines: Some(logs::LINES_MAX), release, ..AppLogQuery::default() };
+        let (tail, now) = (Tail::new(v1::App::PATH, id, query), Instant::now());
+        let (said, phases) = (String::new(), BTreeMap::new());
+        Self { app, release, said, phases, tail, read_at: None, explained_at: now, placeable_at: now }
+    }
+
+    async fn print(&mut self, now: &Application, verdict: &Verdict) {
+        let release = now.spec.releases.iter().find(|it| Some(it.number) == self.release);
+        let is_preparing = release.is_some_and(|it| matches!(it.phase.as_str(), "building" | "preparing"));
+        if self.read_at.is_some_and(|at| at.elapsed() >= logs::POLL || *verdict == Verdict::Reached) {
+            // The rollout does not depend on its log.
+            let lines = self.tail.next(self.app).await.unwrap_or_default();
+            for line in lines.iter().filter(|line| matches!(line.source.as_str(), "build" | "release")) {
+                self.app.out.talk(format!("  {}", logs::brief(line)));
+            }
+            self.read_at = None;
+        }
+        if is_preparing {
+            self.read_at.get_or_insert_with(Instant::now);
+        }
+        if let Verdict::Waiting(what) = verdict
+            && *what != self.said
+        {
+            self.app.out.talk(format!("{}: {what}", now.name));
+            self.said.clone_from(what);
+        }
+        for it in now.spec.instances.iter().filter(|it| Some(it.release) == self.release) {
+            if self.phases.insert(it.epoch, it.phase.clone()).as_ref() != Some(&it.phase) {
+                self.app.out.talk(format!("  {}", shown::instance(it)));
+            }
+        }
+    }
+
+    /// Fails once no node has been able to take a missing instance for some time.
+    async fn check_placement(&mut self, now: &Application, client: &Client) -> Result<()> {
+        if self.explained_at.elapsed() < UNPLACEABLE_FOR / 4 {
+            return Ok(());
+        }
+        self.explained_at = Instant::now();
+        let explanation = client.explain_copies::<v1::App>(&now.id, None).await.ok();
+        match explanation.filter(|it| it.remedy.is_some() && !it.nodes.iter().any(|node| node.feasible)) {
+            None => self.placeable_at = Instant::now(),
+            Some(explanation) if self.placeable_at.elapsed() >= UNPLACEABLE_FOR => {
+                let what = format!("no node can take an instance of {}", now.name);
+                return Err(explain::as_error(what, &explanation)
+                    .because("it continues by itself when one can; only the waiting has ended"));
+            }
+            Some(_) => {}
+        }
+        Ok(())
+    }
+}

@@ -1,0 +1,91 @@
+//! How an application is shown.
+
+use scp_client::v1;
+
+use super::super::{Shown, name, names, yes_no};
+use crate::output::mib;
+
+/// The web instances of the live release that are not being taken away.
+pub fn serving(it: &v1::App) -> impl Iterator<Item = &v1::AppInstance> {
+    it.instances.iter().filter(|instance| {
+        Some(instance.release) == it.release
+            && instance.name.starts_with("web")
+            && instance.phase != "draining"
+    })
+}
+
+pub fn healthy(it: &v1::App) -> usize {
+    serving(it).filter(|instance| instance.phase == "healthy").count()
+}
+
+pub fn instance(it: &v1::AppInstance) -> String {
+    let load = it.load.as_ref().map(|load| format!(", {load} load")).unwrap_or_default();
+    let message = it.message.as_ref().map(|message| format!(": {message}")).unwrap_or_default();
+    format!("{} of release {} on {}: {}{load}{message}", it.name, it.release, it.node.name, it.phase)
+}
+
+fn database(it: &v1::AppDatabase) -> String {
+    let login = if it.any_login { ", any login" } else { "" };
+    format!("{} ({}, database {}, user {}{login})", it.database.name, it.engine, it.schema, it.user)
+}
+
+fn lines(lines: impl Iterator<Item = String>) -> String {
+    lines.collect::<Vec<_>>().join("\n")
+}
+
+impl Shown for v1::App {
+    const COLUMNS: [&str; 3] = ["PHASE", "INSTANCES", "URL"];
+    const CREATE: &str = "app push PATH --name NAME";
+    const LOSS: Option<&str> = Some("its releases and settings");
+    const NEEDS_YES: bool = false;
+
+    fn columns(&self) -> [String; 3] {
+        let instances = format!("{} of {}", healthy(self), self.wanted_instances);
+        [self.phase.word().into(), instances, self.url.clone().unwrap_or_default()]
+    }
+
+    fn details(&self) -> Vec<(&'static str, String)> {
+        let [phase, healthy, url] = self.columns();
+        let (min, max, program) = (self.min_instances, self.max_instances, &self.program);
+        let range = if min == max { String::new() } else { format!(" ({min} to {max}, by load)") };
+        let mount = |it: &v1::AppMount| format!("{} on share {}", it.path, it.share);
+        let job = |(name, it): (&String, &v1::CronJob)| format!("{name}: {} {}", it.schedule, it.command);
+        let mut rows = vec![
+            ("phase", phase),
+            ("message", self.message.clone().unwrap_or_default()),
+            ("warning", self.warnings.join("\n")),
+            ("url", url),
+            ("routes", self.routes.join(", ")),
+            ("router addresses", self.router_addresses.join(", ")),
+            ("plain http", yes_no(self.allow_http)),
+            ("release", self.release.map(|number| number.to_string()).unwrap_or_default()),
+            ("runtime", self.runtime.clone()),
+            ("command", program.command.clone().unwrap_or_default()),
+            ("document root", program.document_root.clone()),
+            ("prefix", program.prefix.clone()),
+            ("health check", program.health_check.clone().unwrap_or_else(|| "automatic".into())),
+            ("each instance", format!("{}, {} vCPU", mib(self.memory_mib), self.vcpus)),
+            ("healthy", format!("{healthy}{range}")),
+            ("instances", lines(self.instances.iter().map(instance))),
+            ("databases", lines(self.databases.iter().map(database))),
+            ("shared", lines(self.mounts.iter().map(mount))),
+            ("env", self.env.join(", ")),
+            ("cron", lines(self.cron.iter().map(job))),
+            ("network", name(self.network.as_ref())),
+            ("security groups", names(&self.security_groups)),
+        ];
+        rows.retain(|(_, value)| !value.is_empty());
+        rows
+    }
+
+    fn left_behind(&self) -> Option<String> {
+        let databases = self.databases.iter().map(|it| format!("scpctl db delete {}", it.database.name));
+        let mut commands: Vec<String> = databases
+            .chain(self.mounts.iter().map(|it| format!("scpctl share delete {}", it.share)))
+            .collect();
+        commands.sort();
+        commands.dedup();
+        (!commands.is_empty())
+            .then(|| format!("Its databases and shares stay. To delete them too: {}", commands.join("; ")))
+    }
+}

@@ -9,8 +9,8 @@ use crate::{
         audit, backup, completions, context, department, events, explain, federate, flavor, holdings, image,
         init, join, keypair, leave, login, manual, node, overcommit, project, recover,
         resource::{
-            alert, application, database, external_network, floating_ip, network, port, router,
-            security_group, subnet, volume,
+            alert, application, certificate, database, external_network, floating_ip, load_balancer, network,
+            port, router, security_group, share, subnet, volume,
         },
         status, storage, token, trash, user, vm,
     },
@@ -38,7 +38,7 @@ The city:
   overcommit   Overcommit ratios for processors, memory and disk
   alert        Alerts by mail or webhook
   events       What happened, or is happening
-  explain      Why a VM is where it is, or waits
+  explain      Why a VM or an application is where it is, or waits
   audit        The audit log: who did what, from where, with which result
   federate     Treaties with other cities
   where        Where data is, by which law, and since when
@@ -46,6 +46,9 @@ The city:
 
 Applications:
   app          Push a package, and get a service at an HTTPS address
+  share        File systems that applications and VMs share
+  lb           Load balancers for VMs
+  certificate  Certificates of host names
 
 Machines:
   vm           Virtual machines
@@ -54,7 +57,7 @@ Machines:
   keypair      SSH keys put into VMs
   volume       Disks that survive their servers
   db           Databases that survive their servers
-  trash        Deleted VMs, volumes and databases: list, restore, purge
+  trash        Deleted applications, VMs, volumes and databases: list, restore, purge
 
 Networks:
   network           What connects the VMs of a project
@@ -182,6 +185,12 @@ pub enum Command {
     Verify(holdings::Verify),
     #[command(subcommand, visible_alias = "apps", alias = "application")]
     App(application::Command),
+    #[command(subcommand, visible_alias = "shares")]
+    Share(share::Command),
+    #[command(subcommand, visible_alias = "load-balancer", aliases = ["load-balancers", "loadbalancer"])]
+    Lb(load_balancer::Command),
+    #[command(subcommand, visible_alias = "certificates", alias = "cert")]
+    Certificate(certificate::Command),
     #[command(subcommand, visible_aliases = ["vms", "server"], alias = "instance")]
     Vm(vm::Command),
     #[command(subcommand, visible_alias = "images")]

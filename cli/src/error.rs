@@ -38,6 +38,8 @@ pub enum Exit {
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct CliError {
     pub exit: Exit,
+    /// The exit code of a remote command, which is passed on instead.
+    pub status: Option<u8>,
     /// What happened, in one sentence without a full stop.
     pub what: String,
     /// Further lines: causes, fields, nodes tried.
@@ -59,6 +61,7 @@ impl CliError {
     pub fn new(exit: Exit, code: &str, what: impl Into<String>) -> Self {
         Self {
             exit,
+            status: None,
             what: what.into(),
             why: Vec::new(),
             remedy: None,
@@ -103,6 +106,10 @@ impl CliError {
         self
     }
 
+    pub fn exit_code(&self) -> u8 {
+        self.status.unwrap_or(self.exit as u8)
+    }
+
     /// For people, on stderr. Everything that came from elsewhere is stripped of control characters.
     pub fn render(&self) -> String {
         let mut text = format!("error: {}\n", clean(&self.what));
@@ -130,7 +137,7 @@ impl CliError {
                 "why": self.why,
                 "remedy": self.remedy,
                 "request": self.request,
-                "exit": self.exit as u8,
+                "exit": self.exit_code(),
             }
         });
         format!("{value}\n")
@@ -151,6 +158,7 @@ mod tests {
     fn example() -> CliError {
         CliError {
             exit: Exit::Refused,
+            status: None,
             what: "the project may have 40 vCPUs, has 38 and asked for 4 more".into(),
             why: vec!["vm web".into(), "second line".into()],
             remedy: Some("ask a city administrator: scpctl project quota culture --vcpus 48".into()),

@@ -52,8 +52,8 @@ use crate::{
         audit, backup, completions, context, department, events, explain, federate, flavor, holdings, image,
         init, join, keypair, leave, login, manual, node, overcommit, project, recover,
         resource::{
-            alert, application, database, external_network, floating_ip, network, port, router,
-            security_group, subnet, volume,
+            alert, application, certificate, database, external_network, floating_ip, load_balancer, network,
+            port, router, security_group, share, subnet, volume,
         },
         status, storage, token, trash, user, vm,
     },
@@ -109,6 +109,9 @@ async fn run(command: Command, app: &App) -> Result<()> {
         Command::Where(args) => holdings::run(&args, app).await,
         Command::Verify(args) => holdings::verify(&args, app).await,
         Command::App(command) => application::run(&command, app).await,
+        Command::Share(command) => share::run(&command, app).await,
+        Command::Lb(command) => load_balancer::run(&command, app).await,
+        Command::Certificate(command) => certificate::run(&command, app).await,
         Command::Vm(command) => vm::run(&command, app).await,
         Command::Image(command) => image::run(&command, app).await,
         Command::Flavor(command) => flavor::run(&command, app).await,
@@ -143,5 +146,5 @@ fn tell(error: &CliError, format: Format) -> u8 {
     };
     // Nobody reads stderr: the exit code still tells.
     let _ = std::io::stderr().write_all(text.as_bytes());
-    error.exit as u8
+    error.exit_code()
 }

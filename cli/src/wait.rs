@@ -1,6 +1,8 @@
 //! `--wait`: until it is really done. Level-triggered: an event, or a moment without one, only means to
 //! look again; so a lost event costs a second and nothing else.
 
+mod drain;
+
 use std::time::Duration;
 
 use indicatif::ProgressBar;
@@ -10,6 +12,7 @@ use scp_client::{
 };
 use tokio::time::{Instant, timeout_at};
 
+pub use self::drain::{drained, emptied, warn_of_forced_stops};
 use crate::{
     app::App,
     commands::{explain, restart, vm::known_phase},
@@ -170,57 +173,6 @@ async fn told(app: &App, client: &Client, id: &str, named: &str, error: CliError
     error.remedy(format!("see why: scpctl explain {named}; what it said: scpctl vm log {named}"))
 }
 
-/// Waits until a node has no VMs any more, and takes the writes of no database.
-pub async fn drained(app: &App, client: &Client, id: &str) -> Result<v1::Node> {
-    until(app, "the drain", "scpctl vm list --all-projects shows what is still there", async || {
-        let node = client.get_node(id).await?;
-        let count = |number, what| crate::output::count(to_usize(number), what);
-        let (vms, primaries) = (node.vms, node.database_primaries);
-        // A server of release 0.1 does not count a guest that is still ending, but its processors.
-        if vms == 0 && node.database_members == 0 && node.allocated.vcpus > 0 {
-            return Ok(Err(format!("{} still has guests that are shutting down", node.name)));
-        }
-        let what =
-            format!("{} still has {} and {}", node.name, count(vms, "VM"), count(primaries, "database"));
-        Ok((vms == 0 && primaries == 0).then_some(node).ok_or(what))
-    })
-    .await
-}
-
-/// Names the guests that the last drain of a node had to switch off.
-pub async fn warn_of_forced_stops(app: &App, client: &Client, node: &str) -> Result<()> {
-    let (subject_kind, subject_id) = (Some("node".into()), Some(node.into()));
-    let query = v1::EventQuery {
-        subject_kind,
-        subject_id,
-        newest: true,
-        limit: Some(v1::LIMIT_MAX),
-        ..Default::default()
-    };
-    let events = client.list_events(&query).await?.items;
-    let of_drain = events.iter().rev().take_while(|event| event.kind != "node_drain_started");
-    for id in of_drain.filter(|it| it.kind == "vm_forced_off").filter_map(|it| it.details.get("vm")?.as_str())
-    {
-        // An operator is not told the names of tenants' VMs.
-        let name = client.get_vm(id, None).await.map_or_else(|_| id.to_owned(), |vm| vm.name);
-        app.out.talk(format!("warning: VM {name} did not shut down, and was switched off by force."));
-    }
-    Ok(())
-}
-
-/// Waits until a node has no more VMs and primaries of databases than those that cannot move.
-pub async fn emptied(app: &App, client: &Client, name: &str, preview: &v1::DrainPreview) -> Result<()> {
-    until(app, name, "scpctl vm list --all-projects shows what is still there", async || {
-        let node = client.get_node(name).await?;
-        let vms = to_usize(node.vms).saturating_sub(preview.staying.len());
-        let primaries = to_usize(node.database_primaries).saturating_sub(preview.staying_databases.len());
-        let count = crate::output::count;
-        let what = format!("{} and {} still to move", count(vms, "VM"), count(primaries, "database"));
-        Ok((vms + primaries == 0).then_some(()).ok_or(what))
-    })
-    .await
-}
-
 /// Waits until a node has let go of a disk.
 pub async fn disk_removed(app: &App, client: &Client, id: &str, name: &str) -> Result<()> {
     until(app, name, "scpctl storage list shows what is still there", async || {
@@ -356,7 +308,7 @@ fn to_usize(number: u64) -> usize {
 }
 
 /// Looks once a second until the look gives what is waited for.
-async fn until<T>(
+pub async fn until<T>(
     app: &App,
     name: &str,
     remedy: &str,

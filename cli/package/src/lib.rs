@@ -25,6 +25,7 @@ mod package;
 pub mod path;
 mod prepare;
 mod read;
+mod root;
 mod tree;
 mod write;
 
@@ -36,3 +37,4 @@ pub use detect::{Detection, Files, Finding, Topic, detect};
 pub use error::{Error, ErrorKind, Result};
 pub use package::{Kind, Limits, Overlay, Package};
 pub use prepare::{Prepared, Request, prepare};
+pub use root::{ROOTS, make_root};

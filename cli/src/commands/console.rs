@@ -33,7 +33,7 @@ const AGAIN_WITHIN: Duration = Duration::from_secs(90);
 
 /// Who ended a console.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-enum Ended {
+pub enum Ended {
     ByPerson,
     ByGuest,
 }
@@ -65,7 +65,7 @@ pub async fn run(vm: &str, app: &App) -> Result<()> {
     }
 }
 
-async fn attached(
+pub async fn attached(
     input: ConsoleInput,
     output: ConsoleOutput,
     from: &mut Stdin,
@@ -214,10 +214,10 @@ impl Keys {
 }
 
 /// Signals that end us: caught, so that the terminal is put back first.
-struct Signals([Signal; 3]);
+pub struct Signals([Signal; 3]);
 
 impl Signals {
-    fn new() -> Result<Self> {
+    pub fn new() -> Result<Self> {
         let catch = |kind| {
             signal(kind).map_err(|error| CliError::failed(format!("signals cannot be caught: {error}")))
         };
@@ -228,7 +228,7 @@ impl Signals {
         ]))
     }
 
-    async fn next(&mut self) {
+    pub async fn next(&mut self) {
         let [interrupt, terminate, hangup] = &mut self.0;
         tokio::select! {
             _ = interrupt.recv() => {}

@@ -54,8 +54,8 @@ pub async fn policy(app: &App, project: &str, rules: &Rules) -> Result<()> {
 /// How sensitive one thing is.
 #[derive(Debug, clap::Args)]
 pub struct Classify {
-    /// vm, image, volume or database
-    #[arg(value_name = "KIND", value_parser = ["vm", "image", "volume", "database"])]
+    /// vm, image, volume, database or app
+    #[arg(value_name = "KIND", value_parser = ["vm", "image", "volume", "database", "app"])]
     kind: String,
     /// Its name or id
     name: String,

@@ -11,10 +11,10 @@ use crate::{
 
 #[derive(Debug, Clone, Copy, clap::Args)]
 pub struct Options {
-    /// Do not ask; a terminal is asked about VMs, volumes and databases
+    /// Do not ask; a terminal is asked about applications, VMs, volumes and databases
     #[arg(long, short)]
     pub yes: bool,
-    /// Delete a VM, volume or database for good, without the trash
+    /// Delete an application, VM, volume or database for good, without the trash
     #[arg(long)]
     pub purge: bool,
 }

@@ -8,16 +8,22 @@ use crate::{
     output::{clean, table},
 };
 
-/// Why a VM is where it is, or waits: the reason for each node, and the remedy
+/// Why a VM or an application is where it is, or waits: the reason for each node, and the remedy
 #[derive(Debug, clap::Args)]
 pub struct Args {
-    /// Name or id of the VM
-    #[arg(value_name = "VM")]
+    /// Name or id of the VM or the application
+    #[arg(value_name = "NAME")]
     name: String,
 }
 
 pub async fn run(args: &Args, app: &App) -> Result<()> {
-    explain(&args.name, app).await
+    match explain(&args.name, app).await {
+        Err(no_vm) if no_vm.exit == Exit::NotFound => {
+            let of_app = copies::<v1::App>(&args.name, app).await;
+            of_app.map_err(|error| if error.exit == Exit::NotFound { no_vm } else { error })
+        }
+        of_vm => of_vm,
+    }
 }
 
 pub async fn explain(vm: &str, app: &App) -> Result<()> {

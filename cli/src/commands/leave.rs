@@ -4,7 +4,7 @@ use crate::{app::App, error::Result, terminal};
 
 /// Take this server out of its city
 ///
-/// The node hands over what it holds and forgets the city. Move its VMs away first: scpctl node drain NAME.
+/// The node hands over what it holds and forgets the city. Move its VMs and applications away first: scpctl node drain NAME.
 #[derive(Debug, clap::Args)]
 #[command(verbatim_doc_comment)]
 pub struct Args {

@@ -153,7 +153,7 @@ async fn drain(app: &App, client: &Client, name: &str, yes: bool) -> Result<()> 
             }
             let question = format!("Drain {name}?");
             // Programs that drained before there was a question go on doing so.
-            if (preview.vms > 0 || !preview.staying_databases.is_empty()) && terminal::is_there() {
+            if (preview.vms > 0 || is_blocked(&preview)) && terminal::is_there() {
                 terminal::confirm(&question, yes)?;
             }
         }
@@ -179,6 +179,11 @@ async fn drain(app: &App, client: &Client, name: &str, yes: bool) -> Result<()> 
     Ok(())
 }
 
+/// Whether something cannot move.
+pub fn is_blocked(preview: &v1::DrainPreview) -> bool {
+    !(preview.staying.is_empty() && preview.staying_databases.is_empty() && preview.staying_apps.is_empty())
+}
+
 /// What a drain does, before it is begun.
 pub fn consequences(name: &str, preview: &v1::DrainPreview) -> String {
     let mut lines = Vec::new();
@@ -192,7 +197,8 @@ pub fn consequences(name: &str, preview: &v1::DrainPreview) -> String {
     lines.extend(preview.staying.iter().map(|it| format!("VM {} cannot move: {}.", it.vm.name, it.why)));
     let databases = preview.staying_databases.iter();
     lines.extend(databases.map(|it| format!("Database {} cannot move: {}.", it.database.name, it.why)));
-    if !preview.staying.is_empty() || !preview.staying_databases.is_empty() {
+    lines.extend(preview.staying_apps.iter().map(|it| format!("Cannot move: {it}.")));
+    if is_blocked(preview) {
         lines.push("The drain does not end while they are there.".into());
     }
     let lost = preview.disks_lost.iter().map(|vm| vm.name.as_str()).collect::<Vec<_>>();
@@ -330,6 +336,8 @@ pub fn show(node: &v1::Node) -> String {
         ("compute", compute),
         ("VMs", node.vms.to_string()),
         ("databases", format!("{} (takes the writes of {})", node.database_members, node.database_primaries)),
+        ("app instances", node.app_instances.to_string()),
+        ("shares served", node.shares_served.to_string()),
         ("engines", node.engines.join(", ")),
         ("capacity", resources(&node.capacity)),
         ("reserved", resources(&node.reserved)),

@@ -51,8 +51,8 @@ pub enum Command {
         name: String,
         #[command(flatten)]
         quota: Limits,
-        /// Limit for one kind: network, subnet, router, security-group, port, floating-ip, volume, database or
-        /// backup-schedule; may be repeated
+        /// Limit for one kind: network, subnet, router, security-group, port, floating-ip, volume, database,
+        /// backup-schedule, app, load-balancer or certificate; may be repeated
         #[arg(long, value_name = "KIND=NUMBER", value_parser = limit)]
         limit: Vec<(String, u64)>,
     },
@@ -71,7 +71,7 @@ pub enum Command {
         #[command(flatten)]
         rules: data_rules::Rules,
     },
-    /// Set the data class of a VM, an image, a volume or a database
+    /// Set the data class of a VM, an image, a volume, a database or an application
     ///
     /// Example: scpctl project classify vm web public --project health
     #[command(verbatim_doc_comment)]

@@ -35,7 +35,7 @@ pub async fn run(args: &Args, app: &App, client: &Client) -> Result<()> {
     if has_others && !args.leave_vms {
         let preview = drain.insert(client.preview_drain(&server.id).await?);
         app.out.talk(node::consequences(name, preview).trim_end());
-        if !preview.staying.is_empty() || !preview.staying_databases.is_empty() {
+        if node::is_blocked(preview) {
             app.out.talk(format!("What cannot move is off until {name} is back, usually some minutes."));
         }
     } else {

@@ -1,4 +1,4 @@
-//! `scpctl trash`: deleted VMs, volumes and databases.
+//! `scpctl trash`: deleted applications, VMs, volumes and databases.
 
 use scp_client::v1::{self, Database, TrashEntry, TrashQuery, Volume};
 
@@ -10,7 +10,7 @@ use crate::{
     quantity, terminal, wait,
 };
 
-/// Deleted VMs, volumes and databases: list, restore, purge
+/// Deleted applications, VMs, volumes and databases: list, restore, purge
 ///
 /// They can be restored for seven days, unless their disk space is needed earlier.
 ///
@@ -66,7 +66,7 @@ pub enum Command {
 #[derive(Debug, clap::Args)]
 pub struct Kind {
     /// Only entries of this kind
-    #[arg(long, value_parser = ["vm", "volume", "database"])]
+    #[arg(long, value_parser = ["vm", "volume", "database", "app"])]
     kind: Option<String>,
 }
 
@@ -183,6 +183,13 @@ async fn restore(app: &App, entry: &TrashEntry, name: Option<String>) -> Result<
                 database = wait::database(app, client, id).await?;
             }
             app.out.data(&database, resource::show)
+        }
+        "app" => {
+            let mut restored = client.get_resource::<v1::App>(id, None).await?;
+            if app.global.wait {
+                restored = resource::application::rollout::follow(restored, app).await?;
+            }
+            app.out.data(&restored, resource::show)
         }
         "volume" if app.global.wait => app.out.data(&wait::volume(app, client, id).await?, resource::show),
         "volume" => app.out.data(&client.get_resource::<Volume>(id, None).await?, resource::show),

@@ -51,7 +51,7 @@ use std::io;
 
 pub use driver::Instances;
 pub use layout::{City, Config, Inputs, Limits};
-pub use runtime::installed::{ROOTS, make_root, packages, runtimes};
+pub use runtime::installed::{packages, runtimes};
 
 /// Runs the program as a supervisor or a job, if its arguments say so. Both names start with `app-`. Call it before any
 /// thread is started.

@@ -1,16 +1,29 @@
 //! `scpctl app`: a package becomes a service at an HTTPS address.
 
+mod change;
 mod earlier;
-mod logs;
+mod env;
+pub(super) mod logs;
 mod push;
-mod rollout;
+pub mod rollout;
+mod route;
 mod services;
+mod settings;
 mod shown;
+mod tasks;
+
+use std::process::Stdio;
 
 use scp_client::v1::{self, Resource, ResourceKind};
 
+use self::change::Named;
 use super::{Verb, run as run_verb};
-use crate::{app::App, commands::explain, error::Result};
+use crate::{
+    app::App,
+    commands::explain,
+    error::{CliError, Result},
+    output::clean,
+};
 
 /// An application. [`App`] is this program's own context.
 type Application = Resource<v1::App>;
@@ -36,6 +49,20 @@ pub enum Command {
         #[arg(long)]
         source: Option<String>,
     },
+    /// Print its URL, and open it in a browser if there is a display
+    Open(Named),
+    #[command(flatten)]
+    Change(change::Command),
+    /// List its environment variables, or change them, which rolls out a release
+    #[command(visible_alias = "config")]
+    Env(env::Args),
+    /// Its releases, the oldest first
+    Releases(Named),
+    #[command(flatten)]
+    Tasks(tasks::Command),
+    /// Its host names
+    #[command(subcommand, visible_alias = "routes")]
+    Route(route::Command),
     /// Where its instances are, and why there are no more: the reason for each node, and the remedy
     Explain {
         /// Name or id of the application
@@ -43,6 +70,13 @@ pub enum Command {
     },
     #[command(flatten)]
     Protection(super::Protection),
+    /// Print the certificate of the city's CA, which clients must trust for routes without a certificate of their own
+    Ca,
+    /// Show the city's settings for applications, or change them; an empty value removes one
+    Settings(Box<settings::Args>),
+    /// The languages that applications can be written in
+    #[command(subcommand, visible_alias = "runtimes")]
+    Runtime(settings::RuntimeCommand),
 }
 
 pub async fn run(command: &Command, app: &App) -> Result<()> {
@@ -52,5 +86,40 @@ pub async fn run(command: &Command, app: &App) -> Result<()> {
         Command::Logs { args, source } => logs::run(v1::App::PATH, args, source.clone(), app).await,
         Command::Explain { name } => explain::copies::<v1::App>(name, app).await,
         Command::Protection(command) => super::protect::<v1::App>(command, app).await,
+        Command::Open(Named { name }) => open(name, app).await,
+        Command::Change(command) => change::run(command, app).await,
+        Command::Env(args) => env::run(args, app).await,
+        Command::Releases(Named { name }) => {
+            app.out.data(&find(name, app).await?.spec.releases, |all| shown::releases(all))
+        }
+        Command::Tasks(command) => tasks::run(command, app).await,
+        Command::Route(command) => route::run(command, app).await,
+        Command::Ca => {
+            let pem = app.client().await?.router_authority().await?;
+            app.out.data(&String::from_utf8_lossy(&pem).into_owned(), Clone::clone)
+        }
+        Command::Settings(args) => settings::run(args, app).await,
+        Command::Runtime(command) => settings::runtime(command, app).await,
     }
+}
+
+async fn find(name: &str, app: &App) -> Result<Application> {
+    Ok(app.client().await?.get_resource(name, app.within(name).as_deref()).await?)
+}
+
+async fn open(name: &str, app: &App) -> Result<()> {
+    let url = find(name, app).await?.spec.url.ok_or_else(|| {
+        CliError::failed(format!("{name} has no URL"))
+            .because("its health check is process, so it is a worker")
+    })?;
+    app.out.data(&url, |url| clean(url) + "\n")?;
+    let has_display =
+        ["DISPLAY", "WAYLAND_DISPLAY"].iter().filter_map(std::env::var_os).any(|it| !it.is_empty());
+    if has_display && url.starts_with("https://") {
+        let mut browser = std::process::Command::new("xdg-open");
+        if let Err(error) = browser.arg(&url).stdout(Stdio::null()).stderr(Stdio::null()).spawn() {
+            app.out.talk(format!("warning: xdg-open cannot be started: {error}"));
+        }
+    }
+    Ok(())
 }

@@ -37,7 +37,7 @@ pub(super) async fn snapshot(app: &App, volume: &str, name: &str) -> Result<v1::
 pub(crate) async fn snapshot_as(app: &App, volume: &str, about: v1::ImageUpload) -> Result<v1::Image> {
     let client = app.client().await?;
     let about = v1::ImageUpload { volume: Some(volume.into()), ..about };
-    app.out.talk(format!("Copying volume {volume}. Its VM goes on."));
+    app.out.talk(format!("Copying volume {volume}. It stays in use."));
     let image = client.snapshot_volume(Client::new_image_id(), &about).await?;
     match app.global.wait {
         true => wait::replicated(app, client, &image.id).await,

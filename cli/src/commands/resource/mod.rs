@@ -3,14 +3,17 @@
 
 pub mod alert;
 pub mod application;
+pub mod certificate;
 pub(super) mod copies;
 pub mod database;
 pub mod external_network;
 pub mod floating_ip;
+pub mod load_balancer;
 pub mod network;
 pub mod port;
 pub mod router;
 pub mod security_group;
+pub mod share;
 pub mod subnet;
 pub mod volume;
 
@@ -86,6 +89,11 @@ pub trait Shown: ResourceKind {
     /// Whether scripts, which cannot be asked about that loss, have to say `--yes` where it is final.
     const NEEDS_YES: bool = true;
 
+    /// False for one of another kind that has the same routes.
+    fn is_listed(&self) -> bool {
+        true
+    }
+
     fn columns(&self) -> [String; 3];
 
     /// What `show` tells beside name, id, project and age.
@@ -103,7 +111,8 @@ pub async fn run<T: Shown>(command: &Verb, app: &App) -> Result<()> {
         Verb::List { all_projects, label } => {
             let query = label.of(app.list_query(*all_projects || T::IS_OF_CITY));
             let page = |query| client.list_resources::<T>(query);
-            let all = app.all(query, page, |it| &it.name).await?;
+            let mut all = app.all(query, page, |it| &it.name).await?;
+            all.retain(|it| it.spec.is_listed());
             if all.is_empty() && label.selector.is_none() {
                 app.out.talk(format!("There is no {} yet. Create one: scpctl {}", T::WORD, T::CREATE));
             }

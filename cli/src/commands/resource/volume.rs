@@ -4,7 +4,7 @@ use std::path::PathBuf;
 
 use scp_client::v1::{VmPhase, Volume, VolumeChange, VolumeCreate, VolumeReplica};
 
-use super::{Shown, Verb, copies, name as name_of, run as run_verb, taken_up, yes_no};
+use super::{Shown, Verb, copies, name as name_of, run as run_verb, share, taken_up, yes_no};
 use crate::{
     app::App,
     commands::explain,
@@ -145,20 +145,27 @@ impl Shown for Volume {
 
     fn columns(&self) -> [String; 3] {
         let current = self.replicas.iter().filter(|replica| replica.in_sync && replica.up).count();
-        [mib(self.size_mib), format!("{current} of {}", self.wanted_replicas), name_of(self.vm.as_ref())]
+        let user = if self.share.is_some() { "(share)".into() } else { name_of(self.vm.as_ref()) };
+        [mib(self.size_mib), format!("{current} of {}", self.wanted_replicas), user]
     }
 
     fn details(&self) -> Vec<(&'static str, String)> {
         let [size, copies, vm] = self.columns();
-        vec![
+        let mut rows = vec![
             ("size", size),
             ("current copies", copies),
             ("on", self.replicas.iter().map(copy).collect::<Vec<_>>().join(", ")),
             ("image", name_of(self.image.as_ref())),
-            ("vm", vm),
-            ("boots the vm", yes_no(self.boots)),
-            ("written on", name_of(self.written_on.as_ref())),
-        ]
+        ];
+        match &self.share {
+            Some(it) => rows.extend(share::details(self, it)),
+            None => rows.extend([
+                ("vm", vm),
+                ("boots the vm", yes_no(self.boots)),
+                ("written on", name_of(self.written_on.as_ref())),
+            ]),
+        }
+        rows
     }
 }
 

@@ -1,20 +1,15 @@
-//! Which runtimes a node has, and the roots that an administrator can add.
+//! Which runtimes a node has.
 
-use std::{collections::BTreeMap, fs, io, path::Path, process::Command};
+use std::{collections::BTreeMap, fs, io, path::Path};
 
 use scp_model::app::Runtime;
 
-use crate::{layout::Spec, tool::Context, tree::Tree};
+use crate::{layout::Spec, tree::Tree};
 
 /// A static program that only reaps orphans: the first process of every sandbox, whatever its root has.
 pub(crate) const INIT: &str = "/usr/bin/catatonit";
 pub(super) const CATALINA: &str = "/usr/share/tomcat10/bin/catalina.sh";
 const MIGRATION_DIR: &str = "/usr/share/tomcat-jakartaee-migration/lib";
-
-/// The names that [`make_root`] knows.
-pub const ROOTS: [&str; 1] = ["php7.4"];
-const PHP_7_4: &str = "apache2,libapache2-mod-php7.4,php7.4-cli,php7.4-mysql,php7.4-pgsql,php7.4-gd,\
-    php7.4-intl,php7.4-mbstring,php7.4-curl,php7.4-xml,php7.4-zip,msmtp,media-types";
 
 /// The Debian packages that provide a runtime. The first gives it its version.
 pub fn packages(runtime: Runtime) -> &'static [&'static str] {
@@ -105,30 +100,4 @@ pub(crate) fn check(spec: &Spec) -> io::Result<()> {
     Err(io::Error::other(format!(
         "this server lacks the {runtime} runtime; as root on each server: apt install --no-install-recommends {packages}"
     )))
-}
-
-/// Builds one of the [`ROOTS`] with mmdebstrap, which prints its progress, and writes it to `output` as a tar.zst. It blocks
-/// for minutes. Without a mirror, mmdebstrap chooses.
-pub fn make_root(name: &str, mirror: Option<&str>, output: &Path) -> io::Result<()> {
-    if !ROOTS.contains(&name) {
-        return Err(io::Error::other(format!(
-            "there is no runtime {name} to add; there is: {}",
-            ROOTS.join(", ")
-        )));
-    }
-    let mut command = Command::new("mmdebstrap");
-    command
-        .args(["--variant=apt", "--format=tar", &format!("--include={PHP_7_4}"), "--", "bullseye", "-"])
-        .args(mirror);
-    let spawned = command.stdout(std::process::Stdio::piped()).spawn();
-    let mut child = spawned.context("cannot run mmdebstrap (as root: apt install mmdebstrap)")?;
-    let archive = child.stdout.take().expect("its output is a pipe");
-    let written = fs::File::create(output).and_then(|file| zstd::stream::copy_encode(archive, file, 6));
-    let status = child.wait()?;
-    written.context(output.display())?;
-    if status.success() {
-        return Ok(());
-    }
-    fs::remove_file(output)?;
-    Err(io::Error::other(format!("mmdebstrap could not build {name} ({status}); its messages are above")))
 }

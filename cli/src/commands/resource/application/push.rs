@@ -14,7 +14,7 @@ use scp_model::{
 use scp_package::{ErrorKind, Instances, Prepared, Request, RuntimeChoice, Settings, SharedDirectory, Topic};
 
 use super::{
-    super::find_if_any,
+    super::{certificate, find_if_any},
     Application, earlier, rollout,
     services::{BindOptions, DatabaseOptions, Owner, Wanted},
 };
@@ -77,6 +77,9 @@ pub struct Args {
     /// A further host name
     #[arg(long, value_name = "HOST[/PATH]")]
     route: Vec<String>,
+    /// Serve plain HTTP too, instead of redirecting it to HTTPS
+    #[arg(long)]
+    allow_http: bool,
     /// Lay a local file over a path in the package
     #[arg(long, value_name = "FILE:PATH", value_parser = overlay)]
     overlay: Vec<(String, PathBuf)>,
@@ -238,19 +241,37 @@ pub async fn run(args: &Args, app: &App) -> Result<()> {
         program: Some(program),
         mounts: shares.map(|()| Some(mounts))?,
         bind: bind.into_iter().collect::<Result<_>>()?,
+        allow_http: args.allow_http.then_some(true),
         ..change_of(settings, before)
     };
-    let client = app.client().await?;
-    let pushed = match &existing {
-        Some(existing) => client.change_resource::<v1::App>(&existing.id, None, &change).await?,
-        None => {
-            let (id, Owner { project, network, .. }) = (Some(uuid::Uuid::now_v7().to_string()), owner);
-            let order = v1::AppCreate { id, name: name.clone(), project, network, settings: change };
-            client.create_resource::<v1::App>(&order).await?
-        }
-    };
+    let pushed = submit(existing.as_ref(), owner, change, app).await?;
     let pushed = if args.no_wait { pushed } else { rollout::follow(pushed, app).await? };
     report(&pushed, app)
+}
+
+async fn submit(
+    existing: Option<&Application>,
+    owner: Owner<'_>,
+    change: AppChange,
+    app: &App,
+) -> Result<Application> {
+    let (client, routes) = (app.client().await?, change.add_routes.clone());
+    let pushed: Application = match existing {
+        Some(existing) => client.change_resource(&existing.id, None, &change).await?,
+        None => {
+            let (id, Owner { name, project, network, .. }) = (Some(uuid::Uuid::now_v7().to_string()), owner);
+            client
+                .create_resource(&v1::AppCreate { id, name: name.into(), project, network, settings: change })
+                .await?
+        }
+    };
+    for host in routes.iter().map(|route| certificate::host(route)) {
+        // The city's CA signs meanwhile, so the release is of use without it.
+        if let Err(error) = certificate::provide(&host, pushed.project.as_ref(), None, app).await {
+            app.out.talk(format!("warning: no certificate is ordered for {host}: {}", error.what));
+        }
+    }
+    Ok(pushed)
 }
 
 /// Returns all settings and the program, and prints how they were found.

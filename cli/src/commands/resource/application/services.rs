@@ -11,7 +11,7 @@ use scp_package::SharedDirectory;
 
 use super::super::{
     database::{Seed, new_password, seed},
-    find_if_any,
+    find_if_any, share,
 };
 use crate::{
     app::App,
@@ -23,7 +23,6 @@ use crate::{
 
 const DATABASE_MEMORY_MIB: u64 = 512;
 const DATABASE_STORAGE_MIB: u64 = 2048;
-const SHARE_MIB: u64 = 1024;
 
 /// What both `push` and `bind` can say about a binding.
 #[derive(Debug, Clone, Default, clap::Args)]
@@ -192,7 +191,7 @@ impl Owner<'_> {
             let order = VolumeCreate {
                 name: name.clone(),
                 project: self.project.clone(),
-                size_mib: size_mib.or(Some(SHARE_MIB)),
+                size_mib: size_mib.or(Some(share::SIZE_MIB)),
                 share: true,
                 network: self.network.clone(),
                 ..VolumeCreate::default()

@@ -3,7 +3,7 @@
 use scp_client::v1;
 
 use super::super::{Shown, name, names, yes_no};
-use crate::output::mib;
+use crate::output::{mib, table};
 
 /// The web instances of the live release that are not being taken away.
 pub fn serving(it: &v1::App) -> impl Iterator<Item = &v1::AppInstance> {
@@ -27,6 +27,22 @@ pub fn instance(it: &v1::AppInstance) -> String {
 fn database(it: &v1::AppDatabase) -> String {
     let login = if it.any_login { ", any login" } else { "" };
     format!("{} ({}, database {}, user {}{login})", it.database.name, it.engine, it.schema, it.user)
+}
+
+pub fn releases(all: &[v1::AppRelease]) -> String {
+    let row = |it: &v1::AppRelease| {
+        let package = it.digest.trim_start_matches("sha256:").chars().take(12).collect();
+        let message = it.message.clone().unwrap_or_default();
+        [
+            it.number.to_string(),
+            it.phase.clone(),
+            it.created_at.to_string(),
+            package,
+            it.changes.join(", "),
+            message,
+        ]
+    };
+    table(["RELEASE", "PHASE", "CREATED", "PACKAGE", "CHANGES", "MESSAGE"], all.iter().map(row))
 }
 
 fn lines(lines: impl Iterator<Item = String>) -> String {

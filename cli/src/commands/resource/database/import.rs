@@ -13,7 +13,7 @@ use crate::{
     dump::{self, DumpError, Engine, Options, Report},
     error::{CliError, Result},
     files,
-    output::{Out, count},
+    output::{Out, count, quoted},
 };
 
 /// Lines of the client's output that show how far it got.
@@ -84,14 +84,6 @@ impl Args {
             .into_iter()
             .filter_map(|(flag, value)| Some(format!(" {flag} {}", quoted(value.as_ref()?))));
         options.collect()
-    }
-}
-
-/// A word as a shell needs it.
-pub fn quoted(word: &str) -> String {
-    match word.chars().all(|c| c.is_alphanumeric() || "-_./".contains(c)) {
-        true => word.to_owned(),
-        false => format!("'{}'", word.replace('\'', r"'\''")),
     }
 }
 

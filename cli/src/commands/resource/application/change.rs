@@ -1,0 +1,197 @@
+//! What of an application can be changed by one request.
+
+use scp_client::v1::{self, AppChange, AppMount};
+use scp_model::app::{CODE_DIR, Runtime};
+use scp_package::Instances;
+
+use super::{
+    super::show,
+    Application, find, push, rollout,
+    services::{BindOptions, DatabaseOptions, Owner, Wanted},
+};
+use crate::{
+    app::App,
+    error::{CliError, Result},
+    quantity,
+};
+
+#[derive(Debug, clap::Args)]
+pub struct Named {
+    /// Name or id of the application
+    pub name: String,
+}
+
+#[derive(Debug, clap::Subcommand)]
+pub enum Command {
+    /// Change the number of instances, or their size
+    #[command(group = clap::ArgGroup::new("size").required(true).multiple(true))]
+    Scale {
+        /// Name or id of the application
+        name: String,
+        /// Number of instances, or a range to scale by load
+        #[arg(long, short, value_name = "N|MIN-MAX", value_parser = push::instances, group = "size")]
+        instances: Option<Instances>,
+        /// Memory of each instance
+        #[arg(long, short, value_name = "SIZE", value_parser = quantity::mib, group = "size")]
+        memory: Option<u64>,
+        /// Processors of each instance
+        #[arg(long, value_name = "COUNT", group = "size")]
+        vcpus: Option<u64>,
+    },
+    /// Return to the package, settings and variables of an earlier release; data stays as it is
+    Rollback {
+        /// Name or id of the application
+        name: String,
+        /// Its number [default: the last one that was live and differs]
+        #[arg(value_parser = clap::value_parser!(u64).range(1..))]
+        release: Option<u64>,
+        /// Do not wait until it serves
+        #[arg(long)]
+        no_wait: bool,
+    },
+    /// Replace its instances, without a failed request
+    Restart(Named),
+    /// End its instances; its releases, databases and shares stay
+    Stop(Named),
+    /// Start a stopped application
+    Start(Named),
+    /// Give it a database, with a user of its own, in place of any other of that engine
+    Bind {
+        /// Name or id of the application
+        name: String,
+        /// Name or id of the database
+        database: String,
+        #[command(flatten)]
+        options: BindOptions,
+    },
+    /// Take a database from it; the data stays
+    Unbind {
+        /// Name or id of the application
+        name: String,
+        /// Name or id of the database
+        database: String,
+    },
+    /// Keep a directory of all its instances on a share
+    Mount(Mount),
+    /// Stop sharing a directory; its files stay on the share
+    Unmount {
+        /// Name or id of the application
+        name: String,
+        /// The directory, as it was mounted
+        path: String,
+    },
+    /// Allow plain HTTP, or set its security groups
+    #[command(group = clap::ArgGroup::new("setting").required(true).multiple(true))]
+    Set {
+        /// Name or id of the application
+        name: String,
+        /// Serve plain HTTP too, instead of redirecting it to HTTPS
+        #[arg(long, value_name = "BOOL", num_args = 0..=1, require_equals = true)]
+        #[arg(default_missing_value = "true", group = "setting")]
+        allow_http: Option<bool>,
+        /// The security groups of its instances, in place of the present ones
+        #[arg(long, value_name = "GROUP", value_delimiter = ',', group = "setting")]
+        security_group: Option<Vec<String>>,
+    },
+}
+
+#[derive(Debug, clap::Args)]
+pub struct Mount {
+    /// Name or id of the application
+    name: String,
+    /// The directory: relative to the package, or absolute
+    path: String,
+    /// Name or id of the share [default: a directory of the application's own, which is created if necessary]
+    #[arg(long)]
+    share: Option<String>,
+    /// Mount only this directory of the share
+    #[arg(long, value_name = "DIR", requires = "share")]
+    directory: Option<String>,
+}
+
+pub async fn run(command: &Command, app: &App) -> Result<()> {
+    let none = AppChange::default();
+    let (name, change) = match command {
+        Command::Scale { name, instances, memory, vcpus } => {
+            let (min_instances, max_instances) = push::bounds(*instances);
+            (name, AppChange { min_instances, max_instances, memory_mib: *memory, vcpus: *vcpus, ..none })
+        }
+        Command::Rollback { name, release, no_wait } => {
+            let change = AppChange { rollback: Some(release.unwrap_or(0)), ..none };
+            return app.out.data(&apply(name, &change, !no_wait, app).await?, show);
+        }
+        Command::Restart(Named { name }) => (name, AppChange { restart: true, running: Some(true), ..none }),
+        Command::Stop(Named { name }) => (name, AppChange { running: Some(false), ..none }),
+        Command::Start(Named { name }) => (name, AppChange { running: Some(true), ..none }),
+        Command::Bind { name, database, options } => {
+            let (found, binding) = (find(name, app).await?, options.clone());
+            let options = DatabaseOptions::default();
+            let wanted = Wanted { name: database.clone(), engine: None, binding, options, dump: None };
+            (name, AppChange { bind: vec![owner(&found).bind(&wanted, app).await?], ..none })
+        }
+        Command::Unbind { name, database } => (name, AppChange { unbind: vec![database.clone()], ..none }),
+        Command::Mount(mount) => {
+            (&mount.name, AppChange { mounts: Some(mounted(mount, app).await?), ..none })
+        }
+        Command::Unmount { name, path } => {
+            let mut mounts = find(name, app).await?.spec.mounts;
+            let at = mounts.iter().position(|it| it.path == directory(path)).ok_or_else(|| {
+                CliError::not_found(format!("{path} is not a shared directory of {name}"))
+                    .remedy(format!("see them: scpctl app show {name}"))
+            })?;
+            mounts.remove(at);
+            (name, AppChange { mounts: Some(mounts), ..none })
+        }
+        Command::Set { name, allow_http, security_group } => {
+            (name, AppChange { allow_http: *allow_http, security_groups: security_group.clone(), ..none })
+        }
+    };
+    app.out.data(&apply(name, &change, app.global.wait, app).await?, show)
+}
+
+pub async fn apply(name: &str, change: &AppChange, waits: bool, app: &App) -> Result<Application> {
+    let client = app.client().await?;
+    let changed = client.change_resource::<v1::App>(name, app.within(name).as_deref(), change).await?;
+    if waits {
+        return rollout::follow(changed, app).await;
+    }
+    if let Some(next) = changed.spec.next_release.filter(|_| changed.spec.phase == v1::AppPhase::Deploying) {
+        app.out.talk(format!("Release {next} is being rolled out. See how far: scpctl app show {name}"));
+    }
+    Ok(changed)
+}
+
+fn owner(it: &Application) -> Owner<'_> {
+    Owner {
+        name: &it.name,
+        project: it.project.as_ref().map(|project| project.id.clone()),
+        network: it.spec.network.as_ref().map(|network| network.id.clone()),
+        is_php: it.spec.program.runtime == Runtime::Php.word(),
+        bound: &it.spec.databases,
+    }
+}
+
+/// The form in which a push names a directory.
+fn directory(path: &str) -> &str {
+    let inside = path.strip_prefix(CODE_DIR).and_then(|rest| rest.strip_prefix('/'));
+    inside.unwrap_or(path).trim_start_matches("./").trim_end_matches('/')
+}
+
+/// All mounts, with this one.
+async fn mounted(args: &Mount, app: &App) -> Result<Vec<AppMount>> {
+    let (found, path) = (find(&args.name, app).await?, directory(&args.path).to_owned());
+    let (owner, mut mounts) = (owner(&found), found.spec.mounts.clone());
+    mounts.retain(|it| it.path != path);
+    match args.share.clone() {
+        Some(share) => {
+            let directory = args.directory.as_deref().unwrap_or_default().trim_matches('/').into();
+            mounts.push(AppMount { path, share, directory });
+        }
+        None => {
+            let own = owner.mounts(&[scp_package::SharedDirectory { path, share: None }], &found.spec.mounts);
+            owner.create_shares(&own, None, app).await?;
+            mounts.extend(own);
+        }
+    }
+    Ok(mounts)
+}

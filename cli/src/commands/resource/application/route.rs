@@ -1,0 +1,86 @@
+//! `scpctl app route`: an application's host names.
+
+use scp_client::v1::AppChange;
+
+use super::{
+    super::certificate::{self, Files},
+    Application,
+    change::{self, Named},
+    find,
+};
+use crate::{app::App, error::Result, output::table};
+
+#[derive(Debug, clap::Subcommand)]
+pub enum Command {
+    /// Add a host name, with a certificate by ACME if the city has it; --wait waits for that
+    #[command(visible_alias = "create")]
+    Add {
+        /// Name or id of the application
+        name: String,
+        /// The host name, which must resolve to the router
+        #[arg(value_name = "HOST[/PATH]")]
+        route: String,
+        #[command(flatten)]
+        files: Files,
+        /// Serve plain HTTP too, at all of the application's routes
+        #[arg(long)]
+        allow_http: bool,
+    },
+    /// Remove a host name, and its certificate unless another route needs it
+    #[command(visible_aliases = ["delete", "rm"])]
+    Remove {
+        /// Name or id of the application
+        name: String,
+        /// The route, as it was added
+        #[arg(value_name = "HOST[/PATH]")]
+        route: String,
+    },
+    /// Its routes, and their certificates
+    #[command(visible_alias = "ls")]
+    List(Named),
+}
+
+pub async fn run(command: &Command, app: &App) -> Result<()> {
+    let mut change = AppChange::default();
+    let found = match command {
+        Command::Add { name, route, files, allow_http } => {
+            let files = files.read()?;
+            (change.add_routes, change.allow_http) = (vec![route.clone()], allow_http.then_some(true));
+            let found = change::apply(name, &change, false, app).await?;
+            let (host, addresses) = (certificate::host(route), found.spec.router_addresses.join(" or "));
+            app.out.talk(format!("{host} must resolve to {addresses}."));
+            let set = certificate::provide(&host, found.project.as_ref(), files, app).await?;
+            if let Some(set) = set.filter(|_| app.global.wait) {
+                certificate::issued(&set, app).await?;
+            }
+            found
+        }
+        Command::Remove { name, route } => {
+            change.remove_routes.push(route.clone());
+            let found = change::apply(name, &change, false, app).await?;
+            certificate::delete_if_unused(&certificate::host(route), found.project.as_ref(), app).await?;
+            found
+        }
+        Command::List(Named { name }) => find(name, app).await?,
+    };
+    list(&found, app).await
+}
+
+#[derive(serde::Serialize)]
+struct Route<'a> {
+    route: &'a str,
+    /// None: it has the city's.
+    certificate: Option<&'a scp_client::v1::Certificate>,
+}
+
+async fn list(found: &Application, app: &App) -> Result<()> {
+    let all = certificate::of_project(found.project.as_ref(), app).await?;
+    let routes = found.spec.routes.iter().map(|route| {
+        let certificate = all.iter().map(|it| &it.spec).find(|it| it.host == certificate::host(route));
+        Route { route, certificate }
+    });
+    let row =
+        |it: &Route<'_>| [it.route.into(), it.certificate.map_or("the city's".into(), certificate::summary)];
+    app.out
+        .data(&routes.collect::<Vec<_>>(), |routes| table(["ROUTE", "CERTIFICATE"], routes.iter().map(row)))
+}

@@ -1,0 +1,311 @@
+//! One-off tasks, shells and cron jobs.
+
+use std::{io::IsTerminal, time::Duration};
+
+use scp_client::{
+    client::Client,
+    v1::{self, AppChange, AppLogQuery, AppTask, AppTaskCreate, CronJob, ResourceKind},
+};
+use tokio::time::{Instant, sleep};
+
+use super::{
+    Application,
+    change::{self, Named},
+    find,
+    logs::{self, Tail},
+};
+use crate::{
+    app::App,
+    commands::console::{self, Ended, Signals},
+    error::{CliError, Exit, Result},
+    output::{Format, quoted, table},
+};
+
+const POLL: Duration = Duration::from_millis(300);
+/// After its terminal has closed, a task's exit code is reported within this time.
+const REPORTED_WITHIN: Duration = Duration::from_secs(10);
+const SHELL: &str = "if command -v bash >/dev/null; then exec bash; else exec sh; fi";
+/// What shells report for a program that Ctrl-C has ended.
+const INTERRUPTED: u8 = 130;
+
+#[derive(Debug, clap::Subcommand)]
+pub enum Command {
+    /// Run a command, or a shell, in a new instance with the application's databases and shares
+    #[command(visible_aliases = ["exec", "ssh", "shell"])]
+    Run(Run),
+    /// Its running and recent tasks
+    Tasks(Named),
+    /// End a task
+    Cancel {
+        /// Name or id of the application
+        name: String,
+        /// Number of the task
+        task: u64,
+    },
+    /// Commands that run on a schedule
+    #[command(subcommand)]
+    Cron(Cron),
+}
+
+#[derive(Debug, clap::Args)]
+pub struct Run {
+    /// Name or id of the application
+    name: String,
+    /// Give the command a terminal, so that it can read what you type
+    #[arg(long, short)]
+    tty: bool,
+    /// Start it, and do not wait for its end
+    #[arg(long, short, conflicts_with = "tty", requires = "command")]
+    detach: bool,
+    /// The command, after --; a single word is run by sh -c [default: a shell]
+    command: Vec<String>,
+}
+
+#[derive(Debug, clap::Subcommand)]
+pub enum Cron {
+    /// Add a job, or replace the one of that name
+    #[command(visible_alias = "create")]
+    Add {
+        /// Name or id of the application
+        name: String,
+        /// Name of the job
+        job: String,
+        /// The five fields of crontab in UTC, such as "30 2 * * *", or a word such as @daily
+        #[arg(long)]
+        schedule: String,
+        /// The command, after --; a single word is run by sh -c
+        #[arg(required = true)]
+        command: Vec<String>,
+    },
+    /// Remove a job
+    #[command(visible_aliases = ["delete", "rm"])]
+    Remove {
+        /// Name or id of the application
+        name: String,
+        /// Name of the job
+        job: String,
+    },
+    /// Its jobs, and how each ran last
+    #[command(visible_alias = "ls")]
+    List(Named),
+}
+
+pub async fn run(command: &Command, app: &App) -> Result<()> {
+    match command {
+        Command::Run(args) => run_task(args, app).await,
+        Command::Tasks(Named { name }) => app.out.data(&find(name, app).await?.spec.tasks, |all| rows(all)),
+        Command::Cancel { name, task } => {
+            app.client().await?.cancel_task(name, app.within(name).as_deref(), *task).await?;
+            app.out.talk(format!("Task {task} of {name} has ended."));
+            Ok(())
+        }
+        Command::Cron(command) => cron(command, app).await,
+    }
+}
+
+fn rows(tasks: &[AppTask]) -> String {
+    let row = |it: &AppTask| {
+        let (cron, why) = (it.cron.clone().unwrap_or_default(), it.message.clone().unwrap_or_default());
+        [it.number.to_string(), it.phase.clone(), it.created_at.to_string(), cron, it.command.clone(), why]
+    };
+    table(["TASK", "PHASE", "CREATED", "CRON", "COMMAND", "MESSAGE"], tasks.iter().map(row))
+}
+
+async fn cron(command: &Cron, app: &App) -> Result<()> {
+    let mut change = AppChange::default();
+    let found = match command {
+        Cron::List(Named { name }) => find(name, app).await?,
+        Cron::Add { name, job, schedule, command } => {
+            change.cron.insert(job.clone(), CronJob { schedule: schedule.clone(), command: script(command) });
+            change::apply(name, &change, false, app).await?
+        }
+        Cron::Remove { name, job } => {
+            change.remove_cron.push(job.clone());
+            change::apply(name, &change, false, app).await?
+        }
+    };
+    let row = |(name, job): (&String, &CronJob)| {
+        let last = found.spec.tasks.iter().rfind(|task| task.cron.as_ref() == Some(name));
+        let last = last.map(|it| format!("{} {}", it.created_at, it.phase)).unwrap_or_default();
+        [name.clone(), job.schedule.clone(), last, job.command.clone()]
+    };
+    let headers = ["JOB", "SCHEDULE (UTC)", "LAST RUN", "COMMAND"];
+    app.out.data(&found.spec.cron, |jobs| table(headers, jobs.iter().map(row)))
+}
+
+/// One word is a script. Several are a program and its arguments.
+fn script(words: &[String]) -> String {
+    match words {
+        [] => SHELL.into(),
+        [script] => script.clone(),
+        words => words.iter().map(|word| quoted(word)).collect::<Vec<_>>().join(" "),
+    }
+}
+
+/// The connection carries only bytes, so the task sets its terminal's size and type itself.
+fn with_terminal(script: &str) -> String {
+    let Ok(size) = rustix::termios::tcgetwinsize(std::io::stdin()) else { return script.into() };
+    format!("stty rows {} cols {} 2>/dev/null; export TERM=xterm; {script}", size.ws_row, size.ws_col)
+}
+
+async fn run_task(args: &Run, app: &App) -> Result<()> {
+    let client = app.client().await?.clone().with_consistency(v1::Consistency::Linearizable);
+    let (owner, terminal) = (find(&args.name, app).await?, args.tty || args.command.is_empty());
+    let command = if terminal { with_terminal(&script(&args.command)) } else { script(&args.command) };
+    let mut signals = Signals::new()?;
+    let task = client.run_task(&owner.id, None, &AppTaskCreate { command, terminal }).await?;
+    let (name, number) = (&owner.name, task.number);
+    if args.detach {
+        app.out.talk(format!("Its output: scpctl app logs {name} --source task.{number}"));
+        return app.out.data(&task, |task| rows(std::slice::from_ref(task)));
+    }
+    app.out.talk(format!("Starting task {number} of {name}."));
+    let running = Running { owner: &owner, number, client: &client, app };
+    let ended = tokio::select! {
+        ended = async { if terminal { running.attach().await } else { running.stream().await.map(Some) } } => ended,
+        () = signals.next() => {
+            client.cancel_task(&owner.id, None, number).await?;
+            let error = CliError::failed(format!("task {number} of {name} is cancelled"));
+            return Err(CliError { status: Some(INTERRUPTED), ..error });
+        }
+    };
+    // Nobody can connect to it again.
+    if terminal && !matches!(ended, Ok(Some(_))) {
+        client.cancel_task(&owner.id, None, number).await?;
+    }
+    let Some(task) = ended? else { return Ok(()) };
+    if !terminal {
+        app.out.data(&task, |_| String::new())?;
+    }
+    if task.phase == "succeeded" {
+        return Ok(());
+    }
+    let error = task
+        .message
+        .iter()
+        .fold(CliError::failed(format!("task {number} of {name} failed")), CliError::because);
+    let status = task.exit_code.and_then(|code| u8::try_from(code).ok()).filter(|code| *code != 0);
+    Err(CliError { status, ..error })
+}
+
+fn has_ended(task: &AppTask) -> bool {
+    !matches!(task.phase.as_str(), "pending" | "running")
+}
+
+struct Running<'a> {
+    owner: &'a Application,
+    number: u64,
+    client: &'a Client,
+    app: &'a App,
+}
+
+impl Running<'_> {
+    /// Its state once it `is_there` or has ended; none at the deadline.
+    async fn until(&self, within: Duration, is_there: impl Fn(&AppTask) -> bool) -> Result<Option<AppTask>> {
+        let deadline = Instant::now() + within;
+        loop {
+            match self.client.get_resource::<v1::App>(&self.owner.id, None).await.map_err(CliError::from) {
+                Ok(found) => {
+                    let task = found.spec.tasks.into_iter().find(|task| task.number == self.number);
+                    let task =
+                        task.ok_or_else(|| CliError::failed("the task has ended; its result is not kept"))?;
+                    if has_ended(&task) || is_there(&task) {
+                        return Ok(Some(task));
+                    }
+                }
+                Err(error) if error.exit == Exit::Unavailable => self.app.out.detail(&error.what),
+                Err(error) => return Err(error),
+            }
+            if Instant::now() >= deadline {
+                return Ok(None);
+            }
+            sleep(POLL).await;
+        }
+    }
+
+    async fn placed(&self) -> Result<AppTask> {
+        let seconds = self.app.global.timeout;
+        if let Some(task) = self.until(Duration::from_secs(seconds), |task| task.epoch.is_some()).await? {
+            return Ok(task);
+        }
+        self.client.cancel_task(&self.owner.id, None, self.number).await?;
+        Err(CliError::new(
+            Exit::Timeout,
+            "timeout",
+            format!("no node took the task in {seconds} s, so it is cancelled"),
+        )
+        .remedy(format!("see why: scpctl app explain {}", self.owner.name)))
+    }
+
+    /// Prints its log until it has ended.
+    async fn stream(&self) -> Result<AppTask> {
+        let task = self.placed().await?;
+        let Some(epoch) = task.epoch else { return Ok(task) };
+        let query =
+            AppLogQuery { lines: Some(logs::LINES_MAX), epoch: Some(epoch), ..AppLogQuery::default() };
+        let mut tail = Tail::new(v1::App::PATH, &self.owner.id, query);
+        loop {
+            let ended = self.until(POLL, |_| false).await?;
+            self.print(&mut tail).await?;
+            if let Some(task) = ended {
+                // The last lines may not be written yet.
+                sleep(logs::POLL).await;
+                return self.print(&mut tail).await.map(|()| task);
+            }
+        }
+    }
+
+    async fn print(&self, tail: &mut Tail<'_>) -> Result<()> {
+        let lines = match tail.next(self.app).await {
+            Err(error) if error.exit == Exit::Unavailable => Vec::new(),
+            lines => lines?,
+        };
+        for line in &lines {
+            match self.app.out.format {
+                Format::Table => self.app.out.line(line, logs::text)?,
+                Format::Json => self.app.out.talk(logs::brief(line)),
+            }
+        }
+        Ok(())
+    }
+
+    /// Returns none if the user has left a task that still runs.
+    async fn attach(&self) -> Result<Option<AppTask>> {
+        self.placed().await?;
+        let deadline = Instant::now() + Duration::from_secs(self.app.global.timeout);
+        let terminal = loop {
+            // It is refused until the node has started the sandbox.
+            let error = match self.client.task_terminal(&self.owner.id, None, self.number).await {
+                Ok(terminal) => break terminal,
+                Err(error) => CliError::from(error),
+            };
+            if error.exit == Exit::Denied || Instant::now() >= deadline {
+                return Err(error);
+            }
+            self.app.out.detail(&error.what);
+            if let Some(ended) = self.until(POLL, |_| false).await? {
+                return Ok(Some(ended));
+            }
+        };
+        let (is_typed, mut stdin) = (std::io::stdin().is_terminal(), tokio::io::stdin());
+        match console::attached(terminal.input, terminal.output, &mut stdin, is_typed, self.app.out).await? {
+            Ended::ByPerson => Ok(None),
+            Ended::ByGuest => match self.until(REPORTED_WITHIN, |_| false).await? {
+                None => Err(CliError::failed("the connection to the task's terminal was lost")),
+                ended => Ok(ended),
+            },
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn arguments_reach_the_program_as_they_were_given() {
+        let of = |words: &[&str]| script(&words.iter().map(ToString::to_string).collect::<Vec<_>>());
+        assert_eq!(of(&["ls | wc -l"]), "ls | wc -l");
+        assert_eq!(of(&["php", "-r", "echo 'a';", ""]), r"php -r 'echo '\''a'\'';' ''");
+    }
+}

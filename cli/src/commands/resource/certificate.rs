@@ -1,0 +1,192 @@
+//! `scpctl certificate`, and the certificates that come and go with routes.
+
+use std::path::PathBuf;
+
+use scp_client::v1::{
+    self, Certificate, CertificateCreate, CertificateFiles, LoadBalancer, Reference, Resource,
+};
+
+use super::{Shown, Verb, run as run_verb, show};
+use crate::{
+    app::App,
+    error::{CliError, Result},
+    files, wait,
+};
+
+pub const PEM_BYTES_MAX: usize = 1 << 20;
+
+/// Certificates of the host names of applications and load balancers
+///
+/// A host name without one gets its certificate from the city's CA.
+#[derive(Debug, clap::Subcommand)]
+pub enum Command {
+    #[command(flatten)]
+    Any(Verb),
+    /// Upload the certificate of a host name, or, without files, have it issued and renewed by ACME
+    #[command(visible_aliases = ["add", "create"])]
+    Set {
+        /// The host name
+        name: String,
+        #[command(flatten)]
+        files: Files,
+    },
+}
+
+#[derive(Debug, clap::Args)]
+pub struct Files {
+    /// A certificate chain in PEM, the host's own first
+    #[arg(long, value_name = "FILE", requires = "key")]
+    certificate: Option<PathBuf>,
+    /// Its private key in PEM
+    #[arg(long, value_name = "FILE", requires = "certificate")]
+    key: Option<PathBuf>,
+}
+
+impl Files {
+    pub fn read(&self) -> Result<Option<CertificateFiles>> {
+        let Some((chain, key)) = self.certificate.as_ref().zip(self.key.as_ref()) else { return Ok(None) };
+        let read = |path: &PathBuf| match files::text(path, PEM_BYTES_MAX)? {
+            text if text.trim().is_empty() => {
+                Err(CliError::usage(format!("{} is empty", files::shown(path))))
+            }
+            text => Ok(text),
+        };
+        Ok(Some(CertificateFiles { chain: read(chain)?, key: read(key)? }))
+    }
+}
+
+impl Shown for Certificate {
+    const COLUMNS: [&str; 3] = ["SOURCE", "STATE", "EXPIRES"];
+    const CREATE: &str = "certificate set HOST --certificate FILE --key FILE";
+
+    fn columns(&self) -> [String; 3] {
+        let state = match (&self.issued, &self.failure) {
+            (Some(_), None) => "issued",
+            (Some(_), Some(_)) => "renewal failed",
+            (None, None) => "pending",
+            (None, Some(_)) => "failed",
+        };
+        let expires = self.issued.as_ref().map(|it| it.expires_at.to_string()).unwrap_or_default();
+        [if self.acme { "ACME" } else { "uploaded" }.into(), state.into(), expires]
+    }
+
+    fn details(&self) -> Vec<(&'static str, String)> {
+        let [source, state, expires] = self.columns();
+        vec![
+            ("host", self.host.clone()),
+            ("source", source),
+            ("state", state),
+            ("issuer", self.issued.as_ref().map(|it| it.issuer.clone()).unwrap_or_default()),
+            ("expires", expires),
+            ("failure", self.failure.clone().unwrap_or_default()),
+        ]
+    }
+}
+
+pub fn summary(it: &Certificate) -> String {
+    let [source, state, expires] = it.columns();
+    if it.issued.is_some() {
+        format!("{source}, {state}, until {expires}")
+    } else {
+        format!("{source}, {state}")
+    }
+}
+
+pub async fn run(command: &Command, app: &App) -> Result<()> {
+    match command {
+        Command::Any(verb) => run_verb::<Certificate>(verb, app).await,
+        Command::Set { name, files } => {
+            let order = CertificateCreate {
+                id: None,
+                name: name.clone(),
+                project: app.project(),
+                files: files.read()?,
+            };
+            let set = app.client().await?.create_resource::<Certificate>(&order).await?;
+            app.out.data(&if app.global.wait { issued(&set, app).await? } else { set }, show)
+        }
+    }
+}
+
+/// The host name of a route.
+pub fn host(route: &str) -> String {
+    route.parse::<scp_model::site::Route>().map_or_else(|_| route.to_owned(), |route| route.host)
+}
+
+async fn all<T: v1::ResourceKind>(project: Option<&Reference>, app: &App) -> Result<Vec<Resource<T>>> {
+    let query = v1::ListQuery { project: project.map(|it| it.id.clone()), ..v1::ListQuery::default() };
+    let client = app.client().await?;
+    app.all(query, |query| client.list_resources(query), |it| &it.name).await
+}
+
+pub async fn of_project(project: Option<&Reference>, app: &App) -> Result<Vec<Resource<Certificate>>> {
+    all(project, app).await
+}
+
+/// Gives a route's host the uploaded certificate, or else leaves it the one that it has, or else orders one by ACME. Returns
+/// none if the city's own serves.
+pub async fn provide(
+    host: &str,
+    project: Option<&Reference>,
+    files: Option<CertificateFiles>,
+    app: &App,
+) -> Result<Option<Resource<Certificate>>> {
+    let client = app.client().await?;
+    if files.is_none() {
+        let existing = of_project(project, app).await?.into_iter().find(|it| it.spec.host == host);
+        // An order that has failed is placed again.
+        if let Some(existing) = existing.filter(|it| it.spec.issued.is_some() || it.spec.failure.is_none()) {
+            return Ok(Some(existing));
+        }
+        let city = client.app_settings().await?;
+        if city.wildcard.is_some() && host.split_once('.').is_some_and(|(_, parent)| parent == city.domain) {
+            return Ok(None);
+        }
+        if city.acme_directory.is_none() {
+            app.out.talk(format!(
+                "The city has no ACME, so its own CA signs {host}. Clients must trust it: scpctl app ca"
+            ));
+            return Ok(None);
+        }
+    }
+    let order =
+        CertificateCreate { id: None, name: host.into(), project: project.map(|it| it.id.clone()), files };
+    let set = client.create_resource::<Certificate>(&order).await?;
+    if set.spec.acme {
+        app.out.talk(format!("A certificate is ordered by ACME: scpctl certificate show {}", set.name));
+    }
+    Ok(Some(set))
+}
+
+/// Waits until ACME has issued it, or has failed.
+pub async fn issued(set: &Resource<Certificate>, app: &App) -> Result<Resource<Certificate>> {
+    let (client, host) = (app.client().await?, &set.spec.host);
+    let remedy = format!("scpctl certificate show {}", set.name);
+    let found = wait::until(app, &format!("the certificate of {host}"), &remedy, async || {
+        let found = client.get_resource::<Certificate>(&set.id, None).await?;
+        let is_over = found.spec.issued.is_some() || found.spec.failure.is_some();
+        Ok(is_over.then_some(found).ok_or("being ordered".into()))
+    })
+    .await?;
+    match found.spec.failure.as_ref().filter(|_| found.spec.issued.is_none()) {
+        None => Ok(found),
+        Some(why) => Err(CliError::failed(format!("ACME issued no certificate for {host}"))
+            .because(why)
+            .remedy(format!(
+                "check that the name resolves to the router, then: scpctl certificate set {host} --wait"
+            ))),
+    }
+}
+
+pub async fn delete_if_unused(name: &str, project: Option<&Reference>, app: &App) -> Result<()> {
+    let Some(found) = of_project(project, app).await?.into_iter().find(|it| it.spec.host == name) else {
+        return Ok(());
+    };
+    let of_apps = all::<v1::App>(project, app).await?.into_iter().flat_map(|it| it.spec.routes);
+    let of_balancers = all::<LoadBalancer>(project, app).await?.into_iter().flat_map(|it| it.spec.routes);
+    if !of_apps.chain(of_balancers).any(|route| host(&route) == name) {
+        app.client().await?.delete_resource::<Certificate>(&found.id, None).await?;
+        app.out.talk(format!("The certificate of {name} is deleted."));
+    }
+    Ok(())
+}

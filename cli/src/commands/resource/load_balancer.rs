@@ -1,0 +1,238 @@
+//! `scpctl lb`: the router in front of VMs.
+
+use scp_client::v1::{
+    LoadBalancer, LoadBalancerChange, LoadBalancerCreate, MemberHealth, Resource, ResourceKind,
+};
+
+use super::{Shown, Verb, application::logs, certificate, names, run as run_verb, show, yes_no};
+use crate::{
+    app::App,
+    commands::{deletion, label},
+    error::Result,
+    output::table,
+    quantity,
+};
+
+/// Load balancers for VMs: HTTP(S) by host name, or TCP by port
+///
+///   scpctl lb create site --selector role=web --member-port 8080 --health-path /health
+///   scpctl lb create ldap --tcp --member-port 389 --member ldap-1 --member ldap-2
+#[derive(Debug, clap::Subcommand)]
+#[command(verbatim_doc_comment)]
+pub enum Command {
+    /// Create a load balancer
+    Create {
+        /// Its name
+        name: String,
+        /// Pass TCP connections on, instead of ending TLS and reading HTTP
+        #[arg(long, requires = "member_port")]
+        tcp: bool,
+        /// The router's port for it [default: a free one from 20000 to 29999]
+        #[arg(long, requires = "tcp")]
+        port: Option<u16>,
+        /// A VM that is a member
+        #[arg(long, value_name = "VM", value_delimiter = ',')]
+        member: Vec<String>,
+        #[command(flatten)]
+        options: Options,
+    },
+    /// Those of the project
+    #[command(visible_alias = "ls")]
+    List {
+        /// Those of every project that you may see
+        #[arg(long, short = 'A')]
+        all_projects: bool,
+        #[command(flatten)]
+        label: label::Filter,
+    },
+    /// Everything about one, with the health of its members
+    #[command(visible_aliases = ["get", "info"])]
+    Show {
+        /// Its name or id
+        name: String,
+    },
+    /// Change its settings, or its routes
+    Set {
+        /// Its name or id
+        name: String,
+        #[command(flatten)]
+        options: Options,
+        /// Remove the selector: only VMs that were added by name are members
+        #[arg(long, conflicts_with = "selector")]
+        no_selector: bool,
+        /// Remove a host name
+        #[arg(long, value_name = "HOST[/PATH]")]
+        remove_route: Vec<String>,
+    },
+    /// Add VMs as members
+    Add(Members),
+    /// Remove members that were added by name
+    Remove(Members),
+    /// The requests that the routers passed on
+    #[command(visible_alias = "log")]
+    Logs(logs::Args),
+    /// Set labels, or remove them: team=water owner=
+    Label(label::Set),
+    /// Delete load balancers; their VMs stay
+    #[command(visible_alias = "rm")]
+    Delete {
+        /// Their names or ids
+        #[arg(value_name = "NAME", required = true)]
+        names: Vec<String>,
+        #[command(flatten)]
+        options: deletion::Options,
+    },
+}
+
+#[derive(Debug, clap::Args)]
+pub struct Members {
+    /// Name or id of the load balancer
+    name: String,
+    /// Names or ids of the VMs
+    #[arg(value_name = "VM", required = true)]
+    members: Vec<String>,
+}
+
+#[derive(Debug, clap::Args)]
+pub struct Options {
+    /// The port at which members listen [default: 80]
+    #[arg(long, value_name = "PORT")]
+    member_port: Option<u16>,
+    /// VMs with all of these labels are members
+    #[arg(long, value_name = "KEY=VALUE", value_delimiter = ',', value_parser = quantity::assignment)]
+    selector: Vec<(String, String)>,
+    /// A URL path at which healthy members answer; '' to check only the port, which is the default
+    #[arg(long, value_name = "PATH")]
+    health_path: Option<String>,
+    /// Keep each client on one member, by a cookie
+    #[arg(long, value_name = "BOOL", num_args = 0..=1, require_equals = true, default_missing_value = "true")]
+    sticky: Option<bool>,
+    /// Add a host name
+    #[arg(long, value_name = "HOST[/PATH]")]
+    route: Vec<String>,
+    /// Serve plain HTTP too, instead of redirecting it to HTTPS
+    #[arg(long, value_name = "BOOL", num_args = 0..=1, require_equals = true, default_missing_value = "true")]
+    allow_http: Option<bool>,
+}
+
+impl Options {
+    fn change(&self) -> LoadBalancerChange {
+        LoadBalancerChange {
+            member_port: self.member_port,
+            selector: (!self.selector.is_empty()).then(|| self.selector.iter().cloned().collect()),
+            health_path: self.health_path.clone(),
+            sticky: self.sticky,
+            add_routes: self.route.clone(),
+            allow_http: self.allow_http,
+            ..LoadBalancerChange::default()
+        }
+    }
+}
+
+impl Shown for LoadBalancer {
+    const COLUMNS: [&str; 3] = ["PROTOCOL", "ADDRESS", "MEMBERS"];
+    const CREATE: &str = "lb create NAME --member VM";
+
+    fn columns(&self) -> [String; 3] {
+        let sockets = self.router_addresses.iter().filter_map(|address| {
+            Some(std::net::SocketAddr::new(address.parse().ok()?, self.port?).to_string())
+        });
+        let address = self.url.clone().unwrap_or_else(|| sockets.collect::<Vec<_>>().join(", "));
+        [self.protocol.clone(), address, names(&self.members)]
+    }
+
+    fn details(&self) -> Vec<(&'static str, String)> {
+        let [protocol, address, members] = self.columns();
+        let selector = self.selector.iter().map(|(key, value)| format!("{key}={value}"));
+        let mut rows = vec![
+            ("protocol", protocol),
+            ("address", address),
+            ("members", members),
+            ("selector", selector.collect::<Vec<_>>().join(",")),
+            ("member port", self.member_port.to_string()),
+            ("health check", self.health_path.clone().unwrap_or_else(|| "port".into())),
+        ];
+        if self.port.is_none() {
+            rows.extend([
+                ("routes", self.routes.join(", ")),
+                ("router addresses", self.router_addresses.join(", ")),
+                ("sticky", yes_no(self.sticky)),
+                ("plain http", yes_no(self.allow_http)),
+            ]);
+        }
+        rows
+    }
+}
+
+pub async fn run(command: &Command, app: &App) -> Result<()> {
+    let (client, none) = (app.client().await?, LoadBalancerChange::default());
+    let (name, change) = match command {
+        Command::Create { name, tcp, port, member, options } => {
+            let order = LoadBalancerCreate {
+                id: Some(uuid::Uuid::now_v7().to_string()),
+                name: name.clone(),
+                project: app.project(),
+                protocol: if *tcp { "tcp" } else { "http" }.into(),
+                port: *port,
+                settings: LoadBalancerChange { add_members: member.clone(), ..options.change() },
+            };
+            return finish(&client.create_resource(&order).await?, &order.settings, app).await;
+        }
+        Command::List { all_projects, label } => {
+            let verb = Verb::List { all_projects: *all_projects, label: label.clone() };
+            return run_verb::<LoadBalancer>(&verb, app).await;
+        }
+        Command::Show { name } => return show_health(name, app).await,
+        Command::Logs(args) => return logs::run(LoadBalancer::PATH, args, None, app).await,
+        Command::Label(set) => return run_verb::<LoadBalancer>(&Verb::Label(set.clone()), app).await,
+        Command::Delete { names, options } => {
+            return super::delete::<LoadBalancer>(app, names, *options).await;
+        }
+        Command::Set { name, options, no_selector, remove_route } => {
+            let mut change = LoadBalancerChange { remove_routes: remove_route.clone(), ..options.change() };
+            change.selector = change.selector.or(no_selector.then(Default::default));
+            (name, change)
+        }
+        Command::Add(it) => (&it.name, LoadBalancerChange { add_members: it.members.clone(), ..none }),
+        Command::Remove(it) => (&it.name, LoadBalancerChange { remove_members: it.members.clone(), ..none }),
+    };
+    finish(&client.change_resource(name, app.within(name).as_deref(), &change).await?, &change, app).await
+}
+
+/// Certificates follow the routes.
+async fn finish(it: &Resource<LoadBalancer>, change: &LoadBalancerChange, app: &App) -> Result<()> {
+    for route in &change.add_routes {
+        let set = certificate::provide(&certificate::host(route), it.project.as_ref(), None, app).await?;
+        if let Some(set) = set.filter(|_| app.global.wait) {
+            certificate::issued(&set, app).await?;
+        }
+    }
+    for route in &change.remove_routes {
+        certificate::delete_if_unused(&certificate::host(route), it.project.as_ref(), app).await?;
+    }
+    app.out.data(it, show)
+}
+
+#[derive(serde::Serialize)]
+struct WithHealth {
+    #[serde(flatten)]
+    balancer: Resource<LoadBalancer>,
+    health: Vec<MemberHealth>,
+}
+
+async fn show_health(name: &str, app: &App) -> Result<()> {
+    let client = app.client().await?;
+    let balancer = client.get_resource::<LoadBalancer>(name, app.within(name).as_deref()).await?;
+    let health = client.load_balancer_health(&balancer.id, None).await?.members;
+    let row = |it: &MemberHealth| {
+        let word = match it.healthy {
+            Some(true) => "healthy",
+            Some(false) => "unhealthy",
+            None => "not running, or its node does not answer",
+        };
+        [it.vm.name.clone(), word.into()]
+    };
+    app.out.data(&WithHealth { balancer, health }, |it| {
+        format!("{}\n{}", show(&it.balancer), table(["MEMBER", "HEALTH"], it.health.iter().map(row)))
+    })
+}

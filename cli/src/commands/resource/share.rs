@@ -1,0 +1,215 @@
+//! `scpctl share`: volumes whose file system the platform serves by NFS.
+
+use scp_client::v1::{Resource, ResourceKind, Volume, VolumeChange, VolumeCreate};
+
+use super::{Protection, Shown, Verb, copies, name as name_of, names, run as run_verb, show, volume};
+use crate::{
+    app::App,
+    commands::{explain, image},
+    error::{CliError, Result},
+    quantity, wait,
+};
+
+pub const SIZE_MIB: u64 = 1024;
+/// `hard` makes a takeover a pause instead of an error, and `timeo` keeps that pause short.
+const MOUNT_OPTIONS: &str = "vers=4.1,hard,timeo=20,nosuid,nodev";
+
+/// File systems that applications and VMs share, and that survive their servers
+///
+///   scpctl share create documents --size 20GiB
+///   scpctl app mount market documents --share documents
+/// A share is a volume, and has replicas and backups like one.
+#[derive(Debug, clap::Subcommand)]
+#[command(verbatim_doc_comment)]
+pub enum Command {
+    /// Create a share
+    #[command(visible_alias = "add")]
+    Create(Create),
+    #[command(flatten)]
+    Any(Verb),
+    #[command(flatten)]
+    Protection(Protection),
+    /// Make a share larger
+    #[command(visible_alias = "grow")]
+    Resize {
+        /// Name or id of the share
+        share: String,
+        /// Its new size, for example 40GiB
+        #[arg(value_parser = quantity::disk)]
+        size: quantity::Disk,
+    },
+    /// Take a snapshot of a share, as an image
+    Snapshot {
+        /// Name or id of the share
+        share: String,
+        /// Name of the image
+        name: String,
+    },
+    /// Revert a share to a snapshot; later writes are lost. It needs an operator
+    Revert {
+        /// Name or id of the share
+        share: String,
+        /// Name or id of the image
+        snapshot: String,
+    },
+}
+
+#[derive(Debug, clap::Args)]
+pub struct Create {
+    /// Its name
+    name: String,
+    /// How large it is [default: 1GiB, or as large as what it is made from]
+    #[arg(long, value_name = "SIZE", value_parser = quantity::disk)]
+    size: Option<quantity::Disk>,
+    /// Number of replicas, each on another server [default: 2]
+    #[arg(long, value_parser = clap::value_parser!(u8).range(1..=3))]
+    replicas: Option<u8>,
+    /// Network whose VMs can mount it [default: that of the project]
+    #[arg(long)]
+    network: Option<String>,
+    /// Copy this volume, such as a restored backup; with the same name, the volume becomes the share. It needs an operator
+    #[arg(long, value_name = "VOLUME", conflicts_with = "from_image")]
+    from_volume: Option<String>,
+    /// Begin with this snapshot of a share. It needs an operator
+    #[arg(long, value_name = "IMAGE", visible_alias = "from-snapshot")]
+    from_image: Option<String>,
+    /// Protect it against deletion
+    #[arg(long)]
+    protect: bool,
+}
+
+/// A volume, seen as a share.
+#[derive(Debug, Clone, serde::Serialize, serde::Deserialize)]
+#[serde(transparent)]
+struct Share(Volume);
+
+impl ResourceKind for Share {
+    const PATH: &'static str = Volume::PATH;
+    const WORD: &'static str = "share";
+    type Create = VolumeCreate;
+    type Change = VolumeChange;
+}
+
+impl Shown for Share {
+    const COLUMNS: [&str; 3] = ["SIZE", "COPIES", "ADDRESS"];
+    const CREATE: &str = "share create NAME --size 20GiB";
+    const LOSS: Option<&str> = Some("all files on it");
+    const NEEDS_YES: bool = Volume::NEEDS_YES;
+
+    fn is_listed(&self) -> bool {
+        self.0.share.is_some()
+    }
+
+    fn columns(&self) -> [String; 3] {
+        let [size, copies, _] = self.0.columns();
+        [size, copies, self.0.share.as_ref().and_then(|it| it.address.clone()).unwrap_or_default()]
+    }
+
+    fn details(&self) -> Vec<(&'static str, String)> {
+        self.0.details()
+    }
+}
+
+/// What `show` says of a volume that is a share.
+pub fn details(volume: &Volume, share: &scp_client::v1::Share) -> [(&'static str, String); 5] {
+    let address = share.address.as_ref().unwrap_or(&share.dns_name);
+    [
+        ("share served on", name_of(volume.written_on.as_ref())),
+        ("apps", names(&share.apps)),
+        ("network", name_of(share.network.as_ref())),
+        ("dns name", share.dns_name.clone()),
+        ("in a VM", format!("mount -t nfs -o {MOUNT_OPTIONS} {address}:/ /mnt")),
+    ]
+}
+
+/// So that a command for shares never changes a VM's disk.
+async fn require(name: &str, app: &App) -> Result<()> {
+    match super::find_if_any::<Share>(app, name, app.within(name).as_deref()).await? {
+        Some(found) if found.spec.is_listed() => Ok(()),
+        Some(_) => Err(CliError::not_found(format!("{name} is a volume, and not a share"))
+            .remedy(format!("scpctl volume show {name}"))),
+        None => {
+            Err(CliError::not_found(format!("there is no share {name}"))
+                .remedy("see them: scpctl share list"))
+        }
+    }
+}
+
+impl Command {
+    /// The existing shares that it is about.
+    fn shares(&self) -> &[String] {
+        match self {
+            Self::Create(_) | Self::Any(Verb::List { .. }) => &[],
+            Self::Any(Verb::Delete { names, .. }) => names,
+            Self::Any(Verb::Label(set)) => std::slice::from_ref(&set.name),
+            Self::Any(Verb::Show { name: share })
+            | Self::Protection(Protection::Protect { name: share } | Protection::Unprotect { name: share })
+            | Self::Resize { share, .. }
+            | Self::Snapshot { share, .. }
+            | Self::Revert { share, .. } => std::slice::from_ref(share),
+        }
+    }
+}
+
+pub async fn run(command: &Command, app: &App) -> Result<()> {
+    for name in command.shares() {
+        require(name, app).await?;
+    }
+    match command {
+        Command::Create(args) => create(args, app).await,
+        Command::Any(verb) => run_verb::<Share>(verb, app).await,
+        Command::Protection(command) => super::protect::<Share>(command, app).await,
+        Command::Resize { share, size } => {
+            let change = VolumeChange { size_mib: Some(size.told(app.out)), ..VolumeChange::default() };
+            super::change::<Share>(app, share, &change).await
+        }
+        Command::Snapshot { share, name } => {
+            app.out.data(&copies::snapshot(app, share, name).await?, image::show)
+        }
+        Command::Revert { share, snapshot } => {
+            volume::run(&volume::Command::Revert { volume: share.clone(), snapshot: snapshot.clone() }, app)
+                .await
+        }
+    }
+}
+
+async fn create(args: &Create, app: &App) -> Result<()> {
+    let (client, name, size_mib) =
+        (app.client().await?, &args.name, args.size.map(|size| size.told(app.out)));
+    let mut made: Resource<Volume> = if args.from_volume.as_ref() == Some(name) {
+        if args.network.is_some() || args.protect {
+            return Err(CliError::usage(
+                "--network and --protect are for a new share, and this volume exists",
+            )
+            .remedy("leave them out, or give the share another name"));
+        }
+        let change = VolumeChange { share: true, size_mib, replicas: args.replicas, ..Default::default() };
+        client.change_resource(name, app.within(name).as_deref(), &change).await?
+    } else {
+        let image = match &args.from_volume {
+            Some(volume) => Some(copies::snapshot(app, volume, name).await?.id),
+            None => args.from_image.clone(),
+        };
+        let order = VolumeCreate {
+            name: name.clone(),
+            project: app.project(),
+            size_mib: size_mib.or(image.is_none().then_some(SIZE_MIB)),
+            image,
+            replicas: args.replicas,
+            share: true,
+            network: args.network.clone(),
+            ..VolumeCreate::default()
+        };
+        super::create_protected(app, &order, args.protect).await?
+    };
+    explain::warn_if_unplaceable::<Volume>(&made.id, app).await;
+    if app.global.wait {
+        wait::volume(app, client, &made.id).await?;
+        made = wait::until(app, "the share", &format!("scpctl volume explain {name}"), async || {
+            let found = client.get_resource::<Volume>(&made.id, None).await?;
+            Ok(found.spec.written_on.is_some().then_some(found).ok_or("waiting for a server".into()))
+        })
+        .await?;
+    }
+    app.out.data(&made, show)
+}

@@ -344,7 +344,7 @@ fn alternative_names(given: &[String], addresses: &[IpAddr]) -> Result<Vec<SanTy
     let mut names = vec![];
     for name in given.iter().map(String::as_str).chain(["localhost"]) {
         // A node's name may be no DNS name (`a..b`); clients would then refuse the whole certificate.
-        if DnsName::try_from(name).is_ok() {
+        if DnsName::try_from(name.strip_prefix("*.").unwrap_or(name)).is_ok() {
             names.push(SanType::DnsName(name.try_into().map_err(issue_error)?));
         }
     }

@@ -371,6 +371,19 @@ impl Cluster for TestCluster {
             NodeRequest::ListDevices(it) => it.reply(&Ok(crate::disks::devices())),
             NodeRequest::FormatDisk(it) => it.reply(&crate::disks::added(&it.device, it.disk)),
             NodeRequest::Reboot(it) => it.reply(&Err("this server cannot be restarted".into())),
+            NodeRequest::GetAppLog(it) => it.reply(&Vec::new()),
+            // The chain is the name that it is valid for.
+            NodeRequest::InspectCertificate(it) => {
+                let (chain, key, not_after) = (it.chain.clone(), it.key.clone(), self.now().plus_ms(1 << 30));
+                let issued = scp_model::site::Issued {
+                    chain,
+                    key,
+                    issuer: "CA".into(),
+                    not_before: self.now(),
+                    not_after,
+                };
+                it.reply(&Ok((issued, vec![it.chain.clone()])))
+            }
             other => return lacks(&format!("answer to {other:?}")),
         };
         Ok(reply.expect("a reply can be encoded"))

@@ -1,6 +1,7 @@
 //! The API over a city of one process: the real state, a cluster without a network.
 
 mod access;
+mod apps;
 mod ask;
 mod audit;
 mod backups;

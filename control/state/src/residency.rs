@@ -30,6 +30,9 @@ use scp_model::{
 
 use crate::{State, limits::PAST_HOLDINGS_MAX};
 
+/// Instances of an application that end on one node at most so far apart are one entry of the history.
+const INSTANCES_JOINED_MS: u64 = 2 * 60 * 60 * 1000;
+
 /// So long before a decision ends the city warns of it, in milliseconds: 90 days.
 pub const WARNING_MS: u64 = 90 * 24 * 3600 * 1000;
 
@@ -325,9 +328,23 @@ impl State {
 
     /// Nothing of it is there any more. Of what is past, the oldest is forgotten when there is too much.
     pub(crate) fn end_holding(&mut self, holding: Holding, node: NodeId) {
-        let Some(held) = self.residency.holdings.remove(&(node, holding)) else { return };
+        let Some(mut held) = self.residency.holdings.remove(&(node, holding)) else { return };
         let Some(known) = self.nodes.get(&node) else { return };
         let (node_name, location, until) = (known.profile.name.clone(), self.location(known), self.time);
+        // Successive instances of an application share an entry: a cron job would push all other history out.
+        if let Holding::Unit(unit @ Unit::Instance(_)) = holding {
+            let past = &mut self.residency.past_holdings;
+            let mut recent =
+                past.iter().rev().take_while(|it| until.since_ms(it.until) <= INSTANCES_JOINED_MS);
+            let back = recent.position(|it| {
+                matches!(it.holding, Holding::Unit(other) if other.subject() == unit.subject())
+                    && (it.node, &it.location) == (node, &location)
+                    && Held { since: held.since, ..it.held.clone() } == held
+            });
+            if let Some(at) = back.map(|back| past.len() - 1 - back) {
+                held.since = held.since.min(past.remove(at).held.since);
+            }
+        }
         self.residency.past_holdings.push_back(PastHolding {
             holding,
             held,

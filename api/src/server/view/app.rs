@@ -214,6 +214,15 @@ pub(crate) fn issued(issued: &Issued) -> v1::IssuedCertificate {
     v1::IssuedCertificate { issuer: issued.issuer.clone(), expires_at: issued.not_after.into() }
 }
 
+/// Registries take a token in place of the user name, too.
+fn without_login(url: &str) -> String {
+    match url.split_once("://").and_then(|(scheme, rest)| Some((scheme, rest.rsplit_once('@')?))) {
+        // Not the scope of an npm package in the path.
+        Some((scheme, (login, rest))) if !login.ends_with('/') => format!("{scheme}://***@{rest}"),
+        _ => url.to_owned(),
+    }
+}
+
 pub(crate) fn app_settings(state: &State) -> v1::AppSettings {
     let settings = state.app_settings();
     let runtime = |name: String, needs: Runtime, end_of_life: Option<bool>| {
@@ -240,7 +249,7 @@ pub(crate) fn app_settings(state: &State) -> v1::AppSettings {
     let from = &settings.registries;
     let registries = [("pypi", &from.pypi), ("npm", &from.npm), ("composer", &from.composer)];
     let registries =
-        registries.into_iter().filter_map(|(name, url)| Some((name.into(), without_password(url.as_ref()?))));
+        registries.into_iter().filter_map(|(name, url)| Some((name.into(), without_login(url.as_ref()?))));
     v1::AppSettings {
         domain: settings.domain.clone(),
         wildcard: settings.wildcard.as_ref().map(issued),

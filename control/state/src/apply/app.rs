@@ -205,6 +205,16 @@ impl Change<'_> {
         self.state.apps.statuses.remove(&id);
     }
 
+    /// The city begins again from a backup. What waited or ran then may have run since, so it fails.
+    pub(super) fn lose_instances(&mut self) {
+        const WHY: &str = "the city was restored from a backup";
+        for (id, status) in self.state.apps.statuses.clone() {
+            self.remove_instances(id);
+            status.tasks.keys().for_each(|number| self.fail_task(id, *number, WHY, None));
+            status.next.into_iter().for_each(|number| self.fail_release(id, number, WHY.into()));
+        }
+    }
+
     fn remove_instances(&mut self, app: ResourceId) {
         let epochs: Vec<Epoch> = self.app_status(app).instances.keys().copied().collect();
         epochs.into_iter().for_each(|epoch| self.remove_instance(InstanceKey { app, epoch }));

@@ -27,7 +27,7 @@ impl Change<'_> {
     /// This command's index is the instance's epoch. An instance that gets no port has failed, and says why.
     pub(super) fn place_instance(&mut self, app: ResourceId, number: u64, job: Job, node: NodeId) {
         let (key, now) = (InstanceKey { app, epoch: Epoch(self.index) }, self.now());
-        let port = self.whole(|change| change.make_port(key, job));
+        let port = self.without_events(|change| change.whole(|change| change.make_port(key, job)));
         let status = self.app_status(app);
         let release = status.releases.get(&number).expect(KNOWN);
         let takes = takes_of_instance(&release.template, job);
@@ -60,6 +60,14 @@ impl Change<'_> {
         }
     }
 
+    /// For an instance's port: the ports of a cron job that runs every minute would push all other events out.
+    fn without_events<T>(&mut self, steps: impl FnOnce(&mut Self) -> T) -> T {
+        let before = self.events.len();
+        let result = steps(self);
+        self.events.truncate(before);
+        result
+    }
+
     fn make_port(&mut self, key: InstanceKey, job: Job) -> Result<ResourceId, Rejection> {
         let app = self.state.app(key.app).expect(KNOWN);
         let (project, network) = app.resource.project.zip(app.spec.network).expect("an application has both");
@@ -83,7 +91,7 @@ impl Change<'_> {
         prune_releases(status);
         if let Some(id) = port {
             self.state.derived.instance_ports.remove(&id);
-            self.drop_resource(ResourceKey { kind: Kind::Port, id });
+            self.without_events(|change| change.drop_resource(ResourceKey { kind: Kind::Port, id }));
         }
     }
 

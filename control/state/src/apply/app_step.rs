@@ -80,9 +80,10 @@ fn check(state: &State, app: AppRecord<'_>, step: &AppStep) -> Verdict {
             Job::Build => true,
             Job::Release | Job::Task(_) => false,
         }),
-        AppStep::Abandon { epoch, .. } => {
-            status.instances.get(epoch).is_some_and(|it| !is_up(it.node) || it.run == InstanceRun::Starting)
-        }
+        AppStep::Abandon { epoch, .. } => status.instances.get(epoch).is_some_and(|it| {
+            let has_relapsed = matches!(it.run, InstanceRun::Unhealthy(_)) && status.next == Some(it.release);
+            !is_up(it.node) || it.run == InstanceRun::Starting || has_relapsed
+        }),
         AppStep::Promote => status.next.is_some() && (!serving(status.next).is_empty() || !is_guarded),
         AppStep::Scale(instances) => (spec.scale.min..=spec.scale.max).contains(instances),
         AppStep::RunCron { job, due } => status.cron_handled.get(job).is_some_and(|handled| handled < due),

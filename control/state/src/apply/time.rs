@@ -38,6 +38,15 @@ impl Effect for CorrectTime {
             back(&mut database.since);
             database.members.values_mut().for_each(|member| back(&mut member.since));
         });
+        each(&mut state.apps.statuses, |status| {
+            let status = Arc::make_mut(status);
+            back(&mut status.scaled_at);
+            status.cron_handled.values_mut().for_each(back);
+            for instance in status.instances.values_mut() {
+                back(&mut instance.since);
+                instance.draining_since.iter_mut().for_each(back);
+            }
+        });
         each(&mut state.residency.holdings, |held| back(&mut held.since));
         for past in state.residency.past_holdings.iter_mut() {
             back(&mut past.held.since);

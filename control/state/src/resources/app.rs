@@ -70,6 +70,8 @@ pub(super) fn restored(
             None => invalid(word, "that the application used is deleted: push the package again"),
         });
     }
+    // A rollout that the deletion cancelled begins again, and needs its runtime.
+    program(state, &app.template.program)?;
     app.site = site::restored(state, key, project, app.site);
     Ok(app)
 }

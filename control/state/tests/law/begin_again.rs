@@ -88,3 +88,19 @@ fn what_was_on_the_old_servers_is_lost_and_everything_else_is_there() {
     check(&of_today);
     check(&State::from_bytes(include_bytes!("../formats/snapshot-v1.bin")).expect("it is read"));
 }
+
+#[test]
+fn applications_keep_their_releases_and_what_was_in_progress_fails() {
+    let mut world = crate::support::World::new();
+    world.run(
+        "init\n update-node a protocol=2\n raise-level\n update-node a protocol=3\n raise-level
+        report a runtimes\n upload v1\n create app shop\n place shop 1 web.0 a
+        report a instance shop 1 web.0 healthy\n promote shop\n run-task shop once
+        change app shop migrate=yes\n place shop 2 release a",
+    );
+    assert_eq!(world.state.derived.instance_ports.len(), 2);
+    let state = world.state.begin_again(&beginning()).expect("it begins again");
+    let status = state.apps().next().expect("the application is there").status;
+    assert_eq!((status.live, status.next, status.instances.len()), (Some(1), None, 0));
+    assert!(status.tasks[&1].has_ended() && state.resources_of(Kind::Port).next().is_none());
+}

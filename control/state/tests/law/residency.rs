@@ -175,6 +175,7 @@ fn contents(state: &State, thing: Thing) -> Vec<(ProjectId, Option<DataClass>)> 
             };
             image.map(|it| (it.project, class(Subject::Image(id)).or(public(it)))).into_iter().collect()
         }
+        Thing::Unit(Unit::Instance(_)) => unreachable!("these sequences create no application"),
         Thing::Unit(Unit::Vm(id)) => vm_contents(state, id),
         Thing::Unit(Unit::Replica(id) | Unit::Head(id)) | Thing::Backup(id) => volume_contents(state, id),
         Thing::Unit(Unit::Member(id)) => {

@@ -1,6 +1,7 @@
 //! A city driven by short textual commands. Every command applied here is also checked: the invariants
 //! hold, a rejection left no trace, and the same request again is answered and changes nothing.
 
+mod apps;
 pub mod coverage;
 pub mod nodes;
 pub mod residency;
@@ -137,6 +138,7 @@ impl World {
                 String::new()
             }
             "show" => self.show(),
+            "show-app" => apps::show(self, &line),
             "where" => self.short(residency::holdings(self)),
             "repeat" => self.repeat(&line),
             "keyed" => self.keyed(&line),

@@ -27,12 +27,12 @@ use scp_model::{
     resource::Spec,
     treaty::{Question, Treaty},
     vm_snapshot::{SnapshotConsistency, SourceVolume},
-    volume::{Defect, VmDisk, Volume},
+    volume::{Defect, Share, VmDisk, Volume},
 };
 
 use scp_state::resources::trace::End;
 
-use super::{Line, World, words};
+use super::{Line, World, apps, words};
 
 pub fn command(world: &mut World, line: &Line<'_>) -> Option<Command> {
     Some(match line.verb {
@@ -216,7 +216,7 @@ fn kind(line: &Line<'_>) -> Kind {
 /// Of one by its name in the script; `default`, which is made with a project's first VM, by its name in the city.
 pub fn id(world: &mut World, kind: Kind, name: &str) -> ResourceId {
     let project = ProjectId::from_u128(world.number("project", "default"));
-    match world.state.find_resource(kind, Some(project), name) {
+    match world.state.find_resource(kind, (kind != Kind::AppSettings).then_some(project), name) {
         Some(known) => {
             let id = known.id;
             world.call(&id.to_string(), name);
@@ -230,7 +230,7 @@ fn project(world: &mut World, line: &Line<'_>) -> ProjectId {
     ProjectId::from_u128(world.number("project", line.setting("project").unwrap_or("default")))
 }
 
-fn list<'a>(line: &Line<'a>, key: &str) -> Vec<&'a str> {
+pub fn list<'a>(line: &Line<'a>, key: &str) -> Vec<&'a str> {
     line.setting(key).unwrap_or("").split(',').filter(|part| !part.is_empty()).collect()
 }
 
@@ -346,17 +346,23 @@ fn spec(world: &mut World, line: &Line<'_>) -> Spec {
             told: list(line, "told").into_iter().map(|id| (id.to_owned(), told(id))).collect(),
         }),
         Kind::BackupSchedule => Spec::BackupSchedule(backup_schedule(world, line)),
-        Kind::Volume => {
-            let image = line.setting("image").map(|name| ImageId::from_u128(world.number("image", name)));
-            Spec::Volume(Volume {
-                size_mib: line.number("size").unwrap_or(1024),
-                replicas: replicas(line).unwrap_or(2),
-                image,
-                vm: line.setting("vm").map(|vm| VmId::from_u128(world.number("vm", vm))),
-                is_root: line.setting("root") == Some("yes"),
-                reverts: line.number("reverts").unwrap_or(0),
-            })
-        }
+        Kind::Volume => Spec::Volume(volume(world, line)),
+        Kind::App => Spec::App(apps::app(world, line)),
+        Kind::LoadBalancer => Spec::LoadBalancer(apps::load_balancer(world, line)),
+        Kind::Certificate => Spec::Certificate(apps::certificate(line)),
+        Kind::AppSettings => Spec::AppSettings(apps::settings(world, line)),
+    }
+}
+
+fn volume(world: &mut World, line: &Line<'_>) -> Volume {
+    Volume {
+        size_mib: line.number("size").unwrap_or(1024),
+        replicas: replicas(line).unwrap_or(2),
+        image: line.setting("image").map(|name| ImageId::from_u128(world.number("image", name))),
+        vm: line.setting("vm").map(|vm| VmId::from_u128(world.number("vm", vm))),
+        is_root: line.setting("root") == Some("yes"),
+        reverts: line.number("reverts").unwrap_or(0),
+        share: line.setting("share").map(|_| Share::default()),
     }
 }
 

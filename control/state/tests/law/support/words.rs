@@ -17,7 +17,7 @@ use scp_model::{
 };
 use sha2::{Digest as _, Sha256};
 
-use super::{Line, World, nodes, residency, resources, tokens};
+use super::{Line, World, apps, nodes, residency, resources, tokens};
 
 pub fn name(text: &str) -> Name {
     Name::new(text).expect("a script's names are names")
@@ -95,6 +95,8 @@ fn plain(world: &mut World, line: &Line<'_>) -> (Command, Actor) {
         .or_else(|| vm(world, line).map(|command| (command, root)))
         .or_else(|| resources::command(world, line).map(|command| (command, root)))
         .or_else(|| residency::command(world, line).map(|command| (command, root)))
+        .or_else(|| apps::command(world, line).map(|command| (command, root)))
+        .or_else(|| apps::planned(world, line).map(|command| (command, leader)))
         .or_else(|| scheduler(world, line).map(|command| (command, leader)));
     command.unwrap_or_else(|| {
         assert_eq!(line.verb, "report", "not a word of the scripts");
@@ -443,7 +445,7 @@ fn epoch(world: &World, line: &Line<'_>, vm: VmId) -> Epoch {
 
 /// `report NODE WHAT SUBJECT …`.
 fn report(world: &mut World, line: &Line<'_>) -> Vec<Report> {
-    if let Some(report) = resources::report(world, line) {
+    if let Some(report) = resources::report(world, line).or_else(|| apps::report(world, line)) {
         return vec![report];
     }
     let subject = line.subjects.get(2).copied().unwrap_or_default();

@@ -111,9 +111,11 @@ fn optional(asked: Option<&str>, before: Option<&str>) -> Option<String> {
 }
 
 fn mail_address(text: &str) -> Result<String, String> {
-    match alert::read(text)? {
-        alert::Destination::Mail(address) => Ok(address),
-        alert::Destination::Hook(_) => Err("is a mail address such as noreply@example.org".into()),
+    match alert::read(&format!("mailto:{}", text.trim().trim_start_matches("mailto:"))) {
+        Ok(alert::Destination::Mail(address)) => Ok(address),
+        Ok(alert::Destination::Hook(_)) | Err(_) => {
+            Err("is a mail address such as noreply@example.org".into())
+        }
     }
 }
 

@@ -1,0 +1,181 @@
+//! Applications: their secrets stay with the project's members, and their host names with the project.
+
+use axum::http::Method;
+use scp_model::{
+    Actor, Command, Report,
+    app::{
+        InstanceKey, Runtime,
+        order::{InstanceFact, InstanceRun, Load},
+        settings::AppSupport,
+        status::Job,
+    },
+    command::{AppStep, StepApp},
+    database::Engine,
+    fact::ReportBatch,
+};
+use serde_json::{Value, json};
+use uuid::Uuid;
+
+use crate::{ask::Reply, city::City};
+
+async fn package(city: &City, user: &str) -> String {
+    let id = Uuid::new_v4().to_string();
+    let upload = city.by(user, Method::PUT, &format!("/v1/packages/{id}?name=shop"));
+    upload.header("content-length", "4").body("application/octet-stream", "code").send().await.ok();
+    id
+}
+
+async fn push(city: &City, user: &str, name: &str, mut settings: Value) -> Reply {
+    settings["package"] = package(city, user).await.into();
+    settings["program"] = json!({ "runtime": "static" });
+    city.post(user, "/v1/apps", json!({ "name": name, "settings": settings })).await
+}
+
+async fn patch(city: &City, user: &str, target: &str, body: Value) -> Reply {
+    city.by(user, Method::PATCH, target).json(body).send().await
+}
+
+fn report(city: &City, report: Report) {
+    let (node, reports) = (city.cluster.node, vec![report]);
+    let answer = city.cluster.apply_as(Actor::Node(node), Command::Report(ReportBatch { node, reports }));
+    answer.result.expect("a node may report");
+}
+
+/// Does what the scheduler and a node do for the next release of the only application.
+fn go_live(city: &City) {
+    let runtimes = [(Runtime::Static, "1".into())].into();
+    report(city, Report::AppSupport(AppSupport { runtimes, serves_shares: false }));
+    let status = || city.cluster.snapshot().apps.statuses.get_min().cloned().expect("an application");
+    let ((app, before), node) = (status(), city.cluster.node);
+    let take = |step| {
+        let command = Command::StepApp(Box::new(StepApp { app, basis: status().1.revision, step }));
+        city.cluster.apply_as(Actor::Leader(node), command).result.expect("the step is due");
+    };
+    take(AppStep::Place { release: before.next.expect("a rollout"), job: Job::Web(0), node });
+    let key = InstanceKey { app, epoch: *status().1.instances.keys().last().expect("it was placed") };
+    report(city, Report::Instance(InstanceFact { key, run: InstanceRun::Healthy(Load::Low) }));
+    take(AppStep::Promote);
+}
+
+/// Every secret has `s3cret` in it.
+async fn city_with_secrets() -> City {
+    let city = City::risen().await;
+    report(&city, Report::Engines([(Engine::Mysql, "10".into())].into()));
+    let database = json!({ "name": "ledger", "engine": "mysql", "members": 1, "password": "a long s3cret of the database" });
+    let database = city.post("member", "/v1/databases", database).await.ok();
+    let bind = json!({ "database": "ledger", "user": database["users"][0], "schema": "ledger", "password": "s3cret-binding" });
+    push(&city, "member", "shop", json!({ "env": { "TOKEN": "s3cret-variable" }, "bind": [bind] }))
+        .await
+        .ok();
+    go_live(&city);
+    patch(&city, "member", "/v1/apps/shop", json!({ "env": { "TOKEN": "s3cret-second" } })).await.ok();
+    // Refusals are audited too.
+    patch(&city, "member", "/v1/apps/shop", json!({ "env": { "1": "s3cret-refused" } }))
+        .await
+        .problem("invalid");
+    let files = |host: &str| json!({ "chain": host, "key": "s3cret-key" });
+    let certificate = json!({ "name": "shop.example.org", "files": files("shop.example.org") });
+    city.post("member", "/v1/certificates", certificate).await.ok();
+    let settings = json!({
+        "wildcard": files("*.apps.internal"),
+        "mail_relay": "smtps://town:s3cret-relay@mail.example.org",
+        "mail_sender": "noreply@example.org",
+        "registries": { "npm": "https://town:s3cret-registry@npm.example.org", "pypi": "https://s3cret-token@pypi.example.org" },
+    });
+    let answer = patch(&city, "admin", "/v1/app-settings", settings).await.ok().to_string();
+    assert!(!answer.contains("s3cret"), "{answer}");
+    city
+}
+
+#[tokio::test]
+async fn no_answer_event_or_audit_entry_has_a_secret_except_the_variables_for_members() {
+    let city = city_with_secrets().await;
+    let stored = String::from_utf8_lossy(&city.cluster.snapshot().to_bytes()).into_owned();
+    for secret in ["variable", "second", "binding", "key", "relay", "registry"] {
+        assert!(stored.contains(&format!("s3cret-{secret}")), "the city has the {secret}");
+    }
+    let env = city.get("member", "/v1/apps/shop/env").await.ok();
+    assert_eq!(env["env"], json!({ "TOKEN": "s3cret-second" }));
+    city.get("reader", "/v1/apps/shop/env").await.problem("forbidden");
+    assert_eq!(city.get("reader", "/v1/apps/shop").await.ok()["env"], json!(["TOKEN"]));
+    let audit = city.get("reader", "/v1/audit").await.ok().to_string();
+    assert!(audit.contains("read variables of app shop"), "{audit}");
+
+    let document = city.get("nobody", "/v1/openapi.json").await.ok();
+    let paths = document["paths"].as_object().expect("routes").iter();
+    let paths = paths.filter(|(path, item)| item.get("get").is_some() && !path.ends_with("/watch"));
+    let mut served = 0;
+    for (path, _) in paths {
+        for name in ["shop", "ledger", "shop.example.org"] {
+            let target = path.replace("{name}", name).replace("{project}", "default").replace(['{', '}'], "");
+            for user in ["reader", "auditor", "operator", "stranger"] {
+                let reply = city.get(user, &target).await;
+                let text = String::from_utf8_lossy(&reply.bytes);
+                assert!(!text.contains("s3cret"), "{user} reads {target}: {text}");
+                served += usize::from(reply.status.is_success());
+            }
+        }
+    }
+    assert!(served > 100, "only {served} requests were served");
+}
+
+#[tokio::test]
+async fn a_package_is_neither_an_image_nor_another_projects() {
+    let city = City::risen().await;
+    let id = package(&city, "member").await;
+    city.get("reader", &format!("/v1/images/{id}")).await.problem("not_found");
+    let digest = city.cluster.snapshot().compute.images.values().next().expect("the package").content.digest;
+    city.get("reader", &format!("/v1/images/{id}/pieces/{digest}")).await.problem("not_found");
+    let settings = json!({ "package": id, "program": { "runtime": "static" } });
+    let theirs = city.post("stranger", "/v1/apps", json!({ "name": "copy", "settings": settings })).await;
+    assert_eq!(theirs.invalid(), ["package"]);
+}
+
+#[tokio::test]
+async fn a_project_cannot_take_the_host_name_of_another() {
+    let city = City::risen().await;
+    let ours = push(&city, "member", "shop", json!({ "add_routes": ["shop.example.org"] })).await.ok();
+    assert_eq!(ours["routes"], json!(["shop.example.org", "shop.apps.internal"]));
+    let theirs = push(&city, "stranger", "shop", json!({})).await.ok();
+    assert_eq!(theirs["routes"], json!(["shop-other.apps.internal"]));
+
+    for route in
+        ["shop.example.org", "SHOP.example.org.", "https://shop.example.org/pay", "shop.apps.internal"]
+    {
+        let settings = json!({ "add_routes": [route] });
+        assert_eq!(
+            patch(&city, "stranger", "/v1/apps/shop", settings.clone()).await.invalid(),
+            ["host"],
+            "{route}"
+        );
+        let balancer = json!({ "name": "front", "protocol": "http", "settings": settings });
+        assert_eq!(
+            city.post("stranger", "/v1/load-balancers", balancer).await.invalid(),
+            ["host"],
+            "{route}"
+        );
+    }
+    let certificate =
+        json!({ "name": "shop.example.org", "files": { "chain": "shop.example.org", "key": "key" } });
+    assert_eq!(city.post("stranger", "/v1/certificates", certificate).await.invalid(), ["host"]);
+
+    patch(&city, "member", "/v1/apps/shop", json!({ "remove_routes": ["shop.example.org"] })).await.ok();
+    patch(&city, "stranger", "/v1/apps/shop", json!({ "add_routes": ["shop.example.org"] })).await.ok();
+}
+
+#[tokio::test]
+async fn a_rollback_returns_to_the_package_and_the_variables_that_were_live() {
+    let city = City::risen().await;
+    let first = push(&city, "member", "shop", json!({ "env": { "A": "1" } })).await.ok();
+    go_live(&city);
+    let rollback = || patch(&city, "member", "/v1/apps/shop", json!({ "rollback": 0 }));
+    assert_eq!(rollback().await.invalid(), ["rollback"]);
+    let change = json!({ "package": package(&city, "member").await, "env": { "A": "2" } });
+    patch(&city, "member", "/v1/apps/shop", change).await.ok();
+    go_live(&city);
+    let app = rollback().await.ok();
+    assert_eq!((&app["package"], &app["next_release"]), (&first["package"], &json!(3)));
+    assert_eq!(city.get("member", "/v1/apps/shop/env").await.ok()["env"], json!({ "A": "1" }));
+    let task = city.post("member", "/v1/apps/shop/tasks", json!({ "command": "true" })).await.ok();
+    assert_eq!((&task["number"], &task["phase"]), (&json!(1), &json!("pending")));
+}

@@ -1,0 +1,260 @@
+//! Words about applications, shares and the router. An instance is named `APP RELEASE JOB`, as in `shop 2 web.0`.
+
+use std::collections::BTreeMap;
+
+use scp_model::{
+    Command, Digest, Epoch, ImageId, Kind, ProjectId, Report, ResourceId, Timestamp, VmId,
+    app::{
+        App, Binding, CronJob, InstanceKey, Mount, Program, Runtime, Scale, Template,
+        order::{InstanceFact, InstanceRun, Load},
+        settings::{AddedRoot, AppSettings, AppSupport, MailRelay},
+        status::Job,
+    },
+    command::*,
+    database::Engine,
+    image::{ImageContent, ImageFormat, Visibility},
+    sandbox::Power,
+    site::{Certificate, Front, Issued, LoadBalancer, Site},
+};
+
+use super::{
+    Line, World,
+    resources::{id, list},
+    words::{name, text},
+};
+
+/// What users ask for.
+pub fn command(world: &mut World, line: &Line<'_>) -> Option<Command> {
+    Some(match line.verb {
+        "upload" => Command::CreateArchive(Box::new(CreateArchive {
+            id: archive(world, line.subject(0)),
+            project: ProjectId::from_u128(
+                world.number("project", line.setting("project").unwrap_or("default")),
+            ),
+            name: name(line.subject(0)),
+            visibility: Visibility::Private,
+            content: content(line),
+            held_by: world.node("a"),
+        })),
+        // `run-task APP ID`.
+        "run-task" => Command::RunTask(Box::new(RunTask {
+            app: id(world, Kind::App, line.subject(0)),
+            id: ResourceId::from_u128(world.number("task", line.subject(1))),
+            command: text(line.setting("command").unwrap_or("true")),
+            is_terminal: false,
+        })),
+        "cancel-task" => {
+            let app = id(world, Kind::App, line.subject(0));
+            Command::CancelTask(CancelTask { app, task: number(line.subject(1)) })
+        }
+        _ => return None,
+    })
+}
+
+/// What the scheduler proposes.
+pub fn planned(world: &mut World, line: &Line<'_>) -> Option<Command> {
+    let step = match line.verb {
+        "delete-archive" => {
+            return Some(Command::DeleteArchive(DeleteArchive { id: archive(world, line.subject(0)) }));
+        }
+        "serve-share" => {
+            let (volume, node) = (id(world, Kind::Volume, line.subject(0)), world.node(line.subject(1)));
+            let known = world.state.storage.volumes.get(&volume).map_or(0, |status| status.revision);
+            return Some(Command::ServeShare(ServeShare {
+                volume,
+                node,
+                basis: line.number("basis").unwrap_or(known),
+            }));
+        }
+        "move-router" => {
+            return Some(Command::MoveRouterAddress(MoveRouterAddress { node: world.node(line.subject(0)) }));
+        }
+        "place" => {
+            let (release, node) = (number(line.subject(1)), world.node(line.subject(3)));
+            AppStep::Place { release, job: job(line.subject(2)), node }
+        }
+        "drain-instance" => AppStep::Drain(instance(world, line, 0).epoch),
+        "remove-instance" => AppStep::Remove(instance(world, line, 0).epoch),
+        "abandon" => AppStep::Abandon { epoch: instance(world, line, 0).epoch, why: "it is lost".into() },
+        "promote" => AppStep::Promote,
+        "scale" => AppStep::Scale(number(line.subject(1))),
+        "cron" => {
+            let due = line.number("due").map_or(world.now().plus_ms(1), Timestamp);
+            AppStep::RunCron { job: name(line.subject(1)), due }
+        }
+        _ => return None,
+    };
+    let app = id(world, Kind::App, line.subject(0));
+    let known = world.state.app(app).map_or(0, |app| app.status.revision);
+    Some(Command::StepApp(Box::new(StepApp { app, basis: line.number("basis").unwrap_or(known), step })))
+}
+
+/// `report NODE runtimes`, and `report NODE instance APP RELEASE JOB healthy`.
+pub fn report(world: &mut World, line: &Line<'_>) -> Option<Report> {
+    if line.subject(1) == "runtimes" {
+        let runtimes = [(Runtime::Static, "1".into()), (Runtime::Oci, "1".into())].into();
+        return Some(Report::AppSupport(AppSupport { runtimes, serves_shares: true }));
+    }
+    let key = (line.subject(1) == "instance").then(|| instance(world, line, 2))?;
+    let run = match line.subject(5) {
+        "built" => return Some(Report::Built { key, content: content(line) }),
+        "healthy" => InstanceRun::Healthy(Load::Normal),
+        "unhealthy" => InstanceRun::Unhealthy("status 500".into()),
+        "succeeded" => InstanceRun::Succeeded,
+        "failed" => InstanceRun::Failed { why: "exit status 1".into(), exit_code: Some(1) },
+        other => panic!("{other} is not what an instance does"),
+    };
+    Some(Report::Instance(InstanceFact { key, run }))
+}
+
+/// `show-app APP`.
+pub fn show(world: &mut World, line: &Line<'_>) -> String {
+    let id = id(world, Kind::App, line.subject(0));
+    let app = world.state.app(id).expect("the application exists");
+    let routes: Vec<String> = world.state.routes_of(&app.spec.site).iter().map(ToString::to_string).collect();
+    let mut out = format!(
+        "package {}, {} wanted, at {}\n",
+        app.spec.template.package,
+        app.status.wanted,
+        routes.join(" ")
+    );
+    for (number, release) in &app.status.releases {
+        out += &format!("release {number} of {}: {:?}\n", release.template.package, release.phase);
+    }
+    for it in app.status.instances.values() {
+        let draining = if it.draining_since.is_some() { ", draining" } else { "" };
+        out +=
+            &format!("{} of release {} on {}: {:?}{draining}\n", it.job.label(), it.release, it.node, it.run);
+    }
+    for (number, task) in &app.status.tasks {
+        out += &format!("task {number}: {:?}\n", task.phase);
+    }
+    world.short(out)
+}
+
+fn number<T: std::str::FromStr>(text: &str) -> T {
+    text.parse().unwrap_or_else(|_| panic!("{text} is no number"))
+}
+
+fn archive(world: &mut World, name: &str) -> ImageId {
+    ImageId::from_u128(world.number("image", name))
+}
+
+fn content(line: &Line<'_>) -> ImageContent {
+    let size_bytes = line.number("size").unwrap_or(1 << 20);
+    let (format, digest, manifest) = (ImageFormat::Raw, Digest([1; 32]), Digest([2; 32]));
+    ImageContent { format, size_bytes, virtual_size_bytes: size_bytes, digest, manifest }
+}
+
+fn job(text: &str) -> Job {
+    match text.split_once('.') {
+        Some(("web", index)) => Job::Web(number(index)),
+        Some(("task", task)) => Job::Task(number(task)),
+        _ if text == "build" => Job::Build,
+        _ => Job::Release,
+    }
+}
+
+/// The newest such instance; epoch 0 if there is none.
+fn instance(world: &mut World, line: &Line<'_>, at: usize) -> InstanceKey {
+    let app = id(world, Kind::App, line.subject(at));
+    let wanted: (u64, Job) = (number(line.subject(at + 1)), job(line.subject(at + 2)));
+    let mut all = world.state.app(app).into_iter().flat_map(|app| &app.status.instances);
+    let found = all.rfind(|(_, it)| (it.release, it.job) == wanted);
+    InstanceKey { app, epoch: found.map_or(Epoch(0), |(epoch, _)| *epoch) }
+}
+
+fn site(line: &Line<'_>) -> Site {
+    let routes = list(line, "routes").into_iter().map(|route| route.parse().expect("a route"));
+    Site { routes: routes.collect(), ..Site::default() }
+}
+
+/// `package=v1 build=yes migrate=yes env=A:b min=1 max=3 database=db share=files cron=nightly stopped=yes`.
+pub fn app(world: &mut World, line: &Line<'_>) -> App {
+    let program = Program {
+        root: line.setting("root").map(name),
+        needs_build: line.setting("build").is_some(),
+        release_command: line.setting("migrate").map(|_| "migrate".into()),
+        ..Program::default()
+    };
+    let binding = line.setting("database").map(|database| Binding {
+        database: id(world, Kind::Database, database),
+        user: name("app"),
+        password: "password".into(),
+        schema: name("app"),
+        accepts_any_login: false,
+        scheme: None,
+    });
+    let mount = line.setting("share").map(|share| Mount {
+        path: line.setting("at").unwrap_or("uploads").into(),
+        share: id(world, Kind::Volume, share),
+        directory: String::new(),
+    });
+    let env = list(line, "env").into_iter().filter_map(|it| it.split_once(':'));
+    let template = Template {
+        package: archive(world, line.setting("package").unwrap_or("v1")),
+        program,
+        env: env.map(|(name, value)| (name.into(), text(value))).collect(),
+        memory_mib: line.number("memory").unwrap_or(128),
+        vcpus: 1,
+        databases: binding.map(|binding| (Engine::Postgres, binding)).into_iter().collect(),
+        mounts: mount.into_iter().collect(),
+        restarts: 0,
+    };
+    let job =
+        CronJob { schedule: text(line.setting("schedule").unwrap_or("0_3_1_1_1")), command: "true".into() };
+    App {
+        template,
+        scale: Scale {
+            min: line.setting("min").map_or(2, number),
+            max: line.setting("max").map_or(2, number),
+        },
+        power: if line.setting("stopped").is_some() { Power::Stopped } else { Power::Running },
+        site: site(line),
+        network: line.setting("network").map(|network| id(world, Kind::Network, network)),
+        groups: None,
+        cron: line.setting("cron").map(|it| (name(it), job)).into_iter().collect(),
+    }
+}
+
+/// `routes=HOST`, or `tcp=PORT`, or `tcp=any`.
+pub fn load_balancer(world: &mut World, line: &Line<'_>) -> LoadBalancer {
+    LoadBalancer {
+        front: line
+            .setting("tcp")
+            .map_or_else(|| Front::Http(site(line)), |port| Front::Tcp(port.parse().ok())),
+        member_port: line.setting("port").map_or(80, number),
+        members: list(line, "members")
+            .into_iter()
+            .map(|vm| VmId::from_u128(world.number("vm", vm)))
+            .collect(),
+        selector: BTreeMap::new(),
+        health_path: line.setting("health").map(str::to_owned),
+        is_sticky: false,
+    }
+}
+
+/// `host=HOST`, with `acme=yes` or `chain=TEXT`.
+pub fn certificate(line: &Line<'_>) -> Certificate {
+    let issued = line.setting("chain").map(|chain| Issued {
+        chain: text(chain),
+        key: "key".into(),
+        issuer: "CA".into(),
+        not_before: Timestamp(0),
+        not_after: Timestamp(1 << 40),
+    });
+    let (host, is_acme) = (line.setting("host").expect("host=…").into(), line.setting("acme").is_some());
+    Certificate { host, is_acme, issued, challenge: None, failure: None }
+}
+
+/// `domain=DOMAIN https=PORT root=ARCHIVE relay=URL`.
+pub fn settings(world: &mut World, line: &Line<'_>) -> AppSettings {
+    let root = |it| (name(it), AddedRoot { archive: archive(world, it), is_end_of_life: false });
+    AppSettings {
+        domain: line.setting("domain").unwrap_or("apps.internal").into(),
+        https_port: line.setting("https").map_or(443, number),
+        roots: line.setting("root").map(root).into_iter().collect(),
+        mail: line.setting("relay").map(|url| MailRelay { url: url.into(), sender: "a@town.example".into() }),
+        ..AppSettings::default()
+    }
+}

@@ -56,6 +56,11 @@ fn clients_of_databases_stay_connected_through_a_drain_and_a_new_password() {
 }
 
 #[test]
+fn applications_shares_and_load_balancers_do_what_the_manual_says() {
+    play(&Options { count: 3, libvirt: true }, &["apps"]);
+}
+
+#[test]
 fn deleted_data_is_restored_from_the_trash() {
     play(&Options { count: 3, libvirt: true }, &["trash"]);
 }

@@ -72,3 +72,4 @@ within() {
 . "$HERE/snapshots.sh"
 . "$HERE/database-settings.sh"
 . "$HERE/large.sh"
+. "$HERE/apps.sh"

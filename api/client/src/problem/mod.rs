@@ -130,6 +130,7 @@ impl Problem {
         let word = kind.replace('_', " ");
         let command = match kind {
             "city" => "status".to_owned(),
+            "app_settings" | "app settings" => "app settings".to_owned(),
             "join_token" | "api_token" => "token list".to_owned(),
             kind => format!("{} list", noun(kind)),
         };

@@ -106,6 +106,7 @@ fn see(kind: &str, name: &str) -> String {
         "city" => "scpctl status".to_owned(),
         "join_token" | "api_token" | "API token" => "scpctl token list".to_owned(),
         "department" => "scpctl department list".to_owned(),
+        "app_settings" | "app settings" => "scpctl app settings".to_owned(),
         "treaty" | "alert" => format!("scpctl {} list", noun(kind)),
         kind => format!("scpctl {} show {name}", noun(kind)),
     }

@@ -27,6 +27,8 @@ pub(super) enum Verdict {
     Good,
     /// It answers, so it is alive, but a new instance is not healthy like this.
     Bad(String),
+    /// The same with status 500, which unlike 502 or 503 does not mean "not yet".
+    Broken(String),
     Silent(String),
 }
 
@@ -67,7 +69,9 @@ pub(super) async fn check(instance: &Instance, prepared: &Prepared) -> Verdict {
         Err(verdict) => return verdict,
     };
     let is_automatic = program.health.kind == HealthKind::Automatic;
-    if status.is_server_error() || status.is_client_error() && !is_automatic {
+    if status == StatusCode::INTERNAL_SERVER_ERROR {
+        Verdict::Broken(format!("GET {path} returned {status}"))
+    } else if status.is_server_error() || status.is_client_error() && !is_automatic {
         Verdict::Bad(format!("GET {path} returned {status}"))
     } else if is_automatic && program.runtime == Runtime::Php && status == StatusCode::OK && is_empty {
         Verdict::Bad(format!("GET {path} returned an empty page, as code for an older PHP often does"))

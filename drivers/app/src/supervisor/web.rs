@@ -11,7 +11,7 @@ use std::{cell::Cell, convert::Infallible, io, time::Duration};
 
 use rustix::process::Signal;
 use scp_model::app::{
-    HealthKind, PORT,
+    Health, HealthKind, PORT,
     order::{InstanceRun, Work},
 };
 use tokio::time::{Instant, sleep, timeout, timeout_at};
@@ -27,6 +27,8 @@ use super::{
 /// Between checks while nothing listens, and while the answers are bad.
 const SILENT_INTERVAL: Duration = Duration::from_millis(50);
 const BAD_INTERVAL: Duration = Duration::from_secs(1);
+/// So many answers in a row with status 500 end a start early, unless the application asks for more time than usual.
+const BROKEN_CHECKS_MAX: u32 = 10;
 /// Checks of a healthy process come so many times within [`crate::Limits::silence`].
 const CHECKS_IN_SILENCE: u32 = 9;
 const LOAD_INTERVAL: Duration = Duration::from_secs(1);
@@ -70,12 +72,18 @@ async fn become_healthy(instance: &Instance, prepared: &Prepared) -> Result<(), 
     let is_worker = instance.spec.order.program.health.kind == HealthKind::Process;
     let (limit, start) = (start_timeout(instance), Instant::now());
     let deadline = start + if is_worker { limit.max(STABLE_AFTER) } else { limit };
-    let mut last = String::new();
+    let is_patient = instance.spec.order.program.health.timeout_s > Health::default().timeout_s;
+    let (mut last, mut broken) = (String::new(), 0);
     let cause = loop {
         let asked_at = Instant::now();
-        let (why, pause) = match timeout_at(deadline, health::check(instance, prepared)).await {
+        let verdict = timeout_at(deadline, health::check(instance, prepared)).await;
+        broken = if matches!(verdict, Ok(Verdict::Broken(_))) { broken + 1 } else { 0 };
+        let (why, pause) = match verdict {
             Ok(Verdict::Good) => return Ok(()),
-            Ok(Verdict::Bad(why)) => {
+            Ok(Verdict::Broken(why)) if broken >= BROKEN_CHECKS_MAX && !is_patient => {
+                return Err(format!("{why}, {broken} times in a row"));
+            }
+            Ok(Verdict::Bad(why) | Verdict::Broken(why)) => {
                 if why != last {
                     instance.log.note(&format!("health check: {why}"));
                 }
@@ -184,7 +192,7 @@ impl<'a> Watch<'a> {
         loop {
             match health::check(self.instance, self.prepared).await {
                 Verdict::Good => return None,
-                Verdict::Bad(why) => return Some(why),
+                Verdict::Bad(why) | Verdict::Broken(why) => return Some(why),
                 Verdict::Silent(_) => sleep(pause).await,
             }
             pause = (pause + SILENT_INTERVAL).min(BAD_INTERVAL);

@@ -149,7 +149,14 @@ impl Applications {
     }
 
     pub async fn traffic(&self) -> Vec<PoolTraffic> {
-        let pools = self.router.stats().await.unwrap_or_default().pools.into_iter();
+        let pools = self
+            .router
+            .stats()
+            .await
+            .unwrap_or_default()
+            .pools
+            .into_iter()
+            .filter(|(name, _)| !name.starts_with("share-"));
         pools
             .map(|(name, it)| PoolTraffic { name, requests: it.requests, latency_sum_us: it.latency_sum_us })
             .collect()

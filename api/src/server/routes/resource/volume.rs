@@ -132,7 +132,7 @@ impl Made for Volume {
         };
         invalid.check(network.is_none() || body.share, "network", "is for shares");
         let has_server = !body.share || look.state.nodes.values().any(|node| node.app_support.serves_shares);
-        let why = "no server can serve one. On each that is to: apt-get install nfs-ganesha nfs-ganesha-vfs rpcbind fuse3";
+        let why = "no server can serve one. On each that is to: apt-get install nfs-ganesha nfs-ganesha-vfs rpcbind";
         invalid.check(has_server, "share", why);
         let least = image.map(|image| image.content.virtual_size_bytes.div_ceil(1 << 20));
         let size =

@@ -76,6 +76,17 @@ pub enum RuntimeCommand {
         #[arg(long)]
         end_of_life: bool,
     },
+    /// Build a runtime's root file system on this machine, for a city whose servers reach no mirror
+    Build {
+        /// Its name: php7.4
+        name: Name,
+        /// The file to write, for `app runtime add --file`
+        #[arg(value_name = "TAR.ZST")]
+        file: PathBuf,
+        /// The Debian mirror to build it from
+        #[arg(long, value_name = "URL")]
+        mirror: Option<String>,
+    },
     /// Remove a runtime that was added
     #[command(visible_aliases = ["delete", "rm"])]
     Remove {
@@ -147,6 +158,14 @@ pub async fn runtime(command: &RuntimeCommand, app: &App) -> Result<()> {
             let end_of_life = *end_of_life || ROOTS.contains(&name.as_str());
             change.runtimes.insert(name.to_string(), AppRuntimeAdd { package, end_of_life });
         }
+        RuntimeCommand::Build { name, file, mirror } => {
+            build_root(name, mirror.clone(), file, app).await?;
+            app.out.talk(format!(
+                "Add it to a city with: scpctl app runtime add {name} --file {}",
+                file.display()
+            ));
+            return Ok(());
+        }
         RuntimeCommand::Remove { name } => change.remove_runtimes.push(name.clone()),
     }
     let row = |it: &AppRuntime| {
@@ -182,17 +201,23 @@ async fn upload_root(
         }
         return push::upload(file, &about, app).await;
     }
+    // Before minutes of work: the city must answer.
+    app.client().await?.app_settings().await?;
+    let file = push::temporary_file()?;
+    build_root(name, mirror, file.path(), app).await?;
+    push::upload(file.path(), &about, app).await
+}
+
+async fn build_root(name: &Name, mirror: Option<String>, file: &Path, app: &App) -> Result<()> {
     if !ROOTS.contains(&name.as_str()) {
         return Err(CliError::usage(format!("{name} cannot be built; only {} can", ROOTS.join(", ")))
             .remedy(format!(
                 "give its root file system: scpctl app runtime add {name} --file root.tar.zst"
             )));
     }
-    // Before minutes of work: the city must answer.
-    app.client().await?.app_settings().await?;
     app.out.talk(format!("Building {name}, which takes some minutes."));
-    let (file, name) = (push::temporary_file()?, name.to_string());
-    let build = move || scp_package::make_root(&name, mirror.as_deref(), file.path()).map(|()| file);
-    let file = tokio::task::spawn_blocking(build).await.expect("building does not panic");
-    push::upload(file.map_err(|error| CliError::failed(error.to_string()))?.path(), &about, app).await
+    let (file, name) = (file.to_owned(), name.to_string());
+    let build = move || scp_package::make_root(&name, mirror.as_deref(), &file);
+    let built = tokio::task::spawn_blocking(build).await.expect("building does not panic");
+    built.map_err(|error| CliError::failed(error.to_string()))
 }

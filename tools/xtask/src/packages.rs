@@ -202,7 +202,16 @@ pub fn install(steps: &[Step]) -> Result<()> {
 
 fn is_installed(name: &str) -> bool {
     let asked = output(Command::new("dpkg-query").args(["-W", "-f", "${db:Status-Status}\n", name]));
-    asked.is_ok_and(|statuses| statuses.lines().any(|status| status == "installed"))
+    asked.is_ok_and(|statuses| statuses.lines().any(|status| status == "installed")) || is_provided(name)
+}
+
+/// NodeSource's `nodejs`, for example, includes `npm` and conflicts with Debian's.
+fn is_provided(name: &str) -> bool {
+    let all = output(Command::new("dpkg-query").args(["-W", "-f", "${db:Status-Status} ${Provides}\n"]));
+    let all = all.unwrap_or_default();
+    let mut provided =
+        all.lines().filter_map(|line| line.strip_prefix("installed ")).flat_map(|it| it.split(", "));
+    provided.any(|it| it.split(' ').next() == Some(name))
 }
 
 /// Says what a person can do on a machine where we cannot install.

@@ -170,12 +170,14 @@ pub async fn runtime(command: &RuntimeCommand, app: &App) -> Result<()> {
     }
     let row = |it: &AppRuntime| {
         let source = if it.added { "added" } else { "the servers' packages" };
+        let mut nodes = it.nodes.clone();
+        nodes.sort();
         let warning = if it.end_of_life { "end of life: no security updates" } else { "" };
         [
             it.name.clone(),
             it.version.clone().unwrap_or_default(),
             source.into(),
-            it.nodes.join(", "),
+            nodes.join(", "),
             warning.into(),
         ]
     };

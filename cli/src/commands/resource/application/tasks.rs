@@ -262,6 +262,8 @@ impl Running<'_> {
         };
         for line in &lines {
             match self.app.out.format {
+                // The platform's own notes are not the command's output, which may be redirected to a file.
+                Format::Table if line.text.starts_with("[scp] ") => self.app.out.talk(&line.text),
                 Format::Table => self.app.out.line(line, logs::text)?,
                 Format::Json => self.app.out.talk(logs::brief(line)),
             }

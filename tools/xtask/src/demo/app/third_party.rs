@@ -16,7 +16,8 @@ pub fn check(name: &str) -> Result<()> {
     fs::create_dir_all(&dir)?;
     // On this machine, which reaches the registries; the servers do not.
     let mut fetch = std::process::Command::new("bash");
-    run(fetch.arg(script(name)).arg("fetch").current_dir(&dir), name, "fetch")?;
+    fetch.arg(script(name)).arg("fetch").current_dir(&dir).env("SCPCTL", city.bin().join("scpctl"));
+    run(&mut fetch, name, "fetch")?;
     on(&city, "n1", name, "before")?;
     let holder = text(&city.ask("n1", &["app", "settings"])?["address_on"]["name"]);
     let instances =

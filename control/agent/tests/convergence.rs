@@ -292,6 +292,8 @@ impl Life {
             | Op::EnsureHead(_)
             | Op::EnsureMember(_)
             | Op::RemoveUnit { .. }
+            | Op::EnsureInstance(_)
+            | Op::StoreBuild(_)
             | Op::RemoveDisk { .. } => {
                 panic!("this city has no volumes: {op:?}")
             }

@@ -297,6 +297,8 @@ impl Story {
             | Op::EnsureHead(_)
             | Op::EnsureMember(_)
             | Op::RemoveUnit { .. }
+            | Op::EnsureInstance(_)
+            | Op::StoreBuild(_)
             | Op::RemoveDisk { .. } => {
                 format!("{op:?}")
             }
@@ -314,7 +316,12 @@ impl Story {
 
     fn tell_report(&self, report: &Report) -> String {
         match report {
-            Report::Member(_) | Report::Engines(_) | Report::Disks(_) => format!("{report:?}"),
+            Report::Member(_)
+            | Report::Engines(_)
+            | Report::Disks(_)
+            | Report::Instance(_)
+            | Report::Built { .. }
+            | Report::AppSupport(_) => format!("{report:?}"),
             Report::Vm { vm, observed_generation, phase, message, failures, .. } => {
                 let name = self.town.vm_name(*vm);
                 let message = message.as_deref().map_or_else(String::new, |message| format!(": {message}"));

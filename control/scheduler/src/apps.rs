@@ -91,7 +91,7 @@ impl<'a> NewInstance<'a> {
 }
 
 impl<'a> Placeable<'a> for NewInstance<'a> {
-    type Rank = (usize, bool, usize, Reverse<u64>, NodeId);
+    type Rank = (bool, usize, usize, Reverse<u64>, NodeId);
     const SIZE_WORD: &'static str = "--memory";
 
     fn project(self) -> Option<scp_model::ProjectId> {
@@ -119,7 +119,7 @@ impl<'a> Placeable<'a> for NewInstance<'a> {
         let zones = status.web_of(self.release).filter_map(|(_, it)| board.slot(it.node));
         let zone_mates = zones.filter(|other| other.zone == slot.zone).count();
         let has_failed = status.failures.as_ref().is_some_and(|failures| failures.node == node);
-        (self.mates_on(node), has_failed, zone_mates, Reverse(slot.free.memory_mib), node)
+        (has_failed, self.mates_on(node), zone_mates, Reverse(slot.free.memory_mib), node)
     }
 
     fn uses_added_disks(self, _: &Board<'a>) -> bool {
@@ -262,9 +262,14 @@ impl<'a> Plan<'_, 'a> {
             return Some(AppStep::Promote);
         }
         // One that was healthy and crashes now has failed as much as one that never started.
-        let relapsed = new.iter().find(|(_, it)| matches!(it.run, InstanceRun::Unhealthy(_)));
-        if let Some((epoch, _)) = relapsed.filter(|(_, it)| self.age_ms(it.since) >= UNHEALTHY_MS) {
-            return Some(AppStep::Drain(*epoch));
+        let relapsed = new.iter().find_map(|(epoch, it)| match &it.run {
+            InstanceRun::Unhealthy(why) if self.age_ms(it.since) >= UNHEALTHY_MS => {
+                Some(AppStep::Abandon { epoch: *epoch, why: why.clone() })
+            }
+            _ => None,
+        });
+        if relapsed.is_some() {
+            return relapsed;
         }
         let healthy = self.serving(&new);
         if healthy > 0 && (healthy == new.len() || self.serving(&old) == 0) {
@@ -340,11 +345,10 @@ impl<'a> Plan<'_, 'a> {
         let most = staying.iter().map(|(_, it)| new.mates_on(it.node)).max().unwrap_or(0);
         let status = self.app.status;
         let is_steady = staying.len() == usize::from(status.wanted) && self.serving(staying) == staying.len();
-        let is_emptier = |node: NodeId| {
-            new.mates_on(node) + 1 < most
-                && status.failures.as_ref().is_none_or(|failures| failures.node != node)
-        };
-        most > 1 && is_steady && status.next.is_none() && self.node_for(board, new).is_some_and(is_emptier)
+        // After a failure it is not tried again: only the last node is remembered, and two bad ones would take turns.
+        let is_calm = status.next.is_none() && status.failures.is_none();
+        let is_emptier = |node: NodeId| new.mates_on(node) + 1 < most;
+        most > 1 && is_steady && is_calm && self.node_for(board, new).is_some_and(is_emptier)
     }
 
     fn start_task(&self, board: &mut Board<'a>) -> Option<AppStep> {

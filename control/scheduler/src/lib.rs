@@ -108,7 +108,7 @@ pub fn plan(state: &State, view: &View) -> Vec<Command> {
     let room = COMMANDS_MAX - commands.len();
     commands.extend(volumes::volumes(&round, &mut board, room / 2));
     let room = COMMANDS_MAX - commands.len();
-    commands.extend(routing::routing(&round, room / 4));
+    commands.extend(routing::routing(&round, &commands, room / 4));
     let room = COMMANDS_MAX - commands.len();
     commands.extend(apps::apps(&round, &mut board, room / 2));
     let room = COMMANDS_MAX - commands.len();

@@ -11,11 +11,14 @@ use scp_state::feasibility;
 
 use crate::Round;
 
-pub(crate) fn routing(round: &Round<'_>, room: usize) -> Vec<Command> {
+pub(crate) fn routing(round: &Round<'_>, earlier: &[Command], room: usize) -> Vec<Command> {
     // Only cities whose nodes serve shares pay for the look at all volumes.
     let has_servers = round.state.nodes.values().any(|node| node.app_support.serves_shares);
     let volumes = has_servers.then(|| round.state.each::<Volume>()).into_iter().flatten();
     let shares = volumes.filter(|(_, volume)| volume.share.is_some());
+    // A change of its replicas would make the plan stale. A new share thus has all of them before it is first written to.
+    let changes = |id| earlier.iter().any(|it| matches!(it, Command::AssignReplica(it) if it.volume == id));
+    let shares = shares.filter(|(resource, _)| !changes(resource.id));
     let shares = shares.filter_map(|(resource, _)| share_server(round, resource.id));
     router_address(round).into_iter().chain(shares).take(room).collect()
 }

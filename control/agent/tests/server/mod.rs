@@ -63,6 +63,8 @@ impl Server {
             | Op::EnsureHead(_)
             | Op::EnsureMember(_)
             | Op::RemoveUnit { .. }
+            | Op::EnsureInstance(_)
+            | Op::StoreBuild(_)
             | Op::RemoveDisk { .. } => {
                 panic!("this city has no volumes: {op:?}")
             }

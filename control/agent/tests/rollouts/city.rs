@@ -1,0 +1,265 @@
+//! A city whose state, scheduler and agents are the production code, with the simulator's sandboxes.
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use scp_agent::{Agent, Standing};
+use scp_model::{
+    Actor, Command, Fact, ImageId, Kind, NodeId, Op, ResourceId, ResourceKey, Timestamp, Unit,
+    app::{
+        App, InstanceKey, Program, Scale, Template,
+        order::{EnsureInstance, InstanceRun},
+        status::{AppStatus, ReleasePhase},
+    },
+    command::{AppStep, ChangeResource, CreateArchive, CreateResource, MarkNodeUp},
+    fact::ReportBatch,
+    image::Visibility,
+    op::OpSubject,
+    resource::Spec,
+    sandbox::Power,
+    site::Site,
+};
+use scp_scheduler::View;
+
+use crate::{
+    instances::{CONTENT, Instances},
+    town::{self, PROJECT, Town},
+};
+
+pub const SHOP: ResourceId = ResourceId::from_u128(7);
+pub const KEY: ResourceKey = ResourceKey { kind: Kind::App, id: SHOP };
+
+pub struct City {
+    pub town: Town,
+    pub sandboxes: Instances,
+    agents: BTreeMap<NodeId, Agent>,
+    images: BTreeSet<(NodeId, ImageId)>,
+    off: BTreeSet<NodeId>,
+    /// Web instances fail on these nodes.
+    pub bad: BTreeSet<NodeId>,
+    /// Every order that started a sandbox.
+    pub started: Vec<EnsureInstance>,
+    /// How many steps the scheduler has taken.
+    pub steps: usize,
+    /// The fewest healthy instances that got requests in any second. Tests reset it.
+    pub fewest: usize,
+    uploads: u128,
+}
+
+impl City {
+    /// Each node has 4 GiB.
+    pub fn of(names: &[&str]) -> Self {
+        let mut town = Town::new(&town::node(names[0]));
+        names[1..].iter().for_each(|name| town.join(&town::node(name)));
+        town.rise();
+        town.rise_to(3);
+        let agents = town.state.nodes.keys().map(|node| (*node, Agent::new(*node))).collect();
+        let (sandboxes, images, off, bad, started) = <(Instances, _, _, _, _)>::default();
+        sandboxes.install();
+        Self { town, sandboxes, agents, images, off, bad, started, steps: 0, fewest: 0, uploads: 0 }
+    }
+
+    /// Three nodes, on which the first release of `shop` is live.
+    pub fn with_shop(change: impl FnOnce(&mut App)) -> Self {
+        let mut city = Self::of(&["n1", "n2", "n3"]);
+        city.create(change);
+        city
+    }
+
+    pub fn create(&mut self, change: impl FnOnce(&mut App)) {
+        let (env, databases, mounts, cron) = Default::default();
+        let (package, program) = (self.upload(), Program::default());
+        let template =
+            Template { package, program, env, memory_mib: 512, vcpus: 1, databases, mounts, restarts: 0 };
+        let (scale, site) = (Scale::default(), Site::default());
+        let mut app = App { template, scale, power: Power::Running, site, network: None, groups: None, cron };
+        change(&mut app);
+        self.add(SHOP, "shop", Spec::App(app));
+        self.settle();
+        self.fewest = self.serving().len();
+    }
+
+    pub fn add(&mut self, id: ResourceId, name: &str, spec: Spec) {
+        let project = (!spec.kind().about().is_of_city).then_some(PROJECT);
+        self.ask(Command::CreateResource(Box::new(CreateResource {
+            id,
+            name: town::name(name),
+            project,
+            spec,
+        })));
+    }
+
+    pub fn upload(&mut self) -> ImageId {
+        self.uploads += 1;
+        let (id, held_by) = (ImageId::from_u128(self.uploads << 64), self.town.node("n1"));
+        self.images.insert((held_by, id));
+        let (name, visibility) = (town::name("shop"), Visibility::Private);
+        let create = CreateArchive { id, project: PROJECT, name, visibility, content: CONTENT, held_by };
+        self.ask(Command::CreateArchive(Box::new(create)));
+        id
+    }
+
+    pub fn change(&mut self, change: impl FnOnce(&mut App)) {
+        let (basis, mut app) = (self.town.state.resources[&KEY].generation, self.app().clone());
+        change(&mut app);
+        self.ask(Command::ChangeResource(Box::new(ChangeResource { id: SHOP, basis, spec: Spec::App(app) })));
+    }
+
+    /// A new package, with these variables.
+    pub fn push(&mut self, env: &[(&str, &str)]) {
+        let package = self.upload();
+        self.change(|app| {
+            app.template.package = package;
+            app.template.env = env.iter().map(|(name, value)| ((*name).into(), (*value).into())).collect();
+        });
+    }
+
+    pub fn ask(&mut self, command: Command) {
+        let text = format!("{command:?}");
+        self.town.lead(command).unwrap_or_else(|rejection| panic!("{text}: {rejection}"));
+        assert_eq!(scp_state::invariants::check(&self.town.state), Ok(()), "after {text}");
+    }
+
+    pub fn app(&self) -> &App {
+        self.town.state.spec_of::<App>(SHOP).expect("the application exists")
+    }
+
+    pub fn status(&self) -> &AppStatus {
+        &self.town.state.apps.statuses[&SHOP]
+    }
+
+    pub fn phase(&self, release: u64) -> &ReleasePhase {
+        &self.status().releases[&release].phase
+    }
+
+    /// How many sandboxes with such a label were started.
+    pub fn starts(&self, label: &str) -> usize {
+        self.started.iter().filter(|order| order.label.starts_with(label)).count()
+    }
+
+    /// The nodes of the instances that get requests and are really healthy, sorted.
+    pub fn serving(&self) -> Vec<&str> {
+        let Some(app) = self.town.state.app(SHOP) else { return Vec::new() };
+        let routed = scp_agent::routing::serving(app)
+            .into_iter()
+            .map(|epoch| (epoch, app.status.instances[&epoch].node));
+        let healthy = routed.filter(|(epoch, node)| {
+            self.sandboxes.is_healthy(*node, InstanceKey { app: SHOP, epoch: *epoch })
+        });
+        let mut nodes: Vec<&str> = healthy.map(|(_, node)| self.town.node_name(node)).collect();
+        nodes.sort_unstable();
+        nodes
+    }
+
+    pub fn power_off(&mut self, name: &str) {
+        let node = self.town.node(name);
+        self.off.insert(node);
+        self.sandboxes.power_off(node);
+        self.agents.insert(node, Agent::new(node));
+        self.town.kill(name);
+    }
+
+    pub fn power_on(&mut self, name: &str) {
+        let node = self.town.node(name);
+        self.off.remove(&node);
+        self.ask(Command::MarkNodeUp(MarkNodeUp { node }));
+    }
+
+    /// Runs until the scheduler has taken no step for 15 seconds, which is longer than a drain.
+    pub fn settle(&mut self) {
+        for _ in 0..20 {
+            let before = self.steps;
+            self.run(15);
+            if self.steps == before {
+                return;
+            }
+        }
+        panic!("the city does not settle: {:#?}", self.town.state.apps);
+    }
+
+    pub fn run_until(&mut self, holds: impl Fn(&Self) -> bool) {
+        for _ in 0..300 {
+            if holds(self) {
+                return;
+            }
+            self.run(1);
+        }
+        panic!("not within five minutes: {:#?}", self.town.state.apps);
+    }
+
+    /// Every plan has to be accepted, because nothing happens between a plan and its commands.
+    pub fn run(&mut self, seconds: u64) {
+        for _ in 0..seconds {
+            self.town.pass_ms(1_000);
+            let on: BTreeSet<NodeId> =
+                self.agents.keys().copied().filter(|it| !self.off.contains(it)).collect();
+            on.iter().for_each(|node| self.work(*node));
+            let (me, (suspicions, servers_there)) = (*on.first().expect("a node is on"), Default::default());
+            let view = View {
+                now: self.town.now,
+                me,
+                leader_since: Timestamp(0),
+                suspicions,
+                heard: on,
+                servers_there,
+            };
+            for command in scp_scheduler::plan(&self.town.state, &view) {
+                let is_cron =
+                    matches!(&command, Command::StepApp(it) if matches!(it.step, AppStep::RunCron { .. }));
+                self.steps += usize::from(!is_cron);
+                self.ask(command);
+            }
+            self.fewest = self.fewest.min(self.serving().len());
+            assert_eq!(self.sandboxes.repeated(), None);
+        }
+    }
+
+    fn work(&mut self, node: NodeId) {
+        (0..2).for_each(|_| self.sandboxes.tick(node));
+        let held = self
+            .images
+            .iter()
+            .filter(|(on, _)| *on == node)
+            .map(|(_, image)| Fact::ImageHeld { image: *image });
+        let mut agent = self.agents.remove(&node).expect("each node has its agent");
+        agent.observed(held.chain(self.sandboxes.observe(node)).collect());
+        let mut reports = Vec::new();
+        for _ in 0..2 {
+            let plan = agent.plan(&self.town.state, Standing::CaughtUp, self.town.now);
+            reports.extend(plan.reports);
+            for op in plan.ops {
+                let facts = self.carry_out(node, &op);
+                agent.finished(&op, Ok(facts), self.town.now);
+            }
+        }
+        self.agents.insert(node, agent);
+        if !reports.is_empty() {
+            let batch = Command::Report(ReportBatch { node, reports });
+            self.town.propose(Actor::Node(node), batch).expect("a node may report");
+        }
+    }
+
+    fn carry_out(&mut self, node: NodeId, op: &Op) -> Vec<Fact> {
+        let facts = match op {
+            Op::EnsureImage(order) => vec![Fact::ImageHeld { image: order.image }],
+            Op::RemoveImage { image } => {
+                self.images.remove(&(node, *image));
+                Vec::new()
+            }
+            _ if matches!(op.subject(), OpSubject::Unit(Unit::Instance(_))) => {
+                self.sandboxes.carry_out(node, op)
+            }
+            _ => Vec::new(),
+        };
+        if let Op::EnsureInstance(order) = op {
+            self.started.push((**order).clone());
+            if self.bad.contains(&node) {
+                let failed = InstanceRun::Failed { why: "a bad node".into(), exit_code: None };
+                self.sandboxes.disturb(node, order.key, failed, 0);
+            }
+        }
+        if let Some(Fact::ImageHeld { image }) = facts.first() {
+            self.images.insert((node, *image));
+        }
+        facts
+    }
+}

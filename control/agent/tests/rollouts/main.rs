@@ -1,0 +1,10 @@
+//! Applications, from the push to the sandbox: releases, tasks, and what happens to their nodes.
+
+mod city;
+#[path = "../../../../sim/src/instances.rs"]
+#[allow(dead_code, reason = "the simulator uses more of it")]
+mod instances;
+mod nodes;
+mod releases;
+#[path = "../../../scheduler/tests/town/mod.rs"]
+mod town;

@@ -1,0 +1,192 @@
+//! Nodes that are lost, drained, broken or in the wrong country.
+
+use scp_agent::routing::routing;
+use scp_model::{
+    Actor, Command, NodeId, ResourceId,
+    app::{
+        Scale,
+        status::{Job, ReleasePhase, TaskPhase},
+    },
+    command::{DrainNode, SetDataRules, UpdateNode},
+    network::spec::ExternalNetwork,
+    node::NodeProfile,
+    residency::{DataRules, Policy},
+    resource::Spec,
+    volume::{Share, Volume},
+};
+
+use crate::{city::City, releases::run_task, town::PROJECT};
+
+fn name_of(city: &City, node: Option<NodeId>) -> String {
+    city.town.node_name(node.expect("it has a node")).to_owned()
+}
+
+fn node_of(city: &City, job: Job) -> String {
+    name_of(city, city.status().instances.values().find(|it| it.job == job).map(|it| it.node))
+}
+
+fn drain(city: &mut City, name: &str) {
+    city.ask(Command::DrainNode(DrainNode { node: city.town.node(name) }));
+    city.settle();
+}
+
+fn three() -> City {
+    City::with_shop(|app| app.scale = Scale { min: 3, max: 3 })
+}
+
+#[test]
+fn instances_of_a_lost_node_are_replaced_and_spread_again_when_it_returns() {
+    let mut city = three();
+    city.power_off("n2");
+    city.settle();
+    assert!(city.serving().len() == 3 && !city.serving().contains(&"n2"), "{:?}", city.serving());
+    city.fewest = 3;
+    city.power_on("n2");
+    city.settle();
+    assert_eq!((city.serving(), city.fewest, city.starts("web")), (vec!["n1", "n2", "n3"], 3, 5));
+}
+
+#[test]
+fn rebalancing_ends_when_instances_fail_on_the_emptier_nodes() {
+    let mut city = City::of(&["n1", "n2", "n3"]);
+    ["n2", "n3"].iter().for_each(|name| city.power_off(name));
+    city.create(|_| {});
+    city.bad = [city.town.node("n2"), city.town.node("n3")].into();
+    ["n2", "n3"].iter().for_each(|name| city.power_on(name));
+    city.run(200);
+    assert_eq!((city.serving(), city.fewest, city.starts("web")), (vec!["n1", "n1"], 2, 3));
+}
+
+#[test]
+fn a_node_on_which_instances_fail_does_not_keep_an_application_degraded() {
+    let mut city = City::with_shop(|_| {});
+    let unused = ["n1", "n2", "n3"].into_iter().find(|name| !city.serving().contains(name));
+    city.bad = [city.town.node(unused.expect("two of three have an instance"))].into();
+    city.change(|app| app.scale = Scale { min: 3, max: 3 });
+    city.run(60);
+    city.settle();
+    assert_eq!((city.serving().len(), city.status().instances.len()), (3, 3));
+}
+
+#[test]
+fn a_drain_moves_an_instance_without_a_gap_and_leaves_the_last_one() {
+    let mut city = City::with_shop(|app| app.scale = Scale { min: 1, max: 1 });
+    for is_last in [false, false, true] {
+        let name = city.serving()[0].to_owned();
+        drain(&mut city, &name);
+        let stays = scp_scheduler::staying(&city.town.state, city.town.node(&name));
+        assert_eq!((city.serving() == [name.as_str()], stays.len()), (is_last, usize::from(is_last)));
+    }
+    assert_eq!(city.fewest, 1);
+}
+
+#[test]
+fn a_task_on_a_lost_node_fails_and_does_not_run_again() {
+    let mut city = City::with_shop(|_| {});
+    run_task(&mut city, "wait");
+    city.settle();
+    let name = node_of(&city, Job::Task(1));
+    city.power_off(&name);
+    city.settle();
+    city.power_on(&name);
+    city.settle();
+    assert!(
+        matches!(&city.status().tasks[&1].phase, TaskPhase::Failed { why, .. } if why.contains("was lost"))
+    );
+    assert_eq!(city.starts("task"), 1);
+    assert!(city.town.state.evictions.is_empty());
+}
+
+#[test]
+fn a_build_on_a_lost_node_is_repeated_and_a_release_command_is_not() {
+    let mut city = City::with_shop(|_| {});
+    city.change(|app| {
+        app.template.program.needs_build = true;
+        app.template.program.release_command = Some("wait".into());
+    });
+    for (job, label) in [(Job::Build, "build"), (Job::Release, "release")] {
+        city.run_until(|city| city.starts(label) == 1);
+        let name = node_of(&city, job);
+        city.power_off(&name);
+        city.run(2);
+        city.power_on(&name);
+    }
+    city.settle();
+    assert!(
+        matches!(city.phase(2), ReleasePhase::Failed(why) if why.contains("was lost")),
+        "{:?}",
+        city.phase(2)
+    );
+    assert_eq!((city.starts("build"), city.starts("release"), city.serving().len()), (2, 1, 2));
+}
+
+#[test]
+fn another_node_takes_a_share_over_with_a_higher_epoch() {
+    let (mut city, id) = (City::of(&["n1", "n2", "n3"]), ResourceId::from_u128(9));
+    let share = Some(Share::default());
+    let volume =
+        Volume { size_mib: 64, replicas: 3, image: None, vm: None, is_root: false, reverts: 0, share };
+    city.add(id, "files", Spec::Volume(volume));
+    city.settle();
+    let head = |city: &City| city.town.state.storage.volumes[&id].head.expect("it is served");
+    let first = head(&city);
+    let name = name_of(&city, Some(first.node));
+    city.power_off(&name);
+    city.settle();
+    let second = head(&city);
+    assert!(second.node != first.node && second.epoch > first.epoch);
+    let pool = &routing(&city.town.state, second.node).pools[&format!("share-{id}")];
+    assert_eq!(pool.backends.iter().map(|it| it.place.node).collect::<Vec<_>>(), [second.node]);
+    city.power_on(&name);
+    city.settle();
+    assert_eq!(head(&city), second, "it does not move back");
+}
+
+#[test]
+fn the_routers_address_leaves_a_lost_or_drained_node_and_does_not_move_back() {
+    let mut city = City::with_shop(|_| {});
+    assert_eq!(city.town.state.apps.router_node, None);
+    let (range, excluded) = ("192.0.2.0/29".parse().expect("a range"), [].into());
+    let external = ExternalNetwork {
+        range,
+        excluded,
+        gateway: None,
+        interface: None,
+        vlan: None,
+        reaches_servers: false,
+    };
+    city.add(ResourceId::from_u128(9), "public", Spec::ExternalNetwork(external));
+    city.settle();
+    let place = |city: &City| name_of(city, city.town.state.apps.router_node);
+    let first = place(&city);
+    city.power_off(&first);
+    city.run(1);
+    let second = place(&city);
+    city.power_on(&first);
+    city.settle();
+    assert!(second != first && place(&city) == second);
+    drain(&mut city, &second);
+    assert_ne!(place(&city), second);
+}
+
+#[test]
+fn instances_packages_and_routes_leave_a_country_that_a_rule_excludes() {
+    let mut city = three();
+    let node = city.town.node("n3");
+    let country = "GB".parse().expect("a country");
+    let profile = NodeProfile { country, ..city.town.state.nodes[&node].profile.clone() };
+    city.town
+        .propose(Actor::Node(node), Command::UpdateNode(Box::new(UpdateNode { node, profile })))
+        .expect("it moves");
+    let clauses = vec!["internal:home".parse().expect("a clause")];
+    let rules =
+        DataRules { classes: ["internal".parse().expect("a class")].into(), policy: Policy { clauses } };
+    city.ask(Command::SetDataRules(Box::new(SetDataRules { project: PROJECT, rules, moves_data: true })));
+    city.settle();
+    let state = &city.town.state;
+    assert!(city.fewest == 3 && !city.serving().contains(&"n3"), "{:?}", city.serving());
+    assert!(state.compute.images.values().all(|image| !image.replicas.contains_key(&node)));
+    assert!(
+        routing(state, node).routes.is_empty() && !routing(state, city.town.node("n1")).routes.is_empty()
+    );
+}

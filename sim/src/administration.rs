@@ -402,15 +402,17 @@ mod tests {
             SetDataRules SetDataClass SetLegalBasis RecordAccess AddDisk RemoveDisk CreateApiToken RevokeApiToken
             RecordApiTokenUse ApproveJoin SetJoinApproval ChangeEgress RequestJoin
             RecordVmSnapshot RevertVm AcceptReplica
-            MoveToTrash RestoreFromTrash PurgeFromTrash SetTrashRetention SetProtection;
+            MoveToTrash RestoreFromTrash PurgeFromTrash SetTrashRetention SetProtection
+            CreateArchive RunTask CancelTask;
         city: InitCity AdmitNode UpdateNode MarkNodeDown MarkNodeUp BindVm EvacuateVm AssignImage AssignReplica AssignMember Report
-            CorrectTime RemoveNode SetDormant;
+            CorrectTime RemoveNode SetDormant StepApp DeleteArchive ServeShare MoveRouterAddress;
     }
 
     #[test]
     fn clients_ask_for_every_command_that_people_can_give() {
         let mut rng = SplitMix::new(7);
         let mut ledger = Ledger::default();
+        ledger.apps = Some(Default::default());
         let mut asked = BTreeSet::new();
         for _ in 0..60_000 {
             if let What::Write(command) = ledger.draw(&mut rng, 0, &[NodeId(1)]) {

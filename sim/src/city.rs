@@ -20,7 +20,6 @@ use scp_model::{Command, NodeId};
 use crate::{
     checks::{self, Checks, Violation},
     client::Clients,
-    databases::Databases,
     entropy::SplitMix,
     fault::Faulter,
     heads,
@@ -33,9 +32,8 @@ use crate::{
     quic::{Papers, Tier},
     recorder::{Recorder, SharedRecord},
     upgrade::{self, Upgrade},
-    volumes::Volumes,
     workload::{self, Done, Ledger, Outcomes, Task, What, request_id},
-    world::World,
+    world::{Shared, World},
 };
 
 /// All hosts meet in time this often: then faults begin and clients ask. Between two such moments each
@@ -54,6 +52,8 @@ pub struct Settings {
     pub quiet_ms: Option<u64>,
     /// See [`Options::add_databases`].
     pub has_databases: bool,
+    /// See [`Options::add_apps`].
+    pub has_apps: bool,
     /// Print what happens while it happens.
     pub aloud: bool,
     /// Write down here what a person wants to see of it.
@@ -90,8 +90,7 @@ pub struct City {
     upgrade: Option<Upgrade>,
     /// Where servers keep their keys.
     scratch: PathBuf,
-    /// What all hosts see of volumes and databases.
-    shared: (Volumes, Databases),
+    shared: Shared,
     checks: Checks,
     laws: Laws,
     now_us: u64,
@@ -108,6 +107,9 @@ impl City {
         if settings.has_databases {
             options.add_databases();
         }
+        if settings.has_apps {
+            options.add_apps();
+        }
         if let Some(quiet_ms) = settings.quiet_ms {
             options.safety_ms = quiet_ms;
             options.faults = Faults::default();
@@ -116,6 +118,10 @@ impl City {
         let net = SharedNet::new(rng.fork(), options.link);
         net.lock().trace.aloud = settings.aloud;
         let mut city = Self::on(net, options, rng, settings, scratch);
+        if settings.has_apps {
+            city.shared.instances.install();
+            city.ledger.apps = Some(Default::default());
+        }
         // The release before has no databases.
         if !settings.has_databases {
             city.upgrade = Upgrade::draw(settings.seed, &mut city.hosts, city.options.safety_ms);
@@ -131,12 +137,12 @@ impl City {
         settings: &Settings,
         scratch: &Path,
     ) -> Self {
-        let shared = (Volumes::default(), Databases::default());
+        let shared = Shared::default();
         let mut hosts: Vec<Host> = (0..options.nodes)
             .map(|number| {
                 let world = World::new(rng.fork());
                 let host = Host::new(number, &options, scratch, world);
-                host.world.share(host.id, shared.0.clone(), shared.1.clone());
+                host.world.share(host.id, &shared);
                 host
             })
             .collect();

@@ -453,6 +453,9 @@ impl Faulter {
                 if let Some(vm) = city.hosts[at].world.end_one(&mut self.rng) {
                     city.say(&city.hosts[at].name.to_string(), format!("VM {vm} ends by itself"));
                 }
+                if let Some(instance) = city.hosts[at].world.crash_instance(&mut self.rng) {
+                    city.say(city.hosts[at].name.as_str(), format!("{instance} crashes"));
+                }
             }
             End::Start(at) => {
                 over(city, at..at + 1, &[Seen::Crash, Seen::Power]);

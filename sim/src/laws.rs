@@ -14,8 +14,8 @@ use scp_model::{
 use scp_state::State;
 
 use crate::{
-    administration::home_only, checks::Violation, city::ABROAD, host::Host, net::SharedNet, options::Options,
-    workload::TIGHT, world::SLOW_OP_MS_MAX,
+    administration::home_only, apps::laws::AppLaws, checks::Violation, city::ABROAD, host::Host,
+    net::SharedNet, options::Options, workload::TIGHT, world::SLOW_OP_MS_MAX,
 };
 
 /// Within this a server that is off may still be taken for one that has just spoken.
@@ -59,6 +59,7 @@ pub struct Laws {
     home_only_since: Option<u64>,
     /// Everything that ever ran.
     ran: BTreeSet<(NodeId, VmId, Epoch)>,
+    apps: AppLaws,
 }
 
 impl Laws {
@@ -91,6 +92,9 @@ impl Laws {
             .and_then(|()| self.what_ended_has_ended(state, hosts))
             .and_then(|()| copies_are_there(state, hosts))
             .and_then(|()| hosts.first().and_then(|host| host.world.broken_data(state)).map_or(Ok(()), Err))
+            .and_then(|()| {
+                hosts.first().map_or(Ok(()), |host| self.apps.judge(state, host.world.instances()))
+            })
             .and_then(|()| addresses_are_given_once(state))
             .and_then(|()| addresses_are_answered_once(state))
             .and_then(|()| self.data_stays_home(state))

@@ -16,6 +16,7 @@
 //!
 //! - [`entropy`]: all randomness of the process comes from the seed.
 //! - [`host`]: a server with a runtime and a time of its own; [`net`]: the links; [`world`]: hypervisors.
+//! - [`apps`]: clients and laws of applications; [`instances`]: their sandboxes.
 //! - [`heads`]: what a volume's head does with requests, beside each city.
 //! - [`quic`]: the second tier: the production mesh on those links, datagram by datagram.
 //! - [`federation`]: two such cities with a treaty, asked through their API.
@@ -30,11 +31,13 @@
 //! cargo xtask sim --seeds 0..400 --transport quic    with QUIC, TLS and certificates inside
 //! cargo xtask sim --seeds 0..400 --two-cities        cut links, suspended treaties, changed policies
 //! cargo xtask sim --seeds 0..400 --databases         lasting databases, many power cuts, reports that come late
+//! cargo xtask sim --seeds 0..400 --apps              pushes, rollbacks, tasks and shares during the faults
 //! cargo xtask sim --seed 7 --report                  one city, in columns; --html FILE draws it as a page
 //! cargo run -p scp-sim -- --seed 7 --replay --log info    with what the nodes log, which the build above leaves out
 //! ```
 
 pub mod administration;
+pub mod apps;
 pub mod checks;
 pub mod city;
 pub mod client;
@@ -46,6 +49,7 @@ pub mod fault;
 pub mod federation;
 pub mod heads;
 pub mod host;
+pub mod instances;
 mod late;
 pub mod laws;
 pub mod linear;

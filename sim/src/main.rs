@@ -60,6 +60,9 @@ struct Flags {
     /// Databases from the beginning, many power cuts, and reports that come late
     #[arg(long, conflicts_with = "two_cities")]
     databases: bool,
+    /// Clients also push applications, run tasks and create shares
+    #[arg(long, conflicts_with = "two_cities")]
+    apps: bool,
     /// Two cities with a treaty, on the production mesh
     #[arg(long, conflicts_with_all = ["transport", "quiet", "report", "html"])]
     two_cities: bool,
@@ -131,6 +134,7 @@ impl Flags {
         add("--mutation", self.mutation.clone());
         words.extend(self.two_cities.then(|| "--two-cities".to_owned()));
         words.extend(self.databases.then(|| "--databases".to_owned()));
+        words.extend(self.apps.then(|| "--apps".to_owned()));
         words
     }
 }
@@ -233,6 +237,7 @@ fn play(seed: u64, flags: &Flags, record: Option<SharedRecord>) -> Option<Played
         nodes: flags.nodes.map(|nodes| nodes as usize),
         quiet_ms: flags.quiet.map(|seconds| seconds * 1000),
         has_databases: flags.databases,
+        has_apps: flags.apps,
         aloud: flags.replay,
         record,
     };

@@ -28,6 +28,7 @@ fn stage(mutation: Mutation) -> &'static [&'static str] {
         () if NEED_ADDRESSES.contains(&mutation.name) => &["--transport", "quic"],
         () if BETWEEN_CITIES.contains(&mutation.place) => &["--two-cities"],
         () if NEED_POWER_CUTS.contains(&mutation.place) => &["--databases"],
+        () if mutation.place == "control/scheduler/src/apps.rs" => &["--apps"],
         () => &[],
     }
 }

@@ -102,6 +102,15 @@ impl Options {
         self.faults.power += 20;
     }
 
+    /// Clients push applications, too. A rollout takes seconds and a drain ten, so the faults last longer. VMs still fill
+    /// the smaller servers.
+    pub fn add_apps(&mut self) {
+        self.safety_ms += 30_000;
+        self.capacity.memory_mib += 1024;
+        self.faults.guest += 2;
+        self.faults.power += 1;
+    }
+
     /// Draws a city from a seed. Not every run has every kind of fault: what only ever happens together
     /// hides what happens alone.
     pub fn draw(rng: &mut SplitMix) -> Self {

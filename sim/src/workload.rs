@@ -4,15 +4,13 @@
 //! another node, as the real client does. Their operations on registers (a project's quota of VMs: written
 //! by `SetQuota`, read linearizably) form a history for [`crate::linear`].
 
-use std::{
-    collections::{BTreeMap, BTreeSet, VecDeque},
-    sync::{Arc, Mutex, MutexGuard, PoisonError},
-};
+mod request;
 
-use scp_api::cluster::{Cluster, ClusterError, Consistency};
+use std::collections::{BTreeMap, BTreeSet, VecDeque};
+
 use scp_model::{
-    Actor, Answer, Command, DepartmentId, Digest, DiskId, ImageId, Name, NodeId, ProjectId, Proposal,
-    RequestId, Resources, Subject, VmId,
+    Answer, Command, DepartmentId, Digest, DiskId, ImageId, Name, NodeId, ProjectId, RequestId, Resources,
+    Subject, VmId,
     command::{
         AddDisk, AdmitNode, ChangeVm, CreateDepartment, CreateImage, CreateProject, CreateVm, DeleteImage,
         DeleteVm, DrainNode, MoveToTrash, PurgeFromTrash, RebootVm, RemoveDisk, RestoreFromTrash,
@@ -29,115 +27,17 @@ use scp_model::{
 };
 use uuid::Uuid;
 
+pub use self::request::{Asked, Done, Outcome, Outcomes, Task, What, carry_out};
 use crate::{
     administration::{Administration, is_passing},
-    clock::HostTime,
+    apps::Applications,
     entropy::SplitMix,
     linear::{Kind, Operation},
     snapshots,
-    world::World,
 };
 
 /// Projects whose quota is a register.
 pub const REGISTERS: u64 = 3;
-
-/// One request of one client, on its way.
-#[derive(Debug, Clone)]
-pub struct Task {
-    pub client: usize,
-    pub request: RequestId,
-    pub what: What,
-}
-
-#[derive(Debug, Clone)]
-pub enum What {
-    Write(Command),
-    ReadRegister(ProjectId),
-}
-
-/// What came back.
-#[derive(Debug, Clone)]
-pub enum Outcome {
-    Answered(Answer),
-    Read(Option<u64>),
-    /// Not all servers can read it yet: nothing was written.
-    TooEarly,
-    /// Unknown: repeated by the client.
-    Failed(String),
-}
-
-/// A request that came back.
-#[derive(Debug, Clone)]
-pub struct Done {
-    pub task: Task,
-    pub outcome: Outcome,
-    /// When, in the city's time.
-    pub at_us: u64,
-}
-
-/// Outcomes that the simulation has not looked at yet.
-#[derive(Debug, Clone, Default)]
-pub struct Outcomes(Arc<Mutex<Vec<Done>>>);
-
-impl Outcomes {
-    fn lock(&self) -> MutexGuard<'_, Vec<Done>> {
-        self.0.lock().unwrap_or_else(PoisonError::into_inner)
-    }
-
-    pub fn take(&self) -> Vec<Done> {
-        std::mem::take(&mut *self.lock())
-    }
-}
-
-/// What a request needs of the server that is asked.
-pub struct Asked {
-    pub cluster: Arc<dyn Cluster>,
-    pub time: Arc<HostTime>,
-    pub world: Arc<World>,
-}
-
-/// Carries one request out at a node; runs in that node's process, and dies with it.
-pub async fn carry_out(Asked { cluster, time, world }: Asked, task: Task, outcomes: Outcomes) {
-    let outcome = match &task.what {
-        What::Write(command) => {
-            let actor = Actor::Local(cluster.node());
-            let mut command = command.clone();
-            if let Ok(seen) = cluster.read(Consistency::Stale).await {
-                snapshots::complete(&mut command, &seen.state);
-            }
-            let image = match &mut command {
-                Command::CreateImage(create) => Some(&mut **create),
-                Command::AddDisk(add) => {
-                    // Its node has formatted it before that is proposed.
-                    world.plug(add);
-                    None
-                }
-                _ => None,
-            };
-            if let Some(create) = image {
-                // Its bytes come with the request, to whoever is asked, and are there before it is proposed.
-                world.hold(create.id);
-                create.held_by = cluster.node();
-            }
-            let proposal = Proposal { request: task.request, actor, time: cluster.now(), command };
-            cluster.propose(proposal).await.map_or_else(|error| failed(&error), Outcome::Answered)
-        }
-        What::ReadRegister(project) => match cluster.read(Consistency::Linearizable).await {
-            Ok(snapshot) => {
-                Outcome::Read(snapshot.state.tenancy.projects.get(project).map(|project| project.quota.vms))
-            }
-            Err(error) => failed(&error),
-        },
-    };
-    outcomes.lock().push(Done { task, outcome, at_us: time.city_us() });
-}
-
-fn failed(error: &ClusterError) -> Outcome {
-    match error {
-        ClusterError::LevelTooLow { .. } => Outcome::TooEarly,
-        other => Outcome::Failed(other.to_string()),
-    }
-}
 
 /// What all clients know together.
 #[derive(Debug, Default)]
@@ -165,6 +65,8 @@ pub struct Ledger {
     pub failed: u64,
     next: u64,
     administration: Administration,
+    /// None: this run has no applications.
+    pub apps: Option<Applications>,
     /// That somebody asked to add, and nobody to remove.
     disks: Vec<(NodeId, DiskId)>,
     /// The rest of a round of [`snapshots`].
@@ -185,6 +87,8 @@ const VMS_MAX: usize = 24;
 const IMAGES_MAX: usize = 4;
 /// Beyond this many VMs in the trash, one is restored or purged.
 const TRASHED_MAX: usize = 2;
+/// Of all requests, in runs with applications. With more, few rollouts would end before the next push.
+const APPS_PERMILLE: u64 = 300;
 /// The image that is always there.
 const IMAGE: ImageId = ImageId::from_u128(1);
 
@@ -223,6 +127,10 @@ impl Ledger {
     /// Draws the next request of a client.
     pub fn draw(&mut self, rng: &mut SplitMix, now_us: u64, nodes: &[NodeId]) -> What {
         self.now_us = now_us;
+        if let Some(apps) = self.apps.as_mut().filter(|_| rng.chance(APPS_PERMILLE)) {
+            self.next += 1;
+            return What::Write(apps.draw(rng, self.next));
+        }
         match rng.below(100) {
             0..30 => What::ReadRegister(register(rng.below(REGISTERS))),
             30..55 => {
@@ -432,6 +340,7 @@ impl Ledger {
     }
 
     fn acknowledged(&mut self, begun: u64, now: u64, command: &Command) {
+        self.apps.iter_mut().for_each(|apps| apps.acknowledged(command));
         match command {
             Command::SetQuota(set) => {
                 let kind = Kind::Write(set.quota.vms.unwrap_or_default());

@@ -21,6 +21,7 @@ use scp_drivers::{
 };
 use scp_model::{
     Digest, Epoch, Fact, ImageId, NodeId, Op, Report, Unit, VmId,
+    app::order::InstanceRun,
     command::AddDisk,
     image::{CHUNK_BYTES, ImageContent, ImageFormat},
     op::OpSubject,
@@ -30,7 +31,7 @@ use scp_state::State;
 use sha2::{Digest as _, Sha256};
 use tokio::sync::mpsc;
 
-use crate::{databases::Databases, entropy::SplitMix, late::Said, volumes::Volumes};
+use crate::{databases::Databases, entropy::SplitMix, instances::Instances, late::Said, volumes::Volumes};
 
 /// Hints wait here.
 const EVENTS_MAX: usize = 256;
@@ -42,11 +43,20 @@ const OP_MS_MAX: u64 = 400;
 /// The same of a slow hypervisor.
 pub const SLOW_OP_MS_MAX: u64 = 3_000;
 
+/// What all servers of a city see.
+#[derive(Default)]
+pub struct Shared {
+    volumes: Volumes,
+    databases: Databases,
+    pub instances: Instances,
+}
+
 /// The engines of one server.
 pub struct World {
     pub engine: Engine,
     /// Those of the city, and who this server is to them.
     volumes: OnceLock<(NodeId, Volumes, Databases)>,
+    instances: OnceLock<Instances>,
     things: Mutex<Things>,
 }
 
@@ -74,12 +84,35 @@ impl World {
             pieces: BTreeMap::new(),
             said: Said::default(),
         };
-        Arc::new(Self { engine: Engine::default(), volumes: OnceLock::new(), things: Mutex::new(things) })
+        Arc::new(Self {
+            engine: Engine::default(),
+            volumes: OnceLock::new(),
+            instances: OnceLock::new(),
+            things: Mutex::new(things),
+        })
     }
 
-    /// Volumes and databases are of the whole city.
-    pub fn share(&self, me: NodeId, volumes: Volumes, databases: Databases) {
-        let _ = self.volumes.set((me, volumes, databases));
+    /// Volumes, databases and instances are of the whole city.
+    pub fn share(&self, me: NodeId, shared: &Shared) {
+        let _ = self.volumes.set((me, shared.volumes.clone(), shared.databases.clone()));
+        let _ = self.instances.set(shared.instances.clone());
+    }
+
+    pub fn instances(&self) -> &Instances {
+        self.instances.get_or_init(Instances::default)
+    }
+
+    /// A healthy instance of an application crashes, and mostly recovers. Says which.
+    pub fn crash_instance(&self, rng: &mut SplitMix) -> Option<String> {
+        let me = self.volumes().0;
+        let mut healthy = self.instances().on(me);
+        healthy.retain(|(_, run)| matches!(run, InstanceRun::Healthy(_)));
+        if healthy.is_empty() {
+            return None;
+        }
+        let (order, _) = rng.pick(&healthy);
+        self.instances().disturb(me, order.key, InstanceRun::Unhealthy("it crashed".into()), rng.below(12));
+        Some(format!("{} of {}", order.label, order.name))
     }
 
     /// A server has another disk from now on.
@@ -171,6 +204,7 @@ impl World {
         let (me, volumes, databases) = self.volumes();
         volumes.power_off(*me);
         databases.power_off(*me);
+        self.instances().power_off(*me);
     }
 
     /// A replica on this server, which is off, loses data. Says what happened.
@@ -213,7 +247,7 @@ impl World {
             Unit::Replica(volume) => volumes.epoch_of_copy(*me, volume),
             Unit::Head(volume) => volumes.epoch_of_head(*me, volume),
             Unit::Member(database) => databases.epoch_of_member(*me, database),
-            Unit::Vm(_) => None,
+            Unit::Vm(_) | Unit::Instance(_) => None,
         };
         match here.filter(|here| here > epoch) {
             Some(here) => {
@@ -267,6 +301,12 @@ impl Driver for SimDriver {
                 let (me, _, databases) = self.world.volumes();
                 databases.carry_out(*me, op)
             }
+            OpSubject::Unit(Unit::Instance(_)) => {
+                if let Op::StoreBuild(key) = op {
+                    self.world.hold(key.archive());
+                }
+                self.world.instances().carry_out(self.world.volumes().0, op)
+            }
             OpSubject::Image(_) => self.world.on_image(op),
         };
         self.world.things().said.keep(&facts);
@@ -281,6 +321,7 @@ impl Driver for SimDriver {
         let (me, volumes, databases) = self.world.volumes();
         facts.extend(volumes.observe(*me));
         facts.extend(databases.observe(*me));
+        facts.extend(self.world.instances().observe(*me));
         Ok(facts)
     }
 
@@ -297,9 +338,12 @@ impl Driver for SimDriver {
                         None => return,
                     },
                     () = tokio::time::sleep(HEADS_SPEAK_EVERY) => {
+                        world.instances().tick(me);
                         let seen = volumes.observe(me).into_iter().chain(databases.observe(me));
-                        let now: Vec<Fact> =
-                            seen.filter(|fact| matches!(fact, Fact::Head(_) | Fact::Member(_))).collect();
+                        let now: Vec<Fact> = seen
+                            .chain(world.instances().observe(me))
+                            .filter(|fact| matches!(fact, Fact::Head(_) | Fact::Member(_) | Fact::Instance(_)))
+                            .collect();
                         now.iter().filter(|fact| !told.contains(*fact)).for_each(|fact| drop(facts.try_send(fact.clone())));
                         world.things().said.keep(&now);
                         told = now;

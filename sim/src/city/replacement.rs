@@ -41,8 +41,7 @@ impl City {
 
         let number = FIRST_NUMBER + at;
         let host = Host::new(number, &self.options, &self.scratch, World::new(rng.fork()));
-        let (volumes, databases) = self.shared.clone();
-        host.world.share(host.id, volumes, databases);
+        host.world.share(host.id, &self.shared);
         host.time.pass(self.now_us);
         self.say(host.name.as_str(), "takes its place");
         self.hosts[at] = host;
@@ -99,6 +98,11 @@ impl City {
             if state.resources[&key].is_protected {
                 let subject = Subject::Resource(key);
                 self.ask(other, Command::SetProtection(SetProtection { subject, is_protected: false }))?;
+            }
+            // Read again: an application may have been deleted for another share already.
+            let now = self.state_of(other).unwrap_or_else(|| state.clone());
+            for key in now.users_of(key).map(|user| user.key()).filter(|user| user.kind == Kind::App) {
+                self.ask(other, Command::DeleteResource(DeleteResource { key }))?;
             }
             let vm = state.spec_of::<Volume>(key.id).and_then(|volume| volume.vm);
             match vm {

@@ -84,7 +84,9 @@ impl City {
                 }
             }
         }
-        self.papers.as_ref()?.overdue(&self.hosts)
+        let hosts = self.hosts.iter().map(|host| host.id);
+        crate::apps::laws::unsettled(state, &self.shared.instances, hosts)
+            .or_else(|| self.papers.as_ref()?.overdue(&self.hosts))
     }
 
     fn vm_is_as_wanted(&self, state: &State, vm: &Vm) -> bool {

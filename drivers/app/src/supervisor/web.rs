@@ -11,7 +11,7 @@ use std::{cell::Cell, convert::Infallible, io, time::Duration};
 
 use rustix::process::Signal;
 use scp_model::app::{
-    Health, HealthKind, PORT,
+    HealthCheck, HealthKind, PORT,
     order::{InstanceRun, Work},
 };
 use tokio::time::{Instant, sleep, timeout, timeout_at};
@@ -72,7 +72,7 @@ async fn become_healthy(instance: &Instance, prepared: &Prepared) -> Result<(), 
     let is_worker = instance.spec.order.program.health.kind == HealthKind::Process;
     let (limit, start) = (start_timeout(instance), Instant::now());
     let deadline = start + if is_worker { limit.max(STABLE_AFTER) } else { limit };
-    let is_patient = instance.spec.order.program.health.timeout_s > Health::default().timeout_s;
+    let is_patient = instance.spec.order.program.health.timeout_s > HealthCheck::default().timeout_s;
     let (mut last, mut broken) = (String::new(), 0);
     let cause = loop {
         let asked_at = Instant::now();

@@ -207,7 +207,7 @@ mod tests {
             command: None,
             sent_by: "n1".into(),
         };
-        let message = mail("ops@town.example", &notice).expect("a mail");
+        let message = mail(None, "ops@town.example", &notice).expect("a mail");
         let text = String::from_utf8(message.formatted()).expect("ASCII");
         let (headers, _) = text.split_once("\r\n\r\n").expect("headers and a body");
         assert!(
@@ -215,7 +215,7 @@ mod tests {
             "{headers}"
         );
         assert!(!headers.lines().any(|line| line.starts_with("Bcc")), "{headers}");
-        let again = mail("ops@town.example", &notice).expect("a mail");
+        let again = mail(None, "ops@town.example", &notice).expect("a mail");
         let id = |message: &Message| message.headers().get_raw("Message-ID").map(str::to_owned);
         assert!(id(&message).is_some() && id(&message) == id(&again));
     }

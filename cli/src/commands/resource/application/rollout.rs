@@ -1,6 +1,9 @@
 //! Waits until a change of an application has taken effect, and says why if it has not.
 
-use std::{collections::BTreeMap, time::Duration};
+use std::{
+    collections::{BTreeMap, BTreeSet},
+    time::Duration,
+};
 
 use scp_client::{
     client::Client,
@@ -92,7 +95,9 @@ async fn failure(now: &Application, release: Option<u64>, why: String, client: &
     sleep(logs::POLL).await;
     let query = AppLogQuery { lines: Some(FAILURE_LINES), release, ..AppLogQuery::default() };
     if let Ok(log) = client.app_log(v1::App::PATH, &now.id, &query).await {
-        error.why.extend(log.lines.iter().map(logs::brief));
+        // Every health check of every instance logs the same error.
+        let mut seen = BTreeSet::new();
+        error.why.extend(log.lines.iter().filter(|line| seen.insert(&line.text)).map(logs::brief));
     }
     error.remedy(format!("correct that and repeat the command. The whole log: scpctl app logs {name}"))
 }

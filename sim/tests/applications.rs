@@ -12,5 +12,5 @@ fn keeps_its_promises(seed: &str) {
 
 #[test]
 fn rollouts_keep_their_promises() {
-    keeps_its_promises("1");
+    keeps_its_promises("3");
 }

@@ -83,6 +83,17 @@ fn a_broken_release_fails_while_the_old_one_serves_and_the_template_returns() {
 }
 
 #[test]
+fn a_failed_first_release_is_tried_again_only_for_another_template() {
+    let mut city = City::with_shop(|app| app.template.program.release_command = Some("false".into()));
+    city.change(|app| app.power = Power::Stopped);
+    city.settle();
+    assert_eq!((city.status().releases.len(), city.starts("release")), (1, 1));
+    city.change(|app| app.template.restarts += 1);
+    city.settle();
+    assert_eq!(city.starts("release"), 2);
+}
+
+#[test]
 fn a_release_whose_instance_crashes_before_the_switch_fails() {
     let mut city = City::with_shop(|_| {});
     city.push(&[]);

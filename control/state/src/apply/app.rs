@@ -87,7 +87,10 @@ impl Change<'_> {
             status.cron_handled.entry(job.clone()).or_insert(now);
         }
         let ports: Vec<ResourceId> = status.instances.values().filter_map(|instance| instance.port).collect();
-        if status.newest().is_none_or(|release| release.template != app.template) {
+        // A first release that failed has no template to return to. Stopping or scaling does not run it again.
+        let failed =
+            status.releases.values().next_back().filter(|it| matches!(it.phase, ReleasePhase::Failed(_)));
+        if status.newest().or(failed).is_none_or(|release| release.template != app.template) {
             self.create_release(id, app.template);
         }
         let groups = app.groups.unwrap_or_default();

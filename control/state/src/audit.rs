@@ -11,7 +11,10 @@
 //!
 //! At the first level of a city the chain does not cover notes, as the first release did not make them.
 
-use scp_model::{Actor, Command, Digest, Kind, Name, ProjectId, Proposal, Rejection, ResourceKey, Subject};
+use scp_model::{
+    Actor, Command, Digest, Kind, Name, ProjectId, Proposal, Rejection, ResourceKey, Subject,
+    command::{MarkNodeDown, MarkNodeUp},
+};
 use serde::{Deserialize, Serialize};
 use sha2::{Digest as _, Sha256};
 
@@ -123,15 +126,12 @@ pub fn created(command: &Command) -> Option<(&Name, Option<ProjectId>)> {
 }
 
 /// On what a command works.
+#[rustfmt::skip] // It would give each alternative of a pattern its own line.
 pub fn subject_of(command: &Command) -> Subject {
     let resource = |kind, id| Subject::Resource(ResourceKey { kind, id });
     match command {
-        Command::InitCity(_)
-        | Command::SetOvercommit(_)
-        | Command::AllowDatabaseExtension(_)
-        | Command::SetJoinApproval(_)
-        | Command::MoveRouterAddress(_)
-        | Command::CorrectTime(_)
+        Command::InitCity(_) | Command::SetOvercommit(_) | Command::AllowDatabaseExtension(_)
+        | Command::SetJoinApproval(_) | Command::MoveRouterAddress(_) | Command::CorrectTime(_)
         | Command::SetLegalBasis(_) => Subject::City,
         Command::CreateJoinToken(it) => Subject::JoinToken(it.id),
         Command::RevokeJoinToken(it) => Subject::JoinToken(it.id),
@@ -145,8 +145,7 @@ pub fn subject_of(command: &Command) -> Subject {
         Command::UpdateNode(it) => Subject::Node(it.node),
         Command::SetNodeSchedulable(it) => Subject::Node(it.node),
         Command::DrainNode(it) => Subject::Node(it.node),
-        Command::MarkNodeDown(it) => Subject::Node(it.node),
-        Command::MarkNodeUp(it) => Subject::Node(it.node),
+        Command::MarkNodeDown(MarkNodeDown { node, .. }) | Command::MarkNodeUp(MarkNodeUp { node, .. }) => Subject::Node(*node),
         Command::RemoveNode(it) => Subject::Node(it.node),
         Command::Report(it) => Subject::Node(it.node),
         Command::CreateDepartment(it) => Subject::Department(it.id),

@@ -274,7 +274,8 @@ const LONG_SEEDS: [&str; 5] = [
 fn seeds() -> Result<Counts> {
     LONG_SEEDS.iter().try_for_each(|seed| simulate(&["--seed", seed]).map(drop))?;
     simulate(&["--seeds", "800000..803000"])?;
-    simulate(&["--databases", "--seeds", "0..200"])
+    simulate(&["--databases", "--seeds", "0..200"])?;
+    simulate(&["--apps", "--seeds", "0..200"])
 }
 
 fn simulate(words: &[&str]) -> Result<Counts> {

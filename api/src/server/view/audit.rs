@@ -81,32 +81,19 @@ fn looked(access: &RecordAccess, on: &str) -> String {
 }
 
 /// Before what it is done to.
+#[rustfmt::skip] // It would give each alternative of a pattern its own line.
 fn verb(command: &Command) -> &'static str {
     match command {
         Command::InitCity(_) => "found",
         Command::CreateImage(it) if it.origin.is_some() => "copy from another city",
-        Command::CreateJoinToken(_)
-        | Command::CreateDepartment(_)
-        | Command::CreateProject(_)
-        | Command::CreateUser(_)
-        | Command::CreateKeypair(_)
-        | Command::CreateFlavor(_)
-        | Command::CreateImage(_)
-        | Command::CreateVm(_)
-        | Command::CreateResource(_)
+        Command::CreateJoinToken(_) | Command::CreateDepartment(_) | Command::CreateProject(_)
+        | Command::CreateUser(_) | Command::CreateKeypair(_) | Command::CreateFlavor(_)
+        | Command::CreateImage(_) | Command::CreateVm(_) | Command::CreateResource(_)
         | Command::CreateApiToken(_) => "create",
-        Command::DeleteDepartment(_)
-        | Command::DeleteProject(_)
-        | Command::DeleteUser(_)
-        | Command::DeleteKeypair(_)
-        | Command::DeleteFlavor(_)
-        | Command::DeleteImage(_)
-        | Command::DeleteVm(_)
-        | Command::MoveToTrash(_)
-        | Command::DeleteResource(_) => "delete",
-        Command::UpdateNode(_)
-        | Command::UpdateUser(_)
-        | Command::ChangeResource(_)
+        Command::DeleteDepartment(_) | Command::DeleteProject(_) | Command::DeleteUser(_)
+        | Command::DeleteKeypair(_) | Command::DeleteFlavor(_) | Command::DeleteImage(_)
+        | Command::DeleteVm(_) | Command::MoveToTrash(_) | Command::DeleteResource(_) => "delete",
+        Command::UpdateNode(_) | Command::UpdateUser(_) | Command::ChangeResource(_)
         | Command::ChangeVm(_) => "change",
         Command::RevokeJoinToken(_) | Command::RevokeApiToken(_) => "revoke",
         Command::RecordApiTokenUse(_) => "begin to use",

@@ -108,16 +108,23 @@ fn word(kind: &EventKind) -> &'static str {
         EventKind::ReplicaInSync { .. } => "replica_in_sync",
         EventKind::ReplicaStale { .. } => "replica_stale",
         EventKind::ReplicaUnassigned { .. } => "replica_unassigned",
-        EventKind::MemberAssigned { .. } => "member_assigned",
-        EventKind::MemberConfirmed { .. } => "member_confirmed",
-        EventKind::MemberUnconfirmed { .. } => "member_unconfirmed",
-        EventKind::MemberUnassigned { .. } => "member_unassigned",
+        EventKind::MemberAssigned { .. } | EventKind::MemberConfirmed { .. } | EventKind::MemberUnconfirmed { .. }
+        | EventKind::MemberUnassigned { .. } => member_word(kind),
         EventKind::PrimaryHalted { .. } => "primary_halted",
         EventKind::PrimaryChosen { .. } => "primary_chosen",
         EventKind::DataRulesSet { .. } => "data_rules_set",
         EventKind::DataClassSet { .. } => "data_class_set",
         EventKind::LegalBasisSet { .. } => "legal_basis_set",
         EventKind::DiskChanged { to, .. } => disk_word(to),
+    }
+}
+
+fn member_word(kind: &EventKind) -> &'static str {
+    match kind {
+        EventKind::MemberAssigned { .. } => "member_assigned",
+        EventKind::MemberConfirmed { .. } => "member_confirmed",
+        EventKind::MemberUnconfirmed { .. } => "member_unconfirmed",
+        _ => "member_unassigned",
     }
 }
 

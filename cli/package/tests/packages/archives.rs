@@ -1,3 +1,5 @@
+//! Archives of each format, and those that are refused.
+
 use scp_package::{Kind, Limits, Overlay, Package};
 
 use crate::support::{Scratch, check, listing, written};

@@ -1,3 +1,5 @@
+//! `scp.toml`, `manifest.yml` and `Procfile`.
+
 use scp_model::app::{HealthKind, Program, Runtime};
 use scp_package::{ManifestQuery, Parsed, Settings, parse_manifest, parse_procfile, parse_toml};
 

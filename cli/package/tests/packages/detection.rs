@@ -1,3 +1,5 @@
+//! Which runtime, command and shared directories are detected.
+
 use scp_package::{detect, parse_toml};
 
 use crate::support::{Memory, check};

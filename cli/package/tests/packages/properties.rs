@@ -1,3 +1,5 @@
+//! Properties that hold for arbitrary inputs.
+
 use std::path::{Component, Path};
 
 use proptest::{collection::vec, prelude::*, sample::select};

@@ -1,3 +1,5 @@
+//! What a push prepares, from the package to its settings.
+
 use scp_package::{Request, Settings, prepare};
 
 use crate::support::{Scratch, check, listing};

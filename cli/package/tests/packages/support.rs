@@ -1,3 +1,5 @@
+//! Builds the packages of these tests.
+
 use std::{collections::BTreeMap, io::Read, path::PathBuf, process::Command};
 
 use scp_package::{Files, Package};

@@ -218,80 +218,29 @@ fn is_one_of_its_key(state: &State, proposal: &Proposal) -> Verdict {
 
 /// Which file is in charge. Every command has an arm; there is no other place to add one.
 fn effect(command: &Command) -> &dyn Effect {
-    match command {
-        Command::InitCity(command) => command.as_ref(),
-        Command::SetOvercommit(command) => command,
-        Command::CreateJoinToken(command) => command,
-        Command::RevokeJoinToken(command) => command,
-        Command::AdmitNode(command) => command.as_ref(),
-        Command::UpdateNode(command) => command.as_ref(),
-        Command::SetNodeSchedulable(command) => command,
-        Command::DrainNode(command) => command,
-        Command::MarkNodeDown(command) => command,
-        Command::MarkNodeUp(command) => command,
-        Command::RemoveNode(command) => command,
-        Command::CreateDepartment(command) => command,
-        Command::DeleteDepartment(command) => command,
-        Command::CreateProject(command) => command,
-        Command::SetQuota(command) => command,
-        Command::DeleteProject(command) => command,
-        Command::CreateUser(command) => command,
-        Command::UpdateUser(command) => command,
-        Command::DeleteUser(command) => command,
-        Command::CreateKeypair(command) => command,
-        Command::DeleteKeypair(command) => command,
-        Command::CreateFlavor(command) => command,
-        Command::DeleteFlavor(command) => command,
-        Command::CreateImage(command) => command.as_ref(),
-        Command::AssignImage(command) => command,
-        Command::DeleteImage(command) => command,
-        Command::CreateVm(command) => command.as_ref(),
-        Command::BindVm(command) => command,
-        Command::EvacuateVm(command) => command,
-        Command::SetVmPower(command) => command,
-        Command::RebootVm(command) => command,
-        Command::DeleteVm(command) => command,
-        Command::Report(command) => command,
-        Command::CreateResource(command) => command.as_ref(),
-        Command::ChangeResource(command) => command.as_ref(),
-        Command::DeleteResource(command) => command,
-        Command::SetResourceQuota(command) => command,
-        Command::AssignReplica(command) => command,
-        Command::AssignMember(command) => command,
-        Command::ReplacePrimary(command) => command,
-        Command::AllowDatabaseExtension(command) => command,
-        Command::CorrectTime(command) => command,
-        Command::SetDataRules(command) => command.as_ref(),
-        Command::SetDataClass(command) => command,
-        Command::SetLegalBasis(command) => command,
-        Command::RecordAccess(command) => command.as_ref(),
-        Command::AddDisk(command) => command.as_ref(),
-        Command::RemoveDisk(command) => command,
-        Command::ChangeVm(command) => command.as_ref(),
-        Command::Amend(command) => command.as_ref(),
-        Command::CreateApiToken(command) => command.as_ref(),
-        Command::RevokeApiToken(command) => command,
-        Command::RecordApiTokenUse(command) => command,
-        Command::RequestJoin(command) => command.as_ref(),
-        Command::ApproveJoin(command) => command,
-        Command::SetJoinApproval(command) => command,
-        Command::ChangeEgress(command) => command.as_ref(),
-        Command::RecordVmSnapshot(command) => command.as_ref(),
-        Command::RevertVm(command) => command,
-        Command::AcceptReplica(command) => command,
-        Command::MoveToTrash(command) => command,
-        Command::RestoreFromTrash(command) => command,
-        Command::PurgeFromTrash(command) => command,
-        Command::SetTrashRetention(command) => command,
-        Command::SetProtection(command) => command,
-        Command::SetDormant(command) => command,
-        Command::CreateArchive(command) => command.as_ref(),
-        Command::DeleteArchive(command) => command,
-        Command::StepApp(command) => command.as_ref(),
-        Command::RunTask(command) => command.as_ref(),
-        Command::CancelTask(command) => command,
-        Command::ServeShare(command) => command,
-        Command::MoveRouterAddress(command) => command,
+    macro_rules! arms {
+        (inline: $($inline:ident)*; boxed: $($boxed:ident)*) => {
+            match command {
+                $(Command::$inline(it) => it,)*
+                $(Command::$boxed(it) => it.as_ref(),)*
+            }
+        };
+    }
+    arms! {
+        inline:
+        SetOvercommit CreateJoinToken RevokeJoinToken SetNodeSchedulable DrainNode MarkNodeDown
+        MarkNodeUp RemoveNode CreateDepartment DeleteDepartment CreateProject SetQuota
+        DeleteProject CreateUser UpdateUser DeleteUser CreateKeypair DeleteKeypair CreateFlavor
+        DeleteFlavor AssignImage DeleteImage BindVm EvacuateVm SetVmPower RebootVm DeleteVm
+        Report DeleteResource SetResourceQuota AssignReplica AssignMember ReplacePrimary
+        AllowDatabaseExtension CorrectTime SetDataClass SetLegalBasis RemoveDisk RevokeApiToken
+        RecordApiTokenUse ApproveJoin SetJoinApproval RevertVm AcceptReplica MoveToTrash
+        RestoreFromTrash PurgeFromTrash SetTrashRetention SetProtection SetDormant DeleteArchive
+        CancelTask ServeShare MoveRouterAddress;
+        boxed:
+        InitCity AdmitNode UpdateNode CreateImage CreateVm CreateResource ChangeResource
+        SetDataRules RecordAccess AddDisk ChangeVm Amend CreateApiToken RequestJoin ChangeEgress
+        RecordVmSnapshot CreateArchive StepApp RunTask
     }
 }
 

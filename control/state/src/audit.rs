@@ -13,7 +13,7 @@
 
 use scp_model::{
     Actor, Command, Digest, Kind, Name, ProjectId, Proposal, Rejection, ResourceKey, Subject,
-    command::{MarkNodeDown, MarkNodeUp},
+    command::{MarkNodeDown, MarkNodeUp, RemoveDisk, RemoveNode},
 };
 use serde::{Deserialize, Serialize};
 use sha2::{Digest as _, Sha256};
@@ -146,7 +146,7 @@ pub fn subject_of(command: &Command) -> Subject {
         Command::SetNodeSchedulable(it) => Subject::Node(it.node),
         Command::DrainNode(it) => Subject::Node(it.node),
         Command::MarkNodeDown(MarkNodeDown { node, .. }) | Command::MarkNodeUp(MarkNodeUp { node, .. }) => Subject::Node(*node),
-        Command::RemoveNode(it) => Subject::Node(it.node),
+        Command::RemoveNode(RemoveNode { node, .. }) | Command::RemoveDisk(RemoveDisk { node, .. }) => Subject::Node(*node),
         Command::Report(it) => Subject::Node(it.node),
         Command::CreateDepartment(it) => Subject::Department(it.id),
         Command::DeleteDepartment(it) => Subject::Department(it.id),
@@ -184,7 +184,6 @@ pub fn subject_of(command: &Command) -> Subject {
         Command::SetDataClass(it) => it.subject,
         Command::RecordAccess(it) => it.subject,
         Command::AddDisk(it) => Subject::Node(it.node),
-        Command::RemoveDisk(it) => Subject::Node(it.node),
         Command::Amend(it) => it.subject,
         Command::MoveToTrash(it) => it.subject,
         Command::RestoreFromTrash(it) => it.subject,

@@ -1,7 +1,7 @@
 # What the scripts beside this file share. Each defines the phases `fetch`, `before` and `after`, and ends with `main "$@"`.
 # `src/demo/app/third_party.rs` calls them, in a directory that this machine and all servers see:
 #
-#   fetch    on this machine, which reaches the registries
+#   fetch    on this machine, which reaches the registries; $SCPCTL is the program under test
 #   before   on a server: push, install, log in, upload
 #   after    on another server, once a server has been killed and its instance replaced
 #   delete   on a server

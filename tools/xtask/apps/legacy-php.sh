@@ -32,14 +32,8 @@ fetch() {
     echo 'Require all denied' >site/tmp/.htaccess
     printf '%s\n' 'shared = ["config", "IMG", "local", "tmp/sessions"]' '[php]' 'include_path = ".:/app/pear"' >site/scp.toml
     draw_pictures
-    [ -f php7.4.tar.zst ] || build_runtime "$mirror"
-}
-
-# `scpctl app runtime add php7.4` would build this itself, but the servers reach no mirror.
-build_runtime() {
-    local packages=(apache2 libapache2-mod-php7.4 php7.4-{cli,mysql,pgsql,gd,intl,mbstring,curl,xml,zip} msmtp media-types)
-    mmdebstrap --quiet --variant=apt --format=tar "--include=${packages[*]}" bullseye - "$1" | zstd -qfo root.partial
-    mv root.partial php7.4.tar.zst
+    # The servers reach no mirror.
+    [ -f php7.4.tar.zst ] || "$SCPCTL" app runtime build php7.4 php7.4.tar.zst --mirror "$mirror"
 }
 
 # submit STATUS PATH FORM [CURL_OPTION]...: fetches a page, and posts its form with the signed fields that it came with.

@@ -95,6 +95,7 @@ const TABLE: &[(Step, &str, &str)] = &[
     (Step::OpenApi, "python3-venv", "a place for the tools that read the API's description"),
     (Step::Package, "debhelper", "makes packages of what was built"),
     (Step::Runtimes, "composer", "installs PHP's dependencies"),
+    (Step::Runtimes, "jq", "reads scpctl's JSON in the scripts of third-party applications"),
     (Step::Runtimes, "nodejs", "the Node runtime"),
     (Step::Runtimes, "npm", "installs Node's dependencies"),
     (Step::Runtimes, "openjdk-17-jdk-headless", "the Java runtime, and compiles the servlets of tests"),

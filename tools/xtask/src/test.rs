@@ -58,7 +58,9 @@ const NIGHTLY: &[TestStep] = &[
     ("simulated-chaos", || crate::chaos::simulated().map(|()| ONE_PASSED)),
     ("long-chaos", || crate::chaos::long().map(|()| ONE_PASSED)),
     ("all-interruptions", || interruptions::check(Extent::All).map(|()| ONE_PASSED)),
-    ("more-apps", || with_apps(&["wagtail", "tomcat", "legacy-php"])),
+    ("more-apps", || {
+        packages::install(&[Step::Debian]).and_then(|()| with_apps(&["tomcat", "wagtail", "legacy-php"]))
+    }),
     ("slow-drivers", slow_drivers),
     ("whole-demo", || {
         demo::demo(args::Demo { part: args::Part::All, ..args::Demo::default() }).map(|()| ONE_PASSED)

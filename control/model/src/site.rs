@@ -84,6 +84,8 @@ pub struct Certificate {
     /// The leader obtains and renews it by ACME. Otherwise a user has uploaded it.
     pub is_acme: bool,
     pub issued: Option<Issued>,
+    /// `issued` was uploaded, and serves only until ACME has issued another.
+    pub is_interim: bool,
     /// The HTTP-01 challenge in progress: its token, and what routers answer.
     pub challenge: Option<(String, String)>,
     /// When the last ACME order failed, and why.

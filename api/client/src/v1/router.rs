@@ -82,6 +82,9 @@ pub struct Certificate {
     pub acme: bool,
     /// Absent until ACME has issued it. The city's CA stands in meanwhile.
     pub issued: Option<IssuedCertificate>,
+    /// `issued` was uploaded, and serves only until ACME has issued another.
+    #[serde(default)]
+    pub interim: bool,
     /// Why the last ACME order failed.
     pub failure: Option<String>,
 }

@@ -60,7 +60,7 @@ impl Shown for Certificate {
     const CREATE: &str = "certificate set HOST --certificate FILE --key FILE";
 
     fn columns(&self) -> [String; 3] {
-        let state = match (&self.issued, &self.failure) {
+        let state = match (self.issued.as_ref().filter(|_| !self.interim), &self.failure) {
             (Some(_), None) => "issued",
             (Some(_), Some(_)) => "renewal failed",
             (None, None) => "pending",
@@ -164,11 +164,11 @@ pub async fn issued(set: &Resource<Certificate>, app: &App) -> Result<Resource<C
     let remedy = format!("scpctl certificate show {}", set.name);
     let found = wait::until(app, &format!("the certificate of {host}"), &remedy, async || {
         let found = client.get_resource::<Certificate>(&set.id, None).await?;
-        let is_over = found.spec.issued.is_some() || found.spec.failure.is_some();
+        let is_over = found.spec.issued.is_some() && !found.spec.interim || found.spec.failure.is_some();
         Ok(is_over.then_some(found).ok_or("being ordered".into()))
     })
     .await?;
-    match found.spec.failure.as_ref().filter(|_| found.spec.issued.is_none()) {
+    match found.spec.failure.as_ref().filter(|_| found.spec.issued.is_none() || found.spec.interim) {
         None => Ok(found),
         Some(why) => Err(CliError::failed(format!("ACME issued no certificate for {host}"))
             .because(why)

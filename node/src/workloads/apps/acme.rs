@@ -33,7 +33,7 @@ pub(super) struct AcmeOrders(pub(super) Proposer);
 fn due(state: &State, now: Timestamp) -> Option<(ResourceId, String)> {
     let is_due = |it: &Certificate| {
         it.is_acme
-            && it.issued.as_ref().is_none_or(|issued| issued.is_due(now))
+            && it.issued.as_ref().is_none_or(|issued| it.is_interim || issued.is_due(now))
             && it.failure.as_ref().is_none_or(|(at, _)| now.since_ms(*at) >= RETRY_MS)
             && state.takers_of(&it.host).any(|(path, _)| path.is_some())
     };
@@ -113,7 +113,7 @@ impl Service for AcmeOrders {
         let record = |it: &mut Certificate| {
             (it.challenge, it.failure) = (None, None);
             match outcome {
-                Ok(issued) => it.issued = Some(issued),
+                Ok(issued) => (it.issued, it.is_interim) = (Some(issued), false),
                 Err(error) => it.failure = Some((now, format!("{error:#}").chars().scan(0, fits).collect())),
             }
         };

@@ -32,6 +32,7 @@ impl Served for Certificate {
             host: self.host.clone(),
             acme: self.is_acme,
             issued: self.issued.as_ref().map(view::issued),
+            interim: self.is_interim,
             failure: self.failure.as_ref().map(|(_, why)| why.clone()),
         }
     }
@@ -82,7 +83,6 @@ pub(super) async fn set(mut call: Call, Body(body): Body<Labelled<v1::Certificat
     let before = call.state.certificate_of(&host).filter(|(it, _)| it.project == project);
     let issued = match &body.files {
         Some(files) => Some(inspected(&call, files, &host).await?),
-        // It serves until ACME renews it.
         None => before.and_then(|(_, it)| it.issued.clone()),
     };
     let (id, is_acme) = (before.map_or(valid(id), |(it, _)| it.id), body.files.is_none());
@@ -92,6 +92,7 @@ pub(super) async fn set(mut call: Call, Body(body): Body<Labelled<v1::Certificat
         host: host.clone(),
         is_acme,
         issued,
+        is_interim: is_acme && before.is_some_and(|(_, it)| !it.is_acme || it.is_interim),
         challenge: None,
         failure: None,
     });

@@ -244,7 +244,7 @@ pub fn certificate(line: &Line<'_>) -> Certificate {
         not_after: Timestamp(1 << 40),
     });
     let (host, is_acme) = (line.setting("host").expect("host=…").into(), line.setting("acme").is_some());
-    Certificate { host, is_acme, issued, challenge: None, failure: None }
+    Certificate { host, is_acme, issued, is_interim: false, challenge: None, failure: None }
 }
 
 /// `domain=DOMAIN https=PORT root=ARCHIVE relay=URL`.

@@ -174,7 +174,7 @@ fn apps(
     networks: Option<Arc<TenantNetworks>>,
 ) -> Result<Option<Arc<Applications>>> {
     let Some(volumes) = volumes else { return Ok(None) };
-    let me = IdentityDirectory::open(&config.data_dir.join("identity"))?.load_or_create_key()?.id();
+    let me = IdentityDirectory::open(config.data_dir.join("identity"))?.load_or_create_key()?.id();
     Ok(Some(Arc::new(Applications::new(config, me, images.clone(), volumes, networks)?)))
 }
 

@@ -100,7 +100,7 @@ pub(super) async fn set(mut call: Call, Body(body): Body<Labelled<v1::Certificat
         Some((it, _)) => Command::ChangeResource(Box::new(ChangeResource { id, basis: it.generation, spec })),
         None => Command::CreateResource(Box::new(CreateResource { id, name, project, spec })),
     };
-    if !call.repeated().is_some_and(|answer| answer.is_ok()) {
+    if call.repeated().is_none_or(|answer| answer.is_err()) {
         call.commit(command).await?;
     }
     let key = ResourceKey { kind: Kind::Certificate, id };

@@ -167,7 +167,9 @@ impl Server {
 
     /// Pid of what holds the namespaces; none when the server is off.
     fn anchor(&self) -> Option<u32> {
+        // A killed anchor stays a zombie, without namespaces, if another `Server` of this process started it.
         run::read_process(&self.disks.join("anchor"))
+            .filter(|pid| fs::read_link(format!("/proc/{pid}/ns/mnt")).is_ok())
     }
 
     pub fn is_on(&self) -> bool {

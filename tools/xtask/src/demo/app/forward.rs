@@ -27,7 +27,7 @@ pub fn start(city: &City) -> Result<String> {
     let url = format!("http://{HOST}:{}/", listener.local_addr()?.port());
     // A copy: the next build replaces this program.
     let program = city.bin().join("xtask");
-    std::fs::copy(std::env::current_exe()?, &program).context("this program cannot be copied")?;
+    std::fs::copy("/proc/self/exe", &program).context("this program cannot be copied")?;
     let mut command = city.servers.outsider("browser", ADDRESS)?.command(&program.to_string_lossy());
     command.args(["forward", &format!("{router}:80")]).stdin(OwnedFd::from(listener)).process_group(0);
     command.stdout(Stdio::null()).stderr(Stdio::null()).spawn().context("the forwarder cannot be started")?;

@@ -135,6 +135,16 @@ fn differ(place: &str, then: &Value, now: &Value, found: &mut Vec<String>) {
                 differ(&format!("{place} {field}"), value, now, found);
             }
         }
+        // A project's quotas gain the kinds that the release did not have.
+        (Value::Array(then), Value::Array(now))
+            if place.ends_with(" resources") && now.len() > then.len() =>
+        {
+            let is_known = |it: &&Value| it["used"] != 0 || then.iter().any(|old| old["kind"] == it["kind"]);
+            let now: Vec<&Value> = now.iter().filter(is_known).collect();
+            found.extend(
+                (!then.iter().eq(now.iter().copied())).then(|| format!("{place}: {now:?}, and was {then:?}")),
+            );
+        }
         (Value::Array(then), Value::Array(now)) if then.iter().chain(now).all(|it| key(it).is_some()) => {
             for it in then {
                 let name = key(it).expect("all have one");
@@ -211,7 +221,8 @@ async fn a_city_that_was_off_for_ten_years_goes_on() {
         let site = Site::new();
         let clock = Shifted::to(stored.last_event().plus_ms(10 * 365 * 24 * 3600 * 1000));
         let server = start(&site, &stored, clock).await;
-        assert_none(&stored, &stored.differences(&server.daemon, &["join-tokens"]).await);
+        // The level rises meanwhile, and with it what databases reserve on nodes.
+        assert_none(&stored, &stored.differences(&server.daemon, &["join-tokens", "nodes"]).await);
         let made = propose(&*cluster(&server), RequestId(Uuid::new_v4()), department(7)).await;
         made.result.expect("it takes changes");
         // The other server has been down for too long to hold the level back. A city of release 0.1 skips no level.

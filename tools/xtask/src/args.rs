@@ -26,6 +26,12 @@ pub enum Task {
         #[arg(required = true, trailing_var_arg = true, allow_hyphen_values = true)]
         command: Vec<String>,
     },
+    /// Cut the power of a server of the kept city, or switch it on again
+    Power {
+        /// n1, n2 or n3
+        server: String,
+        state: Power,
+    },
     /// Started by `demo --keep`
     #[command(hide = true)]
     Forward { to: std::net::SocketAddr },
@@ -105,6 +111,14 @@ pub struct Demo {
     pub json: bool,
 }
 
+#[derive(Debug, Clone, Copy, PartialEq, Eq, ValueEnum)]
+pub enum Power {
+    /// Kill every process on the server; its disks stay
+    Off,
+    /// Start the server's daemons and scpd
+    On,
+}
+
 /// A part of the demo.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq, ValueEnum)]
 pub enum Part {
@@ -113,6 +127,8 @@ pub enum Part {
     Tour,
     /// VMs, networks, volumes and databases
     All,
+    /// Only an empty city of three servers, for use with --keep
+    City,
     /// Releases of an application under load, and the loss of its server
     App,
     Network,

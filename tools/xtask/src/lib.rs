@@ -48,6 +48,7 @@ fn run(task: Task) -> Result<()> {
         Task::Demo { end: false, options } => demo::demo(options),
         Task::Demo { end: true, .. } => demo::end(),
         Task::On { server, command } => demo::on(&server, &command),
+        Task::Power { server, state } => demo::power(&server, state),
         Task::Forward { to } => demo::app::forward::run(to),
         Task::Test { steps } => test::test(&steps),
         Task::Verify => verify::verify(),

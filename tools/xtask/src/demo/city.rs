@@ -46,9 +46,11 @@ impl City {
         Ok(city)
     }
 
-    /// The one that `demo --keep` left running.
+    /// The city that `demo --keep` left running. If there are several, `SCP_RUN` selects one by its run id.
     pub fn kept() -> Result<Self> {
-        let kept = Run::all()?.into_iter().find(Run::is_kept);
+        let selected = std::env::var("SCP_RUN").ok();
+        let is_selected = |run: &Run| selected.as_ref().is_none_or(|id| *id == run.id);
+        let kept = Run::all()?.into_iter().find(|run| run.is_kept() && is_selected(run));
         let run = kept.context("no city was kept. Make one with: cargo xtask demo --keep")?;
         Ok(Self { servers: Servers::open(run)?, pids: BTreeMap::new() })
     }

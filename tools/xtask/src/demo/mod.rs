@@ -67,6 +67,7 @@ pub fn demo(options: args::Demo) -> Result<()> {
     let mut city = City::build(&binaries, &guest, &Options::default())?;
     let told = match options.part {
         args::Part::All | args::Part::Cities => play(&mut city, &mut timeline, &mut measures),
+        args::Part::City => found(&mut city, &mut timeline, &mut measures),
         args::Part::Tour => tour(&mut city, &mut timeline, &mut measures),
         args::Part::App => app::alone(&mut city, &mut timeline, &mut measures),
         args::Part::Network => network::alone(&mut city, &mut timeline, &mut measures),
@@ -330,7 +331,8 @@ fn keep(city: City) -> Result<()> {
          cargo xtask on n1 scpctl status\n  \
          cargo xtask on n2 scpctl vm list\n  \
          cargo xtask on n3 scpctl vm console web     (root, no password; Ctrl-] leaves it)\n  \
-         cargo xtask on n1 bash                      (a shell on the server, in {})\n\n\
+         cargo xtask on n1 bash                      (a shell on the server, in {})\n  \
+         cargo xtask power n2 off                    (a power cut; `on` starts the server again)\n\n\
          End it with:\n\n  cargo xtask demo --end\n",
         run.id,
         share.display()
@@ -343,6 +345,15 @@ pub fn end() -> Result<()> {
     City::kept()?.servers.end()?;
     progress!("the city is gone");
     Ok(())
+}
+
+/// Switches a server of the kept city off or on.
+pub fn power(server: &str, state: args::Power) -> Result<()> {
+    let mut city = City::kept()?;
+    match state {
+        args::Power::Off => city.servers.get(server)?.kill_everything().map(drop),
+        args::Power::On => city.start(server),
+    }
 }
 
 /// Runs a command on a server of the kept city, with our terminal.

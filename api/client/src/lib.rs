@@ -1,5 +1,5 @@
-//! What a program needs to use a city's API: the types of v1, the problems that it answers with, a typed client, and what
-//! makes one thing of what people write in many ways. The server is in `api/`, and is not compiled with a client.
+//! Client library for a city's API: the v1 types, the error responses (problems), a typed client, and input normalisation.
+//! The server is in `api/` and is not compiled into a client.
 
 pub mod client;
 pub mod input;

@@ -1,5 +1,5 @@
-//! What root on a server asks its own node over the unix socket: begin a city, join one, leave it.
-//! The same socket also serves `/v1`, as the city's administrator.
+//! The local API, which root calls over the node's unix socket to create, join or leave a city.
+//! The same socket also serves `/v1`, with the rights of the city's administrator.
 //!
 //! ```text
 //! GET  /local/status   LocalStatus
@@ -8,7 +8,7 @@
 //! POST /local/begin-again  LocalBeginAgain in the first line, then a backup -> LocalBegunAgain
 //! POST /local/join     LocalJoin  -> LocalJoined
 //! POST /local/leave    {}         -> {}
-//! GET  /local/recovery LocalRecovery: what is left of a city that cannot agree
+//! GET  /local/recovery LocalRecovery: what remains of a city without a quorum
 //! POST /local/recover  {}         -> LocalRecovered
 //! POST /local/locate   LocalLocate -> {}
 //! ```

@@ -1,13 +1,13 @@
-//! Texts that a node of a city has signed, and that anybody can check without the city.
+//! Documents signed by a node of a city, which anyone can verify offline.
 //!
 //! ```text
-//! first line          which form this is
-//! JSON                what is said, in lines that people can read
-//! CERTIFICATE         of the node, signed by the city's authority
+//! first line          identifies the format
+//! JSON                the content, in human-readable lines
+//! CERTIFICATE         the node's, signed by the city's CA
 //! signature: BASE64   ed25519, by the node's key, over every byte before this line
 //! ```
-//! Whoever checks one has the authority's certificate from elsewhere. The node's certificate has to have been valid when the
-//! text was made, since it is good for a week only.
+//! The verifier obtains the CA certificate separately. The node's certificate lasts only a week, so it must have been valid
+//! when the document was created.
 
 use ed25519_dalek::{Signature, VerifyingKey, pkcs8::DecodePublicKey};
 use rustls::{

@@ -1,8 +1,8 @@
-//! Changes of many callers, on their way together.
+//! Automatic batching of concurrent write requests.
 //!
-//! A person's changes, and a small program's, go each on its own. Once [`ALONE_MAX`] of them are in progress, all that
-//! are asked for gather, and travel as one request (`POST /v1/batch`), whose answer tells of each as soon as it is
-//! known. Whoever was not told, for whatever reason, asks again alone, with the same idempotency key.
+//! Under light load, each change is sent separately. Once [`ALONE_MAX`] changes are in flight, further changes are queued and
+//! sent as one request (`POST /v1/batch`), whose response streams each result as soon as it is known. A caller that gets no
+//! result, for any reason, retries its change separately with the same idempotency key.
 
 use std::{
     sync::{Mutex, MutexGuard},

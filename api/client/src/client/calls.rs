@@ -1,5 +1,5 @@
-//! One method a route. `vm`, `node`, … are ids or names; `project` says in which project a name is
-//! looked up and is needed only where several have it.
+//! Client methods, one per API route. `vm`, `node`, … are ids or names; `project` selects the project in which a name is
+//! looked up, and is needed only if several projects have that name.
 
 use std::time::Duration;
 

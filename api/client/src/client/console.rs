@@ -1,4 +1,4 @@
-//! The serial console and connections to a VM's ports: bytes both ways over a WebSocket.
+//! WebSocket client for the serial console and for connections to a VM's ports: a bidirectional byte stream.
 
 use std::pin::Pin;
 

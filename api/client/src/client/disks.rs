@@ -1,4 +1,4 @@
-//! Disks of servers that hold volumes.
+//! Client methods for the server disks that store volumes.
 
 use reqwest::Method;
 

@@ -1,4 +1,4 @@
-//! What only a server's own socket serves.
+//! Client methods for the routes that only a server's local socket serves.
 
 use std::time::Duration;
 

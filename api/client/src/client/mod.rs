@@ -1,16 +1,15 @@
-//! The typed client: one method a route.
+//! The typed API client: one method per route.
 //!
 //! # Guarantees
-//! - Any node will do: the addresses are tried in turn, the one that answered last first.
-//! - Every write carries an idempotency key and, where it creates, an id, both made once a call. A lost
-//!   connection or a 503 is therefore repeated (with backoff, until the deadline) without doing anything
-//!   twice.
-//! - Only the city's own certificate authority is trusted. Which node answers does not matter, so its
-//!   certificate is not bound to an address and a node may be re-addressed; see [`tls`].
+//! - Any node can serve a request. The client tries the addresses in turn, starting with the last one that responded.
+//! - Every write carries an idempotency key and, if it creates an object, an id; both are generated once per call. The client
+//!   therefore retries after a lost connection or a 503 (with backoff, until the deadline) without applying a change twice.
+//! - The client trusts only the city's certificate authority (CA). It does not matter which node responds, so a certificate is
+//!   not bound to an address and a node's address can change; see [`tls`].
 //!
 //! # Errors
-//! [`ClientError::Problem`] is the server's own account, with its remedy. [`ClientError::Unreachable`]:
-//! nobody was asked. [`ClientError::Lost`]: asked, and the answer is not known.
+//! [`ClientError::Problem`] is the server's error response, with its remedy. [`ClientError::Unreachable`] means that no node
+//! received the request. [`ClientError::Lost`] means that the request was sent and its outcome is unknown.
 
 mod apps;
 mod batcher;

@@ -1,4 +1,4 @@
-//! Where data is, and what its owners say of it.
+//! Client methods for data residency: data locations and data rules.
 
 use reqwest::Method;
 

@@ -1,9 +1,9 @@
-//! Sending one call: which node, how often, until when.
+//! Sends one request: node selection, retries and the deadline.
 //!
 //! ```text
-//! address ─refused─▶ next address, at once; after a whole round: backoff
-//!         ─lost, 502, 503, 504─▶ backoff, next address      (the key makes the repeat safe)
-//!         ─any other answer─▶ done
+//! address ─refused─▶ next address, immediately; after a full round: backoff
+//!         ─lost, 502, 503, 504─▶ backoff, next address      (the idempotency key makes the retry safe)
+//!         ─any other response─▶ done
 //! ```
 
 use std::{sync::atomic::Ordering, time::Duration};

@@ -1,8 +1,8 @@
-//! TLS towards the nodes of one city.
+//! TLS configuration for connections to the nodes of one city.
 //!
-//! The only root is the city's own authority, which signs nodes and nobody else. Any node may answer any
-//! request, so it does not matter which one answers: the chain, its dates and its purpose are verified,
-//! the name is not. That is what lets nodes be re-addressed, port-forwarded and reached by any name.
+//! The only trust root is the city's CA, which signs only node certificates. Any node may serve any request, so the client
+//! verifies the certificate's chain, validity period and purpose, but not the host name. Nodes can therefore change their
+//! address, be port-forwarded and be reached under any name.
 
 use std::sync::Arc;
 

@@ -1,4 +1,4 @@
-//! API tokens, with which programs ask, and join tokens, with which servers join.
+//! Client methods for API tokens (for API clients) and join tokens (for new servers).
 
 use reqwest::Method;
 

@@ -1,4 +1,4 @@
-//! Whole disks on their way up and down. They are streamed, never held in memory.
+//! Upload and download of disk images. The data is streamed, never held in memory.
 
 use std::{
     fs::Metadata,

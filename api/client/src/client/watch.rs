@@ -1,4 +1,4 @@
-//! Watching events: server-sent events that go on where they broke off.
+//! Event watch client: server-sent events (SSE) that resume after a disconnect.
 
 use std::{collections::VecDeque, time::Duration};
 

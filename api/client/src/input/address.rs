@@ -1,4 +1,4 @@
-//! Where a server is, as people write it: `10.0.0.1`, `n1.city.example:9000`, `2001:db8::1`, or a link to its console.
+//! Parses a server address: `10.0.0.1`, `n1.city.example:9000`, `2001:db8::1`, or the URL of the server's console.
 
 use super::text::plain;
 

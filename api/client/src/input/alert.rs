@@ -1,4 +1,4 @@
-//! Where warnings are to be sent, as people write it: `mailto:ops@town.example`, or the link of a hook.
+//! Parses an alert destination: `mailto:ops@town.example` or a webhook URL.
 
 use std::net::IpAddr;
 

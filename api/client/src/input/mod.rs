@@ -1,13 +1,13 @@
-//! What people and programs send, understood in one place: by `scpctl`, by the API and by `scpd`'s own files.
+//! Input parsing and normalisation, shared by `scpctl`, the API and the readers of `scpd`'s own files.
 //!
 //! ```text
-//! bytes of a file ──text::decode──▶ text ─┬─ text::plain ──▶ keys, addresses, sizes: one value, nothing invisible in it
-//!                                         └─ text::password ▶ one form of each letter, however it was typed
+//! bytes of a file ──text::decode──▶ text ─┬─ text::plain ──▶ keys, addresses, sizes: one value, no invisible characters
+//!                                         └─ text::password ▶ one normal form per letter, however it was typed
 //! ```
 //!
 //! # Guarantees
-//! - What has one meaning is taken, whichever program saved it. What has two is refused, with both.
-//! - Nothing here reads files or speaks to anybody: the same input gives the same answer everywhere.
+//! - Unambiguous input is accepted, whichever program saved it. Ambiguous input is rejected with both interpretations.
+//! - This module does no file or network I/O: the same input gives the same result everywhere.
 
 pub mod address;
 pub mod alert;

@@ -1,8 +1,8 @@
-//! A public key for SSH, in any of the forms in which people keep theirs.
+//! Parses an SSH public key in any of its common formats.
 //!
 //! ```text
-//! one line of a .pub file · the same wrapped by a window · PuTTY's "save public key" ──▶ `type base64 comment`
-//! private keys · lines of authorized_keys or known_hosts with more in them · PEM     ──▶ what it is, and what to do
+//! one line of a .pub file · the same, line-wrapped · PuTTY's "save public key"   ──▶ `type base64 comment`
+//! private keys · authorized_keys or known_hosts lines with extra fields · PEM    ──▶ error with the format and a remedy
 //! ```
 
 use data_encoding::BASE64;

@@ -1,8 +1,8 @@
-//! Bytes from outside become text here.
+//! Decodes and normalises external text.
 //!
-//! Editors of Windows begin a file with a byte order mark, or write it as UTF-16; some end lines with a carriage return.
-//! macOS types `é` as two characters where Linux types one. Web pages hand out spaces that are none, and characters that
-//! nobody sees.
+//! Windows editors start a file with a byte order mark, or write UTF-16; some end lines with a carriage return. macOS enters
+//! `é` as two characters where Linux enters one. Text copied from web pages contains non-standard spaces and invisible
+//! characters.
 
 use std::fmt::Write as _;
 

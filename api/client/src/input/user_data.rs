@@ -1,7 +1,7 @@
-//! User data for cloud-init: what Windows does to it is undone. What it says is not looked at.
+//! Normalises the encoding and line endings of cloud-init user data saved on Windows. The content is not validated.
 //!
-//! cloud-init tells by the first bytes what it has been given. With a byte order mark before them, or in UTF-16, it knows
-//! nothing and ignores everything; a script whose lines end with a carriage return is started and fails.
+//! cloud-init detects the format from the first bytes. With a byte order mark, or in UTF-16, cloud-init recognises no format and
+//! ignores the data. A script whose lines end with a carriage return starts and fails.
 
 use super::text;
 

@@ -1,8 +1,8 @@
-//! Every problem that the API tells: one table of codes.
+//! API errors (problems): the table of all error codes.
 //!
-//! A [`Problem`] on its way out travels in the response's extensions; the frame around all routes
-//! (`frame.rs` of the API) adds the request id and writes the body. So does it with errors that are not ours
-//! (axum's own), which makes `application/problem+json` true everywhere.
+//! A handler returns a [`Problem`] in the response's extensions. The middleware around all routes (`frame.rs` of the API) adds
+//! the request id and writes the body. The middleware also converts axum's own errors, so every error response is
+//! `application/problem+json`.
 
 mod rejection;
 

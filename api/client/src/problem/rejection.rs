@@ -1,5 +1,5 @@
-//! From a rejection of the state to the problem that people are told. Exhaustive: a new rejection does not compile until it
-//! is told what its remedy is.
+//! Converts a state machine rejection to an API problem. The match is exhaustive: a new rejection does not compile until it
+//! has a remedy.
 
 use scp_model::{Rejection, Subject, rejection::QuotaResource};
 

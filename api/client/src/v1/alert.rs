@@ -1,4 +1,4 @@
-//! Where warnings are sent.
+//! Alerts: the destinations of warnings.
 
 use serde::{Deserialize, Serialize};
 use utoipa::ToSchema;

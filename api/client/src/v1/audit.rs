@@ -1,4 +1,4 @@
-//! Who did what, and whether the record of it is whole.
+//! Audit log entries and integrity checks.
 
 use serde::{Deserialize, Serialize};
 use utoipa::{IntoParams, ToSchema};

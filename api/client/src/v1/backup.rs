@@ -1,4 +1,4 @@
-//! Backups of volumes, in a folder of a server.
+//! Volume backups, stored in a folder on a server.
 
 use serde::{Deserialize, Serialize};
 use utoipa::ToSchema;

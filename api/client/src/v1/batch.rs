@@ -1,4 +1,4 @@
-//! Many changes in one request.
+//! Batch requests: many changes in one request.
 
 use serde::{Deserialize, Serialize};
 use serde_json::value::RawValue;

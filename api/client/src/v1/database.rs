@@ -1,4 +1,4 @@
-//! Databases. Their routes are those of all resources.
+//! Databases. They use the generic resource routes.
 
 use std::collections::BTreeMap;
 

@@ -1,4 +1,4 @@
-//! Disks of servers, and what of volumes is on them.
+//! Server disks and the volume replicas on them.
 
 use serde::{Deserialize, Serialize};
 use utoipa::ToSchema;

@@ -1,4 +1,4 @@
-//! Events: what happened.
+//! Events and event queries.
 
 use serde::{Deserialize, Serialize};
 use utoipa::{IntoParams, ToSchema};

@@ -1,4 +1,4 @@
-//! Flavors: named sizes.
+//! Flavors: named VM sizes.
 
 use std::collections::BTreeMap;
 

@@ -1,11 +1,10 @@
-//! The native API, version 1: what goes over the wire. One file a resource.
+//! Wire types of the v1 API, one file per resource.
 //!
-//! - Ids are texts: UUIDs, and 16 hex digits for nodes. Wherever a resource is referred to, its id or its
-//!   name will do; a project's name may be qualified as `department/name`.
-//! - Times are RFC 3339 in UTC with milliseconds. Units stand in the field's name.
-//! - Requests with unknown fields are refused; answers may gain fields, so clients ignore what they do
-//!   not know.
-//! - Creations carry an optional `id`, made by the client: a repeated request is then the same request.
+//! - Ids are strings: UUIDs, or 16 hex digits for nodes. A reference to a resource accepts its id or its name; a project's
+//!   name may be qualified as `department/name`.
+//! - Times are RFC 3339 in UTC with milliseconds. A field's name includes its unit.
+//! - The server rejects requests with unknown fields. Responses may gain fields, so clients ignore unknown ones.
+//! - A create request has an optional client-generated `id`, which makes a retry idempotent.
 
 pub mod alert;
 pub mod app;

@@ -1,4 +1,4 @@
-//! Nodes and the tokens they join with.
+//! Nodes and join tokens.
 
 use std::collections::BTreeMap;
 

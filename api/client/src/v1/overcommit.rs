@@ -1,4 +1,4 @@
-//! How much more than it has the city promises to VMs.
+//! Overcommit ratios: how far VM allocations may exceed capacity.
 
 use serde::{Deserialize, Serialize};
 use utoipa::ToSchema;

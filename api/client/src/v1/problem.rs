@@ -1,4 +1,4 @@
-//! What is told when something cannot be: RFC 9457 problem details.
+//! Error responses: RFC 9457 problem details.
 
 use serde::{Deserialize, Serialize};
 use utoipa::ToSchema;

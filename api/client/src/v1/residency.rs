@@ -1,4 +1,4 @@
-//! Where data may be, and where it is.
+//! Data residency: permitted and actual data locations.
 
 use serde::{Deserialize, Serialize};
 use utoipa::{IntoParams, ToSchema};

@@ -1,4 +1,4 @@
-//! Networks and what belongs to them. All kinds have the same routes: `/v1/PATH` and `/v1/PATH/{id or name}`.
+//! Generic resources, such as networks. All kinds have the same routes: `/v1/PATH` and `/v1/PATH/{id or name}`.
 
 use std::collections::BTreeMap;
 

@@ -1,4 +1,4 @@
-//! The city in one answer.
+//! The city's status summary.
 
 use serde::{Deserialize, Serialize};
 use utoipa::ToSchema;

@@ -1,4 +1,4 @@
-//! Access tokens, which a login gives, and API tokens, which programs keep.
+//! Access tokens, issued at login, and API tokens, stored by API clients.
 
 use std::collections::BTreeMap;
 

@@ -1,4 +1,4 @@
-//! Whether something would be let through, and why.
+//! Network trace: whether traffic would be allowed, and why.
 
 use serde::{Deserialize, Serialize};
 use utoipa::{IntoParams, ToSchema};

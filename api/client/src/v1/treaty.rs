@@ -1,4 +1,4 @@
-//! Treaties with other cities, and questions to them.
+//! Federation: treaties with other cities, and queries to them.
 
 use serde::{Deserialize, Serialize};
 use utoipa::ToSchema;

@@ -1,4 +1,4 @@
-//! The audit log, as a node keeps it: what was applied, and whether it is still that.
+//! Types for searching a node's audit log of applied commands and checking its integrity.
 
 use std::{fmt, sync::Arc};
 

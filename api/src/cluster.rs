@@ -1,4 +1,4 @@
-//! The API's door into a node. Production: the node's handle; simulation: a workload's target.
+//! The API's interface to a node: the node's handle in production, a workload's target in simulation.
 
 use std::{
     collections::{BTreeMap, BTreeSet},

@@ -1,4 +1,4 @@
-//! Folders with backups of volumes, as the API asks for them.
+//! Types through which the API accesses volume backup folders.
 
 use scp_model::{
     Digest, Name, ProjectId, ResourceId, Since, Timestamp, VmId, vm_snapshot::SnapshotConsistency,

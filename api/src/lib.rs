@@ -1,5 +1,5 @@
-//! The server of the v1 API over HTTPS, with its OpenAPI description, and the native lane for programs that ask a lot.
-//! It checks requests and makes commands of them; what a command does is decided in `control/state/`.
+//! The HTTPS server of the v1 API, its OpenAPI description, and the binary API for clients with high request rates.
+//! The server validates requests and converts them to commands; `control/state/` decides the effect of a command.
 
 pub mod audit;
 pub mod cluster;

@@ -1,15 +1,15 @@
-//! A program's side of a whole city: streams to several of its nodes, as one.
+//! Binary API client for a whole city: combines streams to several nodes.
 //!
-//! Each answer says who leads. Writes go to the node that leads, if there is a stream to it: they are spared the way
-//! from one node to another, and those of all callers travel together. Reads go to all nodes in turn. Any node
-//! answers anything, so a wrong idea of who leads costs one more hop and nothing else.
+//! Each response names the leader. Writes go to the leader if there is a stream to it, which saves a forwarding hop and batches
+//! the writes of all callers. Reads go to all nodes round-robin. Any node serves any request, so outdated leader information
+//! costs only one extra hop.
 //!
-//! When a stream ends, what was asked on it is repeated on another with the same request id: a write that was
-//! carried out is answered by its first answer.
+//! When a stream ends, the client retries its pending requests on another stream with the same request ids. A write that was
+//! already executed returns its original response.
 //!
 //! # Caveats
-//! A node that falls silent holds what it was asked until its connection is given up: whoever cannot wait asks again with
-//! the same request id.
+//! Requests to an unresponsive node stay pending until its connection is dropped. A caller that cannot wait retries with the
+//! same request id.
 
 use std::{
     collections::BTreeMap,

@@ -1,8 +1,8 @@
-//! A program's side: callers ask one at a time, their asks travel together.
+//! Binary API client for one stream: batches the individual requests of its callers.
 //!
-//! While a batch is in progress, what is asked meanwhile gathers and becomes the next one, which does not wait for
-//! the answer once it has [`COMPANY`] and half as many as are in progress. So batches are as large as the load, and a
-//! lone caller never waits.
+//! While a batch is in flight, new requests accumulate in the next batch. That batch is sent without waiting for the response
+//! once it has [`COMPANY`] requests and half as many as are in flight. Batch size thus follows the load, and a single caller
+//! never waits.
 
 use std::{collections::BTreeMap, future::Future, sync::Arc};
 

@@ -1,33 +1,33 @@
-//! The native lane: requests of many callers over one byte stream, many in a frame.
+//! The binary API: multiplexes the requests of many callers over one byte stream, many per frame.
 //!
 //! ```text
-//!   program                                                 any node
-//!     Hello{token, Ask}                                 ▶   the signature is checked, once
-//!                                                       ◀   Welcome, or why not; then it ends
-//!     Batch{number, asks}                               ▶   the token again, then each ask's permission
+//!   client                                                  any node
+//!     Hello{token, Ask}                                 ▶   verifies the signature, once
+//!                                                       ◀   Welcome, or an error that ends the stream
+//!     Batch{number, asks}                               ▶   rechecks the token, then authorises each request
 //!                                                           writes: one proposal each, proposed together
 //!                                                           reads: one confirmation for all of them
-//!                                                       ◀   Answers{number, one for each ask, in order}
+//!                                                       ◀   Answers{number, one per request, in order}
 //! ```
-//! It is for programs that ask a lot: HTTP costs more than what it carries when that is a name and a key.
-//! The asks are those of HTTP's routes, permitted by the same table, and become the same commands. What is
-//! not here yet is asked over HTTP. The stream is anything that is authenticated and encrypted on the
-//! city's side (`scp-mesh`'s client connection); who the asker is, is proven by the token alone. A stream is
-//! either for asking or for [watching](watch): who reads events slowly shall not wait for answers.
+//! The binary API is for high request rates: HTTP's overhead exceeds a payload as small as a name and a key. Requests match
+//! the HTTP routes, are authorised by the same table, and become the same commands. Operations not yet available here use HTTP.
+//! The stream is any encrypted transport that authenticates the city (`scp-mesh`'s client connection); only the token
+//! authenticates the caller. A stream carries either requests or [watches](watch), so that slow event reading does not delay
+//! responses.
 //!
 //! # Guarantees
-//! - An answer to a write says that it is synced on a majority and applied here; repeating a write with the
-//!   same request id repeats its answer and nothing else.
+//! - A response to a write means that the write is synced on a majority and applied on this node. A retry with the same
+//!   request id returns the same response and has no other effect.
 //! - A read reflects every write acknowledged before it was sent.
-//! - Any node answers; an answer says who leads, and [`NativeCity`] goes there with writes.
+//! - Any node serves requests. A response names the leader, and [`NativeCity`] sends writes there.
 //! - A stream whose token expires or is revoked is closed within three seconds.
-//! - A stream has at most [`BATCHES_MAX`] batches in progress, each of at most [`ASKS_MAX`] asks: who sends
-//!   more is not read from.
+//! - A stream has at most [`BATCHES_MAX`] batches in flight, each of at most [`ASKS_MAX`] requests. The node stops reading
+//!   from a client that sends more.
 //!
 //! # Caveats
-//! - Asks of one batch are in progress together: one does not see another.
-//! - A write is permitted by what this node knows, if it knew itself up to date within
-//!   [`session::FRESH_MS_MAX`]: a role or token that is taken away counts after that time at the latest.
+//! - The requests of one batch run concurrently and do not see each other's effects.
+//! - A write is authorised against this node's local state if that state was confirmed current within
+//!   [`session::FRESH_MS_MAX`]. Revoking a role or token therefore takes effect after that time at the latest.
 
 #![allow(clippy::result_large_err, reason = "a problem is the rare path, and becomes an answer at once")]
 

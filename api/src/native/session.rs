@@ -1,4 +1,4 @@
-//! The node's side of one stream.
+//! Server side of one binary API stream.
 
 use std::sync::Arc;
 

@@ -1,12 +1,12 @@
-//! Who may read which entries of the audit log.
+//! Access control for audit log entries.
 //!
-//! | what it concerns | who |
+//! | subject of the entry | visible to |
 //! |---|---|
-//! | a project and what is in it | its members, auditors, administrators |
+//! | a project and its resources | its members, auditors, administrators |
 //! | a user | the user, auditors, administrators |
-//! | an API token | who made or used it, auditors, administrators |
+//! | an API token | the user who created or used it, auditors, administrators |
 //! | servers, join tokens, flavors, external networks | operators, auditors, administrators |
-//! | anything else of the city | auditors, administrators |
+//! | anything else in the city | auditors, administrators |
 
 use scp_model::{Actor, Kind, ResourceKey, Subject, UserId};
 

@@ -1,22 +1,22 @@
-//! Who may do what: the one place.
+//! Authorisation: the single place that maps roles to permissions.
 //!
-//! | who | may |
+//! | role | permissions |
 //! |---|---|
-//! | admin | everything; treaties and approving new servers are theirs alone |
-//! | operator | nodes, join tokens, flavors, external networks; images (all to see, public ones to make and delete); projects, quotas and totals to see; why a VM is not placed |
-//! | auditor | users, projects, nodes, all events, the audit log, and where data is, to see |
-//! | manager of a project | what a member may, grant roles in it, and say how sensitive its data is |
+//! | admin | everything; only admins manage treaties and approve new servers |
+//! | operator | nodes, join tokens, flavors, external networks; images (read all, create and delete public ones); read projects, quotas, totals and why a VM is not placed |
+//! | auditor | read users, projects, nodes, all events, the audit log and data locations |
+//! | manager of a project | a member's permissions; grant roles in the project and classify its data |
 //! | member | VMs, images, keypairs and networks of the project; consoles |
-//! | reader | see them, but no consoles: they show what a guest writes |
+//! | reader | read the same resources, but not consoles, which show a guest's output |
 //! | anyone with a token | status, flavors, departments, external networks, public images, their own account |
 //!
-//! An operator sees no VMs, not even their names: tenants' names tell what tenants do. What is needed to
-//! run machines is told without them: counts on nodes and in the status, and the explanation of a VM
-//! whose id somebody reports, in which other VMs are not named.
+//! An operator sees no VMs, not even their names, because names reveal what tenants do. Operators get what they need without
+//! names: counts per node and in the status, and the placement explanation of a VM whose id somebody reports, which names no
+//! other VMs.
 //!
-//! A program with an API token may what its owner may at that moment, within the limits of the token.
+//! An API token has its owner's current permissions, restricted by the token's limits.
 //!
-//! What somebody may not see does not exist for them: 404. What they see and may not do: 403.
+//! An object that the caller may not see returns 404. A forbidden action on a visible object returns 403.
 
 use std::collections::{BTreeMap, BTreeSet};
 

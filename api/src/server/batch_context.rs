@@ -1,4 +1,4 @@
-//! What the changes of one request share: who asks, what they see, and their way to the leader.
+//! Context shared by the changes of a batch: the caller, the state snapshot, and proposals to the leader.
 
 use std::sync::Arc;
 

@@ -1,4 +1,4 @@
-//! Reading bodies and queries: every fault becomes a problem that names the field.
+//! Parses request bodies and query strings. Every error becomes a problem that names the field.
 
 use std::time::Duration;
 

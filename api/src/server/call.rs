@@ -1,4 +1,4 @@
-//! One authenticated request: who asks, what they see, and how their change is committed.
+//! One authenticated request: the caller's identity, the state that it reads, and committing its change.
 
 use std::{
     net::{IpAddr, SocketAddr},

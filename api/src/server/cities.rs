@@ -1,11 +1,11 @@
-//! Questions between cities that have a treaty.
+//! Federation: queries between cities that have a treaty.
 //!
 //! ```text
-//! person ─▶ own node: who is it? is there a treaty? ──link──▶ the other city's node: is the treaty in force there, too?
-//!                                                             is this asked under it? ─▶ the same routes as for its own people
+//! user ─▶ home node: authenticate, find treaty ──link──▶ other city's node: is the treaty in force here too?
+//!                                                        does it allow the query? ─▶ the same routes as for local users
 //! ```
-//! A visitor has at most the rights of the roles that they have in their own city, only reads, and sees projects only where the
-//! treaty names them.
+//! A visitor has at most the rights of their roles in their home city, has read-only access, and sees only the projects that
+//! the treaty names.
 
 use std::{
     collections::{BTreeMap, BTreeSet},

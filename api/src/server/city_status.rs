@@ -1,4 +1,4 @@
-//! How the city is, as one node sees it: what `GET /v1/status` answers, and what those are told of who are to be warned.
+//! The city's status as one node sees it: the response to `GET /v1/status`, and the source of alerts.
 
 use std::collections::BTreeSet;
 

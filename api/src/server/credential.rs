@@ -1,10 +1,10 @@
-//! What a request brings to say who asks: an access token, which a login gave, or an API token.
+//! Request credentials: an access token, issued at login, or an API token.
 //!
 //! ```text
 //! API token = "scp_" hex(its id 16 | secret 20)                 always 76 characters
 //! ```
-//! An access token is signed and says everything itself (see [`token`](super::token)). An API token is a secret, of which the
-//! city's state has the hash: so it can be revoked alone, and be limited. Its owner's rights are read again at each request.
+//! An access token is signed and self-contained (see [`token`](super::token)). An API token is a secret whose hash is in the
+//! city's state, so it can be revoked individually and be limited. Its owner's rights are read again for each request.
 
 use data_encoding::HEXLOWER;
 use scp_model::{

@@ -1,4 +1,4 @@
-//! From the cluster's errors to problems. Exhaustive, as for rejections: see `scp_client::problem`.
+//! Converts cluster errors to API problems. The match is exhaustive, as for rejections: see `scp_client::problem`.
 
 use scp_state::Hold;
 

@@ -1,8 +1,8 @@
-//! What watchers are told, written once for all of them.
+//! Cache of serialised events, shared by all watchers.
 //!
-//! One event is told to thousands; putting it into words and JSON takes some ten times as long as copying
-//! them. So its frame is kept while watchers that follow closely still want it. Who is far behind has it
-//! rewritten.
+//! An event goes to thousands of watchers, and formatting it as text and JSON takes about ten times as long as copying the
+//! result. The cache therefore retains an event's frame while up-to-date watchers need it. For a watcher that is far behind,
+//! the event is serialised again.
 
 use std::{
     collections::BTreeMap,

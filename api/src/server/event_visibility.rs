@@ -1,4 +1,4 @@
-//! Who sees which events: the same for lists, for HTTP's watch and for the native one.
+//! Access control for events, shared by lists, the HTTP watch and the binary API's watch.
 
 use scp_model::{Event, Kind, ResourceKey, Subject};
 use scp_state::State;

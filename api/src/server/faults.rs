@@ -1,7 +1,7 @@
-//! All that is wrong with a body, at once and in plain words.
+//! Reports all errors in a request body together, in plain language.
 //!
-//! serde stops at the first fault. So the fault is fixed, with a value of a kind that is taken in its place, and the body
-//! read again, until nothing is wrong any more or nothing helps.
+//! serde stops at the first error. This module therefore substitutes a value of an accepted type and parses the body again,
+//! until no error remains or no substitution helps.
 
 use serde::de::DeserializeOwned;
 use serde_json::{Value, json};

@@ -1,4 +1,4 @@
-//! Around every route: request ids, bounds, time limits, metrics, and one shape for all errors.
+//! Middleware for every route: request ids, size limits, timeouts, metrics, and a uniform error format.
 
 use std::panic::AssertUnwindSafe;
 

@@ -1,13 +1,13 @@
-//! What tells requests apart: the client's key, who asks, the route and the body.
+//! Idempotency: identifies a request by the client's key, the caller, the route and the body.
 //!
 //! ```text
 //! RequestId:  6 bytes     6 bytes                 4 bytes
-//!             time of     hash of key, user,      of the body, hidden by the key
+//!             time of     hash of key, user,      body checksum, hashed with the key
 //!             the key     method and path
 //! ```
-//! The same key with another body gives a neighbour in the state's table of requests. So it is found there, and refused:
-//! were it taken for a repeat, the second change would be answered with the first, and never made. Of two that come at the
-//! same time the state carries out the first.
+//! The same key with a different body gives an adjacent id in the state's request table, so the reuse is detected and rejected.
+//! If it were treated as a retry, the second change would get the first one's response and never be applied. Of two such
+//! concurrent requests, the state executes the first.
 
 use std::sync::{
     Arc,

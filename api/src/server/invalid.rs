@@ -1,4 +1,4 @@
-//! Collects everything that is not valid, so that it is told at once.
+//! Collects all validation errors of a request, to report them together.
 
 use std::{fmt::Display, ops::RangeInclusive, str::FromStr};
 

@@ -1,4 +1,4 @@
-//! Labels in requests: beside the fields of every kind, and alone.
+//! Parses labels in requests, either beside the fields of any kind or on their own.
 
 use std::{collections::BTreeMap, fmt, marker::PhantomData};
 

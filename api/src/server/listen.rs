@@ -1,8 +1,7 @@
-//! Accept loops: HTTPS for the network, a unix socket for root. Each connection is a task; how many
-//! there are, how long a handshake and a header may take, and how large a header may be is bounded.
+//! Accept loops: HTTPS for the network, a unix socket for root. Each connection is a task. The number of connections, the time
+//! for a handshake and for headers, and the header size are limited.
 //!
-//! When `stop` resolves, no connection is taken any more and those that are open finish the request that
-//! they are at.
+//! When `stop` resolves, the loops accept no more connections, and open connections finish their current request.
 
 use std::{convert::Infallible, io, net::SocketAddr, sync::Arc, time::Duration};
 

@@ -1,8 +1,8 @@
-//! Looks at what others keep to themselves are written down before they are allowed.
+//! Audited access: records access to private data in the audit log before allowing it.
 //!
-//! Where the city has no quorum, nothing can be written. Then a look is allowed all the same, since that is when people have to
-//! see what is wrong, and the log of `scpd` tells of it. Between cities there is no such need: what is not written down is
-//! neither asked nor answered.
+//! Without a quorum, no entry can be written. Access is then still allowed, because people need to diagnose the failure, and
+//! `scpd` logs it instead. Queries between cities have no such exception: a query that is not recorded is neither sent nor
+//! answered.
 
 use std::time::Duration;
 

@@ -1,4 +1,4 @@
-//! What the API counts of itself, in Prometheus' words.
+//! Prometheus metrics of the API server.
 
 use std::time::Duration;
 

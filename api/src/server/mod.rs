@@ -1,21 +1,21 @@
-//! The server: routes under `/v1`, `/metrics`, `/healthz`, `/errors/{code}`.
+//! The HTTP server: routes under `/v1`, `/metrics`, `/healthz`, `/errors/{code}`.
 //!
 //! ```text
-//! frame      request id, limits, timeout, metrics, problem+json for whatever goes wrong   frame.rs
-//!   call     who asks (token or local socket), which state they see, idempotency          call.rs
-//!     route  validates everything at once, authorises, fills in ids, times, hashes        routes/
+//! frame      request id, limits, timeout, metrics, problem+json for every error           frame.rs
+//!   call     caller (token or local socket), state snapshot, idempotency                  call.rs
+//!     route  validates all fields together, authorises, fills in ids, times, hashes       routes/
 //!       └──▶ Cluster::propose ─▶ wait until applied here ─▶ view of the result            view/
 //! ```
 //!
 //! # Guarantees
-//! - It decides nothing: whether a command holds is said by `state::apply`, once, on every node.
-//! - An answer to a write is read from a state that has it.
-//! - Every error is `application/problem+json`, whoever made it.
+//! - The server decides nothing: `state::apply` accepts or rejects a command, once, on every node.
+//! - The response to a write is read from a state that includes the write.
+//! - Every error is `application/problem+json`, whatever its source.
 //! - Every queue and every body is bounded ([`Options`]).
 //!
 //! # Caveats
-//! - Rules are checked against the state that the request sees; a role taken away while a request is under
-//!   way may still be used by it. Streams and transfers are checked again every second (`revocation.rs`).
+//! - Permissions are checked against the state that the request sees, so a request in progress may still use a role that was
+//!   just revoked. Streams and transfers are rechecked every second (`revocation.rs`).
 
 #![allow(clippy::result_large_err, reason = "a problem is the rare path, and becomes an answer at once")]
 

@@ -1,4 +1,4 @@
-//! Names of new things: free also where only the case of letters differs, and if not, taken by what.
+//! Checks that a new name is unique regardless of case, and reports the conflicting name otherwise.
 
 use scp_model::{Command, Name, ProjectId, Rejection, Subject};
 use scp_state::{NameScope, State};

@@ -1,4 +1,4 @@
-//! The OpenAPI 3.1 document, from the same annotations that make the routes.
+//! The OpenAPI 3.1 document, generated from the annotations that define the routes.
 
 use std::{collections::BTreeSet, sync::Arc};
 

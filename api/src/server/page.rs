@@ -1,4 +1,4 @@
-//! Lists: filters, limits, and page tokens that say after which id to go on.
+//! Pagination of lists: filters, limits, and page tokens that hold the id to continue after.
 
 use std::{fmt::Display, ops::Bound, str::FromStr, sync::Arc};
 

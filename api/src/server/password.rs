@@ -1,4 +1,4 @@
-//! Passwords: Argon2id, off the async threads, a few at a time.
+//! Password hashing with Argon2id, off the async threads and with limited concurrency.
 
 use std::sync::Arc;
 

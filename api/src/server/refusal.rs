@@ -1,5 +1,5 @@
-//! What the state refuses, in the words of whoever asked: names in place of ids, and a remedy that works when it is pasted.
-//! It names nothing that the asker may not see.
+//! Formats state machine rejections for the caller: names instead of ids, and a remedy that works when pasted.
+//! The message names nothing that the caller may not see.
 
 use scp_model::{
     ImageId, Kind, Name, ProjectId, Rejection, ResourceKey, Subject, vm::VmPhase, volume::Volume,

@@ -1,6 +1,6 @@
-//! From an id or a name to the thing: only among what the asker may see.
+//! Resolves an id or a name to an object, among those visible to the caller.
 //!
-//! A text that is the id of something is taken for it first; names that look like ids are not given.
+//! A string is matched as an id first. Names that look like ids cannot be assigned.
 
 use std::str::FromStr;
 

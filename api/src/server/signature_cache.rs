@@ -1,9 +1,8 @@
-//! Signatures that were found right. Whether a key made a signature over a text never changes, so it is
-//! computed once; whether the token it belongs to is still good does, and is asked at every request
-//! ([`token`](super::token)).
+//! Cache of verified token signatures. A signature's validity for a key and a text never changes, so it is computed once.
+//! The token's own validity can change, and is checked on every request ([`token`](super::token)).
 //!
-//! What is remembered is the hash of key, text and signature together: another key, another token or
-//! another signature of the same is another question. Wrong ones are not remembered.
+//! The cache stores one hash of key, text and signature, so a different key, token or signature is a cache miss. Invalid
+//! signatures are not cached.
 
 use std::{
     collections::BTreeSet,

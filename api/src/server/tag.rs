@@ -1,4 +1,4 @@
-//! `ETag` and `If-Match`: a change of something else than was read is refused. Judged where the command is applied.
+//! `ETag` and `If-Match`: rejects a change if the object changed since it was read. The check runs when the command is applied.
 
 use axum::{
     http::{HeaderMap, HeaderValue, header},

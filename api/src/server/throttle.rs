@@ -1,8 +1,8 @@
-//! Slows down guessing: failed logins by user and address.
+//! Login throttling: slows password guessing by counting failures per user and address.
 //!
-//! Five failures are free; after each further one the next try has to wait, 1 s at first and twice as
-//! long each time, up to a minute. A success, or a quarter of an hour without a try, forgets it all. The
-//! address is part of the key so that a stranger cannot lock a user out.
+//! The first five failures cause no delay. After each further failure the next attempt must wait: 1 s at first, doubling up to
+//! a minute. A success, or 15 minutes without an attempt, resets the count. The address is part of the key so that an attacker
+//! cannot lock a user out.
 
 use std::{
     collections::BTreeMap,

@@ -1,4 +1,4 @@
-//! Access tokens: signed by the node that checked the password, checked on any node without a call.
+//! Access tokens: signed by the node that checked the password, and verified locally on any node.
 //!
 //! ```text
 //! token   = base64url(payload) "." base64url(signature)            always 163 characters
@@ -6,15 +6,15 @@
 //! signed  = "scp access token 1\0" payload                          ed25519, the signer's identity key
 //! ```
 //!
-//! Fixed lengths, one encoding: no two texts are the same token, and a reader needs no bounds. It is
-//! accepted when
-//! - the signer is a node of the city now, and the signature is by the key in the state (so removing a
-//!   node ends all tokens that it signed);
-//! - it has not expired, and is not dated in the future;
+//! Fields have fixed lengths and one encoding, so a token has exactly one text form and the parser needs no size limits.
+//! A token is accepted if
+//! - the signer is currently a node of the city, and the signature matches its key in the state (so removing a node
+//!   invalidates all tokens that it signed);
+//! - the token has not expired and is not dated in the future;
 //! - the user exists, is enabled, and has not revoked tokens since.
 //!
-//! `issued` is the *state's* time at issue, not a clock's: a revocation that comes later has a later
-//! state time whatever the clocks of the two nodes say, so no token outlives it by their difference.
+//! `issued` is the *state's* time at issue, not a node's clock. A later revocation has a later state time regardless of the
+//! two nodes' clocks, so clock skew cannot let a token outlive its revocation.
 
 use data_encoding::BASE64URL_NOPAD;
 use ed25519_dalek::{Signature, VerifyingKey};

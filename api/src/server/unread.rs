@@ -1,8 +1,8 @@
-//! What is left of a request's body when its answer is there already.
+//! Drains the unread rest of a request body when the response is ready early.
 //!
-//! A node that refuses an upload knows it from the headers. Were the rest dropped, HTTP/2 would reset the stream, and
-//! clients that are still sending lose the answer with it: curl 7.88 hangs, or says nothing of the reason. So the rest is
-//! read first, up to a bound.
+//! A node rejects an upload based on its headers. If the rest of the body were dropped, HTTP/2 would reset the stream, and a
+//! client that is still sending would lose the response: curl 7.88 hangs or omits the reason. The server therefore reads the
+//! rest first, up to a limit.
 
 use std::{
     pin::Pin,

@@ -1,7 +1,7 @@
-//! A program's side: one task reads the stream and hands each subscription what is for it.
+//! Watch client of the binary API: one task reads the stream and dispatches events to subscriptions.
 //!
-//! The task never waits for who is told: a subscription that does not take its events is ended, so that the
-//! others go on. Events that came in one frame are shared by all who are told them.
+//! The task never blocks on a subscriber: it ends a subscription that does not consume its events, so that the others
+//! continue. The events of one frame are shared by all subscriptions that receive them.
 
 use std::{
     collections::BTreeMap,

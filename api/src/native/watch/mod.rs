@@ -1,32 +1,31 @@
-//! Watching over the native lane: many subscriptions on one stream.
+//! Event watches over the binary API: many subscriptions on one stream.
 //!
 //! ```text
-//!   program                                                 any node
-//!     Hello{token, Watch}                               ▶   the signature is checked, once
-//!                                                       ◀   Welcome, or why not; then it ends
-//!     Orders[Subscribe{id, filter, after} …]            ▶   a linearizable read; each subscription's permission
+//!   client                                                  any node
+//!     Hello{token, Watch}                               ▶   verifies the signature, once
+//!                                                       ◀   Welcome, or an error that ends the stream
+//!     Orders[Subscribe{id, filter, after} …]            ▶   a linearizable read; authorises each subscription
 //!                                                       ◀   Told: Ready{id, sequence}, or Ended{id, why}
-//!                                                       ◀   Told: events, each once, and whom each is for
-//!     Orders[End{id}]                                   ▶   it is told nothing more
+//!                                                       ◀   Told: events, each once, with their recipients
+//!     Orders[End{id}]                                   ▶   the subscription receives nothing more
 //! ```
-//! What is told is what HTTP's watch tells the same user, permitted by the same table at the moment it is
-//! told. An event travels once a frame, however many subscriptions of the stream want it: beside it is the
-//! number of its *audience*, a list of subscriptions that the frame names once.
+//! A user receives the same events as from the HTTP watch, authorised by the same table at delivery time. An event is sent once
+//! per frame, however many subscriptions of the stream match it. The event carries the number of its *audience*, a list of
+//! subscriptions that appears once in the frame.
 //!
 //! # Guarantees
-//! - After [`Ready`](Note::Ready) every event with a higher number that the filter has and the user may see
-//!   is told, once, in order. A subscription that misses one is told so, and ends.
-//! - It is resumed, at any node, by what [`Subscription::position`] says.
-//! - A node keeps no events for a reader: a stream has a place in the state's ring and one frame in progress.
-//!   Who reads slower than the ring moves on is told the gap ([`WatchEnd::Gap`]) and loses the subscription.
-//!   A program that does not take its events loses the subscription that is behind, and no other
-//!   ([`WatchEnd::FellBehind`]).
-//! - A token that expires or is revoked ends the stream within seconds; so does a subscription to a project when the
-//!   user loses their role in it.
+//! - After [`Ready`](Note::Ready), every event with a higher sequence number that matches the filter and is visible to the user
+//!   is delivered once, in order. A subscription that misses an event is notified and ends.
+//! - A subscription can resume on any node from [`Subscription::position`].
+//! - A node buffers no events per reader: a stream has a position in the state's event ring and one frame in flight.
+//!   A reader that the ring overtakes is notified of the gap ([`WatchEnd::Gap`]) and loses the subscription.
+//!   A client that does not consume its events loses only the lagging subscription ([`WatchEnd::FellBehind`]).
+//! - The stream ends within seconds when its token expires or is revoked. So does a subscription to a project when the user
+//!   loses their role in that project.
 //!
 //! # Caveats
-//! - It reads the local state: a node that lags tells later, never less.
-//! - Subscriptions far behind hold up the others of their stream while they catch up, by a ring at most.
+//! - A watch reads the local state: a lagging node delivers events later, but omits none.
+//! - While subscriptions that are far behind catch up, they delay the others on their stream by at most one ring of events.
 
 mod client;
 mod session;

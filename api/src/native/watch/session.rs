@@ -1,8 +1,8 @@
-//! The node's side of a watch's stream.
+//! Server side of a binary API watch stream.
 //!
-//! Subscriptions that want the same and are equally far are one *class*: what an event costs grows with the
-//! classes of a stream, not with its subscriptions. Nothing waits here to be told: whenever the stream takes
-//! a frame, the next one is made of what the state's ring has by then.
+//! Subscriptions with the same filter and position form one *class*, so the cost of an event grows with a stream's classes,
+//! not its subscriptions. The session queues no events: whenever the stream accepts a frame, the next frame is built from the
+//! current contents of the state's event ring.
 
 use std::{
     collections::{BTreeMap, btree_map::Entry},

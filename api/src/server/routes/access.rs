@@ -1,4 +1,4 @@
-//! Logging in, and who one is.
+//! Routes for login and the caller's identity.
 
 use std::{
     net::{IpAddr, Ipv4Addr, SocketAddr},

@@ -1,4 +1,4 @@
-//! API tokens: with what programs ask in the name of a user.
+//! Routes for API tokens, with which clients act on behalf of a user.
 
 use axum::extract::Path;
 use scp_model::{

@@ -1,4 +1,4 @@
-//! Who did what: the audit log, as the asked node keeps it.
+//! Routes for the audit log, as stored on the responding node.
 
 use std::sync::Arc;
 

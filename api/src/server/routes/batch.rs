@@ -1,4 +1,4 @@
-//! Many changes in one request: each takes the way that it would have taken alone.
+//! The batch route: many changes in one request, each handled as if sent separately.
 
 use std::{convert::Infallible, net::SocketAddr, panic::AssertUnwindSafe, task::Poll};
 

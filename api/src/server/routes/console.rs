@@ -1,5 +1,5 @@
-//! The serial console and connections to a VM's ports: WebSockets with binary messages both ways. And the log of what was
-//! written to the console.
+//! WebSocket routes for the serial console and for connections to a VM's ports, with binary messages in both directions.
+//! Also the route for the console log.
 
 use std::time::Duration;
 

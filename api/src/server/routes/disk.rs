@@ -1,4 +1,4 @@
-//! Disks of servers, and which of them hold volumes.
+//! Routes for server disks and their use for volumes.
 
 use axum::extract::Path;
 use scp_model::{

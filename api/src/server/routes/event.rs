@@ -1,12 +1,13 @@
-//! Events: lists, and the watch.
+//! Routes for listing and watching events.
 //!
 //! ```text
-//! watch ─▶ ready{sequence}              everything with a higher number is seen
+//! watch ─▶ ready{sequence}              every event with a higher number is delivered
 //!       ─▶ event{...} id: sequence      resume with Last-Event-ID
-//!       ─▶ resync{oldest, sequence}     the ring has moved on: list again, the watch goes on
+//!       ─▶ resync{oldest, sequence}     the event ring has moved on: list again; the watch continues
 //! ```
 //!
-//! A watch ends when its token does, or the role in the project that it is about. It reads the local state: a node that lags tells later, never less.
+//! A watch ends when its token or the user's role in the watched project ends. A watch reads the local state: a lagging node
+//! delivers events later, but omits none.
 
 use std::{convert::Infallible, time::Duration};
 

@@ -1,4 +1,4 @@
-//! Flavors: named sizes.
+//! Routes for flavors: named VM sizes.
 
 use axum::extract::Path;
 use scp_model::{

@@ -1,5 +1,5 @@
-//! Images. The bytes go to the node that is asked, which checks and keeps them and then has the image
-//! committed; from there it is replicated.
+//! Routes for images. The node that receives an upload validates and stores the data, then commits the image. The image is
+//! replicated from that node.
 
 use std::{io, time::Duration};
 

@@ -1,4 +1,4 @@
-//! Labels of what is older than [resources](super::resource), and has no other changes in this form.
+//! Routes that set labels on the kinds that predate [resources](super::resource) and have no generic change route.
 
 use axum::extract::Path;
 use scp_model::{

@@ -1,4 +1,4 @@
-//! `/metrics`: the city and this node's API in Prometheus' text format.
+//! `/metrics`: metrics of the city and of this node's API, in the Prometheus text format.
 
 mod apps;
 mod databases;

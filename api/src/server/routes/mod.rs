@@ -1,5 +1,4 @@
-//! The routes, one file a resource. Each annotation makes both the route and its place in the OpenAPI
-//! document.
+//! The API routes, one file per resource. Each annotation defines both the route and its entry in the OpenAPI document.
 
 pub(crate) mod access;
 mod api_token;

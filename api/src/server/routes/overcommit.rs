@@ -1,4 +1,4 @@
-//! How much more than it has the city promises to VMs.
+//! Routes for overcommit ratios: how far VM allocations may exceed capacity.
 
 use scp_model::{Command, Subject, command::SetOvercommit, units};
 

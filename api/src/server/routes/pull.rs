@@ -1,7 +1,7 @@
-//! Public images of other cities: given to them piece by piece, and copied from them in the same way.
+//! Image transfer between cities: serves public images to other cities piece by piece, and pulls theirs the same way.
 //!
-//! A piece is a chunk of the file, or the list of all chunks; its name is its digest. So each is checked where it arrives, and
-//! one that was lost on the way is asked for again, of whichever server answers then.
+//! A piece is a chunk of the file or the list of all chunks, and is named by its digest. The receiver therefore verifies each
+//! piece, and requests a lost piece again from whichever server responds.
 
 use std::{io, time::Duration};
 

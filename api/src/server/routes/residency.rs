@@ -1,4 +1,4 @@
-//! Where data may be, and where it is.
+//! Routes for data residency: permitted and actual data locations.
 
 use std::str::FromStr;
 

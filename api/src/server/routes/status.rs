@@ -1,4 +1,4 @@
-//! The city in one answer. It is given without a quorum, too: that is when it is needed most.
+//! The city's status route. The route also works without a quorum, when it is needed most.
 
 use axum::extract::{FromRequestParts, State};
 use axum::http::request::Parts;

@@ -1,4 +1,4 @@
-//! Entries of the audit log, in words.
+//! Formats audit log entries as text.
 
 use scp_model::{
     Actor, Command, Subject,

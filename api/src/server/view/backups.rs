@@ -1,4 +1,4 @@
-//! Volumes whose backups are missing.
+//! Warnings about volumes with missing backups.
 
 use scp_model::backup::BackupSchedule;
 use scp_state::State;

@@ -1,4 +1,4 @@
-//! What needs a look at clocks: servers whose clock is wrong, and a city whose time is ahead of all of them.
+//! Clock warnings: a server's clock is wrong, or the city's time is ahead of all servers' clocks.
 
 use scp_model::Level;
 use scp_state::State;

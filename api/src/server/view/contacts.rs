@@ -1,4 +1,4 @@
-//! What needs a look at nodes that count as up: those that do not answer, do not follow, or fail at what they are to do.
+//! Warnings about nodes that count as up but do not respond, do not follow the leader, or fail at their work.
 
 use scp_model::{
     Kind, ResourceKey, Timestamp, Unit,

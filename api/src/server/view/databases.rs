@@ -1,4 +1,4 @@
-//! What needs a look at databases: those that take no writes, or would not after one more loss.
+//! Warnings about databases that accept no writes, or would accept none after one more failure.
 
 use scp_model::{
     NodeId,

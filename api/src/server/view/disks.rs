@@ -1,4 +1,4 @@
-//! What needs a look at disks: those that fill up, and volumes with fewer copies than they are to have.
+//! Warnings about disks that are filling up and volumes with too few replicas.
 
 use scp_model::{DiskId, Kind, NodeId, disk::Disk, resource::Resource, volume::Defect, volume::Volume};
 use scp_state::State;

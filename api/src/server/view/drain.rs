@@ -1,4 +1,4 @@
-//! What would become of what is on a node that is drained.
+//! Drain preview: what would happen to a node's workloads.
 
 use scp_model::{Kind, NodeId, ResourceKey, Unit, explain::Staying, image::Image, vm::Vm};
 use scp_state::State;

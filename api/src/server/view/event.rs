@@ -1,4 +1,4 @@
-//! Events: a word, a sentence and the details.
+//! API view of an event: a keyword, a sentence and details.
 
 use scp_model::{
     Actor, Event, EventKind, NodeId, Subject, disk::DiskChange, node::Evidence, sandbox::Power, vm::VmPhase,

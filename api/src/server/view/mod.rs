@@ -1,4 +1,4 @@
-//! From the state's words to the wire's. Pure: a state and a thing in, what is shown out.
+//! Views: pure functions that convert an object of the state to its API representation.
 
 mod access;
 mod app;

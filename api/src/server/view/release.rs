@@ -1,4 +1,4 @@
-//! Servers that are behind the others during an upgrade.
+//! Finds servers that run an older release during an upgrade.
 
 use std::collections::BTreeSet;
 

@@ -1,4 +1,4 @@
-//! Where data may be, and where it is.
+//! API views of data residency: permitted and actual data locations.
 
 use scp_model::{
     Country, NodeId, ProjectId, Timestamp, Unit,

@@ -1,4 +1,4 @@
-//! The city in one answer: a sentence, what it rests on, and what needs a look.
+//! API view of the city's status: a summary sentence, supporting facts and warnings.
 
 use std::collections::{BTreeMap, BTreeSet};
 

@@ -1,4 +1,4 @@
-//! Disks that hold volumes: what is on them, and what they wait for.
+//! API views of volume disks: their contents, and what they are waiting for.
 
 use scp_model::{
     DiskId, Kind, NodeId, ResourceId, ResourceKey, Unit,

@@ -1,4 +1,4 @@
-//! Departments, projects, users, and what projects keep: keypairs, images; flavors.
+//! API views of departments, projects, users, keypairs, images and flavors.
 
 use scp_model::{
     Kind, Subject,

@@ -1,5 +1,5 @@
-//! What needs a look: gathered from the state, from what nodes say of themselves, and from whether they answer. `status`
-//! shows it, and the same is sent to those who are to be told (`scpctl alert list`).
+//! Collects warnings from the state, from the nodes' own reports and from their reachability. `status` shows the warnings,
+//! and alerts send them to the configured destinations (`scpctl alert list`).
 
 use std::fmt::Display;
 

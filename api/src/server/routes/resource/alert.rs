@@ -1,4 +1,4 @@
-//! Where warnings are sent.
+//! Routes for alerts: the destinations of warnings.
 
 use std::collections::BTreeMap;
 

@@ -1,4 +1,4 @@
-//! Schedules of backups, and the backups that there are.
+//! Routes for backup schedules and existing backups.
 
 use axum::extract::Path;
 use scp_model::{

@@ -1,4 +1,4 @@
-//! Databases: as all resources, with a way in and a planned change of the primary.
+//! Routes for databases: the generic resource routes, plus connections and switchover.
 
 pub(super) mod activity;
 pub(super) mod extensions;

@@ -1,4 +1,4 @@
-//! External networks and floating addresses.
+//! Routes for external networks and floating IPs.
 
 use std::collections::BTreeSet;
 

@@ -1,5 +1,5 @@
-//! The routes of all resources: list, show, create, change and delete are written once. What differs from kind to kind is a
-//! [`Served`]: how it is shown, and what is made of a request.
+//! Generic resource routes: list, show, create, change and delete are implemented once. Each kind implements [`Served`],
+//! which defines how the kind is shown and how a request is converted.
 
 mod alert;
 mod app;

@@ -1,4 +1,4 @@
-//! The place of a kind's routes in the OpenAPI document: the same words for all.
+//! OpenAPI entries for the generic resource routes, with the same wording for every kind.
 
 use utoipa::{
     IntoParams, PartialSchema, ToSchema,

@@ -1,4 +1,4 @@
-//! Security groups, ports, and how a new VM is connected.
+//! Routes for security groups and ports, and the network setup of a new VM.
 
 use std::{
     collections::BTreeSet,

@@ -1,4 +1,4 @@
-//! `GET /v1/network-trace`: whether something would be let through, and why.
+//! `GET /v1/network-trace`: whether traffic would be allowed, and why.
 
 use std::net::IpAddr;
 

@@ -1,4 +1,4 @@
-//! Treaties with other cities: offered as a text, and kept when both cities signed it.
+//! Routes for treaties with other cities. A treaty is offered as text and stored once both cities have signed it.
 
 use std::collections::BTreeSet;
 

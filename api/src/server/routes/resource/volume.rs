@@ -1,4 +1,4 @@
-//! Volumes, and how a new VM's disk is kept.
+//! Routes for volumes, and the storage of a new VM's disk.
 
 use axum::extract::Path;
 use scp_model::{

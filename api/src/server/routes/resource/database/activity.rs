@@ -1,4 +1,4 @@
-//! What the members of a database are busy with: asked of each, as the city's state does not hold it.
+//! Current activity of a database's members. Each member is queried, because the city's state does not store activity.
 
 use std::time::Duration;
 

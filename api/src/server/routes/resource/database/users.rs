@@ -1,4 +1,4 @@
-//! Users of a database, and their passwords. A password itself is kept nowhere.
+//! Database users and their passwords. Plaintext passwords are never stored.
 
 use std::num::NonZeroU32;
 

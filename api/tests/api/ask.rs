@@ -1,4 +1,4 @@
-//! Asking a city: requests, answers, event streams.
+//! Test helpers for requests, responses and event streams.
 
 use std::pin::Pin;
 

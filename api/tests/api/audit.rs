@@ -1,4 +1,4 @@
-//! Who reads what of the audit log.
+//! Tests of access control for the audit log.
 
 use axum::http::Method;
 use scp_api::v1::AuditList;

@@ -1,4 +1,4 @@
-//! Backups of volumes: who may name a folder, who sees what is in it.
+//! Tests of volume backup permissions: who may choose a folder and see its contents.
 
 use axum::http::Method;
 use scp_api::cluster::SavedVolume;

@@ -1,4 +1,4 @@
-//! What people and machines send that they should not.
+//! Tests of malformed and invalid requests.
 
 use axum::http::{Method, StatusCode};
 use serde_json::{Value, json};

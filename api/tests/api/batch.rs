@@ -1,4 +1,4 @@
-//! Many changes in one request, and the client that sends them so.
+//! Tests of batch requests and of the client's batching.
 
 use std::sync::{
     Arc,

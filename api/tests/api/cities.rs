@@ -1,4 +1,4 @@
-//! Questions between two cities: when they end, and what is written down of them.
+//! Tests of queries between two cities: when access ends, and what is audited.
 
 use std::time::Duration;
 

@@ -1,4 +1,4 @@
-//! A city for tests: users of each role, and its API.
+//! Test fixture: a city with its API and a user of each role.
 
 use std::{collections::BTreeMap, sync::Arc};
 

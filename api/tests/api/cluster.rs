@@ -1,4 +1,4 @@
-//! A cluster of one process: a state to which everything is applied at once, and knobs for what can go wrong.
+//! In-process test cluster: applies every command immediately, and supports fault injection.
 
 use std::{
     collections::{BTreeMap, BTreeSet},

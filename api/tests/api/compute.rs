@@ -1,4 +1,4 @@
-//! Nodes, join tokens, keypairs, flavors, images, VMs: each route once, as it should go.
+//! Success-path tests of each route for nodes, join tokens, keypairs, flavors, images and VMs.
 
 use axum::http::Method;
 use scp_model::{Actor, Command, command::EvacuateVm};

@@ -1,4 +1,4 @@
-//! Disks for volumes: who may add one, and what is told of it.
+//! Tests of volume disks: who may add a disk, and how it is reported.
 
 use std::collections::BTreeMap;
 

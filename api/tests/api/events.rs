@@ -1,4 +1,4 @@
-//! Events: lists, and the watch with its resume.
+//! Tests of listing, watching and resuming events.
 
 use axum::http::Method;
 use scp_model::{Command, command::SetVmPower, sandbox::Power};

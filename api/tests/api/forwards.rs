@@ -1,4 +1,4 @@
-//! Ports of a floating address that lead to several VMs.
+//! Tests of port forwarding from a floating IP to several VMs.
 
 use axum::http::Method;
 use serde_json::{Value, json};

@@ -1,4 +1,4 @@
-//! docs/api.md says nothing that does not hold: its examples are read from it and run.
+//! Checks docs/api.md by extracting and running its examples.
 
 use axum::http::Method;
 use serde_json::Value;

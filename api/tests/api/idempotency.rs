@@ -1,4 +1,4 @@
-//! A request that is repeated is done once.
+//! Idempotency tests: a retried request executes once.
 
 use std::sync::atomic::Ordering;
 

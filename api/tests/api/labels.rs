@@ -1,4 +1,4 @@
-//! Labels and conditions, which all kinds of things have alike.
+//! Tests of labels and conditional requests, which all kinds support.
 
 use axum::http::Method;
 use serde_json::{Value, json};

@@ -1,4 +1,4 @@
-//! The API over a city of one process: the real state, a cluster without a network.
+//! API tests against an in-process city: the real state machine, without a cluster network.
 
 mod access;
 mod apps;

@@ -1,4 +1,4 @@
-//! The native lane: the same permissions as over HTTP, in fewer bytes.
+//! Tests of the binary API: the same permissions as over HTTP, in fewer bytes.
 
 use std::sync::Arc;
 

@@ -1,4 +1,4 @@
-//! Watching over the native lane: what HTTP's watch tells, to many subscriptions of one stream.
+//! Tests of binary API watches: the same events as the HTTP watch, for many subscriptions on one stream.
 
 use std::{sync::Arc, time::Duration};
 

@@ -1,4 +1,4 @@
-//! The OpenAPI document: it is one, and it has every route.
+//! Tests that the OpenAPI document is valid and covers every route.
 
 use std::collections::BTreeSet;
 

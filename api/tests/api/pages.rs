@@ -1,4 +1,4 @@
-//! Lists: pages, filters, names that several projects have.
+//! Tests of lists: pagination, filters, and names used in several projects.
 
 use std::collections::BTreeSet;
 

@@ -1,4 +1,4 @@
-//! Every route, asked by every role of this city and of another one. The table is `permissions.txt`.
+//! Tests every route with every role of this city and of another city. The table is `permissions.txt`.
 
 use axum::{
     body::{Body, to_bytes},

@@ -1,4 +1,4 @@
-//! Every error is a problem, whoever made it.
+//! Tests that every error, whatever its source, is a problem response.
 
 use std::time::Duration;
 

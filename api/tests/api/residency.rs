@@ -1,4 +1,4 @@
-//! Where data may be, and where it is.
+//! Tests of data residency: permitted and actual data locations.
 
 use serde_json::json;
 

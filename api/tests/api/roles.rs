@@ -1,4 +1,4 @@
-//! Who may do what, through the routes. The table itself is tested beside it.
+//! Tests of role permissions through the routes. The permission table has its own unit tests.
 
 use axum::http::{Method, StatusCode};
 use serde_json::{Value, json};

@@ -1,4 +1,4 @@
-//! The city in one answer, and in numbers.
+//! Tests of the city's status and metrics.
 
 use std::{collections::BTreeSet, sync::atomic::Ordering};
 

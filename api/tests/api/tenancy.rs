@@ -1,4 +1,4 @@
-//! Departments, projects, quotas, users, grants: each route once, as it should go.
+//! Success-path tests of each route for departments, projects, quotas, users and grants.
 
 use axum::http::{Method, StatusCode};
 use serde_json::json;

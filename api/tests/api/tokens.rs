@@ -1,4 +1,4 @@
-//! API tokens: what a program may with each, on which route, and how they end.
+//! Tests of API tokens: their permissions on each route, their expiry and revocation.
 
 use axum::http::{Method, StatusCode};
 use serde_json::{Value, json};

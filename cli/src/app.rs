@@ -1,12 +1,12 @@
-//! What every command is given: the options, a place for output, and the way to a node.
+//! The context passed to every command: options, output, and the connection to a node.
 //!
-//! Which way, first match wins:
+//! The connection is chosen by the first rule that matches:
 //! 1. `--socket PATH`: the server's own `scpd`, as the city's administrator;
-//! 2. `--node ADDRESS`: that node, with the context's token and authority;
+//! 2. `--node ADDRESS`: that node, with the context's token and CA;
 //!    with a token in `SCP_TOKEN`: the context's nodes, never a socket;
-//! 3. the context's socket, where it has one (root on a server, after `init` or `join`);
+//! 3. the context's socket, if it has one (root on a server, after `init` or `join`);
 //! 4. the context's nodes, with its token;
-//! 5. no context, and the standard socket is there: as 1.
+//! 5. the standard socket, if it exists and there is no context: as in 1.
 
 use std::{
     path::{Path, PathBuf},

@@ -1,4 +1,4 @@
-//! The command line: what can be typed. One subcommand enum a noun lives beside its code in `commands/`.
+//! Command-line argument definitions. Each noun's subcommand enum is beside its code in `commands/`.
 
 use std::path::PathBuf;
 

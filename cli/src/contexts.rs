@@ -1,5 +1,5 @@
-//! Contexts: which city, through which nodes, as whom. One TOML file, readable by its owner only,
-//! replaced atomically, so that a crash or two commands at once never leave half a file.
+//! Contexts: the saved city, nodes and user to connect with. Contexts are stored in one TOML file that only its owner can read.
+//! The file is replaced atomically, so a crash or two concurrent commands never leave a partial file.
 //!
 //! ```toml
 //! current = "lisboa"
@@ -12,8 +12,8 @@
 //! ```
 //!
 //! # Guarantees
-//! - Written with mode 0600 through a temporary file in the same directory, synced, then renamed.
-//! - A file that cannot be understood is never overwritten: the error says where it is broken.
+//! - The file is written with mode 0600 to a temporary file in the same directory, synced, then renamed.
+//! - A file that cannot be parsed is never overwritten; the error gives the location of the fault.
 
 use std::{
     collections::BTreeMap,

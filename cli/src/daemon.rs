@@ -1,12 +1,12 @@
-//! Has `scpd` running on this server before `init` and `join` talk to it.
+//! Ensures that `scpd` is running on this server before `init` and `join` call it.
 //!
 //! ```text
-//! socket answers ───────────────────────────────────────────────▶ done
-//! somebody started it a moment ago ────────────────── wait for the socket ─▶ done
+//! socket responds ──────────────────────────────────────────────▶ done
+//! scpd is already starting ────────────────────────── wait for the socket ─▶ done
 //! systemd runs this machine ── systemctl start scpd ─┐
 //! otherwise ── scpd beside scpctl (or in PATH),      ├─ wait for the socket ─▶ done
 //!              detached, output to DATA_DIR/scpd.log ┘          │
-//!                                    it ended, or 90 s went by ─▶ an error with its last words
+//!                                    scpd exited, or 90 s passed ─▶ an error with its last log lines
 //! ```
 
 use std::{

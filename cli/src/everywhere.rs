@@ -1,4 +1,4 @@
-//! `--all-cities`: one command, asked of this city and of each that it has a treaty with.
+//! `--all-cities`: runs one command against this city and every city that it has a treaty with.
 
 use std::cell::RefCell;
 

@@ -1,4 +1,4 @@
-//! Files that are named on the command line. `-` is standard input, wherever a file is read.
+//! Reads files named on the command line. `-` means standard input wherever a file is read.
 
 use std::{
     fs::File,

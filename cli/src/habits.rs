@@ -1,5 +1,5 @@
-//! What people type who know `openstack`, `incus` or `kubectl`, and how it is said here. A line that cannot be parsed gets a
-//! tip; nothing is carried out on a guess.
+//! Usage hints for users of `openstack`, `incus` or `kubectl`. A command line that cannot be parsed gets a hint with the
+//! equivalent command; a guessed command is never executed.
 
 use clap::{
     Command, CommandFactory,

@@ -1,18 +1,17 @@
-//! `scpctl`: what the operator types.
+//! `scpctl`: the command-line client for operators.
 //!
 //! ```text
 //! args ─▶ commands/NOUN ─▶ app (which node, as whom) ─▶ scp_client::client ─▶ any node
 //!                 │                                            │
-//!                 ├─▶ output: data on stdout                   └─▶ problem ─▶ error: what, why, remedy
+//!                 └─▶ wait: progress and messages on stderr
 //!                 └─▶ wait: progress and remarks on stderr
 //! ```
 //!
 //! # Guarantees
 //! - stdout holds data only: a table, or with `--output json` the API's own objects.
-//! - Every failure ends with a sentence, its cause and the next step on stderr, and an exit code of
-//!   [`error::Exit`].
-//! - Passwords are never arguments, never kept; private keys never leave the machine; text from elsewhere
-//!   cannot steer the terminal.
+//! - Every failure prints the error, its cause and the next step on stderr, and exits with a code from [`error::Exit`].
+//! - Passwords are never passed as arguments or stored. Private keys never leave the machine. Untrusted text cannot control
+//!   the terminal.
 
 mod app;
 mod args;

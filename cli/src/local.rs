@@ -1,4 +1,4 @@
-//! The door for root on a server: `/local/*` over the unix socket of its own `scpd`.
+//! Client for the local API: root calls `/local/*` over the unix socket of the server's own `scpd`.
 
 use std::{path::Path, time::Duration};
 

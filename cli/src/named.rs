@@ -1,8 +1,8 @@
-//! Every `scpctl …` that is named anywhere is one that can be typed: in the strings and comments of all
-//! crates (remedies above all) and in the documents. What follows `scpctl` is walked along the tree of
-//! commands: nouns, verbs and options must exist, and no more may follow than is taken.
+//! Checks that every `scpctl …` command in the documents and in the strings and comments of all crates (especially remedies)
+//! is valid. The check matches the words after `scpctl` against the command tree: nouns, verbs and options must exist, and
+//! surplus arguments are errors.
 //!
-//! In fenced blocks of documents a line is a command and nothing else; it must parse as it stands.
+//! In a document's fenced blocks, a line is exactly one command and must parse as written.
 
 mod run;
 

@@ -1,4 +1,4 @@
-//! Data on stdout, talk on stderr. A table for people, the API's own JSON for programs.
+//! Output: data on stdout, messages on stderr. Data is a table for people, or the API's JSON for programs.
 
 use std::io::{IsTerminal, Write};
 

@@ -1,4 +1,4 @@
-//! From what the API says to what a person reads: problem details, and failures on the way to a node.
+//! Converts API problem details and connection failures to readable error messages.
 
 use scp_client::{
     client::ClientError,

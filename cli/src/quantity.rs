@@ -1,4 +1,4 @@
-//! Sizes, times and limits as people type them: `512MiB`, `2Gi`, `0,5G`, `90m`, `unlimited`.
+//! Parses sizes, durations and limits: `512MiB`, `2Gi`, `0,5G`, `90m`, `unlimited`.
 
 use scp_client::{input::text::plain, v1::QUOTA_MAX};
 

@@ -1,5 +1,4 @@
-//! SSH keys: telling a public key from anything else that people hand over, and making a pair for those
-//! who have none.
+//! SSH keys: distinguishes a public key from other input, and generates a key pair for users who have none.
 
 use std::path::Path;
 

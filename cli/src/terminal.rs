@@ -1,5 +1,5 @@
-//! The terminal: passwords without echo, and raw mode for consoles. Whatever happens in between, the
-//! terminal's settings come back: the guard restores them when it is dropped, on errors and panics too.
+//! Terminal handling: password input without echo, and raw mode for consoles. A guard restores the terminal's settings when it
+//! is dropped, including on errors and panics.
 
 use std::{
     fs::File,

@@ -1,4 +1,4 @@
-//! Things to show and to judge, for tests.
+//! Sample API objects for unit tests.
 
 use scp_client::v1;
 use scp_model::Timestamp;

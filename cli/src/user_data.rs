@@ -1,8 +1,7 @@
-//! User data as it is given to a VM, and what cloud-init will make of it.
+//! Reads a VM's user data and checks whether cloud-init will accept it.
 //!
-//! cloud-init says nothing to anybody who could hear it: what it does not know, it ignores, and the VM runs without. So it is
-//! looked at before anything is created, and whoever types is told. It is sent all the same: not every image has
-//! cloud-init.
+//! cloud-init silently ignores user data that it does not recognise, and the VM runs without it. This module therefore checks
+//! the data before anything is created, and warns the user. The data is sent anyway, because not every image uses cloud-init.
 
 use std::path::Path;
 

@@ -1,5 +1,5 @@
-//! `--wait`: until it is really done. Level-triggered: an event, or a moment without one, only means to
-//! look again; so a lost event costs a second and nothing else.
+//! `--wait`: waits until an operation is complete. The wait is level-triggered: an event or a short timeout only triggers
+//! another check, so a lost event costs only a second.
 
 mod drain;
 

@@ -1,4 +1,4 @@
-//! Who is writing a file: a download that goes on, or a VM whose disk it is. What is read meanwhile is cut short or torn.
+//! Detects a process that is writing a file, such as a download or a running VM. A concurrent read would be truncated or torn.
 
 use std::{
     fs::{self, Metadata},

@@ -1,4 +1,4 @@
-//! The real `scpctl` against the real API of a city in this process: as people and programs use it.
+//! End-to-end tests of the real `scpctl` against the real API of an in-process city.
 
 #![allow(clippy::unwrap_used, reason = "helpers of tests fail as tests do")]
 

@@ -1,4 +1,4 @@
-//! `init`, `join` and `leave`, as root types them, against a stand-in for `scpd` on its socket.
+//! Tests of `init`, `join` and `leave`, as run by root, against a mock `scpd` on its socket.
 
 #![allow(clippy::unwrap_used, reason = "helpers of tests fail as tests do")]
 

@@ -1,5 +1,5 @@
-//! At a terminal: the console in raw mode, and a password without echo. Whatever ends the command, the
-//! terminal is afterwards as it was.
+//! Terminal tests: the console in raw mode, and password input without echo. The terminal's settings must be restored however
+//! the command ends.
 
 #![allow(clippy::unwrap_used, reason = "helpers of tests fail as tests do")]
 

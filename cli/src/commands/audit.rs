@@ -1,4 +1,4 @@
-//! `scpctl audit`: who did what, and whether the record of it is whole.
+//! `scpctl audit`: reads the audit log and verifies its integrity.
 
 use std::path::PathBuf;
 

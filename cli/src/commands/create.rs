@@ -1,4 +1,4 @@
-//! `scpctl vm create`: what was typed as a request, and what became of it.
+//! `scpctl vm create`: builds the request from the arguments and prints the result.
 
 use data_encoding::BASE64;
 use scp_client::v1;

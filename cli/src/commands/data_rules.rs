@@ -1,4 +1,4 @@
-//! What projects say of their data, and the law in countries.
+//! Commands for projects' data rules and countries' legal bases.
 
 use scp_client::v1;
 

@@ -1,4 +1,4 @@
-//! `scpctl events`: what happened, or is happening.
+//! `scpctl events`: lists or follows events.
 
 use scp_client::{client::Watched, v1};
 

@@ -1,4 +1,4 @@
-//! `scpctl explain VM`: why it is where it is, or waits. Also `scpctl volume explain` and `scpctl db explain`.
+//! `scpctl explain VM`: explains a VM's placement, or why it is pending. Also `scpctl volume explain` and `scpctl db explain`.
 
 use scp_client::v1;
 

@@ -1,4 +1,4 @@
-//! `scpctl where` and `scpctl verify`: where data is, and whether a signed answer is what the city said.
+//! `scpctl where` and `scpctl verify`: list data locations, and verify a response that the city signed.
 
 use std::{collections::BTreeSet, path::PathBuf};
 

@@ -1,4 +1,4 @@
-//! `scpctl init`: begin a city on this server.
+//! `scpctl init`: creates a city on this server.
 
 use std::{
     net::IpAddr,

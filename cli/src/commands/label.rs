@@ -1,4 +1,4 @@
-//! Labels: `scpctl vm label web team=water`, and lists of what has some. The same for all kinds.
+//! Setting labels (`scpctl vm label web team=water`) and filtering lists by label, for all kinds.
 
 use std::collections::BTreeMap;
 

@@ -1,4 +1,4 @@
-//! `scpctl login`: get a token and remember the city.
+//! `scpctl login`: gets a token and saves the city as a context.
 
 use std::path::{Path, PathBuf};
 

@@ -1,4 +1,4 @@
-//! One file a noun: what can be typed about it, and what that does.
+//! The subcommands, one file per noun, with their arguments and implementation.
 
 pub mod audit;
 pub mod backup;

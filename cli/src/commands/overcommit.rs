@@ -1,4 +1,4 @@
-//! `scpctl overcommit`: how much more than there is may be promised to VMs.
+//! `scpctl overcommit`: how far VM allocations may exceed capacity.
 
 use scp_client::v1;
 

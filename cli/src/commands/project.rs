@@ -1,4 +1,4 @@
-//! `scpctl project`: what owns resources, and their quotas.
+//! `scpctl project`: projects, which own resources, and their quotas.
 
 use scp_client::v1;
 

@@ -1,4 +1,4 @@
-//! `scpctl node restart`: drained, restarted in order, and in service again.
+//! `scpctl node restart`: drains a node, restarts it gracefully and returns it to service.
 
 use scp_client::{
     client::{Client, collect},

@@ -1,4 +1,4 @@
-//! `scpctl status`: one sentence first, then details.
+//! `scpctl status`: prints a one-sentence summary, then details.
 
 use scp_client::{
     client::{Client, collect},

@@ -1,4 +1,4 @@
-//! `scpctl token`: API tokens for programs, and join tokens for further servers.
+//! `scpctl token`: API tokens for clients, and join tokens for new servers.
 
 use scp_client::{client::collect, v1};
 

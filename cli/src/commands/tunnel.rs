@@ -1,4 +1,4 @@
-//! A port of this machine that leads into the city: each connection to it is one through a node.
+//! Local port forwarding: tunnels each connection to a local port into the city through a node.
 
 use std::{future::Future, net::Ipv4Addr};
 

@@ -1,16 +1,16 @@
-//! What people and programs send, as tables that are played on real servers with the real `scpd`.
+//! Table-driven tests of user and client input, run on real servers with the real `scpd`.
 //!
 //! ```text
-//! $ scpctl flavor create a …    typed into bash on n1, as root; `n2$` on another server
-//!   exit 2                      how it ends; 0 unless this is given
-//!   err a text                  which stderr has in it
-//!   out a text                  which stdout has in it
-//!   not a text                  which neither has
-//! slow                          what follows waits for minutes: it is for `cargo xtask test slow-tables`
+//! $ scpctl flavor create a …    runs in bash on n1, as root; `n2$` selects another server
+//!   exit 2                      expected exit code; 0 by default
+//!   err a text                  stderr must contain the text
+//!   out a text                  stdout must contain the text
+//!   not a text                  neither may contain the text
+//! slow                          the following rows take minutes and run in `cargo xtask test slow-tables`
 //! ```
 //! With `SCP_TIMED_TABLES=1` each row is printed with its time and its output.
-//! Runs of blanks count as one. Commands begin in a folder with a copy of `files/`, and have the functions of `prelude.sh`.
-//! `scpd` is another package's program: `cargo nextest run --workspace --test inputs --test scpd -E 'binary(inputs)'` builds both.
+//! Consecutive blanks count as one. Commands start in a folder with a copy of `files/`, and can use `prelude.sh`'s functions.
+//! `scpd` belongs to another package: `cargo nextest run --workspace --test inputs --test scpd -E 'binary(inputs)'` builds both.
 
 #![allow(clippy::unwrap_used, reason = "helpers of tests fail as tests do")]
 

@@ -1,6 +1,6 @@
-//! A city in this process: the real state and the real API over HTTPS and a unix socket, one node, and a
-//! scheduler and an agent that carry out at once what is asked. VMs whose name begins with `stuck` are placed
-//! nowhere; with `broken`, they crash.
+//! In-process test city with one node: the real state and the real API over HTTPS and a unix socket, with a scheduler and an
+//! agent that execute requests immediately. A VM whose name starts with `stuck` is never placed; a VM whose name starts with
+//! `broken` crashes.
 
 use std::{
     collections::{BTreeMap, BTreeSet},

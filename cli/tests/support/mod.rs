@@ -1,4 +1,4 @@
-//! Runs the real `scpctl` in a place of its own, and a stand-in for `scpd` on a unix socket.
+//! Test support: runs the real `scpctl` in its own home directory, and a mock `scpd` on a unix socket.
 
 #![allow(dead_code, reason = "each test binary uses its part")]
 

@@ -1,4 +1,4 @@
-//! Backups of volumes on a schedule, and what is made of them.
+//! Commands for scheduled volume backups and restores.
 
 use std::path::PathBuf;
 

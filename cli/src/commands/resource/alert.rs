@@ -1,4 +1,4 @@
-//! `scpctl alert`: who is told of warnings.
+//! `scpctl alert`: the destinations of warnings.
 
 use scp_client::{
     input::alert,

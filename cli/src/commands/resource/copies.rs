@@ -1,4 +1,4 @@
-//! What is in a volume at one moment, as an image or as a file.
+//! Volume snapshots (to an image) and exports (to a file).
 
 use std::{
     ffi::OsString,

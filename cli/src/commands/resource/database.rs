@@ -1,4 +1,4 @@
-//! `scpctl db`: PostgreSQL and MySQL that survive their servers.
+//! `scpctl db`: PostgreSQL and MySQL databases that survive server failures.
 
 mod backups;
 mod changes;

@@ -1,4 +1,4 @@
-//! `scpctl external-network`: where floating addresses come from.
+//! `scpctl external-network`: address ranges for floating IPs.
 
 use scp_client::v1::{ExternalNetwork, ExternalNetworkChange, ExternalNetworkCreate};
 

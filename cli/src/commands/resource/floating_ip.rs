@@ -1,4 +1,4 @@
-//! `scpctl floating-ip`: addresses outside that lead to VMs.
+//! `scpctl floating-ip`: external addresses that lead to VMs.
 
 use scp_client::v1::{FloatingIp, FloatingIpChange, FloatingIpCreate, PortForwardCreate};
 

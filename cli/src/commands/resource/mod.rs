@@ -1,5 +1,5 @@
-//! Networks and whatever else has the same routes: list, show and delete are written once. What differs is how a kind is
-//! shown ([`Shown`]), and what makes and changes one.
+//! Generic commands for networks and other resources with the same routes: list, show and delete are implemented once.
+//! Each kind defines its output ([`Shown`]) and its create and change commands.
 
 pub mod alert;
 pub mod application;

@@ -1,4 +1,4 @@
-//! `scpctl network`: what connects VMs of a project.
+//! `scpctl network`: networks that connect a project's VMs.
 
 use scp_client::v1::{
     Egress, EgressChange, EgressRule, Network, NetworkCreate, NetworkTrace, NetworkTraceQuery, Resource,

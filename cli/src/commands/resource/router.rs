@@ -1,4 +1,4 @@
-//! `scpctl router`: what joins networks to each other and to the outside.
+//! `scpctl router`: routers that connect networks to each other and to the outside.
 
 use scp_client::v1::{Router, RouterChange, RouterCreate};
 

@@ -1,4 +1,4 @@
-//! `scpctl security-group`: what may come in at VMs.
+//! `scpctl security-group`: firewall rules for VMs' incoming traffic.
 
 use scp_client::v1::{SecurityGroup, SecurityGroupChange, SecurityGroupCreate, SecurityRule};
 

@@ -1,4 +1,4 @@
-//! `scpctl volume`: disks that survive their servers.
+//! `scpctl volume`: disks that survive server failures.
 
 use std::path::PathBuf;
 

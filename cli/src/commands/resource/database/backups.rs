@@ -1,4 +1,4 @@
-//! Backups of databases, and what is made of them.
+//! Commands for database backups and restores.
 
 use scp_client::v1::{Database, DatabaseChange, DatabaseCreate, Time};
 

@@ -1,4 +1,4 @@
-//! What of a database can be changed by one request.
+//! Commands that change a database with a single request.
 
 use scp_client::v1::{DatabaseChange, DatabasePublic};
 

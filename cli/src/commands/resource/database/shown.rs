@@ -1,4 +1,4 @@
-//! How databases are shown.
+//! Output formatting for databases.
 
 use scp_client::v1::{
     Database, DatabaseActivity, DatabaseAside, DatabaseBackup, DatabaseMember, DatabaseOutside, Durability,

@@ -1,4 +1,4 @@
-//! `scpctl db user`: who may log in, and with which passwords.
+//! `scpctl db user`: database users and their passwords.
 
 use scp_client::v1::{Database, DatabaseChange, DatabaseUser};
 

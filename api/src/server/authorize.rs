@@ -3,16 +3,16 @@
 //! | role | permissions |
 //! |---|---|
 //! | admin | everything; only admins manage treaties and approve new servers |
-//! | operator | nodes, join tokens, flavors, external networks; images (read all, create and delete public ones); read projects, quotas, totals and why a VM is not placed |
+//! | operator | nodes, join tokens, flavors, external networks; create and delete public images |
+//! | | also read all images, projects, quotas, totals, and why a VM is not placed |
 //! | auditor | read users, projects, nodes, all events, the audit log and data locations |
 //! | manager of a project | a member's permissions; grant roles in the project and classify its data |
 //! | member | VMs, images, keypairs and networks of the project; consoles |
 //! | reader | read the same resources, but not consoles, which show a guest's output |
 //! | anyone with a token | status, flavors, departments, external networks, public images, their own account |
 //!
-//! An operator sees no VMs, not even their names, because names reveal what tenants do. Operators get what they need without
-//! names: counts per node and in the status, and the placement explanation of a VM whose id somebody reports, which names no
-//! other VMs.
+//! An operator sees no VMs, not even their names, which reveal what tenants do. Operators get counts per node and in the status
+//! instead, and the placement explanation of a VM whose id somebody reports; that explanation names no other VMs.
 //!
 //! An API token has its owner's current permissions, restricted by the token's limits.
 //!

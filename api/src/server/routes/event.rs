@@ -1,4 +1,4 @@
-//! Routes for listing and watching events.
+//! Routes for listing and watching events. A watch reads the local state: a lagging node delivers events late but omits none.
 //!
 //! ```text
 //! watch ─▶ ready{sequence}              every event with a higher number is delivered
@@ -6,8 +6,7 @@
 //!       ─▶ resync{oldest, sequence}     the event ring has moved on: list again; the watch continues
 //! ```
 //!
-//! A watch ends when its token or the user's role in the watched project ends. A watch reads the local state: a lagging node
-//! delivers events later, but omits none.
+//! A watch ends when its token or the user's role in the watched project ends.
 
 use std::{convert::Infallible, time::Duration};
 

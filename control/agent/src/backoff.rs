@@ -1,4 +1,4 @@
-//! How long to wait before trying again: the one retry policy of the agent.
+//! Retry backoff: the agent's only retry policy.
 
 use scp_model::{NodeId, Unit, op::OpSubject};
 

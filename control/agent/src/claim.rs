@@ -1,4 +1,4 @@
-//! Whose an instance of a unit is, by its epoch.
+//! Ownership of a unit's instance, decided by its epoch.
 
 use scp_model::{Epoch, NodeId, Unit};
 use scp_state::State;

@@ -1,4 +1,4 @@
-//! Members of databases on this node, and where its guests reach databases.
+//! Reconciles this node's database members, and the database endpoints for its guests.
 
 use std::{
     collections::{BTreeMap, BTreeSet},

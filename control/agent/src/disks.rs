@@ -1,4 +1,4 @@
-//! Disks that were added to this node for volumes: the city is told how they are, and they are let go when nothing is on them.
+//! Reconciles the disks that were added to this node for volumes: reports their status, and releases them once empty.
 
 use std::collections::BTreeMap;
 

@@ -1,4 +1,4 @@
-//! Images: fetched where they are assigned or needed, told, and dropped when nobody wants them.
+//! Reconciles images: fetches those that are assigned or needed, reports them, and removes unused ones.
 
 use std::collections::BTreeSet;
 

@@ -1,49 +1,49 @@
-//! The reconciler of a node: compares what the state wants there with what is there, orders the missing steps
-//! (*ops*), and reports what has changed. Pure: no clock, no I/O, no randomness.
+//! The reconciler of a node: compares the desired with the observed state, issues operations (*ops*) for the
+//! differences, and reports changes. Pure: no clock, no I/O, no randomness.
 //!
 //! ```text
 //!   State (own copy) ─────────────▶┌───────┐─▶ ops      to the drivers; each answered by `finished`
 //!   Driver::observe ─▶ observed ──▶│ Agent │─▶ reports  proposed as one ReportBatch
-//!   Driver::events  ─▶ noticed ───▶└───────┘─▶ wake_at  plan again then, at the latest
+//!   Driver::events  ─▶ noticed ───▶└───────┘─▶ wake_at  deadline for the next plan
 //! ```
 //!
 //! # Flow
-//! The node calls [`Agent::plan`] when the state changed, something was observed, noticed or finished,
-//! and at `wake_at`. It observes at the start, every few seconds, and whenever a driver's events may
-//! have been lost. There is one path for the first start, a restart of the process, a restart of the
-//! server and a failover: look, compare, order what differs.
+//! The node calls [`Agent::plan`] after a state change, an observation, a driver event or a finished op,
+//! and at `wake_at`. The node observes at startup, every few seconds, and whenever driver events may
+//! have been lost. The first start, a process restart, a server restart and a failover all take the
+//! same path: observe, compare, issue ops.
 //!
 //! # Order of a round
-//! 1. **Removals**: what was evicted from here, and instances whose epoch is not granted here any more.
-//!    Until a driver confirmed each, nothing is started or fetched on this node. Should one keep
-//!    failing ([`REMOVAL_STRICT_MS`], [`REMOVAL_TRIES_STRICT`]), only its own VM goes on waiting.
-//!    An eviction is fulfilled by a confirmed removal alone: that nothing is seen may also mean that
-//!    half of it is left.
-//! 2. **Volumes**: copies served to the head that the state names, heads run with the copies that it names. What a head
-//!    says of its copies is told at once: a guest may be waiting for it.
-//!    Members of databases are given their roles, and instances of applications are started.
-//! 3. **VMs** placed here: started, stopped, rebooted, restarted by policy. An instance with the
-//!    granted epoch is *adopted*: nothing is done to it.
-//! 4. **Images**: fetched where assigned or needed by a VM, dropped when neither.
-//! 5. **Reports**: where the state shows something else than what is seen. What was told is not told
-//!    again for [`RESEND_MS`]; then, if the state still does not show it, it is.
+//! 1. **Removals**: units evicted from this node, and instances whose epoch is no longer granted here.
+//!    Nothing is started or fetched on this node until a driver has confirmed each removal. If a removal keeps
+//!    failing ([`REMOVAL_STRICT_MS`], [`REMOVAL_TRIES_STRICT`]), it blocks only its own VM.
+//!    Only a confirmed removal completes an eviction: a unit that is not observed may still be
+//!    partly there.
+//! 2. **Volumes**: replicas are served to the head (volume frontend) that the state names, and heads run with the replicas that
+//!    the state names. A head's findings about its replicas are reported immediately: a guest may be waiting.
+//!    Database members get their roles, and application instances are started.
+//! 3. **VMs** placed here are started, stopped, rebooted, or restarted by policy. An instance with the
+//!    granted epoch is *adopted* unchanged.
+//! 4. **Images** are fetched if assigned or needed by a VM, and removed otherwise.
+//! 5. **Reports** are sent where the state differs from the observation. A report is repeated
+//!    after [`RESEND_MS`] if the state still does not reflect it.
 //!
 //! # Guarantees
-//! - Nothing is removed but what the state ordered removed, or granted once and does not grant now.
-//!   What it does not know at all is an *orphan*: listed, never touched, and images are kept for it.
-//! - An instance with an epoch beyond the state's index is left alone: our copy of the state is old.
-//! - Nothing is started while [`Standing::Behind`] or while the node is marked down: it may be running
-//!   elsewhere by now. What runs goes on running.
-//! - At most one op a subject is in progress, and [`STARTS_MAX`], [`FETCHES_MAX`], [`ENDS_MAX`] in all.
-//! - An [`Agent`] that forgot everything converges to the same.
+//! - The agent removes only units that the state evicted, or granted once and no longer grants.
+//!   A unit unknown to the state is an *orphan*: it is listed, never touched, and its images are retained.
+//! - An instance with an epoch beyond the state's index is left alone: the local state is outdated.
+//! - Nothing is started while [`Standing::Behind`] or while the node is marked down: the unit may be running
+//!   elsewhere by now. Running units keep running.
+//! - At most one op per subject is in progress, and [`STARTS_MAX`], [`FETCHES_MAX`], [`ENDS_MAX`] in total.
+//! - An [`Agent`] that lost its memory converges to the same result.
 //!
 //! # Assumptions
-//! - Drivers answer in finite time, and read facts back from the engine.
-//! - The state's index never falls below what this node acted on before (its log is durable).
+//! - Drivers respond in finite time, and read facts back from the engine.
+//! - The state's index never falls below an index that this node acted on (its log is durable).
 //!
 //! # Caveats
 //! - A deletion waits for a stop that is in progress: up to [`STOP_GRACE_MS`].
-//! - A guest that shuts itself down in the moment in which its owner restarts it may end stopped.
+//! - A guest that shuts itself down just as its owner restarts it may end up stopped.
 
 mod backoff;
 mod claim;

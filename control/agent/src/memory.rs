@@ -1,5 +1,5 @@
-//! What an agent remembers between plans. All of it can be lost: it is rebuilt from the state, from
-//! what is observed, or by trying once more.
+//! The agent's in-memory state between plans. Losing it is safe: the agent rebuilds it from the replicated state, from
+//! observations, or by retrying.
 
 use std::collections::{BTreeMap, BTreeSet};
 

@@ -1,7 +1,7 @@
-//! What this node's networks are to be, from the state: everything behind each router that has a port of a VM placed here.
-//! Pure, and whole each time: whoever carries it out compares it with what is there.
+//! Derives a node's desired network configuration from the state: everything behind each router with a port of a VM placed here.
+//! The function is pure and always returns the full configuration, which the driver compares with the actual one.
 //!
-//! A port is where its VM is granted, so a node whose grant has ended loses its traffic as soon as the others hear of it.
+//! A port follows its VM's grant, so a node whose grant has ended loses the traffic as soon as the other nodes learn of that.
 
 use std::{
     collections::{BTreeMap, BTreeSet},

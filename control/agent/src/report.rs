@@ -1,5 +1,5 @@
-//! What is told to the state, in the form in which the state keeps it: otherwise the comparison with
-//! what it shows would never end.
+//! Normalises reports to the form in which the state stores them. Otherwise a report would never
+//! compare equal to the state.
 
 use scp_model::{Epoch, Unit, disk::DiskSeen, node::Orphan};
 use scp_state::limits;

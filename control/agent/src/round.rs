@@ -1,4 +1,4 @@
-//! One round of planning: removals first, then VMs, then images, then what to tell.
+//! One planning round: removals first, then VMs, then images, then reports.
 
 use std::collections::{BTreeMap, BTreeSet};
 

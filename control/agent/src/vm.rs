@@ -1,22 +1,22 @@
-//! One VM that is placed here: what to do about it, and what to say of it.
+//! Decides the next action and the reported status for one VM placed on this node.
 //!
 //! ```text
-//!  owner wants   seen here            then
+//!  desired       observed             action
 //!  running       nothing              start it
-//!                running              nothing; reboot it if a reboot was asked for since
-//!                paused               resume it (an EnsureVm), with growing pauses
+//!                running              none; reboot it if a reboot was requested since
+//!                paused               resume it (an EnsureVm), with backoff
 //!                stopped              start it
-//!                crashed              by its restart policy, with growing pauses
-//!                shut down by itself  policy Always: as crashed; otherwise tell the state, which then
-//!                                     wants it stopped
+//!                crashed              follow its restart policy, with backoff
+//!                shut down by itself  policy Always: as crashed; otherwise report it, and the desired
+//!                                     state becomes stopped
 //!                either of the last two, but its owner changed it since: start it
 //!  stopped       running, paused      stop it
-//!                anything else        nothing, unless a start of it is in progress or failed without its
-//!                                     effect being known: then stop it, too
+//!                anything else        none, unless a start is in progress or failed with an unknown
+//!                                     outcome: then stop it, too
 //! ```
-//! A VM of which nothing is here is started whatever its restart policy says: it did not end, it was
-//! never begun (or its server lost its disk). After a power cut the driver finds guests that ended
-//! otherwise than by themselves, and they follow their policy.
+//! A VM with no trace on this node is started regardless of its restart policy: it did not exit, it was
+//! never started (or its server lost its disk). After a power cut the driver finds guests that did not
+//! shut down by themselves, and those follow their policy.
 
 use scp_model::{
     Epoch, Op, Resources, VmId,

@@ -1,4 +1,4 @@
-//! The VMs that are placed here: each intent carried out, each phase told.
+//! Reconciles the VMs placed on this node: executes each intent and reports each phase.
 
 use scp_model::{
     Epoch, Op, Report, Subject, Unit,

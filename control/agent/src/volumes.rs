@@ -1,4 +1,4 @@
-//! Parts of volumes on this node: copies that serve a head, and heads that write to copies.
+//! Reconciles this node's volume replicas, and the heads (volume frontends) that write to replicas.
 
 use scp_model::{
     Epoch, Level, NodeId, Op, Report, ResourceId, Unit, VmId,

@@ -1,4 +1,4 @@
-//! What is here, as far as the drivers told.
+//! The observed state of this node, as reported by the drivers.
 
 use std::collections::{BTreeMap, BTreeSet};
 

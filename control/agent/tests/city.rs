@@ -1,6 +1,6 @@
-//! Both minds together: a leader's scheduler and four nodes' agents, each on its server, through
-//! `apply`. Nodes are cut off, lose their power, drain and come back; VMs come, crash and go. When it
-//! is quiet again every VM runs exactly once, and neither mind has anything left to do: they never
+//! Tests the scheduler and the agents together: one leader and four nodes, each on its own server, connected through
+//! `apply`. Nodes are partitioned, lose power, drain and return; VMs are created, crash and are deleted. Once the
+//! faults stop, every VM runs exactly once, and neither scheduler nor agents have work left: they never
 //! work against each other.
 
 #[path = "server/mod.rs"]

@@ -1,6 +1,6 @@
-//! Whatever happened, it converges: a random history of orders, crashes, lost reports, failing ops,
-//! stale snapshots and restarts; then nothing fails any more, and everything must come out as the
-//! state wants it. On the way, no op may do what the design forbids.
+//! Convergence test: a random history of commands, crashes, lost reports, failing ops, stale
+//! snapshots and restarts. Once the faults stop, the node must reach the desired
+//! state. No op along the way may violate the design.
 
 #[path = "server/mod.rs"]
 mod server;

@@ -1,5 +1,5 @@
-//! Databases under everything that can happen to their servers: no row that a client was told is safe is lost, and in the end
-//! each database has a primary and replicas that have everything.
+//! Tests databases under all server faults: no committed row is lost, and in the end
+//! each database has a primary and replicas that are in sync.
 //!
 //! State, scheduler and agents are the production code; an engine is a list of rows.
 

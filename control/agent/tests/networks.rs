@@ -1,4 +1,4 @@
-//! What nodes are told of networks, from the state: who answers for a floating address whose ports are forwarded.
+//! Tests the derived network configuration: which node answers for a floating IP with port forwarding.
 
 #[path = "../../scheduler/tests/town/mod.rs"]
 mod town;

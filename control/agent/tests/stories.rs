@@ -1,22 +1,22 @@
-//! Golden scripts: what happens to a node, and what its agent makes of it. `REWRITE=1` rewrites the
-//! expected parts. The node of the story is `n1`; `n2` is the rest of the city.
+//! Golden tests of the agent: scripts of events on a node, with the agent's reactions. `REWRITE=1` rewrites the
+//! expected output. The node under test is `n1`; `n2` is the rest of the city.
 //!
 //! ```text
 //! image cirros on n2                      an image, held by one node
-//! vm web image=cirros restart=never       is asked for
+//! vm web image=cirros restart=never       the VM is requested
 //! bind web n1 | evacuate web | delete web | start web | stop web | reboot web | resize web | assign cirros n1
 //! down n1 | up n1                         as the leader declares it
-//! crash web | shut web | pause web        the guest ends, and the engine tells
+//! crash web | shut web | pause web        the guest exits; the engine reports it
 //! noted web                               its driver has noted a reboot, and the guest still runs
-//! lose web | lose cirros | orphan win95   somebody meddles with the server
-//! restart                                 the process restarts, and looks
-//! power-cut                               the server does
-//! behind | caught-up                      whether the copy of the state follows
+//! lose web | lose cirros | orphan win95   somebody tampers with the server
+//! restart                                 the process restarts, and observes
+//! power-cut                               the server restarts
+//! behind | caught-up                      whether the local state is up to date
 //! wait 1000                               milliseconds pass
 //! plan                                    prints ops and reports; reports reach the state
-//! done | fails retryable disk is full     answers the oldest op that is in progress
-//! done-but-fails                          it took effect, and its answer was lost
-//! run                                     plans and carries out until nothing is left to do now
+//! done | fails retryable disk is full     completes the oldest op that is in progress
+//! done-but-fails                          the op took effect; its result was lost
+//! run                                     plans and executes until nothing is left to do now
 //! here | state                            prints the server's instances and images | the state's view
 //! ```
 

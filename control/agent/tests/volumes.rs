@@ -1,4 +1,4 @@
-//! Guests and their volumes: in which order they let go of each other.
+//! Tests the order in which guests and their volumes are detached.
 
 #[path = "../../scheduler/tests/town/mod.rs"]
 mod town;

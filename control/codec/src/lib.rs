@@ -1,4 +1,4 @@
-//! The one place that turns values into bytes and back: Raft log, snapshots, mesh messages.
+//! Serialisation and framing: the only codec for the Raft log, snapshots and mesh messages.
 //!
 //! ```text
 //! frame:  | version u16 | length u32 | crc32c u32 | payload (bincode, little endian, varint) |

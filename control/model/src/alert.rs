@@ -1,7 +1,7 @@
-//! Where the city's warnings are sent: an address, and what was sent there.
+//! Alerts: an address that receives the city's warnings, and the warnings already sent to it.
 //!
 //! ```text
-//!   status warns ─ for a while ─▶ told ─ no longer so ─▶ its end is told, and it is forgotten
+//!   warning in status ─ persists ─▶ notified ─ clears ─▶ resolution is sent, and the warning is forgotten
 //! ```
 
 use std::collections::BTreeMap;

@@ -1,10 +1,10 @@
-//! Backups of volumes: copied into a folder of a server, on a schedule.
+//! Scheduled volume backups into a directory on a server.
 //!
 //! ```text
-//!   due ─ a server that sees the folder begins ─▶ run ─▶ each volume: saved, or why not ─▶ over, until it is due again
+//!   due ─ a server with the directory starts ─▶ run ─▶ each volume: saved, or the error ─▶ done, until next due
 //! ```
-//! What is in the folder is kept there by restic, and can be read with it alone when the city is gone. Servers that see the
-//! same folder, as with NFS, stand in for each other.
+//! restic stores the backups, and is enough to read them if the city is lost. Servers that see the
+//! same directory, as with NFS, can substitute for each other.
 
 use std::collections::BTreeMap;
 

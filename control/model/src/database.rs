@@ -1,15 +1,15 @@
-//! Databases: PostgreSQL and MySQL that survive their servers.
+//! Databases: PostgreSQL and MySQL that survive server failures.
 //!
 //! ```text
 //!   clients ── proxy of their node ── primary ─┬─ replica on node B
 //!                                              └─ replica on node C
 //! ```
-//! A database has 1 to 3 *members*, on different nodes. One is the *primary* and takes writes; the others follow it.
+//! A database has 1 to 3 *members*, on different nodes. One is the *primary* and takes writes; the others replicate from it.
 //!
-//! # Who has everything
-//! Every transaction that a client was told is safe is on the primary, and on at least one of the *confirmed* members. So
-//! whoever is to become the primary is chosen when either the former primary has said how far it is, or all confirmed
-//! members have, and none of them follows it any more. See [decision 31](../../../docs/decisions/0031-databases.md).
+//! # Which members have every commit
+//! Every committed transaction is on the primary and on at least one *confirmed* member. A new primary is therefore
+//! chosen only when the former primary has reported its position, or when all confirmed members have reported
+//! theirs and none still follows it. See [decision 31](../../../docs/decisions/0031-databases.md).
 
 pub mod extensions;
 pub mod locale;

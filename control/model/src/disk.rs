@@ -1,12 +1,12 @@
-//! Disks that were added to nodes and hold copies of volumes. What else a node has is on its system disk.
+//! Disks that were added to nodes to store volume replicas. A node's other data is on its system disk.
 //!
 //! ```text
-//!  unused ── AddDisk ──▶ in use ── RemoveDisk ──▶ leaving ── nothing is on it, its node let go of it ──▶ unused
+//!  unused ── AddDisk ──▶ in use ── RemoveDisk ──▶ leaving ── empty, and released by its node ──▶ unused
 //!                          │  ▲
 //!       missing or failing ▼  │ back
-//!                         fault: its copies count as away, and are recreated when that lasts
+//!                         fault: its replicas count as unavailable, and are recreated if the fault persists
 //! ```
-//! A disk is known by an id that is written on it: whatever it is called after the next start of its server, it is found again.
+//! A disk is identified by an id written on it, so it is found even if its device name changes after a reboot.
 
 use serde::{Deserialize, Serialize};
 

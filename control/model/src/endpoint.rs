@@ -1,4 +1,4 @@
-//! Where databases are reached on a node: a complete order for its proxy, made from the state by a pure function.
+//! Database endpoints on a node: the full configuration of its proxy, derived from the state by a pure function.
 
 use std::{
     collections::{BTreeMap, BTreeSet},

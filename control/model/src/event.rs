@@ -1,4 +1,4 @@
-//! Events: what happened, in the past tense. Kept in the state's watch ring; a watcher resumes by
+//! Events: records of changes, named in the past tense. The state's watch ring stores them; a watcher resumes by
 //! sequence number.
 
 use std::fmt;

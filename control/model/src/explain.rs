@@ -1,4 +1,4 @@
-//! Why a VM, a volume or a database is where it is, or nowhere: one line a node.
+//! Placement explanations: why a VM, volume or database is on its node, or unplaced. One line per node.
 
 use serde::{Deserialize, Serialize};
 

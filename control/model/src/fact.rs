@@ -1,4 +1,4 @@
-//! Facts: what a driver found, and what a node reports of it to the state.
+//! Facts: a driver's observations, and the reports of them that a node sends to the state.
 
 use std::collections::{BTreeMap, BTreeSet};
 

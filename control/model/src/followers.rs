@@ -1,17 +1,17 @@
-//! Whose word a database's primary asks for before it tells a client that a transaction is safe, and what it tells the city of
-//! its replicas. Pure: whoever has the engine looks, and carries out what is said here.
+//! Synchronous replication of a database: which replicas must acknowledge a commit, and what the primary reports about
+//! its replicas. Pure: the caller polls the engine and executes the decisions made here.
 //!
 //! ```text
-//!   look ─▶ ask: whose word to ask for from now on ─▶ engine
-//!        └▶ news: who has everything, who is not needed any more ─▶ city ─▶ another revision of the order
+//!   look ─▶ ask: the synchronous replicas from now on ─▶ engine
+//!        └▶ news: replicas in sync, replicas no longer needed ─▶ city ─▶ new revision of the desired state
 //! ```
 //!
 //! # Guarantees
-//! - **Whatever a client was told is safe is on the primary, and on one at least of those who are confirmed**, at every moment,
-//!   for the city's present order as for the next one. So a replica is called lost only when it has not been asked for
-//!   [`SETTLED_AFTER_MS`], and one of those who are asked has everything that was written until then. Where the primary
-//!   sufficed, a replica is called level only after it has been asked as long.
-//! - What was said binds: until the city has answered with another revision, nobody else is asked.
+//! - **Every committed transaction is on the primary and on at least one confirmed member**, at all times, under both the
+//!   current and the next revision. A replica is therefore reported lost only after it has not been synchronous for
+//!   [`SETTLED_AFTER_MS`], and a synchronous replica has all writes up to then. If the primary was committing
+//!   alone, a replica is reported in sync only after it has been synchronous for as long.
+//! - A report is binding: the synchronous replicas do not change until the city responds with a new revision.
 
 use std::collections::{BTreeMap, BTreeSet};
 

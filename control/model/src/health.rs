@@ -1,8 +1,8 @@
-//! The first sentence of `scpctl status` and of `GET /v1/status`: whether the city is well, what it
-//! survives, and otherwise what is wrong with it. Pure: facts in, words out.
+//! The health summary that begins `scpctl status` and `GET /v1/status`: whether the city is healthy, which
+//! failures it survives, or else what is wrong. Pure: facts in, text out.
 //!
 //! ```text
-//! nobody leads, as far as the answering node knows ───────────▶ Unavailable
+//! the responding node knows no leader ────────────────────────▶ Unavailable
 //! a node is down or does not answer, a disk is full, VMs wait ▶ Degraded
 //! fewer than three voters ────────────────────────────────────▶ Running, not highly available
 //! a warning of another kind ──────────────────────────────────▶ Works

@@ -1,9 +1,9 @@
-//! Holdings: what holds somebody's bytes on a node, and since when. Kept for `scpctl where`.
+//! Holdings: which objects store somebody's data on a node, and since when. Recorded for `scpctl where`.
 //!
 //! ```text
-//!  a unit or a copy is ordered ─▶ held ─▶ its node confirms that it is gone ─▶ past
+//!  a unit or a copy is assigned ─▶ held ─▶ its node confirms the removal ─▶ past
 //! ```
-//! Whatever is to be removed is still held, until its node has confirmed that.
+//! Data that awaits removal counts as held until its node has confirmed the removal.
 
 use std::fmt;
 

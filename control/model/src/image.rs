@@ -1,7 +1,7 @@
 //! Images: content-addressed disks that VMs start from.
 //!
 //! The file is cut into chunks of [`CHUNK_BYTES`]; the *manifest* lists their digests and is itself
-//! content, so the state holds one digest an image however large it is.
+//! content, so the state holds one digest per image, whatever its size.
 
 use std::collections::BTreeMap;
 

@@ -1,4 +1,4 @@
-//! Labels: by what users sort their things. `team=water`.
+//! Labels: name-value pairs by which users group objects, such as `team=water`.
 
 use std::{collections::BTreeMap, fmt, str::FromStr};
 

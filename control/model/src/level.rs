@@ -1,17 +1,17 @@
-//! The level of a city: what all of its servers can read.
+//! The city's format version (*level*): the formats that all of its servers can read.
 //!
-//! Two releases run side by side while servers are upgraded one by one. Whatever is stored or sent has to be readable by
-//! the older of them, so the city has a level, and nothing of a higher one is written. It rises when no server is left
-//! that could not follow, and never falls.
+//! Two releases run side by side during a rolling upgrade. The older release must be able to read everything that is stored
+//! or sent, so nothing is written in a format above the city's level. The level rises when every server supports
+//! the next one, and never falls.
 //!
-//! | level | written first by | entries of the log | snapshots |
+//! | level | first written by | log entries | snapshots |
 //! |---|---|---|---|
 //! | 1 | release 0.1 | version 2 | version 1 |
 //! | 2 | release 0.2 | version 3 | version 2 |
 //! | 3 | release 0.3 | version 4 | version 3 |
 //!
-//! Both versions count up with the level. So a program that meets one beyond those that it knows can tell "written by a
-//! newer release" from "damaged", though it can read nothing else of it.
+//! Both versions increase with the level. A binary that finds a version above those it knows can therefore distinguish
+//! "written by a newer release" from "damaged", although it cannot read the contents.
 
 use std::fmt;
 

@@ -1,6 +1,6 @@
 //! The types that all crates share: ids, specs, statuses, commands, events, ops and facts.
 //!
-//! They do nothing but validate themselves and calculate with their own values: no I/O, no clock, no randomness.
+//! The types only validate and compute with their own values: no I/O, no clock, no randomness.
 //!
 //! ```text
 //! api ──Proposal{Command}──▶ raft ──▶ state ──Answer / Event──▶ api
@@ -9,10 +9,10 @@
 //!                       agent     ◀────┘ (reads) ──Op──▶ drivers ──Fact──▶ agent ──Report──▶ raft
 //! ```
 //!
-//! An *op* is an order to a driver, a *fact* what a driver has seen, a *report* what a node tells the city of it.
+//! An *op* is an instruction to a driver, a *fact* is a driver's observation, and a *report* sends a fact to the city.
 //!
-//! VMs, images and the like have a file each, and their commands one in `command/`. Everything newer is a
-//! [`resource`]: one record and the same commands for all kinds.
+//! VMs, images and the like each have a file here, and one for their commands in `command/`. Every newer kind is a
+//! [`resource`]: all kinds share one record type and the same commands.
 
 pub mod alert;
 pub mod app;

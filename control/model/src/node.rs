@@ -1,13 +1,13 @@
-//! Nodes: servers with our binary.
+//! Nodes: servers that run our binary.
 //!
 //! ```text
 //!            AdmitNode                MarkNodeDown(evidence)
 //!  (token) ───────────▶ Up ─────────────────────────────────▶ Down
 //!                       ▲                                       │
 //!                       └───────────────────────────────────────┘
-//!                              MarkNodeUp (heard of again)
+//!                              MarkNodeUp (reachable again)
 //!  SetNodeSchedulable toggles `schedulable`; DrainNode sets it to false and moves VMs away;
-//!  RemoveNode ends it; refused while anything is there, unless it is forced for a node that is down.
+//!  RemoveNode removes the node; it is refused unless the node is empty, or is down and removal is forced.
 //! ```
 
 use std::{collections::BTreeSet, net::SocketAddr};

@@ -1,5 +1,5 @@
-//! Ops: complete orders to a driver. A driver chooses nothing; carrying an op out twice is the same as
-//! once; it answers with [`Fact`](crate::Fact)s.
+//! Ops: complete instructions to a driver, which makes no decisions. Ops are idempotent, and
+//! the driver responds with [`Fact`](crate::Fact)s.
 
 use serde::{Deserialize, Serialize};
 

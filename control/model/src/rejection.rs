@@ -1,5 +1,5 @@
-//! Rejections: the command asked for something that cannot be. Deterministic and replicated; the API
-//! turns them into problem details.
+//! Rejections: the reasons why a command is refused. They are deterministic and replicated; the API
+//! converts them to problem details.
 
 use serde::{Deserialize, Serialize};
 

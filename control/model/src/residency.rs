@@ -1,4 +1,4 @@
-//! Where data may be: the law that protects it in a country, how sensitive it is, and what the policy of its owner says.
+//! Data residency: a country's legal basis, the sensitivity of data, and the owner's policy on where the data may be stored.
 //!
 //! ```text
 //!  data ── class ──▶ policy: clause 1, clause 2, …  ◀── location: country, legal basis
@@ -6,8 +6,8 @@
 //!                        ▼
 //!        allowed where every clause about its class names the location; else the first clause that does not
 //! ```
-//! A clause is an allow-list for data of one class and of all that are more sensitive. So whatever may hold sensitive data may
-//! hold the rest too, and a disk with both counts as the more sensitive one.
+//! A clause is an allow-list for one data class and all more sensitive classes. A location that may store sensitive data may
+//! therefore store the other data too, and a disk with both has the more sensitive class.
 
 mod day;
 

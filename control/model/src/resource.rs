@@ -1,11 +1,11 @@
-//! Resources: whatever exists under a name and came after the first release. One record and one life for all kinds; only
-//! what is asked for differs.
+//! Resources: all named objects introduced after the first release. All kinds share one record type and one life cycle;
+//! only the spec differs.
 //!
 //! ```text
-//!   CreateResource ─▶ there ─ChangeResource▶ there, one generation on ─DeleteResource▶ gone
+//!   CreateResource ─▶ exists ─ChangeResource▶ exists, next generation ─DeleteResource▶ gone
 //!                       └── refused while another resource uses it
 //! ```
-//! What a request leaves open (an address, a number) is decided in `apply`, so that it is never given twice.
+//! `apply` allocates the values that a request leaves open (an address, a number), so that none is allocated twice.
 
 use std::{collections::BTreeSet, fmt};
 

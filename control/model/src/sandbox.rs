@@ -1,5 +1,5 @@
-//! What every placed workload has in common, whatever runs inside: a VM today, database members and
-//! application instances on the same road.
+//! Types common to every placed workload, whatever runs inside: VMs today, with database members and
+//! application instances following the same model.
 
 use serde::{Deserialize, Serialize};
 

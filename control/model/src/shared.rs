@@ -1,4 +1,4 @@
-//! Texts that are shared from the moment they are read: serde's own way goes through two copies more.
+//! Deserialises strings directly into shared strings: serde's default makes two more copies.
 
 use std::{fmt, sync::Arc};
 

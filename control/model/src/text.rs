@@ -1,4 +1,4 @@
-//! What texts of users hold.
+//! Detects control characters in user-supplied text.
 
 /// The first control character in it.
 pub fn control_character(text: &str) -> Option<char> {

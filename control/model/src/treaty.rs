@@ -1,4 +1,4 @@
-//! Treaties: what two cities let each other ask and copy. Each city keeps its own copy, and can end it alone.
+//! Treaties: what two cities may query and copy from each other. Each city stores its own copy, and can end the treaty alone.
 
 use std::{collections::BTreeSet, net::SocketAddr};
 

@@ -1,12 +1,12 @@
-//! Units: what is placed on nodes. Each has an owner's wish, takes something of its node, and is granted by an epoch.
+//! Units: the workloads placed on nodes. Each has a desired state, uses capacity of its node, and is granted with an epoch.
 //!
 //! ```text
-//!            grant (index e)                 its place ends                     the node confirms
+//!            grant (index e)                 placement ends                     the node confirms
 //!  nothing ─────────────────▶ on node N ─────────────────────▶ evicted from N ───────────────────▶ nothing
 //!                              epoch e                           up to epoch e
 //! ```
-//! Whenever a place ends while its node may still hold the unit, an [`Eviction`] stays behind: the node's order to remove
-//! it. What the unit takes there stays taken until the node has confirmed.
+//! When a placement ends while the node may still hold the unit, an [`Eviction`] remains, which instructs the node to remove
+//! the unit. The unit's capacity stays allocated until the node confirms the removal.
 
 use std::fmt;
 

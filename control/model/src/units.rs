@@ -1,4 +1,4 @@
-//! Quantities that are never plain numbers: time, epochs, sizes.
+//! Typed quantities: time, epochs, sizes.
 
 use serde::{Deserialize, Serialize};
 

@@ -8,11 +8,11 @@
 //!             └──────────────────┴───────────────────────────────────────────┘  ▼
 //!                                                                  Stopping ─▶ Stopped
 //!  Running ─(ended by itself)▶ Crashed ─(restart policy, backoff)▶ Starting
-//!  any ─DeleteVm▶ Deleting ─(the node reports it gone, or is down)▶ no longer there
+//!  any ─DeleteVm▶ Deleting ─(the node reports it gone, or is down)▶ removed
 //! ```
 //!
-//! A VM's root disk is a [volume](crate::volume), and goes with it wherever it runs. An ephemeral one is an overlay on its
-//! image, local to the node: after an evacuation the VM begins again from its image.
+//! A VM's root disk is a [volume](crate::volume), and follows the VM to any node. An ephemeral disk is an overlay on its
+//! image, local to the node: after an evacuation the VM restarts from its image.
 
 use std::sync::Arc;
 

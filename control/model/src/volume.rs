@@ -1,12 +1,12 @@
-//! Volumes: disks that survive their servers.
+//! Volumes: replicated disks that survive server failures.
 //!
 //! ```text
-//!   guest ── head ─┬─ replica on node A    in sync: has every write that the guest was told of
+//!   guest ── head ─┬─ replica on node A    in sync: has every acknowledged write
 //!                  └─ replica on node B    stale: is resynced by the head, and then in sync
 //! ```
-//! The *head* is the one process that writes. It runs where the volume's VM is; a volume without one has a head only while
-//! replicas are resynced. A write is acknowledged when every replica in sync has it. Each head has an epoch, and replicas
-//! take writes of the newest one only: see [decision 30](../../../docs/decisions/0030-one-head-writes-to-all-replicas.md).
+//! The *head* (volume frontend) is the only process that writes. It runs on the VM's node; a volume without a VM has a head only
+//! during a resync. A write is acknowledged when every in-sync replica has it. Each head has an epoch, and replicas accept
+//! writes only from the newest: see [decision 30](../../../docs/decisions/0030-one-head-writes-to-all-replicas.md).
 
 use std::{
     collections::{BTreeMap, BTreeSet},

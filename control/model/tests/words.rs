@@ -1,4 +1,4 @@
-//! The words keep their form: what is written is read again, and what is not a word is refused.
+//! Tests the basic value types: values survive formatting and parsing, and invalid text is rejected.
 
 use proptest::prelude::*;
 use scp_model::{

@@ -1,8 +1,8 @@
-//! Seeded bugs, to test the simulator: it has to find them (docs/mutations.md). Each is a mistake that somebody could
-//! make, at the place where it would be made.
+//! Seeded bugs for mutation testing: the simulator must find them (docs/mutations.md). Each is a plausible
+//! mistake, placed where a developer would make it.
 //!
-//! Without the feature `seeded`, which only the features `mutations` of the simulator and of `scpd` turn on, [`on`] is the constant `false`,
-//! and the compiler leaves nothing of them. With it, one of them is active in a process, or none.
+//! Only the `mutations` features of the simulator and of `scpd` enable the feature `seeded`. Without it, [`on`] is the constant
+//! `false` and the bugs are compiled out. With it, at most one bug is active per process.
 
 /// A seeded bug.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]

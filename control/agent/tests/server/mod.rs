@@ -1,5 +1,5 @@
-//! A server for tests: instances and images that ops really change, and that can be broken. It keeps
-//! the drivers' promises, and panics where an agent would rely on more.
+//! A fake server for tests: ops change its instances and images, and faults can be injected. It honours
+//! the drivers' contract, and panics if an agent relies on more.
 
 #![allow(dead_code)] // Each test binary uses a part of it.
 

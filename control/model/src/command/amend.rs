@@ -1,4 +1,4 @@
-//! What goes with the commands of all kinds: labels, and a condition.
+//! Additions to a command of any kind: labels, and a precondition.
 
 use serde::{Deserialize, Serialize};
 

@@ -1,4 +1,4 @@
-//! API tokens: with what programs ask in the name of a user.
+//! Commands for API tokens, with which API clients act on behalf of a user.
 
 use serde::{Deserialize, Serialize};
 

@@ -1,4 +1,4 @@
-//! What is written down though it changes nothing.
+//! Commands that change nothing and are only recorded in the audit log.
 
 use serde::{Deserialize, Serialize};
 

@@ -1,4 +1,4 @@
-//! The city itself.
+//! Commands for city-wide settings.
 
 use serde::{Deserialize, Serialize};
 

@@ -1,4 +1,4 @@
-//! Disks of nodes for volumes.
+//! Commands that add and remove nodes' disks for volumes.
 
 use serde::{Deserialize, Serialize};
 

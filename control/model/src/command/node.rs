@@ -1,4 +1,4 @@
-//! Nodes and the tokens they join with.
+//! Commands for nodes and join tokens.
 
 use serde::{Deserialize, Serialize};
 

@@ -1,4 +1,4 @@
-//! Where data may be.
+//! Commands for data residency.
 
 use serde::{Deserialize, Serialize};
 

@@ -1,6 +1,6 @@
-//! Networks of tenants.
+//! Tenant networks.
 //!
-//! What they ask for ([`spec`]) are resources; what a node has to have of it is a [`node::NodeNetwork`].
+//! Tenants request resources ([`spec`]); the configuration that a node needs for them is a [`node::NodeNetwork`].
 
 pub mod egress;
 pub mod node;

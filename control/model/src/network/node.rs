@@ -1,14 +1,14 @@
-//! What a node's networks are to be: a complete order, made from the state by a pure function. A driver makes the node
-//! so, and repairs whatever differs. It chooses nothing.
+//! A node's full desired network configuration, derived from the state by a pure function. A driver applies
+//! the configuration and repairs any drift; it makes no decisions.
 //!
 //! ```text
 //!   guest ── port ── segment (bridge + VXLAN) ── router ── transit link ── node ── uplink
-//!                        │                         │ DHCP, DNS, metadata, NAT, floating addresses
+//!                        │                         │ DHCP, DNS, metadata, NAT, floating IPs
 //!                        └── segments of the same router
 //! ```
-//! A *router* is a group of networks that are joined, or one network alone. Each node that hosts a port of such a group has
-//! the whole router: gateway, DHCP, DNS and metadata server. Nothing of it is elsewhere, so no other server's death
-//! disturbs it.
+//! A *router* is a group of connected networks, or a single network. Each node that hosts a port of the group runs
+//! the complete router: gateway, DHCP, DNS and metadata server. No part runs elsewhere, so the failure of another
+//! server does not affect it.
 
 use std::{
     collections::{BTreeMap, BTreeSet},

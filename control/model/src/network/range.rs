@@ -1,4 +1,4 @@
-//! Ranges of addresses, as people write them: `10.0.0.0/24`, `fd53::/64`.
+//! IP address ranges in CIDR notation: `10.0.0.0/24`, `fd53::/64`.
 
 use std::{fmt, net::IpAddr, str::FromStr};
 

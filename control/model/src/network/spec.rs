@@ -1,4 +1,4 @@
-//! What tenants and operators ask of networks.
+//! Specs of the network resources that tenants and operators request.
 
 use std::{
     collections::BTreeSet,

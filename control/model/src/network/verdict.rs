@@ -1,5 +1,5 @@
-//! What the rules of a port make of a packet. The rules in a node's kernel answer the same question
-//! ([`super::node::Policy`]); this answers it for people, and says which rule it was.
+//! Evaluates a port's firewall rules for a packet. The node's kernel makes the same decision
+//! ([`super::node::Policy`]); this module explains it to users, and names the matching rule.
 
 use std::{
     collections::{BTreeMap, BTreeSet},

@@ -1,4 +1,4 @@
-//! Days, as laws and treaties name them.
+//! Calendar dates, as used in laws and treaties.
 
 use std::{
     fmt::{self, Display},

@@ -1,9 +1,9 @@
-//! The board: what every node has free, less what this round gave away already. Feasibility and rank
-//! are decided here, for [`place`](crate::place), [`evacuate`](crate::evacuate), `explain` and
+//! The board: each node's free capacity, minus this round's allocations. It decides feasibility and rank
+//! for [`place`](crate::place), [`evacuate`](crate::evacuate), `explain` and
 //! `survives` alike, so that they never disagree.
 //!
-//! It is built once a round, in O(nodes); the state is not copied. The first choices of a round look at every
-//! node; a round with more puts the nodes in [`Order`], and each choice then looks at few of them.
+//! The board is built once per round, in O(nodes), without copying the state. A round's first placements scan every
+//! node; a round with more placements sorts the nodes into an [`Order`], and then examines few nodes for each.
 
 use std::collections::{BTreeMap, BTreeSet};
 

@@ -1,9 +1,9 @@
-//! Databases: where their members are -> `AssignMember`, and who takes writes -> `ReplacePrimary`.
+//! Schedules databases: member placement -> `AssignMember`, and the choice of the primary -> `ReplacePrimary`.
 //!
 //! - Members are added and replaced by the rules of [`replicated`](crate::replicated).
-//! - The primary's server is lost, or its member has been failing for [`FAILING_MS`]: another one takes over, if everybody is
-//!   there who may be the only one to have something. Where only `scpd` is gone, the primary goes on, as long as others follow it.
-//! - The primary's node drains, or may not have its data any more: it stops in order, and another one goes on from where it was.
+//! - Failover: if the primary's server is lost, or the primary has been failing for [`FAILING_MS`], another member takes over,
+//!   provided all members that may have unique data are present. If only `scpd` is down, the primary stays while it has followers.
+//! - Switchover: if its node drains or may no longer store the data, the primary stops gracefully and another member continues.
 
 use scp_model::{
     Command, Kind, NodeId, ResourceId, ResourceKey, Unit,

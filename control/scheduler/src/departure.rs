@@ -1,9 +1,9 @@
-//! When a unit has to leave its node: the same rules for VMs, copies of volumes and members of databases.
+//! When a unit must leave its node. VMs, volume replicas and database members follow the same rules.
 //!
-//! | the node | what serves (a VM, a primary) | what holds data (a copy, a member) |
+//! | the node | a unit that serves (VM, primary) | a unit that stores data (replica, member) |
 //! |---|---|---|
-//! | drains, or may not have the data any more | stops in order, and goes on elsewhere | is replaced |
-//! | is down | goes on elsewhere at once | is replaced after [`REBUILD_MS`] |
+//! | drains, or may no longer store the data | stops gracefully, and moves | is replaced |
+//! | is down | moves immediately | is replaced after [`REBUILD_MS`] |
 //! | is down, but only `scpd` is missing | stays for up to [`GRACE_MS`] | is replaced after [`REBUILD_MS`] |
 
 use scp_model::{

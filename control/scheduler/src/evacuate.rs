@@ -1,18 +1,18 @@
-//! VMs off nodes that are down or draining -> `EvacuateVm`, and `BindVm` at once where nothing is to be
-//! waited for.
+//! Evacuates VMs from nodes that are down or draining -> `EvacuateVm`, and `BindVm` immediately if there is
+//! nothing to wait for.
 //!
 //! # From a node that is down
-//! At once, all of them, unless the brake holds ([`health`](crate::health)) or only `scpd` is missing
-//! ([`departure`](crate::departure)). Only VMs that are to run:
-//! a stopped one loses its local disk by moving and gains nothing; when it is started, it is moved.
-//! And only VMs for which there is room now: one that fits nowhere keeps its placement, and comes back
-//! with its node, disk and all.
+//! All VMs move immediately, unless the brake is engaged ([`health`](crate::health)) or only `scpd` is missing
+//! ([`departure`](crate::departure)). Only VMs that should be running move:
+//! a stopped VM would lose its local disk and gain nothing, so it moves when it is started.
+//! A VM also needs free capacity elsewhere: one that fits nowhere keeps its placement, and returns
+//! with its node, disk included.
 //!
 //! # From a node that is draining
-//! [`DRAIN_MOVES_MAX`] at a time, as from one where its data may not be any more: the next ones go when the node confirmed that it removed the last
-//! ones. All of them, stopped ones too: the node is to become empty. A VM that fits nowhere stays, and
-//! `explain` says why. Of an anti-affinity group one member moves at a time, and only while all others
-//! that are to run do run: such a group is there so that one of it always answers.
+//! [`DRAIN_MOVES_MAX`] VMs move at a time, as from a node that may no longer store their data; the next follow when the node has
+//! confirmed the removals. Stopped VMs move too, because the node must become empty. A VM that fits nowhere stays, and
+//! `explain` gives the reason. In an anti-affinity group one VM moves at a time, and only while all others
+//! that should be running are: the group exists so that one of its VMs is always available.
 
 use std::{cell::LazyCell, collections::BTreeSet};
 

@@ -1,8 +1,8 @@
-//! Why a VM, a volume or a database is where it is, or nowhere: a sentence, each node's first failing check with its
+//! Explains why a VM, volume or database is on its node, or unplaced: a summary, each node's first failing check with its
 //! numbers, and the cheapest remedy.
 //!
-//! The checks are the placer's own ([`Board::obstacle`]), against what is free now. For a VM that is
-//! placed its own share is given back first, so its node is feasible unless something changed.
+//! The checks are those of placement ([`Board::obstacle`]), against the current free capacity. A placed VM's
+//! own allocation is released first, so its node is feasible unless something changed.
 
 use scp_model::{
     ResourceId, ResourceKey, Timestamp, VmId,

@@ -1,35 +1,35 @@
-//! Who is down, who is back, and the brake.
+//! Failure detection: marks nodes down and up, and brakes mass evacuation.
 //!
 //! # When a node is declared down
-//! The leader's questions to it have had no answer for [`SILENCE_LEADER_MS`], **and** more than half of the observers
-//! that answered have not either, for [`SILENCE_MS_MIN`]. An observer that does not answer, or is down
-//! itself, does not count. When none answered, the leader's word suffices only if there is no third
-//! node that is up. (`apply` demands the same of the evidence, whoever proposes it.) A node that was stalled for 2 s is
-//! therefore not declared down; one that was killed is, within 3 s.
+//! The node has not answered the leader's probes for [`SILENCE_LEADER_MS`], **and** more than half of the responding
+//! observers have had no answer for [`SILENCE_MS_MIN`]. An observer that does not respond, or is down
+//! itself, does not count. If no observer responded, the leader decides alone only if no third
+//! node is up. (`apply` requires the same evidence from any proposer.) A node that stalled for 2 s is
+//! therefore not declared down; a killed node is, within 3 s.
 //!
-//! Declaring a node down is never braked. It is true (nobody reaches it), it moves nothing by itself,
-//! and it is taken back as soon as the node is heard.
+//! The brake never delays declaring a node down: the declaration is true (nobody reaches the node), moves nothing by itself,
+//! and is reverted as soon as the node responds.
 //!
 //! # The brake
-//! Moving VMs is what cannot be taken back: their disks are local. Losses that came together (each
-//! within [`VANISHING_MS`] of the next) are one *vanishing*. It is **braked**, and nothing is evacuated
-//! from its nodes, if it took more than one node and more than [`BRAKE_PERCENT`] of those there were,
-//! until both hold:
-//! - the nodes that are left are more than half of those there were. The leader that proposes the
-//!   evacuation needs a majority of the voters to commit it, but three voters in one room do not prove
-//!   that the other rooms are gone: that is what the count of nodes is for;
-//! - the last of them has been silent for [`BRAKE_HOLD_MS`]: a switch that restarts takes nodes away
-//!   and brings them back.
+//! Moving VMs is irreversible, because their disks are local. Node losses that occur together (each
+//! within [`VANISHING_MS`] of the next) form one *vanishing*. A vanishing of more than one node and more than
+//! [`BRAKE_PERCENT`] of the nodes is **braked**: nothing is evacuated from its nodes
+//! until both conditions hold:
+//! - More than half of the nodes remain. The leader needs a majority of the voters to commit the
+//!   evacuation, but three voters in one room do not prove that the other rooms are gone,
+//!   so nodes are counted too.
+//! - The last lost node has been silent for [`BRAKE_HOLD_MS`]: a restarting switch disconnects nodes
+//!   only briefly.
 //!
-//! | city | vanished at once | what happens |
+//! | city | lost together | result |
 //! |---|---|---|
-//! | 2 nodes | 1 | one node is never braked: evacuated at once |
-//! | 3 nodes | 1 | evacuated at once |
-//! | 5 nodes | 2 | 40 %: declared down at once; 3 of 5 are left, so evacuated when silent for 15 s |
-//! | 4 nodes | 2 | half is not more than half: nothing moves until one is back or is removed by force |
-//! | 10 nodes | 6, the leader keeps its voters | nothing moves: it may be we who are cut off |
+//! | 2 nodes | 1 | one node is never braked: evacuated immediately |
+//! | 3 nodes | 1 | evacuated immediately |
+//! | 5 nodes | 2 | 40 %: declared down immediately; 3 of 5 remain, so evacuated when silent for 15 s |
+//! | 4 nodes | 2 | half is not more than half: nothing moves until one returns or is removed by force |
+//! | 10 nodes | 6, the leader keeps its voters | nothing moves: the leader's side may be the isolated one |
 //!
-//! `scpctl node remove --force` is the operator's word that a node is gone; it is never braked.
+//! With `scpctl node remove --force` the operator asserts that a node is gone; this is never braked.
 
 use std::collections::BTreeMap;
 

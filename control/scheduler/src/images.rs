@@ -1,15 +1,15 @@
-//! Copies of images -> `AssignImage`.
+//! Places image replicas -> `AssignImage`.
 //!
-//! Each image is to be on [`IMAGE_REPLICAS`] nodes, spread over zones, and beside those on every node
-//! that a VM using it is bound to (its overlay reads from it all its life).
+//! Each image should be on [`IMAGE_REPLICAS`] nodes, spread over zones, and also on every node
+//! where a VM that uses it is bound (the VM's overlay reads from the image for its lifetime).
 //!
-//! - A copy on a node that is down is still counted for [`DOWN_GRACE_MS`], as long as two others are
-//!   there: a restart of a server moves no gigabytes.
-//! - A copy that failed is tried again there after [`RETRY_MS`] if it is needed there; for the count
-//!   another node is taken at once.
-//! - A copy where its data may not be any more is given up as soon as there is another one, and nothing there uses it.
-//! - A copy that is neither needed nor missing from the count is given up, one an image and round, and
-//!   only while [`IMAGE_REPLICAS`] others are whole. Copies on nodes that are leaving go first.
+//! - A replica on a node that is down still counts for [`DOWN_GRACE_MS`], as long as two others
+//!   exist, so that a server restart does not move gigabytes.
+//! - A failed replica is retried after [`RETRY_MS`] if its node needs it; to reach the replica count,
+//!   another node is chosen immediately.
+//! - A replica on a node that may no longer store its data is removed once another exists and nothing on the node uses it.
+//! - A surplus replica that its node does not need is removed, one per image and round, and only
+//!   while [`IMAGE_REPLICAS`] others are complete. Replicas on departing nodes go first.
 
 use std::{cmp::Reverse, collections::BTreeMap};
 

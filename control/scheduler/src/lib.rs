@@ -1,39 +1,39 @@
-//! Plans for the whole city, made by the leader: where VMs run, where copies of images are, which nodes count as
+//! The scheduler, which runs on the leader: decides where VMs run, where image replicas are, and which nodes count as
 //! down. Pure: no clock, no I/O, no randomness; the same state and view always give the same commands in the same order.
 //!
 //! ```text
 //!  State ──┐                     ┌─ health    MarkNodeDown / MarkNodeUp, with evidence
 //!          ├─▶ plan ─▶ commands ─┼─ evacuate  EvacuateVm: off nodes that are down (brake) or draining
 //!  View  ──┘                     ├─ place     BindVm: pending VMs, filter then rank
-//!                                ├─ databases AssignMember, ReplacePrimary: members of databases, and who takes writes
-//!                                ├─ volumes   AssignReplica: copies of volumes
+//!                                ├─ databases AssignMember, ReplacePrimary: database members and primaries
+//!                                ├─ volumes   AssignReplica: volume replicas
 //!                                ├─ routing   ServeShare, MoveRouterAddress: where shares and the router's address are
 //!                                ├─ apps      StepApp: rollouts, instances, tasks, scaling and cron
-//!                                ├─ images    AssignImage: copies where they are needed
-//!                                ├─ trash     PurgeFromTrash: what has expired, or is in the way
-//!                                └─ residency SetDataRules: next rules, when no data is elsewhere any more
-//!  choose_voters   who agrees            explain   why a VM, a volume or a database is where it is
-//!  survives        what may be lost        staying   what a node that is drained cannot get rid of
+//!                                ├─ images    AssignImage: image replicas where they are needed
+//!                                ├─ trash     PurgeFromTrash: entries that have expired, or are in the way
+//!                                └─ residency SetDataRules: pending rules, once all data complies
+//!  choose_voters   Raft voters           explain   reasons for a VM's, volume's or database's placement
+//!  survives        fault tolerance       staying   units that cannot leave a draining node
 //! ```
 //!
-//! What holds for every kind of unit is written once: when it leaves a node ([`departure`]), what it asks of one
-//! ([`placeable`]), and how copies are added and replaced ([`replicated`]).
+//! All kinds of unit share the rules for when a unit leaves a node ([`departure`]), what it requires of a node
+//! ([`placeable`]), and how replicas are added and replaced ([`replicated`]).
 //!
 //! # Flow
-//! The leader calls [`plan`] whenever the state changed, something was suspected or heard, and at least
-//! every 250 ms; proposes the commands in order; and calls again with the state that they led to.
-//! Calling again too early only repeats commands, which `apply` answers as stale or as done.
+//! The leader calls [`plan`] when the state changes, when a node is suspected or responds, and at least
+//! every 250 ms. It proposes the commands in order, and calls again with the resulting state.
+//! An early call only repeats commands, which `apply` treats as stale or as done.
 //!
 //! # Guarantees
-//! - Level-triggered: nothing is remembered between calls; a new leader goes on where the old one ended.
-//! - At most [`COMMANDS_MAX`] commands a round.
-//! - Every binding fits what is free once all earlier commands of the round were applied.
-//! - Nothing is evacuated for which there is no room elsewhere, nor while the brake holds ([`health`]).
+//! - Level-triggered: nothing is stored between calls, so a new leader continues where the old one stopped.
+//! - A round has at most [`COMMANDS_MAX`] commands.
+//! - Every binding fits the capacity that is free after all earlier commands of the round.
+//! - No VM is evacuated without capacity for it elsewhere, or while the brake is engaged ([`health`]).
 //!
 //! # Cost
-//! One pass over the nodes and one over the images a round; for each VM that is placed or evacuated a
-//! look at few nodes ([`order`]). VMs that are where they should be cost nothing: those that wait, the
-//! members of groups and the copies that are due are indices of the state. The state is not copied.
+//! A round makes one pass over the nodes and one over the images, and examines a few nodes for each VM that it places
+//! or evacuates ([`order`]). Correctly placed VMs cost nothing: the state indexes pending VMs,
+//! group members and replicas that are due. The state is not copied.
 
 pub mod apps;
 mod board;

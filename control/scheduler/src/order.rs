@@ -1,6 +1,6 @@
-//! The nodes that take VMs, so ordered that the best-ranked feasible one is found without looking at
-//! each. It only ever saves looking: what is feasible is decided by [`Board::obstacle`] and what is
-//! better by [`Rank`], and a node is left out only when none of its rank can be the smallest.
+//! A sorted index of the nodes that accept VMs, to find the best-ranked feasible node without a full
+//! scan. The index is only an optimisation: [`Board::obstacle`] decides feasibility, [`Rank`] decides
+//! preference, and a node is skipped only if its rank cannot be the smallest.
 //!
 //! ```text
 //!  class: one zone, one size of memory and vCPUs
@@ -9,15 +9,15 @@
 //!              smaller node id first
 //! ```
 //!
-//! # Why that is the rank's order
-//! Within a class the members of a VM's group in the zone are the same, and the shares that would be
-//! taken rise as what is free falls. What is left is the image: so the nodes that hold it, and those
-//! that it is on its way to, are orders of their own ([`Order::part`]) and are walked first. All nodes
-//! are then walked as if they had no copy: whichever has one was seen already, with a better rank.
+//! # Why this matches the order of ranks
+//! All nodes of a class have the same number of the VM's group members in their zone, and utilisation
+//! rises as free capacity falls. The remaining factor is the image: nodes that have it, and nodes that are
+//! fetching it, form separate indices ([`Order::part`]), which are searched first. All nodes are then
+//! searched as if they lacked the image: any node that has it was already visited, with a better rank.
 //!
 //! # Cost
-//! Building: O(n log n) once a round, and O(n) for each image. A choice: the classes, the chunks that
-//! lack something, and a few nodes; never more than each node thrice. A change: one chunk an order.
+//! Building costs O(n log n) once per round, and O(n) per image. A search visits the classes, the chunks that
+//! lack capacity, and a few nodes; no node more than three times. An update changes one chunk per index.
 
 use std::cmp::Reverse;
 

@@ -1,13 +1,13 @@
-//! Pending VMs -> `BindVm`.
+//! Places pending VMs -> `BindVm`.
 //!
-//! Filter ([`Board::obstacle`]), then the smallest [`Rank`](crate::rank::Rank). Those that wait longest
-//! come first. One that fits nowhere is passed over and holds up nobody: a large VM may therefore wait
-//! while small ones fill the gaps; `explain` tells what would help it. There is no preemption and no
-//! rebalancing of what runs: moving a VM costs its owner a restart.
+//! Placement filters the nodes ([`Board::obstacle`]), then picks the smallest [`Rank`](crate::rank::Rank). The longest-waiting
+//! VMs come first. A VM that fits nowhere is skipped and blocks no other, so a large VM may wait
+//! while small ones fill the gaps; `explain` suggests a remedy. There is no preemption and no
+//! rebalancing of running VMs: moving a VM costs its owner a restart.
 //!
-//! A VM that was evacuated from a node that is up waits until that node confirms the removal
-//! (`Round::may_bind`): it never runs twice for the sake of a drain. A node that is silent gets nothing
-//! while it is not clear whether it is down.
+//! A VM evacuated from a node that is up waits until that node confirms the removal
+//! (`Round::may_bind`), so a drain never makes it run twice. An unresponsive node gets no VMs
+//! while it is unclear whether the node is down.
 
 use std::collections::BTreeSet;
 

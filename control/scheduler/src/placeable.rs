@@ -1,4 +1,4 @@
-//! What a unit asks of a node. Explanations, remedies and previews of a drain know units by this alone.
+//! A unit's requirements of a node. Explanations, remedies and drain previews see units only through this interface.
 
 use scp_model::{Name, NodeId, ProjectId, Resources, explain::Obstacle, vm::Vm};
 

@@ -1,4 +1,4 @@
-//! Which of two feasible nodes is better. The order of the fields **is** the policy; the smallest wins.
+//! Ranks feasible nodes. The order of the fields **is** the policy; the smallest rank wins.
 
 use scp_model::{
     NodeId, Resources,

@@ -1,9 +1,9 @@
-//! The cheapest thing that makes a unit placeable, computed from the board's numbers.
+//! Suggests the cheapest remedy that makes a unit placeable, computed from the board's free capacity.
 //!
-//! In order of cost: let a node take VMs again; delete VMs where least is missing; bring a node back;
-//! add a disk; add a node. Stopping a VM frees nothing: what is promised to it stays promised, so that starting it
-//! again always works. Each is proposed only if it would really suffice. Only VMs of the same project are named:
-//! whoever asks may not know of others.
+//! In order of cost: uncordon a node; delete VMs where the shortfall is smallest; bring a node back;
+//! add a disk; add a node. Stopping a VM frees nothing: its capacity stays reserved, so that it can always
+//! start again. A remedy is suggested only if it would suffice. Only VMs of the same project are named,
+//! because the requester may not know of others.
 
 use std::cmp::Reverse;
 

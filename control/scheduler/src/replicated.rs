@@ -1,9 +1,9 @@
-//! Copies of volumes and members of databases: as many as their owners want, on nodes that are there to stay.
+//! Maintains the requested number of volume replicas and database members, on nodes that are not leaving.
 //!
-//! - With too few, one is added on the node that has most room left, in another zone if there is one: never two on one node.
-//! - One that has to leave ([`departure`](crate::departure)) is replaced: first a new one has everything, then the old one goes.
-//! - With too many, the least useful one goes, once enough others have everything.
-//! - What finds no place keeps what it has. `status` counts those, and `explain` says why.
+//! - With too few, one is added on the node with the most free capacity, in another zone if possible; never two on one node.
+//! - A replica that must leave ([`departure`](crate::departure)) is replaced: it is removed only after a new one is in sync.
+//! - With too many, the least useful replica is removed once enough others are in sync.
+//! - If no node fits, the existing replicas stay. `status` counts these cases, and `explain` gives the reason.
 
 use scp_model::{
     Command, NodeId, ProjectId, ResourceKey, Resources, Unit,

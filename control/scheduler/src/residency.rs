@@ -1,4 +1,4 @@
-//! Rules for data that wait until it was moved -> `SetDataRules`, when nothing breaks them any more.
+//! Activates pending data residency rules once no data violates them -> `SetDataRules`.
 
 use scp_model::{Command, command::SetDataRules};
 use scp_state::State;

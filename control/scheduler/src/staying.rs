@@ -1,5 +1,5 @@
-//! What keeps a node from becoming empty: its units for which there is no place elsewhere, and why. The same board decides as
-//! when they are moved.
+//! Lists the units that block a drain because they fit on no other node, with the reasons. The same board decides as
+//! for the actual moves.
 
 use scp_model::{Kind, NodeId, ResourceId, ResourceKey, Unit, app::InstanceKey, explain::Staying, vm::Vm};
 use scp_state::State;

@@ -1,13 +1,13 @@
-//! What the city can lose and go on: the proof behind "Survives any 1 node".
+//! Fault tolerance: computes which failures the city survives, the proof behind "Survives any 1 node".
 //!
-//! - **Agreement**: of V voters a majority must be left; those that are down are lost already.
-//! - **VMs**: for each node that is up, its running VMs are taken off and placed again by the
-//!   scheduler's own rules, largest first, onto what the others have free.
-//!   (A node that is lost within a minute of another one may be held by the brake: see
+//! - **Quorum**: a majority of the V voters must remain; voters that are down count as lost already.
+//! - **VMs**: for each node that is up, its running VMs are placed again by the
+//!   scheduler's own rules, largest first, onto the free capacity of the other nodes.
+//!   (The brake may delay evacuating a node that is lost within a minute of another: see
 //!   [`health`](crate::health).)
-//! - **Images**: each is whole on at least two nodes that are up, so that what restarts has
-//!   something to start from.
-//! - **Volumes and databases**: each has two current copies on such nodes, unless its owner wants only one.
+//! - **Images**: each is complete on at least two nodes that are up, so that restarted VMs
+//!   have their image.
+//! - **Volumes and databases**: each has two current replicas on such nodes, unless its owner requested only one.
 
 use std::collections::BTreeSet;
 

@@ -1,4 +1,4 @@
-//! What the leader knows beyond the state.
+//! The leader's knowledge that is not in the replicated state.
 
 use std::collections::BTreeSet;
 

@@ -1,8 +1,8 @@
-//! Copies of volumes -> `AssignReplica`, by the rules of [`replicated`](crate::replicated). Beyond those:
+//! Places volume replicas -> `AssignReplica`, by the rules of [`replicated`](crate::replicated). In addition:
 //!
-//! - The first copy is made with the VM, beside it.
-//! - A copy also leaves a disk that is being removed from its node, or has been missing or failing for [`REBUILD_MS`].
-//!   If no other node takes one, another disk of the same node does: the old copy goes first then, as there is one on a node.
+//! - The first replica is created with the VM, on the VM's node.
+//! - A replica also leaves a disk that is being removed, or has been missing or failing for [`REBUILD_MS`]. If no other node
+//!   fits, it moves to another disk of the same node. The old replica is then removed first, as a node holds only one.
 
 use std::collections::BTreeSet;
 

@@ -1,23 +1,23 @@
-//! Who agrees: the voters of the city's Raft group.
+//! Chooses the voters of the city's Raft group.
 //!
 //! # How many
-//! | nodes | voters | because |
+//! | nodes | voters | reason |
 //! |---|---|---|
 //! | 1 | 1 | |
-//! | 2 | 1 | with two, the death of *either* ends agreement; with one, only the death of that one does, and the other is a learner that holds all but perhaps the last moment. Two would never lose an acknowledged write together with one disk, but never survive a death either. A third node fixes both |
-//! | 3 to 6 | 3 | any one may die |
-//! | 7 and more | 5 | any two may die; more voters make every write slower |
+//! | 2 | 1 | see below |
+//! | 3 to 6 | 3 | any one may fail |
+//! | 7 and more | 5 | any two may fail; more voters slow down every write |
 //!
-//! The number is always odd: an even one tolerates no more deaths than the odd one below it.
+//! The number is always odd: an even number tolerates no more failures than the odd number below it. Two voters would lose no
+//! acknowledged write with one disk, but lose quorum if *either* failed. With one voter only that node's failure loses quorum,
+//! and the other node is a learner that may lack only the latest writes. A third node fixes both problems.
 //!
 //! # Which
-//! Taken one by one by [`Candidate`]'s order: those that stay before those that leave, the leader
-//! first (replacing it costs an election), then zones not taken yet, then present voters. Within its
-//! zone a present voter is never exchanged for an equal.
-//!
-//! A voter is replaced when it has been down for [`DEAD_MS`], drains, or is no longer of the city.
-//! One that is dead and has no replacement is kept: two voters of two are no better than two of three,
-//! and when it comes back three are. A set of which less than a majority is up now is never proposed.
+//! Voters are picked in [`Candidate`]'s order: staying nodes before leaving ones, the leader first (replacing it costs an
+//! election), then unused zones, then current voters. Within its zone a current voter is never exchanged for an equal candidate.
+//! A voter is replaced when it has been down for [`DEAD_MS`], drains, or has left the city. A dead voter without a replacement
+//! stays: two of two voters are no better than two of three, and its return restores three. A voter set is never proposed
+//! unless a majority of it is up.
 
 use std::collections::BTreeSet;
 

@@ -1,4 +1,4 @@
-//! Copies leave disks that are removed, or that fail for long; what finds no room is explained.
+//! Tests that replicas leave removed or persistently failing disks, and that a lack of capacity is explained.
 
 #[path = "town/mod.rs"]
 mod town;

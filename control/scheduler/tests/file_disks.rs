@@ -1,4 +1,4 @@
-//! VMs that the first level made have a file for a disk. It becomes a volume, with what is in it.
+//! Tests that the file-backed disk of a VM created at the first level becomes a volume with the same contents.
 
 #[path = "town/mod.rs"]
 mod town;

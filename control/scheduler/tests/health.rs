@@ -1,4 +1,4 @@
-//! Death: what holds for every city, whatever the leader and the observers have (not) heard.
+//! Property tests of failure detection, for any city and any observations by the leader and the observers.
 
 #[path = "town/mod.rs"]
 mod town;

@@ -1,4 +1,4 @@
-//! A node that was away while the city's level rose.
+//! Tests a node that was down while the city's level (format version) rose.
 
 #[path = "town/mod.rs"]
 mod town;

@@ -1,6 +1,6 @@
-//! Placement against a complete oracle: on small cities every node is tried for every VM with the
-//! state's own rule, one VM after the other. Success must be the best-ranked feasible node, failure
-//! must be impossible, and `apply` must accept every command.
+//! Tests placement against an exhaustive oracle, which in small cities tries every node for each VM in turn with the
+//! state's own rule. A placed VM must get the best-ranked feasible node, an unplaced VM must fit
+//! nowhere, and `apply` must accept every command.
 
 #[path = "town/mod.rs"]
 mod town;

@@ -1,4 +1,4 @@
-//! Data leaves where it may not be any more.
+//! Tests that data moves off nodes that may no longer store it.
 
 #[path = "town/mod.rs"]
 mod town;

@@ -1,16 +1,16 @@
-//! Golden scripts: what happens in a city, and what the scheduler makes of it. `REWRITE=1` rewrites
-//! the expected parts.
+//! Golden tests of the scheduler: scripts of events in a city, with the scheduler's reactions. `REWRITE=1` rewrites
+//! the expected output.
 //!
 //! ```text
-//! node n1 zone=a memory=4096 vcpus=4 disk=100000     joins (the first one begins the city)
+//! node n1 zone=a memory=4096 vcpus=4 disk=100000     joins (the first one creates the city)
 //! node n2 compute=none                               joins, runs no VMs
 //! image cirros on=n1                                 an image, held by one node
-//! vm web memory=512 zone=a group=db power=stopped    is asked for
+//! vm web memory=512 zone=a group=db power=stopped    the VM is requested
 //! wait 60000                                         milliseconds pass
-//! silent n2 2600 by=n3:2600,n1:-                     is silent at the leader; what observers say
-//! kill n2                                            is declared down without further ado
-//! heard n2                                           is heard (and not silent any more)
-//! server n2 answers | server n2 silent               its kernel is there, or not, whatever scpd does
+//! silent n2 2600 by=n3:2600,n1:-                     silence at the leader, and at observers
+//! kill n2                                            is declared down immediately
+//! heard n2                                           responds again
+//! server n2 answers | server n2 silent               whether its kernel responds, regardless of scpd
 //! cordon / uncordon / drain / remove n2              as an operator does
 //! removed web n1 | running web | crashed web | held cirros n2 | failed cirros n2 | delete web
 //! plan                                               prints a round

@@ -1,4 +1,4 @@
-//! Voters: what holds for every city, whoever is up and has caught up.
+//! Property tests of voter selection, for any city and any nodes that are up or caught up.
 
 #[path = "town/mod.rs"]
 mod town;

@@ -1,4 +1,4 @@
-//! The order against looking at every node.
+//! Tests the sorted node index against an exhaustive search.
 
 use std::sync::Arc;
 

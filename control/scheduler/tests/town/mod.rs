@@ -1,5 +1,5 @@
-//! A city for tests, built by commands alone: nothing is in its state that `apply` did not allow.
-//! Things are spoken of by name.
+//! A test city built only through commands, so its state contains nothing that `apply` would reject.
+//! Tests refer to objects by name.
 
 #![allow(dead_code)] // Each test binary uses a part of it.
 

@@ -1,4 +1,4 @@
-//! The audit chain: each command that was applied, rejected ones too, is a link of it.
+//! The audit hash chain: every applied command, including rejected ones, is a link.
 //!
 //! ```text
 //! head before ─┐
@@ -6,10 +6,10 @@
 //! proposal ────┼─ SHA-256 ─▶ head after ─▶ …
 //! note ────────┘
 //! ```
-//! The state keeps the head only. Whoever keeps the links can prove with it that none of them was changed, left out or
-//! moved. The *note* says what was on record at that moment: names change, and what is deleted has none any more.
+//! The state stores only the head. With it, a holder of the links can prove that none was changed, omitted or
+//! reordered. The *note* captures what was on record at that moment, because names change and deleted objects have none.
 //!
-//! At the first level of a city the chain does not cover notes, as the first release did not make them.
+//! At a city's first level (format version) the chain does not cover notes, as the first release did not create them.
 
 use scp_model::{
     Actor, Command, Digest, Kind, Name, ProjectId, Proposal, Rejection, ResourceKey, Subject,

@@ -1,4 +1,4 @@
-//! Databases: who has what.
+//! Database queries: names, member roles and availability.
 
 use std::collections::BTreeSet;
 

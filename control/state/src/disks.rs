@@ -1,8 +1,8 @@
-//! Disks of nodes: how much room there is on each, and on which one a copy of a volume is made.
+//! Disk capacity of nodes: the free space on each disk, and the choice of a disk for a volume replica.
 //!
-//! Copies go to disks that were added for them, and to the system disk when they fit on none of those. Everything else (images,
-//! databases, disks that are a file of their server) is on the system disk. What a node offers is the sum of all its disks; that
-//! each thing fits on one of them is checked apart.
+//! Replicas go to the disks added for them, or to the system disk if they fit on none of those. Everything else (images,
+//! databases, file-backed VM disks) is on the system disk. A node's capacity is the sum of its disks; a separate
+//! check ensures that each item fits on a single disk.
 
 use std::cmp::Reverse;
 

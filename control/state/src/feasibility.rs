@@ -1,5 +1,5 @@
-//! Whether a VM, a copy of a volume or a member of a database may go to a node: the one place that decides it, for who plans
-//! and for who applies the plan.
+//! Feasibility checks: whether a VM, volume replica or database member may be placed on a node. Planning
+//! and applying a plan both decide this here.
 
 use scp_model::{
     Epoch, ImageId, ProjectId, ResourceId, Resources, Unit,

@@ -1,20 +1,20 @@
-//! What must hold after every command.
+//! The invariants that must hold after every command.
 //!
-//! - Everything derived is what a recount gives: usage, allocations, indices, names.
-//! - Nothing refers to what is not there; every record is under its own id.
-//! - A VM has a placement exactly when its phase says so; each epoch was granted once, at or before
+//! - All derived data equals a recomputation: usage, allocations, indices, names.
+//! - No reference dangles, and every record is stored under its own id.
+//! - A VM has a placement exactly when its phase requires one; each epoch was granted once, at or before
 //!   the state's index; a placement's epoch is above those of the VM's evictions, and none of them is
 //!   on the placement's node; a VM that is being deleted waits for a node that is up.
 //! - No two VMs of one anti-affinity group share a node.
-//! - A volume's newest head has the highest epoch; of a volume that was written to a replica is in sync,
+//! - A volume's newest head has the highest epoch; a volume that was written to has an in-sync replica,
 //!   unless it is lost.
-//! - Whatever is on a node, or is still to be removed from there, is listed as held there.
-//! - A copy that is not on a system disk is on a disk that its node has.
-//! - A database's primary is one of its members, and there is none while one is chosen.
-//! - An entry of the trash is attached to nothing and has its images; only there a database is dormant.
-//! - An initialised city has a node and an enabled admin; a node that drains takes nothing new; one that is up can
-//!   read what is written at the city's level.
-//! - The watch ring is without gaps, the request table whole, both within their bounds.
+//! - Everything that is on a node, or awaits removal from it, is listed as a holding of that node.
+//! - A replica that is not on a system disk is on one of its node's disks.
+//! - A database's primary is one of its members, and there is no primary while a new one is being chosen.
+//! - A trash entry is attached to nothing and has its images; a database is dormant only in the trash.
+//! - An initialised city has a node and an enabled admin; a draining node accepts nothing new; a node that is up can
+//!   read the formats of the city's level.
+//! - The watch ring has no gaps, the request table is consistent, and both are within their bounds.
 
 use std::collections::{BTreeMap, BTreeSet};
 

@@ -1,19 +1,19 @@
-//! When the city's [`Level`] rises.
+//! Raises the city's [`Level`] (format version) after an upgrade.
 //!
 //! ```text
-//!   server upgraded ─▶ UpdateNode: its new protocol ─▶ ... ─▶ nobody is behind any more
+//!   server upgraded ─▶ UpdateNode: its new protocol ─▶ ... ─▶ no node is behind
 //!                                                                      │
-//!          level + 1 ◀─ applied, and still so ◀─ the leader's own UpdateNode, with nothing new in it
+//!        level + 1 ◀─ applied, and still true ◀─ the leader's own UpdateNode, with an unchanged profile
 //! ```
 //!
-//! # The command that raises it
-//! It has to be one that the release before reads: a server of that release may join, or come back, between the moment
-//! when the leader proposes and the moment when the command is applied. Then the level stays, and to that server the entry
-//! has to mean the same: nothing. So it is the leader's own profile, told once more in its capacity as leader
-//! ([`State::raise_level`]), which is no news to any release.
+//! # The command that raises the level
+//! The previous release must be able to read the command: a server of that release may join or return after the
+//! leader proposes the command and before it is applied. The level then stays, and the entry must be a no-op
+//! on that server too. The command is therefore the leader's own profile, resubmitted in its role as leader
+//! ([`State::raise_level`]), which is nothing new to any release.
 //!
 //! # Guarantees
-//! - No node that is up is below the level: one that is behind is not admitted, and not declared up.
+//! - No node that is up is below the level: an outdated node is neither admitted nor declared up.
 //! - A node that is down does not hold the level back for longer than [`ABSENCE_MS_MIN`].
 
 use scp_model::{

@@ -1,5 +1,5 @@
-//! The replicated state machine: `apply(index, proposal) -> Applied` changes the city's state, or says why not. Pure:
-//! every node comes to the same state from the same log. Comments and tests also call these rules *the law*.
+//! The replicated state machine: `apply(index, proposal) -> Applied` changes the city's state, or rejects the command. Pure:
+//! every node reaches the same state from the same log. Comments and tests also call these rules *the law*.
 //!
 //! ```text
 //!              ┌────────────── apply/ ──────────────┐
@@ -7,24 +7,24 @@
 //!   (log)      │ its checks, then its changes       │
 //!              └────────────────┬───────────────────┘
 //!                               ▼
-//!     State: tables + what follows from them ──▶ queries (api, scheduler, agent)
+//!     State: tables + data derived from them ──▶ queries (api, scheduler, agent)
 //!                               │                invariants::check (tests, debug builds)
 //!                               ▼
 //!                       snapshot: frames of at most 1 MiB, table by table
 //! ```
 //!
 //! # Invariants (see [`invariants::check`])
-//! - The state at an index is a function of the log up to it.
-//! - Every command is answered: by its effect, or by a rejection that changed nothing but the request
+//! - The state at an index is a function of the log up to that index.
+//! - Every command gets a response: its effect, or a rejection that changed only the request
 //!   table and the audit chain.
-//! - A repeated request id is answered by the first answer and applied once.
-//! - Everything derived (sums and indices, see [`State`]) is what a recount would give.
-//! - A VM, and the head of a volume, is granted to at most one node at a time, and not again while a node that is up may
+//! - A repeated request id gets the first response and is applied once.
+//! - All derived data (sums and indices, see [`State`]) equals a recomputation.
+//! - A VM, or a volume's head, is granted to at most one node at a time, and not again while a node that is up may
 //!   still run it ([`State::holdout`]).
-//! - Of each volume that was written to, a replica has everything that was acknowledged (`apply/volume.rs`).
+//! - Each volume that was written to has a replica with every acknowledged write (`apply/volume.rs`).
 //!
 //! All tables are persistent maps: a clone is a pointer copy, so readers, the scheduler and snapshots
-//! never hold up `apply`.
+//! never block `apply`.
 
 pub mod alert_queue;
 pub mod apply;

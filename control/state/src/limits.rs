@@ -1,7 +1,7 @@
-//! Every bound of the state, with its unit and reason.
+//! All limits of the state, each with its unit and reason.
 //!
-//! What a person sends and exceeds a bound is rejected: they can fix it. What a node reports is
-//! clipped: a fact must not be lost because it is long.
+//! User input that exceeds a limit is rejected, because the user can fix it. A node's report is
+//! truncated instead: a fact must not be lost because it is long.
 
 /// Answers kept for retries. Clients give up after 60 s; this is 60 s at 1,600 commands a second, in
 /// some 15 MiB. At higher rates the ids that clients make still keep a late retry from doubling

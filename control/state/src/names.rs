@@ -1,7 +1,7 @@
-//! Names that differ by case alone. The state tells them apart; people, their file systems and DNS do not.
+//! Finds names that differ only in case. The state distinguishes them; people, their file systems and DNS do not.
 //!
-//! The table of names is in the order of their bytes, in which `Web` and `web` stand far apart. So it is asked for one way
-//! of writing the name, and from what comes next there for the next way that is possible: a few looks, however many names
+//! The name table is sorted by bytes, so `Web` and `web` are far apart. The search seeks one spelling of the name, and
+//! uses the next entry there to skip to the next possible spelling. It needs a few lookups, however many names
 //! there are.
 
 use scp_model::Name;

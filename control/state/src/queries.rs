@@ -1,6 +1,6 @@
-//! What readers ask: by name or id, what is visible, who is a member, what is free, what fits where.
+//! Read-only queries: lookup by name or id, visibility, membership, free capacity, and what fits where.
 //!
-//! `find_*` take a name or an id: a name that looks like an id is taken for an id first.
+//! `find_*` take a name or an id: a name that looks like an id is tried as an id first.
 
 use std::{collections::BTreeSet, ops::RangeInclusive, str::FromStr};
 

@@ -1,4 +1,4 @@
-//! Recent requests and their answers: a retry is answered from here, and not applied again.
+//! Deduplication table of recent requests and responses: a retry is answered from here, not applied again.
 
 use std::ops::RangeInclusive;
 

@@ -1,19 +1,19 @@
-//! Where data may be, and what holds it now.
+//! Data residency: where data may be stored, and which holdings contain it now.
 //!
 //! ```text
-//!  holding ──▶ parts: whose bytes are in it, of which class
+//!  holding ──▶ parts: the owners and classes of its data
 //!                 │
-//!                 ▼  rules of each owner: those in force, and those that follow
+//!                 ▼  each owner's rules, current and pending
 //!  node ──▶ location: country and legal basis ──▶ allowed, or the clause that forbids it
 //! ```
-//! A VM holds what is on its volumes too, and what is made from an image needs a copy of it beside it. So each of these has to
-//! be allowed on the node.
+//! A VM also holds the data on its volumes, and anything created from an image needs a local replica of the image. Each of
+//! these must therefore be allowed on the node.
 //!
 //! # Guarantees
-//! - Nothing new comes to where a rule forbids it: [`feasibility`](crate::feasibility) asks here, for plans and for commands.
-//! - What the law forbids later, because a decision ended or a server moved, is [misplaced](State::misplaced): the scheduler
-//!   moves it, and until then it is told.
-//! - From [`Level::RESOURCES`] on every holding has its entry, until its node has confirmed that it is gone.
+//! - No new data is placed where a rule forbids it: [`feasibility`](crate::feasibility) checks here, for plans and for commands.
+//! - Data that becomes forbidden later, because an adequacy decision ended or a server moved, is [misplaced](State::misplaced):
+//!   the scheduler moves it, and it is reported until then.
+//! - From [`Level::RESOURCES`] on, every holding has an entry until its node has confirmed the removal.
 
 use std::collections::{BTreeMap, BTreeSet};
 

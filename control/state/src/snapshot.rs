@@ -1,4 +1,4 @@
-//! The state as bytes: frames of some 128 KiB, at most 1 MiB, table by table.
+//! Snapshot serialisation of the state: frames of about 128 KiB, at most 1 MiB, table by table.
 //!
 //! ```text
 //! snapshot:  frame, frame, …, last frame
@@ -7,17 +7,17 @@
 //! ```
 //!
 //! # Guarantees
-//! - The same state gives the same bytes on every node of one release, so [`State::digest`] compares
-//!   nodes. Nothing derived is in them; it is recounted.
-//! - Writing holds one frame in memory and no lock: it walks a pointer copy of the state.
-//! - Reading takes what any peer sends without panic: each frame has its checksum and its bound, the
-//!   end names the number of rows and a digest of the checksums of all frames before it, and what was read passes
-//!   [`crate::invariants::check`] before anyone sees it.
+//! - The same state gives the same bytes on every node of one release, so [`State::digest`] can compare
+//!   nodes. Derived data is not stored; it is recomputed.
+//! - Writing holds one frame in memory and no lock: it iterates over a pointer copy of the state.
+//! - Reading never panics on input from a peer: each frame has a checksum and a size limit, the last frame
+//!   has the row count and a digest of all earlier frames' checksums, and the result must pass
+//!   [`crate::invariants::check`] before it is used.
 //!
 //! # Caveats
-//! - The order of a row's fields and of [`Row`]'s variants is the format. What a release adds or changes is written
-//!   from the next [`Level`] on, and what was written before is still read; golden files in `tests/formats/` hold it
-//!   to that.
+//! - The order of a row's fields and of [`Row`]'s variants is the format. A release's additions and changes are written
+//!   only from the next [`Level`] on, and older formats stay readable; golden files in `tests/formats/`
+//!   enforce this.
 
 mod row;
 

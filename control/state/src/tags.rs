@@ -1,4 +1,4 @@
-//! What something is like, as one number: whoever changes it can say which one they read.
+//! Tags (ETags): an object's version as one number, so that an update can name the version that it read.
 
 use scp_model::Subject;
 use serde::Serialize;

@@ -1,10 +1,10 @@
 //! The text of a treaty between two cities, and its signatures.
 //!
 //! ```text
-//! Águeda: terms, itself, signature ──file──▶ Valladolid: itself, signature ──file──▶ Águeda keeps it, too
+//! Águeda: terms, identity, signature ──file──▶ Valladolid: identity, signature ──file──▶ Águeda stores it, too
 //! ```
-//! People read the very words that are signed: a text is taken only as it would be written again from what it says, so that
-//! nothing in it is decoration. The caller makes and verifies the signatures: see [`Signatory`].
+//! People read exactly the text that is signed: a text is accepted only if its parsed contents render to the same text, so
+//! no part of it is without effect. The caller creates and verifies the signatures: see [`Signatory`].
 
 use std::{collections::BTreeSet, fmt::Write as _, net::SocketAddr};
 

@@ -1,4 +1,4 @@
-//! What is placed on nodes, whatever it is: who owns it there, what it takes, and who still has to remove it.
+//! Queries on placed units of any kind: their grants, their capacity, and the nodes that must still remove them.
 
 use scp_model::{
     Epoch, NodeId, Resources, Unit, VmId,

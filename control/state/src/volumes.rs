@@ -1,4 +1,4 @@
-//! Volumes: whose they are, and whether they can be written to.
+//! Volume queries: ownership, and whether a volume is writable.
 
 use std::ops::Bound;
 

@@ -1,4 +1,4 @@
-//! Looks that are only written down.
+//! Audited access, which is recorded and changes nothing.
 
 use scp_model::{Rejection, Subject, command::RecordAccess};
 

@@ -1,7 +1,7 @@
-//! A node comes in: with a token, once; or again with another token and the same key.
+//! Admits a node with a single-use join token, or readmits it with another token and the same key.
 //!
-//! Its identity is its key. A node that was removed and returns, or that was reinstalled and kept its
-//! key, is the same node; a known one keeps its placements, its cordon and its evictions.
+//! A node's key is its identity. A node that returns after removal, or was reinstalled with its
+//! key, is the same node. A known node keeps its placements, its cordon and its evictions.
 
 use scp_model::{
     EventKind, Level, NodeId, PROTOCOL_DISTANCE_MAX, PublicKey, Rejection, Resources, Subject,

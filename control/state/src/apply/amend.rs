@@ -1,4 +1,4 @@
-//! Labels and conditions, for whatever has a name.
+//! Labels and preconditions, for any named object.
 
 use std::sync::Arc;
 

@@ -1,4 +1,4 @@
-//! API tokens: with what programs ask in the name of a user.
+//! API tokens, with which API clients act on behalf of a user.
 //!
 //! ```text
 //! CreateApiToken ─▶ in force ──(time)──▶ expired ─┐
@@ -6,8 +6,8 @@
 //!                       └─────────────────────────┘
 //!       RevokeApiToken, DeleteUser, DeleteProject (of its only project), UpdateUser that revokes all tokens
 //! ```
-//! What a token may is decided twice. The API asks what its owner may at that moment, and what of that the token may. Here
-//! it is asked again whether the token is in force and within its limits: both may have changed on the way to the log.
+//! Permissions are checked twice. The API checks the owner's current permissions and the token's limits on them. This module
+//! checks again that the token is in force and within its limits: both may have changed before the command reached the log.
 
 use scp_model::{
     Actor, ApiTokenId, Command, EventKind, ProjectId, Proposal, Rejection, Subject, UserId,

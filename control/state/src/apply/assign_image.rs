@@ -1,4 +1,4 @@
-//! The scheduler wants a copy of an image on a node, or no longer.
+//! Assigns an image replica to a node, or unassigns it, for the scheduler.
 
 use scp_model::{
     EventKind, Subject,

@@ -1,4 +1,4 @@
-//! What servers have of a volume because they wrote its backups.
+//! Tracks which servers hold a volume's data because they wrote its backups.
 
 use std::collections::BTreeSet;
 

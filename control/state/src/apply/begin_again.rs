@@ -1,12 +1,12 @@
-//! A city begins again from a backup, on servers that were never in it.
+//! Restores a city from a backup, onto servers that were never its members.
 //!
-//! This is no command: it happens before there is a log that could hold one. What people wrote stays: users, projects, VMs,
-//! networks. What was on the servers is lost with them, and is told as lost: a volume or a database without any copy never
-//! starts over by itself, and a VM whose disk was a file of its server is switched off.
+//! The restore is not a command: it runs before a log exists. User-defined objects remain: users, projects, VMs,
+//! networks. Data on the old servers is reported as lost: a volume or database without any replica never
+//! restarts empty by itself, and a VM whose disk was a local file is powered off.
 //!
 //! # Guarantees
-//! - None of the old servers is a member, and no token of theirs lets anybody in.
-//! - Epochs granted from now on are above all that the old servers ever granted ([`INDICES_SKIPPED`]).
+//! - No old server is a member, and none of their join tokens is valid.
+//! - New epochs are above all epochs that the old servers ever granted ([`INDICES_SKIPPED`]).
 
 use std::sync::Arc;
 

@@ -1,11 +1,11 @@
-//! The scheduler's decision is verified against the state as it is now, and granted.
+//! Binds a VM to a node, after verifying the scheduler's decision against the current state.
 //!
 //! # Guarantees
-//! - Two plans for one VM, or for the last room on a node, cannot both be carried out: the second is
+//! - Of two plans for one VM, or for a node's last free capacity, only one is applied: the second is
 //!   stale.
-//! - The epoch is this command's index, so it is above every epoch granted before.
-//! - Nothing runs twice: while a node that is up may still run the VM, it is not granted again.
-//! - Its volumes are opened with it: see [`volume`](super::volume).
+//! - The epoch is this command's index, so it is above every earlier epoch.
+//! - No VM runs twice: a VM is not granted again while a node that is up may still run it.
+//! - The VM's volumes are opened with it: see [`volume`](super::volume).
 
 use scp_model::{Subject, command::BindVm, vm::VmPhase};
 

@@ -1,16 +1,16 @@
-//! A VM gets another name, or another size.
+//! Renames or resizes a VM.
 //!
 //! ```text
-//!  resized while it runs ─▶ keeps what it has ─(restarts)─▶ room where it is? ─▶ there, with its new size
-//!                           (State::sizes)                     room elsewhere?    ─▶ pending, and moves with its disk
-//!                                                              room nowhere?      ─▶ as it was
+//!  resized while running ─▶ keeps its old size ─(restarts)─▶ fits on its node? ─▶ stays, with the new size
+//!                           (State::sizes)                   fits elsewhere?   ─▶ pending, and moves with its disk
+//!                                                            fits nowhere?     ─▶ unchanged
 //! ```
 //!
 //! # Guarantees
-//! - What a node has promised is what its guests really have: the new size counts there when the guest has it.
-//! - A VM that could start before it was resized can start afterwards.
-//! - A disk that is a file of its server is never left behind for the sake of a size.
-//! - No VM leaves a node that is down for the sake of a size: it may still run there. The scheduler decides when it goes.
+//! - A node's allocations match its guests' actual sizes: the new size counts once the guest has it.
+//! - A VM that could start before a resize can start afterwards.
+//! - A resize never abandons a disk that is a local file on the VM's server.
+//! - A resize never moves a VM off a node that is down, where it may still run. The scheduler decides when the VM moves.
 
 use std::sync::Arc;
 

@@ -1,4 +1,4 @@
-//! The city: its beginning, its settings.
+//! Initialises the city and changes its settings.
 
 use scp_model::{
     EventKind, Name, Subject,

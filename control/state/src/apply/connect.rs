@@ -1,12 +1,12 @@
-//! How VMs come to their networks: nobody has to draw one first.
+//! Connects VMs to networks automatically, so that users need not create a network first.
 //!
 //! ```text
-//!   project's first VM ─▶ network, subnets, router with a way out, security group: all named `default`
-//!   each VM            ─▶ a port, named as the VM; on request a group of its own and a floating address
-//!   VM deleted         ─▶ what was made for it goes; ports and volumes that somebody made by hand stay, without a VM;
-//!                         so does its floating address, unless that still leads to this VM alone
+//!   project's first VM ─▶ network, subnets, router with external access, security group: all named `default`
+//!   each VM            ─▶ a port, named after the VM; on request its own security group and a floating IP
+//!   VM deleted         ─▶ resources created for it are deleted; manually created ports and volumes stay, detached;
+//!                         so does its floating IP, unless that still points only to this VM
 //! ```
-//! Ids follow from those of the VM and the project, so that every node makes the same.
+//! Ids derive from those of the VM and the project, so that every node computes the same ids.
 
 use std::{collections::BTreeSet, net::Ipv6Addr, sync::Arc};
 

@@ -1,4 +1,4 @@
-//! A VM is asked for: validated, counted, pending.
+//! Creates a VM: validates the request, charges the quota, and leaves the VM pending.
 
 use std::sync::Arc;
 

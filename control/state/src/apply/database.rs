@@ -1,24 +1,24 @@
-//! Who takes a database's writes, and who has everything that was acknowledged.
+//! Database failover: which member is the primary, and which members have every acknowledged write.
 //!
 //! ```text
-//!                    ReplacePrimary                      every confirmed member, or the former primary,
-//!                                                        follows nobody and has said how far it is
-//!  primary on A ──────────────────────▶ nobody takes writes ─────────────────────────▶ primary on B, a new term
+//!                    ReplacePrimary             every confirmed member, or the former primary,
+//!                                               follows nobody and has reported its position
+//!  primary on A ──────────────────────▶ no primary ─────────────────────────▶ primary on B, a new term
 //!
-//!  member:  unconfirmed ──(the primary says that it has everything)──▶ confirmed ──(the primary does without it)──▶ unconfirmed
+//!  member:  unconfirmed ──(the primary reports it in sync)──▶ confirmed ──(the primary no longer needs it)──▶ unconfirmed
 //! ```
 //!
 //! # Guarantees
-//! - **What was acknowledged is on the primary and on a confirmed member at least.** A member is confirmed here before the
-//!   primary counts its word, and is unconfirmed only after the primary has everything on another one and counts its word no
-//!   more.
-//! - **Of two primaries one can acknowledge.** Whoever confirmed the writes of the former one has stopped to follow it before
-//!   another one is chosen. The former one then waits for their word for ever.
-//! - The new primary has everything that was acknowledged: it is the furthest of all who could have it.
-//! - What a member says of others is valid for the revision that it acts on. What was overtaken is said again.
+//! - **Every acknowledged write is on the primary and on at least one confirmed member.** A member is confirmed here before the
+//!   primary counts its acknowledgements. It is unconfirmed only after another member has all data and the primary has
+//!   stopped counting them.
+//! - **Only one of two primaries can acknowledge writes.** The members that confirmed the former primary's writes stop following
+//!   it before a new one is chosen. The former primary then waits for their acknowledgements indefinitely.
+//! - The new primary has every acknowledged write: it is the most advanced of all members that could have them.
+//! - A member's report about others is valid only for the revision that it acts on. A superseded report is sent again.
 //!
-//! While the members that could have everything are away, nobody is chosen: the database waits for them, and goes on by
-//! itself when they are back. With [`Durability::Local`] it does not wait, and says so in its name.
+//! While the members that could have all data are unavailable, no primary is chosen: the database waits, and resumes
+//! automatically when they return. With [`Durability::Local`] it does not wait, as that name indicates.
 
 use std::collections::BTreeSet;
 

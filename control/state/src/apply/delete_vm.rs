@@ -1,8 +1,8 @@
-//! The end of a VM.
+//! Deletes a VM.
 //!
-//! Its placement becomes an eviction. The record stays, `Deleting`, for as long as a node that is up
-//! still has to remove it; quota and name are free when it goes. Nodes that are down are not waited
-//! for: their orders stay.
+//! The VM's placement becomes an eviction. The record stays in `Deleting` while a node that is up
+//! still has to remove the VM; quota and name are released with the record. Deletion does not wait for nodes
+//! that are down: their evictions remain.
 
 use scp_model::{EventKind, Subject, VmId, command::DeleteVm, vm::VmPhase};
 

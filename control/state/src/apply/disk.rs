@@ -1,9 +1,9 @@
-//! Disks that are added to nodes for volumes, and taken from them. Their life is drawn in [`scp_model::disk`].
+//! Adds and removes nodes' disks for volumes. See [`scp_model::disk`] for the life cycle.
 //!
 //! # Guarantees
-//! - A disk that was added stays known until nothing is on it and its node has let go of it.
-//! - While a disk is missing or failing its copies count as away; they are in use again when it is back. The scheduler has
-//!   them recreated when that lasts.
+//! - An added disk stays in the state until it is empty and its node has released it.
+//! - While a disk is missing or failing, its replicas count as unavailable; they are used again when it returns. The scheduler
+//!   recreates them if the fault persists.
 
 use std::collections::BTreeMap;
 

@@ -1,4 +1,4 @@
-//! A placement ends because its node is down or drains.
+//! Ends a VM's placement because its node is down or draining.
 
 use scp_model::{Rejection, Subject, Unit, command::EvacuateVm, holding::Holding};
 

@@ -1,10 +1,10 @@
-//! The disks of VMs that the first level knew as files of their servers become volumes, with what is on them.
+//! Converts VM disks that were local files at the first level (format version) into volumes, with their contents.
 //!
 //! ```text
-//!   off, and started again where it is ─▶ a volume whose first replica is the file
-//!   placed again                        ─▶ a new volume: the file stayed behind
+//!   off, then started on the same node ─▶ a volume whose first replica is the file
+//!   placed again                       ─▶ a new volume: the file stayed behind
 //! ```
-//! Until then such a VM goes on as it did: its disk is lost with its server.
+//! Until then such a VM works as before: its disk is lost with its server.
 
 use scp_model::{Unit, VmId, sandbox::Placement, volume::REPLICAS};
 

@@ -2,11 +2,11 @@
 //!
 //! ```text
 //! CreateJoinToken ─▶ usable ─AdmitNode─▶ used ─┐
-//!                      │                       ├─(room is needed, oldest first)▶ forgotten
+//!                      │                       ├─(space is needed, oldest first)▶ forgotten
 //!                      └─(time)─▶ expired ─────┘
 //!                 any ─RevokeJoinToken─▶ forgotten
 //! ```
-//! Spent tokens stay for a while, so that whoever tries one is told *used* or *expired* and not merely
+//! Spent tokens are retained for a while, so that an attempt to use one fails with *used* or *expired* rather than
 //! *unknown*.
 
 use scp_model::{

@@ -1,7 +1,7 @@
-//! Who is down, who is back.
+//! Marks nodes down and up.
 //!
-//! Whether to act on silence (the brake) is the scheduler's decision. Here the evidence itself must be
-//! sound, whoever proposes it: silence at the leader, and at a majority of the observers that answered.
+//! The scheduler decides whether to act on missed heartbeats (the brake). This module validates the evidence from
+//! any proposer: the node must be silent at the leader, and at a majority of the observers that responded.
 
 use std::collections::BTreeSet;
 

@@ -1,12 +1,12 @@
-//! One command at a time: is it a repetition, who asks, may it be, what changes.
+//! Applies one command at a time: deduplication, authorisation, validation, then the change.
 //!
 //! ```text
-//!  Proposal ─▶ request known? ──yes──▶ the first answer again; nothing changes but the index
+//!  Proposal ─▶ request known? ──yes──▶ the first response again; only the index changes
 //!                   │ no
 //!                   ▼
 //!                 time
 //!                   ▼
-//!              permit: has the city begun; does a node speak only for itself; is an API token in force
+//!              permit: is the city initialised; does a node act only for itself; is an API token in force
 //!                   ▼
 //!              the command's own file: first every check, then every change and its events
 //!                   ▼
@@ -14,19 +14,19 @@
 //! ```
 //!
 //! # Guarantees
-//! - Deterministic: nothing but the state and the proposal is read. In particular not this binary's
-//!   own protocol number: two releases run side by side during an upgrade.
-//! - A rejection leaves no trace but index, time, audit head and request table.
-//! - Creating what exists already, with the same contents under the same id, succeeds and changes
-//!   nothing; with other contents it is [`Rejection::IdTaken`]. So even a retry that comes after its
-//!   answer was forgotten doubles nothing.
-//! - Asking for what is so already (the same power, a cordoned node cordoned) succeeds without an event.
+//! - Deterministic: only the state and the proposal are read. In particular, this binary's protocol
+//!   number is not: two releases run side by side during an upgrade.
+//! - A rejection changes only the index, the time, the audit head and the request table.
+//! - Creating an object that exists with the same id and contents succeeds and changes
+//!   nothing; with other contents the result is [`Rejection::IdTaken`]. So even a retry that arrives after its
+//!   response was forgotten creates no duplicate.
+//! - A request for the current state (the same power, cordoning a cordoned node) succeeds without an event.
 //!
 //! # Caveats
-//! - Time is the latest proposer's. Whoever proposes has it confirmed by a majority of the voters' clocks; nothing here could
-//!   tell a wrong one.
-//! - Who among *users* may ask what is decided by the API before it proposes. Only API tokens are asked for again here: one
-//!   that is revoked changes nothing from that entry of the log on.
+//! - The time is the latest proposer's. The proposer confirms it against a majority of the voters' clocks; this module cannot
+//!   detect a wrong time.
+//! - The API authorises *users* before it proposes. Only API tokens are checked again here: a revoked
+//!   token can change nothing from the log entry that revoked it onwards.
 //!
 //! Adding a command: see docs/guides/add-a-command.md.
 

@@ -1,4 +1,4 @@
-//! A member's profile, cordon and drain.
+//! Updates, cordons and drains a node.
 
 use scp_model::{
     EventKind, Subject,

@@ -1,4 +1,4 @@
-//! Whether the one who asks may ask this at all: the city has begun, and a node speaks for itself only.
+//! Authorises the actor of a command: the city must be initialised, and a node may act only for itself.
 
 use scp_model::{Actor, Command, NodeId, Rejection};
 

@@ -1,5 +1,5 @@
-//! Grants, evictions and the end of a VM: the steps that commands about placement are made of. Each
-//! keeps the tables and everything derived from them in step. The life of every unit is drawn in [`scp_model::unit`].
+//! The shared steps of placement commands: grants, evictions and the final removal of a VM. Each step
+//! keeps the tables and their derived data consistent. See [`scp_model::unit`] for the life cycle of a unit.
 
 use scp_model::{
     EventKind, NodeId, Resources, Subject, Unit, VmId,

@@ -1,4 +1,4 @@
-//! A node's membership ends.
+//! Removes a node from the city.
 
 use scp_model::{
     DiskId, EventKind, NodeId, Rejection, Subject, Unit, command::RemoveNode, holding::Holding, node::Node,

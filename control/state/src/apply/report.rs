@@ -1,9 +1,9 @@
-//! What a node saw. One batch, each report for itself: one that is out of date has no effect and does
-//! not spoil the others.
+//! Applies a node's batch of reports. Each report is independent: an outdated one has no effect and does
+//! not invalidate the others.
 //!
 //! # Guarantees
-//! - A report about an instance whose epoch is not the placement's changes nothing, whoever sends it.
-//! - What is too long is clipped: a fact must not be lost because a message is.
+//! - A report about an instance whose epoch differs from the placement's changes nothing, whoever sends it.
+//! - Overlong text is truncated: a long message must not cause a fact to be lost.
 
 use scp_model::{
     Epoch, EventKind, ImageId, NodeId, Report, Subject, Unit, VmId,

@@ -1,4 +1,4 @@
-//! What projects say of their data, and the law in countries.
+//! Data residency commands: projects' data rules, and countries' legal bases.
 
 use std::collections::BTreeSet;
 

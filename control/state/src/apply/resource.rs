@@ -1,4 +1,4 @@
-//! The one life of all resources: created, changed, deleted. What differs from kind to kind is in [`crate::resources`].
+//! The common life cycle of resources: create, change, delete. Kind-specific rules are in [`crate::resources`].
 
 use std::{collections::BTreeSet, sync::Arc};
 

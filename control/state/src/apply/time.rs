@@ -1,4 +1,4 @@
-//! The city's time, set back.
+//! Corrects the city's time backwards.
 
 use std::sync::Arc;
 

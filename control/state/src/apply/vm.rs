@@ -1,4 +1,4 @@
-//! What an owner changes of a VM: its power, and a reboot.
+//! Power changes and reboots that a VM's owner requests.
 
 use std::sync::Arc;
 

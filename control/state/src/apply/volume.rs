@@ -1,22 +1,22 @@
-//! Who may write to a volume, and which replicas have everything.
+//! Volume fencing and replica status: which head (volume frontend) may write, and which replicas are in sync.
 //!
 //! ```text
-//!            open (index e): replicas that may lack something become stale
+//!            open (index e): replicas that may lack writes become stale
 //! no head ──────────────────────────────────────────────────────────────▶ head on N, epoch e
 //!    ▲                                                                        │
 //!    └── the VM leaves N, or the head is lost; N confirms that it ended ◀─────┘
 //!
-//! replica:  stale ──(the head says that it has everything)──▶ in sync ──(the head cannot write to it)──▶ stale
+//! replica:  stale ──(the head reports it resynced)──▶ in sync ──(the head cannot write to it)──▶ stale
 //! ```
 //!
 //! # Guarantees
-//! - **What was acknowledged is in every replica in sync.** A head acknowledges a write when all of them have it, and goes on
-//!   without one only after the city has called it stale here.
-//! - **Of two heads one can write.** A new head begins when every replica in sync has cut off the one before, so that one
-//!   can finish no write any more: one of the replicas that it needs refuses.
-//! - **What a head says is valid for the revision that it acts on**: a word that was overtaken by another change of who is in
-//!   sync is refused, and said again.
-//! - At least one replica stays in sync, whatever a head says. If it is lost, its volume waits for it.
+//! - **Every acknowledged write is on every in-sync replica.** A head acknowledges a write when all of them have it, and
+//!   continues without a replica only after the state has marked that replica stale.
+//! - **Only one of two heads can write.** A new head starts when every in-sync replica has fenced the previous head, which
+//!   can then complete no write: a replica that it needs refuses.
+//! - **A head's report is valid only for the revision that it acts on**: a report superseded by another change of the in-sync
+//!   set is refused, and sent again.
+//! - At least one replica stays in sync, whatever a head reports. If that replica is lost, the volume waits for it.
 //!
 //! When a head was lost, replicas may differ in writes that were never acknowledged. The next head selects one by the
 //! replicas' proofs and reports the others as lost, so they are resynced. A replica with a defect stays in sync until then:

@@ -1,4 +1,4 @@
-//! Where warnings are sent.
+//! Validates alerts, the destinations of warnings.
 
 use scp_model::{Rejection, alert::Alert, control_character};
 

@@ -1,4 +1,4 @@
-//! Schedules of backups.
+//! Backup schedules.
 
 use scp_model::{
     Kind, NodeId, ProjectId, Rejection, ResourceId, ResourceKey, Subject,

@@ -1,4 +1,4 @@
-//! What a database may be.
+//! Validates database specs.
 
 use std::collections::BTreeSet;
 

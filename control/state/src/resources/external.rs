@@ -1,4 +1,4 @@
-//! External networks and floating addresses.
+//! External networks and floating IPs.
 
 use std::net::{IpAddr, Ipv4Addr};
 

@@ -1,10 +1,10 @@
-//! Ports of floating addresses that lead to ports of VMs.
+//! Port forwarding from floating IPs to ports of VMs.
 //!
 //! ```text
 //! client ─▶ entrance: answers for the address ── the project's own network ─▶ VM, wherever it runs
 //! ```
-//! One node forwards for all networks that a router joins, so that what VMs answer finds its way back by the router alone. It
-//! follows from who is up: nobody has to choose it, and there is one as long as a server is left.
+//! One node forwards for all networks of a router, so that the VMs' replies return through the router alone. That node is
+//! derived from the nodes that are up: it needs no election, and exists as long as one server remains.
 
 use std::collections::BTreeSet;
 

@@ -1,5 +1,5 @@
-//! What follows from the resources: who uses what, and what is given already. Each resource is added when it comes and
-//! removed when it goes; a recount adds them all again.
+//! Indices derived from the resources: which resource uses which, and which values are allocated. A resource is added on
+//! creation and removed on deletion; a recomputation adds them all again.
 
 use std::net::{IpAddr, Ipv4Addr};
 

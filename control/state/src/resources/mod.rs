@@ -1,4 +1,4 @@
-//! Resources: how they are found, and what a new or changed one has to be ([`complete`]).
+//! Resources: lookup, and validation of new or changed ones ([`complete`]).
 
 mod alert;
 mod app;

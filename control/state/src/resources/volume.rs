@@ -1,4 +1,4 @@
-//! What a volume may be.
+//! Validates volume specs.
 
 use std::net::IpAddr;
 

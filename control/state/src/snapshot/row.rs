@@ -1,4 +1,4 @@
-//! The rows of a snapshot: as they are read, and as they are written.
+//! The row types for reading and writing a snapshot.
 
 use std::collections::BTreeMap;
 

@@ -1,4 +1,4 @@
-//! A city begins again on a new server: nothing that was on the old ones is taken for there.
+//! Tests restoring a city on a new server: no data of the old servers is assumed to exist.
 
 use scp_model::{
     CityId, Country, Kind, Level, PROTOCOL, PublicKey, Resources, Timestamp,

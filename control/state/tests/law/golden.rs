@@ -1,5 +1,5 @@
-//! The stories: `golden/*.txt`. Commands in, answers and events out. `REWRITE=1 cargo test -p scp-state
-//! --test law` writes what the state does today into them; read the difference before committing.
+//! Golden tests (`golden/*.txt`): commands in, responses and events out. `REWRITE=1 cargo test -p scp-state
+//! --test law` rewrites the files with the current behaviour; review the diff before committing.
 
 use crate::support::{
     World,

@@ -1,4 +1,4 @@
-//! Tables have a bound, and say so when it is reached.
+//! Tests that tables are bounded, and report when a limit is reached.
 
 use scp_state::{
     invariants,

@@ -1,5 +1,5 @@
-//! The law, told in stories (`golden`), for every sequence of commands (`properties`), and as bytes
-//! (`formats`), and asked (`queries`). One binary: the stories' words are shared, and linking once is quicker.
+//! Tests of the state machine: scripts (`golden`), arbitrary command sequences (`properties`), stored bytes
+//! (`formats`) and reads (`queries`). They form one binary, because they share the script language and linking once is faster.
 
 mod begin_again;
 mod formats;

@@ -1,4 +1,4 @@
-//! What holds for every sequence of commands, not only for the ones in the stories. `World` already
+//! Property tests for arbitrary command sequences, beyond those in the golden scripts. `World` already
 //! checks after each command that the invariants hold, that a rejection left no trace and that a
 //! repeated request changes nothing.
 

@@ -1,4 +1,4 @@
-//! What readers find, and what they do not.
+//! Tests which objects queries return, and which they do not.
 
 use scp_model::{ProjectId, Subject, UserId, VmId, tenancy::ProjectRole};
 use scp_state::{NameScope, node_id_of};

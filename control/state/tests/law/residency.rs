@@ -1,7 +1,7 @@
-//! No state holds a byte where its policy forbids it, whatever is asked for, in whatever order.
+//! Property test of data residency: no sequence of commands puts data where its policy forbids it.
 //!
-//! Facts are the exception, since nobody can refuse them: a decision ends, a server is moved to another country. What is
-//! there then may stay until it was moved; nothing comes to it. `cargo xtask test residency` plays 100,000 histories.
+//! External facts are the exception, since they cannot be refused: an adequacy decision ends, or a server moves abroad. Data
+//! already there may stay until it is moved, but none is added. `cargo xtask test residency` runs 100,000 histories.
 
 use std::{collections::BTreeSet, sync::LazyLock};
 

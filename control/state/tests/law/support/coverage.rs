@@ -1,4 +1,4 @@
-//! Which commands took effect and which rejections were given, over all scripts.
+//! Coverage across all scripts: which commands took effect and which rejections occurred.
 
 use std::collections::BTreeSet;
 

@@ -1,5 +1,5 @@
-//! A city driven by short textual commands. Every command applied here is also checked: the invariants
-//! hold, a rejection left no trace, and the same request again is answered and changes nothing.
+//! A test city driven by short text commands. Every command is also checked: the invariants
+//! hold, a rejection left no trace, and a repeated request gets a response and changes nothing.
 
 mod apps;
 pub mod coverage;

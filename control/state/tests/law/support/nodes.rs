@@ -1,4 +1,4 @@
-//! Words about nodes and how they join.
+//! Script commands for nodes and joining.
 
 use scp_model::{
     Command, Digest, DiskId, JoinTokenId, ProjectId, Report,

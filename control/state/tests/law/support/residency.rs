@@ -1,4 +1,4 @@
-//! Where data may be, and what is where.
+//! Script commands for data residency and holdings.
 
 use scp_model::{
     Command, ImageId, KeypairId, Kind, Name, ProjectId, ResourceKey, Subject, VmId,

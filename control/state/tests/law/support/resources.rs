@@ -1,4 +1,4 @@
-//! Words of the scripts for resources: `create KIND NAME …`, `change KIND NAME …`, `delete KIND NAME`.
+//! Script commands for resources: `create KIND NAME …`, `change KIND NAME …`, `delete KIND NAME`.
 
 use std::collections::{BTreeMap, BTreeSet};
 

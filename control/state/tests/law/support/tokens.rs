@@ -1,4 +1,4 @@
-//! Words about API tokens.
+//! Script commands for API tokens.
 
 use scp_model::{ApiTokenId, Command, Digest, ProjectId, UserId, command::*, tenancy::TokenLimits};
 

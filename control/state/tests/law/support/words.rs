@@ -1,4 +1,4 @@
-//! The vocabulary of the scripts: one line to one command.
+//! The script parser: converts each line to one command.
 
 use std::collections::{BTreeMap, BTreeSet};
 

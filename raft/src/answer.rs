@@ -1,4 +1,4 @@
-//! Answers peers' requests.
+//! Handles peers' requests.
 
 use openraft::{
     async_runtime::WatchReceiver,

@@ -1,15 +1,15 @@
-//! Carries committed entries to the machine, and the machine's state to snapshots.
+//! Applies committed entries to the state machine, and writes the machine's state to snapshots.
 //!
-//! A snapshot that is taken because the log grew is written *before* openraft is asked for one, and
-//! openraft is handed what is there: a snapshot that cannot be written (the disk is full) is then no
-//! storage error to it, which would stop it for good, but simply not taken.
+//! A snapshot triggered by log growth is written *before* one is requested from openraft, which then
+//! receives the existing file. A snapshot that cannot be written (the disk is full) is thus simply skipped,
+//! instead of being a storage error that would stop openraft permanently.
 //!
-//! A follower's entries can wait: nobody does, while the next ones have to be synced and acknowledged, for which a
-//! leader and its callers wait. Many of them are applied on a thread that yields to all others.
+//! Applying on a follower is not urgent: nobody waits for it, whereas the leader and its callers wait for the next
+//! entries to be synced and acknowledged. Large batches are therefore applied on an idle-priority thread.
 //!
 //! # Caveats
-//! - All nodes log the same, so all write their snapshots at about the same time. Syncs take longer meanwhile, and
-//!   with them writes.
+//! - All nodes have the same log, so all write their snapshots at about the same time. Syncs, and therefore
+//!   writes, are slower meanwhile.
 
 use std::{
     io,

@@ -1,9 +1,9 @@
-//! Timing and sizes.
+//! Raft configuration: timeouts and sizes.
 //!
-//! Failover: a follower asks for votes when `election_timeout_max` (the leader's lease) and its own
-//! random election timeout have passed since it last heard from the leader. With 100 to 220 ms that is
-//! 0.25 to 0.44 s after the leader's death, then two round trips and two syncs. The price: a leader that is
-//! heard by nobody for a third of a second is replaced, which costs writers less than its silence did.
+//! Failover: a follower requests votes when `election_timeout_max` (the leader's lease) plus its own
+//! random election timeout have passed since the leader's last message. With 100 to 220 ms that is
+//! 0.25 to 0.44 s after the leader fails, plus two round trips and two syncs. The trade-off: a leader that
+//! reaches nobody for a third of a second is replaced, which delays writers less than its silence did.
 
 use std::time::Duration;
 

@@ -1,5 +1,5 @@
-//! One run of openraft over one opening of the log. Replaced as a whole when the disk failed and came
-//! back; the machine lives on.
+//! One openraft instance and its open log. Both are replaced when the disk recovers from a
+//! failure; the state machine is retained.
 
 use std::{sync::Arc, time::Duration};
 

@@ -1,4 +1,4 @@
-//! What callers are told.
+//! The errors returned to callers.
 
 use scp_model::NodeId;
 

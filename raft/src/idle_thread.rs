@@ -1,5 +1,5 @@
-//! A thread whose work can wait, though not for ever: it runs while nothing else wants a processor, and like all others
-//! once that has taken too long.
+//! An idle-priority thread for work that can wait: it runs when no other thread needs a processor, and at normal priority
+//! once the work has waited too long.
 
 use std::{
     io,

@@ -1,22 +1,22 @@
-//! Keeps a node's Raft going: publishes its status, takes snapshots when the log grew, waits out a full
-//! disk, opens everything again after a failed one.
+//! Supervises a node's Raft: publishes its status, takes snapshots as the log grows, waits out a full
+//! disk, and reopens everything after a disk failure.
 //!
 //! # When the disk is full
 //! The writer could not allocate its next spare segment; most of the current one is still free. From
 //! then on:
-//! - this node refuses writes ([`WriteError::ReadOnly`](crate::WriteError)); a leader first hands over
-//!   to a voter whose disk takes writes, if there is one;
-//! - a follower takes the leader's entries until a quarter of the reserve is left, then refuses them;
-//!   heartbeats, votes and reads go on;
-//! - every [`Config::retry`](crate::Config) the spare is tried again; once it is there, all is as before.
+//! - this node refuses writes ([`WriteError::ReadOnly`](crate::WriteError)); a leader first transfers leadership
+//!   to a voter with a writable disk, if there is one;
+//! - a follower accepts the leader's entries until a quarter of the reserve is left, then refuses them;
+//!   heartbeats, votes and reads continue;
+//! - the allocation is retried every [`Config::retry`](crate::Config); once it succeeds, normal operation resumes.
 //!
-//! The same holds when the log has grown far beyond its bound because no snapshot could be taken.
-//! openraft, to which a storage error is the end, never hears of it.
+//! The same applies when the log has grown far beyond its limit because no snapshot could be taken.
+//! openraft, for which a storage error is fatal, never sees the condition.
 //!
 //! # When the disk fails
-//! Whatever the writer could not sync is void. openraft is stopped, and every `retry` the log is opened
-//! again, without the void groups, until that succeeds; then openraft starts again on it. The machine
-//! keeps its state, so reads that need no quorum go on meanwhile.
+//! Groups that the writer could not sync are discarded. openraft is stopped, and every `retry` the log is reopened
+//! without those groups, until that succeeds; then openraft restarts on it. The state machine
+//! retains its state, so reads that need no quorum continue meanwhile.
 
 use std::{
     io,

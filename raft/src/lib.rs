@@ -1,6 +1,4 @@
-//! Agreement (Raft, by openraft): one replicated log, applied in the same order on every node.
-//!
-//! This crate knows bytes, not VMs, and node ids, not addresses.
+//! Raft consensus, built on openraft: one replicated log, applied in the same order on every node.
 //!
 //! ```text
 //!              write ─┐                                   ┌─▶ Machine (port): apply, snapshot, restore
@@ -11,28 +9,30 @@
 //!                         └───────────────────────────────────────────────────┘
 //! ```
 //!
+//! This crate handles bytes, not VMs, and node ids, not addresses.
+//!
 //! # Flow of a write
-//! [`Raft::write`] on the leader → openraft appends → the log makes it durable here while peers do the
-//! same → a majority has it: committed → applied in order on every node → the machine's answer returns.
+//! [`Raft::write`] on the leader → openraft appends → the leader and its peers sync the entry in parallel
+//! → a majority has it: committed → every node applies it in order → the state machine's response is returned.
 //!
 //! # Guarantees
-//! - *An acknowledged write is never lost*: it is synced on a majority, and what is damaged afterwards is
+//! - *An acknowledged write is never lost*: it is synced on a majority, and later corruption is
 //!   an error, not a gap ([`log`]).
-//! - *Reads see it*: [`Raft::linearizable`], on any node, returns when everything acknowledged before the
-//!   call is applied there. No clock is trusted for that.
-//! - *One leader at most commits*: a partitioned one commits nothing, and its reads fail.
-//! - *A node that returns disturbs nobody*: it asks before it calls an election (pre-vote).
-//! - *A full disk stops writes, not the node*: see `keeper`; a failed one is reopened by itself.
-//! - *A leader that stops in order hands over first*; one that dies is replaced in a third of a second to half of one ([`config`]).
+//! - *Reads see acknowledged writes*: [`Raft::linearizable`], on any node, returns when every write acknowledged before the
+//!   call is applied there. This does not rely on clocks.
+//! - *At most one leader commits*: a partitioned leader commits nothing, and its reads fail.
+//! - *A returning node causes no disruption*: it polls its peers before it starts an election (pre-vote).
+//! - *A full disk stops writes, not the node*: see `keeper`. A failed disk is reopened automatically.
+//! - *A leader that stops gracefully hands over first*; a failed leader is replaced in a third to half of a second ([`config`]).
 //!
 //! # Assumptions
-//! - Peers are authenticated and not malicious; a message that speaks for another node is refused.
-//! - A directory belongs to one node for ever ([`StartError::Identity`]). A node that lost its disk comes
-//!   back under a new id.
+//! - Peers are authenticated and not malicious; a message sent in another node's name is refused.
+//! - A directory belongs to one node permanently ([`StartError::Identity`]). A node that lost its disk
+//!   returns under a new id.
 //!
 //! # Not here
-//! Who shall vote (the scheduler), where peers are (the mesh), forwarding of writes to the leader (the
-//! node), the meaning of commands and the recognition of repeated ones (the state).
+//! Voter selection (the scheduler), peer addresses (the mesh), forwarding of writes to the leader (the
+//! node), and the meaning and deduplication of commands (the state).
 
 mod answer;
 mod applier;

@@ -1,5 +1,5 @@
-//! Asks peers on behalf of openraft. One client a peer and purpose, without anything shared between
-//! them but the port: a peer that does not answer holds up nobody else.
+//! Sends openraft's requests to peers. There is one client per peer and purpose, and clients share only
+//! the network interface, so an unresponsive peer blocks no other.
 
 use std::{future::Future, sync::Arc, time::Duration};
 

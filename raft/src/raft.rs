@@ -1,4 +1,4 @@
-//! The handle that the rest of the node holds.
+//! The Raft handle that the rest of the node uses.
 
 use std::{
     collections::BTreeSet,

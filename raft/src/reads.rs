@@ -1,8 +1,8 @@
-//! Linearizable reads, many at a time.
+//! Batched linearizable reads.
 //!
-//! A read may use the answer of any confirmation that *began* after the read did. So reads that arrive
-//! while one confirmation is in progress wait for the next, and share it: one round of messages serves
-//! them all, on the leader as on the others.
+//! A read may use the result of any leadership confirmation that *started* after the read did. Reads that arrive
+//! during a confirmation therefore wait for the next one, and share it: one round of messages serves
+//! them all, on the leader and on other nodes alike.
 
 use std::{sync::Arc, time::Duration};
 

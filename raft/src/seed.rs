@@ -1,4 +1,4 @@
-//! A group that begins with a state which another group had.
+//! Seeds a new Raft group with the state of another group.
 
 use std::{collections::BTreeSet, sync::Arc};
 

@@ -1,15 +1,15 @@
-//! A leader that no quorum answers falls silent, so that the others may elect one that is answered.
+//! Silences a leader that gets no responses from a quorum, so that the other nodes can elect a new leader.
 //!
-//! It may be heard all the same: a cut in one direction only. Each entry that it sends again then renews the
-//! lease within which the others vote for nobody else. openraft itself holds only heartbeats back
-//! ([`quorum_loss_probe_interval`](openraft::Config)); this holds entries back by the same rule:
+//! In a one-way partition the leader's messages still arrive. Each entry that it resends then renews the
+//! lease during which followers vote for no other node. openraft itself withholds only heartbeats
+//! ([`quorum_loss_probe_interval`](openraft::Config)); this module withholds entries by the same rule:
 //!
 //! ```text
-//!   last answer of a quorum ─ lease ─▶ silent ─ interval ─▶ speaks ─ interval ─▶ silent ...
+//!   last answer of a quorum ─ lease ─▶ silent ─ interval ─▶ sends ── interval ─▶ silent ...
 //!         ▲                                                   │
 //!         └────────────────── a quorum answers ───────────────┘
 //! ```
-//! Held back is not failed: what waits is sent as soon as a quorum is heard of again, by heartbeats or by
+//! Withheld entries have not failed: they are sent as soon as a quorum responds again, through heartbeats or through
 //! the votes of a voter that could not be elected.
 
 use std::{

@@ -1,14 +1,14 @@
-//! Snapshot files: written, received, verified, replaced.
+//! Writes, receives, verifies and replaces snapshot files.
 //!
 //! ```text
 //! snapshot:  | head frame | body frames (up to BODY_BYTES each) ... | empty frame |
 //! ```
-//! Frames are the codec's: version, length, checksum. One file, `snapshot`, is current; a new one is
+//! Frames use the codec's format: version, length, checksum. One file, `snapshot`, is current; a new one is
 //! written beside it, synced, and renamed over it, so that power loss leaves the old or the new one.
-//! A reader that holds the old one open reads on undisturbed.
+//! A reader that has the old file open is unaffected.
 //!
-//! A snapshot on its way from a peer gathers in `snapshot.incoming`, at the offset it stopped at when
-//! the peer comes back, and is verified whole before it is installed.
+//! A snapshot from a peer is received into `snapshot.incoming`. An interrupted transfer resumes at its last
+//! offset, and the complete file is verified before it is installed.
 
 use std::{
     io::{self, Read, Write},

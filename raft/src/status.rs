@@ -1,4 +1,4 @@
-//! What a node knows of its group, for operators, the scheduler and the API.
+//! A node's view of its Raft group, for operators, the scheduler and the API.
 
 use std::collections::{BTreeMap, BTreeSet};
 

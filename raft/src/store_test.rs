@@ -1,4 +1,4 @@
-//! openraft's own storage suite, on both disks; the disks' contract.
+//! Runs openraft's storage test suite and the disk conformance tests on both disk implementations.
 
 use std::{io, sync::Arc};
 

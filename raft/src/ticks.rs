@@ -1,16 +1,16 @@
-//! Lets openraft's clock tick only while this node may have to be elected, and sends a leader's heartbeats.
+//! Enables openraft's ticks only while this node may need to be elected, and sends a leader's heartbeats.
 //!
-//! openraft looks at its timers a hundred times a second, and each look is a turn of its loop. Nearly all of them
-//! find that nothing is due, and when something will be is known before:
+//! openraft checks its timers a hundred times a second, and each check costs an iteration of its loop. Nearly all checks
+//! find nothing due, and the next deadline is known in advance:
 //!
 //! ```text
-//!   leader                        no ticks: a heartbeat when somebody has answered nothing for a heartbeat's time,
-//!                                 soon another if that one is lost; who is gone for longer is told at leisure
-//!   voter that hears its leader   no ticks before the earliest election: lease and shortest timeout after its word
+//!   leader                        no ticks: a heartbeat when a peer has not responded for a heartbeat interval,
+//!                                 soon another if that one is lost; fewer for peers that are gone for longer
+//!   voter that hears its leader   no ticks before the earliest election: last message + lease + shortest timeout
 //!   any other voter               ticks
 //!   learner                       no ticks: it is never elected
 //! ```
-//! When an election is due is still openraft's to say: here is only said when it cannot be.
+//! openraft still decides when an election is due; this module only determines when none can be.
 
 use std::{sync::Arc, time::Duration};
 

@@ -1,4 +1,4 @@
-//! openraft's types, spelled out for us, and nothing of them outside this crate.
+//! Our type configuration for openraft. None of these types is exposed outside this crate.
 
 use std::fmt;
 

@@ -1,6 +1,6 @@
-//! What peers say to each other. Our own types: openraft's may change between two nodes of a rolling
-//! upgrade. Each message is its version and its payload, since what carries it has checksums; [`VERSION`] changes when a
-//! message does. New ones come last: who does not know them refuses them.
+//! The wire format between peers. The types are our own, because openraft's may differ between nodes in a rolling upgrade.
+//! A message is only a version and a payload, since the transport has checksums; [`VERSION`] changes when a
+//! message does. New messages are added last, and a peer that does not know them refuses them.
 
 use std::time::Duration;
 

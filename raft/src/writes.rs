@@ -1,10 +1,10 @@
-//! Writes, many at a time.
+//! Batched writes (group commit).
 //!
-//! One group of commands is in progress; those that arrive meanwhile gather and become the next: one message to
-//! the core, one group in the log, one request to each follower. A lone write never waits. A group that has
-//! [`COMPANY`], and half as many as are in progress, does not wait for the one before: one is replicated while the
-//! other is written and applied, in the order in which they were handed over. Each command is an entry of its own,
-//! with its own index and answer: being written together says nothing about being committed together.
+//! While one group of commands is in progress, new commands collect into the next: one message to the core, one
+//! group in the log, one request to each follower. A lone write never waits. A group with at least [`COMPANY`]
+//! commands, and half as many as are in progress, does not wait for the previous group: one is replicated while the
+//! other is written and applied, in submission order. Each command is a separate entry,
+//! with its own index and response: commands written together are not necessarily committed together.
 
 use std::{
     sync::{Arc, Weak},

@@ -1,5 +1,5 @@
-//! The crash suite of whole nodes: power loss at every operation and of all nodes at once, full,
-//! failing and stalling disks. What was acknowledged is there afterwards, always.
+//! Crash tests of complete nodes: power loss at every operation and on all nodes simultaneously; full,
+//! failing and stalling disks. Acknowledged writes must always survive.
 
 mod common;
 

@@ -1,4 +1,4 @@
-//! Groups of nodes: elections, partitions, membership, snapshots, handing over.
+//! Tests of Raft groups: elections, partitions, membership, snapshots, leadership transfer.
 
 mod common;
 

@@ -1,4 +1,4 @@
-//! Servers whose disks were put back to an older copy: nothing that was acknowledged is lost, and all give one answer.
+//! Tests servers whose disks were restored from an older copy: no acknowledged write is lost, and all nodes agree.
 
 mod common;
 

@@ -1,4 +1,4 @@
-//! Two programs in one group, of which the older does not know all that the newer writes.
+//! Tests two releases in one group, where the older cannot read everything that the newer writes.
 
 mod common;
 

@@ -1,4 +1,4 @@
-//! Files in a directory that this process alone uses.
+//! The file-backed disk: a directory that this process uses exclusively.
 
 use std::{
     fs::{File, OpenOptions},

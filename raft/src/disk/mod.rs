@@ -1,17 +1,17 @@
-//! The port to the disk: what the log needs of files, and no more.
+//! The disk interface: only the file operations that the log needs.
 //!
 //! # Contract
-//! - [`DiskFile::sync`] returns after everything written to that file so far survives power loss.
-//!   Nothing is promised about unsynced writes: any part of them may be lost, in units of sectors.
-//! - A created, renamed or removed name survives power loss only after [`Disk::sync_dir`].
+//! - [`DiskFile::sync`] returns once all earlier writes to that file are durable.
+//!   Unsynced writes have no guarantee: any of their sectors may be lost.
+//! - Creating, renaming or removing a file is durable only after [`Disk::sync_dir`].
 //! - [`Disk::rename`] replaces its target atomically.
-//! - [`Disk::create`] gives a file of the whole size, zeroed and allocated: a later write inside it
-//!   does not fail for want of space. It refuses an existing name.
-//! - After an error of `sync` nothing may be assumed about unsynced writes, not even that they can be
+//! - [`Disk::create`] returns a file of the full size, zeroed and allocated: a later write inside it
+//!   does not fail for lack of space. The call refuses an existing name.
+//! - After `sync` fails, nothing may be assumed about unsynced writes, not even that they can be
 //!   read back after a later, successful `sync`.
 //!
-//! Calls block. [`Disk::place`] says where they may be made from: production gives the writer a thread
-//! of its own, a simulation runs it as a task, behind a gate that can stall it.
+//! Calls block. [`Disk::place`] determines where they run: production gives the writer a dedicated
+//! thread, and a simulation runs the writer as a task that it can stall.
 
 mod file;
 pub mod suite;

@@ -1,4 +1,4 @@
-//! The checks that every implementation of [`Disk`](super::Disk) passes.
+//! Conformance tests for every implementation of [`Disk`](super::Disk).
 
 use super::{Disk, DiskError};
 

@@ -1,8 +1,8 @@
-//! The crash suite of the log: power loss after every operation, torn, lost and kept writes, full disks,
-//! failing syncs. What was damaged is in `damage_test`.
+//! Crash tests of the log: power loss after every operation; torn, lost and persisted writes; full disks;
+//! failing syncs. Corruption is covered in `damage_test`.
 //!
-//! The oracle: what the log holds after a crash is what some prefix of the requests gives, and that
-//! prefix holds at least every answered request.
+//! The oracle: after a crash the log equals the result of some prefix of the requests, and that
+//! prefix includes every acknowledged request.
 
 use std::{collections::VecDeque, sync::Arc};
 

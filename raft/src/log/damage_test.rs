@@ -1,4 +1,4 @@
-//! The damage suite of the log: rot, cut and torn tails, missing segments, and what only looks like damage.
+//! Corruption tests of the log: bit rot, truncated and torn tails, missing segments, and cases that only look corrupt.
 
 use std::sync::Arc;
 

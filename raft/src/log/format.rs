@@ -1,4 +1,4 @@
-//! Bytes of a segment file.
+//! The on-disk format of a log segment.
 //!
 //! ```text
 //! segment: | head (HEAD_BYTES) | group | group | ... | seal | zeroes to the end of a page | anything |
@@ -10,8 +10,8 @@
 //! ```
 //!
 //! All numbers are little endian; groups and seals start at multiples of [`ALIGN`]. Checksums of groups
-//! and seals cover the segment's random salt, so that neither bytes inside a command nor what the file held
-//! before can pass for a group.
+//! and seals cover the segment's random salt, so that neither bytes inside a command nor the file's earlier
+//! contents can be mistaken for a group.
 
 use serde::{Deserialize, Serialize};
 

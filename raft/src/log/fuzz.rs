@@ -1,4 +1,4 @@
-//! A door for the fuzz target of the log. Compiled for fuzzing only.
+//! The entry point for the log's fuzz target. Compiled for fuzzing only.
 
 use super::format::{ALIGN, Group, HEAD_BYTES, SegmentHead, parse_seal};
 

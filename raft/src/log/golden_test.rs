@@ -1,5 +1,5 @@
-//! What earlier releases wrote must stay readable: one folder a format under `tests/golden`.
-//! `REWRITE=1` writes the current format's again; a released one is never rewritten.
+//! Golden tests that logs of earlier releases stay readable: one folder per format under `tests/golden`.
+//! `REWRITE=1` regenerates the current format's files; a released format is never rewritten.
 
 use std::{collections::BTreeSet, path::PathBuf, sync::Arc};
 

@@ -1,5 +1,5 @@
-//! The segment log: votes, entries, truncations and purges, in one order, each durable before openraft
-//! hears of it.
+//! The segmented Raft log: votes, entries, truncations and purges in one sequence, each durable before openraft
+//! is notified.
 //!
 //! ```text
 //! openraft ──append, vote──▶ Log ──jobs (bounded)──▶ writer: drain ─▶ one group ─▶ write, sync ─▶ answers
@@ -8,24 +8,24 @@
 //! ```
 //!
 //! # Guarantees
-//! - An answer (flushed callback, returned future) comes after its records and all earlier ones are
-//!   synced: at any power loss the log holds a prefix of what was asked, at least all that was answered.
-//! - What is read back was written: every group carries a checksum over the segment's random salt.
-//! - Torn tails are cut, damaged synced data is an error: see [`recover`](self::recover) for the rule.
+//! - A request is acknowledged (flushed callback, returned future) after its records and all earlier ones are
+//!   synced: after a power loss the log holds a prefix of the requests that includes all acknowledged ones.
+//! - Reads return only data that was written: every group carries a checksum over the segment's random salt.
+//! - Torn tails are truncated, and corrupt synced data is an error: see [`recover`](self::recover) for the rule.
 //!
 //! # Decisions
-//! - *The vote is a record*, not a file of its own: it has its place in the order of writes, costs one
-//!   sync instead of three, and needs no new space, so that elections go on when the disk is full.
-//! - *Truncation and purge are records* too. In a segment nothing is ever overwritten but a seal and a torn
-//!   tail; segments are freed whole.
-//! - *Entries stay in memory* until they are purged. Snapshots are taken by bytes of log, so that is
+//! - *The vote is a record*, not a separate file: it is ordered with the other writes, costs one
+//!   sync instead of three, and needs no new space, so that elections continue when the disk is full.
+//! - *Truncation and purge are records* too. Within a segment only a seal or a torn tail is ever
+//!   overwritten; segments are freed as a whole.
+//! - *Entries stay in memory* until they are purged. The log's size triggers snapshots, so memory use is
 //!   bounded, and neither replication nor apply ever waits for the disk.
-//! - *There is a spare segment at any time.* When none can be made because the disk is full, the node turns
-//!   read-only with the rest of the current segment as reserve (see `keeper`).
-//! - *Old segments are written again*, some of them; see [`spares`].
+//! - *There is always a spare segment.* If the disk is too full to create one, the node becomes
+//!   read-only, with the rest of the current segment as reserve (see `keeper`).
+//! - *Some old segments are recycled*; see [`spares`].
 //!
 //! # Assumptions
-//! - The device writes sectors of 512 bytes whole or not at all, and keeps what it synced.
+//! - The device writes 512-byte sectors atomically, and retains synced data.
 
 #[cfg(test)]
 mod crash_test;

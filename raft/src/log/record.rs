@@ -1,4 +1,4 @@
-//! What the log holds, in our own types: openraft's may change their shape, the disk may not.
+//! The log's record types. They are our own, because openraft's types may change and the disk format must not.
 
 use std::collections::BTreeSet;
 

@@ -1,20 +1,20 @@
-//! Reads the segments back after a stop, orderly or not.
+//! Log recovery: reads the segments back after a clean shutdown or a crash.
 //!
 //! # The torn-tail rule
-//! Each group is synced before the next one is written, so at most the last group of the last segment
-//! may be incomplete, and it was never acknowledged. The first place where the expected group does not
-//! stand is therefore either the end of the log, or damage:
+//! Each group is synced before the next one is written, so only the last group of the last segment
+//! can be incomplete, and it was never acknowledged. The first position that lacks the expected
+//! group is therefore either the end of the log, or corruption:
 //!
-//! - nothing valid follows in the segment, and no segment follows: the tail is *cut* (its begin is zeroed);
-//! - a later group, a seal of the missing one, or a segment that begins with a later one follows: the
-//!   missing group had been synced, and acknowledged data is damaged. That is [`LogError::Corrupt`];
-//!   nothing is touched.
+//! - If nothing valid follows in the segment, and no segment follows, the tail is *cut* (its start is zeroed).
+//! - If a later group, a seal of the missing group, or a segment that starts with a later group follows, the
+//!   missing group had been synced, and acknowledged data is corrupt. The result is [`LogError::Corrupt`];
+//!   nothing is modified.
 //!
-//! A segment that follows tells where the groups of the one before it end: what stands behind them there is
-//! a seal, whole or torn, since it was never synced.
+//! The next segment shows where the previous segment's groups end. The bytes after them are
+//! a seal, which may be intact or torn, since it was never synced.
 //!
-//! What remains undecidable: damage to the very last group when its seal did not reach the disk (it is
-//! written right after the sync but not synced itself, so the kernel may hold it back for its usual
+//! One case is undecidable: corruption of the very last group when its seal did not reach the disk (the seal is
+//! written right after the sync but not synced itself, so the kernel may delay it for the usual
 //! half minute). Such a group is cut like a torn one.
 
 use std::{collections::VecDeque, sync::Arc};

@@ -1,8 +1,8 @@
-//! Segments that wait to be written to.
+//! Spare log segments, preallocated for future writes.
 //!
-//! New ones are full of zeroes; old ones, whose entries a snapshot covers, still hold their groups. None of those
-//! can pass for a group of the segment that a spare becomes: it has another salt, and its groups higher numbers.
-//! Using an old one again saves writing it with zeroes, which would be as much as the log itself.
+//! New spares are zeroed; recycled ones, whose entries a snapshot covers, still contain their old groups. Those cannot be
+//! mistaken for groups of the new segment, which has another salt and higher group numbers.
+//! Recycling avoids zeroing, which would write as many bytes as the log itself.
 
 use std::sync::{Arc, mpsc};
 

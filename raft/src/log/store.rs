@@ -1,4 +1,4 @@
-//! The log as openraft sees it.
+//! The log's storage adapter for openraft.
 
 use std::{
     collections::{BTreeSet, VecDeque},

@@ -1,13 +1,13 @@
-//! Writes groups of records; synchronous, single-threaded, no clock.
+//! The log writer: writes groups of records; synchronous, single-threaded, no clock.
 //!
 //! ```text
 //! segment-..1   segment-..2 (current)   spare
 //! ```
-//! When a group does not fit the current segment, a spare gets a head and its name, and becomes current.
-//! Segments whose entries a snapshot covers become spares; when there is none, one is made, on a thread of
-//! its own where the disk allows it: zeroing a segment takes tens of milliseconds, which no write should wait
-//! for. When it fails for want of space, the writer still has the rest of the current segment as reserve, and
-//! says so.
+//! When a group does not fit the current segment, a spare gets a header and its name, and becomes current.
+//! Segments whose entries a snapshot covers become spares. If there is no spare, one is created, on a separate
+//! thread where the disk allows it: zeroing a segment takes tens of milliseconds, which no write should wait
+//! for. If that fails for lack of space, the writer reports it, and still has the rest of the current segment
+//! as reserve.
 
 use std::{collections::VecDeque, sync::Arc};
 

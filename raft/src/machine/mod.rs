@@ -1,16 +1,16 @@
-//! The port to the replicated state machine.
+//! The interface to the replicated state machine.
 //!
 //! # Guarantees given to the machine
-//! - `apply` is called once an index, in order, on every node with the same bytes; after a restart it
-//!   is called again from the last snapshot on.
-//! - One call at a time: the machine needs no lock of its own.
+//! - `apply` is called once per index, in order, with the same bytes on every node; after a restart it
+//!   is replayed from the last snapshot.
+//! - Calls are serialised: the machine needs no lock of its own.
 //!
-//! # Demands on the machine
-//! - Pure: the same snapshot and the same commands give the same answers and the same next snapshot.
-//! - `apply` does not fail for what a command asks: what cannot be done is an answer that says so. It fails for a command
-//!   that only a newer program knows. To leave that out would make the states differ, so Raft stops here then.
+//! # Requirements on the machine
+//! - Pure: the same snapshot and the same commands give the same responses and the same next snapshot.
+//! - `apply` does not fail on an impossible request: it returns a response that says so. It fails on a command
+//!   that only a newer release knows. Skipping that command would make the states diverge, so Raft stops on this node.
 //! - `snapshot` is cheap (a pointer copy); the work is in [`MachineSnapshot::write`], which runs off
-//!   the apply path and may take its time.
+//!   the apply path and may be slow.
 
 pub mod suite;
 

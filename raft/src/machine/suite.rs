@@ -1,4 +1,4 @@
-//! The checks that every implementation of [`Machine`](super::Machine) passes.
+//! Conformance tests for every implementation of [`Machine`](super::Machine).
 
 use std::io;
 

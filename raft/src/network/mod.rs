@@ -1,12 +1,12 @@
-//! The port to the other nodes: one question, one answer.
+//! The network interface to the other nodes: one request, one response.
 //!
 //! # Contract
-//! - A call to one peer never waits for a call to another, however slow or partitioned that one is; nor
+//! - A call never waits for a call to another peer, however slow or partitioned that peer is, or
 //!   for another call to the same peer: a heartbeat overtakes a large append.
-//! - A call returns within `timeout`; what was sent may still arrive afterwards, late or twice.
-//! - Requests are at most [`REQUEST_BYTES_MAX`] and are delivered whole or not at all, to
+//! - A call returns within `timeout`; the request may still arrive afterwards, late or twice.
+//! - Requests are at most [`REQUEST_BYTES_MAX`] and are delivered completely or not at all, to
 //!   [`Raft::answer`](crate::Raft::answer) of the peer, with the caller's authenticated id.
-//! - No order is promised between calls.
+//! - Calls have no guaranteed order.
 
 pub mod suite;
 

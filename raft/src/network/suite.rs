@@ -1,4 +1,4 @@
-//! The checks that every implementation of [`Network`] passes.
+//! Conformance tests for every implementation of [`Network`].
 
 use std::{future::pending, sync::Arc, time::Duration};
 

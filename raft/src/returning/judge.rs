@@ -1,4 +1,4 @@
-//! What follows from the others' answers to a node that comes back. Pure.
+//! Decides from the peers' responses whether a returning node's log is outdated. Pure.
 
 use std::collections::{BTreeMap, BTreeSet};
 

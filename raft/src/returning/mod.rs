@@ -1,11 +1,11 @@
-//! A node that comes back first asks the others what it once confirmed to them.
+//! Detects an outdated Raft log: a returning node first asks its peers what it once acknowledged to them.
 //!
-//! Agreement counts on what a node has promised: entries that it confirmed to hold, and votes. A server whose disk was
-//! put back to yesterday's copy has forgotten some of that. If it took part, it could help to elect a leader that lacks
-//! what was acknowledged, and the others would lose it too.
+//! Raft relies on a node remembering the entries that it acknowledged, and its votes. A server whose disk was
+//! restored from yesterday's copy has forgotten some of them. If it participated, it could help elect a leader that lacks
+//! acknowledged entries, and the other nodes would lose them too.
 //!
 //! ```text
-//!                       others confirm that nothing is missing,
+//!                       peers confirm that nothing is missing,
 //!                       or nobody answers in time
 //!   start ─▶ Asking ────────────────────────────────────────────▶ TakesPart
 //!              │                                                      ▲
@@ -14,19 +14,19 @@
 //!              └──▶ (waits until enough have answered) ──▶ Behind ────┘
 //! ```
 //!
-//! | | votes | stands for election | takes entries |
+//! | | votes | stands for election | accepts entries |
 //! |---|---|---|---|
 //! | Asking | no | no | no |
-//! | Behind | for who has everything up to `last` | no | yes |
-//! | TakesPart | as Raft says | as Raft says | yes |
+//! | Behind | for candidates with all entries up to `last` | no | yes |
+//! | TakesPart | as in Raft | as in Raft | yes |
 //!
-//! # How the others know
-//! Each leader notes up to where every other has confirmed the log, on its disk too, so that it knows it after a restart.
+//! # How the peers know
+//! Each leader records how far every peer has acknowledged the log, also on disk, so that the record survives a restart.
 //!
 //! # Caveats
-//! - An old copy that nobody can tell takes part: its disk was put back as a whole, block by block, and the only others
-//!   that knew better are off.
-//! - A city with one voter has nobody who could resync it: see [`OldCopy`], and docs/operating/copies.md.
+//! - An undetectable old copy participates: this happens if the whole disk was restored block by block, and all peers
+//!   that could detect it are down.
+//! - In a city with one voter, no peer can resync that voter: see [`OldCopy`], and docs/operating/copies.md.
 
 mod judge;
 

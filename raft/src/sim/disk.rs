@@ -1,4 +1,4 @@
-//! A disk in memory that loses power, tears writes, rots, fills up, stalls and fails.
+//! An in-memory disk that simulates power loss, torn writes, bit rot, lack of space, stalls and failures.
 
 use std::{
     collections::BTreeMap,

@@ -1,4 +1,4 @@
-//! A network in memory: every pair of nodes is a link that can be cut, one way or both.
+//! An in-memory network: each pair of nodes has a link that can be cut in one or both directions.
 
 use std::{
     collections::{BTreeMap, BTreeSet},

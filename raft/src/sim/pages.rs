@@ -1,5 +1,5 @@
-//! The bytes of a simulated file, in pages that copies share until one of them is written to. A page that
-//! was never written to is a hole: a preallocated segment costs nothing, a copy of a disk a few pointers.
+//! The contents of a simulated file, in copy-on-write pages. A page that was never written is a hole, so
+//! a preallocated segment costs nothing, and a copy of a disk costs a few pointers.
 
 use std::sync::Arc;
 

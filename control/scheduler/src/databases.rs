@@ -2,7 +2,7 @@
 //!
 //! - Members are added and replaced by the rules of [`replicated`](crate::replicated).
 //! - Failover: if the primary's server is lost, or the primary has been failing for [`FAILING_MS`], another member takes over,
-//!   provided all members that may have unique data are present. If only `scpd` is down, the primary stays while it has followers.
+//!   if all members that may have unique data are present. If only `scpd` is down, the primary stays while it has followers.
 //! - Switchover: if its node drains or may no longer store the data, the primary stops gracefully and another member continues.
 
 use scp_model::{

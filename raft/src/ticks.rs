@@ -5,7 +5,7 @@
 //!
 //! ```text
 //!   leader                        no ticks: a heartbeat when a peer has not responded for a heartbeat interval,
-//!                                 soon another if that one is lost; fewer for peers that are gone for longer
+//!                                 soon another if that one is lost; no fast retry for a peer that is gone for longer
 //!   voter that hears its leader   no ticks before the earliest election: last message + lease + shortest timeout
 //!   any other voter               ticks
 //!   learner                       no ticks: it is never elected

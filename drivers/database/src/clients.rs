@@ -1,5 +1,5 @@
-//! Connections of clients to the primary on this node. They carry answers only while it holds its [lease](crate::lease), and a
-//! primary that stops in order waits for them.
+//! Client connections to the primary on this node. Replies pass only while the primary holds its [lease](crate::lease), and a
+//! graceful stop of the primary waits for these connections.
 
 use std::{
     fs, io,

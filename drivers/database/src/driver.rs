@@ -1,4 +1,4 @@
-//! Carries out what a node is to do for databases: runs its members and its proxy, and says what is there.
+//! The database driver: executes a node's database ops, runs its members and proxy, and reports their state.
 
 use std::{
     collections::BTreeMap,

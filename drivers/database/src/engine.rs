@@ -1,4 +1,4 @@
-//! What all engines can do, in words that fit each of them.
+//! The common interface of all database engines.
 
 use std::{
     collections::BTreeMap,

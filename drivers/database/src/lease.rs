@@ -1,12 +1,12 @@
-//! A primary answers its clients only while it holds a lease: proof that no other member has taken over. Without it, one that is
-//! cut off or has stood still would answer reads with old data. Writes need no lease: no confirmed member acknowledges them.
+//! The primary's lease: proof that no other member has taken over. A primary answers clients only while it holds one; otherwise
+//! a partitioned or stalled primary would serve stale reads. Writes need no lease: no confirmed member would acknowledge them.
 //!
 //! ```text
-//!   the city   scpd is up to date, and the state names this member       a node is declared down later than a lease ends
-//!   a witness  a confirmed member still follows it; the proxy asks       it takes part in no failover until the lease ends
+//!   the city   scpd is up to date, and the state names this member     a node is declared down only after the lease ends
+//!   a witness  a confirmed member still follows; the proxy asks it     the witness joins no failover until the lease ends
 //! ```
-//! Either suffices, so a primary serves on without `scpd`, and in a city without a majority. Leases are files beside the member,
-//! as `scpd`, proxy and gate are separate processes. Their times count from the server's boot, and never leave the server.
+//! Either source suffices, so a primary keeps serving without `scpd` or quorum. Leases are files beside the member, because
+//! `scpd`, proxy and gateway are separate processes. Lease times count from the server's boot and never leave the server.
 
 use std::{
     fs, io,

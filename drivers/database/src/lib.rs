@@ -1,24 +1,23 @@
-//! Databases on a node: their members, each in a sandbox with a disk of its own, and the proxy through which clients reach
-//! them.
+//! Databases on a node: their members, each in a sandbox with its own disk, and the proxy for their clients.
 //!
 //! ```text
-//!  scpd: driver.rs ──orders──▶ member.rs ──▶ engine in its sandbox        postgres
-//!                  ──starts──▶ proxy.rs      one a node                   database-proxy
+//!  scpd: driver.rs ──roles───▶ member.rs ──▶ engine in its sandbox        postgres
+//!                  ──starts──▶ proxy.rs      one per node                 database-proxy
 //!
-//!  client ─▶ proxy ══▶ gate of the primary's node ─▶ primary              TLS, between members of the city only
-//!  replica ─▶ proxy ══▶ gate of the primary's node ─▶ primary
+//!  client ─▶ proxy ══▶ gateway of the primary's node ─▶ primary           TLS, between members of the city only
+//!  replica ─▶ proxy ══▶ gateway of the primary's node ─▶ primary
 //! ```
-//! A member has no network but this way: nobody else on any network can speak with it.
+//! This path is a member's only network access: nothing else on any network can reach the member.
 //!
 //! # Guarantees
-//! - What a client was told is safe is on the primary and a confirmed replica: see `scp_state::apply::database`.
+//! - A transaction reported as committed is on the primary and a confirmed replica: see `scp_state::apply::database`.
 //! - A primary that may have been replaced answers no client: see `lease`.
-//! - Members and proxy go on when `scpd` ends, and a new one finds them.
+//! - Members and proxy keep running when `scpd` exits, and a new `scpd` adopts them.
 //!
 //! # Failure paths
-//! - An engine ends: it is started again at the next look, some 250 ms later.
-//! - The proxy ends: its clients are cut off and come again; `scpd` restarts it.
-//! - A former primary comes back: what it has that nobody was told of is taken back, or it is copied again.
+//! - An engine exits: the next check, about 250 ms later, restarts it.
+//! - The proxy exits: its clients are disconnected and reconnect; `scpd` restarts it.
+//! - A former primary returns: its unacknowledged transactions are rolled back, or it is cloned again.
 
 mod backup;
 mod clients;

@@ -1,14 +1,14 @@
-//! MariaDB: replication by numbered transactions, of which one replica's word is waited for.
+//! The MariaDB engine: replication by numbered transactions, where a commit waits for one replica's acknowledgement.
 //!
-//! MariaDB takes the word of any replica that offers it. So a replica offers it only under a name of its own, which the primary
-//! knows only while it asks for that replica's word:
+//! MariaDB accepts an acknowledgement (ACK) from any replica that offers one. So a replica offers ACKs only under its own user
+//! name, which exists on the primary only while the primary requires that replica's ACKs:
 //!
 //! ```text
-//!   replica ──I am at 1041; is my word asked for?──▶ primary        four times a second
-//!           ──scp_confirms_NODE: log, and its word──▶               yes
-//!           ──scp: log──────────────────────────────▶               no
+//!   replica ──at 1041; are my ACKs required?──▶ primary        four times a second
+//!           ──scp_confirms_NODE: log and ACKs─▶                yes
+//!           ──scp: log────────────────────────▶                no
 //! ```
-//! A primary that ended by force may have transactions that no client was told of. As a replica it starts by taking them back.
+//! A killed primary may have transactions that no client saw committed. It rolls them back when it starts as a replica.
 
 pub(crate) mod ack_guard;
 mod advice;

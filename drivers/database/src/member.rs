@@ -1,18 +1,18 @@
-//! A member of a database on this node: brought to the role that it is ordered, step by step, and looked at all the time.
+//! Reconciles a database member on this node: moves it to its assigned role step by step, and monitors it continuously.
 //!
 //! ```text
 //!  nothing ─create─▶ primary ◀──promote── replica ◀─copy── nothing
 //!                       └─────stop, rewind───▲
 //! ```
-//! Each turn looks at what is there and takes what is missing. Another role ends the turn before, wherever it is: whatever was
-//! begun is begun again.
+//! Each iteration observes the member and performs the missing steps. A role change cancels the current iteration at any point;
+//! interrupted steps start again.
 //!
 //! # Guarantees
-//! - Clients are let in when it takes writes, and not before it knows whose word each of them needs.
-//! - What says that a replica is not asked any more is decided by [`Followers`].
-//! - A member whose data is gone makes no empty database in its place.
-//! - A member whose data is an older copy (see [`sequence`]) takes no writes and reports no position until it is copied again.
-//! - What a former primary has alone is set aside before it goes.
+//! - Clients are admitted only when the member accepts writes and knows which replicas must acknowledge them.
+//! - [`Followers`] decides when to report that a replica's acknowledgement is no longer required.
+//! - A member whose data is lost does not create an empty database in its place.
+//! - A member with outdated data (see [`sequence`]) accepts no writes and reports no position until it is cloned again.
+//! - A former primary's diverged transactions are saved before they are discarded.
 
 mod dormant;
 mod lead;

@@ -1,17 +1,17 @@
-//! Where everything of databases is on a node.
+//! The file layout of databases on a node.
 //!
 //! ```text
-//! DATA/DATABASE/EPOCH/disk.img     what a member keeps, by the grant that it is here by
-//! DATA/DATABASE/EPOCH/note         what it was last: see [`Note`](crate::place::Note)
-//! DATA/DATABASE/EPOCH/engine.log   what the engine says
+//! DATA/DATABASE/EPOCH/disk.img     the member's data, under the epoch of its placement
+//! DATA/DATABASE/EPOCH/note         the member's last state: see [`Note`](crate::place::Note)
+//! DATA/DATABASE/EPOCH/engine.log   the engine's output
 //! DATA/DATABASE/EPOCH/disk.damaged a truncated `disk.img`, until the member has a new copy
 //! DATA/DATABASE/sequence-of-NODE   the highest sequence number of the member on another node
-//! DATA/../backups                  what is kept of databases of other nodes: see [`vault`](crate::backup::vault)
-//! RUN/DATABASE/data                its disk, mounted
-//! RUN/DATABASE/door                how the gate of this node reaches it
-//! RUN/DATABASE/write, follow       there while clients may write to it, and replicas follow it
-//! RUN/certificates/DATABASE.pem    what the proxy shows its clients
-//! RUN/proxy.sock                   where the proxy takes orders, and connections of the API
+//! DATA/../backups                  backups of other nodes' databases: see [`vault`](crate::backup::vault)
+//! RUN/DATABASE/data                the member's disk, mounted
+//! RUN/DATABASE/door                where this node's gateway connects to the member
+//! RUN/DATABASE/write, follow       exist while clients may write, and replicas may follow
+//! RUN/certificates/DATABASE.pem    the proxy's certificate for clients
+//! RUN/proxy.sock                   the proxy's socket for commands and API connections
 //! ```
 
 use std::path::{Path, PathBuf};

@@ -1,4 +1,4 @@
-//! Where a member is on its node, and what it notes there for later.
+//! A member's directories on its node, and the state that it persists there.
 
 use std::{
     collections::BTreeSet,

@@ -1,7 +1,7 @@
-//! PostgreSQL: streaming replication, of which one replica's word is asked for.
+//! The PostgreSQL engine: streaming replication, where a commit waits for one replica's acknowledgement.
 //!
-//! A primary that ends by force goes on as a replica only after `pg_rewind`. That needs a checkpoint of the new primary on its
-//! own timeline, without which it would find nothing to rewind: [`Engine::checkpoint`] makes one.
+//! A killed primary can become a replica only after `pg_rewind`. The new primary must first have a checkpoint on its own
+//! timeline, or `pg_rewind` would find nothing to rewind: [`Engine::checkpoint`] creates one.
 
 mod aside;
 mod config;

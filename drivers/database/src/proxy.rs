@@ -1,13 +1,13 @@
-//! The proxy of a node: where clients reach databases, whichever node has the primary. A process of its own, so that nobody
-//! is cut off when `scpd` ends.
+//! The database proxy: clients reach a database through it, whichever node has the primary. The proxy is a separate process, so
+//! connections survive when `scpd` exits.
 //!
 //! ```text
 //!   guests            ──▶ database's address in their network ─┐
-//!   replicas here     ──▶ 127.0.0.1 of their sandbox ──────────┼─▶ primary, or a replica ─▶ gate of its node ─▶ engine
+//!   local replicas    ──▶ 127.0.0.1 of their sandbox ──────────┼─▶ primary, or a replica ─▶ its node's gateway ─▶ engine
 //!   applications      ──▶ localhost ──▶ proxy's socket ────────┤
 //!   scpctl db connect ──▶ API ──▶ proxy's socket ──────────────┘
 //! ```
-//! `route` finds the member. Bytes of replicas are passed on as they are; clients have a `session`, which encrypts their connection,
+//! `route` finds the member. Replication traffic is relayed unchanged; clients get a `session`, which encrypts their connection,
 //! checks their password, and follows a switchover.
 
 use std::{

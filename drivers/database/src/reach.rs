@@ -1,4 +1,4 @@
-//! The way to a member of a database, wherever it is.
+//! Connects to a database member on any node.
 
 use std::{
     fs, io,

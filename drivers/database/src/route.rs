@@ -1,7 +1,7 @@
-//! Which member a connection through the proxy leads to, and for how long.
+//! Routing in the proxy: chooses the member for a connection, and decides when the connection must end.
 //!
-//! Whoever comes while there is no primary waits for one, for [`WAITS_FOR`] at most. Who is connected to a member that is not
-//! the primary any more is cut off, unless that one hands over in order.
+//! While there is no primary, a new client waits for at most [`WAITS_FOR`]. Clients of a member that is no longer the primary
+//! are disconnected, unless that member hands over gracefully.
 
 use std::{
     collections::BTreeMap,

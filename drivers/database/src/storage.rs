@@ -1,7 +1,7 @@
-//! What a member keeps: a file system of its own in a file of the node. A tenant fills that one and no other. It is XFS, which
-//! grows while it is used.
+//! A member's storage: its own file system in an image file on the node, so a tenant can fill only that one. The file system is
+//! XFS, which can grow while mounted.
 //!
-//! The engine owns its files, and `scpd` reads and writes some of them as root. So it is mounted with `nosymfollow`: the kernel
+//! The engine owns the files, and `scpd` reads and writes some of them as root. The mount therefore has `nosymfollow`: the kernel
 //! follows no symbolic link in it.
 
 use std::{

@@ -1,5 +1,4 @@
-//! The certificates that this node's proxy shows clients, one for each database. `scpd` has them signed by the city's authority.
-//! No engine sees their keys.
+//! The proxy's TLS certificates, one for each database. `scpd` has the city's CA sign them. No engine sees their keys.
 
 use std::{
     collections::BTreeMap,

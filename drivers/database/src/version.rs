@@ -1,4 +1,4 @@
-//! Which engines this server has. Data of one major version is not read by another, or is changed for good by it.
+//! Checks the installed engine versions. Another major version cannot read a member's data, or changes it irreversibly.
 
 use std::{io, path::PathBuf, process::Command};
 

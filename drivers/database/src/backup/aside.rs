@@ -1,9 +1,9 @@
-//! Keeps what a former primary had and nobody else, beside the backups: with them it makes the database that it had.
+//! Saves a former primary's diverged transactions beside the backups. Together they can restore that primary's database.
 //!
 //! ```text
-//!   log of the engine ─▶ folder beside the member ─▶ vaults
+//!   engine's log ─▶ folder beside the member ─▶ vaults
 //! ```
-//! The member follows its new primary as soon as the folder has it. The vaults may be away.
+//! The member follows its new primary as soon as the folder has the transactions, even if the vaults are unreachable.
 
 use std::{
     fs, io,

@@ -1,4 +1,4 @@
-//! The vaults of all nodes, as a member of a database reaches them.
+//! A database member's client for the backup vaults of all nodes.
 
 use std::{
     collections::{BTreeMap, BTreeSet},

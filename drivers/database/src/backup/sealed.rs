@@ -1,7 +1,7 @@
-//! What lies on other servers can be read with the database's secret only, and nobody can change, shorten or exchange it unseen.
+//! Backup encryption: reading a file needs the database's secret, and any change, truncation or substitution is detected.
 //!
-//! A nonce, then pieces: their length, the highest bit of which marks the last one, and what the STREAM construction (Hoang,
-//! Reyhanitabar, Rogaway and Vizár, 2015) makes of each with XChaCha20-Poly1305.
+//! A file is a nonce followed by chunks. Each chunk has a length, whose highest bit marks the last chunk, and ciphertext from the
+//! STREAM construction (Hoang, Reyhanitabar, Rogaway and Vizár, 2015) with XChaCha20-Poly1305.
 
 use std::{fs, io, os::unix::fs::FileExt, path::Path};
 

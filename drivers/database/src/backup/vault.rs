@@ -1,6 +1,6 @@
-//! What a node keeps of databases that are backed up here: sealed files, of which it knows the names alone.
+//! The vault: a node's store of encrypted database backups. The node can read only the file names.
 //!
-//! They are `VAULT/DATABASE/NAME`, with the names of the [catalog](super::catalog). The database's primary removes what has
+//! The files are `VAULT/DATABASE/NAME`, with the names of the [catalog](super::catalog). The database's primary removes expired
 //! expired. The vault itself removes only the backups of a database that has been deleted for [`KEPT_FOR`].
 
 use std::{

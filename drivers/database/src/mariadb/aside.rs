@@ -1,4 +1,4 @@
-//! What a former primary of MariaDB has beyond the present one: what it signed, and the present one never had.
+//! Diverged transactions of a former MariaDB primary: those with its server id that the current primary never had.
 
 use std::{fs, io};
 

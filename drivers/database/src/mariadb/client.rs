@@ -1,4 +1,4 @@
-//! Conversations with MariaDB, as the platform's own user: with the member here, and from a replica with its primary.
+//! The MariaDB client, as the platform's own user: connects to the local member, and from a replica to its primary.
 
 use std::{
     collections::BTreeMap,

@@ -1,4 +1,4 @@
-//! What MariaDB is started with.
+//! MariaDB's startup configuration.
 
 use std::{fs, io, path::Path};
 

@@ -1,5 +1,5 @@
-//! A primary gives copies of itself while it goes on: `mariabackup` reads its files where they are, and writes them to whoever
-//! connects, through the gate. PostgreSQL does this by itself.
+//! Online cloning of a MariaDB primary: `mariabackup` reads the files in place and streams them to a client that connects
+//! through the gateway. PostgreSQL has this built in.
 
 use std::{
     fs, io,

@@ -1,11 +1,11 @@
-//! Who signs a transaction. MariaDB numbers transactions (`0-SERVER-NUMBER`) and tells servers apart by a number of 32 bits.
-//! Ours says which primary it was, so that what came later is known from what came first:
+//! MariaDB server ids. MariaDB numbers transactions (`0-SERVER-NUMBER`) and identifies servers by a 32-bit id.
+//! Our ids encode which primary wrote a transaction, so that later transactions can be distinguished from earlier ones:
 //!
 //! ```text
-//!   0 | which primary it is, 13 bits | random, 18 bits      one that takes writes: rises with each new one
-//!   1 | random, 31 bits                                     a replica, which signs nothing
+//!   0 | timeline, 13 bits | random, 18 bits      a primary; the timeline increases with each new one
+//!   1 | random, 31 bits                          a replica, which originates no transactions
 //! ```
-//! Two primaries never sign alike: a replica that has a transaction which its primary has not is known as what it is.
+//! Two primaries never share an id, so a replica with a transaction that its primary lacks is recognised as diverged.
 
 use scp_model::database::Position;
 

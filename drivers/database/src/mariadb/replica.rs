@@ -1,4 +1,4 @@
-//! What makes a member of MariaDB a replica, and how it ends to be one with nothing lost.
+//! Starts replication on a MariaDB member, and stops it without losing transactions.
 
 use std::{io, sync::PoisonError, time::Duration};
 

@@ -1,8 +1,8 @@
-//! Sessions of a primary that wait for a replica's word, and what is done when it does not come.
+//! Handles sessions of a MariaDB primary that are stuck waiting for a replica's acknowledgement (ACK).
 //!
-//! A replica says its word when a transaction arrives. If its connection breaks between the two it never says it. The next
-//! transaction's word counts for all before, so one is written. MariaDB may be past that: it writes one group of transactions
-//! while another waits, and nothing after.
+//! A replica sends an ACK when a transaction arrives; if the connection breaks in between, that ACK is never sent. An ACK covers
+//! all earlier transactions, so this module writes a new transaction. That may be too late: MariaDB writes only one more group
+//! of transactions while a group waits.
 
 use std::{io, sync::PoisonError, time::Duration};
 

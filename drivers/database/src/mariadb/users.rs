@@ -1,4 +1,4 @@
-//! Users of MariaDB and what they may do: everything, in each database that was asked for.
+//! MariaDB users and their grants: all privileges on each requested database.
 
 use std::{collections::BTreeSet, io};
 

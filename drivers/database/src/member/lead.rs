@@ -1,4 +1,4 @@
-//! What a primary does while it takes writes: it decides whose word clients need, keeps backups going, and looks after its disk.
+//! The loop of a writable primary: chooses the replicas that must acknowledge commits, runs backups, and monitors the disk.
 
 use std::io;
 

@@ -1,4 +1,4 @@
-//! What a former primary of PostgreSQL has beyond the present one: all behind the point where the new timeline began.
+//! Diverged transactions of a former PostgreSQL primary: everything after the point where the new timeline started.
 
 use std::{fs, io};
 

@@ -1,4 +1,4 @@
-//! PostgreSQL's log as backups need it: which files are complete, and how they are applied to an older copy.
+//! PostgreSQL's WAL for backups: finds the complete files, and replays them onto an older copy.
 
 use std::{fs, io, process::Stdio};
 

@@ -1,4 +1,4 @@
-//! Users of PostgreSQL. A role has one password, so during a rotation a second role has the former one.
+//! PostgreSQL users. A role has one password, so during a rotation a second role holds the old password.
 
 use std::{collections::BTreeMap, io};
 

@@ -1,15 +1,15 @@
-//! A client's session in the proxy. When its member hands over in order, it moves to the next one between two transactions.
+//! Client sessions in the proxy. During a graceful handover, a session moves to the next member between two transactions.
 //!
 //! ```text
-//!   log in ─▶ relay ──member hands over──▶ relay until idle ─▶ ask the engine what the session has
-//!               ▲                                 ▲───────── something that cannot move ──┤
-//!               └── set it all again ◀── log in at the next member ◀──────────────────────┘
+//!   log in ─▶ relay ──member hands over──▶ relay until idle ─▶ read the session's state from the engine
+//!               ▲                                 ▲───────── state that cannot move ──────┤
+//!               └── restore the state ◀── log in at the next member ◀─────────────────────┘
 //! ```
-//! Each client has a connection of its own to the engine: nothing is pooled.
+//! Each client has its own connection to the engine: there is no pooling.
 //!
 //! # Guarantees
 //! - No statement of a client is sent twice. A session moves only while no request and no transaction is open.
-//! - A session that has something which cannot move stays, and ends with its member. So do all whose member is lost.
+//! - A session with state that cannot move stays, and ends with its member. All sessions of a failed member end, too.
 //! - Messages of any size pass through buffers of bounded size.
 
 mod mysql;

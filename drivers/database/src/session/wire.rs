@@ -1,4 +1,4 @@
-//! One side of a session: a connection with its buffers, read message by message.
+//! A buffered connection for one side of a session, read message by message.
 
 use std::{
     io,

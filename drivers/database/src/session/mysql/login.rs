@@ -1,6 +1,6 @@
-//! A client of MariaDB logs in at the proxy, and the proxy for it at the engine.
+//! MariaDB authentication: the client logs in at the proxy, and the proxy logs in at the engine on its behalf.
 //!
-//! With `mysql_native_password` a client's proof gives the digest of its password to whoever has the verifier. That digest logs in.
+//! With `mysql_native_password`, the client's proof and the verifier together yield the password's digest, which suffices to log in.
 
 use std::io;
 

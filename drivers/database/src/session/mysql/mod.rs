@@ -1,4 +1,4 @@
-//! Sessions of MariaDB. Settings, the current database, the last inserted id and prepared statements move.
+//! MariaDB sessions. Settings, the current database, the last inserted id and prepared statements move to the next member.
 
 mod bound;
 mod login;

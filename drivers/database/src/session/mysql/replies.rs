@@ -1,4 +1,4 @@
-//! Where MariaDB is in its replies. A packet does not say what it is: that follows from the command, and from the packets before.
+//! Tracks MariaDB's reply stream. Packets carry no type: the type follows from the command and the preceding packets.
 
 use std::{collections::VecDeque, io};
 

@@ -1,4 +1,4 @@
-//! What MariaDB tells of a session, and how another one is made like it.
+//! Reads a session's state from MariaDB, and restores it in another session.
 
 use std::io;
 

@@ -1,4 +1,4 @@
-//! The prepared statements of a session. The client knows them by ids of ours, as each engine counts for itself.
+//! A session's prepared statements. Clients see ids from the proxy, because each engine assigns its own.
 
 use std::{collections::BTreeMap, io, sync::Arc};
 

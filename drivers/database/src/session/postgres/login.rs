@@ -1,4 +1,4 @@
-//! A client of PostgreSQL logs in at the proxy, and the proxy for it at the engine.
+//! PostgreSQL authentication: the client logs in at the proxy, and the proxy at the engine on its behalf.
 
 use std::{collections::BTreeMap, io, sync::LazyLock};
 

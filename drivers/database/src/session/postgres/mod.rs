@@ -1,4 +1,4 @@
-//! Sessions of PostgreSQL. Settings, the role and prepared statements move.
+//! PostgreSQL sessions. Settings, the role and prepared statements move to the next member.
 //!
 //! A cancel request ends a commit's wait for a replica, and the engine then reports success. The client must not take that for
 //! a durable commit, so it gets a fatal error instead.

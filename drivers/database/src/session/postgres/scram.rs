@@ -1,5 +1,5 @@
-//! SCRAM-SHA-256 (RFC 5802), both sides. A client's proof gives its `ClientKey` to whoever has the verifier, and that key logs in
-//! at the engine. Libraries log in with a password only, which the proxy has only for an application's binding.
+//! SCRAM-SHA-256 (RFC 5802), client and server. A client's proof and the verifier yield the `ClientKey`, with which the proxy
+//! logs in at the engine. Libraries need a password, which the proxy has only for an application's binding.
 
 use std::{
     collections::BTreeMap,

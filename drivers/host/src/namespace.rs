@@ -1,4 +1,4 @@
-//! Network namespaces: a thread of its own enters one, and what it starts is in it.
+//! Network namespaces: a dedicated thread enters one, and the processes that it starts inherit it.
 
 use std::{
     fs::{self, File},

@@ -1,4 +1,4 @@
-//! Processes that outlive `scpd`: found again by the file that names them.
+//! Processes that outlive `scpd`, which finds them again by their pid files.
 
 use std::{
     fs,

@@ -1,11 +1,11 @@
-//! What tenants' networks cost, on servers that share one machine.
+//! Benchmarks of tenant networks, on servers that share one machine.
 //!
 //! # What is measured
 //! - **Throughput** of one TCP connection: between guests of two servers, with bridge, rules and VXLAN; and between the two
-//!   servers by a VXLAN with nothing around it. In turns; medians.
-//! - **Rules** of 10,000 ports on one server: a security group that all of them have is changed, and all rules are reloaded
-//!   after somebody deleted them. From the order to the moment when it is carried out, with everything else that is looked at
-//!   then; medians.
+//!   servers over plain VXLAN. The runs alternate; results are medians.
+//! - **Rules** of 10,000 ports on one server: changing a security group that all ports have, and reloading all rules after an
+//!   external deletion. The time runs from the request to its completion, and includes all other checks of that pass; results
+//!   are medians.
 
 #[path = "../tests/city/mod.rs"]
 mod city;

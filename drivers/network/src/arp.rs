@@ -1,5 +1,5 @@
-//! ARP as far as floating addresses need it: telling a network where one is, asking whether somebody has it, and hearing
-//! that somebody says so.
+//! ARP for floating IPs: announces an address, probes whether another machine has it, and receives other machines'
+//! announcements.
 //!
 //! ```text
 //! hardware, protocol, lengths   operation   sender: MAC, IPv4      target: MAC, IPv4

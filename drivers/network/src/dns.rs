@@ -1,7 +1,7 @@
-//! What dnsmasq is told: addresses, names and the way out for a router's guests, and for the node's own resolver.
+//! Generates dnsmasq's configuration: addresses, names and the default route for a router's guests, and the node's resolver.
 //!
-//! Names are written with their domain wherever dnsmasq guesses what a word is: a guest called `infinite`, `1h` or `10.0.0.1`
-//! would otherwise be a lease's length or an address.
+//! Names include their domain wherever dnsmasq guesses a field's type. Otherwise a guest called `infinite`, `1h` or `10.0.0.1`
+//! would be parsed as a lease time or an address.
 
 use std::{
     fmt::Write,

@@ -1,9 +1,9 @@
 //! Runs dnsmasq: one for each router, in its namespace, and one for the node.
 //!
-//! It goes on without us: the next process of ours finds it by its pid file and by its configuration's path, in which a
-//! digest says what it was started with.
+//! dnsmasq outlives this process. The next process finds it by its pid file and by its configuration's path, which contains a
+//! digest of the configuration that it was started with.
 //!
-//! Each run of [`Dnsmasq::ensure`] sends it a DNS query. One process serves DNS and DHCP, so the answer vouches for both.
+//! Each run of [`Dnsmasq::ensure`] sends a DNS query. One process serves DNS and DHCP, so the answer checks both.
 //!
 //! ```text
 //! RUN/dns/17/conf-DIGEST, leases, names, pid

@@ -1,4 +1,4 @@
-//! Carries an order out, step after step. All of it blocks: it runs on a thread that may.
+//! Applies a node's desired network state step by step. All calls block, so they run on a blocking thread.
 
 use std::{
     collections::{BTreeMap, BTreeSet},

@@ -1,5 +1,5 @@
-//! Tables of the kernel as texts: what is wanted and what is there have one form, so that they can be compared, and the
-//! difference is what `ip` and `bridge` are told.
+//! Kernel tables as text. Desired and observed entries have the same form, and their difference becomes commands for `ip` and
+//! `bridge`.
 
 use std::collections::BTreeMap;
 

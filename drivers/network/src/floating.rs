@@ -1,24 +1,24 @@
-//! Floating addresses on the node's side: which of them it answers for, and what makes packets find their way.
+//! Floating IPs on the node: decides which ones the node answers for, and builds their routing.
 //!
 //! ```text
 //! outside ── who has 10.77.0.200? ─▶ proxy entry ── route (table 53000) ─▶ transit link ─▶ router: NAT ─▶ guest
 //! outside ◀── uplink's gateway ◀── table of the uplink (53001 …) ◀── rule: from 10.77.0.200 ◀── router ◀──┘
 //! ```
-//! The server's own floating address has a local route instead of the proxy entry and the route to a router. It is on no
-//! interface, so nothing takes it for one of the server's addresses or chooses it as a source.
+//! The server's own floating IP has a local route instead of the proxy entry and the route to a router. That address is on no
+//! interface, so nothing mistakes it for one of the server's addresses or chooses it as a source.
 //!
-//! # Who answers
-//! An order may be old: its node may be cut off from the city, and still be heard where the address is. Therefore
-//! - an address that is new in the order, or leads elsewhere than before, is taken at once and announced;
-//! - when another machine announces one that we hold, it has it, until our order says something new of it;
-//! - an address that we lost so, and each that we find ordered as before when the server comes back from a power cut, is
-//!   taken when nobody answers for it.
+//! # Which node answers
+//! The desired state may be stale: a node can be partitioned from the city and still reach the address's network. Therefore:
+//! - The node immediately claims and announces an address that is new in the desired state, or has a new target.
+//! - When another machine announces an address that the node holds, the node yields it until its desired state changes.
+//! - The node claims a yielded address only when no machine answers for it. The same holds after a power cut for each address
+//!   whose desired state is unchanged.
 //!
-//! What was ordered and lost is therefore remembered on disk.
+//! The desired and the yielded addresses are therefore stored on disk.
 //!
 //! # Caveats
-//! - A node that is cut off, and finds the new owner's server dead, takes the address back: better the old guest than none.
-//! - The new owner's server, back before that node is, leaves it the address until then.
+//! - A partitioned node that finds the new owner's server dead reclaims the address: the old guest is better than none.
+//! - If the new owner's server returns first, it leaves the address to the partitioned node until that node rejoins.
 
 use std::{
     collections::{BTreeMap, BTreeSet},

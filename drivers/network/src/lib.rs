@@ -1,4 +1,4 @@
-//! The driver for tenants' networks: makes what a node is to have of them (`scp_model::network::node::NodeNetwork`) with the
+//! The driver for tenant networks: applies a node's desired network state (`scp_model::network::node::NodeNetwork`) with the
 //! server's own `ip`, `bridge`, `nft` and dnsmasq.
 //!
 //! ```text
@@ -9,68 +9,68 @@
 //! members ─────┴───────── VXLAN 101 ───────────────────┼────────────┼──────────────┘
 //!                                                      │            └ gateway, DHCP, DNS, metadata
 //! ```
-//! Each node with a port of a router has all of that router: no other node's death disturbs it.
+//! Each node with a port on a router runs a complete copy of that router, so another node's failure does not affect it.
 //!
 //! # Forwarded ports
-//! One floating address may lead to guests on several nodes. One node, the *entrance*, answers for it, and has the router
-//! too, whether it has guests or not:
+//! One floating IP may lead to guests on several nodes. One node, the *entrance*, answers for the address and runs the router,
+//! even if it has no guests:
 //! ```text
 //! client ─▶ entrance: DNAT ── VXLAN ─▶ the guest's node: rules, connection marked ─▶ guest
-//! client ◀── entrance: DNAT undone ◀── VXLAN ── what is marked goes there ◀────────────┘
+//! client ◀── entrance: DNAT undone ◀── VXLAN ── marked replies are sent back ◀─────────┘
 //! ```
 //! Nothing else is translated: guests and their rules see the client's own address. The map from port to guest is the same on
-//! every node, so that another entrance goes on with connections of which it has never heard.
+//! every node, so another entrance can continue connections that it has never seen.
 //!
-//! # The server's own floating address
-//! The application router listens at 0.0.0.0 in the node's namespace. The node whose order has `own` holds that address:
+//! # The server's own floating IP
+//! The application router listens at 0.0.0.0 in the node's namespace. The node whose desired state has `own` holds the address:
 //! ```text
 //! client ─▶ uplink ─▶ rules: its TCP ports and ping only ─▶ local route ─▶ listener, which sees the client's address
 //! client ◀── uplink's gateway ◀── table of the uplink ◀── rule: from the address ◀──┘
 //! ```
-//! It is claimed like any floating address (see `floating`) and needs no router on the node. The rules come before the route
-//! and go after it.
+//! The address is claimed like any floating IP (see `floating`) and needs no router on the node. The rules are added before the
+//! route and removed after it.
 //!
-//! # The life of a guest's tap
-//! 1. [`Networks::apply`] with an order that has the port: rules, gateway, DHCP and names are there.
-//! 2. [`Networks::prepare`]: the tap is in the node's namespace, where the hypervisor opens it, with the guest held.
-//! 3. [`Networks::plug`]: it goes behind its router; the guest may run. At its next start, from 2 on.
-//! 4. [`Networks::remove_tap`], once it is in no order any more.
+//! # Life cycle of a guest's tap
+//! 1. [`Networks::apply`] with a desired state that has the port sets up rules, gateway, DHCP and names.
+//! 2. [`Networks::prepare`] puts the tap in the node's namespace, where the hypervisor opens it while the guest is paused.
+//! 3. [`Networks::plug`] moves the tap behind its router; the guest may run. The guest's next start repeats from step 2.
+//! 4. [`Networks::remove_tap`] removes the tap once the desired state no longer has it.
 //!
 //! An application instance has a veth pair instead. After step 1 its driver creates the host end in the node's namespace,
 //! named [`tap`], and gives the sandbox's end the port's MAC, its addresses and [`mtu`]; step 2 is left out. The link may
 //! vanish with its sandbox at any moment, which is neither a failure nor a repair. An instance gets no metadata.
 //!
-//! # Who does what
-//! - Pure: `links`, `rules`, `dns`, `floating` make of an order what is to be there, as texts for the tools.
-//! - `seen` and `watch` tell what is there, `entries` what differs; `router` and `node` have it carried out.
+//! # Modules
+//! - `links`, `rules`, `dns` and `floating` are pure: they turn the desired state into text for the tools.
+//! - `seen` and `watch` observe the kernel, `entries` computes the difference, and `router` and `node` apply it.
 //! - `tunnel` is the back end that carries frames between nodes.
-//! - `driver` goes through an order; `networks` is the handle, whose calls outlive callers that give up.
+//! - `driver` runs the steps; `networks` is the handle, whose calls complete even if the caller is cancelled.
 //!
 //! # Guarantees
-//! - Idempotent and level-triggered: each call compares, whatever happened before; what others changed is told.
-//! - Rules first, links then; floating addresses: NAT, route, claim. Nothing passes unseen, nothing is promised too early.
-//! - A router's namespace is never recreated while a tap is in it: that would end the tap, and its guest would have no
-//!   network for good. Without its name it gets the name back; in no order any more, it stays until its last tap is gone.
-//! - A network that gets a router, or loses it, changes namespaces under its running guests.
-//! - A guest speaks with its own addresses only. It reaches floating addresses, the outside and what was allowed for its
+//! - Calls are idempotent and level-triggered: each compares desired with observed state, and reports external changes.
+//! - Rules precede links; a floating IP gets NAT, then route, then claim. No packet passes unfiltered, and no claim is early.
+//! - A router's namespace is never recreated while it has a tap: the guest would lose its network permanently. A namespace
+//!   that lost its name gets the name back; one that is no longer desired stays until its last tap is gone.
+//! - A network that gains or loses a router changes namespaces while its guests keep running.
+//! - A guest can send only from its own addresses. It reaches floating IPs, the outside and what was allowed for its
 //!   project, and never the platform's own ports.
 //! - A project has a bounded share of the server's connection table.
 //! - A dnsmasq that does not answer is replaced.
-//! - What comes in at a port is looked up packet by packet: a rule that goes cuts what it allowed, and nothing else.
-//! - When this process ends all goes on, and the next one takes it over without a packet lost.
+//! - A port's inbound rules are checked for every packet: removing a rule cuts only the connections that it allowed.
+//! - Networking continues when this process exits, and the next process takes over without packet loss.
 //!
 //! # Assumptions
 //! - Root, the packages and kernel modules that [`Networks::missing`] looks for, `KillMode=process`.
 //! - Subnets of one router do not overlap each other, nor 100.64.0.0/10 and 169.254.0.0/16. IPv6 ones are /64.
-//! - `arp_ignore` is 0 on the uplink of the server's own floating address; otherwise [`Networks::apply`] says so.
-//! - Guests' IPv6 interfaces have the address of their hardware (EUI-64), as in OpenStack.
+//! - `arp_ignore` is 0 on the uplink of the server's own floating IP; otherwise [`Networks::apply`] reports it.
+//! - Guests derive their IPv6 interface addresses from the MAC (EUI-64), as in OpenStack.
 //!
 //! # Caveats
 //! - Broadcast and multicast stay on their node, and reach no other guest there either: no VRRP, no mDNS.
 //! - Only IPv4 goes outside.
 //! - Other rules on the server (Docker's, a firewall's) may drop what these let through.
-//! - Whoever flushes the server's rules opens all its ports at its own floating address, until the next [`Networks::apply`].
-//! - VXLAN is neither encrypted nor signed: who can send as a member's address is heard.
+//! - Flushing the server's rules opens all its ports at its own floating IP, until the next [`Networks::apply`].
+//! - VXLAN is neither encrypted nor authenticated: any packet with a member's source address is accepted.
 
 mod arp;
 mod dns;

@@ -1,5 +1,5 @@
-//! What a router's namespace is to have of links, addresses, neighbours and forwarding entries: the order as the words of
-//! `ip` and `bridge`, and what makes one state into another.
+//! The desired links, addresses, neighbours and forwarding entries of a router's namespace, as arguments of `ip` and `bridge`,
+//! and the commands that turn one state into another.
 
 use std::{
     borrow::Cow,

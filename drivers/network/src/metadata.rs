@@ -1,5 +1,5 @@
-//! Guests that ask 169.254.169.254 what they are to be. The router's listener says which router, and the rules of its ports
-//! see to it that an address says which port.
+//! Accepts guests' connections to the metadata service at 169.254.169.254. The listener identifies the router, and the port
+//! rules ensure that the source address identifies the port.
 
 use std::{
     collections::BTreeMap,

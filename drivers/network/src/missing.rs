@@ -1,4 +1,4 @@
-//! What a node lacks, found out by using it: in network namespaces that are gone with the command that tries.
+//! Detects missing network prerequisites on a node by trying each in a temporary network namespace.
 
 use std::{fs, os::unix::fs::PermissionsExt, path::Path};
 

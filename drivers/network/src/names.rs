@@ -1,6 +1,6 @@
-//! Names and addresses that follow from numbers and ids, and texts of users in a form in which they can be nothing else.
+//! Derives names and addresses from numbers and ids, and sanitises user-supplied text.
 //!
-//! | what | name | where |
+//! | object | name | location |
 //! |---|---|---|
 //! | namespace of router 17 | `scp-router-17` | `/run/netns` |
 //! | its transit link | `scpr17` and `ext` | node, router |
@@ -8,7 +8,7 @@
 //! | VLAN 100 of interface 3 | `scpv100.3` | node |
 //! | a port's tap | `p-` and 13 characters | node until its guest has opened it, then router |
 //!
-//! A transit link has eight addresses of 100.64.0.0/10: those of router `n` begin at 100.64.0.0 + 8 `n`. The second is the
+//! A transit link has eight addresses of 100.64.0.0/10: those of router `n` start at 100.64.0.0 + 8 `n`. The second is the
 //! node's, the third the router's; the others are free.
 
 use std::{

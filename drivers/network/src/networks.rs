@@ -1,4 +1,4 @@
-//! The handle: each call runs on a thread that may block, and is carried out to its end even when its caller has given up.
+//! The network driver's handle. Each call runs on a blocking thread, and completes even if its caller is cancelled.
 
 use std::{
     collections::{BTreeMap, BTreeSet},

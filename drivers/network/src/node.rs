@@ -1,4 +1,4 @@
-//! The node's own side: the rules between guests and servers, ends of transit links, and floating addresses.
+//! The node's own namespace: firewall rules between guests and servers, transit link ends, and floating IPs.
 
 use std::{
     collections::{BTreeMap, BTreeSet},

@@ -1,4 +1,4 @@
-//! A router on this node: its namespace, and what makes it what the order says.
+//! Reconciles a router's namespace on this node with its desired state.
 
 use std::{
     collections::{BTreeMap, BTreeSet},

@@ -1,4 +1,4 @@
-//! Reads what is there: `ip -j` and `bridge -j`, in the namespace of the calling thread.
+//! Reads the observed network state with `ip -j` and `bridge -j`, in the calling thread's namespace.
 
 use std::{
     collections::{BTreeMap, BTreeSet},

@@ -1,4 +1,4 @@
-//! Settings of the kernel (`sysctl`), in the network namespace of the calling thread.
+//! Kernel settings (`sysctl`) in the network namespace of the calling thread.
 
 use std::{
     fs,

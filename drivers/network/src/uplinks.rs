@@ -1,4 +1,4 @@
-//! The interfaces on which a server has floating addresses, and what they are told to do.
+//! Finds and configures uplinks: the interfaces on which a server has floating IPs.
 
 use std::{
     collections::{BTreeMap, BTreeSet},

@@ -1,6 +1,6 @@
-//! Hears from the kernel whether anything changed in a network namespace: what did not need not be read again.
+//! Receives the kernel's change notifications for a network namespace, so that unchanged state is not read again.
 //!
-//! It tells of links, addresses, routes, neighbours, forwarding entries and rules, and not of `sysctl` and processes.
+//! Notifications cover links, addresses, routes, neighbours, forwarding entries and rules, but not `sysctl` or processes.
 
 use std::{io, os::fd::OwnedFd};
 

@@ -1,4 +1,4 @@
-//! Floating addresses on the servers' own network, as a town hall with one cable has them.
+//! Tests of floating IPs on the servers' own network, as in a town hall with a single LAN.
 
 mod city;
 

@@ -1,4 +1,4 @@
-//! Guests on two nodes, for real.
+//! Tests of guests on two nodes, with real networking.
 
 mod city;
 

@@ -1,4 +1,4 @@
-//! Who may speak with whom, and as whom.
+//! Tests of packet filtering and anti-spoofing.
 
 mod city;
 

@@ -1,4 +1,4 @@
-//! What a router does for its guests: addresses, names, the way out.
+//! Tests of a router's services for guests: DHCP, DNS and outbound access.
 
 mod city;
 

@@ -1,4 +1,4 @@
-//! The rules in the kernel let through what the model allows, and nothing else: random groups and rules, real packets.
+//! Tests that the kernel's rules pass exactly what the model allows, with random groups and rules and real packets.
 
 mod city;
 

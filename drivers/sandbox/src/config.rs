@@ -1,4 +1,4 @@
-//! What runc is told of a sandbox.
+//! A sandbox's runc configuration.
 
 use std::{io, path::Path};
 

@@ -1,17 +1,17 @@
-//! Sandboxes: programs of tenants on a node, apart from it and from each other. `runc` runs them over the node's own packages,
-//! so there is no image to build, and the administrator's `apt upgrade` is all that keeps them patched.
+//! Sandboxes isolate tenants' programs from the node and from each other. `runc` runs them on the node's own packages, so there
+//! is no image to build, and the administrator's `apt upgrade` is all that keeps them patched.
 //!
 //! ```text
-//!   Sandboxes::ensure ─▶ first process, which only waits ─▶ start: a program that goes on by itself
-//!                                                          run:   one that is waited for
+//!   Sandboxes::ensure ─▶ first process, which only waits ─▶ start: a program in the background
+//!                                                          run:   a program that the caller waits for
 //! ```
 //! A [`Custom`] sandbox has the same limits, over a root directory and a network namespace that its caller has prepared.
 //!
 //! # Guarantees
-//! - A range of user ids of its own, no capabilities, no system calls but those on the list, bounds for memory, processors
-//!   and processes; its own network, in which there is nothing but itself.
-//! - It sees `/usr` of the node, read-only, and a few files of its `/etc`: neither passwords, nor keys, nor other processes.
-//! - It goes on when whoever started it ends, and is found again.
+//! - A sandbox has its own range of user ids, no capabilities, an allowlist of system calls, limits on memory, CPU and
+//!   processes, and its own isolated network.
+//! - A sandbox sees the node's `/usr`, read-only, and a few files of its `/etc`: no passwords, keys or other processes.
+//! - A sandbox outlives the process that started it, and can be adopted.
 //!
 //! # Assumptions
 //! - Root, `runc`, and the list of system calls of Debian's `golang-github-containers-common`.

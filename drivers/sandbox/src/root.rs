@@ -1,4 +1,4 @@
-//! The root directory of all sandboxes of a node: a few empty directories, and an `/etc` that tells nothing.
+//! The root directory of all sandboxes on a node: a few empty directories, and an `/etc` that reveals nothing.
 
 use std::{
     fs, io,

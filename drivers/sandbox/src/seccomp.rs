@@ -1,5 +1,5 @@
-//! Which system calls a sandbox may make: the list of Debian's container tools for programs without capabilities, less what
-//! would make further namespaces, mounts and keys.
+//! The seccomp filter of a sandbox: the allowlist of Debian's container tools for programs without capabilities, minus the
+//! system calls that create namespaces, mounts and keys.
 
 use std::{fs, io};
 

@@ -1,4 +1,4 @@
-//! What a sandbox promises, seen from inside and from its node, with the real `runc`.
+//! Tests a sandbox's guarantees from inside and from its node, with the real `runc`.
 
 use std::{
     fs,

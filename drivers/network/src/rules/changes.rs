@@ -1,4 +1,4 @@
-//! Rules that were changed step by step are those that were loaded whole, as nft itself lists them.
+//! Tests that incremental rule updates give the same nft listing as a full load.
 
 use std::collections::BTreeSet;
 

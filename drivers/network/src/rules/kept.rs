@@ -1,8 +1,8 @@
-//! Keeps rules as they are to be.
+//! Reconciles the loaded nftables rules with the desired rules.
 //!
-//! Untouched, they are changed element by element; touched, or found at the start, they are loaded whole, in one step that no
-//! connection notices. Whether anybody touched them the kernel tells; else they are listed, and compared with how they were
-//! listed before: how a release of `nft` writes a rule is its own affair.
+//! Rules are updated element by element. At startup or after an external change they are fully reloaded, in one step that
+//! disturbs no connection. The kernel reports external changes; failing that, the rules are listed and compared with the
+//! previous listing, because the format of a rule depends on the release of `nft`.
 
 use super::Ruleset;
 use crate::{NetworkError, tools};

@@ -1,4 +1,4 @@
-//! Rules of nftables: tables as data, so that a small change is told as such and only what cannot be trusted is loaded whole.
+//! nftables tables as data, so that small changes are applied incrementally and only untrusted rules are fully reloaded.
 
 #[cfg(test)]
 mod changes;

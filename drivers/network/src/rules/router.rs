@@ -1,11 +1,10 @@
-//! The rules of a router's namespace.
+//! The nftables rules of a router's namespace.
 //!
-//! `bridge scp` says who may say what: a guest speaks with its own addresses only, hardware ones included, and hears what is
-//! meant for it. `inet scp` says what may come in at a port, what a guest may ask of the gateway, and translates floating
-//! addresses.
+//! `bridge scp` prevents spoofing: a guest sends only from its own IP and MAC addresses, and receives only frames meant for it.
+//! `inet scp` filters a port's inbound traffic and a guest's requests to the gateway, and translates floating IPs.
 //!
-//! What may come in is looked up for every packet that way, not only for a connection's first: a rule that goes cuts what it
-//! allowed. Answers pass as long as the state of their connection is known, so replacing rules cuts nothing else.
+//! Inbound rules are checked for every inbound packet, not only a connection's first, so removing a rule cuts the connections that
+//! it allowed. Replies pass while their connection is tracked, so replacing rules cuts no other connection.
 //!
 //! ```text
 //! guest ─▶ bridge prerouting ─▶ (DNAT) ─▶ inet forward ─▶ (SNAT) ─▶ bridge postrouting ─▶ guest

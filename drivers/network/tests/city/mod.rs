@@ -1,9 +1,9 @@
-//! A city on one machine: servers as `scp-servers` makes them, a driver on each, and guests that are namespaces.
+//! A test city on one machine: servers from `scp-servers`, a driver on each, and namespaces as guests.
 //!
 //! ```text
 //! namespace scp-RUN-GUEST ── veth ── router ── transit link ── server scp-RUN-n1 ── bridge ── n2, outside
 //! ```
-//! A driver's threads are in its server's namespaces, so several drivers live in one process and a test can look at all.
+//! A driver's threads run in its server's namespaces, so one process holds several drivers and a test can inspect them all.
 #![allow(dead_code, reason = "each test program uses its own part")]
 
 pub mod tenants;

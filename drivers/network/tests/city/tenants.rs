@@ -1,4 +1,4 @@
-//! What tenants ask for, and the order of each node that follows from it.
+//! Tenant resources for tests, and each node's desired state derived from them.
 
 use std::{
     collections::{BTreeMap, BTreeSet},

@@ -1,7 +1,7 @@
-//! The port to what connects guests' network cards. A hypervisor opens taps; where they lead is not its matter.
+//! The interface that connects guests' NICs to networks. A hypervisor only opens taps; it does not decide where they lead.
 //!
 //! ```text
-//!   prepare ─▶ taps are where the hypervisor looks ─▶ started, paused ─▶ connect ─▶ behind their routers ─▶ runs
+//!   prepare ─▶ hypervisor can open the taps ─▶ guest started, paused ─▶ connect ─▶ taps behind routers ─▶ guest runs
 //! ```
 
 use async_trait::async_trait;

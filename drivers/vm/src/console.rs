@@ -1,13 +1,13 @@
-//! Serial consoles: interactive, and the log that survives the guest.
+//! Serial consoles: interactive access, and a log that outlives the guest.
 //!
 //! ```text
 //! guest ◀─▶ QEMU ──▶ virtlogd ──▶ console.log, .0, .1, .2      (a ring; log_tail reads its end)
 //!             │ unix socket, one connection
 //!           hub ◀──▶ viewer, viewer, …                         (all see the same, each may type)
 //! ```
-//! QEMU's socket serves one connection at a time, so viewers share one. The guest is never held up: a
-//! viewer that does not keep up is told how much it missed. The connection is there only while
-//! someone looks; what is said meanwhile is in the log.
+//! QEMU's socket serves one connection at a time, so viewers share one. The guest is never blocked: a
+//! slow viewer is notified of how much it missed. The connection exists only while there is a viewer;
+//! output at other times is in the log.
 
 use std::{
     collections::BTreeMap,

@@ -1,24 +1,24 @@
-//! Builds the libvirt domain of a VM. Pure: order in, XML out; golden files under `tests/golden`.
+//! Builds a VM's libvirt domain XML. The builder is pure; its golden files are under `tests/golden`.
 //!
-//! What is chosen here, and why:
+//! Choices and their reasons:
 //! - **q35**, not `pc`: PCIe, and no slower to boot under tcg (measured: a Debian kernel with a busybox
 //!   initramfs takes 3.2 to 4.8 s of processor time on q35, 3.6 to 4.2 s on pc).
 //! - **CPU**: `host-passthrough` under kvm. Under tcg `maximum`: as fast as `qemu64` (measured: 3.3 s
-//!   against 3.2 s) and new enough for distributions that ask for x86-64-v2.
-//! - **Nested virtualisation** only where the order has it: `vmx` and `svm`, Intel's and AMD's, are hidden from all others,
-//!   so that a guest cannot try the server's kernel with them. Under tcg there is no kernel to try, and a guest on an AMD
+//!   against 3.2 s) and new enough for distributions that require x86-64-v2.
+//! - **Nested virtualisation** only on request: `vmx` (Intel) and `svm` (AMD) are hidden from all other guests, which therefore
+//!   cannot attack the server's kernel with them. Under tcg that kernel is not exposed, and a guest on an AMD
 //!   processor without `svm` gets no random numbers.
-//! - **`on_crash` destroy**: a panicked guest frees its memory at once and the reason is kept; its last
-//!   words are in the console log. `on_reboot` restart: a guest may restart itself.
+//! - **`on_crash` destroy**: a panicked guest frees its memory immediately and the reason is retained; its last
+//!   output is in the console log. `on_reboot` restart: a guest may restart itself.
 //! - **Serial console** on a unix socket, logged by virtlogd, which rotates: the ring survives the
 //!   guest, QEMU, libvirtd and `scpd`.
-//! - **`error_policy` stop**: a full or failing disk pauses the guest instead of telling it lies.
-//! - **Network**: a tap for each port, which is made and connected by others ([`Connections`](crate::Connections)). A VM
-//!   without ports has QEMU's user-mode network: it reaches out, and nothing reaches in but the console.
-//! - **UEFI** only for images that need it: libvirt picks the firmware, without secure boot, which would refuse what an
-//!   owner built. What a guest writes into its firmware's variables stays on the server: elsewhere it starts from the path that
-//!   every removable disk has.
-//! - **pvpanic**: the guest's kernel tells of its panic, so a crash is seen and not a silence.
+//! - **`error_policy` stop**: a full or failing disk pauses the guest instead of giving it misleading results.
+//! - **Network**: a tap for each port, created and connected by [`Connections`](crate::Connections). A VM without ports has
+//!   QEMU's user-mode network: outbound connections work, and the console is the only way in.
+//! - **UEFI** only for images that need it: libvirt picks the firmware, without secure boot, which would reject an owner's own
+//!   builds. A guest's firmware variables stay on the server; on another server the guest boots from the default path for
+//!   removable disks.
+//! - **pvpanic**: the guest's kernel reports a panic, so a crash does not look like a hang.
 //! - **A channel for the guest agent**, which freezes file systems for snapshots. Its controller has a fixed slot on the root
 //!   bus, so the disks and cards of VMs from earlier releases keep their PCI addresses.
 

@@ -1,8 +1,8 @@
-//! A fake hypervisor with faults, for tests and simulation; never what a user gets.
+//! A fake hypervisor with fault injection, only for tests and simulation.
 //!
-//! The [`Engine`] is the server: it outlives drivers, as libvirt and its guests outlive `scpd`. A
-//! [`Fake`] is a driver on it and passes the same suite as the real one. Deterministic: no randomness,
-//! no threads, time from tokio's clock and the injected one.
+//! The [`Engine`] models the server: it outlives drivers, as libvirt and its guests outlive `scpd`. A
+//! [`Fake`] is a driver on it and passes the same suite as the real driver. The fake is deterministic: it uses
+//! no randomness or threads, and takes time from tokio's clock and the injected clock.
 
 use std::{
     collections::{BTreeMap, BTreeSet, VecDeque},

@@ -1,4 +1,4 @@
-//! Golden files: what a pure builder gives is compared with what was recorded and reviewed.
+//! Golden files: compares a pure builder's output with a recorded and reviewed version.
 
 /// Compares with `tests/golden/<name>`; `REWRITE=1` records instead.
 pub(crate) fn check(name: &str, found: &str) {

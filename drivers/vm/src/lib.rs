@@ -1,6 +1,6 @@
-//! Drivers: each carries out [`Op`]s on a real engine and answers with [`Fact`]s.
+//! Drivers: each executes [`Op`]s on a real engine and returns [`Fact`]s.
 //!
-//! A driver receives a complete order and chooses nothing. It never reads the state.
+//! A driver receives a complete specification and makes no decisions. It never reads the state.
 //!
 //! ```text
 //!                         ┌▶ Images      chunks, manifests, base files; fetches over ChunkSource
@@ -12,11 +12,11 @@
 //!                         └▶ databases   scp-database; see its crate
 //! ```
 //!
-//! Who does what:
-//! - [`images`]: takes images in, keeps them checked, fetches them from peers, serves chunks.
-//! - [`probe`]: finds out which accelerator really works and what the server has.
-//! - [`domain_xml`], [`seed`]: pure builders of what a guest is started from.
-//! - [`libvirt`]: carries VM ops out; [`console`]: serial consoles and their logs.
+//! Modules:
+//! - [`images`]: imports and verifies images, fetches them from peers, serves chunks.
+//! - [`probe`]: detects which accelerator works and what resources the server has.
+//! - [`domain_xml`], [`seed`]: pure builders of a guest's configuration.
+//! - [`libvirt`]: executes VM ops; [`console`]: serial consoles and their logs.
 //! - `suite`: the contract that every [`Hypervisor`] passes, fake and real alike.
 
 pub mod connections;

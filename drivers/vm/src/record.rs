@@ -1,7 +1,7 @@
-//! What a running instance says of itself: our element in its libvirt metadata.
+//! An instance's record: our element in its libvirt metadata.
 //!
-//! It is written together with the definition and read back whenever facts are wanted, so what a node
-//! reports is what is there, also after the node forgot everything else.
+//! The record is written with the definition and read back for every observation, so a node reports the
+//! actual state even after it has lost all its other data.
 
 use quick_xml::{Reader, events::Event};
 use scp_model::{Digest, Epoch, Fact, Timestamp, VmId, fact::RunState};

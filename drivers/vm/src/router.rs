@@ -1,4 +1,4 @@
-//! Hands each op to the driver of its subject.
+//! Dispatches each op to the driver for its subject.
 
 use std::sync::Arc;
 

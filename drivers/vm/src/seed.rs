@@ -3,13 +3,13 @@
 //! ```text
 //! meta-data        instance id, hostname, public keys
 //! network-config   version 2: DHCP on each network card, by its MAC
-//! user-data        the user's bytes as they came
+//! user-data        the user's bytes, unchanged
 //! ```
 //!
 //! # Guarantees
-//! - Pure and deterministic: the same order gives the same bytes, so that writing it twice is the same
-//!   as once.
-//! - A value stays one value: what is written into YAML is quoted ASCII, whatever it contains. Keys and
+//! - The builder is pure and deterministic: the same input gives the same bytes, so writing a seed is
+//!   idempotent.
+//! - Values cannot inject YAML: each is written as quoted ASCII, whatever it contains. Keys and
 //!   ids with control characters are refused altogether.
 
 use std::io::{self, Cursor, Write};

@@ -1,7 +1,7 @@
-//! The contract that every [`Hypervisor`] passes, fake and real alike: one function a law.
+//! The contract tests that every [`Hypervisor`] passes, fake or real: one function per invariant.
 //!
-//! The laws use a guest of one sector ([`Guest`]): it says `up`, echoes what is typed, powers itself off
-//! at `q`, panics at `p`, and, if it is obedient, says `bye` and goes when the power button is pressed.
+//! The tests use a one-sector guest ([`Guest`]) that prints `up`, echoes its input, powers off at `q` and
+//! panics at `p`. Its obedient variant prints `bye` and shuts down when the power button is pressed.
 
 use std::{sync::Arc, time::Duration};
 

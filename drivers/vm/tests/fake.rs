@@ -1,4 +1,4 @@
-//! The fake passes the suite that the real driver passes.
+//! Runs the real driver's contract suite against the fake hypervisor.
 
 use std::sync::Arc;
 

@@ -1,4 +1,4 @@
-//! Images: what is taken in, how they travel, and what survives. What is refused is listed in
+//! Tests of image import, transfer and durability. Rejected images are listed in
 //! `node/tests/scpd/bad_images.rs`.
 
 mod support;

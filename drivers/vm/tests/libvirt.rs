@@ -1,4 +1,4 @@
-//! The real driver on a real libvirtd, QEMU and guest. Needs root and Debian's libvirt packages; fails
+//! Tests the driver with a real libvirtd, QEMU and guest. The tests need root and Debian's libvirt packages, and fail
 //! without them.
 #![cfg(feature = "libvirt")]
 

@@ -1,12 +1,12 @@
-//! Writes to a volume with two copies, beside a plain file and beside QEMU's `quorum`, with `fio`.
+//! Benchmarks writes to a volume with two replicas against a plain file and QEMU's `quorum`, with `fio`.
 //!
 //! ```text
-//!   ours     fio ─▶ head ─┬─▶ copy               the real driver, on two nodes at 127.0.0.1 and 127.0.0.2
-//!                         └══▶ gate ─▶ copy      TLS
-//!   quorum   fio ─▶ quorum ─▶ two copies         the same kind of copies, both over unix sockets: it pays for no encryption
+//!   ours     fio ─▶ head ─┬─▶ replica            the real driver, on two nodes at 127.0.0.1 and 127.0.0.2
+//!                         └══▶ gate ─▶ replica   TLS
+//!   quorum   fio ─▶ quorum ─▶ two replicas       the same kind of replicas, both over unix sockets: no encryption cost
 //!   file     fio ─▶ one file                     direct I/O
 //! ```
-//! All are written once in full, then measured in turns; results are medians. *Synced* is a flush after each write. The files are
+//! Each target is filled once, then the runs alternate; results are medians. *Synced* means a flush after each write. The files are
 //! in `/var/tmp`.
 
 use std::{

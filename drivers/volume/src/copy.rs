@@ -1,15 +1,15 @@
-//! Copies of volumes on this node: a qcow2 file each, served by a process of its own to one head and to no other.
+//! Volume replicas on this node. Each is a qcow2 file that its own process serves to exactly one head (the volume's frontend).
 //!
 //! ```text
-//! make the file ─▶ start its process ─▶ cut off every earlier head ─▶ serve the one that is ordered
+//! create the file ─▶ start its process ─▶ fence all earlier heads ─▶ serve the assigned head
 //! ```
 //!
 //! # Guarantees
-//! - **A head that was cut off has written its last byte.** To cut off is to end the export, and to wait until nothing of it is
-//!   in progress any more. Only then the next one is served.
+//! - **A fenced head can no longer write.** Fencing removes the export and waits until none of its requests is in flight.
+//!   Only then is the next head served.
 //! - A head older than one that was served before is refused, also after a reboot.
 //! - A replica in sync whose file is missing, truncated or outdated is not served, and not changed: see [`stamp`].
-//! - What somebody began and did not finish is finished by the next order.
+//! - The next op completes any interrupted work.
 
 use std::{
     collections::BTreeSet,

@@ -1,5 +1,5 @@
-//! Carries out what a node is to do for volumes: keeps copies and heads as ordered, and says what is there. Everything that it
-//! starts goes on without it, and is found again.
+//! The volume driver: executes a node's ops for replicas and heads, and reports their state. The processes that it starts outlive
+//! the driver, and the next driver adopts them.
 
 mod health;
 mod upgrade;

@@ -1,13 +1,13 @@
-//! A copy as it was at one moment, for as long as somebody reads it: for snapshots and exports. The guest goes on.
+//! A point-in-time view of a replica for snapshots and exports. The view lasts while it is read, and the guest keeps running.
 //!
 //! ```text
-//!   head ──▶ filter ──▶ copy          before a block changes, the filter saves what it was
+//!   head ──▶ filter ──▶ replica       before a block changes, the filter saves its old contents
 //!              │ ▲
 //!              ▼ └───── frozen ◀── reader
 //!            saved
 //! ```
-//! The head is cut off for some milliseconds when the filter comes, and when it goes; it reconnects, and the guest waits. If
-//! there is no room left for what is saved, the reader gets an error, and not the guest.
+//! Adding or removing the filter disconnects the head for a few milliseconds; the head reconnects, and the guest waits. If
+//! there is no space for the saved blocks, the reader gets an error and the guest does not.
 
 use std::{fs, io, path::PathBuf, process::Command};
 

@@ -1,13 +1,13 @@
-//! The gate: where heads begin with the copies of this node. A process of its own, one a node, so that nothing of it ends
-//! with `scpd`.
+//! The replication gateway (gate), where heads open this node's replicas. Each node runs one, as a separate process that
+//! outlives `scpd`.
 //!
 //! ```text
-//!  head on another node ──TLS──▶ gate ─ may it? ─ cut off its last connection ─▶ copy's process    bytes pass through
-//!  head on this node ──────────▶ gate ─ may it? ─ cut off its last connection ─▶ "ok"              it connects by itself
+//!  head on another node ──TLS──▶ gate ─ authorise ─ close its last connection ─▶ replica's process   data is relayed
+//!  head on this node ──────────▶ gate ─ authorise ─ close its last connection ─▶ "ok"                the head connects directly
 //! ```
-//! A head says `open VOLUME EPOCH`; `look VOLUME EPOCH` for a further connection, beside the one that it writes through; or
-//! `ping`: then it gets each byte back, and knows that this server lives. Whoever takes a snapshot says `freeze VOLUME`, and
-//! reads: see [`frozen`]. `marks VOLUME EPOCH` is for [`marks`]. Everything else is for [`Others`].
+//! A head sends `open VOLUME EPOCH`; `look VOLUME EPOCH` for an extra connection beside the one that it writes through; or
+//! `ping`, which echoes each byte to show that this server is alive. A snapshot's reader sends `freeze VOLUME` and then reads:
+//! see [`frozen`]. `marks VOLUME EPOCH` goes to [`marks`]. All other requests go to [`Others`].
 
 use std::{
     collections::{BTreeMap, BTreeSet},

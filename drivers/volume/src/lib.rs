@@ -1,24 +1,24 @@
-//! Volumes on a node: copies on its disk, and heads that write to copies here and elsewhere.
+//! Volumes on a node: replicas on its disks, and frontends (heads) that write to local and remote replicas.
 //!
 //! ```text
-//!  scpd: driver.rs ──starts, orders──▶ head     one for each volume of a VM here     volume-head
-//!                                      gate     one a node, for heads elsewhere      volume-gate
-//!                                      copy     one for each copy here               qemu-storage-daemon
+//!  scpd: driver.rs ──starts, controls──▶ head      one per volume of a local VM      volume-head
+//!                                        gate      one per node, for remote heads    volume-gate
+//!                                        replica   one per local replica             qemu-storage-daemon
 //!
-//!  QEMU ─▶ head ─┬─▶ copy on this node
-//!                └══▶ gate ─▶ copy on another node          TLS, between members only
+//!  QEMU ─▶ head ─┬─▶ replica on this node
+//!                └══▶ gate ─▶ replica on another node          TLS, between members only
 //! ```
 //!
 //! # Guarantees
-//! - What was acknowledged is in every copy that the city calls in sync: see [`core`].
-//! - A copy takes writes of one head, the newest that it was ordered to serve: see [`copy`].
-//! - All three go on when `scpd` ends, and a new one finds them. It never starts a head twice by the same grant.
+//! - An acknowledged write is on every replica that the city records as in sync: see [`core`].
+//! - A replica accepts writes from one head only, the newest that was assigned to it: see [`copy`].
+//! - All three processes outlive `scpd`, and a new `scpd` adopts them. A head is never started twice with the same epoch.
 //!
 //! # Failure paths
-//! - A copy's process ends: its head waits, and asks the city to go on without it; it is restarted within a second.
-//! - The gate ends: it is restarted as soon; heads connect again, and tell copies what they may have forgotten.
-//! - A head ends: its guest is paused. The city grants a new one, and the guest goes on.
-//! - One of them hangs: it is killed after about six seconds without an answer, and then replaced as above.
+//! - A replica's process exits: the head waits and asks the city to continue without it; the process restarts within a second.
+//! - The gate exits: it restarts equally fast; heads reconnect and resend the writes that replicas may have lost.
+//! - A head exits: its guest is paused. The city grants a new head, and the guest resumes.
+//! - Any of these processes hangs: it is killed after about six seconds without an answer, and then replaced as above.
 //! - A replica's file was deleted, truncated or restored: it is not used, and is resynced in full from a verified one.
 
 pub mod copy;

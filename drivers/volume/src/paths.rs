@@ -1,18 +1,18 @@
-//! Where everything of volumes is on a node.
+//! The file layout of volumes on a node.
 //!
 //! ```text
-//! DATA/VOLUME/EPOCH/disk.qcow2   a copy, by the grant that it is here by; base.img beside it is what it stands on
-//! DATA/VOLUME/EPOCH/stamp        its last mark; on an added disk it is beside the file there
-//! DATA/VOLUME/served             the newest head that the copy ever served
-//! DATA/VOLUME/head               the newest head that ever ran here, and whether it ended in order
-//! DATA/../disks                  disks that were added, each with files of copies: see `disks`
-//! RUN/VOLUME/copy.nbd, .qmp      the copy's process
-//! RUN/VOLUME/serves              who may write to it now
+//! DATA/VOLUME/EPOCH/disk.qcow2   a replica, under the epoch of its placement; base.img beside it is its backing file
+//! DATA/VOLUME/EPOCH/stamp        the replica's last mark; on an added disk it is beside the file there
+//! DATA/VOLUME/served             the newest head that the replica ever served
+//! DATA/VOLUME/head               the newest head that ever ran here, and whether it stopped gracefully
+//! DATA/../disks                  added disks, each with replica files: see `disks`
+//! RUN/VOLUME/copy.nbd, .qmp      the sockets of the replica's process
+//! RUN/VOLUME/serves              the head that may write now
 //! RUN/VOLUME/opened, defect      what the check of the replica's file found
 //! RUN/VOLUME/acceptance          the last `scpctl volume accept`, and whether a head has used it
 //! RUN/VOLUME/guest.sock          where the head listens for QEMU
-//! RUN/VOLUME/head.sock           where it takes orders
-//! RUN/gate.sock                  where heads of this node begin with copies of this node
+//! RUN/VOLUME/head.sock           the head's control socket
+//! RUN/gate.sock                  where local heads open local replicas
 //! ```
 
 use std::path::{Path, PathBuf};

@@ -1,4 +1,4 @@
-//! Orders to a `qemu-storage-daemon`, in QEMU's machine protocol: one line of JSON each way.
+//! A QMP (QEMU Machine Protocol) client for `qemu-storage-daemon`: one line of JSON each way.
 
 use std::{io, path::Path, time::Duration};
 

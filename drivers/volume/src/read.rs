@@ -1,4 +1,4 @@
-//! Reads a volume as it is at one moment, from whichever node has a copy.
+//! Reads a point-in-time view of a volume from any node that has a replica.
 
 use std::{io, net::SocketAddr, path::Path, pin::Pin};
 

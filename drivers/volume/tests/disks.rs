@@ -1,4 +1,4 @@
-//! Disks that are added for copies, with the real tools on real block devices: files behind `losetup`.
+//! Tests of added disks for replicas, with real tools on real block devices: files behind `losetup`.
 
 #[path = "../../vm/tests/support/mod.rs"]
 #[allow(dead_code, reason = "each test binary uses its part")]

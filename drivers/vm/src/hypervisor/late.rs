@@ -1,12 +1,12 @@
-//! A hypervisor that was not there when the server started, and is looked for until it is.
+//! Polls for a hypervisor that was unavailable when the server started.
 //!
 //! ```text
-//!            every LOOK_AGAIN, and with VMs at each call
+//!            every LOOK_AGAIN, and at each call if there are VMs
 //!   absent ──────────────────────────────────────────────▶ found: all calls go to it
-//!   no VMs: runs none, holds none, says why
-//!   VMs:    every call is retryable, nothing is said about what runs
+//!   no VMs: runs none, reports none, gives the reason
+//!   VMs:    every call fails as retryable; VM state is not reported
 //! ```
-//! What the server can do changes with it, for who follows the receiver that [`open`](super::open) gave.
+//! When the hypervisor is found, the receiver that [`open`](super::open) returned gets the server's new capabilities.
 
 use std::{
     sync::{Arc, Mutex, PoisonError},

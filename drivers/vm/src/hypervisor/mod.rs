@@ -1,4 +1,4 @@
-//! The port to what runs VMs, and the way a node opens the one that works on its server.
+//! The hypervisor interface, and how a node opens the hypervisor that works on its server.
 
 #[cfg(feature = "libvirt")]
 mod late;

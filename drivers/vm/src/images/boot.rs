@@ -1,4 +1,4 @@
-//! What starts a machine from a disk. One that nothing starts gives a VM that runs, and a console that stays silent.
+//! Detects whether a disk boots with BIOS or UEFI. An unbootable disk gives a running VM with a silent console.
 
 use std::{fs::File, io::Read, path::Path};
 

@@ -1,4 +1,4 @@
-//! Tells what a file is from its bytes. A name or a content type is never believed.
+//! Detects a file's format from its bytes. File names and content types are never trusted.
 
 /// A fixed VHD is told by its last sector only.
 pub const TAIL_BYTES: usize = 512;

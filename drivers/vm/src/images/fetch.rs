@@ -1,9 +1,9 @@
-//! Fetches images from other nodes: several chunks at once, from several nodes at once.
+//! Fetches images from other nodes: several chunks concurrently, from several nodes.
 //!
 //! # Guarantees
-//! - Nothing is kept that does not match its digest, whoever sent it.
-//! - What was kept is never fetched again: an interrupted fetch goes on where it stopped.
-//! - A node that fails or lies is asked last from then on; a fetch ends only when no source has a chunk.
+//! - Data that does not match its digest is never stored, whichever node sent it.
+//! - A stored chunk is never fetched again: an interrupted fetch resumes where it stopped.
+//! - A node that fails or sends wrong data is tried last from then on; a fetch fails only when no source has a chunk.
 //!
 //! Memory: [`FETCHES_MAX`] chunks.
 

@@ -1,4 +1,4 @@
-//! The doors of the fuzz targets into the decoders of images.
+//! Entry points of the fuzz targets for the image decoders.
 
 use super::{detect, qcow2};
 

@@ -2,17 +2,17 @@
 //!
 //! ```text
 //! take (user's bytes) ──▶ chunks, manifest ─▶ base file ─▶ held
-//! EnsureImage (order) ──▶ wanted ─▶ fetch what is missing ─▶ base file ─▶ held
+//! EnsureImage (op) ─────▶ wanted ─▶ fetch what is missing ─▶ base file ─▶ held
 //! scrub ──▶ damaged: removed, wanted again            read_chunk ──▶ peers
 //! ```
 //!
 //! # Guarantees
 //! - An image that is reported as held was checked byte by byte on this node, and is on disk.
-//! - Files hold the truth; the sled index beside them may be deleted at any time.
+//! - The files are authoritative; the sled index beside them may be deleted at any time.
 //! - A full disk is a clear, retryable error and leaves nothing half-written.
 //!
 //! # Assumptions
-//! - Nobody else writes into the directory. What rots is found by the scrub.
+//! - No other process writes into the directory. The scrub detects bit rot.
 
 mod boot;
 mod detect;

@@ -1,9 +1,9 @@
-//! Reads the header of a qcow2 file and refuses what could make QEMU read or write anything but that
-//! file, or that QEMU would not open.
+//! Validates a qcow2 header. Rejects files that could make QEMU read or write any other file, and files
+//! that QEMU would not open.
 //!
-//! A header may name other files (a backing file, an external data file): a tenant could so read any
-//! file of the server. It may claim sizes that exhaust memory. Nothing here allocates on behalf of a
-//! number in the file.
+//! A header may name other files (a backing file, an external data file), through which a tenant could read any
+//! file on the server. A header may also claim sizes that exhaust memory, so this module never sizes an
+//! allocation by a number in the file.
 
 use super::refusal::Refusal;
 

@@ -1,4 +1,4 @@
-//! Why bytes are not taken in as an image.
+//! Reasons for rejecting an uploaded image.
 
 /// A reason for programs (`code`) and one for people (`why`), which names the way out.
 #[derive(Debug, Clone, PartialEq, Eq)]

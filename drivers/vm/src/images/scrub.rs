@@ -1,8 +1,8 @@
-//! Reads what is kept again, from time to time, and throws out what has rotted.
+//! The scrub: periodically verifies stored images and removes corrupt data.
 //!
 //! A damaged chunk or base file is removed and its images are *wanted* again instead of *held*: they are
-//! no longer reported, the agent orders `EnsureImage` again, and only what is missing is fetched.
-//! A running VM keeps the file it has open; its next start takes the fixed one.
+//! no longer reported, the agent issues `EnsureImage` again, and only the missing data is fetched.
+//! A running VM keeps its open file; its next start uses the repaired file.
 //!
 //! The index remembers what the scrub in progress has checked, so that a restart does not start over.
 //! Losing the index costs reading some chunks twice.

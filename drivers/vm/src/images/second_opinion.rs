@@ -1,4 +1,4 @@
-//! What `qemu-img` says of an image, asked in a child of limited means.
+//! Checks an image with `qemu-img`, in a child process with resource limits.
 //!
 //! Our own parser reads the header only; `qemu-img check` walks every table, as QEMU will. The child
 //! gets a limited address space and processor time, no environment and nothing to write to.

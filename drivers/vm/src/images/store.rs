@@ -1,21 +1,21 @@
-//! Files of a content-addressed store, one directory a node.
+//! The files of the content-addressed image store, one directory per node.
 //!
 //! ```text
 //! <dir>/chunks/ab/abcd…   content by digest: chunks and manifests
-//! <dir>/base/abcd….img    whole images by digest, which root and QEMU can read: what overlays stand on
-//! <dir>/held/<image>      record: the image is here whole and was checked
+//! <dir>/base/abcd….img    complete images by digest, readable by root and QEMU: the backing files of overlays
+//! <dir>/held/<image>      record: the image is complete and verified
 //! <dir>/wanted/<image>    record: the image is being fetched; keeps its chunks from being collected
 //! <dir>/tmp/              half-written files; emptied when the store is opened
-//! <dir>/index/            sled: how far the scrub has come. May be deleted at any time
+//! <dir>/index/            sled: the scrub's progress. May be deleted at any time
 //! ```
 //!
 //! # Guarantees
-//! - A file under its final name is whole and on disk: written under `tmp/`, synced, renamed, and the
+//! - A file under its final name is complete and durable: written under `tmp/`, synced, renamed, and the
 //!   directory synced.
-//! - A half-written file is removed at once when writing fails, and at the next opening after a crash.
-//! - A sound chunk is never removed while it is pinned.
+//! - A partial file is removed immediately when a write fails, or when the store is opened after a crash.
+//! - An intact chunk is never removed while it is pinned.
 //!
-//! Everything here blocks: callers run it on a blocking thread.
+//! All functions block: callers run them on a blocking thread.
 
 use std::{
     collections::{BTreeMap, BTreeSet},

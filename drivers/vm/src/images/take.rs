@@ -1,7 +1,7 @@
-//! Takes an image's bytes in.
+//! Imports an image from a byte stream.
 //!
 //! ```text
-//! stream ─▶ 4 MiB buffer ─▶ hash, keep chunk ─▶ … ─▶ manifest ─▶ assemble ─▶ qemu-img ─▶ record, base
+//! stream ─▶ 4 MiB buffer ─▶ hash, store chunk ─▶ … ─▶ manifest ─▶ assemble ─▶ qemu-img ─▶ record, base
 //!                             │ first chunk: format and header, so that a wrong file is refused early
 //! ```
 //! Memory: one chunk being filled and one being written, whatever the image's size.

@@ -1,5 +1,5 @@
-//! What one domain is, read back from libvirt, and the single steps that change it. All of it blocks
-//! and runs on the threads of [`link`](super::link).
+//! Reads a domain's state from libvirt, and performs the single steps that change it. All calls block
+//! and run on the threads of [`link`](super::link).
 
 use scp_model::{
     Fact, VmId,

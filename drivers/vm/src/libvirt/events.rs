@@ -1,8 +1,8 @@
-//! libvirt's own events, through its C interface: the `virt` crate has no safe wrapper for them.
+//! Receives libvirt's events through its C interface, because the `virt` crate has no safe wrapper for them.
 //!
-//! One thread of the process runs libvirt's event loop for all connections. Callbacks do nothing but
-//! hand an id over to a bounded queue; what became of the domain is then read like any other fact.
-//! A full queue drops the hint: the next observation finds the same.
+//! One thread runs libvirt's event loop for all connections. Callbacks only push an id onto a bounded
+//! queue; the domain's state is then read like any other fact. If the queue is full, the event is
+//! dropped, and the next observation finds the change.
 
 use std::{
     ffi::{c_int, c_void},

@@ -1,16 +1,16 @@
-//! An instance's files.
+//! The files of a VM instance.
 //!
 //! ```text
-//! <dir>/vms/<vm>/<epoch>/base.img        hard link to the image's base file: the instance keeps what it
-//!                                        stands on, whatever becomes of the image on this node
-//!                        overlay.qcow2   what the guest writes; its backing file is `base.img` beside it
+//! <dir>/vms/<vm>/<epoch>/base.img        hard link to the image's base file: the instance keeps its backing
+//!                                        file even if the image is removed from this node
+//!                        overlay.qcow2   the guest's writes; its backing file is `base.img` beside it
 //!                        seed.img        cloud-init's seed
-//!                        console.log*    what the guest said; rotated by virtlogd
+//!                        console.log*    the guest's console output; rotated by virtlogd
 //! ```
-//! All but `base.img` are open to root and QEMU's user alone.
+//! All files except `base.img` are accessible only to root and QEMU's user.
 //!
-//! The epoch is in the path: files of a placement that ended are never taken for those of the present
-//! one, and are told apart even when libvirt has forgotten its domain.
+//! The path contains the epoch, so files of an ended placement are never mistaken for those of the current
+//! one, even when libvirt has forgotten the domain.
 
 use std::{
     fs::{self, File},

@@ -1,9 +1,9 @@
 //! The connection to libvirtd: a few threads, a bounded queue, and reconnection.
 //!
-//! libvirt's calls block, for seconds when a guest is started. They run on [`THREADS`] threads of their
-//! own, so that neither the runtime nor its blocking pool waits for libvirtd; the connection itself is
-//! shared, as libvirt allows. A call that finds the connection dead opens a new one first. A hanging
-//! libvirtd is noticed by keepalive, which makes its calls fail; callers wait no longer than [`CALL_MAX`].
+//! libvirt's calls block, for seconds when a guest starts. They run on [`THREADS`] dedicated threads, so
+//! that neither the runtime nor its blocking pool waits for libvirtd; the connection itself is
+//! shared, as libvirt allows. A call that finds the connection dead opens a new one first. Keepalive
+//! detects a hung libvirtd and fails its calls; callers wait no longer than [`CALL_MAX`].
 
 use std::{
     sync::{Arc, Mutex, PoisonError},

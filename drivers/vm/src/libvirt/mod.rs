@@ -1,27 +1,27 @@
-//! VMs through libvirt.
+//! The libvirt driver for VMs.
 //!
 //! ```text
 //!  Op ─▶ vm.rs (what to do next) ─▶ files.rs (overlay, seed)
-//!                                ├▶ plug.rs (devices of a guest that runs)
+//!                                ├▶ plug.rs (hot-plugged devices)
 //!                                └▶ link.rs (threads, queue) ─▶ domain.rs (one step) ─▶ libvirtd ─▶ QEMU
 //!  Fact ◀─ domain.rs (state and record, read back) ◀─ events.rs (something changed)
 //! ```
 //!
-//! # Why domains are persistent and never start by themselves
-//! A transient domain vanishes when its guest ends, and with it how it ended and which epoch it was:
-//! after a restart of `scpd` a crash could not be told from a removal. So domains are defined. They are
+//! # Why domains are persistent and never autostart
+//! A transient domain vanishes when its guest stops, along with its stop reason and its epoch: after a
+//! restart, `scpd` could not distinguish a crash from a removal. So domains are persistent. They are
 //! never marked autostart: after a power cut the server's libvirt has their definitions and starts none;
 //! `scpd` reads them, reports them as crashed, and the state decides what runs where, by epoch.
 //!
 //! # Guarantees
-//! - What runs goes on running when `scpd` ends; a new `scpd` finds it by its record and touches nothing.
+//! - Guests keep running when `scpd` exits; a new `scpd` adopts them by their records and changes nothing.
 //! - Two instances of one VM never run under one libvirtd: the VM's id is libvirt's UUID.
 //! - A domain without a readable record of ours is reported as an orphan and never touched.
-//! - Removal ends with the definition: after a crash in the middle the record is still there to be
-//!   removed again.
+//! - Removal deletes the definition last: after a crash midway, the record still exists and the removal
+//!   can be repeated.
 //!
 //! # Failure paths
-//! - libvirtd restarts: calls fail as retryable, the connection is reopened, everything is looked at
+//! - libvirtd restarts: calls fail as retryable, the connection is reopened, and all domains are observed
 //!   again. Guests are not affected.
 //! - `scpd` dies between start and the record's "running": the guest runs and is adopted; only its start
 //!   time is missing.

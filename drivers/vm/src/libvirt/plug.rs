@@ -1,7 +1,7 @@
-//! Devices of a guest that runs: disks and network cards come and go, and disks grow.
+//! Hot-plugging: attaches and detaches a running guest's disks and NICs, and grows its disks.
 //!
-//! What it has is read from libvirt, so an op that was cut off in the middle is repeated and goes on. A disk that is taken away
-//! is gone when the guest has let go of it.
+//! The current devices are read from libvirt, so an interrupted op resumes when it is repeated. A detached disk is gone only
+//! when the guest has released it.
 
 use std::{
     collections::{BTreeMap, BTreeSet},

@@ -1,5 +1,5 @@
-//! How each VM op is carried out: what is found decides the next step, so that an op that was cut off
-//! in the middle goes on where it stopped.
+//! Executes VM ops. The observed state decides the next step, so an interrupted op resumes where it
+//! stopped.
 //!
 //! ```text
 //! EnsureVm   nothing here ─────────────▶ files ─▶ define ─▶ start ─▶ connect ─▶ record "running"
@@ -8,7 +8,7 @@
 //!            paused, same epoch ───────▶ resume
 //!            lower epoch ──────────────▶ RemoveVm of it, then as if nothing were here
 //!            higher epoch ─────────────▶ fenced
-//! StopVm     record "stopped" ─▶ power button, again and again ─▶ (grace over) destroy
+//! StopVm     record "stopped" ─▶ power button, repeatedly ─▶ (grace period over) destroy
 //! RebootVm   record "rebooting" and its number ─▶ as StopVm ─▶ start
 //! RemoveVm   destroy ─▶ files ─▶ undefine
 //! ```

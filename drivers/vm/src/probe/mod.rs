@@ -1,21 +1,21 @@
-//! Finds out what a server can really do.
+//! Probes which virtualisation accelerator works on a server.
 //!
-//! The presence of `/dev/kvm` proves nothing: there are servers where it opens, makes a virtual machine,
-//! and then never runs an ordinary kernel. So a tiny guest is run once ([`GUEST`], see `guest.s`), with
-//! the very CPU that VMs get:
+//! The presence of `/dev/kvm` proves nothing: on some servers it opens and creates a virtual machine, but
+//! never runs an ordinary kernel. So the probe runs a tiny guest once ([`GUEST`], see `guest.s`), with
+//! the same CPU model that VMs get:
 //! ```text
 //! no QEMU ─────────────────────────────────────▶ no VMs, and why
-//! guest ends well under kvm, in time ──────────▶ Kvm
-//! else, guest ends well under tcg ─────────────▶ Tcg
+//! guest succeeds under kvm, in time ───────────▶ Kvm
+//! else, guest succeeds under tcg ──────────────▶ Tcg
 //! else ────────────────────────────────────────▶ no VMs, and why
 //! ```
-//! The answer is remembered in `probe.json` for this kernel and this QEMU; after an update of either it
-//! is asked again. To ask again by hand, remove the file. Configuration overrides the probe.
+//! The result is cached in `probe.json` for this kernel and QEMU; after an update of either, the probe
+//! runs again. To force a new probe, remove the file. Configuration overrides the probe.
 //!
-//! What a boot sector in real mode cannot show, and this one does: on the server where ordinary kernels
+//! This guest detects failures that a real-mode boot sector would miss. On the server where ordinary kernels
 //! hang, printing from real mode works under kvm (in 3.8 s; 0.16 s under tcg), `-cpu host` makes QEMU
-//! abort at once (a model-specific register cannot be set), and with a plain CPU the long-mode guest
-//! does not end in 20 s (0.7 s under tcg).
+//! abort immediately (a model-specific register cannot be set), and with a plain CPU the long-mode guest
+//! does not finish in 20 s (0.7 s under tcg).
 
 use std::{
     collections::BTreeSet,

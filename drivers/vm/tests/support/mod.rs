@@ -1,5 +1,5 @@
-//! A server of its own for each test: private mounts, network and processes. The test binary runs itself
-//! again inside; when it ends, however it ends, the kernel ends everything in it.
+//! An isolated server for each test: private mounts, network and processes. The test binary re-executes itself
+//! inside; when it exits for any reason, the kernel kills everything in the server.
 
 use std::{
     process::{Command, Stdio},

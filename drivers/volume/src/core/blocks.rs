@@ -1,4 +1,4 @@
-//! A set of blocks: what a replica lacks.
+//! A block bitmap, for the blocks that a replica lacks.
 
 use super::Range;
 

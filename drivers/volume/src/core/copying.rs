@@ -1,4 +1,4 @@
-//! How a stale replica becomes level while the guest goes on.
+//! Resyncs a stale replica while the guest keeps running.
 
 use scp_model::NodeId;
 

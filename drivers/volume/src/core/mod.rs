@@ -1,31 +1,31 @@
-//! What a head does with requests: to whom it sends them, when it answers the guest, and how replicas become level. Pure: no
-//! I/O, no clock. Whoever runs it hands in what happened and carries out the [`Action`]s that come of it.
+//! The replication logic of a volume's frontend (head): routes requests, acknowledges them, and resyncs replicas. The logic is
+//! pure, with no I/O or clock: the caller passes in events and executes the resulting [`Action`]s.
 //!
 //! ```text
-//!  guest ─ request ─▶ waits while another one is busy with the same bytes
+//!  guest ─ request ─▶ waits while an overlapping request is in flight
 //!                          │
 //!                          ▼
-//!                write ─▶ every replica that is connected     answered when all replicas in sync have it
+//!                write ─▶ every connected replica             acknowledged when all replicas in sync have it
 //!                read  ─▶ one replica in sync
-//!                flush ─▶ every replica in sync               answered when all of them have flushed
+//!                flush ─▶ every replica in sync               acknowledged when all of them have flushed
 //! ```
 //!
 //! # Guarantees
-//! - **A write that was answered is in every replica in sync.** One that cannot be reached holds the answer back until it
-//!   returns, or until an [`Order`] says that it is not in sync any more. The guest waits and sees no error.
-//! - **Replicas never differ in what was answered**: requests for the same bytes come one after the other.
-//! - **Nobody reads what may be gone later**: bytes that are being written are not read.
-//! - **Nothing is lost with a replica's memory.** What was written and not flushed yet is kept here. A replica that
-//!   comes back gets it again, since its server may have lost it.
-//! - **A stale replica becomes level while the guest goes on**: it gets each new write, and what it lacks by and by. In the
-//!   end it flushes; only then it is said to be level. From then on it counts as in sync, whatever the city thinks yet.
+//! - **An acknowledged write is on every replica in sync.** An unreachable replica delays the acknowledgement until it
+//!   returns, or until an [`Order`] marks it stale. The guest waits and sees no error.
+//! - **Replicas never differ in acknowledged data**: overlapping requests are serialised.
+//! - **Reads never return data that may be lost later**: bytes that are being written are not read.
+//! - **Losing a replica's memory loses no data.** The head retains unflushed writes and resends them to a replica that
+//!   reconnects, since its server may have lost them.
+//! - **A stale replica resyncs while the guest runs**: it receives each new write, and the missing blocks gradually. It is
+//!   reported as resynced only after a final flush. From then on it counts as in sync, even before the city records that.
 //! - **A replica that lost data is neither read nor a source.** Each connection starts with a [`Proof`]; a replica whose
 //!   proof fails counts as lost, and is resynced in full once it is stale.
 //!
 //! # Revisions
-//! What is said to the city holds for the revision of the order that is in force. A word that comes too late there is refused,
-//! and an order that comes too late here is ignored. So both never take different replicas for being in sync in a way that
-//! could lose a write.
+//! # Revisions
+//! A report to the city is valid only for the revision of the current order. The city rejects outdated reports, and the head
+//! ignores outdated orders. So the two never disagree about which replicas are in sync in a way that could lose a write.
 
 mod admission;
 mod blocks;

@@ -1,4 +1,4 @@
-//! One replica, as the head sees it, and what it still has to be told.
+//! The head's state for one replica, including the requests still to be sent to it.
 
 use std::collections::{BTreeSet, VecDeque};
 

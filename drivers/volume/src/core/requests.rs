@@ -1,4 +1,4 @@
-//! The life of a request: it waits for others with the same bytes, goes to replicas, is answered, and is kept until it is
+//! A request's life cycle: it waits for overlapping requests, goes to the replicas, is acknowledged, and is retained until it is
 //! flushed.
 
 use scp_model::{NodeId, volume::Mark};

@@ -1,7 +1,7 @@
-//! The disks of this server, and what is on them.
+//! Lists this server's disks and their contents.
 //!
-//! Whoever has anything on a disk is asked to empty it: it is never overwritten. `lsblk` tells what the kernel uses, `wipefs`
-//! what is written on a disk that it does not use.
+//! A disk that holds data is never overwritten: the operator is asked to empty it. `lsblk` shows what the kernel uses, and `wipefs`
+//! shows what is written on an unused disk.
 
 use std::path::Path;
 

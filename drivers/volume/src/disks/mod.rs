@@ -1,21 +1,21 @@
 //! Disks that were added to this server for volumes.
 //!
 //! ```text
-//! DISKS/ID/disk.json             what it is called, and its size: told also while it is missing
-//! DISKS/ID/mount                 where its file system is mounted; ID is that file system's own
-//! DISKS/ID/mount/copies/V-E      the file of the copy of volume V by grant E: see [`place`]
-//! DISKS/ID/left/V-E              one that was removed while the disk was missing: it goes when the disk is back
+//! DISKS/ID/disk.json             the disk's name and size: reported even while it is missing
+//! DISKS/ID/mount                 the mount point; ID is the file system's own id
+//! DISKS/ID/mount/copies/V-E      the replica file of volume V at epoch E: see [`place`]
+//! DISKS/ID/left/V-E              a replica removed while the disk was missing: deleted when the disk returns
 //! ```
 //!
 //! # Guarantees
-//! - A disk is found by what is written on it, wherever it is plugged in.
-//! - Nothing is written below the mount point while the disk is not there: `copies` is a directory of the disk alone.
-//! - A disk on which there is anything is never formatted. `mkfs` looks once more by itself.
+//! - A disk is identified by its contents, wherever it is plugged in.
+//! - Nothing is written below the mount point while the disk is missing: `copies` exists only on the disk.
+//! - A disk that holds any data is never formatted. `mkfs` checks this again itself.
 //!
 //! # Failure paths
-//! - It is missing at the start, or comes back: each look tries to mount it.
-//! - It fails: what uses it is ended, so that it can be remounted, and the city is told why it is away.
-//! - It does not answer: it is away after [`HANGS_AFTER`], and nothing here waits for it.
+//! - A disk is missing at startup, or returns: each check tries to mount it.
+//! - A disk fails: the processes that use it are stopped so that it can be remounted, and the reason is reported to the city.
+//! - A disk hangs: it counts as unavailable after [`HANGS_AFTER`], and nothing here waits for it.
 
 mod device;
 pub(crate) mod place;

@@ -1,10 +1,10 @@
-//! On which disk the file of a copy is. Its directory on the system disk is always there, with what the copy stands on; on an
-//! added disk is only what was written to the copy:
+//! Locates a replica's file. The replica's directory, with its base image, is always on the system disk; an added disk holds
+//! only the data written to the replica:
 //!
 //! ```text
 //! VOLUME/EPOCH/disk.qcow2 ──▶ DISKS/ID/mount/copies/VOLUME-EPOCH/disk.qcow2
 //! ```
-//! The link is made last. While the disk that it leads to is missing, the replica is neither checked nor created again.
+//! The link is created last. While its target disk is missing, the replica is neither checked nor recreated.
 
 use std::{
     fs, io,

@@ -1,4 +1,4 @@
-//! Programs of the system that work on disks: called with arguments, and given up when they take too long.
+//! Runs the system's disk tools, with a timeout.
 
 use std::{process::Stdio, time::Duration};
 

@@ -1,5 +1,5 @@
-//! Heads outlive `scpd`, so after an upgrade they run the program from before it. Each is closed in order, and the city grants a
-//! new one. Its copies stay in sync, and its guest waits meanwhile.
+//! Replaces heads after an upgrade: they outlive `scpd`, so they still run the old binary. Each head is closed gracefully, and the
+//! city grants a new one. The replicas stay in sync, and the guest waits meanwhile.
 
 use std::io;
 

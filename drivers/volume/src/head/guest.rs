@@ -1,4 +1,4 @@
-//! The guest's side: QEMU connects, and asks.
+//! Serves QEMU's connections and requests to a head.
 
 use std::{
     fs, io,

@@ -1,4 +1,4 @@
-//! The connection of a head to one copy: made, and made again whenever it breaks.
+//! A head's connection to one replica, reopened whenever it breaks.
 
 use std::{
     collections::BTreeMap,

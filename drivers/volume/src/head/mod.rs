@@ -1,12 +1,12 @@
-//! The head of a volume: the process that its guest's reads and writes go through. What it does with them is decided in
-//! [`core`](crate::core); here are the connections.
+//! A volume's frontend (head): the process that handles its guest's reads and writes. The logic is in
+//! [`core`](crate::core); this module has the connections.
 //!
 //! ```text
-//!  QEMU ──NBD──▶ guest.rs ─┐                       ┌─▶ link.rs ──▶ copy on this node
+//!  QEMU ──NBD──▶ guest.rs ─┐                       ┌─▶ link.rs ──▶ replica on this node
 //!                          ├─▶ one task: the core ─┤
-//!  scpd ──JSON─▶ orders.rs ┘                       └─▶ link.rs ══TLS═▶ gate of another node ─▶ copy there
+//!  scpd ──JSON─▶ orders.rs ┘                       └─▶ link.rs ══TLS═▶ gate of another node ─▶ replica there
 //! ```
-//! One thread does all of it: a request passes through in a few microseconds, and a server has many heads.
+//! A head is single-threaded: a request passes through in a few microseconds, and a server has many heads.
 
 mod guest;
 mod hold;

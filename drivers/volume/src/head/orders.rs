@@ -1,4 +1,4 @@
-//! What `scpd` tells a head, and hears of it: a line of JSON each way, over a socket for root.
+//! The control protocol between `scpd` and a head: one line of JSON each way, over a root-only socket.
 
 use std::{collections::BTreeSet, fs, io, os::unix::fs::PermissionsExt, path::Path, time::Duration};
 

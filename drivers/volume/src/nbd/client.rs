@@ -1,4 +1,4 @@
-//! The client's side of a handshake.
+//! The client side of the NBD handshake.
 
 use std::io;
 

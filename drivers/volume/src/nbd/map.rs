@@ -1,4 +1,4 @@
-//! Structured replies: which blocks of a copy are its own, and not those of the image that it stands on; and what is in them.
+//! NBD structured replies: finds the blocks that a replica has itself, rather than from its base image, and reads them.
 
 use std::io;
 

@@ -1,4 +1,4 @@
-//! NBD, as far as heads speak it: with QEMU as a server, with copies of volumes as a client. See
+//! The subset of NBD that heads use: as a server for QEMU, and as a client of replicas. See
 //! `doc/proto.md` of the NBD project.
 
 pub mod client;

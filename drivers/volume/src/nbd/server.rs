@@ -1,4 +1,4 @@
-//! The server's side of a handshake: one export, for QEMU.
+//! The server side of the NBD handshake: one export, for QEMU.
 
 use std::io;
 

@@ -1,18 +1,18 @@
-//! Tells people what `status` warns of, also when nobody looks.
+//! Alerts: sends the warnings of `status` by webhook and mail.
 //!
 //! ```text
-//!   status, as this node sees it ─▶ desk: what is due ─▶ post: hook, mail ─▶ noted ─▶ ChangeResource: the city remembers
+//!   this node's status ─▶ desk: due notices ─▶ post: webhook, mail ─▶ recorded locally ─▶ ChangeResource: recorded in the state
 //! ```
-//! Every node runs this; one of them speaks (see [`desk::is_speaker`]).
+//! Every node runs this service, but only one sends (see [`desk::is_speaker`]).
 //!
 //! # Guarantees
-//! - A warning is sent until somebody takes it. What was taken is noted here at once and in the city's state as soon as a
-//!   majority is there, so whoever speaks next goes on where this node ended.
-//! - An address that hangs holds up neither this node nor other addresses.
+//! - A warning is resent until it is accepted. A delivery is recorded locally immediately, and in the city's state as soon as
+//!   there is a quorum, so the next sender continues where this node stopped.
+//! - A destination that hangs blocks neither this node nor other destinations.
 //!
 //! # Caveats
-//! A notice comes twice when its sender dies between sending it and noting it, or before there is a majority again; and
-//! when the city is torn into parts that do not hear each other, each part tells that it is alone.
+//! A notice arrives twice if its sender dies between sending and recording it, or before quorum returns. During a network
+//! partition, each side reports that it is isolated.
 
 mod desk;
 pub mod post;

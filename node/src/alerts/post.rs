@@ -1,4 +1,4 @@
-//! Sends notices: hooks get JSON, people a mail. Whatever the other side does, it is over after [`SEND_TIMEOUT`].
+//! Sends notices as JSON to webhooks, or by mail. Every attempt ends within [`SEND_TIMEOUT`].
 
 use std::{path::PathBuf, process::Stdio, time::Duration};
 

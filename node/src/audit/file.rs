@@ -1,4 +1,4 @@
-//! One file: a frame that says where it begins, then a frame an entry.
+//! The audit file format: a frame with the start position, then one frame per entry.
 
 use std::{
     fs,

@@ -1,6 +1,6 @@
-//! Fetches what this node has missed from others, in the background: from the newest entry that is missing to the oldest.
+//! Fetches missed audit entries from other nodes in the background, from the newest to the oldest.
 //!
-//! Each page ends where the next file begins, by its hash. So nobody has to be trusted for it.
+//! The hash at the end of each page must match the start of the next file, so the sender need not be trusted.
 
 use std::{
     collections::BTreeSet,

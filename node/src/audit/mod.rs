@@ -1,24 +1,24 @@
-//! The audit log of this node: every command that was applied here, in files that cannot be changed unnoticed.
+//! The audit log of this node: every command that was applied here, in tamper-evident files.
 //!
 //! ```text
 //!  apply ─▶ Archive::keep ─▶ queue ─▶ writer (a thread) ─▶ DATA_DIR/audit/INDEX.log, a new one every 16 MiB
 //!    │                                                          │
-//!    └─▶ State::audit_head ◀──────── compared by ──────── check, which links all entries again
+//!    └─▶ State::audit_head ◀──────── compared by ──────── check, which recomputes the hash chain
 //! ```
 //! # Guarantees
-//! - An entry is on disk before Raft lets go of it: a snapshot is not written before the files are synced. What a power cut
-//!   takes of them is written again from Raft's log at the next start.
-//! - No write of a user waits for these files.
-//! - What was changed is never cut off or written over: it stays to be looked at, and new entries go to a new file.
+//! - An entry is on disk before Raft discards it: the files are synced before a snapshot is written. Entries lost in a power
+//!   cut are rewritten from the Raft log at the next start.
+//! - User writes never wait for these files.
+//! - A modified file is never truncated or overwritten: it is retained for inspection, and new entries go to a new file.
 //!
 //! # Failure paths
-//! - No room, or a disk that fails: entries are left out until there is room again, the city goes on, and [`check`] says so.
-//! - A node that took in a snapshot has missed the entries before it, and the next file says that it does. They are fetched from
+//! - The disk is full or fails: entries are skipped until there is space again, the city continues, and [`check`] reports it.
+//! - A node that installed a snapshot lacks the earlier entries, and the next file records the gap. The entries are fetched from
 //!   other nodes ([`missed`]).
 //!
 //! # Caveats
-//! - Who can write to all of a server's files can delete the oldest ones, and it looks as if their time had come. Other nodes
-//!   have them too.
+//! - An attacker with write access to all of a server's files can delete the oldest ones, which looks like normal expiry. Other
+//!   nodes have them too.
 
 mod check;
 mod file;

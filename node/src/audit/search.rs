@@ -1,4 +1,4 @@
-//! Finds entries, the newest first, one file after another.
+//! Searches the audit log file by file, newest entry first.
 
 use std::{io, path::Path};
 

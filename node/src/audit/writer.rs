@@ -1,4 +1,4 @@
-//! Writes entries to files, begins new ones, and removes those whose time has come.
+//! Writes audit entries, rotates the files, and removes expired files.
 
 use std::{
     fs::{self, File},

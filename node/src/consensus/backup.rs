@@ -1,14 +1,14 @@
-//! Backups of the city's state: a file from which a city begins again on new servers.
+//! Backups of the city's state: a file from which a city can be restored on new servers.
 //!
 //! ```text
-//! file:       a line of text that says what it is | frame: [`About`] | the state's own snapshot, frame by frame
-//! encrypted:  a line of text that says what it is | salt | such a file, sealed under what Argon2id makes of a passphrase
+//! file:       a text line that names the format | frame: [`About`] | the state's own snapshot, frame by frame
+//! encrypted:  a text line that names the format | salt | such a file, encrypted with an Argon2id key from a passphrase
 //! ```
-//! In it is what people wrote: users with their hashed passwords, projects, keys, VMs with their user data, networks. Not in it:
-//! disks, images and rows of databases, and no key with which anybody could speak for the city.
+//! A backup contains users with their hashed passwords, projects, keys, VMs with their user data, and networks. It contains no
+//! disks, images or database rows, and no key that could be used to impersonate the city.
 //!
-//! Each node keeps some by itself, one a day, for as long as something changes. A full disk does no harm: a backup that does not
-//! fit is not begun.
+//! Each node automatically retains several backups, one a day while the state changes. A full disk does no harm: a backup that
+//! does not fit is not started.
 
 use std::{
     fs::{self, DirBuilder},

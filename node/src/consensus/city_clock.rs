@@ -1,15 +1,15 @@
-//! The city's time, as this node knows it. Its own clock may be days off, and may jump at any moment.
+//! This node's estimate of the city's time. The local clock may be days off, and may jump at any moment.
 //!
 //! ```text
-//!   what does your clock say? ─▶ other nodes     at the start, every ten seconds, and when the own clock jumps
-//!                             ◀─ answers ─ most agree? ─▶ the city's time; it goes on by a clock that nobody can set
+//!   clock request ─▶ other nodes     at startup, every ten seconds, and when the local clock jumps
+//!                 ◀─ answers ─ most agree? ─▶ the city's time, which then advances by a monotonic clock
 //! ```
-//! A clock that is within [`OFF_MS_MAX`] of the others' is good, and its node keeps it. Until a majority of the voters has
-//! answered, what this node proposes is not much later than what was proposed last: see [`CityClock::bounded`].
+//! A node keeps using its clock if that is within [`OFF_MS_MAX`] of the others'. Until a majority of the voters has
+//! answered, this node's proposals are dated not much later than the last proposal: see [`CityClock::bounded`].
 //!
 //! # Caveats
-//! Two nodes whose clocks differ cannot tell which one is right. The earlier one counts then, unless the city's time has
-//! passed it: a time that stands still for a while harms nobody, one that runs ahead ends tokens and certificates.
+//! Two nodes whose clocks differ cannot determine which is right. The earlier clock wins, unless the city's time has
+//! passed it: time that pauses for a while is harmless, but time that runs ahead expires tokens and certificates.
 
 use std::{
     sync::{Arc, Mutex, MutexGuard, PoisonError},

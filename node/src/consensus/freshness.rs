@@ -1,7 +1,7 @@
-//! When this node last knew itself up to date.
+//! Tracks when this node was last confirmed to be up to date.
 //!
-//! Asks the leader once a second. The answer says: everything that was committed a moment ago is applied here. The agent
-//! starts nothing without it, and stale reads say how old they are.
+//! The node asks the leader once a second. An answer confirms that everything committed a moment ago is applied here. The agent
+//! starts nothing without this confirmation, and stale reads report their age.
 
 use std::time::Duration;
 

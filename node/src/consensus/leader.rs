@@ -1,4 +1,4 @@
-//! What the leader does, and nobody else: hear who is silent, let the scheduler plan, propose its plan.
+//! The leader's loop: collects reports of silent nodes, runs the scheduler, and proposes its plan.
 //!
 //! ```text
 //!   observer ─ silences ─▶ evidence ─┐
@@ -7,8 +7,8 @@
 //!      └───────────────────────────── applied ◀────────────────────────────────────┘
 //! ```
 //!
-//! Every node runs this loop; on all but the leader it waits. Nothing is remembered from round to
-//! round but since when we lead: a new leader goes on where the old one ended.
+//! Every node runs this loop, but it idles on all except the leader. The only state between rounds is
+//! the time when leadership started, so a new leader continues where the old one stopped.
 
 use std::{collections::BTreeSet, time::Duration};
 

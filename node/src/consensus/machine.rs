@@ -1,10 +1,10 @@
-//! The state as Raft's state machine, and its publication to everyone who reads.
+//! The state as Raft's state machine, and its publication to readers.
 //!
-//! `apply` runs on Raft's own task, one entry after another. Where Raft lets them settle, a snapshot is
-//! published, which costs a few pointer copies; readers take whole snapshots and never lock.
+//! `apply` runs on Raft's own task, one entry after another. When Raft calls `settle`, a snapshot is
+//! published, which costs a few pointer copies; readers take complete snapshots and never lock.
 //!
-//! Publishing has a price that shows later: the next change of each part of a table copies that part. So a batch is
-//! published once, and so is everything that a start replays from the log.
+//! Publishing has a deferred cost: the next change to each part of a table copies that part. So a batch is
+//! published once, and so is the whole log replay at startup.
 
 use std::{
     io,

@@ -1,10 +1,10 @@
-//! Who takes part in agreement, and at which level: makes Raft's membership follow the state's nodes, and the city's level
-//! what they can read. On the leader only, one change at a time.
+//! Reconciles Raft's membership with the state's nodes, and the city's format version (level) with what those nodes can read.
+//! Only the leader does this, one change at a time.
 //!
 //! ```text
 //!   node admitted ─▶ learner ─(caught up, chosen)─▶ voter ─(not chosen any more)─▶ learner ─▶ removed
 //! ```
-//! Who is to vote is the scheduler's choice ([`scp_scheduler::choose_voters`]); this only carries it out.
+//! The scheduler chooses the voters ([`scp_scheduler::choose_voters`]); this module only applies the choice.
 
 use std::{collections::BTreeSet, time::Duration};
 

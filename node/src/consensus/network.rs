@@ -1,4 +1,4 @@
-//! Raft's network: the mesh's raft lane.
+//! Raft's transport: the mesh's Raft channel.
 
 use std::{sync::Arc, time::Duration};
 

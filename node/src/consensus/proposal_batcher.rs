@@ -1,7 +1,7 @@
-//! Proposals of many callers, on their way together.
+//! Batches the proposals of concurrent callers.
 //!
-//! While [`BATCHES_MAX`] batches are in progress, what is proposed meanwhile gathers and becomes the next
-//! one: one request to the leader, one hand-over to Raft, one answer. A lone proposal never waits.
+//! While [`BATCHES_MAX`] batches are in flight, new proposals accumulate into the next
+//! batch: one request to the leader, one hand-over to Raft, one answer. A lone proposal never waits.
 
 use std::sync::Arc;
 

@@ -1,14 +1,14 @@
-//! The way of a write: from any node to the leader, and back with its answer. And of a read: up to
-//! date on any node.
+//! The write path, from any node to the leader and back, and the read path, which is up to date on
+//! any node.
 //!
 //! ```text
 //!   propose ─▶ leader here? ─yes─▶ raft.write ─────────────┐
 //!                 │no                                       ├─▶ answer ─▶ wait until applied here too
-//!                 └─▶ leader, over the forward lane ────────┘
-//!                      (not the leader any more, unreachable, unknown: wait for one and repeat)
+//!                 └─▶ leader, over the forward channel ─────┘
+//!                      (leader changed, unreachable or unknown: wait for a leader and retry)
 //! ```
 //!
-//! Repeating is safe: the proposal carries its request id, and the state answers a repeated one with
+//! Retrying is safe: the proposal carries its request id, and the state answers a duplicate with
 //! the first answer.
 
 use std::{sync::Arc, time::Duration};

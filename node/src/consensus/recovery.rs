@@ -1,12 +1,12 @@
-//! A majority of a city's voters is lost for good. Whoever has most of its log goes on without them.
+//! Recovery after a permanent loss of quorum: the surviving server with the latest log continues without the lost voters.
 //!
 //! # Guarantees
-//! - Nothing is changed while most voters are there, or where another server that answers has more.
-//! - The log from before is kept beside the new one.
+//! - Recovery changes nothing while there is a quorum, or if another reachable server has a later log.
+//! - The old log is retained beside the new one.
 //!
 //! # Caveats
-//! - That the others are lost is the administrator's word. A majority that comes back would be a second city with the same VMs,
-//!   which this one refuses to speak with once they are removed.
+//! - Only the administrator asserts that the other voters are lost. If they return as a majority, they form a second city with
+//!   the same VMs (split brain); this city rejects them once they are removed.
 
 use std::{
     fs, io,

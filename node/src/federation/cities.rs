@@ -1,14 +1,14 @@
-//! Links with other cities: questions go out over them, and those of the other cities come in.
+//! Links with other cities, which carry requests in both directions.
 //!
 //! ```text
 //! api ─▶ ask ─▶ an open link, or dial ──stream, HTTP/1.1──▶ the other city's node ─▶ its API, for what the treaty allows
 //! ```
-//! Either side may dial, and both ask over the same link. The leader keeps one to each city, so that a city whose servers
-//! cannot be dialed is heard, too; its other nodes ask through the one that has a link.
+//! Either side may dial, and both send requests over the same link. The leader maintains a link to each city, so that a city whose
+//! servers cannot be dialed is reachable too; the other nodes send their requests through a node that has a link.
 //!
 //! # Guarantees
-//! - Nothing of another city is read before a treaty in force names the authority that its certificate is from.
-//! - A treaty that is suspended, left or over ends its links as soon as this node knows.
+//! - No data from another city is read unless an active treaty names the CA that issued its certificate.
+//! - A treaty's links are closed as soon as this node learns that it was suspended, left or ended.
 
 use std::{
     collections::{BTreeMap, BTreeSet},

@@ -1,14 +1,14 @@
-//! Admitting a stranger with a join token: the state decides, a voter issues the certificate.
+//! Admits a new server with a join token: the state decides, and a voter issues the certificate.
 //!
 //! ```text
-//!   stranger ─▶ any node ─▶ has the city key? ─no─▶ the same question to one that has
+//!   new server ─▶ any node ─▶ has the city key? ─no─▶ forward to a node that has it
 //!                               │yes
 //!                               ▼
-//!           agreement has let go of its last membership, if it had one
+//!           Raft has dropped the server's previous membership, if any
 //!                               ▼
 //!                    AdmitNode ─▶ applied ─▶ certificate issued ─▶ JoinReply
 //! ```
-//! A crash between the two leaves an admitted node without a certificate; it repeats its join with the
+//! A crash between admission and issuing leaves an admitted node without a certificate; the node repeats its join with the
 //! same token and gets one.
 //!
 //! A server that needs an administrator's approval is refused, and its request is recorded. It repeats its join afterwards.

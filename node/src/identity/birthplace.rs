@@ -1,11 +1,11 @@
-//! Where this data directory was made: tells a copy from the original, even when no other server is up.
+//! Detects whether the data directory is a copy or the original, even when no other server is up.
 //!
-//! A file in it remembers the machine, and its own place on the file system. Whoever copies the directory back from a
-//! backup, or to another disk, makes a new file in another place. The file is rewritten from time to time, so that
-//! tools that copy only what has changed copy it, too.
+//! A marker file records the machine and its own inode. Restoring the directory from a backup, or copying
+//! it to another disk, creates a file with another inode. The file is rewritten periodically, so that
+//! incremental copy tools copy it, too.
 //!
 //! # Caveats
-//! A disk that is put back as a whole, block by block, shows nothing here; then the other nodes know
+//! A block-level restore of the whole disk is not detected here; the other nodes detect it
 //! ([`scp_raft::Raft::takes_part`]).
 
 use std::{

@@ -1,11 +1,11 @@
-//! Founding a city: `scpctl init`.
+//! Creates a city: `scpctl init`.
 //!
 //! ```text
-//!   key, authority, city key ─▶ founding file ─▶ identity (now a member) ─▶ raft group of one
-//!                                                        ─▶ InitCity applied ─▶ founding file removed
+//!   key, CA, city key ─▶ founding file ─▶ identity (now a member) ─▶ raft group of one
+//!                                                 ─▶ InitCity applied ─▶ founding file removed
 //! ```
-//! A crash before the identity is stored leaves a server without a city: `init` starts over. After it,
-//! the start of `scpd` finds the founding file and goes on from there.
+//! A crash before the identity is stored leaves a server without a city: `init` starts over. After a later
+//! crash, `scpd` finds the founding file at startup and resumes.
 
 use std::path::Path;
 

@@ -1,7 +1,7 @@
-//! Issuing certificates: the authority's key, opened with the city key where this node has it.
+//! Issues certificates with the CA's key, on nodes that have the city key to decrypt it.
 //!
-//! The sealed key is in the state, so every node has it; the city key is a file that only voters get:
-//! the founder makes it, a node that becomes a voter asks the others for it.
+//! The encrypted CA key is in the state, so every node has it. The city key is a file that only voters get:
+//! the first node generates it, and a new voter requests it from the others.
 
 use std::{sync::Arc, time::Duration};
 

@@ -1,12 +1,12 @@
-//! Leaving a city in order: `scpctl leave`.
+//! Leaves a city gracefully: `scpctl leave`.
 //!
 //! ```text
-//!   drained ─▶ another leads ─▶ our vote and key are not needed ─▶ RemoveNode ─▶ the leader no longer knows us
-//!                                  └─ not within seconds ─▶ refused, no longer drained
+//!   drained ─▶ new leader ─▶ our vote and key are not needed ─▶ RemoveNode ─▶ the leader no longer knows us
+//!                               └─ not within seconds ─▶ refused, no longer drained
 //! ```
-//! A node that is removed is cut off at once, so everything that needs it comes first: another leader, and
-//! where it is the only voter another voter. The answer to the removal itself may be lost that way; that
-//! the leader does not know us any more is then the answer.
+//! A removed node is disconnected immediately, so it first hands over leadership and, if it is the only voter,
+//! waits for another voter. The disconnection may lose the reply to the removal; the node then
+//! takes the leader's no longer knowing it as confirmation.
 
 use std::time::Duration;
 

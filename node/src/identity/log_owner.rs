@@ -1,18 +1,18 @@
-//! Whose log is here: the id of the city, noted beside it.
+//! Records which city the local Raft log belongs to, in a marker file beside the log.
 //!
-//! Agreement counts on what a node once promised: for whom it voted, and which entries it holds. A server
-//! that comes back under the same identity is the same node to it, so it has to come back with its log.
-//! With an empty one it would vote twice and vouch for what it no longer has; or read the log from its
-//! beginning, find itself a voter of the memberships of that time, and in a city that it founded be a majority
+//! Raft relies on a node remembering its votes and its entries. A server that returns with the same
+//! identity is the same node to Raft, so it must return with its log. With an empty log it could vote
+//! twice and vouch for entries that it has lost. It could also replay the log from the start, find itself
+//! a voter in an old membership and, in a city that it founded, form a majority
 //! by itself: a second leader ([decision 14](../../../docs/decisions/0014-who-leaves-keeps-its-log.md)).
 //!
 //! ```text
-//!   first entry ─▶ noted      start: noted, and the log gone ─▶ refused, with what to do
-//!   leave ─▶ the note stays ─▶ identity forgotten
-//!   join  ─▶ the same city?  yes ─▶ goes on with its log, which has to be there
-//!                            no  ─▶ note and log removed
+//!   first entry ─▶ marker written      startup: marker but no log ─▶ refused, with instructions
+//!   leave ─▶ the marker stays ─▶ identity deleted
+//!   join  ─▶ the same city?  yes ─▶ continues with its log, which must exist
+//!                            no  ─▶ marker and log removed
 //! ```
-//! A crash in the middle of a join or a founding leaves no note: nothing was promised yet.
+//! A crash during a join or a city's creation leaves no marker: the node has promised nothing yet.
 
 use std::{path::Path, time::Duration};
 

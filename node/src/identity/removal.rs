@@ -1,15 +1,15 @@
-//! What a city cannot do without, before a node is removed from it.
+//! Safety checks before a node is removed from a city.
 //!
-//! A removed node is cut off at once. So it is not let go
-//! - while agreement needs its vote: the change of voters that follows a removal needs a majority of those
-//!   before;
-//! - while no other voter holds the city key: without it no node ever joins again, and no certificate is
+//! A removed node is disconnected immediately, so removal is refused
+//! - while Raft needs the node's vote: the membership change after a removal needs a majority of the previous
+//!   voters;
+//! - while no other voter holds the city key: without that key no node can join, and no certificate is
 //!   renewed.
 //!
-//! Both clear by themselves within seconds where they can: other voters are chosen, and a new voter fetches the
-//! key. A node that is down has neither vote nor key to lose; `RemoveNode` with force is for those.
+//! Where possible, both conditions clear within seconds: other voters are chosen, and a new voter fetches the
+//! key. A node that is down has neither vote nor key to lose; `RemoveNode` with force is for such nodes.
 //!
-//! This is judged by the node that is asked, on what it knows; nothing in the log depends on it.
+//! The node that receives the request runs these checks on its local view; nothing in the log depends on them.
 
 use std::{collections::BTreeSet, time::Duration};
 

@@ -1,5 +1,4 @@
-//! Keeps this node's certificates fresh, that of its identity and that for HTTPS: at half of their lives, or when its name or
-//! address changed.
+//! Renews this node's identity and HTTPS certificates at half of their lifetime, or when the node's name or address changes.
 
 use std::{net::IpAddr, sync::Arc, time::Duration};
 

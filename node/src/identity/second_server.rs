@@ -1,15 +1,15 @@
-//! Two servers with one identity: a disk was cloned, and both copies run.
+//! Detects two running servers with the same identity, as after a disk was cloned.
 //!
 //! ```text
-//!   this server ──is anybody else me? I am at B──▶ another node
+//!   this server ──duplicate check; I am at B─────▶ another node
 //!                                                    │ the city knows this node at A; does it answer there?
 //!               ◀──────────── yes, at A ─────────────┘
 //! ```
-//! Who listens where the city knows the node is the first; the second ends before it takes part in anything. The nodes
-//! that were asked name both in `status`.
+//! The server at the address that the city has on record is the original; the duplicate exits before it takes part in anything.
+//! The queried nodes name both servers in `status`.
 //!
 //! # Caveats
-//! Two that claim the same address are not told apart here: no network lets both of them work.
+//! Two servers that claim the same address are not detected here: no network lets both of them work.
 
 use std::{
     collections::BTreeMap,

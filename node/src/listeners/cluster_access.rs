@@ -1,4 +1,4 @@
-//! The city, as this node's API asks for it: [`Cluster`].
+//! Implements [`Cluster`], the API's access to the city from this node.
 
 use std::{
     collections::{BTreeMap, BTreeSet},

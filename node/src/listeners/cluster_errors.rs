@@ -1,4 +1,4 @@
-//! Failures of drivers, the mesh and agreement, as the API knows them.
+//! Converts driver, mesh and Raft failures to API errors.
 
 use scp_api::cluster::ClusterError;
 use scp_drivers::{DriverError, console::ConsoleError, images::TakeError};

@@ -1,5 +1,5 @@
-//! The two doors: HTTPS for everyone, a unix socket for this server's root. The accept loops are the
-//! API's; this makes what they need: the certificate in use, and a socket that only root may open.
+//! The two listeners: HTTPS for everyone, and a unix socket for this server's root. The API has the accept
+//! loops; this module provides the current certificate, and a socket that only root may open.
 
 use std::{fmt, path::Path, sync::Arc};
 

@@ -1,8 +1,8 @@
-//! Which nodes answer this one, and what they say of themselves. They are asked directly and only when somebody wants to
-//! know, so that the answer holds without a majority, too.
+//! Checks which nodes are reachable from this one, and collects their status. Nodes are queried directly and on demand, so the
+//! result is valid without a quorum, too.
 //!
 //! # Caveats
-//! Since when a silent node is silent is known as well as gossip told it last, and from earlier questions.
+//! The time since a silent node was last seen is only as accurate as the last gossip and earlier queries.
 
 use std::{collections::BTreeMap, sync::Arc, time::Duration};
 

@@ -1,4 +1,4 @@
-//! What this node gossips of itself: things that change too often for the log.
+//! Gossips this node's facts: values that change too often for the Raft log.
 
 use std::{collections::BTreeMap, path::PathBuf, sync::Arc, time::Duration};
 

@@ -1,14 +1,13 @@
-//! Finds members again whose address changed: a new switch, DHCP, another network. One of them, or all at once.
+//! Rediscovers members whose address changed (a new switch, DHCP, another network), even if all changed together.
 //!
 //! ```text
-//!   no connection to a member? its address, one after the other:
-//!     as the city has it ─▶ as this server was told by hand ─▶ where other members have it connected ─▶ what its name leads to
+//!   no connection to a member? try these addresses in turn:
+//!     from the state ─▶ given by hand ─▶ from other members' connections ─▶ from resolving its name
 //! ```
-//! Whoever answers has to prove its key, so a wrong guess costs nothing. Once a majority has met, each member tells the city
+//! A peer must prove its key, so a wrong guess is harmless. Once a majority is connected, each member reports
 //! its new address (see [`crate::profile`]).
 //!
-//! A server that loses its own address while `scpd` runs ends it: the service manager starts it with the address that there
-//! is then.
+//! If the server loses its own address, `scpd` exits, and the service manager restarts it with the new address.
 
 use std::{
     collections::{BTreeMap, BTreeSet},

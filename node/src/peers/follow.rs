@@ -1,5 +1,5 @@
-//! Makes what depends on the city's members follow the state: keys and addresses in the mesh, who
-//! observes whom, who gossips with whom.
+//! Updates everything that depends on the city's members from the state: keys and addresses in the mesh,
+//! observer assignments, and gossip peers.
 
 use std::{net::SocketAddr, sync::Arc};
 

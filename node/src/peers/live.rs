@@ -1,4 +1,4 @@
-//! What nodes say of themselves by gossip: heard by every node, whether the city can agree or not.
+//! The facts that nodes gossip about themselves. Every node receives them, with or without a quorum.
 
 use std::{
     collections::BTreeMap,

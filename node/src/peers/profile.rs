@@ -1,5 +1,5 @@
-//! Keeps what the city knows of this server true: after an upgrade, a new address, more memory, a
-//! hypervisor that was installed.
+//! Updates this server's profile in the state after an upgrade, an address change, added memory, or the
+//! installation of a hypervisor.
 
 use std::{sync::Arc, time::Duration};
 

@@ -1,12 +1,12 @@
-//! Whether a server is still there although its `scpd` does not answer: its kernel is asked.
+//! Probes a server's kernel to find out whether the server is up although its `scpd` does not answer.
 //!
 //! ```text
-//!   scpd ends, the server runs on   the kernel refuses the connection: its VMs run on
-//!   the server loses power          nobody answers: its VMs are lost
+//!   scpd exits, the server is up    the kernel refuses the connection: the VMs still run
+//!   the server loses power          no answer: the VMs are lost
 //! ```
-//! A server that restarts in order says so before: then its VMs are left to it as if it were there.
+//! A server announces a graceful reboot beforehand; its VMs then stay assigned to it as if it were up.
 //!
-//! Only the leader asks, and only about nodes that are silent or have been down for a short time.
+//! Only the leader probes, and only nodes that are silent or have been down for a short time.
 
 use std::{
     collections::{BTreeMap, BTreeSet},

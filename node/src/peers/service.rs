@@ -1,4 +1,4 @@
-//! What this node answers to others: each lane's requests go to the part they are for.
+//! Serves requests from other nodes: dispatches each channel's requests to their handler.
 
 use std::sync::Arc;
 

@@ -1,7 +1,7 @@
-//! What the administrator says about this server: flags, or the same words in a TOML file.
+//! This server's configuration: flags, or the same settings in a TOML file.
 //!
-//! A flag wins over the file, the file over the default. Nothing here is agreed upon by the city; what
-//! others need to know of it travels in the node's profile.
+//! A flag overrides the file, and the file overrides the default. The configuration is not replicated; the
+//! settings that other nodes need are in the node's profile.
 
 use std::{
     net::{IpAddr, Ipv4Addr, Ipv6Addr, SocketAddr, UdpSocket},

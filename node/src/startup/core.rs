@@ -1,4 +1,4 @@
-//! What of a member runs in simulations, too: agreement, the leader's and the agent's loops, over ports. In
+//! The part of a member that also runs in simulations: Raft and the leader's and agent's loops, behind interfaces (ports). In
 //! production the ports are QUIC, files and libvirt.
 //!
 //! ```text

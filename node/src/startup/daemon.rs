@@ -1,13 +1,13 @@
-//! The life of a server: without a city, member of one, gone again.
+//! A server's life cycle: without a city, a member of one, and alone again after leaving.
 //!
 //! ```text
-//!             init, join (or found so on disk at start)
+//!             init, join (or found on disk at startup)
 //!   Alone ───────────────────────────────────────────────▶ Member
 //!     ▲                                                       │
 //!     └───────────────────────────────────────────────────────┘
 //!                              leave
 //! ```
-//! One change at a time; the local socket serves throughout.
+//! Only one transition runs at a time; the local socket serves throughout.
 
 use std::{
     path::{Path, PathBuf},

@@ -1,8 +1,8 @@
-//! A server that belongs to a city: a core on QUIC, files and real drivers, and its doors.
+//! A server that belongs to a city: the core on QUIC, files and real drivers, plus its listeners.
 //!
 //! # Order
-//! The mesh is up before Raft, since Raft speaks through it; the service answers "starting" until all
-//! parts are there. On the way down first leadership is handed over, then the doors close.
+//! The mesh starts before Raft, which uses it as its transport; the service answers "starting" until all
+//! parts are up. At shutdown, leadership is handed over first, and then the listeners close.
 
 use std::{collections::BTreeMap, net::SocketAddr, path::Path, sync::Arc};
 

@@ -1,10 +1,10 @@
-//! What this program can read, and what it says and does where the city needs more, or has less.
+//! The format versions (levels) that this binary can read, and its behaviour when the city's level is higher or lower.
 //!
 //! ```text
-//!   command ─▶ above the city's level? ─yes─▶ refused: who is behind          (Proposer)
+//!   command ─▶ above the city's level? ─yes─▶ refused, naming the outdated nodes          (Proposer)
 //!                      │no
 //!                      ▼
-//!        entry of the city's level ─▶ committed ─▶ above what is known here? ─yes─▶ scpd ends: what to install
+//!        entry of the city's level ─▶ committed ─▶ above this binary's level? ─yes─▶ scpd exits, naming what to install
 //!                                                        │no                                        (Machine)
 //!                                                        ▼
 //!                                                     applied

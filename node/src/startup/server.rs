@@ -1,4 +1,4 @@
-//! What this server is: its drivers, and the profile that the city gets of it. Opened once, before the
+//! This server's drivers, and the profile that it reports to the city. The drivers are opened once, before the
 //! server belongs to a city.
 
 use std::{path::PathBuf, sync::Arc};

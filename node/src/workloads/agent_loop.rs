@@ -1,4 +1,4 @@
-//! The agent's loop: hands the agent what is wanted and what is seen, carries out what it plans.
+//! The agent's loop: passes the desired and the observed state to the agent, and executes its plan.
 //!
 //! ```text
 //!   state changed ─┐                       ┌─▶ ops ─▶ drivers ─▶ finished ─┐
@@ -7,7 +7,7 @@
 //!   finished ──────┴◀──────────────────────────────────────────────────────┘
 //! ```
 //!
-//! The agent chooses, this loop does. Everything that takes time runs beside the loop, so that a slow
+//! The agent decides, and this loop executes. Slow work runs concurrently with the loop, so that a slow
 //! image never delays a stop.
 
 use std::{sync::Arc, time::Duration};

@@ -1,4 +1,4 @@
-//! Image chunks from other nodes, over the bulk lane.
+//! Fetches image chunks from other nodes, over the bulk channel.
 
 use std::{
     sync::{Arc, PoisonError, RwLock},

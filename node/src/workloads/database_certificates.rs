@@ -1,4 +1,4 @@
-//! Keeps a certificate of the city's authority for each database, with which this node's proxy answers its clients.
+//! Maintains a certificate from the city's CA for each database, which this node's proxy presents to clients.
 
 use std::{collections::BTreeMap, net::IpAddr, sync::Arc, time::Duration};
 

@@ -1,4 +1,4 @@
-//! Where databases are reached on this server: the proxy and the gate know of every change at once.
+//! Database access on this server: passes every change to the proxy and the gateway immediately.
 
 use std::{sync::Arc, time::Duration};
 

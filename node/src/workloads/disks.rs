@@ -1,4 +1,4 @@
-//! Disks of servers for volumes, as an administrator asks for them from any node.
+//! Lists and adds a server's disks for volumes, on an administrator's request from any node.
 
 use std::sync::Arc;
 

@@ -1,5 +1,5 @@
-//! What a guest is told of itself at `http://169.254.169.254`: the paths of OpenStack and EC2 that cloud-init and others read.
-//! Who asks is known by the port that the question came through, so nothing is to be proven.
+//! The metadata service at `http://169.254.169.254`: the OpenStack and EC2 paths that cloud-init and others read.
+//! The port on which a request arrives identifies the guest, so no authentication is needed.
 
 use std::{
     collections::{BTreeMap, BTreeSet},

@@ -1,9 +1,9 @@
-//! The tenants' networks on this server. One loop keeps them as the state says; the hypervisor gets its guests' network
-//! cards here.
+//! Tenant networks on this server. One loop reconciles them with the state, and the hypervisor gets its guests' NICs
+//! from this module.
 //!
 //! ```text
-//!   state ─▶ node_network ─▶ Networks::apply ─▶ in force ─▶ the hypervisor connects a guest whose ports are in it
-//!                  at each change, and every few seconds: what somebody else changed is repaired, and an event says so
+//!   state ─▶ node_network ─▶ Networks::apply ─▶ applied ─▶ the hypervisor connects a guest whose ports are applied
+//!                  at each change, and every few seconds: external changes are repaired and reported in an event
 //! ```
 
 use std::{

@@ -1,4 +1,4 @@
-//! Restarts this server, as `systemctl reboot` does: what runs there is stopped in order.
+//! Reboots this server, as `systemctl reboot` does: everything on it is stopped gracefully.
 
 use std::{fs, time::Duration};
 

@@ -1,4 +1,4 @@
-//! Servers that come back at other addresses: one of them, or all at once.
+//! Tests of servers that restart with new addresses: one server, or all together.
 
 use std::sync::Arc;
 

@@ -1,4 +1,4 @@
-//! Warnings of real cities, as they arrive: at a hook on loopback, and in a mailbox that a program of the test's fills.
+//! Tests alert delivery from real cities: to a webhook on loopback, and to a mailbox that a test program fills.
 
 use std::{
     collections::BTreeMap,

@@ -1,4 +1,4 @@
-//! The audit log: what was changed, cut or missed is found, and named.
+//! Tests that modified, truncated or missed audit entries are detected and named.
 
 use std::{collections::BTreeSet, fs, path::PathBuf, sync::Arc};
 

@@ -1,4 +1,4 @@
-//! All servers of a city are lost, and it begins again from a backup. On real processes.
+//! Tests restoring a city from a backup after all its servers are lost, with real processes.
 
 use std::{
     collections::BTreeSet,

@@ -1,5 +1,5 @@
-//! Images that lie, uploaded over HTTP to a real node: each is refused with its reason, and nothing of it
-//! is left.
+//! Tests uploads of malformed images over HTTP to a real node: each is rejected with its reason and leaves no data
+//! behind.
 
 use std::{fmt::Write, fs, path::Path, process::Command};
 

@@ -1,6 +1,6 @@
-//! Whole cities of real daemons in one process: real QUIC, real TLS, real files; no VMs.
+//! Tests of complete cities of real daemons in one process: real QUIC, TLS and files, but no VMs.
 //!
-//! Each server has a loopback address of its own, so that tests run side by side.
+//! Each server has its own loopback address, so that tests can run in parallel.
 
 use std::sync::Arc;
 

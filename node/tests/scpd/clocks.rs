@@ -1,4 +1,4 @@
-//! A city that was begun with a wrong clock.
+//! Tests a city that was created with a wrong clock.
 
 use std::sync::Arc;
 

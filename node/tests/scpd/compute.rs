@@ -1,4 +1,4 @@
-//! A hypervisor that comes later: the city is told without a restart. How it is looked for is tested in
+//! Tests that a hypervisor that appears later is reported to the city without a restart. The polling is tested in
 //! `drivers/vm/src/hypervisor/late.rs`.
 
 use std::{fs, os::unix::fs::PermissionsExt, sync::Arc};

@@ -1,4 +1,4 @@
-//! What an operator may delete from a node that is down, and what not.
+//! Tests which files an operator may delete from a stopped node.
 
 use std::{fs, sync::Arc};
 

@@ -1,5 +1,5 @@
-//! Full disks on real file systems: what the cluster answers, that nothing is left half-written, and that all
-//! is well again once there is room.
+//! Tests full disks on real file systems: the cluster's errors, that no partial files remain, and recovery once
+//! space is free.
 
 use std::{fs, path::Path, sync::Arc};
 

@@ -1,4 +1,4 @@
-//! Two cities with a treaty.
+//! Tests of two cities with a treaty.
 
 use std::process::Command;
 

@@ -1,4 +1,4 @@
-//! Joining a real city: each thing that can be wrong, what is said of it, and that nothing changed.
+//! Tests failed joins to a real city: each cause, its error message, and that nothing changes.
 
 use std::{net::SocketAddr, sync::Arc, time::Duration};
 

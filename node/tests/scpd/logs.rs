@@ -1,4 +1,4 @@
-//! The program itself, with its logs: what a request was called stands in them.
+//! Tests that a request's id appears in the logs of the real binary.
 
 use scp_api::{client::ClientError, local::LocalInit};
 

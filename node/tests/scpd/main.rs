@@ -1,4 +1,4 @@
-//! Tests of whole nodes. They are one program, as each further one would compile and link a whole node again.
+//! Tests of complete nodes. They share one binary, because each further binary would compile and link a node again.
 
 mod addresses;
 mod alerts;

@@ -1,4 +1,4 @@
-//! What the network check of a join notices is in the answer that `scpctl join` prints.
+//! Tests that `scpctl join` prints the warnings of the join's network check.
 
 use std::process::{Command, Stdio};
 

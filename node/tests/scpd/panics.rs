@@ -1,4 +1,4 @@
-//! A mistake of ours in agreement: the process ends, and is started again by its service manager.
+//! Tests that a panic in Raft ends the process, so that its service manager restarts it.
 
 use std::{os::unix::process::ExitStatusExt, process::Command};
 

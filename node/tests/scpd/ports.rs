@@ -1,4 +1,4 @@
-//! The node's implementations of Raft's ports, put through the contract suites that the fakes pass.
+//! Tests the node's implementations of Raft's interfaces with the contract suites that the fakes pass.
 
 use std::collections::BTreeMap;
 

@@ -1,4 +1,4 @@
-//! A server is restarted through systemd.
+//! Tests rebooting a server through systemd.
 
 use std::{fs, os::unix::fs::PermissionsExt, sync::Arc, time::Duration};
 

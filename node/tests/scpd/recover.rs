@@ -1,4 +1,4 @@
-//! A majority is lost for good.
+//! Tests recovery after a permanent loss of quorum.
 
 use scp_api::local::{LocalRecovered, LocalRecovery};
 use scp_model::RequestId;

@@ -1,4 +1,4 @@
-//! What a node signs is checked by anybody who has the certificate of the city's authority.
+//! Tests that anyone with the city's CA certificate can verify a node's signatures.
 
 use scp_api::{signed, v1};
 use scp_mesh::{

@@ -1,5 +1,5 @@
-//! What a release stored opens whole in today's program: `stored/` has a data directory of each release that counts, and
-//! what its own programs said of it.
+//! Tests that the current binary reads all data of earlier releases. `stored/` has a data directory of each supported release,
+//! and that release's own output for it.
 
 use std::{
     fs,

@@ -1,4 +1,4 @@
-//! Two releases in one city of real daemons. What the newer one has more is played by a table: see [`Release`].
+//! Tests two releases in one city of real daemons. A table simulates the newer release's additions: see [`Release`].
 
 use std::process::{Command as Process, Stdio};
 

@@ -1,4 +1,4 @@
-//! Watching real daemons over the native lane: real QUIC, real TLS, real files.
+//! Tests watches on real daemons over the binary API: real QUIC, TLS and files.
 
 use futures::future::try_join_all;
 use scp_api::{

@@ -1,4 +1,4 @@
-//! Backups of the city's state, given to root and taken from it.
+//! Backup and restore of the city's state, for root on the local socket.
 
 use std::sync::Arc;
 

@@ -1,4 +1,4 @@
-//! Folders with backups, wherever they are: the servers that see one are asked.
+//! Accesses backup folders on any server, by querying the servers that can see them.
 
 use std::{io, time::Duration};
 

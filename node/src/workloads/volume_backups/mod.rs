@@ -1,14 +1,14 @@
-//! Carries out schedules of volume backups.
+//! Runs scheduled volume backups.
 //!
 //! ```text
-//!   due, and the folder is here ─▶ claim: ChangeResource with `run` ─▶ each volume: read, save, read it back   
-//!                                                                      └▶ noted in the schedule ─▶ old ones go ─▶ over
+//!   due, and the folder is here ─▶ claim: ChangeResource with `run` ─▶ each volume: read, save, read it back
+//!                                                                      └▶ record in the schedule ─▶ prune ─▶ done
 //! ```
-//! Each server that sees the folder runs this; whose claim is committed first does the work. A claim ends with the run, or when
+//! Each server that sees the folder runs this; the first whose claim is committed does the work. A claim ends with the run, or when
 //! its server is down or has restarted. Schedules that share a repository run one after another, because restic finishes and
 //! removes backups only under an exclusive lock.
 //!
-//! The volumes of one VM are taken at one instant. Where that fails, they are saved one after another, and not as a set.
+//! The volumes of one VM are captured at one instant. If that fails, they are saved one after another, and not as a set.
 
 pub mod folders;
 mod keys;

@@ -1,10 +1,10 @@
-//! A folder with backups: a repository of restic, which finds what is new, compresses and encrypts it.
+//! A backup folder: a restic repository. restic deduplicates, compresses and encrypts the data.
 //!
-//! People can open it without the city: `restic --repo FOLDER/scp-backups snapshots`, with the passphrase that they chose.
+//! Users can open the repository without the city: `restic --repo FOLDER/scp-backups snapshots`, with their passphrase.
 //!
 //! # Guarantees
-//! A backup counts when all of the volume was written and restic has said so. restic takes the end of its input for the end of
-//! the disk, also when its sender was killed: so each backup begins as *unfinished*, and is taken for one when that mark is gone.
+//! A backup is valid only when the whole volume was written and restic has confirmed it. restic treats end of input as the end of
+//! the disk, even if the sender was killed. So each backup starts with the tag *unfinished*, and counts once that tag is removed.
 
 use std::{
     fs, io,

@@ -1,4 +1,4 @@
-//! Servers of a site, their daemons in this process, and how to ask them.
+//! A test site: its servers, their in-process daemons, and helpers to query them.
 
 pub mod process;
 pub mod subnet;

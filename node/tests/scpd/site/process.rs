@@ -1,4 +1,4 @@
-//! `scpd` as a process of its own.
+//! Runs `scpd` as a separate process.
 
 use std::{
     path::{Path, PathBuf},

@@ -1,4 +1,4 @@
-//! Addresses that no other test has at the same time.
+//! Reserves addresses that no concurrent test uses.
 
 use std::net::{IpAddr, Ipv4Addr, TcpListener};
 

@@ -1,4 +1,4 @@
-//! HTTPS clients that trust one authority, and look at names and dates as browsers do.
+//! HTTPS clients that trust one CA, and check names and dates as browsers do.
 
 use std::{net::SocketAddr, sync::Arc};
 

@@ -1,4 +1,4 @@
-//! What real restic does with backups.
+//! Tests of backups with the real restic.
 
 use bytes::Bytes;
 use futures::stream;

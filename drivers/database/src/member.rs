@@ -8,7 +8,7 @@
 //! interrupted steps start again.
 //!
 //! # Guarantees
-//! - Clients are admitted only when the member accepts writes and knows which replicas must acknowledge them.
+//! - Clients are admitted only when the member accepts writes and knows which replicas must acknowledge each write.
 //! - [`Followers`] decides when to report that a replica's acknowledgement is no longer required.
 //! - A member whose data is lost does not create an empty database in its place.
 //! - A member with outdated data (see [`sequence`]) accepts no writes and reports no position until it is cloned again.

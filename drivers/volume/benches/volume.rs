@@ -6,7 +6,7 @@
 //!   quorum   fio ─▶ quorum ─▶ two replicas       the same kind of replicas, both over unix sockets: no encryption cost
 //!   file     fio ─▶ one file                     direct I/O
 //! ```
-//! Each target is filled once, then the runs alternate; results are medians. *Synced* means a flush after each write. The files are
+//! Targets are filled once, then runs alternate; results are medians. *Synced* means a flush after each write. The files are
 //! in `/var/tmp`.
 
 use std::{

@@ -2,7 +2,7 @@
 //! any node.
 //!
 //! ```text
-//!   propose ─▶ leader here? ─yes─▶ raft.write ─────────────┐
+//!   propose ─▶ leader here? ─yes─▶ raft.write ──────────────┐
 //!                 │no                                       ├─▶ answer ─▶ wait until applied here too
 //!                 └─▶ leader, over the forward channel ─────┘
 //!                      (leader changed, unreachable or unknown: wait for a leader and retry)

@@ -3,7 +3,7 @@
 //! ```text
 //! api ─▶ ask ─▶ an open link, or dial ──stream, HTTP/1.1──▶ the other city's node ─▶ its API, for what the treaty allows
 //! ```
-//! Either side may dial, and both send requests over the same link. The leader maintains a link to each city, so that a city whose
+//! Either side may dial, and both send requests over the same link. The leader keeps a link to each city, so that a city whose
 //! servers cannot be dialed is reachable too; the other nodes send their requests through a node that has a link.
 //!
 //! # Guarantees

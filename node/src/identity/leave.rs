@@ -6,7 +6,7 @@
 //! ```
 //! A removed node is disconnected immediately, so it first hands over leadership and, if it is the only voter,
 //! waits for another voter. The disconnection may lose the reply to the removal; the node then
-//! takes the leader's no longer knowing it as confirmation.
+//! counts as removed once the leader no longer knows it.
 
 use std::time::Duration;
 

@@ -1,11 +1,11 @@
 //! The format versions (levels) that this binary can read, and its behaviour when the city's level is higher or lower.
 //!
 //! ```text
-//!   command ─▶ above the city's level? ─yes─▶ refused, naming the outdated nodes          (Proposer)
+//!   command ─▶ above the city's level? ─yes─▶ refused, naming the outdated nodes                           (Proposer)
 //!                      │no
 //!                      ▼
 //!        entry of the city's level ─▶ committed ─▶ above this binary's level? ─yes─▶ scpd exits, naming what to install
-//!                                                        │no                                        (Machine)
+//!                                                        │no                                               (Machine)
 //!                                                        ▼
 //!                                                     applied
 //! ```

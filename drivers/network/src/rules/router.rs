@@ -3,7 +3,7 @@
 //! `bridge scp` prevents spoofing: a guest sends only from its own IP and MAC addresses, and receives only frames meant for it.
 //! `inet scp` filters a port's inbound traffic and a guest's requests to the gateway, and translates floating IPs.
 //!
-//! Inbound rules are checked for every inbound packet, not only a connection's first, so removing a rule cuts the connections that
+//! Inbound rules are checked for every packet, not only a connection's first, so removing a rule cuts the connections that
 //! it allowed. Replies pass while their connection is tracked, so replacing rules cuts no other connection.
 //!
 //! ```text

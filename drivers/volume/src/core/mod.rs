@@ -23,7 +23,6 @@
 //!   proof fails counts as lost, and is resynced in full once it is stale.
 //!
 //! # Revisions
-//! # Revisions
 //! A report to the city is valid only for the revision of the current order. The city rejects outdated reports, and the head
 //! ignores outdated orders. So the two never disagree about which replicas are in sync in a way that could lose a write.
 

@@ -1,6 +1,6 @@
 //! Lists this server's disks and their contents.
 //!
-//! A disk that holds data is never overwritten: the operator is asked to empty it. `lsblk` shows what the kernel uses, and `wipefs`
+//! A disk with data is never overwritten: the operator is asked to empty it. `lsblk` shows what the kernel uses, and `wipefs`
 //! shows what is written on an unused disk.
 
 use std::path::Path;

@@ -1,4 +1,4 @@
-//! Replaces heads after an upgrade: they outlive `scpd`, so they still run the old binary. Each head is closed gracefully, and the
+//! Replaces heads after an upgrade: they outlive `scpd`, so they run the old binary. Each head is closed gracefully, and the
 //! city grants a new one. The replicas stay in sync, and the guest waits meanwhile.
 
 use std::io;

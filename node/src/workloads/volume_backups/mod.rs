@@ -4,7 +4,7 @@
 //!   due, and the folder is here ─▶ claim: ChangeResource with `run` ─▶ each volume: read, save, read it back
 //!                                                                      └▶ record in the schedule ─▶ prune ─▶ done
 //! ```
-//! Each server that sees the folder runs this; the first whose claim is committed does the work. A claim ends with the run, or when
+//! Each server that sees the folder runs this; the first to commit its claim does the work. A claim ends with the run, or when
 //! its server is down or has restarted. Schedules that share a repository run one after another, because restic finishes and
 //! removes backups only under an exclusive lock.
 //!

@@ -1,6 +1,6 @@
 //! MariaDB authentication: the client logs in at the proxy, and the proxy logs in at the engine on its behalf.
 //!
-//! With `mysql_native_password`, the client's proof and the verifier together yield the password's digest, which suffices to log in.
+//! With `mysql_native_password`, the client's proof and the verifier yield the password's digest, which suffices to log in.
 
 use std::io;
 

@@ -1,6 +1,6 @@
-//! The `scpd` that is played when nobody names another: the one beside this program.
+//! Locates the default `scpd` binary under test: the one in this program's directory.
 //!
-//! Where cargo started us, it is built first: it is there on a fresh checkout, and it is never an old one.
+//! When cargo started this program, `scpd` is built first, so it exists on a fresh checkout and is never outdated.
 
 use std::{
     ffi::{OsStr, OsString},

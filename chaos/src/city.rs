@@ -1,4 +1,4 @@
-//! The city under test: `scpd` on each server, driven as its root would, over the local socket.
+//! The city under test: `scpd` on each server, controlled as root over the local socket.
 
 use std::{
     collections::BTreeMap,

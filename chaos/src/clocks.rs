@@ -1,7 +1,7 @@
-//! The servers' clocks: `scpd` with libfaketime, which adds to the wall clock what a file says.
+//! Clock faults: `scpd` runs with libfaketime, which adds an offset from a file to the wall clock.
 //!
-//! Only the wall clock is moved. The monotonic one, which timers and elections use, is the kernel's: no
-//! administrator and no NTP server moves that.
+//! Only the wall clock is shifted. The monotonic clock, which timers and elections use, belongs to the kernel: no administrator
+//! or NTP server changes it.
 
 use std::{
     fs,

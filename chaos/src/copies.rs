@@ -1,4 +1,4 @@
-//! Copies of a server's disk: put back where they came from, as from a backup, or run on another server.
+//! Disk copy faults: a server's disk is restored as from a backup, or cloned and started on another server.
 
 use std::{
     fs,

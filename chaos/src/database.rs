@@ -1,4 +1,4 @@
-//! A real database of the city under test, and the verdict on its rows.
+//! A real database in the city under test, and the check of its rows.
 
 mod aside;
 mod session;

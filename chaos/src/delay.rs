@@ -1,11 +1,10 @@
-//! Packets that are late: the kernel hands those of a server's links to a queue, and a thread of ours lets
-//! each go when its time has come. They keep their addresses and ports, so that a connection sees a long
-//! path and no other one.
+//! Network delay: the kernel queues the packets of a server's links, and a thread of this program releases each packet when it
+//! is due. Packets keep their addresses and ports, so a connection sees the same path with a higher latency.
 //!
 //! ```text
-//!   scpd ─▶ OUTPUT ─▶ NFQUEUE ─▶ held, ordered by when each is due ─▶ verdict: accept ─▶ cable
+//!   scpd ─▶ OUTPUT ─▶ NFQUEUE ─▶ held, ordered by due time ─▶ verdict: accept ─▶ network
 //! ```
-//! The rules bypass a queue that nobody reads: if this program ends, packets pass as before.
+//! The rules bypass a queue that has no reader: if this program exits, packets pass as before.
 
 use std::{
     collections::BTreeMap,

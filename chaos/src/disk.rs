@@ -1,10 +1,9 @@
-//! A slow disk: the kernel lets a process write only so often, as a member of a control group.
+//! The slow disk fault: a control group (cgroup) limits a process's writes per second.
 //!
-//! Version 1 of control groups has the controller `blkio`, version 2 has `io`; a controller is there in one of
-//! them only, and a fresh Debian has version 2 alone.
+//! cgroup v1 has the controller `blkio`, and v2 has `io`. A controller is available in only one version at a time, and a fresh
+//! Debian has only v2.
 //!
-//! `scpd` alone is slowed, and only what waits for the disk: writes that it syncs. Reads come from the page
-//! cache.
+//! The limit affects only `scpd`, and only its synced writes. Reads come from the page cache.
 
 use std::{fs, os::unix::fs::MetadataExt, path::Path};
 

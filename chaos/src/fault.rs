@@ -1,8 +1,8 @@
-//! Faults: how each is done to a server, and how it is taken back.
+//! Fault injection: how each fault is applied to a server and reverted.
 //!
-//! Packets are dropped by nftables inside the server's network namespace, in one table a fault, so that
-//! taking one back leaves another alone; they are held by [`crate::delay`]. Only links between servers are met: clients reach every node, and
-//! learn from it what it can do without the others. The exception is `unplug`, which takes everything.
+//! nftables drops packets inside the server's network namespace, with one table per fault, so that reverting one fault does not
+//! affect another; [`crate::delay`] delays packets. Only links between servers are affected: clients reach every node, and see
+//! what it can do without the others. The exception is `unplug`, which cuts all traffic.
 
 pub(crate) mod databases;
 

@@ -1,4 +1,4 @@
-//! What clients asked and what they were told: all that is judged.
+//! The history of client requests and responses: the input of the checker.
 
 use std::time::Instant;
 

@@ -1,10 +1,10 @@
-//! The verdict: pure, from the history and from what each node holds at the end.
+//! The consistency checker: a pure function of the history and of each node's final state.
 //!
 //! # Guarantees
-//! - Every register is linearizable (Wing and Gong's search, the checker of `sim/`), with what the nodes
-//!   hold at the end as further reads. Too many overlapping requests to say is a violation too.
-//! - An acknowledged creation is on every node exactly once; one without an answer at most once.
-//! - All nodes hold the same.
+//! - Every register is linearizable (Wing and Gong's search, the checker of `sim/`); the nodes' final values count as further
+//!   reads. A history with too many overlapping requests to decide is also a violation.
+//! - An acknowledged creation is on every node exactly once; an unanswered creation at most once.
+//! - All nodes have the same state.
 
 use std::collections::{BTreeMap, BTreeSet};
 

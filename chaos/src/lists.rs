@@ -1,4 +1,4 @@
-//! What a node tells of everything, as one text a list: equal on all nodes at the same index.
+//! Fetches a node's resource lists, one text per list; they must be equal on all nodes at the same index.
 
 use std::collections::BTreeMap;
 

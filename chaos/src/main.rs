@@ -1,4 +1,4 @@
-//! `scp-chaos`: plays scenarios. See the crate's documentation for what they look like.
+//! `scp-chaos`: runs chaos scenarios. The crate's documentation describes their format.
 
 use std::{
     io::IsTerminal as _,

@@ -1,4 +1,4 @@
-//! What an operator does when the city cannot help itself: all servers have new addresses, or most of them are lost.
+//! Manual recovery by an operator: after all servers got new addresses, or after a majority is lost.
 
 use std::{fs, path::Path, time::Duration};
 

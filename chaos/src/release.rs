@@ -1,11 +1,11 @@
-//! Two releases in one city: which `scpd` each server runs, and what becomes of the VMs when it is replaced.
+//! Upgrades and downgrades: which `scpd` release each server runs, and what happens to VMs when it is replaced.
 //!
-//! A scenario that begins `released` runs the released program on every server; `upgrade` puts today's in its place, and
-//! `downgrade` puts the released one back for a while.
+//! A scenario with `released` starts the released binary on every server; `upgrade` installs the current binary, and
+//! `downgrade` temporarily restores the released one.
 //!
-//! # VMs that are to stay
-//! Who replaces `scpd` does not touch the VMs: their processes go on. The node that leads decides whether they are
-//! moved, so a violation names its release.
+//! # VMs that must keep running
+//! Replacing `scpd` does not affect the VMs' processes. The leader decides whether VMs are moved, so a violation names the
+//! leader's release.
 
 use std::{
     collections::BTreeSet,

@@ -1,4 +1,4 @@
-//! What a run found out: the verdict, and how long the city took for what.
+//! The report of a run: the verdict, and the measured recovery times.
 
 use std::{fmt, path::PathBuf};
 

@@ -1,4 +1,4 @@
-//! Plays a scenario: build, load, steps, calm, verdict.
+//! Runs a scenario: build the city, start the load, run the steps, settle, check.
 
 mod alone;
 mod data;

@@ -1,4 +1,4 @@
-//! A scenario: what is played, as its TOML file says it. The format is documented at the crate's root.
+//! A scenario, as parsed from its TOML file. The format is documented at the crate's root.
 
 mod words;
 

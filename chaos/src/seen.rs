@@ -1,4 +1,4 @@
-//! What was seen of a run, as the record that the report in columns and the page are made of.
+//! Converts a run's observations into the record from which the text report and the HTML page are made.
 
 use std::collections::BTreeMap;
 

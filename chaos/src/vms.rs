@@ -1,12 +1,11 @@
-//! Real VMs of the city under test, and what the process table says of them.
+//! Real VMs in the city under test, observed through the process table.
 //!
-//! Two processes of one VM at once are counted only while both can run: a server that is frozen has a
-//! process that does nothing. When it thaws, its copy runs until its node has looked into the state and
-//! removed it: that is measured as `ran_twice`, and judged only when it does not end. What keeps data whole
-//! meanwhile is fencing where data is held: see [`crate::volume`].
+//! Two processes of one VM count as concurrent only while both can run: the process on a frozen server does nothing. When the
+//! server thaws, its old process runs until the node has read the state and removed it. That time is measured as `ran_twice`,
+//! and is a violation only if it does not end. Meanwhile fencing in the storage layer protects the data: see [`crate::volume`].
 //!
-//! Fencing tells copies apart by their epochs. Two that run with the same one on two servers are therefore wrong at
-//! any time, as in `sim/`.
+//! Fencing distinguishes a VM's processes by epoch. Two processes with the same epoch on two servers are therefore always a
+//! violation, as in `sim/`.
 
 use std::{
     collections::{BTreeMap, BTreeSet},

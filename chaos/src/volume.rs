@@ -1,4 +1,4 @@
-//! The disk of the first VM, to which its guest writes records, and the verdict on them.
+//! The first VM's volume, to which the guest writes records, and the check of those records.
 
 use anyhow::{Context, Result, ensure};
 use scp_client::v1::{Resource, Volume};

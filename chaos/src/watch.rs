@@ -1,7 +1,7 @@
-//! Looks at how the nodes stand while things happen: who leads, in which term, how far each has applied.
+//! Polls the nodes' Raft status during a run: leader, term and applied index.
 //!
-//! A node that does not answer is not written down. What lies between two looks is not seen: a leader of a tenth
-//! of a second may be missed. One thing is judged by it: no node goes back behind a term in which it led.
+//! A node that does not answer is not recorded. Changes between two polls are not seen: a leader that lasts 0.1 s may be
+//! missed. The samples serve one check: no node returns to a term lower than one in which it led.
 
 use std::{
     collections::BTreeMap,

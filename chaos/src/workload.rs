@@ -1,16 +1,16 @@
-//! The clients: they write and read registers and create departments over HTTPS, at every node in turn,
-//! and remember what they were told.
+//! The client workload: clients write and read registers and create departments over HTTPS, at every node in turn, and record
+//! the responses.
 //!
 //! ```text
-//! lane: a new project, its quota's `vms` is the register ─▶ writers, readers ─▶ after a while the next
-//! creator: a department with an id and a name made here ─▶ the next
+//! lane: a new project, whose quota's `vms` is the register ─▶ writers, readers ─▶ later, the next project
+//! creator: a department with a client-generated id and name ─▶ the next department
 //! ```
 //!
-//! - A register lives for [`REGISTER_LIFE`], so that its history stays small enough to judge.
-//! - A request that got no answer is sent again, to the next node, with the same idempotency key, until it
-//!   is answered or [`REQUEST_WITHIN`] is over. Every second creation is repeated with the same id and a
-//!   new key instead: that alone must make it one.
-//! - All of it runs on one thread inside the servers' network.
+//! - A register lives for [`REGISTER_LIFE`], so that its history stays small enough to check.
+//! - An unanswered request is retried at the next node, with the same idempotency key, until it is answered or
+//!   [`REQUEST_WITHIN`] has passed. Every second creation is retried with the same id and a new key instead: the id alone must
+//!   prevent a duplicate.
+//! - All clients run on one thread inside the servers' network.
 
 mod rows;
 

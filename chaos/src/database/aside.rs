@@ -1,4 +1,4 @@
-//! What only a former primary had: it is restored from what was set aside.
+//! Restores diverged transactions, which only a former primary had, to look for a row in them.
 
 use anyhow::{Context, Result};
 use scp_client::v1::{self, Resource};

@@ -1,4 +1,4 @@
-//! A client's connection to the database under test, through a node, in the protocol of its engine.
+//! A client connection to the database under test, through a node, in the engine's protocol.
 
 use std::{
     net::Ipv4Addr,

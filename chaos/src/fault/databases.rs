@@ -1,4 +1,4 @@
-//! Faults that meet the members of databases.
+//! Faults that target database members.
 
 use std::{
     fs,

@@ -1,4 +1,4 @@
-//! A row that only a primary has that was cut off: its client is not told that it is safe, and it is not thrown away.
+//! Checks a row that only a partitioned primary has: the row is neither acknowledged nor discarded.
 
 use std::time::Duration;
 

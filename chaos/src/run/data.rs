@@ -1,4 +1,4 @@
-//! What a run waits for and judges where there is a database, or a guest that writes records.
+//! Waits and checks for runs with a database, or with a guest that writes records.
 
 use std::time::Duration;
 

@@ -1,4 +1,4 @@
-//! Whom a fault befalls: decided when it begins.
+//! Resolves a fault's target to servers when the fault starts.
 
 use anyhow::{Context, Result};
 use rand::seq::IndexedRandom;

@@ -1,4 +1,4 @@
-//! The words of a scenario: what is done, to whom, and in which direction.
+//! The keywords of a scenario: faults, targets and directions.
 
 use serde::Deserialize;
 

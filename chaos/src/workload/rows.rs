@@ -1,4 +1,4 @@
-//! Clients of a database: one writes numbered rows, one transaction each; others ask for the greatest number.
+//! Database clients: one writes numbered rows, one per transaction; the others query the highest number.
 
 use std::{sync::Arc, time::Duration};
 

@@ -1,19 +1,19 @@
-//! The city's certificate authority.
+//! The city's certificate authority (CA).
 //!
-//! Made by `init`. Its certificate is public and part of the state; its private key is part of the state
-//! too, sealed under the *city key*, which only voters hold: so any voter can issue, and no snapshot,
-//! backup or log gives the key away.
+//! `init` creates the CA. Its certificate is public and part of the state. Its private key is also in the state, sealed
+//! (encrypted) with the *city key*, which only voters hold. Any voter can therefore issue certificates, and no snapshot, backup
+//! or log reveals the key.
 //!
 //! ```text
 //! sealed key:  | version 1 (1 byte) | nonce (12 bytes) | AES-256-GCM of the PKCS#8, tag (16 bytes) |
-//! additional data: the city's id, so that one city's sealed key never opens as another's
+//! additional data: the city's id, so that one city's sealed key never decrypts as another's
 //! ```
 //!
-//! Its key is on the curve P-256, so that browsers accept what it signs. Cities that release 0.1 founded have one with
-//! ed25519, which browsers do not accept: there a second authority signs for HTTPS, see [`crate::https`].
+//! The CA's key is on the curve P-256, so that browsers accept its signatures. Cities founded by release 0.1 have an ed25519
+//! key, which browsers do not accept: there a second CA signs for HTTPS, see [`crate::https`].
 //!
-//! All signatures of a kind, and all serial numbers, have the same length, so certificates of equal names have equal
-//! lengths: a simulation's packets then do too.
+//! All signatures of one type, and all serial numbers, have a fixed length. Certificates with equal names therefore have equal
+//! lengths, and so do a simulation's packets.
 
 use std::net::{IpAddr, Ipv4Addr, Ipv6Addr};
 

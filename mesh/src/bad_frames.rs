@@ -1,6 +1,6 @@
-//! What a member sends and should not: frames cut, damaged, too long, of another time, on the wrong lane.
-//! None reaches a service (the scene's would panic), each is refused with a sentence, and the connection
-//! survives it. How answers are read is in [`crate::wire`], strangers are in [`crate::join`].
+//! Tests with invalid frames from a member: truncated, corrupt, too long, of another version, or on the wrong lane. No such
+//! frame reaches a service (the test's service would panic); each is refused with a message, and the connection survives.
+//! Response decoding is covered in [`crate::wire`], unauthenticated peers in [`crate::join`].
 
 use scp_codec::HEADER_BYTES;
 

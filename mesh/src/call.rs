@@ -1,4 +1,4 @@
-//! The caller's side: from a peer's id to an answer.
+//! Outgoing requests: from a peer's id to its response.
 
 use std::{
     net::SocketAddr,

@@ -1,8 +1,7 @@
-//! What a certificate proves: a key, an issuer, a time span. Names in it are for HTTPS clients only.
+//! Certificate verification: the key, the issuer and the validity period. The names in it matter only to HTTPS clients.
 //!
-//! The city's certificates are two deep: the authority signs node certificates directly. All nodes' keys are ed25519; the
-//! authority's is on P-256, or ed25519 in a city that release 0.1 founded. So a chain is one signature, checked here, and
-//! there is no path building to get wrong.
+//! The CA signs node certificates directly. All node keys are ed25519; the CA's key is on P-256, or ed25519 in a city founded
+//! by release 0.1. A chain is therefore one signature, which is checked here, and needs no error-prone path building.
 
 use std::net::IpAddr;
 

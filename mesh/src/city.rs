@@ -1,8 +1,8 @@
-//! Links between nodes of two cities that have a treaty.
+//! Federation links: connections between nodes of two cities that have a treaty.
 //!
-//! Both sides show their own city's certificate for a node. Whether the other city is a partner is judged by whoever holds
-//! the treaties, against the authority that a treaty names ([`CityLink::is_of`]); until then nothing is read. A link carries
-//! byte streams, which either side may open, and reaches no lane.
+//! Each side presents a node certificate of its own city. The code that holds the treaties checks whether the other city is a
+//! partner, against the CA that a treaty names ([`CityLink::is_of`]); until then nothing is read. A link carries byte streams,
+//! which either side may open, and has no access to any lane.
 
 use std::{net::SocketAddr, sync::Arc, time::Duration};
 

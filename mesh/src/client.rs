@@ -1,8 +1,8 @@
-//! A user's program, connected to a city: the dialer's side of the client's protocol.
+//! An API client's connection to a city: the dialing side of the client protocol.
 //!
-//! The city proves itself by a certificate of its authority, as it does to its members. The program shows
-//! a key made for this connection, which proves nothing: who it speaks for is proven by what it says
-//! first, to whoever serves it ([`crate::Service::client`]). It reaches one stream and no lane.
+//! The city authenticates with a certificate from its CA, as it does to members. The client presents a key generated for this
+//! connection, which proves nothing: it authenticates with its first message to the service ([`crate::Service::client`]). The
+//! client has access to one stream and no lane.
 
 use std::{
     net::{IpAddr, Ipv4Addr, Ipv6Addr, SocketAddr},

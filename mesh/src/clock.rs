@@ -1,4 +1,4 @@
-//! The clock that judges certificates, tokens and joining servers. Timers use tokio's clock instead.
+//! The wall clock used to check certificates, tokens and joining servers. Timers use tokio's clock instead.
 
 use std::time::{SystemTime, UNIX_EPOCH};
 

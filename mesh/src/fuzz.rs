@@ -1,4 +1,4 @@
-//! Doors for the fuzz targets: decoders that are otherwise this crate's own. Compiled for fuzzing only.
+//! Entry points for the fuzz targets: decoders that are otherwise private. Compiled for fuzzing only.
 
 use futures::FutureExt;
 

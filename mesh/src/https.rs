@@ -1,11 +1,11 @@
-//! What a node shows HTTPS clients: a key and a certificate on the curve P-256, since browsers do not accept ed25519.
+//! A node's HTTPS key and certificate, on the curve P-256 because browsers do not accept ed25519.
 //!
 //! ```text
-//! node: a new key ── public half ──▶ any voter: https_authority(…) certifies it for the names that the state has
-//!       DIR/https.pem ◀── certificate, authority
+//! node: a new key ── public key ───▶ any voter: https_authority(…) certifies it for the names in the state
+//!       DIR/https.pem ◀── certificate, CA certificate
 //! ```
-//! The city's authority signs it. In a city that release 0.1 founded that is no use to browsers, so a second authority
-//! does, whose key follows from the city key: every voter has the same, and nothing is stored for it.
+//! The city's CA signs the certificate. In a city founded by release 0.1, browsers reject that CA, so a second CA signs. Its
+//! key is derived from the city key: every voter computes the same key, and nothing is stored.
 
 use p256::pkcs8::EncodePrivateKey;
 use rcgen::{DistinguishedName, DnType, KeyPair, PKCS_ECDSA_P256_SHA256, PublicKeyData, SignatureAlgorithm};

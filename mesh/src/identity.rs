@@ -1,18 +1,18 @@
-//! A node's identity: its key, and what the city's authority says of it.
+//! A node's identity on disk: its key, and the certificates from the city's CA.
 //!
 //! ```text
-//! DIR/node.key          PKCS#8 of the ed25519 key; made once, never leaves the server
-//! DIR/node.pem          the node's certificate; renewed at half of its life
-//! DIR/authority.pem     the certificate of the city's authority
-//! DIR/city.key          on voters: opens the sealed key of the authority
-//! DIR/https.pem         key and certificate for HTTPS, with the authority that browsers have to trust
-//! DIR/browsers.pem      that authority alone, for people to copy
+//! DIR/node.key          PKCS#8 of the ed25519 key; generated once, never leaves the server
+//! DIR/node.pem          the node's certificate; renewed at half of its lifetime
+//! DIR/authority.pem     the certificate of the city's CA
+//! DIR/city.key          on voters: decrypts the CA's sealed key
+//! DIR/https.pem         key and certificate for HTTPS, with the CA that browsers must trust
+//! DIR/browsers.pem      only that CA, for users to copy
 //! ```
 //!
 //! # Guarantees
 //! - Each file is replaced atomically (temporary file, fsync, rename, fsync of the directory), mode 0600:
-//!   after a crash there is the old one or the new one, whole.
-//! - A node without certificate is of no city yet; the key stays the same whatever city it joins.
+//!   after a crash either the old or the new file exists, intact.
+//! - A node without a certificate belongs to no city yet; its key stays the same whichever city it joins.
 
 use std::{
     fs, io,

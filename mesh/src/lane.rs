@@ -1,7 +1,7 @@
-//! Lanes: what kinds of talk share one connection, and how much of each.
+//! Lanes: the channels that are multiplexed on one connection, and their limits.
 //!
-//! Each lane has its own limits, so that none can starve another: an image transfer never holds up a
-//! heartbeat, a flood of forwarded writes never holds up a vote.
+//! Each lane has its own limits, so that no lane can starve another: an image transfer never delays a heartbeat, and a flood of
+//! forwarded writes never delays a vote.
 
 use serde::{Deserialize, Serialize};
 

@@ -1,31 +1,31 @@
-//! Who is there and how to reach them: identity, authority, join, QUIC transport, gossip, observers.
+//! Membership and networking between nodes: identity, CA, join, QUIC transport, gossip, failure detection.
 //!
 //! ```text
-//!   identity ── key, certificate, authority's certificate on disk     authority ── issues, seals its key
+//!   identity ── key, certificate, CA certificate on disk              authority ── the CA: issues, seals its key
 //!        │                                                                │
-//!        ▼                 one QUIC endpoint a node, TLS 1.3 both ways    │ join, renew
+//!        ▼                 one QUIC endpoint per node, mutual TLS 1.3     │ join, renew
 //!   Mesh (transport) ◀────────────────────────────────────────────────────┘
-//!     lanes: raft · forward · bulk · renew   request and answer, or a duplex byte stream
+//!     lanes: raft · forward · bulk · renew   request and response, or a duplex byte stream
 //!            gossip · probe                  one-way messages, best effort
-//!            join                            what a stranger may say, and nothing else
-//!     client: one stream of a user's program, which proves inside it who asks
-//!     city: streams of a node of another city, with which there is a treaty
+//!            join                            the only lane for unauthenticated peers
+//!     client: one stream of an API client, which authenticates inside it
+//!     city: streams of a node of another city, under a treaty
 //!        │
-//!        ├── gossip   chitchat in cells of at most 200: facts and a slow view of who lives
-//!        └── observe  heartbeats between each node and its few observers: silence, fast
+//!        ├── gossip   chitchat in cells of at most 200: facts and a slow view of liveness
+//!        └── observe  heartbeats between each node and its few observers: fast failure detection
 //! ```
 //!
 //! # Guarantees
 //! - A peer *is* its ed25519 key: [`NodeId`](scp_model::NodeId) is derived from it and checked in every
 //!   handshake. Names and addresses prove nothing.
-//! - A stranger reaches the join lane, or one stream that asks who they are, and nothing else. Another city's node reaches
-//!   the streams of its link, once a treaty with its city was found. A node that was removed
-//!   reaches nothing. A member whose certificate ran out reaches the renew lane only, and is renewed there.
-//! - Every queue, frame and number of requests in progress is bounded by a constant with its reason.
-//! - A dead peer delays nobody's calls to the living.
+//! - An unauthenticated peer reaches only the join lane, or one stream that requires authentication. Another city's node
+//!   reaches the streams of its link once a treaty with its city is found. A removed node reaches nothing. A member with an
+//!   expired certificate reaches only the renew lane, where the certificate is renewed.
+//! - Every queue, frame and number of requests in progress is bounded by a constant that documents its reason.
+//! - A dead peer does not delay calls to other peers.
 //!
 //! # Caveats
-//! - A request whose answer is lost may have been carried out: requests are idempotent, or carry an id.
+//! - A request whose response is lost may have been executed: requests are idempotent, or carry an id.
 //! - Gossip and heartbeats may be lost, and are repeated.
 
 pub mod authority;

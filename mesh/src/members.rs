@@ -1,15 +1,15 @@
-//! The city's members as this node knows them, and until when it knows.
+//! This node's view of the city's members, and the time up to which that view is current.
 //!
-//! A node's state may be old: it was off, or cut off. Whoever joined meanwhile is not in it, and may well
-//! lead the city by now; refusing that node would keep this one behind for ever. So the state's own time
-//! goes with the keys, and an unknown key is judged by when its certificate was issued:
+//! A node's state is stale after the node was off or partitioned. A node that joined meanwhile is missing from it and may be
+//! the leader by now; refusing it would keep this node from ever catching up. The member keys therefore come with the state's
+//! timestamp, and an unknown key is checked by its certificate's issue time:
 //!
 //! ```text
-//! issued after what we know  ──▶ joined later than our state ends: the authority vouches for it
-//! issued before              ──▶ our state would have it, had it not been removed: refused
+//! issued after the timestamp ──▶ joined later than our state reaches: the CA vouches for it
+//! issued before              ──▶ missing from our state only because it was removed: refused
 //! ```
-//! A removed node's last certificate is older than its removal, so it is refused wherever the removal is
-//! known. Its key is refused for good: nobody renews a certificate for it.
+//! A removed node's last certificate predates its removal, so every node that knows of the removal refuses it. Its key is
+//! refused permanently: no node renews a certificate for it.
 
 use std::{
     collections::BTreeMap,

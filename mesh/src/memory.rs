@@ -1,8 +1,8 @@
-//! The mesh in memory: for tests and simulation, never for users.
+//! An in-memory transport for tests and simulation, never for production.
 //!
-//! Links have a delay each way and can be cut; under tokio's paused time a whole city runs in no time and
-//! the same way every time. A cut link swallows: the caller waits for its timeout, as on a real network.
-//! A node that left is unreachable at once, as a closed port is.
+//! Links have a delay in each direction and can be cut; with tokio's paused time a whole city runs instantly and
+//! deterministically. A cut link drops messages silently: the caller waits for its timeout, as on a real network. Calls to a
+//! node that left fail immediately, as with a closed port.
 //!
 //! # Caveats
 //! - Bytes of an open duplex stream are neither delayed nor cut.

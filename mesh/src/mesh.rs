@@ -1,18 +1,18 @@
-//! The node's one QUIC endpoint: it listens, dials, and carries every lane.
+//! The node's single QUIC endpoint: it listens, dials, and carries every lane.
 //!
 //! ```text
 //!   request/open ─▶ call ─▶ peer.way() ─┬─ link ──▶ stream on it
-//!                                       └─ dial ──▶ TLS, judge, hello ──▶ adopt, serve
-//!   endpoint ─▶ serve::accept ─▶ TLS, judge ─┬─ member:   hello, adopt, serve the lanes of its standing
-//!                                            ├─ stranger: serve the join lane
-//!                                            └─ neither:  closed with a sentence
+//!                                       └─ dial ──▶ TLS, check, hello ──▶ adopt, serve
+//!   endpoint ─▶ serve::accept ─▶ TLS, check ─┬─ member:   hello, adopt, serve the lanes it may use
+//!                                            ├─ joiner:   serve the join lane
+//!                                            └─ neither:  closed with an error message
 //! ```
 //!
 //! # Failure paths
-//! - Peer dead: a link that owes an answer is closed ([`pulse`]), dials fail, callers are told within their own timeouts.
-//! - Peer restarted: it answers our packets of the old connection with a stateless reset, and we redial.
-//! - Removed from the city: links are closed as soon as the state says so.
-//! - Our certificate renewed: [`Mesh::reload`]; links keep running, new ones use the new certificate.
+//! - Peer dead: an unresponsive link is closed ([`pulse`]), dials fail, and callers get an error within their own timeouts.
+//! - Peer restarted: it answers packets of the old connection with a stateless reset, and this node redials.
+//! - Node removed from the city: its links are closed as soon as the state shows the removal.
+//! - Certificate renewed: [`Mesh::reload`]; existing links keep running, and new links use the new certificate.
 
 use std::{
     collections::{BTreeMap, BTreeSet},

@@ -1,20 +1,20 @@
-//! One peer: its address, its connections, and the way back to it.
+//! The state of one peer: its address, its connections, and reconnection.
 //!
 //! ```text
-//!            request, no link                    dialed, judged, hello
+//!            request, no link                    dialed, checked, hello
 //!   Idle ───────────────────────▶ Dialing ─────────────────────────────▶ Linked
-//!    ▲                              │  failed: next attempt not before a jittered, doubling pause
+//!    ▲                              │  failed: retry after an exponential backoff with jitter
 //!    └──────────────────────────────┘                                      │
 //!    ▲                       link closed, or the peer moved                │
 //!    └─────────────────────────────────────────────────────────────────────┘
 //! ```
 //!
 //! # Guarantees
-//! - The mutex is held for a look at the table only, never across an await: a peer that does not answer
-//!   holds up its own callers, each for its own timeout, and nobody else.
-//! - One dial at a time; every caller that waits gets the outcome of an attempt that ended after it asked.
-//! - Two nodes that dial each other at once keep both connections until the one dialed by the smaller id
-//!   has won on both ends; the loser is closed when nothing uses it any more.
+//! - The mutex is held only for a table lookup, never across an await: an unresponsive peer blocks only its own callers, each
+//!   for its own timeout.
+//! - Only one dial runs at a time; every waiting caller gets the outcome of an attempt that ended after its request.
+//! - Two nodes that dial each other simultaneously keep both connections until the one dialed by the smaller id has won on both
+//!   ends; the other is closed when it is no longer in use.
 
 use std::{
     net::SocketAddr,

@@ -1,14 +1,13 @@
-//! Whether a link still lives, without a word on a quiet one.
+//! Liveness checks for connections, without keep-alive traffic on idle ones.
 //!
 //! ```text
-//!   quiet:  nothing is sent; after [`REST`] without use both ends forget the connection
-//!   in use: a request or a stream is in progress ──1.5 s without a word──▶ a ping, so that an end is noticed
-//!   owing:  something was sent and no packet came back ──5 s──▶ closed; the next use dials
-//!   expired: a certificate was, so only renewal is served ──5 s──▶ closed; the next use shows the new one
+//!   idle:    nothing is sent; after [`REST`] without use both ends drop the connection
+//!   in use:  a request or a stream is in progress ──1.5 s without traffic──▶ a ping, to detect a dead peer
+//!   waiting: data was sent and no packet came back ──5 s──▶ closed; the next use dials
+//!   expired: a certificate had expired, so only renewal is served ──5 s──▶ closed; the next use presents the new one
 //! ```
-//! A node has a link to everyone it ever spoke to, so what is sent on those that nobody needs would grow
-//! with the city. A peer that restarted answers the first packet with a reset ([`crate::restart`]); one that
-//! is dead owes an answer.
+//! A node has a link to every peer that it ever contacted, so keep-alives on unused links would grow with the city. A restarted
+//! peer answers the first packet with a reset ([`crate::restart`]); a dead peer leaves it unanswered.
 
 use std::{sync::Arc, time::Duration};
 

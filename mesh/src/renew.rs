@@ -1,13 +1,12 @@
-//! Renewal of a node's certificate, from half of its life on.
+//! Renewal of a node's certificate, once half of its lifetime has passed.
 //!
 //! ```text
 //! node: is_due(certificate, now)? ── renew lane ──▶ any voter: issues for the key that the handshake proved,
-//!       new identity ◀─ certificate ───────────────            with the names that the state has for it
+//!       new identity ◀─ certificate ───────────────            with the node's names from the state
 //! ```
 //!
-//! An expired certificate never stops a workload: the node's key is pinned in the state, and that opens
-//! the renew lane. A voter renews its own certificate itself; after a long outage of the whole city it is
-//! the first that can.
+//! An expired certificate never stops a workload: the node's key is pinned in the state, which grants access to the renew lane.
+//! A voter renews its own certificate; after a long outage of the whole city, voters are the first nodes that can renew.
 
 use std::time::Duration;
 

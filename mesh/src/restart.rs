@@ -1,12 +1,12 @@
-//! What lets a restarted node end the connections of its earlier life.
+//! QUIC stateless resets: let a restarted node close the connections of its previous process.
 //!
-//! A peer goes on sending into a connection that the restarted node knows nothing of. QUIC's answer is a
-//! stateless reset; it carries a token that only the node could have made when the connection began. So
-//! the tokens are made with a key that follows from the node's own, and connection ids are plain random
-//! numbers: quinn's default ids carry a mark of the process, and a later process drops what it did not
-//! mark instead of resetting it. Without this, peers talk to nobody until their idle timeout.
+//! A peer keeps sending on a connection that the restarted node does not know. QUIC handles this with a stateless reset, which
+//! carries a token that only the node could have issued when the connection started. The tokens therefore use a key derived
+//! from the node's key, and connection ids are plain random numbers: quinn's default ids carry a per-process marker, and a
+//! later process drops packets without its marker instead of sending a reset. Without this module, peers would keep using the
+//! dead connection until their idle timeout.
 //!
-//! quinn sends at most one reset in 20 ms, so bytes of no connection cost nothing to speak of.
+//! quinn sends at most one reset per 20 ms, so packets that belong to no connection cost almost nothing.
 
 use std::{sync::Arc, time::Duration};
 

@@ -1,4 +1,4 @@
-//! The acceptor's side: who comes in, and what they may ask.
+//! Incoming connections: which peers are accepted, and which requests they may make.
 
 use std::{pin::Pin, sync::Arc, task, time::Duration};
 

@@ -1,5 +1,5 @@
-//! TLS over TCP between members, for processes that go on while `scpd` is away: there is no mesh then. Both sides prove their
-//! keys, and are judged as in the mesh. The list of members is not at hand: whoever uses this has to know whom it expects.
+//! Mutual TLS over TCP between members, for processes that outlive `scpd` and its mesh. Both sides are checked as in the mesh,
+//! but the member list is not available: the caller must know which peer it expects.
 
 use std::{io, sync::Arc};
 

@@ -1,6 +1,6 @@
-//! What every [`Transport`] must do; each implementation runs it in its tests.
+//! The conformance suite for [`Transport`]; each implementation runs it in its tests.
 //!
-//! A [`Network`] makes nodes whose service is [`Echo`] and which know each other.
+//! A [`Network`] creates nodes that serve [`Echo`] and know each other.
 
 use std::{
     sync::{

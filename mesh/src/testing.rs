@@ -1,4 +1,4 @@
-//! A node that answers nothing but joins, for tests that talk to it in bytes.
+//! A test node that serves only joins, for tests that send it raw bytes.
 
 use std::{net::SocketAddr, sync::Arc, time::Duration};
 

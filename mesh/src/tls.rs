@@ -1,11 +1,11 @@
-//! TLS proves one thing: that the peer has the private half of the key in its certificate. What that key
-//! may do is judged right after the handshake, by [`judge`], the same way on both ends and before
-//! anything else is read or sent.
+//! TLS configuration and peer authorization. The handshake proves only that the peer has the private key of its certificate.
+//! [`judge`] decides what that key may do, right after the handshake, the same way on both ends and before anything else is
+//! read or sent.
 //!
-//! Why not in the handshake: there a refusal is an alert number. Here it is a sentence, and one piece of
-//! code judges dialers and acceptors, members and strangers.
+//! The check is outside the handshake, where a refusal would be only an alert number. Here a refusal is a message, and the same
+//! code checks dialers and acceptors, members and unauthenticated peers.
 //!
-//! There is no resumption and no early data: both would skip that judgement.
+//! Session resumption and early data are disabled: both would skip that check.
 
 use std::sync::Arc;
 

@@ -1,12 +1,12 @@
-//! Join tokens: what an operator carries from one server to the next.
+//! Join tokens: the text that an operator copies to a new server so that it can join.
 //!
 //! ```text
-//! SCP-MFRGG-ZDFMZ-TWQ2L-…          base32 in groups of five; case, spaces and missing dashes are forgiven
-//! bytes: | format 1 | token id 16 | secret 16 | authority's fingerprint 32 | checksum 4 |
+//! SCP-MFRGG-ZDFMZ-TWQ2L-…          base32 in groups of five; case, spaces and missing dashes are ignored
+//! bytes: | format 1 | token id 16 | secret 16 | CA fingerprint 32 | checksum 4 |
 //! ```
 //!
-//! The checksum (of all that comes before it) tells a mistyped token from a wrong one before anything is
-//! sent. The fingerprint proves the city to the joining server before the secret leaves it.
+//! The checksum (of all preceding bytes) distinguishes a mistyped token from a wrong one before anything is sent. The
+//! fingerprint authenticates the city to the joining server before the server sends the secret.
 
 use std::{fmt, str::FromStr};
 

@@ -1,13 +1,13 @@
-//! The seam between the city's parts and the network: two traits and the errors between them.
+//! The interface between the city's components and the network: two traits and their errors.
 //!
-//! [`Transport`] is what a node says to others, [`Service`] what it answers. Production: [`crate::Mesh`]
+//! [`Transport`] sends to other nodes, and [`Service`] handles their requests. Production: [`crate::Mesh`]
 //! (QUIC, mutual TLS). Tests and simulation: [`crate::memory`]. Both pass [`crate::suite`].
 //!
 //! # Guarantees
 //! - A request is answered, refused or fails within its timeout; it is delivered at most once.
-//! - A message of a one-way lane is delivered at most once, or lost. Sending never waits.
-//! - What one peer does or fails to do delays nobody else's calls.
-//! - `from` is proven: it follows from the key of the peer's certificate.
+//! - A message on a one-way lane is delivered at most once, or lost. Sending never blocks.
+//! - One peer's behaviour never delays calls to other peers.
+//! - `from` is authenticated: it is derived from the key in the peer's certificate.
 
 use std::{pin::Pin, task, time::Duration};
 

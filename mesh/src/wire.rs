@@ -1,13 +1,13 @@
-//! Bytes on a connection.
+//! The wire format of a connection.
 //!
 //! ```text
-//! request:  | lane u8 | kind u8 | deadline u32 ms | frame |  fin        answer:  | status u8 | frame |  fin
-//! stream:   the same, kind 1; after an accepting answer both directions carry raw bytes
+//! request:  | lane u8 | kind u8 | deadline u32 ms | frame |  fin      response:  | status u8 | frame |  fin
+//! stream:   the same, kind 1; after an accepting response both directions carry raw bytes
 //! message:  | lane u8 | frame |  fin                        (a uni-stream of its own)
 //! datagram: | lane u8 | payload |                           (QUIC's integrity suffices)
 //! hello:    | frame |  fin                                  (the acceptor's first uni-stream)
 //! ```
-//! Frames are `scp-codec`'s, of version [`VERSION`].
+//! Frames use the format of `scp-codec`, with version [`VERSION`].
 
 use std::time::Duration;
 

@@ -1,17 +1,16 @@
-//! Which nodes gossip with each other: a pure function of the city's members, the same everywhere.
+//! Gossip cells: which nodes gossip with each other. A pure function of the city's members, equal on all nodes.
 //!
-//! chitchat's digest names every member in every message and overflows at some 700 to 1,100 of them. So
-//! the city is cut into cells by the leading bits of node ids, which are hashes and thus spread evenly:
+//! chitchat's digest lists every member in every message and overflows at about 700 to 1,100 members. The city is therefore
+//! split into cells by the leading bits of node ids, which are hashes and thus evenly distributed:
 //!
 //! ```text
 //! a cell is an id prefix; the empty prefix is the whole city
 //! a cell of more than 200 members is halved by the next bit of the id, as often as needed
 //! ```
 //!
-//! So a small city is one cell; a joining node changes no cell but the one it splits, and all nodes see
-//! the same cells as soon as they have the same state. With several cells, two members of each (the
-//! *ambassadors*, the first two that are up in an order drawn by hash) and all voters also take part in a
-//! city-wide cell, where ambassadors tell what they know of their own.
+//! A small city is one cell. A joining node changes only the cell that it splits, and nodes with the same state compute the
+//! same cells. With several cells, all voters and two members of each cell (the *ambassadors*: the first two that are up, in
+//! hash order) also join a city-wide cell, where ambassadors publish the state of their own cells.
 
 use std::{
     collections::{BTreeMap, BTreeSet},

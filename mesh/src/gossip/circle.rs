@@ -1,4 +1,4 @@
-//! One circle of gossip: a running chitchat, and how facts go in and come out.
+//! One gossip group (circle): a running chitchat instance, and how facts are published to it and read from it.
 
 use std::{
     collections::{BTreeMap, BTreeSet},

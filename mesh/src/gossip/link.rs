@@ -1,24 +1,23 @@
-//! chitchat's socket, made of the mesh's gossip lane.
+//! The socket that chitchat uses, implemented on the mesh's gossip lane.
 //!
 //! ```text
-//! message: | version 4 u8 | cell: bits u8, prefix u64 (255 and zeros: the city-wide cell) | form u8 | chitchat's own |
+//! message: | version 4 u8 | cell: bits u8, prefix u64 (255 and zeros: the city-wide cell) | form u8 | chitchat payload |
 //!          | version 4 u8 | 254 and zeros                                                 | news                     |
-//! form:    0 as it is; 1 packed with zstd
+//! form:    0 uncompressed; 1 compressed with zstd
 //! ```
-//! chitchat names every member in every message: kilobytes at 200. So there is a budget: a member
-//! begins an exchange only when what it sent so far, answers included, is paid for. The larger the circle,
-//! the rarer the exchanges, and the traffic stays the same; what must be known soon travels as news.
+//! chitchat lists every member in every message: kilobytes at 200 members. A bandwidth budget limits this: a member starts an
+//! exchange only when the budget covers all it has sent, including responses. A larger circle has rarer exchanges and the same
+//! traffic; urgent updates are broadcast as news.
 //!
-//! The ambassadors of a cell and the voters may send much more, city-wide (`CITY_WIDE_BUDGET`). Of some hundred
-//! members of a cell only two are ambassadors, so the mean of all members rises by 320 B/s at most, however large
-//! the city is.
+//! Ambassadors and voters may send much more in the city-wide cell (`CITY_WIDE_BUDGET`). A cell of about a hundred members has
+//! only two ambassadors, so the mean per member rises by at most 320 B/s, whatever the city's size.
 //!
-//! With whom is not chitchat's choice, which would be anyone, and thus in time a connection to everyone: a
-//! member exchanges with its neighbours (see `ring`), each in turn, and seldom with one that counts as
-//! down. What begins an exchange says who we are and what we know, and is the same for everyone.
+//! This module chooses the partners, because chitchat would choose any member and eventually connect to all. A member exchanges
+//! with its neighbours (see `ring`) in turn, and rarely with one that is considered down. The first message of an exchange
+//! identifies the sender and what it knows, and is the same for every partner.
 //!
-//! chitchat names its peers by socket address. Ours are made of node ids, one to one, and are never
-//! dialed: a node keeps its gossip address when its real one changes.
+//! chitchat identifies peers by socket address. These addresses are derived one to one from node ids and are never dialed: a
+//! node keeps its gossip address when its real address changes.
 
 use std::{
     collections::BTreeMap,

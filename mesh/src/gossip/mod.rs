@@ -1,27 +1,27 @@
-//! Membership and small facts, by chitchat, in cells.
+//! Gossip: spreads membership and small key-value facts with chitchat, in cells.
 //!
 //! ```text
-//!   set_fact ──┬▶ own facts ─▶ chitchat of our cell ─┬─▶ view: our cell, first hand
-//!   set_gauge ─┘     │         chitchat, city-wide  ─┤        other cells, told by their ambassadors
-//!              set_fact only ─▶ news, at once       ─┘        whatever is newest
+//!   set_fact ──┬▶ own facts ─▶ chitchat of our cell ─┬─▶ view: our cell, directly
+//!   set_gauge ─┘     │         chitchat, city-wide  ─┤        other cells, through their ambassadors
+//!              set_fact only ─▶ news, immediately   ─┘        the newest version wins
 //!   roster (from the state) decides the circles: see `cell`
 //! ```
 //!
 //! # Guarantees
-//! - The view holds members of the roster only, and of each at most [`FACTS_MAX`] facts.
+//! - The view contains only members of the roster, each with at most [`FACTS_MAX`] facts.
 //! - A circle whose chitchat stopped is restarted.
-//! - A fact is known to the whole cell, and to the voters, some hops later (see `news`); a gauge with
-//!   the next exchanges, which are the rarer the larger the cell.
-//! - What a member sends does not grow with the city: exchanges have a budget (see `link`), and so has news.
-//!   Nor do its connections: whatever it sends goes to a dozen neighbours (see `ring`).
+//! - A fact reaches the whole cell and the voters within a few hops (see `news`). A gauge spreads with the next exchanges,
+//!   which are rarer in a larger cell.
+//! - A member's traffic does not grow with the city: exchanges (see `link`) and news have a budget. Its connections do not grow
+//!   either: it sends only to a dozen neighbours (see `ring`).
 //!
 //! # Caveats
-//! - A node that is neither ambassador nor voter sees its own cell only. Up to 200 members there is one
-//!   cell, and everyone sees all.
-//! - An ambassador that does not vote sees its own cell only, too.
-//! - `alive` is slow, and the slower the larger the cell: decisions rest on [`crate::observe`].
-//! - Voters of a city of several cells learn gauges of the others late, and the later the larger the city.
-//! - When a hundred members start at once, it takes two minutes until all know all: exchanges have a budget.
+//! - A node that is neither ambassador nor voter sees only its own cell. Up to 200 members there is one cell, and every node
+//!   sees all members.
+//! - An ambassador that is not a voter also sees only its own cell.
+//! - `alive` reacts slowly, and more slowly in a larger cell: decisions rely on [`crate::observe`].
+//! - With several cells, voters receive the gauges of other cells late, and later in a larger city.
+//! - When a hundred members start together, gossip takes two minutes to converge, because exchanges have a budget.
 
 pub mod cell;
 mod circle;

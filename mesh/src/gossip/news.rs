@@ -1,17 +1,16 @@
-//! News: a fact that changed, told at once to the whole cell.
+//! News: the immediate broadcast of a changed fact to the whole cell.
 //!
 //! ```text
 //!   the member ─┬─▶ +1, +2, +4, … +2ⁿ ─▶ from +4 on to +5, +6 ─▶ …   the cell as a ring in the order of ids
 //!               └─▶ −1, −2, −4, … −2ⁿ ─▶ …                           the same backwards
 //!                    ambassadors ──▶ voters of other cells
 //! ```
-//! Every member hears twice, by two trees: what passes a message on one way round lies before a member, the
-//! other way behind it, so one that is dead but not declared so yet cuts nobody off from both. Whoever begins,
-//! a member passes on to the same few ([`super::ring`]): connections do not grow with the cell.
-//! What is lost all the same comes with chitchat's exchanges, up to a minute later. Nothing is chosen by chance,
-//! so an update costs two messages a member and no more.
+//! Every member receives each message twice, through two trees. Its parent in one tree precedes it on the ring and its parent
+//! in the other follows it, so an undetected dead member cuts no member off from both. Whatever the origin, a member forwards
+//! to the same few neighbours ([`super::ring`]): connections do not grow with the cell. An update that is still lost arrives
+//! with chitchat's exchanges, up to a minute later. No choice is random, so an update costs at most two messages per member.
 //!
-//! News carry all facts of their member and a version, chitchat's own: the newer of both is believed.
+//! A news message carries all facts of its member and chitchat's version number: the newer version wins.
 
 use std::{collections::BTreeMap, sync::Arc, time::Duration};
 

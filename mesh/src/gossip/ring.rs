@@ -1,9 +1,9 @@
-//! Who knows whom: members in the order of their ids are a ring, and each knows those at distances of powers
-//! of two, either way.
+//! The gossip topology: members form a ring in id order, and a member's neighbours are at distances of powers of two in both
+//! directions.
 //!
-//! So a member has a dozen neighbours, the same for everything that gossip sends, and everyone is a few steps
-//! away: each step at least halves the distance. A member that joins or leaves shifts others by one place;
-//! one that is down keeps its place.
+//! A member thus has a dozen neighbours, the same for all gossip traffic, and every member is a few hops away: each hop at
+//! least halves the distance. A member that joins or leaves shifts others by one position; a member that is down keeps its
+//! position.
 
 use scp_model::NodeId;
 

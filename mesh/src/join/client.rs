@@ -1,4 +1,4 @@
-//! The joining server's side.
+//! The client side of the join protocol, run by the joining server.
 
 use std::{
     net::{IpAddr, Ipv4Addr, Ipv6Addr, SocketAddr},

@@ -1,4 +1,4 @@
-//! What can stand in the way of a join, each with its own remedy.
+//! Join errors, each with its own remedy.
 
 use std::net::{IpAddr, SocketAddr};
 

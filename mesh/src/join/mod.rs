@@ -2,21 +2,21 @@
 //!
 //! ```text
 //! joining server                                        any node of the city
-//!   TLS, the token's fingerprint must be the city's  ▶  (a stranger: the join lane and nothing else)
+//!   TLS, the token's fingerprint must be the city's  ▶  (unauthenticated: only the join lane)
 //!   Examine{protocol, addresses, name}               ▶  protocol, clock, address checked
-//!                                                    ◀  Examined{clock, the address we came from}
+//!                                                    ◀  Examined{clock, the observed source address}
 //!   padded datagrams                                ◀▶  echoed: loss, MTU
-//!   a packet from where this server is to listen    ◀▶  answered, if the city reaches it there
+//!   a packet from the address it will listen on     ◀▶  answered, if the city reaches that address
 //!   JoinRequest{token id, secret, profile, clock}    ▶  Service::join: AdmitNode is proposed, applied
 //!                                                    ◀  JoinReply{certificate, members} or JoinRefusal
 //! ```
 //!
 //! # Guarantees
-//! - The secret leaves the joining server only towards a city that proved the token's fingerprint.
-//! - Until the city's state has admitted the node, nothing has changed on either side. What can go wrong
-//!   is looked for before the token is used up.
-//! - After a lost answer the same node repeats the same token and gets its answer: the state admits the
-//!   same node again, and no other.
+//! - The joining server sends the secret only to a city that has proved the token's fingerprint.
+//! - Nothing changes on either side until the city's state has admitted the node. Possible problems are checked before the
+//!   token is consumed.
+//! - If the response is lost, the node retries with the same token and gets its response: the state admits the same node again,
+//!   and no other.
 
 mod client;
 mod error;

@@ -1,4 +1,4 @@
-//! The network check before a join: does the path lose packets, and how large may they be?
+//! The network check before a join: measures the path's packet loss and MTU.
 
 use std::{net::SocketAddr, time::Duration};
 

@@ -1,8 +1,8 @@
-//! Whether packets of the city come to where this server says that it will be.
+//! The reachability check before a join: whether the city's packets reach this server's advertised address.
 //!
-//! Nobody listens there yet. So a packet leaves from there to which every QUIC endpoint has to answer: it speaks a version
-//! that does not exist (RFC 9000, section 6). An address of another network, or a port that a firewall closes, is found out
-//! before the token is used.
+//! Nothing listens on that address yet. The check therefore sends a packet from it that every QUIC endpoint must answer: one
+//! with a version that does not exist (RFC 9000, section 6). This detects an address of another network, or a port that a
+//! firewall blocks, before the token is used.
 
 use std::{io, net::SocketAddr, time::Duration};
 

@@ -1,4 +1,4 @@
-//! The city's side: what a stranger may ask on the join lane.
+//! The server side of the join protocol: serves an unauthenticated peer's requests on the join lane.
 
 use std::{sync::Arc, time::Duration};
 

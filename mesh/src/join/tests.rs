@@ -1,4 +1,4 @@
-//! What a stranger can do with bytes of its own making, and what the network check says of a path.
+//! Tests of hand-crafted input from an unauthenticated peer, and of the network check's results.
 
 use std::sync::Arc;
 

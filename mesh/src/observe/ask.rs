@@ -1,7 +1,7 @@
-//! The leader's question to a node's observers: how long have you not heard of it?
+//! The leader's query to a node's observers: how long the node has been silent.
 //!
-//! Who is asked may have died a moment ago, and nobody knows it yet. So the leader waits for no more answers than it
-//! needs: once more than half of those asked say the same, the others could not outvote them.
+//! A queried observer may itself have just died, undetected. The leader therefore waits only for the responses that it needs:
+//! once more than half of the queried observers agree, the others cannot outvote them.
 
 use std::time::Duration;
 

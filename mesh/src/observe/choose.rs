@@ -1,12 +1,12 @@
-//! Which nodes observe which: rendezvous hashing over zones, a pure function of the city's members.
+//! Observer assignment: rendezvous hashing over zones, a pure function of the city's members.
 //!
-//! For each subject every other node draws a number from both ids. Within its zone a node has a rank by
-//! that number; the observers are the first of all nodes ordered by rank, then other zones before the
-//! subject's own, then the number. So the first observers stand in different zones, and a node that comes
-//! or goes changes the observers of those only that it observed or now observes.
+//! For each observed node (the subject), every other node gets a score from a hash of both ids, and a rank within its zone by
+//! that score. The observers are the first nodes when sorted by rank, then other zones before the subject's own, then score.
+//! The first observers are thus in different zones, and a node that joins or leaves changes the observers only of the nodes
+//! that it observed or now observes.
 //!
-//! All of this within the subject's cell ([`crate::gossip::cell`]): ids are hashes, so a cell of a hundred
-//! nodes has all zones, and who observes whom costs a node the square of a cell, not of the city.
+//! Observers come from the subject's cell ([`crate::gossip::cell`]). Ids are hashes, so a cell of a hundred nodes covers all
+//! zones, and the assignment's cost is quadratic in the size of a cell, not of the city.
 
 use std::collections::BTreeMap;
 

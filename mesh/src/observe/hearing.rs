@@ -1,12 +1,12 @@
-//! When each watched node was last heard of. A synchronous core: time comes in as milliseconds.
+//! Tracks when each observed node was last seen. The code is synchronous: the caller passes the time in milliseconds.
 //!
 //! ```text
-//!   heard ──▶ quiet ──its turn was 100 ms ago──▶ late: asked ──no answer by the next tick──▶ alarm
+//!   seen ───▶ quiet ──heartbeat 100 ms overdue─▶ late: probed ──no reply by the next tick──▶ alarm
 //!     ▲                                                │                                       │
-//!     └──────────────── any word of it ────────────────┴───────────────────────────────────────┘
+//!     └────────── any message from the node ───────────┴───────────────────────────────────────┘
 //! ```
-//! An observer that was late itself must not blame others (Lifeguard): whatever time its own loop lost is
-//! taken off everyone's silence, and while it is late it gives no judgement at all.
+//! An observer that stalled must not blame other nodes (Lifeguard): the time that its own loop lost is subtracted from every
+//! node's silence, and while the loop is behind, the observer gives no verdict.
 
 use std::collections::BTreeMap;
 

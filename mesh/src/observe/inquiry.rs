@@ -1,16 +1,16 @@
-//! What the leader asks by itself: whom, since when without an answer, and when it calls the roll.
+//! The leader's own probes: which nodes it probes, how long each has not replied, and when it probes all (roll call).
 //!
 //! ```text
-//!   alarm of an observer ──▶ question, repeated every tick ──any word of the node──▶ closed
+//!   alarm of an observer ──▶ probe, repeated every tick ──any message from the node──▶ closed
 //!                                │ 500 ms
 //!                                ▼
-//!                            roll call: everyone is asked; who does not answer is under question, too
+//!                            roll call: all nodes are probed; those that do not reply stay under probe
 //! ```
-//! Silence at the leader is the age of its oldest question without an answer. So a node that stood still
-//! for 2 s can never be silent here for so long: it has our questions before it when it goes on.
+//! The leader measures a node's silence as the age of its oldest unanswered probe. A node that stalled for 2 s is therefore
+//! never silent here for that long: the probes are waiting for it when it resumes.
 //!
-//! Why the roll: the scheduler's brake counts those that vanished together, and those that are left. An
-//! observer may have vanished with its subject, and then nobody would tell of it.
+//! The roll call exists because the scheduler's brake counts the nodes that failed together and those that remain. An observer
+//! may have failed together with its subject, and then no node would report the subject.
 
 use std::collections::{BTreeMap, BTreeSet};
 

@@ -1,28 +1,27 @@
-//! Who has been silent for how long: each node is watched by a few others, and who is late is asked.
+//! Failure detection: a few observers receive each node's heartbeats, probe it when one is late, and measure its silence.
 //!
 //! ```text
-//!   every node ──heartbeat, every 200 ms, in turns──▶ its 3 to 5 observers
-//!   observer:  x is late ──question──▶ x          no answer ──alarm──▶ the leader
-//!   leader:    ──question, every 100 ms──▶ x      no answer for 2.1 s ──SilenceAsk──▶ x's observers
+//!   every node ──heartbeat, every 200 ms, in turn──▶ its 3 to 5 observers
+//!   observer:  x is late ──probe──▶ x             no reply ──alarm──▶ the leader
+//!   leader:    ──probe, every 100 ms──▶ x         no reply for 2.1 s ──SilenceAsk──▶ x's observers
 //!              ◀──SilenceReport── evidence for the scheduler
-//!   x, when it learns that it counts as down ──heartbeat──▶ the leader
+//!   x, when it learns that it is marked down ──heartbeat──▶ the leader
 //! ```
 //!
-//! Gossip would need 4 to 7 s at 200 members. Heartbeats are pushed and go round: whenever a node dies,
-//! one of its observers misses it some 200 ms later, and no node sends more than five small packets a second,
-//! however many observe it. Any word of a node answers a question: a heartbeat will do.
+//! Gossip would need 4 to 7 s at 200 members. Heartbeats are pushed round-robin: when a node dies, one of its observers notices
+//! about 200 ms later, and no node sends more than five small packets a second, however many observe it. Any message from a
+//! node answers a probe, including a heartbeat.
 //!
 //! # Guarantees
-//! - Facts only: what silence means is the scheduler's to say, from the leader's and the observers' together.
-//! - Silence at the leader is that of its own questions (see `inquiry`), at an observer that since the last
-//!   word.
-//! - Who was late itself discounts its own time (see `hearing`).
-//! - At rest the leader hears nothing: what it does follows from the number of the silent, not of the members.
+//! - This module reports only facts: the scheduler interprets the leader's and the observers' measurements together.
+//! - The leader measures silence from its own probes (see `inquiry`); an observer measures it from the last message.
+//! - A node that stalled subtracts the time that it lost (see `hearing`).
+//! - Without failures the leader receives nothing: its work depends on the number of silent nodes, not of members.
 //!
 //! # Caveats
-//! - A new leader begins to ask when the first alarm comes in, unless it has asked as an observer.
-//! - Of a node whose observers all die with it, nobody tells: it is found by the roll call that the
-//!   others' silence leads to, and declared when new observers have listened for it.
+//! - A new leader starts probing when the first alarm arrives, unless it was already probing as an observer.
+//! - No alarm is raised for a node whose observers all die with it. The roll call that their silence triggers finds the node,
+//!   and it is declared down once new observers have waited for its heartbeats.
 
 mod ask;
 mod choose;

@@ -1,4 +1,4 @@
-//! A city for tests: an authority, a clock that is set by hand, and nodes on loopback.
+//! A test city: a CA, a manually set clock, and nodes on loopback.
 
 use std::{
     collections::BTreeMap,

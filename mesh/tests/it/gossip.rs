@@ -1,4 +1,4 @@
-//! Gossip over the real mesh, and city-wide in memory.
+//! Tests of gossip over the real mesh, and of city-wide gossip in memory.
 
 use std::sync::Arc;
 

@@ -1,4 +1,4 @@
-//! Identity on disk, and the authority.
+//! Tests of the node identity on disk, and of the CA.
 
 use std::os::unix::fs::PermissionsExt;
 

@@ -1,4 +1,4 @@
-//! Joining: what works, and each way in which it does not.
+//! Tests of joining a city: success, and each failure mode.
 
 use std::{net::SocketAddr, sync::Arc, time::Duration};
 

@@ -1,4 +1,4 @@
-//! The mesh on real QUIC over loopback: several nodes in one process, ports taken as they are free.
+//! Integration tests of the mesh with real QUIC over loopback: several nodes in one process, on free ports.
 
 #![allow(clippy::unwrap_used, reason = "helpers of tests are tests, which clippy cannot know")]
 

@@ -1,4 +1,4 @@
-//! Who may what: members, expired members, removed members, other cities, strangers.
+//! Tests of peer authorization: members, expired members, removed members, other cities, unauthenticated peers.
 
 use std::{sync::Arc, time::Duration};
 

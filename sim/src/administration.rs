@@ -1,4 +1,4 @@
-//! What administrators and tenants do besides running VMs: things are made, changed and deleted again.
+//! The administrative workload: administrators and tenants create, change and delete resources other than VMs.
 
 use std::collections::{BTreeMap, BTreeSet};
 

@@ -1,4 +1,4 @@
-//! What must hold at every instant, whatever the faults.
+//! Safety checks: invariants that must hold at every instant, under any faults.
 
 use std::{
     collections::{BTreeMap, BTreeSet, btree_map::Entry},

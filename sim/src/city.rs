@@ -1,8 +1,8 @@
-//! A whole city under one seed: safety phase with faults, then healing and liveness.
+//! Simulates a whole city for one seed: a safety phase with faults, then healing and a liveness phase.
 //!
 //! ```text
-//!   every window:  faults begin and end ─▶ clients take answers and ask again
-//!                  ─▶ each host lives through it, from packet to packet; what changed is checked
+//!   every window:  faults start and end ─▶ clients take responses and send new requests
+//!                  ─▶ each host runs through the window, from packet to packet; changes are checked
 //! ```
 
 mod founding;

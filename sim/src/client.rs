@@ -1,4 +1,4 @@
-//! Clients: ask, wait, repeat elsewhere.
+//! Simulated clients: send a request, wait, and retry at another node.
 
 use scp_chronicle::Outcome as Seen;
 use scp_model::RequestId;

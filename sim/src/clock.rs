@@ -1,7 +1,7 @@
-//! Time as a host has it: its own, and how it lies in the city's.
+//! A simulated host's clock, and its mapping to the city's time.
 //!
-//! The city's time is the simulation's. A host's own time stands still while the host is paused, and runs
-//! fast or slow by some parts per million. Its runtime's clock moves in whole milliseconds.
+//! The city's time is the simulation's global time. A host's clock stops while the host is paused, and drifts by some parts per
+//! million. Its runtime's clock advances in whole milliseconds.
 
 use std::sync::{
     Mutex, MutexGuard, PoisonError,

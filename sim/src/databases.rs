@@ -1,8 +1,8 @@
-//! Databases of a simulated city: who takes writes, and which rows each member has. What an engine does with them is played by
-//! lists of numbers; who may write, who follows whom and who is chosen is decided by the production code.
+//! Simulated databases: which member accepts writes, and which rows each member has. Lists of numbers stand in for the engines;
+//! the production code decides which member may write, which follows which, and which is promoted.
 //!
-//! A client writes whenever a primary is looked at: one row more. It is acknowledged when the primary has the word that it was
-//! ordered to ask for. Whoever becomes the primary has to have every acknowledged row.
+//! A client writes one row whenever a primary is polled. The row is acknowledged when the primary has the confirmations that
+//! its role requires. A new primary must have every acknowledged row.
 
 use std::{
     collections::{BTreeMap, BTreeSet},

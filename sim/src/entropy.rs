@@ -1,12 +1,11 @@
-//! Where randomness comes from in a simulation: the seed, for everything in the process.
+//! Deterministic randomness: in a simulation, all random bytes in the process come from the seed.
 //!
-//! The standard library's hash maps, ring, every version of rand and tokio ask the operating system for
-//! random bytes through the C library: its function `getrandom`, or `syscall` with that number. This crate
-//! defines both: on a thread that simulates, the bytes come from the seed; on any other thread, and for
-//! any other system call, the kernel is asked as usual. So not even the order of a hash map differs
-//! between two runs of a seed.
+//! The standard library's hash maps, ring, every version of rand and tokio request random bytes from the operating system
+//! through the C library: its function `getrandom`, or `syscall` with that number. This crate overrides both. On a simulation
+//! thread the bytes come from the seed; other threads and other system calls reach the kernel as usual. Even the order of a
+//! hash map is therefore the same in two runs of a seed.
 //!
-//! Nor does the system's clock: on a thread that simulates it stands still. A city's time is the runtime's.
+//! The system clock is deterministic too: it is frozen on a simulation thread. A city's time comes from the runtime.
 
 #![allow(unsafe_code, reason = "stands in for functions of the C library")]
 

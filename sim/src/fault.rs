@@ -1,4 +1,4 @@
-//! Faults: drawn from the seed, begun, and ended.
+//! Fault injection: draws faults from the seed, starts them and ends them.
 
 mod clocks;
 mod disks;

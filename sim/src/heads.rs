@@ -1,9 +1,9 @@
-//! A volume's head, its copies and the city, with everything that can go wrong between them: links that break, servers that
-//! forget what they did not flush, heads that are lost, replicas that lose data, answers in any order. No write that was acknowledged may be lost, and
-//! nobody may read something that is gone later.
+//! Simulates a volume's head (frontend), its replicas and the city under faults: broken links, servers that lose unflushed
+//! writes, lost heads, replicas that lose data, and reordered responses. No acknowledged write may be lost, and no read may
+//! return data that later disappears.
 //!
-//! The head is the production code ([`scp_volume::core`]); a copy is a dozen numbers. Thousands of requests take milliseconds,
-//! so each seed plays them beside its city.
+//! The head is the production code ([`scp_volume::core`]); a replica is a dozen numbers. Thousands of requests take
+//! milliseconds, so each seed runs them in addition to its city.
 
 mod damage;
 

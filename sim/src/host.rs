@@ -1,8 +1,8 @@
-//! A simulated server: what lasts (disk, hypervisor, key) and what is lost with its process.
+//! A simulated server: its persistent parts (disk, hypervisor, key) and the state that is lost with its process.
 //!
-//! Each host has a runtime of its own, whose time moves only when the simulation says so. So a host can be
-//! paused (time stands still for it), have a clock that drifts (its time moves at another rate), be killed
-//! (its runtime is dropped between two instants) and started again, without the production code knowing.
+//! Each host has its own runtime, whose time only the simulation advances. A host can thus be paused (its time stops), have a
+//! drifting clock (its time advances at another rate), be killed (its runtime is dropped between two instants) and be
+//! restarted, all transparently to the production code.
 
 mod boot;
 

@@ -1,8 +1,9 @@
-//! Reports that arrive long after they were made.
+//! Delayed reports, which arrive long after they were sent.
 //!
-//! An agent that gets no answer says the same again, as a new request. The first one may still be on its way, and links promise
-//! nothing about order: it can reach the leader when the copy that it calls level has been lost, or the member that it calls lost
-//! is back. Links alone almost never bring that about. So what heads and members really said is kept, and proposed again later.
+//! An agent that gets no response resends its report as a new request. The first request may still be in flight, and links
+//! guarantee no order: it can reach the leader after the replica that it reports as in sync was lost, or the member that it
+//! reports as lost is back. Links alone almost never cause this, so real reports of heads and members are saved and proposed
+//! again later.
 
 use std::collections::VecDeque;
 

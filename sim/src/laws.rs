@@ -1,5 +1,5 @@
-//! What the newest state of the city, and what its servers do, must never show: told apart from the code
-//! that is judged, in the simulation's own words and with what only the simulation sees.
+//! Invariants of the city's newest state and of its servers' actions. They are implemented independently of the code under
+//! test, and use information that only the simulation has.
 
 use std::collections::{BTreeMap, BTreeSet};
 

@@ -1,8 +1,8 @@
-//! Linearizability of a register's history: the algorithm of Wing and Gong with Lowe's memory of
+//! The linearizability checker for a register's history: the algorithm of Wing and Gong with Lowe's memoization of
 //! configurations (G. Lowe, Testing for Linearizability, 2017), one register at a time.
 //!
-//! The worst case is exponential in the operations that overlap; it is bounded by [`STEPS_MAX`], beyond
-//! which the verdict is [`Verdict::Unknown`], never "correct".
+//! The worst case is exponential in the number of overlapping operations. The search is bounded by [`STEPS_MAX`], beyond which
+//! the verdict is [`Verdict::Unknown`], never "correct".
 
 use std::collections::HashSet;
 

@@ -1,9 +1,9 @@
-//! `--log`: what the nodes say to their logs, beside what happens to them.
+//! `--log`: prints the nodes' log output alongside the simulation's events.
 //!
 //! ```text
 //!     26.480 s  n2         INFO scp_node::identity::renewal: the certificate was renewed
 //! ```
-//! The time is the city's, at the end of the window in which it was said.
+//! The timestamp is the city's time at the end of the window in which the line was logged.
 
 use std::{cell::Cell, fmt, io};
 

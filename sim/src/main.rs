@@ -1,7 +1,7 @@
-//! `scp-sim`: whole cities under a seed, in virtual time.
+//! `scp-sim`: simulates whole cities from a seed, in virtual time.
 //!
-//! Each seed runs in a process of its own: what a process remembers (interned strings, counters of the
-//! libraries) can then not differ between a seed run alone and the same seed run among others ([`many`]).
+//! Each seed runs in its own process, so that process-wide state (interned strings, libraries' counters) is the same whether a
+//! seed runs alone or among others ([`many`]).
 
 mod alone;
 mod many;

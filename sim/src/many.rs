@@ -1,7 +1,7 @@
-//! `--seeds` and `--minutes`: as many seeds at once as there are cores, each in a process of its own.
+//! `--seeds` and `--minutes`: runs one seed per core concurrently, each in its own process.
 //!
-//! Those processes are copies of this one, made by `fork`: restarting a program, and making the tables that
-//! openraft's statistics need (25 MB), would cost an eighth of the time.
+//! The processes are created with `fork`: starting the program again, and building the tables for openraft's statistics (25
+//! MB), would cost an eighth of the time.
 
 #![allow(unsafe_code, reason = "fork has no safe form")]
 

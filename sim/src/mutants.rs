@@ -1,4 +1,4 @@
-//! The campaign against seeded bugs: each mutation alone, seed after seed, until the simulator finds it.
+//! Mutation testing: enables one seeded bug at a time, and runs seeds until the simulator finds it.
 
 use std::{
     fmt::Write as _,

@@ -1,8 +1,8 @@
-//! The simulated network between hosts: links with delay, loss and cuts, one way each.
+//! The simulated network between hosts: unidirectional links with delay, loss and cuts.
 //!
-//! It carries what [`Transport`] promises and no more: a request arrives at most once and whole, or not
-//! at all; a one-way message may be lost; nothing is promised about order. Or it carries datagrams, with the
-//! production mesh above them: see [`crate::quic`].
+//! The network provides only the guarantees of [`Transport`]: a request arrives intact and at most once, or not at all; a
+//! one-way message may be lost; order is not guaranteed. Alternatively it carries datagrams for the production mesh: see
+//! [`crate::quic`].
 
 use std::{
     collections::{BTreeMap, BTreeSet},

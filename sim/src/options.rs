@@ -1,4 +1,4 @@
-//! What a seed stands for: the city, its troubles and its work.
+//! The parameters of a run, derived from the seed: the city, its faults and its workload.
 
 use scp_model::{CityId, Resources, tenancy::Quota};
 

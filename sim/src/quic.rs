@@ -1,20 +1,20 @@
-//! The tier with QUIC and TLS inside: the production mesh over simulated datagrams.
+//! The simulation tier with QUIC and TLS: the production mesh over simulated datagrams.
 //!
 //! ```text
 //!   memory:  core ─▶ SimTransport ──────────── messages ──▶ links
 //!   quic:    core ─▶ scp_mesh::Mesh ─▶ quinn ─▶ Socket ─▶ datagrams ──▶ the same links
-//!                    handshakes, papers, peers, lanes, framing: as they ship
+//!                    handshakes, certificates, peers, lanes, framing: as in production
 //! ```
-//! [`Mesh::start_on`](scp_mesh::Mesh::start_on) is what production calls as well; only the socket differs.
-//! Timers are tokio's and stand on the host's own clock, so a paused or drifting host is one to quinn, too.
-//! On a link each datagram fares by itself: it may be lost, overtaken, delivered twice, or too large for the
-//! path. The trace has lengths and times, not bytes; keys and connection ids follow from the seed anyway.
+//! Production also calls [`Mesh::start_on`](scp_mesh::Mesh::start_on); only the socket differs.
+//! Timers are tokio's and use the host's own clock, so quinn also sees a host's pauses and drift.
+//! A link treats each datagram independently: it may be lost, reordered, duplicated, or too large for the path. The trace
+//! records lengths and times, not bytes; keys and connection ids are derived from the seed anyway.
 //!
-//! A city's certificates are new, come due during the run, or have run out when the troubles begin; they are
-//! renewed as in production, and have to be at the end. Only the founder has the city key at first.
+//! A city's certificates are new, become due during the run, or have expired when the faults start. They are renewed as in
+//! production, and must be renewed by the end. Initially only the founder has the city key.
 //!
 //! # Caveats
-//! - First papers are handed out before the city is founded: the join lane is not played here.
+//! - The first certificates are issued before the city is founded: the join lane is not simulated.
 
 use std::{
     collections::VecDeque,

@@ -1,5 +1,5 @@
-//! Writes down what a person wants to see of a run, from the events that the digest is made of and from what
-//! the checks look at. It only reads: with it or without it, a seed gives the same digest.
+//! Records a run for human readers, from the events that make up the digest and from the data that the checks read. The
+//! recorder only reads: a seed gives the same digest with or without it.
 
 use std::{
     collections::{BTreeMap, BTreeSet},

@@ -1,5 +1,5 @@
-//! One bit of a disk turns round while its host is off. The process has to refuse such a disk and name the file, unless
-//! nothing hangs on the bit; then somebody repairs it.
+//! Bit rot: one bit of a disk flips while its host is off. Unless the bit is irrelevant, the process must refuse the disk and
+//! name the file; the disk is then repaired.
 
 use scp_raft::{disk::Disk, sim::MemDisk};
 

@@ -1,4 +1,4 @@
-//! `--report` and `--html`: what was written down of the run, for people.
+//! `--report` and `--html`: outputs the record of a run for human readers.
 
 use std::io::IsTerminal as _;
 

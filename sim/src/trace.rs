@@ -1,4 +1,4 @@
-//! What happened in a run: a digest of everything, and the lines that a person reads.
+//! The trace of a run: a digest of all events, and the human-readable lines.
 
 use std::fmt::Write as _;
 

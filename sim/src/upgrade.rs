@@ -1,7 +1,7 @@
-//! Cities that begin in the release before, and are upgraded server by server, under all faults.
+//! Rolling upgrades: cities start on an earlier release and are upgraded server by server, under all faults.
 //!
-//! The program is the same, with another table of what it knows ([`Release`]): the older one reads the first level only, and
-//! some commands are new in the other. Nothing that the older one cannot read may ever reach it.
+//! Both releases run the same code with different capability tables ([`Release`]): the older release reads only older format
+//! levels, and some commands are new in the newer one. The older release must never receive data that it cannot read.
 
 use scp_model::{Command, Level};
 use scp_node::release::Release;

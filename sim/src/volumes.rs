@@ -1,10 +1,10 @@
-//! Volumes of a simulated city: who has a copy, whom it serves, and how many writes are in it. What a head does with single
-//! requests is simulated by [`heads`](crate::heads); here it is played who may write at all, and what the city makes of
-//! heads and copies that come and go.
+//! Simulated volumes: which node has a replica, which head the replica serves, and how many writes it contains.
+//! [`heads`](crate::heads) simulates how a head handles single requests; this module simulates which head may write, and how
+//! the city handles heads and replicas that come and go.
 //!
-//! A guest writes whenever its head is looked at: one write more, through the production [`Core`](scp_volume::core::Core).
-//! Whoever opens a volume has to find every acknowledged write in each copy in sync, and the same in all of them. Replicas
-//! lose data while their servers are off: see [`damage`].
+//! A guest writes once whenever its head is polled, through the production [`Core`](scp_volume::core::Core). A head that opens
+//! a volume must find every acknowledged write in each in-sync replica, and the same data in all of them. Replicas lose data
+//! while their servers are off: see [`damage`].
 
 mod damage;
 mod head;

@@ -1,6 +1,6 @@
-//! What the city is asked to do meanwhile, and what its answers promise.
+//! The client workload of a run, and the guarantees that its responses imply.
 //!
-//! Clients send requests to any node, wait, and repeat an unanswered one with the same request id on
+//! Clients send requests to any node, wait, and retry an unanswered request with the same request id on
 //! another node, as the real client does. Their operations on registers (a project's quota of VMs: written
 //! by `SetQuota`, read linearizably) form a history for [`crate::linear`].
 

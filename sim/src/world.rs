@@ -1,7 +1,7 @@
-//! A simulated server's hypervisor and image store: what they hold outlives the process that drives them.
+//! A simulated server's hypervisor and image store, whose contents outlive the process that drives them.
 //!
-//! The hypervisor is the drivers' own fake, which passes the same suite as the real one. Ops take time and
-//! may fail, before or after they took effect; a process that is killed leaves them wherever they were.
+//! The hypervisor is the drivers' own fake, which passes the same suite as the real one. Ops take time and may fail, before or
+//! after taking effect; a killed process leaves its ops unfinished.
 
 use std::{
     collections::{BTreeMap, BTreeSet},

@@ -1,4 +1,4 @@
-//! The curve's small sizes: every promise of gossip and failure detection holds.
+//! Runs the scalability curve at small sizes: every guarantee of gossip and failure detection holds.
 
 use std::process::Command;
 

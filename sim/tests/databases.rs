@@ -1,4 +1,4 @@
-//! Cities whose databases last through many power cuts.
+//! Simulates cities whose databases survive many power cuts.
 
 use std::process::Command;
 

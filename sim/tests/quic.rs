@@ -1,5 +1,5 @@
-//! Cities with the production mesh inside: QUIC and TLS over links that lose, delay and repeat datagrams.
-//! Nothing is broken, and the same seed gives the same trace.
+//! Simulates cities with the production mesh: QUIC and TLS over links that lose, delay and duplicate datagrams.
+//! No invariant is violated, and the same seed gives the same trace.
 
 use std::process::Command;
 

@@ -1,4 +1,4 @@
-//! Whole cities under a sample of seeds: nothing is broken. Five of them run twice: the same seed gives the same trace.
+//! Simulates a sample of seeds: no invariant is violated. Five seeds run twice and must give the same trace.
 
 use std::process::Command;
 

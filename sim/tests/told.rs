@@ -1,4 +1,4 @@
-//! What is told of a run follows from the run, and telling it changes nothing.
+//! Tests that a run's report is determined by the run, and that reporting does not change the run.
 
 use std::process::Command;
 

@@ -1,4 +1,4 @@
-//! Two cities with a treaty, under cut links, suspensions and changing policies.
+//! Simulates two cities with a treaty, under cut links, suspensions and changing policies.
 
 use std::process::Command;
 

@@ -1,4 +1,4 @@
-//! Cities that begin in the release before, and are upgraded server by server: in three seeds of ten.
+//! Tests rolling upgrades: in three of ten seeds, a city starts on an earlier release and is upgraded server by server.
 
 use std::process::Command;
 

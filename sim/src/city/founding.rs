@@ -1,4 +1,4 @@
-//! How a city begins: its first node, the others with their tokens, what is in it, and strangers who will try to get in.
+//! Bootstraps a city: the first node, the others with their tokens, initial resources, and intruders that try to join.
 
 use std::collections::BTreeMap;
 

@@ -1,6 +1,6 @@
-//! A server is cut off until its VMs have long been given to others, and then its guests crash.
+//! A long partition: a server is cut off until long after its VMs were reassigned, and then its guests crash.
 //!
-//! By all that it knows they are still its own, and are to be started again. It must not: [`crate::laws`] judges each start.
+//! By its stale state, the server still owns the VMs and should restart them. It must not: [`crate::laws`] checks each start.
 
 use super::City;
 use crate::{checks::Violation, entropy::SplitMix};

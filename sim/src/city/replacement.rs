@@ -1,6 +1,6 @@
-//! A server breaks for good: it is removed by force, and a new one takes its place.
+//! Server replacement: a server fails permanently and is removed by force, and a new server takes its place.
 //!
-//! The city has to go on without what was on it, and to have everything as often as before once the new one has joined.
+//! The city must continue without the lost server's data, and restore its redundancy once the new server has joined.
 
 use scp_model::{
     Command, Kind, ResourceKey, Subject, VmId,

@@ -1,6 +1,6 @@
-//! A server's disk is cloned, and the copy is switched on in a city that is well.
+//! A cloned server: a server's disk is copied, and the clone is started in a healthy city.
 //!
-//! Only over QUIC: there a server has an address, and a copy another one.
+//! This runs only over QUIC, where servers have addresses and the clone has a different one.
 
 use scp_model::{Command, DepartmentId, command::CreateDepartment};
 

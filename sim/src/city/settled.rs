@@ -1,4 +1,4 @@
-//! Whether a healed city has come to rest, and what still moves if it has not.
+//! The convergence check: whether a healed city has settled and, if not, what is still changing.
 
 use scp_model::{
     Level, NodeId, ResourceId,

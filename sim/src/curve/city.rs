@@ -1,4 +1,4 @@
-//! The state of a city of many nodes, and its leader's rounds.
+//! The state of a city with many nodes, and its leader's scheduling rounds.
 
 use std::{collections::BTreeMap, sync::Arc};
 

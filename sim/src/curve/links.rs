@@ -1,4 +1,4 @@
-//! Links in memory whose bytes are counted, and that lose some.
+//! In-memory links that count bytes and lose some messages.
 
 use std::{
     collections::BTreeMap,

@@ -1,18 +1,18 @@
-//! The curve: gossip and failure detection of the production code, for cities of 10 to 10,000 members.
+//! The scalability curve of the production gossip and failure detection, for cities of 10 to 10,000 members.
 //!
 //! ```text
 //!   members: Gossip + Observer each ──▶ links in memory: 1 ms, some loss, every byte counted
 //!   leader:  silences ─▶ node::leader::suspicions ─▶ scheduler::plan ─▶ MarkNodeDown ─▶ State::apply
 //!
-//!   settle ─▶ quiet: bytes ─▶ updates: spread ─▶ stalls of 2 s: nobody dies ─▶ kills: who notices when
+//!   settle ─▶ idle: bytes ─▶ updates: propagation ─▶ stalls of 2 s: no node marked down ─▶ kills: detection time
 //! ```
-//! Agreement is not in it: the leader's commands are applied to one state, and all members are told.
+//! Raft is not simulated: the leader's commands are applied to one state, and all members are notified.
 //!
 //! # Caveats
-//! - Bytes are those handed to the transport: packets' headers, acknowledgements and keep-alives are not
-//!   in them. `cargo xtask bench gossip` counts those at the network interface.
-//! - A member that stalls is cut off for that time; its own loops go on.
-//! - [`Scope::Deaths`] leaves gossip out, which is most of the work and has no part in noticing deaths.
+//! - Only bytes passed to the transport are counted, without packet headers, acknowledgements and keep-alives.
+//!   `cargo xtask bench gossip` counts those at the network interface.
+//! - A stalled member is only disconnected for that time; its own loops keep running.
+//! - [`Scope::Deaths`] omits gossip, which is most of the work and plays no part in failure detection.
 
 mod city;
 mod links;

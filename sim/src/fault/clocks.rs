@@ -1,4 +1,4 @@
-//! Clocks that are wrong: by some seconds, as many as you like, or one of them by days.
+//! Clock faults: any number of clocks are off by seconds, or one clock is off by days.
 
 use std::sync::atomic::Ordering;
 

@@ -1,4 +1,4 @@
-//! Faults of disks that a host finds when it starts: a bit that turned round, or an older copy.
+//! Disk faults that a host finds at startup: a flipped bit, or an older copy of the disk.
 
 use scp_chronicle::Fault as Seen;
 use scp_raft::sim::Loss;

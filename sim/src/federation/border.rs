@@ -1,4 +1,4 @@
-//! What lies between two cities: a long way that can be cut, and perhaps a firewall.
+//! The network between two cities: a long-distance link that can be cut, and optionally a firewall.
 
 use std::collections::{BTreeMap, BTreeSet};
 

@@ -1,6 +1,6 @@
-//! Whether what crossed the border was allowed to: by what both cities had agreed at some moment between question and answer.
+//! Checks that data sent between two cities was permitted by both at some moment between request and response.
 //!
-//! It reads the tables of the state, and asks none of the functions by which the API decides.
+//! The checker reads the state's tables directly, and calls none of the functions by which the API decides.
 
 use std::sync::Arc;
 

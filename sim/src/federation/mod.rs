@@ -1,18 +1,18 @@
-//! Two cities with a treaty: the production API, links and mesh, on one simulated network.
+//! Simulates two cities with a treaty: the production API, links and mesh, on one simulated network.
 //!
 //! ```text
-//!  founded ─▶ treaties signed ─▶ troubles ─▶ healed ─▶ cut apart ─▶ healed ─▶ suspended, resumed ─▶ a server lost in each
+//!  founded ─▶ treaties signed ─▶  faults  ─▶ healed ─▶ partition ─▶ healed ─▶ suspended, resumed ─▶ a server lost in each
 //!                                   │                     │            │
 //!       servers fail, links are cut, treaties are    every server   every server sees what the other
 //!       suspended, left and replaced, policies and   takes a write  city wrote, and an image is copied
-//!       laws change; people ask all the while
+//!       laws change; users keep sending requests
 //! ```
-//! Every answer that crosses the border is judged (`judge.rs`), and each city is checked as one that is alone. In two runs of
-//! five one city cannot be dialed.
+//! Every response between the cities is checked (`judge.rs`), and each city gets the checks of a single city. In two of five
+//! runs, one city cannot be dialed.
 //!
 //! # Caveats
-//! - Everybody asks as root on a server. Roles, the audit log and the last day of a treaty are in the tests of the API.
-//! - The cities run no VMs, and their clocks are right.
+//! - All requests are made as root on a server. The API's tests cover roles, the audit log and treaty expiry.
+//! - The cities run no VMs, and their clocks are correct.
 
 mod border;
 mod judge;

@@ -1,4 +1,4 @@
-//! What people of two cities ask their own servers for.
+//! The requests that users of two cities send to their own city's servers.
 
 use axum::{
     Router,

@@ -1,4 +1,4 @@
-//! How a simulated server's process starts: the parts of `scpd`, on the host's ports.
+//! Starts a simulated server's process: the components of `scpd`, connected to the host's simulated I/O.
 
 use std::{
     net::SocketAddr,

@@ -1,4 +1,4 @@
-//! The service of a member that is not a whole node.
+//! The mesh service of a benchmark member that is not a full node.
 
 use std::sync::Mutex;
 

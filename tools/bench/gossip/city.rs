@@ -1,4 +1,4 @@
-//! The state that the leading member decides by, and its rounds: those of a node that leads.
+//! The state and scheduling rounds of the leading member, as on a real leader.
 
 use std::{collections::BTreeMap, net::SocketAddr};
 

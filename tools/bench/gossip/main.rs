@@ -1,29 +1,28 @@
-//! Members of our gossip and failure detection beside as many `serf` agents, in one run.
+//! Benchmarks our gossip and failure detection against the same number of `serf` agents, in one run.
 //!
 //! ```text
-//!   this process ── unshare: a network and a process tree of its own ──▶ the coordinator
+//!   this process ── unshare: its own network and process tree ──▶ the coordinator
 //!     ├─ 100 × itself as `member`: mesh (QUIC, TLS 1.3), gossip, observer of the production code
 //!     └─ 100 × `serf agent -encrypt=…`: profile `lan`, its default
-//!   each member a process and an address of 127.0.0.0/8; what it notices is a line on its stdout
+//!   each member is a process with an address in 127.0.0.0/8, and prints its observations to stdout
 //! ```
 //!
 //! # What is measured
-//! - **Bytes, CPU and memory of a member at rest**, in windows that are the same for both sides. Bytes are
-//!   counted by nftables where packets leave, IP headers included. Each member of ours says what `scpd` says:
-//!   three facts and five gauges every 2 s.
-//! - **Spread of an update**, sides in turns: a fact of one member changes, or a tag of one agent
-//!   (`serf tags -set`), from the moment at which the origin itself has noted it until all others have.
-//! - **Detection of a death**, in turns: from SIGKILL until our leader declares the node down, and until
-//!   the first and the last serf agent do.
-//! - **False deaths**, both sides at once: while some members stand still for 2 s, and while packets get lost.
+//! - **Bytes, CPU and memory of an idle member**, in the same time windows for both sides. nftables counts outgoing bytes,
+//!   including IP headers. Each of our members publishes what `scpd` does: three facts and five gauges every 2 s.
+//! - **Update propagation**, alternating sides: one member's fact or one agent's tag (`serf tags -set`) changes; measured from
+//!   when the origin has registered the change until all others have.
+//! - **Failure detection**, alternating sides: from SIGKILL until our leader declares the node down, and until the first and
+//!   the last serf agent do.
+//! - **False positives**, both sides concurrently: while some members stall for 2 s, and under packet loss.
 //!
 //! # Why members, not whole nodes
-//! A member of ours is what corresponds to an agent of serf. A hundred whole `scpd` would add their Raft
-//! learners, API and state, which serf does not have, and no view of gossip is seen from outside of `scpd`.
-//! The first member leads as `scpd` does: its observer's silences, `leader::suspicions`, the scheduler's plan,
-//! applied to a state of so many nodes. What the log then brings to all nodes, the coordinator tells them.
+//! Our member is the equivalent of a serf agent. A hundred full `scpd` processes would add Raft learners, API and state, which
+//! serf does not have, and `scpd` does not expose its gossip view. The first member leads as `scpd` does: its observer's
+//! silences, `leader::suspicions`, and the scheduler's plan, applied to a state with that many nodes. The coordinator stands in
+//! for the Raft log and sends the results to all members.
 //!
-//! When this process ends, however it ends, the kernel ends all others with their process tree.
+//! However this process ends, the kernel kills all other processes in its process tree.
 //!
 //! `SCP_BENCH_MEMBERS` (10 to 200; two cores are enough for 100); `SCP_BENCH_QUICK=1`: 40 members, three pairs.
 //! `SCP_BENCH_SERF_PROFILE`: another profile of serf.

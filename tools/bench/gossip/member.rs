@@ -1,9 +1,9 @@
-//! One member: a process with the mesh, gossip and observer of a node, and nothing else of it.
+//! One benchmark member: a process with only the mesh, gossip and observer of a node.
 //!
 //! ```text
-//!   stdin:  set VALUE      a fact of this member changes        down AT, up AT    as the log would bring it
-//!   stdout: set VALUE      it is told from now on               knows N           facts of so many are here
-//!           seen AT VALUE  the fact of another is known here    lives N           gossip's own slow opinion
+//!   stdin:  set VALUE      changes a fact of this member        down AT, up AT    as the log would deliver it
+//!   stdout: set VALUE      the fact is now published            knows N           has the facts of N members
+//!           seen AT VALUE  another member's fact has arrived    lives N           gossip's slow count of live members
 //!           down AT, up AT the leader's verdict
 //! ```
 

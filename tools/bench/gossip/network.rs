@@ -1,4 +1,4 @@
-//! The network of the run: loopback only, with counters and loss.
+//! The benchmark's network: loopback only, with byte counters and packet loss.
 
 use std::{
     io::Write,

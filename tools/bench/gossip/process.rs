@@ -1,4 +1,4 @@
-//! One process under test: its lines as they come, what it used, and its end.
+//! One process under test: its output lines, resource usage and termination.
 
 use std::{
     fs,

@@ -1,4 +1,4 @@
-//! Pairs of measures of both sides, told as lines of JSON.
+//! Prints paired measurements of both sides as JSON lines.
 
 use serde_json::{Value, json};
 

@@ -1,4 +1,4 @@
-//! The two sides: their processes, and what they say, in one language.
+//! The two compared systems: their processes, and their output parsed into a common form.
 
 use std::{
     collections::BTreeSet,

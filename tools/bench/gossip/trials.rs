@@ -1,4 +1,4 @@
-//! What is done to both sides, and in which order.
+//! The trials that run against both sides, and their order.
 
 use std::{
     collections::BTreeSet,

@@ -1,4 +1,4 @@
-//! Three nodes of a city on loopback, and the two ways in: the native lane and HTTPS.
+//! A city of three nodes on loopback, with both APIs: the binary API (native lane) and HTTPS.
 
 use std::{
     fs,

@@ -1,4 +1,4 @@
-//! Three members of etcd on loopback, with TLS between them and to clients, and its API.
+//! An etcd cluster of three members on loopback, with peer and client TLS, and its API.
 
 use std::{fs, path::Path, process::Command, time::Duration};
 

@@ -1,27 +1,25 @@
-//! The city beside etcd 3.4: durable writes of 256 bytes and linearizable reads, in one run, as a ratio.
+//! Benchmarks the city against etcd 3.4: durable writes of 256 bytes and linearizable reads, in one run, as a ratio.
 //!
 //! # What is measured
-//! Three members of etcd with TLS to clients and between members, and three nodes of a city, all on
-//! loopback, all on one machine; clients are tasks of this process with one request in progress each, over
-//! one connection to each member on either side. etcd's are spread over its members, as its client does it; ours go
-//! where our client library sends them, writes to the node that leads. Sides take turns (A B A B): a ratio is the median of the
-//! pairs' ratios, its interval the smallest and the largest of them.
-//! - **A write** is, at etcd, a put of 256 bytes under a key of its own; at ours, a keypair whose public
-//!   half is a line of 256 bytes: permission, name, quota, audit chain and event come with it, since no
-//!   user of ours has less.
-//! - **A read** is linearizable, of one such value by its key, at any member.
-//! - `writes_N`, `reads_N`: over the native lane; `http_writes_N`: over HTTPS and JSON, beside etcd's gRPC. Our client
-//!   library puts many changes of a program into one request; a program that sends each in its own gets less.
-//! - Keys are UUIDs of version 7 on both sides: ordered by time, as our clients make them.
+//! Three etcd members with client and peer TLS, and three nodes of a city, run on loopback on one machine. Clients are tasks of
+//! this process with one request in flight each, over one connection per member on either side. etcd's requests are spread over
+//! its members, as its client does; ours go where our client library sends them, writes to the leader. The sides alternate (A B
+//! A B): a ratio is the median of the pairs' ratios, and its interval is their minimum and maximum.
+//! - **A write** is, for etcd, a put of 256 bytes under a unique key. For the city it creates a keypair with a public key of
+//!   256 bytes, including the permission, name, quota, audit chain and event, since every real write includes them.
+//! - **A read** is a linearizable read of one such value by its key, at any member.
+//! - `writes_N`, `reads_N`: over the binary API (native lane); `http_writes_N`: over HTTPS and JSON, against etcd's gRPC. Our
+//!   client library batches many changes into one request; a client that does not batch gets less throughput.
+//! - Keys are version 7 UUIDs on both sides: ordered by time, as our clients generate them.
 //! - **Watch fan-out** (`watch_5000` over the native lane, `watch_http_5000`): see [`watch`].
-//! - **Failover**: from killing the leader until a survivor acknowledges a write; asked every 10 ms.
-//! - **Syncs**: of both sides under load, counted by strace: an acknowledged write is on two disks at least.
+//! - **Failover**: from killing the leader until a survivor acknowledges a write; tried every 10 ms.
+//! - **Syncs**: counted by strace on both sides under load: an acknowledged write is on at least two disks.
 //!
-//! While few clients wait for a disk, an idle processor sleeps and wakes slowly: a process of lowest priority
-//! keeps it awake for both. `SCP_BENCH_SCPD`: the binary.
+//! While a few clients wait for the disk, an idle processor sleeps and wakes slowly, so a lowest-priority process keeps it
+//! awake for both sides. `SCP_BENCH_SCPD`: the binary.
 //!
-//! `SCP_BENCH_QUICK=1`: three pairs, five kills, the disk only. `SCP_BENCH_ONLY=writes_64,reads_1000`: these
-//! and no others. `SCP_BENCH_PAIRS`, `SCP_BENCH_KILLS`: so many instead of 7 and 50.
+//! `SCP_BENCH_QUICK=1`: three pairs, five kills, the disk only. `SCP_BENCH_ONLY=writes_64,reads_1000`: only these measurements.
+//! `SCP_BENCH_PAIRS`, `SCP_BENCH_KILLS`: override the defaults of 7 and 50.
 
 mod city;
 mod etcd;

@@ -1,4 +1,4 @@
-//! Processes under test: what they used, and their end.
+//! Processes under test: their resource usage and termination.
 
 use std::{
     fs::{self, File},

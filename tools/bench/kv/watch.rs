@@ -1,9 +1,9 @@
-//! Watch fan-out: one change, told to thousands.
+//! Watch fan-out: one change, delivered to thousands of watchers.
 //!
-//! Watchers of ours are subscriptions on streams of the native lane, through the client library; etcd's are
-//! watches on gRPC streams; a hundred on one stream on either side. Beside it, ours as HTTP responses of
-//! server-sent events, a hundred on a connection. Each of our watchers is a task that takes its events one by
-//! one; of etcd's and of HTTP's, what arrives is counted, not understood.
+//! Our watchers are subscriptions on streams of the binary API (native lane), through the client library; etcd's are watches on
+//! gRPC streams. Both sides have a hundred per stream. A second variant of ours uses HTTP server-sent events, a hundred
+//! responses per connection. Each of our subscriptions is a task that consumes its events one by one; for etcd and HTTP, the
+//! received data is only counted, not decoded.
 
 use std::{
     sync::{

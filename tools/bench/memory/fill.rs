@@ -1,4 +1,4 @@
-//! Fills a stopped node's directory as the node itself would: its raft, its log, its machine, no network.
+//! Fills a stopped node's directory through the node's own Raft, log and state machine, without a network.
 
 use std::{path::Path, sync::Arc, time::Duration};
 

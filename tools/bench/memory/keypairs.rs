@@ -1,4 +1,4 @@
-//! As many keypairs as asked for, each as the API would have made it.
+//! Creates the requested number of keypairs, each as the API would create it.
 
 use anyhow::{Context, Result};
 use data_encoding::BASE64;

@@ -1,26 +1,25 @@
-//! What a member needs: memory at 200 nodes and 10,000 VMs, and time until it is ready with 1,000,000 objects.
+//! Benchmarks a member's memory at 200 nodes and 10,000 VMs, and its startup time with 1,000,000 objects.
 //!
 //! ```text
 //!   scpd: init a city ─▶ stop ─▶ fill: the node's own raft, log, machine and state, in this process
-//!                                  ─▶ scpd again, on what is on the disk: measured
+//!                                  ─▶ restart scpd on that data: measured
 //! ```
-//! The binary is `scpd` as it is shipped. A million requests through its door would measure the door; so the
-//! node's directory is filled by what fills it in production, without the network: proposals through
-//! `scp_raft` (log, group commit, snapshots) into `scp_node`'s machine.
+//! The binary is `scpd` as shipped. A million API requests would measure the API, so the node's directory is filled by the
+//! production code without the network: proposals go through `scp_raft` (log, group commit, snapshots) into `scp_node`'s state
+//! machine.
 //!
 //! # What is measured
-//! - **Restart**: keypairs, as many as there may be in a city (1,000,000), with users' names, quota
-//!   and events. From starting the process until `/healthz` is answered, and until a linearizable read is
-//!   (a city of one: it has elected itself by then). After `kill -9`, and after a stop in order.
-//! - **Memory**: one real member that leads a city of 200 nodes with 10,000 VMs, placed by the scheduler. The
-//!   other 199 are endpoints of the production mesh in this process (QUIC, TLS, gossip, observers), all connected
-//!   to the member; no Raft answers at them, so what replication holds for a learner is not in it.
-//!   Peak and last RSS within a minute of ordinary life, told apart as anonymous and mapped from files.
+//! - **Restart**: with the most keypairs that a city allows (1,000,000), with users' names, quota and events. Measured from
+//!   process start until `/healthz` responds, and until a linearizable read succeeds (the only node has elected itself by
+//!   then), both after `kill -9` and after a graceful stop.
+//! - **Memory**: one real member leads a city of 200 nodes with 10,000 VMs, placed by the scheduler. The other 199 are
+//!   endpoints of the production mesh in this process (QUIC, TLS, gossip, observers), all connected to the member. They run no
+//!   Raft, so the memory for replicating to learners is not included. The result is the peak and final RSS over a minute of
+//!   normal operation, split into anonymous and file-mapped.
 //!
-//! Restarts are measured on the disk and on tmpfs: the first start makes log segments and syncs them, which is
-//! what a busy disk makes everyone wait for.
+//! Restarts are measured on disk and on tmpfs: the first start creates and syncs log segments, which is slow on a busy disk.
 //!
-//! `SCP_BENCH_OBJECTS`, `SCP_BENCH_NODES`, `SCP_BENCH_VMS` shrink it; `SCP_BENCH_QUICK=1`: one restart of each
+//! `SCP_BENCH_OBJECTS`, `SCP_BENCH_NODES`, `SCP_BENCH_VMS` reduce the size; `SCP_BENCH_QUICK=1`: one restart of each
 //! kind, on the disk. `SCP_BENCH_SCPD`: the binary.
 
 mod fill;

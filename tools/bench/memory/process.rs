@@ -1,4 +1,4 @@
-//! One real `scpd`.
+//! One real `scpd` process under test.
 
 use std::{
     fs::{self, File},

@@ -1,4 +1,4 @@
-//! VMs of a few sizes, placed by the scheduler as a leader has it do.
+//! Creates VMs of a few sizes, and places them with the scheduler as a leader does.
 
 use anyhow::{Context, Result, ensure};
 use scp_mesh::{Clock, SystemClock};

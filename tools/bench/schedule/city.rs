@@ -1,4 +1,4 @@
-//! A city for measuring, built by commands alone, as the log would bring them.
+//! The benchmark's city, built only by applying commands, as the log would deliver them.
 
 use std::collections::BTreeMap;
 

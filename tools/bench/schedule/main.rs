@@ -1,21 +1,21 @@
-//! Placement at the size of a large city, through the state machine: each VM is created, planned and
-//! bound by commands that `State::apply` takes in place; nothing is published, sent or stored.
+//! Benchmarks placement in a large city, through the state machine: each VM is created, planned and bound by commands that
+//! `State::apply` applies in place; nothing is published, sent or stored.
 //!
 //! # What is measured
-//! - **Fill**: 6,100 nodes in 8 zones, two sizes; VMs of five flavors and eight images are asked for in
-//!   batches, a tenth of them bound to a zone and a tenth in anti-affinity groups of five, until one is
-//!   refused; nodes report the copies of images that the scheduler asks them for. After 2,000,000
-//!   placements the clock is read. Nomad's C2M placed 2,000,000 containers on 6,100 clients in 22 minutes. That time
-//!   includes its network, its log and its clients, which are not in ours: the ratio shows the order of size, no more.
-//! - **Decision**: a round's time by what it bound; and a whole round in which one VM waits.
-//! - **Loss**: a fifth of the nodes is lost at once in a city of 10,000 VMs; from the evidence to the
-//!   last of some 2,000 bound again.
+//! - **Fill**: 6,100 nodes of two sizes in 8 zones. VMs of five flavors and eight images are requested in batches until one is
+//!   refused; a tenth are bound to a zone, and a tenth are in anti-affinity groups of five. Nodes report the image copies that
+//!   the scheduler requests. The time is taken after 2,000,000 placements. Nomad's C2M placed 2,000,000 containers on 6,100
+//!   clients in 22 minutes. That time includes its network, log and clients, and ours does not: the ratio shows only the order
+//!   of magnitude.
+//! - **Decision**: a round's time divided by the VMs that it bound; and a whole round with one waiting VM.
+//! - **Loss**: a fifth of the nodes fail together in a city of 10,000 VMs; measured from the evidence until the last of about
+//!   2,000 VMs is bound again.
 //!
-//! # What is checked, off the clock
-//! All constraints from the records alone; the state's own invariants; the first choice of every
-//! 250th round against looking at every node; at the first refusal that no node would have done.
+//! # What is checked, outside the timing
+//! All constraints, from the records alone; the state's own invariants; the first choice of every 250th round, against a scan
+//! of all nodes; and, at the first refusal, that no node was feasible.
 //!
-//! `SCP_BENCH_VMS` and `SCP_BENCH_NODES` shrink it.
+//! `SCP_BENCH_VMS` and `SCP_BENCH_NODES` reduce the size.
 
 mod city;
 mod measure;

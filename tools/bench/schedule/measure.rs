@@ -1,4 +1,4 @@
-//! Clocks, percentiles, and the lines that `cargo xtask bench` reads.
+//! Timers, percentiles, and the output lines that `cargo xtask bench` reads.
 
 use std::{
     fs,

@@ -1,4 +1,4 @@
-//! What must hold, counted from the records alone: nothing that `apply` or the scheduler derived is used.
+//! Checks placement constraints from the records alone, without data that `apply` or the scheduler derived.
 
 use std::{
     cmp::Reverse,

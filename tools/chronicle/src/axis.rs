@@ -1,4 +1,4 @@
-//! Time to pixels.
+//! The chart's time axis: maps time to pixels.
 
 use crate::record::Micros;
 

@@ -1,17 +1,17 @@
-//! The chart: time across, nodes down, clients below them.
+//! The timeline chart: time runs horizontally, with one row per node and the clients below.
 //!
 //! ```text
 //!   leader   ▐ n1 · term 2 ████▌ gap ▐ n2 · term 3 ████████
-//!   n1       faults, one strip each; what stops the node shades all of it
-//!            role: a bar a term while it leads
+//!   n1       faults, one strip each; a fault that stops the node shades the whole row
+//!            role: one bar per term while the node leads
 //!            applied index, as a line
-//!            VMs: outlined while granted, filled while they run; a curve where one moves
+//!            VMs: outlined while granted, filled while running; a curve where a VM moves
 //!   n2 …
-//!   clients  ticks by outcome, one row a client
+//!   clients  ticks by outcome, one row per client
 //! ```
 //!
-//! Each row is a group that takes the focus; each mark in it has a title, and the script of the page goes from
-//! mark to mark with the arrow keys. Without a script the titles are shown under the pointer.
+//! Each row is a focusable group. Each mark in a row has a title, and the page's script moves between marks with the arrow
+//! keys. Without the script, the titles appear as tooltips.
 
 use std::collections::BTreeMap;
 

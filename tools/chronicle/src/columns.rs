@@ -1,4 +1,4 @@
-//! The run as text: a lane a node, a line an event, the events of a broken promise once more at the end.
+//! Renders a run as text: one column per node and one line per event; a violation's events are repeated at the end.
 //!
 //! ```text
 //!      time  n1          n2          n3               what happened

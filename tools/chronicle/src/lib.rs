@@ -1,22 +1,22 @@
-//! What happened in a run of a city, told to people: as columns for a terminal and as a page for a browser.
+//! Renders the history of a city's run: as text columns for a terminal and as an HTML page for a browser.
 //!
 //! ```text
-//!   sim/ (virtual time) ──┐                       ┌─▶ columns: a lane a node, a line an event
+//!   sim/ (virtual time) ──┐                       ┌─▶ columns: one per node, a line per event
 //!                         ├─▶ Record ─▶ story ────┤
 //!   chaos/ (real time) ───┘      │                └─▶ page: the same lines below the chart
 //!                                └──▶ spans ─▶ chart: time across, nodes down
 //! ```
 //!
 //! # Guarantees
-//! - Pure: the same [`Record`] gives the same bytes. Nothing here knows a clock or a file.
-//! - A page is one file that loads nothing: its content security policy allows its own style and script, by
-//!   their hashes, and nothing else. Every text that comes from a run is escaped.
-//! - A long run makes a longer page, not a larger one without end: requests of the same pixel are one tick, an
-//!   index is a point a pixel, and what exceeds [`page::MARKS_MAX`] or [`story::ROWS_MAX`] is counted.
+//! - Rendering is pure: the same [`Record`] gives the same bytes. This crate uses no clock and no files.
+//! - A page is one self-contained file: its content security policy allows only its own style and script, by their hashes. All
+//!   text from a run is escaped.
+//! - A page's size is bounded even for a long run: requests in the same pixel become one tick, an index has one point per
+//!   pixel, and anything beyond [`page::MARKS_MAX`] or [`story::ROWS_MAX`] is only counted.
 //!
 //! # Reading it
-//! Both begin with a legend. In the columns `█` leads, `│` follows, `x` is killed; in the page each fault has
-//! a pattern besides its colour, each mark a title, and the arrow keys go from mark to mark.
+//! Both formats start with a legend. In the columns `█` is a leader, `│` a follower and `x` a killed node. In the page each
+//! fault has a pattern as well as a colour, each mark has a title, and the arrow keys move between marks.
 
 mod axis;
 mod chart;

@@ -1,4 +1,4 @@
-//! The page: verdict, facts, legend, chart, lines. One file that loads nothing.
+//! The HTML page: verdict, facts, legend, chart and event lines, in one self-contained file.
 
 use data_encoding::BASE64;
 use maud::{DOCTYPE, Markup, PreEscaped, html};

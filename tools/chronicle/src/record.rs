@@ -1,4 +1,4 @@
-//! What is written down of a run: facts with their times, nothing derived.
+//! The record of a run: timestamped facts, with no derived data.
 
 /// Microseconds since the run began.
 pub type Micros = u64;

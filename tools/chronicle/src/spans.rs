@@ -1,4 +1,4 @@
-//! From events to what lasted from when to when.
+//! Converts events into time spans.
 
 use std::collections::BTreeMap;
 

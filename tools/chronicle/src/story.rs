@@ -1,4 +1,4 @@
-//! The run as lines: who did what, when, and how the nodes stood then. Quiet stretches are one line each.
+//! A run as a list of lines: each event with its time and the nodes' status. A quiet period becomes one line.
 
 use std::collections::{BTreeMap, BTreeSet};
 

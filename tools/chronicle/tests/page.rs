@@ -1,4 +1,4 @@
-//! The page of a made-up run: one file, well formed, everything in it, and a real browser shows it.
+//! Tests the example run's page: it is self-contained, well formed and complete, and a real browser renders it.
 
 mod example;
 

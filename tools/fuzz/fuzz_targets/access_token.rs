@@ -1,4 +1,4 @@
-//! What a client sends as its access token, before its signature is looked at.
+//! Fuzzes the parsing of a client's access token, before its signature is verified.
 #![no_main]
 
 use libfuzzer_sys::fuzz_target;

@@ -1,4 +1,4 @@
-//! Bodies of API requests: refused, or values that are written and read as themselves.
+//! Fuzzes API request bodies: each is rejected, or its value survives a round trip.
 #![no_main]
 
 use libfuzzer_sys::fuzz_target;

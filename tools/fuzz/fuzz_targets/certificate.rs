@@ -1,4 +1,4 @@
-//! A peer's certificate, before anything in it is believed.
+//! Fuzzes the parsing of a peer's unverified certificate.
 #![no_main]
 
 use libfuzzer_sys::fuzz_target;

@@ -1,4 +1,4 @@
-//! A frame cut, damaged or made up: an error or exactly one frame, never more than the limit.
+//! Fuzzes truncated, corrupt or arbitrary frames: the result is an error or exactly one frame, never above the limit.
 #![no_main]
 
 use libfuzzer_sys::fuzz_target;

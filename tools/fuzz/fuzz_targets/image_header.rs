@@ -1,4 +1,4 @@
-//! The beginning and the end of a file that somebody calls an image.
+//! Fuzzes the header and trailer of an untrusted image file.
 #![no_main]
 
 use libfuzzer_sys::fuzz_target;

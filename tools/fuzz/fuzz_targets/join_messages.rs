@@ -1,4 +1,4 @@
-//! What a stranger says on the join lane, before anything about it is known, and what it is answered.
+//! Fuzzes the join lane's messages: an unauthenticated peer's requests, and the responses.
 #![no_main]
 
 use libfuzzer_sys::fuzz_target;

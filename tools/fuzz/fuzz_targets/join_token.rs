@@ -1,4 +1,4 @@
-//! What an operator pastes: refused, or a token that writes itself as something that reads the same.
+//! Fuzzes the join token that an operator pastes: it is rejected, or survives a round trip.
 #![no_main]
 
 use libfuzzer_sys::fuzz_target;

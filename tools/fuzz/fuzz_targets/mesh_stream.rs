@@ -1,4 +1,4 @@
-//! The bytes of a stream or an answer from a peer.
+//! Fuzzes the bytes of a stream or a response from a peer.
 #![no_main]
 
 use libfuzzer_sys::fuzz_target;

@@ -1,4 +1,4 @@
-//! Frames of a watch over the native lane: what a program orders, and what a node tells.
+//! Fuzzes the watch frames of the binary API (native lane): client requests and node messages.
 #![no_main]
 
 use libfuzzer_sys::fuzz_target;

@@ -1,4 +1,4 @@
-//! A log entry's payload: malformed, or a proposal that writes and reads back as itself.
+//! Fuzzes a log entry's payload: it is malformed, or a proposal that survives a round trip.
 #![no_main]
 
 use libfuzzer_sys::fuzz_target;

@@ -1,4 +1,4 @@
-//! A Raft message from a peer.
+//! Fuzzes a Raft message from a peer.
 #![no_main]
 
 use libfuzzer_sys::fuzz_target;

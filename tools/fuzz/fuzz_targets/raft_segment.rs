@@ -1,4 +1,4 @@
-//! A segment of the Raft log as it may lie on a disk after anything.
+//! Fuzzes a Raft log segment on disk, with arbitrary damage.
 #![no_main]
 
 use libfuzzer_sys::fuzz_target;

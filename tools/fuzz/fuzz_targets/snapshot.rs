@@ -1,4 +1,4 @@
-//! A snapshot of the state as a peer sends it or a disk gives it back.
+//! Fuzzes a state snapshot, as received from a peer or read from disk.
 #![no_main]
 
 use libfuzzer_sys::fuzz_target;

@@ -1,4 +1,4 @@
-//! The record that a VM's definition carries, read back from whatever the hypervisor holds.
+//! Fuzzes the record in a VM's definition, as read back from the hypervisor.
 #![no_main]
 
 use libfuzzer_sys::fuzz_target;

@@ -1,4 +1,4 @@
-//! Real time, in the one place that may use it: what runs here are real processes.
+//! The real clock. Only this module may read it; the crate needs it because it runs real processes.
 #![allow(clippy::disallowed_methods)] // The ban keeps real time out of simulated code; none is here.
 
 use std::time::{Duration, Instant};

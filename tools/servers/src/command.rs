@@ -1,4 +1,4 @@
-//! Runs system tools and turns their failures into sentences.
+//! Runs system tools and turns their failures into error messages.
 
 use std::process::{Command, Stdio};
 

@@ -1,4 +1,4 @@
-//! A server's own libvirt: configuration and daemons, as systemd would start them on a real one.
+//! A server's own libvirt: its configuration and daemons, started as systemd would on a real server.
 
 use std::{fs, path::Path, time::Duration};
 

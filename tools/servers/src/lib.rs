@@ -1,4 +1,4 @@
-//! Several servers on one machine, as real as it gets without hardware: for the demo, chaos and tests.
+//! Emulates several servers on one machine with Linux namespaces, for the demo, chaos and tests.
 //!
 //! ```text
 //!   network namespace scp-RUN-net            10.77.0.0/24, MTU 1500
@@ -13,26 +13,25 @@
 //! └────────────┘  └────────────┘  └────────────┘
 //! ```
 //!
-//! A server is a directory (its disks) and a network namespace (its cable and its address); both last
-//! as long as the run. Switching it on makes the mount namespace, held by one process called the
-//! *anchor*, and starts the daemons. [`Server::kill_everything`] is a power cut: every process whose
-//! network or mount namespace is the server's gets SIGKILL, the anchor too, so what was in `/run` is gone
-//! and what was on the disks is there when it is switched on again. Network namespaces that the server made
-//! itself have their names in its `/run`, and go with it.
+//! A server is a directory (its disks) and a network namespace (its link and address); both last as long as the run. Powering
+//! it on creates the mount namespace, held by one process called the *anchor*, and starts the daemons.
+//! [`Server::kill_everything`] is a power cut: every process in the server's network or mount namespace gets SIGKILL, including
+//! the anchor. The contents of `/run` are lost, and the disks' contents survive. Network namespaces that the server created are
+//! named in its `/run`, and disappear with it.
 //!
 //! # Guarantees
-//! - Nothing outside is touched: the machine's own `/run`, `/etc/libvirt`, bridges and daemons are not
-//!   seen from inside, and only processes inside namespaces that carry this run's id are killed.
-//! - Whatever ends the program that built the servers (a return, a panic, Ctrl-C, SIGKILL), they are
-//!   cleaned up: a small process outside its process group waits for the end of a pipe that only the
-//!   program holds open. What even that leaves behind, the next [`Servers::build`] removes.
+//! - The host is not affected: its own `/run`, `/etc/libvirt`, bridges and daemons are not visible from inside, and only
+//!   processes in namespaces with this run's id are killed.
+//! - The servers are cleaned up however the program that built them ends (a return, a panic, Ctrl-C, SIGKILL): a small process
+//!   outside its process group waits for EOF on a pipe that only the program holds open. The next [`Servers::build`] removes
+//!   any remaining leftovers.
 //!
 //! # Assumptions
 //! - Root, iproute2, util-linux; with [`Options::libvirt`] also Debian's libvirt packages.
 //!
 //! # Caveats
-//! - Processor, memory, clock and the page cache are shared by all servers: this is no power cut for
-//!   data that was written but not synced.
+//! - All servers share the processor, memory, clock and page cache: a power cut does not lose data that was written but not
+//!   synced.
 
 mod clock;
 mod command;

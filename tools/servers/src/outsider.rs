@@ -1,4 +1,4 @@
-//! Machines on the servers' network that are no servers, and work done inside a network namespace.
+//! Other machines on the servers' network, such as clients, and running code inside a network namespace.
 
 use std::{
     fs::File,

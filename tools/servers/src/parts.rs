@@ -1,4 +1,4 @@
-//! The platform's processes on a server, by what they do: for faults that meet one kind and spare the others.
+//! Finds the platform's processes on a server by role, for faults that target only one kind of process.
 
 use std::fs;
 

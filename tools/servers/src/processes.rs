@@ -1,4 +1,4 @@
-//! Reads /proc: who runs in which network namespace, and which processes are VMs.
+//! Reads /proc to find the processes in each network namespace, and those that are VMs.
 
 use std::{
     fs::{self, File},

@@ -1,5 +1,5 @@
-//! A guest that writes numbered records to its disk and prints each number once it is safe there, and the comparison of what
-//! it printed with what is on the disk. Each start of the guest is a *run*, which signs its records.
+//! A durability check: a guest writes numbered records to its disk and prints each number once it is durable; the output is
+//! then compared with the disk. Each start of the guest is a *run*, which signs its records.
 
 use std::{
     collections::{BTreeMap, BTreeSet},

@@ -1,10 +1,10 @@
-//! A run: the directory that remembers what was made, so that it can be unmade by whoever comes next.
+//! A run's directory: records what was created, so that a later process can clean it up.
 //!
 //! ```text
 //! RUNS/ID/owner       pid and start time of the program that built it
-//! RUNS/ID/kept        present: it is to outlive its owner
-//! RUNS/ID/n1/         a server's disks; n1/anchor: pid and start time of what holds its namespaces
-//! /run/netns/scp-ID-* its namespaces
+//! RUNS/ID/kept        if present, the run outlives its owner
+//! RUNS/ID/n1/         a server's disks; n1/anchor: pid and start time of the process that holds its namespaces
+//! /run/netns/scp-ID-* the run's namespaces
 //! ```
 
 use std::{

@@ -1,4 +1,4 @@
-//! One server: on, off, and what runs inside.
+//! One emulated server: powering it on and off, and running processes in it.
 
 use std::{
     fs,

@@ -1,4 +1,4 @@
-//! Builds a set of servers and takes them down again.
+//! Builds a set of servers and tears it down.
 
 use std::{collections::BTreeMap, process::Command};
 

@@ -1,4 +1,4 @@
-//! Each server's own libvirt, with a real (empty) machine under emulation on it.
+//! Tests each server's own libvirt, with a real (empty) VM under emulation.
 
 use scp_servers::{Options, Server, Servers, VmProcess, output, vm_processes};
 

@@ -1,4 +1,4 @@
-//! Servers, for real: namespaces, power cuts, and what is left of a run whose owner was killed.
+//! Tests the emulated servers: namespaces, power cuts, and cleanup after a run's owner was killed.
 
 use std::{
     os::unix::fs::MetadataExt,

@@ -1,4 +1,4 @@
-//! Calls cargo, the same one that called us, in the workspace's root.
+//! Runs the cargo that started xtask, in the workspace's root.
 
 use std::{
     path::{Path, PathBuf},

@@ -1,4 +1,4 @@
-//! `cargo xtask chaos`: scenarios of faults on a real city, played by `scp-chaos`.
+//! `cargo xtask chaos`: runs fault scenarios on a real city with `scp-chaos`.
 
 use std::{
     fs,

@@ -1,8 +1,8 @@
-//! `cargo xtask fuzz`: every decoder against bytes that nobody wrote.
+//! `cargo xtask fuzz`: fuzzes every decoder.
 //!
-//! The targets in tools/fuzz/ have cargo-fuzz's layout, so cargo-fuzz runs them too. Here they are built with
-//! the stable compiler: LLVM's coverage instrumentation is a pass that stable rustc can be told to run.
-//! No address sanitizer, which needs a nightly compiler: our crates deny unsafe code.
+//! The targets in tools/fuzz/ have cargo-fuzz's layout, so cargo-fuzz runs them too. This task builds them with the stable
+//! compiler, which can run LLVM's coverage instrumentation pass. The address sanitizer needs a nightly compiler and is not
+//! used: our crates deny unsafe code.
 
 use std::{fs, path::PathBuf};
 

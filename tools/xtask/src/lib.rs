@@ -1,4 +1,4 @@
-//! What `cargo xtask` does, a module a task.
+//! The implementation of `cargo xtask`, with one module per task.
 //!
 //! Progress goes to stderr, with the seconds since the start; stdout is for data.
 

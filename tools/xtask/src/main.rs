@@ -1,4 +1,4 @@
-//! `cargo xtask`: what a contributor and CI run.
+//! `cargo xtask`: the tasks that contributors and CI run.
 
 fn main() -> std::process::ExitCode {
     scp_xtask::main()

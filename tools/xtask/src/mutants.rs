@@ -1,4 +1,4 @@
-//! `cargo xtask mutants`: every seeded bug, one at a time, against the simulator.
+//! `cargo xtask mutants`: runs the simulator against every seeded bug, one at a time.
 
 use std::process::Stdio;
 

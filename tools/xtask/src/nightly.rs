@@ -1,6 +1,6 @@
-//! `cargo xtask nightly`: what takes too long for `cargo xtask test`, or needs what only some machines have.
+//! `cargo xtask nightly`: tests that are too slow for `cargo xtask test`, or that only some machines can run.
 //!
-//! Scenarios of `chaos/nightly`: as those that the tests play, but for what they need, the released programs.
+//! The scenarios in `chaos/nightly` are like those of the regular tests, except that they need the released binaries.
 
 use anyhow::Result;
 

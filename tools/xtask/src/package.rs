@@ -1,7 +1,6 @@
-//! `cargo xtask package`: `scpd` and `scpctl` as Debian packages.
+//! `cargo xtask package`: builds `scpd` and `scpctl` as Debian packages.
 //!
-//! Debian's own tools make them, from `debian/` and from what was built before: programs, manual pages, and what shells
-//! complete.
+//! Debian's own tools build the packages from `debian/` and from prebuilt binaries, manual pages and shell completions.
 
 use std::{
     ffi::OsString,

@@ -1,11 +1,10 @@
-//! The Debian packages that a step needs: the one table, and their installation.
+//! The table of Debian packages that each step needs, and their installation.
 //!
 //! # Guarantees
-//! - What is installed already costs one `dpkg-query`; nothing is done twice.
-//! - Each package is named with its reason before apt runs.
-//! - A package is put back to Debian's own version only when apt cannot install what is missing beside a
-//!   newer one (a machine with `qemu-utils` from backports refuses `qemu-system-x86` of the release),
-//!   and that is said before it happens.
+//! - Packages that are already installed cost one `dpkg-query`; nothing is done twice.
+//! - Each package is printed with its reason before apt runs.
+//! - A package is downgraded to the Debian release's version only when apt cannot install a missing package beside the newer
+//!   one (`qemu-utils` from backports conflicts with the release's `qemu-system-x86`). The downgrade is announced first.
 
 use std::{
     fs,

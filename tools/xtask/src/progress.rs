@@ -1,4 +1,4 @@
-//! Talk goes to stderr, with the seconds since the start; stdout is for data.
+//! Progress messages: they go to stderr, with the seconds since the start; stdout is for data.
 
 use std::{sync::OnceLock, time::Instant};
 

@@ -1,7 +1,7 @@
-//! The released programs, compiled from their own commit: what cities run that today's have to get along with.
+//! Builds the released binaries from their commit: the current code must stay compatible with them.
 //!
 //! # Guarantees
-//! - Compiled once and kept in the cache, by commit.
+//! - Each release is compiled once and cached by commit.
 
 use std::{fs, path::Path, process::Command};
 

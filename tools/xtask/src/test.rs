@@ -1,7 +1,7 @@
-//! `cargo xtask test`: everything, on real parts, the demo last.
+//! `cargo xtask test`: runs all tests, on real components, with the demo last.
 //!
-//! A failed step does not keep the others from running, so that one run tells everything. The last line
-//! says how many passed and failed: every test of the runners, and every other step as one.
+//! A failed step does not stop the others, so one run reports all failures. The last line counts passes and failures: each test
+//! of the test runners counts as one, and so does every other step.
 
 use std::{
     io::{BufRead, BufReader},

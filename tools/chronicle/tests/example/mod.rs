@@ -1,4 +1,4 @@
-//! A run made up by hand: an election, faults of most kinds, a VM that moves, and a promise that is broken.
+//! A hand-written example run: an election, most kinds of faults, a VM that moves, and a violation.
 
 use scp_chronicle::{Fault, Operation, Outcome, Record, Role, Verdict, What};
 

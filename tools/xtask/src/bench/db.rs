@@ -1,13 +1,13 @@
-//! `cargo xtask bench db`: how long clients of a replicated PostgreSQL wait when its primary's server dies, beside Patroni with
-//! etcd and HAProxy, each on three servers of this machine.
+//! `cargo xtask bench db`: measures how long clients of a replicated PostgreSQL wait when the primary's server dies, compared
+//! with Patroni, etcd and HAProxy. Each side runs on three servers on this machine.
 //!
 //! ```text
-//!   n1 n2 n3   scpd on each; the client asks the database's own address
-//!   n4 n5 n6   etcd and Patroni on each; the client asks HAProxy, on a server that stays
+//!   n1 n2 n3   scpd on each; the client connects to the database's own address
+//!   n4 n5 n6   etcd and Patroni on each; the client connects to HAProxy, on a server that stays up
 //! ```
-//! Both have Debian's packages and their default settings, but for Patroni's synchronous mode: without it acknowledged rows are
-//! lost. In turns the server of each primary loses its power, while the same client writes numbered rows; what counts is the
-//! time to the next row that is safe.
+//! Both sides use Debian's packages with default settings, except for Patroni's synchronous mode: without it, acknowledged rows
+//! are lost. Each primary's server loses power in turn, while the same client writes numbered rows; the result is the time
+//! until the next committed row.
 //!
 //! `SCP_BENCH_DB` selects parts, separated by commas: `failover`, `patroni` (both failovers) and `proxy` (see [`db_proxy`]).
 

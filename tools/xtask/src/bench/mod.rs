@@ -1,4 +1,4 @@
-//! `cargo xtask bench`: the benchmarks that exist, found rather than listed.
+//! `cargo xtask bench`: runs the benchmarks, which are discovered rather than listed.
 
 mod db;
 mod db_proxy;

@@ -1,4 +1,4 @@
-//! Three servers with PostgreSQL, Patroni and etcd, set up as Patroni's manual shows it, and HAProxy before them.
+//! Three servers with PostgreSQL, Patroni and etcd, set up as in Patroni's manual, behind HAProxy.
 
 use std::{collections::BTreeMap, fs, path::Path, time::Duration};
 

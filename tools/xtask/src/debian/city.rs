@@ -1,4 +1,4 @@
-//! What is done in the city: a second server, a disk, a VM with an address, and restarts under it.
+//! The Debian test's steps in the city: a second server, a disk, a VM with an address, and restarts under that VM.
 
 use anyhow::{Context, Result};
 

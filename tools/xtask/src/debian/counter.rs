@@ -1,4 +1,4 @@
-//! Two guests that count their starts on their disks, and tell the count on their consoles: it goes on only where the disk lasted.
+//! Two guests that count their boots on disk and print the count on their consoles, which shows whether a disk persisted.
 
 /// User data for our Linux guest.
 pub const USER_DATA: &str =

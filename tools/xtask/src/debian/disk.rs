@@ -1,4 +1,4 @@
-//! A disk with Debian 12 as it is installed everywhere, and in apt's cache what our packages need.
+//! Builds a disk with a standard Debian 12 installation, with our packages' dependencies in apt's cache.
 
 use std::{
     fs,

@@ -1,4 +1,4 @@
-//! What is done to one server: installing, upgrading and purging, as `docs/operating` tells it.
+//! The Debian test's steps on one server: install, upgrade and purge, as `docs/operating` describes.
 
 use anyhow::{Context, Result};
 

@@ -1,5 +1,5 @@
-//! `cargo xtask test debian`: the first day of an administrator, on Debian 12 as it is installed everywhere: systemd, AppArmor, its
-//! own kernel, and packages by apt.
+//! `cargo xtask test debian`: tests an administrator's first day on a standard Debian 12 installation: systemd, AppArmor,
+//! Debian's kernel, and packages from apt.
 //!
 //! ```text
 //! n1: release 0.1, by hand ─ city, VM ─ upgrade by apt ─┐
@@ -7,8 +7,8 @@
 //! n2: apt install ─ init with options ──────────────────┘
 //! ```
 //!
-//! Both servers are VMs, under emulation: a minute there takes seconds on a real server. With `SCP_DEBIAN_HOLD=1` a step
-//! that fails leaves them running, and takes commands from standard input.
+//! Both servers are emulated VMs: a minute there takes seconds on a real server. With `SCP_DEBIAN_HOLD=1`, a failed step leaves
+//! them running and reads commands from standard input.
 
 mod city;
 mod counter;

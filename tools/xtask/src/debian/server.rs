@@ -1,7 +1,7 @@
-//! Emulated servers with Debian, and typing at their consoles.
+//! Emulated Debian servers, controlled through their consoles.
 //!
-//! Each has one network card, and the cable between the two is a unix socket: they reach nothing else. `/mnt` has what was
-//! brought along, and `/dev/vdc` is an empty disk.
+//! Each server has one NIC, and a unix socket connects the two: they reach nothing else. `/mnt` holds the files supplied for
+//! the test, and `/dev/vdc` is an empty disk.
 
 use std::{fs::File, path::Path, process::Command, time::Duration};
 

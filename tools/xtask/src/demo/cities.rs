@@ -2,10 +2,10 @@
 //!
 //! ```text
 //!   Águeda: n1, n2  ──treaty──  Manchester: n3, n4
-//!     questions across ─ personal data refused, then allowed ─ the cable between them cut and restored
-//!     where the data is, signed, and checked elsewhere ─ one byte of the audit log changed, and found
+//!     cross-city queries ─ personal data refused, then allowed ─ the link between the cities cut and restored
+//!     data locations signed, and verified elsewhere ─ one byte of the audit log changed, and detected
 //! ```
-//! Each finding comes from what `scpctl` prints or how it ends, never from what was to be expected.
+//! Each result comes from the output or exit status of `scpctl`, never from an assumption.
 
 use std::{
     fs,

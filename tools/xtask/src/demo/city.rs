@@ -1,4 +1,4 @@
-//! A city on servers of this machine: `scpd` on each, and `scpctl` as an operator would type it.
+//! The demo's city on this machine: `scpd` on each server, controlled with `scpctl` as by an operator.
 
 use std::{
     collections::BTreeMap,

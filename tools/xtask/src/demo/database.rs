@@ -1,10 +1,10 @@
-//! The part of the demo about databases: a client writes numbered rows, one transaction each, while the primary's server dies.
+//! The database demo: a client writes numbered rows, one per transaction, while the primary's server dies.
 //!
 //! ```text
 //!   db create ─▶ three members ─▶ a guest reaches it by name ─▶ rows ─▶ kill -9 for the primary's server ─▶ rows, elsewhere
 //! ```
-//! The client is behind the router of a guest, and comes in where guests do. What it was told is safe stands in its own list,
-//! which is compared with the table at the end.
+//! The client runs behind a guest's router, and connects the way guests do. It keeps its own list of acknowledged rows, which
+//! is compared with the table at the end.
 
 use std::{
     collections::BTreeMap,

@@ -1,11 +1,11 @@
-//! The part of the demo about networks: two projects with the same range, a client outside, and the death of a server.
+//! The network demo: two projects with the same address range, an external client, and a server failure.
 //!
 //! ```text
-//!   client ── servers' network ─┬─ floating address ─▶ front     its server is killed; the address goes with it
-//!                               └─ floating address ─▶ db        on another server; nobody may notice
-//!   spy, of another project with the same range: reaches what it may, and then nothing else
+//!   client ── servers' network ─┬─ floating IP ─▶ front     its server is killed; the IP follows the VM
+//!                               └─ floating IP ─▶ db        on another server; must not be affected
+//!   spy, in another project with the same range: reaches what is allowed, and nothing else
 //! ```
-//! What is measured is looked at from outside, by connections that are opened all the time.
+//! Measurements are taken from outside, by opening connections continuously.
 
 use std::{
     collections::BTreeSet,

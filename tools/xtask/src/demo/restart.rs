@@ -1,12 +1,12 @@
-//! The part of the demo about restarts: `scpd` is updated and crashes while VMs run. Then their server loses power.
+//! The restart demo: `scpd` is updated and crashes while VMs run. Then their server loses power.
 //!
 //! ```text
-//!   scpd ends in order and is started again, on each server ─▶ scpd is killed, and started after a while
+//!   scpd stops gracefully and restarts, on each server ─▶ scpd is killed, and started after a while
 //!       ─▶ the VMs are the same processes as before
-//!   scpctl node restart ─▶ the VMs move, the server restarts and takes VMs again; with --leave-vms they start there again
-//!   scpd is killed: the city gives it time, and lets its VMs run ─▶ the server loses power ─▶ they run elsewhere
+//!   scpctl node restart ─▶ the VMs move, the server restarts and accepts VMs again; with --leave-vms they restart there
+//!   scpd is killed: its VMs keep running during a grace period ─▶ the server loses power ─▶ they run elsewhere
 //! ```
-//! What counts is the machine's process table: see [`super::watch`].
+//! The results come from the machine's process table: see [`super::watch`].
 
 use std::{
     collections::BTreeMap,

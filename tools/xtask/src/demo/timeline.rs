@@ -1,4 +1,4 @@
-//! What happened when, and the numbers that matter.
+//! The demo's timeline of milestones, and its key measurements.
 
 use std::time::{Duration, Instant};
 

@@ -1,12 +1,11 @@
-//! The part of the demo about volumes: a guest writes records, each of which is safe before its number is told. Servers die
-//! under it.
+//! The volume demo: a guest writes records, and prints each number once the record is durable, while servers fail.
 //!
 //! ```text
-//!   a copy's server is killed ─▶ the guest pauses and goes on ─▶ the server is back, its copy is resynced
-//!   the VM's server stands still ─▶ the VM runs elsewhere, with its disk ─▶ the old server wakes, and can write nothing
-//!   a second disk comes, grows, goes and is put back to a snapshot ─▶ the guest runs on
+//!   a replica's server is killed ─▶ the guest pauses and continues ─▶ the server returns, its replica is resynced
+//!   the VM's server freezes ─▶ the VM runs elsewhere, with its disk ─▶ the old server resumes, and cannot write
+//!   a second disk is attached, grown, detached and reverted to a snapshot ─▶ the guest keeps running
 //! ```
-//! What counts is read from the guests' own words, which stand on the servers' disks, and from the disk itself at the end.
+//! The results come from the guests' own output, which is stored on the servers' disks, and from the volume at the end.
 
 use std::{fs, time::Duration};
 

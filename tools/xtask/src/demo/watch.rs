@@ -1,4 +1,4 @@
-//! Watchers beside the demo: they look at the machine and at the city's events while things happen.
+//! Background watchers that monitor the machine and the city's events during the demo.
 
 use std::{
     collections::{BTreeMap, BTreeSet},

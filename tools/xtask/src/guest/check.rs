@@ -1,5 +1,5 @@
-//! Boots the guest image with plain QEMU and sees that it does what the demo and tests rely on: it reads
-//! its seed, gives a shell on its console, and obeys the power button.
+//! Boots the guest image with plain QEMU and checks what the demo and tests rely on: the guest reads its seed, offers a shell
+//! on its console, and responds to the power button.
 
 use std::{fs, io::Write, os::unix::net::UnixStream, path::Path, process::Command};
 

@@ -1,4 +1,4 @@
-//! The guest's disk: boot record, one FAT partition, boot loader, kernel, initramfs; then qcow2.
+//! Builds the guest's disk (boot record, one FAT partition, boot loader, kernel, initramfs) and converts it to qcow2.
 
 use std::{
     fs,

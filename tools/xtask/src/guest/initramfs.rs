@@ -1,4 +1,4 @@
-//! The guest's kernel, and the file system in memory that it starts with.
+//! The guest's kernel and initramfs.
 
 use std::{
     fs,

@@ -9,17 +9,16 @@
 //!    └─ initrd            busybox, dropbear, qemu-ga, the kernel modules needed, init.sh as a tiny cloud-init
 //! ```
 //!
-//! It lives in memory once booted. It reads a NoCloud seed (a FAT volume labelled `cidata`): host name,
-//! SSH keys, user data that begins with `#!`. It takes an address by DHCP, serves SSH, answers the ACPI
-//! power button, and asks for a login (root, no password) on the serial console, where it prints
-//! `scp-guest: ready: HOSTNAME` when all that is done.
+//! The guest runs from memory once booted. It reads a NoCloud seed (a FAT volume labelled `cidata`): host name, SSH keys, and
+//! user data that starts with `#!`. It gets an address by DHCP, serves SSH, handles the ACPI power button, and offers a login
+//! (root, no password) on the serial console, where it prints `scp-guest: ready: HOSTNAME` when startup is complete.
 //!
 //! # Guarantees
-//! - Built once per recipe: the file's name carries a hash of everything in this folder that shapes it.
-//!   A finished image appears under its name in one step.
+//! - The image is built once per recipe: its file name contains a hash of all its inputs in this folder.
+//!   A finished image appears under its name atomically.
 //!
 //! # Caveats
-//! - Debian's newest kernel at the time of building goes in; a later kernel alone builds no new image.
+//! - The image contains Debian's newest kernel at build time; a newer kernel alone does not trigger a rebuild.
 
 mod check;
 mod disk;

@@ -1,5 +1,5 @@
-//! The OpenAPI document, as whoever writes a program takes it: a validator reads it, a generator makes a client of it, and that
-//! client works with a real city.
+//! Tests the OpenAPI document as a client developer uses it: a validator checks it, a generator builds a client from it, and
+//! that client runs against a real city.
 //!
 //! ```text
 //! scpd on one server ─▶ openapi.json ─▶ openapi-spec-validator

@@ -1,4 +1,4 @@
-//! Documents: decisions, links, invariants, commands.
+//! Documentation checks: decisions, links, invariants, commands.
 
 use super::{Findings, tree::Tree};
 use crate::args;

@@ -1,4 +1,4 @@
-//! Which crate may depend on which: the arrows of ARCHITECTURE.md.
+//! Checks which crate may depend on which: the layering in ARCHITECTURE.md.
 
 use serde_json::Value;
 

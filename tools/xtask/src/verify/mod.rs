@@ -1,7 +1,7 @@
-//! `cargo xtask verify`: the house rules that a program can hold. It never writes.
+//! `cargo xtask verify`: checks the project's rules that can be automated. It never writes.
 //!
-//! Every check is a function from the source tree to findings, `path:line: what is wrong`; all run, and
-//! all findings are shown, so that one run tells everything.
+//! Every check is a function from the source tree to findings, `path:line: what is wrong`. All checks run and all findings are
+//! shown, so one run reports every problem.
 
 mod docs;
 mod layers;

@@ -1,4 +1,4 @@
-//! As much of Rust's lexical grammar as the checks need.
+//! A minimal Rust lexer for the checks.
 
 use std::{iter::Peekable, str::Chars};
 

@@ -1,4 +1,4 @@
-//! Sizes, docs, leftovers, purity, dead files.
+//! Tidiness checks: sizes, module docs, leftovers, purity, unused files.
 
 use super::{
     Findings,

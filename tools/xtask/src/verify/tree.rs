@@ -1,4 +1,4 @@
-//! The source tree in memory: what the checks look at, and what their tests make up.
+//! The source tree in memory: the input of the checks, which their tests can also construct.
 
 use std::{
     collections::{BTreeMap, BTreeSet},

@@ -1,4 +1,4 @@
-//! The unit file that a server gets: systemd itself says whether it is well-formed.
+//! Checks with systemd itself that the server's unit file is well-formed.
 
 use std::{fs, process::Command};
 

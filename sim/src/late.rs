@@ -1,9 +1,8 @@
 //! Delayed reports, which arrive long after they were sent.
 //!
-//! An agent that gets no response resends its report as a new request. The first request may still be in flight, and links
-//! guarantee no order: it can reach the leader after the replica that it reports as in sync was lost, or the member that it
-//! reports as lost is back. Links alone almost never cause this, so real reports of heads and members are saved and proposed
-//! again later.
+//! An agent that gets no response resends its report as a new request. Links guarantee no order, so the first request can reach
+//! the leader after the replica that it reports as in sync was lost, or the member that it reports as lost is back. Links alone
+//! almost never cause this, so real reports of heads and members are saved and proposed again later.
 
 use std::collections::VecDeque;
 

@@ -23,7 +23,7 @@
 //! - [`curve`]: only gossip and failure detection, for up to 10,000 members.
 //! - [`trace`]: the digest; [`recorder`]: the readable record of a run, for [`scp_chronicle`]; [`logs`]: the nodes' own log
 //!   output.
-//! - [`workload`], [`client`]: requests; [`fault`], [`rot`]: faults; [`upgrade`]: two releases; [`checks`], [`laws`], [`linear`]: checkers.
+//! - [`workload`], [`client`]: load; [`fault`], [`rot`]: faults; [`upgrade`]: upgrades; [`checks`], [`laws`], [`linear`]: checks.
 //!
 //! # Using it
 //! ```text

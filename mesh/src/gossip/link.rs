@@ -2,7 +2,7 @@
 //!
 //! ```text
 //! message: | version 4 u8 | cell: bits u8, prefix u64 (255 and zeros: the city-wide cell) | form u8 | chitchat payload |
-//!          | version 4 u8 | 254 and zeros                                                 | news                     |
+//!          | version 4 u8 | 254 and zeros                                                 | news                       |
 //! form:    0 uncompressed; 1 compressed with zstd
 //! ```
 //! chitchat lists every member in every message: kilobytes at 200 members. A bandwidth budget limits this: a member starts an

@@ -236,7 +236,7 @@ impl City {
     {
         let client = self.local(name)?;
         let answer = self.runtime.block_on(question(client));
-        answer.map_err(|error| anyhow::anyhow!("{name}: {}", tell(&error)))
+        answer.map_err(|error| anyhow::anyhow!("{name}: {}", describe_error(&error)))
     }
 
     fn found(&mut self, name: &str) -> Result<()> {
@@ -367,11 +367,16 @@ const BACKUP_RESERVE_MIB: u64 = 512;
 const APPLIED_APART_MAX: u64 = 2000;
 
 /// The problem with its reason and remedy, where there is one.
-pub fn tell(error: &ClientError) -> String {
+pub fn describe_error(error: &ClientError) -> String {
     match error.problem() {
         Some(problem) => format!("{} ({}): {}", problem.code, problem.status, problem.detail),
         None => error.to_string(),
     }
+}
+
+/// The former name of [`describe_error`].
+pub fn tell(error: &ClientError) -> String {
+    describe_error(error)
 }
 
 #[cfg(test)]

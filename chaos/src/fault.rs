@@ -126,7 +126,7 @@ fn signal(city: &City, name: &str, part: Part, signal: Signal) -> Result<()> {
 pub fn take_back(city: &mut City, step: &Step, targets: &[String]) -> Result<Option<String>> {
     let tell = |name: &String| match step.fault {
         Fault::FillDisk => Some(takes_changes(city, name)),
-        Fault::Downgrade => Some(release::tell_downgraded(city, name)),
+        Fault::Downgrade => Some(release::describe_downgrade(city, name)),
         _ => None,
     };
     let notes: Vec<_> = targets.iter().filter_map(tell).collect();

@@ -95,7 +95,7 @@ pub fn replace(city: &mut City, name: &str, release: Release) -> Result<()> {
 }
 
 /// What a server does that runs the released program again, in a city that knows today's.
-pub fn tell_downgraded(city: &City, name: &str) -> String {
+pub fn describe_downgrade(city: &City, name: &str) -> String {
     if !city.is_alive(name) {
         let why = city.last_error(name).unwrap_or_else(|| "no reason is told".into());
         return format!("the released program does not run on {name} any more: {why}");

@@ -38,7 +38,7 @@ use tokio::time::{Instant, sleep};
 use uuid::Uuid;
 
 use crate::{
-    city::{Access, City, tell},
+    city::{Access, City, describe_error},
     database::{Database, Row},
     history::{Clock, History, Micros, Request, What},
     scenario::Load,
@@ -235,7 +235,7 @@ impl Shared {
                         self.log_in(&client, &token).await;
                     }
                     Err(error) if is_refusal(&error) => {
-                        return (Outcome::Refused(tell(&error)), begun, tries + 1);
+                        return (Outcome::Refused(describe_error(&error)), begun, tries + 1);
                     }
                     Err(_) => was_sent = true,
                 }

@@ -139,7 +139,7 @@ impl App {
     }
 
     /// Says how old a stale answer is, once the command has given it.
-    pub fn tell_age(&self) {
+    pub fn print_staleness(&self) {
         let Some(client) = self.client.get() else { return };
         let age = crate::output::duration_ms(client.last_age_ms());
         match &self.city {

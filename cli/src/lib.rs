@@ -79,7 +79,7 @@ pub fn main() -> u8 {
         true => runtime.block_on(everywhere::run(&matches, &app)),
         false => runtime.block_on(run(command, &app)),
     };
-    app.tell_age();
+    app.print_staleness();
     // A read of stdin may still be blocked in its thread: nobody waits for it.
     runtime.shutdown_background();
     match result {

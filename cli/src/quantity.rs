@@ -36,7 +36,7 @@ pub fn disk(text: &str) -> Result<Disk, String> {
 
 impl Disk {
     /// In MiB, after the remark.
-    pub fn told(self, out: Out) -> u64 {
+    pub fn mib_with_warning(self, out: Out) -> u64 {
         self.remark().into_iter().for_each(|remark| out.talk(remark));
         self.mib
     }

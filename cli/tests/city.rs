@@ -6,13 +6,13 @@ mod support;
 
 use serde_json::json;
 use support::{
-    Place, Said,
+    Said, TestHome,
     city::{City, PASSWORD},
 };
 
 /// A city with an image, and somebody who works in its project.
-fn as_ana() -> (Place, City) {
-    let place = Place::new();
+fn as_ana() -> (TestHome, City) {
+    let place = TestHome::new();
     let city = City::begin(&place);
     place.write("disk.raw", "some disk");
     let file = place.path("disk.raw");
@@ -21,7 +21,7 @@ fn as_ana() -> (Place, City) {
     (place, city)
 }
 
-fn log_in(place: &Place, city: &City, user: &str) -> Said {
+fn log_in(place: &TestHome, city: &City, user: &str) -> Said {
     let (ca, password) = (place.write("ca.pem", &city.ca), place.write("password", PASSWORD));
     place.run(&format!(
         "login --node {} --user {user} --ca {} --password-file {}",
@@ -231,7 +231,7 @@ fn every_kind_of_failure_has_its_exit_code_and_its_remedy() {
 #[test]
 fn a_foreign_authority_is_not_trusted() {
     let (place, city) = as_ana();
-    let other = Place::new();
+    let other = TestHome::new();
     let foreign = City::begin(&other);
     let (ca, password) = (place.write("foreign.pem", &foreign.ca), place.write("password", PASSWORD));
     let words = format!(
@@ -339,7 +339,7 @@ fn a_console_log_and_statistics_are_shown() {
 
 #[test]
 fn whoever_is_to_be_told_is_added_by_an_address_that_is_checked() {
-    let place = Place::new();
+    let place = TestHome::new();
     let _city = City::begin(&place);
     let root = |words: &str| place.over_socket(words);
     let told = root("alert add ops@town.example").failed(2);

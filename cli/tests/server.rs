@@ -19,7 +19,7 @@ use axum::{
     routing::{get, post},
 };
 use serde_json::{Value, json};
-use support::{Place, Said, said, serve};
+use support::{Said, TestHome, said, serve};
 
 const CA: &str = "not a certificate: no login over HTTPS is tried";
 
@@ -89,7 +89,7 @@ impl Scpd {
         }
     }
 
-    fn serve(self: &Arc<Self>, place: &Place) {
+    fn serve(self: &Arc<Self>, place: &TestHome) {
         let [a, b, c, d, e] = std::array::from_fn(|_| Arc::clone(self));
         let router = Router::new()
             .route("/local/status", get(async move || Json(a.status())))
@@ -138,7 +138,7 @@ fn status() -> Value {
 
 #[test]
 fn init_makes_a_context_and_tells_how_to_go_on() {
-    let (place, scpd) = (Place::new(), Arc::new(Scpd::default()));
+    let (place, scpd) = (TestHome::new(), Arc::new(Scpd::default()));
     scpd.serve(&place);
     let told = place.over_socket("init --city lisboa --country PT --zone rack-1").ok();
     assert!(told.out.contains("https://127.0.0.1:8443/"), "{told:#?}");
@@ -160,7 +160,7 @@ fn init_makes_a_context_and_tells_how_to_go_on() {
 
 #[test]
 fn what_is_told_once_is_told_even_when_no_context_can_be_written() {
-    let (place, scpd) = (Place::new(), Arc::new(Scpd::default()));
+    let (place, scpd) = (TestHome::new(), Arc::new(Scpd::default()));
     scpd.serve(&place);
     std::fs::create_dir(place.config()).unwrap();
     let told = place.over_socket("init --city lisboa --country PT").ok();
@@ -170,7 +170,7 @@ fn what_is_told_once_is_told_even_when_no_context_can_be_written() {
 
 #[test]
 fn init_for_programs_is_one_json_object() {
-    let (place, scpd) = (Place::new(), Arc::new(Scpd::default()));
+    let (place, scpd) = (TestHome::new(), Arc::new(Scpd::default()));
     scpd.serve(&place);
     let made = place.over_socket("init --city lisboa --country PT --output json --quiet").ok();
     assert_eq!(made.json()["join_token"], "the-token");
@@ -179,7 +179,7 @@ fn init_for_programs_is_one_json_object() {
 
 #[test]
 fn a_password_for_the_administrator_comes_from_a_file_and_is_not_repeated() {
-    let (place, scpd) = (Place::new(), Arc::new(Scpd::default()));
+    let (place, scpd) = (TestHome::new(), Arc::new(Scpd::default()));
     scpd.serve(&place);
     let file = place.write("password", "a password of one's own\n");
     let words = format!("init --city lisboa --country PT --admin-password-file {}", file.display());
@@ -190,7 +190,7 @@ fn a_password_for_the_administrator_comes_from_a_file_and_is_not_repeated() {
 
 #[test]
 fn a_server_is_in_one_city_at_most() {
-    let (place, scpd) = (Place::new(), Scpd::in_city("porto"));
+    let (place, scpd) = (TestHome::new(), Scpd::in_city("porto"));
     scpd.serve(&place);
     for words in ["init --city lisboa --country PT", "join 127.0.0.1:7443 the-token"] {
         let told = place.over_socket(words).failed(5);
@@ -202,7 +202,7 @@ fn a_server_is_in_one_city_at_most() {
 
 #[test]
 fn join_returns_when_the_node_has_caught_up() {
-    let (place, scpd) = (Place::new(), Arc::new(Scpd::default()));
+    let (place, scpd) = (TestHome::new(), Arc::new(Scpd::default()));
     scpd.serve(&place);
     let told = place.over_socket("join 127.0.0.1:7443 the-token --node-name n2").ok();
     assert!(scpd.looks.load(Ordering::SeqCst) >= 3, "it looked until the node was a learner");
@@ -215,7 +215,7 @@ fn join_returns_when_the_node_has_caught_up() {
 
 #[test]
 fn a_node_that_cannot_be_understood_is_told_at_once_with_what_it_said() {
-    let (place, scpd) = (Place::new(), Arc::new(Scpd { strange: true, ..Scpd::default() }));
+    let (place, scpd) = (TestHome::new(), Arc::new(Scpd { strange: true, ..Scpd::default() }));
     scpd.serve(&place);
     let told = place.over_socket("join 127.0.0.1:7443 the-token").failed(1);
     assert_eq!(scpd.looks.load(Ordering::SeqCst), 2, "it did not look again: {told:#?}");
@@ -226,7 +226,7 @@ fn a_node_that_cannot_be_understood_is_told_at_once_with_what_it_said() {
 
 #[test]
 fn a_refused_join_is_told_with_its_remedy_and_leaves_no_context() {
-    let (place, scpd) = (Place::new(), Arc::new(Scpd::default()));
+    let (place, scpd) = (TestHome::new(), Arc::new(Scpd::default()));
     scpd.serve(&place);
     let told = place.over_socket("join 127.0.0.1:7443 used").failed(5);
     assert_eq!(
@@ -245,7 +245,7 @@ fn last_error(told: &Said) -> &str {
 
 #[test]
 fn leaving_wants_to_be_confirmed_and_forgets_the_context() {
-    let (place, scpd) = (Place::new(), Arc::new(Scpd::default()));
+    let (place, scpd) = (TestHome::new(), Arc::new(Scpd::default()));
     scpd.serve(&place);
     place.over_socket("init --city lisboa --country PT").ok();
     let told = place.over_socket("leave").failed(2);
@@ -258,7 +258,7 @@ fn leaving_wants_to_be_confirmed_and_forgets_the_context() {
 
 #[test]
 fn without_scpd_the_exact_command_is_told() {
-    let place = Place::new();
+    let place = TestHome::new();
     for words in ["status", "init --city a --country PT --no-start", "leave --yes", "vm list"] {
         let told = place.over_socket(words).failed(6);
         assert!(told.err.contains("systemctl start scpd"), "{told:#?}");
@@ -267,7 +267,7 @@ fn without_scpd_the_exact_command_is_told() {
 
 #[test]
 fn a_server_without_certificate_authorities_begins_a_city() {
-    let place = Place::new();
+    let place = TestHome::new();
     Arc::new(Scpd::default()).serve(&place);
     let mut command = beside(&place, "exit 1");
     command.env("SSL_CERT_FILE", "/dev/null").env("SSL_CERT_DIR", place.dir.path().join("none"));
@@ -281,7 +281,7 @@ fn has_systemd() -> bool {
 }
 
 /// `scpctl` with a stand-in for `scpd` beside it.
-fn beside(place: &Place, scpd: &str) -> std::process::Command {
+fn beside(place: &TestHome, scpd: &str) -> std::process::Command {
     let bin = place.path("bin");
     std::fs::create_dir(&bin).unwrap();
     std::fs::hard_link(env!("CARGO_BIN_EXE_scpctl"), bin.join("scpctl")).unwrap();
@@ -298,7 +298,7 @@ fn scpd_beside_scpctl_is_started_and_waited_for() {
     if has_systemd() {
         return;
     }
-    let (place, scpd) = (Place::new(), Arc::new(Scpd::default()));
+    let (place, scpd) = (TestHome::new(), Arc::new(Scpd::default()));
     // It ends when the test has seen it and is over.
     let mut command = beside(
         &place,
@@ -324,7 +324,7 @@ fn the_last_words_of_an_scpd_that_dies_are_told() {
     if has_systemd() {
         return;
     }
-    let place = Place::new();
+    let place = TestHome::new();
     let mut command = beside(&place, "#!/bin/sh\necho 'the port 8443 is taken' >&2\nexit 3\n");
     let told = said(command.output().unwrap()).failed(1);
     assert!(told.err.contains("exit status: 3"), "{told:#?}");
@@ -345,7 +345,7 @@ fn a_disk_that_is_slow_to_format_is_waited_for() {
                      "offered_mib": 4096, "allocated_mib": 0, "copies": 0, "waits_for": [] }),
         )
     };
-    let place = Place::new();
+    let place = TestHome::new();
     serve(
         &place.socket(),
         Router::new().route("/v1/nodes/n1/devices", get(devices)).route("/v1/nodes/n1/disks", post(format)),

@@ -20,7 +20,7 @@ use rustix::{
     termios::{LocalModes, Termios, tcgetattr},
 };
 use support::{
-    Place,
+    TestHome,
     city::{City, PASSWORD},
 };
 
@@ -87,8 +87,8 @@ fn same(a: &Termios, b: &Termios) -> bool {
         == (b.input_modes, b.output_modes, b.control_modes, b.local_modes)
 }
 
-fn with_vm() -> Place {
-    let place = Place::new();
+fn with_vm() -> TestHome {
+    let place = TestHome::new();
     City::begin(&place);
     let file = place.write("disk.raw", "some disk");
     place.over_socket(&format!("--project default image add {} --name debian", file.display())).ok();
@@ -96,7 +96,7 @@ fn with_vm() -> Place {
     place
 }
 
-fn console(place: &Place) -> Command {
+fn console(place: &TestHome) -> Command {
     let mut command = place.command();
     command.arg("--socket").arg(place.socket()).args(["vm", "console", "web"]);
     command
@@ -143,7 +143,7 @@ fn piped_input_is_sent_and_answered() {
 }
 
 /// `image add`, of a file that takes more than one piece.
-fn adding(place: &Place) -> Command {
+fn adding(place: &TestHome) -> Command {
     let file = place.write("large.raw", &"some disk".repeat(1 << 20));
     let mut command = place.command();
     command.arg("--socket").arg(place.socket()).args(["--project", "default", "image", "add"]).arg(file);
@@ -152,7 +152,7 @@ fn adding(place: &Place) -> Command {
 
 #[test]
 fn an_upload_has_a_bar_at_a_terminal() {
-    let place = Place::new();
+    let place = TestHome::new();
     City::begin(&place);
     let terminal = Terminal::open();
     let before = terminal.settings();
@@ -166,7 +166,7 @@ fn an_upload_has_a_bar_at_a_terminal() {
 
 #[test]
 fn an_upload_that_nobody_watches_is_told_in_plain_lines() {
-    let place = Place::new();
+    let place = TestHome::new();
     City::begin(&place);
     let told = support::said(adding(&place).output().unwrap()).ok();
     let lines: Vec<_> = told.err.lines().collect();
@@ -177,7 +177,7 @@ fn an_upload_that_nobody_watches_is_told_in_plain_lines() {
 
 #[test]
 fn a_typed_password_is_not_shown_and_the_terminal_is_given_back() {
-    let place = Place::new();
+    let place = TestHome::new();
     let city = City::begin(&place);
     let ca = place.write("ca.pem", &city.ca);
     let mut terminal = Terminal::open();
@@ -199,7 +199,7 @@ fn a_typed_password_is_not_shown_and_the_terminal_is_given_back() {
 
 #[test]
 fn a_password_broken_off_with_ctrl_c_gives_the_terminal_back() {
-    let place = Place::new();
+    let place = TestHome::new();
     let city = City::begin(&place);
     let ca = place.write("ca.pem", &city.ca);
     let mut terminal = Terminal::open();

@@ -22,7 +22,7 @@ use crate::{
     applier::Applier,
     config::Config,
     core::{Core, Parts},
-    disk::{Disk, DiskError, Place},
+    disk::{Disk, DiskError, Executor},
     error::{ChangeError, ReadError, StartError, TransferError},
     idle_thread::IdleThread,
     keeper,
@@ -139,7 +139,7 @@ impl Raft {
         });
         let (snapshots, returning) =
             opened.await.map_err(|_| StartError::Core("the runtime is shutting down".into()))??;
-        let aside = matches!(ports.disk.place(), Place::Thread).then(|| IdleThread::spawn("raft-apply"));
+        let aside = matches!(ports.disk.place(), Executor::Thread).then(|| IdleThread::spawn("raft-apply"));
         let aside = aside.transpose().map_err(unstarted)?;
         let applier = Applier::new(ports.machine, snapshots, worker, aside);
         let returning = Arc::new(returning);

@@ -2,7 +2,7 @@
 
 use tokio::sync::{mpsc, oneshot};
 
-use crate::disk::Place;
+use crate::disk::Executor;
 
 /// Pieces of work waiting: snapshots and chunks of them, or one batch of entries. A handful.
 const QUEUE_MAX: usize = 64;
@@ -19,10 +19,10 @@ pub(crate) struct Worker {
 pub(crate) struct Gone;
 
 impl Worker {
-    pub(crate) fn spawn(place: Place) -> std::io::Result<Self> {
+    pub(crate) fn spawn(place: Executor) -> std::io::Result<Self> {
         let gate = match place {
-            Place::Thread => return Self::thread("raft-snapshot", || {}),
-            Place::Task(gate) => gate,
+            Executor::Thread => return Self::thread("raft-snapshot", || {}),
+            Executor::Task(gate) => gate,
         };
         let (queue, mut work) = mpsc::channel::<Work>(QUEUE_MAX);
         tokio::spawn(async move {

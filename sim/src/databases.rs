@@ -13,7 +13,7 @@ use scp_model::{
     Epoch, Fact, NodeId, Op, ResourceId, Timestamp, Unit,
     database::{Backup, DatabaseStatus, Engine, Position},
     fact::{MemberFact, MemberRun},
-    followers::{Asked, Followers, Look, News, Wanted},
+    followers::{Asked, Followers, Look, News, ReplicationSpec},
     op::{EnsureMember, Role},
 };
 
@@ -148,7 +148,7 @@ impl Things {
                 } else {
                     self.begin(key);
                     let (revision, may_be_alone) = (order.revision, *may_be_alone);
-                    self.write(key, &Wanted { revision, acks, confirmed, others, may_be_alone })
+                    self.write(key, &ReplicationSpec { revision, acks, confirmed, others, may_be_alone })
                 }
             }
             (Role::Replica { of, .. }, true) => {
@@ -198,7 +198,7 @@ impl Things {
     }
 
     /// One row, to all who follow. What the primary says of them.
-    fn write(&mut self, key: (NodeId, ResourceId), wanted: &Wanted<'_>) -> MemberRun {
+    fn write(&mut self, key: (NodeId, ResourceId), wanted: &ReplicationSpec<'_>) -> MemberRun {
         self.rows += 1;
         let row = self.rows;
         let connected = |node: &&NodeId| self.is_following(key, (**node, key.1));
@@ -220,7 +220,7 @@ impl Things {
         let look = Look { now, position, followers: here.iter().map(at).collect() };
         if let Some(asked) = member.followers.ask(wanted, &look) {
             member.asked = Some(asked.clone());
-            member.followers.told(asked, now);
+            member.followers.record_applied(asked, now);
         }
         let News { level, lost } = member.followers.news(wanted, &look);
         let is_safe = match &member.asked {

@@ -105,7 +105,7 @@ fn strike(city: &City, who: &str, text: impl Into<String>, met: impl IntoIterato
     for (node, fault, until) in met {
         trace.record(now_us, || What::FaultBegan { fault, node, until, text: text.clone() });
     }
-    trace.told(now_us / 1000, who, text);
+    trace.digest_line(now_us / 1000, who, text);
 }
 
 /// These are over.

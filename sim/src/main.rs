@@ -273,11 +273,11 @@ fn one(seed: u64, flags: &Flags) -> Result<ExitCode> {
     }
     let record = (flags.report || flags.html.is_some()).then(SharedRecord::default);
     let Some(played) = play(seed, flags, record.clone()) else {
-        told::tell(record, flags, None)?;
+        told::write_report(record, flags, None)?;
         println!("verdict: PANIC with seed {seed}");
         return Ok(ExitCode::FAILURE);
     };
-    told::tell(record, flags, Some(&played.verdict))?;
+    told::write_report(record, flags, Some(&played.verdict))?;
     if flags.json {
         println!("{}", played.to_json());
     }

@@ -195,7 +195,7 @@ impl City {
     /// The digest takes the line; people see the phase.
     pub fn begin_phase(&self, line: impl Into<String>, text: &str) {
         let trace = &mut self.net.lock().trace;
-        trace.told(self.now_us() / 1000, "city", line);
+        trace.digest_line(self.now_us() / 1000, "city", line);
         trace.record(self.now_us(), || What::Phase { text: text.into() });
     }
 

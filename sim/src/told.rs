@@ -12,8 +12,8 @@ use scp_sim::{city::Verdict, recorder::SharedRecord};
 
 use crate::Flags;
 
-/// Tells as the flags ask for; without a verdict the run broke off.
-pub fn tell(record: Option<SharedRecord>, flags: &Flags, verdict: Option<&Verdict>) -> Result<()> {
+/// Writes the report in the formats that the flags request; without a verdict the run broke off.
+pub fn write_report(record: Option<SharedRecord>, flags: &Flags, verdict: Option<&Verdict>) -> Result<()> {
     let Some(record) = record else { return Ok(()) };
     let mut record = record.lock();
     let seed = flags.seed.unwrap_or_default();

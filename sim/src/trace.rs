@@ -73,8 +73,13 @@ impl Trace {
     }
 
     /// The same for what means more than its words.
-    pub fn told(&mut self, at_ms: u64, who: impl Into<String>, what: impl Into<String>) {
+    pub fn digest_line(&mut self, at_ms: u64, who: impl Into<String>, what: impl Into<String>) {
         self.mixed(Line { at_ms, who: who.into(), what: what.into() });
+    }
+
+    /// The former name of [`Self::digest_line`].
+    pub fn told(&mut self, at_ms: u64, who: impl Into<String>, what: impl Into<String>) {
+        self.digest_line(at_ms, who, what);
     }
 
     /// Only for the eyes: the digest knows nothing of it.

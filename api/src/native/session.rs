@@ -71,7 +71,7 @@ impl Native {
             match purpose {
                 Purpose::Ask => serve_asks(Session { cluster, token }, reader, writer).await,
                 Purpose::Watch => {
-                    watch::tell(watch::Watching { cluster, token, places }, reader, writer).await
+                    watch::serve_watches(watch::Watching { cluster, token, places }, reader, writer).await
                 }
             }
         };

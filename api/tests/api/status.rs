@@ -125,7 +125,7 @@ async fn a_leader_that_does_not_answer_leads_nobody() {
     assert!(stale(&city).await.0.starts_with("Healthy"));
     is_silent(&city, second);
     let (sentence, codes) = stale(&city).await;
-    assert!(sentence.starts_with("Unavailable: the asked node reaches no leader"), "{sentence}");
+    assert!(sentence.starts_with("Unavailable: this node reaches no leader"), "{sentence}");
     assert_eq!(codes[0], "no_quorum");
 }
 

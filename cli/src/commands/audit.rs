@@ -27,7 +27,7 @@ pub enum Command {
 
 /// Which entries.
 #[derive(Debug, clap::Args)]
-pub struct Wanted {
+pub struct AuditFilter {
     /// Only what this user did
     #[arg(long, value_name = "USER")]
     user: Option<String>,
@@ -39,7 +39,7 @@ pub struct Wanted {
     nodes: bool,
 }
 
-impl Wanted {
+impl AuditFilter {
     fn query(&self, app: &App) -> v1::AuditQuery {
         v1::AuditQuery {
             project: app.global.project.clone(),
@@ -62,7 +62,7 @@ impl Wanted {
 #[command(visible_alias = "ls", verbatim_doc_comment)]
 pub struct List {
     #[command(flatten)]
-    wanted: Wanted,
+    wanted: AuditFilter,
     /// How many of the newest
     #[arg(long, short = 'n', default_value_t = 50)]
     last: u64,
@@ -82,7 +82,7 @@ pub struct Export {
     #[arg(value_name = "FILE")]
     file: PathBuf,
     #[command(flatten)]
-    wanted: Wanted,
+    wanted: AuditFilter,
 }
 
 /// Check that no byte of the audit log was changed
@@ -109,11 +109,11 @@ pub async fn run(command: &Command, app: &App) -> Result<()> {
 }
 
 async fn list(args: &List, app: &App) -> Result<()> {
-    told(app, &newest(app, args.wanted.query(app), args.last).await?)
+    print_entries(app, &newest(app, args.wanted.query(app), args.last).await?)
 }
 
 /// Entries, and whether there are others.
-pub fn told(app: &App, found: &v1::AuditList) -> Result<()> {
+pub fn print_entries(app: &App, found: &v1::AuditList) -> Result<()> {
     app.out.data(found, |found| rows(&found.items))?;
     if found.is_incomplete {
         let where_to_look = "See which: scpctl audit verify --all-nodes";

@@ -111,7 +111,7 @@ fn request(order: &Create, project: Option<String>, out: Out) -> Result<v1::VmCr
         external_network: order.external_network.clone(),
         ephemeral_disk: order.disk == Disk::Ephemeral,
         disk_replicas: order.replicas,
-        disk_mib: order.disk_size.map(|size| size.told(out)),
+        disk_mib: order.disk_size.map(|size| size.mib_with_warning(out)),
         labels: order.labels.iter().filter_map(|(key, value)| Some((key.clone(), value.clone()?))).collect(),
     })
 }

@@ -71,7 +71,7 @@ pub async fn run(command: &Command, app: &App) -> Result<()> {
             app.out.data(&flavor, show)
         }
         Command::Create { name, vcpus, memory, disk, nested_virtualisation } => {
-            let disk = disk.told(app.out);
+            let disk = disk.mib_with_warning(app.out);
             let flavor = client
                 .create_flavor(&v1::FlavorCreate {
                     id: Some(uuid::Uuid::now_v7().to_string()),

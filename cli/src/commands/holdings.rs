@@ -110,7 +110,7 @@ pub async fn verify(args: &Verify, app: &App) -> Result<()> {
     app.out.talk(format!("{file} is what the city {city} said on {at}, to the last byte."));
     match &said {
         Said::Where(said) => told(app, said),
-        Said::Audit(said) => audit::told(app, said),
+        Said::Audit(said) => audit::print_entries(app, said),
     }
 }
 

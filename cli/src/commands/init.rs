@@ -99,7 +99,7 @@ impl Server {
     async fn ready(&self, app: &App) -> Result<Local> {
         let (local, status) = self.running(app).await?;
         not_in_a_city(&status)?;
-        self.told(app, &status)?;
+        self.confirm_address(app, &status)?;
         Ok(local)
     }
 
@@ -110,7 +110,7 @@ impl Server {
     }
 
     /// Says where the server is, if it runs with the options that are given.
-    pub fn told(&self, app: &App, status: &LocalStatus) -> Result<()> {
+    pub fn confirm_address(&self, app: &App, status: &LocalStatus) -> Result<()> {
         self.daemon(app)?.is_followed_by(status)?;
         daemon::say_address(app.out, status);
         Ok(())

@@ -48,7 +48,7 @@ const ROLE_TIMEOUT: Duration = Duration::from_secs(10);
 pub async fn run(args: &Args, app: &App) -> Result<()> {
     let (local, status) = args.server.running(app).await?;
     if status.city.is_none() {
-        args.server.told(app, &status)?;
+        args.server.confirm_address(app, &status)?;
     }
     let order = LocalJoin {
         address: mesh_address(&args.address),

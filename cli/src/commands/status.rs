@@ -153,7 +153,7 @@ mod tests {
 
     fn example() -> v1::Status {
         v1::Status {
-            sentence: "Degraded: n2 is down since 12 s, 1 VM waiting.".into(),
+            sentence: "Degraded: n2 is down (for 12 s), 1 VM waiting.".into(),
             health: v1::Health::Degraded,
             city: "lisboa".into(),
             country: "PT".into(),
@@ -200,7 +200,7 @@ mod tests {
     fn the_sentence_comes_first_and_warnings_have_remedies() {
         assert_eq!(
             render(&example(), &[]),
-            "Degraded: n2 is down since 12 s, 1 VM waiting.\n\
+            "Degraded: n2 is down (for 12 s), 1 VM waiting.\n\
              \n\
              City lisboa (PT), leader n1, term 3, index 120. VMs: 4 running, 1 on the way. Memory: 1 GiB of 4 GiB promised; overcommit: vCPUs 400 %, memory 100 %, disk 100 %.\n\
              \n\

@@ -47,7 +47,7 @@ use tokio::{
     sync::watch,
 };
 
-use super::Place;
+use super::TestHome;
 
 pub const PASSWORD: &str = "correct horse battery staple";
 const CHEAP: PasswordCost = PasswordCost { memory_kib: 8, passes: 1, lanes: 1 };
@@ -60,7 +60,7 @@ pub struct City {
 
 impl City {
     /// Begins the city and serves it to the end of the process, on a free port and on the place's socket.
-    pub fn begin(place: &Place) -> Self {
+    pub fn begin(place: &TestHome) -> Self {
         let tcp = std::net::TcpListener::bind("127.0.0.1:0").unwrap();
         let unix = std::os::unix::net::UnixListener::bind(place.socket()).unwrap();
         tcp.set_nonblocking(true).unwrap();

@@ -13,7 +13,7 @@ use axum::Router;
 use serde_json::Value;
 
 /// A home directory and a socket for one test.
-pub struct Place {
+pub struct TestHome {
     pub dir: tempfile::TempDir,
 }
 
@@ -25,7 +25,7 @@ pub struct Said {
     pub err: String,
 }
 
-impl Place {
+impl TestHome {
     pub fn new() -> Self {
         // Beside the binaries, so that they can be linked here; short, for the socket's path.
         let dir = tempfile::Builder::new().prefix("s").tempdir_in(env!("CARGO_TARGET_TMPDIR"));

@@ -8,7 +8,7 @@ use std::{
 use scp_model::{
     Kind, Level, NodeId, Op, Report, ResourceId, ResourceKey, Unit,
     database::{Database, DatabaseStatus, Durability, MemberHealth, MemberPhase},
-    endpoint::{Endpoint, Endpoints, Place},
+    endpoint::{Endpoint, Endpoints, NodeAddress},
     fact::{MemberFact, MemberRun},
     holding::Holding,
     network::node::NetNumber,
@@ -37,7 +37,7 @@ impl Round<'_> {
         }
         let known = state.storage.engines.get(&self.me);
         if state.level >= Level::RESOURCES && known != Some(&self.world.engines) {
-            self.tell(Report::Engines(self.world.engines.clone()));
+            self.queue_report(Report::Engines(self.world.engines.clone()));
         }
     }
 
@@ -51,7 +51,7 @@ impl Round<'_> {
             false => as_of_second_level(fact),
         });
         if let Some(fact) = readable.filter(|fact| self.state.is_news(me, fact)) {
-            self.tell(Report::Member(fact));
+            self.queue_report(Report::Member(fact));
         }
         let has_order =
             |fact: &MemberFact| (fact.revision, fact.generation) == (status.revision, resource.generation);
@@ -116,7 +116,7 @@ pub fn endpoints(state: &State, me: NodeId) -> Endpoints {
         Some((resource.id, endpoint))
     });
     let up = state.nodes.values().filter(|node| node.is_up());
-    let nodes = up.map(|node| Place { node: node.id, address: node.profile.mesh_address.ip() });
+    let nodes = up.map(|node| NodeAddress { node: node.id, address: node.profile.mesh_address.ip() });
     Endpoints { databases: databases.collect(), nodes: nodes.collect(), barred: barred(state) }
 }
 
@@ -132,8 +132,8 @@ fn barred(state: &State) -> BTreeMap<ResourceId, BTreeSet<NodeId>> {
     barred.filter(|(_, nodes)| !nodes.is_empty()).collect()
 }
 
-fn place_of(state: &State, node: NodeId) -> Option<Place> {
-    Some(Place { node, address: state.nodes.get(&node)?.profile.mesh_address.ip() })
+fn place_of(state: &State, node: NodeId) -> Option<NodeAddress> {
+    Some(NodeAddress { node, address: state.nodes.get(&node)?.profile.mesh_address.ip() })
 }
 
 fn endpoint(

@@ -40,7 +40,7 @@ impl Round<'_> {
             }
         }
         if is_news {
-            self.tell(Report::Disks(seen));
+            self.queue_report(Report::Disks(seen));
         }
     }
 }

@@ -75,7 +75,7 @@ impl Round<'_> {
         for image in gone {
             let since = *self.memory.left_images.entry(image).or_insert(seen);
             if seen >= since + GONE_OBSERVATIONS {
-                self.tell(Report::ImageGone { image });
+                self.queue_report(Report::ImageGone { image });
             }
         }
     }
@@ -84,12 +84,14 @@ impl Round<'_> {
         match replica {
             Some(ReplicaStatus::Held) => {}
             Some(ReplicaStatus::Assigned | ReplicaStatus::Failed { .. }) => {
-                self.tell(Report::ImageHeld { image: image.id });
+                self.queue_report(Report::ImageHeld { image: image.id });
             }
             // Fetched for a VM before the scheduler asked for it.
-            None if self.is_used(image.id) => self.tell(Report::ImageHeld { image: image.id }),
+            None if self.is_used(image.id) => self.queue_report(Report::ImageHeld { image: image.id }),
             // Ours may be the only copy.
-            None if image.holders().next().is_none() => self.tell(Report::ImageHeld { image: image.id }),
+            None if image.holders().next().is_none() => {
+                self.queue_report(Report::ImageHeld { image: image.id })
+            }
             None => self.drop_image(image.id),
         }
     }
@@ -102,7 +104,7 @@ impl Round<'_> {
         let assigned = match replica {
             Some(ReplicaStatus::Assigned) => {
                 if scp_mutant::on("copy-claimed-early") {
-                    self.tell(Report::ImageHeld { image: image.id });
+                    self.queue_report(Report::ImageHeld { image: image.id });
                 }
                 true
             }
@@ -110,7 +112,7 @@ impl Round<'_> {
                 let seen = self.world.observations;
                 let since = *self.memory.missing_images.entry(image.id).or_insert(seen);
                 if seen >= since + GONE_OBSERVATIONS {
-                    self.tell(Report::ImageGone { image: image.id });
+                    self.queue_report(Report::ImageGone { image: image.id });
                 }
                 false
             }
@@ -128,7 +130,7 @@ impl Round<'_> {
             && (failure.class == FailureClass::Terminal || attempts >= FETCH_TRIES)
         {
             let message = report::message(failure.message.clone());
-            self.tell(Report::ImageFailed { image: image.id, message });
+            self.queue_report(Report::ImageFailed { image: image.id, message });
         }
     }
 

@@ -32,7 +32,7 @@ impl Round<'_> {
         }
         let known = state.nodes.get(&self.me).map(|node| &node.app_support);
         if state.level >= Level::THIRD && known.is_some_and(|known| *known != self.world.app_support) {
-            self.tell(Report::AppSupport(self.world.app_support.clone()));
+            self.queue_report(Report::AppSupport(self.world.app_support.clone()));
         }
     }
 
@@ -47,14 +47,14 @@ impl Round<'_> {
             None => self.start_instance(key, app, instance).or(Some(InstanceRun::Starting)),
         };
         if let Some(run) = seen.map(clipped).filter(|run| instance.is_news(run)) {
-            self.tell(Report::Instance(InstanceFact { key, run }));
+            self.queue_report(Report::Instance(InstanceFact { key, run }));
         }
     }
 
     /// Answers with its failure, if it keeps failing.
     fn store_build(&mut self, key: InstanceKey) -> Option<InstanceRun> {
         match self.world.builds.get(&key) {
-            Some(content) => self.tell(Report::Built { key, content: content.clone() }),
+            Some(content) => self.queue_report(Report::Built { key, content: content.clone() }),
             None => self.ask(Op::StoreBuild(key)),
         }
         self.given_up(key)

@@ -195,7 +195,7 @@ impl Agent {
             return Plan::default();
         }
         self.memory.follow_clock(now);
-        let place = round::Place { me: self.me, state, standing, now };
+        let place = round::NodeView { me: self.me, state, standing, now };
         let plan = round::Round::plan(&place, &self.world, &mut self.memory);
         self.world.forget_removals(|unit| state.evictions.contains_key(&(self.me, unit)));
         plan

@@ -69,7 +69,7 @@ pub(crate) struct Round<'a> {
 }
 
 /// Whose view a round is planned from.
-pub(crate) struct Place<'a> {
+pub(crate) struct NodeView<'a> {
     pub(crate) me: NodeId,
     pub(crate) state: &'a State,
     pub(crate) standing: Standing,
@@ -77,7 +77,7 @@ pub(crate) struct Place<'a> {
 }
 
 impl<'a> Round<'a> {
-    pub(crate) fn plan(place: &Place<'a>, world: &'a World, memory: &'a mut Memory) -> Plan {
+    pub(crate) fn plan(place: &NodeView<'a>, world: &'a World, memory: &'a mut Memory) -> Plan {
         let mut round = Self {
             me: place.me,
             state: place.state,
@@ -97,7 +97,7 @@ impl<'a> Round<'a> {
         let held_up = round.removals();
         let up = round.state.nodes.get(&round.me).is_some_and(|node| node.is_up());
         round.hold = match (round.caught_up, up, held_up) {
-            (false, _, _) => Some("waits until the node knows all that was decided"),
+            (false, _, _) => Some("waits until the node has caught up with the Raft log"),
             (true, false, _) => Some("waits until the node is declared up"),
             (true, true, true) => Some("waits until the node removed what it no longer owns"),
             (true, true, false) => None,
@@ -221,7 +221,7 @@ impl<'a> Round<'a> {
         let message = Some(crate::report::message(failure.message.clone()));
         if vm.status.message != message {
             let (phase, observed_generation) = (VmPhase::Deleting, 0);
-            self.tell(Report::Vm { vm: id, epoch, observed_generation, phase, message, failures });
+            self.queue_report(Report::Vm { vm: id, epoch, observed_generation, phase, message, failures });
         }
     }
 
@@ -246,17 +246,17 @@ impl<'a> Round<'a> {
         for (unit, epoch) in gone {
             match unit {
                 Unit::Vm(vm) if self.was_forced_to_leave(vm, epoch) => {
-                    self.tell(Report::VmForcedOff { vm, epoch })
+                    self.queue_report(Report::VmForcedOff { vm, epoch })
                 }
-                Unit::Vm(vm) => self.tell(Report::VmGone { vm, epoch }),
+                Unit::Vm(vm) => self.queue_report(Report::VmGone { vm, epoch }),
                 Unit::Head(volume) => {
                     if self.world.closed.get(&volume) == Some(&epoch) {
-                        self.tell(Report::HeadClosed { volume, epoch });
+                        self.queue_report(Report::HeadClosed { volume, epoch });
                     }
-                    self.tell(Report::UnitGone { unit, epoch });
+                    self.queue_report(Report::UnitGone { unit, epoch });
                 }
                 Unit::Replica(_) | Unit::Member(_) | Unit::Instance(_) => {
-                    self.tell(Report::UnitGone { unit, epoch })
+                    self.queue_report(Report::UnitGone { unit, epoch })
                 }
             }
         }
@@ -279,7 +279,7 @@ impl<'a> Round<'a> {
         let orphans: Vec<_> = found.into_iter().take(scp_state::limits::ORPHANS_MAX).collect();
         let known = self.state.nodes.get(&self.me).map(|node| &node.orphans);
         if known.is_some_and(|known| *known != orphans) {
-            self.tell(Report::Orphans { orphans });
+            self.queue_report(Report::Orphans { orphans });
         }
     }
 
@@ -316,7 +316,7 @@ impl<'a> Round<'a> {
         self.memory.in_flight.values().filter(|other| class_of(other).0 == class).count() < most
     }
 
-    pub(crate) fn tell(&mut self, report: Report) {
+    pub(crate) fn queue_report(&mut self, report: Report) {
         self.reports.push(report);
     }
 

@@ -181,7 +181,7 @@ impl<'a> Round<'a> {
     fn tell_vm(&mut self, here: &Here<'_>) {
         let vm = here.vm;
         if here.intent == Intent::TellShutdown {
-            self.tell(Report::VmShutdown { vm: vm.id, epoch: here.epoch });
+            self.queue_report(Report::VmShutdown { vm: vm.id, epoch: here.epoch });
             return;
         }
         let (phase, message) = self.phase(here);
@@ -198,7 +198,7 @@ impl<'a> Round<'a> {
             && status.failures == failures;
         if !shown {
             let (vm, epoch) = (vm.id, here.epoch);
-            self.tell(Report::Vm { vm, epoch, observed_generation, phase, message, failures });
+            self.queue_report(Report::Vm { vm, epoch, observed_generation, phase, message, failures });
         }
     }
 
@@ -233,7 +233,7 @@ impl<'a> Round<'a> {
             },
             Intent::Restart if starting => (VmPhase::Starting, failure),
             Intent::Restart => {
-                let pause = || "ended by itself; it is started again with growing pauses".to_owned();
+                let pause = || "exited unexpectedly; it is restarted with backoff".to_owned();
                 (VmPhase::Crashed, Some(failure.or(waits_for).unwrap_or_else(pause)))
             }
             // It begins paused, until it is connected; and it is paused for a moment when a disk grows or is reopened.
@@ -242,15 +242,14 @@ impl<'a> Round<'a> {
                 _ => (VmPhase::Starting, failure),
             },
             Intent::Resume => {
-                let paused = || {
-                    "paused by its hypervisor, as on a disk error; it is resumed with growing pauses"
-                        .to_owned()
-                };
+                let paused =
+                    || "paused by its hypervisor, as on a disk error; it is resumed with backoff".to_owned();
                 (VmPhase::Crashed, Some(failure.unwrap_or_else(paused)))
             }
-            Intent::Leave => {
-                (VmPhase::Crashed, Some("ended by itself; its restart policy leaves it so".to_owned()))
-            }
+            Intent::Leave => (
+                VmPhase::Crashed,
+                Some("exited unexpectedly; its restart policy does not restart it".to_owned()),
+            ),
             Intent::TellShutdown => (VmPhase::Stopped, None),
         }
     }

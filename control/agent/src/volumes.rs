@@ -50,7 +50,7 @@ impl Round<'_> {
             && replica.is_in_sync
             && self.state.level >= Level::THIRD
         {
-            self.tell(Report::ReplicaChecked { volume: id, revision: status.revision, defect });
+            self.queue_report(Report::ReplicaChecked { volume: id, revision: status.revision, defect });
         }
         let accepted = replica.accepted;
         if is_as_wanted && fact.is_some_and(|fact| fact.accepted == accepted) || !self.may_serve {
@@ -89,17 +89,17 @@ impl Round<'_> {
     fn head(&mut self, id: ResourceId, epoch: Epoch, volume: &Volume, status: &VolumeStatus) {
         match self.world.heads.get(&(id, epoch)).map(|fact| &fact.run) {
             // Its writes may still be on their way to a copy: only the next epoch cuts them off.
-            Some(HeadRun::Lost) => self.tell(Report::HeadLost { volume: id, epoch }),
-            Some(HeadRun::Closed) => self.tell(Report::HeadClosed { volume: id, epoch }),
+            Some(HeadRun::Lost) => self.queue_report(Report::HeadLost { volume: id, epoch }),
+            Some(HeadRun::Closed) => self.queue_report(Report::HeadClosed { volume: id, epoch }),
             Some(HeadRun::Running(sync)) if sync.revision == status.revision => {
                 let is_proved = sync.mark.epoch == epoch && sync.mark > status.mark;
                 if (is_proved || sync.refused != status.refused) && self.state.level >= Level::THIRD {
                     let (mark, refused) = (sync.mark, sync.refused.clone());
-                    self.tell(Report::VolumeProof { volume: id, epoch, mark, refused });
+                    self.queue_report(Report::VolumeProof { volume: id, epoch, mark, refused });
                 }
                 if !is_known(sync, status) && (sync.lost.is_empty() || !scp_mutant::on("lost-copy-awaited")) {
                     let HeadSync { revision, lost, level, .. } = sync.clone();
-                    self.tell(Report::VolumeSync { volume: id, epoch, revision, lost, level });
+                    self.queue_report(Report::VolumeSync { volume: id, epoch, revision, lost, level });
                 }
             }
             Some(HeadRun::Running(_)) | None => self.order_head(id, epoch, volume, status),

@@ -13,7 +13,7 @@ use crate::{Epoch, Name, NodeId, ResourceId, database::Engine, network::node::Ne
 pub struct Endpoints {
     pub databases: BTreeMap<ResourceId, Endpoint>,
     /// All nodes that are up: they keep backups.
-    pub nodes: Vec<Place>,
+    pub nodes: Vec<NodeAddress>,
     /// Those that may not have backups of a database, because of what its project says of its data.
     #[serde(default)]
     pub barred: BTreeMap<ResourceId, BTreeSet<NodeId>>,
@@ -25,20 +25,20 @@ pub struct Endpoint {
     /// Clients that came to the primary of another term are cut off.
     pub term: Epoch,
     /// None: whoever comes waits for one.
-    pub primary: Option<Place>,
+    pub primary: Option<NodeAddress>,
     /// A primary that hands over in order: it takes no new clients, and those that it has may finish.
     #[serde(default)]
-    pub handing_over: Option<Place>,
+    pub handing_over: Option<NodeAddress>,
     /// Members that have to stop following the primary before another one is chosen.
     #[serde(default)]
-    pub witnesses: Vec<Place>,
+    pub witnesses: Vec<NodeAddress>,
     /// Who may log in, with their [verifiers](crate::database::verifiers).
     #[serde(default)]
     pub users: BTreeMap<Name, String>,
     /// Who may be read from.
-    pub replicas: Vec<Place>,
+    pub replicas: Vec<NodeAddress>,
     /// Whom the member on this node follows.
-    pub follows: Option<Place>,
+    pub follows: Option<NodeAddress>,
     /// Behind which routers of this node it is reached, and by which addresses.
     pub doors: BTreeSet<(NetNumber, IpAddr)>,
 }
@@ -50,9 +50,12 @@ impl Endpoint {
     }
 }
 
-/// A node with a member.
+/// A node and its address in the mesh.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
-pub struct Place {
+pub struct NodeAddress {
     pub node: NodeId,
     pub address: IpAddr,
 }
+
+/// The former name of [`NodeAddress`].
+pub type Place = NodeAddress;

@@ -33,15 +33,18 @@ pub enum Asked {
     AnyOf(BTreeSet<NodeId>),
 }
 
-/// What the city wants of a primary, as far as it is about replicas.
+/// The replication that the city requires of a primary.
 #[derive(Debug, Clone, Copy)]
-pub struct Wanted<'a> {
+pub struct ReplicationSpec<'a> {
     pub revision: u64,
     pub acks: &'a Acks,
     pub confirmed: &'a BTreeSet<NodeId>,
     pub others: &'a BTreeSet<NodeId>,
     pub may_be_alone: bool,
 }
+
+/// The former name of [`ReplicationSpec`].
+pub type Wanted<'a> = ReplicationSpec<'a>;
 
 /// What the engine says.
 #[derive(Debug, Clone, Default)]
@@ -97,7 +100,7 @@ impl Followers {
     }
 
     /// Whose word is to be asked for from now on, if that is news.
-    pub fn ask(&mut self, wanted: &Wanted<'_>, look: &Look) -> Option<Asked> {
+    pub fn ask(&mut self, wanted: &ReplicationSpec<'_>, look: &Look) -> Option<Asked> {
         self.seen_last.extend(look.followers.keys().map(|node| (*node, look.now)));
         // After a restart a node may see older orders again, for a moment.
         self.bound = self.bound.take().filter(|bound| wanted.revision <= bound.revision);
@@ -108,7 +111,7 @@ impl Followers {
         (self.asked.as_ref().map(|(asked, _)| asked) != Some(&next)).then_some(next)
     }
 
-    fn choose(&mut self, wanted: &Wanted<'_>, look: &Look) -> Asked {
+    fn choose(&mut self, wanted: &ReplicationSpec<'_>, look: &Look) -> Asked {
         match wanted.acks {
             Acks::Primary => Asked::Nobody,
             Acks::AnyOf(members) => {
@@ -144,14 +147,19 @@ impl Followers {
         members.iter().filter(|node| away_ms(node) < ms).copied().collect()
     }
 
-    /// The engine asks them from now on.
-    pub fn told(&mut self, asked: Asked, now: Timestamp) {
+    /// Records that the engine waits for these replicas from now on.
+    pub fn record_applied(&mut self, asked: Asked, now: Timestamp) {
         self.asked = Some((asked, now));
         self.settled_at = None;
     }
 
+    /// The former name of [`Self::record_applied`].
+    pub fn told(&mut self, asked: Asked, now: Timestamp) {
+        self.record_applied(asked, now);
+    }
+
     /// What the city is to know now.
-    pub fn news(&mut self, wanted: &Wanted<'_>, look: &Look) -> News {
+    pub fn news(&mut self, wanted: &ReplicationSpec<'_>, look: &Look) -> News {
         let before = self.before.replace(look.position);
         let Some((asked, since)) = self.asked.clone() else { return News::default() };
         if self.settled_at.is_none() && look.now.since_ms(since) >= SETTLED_AFTER_MS {
@@ -207,9 +215,9 @@ mod tests {
     }
 
     /// One turn, as whoever has the engine takes it.
-    fn turn(of: &mut Followers, wanted: &Wanted<'_>, look: &Look) -> News {
+    fn turn(of: &mut Followers, wanted: &ReplicationSpec<'_>, look: &Look) -> News {
         if let Some(asked) = of.ask(wanted, look) {
-            of.told(asked, look.now);
+            of.record_applied(asked, look.now);
         }
         of.news(wanted, look)
     }
@@ -218,8 +226,13 @@ mod tests {
     fn a_replica_is_lost_when_another_one_has_everything_without_it() {
         let both = BTreeSet::from([A, B]);
         let acks = Acks::AnyOf(both.clone());
-        let wanted =
-            Wanted { revision: 1, acks: &acks, confirmed: &both, others: &both, may_be_alone: false };
+        let wanted = ReplicationSpec {
+            revision: 1,
+            acks: &acks,
+            confirmed: &both,
+            others: &both,
+            may_be_alone: false,
+        };
         let mut of = Followers::default();
         assert_eq!(turn(&mut of, &wanted, &look(0, 10, &[(A, 10), (B, 10)])), News::default());
         // It is away, and may be back.
@@ -231,7 +244,7 @@ mod tests {
         assert_eq!(turn(&mut of, &wanted, &look(4_300, 50, &[(B, 40)])), lost);
         // Said is said: it is not asked again before the city has answered.
         assert_eq!(of.ask(&wanted, &look(4_400, 60, &[(A, 60), (B, 50)])), None);
-        let next = Wanted { revision: 2, ..wanted };
+        let next = ReplicationSpec { revision: 2, ..wanted };
         assert_eq!(of.ask(&next, &look(4_500, 60, &[(A, 60), (B, 60)])), Some(Asked::AnyOf(both.clone())));
     }
 
@@ -239,8 +252,13 @@ mod tests {
     fn who_was_alone_asks_before_it_calls_a_replica_level() {
         let (none, other) = (BTreeSet::new(), BTreeSet::from([A]));
         let acks = Acks::Joining(other.clone());
-        let wanted =
-            Wanted { revision: 1, acks: &acks, confirmed: &none, others: &other, may_be_alone: true };
+        let wanted = ReplicationSpec {
+            revision: 1,
+            acks: &acks,
+            confirmed: &none,
+            others: &other,
+            may_be_alone: true,
+        };
         let mut of = Followers::default();
         for (at_ms, position, at) in [(0, 10, 10), (100, 20, 20), (900, 30, 30), (1_100, 40, 30)] {
             assert_eq!(turn(&mut of, &wanted, &look(at_ms, position, &[(A, at)])), News::default());
@@ -254,11 +272,16 @@ mod tests {
     fn who_had_nobody_to_ask_goes_on_once_it_may_be_alone() {
         let none = BTreeSet::new();
         let (waits, joins) = (Acks::AnyOf(none.clone()), Acks::Joining(none.clone()));
-        let wanted =
-            Wanted { revision: 1, acks: &waits, confirmed: &none, others: &none, may_be_alone: false };
+        let wanted = ReplicationSpec {
+            revision: 1,
+            acks: &waits,
+            confirmed: &none,
+            others: &none,
+            may_be_alone: false,
+        };
         let mut of = Followers::default();
         turn(&mut of, &wanted, &look(0, 10, &[]));
-        let alone = Wanted { acks: &joins, may_be_alone: true, ..wanted };
+        let alone = ReplicationSpec { acks: &joins, may_be_alone: true, ..wanted };
         assert_eq!(of.ask(&alone, &look(500, 10, &[])), Some(Asked::Nobody));
     }
 
@@ -266,16 +289,28 @@ mod tests {
     fn what_an_earlier_process_said_binds_until_the_city_has_answered() {
         let (one, both) = (BTreeSet::from([B]), BTreeSet::from([A, B]));
         let acks = Acks::AnyOf(both.clone());
-        let wanted =
-            Wanted { revision: 7, acks: &acks, confirmed: &both, others: &both, may_be_alone: false };
+        let wanted = ReplicationSpec {
+            revision: 7,
+            acks: &acks,
+            confirmed: &both,
+            others: &both,
+            may_be_alone: false,
+        };
         let mut of = Followers::adopt(Asked::AnyOf(one), 7, Timestamp(0));
         let all = |at_ms| look(at_ms, 10, &[(A, 10), (B, 10)]);
         for (revision, at_ms) in [(6, 0), (7, 100), (7, 60_000)] {
-            assert_eq!(of.ask(&Wanted { revision, ..wanted }, &all(at_ms)), None, "revision {revision}");
+            assert_eq!(
+                of.ask(&ReplicationSpec { revision, ..wanted }, &all(at_ms)),
+                None,
+                "revision {revision}"
+            );
         }
         assert_eq!(of.said_at(), Some(7));
         // Asked at once: otherwise it would be called lost and level in turns.
-        assert_eq!(of.ask(&Wanted { revision: 8, ..wanted }, &all(60_100)), Some(Asked::AnyOf(both.clone())));
+        assert_eq!(
+            of.ask(&ReplicationSpec { revision: 8, ..wanted }, &all(60_100)),
+            Some(Asked::AnyOf(both.clone()))
+        );
         assert_eq!(of.said_at(), None);
     }
 
@@ -284,7 +319,8 @@ mod tests {
         let other = BTreeSet::from([A]);
         let acks = Acks::AnyOf(other.clone());
         for may_be_alone in [false, true] {
-            let wanted = Wanted { revision: 1, acks: &acks, confirmed: &other, others: &other, may_be_alone };
+            let wanted =
+                ReplicationSpec { revision: 1, acks: &acks, confirmed: &other, others: &other, may_be_alone };
             let mut of = Followers::default();
             turn(&mut of, &wanted, &look(0, 10, &[(A, 10)]));
             assert_eq!(turn(&mut of, &wanted, &look(9_000, 20, &[])), News::default());

@@ -132,7 +132,7 @@ fn members(facts: &Facts) -> String {
 fn survival(facts: &Facts) -> String {
     match facts.survives() {
         0 if facts.voters() < VOTERS_MIN => "Not highly available".into(),
-        0 => "One more node lost stops changes until it is back".into(),
+        0 => "Losing one more node would lose the quorum".into(),
         _ if facts.lacks_spare_room => "Not all VMs would survive the loss of a node".into(),
         1 => "Survives any 1 node".into(),
         n => format!("Survives any {n} nodes"),
@@ -150,7 +150,7 @@ fn troubles(facts: &Facts) -> String {
         parts.push(format!("{} of {} {verb} down", down.len(), count(facts.nodes.len(), "node")));
     } else {
         parts.extend(down.iter().map(|node| match node.down_ms {
-            Some(ms) => format!("{} is down since {}", node.name, duration_ms(ms)),
+            Some(ms) => format!("{} is down (for {})", node.name, duration_ms(ms)),
             None => format!("{} does not answer", node.name),
         }));
     }
@@ -171,10 +171,10 @@ fn troubles(facts: &Facts) -> String {
 fn unavailable(facts: &Facts) -> String {
     let (up, all, needed) = (facts.voters_up(), facts.voters(), facts.quorum());
     if up >= needed {
-        return "Unavailable: the asked node reaches no leader (an election, or it is cut off). What runs goes on; changes wait.".into();
+        return "Unavailable: this node reaches no leader (an election is in progress, or the node is cut off). Workloads keep running; changes wait.".into();
     }
     format!(
-        "Unavailable: {up} of {all} voters up, {needed} needed to agree. What runs goes on; changes and restarts elsewhere wait."
+        "Unavailable: {up} of {all} voters up, {needed} needed for a quorum. Workloads keep running; changes and failovers wait."
     )
 }
 
@@ -229,10 +229,10 @@ mod tests {
             ),
             (full, "Degraded: the disk of n2 is full. Survives any 1 node."),
             (full_to_a_tenant, "Degraded: 1 failure. Survives any 1 node."),
-            (city("vxv"), "Degraded: n2 does not answer. One more node lost stops changes until it is back."),
+            (city("vxv"), "Degraded: n2 does not answer. Losing one more node would lose the quorum."),
             (
                 Facts { has_leader: false, ..city("vxx") },
-                "Unavailable: 1 of 3 voters up, 2 needed to agree. What runs goes on; changes and restarts elsewhere wait.",
+                "Unavailable: 1 of 3 voters up, 2 needed for a quorum. Workloads keep running; changes and failovers wait.",
             ),
             (city("v"), "Running, NOT highly available (1 of 3). Add two servers."),
             (city("vl"), "Running, NOT highly available (2 of 3). Add one server."),
@@ -244,35 +244,29 @@ mod tests {
             (city("vvv"), "Healthy. Survives any 1 node. 3 nodes, 3 voters."),
             (city("vvvl"), "Healthy. Survives any 1 node. 4 nodes, 3 voters."),
             (city("vvvvvll"), "Healthy. Survives any 2 nodes. 7 nodes, 5 voters."),
-            (
-                city("vVv"),
-                "Degraded: n2 is down since 12 s. One more node lost stops changes until it is back.",
-            ),
+            (city("vVv"), "Degraded: n2 is down (for 12 s). Losing one more node would lose the quorum."),
             (
                 waiting,
-                "Degraded: n2 is down since 12 s, 1 VM waiting. One more node lost stops changes until it is back.",
+                "Degraded: n2 is down (for 12 s), 1 VM waiting. Losing one more node would lose the quorum.",
             ),
-            (city("vvvL"), "Degraded: n4 is down since 12 s. Survives any 1 node."),
+            (city("vvvL"), "Degraded: n4 is down (for 12 s). Survives any 1 node."),
             (crashed, "Degraded: 2 VMs waiting, 1 VM crashed. Survives any 1 node."),
             (warned, "Works, with 2 warnings. Survives any 1 node. 3 nodes, 3 voters."),
             (warned_alone, "Running, NOT highly available (1 of 3). Add two servers."),
-            (
-                to_a_tenant,
-                "Degraded: 1 of 3 nodes is down. One more node lost stops changes until it is back.",
-            ),
+            (to_a_tenant, "Degraded: 1 of 3 nodes is down. Losing one more node would lose the quorum."),
             (pending_alone, "Degraded: 1 VM waiting. Not highly available."),
             (city("vvvvvLLLL"), "Degraded: 4 of 9 nodes are down. Survives any 2 nodes."),
             (
                 city("vVV"),
-                "Unavailable: 1 of 3 voters up, 2 needed to agree. What runs goes on; changes and restarts elsewhere wait.",
+                "Unavailable: 1 of 3 voters up, 2 needed for a quorum. Workloads keep running; changes and failovers wait.",
             ),
             (
                 city("vV"),
-                "Unavailable: 1 of 2 voters up, 2 needed to agree. What runs goes on; changes and restarts elsewhere wait.",
+                "Unavailable: 1 of 2 voters up, 2 needed for a quorum. Workloads keep running; changes and failovers wait.",
             ),
             (
                 leaderless,
-                "Unavailable: the asked node reaches no leader (an election, or it is cut off). What runs goes on; changes wait.",
+                "Unavailable: this node reaches no leader (an election is in progress, or the node is cut off). Workloads keep running; changes wait.",
             ),
         ];
         for (facts, expected) in table {

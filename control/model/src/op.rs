@@ -229,7 +229,7 @@ pub struct EnsureMember {
     /// The highest sequence number that the member has reported. Its data is stale if it has a lower one.
     pub sequence: u64,
     /// All other members. They store the member's later sequence numbers.
-    pub peers: Vec<crate::endpoint::Place>,
+    pub peers: Vec<crate::endpoint::NodeAddress>,
     /// Each with what a password is checked against.
     pub users: BTreeMap<Name, String>,
     pub schemas: BTreeSet<Name>,

@@ -1,5 +1,4 @@
-//! Types common to every placed workload, whatever runs inside: VMs today, with database members and
-//! application instances following the same model.
+//! Types common to every placed workload, whatever runs inside: VMs, database members and application instances.
 
 use serde::{Deserialize, Serialize};
 

@@ -4,9 +4,9 @@
 //! # From a node that is down
 //! All VMs move immediately, unless the brake is engaged ([`health`](crate::health)) or only `scpd` is missing
 //! ([`departure`](crate::departure)). Only VMs that should be running move:
-//! a stopped VM would lose its local disk and gain nothing, so it moves when it is started.
+//! a stopped VM would gain nothing, and would lose its disk if that is ephemeral, so it moves when it is started.
 //! A VM also needs free capacity elsewhere: one that fits nowhere keeps its placement, and returns
-//! with its node, disk included.
+//! with its node, an ephemeral disk included.
 //!
 //! # From a node that is draining
 //! [`DRAIN_MOVES_MAX`] VMs move at a time, as from a node that may no longer store their data; the next follow when the node has

@@ -149,7 +149,7 @@ fn summary(state: &State, vm: &Vm, feasible: usize, now: Timestamp) -> String {
     let name = &vm.spec.name;
     let for_long = lasting(now.since_ms(vm.status.since));
     if vm.is_deleting() {
-        return format!("{name} is being deleted since {for_long}.");
+        return format!("{name} is being deleted (for {for_long}).");
     }
     if let Some(placement) = vm.placement {
         let node = state.nodes.get(&placement.node);
@@ -158,7 +158,7 @@ fn summary(state: &State, vm: &Vm, feasible: usize, now: Timestamp) -> String {
         let phase = phase_word(vm.status.phase);
         let why = vm.status.message.as_deref().map_or_else(String::new, |why| format!(": {why}"));
         return match node.is_some_and(|node| node.is_up()) {
-            true => format!("{name} is placed on {on} since {since} and is {phase}{why}."),
+            true => format!("{name} is placed on {on} (for {since}) and is {phase}{why}."),
             false if feasible == 0 => {
                 format!("{name} is placed on {on}, which is down, and no other node is feasible.")
             }
@@ -167,15 +167,17 @@ fn summary(state: &State, vm: &Vm, feasible: usize, now: Timestamp) -> String {
     }
     if let Some(node) = state.holdout(vm.id) {
         let node = &node.profile.name;
-        return format!("{name} waits since {for_long} until {node} confirms that it removed it.");
+        return format!("{name} has waited {for_long} for {node} to confirm its removal.");
     }
     if let Some(node) = state.old_copy_on(vm.id) {
         let node = &node.profile.name;
-        return format!("{name} waits since {for_long} until {node} has removed what its volume was before.");
+        return format!(
+            "{name} has waited {for_long} for {node} to remove an outdated replica of its volume."
+        );
     }
     if let Some(volume) = state.lost_volume(vm.id) {
         if let Some(why) = state.data_loss(volume.id) {
-            return format!("{name} waits since {for_long} for its volume {}: {why}.", volume.name);
+            return format!("{name} has waited {for_long} for its volume {}: {why}.", volume.name);
         }
         let holders = state.storage.volumes.get(&volume.id).into_iter().flat_map(|status| status.in_sync());
         let holders =
@@ -186,13 +188,13 @@ fn summary(state: &State, vm: &Vm, feasible: usize, now: Timestamp) -> String {
             return format!("{name} cannot start: its volume {lost} was lost with the servers that had it.");
         }
         return format!(
-            "{name} waits since {for_long} for its volume {}: whoever has its latest contents is down ({holders}).",
+            "{name} has waited {for_long} for its volume {}: all in-sync replicas are down ({holders}).",
             volume.name
         );
     }
     let nodes = state.nodes.len();
     match feasible {
-        0 => format!("{name} waits since {for_long} for a node: none of {nodes} is feasible."),
+        0 => format!("{name} has waited {for_long} for a node: none of {nodes} is feasible."),
         _ => format!("{name} is about to be placed: {feasible} of {nodes} nodes are feasible."),
     }
 }

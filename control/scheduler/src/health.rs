@@ -11,7 +11,8 @@
 //! and is reverted as soon as the node responds.
 //!
 //! # The brake
-//! Moving VMs is irreversible, because their disks are local. Node losses that occur together (each
+//! Evacuation restarts VMs, and a VM with an ephemeral disk loses that disk for good.
+//! Node losses that occur together (each
 //! within [`VANISHING_MS`] of the next) form one *vanishing*. A vanishing of more than one node and more than
 //! [`BRAKE_PERCENT`] of the nodes is **braked**: nothing is evacuated from its nodes
 //! until both conditions hold:

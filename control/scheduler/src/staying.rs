@@ -72,7 +72,7 @@ fn obstacle_of_instance<'a>(
 /// Why a VM cannot leave. Where it can, its place is taken: the next one finds less room.
 fn obstacle<'a>(state: &'a State, board: &mut Board<'a>, vm: &'a Vm, from: NodeId) -> Option<String> {
     if let Some(volume) = state.lost_volume(vm.id) {
-        return Some(format!("whoever has the latest contents of its volume {} is down", volume.name));
+        return Some(format!("all in-sync replicas of its volume {} are down", volume.name));
     }
     if let Some(mate) = evacuate::silent_mate(state, vm) {
         return Some(format!("{} of the same anti-affinity group does not run", mate.spec.name));

@@ -57,11 +57,11 @@ fn is_up(state: &State, node: NodeId) -> bool {
 
 fn agreement_reason(state: &State, voters: usize, up: usize) -> String {
     match (state.nodes.len(), voters) {
-        (0..=2, _) => "agreement needs 3 nodes to survive the loss of any one".into(),
+        (0..=2, _) => "the quorum needs 3 nodes to survive the loss of any one".into(),
         (nodes, 1) => {
             format!("there is 1 voter yet; of {nodes} nodes more become voters once they caught up")
         }
-        _ => format!("{up} of {voters} voters are up, and as many are needed to agree"),
+        _ => format!("{up} of {voters} voters are up, and the quorum needs all of them"),
     }
 }
 
@@ -106,7 +106,7 @@ fn homeless<'a>(state: &'a State, board: &Board<'a>, node: NodeId) -> Option<Str
     let name = &state.nodes.get(&node)?.profile.name;
     let Resources { vcpus, memory_mib, disk_mib } = state.needs(lost);
     Some(format!(
-        "if {name} is lost, {} ({vcpus} vCPUs, {memory_mib} MiB of memory, {disk_mib} MiB of disk) finds no other place",
+        "if {name} is lost, {} ({vcpus} vCPUs, {memory_mib} MiB of memory, {disk_mib} MiB of disk) fits on no other node",
         lost.spec.name
     ))
 }
@@ -130,7 +130,7 @@ fn lone_images(state: &State) -> impl Iterator<Item = String> + '_ {
     let many = state.nodes.len() > 1;
     let lone =
         state.compute.images.values().filter(move |image| many && image.holders().filter(up).count() < 2);
-    lone.map(|image| format!("image {} is whole on fewer than 2 nodes that are up", image.name))
+    lone.map(|image| format!("image {} is stored on fewer than 2 nodes that are up", image.name))
 }
 
 /// Volumes and databases that are to be on several nodes, and would be away with one.
@@ -143,7 +143,7 @@ fn lone_data(state: &State) -> impl Iterator<Item = String> + '_ {
     });
     lone.map(|(resource, _)| {
         format!(
-            "{} {} has fewer than 2 current copies on nodes that are up",
+            "{} {} has fewer than 2 in-sync replicas on nodes that are up",
             resource.key().kind.word(),
             resource.name
         )

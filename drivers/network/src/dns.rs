@@ -45,14 +45,14 @@ const WRITES: &str = "a string takes all";
 
 /// Where a router's dnsmasq runs.
 #[derive(Debug, Clone, Copy)]
-pub(crate) struct Place<'a> {
+pub(crate) struct DnsmasqContext<'a> {
     pub(crate) router: NetNumber,
     pub(crate) mtu: u32,
     /// Of its files.
     pub(crate) dir: &'a Path,
 }
 
-pub(crate) fn of_router(place: &Place<'_>, router: &Router) -> Files {
+pub(crate) fn of_router(place: &DnsmasqContext<'_>, router: &Router) -> Files {
     let domain = &names::domain(&router.domain).unwrap_or_else(|| NO_DOMAIN.into());
     let (mtu, dir) = (place.mtu, place.dir.display());
     let mut text = format!(

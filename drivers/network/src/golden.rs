@@ -17,7 +17,7 @@ use scp_model::{
 
 use crate::{
     dns,
-    links::{Links, Place},
+    links::{Links, RouterContext},
     names, rules,
     rules::node::Surroundings,
 };
@@ -111,9 +111,10 @@ pub(crate) fn shop() -> Router {
 fn a_router_is_made_as_reviewed() {
     let (number, router) = (NetNumber(17), shop());
     let taps: BTreeSet<_> = [names::tap(ResourceId::from_u128(1))].into();
-    let place = Place { router: number, node: "10.77.0.11".parse().expect("an address"), taps: &taps };
+    let place =
+        RouterContext { router: number, node: "10.77.0.11".parse().expect("an address"), taps: &taps };
     let steps = Links::of_router(&place, &router).steps_from(&Links::default());
-    let at = dns::Place { router: number, mtu: 1450, dir: Path::new("/run/scp/network/dns/17") };
+    let at = dns::DnsmasqContext { router: number, mtu: 1450, dir: Path::new("/run/scp/network/dns/17") };
     let files = dns::of_router(&at, &router);
     let parts = [
         ("tunnels", format!("{:?}\n{:?}", steps.new_tunnels, steps.destinations)),
@@ -139,7 +140,8 @@ fn answers_go_back_through_the_entrance_as_reviewed() {
     let elsewhere = Router { entrance: Some(Entrance { node, ports }), floating: vec![], ..router.clone() };
     let router = Router { floating: vec![], ..router };
     let taps = BTreeSet::new();
-    let place = Place { router: NetNumber(17), node: "10.77.0.11".parse().expect("an address"), taps: &taps };
+    let place =
+        RouterContext { router: NetNumber(17), node: "10.77.0.11".parse().expect("an address"), taps: &taps };
     let links = |router| Links::of_router(&place, router);
     let steps = links(&elsewhere).steps_from(&links(&router));
     let changes = rules::router::rules(&elsewhere).changes(&rules::router::rules(&router));

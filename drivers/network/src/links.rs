@@ -102,7 +102,7 @@ pub(crate) struct Steps {
 
 /// Where a router is.
 #[derive(Debug, Clone, Copy)]
-pub(crate) struct Place<'a> {
+pub(crate) struct RouterContext<'a> {
     pub(crate) router: NetNumber,
     /// Address of its node among the members.
     pub(crate) node: IpAddr,
@@ -112,7 +112,7 @@ pub(crate) struct Place<'a> {
 
 impl Links {
     /// A router on this node.
-    pub(crate) fn of_router(place: &Place<'_>, router: &Router) -> Self {
+    pub(crate) fn of_router(place: &RouterContext<'_>, router: &Router) -> Self {
         let mut wanted = Self::default();
         wanted.links.insert(names::OUTSIDE.into(), transit(place.router, End::Router));
         wanted.connect_transit(place.router, End::Router, names::OUTSIDE);
@@ -158,7 +158,7 @@ impl Links {
         self.neighbours.insert(format!("{address} dev {device}"), rest);
     }
 
-    fn add_segment(&mut self, place: &Place<'_>, number: NetNumber, segment: &Segment) {
+    fn add_segment(&mut self, place: &RouterContext<'_>, number: NetNumber, segment: &Segment) {
         let (bridge, tunnel) = (names::bridge(number), names::tunnel(number));
         for subnet in &segment.subnets {
             self.address(subnet.gateway, subnet.range.prefix(), &bridge);

@@ -14,7 +14,7 @@ use tokio::sync::mpsc;
 use crate::{
     NetworkError, dns,
     dnsmasq::{Dnsmasq, Failure},
-    links::{ENTRANCE_MARK, Kind, Links, Place, Steps},
+    links::{ENTRANCE_MARK, Kind, Links, RouterContext, Steps},
     metadata::{self, Listener, Visit},
     names,
     namespace::{NAMES, Namespace},
@@ -172,7 +172,7 @@ impl LiveRouter {
             }
         };
         let taps = seen.ports();
-        let wanted = Links::of_router(&Place { router: self.number, node, taps: &taps }, order);
+        let wanted = Links::of_router(&RouterContext { router: self.number, node, taps: &taps }, order);
         let steps = wanted.steps_from(&seen);
         self.order = Some(order.clone());
         if let Err(error) = self.carry_out(&steps) {
@@ -191,7 +191,8 @@ impl LiveRouter {
         if order.segments.is_empty() {
             return self.dnsmasq.remove().map(|()| None);
         }
-        let place = dns::Place { router: self.number, mtu: names::mtu(node), dir: self.dnsmasq.dir() };
+        let place =
+            dns::DnsmasqContext { router: self.number, mtu: names::mtu(node), dir: self.dnsmasq.dir() };
         let files = dns::of_router(&place, order);
         let subnets = order.segments.values().flat_map(|segment| &segment.subnets);
         let listener = subnets.map(|subnet| (subnet.gateway, DNS_PORT).into()).min();

@@ -32,7 +32,7 @@ use rustls::pki_types::{CertificateDer, pem::PemObject};
 use scp_host::{namespace::NAMES, process};
 use scp_model::{
     NodeId, ResourceId,
-    endpoint::Place,
+    endpoint::NodeAddress,
     routing::{Backend, HostCertificate, HttpRoute, Pool, Routing},
 };
 use scp_router::{Config, Router};
@@ -125,7 +125,8 @@ fn routing() -> Result<Routing> {
         let made = rcgen::generate_simple_self_signed([host.clone()])?;
         let (chain, key) = (made.cert.pem(), made.signing_key.serialize_pem());
         routing.certificates.push(HostCertificate { hosts: vec![host.clone()], chain, key });
-        let (place, address) = (Place { node: NodeId(1), address: [127, 0, 0, 1].into() }, UPSTREAM.parse()?);
+        let (place, address) =
+            (NodeAddress { node: NodeId(1), address: [127, 0, 0, 1].into() }, UPSTREAM.parse()?);
         let backend =
             Backend { id: name.clone(), place, namespace: "bench".into(), address, is_draining: false };
         routing.pools.insert(name.clone(), Pool { backends: vec![backend], ..Pool::default() });

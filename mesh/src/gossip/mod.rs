@@ -142,7 +142,7 @@ impl Gossip {
             roster,
             shared: shared.clone(),
             circles: BTreeMap::new(),
-            place: Place::new(us, Arc::default()),
+            place: RosterPosition::new(us, Arc::default()),
             has_changed: true,
             cell: BTreeMap::new(),
             latest: Latest::default(),
@@ -206,7 +206,7 @@ fn check_fact(key: &str, value: &str) -> Result<(), FactError> {
 }
 
 /// Where we stand in a roster: what follows from it and costs too much to find out at every turn.
-struct Place {
+struct RosterPosition {
     roster: Arc<Roster>,
     cell: CellId,
     /// For our cell, to the city.
@@ -217,7 +217,7 @@ struct Place {
     ambassadors: BTreeSet<NodeId>,
 }
 
-impl Place {
+impl RosterPosition {
     fn new(us: NodeId, roster: Arc<Roster>) -> Self {
         let cell = roster.cell_of(us);
         let speaks = !cell.is_whole_city() && roster.ambassadors(cell).contains(&us);
@@ -248,7 +248,7 @@ struct Task {
     roster: watch::Receiver<Arc<Roster>>,
     shared: Arc<Shared>,
     circles: BTreeMap<Circle, Membership>,
-    place: Place,
+    place: RosterPosition,
     /// Something that the view shows changed since it was made.
     has_changed: bool,
     /// Our cell as chitchat had it last.
@@ -277,7 +277,7 @@ impl Task {
         loop {
             let roster = self.roster.borrow_and_update().clone();
             if !Arc::ptr_eq(&roster, &self.place.roster) {
-                self.place = Place::new(self.us, roster);
+                self.place = RosterPosition::new(self.us, roster);
                 self.meet();
                 self.has_changed = true;
             }
@@ -364,7 +364,7 @@ impl Task {
     }
 
     async fn refresh(&mut self) {
-        let Place { roster, cell: own_cell, .. } = &self.place;
+        let RosterPosition { roster, cell: own_cell, .. } = &self.place;
         let own_cell = *own_cell;
         let mut members = BTreeMap::new();
         let city_wide = self.circles.get(&Circle::CityWide);
@@ -419,7 +419,7 @@ mod tests {
             roster.voters = roster.members.keys().step_by(100).copied().collect();
             let (roster, correspondents) = (Arc::new(roster.clone()), roster.correspondents());
             for node in roster.members.keys() {
-                let place = Place::new(*node, roster.clone());
+                let place = RosterPosition::new(*node, roster.clone());
                 assert_eq!(place.corresponds, correspondents.contains(node));
                 assert!(!place.corresponds || place.ring(Circle::CityWide).iter().eq(&correspondents));
                 assert!(!place.speaks || place.ambassadors.contains(node));

@@ -29,7 +29,7 @@ use scp_codec as codec;
 use scp_database::sealed;
 use scp_host::file::{Readers, replace_with};
 use scp_model::{Digest, Level, Name, Timestamp};
-use scp_raft::disk::Place;
+use scp_raft::disk::Executor;
 use scp_state::State;
 use serde::{Deserialize, Serialize};
 use time::OffsetDateTime;
@@ -144,7 +144,7 @@ fn read_plain(from: &mut dyn Read) -> Result<(About, State), BadBackup> {
     if version.is_ok_and(|version| Level::of_snapshot(version) > Level::KNOWN) {
         return Err(BadBackup::TooNew(about.software));
     }
-    let state = restored(&mut first.chain(from), &Place::Thread).map_err(damaged)?;
+    let state = restored(&mut first.chain(from), &Executor::Thread).map_err(damaged)?;
     Ok((about, state))
 }
 

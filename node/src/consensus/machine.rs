@@ -15,7 +15,7 @@ use std::{
 use arc_swap::ArcSwap;
 use scp_codec as codec;
 use scp_model::{Actor, Answer, Command, Level, Proposal};
-use scp_raft::{MachineSnapshot, TooNew, disk::Place};
+use scp_raft::{MachineSnapshot, TooNew, disk::Executor};
 use scp_state::{Part, Restore, State};
 use tokio::sync::watch;
 
@@ -75,15 +75,15 @@ impl Published {
 pub struct Machine {
     state: State,
     published: Published,
-    place: Place,
+    place: Executor,
     release: Release,
     /// Keeps what is applied.
     audit: Option<Arc<Archive>>,
 }
 
 impl Machine {
-    /// A large snapshot is read on a further thread, where there may be one: see [`Place`].
-    pub fn new(published: Published, place: Place, release: Release) -> Self {
+    /// A large snapshot is read on a further thread, where there may be one: see [`Executor`].
+    pub fn new(published: Published, place: Executor, release: Release) -> Self {
         Self { state: State::default(), published, place, release, audit: None }
     }
 
@@ -192,9 +192,9 @@ fn invalid(error: impl Into<Box<dyn std::error::Error + Send + Sync>>) -> io::Er
 
 /// The state in a snapshot. Of a large one, frames are read on another thread ahead of being taken in; the order in
 /// which they are taken in, and so the state, is the same.
-pub(crate) fn restored(snapshot: &mut dyn io::Read, place: &Place) -> io::Result<State> {
+pub(crate) fn restored(snapshot: &mut dyn io::Read, place: &Executor) -> io::Result<State> {
     let mut restore = Restore::default();
-    let read_here = if let Place::Thread = place { FRAMES_AHEAD } else { usize::MAX };
+    let read_here = if let Executor::Thread = place { FRAMES_AHEAD } else { usize::MAX };
     for _ in 0..read_here {
         let Some(frame) = read_frame(snapshot)? else { return restore.finish().map_err(invalid) };
         restore.push(Part::read(frame).map_err(invalid)?).map_err(invalid)?;
@@ -290,8 +290,8 @@ mod tests {
 
     #[test]
     fn a_snapshot_of_many_frames_is_restored_as_one_of_few_and_damage_is_found_anywhere() {
-        let here = Place::Task(Arc::new(|| Box::pin(async {})));
-        for place in [Place::Thread, here] {
+        let here = Executor::Task(Arc::new(|| Box::pin(async {})));
+        for place in [Executor::Thread, here] {
             let read = |bytes: &[u8]| restored(&mut &*bytes, &place);
             for frames in [1, FRAMES_AHEAD - 1, FRAMES_AHEAD, 3 * FRAMES_AHEAD] {
                 let state = large(frames);

@@ -205,7 +205,7 @@ async fn locate(
     let node = state.find_node(&asked.node).map(|node| node.id);
     let why = || format!("this server knows no node {:?}: scpctl node list --stale", asked.node);
     let node = node.ok_or_else(|| LifeError::Invalid { field: "node", why: why() })?;
-    member.finder.tell(node, look_up(&asked.address, daemon.config.mesh_address).await?);
+    member.finder.set_address(node, look_up(&asked.address, daemon.config.mesh_address).await?);
     Ok(Json(serde_json::json!({})))
 }
 

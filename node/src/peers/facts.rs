@@ -95,7 +95,7 @@ impl Facts {
         ];
         let clock = gossip.set_gauge(live::CLOCK, (self.proposer.clock.ahead_ms() / 1000).to_string());
         if !disks_mib_free.is_empty()
-            && let Err(error) = gossip.set_gauge(live::DISKS, live::disks_told(&disks_mib_free))
+            && let Err(error) = gossip.set_gauge(live::DISKS, live::encode_free_space(&disks_mib_free))
         {
             tracing::error!(%error, "what is free on disks cannot be told");
         }

@@ -85,10 +85,15 @@ impl Finder {
         Self { mesh, proposer, told: Mutex::default() }
     }
 
-    /// Somebody knows where a member is now.
-    pub fn tell(&self, node: NodeId, address: SocketAddr) {
+    /// Sets a member's address, as given by an administrator.
+    pub fn set_address(&self, node: NodeId, address: SocketAddr) {
         self.told.lock().unwrap_or_else(PoisonError::into_inner).insert(node, address);
         self.mesh.set_address(node, Some(address));
+    }
+
+    /// The former name of [`Self::set_address`].
+    pub fn tell(&self, node: NodeId, address: SocketAddr) {
+        self.set_address(node, address);
     }
 
     /// `own`: the address at which this server listens.

@@ -28,8 +28,8 @@ struct Heard {
     at: Instant,
 }
 
-/// What is free on disks, as it is told.
-pub fn disks_told(free: &BTreeMap<DiskId, u64>) -> String {
+/// The free space of disks as the value of a gossip fact.
+pub fn encode_free_space(free: &BTreeMap<DiskId, u64>) -> String {
     let mut free: Vec<(u64, u32)> = free.iter().map(|(disk, mib)| (*mib, LiveNode::short(*disk))).collect();
     free.sort_unstable();
     let mut text = String::new();
@@ -41,6 +41,11 @@ pub fn disks_told(free: &BTreeMap<DiskId, u64>) -> String {
         }
     }
     text
+}
+
+/// The former name of [`encode_free_space`].
+pub fn disks_told(free: &BTreeMap<DiskId, u64>) -> String {
+    encode_free_space(free)
 }
 
 fn disks_in(text: &str) -> BTreeMap<u32, u64> {
@@ -114,7 +119,7 @@ mod tests {
         live.hear(&view("14"));
         assert_eq!(live.all()[&NodeId(1)].heard_ms_ago, 0);
         let free = (0..40).map(|number| (DiskId::from_u128(number), 1000 + u64::from(number as u32)));
-        let told = disks_told(&free.collect());
+        let told = encode_free_space(&free.collect());
         assert!(told.len() <= FACT_VALUE_BYTES_MAX && disks_in(&told).get(&3) == Some(&960), "{told}");
         live.hear(&View::default());
         assert!(live.all().is_empty(), "who left is forgotten");

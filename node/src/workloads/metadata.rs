@@ -36,22 +36,22 @@ pub type Visits = mpsc::Receiver<(TcpStream, ResourceId, VmId)>;
 
 /// How many connections each guest has.
 #[derive(Clone, Default)]
-struct Places(Arc<Mutex<BTreeMap<VmId, u32>>>);
+struct ConnectionCounts(Arc<Mutex<BTreeMap<VmId, u32>>>);
 
-struct Place(Places, VmId);
+struct ConnectionPermit(ConnectionCounts, VmId);
 
-impl Places {
-    fn take(&self, vm: VmId) -> Option<Place> {
+impl ConnectionCounts {
+    fn take(&self, vm: VmId) -> Option<ConnectionPermit> {
         let mut taken = self.0.lock().unwrap_or_else(PoisonError::into_inner);
         let count = taken.entry(vm).or_default();
         (*count < CONNECTIONS_MAX).then(|| {
             *count += 1;
-            Place(self.clone(), vm)
+            ConnectionPermit(self.clone(), vm)
         })
     }
 }
 
-impl Drop for Place {
+impl Drop for ConnectionPermit {
     fn drop(&mut self) {
         let mut taken = self.0.0.lock().unwrap_or_else(PoisonError::into_inner);
         if let Some(count) = taken.get_mut(&self.1) {
@@ -65,7 +65,7 @@ impl Drop for Place {
 
 /// Answers guests until cancelled.
 pub async fn serve(visits: &mut Visits, published: &Published, stop: CancellationToken) {
-    let places = Places::default();
+    let places = ConnectionCounts::default();
     loop {
         let next = tokio::select! {
             next = visits.recv() => next,

@@ -13,7 +13,7 @@ use scp_node::{
     machine::{Machine, Published, to_entry},
     release::Release,
 };
-use scp_raft::disk::Place;
+use scp_raft::disk::Executor;
 
 fn name(text: &str) -> Name {
     Name::new(text).expect("a name")
@@ -86,7 +86,7 @@ fn the_state_as_machine_passes_rafts_suite() {
         entry(5, department(5)),
     ];
     scp_raft::machine::suite::check(
-        || Box::new(Machine::new(Published::default(), Place::Thread, Release::default())),
+        || Box::new(Machine::new(Published::default(), Executor::Thread, Release::default())),
         &commands,
     );
 }

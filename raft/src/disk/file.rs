@@ -8,7 +8,7 @@ use std::{
     sync::Arc,
 };
 
-use super::{Disk, DiskError, DiskFile, Place};
+use super::{Disk, DiskError, DiskFile, Executor};
 
 /// Held locked while the directory is in use. Not listed.
 const LOCK: &str = "lock";
@@ -102,8 +102,8 @@ impl Disk for FileDisk {
         self.dir_file.sync_all().map_err(|error| named(&self.dir, error))
     }
 
-    fn place(&self) -> Place {
-        Place::Thread
+    fn place(&self) -> Executor {
+        Executor::Thread
     }
 }
 

@@ -31,7 +31,7 @@ pub trait Disk: Send + Sync + 'static {
     fn list(&self) -> Result<Vec<String>, DiskError>;
     fn sync_dir(&self) -> Result<(), DiskError>;
     /// Where blocking calls to this disk run.
-    fn place(&self) -> Place;
+    fn place(&self) -> Executor;
 
     /// Writes a small file whole: afterwards the name holds the new bytes, or, when power is lost
     /// before it returns, the old or the new ones.
@@ -87,14 +87,17 @@ pub type Gate = Arc<dyn Fn() -> Pin<Box<dyn Future<Output = ()> + Send>> + Send 
 
 /// Where blocking calls to a disk run, and other work that takes long.
 #[derive(Clone)]
-pub enum Place {
+pub enum Executor {
     /// On a thread of their own.
     Thread,
     /// Inline in a task, each piece of work after the gate.
     Task(Gate),
 }
 
-impl fmt::Debug for Place {
+/// The former name of [`Executor`].
+pub use Executor as Place;
+
+impl fmt::Debug for Executor {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         f.write_str(match self {
             Self::Thread => "Thread",

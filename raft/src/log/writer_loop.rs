@@ -7,7 +7,7 @@ use tokio::sync::{mpsc, oneshot, watch};
 
 use super::{record::Record, writer::Writer};
 use crate::{
-    disk::{DiskError, Place},
+    disk::{DiskError, Executor},
     types::Types,
 };
 
@@ -60,15 +60,15 @@ impl Done {
 /// Starts the loop where the disk wants it.
 pub(crate) fn spawn(
     writer: Writer,
-    place: Place,
+    place: Executor,
     space: watch::Sender<Space>,
 ) -> io::Result<mpsc::Sender<Job>> {
     let (jobs, mut queue) = mpsc::channel(JOBS_MAX);
     // A spare that is made aside is a thread's; a simulation has none.
-    let wake = matches!(place, Place::Thread).then(|| jobs.downgrade());
+    let wake = matches!(place, Executor::Thread).then(|| jobs.downgrade());
     let mut log = WriterLoop { writer, space, wake };
     match place {
-        Place::Thread => {
+        Executor::Thread => {
             std::thread::Builder::new().name("raft-log".into()).spawn(move || {
                 log.finish_start();
                 while let Some(first) = queue.blocking_recv() {
@@ -78,7 +78,7 @@ pub(crate) fn spawn(
                 }
             })?;
         }
-        Place::Task(gate) => {
+        Executor::Task(gate) => {
             tokio::spawn(async move {
                 gate().await;
                 log.finish_start();

@@ -9,7 +9,7 @@ use rand::{Rng, SeedableRng, rngs::StdRng};
 use tokio::sync::watch;
 
 use super::pages::Pages;
-use crate::disk::{Disk, DiskError, DiskFile, Place};
+use crate::disk::{Disk, DiskError, DiskFile, Executor};
 
 /// The unit in which unsynced writes are lost.
 const SECTOR_BYTES: u64 = 512;
@@ -324,9 +324,9 @@ impl Disk for MemDisk {
         Ok(())
     }
 
-    fn place(&self) -> Place {
+    fn place(&self) -> Executor {
         let stalled = self.stalled.clone();
-        Place::Task(Arc::new(move || {
+        Executor::Task(Arc::new(move || {
             let mut stalled = stalled.subscribe();
             Box::pin(async move {
                 // An error: the disk is gone, and says so itself.

@@ -40,7 +40,7 @@ impl Process {
     }
 
     /// Writes a line to it. A process that was killed does not read it.
-    pub fn tell(&mut self, line: &str) {
+    pub fn send_line(&mut self, line: &str) {
         let _ = self.stdin.write_all(format!("{line}\n").as_bytes());
     }
 

@@ -95,7 +95,7 @@ impl Side {
     /// Changes what one member tells of itself.
     pub fn update(&mut self, origin: usize, value: usize) -> Result<()> {
         match self.which {
-            Which::Ours => self.processes[origin].tell(&format!("set {value}")),
+            Which::Ours => self.processes[origin].send_line(&format!("set {value}")),
             Which::Serf => {
                 let rpc = format!("-rpc-addr={}:{SERF_RPC_PORT}", network::address(Which::Serf, origin));
                 let mut command = Command::new("serf");
@@ -109,9 +109,9 @@ impl Side {
     }
 
     /// What the log would bring to every node.
-    pub fn tell_all(&mut self, line: &str) {
+    pub fn broadcast_line(&mut self, line: &str) {
         for at in &self.alive {
-            self.processes[*at].tell(line);
+            self.processes[*at].send_line(line);
         }
     }
 

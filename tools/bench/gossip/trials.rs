@@ -115,10 +115,10 @@ impl Run<'_> {
                     self.false_deaths.push(FalseDeath { side, member, phase: self.phase });
                 }
                 if side == Which::Ours {
-                    self.side(side).tell_all(&format!("down {member}"));
+                    self.side(side).broadcast_line(&format!("down {member}"));
                 }
             }
-            Heard::Back(member) => self.side(side).tell_all(&format!("up {member}")),
+            Heard::Back(member) => self.side(side).broadcast_line(&format!("up {member}")),
             Heard::Joined(member) => drop(self.known[side as usize][by].insert(member)),
             Heard::Knows(count) => self.known[side as usize][by] = (0..count).collect(),
             Heard::Lives(count) => self.lives[by] = count,

@@ -308,9 +308,9 @@ async fn watched(name: &str, way: Way, plan: &Plan, regime: &str, both: &Both) -
     let mut pairs = Vec::new();
     for _ in 0..plan.pairs {
         tokio::time::sleep(SETTLE).await;
-        let theirs = both.etcd_told().await?;
+        let theirs = both.etcd_measure_watches().await?;
         tokio::time::sleep(SETTLE).await;
-        pairs.push((theirs, both.told(way).await?));
+        pairs.push((theirs, both.measure_watches(way).await?));
     }
     report(name, regime, &pairs, None);
     if way == Way::Native {

@@ -61,7 +61,7 @@ pub enum Way {
 
 impl Both {
     /// Deliveries a second, on our side.
-    pub async fn told(&self, way: Way) -> Result<Run> {
+    pub async fn measure_watches(&self, way: Way) -> Result<Run> {
         let watchers = match way {
             Way::Native => Watchers::native(&self.city).await?,
             Way::Http => Watchers::http(&self.city).await?,
@@ -79,7 +79,7 @@ impl Both {
         measure(watchers, || self.city.cpu(), write).await
     }
 
-    pub async fn etcd_told(&self) -> Result<Run> {
+    pub async fn etcd_measure_watches(&self) -> Result<Run> {
         let watchers = Watchers::etcds(&self.etcd.clients).await?;
         let connection = self.etcd.clients[0].clone();
         let write = move || {

@@ -114,7 +114,7 @@ async fn member(scpd: &Path, dir: &Path, nodes: usize, vms: usize) -> Result<()>
     let cpu_share = (node.cpu() - cpu).as_secs_f64() / since.elapsed().as_secs_f64() * 100.0;
     let more = json!({
         "last": rounded(last.rss), "anonymous": rounded(last.anonymous), "file": rounded(last.file),
-        "nodes": nodes, "told": node.told().await?,
+        "nodes": nodes, "told": node.status_summary().await?,
         "peers_connected": peers.connected(), "cpu_percent_of_a_core": rounded(cpu_share),
     });
     print("member_rss", peak, "MiB", merged(more, at_most(peak, RSS_MIB_MAX)));

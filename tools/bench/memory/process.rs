@@ -157,7 +157,7 @@ impl Scpd {
     }
 
     /// What the city says of its nodes and VMs, and how often it took a node for down.
-    pub async fn told(&self) -> Result<serde_json::Value> {
+    pub async fn status_summary(&self) -> Result<serde_json::Value> {
         let client = self.client()?;
         let status = client.status().await?;
         let (limit, subject_kind) = (Some(1_000), Some("node".into()));

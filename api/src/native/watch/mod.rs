@@ -34,7 +34,7 @@ use scp_model::{Event, ProjectId, Subject};
 use serde::{Deserialize, Serialize};
 
 pub use self::client::{Subscription, WAITING_MAX, WatchClient};
-pub(super) use self::session::{Watching, tell};
+pub(super) use self::session::{Watching, serve_watches};
 use super::Failure;
 #[cfg(any(test, fuzzing))]
 use super::{FRAME_BYTES_MAX, VERSION};

@@ -50,7 +50,7 @@ pub(in crate::native) struct Watching {
 }
 
 /// Serves one stream until it ends.
-pub(in crate::native) async fn tell(
+pub(in crate::native) async fn serve_watches(
     watching: Watching,
     mut reader: impl AsyncRead + Unpin,
     mut writer: impl AsyncWrite + Unpin,

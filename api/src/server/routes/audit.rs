@@ -21,13 +21,13 @@ use crate::{
 };
 
 /// Which entries somebody wants.
-struct Wanted {
+struct AuditFilter {
     project: Option<ProjectId>,
     user: Option<String>,
     nodes: bool,
 }
 
-impl Wanted {
+impl AuditFilter {
     fn has(&self, entry: &AuditEntry) -> bool {
         let is_by_node = matches!(entry.proposal.actor, Actor::Node(_) | Actor::Leader(_));
         (self.nodes || !is_by_node)
@@ -77,7 +77,7 @@ async fn found(call: &Call, query: &v1::AuditQuery, limit_max: u64) -> Result<v1
     let since = invalid.take("since", query.since.as_deref().map(str::parse::<v1::Time>).transpose());
     invalid.finish()?;
     let project = project.map(|project| project.id);
-    let wanted = Wanted { project, user: query.user.clone(), nodes: query.nodes };
+    let wanted = AuditFilter { project, user: query.user.clone(), nodes: query.nodes };
     let identity = call.identity.clone();
     let search = AuditSearch {
         before: query.before,

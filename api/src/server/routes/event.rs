@@ -46,13 +46,13 @@ const BATCH: usize = 256;
 
 /// Which events somebody wants to see.
 #[derive(Debug, Clone)]
-struct Wanted {
+struct EventFilter {
     kind: Option<SubjectKind>,
     subject_id: Option<String>,
     project: Option<ProjectId>,
 }
 
-impl Wanted {
+impl EventFilter {
     fn new(call: &Call, query: &EventQuery) -> Result<Self, Problem> {
         let mut invalid = Invalid::default();
         let project = query.project.as_deref().and_then(|text| {
@@ -84,7 +84,7 @@ pub(crate) async fn list(call: Call, Params(query): Params<EventQuery>) -> Answe
     let mut invalid = Invalid::default();
     let limit = invalid.number("limit", query.limit, LIMIT_DEFAULT, 1..=LIMIT_MAX) as usize;
     invalid.finish()?;
-    let wanted = Wanted::new(&call, &query)?;
+    let wanted = EventFilter::new(&call, &query)?;
     let state = &call.state;
     let oldest = oldest(state);
     let from = query.after.map_or(0, |after| after.saturating_add(1)).max(oldest);
@@ -112,7 +112,7 @@ pub(crate) async fn list(call: Call, Params(query): Params<EventQuery>) -> Answe
         (status = 200, body = String, content_type = "text/event-stream"),
         (status = "default", body = Problem, content_type = "application/problem+json")))]
 pub(crate) async fn watch(call: Call, headers: HeaderMap, Params(query): Params<EventQuery>) -> Answer {
-    let wanted = Wanted::new(&call, &query)?;
+    let wanted = EventFilter::new(&call, &query)?;
     if let Some(project) = wanted.project {
         call.may(Action::ProjectRead, Scope::Project(project))?;
     }
@@ -166,7 +166,7 @@ impl Position {
 struct Watcher {
     server: Server,
     proof: Proof,
-    wanted: Wanted,
+    wanted: EventFilter,
     applied: watch::Receiver<u64>,
     next: u64,
     /// By then something is said, if only that we are here.

@@ -160,7 +160,8 @@ pub async fn run(command: &Command, app: &App) -> Result<()> {
         Command::Any(verb) => run_verb::<Share>(verb, app).await,
         Command::Protection(command) => super::protect::<Share>(command, app).await,
         Command::Resize { share, size } => {
-            let change = VolumeChange { size_mib: Some(size.told(app.out)), ..VolumeChange::default() };
+            let change =
+                VolumeChange { size_mib: Some(size.mib_with_warning(app.out)), ..VolumeChange::default() };
             super::change::<Share>(app, share, &change).await
         }
         Command::Snapshot { share, name } => {
@@ -175,7 +176,7 @@ pub async fn run(command: &Command, app: &App) -> Result<()> {
 
 async fn create(args: &Create, app: &App) -> Result<()> {
     let (client, name, size_mib) =
-        (app.client().await?, &args.name, args.size.map(|size| size.told(app.out)));
+        (app.client().await?, &args.name, args.size.map(|size| size.mib_with_warning(app.out)));
     let mut made: Resource<Volume> = if args.from_volume.as_ref() == Some(name) {
         if args.network.is_some() || args.protect {
             return Err(CliError::usage(

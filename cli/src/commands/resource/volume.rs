@@ -231,7 +231,7 @@ pub async fn run(command: &Command, app: &App) -> Result<()> {
                 id: None,
                 name: name.clone(),
                 project: app.project(),
-                size_mib: size.map(|size| size.told(app.out)),
+                size_mib: size.map(|size| size.mib_with_warning(app.out)),
                 image: from_image.clone(),
                 vm: vm.clone(),
                 replicas: *replicas,
@@ -250,8 +250,11 @@ pub async fn run(command: &Command, app: &App) -> Result<()> {
             taken_up(app, vm.as_deref()).await
         }
         Command::Resize { volume, size } => {
-            change(volume, VolumeChange { size_mib: Some(size.told(app.out)), ..VolumeChange::default() })
-                .await?;
+            change(
+                volume,
+                VolumeChange { size_mib: Some(size.mib_with_warning(app.out)), ..VolumeChange::default() },
+            )
+            .await?;
             taken_up(app, vm_of(app, volume).await?.as_deref()).await
         }
         Command::Snapshot { volume, name } => {

@@ -132,7 +132,7 @@ fn rules() -> impl Strategy<Value = String> {
 }
 
 /// Something that a node may have, told from the tables of the things themselves.
-type Place = (NodeId, Thing);
+type StoredItem = (NodeId, Thing);
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 enum Thing {
@@ -142,7 +142,7 @@ enum Thing {
     Backup(ResourceId),
 }
 
-fn places(state: &State) -> BTreeSet<Place> {
+fn places(state: &State) -> BTreeSet<StoredItem> {
     let mut all = BTreeSet::new();
     for vm in state.compute.vms.values() {
         all.extend(vm.node().map(|node| (node, Thing::Unit(Unit::Vm(vm.id)))));
@@ -218,11 +218,11 @@ fn volume_contents(state: &State, id: ResourceId) -> Vec<(ProjectId, Option<Data
 fn forbidden(
     data: &State,
     facts: &State,
-    among: &BTreeSet<Place>,
+    among: &BTreeSet<StoredItem>,
     of: impl Fn(&State, ProjectId) -> Vec<DataRules>,
-) -> BTreeSet<Place> {
+) -> BTreeSet<StoredItem> {
     let home = data.city.as_ref().expect("the city was founded").country;
-    let is_forbidden = |(node, thing): &&Place| {
+    let is_forbidden = |(node, thing): &&StoredItem| {
         let Some(node) = facts.nodes.get(node) else { return false };
         let country = node.profile.country;
         let basis =
@@ -258,7 +258,7 @@ fn is_beside_its_vm(state: &State, node: NodeId, thing: Thing) -> bool {
 fn broken(before: &State, after: &State) -> Option<String> {
     let (known, there) = (places(before), places(after));
     let new = there.difference(&known).filter(|&&(node, thing)| !is_beside_its_vm(before, node, thing));
-    let new: BTreeSet<Place> = new.copied().collect();
+    let new: BTreeSet<StoredItem> = new.copied().collect();
     let came = forbidden(after, after, &new, all_rules);
     if !came.is_empty() {
         return Some(format!("{came:?} came to where rules forbid it"));
@@ -266,7 +266,7 @@ fn broken(before: &State, after: &State) -> Option<String> {
     let excused = forbidden(before, after, &known, in_force);
     let now = forbidden(after, after, &there, in_force);
     // What is left of a volume that starts over is what was in it before: its old copies, and its backups.
-    let is_left = |(node, thing): &Place| {
+    let is_left = |(node, thing): &StoredItem| {
         let left = |state: &State, unit: Unit| state.evictions.contains_key(&(*node, unit));
         let image = |state: &State, id| state.spec_of::<Volume>(id).map(|volume| volume.image);
         match *thing {
@@ -275,7 +275,7 @@ fn broken(before: &State, after: &State) -> Option<String> {
             Thing::Image(_) => false,
         }
     };
-    let more: Vec<&Place> =
+    let more: Vec<&StoredItem> =
         now.difference(&excused).filter(|it| !is_left(it) && !is_beside_its_vm(before, it.0, it.1)).collect();
     (!more.is_empty()).then(|| format!("{more:?} are where rules forbid it from now on"))
 }

@@ -12,7 +12,7 @@ use std::{
 };
 
 use scp_host::gateway::Stream;
-use scp_model::{endpoint::Place, routing};
+use scp_model::{endpoint::NodeAddress, routing};
 use tokio::time::timeout;
 use tokio_util::sync::CancellationToken;
 
@@ -24,7 +24,7 @@ pub(super) struct Backend {
     /// The sticky cookie's value.
     pub cookie: String,
     pub address: SocketAddr,
-    place: Place,
+    place: NodeAddress,
     namespace: String,
     /// None: it is on this node.
     peer: Option<Arc<Peer>>,

@@ -8,7 +8,7 @@ use std::{
 
 use scp_model::{
     ResourceId,
-    endpoint::Place,
+    endpoint::NodeAddress,
     routing::{self, Routing},
 };
 
@@ -120,7 +120,7 @@ impl Table {
         self.pools.insert(name, Arc::new(pool));
     }
 
-    fn peer(&mut self, place: Place, old: &Self, settings: &Settings) -> Arc<Peer> {
+    fn peer(&mut self, place: NodeAddress, old: &Self, settings: &Settings) -> Arc<Peer> {
         let find = |table: &Self| table.peers.iter().find(|peer| peer.place == place).cloned();
         find(self).unwrap_or_else(|| {
             let peer = find(old).unwrap_or_else(|| Arc::new(Peer::start(place, settings)));

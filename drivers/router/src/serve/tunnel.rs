@@ -20,7 +20,7 @@ use bytes::Bytes;
 use h2::{Ping, PingPong, RecvStream, SendStream, client::SendRequest, server::SendResponse};
 use hyper::{Request, Response, StatusCode, header::HeaderValue};
 use scp_host::gateway;
-use scp_model::endpoint::Place;
+use scp_model::endpoint::NodeAddress;
 use tokio::{
     io::{AsyncRead, AsyncWrite, AsyncWriteExt, ReadBuf},
     net::UnixStream,
@@ -45,7 +45,7 @@ const REASON: &str = "reason";
 
 /// Another node, to which a tunnel is kept open.
 pub(super) struct Peer {
-    pub place: Place,
+    pub place: NodeAddress,
     link: watch::Receiver<Option<Link>>,
     is_unreachable: Arc<AtomicBool>,
     _task: AbortOnDropHandle<()>,
@@ -59,14 +59,14 @@ struct Link {
 }
 
 struct Dialer {
-    place: Place,
+    place: NodeAddress,
     identity: PathBuf,
     gate_port: u16,
     is_unreachable: Arc<AtomicBool>,
 }
 
 impl Peer {
-    pub fn start(place: Place, settings: &Settings) -> Self {
+    pub fn start(place: NodeAddress, settings: &Settings) -> Self {
         let (publish, link) = watch::channel(None);
         let is_unreachable = Arc::<AtomicBool>::default();
         let (identity, gate_port) = (settings.identity.clone(), settings.gate_port);

@@ -16,7 +16,7 @@ use scp_mesh::{
 };
 use scp_model::{
     CityId, ResourceId, Timestamp,
-    endpoint::Place,
+    endpoint::NodeAddress,
     routing::{Backend, HostCertificate, HttpRoute, Pool, Routing},
 };
 use scp_router::{Config, Limits, PoolStats, Router};
@@ -44,7 +44,7 @@ pub struct World {
 pub struct Node {
     pub router: Router,
     pub config: Config,
-    pub place: Place,
+    pub place: NodeAddress,
 }
 
 pub fn sh(script: &str) -> String {
@@ -112,7 +112,7 @@ impl World {
             Node {
                 router: Router::with_limits(config.clone(), limits),
                 config,
-                place: Place { node: me, address },
+                place: NodeAddress { node: me, address },
             }
         });
         Self { dir, near, far }

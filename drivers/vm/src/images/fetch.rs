@@ -94,7 +94,7 @@ impl Sources {
 
 /// What one piece of content is, beforehand.
 #[derive(Clone, Copy)]
-struct Wanted {
+struct ChunkRequest {
     digest: Digest,
     bytes: u64,
     turn: usize,
@@ -139,7 +139,7 @@ impl Images {
         content: &ImageContent,
         sources: &Sources,
     ) -> Result<Vec<Digest>, DriverError> {
-        let wanted = Wanted { digest: content.manifest, bytes: manifest_bytes(content), turn: 0 };
+        let wanted = ChunkRequest { digest: content.manifest, bytes: manifest_bytes(content), turn: 0 };
         self.fetch(doing, wanted, sources).await?;
         let read = self.on_disk(doing, move |store| {
             let manifest = store.read(wanted.digest, wanted.bytes)?.unwrap_or_default();
@@ -164,12 +164,12 @@ impl Images {
         let size = order.content.size_bytes;
         let counters = Arc::new(Counters { chunks: chunks.len() as u64, bytes: size, ..Counters::default() });
         self.fetches().insert(order.image, counters.clone());
-        let wanted = |(turn, digest): (usize, &Digest)| Wanted {
+        let wanted = |(turn, digest): (usize, &Digest)| ChunkRequest {
             digest: *digest,
             bytes: chunk_bytes(turn, size),
             turn,
         };
-        let wanted: Vec<Wanted> = chunks.iter().enumerate().map(wanted).collect();
+        let wanted: Vec<ChunkRequest> = chunks.iter().enumerate().map(wanted).collect();
         // After a failure nothing new is begun, and what is in progress is brought home and kept.
         let failure = OnceLock::new();
         futures::stream::iter(wanted)
@@ -192,7 +192,7 @@ impl Images {
     }
 
     /// Has one piece of content here, from whichever source gives it.
-    async fn fetch(&self, doing: &str, wanted: Wanted, sources: &Sources) -> Result<(), DriverError> {
+    async fn fetch(&self, doing: &str, wanted: ChunkRequest, sources: &Sources) -> Result<(), DriverError> {
         let here = self.on_disk(doing, move |store| Ok(store.has(wanted.digest, wanted.bytes)));
         if here.await? {
             return Ok(());
@@ -214,7 +214,7 @@ impl Images {
         Err(DriverError::retryable(doing, format!("chunk {} is not to be had ({why})", wanted.digest)))
     }
 
-    async fn fetch_from(&self, node: NodeId, wanted: Wanted) -> Result<bytes::Bytes, String> {
+    async fn fetch_from(&self, node: NodeId, wanted: ChunkRequest) -> Result<bytes::Bytes, String> {
         debug_assert!(wanted.bytes <= CHUNK_BYTES.max(IMAGE_BYTES_MAX / CHUNK_BYTES * 32));
         let fetch = self.source.fetch(node, wanted.digest, wanted.bytes);
         let bytes = tokio::time::timeout(CHUNK_TIMEOUT, fetch)

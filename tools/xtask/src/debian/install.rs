@@ -76,7 +76,7 @@ pub fn purge_keeps_vm_and_data(server: &mut Server) -> Result<()> {
 }
 
 /// Also while a guest runs, and a disk for volumes is mounted below the data.
-pub fn purge_removes_data_when_told(server: &mut Server) -> Result<()> {
+pub fn purge_removes_data_on_request(server: &mut Server) -> Result<()> {
     server.type_in("echo 'scpd scpd/remove-data boolean true' | debconf-set-selections")?;
     server.type_in(&format!("{APT} purge scpd"))?;
     server.type_in("test ! -e /var/lib/scp && ! virsh list --all | grep scp-")?;

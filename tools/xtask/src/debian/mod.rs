@@ -84,7 +84,7 @@ fn day(mut servers: [Server; 2]) -> Result<()> {
     city::reboot(n1, n2)?;
     city::create_vm_on_first(n1)?;
     install::purge_keeps_vm_and_data(n2)?;
-    install::purge_removes_data_when_told(n1)?;
+    install::purge_removes_data_on_request(n1)?;
     servers.iter_mut().try_for_each(Server::apparmor_denied_nothing)?;
     ensure!(!servers.iter().any(|server| server.has_failed), "a step failed: see above");
     Ok(())

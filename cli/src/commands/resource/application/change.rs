@@ -7,7 +7,7 @@ use scp_package::Instances;
 use super::{
     super::show,
     Application, find, push, rollout,
-    services::{BindOptions, DatabaseOptions, Owner, Wanted},
+    services::{BindOptions, BindingSpec, DatabaseOptions, Owner},
 };
 use crate::{
     app::App,
@@ -126,7 +126,7 @@ pub async fn run(command: &Command, app: &App) -> Result<()> {
         Command::Bind { name, database, options } => {
             let (found, binding) = (find(name, app).await?, options.clone());
             let options = DatabaseOptions::default();
-            let wanted = Wanted { name: database.clone(), engine: None, binding, options, dump: None };
+            let wanted = BindingSpec { name: database.clone(), engine: None, binding, options, dump: None };
             (name, AppChange { bind: vec![owner(&found).bind(&wanted, app).await?], ..none })
         }
         Command::Unbind { name, database } => (name, AppChange { unbind: vec![database.clone()], ..none }),

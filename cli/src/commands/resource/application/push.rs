@@ -16,7 +16,7 @@ use scp_package::{ErrorKind, Instances, Prepared, Request, RuntimeChoice, Settin
 use super::{
     super::{certificate, find_if_any},
     Application, earlier, rollout,
-    services::{BindOptions, DatabaseOptions, Owner, Wanted},
+    services::{BindOptions, BindingSpec, DatabaseOptions, Owner},
 };
 use crate::{
     app::App,
@@ -167,7 +167,7 @@ impl Args {
     }
 
     /// The flags about a database are for the first one.
-    fn databases(&self, settings: &Settings, owner: &Owner<'_>) -> Result<Vec<Wanted<'_>>> {
+    fn databases(&self, settings: &Settings, owner: &Owner<'_>) -> Result<Vec<BindingSpec<'_>>> {
         let has_flags = self.import.is_some()
             || !self.database.db_setting.is_empty()
             || self.binding.db_name.is_some()
@@ -188,7 +188,7 @@ impl Args {
             let (any_login, scheme) = (flags.any_login.or(it.any_login), flags.scheme.or(it.scheme));
             let db_setting = if is_first { self.database.db_setting.clone() } else { Vec::new() };
             let unnamed = || it.engine.map(|engine| owner.database_name(engine, is_first));
-            Wanted {
+            BindingSpec {
                 name: it.name.map(|name| name.to_string()).or_else(unnamed).unwrap_or_default(),
                 engine: it.engine,
                 binding: BindOptions { db_name: flags.db_name, any_login, scheme },

@@ -61,7 +61,7 @@ pub struct Owner<'a> {
 }
 
 /// A database to bind.
-pub struct Wanted<'a> {
+pub struct BindingSpec<'a> {
     pub name: String,
     /// With an engine, it is created if it does not exist.
     pub engine: Option<Engine>,
@@ -89,7 +89,7 @@ impl Owner<'_> {
     ///
     /// The application gets a user of its own, so a new password for the database's first user does not lock it out. In
     /// both engines all users may do everything with all tables.
-    pub async fn bind(&self, wanted: &Wanted<'_>, app: &App) -> Result<AppBind> {
+    pub async fn bind(&self, wanted: &BindingSpec<'_>, app: &App) -> Result<AppBind> {
         let (client, database) = (app.client().await?, self.database(wanted, app).await?);
         let (spec, BindOptions { db_name, any_login, scheme }) = (&database.spec, wanted.binding.clone());
         let bound =
@@ -125,7 +125,7 @@ impl Owner<'_> {
         Ok(AppBind { database: database.id, user, password, schema: Some(schema), any_login, scheme })
     }
 
-    async fn database(&self, wanted: &Wanted<'_>, app: &App) -> Result<Resource<Database>> {
+    async fn database(&self, wanted: &BindingSpec<'_>, app: &App) -> Result<Resource<Database>> {
         let (client, name, project) = (app.client().await?, &wanted.name, self.project.as_deref());
         let Some(engine) = wanted.engine else { return Ok(client.get_resource(name, project).await?) };
         match find_if_any::<Database>(app, name, project).await? {

@@ -385,10 +385,10 @@ mod tests {
 
     #[test]
     fn the_last_error_is_told_with_its_causes_and_without_its_trace() {
-        let log = "Error: an earlier one\n2026-01-01 INFO scpd is up\nError: cannot start agreement\n\n\
+        let log = "Error: an earlier one\n2026-01-01 INFO scpd is up\nError: cannot start Raft\n\n\
                    Caused by:\n    log file segment-1 is damaged\n\nStack backtrace:\n   0: main\n";
         let told = last_error(log);
-        assert_eq!(told.as_deref(), Some("cannot start agreement: log file segment-1 is damaged"));
+        assert_eq!(told.as_deref(), Some("cannot start Raft: log file segment-1 is damaged"));
         assert_eq!(last_error("INFO scpd is up"), None);
     }
 }

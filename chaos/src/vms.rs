@@ -199,7 +199,7 @@ fn twins(running: &[(u64, &VmProcess)]) -> Option<String> {
     let mut servers = BTreeMap::new();
     running.iter().find_map(|(epoch, VmProcess { uuid, namespace, .. })| {
         let other = servers.insert((uuid, epoch), namespace)?;
-        (other != namespace).then(|| format!("vm {uuid} ran with epoch {epoch} on two servers at once"))
+        (other != namespace).then(|| format!("vm {uuid} ran with epoch {epoch} on two servers concurrently"))
     })
 }
 
@@ -350,7 +350,7 @@ mod tests {
     fn one_epoch_on_two_servers_is_wrong() {
         let (one, two, other) = (process(1, "vm"), process(2, "vm"), process(3, "other"));
         let wrong = twins(&[(7, &one), (7, &other), (7, &two)]);
-        assert_eq!(wrong.as_deref(), Some("vm vm ran with epoch 7 on two servers at once"));
+        assert_eq!(wrong.as_deref(), Some("vm vm ran with epoch 7 on two servers concurrently"));
         assert_eq!(twins(&[(7, &one), (8, &two)]), None);
     }
 

@@ -143,8 +143,8 @@ impl App {
         let Some(client) = self.client.get() else { return };
         let age = crate::output::duration_ms(client.last_age_ms());
         match &self.city {
-            Some(city) => self.out.talk(format!("This is what {city} knew {age} ago.")),
-            None if self.global.stale => self.out.talk(format!("This is what one node knew {age} ago.")),
+            Some(city) => self.out.talk(format!("This is the state of {city} as of {age} ago.")),
+            None if self.global.stale => self.out.talk(format!("This is one node's state as of {age} ago.")),
             None => {}
         }
     }
@@ -169,7 +169,7 @@ impl App {
             (None, None) => Err(CliError::new(Exit::Usage, "no_context", "scpctl knows no city yet")
                 .because(format!("there is no context in {}", store.path.display()))
                 .remedy(
-                    "log in: scpctl login --node ADDRESS --ca FILE; on a new server begin one: scpctl init --city NAME --country CC",
+                    "log in: scpctl login --node ADDRESS --ca FILE; on a new server create one: scpctl init --city NAME --country CC",
                 )),
         }
     }
@@ -219,7 +219,7 @@ impl App {
             "token_expired",
             format!("the token of {user} in {name} has expired"),
         )
-        .because(format!("it was good until {text}"))
+        .because(format!("it was valid until {text}"))
         .remedy(format!("scpctl login --context {name}")))
     }
 

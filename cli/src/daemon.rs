@@ -227,14 +227,14 @@ fn find() -> Result<PathBuf> {
 }
 
 fn died(status: std::process::ExitStatus, log: &Path) -> CliError {
-    let mut error = CliError::failed(format!("scpd ended at once ({status})"));
+    let mut error = CliError::failed(format!("scpd exited immediately ({status})"));
     let text = std::fs::read(log).unwrap_or_default();
     let text = String::from_utf8_lossy(&text);
     let lines: Vec<_> = text.lines().collect();
     for line in &lines[lines.len().saturating_sub(LAST_WORDS_LINES)..] {
         error = error.because(*line);
     }
-    error.remedy(format!("its log has the whole story: {}", log.display()))
+    error.remedy(format!("see its log: {}", log.display()))
 }
 
 #[cfg(test)]

@@ -76,7 +76,7 @@ impl Local {
 
     async fn send<T: DeserializeOwned>(&self, request: reqwest::RequestBuilder) -> Result<T> {
         serde_json::from_slice(&self.answer(request).await?).map_err(|error| {
-            CliError::failed("the answer of scpd cannot be understood").because(error.to_string()).remedy(
+            CliError::failed("the response of scpd cannot be parsed").because(error.to_string()).remedy(
                 "scpctl and scpd are of different releases: compare scpctl --version with scpd --version",
             )
         })
@@ -114,7 +114,7 @@ impl Local {
         if is_connect {
             return out.remedy("start it: systemctl start scpd (or, without systemd: scpd &)");
         }
-        out.remedy("see what scpd says: journalctl -u scpd -n 50 (or its scpd.log)")
+        out.remedy("see the log of scpd: journalctl -u scpd -n 50 (or its scpd.log)")
     }
 }
 

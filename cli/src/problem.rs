@@ -40,9 +40,9 @@ pub fn field_line(invalid: &InvalidField) -> String {
 fn own_remedy(code: &str) -> Option<String> {
     let text = match Code::ALL.iter().find(|known| known.text() == code)? {
         Code::NoQuorum => {
-            "What runs goes on. Bring back a majority of the voters (scpctl status --stale names them). \
+            "Workloads keep running. Bring back a majority of the voters (scpctl status --stale names them). \
              A change may have happened: repeat the command, and nothing is done twice. \
-             What only reads still works with --stale."
+             Read-only commands still work with --stale."
         }
         Code::Timeout => "A change may have happened: repeat the command, and nothing is done twice.",
         Code::KeyReused => "Repeat the command.",
@@ -62,7 +62,7 @@ fn default_remedy(status: u16) -> Option<String> {
     let text = match status {
         401 => "log in: scpctl login",
         403 => "ask an administrator of your city for the role",
-        503 => "see how the city is: scpctl status --stale; a repeated command does nothing twice",
+        503 => "check the city's health: scpctl status --stale; repeating a command is safe",
         _ => return None,
     };
     Some(text.to_owned())
@@ -92,13 +92,12 @@ impl From<ClientError> for CliError {
                 )
             }
             ClientError::Lost { why, request } => {
-                let mut out =
-                    Self::new(Exit::Unavailable, &code, "the answer was lost on its way").because(why);
+                let mut out = Self::new(Exit::Unavailable, &code, "the response was lost").because(why);
                 out.request = request.map(|id| id.to_string().into_boxed_str());
-                out.remedy("look whether it happened (list or show), then repeat the command")
+                out.remedy("check whether the change happened (list or show), then repeat the command")
             }
             ClientError::BadAnswer { why } => {
-                Self::new(Exit::Failed, &code, "the node's answer cannot be understood")
+                Self::new(Exit::Failed, &code, "the node's response cannot be parsed")
                     .because(why)
                     .remedy("is it a node of this platform, and of a release near this one? scpctl --version")
             }

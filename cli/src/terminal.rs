@@ -138,7 +138,7 @@ pub fn confirm(question: &str, yes: bool) -> Result<()> {
     if yes {
         return Ok(());
     }
-    let refused = || CliError::usage(format!("{question} Not confirmed")).remedy("say --yes to mean it");
+    let refused = || CliError::usage(format!("{question} Not confirmed")).remedy("add --yes to confirm");
     if !std::io::stdin().is_terminal() {
         return Err(refused());
     }
@@ -167,7 +167,7 @@ pub fn confirm_by_name(question: &str, name: &str, given: Option<&str>) -> Resul
         return Ok(());
     }
     Err(CliError::usage("It is not confirmed; nothing was changed".to_owned())
-        .remedy(format!("Say --confirm {name} to mean it")))
+        .remedy(format!("Add --confirm {name} to confirm")))
 }
 
 #[cfg(test)]

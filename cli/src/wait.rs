@@ -115,7 +115,8 @@ pub async fn vm(app: &App, client: &Client, id: &str, goal: Goal) -> Result<Opti
             }
             Some(Verdict::Hopeless(why)) => {
                 progress.done();
-                let error = CliError::failed(format!("{} cannot get there: {why}", progress.name));
+                let error =
+                    CliError::failed(format!("{} cannot reach the requested state: {why}", progress.name));
                 return Err(told(app, client, id, &named, error).await);
             }
             Some(Verdict::Waiting(what)) => progress.say(&what),
@@ -160,8 +161,8 @@ async fn pause(watch: &mut Watch, deadline: Instant) {
 
 pub fn timeout(app: &App, what: &str) -> CliError {
     let seconds = app.global.timeout;
-    CliError::new(Exit::Timeout, "timeout", format!("not done after {seconds} s: {what}"))
-        .because("it goes on by itself; only the waiting has ended")
+    CliError::new(Exit::Timeout, "timeout", format!("timed out after {seconds} s: {what}"))
+        .because("the operation continues in the background")
 }
 
 /// The error, after the VM's explanation on stderr.
@@ -170,7 +171,7 @@ async fn told(app: &App, client: &Client, id: &str, named: &str, error: CliError
         Ok(explanation) => app.out.talk(explain::render(&explanation).trim_end()),
         Err(_) => app.out.detail("there is no explanation of it"),
     }
-    error.remedy(format!("see why: scpctl explain {named}; what it said: scpctl vm log {named}"))
+    error.remedy(format!("see why: scpctl explain {named}; its console log: scpctl vm log {named}"))
 }
 
 /// Waits until a node has let go of a disk.
@@ -180,7 +181,7 @@ pub async fn disk_removed(app: &App, client: &Client, id: &str, name: &str) -> R
         let Some(disk) = disks.into_iter().find(|disk| disk.id.as_deref() == Some(id)) else {
             return Ok(Ok(()));
         };
-        let first = disk.waits_for.first().cloned().unwrap_or_else(|| "its server lets go of it".into());
+        let first = disk.waits_for.first().cloned().unwrap_or_else(|| "its server is releasing it".into());
         Ok(Err(format!("{} left on it; {first}", disk.copies)))
     })
     .await
@@ -199,7 +200,7 @@ pub async fn level_elsewhere(app: &App, client: &Client, name: &str, id: &str) -
 
 /// Waits until a server that was told to restart has done so.
 pub async fn restarted(app: &App, client: &Client, name: &str, ordered: Instant) -> Result<()> {
-    until(app, name, "look at the server's own screen", async || {
+    until(app, name, "check the server's console", async || {
         let node = client.get_node(name).await?;
         let is_new = node.live.as_ref().is_some_and(|live| began_within(live, ordered.elapsed()));
         Ok((is_new && node.phase != v1::NodePhase::Down).then_some(()).ok_or("restarting".into()))
@@ -280,7 +281,7 @@ pub async fn backup(app: &App, client: &Client, id: &str, last: v1::Time) -> Res
         let spec = client.get_resource::<v1::Database>(id, None).await?.spec;
         let trouble = spec.members.iter().find_map(|it| it.message.clone());
         let new = spec.backup.filter(|backup| backup.full_at > last);
-        Ok(new.ok_or_else(|| trouble.unwrap_or_else(|| "it is being made".into())))
+        Ok(new.ok_or_else(|| trouble.unwrap_or_else(|| "in progress".into())))
     })
     .await
 }
@@ -334,7 +335,7 @@ pub async fn until<T>(
         }
         if Instant::now() >= deadline {
             progress.done();
-            return Err(timeout(app, &format!("{name} is {}", progress.last)).remedy(remedy));
+            return Err(timeout(app, &format!("{name}: {}", progress.last)).remedy(remedy));
         }
         tokio::time::sleep_until(deadline.min(Instant::now() + LOOK)).await;
     }

@@ -74,7 +74,7 @@ fn an_expired_token_says_how_to_log_in_again() {
     assert_eq!(
         told.err,
         "error: the token of ana in lisboa has expired\n\
-         \x20 why:      it was good until 2026-01-01T00:00:00.000Z\n\
+         \x20 why:      it was valid until 2026-01-01T00:00:00.000Z\n\
          \x20 remedy:   scpctl login --context lisboa\n"
     );
 }
@@ -84,7 +84,7 @@ fn a_vm_is_created_waited_for_listed_and_deleted() {
     let (place, _city) = as_ana();
     let told = place.run("vm create web --image debian --flavor small --wait --timeout 60").ok();
     assert!(told.out.contains("running since"), "{told:#?}");
-    assert!(told.err.contains("VM web is ordered"), "{told:#?}");
+    assert!(told.err.contains("VM web is created"), "{told:#?}");
 
     let table = place.run("vm list").ok().out;
     let lines: Vec<_> = table.lines().map(|line| line.split_whitespace().collect::<Vec<_>>()).collect();
@@ -188,7 +188,7 @@ fn a_vm_that_waits_for_a_node_is_explained_when_the_waiting_ends() {
     let (place, _city) = as_ana();
     let told = place.run("vm create stuck --image debian --flavor small --wait --timeout 1").failed(7);
     assert!(told.err.contains("it waits: no node is feasible"), "{told:#?}");
-    assert!(told.err.contains("error: not done after 1 s: VM stuck is pending"), "{told:#?}");
+    assert!(told.err.contains("error: timed out after 1 s: VM stuck is pending"), "{told:#?}");
     assert!(told.err.contains("scpctl explain"), "{told:#?}");
     let told = place.run("explain stuck").ok();
     assert!(told.out.starts_with("it waits: no node is feasible\n"), "{told:#?}");
@@ -223,7 +223,7 @@ fn every_kind_of_failure_has_its_exit_code_and_its_remedy() {
     city.cluster.set_quorum(false);
     place.run("vm stop web --timeout 1").failed(6);
     let told = place.run("vm list --stale").ok();
-    assert!(told.err.ends_with("This is what one node knew 7 s ago.\n"), "{told:#?}");
+    assert!(told.err.ends_with("This is one node's state as of 7 s ago.\n"), "{told:#?}");
     let told = place.run("status").ok();
     assert!(told.out.starts_with("Unavailable: "), "{told:#?}");
 }

@@ -95,7 +95,7 @@ async fn run(config: Config) -> Result<()> {
         result = tokio::signal::ctrl_c() => result.context("cannot listen for SIGINT"),
         too_new = daemon.outdated() => Err(too_new.into()),
     };
-    tracing::info!("scpd is going down; VMs go on running");
+    tracing::info!("scpd is going down; VMs keep running");
     stop.cancel();
     daemon.shutdown().await;
     served.await.context("the local socket's task panicked")??;

@@ -197,8 +197,8 @@ impl Told {
 }
 
 fn panicked(inner: &Inner) {
-    tracing::error!("agreement panicked on this node");
-    inner.ended(Role::Panicked, "agreement panicked: restart scpd and report this");
+    tracing::error!("Raft panicked on this node");
+    inner.ended(Role::Panicked, "Raft panicked: restart scpd and report this");
 }
 
 async fn asked(stop: &mut watch::Receiver<bool>) {

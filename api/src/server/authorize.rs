@@ -2,7 +2,8 @@
 //!
 //! | role | permissions |
 //! |---|---|
-//! | admin | everything; only admins manage treaties and approve new servers |
+//! | admin | everything. Only admins manage departments, projects, quotas, users, overcommit ratios, alerts and treaties, |
+//! | | approve new servers, and allow database extensions |
 //! | operator | nodes, join tokens, flavors, external networks; create and delete public images |
 //! | | also read all images, projects, quotas, totals, and why a VM is not placed |
 //! | auditor | read users, projects, nodes, all events, the audit log and data locations |

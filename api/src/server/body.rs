@@ -31,8 +31,11 @@ impl<T: DeserializeOwned, S: Send + Sync> FromRequest<S> for Body<T> {
                 .remedy("Send Content-Type: application/json"));
         }
         let slow = || {
-            Problem::new(Code::SlowBody, format!("the body did not come within {} s", BODY_TIMEOUT.as_secs()))
-                .remedy("Nothing was changed. Send it again, whole.")
+            Problem::new(
+                Code::SlowBody,
+                format!("the body did not arrive within {} s", BODY_TIMEOUT.as_secs()),
+            )
+            .remedy("Nothing was changed. Send the complete request again.")
         };
         let read = timeout(BODY_TIMEOUT, Bytes::from_request(request, server)).await.map_err(|_| slow())?;
         let bytes = read.map_err(|rejection| match rejection.status() {

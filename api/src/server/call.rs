@@ -328,9 +328,9 @@ impl Call {
         value.ok_or_else(|| {
             Problem::new(
                 Code::KeyReused,
-                "this request was carried out before, and what this one names is not there",
+                "this request was already executed, and the object that it names does not exist",
             )
-            .reason("the Idempotency-Key was used with other contents, or what it made is deleted since")
+            .reason("the Idempotency-Key was used with other contents, or the object that it created has been deleted")
             .remedy("Send a new Idempotency-Key.")
         })
     }

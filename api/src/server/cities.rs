@@ -200,7 +200,7 @@ pub(crate) fn asked_by(call: &Call, given: &HeaderMap) -> Result<HeaderMap, Prob
 
 fn no_treaty(city: &str) -> Problem {
     Problem::new(Code::NoTreaty, format!("there is no treaty with a city {}", shown(city)))
-        .remedy("Those that there are: scpctl federate list")
+        .remedy("List them: scpctl federate list")
 }
 
 fn in_force(name: &Name, treaty: &scp_model::treaty::Treaty, now: Timestamp) -> Result<(), Problem> {

@@ -34,18 +34,18 @@ impl From<ClusterError> for Problem {
         let detail = error.to_string();
         match error {
             ClusterError::NoQuorum { why } => Problem::new(Code::NoQuorum, detail).reason(why).remedy(
-                "What runs goes on. Bring back a majority of the voters (scpctl status --stale names them). \
+                "Workloads keep running. Bring back a majority of the voters (scpctl status --stale names them). \
                  A change may have happened: repeat it with the same Idempotency-Key. \
                  Reads with consistency=stale still work.",
             ),
             ClusterError::ReadOnly { why } => Problem::new(Code::ReadOnly, detail)
                 .reason(why)
-                .remedy("Make room on the node's disk; it recovers by itself. Or ask another node."),
+                .remedy("Free space on the node's disk; it recovers automatically. Or use another node."),
             ClusterError::DiskFull { .. } => Problem::new(Code::DiskFull, detail)
-                .remedy("Make room on the node's disk, or send it to another node: --node ADDRESS."),
+                .remedy("Free space on the node's disk, or send it to another node: --node ADDRESS."),
             ClusterError::NodeUnreachable { node, why } => Problem::new(Code::NodeUnreachable, detail)
                 .reason(why)
-                .remedy(format!("See what is known of it: scpctl node show {node}")),
+                .remedy(format!("See its status: scpctl node show {node}")),
             ClusterError::CityUnreachable { city, why } => Problem::new(Code::CityUnreachable, detail)
                 .reason(why)
                 .remedy(format!("What it may be: scpctl federate show {city}")),
@@ -54,10 +54,11 @@ impl From<ClusterError> for Problem {
             }
             ClusterError::LevelTooLow { behind, .. } => Problem::new(Code::LevelTooLow, detail).remedy(
                 match behind.is_empty() {
-                    true => "Repeat it in a second: the city is just rising to it.",
+                    true => "Repeat it in a second: the city is raising its format level.",
                     false => {
                         "Install the release of the other servers there, then on each: systemctl restart scpd. The \
-                         city rises by itself when that is done (scpctl status); then repeat this."
+                         city raises its format level automatically when that is done (scpctl status); then repeat \
+                         this."
                     }
                 },
             ),
@@ -73,7 +74,7 @@ impl From<ClusterError> for Problem {
 pub(crate) fn internal(why: &str) -> Problem {
     tracing::error!(why, "request failed by a fault of the platform");
     Problem::new(Code::Internal, "the platform failed; the log has the cause under this request's id")
-        .remedy("Tell an operator the request_id.")
+        .remedy("Give the request_id to an operator.")
 }
 
 #[cfg(test)]

@@ -1,8 +1,9 @@
 //! Audited access: records access to private data in the audit log before allowing it.
 //!
-//! Without a quorum, no entry can be written. Access is then still allowed, because people need to diagnose the failure, and
-//! `scpd` logs it instead. Queries between cities have no such exception: a query that is not recorded is neither sent nor
-//! answered.
+//! No entry can be written when there is no quorum, when this node is read-only, or when the city's format level is too low for
+//! the command; and one that is not committed within 5 s may be missing. Access is then still allowed, because people need to
+//! diagnose the failure, and `scpd` logs it instead. Queries between cities have no such exception: a query that is not
+//! recorded is neither sent nor answered.
 
 use std::time::Duration;
 
@@ -55,10 +56,10 @@ impl Call {
             Err(_) => "the city did not answer in time".to_owned(),
         };
         if access.abroad.is_some() {
-            let why = format!("a question between cities has to be in the audit log first: {why}");
+            let why = format!("a query between cities must be recorded in the audit log first: {why}");
             return Err(ClusterError::NoQuorum { why }.into());
         }
-        tracing::warn!(who = self.who(), ?access, why, "a look that is not in the audit log");
+        tracing::warn!(who = self.who(), ?access, why, "access was allowed without an audit log entry");
         Ok(())
     }
 }

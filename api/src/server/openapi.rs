@@ -75,8 +75,8 @@ fn complete(operation: &mut Value, method: &str, path: &str, repeated: &BTreeSet
     for (status, response) in operation["responses"].as_object_mut().into_iter().flatten() {
         if response["description"].as_str().unwrap_or_default().is_empty() {
             let text = match status.as_str() {
-                "201" => "what was made",
-                "204" => "done; there is nothing to tell",
+                "201" => "the created object",
+                "204" => "done; the response has no body",
                 "default" => "a problem: what happened, why, and what to do",
                 _ => "as it is now",
             };

@@ -116,7 +116,7 @@ pub(crate) enum TokenError {
     Revoked,
     #[error("there is no such API token, or it was revoked")]
     ApiUnknown,
-    #[error("it is an API token whose time is over")]
+    #[error("the API token has expired")]
     ApiExpired,
 }
 

@@ -237,5 +237,5 @@ async fn an_image_in_use_says_by_which_vms() {
     city.vm("web").await;
     let told = city.delete("member", "/v1/images/debian").await.problem("in_use");
     assert!(told["detail"].as_str().expect("a detail").contains("image debian"), "{told}");
-    assert_eq!(told["reason"], "VMs that began as it: web");
+    assert_eq!(told["reason"], "VMs created from it: web");
 }

@@ -155,7 +155,7 @@ async fn a_node_that_answers_and_does_not_follow_is_told() {
     answers(&city, second, |standing| standing.current_ms_ago = Some(40_000));
     answers(&city, third, |standing| standing.read_only = Some("no space left on device".into()));
     let (sentence, codes) = stale(&city).await;
-    let failures = [" second does not follow the city", " third takes no changes"];
+    let failures = [" second does not replicate the Raft log", " third is read-only"];
     assert!(failures.iter().all(|failure| sentence.contains(failure)), "{sentence}");
     assert_eq!(BTreeSet::from_iter(codes), ["agreement_stands_still".into(), "read_only".into()].into());
 }
@@ -199,7 +199,7 @@ async fn what_keeps_failing_is_told_with_its_last_reason() {
         status["warnings"].as_array().expect("warnings").iter().find(|it| it["code"] == "keeps_failing");
     let message = failing.expect("it is told")["message"].as_str().expect("a message");
     assert!(message.starts_with("second failed 7 times in a row with image "), "{message}");
-    assert!(message.ends_with(", at last: the disk does not answer"), "{message}");
+    assert!(message.ends_with("; last error: the disk does not answer"), "{message}");
 }
 
 #[tokio::test]

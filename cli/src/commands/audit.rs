@@ -117,7 +117,7 @@ pub fn print_entries(app: &App, found: &v1::AuditList) -> Result<()> {
     app.out.data(found, |found| rows(&found.items))?;
     if found.is_incomplete {
         let where_to_look = "See which: scpctl audit verify --all-nodes";
-        app.out.talk(format!("The asked node lacks entries or cannot read them. {where_to_look}"));
+        app.out.talk(format!("This node lacks entries or cannot read them. {where_to_look}"));
     }
     Ok(())
 }

@@ -51,7 +51,7 @@ pub async fn run(vm: &str, app: &App) -> Result<()> {
     let mut stdin = tokio::io::stdin();
     loop {
         match attached(console.input, console.output, &mut stdin, interactive, app.out).await? {
-            Ended::ByPerson if interactive => app.out.talk("\nLeft the console; the VM runs on."),
+            Ended::ByPerson if interactive => app.out.talk("\nLeft the console; the VM keeps running."),
             Ended::ByGuest if interactive => {
                 console = match again(vm, app).await? {
                     Some(console) => console,
@@ -106,7 +106,7 @@ async fn again(vm: &str, app: &App) -> Result<Option<Console>> {
                 return Ok(None);
             }
             Ok(it) if said != Some(it.phase) => {
-                app.out.talk(format!("\nVM {vm} is {}. Ctrl-C ends the waiting.", phase(it.phase)));
+                app.out.talk(format!("\nVM {vm} is {}. Ctrl-C stops waiting.", phase(it.phase)));
                 said = Some(it.phase);
             }
             Ok(_) => {}
@@ -166,7 +166,7 @@ async fn relay(
             }
             () = signals.next() => {
                 let _ = input.close().await;
-                return Err(CliError::failed("broken off by a signal"));
+                return Err(CliError::failed("interrupted by a signal"));
             }
         }
     }

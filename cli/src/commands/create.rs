@@ -28,7 +28,7 @@ pub async fn run(order: &Create, app: &App) -> Result<()> {
         let id = Some(uuid::Uuid::now_v7().to_string());
         match client.create_vm(&v1::VmCreate { id, name: name.clone(), ..base.clone() }).await {
             Ok(mut vm) => {
-                app.out.talk(format!("VM {} is ordered ({}).", vm.name, vm.id));
+                app.out.talk(format!("VM {} is created ({}).", vm.name, vm.id));
                 tell_hostname(&vm.name, app.out);
                 if order.protect {
                     deletion::protect(app, "vms", &vm.id, &vm.name, true).await?;
@@ -52,7 +52,7 @@ pub async fn run(order: &Create, app: &App) -> Result<()> {
     } else if let [vm] = made.as_slice() {
         app.out.talk(match order.stopped {
             true => format!("It stays stopped until: scpctl vm start {}", vm.name),
-            false => format!("It starts by itself; see it with: scpctl vm show {}", vm.name),
+            false => format!("It is starting; see it with: scpctl vm show {}", vm.name),
         });
     }
     match made.as_slice() {

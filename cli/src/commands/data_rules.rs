@@ -110,7 +110,7 @@ fn show(it: &v1::ProjectData) -> String {
 pub struct Law {
     /// The country, for example GB; without it, all in which the city has nodes
     country: Option<String>,
-    /// What holds there: eea, adequacy, adequacy:YYYY-MM-DD (the day on which it ends), none, or default: what the platform knows
+    /// The legal basis there: eea, adequacy, adequacy:YYYY-MM-DD (the day on which it ends), none, or default: what the platform knows
     #[arg(requires = "country")]
     basis: Option<String>,
 }

@@ -73,7 +73,7 @@ pub async fn run(args: &Args, app: &App) -> Result<()> {
             Ok(Watched::Ready(_)) => {}
             Ok(Watched::Resync(resync)) => gap(app, Some(resync.asked), resync.oldest),
             Err(error) if error.exit == Exit::Unavailable => {
-                app.out.talk(format!("{}; trying on", error.what))
+                app.out.talk(format!("{}; retrying", error.what))
             }
             Err(error) => return Err(error),
         }
@@ -85,7 +85,7 @@ fn gap(app: &App, asked: Option<u64>, oldest: u64) {
     if let Some(asked) = asked
         && asked + 1 < oldest
     {
-        app.out.talk(format!("Events {} to {} are not kept any more.", asked + 1, oldest - 1));
+        app.out.talk(format!("Events {} to {} are no longer retained.", asked + 1, oldest - 1));
     }
 }
 

@@ -100,14 +100,14 @@ pub async fn verify(args: &Verify, app: &App) -> Result<()> {
     };
     let file = files::shown(&args.file);
     let said = signed::verify(&text, &authority).map_err(|error| {
-        CliError::failed(format!("{file} is not what the city said: {error}"))
+        CliError::failed(format!("{file} is not what the city signed: {error}"))
             .remedy("ask for a new one: scpctl where --signed FILE, or scpctl audit export FILE")
     })?;
     let (city, at) = match &said {
         Said::Where(said) => (&said.city.name, said.answered_at),
         Said::Audit(said) => (&said.city.name, said.answered_at),
     };
-    app.out.talk(format!("{file} is what the city {city} said on {at}, to the last byte."));
+    app.out.talk(format!("{file} is what the city {city} signed on {at}, unchanged."));
     match &said {
         Said::Where(said) => told(app, said),
         Said::Audit(said) => audit::print_entries(app, said),
@@ -119,7 +119,7 @@ fn authority(app: &App) -> Result<String> {
     let store = app.store()?;
     let context = store.find(app.global.context.as_deref())?;
     context.and_then(|(_, context)| context.ca.clone()).ok_or_else(|| {
-        CliError::usage("which city's authority is it to be from?")
+        CliError::usage("the CA certificate of the signing city is needed")
             .remedy("get its certificate on a server of the city, as root: scpctl context show --ca > city.pem; then --ca city.pem")
     })
 }

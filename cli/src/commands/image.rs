@@ -55,7 +55,7 @@ pub enum Command {
         /// Every project of the city may use it
         #[arg(long)]
         public: bool,
-        /// What its VMs start by; found from the file when absent
+        /// Firmware that its VMs boot with; detected from the file when absent
         #[arg(long)]
         firmware: Option<Firmware>,
     },

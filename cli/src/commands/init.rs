@@ -163,7 +163,7 @@ async fn begin_again(file: &Path, args: &Args, app: &App) -> Result<()> {
     let local = args.server.ready(app).await?;
     let (backup, passphrase) = backup::read(file, args.passphrase_file.as_deref(), app)?;
     let (node_name, zone) = (args.server.node_name.clone(), args.server.zone.clone());
-    let spinner = app.spinner("The city begins again");
+    let spinner = app.spinner("The city is restored");
     let begun = local.begin_again(&LocalBeginAgain { passphrase, node_name, zone }, &backup).await;
     spinner.finish_and_clear();
     let begun = begun?;
@@ -171,7 +171,7 @@ async fn begin_again(file: &Path, args: &Args, app: &App) -> Result<()> {
     let LocalBegunAgain { city, backup_of, lost } = &begun;
     remember(app, city, None).await;
     app.out.talk(format!(
-        "{} goes on as it was at {backup_of}. Users log in with their passwords, once they trust its new authority: \
+        "{} is restored to its state at {backup_of}. Users log in with their passwords, once they trust its new CA: \
          scpctl context show --ca",
         city.city
     ));

@@ -32,7 +32,7 @@ pub struct Args {
     /// Any node of the city
     #[arg(value_name = "ADDRESS[:PORT]")]
     address: String,
-    /// A join token; good for one server
+    /// A join token; valid for one server
     #[arg(value_name = "TOKEN", env = "SCP_JOIN_TOKEN", hide_env_values = true)]
     token: String,
     #[command(flatten)]
@@ -132,7 +132,7 @@ async fn caught_up(app: &App, joined: &LocalJoined) -> Result<()> {
                 format!("{} has joined {} and is still catching up", joined.node_name, joined.city),
             );
             error.why.extend(last.map(|last| last.what));
-            return Err(error.remedy("it goes on by itself; see how far it is: scpctl node list"));
+            return Err(error.remedy("it continues in the background; see its progress: scpctl node list"));
         }
         tokio::time::sleep(POLL).await;
     }

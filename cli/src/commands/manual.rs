@@ -16,7 +16,7 @@ use crate::{
 #[derive(Debug, clap::Args)]
 #[command(verbatim_doc_comment)]
 pub struct Args {
-    /// Where they are written; it must be there
+    /// The directory to write them to; it must exist
     directory: PathBuf,
 }
 

@@ -132,7 +132,7 @@ pub async fn run(command: &Command, app: &App) -> Result<()> {
                 terminal::confirm(&question, *yes)?;
             }
             client.remove_node(&node.id, *force).await?;
-            app.out.talk(format!("{} is no member any more.", node.name));
+            app.out.talk(format!("{} is no longer a member.", node.name));
             Ok(())
         }
         Command::Locate { .. } => unreachable!("it needs no city, and was carried out above"),
@@ -168,7 +168,7 @@ async fn drain(app: &App, client: &Client, name: &str, yes: bool) -> Result<()> 
         wait::warn_of_forced_stops(app, client, &node.id).await?;
         let left = match node.database_members {
             0 => "",
-            _ => " Databases that have a replica there do without it meanwhile.",
+            _ => " Databases with a replica there run without it meanwhile.",
         };
         let next = match restart::is_needed_to_agree(&all(app, client).await?, &node.id) {
             true => "is empty, but while it is off the city has no quorum",
@@ -302,10 +302,10 @@ fn load(live: Option<&v1::NodeLive>) -> String {
 
 /// What it says of itself at the moment.
 fn live(node: &v1::Node) -> String {
-    let Some(said) = &node.live else { return "nothing was heard of it".into() };
+    let Some(said) = &node.live else { return "no heartbeat was received".into() };
     let free = |amount: Option<u64>| amount.map(mib).unwrap_or_else(|| "?".into());
     format!(
-        "load {}, {} memory and {} disk unused, up {}; heard {} ago",
+        "load {}, {} memory and {} disk unused, up {}; last seen {} ago",
         load(Some(said)),
         free(said.memory_mib_free),
         free(said.disk_mib_free),
@@ -362,15 +362,15 @@ fn explain(node: &v1::Node, all: &[v1::Node]) -> String {
     let mut lines = Vec::new();
     if let Some(down) = &node.down {
         lines.push(format!(
-            "{name} was declared down at {}: the leader had not heard of it for {}.",
+            "{name} was declared down at {}: the leader had received no heartbeat for {}.",
             down.since,
             duration_ms(down.leader_silence_ms)
         ));
         for observer in &down.observers {
             let who = all.iter().find(|it| it.id == observer.node).map_or(&observer.node, |it| &it.name);
             lines.push(match observer.silence_ms {
-                Some(ms) => format!("  {who} had not heard of it for {} either.", duration_ms(ms)),
-                None => format!("  {who} was asked and did not answer; it does not count."),
+                Some(ms) => format!("  {who} had received no heartbeat for {} either.", duration_ms(ms)),
+                None => format!("  {who} was queried and did not answer; it does not count."),
             });
         }
         lines.push(format!(
@@ -392,7 +392,7 @@ fn explain(node: &v1::Node, all: &[v1::Node]) -> String {
     }
     for orphan in &node.orphans {
         lines.push(format!(
-            "{name} runs {} that nobody asked for ({}). It is never deleted by the platform; look at it on the server: virsh dominfo {0}",
+            "{name} runs {} that the city does not manage ({}). It is never deleted by the platform; look at it on the server: virsh dominfo {0}",
             orphan.name, orphan.detail
         ));
     }
@@ -445,9 +445,9 @@ mod tests {
         });
         assert_eq!(
             explain(&node, &[testing::node("n1")]),
-            "n2 was declared down at 2025-11-24T16:00:00.000Z: the leader had not heard of it for 2 s.\n\
-             \x20 n1 had not heard of it for 2 s either.\n\
-             \x20 unknown was asked and did not answer; it does not count.\n\
+            "n2 was declared down at 2025-11-24T16:00:00.000Z: the leader had received no heartbeat for 2 s.\n\
+             \x20 n1 had received no heartbeat for 2 s either.\n\
+             \x20 unknown was queried and did not answer; it does not count.\n\
              Bring the server back, or, if it will never come back: scpctl node remove n2 --force\n"
         );
     }

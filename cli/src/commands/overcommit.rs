@@ -62,7 +62,7 @@ pub async fn run(command: &Command, app: &App) -> Result<()> {
     app.out.data(&set, |set| show(set, &status))?;
     for node in status.nodes.iter().filter(|node| promises_too_much(node)) {
         app.out.talk(format!(
-            "{} has promised more than it offers now: it takes no further VMs until there is room again.",
+            "{} is now allocated beyond its limit: it takes no further VMs until it has free capacity.",
             node.name
         ));
     }
@@ -83,7 +83,7 @@ pub fn ratios(it: &v1::Overcommit) -> String {
 
 fn show(it: &v1::Overcommit, status: &v1::Status) -> String {
     let (used, all) = (&status.allocated, &status.offered);
-    let of = |percent: u32, used: String, all: String| format!("{percent} %: {used} of {all} promised");
+    let of = |percent: u32, used: String, all: String| format!("{percent} %: {used} of {all} allocated");
     fields([
         ("vCPUs", of(it.vcpus_percent, used.vcpus.to_string(), all.vcpus.to_string())),
         ("memory", of(it.memory_percent, mib(used.memory_mib), mib(all.memory_mib))),

@@ -46,8 +46,8 @@ pub async fn run(args: &Args, app: &App) -> Result<()> {
             left.lost_data.join(", ")
         ));
     }
-    terminal::confirm_by_name("Type the name of the city to go on", &left.city, args.confirm.as_deref())?;
-    let spinner = app.spinner(format!("{} goes on", left.city));
+    terminal::confirm_by_name("Type the name of the city to continue", &left.city, args.confirm.as_deref())?;
+    let spinner = app.spinner(format!("{} is recovered", left.city));
     let recovered = local.recover().await;
     spinner.finish_and_clear();
     let recovered = recovered?;
@@ -56,7 +56,7 @@ pub async fn run(args: &Args, app: &App) -> Result<()> {
     let client = app.client().await?;
     for node in lost {
         match client.remove_node(&node.node, true).await {
-            Ok(_) => app.out.talk(format!("{} is no member any more.", node.node_name)),
+            Ok(_) => app.out.talk(format!("{} is no longer a member.", node.node_name)),
             // The rest goes on without it, too.
             Err(error) => app.out.talk(format!(
                 "{0} is still a member: {error}. Then: scpctl node remove {0} --force",

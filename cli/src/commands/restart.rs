@@ -116,7 +116,7 @@ async fn may_restart(client: &Client, server: &v1::Node) -> Result<Vec<v1::Node>
     let down = voters(&nodes).find(|voter| voter.phase == NodePhase::Down);
     match down.filter(|_| is_needed_to_agree(&nodes, &server.id)) {
         Some(down) => Err(refused()
-            .because(format!("{} is down: without {name}, too, the city could not agree", down.name))
+            .because(format!("{} is down: without {name}, too, the city would have no quorum", down.name))
             .remedy(format!(
                 "bring {0} back first, or remove it for good: scpctl node remove {0} --force",
                 down.name

@@ -69,7 +69,7 @@ pub async fn run(args: &Args, app: &App) -> Result<()> {
     }
     let vm = client.get_vm(name, app.within(name).as_deref()).await?;
     let program = std::env::current_exe()
-        .map_err(|error| CliError::failed(format!("the path of scpctl cannot be told: {error}")))?;
+        .map_err(|error| CliError::failed(format!("the path of scpctl cannot be determined: {error}")))?;
     let mut ssh = Command::new("ssh");
     ssh.arg("-o").arg(format!("ProxyCommand={}", proxy(&program.to_string_lossy(), app, &vm, args.port)));
     // A name may be given again to another VM, whose key is another: keys are remembered by id.

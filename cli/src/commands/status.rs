@@ -44,7 +44,10 @@ async fn ask(app: &App, client: &Client) -> Result<(v1::Status, Client)> {
             }
             let stale = client.clone().with_consistency(v1::Consistency::Stale);
             let Ok(status) = stale.status().await else { return Err(error) };
-            app.out.talk(format!("The city cannot be asked ({}); this is what one node knows.", error.what));
+            app.out.talk(format!(
+                "The city cannot be queried ({}); this is one node's last known state.",
+                error.what
+            ));
             Ok((status, stale))
         }
     }
@@ -65,7 +68,7 @@ pub fn render(status: &v1::Status, nodes: &[v1::Node]) -> String {
     let moving = vms.pending + vms.bound + vms.starting + vms.stopping + vms.deleting;
     let mut parts = vec![format!("{} running", vms.running)];
     for (number, what) in [
-        (moving, "on the way"),
+        (moving, "in progress"),
         (vms.stopped, "stopped"),
         (vms.crashed, "crashed"),
         (vms.unknown, "unknown (server down)"),
@@ -76,7 +79,7 @@ pub fn render(status: &v1::Status, nodes: &[v1::Node]) -> String {
     }
     let leader = status.leader.as_ref().map(|id| name_of(status, id)).unwrap_or("none".into());
     text.push_str(&clean(&format!(
-        "City {} ({}), leader {leader}, term {}, index {}. VMs: {}. Memory: {} of {} promised{}.\n",
+        "City {} ({}), leader {leader}, term {}, index {}. VMs: {}. Memory: {} of {} allocated{}.\n",
         status.city,
         status.country,
         status.term,
@@ -202,7 +205,7 @@ mod tests {
             render(&example(), &[]),
             "Degraded: n2 is down (for 12 s), 1 VM waiting.\n\
              \n\
-             City lisboa (PT), leader n1, term 3, index 120. VMs: 4 running, 1 on the way. Memory: 1 GiB of 4 GiB promised; overcommit: vCPUs 400 %, memory 100 %, disk 100 %.\n\
+             City lisboa (PT), leader n1, term 3, index 120. VMs: 4 running, 1 in progress. Memory: 1 GiB of 4 GiB allocated; overcommit: vCPUs 400 %, memory 100 %, disk 100 %.\n\
              \n\
              NAME  ZONE    STATE  ROLE    VMS  API ADDRESS\n\
              n1    rack-1  up     leader  2    10.0.0.1:8443\n\

@@ -121,7 +121,7 @@ async fn remove(app: &App, client: &Client, node: &str, word: &str) -> Result<()
     let disk = client.remove_disk(node, &id).await?;
     let name = &disk.name;
     app.out.talk(format!(
-        "{name} of {} is let go of when nothing is on it any more: {} to move.{}",
+        "{name} of {} is released when it is empty: {} to move.{}",
         disk.node.name,
         copies(disk.copies),
         disk.waits_for.iter().map(|what| format!("\n  {what}")).collect::<String>()
@@ -129,7 +129,7 @@ async fn remove(app: &App, client: &Client, node: &str, word: &str) -> Result<()
     if app.global.wait {
         wait::disk_removed(app, client, &id, name).await?;
         app.out.talk(format!(
-            "{name} is unused. What was on it can still be read from the raw disk: erase it before it leaves the house."
+            "{name} is unused. What was on it can still be read from the raw disk: erase it before it leaves the building."
         ));
     }
     Ok(())
@@ -190,7 +190,7 @@ fn rows(disks: &[v1::Disk]) -> String {
 pub fn of_node(disks: &[v1::Disk]) -> String {
     let line = |disk: &v1::Disk| {
         format!(
-            "{}: {} of {} promised, {}",
+            "{}: {} of {} allocated, {}",
             disk.name,
             mib(disk.allocated_mib),
             mib(disk.offered_mib),
@@ -255,6 +255,6 @@ mod tests {
              n1    ata-A   4 TiB  3 TiB   1 TiB of 4 TiB  2       in use\n\
              n1    ata-B   4 TiB  3 TiB   1 TiB of 4 TiB  2       faulty: it is missing\n"
         );
-        assert!(of_node(&disks).starts_with("ata-A: 1 TiB of 4 TiB promised, in use\nata-B"));
+        assert!(of_node(&disks).starts_with("ata-A: 1 TiB of 4 TiB allocated, in use\nata-B"));
     }
 }

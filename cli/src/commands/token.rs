@@ -12,7 +12,7 @@ use crate::{
 
 /// API tokens for programs, and join tokens for further servers
 ///
-/// With an API token a program acts in your name: never more than you may at that moment, and less where you say so. It goes
+/// With an API token a program acts in your name, with your current permissions or fewer if you restrict it. The token goes
 /// into SCP_TOKEN for scpctl, or into the header Authorization: Bearer TOKEN.
 ///
 /// Without a name a join token is made: it lets one server join, once.
@@ -54,7 +54,7 @@ pub struct Create {
     /// What the API token is called; a join token is made when absent
     #[arg(value_name = "NAME")]
     name: Option<String>,
-    /// At most what this role may in projects, and nothing else of the city
+    /// Restrict it to the permissions of this role in projects, without city roles
     #[arg(long, value_enum, requires = "name")]
     role: Option<ProjectRole>,
     /// It can read, and cannot change anything
@@ -99,7 +99,7 @@ async fn make_api_token(name: &str, create: &Create, app: &App) -> Result<()> {
     let made = app.client().await?.create_api_token(&order).await?;
     app.out.data(&made, |made| format!("{}\n", made.token))?;
     let end = made.expires_at.map_or_else(|| "it is revoked".to_owned(), |end| end.to_string());
-    app.out.talk(format!("Good until {end}. It is not shown again. A program gives it as SCP_TOKEN."));
+    app.out.talk(format!("Valid until {end}. It is not shown again. Pass it to programs as SCP_TOKEN."));
     Ok(())
 }
 
@@ -108,7 +108,7 @@ async fn make_join_token(lifetime_s: Option<u64>, app: &App) -> Result<()> {
     let made = app.client().await?.create_join_token(&order).await?;
     app.out.talk("On the new server, as root:");
     app.out.data(&made, |made| format!("scpctl join {} {}\n", made.join_address, made.token))?;
-    app.out.talk(format!("Good for one server, until {}. It is not shown again.", made.expires_at));
+    app.out.talk(format!("Valid for one server, until {}. It is not shown again.", made.expires_at));
     if made.needs_approval {
         app.out.talk("The server will wait for an administrator's approval: scpctl node approval");
     }
@@ -186,7 +186,7 @@ async fn revoke(token: &str, app: &App) -> Result<()> {
             Err(error) if matches!(error.exit, Exit::NotFound | Exit::Denied) => {}
             Err(error) => return Err(error),
             Ok(()) => {
-                app.out.talk(format!("Token {token} lets nobody join any more."));
+                app.out.talk(format!("The join token {token} is revoked."));
                 return Ok(());
             }
         }

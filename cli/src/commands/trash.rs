@@ -34,7 +34,7 @@ pub enum Command {
     Restore {
         /// Its name or id
         entry: String,
-        /// What it is to be called [default: its former name]
+        /// Its new name [default: its former name]
         #[arg(long, alias = "as")]
         name: Option<String>,
         #[command(flatten)]

@@ -61,11 +61,11 @@ pub enum Command {
         /// Name or id of the VM
         #[arg(value_name = "VM")]
         name: String,
-        /// What it is to be called
+        /// Its new name
         #[arg(value_name = "NAME")]
         to: String,
     },
-    /// Keep all disks of a VM as they are at one instant, as images; the VM goes on
+    /// Take a snapshot of all disks of a VM at one instant, as images; the VM keeps running
     Snapshot(vm_snapshot::Snapshot),
     /// The snapshots of a VM
     Snapshots(Name),
@@ -179,7 +179,7 @@ pub struct Create {
     /// Where its public address is from; needed where there are several
     #[arg(long, value_name = "NETWORK", requires = "public")]
     pub external_network: Option<String>,
-    /// What becomes of its disk when its server is lost
+    /// What happens to its disk when its server is lost
     #[arg(long, value_enum, default_value_t = Disk::Lasting)]
     pub disk: Disk,
     /// Size of its disk, for example 20GiB [default: the flavor's]
@@ -200,7 +200,7 @@ pub struct Create {
     /// VMs of one group never share a node
     #[arg(long, value_name = "GROUP")]
     pub anti_affinity: Option<String>,
-    /// What to do when the guest ends by itself
+    /// Restart policy: what to do when the guest shuts down or crashes
     #[arg(long, value_enum, default_value_t = Restart::OnFailure)]
     pub restart: Restart,
     /// Create it without starting it

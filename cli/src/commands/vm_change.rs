@@ -35,7 +35,7 @@ pub async fn resize(order: &Resize, app: &App) -> Result<()> {
         if let Some(has) = &vm.resources_until_start {
             let has = size(has);
             app.out.talk(format!(
-                "warning: no server has room for {flavor} any more; {name} runs on with {has}"
+                "warning: no server has capacity for {flavor} any more; {name} keeps running with {has}"
             ));
         }
     } else if let Some(has) = &vm.resources_until_start {

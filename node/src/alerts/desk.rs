@@ -217,6 +217,6 @@ mod tests {
         let notice = begun(&bad, &bad.warnings[0], Timestamp(7));
         assert_eq!(notice.command.as_deref(), Some("scpctl node show x"));
         assert_eq!((notice.sent_by.as_str(), notice.since), ("nb", Timestamp(7).into()));
-        assert_eq!(command_in("Wait a minute: voters are chosen by themselves."), None);
+        assert_eq!(command_in("Wait a minute: voters are chosen automatically."), None);
     }
 }

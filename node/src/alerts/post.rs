@@ -183,7 +183,7 @@ fn body(notice: &Notice) -> String {
     let Notice { city, text, since, sent_by, .. } = notice;
     let what = match notice.event {
         NoticeEvent::Begun => format!("{text}\n\nSince: {since}\n"),
-        NoticeEvent::Ended => format!("This is over:\n\n{text}\n\nIt began: {since}\n"),
+        NoticeEvent::Ended => format!("Resolved:\n\n{text}\n\nIt began: {since}\n"),
         NoticeEvent::Test => format!("{text}\n"),
     };
     let remedy = notice.remedy.as_ref().map(|remedy| format!("What to do: {remedy}\n")).unwrap_or_default();

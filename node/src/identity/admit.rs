@@ -126,7 +126,7 @@ impl Admitter {
                 return Ok(());
             }
             if Instant::now() > deadline {
-                let why = "agreement has not yet let go of this server, which left a moment ago".into();
+                let why = "the Raft group has not yet removed this server, which left a moment ago".into();
                 return Err(JoinRefusal::Unavailable { why });
             }
             tokio::time::sleep(RELEASE_PAUSE).await;

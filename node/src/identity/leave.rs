@@ -69,7 +69,7 @@ async fn hand_over(proposer: &Proposer) -> Result<(), LifeError> {
             return Ok(());
         }
         if Instant::now() > deadline {
-            return Err(anyhow!("no other node takes over agreement; see scpctl status").into());
+            return Err(anyhow!("no other node takes over as the leader; see scpctl status").into());
         }
         if status.voters.len() > 1 {
             // Refused while voters change; tried again.

@@ -69,6 +69,9 @@ fn needs_vote_of(state: &State, voters: &BTreeSet<NodeId>, node: NodeId) -> Opti
     } else {
         format!("bring back or remove first what is down ({})", down.join(", "))
     };
-    let state = format!("needed: without its vote only {stays} of {} could agree; {remedy}", voters.len());
+    let state = format!(
+        "needed: without its vote only {stays} of {} voters would be up, which is no quorum; {remedy}",
+        voters.len()
+    );
     Some(Rejection::WrongState { subject: Subject::Node(node), state })
 }

@@ -341,7 +341,7 @@ impl Cluster for ClusterAccess {
             .filter(|node| status.is_current(*node))
             .min_by_key(|node| *node != self.me());
         let node = nearest.and_then(|node| state.nodes.get(&node));
-        let node = node.ok_or_else(|| not_found("no server with the volume's latest contents is up"))?;
+        let node = node.ok_or_else(|| not_found("no server with an in-sync replica of the volume is up"))?;
         let read = volumes.read(volume, (node.id, node.profile.mesh_address.ip())).await;
         read.map_err(|error| ClusterError::NodeUnreachable { node: node.id, why: error.to_string() })
     }

@@ -270,7 +270,7 @@ impl IntoResponse for Failure {
             LifeError::NoMember => (
                 StatusCode::CONFLICT,
                 "no_city",
-                "Found a city with scpctl init --city NAME --country CC, or join one with scpctl join ADDRESS \
+                "Create a city with scpctl init --city NAME --country CC, or join one with scpctl join ADDRESS \
                  TOKEN"
                     .into(),
             ),

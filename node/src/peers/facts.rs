@@ -97,13 +97,13 @@ impl Facts {
         if !disks_mib_free.is_empty()
             && let Err(error) = gossip.set_gauge(live::DISKS, live::encode_free_space(&disks_mib_free))
         {
-            tracing::error!(%error, "what is free on disks cannot be told");
+            tracing::error!(%error, "the free space of disks cannot be published");
         }
         let software = gossip.set_fact(live::SOFTWARE, SOFTWARE);
         let old_heads = gossip.set_fact(live::OLD_HEADS, old_heads.to_string());
         let gauges = gauges.map(|(key, value)| gossip.set_gauge(key, value.to_string()));
         for error in gauges.into_iter().chain([software, clock, old_heads]).filter_map(Result::err) {
-            tracing::error!(%error, "a fact cannot be told");
+            tracing::error!(%error, "a fact cannot be published");
         }
     }
 }

@@ -23,7 +23,7 @@ pub const API_PORT: u16 = 8443;
 #[derive(Debug, Parser)]
 #[command(name = "scpd", version, about = "One server of a Storm Cloud Platform city")]
 pub struct Flags {
-    /// TOML file with the same settings; flags win over it
+    /// TOML file with the same settings; flags override it
     #[arg(long, env = "SCPD_CONFIG")]
     pub config: Option<PathBuf>,
     /// Data directory of this node
@@ -59,7 +59,7 @@ pub struct Flags {
     /// Memory reserved for the server itself, in MiB
     #[arg(long)]
     pub reserved_memory_mib: Option<u64>,
-    /// Program by which warnings are sent as mail [default: /usr/sbin/sendmail]
+    /// Program that sends alerts by mail [default: /usr/sbin/sendmail]
     #[arg(long)]
     pub sendmail: Option<PathBuf>,
     /// Seconds that a warning, or its end, must last before it is sent as an alert [default: 30]
@@ -74,7 +74,7 @@ pub struct Flags {
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Deserialize, clap::ValueEnum)]
 #[serde(rename_all = "lowercase")]
 pub enum Accelerator {
-    /// As a probe guest proves.
+    /// KVM if a probe guest runs with it, otherwise TCG.
     Auto,
     Kvm,
     Tcg,
@@ -203,7 +203,8 @@ const TOWARDS: [IpAddr; 2] =
 /// The address that the default route would use: of IPv4, or of IPv6 where there is no other.
 fn default_address() -> Result<IpAddr> {
     let found = TOWARDS.into_iter().find_map(|to| address_towards(to).ok());
-    found.context("this server has no default route to tell its address by; name it with --listen ADDRESS")
+    found
+        .context("this server has no default route to derive its address from; name it with --listen ADDRESS")
 }
 
 /// From where this server would speak to that address. Connecting a UDP socket sends nothing.

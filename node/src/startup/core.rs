@@ -242,7 +242,7 @@ async fn end_with_agreement(raft: Raft, stop: CancellationToken) {
     tokio::select! {
         () = stop.cancelled() => {}
         panicked = status.wait_for(|status| status.role == Role::Panicked) => {
-            assert!(panicked.is_err(), "agreement panicked; the lines above say why");
+            assert!(panicked.is_err(), "Raft panicked; the lines above say why");
         }
     }
 }
@@ -270,6 +270,6 @@ async fn start_raft(config: scp_raft::Config, ports: &CorePorts) -> Result<Raft>
     match Raft::start(config, raft_ports).await {
         // Nothing to add to what it says.
         Err(StartError::TooNew(too_new)) => Err(too_new.into()),
-        started => started.context("cannot start agreement"),
+        started => started.context("cannot start Raft"),
     }
 }

@@ -38,7 +38,7 @@ use crate::{
 
 /// A new member is caught up within this, or the join says what it waits for.
 const CATCH_UP_TIMEOUT: Duration = Duration::from_secs(60);
-const RECOVERY_FAILED: &str = "this server still has its city, whose recovery broke off. To try again: systemctl restart scpd && scpctl recover";
+const RECOVERY_FAILED: &str = "this server still has its city, whose recovery was interrupted. To try again: systemctl restart scpd && scpctl recover";
 
 /// Why a change of this server's life did not happen.
 #[derive(Debug, thiserror::Error)]
@@ -362,7 +362,7 @@ async fn caught_up(member: &Member, admitted_at: u64) -> Result<()> {
     let wait = async {
         let mut applied = member.proposer.published.applied();
         while *applied.borrow_and_update() < admitted_at {
-            applied.changed().await.context("agreement has stopped")?;
+            applied.changed().await.context("Raft has stopped")?;
         }
         Ok(())
     };

@@ -62,7 +62,7 @@ impl Release {
         };
         TooNew(format!(
             "this scpd is too old for its city: it is release {SOFTWARE} and reads up to {}, the city is at {city}. \
-             Nothing was changed here, and VMs go on running. Install {install} on this server, then: systemctl \
+             Nothing was changed here, and VMs keep running. Install {install} on this server, then: systemctl \
              restart scpd",
             self.known
         ))

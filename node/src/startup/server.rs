@@ -82,7 +82,8 @@ impl Server {
         if let Some(why) = reboot::guests_begin_by_themselves() {
             tracing::warn!("{why}");
         }
-        let capacity = probe::resources(&config.data_dir).context("cannot tell what this server has")?;
+        let capacity =
+            probe::resources(&config.data_dir).context("cannot determine this server's capacity")?;
         let volumes = volumes(config, &images)?;
         let databases = databases(config)?;
         let mut driver = Drivers::new(images.clone(), hypervisor.clone());
@@ -145,7 +146,7 @@ fn volumes(config: &Config, images: &Images) -> Result<Option<Arc<Volumes>>> {
         me,
         // TCP beside the mesh's UDP: one number for a firewall.
         gate: config.mesh_address,
-        program: std::env::current_exe().context("cannot tell where this program is")?,
+        program: std::env::current_exe().context("cannot determine the path of this program")?,
     })))
 }
 
@@ -162,7 +163,7 @@ fn databases(config: &Config) -> Result<Option<Arc<Databases>>> {
         identity,
         me,
         gate_port: config.mesh_address.port(),
-        program: std::env::current_exe().context("cannot tell where this program is")?,
+        program: std::env::current_exe().context("cannot determine the path of this program")?,
     })))
 }
 

@@ -19,7 +19,7 @@ fn a_node_whose_agreement_panics_ends_its_process() {
     let child = child.expect("it starts once more");
     let said = String::from_utf8_lossy(&child.stderr);
     assert_eq!(child.status.signal(), Some(SIGABRT), "{said}");
-    assert!(said.contains("agreement panicked"), "{said}");
+    assert!(said.contains("Raft panicked"), "{said}");
 }
 
 /// Has an entry committed that no release writes.

@@ -162,8 +162,15 @@ fn differ(place: &str, then: &Value, now: &Value, found: &mut Vec<String>) {
             then.iter().zip(now).for_each(|(then, now)| differ(place, then, now, found));
         }
         (then, now) if then == now => {}
+        (Value::String(then), Value::String(now))
+            if place.ends_with(" message") && reworded(then) == *now => {}
         (then, now) => found.push(format!("{place}: {now}, and was {then}")),
     }
+}
+
+/// A release's message of an event in today's wording. Messages are rendered from the event, and are not stored.
+fn reworded(message: &str) -> String {
+    message.replace("is to be copied to", "is being copied to").replace("is whole on", "was replicated to")
 }
 
 /// What tells a thing from others of its list.

@@ -140,7 +140,7 @@ async fn speak(gossip: &Gossip) {
         let facts = facts.map(|(key, value)| gossip.set_fact(key, value));
         let gauges = gauges.map(|(key, value)| gossip.set_gauge(key, value));
         if let Some(error) = facts.into_iter().chain(gauges).find_map(Result::err) {
-            eprintln!("a fact cannot be told: {error}");
+            eprintln!("a fact cannot be published: {error}");
         }
     }
 }

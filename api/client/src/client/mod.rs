@@ -93,7 +93,7 @@ pub enum ClientError {
     #[error("the answer was lost: {why}")]
     Lost { why: String, request: Option<RequestId> },
     /// What answered does not speak this protocol.
-    #[error("the answer makes no sense: {why}")]
+    #[error("the response is invalid: {why}")]
     BadAnswer { why: String },
     #[error("{why}")]
     Config { why: String },

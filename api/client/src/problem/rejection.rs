@@ -11,7 +11,7 @@ impl From<Rejection> for Problem {
         let detail = rejection.to_string();
         match rejection {
             Rejection::NotInitialised => Problem::new(Code::NotInitialised, detail)
-                .remedy("Found a city on this server (scpctl init --city NAME --country CC) or join one (scpctl join ADDRESS TOKEN)."),
+                .remedy("Create a city on this server (scpctl init --city NAME --country CC) or join one (scpctl join ADDRESS TOKEN)."),
             Rejection::AlreadyInitialised => Problem::new(Code::AlreadyInitialised, detail).remedy(
                 "More servers join it: scpctl token create, then scpctl join ADDRESS TOKEN on the new one.",
             ),
@@ -36,7 +36,7 @@ impl From<Rejection> for Problem {
                 Problem::new(Code::Stale, detail).remedy("Nothing: the newer placement goes on.")
             }
             Rejection::WrongState { subject, .. } => Problem::new(Code::WrongState, detail)
-                .remedy(format!("See where it stands: {}", see(subject.kind(), &subject.id()))),
+                .remedy(format!("See its status: {}", see(subject.kind(), &subject.id()))),
             Rejection::TokenUnknown | Rejection::TokenExpired | Rejection::TokenUsed => {
                 Problem::new(Code::JoinTokenRefused, detail)
                     .remedy("Make a new one on a node of the city: scpctl token create")
@@ -45,7 +45,7 @@ impl From<Rejection> for Problem {
                 Problem::new(Code::ProtocolTooFar, detail).remedy(where_to_install(node < city))
             }
             Rejection::BrakeEngaged { .. } => Problem::new(Code::BrakeEngaged, detail)
-                .remedy("Look at the network between the nodes first: scpctl status"),
+                .remedy("Check the network between the nodes first: scpctl status"),
             Rejection::Forbidden { why } => Problem::new(Code::Forbidden, detail).reason(why),
             Rejection::LimitReached { .. } => {
                 Problem::new(Code::LimitReached, detail).remedy("Delete what is no longer needed.")
@@ -121,7 +121,7 @@ fn release(subject: &Subject) -> String {
         Subject::Department(_) => "Delete its projects first: scpctl project list".to_owned(),
         Subject::Project(_) => "Delete its VMs, images and keypairs first.".to_owned(),
         Subject::Image(_) => {
-            "Delete the VMs and volumes that began as it first: scpctl vm list; scpctl volume list".to_owned()
+            "Delete the VMs and volumes created from it first: scpctl vm list; scpctl volume list".to_owned()
         }
         Subject::User(_) => "Give another user the role first: scpctl user list".to_owned(),
         Subject::Resource(key) => {

@@ -79,7 +79,7 @@ pub(crate) async fn check_password(
 }
 
 fn login_failed() -> Problem {
-    Problem::new(Code::LoginFailed, "there is no such user, or the password is another one")
+    Problem::new(Code::LoginFailed, "the user name or the password is wrong")
         .remedy("Check both. An administrator can set a new password: scpctl user password NAME")
 }
 

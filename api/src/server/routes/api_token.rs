@@ -30,8 +30,7 @@ fn is_visible(call: &Call, token: &ApiToken) -> bool {
 
 /// By id or name. The asker's own goes before that of others.
 fn find(call: &Call, text: &str) -> Result<ApiTokenId, Problem> {
-    let not_found =
-        || Problem::not_found("api_token", text).remedy("Those that there are: scpctl token list");
+    let not_found = || Problem::not_found("api_token", text).remedy("List them: scpctl token list");
     let by_id = text.parse().ok().and_then(|id: ApiTokenId| call.state.tenancy.api_tokens.get(&id));
     if let Some(token) = by_id {
         return if is_visible(call, token) { Ok(token.id) } else { Err(not_found()) };
@@ -99,9 +98,9 @@ pub(crate) async fn create_api_token(mut call: Call, Body(body): Body<v1::ApiTok
     call.commit(Command::CreateApiToken(Box::new(command))).await?;
     let token = call.made(call.state.tenancy.api_tokens.get(&id))?;
     if token.secret_digest != secret_digest {
-        let told = format!("API token {} exists, and it was told before", token.name);
+        let told = format!("API token {} exists, and its secret was already shown", token.name);
         return Err(Problem::new(Code::SecretTold, told)
-            .reason("it is kept nowhere, so it cannot be told again")
+            .reason("the secret is not stored, so it cannot be shown again")
             .remedy(format!("Revoke it (scpctl token revoke {id}) and make another.")));
     }
     call.created(&v1::ApiTokenCreated {

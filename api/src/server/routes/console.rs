@@ -127,7 +127,7 @@ fn of_guest(call: &Call, id: VmId, error: impl Into<Problem>) -> Problem {
         true => format!("VM {name} has not started on its server yet"),
         false => problem.detail.replace(&id.to_string(), name.as_str()),
     };
-    problem.remedy.get_or_insert_with(|| format!("See where it stands: scpctl vm show {name}"));
+    problem.remedy.get_or_insert_with(|| format!("See its status: scpctl vm show {name}"));
     problem
 }
 

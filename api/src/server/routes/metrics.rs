@@ -68,7 +68,7 @@ fn number(registry: &mut Registry, name: &str, help: &str, value: u64) {
 }
 
 fn agreement(registry: &mut Registry, from: &Agreement, state: &City, age_ms: u64) {
-    number(registry, "raft_term", "Term of the agreement", from.term);
+    number(registry, "raft_term", "Raft term", from.term);
     number(registry, "raft_applied_index", "Index of the last command applied here", state.index);
     number(registry, "raft_has_leader", "Whether this node knows a leader", u64::from(from.leader.is_some()));
     number(registry, "raft_voters", "Voters", from.voters.len() as u64);
@@ -166,7 +166,7 @@ fn live(registry: &mut Registry, state: &City, live: &BTreeMap<NodeId, LiveNode>
             }
         }
     }
-    registry.register("node_live", "What nodes say of themselves at the moment", family);
+    registry.register("node_live", "Live figures that nodes report", family);
     registry.register("node_software", "Which version of scpd each node runs", versions);
 }
 

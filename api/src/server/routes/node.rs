@@ -201,9 +201,9 @@ pub(crate) async fn create_join_token(mut call: Call, Body(body): Body<v1::JoinT
     if token.secret_digest != secret_digest {
         return Err(Problem::new(
             Code::SecretTold,
-            format!("join token {id} exists, and its secret was told before"),
+            format!("join token {id} exists, and its secret was already shown"),
         )
-        .reason("the secret is kept nowhere, so it cannot be told again")
+        .reason("the secret is not stored, so it cannot be shown again")
         .remedy(format!("Revoke it (scpctl token delete {id}) and make another.")));
     }
     let hint = call.cluster().join_hint();

@@ -208,7 +208,7 @@ pub(crate) async fn set_password(
         // Whoever has only stolen a token cannot guess either.
         // Their token is good: not 401, at which programs would log in again.
         let wrong = |problem: Problem| match problem.code == Code::LoginFailed.text() {
-            true => Problem::new(Code::Forbidden, "the present password is another one"),
+            true => Problem::new(Code::Forbidden, "the current password is wrong"),
             false => problem,
         };
         check_password(&call.server, name.as_str(), IpAddr::V4(Ipv4Addr::UNSPECIFIED), Some(hash), current)

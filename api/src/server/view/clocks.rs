@@ -37,8 +37,8 @@ pub(super) fn warn(state: &State, seen: &Seen, out: &mut Warnings) {
         let by = health::duration_ms(ahead_ms);
         let message = format!("the city's time is {by} ahead of its servers' clocks: one of them was wrong");
         let remedy = match state.level >= Level::RESOURCES {
-            true => "Wait a minute: it is set back by itself",
-            false => "Upgrade all servers: then it is set back by itself",
+            true => "Wait a minute: it is corrected automatically",
+            false => "Upgrade all servers: then it is corrected automatically",
         };
         out.add("time_ahead", message, remedy);
     }

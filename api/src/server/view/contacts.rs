@@ -66,16 +66,16 @@ fn follows(node: &Node, standing: &Standing, seen: &Seen, out: &mut Warnings) {
     let name = &node.profile.name;
     let uptime_ms = || Some(seen.live.get(&node.id)?.uptime_s? * 1000);
     if let Some(why) = &standing.read_only {
-        let remedy = format!("Make room on its disk, or replace it. On {name}: df -h /var/lib/scp");
-        let message = format!("{name} takes no changes: {why}");
-        out.add("read_only", message, remedy).about(name).failure(format!("{name} takes no changes"));
+        let remedy = format!("Free space on its disk, or replace the disk. On {name}: df -h /var/lib/scp");
+        let message = format!("{name} is read-only: {why}");
+        out.add("read_only", message, remedy).about(name).failure(format!("{name} is read-only"));
     } else if let Some(ms) = standing.current_ms_ago.or_else(uptime_ms).filter(|ms| *ms > CURRENT_MS_MAX) {
         let lasting = health::duration_ms(ms);
-        let message = format!("{name} answers, but has not followed what the city agrees on for {lasting}");
+        let message = format!("{name} answers, but has not replicated the Raft log for {lasting}");
         let remedy = format!("On {name}, read its log and start it again: systemctl restart scpd");
         let since = Timestamp(seen.at.0.saturating_sub(ms));
         let added = out.add("agreement_stands_still", message, remedy).about(name).since(Some(since));
-        added.failure(format!("{name} does not follow the city"));
+        added.failure(format!("{name} does not replicate the Raft log"));
     }
 }
 
@@ -83,7 +83,7 @@ fn undelivered(state: &State, standing: &Standing, out: &mut Warnings) {
     for (id, why) in &standing.undelivered {
         let key = ResourceKey { kind: Kind::Alert, id: *id };
         let Some(alert) = state.resources.get(&key) else { continue };
-        let message = format!("warnings do not reach {}: {why}", alert.name);
+        let message = format!("alerts are not delivered to {}: {why}", alert.name);
         let remedy = format!("Fix it, then try: scpctl alert test {}", alert.name);
         out.add("alert_undelivered", message, remedy).about(id);
     }
@@ -111,6 +111,6 @@ fn fails(state: &State, node: &str, failing: &Failing, names: Names, out: &mut W
         }
     };
     let message =
-        format!("{node} failed {} in a row with {what}, at last: {why}", plural((*tries).into(), "time"));
+        format!("{node} failed {} in a row with {what}; last error: {why}", plural((*tries).into(), "time"));
     out.add("keeps_failing", message, format!("See it: {remedy}")).about(format!("{node}:{id}"));
 }

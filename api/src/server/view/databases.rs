@@ -57,7 +57,8 @@ pub(super) fn warn(state: &State, names: Names, out: &mut Warnings) {
     }
     if let Some(first) = few.first() {
         let message = format!("{} on fewer servers than wanted", plural(few.len() as u64, "database"));
-        let remedy = format!("Wait: members are being made. If it stays, see why: scpctl db explain {first}");
+        let remedy =
+            format!("Wait: members are being created. If this persists, see why: scpctl db explain {first}");
         out.add("database_under_replicated", message, remedy);
     }
 }

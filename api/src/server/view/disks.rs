@@ -22,9 +22,9 @@ fn old_heads(state: &State, seen: &Seen, out: &mut Warnings) {
         state.nodes_up().filter_map(|node| seen.live.get(&node.id)).map(|live| live.old_heads).sum();
     if count > 0 {
         let message =
-            format!("{} still served by the program from before the upgrade", plural(count, "volume"));
+            format!("{} still served by the binary from before the upgrade", plural(count, "volume"));
         let remedy =
-            "Wait: each changes over when all its copies are current. See which are not: scpctl volume list";
+            "Wait: each switches when all its replicas are in sync. See which are not: scpctl volume list";
         out.add("old_volume_heads", message, remedy);
     }
 }
@@ -59,7 +59,7 @@ pub(super) fn warn(state: &State, seen: &Seen, out: &mut Warnings) {
     }
     if !lost.is_empty() {
         let count = plural(lost.len() as u64, "volume");
-        let message = format!("{count} whose latest contents are on servers that are down: {}", named(&lost));
+        let message = format!("{count} whose in-sync replicas are all down: {}", named(&lost));
         let remedy = "Bring those servers back. See which: scpctl volume list";
         out.add("volume_unavailable", message, remedy).critical();
     }
@@ -84,8 +84,9 @@ pub(super) fn warn(state: &State, seen: &Seen, out: &mut Warnings) {
     if let Some(first) = few.first() {
         let count = plural(few.len() as u64, "volume");
         let message = format!("{count} on fewer servers than wanted: {}", named(&few));
-        let remedy =
-            format!("Wait: copies are being made. If it stays, see why: scpctl volume explain {first}");
+        let remedy = format!(
+            "Wait: replicas are being created. If this persists, see why: scpctl volume explain {first}"
+        );
         out.add("volume_under_replicated", message, remedy);
     }
 }
@@ -120,7 +121,7 @@ fn added_disk(state: &State, node: NodeId, id: DiskId, disk: &Disk, seen: &Seen,
         let copies = plural_copies(state.copies_on(node, id).count());
         let message = format!("disk {name} of {on} cannot be used: {why}; {copies} of volumes on it");
         let remedy = format!(
-            "Bring it back, or replace it. After ten minutes its copies are recreated elsewhere. If it is gone for good: \
+            "Bring it back, or replace it. After ten minutes its replicas are recreated elsewhere. If it is gone for good: \
              scpctl storage remove {on} {name}"
         );
         out.add("disk_faulty", message, remedy).about(id).since(Some(since)).critical();

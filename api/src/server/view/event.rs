@@ -195,7 +195,7 @@ fn clause(state: &State, kind: &EventKind) -> String {
         EventKind::ImageAssigned { node: id } | EventKind::ImageReplicated { node: id } | EventKind::ImageReplicaFailed { node: id, .. }
         | EventKind::ImageUnassigned { node: id } | EventKind::ImageReplicaGone { node: id } => image_copy_clause(kind, &node(id)),
         EventKind::VmBound { node: id, .. } => format!("was placed on node {}", node(id)),
-        EventKind::VmEvacuated { node: id, .. } => format!("was taken away from node {}", node(id)),
+        EventKind::VmEvacuated { node: id, .. } => format!("was evacuated from node {}", node(id)),
         EventKind::VmPowerSet { power } => format!("is to be {}", power_word(*power)),
         EventKind::VmRebootAsked => "is to be rebooted".into(),
         EventKind::VmRenamed { .. } | EventKind::VmResized { .. } | EventKind::Labelled => changed(kind),
@@ -209,13 +209,13 @@ fn clause(state: &State, kind: &EventKind) -> String {
         EventKind::RouterAddressMoved { node } => format!("has its router's address on node {}", node_reference(state, *node).name),
         EventKind::VmForcedOff { .. } => "did not shut down, and was switched off by force".into(),
         EventKind::GuestForcedOff { vm } => format!("switched VM {vm} off by force"),
-        EventKind::EvictionFulfilled { node: id } => format!("is gone from node {}", node(id)),
+        EventKind::EvictionFulfilled { node: id } => format!("was removed from node {}", node(id)),
         EventKind::NetworkRepaired { what } => format!("had its networks repaired: {what}"),
-        EventKind::VolumeOpened { node: id, .. } => format!("is written to on node {}", node(id)),
-        EventKind::ReplicaAssigned { node: id } => format!("is to have a copy on node {}", node(id)),
-        EventKind::ReplicaInSync { node: id } => format!("has a current copy on node {}", node(id)),
-        EventKind::ReplicaStale { node: id } => format!("has an old copy on node {}", node(id)),
-        EventKind::ReplicaUnassigned { node: id } => format!("has no copy on node {} any more", node(id)),
+        EventKind::VolumeOpened { node: id, .. } => format!("was opened for writing on node {}", node(id)),
+        EventKind::ReplicaAssigned { node: id } => format!("was assigned a replica on node {}", node(id)),
+        EventKind::ReplicaInSync { node: id } => format!("has an in-sync replica on node {}", node(id)),
+        EventKind::ReplicaStale { node: id } => format!("has a stale replica on node {}", node(id)),
+        EventKind::ReplicaUnassigned { node: id } => format!("no longer has a replica on node {}", node(id)),
         EventKind::MemberAssigned { node: id }
         | EventKind::MemberConfirmed { node: id }
         | EventKind::MemberUnconfirmed { node: id }
@@ -234,13 +234,13 @@ fn clause(state: &State, kind: &EventKind) -> String {
 
 fn image_copy_clause(kind: &EventKind, node: &str) -> String {
     match kind {
-        EventKind::ImageAssigned { .. } => format!("is to be copied to node {node}"),
-        EventKind::ImageReplicated { .. } => format!("is whole on node {node}"),
+        EventKind::ImageAssigned { .. } => format!("is being copied to node {node}"),
+        EventKind::ImageReplicated { .. } => format!("was replicated to node {node}"),
         EventKind::ImageReplicaFailed { message, .. } => {
             format!("could not be copied to node {node}: {message}")
         }
-        EventKind::ImageUnassigned { .. } => format!("is no longer wanted on node {node}"),
-        _ => format!("is gone from node {node}"),
+        EventKind::ImageUnassigned { .. } => format!("is being removed from node {node}"),
+        _ => format!("was removed from node {node}"),
     }
 }
 
@@ -250,9 +250,9 @@ fn cordon_clause(schedulable: bool) -> &'static str {
 
 fn disk_clause(disk: &str, to: &DiskChange) -> String {
     match to {
-        DiskChange::Added => format!("has volumes on disk {disk}, too"),
-        DiskChange::Leaving => format!("moves everything off disk {disk}"),
-        DiskChange::Removed => format!("does not use disk {disk} any more"),
+        DiskChange::Added => format!("added disk {disk} for volumes"),
+        DiskChange::Leaving => format!("is draining disk {disk}"),
+        DiskChange::Removed => format!("no longer uses disk {disk}"),
         DiskChange::Failed { why } => format!("cannot use disk {disk}: {why}"),
         DiskChange::Back => format!("can use disk {disk} again"),
     }
@@ -261,9 +261,9 @@ fn disk_clause(disk: &str, to: &DiskChange) -> String {
 /// What was changed of something that goes on.
 fn changed(kind: &EventKind) -> String {
     match kind {
-        EventKind::VmRenamed { name } => format!("is called {name}"),
-        EventKind::VmResized { flavor } => format!("has the size {flavor} from its next start on"),
-        _ => "has other labels".into(),
+        EventKind::VmRenamed { name } => format!("was renamed to {name}"),
+        EventKind::VmResized { flavor } => format!("was resized to {flavor}, effective at its next start"),
+        _ => "has new labels".into(),
     }
 }
 
@@ -281,10 +281,10 @@ fn city_clause(kind: &EventKind) -> String {
             "gets new rules for its data, which is moved first".into()
         }
         EventKind::DataClassSet { class: Some(class) } => format!("holds {class} data"),
-        EventKind::DataClassSet { class: None } => "holds data as its project says".into(),
+        EventKind::DataClassSet { class: None } => "inherits its project's data class".into(),
         EventKind::LegalBasisSet { country } => format!("has another legal basis for data in {country}"),
         EventKind::CityBegunAgain { backup_of } => {
-            format!("began again from a backup of {}", v1::Time::from(*backup_of))
+            format!("was restored from a backup of {}", v1::Time::from(*backup_of))
         }
         _ => String::new(),
     }
@@ -293,17 +293,17 @@ fn city_clause(kind: &EventKind) -> String {
 /// What happened to a member of a database, or by it.
 fn member_clause(kind: &EventKind, node: &str) -> String {
     match kind {
-        EventKind::MemberAssigned { .. } => format!("is to have a member on node {node}"),
-        EventKind::MemberConfirmed { .. } => format!("has a replica on node {node} that has everything"),
+        EventKind::MemberAssigned { .. } => format!("was assigned a member on node {node}"),
+        EventKind::MemberConfirmed { .. } => format!("has an in-sync replica on node {node}"),
         EventKind::MemberUnconfirmed { .. } => {
-            format!("does without its replica on node {node}, which lacks something")
+            format!("has a stale replica on node {node}, and commits do not wait for it")
         }
-        EventKind::MemberUnassigned { .. } => format!("has no member on node {node} any more"),
+        EventKind::MemberUnassigned { .. } => format!("no longer has a member on node {node}"),
         EventKind::PrimaryHalted { is_planned: true, .. } => {
-            format!("changes its primary: the one on node {node} stops")
+            format!("started a switchover from its primary on node {node}")
         }
         EventKind::PrimaryHalted { .. } => {
-            format!("lost its primary on node {node}: another one is chosen")
+            format!("lost its primary on node {node}: failover started")
         }
         _ => format!("has its primary on node {node}"),
     }

@@ -123,7 +123,10 @@ pub(super) fn matters(state: &State, now: Timestamp) -> Vec<(&'static str, Strin
     let misplaced = state.misplaced(now).len();
     let misplaced = (misplaced > 0).then(|| {
         let what = count(misplaced, "holding");
-        ("data_misplaced", format!("{what} where a policy forbids it: data is moved as far as there is room"))
+        (
+            "data_misplaced",
+            format!("{what} where a policy forbids it: data is moved as far as there is capacity"),
+        )
     });
     let ending = warnings(state, now).into_iter().map(|message| ("data_law_ends", message));
     misplaced.into_iter().chain(ending).collect()
@@ -140,7 +143,7 @@ pub(crate) fn warnings(state: &State, now: Timestamp) -> Vec<String> {
         };
         format!(
             "the adequacy decision for {country} ends on {ends}: by then {} copies of data have to be elsewhere, and \
-             will be moved as far as there is room",
+             will be moved as far as there is capacity",
             affected.len()
         )
     });

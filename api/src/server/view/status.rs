@@ -113,8 +113,8 @@ pub(crate) fn status(state: &State, agreement: &Agreement, quorum: Quorum, seen:
 
 fn notes(state: &State) -> Vec<String> {
     let has_tunnels = state.nodes.len() > 1 && state.resources_of(Kind::Port).next().is_some();
-    let note = "what VMs on different servers say to each other is not encrypted on its way: keep strangers off the \
-                servers' own network";
+    let note =
+        "traffic between VMs on different servers is not encrypted: restrict access to the servers' network";
     let is_alone = state.nodes.len() == 1 && state.resources_of(Kind::Volume).next().is_some();
     let alone = "disks of VMs are on this server only, until another one joins: scpctl token create";
     let notes = [has_tunnels.then_some(note), is_alone.then_some(alone), access::join_approval_note(state)];

@@ -84,8 +84,10 @@ fn waits_for(state: &State, node: NodeId, id: ResourceId, status: &VolumeStatus,
         Some((other, _)) => {
             format!("volume {name}: its replica on {} is being resynced", node_reference(state, *other).name)
         }
-        None if others().next().is_some() => format!("volume {name}: a copy elsewhere is about to be made"),
-        None => format!("volume {name}: this is its only copy until another disk or server takes one"),
+        None if others().next().is_some() => {
+            format!("volume {name}: a replica is about to be created elsewhere")
+        }
+        None => format!("volume {name}: this is its only replica until another disk or server takes one"),
     }
 }
 

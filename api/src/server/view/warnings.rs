@@ -132,8 +132,8 @@ fn no_quorum(state: &State, agreement: &Agreement, seen: &Seen, out: &mut Warnin
     };
     let silent: Vec<String> = agreement.voters.iter().filter(silent).map(|id| name_of(state, *id)).collect();
     let message = match silent.len() {
-        0 => "the voters do not reach a majority".to_owned(),
-        _ => format!("the voters do not reach a majority; no answer from {}", named(&silent)),
+        0 => "the voters have no quorum".to_owned(),
+        _ => format!("the voters have no quorum; no answer from {}", named(&silent)),
     };
     out.add("no_quorum", message, "Bring back a majority of the voters: scpctl node list --stale").critical();
 }
@@ -150,8 +150,8 @@ fn down_warnings(state: &State, seen: &Seen, out: &mut Warnings) {
             Some(left_ms) => {
                 let left = health::duration_ms(left_ms);
                 let message = format!(
-                    "scpd does not answer on {name}, but the server does: its VMs run on there, and start elsewhere \
-                     in {left}"
+                    "scpd does not answer on {name}, but the server does: its VMs keep running, and fail over in \
+                     {left}"
                 );
                 (message, format!("On {name}: systemctl restart scpd"))
             }
@@ -171,7 +171,7 @@ fn copy_warning(state: &State, copy: ServerCopy, out: &mut Warnings) {
             let name = name_of(state, node);
             out.add(
                 "second_server",
-                format!("two servers say that they are {name}, at {first} and at {second}; the second takes no part"),
+                format!("two servers claim to be {name}, at {first} and at {second}; the second is excluded"),
                 "Switch one of them off. To make the second a server of its own, on it: systemctl stop scpd; rm -r /var/lib/scp; systemctl start scpd; then join it",
             ).about(name)
         }
@@ -182,7 +182,7 @@ fn copy_warning(state: &State, copy: ServerCopy, out: &mut Warnings) {
                 format!(
                     "{name} started with an outdated Raft log (was its disk restored?) and has resynced ({has} changes)"
                 ),
-                "If nobody put it back on purpose, look at its disk.",
+                "If nobody restored it on purpose, check its disk.",
             )
             .about(name)
         }
@@ -191,9 +191,7 @@ fn copy_warning(state: &State, copy: ServerCopy, out: &mut Warnings) {
             let name = name_of(state, node);
             out.add(
                 "old_copy",
-                format!(
-                    "{name} came back with an old copy of its data ({has}{of} changes) and takes no part yet"
-                ),
+                format!("{name} started with an outdated Raft log ({has}{of} changes) and does not vote yet"),
                 "Wait: it resyncs as soon as the other voters are up. See who is missing: scpctl node list",
             )
             .about(name)
@@ -205,7 +203,7 @@ fn node_warnings(state: &State, agreement: &Agreement, out: &mut Warnings) {
     let up = state.nodes_up().count();
     if up >= 3 && agreement.voters.len() < 3 {
         let message = format!("only {} among {up} nodes", plural(agreement.voters.len() as u64, "voter"));
-        out.add("few_voters", message, "Wait a minute: voters are chosen by themselves.");
+        out.add("few_voters", message, "Wait a minute: voters are chosen automatically.");
     }
     // Where compute is switched off, somebody wanted it so: nothing to look at.
     let failed = |node: &&Node| matches!(node.profile.compute, Compute::None { .. });
@@ -217,7 +215,7 @@ fn node_warnings(state: &State, agreement: &Agreement, out: &mut Warnings) {
     for node in state.nodes.values().filter(|node| !node.orphans.is_empty()).take(WARNINGS_EACH) {
         let name = &node.profile.name;
         let message = format!(
-            "node {name} has {} that nobody asked for",
+            "node {name} has {} that the city does not manage",
             plural(node.orphans.len() as u64, "instance")
         );
         out.add("orphans", message, format!("See them: scpctl node show {name}")).about(name);
@@ -276,7 +274,7 @@ fn vm_warnings(state: &State, shown: Names, out: &mut Warnings) {
     for vm in state.compute.vms.values().filter(fails).take(WARNINGS_EACH) {
         let (name, status) = (name(vm), &vm.status);
         let why = shown.words(status.message.as_deref().unwrap_or_default());
-        let message = format!("VM {name} failed {} times in a row, at last: {why}", status.failures);
+        let message = format!("VM {name} failed {} times in a row; last error: {why}", status.failures);
         let remedy = format!("See where it is and why: scpctl explain {name}");
         out.add("vm_failing", message, remedy).about(vm.id).since(Some(status.since)).critical();
     }
@@ -291,7 +289,7 @@ fn drain_warnings(state: &State, seen: &Seen, out: &mut Warnings) {
             Some(format!("{kind} {} stays: {}", unit.name, seen.names.words(&it.why)))
         });
         let message = format!("the drain of {name} cannot end: {}", named(&all.collect::<Vec<_>>()));
-        let remedy = format!("Make room elsewhere, or end the drain: scpctl node uncordon {name}");
+        let remedy = format!("Free capacity elsewhere, or end the drain: scpctl node uncordon {name}");
         out.add("drain_stuck", message, remedy).about(name);
     }
 }
@@ -301,6 +299,6 @@ fn spare_room_warning(state: &State, seen: &Seen, out: &mut Warnings) {
     let Some((node, vm)) = seen.without_spare_room else { return };
     let Some(vm) = state.compute.vms.get(&vm) else { return };
     let (node, vm) = (name_of(state, node), seen.names.of(&vm.spec.name, vm.id));
-    let message = format!("if {node} is lost, the other servers have no room for VM {vm}");
+    let message = format!("if {node} is lost, the other servers lack the capacity for VM {vm}");
     out.add("no_spare_room", message, "Delete or shrink VMs, or add a server: scpctl token create");
 }

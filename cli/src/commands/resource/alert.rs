@@ -100,9 +100,9 @@ pub async fn run(command: &Command, app: &App) -> Result<()> {
         Command::Test { name } => {
             let name = name_of(name);
             match app.slow_client().await?.test_alert(&name).await?.failure {
-                None => app.out.talk(format!("{name} took it.")),
+                None => app.out.talk(format!("The test alert was delivered to {name}.")),
                 Some(why) => {
-                    return Err(CliError::failed(format!("{name} did not take the warning"))
+                    return Err(CliError::failed(format!("the test alert was not delivered to {name}"))
                         .because(why)
                         .remedy(
                             "fix what is named, or remove it and add it again: scpctl alert remove --help",

@@ -68,7 +68,8 @@ pub(super) async fn export(app: &App, volume: &str, file: &Path) -> Result<()> {
     }
     bar.finish_and_clear();
     if at != length {
-        let what = format!("volume {volume} broke off after {}; {} is not whole", bytes(at), half.display());
+        let what =
+            format!("volume {volume} was interrupted after {}; {} is incomplete", bytes(at), half.display());
         return Err(CliError::failed(what)
             .remedy(format!("repeat it: scpctl volume export {volume} {}", file.display())));
     }

@@ -145,10 +145,10 @@ pub enum Command {
         /// Name of the new database, and of a further user of it [default: the old name with -restored]
         #[arg(long = "as", value_name = "NEW")]
         new: Option<String>,
-        /// Disk of each member; the logs to apply need room beside the data [default: that of the old one]
+        /// Disk of each member; the WAL or binlog to apply needs space beside the data [default: that of the old one]
         #[arg(long, value_name = "SIZE", value_parser = quantity::mib)]
         storage: Option<u64>,
-        /// On how many servers it is; one suffices to look something up [default: as the old one]
+        /// Number of members; one suffices to look something up [default: as the old one]
         #[arg(long, value_parser = clap::value_parser!(u8).range(1..=3))]
         members: Option<u8>,
     },
@@ -179,7 +179,7 @@ async fn create(order: DatabaseCreate, is_protected: bool, app: &App) -> Result<
     let client = app.client().await?;
     if order.members == Some(2) && order.durability == Durability::Replicated {
         app.out.talk(
-            "With two members, writes wait while one of them is lost. Three members, or --degrade, go on.",
+            "With two members, writes wait while one of them is lost. With three members, or --degrade, writes continue.",
         );
     }
     let made = super::create_protected::<Database>(app, &order, is_protected).await?;
@@ -238,7 +238,7 @@ async fn switch_over(name: &str, app: &App) -> Result<()> {
     client.switch_over(&database.id).await?;
     if app.global.wait {
         wait::database(app, client, &database.id).await?;
-        app.out.talk(format!("Another member of {name} takes writes."));
+        app.out.talk(format!("Another member of {name} is the primary."));
     } else {
         app.out.talk(format!("Another member of {name} is being chosen."));
     }

@@ -36,7 +36,7 @@ pub enum Command {
         #[command(flatten)]
         options: Options,
     },
-    /// Those of the project
+    /// List those of the project
     #[command(visible_alias = "ls")]
     List {
         /// Those of every project that you may see
@@ -45,7 +45,7 @@ pub enum Command {
         #[command(flatten)]
         label: label::Filter,
     },
-    /// Everything about one, with the health of its members
+    /// Show all details of one, with the health of its members
     #[command(visible_aliases = ["get", "info"])]
     Show {
         /// Its name or id

@@ -33,7 +33,7 @@ use crate::{
 /// What can be done with every kind.
 #[derive(Debug, clap::Subcommand)]
 pub enum Verb {
-    /// Those of the project
+    /// List those of the project
     #[command(visible_alias = "ls")]
     List {
         /// Those of every project that you may see
@@ -42,7 +42,7 @@ pub enum Verb {
         #[command(flatten)]
         label: label::Filter,
     },
-    /// Everything about one
+    /// Show all details of one
     #[command(visible_aliases = ["get", "info"])]
     Show {
         /// Its name or id

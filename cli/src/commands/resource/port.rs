@@ -51,7 +51,7 @@ pub enum Command {
     Protect {
         /// Name or id of the port
         port: String,
-        /// All that it is to have
+        /// The complete list of its security groups
         #[arg(value_name = "GROUP", required = true)]
         security_groups: Vec<String>,
     },

@@ -58,7 +58,7 @@ pub enum Command {
         /// Name or id of the volume
         volume: String,
     },
-    /// Make a volume larger; the guest sees it at once
+    /// Make a volume larger; the guest sees it immediately
     #[command(visible_alias = "grow")]
     Resize {
         /// Name or id of the volume
@@ -118,7 +118,7 @@ pub enum Command {
     Replicas {
         /// Name or id of the volume
         volume: String,
-        /// On how many
+        /// Number of replicas
         #[arg(value_parser = clap::value_parser!(u8).range(1..=3))]
         count: u8,
     },

@@ -48,7 +48,7 @@ impl Scpd {
         let deadline = Instant::now() + PATIENCE;
         while tokio::net::UnixStream::connect(&scpd.socket).await.is_err() {
             assert!(Instant::now() < deadline, "scpd does not listen");
-            assert!(scpd.child.try_wait().expect("it can be asked").is_none(), "scpd ended at once");
+            assert!(scpd.child.try_wait().expect("it can be asked").is_none(), "scpd exited immediately");
             tokio::time::sleep(Duration::from_millis(20)).await;
         }
         scpd

@@ -103,7 +103,7 @@ fn scenes(city: &mut City, timeline: &mut Timeline, found: &mut Findings) -> Res
     agree(city)?;
     timeline.reached("a treaty, signed by both");
     ask(city, found)?;
-    timeline.reached("one question, answered by both cities");
+    timeline.reached("one query, answered by both cities");
     copy_an_image(city, found)?;
     timeline.reached("personal data was refused by its policy, and allowed by another one");
     sign(city, found)?;
@@ -119,7 +119,7 @@ fn scenes(city: &mut City, timeline: &mut Timeline, found: &mut Findings) -> Res
 
 fn begin(city: &City, [first, second]: [&str; 2], name: &str, country: &str) -> Result<()> {
     let made = city.ask(first, &["init", "--city", name, "--country", country])?;
-    let word = |field: &str| made[field].as_str().with_context(|| format!("init told no {field}"));
+    let word = |field: &str| made[field].as_str().with_context(|| format!("init returned no {field}"));
     city.scpctl(second, &["join", word("join_address")?, word("join_token")?]).map(drop)
 }
 
@@ -160,7 +160,7 @@ fn copy_an_image(city: &City, found: &mut Findings) -> Result<()> {
     }
     let pull = || city.scpctl("n4", &["image", "pull", "agueda:register"]);
     let refused = pull().err().map(|error| error.to_string()).unwrap_or_default();
-    progress!("manchester is told: {}", refused.lines().next().unwrap_or("nothing"));
+    progress!("manchester receives: {}", refused.lines().next().unwrap_or("nothing"));
     found.refused_by_policy = Some(refused.contains("clause 1"));
     city.scpctl("n1", &["project", "policy", "citizens", "--clause", "personal:eea,adequacy"])?;
     // The other server hears of it a moment later.

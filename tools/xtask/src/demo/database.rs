@@ -60,7 +60,8 @@ impl Shop {
     /// The one that was asked for, or restored, with what was told of it.
     fn known(city: &City, engine: &'static str, inner: &str, made: &Value) -> Result<Self> {
         let name = made["name"].as_str().context("a database has no name")?.to_owned();
-        let word = |value: &Value| value.as_str().map(str::to_owned).context("db create did not tell all");
+        let word =
+            |value: &Value| value.as_str().map(str::to_owned).context("db create did not return all fields");
         let primary = server(&made["primary"])?;
         let (address, password) = (word(&made["addresses"][0])?, word(&made["password"])?);
         let (port, inner) = (made["port"].to_string(), inner.to_owned());
@@ -181,7 +182,7 @@ impl Writer {
         });
         reached.with_context(|| {
             format!(
-                "the client was told of {} rows, and should have been of {count} more",
+                "the client committed {} rows, and should have committed {count} more",
                 rows(&self.told).len()
             )
         })
@@ -242,12 +243,11 @@ pub(super) fn lose_primary(
     measures.acked_rows = Some(rows(&writer.told).len() as u64);
     let back = back?;
     measures.failover_s = Some(seconds(back - killed_at));
-    timeline.reached_at(back, format!("{engine}: the first row after that is safe"));
+    timeline.reached_at(back, format!("{engine}: the first row after that is committed"));
     writer.until(next_run, ROWS, WRITTEN_WITHIN)?;
     let told = writer.end()?;
     audit(city, &shop, witness, told.clone(), measures)?;
-    timeline
-        .reached(format!("{engine}: {} rows were said to be safe", measures.acked_rows.unwrap_or_default()));
+    timeline.reached(format!("{engine}: {} rows were committed", measures.acked_rows.unwrap_or_default()));
     Ok((shop, witness, told))
 }
 
@@ -271,7 +271,7 @@ fn play_engine(
         timeline.reached(format!("{engine}: it takes writes while scpd runs on no server"));
     }
     measures.unrestored_rows = Some(undo_mistake(city, &shop, witness, told)?);
-    timeline.reached(format!("{engine}: a deleted table is back in a database of the moment before"));
+    timeline.reached(format!("{engine}: a dropped table is back after point-in-time recovery"));
     city.scpctl(witness, &["db", "delete", &shop.name, "--yes", "--purge"])?;
     Ok(())
 }

@@ -132,11 +132,12 @@ pub fn found(city: &mut City, timeline: &mut Timeline, measures: &mut Measures) 
     timeline.reached("three servers are on, each with libvirtd and scpd");
     let made = city.ask("n1", &["init", "--city", "agueda", "--country", "PT"])?;
     timeline.reached("scpctl init: a city of one node");
-    let word =
-        |name: &str| made[name].as_str().map(String::from).with_context(|| format!("init told no {name}"));
+    let word = |name: &str| {
+        made[name].as_str().map(String::from).with_context(|| format!("init returned no {name}"))
+    };
     let (address, first) = (word("join_address")?, word("join_token")?);
     let second = city.ask("n1", &["token", "create"])?;
-    let second = second["token"].as_str().context("token create told no token")?.to_string();
+    let second = second["token"].as_str().context("token create returned no token")?.to_string();
     // Both at once: joins do not wait for each other.
     let joined: Vec<_> = std::thread::scope(|scope| {
         let city = &*city;
@@ -150,7 +151,7 @@ pub fn found(city: &mut City, timeline: &mut Timeline, measures: &mut Measures) 
     for joined in joined {
         joined?;
     }
-    timeline.reached("scpctl join, on two servers at once");
+    timeline.reached("scpctl join, on two servers concurrently");
     let mut sentence = String::new();
     let ready = wait_until(SOON, || {
         let status = city.ask("n1", &["status"]).ok()?;
@@ -171,10 +172,10 @@ pub fn begin_quietly(city: &mut City) -> Result<()> {
         city.start(server)?;
     }
     let made = city.ask("n1", &["init", "--city", "agueda", "--country", "PT"])?;
-    let address = made["join_address"].as_str().context("init told no address")?;
+    let address = made["join_address"].as_str().context("init returned no address")?;
     for server in &SERVERS[1..] {
         let token = city.ask("n1", &["token", "create"])?;
-        let token = token["token"].as_str().context("token create told no token")?;
+        let token = token["token"].as_str().context("token create returned no token")?;
         city.scpctl(server, &["join", address, token])?;
     }
     let is_ready = || (city.ask("n1", &["status"]).ok()?["survives"].as_u64() >= Some(1)).then_some(());
@@ -204,7 +205,7 @@ fn create(city: &City, timeline: &mut Timeline, measures: &mut Measures) -> Resu
     let vm = city.ask("n2", &words)?;
     let at = timeline.reached(format!("VM web runs on {}", node_of(&vm)));
     measures.vm_active_s = Some(seconds(at - begun));
-    let id = vm["id"].as_str().context("vm create told no id")?.to_string();
+    let id = vm["id"].as_str().context("vm create returned no id")?.to_string();
     let runs_on = city.servers_of(&scp_servers::vm_processes()?, &id);
     if runs_on != [node_of(&vm)] {
         bail!("the city says that the VM runs on {}, the process table says {runs_on:?}", node_of(&vm));
@@ -225,7 +226,7 @@ fn look_inside(city: &City, timeline: &mut Timeline) -> Result<()> {
     if !said.starts_with("web") {
         bail!("the guest should say that it is called web; it says: {said}");
     }
-    timeline.reached(format!("the guest says: {}", said.split_whitespace().collect::<Vec<_>>().join(", ")));
+    timeline.reached(format!("the guest prints: {}", said.split_whitespace().collect::<Vec<_>>().join(", ")));
     console.leave()
 }
 
@@ -254,7 +255,7 @@ fn lose_a_server(
     let lost = SERVERS.into_iter().find(|server| *server == lost).context("the VM is on no server")?;
     let witness = SERVERS.into_iter().find(|server| *server != lost).context("there is no other server")?;
     let node = city.ask(witness, &["node", "show", lost])?;
-    let node = node["id"].as_str().context("node show told no id")?.to_string();
+    let node = node["id"].as_str().context("node show returned no id")?.to_string();
     let events = ["scpctl", "events", "--follow", "--last", "1", "--output", "json"];
     let events = EventWatch::start(&mut city.command(witness, &events)?)?;
     wait_until(SOON, || (events.count() > 0).then_some(())).context("no event can be followed")?;
@@ -285,7 +286,7 @@ fn lose_a_server(
     bring_back(city, timeline, measures, lost, witness)?;
     let seen = processes.end();
     measures.double_runs = Some(seen.double_runs);
-    timeline.reached(format!("{} looks at the process table: {} double runs", seen.looks, seen.double_runs));
+    timeline.reached(format!("{} checks of the process table: {} double runs", seen.looks, seen.double_runs));
     Ok(())
 }
 
@@ -316,9 +317,9 @@ fn bring_back(
     pause(WATCH_AFTER);
     let vm = city.ask(lost, &["vm", "show", "web"])?;
     if node_of(&vm) == lost || vm["phase"] != "running" {
-        bail!("asked, {lost} says that the VM is {} on {}", vm["phase"], node_of(&vm));
+        bail!("{lost} reports that the VM is {} on {}", vm["phase"], node_of(&vm));
     }
-    timeline.reached(format!("asked, {lost} says: web is running on {}", node_of(&vm)));
+    timeline.reached(format!("{lost} reports that web is running on {}", node_of(&vm)));
     Ok(())
 }
 

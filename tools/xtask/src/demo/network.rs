@@ -92,7 +92,7 @@ fn set_up(city: &City, timeline: &mut Timeline) -> Result<Scene> {
     create("db", &[&["--public", "--anti-affinity", "demo"][..], &groups].concat())?;
     create("spy", &["--project", "rival"])?;
     timeline
-        .reached("three VMs are ordered: front and db in one project, spy in another with the same range");
+        .reached("three VMs are created: front and db in one project, spy in another with the same range");
     let scene = Scene { client, front: guest(city, "front")?, db: guest(city, "db")? };
     for name in ["front", "db"] {
         // As an operator gets in, whatever security groups say.
@@ -126,8 +126,7 @@ fn talk(city: &City, timeline: &mut Timeline, scene: &Scene) -> Result<()> {
         let address = SocketAddr::new(guest.floating, 22);
         wait_until(REACHED_WITHIN, || scene.client.inside(|| opens(address)).ok()?.then_some(()))
             .with_context(|| format!("a client outside does not reach {name} at {address}"))?;
-        timeline
-            .reached(format!("a client outside reaches {name} at its floating address {}", guest.floating));
+        timeline.reached(format!("a client outside reaches {name} at its floating IP {}", guest.floating));
     }
     let login = ["vm", "ssh", "-i", "me.key", "root@front", "ping", "-c", "3", "db"];
     let said = wait_until(SOON, || city.scpctl("n3", &login).ok());
@@ -138,7 +137,7 @@ fn talk(city: &City, timeline: &mut Timeline, scene: &Scene) -> Result<()> {
     let (front, db) = (scene.front.node, scene.db.node);
     timeline.reached(format!("front on {front} reaches db on {db} by its name"));
     log_in(city, scene, scene.front.floating, 22, "front")?;
-    timeline.reached("the client logs in by ssh at the floating address");
+    timeline.reached("the client logs in by ssh at the floating IP");
     share_an_address(city, timeline, scene)
 }
 
@@ -159,7 +158,7 @@ fn log_in(city: &City, scene: &Scene, address: IpAddr, port: u16, name: &str) ->
 fn share_an_address(city: &City, timeline: &mut Timeline, scene: &Scene) -> Result<()> {
     let town = city.ask("n1", &["floating-ip", "create", "town"])?;
     let address = town["address"].as_str().and_then(|address| address.parse().ok());
-    let address: IpAddr = address.context("floating-ip create told no address")?;
+    let address: IpAddr = address.context("floating-ip create returned no address")?;
     for (port, name) in [(2222, "front"), (2223, "db")] {
         let (from, to) = (format!("tcp:{port}"), format!("{name}:22"));
         city.scpctl("n1", &["floating-ip", "forward", "town", &from, &to])?;

@@ -39,7 +39,7 @@ pub fn alone(city: &mut City, timeline: &mut Timeline, measures: &mut Measures) 
         let words =
             ["vm", "create", name, "--image", "guest", "--flavor", "tiny", "--keypair", "me", "--wait"];
         let vm = city.ask("n1", &words)?;
-        let id = vm["id"].as_str().context("vm create told no id")?;
+        let id = vm["id"].as_str().context("vm create returned no id")?;
         watches.insert(name, ProcessWatch::start(id, city.servers.names()));
         timeline.reached(format!("VM {name} runs on {}", node_of(&vm)));
     }

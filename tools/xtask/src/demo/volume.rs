@@ -42,7 +42,7 @@ impl Ledger {
         fs::write(city.share().join("recorder.sh"), script).context("the recorder cannot be written")?;
         let create = ["vm", "create", "ledger", "--image", "guest", "--flavor", "tiny", "--keypair", "me"];
         let vm = city.ask("n1", &[&create[..], &["--user-data", "recorder.sh", "--wait"]].concat())?;
-        let id = vm["id"].as_str().context("vm create told no id")?.to_owned();
+        let id = vm["id"].as_str().context("vm create returned no id")?.to_owned();
         Ok(Self { home: server(&node_of(&vm))?, records: RecordWatch::start(&city.servers, &id)?, id })
     }
 }
@@ -63,7 +63,7 @@ pub(super) fn lose_servers(city: &mut City, timeline: &mut Timeline, measures: &
     measures.volume_acked_records = Some(records.count() as u64);
     let copy = copy?;
     records.wait_for(RECORDS[1])?;
-    timeline.reached(format!("the guest is at record {} with both copies", records.count()));
+    timeline.reached(format!("the guest is at record {} with both replicas", records.count()));
     lose_the_server(city, timeline, measures, &id, home, copy)?;
     records.wait_for(RECORDS[2])?;
     wake(city, timeline, home)?;
@@ -93,16 +93,17 @@ fn lose_a_copy(
     let both = wait_until(SOON, || current(city, home).filter(|copies| copies.len() == 2));
     let both = both.context("the disk is not on two servers")?;
     let copy = server(both.iter().find(|name| *name != home).context("no copy is on another server")?)?;
-    let killed_at = timeline.reached(format!("kill -9 for everything on {copy}, which has the other copy"));
+    let killed_at =
+        timeline.reached(format!("kill -9 for everything on {copy}, which has the other replica"));
     city.servers.get(copy)?.kill_everything()?;
     records.wait_for(100)?;
     let gap = records.acknowledged().longest_pause(killed_at).context("no record was written")?;
     measures.replica_pause_s = Some(seconds(gap));
-    timeline.reached(format!("the guest goes on after {:.2} s, with one copy", gap.as_secs_f64()));
+    timeline.reached(format!("the guest continues after {:.2} s, with one replica", gap.as_secs_f64()));
     city.start(copy)?;
     let level = wait_until(SOON, || current(city, home).filter(|copies| copies.len() == 2));
     level.context("the copy is not resynced")?;
-    timeline.reached(format!("{copy} is back, and its copy level again"));
+    timeline.reached(format!("{copy} is back, and its replica has resynced"));
     Ok(copy)
 }
 
@@ -131,7 +132,7 @@ fn second_disk(city: &City, timeline: &mut Timeline, home: &str) -> Result<()> {
         bail!("the second disk is not what it was in its snapshot, with 64 MiB: {found:?}");
     }
     volume(&["detach", "extra"])?;
-    timeline.reached("a second disk came, grew, and is what it was in its snapshot; the guest ran on");
+    timeline.reached("a second disk came, grew, and is what it was in its snapshot; the guest kept running");
     backups(city, timeline, home)
 }
 
@@ -167,7 +168,7 @@ fn lose_the_server(
     let processes = ProcessWatch::start(id, city.servers.names());
     wait_until(SOON, || (processes.seen().first.len() == 1).then_some(()))
         .context("the VM is not seen to run")?;
-    let stopped_at = timeline.reached(format!("{home}, the VM's server, stands still with everything on it"));
+    let stopped_at = timeline.reached(format!("{home}, the VM's server, is frozen with everything on it"));
     city.servers.get(home)?.set_frozen(true)?;
     let elsewhere = wait_until(SOON, || {
         processes.seen().first.values().find(|(at, server)| *at > stopped_at && server != home).cloned()
@@ -214,7 +215,7 @@ fn audit(
     let acknowledged = records.acknowledged();
     // Not through the guest, which would answer from its own memory.
     let volume = city.ask(witness, &["volume", "show", "ledger"])?;
-    let id = volume["id"].as_str().context("volume show told no id")?;
+    let id = volume["id"].as_str().context("volume show returned no id")?;
     let server = city.servers.get(witness)?;
     let disk = wait_until(SOON, || read_copy(server, id, AREA).ok()).context("the copy cannot be read")?;
     let (damage, count) = (acknowledged.compare(&disk), acknowledged.records.len());
@@ -222,7 +223,7 @@ fn audit(
     measures.volume_lost_records = Some(damage.lost);
     measures.old_epoch_writes = Some(damage.late);
     timeline.reached(format!(
-        "the disk is compared with {count} records that {} runs of the guest were told of",
+        "the disk is compared with {count} records that were acknowledged to {} runs of the guest",
         acknowledged.runs.len()
     ));
     Ok(())

@@ -48,7 +48,7 @@ impl Made for Alert {
         let address = invalid.take("address", alert::read(&body.address));
         let relay = body.relay.as_deref().map(|text| invalid.take("relay", alert::relay(text)));
         if let (Some(alert::Destination::Hook(_)), Some(_)) = (&address, &relay) {
-            invalid.add("relay", "takes mail; a hook is sent to directly");
+            invalid.add("relay", "is for mail; a webhook is called directly");
         }
         let address = match address? {
             alert::Destination::Mail(mail) => format!("mailto:{mail}"),

@@ -84,7 +84,7 @@ pub(super) fn describe<T: Served>(document: &mut OpenApi) {
         document.paths.add_path_operation(path, vec![method], operation);
     };
     let query = |parameters: Vec<utoipa::openapi::path::Parameter>| parameters;
-    let listed = operation(&id("list"), format!("Each {word} that the asker may see."));
+    let listed = operation(&id("list"), format!("Each {word} that the caller may see."));
     let listed = listed.parameters(Some(query(ListQuery::into_params(|| Some(ParameterIn::Query)))));
     let page = ResponseBuilder::new().description("those of one page").content(JSON, of_schema(&list));
     add(&all, HttpMethod::Get, listed.response("200", page));
@@ -92,7 +92,7 @@ pub(super) fn describe<T: Served>(document: &mut OpenApi) {
     add(
         &all,
         HttpMethod::Post,
-        created.request_body(Some(body(&create))).response("201", one("what was made")),
+        created.request_body(Some(body(&create))).response("201", one("the created object")),
     );
     for (method, verb, summary, change) in [
         (HttpMethod::Get, "show", format!("One {word}."), None),

@@ -208,8 +208,7 @@ fn no_way(state: &State, why: NoWay, traced: &Traced<'_>) -> String {
 }
 
 fn not_public(vm: &str, packet: &str) -> String {
-    let own =
-        format!("no floating address leads there; give {vm} one: scpctl floating-ip create {vm} --vm {vm}");
+    let own = format!("no floating IP leads there; give {vm} one: scpctl floating-ip create {vm} --vm {vm}");
     match packet.contains(':') {
         true => {
             format!("{own}; or have one forward that port: scpctl floating-ip forward ADDRESS {packet} {vm}")

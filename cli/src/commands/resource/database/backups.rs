@@ -36,7 +36,7 @@ pub(super) async fn restore(
     let source = find(name, app).await?;
     let new = new.map_or_else(|| format!("{}-restored", source.name), str::to_owned);
     if let Some(at) = at {
-        app.out.talk(format!("{new} will have what {name} had at {}.", crate::moment::shown(at)));
+        app.out.talk(format!("{new} is being restored from {name} as of {}.", crate::moment::shown(at)));
     }
     let spec = &source.spec;
     let known = spec.backup.as_ref().and_then(|backup| backup.aside.last());

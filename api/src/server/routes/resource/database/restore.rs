@@ -36,13 +36,13 @@ pub(super) fn source<'a>(
             Err(format!("{text} has no backup yet. One is made now by: scpctl db backup {text} --wait"))
         }
         (_, Some(_)) if to.is_some() => {
-            Err("what was set aside is restored as a whole, not to a moment".into())
+            Err("diverged transactions are restored as a whole, not to a point in time".into())
         }
         (_, Some(at)) if !backup.aside.iter().any(|aside| aside.at == at) => {
             Err(format!("nothing of {text} was set aside then. See what was: scpctl db show {text}"))
         }
         _ if to.is_some_and(|to| to > backup.until.plus_ms(UNTIL_LAGS_MS)) => Err(format!(
-            "that moment is past the end of the backups, which reach until {}. Restore all there is: scpctl db restore {text}",
+            "that point in time is past the end of the backups, which reach until {}. Restore all there is: scpctl db restore {text}",
             v1::Time(backup.until)
         )),
         (_, aside) => Ok((source, Restore { of, secret: source.secret, to, aside })),

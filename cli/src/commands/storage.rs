@@ -146,7 +146,7 @@ fn is_name(name: &str, word: &str) -> bool {
 }
 
 fn copies(number: u64) -> String {
-    if number == 1 { "1 copy".into() } else { format!("{number} copies") }
+    if number == 1 { "1 replica".into() } else { format!("{number} replicas") }
 }
 
 fn others(devices: &[v1::Device]) -> String {
@@ -171,7 +171,7 @@ fn state(disk: &v1::Disk) -> String {
 
 fn rows(disks: &[v1::Disk]) -> String {
     table(
-        ["NODE", "DEVICE", "SIZE", "UNUSED", "PROMISED", "COPIES", "STATE"],
+        ["NODE", "DEVICE", "SIZE", "UNUSED", "ALLOCATED", "REPLICAS", "STATE"],
         disks.iter().map(|disk| {
             [
                 disk.node.name.clone(),
@@ -251,9 +251,9 @@ mod tests {
         ];
         assert_eq!(
             rows(&disks),
-            "NODE  DEVICE  SIZE   UNUSED  PROMISED        COPIES  STATE\n\
-             n1    ata-A   4 TiB  3 TiB   1 TiB of 4 TiB  2       in use\n\
-             n1    ata-B   4 TiB  3 TiB   1 TiB of 4 TiB  2       faulty: it is missing\n"
+            "NODE  DEVICE  SIZE   UNUSED  ALLOCATED       REPLICAS  STATE\n\
+             n1    ata-A   4 TiB  3 TiB   1 TiB of 4 TiB  2         in use\n\
+             n1    ata-B   4 TiB  3 TiB   1 TiB of 4 TiB  2         faulty: it is missing\n"
         );
         assert!(of_node(&disks).starts_with("ata-A: 1 TiB of 4 TiB allocated, in use\nata-B"));
     }

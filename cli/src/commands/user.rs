@@ -110,7 +110,7 @@ pub struct Secret {
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq, ValueEnum)]
 pub enum CityRole {
-    /// Everything
+    /// May do everything
     Admin,
     /// Machines: nodes, join tokens, flavors, images for all
     Operator,
@@ -130,7 +130,7 @@ impl From<CityRole> for v1::CityRole {
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq, ValueEnum)]
 pub enum ProjectRole {
-    /// Sees
+    /// Reads the project's resources
     Reader,
     /// Creates, changes and deletes resources
     Member,

@@ -382,7 +382,7 @@ pub fn show(vm: &v1::Vm) -> String {
         ("epoch", vm.epoch.map(|epoch| epoch.to_string()).unwrap_or_default()),
         ("flavor", flavor),
         ("image", format!("{} ({})", vm.image.name, vm.image.id)),
-        ("floating address", vm.floating_ip.clone().unwrap_or_default()),
+        ("floating IP", vm.floating_ip.clone().unwrap_or_default()),
         ("addresses", vm.addresses.join(", ")),
         ("mac", vm.mac.clone()),
         ("volumes", vm.volumes.iter().map(|it| it.name.as_str()).collect::<Vec<_>>().join(", ")),
@@ -461,28 +461,28 @@ mod tests {
         vm.floating_ip = Some("203.0.113.10".into());
         assert_eq!(
             show(&vm),
-            "name              web\n\
-             id                0198c3a2-0000-7000-8000-000000000001\n\
-             project           library\n\
-             phase             running since 2025-11-24T16:00:00.000Z\n\
-             wanted            running\n\
-             message           -\n\
-             failures          0\n\
-             node              n1 (id-of-n1)\n\
-             epoch             42\n\
-             flavor            small (1 vCPU, 2 GiB memory, 10 GiB disk)\n\
-             image             debian-12 (id-of-debian-12)\n\
-             floating address  203.0.113.10\n\
-             addresses         10.200.0.7\n\
-             mac               02:00:00:00:00:01\n\
-             volumes           web\n\
-             zone              rack-1\n\
-             anti-affinity     -\n\
-             restart           on-failure\n\
-             reboots           0\n\
-             ssh keys          1\n\
-             user data         1.5 KiB\n\
-             created           2025-11-24T16:00:00.000Z\n"
+            "name           web\n\
+             id             0198c3a2-0000-7000-8000-000000000001\n\
+             project        library\n\
+             phase          running since 2025-11-24T16:00:00.000Z\n\
+             wanted         running\n\
+             message        -\n\
+             failures       0\n\
+             node           n1 (id-of-n1)\n\
+             epoch          42\n\
+             flavor         small (1 vCPU, 2 GiB memory, 10 GiB disk)\n\
+             image          debian-12 (id-of-debian-12)\n\
+             floating IP    203.0.113.10\n\
+             addresses      10.200.0.7\n\
+             mac            02:00:00:00:00:01\n\
+             volumes        web\n\
+             zone           rack-1\n\
+             anti-affinity  -\n\
+             restart        on-failure\n\
+             reboots        0\n\
+             ssh keys       1\n\
+             user data      1.5 KiB\n\
+             created        2025-11-24T16:00:00.000Z\n"
         );
     }
 }

@@ -71,7 +71,7 @@ impl Shown for Port {
             ("network", network),
             ("vm", vm),
             ("addresses", addresses),
-            ("floating address", self.floating_ip.clone().unwrap_or_default()),
+            ("floating IP", self.floating_ip.clone().unwrap_or_default()),
             ("mac", self.mac.clone()),
             ("security groups", names(&self.security_groups)),
         ]

@@ -129,16 +129,16 @@ fn copy(replica: &VolumeReplica) -> String {
         return format!("{} (its disk {disk} cannot be used: {why})", replica.node.name);
     }
     let how = match (replica.up, replica.in_sync) {
-        (true, true) => "current",
+        (true, true) => "in sync",
         (true, false) => "being resynced",
-        (false, true) => "current, but its server is down",
-        (false, false) => "old, and its server is down",
+        (false, true) => "in sync, but its server is down",
+        (false, false) => "stale, and its server is down",
     };
     format!("{} ({how})", replica.node.name)
 }
 
 impl Shown for Volume {
-    const COLUMNS: [&str; 3] = ["SIZE", "COPIES", "VM"];
+    const COLUMNS: [&str; 3] = ["SIZE", "REPLICAS", "VM"];
     const CREATE: &str = "volume create NAME --size 20GiB --vm VM";
     const LOSS: Option<&str> = Some("all data on it");
     const NEEDS_YES: bool = false;
@@ -153,7 +153,7 @@ impl Shown for Volume {
         let [size, copies, vm] = self.columns();
         let mut rows = vec![
             ("size", size),
-            ("current copies", copies),
+            ("in-sync replicas", copies),
             ("on", self.replicas.iter().map(copy).collect::<Vec<_>>().join(", ")),
             ("image", name_of(self.image.as_ref())),
         ];

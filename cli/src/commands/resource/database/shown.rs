@@ -26,10 +26,7 @@ fn member(primary: Option<&str>, it: &DatabaseMember) -> String {
 
 fn backups(backup: &DatabaseBackup) -> String {
     let checked = backup.checked_at.map_or_else(|| "not yet".into(), |at| format!("at {at}"));
-    format!(
-        "everything at {}, what was written since until {}; restored on trial {checked}",
-        backup.full_at, backup.until
-    )
+    format!("full backup at {}, PITR until {}; test restore {checked}", backup.full_at, backup.until)
 }
 
 fn safety(durability: Durability) -> &'static str {

@@ -9,7 +9,7 @@ use crate::{args::Cli, error::CliError, output, problem};
 const UNITS: [&str; 7] = ["_mib", "_percent", "_base64", "_bytes", "_ms", "_s", "_set"];
 
 /// Fields whose option has another name, by the command that is run.
-const OTHER_NAMES: [(&str, &str); 10] = [
+const OTHER_NAMES: [(&str, &str); 11] = [
     ("folder", "to"),
     ("image", "from-image"),
     ("add", "rules"),
@@ -20,6 +20,7 @@ const OTHER_NAMES: [(&str, &str); 10] = [
     ("city-roles", "city"),
     ("project", "in"),
     ("members", "replicas"),
+    ("chain", "certificate"),
 ];
 
 /// The command that was typed, with its options.

@@ -2,7 +2,11 @@
 //! The message names nothing that the caller may not see.
 
 use scp_model::{
-    ImageId, Kind, Name, ProjectId, Rejection, ResourceKey, Subject, vm::VmPhase, volume::Volume,
+    ImageId, Kind, Name, ProjectId, Rejection, ResourceKey, Subject,
+    app::App,
+    resource::{Of, Resource},
+    vm::VmPhase,
+    volume::Volume,
 };
 use scp_state::State;
 
@@ -160,6 +164,9 @@ fn is_shared(subject: Subject) -> bool {
 fn volume_in_use(state: &State, key: ResourceKey, rejection: Rejection) -> Problem {
     let subject = Subject::Resource(key);
     let problem = with_name(state, subject, rejection);
+    if state.is_share_in_use(key.id) {
+        return share_in_use(state, key, problem);
+    }
     let remedy = || {
         let (volume, name) = (state.spec_of::<Volume>(key.id)?, state.name_of(subject)?);
         let vm = &state.compute.vms.get(&volume.vm?)?.spec.name;
@@ -169,6 +176,29 @@ fn volume_in_use(state: &State, key: ResourceKey, rejection: Rejection) -> Probl
         })
     };
     Problem { remedy: remedy().or(problem.remedy.clone()), ..problem }
+}
+
+/// Calls it a share, and has the commands that unmount it from the application that the problem names.
+fn share_in_use(state: &State, key: ResourceKey, problem: Problem) -> Problem {
+    let unmount = |user: &Resource| {
+        let mounts = App::of(&user.spec)?.template.mounts.iter().filter(|mount| mount.share == key.id);
+        let commands: Vec<String> = mounts
+            .map(|it| format!("scpctl app unmount {} {} --wait", user.name, quoted(&it.path)))
+            .collect();
+        problem.detail.ends_with(&format!("by app {}", user.name)).then(|| commands.join("; "))
+    };
+    let remedy =
+        state.users_of(key).find_map(unmount).map(|commands| format!("Unmount it first: {commands}"));
+    let detail = problem.detail.replacen("volume", "share", 1);
+    Problem { detail, remedy: remedy.or(problem.remedy.clone()), ..problem }
+}
+
+/// As one word of a shell.
+fn quoted(path: &str) -> String {
+    match path.chars().all(|letter| letter.is_alphanumeric() || "/._-".contains(letter)) {
+        true => path.to_owned(),
+        false => format!("'{}'", path.replace('\'', r"'\''")),
+    }
 }
 
 /// Whether the name is that of a VM that is on its way out.

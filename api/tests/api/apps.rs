@@ -179,3 +179,37 @@ async fn a_rollback_returns_to_the_package_and_the_variables_that_were_live() {
     let task = city.post("member", "/v1/apps/shop/tasks", json!({ "command": "true" })).await.ok();
     assert_eq!((&task["number"], &task["phase"]), (&json!(1), &json!("pending")));
 }
+
+#[tokio::test]
+async fn an_application_and_a_load_balancer_cannot_have_one_id_and_so_one_log() {
+    let city = City::risen().await;
+    let id = push(&city, "member", "shop", json!({})).await.ok()["id"].clone();
+    let balancer = json!({ "id": id, "name": "front", "protocol": "tcp", "settings": { "member_port": 80 } });
+    assert_eq!(city.post("stranger", "/v1/load-balancers", balancer).await.invalid(), ["id"]);
+
+    let balancer = json!({ "name": "front", "protocol": "http", "settings": {} });
+    let id = city.post("member", "/v1/load-balancers", balancer).await.ok()["id"].clone();
+    let settings = json!({ "package": package(&city, "stranger").await, "program": { "runtime": "static" } });
+    let app = json!({ "id": id, "name": "copy", "settings": settings });
+    assert_eq!(city.post("stranger", "/v1/apps", app).await.invalid(), ["id"]);
+}
+
+#[tokio::test]
+async fn the_default_route_can_be_turned_off_and_its_name_stays_reserved() {
+    let city = City::risen().await;
+    let app = push(&city, "member", "shop", json!({ "default_route": false })).await.ok();
+    assert_eq!((&app["routes"], &app["url"]), (&json!([]), &Value::Null));
+    push(&city, "stranger", "shop", json!({})).await.ok();
+    let app = patch(&city, "member", "/v1/apps/shop", json!({ "default_route": true })).await.ok();
+    assert_eq!(app["routes"], json!(["shop.apps.internal"]));
+}
+
+#[tokio::test]
+async fn a_database_is_not_deleted_while_the_live_release_uses_it() {
+    let city = city_with_secrets().await;
+    patch(&city, "member", "/v1/apps/shop", json!({ "unbind": ["ledger"] })).await.ok();
+    let delete = || city.by("member", Method::DELETE, "/v1/databases/ledger").send();
+    delete().await.problem("in_use");
+    go_live(&city);
+    assert!(delete().await.status.is_success());
+}

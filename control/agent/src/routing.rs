@@ -18,7 +18,7 @@ use scp_model::{
     routing::{Backend, Check, HostCertificate, HttpRoute, Pool, Routing, TcpRoute, member_id, pool_name},
     site::{Certificate, Front, Issued, LoadBalancer, Site},
     vm::VmPhase,
-    volume::{NFS_PORT, Volume, share_namespace},
+    volume::{APPEND_LOCK_PORT, NFS_PORT, Volume, share_namespace},
 };
 use scp_state::{State, apps::AppRecord, feasibility};
 
@@ -39,7 +39,7 @@ pub fn is_same(a: &State, b: &State) -> bool {
     a.has_machines_of(b) && a.tenancy.labels.ptr_eq(&b.tenancy.labels)
 }
 
-/// The names that the router's certificate from the city's CA has.
+/// The names for which the router has certificates from the city's CA.
 pub fn certified_names(state: &State) -> Vec<String> {
     let hosts: BTreeSet<&String> = state.derived.resources.hosts.iter().map(|(host, ..)| host).collect();
     let lacks_one = |host: &&String| state.certificate_of(host).is_none_or(|(_, it)| it.issued.is_none());
@@ -178,15 +178,16 @@ impl Builder<'_> {
             let (id, head) =
                 (resource.id, state.storage.volumes.get(&resource.id).and_then(|status| status.head));
             let router = routers.iter().find(|(network, _)| Some(*network) == share.network);
-            for (port, pool) in
-                [(NFS_PORT, format!("share-{id}")), (NFS_PORT + 1, format!("share-{id}-mount"))]
-            {
+            for (port, suffix) in [(NFS_PORT, ""), (NFS_PORT + 1, "-mount"), (APPEND_LOCK_PORT, "-append")] {
+                let pool = format!("share-{id}{suffix}");
                 let server = head.and_then(|head| {
                     let (namespace, address) = (share_namespace(id), (Ipv4Addr::LOCALHOST, port).into());
                     let (id, place) = (format!("{pool}-{}", head.epoch.0), self.place(head.node)?);
                     Some(Backend { id, place, namespace, address, is_draining: false })
                 });
-                if let Some(((_, router), address)) = router.zip(share.address) {
+                if let Some(((_, router), address)) =
+                    router.zip(share.address).filter(|_| port != APPEND_LOCK_PORT)
+                {
                     let address = (IpAddr::V4(address), port).into();
                     let namespace = Some(router.namespace());
                     self.routing.listeners.push(TcpRoute { namespace, address, pool: pool.clone() });

@@ -100,3 +100,40 @@ pub fn pool_name(owner: ResourceKey) -> String {
 pub fn member_id(balancer: ResourceId, placement: Epoch) -> String {
     format!("member-{}-{}", balancer.0.simple(), placement.0)
 }
+
+/// Request headers that applications take for a proxy's statement about the client or the URL.
+pub const PROXY_HEADERS: [&str; 20] = [
+    "x-forwarded-for",
+    "x-forwarded-host",
+    "x-forwarded-port",
+    "x-forwarded-proto",
+    "forwarded",
+    // Common PHP code and libraries look for the client's address in these, some of them first.
+    "client-ip",
+    "x-client-ip",
+    "x-cluster-client-ip",
+    "x-forwarded",
+    "forwarded-for",
+    "x-real-ip",
+    "true-client-ip",
+    "cf-connecting-ip",
+    // The scheme and the path. gunicorn accepts `SCRIPT_NAME` and `PATH_INFO` from loopback, which is the router.
+    "front-end-https",
+    "x-url-scheme",
+    "x-original-url",
+    "x-rewrite-url",
+    "script-name",
+    "path-info",
+    // CGI turns it into `HTTP_PROXY`.
+    "proxy",
+];
+
+/// Whether an application could read a header, named in lower case, as one of [`PROXY_HEADERS`] or `X-Forwarded-*`.
+pub fn is_proxy_header(name: &str) -> bool {
+    // CGI and WSGI turn every separator into `_`.
+    let is_separator = |letter: char| !letter.is_ascii_alphanumeric();
+    if name.contains(|letter: char| letter != '-' && is_separator(letter)) {
+        return is_proxy_header(&name.replace(is_separator, "-"));
+    }
+    name.starts_with("x-forwarded-") || PROXY_HEADERS.contains(&name)
+}

@@ -11,6 +11,8 @@ use crate::{Timestamp, VmId, label::Labels};
 pub struct Site {
     /// Its label below the city's domain. Decided in `apply`.
     pub subdomain: Option<String>,
+    /// That label stays reserved, and the router does not serve it.
+    pub omits_default_route: bool,
     /// Further host names. Each belongs to the first project that uses it.
     pub routes: BTreeSet<Route>,
     /// Plain HTTP is served too, instead of being redirected to HTTPS.
@@ -110,9 +112,9 @@ impl std::fmt::Debug for Issued {
 }
 
 impl Issued {
-    /// Whether two thirds of its lifetime have passed.
-    pub fn is_due(&self, now: Timestamp) -> bool {
-        now.since_ms(self.not_before) >= self.not_after.since_ms(self.not_before) / 3 * 2
+    /// When two thirds of its lifetime have passed.
+    pub fn renewal_at(&self) -> Timestamp {
+        self.not_before.plus_ms(self.not_after.since_ms(self.not_before) / 3 * 2)
     }
 }
 

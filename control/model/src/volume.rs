@@ -220,6 +220,8 @@ pub enum VmDisk {
 
 /// Where a share's server takes NFS, in its network namespace. The mount protocol of NFS 3 is at the next port.
 pub const NFS_PORT: u16 = 2049;
+/// Where the nodes' clients take turns to append to a file, in the same namespace. VMs do not reach it.
+pub const APPEND_LOCK_PORT: u16 = NFS_PORT + 2;
 
 /// The name of the network namespace of a share's server.
 pub fn share_namespace(volume: ResourceId) -> String {

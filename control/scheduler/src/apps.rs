@@ -5,6 +5,7 @@
 //! ```
 //! - A rollout starts all new instances beside the old ones, and switches when they are healthy. Where the nodes have no room
 //!   for that, it switches to as many as fit; where none fits, it first drains one old instance, but never the last.
+//!   A release of which no instance can be placed fails after [`PLACEMENT_MINUTES_MAX`].
 //! - Instances spread over nodes and zones. One that has to leave its node, or has been unhealthy for long, is drained only
 //!   after its replacement is healthy.
 
@@ -13,7 +14,7 @@ use std::cmp::Reverse;
 use scp_model::{
     Command, Epoch, NodeId, Resources, Timestamp, Unit,
     app::{
-        InstanceKey, Template,
+        InstanceKey, PLACEMENT_MINUTES_MAX, Template,
         cron::{MINUTE_MS, Schedule},
         order::{InstanceRun, Load},
         status::{Instance, Job, ReleasePhase, TaskPhase},
@@ -48,6 +49,8 @@ pub const SCALE_UP_MS: u64 = 30_000;
 pub const SCALE_DOWN_MS: u64 = 5 * MINUTE_MS;
 /// A run that was due while there was no leader is made up for within this time.
 const CRON_LATE_MS: u64 = 5 * MINUTE_MS;
+/// The message of a release that found no node names so many. `scpctl app explain` lists all.
+const CAUSES_MAX: usize = 5;
 /// An uploaded package is used within seconds; the rest is for people who use the API by hand.
 const ARCHIVE_UNUSED_MS: u64 = 60 * MINUTE_MS;
 
@@ -240,14 +243,35 @@ impl<'a> Plan<'_, 'a> {
     fn roll_out(&self, board: &mut Board<'a>) -> Option<AppStep> {
         let number = self.app.status.next?;
         let runs = |job: Job| self.instances().any(|(_, it)| it.job == job);
-        match self.app.status.releases.get(&number)?.phase {
-            ReleasePhase::Building if !runs(Job::Build) => self.place(board, number, Job::Build),
-            ReleasePhase::Preparing if !runs(Job::Release) => self.place(board, number, Job::Release),
+        let job = match self.app.status.releases.get(&number)?.phase {
+            ReleasePhase::Building if !runs(Job::Build) => Job::Build,
+            ReleasePhase::Preparing if !runs(Job::Release) => Job::Release,
             ReleasePhase::Starting if self.app.spec.power == Power::Running => {
-                self.switch_over(board, number)
+                return self.switch_over(board, number);
             }
-            _ => None,
+            _ => return None,
+        };
+        self.place(board, number, job).or_else(|| self.fail_if_overdue(board, number, job))
+    }
+
+    /// For a release that no node can take now. The time in which the city had no leader does not count.
+    fn fail_if_overdue(&self, board: &Board<'a>, number: u64, job: Job) -> Option<AppStep> {
+        let since = self.app.status.releases.get(&number)?.waiting_since.max(self.round.view.leader_since);
+        if self.age_ms(since) < PLACEMENT_MINUTES_MAX * MINUTE_MS
+            || self.instances().any(|(_, it)| it.release == number)
+        {
+            return None;
         }
+        let new = NewInstance::of(self.app, number, job)?;
+        let cause = |slot: &Slot<'a>| match new.obstacle(board, slot) {
+            Some(obstacle) => format!("{} {obstacle}", slot.node.profile.name),
+            None => format!("{} does not answer", slot.node.profile.name),
+        };
+        let causes: Vec<String> = board.slots.iter().take(CAUSES_MAX).map(cause).collect();
+        let (label, causes) = (job.label(), causes.join("; "));
+        let why =
+            format!("no node could take its instance {label} for {PLACEMENT_MINUTES_MAX} minutes: {causes}");
+        Some(AppStep::FailRollout { why })
     }
 
     fn switch_over(&self, board: &mut Board<'a>, number: u64) -> Option<AppStep> {
@@ -289,7 +313,8 @@ impl<'a> Plan<'_, 'a> {
                 (others > 0 || !instance.is_healthy()) && wanted.obstacle(board, &slot).is_none()
             })
         };
-        old.iter().find(makes_room).map(|(epoch, _)| AppStep::Drain(*epoch))
+        let drain = old.iter().find(makes_room).map(|(epoch, _)| AppStep::Drain(*epoch));
+        drain.or_else(|| self.fail_if_overdue(board, number, Job::Web(0)))
     }
 
     /// Whether a node that is up has still to remove one of its instances.

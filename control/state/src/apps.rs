@@ -63,6 +63,7 @@ impl State {
         let own = site
             .subdomain
             .iter()
+            .filter(|_| !site.omits_default_route)
             .map(|label| Route { host: format!("{label}.{domain}"), path: String::new() });
         site.routes.iter().cloned().chain(own).collect()
     }

@@ -13,10 +13,12 @@ pub struct App {
     pub phase: AppPhase,
     /// Why it is not running as it should, or what its rollout waits for.
     pub message: Option<String>,
-    /// Where it answers; absent for a worker.
+    /// Where it answers; absent for a worker, and without a route.
     pub url: Option<String>,
     /// All of its host names, with their paths: its own routes, and then its name below the city's domain.
     pub routes: Vec<String>,
+    /// Its name below the city's domain is served.
+    pub default_route: bool,
     /// The addresses to which those names have to resolve.
     pub router_addresses: Vec<String>,
     /// Plain HTTP is served too.
@@ -306,6 +308,8 @@ pub struct AppChange {
     /// `HOST` or `HOST/PATH`.
     pub add_routes: Vec<String>,
     pub remove_routes: Vec<String>,
+    /// Whether its name below the city's domain is served.
+    pub default_route: Option<bool>,
     pub allow_http: Option<bool>,
     /// Ids or names; replaces all.
     pub security_groups: Option<Vec<String>>,

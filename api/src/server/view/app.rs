@@ -63,6 +63,7 @@ pub(crate) fn app(state: &State, record: AppRecord<'_>) -> v1::App {
         message,
         url: routes.first().map(|route| state.app_settings().url(&route.host, &path(&route.path))),
         routes: routes.iter().map(ToString::to_string).collect(),
+        default_route: !spec.site.omits_default_route,
         router_addresses: router_addresses(state),
         allow_http: spec.site.allows_http,
         release: status.live,

@@ -110,7 +110,7 @@ async fn find(name: &str, app: &App) -> Result<Application> {
 async fn open(name: &str, app: &App) -> Result<()> {
     let url = find(name, app).await?.spec.url.ok_or_else(|| {
         CliError::failed(format!("{name} has no URL"))
-            .because("its health check is process, so it is a worker")
+            .because("it has no route, or it is a worker, whose health check is process")
     })?;
     app.out.data(&url, |url| clean(url) + "\n")?;
     let has_display =

@@ -149,6 +149,23 @@ fn on_full_nodes_old_instances_give_way_but_never_the_last() {
 }
 
 #[test]
+fn a_release_that_fits_nowhere_fails_after_ten_minutes_in_which_the_application_runs() {
+    let mut city = City::with_shop(|_| {});
+    city.change(|app| (app.template.memory_mib, app.power) = (5000, Power::Stopped));
+    city.town.pass_ms(HOUR_MS);
+    city.settle();
+    city.change(|app| app.power = Power::Running);
+    city.town.pass_ms(9 * 60_000);
+    city.settle();
+    assert_eq!(city.phase(2), &ReleasePhase::Starting);
+    city.town.pass_ms(60_000);
+    city.settle();
+    let ReleasePhase::Failed(why) = city.phase(2) else { panic!("{:?}", city.phase(2)) };
+    assert!(why.contains("for 10 minutes") && why.contains("5000 needed"), "{why}");
+    assert_eq!((city.status().live, city.serving().len(), city.app().template.memory_mib), (Some(1), 2, 512));
+}
+
+#[test]
 fn after_a_broken_release_on_full_nodes_the_old_one_is_complete_again() {
     let mut city = City::of(&["n1", "n2"]);
     city.create(|app| app.template.memory_mib = 3000);

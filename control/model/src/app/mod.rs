@@ -33,6 +33,8 @@ pub const CODE_DIR: &str = "/app";
 pub const INSTANCES_MAX: u8 = 50;
 /// Of each instance, unless its owner says otherwise.
 pub const MEMORY_MIB: u64 = 512;
+/// A release fails when no node has been able to take any of its instances for so long.
+pub const PLACEMENT_MINUTES_MAX: u64 = 10;
 
 /// What is asked for.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]

@@ -67,6 +67,8 @@ pub struct Release {
     pub root: Option<ImageId>,
     pub phase: ReleasePhase,
     pub created_at: Timestamp,
+    /// While it is rolled out and has no instance: since when it waits for a node.
+    pub waiting_since: Timestamp,
 }
 
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]

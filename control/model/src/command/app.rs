@@ -58,6 +58,10 @@ pub enum AppStep {
         job: Name,
         due: Timestamp,
     },
+    /// The next release fails, because no node can take it. Refused if it has an instance.
+    FailRollout {
+        why: String,
+    },
 }
 
 /// Runs a command once, with the live release.

@@ -8,7 +8,7 @@
 use std::sync::Arc;
 
 use scp_model::{
-    Epoch, EventKind, Kind, Name, Rejection, ResourceId, ResourceKey, Subject,
+    Epoch, EventKind, Kind, Name, Rejection, ResourceId, ResourceKey, Subject, Timestamp,
     app::{
         App, InstanceKey, Template,
         status::{AppEvent, AppStatus, Release, ReleasePhase, Task, TaskPhase},
@@ -82,6 +82,8 @@ impl Change<'_> {
         let (app, now) = (self.state.spec_of::<App>(id).expect(KNOWN).clone(), self.now());
         let status = self.app_status(id);
         status.wanted = status.wanted.clamp(app.scale.min, app.scale.max);
+        // The time for which it was stopped does not count.
+        restart_waiting(status, now);
         status.cron_handled.retain(|job, _| app.cron.contains_key(job));
         for job in app.cron.keys() {
             status.cron_handled.entry(job.clone()).or_insert(now);
@@ -121,7 +123,9 @@ impl Change<'_> {
         let code = if template.program.needs_build { built } else { Some(template.package) };
         let number = status.releases.keys().next_back().map_or(1, |last| last + 1);
         let phase = ReleasePhase::Building;
-        status.releases.insert(number, Release { template, code, root, phase, created_at });
+        status
+            .releases
+            .insert(number, Release { template, code, root, phase, created_at, waiting_since: created_at });
         status.next = Some(number);
         advance(status, number);
         prune_releases(status);
@@ -240,6 +244,13 @@ pub(super) fn advance(status: &mut AppStatus, number: u64) {
     let is_due = own.program.release_command.is_some() && !has_run;
     status.releases.get_mut(&number).expect(KNOWN).phase =
         if is_due { ReleasePhase::Preparing } else { ReleasePhase::Starting };
+}
+
+/// The release that is being rolled out gets its full time to find a node.
+pub(super) fn restart_waiting(status: &mut AppStatus, now: Timestamp) {
+    if let Some(release) = status.next.and_then(|next| status.releases.get_mut(&next)) {
+        release.waiting_since = now;
+    }
 }
 
 /// Forgets the oldest releases, and of those first the ones that were never live.

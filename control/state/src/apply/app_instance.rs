@@ -17,7 +17,7 @@ use scp_model::{
 
 use super::{
     Change,
-    app::{KNOWN, advance, prune_releases},
+    app::{KNOWN, advance, prune_releases, restart_waiting},
     check::clipped,
     connect::derived_id,
 };
@@ -84,10 +84,17 @@ impl Change<'_> {
 
     /// Its node is to remove it.
     pub(super) fn remove_instance(&mut self, key: InstanceKey) {
-        let Some(Instance { node, takes, port, .. }) = self.state.instance(key).cloned() else { return };
+        let Some(Instance { node, takes, port, job, release, .. }) = self.state.instance(key).cloned() else {
+            return;
+        };
         self.evict(Unit::Instance(key), node, key.epoch, takes);
+        let now = self.now();
         let status = self.app_status(key.app);
         status.instances.remove(&key.epoch);
+        // A rollout also waits for the build and the release command of a cancelled release.
+        if status.next == Some(release) || matches!(job, Job::Build | Job::Release) {
+            restart_waiting(status, now);
+        }
         prune_releases(status);
         if let Some(id) = port {
             self.state.derived.instance_ports.remove(&id);

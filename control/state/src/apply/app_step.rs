@@ -18,13 +18,13 @@ use scp_model::{
 use super::{
     Change, Effect, Verdict,
     app::KNOWN,
-    check::{stale, unfit},
+    check::{clipped, stale, unfit},
 };
 use crate::{
     State,
     apps::{AppRecord, takes_of_instance},
     feasibility::{self, Room},
-    limits::TASKS_ACTIVE_MAX,
+    limits::{MESSAGE_BYTES_MAX, TASKS_ACTIVE_MAX},
 };
 
 impl Effect for StepApp {
@@ -54,6 +54,10 @@ impl Effect for StepApp {
                 change.app_event(id, AppEvent::Scaled { instances: *instances });
             }
             AppStep::RunCron { job, due } => run_cron(change, self, job, *due),
+            AppStep::FailRollout { why } => {
+                let number = change.app_status(id).next.expect("the step was checked");
+                change.fail_release(id, number, clipped(why, MESSAGE_BYTES_MAX));
+            }
         }
         Ok(())
     }
@@ -87,6 +91,9 @@ fn check(state: &State, app: AppRecord<'_>, step: &AppStep) -> Verdict {
         AppStep::Promote => status.next.is_some() && (!serving(status.next).is_empty() || !is_guarded),
         AppStep::Scale(instances) => (spec.scale.min..=spec.scale.max).contains(instances),
         AppStep::RunCron { job, due } => status.cron_handled.get(job).is_some_and(|handled| handled < due),
+        AppStep::FailRollout { .. } => {
+            status.next.is_some_and(|next| status.instances.values().all(|it| it.release != next))
+        }
     };
     if holds { Ok(()) } else { Err(stale("the application's instances have changed meanwhile")) }
 }

@@ -8,6 +8,7 @@ use scp_model::{
     control_character,
     database::Database,
     resource::Spec,
+    sandbox::Power,
     site::check_url_path,
 };
 
@@ -42,6 +43,7 @@ pub(super) fn app(state: &State, draft: &Draft<'_>, asked: App) -> Result<App, R
     }
     let groups = asked.groups.clone().or_else(|| before.and_then(|before| before.groups.clone()));
     let key = ResourceKey { kind: Kind::App, id: draft.id };
+    site::id_is_free(state, key)?;
     let site = site::site(state, key, draft, before.map(|before| &before.site), asked.site.clone())?;
     quota_suffices(state, draft.project, takes(&asked).minus(before.map(takes).unwrap_or_default()))?;
     Ok(App { network, groups, site, ..asked })
@@ -53,6 +55,20 @@ pub(super) fn takes(app: &App) -> Resources {
         memory_mib: app.template.memory_mib.saturating_mul(app.scale.max.into()),
         ..Resources::default()
     }
+}
+
+/// The application whose live release still needs a database or share that its next release will not need.
+pub(super) fn live_user_of(state: &State, key: ResourceKey) -> Option<String> {
+    let uses = |it: &Template| match key.kind {
+        Kind::Database => it.databases.values().any(|binding| binding.database == key.id),
+        _ => it.mounts.iter().any(|mount| mount.share == key.id),
+    };
+    let mut running = state.apps().filter(|app| app.spec.power == Power::Running);
+    running.find_map(|app| {
+        let live = app.status.live?;
+        uses(&app.status.releases.get(&live)?.template)
+            .then(|| format!("app {}, until release {live} is replaced", app.resource.name))
+    })
 }
 
 /// An application as it returns from the trash: without the host names that others have taken meanwhile.

@@ -110,6 +110,8 @@ pub(crate) fn held_by(state: &State, resource: &Resource) -> Option<String> {
             let floating = forward::parted(state, &router.networks, &BTreeSet::new())?;
             Some(format!("floating ip {}, which forwards ports to several networks behind it", floating.name))
         }
+        Spec::Database(_) => app::live_user_of(state, resource.key()),
+        Spec::Volume(volume) if volume.share.is_some() => app::live_user_of(state, resource.key()),
         Spec::Volume(volume) => {
             let vm = state.compute.vms.get(&volume.vm?)?;
             Some(format!("vm {}", vm.spec.name))

@@ -34,6 +34,15 @@ pub(super) fn site(
     Ok(Site { subdomain: kept.or_else(|| free_subdomain(state, draft.name, draft.project)), ..asked })
 }
 
+/// Nodes store logs by the id of their owner, so with the id of another project's resource one could read its log.
+pub(super) fn id_is_free(state: &State, key: ResourceKey) -> Result<(), Rejection> {
+    let mut others = [Kind::App, Kind::LoadBalancer].into_iter().filter(|kind| *kind != key.kind);
+    match others.any(|kind| state.resources.contains_key(&ResourceKey { kind, ..key })) {
+        true => Err(invalid("id", "belongs to another resource: leave it out, or choose a new one")),
+        false => Ok(()),
+    }
+}
+
 pub(super) fn restored(state: &State, key: ResourceKey, project: ProjectId, mut site: Site) -> Site {
     site.routes.retain(|route| route_is_free(state, key, Some(project), route).is_ok());
     let kept = site.subdomain.take().filter(|label| !state.derived.resources.subdomains.contains_key(label));
@@ -148,6 +157,7 @@ pub(super) fn load_balancer(
         return Err(invalid("health_path", "is a path such as /health"));
     }
     let key = ResourceKey { kind: Kind::LoadBalancer, id: draft.id };
+    id_is_free(state, key)?;
     let front = match (draft.own::<LoadBalancer>().map(|before| &before.front), asked.front.clone()) {
         (None, Front::Http(asked)) => Front::Http(site(state, key, draft, None, asked)?),
         (Some(Front::Http(before)), Front::Http(asked)) => {

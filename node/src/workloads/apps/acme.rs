@@ -5,7 +5,7 @@
 //! ```
 //! A leader that is replaced meanwhile leaves a challenge behind, and the next one orders again.
 
-use std::time::Duration;
+use std::{ops::RangeInclusive, time::Duration};
 
 use anyhow::{Context, Result};
 use scp_model::{
@@ -24,23 +24,32 @@ use crate::{proposer::Proposer, services::Service};
 const ROUND_INTERVAL: Duration = Duration::from_secs(1);
 /// Followers apply a commit, and configure their routers, within this.
 const SPREAD: Duration = Duration::from_secs(1);
-/// Let's Encrypt allows five failed validations an hour for a host name.
-const RETRY_MS: u64 = 15 * 60_000;
+/// The pause after a failed order. Let's Encrypt allows five failed validations an hour for a host name. It also limits the
+/// orders of an account, which all projects share, so a name that keeps failing is tried less and less often.
+const RETRY_MS: RangeInclusive<u64> = 15 * 60_000..=6 * 3_600_000;
 
 pub(super) struct AcmeOrders(pub(super) Proposer);
 
-/// A certificate that has a route, and is missing or old.
+/// When a certificate is to be ordered next.
+fn next_order(certificate: &Certificate, created_at: Timestamp) -> Timestamp {
+    let needed_at = certificate
+        .issued
+        .as_ref()
+        .filter(|_| !certificate.is_interim)
+        .map_or(created_at, Issued::renewal_at);
+    let retry =
+        |at: Timestamp| at.plus_ms((at.since_ms(needed_at) / 4).clamp(*RETRY_MS.start(), *RETRY_MS.end()));
+    certificate.failure.as_ref().map_or(needed_at, |(at, _)| retry(*at).max(needed_at))
+}
+
+/// The certificate with a route that has waited longest, so that names which fail slowly do not keep others waiting.
 fn due(state: &State, now: Timestamp) -> Option<(ResourceId, String)> {
-    let is_due = |it: &Certificate| {
-        it.is_acme
-            && it.issued.as_ref().is_none_or(|issued| it.is_interim || issued.is_due(now))
-            && it.failure.as_ref().is_none_or(|(at, _)| now.since_ms(*at) >= RETRY_MS)
-            && state.takers_of(&it.host).any(|(path, _)| path.is_some())
-    };
-    state
-        .each::<Certificate>()
-        .find(|(_, it)| is_due(it))
-        .map(|(resource, it)| (resource.id, it.host.clone()))
+    let has_route = |it: &Certificate| state.takers_of(&it.host).any(|(path, _)| path.is_some());
+    let ordered = state.each::<Certificate>().filter(|(_, it)| it.is_acme && has_route(it));
+    let (at, resource, certificate) = ordered
+        .map(|(resource, it)| (next_order(it, resource.created_at), resource, it))
+        .min_by_key(|(at, ..)| *at)?;
+    (at <= now).then(|| (resource.id, certificate.host.clone()))
 }
 
 impl AcmeOrders {
@@ -131,4 +140,39 @@ impl Service for AcmeOrders {
 fn fits(bytes: &mut usize, character: char) -> Option<char> {
     *bytes += character.len_utf8();
     (*bytes <= MESSAGE_BYTES_MAX).then_some(character)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_name_that_keeps_failing_is_ordered_less_often() {
+        let minute = |count: u64| Timestamp(count * 60_000);
+        let issued = Issued {
+            chain: String::new(),
+            key: String::new(),
+            issuer: String::new(),
+            not_before: minute(0),
+            not_after: minute(9000),
+        };
+        for (issued, failed_at, next) in [
+            (None, None, 0),
+            (None, Some(1), 16),
+            (None, Some(400), 500),
+            (None, Some(9000), 9360),
+            (Some(&issued), None, 6000),
+            (Some(&issued), Some(6001), 6016),
+        ] {
+            let certificate = Certificate {
+                host: "shop.example.org".into(),
+                is_acme: true,
+                issued: issued.cloned(),
+                is_interim: false,
+                challenge: None,
+                failure: failed_at.map(|at| (minute(at), "no DNS record".into())),
+            };
+            assert_eq!(next_order(&certificate, minute(0)), minute(next), "{failed_at:?}");
+        }
+    }
 }

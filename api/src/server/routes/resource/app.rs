@@ -47,6 +47,7 @@ impl Served for App {
             .running
             .map_or(self.power, |is_running| if is_running { Power::Running } else { Power::Stopped });
         change_site(&mut app.site, &body.add_routes, &body.remove_routes, body.allow_http, invalid);
+        app.site.omits_default_route = body.default_route.map_or(self.site.omits_default_route, |it| !it);
         if let Some(groups) = &body.security_groups {
             let found = groups
                 .iter()

@@ -61,7 +61,10 @@ pub(super) async fn inspected(
         () => Ok(issued),
     });
     let mut invalid = Invalid::default();
-    let issued = invalid.take("chain", checked);
+    let is_about_key =
+        |why: &String| ["the private key", "the key file"].iter().any(|it| why.starts_with(it));
+    let field = if checked.as_ref().is_err_and(is_about_key) { "key" } else { "chain" };
+    let issued = invalid.take(field, checked);
     invalid.finish().map(|()| valid(issued))
 }
 

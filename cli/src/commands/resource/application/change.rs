@@ -80,7 +80,7 @@ pub enum Command {
         /// The directory, as it was mounted
         path: String,
     },
-    /// Allow plain HTTP, or set its security groups
+    /// Allow plain HTTP, turn its default route off or on, or set its security groups
     #[command(group = clap::ArgGroup::new("setting").required(true).multiple(true))]
     Set {
         /// Name or id of the application
@@ -89,6 +89,10 @@ pub enum Command {
         #[arg(long, value_name = "BOOL", num_args = 0..=1, require_equals = true)]
         #[arg(default_missing_value = "true", group = "setting")]
         allow_http: Option<bool>,
+        /// Serve its host name below the city's domain
+        #[arg(long, value_name = "BOOL", num_args = 0..=1, require_equals = true)]
+        #[arg(default_missing_value = "true", group = "setting")]
+        default_route: Option<bool>,
         /// The security groups of its instances, in place of the present ones
         #[arg(long, value_name = "GROUP", value_delimiter = ',', group = "setting")]
         security_group: Option<Vec<String>>,
@@ -142,8 +146,9 @@ pub async fn run(command: &Command, app: &App) -> Result<()> {
             mounts.remove(at);
             (name, AppChange { mounts: Some(mounts), ..none })
         }
-        Command::Set { name, allow_http, security_group } => {
-            (name, AppChange { allow_http: *allow_http, security_groups: security_group.clone(), ..none })
+        Command::Set { name, allow_http, default_route, security_group } => {
+            let (allow_http, default_route) = (*allow_http, *default_route);
+            (name, AppChange { allow_http, default_route, security_groups: security_group.clone(), ..none })
         }
     };
     app.out.data(&apply(name, &change, app.global.wait, app).await?, show)

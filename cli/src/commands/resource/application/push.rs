@@ -312,7 +312,8 @@ async fn require_runtime(program: &v1::AppProgram, app: &App) -> Result<()> {
     }
 }
 
-/// Routes are only added, since others may have been added by hand. Stated cron jobs replace all others.
+/// Routes are only added, since others may have been added by hand; an empty list removes all, the default one included.
+/// Stated cron jobs replace all others.
 fn change_of(settings: Settings, before: Option<&v1::App>) -> AppChange {
     let (min_instances, max_instances) = bounds(settings.instances);
     let is_dropped = |name: &&String| {
@@ -320,6 +321,11 @@ fn change_of(settings: Settings, before: Option<&v1::App>) -> AppChange {
     };
     let remove_cron = before.iter().flat_map(|it| it.cron.keys()).filter(is_dropped).cloned().collect();
     let jobs = settings.cron.into_iter().flatten();
+    let has_no_route = settings.routes.as_ref().is_some_and(Vec::is_empty);
+    let own_routes = |it: &v1::App| {
+        // The default route is the last.
+        it.routes[..it.routes.len().saturating_sub(it.default_route.into())].to_vec()
+    };
     AppChange {
         env: settings.env.into_iter().map(|(name, value)| (name, Some(value))).collect(),
         memory_mib: settings.memory_mib,
@@ -328,6 +334,8 @@ fn change_of(settings: Settings, before: Option<&v1::App>) -> AppChange {
         max_instances,
         running: Some(true),
         add_routes: settings.routes.unwrap_or_default(),
+        remove_routes: before.filter(|_| has_no_route).map(own_routes).unwrap_or_default(),
+        default_route: has_no_route.then_some(false),
         cron: jobs
             .map(|it| (it.name.to_string(), v1::CronJob { schedule: it.schedule, command: it.command }))
             .collect(),
@@ -374,6 +382,8 @@ fn report(pushed: &Application, app: &App) -> Result<()> {
         app.out.talk(format!("{host} must resolve to {}.", it.router_addresses.join(" or ")));
         app.out
             .talk("Unless it has a certificate of its own, clients must trust the city's CA: scpctl app ca");
+    } else if !it.default_route {
+        app.out.talk(format!("It has no route. To give it one: scpctl app set {name} --default-route"));
     }
     app.out.data(pushed, |it| it.spec.url.iter().map(|url| format!("{url}\n")).collect())
 }

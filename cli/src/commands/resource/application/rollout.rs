@@ -9,6 +9,7 @@ use scp_client::{
     client::Client,
     v1::{self, AppLogQuery, AppPhase, ResourceKind},
 };
+use scp_model::app::PLACEMENT_MINUTES_MAX;
 use tokio::time::{Instant, sleep};
 
 use super::{
@@ -32,19 +33,21 @@ const FAILURE_LINES: u64 = 30;
 /// `release` is the one that the change has created.
 fn judge(it: &v1::App, release: Option<u64>) -> Verdict {
     let Some(number) = release else {
-        let (healthy, wanted) = (shown::healthy(it), usize::from(it.wanted_instances));
+        let wanted = usize::from(it.wanted_instances);
         return match it.phase {
             AppPhase::Stopped => Verdict::Reached,
             AppPhase::Running if shown::serving(it).count() == wanted => Verdict::Reached,
             AppPhase::Failed => Verdict::Hopeless(it.message.clone().unwrap_or("no release works".into())),
             AppPhase::Stopping => Verdict::Waiting("stopping".into()),
-            _ => Verdict::Waiting(format!("{healthy} of {wanted} instances are healthy")),
+            _ => Verdict::Waiting(health(it)),
         };
     };
     let Some(found) = it.releases.iter().find(|it| it.number == number) else {
         return Verdict::Hopeless("later releases have replaced it".into());
     };
     match found.phase.as_str() {
+        // Where nothing else serves, a release is live with its first healthy instance.
+        "live" if is_completing(it) => Verdict::Waiting(health(it)),
         "live" | "retired" => Verdict::Reached,
         "failed" => Verdict::Hopeless(found.message.clone().unwrap_or_default()),
         "cancelled" => Verdict::Hopeless("a later change has cancelled it".into()),
@@ -55,6 +58,16 @@ fn judge(it: &v1::App, release: Option<u64>) -> Verdict {
     }
 }
 
+/// Whether further instances of the live release are starting, and none has failed.
+fn is_completing(it: &v1::App) -> bool {
+    let is_starting = shown::serving(it).any(|instance| instance.phase == "starting");
+    is_starting && it.phase == AppPhase::Degraded && it.message.is_none()
+}
+
+fn health(it: &v1::App) -> String {
+    format!("{} of {} instances are healthy", shown::healthy(it), it.wanted_instances)
+}
+
 /// Waits for the application as a change has returned it, and returns its last state.
 pub async fn follow(changed: Application, app: &App) -> Result<Application> {
     let client = app.client().await?.clone().with_consistency(v1::Consistency::Linearizable);
@@ -62,24 +75,52 @@ pub async fn follow(changed: Application, app: &App) -> Result<Application> {
     let (id, release) = (changed.id.clone(), changed.spec.next_release.filter(|_| !is_stopped));
     let deadline = Instant::now() + Duration::from_secs(app.global.timeout);
     let (mut now, mut progress) = (changed, Progress::new(&id, release, app));
+    // Why the last request got no answer, such as a city without a leader.
+    let mut outage: Option<CliError> = None;
     loop {
-        let verdict = judge(&now.spec, release);
+        let verdict = match &outage {
+            Some(error) => Verdict::Waiting(error.what.clone()),
+            None => judge(&now.spec, release),
+        };
         progress.print(&now, &verdict).await;
         match verdict {
-            Verdict::Reached => return Ok(now),
+            Verdict::Reached => {
+                warn_if_degraded(&now, app);
+                return Ok(now);
+            }
             Verdict::Hopeless(why) => return Err(failure(&now, release, why, &client).await),
             Verdict::Waiting(what) if Instant::now() >= deadline => {
-                let error = now.spec.message.iter().fold(wait::timeout(app, &what), CliError::because);
-                return Err(error.remedy(format!("scpctl app show {0}; scpctl app logs {0}", now.name)));
+                let error = wait::timeout(app, &what);
+                return Err(match outage {
+                    Some(outage) => CliError { remedy: outage.remedy, ..error },
+                    None => now
+                        .spec
+                        .message
+                        .iter()
+                        .fold(error, CliError::because)
+                        .remedy(format!("scpctl app show {0}; scpctl app logs {0}", now.name)),
+                });
             }
+            Verdict::Waiting(_) if outage.is_some() => {}
             Verdict::Waiting(_) => progress.check_placement(&now, &client).await?,
         }
         sleep(POLL).await;
         match client.get_resource(&id, None).await.map_err(CliError::from) {
-            Ok(found) => now = found,
-            Err(error) if error.exit == Exit::Unavailable => app.out.detail(&error.what),
+            Ok(found) => (now, outage) = (found, None),
+            Err(error) if error.exit == Exit::Unavailable => outage = Some(error),
             Err(error) => return Err(error),
         }
+    }
+}
+
+fn warn_if_degraded(now: &Application, app: &App) {
+    if matches!(now.spec.phase, AppPhase::Degraded | AppPhase::Unavailable) {
+        let why = now.spec.message.as_ref().map(|why| format!(": {why}")).unwrap_or_default();
+        app.out.talk(format!(
+            "warning: {}{why}. See why: scpctl app explain {}",
+            health(&now.spec),
+            now.name
+        ));
     }
 }
 
@@ -152,6 +193,11 @@ impl<'a> Progress<'a> {
 
     /// Fails once no node has been able to take a missing instance for some time.
     async fn check_placement(&mut self, now: &Application, client: &Client) -> Result<()> {
+        // A release that has an instance becomes live with as many as fit.
+        if now.spec.instances.iter().any(|it| Some(it.release) == self.release) {
+            self.placeable_at = Instant::now();
+            return Ok(());
+        }
         if self.explained_at.elapsed() < UNPLACEABLE_FOR / 4 {
             return Ok(());
         }
@@ -161,8 +207,13 @@ impl<'a> Progress<'a> {
             None => self.placeable_at = Instant::now(),
             Some(explanation) if self.placeable_at.elapsed() >= UNPLACEABLE_FOR => {
                 let what = format!("no node can take an instance of {}", now.name);
-                return Err(explain::as_error(what, &explanation)
-                    .because("it continues by itself when one can; only the waiting has ended"));
+                let outlook = match self.release {
+                    Some(number) => format!(
+                        "release {number} continues if a node can take it within {PLACEMENT_MINUTES_MAX} minutes, and fails otherwise"
+                    ),
+                    None => "it continues by itself when one can; only the waiting has ended".into(),
+                };
+                return Err(explain::as_error(what, &explanation).because(outlook));
             }
             Some(_) => {}
         }

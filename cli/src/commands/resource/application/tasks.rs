@@ -1,6 +1,10 @@
 //! One-off tasks, shells and cron jobs.
 
-use std::{io::IsTerminal, time::Duration};
+use std::{
+    io::IsTerminal,
+    sync::atomic::{AtomicBool, Ordering::Relaxed},
+    time::Duration,
+};
 
 use scp_client::{
     client::Client,
@@ -160,7 +164,7 @@ async fn run_task(args: &Run, app: &App) -> Result<()> {
         return app.out.data(&task, |task| rows(std::slice::from_ref(task)));
     }
     app.out.talk(format!("Starting task {number} of {name}."));
-    let running = Running { owner: &owner, number, client: &client, app };
+    let running = Running { owner: &owner, number, client: &client, app, is_unavailable: false.into() };
     let ended = tokio::select! {
         ended = async { if terminal { running.attach().await } else { running.stream().await.map(Some) } } => ended,
         () = signals.next() => {
@@ -197,6 +201,8 @@ struct Running<'a> {
     number: u64,
     client: &'a Client,
     app: &'a App,
+    /// The last request got no answer, and the user has been told why.
+    is_unavailable: AtomicBool,
 }
 
 impl Running<'_> {
@@ -206,6 +212,7 @@ impl Running<'_> {
         loop {
             match self.client.get_resource::<v1::App>(&self.owner.id, None).await.map_err(CliError::from) {
                 Ok(found) => {
+                    self.is_unavailable.store(false, Relaxed);
                     let task = found.spec.tasks.into_iter().find(|task| task.number == self.number);
                     let task =
                         task.ok_or_else(|| CliError::failed("the task has ended; its result is not kept"))?;
@@ -213,7 +220,11 @@ impl Running<'_> {
                         return Ok(Some(task));
                     }
                 }
-                Err(error) if error.exit == Exit::Unavailable => self.app.out.detail(&error.what),
+                Err(error) if error.exit == Exit::Unavailable => {
+                    if !self.is_unavailable.swap(true, Relaxed) {
+                        self.app.out.talk(format!("task {}: {}", self.number, error.what));
+                    }
+                }
                 Err(error) => return Err(error),
             }
             if Instant::now() >= deadline {

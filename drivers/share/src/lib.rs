@@ -10,6 +10,8 @@
 //! - A write, a truncation, or a change of a name that has returned at a client is durable. So is a change of a regular file's
 //!   mode or times; a directory's follows within about a second.
 //! - A takeover is a pause: clients repeat their requests, and file handles are the same on every node.
+//! - Appends of different nodes do not overwrite each other: see `append_lock`. Those of VMs can.
+//! - A repeated removal or renaming does not touch a newer file of the same name.
 //! - Only a blank volume is formatted: see `server::filesystem`.
 //! - An export talks to one head only. A file system with cached blocks never meets a later head.
 //! - The ext4 is mounted only in ganesha's own mount namespace, and the export is outside it. So an export that ends never has
@@ -26,6 +28,7 @@
 //!   or at [`Shares::unmount`].
 //! - A client ends or hangs: [`Shares::mount`] mounts again, with a new [`Shares::generation`]. Earlier bind mounts are dead.
 
+mod append_lock;
 mod client;
 mod fuse;
 mod rpc;
@@ -135,6 +138,13 @@ fn tool(command: &mut Command) -> io::Result<()> {
     }
     let text = String::from_utf8_lossy(&output.stderr).split_whitespace().collect::<Vec<_>>().join(" ");
     Err(io::Error::other(format!("{program} failed ({}): {text}", output.status)))
+}
+
+/// The logs are in memory, and what VMs send can make ganesha write to its own.
+fn bound_logs(dir: &Path) {
+    if let Err(error) = scp_host::process::bound_logs(dir) {
+        tracing::debug!(%error, "cannot rotate a share's logs");
+    }
 }
 
 fn last_line(log: &Path) -> String {

@@ -386,8 +386,10 @@ impl Filesystem for Mount {
             request,
             reply,
             |share, caller| {
-                let offset = if appends { share.attributes(inode).await?.size } else { offset as u64 };
-                share.write(inode, offset, bytes).await
+                match appends {
+                    true => share.append(inode, bytes).await,
+                    false => share.write(inode, offset as u64, bytes).await,
+                }
             },
             |count| reply.written(count)
         );

@@ -66,6 +66,7 @@ impl Shares {
                 return Ok(daemon.mount_point);
             }
             state.probed = Some(Instant::now());
+            crate::bound_logs(&self.client_dir(volume));
             if !state.watchdog.is_hung(&daemon.pid_file(), daemon.answers().await) {
                 return Ok(daemon.mount_point);
             }

@@ -23,7 +23,7 @@ use tokio::{
     time::{sleep, timeout},
 };
 
-use crate::rpc::Connection;
+use crate::{append_lock::AppendLock, rpc::Connection};
 
 /// A call without an answer for so long ends its connection: the server may be fenced. It doubles for each repetition, so that a
 /// slow server can finish.
@@ -40,6 +40,14 @@ pub struct Nfs {
     connection: Mutex<Option<Arc<Connection>>>,
     connections_made: AtomicU64,
     root: OnceCell<nfs_fh3>,
+}
+
+/// What has happened to one call so far.
+#[derive(Default)]
+pub struct Attempts {
+    was_sent: bool,
+    timeouts: u32,
+    server_errors: u32,
 }
 
 pub struct Answer<T> {
@@ -84,33 +92,56 @@ impl Nfs {
         procedure: NFS_PROGRAM,
         arguments: &impl Pack,
     ) -> Answer<T> {
-        let (mut timeouts, mut server_errors, mut was_repeated) = (0, 0, false);
+        let mut attempts = Attempts::default();
         loop {
-            let connection = self.connection().await;
-            let limit = CALL_TIMEOUT * (1 << timeouts.min(DOUBLINGS_MAX));
-            match timeout(limit, connection.nfs::<Nfs3Result<T, E>>(procedure, arguments)).await {
-                Ok(Ok(Nfs3Result::Ok(result))) => return Answer { result: Ok(result), was_repeated },
-                Ok(Ok(Nfs3Result::Err((nfsstat3::NFS3ERR_JUKEBOX, _)))) => {}
-                Ok(Ok(Nfs3Result::Err((status, _)))) => {
-                    let error = errno(status);
-                    server_errors += 1;
-                    if !matches!(error, Errno::IO | Errno::ROFS) || server_errors > SERVER_ERRORS_MAX {
-                        return Answer { result: Err(error), was_repeated };
-                    }
-                }
-                Ok(Err(error)) if error.kind() == io::ErrorKind::InvalidData => {
-                    tracing::warn!(%error, %procedure, "the share's server does not accept a call");
-                    return Answer { result: Err(Errno::IO), was_repeated };
-                }
-                Ok(Err(_)) => connection.close(),
-                Err(_) => {
-                    tracing::warn!(%procedure, "the share's server does not answer; connecting again");
-                    timeouts += 1;
-                    connection.close();
+            if let Some(answer) = self.attempt::<T, E>(procedure, arguments, &mut attempts).await {
+                return answer;
+            }
+        }
+    }
+
+    /// Sends a call once. None: it is not known whether the server has carried it out.
+    pub async fn attempt<T: Unpack, E: Unpack>(
+        &self,
+        procedure: NFS_PROGRAM,
+        arguments: &impl Pack,
+        attempts: &mut Attempts,
+    ) -> Option<Answer<T>> {
+        let connection = self.connection().await;
+        let was_repeated = std::mem::replace(&mut attempts.was_sent, true);
+        let limit = CALL_TIMEOUT * (1 << attempts.timeouts.min(DOUBLINGS_MAX));
+        match timeout(limit, connection.nfs::<Nfs3Result<T, E>>(procedure, arguments)).await {
+            Ok(Ok(Nfs3Result::Ok(result))) => return Some(Answer { result: Ok(result), was_repeated }),
+            Ok(Ok(Nfs3Result::Err((nfsstat3::NFS3ERR_JUKEBOX, _)))) => {}
+            Ok(Ok(Nfs3Result::Err((status, _)))) => {
+                let error = errno(status);
+                attempts.server_errors += 1;
+                if !matches!(error, Errno::IO | Errno::ROFS) || attempts.server_errors > SERVER_ERRORS_MAX {
+                    return Some(Answer { result: Err(error), was_repeated });
                 }
             }
-            was_repeated = true;
-            sleep(RETRY_INTERVAL).await;
+            Ok(Err(error)) if error.kind() == io::ErrorKind::InvalidData => {
+                tracing::warn!(%error, %procedure, "the share's server does not accept a call");
+                return Some(Answer { result: Err(Errno::IO), was_repeated });
+            }
+            Ok(Err(_)) => connection.close(),
+            Err(_) => {
+                tracing::warn!(%procedure, "the share's server does not answer; connecting again");
+                attempts.timeouts += 1;
+                connection.close();
+            }
+        }
+        sleep(RETRY_INTERVAL).await;
+        None
+    }
+
+    /// Waits until no other node appends to the file.
+    pub async fn append_lock(&self, inode: u64) -> AppendLock {
+        loop {
+            match AppendLock::acquire(until_success(|| self.open("-append")).await, inode).await {
+                Ok(lock) => return lock,
+                Err(_) => sleep(RETRY_INTERVAL).await,
+            }
         }
     }
 
@@ -125,10 +156,14 @@ impl Nfs {
     }
 
     async fn connect(&self, suffix: &str) -> io::Result<Connection> {
+        self.open(suffix).await.map(Connection::new)
+    }
+
+    async fn open(&self, suffix: &str) -> io::Result<UnixStream> {
         let mut stream = UnixStream::connect(&self.router_socket).await?;
         stream.write_all(format!("pool share-{}{suffix}\n", self.volume).as_bytes()).await?;
         scp_host::gateway::answer(&mut stream).await?;
-        Ok(Connection::new(stream))
+        Ok(stream)
     }
 }
 

@@ -1,17 +1,18 @@
-//! File operations in terms of NFS 3. Each is durable when it returns, and may be carried out twice.
+//! File operations in terms of NFS 3. Each is durable when it returns. A call may be sent twice, and other nodes act
+//! in between.
 
 use std::sync::{Mutex, MutexGuard};
 
 use fuser::FUSE_ROOT_ID;
 use nfs3_types::{
     nfs3::{self, NFS_PROGRAM, Nfs3Option, diropargs3, fattr3, ftype3, nfs_fh3, sattr3},
-    xdr_codec::{Opaque, Void},
+    xdr_codec::{Opaque, Pack, Void},
 };
 use rustix::io::{Errno, Result};
 
 use super::{
     inodes::{self, Inodes},
-    nfs::Nfs,
+    nfs::{Attempts, Nfs},
 };
 
 const NAME_BYTES_MAX: usize = 255;
@@ -130,16 +131,26 @@ impl Share {
     pub async fn create(&self, name: &Name, mode: u32, flags: i32) -> Result<Entry> {
         let how = nfs3::createhow3::GUARDED(with_mode(mode));
         let arguments = nfs3::CREATE3args { where_: self.place(name).await?, how };
-        let answer = call!(self, NFSPROC3_CREATE, arguments => CREATE3resok);
-        match answer.result {
-            Ok(nfs3::CREATE3resok { obj: Nfs3Option::Some(handle), obj_attributes, .. }) => {
-                return self.entry(handle, obj_attributes).await;
+        loop {
+            let answer = call!(self, NFSPROC3_CREATE, arguments => CREATE3resok);
+            match answer.result {
+                Ok(nfs3::CREATE3resok { obj: Nfs3Option::Some(handle), obj_attributes, .. }) => {
+                    return self.entry(handle, obj_attributes).await;
+                }
+                Ok(_) => return self.lookup(name).await,
+                Err(Errno::EXIST) if answer.was_repeated || flags & libc::O_EXCL == 0 => {}
+                Err(error) => return Err(error),
             }
-            Ok(_) => return self.lookup(name).await,
-            Err(Errno::EXIST) if answer.was_repeated || flags & libc::O_EXCL == 0 => {}
-            Err(error) => return Err(error),
+            match self.open_existing(name, flags).await {
+                // Another node has removed it, or it was lost with a server that had not confirmed it.
+                Err(Errno::NOENT | Errno::STALE) => {}
+                opened => return opened,
+            }
         }
-        // An earlier attempt has created it, or another node.
+    }
+
+    /// For a file that an earlier attempt has created, or another node.
+    async fn open_existing(&self, name: &Name, flags: i32) -> Result<Entry> {
         let mut entry = self.lookup(name).await?;
         let is_empty = entry.attributes.size == 0;
         if entry.attributes.type_ != ftype3::NF3REG || (flags & libc::O_EXCL != 0 && !is_empty) {
@@ -149,6 +160,9 @@ impl Share {
             let empty = sattr3 { size: Nfs3Option::Some(0), ..sattr3::default() };
             entry.attributes = self.set_attributes_of(entry.handle.clone(), empty).await?;
         }
+        // A server shows a new file before the file is durable.
+        let commit = nfs3::COMMIT3args { file: entry.handle.clone(), offset: 0, count: 0 };
+        call!(self, NFSPROC3_COMMIT, commit => COMMIT3resok).result?;
         Ok(entry)
     }
 
@@ -185,7 +199,8 @@ impl Share {
 
     pub async fn link(&self, inode: u64, name: &Name) -> Result<Entry> {
         self.link_at(self.handle(inode).await?, self.place(name).await?).await?;
-        self.lookup(name).await
+        // After a repetition, the name may be another node's.
+        Some(self.lookup(name).await?).filter(|entry| entry.inode == inode).ok_or(Errno::EXIST)
     }
 
     async fn link_at(&self, file: nfs_fh3, link: diropargs3<'_>) -> Result<()> {
@@ -195,11 +210,7 @@ impl Share {
     }
 
     /// Before a name is removed: gives the file a hidden one, if it is open on this node.
-    async fn keep_if_open(&self, name: &Name) -> Result<()> {
-        if !self.inodes().has_open_files() {
-            return Ok(());
-        }
-        let entry = self.lookup(name).await?;
+    async fn keep_if_open(&self, entry: Entry) -> Result<()> {
         if !self.inodes().needs_hiding(entry.inode) {
             return Ok(());
         }
@@ -215,11 +226,36 @@ impl Share {
     }
 
     pub async fn remove(&self, name: &Name) -> Result<()> {
+        let (entry, object) = (self.lookup(name).await?, self.place(name).await?);
+        let inode = entry.inode;
         // Files must be removable from a full share.
-        let _ = self.keep_if_open(name).await;
-        self.remove_at(self.place(name).await?).await
+        let _ = self.keep_if_open(entry).await;
+        self.vacate(name, inode, NFS_PROGRAM::NFSPROC3_REMOVE, &nfs3::REMOVE3args { object }).await.map(drop)
     }
 
+    /// Makes a call that takes a name from the file `inode`. It is repeated only while that file has the name: after a lost
+    /// reply, another node may have created a file there. None: the name is gone, and no reply has confirmed the call.
+    async fn vacate(
+        &self,
+        name: &Name,
+        inode: u64,
+        procedure: NFS_PROGRAM,
+        arguments: &impl Pack,
+    ) -> Result<Option<Void>> {
+        let mut attempts = Attempts::default();
+        loop {
+            if let Some(answer) = self.nfs.attempt::<Void, Void>(procedure, arguments, &mut attempts).await {
+                return answer.unless_repeated(Errno::NOENT);
+            }
+            match self.lookup(name).await {
+                Ok(entry) if entry.inode == inode => {}
+                Ok(_) | Err(Errno::NOENT) => return Ok(None),
+                Err(error) => return Err(error),
+            }
+        }
+    }
+
+    /// For a hidden name, which is never used again.
     pub async fn remove_at(&self, object: diropargs3<'_>) -> Result<()> {
         call!(self, NFSPROC3_REMOVE, nfs3::REMOVE3args { object } => REMOVE3resok)
             .unless_repeated(Errno::NOENT)
@@ -228,14 +264,18 @@ impl Share {
 
     pub async fn remove_dir(&self, name: &Name) -> Result<()> {
         let arguments = nfs3::RMDIR3args { object: self.place(name).await? };
-        call!(self, NFSPROC3_RMDIR, arguments => RMDIR3resok).unless_repeated(Errno::NOENT).map(drop)
+        let inode = self.lookup(name).await?.inode;
+        self.vacate(name, inode, NFS_PROGRAM::NFSPROC3_RMDIR, &arguments).await.map(drop)
     }
 
     pub async fn rename(&self, from: &Name, to: &Name) -> Result<()> {
-        // Usually there is no such file.
-        let _ = self.keep_if_open(to).await;
+        let has_open_files = self.inodes().has_open_files();
+        if has_open_files && let Ok(replaced) = self.lookup(to).await {
+            let _ = self.keep_if_open(replaced).await;
+        }
+        let inode = self.lookup(from).await?.inode;
         let arguments = nfs3::RENAME3args { from: self.place(from).await?, to: self.place(to).await? };
-        match call!(self, NFSPROC3_RENAME, arguments => RENAME3resok).unless_repeated(Errno::NOENT)? {
+        match self.vacate(from, inode, NFS_PROGRAM::NFSPROC3_RENAME, &arguments).await? {
             Some(_) => Ok(()),
             None => self.lookup(to).await.map(drop),
         }
@@ -262,6 +302,32 @@ impl Share {
         let stable = nfs3::stable_how::FILE_SYNC;
         let arguments = nfs3::WRITE3args { file, offset, count, stable, data: Opaque::owned(bytes) };
         Ok(call!(self, NFSPROC3_WRITE, arguments => WRITE3resok).result?.count)
+    }
+
+    /// Writes at the end of the file, whatever other nodes append meanwhile.
+    pub async fn append(&self, inode: u64, bytes: Vec<u8>) -> Result<u32> {
+        let mut attempted_at = None;
+        loop {
+            let mut lock = self.nfs.append_lock(inode).await;
+            let write = async {
+                let offset = self.append_offset(inode, &bytes, attempted_at).await?;
+                attempted_at = Some(offset);
+                self.write(inode, offset, bytes.clone()).await
+            };
+            tokio::select! {
+                biased;
+                () = lock.lost() => {}
+                written = write => return written,
+            }
+        }
+    }
+
+    /// An attempt that lost its lock may have written some or all of the bytes. It is completed, unless other bytes are there.
+    async fn append_offset(&self, inode: u64, bytes: &[u8], attempted_at: Option<u64>) -> Result<u64> {
+        let size = self.attributes(inode).await?.size;
+        let Some(offset) = attempted_at.filter(|offset| *offset < size) else { return Ok(size) };
+        let found = self.read(inode, offset, bytes.len() as u32).await?;
+        Ok(if bytes.starts_with(&found) { offset } else { size })
     }
 
     pub async fn list(&self, inode: u64, cookie: u64) -> Result<Vec<Listed>> {

@@ -20,6 +20,7 @@ use rustix::{
     process::{PidfdFlags, pidfd_open},
 };
 use scp_host::process;
+use scp_model::ResourceId;
 use serde::{Deserialize, Serialize};
 
 use super::{Files, filesystem::SUPERBLOCK, nbd::Head};
@@ -35,13 +36,16 @@ const RETRY_INTERVAL: Duration = Duration::from_millis(200);
 #[derive(Serialize, Deserialize)]
 pub struct Config {
     pub program: PathBuf,
+    pub volume: ResourceId,
     pub files: Files,
     pub size: u64,
 }
 
-pub fn run(Config { program, files, size }: Config) -> io::Result<()> {
+pub fn run(Config { program, volume, files, size }: Config) -> io::Result<()> {
     // Its allocations must not wait for writes that it has to carry out itself. A container may not permit this.
     let _ = rustix::process::configure_io_flusher_behavior(true);
+    // In this process, because it ends with every server, and has none of ganesha's restrictions.
+    crate::append_lock::serve(volume)?;
     let (jobs, queue) = mpsc::channel::<Job>();
     let device = crate::fuse::open_device()?;
     let guard = crate::own_command(&program, GUARD_COMMAND, &files)?;

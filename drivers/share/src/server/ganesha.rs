@@ -119,6 +119,7 @@ fn start_rpcbind(files: &Files) -> io::Result<()> {
 }
 
 /// A handle consists of `Export_Id`, the UUID, and the inode's number and generation, so it is valid on every node.
+/// Attributes are not cached: a client appends at the size that it is given.
 fn configuration() -> String {
     let mount_port = NFS_PORT + 1;
     format!(
@@ -133,6 +134,7 @@ MDCACHE {{ Entries_HWMark = 10000; Dir_Chunk = 0; }}
 EXPORT {{
     Export_Id = 1; Path = /share/{EXPORTED}; Pseudo = /;
     Protocols = 3, 4; Transports = TCP; SecType = sys; PrivilegedPort = false; Access_Type = RW;
+    Attr_Expiration_Time = 0;
     Squash = All; Anonymous_Uid = {OWNER}; Anonymous_Gid = {OWNER};
     MaxRead = {TRANSFER_BYTES_MAX}; MaxWrite = {TRANSFER_BYTES_MAX};
     PrefRead = {TRANSFER_BYTES_MAX}; PrefWrite = {TRANSFER_BYTES_MAX};

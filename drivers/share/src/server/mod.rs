@@ -150,6 +150,7 @@ impl Shares {
             return last.result.clone().map_err(io::Error::other);
         }
         let result = self.reconcile(server, &mut state).await.map_err(|error| error.to_string());
+        crate::bound_logs(&self.server_files(server.volume).0);
         let has_failed = result.is_err() && self.server_files(server.volume).problem().exists();
         let valid_for = if has_failed { RESTART_DELAY } else { PROBE_INTERVAL };
         state.last =
@@ -251,7 +252,7 @@ impl Shares {
         let command = own_command(
             program,
             export::COMMAND,
-            &export::Config { program: program.clone(), files: files.clone(), size },
+            &export::Config { program: program.clone(), volume: server.volume, files: files.clone(), size },
         )?;
         process::start_holding(&command, &export.pid_file(), &export.log(), Some(socket))?;
         export.wait_until_mounted().await?;

@@ -8,11 +8,14 @@ use std::{
     os::unix::{ffi::OsStrExt, fs::FileExt, process::CommandExt},
     path::Path,
     process::{Child, Command},
+    sync::atomic::Ordering::SeqCst,
 };
 
+use nfs3_types::nfs3::NFS_PROGRAM;
+use rustix::process::Signal;
 use tokio::time::Instant;
 
-use crate::rig::{Rig, content, shell, volume, wait_until};
+use crate::rig::{HANG_UP, Rig, UNANSWERED, content, shell, volume, wait_until};
 
 const HABITS: &str = r#"
 me=$(id -u); mkdir -p /run/home/$me/tree/sub; cd /run/home/$me
@@ -93,6 +96,50 @@ pub fn two_nodes_see_the_same_files(rig: &mut Rig) {
         assert_eq!(text, "short");
     }
     wait_until("closed files are removed", || names(&there).len() == count - 2);
+}
+
+pub fn appends_of_two_nodes_are_all_kept_through_a_takeover(rig: &mut Rig) {
+    const LINES: usize = 300;
+    let server = rig.share(32);
+    let logs = [0, 1].map(|node| rig.mount(node, server.volume).join("log"));
+    fs::write(&logs[0], "").unwrap();
+    let lines = |node: usize| (0..LINES).map(move |number| format!("{node} {number}\n"));
+    let writers = [0, 1].map(|node| {
+        let mut log = File::options().append(true).open(&logs[node]).unwrap();
+        std::thread::spawn(move || lines(node).for_each(|line| log.write_all(line.as_bytes()).unwrap()))
+    });
+    wait_until("some lines are written", || fs::metadata(&logs[0]).unwrap().len() > 300);
+    rig.signal_head(&server, Signal::KILL);
+    rig.stop(0, server.volume);
+    let server = rig.head(server.volume, 32);
+    rig.serve(1, &server);
+    for writer in writers {
+        writer.join().unwrap();
+    }
+    let text = fs::read_to_string(&logs[1]).unwrap();
+    for node in [0, 1] {
+        let own = text.split_inclusive('\n').filter(|line| line.starts_with(&format!("{node} ")));
+        assert_eq!(own.collect::<String>(), lines(node).collect::<String>());
+    }
+}
+
+pub fn a_repeated_call_spares_a_newer_file_of_the_same_name(rig: &mut Rig) {
+    let server = rig.share(32);
+    let [here, there] = [0, 1].map(|node| rig.mount(node, server.volume));
+    for (procedure, script) in
+        [(NFS_PROGRAM::NFSPROC3_REMOVE, "rm file"), (NFS_PROGRAM::NFSPROC3_RENAME, "mv file moved")]
+    {
+        fs::write(there.join("file"), "old").unwrap();
+        UNANSWERED.store(procedure as u32, SeqCst);
+        std::thread::scope(|scope| {
+            scope.spawn(|| shell(&here, script));
+            wait_until("the call is carried out", || !there.join("file").exists());
+            fs::write(there.join("file"), "new").unwrap();
+            HANG_UP.notify_one();
+        });
+        assert_eq!(fs::read_to_string(there.join("file")).unwrap(), "new", "{script}");
+    }
+    assert_eq!(fs::read_to_string(there.join("moved")).unwrap(), "old");
 }
 
 pub fn a_caller_without_a_server_can_be_freed(rig: &mut Rig) {

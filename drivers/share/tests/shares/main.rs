@@ -32,6 +32,8 @@ const TESTS: &[Test] = tests![
     power::a_power_cut_leaves_nothing_behind,
     clients::every_user_owns_the_files,
     clients::two_nodes_see_the_same_files,
+    clients::appends_of_two_nodes_are_all_kept_through_a_takeover,
+    clients::a_repeated_call_spares_a_newer_file_of_the_same_name,
     clients::a_caller_without_a_server_can_be_freed,
 ];
 const NIGHTLY: &[Test] = tests![

@@ -6,6 +6,7 @@ use std::{
     os::unix::net,
     path::{Path, PathBuf},
     process::{Child, Command},
+    sync::atomic::{AtomicU32, Ordering::SeqCst},
     time::Duration,
 };
 
@@ -13,12 +14,14 @@ use rustix::process::{Pid, Signal, kill_process};
 use scp_host::{gateway, namespace::Namespace, process};
 use scp_model::{
     Epoch, ResourceId,
-    volume::{NFS_PORT, share_namespace},
+    volume::{APPEND_LOCK_PORT, NFS_PORT, share_namespace},
 };
 use scp_share::{Config, Server, Shares};
 use tokio::{
+    io::{AsyncReadExt, AsyncWriteExt},
     net::{TcpStream, UnixListener, UnixStream},
     runtime::Runtime,
+    sync::Notify,
     time::Instant,
 };
 
@@ -74,13 +77,46 @@ pub fn content(seed: usize, length: usize) -> Vec<u8> {
 async fn route(mut client: UnixStream) -> io::Result<()> {
     let request = gateway::read_request(&mut client).await?;
     let pool = request.strip_prefix("pool share-").unwrap();
-    let (id, port) = pool.strip_suffix("-mount").map_or((pool, NFS_PORT), |id| (id, NFS_PORT + 1));
+    let services = [("-mount", NFS_PORT + 1), ("-append", APPEND_LOCK_PORT), ("", NFS_PORT)];
+    let (id, port) =
+        services.iter().find_map(|(suffix, port)| Some((pool.strip_suffix(suffix)?, *port))).unwrap();
     let namespace = Namespace::open(&share_namespace(ResourceId(id.parse().unwrap())))?;
     let server = namespace.run(|| std::net::TcpStream::connect(("127.0.0.1", port)))??;
     server.set_nonblocking(true)?;
     server.set_nodelay(true)?;
     gateway::reply(&mut client, &Ok(())).await?;
-    gateway::pass_to_other(client, TcpStream::from_std(server)?).await
+    let server = TcpStream::from_std(server)?;
+    if port == NFS_PORT {
+        relay_calls(client, server).await
+    } else {
+        gateway::pass_to_other(client, server).await
+    }
+}
+
+/// The next call of the NFS procedure with this number is carried out, and gets no reply. Its connection ends at [`HANG_UP`].
+pub static UNANSWERED: AtomicU32 = AtomicU32::new(0);
+pub static HANG_UP: Notify = Notify::const_new();
+
+async fn relay_calls(mut client: UnixStream, mut server: TcpStream) -> io::Result<()> {
+    let ((mut calls, mut to_client), (mut replies, mut to_server)) = (client.split(), server.split());
+    let send = async {
+        loop {
+            let mark = calls.read_u32().await?;
+            let mut call = vec![0; (mark & (u32::MAX >> 1)) as usize];
+            calls.read_exact(&mut call).await?;
+            to_server.write_all(&[&mark.to_be_bytes()[..], &call].concat()).await?;
+            let procedure = u32::from_be_bytes(call[20..24].try_into().unwrap());
+            if UNANSWERED.compare_exchange(procedure, 0, SeqCst, SeqCst).is_ok() {
+                return io::Result::Ok(());
+            }
+        }
+    };
+    tokio::select! {
+        sent = send => sent?,
+        copied = tokio::io::copy(&mut replies, &mut to_client) => return copied.map(drop),
+    }
+    HANG_UP.notified().await;
+    Ok(())
 }
 
 /// A relay to a head that passes so many writes, and then ends.

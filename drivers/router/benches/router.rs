@@ -35,7 +35,7 @@ use scp_model::{
     endpoint::NodeAddress,
     routing::{Backend, HostCertificate, HttpRoute, Pool, Routing},
 };
-use scp_router::{Config, Router};
+use scp_router::{Config, Limits, Router};
 use serde_json::json;
 use tokio::{net::TcpStream, time::sleep};
 use tokio_rustls::TlsConnector;
@@ -100,13 +100,18 @@ async fn measure(dir: &Path) -> Result<()> {
         process::find(&dir.join("router.pid")).context("the router has ended")
     };
     compare(restart().await?, haproxy)?;
-    for (name, alpn) in [("router_memory", "http/1.1"), ("router_memory_http2", "h2")] {
+    // The router keeps fewer idle HTTP/2 connections than the clients open.
+    let kept_http2 = Limits::default().idle_http2_connections.min(IDLE_CONNECTIONS);
+    for (name, alpn, kept) in
+        [("router_memory", "http/1.1", IDLE_CONNECTIONS), ("router_memory_http2", "h2", kept_http2)]
+    {
         let (pid, connector) = (restart().await?, connector(chain, alpn)?);
         let opened =
             stream::iter(0..IDLE_CONNECTIONS).map(|_| idle_connection(&connector)).buffer_unordered(16);
         let _connections: Vec<_> = opened.try_collect().await?;
         sleep(Duration::from_secs(2)).await;
-        ensure!(router.stats().await?.connections == IDLE_CONNECTIONS, "idle connections have been closed");
+        let open = router.stats().await?.connections;
+        ensure!(open == kept, "{open} idle connections are open instead of {kept}");
         let value = resident_mib(pid)?;
         let met = value <= MEMORY_GOAL_MIB;
         println!(

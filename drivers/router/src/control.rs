@@ -6,6 +6,7 @@
 //! | `backend ID` | the same | bytes to and from that backend of this node |
 //! | `router tunnel` | the same | another router's tunnel |
 //! | `http ADDRESS`, `https ADDRESS` | none | a connection of the client with that IP address |
+//! | the same with an application's id after the address | none | a connection that reaches only that application's hosts |
 //! | `status` | [`Status`] | |
 //! | `configure`, and a message with the configuration | [`Status`] | |
 //! | `stats` | [`crate::Stats`] | |

@@ -9,10 +9,13 @@ pub(crate) const HEADER_BYTES_MAX: usize = 64 << 10;
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Limits {
-    /// Client connections in all. Fewer if the process may not open two files for each.
+    /// Client connections in all. Fewer if the process may not open two files for each. Each concurrent HTTP/2 request
+    /// beyond a connection's first counts as one.
     pub connections: usize,
     /// From one IPv4 address or IPv6 /64. Loopback is exempt: a local proxy stands for many clients.
     pub connections_per_client: usize,
+    /// Beyond so many, the one that has been idle longest is closed with GOAWAY, which fails no request.
+    pub idle_http2_connections: usize,
     /// For the TLS handshake, and for a request's headers.
     pub header_time: Duration,
     /// Between two requests of a connection, and between two pieces of a request's body.
@@ -30,6 +33,7 @@ impl Default for Limits {
         Self {
             connections: 30_000,
             connections_per_client: 2_000,
+            idle_http2_connections: 750,
             header_time: Duration::from_secs(10),
             idle_time: Duration::from_secs(75),
             response_time: Duration::from_secs(300),

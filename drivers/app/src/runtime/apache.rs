@@ -3,7 +3,10 @@
 use std::io;
 
 use rustix::process::Signal;
-use scp_model::app::{CODE_DIR, PORT, Runtime};
+use scp_model::{
+    app::{CODE_DIR, PORT, Runtime},
+    routing::PROXY_HEADERS,
+};
 
 use super::{Launch, Site, php, shell, url_path};
 use crate::filesystem::PLATFORM_DIR;
@@ -28,6 +31,7 @@ pub(super) fn prepare(site: &Site, launch: &mut Launch) -> io::Result<()> {
     // With the scheme, so that Apache's own redirects keep it.
     text += &format!("ServerName {}\n", quoted(&format!("https://{host}:443")));
     text += include_str!("apache.conf");
+    text.extend(PROXY_HEADERS.map(|name| format!("RequestHeader unset {name} env=SCP_DIRECT\n")));
     text += &directories(site, &documents)?;
     if let Some(identity) = site.tls {
         let path = format!("{PLATFORM_DIR}/tls.pem");

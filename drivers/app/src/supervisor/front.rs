@@ -17,7 +17,7 @@ use hyper::{
     service::service_fn,
 };
 use hyper_util::rt::{TokioIo, TokioTimer};
-use scp_model::app::PORT;
+use scp_model::{app::PORT, routing::is_proxy_header};
 use tokio::{
     io::{AsyncRead, AsyncWrite, copy_bidirectional},
     sync::Mutex,
@@ -178,9 +178,7 @@ fn value(text: &str) -> io::Result<HeaderValue> {
 }
 
 fn forget_forwarding(headers: &mut HeaderMap) {
-    let is_forwarding =
-        |name: &str| name.starts_with("x-forwarded-") || ["forwarded", "x-real-ip"].contains(&name);
-    for name in headers.keys().filter(|name| is_forwarding(name.as_str())).cloned().collect::<Vec<_>>() {
+    for name in headers.keys().filter(|name| is_proxy_header(name.as_str())).cloned().collect::<Vec<_>>() {
         headers.remove(name);
     }
 }

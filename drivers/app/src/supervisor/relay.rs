@@ -73,7 +73,9 @@ pub(super) fn listen(instance: &Arc<Instance>, files: &Filesystem) -> io::Result
     let exposed = files.image.as_ref().map(|image| image.tcp_ports()).unwrap_or_default();
     for (scheme, port) in [("http", 80), ("https", 443)] {
         if !order.hosts.is_empty() && !exposed.contains(&port) {
-            let router = target("router", &config.router_socket, format!("{scheme} 127.0.0.1\n"));
+            // With the id, the router refuses other tenants' hosts, whose applications would trust this address.
+            let greeting = format!("{scheme} 127.0.0.1 {}\n", order.key.app);
+            let router = target("router", &config.router_socket, greeting);
             router.serve(instance.network.listen((OWN_ADDRESS, port).into())?);
         }
     }

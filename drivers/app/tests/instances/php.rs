@@ -137,8 +137,8 @@ async fn databases_and_own_host_names_answer_in_the_sandbox() {
         ("unix:///tmp/mysql.sock", bound(Engine::Mysql)),
         ("tcp://localhost:5432", bound(Engine::Postgres)),
         ("unix:///var/run/postgresql/.s.PGSQL.5432", bound(Engine::Postgres)),
-        ("tcp://shop.example.org:80", "http 127.0.0.1".into()),
-        ("tcp://shop.example.org:443", "https 127.0.0.1".into()),
+        ("tcp://shop.example.org:80", format!("http 127.0.0.1 {}", node.app)),
+        ("tcp://shop.example.org:443", format!("https 127.0.0.1 {}", node.app)),
     ];
     for (to, line) in targets {
         assert_eq!(app.get(&format!("/?to={to}")).await, format!("{line}\nhi\n 200"), "{to}");

@@ -68,6 +68,13 @@ impl Clients {
     }
 }
 
+impl Permit {
+    /// For a further request on an HTTP/2 connection, which needs a further connection to a backend.
+    pub fn another(&self) -> Option<Self> {
+        self.clients.admit(self.client)
+    }
+}
+
 impl Drop for Permit {
     fn drop(&mut self) {
         let mut counts = lock(&self.clients.counts);

@@ -9,7 +9,7 @@ use tokio_util::task::AbortOnDropHandle;
 
 use super::{
     ACCEPT_RETRY_DELAY, Server,
-    http::{self, Scheme},
+    http::{self, Origin, Scheme},
     sockets::namespace_id,
     tcp,
 };
@@ -145,7 +145,9 @@ async fn accept(server: Arc<Server>, endpoint: Endpoint, socket: Arc<TcpListener
         };
         let address = from.ip().to_canonical();
         match server.table().services.get(&endpoint) {
-            Some(Service::Web(scheme)) => http::spawn(&server, Box::new(stream), *scheme, address),
+            Some(Service::Web(scheme)) => {
+                http::spawn(&server, Box::new(stream), *scheme, Origin { address, app: None })
+            }
             Some(Service::Pool(name)) => tcp::spawn(&server, stream, name.clone(), address),
             None => {}
         }

@@ -3,6 +3,7 @@
 use std::{fs, io, net::IpAddr, os::unix::fs::PermissionsExt, path::Path, sync::Arc};
 
 use scp_host::gateway::{self, reply};
+use scp_model::ResourceId;
 use tokio::{
     net::{UnixListener, UnixStream},
     time::sleep,
@@ -10,7 +11,7 @@ use tokio::{
 
 use super::{
     ACCEPT_RETRY_DELAY, Server, handover,
-    http::{self, Scheme},
+    http::{self, Origin, Scheme},
     tcp, tunnel,
 };
 use crate::control::{self, TUNNEL};
@@ -50,10 +51,13 @@ async fn serve(server: Arc<Server>, mut stream: UnixStream) -> io::Result<()> {
             reply(&mut stream, &Ok(())).await?;
             tunnel::serve(&server, stream).await.map_err(io::Error::other)
         }
-        (scheme @ ("http" | "https"), address) => {
+        (scheme @ ("http" | "https"), origin) => {
             let scheme = if scheme == "http" { Scheme::Http } else { Scheme::Https };
-            let address: IpAddr = address.parse().map_err(io::Error::other)?;
-            http::spawn(&server, Box::new(stream), scheme, address.to_canonical());
+            let (address, app) =
+                origin.split_once(' ').map_or((origin, None), |(address, app)| (address, Some(app)));
+            let address = address.parse::<IpAddr>().map_err(io::Error::other)?.to_canonical();
+            let app = app.map(|app| app.parse().map(ResourceId)).transpose().map_err(io::Error::other)?;
+            http::spawn(&server, Box::new(stream), scheme, Origin { address, app });
             Ok(())
         }
         ("status", "") => control::send(&mut stream, &server.status().await?).await,

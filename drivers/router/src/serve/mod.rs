@@ -26,7 +26,10 @@ use tokio::{
 use tokio_rustls::{TlsAcceptor, TlsConnector};
 use tokio_util::{sync::CancellationToken, task::TaskTracker};
 
-use self::{access_log::AccessLog, clients::Clients, listeners::Listeners, sockets::Sockets, table::Table};
+use self::{
+    access_log::AccessLog, clients::Clients, http::recent::RecentConnections, listeners::Listeners,
+    sockets::Sockets, table::Table,
+};
 use crate::{Limits, Stats, control::Status};
 
 /// Namespaces come and go, and ports become free.
@@ -52,6 +55,7 @@ struct Server {
     listeners: Mutex<Listeners>,
     sockets: Sockets,
     clients: Arc<Clients>,
+    recent_http2: Arc<RecentConnections>,
     log: AccessLog,
     acceptor: TlsAcceptor,
     connector: TlsConnector,
@@ -68,6 +72,7 @@ pub(crate) async fn run(settings: Settings) -> io::Result<()> {
         listeners: Mutex::default(),
         sockets: Sockets::start()?,
         clients: Clients::new(&settings.limits),
+        recent_http2: RecentConnections::new(settings.limits.idle_http2_connections),
         log: AccessLog::new(settings.logs.clone()),
         acceptor: tls::acceptor(table.subscribe())?,
         connector: tls::connector()?,

@@ -79,6 +79,10 @@ impl Table {
         })
     }
 
+    pub fn has_route_of(&self, host: &str, owner: ResourceId) -> bool {
+        self.routes.get(host).is_some_and(|routes| routes.iter().any(|route| route.owner == owner))
+    }
+
     pub fn close_backends_missing_from(&self, new: &Self) {
         let staying: HashSet<_> = new.backends().map(Arc::as_ptr).collect();
         self.backends().filter(|it| !staying.contains(&Arc::as_ptr(it))).for_each(|it| it.close());

@@ -108,3 +108,46 @@ async fn connections_are_limited_for_each_client_and_in_all() {
     held.remove(0);
     until("there is room again", async || connect("10.0.0.1").await.is_some()).await;
 }
+
+#[tokio::test]
+async fn the_http2_connection_that_is_idle_longest_is_closed_and_a_busy_one_is_not() {
+    let world = World::with_limits(Limits { idle_http2_connections: 2, ..Limits::default() });
+    let origin = Origin::start("a");
+    let routing = routing([world.near.backend("a")]);
+    world.apply(&routing).await;
+    let connect = async || {
+        let mut client = Client::http2(&routing.certificates[0].chain).await;
+        assert_eq!(client.get("/").await.backend(), "a");
+        client
+    };
+    let is_closed = |client: &Client| matches!(client, Client::Http2(sender) if sender.is_closed());
+    let mut busy = connect().await;
+    let others = async {
+        origin.wait_for("GET /hold").await;
+        let (mut used, unused) = (connect().await, connect().await);
+        used.get("/").await;
+        let newest = connect().await;
+        until("it is closed", async || is_closed(&unused)).await;
+        assert!(!is_closed(&used) && !is_closed(&newest));
+        origin.state.release.add_permits(1);
+    };
+    assert_eq!(tokio::join!(busy.get("/hold"), others).0.text, "released");
+    assert_eq!(busy.get("/").await.backend(), "a");
+}
+
+#[tokio::test]
+async fn concurrent_http2_requests_count_as_connections() {
+    let world = World::with_limits(Limits { connections: 2, ..Limits::default() });
+    let origin = Origin::start("a");
+    let routing = routing([world.near.backend("a")]);
+    world.apply(&routing).await;
+    let Client::Http2(sender) = Client::http2(&routing.certificates[0].chain).await else { unreachable!() };
+    let status = async |path: &str| Client::Http2(sender.clone()).get(path).await.status;
+    let further = async {
+        until("two requests wait", async || origin.seen("GET /hold") == 2).await;
+        assert_eq!(status("/").await, 429);
+        origin.state.release.add_permits(2);
+    };
+    assert_eq!(tokio::join!(status("/hold"), status("/hold"), further), (200, 200, ()));
+    assert_eq!(status("/").await, 200);
+}

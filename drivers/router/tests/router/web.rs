@@ -3,7 +3,10 @@
 use std::sync::atomic::Ordering::SeqCst;
 
 use http_body_util::BodyExt;
-use scp_model::routing::Pool;
+use scp_model::{
+    ResourceId,
+    routing::{HttpRoute, Pool},
+};
 use tokio::{io::AsyncWriteExt, net::UnixStream};
 
 use crate::{client::*, origin::*, world::*};
@@ -69,6 +72,9 @@ async fn forwarding_headers_are_the_routers_and_hop_by_hop_headers_end_here() {
     for name in ["x-forwarded-for", "x_forwarded_for", "x-forwarded-proto", "forwarded", "x-real-ip"] {
         forged = forged.header(name, "forged");
     }
+    for name in ["client-ip", "x.forwarded.for", "x-cluster-client-ip", "x-original-url", "script_name"] {
+        forged = forged.header(name, "forged");
+    }
     for name in ["x-secret", "keep-alive", "te", "proxy", "proxy-authorization", "upgrade"] {
         forged = forged.header(name, "forged");
     }
@@ -96,6 +102,22 @@ async fn forwarding_headers_are_the_routers_and_hop_by_hop_headers_end_here() {
     local.write_all(b"https 10.1.2.3\n").await.unwrap();
     let text = Client::over(secure(local, HOST, root, "http/1.1").await.unwrap()).await.get("/").await.text;
     assert!(text.contains("x-forwarded-for: 10.1.2.3\n"), "{text}");
+}
+
+#[tokio::test]
+async fn an_application_that_calls_as_loopback_reaches_only_its_own_hosts() {
+    let world = World::new();
+    let _origin = Origin::start("a");
+    let (mut routing, caller) = (routing([world.near.backend("a")]), ResourceId::from_u128(77));
+    routing.routes.push(route("own.example.org", "", POOL));
+    routing.routes.push(HttpRoute { owner: caller, ..route("own.example.org", "/archive", POOL) });
+    world.apply(&routing).await;
+    for (host, status) in [("own.example.org", 200), (HOST, 404)] {
+        let mut local = UnixStream::connect(scp_router::socket(&world.near.config.run)).await.unwrap();
+        local.write_all(format!("http 127.0.0.1 {caller}\n").as_bytes()).await.unwrap();
+        let reply = Client::over(local).await.send(request("GET", "/").header("host", host), full("")).await;
+        assert_eq!(reply.status, status, "{host}");
+    }
 }
 
 #[tokio::test]

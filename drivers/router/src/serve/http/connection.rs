@@ -25,7 +25,7 @@ use tokio::{
     time::{Instant, sleep, timeout, timeout_at},
 };
 
-use super::{Busy, Client, Scheme, exchange, response::ResponseBody};
+use super::{Busy, Client, Scheme, exchange, recent, response::ResponseBody};
 use crate::limits::HEADER_BYTES_MAX;
 
 const PARK_AFTER: Duration = Duration::from_millis(100);
@@ -172,18 +172,21 @@ async fn serve_http2(client: Arc<Client>, stream: Box<dyn Stream>) {
     );
     let (mut silence, mut is_closing) = (Silence::new(&client), false);
     let idle_time = server.settings.limits.idle_time;
+    let entry = client.recent.get_or_init(|| recent::Entry::new(&server.recent_http2));
     loop {
-        tokio::select! {
+        let is_evicted = tokio::select! {
             biased;
             _ = &mut connection => return,
-            () = server.retired.cancelled(), if !is_closing => {}
-            () = sleep(idle_time / 16) => {}
-        }
+            () = server.retired.cancelled(), if !is_closing => false,
+            () = entry.evicted(), if !is_closing => true,
+            () = sleep(idle_time / 16) => false,
+        };
         let (silent, is_busy) = (silence.measure(&client), client.is_busy());
         if silent >= if is_busy { client.stall_time() } else { idle_time + LINGER } {
             return;
         }
-        if !is_closing && (server.retired.is_cancelled() || (!is_busy && silent >= idle_time)) {
+        if !is_closing && (server.retired.is_cancelled() || (!is_busy && (is_evicted || silent >= idle_time)))
+        {
             is_closing = true;
             connection.as_mut().graceful_shutdown();
         }

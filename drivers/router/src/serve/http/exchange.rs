@@ -1,6 +1,9 @@
 //! One request: finds its route, and answers it or has it forwarded.
 
-use std::{io, sync::Arc};
+use std::{
+    io,
+    sync::{Arc, atomic::Ordering::Relaxed},
+};
 
 use http_body_util::Full;
 use hyper::{
@@ -26,7 +29,12 @@ pub(super) async fn answer(busy: Busy, request: Request<Incoming>) -> Response<R
     let (client, is_http1) = (&busy.0, request.version() < Version::HTTP_2);
     let is_head = request.method() == Method::HEAD;
     let mut record = None;
-    let mut response = route(client, request, &mut record).await;
+    let is_concurrent = !is_http1 && client.busy.load(Relaxed) > 1;
+    let permit = is_concurrent.then(|| client.permit.another()).flatten();
+    let mut response = match is_concurrent && permit.is_none() {
+        true => pages::error(Failure::TooManyRequests, ""),
+        false => route(client, request, &mut record).await,
+    };
     if let Some(record) = &mut record {
         record.set_status(response.status());
     }
@@ -38,7 +46,7 @@ pub(super) async fn answer(busy: Busy, request: Request<Incoming>) -> Response<R
     if is_http1 && client.server.retired.is_cancelled() && !response.status().is_informational() {
         headers::set_close(response.headers_mut());
     }
-    response.map(|content| ResponseBody { content, record, busy })
+    response.map(|content| ResponseBody { content, record, busy, _permit: permit })
 }
 
 async fn route(
@@ -57,7 +65,8 @@ async fn route(
         if let Some(answer) = path.strip_prefix(CHALLENGE_PATH).and_then(|it| table.challenges.get(it)) {
             return pages::challenge(answer);
         }
-        let Some(route) = table.route(&host.name, path) else {
+        let is_allowed = client.app.is_none_or(|app| table.has_route_of(&host.name, app));
+        let Some(route) = table.route(&host.name, path).filter(|_| is_allowed) else {
             return pages::error(Failure::NoRoute, &host.name);
         };
         let record =

@@ -7,6 +7,7 @@ use hyper::{
     header::{self, HeaderName, HeaderValue},
     http::request::Parts,
 };
+use scp_model::routing::is_proxy_header;
 
 use super::{Client, Scheme};
 
@@ -83,12 +84,6 @@ fn is_hop_by_hop(name: &str) -> bool {
     )
 }
 
-/// Applications trust these to come from the router. CGI reads `_` as `-`, and turns `Proxy` into `HTTP_PROXY`.
-fn is_reserved(name: &str) -> bool {
-    let name = if name.contains('_') { name.replace('_', "-").into() } else { Cow::Borrowed(name) };
-    name.starts_with("x-forwarded-") || matches!(&*name, "forwarded" | "x-real-ip" | "proxy")
-}
-
 /// Removes the hop-by-hop headers, those that `Connection` names, and those that `is_unwanted`.
 fn remove(headers: &mut HeaderMap, is_unwanted: impl Fn(&str) -> bool) {
     let is_chunked = headers.contains_key(header::TRANSFER_ENCODING);
@@ -108,7 +103,7 @@ fn remove(headers: &mut HeaderMap, is_unwanted: impl Fn(&str) -> bool) {
 pub(super) fn prepare_request(head: &mut Parts, client: &Client, authority: &HeaderValue, host: &Host<'_>) {
     let headers = &mut head.headers;
     // hyper answers `Expect` itself when the body is first read.
-    remove(headers, |name| is_reserved(name) || name == "expect");
+    remove(headers, |name| is_proxy_header(name) || name == "expect");
     if headers.get_all(header::COOKIE).iter().nth(1).is_some() {
         let cookies: Vec<&[u8]> = headers.get_all(header::COOKIE).iter().map(HeaderValue::as_bytes).collect();
         if let Ok(joined) = HeaderValue::from_bytes(&cookies.join(&b"; "[..])) {

@@ -9,19 +9,21 @@ mod exchange;
 mod forward;
 mod headers;
 mod pages;
+pub(super) mod recent;
 mod response;
 pub(super) mod upstream;
 
 use std::{
     net::IpAddr,
     sync::{
-        Arc,
+        Arc, OnceLock,
         atomic::{AtomicBool, AtomicUsize, Ordering::Relaxed},
     },
 };
 
 use hyper::header::HeaderValue;
 use scp_host::gateway::Stream;
+use scp_model::ResourceId;
 use tokio_util::task::task_tracker::TaskTrackerToken;
 
 use super::{Server, clients::Permit};
@@ -32,19 +34,31 @@ pub(super) enum Scheme {
     Https,
 }
 
+/// Who has connected.
+#[derive(Debug, Clone, Copy)]
+pub(super) struct Origin {
+    pub address: IpAddr,
+    /// An application that calls itself. Its address is loopback, which applications trust, so it reaches only its own hosts.
+    pub app: Option<ResourceId>,
+}
+
 /// A client's connection. It counts against the limits until its last request or WebSocket has ended.
 struct Client {
     server: Arc<Server>,
     scheme: Scheme,
     /// The IP address, as text.
     address: HeaderValue,
+    /// As in [`Origin`].
+    app: Option<ResourceId>,
+    /// Set if it speaks HTTP/2.
+    recent: OnceLock<recent::Entry>,
     /// The number of [`Busy`] guards.
     busy: AtomicUsize,
     /// Grows with each request and each piece of a body.
     progress: AtomicUsize,
     /// Bytes have been written and not flushed.
     is_writing: AtomicBool,
-    _permit: Permit,
+    permit: Permit,
     _counted: TaskTrackerToken,
 }
 
@@ -66,12 +80,17 @@ impl Busy {
 impl Drop for Busy {
     fn drop(&mut self) {
         self.note_progress();
-        self.0.busy.fetch_sub(1, Relaxed);
+        if self.0.busy.fetch_sub(1, Relaxed) == 1
+            && let Some(entry) = self.0.recent.get()
+        {
+            entry.note_use();
+        }
     }
 }
 
 /// Serves a client's connection, or closes it if there are too many.
-pub(super) fn spawn(server: &Arc<Server>, stream: Box<dyn Stream>, scheme: Scheme, address: IpAddr) {
+pub(super) fn spawn(server: &Arc<Server>, stream: Box<dyn Stream>, scheme: Scheme, origin: Origin) {
+    let Origin { address, app } = origin;
     let (Some(permit), Ok(address)) = (server.clients.admit(address), address.to_string().try_into()) else {
         return;
     };
@@ -79,10 +98,12 @@ pub(super) fn spawn(server: &Arc<Server>, stream: Box<dyn Stream>, scheme: Schem
         server: server.clone(),
         scheme,
         address,
+        app,
+        recent: OnceLock::new(),
         busy: AtomicUsize::new(0),
         progress: AtomicUsize::new(0),
         is_writing: AtomicBool::new(false),
-        _permit: permit,
+        permit,
         _counted: server.connections.token(),
     };
     tokio::spawn(connection::serve(Arc::new(client), stream));

@@ -14,6 +14,7 @@ pub(super) enum Failure {
     BadHost,
     Connect,
     NoRoute,
+    TooManyRequests,
     BadBody,
     SlowBody,
     NoBackend,
@@ -30,6 +31,10 @@ pub(super) fn error(failure: Failure, host: &str) -> Response<Content> {
         Failure::NoRoute => {
             (StatusCode::NOT_FOUND, format!("No application is published at this address of {host}."))
         }
+        Failure::TooManyRequests => (
+            StatusCode::TOO_MANY_REQUESTS,
+            "Too many requests are in progress. Please try again later.".to_owned(),
+        ),
         Failure::BadBody => (StatusCode::BAD_REQUEST, "The request's body is incomplete.".to_owned()),
         Failure::SlowBody => (StatusCode::REQUEST_TIMEOUT, "The request's body stopped arriving.".to_owned()),
         Failure::NoBackend => {

@@ -19,6 +19,7 @@ use tokio::time::Instant;
 use super::{Busy, Client, upstream::Connection};
 use crate::serve::{
     backend::{Backend, Lease},
+    clients::Permit,
     table::Route,
 };
 
@@ -94,6 +95,8 @@ pub(super) struct ResponseBody {
     pub content: Content,
     pub record: Option<Record>,
     pub busy: Busy,
+    /// Of a request beside others on its connection.
+    pub _permit: Option<Permit>,
 }
 
 impl Body for ResponseBody {

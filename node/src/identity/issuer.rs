@@ -73,10 +73,19 @@ impl Issuer {
             .map_err(not_here)
     }
 
-    /// Certifies the key with which a member's router answers for host names that have no certificate of their own.
-    pub fn certify_router(&self, node: NodeId, public_half: &[u8]) -> Result<HttpsPapers, Refusal> {
+    /// Certifies the key with which a member's router answers for a host name that has no certificate of its own.
+    pub fn certify_router(
+        &self,
+        node: NodeId,
+        name: &str,
+        public_half: &[u8],
+    ) -> Result<HttpsPapers, Refusal> {
         self.subject(node)?;
-        let names = scp_agent::routing::certified_names(&self.published.state());
+        let mut names = scp_agent::routing::certified_names(&self.published.state());
+        names.retain(|known| known == name);
+        if names.is_empty() {
+            return Err(not_here("this voter does not know the host name yet"));
+        }
         let service = scp_mesh::authority::Service { names, addresses: Vec::new() };
         https::issue_for_service(&self.https_authority()?, public_half, &service, self.clock.now())
             .map_err(not_here)

@@ -220,7 +220,9 @@ impl Parts {
             PeerRequest::CertifyDatabase(it) => {
                 it.reply(&self.issuer.certify_database(from, it.database, &it.public_half)?)
             }
-            PeerRequest::CertifyRouter(it) => it.reply(&self.issuer.certify_router(from, &it.public_half)?),
+            PeerRequest::CertifyRouter(it) => {
+                it.reply(&self.issuer.certify_router(from, &it.name, &it.public_half)?)
+            }
             PeerRequest::GetClock(it) => it.reply(&proposer.clock.own()),
             PeerRequest::GetWhereabouts(it) => it.reply(&(self.whereabouts)()),
             PeerRequest::GetStanding(it) => it.reply(&self.contacts.own()),

@@ -55,8 +55,8 @@ scp_api::requests! {
         [19, 2] ListBackups { schedule: ResourceId } -> Vec<SavedVolume>;
         /// Certifies the key with which the sender's proxy answers for a database. Only voters can.
         [22] CertifyDatabase { database: ResourceId, public_half: Bytes } -> HttpsPapers;
-        /// The same for the sender's router.
-        [33] CertifyRouter { public_half: Bytes } -> HttpsPapers;
+        /// The same for one host name of the sender's router.
+        [33] CertifyRouter { name: String, public_half: Bytes } -> HttpsPapers;
     }
 }
 

@@ -3,7 +3,7 @@
 //! | module | job |
 //! |---|---|
 //! | `driver` | carries out the agent's ops on instances |
-//! | `router` | gives the router its configuration, and a certificate of the city's CA |
+//! | `router` | gives the router its configuration, and certificates of the city's CA |
 //! | `shares` | serves the shares whose heads are here, and keeps those mounted that instances need |
 //! | `upkeep` | gives instances the city's settings, and deletes what nothing needs |
 //! | `acme` | obtains and renews certificates, on the leader |
@@ -95,7 +95,7 @@ impl Applications {
 
     pub fn start_services(self: &Arc<Self>, core: &Core, issuer: &Arc<Issuer>) {
         let (proposer, fresh) = (&core.proposer, &core.fresh);
-        let certificate = router::RouterCertificate::new(self, proposer.clone(), issuer.clone());
+        let certificate = router::RouterCertificates::new(self, proposer.clone(), issuer.clone());
         core.start_service(router::RouterConfiguration::new(
             self.clone(),
             proposer,

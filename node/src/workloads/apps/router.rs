@@ -1,8 +1,13 @@
-//! Gives this node's router its configuration, and keeps a certificate of the city's CA for host names that have no other.
+//! Gives this node's router its configuration, and keeps certificates of the city's CA for host names that have no other.
 
-use std::{path::PathBuf, sync::Arc, time::Duration};
+use std::{
+    collections::{BTreeMap, BTreeSet},
+    path::PathBuf,
+    sync::Arc,
+    time::Duration,
+};
 
-use anyhow::{Context, Result, ensure};
+use anyhow::{Context, Result};
 use bytes::Bytes;
 use scp_agent::routing::{certified_names, is_same, routing};
 use scp_mesh::{HttpsIdentity, HttpsKey};
@@ -26,6 +31,8 @@ use crate::{
 const PROBE_INTERVAL: Duration = Duration::from_secs(1);
 /// Less than it takes to start an instance.
 const CERTIFY_INTERVAL: Duration = Duration::from_millis(250);
+/// Signing takes a thread of `scpd` for some milliseconds.
+const CERTIFIED_A_ROUND_MAX: usize = 100;
 
 pub(super) struct RouterConfiguration {
     apps: Arc<Applications>,
@@ -33,7 +40,7 @@ pub(super) struct RouterConfiguration {
     published: Published,
     applied: watch::Receiver<u64>,
     fresh: watch::Receiver<Option<Instant>>,
-    certificate: watch::Receiver<Option<HostCertificate>>,
+    certificate: watch::Receiver<Vec<HostCertificate>>,
     /// With the state from which it was derived. None: this node has not been up to date since it started.
     order: Option<(Arc<State>, Routing)>,
 }
@@ -43,7 +50,7 @@ impl RouterConfiguration {
         apps: Arc<Applications>,
         proposer: &Proposer,
         fresh: watch::Receiver<Option<Instant>>,
-        certificate: watch::Receiver<Option<HostCertificate>>,
+        certificate: watch::Receiver<Vec<HostCertificate>>,
     ) -> Self {
         let published = proposer.published.clone();
         Self {
@@ -68,8 +75,10 @@ impl Service for RouterConfiguration {
             let is_known = self.order.as_ref().is_some_and(|(known, _)| is_same(known, &state));
             if !is_known || self.certificate.has_changed().unwrap_or(false) {
                 let mut order = routing(&state, self.me);
-                let certificate = self.certificate.borrow_and_update().clone();
-                order.certificates.extend(certificate.filter(|_| order.https.is_some()));
+                let certificates = self.certificate.borrow_and_update().clone();
+                if order.https.is_some() {
+                    order.certificates.extend(certificates);
+                }
                 self.order = Some((state, order));
             }
         }
@@ -94,40 +103,67 @@ impl Service for RouterConfiguration {
     }
 }
 
-pub(super) struct RouterCertificate {
+/// Each host name has its own: one for all would show every visitor the names of all projects, and one project's routes could
+/// make it too large for clients.
+pub(super) struct RouterCertificates {
     proposer: Proposer,
     issuer: Arc<Issuer>,
-    /// A restarted `scpd` finds the certificate there, so the router is never without one.
+    /// A restarted `scpd` finds the certificates there, so the router is never without them.
     file: PathBuf,
-    identity: Option<HttpsIdentity>,
-    latest: watch::Sender<Option<HostCertificate>>,
+    /// By host name or wildcard.
+    identities: BTreeMap<String, HttpsIdentity>,
+    latest: watch::Sender<Vec<HostCertificate>>,
 }
 
-fn for_router(identity: &HttpsIdentity) -> Option<HostCertificate> {
-    let found = scp_router::inspect(identity.pem(), identity.pem()).ok()?;
-    Some(HostCertificate { hosts: found.hosts, chain: found.chain, key: identity.pem().to_owned() })
+fn for_router(identities: &BTreeMap<String, HttpsIdentity>) -> Vec<HostCertificate> {
+    // The router takes the certificates from one field and the key from the other.
+    let certificate = |(name, identity): (&String, &HttpsIdentity)| HostCertificate {
+        hosts: vec![name.clone()],
+        chain: identity.pem().to_owned(),
+        key: identity.pem().to_owned(),
+    };
+    identities.iter().map(certificate).collect()
 }
 
-impl RouterCertificate {
+impl RouterCertificates {
     pub(super) fn new(apps: &Applications, proposer: Proposer, issuer: Arc<Issuer>) -> Self {
-        let file = apps.router_run.join("certificate.pem");
+        let file = apps.router_run.join("certificates.json");
         let authority = issuer.directory.load_https().ok().flatten().map(|https| https.authority_pem());
-        let identity = std::fs::read_to_string(&file).ok().and_then(|pem| HttpsIdentity::from_pem(&pem).ok());
-        let identity = identity.filter(|identity| Some(identity.authority_pem()) == authority);
-        let latest = watch::Sender::new(identity.as_ref().and_then(for_router));
-        Self { proposer, issuer, file, identity, latest }
+        let stored: BTreeMap<String, String> =
+            serde_json::from_slice(&std::fs::read(&file).unwrap_or_default()).unwrap_or_default();
+        let identities = stored
+            .into_iter()
+            .filter_map(|(name, pem)| Some((name, HttpsIdentity::from_pem(&pem).ok()?)))
+            .filter(|(_, identity)| Some(identity.authority_pem()) == authority)
+            .collect();
+        let latest = watch::Sender::new(for_router(&identities));
+        Self { proposer, issuer, file, identities, latest }
     }
 
-    pub(super) fn follow(&self) -> watch::Receiver<Option<HostCertificate>> {
+    pub(super) fn follow(&self) -> watch::Receiver<Vec<HostCertificate>> {
         self.latest.subscribe()
     }
 
-    fn has(&self, names: &[String]) -> bool {
-        self.latest.borrow().as_ref().is_some_and(|it| names.iter().all(|name| it.hosts.contains(name)))
+    async fn certify(&self, name: &str) -> Result<HttpsIdentity> {
+        let key = HttpsKey::generate()?;
+        let public_half = Bytes::copy_from_slice(key.public_half());
+        let papers = match self.issuer.has_key() {
+            true => self.issuer.certify_router(self.proposer.me(), name, &public_half).map_err(|it| it.why),
+            false => ask_voters(&self.proposer, CertifyRouter { name: name.to_owned(), public_half }).await,
+        };
+        Ok(HttpsIdentity::new(&key, &papers.map_err(anyhow::Error::msg)?)?)
+    }
+
+    fn publish(&self) -> Result<()> {
+        self.latest.send_replace(for_router(&self.identities));
+        let stored: BTreeMap<&String, &str> =
+            self.identities.iter().map(|(name, it)| (name, it.pem())).collect();
+        self.file.parent().map_or(Ok(()), scp_host::file::make_dir)?;
+        Ok(scp_host::file::replace(&self.file, &serde_json::to_vec(&stored)?)?)
     }
 }
 
-impl Service for RouterCertificate {
+impl Service for RouterCertificates {
     const NAME: &str = "router-certificate";
 
     async fn reconcile(&mut self) -> Result<()> {
@@ -136,29 +172,29 @@ impl Service for RouterCertificate {
             return Ok(());
         }
         let names = certified_names(&state);
-        if self.identity.as_ref().is_some_and(|it| !it.is_due(now)) && self.has(&names) {
-            return Ok(());
+        let is_due = |name: &&String| self.identities.get(*name).is_none_or(|it| it.is_due(now));
+        let due: Vec<&String> = names.iter().filter(is_due).take(CERTIFIED_A_ROUND_MAX).collect();
+        let (mut issued, mut outcome) = (Vec::new(), Ok(()));
+        for name in due {
+            match self.certify(name).await {
+                Ok(identity) => issued.push((name.clone(), identity)),
+                Err(error) => {
+                    outcome = Err(error.context("the city's CA has not signed a certificate of the router"));
+                    break;
+                }
+            }
         }
-        let key = HttpsKey::generate()?;
-        let public_half = Bytes::copy_from_slice(key.public_half());
-        let papers = match self.issuer.has_key() {
-            true => self.issuer.certify_router(self.proposer.me(), &public_half).map_err(|it| it.why),
-            false => ask_voters(&self.proposer, CertifyRouter { public_half }).await,
-        };
-        let identity = HttpsIdentity::new(&key, &papers.map_err(anyhow::Error::msg)?)?;
-        self.latest.send_replace(for_router(&identity));
-        let identity = self.identity.insert(identity);
-        self.file.parent().map_or(Ok(()), scp_host::file::make_dir)?;
-        scp_host::file::replace(&self.file, identity.pem().as_bytes())?;
-        ensure!(
-            self.has(&names),
-            "the voter that signed the router's certificate does not know all host names yet"
-        );
-        Ok(())
+        // Only now are others dropped: a node that cannot get certificates may also have an outdated state.
+        if !issued.is_empty() {
+            let wanted: BTreeSet<&String> = names.iter().collect();
+            self.identities.retain(|name, _| wanted.contains(name));
+            self.identities.extend(issued);
+            self.publish()?;
+        }
+        outcome
     }
 
     async fn wait(&mut self) {
-        let has_router = self.identity.is_some();
-        tokio::time::sleep(if has_router { PROBE_INTERVAL } else { CERTIFY_INTERVAL }).await;
+        tokio::time::sleep(if self.identities.is_empty() { CERTIFY_INTERVAL } else { PROBE_INTERVAL }).await;
     }
 }

@@ -96,6 +96,12 @@ impl Instances {
         Ok(InstanceFact { key, run: InstanceRun::Starting })
     }
 
+    /// The archives that [`Self::ensure`] would unpack. They have no checksums, so the caller verifies their files first.
+    pub fn archives_to_unpack(&self, order: &EnsureInstance) -> io::Result<Vec<Digest>> {
+        let first_id = read_json(&self.config.data.join("ids").join(order.key.app.to_string()))?;
+        Ok(filesystem::to_unpack(&self.config, order, first_id.unwrap_or_default()))
+    }
+
     /// Also kills hung supervisors, and the sandboxes of dead ones.
     pub fn observe(&self) -> io::Result<Vec<InstanceFact>> {
         let keys = self.keys()?;

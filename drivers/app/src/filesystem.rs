@@ -25,14 +25,17 @@ use rustix::{
 };
 use scp_model::{
     Digest,
-    app::{CODE_DIR, Runtime, order::Work},
+    app::{
+        CODE_DIR, Runtime,
+        order::{EnsureInstance, Work},
+    },
 };
 use scp_sandbox::{Bind, USER};
 use tokio::process::Command;
 
 use crate::{
     job::{Job, MountShare, Transfer, image::ImageConfig},
-    layout::{Paths, Spec, read_json},
+    layout::{Config, Paths, Spec, read_json},
     runtime::installed::INIT,
     supervisor::relay::OWN_ADDRESS,
     tool::{self, Context, ignore_missing},
@@ -86,11 +89,35 @@ enum Content {
     Root,
 }
 
+impl Content {
+    fn of_code(order: &EnsureInstance) -> Self {
+        if order.program.runtime == Runtime::Oci { Self::Image } else { Self::Package }
+    }
+
+    /// Of the unpacked copy, and of its marker.
+    fn name(self, digest: Digest, first_id: u32) -> String {
+        match self {
+            Self::Package => format!("{digest}.{first_id}"),
+            Self::Image => format!("{digest}.{first_id}-image"),
+            Self::Root => format!("{digest}.root"),
+        }
+    }
+}
+
+/// The archives of an order of which this node has no unpacked copy for the application with these user ids.
+pub(crate) fn to_unpack(config: &Config, order: &EnsureInstance, first_id: u32) -> Vec<Digest> {
+    let missing = |content: Content, digest: Digest| {
+        let marker = fs::metadata(config.run.join("unpacked").join(content.name(digest, first_id)));
+        (marker.map_or(0, |marker| marker.len()) == 0).then_some(digest)
+    };
+    let root = order.root.and_then(|root| missing(Content::Root, root));
+    missing(Content::of_code(order), order.code).into_iter().chain(root).collect()
+}
+
 pub(crate) async fn prepare(spec: &Spec) -> io::Result<Filesystem> {
     let (order, paths) = (&spec.order, spec.paths());
     let (root_dir, is_image) = (paths.root(), order.program.runtime == Runtime::Oci);
-    let content = if is_image { Content::Image } else { Content::Package };
-    let code = unpacked(spec, content, order.code, &spec.inputs.code).await;
+    let code = unpacked(spec, Content::of_code(order), order.code, &spec.inputs.code).await;
     let code =
         code.context(if is_image { "cannot unpack the image" } else { "cannot unpack the package" })?;
     create_disk(spec).await.context("cannot create the instance's disk")?;
@@ -148,11 +175,8 @@ pub(crate) async fn release(paths: &Paths) -> io::Result<()> {
 
 /// The directory with an archive's files in `tree`. The first instance that needs it unpacks it.
 async fn unpacked(spec: &Spec, content: Content, digest: Digest, archive: &Path) -> io::Result<PathBuf> {
-    let (name, owner) = match content {
-        Content::Package => (format!("{digest}.{}", spec.first_id), spec.owner()),
-        Content::Image => (format!("{digest}.{}-image", spec.first_id), spec.owner()),
-        Content::Root => (format!("{digest}.root"), OWNER_OF_ROOTS),
-    };
+    let name = content.name(digest, spec.first_id);
+    let owner = if matches!(content, Content::Root) { OWNER_OF_ROOTS } else { spec.owner() };
     let dir = spec.config.data.join("unpacked").join(&name);
     let mut marker =
         File::options().append(true).create(true).open(spec.config.run.join("unpacked").join(&name))?;

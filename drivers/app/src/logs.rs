@@ -182,11 +182,13 @@ fn now_us() -> u64 {
 fn secrets(order: &EnsureInstance) -> Vec<String> {
     let is_secret = |name: &str| SECRET_NAMES.iter().any(|part| name.to_uppercase().contains(part));
     let named = order.env.iter().filter(|(name, _)| is_secret(name)).flat_map(|(_, value)| value.lines());
-    let mut urls: Vec<&String> = order.env.values().collect();
+    let mut in_urls: Vec<&str> = order.env.values().filter_map(|url| password_in(url)).collect();
     if let Work::Build(registries) = &order.work {
-        urls.extend([&registries.pypi, &registries.npm, &registries.composer].into_iter().flatten());
+        let urls = [&registries.pypi, &registries.npm, &registries.composer].into_iter().flatten();
+        // Registries take a token in place of the user name, too.
+        in_urls.extend(urls.filter_map(|url| password_in(url).filter(|it| !it.is_empty()).or(user_in(url))));
     }
-    let guessed = named.chain(urls.into_iter().filter_map(|url| password_in(url)));
+    let guessed = named.chain(in_urls);
     let bound = order.databases.values().map(|binding| binding.password.as_str()).filter(|it| !it.is_empty());
     let mut secrets: Vec<String> =
         guessed.filter(|it| it.len() >= SECRET_BYTES_MIN).chain(bound).map(str::to_owned).collect();
@@ -198,9 +200,17 @@ fn secrets(order: &EnsureInstance) -> Vec<String> {
     secrets
 }
 
-fn password_in(url: &str) -> Option<&str> {
+fn login_in(url: &str) -> Option<&str> {
     let authority = url.split_once("://")?.1.split('/').next()?;
-    Some(authority.rsplit_once('@')?.0.split_once(':')?.1)
+    Some(authority.rsplit_once('@')?.0)
+}
+
+fn user_in(url: &str) -> Option<&str> {
+    login_in(url)?.split(':').next()
+}
+
+fn password_in(url: &str) -> Option<&str> {
+    Some(login_in(url)?.split_once(':')?.1)
 }
 
 /// The newest `limit` lines after `since_us` of all logs in a directory, oldest first.

@@ -328,6 +328,27 @@ async fn the_scrub_removes_what_rotted_and_the_next_order_mends_it() {
 }
 
 #[tokio::test]
+async fn a_damaged_base_file_is_rebuilt_before_its_use_or_else_is_no_longer_held() {
+    let dir = tempfile::tempdir().expect("a directory");
+    let images = Images::open(dir.path(), Arc::new(Nobody)).await.expect("opens");
+    let content = take(&images, &disk(1)).await.expect("a disk");
+    let path = base(&images, &content);
+    let damage = |path: &Path| {
+        let mut bytes = fs::read(path).expect("reads");
+        bytes[17] ^= 1;
+        fs::remove_file(path).and_then(|()| fs::write(path, bytes)).expect("writes");
+    };
+    damage(&path);
+    assert_eq!(images.verify_base(content.digest).await, Ok(()));
+    assert!(fs::read(&path).expect("is there") == disk(1));
+    damage(&path);
+    let is_whole = |path: &PathBuf| fs::metadata(path).expect("is there").len() == CHUNK_BYTES;
+    damage(&files_under(&images.dir().join("chunks")).into_iter().find(is_whole).expect("a whole chunk"));
+    assert!(images.verify_base(content.digest).await.is_err());
+    assert_eq!(images.observe().await, Ok(vec![]));
+}
+
+#[tokio::test]
 async fn removing_an_image_keeps_what_others_share() {
     let dir = tempfile::tempdir().expect("a directory");
     let images = Images::open(dir.path(), Arc::new(Nobody)).await.expect("opens");

@@ -111,7 +111,9 @@ async fn an_instance_cannot_write_more_than_its_disk() {
     let node = Node::with(Limits { disk_mib: 16, ..Limits::default() });
     let app = node.app(Runtime::Static, &[("dir/a", "")]);
     let fill = "mv dir renamed; for file in renamed/a /tmp/a /run/a; do head -c 20M /dev/zero 2>&1 >$file; rm $file; done";
+    assert_eq!(node.driver.archives_to_unpack(&app.order).unwrap(), [app.order.code]);
     assert_eq!(node.output(&app, fill).await.matches("No space left on device").count(), 3);
+    assert_eq!(node.driver.archives_to_unpack(&app.order).unwrap(), []);
 }
 
 async fn a_share_that_does_not_answer_blocks_neither_the_driver_nor_a_removal() {

@@ -150,9 +150,12 @@ async fn a_failed_build_reports_its_status() {
     let web = built(&node, &app, &build(&node, &app)).await;
     node.start(&web).await;
     assert_eq!(web.get("/").await, "TEXT 200");
-    app.order.program.build_command = Some("exit 2".into());
+    app.order.program.build_command = Some("echo $PIP_INDEX_URL; exit 2".into());
+    let pypi = Some("https://a-token@pypi.invalid/simple".into());
+    let failing = node.another(&app, Work::Build(Registries { pypi, ..Registries::default() }));
     let failed = InstanceRun::Failed { why: "the build exited with status 2".into(), exit_code: Some(2) };
-    assert_eq!(node.run(&build(&node, &app)).await, failed);
+    assert_eq!(node.run(&failing).await, failed);
+    assert!(node.log(&failing).contains("https://***@pypi.invalid/simple"));
 }
 
 async fn python_is_built_from_vendored_wheels() {

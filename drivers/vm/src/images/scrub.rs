@@ -62,6 +62,30 @@ impl Images {
         let index = self.index.clone();
         self.on_disk("scrubbing the images", move |store| scrub(store, &index)).await
     }
+
+    /// Checks one base file now, and rebuilds it from its chunks if it is damaged. If that fails, the file is removed, so its
+    /// images are fetched again.
+    pub async fn verify_base(&self, digest: Digest) -> Result<(), DriverError> {
+        self.on_disk("verifying a stored file", move |store| {
+            let base = store.base_path(digest);
+            if Store::digest_file(&base).is_ok_and(|found| found == digest) {
+                return Ok(());
+            }
+            tracing::warn!(%digest, "a base file is damaged or missing, and is rebuilt");
+            rebuild_base(store, digest).or_else(|error| remove_if_there(&base).and(Err(error)))
+        })
+        .await
+    }
+}
+
+fn rebuild_base(store: &Store, digest: Digest) -> io::Result<()> {
+    let content = store.records(Kind::Held)?.into_values().find(|content| content.digest == digest);
+    let content =
+        content.ok_or_else(|| io::Error::other(format!("{digest} is not stored on this server")))?;
+    let mut chunks = store.chunks_of(&content)?;
+    // The last is the manifest.
+    chunks.pop();
+    store.place_base(store.assemble(&content, &chunks)?, digest)
 }
 
 fn scrub(store: &Store, index: &Index) -> io::Result<ScrubReport> {

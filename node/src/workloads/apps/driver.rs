@@ -30,6 +30,9 @@ pub struct InstanceDriver(pub Arc<Applications>);
 impl Applications {
     async fn ensure(&self, order: &EnsureInstance) -> io::Result<InstanceFact> {
         let file = |digest: Digest| self.images.bases().join(format!("{digest}.img"));
+        for digest in self.instances.archives_to_unpack(order)? {
+            self.images.verify_base(digest).await.map_err(io::Error::other)?;
+        }
         let port = order.card.as_ref().map(|card| card.port);
         let mut inputs = Inputs {
             code: file(order.code),

@@ -13,5 +13,5 @@ if ! scpctl db show participate &>/dev/null; then
     # Its first password is not needed: the application gets a user of its own.
     scpctl db create participate --engine postgres --memory 512MiB --storage 2GiB --wait >/dev/null
 fi
-scpctl db extension participate postgis --wait
+scpctl db extension participate postgis --wait >/dev/null
 scpctl app push . --name participate --db participate --import schema.sql

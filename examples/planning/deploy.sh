@@ -20,7 +20,7 @@ done
 if ! scpctl db show planning &>/dev/null; then
     scpctl db create planning --engine postgres --memory 512MiB --storage 2GiB --wait >/dev/null
 fi
-scpctl db extension planning postgis --wait
+scpctl db extension planning postgis --wait >/dev/null
 # A password is shown only once, so each deployment sets a new one. The VMs fail until they have it.
 PGPASSWORD=$(scpctl db user add planning viewer --wait --output json | jq -er .password)
 export PGPASSWORD

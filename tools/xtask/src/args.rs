@@ -138,6 +138,8 @@ pub enum Part {
     Cities,
     /// VMs while scpd restarts, and when their server fails meanwhile
     Restart,
+    /// The five examples of the pilot cities: advice, deployment, a browser, and the loss of servers
+    Pilots,
 }
 
 /// Which scenarios run, and how.

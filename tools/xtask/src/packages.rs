@@ -51,6 +51,8 @@ pub enum Step {
     OpenApi,
     /// Making Debian packages.
     Package,
+    /// Deploying the examples that run in VMs.
+    Pilots,
 }
 
 /// Every package that any step needs: which, for what, and why.
@@ -93,6 +95,9 @@ const TABLE: &[(Step, &str, &str)] = &[
     (Step::Guest, "zstd", "compresses the guest's initramfs"),
     (Step::OpenApi, "python3-venv", "a place for the tools that read the API's description"),
     (Step::Package, "debhelper", "makes packages of what was built"),
+    (Step::Pilots, "fdisk", "partitions the disk of the examples' Debian guest"),
+    (Step::Pilots, "libpostgresql-jdbc-java", "compiles the example planning"),
+    (Step::Pilots, "openssh-client", "installs the examples in their VMs"),
     (Step::Runtimes, "composer", "installs PHP's dependencies"),
     (Step::Runtimes, "jq", "reads scpctl's JSON in the scripts of third-party applications"),
     (Step::Runtimes, "nodejs", "the Node runtime"),
@@ -153,6 +158,10 @@ const TABLE: &[(Step, &str, &str)] = &[
     (Step::Servers, "xfsprogs", "file systems of database members"),
     (Step::Servers, "zip", "packs applications"),
     (Step::Servers, "zstd", "makes backups of databases small"),
+    (Step::Verify, "nodejs", "checks the examples' JavaScript"),
+    (Step::Verify, "php8.2-cli", "checks the examples' PHP"),
+    (Step::Verify, "python3-venv", "holds ruff and mypy, which check the examples' Python"),
+    (Step::Verify, "shellcheck", "checks the examples' scripts"),
     (Step::Verify, "systemd", "systemd-analyze, which checks scpd's unit file"),
 ];
 

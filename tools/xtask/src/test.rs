@@ -65,6 +65,9 @@ const NIGHTLY: &[TestStep] = &[
     ("whole-demo", || {
         demo::demo(args::Demo { part: args::Part::All, ..args::Demo::default() }).map(|()| ONE_PASSED)
     }),
+    ("pilots", || {
+        demo::demo(args::Demo { part: args::Part::Pilots, ..args::Demo::default() }).map(|()| ONE_PASSED)
+    }),
     ("restart", || {
         demo::demo(args::Demo { part: args::Part::Restart, ..args::Demo::default() }).map(|()| ONE_PASSED)
     }),

@@ -20,6 +20,7 @@ mod city;
 pub mod database;
 pub mod interruptions;
 mod network;
+mod pilots;
 mod restart;
 pub mod seeded;
 mod timeline;
@@ -62,11 +63,18 @@ pub fn demo(options: args::Demo) -> Result<()> {
         let played = cities::play(&mut city, options.json);
         return if options.keep { keep(city).and(played) } else { city.servers.end().and(played) };
     }
+    if options.part == args::Part::Pilots {
+        let mut city = City::build(&binaries, &guest, &Options::default())?;
+        let played = pilots::play(&mut city, options);
+        return if options.keep { keep(city).and(played) } else { city.servers.end().and(played) };
+    }
     let mut timeline = Timeline::begin();
     let mut measures = Measures::default();
     let mut city = City::build(&binaries, &guest, &Options::default())?;
     let told = match options.part {
-        args::Part::All | args::Part::Cities => play(&mut city, &mut timeline, &mut measures),
+        args::Part::All | args::Part::Cities | args::Part::Pilots => {
+            play(&mut city, &mut timeline, &mut measures)
+        }
         args::Part::City => found(&mut city, &mut timeline, &mut measures),
         args::Part::Tour => tour(&mut city, &mut timeline, &mut measures),
         args::Part::App => app::alone(&mut city, &mut timeline, &mut measures),

@@ -4,6 +4,7 @@
 //! shown, so one run reports every problem.
 
 mod docs;
+mod examples;
 mod layers;
 mod rust;
 mod tidy;
@@ -41,6 +42,7 @@ const CHECKS: &[Check] = &[
     ("links", docs::links_lead_somewhere),
     ("invariants", docs::invariants_name_their_tests),
     ("documented commands", docs::documented_tasks_exist),
+    ("examples", examples::sources_are_clean),
 ];
 
 /// Runs everything.

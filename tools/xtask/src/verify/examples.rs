@@ -1,0 +1,67 @@
+//! Checks the source of `examples/`, and the script that builds their guest, with each language's own checker.
+
+use std::{fs, path::PathBuf, process::Command};
+
+use anyhow::Result;
+use scp_servers::run;
+
+use super::{Findings, tree::Tree};
+use crate::{cargo, guest, progress};
+
+const DIRECTORIES: [&str; 2] = ["examples/", "tools/xtask/src/demo/pilots/"];
+/// What the READMEs let a user install there.
+const VENDORED: &str = "/node_modules/";
+const PYTHON_TOOLS: [&str; 2] = ["ruff==0.14.0", "mypy==1.18.2"];
+/// mypy needs the types of these packages.
+const REQUIREMENTS: &str = "examples/participate/requirements.txt";
+
+pub fn sources_are_clean(tree: &Tree) -> Findings {
+    let python = match python() {
+        Ok(python) => python.to_string_lossy().into_owned(),
+        Err(error) => return vec![format!("{REQUIREMENTS}:1: {error:#}")],
+    };
+    // With a cache, mypy needs a second instead of ten.
+    let mypy_cache = format!("--cache-dir={python}-mypy");
+    let checkers: [(&str, &[&str]); 5] = [
+        (".php", &["php", "-l"]),
+        (".js", &["node", "--check"]),
+        (".sh", &["shellcheck"]),
+        (".py", &[&python, "-m", "ruff", "check", "--no-cache", "--extend-select=B,I,S,UP"]),
+        (".py", &[&python, "-m", "mypy", "--strict", &mypy_cache]),
+    ];
+    let mut findings = Findings::new();
+    for path in tree.files.keys().chain(&tree.others) {
+        if !DIRECTORIES.iter().any(|dir| path.starts_with(dir)) || path.contains(VENDORED) {
+            continue;
+        }
+        for (_, words) in checkers.iter().filter(|(ending, _)| path.ends_with(ending)) {
+            findings.extend(check(words, path));
+        }
+    }
+    findings
+}
+
+/// Returns the checker's output if it fails.
+fn check(words: &[&str], path: &str) -> Option<String> {
+    match Command::new(words[0]).args(&words[1..]).arg(path).current_dir(cargo::root()).output() {
+        Ok(done) if done.status.success() => None,
+        Ok(done) => {
+            Some(format!("{path}:1: {}", String::from_utf8_lossy(&[done.stdout, done.stderr].concat())))
+        }
+        Err(error) => Some(format!("{path}:1: {} cannot be started: {error}", words[0])),
+    }
+}
+
+/// The interpreter of a cached virtual environment with the tools and the requirements.
+fn python() -> Result<PathBuf> {
+    let dir = guest::cache_dir()?.join("example-linters");
+    let (python, installed) = (dir.join("bin/python"), dir.join("installed.txt"));
+    let wanted = format!("{}\n{}", PYTHON_TOOLS.join("\n"), cargo::read(REQUIREMENTS)?);
+    if fs::read_to_string(&installed).ok().as_ref() != Some(&wanted) {
+        progress!("installing {} (once)", PYTHON_TOOLS.join(" and "));
+        run(Command::new("python3").args(["-m", "venv", "--clear"]).arg(&dir))?;
+        run(Command::new(&python).args(["-m", "pip", "install", "--quiet"]).args(wanted.lines()))?;
+        fs::write(&installed, wanted)?;
+    }
+    Ok(python)
+}

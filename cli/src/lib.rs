@@ -3,8 +3,8 @@
 //! ```text
 //! args ─▶ commands/NOUN ─▶ app (which node, as whom) ─▶ scp_client::client ─▶ any node
 //!                 │                                            │
+//!                 ├─▶ output: data on stdout                   └─▶ problem ─▶ error: what, why, remedy
 //!                 └─▶ wait: progress and messages on stderr
-//!                 └─▶ wait: progress and remarks on stderr
 //! ```
 //!
 //! # Guarantees
@@ -18,6 +18,7 @@ mod args;
 mod commands;
 mod contexts;
 mod daemon;
+mod download;
 mod dump;
 pub mod error;
 mod everywhere;
@@ -59,6 +60,11 @@ use crate::{
     error::{CliError, Result},
     output::Format,
 };
+
+/// The definition of the command line, from which `docs/reference` is generated.
+pub fn command() -> clap::Command {
+    Cli::command()
+}
 
 /// Runs one command line; gives the process's exit code.
 pub fn main() -> u8 {

@@ -11,6 +11,7 @@ use scp_client::{
 use crate::{
     app::App,
     commands::{label, resource::copies},
+    download,
     error::{CliError, Exit, Result},
     files,
     output::{bytes, fields, table},
@@ -43,9 +44,12 @@ pub enum Command {
     /// Upload a qcow2 or raw image; the format is found from its bytes
     #[command(visible_aliases = ["create", "import"], alias = "upload")]
     Add {
-        /// The image's file (- for stdin)
+        /// The image's file (- for stdin), or its URL
         #[arg(required_unless_present = "from_volume")]
         file: Option<PathBuf>,
+        /// The download's SHA-256 or SHA-512, or the URL or file of a list of them [default: the list beside the URL]
+        #[arg(long, aliases = ["sha256", "sha512"], value_name = "HEX|LIST", conflicts_with = "from_volume")]
+        checksum: Option<String>,
         /// Take what is in a volume now, instead of a file; a word in the file's place is the image's name
         #[arg(long, value_name = "VOLUME")]
         from_volume: Option<String>,
@@ -114,11 +118,24 @@ pub async fn run(command: &Command, app: &App) -> Result<()> {
         Command::Label(order) => {
             label::set(app, "images", app.within(&order.name).as_deref(), order, show).await
         }
-        Command::Add { file, from_volume: None, name, public, firmware } => {
+        Command::Add { file, from_volume: None, checksum, name, public, firmware } => {
             let file = file.as_deref().expect("without a volume the command line requires a file");
-            add(app, file, name.as_deref(), *public, *firmware).await
+            let link = file.to_str().and_then(download::url);
+            let named = link.as_ref().map_or(file, |link| Path::new(download::file_name(link)));
+            let about = about(app, name.clone().map_or_else(|| stem(named), Ok)?, *public, *firmware);
+            match &link {
+                Some(link) => {
+                    let downloaded = download::verified(link, checksum.as_deref(), app).await?;
+                    upload(app, downloaded.path(), named, about).await
+                }
+                None if checksum.is_some() => Err(CliError::usage(
+                    "--checksum is for a URL, and this is a file",
+                )
+                .remedy(format!("leave it out, and compare by hand: sha256sum {}", files::shown(file)))),
+                None => add(app, file, about).await,
+            }
         }
-        Command::Add { file, from_volume: Some(volume), name, public, firmware } => {
+        Command::Add { file, from_volume: Some(volume), name, public, firmware, .. } => {
             let name = name.as_deref().or_else(|| file.as_deref()?.to_str()).unwrap_or(volume);
             let image = copies::snapshot_as(app, volume, about(app, name.into(), *public, *firmware)).await?;
             app.out.data(&image, show)
@@ -156,18 +173,7 @@ fn about(app: &App, name: String, public: bool, firmware: Option<Firmware>) -> v
     }
 }
 
-async fn add(
-    app: &App,
-    given: &Path,
-    name: Option<&str>,
-    public: bool,
-    firmware: Option<Firmware>,
-) -> Result<()> {
-    if let Some(link) = given.to_str().filter(|it| it.starts_with("https://") || it.starts_with("http://")) {
-        return Err(CliError::usage("an image is added from a file, and this is a link")
-            .remedy(format!("download it, then add the file: curl -fLO '{link}'")));
-    }
-    let name = name.map_or_else(|| stem(given), |name| Ok(name.to_owned()))?;
+async fn add(app: &App, given: &Path, about: v1::ImageUpload) -> Result<()> {
     let (file, _kept) = files::whole(given)?;
     let file = file.as_path();
     let meta = std::fs::metadata(file).map_err(|error| CliError::file(file, &error))?;
@@ -175,7 +181,12 @@ async fn add(
     if !files::is_stdin(given) {
         is_at_rest(file, &meta).await?;
     }
-    let about = about(app, name, public, firmware);
+    upload(app, file, given, about).await
+}
+
+/// `given` is what the user calls the file.
+async fn upload(app: &App, file: &Path, given: &Path, about: v1::ImageUpload) -> Result<()> {
+    let meta = std::fs::metadata(file).map_err(|error| CliError::file(file, &error))?;
     let order = Upload { id: Client::new_image_id(), about, file: file.to_owned() };
     let client = app.client().await?;
     let bar = if app.out.animated() { bar(meta.len()) } else { ProgressBar::hidden() };
@@ -292,7 +303,7 @@ fn stem(file: &Path) -> Result<String> {
     })
 }
 
-pub(super) fn bar(length: u64) -> ProgressBar {
+pub(crate) fn bar(length: u64) -> ProgressBar {
     let template = "{bar:30} {percent:>3} %  {bytes} of {total_bytes}  {bytes_per_sec}  {eta} left  {msg}";
     let style = ProgressStyle::with_template(template).expect("the template is constant and right");
     ProgressBar::new(length).with_style(style)
@@ -334,7 +345,7 @@ fn replica(it: &v1::Replica) -> String {
 
 fn rows(images: &[v1::Image]) -> String {
     table(
-        ["NAME", "PHASE", "FORMAT", "SIZE", "DISK", "VISIBLE", "COPIES", "PROJECT", "ID"],
+        ["NAME", "PHASE", "FORMAT", "SIZE", "DISK", "VISIBLE", "REPLICAS", "PROJECT", "ID"],
         images.iter().map(|it| {
             [
                 it.name.clone(),
@@ -368,7 +379,7 @@ pub(super) fn show(it: &v1::Image) -> String {
         ("starts", format!("by {firmware}")),
         ("visible", visibility(it.visibility).into()),
         ("digest", format!("sha256:{}", it.digest)),
-        ("copies", it.replicas.iter().map(replica).collect::<Vec<_>>().join("\n")),
+        ("replicas", it.replicas.iter().map(replica).collect::<Vec<_>>().join("\n")),
         ("created", it.created_at.to_string()),
     ];
     fields(about.into_iter().chain(copied_from).chain(label::row(&it.labels)))

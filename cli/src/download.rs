@@ -1,0 +1,160 @@
+//! Downloads a file over HTTP or HTTPS, and verifies it against a SHA-256 or SHA-512 checksum.
+
+use std::{io::Write, path::Path, time::Duration};
+
+use data_encoding::HEXLOWER;
+use indicatif::ProgressBar;
+use reqwest::{Client, Response, Url};
+use sha2::{Sha256, Sha512, digest::DynDigest};
+use tempfile::NamedTempFile;
+
+use crate::{
+    app::App,
+    error::{CliError, Result},
+    files,
+};
+
+const CONNECT_TIMEOUT: Duration = Duration::from_secs(15);
+/// A server that sends nothing for so long has hung.
+const READ_TIMEOUT: Duration = Duration::from_secs(60);
+const LIST_BYTES_MAX: usize = 1 << 20;
+/// What Debian, Ubuntu, Fedora and their relatives publish beside their images.
+const LISTS: [&str; 3] = ["SHA512SUMS", "SHA256SUMS", "CHECKSUM"];
+
+/// The URL that an argument is, if it is one.
+pub fn url(text: &str) -> Option<Url> {
+    Url::parse(text).ok().filter(|url| ["http", "https"].contains(&url.scheme()))
+}
+
+pub fn file_name(url: &Url) -> &str {
+    url.path().rsplit('/').next().unwrap_or_default()
+}
+
+/// A digest in lower-case hex, with or without `sha256:` or `sha512:` before it.
+fn digest(text: &str) -> Option<String> {
+    let text = text.trim().to_ascii_lowercase();
+    let hex = text.strip_prefix("sha256:").or_else(|| text.strip_prefix("sha512:")).unwrap_or(&text);
+    ([64, 128].contains(&hex.len()) && hex.bytes().all(|c| c.is_ascii_hexdigit())).then(|| hex.to_owned())
+}
+
+/// A file's digest in a list as `sha256sum` writes it, with or without `--tag`, or in a file with nothing but the digest.
+fn digest_in(list: &str, name: &str) -> Option<String> {
+    let of_line = |line: &str| {
+        let (listed, hex) = match line.rsplit_once(") = ") {
+            Some((start, hex)) => (start.split_once('(')?.1, hex),
+            None => line.trim().split_once([' ', '\t']).map(|(hex, listed)| (listed, hex))?,
+        };
+        digest(hex).filter(|_| listed.trim().trim_start_matches('*').trim_start_matches("./") == name)
+    };
+    let list = list.trim_start_matches('\u{feff}');
+    list.lines().find_map(of_line).or_else(|| digest(list))
+}
+
+fn failed(url: &Url, error: reqwest::Error) -> CliError {
+    let error = error.without_url();
+    let causes = std::iter::successors(Some(&error as &dyn std::error::Error), |error| error.source());
+    let (host, name) = (url.host_str().unwrap_or_default(), file_name(url));
+    CliError::failed(format!("{name} cannot be downloaded from {host}"))
+        .because(causes.map(ToString::to_string).collect::<Vec<_>>().join(": "))
+        .remedy("check the URL, and https_proxy if this machine needs a proxy; or add a downloaded file")
+}
+
+async fn get(client: &Client, url: &Url) -> reqwest::Result<Response> {
+    client.get(url.clone()).send().await?.error_for_status()
+}
+
+async fn list(client: &Client, url: &Url) -> reqwest::Result<String> {
+    let (mut response, mut text) = (get(client, url).await?, Vec::new());
+    while text.len() < LIST_BYTES_MAX
+        && let Some(chunk) = response.chunk().await?
+    {
+        text.extend_from_slice(&chunk);
+    }
+    Ok(String::from_utf8_lossy(&text).into_owned())
+}
+
+/// `checksum` is a digest, or the URL or file of a list. Without it, the lists beside the file are searched.
+async fn expected(client: &Client, file: &Url, checksum: Option<&str>, app: &App) -> Result<String> {
+    let name = file_name(file);
+    let missing = |what: String| {
+        CliError::usage(what)
+            .remedy("give the checksum from the publisher's page: --checksum SHA256_OR_SHA512")
+    };
+    let Some(checksum) = checksum else {
+        for beside in LISTS.iter().filter_map(|list| file.join(list).ok()) {
+            match list(client, &beside).await.map(|text| digest_in(&text, name)) {
+                Ok(Some(found)) => {
+                    app.out.talk(format!("The checksum is from {} beside the file.", file_name(&beside)));
+                    return Ok(found);
+                }
+                Err(error) if !error.is_status() => return Err(failed(file, error)),
+                Ok(None) | Err(_) => {}
+            }
+        }
+        return Err(missing(format!("there is no checksum of {name} in {} beside it", LISTS.join(", "))));
+    };
+    let text = match (digest(checksum), url(checksum)) {
+        (Some(digest), _) => return Ok(digest),
+        (None, Some(url)) => list(client, &url).await.map_err(|error| failed(&url, error))?,
+        (None, None) if Path::new(checksum).is_file() => files::text(Path::new(checksum), LIST_BYTES_MAX)?,
+        (None, None) => {
+            return Err(missing("the checksum is not 64 or 128 hex digits, a URL or a file".into()));
+        }
+    };
+    digest_in(&text, name).ok_or_else(|| missing(format!("the list has no SHA-256 or SHA-512 of {name}")))
+}
+
+/// Returns the verified file, in the directory for temporary files.
+pub async fn verified(url: &Url, checksum: Option<&str>, app: &App) -> Result<NamedTempFile> {
+    let _ = rustls::crypto::ring::default_provider().install_default();
+    let client = Client::builder().connect_timeout(CONNECT_TIMEOUT).read_timeout(READ_TIMEOUT);
+    let client = client.user_agent(concat!("scpctl/", env!("CARGO_PKG_VERSION"))).build();
+    let client = client.map_err(|error| failed(url, error))?;
+    let expected = expected(&client, url, checksum, app).await?;
+    let mut hash: Box<dyn DynDigest + Send> =
+        if expected.len() == 64 { Box::new(Sha256::default()) } else { Box::new(Sha512::default()) };
+    let no_space = |error: std::io::Error| {
+        CliError::file(&std::env::temp_dir(), &error).remedy("set TMPDIR to a directory with free space")
+    };
+    let mut file = NamedTempFile::new().map_err(no_space)?;
+    let mut response = get(&client, url).await.map_err(|error| failed(url, error))?;
+    app.out.talk(format!("Downloading {}.", file_name(url)));
+    let length = response.content_length().filter(|_| app.out.animated());
+    let bar = length.map_or_else(ProgressBar::hidden, crate::commands::image::bar);
+    while let Some(chunk) = response.chunk().await.map_err(|error| failed(url, error))? {
+        hash.update(&chunk);
+        file.write_all(&chunk).map_err(no_space)?;
+        bar.inc(chunk.len() as u64);
+    }
+    bar.finish_and_clear();
+    let found = HEXLOWER.encode(&hash.finalize());
+    if found != expected {
+        return Err(CliError::failed(format!(
+            "{} does not match its checksum, and is not used",
+            file_name(url)
+        ))
+        .because(format!("expected {expected}"))
+        .because(format!("received {found}"))
+        .remedy("repeat the command; if the publisher has replaced the file, give its new checksum"));
+    }
+    Ok(file)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_digest_is_found_in_each_form_of_list_and_only_under_its_own_name() {
+        let (own, other) = ("ab".repeat(32), "cd".repeat(32));
+        for list in [
+            format!("{other}  old-a.qcow2\n{own}  a.qcow2\n"),
+            format!("\u{feff}{} *./a.qcow2\r\n", own.to_uppercase()),
+            format!("# a.qcow2: 9 bytes\nSHA256 (b.qcow2) = {other}\nSHA256 (a.qcow2) = {own}\n"),
+            format!("{own}\n"),
+        ] {
+            assert_eq!(digest_in(&list, "a.qcow2").as_ref(), Some(&own), "{list}");
+        }
+        assert_eq!(digest_in(&format!("{other}  a.qcow2.xz\n{}  a.qcow2", "0".repeat(32)), "a.qcow2"), None);
+    }
+}

@@ -18,10 +18,11 @@ use rustls::{
     server::ParsedCertificate,
 };
 
-use crate::v1::{AuditList, Time, Where};
+use crate::v1::{AuditList, CatalogEntry, Time, Where};
 
 const WHERE: &str = "Storm Cloud Platform: where data is, signed, form 1";
 const AUDIT: &str = "Storm Cloud Platform: who did what, signed, form 1";
+const ORIGIN: &str = "Storm Cloud Platform: a published application, signed, form 1";
 const SIGNATURE: &str = "signature: ";
 /// At the beginning of a line, as no text within the JSON is.
 const CERTIFICATE: &str = "\n-----BEGIN CERTIFICATE-----";
@@ -44,6 +45,7 @@ pub enum SignedError {
 pub enum Said {
     Where(Where),
     Audit(AuditList),
+    Origin(Box<CatalogEntry>),
 }
 
 impl Said {
@@ -51,6 +53,7 @@ impl Said {
         match self {
             Self::Where(said) => said.answered_at,
             Self::Audit(said) => said.answered_at,
+            Self::Origin(said) => said.answered_at,
         }
     }
 
@@ -59,11 +62,15 @@ impl Said {
         let (first_line, json) = match self {
             Self::Where(said) => (WHERE, serde_json::to_string_pretty(said)),
             Self::Audit(said) => (AUDIT, serde_json::to_string_pretty(said)),
+            Self::Origin(said) => (ORIGIN, serde_json::to_string_pretty(said)),
         };
         (first_line, json.expect("what is said is plain data"))
     }
 
     fn read(text: &str) -> Option<Self> {
+        if let Some(json) = text.strip_prefix(ORIGIN) {
+            return serde_json::from_str(json).ok().map(Self::Origin);
+        }
         match text.strip_prefix(WHERE) {
             Some(json) => serde_json::from_str(json).ok().map(Self::Where),
             None => serde_json::from_str(text.strip_prefix(AUDIT)?).ok().map(Self::Audit),
@@ -95,6 +102,11 @@ pub fn verify(text: &str, authority: &str) -> Result<Said, SignedError> {
     let said = Said::read(said).ok_or(SignedError::Form)?;
     is_of_city(&certificate, authority, said.answered_at().0.0)?;
     Ok(said)
+}
+
+/// The content of a document, for a caller that has somebody else verify it.
+pub fn unverified(text: &str) -> Option<Said> {
+    Said::read(text.split_once(CERTIFICATE)?.0)
 }
 
 fn key_of(certificate: &CertificateDer<'_>) -> Option<VerifyingKey> {

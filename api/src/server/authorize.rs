@@ -145,7 +145,7 @@ actions! {
     ImageRead, ImageManage, ImagePublish,
     VmRead, VmExplain, VmManage, VmConsole, EventRead,
     ResourceRead, ResourceManage, CityResourceRead, CityResourceManage, TreatyManage, DatabaseExtensionAllow,
-    WhereRead, DataClassManage, AlertManage, AuditRead,
+    WhereRead, DataClassManage, AlertManage, AuditRead, AppPublish,
 }
 
 impl Action {
@@ -191,6 +191,7 @@ impl Action {
             | Self::TreatyManage
             | Self::DatabaseExtensionAllow
             | Self::DataClassManage
+            | Self::AppPublish
             | Self::AlertManage => false,
         }
     }
@@ -250,7 +251,7 @@ const fn rule(action: Action) -> Rule {
         Action::PasswordSet | Action::TokensRevoke | Action::ApiTokenManage => {
             Rule { everyone: false, own: true, city: &[Admin], project: None }
         }
-        Action::GrantManage | Action::DataClassManage => project(Manager, &[Admin]),
+        Action::GrantManage | Action::DataClassManage | Action::AppPublish => project(Manager, &[Admin]),
         Action::ProjectRead => project(Reader, &[Admin, Operator, Auditor]),
         Action::ImageRead | Action::VmExplain => project(Reader, &[Admin, Operator]),
         Action::EventRead | Action::WhereRead | Action::AuditRead => project(Reader, &[Admin, Auditor]),
@@ -362,6 +363,7 @@ mod tests {
         DataClassManage   x . .  x . .  .
         AlertManage       x . .  . . .  .
         AuditRead         x . x  x x x  .
+        AppPublish        x . .  x . .  .
     ";
 
     #[test]

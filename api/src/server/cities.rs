@@ -92,6 +92,7 @@ pub(crate) fn question_of(route: &str) -> Option<Question> {
         ["status"] | ["flavors"] | ["flavors", _] => Question::Status,
         ["nodes"] | ["nodes", _] => Question::Nodes,
         ["images"] | ["images", _] | ["images", _, "pieces", _] => Question::Images,
+        ["catalog"] | ["catalog", _, "signed" | "package"] => Question::Apps,
         ["departments" | "projects" | "vms" | "volumes" | "databases" | "networks"]
         | ["departments" | "projects" | "vms" | "volumes" | "databases" | "networks", _] => {
             Question::Projects
@@ -356,6 +357,9 @@ mod tests {
         let open = reads.filter_map(|(path, _)| Some(format!("{} {path}", question_of(path)?.word())));
         let open: BTreeSet<String> = open.collect();
         let expected = [
+            "apps /v1/catalog",
+            "apps /v1/catalog/{name}/package",
+            "apps /v1/catalog/{name}/signed",
             "images /v1/images",
             "images /v1/images/{image}",
             "images /v1/images/{image}/pieces/{digest}",

@@ -40,7 +40,7 @@ pub enum Command {
         /// Who answers for the data in this city: name and address, as in a contract
         #[arg(long, value_name = "TEXT")]
         controller: String,
-        /// What each city may query: status, nodes, images, projects
+        /// What each city may query: status, nodes, images, projects, apps
         #[arg(long, value_name = "QUESTION", value_delimiter = ',', default_values = ["status", "images"])]
         allow: Vec<Asked>,
         /// Answers are about projects whose data is no more sensitive: public, internal, personal or special
@@ -106,6 +106,8 @@ pub enum Asked {
     Images,
     /// What is in its projects
     Projects,
+    /// Its published applications, which may be installed
+    Apps,
 }
 
 impl From<Asked> for Question {
@@ -115,6 +117,7 @@ impl From<Asked> for Question {
             Asked::Nodes => Self::Nodes,
             Asked::Images => Self::Images,
             Asked::Projects => Self::Projects,
+            Asked::Apps => Self::Apps,
         }
     }
 }
@@ -229,6 +232,7 @@ fn questions(treaty: &v1::Treaty) -> String {
         Question::Nodes => "nodes",
         Question::Images => "images",
         Question::Projects => "projects",
+        Question::Apps => "apps",
     };
     treaty.questions.iter().map(word).collect::<Vec<_>>().join(", ")
 }

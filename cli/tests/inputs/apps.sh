@@ -1,4 +1,4 @@
-# For apps.txt.
+# For apps.txt and catalog.txt.
 
 # soon COMMAND…: like `eventually`, but it gives up after 40 seconds, and prints the last attempt's output.
 soon() {
@@ -113,3 +113,9 @@ GUEST
 
 # as_user NAME WORDS…: scpctl with that user's token.
 as_user() { with_token "$1" scpctl "${@:2}"; }
+
+# treaty QUESTIONS: between lisboa here and valladolid on n2.
+treaty() {
+    scpctl federate invite valladolid --allow "$1" --until 2099-12-31 --controller 'Town hall' --file "$1.txt" &&
+        on n2 scpctl federate accept "$1.txt" --yes --controller Ayuntamiento && scpctl federate accept "$1.signed.txt" --yes
+}

@@ -17,10 +17,12 @@ pub enum Question {
     Images,
     /// What is in its projects.
     Projects,
+    /// Its catalog of published applications, which may be installed.
+    Apps,
 }
 
 impl Question {
-    pub const ALL: [Self; 4] = [Self::Status, Self::Nodes, Self::Images, Self::Projects];
+    pub const ALL: [Self; 5] = [Self::Status, Self::Nodes, Self::Images, Self::Projects, Self::Apps];
 
     pub const fn word(self) -> &'static str {
         match self {
@@ -28,6 +30,7 @@ impl Question {
             Self::Nodes => "nodes",
             Self::Images => "images",
             Self::Projects => "projects",
+            Self::Apps => "apps",
         }
     }
 

@@ -6,6 +6,7 @@ use scp_model::{
     ImageId, Kind, ResourceId, ResourceKey, Resources,
     app::{
         App, InstanceKey, Template,
+        publication::Publication,
         settings::AppSettings,
         status::{AppStatus, Instance, Job},
     },
@@ -47,6 +48,11 @@ impl State {
         self.resources_of(Kind::App).filter_map(|resource| self.app(resource.id))
     }
 
+    /// The published applications. Their names are unique in the city.
+    pub fn catalog(&self) -> impl Iterator<Item = (&Resource, &Publication)> {
+        self.apps().filter_map(|app| Some((app.resource, app.spec.publication.as_deref()?)))
+    }
+
     pub fn instance(&self, key: InstanceKey) -> Option<&Instance> {
         self.apps.statuses.get(&key.app)?.instances.get(&key.epoch)
     }
@@ -85,7 +91,9 @@ impl State {
         let mut used: BTreeSet<ImageId> =
             self.app_settings().roots.values().map(|root| root.archive).collect();
         for (id, status) in &self.apps.statuses {
-            used.extend(self.spec_of::<App>(*id).map(|app| app.template.package));
+            let app = self.spec_of::<App>(*id);
+            used.extend(app.map(|app| app.template.package));
+            used.extend(app.and_then(|app| Some(app.publication.as_ref()?.package)));
             for release in status.releases.values() {
                 used.extend(
                     [Some(release.template.package), release.code, release.root].into_iter().flatten(),

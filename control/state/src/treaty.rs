@@ -205,13 +205,16 @@ fn write(document: &Document) -> String {
     let Document { terms, offered, accepted } = document;
     let list = |texts: Vec<String>| Value::from(texts).to_string();
     let mut text = PREAMBLE.to_owned();
+    // A text without `apps` has to stay as release 0.2 signed it.
+    let mut questions =
+        "status: how the cloud is. nodes: its servers. images: public disks, which may be copied. projects: what is in them."
+            .to_owned();
+    if terms.questions.iter().any(|word| word == Question::Apps.word()) {
+        questions.push_str("\n# apps: published applications, which may be installed.");
+    }
     let words = [
         ("Who is invited.", "with", Value::from(terms.with.as_str()).to_string()),
-        (
-            "status: how the cloud is. nodes: its servers. images: public disks, which may be copied. projects: what is in them.",
-            "questions",
-            list(terms.questions.clone()),
-        ),
+        (&questions, "questions", list(terms.questions.clone())),
         (
             "Only about projects whose data is no more sensitive: public, internal, personal, special.",
             "data",

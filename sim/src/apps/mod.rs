@@ -74,6 +74,7 @@ impl Applications {
                 network: None,
                 groups: None,
                 cron: rng.chance(300).then(|| (name("often"), job)).into_iter().collect(),
+                publication: None,
             }));
         }
         let app = *rng.pick(&self.apps.keys().copied().collect::<Vec<_>>());
@@ -114,6 +115,7 @@ impl Applications {
             databases: BTreeMap::new(),
             mounts: self.shares.last().filter(|_| rng.chance(300)).map(mount).into_iter().collect(),
             restarts: 0,
+            origin: None,
         }
     }
 

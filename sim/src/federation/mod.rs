@@ -149,7 +149,7 @@ impl Federation {
 
     fn phases(&mut self) -> Result<(), Violation> {
         self.found()?;
-        let mut signed = vec![self.sign(Order::offer(SITES[1].name, &Question::ALL, "special"))?];
+        let mut signed = vec![self.sign(Order::offer(SITES[1].name, &requests::QUESTIONS, "special"))?];
         for _ in 0..3 {
             let offer = Order::draw_offer(&mut self.rng, SITES[1].name);
             signed.push(self.sign(offer)?);

@@ -19,6 +19,10 @@ pub(super) const PROJECT: &str = "health";
 pub(super) const PUBLIC_IMAGE: &str = "atlas";
 pub(super) const PRIVATE_IMAGE: &str = "scans";
 
+/// What simulated treaties name. The simulated cities publish no applications.
+pub(super) const QUESTIONS: [Question; 4] =
+    [Question::Status, Question::Nodes, Question::Images, Question::Projects];
+
 const CLASSES: [&str; 4] = ["public", "internal", "personal", "special"];
 /// Several datagrams.
 const IMAGE_BYTES: usize = 5_000;
@@ -139,8 +143,8 @@ impl Order {
     }
 
     pub fn draw_offer(rng: &mut SplitMix, city: &str) -> Self {
-        let surely = *rng.pick(&Question::ALL);
-        let named: Vec<_> = Question::ALL.into_iter().filter(|it| *it == surely || rng.chance(600)).collect();
+        let surely = *rng.pick(&QUESTIONS);
+        let named: Vec<_> = QUESTIONS.into_iter().filter(|it| *it == surely || rng.chance(600)).collect();
         Self::offer(city, &named, rng.pick::<&str>(&CLASSES))
     }
 

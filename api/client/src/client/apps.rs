@@ -1,11 +1,16 @@
 //! Applications and their router, beyond what all resources have.
 
+use bytes::Bytes;
+use futures::Stream;
 use reqwest::Method;
 
-use super::{Client, Result, send::Call};
+use super::{
+    Client, Result,
+    send::{Call, pairs},
+};
 use crate::v1::{
-    AppEnv, AppLog, AppLogQuery, AppSettings, AppSettingsChange, AppTask, AppTaskCreate, LoadBalancerHealth,
-    OneQuery,
+    AppEnv, AppLog, AppLogQuery, AppPackageQuery, AppPublish, AppSettings, AppSettingsChange, AppTask,
+    AppTaskCreate, Catalog, CatalogEntry, LoadBalancerHealth, OneQuery, SignedText,
 };
 
 fn within(project: Option<&str>) -> OneQuery {
@@ -32,6 +37,39 @@ impl Client {
         self.bytes(Call::new(Method::DELETE, &path).query(&within(project))).await.map(drop)
     }
 
+    /// The tar.zst of a release.
+    pub async fn app_package(
+        &self,
+        app: &str,
+        query: &AppPackageQuery,
+    ) -> Result<impl Stream<Item = Result<Bytes>> + use<>> {
+        Ok(self.download(&["v1", "apps", app, "package"], pairs(query)).await?.1)
+    }
+
+    pub async fn publish_app(&self, app: &str, publish: &AppPublish) -> Result<CatalogEntry> {
+        self.json(Call::new(Method::PUT, &["v1", "apps", app, "publication"]).body(publish)).await
+    }
+
+    pub async fn unpublish_app(&self, app: &str) -> Result<()> {
+        self.bytes(Call::new(Method::DELETE, &["v1", "apps", app, "publication"])).await.map(drop)
+    }
+
+    pub async fn catalog(&self) -> Result<Catalog> {
+        self.json(Call::new(Method::GET, &["v1", "catalog"])).await
+    }
+
+    /// A document for [`crate::signed::verify`].
+    pub async fn signed_catalog_entry(&self, name: &str) -> Result<String> {
+        let signed: SignedText =
+            self.json(Call::new(Method::GET, &["v1", "catalog", name, "signed"])).await?;
+        Ok(signed.text)
+    }
+
+    /// The tar.zst of a published application.
+    pub async fn catalog_package(&self, name: &str) -> Result<impl Stream<Item = Result<Bytes>> + use<>> {
+        Ok(self.download(&["v1", "catalog", name, "package"], Vec::new()).await?.1)
+    }
+
     pub async fn load_balancer_health(
         &self,
         name: &str,
@@ -50,7 +88,7 @@ impl Client {
     }
 
     /// PEM of the city's CA, which signs the router's certificates unless others are set.
-    pub async fn router_authority(&self) -> Result<bytes::Bytes> {
+    pub async fn router_authority(&self) -> Result<Bytes> {
         self.bytes(Call::new(Method::GET, &["v1", "app-settings", "ca"])).await
     }
 }

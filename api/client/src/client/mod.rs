@@ -206,6 +206,11 @@ impl Client {
         self
     }
 
+    /// Whether [`Self::with_city`] has named a city.
+    pub fn is_for_another_city(&self) -> bool {
+        self.city.is_some()
+    }
+
     /// Asks another city, through this one: there has to be a treaty.
     pub fn with_city(mut self, city: &str) -> Self {
         self.city = Some(city.into());

@@ -125,11 +125,21 @@ impl Client {
         volume: &str,
         project: Option<&str>,
     ) -> Result<(u64, impl Stream<Item = Result<Bytes>> + use<>)> {
+        let query = project.map(|project| ("project".into(), project.into()));
+        self.download(&["v1", "volumes", volume, "content"], query.into_iter().collect()).await
+    }
+
+    /// The length and the bytes of an answer that is not held in memory.
+    pub(super) async fn download(
+        &self,
+        path: &[&str],
+        query: Vec<(String, String)>,
+    ) -> Result<(u64, impl Stream<Item = Result<Bytes>> + use<>)> {
         let mut failed = None;
         for round in 0..self.address_count() {
             let address = self.address(round);
-            let mut url = self.url(&address, &["v1", "volumes", volume, "content"])?;
-            url.query_pairs_mut().extend_pairs(project.map(|project| ("project", project)));
+            let mut url = self.url(&address, path)?;
+            url.query_pairs_mut().extend_pairs(&query);
             match self.stream(self.request(Method::GET, url), &address).await {
                 Ok(answer) => {
                     self.prefer(round);

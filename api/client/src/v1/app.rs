@@ -6,7 +6,7 @@ use scp_model::app::{HealthCheck, HealthKind, Program, Runtime};
 use serde::{Deserialize, Serialize};
 use utoipa::{IntoParams, ToSchema};
 
-use super::{Reference, Time};
+use super::{AppOrigin, AppOriginSet, Reference, Time};
 
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
 pub struct App {
@@ -32,6 +32,10 @@ pub struct App {
     pub warnings: Vec<String>,
     /// The id of its package.
     pub package: String,
+    /// Of a package that was installed from another city.
+    pub origin: Option<AppOrigin>,
+    /// The release that is in the catalog.
+    pub published_release: Option<u64>,
     pub program: AppProgram,
     /// The names of its variables. Members of the project read the values at `/v1/apps/{name}/env`.
     pub env: Vec<String>,
@@ -106,6 +110,8 @@ pub struct AppProgram {
     pub health_check: Option<String>,
     /// 60 when absent.
     pub health_timeout_s: Option<u32>,
+    /// The paths at which local files were laid over the package.
+    pub overlays: Vec<String>,
 }
 
 impl From<&Program> for AppProgram {
@@ -131,6 +137,7 @@ impl From<&Program> for AppProgram {
                 HealthKind::Process => Some("process".into()),
             },
             health_timeout_s: Some(it.health.timeout_s),
+            overlays: it.overlays.into_iter().collect(),
         }
     }
 }
@@ -165,6 +172,7 @@ impl TryFrom<&AppProgram> for Program {
             writable: it.writable.into_iter().collect(),
             php_settings: it.php_settings,
             has_inner_tls: it.inner_tls,
+            overlays: it.overlays.into_iter().collect(),
             health: HealthCheck {
                 kind,
                 timeout_s: it.health_timeout_s.unwrap_or(HealthCheck::default().timeout_s),
@@ -289,6 +297,8 @@ pub struct AppCreate {
 pub struct AppChange {
     /// The id under which it was uploaded to `/v1/packages/{id}`.
     pub package: Option<String>,
+    /// Of the package. Another package without an origin removes it.
+    pub origin: Option<AppOriginSet>,
     pub program: Option<AppProgram>,
     /// `null` removes a variable.
     pub env: BTreeMap<String, Option<String>>,

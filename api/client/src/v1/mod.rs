@@ -11,6 +11,7 @@ pub mod app;
 pub mod audit;
 pub mod backup;
 pub mod batch;
+pub mod catalog;
 pub mod database;
 pub mod disk;
 pub mod egress;
@@ -42,10 +43,10 @@ use serde::{Deserialize, Serialize};
 use utoipa::{IntoParams, ToSchema};
 
 pub use self::{
-    alert::*, app::*, audit::*, backup::*, batch::*, database::*, disk::*, egress::*, event::*, flavor::*,
-    image::*, join_approval::*, keypair::*, node::*, overcommit::*, problem::*, residency::*, resource::*,
-    router::*, status::*, tenancy::*, time::Time, token::*, trace::*, trash::*, treaty::*, user::*, vm::*,
-    vm_snapshot::*,
+    alert::*, app::*, audit::*, backup::*, batch::*, catalog::*, database::*, disk::*, egress::*, event::*,
+    flavor::*, image::*, join_approval::*, keypair::*, node::*, overcommit::*, problem::*, residency::*,
+    resource::*, router::*, status::*, tenancy::*, time::Time, token::*, trace::*, trash::*, treaty::*,
+    user::*, vm::*, vm_snapshot::*,
 };
 
 /// Page length when none is asked for.

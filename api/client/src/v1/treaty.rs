@@ -23,6 +23,8 @@ pub enum Question {
     Images,
     /// What is in its projects.
     Projects,
+    /// Its catalog of published applications, which may be installed.
+    Apps,
 }
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize, ToSchema)]

@@ -74,6 +74,8 @@ pub(crate) fn app(state: &State, record: AppRecord<'_>) -> v1::App {
             .into_iter()
             .collect(),
         package: template.package.to_string(),
+        origin: template.origin.as_deref().map(origin),
+        published_release: spec.publication.as_ref().map(|it| it.release),
         program: program.into(),
         env: template.env.keys().cloned().collect(),
         memory_mib: template.memory_mib,
@@ -95,6 +97,11 @@ pub(crate) fn app(state: &State, record: AppRecord<'_>) -> v1::App {
         releases: releases.collect(),
         tasks: status.tasks.iter().map(|(number, it)| task(*number, it)).collect(),
     }
+}
+
+fn origin(it: &scp_model::app::publication::SignedOrigin) -> v1::AppOrigin {
+    let (city, name) = (it.city.to_string(), it.name.to_string());
+    v1::AppOrigin { city, name, release: it.release, document: it.document.clone() }
 }
 
 /// The runtime of an application, if it gets no security updates.

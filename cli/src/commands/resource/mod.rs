@@ -50,7 +50,7 @@ pub enum Verb {
     },
     /// Set labels, or remove them: team=water owner=
     Label(label::Set),
-    /// Delete those that nothing uses; applications, volumes and databases go to the trash
+    /// Delete those that nothing uses; applications, volumes, shares and databases go to the trash
     #[command(visible_aliases = ["rm", "remove"])]
     Delete {
         /// Their names or ids

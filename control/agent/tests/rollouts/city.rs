@@ -68,10 +68,28 @@ impl City {
     pub fn create(&mut self, change: impl FnOnce(&mut App)) {
         let (env, databases, mounts, cron) = Default::default();
         let (package, program) = (self.upload(), Program::default());
-        let template =
-            Template { package, program, env, memory_mib: 512, vcpus: 1, databases, mounts, restarts: 0 };
+        let template = Template {
+            package,
+            program,
+            env,
+            memory_mib: 512,
+            vcpus: 1,
+            databases,
+            mounts,
+            restarts: 0,
+            origin: None,
+        };
         let (scale, site) = (Scale::default(), Site::default());
-        let mut app = App { template, scale, power: Power::Running, site, network: None, groups: None, cron };
+        let mut app = App {
+            template,
+            scale,
+            power: Power::Running,
+            site,
+            network: None,
+            groups: None,
+            cron,
+            publication: None,
+        };
         change(&mut app);
         self.add(SHOP, "shop", Spec::App(app));
         self.settle();

@@ -8,10 +8,12 @@
 //! | this one | what users ask for |
 //! | [`status`] | releases and instances, as the state stores them |
 //! | [`order`] | what an agent orders from the driver, and what the driver reports |
+//! | [`publication`] | a release in the catalog, and the origin of an installed one |
 //! | [`settings`] | what an administrator sets once for the city |
 
 pub mod cron;
 pub mod order;
+pub mod publication;
 pub mod settings;
 pub mod status;
 
@@ -49,6 +51,7 @@ pub struct App {
     /// Of those ports. None asked for: the project's `default`.
     pub groups: Option<BTreeSet<ResourceId>>,
     pub cron: BTreeMap<Name, CronJob>,
+    pub publication: Option<Box<publication::Publication>>,
 }
 
 /// What a release is made of.
@@ -66,6 +69,8 @@ pub struct Template {
     pub mounts: Vec<Mount>,
     /// How often a restart was requested.
     pub restarts: u64,
+    /// Of a package that was installed from another city's catalog.
+    pub origin: Option<Box<publication::SignedOrigin>>,
 }
 
 /// The number of web instances follows their load between these bounds.
@@ -173,6 +178,8 @@ pub struct Program {
     /// The web server in the sandbox uses TLS itself, for rewrite rules that test `%{HTTPS}`.
     pub has_inner_tls: bool,
     pub health: HealthCheck,
+    /// The paths at which local files were laid over the package. They usually hold passwords, and are not published.
+    pub overlays: BTreeSet<String>,
 }
 
 /// When an instance counts as started.

@@ -3,8 +3,8 @@
 use std::collections::BTreeSet;
 
 use scp_model::{
-    Kind, ProjectId, Rejection, ResourceKey, Resources, Subject,
-    app::{App, INSTANCES_MAX, Program, Scale, Template, cron::Schedule},
+    ImageId, Kind, ProjectId, Rejection, ResourceKey, Resources, Subject,
+    app::{App, INSTANCES_MAX, Program, Scale, Template, cron::Schedule, publication::Publication},
     control_character,
     database::Database,
     resource::Spec,
@@ -22,6 +22,7 @@ use crate::{
 const MEMORY_MIB: std::ops::RangeInclusive<u64> = 64..=65_536;
 const VCPUS: std::ops::RangeInclusive<u64> = 1..=64;
 const MOUNTS_MAX: usize = 32;
+const DESCRIPTION_CHARS_MAX: usize = 300;
 
 pub(super) fn app(state: &State, draft: &Draft<'_>, asked: App) -> Result<App, Rejection> {
     let before = draft.own::<App>();
@@ -37,6 +38,9 @@ pub(super) fn app(state: &State, draft: &Draft<'_>, asked: App) -> Result<App, R
         }
     }
     cron(&asked)?;
+    if before.is_none_or(|before| before.publication != asked.publication) {
+        asked.publication.iter().try_for_each(|it| publication(state, draft, it))?;
+    }
     let network = before.and_then(|before| before.network).or(asked.network);
     if asked.network.is_some_and(|asked| Some(asked) != network) {
         return Err(invalid("network", "cannot change: push the package as another application"));
@@ -89,14 +93,36 @@ pub(super) fn restored(
     // A rollout that the deletion cancelled begins again, and needs its runtime.
     program(state, &app.template.program)?;
     app.site = site::restored(state, key, project, app.site);
+    // Another application may have taken its name in the catalog.
+    app.publication = None;
     Ok(app)
 }
 
-fn template(state: &State, project: Option<ProjectId>, asked: &Template) -> Result<(), Rejection> {
-    let package = state.compute.images.get(&asked.package);
-    if !package.is_some_and(|it| it.is_archive && Some(it.project) == project) {
-        return Err(invalid("package", "was not uploaded to this project, or has expired: push it again"));
+fn publication(state: &State, draft: &Draft<'_>, asked: &Publication) -> Result<(), Rejection> {
+    uploaded(state, draft.project, asked.package)?;
+    let description = &asked.description;
+    if description.chars().count() > DESCRIPTION_CHARS_MAX || control_character(description).is_some() {
+        return Err(invalid(
+            "description",
+            format!("is one line of at most {DESCRIPTION_CHARS_MAX} characters"),
+        ));
     }
+    let name = state.name_of(Subject::Resource(ResourceKey { kind: Kind::App, id: draft.id }));
+    match state.catalog().any(|(other, _)| other.id != draft.id && Some(&other.name) == name) {
+        true => Err(invalid("name", "is in the catalog already, from another project: scpctl app catalog")),
+        false => Ok(()),
+    }
+}
+
+fn uploaded(state: &State, project: Option<ProjectId>, package: ImageId) -> Result<(), Rejection> {
+    match state.compute.images.get(&package).is_some_and(|it| it.is_archive && Some(it.project) == project) {
+        true => Ok(()),
+        false => Err(invalid("package", "was not uploaded to this project, or has expired: push it again")),
+    }
+}
+
+fn template(state: &State, project: Option<ProjectId>, asked: &Template) -> Result<(), Rejection> {
+    uploaded(state, project, asked.package)?;
     for (field, range, value) in [("memory_mib", MEMORY_MIB, asked.memory_mib), ("vcpus", VCPUS, asked.vcpus)]
     {
         if !range.contains(&value) {

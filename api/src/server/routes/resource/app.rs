@@ -1,6 +1,7 @@
 //! Applications: what is made of a request.
 
 pub(super) mod access;
+pub(super) mod catalog;
 pub(super) mod package;
 pub(super) mod settings;
 
@@ -34,10 +35,11 @@ impl Served for App {
     fn changed(&self, look: &Look<'_>, body: &Self::Change, invalid: &mut Invalid) -> Option<Spec> {
         let mut app = self.clone();
         if let Some(number) = body.rollback {
-            let Template { package, program, env, .. } =
+            let Template { package, program, env, origin, .. } =
                 &invalid.take("rollback", earlier(look, self, number))?.template;
             (app.template.package, app.template.program, app.template.env) =
                 (*package, program.clone(), env.clone());
+            app.template.origin.clone_from(origin);
         }
         change_template(look, &mut app.template, body, invalid);
         // One bound alone takes the other along.
@@ -91,13 +93,11 @@ impl Made for App {
             databases: BTreeMap::new(),
             mounts: Vec::new(),
             restarts: 0,
+            origin: None,
         };
         let (scale, site, cron) = (Scale::default(), Site::default(), BTreeMap::new());
-        Self { template, scale, power: Power::Running, site, network, groups: None, cron }.changed(
-            look,
-            &body.settings,
-            invalid,
-        )
+        Self { template, scale, power: Power::Running, site, network, groups: None, cron, publication: None }
+            .changed(look, &body.settings, invalid)
     }
 }
 
@@ -126,7 +126,12 @@ fn change_template(look: &Look<'_>, template: &mut Template, body: &v1::AppChang
     if let Some(package) =
         body.package.as_deref().and_then(|id| invalid.take("package", id.parse::<ImageId>()))
     {
+        template.origin.take_if(|_| template.package != package);
         template.package = package;
+    }
+    if let Some(origin) = &body.origin {
+        let verified = catalog::verified_origin(look.state, origin, template.package);
+        template.origin = invalid.take("origin", verified).map(Box::new);
     }
     if let Some(program) = body.program.as_ref().and_then(|it| invalid.take("program", Program::try_from(it)))
     {

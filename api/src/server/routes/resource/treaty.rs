@@ -32,6 +32,7 @@ fn asked(question: v1::Question) -> Question {
         v1::Question::Nodes => Question::Nodes,
         v1::Question::Images => Question::Images,
         v1::Question::Projects => Question::Projects,
+        v1::Question::Apps => Question::Apps,
     }
 }
 
@@ -41,6 +42,7 @@ fn shown(question: Question) -> v1::Question {
         Question::Nodes => v1::Question::Nodes,
         Question::Images => v1::Question::Images,
         Question::Projects => v1::Question::Projects,
+        Question::Apps => v1::Question::Apps,
     }
 }
 
@@ -86,7 +88,7 @@ pub(crate) async fn offer(call: Call, Body(body): Body<v1::TreatyOffer>) -> Answ
     let data = invalid.take("data", data);
     let questions: BTreeSet<Question> = body.questions.iter().copied().map(asked).collect();
     if questions.is_empty() {
-        invalid.add("questions", "are needed: status, nodes, images or projects");
+        invalid.add("questions", "are needed: status, nodes, images, projects or apps");
     }
     let until = invalid.take("until", body.until.trim().parse::<Day>()).map(Day::begins);
     if until.is_some_and(|until| until <= call.cluster().now()) {

@@ -29,6 +29,10 @@ fn database(it: &v1::AppDatabase) -> String {
     format!("{} ({}, database {}, user {}{login})", it.database.name, it.engine, it.schema, it.user)
 }
 
+fn origin(it: &v1::AppOrigin) -> String {
+    format!("release {} of {}:{}, signed by that city", it.release, it.city, it.name)
+}
+
 pub fn releases(all: &[v1::AppRelease]) -> String {
     let row = |it: &v1::AppRelease| {
         let package = it.digest.trim_start_matches("sha256:").chars().take(12).collect();
@@ -75,6 +79,8 @@ impl Shown for v1::App {
             ("router addresses", self.router_addresses.join(", ")),
             ("plain http", yes_no(self.allow_http)),
             ("release", self.release.map(|number| number.to_string()).unwrap_or_default()),
+            ("published", self.published_release.map(|it| format!("release {it}")).unwrap_or_default()),
+            ("origin", self.origin.as_ref().map(origin).unwrap_or_default()),
             ("runtime", self.runtime.clone()),
             ("command", program.command.clone().unwrap_or_default()),
             ("document root", program.document_root.clone()),

@@ -200,6 +200,7 @@ pub fn app(world: &mut World, line: &Line<'_>) -> App {
         databases: binding.map(|binding| (Engine::Postgres, binding)).into_iter().collect(),
         mounts: mount.into_iter().collect(),
         restarts: 0,
+        origin: None,
     };
     let job =
         CronJob { schedule: text(line.setting("schedule").unwrap_or("0_3_1_1_1")), command: "true".into() };
@@ -214,6 +215,7 @@ pub fn app(world: &mut World, line: &Line<'_>) -> App {
         network: line.setting("network").map(|network| id(world, Kind::Network, network)),
         groups: None,
         cron: line.setting("cron").map(|it| (name(it), job)).into_iter().collect(),
+        publication: None,
     }
 }
 

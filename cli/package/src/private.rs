@@ -1,0 +1,169 @@
+//! Removes data and secrets from a package before it is published.
+//!
+//! Files are recognised by their names and their first bytes. A password in source code is not recognised.
+
+use std::collections::BTreeSet;
+
+use crate::{
+    Error, Kind, Package, Result, path,
+    tree::{Entry, FileEntry},
+};
+
+const HEAD_BYTES: u64 = 2048;
+/// What the dump programs write in their first lines.
+const DUMP_MARKS: [&str; 6] = [
+    "-- MySQL dump",
+    "-- MariaDB dump",
+    "-- phpMyAdmin SQL Dump",
+    "-- Adminer ",
+    "-- PostgreSQL database dump",
+    "-- PostgreSQL database cluster dump",
+];
+const LOGIN_FILES: [&str; 6] = [".htpasswd", ".netrc", ".pgpass", ".my.cnf", ".npmrc", ".pypirc"];
+const TEMPLATE_ENDINGS: [&str; 4] = ["example", "sample", "dist", "template"];
+/// In a shared directory they protect the uploads, and are not uploads themselves.
+const GUARD_FILES: [&str; 4] = [".htaccess", "index.html", "index.php", "web.config"];
+/// Libraries bring test keys and data files that belong to their code.
+const LIBRARIES: [&str; 3] = ["vendor", "node_modules", "site-packages"];
+
+/// What is known of a release, and what its publisher decides.
+#[derive(Debug, Clone, Default)]
+pub struct Privacy {
+    pub overlays: BTreeSet<String>,
+    pub shared: Vec<String>,
+    /// Further files and directories to leave out.
+    pub omit: Vec<String>,
+    /// Files and directories to publish although they look private.
+    pub keep: Vec<String>,
+}
+
+/// A file that is not published.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub struct Omitted {
+    pub path: String,
+    pub reason: &'static str,
+}
+
+fn covers<'a>(paths: impl IntoIterator<Item = &'a String>, name: &str) -> bool {
+    paths.into_iter().filter_map(|it| path::normalise(it).ok()).any(|it| path::is_within(name, &it))
+}
+
+impl Privacy {
+    fn reason(&self, name: &str, file: &FileEntry) -> Result<Option<&'static str>> {
+        let own = path::file_name(name);
+        let is_env = own == ".env" || own.starts_with(".env.");
+        Ok(Some(match () {
+            () if covers(&self.omit, name) => "named by --omit",
+            () if covers(&self.keep, name) => return Ok(None),
+            () if covers(&self.overlays, name) => "a local file that was laid over the package",
+            () if covers(&self.shared, name) && !GUARD_FILES.contains(&own) => "in a shared directory",
+            () if name.split('/').any(|part| LIBRARIES.contains(&part)) => return Ok(None),
+            () if is_env && !TEMPLATE_ENDINGS.contains(&&*path::extension(own)) => "environment variables",
+            () if LOGIN_FILES.contains(&own) => "logins",
+            () if own.contains(".sql.")
+                && ["gz", "xz", "zst", "bz2", "zip"].contains(&&*path::extension(own)) =>
+            {
+                "a database dump"
+            }
+            () => {
+                let head = file.content.head(HEAD_BYTES);
+                let head = head.map_err(|error| Error::io(format!("cannot read {name:?}: {error}")))?;
+                return Ok(reason_by_content(&String::from_utf8_lossy(&head)));
+            }
+        }))
+    }
+}
+
+fn reason_by_content(head: &str) -> Option<&'static str> {
+    let has_line = |is_it: fn(&str) -> bool| head.lines().any(is_it);
+    match () {
+        () if head.starts_with("SQLite format 3\0") => Some("a database"),
+        () if head.starts_with("PGDMP") => Some("a database dump"),
+        () if has_line(|line| DUMP_MARKS.iter().any(|mark| line.starts_with(mark))) => {
+            Some("a database dump")
+        }
+        () if has_line(|line| line.starts_with("-----BEGIN ") && line.contains("PRIVATE KEY")) => {
+            Some("a private key")
+        }
+        () => None,
+    }
+}
+
+impl Package {
+    /// Removes the files that hold data or secrets, and returns them. Directories stay.
+    pub fn remove_private(&mut self, privacy: &Privacy) -> Result<Vec<Omitted>> {
+        let tree = self.tree();
+        let is_unused = |it: &&String| !tree.entries.keys().any(|name| covers([*it], name));
+        if let Some(unused) = privacy.omit.iter().chain(&privacy.keep).find(is_unused) {
+            return Err(Error::settings(format!(
+                "the package has no {unused:?}. Paths start at the package's root, as in config/db.php"
+            )));
+        }
+        let mut omitted = Vec::new();
+        // The files of an OCI image are inside its layers.
+        for (name, entry) in tree.entries.iter().filter(|_| self.kind() != Kind::Oci) {
+            if let Entry::File(file) = entry
+                && let Some(reason) = privacy.reason(name, file)?
+            {
+                omitted.push(Omitted { path: name.clone(), reason });
+            }
+        }
+        omitted.iter().for_each(|it| self.remove_file(&it.path));
+        Ok(omitted)
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use std::fs;
+
+    use super::*;
+
+    const FILES: [(&str, &str); 12] = [
+        (".env", "KEY=1"),
+        (".env.example", "KEY="),
+        ("backup/old.txt", "-- MariaDB dump 10.19\n"),
+        ("config/db.php", "<?php"),
+        ("index.php", "<?php // -- MySQL dump"),
+        ("notes/a.txt", "a"),
+        ("schema.sql", "CREATE TABLE t (n int);"),
+        ("seed.sql", "--\n-- PostgreSQL database dump\n"),
+        ("tls.pem", "-----BEGIN EC PRIVATE KEY-----\n"),
+        ("uploads/.htaccess", "Require all denied"),
+        ("uploads/2024/scan.pdf", "%PDF"),
+        ("vendor/lib/test.pem", "-----BEGIN PRIVATE KEY-----\n"),
+    ];
+
+    #[test]
+    fn data_and_secrets_are_not_written_and_code_is() {
+        let dir = tempfile::tempdir().unwrap();
+        for (name, text) in FILES {
+            let file = dir.path().join("shop").join(name);
+            fs::create_dir_all(file.parent().unwrap()).unwrap();
+            fs::write(file, text).unwrap();
+        }
+        let privacy = Privacy {
+            overlays: ["config/db.php".to_owned()].into(),
+            shared: vec!["uploads".into(), "/var/data".into()],
+            omit: vec!["notes/".into()],
+            keep: vec!["./seed.sql".into()],
+        };
+        let mut package = Package::open(dir.path().join("shop")).unwrap();
+        let misspelt = Privacy { omit: vec!["note".into()], ..privacy.clone() };
+        assert!(package.remove_private(&misspelt).unwrap_err().message.contains("has no \"note\""));
+        assert_eq!(package.remove_private(&privacy).unwrap().len(), 6);
+        let archive = dir.path().join("published.tar.zst");
+        package.write(&[], fs::File::create(&archive).unwrap()).unwrap();
+        let published = Package::open(archive).unwrap();
+        let names: Vec<&str> = published.tree().files().map(|(name, _)| name).collect();
+        let expected = [
+            ".env.example",
+            "index.php",
+            "schema.sql",
+            "seed.sql",
+            "uploads/.htaccess",
+            "vendor/lib/test.pem",
+        ];
+        assert_eq!(names, expected);
+    }
+}

@@ -1,0 +1,214 @@
+//! `scpctl app publish`, `unpublish`, `catalog` and `install`: releases that one project offers to others, here and in other cities.
+
+use std::collections::BTreeMap;
+
+use futures::future::join_all;
+use scp_client::{
+    client::{Client, collect},
+    signed::{self, Said},
+    v1,
+};
+use scp_package::{Kind, Omitted, Package, Privacy};
+
+use super::{
+    find, push,
+    transfer::{Blueprint, Target, save, settled_release},
+};
+use crate::{
+    app::App,
+    error::{CliError, Exit, Result},
+    output::{bytes, count, table},
+    terminal,
+};
+
+/// Of the files that are left out for one reason, so many are named.
+const NAMED_MAX: usize = 5;
+
+#[derive(Debug, clap::Args)]
+pub struct Publish {
+    /// Name or id of the application
+    name: String,
+    /// One line for the catalog
+    #[arg(long, value_name = "TEXT")]
+    description: Option<String>,
+    /// Also leave out this file or directory of the package
+    #[arg(long, value_name = "PATH")]
+    omit: Vec<String>,
+    /// Publish this file or directory, although it looks like data or a secret
+    #[arg(long, value_name = "PATH")]
+    keep: Vec<String>,
+    /// Do not ask
+    #[arg(long)]
+    yes: bool,
+}
+
+#[derive(Debug, clap::Args)]
+pub struct Install {
+    /// An entry of scpctl app catalog; without a city, one of this city
+    #[arg(value_name = "CITY:NAME")]
+    entry: String,
+    #[command(flatten)]
+    target: Target,
+}
+
+pub async fn publish(args: &Publish, app: &App) -> Result<()> {
+    let (client, source) = (app.client().await?, find(&args.name, app).await?);
+    let (release, it) = (settled_release(&source)?, &source.spec);
+    let query = v1::AppPackageQuery { release: Some(release), ..Default::default() };
+    let stored = save(client.app_package(&source.id, &query).await?, push::temporary_file()?).await?;
+    let mut package = Package::open(stored.path())?;
+    let omitted = package.remove_private(&Privacy {
+        overlays: it.program.overlays.iter().cloned().collect(),
+        shared: it.mounts.iter().map(|mount| mount.path.clone()).collect(),
+        omit: args.omit.clone(),
+        keep: args.keep.clone(),
+    })?;
+    app.out.talk(format!("Release {release} of {}: {}.", source.name, count(package.file_count(), "file")));
+    summary(&omitted).iter().for_each(|line| app.out.talk(format!("  left out, {line}")));
+    let commands = [&it.program.command, &it.program.build_command, &it.program.release_command];
+    for command in commands.into_iter().flatten().chain(it.cron.values().map(|job| &job.command)) {
+        app.out.talk(format!("  with the command: {command}"));
+    }
+    app.out.talk(match package.kind() {
+        Kind::Oci => "warning: an OCI image is published as it is, with every file in its layers",
+        Kind::Files | Kind::War | Kind::Jar => {
+            "Passwords in source files are not recognised: leave such files out with --omit."
+        }
+    });
+    terminal::confirm(
+        "Offer it to every user of this city, and of cities whose treaty allows apps?",
+        args.yes,
+    )?;
+    let file = push::temporary_file()?;
+    package.write(&[], file.as_file())?;
+    let project = source.project.as_ref().map(|project| project.id.clone());
+    let about = v1::PackageUpload { name: source.name.clone(), project, runtime: false };
+    let package = push::upload(file.path(), &about, app).await?.id;
+    let description = match &args.description {
+        Some(given) => given.clone(),
+        None => {
+            let earlier = client.catalog().await?.entries.into_iter().find(|it| it.name == source.name);
+            earlier.map(|it| it.description).unwrap_or_default()
+        }
+    };
+    let entry = client.publish_app(&source.id, &v1::AppPublish { package, release, description }).await?;
+    app.out.talk(format!(
+        "It is published. Others install it: scpctl app install {}:{}",
+        entry.city, entry.name
+    ));
+    app.out.data(&entry, |entry| rows(std::slice::from_ref(entry)))
+}
+
+fn summary(omitted: &[Omitted]) -> Vec<String> {
+    let mut by_reason: BTreeMap<&str, Vec<&str>> = BTreeMap::new();
+    omitted.iter().for_each(|it| by_reason.entry(it.reason).or_default().push(&it.path));
+    let mut lines = Vec::new();
+    for (reason, paths) in by_reason {
+        let (named, others) = paths.split_at(paths.len().min(NAMED_MAX));
+        let more = if others.is_empty() { String::new() } else { format!(", and {} more", others.len()) };
+        lines.push(format!("{reason}: {}{more}", named.join(", ")));
+    }
+    lines
+}
+
+pub async fn unpublish(name: &str, app: &App) -> Result<()> {
+    let found = find(name, app).await?;
+    app.client().await?.unpublish_app(&found.id).await?;
+    app.out.talk(format!("{} is not in the catalog. Copies that were installed keep running.", found.name));
+    Ok(())
+}
+
+fn rows(entries: &[v1::CatalogEntry]) -> String {
+    let row = |it: &v1::CatalogEntry| {
+        let engines: Vec<&str> = it.databases.iter().map(|it| it.engine.as_str()).collect();
+        [
+            format!("{}:{}", it.city, it.name),
+            it.release.to_string(),
+            it.program.root.clone().unwrap_or_else(|| it.program.runtime.clone()),
+            engines.join(", "),
+            bytes(it.size_bytes),
+            it.published_at.to_string(),
+            it.description.clone(),
+        ]
+    };
+    table(
+        ["NAME", "RELEASE", "RUNTIME", "DATABASE", "SIZE", "PUBLISHED", "DESCRIPTION"],
+        entries.iter().map(row),
+    )
+}
+
+/// The entries of this city, and of every city whose treaty allows it.
+pub async fn list(app: &App) -> Result<()> {
+    let client = app.client().await?;
+    let mut entries = client.catalog().await?.entries;
+    let mut treaties = match client.is_for_another_city() {
+        true => Vec::new(),
+        false => {
+            collect(v1::ListQuery::default(), |query| client.list_resources::<v1::Treaty>(query)).await?
+        }
+    };
+    treaties.retain(|it| {
+        it.spec.phase == v1::TreatyPhase::InForce && it.spec.questions.contains(&v1::Question::Apps)
+    });
+    let ask = async |city: &str| client.clone().with_city(city).catalog().await;
+    let answers = join_all(treaties.iter().map(|treaty| ask(&treaty.name))).await;
+    let mut silent = None;
+    for (treaty, answer) in treaties.iter().zip(answers) {
+        let city = &treaty.name;
+        match answer {
+            // The treaty names the city, not what the city calls itself.
+            Ok(catalog) => entries
+                .extend(catalog.entries.into_iter().map(|it| v1::CatalogEntry { city: city.clone(), ..it })),
+            Err(error) => {
+                silent = Some(
+                    CliError::new(
+                        Exit::Unavailable,
+                        "cities_missing",
+                        format!("the catalog of {city} is missing"),
+                    )
+                    .because(CliError::from(error).what)
+                    .remedy(format!("scpctl federate show {city}")),
+                );
+            }
+        }
+    }
+    app.out.data(&entries, |entries| rows(entries))?;
+    silent.map_or(Ok(()), Err)
+}
+
+pub async fn install(args: &Install, app: &App) -> Result<()> {
+    let client = app.client().await?;
+    let own = client.status().await?.city;
+    let (city, name) = args.entry.split_once(':').unwrap_or((&own, &args.entry));
+    let source: Client = client.clone().with_city(city);
+    let document = source.signed_catalog_entry(name).await?;
+    // This city checks the signature against the treaty, and the digest against the package, before anything runs.
+    let Some(Said::Origin(entry)) = signed::unverified(&document) else {
+        return Err(CliError::failed(format!("{city} sent an entry that this release cannot read"))
+            .remedy("compare the versions of both cities: scpctl --all-cities node list"));
+    };
+    app.out.talk(format!(
+        "Installing release {} of {city}:{name} ({}).",
+        entry.release,
+        bytes(entry.size_bytes)
+    ));
+    for path in &entry.program.overlays {
+        app.out.talk(format!(
+            "warning: its publisher has a local version of {path}, which may not be in the package"
+        ));
+    }
+    let package = save(source.catalog_package(name).await?, push::temporary_file()?).await?;
+    let blueprint = Blueprint {
+        name: args.target.new_name.as_ref().map_or_else(|| name.to_owned(), ToString::to_string),
+        package,
+        program: v1::AppProgram { overlays: Vec::new(), ..entry.program },
+        databases: entry.databases,
+        shared: entry.shared,
+        variables: entry.variables,
+        cron: entry.cron,
+        memory_mib: entry.memory_mib,
+        vcpus: entry.vcpus,
+        origin: (city != own).then(|| v1::AppOriginSet { city: city.to_owned(), document }),
+    };
+    args.target.deploy(blueprint, app.project(), app).await
+}

@@ -1,0 +1,260 @@
+//! `scpctl app promote` and `app download`, and what `app install` shares with them: deploying a release that exists elsewhere.
+
+use std::{
+    collections::BTreeMap,
+    io::Write,
+    path::{Path, PathBuf},
+};
+
+use bytes::Bytes;
+use futures::{Stream, TryStreamExt};
+use scp_client::{
+    client::ClientError,
+    v1::{self, AppChange},
+};
+use scp_model::{Name, app::Runtime, database::Engine};
+use scp_package::SharedDirectory;
+use tempfile::NamedTempFile;
+
+use super::{
+    super::find_if_any,
+    Application, find, push, rollout,
+    services::{BindOptions, BindingSpec, DatabaseOptions, Owner},
+};
+use crate::{
+    app::App,
+    error::{CliError, Exit, Result},
+    files, quantity,
+};
+
+/// What the receiving application has of its own.
+#[derive(Debug, clap::Args)]
+pub struct Target {
+    /// Name of the receiving application [default: the same]
+    #[arg(long = "as", value_name = "NAME")]
+    pub new_name: Option<Name>,
+    /// mysql or postgres to create a database, or the name of an existing one [default: a new one of each engine that it needs]
+    #[arg(long, value_name = "ENGINE|NAME")]
+    db: Option<scp_package::Database>,
+    /// A dump to import, if the database has no tables
+    #[arg(long, value_name = "DUMP")]
+    import: Option<PathBuf>,
+    #[command(flatten)]
+    database: DatabaseOptions,
+    /// An environment variable
+    #[arg(long, short, value_name = "KEY=VALUE", value_parser = quantity::assignment)]
+    env: Vec<(String, String)>,
+    /// Size of the share that holds its shared directories [default: 1GiB]
+    #[arg(long, value_name = "SIZE", value_parser = quantity::mib)]
+    share_size: Option<u64>,
+}
+
+#[derive(Debug, clap::Args)]
+pub struct Promote {
+    /// Name or id of the application
+    name: String,
+    /// The project that is to run the release
+    #[arg(long, value_name = "PROJECT")]
+    to: String,
+    #[command(flatten)]
+    target: Target,
+}
+
+#[derive(Debug, clap::Args)]
+pub struct Download {
+    /// Name or id of the application
+    name: String,
+    /// Where to write the package [default: NAME-RELEASE.tar.zst]
+    file: Option<PathBuf>,
+    /// Number of the release [default: the live one]
+    #[arg(long)]
+    release: Option<u64>,
+}
+
+/// A release without the databases, files and variables of the place where it ran.
+pub struct Blueprint {
+    pub name: String,
+    pub package: NamedTempFile,
+    pub program: v1::AppProgram,
+    pub databases: Vec<v1::CatalogDatabase>,
+    pub shared: Vec<String>,
+    pub variables: Vec<String>,
+    pub cron: BTreeMap<String, v1::CronJob>,
+    pub memory_mib: u64,
+    pub vcpus: u64,
+    pub origin: Option<v1::AppOriginSet>,
+}
+
+/// Writes a download to a file. The connection fails if the answer is shorter than announced.
+pub async fn save(
+    bytes: impl Stream<Item = std::result::Result<Bytes, ClientError>>,
+    mut file: NamedTempFile,
+) -> Result<NamedTempFile> {
+    let mut bytes = std::pin::pin!(bytes);
+    while let Some(chunk) = bytes.try_next().await? {
+        file.write_all(&chunk).map_err(|error| CliError::file(file.path(), &error))?;
+    }
+    Ok(file)
+}
+
+/// The number of the release that an application's settings describe, if that release is live.
+pub fn settled_release(it: &Application) -> Result<u64> {
+    let refused = |what: &str| {
+        CliError::new(Exit::Refused, "no_live_release", format!("{} {what}", it.name))
+            .remedy(format!("scpctl app releases {}", it.name))
+    };
+    match (it.spec.release, it.spec.next_release) {
+        (_, Some(next)) => Err(refused(&format!("is still rolling out release {next}"))),
+        (None, None) => Err(refused("has no live release")),
+        (Some(live), None) => Ok(live),
+    }
+}
+
+pub async fn download(args: &Download, app: &App) -> Result<()> {
+    let source = find(&args.name, app).await?;
+    let release = args.release.or(source.spec.release).map_or_else(|| settled_release(&source), Ok)?;
+    let path = args.file.clone().unwrap_or_else(|| format!("{}-{release}.tar.zst", source.name).into());
+    let folder = path.parent().filter(|it| !it.as_os_str().is_empty()).unwrap_or(Path::new("."));
+    let file = NamedTempFile::new_in(folder).map_err(|error| CliError::file(folder, &error))?;
+    let query = v1::AppPackageQuery { release: Some(release), ..Default::default() };
+    let file = save(app.client().await?.app_package(&source.id, &query).await?, file).await?;
+    file.as_file().sync_all().map_err(|error| CliError::file(&path, &error))?;
+    file.persist_noclobber(&path).map_err(|error| CliError::file(&path, &error.error))?;
+    app.out.talk(format!("The package of release {release} is in {}.", files::shown(&path)));
+    Ok(())
+}
+
+pub async fn promote(args: &Promote, app: &App) -> Result<()> {
+    let source = find(&args.name, app).await?;
+    let release = settled_release(&source)?;
+    let name = args.target.new_name.as_ref().map_or_else(|| source.name.clone(), ToString::to_string);
+    if find_if_any::<v1::App>(app, &name, Some(&args.to)).await?.is_some_and(|it| it.id == source.id) {
+        return Err(CliError::usage(format!("{name} is in the project {} already", args.to)).remedy(
+            format!(
+                "name the project that it comes from: scpctl --project PROJECT app promote {name} --to {}",
+                args.to
+            ),
+        ));
+    }
+    app.out.talk(format!("Promoting release {release} of {} to the project {}.", source.name, args.to));
+    let query = v1::AppPackageQuery { project: None, release: Some(release), built: true };
+    let bytes = app.client().await?.app_package(&source.id, &query).await?;
+    let it = source.spec;
+    for path in &it.program.overlays {
+        app.out.talk(format!("warning: {path} was laid over the package, and goes along as it is"));
+    }
+    let database = |it: v1::AppDatabase| v1::CatalogDatabase {
+        engine: it.engine,
+        schema: it.schema,
+        any_login: it.any_login,
+        scheme: it.scheme,
+    };
+    let blueprint = Blueprint {
+        name,
+        package: save(bytes, push::temporary_file()?).await?,
+        // A second build could install other versions than those that were tried.
+        program: v1::AppProgram { needs_build: false, build_command: None, ..it.program },
+        databases: it.databases.into_iter().map(database).collect(),
+        shared: it.mounts.into_iter().map(|mount| mount.path).collect(),
+        variables: it.env,
+        cron: it.cron,
+        memory_mib: it.memory_mib,
+        vcpus: it.vcpus,
+        origin: None,
+    };
+    args.target.deploy(blueprint, Some(args.to.clone()), app).await
+}
+
+impl Target {
+    /// The databases to bind. One that is bound already stays as it is, unless a flag is about it.
+    fn databases(&self, needed: &[v1::CatalogDatabase], owner: &Owner<'_>) -> Result<Vec<BindingSpec<'_>>> {
+        let stated = self.db.clone().unwrap_or_default();
+        let has_flags = self.db.is_some() || self.import.is_some() || !self.database.db_setting.is_empty();
+        let is_needed = |engine: Engine| needed.iter().any(|it| it.engine == engine.word());
+        if has_flags && needed.is_empty() || stated.engine.is_some_and(|engine| !is_needed(engine)) {
+            let engines: Vec<&str> = needed.iter().map(|it| it.engine.as_str()).collect();
+            let needs = if engines.is_empty() { "no database".into() } else { engines.join(" and ") };
+            return Err(CliError::usage(format!("the release uses {needs}"))
+                .remedy("leave --db out; scpctl app bind adds another database afterwards"));
+        }
+        let flagged = stated.engine.map(Engine::word).or(needed.first().map(|it| it.engine.as_str()));
+        let mut wanted = Vec::new();
+        for (at, it) in needed.iter().enumerate() {
+            let engine = Engine::ALL.into_iter().find(|engine| engine.word() == it.engine);
+            let engine =
+                engine.ok_or_else(|| CliError::failed(format!("there is no engine {}", it.engine)))?;
+            let is_flagged = has_flags && flagged == Some(engine.word());
+            let is_bound = owner.bound.iter().any(|bound| bound.engine == it.engine);
+            if is_bound && !is_flagged {
+                continue;
+            }
+            let named = stated.name.as_ref().filter(|_| is_flagged).map(ToString::to_string);
+            let db_setting = if is_flagged { self.database.db_setting.clone() } else { Vec::new() };
+            // An existing database has its data under its own name.
+            let db_name = (named.is_none() && !is_bound).then(|| it.schema.clone());
+            wanted.push(BindingSpec {
+                engine: Some(engine).filter(|_| named.is_none()),
+                name: named.unwrap_or_else(|| owner.database_name(engine, at == 0)),
+                binding: BindOptions { db_name, any_login: Some(it.any_login), scheme: it.scheme.clone() },
+                options: DatabaseOptions { db_setting, ..self.database },
+                dump: self.import.as_deref().filter(|_| is_flagged),
+            });
+        }
+        Ok(wanted)
+    }
+
+    /// Creates the application, or rolls out a release of it. An existing one keeps its bindings, variables, routes and size.
+    pub async fn deploy(&self, blueprint: Blueprint, project: Option<String>, app: &App) -> Result<()> {
+        if let Some(dump) = self.import.as_ref().filter(|dump| !files::is_stdin(dump)) {
+            std::fs::File::open(dump).map_err(|error| CliError::file(dump, &error))?;
+        }
+        push::require_runtime(&blueprint.program, app).await?;
+        let name = blueprint.name;
+        let existing = find_if_any::<v1::App>(app, &name, project.as_deref()).await?;
+        let before = existing.as_ref().map(|it| &it.spec);
+        let owner = Owner {
+            name: &name,
+            project: existing.as_ref().and_then(|it| Some(it.project.as_ref()?.id.clone())).or(project),
+            network: before.and_then(|it| Some(it.network.as_ref()?.id.clone())),
+            is_php: blueprint.program.runtime == Runtime::Php.word(),
+            bound: before.map_or(&[], |it| &it.databases),
+        };
+        let databases = self.databases(&blueprint.databases, &owner)?;
+        let is_set = |name: &String| {
+            self.env.iter().any(|(given, _)| given == name) || before.is_some_and(|it| it.env.contains(name))
+        };
+        for unset in blueprint.variables.iter().filter(|name| !is_set(name)) {
+            app.out.talk(format!(
+                "warning: {unset} is set at its source, but not here: add --env {unset}=VALUE"
+            ));
+        }
+        let about = v1::PackageUpload { name: name.clone(), project: owner.project.clone(), runtime: false };
+        let package = push::upload(blueprint.package.path(), &about, app).await?;
+        let mounted = before.map_or(&[][..], |it| &it.mounts);
+        let mut paths = blueprint.shared;
+        paths.extend(mounted.iter().map(|it| it.path.clone()));
+        paths.sort();
+        paths.dedup();
+        let shared: Vec<_> = paths.into_iter().map(|path| SharedDirectory { path, share: None }).collect();
+        let mounts = owner.mounts(&shared, mounted);
+        owner.create_shares(&mounts, self.share_size, app).await?;
+        let bind = futures::future::join_all(databases.iter().map(|it| owner.bind(it, app))).await;
+        let mut cron = blueprint.cron;
+        cron.retain(|job, _| before.is_none_or(|it| !it.cron.contains_key(job)));
+        let change = AppChange {
+            package: Some(package.id),
+            origin: blueprint.origin,
+            program: Some(blueprint.program),
+            env: self.env.iter().map(|(name, value)| (name.clone(), Some(value.clone()))).collect(),
+            memory_mib: before.is_none().then_some(blueprint.memory_mib),
+            vcpus: before.is_none().then_some(blueprint.vcpus),
+            bind: bind.into_iter().collect::<Result<_>>()?,
+            mounts: Some(mounts),
+            running: Some(true),
+            cron,
+            ..AppChange::default()
+        };
+        let changed = push::submit(existing.as_ref(), owner, change, app).await?;
+        push::report(&rollout::follow(changed, app).await?, app)
+    }
+}

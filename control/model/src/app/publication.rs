@@ -1,0 +1,45 @@
+//! A release that its project offers in the city's catalog. It holds no variable's value and no login.
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use serde::{Deserialize, Serialize};
+
+use super::{CronJob, Program};
+use crate::{ImageId, Name, Timestamp, database::Engine};
+
+/// What another project or city needs to run a release.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Publication {
+    /// The release's package without its data and secrets: an archive of the application's project.
+    pub package: ImageId,
+    pub release: u64,
+    pub description: String,
+    pub program: Program,
+    pub databases: BTreeMap<Engine, NeededDatabase>,
+    /// The paths of its shared directories.
+    pub shared: Vec<String>,
+    /// The names of its variables.
+    pub variables: BTreeSet<String>,
+    pub cron: BTreeMap<Name, CronJob>,
+    pub memory_mib: u64,
+    pub vcpus: u64,
+    pub published_at: Timestamp,
+}
+
+/// A [`Binding`](super::Binding) without its database and login.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub struct NeededDatabase {
+    pub schema: Name,
+    pub accepts_any_login: bool,
+    pub scheme: Option<String>,
+}
+
+/// The catalog entry from which a package was installed. The API has verified its signature and its digest.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub struct SignedOrigin {
+    pub city: Name,
+    pub name: Name,
+    pub release: u64,
+    /// The entry as that city signed it.
+    pub document: String,
+}

@@ -231,7 +231,7 @@ async fn create_disk(spec: &Spec) -> io::Result<()> {
 
 /// Mounts a writable view of `lower`, whose top directory belongs to `owner`.
 fn overlay(paths: &Paths, lower: &Path, at: &Path, owner: u32) -> io::Result<()> {
-    let layers = (0..).map(|number| paths.disk().join(format!("overlay-{number}"))).find(|dir| !dir.exists());
+    let layers = (0..).map(|number| paths.layers(number)).find(|dir| !dir.exists());
     let layers = layers.expect("there are more numbers than directories");
     let (upper, work) = (layers.join("upper"), layers.join("work"));
     fs::create_dir_all(&upper)?;

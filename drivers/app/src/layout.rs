@@ -166,6 +166,11 @@ impl Paths {
         self.run.join("disk")
     }
 
+    /// The writable layer of an overlay, and its work directory. Overlays are numbered in the order of their mounts.
+    pub(crate) fn layers(&self, number: usize) -> PathBuf {
+        self.disk().join(format!("overlay-{number}"))
+    }
+
     /// The sandbox's `/`.
     pub(crate) fn root(&self) -> PathBuf {
         self.disk().join("root")

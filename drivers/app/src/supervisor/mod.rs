@@ -16,6 +16,7 @@ mod sandbox;
 mod static_files;
 mod terminal;
 pub(crate) mod tls;
+mod unshared;
 mod web;
 
 use std::{

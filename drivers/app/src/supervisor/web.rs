@@ -59,6 +59,7 @@ pub(super) async fn serve(instance: &Instance, prepared: &Prepared) -> io::Resul
     let never = tokio::select! {
         never = watch.keep_running(running) => never,
         never = watch.measure() => never,
+        never = super::unshared::watch(instance) => never,
     };
     match never {}
 }
@@ -168,12 +169,12 @@ impl<'a> Watch<'a> {
                 Ok(answer) => answer,
                 Err(_) => {
                     if self.is_healthy.get() {
-                        let why = format!("the process has not responded for {} s", (silence / 3).as_secs());
+                        let why = self.silent_for(silence / 3);
                         self.instance.log.note(&format!("health check: {why}"));
                         self.unhealthy(&why);
                     }
                     let Ok(answer) = timeout_at(deadline, answer).await else {
-                        return format!("the process has not responded for {} s", silence.as_secs());
+                        return self.silent_for(silence);
                     };
                     answer
                 }
@@ -184,6 +185,17 @@ impl<'a> Watch<'a> {
             complaint = answer;
             self.healthy();
         }
+    }
+
+    fn silent_for(&self, time: Duration) -> String {
+        let hint = match self.instance.spec.order.program.health.kind {
+            HealthKind::Automatic => {
+                " to a request for its first page; if that page is only slow, push with --health-check PATH"
+            }
+            HealthKind::Http { .. } => " to its health check",
+            HealthKind::Port | HealthKind::Process => "",
+        };
+        format!("the process has not responded for {} s{hint}", time.as_secs())
     }
 
     /// Waits for any response, and returns what is wrong with it.

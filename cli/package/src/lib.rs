@@ -6,7 +6,7 @@
 //!   flags over scp.toml over manifest.yml over Procfile = stated     ▼
 //!                                       stated over detected ──▶ Program, and the other Settings
 //! ```
-//! [`prepare`] does all of this for a push.
+//! [`prepare`] does all of this for a push. [`advisor`] builds on the same detection.
 //!
 //! Guarantees:
 //! - None of the package's code runs, and nothing is unpacked under its own name: an archive's bytes go to one
@@ -18,6 +18,7 @@
 //! Every failure is an [`Error`] that names the cause, and the entry or the line. Output that was written before an
 //! error is incomplete and must be discarded.
 
+pub mod advisor;
 mod config;
 mod detect;
 mod error;

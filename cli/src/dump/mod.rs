@@ -30,6 +30,7 @@ use std::{
     path::Path,
 };
 
+pub use self::container::read as unpack;
 use self::{
     ending::Endings,
     script::{Piece, Script},

@@ -22,7 +22,10 @@ use self::table::play;
 
 #[test]
 fn what_people_and_programs_send_is_understood_or_answered_with_its_cause() {
-    play(&Options { count: 1, libvirt: false }, &["init", "images", "files", "words", "habits", "programs"]);
+    play(
+        &Options { count: 1, libvirt: false },
+        &["advisor", "init", "images", "files", "words", "habits", "programs"],
+    );
 }
 
 #[test]

@@ -8,12 +8,15 @@ use super::Files;
 use crate::path;
 
 /// Directories of other people's code, and of code that does not run in production.
-const FOREIGN: [&str; 14] = [
+const FOREIGN: [&str; 17] = [
     "vendor",
     "node_modules",
     "bower_components",
     "site-packages",
     "third_party",
+    "third-party",
+    "3rdparty",
+    "3rdParty",
     "test",
     "tests",
     "__tests__",
@@ -25,7 +28,7 @@ const FOREIGN: [&str; 14] = [
     ".github",
 ];
 
-pub(super) struct Index<'a> {
+pub(crate) struct Index<'a> {
     source: &'a dyn Files,
     pub files: BTreeSet<String>,
     pub directories: BTreeSet<String>,
@@ -56,13 +59,19 @@ impl<'a> Index<'a> {
     }
 
     /// Empty if the file is missing.
+    pub fn bytes(&self, file: &str) -> Vec<u8> {
+        self.source.read(file).unwrap_or_default()
+    }
+
+    /// Empty if the file is missing.
     pub fn text(&self, file: &str) -> String {
-        let bytes = self.source.read(file).unwrap_or_default();
-        match bytes.strip_prefix(b"\xff\xfe") {
+        let bytes = self.bytes(file);
+        let text: String = match bytes.strip_prefix(b"\xff\xfe") {
             // PowerShell's `pip freeze > requirements.txt`.
             Some(wide) => wide.iter().step_by(2).map(|byte| char::from(*byte)).collect(),
             None => String::from_utf8_lossy(&bytes).trim_start_matches('\u{feff}').to_owned(),
-        }
+        };
+        if text.contains('\n') { text } else { text.replace('\r', "\n") }
     }
 
     /// The files below a directory other than the root.
@@ -88,23 +97,23 @@ impl<'a> Index<'a> {
     }
 }
 
-pub(super) fn is_foreign(name: &str) -> bool {
+pub(crate) fn is_foreign(name: &str) -> bool {
     name.split('/').any(|part| FOREIGN.contains(&part))
 }
 
 /// 0 in the root.
-pub(super) fn depth(name: &str) -> usize {
+pub(crate) fn depth(name: &str) -> usize {
     name.matches('/').count()
 }
 
-pub(super) fn pattern(text: &str) -> Regex {
+pub(crate) fn pattern(text: &str) -> Regex {
     // Unicode's word boundaries are many times slower.
     Regex::new(&text.replace(r"\b", r"(?-u:\b)").replace(r"\w", "[0-9A-Za-z_]"))
         .expect("the pattern is valid")
 }
 
 /// One word for `sh`.
-pub(super) fn quoted(word: &str) -> String {
+pub(crate) fn quoted(word: &str) -> String {
     match word.chars().all(|c| c.is_ascii_alphanumeric() || "._/:-".contains(c)) {
         true => word.to_owned(),
         false => format!("'{}'", word.replace('\'', r"'\''")),

@@ -1,12 +1,14 @@
 //! Detection: one pure function from a package's files to settings, with the evidence for each.
 
+pub(crate) mod constraint;
 mod htaccess;
-mod index;
+pub(crate) mod index;
 mod node;
-mod php;
+pub(crate) mod php;
 mod python;
 mod runtime;
 mod shared;
+pub(crate) mod source;
 
 use std::fmt;
 
@@ -30,6 +32,7 @@ pub struct Detection {
     /// Dependencies have to be installed.
     pub needs_build: bool,
     pub findings: Vec<Finding>,
+    pub(crate) php: php::version::Versions,
 }
 
 #[derive(Debug, Clone, PartialEq, Eq)]

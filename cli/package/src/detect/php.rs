@@ -1,33 +1,33 @@
 //! PHP: Composer, code that PHP 8 no longer runs, and the directories that the code writes to.
 
-use std::{collections::BTreeSet, sync::LazyLock};
+pub(crate) mod version;
+
+use std::sync::LazyLock;
 
 use regex::Regex;
 use serde_json::Value;
 
+use self::version::{Evidence, Need};
 use super::{
-    Detection, Topic,
+    Detection, Finding, Topic, constraint,
     index::{Index, pattern},
     shared::Written,
 };
-use crate::{Settings, config::line_at, path};
+use crate::{Settings, path};
 
 /// More examples do not change the advice.
 const LEGACY_FINDINGS_MAX: usize = 3;
 /// A file in the document root that shows a product, and where that product stores uploads.
-const PRODUCTS: [(&str, &str, &str); 3] = [
+const PRODUCTS: [(&str, &str, &str); 7] = [
+    ("spip.php", "SPIP", "IMG"),
+    ("spip.php", "SPIP", "local"),
+    ("doku.php", "DokuWiki", "data"),
+    ("includes/WebStart.php", "MediaWiki", "images"),
     ("wp-settings.php", "WordPress", "wp-content/uploads"),
     ("core/lib/Drupal.php", "Drupal", "sites/default/files"),
     ("includes/bootstrap.inc", "Drupal", "sites/default/files"),
 ];
 
-static CLASS: LazyLock<Regex> = LazyLock::new(|| pattern(r"(?i)\bclass\s+(\w+)[^{;()]*\{"));
-static METHOD: LazyLock<Regex> =
-    LazyLock::new(|| pattern(r"(?i)\b(static\s+(?:public\s+)?)?function\s+&?(\w+)\s*\("));
-static NAMESPACE: LazyLock<Regex> = LazyLock::new(|| pattern(r"(?i)\bnamespace\s+[\w\\]+\s*[;{]"));
-static REMOVED: LazyLock<Regex> = LazyLock::new(|| {
-    pattern(r"\b(each|create_function|get_magic_quotes_gpc|get_magic_quotes_runtime|money_format)\s*\(")
-});
 static WRITE_CALL: LazyLock<Regex> = LazyLock::new(|| {
     pattern(
         r#"\b(move_uploaded_file|file_put_contents|mkdir|imagejpeg|imagepng)\s*\(|\bfopen\s*\(.*,\s*['"][wax]"#,
@@ -48,34 +48,52 @@ pub(super) fn inspect(
     root: &str,
     found: &mut Detection,
 ) -> Vec<Written> {
-    composer(index, found);
+    let manifest: Value = serde_json::from_str(&index.text("composer.json")).unwrap_or_default();
+    composer(index, &manifest, found);
     let mut written = product_directories(index, root);
     let is_known_product = !written.is_empty();
     let is_default_php = stated.runtime.as_ref().is_none_or(|choice| choice.root.is_none());
-    let mut legacy_findings = 0;
+    let mut evidence = Evidence::default();
     let mut mentioned = Vec::new();
     let mut has_write_call = false;
     for file in index.own_with_extension(&["php", "inc", "phtml"]) {
         let text = index.text(file);
-        if is_default_php
-            && legacy_findings < LEGACY_FINDINGS_MAX
-            && let Some((offset, construct)) = legacy_construct(&text)
-        {
-            legacy_findings += 1;
-            let reason = format!("{construct}. If the application fails, push it with --runtime php7.4");
-            found.note_at(Topic::Warning, file, line_at(&text, offset), reason);
-        }
+        evidence.add(file, &text);
         if !is_known_product {
             has_write_call |= WRITE_CALL.is_match(&text);
             mentioned.extend(directories_in(index, root, file, &text));
         }
     }
+    found.php = evidence.conclude(index, manifest["require"]["php"].as_str());
+    if is_default_php {
+        warn_of_version(found);
+    }
     written.extend(mentioned.into_iter().filter(|_| has_write_call));
     written
 }
 
-fn composer(index: &Index<'_>, found: &mut Detection) {
-    let manifest: Value = serde_json::from_str(&index.text("composer.json")).unwrap_or_default();
+/// A push only names PHP 7.4: to run without security updates is the user's decision.
+fn warn_of_version(found: &mut Detection) {
+    let (removed_in, advice) = match found.php.need {
+        Need::Php74 => (8, "If the application fails, push it with --runtime php7.4"),
+        Need::Older | Need::Later => {
+            (7, "No runtime has its version of PHP; `scpctl app analyse` shows the options")
+        }
+        Need::Current => return,
+    };
+    if let Some(stated) = found.php.constraint.as_ref().filter(|it| !constraint::admits(it, version::CURRENT))
+    {
+        let reason = format!("it requires PHP {stated}. {advice}");
+        found.note(Topic::Warning, "composer.json", reason);
+    }
+    let constructs = found.php.constructs.iter().filter(|it| it.removed_in == removed_in);
+    found.findings.extend(constructs.take(LEGACY_FINDINGS_MAX).map(|it| Finding {
+        line: it.line,
+        ..Finding::new(Topic::Warning, &it.file, format!("{}. {advice}", it.description))
+    }));
+}
+
+fn composer(index: &Index<'_>, manifest: &Value, found: &mut Detection) {
     // Without a slash it is PHP itself or an extension.
     let has_requirements =
         manifest["require"].as_object().is_some_and(|list| list.keys().any(|name| name.contains('/')));
@@ -146,98 +164,4 @@ fn directories_in(index: &Index<'_>, root: &str, file: &str, text: &str) -> Vec<
         }
     }
     written
-}
-
-/// The first construct that works in PHP 7.4 but not in PHP 8, and its offset.
-fn legacy_construct(text: &str) -> Option<(usize, String)> {
-    // Separating code from comments costs more than looking for a suspect first.
-    let repeats_name = || {
-        let classes: BTreeSet<String> =
-            CLASS.captures_iter(text).map(|class| class[1].to_lowercase()).collect();
-        !classes.is_empty()
-            && METHOD.captures_iter(text).any(|method| classes.contains(&method[2].to_lowercase()))
-    };
-    if !REMOVED.is_match(text) && (NAMESPACE.is_match(text) || !repeats_name()) {
-        return None;
-    }
-    let code = code_only(text);
-    old_constructor(&code).or_else(|| removed_call(text, &code))
-}
-
-fn old_constructor(code: &str) -> Option<(usize, String)> {
-    if NAMESPACE.is_match(code) {
-        return None;
-    }
-    let classes: Vec<_> =
-        CLASS.captures_iter(code).filter_map(|class| Some((class.get(0)?, class.get(1)?))).collect();
-    classes.iter().enumerate().find_map(|(position, (head, name))| {
-        let end = classes.get(position + 1).map_or(code.len(), |(next, _)| next.start());
-        let body = &code[head.end()..end];
-        let mut depth = 1;
-        let close = body.bytes().position(|byte| {
-            depth += i32::from(byte == b'{') - i32::from(byte == b'}');
-            depth == 0
-        });
-        let methods: Vec<_> = METHOD.captures_iter(&body[..close.unwrap_or(body.len())]).collect();
-        let named = |wanted: &str| methods.iter().find(|method| method[2].eq_ignore_ascii_case(wanted));
-        let old =
-            named(name.as_str()).filter(|old| old.get(1).is_none() && named("__construct").is_none())?;
-        let construct = format!(
-            "PHP 8 does not call the constructor of {}, which is named like its class",
-            name.as_str()
-        );
-        Some((head.end() + old.get(0)?.start(), construct))
-    })
-}
-
-fn removed_call(text: &str, code: &str) -> Option<(usize, String)> {
-    REMOVED.captures_iter(code).find_map(|call| {
-        let name = call.get(1)?;
-        let before = code[..name.start()].trim_end();
-        let is_other =
-            ["->", "::", "$", "function", "function &", "new"].iter().any(|end| before.ends_with(end));
-        let is_guarded =
-            ["'", "\""].iter().any(|quote| text.contains(&format!("{quote}{}{quote}", name.as_str())))
-                || code.contains("PHP_VERSION")
-                || code.contains(&format!("function {}(", name.as_str()));
-        (!is_other && !is_guarded)
-            .then(|| (name.start(), format!("{}() does not exist in PHP 8", name.as_str())))
-    })
-}
-
-/// The text with HTML, comments and strings replaced by spaces, so that offsets stay the same.
-fn code_only(text: &str) -> String {
-    let after = |rest: &str, end: &str| rest.find(end).map_or(rest.len(), |at| at + end.len());
-    let mut code = " ".repeat(after(text, "<?"));
-    while code.len() < text.len() {
-        let rest = &text[code.len()..];
-        let plain = rest.bytes().position(|byte| b"?/#'\"<".contains(&byte)).unwrap_or(rest.len());
-        code.push_str(&rest[..plain]);
-        let rest = &rest[plain..];
-        let skipped = match rest.as_bytes() {
-            [] => 0,
-            [b'?', b'>', ..] => after(rest, "<?"),
-            [b'/', b'*', ..] => after(rest, "*/"),
-            [b'/', b'/', ..] | [b'#', ..] => {
-                let line = &rest[..after(rest, "\n")];
-                line.find("?>").unwrap_or(line.len())
-            }
-            [b'<', b'<', b'<', ..] => {
-                let head = after(rest, "\n");
-                head + after(&rest[head..], rest[3..head].trim().trim_matches(['\'', '"']))
-            }
-            [quote @ (b'\'' | b'"'), string @ ..] => {
-                let mut is_escaped = false;
-                let end = string.iter().position(|byte| {
-                    let is_end = byte == quote && !is_escaped;
-                    is_escaped = *byte == b'\\' && !is_escaped;
-                    is_end
-                });
-                end.map_or(rest.len(), |end| end + 2)
-            }
-            _ => 1,
-        };
-        code.push_str(&" ".repeat(skipped));
-    }
-    code
 }

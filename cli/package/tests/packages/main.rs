@@ -1,5 +1,6 @@
 //! Packages as people make them: with `zip`, `tar` and Python, at test time.
 
+mod advisor;
 mod archives;
 mod configuration;
 mod detection;

@@ -1,5 +1,6 @@
 //! `scpctl app`: a package becomes a service at an HTTPS address.
 
+mod analyse;
 mod change;
 mod earlier;
 mod env;
@@ -38,6 +39,9 @@ pub enum Command {
     /// Create an application from a directory or an archive, or roll out a new release of it
     #[command(visible_alias = "deploy")]
     Push(Box<push::Args>),
+    /// Find what a package needs, and recommend PaaS or VMs; it needs no city, and runs none of the code
+    #[command(visible_alias = "analyze")]
+    Analyse(analyse::Args),
     #[command(flatten)]
     Any(Verb),
     /// What its instances, builds and tasks printed, and the router's requests
@@ -82,6 +86,7 @@ pub enum Command {
 pub async fn run(command: &Command, app: &App) -> Result<()> {
     match command {
         Command::Push(args) => push::run(args, app).await,
+        Command::Analyse(args) => analyse::run(args, app),
         Command::Any(verb) => run_verb::<v1::App>(verb, app).await,
         Command::Logs { args, source } => logs::run(v1::App::PATH, args, source.clone(), app).await,
         Command::Explain { name } => explain::copies::<v1::App>(name, app).await,

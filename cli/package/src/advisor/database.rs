@@ -1,0 +1,299 @@
+//! Which database the application uses.
+
+use std::{collections::BTreeMap, sync::LazyLock};
+
+use regex::Regex;
+use scp_model::{app::Runtime, database::Engine};
+
+use super::{
+    Dump, Scope,
+    dependencies::dependencies,
+    report::{DatabaseNeed, Findings, Observation, Place, Subject},
+};
+use crate::{
+    Database, Settings,
+    detect::{
+        index::pattern,
+        source::{Source, Syntax},
+    },
+};
+
+/// Detection reads no more of a file.
+const READ_BYTES_MAX: usize = 1 << 20;
+const SQLITE: &str = "SQLite";
+
+struct Product {
+    name: &'static str,
+    engine: Option<Engine>,
+    /// In code or settings.
+    usage: &'static str,
+    drivers: &'static str,
+}
+
+const PRODUCTS: [Product; 6] = [
+    Product {
+        name: "MySQL",
+        engine: Some(Engine::Mysql),
+        usage: r"mysqli?_(?:real_connect|p?connect|query)\s*\(|PDO::MYSQL_|ENGINE=InnoDB|new\s+\\?mysqli\b|mysql:(?:host|dbname|unix)|(?:mysqli?|mariadb)(?:\+\w+)?://|backends\.mysql|import pymysql|DB_CONNECTION=mysql",
+        drivers: "mysql mysql2 mariadb pymysql mysqlclient mysql-connector-python mysql-connector-java mysql-connector-j \
+                  mariadb-java-client ext-mysqli ext-pdo_mysql",
+    },
+    Product {
+        name: "PostgreSQL",
+        engine: Some(Engine::Postgres),
+        usage: r"pg_(?:p?connect|query)\s*\(|pgsql:(?:host|dbname)|postgres(?:ql)?(?:\+\w+)?://|backends\.postg|import psycopg|DB_CONNECTION=pgsql",
+        drivers: "pg postgres pg-promise psycopg psycopg2 psycopg2-binary asyncpg pg8000 postgresql ext-pgsql ext-pdo_pgsql",
+    },
+    Product {
+        name: "Oracle",
+        engine: None,
+        usage: r"oci_p?connect\s*\(|oci:dbname|jdbc:oracle:|backends\.oracle",
+        drivers: "oracledb cx-oracle ojdbc6 ojdbc7 ojdbc8 ojdbc11 ojdbc14 ext-oci8",
+    },
+    Product {
+        name: "SQL Server",
+        engine: None,
+        usage: r"(?:sqlsrv|mssql)_connect\s*\(|sqlsrv:[Ss]erver|jdbc:(?:jtds:)?sqlserver:",
+        drivers: "mssql tedious pymssql mssql-jdbc ext-sqlsrv",
+    },
+    Product {
+        name: "MongoDB",
+        engine: None,
+        usage: r"mongodb(?:\+srv)?://",
+        drivers: "mongodb mongoose pymongo mongodb/mongodb mongodb-driver-sync",
+    },
+    Product {
+        name: SQLITE,
+        engine: None,
+        usage: r"new\s+\\?SQLite3\b|sqlite:[/.'\x22$\w]|sqlite3\.connect\s*\(|backends\.sqlite3",
+        drivers: "sqlite3 better-sqlite3 sqlite-jdbc",
+    },
+];
+/// With one of these, the engine is only a setting.
+const MAPPERS: &str = "django wagtail sqlalchemy flask-sqlalchemy sequelize knex typeorm laravel/framework doctrine/dbal hibernate-core";
+const SERVICES: [(&str, &str); 3] = [
+    ("Redis", "redis ioredis django-redis predis/predis jedis bull bullmq"),
+    (
+        "Elasticsearch or Solr",
+        "elasticsearch @elastic/elasticsearch elasticsearch/elasticsearch pysolr solr-solrj",
+    ),
+    ("a message broker", "celery pika amqplib php-amqplib/php-amqplib kafkajs"),
+];
+/// Of a declared driver, where one use in the code has 1.
+const DRIVER_WEIGHT: usize = 20;
+/// An engine with this many times the evidence of the other is taken to be the only one.
+const CLEAR_LEAD: usize = 10;
+
+static PDO: LazyLock<Regex> = LazyLock::new(|| pattern(r"\bnew\s+\\?PDO\b"));
+static USAGE: LazyLock<Regex> =
+    LazyLock::new(|| pattern(&format!(r"\b(?:{})", PRODUCTS.map(|it| format!("({})", it.usage)).join("|"))));
+
+#[derive(Default)]
+pub(super) struct Engines {
+    /// By position in `PRODUCTS`: the weight of the evidence, and its first place.
+    evidence: BTreeMap<usize, (usize, Place)>,
+    is_php: bool,
+    has_mapper: bool,
+    pdo: Option<Place>,
+    services: Vec<Observation>,
+}
+
+impl Engines {
+    pub fn new(scope: &Scope<'_>) -> Self {
+        let mut engines = Self {
+            is_php: scope.runtime == Some(Runtime::Php),
+            has_mapper: scope.index.has("manage.py"),
+            ..Self::default()
+        };
+        for (name, place) in dependencies(scope) {
+            let is_in = |list: &str| list.split_whitespace().any(|item| item == name);
+            engines.has_mapper |= is_in(MAPPERS);
+            if let Some(product) = PRODUCTS.iter().position(|product| is_in(product.drivers)) {
+                engines.count(product, DRIVER_WEIGHT, || place);
+            } else if let Some((service, _)) = SERVICES.iter().find(|(_, clients)| is_in(clients)) {
+                let message =
+                    format!("the application may need {service}, which the platform does not manage");
+                let advice = "If it does, run that in a VM of the same project";
+                engines.services.push(Observation::warning(Subject::Database, message, advice).at(place));
+            }
+        }
+        engines
+    }
+
+    fn count(&mut self, product: usize, weight: usize, place: impl FnOnce() -> Place) {
+        self.evidence.entry(product).or_insert_with(|| (0, place())).0 += weight;
+    }
+
+    pub fn visit(&mut self, scope: &Scope<'_>, source: &Source<'_>) {
+        self.has_mapper |= source.syntax == Syntax::Python && source.code.contains("sqlalchemy");
+        if scope.is_aside(source.file) {
+            return;
+        }
+        // A driver that is chosen by its name.
+        if let Some(pdo) = PDO.find(&source.code) {
+            self.pdo.get_or_insert_with(|| Place::of(source, pdo.start()));
+        }
+        for usage in USAGE.captures_iter(&source.text) {
+            let Some(product) = (0..PRODUCTS.len()).find(|product| usage.get(product + 1).is_some()) else {
+                continue;
+            };
+            // A product's optional backends must not decide for a VM.
+            let is_doubtful =
+                scope.is_optional(source.file) || source.syntax == Syntax::Xml && scope.is_product;
+            if PRODUCTS[product].engine.is_some() || !is_doubtful {
+                self.count(product, 1, || Place::of(source, usage.get_match().start()));
+            }
+        }
+    }
+
+    /// Also reads the SQL files of the package, and adds the database to the settings.
+    pub fn conclude(
+        mut self,
+        scope: &Scope<'_>,
+        dump: Option<&Dump>,
+        settings: &mut Settings,
+        findings: &mut Findings,
+    ) -> Option<DatabaseNeed> {
+        std::mem::take(&mut self.services).into_iter().for_each(|it| findings.add(it));
+        self.read_sql_files(scope, dump, findings);
+        if let Some(dump) = dump {
+            merge(dump.findings.clone(), findings);
+            if dump.tables == 0 {
+                findings.cannot_tell(format!(
+                    "The tables: {} creates none. Check that it is a dump in SQL.",
+                    dump.name
+                ));
+            }
+        }
+        let stated = settings.databases.iter().flatten().find_map(|database| database.engine);
+        let (product, place) = self.choose(dump, stated, findings)?;
+        let observation = self.describe(product);
+        findings.add(place.map_or(observation.clone(), |place| observation.at(place)));
+        let engine =
+            product.engine.or((product.name == SQLITE && self.has_mapper).then_some(Engine::Postgres));
+        if let (Some(engine), None) = (engine, &settings.databases) {
+            let has_login = findings.has(Subject::Login)
+                || (scope.runtime, engine) == (Some(Runtime::Php), Engine::Mysql);
+            let database = Database {
+                engine: Some(engine),
+                any_login: has_login.then_some(true),
+                ..Database::default()
+            };
+            settings.databases = Some(vec![database]);
+        }
+        let is_postgres = engine == Some(Engine::Postgres);
+        let extensions = findings.extensions.iter().filter(|_| is_postgres).cloned().collect();
+        Some(DatabaseNeed {
+            engine,
+            product: if is_postgres { "PostgreSQL" } else { product.name },
+            extensions,
+        })
+    }
+
+    fn read_sql_files(&mut self, scope: &Scope<'_>, dump: Option<&Dump>, findings: &mut Findings) {
+        for file in scope.index.own_with_extension(&["sql"]) {
+            let is_cut = scope.index.bytes(file).len() >= READ_BYTES_MAX;
+            let Ok(mut found) = Dump::scan(file, &mut scope.index.text(file).as_bytes()) else { continue };
+            // The dump is often a file of the package.
+            if dump.is_some_and(|dump| {
+                dump.name.ends_with(crate::path::file_name(file)) && (is_cut || dump.bytes == found.bytes)
+            }) {
+                continue;
+            }
+            found.findings.unknown.retain(|unknown| !unknown.starts_with("The rest of"));
+            if is_cut {
+                findings
+                    .cannot_tell(format!("What follows the first MiB of {file}. Name the file as the dump."));
+            }
+            if let Some((engine, line)) = found.engine {
+                self.count(position(engine), 1, || Place { file: file.to_owned(), line: Some(line) });
+            }
+            if scope.is_optional(file) {
+                found.findings.all = found.findings.all.into_iter().map(Observation::optional).collect();
+            }
+            merge(found.findings, findings);
+        }
+    }
+
+    fn choose(
+        &self,
+        dump: Option<&Dump>,
+        stated: Option<Engine>,
+        findings: &mut Findings,
+    ) -> Option<(&'static Product, Option<Place>)> {
+        let has = |engine: Engine| self.evidence.contains_key(&position(engine));
+        if let Some((dump, (engine, line))) = dump.and_then(|dump| Some((dump, dump.engine?))) {
+            let (product, place) =
+                (&PRODUCTS[position(engine)], Place { file: dump.name.clone(), line: Some(line) });
+            if !has(engine) && Engine::ALL.into_iter().any(has) {
+                let message = format!("the dump is of {}, but the code uses another engine", product.name);
+                let advice = "Check that the dump belongs to this application";
+                findings.add(Observation::warning(Subject::Database, message, advice).at(place.clone()));
+            }
+            return Some((product, Some(place)));
+        }
+        if let Some(engine) = stated {
+            return Some((
+                &PRODUCTS[position(engine)],
+                self.evidence.get(&position(engine)).map(|it| it.1.clone()),
+            ));
+        }
+        let weights = Engine::ALL.map(|engine| self.evidence.get(&position(engine)).map_or(0, |it| it.0));
+        let (least, most) = (weights[0].min(weights[1]), weights[0].max(weights[1]));
+        if least * CLEAR_LEAD > most {
+            findings.cannot_tell(
+                "Which engine you use: the code supports MySQL and PostgreSQL. A dump settles that.",
+            );
+            let usual = position(if self.is_php { Engine::Mysql } else { Engine::Postgres });
+            return Some((&PRODUCTS[usual], self.evidence.get(&usual).map(|it| it.1.clone())));
+        }
+        if let Some(place) = self.pdo.as_ref().filter(|_| self.evidence.is_empty()) {
+            findings.cannot_tell("Which engine PDO connects to: MySQL is assumed. A dump settles that.");
+            return Some((&PRODUCTS[position(Engine::Mysql)], Some(place.clone())));
+        }
+        let rank = |product: usize, weight: usize| {
+            (PRODUCTS[product].engine.is_some(), weight, std::cmp::Reverse(product))
+        };
+        let (product, (_, place)) =
+            self.evidence.iter().max_by_key(|(product, (weight, _))| rank(**product, *weight))?;
+        Some((&PRODUCTS[*product], Some(place.clone())))
+    }
+
+    fn describe(&self, product: &Product) -> Observation {
+        match (product.engine, product.name) {
+            (Some(Engine::Mysql), _) => Observation::note(
+                Subject::Database,
+                "the database is MySQL; the managed one is MariaDB 10.11",
+            ),
+            (Some(Engine::Postgres), _) => Observation::note(
+                Subject::Database,
+                "the database is PostgreSQL; the managed one is version 15",
+            ),
+            (None, SQLITE) if self.has_mapper => Observation::warning(
+                Subject::Database,
+                "the database is SQLite: each instance has its own file, which is lost with the instance",
+                "Read DATABASE_URL in the settings, add a driver for PostgreSQL, and move the data",
+            ),
+            (None, SQLITE) => Observation::needs_own_database(
+                Subject::Database,
+                "the database is a file of SQLite, which instances cannot share",
+                "Keep it on the disk of one VM, or port the application to PostgreSQL",
+            ),
+            (None, name) => Observation::needs_own_database(
+                Subject::Database,
+                format!("the database is {name}, and the platform manages only PostgreSQL and MariaDB"),
+                "Install it in the VM, and check its licence",
+            ),
+        }
+    }
+}
+
+fn position(engine: Engine) -> usize {
+    PRODUCTS.iter().position(|product| product.engine == Some(engine)).expect("each engine has a product")
+}
+
+fn merge(from: Findings, into: &mut Findings) {
+    from.all.into_iter().for_each(|it| into.add(it));
+    into.unknown.extend(from.unknown);
+    into.extensions.extend(from.extensions);
+}

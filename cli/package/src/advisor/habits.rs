@@ -1,0 +1,190 @@
+//! What code expects of its server: mail, cron, writable directories and its own TLS.
+
+use std::sync::LazyLock;
+
+use regex::Regex;
+use scp_model::Name;
+
+use super::{
+    Scope,
+    report::{Findings, Observation, Place, Subject},
+};
+use crate::{
+    CronJob, Settings,
+    detect::{
+        index::{depth, pattern, quoted},
+        source::{Source, Syntax, before},
+    },
+    path,
+};
+
+static PHP_MAIL: LazyLock<Regex> =
+    LazyLock::new(|| pattern(r"\b(?:mail|mb_send_mail)\s*\(|new\s+[\w\\]*PHPMailer\b"));
+static OTHER_MAIL: LazyLock<Regex> = LazyLock::new(|| {
+    pattern(r"\b(?:smtplib|django\.core\.mail|flask_mail|nodemailer|(?:javax|jakarta)[./]mail)\b")
+});
+static SCHEDULER: LazyLock<Regex> = LazyLock::new(|| {
+    pattern(r"\b(?:node-cron|node-schedule|apscheduler|annotation[./]Scheduled|org[./]quartz)\b")
+});
+static ABSOLUTE_WRITE: LazyLock<Regex> = LazyLock::new(|| {
+    pattern(
+        r#"(?:\b(?:move_uploaded_file\s*\([^;\n]*,|(?:file_put_contents|mkdir|makedirs|writeFile|appendFile|createWriteStream|FileOutputStream|FileWriter)(?:Sync)?\s*\()|(?i-u:upload_?(?:dir|path|folder))['"\]\s]*[=,:])\s*['"](/(?:var|srv|home|opt|mnt|data)/[\w./-]*)"#,
+    )
+});
+static UPLOAD: LazyLock<Regex> =
+    LazyLock::new(|| pattern(r"\b(?:move_uploaded_file\s*\(|multer\.diskStorage|secure_filename\s*\()"));
+static OWN_TLS_TEST: LazyLock<Regex> =
+    LazyLock::new(|| pattern(r"\breq(?:uest)?\.(?:secure|protocol)\b[^;]{0,200}redirect\("));
+static PROXY_AWARE: LazyLock<Regex> =
+    LazyLock::new(|| pattern(r"(?i)trust proxy|trustProxy|x-forwarded-proto"));
+static BASE_PATH: LazyLock<Regex> = LazyLock::new(|| {
+    pattern(
+        r#"\b(?:FORCE_SCRIPT_NAME|APPLICATION_ROOT|BASE_URL|base_url|context-path)['"\]\s]*[=,:]\s*['"]?(?:https?://[\w.:-]+)?(/[\w-]+(?:/[\w-]+)*)"#,
+    )
+});
+static CRON_LINE: LazyLock<Regex> = LazyLock::new(|| {
+    pattern(
+        r"^\s*((?:[0-9*][0-9*/,-]*\s+){3}[\w*/,-]+\s+[\w*/,-]+|@(?:hourly|daily|weekly|monthly|yearly))\s+([A-Za-z/].*)",
+    )
+});
+static SCRIPT: LazyLock<Regex> = LazyLock::new(|| {
+    pattern(
+        r"(?:^|[\s/])(php|python|node)[0-9.]*\s+(?:-[fq]\s+)?([\w./-]+)((?: +[A-Za-z_-][\w:=-]*)*)\s*(?:$|[0-9]?>)",
+    )
+});
+
+pub(super) fn visit(scope: &Scope<'_>, source: &Source<'_>, findings: &mut Findings) {
+    let mut add =
+        |offset: usize, observation: Observation| findings.add(observation.at(Place::of(source, offset)));
+    let mail = match source.syntax {
+        Syntax::Php => PHP_MAIL.find_iter(&source.code).find(|call| source.is_global_call(call.start())),
+        Syntax::Plain | Syntax::Xml => None,
+        _ => OTHER_MAIL.find(&source.text),
+    };
+    if let Some(mail) = mail {
+        let advice = "On PaaS it goes to the city's relay, which an administrator sets".to_owned();
+        add(
+            mail.start(),
+            Observation { advice, ..Observation::note(Subject::Mail, "the application sends mail") },
+        );
+    }
+    if scope.is_optional(source.file) {
+        return;
+    }
+    if let Some(scheduler) = SCHEDULER.find(&source.text) {
+        let message = "the application schedules jobs itself, so each instance would run them";
+        add(
+            scheduler.start(),
+            Observation::warning(Subject::Cron, message, "Make them cron jobs, or run one instance"),
+        );
+    }
+    for write in ABSOLUTE_WRITE.captures_iter(&source.text).filter(|write| !write[1].starts_with("/var/tmp"))
+    {
+        let message = format!("the code writes to {}, outside the package", &write[1]);
+        let advice =
+            "List the directory in scp.toml: under shared to keep its files, otherwise under writable";
+        add(write.get_match().start(), Observation::warning(Subject::Files, message, advice));
+    }
+    if source.syntax == Syntax::JavaScript
+        && let Some(test) = OWN_TLS_TEST.find(&source.code).filter(|_| !PROXY_AWARE.is_match(&source.text))
+    {
+        let message = "this redirect tests the connection itself, so behind the router it would never end";
+        add(
+            test.start(),
+            Observation::warning(
+                Subject::Https,
+                message,
+                "Set 'trust proxy', or remove it: the router redirects",
+            ),
+        );
+    }
+    if let Some(base) = BASE_PATH.captures(&source.text).filter(|_| {
+        source.file.contains("conf") || source.file.contains("sett") || source.file.contains("application.")
+    }) {
+        let offset = base.get_match().start();
+        if !before(&source.text, offset, 1).ends_with('_') {
+            add(
+                offset,
+                Observation::note(Subject::Prefix, format!("this setting expects the URL path {}", &base[1])),
+            );
+        }
+    }
+}
+
+pub(super) fn uploads(source: &Source<'_>, settings: &Settings, findings: &mut Findings) {
+    if let Some(upload) =
+        UPLOAD.find(&source.code).filter(|_| settings.shared.as_ref().is_none_or(Vec::is_empty))
+    {
+        let message =
+            "the code stores uploads, but their directory was not found, so on PaaS they would be lost";
+        let warning =
+            Observation::warning(Subject::Files, message, "List the directory under shared in scp.toml");
+        findings.add(warning.at(Place::of(source, upload.start())));
+    }
+}
+
+/// Lines of a crontab become cron jobs if they run a script of the package. Those of a manual are only reported.
+pub(super) fn scheduled_jobs(scope: &Scope<'_>, settings: &mut Settings, findings: &mut Findings) {
+    let is_crontab = |file: &str| {
+        file.to_lowercase().contains("cron")
+            && ["", "txt", "cron", "crontab", "tab"].contains(&&*path::extension(file))
+    };
+    let is_manual = |file: &str| {
+        depth(file) == 0 && ["readme", "install"].iter().any(|it| file.to_lowercase().starts_with(it))
+    };
+    let mut jobs: Vec<CronJob> = Vec::new();
+    for file in scope.index.own(|file| is_crontab(file) || is_manual(file)) {
+        for (line, text) in (1..).zip(scope.index.text(file).lines()) {
+            let Some(entry) = CRON_LINE.captures(text).filter(|it| it[1].contains(['*', '@'])) else {
+                continue;
+            };
+            let schedule = entry[1].split_whitespace().collect::<Vec<_>>().join(" ");
+            let job = job(scope, &schedule, &entry[2], jobs.len()).filter(|_| is_crontab(file));
+            let observation = match (&job, &settings.cron) {
+                (Some(job), _) => Observation {
+                    advice: "Schedules are in UTC here".to_owned(),
+                    ..Observation::note(
+                        Subject::Cron,
+                        format!("the cron job {} runs at \"{schedule}\"", job.name),
+                    )
+                },
+                (None, Some(_)) => continue,
+                (None, None) => Observation::warning(
+                    Subject::Cron,
+                    format!("a cron job runs at \"{schedule}\""),
+                    "Add it yourself: under [[cron]] in scp.toml, or to the VM's crontab",
+                ),
+            };
+            findings.add(observation.at(Place { file: file.to_owned(), line: Some(line) }));
+            jobs.extend(job);
+        }
+    }
+    let is_script =
+        |file: &str| ["cron.php", "cron.py", "cron.js", "wp-cron.php"].contains(&path::file_name(file));
+    if let Some(file) = scope
+        .index
+        .own(|file| is_script(file) && depth(file) <= 1)
+        .first()
+        .filter(|_| !findings.has(Subject::Cron))
+    {
+        let advice = "Check the present server's crontab".to_owned();
+        let note = Observation::note(Subject::Cron, "its name suggests that cron runs this script");
+        findings.add(Observation { advice, ..note.at(Place::file(file)) });
+    }
+    if !jobs.is_empty() {
+        settings.cron.get_or_insert(jobs);
+    }
+}
+
+fn job(scope: &Scope<'_>, schedule: &str, command: &str, position: usize) -> Option<CronJob> {
+    let script = SCRIPT.captures(command)?;
+    // The longest end of the old server's path that the package has.
+    let mut ends = std::iter::successors(Some(&script[2]), |path| Some(path.split_once('/')?.1));
+    let file = ends.find(|end| scope.index.has(end))?;
+    let stem = path::file_name(file).split('.').next()?.to_lowercase().replace('_', "-");
+    Some(CronJob {
+        name: Name::new(format!("{stem}-{}", position + 1)).ok()?,
+        schedule: schedule.to_owned(),
+        command: format!("{} {}{}", &script[1], quoted(file), &script[3]),
+    })
+}

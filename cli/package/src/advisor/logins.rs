@@ -1,0 +1,311 @@
+//! Hard-coded addresses and logins of databases and mail servers, and default passwords. No finding shows a password.
+
+use std::sync::LazyLock;
+
+use regex::Regex;
+
+use super::{
+    Scope, personal,
+    report::{Findings, Observation, Place, Subject},
+    tables,
+};
+use crate::{
+    detect::{
+        index::{depth, pattern},
+        source::{Source, Syntax, before},
+    },
+    path,
+};
+
+const DEFAULTS: &str = "admin root password pass 1234 12345 123456 12345678 changeme changeit admin123 demo test secret \
+    qwerty postgres mysql tomcat s3cret letmein default senha contrasena";
+/// The first 16 digits of MD5, SHA-1 and SHA-256 of: admin, root, password, 123456, changeme, admin123, demo, test.
+const DEFAULT_HASHES: &str = "21232f297a57a5a7 d033e22ae348aeb5 8c6976e5b5410415 63a9f0ea7bb98050 dc76e9f0c0006e8f \
+    4813494d137e1631 5f4dcc3b5aa765d6 5baa61e4c9b93f3f 5e884898da280471 e10adc3949ba59ab 7c4a8d09ca3762af 8d969eef6ecad3c2 \
+    4cb9c8a8048fd022 fa9beb99e4029ad5 057ba03d6c441048 0192023a7bbd7325 f865b53623b121fd 240be518fabd2724 fe01ce2a7fbac8fa \
+    89e495e7941cf9e4 2a97516c354b6884 098f6bcd4621d373 a94a8fe5ccb19ba6 9f86d081884c7d65";
+const PASSWORD_WORDS: [&str; 10] = [
+    "password",
+    "passwd",
+    "pass",
+    "pwd",
+    "pw",
+    "senha",
+    "palavrapasse",
+    "contrasena",
+    "clave",
+    "κωδικοσπροσβασησ",
+];
+const ON_THE_PRESENT_SERVER: &str =
+    "Change it on the present server. A managed database gets a password of its own";
+const SETTINGS_FILES: [&str; 9] =
+    ["conf", "setting", "database", "db", "conn", "conex", ".env", "context.xml", "persistence"];
+const SAMPLES: [&str; 6] = ["schema", "sample", "example", ".dist", "default", "template"];
+const DATABASE_WORDS: [&str; 9] =
+    ["db", "bd", "database", "mysql", "pg", "postgres", "jdbc", "datasource", "sql"];
+/// A setting named only `host` belongs to what is named within this distance before it.
+const CONTEXT_BYTES: usize = 300;
+
+static QUOTED_SETTING: LazyLock<Regex> = LazyLock::new(|| {
+    pattern(
+        r#"([A-Za-z][\w.-]*(?:['"]?\]?\[['"]\w+)*)['"]?\]?\s*(=>|=|:|,|\svalue=)\s*(?:'([^'\n]*)'|"([^"\n]*)")(?:[ \t]*(?:[;,)}\]/>\r\n]|$)|[ \t]+\b)"#,
+    )
+});
+static PLAIN_SETTING: LazyLock<Regex> = LazyLock::new(|| {
+    pattern(
+        r#"(?m)^[ \t]*(?:export )?([A-Za-z][\w.-]*)[ \t]*([=:])[ \t]*([^\s'"]+)()(?:[ \t]+[#;].*)?[ \t\r]*$"#,
+    )
+});
+static URL: LazyLock<Regex> = LazyLock::new(|| {
+    pattern(
+        r#"\b(?:mysqli?|mariadb|postgres(?:ql)?|pgsql|postgis)(?:\+\w+)?(?:://(?:([\w.-]+)(?::([^\s'"]*))?@)?|:(?:dbname=\w+;)?host=)([\w.-]+)(?:[:/;'"\s]|$)"#,
+    )
+});
+static CONNECT: LazyLock<Regex> = LazyLock::new(|| {
+    pattern(
+        r#"\b(?:mysqli?_p?connect|mysqli|(PDO|getConnection))\s*\(\s*['"]([^'"\n]*)['"]\s*(?:,\s*['"]([\w.-]+)['"]\s*(?:,\s*['"]([^'"\n]*)['"])?)?"#,
+    )
+});
+static KEYWORD_STRING: LazyLock<Regex> = LazyLock::new(|| pattern(r"\b(host|user|password)=([^\s'\x22;&]+)"));
+static CONTEXT: LazyLock<Regex> = LazyLock::new(|| {
+    pattern(
+        r"(?i)(smtp|mail)|(ldap|redis|ftp|cache|proxy|imap|auth)|database|mysql|postgres|jdbc|psycopg|\bdb|\bpool\b",
+    )
+});
+static IS_DATABASE_CODE: LazyLock<Regex> =
+    LazyLock::new(|| pattern(r"mysqli?_p?connect|new\s+(?:mysqli|PDO)\b"));
+
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+enum Service {
+    Database,
+    Mail,
+    Other,
+}
+
+pub(super) fn is_default(password: &str) -> bool {
+    DEFAULTS.split_whitespace().any(|default| default.eq_ignore_ascii_case(password))
+}
+
+pub(super) fn is_hash_of_default(hash: &str) -> bool {
+    let start = hash.get(..16).filter(|_| [32, 40, 64].contains(&hash.len()));
+    start
+        .is_some_and(|start| DEFAULT_HASHES.split_whitespace().any(|known| known.eq_ignore_ascii_case(start)))
+}
+
+pub(super) fn is_password_name(name: &str) -> bool {
+    let words = personal::words(name);
+    let joined = words.concat();
+    let joined = joined.strip_suffix("hash").unwrap_or(&joined);
+    let is_ending = |word: &&str| joined.ends_with(*word) && !joined.ends_with("bypass");
+    PASSWORD_WORDS.iter().any(is_ending)
+}
+
+pub(super) fn visit(scope: &Scope<'_>, source: &Source<'_>, findings: &mut Findings) {
+    let file = source.file.to_lowercase();
+    let is_settings = SETTINGS_FILES.iter().any(|word| path::file_name(&file).contains(word))
+        || ["config", "conf", "settings"].contains(&path::file_name(path::parent(&file)))
+        || file.ends_with(".properties");
+    let is_sample =
+        SAMPLES.iter().any(|word| path::file_name(&file).contains(word)) || file.contains("compose");
+    if is_sample || (scope.is_product && !(is_settings && (depth(&file) <= 2 || !scope.is_optional(&file)))) {
+        return;
+    }
+    let mut report = Report { source, findings };
+    report.connections();
+    report.settings(&QUOTED_SETTING);
+    if source.syntax == Syntax::Plain {
+        report.settings(&PLAIN_SETTING);
+    }
+    let is_unsafe_key = |(_, string): &(usize, &str)| {
+        string.starts_with("django-insecure-") || *string == "put your unique phrase here"
+    };
+    if let Some((offset, _)) = source.strings_from(0).find(is_unsafe_key) {
+        let advice = "Production needs a new, random key. Check which settings it uses";
+        report.add(
+            offset,
+            Observation::warning(Subject::Password, "a secret key is still that of the template", advice),
+        );
+    }
+}
+
+struct Report<'a> {
+    source: &'a Source<'a>,
+    findings: &'a mut Findings,
+}
+
+impl Report<'_> {
+    fn add(&mut self, offset: usize, observation: Observation) {
+        self.findings.add(observation.at(Place::of(self.source, offset)));
+    }
+
+    /// URLs, connection strings, and the arguments of calls.
+    fn connections(&mut self) {
+        let source = self.source;
+        for url in URL.captures_iter(&source.text) {
+            let offset = url.get_match().start();
+            self.host(offset, &url[3]);
+            url.get(1).inspect(|user| self.user(offset, user.as_str()));
+            url.get(2).inspect(|password| self.password(offset, password.as_str()));
+        }
+        for call in CONNECT.captures_iter(&source.text).filter(|call| !call[2].starts_with("sqlite")) {
+            let offset = call.get_match().start();
+            if call.get(1).is_none() {
+                self.host(offset, &call[2]);
+            }
+            call.get(3).inspect(|user| self.user(offset, user.as_str()));
+            call.get(4).inspect(|password| self.password(offset, password.as_str()));
+        }
+        for (offset, string) in
+            source.strings_from(0).filter(|it| it.1.contains("dbname=") && !it.1.contains(':'))
+        {
+            for keyword in KEYWORD_STRING.captures_iter(string) {
+                match &keyword[1] {
+                    "host" => self.host(offset, &keyword[2]),
+                    "user" => self.user(offset, &keyword[2]),
+                    _ => self.password(offset, &keyword[2]),
+                }
+            }
+        }
+    }
+
+    fn settings(&mut self, form: &Regex) {
+        let source = self.source;
+        for setting in form.captures_iter(&source.text) {
+            let (offset, key) = (setting.get_match().start(), &setting[1]);
+            let value = setting.get(3).or(setting.get(4)).map_or("", |value| value.as_str());
+            let lead = before(&source.text, offset, 16).trim_end_matches(['\'', '"', ' ', '(']);
+            let is_pair = ["define", "env", "get", "Property", "put"].iter().any(|call| lead.ends_with(call));
+            // `'password' => 'Password'` labels a field.
+            let is_label =
+                is_password_name(key) && value.starts_with(char::is_uppercase) && is_password_name(value);
+            let is_constant = value == key && !is_default(value);
+            if (&setting[2] == "," && !is_pair) || is_label || is_constant {
+                continue;
+            }
+            let name = personal::words(key).concat();
+            let ends_with = |ends: &[&str]| ends.iter().any(|end| name.ends_with(end));
+            if is_password_name(key) {
+                match self.service(offset, key) {
+                    Service::Database => self.password(offset, value),
+                    _ if is_default(value) && !name.ends_with(&value.to_lowercase()) => {
+                        let message = format!(
+                            "the setting {} has a well-known default password",
+                            tables::plain_name(key)
+                        );
+                        let advice = "Change it before the application is reachable";
+                        self.add(offset, Observation::warning(Subject::Password, message, advice));
+                    }
+                    _ => {}
+                }
+            } else if ends_with(&["host", "hostname", "server", "servername", "servidor"]) {
+                match self.service(offset, key) {
+                    Service::Database => self.host(offset, value),
+                    Service::Mail => self.mail_server(offset, value),
+                    Service::Other => {}
+                }
+            } else if ends_with(&["user", "username", "usuario", "utilizador"])
+                && self.service(offset, key) == Service::Database
+            {
+                self.user(offset, value);
+            }
+        }
+    }
+
+    /// By the setting's name, or else by what precedes it.
+    fn service(&self, offset: usize, key: &str) -> Service {
+        let words = personal::words(key);
+        let has = |stems: &[&str]| words.iter().any(|word| stems.iter().any(|stem| word.starts_with(stem)));
+        if has(&["smtp", "mail", "email"]) {
+            return Service::Mail;
+        } else if has(&DATABASE_WORDS) {
+            return Service::Database;
+        } else if words.len() > 1 && !words.concat().ends_with("name") {
+            return Service::Other;
+        }
+        match CONTEXT.captures_iter(before(&self.source.text, offset, CONTEXT_BYTES)).last() {
+            Some(context) if context.get(1).is_some() => Service::Mail,
+            Some(context) if context.get(2).is_some() => Service::Other,
+            Some(_) => Service::Database,
+            None if IS_DATABASE_CODE.is_match(&self.source.code) => Service::Database,
+            None => Service::Other,
+        }
+    }
+
+    fn host(&mut self, offset: usize, address: &str) {
+        let Some(host) = host_name(address) else { return };
+        let observation = match is_local(host) {
+            true => {
+                Observation::note(Subject::Login, format!("the database's address is hard-coded as {host}"))
+            }
+            false => Observation::warning(
+                Subject::Login,
+                format!(
+                    "the database's address is hard-coded as {host}, so a trial would use the present database"
+                ),
+                "Change it to localhost on PaaS, or read DB_HOST",
+            ),
+        };
+        self.add(offset, observation);
+    }
+
+    fn mail_server(&mut self, offset: usize, address: &str) {
+        if let Some(host) = host_name(address).filter(|host| !is_local(host) && host.contains('.')) {
+            let message = format!("mail is sent through the server {host}");
+            let advice = "Use localhost:25 on PaaS, or have an administrator open that destination";
+            self.add(offset, Observation::warning(Subject::Mail, message, advice));
+        }
+    }
+
+    /// The name is shown only if it is an administrator's, because it is often the password too.
+    fn user(&mut self, offset: usize, user: &str) {
+        if !user.is_empty() && !is_computed(user) {
+            let whose = if ["root", "postgres", "sa"].contains(&user) {
+                "the server's administrator"
+            } else {
+                "a user"
+            };
+            self.add(
+                offset,
+                Observation::note(Subject::Login, format!("the database login of {whose} is hard-coded")),
+            );
+        }
+    }
+
+    fn password(&mut self, offset: usize, password: &str) {
+        let observation = match password {
+            _ if is_computed(password) => return,
+            "" => Observation::warning(
+                Subject::Password,
+                "the database password is empty",
+                ON_THE_PRESENT_SERVER,
+            ),
+            _ if is_default(password) => Observation::warning(
+                Subject::Password,
+                "the database password is a well-known default",
+                ON_THE_PRESENT_SERVER,
+            ),
+            _ => Observation::warning(
+                Subject::Login,
+                "a database password is written in the package",
+                "Everybody who has the package knows it. Retire it with the present server",
+            ),
+        };
+        self.add(offset, observation);
+    }
+}
+
+fn is_computed(value: &str) -> bool {
+    value.starts_with(['$', '%', '{', '<']) || value.contains("${") || value.contains("{{")
+}
+
+fn is_local(host: &str) -> bool {
+    host == "localhost" || host == "127.0.0.1"
+}
+
+fn host_name(address: &str) -> Option<&str> {
+    let host = address.rsplit("://").next()?.split(':').next()?;
+    let is_name = host.starts_with(|c: char| c.is_ascii_alphanumeric())
+        && host.len() <= 253
+        && host.bytes().all(|byte| byte.is_ascii_alphanumeric() || b".-".contains(&byte));
+    is_name.then_some(host)
+}

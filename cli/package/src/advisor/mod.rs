@@ -1,0 +1,245 @@
+//! The advisor: what an application needs, and which of three migration paths fits it.
+//!
+//! ```text
+//!   files ──detect──▶ Detection ─┐
+//!   files ──one pass over the code─┼─▶ findings ─▶ path, effort, risk, capacity ─▶ text | JSON | page | Plan
+//!   dump ───Dump::scan───────────┘
+//! ```
+//! [`analyse`] is pure: it runs none of the package's code, and reads only through [`Files`].
+//!
+//! Guarantees:
+//! - An [`Analysis`] shows no password, no command line of the package and no value of a table's rows. Only a [`Plan`] has
+//!   the stated variables and the commands of cron jobs.
+//! - Only a blocker rules out a path. What may be optional or unused is a warning.
+
+mod database;
+mod dependencies;
+mod dump;
+mod habits;
+mod logins;
+mod native;
+mod page;
+mod personal;
+mod plan;
+mod report;
+mod rights;
+mod survey;
+mod tables;
+mod text;
+mod verdict;
+mod versions;
+
+use scp_model::{Name, app::Runtime};
+
+use self::report::{Findings, Place};
+pub use self::{
+    dump::Dump,
+    page::page,
+    plan::{Plan, PlanFile},
+    report::{Analysis, Capacity, DatabaseNeed, Level, MigrationPath, Observation, Severity, Subject},
+    survey::{Folder, Member, Skipped, Survey, list_folder},
+};
+use crate::{
+    Detection, Files, Result, Settings, Topic, detect,
+    detect::{
+        index::{Index, depth},
+        source::{Source, Syntax},
+    },
+    path,
+};
+
+/// A package with more files of code is a product, with features that an installation need not use.
+const SMALL_FILES_MAX: usize = 150;
+/// In a product, code this far down is a library or a module.
+const CORE_DEPTH_MAX: usize = 1;
+const REFUSED: &str = "a push would refuse the package as it is";
+const OPTIONAL_DIRECTORIES: [&str; 12] = [
+    "plugins",
+    "extensions",
+    "modules",
+    "contrib",
+    "drivers",
+    "maintenance",
+    "scripts",
+    "tools",
+    "bin",
+    "cli",
+    "install",
+    "setup",
+];
+const TRANSLATIONS: [&str; 7] = ["lang", "langs", "language", "languages", "locale", "locales", "i18n"];
+const BROWSER_DIRECTORIES: [&str; 5] = ["public", "static", "assets", "www", "client"];
+const LANGUAGES: [(&str, &str, Option<Runtime>); 10] = [
+    ("php", "PHP", Some(Runtime::Php)),
+    ("py", "Python", Some(Runtime::Python)),
+    ("java", "Java", Some(Runtime::Java)),
+    ("war", "Java", Some(Runtime::Java)),
+    ("jar", "Java", Some(Runtime::Java)),
+    ("rb", "Ruby", None),
+    ("go", "Go", None),
+    ("pl", "Perl", None),
+    ("cs", ".NET", None),
+    ("aspx", ".NET", None),
+];
+
+/// What [`analyse`] is given.
+pub struct Input<'a> {
+    pub name: Name,
+    pub files: &'a dyn Files,
+    /// Of all files, unpacked.
+    pub size_bytes: u64,
+    /// From the package's configuration files.
+    pub stated: &'a Settings,
+    pub dump: Option<&'a Dump>,
+}
+
+/// The package, as all inspections see it.
+struct Scope<'a> {
+    index: Index<'a>,
+    /// None: a language that has no runtime here.
+    runtime: Option<Runtime>,
+    is_product: bool,
+}
+
+impl Scope<'_> {
+    /// Whether an installation may never run this file.
+    fn is_optional(&self, file: &str) -> bool {
+        let is_deep = depth(file) > CORE_DEPTH_MAX && self.runtime != Some(Runtime::Java);
+        self.is_aside(file) || (self.is_product && is_deep)
+    }
+
+    /// Whether a file belongs to a product's plugins or tools.
+    fn is_aside(&self, file: &str) -> bool {
+        self.is_product && path::parent(file).split('/').any(|part| OPTIONAL_DIRECTORIES.contains(&part))
+    }
+
+    /// The first line of a file that has a text.
+    fn place_of(&self, file: &str, text: &str) -> Place {
+        let line = self.index.text(file).lines().position(|line| line.contains(text));
+        Place { file: file.to_owned(), line: line.map(|line| line + 1) }
+    }
+}
+
+/// Fails only if the package holds no application at all.
+pub fn analyse(input: &Input<'_>) -> Result<Analysis> {
+    let (index, mut findings) = (Index::new(input.files), Findings::default());
+    let detection = detect_or_guess(input, &index, &mut findings)?;
+    let mut settings = detection.settings_under(input.stated);
+    settings.name = Some(input.name.clone());
+    let runtime = settings.runtime.as_ref().map(|choice| choice.runtime);
+    let sources: Vec<(String, Syntax)> = (index.own(|file| !path::parent(file).starts_with('.')).into_iter())
+        .filter_map(|file| Some((file.to_owned(), server_syntax(file, runtime)?)))
+        .collect();
+    let code_files = sources.iter().filter(|(_, it)| !matches!(it, Syntax::Plain | Syntax::Xml)).count();
+    let scope = Scope { index, runtime, is_product: code_files > SMALL_FILES_MAX };
+
+    let runtime = versions::inspect(&scope, &detection, &mut settings, &mut findings);
+    adopt(&detection, input.stated, &mut findings);
+    let (mut native, mut engines) = (native::Native::new(&scope), database::Engines::new(&scope));
+    for (file, syntax) in &sources {
+        let source = Source::read(&scope.index, file, *syntax);
+        native.visit(&scope, &source);
+        engines.visit(&scope, &source);
+        logins::visit(&scope, &source, &mut findings);
+        rights::visit(&scope, &source, &mut findings);
+        tables::visit(&source, &mut findings);
+        habits::visit(&scope, &source, &mut findings);
+        habits::uploads(&source, &settings, &mut findings);
+    }
+    native.conclude(&mut findings);
+    habits::scheduled_jobs(&scope, &mut settings, &mut findings);
+    let database = engines.conclude(&scope, input.dump, &mut settings, &mut findings);
+    Ok(verdict::conclude(input, runtime, database, settings, findings))
+}
+
+/// None for a file that does not run on the server.
+fn server_syntax(file: &str, runtime: Option<Runtime>) -> Option<Syntax> {
+    let is_in = |directories: &[&str]| path::parent(file).split('/').any(|part| directories.contains(&part));
+    let is_for_browsers = || {
+        runtime != Some(Runtime::Node)
+            || is_in(&BROWSER_DIRECTORIES)
+            || file.contains(".min.")
+            || file.ends_with(".d.ts")
+    };
+    Syntax::of(file)
+        .filter(|syntax| !(is_in(&TRANSLATIONS) || (*syntax == Syntax::JavaScript && is_for_browsers())))
+}
+
+/// What a push would refuse is still analysed, in the language that most of its files have.
+fn detect_or_guess(input: &Input<'_>, index: &Index<'_>, findings: &mut Findings) -> Result<Detection> {
+    let count = |extension: &str| index.own_with_extension(&[extension]).len();
+    let main = LANGUAGES.into_iter().filter(|it| count(it.0) > 0).max_by_key(|it| count(it.0));
+    let refusal = match detect(input.files, input.stated) {
+        Ok(found) if found.settings.runtime != Some(Runtime::Static.into()) => return Ok(found),
+        // Pages beside programs are not a static site.
+        Ok(found) if main.is_none_or(|it| it.2.is_some() || count(it.0) < count("html")) => return Ok(found),
+        Ok(_) => None,
+        Err(error) => Some(error),
+    };
+    let runtime = match main {
+        Some((extension, language, None)) => {
+            let place = Place::file(index.own_with_extension(&[extension])[0]);
+            let message = format!("the application is written in {language}, for which there is no runtime");
+            findings.add(Observation::needs_vm(Subject::Runtime, message, native::IMAGE_ADVICE).at(place));
+            return Ok(Detection::default());
+        }
+        Some((_, _, Some(runtime))) => runtime,
+        None if index.has("package.json") => Runtime::Node,
+        None if index.has("Dockerfile") => Runtime::Oci,
+        None => return refusal.map_or_else(|| Ok(Detection::default()), Err),
+    };
+    let message = refusal.map(|error| error.message).unwrap_or_default();
+    findings.add(Observation::warning(Subject::Runtime, REFUSED, message));
+    let stated = Settings { runtime: Some(runtime.into()), ..input.stated.clone() };
+    let mut detection = detect(input.files, &stated).unwrap_or_default();
+    detection.settings.runtime = stated.runtime;
+    Ok(detection)
+}
+
+/// Takes over what a push would print.
+fn adopt(detection: &Detection, stated: &Settings, findings: &mut Findings) {
+    let is_about_version =
+        |reason: &str| reason.contains("--runtime php7.4") || reason.contains("app analyse");
+    for finding in &detection.findings {
+        let reason = &finding.reason;
+        let observation = match finding.topic {
+            Topic::Warning if is_about_version(reason) => continue,
+            Topic::Command if stated.command.is_some() => continue,
+            Topic::Runtime => continue,
+            Topic::Warning => {
+                let (message, advice) = reason.split_once(". ").unwrap_or((reason, ""));
+                let subject = if reason.contains("SQLite") { Subject::Database } else { Subject::Settings };
+                Observation::warning(subject, message, advice)
+            }
+            Topic::InnerTls => Observation::warning(
+                Subject::Https,
+                "this rule tests for HTTPS without X-Forwarded-Proto, so behind the router it would redirect for ever",
+                "A push sets inner_tls, which avoids that. In a VM, make the rule test that header",
+            ),
+            Topic::Shared => Observation::note(Subject::Files, reason),
+            Topic::Prefix => Observation::note(Subject::Prefix, reason),
+            Topic::DocumentRoot
+            | Topic::Command
+            | Topic::Dependencies
+            | Topic::Build
+            | Topic::Release
+            | Topic::Static => Observation::note(Subject::Settings, reason),
+        };
+        findings.add(observation.at(Place { file: finding.file.clone(), line: finding.line }));
+    }
+}
+
+impl crate::Prepared {
+    /// [`analyse`] for a package on this computer.
+    pub fn analyse(&self, dump: Option<&Dump>) -> Result<Analysis> {
+        let name = self.stated.name.clone().or_else(|| self.default_name.clone());
+        let name = name.unwrap_or_else(|| Name::new("application").expect("it is a valid name"));
+        analyse(&Input {
+            name,
+            files: &self.package,
+            size_bytes: self.package.size_bytes(),
+            stated: &self.stated,
+            dump,
+        })
+    }
+}

@@ -1,0 +1,340 @@
+//! PHP extensions, programs and libraries that the code needs and the runtimes lack.
+
+mod known;
+
+use std::{
+    collections::{BTreeMap, BTreeSet},
+    sync::LazyLock,
+};
+
+use regex::Regex;
+use scp_model::app::Runtime;
+
+use self::known::{COMPILED_DRIVERS, HARMLESS_PROGRAMS, PHP_EXTENSIONS, PHP_USES, PROGRAMS, WRAPPERS};
+use super::{
+    Scope,
+    dependencies::dependencies,
+    report::{Findings, Observation, Place, Subject},
+};
+use crate::{
+    detect::{
+        index::pattern,
+        source::{Source, Syntax, before},
+    },
+    path,
+};
+
+pub(super) const IMAGE_ADVICE: &str =
+    "Install it in a VM. An OCI image that includes it would also run on PaaS";
+/// A test within this distance before a call is taken to guard it.
+const GUARD_BYTES: usize = 1500;
+/// What this many central files use is needed, even if the code tests for it.
+const CENTRAL_FILES_MIN: usize = 4;
+
+static PHP_USE: LazyLock<Regex> = LazyLock::new(|| {
+    pattern(&format!(r"\b(?:{})\b", PHP_USES.map(|(_, usage)| format!("({usage})")).join("|")))
+});
+static PHP_TEST: LazyLock<Regex> = LazyLock::new(|| {
+    pattern(r#"(?:function_exists|extension_loaded|class_exists|is_callable)\s*\(\s*['"]?\\*([A-Za-z0-9]+)"#)
+});
+static PHP_RUN: LazyLock<Regex> =
+    LazyLock::new(|| pattern(r"\b(?:exec|shell_exec|system|passthru|popen|proc_open)\s*\(|`"));
+static OTHER_RUN: LazyLock<Regex> = LazyLock::new(|| {
+    pattern(
+        r"\b(?:subprocess\.(?:run|call|check_call|check_output|Popen)|os\.(?:system|popen)|(?:exec|execFile|spawn)(?:Sync)?|ProcessBuilder)\s*\(",
+    )
+});
+static CAN_RUN: LazyLock<Regex> =
+    LazyLock::new(|| pattern(r"subprocess|os\.system|os\.popen|child_process|ProcessBuilder|getRuntime"));
+static RUN_GUARD: LazyLock<Regex> = LazyLock::new(|| {
+    pattern(r"is_executable|\bwhich\s*\(|canExecute|FileNotFoundError|PHP_OS|(?:sys|process)\.platform")
+});
+static MAPFILE: LazyLock<Regex> = LazyLock::new(|| pattern(r"(?ism)^\s*MAP\s.*^\s*LAYER\s"));
+
+#[derive(Default)]
+pub(super) struct Native {
+    /// Each with the Debian package that provides it, or an empty name.
+    needs: Vec<(Observation, String)>,
+    extension_uses: Vec<(&'static str, Observation)>,
+    /// The first words of what PHP code tests for before it uses it.
+    tested: BTreeSet<String>,
+    computed_command: Option<Place>,
+    /// By extension or program: its first use in each file that is not optional.
+    central_uses: BTreeMap<&'static str, Vec<Place>>,
+}
+
+impl Native {
+    pub fn new(scope: &Scope<'_>) -> Self {
+        let mut native = Self::default();
+        for (name, place) in dependencies(scope) {
+            native.add_dependency(scope, &name, place);
+        }
+        for file in scope.index.own_with_extension(&["map"]) {
+            if !file.ends_with(".js.map")
+                && !file.ends_with(".css.map")
+                && MAPFILE.is_match(&scope.index.text(file))
+            {
+                let message = "the application needs the native map server MapServer, which no runtime has";
+                native.need(scope, message, "cgi-mapserver", Place::file(file));
+            }
+        }
+        let is_binary =
+            |file: &str| ["", "so", "cgi", "fcgi", "exe", "dll"].contains(&&*path::extension(file));
+        for file in scope.index.own(is_binary).into_iter().filter(|_| scope.runtime != Some(Runtime::Oci)) {
+            let (message, advice) = match scope.index.bytes(file)[..] {
+                [0x7f, b'E', b'L', b'F', ..] => (
+                    "the package has a native program or library",
+                    "It runs only if Debian 12's runtime has the libraries that it is linked with",
+                ),
+                [b'M', b'Z', ..] => {
+                    ("the package has a program for Windows", "It cannot run here. Check whether it is used")
+                }
+                _ => continue,
+            };
+            native.needs.push((
+                Observation::warning(Subject::Native, message, advice).at(Place::file(file)),
+                String::new(),
+            ));
+        }
+        native
+    }
+
+    fn add_dependency(&mut self, scope: &Scope<'_>, name: &str, place: Place) {
+        if let Some(extension) = name.strip_prefix("ext-").filter(|_| scope.runtime == Some(Runtime::Php)) {
+            if !PHP_EXTENSIONS.split_whitespace().any(|known| known == extension) {
+                self.needs.push((lacks_extension(extension).at(place), format!("php-{extension}")));
+            } else if ["bcmath", "sqlite3", "pdo_sqlite"].contains(&extension) {
+                let message = format!(
+                    "the package requires the extension {extension}, which PHP 8.2 has and php7.4 lacks"
+                );
+                self.needs.push((Observation::note(Subject::Extension, message).at(place), String::new()));
+            }
+        } else if let Some((_, package)) = WRAPPERS.iter().find(|(wrapper, _)| *wrapper == name) {
+            let message =
+                format!("the dependency {name} needs native software ({package}), which no runtime has");
+            self.needs.push((
+                Observation::needs_vm(Subject::Native, message, IMAGE_ADVICE).at(place),
+                (*package).into(),
+            ));
+        } else if let Some((_, other)) = COMPILED_DRIVERS.iter().find(|(driver, _)| *driver == name) {
+            let message = format!(
+                "the dependency {name} is compiled when it is installed, and builds have no compiler"
+            );
+            let advice = format!("Use {other}, or include a wheel in wheels/");
+            self.needs
+                .push((Observation::warning(Subject::Native, message, advice).at(place), String::new()));
+        }
+    }
+
+    fn need(&mut self, scope: &Scope<'_>, message: &str, package: &str, place: Place) {
+        let is_optional = scope.is_optional(&place.file);
+        let blocker = Observation::needs_vm(Subject::Native, message, IMAGE_ADVICE).at(place);
+        self.needs.push((if is_optional { blocker.optional() } else { blocker }, package.to_owned()));
+    }
+
+    pub fn visit(&mut self, scope: &Scope<'_>, source: &Source<'_>) {
+        match source.syntax {
+            Syntax::Php => {
+                self.visit_extensions(scope, source);
+                let is_call = |it: &regex::Match<'_>| it.as_str() == "`" || source.is_global_call(it.start());
+                self.visit_commands(scope, source, PHP_RUN.find_iter(&source.code).filter(is_call));
+            }
+            Syntax::Plain | Syntax::Xml if path::file_name(source.file) == "Aptfile" => {
+                for name in source.text.split_whitespace().filter(|name| !name.contains(':')) {
+                    let message = format!(
+                        "the application asks for the system package {name}, which builds do not install"
+                    );
+                    self.need(scope, &message, name, scope.place_of(source.file, name));
+                }
+            }
+            Syntax::Plain | Syntax::Xml => {}
+            Syntax::Class if CAN_RUN.is_match(&source.text) => self.visit_names(scope, source),
+            _ if CAN_RUN.is_match(&source.text) => {
+                // `exec` is also a method of regular expressions and databases.
+                let is_call = |it: &regex::Match<'_>| {
+                    let receiver = before(&source.code, it.start(), 15);
+                    !it.as_str().starts_with("exec")
+                        || !receiver.ends_with('.')
+                        || ["rocess.", "cp.", "Runtime()."].iter().any(|end| receiver.ends_with(end))
+                };
+                self.visit_commands(scope, source, OTHER_RUN.find_iter(&source.code).filter(is_call));
+            }
+            _ => {}
+        }
+        let is_settings = source.syntax == Syntax::Python && source.file.contains("settings");
+        if let Some(offset) = source.text.find("django.contrib.gis").filter(|_| is_settings) {
+            let message = "GeoDjango needs the native libraries GDAL and GEOS, which no runtime has";
+            self.needs.push((
+                Observation::needs_vm(Subject::Native, message, IMAGE_ADVICE).at(Place::of(source, offset)),
+                "gdal-bin".into(),
+            ));
+        }
+    }
+
+    fn visit_extensions(&mut self, scope: &Scope<'_>, source: &Source<'_>) {
+        self.tested.extend(PHP_TEST.captures_iter(&source.text).map(|test| test[1].to_lowercase()));
+        for usage in PHP_USE.captures_iter(&source.code) {
+            let offset = usage.get_match().start();
+            let Some((_, (name, _))) = (1..).zip(PHP_USES).find(|(group, _)| usage.get(*group).is_some())
+            else {
+                continue;
+            };
+            if source.is_global_call(offset) {
+                let blocker = lacks_extension(name).at(Place::of(source, offset));
+                // A product has one file for each backend that it can use.
+                let is_backend = scope.is_product && source.file.to_lowercase().contains(stem(name));
+                if !is_backend && !scope.is_optional(source.file) {
+                    self.count_use(name, Place::of(source, offset));
+                }
+                let usage = match (is_backend, scope.is_optional(source.file)) {
+                    (true, _) => blocker.unlikely(),
+                    (false, true) => blocker.optional(),
+                    (false, false) => blocker,
+                };
+                self.extension_uses.push((name, usage));
+            }
+        }
+    }
+
+    fn visit_commands<'t>(
+        &mut self,
+        scope: &Scope<'_>,
+        source: &Source<'_>,
+        calls: impl Iterator<Item = regex::Match<'t>>,
+    ) {
+        let mut is_computed = false;
+        for call in calls {
+            // Only brackets and formatting may come between the call and the command.
+            let is_direct = |start: &usize| {
+                let between =
+                    source.code[call.end()..*start].replace("sprintf", "").replace("escapeshellcmd", "");
+                between.trim_start_matches(['f', ' ', '\t', '\r', '\n', '(', '[']).len() <= 1
+            };
+            let command = source.strings_from(call.end()).next().filter(|(start, _)| is_direct(start));
+            match command.and_then(|(_, command)| program(command)) {
+                Some(name) if HARMLESS_PROGRAMS.split_whitespace().any(|harmless| harmless == name) => {}
+                Some(name) => self.add_program(scope, source, call.start(), name),
+                None if call.as_str() == "`" => {}
+                None => {
+                    is_computed = true;
+                    self.computed_command.get_or_insert_with(|| Place::of(source, call.start()));
+                }
+            }
+        }
+        if is_computed {
+            self.visit_names(scope, source);
+        }
+        // The program's path is often a setting that is named after it.
+        for (name, _) in PROGRAMS.iter().filter(|_| is_computed && !scope.is_optional(source.file)) {
+            if let Some(offset) = source.text.find(name) {
+                self.count_use(name, Place::of(source, offset));
+            }
+        }
+    }
+
+    fn count_use(&mut self, name: &'static str, place: Place) {
+        let places = self.central_uses.entry(name).or_default();
+        if places.last().is_none_or(|last| last.file != place.file) {
+            places.push(place);
+        }
+    }
+
+    /// In a file that runs computed commands, the strings that name a well-known program or a path to one.
+    fn visit_names(&mut self, scope: &Scope<'_>, source: &Source<'_>) {
+        for (offset, string) in source.strings_from(0) {
+            let is_path =
+                ["/usr/bin/", "/usr/local/bin/", "/usr/lib/cgi-bin/"].iter().any(|it| string.starts_with(it));
+            let is_needed = |name: &&str| match is_path {
+                true => !HARMLESS_PROGRAMS.split_whitespace().any(|harmless| harmless == *name),
+                false => PROGRAMS.iter().any(|(known, _)| known == name) || string.starts_with("convert -"),
+            };
+            if let Some(name) = program(string).filter(is_needed) {
+                self.add_program(scope, source, offset, name);
+            }
+        }
+    }
+
+    fn add_program(&mut self, scope: &Scope<'_>, source: &Source<'_>, offset: usize, name: &str) {
+        let package = match name {
+            "convert" | "identify" => "imagemagick",
+            "gs" => "ghostscript",
+            "java" if scope.runtime == Some(Runtime::Java) => return,
+            _ => PROGRAMS.iter().find(|(known, _)| *known == name).map_or("", |(_, package)| package),
+        };
+        let blocker = lacks_program(name).at(Place::of(source, offset));
+        let is_optional =
+            scope.is_optional(source.file) || RUN_GUARD.is_match(before(&source.code, offset, GUARD_BYTES));
+        // Products run many small tools for diagnosis or as a fallback.
+        let is_minor = scope.is_product && (package.is_empty() || name == "gs");
+        let need = match (is_minor, is_optional) {
+            (true, _) => blocker.unlikely(),
+            (false, true) => blocker.optional(),
+            (false, false) => blocker,
+        };
+        self.needs.push((need, package.to_owned()));
+    }
+
+    pub fn conclude(mut self, findings: &mut Findings) {
+        for (name, mut places) in self.central_uses.into_iter().filter(|it| it.1.len() >= CENTRAL_FILES_MIN) {
+            let (need, package) = match PROGRAMS.iter().find(|(known, _)| *known == name) {
+                Some((_, package)) => (lacks_program(name), (*package).to_owned()),
+                None => (lacks_extension(name), extension_package(name)),
+            };
+            self.needs.push((need.at(places.swap_remove(0)), package));
+        }
+        for (name, usage) in self.extension_uses {
+            let advice = "The code tests for it first. Check whether it works without it".to_owned();
+            let is_tested = self.tested.iter().any(|tested| tested.starts_with(stem(name)));
+            let package = extension_package(name);
+            self.needs
+                .push((if is_tested { Observation { advice, ..usage.unlikely() } } else { usage }, package));
+        }
+        for (observation, package) in self.needs {
+            if observation.severity == super::Severity::Blocker && !package.is_empty() {
+                findings.packages.insert(package);
+            }
+            findings.add(observation);
+        }
+        if let Some(Place { file, line }) = self.computed_command {
+            let line = line.map(|line| format!(":{line}")).unwrap_or_default();
+            findings.cannot_tell(format!(
+                "Which programs are run by commands that the code computes, as at {file}{line}."
+            ));
+        }
+    }
+}
+
+fn lacks_program(name: &str) -> Observation {
+    let message = format!("the code runs the program {name}, which no runtime has");
+    Observation::needs_vm(Subject::Native, message, IMAGE_ADVICE)
+}
+
+fn extension_package(name: &str) -> String {
+    format!("php-{}", name.replace("mapscript", "mapscript-ng"))
+}
+
+/// What the names of an extension's functions and classes start with.
+fn stem(extension: &str) -> &str {
+    extension.trim_end_matches(['2', 'd', 'u'])
+}
+
+fn lacks_extension(name: &str) -> Observation {
+    let message = format!("the code uses the PHP extension {name}, which the runtimes lack");
+    Observation::needs_vm(Subject::Extension, message, IMAGE_ADVICE)
+}
+
+/// The program that a command starts with, unless it is a file of the package.
+fn program(command: &str) -> Option<&str> {
+    let is_wrapper = |word: &&str| {
+        ["env", "exec", "nice", "nohup", "sudo", "timeout"].contains(word) || word.parse::<u32>().is_ok()
+    };
+    let first = command
+        .split_whitespace()
+        .find(|word| !is_wrapper(word))
+        .filter(|word| word.starts_with('/') || !word.contains('/'))?;
+    let name = path::file_name(first);
+    let is_name = name.len() > 1
+        && name.starts_with(|c: char| c.is_ascii_lowercase())
+        && name.bytes().all(|byte| byte.is_ascii_alphanumeric() || b"_-.".contains(&byte));
+    is_name.then_some(name).filter(|name| !name.ends_with(".exe"))
+}

@@ -1,0 +1,86 @@
+//! Columns whose names suggest personal data, in English, Portuguese, Spanish and Greek.
+
+/// The categories of article 9 of the GDPR.
+pub(super) const SPECIAL: &str = "special category";
+/// A term matches whole words of a name that follow each other, written together.
+const CATEGORIES: [(&str, &str); 9] = [
+    (
+        SPECIAL,
+        "diagnosis disability illness medical allergies bloodtype religion ethnicity biometric criminalrecord \
+         diagnostico deficiencia doenca saude religiao etnia discapacidad minusvalia enfermedad salud \
+         διαγνωση αναπηρια υγεια υγειας θρησκευμα θρησκεια diagnosi anapiria ygeia thriskevma",
+    ),
+    ("e-mail address", "email correo correio"),
+    ("IP address", "ip ipaddress ipaddr remoteaddr"),
+    (
+        "identity number",
+        "ssn passport nationalid idcard taxid taxnumber socialsecurity nino nif niss cpf contribuinte cartaocidadao \
+         passaporte dni nie pasaporte seguridadsocial αφμ αμκα αδτ ταυτοτητα ταυτοτητας διαβατηριο afm amka adt taftotita",
+    ),
+    (
+        "name",
+        "firstname lastname surname fullname givenname familyname middlename realname forename maidenname fname lname \
+         apelido sobrenome nomecompleto primeironome apellido apellidos nombrecompleto \
+         επωνυμο επιθετο ονοματεπωνυμο πατρωνυμο μητρωνυμο eponymo eponimo epitheto onomateponymo patronymo patronimo",
+    ),
+    (
+        "telephone number",
+        "phone telephone tel cellphone mobile telefone telemovel celular telefono movil τηλεφωνο κινητο tilefono kinito",
+    ),
+    (
+        "postal address",
+        "address street postcode postalcode zipcode morada endereco codigopostal direccion domicilio \
+         διευθυνση οδος diefthinsi diefthynsi dieuthinsi dieythynsi",
+    ),
+    (
+        "birth or origin",
+        "birth birthday birthdate dob gender sex nationality nascimento sexo nacionalidade nacimiento nacionalidad \
+         γεννηση γεννησης φυλο υπηκοοτητα gennisi gennisis fylo",
+    ),
+    ("bank account", "iban creditcard cardnumber bankaccount nib contabancaria cuentabancaria ιβαν"),
+];
+/// Words for "name", which count only beside other personal data.
+const NAMES: [&str; 5] = ["name", "nome", "nombre", "ονομα", "onoma"];
+/// With one of these, a column describes the datum or is about a machine.
+const OTHERS: &str = "is has use show hide send allow enable enabled notify sent verified confirmed authenticated count \
+    token template subject body format type status server host mac web url smtp expires date time at label pref";
+
+/// The words of `userEmail2` or `Data de Nascimento`, without accents.
+pub(super) fn words(name: &str) -> Vec<String> {
+    const ACCENTED: &str = "áàâãäéèêíìóòôõúùüçñάέήίϊΐόύϋώς";
+    const PLAIN: &str = "aaaaaeeeiioooouuucnαεηιιιουυωσ";
+    let mut spaced = String::new();
+    let mut was_lower = false;
+    for letter in name.chars().filter(|c| !('\u{300}'..='\u{36f}').contains(c)) {
+        if letter.is_uppercase() && was_lower {
+            spaced.push(' ');
+        }
+        was_lower = letter.is_lowercase();
+        let plain =
+            |c: char| ACCENTED.chars().zip(PLAIN.chars()).find(|pair| pair.0 == c).map_or(c, |pair| pair.1);
+        spaced.extend(letter.to_lowercase().map(plain));
+    }
+    let words = spaced.split(|c: char| !c.is_alphabetic());
+    words.filter(|word| !["", "de", "do", "da", "of"].contains(word)).map(str::to_owned).collect()
+}
+
+pub(super) fn is_name(column: &str) -> bool {
+    matches!(&words(column)[..], [word] if NAMES.contains(&&**word))
+}
+
+pub(super) fn category(column: &str) -> Option<&'static str> {
+    static TERMS: std::sync::LazyLock<Vec<Vec<String>>> =
+        std::sync::LazyLock::new(|| CATEGORIES.iter().map(|(_, terms)| words(terms)).collect());
+    let words = words(column);
+    let runs: Vec<String> =
+        (1..=3).flat_map(|length| words.windows(length).map(<[String]>::concat)).collect();
+    let position = TERMS.iter().position(|terms| runs.iter().any(|run| terms.contains(run)))?;
+    let category = CATEGORIES[position].0;
+    let is_other = |word: &String| match &**word {
+        "date" | "at" if category == "birth or origin" => false,
+        "type" | "status" | "has" if category == SPECIAL => false,
+        "id" => category != "identity number",
+        word => OTHERS.split_whitespace().any(|other| other == word),
+    };
+    (!words.iter().any(is_other)).then_some(category)
+}

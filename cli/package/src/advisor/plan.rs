@@ -1,0 +1,168 @@
+//! The files that carry out an analysis: `scp.toml` for PaaS, cloud-init for VMs, and a script with the commands.
+
+mod guest;
+
+use std::path::{Path, PathBuf};
+
+use scp_model::database::Engine;
+
+use super::{
+    report::{Analysis, MigrationPath},
+    verdict::DATABASE_MEMORY_MIB,
+};
+use crate::detect::index::quoted;
+
+const HEAD: &str =
+    "#!/bin/bash\n# Written by the advisor. Read it first; you can run it again after an error.\n";
+const PRELUDE: &str = "set -euo pipefail\ncd \"$(dirname \"$0\")\"\n";
+
+pub struct PlanFile {
+    pub name: &'static str,
+    pub text: String,
+}
+
+/// What to write into one directory. It may hold secrets.
+pub struct Plan {
+    pub files: Vec<PlanFile>,
+    /// Local files to copy, by their names in the directory.
+    pub copies: Vec<(String, PathBuf)>,
+    /// The script expects the normalised package under this name.
+    pub package: Option<&'static str>,
+}
+
+impl Plan {
+    /// The paths of the package and the dump are absolute.
+    pub fn new(analysis: &Analysis, package: &Path, dump: Option<&Path>) -> Self {
+        let word = |path: &Path| quoted(&path.to_string_lossy());
+        let dump = dump.map(word).filter(|_| analysis.database.is_some());
+        if analysis.path == MigrationPath::Paas {
+            return paas(analysis, &word(package), dump.as_deref());
+        }
+        let files = vec![
+            PlanFile { name: "cloud-init.yaml", text: guest::cloud_init(analysis) },
+            PlanFile { name: "deploy.sh", text: vm_script(analysis, dump.as_deref()) },
+        ];
+        Self { files, copies: Vec::new(), package: Some("package.tar.zst") }
+    }
+}
+
+fn paas(analysis: &Analysis, package: &str, dump: Option<&str>) -> Plan {
+    let (mut settings, mut copies) = (analysis.settings.clone(), Vec::new());
+    // An scp.toml may only name files beside it.
+    for (number, source) in (1..).zip(settings.overlays.values_mut()) {
+        let name = format!("overlay-{number}");
+        copies.push((name.clone(), std::mem::replace(source, name.into())));
+    }
+    let mut script = format!("{HEAD}{PRELUDE}\n");
+    if let Some(root) = settings.runtime.as_ref().and_then(|choice| choice.root.as_ref()) {
+        script +=
+            &format!("# First an administrator adds the runtime, once: scpctl app runtime add {root}\n");
+    }
+    let stated = settings.databases.iter().flatten().next();
+    if let Some(database) = stated.filter(|it| it.engine.is_some()) {
+        script +=
+            &managed_database(analysis, database.name.as_ref().map_or(&analysis.name, |name| name.as_str()));
+    }
+    let import =
+        dump.filter(|_| stated.is_some()).map(|dump| format!(" --import {dump}")).unwrap_or_default();
+    script += &format!("scpctl app push {package} --config scp.toml");
+    script += &format!("{import}\n");
+    let files = vec![
+        PlanFile { name: "scp.toml", text: settings.to_toml() },
+        PlanFile { name: "deploy.sh", text: script },
+    ];
+    Plan { files, copies, package: None }
+}
+
+fn managed_database(analysis: &Analysis, name: &str) -> String {
+    let Some((database, engine)) = analysis.database.as_ref().and_then(|it| Some((it, it.engine?.word())))
+    else {
+        return String::new();
+    };
+    let storage = analysis.database_storage_mib >> 10;
+    let mut script = format!(
+        "if ! scpctl db show {name} &>/dev/null; then\n    \
+         scpctl db create {name} --engine {engine} --memory {DATABASE_MEMORY_MIB}MiB --storage {storage}GiB --wait >/dev/null\n\
+         fi\n"
+    );
+    for extension in &database.extensions {
+        script += &format!("scpctl db extension {name} {extension} --wait\n");
+    }
+    script
+}
+
+/// Leaves the login in `database.env`, which also marks the import as done.
+fn database_login(name: &str, engine: Engine, dump: Option<&str>) -> String {
+    let (scheme, variable) =
+        if engine == Engine::Mysql { ("mysql", "MYSQL_PWD") } else { ("postgresql", "PGPASSWORD") };
+    let port = engine.port();
+    let import =
+        dump.map(|dump| format!("    {variable}=$password scpctl db import {name} {dump} --user app\n"));
+    format!(
+        r#"if [ ! -e database.env ]; then
+    password=$(scpctl db user add {name} app --wait --output json | jq -er .password)
+    url=$(scpctl db url {name})
+{}    (umask 077; printf '%s\n' DB_HOST={name}.db DB_PORT={port} "DB_NAME=${{url##*/}}" DB_USER=app "DB_PASSWORD=$password" \
+        "DATABASE_URL={scheme}://app:$password@{name}.db:{port}/${{url##*/}}" >database.env)
+fi
+"#,
+        import.unwrap_or_default()
+    )
+}
+
+fn vm_script(analysis: &Analysis, dump: Option<&str>) -> String {
+    let (name, disk) = (&analysis.name, analysis.vm_disk_mib() >> 10);
+    let mut script = format!(
+        r#"{HEAD}# It needs jq, an image of Debian 12 with cloud-init, and a keypair whose private key ssh finds.
+{PRELUDE}: "${{IMAGE:=debian-12}}" "${{FLAVOR:=small}}" "${{KEYPAIR:=me}}" "${{SSH_USER:=debian}}"
+
+"#
+    );
+    let mut files = "package.tar.zst";
+    if let (MigrationPath::IaasDbaas, Some(engine)) =
+        (analysis.path, analysis.database.as_ref().and_then(|it| it.engine))
+    {
+        script += &(managed_database(analysis, name) + &database_login(name, engine, dump) + "\n");
+        files = "package.tar.zst database.env";
+    }
+    let vms: Vec<String> = (1..=analysis.vm_count()).map(|number| format!("{name}-{number}")).collect();
+    let vms = vms.join(" ");
+    script += &format!(
+        r#"in_vm() {{
+    scpctl vm ssh "$SSH_USER@$vm" -- "$@"
+}}
+
+for vm in {vms}; do
+    if ! scpctl vm show "$vm" &>/dev/null; then
+        scpctl vm create "$vm" --image "$IMAGE" --flavor "$FLAVOR" --keypair "$KEYPAIR" --disk-size {disk}GiB --user-data cloud-init.yaml --anti-affinity {name} --label app={name} --wait
+    fi
+done
+for vm in {vms}; do
+    deadline=$((SECONDS + 900))
+    until in_vm test -e /var/lib/cloud/instance/boot-finished </dev/null; do
+        if [ $SECONDS -gt $deadline ]; then
+            echo "$vm has not finished booting; see: scpctl vm log $vm" >&2
+            exit 1
+        fi
+        sleep 5
+    done
+    tar -c {files} | in_vm "sudo install-application $vm"
+done
+"#
+    );
+    if let (MigrationPath::Iaas, Some(dump)) = (analysis.path, dump) {
+        script += &format!(
+            "in_vm 'umask 077; cat >dump' <{dump}\necho \"The dump is the file dump in $vm: load it into the database there.\"\n"
+        );
+    }
+    let port = guest::port(analysis);
+    script += &format!(
+        r#"
+if ! scpctl lb show {name} &>/dev/null; then
+    scpctl lb create {name} --selector app={name} --member-port {port} --sticky >/dev/null
+fi
+scpctl lb show {name}
+"#
+    );
+    script
+}

@@ -1,0 +1,328 @@
+//! The result of an analysis. Its JSON form is that of `--output json`.
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use scp_model::database::Engine;
+use serde::{Serialize, Serializer};
+
+use crate::{Settings, detect::source::Source};
+
+#[derive(Debug, Clone, Serialize)]
+pub struct Analysis {
+    pub name: String,
+    pub path: MigrationPath,
+    pub reasons: Vec<String>,
+    /// As `--runtime` takes it. None: no runtime fits.
+    pub runtime: Option<String>,
+    pub database: Option<DatabaseNeed>,
+    pub effort: Level,
+    pub risk: Level,
+    pub capacity: Capacity,
+    /// The most severe first.
+    pub findings: Vec<Observation>,
+    /// What the analysis cannot tell.
+    pub unknown: Vec<String>,
+    #[serde(skip)]
+    pub(super) settings: Settings,
+    /// Debian packages that a VM needs beyond its language's.
+    #[serde(skip)]
+    pub(super) packages: BTreeSet<String>,
+    #[serde(skip)]
+    pub(super) database_storage_mib: u64,
+}
+
+impl Analysis {
+    /// Of its path.
+    pub fn title(&self) -> &'static str {
+        if self.path == MigrationPath::Paas && self.database.is_none() { "PaaS" } else { self.path.title() }
+    }
+}
+
+/// In the order of what the city has to operate itself.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Serialize)]
+#[serde(rename_all = "kebab-case")]
+pub enum MigrationPath {
+    Paas,
+    IaasDbaas,
+    Iaas,
+}
+
+impl MigrationPath {
+    pub fn title(self) -> &'static str {
+        match self {
+            Self::Paas => "PaaS + DBaaS",
+            Self::IaasDbaas => "IaaS + DBaaS",
+            Self::Iaas => "Full IaaS",
+        }
+    }
+
+    pub fn meaning(self) -> &'static str {
+        match self {
+            Self::Paas => {
+                "The platform runs the application and any database, and keeps them available when a server fails."
+            }
+            Self::IaasDbaas => {
+                "The application runs in virtual machines that your staff maintain. The platform runs its database."
+            }
+            Self::Iaas => {
+                "The application and any database run in a virtual machine. Your staff maintain them, and their backups."
+            }
+        }
+    }
+}
+
+#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Serialize)]
+#[serde(rename_all = "kebab-case")]
+pub enum Level {
+    Low,
+    Medium,
+    High,
+}
+
+impl Level {
+    pub fn word(self) -> &'static str {
+        match self {
+            Self::Low => "low",
+            Self::Medium => "medium",
+            Self::High => "high",
+        }
+    }
+}
+
+#[derive(Debug, Clone, Serialize)]
+pub struct DatabaseNeed {
+    /// None: an engine that is not managed here.
+    #[serde(serialize_with = "engine_word")]
+    pub engine: Option<Engine>,
+    pub product: &'static str,
+    /// PostgreSQL's.
+    pub extensions: BTreeSet<String>,
+}
+
+#[allow(clippy::trivially_copy_pass_by_ref, clippy::ref_option, reason = "serde's signature")]
+fn engine_word<S: Serializer>(engine: &Option<Engine>, serializer: S) -> Result<S::Ok, S::Error> {
+    engine.map(Engine::word).serialize(serializer)
+}
+
+/// An estimate for the whole city, with all replicas.
+#[derive(Debug, Clone, Default, Serialize)]
+pub struct Capacity {
+    pub vcpus: u64,
+    pub memory_mib: u64,
+    pub storage_mib: u64,
+    /// What it is estimated from.
+    pub basis: String,
+}
+
+#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Serialize)]
+#[serde(rename_all = "kebab-case")]
+pub enum Severity {
+    /// It rules out a path.
+    Blocker,
+    /// Somebody has to act, or to check.
+    Warning,
+    Note,
+}
+
+#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Serialize)]
+#[serde(rename_all = "kebab-case")]
+pub enum Subject {
+    Runtime,
+    Extension,
+    Native,
+    Database,
+    DatabaseRights,
+    Login,
+    Password,
+    PersonalData,
+    Files,
+    Mail,
+    Cron,
+    Prefix,
+    Https,
+    Settings,
+}
+
+impl Subject {
+    pub fn title(self) -> &'static str {
+        match self {
+            Self::Runtime => "Runtime",
+            Self::Extension => "Extensions",
+            Self::Native => "Native software",
+            Self::Database => "Database",
+            Self::DatabaseRights => "Database rights",
+            Self::Login => "Database login",
+            Self::Password => "Passwords",
+            Self::PersonalData => "Personal data",
+            Self::Files => "Files",
+            Self::Mail => "Mail",
+            Self::Cron => "Scheduled jobs",
+            Self::Prefix => "URL path",
+            Self::Https => "HTTPS",
+            Self::Settings => "Settings",
+        }
+    }
+}
+
+/// One finding.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize)]
+pub struct Observation {
+    #[serde(rename = "topic")]
+    pub subject: Subject,
+    pub severity: Severity,
+    pub message: String,
+    /// Empty if there is nothing to do.
+    pub advice: String,
+    /// None: it is about the whole package.
+    pub file: Option<String>,
+    /// From 1. None: it is about the whole file.
+    pub line: Option<usize>,
+    /// How often it was found. `file` and `line` show the first place.
+    pub count: usize,
+    /// The first path that it leaves possible.
+    pub requires: MigrationPath,
+}
+
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub(super) struct Place {
+    pub file: String,
+    pub line: Option<usize>,
+}
+
+impl Place {
+    pub fn file(file: &str) -> Self {
+        Self { file: file.to_owned(), line: None }
+    }
+
+    pub fn of(source: &Source<'_>, offset: usize) -> Self {
+        Self { file: source.file.to_owned(), line: source.line(offset) }
+    }
+}
+
+impl Observation {
+    pub(super) fn note(subject: Subject, message: impl Into<String>) -> Self {
+        Self { severity: Severity::Note, ..Self::warning(subject, message, "") }
+    }
+
+    pub(super) fn warning(subject: Subject, message: impl Into<String>, advice: impl Into<String>) -> Self {
+        let (message, advice, severity) = (message.into(), advice.into(), Severity::Warning);
+        Self {
+            subject,
+            severity,
+            message,
+            advice,
+            file: None,
+            line: None,
+            count: 1,
+            requires: MigrationPath::Paas,
+        }
+    }
+
+    pub(super) fn needs_vm(subject: Subject, message: impl Into<String>, advice: impl Into<String>) -> Self {
+        let warning = Self::warning(subject, message, advice);
+        Self { severity: Severity::Blocker, requires: MigrationPath::IaasDbaas, ..warning }
+    }
+
+    pub(super) fn needs_own_database(
+        subject: Subject,
+        message: impl Into<String>,
+        advice: impl Into<String>,
+    ) -> Self {
+        Self { requires: MigrationPath::Iaas, ..Self::needs_vm(subject, message, advice) }
+    }
+
+    /// A blocker in code that may never run.
+    pub(super) fn optional(self) -> Self {
+        if self.severity != Severity::Blocker {
+            return self;
+        }
+        let advice = "This looks like an optional feature. Check whether you use it".to_owned();
+        Self { severity: Severity::Warning, requires: MigrationPath::Paas, advice, ..self }
+    }
+
+    /// A blocker in code that most installations never run.
+    pub(super) fn unlikely(self) -> Self {
+        Self { severity: Severity::Note, ..self.optional() }
+    }
+
+    pub(super) fn at(self, place: Place) -> Self {
+        Self { file: Some(place.file), line: place.line, ..self }
+    }
+
+    /// Such as `lib/db.php:12, and 3 more`.
+    pub fn place(&self) -> String {
+        let line = self.line.map(|line| format!(":{line}")).unwrap_or_default();
+        let more = if self.count > 1 { format!(", and {} more", self.count - 1) } else { String::new() };
+        self.file.as_ref().map(|file| format!("{file}{line}{more}")).unwrap_or_default()
+    }
+}
+
+/// Findings with the same message are counted as one, at the first of their most severe places.
+#[derive(Debug, Clone, Default)]
+pub(super) struct Findings {
+    pub all: Vec<Observation>,
+    positions: BTreeMap<String, usize>,
+    pub unknown: BTreeSet<String>,
+    /// Debian packages that a VM needs.
+    pub packages: BTreeSet<String>,
+    /// PostgreSQL's.
+    pub extensions: BTreeSet<String>,
+}
+
+impl Findings {
+    /// Of each subject and severity. It bounds the memory that a dump can take.
+    const MAX: usize = 500;
+
+    pub fn add(&mut self, new: Observation) {
+        if let Some(position) = self.positions.get(&new.message) {
+            let old = &mut self.all[*position];
+            let count = old.count + new.count;
+            if new.severity < old.severity {
+                *old = new;
+            }
+            old.count = count;
+        } else if self
+            .all
+            .iter()
+            .filter(|it| (it.subject, it.severity) == (new.subject, new.severity))
+            .count()
+            < Self::MAX
+        {
+            self.positions.insert(new.message.clone(), self.all.len());
+            self.all.push(new);
+        } else {
+            self.cannot_tell(format!(
+                "All findings about \"{}\": only {} are listed.",
+                new.subject.title(),
+                Self::MAX
+            ));
+        }
+    }
+
+    pub fn cannot_tell(&mut self, what: impl Into<String>) {
+        self.unknown.insert(what.into());
+    }
+
+    pub fn has(&self, subject: Subject) -> bool {
+        self.all.iter().any(|it| it.subject == subject)
+    }
+}
+
+/// Such as `1.5 GiB`.
+pub(super) fn size(mib: u64) -> String {
+    match (mib >> 10, (mib % 1024) * 10 / 1024) {
+        (0, _) => format!("{mib} MiB"),
+        (whole, 0) => format!("{whole} GiB"),
+        (whole, tenths) => format!("{whole}.{tenths} GiB"),
+    }
+}
+
+/// With a capital letter and a full stop.
+pub(super) fn sentence(text: &str) -> String {
+    let first = text.split(' ').next().unwrap_or_default();
+    // Names from the code keep their case.
+    let split = usize::from(!first.is_empty() && first.bytes().all(|byte| byte.is_ascii_lowercase()));
+    // A full stop would be pasted with a command.
+    let stop = if text.is_empty() || text.ends_with('.') || text.contains(": scpctl") { "" } else { "." };
+    format!("{}{}{stop}", text[..split].to_uppercase(), &text[split..])
+}

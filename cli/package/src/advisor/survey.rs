@@ -1,0 +1,113 @@
+//! A folder of packages, ranked.
+
+use std::{
+    fs,
+    path::{Path, PathBuf},
+};
+
+use serde::Serialize;
+
+use super::report::{Analysis, Capacity, Severity};
+use crate::{Error, Result};
+
+const ARCHIVES: [&str; 8] = [".zip", ".tar", ".tar.gz", ".tgz", ".tar.zst", ".war", ".jar", ".ear"];
+const DUMPS: [&str; 7] = [".sql", ".sql.gz", ".sql.xz", ".sql.zst", ".sql.zip", ".sql.bz2", ".dump"];
+const DOCUMENTS: [&str; 8] = [".md", ".pdf", ".csv", ".ods", ".odt", ".xlsx", ".docx", ".xls"];
+/// A directory with one of these is itself an application.
+const PARTS: [&str; 14] = [
+    "src",
+    "public",
+    "public_html",
+    "htdocs",
+    "www",
+    "web",
+    "WEB-INF",
+    "META-INF",
+    "lib",
+    "app",
+    "config",
+    "vendor",
+    "dist",
+    "backend",
+];
+
+/// A package in a folder.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub struct Member {
+    pub package: PathBuf,
+    /// `NAME.sql`, `NAME.sql.gz` or the like beside it.
+    pub dump: Option<PathBuf>,
+}
+
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub struct Folder {
+    /// Its directories and archives.
+    pub members: Vec<Member>,
+    /// It has several of them, and nothing else but dumps and documents.
+    pub is_collection: bool,
+}
+
+pub fn list_folder(folder: &Path) -> Result<Folder> {
+    let entries = fs::read_dir(folder).and_then(Iterator::collect::<std::io::Result<Vec<_>>>);
+    let entries = entries.map_err(|error| Error::unreadable(folder, &error))?;
+    let mut names: Vec<String> =
+        entries.iter().map(|it| it.file_name().to_string_lossy().into_owned()).collect();
+    names.retain(|name| {
+        !name.starts_with('.') && !["__MACOSX", "Thumbs.db", "desktop.ini"].contains(&&**name)
+    });
+    names.sort();
+    let stem = |name: &str, ends: &[&str]| {
+        ends.iter().find_map(|end| Some(name.to_lowercase().strip_suffix(end)?.to_owned()))
+    };
+    let (mut members, mut is_application) = (Vec::new(), false);
+    for name in names.iter().filter(|name| stem(name, &DUMPS).is_none()) {
+        let package = folder.join(name);
+        let own = if package.is_dir() { Some(name.to_lowercase()) } else { stem(name, &ARCHIVES) };
+        let is_document = stem(name, &DOCUMENTS).is_some()
+            || (name.ends_with(".txt") && name != "requirements.txt")
+            || ((name.ends_with(".html") || name.ends_with(".json"))
+                && !["index.html", "package.json", "composer.json", "index.json"].contains(&&**name));
+        is_application |= PARTS.contains(&&**name) || (own.is_none() && !is_document);
+        if own.is_some() {
+            let dump = names.iter().find(|other| stem(other, &DUMPS) == own).map(|dump| folder.join(dump));
+            members.push(Member { package, dump });
+        }
+    }
+    Ok(Folder { is_collection: !is_application && members.len() > 1, members })
+}
+
+#[derive(Debug, Clone, Serialize)]
+pub struct Skipped {
+    pub package: String,
+    pub error: String,
+}
+
+#[derive(Debug, Clone, Serialize)]
+pub struct Survey {
+    /// The least effort first, then the least risk, then the fewest warnings.
+    pub applications: Vec<Analysis>,
+    /// Of all.
+    pub capacity: Capacity,
+    /// What could not be analysed.
+    pub skipped: Vec<Skipped>,
+}
+
+impl Survey {
+    pub fn new(mut applications: Vec<Analysis>, skipped: Vec<Skipped>) -> Self {
+        applications.sort_by_key(|it| {
+            (it.effort, it.risk, it.findings.iter().filter(|it| it.severity != Severity::Note).count())
+        });
+        let sum = |part: fn(&Capacity) -> u64| {
+            applications.iter().map(|it| part(&it.capacity)).fold(0, u64::saturating_add)
+        };
+        let capacity = Capacity {
+            vcpus: sum(|it| it.vcpus),
+            memory_mib: sum(|it| it.memory_mib),
+            storage_mib: sum(|it| it.storage_mib),
+            basis: "An estimate from default and stated sizes and from the sizes of dumps, not from measured load. It \
+                    includes replicas, but no backups and no spare server."
+                .to_owned(),
+        };
+        Self { applications, capacity, skipped }
+    }
+}

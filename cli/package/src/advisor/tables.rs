@@ -1,0 +1,160 @@
+//! Tables: their columns with personal data, and the passwords in their first rows.
+
+use std::sync::LazyLock;
+
+use regex::Regex;
+
+use super::{
+    logins, personal,
+    report::{Findings, Observation, Place, Subject},
+};
+use crate::detect::{
+    index::pattern,
+    source::{Source, Syntax},
+};
+
+/// Of a table or a column in a finding.
+const NAME_CHARS_MAX: usize = 64;
+const CONSTRAINTS: [&str; 10] =
+    ["primary", "key", "unique", "index", "constraint", "foreign", "check", "fulltext", "spatial", "exclude"];
+
+static CREATE: LazyLock<Regex> = LazyLock::new(|| {
+    pattern(
+        r"(?i)CREATE\s+(?:UNLOGGED\s+|OR\s+REPLACE\s+)?TABLE\s+(?:IF\s+NOT\s+EXISTS\s+)?([^(;]{1,200}?)\s*\(",
+    )
+});
+static MODEL: LazyLock<Regex> = LazyLock::new(|| {
+    pattern(
+        r"(?m)^class\s+(\w+)|^ +(\w+)\s*(?::[^=\n]+)?=\s*(?:models\.(\w+)Field|(?:\w+\.)?(?:Column|mapped_column))\(",
+    )
+});
+
+pub(super) struct Table {
+    pub name: String,
+    pub offset: usize,
+    pub columns: Vec<Column>,
+}
+
+pub(super) struct Column {
+    pub name: String,
+    pub offset: usize,
+    is_flag: bool,
+}
+
+/// The items of a list that ends at a closing parenthesis, with their offsets, and the offset after the list.
+pub(super) fn items(list: &str) -> (Vec<(usize, &str)>, usize) {
+    let (mut items, mut start, mut depth) = (Vec::new(), 0, 0);
+    let (mut quote, mut is_escaped) = (None, false);
+    for (offset, byte) in list.bytes().enumerate() {
+        match (quote, byte) {
+            (Some(_), _) if is_escaped => is_escaped = false,
+            (Some(_), b'\\') => is_escaped = true,
+            (Some(open), _) => quote = (open != byte).then_some(open),
+            (None, b'\'' | b'`') => quote = Some(byte),
+            (None, b'(') => depth += 1,
+            (None, b')') if depth > 0 => depth -= 1,
+            (None, b',' | b')') if depth == 0 => {
+                let item = list[start..offset].trim_start();
+                items.push((offset - item.len(), item.trim_end()));
+                start = offset + 1;
+                if byte == b')' {
+                    return (items, start);
+                }
+            }
+            (None, _) => {}
+        }
+    }
+    (items, list.len())
+}
+
+/// Without its schema, its quotation marks and what code joins to it.
+pub(super) fn plain_name(text: &str) -> String {
+    let is_part = |c: char| c.is_alphanumeric() || c == '_';
+    let last = text.split(|c| !is_part(c)).rfind(|part| !part.is_empty());
+    last.unwrap_or_default().chars().take(NAME_CHARS_MAX).collect()
+}
+
+pub(super) fn definitions(sql: &str) -> Vec<Table> {
+    let table = |create: regex::Captures<'_>| {
+        let head = create.get_match();
+        let column = |(offset, item): (usize, &str)| {
+            let (name, rest) = match item.strip_prefix(['`', '"', '[']) {
+                Some(quoted) => quoted.split_once(['`', '"', ']'])?,
+                None => item
+                    .split_once(char::is_whitespace)
+                    .filter(|it| !CONSTRAINTS.contains(&&*it.0.to_lowercase()))?,
+            };
+            let rest = rest.trim_start().to_lowercase();
+            let is_flag = ["bool", "tinyint", "smallint", "bit"].iter().any(|flag| rest.starts_with(flag));
+            Some(Column {
+                name: name.chars().take(NAME_CHARS_MAX).collect(),
+                offset: head.end() + offset,
+                is_flag,
+            })
+        };
+        let columns = items(&sql[head.end()..]).0.into_iter().filter_map(column).collect();
+        Table { name: plain_name(&create[1]), offset: head.start(), columns }
+    };
+    CREATE.captures_iter(sql).map(table).collect()
+}
+
+impl Table {
+    /// The finding about its personal data, and the offset of the first such column.
+    pub fn personal_data(&self) -> Option<(usize, Observation)> {
+        let categories: Vec<_> = self.columns.iter().map(|it| personal::category(&it.name)).collect();
+        let counts = |(column, category): &(&Column, &Option<&str>)| {
+            !column.is_flag || **category == Some(personal::SPECIAL)
+        };
+        let all = || self.columns.iter().zip(&categories).filter(counts);
+        // An address alone is as often that of a building.
+        all().find(|(_, category)| category.is_some_and(|it| it != "postal address"))?;
+        let found: Vec<(&Column, &str)> = all()
+            .filter_map(|(column, category)| {
+                Some((column, category.or(personal::is_name(&column.name).then_some("name"))?))
+            })
+            .collect();
+        let list: Vec<String> =
+            found.iter().map(|(column, category)| format!("{} ({category})", column.name)).collect();
+        let message = format!("the table {} may hold personal data: {}", self.name, list.join(", "));
+        let observation = match found.iter().any(|(_, category)| *category == personal::SPECIAL) {
+            true => Observation::warning(
+                Subject::PersonalData,
+                message,
+                "Article 9 of the GDPR may apply. Consult your data protection officer before the trial",
+            ),
+            false => Observation::note(Subject::PersonalData, message),
+        };
+        Some((found.first()?.0.offset, observation))
+    }
+}
+
+pub(super) fn password_position<'a>(mut columns: impl Iterator<Item = &'a str>) -> Option<usize> {
+    columns.position(logins::is_password_name)
+}
+
+/// Tables that code creates, and the models of Django and SQLAlchemy.
+pub(super) fn visit(source: &Source<'_>, findings: &mut Findings) {
+    let mut tables = Vec::new();
+    if source.syntax == Syntax::Python && source.file.contains("model") {
+        for found in MODEL.captures_iter(&source.code) {
+            let offset = found.get_match().start();
+            match (found.get(1), tables.last_mut()) {
+                (Some(class), _) => {
+                    tables.push(Table { name: class.as_str().to_owned(), offset, columns: Vec::new() })
+                }
+                (None, Some(table)) => {
+                    let is_flag = found.get(3).is_some_and(|kind| kind.as_str() == "Boolean");
+                    table.columns.push(Column { name: found[2].to_owned(), offset, is_flag });
+                }
+                (None, None) => {}
+            }
+        }
+    }
+    if source.text.contains("TABLE") || source.text.contains("create table") {
+        tables
+            .extend(definitions(&source.text).into_iter().filter(|table| source.is_in_string(table.offset)));
+    }
+    for (offset, observation) in tables.iter().filter_map(Table::personal_data) {
+        findings.add(observation.at(Place::of(source, offset)));
+    }
+}

@@ -1,0 +1,117 @@
+//! Reports for a terminal.
+
+use super::{
+    Survey,
+    report::{Analysis, Capacity, Observation, Severity, Subject, sentence, size},
+};
+
+/// Of each subject and severity. JSON and the page have all.
+const SHOWN_MAX: usize = 8;
+pub(super) const SECTIONS: [(Severity, &str); 3] = [
+    (Severity::Blocker, "What decides the path"),
+    (Severity::Warning, "What to do or check"),
+    (Severity::Note, "Also found"),
+];
+
+impl Capacity {
+    pub(super) fn summary(&self) -> String {
+        format!(
+            "{} vCPU, {} of memory, {} of storage",
+            self.vcpus,
+            size(self.memory_mib),
+            size(self.storage_mib)
+        )
+    }
+}
+
+/// A package's text must not control the terminal.
+fn joined(lines: &[String]) -> String {
+    lines.iter().map(|line| line.trim_end().replace(char::is_control, "?") + "\n").collect()
+}
+
+impl Analysis {
+    pub(super) fn with_severity(&self, severity: Severity) -> Vec<&Observation> {
+        self.findings.iter().filter(|it| it.severity == severity).collect()
+    }
+
+    pub fn to_text(&self) -> String {
+        let mut lines = vec![format!("{}: {}", self.name, self.title()), self.path.meaning().to_owned()];
+        lines.extend(self.reasons.iter().map(|reason| format!("  - {reason}")));
+        let risks = Some(self.risks().join(", ")).filter(|risks| !risks.is_empty());
+        lines.extend([
+            String::new(),
+            format!("Effort:   {}", self.effort.word()),
+            format!(
+                "Risk:     {} {}",
+                self.risk.word(),
+                risks.map(|risks| format!("({risks})")).unwrap_or_default()
+            ),
+            format!("Capacity: {}", self.capacity.summary()),
+            format!("          {}", self.capacity.basis),
+        ]);
+        for (severity, heading) in SECTIONS {
+            let findings = self.with_severity(severity);
+            if !findings.is_empty() {
+                lines.extend([String::new(), format!("{heading}:")]);
+            }
+            for group in findings.chunk_by(|a, b| a.subject == b.subject) {
+                add_group(group[0].subject, group, &mut lines);
+            }
+        }
+        lines.extend([String::new(), "What this analysis cannot tell:".to_owned()]);
+        lines.extend(self.unknown.iter().map(|unknown| format!("  - {unknown}")));
+        joined(&lines)
+    }
+}
+
+fn add_group(subject: Subject, findings: &[&Observation], lines: &mut Vec<String>) {
+    lines.push(format!("  {}", subject.title()));
+    let shown = &findings[..findings.len().min(SHOWN_MAX)];
+    for (position, finding) in shown.iter().enumerate() {
+        let place = finding.place();
+        lines.push(format!("    {place}{}{}", if place.is_empty() { "" } else { ": " }, finding.message));
+        // Advice that several findings share follows the last of them.
+        if !finding.advice.is_empty()
+            && shown.get(position + 1).is_none_or(|next| next.advice != finding.advice)
+        {
+            lines.push(format!("      {}", sentence(&finding.advice)));
+        }
+    }
+    if findings.len() > SHOWN_MAX {
+        lines.push(format!("    and {} more; --output json lists all", findings.len() - SHOWN_MAX));
+    }
+}
+
+impl Survey {
+    pub fn to_text(&self) -> String {
+        let mut rows = vec![
+            ["NAME", "PATH", "RUNTIME", "DATABASE", "EFFORT", "RISK", "VCPUS", "MEMORY", "STORAGE"]
+                .map(String::from),
+        ];
+        rows.extend(self.applications.iter().map(|it| {
+            [
+                it.name.clone(),
+                it.title().to_owned(),
+                it.runtime.as_deref().unwrap_or("-").to_owned(),
+                it.database.as_ref().map_or("-", |database| database.product).to_owned(),
+                it.effort.word().to_owned(),
+                it.risk.word().to_owned(),
+                it.capacity.vcpus.to_string(),
+                size(it.capacity.memory_mib),
+                size(it.capacity.storage_mib),
+            ]
+        }));
+        let width = |column: usize| rows.iter().map(|row| row[column].len()).max().unwrap_or_default() + 2;
+        let line = |row: &[String; 9]| {
+            (0..).zip(row).map(|(column, cell)| format!("{cell:0$}", width(column))).collect()
+        };
+        let mut lines: Vec<String> = rows.iter().map(line).collect();
+        lines.extend([
+            String::new(),
+            format!("Together: {}.", self.capacity.summary()),
+            self.capacity.basis.clone(),
+        ]);
+        lines.extend(self.skipped.iter().map(|it| format!("Not analysed: {}: {}", it.package, it.error)));
+        joined(&lines)
+    }
+}

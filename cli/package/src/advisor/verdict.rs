@@ -1,0 +1,226 @@
+//! From findings to the path, the effort, the risk and the capacity.
+
+use scp_model::{app::Runtime, database::Engine};
+
+use super::{
+    Input,
+    report::{
+        Analysis, Capacity, DatabaseNeed, Findings, Level, MigrationPath, Observation, Severity, Subject,
+        sentence, size,
+    },
+};
+use crate::Settings;
+
+/// The defaults of `app push`.
+const INSTANCES: u64 = 2;
+const INSTANCE_MEMORY_MIB: u64 = 512;
+const SHARE_MIB: u64 = 1 << 10;
+pub(super) const DATABASE_MEMORY_MIB: u64 = 512;
+const DATABASE_STORAGE_MIB: u64 = 2 << 10;
+const DATABASE_MEMBERS: u64 = 3;
+/// The flavor `small`.
+const VM_MEMORY_MIB: u64 = 2 << 10;
+const VM_DISK_MIB: u64 = 20 << 10;
+const VOLUME_REPLICAS: u64 = 2;
+/// For indexes, the log and growth.
+const STORAGE_FOR_EACH_DUMP_BYTE: u64 = 3;
+const REASONS_MAX: usize = 5;
+
+pub(super) fn conclude(
+    input: &Input<'_>,
+    runtime: Option<String>,
+    database: Option<DatabaseNeed>,
+    settings: Settings,
+    mut findings: Findings,
+) -> Analysis {
+    add_unknowns(input, database.as_ref(), &settings, &mut findings);
+    let mut all = findings.all;
+    all.sort_by_key(|it| (it.severity, std::cmp::Reverse(it.requires), it.subject));
+    let path = match all.iter().map(|it| it.requires).max().unwrap_or(MigrationPath::Paas) {
+        MigrationPath::IaasDbaas if database.is_none() => MigrationPath::Iaas,
+        path => path,
+    };
+    let mut analysis = Analysis {
+        name: input.name.to_string(),
+        path,
+        reasons: Vec::new(),
+        runtime,
+        database,
+        effort: effort(path, &all),
+        risk: Level::Low,
+        capacity: Capacity::default(),
+        findings: all,
+        unknown: findings.unknown.into_iter().collect(),
+        settings,
+        packages: findings.packages,
+        database_storage_mib: database_storage_mib(input),
+    };
+    analysis.reasons = reasons(&analysis);
+    analysis.risk = risk(&analysis);
+    analysis.capacity = capacity(&analysis, input);
+    analysis
+}
+
+fn add_unknowns(
+    input: &Input<'_>,
+    database: Option<&DatabaseNeed>,
+    settings: &Settings,
+    findings: &mut Findings,
+) {
+    findings.cannot_tell(
+        "Whether the application works, and under what load: no code was run. A trial shows that.",
+    );
+    if settings.runtime == Some(Runtime::Static.into()) {
+        return;
+    }
+    findings
+        .cannot_tell("What exists only on the present server: its crontab, its settings and uploaded files.");
+    findings.cannot_tell(
+        "Directories whose names the code computes. On PaaS, files outside shared directories are lost.",
+    );
+    findings.cannot_tell(
+        "What third-party code needs beyond what the package declares: vendor/ and the like are not read.",
+    );
+    if database.is_some_and(|it| it.engine == Some(Engine::Mysql)) {
+        findings.cannot_tell(
+            "Whether it relies on MySQL's lenient mode. If rows are refused in the trial, empty sql_mode.",
+        );
+    }
+    match (database, input.dump) {
+        (Some(_), None) => {
+            findings.cannot_tell("The size of the database, and its present tables: no dump was given.")
+        }
+        (None, _) => findings.cannot_tell("Whether it uses a database: no sign of one was found."),
+        (Some(_), Some(_)) => {
+            findings.cannot_tell("Personal data in free text: only the names of columns are compared.")
+        }
+    }
+}
+
+fn reasons(analysis: &Analysis) -> Vec<String> {
+    let blockers = analysis.findings.iter().filter(|it| it.severity == Severity::Blocker);
+    let mut reasons: Vec<String> = blockers.take(REASONS_MAX).map(|it| sentence(&it.message)).collect();
+    if let (MigrationPath::Paas, Some(runtime)) = (analysis.path, &analysis.runtime) {
+        reasons.push(format!(
+            "The runtime {runtime} fits, and nothing was found that needs a server of its own."
+        ));
+    }
+    if analysis.findings.iter().any(|it| it.message == super::REFUSED) {
+        reasons.push(
+            "This advice is provisional: the package is not ready to run. Analyse it again when it is."
+                .to_owned(),
+        );
+    }
+    match (&analysis.database, analysis.path) {
+        (Some(database), MigrationPath::Paas | MigrationPath::IaasDbaas) => {
+            reasons.push(format!(
+                "Its database can be a managed {}: nothing was found that needs more rights.",
+                database.product
+            ));
+        }
+        (None, _) => reasons.push("No database was found, so none has to be managed.".to_owned()),
+        (Some(_), MigrationPath::Iaas) => {}
+    }
+    reasons
+}
+
+/// A VM is medium and an own database high. Warnings on three subjects add a level.
+fn effort(path: MigrationPath, findings: &[Observation]) -> Level {
+    let warnings = findings.iter().filter(|it| it.severity == Severity::Warning);
+    let has_many = warnings.map(|it| it.subject).collect::<std::collections::BTreeSet<_>>().len() >= 3;
+    match (path, has_many) {
+        (MigrationPath::Paas, false) => Level::Low,
+        (MigrationPath::Paas, true) | (MigrationPath::IaasDbaas, false) => Level::Medium,
+        (MigrationPath::IaasDbaas, true) | (MigrationPath::Iaas, _) => Level::High,
+    }
+}
+
+impl Analysis {
+    /// What the level of risk is counted from.
+    pub fn risks(&self) -> Vec<&'static str> {
+        let has = |subject: Subject, severity: Severity| {
+            self.findings.iter().any(|it| it.subject == subject && it.severity <= severity)
+        };
+        let is_old = |it: &Observation| {
+            it.severity == Severity::Blocker
+                && (it.message.contains("in PHP 7.4") || it.message.contains("Python 2"))
+        };
+        let is_outdated = self.runtime.as_deref() == Some("php7.4") || self.findings.iter().any(is_old);
+        let risks = [
+            (is_outdated, "a language version without security updates"),
+            (has(Subject::Password, Severity::Warning), "default passwords or keys"),
+            (has(Subject::PersonalData, Severity::Note), "personal data"),
+            (has(Subject::PersonalData, Severity::Warning), "special categories of personal data"),
+            (self.path == MigrationPath::Iaas && self.database.is_some(), "a database that is not managed"),
+        ];
+        risks.into_iter().filter_map(|(is_present, risk)| is_present.then_some(risk)).collect()
+    }
+
+    /// Two, unless the application has files or a database on its disk.
+    pub(super) fn vm_count(&self) -> u64 {
+        let has_files = self.findings.iter().any(|it| it.subject == Subject::Files)
+            || self.settings.shared.as_ref().is_some_and(|shared| !shared.is_empty());
+        if self.path == MigrationPath::IaasDbaas && !has_files { 2 } else { 1 }
+    }
+
+    /// Of a VM, with its own database if it has one.
+    pub(super) fn vm_disk_mib(&self) -> u64 {
+        let has_database = self.path == MigrationPath::Iaas && self.database.is_some();
+        VM_DISK_MIB + if has_database { self.database_storage_mib } else { 0 }
+    }
+}
+
+fn risk(analysis: &Analysis) -> Level {
+    match analysis.risks().len() {
+        0 => Level::Low,
+        1 | 2 => Level::Medium,
+        _ => Level::High,
+    }
+}
+
+/// In whole GiB.
+fn database_storage_mib(input: &Input<'_>) -> u64 {
+    let bytes = input.dump.map_or(0, |dump| dump.bytes).saturating_mul(STORAGE_FOR_EACH_DUMP_BYTE);
+    (bytes.div_ceil(1 << 30) << 10).max(DATABASE_STORAGE_MIB)
+}
+
+fn capacity(analysis: &Analysis, input: &Input<'_>) -> Capacity {
+    let (settings, mut total, mut parts) = (&analysis.settings, Capacity::default(), Vec::new());
+    let mut add = |count: u64, vcpus: u64, memory_mib: u64, storage_mib: u64| {
+        total.vcpus += count.saturating_mul(vcpus);
+        total.memory_mib += count.saturating_mul(memory_mib);
+        total.storage_mib += count.saturating_mul(storage_mib);
+    };
+    if analysis.path == MigrationPath::Paas {
+        let count = settings.instances.map_or(INSTANCES, |instances| instances.max.into());
+        let memory = settings.memory_mib.unwrap_or(INSTANCE_MEMORY_MIB);
+        add(count, settings.vcpus.unwrap_or(1), memory, input.size_bytes.div_ceil(1 << 20));
+        parts.push(format!("instances: {count} × {}, each with the package", size(memory)));
+        if settings.shared.as_ref().is_some_and(|shared| !shared.is_empty()) {
+            let share = settings.share_size_mib.unwrap_or(SHARE_MIB);
+            add(VOLUME_REPLICAS, 0, 0, share);
+            parts.push(format!("shared files: {VOLUME_REPLICAS} replicas of {}", size(share)));
+        }
+    } else {
+        let (count, disk) = (analysis.vm_count(), analysis.vm_disk_mib());
+        add(count, 1, VM_MEMORY_MIB, VOLUME_REPLICAS * disk);
+        parts.push(format!(
+            "VMs: {count} × {}, each with {VOLUME_REPLICAS} replicas of {}",
+            size(VM_MEMORY_MIB),
+            size(disk)
+        ));
+    }
+    if analysis.database.is_some() && analysis.path != MigrationPath::Iaas {
+        let storage = analysis.database_storage_mib;
+        add(DATABASE_MEMBERS, 1, DATABASE_MEMORY_MIB, storage);
+        let source = if storage > DATABASE_STORAGE_MIB { ", three times the dump" } else { "" };
+        parts.push(format!(
+            "database: {DATABASE_MEMBERS} × {}, each with {}{source}",
+            size(DATABASE_MEMORY_MIB),
+            size(storage)
+        ));
+    }
+    total.basis =
+        format!("An estimate from default and stated sizes, not from measured load ({}).", parts.join("; "));
+    total
+}

@@ -1,0 +1,225 @@
+//! Which version of PHP the code needs: what Composer's file states, and constructs that PHP 7 or 8 removed.
+
+use std::{collections::BTreeSet, sync::LazyLock};
+
+use regex::Regex;
+
+use crate::{
+    detect::{
+        constraint::{self, Version},
+        index::{Index, pattern},
+        source::{Source, Syntax, before},
+    },
+    path,
+};
+
+pub(crate) const CURRENT: Version = [8, 2, 99];
+pub(crate) const OLD: Version = [7, 4, 33];
+const REMOVED_IN_7: &str = "mysql_p?connect|mssql_p?connect|eregi?|eregi?_replace|spliti?|set_magic_quotes_runtime|\
+    session_(?:un|is_)?register(?:ed)?|call_user_method(?:_array)?|mcrypt_(?:encrypt|decrypt|module_open)";
+const REMOVED_IN_8: &str = "each|create_function|get_magic_quotes_(?:gpc|runtime)|money_format|fgetss|\
+    restore_include_path|convert_cyr_string|hebrevc";
+/// A test of the version within this distance before a construct is taken to guard it.
+const GUARD_BYTES: usize = 400;
+/// In a larger package, a few old calls are more likely unused than fatal.
+const FILES_FOR_EACH_LEFTOVER: usize = 20;
+
+static CLASS: LazyLock<Regex> = LazyLock::new(|| pattern(r"(?i-u)\b(?:class|trait)\s+(\w+)[\w\s\\,]*\{"));
+static FUNCTION: LazyLock<Regex> =
+    LazyLock::new(|| pattern(r"(?i-u)\b(static\s+(?:public\s+)?)?function\s+&?(\w+)\s*\("));
+static NAMESPACE: LazyLock<Regex> = LazyLock::new(|| pattern(r"(?i-u)\bnamespace\s+[\w\\]+\s*[;{]"));
+static REMOVED: LazyLock<Regex> =
+    LazyLock::new(|| pattern(&format!(r"\b(?:({REMOVED_IN_7})|({REMOVED_IN_8}))\s*\(")));
+static SYNTAX: LazyLock<Regex> =
+    LazyLock::new(|| pattern(r"(=\s*&\s*new\s)|(\$\w+\{(?:\$\w+|[0-9]+)\})|(function\s+__autoload\s*\()"));
+static VERSION_TEST: LazyLock<Regex> =
+    LazyLock::new(|| pattern(r"PHP_(?:MAJOR_)?VERSION|phpversion\s*\(|is_php\s*\("));
+static KNOWS_8: LazyLock<Regex> = LazyLock::new(|| {
+    pattern(r"#\[\\?(?:ReturnTypeWillChange|AllowDynamicProperties)|\?->|PHP_VERSION_ID\s*[<>=]+\s*8[0-9]{4}")
+});
+static NEWER_DRIVER: LazyLock<Regex> =
+    LazyLock::new(|| pattern(r"mysqli_(?:real_)?connect|new\s+\\?(?:mysqli|PDO)\b"));
+
+/// Code that fails from some version of PHP on.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub(crate) struct Construct {
+    pub file: String,
+    pub line: Option<usize>,
+    /// 7 or 8.
+    pub removed_in: u8,
+    pub description: String,
+    /// Empty unless it is a call.
+    function: String,
+}
+
+#[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
+pub(crate) enum Need {
+    /// PHP 7.0 or older, which no runtime has.
+    Older,
+    Php74,
+    #[default]
+    Current,
+    Later,
+}
+
+#[derive(Debug, Clone, Default, PartialEq, Eq)]
+pub(crate) struct Versions {
+    pub need: Need,
+    /// In `composer.json`.
+    pub constraint: Option<String>,
+    pub constructs: Vec<Construct>,
+}
+
+/// Collects evidence from one file after another.
+#[derive(Default)]
+pub(super) struct Evidence {
+    constructs: Vec<Construct>,
+    /// Removed functions that the package defines itself.
+    defined: BTreeSet<String>,
+    files: usize,
+    files_for_8: usize,
+    has_newer_driver: bool,
+}
+
+impl Evidence {
+    pub fn add(&mut self, file: &str, text: &str) {
+        self.files += 1;
+        self.files_for_8 += usize::from(KNOWS_8.is_match(text));
+        self.has_newer_driver |= NEWER_DRIVER.is_match(text);
+        // Separating code from comments costs more than looking for a suspect first.
+        let repeats_name = || {
+            let classes: Vec<String> =
+                CLASS.captures_iter(text).map(|it| it[1].to_ascii_lowercase()).collect();
+            let names = |function: &str| {
+                let name = function.trim_end_matches('(').trim_end().rsplit([' ', '\t', '&']).next();
+                name.is_some_and(|name| classes.iter().any(|class| class.eq_ignore_ascii_case(name)))
+            };
+            !classes.is_empty() && FUNCTION.find_iter(text).any(|function| names(function.as_str()))
+        };
+        if REMOVED.is_match(text) || SYNTAX.is_match(text) || (!NAMESPACE.is_match(text) && repeats_name()) {
+            let source = Source::new(file, Syntax::Php, text.to_owned());
+            self.add_constructors(&source);
+            self.add_calls(&source);
+            self.add_syntax(&source);
+        }
+    }
+
+    fn push(&mut self, source: &Source<'_>, offset: usize, removed_in: u8, description: String) {
+        let (file, line) = (source.file.to_owned(), source.line(offset));
+        self.constructs.push(Construct { file, line, removed_in, description, function: String::new() });
+    }
+
+    fn add_constructors(&mut self, source: &Source<'_>) {
+        if NAMESPACE.is_match(&source.code) {
+            return;
+        }
+        for class in CLASS.captures_iter(&source.code) {
+            let body = source.rest_of_block(class.get_match().end());
+            let methods: Vec<_> = FUNCTION.captures_iter(&source.code[body.clone()]).collect();
+            let named = |wanted: &str| methods.iter().find(|method| method[2].eq_ignore_ascii_case(wanted));
+            if let Some(old) =
+                named(&class[1]).filter(|old| old.get(1).is_none() && named("__construct").is_none())
+            {
+                let description = format!(
+                    "PHP 8 does not call the constructor of {}, which is named like its class",
+                    &class[1]
+                );
+                self.push(source, body.start + old.get_match().start(), 8, description);
+            }
+        }
+    }
+
+    fn add_calls(&mut self, source: &Source<'_>) {
+        let mut seen = BTreeSet::new();
+        for call in REMOVED.captures_iter(&source.code) {
+            let Some(name) = call.get(1).or(call.get(2)) else { continue };
+            let (offset, function) = (name.start(), name.as_str());
+            if !source.is_global_call(offset) {
+                if is_global_definition(source, offset) {
+                    self.defined.insert(function.to_owned());
+                }
+            } else if !is_guarded(source, offset, function) && seen.insert(function) {
+                let removed_in = if call.get(1).is_some() { 7 } else { 8 };
+                let version = if removed_in == 7 { "7.4 or 8" } else { "8" };
+                self.constructs.push(Construct {
+                    file: source.file.to_owned(),
+                    line: source.line(offset),
+                    removed_in,
+                    description: format!("{function}() does not exist in PHP {version}"),
+                    function: function.to_owned(),
+                });
+            }
+        }
+    }
+
+    fn add_syntax(&mut self, source: &Source<'_>) {
+        let kinds = [
+            (7, "`=& new` is a syntax error in PHP 7.4 and 8"),
+            (8, "an offset in braces, as in $text{0}, is a syntax error in PHP 8"),
+            (8, "PHP 8 refuses __autoload()"),
+        ];
+        for (group, (removed_in, description)) in (1..).zip(kinds) {
+            if let Some(found) = SYNTAX.captures_iter(&source.code).find_map(|found| found.get(group)) {
+                self.push(source, found.start(), removed_in, description.to_owned());
+            }
+        }
+    }
+
+    pub fn conclude(mut self, index: &Index<'_>, constraint: Option<&str>) -> Versions {
+        if self.constructs.iter().any(|construct| !construct.function.is_empty()) {
+            self.add_polyfills(index);
+        }
+        // Code with several drivers uses the one that exists.
+        let is_old_driver =
+            |it: &Construct| it.function.starts_with("mysql_") || it.function.starts_with("mssql_");
+        self.constructs.retain(|it| {
+            !(self.defined.contains(&it.function) || (self.has_newer_driver && is_old_driver(it)))
+        });
+        let files_with = |version: u8| {
+            let constructs = self.constructs.iter().filter(|it| it.removed_in == version);
+            constructs.map(|it| &it.file).collect::<BTreeSet<_>>().len()
+        };
+        let is_for_5 = files_with(7) * FILES_FOR_EACH_LEFTOVER > self.files
+            || self.constructs.iter().any(|it| it.function.starts_with("mysql_"));
+        let names_8 = constraint.is_some_and(|it| !constraint::admits(it, OLD) || it.contains('8'));
+        let need = match constraint {
+            Some(it) if constraint::needs_later(it, CURRENT) => Need::Later,
+            Some(it) if !constraint::admits(it, CURRENT) && constraint::admits(it, OLD) => Need::Php74,
+            Some(it) if !constraint::admits(it, CURRENT) && !it.contains('8') => Need::Older,
+            _ if names_8 => Need::Current,
+            _ if is_for_5 && self.files_for_8 == 0 => Need::Older,
+            _ if files_with(8) > self.files_for_8 => Need::Php74,
+            _ => Need::Current,
+        };
+        Versions { need, constraint: constraint.map(str::to_owned), constructs: self.constructs }
+    }
+
+    /// Libraries that bring removed functions back.
+    fn add_polyfills(&mut self, index: &Index<'_>) {
+        let is_polyfill = |file: &&str| {
+            path::extension(file) == "php"
+                && ["polyfill", "shim", "compat"].iter().any(|word| file.contains(word))
+        };
+        for file in index.below("vendor").filter(is_polyfill) {
+            let source = Source::read(index, file, Syntax::Php);
+            let calls =
+                REMOVED.find_iter(&source.code).filter(|it| is_global_definition(&source, it.start()));
+            self.defined.extend(calls.map(|it| it.as_str().trim_end_matches('(').trim_end().to_owned()));
+        }
+    }
+}
+
+fn is_global_definition(source: &Source<'_>, offset: usize) -> bool {
+    source.code[..offset].trim_end_matches([' ', '\t', '&']).ends_with("function")
+        && !CLASS.find_iter(&source.code).any(|class| source.rest_of_block(class.end()).contains(&offset))
+}
+
+fn is_guarded(source: &Source<'_>, offset: usize, function: &str) -> bool {
+    let extension = function.split('_').next().unwrap_or(function);
+    let tests = |(start, string): (usize, &str)| {
+        let test = before(&source.code, start, 30);
+        string.split('_').next() == Some(extension)
+            && ["function_exists", "is_callable", "extension_loaded"].iter().any(|name| test.contains(name))
+    };
+    source.strings_from(0).any(tests) || VERSION_TEST.is_match(before(&source.code, offset, GUARD_BYTES))
+}

@@ -258,6 +258,12 @@ impl Native {
         let package = match name {
             "convert" | "identify" => "imagemagick",
             "gs" => "ghostscript",
+            "mysqldump" | "mariadb-dump" | "pg_dump" => {
+                let advice =
+                    "A managed database has automatic backups, so this is probably not needed".to_owned();
+                let warning = Observation { advice, ..lacks_program(name).optional() };
+                return self.needs.push((warning.at(Place::of(source, offset)), String::new()));
+            }
             "java" if scope.runtime == Some(Runtime::Java) => return,
             _ => PROGRAMS.iter().find(|(known, _)| *known == name).map_or("", |(_, package)| package),
         };

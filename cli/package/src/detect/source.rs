@@ -60,7 +60,11 @@ enum Token {
 
 impl<'a> Source<'a> {
     pub fn read(index: &Index<'_>, file: &'a str, syntax: Syntax) -> Self {
-        let raw = if syntax == Syntax::Class { constants(&index.bytes(file)) } else { index.text(file) };
+        let raw = match syntax {
+            Syntax::Class => constants(&index.bytes(file)),
+            _ if file.ends_with(".jsp") => scriptlets(&index.text(file)),
+            _ => index.text(file),
+        };
         Self::new(file, syntax, raw)
     }
 
@@ -190,6 +194,23 @@ fn heredoc(rest: &str) -> Token {
     };
     let content = rest[opening..].split_inclusive('\n').take_while(|line| !is_end(line)).map(str::len).sum();
     Token::Text { opening, content, closing: 0 }
+}
+
+/// The Java of a JSP, on its original lines.
+fn scriptlets(mut page: &str) -> String {
+    let mut java = String::new();
+    while !page.is_empty() {
+        let (html, rest) = page.split_at(after(page, "<%"));
+        let (code, rest) = rest.split_at(after(rest, "%>"));
+        java.extend(html.matches('\n'));
+        if code.starts_with("--") {
+            java.extend(code.matches('\n'))
+        } else {
+            java.push_str(code)
+        }
+        page = rest;
+    }
+    java
 }
 
 /// The texts in the constant pool of a class file: its strings, and the names that it refers to.

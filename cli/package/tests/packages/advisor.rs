@@ -69,6 +69,7 @@ fn the_version_follows_the_code_and_what_the_package_states() {
         ("each($a); | lib.php=<?php class A { function each() {} }", "runtime=php7.4"),
         ("if (PHP_VERSION_ID < 50400 && get_magic_quotes_gpc()) {}", "runtime=php\n"),
         ("each($a); | a.php=<?php $a?->b;", "runtime=php\n & suggests that this is unused"),
+        (r#"each($a); | composer.json={"require":{"php":">=5.3.8"}}"#, "runtime=php7.4"),
         ("mysql_connect($h);", "path=iaas-dbaas & runtime=null & mysql_connect() does not exist"),
         ("mysql_connect($h); | new.php=<?php mysqli_connect($h);", "path=paas"),
         ("$a =& new A;", "path=iaas & syntax error"),
@@ -139,6 +140,7 @@ fn native_software_needs_a_vm_unless_it_is_optional() {
         ("$c = \"wkhtmltopdf $a\"; system($c);", "path=iaas & wkhtmltopdf & computes"),
         ("$db->exec('drop table a'); exec('rm a'); echo 'ffmpeg';", "path=paas & !Native"),
         ("if (is_executable($p)) exec('ffmpeg -i a');", "path=paas & optional"),
+        ("exec('mysqldump a');", "path=paas & automatic backups"),
         ("ldap_connect($h);", "path=iaas & extension ldap"),
         ("if (extension_loaded('ldap')) ldap_connect($h);", "path=paas & tests for it first"),
         (r#" | composer.json={"require":{"ext-soap":"*","ext-gd":"*"}}"#, "path=iaas & soap & !extension gd"),
@@ -174,6 +176,7 @@ fn logins_are_reported_without_their_passwords() {
         "index.php=<?php new PDO('pgsql:host=db.town.example;dbname=a', 'u', 'Zx9secret');",
         "index.php=<?php pg_connect('host=db.town.example dbname=a password=Zx9secret');",
         "index.php=<?php $conf['db']['host'] = 'db.town.example'; $conf['db']['pass'] = 'Zx9secret';",
+        "index.jsp=It's <% getConnection(\"jdbc:mysql://db.town.example/a\", \"u\", \"Zx9secret\"); %>",
         "index.php | .env=DATABASE_URL=mysql://u:a@Zx9secret@db.town.example/a",
         "index.php | .env=DB_HOST=db.town.example\r\nDB_PASSWORD=Zx9secret\r\n",
         "app.py=app = Flask()\nDATABASES = {'HOST': 'db.town.example', 'PASSWORD': 'Zx9secret'}",
@@ -333,6 +336,30 @@ fn the_plan_states_what_was_found() {
         ("index.php=<?php new mysqli($h); | a\nb.cnf=plugin_load=a", "mariadb-server & !db create & !town-2"),
     ];
     check(&rows, plan);
+}
+
+#[test]
+fn a_push_takes_the_written_settings_with_their_overlays() {
+    let scratch = Scratch::new(
+        r#"site p; mkdir p/uploads plan; put p/old.php '<?php each($a);'; put p/live.php live
+put p/.htaccess 'RewriteCond %{HTTPS} off'; put p/scp.toml '[overlay]\n"css/a.php" = "live.php"'"#,
+    );
+    let request = Request { path: Some(scratch.path("p")), ..Request::default() };
+    let found = prepare(&request).and_then(|it| it.analyse(None)).expect("it is analysed");
+    let plan = Plan::new(&found, &scratch.path("p"), None);
+    for file in plan.files {
+        std::fs::write(scratch.path("plan").join(file.name), file.text).expect("it is written");
+    }
+    for (name, source) in plan.copies {
+        std::fs::copy(source, scratch.path("plan").join(name)).expect("it is copied");
+    }
+    let pushed =
+        prepare(&Request { config: Some(scratch.path("plan/scp.toml")), ..request }).expect("it is accepted");
+    let detection = pushed.detect(&Settings::default()).expect("it is detected");
+    let program = detection.program(&pushed.stated);
+    assert_eq!((program.root, program.has_inner_tls), ("php7.4".parse().ok(), true));
+    assert_eq!(pushed.package.read("css/a.php"), Some(b"live".to_vec()));
+    assert_eq!(detection.findings, []);
 }
 
 #[test]

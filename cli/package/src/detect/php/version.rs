@@ -37,8 +37,9 @@ static VERSION_TEST: LazyLock<Regex> =
 static KNOWS_8: LazyLock<Regex> = LazyLock::new(|| {
     pattern(r"#\[\\?(?:ReturnTypeWillChange|AllowDynamicProperties)|\?->|PHP_VERSION_ID\s*[<>=]+\s*8[0-9]{4}")
 });
+static MAJOR_8: LazyLock<Regex> = LazyLock::new(|| pattern(r"(?:^|[^.0-9<])8"));
 static NEWER_DRIVER: LazyLock<Regex> =
-    LazyLock::new(|| pattern(r"mysqli_(?:real_)?connect|new\s+\\?(?:mysqli|PDO)\b"));
+    LazyLock::new(|| pattern(r"mysqli_(?:real_connect|connect|query)|new\s+\\?(?:mysqli|PDO)\b"));
 
 /// Code that fails from some version of PHP on.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -181,11 +182,11 @@ impl Evidence {
         };
         let is_for_5 = files_with(7) * FILES_FOR_EACH_LEFTOVER > self.files
             || self.constructs.iter().any(|it| it.function.starts_with("mysql_"));
-        let names_8 = constraint.is_some_and(|it| !constraint::admits(it, OLD) || it.contains('8'));
+        let names_8 = constraint.is_some_and(|it| !constraint::admits(it, OLD) || MAJOR_8.is_match(it));
         let need = match constraint {
             Some(it) if constraint::needs_later(it, CURRENT) => Need::Later,
             Some(it) if !constraint::admits(it, CURRENT) && constraint::admits(it, OLD) => Need::Php74,
-            Some(it) if !constraint::admits(it, CURRENT) && !it.contains('8') => Need::Older,
+            Some(it) if !constraint::admits(it, CURRENT) && !MAJOR_8.is_match(it) => Need::Older,
             _ if names_8 => Need::Current,
             _ if is_for_5 && self.files_for_8 == 0 => Need::Older,
             _ if files_with(8) > self.files_for_8 => Need::Php74,

@@ -63,8 +63,9 @@ impl Service<Request<Incoming>> for Requests {
     type Future = Pin<Box<dyn Future<Output = Result<Self::Response, Infallible>> + Send>>;
 
     fn call(&self, request: Request<Incoming>) -> Self::Future {
+        let others = self.0.busy.load(Relaxed);
         let busy = Busy::new(&self.0);
-        Box::pin(async move { Ok(exchange::answer(busy, request).await) })
+        Box::pin(async move { Ok(exchange::answer(busy, request, others).await) })
     }
 }
 

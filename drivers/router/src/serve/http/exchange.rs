@@ -1,9 +1,6 @@
 //! One request: finds its route, and answers it or has it forwarded.
 
-use std::{
-    io,
-    sync::{Arc, atomic::Ordering::Relaxed},
-};
+use std::{io, sync::Arc};
 
 use http_body_util::Full;
 use hyper::{
@@ -25,11 +22,12 @@ use crate::serve::{backend::Lease, tcp::Opened};
 
 const CHALLENGE_PATH: &str = "/.well-known/acme-challenge/";
 
-pub(super) async fn answer(busy: Busy, request: Request<Incoming>) -> Response<ResponseBody> {
+/// `others` is the number of the connection's requests and bodies that were in progress when this request arrived.
+pub(super) async fn answer(busy: Busy, request: Request<Incoming>, others: usize) -> Response<ResponseBody> {
     let (client, is_http1) = (&busy.0, request.version() < Version::HTTP_2);
     let is_head = request.method() == Method::HEAD;
     let mut record = None;
-    let is_concurrent = !is_http1 && client.busy.load(Relaxed) > 1;
+    let is_concurrent = !is_http1 && others > 0;
     let permit = is_concurrent.then(|| client.permit.another()).flatten();
     let mut response = match is_concurrent && permit.is_none() {
         true => pages::error(Failure::TooManyRequests, ""),

@@ -213,3 +213,14 @@ async fn a_database_is_not_deleted_while_the_live_release_uses_it() {
     go_live(&city);
     assert!(delete().await.status.is_success());
 }
+
+#[tokio::test]
+async fn the_refusal_to_delete_a_mounted_share_has_the_command_that_unmounts_it() {
+    let city = City::risen().await;
+    city.post("member", "/v1/volumes", json!({ "name": "files", "size_mib": 64, "share": true })).await.ok();
+    let mounts = json!([{ "path": "old scans", "share": "files", "directory": "" }]);
+    push(&city, "member", "shop", json!({ "mounts": mounts })).await.ok();
+    let problem = city.by("member", Method::DELETE, "/v1/volumes/files").send().await.problem("in_use");
+    assert_eq!(problem["detail"], "share files is in use by app shop");
+    assert_eq!(problem["remedy"], "Unmount it first: scpctl app unmount shop 'old scans' --wait");
+}

@@ -134,7 +134,7 @@ fn vm_script(analysis: &Analysis, dump: Option<&str>) -> String {
 
 for vm in {vms}; do
     if ! scpctl vm show "$vm" &>/dev/null; then
-        scpctl vm create "$vm" --image "$IMAGE" --flavor "$FLAVOR" --keypair "$KEYPAIR" --disk-size {disk}GiB --user-data cloud-init.yaml --anti-affinity {name} --label app={name} --wait
+        scpctl vm create $vm --image "$IMAGE" --flavor "$FLAVOR" --keypair "$KEYPAIR" --disk-size {disk}GiB --user-data cloud-init.yaml --anti-affinity {name} --label app={name} --wait
     fi
 done
 for vm in {vms}; do

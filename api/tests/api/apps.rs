@@ -217,6 +217,7 @@ async fn a_database_is_not_deleted_while_the_live_release_uses_it() {
 #[tokio::test]
 async fn the_refusal_to_delete_a_mounted_share_has_the_command_that_unmounts_it() {
     let city = City::risen().await;
+    report(&city, Report::AppSupport(AppSupport { serves_shares: true, ..AppSupport::default() }));
     city.post("member", "/v1/volumes", json!({ "name": "files", "size_mib": 64, "share": true })).await.ok();
     let mounts = json!([{ "path": "old scans", "share": "files", "directory": "" }]);
     push(&city, "member", "shop", json!({ "mounts": mounts })).await.ok();

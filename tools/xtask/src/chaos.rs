@@ -16,8 +16,9 @@ use crate::{
 };
 
 /// The simulator plays these faults with every seed, so on real servers once a night is enough.
-const SIMULATED: [&str; 8] = [
+const SIMULATED: [&str; 9] = [
     "asymmetric-partition",
+    "clocks",
     "frozen-node",
     "power-cut",
     "late-packets",
@@ -27,8 +28,8 @@ const SIMULATED: [&str; 8] = [
     "slow-disk",
 ];
 
-/// These mostly wait for timeouts, and run only in the nightly run.
-const SLOW: [&str; 3] = ["volume-hang", "database-hang", "member-damage"];
+/// These run only in the nightly run. They mostly wait for timeouts; the tables and `demo app` fail MariaDB over too.
+const SLOW: [&str; 4] = ["volume-hang", "database-hang", "member-damage", "mysql"];
 
 /// The short run of the others, which belongs to the tests.
 pub fn smoke() -> Result<()> {
@@ -48,7 +49,7 @@ pub fn long() -> Result<()> {
     chaos(&Chaos {
         short: false,
         json: false,
-        names: ["database", "mysql", "volume", "volume-full", "replica-damage"]
+        names: ["database", "volume", "volume-full", "replica-damage"]
             .into_iter()
             .chain(SLOW)
             .map(str::to_owned)

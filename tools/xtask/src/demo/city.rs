@@ -97,7 +97,11 @@ impl City {
     pub fn end_scpd(&mut self, name: &str, signal: &str) -> Result<()> {
         let pid = self.pids.remove(name).with_context(|| format!("scpd does not run on {name}"))?;
         super::restart::end(pid, signal)?;
-        // Its last thread holds the lock that the next one needs.
+        self.wait_for_lock(name)
+    }
+
+    /// The last thread of a killed `scpd` holds the lock that the next one needs.
+    pub fn wait_for_lock(&self, name: &str) -> Result<()> {
         scp_servers::run(&mut self.command(name, &["flock", "--wait", "60", "/var/lib/scp/lock", "true"])?)
     }
 

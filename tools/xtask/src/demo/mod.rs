@@ -361,7 +361,11 @@ pub fn power(server: &str, state: args::Power) -> Result<()> {
     let mut city = City::kept()?;
     match state {
         args::Power::Off => city.servers.get(server)?.kill_everything().map(drop),
-        args::Power::On => city.start(server),
+        args::Power::On => {
+            city.servers.get(server)?.start()?;
+            city.wait_for_lock(server)?;
+            city.start_scpd(server)
+        }
     }
 }
 

@@ -23,7 +23,7 @@
 use std::collections::BTreeSet;
 
 use scp_model::{
-    Epoch, EventKind, Kind, NodeId, ResourceId, ResourceKey, Subject, Unit,
+    Epoch, EventKind, Kind, Level, NodeId, ResourceId, ResourceKey, Subject, Unit,
     command::{AssignMember, ReplacePrimary},
     database::{
         Backup, Database, DatabaseStatus, Durability, MEMBERS_MAX, Member, MemberHealth, MemberPhase,
@@ -282,6 +282,7 @@ impl Change<'_> {
     /// What a member says of itself, and of those who follow it.
     pub(super) fn member_seen(&mut self, node: NodeId, fact: &MemberFact) {
         let (id, now) = (fact.database, self.now());
+        let city_level = self.state.level;
         let Some(status) = self.state.storage.databases.get_mut(&id).filter(|it| !it.is_dormant) else {
             return;
         };
@@ -307,8 +308,10 @@ impl Change<'_> {
         match &fact.run {
             MemberRun::Serving { settled, level, lost, backup, .. } if is_primary => {
                 status.generation = *settled;
-                let before = std::mem::replace(&mut status.backup, backup.clone());
-                self.backups_held(id, &before.holders, &backup.holders);
+                if is_backup_reported(backup, city_level) {
+                    let before = std::mem::replace(&mut status.backup, backup.clone());
+                    self.backups_held(id, &before.holders, &backup.holders);
+                }
                 self.members_synced(id, level, lost);
             }
             MemberRun::Halted(position) if status.primary.is_none() => {
@@ -420,7 +423,7 @@ impl State {
                 let away = status.confirmed().filter(|node| lost.contains(node)).count();
                 let is_enough = status.confirmed().count() > away || database.may_be_alone();
                 status.generation != *settled
-                    || has_backup
+                    || has_backup && is_backup_reported(backup, self.level)
                     || level.iter().any(is_new)
                     || away > 0 && is_enough
             }
@@ -428,6 +431,11 @@ impl State {
             MemberRun::Following(_) | MemberRun::Starting | MemberRun::Failing(_) => false,
         }
     }
+}
+
+/// A primary sends an empty report until it has archived once. The earlier report stays valid until then.
+fn is_backup_reported(backup: &Backup, city_level: Level) -> bool {
+    city_level < Level::THIRD || *backup != Backup::default()
 }
 
 fn health_of(fact: &MemberFact) -> MemberHealth {

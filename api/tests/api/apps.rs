@@ -215,6 +215,21 @@ async fn a_database_is_not_deleted_while_the_live_release_uses_it() {
 }
 
 #[tokio::test]
+async fn a_rollback_undoes_an_unbind_and_never_skips_to_older_code() {
+    let city = city_with_secrets().await;
+    go_live(&city);
+    let change = async |body: Value| patch(&city, "member", "/v1/apps/shop", body).await;
+    change(json!({ "unbind": ["ledger"] })).await.ok();
+    go_live(&city);
+    assert_eq!(change(json!({ "rollback": 0 })).await.ok()["databases"][0]["database"]["name"], "ledger");
+    go_live(&city);
+    change(json!({ "memory_mib": 256 })).await.ok();
+    go_live(&city);
+    assert_eq!(change(json!({ "rollback": 0 })).await.invalid(), ["rollback"]);
+    assert_eq!(city.get("member", "/v1/apps/shop/env").await.ok()["env"]["TOKEN"], "s3cret-second");
+}
+
+#[tokio::test]
 async fn the_refusal_to_delete_a_mounted_share_has_the_command_that_unmounts_it() {
     let city = City::risen().await;
     report(&city, Report::AppSupport(AppSupport { serves_shares: true, ..AppSupport::default() }));

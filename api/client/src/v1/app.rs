@@ -310,7 +310,7 @@ pub struct AppChange {
     /// Replaces all.
     pub mounts: Option<Vec<AppMount>>,
     pub restart: bool,
-    /// Returns to the package, program and variables of this release; 0: of the last one that was live and differs.
+    /// Returns to the package, program and variables of this release; 0: of the previous one.
     pub rollback: Option<u64>,
     pub min_instances: Option<u8>,
     pub max_instances: Option<u8>,

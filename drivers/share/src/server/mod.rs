@@ -271,7 +271,7 @@ impl Shares {
     /// Asks ganesha for the share's usage.
     async fn probe(&self, volume: ResourceId, state: &mut State) -> io::Result<()> {
         if !self.server_files(volume).device().exists() {
-            return Err(io::Error::other("its file system is being formatted, checked or mounted"));
+            return Err(io::Error::other("its file system is not mounted yet"));
         }
         let ask = async {
             let probe = match state.probe.take().filter(|probe| !probe.connection.is_closed()) {

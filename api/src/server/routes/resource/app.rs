@@ -3,13 +3,14 @@
 pub(super) mod access;
 pub(super) mod catalog;
 pub(super) mod package;
+mod rollback;
 pub(super) mod settings;
 
 use std::collections::{BTreeMap, BTreeSet};
 
 use scp_model::{
     ImageId, Kind, Name,
-    app::{App, Binding, CronJob, MEMORY_MIB, Mount, Program, Scale, Template, status::Release},
+    app::{App, Binding, CronJob, MEMORY_MIB, Mount, Program, Scale, Template},
     database::Database,
     resource::{Resource, Spec},
     sandbox::Power,
@@ -35,11 +36,7 @@ impl Served for App {
     fn changed(&self, look: &Look<'_>, body: &Self::Change, invalid: &mut Invalid) -> Option<Spec> {
         let mut app = self.clone();
         if let Some(number) = body.rollback {
-            let Template { package, program, env, origin, .. } =
-                &invalid.take("rollback", earlier(look, self, number))?.template;
-            (app.template.package, app.template.program, app.template.env) =
-                (*package, program.clone(), env.clone());
-            app.template.origin.clone_from(origin);
+            app.template = invalid.take("rollback", rollback::template(look.state, self, number))?;
         }
         change_template(look, &mut app.template, body, invalid);
         // One bound alone takes the other along.
@@ -99,27 +96,6 @@ impl Made for App {
         Self { template, scale, power: Power::Running, site, network, groups: None, cron, publication: None }
             .changed(look, &body.settings, invalid)
     }
-}
-
-/// The release to return to.
-fn earlier<'a>(look: &Look<'a>, app: &App, number: u64) -> Result<&'a Release, String> {
-    let key =
-        app.site.subdomain.as_ref().and_then(|label| look.state.derived.resources.subdomains.get(label));
-    let record = key.and_then(|key| look.state.app(key.id)).ok_or("a new application has no releases")?;
-    let list = format!("scpctl app releases {}", record.resource.name);
-    let mut were_live = record.status.releases.iter().rev().filter(|(_, release)| release.phase.was_live());
-    let differs = |it: &Template| {
-        (it.package, &it.program, &it.env) != (app.template.package, &app.template.program, &app.template.env)
-    };
-    let found = match number {
-        0 => were_live
-            .find(|(_, it)| differs(&it.template))
-            .ok_or_else(|| format!("no other release was live: {list}")),
-        _ => were_live
-            .find(|(it, _)| **it == number)
-            .ok_or_else(|| format!("release {number} was never live, or is not kept: {list}")),
-    };
-    found.map(|(_, release)| release)
 }
 
 fn change_template(look: &Look<'_>, template: &mut Template, body: &v1::AppChange, invalid: &mut Invalid) {

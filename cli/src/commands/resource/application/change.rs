@@ -186,6 +186,11 @@ fn directory(path: &str) -> &str {
 async fn mounted(args: &Mount, app: &App) -> Result<Vec<AppMount>> {
     let (found, path) = (find(&args.name, app).await?, directory(&args.path).to_owned());
     let (owner, mut mounts) = (owner(&found), found.spec.mounts.clone());
+    if found.spec.release.is_some() && !mounts.iter().any(|it| it.path == path) {
+        app.out.talk(format!(
+            "Files that the running instances have written to {path} are not copied to the share."
+        ));
+    }
     mounts.retain(|it| it.path != path);
     match args.share.clone() {
         Some(share) => {

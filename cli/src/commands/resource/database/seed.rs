@@ -39,7 +39,10 @@ pub async fn seed(seed: Seed<'_>, app: &App) -> Result<()> {
     let (owned, out, flags) = (args.clone(), app.out, args.flags(app));
     let report = programs::through_tunnel(who, app, move |target| {
         let target = &Target { name, password: Some(password), ..target.clone() };
-        into_empty(target, || import::import(&owned, flags, target, out))
+        into_empty(target, || {
+            out.talk(format!("Importing the dump into {}.", target.name));
+            import::import(&owned, flags, target, out)
+        })
     });
     match report.await? {
         Some(report) => import::summarise(&args, &report, app),

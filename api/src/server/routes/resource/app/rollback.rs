@@ -1,0 +1,52 @@
+//! What a rollback restores: the code and variables of an earlier release, and the shares and databases that it had.
+//!
+//! A rollback never takes a share or a database away, because later writes would be lost. Nor does it change the size of instances.
+
+use scp_model::{
+    Kind, ResourceKey,
+    app::{App, Template, status::Release},
+    database::Database,
+};
+use scp_state::State;
+
+/// The template after a rollback to a release; 0 stands for the previous one.
+pub(super) fn template(state: &State, app: &App, number: u64) -> Result<Template, String> {
+    let key = app.site.subdomain.as_ref().and_then(|label| state.derived.resources.subdomains.get(label));
+    let record = key.and_then(|key| state.app(key.id)).ok_or("a new application has no releases")?;
+    let (name, now) = (&record.resource.name, &app.template);
+    let list = format!("scpctl app releases {name}");
+    let mut were_live = record.status.releases.iter().rev().filter(|(_, release)| release.phase.was_live());
+    if number != 0 {
+        let found = were_live.find(|(it, _)| **it == number);
+        let missing = || format!("release {number} was never live, or is not kept: {list}");
+        return found.map(|(_, release)| restored(state, now, release)).ok_or_else(missing);
+    }
+    let previous =
+        were_live.find(|(_, it)| Template { restarts: now.restarts, ..it.template.clone() } != *now);
+    let (number, previous) = previous.ok_or_else(|| format!("no other release was live: {list}"))?;
+    Some(restored(state, now, previous)).filter(|restored| restored != now).ok_or_else(|| {
+        format!(
+            "release {number} differs only in its size, shares or databases, which this rollback would keep. \
+             For older code, give the number of its release: {list}"
+        )
+    })
+}
+
+fn restored(state: &State, now: &Template, release: &Release) -> Template {
+    let Template { package, program, env, origin, mounts, databases, .. } = release.template.clone();
+    let mut template = Template { package, program, env, origin, ..now.clone() };
+    let is_mounted = |path: &str| now.mounts.iter().any(|it| it.path == path);
+    template
+        .mounts
+        .extend(mounts.into_iter().filter(|it| !is_mounted(&it.path) && state.is_share_in_use(it.share)));
+    for (engine, binding) in databases {
+        let resource = state.resources.get(&ResourceKey { kind: Kind::Database, id: binding.database });
+        let has_user = state
+            .spec_of::<Database>(binding.database)
+            .is_some_and(|it| it.users.contains_key(&binding.user));
+        if has_user && resource.is_some_and(|it| !it.is_trashed()) {
+            template.databases.entry(engine).or_insert(binding);
+        }
+    }
+    template
+}

@@ -64,7 +64,7 @@ pub fn demo(options: args::Demo) -> Result<()> {
         return if options.keep { keep(city).and(played) } else { city.servers.end().and(played) };
     }
     if options.part == args::Part::Pilots {
-        let mut city = City::build(&binaries, &guest, &Options::default())?;
+        let mut city = City::build(&binaries, &guest, &pilots::servers())?;
         let played = pilots::play(&mut city, options);
         return if options.keep { keep(city).and(played) } else { city.servers.end().and(played) };
     }

@@ -1,19 +1,21 @@
 //! `cargo xtask demo pilots`: the five examples of the pilot cities, on their three migration paths.
 //!
 //! ```text
-//! app analyse ─ deploy.sh ─ Chromium ─ visitors write ─ kill -9 for a server ─ nothing acknowledged is lost
+//! app analyse ─ deploy.sh ─ Chromium ─ a second city installs one from the first
+//!     visitors write ─ kill -9 for a server ─ nothing acknowledged is lost
 //! ```
 //! An example that fails does not stop the others. Screenshots are written to `pilots/` in the target directory.
 
 mod catalog;
 mod failure;
 mod image;
+mod partner;
 mod site;
 
 use std::{fs, path::Path, process::Command};
 
 use anyhow::{Context, Result, ensure};
-use scp_servers::{Outsider, run};
+use scp_servers::{Options, Outsider, run};
 use serde_json::json;
 
 use self::{
@@ -44,16 +46,19 @@ struct Figures {
     advice_right: Option<usize>,
     acked_writes: Option<usize>,
     lost_writes: Option<usize>,
+    /// Examples that a second city has installed from the first, and that passed the same checks there.
+    shared: Option<usize>,
 }
 
 impl Figures {
     /// Name, value, and the promised value if there is one.
-    fn rows(&self) -> [(&'static str, Option<usize>, Option<usize>); 4] {
+    fn rows(&self) -> [(&'static str, Option<usize>, Option<usize>); 5] {
         [
             ("pilots_deployed", self.deployed, Some(PILOTS.len())),
             ("pilots_advice_right", self.advice_right, Some(PILOTS.len())),
             ("pilots_acked_writes", self.acked_writes, None),
             ("pilots_lost_writes", self.lost_writes, Some(0)),
+            ("pilots_shared", self.shared, Some(1)),
         ]
     }
 
@@ -64,6 +69,11 @@ impl Figures {
             .map(|(name, value, promise)| format!("{name} is {} instead of {}", json!(value), json!(promise)))
             .collect()
     }
+}
+
+/// Three for the city, and one for its partner.
+pub fn servers() -> Options {
+    Options { count: 4, ..Options::default() }
 }
 
 /// Runs the demo on servers that are still off, and prints its figures.
@@ -95,8 +105,18 @@ fn scenes(city: &mut City, image: &Path, timeline: &mut Timeline, figures: &mut 
 
     supply(city, image)?;
     timeline.reached("the city has a Debian image, a flavor and a keypair");
-    let sites = deploy_all(city, timeline)?;
+    let screenshots = cargo::target_dir()?.join("pilots");
+    run(Command::new("rm").arg("-rf").arg(&screenshots))?;
+    fs::create_dir_all(&screenshots)?;
+    let sites = deploy_all(city, &screenshots, timeline)?;
     figures.deployed = Some(sites.len());
+
+    let market = sites.iter().find(|site| site.pilot.name == "market");
+    let shared = market.and_then(|market| {
+        let installed = partner::install_market(city, market, &screenshots);
+        report(market.pilot, "a second city has installed it from the catalog", installed, timeline)
+    });
+    figures.shared = Some(shared.iter().count());
 
     ensure!(!sites.is_empty(), "no example is deployed");
     let writes = failure::lose_every_primary(city, &sites, timeline)?;
@@ -139,16 +159,13 @@ fn supply(city: &City, image: &Path) -> Result<()> {
     Ok(())
 }
 
-/// Returns the examples that work. Those with VMs come last, because booting guests slow down everything else.
-fn deploy_all(city: &City, timeline: &mut Timeline) -> Result<Vec<Site>> {
-    let screenshots = cargo::target_dir()?.join("pilots");
-    run(Command::new("rm").arg("-rf").arg(&screenshots))?;
-    fs::create_dir_all(&screenshots)?;
+/// Returns the examples that work.
+fn deploy_all(city: &City, screenshots: &Path, timeline: &mut Timeline) -> Result<Vec<Site>> {
     let visitor = city.servers.outsider("visitor", VISITOR)?;
     let mut sites = Vec::new();
     for pilot in &PILOTS {
         progress!("examples/{}/deploy.sh", pilot.name);
-        let site = deploy(city, pilot, &visitor).and_then(|site| site.check(&screenshots).map(|()| site));
+        let site = deploy(city, pilot, &visitor).and_then(|site| site.check(screenshots).map(|()| site));
         sites.extend(report(pilot, "deployed, and checked in Chromium", site, timeline));
     }
     progress!("the screenshots are in {}", screenshots.display());
@@ -173,7 +190,8 @@ mod tests {
 
     #[test]
     fn a_figure_that_is_missing_or_wrong_breaks_its_promise() {
-        let figures = Figures { deployed: Some(4), advice_right: Some(5), ..Figures::default() };
+        let figures =
+            Figures { deployed: Some(4), advice_right: Some(5), shared: Some(1), ..Figures::default() };
         assert_eq!(
             figures.broken(),
             ["pilots_deployed is 4 instead of 5", "pilots_lost_writes is null instead of 0"]

@@ -268,7 +268,9 @@ fn every_command_that_is_named_anywhere_can_be_typed() {
     files(root, &mut paths);
     let mut found = Vec::new();
     let mut commands = 0;
-    for path in paths.iter().filter(|path| !path.ends_with(file!())) {
+    // The reference is generated from help texts, which are checked in their sources.
+    let reference = root.join("docs/reference");
+    for path in paths.iter().filter(|path| !path.ends_with(file!()) && !path.starts_with(&reference)) {
         let text = std::fs::read_to_string(path).expect("a source is text");
         commands += text.matches("scpctl ").count();
         let wrong = match path.extension().is_some_and(|it| it == "md") {

@@ -98,7 +98,7 @@ fn has_tuple_pattern(code: &str) -> bool {
 }
 
 fn is_written_by_hand(path: &str) -> bool {
-    path.ends_with(".rs") || path.ends_with(".md")
+    path.ends_with(".rs") || (path.ends_with(".md") && !path.starts_with("docs/reference/"))
 }
 
 /// Files that are too long.

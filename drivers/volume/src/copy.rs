@@ -234,6 +234,7 @@ impl Copies {
         process::kill(&running.join("copy.pid")).await?;
         let _ = fs::remove_file(running.join("serves"));
         place::locate(&self.paths, volume, order.epoch, order.disk)?;
+        frozen::remove_saved(&self.paths, volume)?;
         if let Some((_, digest)) = &order.base {
             files.repair_base(&self.bases.join(format!("{digest}.img")))?;
         }

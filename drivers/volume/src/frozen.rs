@@ -106,7 +106,7 @@ pub(crate) async fn thaw(paths: &Paths, volume: ResourceId) -> io::Result<()> {
 
 async fn take_away(paths: &Paths, volume: ResourceId, monitor: &mut Monitor) -> io::Result<()> {
     if !has(monitor, SAVED).await? {
-        return Ok(());
+        return remove_saved(paths, volume);
     }
     end_exports(monitor, EXPORT).await?;
     cut_off(paths, volume, monitor).await?;
@@ -115,7 +115,12 @@ async fn take_away(paths: &Paths, volume: ResourceId, monitor: &mut Monitor) -> 
             monitor.order("blockdev-del", json!({ "node-name": node })).await?;
         }
     }
-    match fs::remove_file(saved_file(paths, volume)?) {
+    remove_saved(paths, volume)
+}
+
+/// Removes the file of saved blocks. No storage daemon may have it open.
+pub(crate) fn remove_saved(paths: &Paths, volume: ResourceId) -> io::Result<()> {
+    match saved_file(paths, volume).and_then(fs::remove_file) {
         Err(error) if error.kind() != io::ErrorKind::NotFound => Err(error),
         Ok(()) | Err(_) => Ok(()),
     }
@@ -182,6 +187,14 @@ mod tests {
         // Nothing keeps the copy from growing afterwards.
         copies.ensure(&EnsureReplica { size_mib: 16, ..order }).await.expect("a larger copy");
         io(&socket, "5", false, "write -P 3 8M 8M");
-        process::kill(&paths.running(volume).join("copy.pid")).await.expect("its end");
+        // A daemon that dies during a snapshot leaves no saved blocks behind.
+        freeze(&paths, volume).await.expect("a snapshot");
+        let (pid, saved) =
+            (paths.running(volume).join("copy.pid"), saved_file(&paths, volume).expect("a path"));
+        process::kill(&pid).await.expect("its end");
+        assert!(saved.exists());
+        copies.ensure(&EnsureReplica { size_mib: 16, ..order }).await.expect("a new daemon");
+        assert!(!saved.exists());
+        process::kill(&pid).await.expect("its end");
     }
 }

@@ -37,6 +37,7 @@ mod stamp;
 pub mod store;
 
 pub use driver::{Config, Volumes};
+pub use nbd::map::Allocation;
 pub use paths::Paths;
 
 /// The program as a head or the gate, if its command line says so; none: it is something else. `others` makes what else is

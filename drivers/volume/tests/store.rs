@@ -10,11 +10,12 @@ use scp_model::{
     volume::Mark,
 };
 use scp_volume::{
-    Paths,
+    Allocation, Paths,
     copy::export_of,
     frozen::EXPORT,
     store::{self, ReplicaStore},
 };
+use tokio::net::UnixStream;
 
 type Open = fn(Paths, PathBuf) -> Box<dyn ReplicaStore>;
 
@@ -155,6 +156,21 @@ async fn a_truncated_image_is_never_read(server: &Server) {
     assert!(server.as_head(5, "read -P 5 0 1M"));
 }
 
+async fn trimmed_blocks_are_resynced_only_where_the_other_replica_has_data(server: &Server) {
+    let allocation = async || {
+        let socket = server.paths.copy_socket(VOLUME);
+        Allocation::read(|| UnixStream::connect(&socket), &export_of(Epoch(5))).await.expect("an allocation")
+    };
+    server.store().ensure(&order(3, 5)).await.expect("a replica");
+    assert!(server.as_head(5, "write -P 1 6M 1M"));
+    let stale = allocation().await;
+    assert!(server.as_head(5, "write -z -u 0 8M") && server.as_head(5, "write -P 2 3M 1M"));
+    let mut differences = allocation().await.differences(&stale);
+    let mib = std::iter::from_fn(|| differences.take_first(8 << 20)).map(|it| [it.from >> 20, it.to >> 20]);
+    // The image, the new data, and the old data.
+    assert_eq!(mib.collect::<Vec<_>>(), [[0, 1], [3, 4], [6, 7]]);
+}
+
 async fn check(open: Open, law: impl AsyncFnOnce(&Server)) {
     let server = Server::new(open);
     law(&server).await;
@@ -172,6 +188,7 @@ async fn suite(open: Open) {
     check(open, a_newer_replica_replaces_an_older_one_and_fences_it).await;
     check(open, a_replica_grows_and_keeps_its_contents).await;
     check(open, a_frozen_replica_does_not_show_later_writes).await;
+    check(open, trimmed_blocks_are_resynced_only_where_the_other_replica_has_data).await;
     check(open, a_truncated_image_is_never_read).await;
     check(open, a_missing_replica_that_should_hold_writes_is_not_served).await;
 }

@@ -23,7 +23,7 @@ use crate::{
     copy,
     core::{Blocks, Command, Errno, Proof, Ticket},
     gate, marks,
-    nbd::{self, Kind, Reply, Request, client, map},
+    nbd::{self, Kind, Reply, Request, client, map::Allocation},
     paths::Paths,
 };
 
@@ -163,6 +163,22 @@ impl Link {
         Ok(Connection { data, ping, marks, size, proof: proof.unwrap_or(Proof::UNKNOWN) })
     }
 
+    async fn allocation(&self) -> io::Result<Allocation> {
+        Allocation::read(|| self.look(), &copy::export_of(self.epoch)).await
+    }
+
+    /// A connection to the replica beside the one for writes.
+    async fn look(&self) -> io::Result<Box<dyn Stream>> {
+        if self.node == self.me {
+            return Ok(Box::new(UnixStream::connect(self.paths.copy_socket(self.volume)).await?));
+        }
+        let mut stream = self.secret().await?;
+        stream.write_all(format!("look {} {}\n", self.volume, self.epoch.0).as_bytes()).await?;
+        stream.flush().await?;
+        gate::answer(&mut stream).await?;
+        Ok(Box::new(stream))
+    }
+
     async fn gateway(&self) -> io::Result<Box<dyn Stream>> {
         Ok(match self.node == self.me {
             true => Box::new(UnixStream::connect(self.paths.gate_socket()).await?),
@@ -298,23 +314,10 @@ async fn watch(mut ping: Option<Box<dyn Stream>>, under_way: &UnderWay) -> io::R
     }
 }
 
-/// Blocks in which two copies may differ: those that either has of its own.
+/// Blocks in which two replicas may differ. Writes that arrive meanwhile go to both.
 pub(super) async fn compare(one: Link, other: Link) -> io::Result<Blocks> {
-    let own = async |link: &Link| -> io::Result<Blocks> {
-        let export = copy::export_of(link.epoch);
-        if link.node == link.me {
-            let mut stream = UnixStream::connect(link.paths.copy_socket(link.volume)).await?;
-            return map::own_blocks(&mut stream, &export).await;
-        }
-        let mut stream = link.secret().await?;
-        stream.write_all(format!("look {} {}\n", link.volume, link.epoch.0).as_bytes()).await?;
-        stream.flush().await?;
-        gate::answer(&mut stream).await?;
-        map::own_blocks(&mut stream, &export).await
-    };
-    let mut blocks = own(&one).await?;
-    blocks.extend(&own(&other).await?);
-    Ok(blocks)
+    let allocation = one.allocation().await?;
+    Ok(allocation.differences(&other.allocation().await?))
 }
 
 /// Where the gate of a node is.

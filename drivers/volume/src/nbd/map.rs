@@ -1,4 +1,4 @@
-//! NBD structured replies: finds the blocks that a replica has itself, rather than from its base image, and reads them.
+//! NBD structured replies: finds the blocks in which two replicas may differ, and reads a replica.
 
 use std::io;
 
@@ -8,8 +8,6 @@ use tokio::io::{AsyncRead, AsyncReadExt, AsyncWrite, AsyncWriteExt};
 use super::{Kind, Request, client, invalid};
 use crate::core::{Blocks, Range};
 
-/// QEMU tells how deep below the top layer a block is: 1 is the top, 0 nowhere.
-const CONTEXT: &str = "qemu:allocation-depth";
 const STRUCTURED_MAGIC: u32 = 0x668e_33ef;
 const IS_LAST: u16 = 1;
 const DATA: u16 = 1;
@@ -19,13 +17,69 @@ const IS_ERROR: u16 = 1 << 15;
 /// Asked for at once; a copy answers with a part of it when it has much to tell.
 const ASKED_BYTES: u64 = 1 << 30;
 const CHUNK_BYTES_MAX: u32 = 16 << 20;
+/// The flag of `base:allocation` for an extent that reads as zeros.
+const IS_ZERO: u32 = 2;
 
-/// Flushes the copy, and reads which blocks it has of its own.
-pub async fn own_blocks(
+/// Which blocks of a replica are listed.
+#[derive(Debug, Clone, Copy)]
+enum Selection {
+    /// Those that it has itself, rather than from its base image. Trimmed blocks are among them.
+    Own,
+    /// Those that may contain anything but zeros.
+    Data,
+}
+
+impl Selection {
+    const fn context(self) -> &'static str {
+        match self {
+            Self::Own => "qemu:allocation-depth",
+            Self::Data => "base:allocation",
+        }
+    }
+
+    const fn includes(self, status: u32) -> bool {
+        match self {
+            // The depth below the top layer: 1 is the top, 0 nowhere.
+            Self::Own => status == 1,
+            Self::Data => status & IS_ZERO == 0,
+        }
+    }
+}
+
+/// What a replica's metadata says about its contents.
+#[derive(Debug)]
+pub struct Allocation {
+    own: Blocks,
+    data: Blocks,
+}
+
+impl Allocation {
+    /// Flushes a replica, and reads its allocation. `connect` opens a connection to it.
+    pub async fn read<S, F>(connect: impl Fn() -> F, export: &str) -> io::Result<Self>
+    where
+        S: AsyncRead + AsyncWrite + Unpin,
+        F: Future<Output = io::Result<S>>,
+    {
+        let own = blocks(&mut connect().await?, export, Selection::Own).await?;
+        let data = blocks(&mut connect().await?, export, Selection::Data).await?;
+        Ok(Self { own, data })
+    }
+
+    /// The blocks that either replica has itself, except those that are zero in both.
+    pub fn differences(mut self, other: &Self) -> Blocks {
+        self.own.extend(&other.own);
+        self.data.extend(&other.data);
+        self.own.intersect(&self.data);
+        self.own
+    }
+}
+
+async fn blocks(
     stream: &mut (impl AsyncRead + AsyncWrite + Unpin),
     export: &str,
+    selection: Selection,
 ) -> io::Result<Blocks> {
-    let (size, context) = client::open_with_context(stream, export, CONTEXT).await?;
+    let (size, context) = client::open_with_context(stream, export, selection.context()).await?;
     ask(stream, Request { kind: Kind::Flush, handle: 0, from: 0, bytes: 0 }).await?;
     while !chunk(stream).await?.is_last {}
     let (mut blocks, mut from) = (Blocks::default(), 0);
@@ -41,7 +95,7 @@ pub async fn own_blocks(
                         u32::from_be_bytes(*extent[at..].first_chunk().expect("eight bytes are two numbers"))
                     };
                     let to = from + u64::from(number(0));
-                    if number(4) == 1 {
+                    if selection.includes(number(4)) {
                         blocks.insert(Range { from, to: to.min(size) });
                     }
                     from = to;

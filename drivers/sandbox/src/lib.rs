@@ -251,7 +251,9 @@ fn said(log: &Path, otherwise: &str) -> io::Error {
 
 /// The last line that says something; of runc's, which begin with the time, what it means.
 fn last_words(text: &str) -> Option<String> {
-    let last = text.lines().rfind(|line| !line.trim().is_empty())?;
+    // libpq continues a message on lines that start with a tab.
+    let lines = || text.lines().filter(|line| !line.trim().is_empty());
+    let last = lines().rfind(|line| !line.starts_with('\t')).or_else(|| lines().next_back())?;
     let meant = last.split_once("msg=\"").map_or(last, |(_, meant)| meant.trim_end_matches('"'));
     Some(meant.replace("\\\"", "\""))
 }
@@ -267,4 +269,14 @@ fn well(Output { status, stdout, stderr }: Output) -> io::Result<String> {
     }
     let said = last_words(&String::from_utf8_lossy(&stderr));
     Err(io::Error::other(said.unwrap_or_else(|| "it failed and said nothing".into())))
+}
+
+#[cfg(test)]
+mod tests {
+    #[test]
+    fn the_last_message_is_not_its_continuation() {
+        let said =
+            "starting\nerror: server closed the connection\n\tThis probably means\n\tthat it failed.\n\n";
+        assert_eq!(super::last_words(said).as_deref(), Some("error: server closed the connection"));
+    }
 }

@@ -292,16 +292,21 @@ pub async fn backups(
     client: &Client,
     asked: &v1::Resource<v1::BackupSchedule>,
 ) -> Result<v1::Resource<v1::BackupSchedule>> {
-    until(app, &asked.name, &format!("scpctl backup show {}", asked.name), async || {
+    let done = until(app, &asked.name, &format!("scpctl backup show {}", asked.name), async || {
         let schedule = client.get_resource::<v1::BackupSchedule>(&asked.id, None).await?;
-        let is_done = |it: &v1::VolumeBackups| it.last.max(it.failed_at) >= asked.spec.asked_at;
+        let is_done = |it: &v1::VolumeBackups| it.retired || it.last.max(it.failed_at) >= asked.spec.asked_at;
         Ok(match (&schedule.spec.running_on, schedule.spec.volumes.iter().all(is_done)) {
             (None, true) => Ok(schedule),
             (Some(node), _) => Err(format!("{} makes the backups", node.name)),
             (None, false) => Err("waits for a server that has the folder".into()),
         })
     })
-    .await
+    .await?;
+    let is_missing = |it: &&v1::VolumeBackups| !it.retired && it.last < asked.spec.asked_at;
+    let Some(missing) = done.spec.volumes.iter().find(is_missing) else { return Ok(done) };
+    let why = missing.failure.as_deref().unwrap_or_default();
+    Err(CliError::failed(format!("the backup of volume {} failed: {why}", missing.volume.name))
+        .remedy(format!("fix that, then: scpctl backup run {} --wait", asked.name)))
 }
 
 fn to_usize(number: u64) -> usize {

@@ -6,9 +6,14 @@ use scp_mesh::{MeshError, Refusal, RefusalKind};
 use scp_model::NodeId;
 use scp_raft::ReadError;
 
+use crate::workloads::volume_backups::repository::FolderError;
+
 pub(crate) fn not_taken(error: TakeError) -> ClusterError {
     match error {
         TakeError::BadContent { code, why } => ClusterError::BadContent { code, why },
+        TakeError::Broken(error) if error.get_ref().is_some_and(|cause| cause.is::<FolderError>()) => {
+            ClusterError::BadContent { code: "broken_off", why: error.to_string() }
+        }
         broken @ TakeError::Broken(_) => {
             ClusterError::BadContent { code: "broken_off", why: format!("{broken}; repeat the upload") }
         }

@@ -52,6 +52,9 @@ pub struct VolumeBackups {
     pub failed_at: Option<Time>,
     /// It failed, or is missing for longer than it should.
     pub overdue: bool,
+    /// The schedule no longer saves the volume, which was deleted or detached. Its backups stay until they expire.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub retired: bool,
 }
 
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize, ToSchema)]

@@ -15,12 +15,16 @@ pub(super) fn warn(state: &State, names: Names, out: &mut Warnings) {
     }
     for (resource, schedule, volume) in missing.into_iter().take(WARNINGS_EACH) {
         let known = schedule.volumes.get(&volume.id);
-        let why = match known.and_then(|known| known.failure.as_ref()) {
+        let failure = known.and_then(|known| known.failure.as_ref());
+        let why = match failure {
             Some(failure) => names.words(&failure.why).to_string(),
             None => format!("no server sees the backups in {}", names.words(&schedule.folder)),
         };
         let of = names.of(&volume.name, volume.id);
         let message = match known.and_then(|known| known.last) {
+            Some(last) if failure.is_some_and(|failure| last.at >= schedule.last_turn(failure.at)) => {
+                format!("volume {of} was backed up at {}, but {why}", crate::v1::Time::from(last.at))
+            }
             Some(last) => {
                 format!("volume {of} has no backup since {}: {why}", crate::v1::Time::from(last.at))
             }

@@ -122,6 +122,9 @@ impl Shown for BackupSchedule {
     fn columns(&self) -> [String; 3] {
         let missing = self.volumes.iter().filter(|it| it.overdue).count();
         let state = match (missing, &self.running_on) {
+            (0, None) if self.volumes.iter().any(|it| !it.retired && it.last.is_none()) => {
+                "first backup pending".to_owned()
+            }
             (0, None) => "good".to_owned(),
             (_, Some(node)) => format!("being made on {}", node.name),
             (missing, None) => format!("{missing} of {} missing", self.volumes.len()),

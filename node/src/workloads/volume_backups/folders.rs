@@ -8,7 +8,7 @@ use scp_api::{
     requests::Request,
 };
 use scp_mesh::{Duplex, MeshError, Refusal, RefusalKind};
-use scp_model::{Digest, NodeId, ResourceId, backup::BackupSchedule};
+use scp_model::{Digest, Name, NodeId, ResourceId, backup::BackupSchedule};
 use scp_state::State;
 use tokio::{
     io::{AsyncReadExt, AsyncWriteExt},
@@ -33,6 +33,8 @@ const OPEN_TIMEOUT: Duration = Duration::from_secs(25);
 
 /// Opening tries every key of a folder, at half a second each, and older releases added one for each schedule.
 const KEYS_TIMEOUT: Duration = Duration::from_secs(100);
+
+const ENDED_EARLY: &str = "it is damaged, or the server with its folder failed";
 
 /// Whether this server has the folder, and which repository is in it.
 pub async fn look_here(folder: &str) -> Option<Option<Digest>> {
@@ -200,13 +202,13 @@ pub async fn read(
         let opening = wire::pack(&Opening::Backup { schedule, backup: Box::new(backup.clone()) });
         let opening = opening.map_err(|refusal| ClusterError::Internal { why: refusal.why })?;
         if let Ok(duplex) = proposer.transport.open(node, opening, OPEN_TIMEOUT).await {
-            return Ok((length, received(duplex, length)));
+            return Ok((length, received(duplex, length, backup.name)));
         }
     }
     Err(unseen(&state, schedule))
 }
 
-fn received(mut duplex: Duplex, length: u64) -> ByteStream {
+fn received(mut duplex: Duplex, length: u64, volume: Name) -> ByteStream {
     let contents = async move {
         let announced = duplex.read_u64().await?;
         if announced != length {
@@ -224,15 +226,13 @@ fn received(mut duplex: Duplex, length: u64) -> ByteStream {
     let mut total = 0;
     Box::pin(counted.chain(ended).filter_map(move |piece| {
         let piece = match piece {
-            Ok((u64::MAX, _)) if total != length => {
-                Some(Err(io::Error::new(io::ErrorKind::UnexpectedEof, "the backup broke off on its way")))
-            }
+            Ok((u64::MAX, _)) if total != length => Some(Err(repository::unreadable(&volume, ENDED_EARLY))),
             Ok((u64::MAX, _)) => None,
             Ok((count, piece)) => {
                 total = count;
                 Some(Ok(piece))
             }
-            Err(error) => Some(Err(error)),
+            Err(error) => Some(Err(repository::unreadable(&volume, &format!("{ENDED_EARLY}: {error}")))),
         };
         std::future::ready(piece)
     }))

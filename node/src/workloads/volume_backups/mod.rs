@@ -149,8 +149,13 @@ impl VolumeBackups {
         let Some(resource) = state.resources.get(&key) else { return Ok(()) };
         let schedule = BackupSchedule::of(&resource.spec).expect("it was looked for among its kind");
         let repository = Repository::new(&schedule.folder, &schedule.key).await;
-        repository.unlock().await?;
         let now = self.proposer.clock.now();
+        if let Err(FolderError::Failed(why)) = repository.unlock().await {
+            let due = state.backups_due(resource, schedule, now);
+            let due: Vec<ResourceId> = due.iter().map(|due| due.resource.id).collect();
+            self.note_failure(id, &due, &why).await;
+            return Err(FolderError::Failed(why));
+        }
         let mut by_vm = BTreeMap::<Option<VmId>, Vec<Due>>::new();
         for DueBackup { resource, volume } in state.backups_due(resource, schedule, now) {
             let due = to_save(resource, volume, now).map(|volume| Due { volume, captured: None });
@@ -164,7 +169,30 @@ impl VolumeBackups {
                 self.save_and_note(&state, &repository, id, due).await?;
             }
         }
-        self.tidy(id, schedule, &repository).await
+        let tidied = self.tidy(id, schedule, &repository).await;
+        if let Err(FolderError::Failed(why)) = &tidied {
+            let state = self.proposer.published.state();
+            let known = state.spec_of::<BackupSchedule>(id).into_iter().flat_map(|known| &known.volumes);
+            // The reason for a missing backup is the more important one.
+            let saved: Vec<ResourceId> =
+                known.filter(|(_, backups)| backups.failure.is_none()).map(|(volume, _)| *volume).collect();
+            self.note_failure(id, &saved, &format!("old backups cannot be removed: {why}")).await;
+        }
+        tidied
+    }
+
+    /// Records a failure for these volumes, which `scpctl status` shows until their next backup.
+    async fn note_failure(&self, id: ResourceId, volumes: &[ResourceId], why: &str) {
+        if volumes.is_empty() {
+            return;
+        }
+        let failure = Some(BackupFailure { at: self.proposer.clock.now(), why: clipped(why) });
+        let noted = |schedule: &mut BackupSchedule| {
+            for volume in volumes {
+                of(schedule, *volume).failure.clone_from(&failure);
+            }
+        };
+        self.note(id, noted).await;
     }
 
     /// Takes the volumes of a VM at one instant, if that is possible.
@@ -199,10 +227,8 @@ impl VolumeBackups {
         match saved {
             Err(FolderError::Busy) => return Err(FolderError::Busy),
             Err(FolderError::Failed(why)) => {
-                let why: String = clipped(&why);
                 tracing::warn!(why, volume = %name, "no backup was made");
-                let failure = Some(BackupFailure { at: now, why });
-                self.note(id, |schedule| of(schedule, volume).failure = failure.clone()).await;
+                self.note_failure(id, &[volume], &why).await;
             }
             Ok(last) => {
                 let noted = |schedule: &mut BackupSchedule| {
@@ -216,7 +242,7 @@ impl VolumeBackups {
         Ok(())
     }
 
-    /// Saves one volume, and reads the backup back: restic reuses the data of earlier backups, which may have been damaged since.
+    /// Saves one volume.
     async fn save(
         &self,
         state: &State,
@@ -239,19 +265,11 @@ impl VolumeBackups {
         };
         let volume = SavedVolume { size_bytes, ..due.volume.clone() };
         let about = About { schedule, volume: &volume };
-        let Written { contents, added_bytes } = repository.save(&about, contents).await?;
-        let newest = repository.newest(id).await?;
-        let found = repository.digest(&newest).await.map_err(|error| match error {
-            FolderError::Busy => FolderError::Busy,
-            FolderError::Failed(why) => FolderError::Failed(format!(
-                "the backup cannot be read back; if the folder is damaged, schedule backups to a new one: {why}"
-            )),
-        })?;
-        is_the_same(contents, found)?;
+        let Written { added_bytes, .. } = repository.save(&about, contents).await?;
         Ok(VolumeBackup { at, node: self.me(), size_bytes, added_bytes })
     }
 
-    /// Has old backups go.
+    /// Removes expired and unfinished backups. Retention counts only finished ones, so a failure displaces none.
     async fn tidy(
         &self,
         id: ResourceId,
@@ -260,12 +278,8 @@ impl VolumeBackups {
     ) -> Result<(), FolderError> {
         let state = self.proposer.published.state();
         let known = state.spec_of::<BackupSchedule>(id).map(|known| &known.volumes);
-        for (&volume, backups) in known.into_iter().flatten() {
+        for &volume in known.into_iter().flat_map(BTreeMap::keys) {
             let gone = state.spec_of::<Volume>(volume).is_none().then(|| self.proposer.clock.now());
-            // A backup that could not be read back must not displace an older one.
-            if backups.failure.is_some() && gone.is_none() {
-                continue;
-            }
             if repository.forget(id, volume, schedule.every, schedule.keep, gone).await? == 0
                 && gone.is_some()
             {
@@ -333,15 +347,6 @@ fn to_save(resource: &Resource, volume: &Volume, at: Timestamp) -> Option<SavedV
         boots: volume.is_root,
         set: None,
     })
-}
-
-fn is_the_same(saved: Digest, found: Digest) -> Result<(), FolderError> {
-    match saved == found {
-        true => Ok(()),
-        false => Err(FolderError::Failed(
-            "what was read back is not what was saved: the disk of the folder is failing".into(),
-        )),
-    }
 }
 
 fn clipped(why: &str) -> String {

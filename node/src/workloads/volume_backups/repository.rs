@@ -5,6 +5,9 @@
 //! # Guarantees
 //! A backup is valid only when the whole volume was written and restic has confirmed it. restic treats end of input as the end of
 //! the disk, even if the sender was killed. So each backup starts with the tag *unfinished*, and counts once that tag is removed.
+//! restic also reuses the data of earlier backups, which may have been damaged since, so the backup is read back before that.
+
+mod dump;
 
 use std::{
     fs, io,
@@ -15,7 +18,7 @@ use std::{
 
 use futures::{Stream, StreamExt, TryStreamExt};
 use scp_api::cluster::{BackupSet, ByteStream, SavedVolume};
-use scp_model::{Digest, ResourceId, Timestamp, backup::Every, vm_snapshot::SnapshotConsistency};
+use scp_model::{Digest, Name, ResourceId, Timestamp, backup::Every, vm_snapshot::SnapshotConsistency};
 use serde::Deserialize;
 use sha2::{Digest as _, Sha256};
 use tokio::{
@@ -24,8 +27,8 @@ use tokio::{
     sync::oneshot,
     time::Instant,
 };
-use tokio_util::io::ReaderStream;
 
+use self::dump::Dump;
 use super::keys::{self, Hint};
 
 /// Within the folder that an administrator named.
@@ -112,7 +115,17 @@ pub struct Written {
     pub added_bytes: u64,
 }
 
+/// How restic competes for the server's processors and disks.
+#[derive(Clone, Copy)]
+enum Priority {
+    /// Somebody waits for the result.
+    Normal,
+    /// It gets what other processes leave.
+    Idle,
+}
+
 /// A repository that this server sees.
+#[derive(Clone)]
 pub struct Repository {
     place: PathBuf,
     key: String,
@@ -147,7 +160,7 @@ impl Repository {
     }
 
     async fn add_key(&self, key: &str) -> Result<()> {
-        let mut add = self.command(&["key", "add", "--new-password-file", "/dev/stdin"]);
+        let mut add = self.command(Priority::Normal, &["key", "add", "--new-password-file", "/dev/stdin"]);
         let mut child = add.stdin(Stdio::piped()).spawn().map_err(unstartable)?;
         let mut input = child.stdin.take().expect("its input is a pipe");
         input.write_all(format!("{key}\n").as_bytes()).await.map_err(failed)?;
@@ -155,10 +168,13 @@ impl Repository {
         said(child.wait_with_output().await.map_err(failed)?).map(drop)
     }
 
-    /// With what others on the server leave of its processors and disks.
-    fn command(&self, arguments: &[&str]) -> Command {
+    fn command(&self, priority: Priority, arguments: &[&str]) -> Command {
         let mut command = Command::new("nice");
-        command.args(["-n", "19", "ionice", "-c", "3", "restic", "--no-cache", "--repo"]).arg(&self.place);
+        command.args(match priority {
+            Priority::Normal => ["-n", "0", "ionice", "-c", "2"],
+            Priority::Idle => ["-n", "19", "ionice", "-c", "3"],
+        });
+        command.args(["restic", "--no-cache", "--repo"]).arg(&self.place);
         if let Hint::Key(key) = &self.hint {
             command.args(["--key-hint", key]);
         }
@@ -167,8 +183,9 @@ impl Repository {
         command
     }
 
+    /// Runs a command that reads or writes metadata only.
     async fn run(&self, arguments: &[&str]) -> Result<String> {
-        said(self.command(arguments).output().await.map_err(unstartable)?)
+        said(self.command(Priority::Normal, arguments).output().await.map_err(unstartable)?)
     }
 
     /// Locks of programs that are gone are no obstacle.
@@ -176,7 +193,7 @@ impl Repository {
         self.run(&["unlock"]).await.map(drop)
     }
 
-    /// Saves what is in a volume.
+    /// Saves a volume's contents, and reads them back.
     pub async fn save(&self, about: &About<'_>, contents: ByteStream) -> Result<Written> {
         let SavedVolume { volume, project, name, size_bytes, boots, at, set, .. } = about.volume;
         let mut tags = vec![
@@ -190,7 +207,8 @@ impl Repository {
         tags.extend(set.iter().flat_map(set_tags));
         let (tags, file) = (tags.join(","), format!("{name}.img"));
         let save = ["backup", "--json", "--quiet", "--host", "scp", "--tag", &tags];
-        let mut save = self.command(&[&save[..], &["--stdin", "--stdin-filename", &file]].concat());
+        let mut save =
+            self.command(Priority::Idle, &[&save[..], &["--stdin", "--stdin-filename", &file]].concat());
         if set.is_some() {
             // One time for the whole set: it identifies the set, and retention keeps or forgets all of it.
             let time = scp_api::v1::Time(*at).to_string().replace('T', " ").replace('Z', "");
@@ -208,8 +226,23 @@ impl Repository {
         let said = said(child.wait_with_output().await.map_err(failed)?)?;
         let summary = said.lines().rev().find_map(|line| serde_json::from_str::<Summary>(line).ok());
         let summary = summary.ok_or_else(|| failed("restic did not say what it has saved"))?;
+        self.verify(&summary.snapshot_id, &file, contents).await?;
         self.mark_complete(&summary.snapshot_id).await?;
         Ok(Written { contents, added_bytes: summary.data_added })
+    }
+
+    async fn verify(&self, snapshot: &str, file: &str, saved: Digest) -> Result<()> {
+        let (snapshot, path) = (snapshot.to_owned(), format!("/{file}"));
+        let dump = Dump { repository: self.clone(), snapshot, path, priority: Priority::Idle };
+        match digest(dump.into_stream()).await {
+            Ok(found) if found == saved => Ok(()),
+            Ok(_) => {
+                Err(failed("what was read back is not what was saved: the disk of the folder is failing"))
+            }
+            Err(error) => Err(failed(format!(
+                "the backup cannot be read back; if the folder is damaged, schedule backups to a new one: {error}"
+            ))),
+        }
     }
 
     /// Tagging needs the exclusive lock, which restic refuses while anybody else writes a backup to the folder.
@@ -285,7 +318,7 @@ impl Repository {
 
     /// Gives free what no backup needs.
     pub async fn prune(&self) -> Result<()> {
-        self.run(&["prune"]).await.map(drop)
+        said(self.command(Priority::Idle, &["prune"]).output().await.map_err(unstartable)?).map(drop)
     }
 
     /// The newest backup of a volume.
@@ -299,31 +332,31 @@ impl Repository {
         &self,
         saved: &SavedVolume,
     ) -> Result<impl Stream<Item = io::Result<bytes::Bytes>> + Send + use<>> {
-        let (id, file) = (saved.id.to_string(), format!("/{}.img", saved.name));
-        let mut child = self.command(&["dump", "--no-lock", &id, &file]).spawn().map_err(unstartable)?;
-        let output = ReaderStream::with_capacity(child.stdout.take().expect("its output is a pipe"), 1 << 20);
-        let end = futures::stream::once(async move {
-            let mut why = String::new();
-            if let Some(mut errors) = child.stderr.take() {
-                errors.read_to_string(&mut why).await?;
-            }
-            match child.wait().await?.success() {
-                true => Ok(bytes::Bytes::new()),
-                false => Err(io::Error::other(last_words(&why))),
-            }
-        });
-        Ok(output.chain(end).try_filter(|piece| std::future::ready(!piece.is_empty())))
+        let (snapshot, path) = (saved.id.to_string(), format!("/{}.img", saved.name));
+        let dump = Dump { repository: self.clone(), snapshot, path, priority: Priority::Normal };
+        let name = saved.name.clone();
+        Ok(dump.into_stream().map_err(move |error| unreadable(&name, &error.to_string())))
     }
 
     /// Digest of what a backup gives back.
     pub async fn digest(&self, saved: &SavedVolume) -> Result<Digest> {
-        let mut contents = std::pin::pin!(self.read(saved)?);
-        let mut digest = Sha256::new();
-        while let Some(piece) = contents.try_next().await.map_err(failed)? {
-            digest.update(&piece);
-        }
-        Ok(Digest(digest.finalize().into()))
+        digest(self.read(saved)?).await.map_err(failed)
     }
+}
+
+/// The error of a restore. It wraps a [`FolderError`], by which callers distinguish it from a broken upload.
+pub(super) fn unreadable(volume: &Name, why: &str) -> io::Error {
+    io::Error::other(failed(format!(
+        "the backup of {volume} cannot be read ({why}); for an earlier one to restore with --to, see: scpctl backup list {volume}"
+    )))
+}
+
+async fn digest(contents: impl Stream<Item = io::Result<bytes::Bytes>>) -> io::Result<Digest> {
+    let (mut contents, mut digest) = (std::pin::pin!(contents), Sha256::new());
+    while let Some(piece) = contents.try_next().await? {
+        digest.update(&piece);
+    }
+    Ok(Digest(digest.finalize().into()))
 }
 
 /// Hands over what is in a volume; fails unless it is as long as it said.
@@ -379,7 +412,7 @@ fn saved(snapshot: &Snapshot) -> Option<SavedVolume> {
         id: snapshot.id.parse().ok()?,
         volume: tag("volume:")?.parse().ok()?,
         project: tag("project:")?.parse().ok()?,
-        name: scp_model::Name::new(name).ok()?,
+        name: Name::new(name).ok()?,
         at: Timestamp(snapshot.time.0.0),
         size_bytes: tag("bytes:")?.parse().ok()?,
         boots: has("boots"),

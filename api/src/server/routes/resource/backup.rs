@@ -103,6 +103,7 @@ fn volume_backups(
 ) -> v1::VolumeBackups {
     let known = schedule.volumes.get(&id);
     let last = known.and_then(|known| known.last);
+    let retired = state.volumes_to_save(resource.project, schedule).all(|(volume, _)| volume.id != id);
     v1::VolumeBackups {
         volume: reference(state, Kind::Volume, id),
         last: last.map(|last| last.at.into()),
@@ -112,7 +113,8 @@ fn volume_backups(
         checked_at: known.and_then(|known| known.checked_at).map(v1::Time::from),
         failure: known.and_then(|known| known.failure.as_ref()).map(|failure| failure.why.clone()),
         failed_at: known.and_then(|known| known.failure.as_ref()).map(|failure| failure.at.into()),
-        overdue: state.lacks_backup(resource, schedule, id),
+        overdue: !retired && state.lacks_backup(resource, schedule, id),
+        retired,
     }
 }
 

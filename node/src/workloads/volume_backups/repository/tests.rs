@@ -3,7 +3,7 @@
 use bytes::Bytes;
 use futures::stream;
 use rustix::thread::{UnshareFlags, unshare_unsafe};
-use scp_model::{Name, ProjectId};
+use scp_model::ProjectId;
 
 use super::*;
 
@@ -68,18 +68,21 @@ async fn a_sender_that_is_killed_leaves_no_backup_behind_that_counts() {
     let (_dir, repository) = opened().await;
     let whole = volume(5, 4 << 20);
     // What restic sees when scpd is killed: the end of its input.
-    let mut save = repository.command(&[
-        "backup",
-        "--quiet",
-        "--stdin",
-        "--stdin-filename",
-        "web.img",
-        "--tag",
-        &format!(
-            "schedule:{SCHEDULE},volume:{},project:{},bytes:4194304,{UNFINISHED}",
-            whole.volume, whole.project
-        ),
-    ]);
+    let mut save = repository.command(
+        Priority::Normal,
+        &[
+            "backup",
+            "--quiet",
+            "--stdin",
+            "--stdin-filename",
+            "web.img",
+            "--tag",
+            &format!(
+                "schedule:{SCHEDULE},volume:{},project:{},bytes:4194304,{UNFINISHED}",
+                whole.volume, whole.project
+            ),
+        ],
+    );
     let mut child = save.stdin(Stdio::piped()).spawn().expect("restic runs");
     let mut input = child.stdin.take().expect("its input is a pipe");
     input.write_all(&[7; PIECE]).await.expect("it reads");
@@ -228,4 +231,62 @@ async fn a_folder_that_fills_up_keeps_what_it_has_and_goes_on_when_there_is_room
     repository.prune().await.expect("what is of no use goes");
     let next = repository.save(&About { schedule: SCHEDULE, volume: &small }, incompressible(4, 3)).await;
     next.expect("there is room again");
+}
+
+fn largest_pack(repository: &Repository) -> PathBuf {
+    let entries = |dir: PathBuf| fs::read_dir(dir).expect("lists").flatten().map(|entry| entry.path());
+    let packs = entries(repository.place.join("data")).flat_map(entries);
+    packs.max_by_key(|pack| fs::metadata(pack).expect("is a file").len()).expect("there is a pack")
+}
+
+#[tokio::test]
+async fn a_damaged_pack_fails_the_restore_and_no_new_backup_that_uses_it_counts() {
+    let (_dir, repository) = opened().await;
+    let whole = volume(5, 2 << 20);
+    let about = About { schedule: SCHEDULE, volume: &whole };
+    let written = repository.save(&about, incompressible(2, 1)).await.expect("saves");
+    let saved = repository.newest(whole.volume).await.expect("there are some");
+    let pack = largest_pack(&repository);
+    let intact = fs::read(&pack).expect("reads");
+    let mut damaged = intact.clone();
+    damaged[intact.len() / 2] ^= 1;
+    fs::write(&pack, damaged).expect("writes");
+
+    let error = repository.digest(&saved).await.expect_err("the restore fails").to_string();
+    assert!(
+        error.contains("backup of web cannot be read") && error.contains("verification failed"),
+        "{error}"
+    );
+    let error = repository.save(&about, incompressible(2, 1)).await.expect_err("it reuses the pack");
+    assert!(error.to_string().contains("cannot be read back"), "{error}");
+    assert_eq!(repository.snapshots(Some(COMPLETE)).await.expect("lists").len(), 1);
+    assert_eq!(repository.forget(SCHEDULE, whole.volume, Every::Day, 1, None).await.expect("forgets"), 1);
+
+    fs::write(&pack, intact).expect("writes");
+    assert_eq!(repository.digest(&saved).await.expect("it has not expired"), written.contents);
+}
+
+#[tokio::test]
+async fn a_restore_continues_when_a_prune_moves_its_data() {
+    let (_dir, repository) = opened().await;
+    // restic's chunks have at most 8 MiB, so the reader has not loaded the last one when it delivers the first piece.
+    let (kept, old) = (volume(5, 10 << 20), volume(6, 11 << 20));
+    let saved_old = repository.save(&About { schedule: SCHEDULE, volume: &old }, incompressible(11, 1)).await;
+    saved_old.expect("saves");
+    let written = repository.save(&About { schedule: SCHEDULE, volume: &kept }, incompressible(10, 1)).await;
+    let packs = fs::read_dir(repository.place.join("data")).expect("lists").flatten();
+    let packs: Vec<_> = packs.flat_map(|dir| fs::read_dir(dir.path()).expect("lists").flatten()).collect();
+
+    let saved = repository.newest(kept.volume).await.expect("is there");
+    let mut contents = Box::pin(repository.read(&saved).expect("starts"));
+    let first = contents.next().await.expect("a first piece");
+    let expired = repository.newest(old.volume).await.expect("is there");
+    repository.run(&["forget", &expired.id.to_string()]).await.expect("forgets");
+    repository.run(&["prune", "--max-unused", "0"]).await.expect("prunes");
+    // restic retries a missing file for most of a minute, but rejects a wrong one immediately.
+    for pack in packs.iter().map(fs::DirEntry::path).filter(|pack| !pack.exists()) {
+        fs::File::create(pack).and_then(|file| file.set_len(16 << 20)).expect("writes");
+    }
+    let read = digest(stream::iter([first]).chain(contents)).await.expect("reads");
+    assert_eq!(read, written.expect("saves").contents);
 }

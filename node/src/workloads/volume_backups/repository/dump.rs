@@ -1,0 +1,110 @@
+//! Reads a backup with `restic dump`.
+//!
+//! A reader takes no lock, so that a read-only or full folder can be restored from, and a long restore delays no backup. A
+//! `prune` can therefore move the data that a reader has yet to read. The reader then starts over, and skips what it has delivered.
+
+use std::{collections::BTreeSet, ffi::OsString, io};
+
+use bytes::{Bytes, BytesMut};
+use futures::{Stream, stream};
+use tokio::{io::AsyncReadExt, process::Child};
+
+use super::{Priority, Repository, last_words, unstartable};
+
+const PIECE_BYTES: usize = 1 << 20;
+/// Every run of a schedule prunes once, but few prunes move the data of one backup.
+const RESTARTS_MAX: u32 = 3;
+
+/// The file of one snapshot.
+pub(super) struct Dump {
+    pub(super) repository: Repository,
+    pub(super) snapshot: String,
+    pub(super) path: String,
+    pub(super) priority: Priority,
+}
+
+/// One `restic dump` process.
+struct Attempt {
+    child: Child,
+    /// The repository's index files when the process started.
+    index: BTreeSet<OsString>,
+    position: u64,
+}
+
+struct Reader {
+    dump: Dump,
+    attempt: Option<Attempt>,
+    delivered: u64,
+    restarts: u32,
+}
+
+impl Dump {
+    /// The file's bytes. The stream ends with an error unless restic has verified all of them.
+    pub(super) fn into_stream(self) -> impl Stream<Item = io::Result<Bytes>> + Send {
+        let reader = Reader { dump: self, attempt: None, delivered: 0, restarts: 0 };
+        stream::try_unfold(reader, |mut reader| async move {
+            let piece = reader.next().await?;
+            Ok(piece.map(|piece| (piece, reader)))
+        })
+    }
+
+    async fn start(&self) -> io::Result<Attempt> {
+        let index = self.index().await;
+        let mut dump =
+            self.repository.command(self.priority, &["dump", "--no-lock", &self.snapshot, &self.path]);
+        let child = dump.spawn().map_err(|error| io::Error::other(unstartable(error)))?;
+        Ok(Attempt { child, index, position: 0 })
+    }
+
+    /// Empty if the directory is unreadable, which restic reports.
+    async fn index(&self) -> BTreeSet<OsString> {
+        let mut names = BTreeSet::new();
+        if let Ok(mut entries) = tokio::fs::read_dir(self.repository.place.join("index")).await {
+            while let Ok(Some(entry)) = entries.next_entry().await {
+                names.insert(entry.file_name());
+            }
+        }
+        names
+    }
+}
+
+impl Reader {
+    async fn next(&mut self) -> io::Result<Option<Bytes>> {
+        loop {
+            let mut attempt = match self.attempt.take() {
+                Some(attempt) => attempt,
+                None => self.dump.start().await?,
+            };
+            if let Some(piece) = attempt.read_from(self.delivered).await? {
+                (self.delivered, self.attempt) = (attempt.position, Some(attempt));
+                return Ok(Some(piece));
+            }
+            let output = attempt.child.wait_with_output().await?;
+            if output.status.success() {
+                return Ok(None);
+            }
+            // Only a prune removes index files.
+            let was_pruned = !attempt.index.is_subset(&self.dump.index().await);
+            if !was_pruned || self.restarts == RESTARTS_MAX {
+                return Err(io::Error::other(last_words(&String::from_utf8_lossy(&output.stderr))));
+            }
+            self.restarts += 1;
+        }
+    }
+}
+
+impl Attempt {
+    /// The next bytes at or after `offset`; none at the end of the output.
+    async fn read_from(&mut self, offset: u64) -> io::Result<Option<Bytes>> {
+        let output = self.child.stdout.as_mut().expect("its output is a pipe");
+        let skipped = offset.saturating_sub(self.position);
+        if skipped > 0 {
+            self.position +=
+                tokio::io::copy(&mut (&mut *output).take(skipped), &mut tokio::io::sink()).await?;
+        }
+        let mut piece = BytesMut::with_capacity(PIECE_BYTES);
+        while piece.len() < PIECE_BYTES && output.read_buf(&mut piece).await? > 0 {}
+        self.position += piece.len() as u64;
+        Ok((!piece.is_empty()).then(|| piece.freeze()))
+    }
+}

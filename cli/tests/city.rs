@@ -252,7 +252,7 @@ fn an_image_that_lies_is_refused_with_its_reason() {
     assert!(told.err.contains("backing file"), "{told:#?}");
     let file = place.write("good.img", "an honest disk");
     let told = place.run(&format!("image add {} --wait --timeout 60", file.display())).ok();
-    assert!(told.out.contains("name     good"), "{told:#?}");
+    assert!(told.out.contains("name      good"), "{told:#?}");
     place.run("image delete good").ok();
 }
 

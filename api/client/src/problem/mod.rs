@@ -44,7 +44,7 @@ codes! {
     LoginFailed = "login_failed", 401, "The user name or the password is wrong";
     Forbidden = "forbidden", 403, "Not permitted";
     NoTreaty = "no_treaty", 403, "No treaty allows it";
-    NotFound = "not_found", 404, "The object does not exist";
+    NotFound = "not_found", 404, "Not found";
     RouteUnknown = "route_unknown", 404, "There is no such route";
     MethodNotAllowed = "method_not_allowed", 405, "The route does not know this method";
     Ambiguous = "ambiguous", 409, "The name is not unique";

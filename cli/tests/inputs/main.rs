@@ -8,7 +8,7 @@
 //!   not a text                  neither may contain the text
 //! slow                          the following rows take minutes and run in `cargo xtask test slow-tables`
 //! ```
-//! With `SCP_TIMED_TABLES=1` each row is printed with its time and its output.
+//! With `SCP_TIMED_TABLES=1` each row is printed with its time and its output. `SCP_BINARIES` names a directory with other programs.
 //! Consecutive blanks count as one. Commands start in a folder with a copy of `files/`, and can use `prelude.sh`'s functions.
 //! `scpd` belongs to another package: `cargo nextest run --workspace --test inputs --test scpd -E 'binary(inputs)'` builds both.
 
@@ -49,6 +49,13 @@ fn the_commands_of_the_manual_that_no_other_table_has_work() {
 }
 
 #[test]
+fn the_shell_examples_of_the_manual_work() {
+    // Images, databases and backups of the slow rows.
+    const DATA_MIB: u64 = 120;
+    table::play_with_data(&Options { count: 4, libvirt: true }, &["examples"], DATA_MIB);
+}
+
+#[test]
 fn servers_with_ipv6_alone_make_a_city_that_survives_one_of_them() {
     play(&Options { count: 3, libvirt: false }, &["ipv6"]);
 }
@@ -61,6 +68,11 @@ fn clients_of_databases_stay_connected_through_a_drain_and_a_new_password() {
 #[test]
 fn applications_shares_and_load_balancers_do_what_the_manual_says() {
     play(&Options { count: 3, libvirt: true }, &["apps"]);
+}
+
+#[test]
+fn a_release_is_promoted_and_installed_in_another_city_without_its_data_or_secrets() {
+    play(&Options { count: 2, libvirt: true }, &["catalog"]);
 }
 
 #[test]

@@ -73,3 +73,4 @@ within() {
 . "$HERE/database-settings.sh"
 . "$HERE/large.sh"
 . "$HERE/apps.sh"
+. "$HERE/examples.sh"

@@ -82,8 +82,10 @@ fn sandboxes(anchor: u32) -> Vec<Held> {
     let first =
         notes.filter_map(|note| fs::read_to_string(note).ok()?.split(' ').next()?.parse::<u32>().ok());
     let named = fs::read_dir(format!("/proc/{anchor}/root/run/netns")).into_iter().flatten().flatten();
-    let shares = named.filter(|entry| entry.file_name().to_string_lossy().starts_with("scp-share-"));
-    let paths = first.map(|pid| format!("/proc/{pid}/ns/net").into()).chain(shares.map(|entry| entry.path()));
+    let named = named.filter(|entry| {
+        ["scp-share-", "scp-instance-"].iter().any(|it| entry.file_name().to_string_lossy().starts_with(it))
+    });
+    let paths = first.map(|pid| format!("/proc/{pid}/ns/net").into()).chain(named.map(|entry| entry.path()));
     let network = paths.filter_map(|path: PathBuf| {
         let file = File::open(path).ok()?;
         Some(Held { inode: file.metadata().ok()?.ino(), _file: file })

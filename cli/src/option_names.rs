@@ -9,7 +9,7 @@ use crate::{args::Cli, error::CliError, output, problem};
 const UNITS: [&str; 7] = ["_mib", "_percent", "_base64", "_bytes", "_ms", "_s", "_set"];
 
 /// Fields whose option has another name, by the command that is run.
-const OTHER_NAMES: [(&str, &str); 11] = [
+const OTHER_NAMES: [(&str, &str); 12] = [
     ("folder", "to"),
     ("image", "from-image"),
     ("add", "rules"),
@@ -21,6 +21,7 @@ const OTHER_NAMES: [(&str, &str); 11] = [
     ("project", "in"),
     ("members", "replicas"),
     ("chain", "certificate"),
+    ("add-members", "member"),
 ];
 
 /// The command that was typed, with its options.

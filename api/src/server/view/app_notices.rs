@@ -104,8 +104,11 @@ pub(super) fn warn(state: &State, names: Names, out: &mut Warnings) {
             None => expiry(state.time, certificate.issued.as_ref(), certificate.is_acme, host),
         };
         if let Some(message) = message {
-            out.add("route_certificate", message, "See the routes' certificates: scpctl certificate list")
-                .about(resource.id);
+            let remedy = match certificate.is_acme {
+                true => "See the routes' certificates: scpctl certificate list",
+                false => "Replace it: scpctl certificate set HOST --certificate FILE --key FILE",
+            };
+            out.add("route_certificate", message, remedy).about(resource.id);
         }
     }
     let settings = state.app_settings();
@@ -136,7 +139,9 @@ fn warn_of_app(state: &State, app: AppRecord<'_>, names: Names, out: &mut Warnin
     let message = format!("app {name} has {healthy} of {wanted} healthy instances{why}");
     let remedy = format!("See why: scpctl app explain {name}");
     match healthy {
-        0 => drop(out.add("app_unavailable", message, remedy).about(id).critical()),
+        0 => {
+            drop(out.add("app_unavailable", message, remedy).about(id).failure(format!("app {name} is down")))
+        }
         _ => drop(out.add("app_degraded", message, remedy).about(id)),
     }
 }

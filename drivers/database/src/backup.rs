@@ -22,9 +22,12 @@ mod remote;
 mod restore;
 pub mod sealed;
 pub(crate) mod source;
+mod standby;
 mod trial;
 pub(crate) mod vault;
+mod verify;
 
 pub(crate) use keep::{Keeper, Wanted};
 pub(crate) use remote::{BackupNodes, Vaults};
 pub(crate) use restore::restore;
+pub(crate) use standby::Standby;

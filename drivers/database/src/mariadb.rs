@@ -149,7 +149,7 @@ impl MariaDb {
             }
         };
         self.site.launch(&words, answered, || self.last_words()).await?;
-        self.archived.store(u64::MAX, Ordering::Relaxed);
+        self.archived.store(0, Ordering::Relaxed);
         self.begin_copy().await
     }
 
@@ -346,7 +346,6 @@ impl Engine for MariaDb {
             return Ok(Seen { is_replica: false, is_following: false, position: applied, followers });
         }
         ack_guard::disable(&self.site);
-        self.archived.store(u64::MAX, Ordering::Relaxed);
         self.bound_logs().await?;
         let replica = self.replica().await?;
         let is_following = replica.as_ref().is_some_and(|it| it.receives && it.applies);

@@ -19,9 +19,10 @@ mod lead;
 mod monitor;
 mod replica;
 mod sequence;
+mod staleness;
 mod tuning;
 
-use std::{fs, io, sync::Arc, time::Duration};
+use std::{io, sync::Arc, time::Duration};
 
 use scp_host::{
     file::{make_dir, replace},
@@ -43,11 +44,10 @@ use tokio::{
 
 use self::{monitor::Monitor, replica::Outage, sequence::Sequence, tuning::Tuning};
 use crate::{
-    backup::{self, Keeper, aside},
+    backup::{self, Keeper, Standby, aside},
     engine::{Engine, Mode, Site, engine_of},
     place::{Note, Place, bound, free_ids},
     storage, version,
-    witness::Witnesses,
 };
 
 /// A process that ends is started again so soon, and a replica that is away is noticed.
@@ -57,8 +57,6 @@ const HURRY: Duration = Duration::from_millis(20);
 const PAUSE: Duration = Duration::from_secs(1);
 /// Before what could not be had is tried again: somebody may have installed it.
 const SETTLE_EVERY: Duration = Duration::from_secs(10);
-/// With this file in a member's directory, an administrator has stale data used all the same.
-const ACCEPT_STALE: &str = "accept-older-data";
 
 /// Whom a member tells of itself.
 pub(crate) struct Tells {
@@ -180,6 +178,8 @@ struct Member {
     engine: Option<Arc<dyn Engine>>,
     /// While it takes writes.
     keeper: Option<Keeper>,
+    /// While it follows a primary.
+    standby: Option<Standby>,
 }
 
 impl Member {
@@ -208,12 +208,14 @@ impl Member {
             site: None,
             engine: None,
             keeper: None,
+            standby: None,
         }
     }
 
     async fn turn(&mut self, order: &EnsureMember) -> io::Result<MemberRun> {
         if !is_same_role(&self.role, &order.role) {
             (self.role, self.outage, self.monitor) = (order.role.clone(), None, Monitor::default());
+            self.standby = None;
         }
         let engine = self.prepare(order).await?;
         self.verify_data(&*engine, order).await?;
@@ -243,55 +245,6 @@ impl Member {
                 self.halt(&*engine, order).await
             }
         }
-    }
-
-    /// Stops the engine if its data is stale.
-    async fn verify_data(&mut self, engine: &dyn Engine, order: &EnsureMember) -> io::Result<()> {
-        // An engine that runs has had its data in use all the time.
-        if !self.has_recalled && !engine.is_running() {
-            let (witnesses, nodes) = (self.witnesses(order), self.place.vaults.nodes.clone());
-            let is_up = |node| {
-                let up = &nodes.borrow().up;
-                up.is_empty() || up.iter().any(|place| place.node == node)
-            };
-            self.sequence.recall(&witnesses, is_up).await?;
-        }
-        self.has_recalled = true;
-        self.is_stale = self.sequence.is_stale(order.sequence)? && self.note().is_made;
-        // It counts once, and only for data that is stale now.
-        let is_accepted = fs::remove_file(self.place.dir().join(ACCEPT_STALE)).is_ok();
-        if self.is_stale && is_accepted {
-            tracing::warn!(database = %self.place.database, "an administrator accepted a member's older data");
-            self.sequence.reset().await?;
-            self.is_stale = false;
-        } else if self.is_stale {
-            self.close_to_clients().await?;
-            engine.stop().await?;
-        }
-        Ok(())
-    }
-
-    fn witnesses(&self, order: &EnsureMember) -> Witnesses {
-        Witnesses {
-            way: self.place.vaults.way.clone(),
-            database: order.database,
-            places: order.peers.clone(),
-        }
-    }
-
-    /// Fails unless the member has all that it has acknowledged.
-    fn require_data(&mut self) -> io::Result<()> {
-        if !self.note().is_made {
-            return Err(io::Error::other("its data is missing or incomplete, so it cannot be the primary"));
-        }
-        if self.is_stale {
-            return Err(io::Error::other(format!(
-                "its data is older than what it had acknowledged (was the server restored?), so it cannot be the primary. \
-                 Only if no other member will return, give up the newer commits, as root on its server: touch {}",
-                self.place.dir().join(ACCEPT_STALE).display()
-            )));
-        }
-        Ok(())
     }
 
     fn health(&self) -> MemberHealth {
@@ -416,7 +369,7 @@ impl Member {
             run: self.place.paths.run.clone(),
         };
         // Backups hold on to the former engine.
-        (self.site, self.keeper) = (Some(site.clone()), None);
+        (self.site, self.keeper, self.standby) = (Some(site.clone()), None, None);
         self.engine = Some(engine_of(order.engine, site));
         Ok(())
     }
@@ -445,7 +398,13 @@ impl Member {
             self.start(engine, order, mode).await?;
             self.followers(engine).begin_anew();
         }
-        if engine.look().await?.is_replica {
+        let seen = engine.look().await;
+        if seen.is_err() && self.note().restarts < order.restarts {
+            // `scpctl db restart` is the remedy for a hung engine that no other member can replace.
+            self.close_to_clients().await?;
+            engine.stop().await?;
+        }
+        if seen?.is_replica {
             // From the first moment on it may have what nobody else has.
             self.keep(|note| note.was_primary = true)?;
             engine.promote().await?;

@@ -29,7 +29,7 @@ use scp_model::{
     op::EnsureMember,
 };
 use tokio::{
-    sync::Mutex,
+    sync::{Mutex, OnceCell},
     time::{Instant, sleep, timeout},
 };
 use tokio_postgres::{Client, Config, NoTls, SimpleQueryMessage};
@@ -62,6 +62,8 @@ pub(crate) struct Postgres {
     client: Mutex<Option<Client>>,
     /// Which transactions had ended when its log was cut last.
     saved: Mutex<String>,
+    /// Set when the bound on replication slots is stored in the data directory.
+    slots_bounded: OnceCell<()>,
 }
 
 fn failed(error: &tokio_postgres::Error) -> io::Error {
@@ -81,7 +83,7 @@ async fn column(client: &Client, statement: &str) -> io::Result<Vec<String>> {
 
 impl Postgres {
     pub(crate) fn new(site: Site) -> Self {
-        Self { site, client: Mutex::default(), saved: Mutex::default() }
+        Self { site, client: Mutex::default(), saved: Mutex::default(), slots_bounded: OnceCell::new() }
     }
 
     fn data(&self) -> PathBuf {

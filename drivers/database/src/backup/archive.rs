@@ -1,16 +1,43 @@
 //! Archives a primary's closed logs once a minute, and reports up to when the database can be restored.
 
-use std::{io, sync::Arc};
+use std::{io, sync::Arc, time::Duration};
 
 use scp_model::database::Backup;
-use tokio::time::timeout;
+use tokio::time::{sleep, timeout};
 
 use super::{
+    Vaults,
     catalog::{CHECKPOINT, name, time_of},
     keep::{Archived, INTERVAL, Keeping, RETRY_AFTER, now},
-    remote::union,
+    remote::{Kept, union},
     source::ClosedLogs,
 };
+use crate::engine::{Engine, Log, Site};
+
+pub(super) const BACKLOG_POLL: Duration = Duration::from_secs(2);
+
+/// Returns when a member retains so much log for the archive that waiting for the next minute risks a gap.
+pub(super) async fn until_backlog(engine: &dyn Engine) {
+    loop {
+        sleep(BACKLOG_POLL).await;
+        if engine.has_backlog().await.unwrap_or(false) {
+            return;
+        }
+    }
+}
+
+/// Stores a log at the holders, and returns its name there.
+pub(super) async fn store_log(
+    vaults: &Vaults,
+    site: &Site,
+    holders: &[Kept],
+    log: &Log,
+) -> io::Result<String> {
+    let name = format!("{}-{}", name("log", now(), log.to), log.name);
+    let put = |place| vaults.put_log(place, site.database, &site.secret, &name, &log.path);
+    Keeping::put_everywhere(holders, put).await?;
+    Ok(name)
+}
 
 /// Up to the next step of 64 MiB or an eighth: each change is a Raft entry, and the next files have room.
 fn rounded_mib(bytes: u64) -> u64 {
@@ -23,13 +50,17 @@ impl Keeping {
         let mut start = None;
         loop {
             let error = self.archive(&mut start).await.err();
-            let pause = if error.is_some() { RETRY_AFTER } else { INTERVAL };
+            let has_failed = error.is_some();
+            let pause = if has_failed { RETRY_AFTER } else { INTERVAL };
             let error = error.map(|error| {
                 tracing::warn!(database = %self.site.database, %error, "logs were not archived");
                 format!("its log is not archived: {error}")
             });
             self.report.send_modify(|report| report.archive_error = error);
-            let _ = timeout(pause, self.archive_now.notified()).await;
+            tokio::select! {
+                _ = timeout(pause, self.archive_now.notified()) => {}
+                () = until_backlog(&*self.engine), if !has_failed => {}
+            }
         }
     }
 
@@ -41,10 +72,7 @@ impl Keeping {
         let holders = self.holders().await?;
         let mut catalog = union(&holders);
         for log in catalog.unarchived(&logs, *start.get_or_insert(end)) {
-            let name = format!("{}-{}", name("log", now(), log.to), log.name);
-            let put = |place| self.vaults.put_log(place, id, &self.site.secret, &name, &log.path);
-            Self::put_everywhere(&holders, put).await?;
-            catalog.names.insert(name);
+            catalog.names.insert(store_log(&self.vaults, &self.site, &holders, log).await?);
         }
         let checkpoint = name("done", started_at, end) + CHECKPOINT;
         Self::put_everywhere(&holders, |place| self.put_name(place, &checkpoint)).await?;

@@ -156,6 +156,28 @@ impl Catalog {
         logs.iter().filter(|log| !known.contains(log.name.as_str()) && is_needed(log)).collect()
     }
 
+    /// Up to this number a primary has archived all the log that it had; 0 before the first time.
+    pub(super) fn last_checkpoint(&self) -> u64 {
+        self.checkpoints().next_back().map_or(0, number_of)
+    }
+
+    /// Whether log between these numbers is missing. No restore needs log before the oldest full backup.
+    pub(super) fn has_gap(&self, from: u64, to: u64) -> bool {
+        self.fulls().next().is_some_and(|(oldest, _)| reach(&self.ranges(), from.max(number_of(oldest))) < to)
+    }
+
+    /// Those of a member's logs that have something that is missing below `end`.
+    pub(super) fn gap_fillers<'a>(&self, logs: &'a [Log], end: u64) -> Vec<&'a Log> {
+        let Some((oldest, _)) = self.fulls().next() else { return Vec::new() };
+        let ranges = self.ranges();
+        logs.iter().filter(|log| reach(&ranges, log.from.max(number_of(oldest))) < log.to.min(end)).collect()
+    }
+
+    /// The files that a restore may read. The others are empty.
+    pub(super) fn with_content(&self) -> impl Iterator<Item = &str> {
+        self.fulls().map(|(full, _)| full).chain(self.of_kind("log-")).chain(self.of_kind("aside-"))
+    }
+
     /// How to restore that moment, or the last one that was archived.
     pub(super) fn plan(&self, to: Option<Timestamp>) -> Result<Plan<'_>, Refusal> {
         let plan = self.plan_from_full(to)?;
@@ -296,6 +318,17 @@ mod tests {
         let numbers = |all: Catalog| all.unarchived(&logs, 12).iter().map(|log| log.to).collect::<Vec<_>>();
         assert_eq!(numbers(catalog(&[full(1, 5), log(2, 4, 9), full(9, 12), log(11, 12, 13)])), [12, 14]);
         assert_eq!(numbers(Catalog::default()), [13, 14]);
+    }
+
+    #[test]
+    fn a_replica_archives_only_what_the_primary_has_left_out() {
+        let file = |from: u64, to| Log { name: format!("{from:020}_{to:020}"), from, to, path: "/".into() };
+        let logs = [file(1, 4), file(4, 8), file(8, 10), file(10, 13), file(13, 16)];
+        let all = catalog(&[full(1, 5), log(2, 4, 9), checkpoint(2, 9), log(3, 12, 14), checkpoint(3, 14)]);
+        assert_eq!(all.last_checkpoint(), 14);
+        assert!(all.has_gap(0, 14) && all.has_gap(9, 14) && !all.has_gap(0, 9) && !all.has_gap(12, 14));
+        assert_eq!(all.gap_fillers(&logs, 14).iter().map(|log| log.to).collect::<Vec<_>>(), [10, 13]);
+        assert!(!Catalog::default().has_gap(0, 14));
     }
 
     #[test]

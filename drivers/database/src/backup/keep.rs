@@ -77,6 +77,7 @@ pub(super) struct Report {
     pub(super) archive_error: Option<String>,
     pub(super) maintenance_error: Option<String>,
     pub(super) trial_error: Option<String>,
+    pub(super) verification_error: Option<String>,
 }
 
 pub(super) fn now() -> Timestamp {
@@ -122,7 +123,13 @@ impl Keeper {
         let report = self.keeping.report.borrow();
         let is_late = report.backup.full_at.0 > 0 && now().since_ms(report.backup.until) > LATE_AFTER_MS;
         let late = is_late.then(|| "the last ten minutes cannot be restored yet".to_owned());
-        let errors = [&report.archive_error, &report.maintenance_error, &report.trial_error, &late];
+        let errors = [
+            &report.archive_error,
+            &report.maintenance_error,
+            &report.trial_error,
+            &late,
+            &report.verification_error,
+        ];
         (report.backup.clone(), errors.into_iter().flatten().next().cloned())
     }
 }

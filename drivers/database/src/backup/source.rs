@@ -5,16 +5,23 @@ use std::{io, process::Stdio};
 use async_trait::async_trait;
 use scp_model::Timestamp;
 
-use crate::engine::Log;
+use crate::engine::{Log, Site};
+
+/// A member retains up to a quarter of its disk for the archive. A quarter of that is a backlog.
+pub(crate) fn backlog_bytes(site: &Site) -> u64 {
+    (site.resources.disk_mib / 16).max(48) << 20
+}
 
 #[async_trait]
 pub(crate) trait BackupSource: Send + Sync {
     /// Writes a full backup while the engine goes on.
     async fn full(&self, to: Stdio) -> io::Result<()>;
-    /// Closes the current log file, if anything is in it.
+    /// Closes the current log file, if anything is in it. A PostgreSQL replica cannot, and returns the files before it.
     async fn close_logs(&self) -> io::Result<ClosedLogs>;
     /// Keeps the log after that number for the archive, in up to a quarter of the disk.
     async fn retain_logs_after(&self, number: u64) -> io::Result<()>;
+    /// Whether more than [`backlog_bytes`] are retained for the archive.
+    async fn has_backlog(&self) -> io::Result<bool>;
     /// Stores a number, at most `i32::MAX`, by which a test restore tells which moment it has reached.
     async fn write_marker(&self, value: u32) -> io::Result<()>;
     /// Replaces the data with a full backup.

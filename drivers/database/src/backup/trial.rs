@@ -20,6 +20,7 @@ use super::{
     catalog::{Catalog, HOUR_MS, name, number_of, time_of},
     keep::{Keeping, now},
     restore, vault,
+    verify::Verification,
 };
 use crate::{
     engine::{Site, engine_of},
@@ -58,12 +59,15 @@ impl Keeping {
         let mut archived = self.archived.subscribe();
         // Which full backup was the newest when a test restore failed.
         let mut failed_with = None;
+        let mut verification = Verification::default();
         while archived.changed().await.is_ok() {
             let Some(current) = archived.borrow_and_update().clone() else { continue };
+            self.verify_failed(&current.catalog, &mut verification).await;
             let newest = current.catalog.newest_full().map(time_of);
             let (started_at, requested_after) = (now(), self.wanted.borrow().full_after);
             let marker = choose(&current.catalog, requested_after, started_at);
             let Some(marker) = marker.filter(|_| failed_with != newest) else { continue };
+            self.verify_all(&current.catalog, &mut verification).await;
             let trial = Trial {
                 vaults: self.vaults.clone(),
                 engine: self.kind,

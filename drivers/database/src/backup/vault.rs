@@ -134,7 +134,8 @@ pub(super) async fn nearly_full(vault: &Path) {
 
 async fn take(path: &Path, from: DuplexStream, has_room: impl Fn() -> io::Result<()>) -> io::Result<()> {
     let mut half = path.as_os_str().to_owned();
-    half.push(HALF);
+    // Two members may store a file of the same name at the same time.
+    half.push(format!(".{:08x}{HALF}", rand::random::<u32>()));
     let half = PathBuf::from(half);
     let mut from = BufReader::new(from);
     let mut to = BufWriter::new(tokio::fs::File::create(&half).await?);

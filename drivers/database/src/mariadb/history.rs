@@ -12,7 +12,7 @@ use super::{
     config, copies,
 };
 use crate::{
-    backup::source::{BackupSource, ClosedLogs, Recovery, ended_early},
+    backup::source::{BackupSource, ClosedLogs, Recovery, backlog_bytes, ended_early},
     engine::{ADMIN, Engine, LOOK_EVERY, Log},
 };
 
@@ -170,6 +170,21 @@ impl BackupSource for MariaDb {
         Ok(())
     }
 
+    async fn has_backlog(&self) -> io::Result<bool> {
+        let (archived, mut total) = (self.archived.load(Ordering::Relaxed), 0);
+        for (name, bytes) in config::logs(&self.data(), "binlog").iter().rev() {
+            total += bytes;
+            if total > backlog_bytes(&self.site) {
+                // A large transaction is archived when a replica has it.
+                return Ok(self.await_acknowledgements().await.is_ok());
+            }
+            if before(&self.data().join(name))? <= archived {
+                break;
+            }
+        }
+        Ok(false)
+    }
+
     async fn write_marker(&self, value: u32) -> io::Result<()> {
         self.await_acknowledgements().await?;
         let write = format!("REPLACE INTO {PULSE} VALUES ({MARKER_ROW}, FROM_UNIXTIME({value}))");
@@ -184,6 +199,8 @@ impl BackupSource for MariaDb {
         self.here.lift_timeouts();
         // An interrupted restore starts over, and the shutdown at its end writes everything.
         self.launch(&["--sync-binlog=0", "--innodb-flush-log-at-trx-commit=2"]).await?;
+        // No archive needs the binlogs that the replay writes.
+        self.archived.store(u64::MAX, Ordering::Relaxed);
         let mut logs: Vec<String> = fs::read_dir(self.site.data.join("restore"))?
             .filter_map(|entry| entry.ok()?.file_name().into_string().ok())
             .collect();

@@ -5,14 +5,18 @@
 //! - Data is deleted for a copy only when the primary answers.
 //! - A position is reported only when it is the end of the member's log.
 
-use std::{io, time::Duration};
+use std::{collections::BTreeMap, io, time::Duration};
 
-use scp_model::{database::Position, fact::MemberRun, op::EnsureMember};
+use scp_model::{
+    database::Position,
+    fact::MemberRun,
+    op::{EnsureMember, Role},
+};
 use tokio::time::{Instant, timeout};
 
 use super::{Member, PAUSE};
 use crate::{
-    backup::aside,
+    backup::{Standby, aside},
     engine::{Engine, Mode, Replay, Seen},
     storage,
 };
@@ -99,6 +103,8 @@ impl Member {
         if seen.is_following {
             return self.follow(engine, order, &seen).await;
         }
+        // It may have diverged, and then its log must not be archived.
+        self.standby = None;
         let outage = self.outage.get_or_insert_with(Outage::new);
         outage.connected_since = None;
         if outage.is_final(engine, if is_needed { GIVEN_UP_AFTER } else { DIVERGED_AFTER }).await {
@@ -125,6 +131,7 @@ impl Member {
             return Ok(MemberRun::Starting);
         }
         self.outage = None;
+        self.retain_unarchived_log(order);
         let is_asked = self.note().restarts < order.restarts || self.is_restart_due(order);
         if is_asked || self.is_outdated() && self.place.is_turn_to_restart() {
             tracing::info!(database = %self.place.database, is_asked, "its engine is restarted");
@@ -132,6 +139,17 @@ impl Member {
             return Ok(MemberRun::Starting);
         }
         Ok(MemberRun::Following(self.position(seen)))
+    }
+
+    fn retain_unarchived_log(&mut self, order: &EnsureMember) {
+        let is_primary = |node| matches!(order.role, Role::Replica { of, .. } if of == node);
+        let nodes = order.peers.iter().map(|place| place.node).chain([self.place.me]);
+        let members: BTreeMap<_, _> = nodes.map(|node| (node, is_primary(node))).collect();
+        if self.standby.as_ref().is_none_or(|standby| standby.members != members) {
+            let site = self.site.clone().expect("a member that is prepared has its site");
+            self.standby =
+                Some(Standby::start(self.shared_engine(), site, self.place.vaults.clone(), members));
+        }
     }
 
     /// Turns a former primary's data into a replica's.
@@ -178,10 +196,18 @@ impl Member {
         if scp_mutant::on("copy-begins-late") {
             tokio::time::sleep(DIVERGED_AFTER * 2).await;
         }
+        self.standby = None;
         self.keep(|note| note.is_made = false)?;
         engine.stop().await?;
         self.is_making = true;
-        engine.copy().await?;
+        if let Err(error) = engine.copy().await {
+            let is_early = engine.reach().await.is_err();
+            return Err(if is_early {
+                io::Error::other("it waits for the primary to answer")
+            } else {
+                error
+            });
+        }
         self.is_making = false;
         self.sequence.reset().await?;
         self.outage = None;

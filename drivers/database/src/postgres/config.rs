@@ -62,7 +62,7 @@ impl Postgres {
             // How long a replica may be away before it has to be copied again: a bound, so that it fills no disk.
             ("wal_keep_size", format!("{}MB", (disk / 10).clamp(64, 4_096))),
             // WAL that backups still need is kept up to this bound.
-            ("max_slot_wal_keep_size", format!("{}MB", disk / 4)),
+            ("max_slot_wal_keep_size", self.slot_bound()),
             ("max_wal_senders", "10".into()),
             ("hot_standby", "on".into()),
             ("wal_retrieve_retry_interval", "100ms".into()),
@@ -80,6 +80,10 @@ impl Postgres {
         let all = settings.into_iter().chain(self.owners_settings(is_standby));
         let text: String = all.map(|(name, value)| format!("{name} = '{value}'\n")).collect();
         write_settings(self.conf().join("postgresql.conf"), text)
+    }
+
+    pub(super) fn slot_bound(&self) -> String {
+        format!("{}MB", self.site.resources.disk_mib / 4)
     }
 
     pub(super) fn conf(&self) -> PathBuf {

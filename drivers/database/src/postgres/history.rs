@@ -12,14 +12,18 @@ use tokio::time::sleep;
 
 use super::{Postgres, SLOW_START_POLL, failed, program};
 use crate::{
-    backup::source::{BackupSource, ClosedLogs, Recovery, ended_early},
+    backup::source::{BackupSource, ClosedLogs, Recovery, backlog_bytes, ended_early},
     engine::{ADMIN, Engine, Log, Mode},
 };
 
 const SEGMENTS_OF_A_FILE: u64 = 0x100;
 const SEGMENT_BYTES: u64 = 16 << 20;
-/// Slots are temporary: they end with their session, so a former primary has none. They keep at most `max_slot_wal_keep_size`,
-/// which an engine that release 0.2 started does not have.
+/// Every member has this slot, and keeps it through restarts and a promotion.
+const ARCHIVE_SLOT: &str = "FROM pg_replication_slots WHERE slot_name = 'scp_archive'";
+/// The end of a primary's WAL, or how far a standby has replayed.
+const POSITION: &str =
+    "(CASE WHEN pg_is_in_recovery() THEN pg_last_wal_replay_lsn() ELSE pg_current_wal_lsn() END)";
+/// Slots retain at most `max_slot_wal_keep_size`, which an engine that release 0.2 started does not have.
 const SLOTS_ARE_BOUNDED: &str = "current_setting('max_slot_wal_keep_size') <> '-1'";
 
 /// The number of a file, across timelines: `TTTTTTTTHHHHHHHHLLLLLLLL`.
@@ -32,17 +36,11 @@ pub(super) fn number(name: &str) -> Option<u64> {
 #[async_trait]
 impl BackupSource for Postgres {
     async fn close_logs(&self) -> io::Result<ClosedLogs> {
-        // What the server says to itself all the time is no reason to end a file.
-        let ended = self.query("SELECT pg_current_snapshot()").await?.concat().concat();
-        let mut saved = self.saved.lock().await;
-        if *saved != ended {
-            self.query("SELECT pg_switch_wal()").await?;
-            *saved = ended;
+        if !self.data().join("standby.signal").exists() {
+            self.switch_wal().await?;
         }
-        drop(saved);
-        // One further: at the very end of a file its name would still be given.
-        let current = self.query("SELECT pg_walfile_name(pg_current_wal_lsn() + 1)").await?.concat().concat();
-        let now = number(&current).ok_or_else(|| io::Error::other("PostgreSQL names a file otherwise"))?;
+        let position = self.query(&format!("SELECT {POSITION} - '0/0'")).await?.concat().concat();
+        let now = position.parse::<u64>().map_err(io::Error::other)? / SEGMENT_BYTES;
         let dir = self.data().join("pg_wal");
         let names = fs::read_dir(&dir)?.filter_map(|entry| entry.ok()?.file_name().into_string().ok());
         let log = |name: String| {
@@ -59,14 +57,28 @@ impl BackupSource for Postgres {
     }
 
     async fn retain_logs_after(&self, number: u64) -> io::Result<()> {
-        let slot = "FROM pg_replication_slots WHERE slot_name = 'scp_archive'";
+        // The slot outlives a return to release 0.2, whose configuration has no bound for it.
+        let bound = format!("ALTER SYSTEM SET max_slot_wal_keep_size = '{}'", self.slot_bound());
+        let store_bound = || async {
+            self.query(&bound).await?;
+            self.query("SELECT pg_reload_conf()").await.map(drop)
+        };
+        self.slots_bounded.get_or_try_init(store_bound).await?;
         let start = format!("'0/0'::pg_lsn + {}", number * SEGMENT_BYTES);
+        // A slot that has exceeded the bound retains nothing any more.
         let retain = format!(
-            "SELECT pg_create_physical_replication_slot('scp_archive', true, true)
-             WHERE {SLOTS_ARE_BOUNDED} AND NOT EXISTS (SELECT {slot});
-             SELECT pg_replication_slot_advance(slot_name, {start}) {slot} AND restart_lsn < {start}"
+            "SELECT pg_drop_replication_slot(slot_name) {ARCHIVE_SLOT} AND restart_lsn IS NULL;
+             SELECT pg_create_physical_replication_slot('scp_archive', true)
+             WHERE {SLOTS_ARE_BOUNDED} AND NOT EXISTS (SELECT {ARCHIVE_SLOT});
+             SELECT pg_replication_slot_advance(slot_name, {start}) {ARCHIVE_SLOT} AND restart_lsn < {start}"
         );
         self.query(&retain).await.map(drop)
+    }
+
+    async fn has_backlog(&self) -> io::Result<bool> {
+        let bytes = backlog_bytes(&self.site);
+        let backlog = format!("SELECT coalesce({POSITION} - restart_lsn > {bytes}, true) {ARCHIVE_SLOT}");
+        Ok(self.query(&backlog).await? == [["t"]])
     }
 
     async fn write_marker(&self, value: u32) -> io::Result<()> {
@@ -143,6 +155,17 @@ impl BackupSource for Postgres {
 }
 
 impl Postgres {
+    /// Ends the current WAL segment if a transaction has ended since the last time. The server's own records are no reason to.
+    async fn switch_wal(&self) -> io::Result<()> {
+        let ended = self.query("SELECT pg_current_snapshot()").await?.concat().concat();
+        let mut saved = self.saved.lock().await;
+        if *saved != ended {
+            self.query("SELECT pg_switch_wal()").await?;
+            *saved = ended;
+        }
+        Ok(())
+    }
+
     /// Its last checkpoint takes as long as it takes.
     async fn shut_down(&self) {
         if let Some(pid) = process::find(&self.site.pid) {

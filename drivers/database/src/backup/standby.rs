@@ -1,0 +1,83 @@
+//! A replica's part in backups, so that a failover leaves no gap in the archived log.
+//!
+//! A replica retains its log until the holders have a checkpoint after it. A new primary can then archive what the former one
+//! did not. If the new primary lacks that log, because it was copied a moment ago, the other replica archives it.
+
+use std::{collections::BTreeMap, io, sync::Arc, time::Duration};
+
+use scp_model::NodeId;
+use tokio::{task::AbortHandle, time::timeout};
+
+use super::{
+    Vaults,
+    archive::{BACKLOG_POLL, store_log, until_backlog},
+    keep::INTERVAL,
+    remote::union,
+};
+use crate::engine::{Engine, Site};
+
+/// Runs beside a replica that follows its primary, until it is dropped.
+pub(crate) struct Standby {
+    /// Where the members are, and which of them is the primary.
+    pub(crate) members: BTreeMap<NodeId, bool>,
+    task: AbortHandle,
+}
+
+impl Drop for Standby {
+    fn drop(&mut self) {
+        self.task.abort();
+    }
+}
+
+impl Standby {
+    pub(crate) fn start(
+        engine: Arc<dyn Engine>,
+        site: Site,
+        vaults: Vaults,
+        members: BTreeMap<NodeId, bool>,
+    ) -> Self {
+        let retention = Retention { engine, site, vaults, members: members.clone(), released: 0 };
+        Self { members, task: tokio::spawn(retention.run()).abort_handle() }
+    }
+}
+
+struct Retention {
+    engine: Arc<dyn Engine>,
+    site: Site,
+    vaults: Vaults,
+    members: BTreeMap<NodeId, bool>,
+    /// The archive needs none of this replica's log up to this number.
+    released: u64,
+}
+
+impl Retention {
+    async fn run(mut self) {
+        // Short at first: a gap shows when the new primary has archived once.
+        let mut pause: Duration = BACKLOG_POLL;
+        loop {
+            if let Err(error) = self.release_archived().await {
+                tracing::debug!(database = %self.site.database, %error, "a replica's log was not released");
+            }
+            let _ = timeout(pause, until_backlog(&*self.engine)).await;
+            pause = (pause * 3 / 2).min(INTERVAL);
+        }
+    }
+
+    async fn release_archived(&mut self) -> io::Result<()> {
+        // The retention starts here, also if no holder answers.
+        self.engine.retain_logs_after(self.released).await?;
+        let holders = self.vaults.kept(self.site.database, &self.members).await?;
+        let catalog = union(&holders);
+        let mut end = catalog.last_checkpoint();
+        if catalog.has_gap(self.released, end) {
+            let closed = self.engine.close_logs().await?;
+            for log in catalog.gap_fillers(&closed.logs, end) {
+                store_log(&self.vaults, &self.site, &holders, log).await?;
+                tracing::info!(database = %self.site.database, log.name, "a replica archived a missing log");
+            }
+            end = end.min(closed.end);
+        }
+        self.released = end;
+        self.engine.retain_logs_after(end).await
+    }
+}

@@ -22,12 +22,12 @@ if ! scpctl db show planning &>/dev/null; then
 fi
 scpctl db extension planning postgis --wait >/dev/null
 # A password is shown only once, so each deployment sets a new one. The VMs fail until they have it.
-PGPASSWORD=$(scpctl db user add planning viewer --wait --output json | jq -er .password)
+PGPASSWORD=$(scpctl db user add planning planning --wait --output json | jq -er .password)
 export PGPASSWORD
-printf '%s\n' PGHOST=planning.db PGDATABASE=planning PGUSER=viewer "PGPASSWORD=$PGPASSWORD" >"$files/planning.env"
-tables=$(scpctl db connect planning --user viewer -- -Atc "SELECT count(*) FROM pg_tables WHERE tablename = 'parcels'")
+printf '%s\n' PGHOST=planning.db PGDATABASE=planning PGUSER=planning "PGPASSWORD=$PGPASSWORD" >"$files/planning.env"
+tables=$(scpctl db connect planning -- -Atc "SELECT count(*) FROM pg_tables WHERE tablename = 'parcels'")
 if [ "$tables" = 0 ]; then
-    scpctl db import planning schema.sql --user viewer
+    scpctl db import planning schema.sql
 fi
 
 install_on() {

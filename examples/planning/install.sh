@@ -10,7 +10,12 @@ fi
 
 install -m 600 planning.env /etc/planning.env
 mkdir -p /etc/systemd/system/tomcat10.service.d
-printf '%s\n' '[Service]' 'EnvironmentFile=/etc/planning.env' >/etc/systemd/system/tomcat10.service.d/planning.conf
+cat >/etc/systemd/system/tomcat10.service.d/planning.conf <<'END'
+[Service]
+EnvironmentFile=/etc/planning.env
+# Start quickly on one processor.
+Environment=JAVA_TOOL_OPTIONS=-XX:TieredStopAtLevel=1
+END
 ln -sf /usr/share/java/postgresql.jar /var/lib/tomcat10/lib/
 systemctl stop tomcat10
 rm -rf /var/lib/tomcat10/webapps/ROOT

@@ -56,7 +56,8 @@ async function route(request) {
 
 http.createServer(async (request, response) => {
   const { status, headers, body } = await route(request).catch((error) => {
-    console.error(`${request.method} ${request.url}: ${error.message}`);
+    // A failure to connect has one error for each address of the host, and no message of its own.
+    console.error(`${request.method} ${request.url}: ${error.errors ?? error.message}`);
     return answer(503, 'text/plain', 'The service is not available. Please try again.');
   });
   response.writeHead(status, headers).end(body);

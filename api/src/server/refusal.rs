@@ -53,6 +53,9 @@ impl Call {
             Rejection::InUse { subject: Subject::Resource(key), .. } if key.kind == Kind::Volume => {
                 volume_in_use(state, *key, rejection)
             }
+            Rejection::InUse { subject: Subject::Resource(key), .. } if key.kind == Kind::Database => {
+                database_in_use(state, *key, rejection)
+            }
             Rejection::NotFound { subject }
             | Rejection::IdTaken { subject }
             | Rejection::InUse { subject, .. }
@@ -142,14 +145,26 @@ impl Call {
             users.partition(|vm| self.allowed(Action::VmRead, Scope::Project(vm.spec.project)));
         let problem = with_name(&self.state, Subject::Image(image), rejection);
         if seen.is_empty() {
-            return problem;
+            let mut volumes = self
+                .state
+                .each::<Volume>()
+                .filter(|(it, volume)| volume.image == Some(image) && !it.is_trashed());
+            let volume = volumes
+                .next()
+                .map(|(it, _)| it)
+                .filter(|it| hidden.is_empty() && self.sees(Subject::Resource(it.key())));
+            let Some(Resource { name, .. }) = volume else { return problem };
+            return problem.remedy(format!(
+                "The volume was created from it or reverted to it, and still reads from it. To free the image, stop the \
+                 volume's VM, then: scpctl volume snapshot {name} {name}-base && scpctl volume revert {name} {name}-base"
+            ));
         }
         let mut names: Vec<String> = seen.iter().take(NAMED_MAX).map(|vm| vm.spec.name.to_string()).collect();
         let more = seen.len() + hidden.len() - names.len();
         if more > 0 {
             names.push(format!("{more} more"));
         }
-        let reason = format!("VMs that began as it: {}", names.join(", "));
+        let reason = format!("VMs created from it: {}", names.join(", "));
         problem.reason(reason).remedy(format!("Delete them first: scpctl vm delete {}", seen[0].spec.name))
     }
 }
@@ -164,6 +179,10 @@ fn is_shared(subject: Subject) -> bool {
 fn volume_in_use(state: &State, key: ResourceKey, rejection: Rejection) -> Problem {
     let subject = Subject::Resource(key);
     let problem = with_name(state, subject, rejection);
+    if let Some((detail, stop)) = problem.detail.split_once(", which runs: ") {
+        let (detail, remedy) = (format!("{detail}, which runs"), Some(format!("Stop it first: {stop}")));
+        return Problem { detail, remedy, ..problem };
+    }
     if state.is_share_in_use(key.id) {
         return share_in_use(state, key, problem);
     }
@@ -191,6 +210,18 @@ fn share_in_use(state: &State, key: ResourceKey, problem: Problem) -> Problem {
         state.users_of(key).find_map(unmount).map(|commands| format!("Unmount it first: {commands}"));
     let detail = problem.detail.replacen("volume", "share", 1);
     Problem { detail, remedy: remedy.or(problem.remedy.clone()), ..problem }
+}
+
+/// Has the command that unbinds it from an application.
+fn database_in_use(state: &State, key: ResourceKey, rejection: Rejection) -> Problem {
+    let problem = with_name(state, Subject::Resource(key), rejection);
+    let app = state.users_of(key).find(|user| App::of(&user.spec).is_some());
+    match app.zip(state.name_of(Subject::Resource(key))) {
+        Some((app, name)) => {
+            problem.remedy(format!("Unbind it first: scpctl app unbind {} {name} --wait", app.name))
+        }
+        None => problem,
+    }
 }
 
 /// As one word of a shell.

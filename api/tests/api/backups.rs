@@ -2,7 +2,7 @@
 
 use axum::http::Method;
 use scp_api::cluster::SavedVolume;
-use scp_model::{Digest, ProjectId, ResourceId, Timestamp};
+use scp_model::{Command, Digest, ProjectId, ResourceId, Timestamp, command::MarkNodeDown, node::Evidence};
 use serde_json::{Value, json};
 
 use crate::city::{City, DEFAULT, name};
@@ -100,4 +100,19 @@ async fn backups_of_other_projects_in_the_same_folder_are_not_shown_and_not_give
     assert_eq!(city.by("manager", Method::PUT, &restore(1)).send().await.ok()["name"], "old");
     let audit = city.get("reader", "/v1/audit?user=manager").await.ok().to_string();
     assert!(audit.contains("read content of backup schedule nightly"), "{audit}");
+}
+
+#[tokio::test]
+async fn a_volume_is_not_reverted_to_an_image_whose_servers_are_down() {
+    let city = city().await;
+    city.image("monday").await;
+    let revert = async || {
+        let change = city.by("manager", Method::PATCH, "/v1/volumes/archive");
+        change.json(json!({ "image": "monday", "revert": true })).send().await
+    };
+    revert().await.ok();
+    let (node, evidence) = (city.cluster.node, Evidence { leader_silence_ms: 2500, observers: Vec::new() });
+    city.cluster.must(Command::MarkNodeDown(MarkNodeDown { node, evidence }));
+    let problem = revert().await.problem("invalid");
+    assert!(problem.to_string().contains("no server that is up has image monday"), "{problem}");
 }

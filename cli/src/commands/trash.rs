@@ -156,8 +156,9 @@ fn exactly(entry: &TrashEntry) -> TrashQuery {
 
 async fn restore(app: &App, entry: &TrashEntry, name: Option<String>) -> Result<()> {
     let (client, id) = (app.client().await?, &entry.id);
+    let renamed = name.as_ref().map(|name| format!(" as {name}")).unwrap_or_default();
     client.restore_from_trash(id, &exactly(entry), &v1::TrashRestore { name }).await?;
-    app.out.talk(format!("The {} {} is restored.", entry.kind, entry.name));
+    app.out.talk(format!("The {} {} is restored{renamed}.", entry.kind, entry.name));
     let warn_of_addresses = |now: Vec<&String>| {
         for lost in entry.addresses.iter().filter(|address| !now.contains(address)) {
             app.out.talk(format!("warning: its former address {lost} is not available any more."));

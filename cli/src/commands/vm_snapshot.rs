@@ -94,7 +94,6 @@ pub async fn revert(revert: &Revert, app: &App) -> Result<()> {
         )?;
     }
     let snapshot = app.client().await?.revert_vm(vm, app.within(vm).as_deref(), name).await?;
-    let volumes: Vec<&str> = snapshot.disks.iter().map(|disk| disk.volume.name.as_str()).collect();
-    app.out.talk(format!("Reverted volumes: {}. Start the VM: scpctl vm start {vm}", volumes.join(", ")));
+    app.out.talk(format!("VM {vm} is reverted to {name}. Start it: scpctl vm start {vm}"));
     app.out.data(&snapshot, show)
 }

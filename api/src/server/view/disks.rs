@@ -1,5 +1,7 @@
 //! Warnings about disks that are filling up and volumes with too few replicas.
 
+use std::collections::BTreeSet;
+
 use scp_model::{DiskId, Kind, NodeId, disk::Disk, resource::Resource, volume::Defect, volume::Volume};
 use scp_state::State;
 
@@ -48,19 +50,24 @@ pub(super) fn warn(state: &State, seen: &Seen, out: &mut Warnings) {
     state.storage.disks.iter().for_each(|((node, id), disk)| added_disk(state, *node, *id, disk, seen, out));
     old_heads(state, seen, out);
     let (mut lost, mut gone, mut few) = (Vec::new(), Vec::new(), Vec::new());
+    let mut needed = BTreeSet::new();
     data_loss(state, seen, out);
     for volume in state.resources_of(Kind::Volume).filter(|volume| state.data_loss(volume.id).is_none()) {
         match copies(state, volume) {
             Copies::Gone => gone.push(seen.names.of(&volume.name, volume.id)),
             Copies::Enough => {}
             Copies::Few => few.push(seen.names.of(&volume.name, volume.id)),
-            Copies::None => lost.push(seen.names.of(&volume.name, volume.id)),
+            Copies::None => {
+                lost.push(seen.names.of(&volume.name, volume.id));
+                needed.extend(state.storage.volumes.get(&volume.id).into_iter().flat_map(|it| it.in_sync()));
+            }
         }
     }
     if !lost.is_empty() {
         let count = plural(lost.len() as u64, "volume");
         let message = format!("{count} whose in-sync replicas are all down: {}", named(&lost));
-        let remedy = "Bring those servers back. See which: scpctl volume list";
+        let servers: Vec<String> = needed.into_iter().map(|node| node_reference(state, node).name).collect();
+        let remedy = format!("Bring back the servers or disks that have them: {}", named(&servers));
         out.add("volume_unavailable", message, remedy).critical();
     }
     if !gone.is_empty() {

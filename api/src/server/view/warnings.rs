@@ -4,7 +4,7 @@
 use std::fmt::Display;
 
 use scp_model::{
-    NodeId, Timestamp,
+    Kind, NodeId, Timestamp,
     image::Image,
     node::{Compute, Liveness, Node},
     vm::{Vm, VmPhase},
@@ -155,6 +155,10 @@ fn down_warnings(state: &State, seen: &Seen, out: &mut Warnings) {
                 );
                 (message, format!("On {name}: systemctl restart scpd"))
             }
+            None if has_only_replica(state, node.id) => {
+                let remedy = "Bring it back: it has the only in-sync replica of a volume.".to_owned();
+                (format!("node {name} is down"), remedy)
+            }
             None => {
                 let remedy =
                     format!("Bring it back, or remove it for good: scpctl node remove {name} --force");
@@ -163,6 +167,12 @@ fn down_warnings(state: &State, seen: &Seen, out: &mut Warnings) {
         };
         out.add("node_down", message, remedy).about(name).since(Some(since)).critical();
     }
+}
+
+/// `node remove` refuses such a node.
+fn has_only_replica(state: &State, node: NodeId) -> bool {
+    let mut volumes = state.resources_of(Kind::Volume).filter(|volume| !volume.is_trashed());
+    volumes.any(|volume| state.is_only_copy(volume.id, node))
 }
 
 fn copy_warning(state: &State, copy: ServerCopy, out: &mut Warnings) {

@@ -51,6 +51,9 @@ pub enum Command {
         share: String,
         /// Name or id of the image
         snapshot: String,
+        /// Do not ask
+        #[arg(long, short)]
+        yes: bool,
     },
 }
 
@@ -167,9 +170,12 @@ pub async fn run(command: &Command, app: &App) -> Result<()> {
         Command::Snapshot { share, name } => {
             app.out.data(&copies::snapshot(app, share, name).await?, image::show)
         }
-        Command::Revert { share, snapshot } => {
-            volume::run(&volume::Command::Revert { volume: share.clone(), snapshot: snapshot.clone() }, app)
-                .await
+        Command::Revert { share, snapshot, yes } => {
+            volume::run(
+                &volume::Command::Revert { volume: share.clone(), snapshot: snapshot.clone(), yes: *yes },
+                app,
+            )
+            .await
         }
     }
 }

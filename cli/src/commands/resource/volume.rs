@@ -90,6 +90,9 @@ pub enum Command {
         volume: String,
         /// Name or id of the image
         snapshot: String,
+        /// Do not ask
+        #[arg(long, short)]
+        yes: bool,
     },
     /// Continue with a damaged replica when no intact one is left; the writes that it lacks are lost
     Accept {
@@ -274,7 +277,12 @@ pub async fn run(command: &Command, app: &App) -> Result<()> {
             };
             create(app, &order).await
         }
-        Command::Revert { volume, snapshot } => {
+        Command::Revert { volume, snapshot, yes } => {
+            if terminal::is_there() {
+                let question =
+                    format!("Replace all data on volume {volume} with {snapshot}? This cannot be undone.");
+                terminal::confirm(&question, *yes)?;
+            }
             let (image, revert) = (Some(snapshot.clone()), may_stem_from(app, volume, snapshot).await?);
             change(volume, VolumeChange { image, revert, ..VolumeChange::default() }).await
         }

@@ -66,6 +66,11 @@ pub(crate) trait Served: Of + Clone + Send + Sync {
     /// What it is to be after the change.
     fn changed(&self, look: &Look<'_>, body: &Self::Change, invalid: &mut Invalid) -> Option<Spec>;
 
+    /// Refuses a change that the state would accept, but that destroys data by mistake.
+    fn is_safe_change(&self, _state: &State, _resource: &Resource, _after: &Self) -> Result<(), Problem> {
+        Ok(())
+    }
+
     /// What a change needs beyond the right to manage this kind. `after` is `None` for a deletion.
     fn may_become(&self, _call: &Call, _after: Option<&Self>) -> Result<(), Problem> {
         Ok(())
@@ -322,6 +327,7 @@ async fn change<T: Served>(
     invalid.finish()?;
     let spec = valid(spec);
     before.may_become(&call, T::of(&spec))?;
+    T::of(&spec).map_or(Ok(()), |after| before.is_safe_change(&call.state, resource, after))?;
     call.labels = labels;
     let change = ChangeResource { id: key.id, basis, spec };
     call.commit(Command::ChangeResource(Box::new(change))).await?;

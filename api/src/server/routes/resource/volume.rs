@@ -5,6 +5,7 @@ use scp_model::{
     Command, Kind, Subject,
     command::{AcceptReplica, Access},
     resource::{Resource, Spec},
+    vm_snapshot::SnapshotPart,
     volume::{REPLICAS, Share, VmDisk, Volume},
 };
 use scp_state::State;
@@ -81,6 +82,30 @@ impl Served for Volume {
         let reverts = self.reverts + u64::from(body.revert && image == self.image);
         let share = self.share.or(body.share.then(Share::default));
         Some(Spec::Volume(Self { size_mib, replicas, vm, image, reverts, share, ..*self }))
+    }
+
+    /// A revert discards the replicas first. The state does not check this, because release 0.2 applies the same command.
+    fn is_safe_change(&self, state: &State, resource: &Resource, after: &Self) -> Result<(), Problem> {
+        let image = after.image.filter(|_| after.is_reverted_from(self));
+        let Some(image) = image.and_then(|id| state.compute.images.get(&id)) else { return Ok(()) };
+        let (name, volume) = (&image.name, &resource.name);
+        let is_own = |part: &SnapshotPart| {
+            let replacement = state.volume_to_revert(part.vm, &part.source);
+            part.source.id == resource.id
+                || self.image == after.image
+                || replacement.is_some_and(|(it, _)| it.id == resource.id)
+        };
+        if image.snapshot.as_ref().is_some_and(|part| !is_own(part)) {
+            let why = format!("{name} is a snapshot of another volume than {volume}");
+            let remedy = format!("For a new volume from it: scpctl volume create {name} --from-image {name}");
+            return Err(Problem::invalid_field("image", why).remedy(remedy));
+        }
+        if !image.holders().any(|node| state.nodes.get(&node).is_some_and(|node| node.is_up())) {
+            let why = format!("no server that is up has image {name}");
+            let remedy = format!("Bring back one of its servers: scpctl image show {name}");
+            return Err(Problem::invalid_field("image", why).remedy(remedy));
+        }
+        Ok(())
     }
 
     fn may_become(&self, call: &Call, after: Option<&Self>) -> Result<(), Problem> {

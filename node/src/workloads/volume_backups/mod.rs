@@ -153,7 +153,7 @@ impl VolumeBackups {
         if let Err(FolderError::Failed(why)) = repository.unlock().await {
             let due = state.backups_due(resource, schedule, now);
             let due: Vec<ResourceId> = due.iter().map(|due| due.resource.id).collect();
-            self.note_failure(id, &due, &why).await;
+            self.note_failure(id, &due, failure(now, &why)).await;
             return Err(FolderError::Failed(why));
         }
         let mut by_vm = BTreeMap::<Option<VmId>, Vec<Due>>::new();
@@ -176,20 +176,21 @@ impl VolumeBackups {
             // The reason for a missing backup is the more important one.
             let saved: Vec<ResourceId> =
                 known.filter(|(_, backups)| backups.failure.is_none()).map(|(volume, _)| *volume).collect();
-            self.note_failure(id, &saved, &format!("old backups cannot be removed: {why}")).await;
+            // Dated at the start of the run, so that it does not postpone a backup that has become due since.
+            self.note_failure(id, &saved, failure(now, &format!("old backups cannot be removed: {why}")))
+                .await;
         }
         tidied
     }
 
     /// Records a failure for these volumes, which `scpctl status` shows until their next backup.
-    async fn note_failure(&self, id: ResourceId, volumes: &[ResourceId], why: &str) {
+    async fn note_failure(&self, id: ResourceId, volumes: &[ResourceId], failure: BackupFailure) {
         if volumes.is_empty() {
             return;
         }
-        let failure = Some(BackupFailure { at: self.proposer.clock.now(), why: clipped(why) });
         let noted = |schedule: &mut BackupSchedule| {
             for volume in volumes {
-                of(schedule, *volume).failure.clone_from(&failure);
+                of(schedule, *volume).failure = Some(failure.clone());
             }
         };
         self.note(id, noted).await;
@@ -228,7 +229,7 @@ impl VolumeBackups {
             Err(FolderError::Busy) => return Err(FolderError::Busy),
             Err(FolderError::Failed(why)) => {
                 tracing::warn!(why, volume = %name, "no backup was made");
-                self.note_failure(id, &[volume], &why).await;
+                self.note_failure(id, &[volume], failure(now, &why)).await;
             }
             Ok(last) => {
                 let noted = |schedule: &mut BackupSchedule| {
@@ -347,6 +348,10 @@ fn to_save(resource: &Resource, volume: &Volume, at: Timestamp) -> Option<SavedV
         boots: volume.is_root,
         set: None,
     })
+}
+
+fn failure(at: Timestamp, why: &str) -> BackupFailure {
+    BackupFailure { at, why: clipped(why) }
 }
 
 fn clipped(why: &str) -> String {

@@ -63,7 +63,8 @@ pub(super) fn import(args: &Args, flags: String, target: &Target, out: Out) -> R
 }
 
 pub(super) fn summarise(args: &Args, report: &Report, app: &App) {
-    app.out.talk(format!("Imported {} into {}.", files::shown(&args.file), args.name));
+    let inner = args.database.as_ref().map(|database| format!("database {database} of ")).unwrap_or_default();
+    app.out.talk(format!("Imported {} into {inner}{}.", files::shown(&args.file), args.name));
     for (note, times) in &report.notes {
         app.out.talk(format!("  adapted: {note} ({})", count(*times, "time")));
     }

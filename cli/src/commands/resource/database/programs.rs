@@ -123,12 +123,23 @@ async fn carry(database: &Resource<Database>, tunnel: tunnel::Tunnel, app: &App)
         .await;
 }
 
+fn is_utf8_locale() -> bool {
+    let set = |name| std::env::var(name).ok().filter(|locale| !locale.is_empty());
+    let locale = ["LC_ALL", "LC_CTYPE", "LANG"].into_iter().find_map(set).unwrap_or_default();
+    locale.to_lowercase().replace('-', "").contains("utf8")
+}
+
 pub async fn connect(who: Who<'_>, listen: Option<u16>, arguments: &[String], app: &App) -> Result<()> {
     let Some(port) = listen else {
         let arguments = arguments.to_vec();
         let shell = move |target: &Target| match target.engine {
             Engine::Postgres => target.run(target.postgres("psql").args(arguments)),
-            Engine::MariaDb => target.run(target.mariadb("mariadb").arg(&target.database).args(arguments)),
+            Engine::MariaDb => {
+                let mut client = target.mariadb("mariadb");
+                // The client takes a UTF-8 locale for utf8mb3, which lacks emoji.
+                client.args(is_utf8_locale().then_some("--default-character-set=utf8mb4"));
+                target.run(client.arg(&target.database).args(arguments))
+            }
         };
         return through_tunnel(who, app, shell).await;
     };

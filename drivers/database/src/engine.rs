@@ -1,5 +1,7 @@
 //! The common interface of all database engines.
 
+mod children;
+
 use std::{
     collections::BTreeMap,
     fs,
@@ -130,6 +132,9 @@ impl Site {
             if self.has_ended().await {
                 return Ok(());
             }
+        }
+        if let Some(pid) = process::find(&self.pid) {
+            let _ = timeout(ENDS_WITHIN, children::kill(pid)).await;
         }
         process::kill(&self.pid).await
     }

@@ -6,7 +6,7 @@
 
 use std::{
     fs, io,
-    os::unix::fs::{FileExt, MetadataExt, chown},
+    os::unix::fs::{FileExt, MetadataExt, PermissionsExt, chown},
     path::Path,
 };
 
@@ -76,6 +76,10 @@ pub(crate) async fn ensure(image: &Path, size_mib: u64, at: &Path, owner: u32) -
         fs::File::create(&half)?.set_len(size)?;
         tool("mkfs.xfs", &["-q", text(&half)?]).await?;
         fs::rename(&half, image)?;
+    }
+    if fs::metadata(image)?.mode() & 0o077 != 0 {
+        // Also one that release 0.2 created.
+        fs::set_permissions(image, fs::Permissions::from_mode(0o600))?;
     }
     if !is_mounted(at) {
         make_dir(at)?;

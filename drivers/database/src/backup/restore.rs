@@ -11,6 +11,7 @@ use super::{
     catalog::{Catalog, Plan, Refusal, file_of},
     keep::now,
     remote::{Kept, union},
+    sealed::DAMAGED,
     source::{Recovery, has_ended_early},
 };
 use crate::engine::{Engine, whole};
@@ -121,12 +122,21 @@ impl Sources<'_> {
         read: impl Fn(&'a Kept) -> F,
     ) -> io::Result<()> {
         let mut outcome = Err(io::Error::other(format!("no server has {name}")));
+        let mut is_damaged = true;
         for server in &self.servers {
             if outcome.is_err() && server.names.contains(name) {
                 outcome = read(server).await;
+                is_damaged &= outcome.as_ref().is_err_and(|error| error.to_string() == DAMAGED);
             }
         }
-        outcome
+        let of = self.from.of;
+        outcome.map_err(|error| match is_damaged && error.to_string() == DAMAGED {
+            true => io::Error::other(format!(
+                "{REFUSED}: the backup file {name} is damaged on every server that is up. Delete this database, and restore \
+                 an earlier moment. To make later moments restorable: scpctl db backup {of} --wait"
+            )),
+            false => error,
+        })
     }
 
     async fn fetch(&self, name: &str, dir: &Path) -> io::Result<()> {

@@ -17,13 +17,14 @@ const PIECE_BYTES: usize = 256 << 10;
 const TAG_BYTES: usize = 16;
 pub(super) const NONCE_BYTES: usize = 19;
 const LAST: u32 = 1 << 31;
+pub(super) const DAMAGED: &str = "a part of a backup is damaged";
 
 fn cipher(secret: &Digest) -> XChaCha20Poly1305 {
     XChaCha20Poly1305::new(&Sha256::new().chain_update(b"backup").chain_update(secret.0).finalize())
 }
 
 fn broken() -> io::Error {
-    io::Error::new(io::ErrorKind::InvalidData, "a part of a backup is damaged")
+    io::Error::new(io::ErrorKind::InvalidData, DAMAGED)
 }
 
 /// The length of the next piece, and whether it is the last; of more than there can be, an error.

@@ -217,6 +217,15 @@ impl Package {
         self.limits.check_bytes(self.size_bytes(), &name)
     }
 
+    pub(crate) fn tree(&self) -> &Tree {
+        &self.tree
+    }
+
+    pub(crate) fn remove_file(&mut self, name: &str) {
+        self.original = None;
+        self.tree.remove(name);
+    }
+
     /// Leaves out a local file with settings, if it is in the package's directory.
     pub(crate) fn omit_local(&mut self, local: &Path) {
         let Ok(local) = local.canonicalize() else { return };

@@ -1,6 +1,7 @@
 //! `scpctl app`: a package becomes a service at an HTTPS address.
 
 mod analyse;
+mod catalog;
 mod change;
 mod earlier;
 mod env;
@@ -12,6 +13,7 @@ mod services;
 mod settings;
 mod shown;
 mod tasks;
+mod transfer;
 
 use std::process::Stdio;
 
@@ -62,6 +64,18 @@ pub enum Command {
     Env(env::Args),
     /// Its releases, the oldest first
     Releases(Named),
+    /// Save the package of a release to a file
+    Download(transfer::Download),
+    /// Deploy its live release in another project, with that project's databases, shares and variables
+    Promote(Box<transfer::Promote>),
+    /// Offer its live release, without data or secrets, to this city and to cities whose treaty allows apps
+    Publish(catalog::Publish),
+    /// Take it out of the catalog
+    Unpublish(Named),
+    /// The published applications of this city and of its partners
+    Catalog,
+    /// Run a published application, or update an installed one
+    Install(Box<catalog::Install>),
     #[command(flatten)]
     Tasks(tasks::Command),
     /// Its host names
@@ -97,6 +111,12 @@ pub async fn run(command: &Command, app: &App) -> Result<()> {
         Command::Releases(Named { name }) => {
             app.out.data(&find(name, app).await?.spec.releases, |all| shown::releases(all))
         }
+        Command::Download(args) => transfer::download(args, app).await,
+        Command::Promote(args) => transfer::promote(args, app).await,
+        Command::Publish(args) => catalog::publish(args, app).await,
+        Command::Unpublish(Named { name }) => catalog::unpublish(name, app).await,
+        Command::Catalog => catalog::list(app).await,
+        Command::Install(args) => catalog::install(args, app).await,
         Command::Tasks(command) => tasks::run(command, app).await,
         Command::Route(command) => route::run(command, app).await,
         Command::Ca => {

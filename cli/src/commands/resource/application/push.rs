@@ -249,7 +249,7 @@ pub async fn run(args: &Args, app: &App) -> Result<()> {
     report(&pushed, app)
 }
 
-async fn submit(
+pub async fn submit(
     existing: Option<&Application>,
     owner: Owner<'_>,
     change: AppChange,
@@ -283,7 +283,8 @@ fn detect(
 ) -> Result<(Settings, v1::AppProgram)> {
     let earlier = before.map(|before| earlier::settings(before, prepared)).unwrap_or_default();
     let (found, stated) = (prepared.detect(&earlier)?, prepared.stated.clone().over(earlier));
-    let (program, package) = (v1::AppProgram::from(&found.program(&stated)), &prepared.package);
+    let (overlays, package) = (stated.overlays.keys().cloned().collect(), &prepared.package);
+    let program = v1::AppProgram { overlays, ..v1::AppProgram::from(&found.program(&stated)) };
     let runtime = program.root.as_ref().unwrap_or(&program.runtime);
     let (files, size) = (count(package.file_count(), "file"), bytes(package.size_bytes()));
     app.out.talk(format!("Pushing {name}: {runtime}, {files}, {size}."));
@@ -301,7 +302,7 @@ fn detect(
 }
 
 /// The city would refuse it too, but only after the upload and the database.
-async fn require_runtime(program: &v1::AppProgram, app: &App) -> Result<()> {
+pub async fn require_runtime(program: &v1::AppProgram, app: &App) -> Result<()> {
     let Some(root) = &program.root else { return Ok(()) };
     match app.client().await?.app_settings().await {
         Ok(city) if !city.runtimes.iter().any(|it| it.name == *root) => {
@@ -371,7 +372,7 @@ pub async fn upload(file: &Path, about: &v1::PackageUpload, app: &App) -> Result
     Ok(package)
 }
 
-fn report(pushed: &Application, app: &App) -> Result<()> {
+pub fn report(pushed: &Application, app: &App) -> Result<()> {
     let (name, it) = (&pushed.name, &pushed.spec);
     it.warnings.iter().for_each(|warning| app.out.talk(format!("warning: {warning}")));
     app.out.talk(match (it.next_release, it.release) {

@@ -21,6 +21,7 @@ mod events;
 mod health;
 mod history;
 mod identity;
+mod physical;
 mod replay;
 mod replica;
 mod sessions;
@@ -56,6 +57,7 @@ use self::{
     client::{Client, Line, Way, column, quoted},
     copies::Copies,
     identity::{Identity, last},
+    physical::PhysicalBackups,
     replay::Scanned,
     replica::{Replica, Stall},
     sessions::Waits,
@@ -87,6 +89,7 @@ pub(crate) struct MariaDb {
     here: Client,
     primary: Client,
     copies: Mutex<Option<Copies>>,
+    backups: PhysicalBackups,
     waits: Mutex<Waits>,
     /// When this one connected to its primary last.
     joined: Mutex<Option<Instant>>,
@@ -106,6 +109,7 @@ impl MariaDb {
         let upstream = Way::Upstream(site.sandboxes.clone(), site.name.clone());
         let [here, primary] = [way, upstream].map(|way| Client::new(way, site.password()));
         Self {
+            backups: PhysicalBackups::new(site.clone()),
             site,
             here,
             primary,
@@ -180,7 +184,7 @@ impl MariaDb {
         self.end_obstacles().await?;
         let waits = self.look_at_waits().await?;
         if !self.copies().as_ref().is_some_and(Copies::are_given) {
-            let copies = Copies::give(&self.site)?;
+            let copies = Copies::give(&self.site, self.backups.clone())?;
             *self.copies() = Some(copies);
         }
         // What an earlier primary signed last may be something that this one has not.

@@ -10,11 +10,11 @@ use std::{
 use scp_host::namespace::Namespace;
 use tokio::task::AbortHandle;
 
-use super::{DATA, RESERVED_PORT, SOCKET, replay};
+use super::{physical::PhysicalBackups, replay};
 use crate::{
-    engine::{ADMIN, COPY_PORT, Site, whole},
+    engine::{COPY_PORT, Site, whole},
     proxy,
-    reach::{Wanted, connect, listen},
+    reach::{Wanted, listen},
 };
 
 /// Gives copies until it is dropped.
@@ -27,18 +27,18 @@ impl Drop for Copies {
 }
 
 impl Copies {
-    pub(super) fn give(site: &Site) -> io::Result<Self> {
+    pub(super) fn give(site: &Site, backups: PhysicalBackups) -> io::Result<Self> {
         let first = site.sandboxes.find(&site.name);
         let first = first.ok_or_else(|| io::Error::other("the sandbox does not run"))?;
         let address = SocketAddr::from((Ipv4Addr::LOCALHOST, COPY_PORT));
         let listener = tokio::net::TcpListener::from_std(listen(&Namespace::of_process(first)?, address)?)?;
-        let site = site.clone();
+        let database = site.database;
         let task = tokio::spawn(async move {
             while let Ok((stream, _)) = listener.accept().await {
-                let site = site.clone();
+                let backups = backups.clone();
                 tokio::spawn(async move {
-                    if let Err(error) = give_one(&site, stream).await {
-                        tracing::warn!(database = %site.database, %error, "a copy was not made");
+                    if let Err(error) = backups.stream(stream).await {
+                        tracing::warn!(%database, %error, "the copy for a replica failed");
                     }
                 });
             }
@@ -49,25 +49,6 @@ impl Copies {
     pub(super) fn are_given(&self) -> bool {
         !self.0.is_finished()
     }
-}
-
-/// Writes all files of a server that runs.
-pub(super) async fn read_all(site: &Site) -> String {
-    let reserved = SocketAddr::from((Ipv4Addr::LOCALHOST, RESERVED_PORT));
-    let server = match site.sandboxes.find(&site.name) {
-        Some(sandbox) if connect(sandbox, reserved).await.is_ok() => {
-            format!("--host={} --port={RESERVED_PORT}", reserved.ip())
-        }
-        Some(_) | None => format!("--socket={SOCKET}"),
-    };
-    format!(
-        "mariabackup --no-defaults --backup --stream=mbstream {server} --datadir={DATA} --user={ADMIN} \
-         --target-dir=/data/tmp"
-    )
-}
-
-async fn give_one(site: &Site, stream: tokio::net::TcpStream) -> io::Result<()> {
-    site.shell(&read_all(site).await, Stdio::null(), whole(stream.into_std()?)?).await
 }
 
 /// Has a copy of the primary where there is nothing, ready to start.

@@ -135,9 +135,9 @@ impl MariaDb {
 #[async_trait]
 impl BackupSource for MariaDb {
     async fn full(&self, to: Stdio) -> io::Result<()> {
-        self.site
-            .shell(&format!("{} | zstd -qc", copies::read_all(&self.site).await), Stdio::null(), to)
-            .await
+        let (near, far) = tokio::net::UnixStream::pair()?;
+        let compressed = self.site.shell("zstd -qc", crate::engine::whole(far.into_std()?)?, to);
+        tokio::try_join!(self.backups.stream(near), compressed).map(drop)
     }
 
     async fn close_logs(&self) -> io::Result<ClosedLogs> {

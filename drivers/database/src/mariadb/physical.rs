@@ -1,0 +1,134 @@
+//! Streams a physical backup of a running MariaDB with `mariabackup`, for a new replica or a full backup.
+//!
+//! In its last stages `mariabackup` holds a lock that blocks DDL and then every commit, and the server never takes it back.
+//! So a run whose stream stops, because `mariabackup` or the receiver hangs, is killed.
+
+use std::{
+    io,
+    net::{Ipv4Addr, SocketAddr},
+    sync::Arc,
+    time::Duration,
+};
+
+use tokio::{
+    io::{AsyncRead, AsyncReadExt, AsyncWrite, AsyncWriteExt},
+    net::UnixStream,
+    sync::Mutex,
+    time::timeout,
+};
+
+use super::{DATA, RESERVED_PORT, SOCKET};
+use crate::{
+    engine::{ADMIN, Site, whole},
+    reach::connect,
+};
+
+/// A healthy run pauses for a second or two, while it waits for its locks.
+const STALLED_AFTER: Duration = Duration::from_secs(20);
+const BUFFER_BYTES: usize = 256 << 10;
+
+/// Takes the physical backups of one member.
+#[derive(Clone)]
+pub(super) struct PhysicalBackups {
+    site: Site,
+    /// The server allows one run at a time. A run that queued there would look stalled.
+    turn: Arc<Mutex<()>>,
+}
+
+impl PhysicalBackups {
+    pub(super) fn new(site: Site) -> Self {
+        Self { site, turn: Arc::default() }
+    }
+
+    /// Writes all files of the server to `to`, in the format of `mbstream`.
+    pub(super) async fn stream(&self, to: impl AsyncWrite + Unpin) -> io::Result<()> {
+        let _turn = self.turn.lock().await;
+        let (output, output_inside) = UnixStream::pair()?;
+        let (lifeline, lifeline_inside) = UnixStream::pair()?;
+        let script = killed_when_stdin_closes(&self.command().await);
+        let (stdin, stdout) = (whole(lifeline_inside.into_std()?)?, whole(output_inside.into_std()?)?);
+        let copied = async {
+            let copied = copy_unless_stalled(output, to).await;
+            // After a complete stream the program is about to exit by itself.
+            (copied.is_ok().then_some(lifeline), copied)
+        };
+        match tokio::join!(copied, self.site.shell(&script, stdin, stdout)) {
+            ((_, Ok(())), ended) => ended,
+            ((_, Err(error)), Ok(())) => Err(error),
+            ((_, Err(error)), Err(last_line)) => Err(io::Error::other(format!("{error} ({last_line})"))),
+        }
+    }
+
+    async fn command(&self) -> String {
+        let reserved = SocketAddr::from((Ipv4Addr::LOCALHOST, RESERVED_PORT));
+        let server = match self.site.sandboxes.find(&self.site.name) {
+            Some(sandbox) if connect(sandbox, reserved).await.is_ok() => {
+                format!("--host={} --port={RESERVED_PORT}", reserved.ip())
+            }
+            Some(_) | None => format!("--socket={SOCKET}"),
+        };
+        format!(
+            "mariabackup --no-defaults --backup --stream=mbstream {server} --datadir={DATA} --user={ADMIN} \
+             --target-dir=/data/tmp"
+        )
+    }
+}
+
+/// Killing `runc exec` leaves its program running, so a shell inside the sandbox has to do that.
+fn killed_when_stdin_closes(command: &str) -> String {
+    format!(
+        "exec 3<&0; {command} 3<&- & job=$!
+         {{ read -r -u 3; kill -KILL $job; }} >/dev/null 2>&1 & watcher=$!
+         wait $job 2>/dev/null; status=$?; kill $watcher 2>/dev/null; exit $status"
+    )
+}
+
+async fn copy_unless_stalled(
+    mut from: impl AsyncRead + Unpin,
+    mut to: impl AsyncWrite + Unpin,
+) -> io::Result<()> {
+    let stalled = |what: &str| io::Error::other(format!("{what} for {} s", STALLED_AFTER.as_secs()));
+    let mut buffer = vec![0; BUFFER_BYTES];
+    loop {
+        let read = timeout(STALLED_AFTER, from.read(&mut buffer)).await;
+        let length = read.map_err(|_| stalled("mariabackup wrote nothing"))??;
+        if length == 0 {
+            return Ok(());
+        }
+        let written = timeout(STALLED_AFTER, to.write_all(&buffer[..length])).await;
+        written.map_err(|_| stalled("the receiver read nothing"))??;
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use std::process::Stdio;
+
+    use tokio::{io::duplex, process::Command};
+
+    use super::*;
+
+    #[tokio::test(start_paused = true)]
+    async fn a_stream_ends_when_either_side_hangs() {
+        let (_silent, from) = duplex(8);
+        let error = copy_unless_stalled(from, tokio::io::sink()).await.expect_err("it stalls");
+        assert_eq!(error.to_string(), "mariabackup wrote nothing for 20 s");
+        let (to, _deaf) = duplex(8);
+        let error = copy_unless_stalled(&[0; 64][..], to).await.expect_err("it stalls");
+        assert_eq!(error.to_string(), "the receiver read nothing for 20 s");
+    }
+
+    #[tokio::test]
+    async fn a_program_ends_with_its_own_status_or_when_stdin_closes() {
+        let start = |command: &str| {
+            let mut bash = Command::new("bash");
+            bash.args(["-c", &killed_when_stdin_closes(command)]).stdin(Stdio::piped());
+            bash.spawn().expect("bash starts")
+        };
+        let mut failing = start("sh -c 'exit 3'");
+        let _open = failing.stdin.take();
+        assert_eq!(failing.wait().await.expect("it ends").code(), Some(3));
+        // `wait` closes stdin.
+        assert_eq!(start("sleep 600").wait().await.expect("it ends").code(), Some(137));
+    }
+}

@@ -10,7 +10,7 @@ use std::{
 use scp_model::{
     Epoch, NodeId, ResourceId, Unit,
     app::{HealthKind, InstanceKey, PORT},
-    endpoint::Place,
+    endpoint::NodeAddress,
     holding::Holding,
     network::node::NetNumber,
     node::Node,
@@ -67,8 +67,8 @@ struct Builder<'a> {
 }
 
 impl Builder<'_> {
-    fn place(&self, node: NodeId) -> Option<Place> {
-        Some(Place { node, address: self.state.nodes.get(&node)?.profile.mesh_address.ip() })
+    fn place(&self, node: NodeId) -> Option<NodeAddress> {
+        Some(NodeAddress { node, address: self.state.nodes.get(&node)?.profile.mesh_address.ip() })
     }
 
     fn site(&mut self, resource: &Resource, site: &Site) {

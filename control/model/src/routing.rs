@@ -9,7 +9,7 @@ use std::{collections::BTreeMap, net::SocketAddr};
 
 use serde::{Deserialize, Serialize};
 
-use crate::{Epoch, ResourceId, ResourceKey, endpoint::Place};
+use crate::{Epoch, ResourceId, ResourceKey, endpoint::NodeAddress};
 
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Routing {
@@ -74,7 +74,7 @@ pub enum Check {
 pub struct Backend {
     /// Unique in the city: letters, digits and dashes.
     pub id: String,
-    pub place: Place,
+    pub place: NodeAddress,
     /// The named network namespace on that node from which `address` is reached.
     pub namespace: String,
     pub address: SocketAddr,

@@ -211,7 +211,7 @@ impl<'a> Progress<'a> {
                     Some(number) => format!(
                         "release {number} continues if a node can take it within {PLACEMENT_MINUTES_MAX} minutes, and fails otherwise"
                     ),
-                    None => "it continues by itself when one can; only the waiting has ended".into(),
+                    None => "the rollout continues in the background when one can".into(),
                 };
                 return Err(explain::as_error(what, &explanation).because(outlook));
             }

@@ -239,7 +239,10 @@ impl Engine for Postgres {
         let words = [&postgres, "-c", "config_file=/data/conf/postgresql.conf"];
         let answered = async {
             let (mut lacking, began) = (0, Instant::now());
-            while self.query("SELECT 1").await.is_err() && lacking < LACKING_LOOKS {
+            while self.query("SELECT 1").await.is_err()
+                && lacking < LACKING_LOOKS
+                && !self.needs_removed_log()
+            {
                 lacking = if self.lacks_log() { lacking + 1 } else { 0 };
                 let is_slow = lacking == 0 && began.elapsed() > ANSWERS_WITHIN;
                 sleep(if is_slow { SLOW_START_POLL } else { LOOK_EVERY }).await;
@@ -288,7 +291,8 @@ impl Engine for Postgres {
     }
 
     fn lacks_log(&self) -> bool {
-        self.has_just_logged("waiting for WAL to become available")
+        // PostgreSQL logs that it waits only if its attempt to stream has failed within `wal_retrieve_retry_interval`.
+        self.has_just_logged("waiting for WAL to become available") || self.needs_removed_log()
     }
 
     fn needs_removed_log(&self) -> bool {

@@ -16,6 +16,12 @@ fn play(engine_table: &str) {
 }
 
 #[test]
+fn a_damaged_backup_is_repaired_and_a_failover_leaves_no_gap_in_the_archive() {
+    const LOG_MIB: u64 = 160;
+    table::play_with_data(&Options { count: 3, libvirt: true }, &["database-archive"], LOG_MIB);
+}
+
+#[test]
 fn a_large_postgresql_keeps_its_rows_through_failovers_restores_and_an_export() {
     play("large-postgres");
 }

@@ -88,8 +88,6 @@ has_rows() {
 note_moment() { echo $((EPOCHSECONDS + 2 + RANDOM % 8)) >"$1.moment" && note_checksum "$1" && sleep 10; }
 restore_moment() {
     local at && at=$(cat "$1.moment")
-    # A new primary reports the backups only when it has archived for the first time.
-    eventually shows 'everything at' db show "$(large)"
     scpctl db restore "$(large)" --to "$(date -u -d "@$at" +%FT%TZ)" --as "$1" --members 1 --wait --timeout 7200 | password >"$1.password" &&
         has_rows "$1" "$1" "${at}000" && echo "$(awk -v at="${at}000" '$1 > at' ledger.rows | wc -l) too late" &&
         has_no_oom_kills "$1" && scpctl db delete "$1" --yes --purge >/dev/null
@@ -111,4 +109,28 @@ expect_rewrite() {
 }
 move_primary_from_n1() {
     while has_primary "$(large)" n1; do scpctl db switchover "$(large)" --wait --timeout 7200 && eventually is_whole "$(large)" || return; done
+}
+
+# For database-archive.txt. Each takes pg or my.
+vault() { echo "/var/lib/scp/backups/$(id_of "$1")"; }
+has_backup() { eventually shows 'full backup at' db show "$1"; }
+is_tested() { shows 'test restore at' db show "$1"; }
+damage_full_backup() {
+    eventually compgen -G "$(vault "$1")/full-*[0-9]" && compgen -G "$(vault "$1")/full-*[0-9]" | head -1 >"$1.damaged" &&
+        cp "$(cat "$1.damaged")" "$1.intact" && printf damage | dd of="$(cat "$1.damaged")" bs=1 seek=1000 conv=notrunc status=none
+}
+is_repaired() { cmp "$(cat "$1.damaged")" "$1.intact"; }
+remove_archived_logs() { rm "$(vault "$1")"/log-*; }
+has_filled_gap() { grep "a replica archived a missing log.*$(id_of "$1")" ../n[12]/scpd.log; }
+write_log_mib() {
+    local it && case $1 in
+        pg) for it in $(seq $(($2 / 16))); do echo "SELECT pg_logical_emit_message(false, '', ''), pg_switch_wal();"; done | on n3 superuser -f - ;;
+        my) sql my "CREATE TABLE filler (id int PRIMARY KEY, line longtext); INSERT INTO filler VALUES (1, '')" &&
+            for it in $(seq $(($2 / 8))); do echo "UPDATE filler SET line = REPEAT('$((it % 10))', 8 << 20);"; done | client my ;;
+    esac >/dev/null
+}
+# restored_rows DATABASE MOMENT
+restored_rows() {
+    echo "$1" >large.db && scpctl db restore "$1" --to "$(cat "$2.moment")" --as "$1-$2" --members 1 --wait | password >"$1-$2.password" &&
+        echo "$1 had $(query_of "$1-$2" 'SELECT count(*) FROM t')"
 }

@@ -1,7 +1,7 @@
 //! Reads a table, and runs its rows on real servers. `main.rs` describes the format.
 
 use std::{
-    path::Path,
+    path::{Path, PathBuf},
     process::{Command, Output, Stdio},
 };
 
@@ -46,7 +46,8 @@ fn rows(table: &str) -> Vec<Row<'_>> {
 
 impl Row<'_> {
     fn run(&self, server: &Server, folder: &Path, size_mib: u64) -> Output {
-        let programs = Path::new(env!("CARGO_BIN_EXE_scpctl")).parent().unwrap();
+        let built = Path::new(env!("CARGO_BIN_EXE_scpctl")).parent().unwrap();
+        let programs = std::env::var_os("SCP_BINARIES").map_or_else(|| built.to_owned(), PathBuf::from);
         assert!(
             programs.join("scpd").exists(),
             "scpd is not built: cargo nextest run --workspace --test inputs --test scpd -E 'binary(inputs)'"

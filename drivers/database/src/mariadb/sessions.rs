@@ -22,12 +22,6 @@ use crate::engine::{ADMIN, LOOK_EVERY};
 const WORD_WITHIN_MS: u32 = 200;
 /// Before nothing is expected to be written any more.
 const STUCK_AFTER: Duration = Duration::from_secs(1);
-/// A copy waits for commits, and those for a replica, which may be the one that is to be copied. Killing them makes the engine
-/// report success, which [`ack_guard`](super::ack_guard) keeps from their clients. With a replica connected they are only slow.
-const OBSTACLES: &str = "State LIKE 'Waiting for semi-sync ACK%' AND TIME_MS > 1000 AND
-    EXISTS (SELECT 1 FROM information_schema.PROCESSLIST WHERE State = 'Waiting for backup lock') AND
-    NOT EXISTS (SELECT 1 FROM information_schema.PROCESSLIST
-                WHERE Command = 'Binlog Dump' AND User LIKE 'scp\\_confirms\\_%')";
 /// Each pulse stays in the engine until it is acknowledged, and more than two never get written.
 const PULSES_MAX: u32 = 2;
 
@@ -93,8 +87,24 @@ impl MariaDb {
         self.end_sessions(&format!("State LIKE '{WAITS_FOR_REPLICA}%'")).await
     }
 
+    /// Ends waits for a replica that keep a replica from ever arriving.
+    ///
+    /// A copy waits for commits, and those wait for a replica, which may be the one that is to be copied. A change of an account
+    /// that outlives [`Self::hurry`] is worse: it holds the grant tables, which `mariabackup` and the next change need first.
+    /// Killing a wait makes the engine report success, which [`ack_guard`](super::ack_guard) keeps from clients. With a replica
+    /// connected, the tenant's commits are only slow.
     pub(super) async fn end_obstacles(&self) -> io::Result<()> {
-        self.end_sessions(OBSTACLES).await
+        let exists =
+            |which: &str| format!("EXISTS (SELECT 1 FROM information_schema.PROCESSLIST WHERE {which})");
+        let copy_waits = exists("State = 'Waiting for backup lock'");
+        let change_is_stuck =
+            exists(&format!("User = '{ADMIN}' AND Info RLIKE '^(CREATE|ALTER|GRANT) ' AND TIME_MS > 3000"));
+        let has_replica = exists(r"Command = 'Binlog Dump' AND User LIKE 'scp\_confirms\_%'");
+        self.end_sessions(&format!(
+            "State LIKE '{WAITS_FOR_REPLICA}%' AND TIME_MS > 1000 AND
+             (User = '{ADMIN}' AND {change_is_stuck} OR NOT {has_replica} AND ({copy_waits} OR {change_is_stuck}))"
+        ))
+        .await
     }
 
     /// What the platform does for itself waits for no replica: it would stand in the way of asking another one.

@@ -8,7 +8,7 @@ use scp_model::{app::Runtime, database::Engine};
 use super::{
     Dump, Scope,
     dependencies::dependencies,
-    report::{DatabaseNeed, Findings, Observation, Place, Subject},
+    report::{DatabaseNeed, Findings, Observation, SourceLine, Subject},
 };
 use crate::{
     Database, Settings,
@@ -91,10 +91,10 @@ static USAGE: LazyLock<Regex> =
 #[derive(Default)]
 pub(super) struct Engines {
     /// By position in `PRODUCTS`: the weight of the evidence, and its first place.
-    evidence: BTreeMap<usize, (usize, Place)>,
+    evidence: BTreeMap<usize, (usize, SourceLine)>,
     is_php: bool,
     has_mapper: bool,
-    pdo: Option<Place>,
+    pdo: Option<SourceLine>,
     services: Vec<Observation>,
 }
 
@@ -120,7 +120,7 @@ impl Engines {
         engines
     }
 
-    fn count(&mut self, product: usize, weight: usize, place: impl FnOnce() -> Place) {
+    fn count(&mut self, product: usize, weight: usize, place: impl FnOnce() -> SourceLine) {
         self.evidence.entry(product).or_insert_with(|| (0, place())).0 += weight;
     }
 
@@ -131,7 +131,7 @@ impl Engines {
         }
         // A driver that is chosen by its name.
         if let Some(pdo) = PDO.find(&source.code) {
-            self.pdo.get_or_insert_with(|| Place::of(source, pdo.start()));
+            self.pdo.get_or_insert_with(|| SourceLine::of(source, pdo.start()));
         }
         for usage in USAGE.captures_iter(&source.text) {
             let Some(product) = (0..PRODUCTS.len()).find(|product| usage.get(product + 1).is_some()) else {
@@ -141,7 +141,7 @@ impl Engines {
             let is_doubtful =
                 scope.is_optional(source.file) || source.syntax == Syntax::Xml && scope.is_product;
             if PRODUCTS[product].engine.is_some() || !is_doubtful {
-                self.count(product, 1, || Place::of(source, usage.get_match().start()));
+                self.count(product, 1, || SourceLine::of(source, usage.get_match().start()));
             }
         }
     }
@@ -159,7 +159,7 @@ impl Engines {
         if let Some(dump) = dump {
             merge(dump.findings.clone(), findings);
             if dump.tables == 0 {
-                findings.cannot_tell(format!(
+                findings.note_unknown(format!(
                     "The tables: {} creates none. Check that it is a dump in SQL.",
                     dump.name
                 ));
@@ -202,11 +202,12 @@ impl Engines {
             }
             found.findings.unknown.retain(|unknown| !unknown.starts_with("The rest of"));
             if is_cut {
-                findings
-                    .cannot_tell(format!("What follows the first MiB of {file}. Name the file as the dump."));
+                findings.note_unknown(format!(
+                    "What follows the first MiB of {file}. Name the file as the dump."
+                ));
             }
             if let Some((engine, line)) = found.engine {
-                self.count(position(engine), 1, || Place { file: file.to_owned(), line: Some(line) });
+                self.count(position(engine), 1, || SourceLine { file: file.to_owned(), line: Some(line) });
             }
             if scope.is_optional(file) {
                 found.findings.all = found.findings.all.into_iter().map(Observation::optional).collect();
@@ -220,11 +221,11 @@ impl Engines {
         dump: Option<&Dump>,
         stated: Option<Engine>,
         findings: &mut Findings,
-    ) -> Option<(&'static Product, Option<Place>)> {
+    ) -> Option<(&'static Product, Option<SourceLine>)> {
         let has = |engine: Engine| self.evidence.contains_key(&position(engine));
         if let Some((dump, (engine, line))) = dump.and_then(|dump| Some((dump, dump.engine?))) {
             let (product, place) =
-                (&PRODUCTS[position(engine)], Place { file: dump.name.clone(), line: Some(line) });
+                (&PRODUCTS[position(engine)], SourceLine { file: dump.name.clone(), line: Some(line) });
             if !has(engine) && Engine::ALL.into_iter().any(has) {
                 let message = format!("the dump is of {}, but the code uses another engine", product.name);
                 let advice = "Check that the dump belongs to this application";
@@ -241,14 +242,14 @@ impl Engines {
         let weights = Engine::ALL.map(|engine| self.evidence.get(&position(engine)).map_or(0, |it| it.0));
         let (least, most) = (weights[0].min(weights[1]), weights[0].max(weights[1]));
         if least * CLEAR_LEAD > most {
-            findings.cannot_tell(
+            findings.note_unknown(
                 "Which engine you use: the code supports MySQL and PostgreSQL. A dump settles that.",
             );
             let usual = position(if self.is_php { Engine::Mysql } else { Engine::Postgres });
             return Some((&PRODUCTS[usual], self.evidence.get(&usual).map(|it| it.1.clone())));
         }
         if let Some(place) = self.pdo.as_ref().filter(|_| self.evidence.is_empty()) {
-            findings.cannot_tell("Which engine PDO connects to: MySQL is assumed. A dump settles that.");
+            findings.note_unknown("Which engine PDO connects to: MySQL is assumed. A dump settles that.");
             return Some((&PRODUCTS[position(Engine::Mysql)], Some(place.clone())));
         }
         let rank = |product: usize, weight: usize| {

@@ -6,14 +6,14 @@ use regex::Regex;
 use scp_model::app::Runtime;
 use serde_json::Value;
 
-use super::{Scope, report::Place};
+use super::{Scope, report::SourceLine};
 use crate::{detect::index::pattern, path};
 
 static REQUIREMENT: LazyLock<Regex> =
     LazyLock::new(|| pattern(r#"^\s*['"]?([A-Za-z][\w.-]*)\s*(?:[\[#<>=~!;'"]|$)"#));
 
 /// The dependencies that a package declares, in lower case.
-pub(super) fn dependencies(scope: &Scope<'_>) -> Vec<(String, Place)> {
+pub(super) fn dependencies(scope: &Scope<'_>) -> Vec<(String, SourceLine)> {
     let mut found = Vec::new();
     let json = |file: &str| serde_json::from_str::<Value>(&scope.index.text(file)).unwrap_or_default();
     let mut declare = |file: &str, list: &Value| {
@@ -29,15 +29,13 @@ pub(super) fn dependencies(scope: &Scope<'_>) -> Vec<(String, Place)> {
                 let name = path::file_name(file).trim_end_matches(".jar").to_lowercase();
                 let words =
                     name.split('-').take_while(|word| !word.starts_with(|c: char| c.is_ascii_digit()));
-                found.push((words.collect::<Vec<_>>().join("-"), Place::file(file)));
+                found.push((words.collect::<Vec<_>>().join("-"), SourceLine::file(file)));
             }
             for (line, text) in (1..).zip(scope.index.text("pom.xml").lines()) {
                 let name = text.split_once("<artifactId>").and_then(|(_, rest)| rest.split('<').next());
-                found.extend(
-                    name.map(|name| {
-                        (name.to_lowercase(), Place { file: "pom.xml".into(), line: Some(line) })
-                    }),
-                );
+                found.extend(name.map(|name| {
+                    (name.to_lowercase(), SourceLine { file: "pom.xml".into(), line: Some(line) })
+                }));
             }
         }
         Some(Runtime::Static | Runtime::Oci) | None => {}
@@ -45,12 +43,12 @@ pub(super) fn dependencies(scope: &Scope<'_>) -> Vec<(String, Place)> {
     found
 }
 
-fn python_dependencies(scope: &Scope<'_>) -> Vec<(String, Place)> {
+fn python_dependencies(scope: &Scope<'_>) -> Vec<(String, SourceLine)> {
     let name = |line: &str| Some(REQUIREMENT.captures(line)?[1].to_lowercase().replace('_', "-"));
     let mut found = Vec::new();
     for file in ["requirements.txt", "requirements/base.txt", "requirements/production.txt"] {
         let text = scope.index.text(file);
-        let place = |line| Place { file: file.to_owned(), line: Some(line) };
+        let place = |line| SourceLine { file: file.to_owned(), line: Some(line) };
         found.extend((1..).zip(text.lines()).filter_map(|(line, text)| Some((name(text)?, place(line)))));
     }
     let setup = scope.index.text("setup.py");

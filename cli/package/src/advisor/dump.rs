@@ -11,7 +11,7 @@ use scp_model::database::Engine;
 
 use super::{
     logins,
-    report::{Findings, Observation, Place, Subject},
+    report::{Findings, Observation, SourceLine, Subject},
     rights, tables,
 };
 use crate::{config::line_at, detect::index::pattern};
@@ -108,7 +108,7 @@ impl Dump {
             piece.clear();
         }
         if matches!(scanner.state, State::Quoted(_) | State::Rows | State::Comment) {
-            scanner.dump.findings.cannot_tell(format!(
+            scanner.dump.findings.note_unknown(format!(
                 "The rest of {name}: it ends inside a statement, so it may be truncated."
             ));
         }
@@ -252,8 +252,10 @@ impl Scanner {
         let (statement, code) = (decode(&statement), decode(&code));
         self.recognise(&code, self.first_line);
         let (name, first_line) = (self.dump.name.clone(), self.first_line);
-        let place_in =
-            |text: &str, offset| Place { file: name.clone(), line: Some(first_line + line_at(text, offset)) };
+        let place_in = |text: &str, offset| SourceLine {
+            file: name.clone(),
+            line: Some(first_line + line_at(text, offset)),
+        };
         let place = |offset| place_in(&code, offset);
         if let Some(rows) = ROWS.captures(&statement) {
             self.start_rows(&rows, &statement, |offset| place_in(&statement, offset));
@@ -276,7 +278,12 @@ impl Scanner {
         }
     }
 
-    fn start_rows(&mut self, rows: &regex::Captures<'_>, statement: &str, place: impl Fn(usize) -> Place) {
+    fn start_rows(
+        &mut self,
+        rows: &regex::Captures<'_>,
+        statement: &str,
+        place: impl Fn(usize) -> SourceLine,
+    ) {
         let table = tables::plain_name(&rows[2]);
         let (defined, checked) = self.accounts.get(&table).copied().unwrap_or_default();
         let position = match rows.get(3) {
@@ -313,14 +320,14 @@ impl Scanner {
             self.state = State::Code;
         } else if let Some((table, position)) = self.copied.take() {
             let value = row.trim_ascii_end().split(|byte| *byte == b'\t').nth(position).unwrap_or_default();
-            let place = Place { file: self.dump.name.clone(), line: Some(self.line + 1) };
+            let place = SourceLine { file: self.dump.name.clone(), line: Some(self.line + 1) };
             self.check_password(&table, &String::from_utf8_lossy(value), || place);
             let has_more = self.accounts.get(&table).is_some_and(|(_, checked)| *checked < ROWS_MAX);
             self.copied = has_more.then_some((table, position));
         }
     }
 
-    fn check_password(&mut self, table: &str, value: &str, place: impl FnOnce() -> Place) {
+    fn check_password(&mut self, table: &str, value: &str, place: impl FnOnce() -> SourceLine) {
         self.count_rows(table, 1);
         if logins::is_default(value) || logins::is_hash_of_default(value) {
             let message = format!("an account in the table {table} has a well-known default password");
@@ -333,7 +340,7 @@ impl Scanner {
         } else if value.starts_with('$') || value.contains("pbkdf2") {
             self.dump
                 .findings
-                .cannot_tell("Whether passwords that are stored as salted hashes are defaults.");
+                .note_unknown("Whether passwords that are stored as salted hashes are defaults.");
         }
     }
 }

@@ -7,7 +7,7 @@ use scp_model::Name;
 
 use super::{
     Scope,
-    report::{Findings, Observation, Place, Subject},
+    report::{Findings, Observation, SourceLine, Subject},
 };
 use crate::{
     CronJob, Settings,
@@ -54,8 +54,9 @@ static SCRIPT: LazyLock<Regex> = LazyLock::new(|| {
 });
 
 pub(super) fn visit(scope: &Scope<'_>, source: &Source<'_>, findings: &mut Findings) {
-    let mut add =
-        |offset: usize, observation: Observation| findings.add(observation.at(Place::of(source, offset)));
+    let mut add = |offset: usize, observation: Observation| {
+        findings.add(observation.at(SourceLine::of(source, offset)))
+    };
     let mail = match source.syntax {
         Syntax::Php => PHP_MAIL.find_iter(&source.code).find(|call| source.is_global_call(call.start())),
         Syntax::Plain | Syntax::Xml => None,
@@ -119,7 +120,7 @@ pub(super) fn uploads(source: &Source<'_>, settings: &Settings, findings: &mut F
             "the code stores uploads, but their directory was not found, so on PaaS they would be lost";
         let warning =
             Observation::warning(Subject::Files, message, "List the directory under shared in scp.toml");
-        findings.add(warning.at(Place::of(source, upload.start())));
+        findings.add(warning.at(SourceLine::of(source, upload.start())));
     }
 }
 
@@ -155,7 +156,7 @@ pub(super) fn scheduled_jobs(scope: &Scope<'_>, settings: &mut Settings, finding
                     "Add it yourself: under [[cron]] in scp.toml, or to the VM's crontab",
                 ),
             };
-            findings.add(observation.at(Place { file: file.to_owned(), line: Some(line) }));
+            findings.add(observation.at(SourceLine { file: file.to_owned(), line: Some(line) }));
             jobs.extend(job);
         }
     }
@@ -169,7 +170,7 @@ pub(super) fn scheduled_jobs(scope: &Scope<'_>, settings: &mut Settings, finding
     {
         let advice = "Check the present server's crontab".to_owned();
         let note = Observation::note(Subject::Cron, "its name suggests that cron runs this script");
-        findings.add(Observation { advice, ..note.at(Place::file(file)) });
+        findings.add(Observation { advice, ..note.at(SourceLine::file(file)) });
     }
     if !jobs.is_empty() {
         settings.cron.get_or_insert(jobs);

@@ -6,7 +6,7 @@ use regex::Regex;
 
 use super::{
     Scope, personal,
-    report::{Findings, Observation, Place, Subject},
+    report::{Findings, Observation, SourceLine, Subject},
     tables,
 };
 use crate::{
@@ -135,7 +135,7 @@ struct Report<'a> {
 
 impl Report<'_> {
     fn add(&mut self, offset: usize, observation: Observation) {
-        self.findings.add(observation.at(Place::of(self.source, offset)));
+        self.findings.add(observation.at(SourceLine::of(self.source, offset)));
     }
 
     /// URLs, connection strings, and the arguments of calls.

@@ -31,7 +31,7 @@ mod versions;
 
 use scp_model::{Name, app::Runtime};
 
-use self::report::{Findings, Place};
+use self::report::{Findings, SourceLine};
 pub use self::{
     dump::Dump,
     page::page,
@@ -114,9 +114,9 @@ impl Scope<'_> {
     }
 
     /// The first line of a file that has a text.
-    fn place_of(&self, file: &str, text: &str) -> Place {
+    fn place_of(&self, file: &str, text: &str) -> SourceLine {
         let line = self.index.text(file).lines().position(|line| line.contains(text));
-        Place { file: file.to_owned(), line: line.map(|line| line + 1) }
+        SourceLine { file: file.to_owned(), line: line.map(|line| line + 1) }
     }
 }
 
@@ -178,7 +178,7 @@ fn detect_or_guess(input: &Input<'_>, index: &Index<'_>, findings: &mut Findings
     };
     let runtime = match main {
         Some((extension, language, None)) => {
-            let place = Place::file(index.own_with_extension(&[extension])[0]);
+            let place = SourceLine::file(index.own_with_extension(&[extension])[0]);
             let message = format!("the application is written in {language}, for which there is no runtime");
             findings.add(Observation::needs_vm(Subject::Runtime, message, native::IMAGE_ADVICE).at(place));
             return Ok(Detection::default());
@@ -225,7 +225,7 @@ fn adopt(detection: &Detection, stated: &Settings, findings: &mut Findings) {
             | Topic::Release
             | Topic::Static => Observation::note(Subject::Settings, reason),
         };
-        findings.add(observation.at(Place { file: finding.file.clone(), line: finding.line }));
+        findings.add(observation.at(SourceLine { file: finding.file.clone(), line: finding.line }));
     }
 }
 

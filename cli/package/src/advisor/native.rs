@@ -14,7 +14,7 @@ use self::known::{COMPILED_DRIVERS, HARMLESS_PROGRAMS, PHP_EXTENSIONS, PHP_USES,
 use super::{
     Scope,
     dependencies::dependencies,
-    report::{Findings, Observation, Place, Subject},
+    report::{Findings, Observation, SourceLine, Subject},
 };
 use crate::{
     detect::{
@@ -58,9 +58,9 @@ pub(super) struct Native {
     extension_uses: Vec<(&'static str, Observation)>,
     /// The first words of what PHP code tests for before it uses it.
     tested: BTreeSet<String>,
-    computed_command: Option<Place>,
+    computed_command: Option<SourceLine>,
     /// By extension or program: its first use in each file that is not optional.
-    central_uses: BTreeMap<&'static str, Vec<Place>>,
+    central_uses: BTreeMap<&'static str, Vec<SourceLine>>,
 }
 
 impl Native {
@@ -75,7 +75,7 @@ impl Native {
                 && MAPFILE.is_match(&scope.index.text(file))
             {
                 let message = "the application needs the native map server MapServer, which no runtime has";
-                native.need(scope, message, "cgi-mapserver", Place::file(file));
+                native.need(scope, message, "cgi-mapserver", SourceLine::file(file));
             }
         }
         let is_binary =
@@ -92,14 +92,14 @@ impl Native {
                 _ => continue,
             };
             native.needs.push((
-                Observation::warning(Subject::Native, message, advice).at(Place::file(file)),
+                Observation::warning(Subject::Native, message, advice).at(SourceLine::file(file)),
                 String::new(),
             ));
         }
         native
     }
 
-    fn add_dependency(&mut self, scope: &Scope<'_>, name: &str, place: Place) {
+    fn add_dependency(&mut self, scope: &Scope<'_>, name: &str, place: SourceLine) {
         if let Some(extension) = name.strip_prefix("ext-").filter(|_| scope.runtime == Some(Runtime::Php)) {
             if !PHP_EXTENSIONS.split_whitespace().any(|known| known == extension) {
                 self.needs.push((lacks_extension(extension).at(place), format!("php-{extension}")));
@@ -126,7 +126,7 @@ impl Native {
         }
     }
 
-    fn need(&mut self, scope: &Scope<'_>, message: &str, package: &str, place: Place) {
+    fn need(&mut self, scope: &Scope<'_>, message: &str, package: &str, place: SourceLine) {
         let is_optional = scope.is_optional(&place.file);
         let blocker = Observation::needs_vm(Subject::Native, message, IMAGE_ADVICE).at(place);
         self.needs.push((if is_optional { blocker.optional() } else { blocker }, package.to_owned()));
@@ -165,7 +165,8 @@ impl Native {
         if let Some(offset) = source.text.find("django.contrib.gis").filter(|_| is_settings) {
             let message = "GeoDjango needs the native libraries GDAL and GEOS, which no runtime has";
             self.needs.push((
-                Observation::needs_vm(Subject::Native, message, IMAGE_ADVICE).at(Place::of(source, offset)),
+                Observation::needs_vm(Subject::Native, message, IMAGE_ADVICE)
+                    .at(SourceLine::of(source, offset)),
                 "gdal-bin".into(),
             ));
         }
@@ -180,11 +181,11 @@ impl Native {
                 continue;
             };
             if source.is_global_call(offset) {
-                let blocker = lacks_extension(name).at(Place::of(source, offset));
+                let blocker = lacks_extension(name).at(SourceLine::of(source, offset));
                 // A product has one file for each backend that it can use.
                 let is_backend = scope.is_product && source.file.to_lowercase().contains(stem(name));
                 if !is_backend && !scope.is_optional(source.file) {
-                    self.count_use(name, Place::of(source, offset));
+                    self.count_use(name, SourceLine::of(source, offset));
                 }
                 let usage = match (is_backend, scope.is_optional(source.file)) {
                     (true, _) => blocker.unlikely(),
@@ -217,7 +218,7 @@ impl Native {
                 None if call.as_str() == "`" => {}
                 None => {
                     is_computed = true;
-                    self.computed_command.get_or_insert_with(|| Place::of(source, call.start()));
+                    self.computed_command.get_or_insert_with(|| SourceLine::of(source, call.start()));
                 }
             }
         }
@@ -227,12 +228,12 @@ impl Native {
         // The program's path is often a setting that is named after it.
         for (name, _) in PROGRAMS.iter().filter(|_| is_computed && !scope.is_optional(source.file)) {
             if let Some(offset) = source.text.find(name) {
-                self.count_use(name, Place::of(source, offset));
+                self.count_use(name, SourceLine::of(source, offset));
             }
         }
     }
 
-    fn count_use(&mut self, name: &'static str, place: Place) {
+    fn count_use(&mut self, name: &'static str, place: SourceLine) {
         let places = self.central_uses.entry(name).or_default();
         if places.last().is_none_or(|last| last.file != place.file) {
             places.push(place);
@@ -262,12 +263,12 @@ impl Native {
                 let advice =
                     "A managed database has automatic backups, so this is probably not needed".to_owned();
                 let warning = Observation { advice, ..lacks_program(name).optional() };
-                return self.needs.push((warning.at(Place::of(source, offset)), String::new()));
+                return self.needs.push((warning.at(SourceLine::of(source, offset)), String::new()));
             }
             "java" if scope.runtime == Some(Runtime::Java) => return,
             _ => PROGRAMS.iter().find(|(known, _)| *known == name).map_or("", |(_, package)| package),
         };
-        let blocker = lacks_program(name).at(Place::of(source, offset));
+        let blocker = lacks_program(name).at(SourceLine::of(source, offset));
         let is_optional =
             scope.is_optional(source.file) || RUN_GUARD.is_match(before(&source.code, offset, GUARD_BYTES));
         // Products run many small tools for diagnosis or as a fallback.
@@ -301,9 +302,9 @@ impl Native {
             }
             findings.add(observation);
         }
-        if let Some(Place { file, line }) = self.computed_command {
+        if let Some(SourceLine { file, line }) = self.computed_command {
             let line = line.map(|line| format!(":{line}")).unwrap_or_default();
-            findings.cannot_tell(format!(
+            findings.note_unknown(format!(
                 "Which programs are run by commands that the code computes, as at {file}{line}."
             ));
         }

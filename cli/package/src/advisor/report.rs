@@ -184,12 +184,12 @@ pub struct Observation {
 }
 
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub(super) struct Place {
+pub(super) struct SourceLine {
     pub file: String,
     pub line: Option<usize>,
 }
 
-impl Place {
+impl SourceLine {
     pub fn file(file: &str) -> Self {
         Self { file: file.to_owned(), line: None }
     }
@@ -245,7 +245,7 @@ impl Observation {
         Self { severity: Severity::Note, ..self.optional() }
     }
 
-    pub(super) fn at(self, place: Place) -> Self {
+    pub(super) fn at(self, place: SourceLine) -> Self {
         Self { file: Some(place.file), line: place.line, ..self }
     }
 
@@ -291,7 +291,7 @@ impl Findings {
             self.positions.insert(new.message.clone(), self.all.len());
             self.all.push(new);
         } else {
-            self.cannot_tell(format!(
+            self.note_unknown(format!(
                 "All findings about \"{}\": only {} are listed.",
                 new.subject.title(),
                 Self::MAX
@@ -299,7 +299,7 @@ impl Findings {
         }
     }
 
-    pub fn cannot_tell(&mut self, what: impl Into<String>) {
+    pub fn note_unknown(&mut self, what: impl Into<String>) {
         self.unknown.insert(what.into());
     }
 

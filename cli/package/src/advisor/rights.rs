@@ -7,7 +7,7 @@ use scp_model::database::{Engine, extensions, settings};
 
 use super::{
     Scope,
-    report::{Findings, Observation, Place, Subject},
+    report::{Findings, Observation, SourceLine, Subject},
 };
 use crate::detect::{
     index::pattern,
@@ -145,7 +145,7 @@ pub(super) fn visit(scope: &Scope<'_>, source: &Source<'_>, findings: &mut Findi
         }));
     }
     for (offset, observation) in found {
-        let observation = observation.at(Place::of(source, offset));
+        let observation = observation.at(SourceLine::of(source, offset));
         findings.add(if scope.is_optional(source.file) { observation.optional() } else { observation });
     }
 }

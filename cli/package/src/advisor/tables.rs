@@ -6,7 +6,7 @@ use regex::Regex;
 
 use super::{
     logins, personal,
-    report::{Findings, Observation, Place, Subject},
+    report::{Findings, Observation, SourceLine, Subject},
 };
 use crate::detect::{
     index::pattern,
@@ -155,6 +155,6 @@ pub(super) fn visit(source: &Source<'_>, findings: &mut Findings) {
             .extend(definitions(&source.text).into_iter().filter(|table| source.is_in_string(table.offset)));
     }
     for (offset, observation) in tables.iter().filter_map(Table::personal_data) {
-        findings.add(observation.at(Place::of(source, offset)));
+        findings.add(observation.at(SourceLine::of(source, offset)));
     }
 }

@@ -67,32 +67,33 @@ fn add_unknowns(
     settings: &Settings,
     findings: &mut Findings,
 ) {
-    findings.cannot_tell(
+    findings.note_unknown(
         "Whether the application works, and under what load: no code was run. A trial shows that.",
     );
     if settings.runtime == Some(Runtime::Static.into()) {
         return;
     }
-    findings
-        .cannot_tell("What exists only on the present server: its crontab, its settings and uploaded files.");
-    findings.cannot_tell(
+    findings.note_unknown(
+        "What exists only on the present server: its crontab, its settings and uploaded files.",
+    );
+    findings.note_unknown(
         "Directories whose names the code computes. On PaaS, files outside shared directories are lost.",
     );
-    findings.cannot_tell(
+    findings.note_unknown(
         "What third-party code needs beyond what the package declares: vendor/ and the like are not read.",
     );
     if database.is_some_and(|it| it.engine == Some(Engine::Mysql)) {
-        findings.cannot_tell(
+        findings.note_unknown(
             "Whether it relies on MySQL's lenient mode. If rows are refused in the trial, empty sql_mode.",
         );
     }
     match (database, input.dump) {
         (Some(_), None) => {
-            findings.cannot_tell("The size of the database, and its present tables: no dump was given.")
+            findings.note_unknown("The size of the database, and its present tables: no dump was given.")
         }
-        (None, _) => findings.cannot_tell("Whether it uses a database: no sign of one was found."),
+        (None, _) => findings.note_unknown("Whether it uses a database: no sign of one was found."),
         (Some(_), Some(_)) => {
-            findings.cannot_tell("Personal data in free text: only the names of columns are compared.")
+            findings.note_unknown("Personal data in free text: only the names of columns are compared.")
         }
     }
 }

@@ -9,7 +9,7 @@ use serde_json::Value;
 use super::{
     Scope,
     native::IMAGE_ADVICE,
-    report::{Findings, Observation, Place, Subject},
+    report::{Findings, Observation, SourceLine, Subject},
 };
 use crate::{
     Detection, Settings, Topic,
@@ -59,7 +59,7 @@ pub(super) fn inspect(
         Runtime::Python => python(scope, findings),
         Runtime::Node => node(scope, findings),
         Runtime::Java => java(scope, findings),
-        Runtime::Oci => findings.cannot_tell("What is inside the image: its layers are not read."),
+        Runtime::Oci => findings.note_unknown("What is inside the image: its layers are not read."),
         Runtime::Static => {}
     }
     if findings.all.iter().any(|it| it.severity == super::Severity::Blocker) {
@@ -92,7 +92,7 @@ fn php(scope: &Scope<'_>, found: &Versions, settings: &mut Settings, findings: &
             "it is not valid JSON, so its requirements are unknown",
             "Correct it",
         );
-        findings.add(warning.at(Place::file("composer.json")));
+        findings.add(warning.at(SourceLine::file("composer.json")));
     }
     if found.need == Need::Php74 {
         settings.runtime = "php7.4".parse().ok();
@@ -113,7 +113,7 @@ fn php(scope: &Scope<'_>, found: &Versions, settings: &mut Settings, findings: &
         findings.add(observation.at(scope.place_of("composer.json", "\"php\"")));
     }
     if found.need == Need::Older {
-        findings.cannot_tell("Where to get a PHP that is old enough: Debian 12 has only 8.2.");
+        findings.note_unknown("Where to get a PHP that is old enough: Debian 12 has only 8.2.");
     }
     for construct in &found.constructs {
         // One finding for all classes.
@@ -128,7 +128,7 @@ fn php(scope: &Scope<'_>, found: &Versions, settings: &mut Settings, findings: &
             (8, _) if is_old || found.need == Need::Older => Observation::note(Subject::Runtime, message),
             _ => Observation::warning(Subject::Runtime, message, UNUSED),
         };
-        findings.add(observation.at(Place { file: construct.file.clone(), line: construct.line }));
+        findings.add(observation.at(SourceLine { file: construct.file.clone(), line: construct.line }));
     }
     if is_old {
         let first = found.constructs.iter().find(|it| it.removed_in == 8);
@@ -166,7 +166,7 @@ fn python(scope: &Scope<'_>, findings: &mut Findings) {
         // An import that is indented has an alternative.
         let is_certain =
             |it: &regex::Match<'_>| it.as_str().starts_with("import") || !it.as_str().contains("import");
-        PYTHON_2.find_iter(&source.code).find(is_certain).map(|it| Place::of(&source, it.start()))
+        PYTHON_2.find_iter(&source.code).find(is_certain).map(|it| SourceLine::of(&source, it.start()))
     };
     for place in files.iter().filter_map(old_syntax) {
         let is_optional = scope.is_optional(&place.file);
@@ -204,7 +204,7 @@ fn pinned(scope: &Scope<'_>, files: &[&str], provided: &[u32], findings: &mut Fi
         let dotted = |version: &[u32]| version.iter().map(u32::to_string).collect::<Vec<_>>().join(".");
         let message =
             format!("its developers use version {}, and the runtime has {}", dotted(&own), dotted(provided));
-        let place = Place { file: file.to_owned(), line: Some(1) };
+        let place = SourceLine { file: file.to_owned(), line: Some(1) };
         findings.add(
             Observation::warning(Subject::Runtime, message, "Check the application in the trial").at(place),
         );
@@ -231,17 +231,17 @@ fn java(scope: &Scope<'_>, findings: &mut Findings) {
             ),
             false => Observation::note(Subject::Runtime, message),
         };
-        findings.add(observation.at(Place::file(file)));
+        findings.add(observation.at(SourceLine::file(file)));
     }
     for (name, feature) in APPLICATION_SERVERS {
         if let Some(file) = scope.index.own_named(name).first() {
             let message = format!("the application uses {feature}, which Tomcat lacks");
             let advice = "Install its application server in the VM";
-            findings.add(Observation::needs_vm(Subject::Runtime, message, advice).at(Place::file(file)));
+            findings.add(Observation::needs_vm(Subject::Runtime, message, advice).at(SourceLine::file(file)));
         }
     }
     if scope.index.files.iter().any(|file| file.ends_with(".jar") || file.ends_with(".war")) {
         findings
-            .cannot_tell("What the JAR and WAR files inside the package need: only their names are read.");
+            .note_unknown("What the JAR and WAR files inside the package need: only their names are read.");
     }
 }

@@ -27,7 +27,7 @@ mod trial;
 pub(crate) mod vault;
 mod verify;
 
-pub(crate) use keep::{Keeper, Wanted};
+pub(crate) use keep::{BackupSpec, Keeper};
 pub(crate) use remote::{BackupNodes, Vaults};
 pub(crate) use restore::restore;
 pub(crate) use standby::Standby;

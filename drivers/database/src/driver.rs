@@ -36,9 +36,9 @@ use crate::{
     lease::Lease,
     member::{self, Tells},
     paths::Paths,
-    place::Place,
+    place::MemberHome,
     proxy,
-    reach::{Wanted, Way},
+    reach::{ConnectionKind, Way},
     storage, tls, version,
 };
 
@@ -110,8 +110,13 @@ impl Databases {
         self.config.me
     }
 
-    /// Sends the endpoints to the proxy of this node. To be called every second: the request is also the proxy's health check.
+    /// The released name of [`Self::send_endpoints`].
     pub async fn tell(&self, endpoints: &Endpoints) -> io::Result<()> {
+        self.send_endpoints(endpoints).await
+    }
+
+    /// Sends the endpoints to the proxy of this node. To be called every second: the request is also the proxy's health check.
+    pub async fn send_endpoints(&self, endpoints: &Endpoints) -> io::Result<()> {
         self.nodes.send_if_modified(|known| {
             let now = BackupNodes { up: endpoints.nodes.clone(), barred: endpoints.barred.clone() };
             let is_new = **known != now;
@@ -128,7 +133,7 @@ impl Databases {
             *silent_s = 0;
         }
         self.ensure_proxy().await?;
-        let mut request = std::pin::pin!(proxy::tell(run, endpoints));
+        let mut request = std::pin::pin!(proxy::send_endpoints(run, endpoints));
         // Second by second: time in which the whole server stood still counts once.
         while *silent_s < PROXY_SILENT_S_MAX {
             *silent_s += 1;
@@ -164,7 +169,7 @@ impl Databases {
 
     /// A connection to a database's primary, as a client has it.
     pub async fn open(&self, id: ResourceId) -> io::Result<UnixStream> {
-        proxy::open(&self.config.paths.run, id, Wanted::Write).await
+        proxy::open(&self.config.paths.run, id, ConnectionKind::Write).await
     }
 
     /// What the engine of the member here said last, at most so many bytes.
@@ -265,7 +270,7 @@ impl Databases {
         }
         let (orders, to_do) = watch::channel(Arc::new(order.clone()));
         let (tells, said) = watch::channel(MemberFact { revision: 0, ..starting(order) });
-        let place = Place {
+        let place = MemberHome {
             paths: self.config.paths.clone(),
             sandboxes: self.sandboxes.clone(),
             me: self.config.me,

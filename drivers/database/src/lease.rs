@@ -16,7 +16,7 @@ use std::{
 
 use rustix::time::{ClockId, clock_gettime};
 use scp_host::file::replace;
-use scp_model::{NodeId, ResourceId, endpoint::Place};
+use scp_model::{NodeId, ResourceId, endpoint::NodeAddress};
 
 use crate::{paths::running, reach::Way};
 
@@ -69,7 +69,7 @@ impl Lease {
     }
 
     /// Asks them, if it ends soon. Without any there is no successor, or the owner accepts that a failover loses something.
-    pub(crate) async fn renew_by_witnesses(&self, way: &Way, witnesses: &[Place]) -> io::Result<()> {
+    pub(crate) async fn renew_by_witnesses(&self, way: &Way, witnesses: &[NodeAddress]) -> io::Result<()> {
         let asked_at = since_boot();
         if self.end() > asked_at + RENEW_BELOW {
             return Ok(());

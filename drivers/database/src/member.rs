@@ -32,7 +32,7 @@ use scp_model::{
     Fact, Timestamp,
     database::{self, MemberHealth, Restore},
     fact::{MemberFact, MemberRun},
-    followers::{Followers, Wanted},
+    followers::{Followers, ReplicationSpec},
     op::{EnsureMember, Role},
 };
 use scp_sandbox::{Root, Sandbox, USER};
@@ -46,7 +46,7 @@ use self::{monitor::Monitor, replica::Outage, sequence::Sequence, tuning::Tuning
 use crate::{
     backup::{self, Keeper, Standby, aside},
     engine::{Engine, Mode, Site, engine_of},
-    place::{Note, Place, bound, free_ids},
+    place::{MemberHome, Note, bound, free_ids},
     storage, version,
 };
 
@@ -67,7 +67,7 @@ pub(crate) struct Tells {
 
 /// Runs a member until its orders end.
 pub(crate) async fn run(
-    place: Place,
+    place: MemberHome,
     mut orders: watch::Receiver<Arc<EnsureMember>>,
     Tells { facts, said, engine }: Tells,
 ) {
@@ -144,7 +144,7 @@ fn is_same_role(a: &Role, b: &Role) -> bool {
 }
 
 struct Member {
-    place: Place,
+    place: MemberHome,
     note: Option<Note>,
     /// None: not looked after yet.
     followers: Option<Followers>,
@@ -183,7 +183,7 @@ struct Member {
 }
 
 impl Member {
-    fn new(place: Place) -> Self {
+    fn new(place: MemberHome) -> Self {
         Self {
             sequence: Sequence::new(&place.paths.mounted(place.database)),
             place,
@@ -232,7 +232,7 @@ impl Member {
             Role::Primary { is_new, acks, confirmed, others, may_be_alone } => {
                 self.make_primary(&*engine, order, *is_new && order.sequence == 0).await?;
                 let (revision, may_be_alone) = (order.revision, *may_be_alone);
-                let wanted = Wanted { revision, acks, confirmed, others, may_be_alone };
+                let wanted = ReplicationSpec { revision, acks, confirmed, others, may_be_alone };
                 self.lead(&*engine, order, &wanted).await
             }
             Role::Replica { is_needed, .. } => {

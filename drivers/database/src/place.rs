@@ -50,7 +50,7 @@ impl Note {
 
 /// Where a member is, and whom it tells.
 #[derive(Clone)]
-pub(crate) struct Place {
+pub(crate) struct MemberHome {
     pub(crate) paths: Paths,
     pub(crate) sandboxes: Sandboxes,
     pub(crate) me: NodeId,
@@ -59,7 +59,7 @@ pub(crate) struct Place {
     pub(crate) vaults: Vaults,
 }
 
-impl Place {
+impl MemberHome {
     pub(crate) fn dir(&self) -> PathBuf {
         self.paths.member(self.database, self.epoch)
     }

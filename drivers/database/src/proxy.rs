@@ -42,7 +42,7 @@ use crate::{
     engine::UPSTREAM_PORT,
     lease::Lease,
     paths::{proxy_socket, running},
-    reach::{self, Stream, Wanted, Way},
+    reach::{self, ConnectionKind, Stream, Way},
     route::{Clients, Route},
     session,
 };
@@ -73,7 +73,7 @@ struct Door {
     side: Side,
     address: SocketAddr,
     database: ResourceId,
-    wanted: Wanted,
+    wanted: ConnectionKind,
 }
 
 struct Proxy {
@@ -118,7 +118,7 @@ impl Proxy {
             // The parser's message could quote the password.
             let binding: Binding =
                 serde_json::from_str(binding).map_err(|_| io::Error::other("the binding is malformed"))?;
-            let route = self.route(binding.database, Wanted::Write);
+            let route = self.route(binding.database, ConnectionKind::Write);
             let route = Route { any_login_as: binding.accepts_any_login.then_some(binding), ..route };
             return session::serve(&route, Box::new(stream)).await;
         }
@@ -130,7 +130,7 @@ impl Proxy {
             // The platform's own user has no session: the engine checks its password.
             ["probe", id] => {
                 let id = id.parse().map_err(|_| io::Error::other("this is no database"))?;
-                pass(&self.route(id, Wanted::Write), Box::new(stream)).await
+                pass(&self.route(id, ConnectionKind::Write), Box::new(stream)).await
             }
             _ => Err(io::Error::other("nobody understands what it wants")),
         }
@@ -182,7 +182,7 @@ impl Proxy {
     fn doors(&self, database: ResourceId, endpoint: &Endpoint) -> Vec<Door> {
         let port = endpoint.engine.port();
         let of_guests = endpoint.doors.iter().flat_map(|(router, address)| {
-            [(port, Wanted::Write), (port + 1, Wanted::Read)].map(|(port, wanted)| {
+            [(port, ConnectionKind::Write), (port + 1, ConnectionKind::Read)].map(|(port, wanted)| {
                 let address = SocketAddr::new(*address, port);
                 Door { side: Side::Router(*router), address, database, wanted }
             })
@@ -190,7 +190,7 @@ impl Proxy {
         let of_replica = endpoint.follows.and_then(|_| {
             let door = fs::read_to_string(running(&self.way.run, database).join("door")).ok()?;
             let first = process::find(door.split_once(' ')?.1.as_ref())?;
-            let (side, wanted) = (Side::Sandbox(first.as_raw_nonzero().get()), Wanted::Follow);
+            let (side, wanted) = (Side::Sandbox(first.as_raw_nonzero().get()), ConnectionKind::Follow);
             let address = SocketAddr::from((Ipv4Addr::LOCALHOST, UPSTREAM_PORT));
             Some(Door { side, address, database, wanted })
         });
@@ -218,16 +218,21 @@ impl Proxy {
         }
     }
 
-    fn route(&self, database: ResourceId, wanted: Wanted) -> Route {
+    fn route(&self, database: ResourceId, wanted: ConnectionKind) -> Route {
         let (way, known, clients) = (self.way.clone(), self.known.subscribe(), self.clients.clone());
         Route { database, wanted, way, known, clients, any_login_as: None }
     }
 
-    async fn serve(&self, database: ResourceId, wanted: Wanted, client: Box<dyn Stream>) -> io::Result<()> {
+    async fn serve(
+        &self,
+        database: ResourceId,
+        wanted: ConnectionKind,
+        client: Box<dyn Stream>,
+    ) -> io::Result<()> {
         let route = self.route(database, wanted);
         match wanted {
-            Wanted::Write | Wanted::Read => session::serve(&route, client).await,
-            Wanted::Follow | Wanted::Copy => pass(&route, client).await,
+            ConnectionKind::Write | ConnectionKind::Read => session::serve(&route, client).await,
+            ConnectionKind::Follow | ConnectionKind::Copy => pass(&route, client).await,
         }
     }
 }
@@ -250,7 +255,7 @@ fn listen(door: Door) -> io::Result<TcpListener> {
 }
 
 /// Tells the proxy of this node what there is.
-pub(crate) async fn tell(run: &std::path::Path, endpoints: &Endpoints) -> io::Result<()> {
+pub(crate) async fn send_endpoints(run: &std::path::Path, endpoints: &Endpoints) -> io::Result<()> {
     let mut stream = UnixStream::connect(proxy_socket(run)).await?;
     stream.write_all(format!("endpoints {}\n", serde_json::to_string(endpoints)?).as_bytes()).await?;
     let mut answer = [0; 3];
@@ -258,7 +263,11 @@ pub(crate) async fn tell(run: &std::path::Path, endpoints: &Endpoints) -> io::Re
 }
 
 /// A connection to a database, as a client of this node has it.
-pub(crate) async fn open(run: &std::path::Path, id: ResourceId, wanted: Wanted) -> io::Result<UnixStream> {
+pub(crate) async fn open(
+    run: &std::path::Path,
+    id: ResourceId,
+    wanted: ConnectionKind,
+) -> io::Result<UnixStream> {
     let mut stream = UnixStream::connect(proxy_socket(run)).await?;
     stream.write_all(format!("open {id} {}\n", wanted.word()).as_bytes()).await?;
     Ok(stream)

@@ -12,7 +12,7 @@ use rustix::process::Pid;
 use scp_host::gateway;
 use scp_host::namespace::Namespace;
 use scp_host::process;
-use scp_model::{NodeId, ResourceId, endpoint::Place};
+use scp_model::{NodeId, ResourceId, endpoint::NodeAddress};
 use tokio::{
     io::{AsyncReadExt, AsyncWriteExt},
     net::{TcpSocket, TcpStream},
@@ -26,7 +26,7 @@ pub(crate) use gateway::Stream;
 
 /// What somebody wants of a database.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
-pub enum Wanted {
+pub enum ConnectionKind {
     /// The primary.
     Write,
     /// Any member.
@@ -37,7 +37,7 @@ pub enum Wanted {
     Copy,
 }
 
-impl Wanted {
+impl ConnectionKind {
     pub(crate) const fn word(self) -> &'static str {
         match self {
             Self::Write => "write",
@@ -48,7 +48,7 @@ impl Wanted {
     }
 }
 
-impl FromStr for Wanted {
+impl FromStr for ConnectionKind {
     type Err = io::Error;
 
     fn from_str(word: &str) -> io::Result<Self> {
@@ -91,16 +91,18 @@ impl gateway::Others for Members {
 }
 
 /// The member on this node, if it is what is wanted.
-async fn here(run: &Path, id: ResourceId, wanted: Wanted) -> io::Result<Box<dyn Stream>> {
+async fn here(run: &Path, id: ResourceId, wanted: ConnectionKind) -> io::Result<Box<dyn Stream>> {
     let dir = running(run, id);
     let engine = engine(&dir, wanted);
     Ok(match wanted {
-        Wanted::Write => {
+        ConnectionKind::Write => {
             mariadb::ack_guard::guard(&dir, Connection::open(&dir, Lease::of(run, id), engine).await?)?
         }
-        Wanted::Read => mariadb::ack_guard::guard(&dir, engine.await?)?,
-        Wanted::Follow if scp_mutant::on("replicas-not-awaited") => Box::new(in_batches(engine.await?)),
-        Wanted::Follow | Wanted::Copy => Box::new(engine.await?),
+        ConnectionKind::Read => mariadb::ack_guard::guard(&dir, engine.await?)?,
+        ConnectionKind::Follow if scp_mutant::on("replicas-not-awaited") => {
+            Box::new(in_batches(engine.await?))
+        }
+        ConnectionKind::Follow | ConnectionKind::Copy => Box::new(engine.await?),
     })
 }
 
@@ -119,20 +121,21 @@ fn in_batches(engine: TcpStream) -> impl Stream {
     tokio::io::join(late, to)
 }
 
-async fn engine(dir: &Path, wanted: Wanted) -> io::Result<TcpStream> {
+async fn engine(dir: &Path, wanted: ConnectionKind) -> io::Result<TcpStream> {
     let is_ready = match wanted {
-        Wanted::Read => true,
-        Wanted::Write => dir.join("write").exists(),
-        Wanted::Follow | Wanted::Copy => dir.join("follow").exists(),
+        ConnectionKind::Read => true,
+        ConnectionKind::Write => dir.join("write").exists(),
+        ConnectionKind::Follow | ConnectionKind::Copy => dir.join("follow").exists(),
     };
     if !is_ready {
         return Err(io::Error::other("the member here does not take writes yet"));
     }
     let door = fs::read_to_string(dir.join("door"))?;
     let (port, pid) = door.split_once(' ').ok_or_else(|| io::Error::other("the member has no door"))?;
-    let port = if wanted == Wanted::Copy { COPY_PORT } else { port.parse().map_err(io::Error::other)? };
+    let port =
+        if wanted == ConnectionKind::Copy { COPY_PORT } else { port.parse().map_err(io::Error::other)? };
     let first = process::find(Path::new(pid)).ok_or_else(|| io::Error::other("the member does not run"))?;
-    if wanted == Wanted::Follow
+    if wanted == ConnectionKind::Follow
         && port == mariadb::PORT
         && let Ok(reserved) = connect(first, (Ipv4Addr::LOCALHOST, mariadb::RESERVED_PORT).into()).await
     {
@@ -169,8 +172,8 @@ impl Way {
     pub(crate) async fn reach(
         &self,
         id: ResourceId,
-        place: Place,
-        wanted: Wanted,
+        place: NodeAddress,
+        wanted: ConnectionKind,
     ) -> io::Result<Box<dyn Stream>> {
         if place.node == self.me {
             return here(&self.run, id, wanted).await;
@@ -179,7 +182,7 @@ impl Way {
     }
 
     /// What the gate of another node opens when it is told that.
-    pub(crate) async fn ask(&self, place: Place, wanted: &str) -> io::Result<Box<dyn Stream>> {
+    pub(crate) async fn ask(&self, place: NodeAddress, wanted: &str) -> io::Result<Box<dyn Stream>> {
         let gate = SocketAddr::new(place.address, self.gate_port);
         let mut stream = gateway::reach(&self.identity, place.node, gate).await?;
         stream.write_all(format!("{wanted}\n").as_bytes()).await?;

@@ -17,7 +17,7 @@ use scp_model::{
     Epoch, Name, ResourceId,
     app::Binding,
     database::{Engine, verifiers},
-    endpoint::{Endpoint, Endpoints, Place},
+    endpoint::{Endpoint, Endpoints, NodeAddress},
 };
 use tokio::{
     sync::{OwnedSemaphorePermit, Semaphore, watch},
@@ -26,7 +26,7 @@ use tokio::{
 
 use crate::{
     clients::FINISHED_WITHIN,
-    reach::{Stream, Wanted, Way},
+    reach::{ConnectionKind, Stream, Way},
     tls::Certificate,
 };
 
@@ -98,7 +98,7 @@ impl Drop for Alias {
 /// What one connection wants, and what the proxy knows about it.
 pub(crate) struct Route {
     pub(crate) database: ResourceId,
-    pub(crate) wanted: Wanted,
+    pub(crate) wanted: ConnectionKind,
     pub(crate) way: Way,
     pub(crate) known: watch::Receiver<Arc<Endpoints>>,
     pub(crate) clients: Clients,
@@ -226,23 +226,27 @@ impl Route {
 /// Why a connection leads where it does.
 #[derive(Debug, Clone, Copy)]
 pub(crate) enum Leads {
-    ToPrimary(Place, Epoch),
-    ToReplica(Place),
-    Upstream(Place),
+    ToPrimary(NodeAddress, Epoch),
+    ToReplica(NodeAddress),
+    Upstream(NodeAddress),
 }
 
 impl Leads {
-    fn all(endpoint: &Endpoint, wanted: Wanted) -> Vec<Self> {
+    fn all(endpoint: &Endpoint, wanted: ConnectionKind) -> Vec<Self> {
         let primary = endpoint.primary.map(|place| Self::ToPrimary(place, endpoint.term));
         match wanted {
-            Wanted::Write => primary.into_iter().collect(),
-            Wanted::Follow | Wanted::Copy => endpoint.follows.map(Self::Upstream).into_iter().collect(),
+            ConnectionKind::Write => primary.into_iter().collect(),
+            ConnectionKind::Follow | ConnectionKind::Copy => {
+                endpoint.follows.map(Self::Upstream).into_iter().collect()
+            }
             // Readers are for replicas; without one the primary has to do.
-            Wanted::Read => endpoint.replicas.iter().copied().map(Self::ToReplica).chain(primary).collect(),
+            ConnectionKind::Read => {
+                endpoint.replicas.iter().copied().map(Self::ToReplica).chain(primary).collect()
+            }
         }
     }
 
-    fn place(self) -> Place {
+    fn place(self) -> NodeAddress {
         let (Self::ToPrimary(place, _) | Self::ToReplica(place) | Self::Upstream(place)) = self;
         place
     }

@@ -14,7 +14,7 @@ use std::{
 
 use futures::future::join_all;
 use scp_host::file::replace;
-use scp_model::{NodeId, ResourceId, endpoint::Place};
+use scp_model::{NodeId, ResourceId, endpoint::NodeAddress};
 use tokio::{
     io::{AsyncReadExt, AsyncWriteExt},
     time::timeout,
@@ -29,7 +29,7 @@ const ANSWER_TIMEOUT: Duration = Duration::from_secs(2);
 pub(crate) struct Witnesses {
     pub(crate) way: Way,
     pub(crate) database: ResourceId,
-    pub(crate) places: Vec<Place>,
+    pub(crate) places: Vec<NodeAddress>,
 }
 
 impl Witnesses {
@@ -42,7 +42,7 @@ impl Witnesses {
         join_all(exchanges.collect::<Vec<_>>()).await
     }
 
-    async fn exchange_with(&self, place: Place, number: u64) -> io::Result<u64> {
+    async fn exchange_with(&self, place: NodeAddress, number: u64) -> io::Result<u64> {
         let request = format!("sequence {} {} {number}", self.database, self.way.me);
         let mut stream = match self.way.ask(place, &request).await {
             // Release 0.2 does not know the request.

@@ -17,7 +17,7 @@ use scp_model::{
     Epoch, Name, NodeId, ResourceId,
     app::Binding,
     database::Engine,
-    endpoint::{Endpoint, Endpoints, Place},
+    endpoint::{Endpoint, Endpoints, NodeAddress},
 };
 use sha1::{Digest, Sha1};
 use tokio::{
@@ -61,7 +61,7 @@ impl Rig {
         let paths = Paths { data: PathBuf::new(), run: dir.path().into() };
         let port = TcpListener::bind((Ipv4Addr::LOCALHOST, 0)).unwrap().local_addr().unwrap().port();
         let me = NodeId(1);
-        let place = Some(Place { node: me, address: Ipv4Addr::LOCALHOST.into() });
+        let place = Some(NodeAddress { node: me, address: Ipv4Addr::LOCALHOST.into() });
         let endpoint = Endpoint {
             engine,
             term: Epoch(1),

@@ -112,7 +112,7 @@ impl Service for DatabaseProxy {
             Some(volumes) => volumes.ensure_gate().await,
             None => Ok(()),
         };
-        gate.and(self.databases.tell(&endpoints).await)
+        gate.and(self.databases.send_endpoints(&endpoints).await)
             .context("databases are not reached through this server")
     }
 

@@ -138,11 +138,10 @@ fn warn_of_app(state: &State, app: AppRecord<'_>, names: Names, out: &mut Warnin
     let why = standing(state, app).1.map_or_else(String::new, |why| format!(": {}", names.words(&why)));
     let message = format!("app {name} has {healthy} of {wanted} healthy instances{why}");
     let remedy = format!("See why: scpctl app explain {name}");
-    match healthy {
-        0 => {
-            drop(out.add("app_unavailable", message, remedy).about(id).failure(format!("app {name} is down")))
-        }
-        _ => drop(out.add("app_degraded", message, remedy).about(id)),
+    if healthy == 0 {
+        out.add("app_unavailable", message, remedy).about(id).failure(format!("app {name} is down"));
+    } else {
+        out.add("app_degraded", message, remedy).about(id);
     }
 }
 

@@ -11,7 +11,7 @@ use std::{collections::BTreeMap, io, sync::Arc, time::Duration};
 use scp_model::{
     NodeId, Timestamp,
     database::{self, Backup},
-    endpoint::Place,
+    endpoint::NodeAddress,
 };
 use tokio::{
     sync::{Mutex, Notify, watch},
@@ -30,7 +30,7 @@ const LATE_AFTER_MS: u64 = 10 * 60 * 1000;
 
 /// What of a database's order matters here.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub(crate) struct Wanted {
+pub(crate) struct BackupSpec {
     /// Where its members are, and which of them is the primary.
     pub(crate) members: BTreeMap<NodeId, bool>,
     /// The last full backup is to be younger.
@@ -55,7 +55,7 @@ pub(super) struct Keeping {
     pub(super) kind: database::Engine,
     pub(super) site: Site,
     pub(super) vaults: Vaults,
-    pub(super) wanted: watch::Sender<Wanted>,
+    pub(super) wanted: watch::Sender<BackupSpec>,
     /// None before logs were archived for the first time.
     pub(super) archived: watch::Sender<Option<Arc<Archived>>>,
     pub(super) report: watch::Sender<Report>,
@@ -91,7 +91,7 @@ impl Keeper {
         kind: database::Engine,
         site: Site,
         vaults: Vaults,
-        wanted: Wanted,
+        wanted: BackupSpec,
     ) -> Self {
         let keeping = Arc::new(Keeping {
             engine,
@@ -111,7 +111,7 @@ impl Keeper {
         Self { keeping, task: task.abort_handle() }
     }
 
-    pub(crate) fn want(&self, wanted: Wanted) {
+    pub(crate) fn want(&self, wanted: BackupSpec) {
         if self.keeping.wanted.send_if_modified(|before| std::mem::replace(before, wanted.clone()) != wanted)
         {
             self.keeping.archive_now.notify_one();
@@ -142,7 +142,7 @@ impl Keeping {
     }
 
     /// Stores an empty file.
-    pub(super) async fn put_name(&self, place: Place, name: &str) -> io::Result<()> {
+    pub(super) async fn put_name(&self, place: NodeAddress, name: &str) -> io::Result<()> {
         self.vaults
             .put(place, self.site.database, &self.site.secret, name, &mut &[][..], async { Ok(()) })
             .await
@@ -151,7 +151,7 @@ impl Keeping {
     /// Stores a new file at every holder that takes it. One suffices: the sync supplies the others, or reports why it cannot.
     pub(super) async fn put_everywhere<F: Future<Output = io::Result<()>>>(
         holders: &[Kept],
-        put: impl Fn(Place) -> F,
+        put: impl Fn(NodeAddress) -> F,
     ) -> io::Result<()> {
         let outcomes = futures::future::join_all(holders.iter().map(|holder| put(holder.place))).await;
         outcomes.into_iter().reduce(Result::or).unwrap_or_else(|| Err(io::Error::other("no server is up")))

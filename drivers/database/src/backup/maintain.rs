@@ -2,7 +2,7 @@
 
 use std::{collections::BTreeSet, io, time::Duration};
 
-use scp_model::{NodeId, Timestamp, endpoint::Place};
+use scp_model::{NodeId, Timestamp, endpoint::NodeAddress};
 use tokio::{net::UnixStream, time::sleep};
 
 use super::{
@@ -29,8 +29,8 @@ struct Survey {
 #[derive(Debug, PartialEq, Eq)]
 struct Transfer<'a> {
     name: &'a str,
-    from: Place,
-    to: Place,
+    from: NodeAddress,
+    to: NodeAddress,
 }
 
 /// What gives each holder every file that has not expired. The newest go first, as they matter most.
@@ -145,7 +145,7 @@ impl Keeping {
         outcome
     }
 
-    async fn full_to(&self, place: Place) -> io::Result<()> {
+    async fn full_to(&self, place: NodeAddress) -> io::Result<()> {
         let (id, started_at) = (self.site.database, now());
         let full = name("full", started_at, self.engine.close_logs().await?.end);
         let (mut near, far) = UnixStream::pair()?;
@@ -187,7 +187,7 @@ mod tests {
     #[test]
     fn a_holder_with_a_newer_full_backup_does_not_displace_the_history() {
         let kept = |node, names: &[&str]| Kept {
-            place: Place { node: NodeId(node), address: Ipv4Addr::LOCALHOST.into() },
+            place: NodeAddress { node: NodeId(node), address: Ipv4Addr::LOCALHOST.into() },
             names: names.iter().map(|name| (*name).to_owned()).collect(),
         };
         let holders = [kept(1, &["full-9-9"]), kept(2, &["full-1-1", "full-2-2", "log-3-3-a"])];

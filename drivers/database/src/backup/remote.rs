@@ -9,7 +9,7 @@ use std::{
     time::Duration,
 };
 
-use scp_model::{Digest, NodeId, ResourceId, endpoint::Place};
+use scp_model::{Digest, NodeId, ResourceId, endpoint::NodeAddress};
 use sha2::{Digest as _, Sha256};
 use tokio::{
     io::{AsyncRead, AsyncReadExt, AsyncWrite, AsyncWriteExt},
@@ -30,7 +30,7 @@ const LISTED_WITHIN: Duration = Duration::from_secs(30);
 #[derive(Debug, Default, PartialEq, Eq)]
 pub(crate) struct BackupNodes {
     /// All nodes that are up.
-    pub(crate) up: Vec<Place>,
+    pub(crate) up: Vec<NodeAddress>,
     /// Those that may not have a database's.
     pub(crate) barred: BTreeMap<ResourceId, BTreeSet<NodeId>>,
 }
@@ -54,7 +54,7 @@ pub(crate) struct Vaults {
 /// Names that a node keeps of a database, and where that is.
 #[derive(Debug, Clone)]
 pub(super) struct Kept {
-    pub(super) place: Place,
+    pub(super) place: NodeAddress,
     pub(super) names: BTreeSet<String>,
 }
 
@@ -65,7 +65,7 @@ pub(super) fn union<'a>(servers: impl IntoIterator<Item = &'a Kept>) -> Catalog 
 
 impl Vaults {
     /// Who keeps the backups: servers without a member first, as what befalls a member's server befalls its disk.
-    fn holders(&self, id: ResourceId, members: &BTreeMap<NodeId, bool>) -> Vec<Place> {
+    fn holders(&self, id: ResourceId, members: &BTreeMap<NodeId, bool>) -> Vec<NodeAddress> {
         let known = self.nodes.borrow().clone();
         let mut nodes = known.up.clone();
         nodes.retain(|place| !known.is_barred(id, place.node));
@@ -80,14 +80,14 @@ impl Vaults {
         nodes
     }
 
-    async fn ask(&self, place: Place, id: ResourceId, words: &[&str]) -> io::Result<Box<dyn Stream>> {
+    async fn ask(&self, place: NodeAddress, id: ResourceId, words: &[&str]) -> io::Result<Box<dyn Stream>> {
         if place.node == self.way.me {
             return Ok(Box::new(vault::open(&self.vault, id, words)?));
         }
         self.way.ask(place, &format!("vault {id} {}", words.join(" "))).await
     }
 
-    async fn list(&self, place: Place, id: ResourceId) -> io::Result<Kept> {
+    async fn list(&self, place: NodeAddress, id: ResourceId) -> io::Result<Kept> {
         let mut text = String::new();
         timeout(LISTED_WITHIN, async {
             self.ask(place, id, &["list"]).await?.read_to_string(&mut text).await
@@ -157,7 +157,7 @@ impl Vaults {
 
     pub(super) async fn put(
         &self,
-        place: Place,
+        place: NodeAddress,
         id: ResourceId,
         secret: &Digest,
         name: &str,
@@ -172,7 +172,7 @@ impl Vaults {
     /// Keeps a file, compressed.
     pub(super) async fn put_log(
         &self,
-        place: Place,
+        place: NodeAddress,
         id: ResourceId,
         secret: &Digest,
         name: &str,
@@ -190,7 +190,7 @@ impl Vaults {
 
     pub(super) async fn get(
         &self,
-        place: Place,
+        place: NodeAddress,
         id: ResourceId,
         secret: &Digest,
         name: &str,
@@ -201,7 +201,13 @@ impl Vaults {
     }
 
     /// Has another node keep it, too.
-    pub(super) async fn repeat(&self, id: ResourceId, name: &str, from: Place, to: Place) -> io::Result<()> {
+    pub(super) async fn repeat(
+        &self,
+        id: ResourceId,
+        name: &str,
+        from: NodeAddress,
+        to: NodeAddress,
+    ) -> io::Result<()> {
         let mut from = self.ask(from, id, &["get", name]).await?;
         let mut to = self.ask(to, id, &["put", name]).await?;
         let sent = async {
@@ -212,7 +218,7 @@ impl Vaults {
         is_kept(to, sent).await
     }
 
-    pub(super) async fn remove(&self, place: Place, id: ResourceId, name: &str) -> io::Result<()> {
+    pub(super) async fn remove(&self, place: NodeAddress, id: ResourceId, name: &str) -> io::Result<()> {
         self.ask(place, id, &["remove", name]).await.map(drop)
     }
 }

@@ -4,7 +4,7 @@
 
 use std::{collections::BTreeMap, io};
 
-use scp_model::{Timestamp, endpoint::Place};
+use scp_model::{Timestamp, endpoint::NodeAddress};
 
 use super::{
     catalog::{Catalog, HOUR_MS, time_of},
@@ -70,7 +70,7 @@ impl Keeping {
     /// A read error counts as damage: a holder's disk may cause it, and replacing an intact file does no harm.
     async fn verify_file(&self, holders: &[Kept], name: &str) -> io::Result<()> {
         let (id, mut intact) = (self.site.database, None);
-        let mut damaged: Vec<(Place, io::Error)> = Vec::new();
+        let mut damaged: Vec<(NodeAddress, io::Error)> = Vec::new();
         for holder in holders.iter().filter(|holder| holder.names.contains(name)) {
             match self.vaults.get(holder.place, id, &self.site.secret, name, &mut tokio::io::sink()).await {
                 Ok(()) => intact = Some(holder.place),

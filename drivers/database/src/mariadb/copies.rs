@@ -14,7 +14,7 @@ use super::{physical::PhysicalBackups, replay};
 use crate::{
     engine::{COPY_PORT, Site, whole},
     proxy,
-    reach::{Wanted, listen},
+    reach::{ConnectionKind, listen},
 };
 
 /// Gives copies until it is dropped.
@@ -53,7 +53,7 @@ impl Copies {
 
 /// Has a copy of the primary where there is nothing, ready to start.
 pub(super) async fn take(site: &Site) -> io::Result<()> {
-    let stream = proxy::open(&site.run, site.database, Wanted::Copy).await?;
+    let stream = proxy::open(&site.run, site.database, ConnectionKind::Copy).await?;
     unpack(site, whole(stream.into_std()?)?, "").await
 }
 

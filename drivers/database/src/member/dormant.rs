@@ -6,13 +6,13 @@ use std::{io, time::Duration};
 use tokio::time::timeout;
 
 use super::Member;
-use crate::{place::Place, storage};
+use crate::{place::MemberHome, storage};
 
 /// An engine that has not stopped gracefully by then ends with its sandbox, as in a power cut.
 const STOP_WITHIN: Duration = Duration::from_secs(15);
 
 /// Whether everything is released. `member` is none if this process has not run it.
-pub(super) async fn stop(place: &Place, member: Option<Member>) -> bool {
+pub(super) async fn stop(place: &MemberHome, member: Option<Member>) -> bool {
     if let Some(mut member) = member {
         member.keeper = None;
         if let Some(engine) = member.engine.clone() {
@@ -30,7 +30,7 @@ pub(super) async fn stop(place: &Place, member: Option<Member>) -> bool {
     released.is_ok()
 }
 
-async fn release(place: &Place) -> io::Result<()> {
+async fn release(place: &MemberHome) -> io::Result<()> {
     if place.running().exists() {
         place.admit("write", false)?;
         place.admit("follow", false)?;

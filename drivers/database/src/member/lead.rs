@@ -5,7 +5,7 @@ use std::io;
 use scp_model::{
     database::Backup,
     fact::MemberRun,
-    followers::{Asked, Followers, Look, News, Wanted},
+    followers::{Asked, Followers, Look, News, ReplicationSpec},
     op::EnsureMember,
 };
 use tokio::time::{Duration, Instant};
@@ -31,7 +31,7 @@ impl Member {
         &mut self,
         engine: &dyn Engine,
         order: &EnsureMember,
-        wanted: &Wanted<'_>,
+        wanted: &ReplicationSpec<'_>,
     ) -> io::Result<MemberRun> {
         let Seen { position, followers, .. } = engine.look().await?;
         self.sequence.advance(position, self.witnesses(order));
@@ -120,10 +120,10 @@ impl Member {
     }
 
     /// How far backups are, which go on beside everything else.
-    fn back_up(&mut self, order: &EnsureMember, wanted: &Wanted<'_>) -> (Backup, Option<String>) {
+    fn back_up(&mut self, order: &EnsureMember, wanted: &ReplicationSpec<'_>) -> (Backup, Option<String>) {
         let others = wanted.others.iter().map(|node| (*node, false));
         let members = others.chain([(self.place.me, true)]).collect();
-        let wanted = backup::Wanted { members, full_after: order.full_after };
+        let wanted = backup::BackupSpec { members, full_after: order.full_after };
         let engine = self.shared_engine();
         let site = self.site.clone().expect("a member that is prepared has its site");
         let keeper = self.keeper.get_or_insert_with(|| {

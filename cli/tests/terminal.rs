@@ -114,7 +114,7 @@ fn the_console_takes_every_key_and_gives_the_terminal_back() {
     terminal.expect("HELLO\u{3}AGAIN");
     terminal.type_keys(b"\x1d");
     assert!(child.wait().unwrap().success());
-    terminal.expect("the VM runs on");
+    terminal.expect("the VM keeps running");
     assert!(same(&terminal.settings(), &before));
 }
 

@@ -84,6 +84,8 @@ impl AgentLoop {
                         tracing::warn!(%error, "cannot see what runs here");
                     }
                     Ok(Done::Reported) => reporting = false,
+                    // The runtime is shutting down.
+                    Err(error) if error.is_cancelled() => break,
                     Err(error) => panic!("a driver panicked: {error}"),
                 },
             }

@@ -282,7 +282,7 @@ impl<'a> Plan<'_, 'a> {
         {
             return Some(step);
         }
-        if scp_mutant::on("last-instance-unguarded") && !new.is_empty() {
+        if scp_mutant::on("last-instance-unguarded") && !new.is_empty() && !old.is_empty() {
             return Some(AppStep::Promote);
         }
         // One that was healthy and crashes now has failed as much as one that never started.

@@ -38,7 +38,7 @@ pub struct Where {
     /// As it was then: a day, or a time as in 2026-06-30T12:00:00Z
     #[arg(long, value_name = "TIME", value_parser = time)]
     at: Option<v1::Time>,
-    /// Also what ended since then
+    /// Also list data that was deleted or moved after this time
     #[arg(long, value_name = "TIME", value_parser = time)]
     since: Option<v1::Time>,
     /// Write it to this file, signed by a node of the city

@@ -1,3 +1,30 @@
+// The console's entry point.
 import { render } from "preact";
+import { resumeSession } from "./api/access";
+import { session } from "./api/client";
+import { openForm } from "./forms/model";
+import { chosenLanguage, language, loadLanguage } from "./i18n";
+import { Login } from "./shell/Login";
+import { theme } from "./shell/Preferences";
+import { Shell } from "./shell/Shell";
+import { useStore } from "./store";
 
-render(<h1>Storm Cloud Platform</h1>, document.body);
+function Console() {
+  const { code } = useStore(language);
+  return useStore(session) ? <Shell key={code} /> : <Login key={code} />;
+}
+
+const prefersDark = matchMedia("(prefers-color-scheme: dark)");
+
+function applyTheme() {
+  document.documentElement.dataset.theme = theme.get() || (prefersDark.matches ? "dark" : "light");
+}
+
+applyTheme();
+theme.subscribe(applyTheme);
+prefersDark.addEventListener("change", applyTheme);
+chosenLanguage.subscribe(loadLanguage);
+session.subscribe(() => openForm.set(undefined));
+// Without its catalog the console is English, and without a session it shows the login page.
+await Promise.allSettled([loadLanguage(), resumeSession()]);
+render(<Console />, document.getElementById("root") ?? document.body);

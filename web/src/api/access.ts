@@ -1,0 +1,83 @@
+// Who is logged in, and what to offer them. The API decides; api/tests/api/permissions.txt is the table behind this.
+import { preference, store } from "../store";
+import { get, send, session } from "./client";
+import { scan } from "./hooks";
+import { loadStatus } from "./live";
+import type { Api, Named } from "./types";
+
+export const viewer = store<{ me: Api["Whoami"]; projects: Api["Project"][] } | undefined>(undefined);
+const chosenProject = preference("project");
+/** Lets a new page skip a request that could only fail: scripts cannot see the cookie. */
+const sessionExpiry = preference("session-expiry");
+
+export async function loadViewer(): Promise<void> {
+  const [me, projects] = await Promise.all([
+    get<Api["Whoami"]>("/v1/whoami"),
+    scan<Api["Project"]>("/v1/projects", Number.POSITIVE_INFINITY, () => true),
+  ]);
+  const next = { me, projects: projects.sort((a, b) => a.name.localeCompare(b.name)) };
+  if (JSON.stringify(next) !== JSON.stringify(viewer.get())) viewer.set(next);
+}
+
+async function enter(opened: Api["Session"]): Promise<void> {
+  sessionExpiry.set(opened.expires_at);
+  await loadStatus();
+  await loadViewer();
+  session.set(opened);
+}
+
+export async function logIn(login: Api["SessionCreate"]): Promise<void> {
+  await enter(await send("POST", "/v1/session", login));
+}
+
+export async function resumeSession(): Promise<void> {
+  if (!(Date.parse(sessionExpiry.get()) > Date.now())) return;
+  await enter(await get("/v1/session", { "X-Scp-Consistency": "stale" }));
+}
+
+export async function logOut(): Promise<void> {
+  await send("DELETE", "/v1/session");
+  session.set(undefined);
+}
+
+session.subscribe(() => {
+  if (!session.get()) sessionExpiry.set("");
+});
+
+export const projects = () => viewer.get()?.projects ?? [];
+
+/** The id of the project that lists are limited to; empty for all. */
+export const scope = {
+  ...chosenProject,
+  get: () => (projects().some((project) => project.id === chosenProject.get()) ? chosenProject.get() : ""),
+};
+
+/** As `--project` takes it: with the department only where the name alone is ambiguous. */
+export function projectName(id: string): string {
+  const project = projects().find((it) => it.id === id);
+  if (!project) return id;
+  const isAmbiguous = projects().some((it) => it.name === project.name && it.id !== id);
+  return isAmbiguous ? `${project.department.name}/${project.name}` : project.name;
+}
+
+const hasCityRole = (...roles: Api["CityRole"][]) =>
+  viewer.get()?.me.city_roles.some((role) => role === "admin" || roles.includes(role)) ?? false;
+
+function hasProjectRole(project: string | undefined, ...roles: Api["ProjectRole"][]): boolean {
+  const grants = viewer.get()?.me.grants ?? [];
+  const applies = (grant: Api["Grant"]) => project === undefined || grant.project === project;
+  return hasCityRole() || grants.some((grant) => applies(grant) && roles.includes(grant.role));
+}
+
+/** Without a project: in any project. */
+export const may = {
+  administer: () => hasCityRole(),
+  operate: () => hasCityRole("operator"),
+  audit: () => hasCityRole("auditor"),
+  seeServers: () => hasCityRole("operator", "auditor"),
+  seeWorkloads: (project?: string) => hasProjectRole(project, "reader", "member", "manager"),
+  seeRecords: () => hasCityRole("auditor") || may.seeWorkloads(),
+  write: (project?: string) => hasProjectRole(project, "member", "manager"),
+  manage: (project?: string) => hasProjectRole(project, "manager"),
+  change: (item: Named) => may.write(item.project?.id ?? ""),
+};

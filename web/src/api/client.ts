@@ -1,0 +1,95 @@
+// Requests to the public API of the node that served the page, with the session's cookie.
+import { t } from "../i18n";
+import { store } from "../store";
+import type { Api } from "./types";
+
+export const session = store<Api["Session"] | undefined>(undefined);
+/** While this is false, reads take the node's own state instead of waiting for a quorum. */
+export const hasQuorum = store(true);
+
+export class ApiError extends Error {
+  constructor(readonly problem: Pick<Api["Problem"], "status" | "code" | "detail"> & Partial<Api["Problem"]>) {
+    super(problem.detail);
+  }
+}
+
+export function asApiError(error: unknown): ApiError {
+  if (error instanceof ApiError) return error;
+  return new ApiError({ status: 0, code: "console", detail: error instanceof Error ? error.message : String(error) });
+}
+
+const unreachable = () => new ApiError({ status: 0, code: "unreachable", detail: t("This server does not answer.") });
+
+type Query = Record<string, string | number | boolean | null | undefined>;
+
+/** Adds the parameters that have a value. */
+export function url(path: string, query: Query): string {
+  const given = Object.entries(query).filter(([, value]) => value !== undefined && value !== null && value !== "");
+  const text = new URLSearchParams(given.map(([name, value]) => [name, String(value)])).toString();
+  return text ? `${path}${path.includes("?") ? "&" : "?"}${text}` : path;
+}
+
+function failure(status: number, body: string): ApiError {
+  try {
+    const error = new ApiError(JSON.parse(body));
+    // A wrong password or code is a 401 too, and does not end the session.
+    if (status === 401 && !/^(login|totp)_/.test(error.problem.code)) session.set(undefined);
+    return error;
+  } catch {
+    return new ApiError({ status, code: "http", detail: `HTTP ${status}` });
+  }
+}
+
+export async function request(path: string, init: RequestInit): Promise<Response> {
+  const response = await fetch(path, init).catch(() => {
+    throw unreachable();
+  });
+  if (!response.ok) throw failure(response.status, await response.text());
+  return response;
+}
+
+export async function read(path: string, headers: Record<string, string> = {}): Promise<Response> {
+  const stale = () => request(path, { headers: { ...headers, "X-Scp-Consistency": "stale" } });
+  if (!hasQuorum.get()) return stale();
+  try {
+    return await request(path, { headers });
+  } catch (error) {
+    if (asApiError(error).problem.status === 503) return stale();
+    throw error;
+  }
+}
+
+export const get = async <T>(path: string, headers?: Record<string, string>): Promise<T> =>
+  (await read(path, headers)).json();
+
+type Method = "POST" | "PUT" | "PATCH" | "DELETE";
+
+export async function send<T = unknown>(method: Method, path: string, body?: unknown): Promise<T> {
+  const headers = new Headers({ "X-CSRF-Token": session.get()?.csrf_token ?? "" });
+  if (body !== undefined) headers.set("Content-Type", "application/json");
+  const text = await (await request(path, { method, headers, body: JSON.stringify(body) })).text();
+  return text ? JSON.parse(text) : (undefined as T);
+}
+
+/** Sends a file. Only XMLHttpRequest reports the progress of an upload in all browsers. */
+export function upload<T>(method: Method, path: string, file: Blob, onProgress: (share: number) => void): Promise<T> {
+  return new Promise((resolve, reject) => {
+    const call = new XMLHttpRequest();
+    call.open(method, path);
+    call.setRequestHeader("X-CSRF-Token", session.get()?.csrf_token ?? "");
+    call.setRequestHeader("Content-Type", "application/octet-stream");
+    call.upload.onprogress = (event) => onProgress(event.loaded / Math.max(event.total, 1));
+    call.onerror = () => reject(unreachable());
+    call.onload = () =>
+      call.status < 300 ? resolve(JSON.parse(call.responseText)) : reject(failure(call.status, call.responseText));
+    call.send(file);
+  });
+}
+
+export function saveFile(name: string, text: string): void {
+  const link = document.createElement("a");
+  link.href = URL.createObjectURL(new Blob([text], { type: "text/plain" }));
+  link.download = name;
+  link.click();
+  setTimeout(() => URL.revokeObjectURL(link.href), 60_000);
+}

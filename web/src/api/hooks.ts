@@ -1,0 +1,60 @@
+// Hooks that load data. After a failed reload the last data stays, beside the error.
+import { useEffect, useState } from "preact/hooks";
+import { type ApiError, asApiError, get, url } from "./client";
+import { onEveryChange } from "./live";
+import type { Page } from "./types";
+
+export interface Loading<T> {
+  data?: T;
+  error?: ApiError;
+}
+
+/** `once` is for reads that the audit log records, or that are expensive. */
+type Freshness = "live" | "once";
+
+/** Loads again when `key` changes, and nothing without a key. */
+export function useLoad<T>(key: string | false, load: () => Promise<T>, freshness: Freshness = "live"): Loading<T> {
+  const [state, setState] = useState<Loading<T> & { key?: string }>({});
+  // biome-ignore lint/correctness/useExhaustiveDependencies: the key stands for everything that `load` reads.
+  useEffect(() => {
+    if (key === false) return undefined;
+    let isCurrent = true;
+    const run = () =>
+      load().then(
+        (data) => isCurrent && setState({ key, data }),
+        (error) => isCurrent && setState((old) => ({ ...(old.key === key && old), key, error: asApiError(error) })),
+      );
+    const stop = freshness === "live" ? onEveryChange(run) : void run();
+    return () => {
+      isCurrent = false;
+      stop?.();
+    };
+  }, [key, freshness]);
+  return state.key === key ? state : {};
+}
+
+export const useGet = <T>(path: string | false, freshness?: Freshness) =>
+  useLoad(path, () => get<T>(String(path)), freshness);
+
+/** The API's longest page. */
+export const LIMIT_MAX = 1000;
+
+/** The first thousand objects of a list: for choices and pictures. */
+export const useItems = <T>(path: string | false) =>
+  useLoad(path, async () => (await get<Page<T>>(url(String(path), { limit: LIMIT_MAX }))).items);
+
+/** For the few lists that have no pages. */
+export const useAll = <T>(path: string | false) => useLoad(path, async () => (await get<Page<T>>(String(path))).items);
+
+/** Reads pages until more than `count` objects match, or the list ends. */
+export async function scan<T>(path: string, count: number, matches: (item: T) => boolean): Promise<T[]> {
+  const found: T[] = [];
+  let page_token: string | null | undefined;
+  do {
+    const limit = page_token ? LIMIT_MAX : Math.min(count + 1, LIMIT_MAX);
+    const page = await get<Page<T>>(url(path, { limit, page_token }));
+    found.push(...page.items.filter(matches));
+    page_token = page.next_page_token;
+  } while (page_token && found.length <= count);
+  return found;
+}

@@ -1,0 +1,89 @@
+// Keeps the page current: every event of the city, and a timer, make the visible data load again.
+import { store } from "../store";
+import { asApiError, hasQuorum, request } from "./client";
+import type { Api } from "./types";
+
+/** A burst of events causes one reload. */
+const SETTLE_MS = 400;
+/** For what changes without an event, such as load and lag. */
+const POLL_MS = 5000;
+/** A node that has lost its power closes no connection. */
+const SILENCE_MS = 20_000;
+
+export const revision = store(0);
+export const refresh = () => revision.set(revision.get() + 1);
+
+export interface CityState {
+  status: Api["Status"];
+  /** When the state was last known to be current, by the browser's clock. */
+  currentAt: number;
+  answers: boolean;
+}
+
+export const city = store<CityState | undefined>(undefined);
+
+export async function loadStatus(): Promise<void> {
+  const headers: HeadersInit = hasQuorum.get() && city.get() ? {} : { "X-Scp-Consistency": "stale" };
+  try {
+    const response = await request("/v1/status", { headers, signal: AbortSignal.timeout(SILENCE_MS) });
+    const status: Api["Status"] = await response.json();
+    hasQuorum.set(status.health !== "unavailable");
+    city.set({ status, currentAt: Date.now() - Number(response.headers.get("X-Scp-Age-Ms")), answers: true });
+  } catch (error) {
+    const known = city.get();
+    if (!known) throw error;
+    city.set({ ...known, answers: asApiError(error).problem.status !== 0 });
+  }
+}
+
+/** Returns the function that stops it. A hidden tab holds no stream: browsers allow only six connections to a host. */
+export function follow(): () => void {
+  let stream: EventSource | undefined;
+  let settling: number | undefined;
+  const soon = () => {
+    settling ??= setTimeout(() => {
+      settling = undefined;
+      refresh();
+    }, SETTLE_MS);
+  };
+  const tick = () => {
+    if (document.hidden) return stream?.close();
+    const isClosed = !stream || stream.readyState === EventSource.CLOSED;
+    if (isClosed && hasQuorum.get() && city.get()?.answers) {
+      stream = new EventSource("/v1/events/watch");
+      for (const name of ["event", "resync"]) stream.addEventListener(name, soon);
+    }
+    soon();
+  };
+  const timer = setInterval(tick, POLL_MS);
+  document.addEventListener("visibilitychange", tick);
+  tick();
+  return () => {
+    clearInterval(timer);
+    clearTimeout(settling);
+    document.removeEventListener("visibilitychange", tick);
+    stream?.close();
+  };
+}
+
+/** Runs `load` now and after every change, never twice at the same time. Returns the function that stops it. */
+export function onEveryChange(load: () => Promise<unknown>): () => void {
+  let state: "idle" | "loading" | "outdated" | "stopped" = "idle";
+  const done = () => {
+    if (state === "stopped") return;
+    const isOutdated = state === "outdated";
+    state = "idle";
+    if (isOutdated) run();
+  };
+  const run = () => {
+    const isIdle = state === "idle";
+    state = isIdle ? "loading" : "outdated";
+    if (isIdle) load().then(done, done);
+  };
+  const unsubscribe = revision.subscribe(run);
+  run();
+  return () => {
+    state = "stopped";
+    unsubscribe();
+  };
+}

@@ -1,0 +1,24 @@
+// generated/schema.d.ts is generated from docs/reference/openapi.json by `npm run check`. The bundle does not need it.
+import type { components } from "../../generated/schema";
+
+export type Api = components["schemas"];
+export type App = Api["AppResource"];
+export type Database = Api["DatabaseResource"];
+export type Network = Api["NetworkResource"];
+export type Volume = Api["VolumeResource"];
+export type Reference = Api["Reference"];
+
+/** What lists and detail pages need of any object. */
+export interface Named {
+  id: string;
+  name: string;
+  project?: Reference | null;
+  protected?: boolean;
+  labels?: Record<string, string>;
+  created_at?: string;
+}
+
+export interface Page<T> {
+  items: T[];
+  next_page_token?: string | null;
+}

@@ -1,0 +1,133 @@
+// The modal dialog that shows a form: fields, what will be lost, the equivalent command, and the API's refusal.
+import { useId, useLayoutEffect, useRef, useState } from "preact/hooks";
+import { type ApiError, asApiError } from "../api/client";
+import { refresh } from "../api/live";
+import { t } from "../i18n";
+import { go } from "../route";
+import { useStore } from "../store";
+import { announce, Command, Problem } from "../ui/notices";
+import { commandLine } from "./command";
+import { Input } from "./Input";
+import { type Field, type Form, Next, type Outcome, openForm, type Values } from "./model";
+
+export function FormDialog() {
+  const form = useStore(openForm);
+  return form ? <Dialog key={form.title} form={form} /> : null;
+}
+
+function Dialog({ form }: { form: Form }) {
+  const dialog = useRef<HTMLDialogElement>(null);
+  const title = useId();
+  const [outcome, setOutcome] = useState<Outcome>();
+  useLayoutEffect(() => dialog.current?.showModal(), []);
+  const close = () => dialog.current?.close();
+  const finish = (result: Outcome) => {
+    if (result.go) go(...result.go);
+    refresh();
+    if (result.show) return setOutcome(result);
+    announce(t("Done: {action}", { action: form.title }));
+    close();
+  };
+  return (
+    <dialog ref={dialog} aria-labelledby={title} onClose={() => openForm.set(undefined)}>
+      <h2 id={title}>{form.title}</h2>
+      {outcome ? (
+        <div class="dialog-content">
+          <div class="dialog-body" role="status">
+            {outcome.show}
+          </div>
+          <div class="dialog-buttons">
+            <button type="button" class="primary" ref={(it) => it?.focus()} onClick={close}>
+              {t("Close")}
+            </button>
+          </div>
+        </div>
+      ) : (
+        <Editor form={form} onDone={finish} onCancel={close} />
+      )}
+    </dialog>
+  );
+}
+
+function fieldsOf(form: Form): [string, Field][] {
+  return Object.entries(form.fields ?? {}).filter((entry): entry is [string, Field] => entry[1] !== false);
+}
+
+function useSubmission(form: Form, onDone: (outcome: Outcome) => void) {
+  const initial = Object.entries(form.fields ?? {}).map(([name, field]) => [name, field ? (field.initial ?? "") : ""]);
+  const [values, setValues] = useState<Values>(Object.fromEntries(initial));
+  const [state, setState] = useState<{ busy?: true; progress?: number; error?: ApiError }>({});
+  const file = useRef<File>();
+  const set = (name: string) => (value: string, chosen?: File) => {
+    file.current = chosen ?? file.current;
+    setValues((old) => ({ ...old, [name]: value }));
+  };
+  const submit = async (event: Event) => {
+    event.preventDefault();
+    if (state.busy) return;
+    setState({ busy: true });
+    try {
+      const onProgress = (progress: number) => setState({ busy: true, progress });
+      const result = await form.run(values, { file: file.current, onProgress });
+      onDone(result instanceof Next ? result.outcome : {});
+    } catch (error) {
+      setState({ error: asApiError(error) });
+    }
+  };
+  return { values, set, submit, ...state };
+}
+
+function Editor({ form, onDone, onCancel }: { form: Form; onDone(outcome: Outcome): void; onCancel(): void }) {
+  const { values, set, submit, busy, progress, error } = useSubmission(form, onDone);
+  const input = ([name, field]: [string, Field]) => {
+    const invalid = error?.problem.invalid?.find((it) => it.field === (field.apiName ?? name));
+    return <Input key={name} name={name} field={field} values={values} error={invalid?.why} onValue={set(name)} />;
+  };
+  const more = fieldsOf(form).filter(([, field]) => field.advanced);
+  const name = form.confirm?.(values);
+  // An empty field stands in the command as its name in capitals.
+  const missing = fieldsOf(form).filter(([key, field]) => !field.optional && !values[key]);
+  const command = form.command({ ...values, ...Object.fromEntries(missing.map(([key]) => [key, key.toUpperCase()])) });
+  return (
+    <form class="dialog-content" onSubmit={submit}>
+      <div class="dialog-body">
+        {form.intro && <div class="intro">{form.intro}</div>}
+        {form.loses && (
+          <div class="notice bad" aria-live="polite">
+            {form.loses(values)}
+          </div>
+        )}
+        {fieldsOf(form)
+          .filter(([, field]) => !field.advanced)
+          .map(input)}
+        {more.length > 0 && (
+          <details class="more">
+            <summary>{t("More options")}</summary>
+            {more.map(input)}
+          </details>
+        )}
+        {name && input(["confirmation", { label: t("Type {name} to confirm", { name }) }])}
+        {command && <Command label={t("The same on the command line")} line={commandLine(command)} />}
+        {error && (
+          <div ref={(it) => it?.scrollIntoView({ block: "nearest" })}>
+            <Problem error={error} />
+          </div>
+        )}
+      </div>
+      <div class="dialog-buttons">
+        {busy && <progress value={progress} aria-label={t("Working…")} />}
+        <button type="button" onClick={onCancel}>
+          {t("Cancel")}
+        </button>
+        <button
+          type="submit"
+          class={form.loses ? "danger" : "primary"}
+          aria-disabled={busy}
+          disabled={!!name && values.confirmation !== name}
+        >
+          {form.verb}
+        </button>
+      </div>
+    </form>
+  );
+}

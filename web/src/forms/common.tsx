@@ -1,0 +1,70 @@
+// Actions that many kinds have.
+import { send, url } from "../api/client";
+import { useGet } from "../api/hooks";
+import type { Api, Named } from "../api/types";
+import { t } from "../i18n";
+import { duration } from "../i18n/format";
+import { Secret } from "../ui/notices";
+import { on } from "./command";
+import { type Action, action, checkboxField, destructive, thenOpen, thenShow } from "./model";
+
+/** Where a kind is: `/v1/PATH`, `#/ROUTE` (its path when absent) and `scpctl NOUN`. */
+export interface Place {
+  path: string;
+  route?: string;
+  noun: string;
+}
+
+export const pathOf = (place: Place, item: Named) => `/v1/${place.path}/${item.id}`;
+
+/** Deletion of something that does not go to the trash. */
+export function deletion(place: Place, item: Named, loses: string): Action {
+  return destructive(t("Delete"), () => ({
+    title: t("Delete {name}", { name: item.name }),
+    loses: () => `${loses} ${t("This cannot be undone.")}`,
+    command: () => on(`${place.noun} delete`, item),
+    run: () => send("DELETE", pathOf(place, item)).then(() => thenOpen(place.route ?? place.path)),
+  }));
+}
+
+function Retention({ project }: { project?: string }) {
+  const { data } = useGet<Api["TrashSettings"]>(`/v1/projects/${project}/trash-settings`);
+  if (!data) return null;
+  if (!data.available || data.retention_s === 0)
+    return <strong>{t("This project has no trash: the deletion is final.")}</strong>;
+  return (
+    <>
+      {t("You can restore it from the trash for {time}, unless its space is needed earlier.", {
+        time: duration(data.retention_s),
+      })}
+    </>
+  );
+}
+
+/** Protection, and deletion by way of the trash. `final`: the trash cannot hold this object. */
+export function lifecycle(place: Place, item: Named, loses: string, fate: "trash" | "final" = "trash"): Action[] {
+  const path = pathOf(place, item);
+  const label = item.protected ? t("Allow deletion") : t("Protect from deletion");
+  const protection = action(label, () => ({
+    title: `${label}: ${item.name}`,
+    command: () => on(`${place.noun} ${item.protected ? "unprotect" : "protect"}`, item),
+    run: () => send("PUT", `${path}/protection`, { protected: !item.protected } satisfies Api["Protection"]),
+  }));
+  const remove = destructive(t("Delete"), () => ({
+    title: t("Delete {name}", { name: item.name }),
+    fields: { purge: fate === "trash" && checkboxField(t("Delete permanently, without the trash")) },
+    loses: ({ purge }) => (
+      <>
+        {loses} {purge || fate === "final" ? t("This cannot be undone.") : <Retention project={item.project?.id} />}
+      </>
+    ),
+    confirm: ({ purge }) => (purge !== "" || fate === "final") && item.name,
+    command: ({ purge }) => on(`${place.noun} delete`, item, purge !== "" && "--purge"),
+    run: ({ purge }) =>
+      send("DELETE", url(path, { purge: purge && true })).then(() => thenOpen(place.route ?? place.path)),
+  }));
+  return item.protected ? [protection] : [protection, remove];
+}
+
+export const showSecret = (label: string, value: string, ...route: string[]) =>
+  thenShow(<Secret label={label} value={value} />, ...route);

@@ -1,0 +1,162 @@
+// A form as data: its fields, its scpctl command, and its request. Dialog.tsx shows it.
+import type { ComponentChildren } from "preact";
+import { may, projectName, projects, scope } from "../api/access";
+import { url } from "../api/client";
+import type { Named } from "../api/types";
+import { t } from "../i18n";
+import { store } from "../store";
+import type { Words } from "./command";
+
+export type Values<K extends string = string> = Record<K, string>;
+
+export interface Choice {
+  value: string;
+  text: string;
+}
+
+export interface Field {
+  label: string;
+  type?: "text" | "password" | "number" | "select" | "checkbox" | "lines" | "file" | "datetime-local" | "date";
+  /** A checked box is "on". */
+  initial?: string;
+  hint?: string;
+  optional?: true;
+  /** The field's name in the API's errors, where it is not the field's key. */
+  apiName?: string;
+  min?: number | string;
+  max?: number | string;
+  step?: number | "any";
+  autocomplete?: string;
+  choices?: Choice[];
+  /** More choices, from a list of the API. */
+  source?: {
+    path(values: Values): string;
+    choice(item: never, values: Values): Choice | false;
+    preferred?: string;
+    empty?: string;
+  };
+  /** It is shown under "More options". */
+  advanced?: true;
+}
+
+export interface Context {
+  file?: File;
+  onProgress(share: number): void;
+}
+
+export interface Outcome {
+  /** The route to open. */
+  go?: string[];
+  /** What the dialog shows instead of closing, such as a secret. */
+  show?: ComponentChildren;
+}
+
+export interface Form<K extends string = string> {
+  title: string;
+  /** The submit button; the label of the action when absent. */
+  verb?: string;
+  intro?: ComponentChildren;
+  fields?: Record<K, Field | false>;
+  /** What will be lost. It makes the form a destructive one. */
+  loses?(values: Values<K>): ComponentChildren;
+  /** A name to type first, for a loss that cannot be undone. */
+  confirm?(values: Values<K>): string | false;
+  command(values: Values<K>): Words | false;
+  run(values: Values<K>, context: Context): Promise<unknown>;
+}
+
+export interface Action {
+  label: string;
+  form(): Form;
+  destructive?: true;
+}
+
+export const openForm = store<Form | undefined>(undefined);
+
+export function action<K extends string>(label: string, form: () => Form<K>): Action {
+  return { label, form: () => ({ verb: label, ...form() }) as Form };
+}
+
+export const destructive = <K extends string>(label: string, form: () => Form<K>): Action => ({
+  ...action(label, form),
+  destructive: true,
+});
+
+/** Marks what `run` returns as instructions for the dialog; any other result only closes it. */
+export class Next {
+  constructor(readonly outcome: Outcome) {}
+}
+
+export const thenOpen = (...route: string[]) => new Next({ go: route });
+export const thenShow = (show: ComponentChildren, ...route: string[]) =>
+  new Next({ show, go: route.length > 0 ? route : undefined });
+
+export const nameField = (initial?: string): Field => ({
+  label: t("Name"),
+  hint: t("Letters, digits, hyphens, underscores and dots."),
+  initial,
+});
+
+export const numberField = (label: string, initial: number, min: number, max?: number): Field => ({
+  label,
+  type: "number",
+  initial: String(initial),
+  min,
+  max,
+});
+
+/** In GiB, with fractions. */
+export const sizeField = (label: string, initialMib: number, apiName: string): Field => ({
+  ...numberField(`${label} (GiB)`, initialMib / 1024, 0),
+  step: "any",
+  apiName,
+});
+
+export const selectField = (label: string, choices: Choice[], initial?: string): Field => ({
+  label,
+  type: "select",
+  choices,
+  initial: initial ?? choices[0]?.value,
+});
+
+export const checkboxField = (label: string, hint?: string): Field => ({
+  label,
+  type: "checkbox",
+  hint,
+  optional: true,
+});
+
+/** The projects in which the user may create something. */
+export function projectField(): Field {
+  const choices = projects().filter((it) => may.write(it.id));
+  const initial = choices.find((it) => it.id === scope.get()) ?? choices.find((it) => it.name === "default");
+  return selectField(
+    t("Project"),
+    choices.map((it) => ({ value: it.id, text: projectName(it.id) })),
+    initial?.id,
+  );
+}
+
+/** One of the objects at `path`, by name, in the given project or else in the form's. */
+export function objectField(label: string, path: string, project?: string): Field {
+  return {
+    label,
+    type: "select",
+    source: {
+      path: (values) => url(path, { project: project ?? values.project }),
+      choice: (item: Named) => ({ value: item.name, text: item.name }),
+    },
+  };
+}
+
+export const orNone = (field: Field, text = t("None")): Field => ({
+  ...field,
+  optional: true,
+  initial: "",
+  choices: [{ value: "", text }, ...(field.choices ?? [])],
+});
+
+export const advanced = (field: Field): Field => ({ ...field, advanced: true });
+
+export const newPassword = () =>
+  Array.from(crypto.getRandomValues(new Uint8Array(16)), (byte) => byte.toString(16).padStart(2, "0")).join("");

@@ -1,0 +1,60 @@
+// Numbers, sizes and times in the user's locale and time zone.
+import { language } from ".";
+
+const locale = () => language.get().locale;
+const formats = new Map<string, Intl.DateTimeFormat>();
+
+/** Creating a format takes longer than rendering a row. */
+function formatTime(time: string | number, options: Intl.DateTimeFormatOptions): string {
+  const key = `${locale()}${JSON.stringify(options)}`;
+  const format = formats.get(key) ?? new Intl.DateTimeFormat(locale(), options);
+  formats.set(key, format);
+  return format.format(new Date(time));
+}
+
+export const dateTime = (time: string | number) => formatTime(time, { dateStyle: "medium", timeStyle: "medium" });
+export const clock = (time: string | number) => formatTime(time, { timeStyle: "medium" });
+export const hourMinute = (time: string | number) => formatTime(time, { timeStyle: "short" });
+export const day = (time: string | number) => formatTime(time, { day: "numeric", month: "short" });
+
+export function number(value: number): string {
+  const size = Math.abs(value);
+  return value.toLocaleString(locale(), { maximumFractionDigits: size < 1 ? 2 : size < 100 ? 1 : 0 });
+}
+
+export function bytes(count: number): string {
+  const units = ["B", "KiB", "MiB", "GiB", "TiB", "PiB"];
+  const power = Math.min(Math.floor(Math.log2(Math.max(count, 1)) / 10), units.length - 1);
+  return `${number(count / 1024 ** power)}\u00a0${units[power]}`;
+}
+
+export const mib = (count: number) => bytes(count * 2 ** 20);
+
+function inLargestUnit(seconds: number): [number, "day" | "hour" | "minute" | "second"] {
+  const size = Math.abs(seconds);
+  if (size >= 172_800) return [Math.round(seconds / 86_400), "day"];
+  if (size >= 7200) return [Math.round(seconds / 3600), "hour"];
+  return size >= 120 ? [Math.round(seconds / 60), "minute"] : [Math.round(seconds), "second"];
+}
+
+export function duration(seconds: number): string {
+  const [value, unit] = inLargestUnit(seconds);
+  return value.toLocaleString(locale(), { style: "unit", unit, unitDisplay: "short" });
+}
+
+export function relative(time: string | number): string {
+  const [value, unit] = inLargestUnit((new Date(time).getTime() - Date.now()) / 1000);
+  return new Intl.RelativeTimeFormat(locale(), { style: "short", numeric: "auto" }).format(value, unit);
+}
+
+export function country(code: string): string {
+  return /^[A-Z]{2}$/.test(code) ? (new Intl.DisplayNames(locale(), { type: "region" }).of(code) ?? code) : code;
+}
+
+/** As `<input type="datetime-local">` takes it. */
+export function localInput(time: number): string {
+  return new Date(time - new Date(time).getTimezoneOffset() * 60_000).toISOString().slice(0, 19);
+}
+
+/** RFC 3339 for a local time from such an input; empty if that is not a time. */
+export const fromLocalInput = (text: string) => (Number.isNaN(Date.parse(text)) ? "" : new Date(text).toISOString());

@@ -1,0 +1,126 @@
+// The API's keywords in the user's language. A keyword of a newer release is shown as it is.
+import { type Label, t } from ".";
+
+export type Tone = "good" | "busy" | "warn" | "bad" | "idle";
+
+const PHASES: Record<Tone, Record<string, Label>> = {
+  good: {
+    running: "Running",
+    healthy: "Healthy",
+    up: "Up",
+    ready: "Ready",
+    live: "Live",
+    in_sync: "In sync",
+    serving: "Primary",
+    following: "Replica",
+    in_use: "In use",
+    held: "Stored",
+    in_force: "In force",
+    enabled: "Enabled",
+    allowed: "Allowed",
+  },
+  busy: {
+    starting: "Starting",
+    bound: "Starting",
+    deploying: "Deploying",
+    building: "Building",
+    preparing: "Preparing",
+    stopping: "Stopping",
+    deleting: "Deleting",
+    draining: "Draining",
+    leaving: "Draining",
+    replicating: "Replicating",
+    assigned: "Replicating",
+    resyncing: "Resyncing",
+  },
+  warn: {
+    pending: "Waiting",
+    degraded: "Degraded",
+    cordoned: "Cordoned",
+    suspended: "Suspended",
+    unknown: "Unknown",
+    warning: "Warning",
+  },
+  bad: {
+    down: "Down",
+    crashed: "Crashed",
+    failed: "Failed",
+    failing: "Failed",
+    faulty: "Failed",
+    unhealthy: "Unhealthy",
+    unavailable: "Unavailable",
+    unreachable: "Unreachable",
+    critical: "Critical",
+    refused: "Refused",
+  },
+  idle: { stopped: "Stopped", retired: "Retired", cancelled: "Cancelled", ended: "Ended", disabled: "Disabled" },
+};
+
+export function phase(keyword: string): { text: string; tone: Tone } {
+  for (const [tone, labels] of Object.entries(PHASES)) {
+    const label = labels[keyword];
+    if (label) return { text: t(label), tone: tone as Tone };
+  }
+  return { text: keyword, tone: "idle" };
+}
+
+const WORDS: Record<string, Label> = {
+  vm: "VM",
+  volume: "Volume",
+  share: "Share",
+  database: "Database",
+  app: "Application",
+  image: "Image",
+  node: "Server",
+  city: "City",
+  project: "Project",
+  department: "Department",
+  user: "User",
+  network: "Network",
+  subnet: "Subnet",
+  router: "Router",
+  port: "Port",
+  security_group: "Security group",
+  floating_ip: "Floating IP",
+  external_network: "External network",
+  load_balancer: "Load balancer",
+  keypair: "SSH key",
+  flavor: "Size",
+  api_token: "API token",
+  join_token: "Join token",
+  certificate: "Certificate",
+  backup_schedule: "Backup schedule",
+  volume_copy: "Volume replica",
+  database_member: "Database member",
+  database_backup: "Database backup",
+  image_copy: "Image replica",
+  city_log: "City log",
+  admin: "Administrator",
+  operator: "Operator",
+  auditor: "Auditor",
+  manager: "Manager",
+  member: "Member",
+  reader: "Reader",
+  leader: "Leader",
+  voter: "Voter",
+  learner: "Learner",
+  subscriber: "Learner",
+  public: "Public",
+  private: "Private",
+  internal: "Internal",
+  personal: "Personal",
+  special: "Special category",
+  eea: "European Economic Area",
+  adequacy: "Adequacy decision",
+  none: "None",
+  status: "Status",
+  nodes: "Servers",
+  images: "Images",
+  projects: "Projects",
+  apps: "Applications",
+};
+
+export function word(keyword: string): string {
+  const label = WORDS[keyword.replaceAll(/[ -]/g, "_")];
+  return label ? t(label) : keyword.replaceAll("_", " ");
+}

@@ -1,0 +1,254 @@
+// Deploying an archive: upload, the advisor's findings, and the form that starts the rollout.
+import { useState } from "preact/hooks";
+import { type ApiError, asApiError, send, upload, url } from "../api/client";
+import { useGet } from "../api/hooks";
+import type { Api, App } from "../api/types";
+import { inProject, option, size } from "../forms/command";
+import { Input } from "../forms/Input";
+import {
+  action,
+  advanced,
+  type Field,
+  nameField,
+  numberField,
+  objectField,
+  projectField,
+  thenOpen,
+} from "../forms/model";
+import { type Label, t } from "../i18n";
+import { bytes } from "../i18n/format";
+import { ActionButton } from "../ui/Actions";
+import { Problem, Said } from "../ui/notices";
+import { Codes, Facts, PageHeader, Section } from "../ui/parts";
+import { Table } from "../ui/Table";
+import { ENGINES } from "./database-forms";
+
+type Staged = Api["StagedPackage"] & { file: string };
+
+const PATHS: Record<Api["AdvicePath"], Label> = {
+  paas: "The platform can run this application",
+  "iaas-dbaas": "This application needs a VM; the platform can run its database",
+  iaas: "This application and its database need a VM",
+};
+const LEVELS: Record<Api["AdviceLevel"], Label> = { low: "Low", medium: "Medium", high: "High" };
+const SEVERITIES: Record<Api["AdviceSeverity"], [string, Label]> = {
+  blocker: ["bad", "Blocker"],
+  warning: ["warn", "Warning"],
+  note: ["idle", "Note"],
+};
+
+function databaseField({ project, existing, advice, settings }: Staged): Field {
+  const isDecided = !!existing || !!settings?.databases.length;
+  const created = ENGINES.map(({ value, text }) => ({ value, text: t("New database: {engine}", { engine: text }) }));
+  return {
+    ...objectField(t("Database"), "/v1/databases", project.id),
+    optional: true,
+    choices: [{ value: "", text: isDecided ? t("As configured") : t("None") }, ...created],
+    initial: isDecided ? "" : (advice.database?.engine ?? ""),
+    hint: t("A new database is empty, and takes about a minute. Load a dump with scpctl db import."),
+  };
+}
+
+const blank = (field: Field): Field =>
+  advanced({ ...field, initial: "", optional: true, hint: t("Empty: as configured or detected.") });
+
+const deploy = (staged: Staged) =>
+  action(t("Deploy"), () => ({
+    title: `${t("Deploy")}: ${staged.file}`,
+    intro:
+      staged.existing &&
+      t("{name} exists already, and gets a new release under that name.", { name: staged.existing.name }),
+    fields: {
+      name: nameField(staged.name ?? ""),
+      database: databaseField(staged),
+      instances: blank(numberField(t("Instances"), 2, 1)),
+      memory_mib: blank(numberField(`${t("Memory of each instance")} (MiB)`, 256, 1)),
+      runtime: blank({ label: t("Runtime") }),
+      command: blank({ label: t("Start command") }),
+    },
+    command: (it) => [
+      [
+        "app",
+        "push",
+        staged.file.replace(/^-/, "./-"),
+        option("--name", it.name),
+        option("--db", it.database),
+        option("--instances", it.instances),
+      ],
+      [
+        option("--memory", it.memory_mib && size(Number(it.memory_mib))),
+        option("--runtime", it.runtime),
+        option("--command", it.command),
+      ],
+      inProject(staged.project.id),
+    ],
+    async run(it) {
+      const app = await send<App>("POST", `/v1/packages/${staged.id}/deploy`, {
+        name: it.name,
+        database: it.database || undefined,
+        instances: Number(it.instances) || undefined,
+        memory_mib: Number(it.memory_mib) || undefined,
+        runtime: it.runtime || undefined,
+        command: it.command || undefined,
+      } satisfies Api["PackageDeploy"]);
+      return thenOpen("apps", app.id);
+    },
+  }));
+
+function Findings({ findings }: { findings: Api["AdviceFinding"][] }) {
+  return (
+    <Section title={t("The advisor's findings")}>
+      <Table
+        label={t("The advisor's findings")}
+        rows={findings}
+        empty={t("The advisor found nothing to change.")}
+        columns={[
+          [
+            t("Severity"),
+            ({ severity }) => <span class={`badge ${SEVERITIES[severity][0]}`}>{t(SEVERITIES[severity][1])}</span>,
+          ],
+          [
+            t("Finding"),
+            (it) => (
+              <>
+                <p>
+                  <Said text={it.message} />
+                </p>
+                <p class="muted">
+                  <Said text={it.advice} />
+                </p>
+              </>
+            ),
+          ],
+          [t("File"), (it) => <Codes of={[it.file && (it.line ? `${it.file}:${it.line}` : it.file)]} />],
+        ]}
+      />
+    </Section>
+  );
+}
+
+function Advice({ staged }: { staged: Staged }) {
+  const { advice, settings, refusal } = staged;
+  const remarks = [...staged.warnings, ...(settings?.changes ?? [])];
+  return (
+    <>
+      <div class={`hero card row ${advice.path === "paas" && !refusal ? "good" : "warn"}`} role="status">
+        <div>
+          <p class="sentence">{t(PATHS[advice.path])}</p>
+          {advice.reasons.map((reason) => (
+            <p key={reason} class="muted">
+              <Said text={reason} />
+            </p>
+          ))}
+        </div>
+        <ActionButton action={deploy(staged)} look="primary" />
+      </div>
+      {refusal && (
+        <p class="notice bad">
+          <Said text={refusal} />
+        </p>
+      )}
+      {remarks.map((text) => (
+        <p key={text} class="notice warn">
+          <Said text={text} />
+        </p>
+      ))}
+      <Facts
+        of={[
+          [
+            t("Package"),
+            t("{file}: {count} files, {size}", {
+              file: staged.file,
+              count: staged.files,
+              size: bytes(staged.unpacked_bytes),
+            }),
+          ],
+          [t("Runtime"), settings?.program.runtime ?? advice.runtime],
+          [t("Database"), advice.database?.product],
+          [t("Shared directories"), <Codes of={settings?.shared} />],
+          [t("Effort"), t(LEVELS[advice.effort])],
+          [t("Risk"), t(LEVELS[advice.risk])],
+        ]}
+      />
+      <Findings findings={advice.findings} />
+      {advice.unknown.length > 0 && (
+        <details class="more">
+          <summary>{t("What the analysis cannot tell")}</summary>
+          {advice.unknown.map((text) => (
+            <p key={text} class="muted">
+              <Said text={text} />
+            </p>
+          ))}
+        </details>
+      )}
+    </>
+  );
+}
+
+function DropZone({ isCompact, onFile }: { isCompact: boolean; onFile(file: File): void }) {
+  const [isOver, setOver] = useState(false);
+  const drag = (event: DragEvent) => {
+    event.preventDefault();
+    setOver(event.type === "dragover");
+    const file = event.type === "drop" && event.dataTransfer?.files[0];
+    if (file) onFile(file);
+  };
+  const choose = ({ currentTarget }: { currentTarget: HTMLInputElement }) => {
+    const file = currentTarget.files?.[0];
+    if (file) onFile(file);
+    currentTarget.value = "";
+  };
+  return (
+    <label
+      class={`drop ${isOver ? "over" : ""} ${isCompact ? "compact" : ""}`}
+      onDragOver={drag}
+      onDragLeave={drag}
+      onDrop={drag}
+    >
+      <strong>{t("Drop an archive here, or choose a file")}</strong>
+      <span class="muted">{t("ZIP, tar, WAR or JAR. It is analysed first; nothing is deployed yet.")}</span>
+      <input type="file" class="unseen" onChange={choose} />
+    </label>
+  );
+}
+
+export function Deploy({ appId }: { appId?: string }) {
+  const app = useGet<App>(appId !== undefined && `/v1/apps/${encodeURIComponent(appId)}`, "once");
+  const field = projectField();
+  const [project, setProject] = useState(field.initial ?? "");
+  const [state, setState] = useState<{ progress?: number; staged?: Staged; error?: ApiError }>({});
+  const stage = (file: File) => {
+    const query = { file_name: file.name, project: app.data?.project?.id ?? project, name: app.data?.name };
+    setState({ progress: 0 });
+    upload<Api["StagedPackage"]>("POST", url("/v1/packages", query), file, (progress) => setState({ progress })).then(
+      (staged) => setState({ staged: { ...staged, file: file.name } }),
+      (error) => setState({ error: asApiError(error) }),
+    );
+  };
+  const { progress, staged, error = app.error } = state;
+  const title = app.data ? `${t("Deploy a new release")}: ${app.data.name}` : t("Deploy an application");
+  const choose = (id: string) => {
+    setProject(id);
+    setState({});
+  };
+  return (
+    <>
+      <PageHeader title={title} parent={{ title: t("Applications"), route: "apps" }} />
+      {!appId && (
+        <div class="toolbar">
+          <Input name="project" field={field} values={{ project }} onValue={choose} />
+        </div>
+      )}
+      {progress !== undefined ? (
+        <div class="drop" role="status">
+          {progress < 1 ? t("Uploading…") : t("Analysing…")}
+          <progress value={progress < 1 ? progress : undefined} aria-label={t("Working…")} />
+        </div>
+      ) : (
+        (!appId || app.data) && <DropZone isCompact={!!staged} onFile={stage} />
+      )}
+      {error && <Problem error={error} />}
+      {staged && <Advice staged={staged} />}
+    </>
+  );
+}

@@ -1,0 +1,186 @@
+// The user's own login, and API tokens.
+import { may, projectName, viewer } from "../api/access";
+import { send } from "../api/client";
+import { useLoad } from "../api/hooks";
+import type { Api } from "../api/types";
+import { option } from "../forms/command";
+import { showSecret } from "../forms/common";
+import {
+  action,
+  checkboxField,
+  destructive,
+  type Field,
+  nameField,
+  numberField,
+  orNone,
+  thenOpen,
+} from "../forms/model";
+import { t } from "../i18n";
+import { word } from "../i18n/words";
+import { Actions } from "../ui/Actions";
+import { type Screen, screenOf } from "../ui/kind";
+import { Command, Loaded } from "../ui/notices";
+import { Ago, Facts, PageHeader, Time } from "../ui/parts";
+import { anyProjectField, disableTotp, endSessions, newPasswordField, roleField, rolesOf } from "./users";
+
+const currentPassword = (): Field => ({
+  label: t("Current password"),
+  type: "password",
+  autocomplete: "current-password",
+});
+
+async function qrCode(text: string): Promise<{ size: number; path: string }> {
+  const code = (await import("qrcode-generator")).default(0, "M");
+  code.addData(text);
+  code.make();
+  const size = code.getModuleCount();
+  const cells = Array.from({ length: size * size }, (_, at) => [Math.floor(at / size), at % size] as const);
+  return {
+    size,
+    path: cells.map(([row, column]) => (code.isDark(row, column) ? `M${column} ${row}h1v1h-1z` : "")).join(""),
+  };
+}
+
+function TotpOffer({ offer }: { offer: Promise<Api["TotpOffer"]> }) {
+  const loading = useLoad("offer", async () => ({ ...(await offer), ...(await qrCode((await offer).uri)) }), "once");
+  return (
+    <Loaded from={loading}>
+      {({ secret, size, path }) => (
+        <div class="stack">
+          <p>{t("Scan this with an authenticator app, and enter the code that it shows.")}</p>
+          <svg class="qr" viewBox={`-4 -4 ${size + 8} ${size + 8}`} role="img" aria-label={t("QR code")}>
+            <path d={path} />
+          </svg>
+          <Command label={t("Or enter this secret")} line={secret} />
+        </div>
+      )}
+    </Loaded>
+  );
+}
+
+function enableTotp(path: string) {
+  return action(t("Turn on two-factor login"), () => {
+    const offer = send<Api["TotpOffer"]>("POST", `${path}/totp`);
+    return {
+      title: t("Turn on two-factor login"),
+      intro: <TotpOffer offer={offer} />,
+      fields: {
+        code: { label: t("Code from your authenticator app"), autocomplete: "one-time-code" },
+        password: currentPassword(),
+      },
+      command: () => ["user", "totp", "enable"],
+      run: async ({ code, password }) =>
+        send("PUT", `${path}/totp`, {
+          secret: (await offer).secret,
+          code: code.replaceAll(" ", ""),
+          password,
+        } satisfies Api["TotpEnable"]),
+    };
+  });
+}
+
+function Account() {
+  const me = viewer.get()?.me;
+  if (!me?.user) return null;
+  const user = { id: me.user, name: me.name };
+  const path = `/v1/users/${me.user}`;
+  const changePassword = action(t("Set the password"), () => ({
+    title: t("Set the password"),
+    intro: t("Every login of this user ends, in browsers and in scpctl."),
+    fields: { current_password: currentPassword(), password: newPasswordField() },
+    command: () => ["user", "password"],
+    run: ({ current_password, password }) =>
+      send("PUT", `${path}/password`, { current_password, password } satisfies Api["PasswordSet"]),
+  }));
+  return (
+    <>
+      <PageHeader title={t("Account")}>
+        <Actions of={[changePassword, me.has_totp ? disableTotp(user) : enableTotp(path), endSessions(user)]} />
+      </PageHeader>
+      <Facts
+        of={[
+          [t("User name"), me.name],
+          [t("Roles"), rolesOf(me)],
+          [t("Two-factor login"), me.has_totp ? t("Yes") : t("No")],
+          !!me.expires_at && [t("This session ends"), <Time time={me.expires_at} />],
+        ]}
+      />
+    </>
+  );
+}
+
+export const account: Screen = { route: "account", title: "Account", View: Account };
+
+const createToken = () =>
+  action(t("Create an API token"), () => ({
+    title: t("Create an API token"),
+    intro: t("A token never allows more than your own roles do."),
+    fields: {
+      name: nameField(),
+      project: orNone(anyProjectField(), t("All projects")),
+      role: orNone(roleField(), t("Your own roles")),
+      days: {
+        ...numberField(t("Lifetime in days"), 90, 1),
+        optional: true,
+        apiName: "lifetime_s",
+        hint: t("Empty: until it is revoked."),
+      },
+      read_only: checkboxField(t("Read-only")),
+    },
+    command: (it) => [
+      [
+        "token",
+        "create",
+        it.name,
+        option("--project", it.project && projectName(it.project)),
+        option("--role", it.role),
+      ],
+      [option("--expires", it.days && `${it.days}d`), it.read_only !== "" && "--read-only"],
+    ],
+    async run(it) {
+      const made = await send<Api["ApiTokenCreated"]>("POST", "/v1/api-tokens", {
+        name: it.name,
+        project: it.project || undefined,
+        role: (it.role as Api["ProjectRole"]) || undefined,
+        lifetime_s: Number(it.days) * 86_400 || undefined,
+        read_only: it.read_only !== "",
+      } satisfies Api["ApiTokenCreate"]);
+      return showSecret(t("API token"), made.token);
+    },
+  }));
+
+type Token = Api["ApiToken"];
+const limits = (it: Token) =>
+  [it.project?.name, it.role && word(it.role), it.read_only && t("Read-only")].filter(Boolean).join(", ") || t("None");
+
+const revoke = (token: Token) =>
+  (may.administer() || token.user.id === viewer.get()?.me.user) &&
+  destructive(t("Revoke"), () => ({
+    title: `${t("Revoke")}: ${token.name}`,
+    loses: () => `${t("Programs that use this token lose their access.")} ${t("This cannot be undone.")}`,
+    command: () => ["token", "revoke", token.id],
+    run: () => send("DELETE", `/v1/api-tokens/${token.id}`).then(() => thenOpen("tokens")),
+  }));
+
+export const tokens = screenOf<Token>({
+  path: "api-tokens",
+  route: "tokens",
+  noun: "token",
+  title: "API tokens",
+  about: "Access for programs, such as a deployment pipeline or monitoring.",
+  owner: "city",
+  create: createToken,
+  actions: (it) => [revoke(it)],
+  columns: () => [
+    [t("User"), (it) => it.user.name],
+    [t("Limits"), limits],
+    [t("Last used"), (it) => <Ago time={it.used_at} />],
+    [t("Expires"), (it) => <Ago time={it.expires_at} />],
+  ],
+  facts: (it) => [
+    [t("User"), it.user.name],
+    [t("Limits"), limits(it)],
+    [t("Last used"), <Ago time={it.used_at} />],
+    [t("Expires"), <Ago time={it.expires_at} />],
+  ],
+});

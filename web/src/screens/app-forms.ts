@@ -1,0 +1,120 @@
+// What can be done with an application.
+import { may } from "../api/access";
+import { send } from "../api/client";
+import type { Api, App } from "../api/types";
+import { on, option, size } from "../forms/command";
+import { lifecycle, type Place, pathOf } from "../forms/common";
+import { action, destructive, numberField } from "../forms/model";
+import { t } from "../i18n";
+import { href } from "../route";
+
+export const APPS: Place = { path: "apps", noun: "app" };
+
+const change = (app: App, body: Api["AppChange"]) => send("PATCH", pathOf(APPS, app), body);
+
+const scale = (app: App) =>
+  action(t("Scale"), () => ({
+    title: `${t("Scale")}: ${app.name}`,
+    intro: t("Between the two numbers, the number of instances follows the load."),
+    fields: {
+      min_instances: numberField(t("Fewest instances"), app.min_instances, 1),
+      max_instances: numberField(t("Most instances"), app.max_instances, 1),
+      memory_mib: numberField(`${t("Memory of each instance")} (MiB)`, app.memory_mib, 1),
+    },
+    command: ({ min_instances: min, max_instances: max, memory_mib }) =>
+      on(
+        "app scale",
+        app,
+        "--instances",
+        min === max ? min : `${min}-${max}`,
+        Number(memory_mib) !== app.memory_mib && ["--memory", size(Number(memory_mib))],
+      ),
+    run: (it) =>
+      change(app, {
+        min_instances: Number(it.min_instances),
+        max_instances: Number(it.max_instances),
+        memory_mib: Number(it.memory_mib) === app.memory_mib ? undefined : Number(it.memory_mib),
+      }),
+  }));
+
+function simple(app: App, label: string, verb: string, body: Api["AppChange"], intro?: string) {
+  return action(label, () => ({
+    title: `${label}: ${app.name}`,
+    intro,
+    command: () => on(`app ${verb}`, app),
+    run: () => change(app, body),
+  }));
+}
+
+export function appActions(app: App) {
+  if (!may.change(app)) return [];
+  const isStopped = app.phase === "stopped" || app.phase === "stopping";
+  return [
+    { label: t("Deploy a new release"), href: href("apps", "deploy", app.id) },
+    scale(app),
+    !isStopped &&
+      simple(app, t("Restart"), "restart", { restart: true }, t("New instances start before the old ones stop.")),
+    isStopped
+      ? simple(app, t("Start"), "start", { running: true })
+      : simple(app, t("Stop"), "stop", { running: false }, t("Visitors get an error page until you start it again.")),
+    ...lifecycle(
+      APPS,
+      app,
+      t("Its address stops answering, and its releases are removed. Its databases and shares stay."),
+    ),
+  ];
+}
+
+export const rollBack = (app: App, { number, phase }: Api["AppRelease"]) =>
+  may.change(app) &&
+  phase === "retired" &&
+  action(t("Roll back"), () => ({
+    title: t("Roll back to release {number}", { number }),
+    intro: t("Its package and variables become a new release. Databases and shares keep their present contents."),
+    command: () => on("app rollback", app, String(number)),
+    run: () => change(app, { rollback: number }),
+  }));
+
+export const addRoute = (app: App) =>
+  may.change(app) &&
+  action(t("Add a route"), () => ({
+    title: `${t("Add a route")}: ${app.name}`,
+    intro: t("The host name has to resolve to {addresses}.", { addresses: app.router_addresses.join(", ") }),
+    fields: {
+      route: {
+        label: t("Host name"),
+        apiName: "add_routes",
+        hint: t("For example: {example}", { example: "www.example.org, example.org/shop" }),
+      },
+    },
+    command: ({ route }) => on("app route add", app, route),
+    run: ({ route }) => change(app, { add_routes: [route] }),
+  }));
+
+export const removeRoute = (app: App, route: string) =>
+  may.change(app) &&
+  destructive(t("Remove"), () => ({
+    title: `${t("Remove")}: ${route}`,
+    loses: () => t("Visitors no longer reach the application at this address."),
+    command: () => on("app route remove", app, route),
+    run: () => change(app, { remove_routes: [route] }),
+  }));
+
+export const setVariable = (app: App) =>
+  may.change(app) &&
+  action(t("Set a variable"), () => ({
+    title: `${t("Set a variable")}: ${app.name}`,
+    intro: t("This creates a new release."),
+    fields: { key: { label: t("Name") }, value: { label: t("Value"), optional: true } },
+    command: ({ key, value }) => on("app env", app, option("--set", `${key}=${value}`)),
+    run: ({ key, value }) => change(app, { env: { [key]: value } }),
+  }));
+
+export const removeVariable = (app: App, key: string) =>
+  may.change(app) &&
+  destructive(t("Remove"), () => ({
+    title: `${t("Remove")}: ${key}`,
+    loses: () => t("A new release starts without this variable."),
+    command: () => on("app env", app, option("--unset", key)),
+    run: () => change(app, { env: { [key]: null } }),
+  }));

@@ -1,0 +1,222 @@
+// Applications: rollout, instances, releases, routes, variables and logs.
+import { useState } from "preact/hooks";
+import { may } from "../api/access";
+import { useGet } from "../api/hooks";
+import type { Api, App } from "../api/types";
+import { t } from "../i18n";
+import { mib } from "../i18n/format";
+import { phase } from "../i18n/words";
+import { href } from "../route";
+import { ActionButton } from "../ui/Actions";
+import { eventsTab } from "../ui/Events";
+import { Obstacle, placementTab, WhyLink } from "../ui/Explain";
+import { History } from "../ui/History";
+import { type Screen, screenOf } from "../ui/kind";
+import { Log } from "../ui/Log";
+import { Said } from "../ui/notices";
+import { Ago, Codes, Link, Links, Phase, Section, WebLink } from "../ui/parts";
+import { Table } from "../ui/Table";
+import { APPS, addRoute, appActions, removeRoute, removeVariable, rollBack, setVariable } from "./app-forms";
+import { Deploy } from "./Deploy";
+
+const STAGES = ["building", "preparing", "starting", "live"];
+
+function Rollout({ item, release }: { item: App; release: Api["AppRelease"] }) {
+  const reached = STAGES.indexOf(release.phase);
+  return (
+    <div class="notice busy" role="status">
+      <p>
+        <strong>{t("Release {number} is being deployed", { number: release.number })}</strong>
+      </p>
+      <ol class="stages">
+        {STAGES.map((stage, at) => (
+          <li key={stage} class={at <= reached ? "reached" : ""} aria-current={at === reached ? "step" : undefined}>
+            {phase(stage).text}
+          </li>
+        ))}
+      </ol>
+      {item.message && (
+        <p class="row">
+          <Said text={item.message} />
+          <WhyLink route="apps" id={item.id} />
+        </p>
+      )}
+    </div>
+  );
+}
+
+function Notice({ item }: { item: App }) {
+  const next = item.releases.find((it) => it.number === item.next_release);
+  const newest = item.releases.at(-1);
+  if (next) return <Rollout item={item} release={next} />;
+  if (newest?.phase === "failed") {
+    return (
+      <div class="notice bad" role="status">
+        <p class="row">
+          <strong>{t("Release {number} failed", { number: newest.number })}</strong>
+          {may.change(item) && <a href={href("apps", item.id, "log")}>{t("Log")}</a>}
+        </p>
+        <p class="lines">
+          <Said text={newest.message} />
+        </p>
+      </div>
+    );
+  }
+  return item.message ? <Obstacle route="apps" {...item} /> : null;
+}
+
+const Summary = ({ item }: { item: App }) => (
+  <>
+    {item.warnings?.map((text) => (
+      <p key={text} class="notice warn">
+        <Said text={text} />
+      </p>
+    ))}
+    <Section title={t("Instances")}>
+      <Table
+        label={t("Instances")}
+        rows={item.instances}
+        columns={[
+          [t("Name"), (it) => it.name],
+          [
+            t("Status"),
+            (it) => (
+              <>
+                <Phase of={it.phase} /> <Said text={it.message} />
+              </>
+            ),
+          ],
+          [t("Release"), (it) => it.release],
+          [t("Server"), (it) => <Link to="servers" item={it.node} />],
+          [t("Status since"), (it) => <Ago time={it.since} />],
+        ]}
+      />
+    </Section>
+    <History kind="app" id={item.id} />
+  </>
+);
+
+const Releases = ({ item }: { item: App }) => (
+  <Table
+    label={t("Releases")}
+    rows={[...item.releases].reverse()}
+    columns={[
+      [t("Release"), (it) => it.number],
+      [
+        t("Status"),
+        (it) => (
+          <>
+            <Phase of={it.phase} /> <Said text={it.message} />
+          </>
+        ),
+      ],
+      [t("Changes"), (it) => <Codes of={it.changes} />],
+      [t("Package"), (it) => <Codes of={[it.digest.slice(0, 12)]} />],
+      [t("Created"), (it) => <Ago time={it.created_at} />],
+      may.change(item) && ["", (it) => <ActionButton action={rollBack(item, it)} look="small" />],
+    ]}
+  />
+);
+
+function Routes({ item }: { item: App }) {
+  const isDefault = (route: string) => item.default_route && route === item.routes.at(-1);
+  const port = /^https:\/\/[^/]*(:\d+)/.exec(item.url ?? "")?.[1] ?? "";
+  return (
+    <Section title={t("Routes")} aside={<ActionButton action={addRoute(item)} />}>
+      <Table
+        label={t("Routes")}
+        rows={item.routes}
+        columns={[
+          [t("Address"), (route) => <WebLink url={`https://${route.replace(/^[^/]*/, `$&${port}`)}`} />],
+          [t("Has to resolve to"), () => <Codes of={item.router_addresses} />],
+          may.change(item) && [
+            "",
+            (route) => !isDefault(route) && <ActionButton action={removeRoute(item, route)} look="small" />,
+          ],
+        ]}
+      />
+    </Section>
+  );
+}
+
+function Variables({ item }: { item: App }) {
+  const [showsValues, setShowsValues] = useState(false);
+  const values = useGet<Api["AppEnv"]>(showsValues && `/v1/apps/${item.id}/env`, "once").data?.env;
+  const aside = (
+    <div class="actions">
+      {may.change(item) && item.env.length > 0 && (
+        <button type="button" aria-pressed={showsValues} onClick={() => setShowsValues(!showsValues)}>
+          {t("Show the values")}
+        </button>
+      )}
+      <ActionButton action={setVariable(item)} />
+    </div>
+  );
+  return (
+    <Section title={t("Variables")} aside={aside}>
+      <Table
+        label={t("Variables")}
+        rows={item.env}
+        empty={t("No variables are set. Those of databases are added automatically.")}
+        columns={[
+          [t("Name"), (key) => <code>{key}</code>],
+          [t("Value"), (key) => <code>{values?.[key] ?? "••••••"}</code>],
+          may.change(item) && ["", (key) => <ActionButton action={removeVariable(item, key)} look="small" />],
+        ]}
+      />
+    </Section>
+  );
+}
+
+/** A change of the variables hides their values again, instead of showing outdated ones. */
+const VariablesTab = ({ item }: { item: App }) => <Variables key={item.generation} item={item} />;
+const AppLog = ({ item }: { item: App }) => <Log path={`/v1/apps/${item.id}/log?lines=500`} format="lines" />;
+const placement = placementTab("apps");
+const instances = (app: App) =>
+  t("{used} of {total}", {
+    used: app.instances.filter((it) => it.phase === "healthy").length,
+    total: app.wanted_instances,
+  });
+
+const Pages = screenOf<App>({
+  ...APPS,
+  title: "Applications",
+  about: "Drop a ZIP with PHP, Python, Node or Java code, and get an HTTPS address.",
+  owner: "project",
+  phase: (it) => it.phase,
+  create: () => may.write() && { label: t("Deploy an application"), href: href("apps", "deploy") },
+  actions: appActions,
+  columns: () => [
+    [t("Address"), (it) => <WebLink url={it.url} />],
+    [t("Runtime"), (it) => it.runtime],
+    [t("Instances"), instances],
+  ],
+  Notice,
+  facts: (it) => [
+    [t("Address"), <WebLink url={it.url} />],
+    [t("Runtime"), it.runtime],
+    [t("Release"), it.release],
+    [t("Instances"), `${instances(it)} · ${it.vcpus} vCPU · ${mib(it.memory_mib)}`],
+    [t("Databases"), <Links to="databases" items={it.databases.map((bound) => bound.database)} />],
+    [t("Shared directories"), <Codes of={it.mounts.map((mount) => `${mount.path} → ${mount.share}`)} />],
+  ],
+  Summary,
+  tabs: (it) => [
+    may.change(it) && { route: "log", title: t("Log"), View: AppLog },
+    { route: "releases", title: t("Releases"), View: Releases },
+    { route: "routes", title: t("Routes"), View: Routes },
+    { route: "variables", title: t("Variables"), View: VariablesTab },
+    placement(),
+    eventsTab(),
+  ],
+});
+
+export const apps: Screen = {
+  ...Pages,
+  View: (props) =>
+    props.rest[0] === "deploy" && may.write() ? (
+      <Deploy key={props.rest[1]} appId={props.rest[1]} />
+    ) : (
+      <Pages.View {...props} />
+    ),
+};

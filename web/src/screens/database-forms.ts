@@ -1,0 +1,215 @@
+// What can be done with a database.
+import { may } from "../api/access";
+import { send } from "../api/client";
+import type { Api, Database } from "../api/types";
+import { gibToMib, inProject, on, option, size } from "../forms/command";
+import { lifecycle, type Place, pathOf, showSecret } from "../forms/common";
+import {
+  action,
+  advanced,
+  destructive,
+  nameField,
+  newPassword,
+  numberField,
+  projectField,
+  selectField,
+  sizeField,
+} from "../forms/model";
+import { t } from "../i18n";
+import { fromLocalInput, localInput } from "../i18n/format";
+
+export const DATABASES: Place = { path: "databases", noun: "db" };
+export const ENGINES = [
+  { value: "postgres", text: "PostgreSQL" },
+  { value: "mysql", text: "MariaDB (MySQL)" },
+];
+/** How far back a database can be restored. */
+const RETENTION_MS = 7 * 86_400_000;
+
+export const restorableSince = (database: Database) =>
+  Math.max(Date.parse(database.created_at), Date.now() - RETENTION_MS);
+
+export function connectionUrl(database: Database, login: string): string {
+  const main = database.databases.includes(database.name) ? database.name : database.databases[0];
+  return `${database.engine}://${login}@${database.dns_name}:${database.port}/${main}`;
+}
+
+async function create(order: Omit<Api["DatabaseCreate"], "password">) {
+  const password = newPassword();
+  const database = await send<Database>("POST", "/v1/databases", { ...order, password });
+  return showSecret(
+    t("Connection URL, with the password"),
+    connectionUrl(database, `${database.name}:${password}`),
+    "databases",
+    database.id,
+  );
+}
+
+const sizeFields = (it: Pick<Database, "memory_mib" | "storage_mib" | "vcpus" | "wanted_members">) => ({
+  memory: sizeField(t("Memory"), it.memory_mib, "memory_mib"),
+  storage: sizeField(t("Disk"), it.storage_mib, "storage_mib"),
+  vcpus: numberField(t("vCPUs"), it.vcpus, 1),
+  members: {
+    ...numberField(t("Members"), it.wanted_members, 1, 3),
+    hint: t("Each member is on another server, with this much memory and disk."),
+  },
+});
+
+type Sizes = Record<keyof ReturnType<typeof sizeFields>, string>;
+const sizeOptions = (it: Sizes) => [
+  "--memory",
+  size(gibToMib(it.memory)),
+  "--storage",
+  size(gibToMib(it.storage)),
+  "--vcpus",
+  it.vcpus,
+  "--members",
+  it.members,
+];
+const sizeBody = (it: Sizes) => ({
+  memory_mib: gibToMib(it.memory),
+  storage_mib: gibToMib(it.storage),
+  vcpus: Number(it.vcpus),
+  members: Number(it.members),
+});
+
+export const createDatabase = () =>
+  may.write() &&
+  action(t("Create a database"), () => ({
+    title: t("Create a database"),
+    fields: {
+      name: nameField(),
+      project: projectField(),
+      engine: selectField(t("Engine"), ENGINES),
+      ...sizeFields({ memory_mib: 1024, storage_mib: 10_240, vcpus: 1, wanted_members: 3 }),
+      locale: advanced({
+        label: t("Sort order of text"),
+        optional: true,
+        hint: t("For example: {example}", { example: "pt-PT" }),
+      }),
+    },
+    command: (it) => [
+      "db",
+      "create",
+      it.name,
+      "--engine",
+      it.engine,
+      sizeOptions(it),
+      option("--locale", it.locale),
+      inProject(it.project),
+    ],
+    run: (it) =>
+      create({
+        name: it.name,
+        project: it.project,
+        engine: it.engine,
+        locale: it.locale || undefined,
+        ...sizeBody(it),
+      }),
+  }));
+
+/** Without a moment: everything that was saved. */
+export const restore = (database: Database, moment?: number) =>
+  may.change(database) &&
+  !!database.backup &&
+  action(t("Restore"), () => ({
+    title: `${t("Restore")}: ${database.name}`,
+    intro: t("This creates a new database with the data of that moment. The present one stays as it is."),
+    fields: {
+      at: {
+        label: t("Moment, in your time zone"),
+        type: "datetime-local",
+        step: 1,
+        optional: true,
+        initial: moment === undefined ? "" : localInput(moment),
+        hint: t("Empty: the last moment that was saved."),
+      },
+      name: { ...nameField(`${database.name}-restored`), label: t("Name of the new database") },
+      members: numberField(t("Members"), database.wanted_members, 1, 3),
+    },
+    command: (it) =>
+      on(
+        "db restore",
+        database,
+        option("--to", fromLocalInput(it.at)),
+        option("--as", it.name),
+        "--members",
+        it.members,
+      ),
+    run: (it) =>
+      create({
+        name: it.name,
+        project: database.project?.id,
+        engine: database.engine,
+        durability: database.durability,
+        network: database.network?.id,
+        members: Number(it.members),
+        from: database.id,
+        at: fromLocalInput(it.at) || undefined,
+      }),
+  }));
+
+const change = (database: Database, body: Api["DatabaseChange"]) => send("PATCH", pathOf(DATABASES, database), body);
+
+export const backUp = (database: Database) =>
+  may.change(database) &&
+  action(t("Back up now"), () => ({
+    title: `${t("Back up now")}: ${database.name}`,
+    command: () => on("db backup", database),
+    run: () =>
+      change(database, {
+        backup_after: new Date(Date.parse(database.backup?.full_at ?? database.created_at) + 1).toISOString(),
+      }),
+  }));
+
+export const addUser = (database: Database) =>
+  may.change(database) &&
+  action(t("Add a user"), () => ({
+    title: `${t("Add a user")}: ${database.name}`,
+    intro: t("A user who exists already gets a new password."),
+    fields: { user: nameField() },
+    command: ({ user }) => on("db user add", database, user),
+    async run({ user }) {
+      const password = newPassword();
+      await change(database, { user: { name: user, password } });
+      return showSecret(t("Connection URL, with the password"), connectionUrl(database, `${user}:${password}`));
+    },
+  }));
+
+export const removeUser = (database: Database, user: string) =>
+  may.change(database) &&
+  destructive(t("Remove"), () => ({
+    title: `${t("Remove")}: ${user}`,
+    loses: () => t("Programs that log in as this user lose their access. The user's tables stay."),
+    command: () => on("db user remove", database, user),
+    run: () => change(database, { without_user: user }),
+  }));
+
+export function databaseActions(database: Database) {
+  if (!may.change(database)) return [];
+  const reconnect = t("Open connections are closed, and clients have to connect again.");
+  return [
+    restore(database),
+    action(t("Resize"), () => ({
+      title: `${t("Resize")}: ${database.name}`,
+      intro: t("For other memory or vCPUs the members restart one at a time. The disk can only grow."),
+      fields: sizeFields(database),
+      command: (it) => on("db resize", database, sizeOptions(it)),
+      run: (it) => change(database, sizeBody(it)),
+    })),
+    database.members.length > 1 &&
+      action(t("Switch the primary"), () => ({
+        title: `${t("Switch the primary")}: ${database.name}`,
+        intro: reconnect,
+        command: () => on("db switchover", database),
+        run: () => send("POST", `${pathOf(DATABASES, database)}/switchover`),
+      })),
+    action(t("Restart"), () => ({
+      title: `${t("Restart")}: ${database.name}`,
+      intro: reconnect,
+      command: () => on("db restart", database),
+      run: () => change(database, { restart: true }),
+    })),
+    ...lifecycle(DATABASES, database, t("All its tables, users and backups are removed.")),
+  ];
+}

@@ -1,0 +1,189 @@
+// What a VM is made from: images, sizes (flavors) and SSH keys (keypairs).
+import { may, projectName, projects } from "../api/access";
+import { send, upload, url } from "../api/client";
+import type { Api } from "../api/types";
+import { gibToMib, inProject, option, size } from "../forms/command";
+import { deletion, type Place } from "../forms/common";
+import {
+  action,
+  checkboxField,
+  nameField,
+  numberField,
+  projectField,
+  selectField,
+  sizeField,
+  thenOpen,
+} from "../forms/model";
+import { t } from "../i18n";
+import { bytes, mib } from "../i18n/format";
+import { word } from "../i18n/words";
+import { eventsTab } from "../ui/Events";
+import { screenOf } from "../ui/kind";
+import { Said } from "../ui/notices";
+import { Codes, Link, Phase, Section } from "../ui/parts";
+import { Table } from "../ui/Table";
+
+const IMAGES: Place = { path: "images", noun: "image" };
+const FLAVORS: Place = { path: "flavors", noun: "flavor" };
+const KEYPAIRS: Place = { path: "keypairs", noun: "keypair" };
+
+const nameOfFile = (file: string) => file.replace(/\.[^.]*$/, "").replace(/[^\w.-]/g, "-");
+
+/** An operator without a role in a project can upload only public images, into any project. */
+export const uploadImage = () =>
+  (may.write() || may.operate()) &&
+  action(t("Upload an image"), () => ({
+    title: t("Upload an image"),
+    fields: {
+      file: { label: t("File"), type: "file", hint: t("A disk in the format qcow2 or raw.") },
+      name: { ...nameField(), optional: true, hint: t("Empty: the file's name.") },
+      project: may.write()
+        ? projectField()
+        : selectField(
+            t("Project"),
+            projects().map(({ id }) => ({ value: id, text: projectName(id) })),
+          ),
+      public: may.operate() && { ...checkboxField(t("Offer it to all projects")), initial: may.write() ? "" : "on" },
+    },
+    command: (it) => [
+      "image",
+      "add",
+      it.file,
+      option("--name", it.name),
+      it.public !== "" && "--public",
+      inProject(it.project),
+    ],
+    async run(it, { file, onProgress }) {
+      const id = crypto.randomUUID();
+      const query = { name: it.name || nameOfFile(it.file), project: it.project, visibility: it.public && "public" };
+      await upload("PUT", url(`/v1/images/${id}`, query), file ?? new Blob(), onProgress);
+      return thenOpen("images", id);
+    },
+  }));
+
+export const images = screenOf<Api["Image"]>({
+  ...IMAGES,
+  title: "Images",
+  about: "Disks that VMs start from, and snapshots of volumes.",
+  // Public images belong to other projects, and the choice of a project must not hide them.
+  owner: "city",
+  phase: (it) => it.phase,
+  create: uploadImage,
+  actions: (it) => [
+    (it.visibility === "public" ? may.operate() : may.change(it)) &&
+      deletion(IMAGES, it, t("No VM or volume can start from it any more.")),
+  ],
+  columns: () => [
+    [t("Size"), (it) => bytes(it.size_bytes)],
+    [t("Visibility"), (it) => word(it.visibility)],
+    [t("Project"), (it) => it.project.name],
+  ],
+  Notice: ({ item }) =>
+    item.boot_obstacle ? (
+      <p class="notice warn">
+        <Said text={item.boot_obstacle} />
+      </p>
+    ) : null,
+  facts: (it) => [
+    [t("Size"), `${bytes(it.size_bytes)} (${it.format})`],
+    [t("Disk"), bytes(it.virtual_size_bytes)],
+    [t("Visibility"), word(it.visibility)],
+    [t("Firmware"), it.firmware?.toUpperCase()],
+    ["SHA-256", <Codes of={[it.digest]} />],
+  ],
+  Summary: ({ item }) => (
+    <Section title={t("Replicas")}>
+      <Table
+        label={t("Replicas")}
+        rows={item.replicas}
+        columns={[
+          [t("Server"), (it) => <Link to="servers" item={it.node} />],
+          [
+            t("Status"),
+            (it) => (
+              <>
+                <Phase of={it.state} /> <Said text={it.message} />
+              </>
+            ),
+          ],
+        ]}
+      />
+    </Section>
+  ),
+  tabs: (it) => [may.seeWorkloads(it.project.id) && eventsTab()],
+});
+
+const createFlavor = () =>
+  may.operate() &&
+  action(t("Create a size"), () => ({
+    title: t("Create a size"),
+    fields: {
+      name: nameField(),
+      vcpus: numberField(t("vCPUs"), 2, 1),
+      memory: sizeField(t("Memory"), 4096, "resources.memory_mib"),
+      disk: sizeField(t("Disk"), 20_480, "resources.disk_mib"),
+    },
+    command: (it) => [
+      "flavor",
+      "create",
+      it.name,
+      "--vcpus",
+      it.vcpus,
+      "--memory",
+      size(gibToMib(it.memory)),
+      "--disk",
+      size(gibToMib(it.disk)),
+    ],
+    run: ({ name, ...it }) =>
+      send("POST", "/v1/flavors", {
+        name,
+        resources: { vcpus: Number(it.vcpus), memory_mib: gibToMib(it.memory), disk_mib: gibToMib(it.disk) },
+      } satisfies Api["FlavorCreate"]),
+  }));
+
+export const flavors = screenOf<Api["Flavor"]>({
+  ...FLAVORS,
+  title: "Sizes",
+  about: "The sizes that a VM can have. scpctl calls them flavors.",
+  owner: "city",
+  create: createFlavor,
+  actions: (it) => [may.operate() && deletion(FLAVORS, it, t("Existing VMs keep their size."))],
+  columns: () => [
+    [t("vCPUs"), (it) => it.resources.vcpus],
+    [t("Memory"), (it) => mib(it.resources.memory_mib)],
+    [t("Disk"), (it) => mib(it.resources.disk_mib)],
+  ],
+  facts: ({ resources }) => [
+    [t("vCPUs"), resources.vcpus],
+    [t("Memory"), mib(resources.memory_mib)],
+    [t("Disk"), mib(resources.disk_mib)],
+  ],
+});
+
+const createKeypair = () =>
+  may.write() &&
+  action(t("Add an SSH key"), () => ({
+    title: t("Add an SSH key"),
+    fields: {
+      name: nameField(),
+      project: projectField(),
+      public_key: { label: t("Public key"), type: "lines", hint: t("The contents of a file such as id_ed25519.pub.") },
+    },
+    command: (it) => ["keypair", "create", it.name, "--public-key", "id_ed25519.pub", inProject(it.project)],
+    run: ({ name, project, public_key }) =>
+      send("POST", "/v1/keypairs", { name, project, public_key: public_key.trim() } satisfies Api["KeypairCreate"]),
+  }));
+
+export const keypairs = screenOf<Api["Keypair"]>({
+  ...KEYPAIRS,
+  title: "SSH keys",
+  about: "Public keys with which you log in to new VMs.",
+  owner: "project",
+  create: createKeypair,
+  actions: (it) => [may.change(it) && deletion(KEYPAIRS, it, t("Existing VMs still accept the key."))],
+  columns: () => [[t("Fingerprint"), (it) => <Codes of={[it.fingerprint]} />]],
+  facts: (it) => [
+    [t("Fingerprint"), <Codes of={[it.fingerprint]} />],
+    [t("Public key"), <Codes of={[it.public_key]} />],
+  ],
+});

@@ -1,0 +1,255 @@
+// Networks, with their diagram and the trace of a connection.
+import { useState } from "preact/hooks";
+import { may } from "../api/access";
+import { asApiError, get, send, url } from "../api/client";
+import { useGet, useItems } from "../api/hooks";
+import type { Api, Database, Network, Volume } from "../api/types";
+import { commandLine, inProject, option } from "../forms/command";
+import { deletion, type Place } from "../forms/common";
+import { action, nameField, objectField, orNone, projectField, thenOpen } from "../forms/model";
+import { t } from "../i18n";
+import { word } from "../i18n/words";
+import { eventsTab } from "../ui/Events";
+import { screenOf } from "../ui/kind";
+import { Command, Loaded, Problem, Said } from "../ui/notices";
+import { Codes, Labelled, Link, Phase, Section } from "../ui/parts";
+
+const NETWORKS: Place = { path: "networks", noun: "network" };
+
+const createNetwork = () =>
+  may.write() &&
+  action(t("Create a network"), () => ({
+    title: t("Create a network"),
+    fields: {
+      name: nameField(),
+      project: projectField(),
+      range: { label: t("Address range"), initial: "10.20.0.0/24" },
+      router: {
+        ...orNone(objectField(t("Router"), "/v1/routers")),
+        hint: t("Without a router, its VMs reach only each other."),
+      },
+    },
+    command: (it) => [
+      "network",
+      "create",
+      it.name,
+      option("--range", it.range),
+      option("--router", it.router),
+      inProject(it.project),
+    ],
+    async run({ name, project, range, router }) {
+      const { id } = await send<Network>("POST", "/v1/networks", { name, project } satisfies Api["NetworkCreate"]);
+      try {
+        await send("POST", "/v1/subnets", { name, project, range, network: id } satisfies Api["SubnetCreate"]);
+        const path = url(`/v1/routers/${encodeURIComponent(router)}`, { project });
+        if (router) await send("PATCH", path, { connect: [id] } satisfies Api["RouterChange"]);
+      } catch (error) {
+        // Half a network would be in the way of the next attempt.
+        await deleteNetwork(id, project).catch(() => undefined);
+        throw error;
+      }
+      return thenOpen("networks", id);
+    },
+  }));
+
+const deleteNetwork = (id: string, _project: string) => send("DELETE", `/v1/networks/${id}`);
+
+/** A picture stays readable up to this many boxes. */
+const BOXES_MAX = 48;
+
+function useAttached(network: Network) {
+  const list = (path: string) => url(`/v1/${path}`, { project: network.project?.id });
+  const ports = useItems<Api["PortResource"]>(list("ports"));
+  const databases = useItems<Database>(list("databases")).data ?? [];
+  const volumes = useItems<Volume>(list("volumes")).data ?? [];
+  const apps = useItems<Api["AppResource"]>(list("apps")).data ?? [];
+  const isHere = (it?: Api["Reference"] | null) => it?.id === network.id;
+  const box = (
+    kind: string,
+    item: Api["Reference"],
+    addresses: (string | null | undefined)[],
+    outside?: string | null,
+  ) => ({ kind, item, addresses, outside });
+  const data = ports.data && [
+    ...ports.data.flatMap((it) =>
+      isHere(it.network) && it.vm ? [box("vm", it.vm, it.addresses, it.floating_ip)] : [],
+    ),
+    ...apps
+      .filter((it) => isHere(it.network))
+      .map((it) =>
+        box(
+          "app",
+          it,
+          it.instances.flatMap((instance) => instance.addresses),
+        ),
+      ),
+    ...databases.filter((it) => isHere(it.network)).map((it) => box("database", it, it.addresses, it.public?.address)),
+    ...volumes.filter((it) => isHere(it.share?.network)).map((it) => box("share", it, [it.share?.address])),
+  ];
+  return { data, error: ports.error };
+}
+
+function Diagram({ item }: { item: Network }) {
+  const attached = useAttached(item);
+  const router = useGet<Api["RouterResource"]>(!!item.router && `/v1/routers/${item.router.id}`).data;
+  const neighbours = router?.networks.filter((it) => it.id !== item.id) ?? [];
+  return (
+    <Section title={t("Diagram")}>
+      <div class="card diagram">
+        {router?.way_out && <div class="box outside">{t("Outside the city")}</div>}
+        {router && (
+          <div class="box">
+            <span>
+              <span class="muted">{t("Router")}</span> {router.name}
+            </span>
+            {neighbours.map((it) => (
+              <span key={it.id}>
+                ↔ <Link to="networks" item={it} />
+              </span>
+            ))}
+          </div>
+        )}
+        <div class="bus">
+          <strong>{item.name}</strong> <Codes of={item.ranges} />
+        </div>
+        <Loaded from={attached}>
+          {(boxes) => (
+            <ul>
+              {boxes.slice(0, BOXES_MAX).map((it, at) => (
+                <li key={at} class="box">
+                  <span>
+                    <span class="muted">{word(it.kind)}</span> <Link to={`${it.kind}s`} item={it.item} />
+                  </span>
+                  <Codes of={it.addresses} />
+                  {it.outside && (
+                    <span class="hint">
+                      {t("Floating IP")} <code>{it.outside}</code>
+                    </span>
+                  )}
+                </li>
+              ))}
+              {boxes.length > BOXES_MAX && (
+                <li class="box">{t("and {count} more", { count: boxes.length - BOXES_MAX })}</li>
+              )}
+              {boxes.length === 0 && <li class="box muted">{t("Nothing is connected yet.")}</li>}
+            </ul>
+          )}
+        </Loaded>
+      </div>
+    </Section>
+  );
+}
+
+function Verdict({ trace }: { trace: Api["NetworkTrace"] }) {
+  return (
+    <div class={`notice ${trace.is_allowed ? "good" : "bad"}`}>
+      <p>
+        <Phase of={trace.is_allowed ? "allowed" : "refused"} /> <Said text={trace.why} />
+      </p>
+      {trace.security_group && (
+        <p>
+          {t("Security group")}: <Link to="security-groups" item={trace.security_group} />
+        </p>
+      )}
+    </div>
+  );
+}
+
+function Trace({ item }: { item: Network }) {
+  const project = item.project?.id;
+  const vms = useItems<Api["Vm"]>(url("/v1/vms", { project })).data ?? [];
+  const [values, setValues] = useState({ from: "", to: "", protocol: "tcp", port: "22" });
+  const [result, setResult] = useState<preact.ComponentChild>();
+  const { from, to, protocol, port } = values;
+  const bind = (name: keyof typeof values, id: string) => ({
+    id,
+    name,
+    required: true,
+    value: values[name],
+    onInput: (event: Event) => {
+      setValues({ ...values, [name]: (event.currentTarget as HTMLInputElement).value });
+      setResult(undefined);
+    },
+  });
+  const submit = (event: Event) => {
+    event.preventDefault();
+    const packet = protocol === "icmp" ? protocol : `${protocol}:${port}`;
+    get<Api["NetworkTrace"]>(url("/v1/network-trace", { from, to, packet, project })).then(
+      (trace) => setResult(<Verdict trace={trace} />),
+      (error) => setResult(<Problem error={asApiError(error)} />),
+    );
+  };
+  const target = protocol === "icmp" ? to || "TO" : `${to.includes(":") ? `[${to}]` : to || "TO"}:${port}`;
+  return (
+    <form class="stack" onSubmit={submit}>
+      <p class="muted">
+        {t("Would a connection be allowed, and by which rule? Name a VM or an address at each end. Nothing is sent.")}
+      </p>
+      <div class="toolbar">
+        <Labelled label={t("From")}>
+          {(id) => <input {...bind("from", id)} list="trace-ends" autocapitalize="none" />}
+        </Labelled>
+        <Labelled label={t("To")}>
+          {(id) => <input {...bind("to", id)} list="trace-ends" autocapitalize="none" />}
+        </Labelled>
+        <Labelled label={t("Protocol")}>
+          {(id) => (
+            <select {...bind("protocol", id)}>
+              {["tcp", "udp", "icmp"].map((it) => (
+                <option key={it} value={it}>
+                  {it.toUpperCase()}
+                </option>
+              ))}
+            </select>
+          )}
+        </Labelled>
+        {protocol !== "icmp" && (
+          <Labelled label={t("Port")}>
+            {(id) => <input {...bind("port", id)} type="number" min={1} max={65_535} />}
+          </Labelled>
+        )}
+        <button type="submit" class="primary">
+          {t("Trace")}
+        </button>
+      </div>
+      <datalist id="trace-ends">
+        {vms.map((vm) => (
+          <option key={vm.id} value={vm.name} />
+        ))}
+      </datalist>
+      <div role="status">{result}</div>
+      <Command
+        label={t("The same on the command line")}
+        line={commandLine([
+          "network",
+          "trace",
+          from || "FROM",
+          target,
+          protocol === "udp" && "--udp",
+          inProject(project),
+        ])}
+      />
+    </form>
+  );
+}
+
+export const networks = screenOf<Network>({
+  ...NETWORKS,
+  title: "Networks",
+  about: "Private networks. A project gets its first one with its first VM, application or database.",
+  owner: "project",
+  create: createNetwork,
+  actions: (it) => [may.change(it) && deletion(NETWORKS, it, t("The network and its address ranges are removed."))],
+  columns: () => [
+    [t("Address range"), (it) => <Codes of={it.ranges} />],
+    [t("Router"), (it) => it.router?.name],
+    [t("Ports"), (it) => it.ports],
+  ],
+  facts: (it) => [
+    [t("Address range"), <Codes of={it.ranges} />],
+    [t("Router"), it.router?.name],
+    [t("Ports"), it.ports],
+  ],
+  Summary: Diagram,
+  tabs: () => [{ route: "trace", title: t("Trace"), View: Trace }, eventsTab()],
+});

@@ -1,0 +1,182 @@
+// Projects, with their quotas and their people.
+import { may, projectName } from "../api/access";
+import { send } from "../api/client";
+import { useGet, useItems } from "../api/hooks";
+import type { Api } from "../api/types";
+import { gibToMib, option, size } from "../forms/command";
+import { deletion, type Place, pathOf } from "../forms/common";
+import { action, destructive, nameField, numberField, objectField, sizeField, thenOpen } from "../forms/model";
+import { t } from "../i18n";
+import { mib } from "../i18n/format";
+import { word } from "../i18n/words";
+import { ActionButton } from "../ui/Actions";
+import { screenOf } from "../ui/kind";
+import { Loaded, Said } from "../ui/notices";
+import { Facts, Link, Meter, Section } from "../ui/parts";
+import { Table } from "../ui/Table";
+import { ResourceMeters } from "./Overview";
+import { grantPath, revokeGrant, roleField } from "./users";
+
+type Project = Api["Project"];
+const PROJECTS: Place = { path: "projects", noun: "project" };
+
+const create = () =>
+  may.administer() &&
+  action(t("Create a project"), () => ({
+    title: t("Create a project"),
+    fields: { name: nameField(), department: objectField(t("Department"), "/v1/departments") },
+    command: (it) => ["project", "create", it.name, option("--department", it.department)],
+    run: async ({ name, department }) =>
+      thenOpen(
+        "projects",
+        (await send<Project>("POST", "/v1/projects", { name, department } satisfies Api["ProjectCreate"])).id,
+      ),
+  }));
+
+const setQuota = ({ id, name, quota }: Project) =>
+  action(t("Change the quota"), () => ({
+    title: `${t("Change the quota")}: ${name}`,
+    intro: t("A lower quota stops nothing that exists already."),
+    fields: {
+      vms: numberField(t("VMs"), quota.vms, 0),
+      vcpus: numberField(t("vCPUs"), quota.vcpus, 0),
+      memory: sizeField(t("Memory"), quota.memory_mib, "memory_mib"),
+      disk: sizeField(t("Disk"), quota.disk_mib, "disk_mib"),
+      images: numberField(t("Images"), quota.images, 0),
+      keypairs: numberField(t("SSH keys"), quota.keypairs, 0),
+    },
+    command: (it) => [
+      [
+        "project",
+        "quota",
+        projectName(id),
+        "--vms",
+        it.vms,
+        "--vcpus",
+        it.vcpus,
+        "--memory",
+        size(gibToMib(it.memory)),
+      ],
+      ["--disk", size(gibToMib(it.disk)), "--images", it.images, "--keypairs", it.keypairs],
+    ],
+    run: (it) =>
+      send("PUT", `/v1/projects/${id}/quota`, {
+        vms: Number(it.vms),
+        vcpus: Number(it.vcpus),
+        memory_mib: gibToMib(it.memory),
+        disk_mib: gibToMib(it.disk),
+        images: Number(it.images),
+        keypairs: Number(it.keypairs),
+      } satisfies Api["QuotaSet"]),
+  }));
+
+/** A manager may not list users, and types the name. */
+function roleActions({ id, name }: Project) {
+  const user = () => (may.audit() ? objectField(t("User"), "/v1/users") : { label: t("User name") });
+  return [
+    action(t("Grant a role"), () => ({
+      title: `${t("Grant a role")}: ${name}`,
+      fields: { user: user(), role: roleField() },
+      command: (it) => ["user", "grant", it.user, "--role", it.role, "--in", projectName(id)],
+      run: (it) => send("PUT", grantPath(it.user, id), { role: it.role }),
+    })),
+    !may.audit() &&
+      destructive(t("Remove a role"), () => ({
+        title: `${t("Remove a role")}: ${name}`,
+        loses: () => t("The user loses the access that this role gives."),
+        fields: { user: user() },
+        command: (it) => ["user", "revoke", it.user, "--in", projectName(id)],
+        run: (it) => send("DELETE", grantPath(it.user, id)),
+      })),
+  ];
+}
+
+function People({ project }: { project: Project }) {
+  const roleOf = (user: Api["User"]) => user.grants.find((it) => it.project === project.id)?.role;
+  return (
+    <Section title={t("People")}>
+      <Loaded from={useItems<Api["User"]>("/v1/users")}>
+        {(all) => (
+          <Table
+            label={t("People")}
+            rows={all.filter(roleOf)}
+            empty={t("Nobody has a role in this project yet.")}
+            columns={[
+              [t("User"), (it) => <Link to="users" item={it} />],
+              [t("Role"), (it) => word(roleOf(it) ?? "")],
+              may.administer() && ["", (it) => <ActionButton action={revokeGrant(it.name, project.id)} look="small" />],
+            ]}
+          />
+        )}
+      </Loaded>
+    </Section>
+  );
+}
+
+function Summary({ item }: { item: Project }) {
+  const { usage, quota } = item;
+  const data = useGet<Api["ProjectData"]>(`${pathOf(PROJECTS, item)}/data-rules`);
+  return (
+    <>
+      <Section title={t("Quota")}>
+        <div class="card meters">
+          <ResourceMeters used={usage.resources} total={quota} />
+          <Meter label={t("VMs")} used={usage.vms} total={quota.vms} />
+          <Meter label={t("Images")} used={usage.images} total={quota.images} />
+          <Meter label={t("SSH keys")} used={usage.keypairs} total={quota.keypairs} />
+          {item.resources?.map((it) => (
+            <Meter key={it.kind} label={word(it.kind)} used={it.used} total={it.limit} />
+          ))}
+        </div>
+      </Section>
+      {may.audit() && <People project={item} />}
+      <Section title={t("Data residency")}>
+        <Loaded from={data}>
+          {({ rules }) => (
+            <Facts
+              of={[
+                [t("Classes of data"), rules.classes.map(word).join(", ") || undefined],
+                [
+                  t("Policy"),
+                  rules.policy.length > 0 ? (
+                    <Said text={rules.policy.map((it) => it.text).join("; ")} />
+                  ) : (
+                    t("Anywhere")
+                  ),
+                ],
+              ]}
+            />
+          )}
+        </Loaded>
+      </Section>
+    </>
+  );
+}
+
+export const projectList = screenOf<Project>({
+  ...PROJECTS,
+  title: "Projects",
+  about: "A project owns workloads and data, and has its own people and quota.",
+  owner: "city",
+  create,
+  actions: (it) => [
+    ...(may.manage(it.id) ? roleActions(it) : []),
+    may.administer() && setQuota(it),
+    may.administer() &&
+      deletion(
+        PROJECTS,
+        { ...it, name: projectName(it.id) },
+        t("Its roles and its trash are removed. Its workloads have to be deleted first."),
+      ),
+  ],
+  columns: () => [
+    [t("Department"), (it) => it.department.name],
+    [t("vCPUs"), (it) => <Meter label="" used={it.usage.resources.vcpus} total={it.quota.vcpus} />],
+    [
+      t("Memory"),
+      (it) => <Meter label="" used={it.usage.resources.memory_mib} total={it.quota.memory_mib} format={mib} />,
+    ],
+  ],
+  facts: (it) => [[t("Department"), it.department.name]],
+  Summary,
+});

@@ -1,0 +1,268 @@
+// What a data protection officer needs: where data is, the audit log, and events.
+import { useState } from "preact/hooks";
+import { may, scope } from "../api/access";
+import { get, saveFile, url } from "../api/client";
+import { useGet } from "../api/hooks";
+import type { Api } from "../api/types";
+import { commandLine, inProject, option, type Words } from "../forms/command";
+import { action, thenShow } from "../forms/model";
+import { t } from "../i18n";
+import { country, fromLocalInput } from "../i18n/format";
+import { word } from "../i18n/words";
+import { ActionButton, Actions } from "../ui/Actions";
+import { Events } from "../ui/Events";
+import type { Screen, ScreenProps } from "../ui/kind";
+import { Command, Loaded, Said } from "../ui/notices";
+import { Ago, Labelled, Link, PageHeader, Phase, Time } from "../ui/parts";
+import { PAGE_ROWS, Pager, Table } from "../ui/Table";
+
+function signedDownload(name: string, path: string, command: (file: string) => Words) {
+  const file = `${name}-${new Date().toISOString().slice(0, 10)}.txt`;
+  return action(t("Download, signed"), () => ({
+    title: t("Download, signed"),
+    intro: t("A server signs what this page selects, so that anybody can check later that it is unchanged."),
+    command: () => command(file),
+    async run() {
+      saveFile(file, (await get<Api["SignedText"]>(path)).text);
+      return thenShow(<Command label={t("Check the downloaded file")} line={commandLine(["verify", file])} />);
+    },
+  }));
+}
+
+const TimeFilter = ({ label, onTime }: { label: string; onTime(time: string): void }) => (
+  <Labelled label={label}>
+    {(id) => <input id={id} type="datetime-local" onChange={(it) => onTime(fromLocalInput(it.currentTarget.value))} />}
+  </Labelled>
+);
+
+const basis = (text: string) => word(text.split(":")[0] ?? text);
+
+function Countries({ holdings }: { holdings: Api["Holding"][] }) {
+  return (
+    <ul class="cards">
+      {[...new Set(holdings.map((it) => it.country))].map((code) => {
+        const here = holdings.filter((it) => it.country === code);
+        const isForbidden = here.some((it) => it.forbidden);
+        return (
+          <li key={code} class={`hero card ${isForbidden ? "bad" : "good"}`}>
+            <p class="sentence">{country(code)}</p>
+            <p class="muted">
+              {basis(here[0]?.legal_basis ?? "none")} · {t("Servers")}: {new Set(here.map((it) => it.node.id)).size} ·{" "}
+              {t("Replicas")}: {here.length}
+            </p>
+            {isForbidden && <p>{t("A policy forbids some of the data here.")}</p>}
+          </li>
+        );
+      })}
+    </ul>
+  );
+}
+
+function Holdings({ holdings }: { holdings: Api["Holding"][] }) {
+  return (
+    <Table
+      label={t("Where is my data")}
+      rows={holdings}
+      empty={t("Nothing matches.")}
+      columns={[
+        [
+          t("Name"),
+          (it) => (
+            <>
+              <strong>{it.name}</strong> {it.in_trash && <span class="badge idle">{t("Trash")}</span>}
+            </>
+          ),
+        ],
+        [t("Kind"), (it) => word(it.kind)],
+        [t("Project"), (it) => it.project?.name],
+        [t("Server"), (it) => <Link to="servers" item={it.node} />],
+        [
+          t("Location"),
+          (it) => (
+            <>
+              {[it.zone, country(it.country)].filter(Boolean).join(", ")}
+              {it.forbidden && (
+                <p class="field-error">
+                  <Said text={it.forbidden} />
+                </p>
+              )}
+            </>
+          ),
+        ],
+        [t("Since"), (it) => <Ago time={it.since} />],
+      ]}
+    />
+  );
+}
+
+function Where() {
+  const [at, setAt] = useState("");
+  const [search, setSearch] = useState("");
+  const [page, setPage] = useState(0);
+  const query = { project: scope.get(), at };
+  const where = useGet<Api["Where"]>(url("/v1/where", query));
+  const found = where.data?.holdings.filter((it) => it.name.toLowerCase().includes(search.toLowerCase())) ?? [];
+  const download = signedDownload("where", url("/v1/where/signed", query), (file) => [
+    "where",
+    option("--at", at),
+    "--signed",
+    file,
+    inProject(query.project),
+  ]);
+  const onSearch = (event: { currentTarget: HTMLInputElement }) => {
+    setSearch(event.currentTarget.value);
+    setPage(0);
+  };
+  return (
+    <>
+      <PageHeader title={t("Where is my data")} about={t("Every replica and backup, with its server and country.")}>
+        <ActionButton action={download} look="primary" />
+      </PageHeader>
+      <div class="toolbar">
+        <Labelled label={t("Name")}>{(id) => <input id={id} type="search" onInput={onSearch} />}</Labelled>
+        <TimeFilter label={t("At an earlier time")} onTime={setAt} />
+      </div>
+      <Loaded from={where}>
+        {({ holdings, warnings }) => (
+          <>
+            {warnings?.map((text) => (
+              <p key={text} class="notice warn">
+                <Said text={text} />
+              </p>
+            ))}
+            <Countries holdings={holdings} />
+            <Holdings holdings={found.slice(page * PAGE_ROWS, (page + 1) * PAGE_ROWS)} />
+          </>
+        )}
+      </Loaded>
+      <Pager page={page} hasNext={found.length > (page + 1) * PAGE_ROWS} onPage={setPage} />
+    </>
+  );
+}
+
+const checkAudit = () =>
+  may.audit() &&
+  action(t("Check its integrity"), () => ({
+    title: t("Check its integrity"),
+    intro: t("Each server compares its audit log with the city's hash chain."),
+    command: () => ["audit", "verify", "--all-nodes"],
+    async run() {
+      const { items } = await get<Api["AuditChecks"]>("/v1/audit/check?all_nodes=true");
+      const faults = (it: Api["AuditCheck"]) =>
+        [it.trouble, ...it.changed.map((fault) => fault.why), ...it.missing].filter(Boolean).join("; ");
+      return thenShow(
+        <Table
+          label={t("Servers")}
+          rows={items}
+          columns={[
+            [t("Server"), (it) => it.node.name],
+            [
+              t("Unchanged"),
+              (it) => (
+                <>
+                  <span class={`badge ${it.is_unchanged ? "good" : "bad"}`}>
+                    {it.is_unchanged ? t("Yes") : t("No")}
+                  </span>{" "}
+                  <Said text={faults(it)} />
+                </>
+              ),
+            ],
+            [t("Entries"), (it) => it.entries],
+          ]}
+        />,
+      );
+    },
+  }));
+
+const Entries = ({ entries }: { entries: Api["AuditEntry"][] }) => (
+  <Table
+    label={t("Audit log")}
+    rows={[...entries].reverse()}
+    empty={t("Nothing matches.")}
+    columns={[
+      [t("Time"), (it) => <Time time={it.time} />],
+      [t("User"), (it) => (it.api_token ? `${it.who} (${it.api_token})` : it.who)],
+      [
+        t("Action"),
+        (it) => (
+          <>
+            <Said text={it.what} />
+            {it.refused && (
+              <p>
+                <Phase of="refused" /> <Said text={it.refused} />
+              </p>
+            )}
+          </>
+        ),
+      ],
+      [t("Project"), (it) => it.project?.name],
+      [t("Address"), (it) => it.address && <code>{it.address}</code>],
+    ]}
+  />
+);
+
+function Audit({ siblings }: ScreenProps) {
+  const [filter, setFilter] = useState({ user: "", since: "", nodes: false });
+  /** The `before` of each page after the first. */
+  const [cursors, setCursors] = useState<number[]>([]);
+  const change = (changed: Partial<typeof filter>) => {
+    setFilter({ ...filter, ...changed });
+    setCursors([]);
+  };
+  const query = { ...filter, project: scope.get() };
+  const list = useGet<Api["AuditList"]>(url("/v1/audit", { ...query, limit: PAGE_ROWS, before: cursors.at(-1) }));
+  const download = signedDownload("audit", url("/v1/audit/signed", query), (file) => [
+    "audit",
+    "export",
+    file,
+    option("--user", filter.user),
+    option("--since", filter.since),
+    filter.nodes && "--nodes",
+    inProject(query.project),
+  ]);
+  const older = list.data?.before;
+  const turn = (page: number) =>
+    setCursors(older && page > cursors.length ? [...cursors, older] : cursors.slice(0, page));
+  return (
+    <>
+      <PageHeader title={t("Audit log")} about={t("Who did what, and who looked at private data.")}>
+        <Actions of={[checkAudit(), download]} />
+      </PageHeader>
+      {siblings}
+      <div class="toolbar">
+        <Labelled label={t("User name")}>
+          {(id) => (
+            <input
+              id={id}
+              type="search"
+              autocapitalize="none"
+              onChange={(it) => change({ user: it.currentTarget.value.trim() })}
+            />
+          )}
+        </Labelled>
+        <TimeFilter label={t("Since")} onTime={(since) => change({ since })} />
+        <label class="check">
+          <input type="checkbox" onChange={(it) => change({ nodes: it.currentTarget.checked })} />
+          {t("Include what servers do by themselves")}
+        </label>
+      </div>
+      {list.data?.is_incomplete && (
+        <p class="notice warn">{t("This server lacks some entries. Another server may have them.")}</p>
+      )}
+      <Loaded from={list}>{({ items }) => <Entries entries={items} />}</Loaded>
+      <Pager page={cursors.length} hasNext={!!older} onPage={turn} />
+    </>
+  );
+}
+
+const AllEvents = ({ siblings }: ScreenProps) => (
+  <>
+    <PageHeader title={t("Events")} about={t("The last 200 things that happened, the newest first.")} />
+    {siblings}
+    <Events limit={200} project={scope.get()} />
+  </>
+);
+
+export const where: Screen = { route: "where", title: "Where is my data", View: Where };
+export const audit: Screen = { route: "audit", title: "Audit log", View: Audit };
+export const events: Screen = { route: "events", title: "Events", View: AllEvents };

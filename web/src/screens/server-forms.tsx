@@ -1,0 +1,133 @@
+// What can be done with a server.
+import { may } from "../api/access";
+import { send, url } from "../api/client";
+import { useGet } from "../api/hooks";
+import type { Api } from "../api/types";
+import { commandLine, on } from "../forms/command";
+import { action, destructive, thenOpen, thenShow } from "../forms/model";
+import { t } from "../i18n";
+import { dateTime } from "../i18n/format";
+import { Command, Loaded, Said } from "../ui/notices";
+
+type Node = Api["Node"];
+
+export const addServer = () =>
+  may.operate() &&
+  action(t("Add a server"), () => ({
+    title: t("Add a server"),
+    verb: t("Create a join token"),
+    intro: t(
+      "Install the Debian package on the new server. Then create a join token, and run the command that you get.",
+    ),
+    command: () => ["token", "create"],
+    async run() {
+      const made = await send<Api["JoinTokenCreated"]>("POST", "/v1/join-tokens", {});
+      return thenShow(
+        <>
+          <Command
+            label={t("Run this as root on the new server")}
+            line={commandLine(["join", made.join_address, made.token])}
+          />
+          <p>{t("The token admits one server, until {time}.", { time: dateTime(made.expires_at) })}</p>
+          {made.needs_approval && <p>{t("An administrator then has to approve the server.")}</p>}
+        </>,
+      );
+    },
+  }));
+
+export const approve = (applicant: Api["JoinApplicant"]) =>
+  may.administer() &&
+  action(t("Approve"), () => ({
+    title: `${t("Approve")}: ${applicant.name}`,
+    intro: t("A server can read all of the city's state. Check that it shows the id {id}.", { id: applicant.id }),
+    command: () => ["node", "approve", applicant.id],
+    run: () => send("POST", "/v1/join-approval/approve", { node: applicant.id } satisfies Api["JoinApprove"]),
+  }));
+
+function DrainPreview({ node }: { node: Node }) {
+  return (
+    <Loaded from={useGet<Api["DrainPreview"]>(`/v1/nodes/${node.id}/drain`, "once")}>
+      {(it) => {
+        const staying = [
+          ...it.staying.map(({ vm, why }) => `${vm.name}: ${why}`),
+          ...(it.staying_databases ?? []).map(({ database, why }) => `${database.name}: ${why}`),
+          ...(it.staying_apps ?? []),
+        ];
+        const names = (list: string[]) => ({ names: list.join(", ") });
+        return (
+          <>
+            <p>{t("Everything moves to other servers. VMs that restart for this: {count}.", { count: it.vms })}</p>
+            {!!it.disks_lost?.length && (
+              <p>
+                <strong>{t("These VMs lose their disks: {names}.", names(it.disks_lost.map((vm) => vm.name)))}</strong>
+              </p>
+            )}
+            {!!it.only_copies?.length && <p>{t("No other server has these yet: {names}.", names(it.only_copies))}</p>}
+            {staying.map((text) => (
+              <p key={text}>
+                {t("Cannot move")}: <Said text={text} />
+              </p>
+            ))}
+          </>
+        );
+      }}
+    </Loaded>
+  );
+}
+
+export function serverActions(node: Node) {
+  if (!may.operate()) return [];
+  const path = `/v1/nodes/${node.id}`;
+  const simple = (label: string, verb: string, intro: string) =>
+    action(label, () => ({
+      title: `${label}: ${node.name}`,
+      intro,
+      command: () => on(`node ${verb}`, node),
+      run: () => send("POST", `${path}/${verb}`),
+    }));
+  const isDown = node.phase === "down";
+  return [
+    node.schedulable && !node.draining
+      ? simple(t("Cordon"), "cordon", t("The server gets no new workloads. Those that it has keep running."))
+      : simple(t("Return to service"), "uncordon", t("The server gets new workloads again.")),
+    !node.draining &&
+      destructive(t("Drain"), () => ({
+        title: `${t("Drain")}: ${node.name}`,
+        loses: () => <DrainPreview node={node} />,
+        command: () => on("node drain", node),
+        run: () => send("POST", `${path}/drain`),
+      })),
+    destructive(t("Remove"), () => ({
+      title: `${t("Remove")}: ${node.name}`,
+      loses: () =>
+        isDown
+          ? t("The server leaves the city for good. Data that only this server has is lost.")
+          : t("The server leaves the city for good. Drain it first."),
+      confirm: () => node.name,
+      command: () => on("node remove", node, isDown && "--force"),
+      run: () => send("DELETE", url(path, { force: isDown || undefined })).then(() => thenOpen("servers")),
+    })),
+  ];
+}
+
+export const addDisk = (node: Node, device: Api["Device"]) =>
+  may.operate() &&
+  !device.in_use &&
+  destructive(t("Use for volumes"), () => ({
+    title: `${t("Use for volumes")}: ${device.name}`,
+    loses: () => t("The disk is formatted. Everything on it is lost."),
+    confirm: () => device.path,
+    command: () => on("storage add", node, device.name),
+    run: () => send("POST", `/v1/nodes/${node.id}/disks`, { device: device.name } satisfies Api["DiskAdd"]),
+  }));
+
+export const removeDisk = (node: Node, disk: Api["Disk"]) =>
+  may.operate() &&
+  !!disk.id &&
+  disk.phase !== "leaving" &&
+  destructive(t("Remove"), () => ({
+    title: `${t("Remove")}: ${disk.name}`,
+    loses: () => t("Its replicas move to other disks, and its capacity is no longer offered."),
+    command: () => on("storage remove", node, disk.name),
+    run: () => send("DELETE", `/v1/nodes/${node.id}/disks/${disk.id}`),
+  }));

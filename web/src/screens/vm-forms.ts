@@ -1,0 +1,166 @@
+// What can be done with a VM.
+import { may } from "../api/access";
+import { send } from "../api/client";
+import type { Api } from "../api/types";
+import { gibToMib, inProject, on, option, size, splitList } from "../forms/command";
+import { lifecycle, type Place, pathOf } from "../forms/common";
+import {
+  action,
+  advanced,
+  checkboxField,
+  destructive,
+  type Field,
+  nameField,
+  objectField,
+  orNone,
+  projectField,
+  sizeField,
+  thenOpen,
+} from "../forms/model";
+import { t } from "../i18n";
+import { dateTime, mib } from "../i18n/format";
+
+type Vm = Api["Vm"];
+export const VMS: Place = { path: "vms", noun: "vm" };
+
+export const resources = (it: Api["Resources"]) => `${it.vcpus} vCPU · ${mib(it.memory_mib)} · ${mib(it.disk_mib)}`;
+
+const flavorField = (preferred: string): Field => ({
+  label: t("Size"),
+  type: "select",
+  source: {
+    path: () => "/v1/flavors",
+    choice: (it: Api["Flavor"]) => ({ value: it.name, text: `${it.name} (${resources(it.resources)})` }),
+    preferred,
+  },
+});
+
+export const imageField = (): Field => ({
+  label: t("Image"),
+  type: "select",
+  source: {
+    path: () => "/v1/images",
+    choice: (it: Api["Image"], values) =>
+      (it.visibility === "public" || it.project.id === values.project) && { value: it.name, text: it.name },
+    empty: t("There is no image yet. Upload one under Images."),
+  },
+});
+
+export const createVm = () =>
+  may.write() &&
+  action(t("Create a VM"), () => ({
+    title: t("Create a VM"),
+    fields: {
+      name: nameField(),
+      project: projectField(),
+      image: imageField(),
+      flavor: flavorField("small"),
+      keypair: orNone(objectField(t("SSH key"), "/v1/keypairs")),
+      public: checkboxField(t("Give it a floating IP"), t("It is then reachable from outside the city.")),
+      allow: {
+        label: t("Allowed incoming traffic"),
+        hint: t("For example: {example}", { example: "tcp:22, tcp:443, icmp" }),
+        optional: true,
+      },
+      network: advanced(orNone(objectField(t("Network"), "/v1/networks"), t("Default"))),
+      disk: advanced({
+        ...sizeField(t("Disk"), 0, "disk_mib"),
+        initial: "",
+        optional: true,
+        hint: t("Empty: as its size says."),
+      }),
+    },
+    command: (it) => [
+      [
+        "vm",
+        "create",
+        it.name,
+        option("--image", it.image),
+        option("--flavor", it.flavor),
+        option("--keypair", it.keypair),
+      ],
+      [
+        it.public !== "" && "--public",
+        option("--allow", splitList(it.allow).join(",")),
+        option("--network", it.network),
+      ],
+      [option("--disk-size", it.disk && size(gibToMib(it.disk))), inProject(it.project)],
+    ],
+    async run({ name, project, image, flavor, ...it }) {
+      const vm = await send<Vm>("POST", "/v1/vms", {
+        name,
+        project,
+        image,
+        flavor,
+        keypairs: it.keypair ? [it.keypair] : [],
+        public: it.public !== "",
+        allow: splitList(it.allow).map((allow) => ({ allow })),
+        ports: it.network ? [{ network: it.network }] : undefined,
+        disk_mib: it.disk ? gibToMib(it.disk) : undefined,
+      } satisfies Api["VmCreate"]);
+      return thenOpen("vms", vm.id);
+    },
+  }));
+
+function power(vm: Vm, verb: "start" | "stop" | "reboot", label: string, intro?: string) {
+  return action(label, () => ({
+    title: `${label}: ${vm.name}`,
+    intro,
+    command: () => on(`vm ${verb}`, vm),
+    run: () => send("POST", `${pathOf(VMS, vm)}/${verb}`),
+  }));
+}
+
+const change = (vm: Vm, body: Api["VmChange"]) => send("PATCH", pathOf(VMS, vm), body);
+
+export function vmActions(vm: Vm) {
+  if (!may.change(vm)) return [];
+  const interrupts = t("Its services are unavailable until it has started again. Its disks stay.");
+  const isOff = vm.power === "stopped" || vm.phase === "stopped";
+  return [
+    isOff ? power(vm, "start", t("Start")) : power(vm, "stop", t("Stop"), interrupts),
+    !isOff && power(vm, "reboot", t("Restart"), interrupts),
+    action(t("Resize"), () => ({
+      title: `${t("Resize")}: ${vm.name}`,
+      intro: t("A running VM gets its new size at its next start."),
+      fields: { flavor: flavorField(vm.flavor) },
+      command: ({ flavor }) => on("vm resize", vm, option("--flavor", flavor)),
+      run: ({ flavor }) => change(vm, { flavor }),
+    })),
+    action(t("Rename"), () => ({
+      title: `${t("Rename")}: ${vm.name}`,
+      fields: { name: nameField(vm.name) },
+      command: ({ name }) => on("vm rename", vm, name),
+      run: ({ name }) => change(vm, { name }),
+    })),
+    ...lifecycle(
+      VMS,
+      vm,
+      t("The VM is switched off, and loses its boot disk and its addresses."),
+      vm.volumes?.length ? "trash" : "final",
+    ),
+  ];
+}
+
+export const snapshotName = () => new Date().toISOString().slice(0, 16).replace("T", "-").replace(":", "");
+
+export const takeSnapshot = (vm: Vm) =>
+  may.change(vm) &&
+  action(t("Take a snapshot"), () => ({
+    title: `${t("Take a snapshot")}: ${vm.name}`,
+    fields: { name: nameField(snapshotName()) },
+    command: ({ name }) => on("vm snapshot", vm, name),
+    run: ({ name }) => send("POST", `${pathOf(VMS, vm)}/snapshots`, { name } satisfies Api["VmSnapshotCreate"]),
+  }));
+
+export const revert = (vm: Vm, snapshot: Api["VmSnapshot"]) =>
+  may.change(vm) &&
+  snapshot.complete &&
+  destructive(t("Revert"), () => ({
+    title: `${t("Revert")}: ${vm.name}`,
+    intro: t("The VM has to be stopped."),
+    loses: () => t("Everything written to its disks since {time} is lost.", { time: dateTime(snapshot.taken_at) }),
+    confirm: () => vm.name,
+    command: () => on("vm revert", vm, snapshot.name),
+    run: () => send("POST", `${pathOf(VMS, vm)}/revert`, { snapshot: snapshot.name } satisfies Api["VmRevert"]),
+  }));

@@ -1,0 +1,135 @@
+// VMs.
+import { useEffect, useRef, useState } from "preact/hooks";
+import { may } from "../api/access";
+import { useAll } from "../api/hooks";
+import type { Api } from "../api/types";
+import { t } from "../i18n";
+import { ActionButton } from "../ui/Actions";
+import { eventsTab } from "../ui/Events";
+import { Obstacle, placementTab, WhyLink } from "../ui/Explain";
+import { History } from "../ui/History";
+import { screenOf } from "../ui/kind";
+import { Log } from "../ui/Log";
+import { Empty, Loaded } from "../ui/notices";
+import { Ago, Codes, Link, Links, Section, Time } from "../ui/parts";
+import { Table } from "../ui/Table";
+import { createVm, resources, revert, takeSnapshot, VMS, vmActions } from "./vm-forms";
+import { vmPhase } from "./workloads";
+
+type Vm = Api["Vm"];
+
+function SerialConsole({ item }: { item: Vm }) {
+  const screen = useRef<HTMLDivElement>(null);
+  const button = useRef<HTMLButtonElement>(null);
+  const [state, setState] = useState<"connecting" | "open" | "closed">("connecting");
+  const [attempt, setAttempt] = useState(0);
+  const [screenReaderMode, setScreenReaderMode] = useState(false);
+  const isRunning = vmPhase(item) === "running";
+  // biome-ignore lint/correctness/useExhaustiveDependencies: another attempt or placement needs a new connection.
+  useEffect(() => {
+    const element = screen.current;
+    if (!element || !isRunning) return undefined;
+    setState("connecting");
+    const options = {
+      path: `/v1/vms/${item.id}/console`,
+      screenReaderMode,
+      label: t("Serial console"),
+      onState: setState,
+      onLeave: () => button.current?.focus(),
+    };
+    const attached = import("../ui/terminal").then(({ attach }) => attach(element, options));
+    attached.catch(() => setState("closed"));
+    return () => void attached.then((detach) => detach());
+  }, [item.id, item.epoch, isRunning, attempt, screenReaderMode]);
+  if (!isRunning)
+    return <Empty title={t("The VM is not running")} text={t("The console opens here as soon as it runs.")} />;
+  const badge = {
+    connecting: ["busy", t("Connecting…")],
+    open: ["good", t("Connected")],
+    closed: ["bad", t("Disconnected")],
+  }[state];
+  return (
+    <div class="stack">
+      <div class="toolbar">
+        <span role="status" aria-busy={state === "connecting"} class={`badge ${badge[0]}`}>
+          {badge[1]}
+        </span>
+        <span class="muted grow">{t("Press Enter for a prompt. Shift+Tab leaves the terminal.")}</span>
+        <label class="check">
+          <input type="checkbox" onChange={(it) => setScreenReaderMode(it.currentTarget.checked)} />
+          {t("Screen reader mode")}
+        </label>
+        <button type="button" ref={button} onClick={() => setAttempt(attempt + 1)}>
+          {t("Reconnect")}
+        </button>
+      </div>
+      <div class="terminal-frame">
+        <div ref={screen} />
+      </div>
+    </div>
+  );
+}
+
+function Snapshots({ item }: { item: Vm }) {
+  return (
+    <Section title={t("Snapshots")} aside={<ActionButton action={takeSnapshot(item)} />}>
+      <Loaded from={useAll<Api["VmSnapshot"]>(`/v1/vms/${item.id}/snapshots`)}>
+        {(rows) => (
+          <Table
+            label={t("Snapshots")}
+            rows={rows}
+            empty={t("A snapshot saves all disks at one instant, so that you can return to it.")}
+            columns={[
+              [t("Name"), (it) => it.name],
+              [t("Created"), (it) => <Time time={it.taken_at} />],
+              [t("Images"), (it) => <Links to="images" items={it.disks.map((disk) => disk.image)} />],
+              may.change(item) && ["", (it) => <ActionButton action={revert(item, it)} look="small" />],
+            ]}
+          />
+        )}
+      </Loaded>
+    </Section>
+  );
+}
+
+const ConsoleLog = ({ item }: { item: Vm }) => <Log path={`/v1/vms/${item.id}/console-log`} format="text" />;
+const placement = placementTab("vms");
+
+export const vms = screenOf<Vm>({
+  ...VMS,
+  title: "VMs",
+  about: "Virtual machines. If their server fails, they start again on another one.",
+  owner: "project",
+  phase: vmPhase,
+  create: createVm,
+  actions: vmActions,
+  columns: () => [
+    [t("Size"), (vm) => resources(vm.resources)],
+    [t("Addresses"), (vm) => <Codes of={[vm.floating_ip, vm.addresses?.[0]]} />],
+    [
+      t("Server"),
+      (vm) => (vm.phase === "pending" ? <WhyLink route="vms" id={vm.id} /> : <Link to="servers" item={vm.node} />),
+    ],
+  ],
+  Notice: ({ item }) => (item.phase === "pending" || item.message ? <Obstacle route="vms" {...item} /> : null),
+  facts: (vm) => [
+    [t("Size"), `${vm.flavor} (${resources(vm.resources)})`],
+    [t("Image"), <Link to="images" item={vm.image} />],
+    [t("Server"), <Link to="servers" item={vm.node} />],
+    [t("Addresses"), <Codes of={vm.addresses} />],
+    [
+      t("Floating IP"),
+      <Codes of={[vm.floating_ip, ...(vm.forwards ?? []).map((it) => `${it.address} ${it.port} → ${it.to}`)]} />,
+    ],
+    [t("Volumes"), <Links to="volumes" items={vm.volumes} />],
+    [t("Status since"), <Ago time={vm.since} />],
+  ],
+  Summary: ({ item }) => <History kind="vm" id={item.id} />,
+  tabs: (vm) => [
+    may.change(vm) && { route: "console", title: t("Serial console"), View: SerialConsole },
+    may.change(vm) && !!vm.node && { route: "log", title: t("Log"), View: ConsoleLog },
+    { route: "snapshots", title: t("Snapshots"), View: Snapshots },
+    placement(),
+    eventsTab(),
+  ],
+});

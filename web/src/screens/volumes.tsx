@@ -1,0 +1,209 @@
+// Volumes and shares. To the API a share is a volume.
+import { may } from "../api/access";
+import { send, url } from "../api/client";
+import type { Api, Volume } from "../api/types";
+import { gibToMib, inProject, on, option, size } from "../forms/command";
+import { lifecycle, type Place, pathOf } from "../forms/common";
+import {
+  action,
+  advanced,
+  nameField,
+  numberField,
+  objectField,
+  orNone,
+  projectField,
+  sizeField,
+  thenOpen,
+} from "../forms/model";
+import { t } from "../i18n";
+import { mib } from "../i18n/format";
+import { eventsTab } from "../ui/Events";
+import { Obstacle, placementTab } from "../ui/Explain";
+import { History } from "../ui/History";
+import { type Kind, screenOf } from "../ui/kind";
+import { Command, Said } from "../ui/notices";
+import { Ago, Codes, Link, Links, Phase, Section } from "../ui/parts";
+import { Table } from "../ui/Table";
+import { imageField, snapshotName } from "./vm-forms";
+import { replicaPhase } from "./workloads";
+
+const VOLUMES: Place = { path: "volumes", noun: "volume" };
+const SHARES: Place = { path: "volumes", route: "shares", noun: "share" };
+
+const inSync = (volume: Volume) => volume.replicas.filter((it) => it.up && it.in_sync).length;
+
+function volumePhase(volume: Volume): string {
+  if (volume.replicas.length === 0) return "pending";
+  if (inSync(volume) === 0) return "unavailable";
+  return inSync(volume) < volume.wanted_replicas ? "degraded" : "ready";
+}
+
+function create(place: Place, label: string) {
+  const share = place === SHARES;
+  return action(label, () => ({
+    title: label,
+    fields: {
+      name: nameField(),
+      project: projectField(),
+      size: sizeField(t("Size"), share ? 1024 : 10_240, "size_mib"),
+      vm: !share && orNone(objectField(t("Attach to a VM"), "/v1/vms")),
+      image: !share && advanced(orNone(imageField())),
+      replicas: advanced(numberField(t("Replicas"), 2, 1, 3)),
+    },
+    command: (it) => [
+      [
+        place.noun,
+        "create",
+        it.name,
+        "--size",
+        size(gibToMib(it.size)),
+        option("--vm", it.vm),
+        option("--from-image", it.image),
+      ],
+      [it.replicas !== "2" && option("--replicas", it.replicas), inProject(it.project)],
+    ],
+    async run({ name, project, ...it }) {
+      const volume = await send<Volume>("POST", "/v1/volumes", {
+        name,
+        project,
+        share,
+        size_mib: gibToMib(it.size),
+        replicas: Number(it.replicas),
+        vm: it.vm || undefined,
+        image: it.image || undefined,
+      } satisfies Api["VolumeCreate"]);
+      return thenOpen(place.route ?? place.path, volume.id);
+    },
+  }));
+}
+
+const change = (volume: Volume, body: Api["VolumeChange"]) => send("PATCH", pathOf(VOLUMES, volume), body);
+
+function attachment(volume: Volume) {
+  if (volume.share || volume.boots) return false;
+  if (volume.vm) {
+    return action(t("Detach"), () => ({
+      title: `${t("Detach")}: ${volume.name}`,
+      intro: t("Unmount it in the VM first. Its data stays."),
+      command: () => on("volume detach", volume),
+      run: () => change(volume, { vm: "" }),
+    }));
+  }
+  return action(t("Attach to a VM"), () => ({
+    title: `${t("Attach to a VM")}: ${volume.name}`,
+    fields: { vm: objectField(t("VM"), "/v1/vms", volume.project?.id) },
+    command: ({ vm }) => on("volume attach", volume, vm),
+    run: ({ vm }) => change(volume, { vm }),
+  }));
+}
+
+function actions(volume: Volume) {
+  if (!may.change(volume)) return [];
+  const place = volume.share ? SHARES : VOLUMES;
+  return [
+    attachment(volume),
+    action(t("Resize"), () => ({
+      title: `${t("Resize")}: ${volume.name}`,
+      fields: {
+        size: {
+          ...sizeField(t("Size"), volume.size_mib, "size_mib"),
+          min: volume.size_mib / 1024,
+          hint: t("It can only grow."),
+        },
+      },
+      command: (it) => on(`${place.noun} resize`, volume, size(gibToMib(it.size))),
+      run: (it) => change(volume, { size_mib: gibToMib(it.size) }),
+    })),
+    action(t("Take a snapshot"), () => ({
+      title: `${t("Take a snapshot")}: ${volume.name}`,
+      intro: t("The snapshot becomes an image of the project."),
+      fields: { name: nameField(`${volume.name}-${snapshotName()}`) },
+      command: ({ name }) => on(`${place.noun} snapshot`, volume, name),
+      async run({ name }) {
+        const id = crypto.randomUUID();
+        await send("PUT", url(`/v1/images/${id}`, { name, project: volume.project?.id, volume: volume.id }));
+        return thenOpen("images", id);
+      },
+    })),
+    ...lifecycle(place, volume, t("All data on it is removed ({size}).", { size: mib(volume.size_mib) })),
+  ];
+}
+
+function Summary({ item }: { item: Volume }) {
+  return (
+    <>
+      {item.share && (
+        <Command
+          label={t("Mount it in a VM")}
+          line={`mount -t nfs -o vers=4.1,hard,timeo=20,nosuid,nodev ${item.share.address ?? item.share.dns_name}:/ /mnt`}
+        />
+      )}
+      <Section title={t("Replicas")}>
+        <Table
+          label={t("Replicas")}
+          rows={item.replicas}
+          columns={[
+            [t("Server"), (it) => <Link to="servers" item={it.node} />],
+            [
+              t("Status"),
+              (it) => (
+                <>
+                  <Phase of={replicaPhase(it)} /> <Said text={it.disk_fault} />
+                </>
+              ),
+            ],
+            [t("Disk"), (it) => it.disk ?? t("System disk")],
+            [t("Status since"), (it) => <Ago time={it.since} />],
+          ]}
+        />
+      </Section>
+      <History kind="volume" id={item.id} />
+    </>
+  );
+}
+
+const placement = placementTab("volumes");
+const replicas = (it: Volume) => t("{used} of {total}", { used: inSync(it), total: it.wanted_replicas });
+const user = (it: Volume) => (it.share ? <Links to="apps" items={it.share.apps} /> : <Link to="vms" item={it.vm} />);
+
+const both: Omit<Kind<Volume>, keyof Place | "title" | "about"> = {
+  owner: "project",
+  phase: volumePhase,
+  actions,
+  columns: () => [
+    [t("Size"), (it) => mib(it.size_mib)],
+    [t("Replicas"), replicas],
+    [t("Used by"), user],
+  ],
+  facts: (it) => [
+    [t("Size"), mib(it.size_mib)],
+    [t("Replicas"), replicas(it)],
+    [t("Used by"), user(it)],
+    !!it.share && [t("Addresses"), <Codes of={[it.share.dns_name, it.share.address]} />],
+    !!it.image && [t("Image"), <Link to="images" item={it.image} />],
+  ],
+  Notice: ({ item }) =>
+    item.replicas.length < item.wanted_replicas ? (
+      <Obstacle route={item.share ? "shares" : "volumes"} id={item.id} phase={volumePhase(item)} />
+    ) : null,
+  Summary,
+  tabs: () => [placement(), eventsTab()],
+};
+
+export const volumes = screenOf<Volume>({
+  ...VOLUMES,
+  ...both,
+  title: "Volumes",
+  about: "Disks for VMs, replicated on several servers.",
+  keep: (it) => !it.share,
+  create: () => may.write() && create(VOLUMES, t("Create a volume")),
+});
+
+export const shares = screenOf<Volume>({
+  ...SHARES,
+  ...both,
+  title: "Shares",
+  about: "File systems that several applications and VMs use at the same time.",
+  keep: (it) => !!it.share,
+  create: () => may.write() && create(SHARES, t("Create a share")),
+});

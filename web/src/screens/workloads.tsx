@@ -1,0 +1,132 @@
+// The picture of the servers, with what runs on each.
+import { may, scope } from "../api/access";
+import { url } from "../api/client";
+import { LIMIT_MAX, type Loading, scan, useLoad } from "../api/hooks";
+import type { Api, App, Database, Reference, Volume } from "../api/types";
+import { t } from "../i18n";
+import { mib } from "../i18n/format";
+import { phase, word } from "../i18n/words";
+import { href } from "../route";
+import { Link, Meter, Phase, Section } from "../ui/parts";
+
+/** A VM, or one instance, member or replica of something. */
+export interface Workload {
+  kind: "app" | "database" | "vm" | "volume" | "share";
+  item: Reference;
+  node?: Reference | null;
+  phase: string;
+}
+
+export const vmPhase = (vm: Api["Vm"]) => (vm.node_down ? "unknown" : vm.phase);
+export const memberPhase = (member: Api["DatabaseMember"]) => (member.up ? member.phase : "unreachable");
+export const replicaPhase = (it: Api["VolumeReplica"]) =>
+  it.up ? (it.in_sync ? "in_sync" : "resyncing") : "unreachable";
+
+async function loadWorkloads(project: string): Promise<Workload[]> {
+  const all = <T,>(path: string) => scan<T>(url(`/v1/${path}`, { project }), LIMIT_MAX - 1, () => true);
+  const [apps, databases, vms, volumes] = await Promise.all([
+    all<App>("apps"),
+    all<Database>("databases"),
+    all<Api["Vm"]>("vms"),
+    all<Volume>("volumes"),
+  ]);
+  const parts = <P extends { node: Reference }>(
+    kind: Workload["kind"],
+    item: Reference,
+    of: P[],
+    phaseOf: (part: P) => string,
+  ): Workload[] => of.map((part) => ({ kind, item, node: part.node, phase: phaseOf(part) }));
+  return [
+    ...apps.flatMap((app) => parts("app", app, app.instances, (instance) => instance.phase)),
+    ...databases.flatMap((database) => parts("database", database, database.members, memberPhase)),
+    ...vms.map((vm): Workload => ({ kind: "vm", item: vm, node: vm.node, phase: vmPhase(vm) })),
+    ...volumes.flatMap((volume) => parts(volume.share ? "share" : "volume", volume, volume.replicas, replicaPhase)),
+  ];
+}
+
+export const useWorkloads = () =>
+  useLoad(may.seeWorkloads() && `workloads ${scope.get()}`, () => loadWorkloads(scope.get()));
+
+/** More would make the picture a list. */
+const SHOWN_MAX = 12;
+
+export function WorkloadList({ workloads, limit = SHOWN_MAX }: { workloads: Workload[]; limit?: number }) {
+  if (workloads.length === 0) return <p class="muted">{t("Nothing runs here.")}</p>;
+  return (
+    <ul class="workloads">
+      {workloads.slice(0, limit).map((it, at) => (
+        <li key={at}>
+          <span class={`dot ${phase(it.phase).tone}`} />
+          <span>
+            <a href={href(`${it.kind}s`, it.item.id)}>{it.item.name}</a> <span class="muted">{word(it.kind)}</span>
+          </span>
+          <span class="muted">{phase(it.phase).text}</span>
+        </li>
+      ))}
+      {workloads.length > limit && <li class="muted">{t("and {count} more", { count: workloads.length - limit })}</li>}
+    </ul>
+  );
+}
+
+/** Without a quorum nobody can declare a server down, and only its silence shows. */
+export const nodePhase = (node: Pick<Api["NodeBrief"], "phase" | "answers">) =>
+  node.phase !== "down" && node.answers === false ? "unreachable" : node.phase;
+
+function Server({ node, brief, workloads }: { node: Reference; brief?: Api["NodeBrief"]; workloads?: Workload[] }) {
+  const isLost = brief !== undefined && ["down", "unreachable"].includes(nodePhase(brief));
+  const here = workloads
+    ?.filter((it) => it.node?.id === node.id)
+    .map((it) => (isLost ? { ...it, phase: "unknown" } : it));
+  return (
+    <li class={isLost ? "card server lost" : "card server"}>
+      <div class="row">
+        <h3>
+          <Link to="servers" item={node} />
+        </h3>
+        {brief && (
+          <span class="muted">
+            {brief.zone} · {word(brief.role)}
+          </span>
+        )}
+        {brief && <Phase of={nodePhase(brief)} />}
+      </div>
+      {brief && (
+        <Meter label={t("Memory")} used={brief.allocated.memory_mib} total={brief.offered.memory_mib} format={mib} />
+      )}
+      {here && <WorkloadList workloads={here} />}
+      {!may.seeWorkloads() && brief && (
+        <p class="muted">
+          {t("VMs")}: {brief.vms}
+        </p>
+      )}
+    </li>
+  );
+}
+
+export function ServerMap({ status, workloads }: { status: Api["Status"]; workloads: Loading<Workload[]> }) {
+  const known = [...status.nodes, ...(workloads.data ?? []).flatMap((it) => it.node ?? [])];
+  const nodes = [...new Map(known.map((node) => [node.id, node])).values()];
+  nodes.sort((a, b) => a.name.localeCompare(b.name, "en", { numeric: true }));
+  const waiting = workloads.data?.filter((it) => !it.node && it.phase === "pending") ?? [];
+  if (nodes.length + waiting.length === 0) return null;
+  return (
+    <Section title={t("Servers")}>
+      <ul class="cards" aria-busy={may.seeWorkloads() && !workloads.data && !workloads.error}>
+        {nodes.map((node) => (
+          <Server
+            key={node.id}
+            node={node}
+            brief={status.nodes.find((it) => it.id === node.id)}
+            workloads={workloads.data}
+          />
+        ))}
+        {waiting.length > 0 && (
+          <li class="card server">
+            <h3>{t("Waiting for a server")}</h3>
+            <WorkloadList workloads={waiting} />
+          </li>
+        )}
+      </ul>
+    </Section>
+  );
+}

@@ -1,0 +1,76 @@
+// The login page. It asks for a code only when the API says that the user has TOTP.
+import { useState } from "preact/hooks";
+import { logIn } from "../api/access";
+import { type ApiError, asApiError } from "../api/client";
+import { t } from "../i18n";
+import { Problem } from "../ui/notices";
+import { Labelled, PageHeader } from "../ui/parts";
+import { Brand, Preferences } from "./Preferences";
+
+function Refusal({ error }: { error: ApiError }) {
+  const { code, status } = error.problem;
+  const text =
+    (code === "login_failed" && t("The user name or the password is wrong.")) ||
+    (code === "totp_refused" && t("The code is wrong, or was used already.")) ||
+    (status === 429 && t("Too many attempts. Wait a minute and try again."));
+  if (code === "totp_required") return null;
+  return text ? (
+    <p class="notice bad" role="alert">
+      {text}
+    </p>
+  ) : (
+    <Problem error={error} />
+  );
+}
+
+const focus = (element: HTMLElement | null) => element?.focus();
+
+export function Login() {
+  const [error, setError] = useState<ApiError>();
+  const [needsCode, setNeedsCode] = useState(false);
+  const [isBusy, setBusy] = useState(false);
+  const submit = async (event: SubmitEvent) => {
+    event.preventDefault();
+    const data = new FormData(event.currentTarget as HTMLFormElement);
+    const field = (name: string) => String(data.get(name) ?? "");
+    setBusy(true);
+    try {
+      await logIn({
+        user: field("user").trim(),
+        password: field("password"),
+        code: field("code").replaceAll(" ", "") || undefined,
+      });
+    } catch (thrown) {
+      const refusal = asApiError(thrown);
+      setNeedsCode(needsCode || refusal.problem.code === "totp_required");
+      setError(refusal);
+      setBusy(false);
+    }
+  };
+  return (
+    <main class="login">
+      <Brand name="Storm Cloud Platform" />
+      <form class="card stack" onSubmit={submit}>
+        <PageHeader title={t("Log in")} />
+        <Labelled label={t("User name")}>
+          {(id) => <input id={id} name="user" required autocomplete="username" autocapitalize="none" ref={focus} />}
+        </Labelled>
+        <Labelled label={t("Password")}>
+          {(id) => <input id={id} name="password" type="password" required autocomplete="current-password" />}
+        </Labelled>
+        {needsCode && (
+          <Labelled label={t("Code from your authenticator app")}>
+            {(id) => (
+              <input id={id} name="code" required inputMode="numeric" autocomplete="one-time-code" ref={focus} />
+            )}
+          </Labelled>
+        )}
+        {error && <Refusal error={error} />}
+        <button type="submit" class="primary" aria-disabled={isBusy}>
+          {t("Log in")}
+        </button>
+      </form>
+      <Preferences />
+    </main>
+  );
+}

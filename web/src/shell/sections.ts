@@ -1,0 +1,92 @@
+// The navigation: all screens, and who is offered each.
+import { may } from "../api/access";
+import type { Label } from "../i18n";
+import { account, tokens } from "../screens/account";
+import { apps } from "../screens/apps";
+import { balancers } from "../screens/balancers";
+import { cities } from "../screens/cities";
+import { databases } from "../screens/databases";
+import { externalNetworks, floatingIps, securityGroups } from "../screens/firewall";
+import { flavors, images, keypairs } from "../screens/images";
+import { networks } from "../screens/networks";
+import { overview } from "../screens/Overview";
+import { projectList } from "../screens/projects";
+import { audit, events, where } from "../screens/records";
+import { servers } from "../screens/servers";
+import { trash } from "../screens/trash";
+import { users } from "../screens/users";
+import { vms } from "../screens/vms";
+import { shares, volumes } from "../screens/volumes";
+import type { Screen } from "../ui/kind";
+
+/** A line of the sidebar. Its screens are tabs of each other. */
+export interface Entry {
+  title: Label;
+  /** An SVG path in a box of 16 by 16. */
+  icon: string;
+  screens: Screen[];
+}
+
+const ICONS = {
+  overview: "M2 2h5v6H2zM9 2h5v3H9zM9 7h5v7H9zM2 10h5v4H2z",
+  apps: "M2 3h12v10H2zM2 6h12",
+  databases: "M3 4c0-2.6 10-2.6 10 0v8c0 2.6-10 2.6-10 0zM3 4c0 2.6 10 2.6 10 0M3 8c0 2.6 10 2.6 10 0",
+  vms: "M2 3h12v8H2zM5 14h6M8 11v3",
+  volumes: "M2 9l2-6h8l2 6v4H2zM2 9h12M11 11h1",
+  shares: "M2 3h4l2 2h6v8H2z",
+  images: "M8 2a6 6 0 100 12A6 6 0 008 2zM8 6.5a1.5 1.5 0 100 3 1.5 1.5 0 000-3z",
+  networks: "M6 2h4v3H6zM2 11h4v3H2zM10 11h4v3h-4zM8 5v3M4 11V8h8v3",
+  balancers: "M2 8h12M6 8l4-5h4M6 8l4 5h4",
+  trash: "M2 4h12M6 4V2h4v2M4 4l.5 10h7L12 4",
+  servers: "M2 2.5h12v4.5H2zM2 9h12v4.5H2zM4 4.75h1M4 11.25h1",
+  people: "M6 2.5a2.5 2.5 0 100 5 2.5 2.5 0 000-5zM1.5 14c0-5 9-5 9 0M11 3c2 .5 2 3.5 0 4M12.5 10c1.5 1 2 2 2 4",
+  cities: "M2 14h12M3 14V7h4v7M7 14V2h6v12M9.5 5h1M9.5 8h1",
+  where: "M8 14.5C1 7 4 2 8 2s7 5 0 12.5zM8 5a1.5 1.5 0 100 3 1.5 1.5 0 000-3z",
+  audit: "M3 2h10v12H3zM6 5h4M6 8h4M6 11h2",
+  account: "M8 2a3 3 0 100 6 3 3 0 000-6zM2.5 14.5c0-6 11-6 11 0",
+};
+
+function entry(title: Label, icon: keyof typeof ICONS, ...screens: (Screen | false)[]): Entry {
+  return { title, icon: ICONS[icon], screens: screens.filter((screen) => screen !== false) };
+}
+
+export function visibleSections(): { title?: Label; entries: Entry[] }[] {
+  const tenant = may.seeWorkloads();
+  const records = may.seeRecords();
+  const sections: { title?: Label; entries: Entry[] }[] = [
+    { entries: [entry("Overview", "overview", overview)] },
+    {
+      title: "Workloads",
+      entries: [
+        entry("Applications", "apps", tenant && apps),
+        entry("Databases", "databases", tenant && databases),
+        entry("VMs", "vms", tenant && vms),
+        entry("Volumes", "volumes", tenant && volumes),
+        entry("Shares", "shares", tenant && shares),
+        entry("Images", "images", images, flavors, tenant && keypairs),
+        entry(
+          "Networks",
+          "networks",
+          tenant && networks,
+          tenant && securityGroups,
+          tenant && floatingIps,
+          externalNetworks,
+        ),
+        entry("Load balancers", "balancers", tenant && balancers),
+        entry("Trash", "trash", tenant && trash),
+      ],
+    },
+    {
+      title: "City",
+      entries: [
+        entry("Servers", "servers", may.seeServers() && servers),
+        entry("People", "people", may.audit() && users, projectList, tokens),
+        entry("Other cities", "cities", cities),
+        entry("Where is my data", "where", records && where),
+        entry("Audit log", "audit", records && audit, records && events),
+      ],
+    },
+    { entries: [entry("Account", "account", account)] },
+  ];
+  return sections.map((it) => ({ ...it, entries: it.entries.filter(({ screens }) => screens.length > 0) }));
+}

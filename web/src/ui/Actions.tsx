@@ -1,0 +1,78 @@
+// Buttons that open forms. Those beyond the first few are in a menu.
+import { useEffect, useRef } from "preact/hooks";
+import { type Action, openForm } from "../forms/model";
+import { t } from "../i18n";
+
+/** An action that needs a page of its own. */
+export interface Shortcut {
+  label: string;
+  href: string;
+}
+
+export type Offered = Action | Shortcut | false | undefined;
+
+export function ActionButton({ action, look }: { action: Offered; look?: "primary" | "small" }) {
+  if (!action) return null;
+  if ("href" in action)
+    return (
+      <a class={`button ${look ?? ""}`} href={action.href}>
+        {action.label}
+      </a>
+    );
+  const classes = [look, action.destructive && "destructive"].filter(Boolean).join(" ");
+  return (
+    <button type="button" class={classes} aria-haspopup="dialog" onClick={() => openForm.set(action.form())}>
+      {action.label}
+    </button>
+  );
+}
+
+const BUTTONS_MAX = 2;
+
+export function Actions({ of, look }: { of: Offered[]; look?: "small" }) {
+  const all = of.filter((action): action is Action | Shortcut => Boolean(action));
+  const shown = all.length <= BUTTONS_MAX + 1 ? all : all.slice(0, BUTTONS_MAX);
+  return (
+    <div class="actions">
+      {shown.map((action) => (
+        <ActionButton key={action.label} action={action} look={look} />
+      ))}
+      {all.length > shown.length && <Menu actions={all.slice(shown.length)} />}
+    </div>
+  );
+}
+
+function Menu({ actions }: { actions: (Action | Shortcut)[] }) {
+  const menu = useRef<HTMLDetailsElement>(null);
+  useEffect(() => {
+    // It stays open behind a dialog, so that the focus can return to the button.
+    const dismiss = (event: Event) => {
+      const details = menu.current;
+      if (!details?.open || openForm.get()) return;
+      const isEscape = event instanceof KeyboardEvent && event.key === "Escape";
+      if (isEscape) details.querySelector("summary")?.focus();
+      if (isEscape || !details.contains(event.target as Node)) details.open = false;
+    };
+    const afterDialog = openForm.subscribe(() => {
+      if (openForm.get() || !menu.current?.open) return;
+      menu.current.open = false;
+      menu.current.querySelector("summary")?.focus();
+    });
+    const names = ["click", "keydown", "focusin"];
+    for (const name of names) document.addEventListener(name, dismiss);
+    return () => {
+      afterDialog();
+      for (const name of names) document.removeEventListener(name, dismiss);
+    };
+  }, []);
+  return (
+    <details class="menu" ref={menu}>
+      <summary class="button">{t("More")}</summary>
+      <div>
+        {actions.map((action) => (
+          <ActionButton key={action.label} action={action} />
+        ))}
+      </div>
+    </details>
+  );
+}

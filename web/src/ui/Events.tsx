@@ -1,0 +1,36 @@
+// The newest events, of the city or of one object.
+import { url } from "../api/client";
+import { useGet } from "../api/hooks";
+import type { Api, Named } from "../api/types";
+import { t } from "../i18n";
+import { eventSentence, eventTone } from "../i18n/events";
+import type { Tab } from "./kind";
+import { Loaded, Said } from "./notices";
+import { Ago } from "./parts";
+
+export function Events({ limit, subject, project }: { limit: number; subject?: string; project?: string }) {
+  const events = useGet<Api["EventList"]>(url("/v1/events", { newest: true, limit, subject_id: subject, project }));
+  return (
+    <Loaded from={events}>
+      {({ items }) =>
+        items.length === 0 ? (
+          <p class="card muted">{t("No events yet.")}</p>
+        ) : (
+          <ol class="events card">
+            {[...items].reverse().map((event) => (
+              <li key={event.sequence}>
+                <span class={`dot ${eventTone(event)}`} />
+                <span title={event.message}>{eventSentence(event) ?? <Said text={event.message} />}</span>
+                <Ago time={event.time} />
+              </li>
+            ))}
+          </ol>
+        )
+      }
+    </Loaded>
+  );
+}
+
+const ObjectEvents = ({ item }: { item: Named }) => <Events limit={100} subject={item.id} />;
+
+export const eventsTab = (): Tab<Named> => ({ route: "events", title: t("Events"), View: ObjectEvents });

@@ -1,0 +1,71 @@
+// The plots of an object's load.
+import { useState } from "preact/hooks";
+import { url } from "../api/client";
+import { useGet } from "../api/hooks";
+import type { Api, Named } from "../api/types";
+import { type Label, t } from "../i18n";
+import type { Tab } from "./kind";
+import { Loaded } from "./notices";
+import { Plot } from "./Plot";
+import { Section } from "./parts";
+
+/** Each plot with its series. A plot is shown if the object has the first of them. */
+const PLOTS: [Label, Record<string, Label>][] = [
+  ["Requests", { requests: "Total", errors: "Errors" }],
+  ["Latency", { latency: "Mean" }],
+  ["Transactions", { transactions: "Total" }],
+  ["Connections", { connections: "Total" }],
+  ["Replication lag", { lag: "Highest" }],
+  ["CPU", { cpu: "Used" }],
+  ["Memory", { memory_used: "Used", memory_total: "Total" }],
+  ["Disk throughput", { disk_read: "Read", disk_write: "Written" }],
+  ["Disk operations", { reads: "Read", writes: "Written" }],
+  ["Network", { network_in: "Received", network_out: "Sent" }],
+  ["Disk space", { disk_used: "Used", disk_total: "Total" }],
+];
+
+const RANGES = { hour: "Hour", day: "Day", week: "Week" } satisfies Record<string, Label>;
+type Kind = "city" | "node" | "vm" | "volume" | "database" | "app";
+
+function Plots({ history }: { history: Api["History"] }) {
+  const plots = PLOTS.map(([title, labels]) => {
+    const lines = Object.entries(labels).flatMap(([name, label]) =>
+      history.series.filter((series) => series.name === name).map((series) => ({ label, series })),
+    );
+    return lines.length > 0 && <Plot key={title} title={t(title)} lines={lines} history={history} />;
+  });
+  const missing = history.unreachable ?? [];
+  return (
+    <>
+      <div class="plots">{plots}</div>
+      {missing.length > 0 && (
+        <p class="hint">{t("The records of {name} are missing: it does not answer.", { name: missing.join(", ") })}</p>
+      )}
+    </>
+  );
+}
+
+export function History({ kind, id }: { kind: Kind; id?: string }) {
+  const [range, setRange] = useState("hour");
+  const history = useGet<Api["History"]>(url("/v1/history", { kind, id, range }));
+  const ranges = (
+    <div class="segments">
+      {Object.entries(RANGES).map(([name, label]) => (
+        <button key={name} type="button" class="small" aria-pressed={name === range} onClick={() => setRange(name)}>
+          {t(label)}
+        </button>
+      ))}
+    </div>
+  );
+  return (
+    <Section title={t("Load")} aside={ranges}>
+      <Loaded from={history}>{(data) => <Plots history={data} />}</Loaded>
+    </Section>
+  );
+}
+
+/** Call it once for each kind: the view must stay the same component between renders. */
+export function loadTab(kind: Kind): () => Tab<Named> {
+  const View = ({ item }: { item: Named }) => <History kind={kind} id={item.id} />;
+  return () => ({ route: "load", title: t("Load"), View });
+}

@@ -1,0 +1,101 @@
+// A line plot of one or two series. The legend has the newest values, or those under the pointer.
+import { useState } from "preact/hooks";
+import type { Api } from "../api/types";
+import { type Label, t } from "../i18n";
+import { bytes, dateTime, day, hourMinute, number } from "../i18n/format";
+
+export interface Line {
+  label: Label;
+  series: Api["HistorySeries"];
+}
+
+const FORMATS: Record<Api["HistoryUnit"], (value: number) => string> = {
+  percent: (value) => `${number(value)}\u00a0%`,
+  bytes,
+  bytes_per_second: (value) => `${bytes(value)}/s`,
+  per_second: (value) => `${number(value)}/s`,
+  count: number,
+  seconds: (value) => (value < 1 ? `${number(value * 1000)}\u00a0ms` : `${number(value)}\u00a0s`),
+};
+
+/** A round value at the top of the axis. */
+function ceiling(highest: number, unit: Api["HistoryUnit"]): number {
+  if (unit.startsWith("bytes")) return 2 ** Math.ceil(Math.log2(Math.max(highest, 1024)));
+  const least = Math.max(highest, { percent: 10, seconds: 0.01 }[unit as string] ?? 1);
+  const power = 10 ** Math.floor(Math.log10(least));
+  return ([1, 2, 5].find((factor) => factor * power >= least) ?? 10) * power;
+}
+
+/** Gaps stay gaps. A value between two gaps is a dot, by the line's round cap. */
+function trace(values: (number | null)[], top: number): string {
+  const point = (value: number, at: number) =>
+    `${typeof values[at - 1] === "number" ? "L" : "M"}${at} ${(100 - (value / top) * 100).toFixed(1)}h0`;
+  return values.map((value, at) => (value === null ? "" : point(value, at))).join("");
+}
+
+export function Plot({ title, lines, history }: { title: string; lines: Line[]; history: Api["History"] }) {
+  const [pointed, setPointed] = useState<number>();
+  const { unit, values } = lines[0]?.series ?? { unit: "count", values: [] };
+  const format = FORMATS[unit];
+  const known = lines.flatMap((line) => line.series.values).filter((value) => value !== null);
+  const highest = Math.max(0, ...known);
+  const top = ceiling(highest, unit);
+  const last = values.length - 1;
+  const timeAt = (at: number) => (history.start + at * history.step_s) * 1000;
+  const tick = history.step_s * last > 2 * 86_400 ? day : hourMinute;
+  const point = ({ currentTarget, clientX }: PointerEvent) => {
+    const box = (currentTarget as Element).getBoundingClientRect();
+    setPointed(Math.round(((clientX - box.left) / box.width) * last));
+  };
+  const shown = ({ series }: Line) => {
+    const value = pointed === undefined ? series.values.findLast((it) => it !== null) : series.values[pointed];
+    return typeof value === "number" ? format(value) : "–";
+  };
+  const description =
+    known.length > 0 ? t("Highest value: {value}", { value: format(highest) }) : t("Nothing recorded yet");
+  return (
+    <figure class="plot card">
+      <figcaption>
+        <strong>{title}</strong>
+        {lines.map((line, at) => (
+          <span key={line.label} class={`legend series-${at}`}>
+            {t(line.label)} <b>{shown(line)}</b>
+          </span>
+        ))}
+      </figcaption>
+      <div class="y-axis" aria-hidden="true">
+        <span>{format(top)}</span>
+        <span>{format(top / 2)}</span>
+        <span>0</span>
+      </div>
+      <div class="canvas">
+        <svg
+          viewBox={`0 0 ${last} 100`}
+          preserveAspectRatio="none"
+          role="img"
+          aria-label={`${title}. ${description}`}
+          onPointerMove={point}
+          onPointerLeave={() => setPointed(undefined)}
+        >
+          <path
+            class="grid"
+            d={`M0 0H${last}M0 50H${last}M0 100H${last}${pointed === undefined ? "" : `M${pointed} 0V100`}`}
+          />
+          {lines.map((line, at) => (
+            <path key={line.label} class={`series-${at}`} d={trace(line.series.values, top)} />
+          ))}
+        </svg>
+        {known.length === 0 && (
+          <span class="muted" aria-hidden="true">
+            {description}
+          </span>
+        )}
+      </div>
+      <div class="x-axis" aria-hidden="true">
+        {pointed === undefined
+          ? [0, last / 2, last].map((at) => <span key={at}>{tick(timeAt(at))}</span>)
+          : dateTime(timeAt(pointed))}
+      </div>
+    </figure>
+  );
+}

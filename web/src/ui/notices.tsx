@@ -1,0 +1,122 @@
+// Errors, loading, empty states, commands to copy, and short confirmations.
+import type { ComponentChildren } from "preact";
+import type { ApiError } from "../api/client";
+import type { Loading } from "../api/hooks";
+import { t } from "../i18n";
+import { store, useStore } from "../store";
+
+const TOAST_MS = 5000;
+const toast = store("");
+let toastTimer: number | undefined;
+
+export function announce(text: string): void {
+  toast.set(text);
+  clearTimeout(toastTimer);
+  toastTimer = setTimeout(() => toast.set(""), TOAST_MS);
+}
+
+export function Toast() {
+  const text = useStore(toast);
+  return (
+    <div class="toast" role="status">
+      {text && <p>{text}</p>}
+    </div>
+  );
+}
+
+/** A sentence of the API, which is English in every language. A command at its end is set as code. */
+export function Said({ text }: { text: string | null | undefined }) {
+  const [, prose, command] = /^(.*?(?:^|: ))(scpctl .*)$/s.exec(text ?? "") ?? [];
+  return text ? (
+    <span lang="en">
+      {command ? (
+        <>
+          {prose}
+          <code>{command}</code>
+        </>
+      ) : (
+        text
+      )}
+    </span>
+  ) : null;
+}
+
+export function Problem({ error }: { error: ApiError }) {
+  const { detail, reason, remedy, invalid, status } = error.problem;
+  return (
+    <div class="notice bad" role="alert">
+      <p>
+        <strong>{status === 0 ? detail : <Said text={detail} />}</strong>
+      </p>
+      {invalid?.map((it) => (
+        <p key={it.field}>
+          <Said text={`${it.field}: ${it.why}`} /> <Said text={it.remedy} />
+        </p>
+      ))}
+      {reason && (
+        <p>
+          <Said text={reason} />
+        </p>
+      )}
+      {remedy && (
+        <p>
+          <Said text={remedy} />
+        </p>
+      )}
+    </div>
+  );
+}
+
+/** Shows the data once it is there. Old data outlasts a node that stops answering: the banner says so. */
+export function Loaded<T>({ from, children }: { from: Loading<T>; children(data: T): ComponentChildren }) {
+  const status = from.error?.problem.status ?? 0;
+  if (from.error && (from.data === undefined || status === 403 || status === 404))
+    return <Problem error={from.error} />;
+  if (from.data === undefined)
+    return (
+      <p class="loading" aria-busy="true">
+        {t("Loading…")}
+      </p>
+    );
+  return <>{children(from.data)}</>;
+}
+
+export function Empty({ title, text, children }: { title: string; text?: string; children?: ComponentChildren }) {
+  return (
+    <div class="empty">
+      <p class="empty-title">{title}</p>
+      {text && <p class="muted">{text}</p>}
+      {children}
+    </div>
+  );
+}
+
+export function Command({ label, line }: { label: string; line: string }) {
+  const copy = (event: { currentTarget: HTMLButtonElement }) => {
+    const button = event.currentTarget;
+    navigator.clipboard.writeText(line).then(
+      () => button.replaceChildren(t("Copied")),
+      () => getSelection()?.selectAllChildren(button.closest(".command")?.querySelector("code") ?? button),
+    );
+  };
+  return (
+    <div class="command">
+      <div class="command-head">
+        <span>{label}</span>
+        <button key={line} type="button" class="small" aria-live="polite" onClick={copy}>
+          {t("Copy")}
+        </button>
+      </div>
+      <code translate={false}>{line}</code>
+    </div>
+  );
+}
+
+export function Secret({ label, value }: { label: string; value: string }) {
+  return (
+    <>
+      <p class="notice warn">{t("Copy this now. It is not shown again.")}</p>
+      <Command label={label} line={value} />
+    </>
+  );
+}

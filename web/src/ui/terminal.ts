@@ -1,0 +1,69 @@
+// xterm.js on a WebSocket. It is a chunk of its own, loaded when a console is opened.
+import { FitAddon } from "@xterm/addon-fit";
+import { Terminal } from "@xterm/xterm";
+
+export interface Options {
+  path: string;
+  screenReaderMode: boolean;
+  label: string;
+  onState(state: "open" | "closed"): void;
+  /** The terminal takes Tab, so Ctrl+] moves the focus out of it. */
+  onLeave(): void;
+}
+
+/** The content security policy admits xterm.js's style elements only with the page's nonce. */
+function documentWithNonce(): Document {
+  const createElement = (tag: string) => {
+    const element = document.createElement(tag);
+    if (tag === "style") element.nonce = document.querySelector<HTMLElement>("meta[name=style-nonce]")?.nonce;
+    return element;
+  };
+  return new Proxy(document, {
+    get(target, name) {
+      const value = name === "createElement" ? createElement : Reflect.get(target, name);
+      return typeof value === "function" ? value.bind(target) : value;
+    },
+  });
+}
+
+/** Returns the function that closes it. */
+export function attach(element: HTMLElement, options: Options): () => void {
+  Terminal.strings.promptLabel = options.label;
+  const terminal = new Terminal({
+    documentOverride: documentWithNonce(),
+    screenReaderMode: options.screenReaderMode,
+    fontFamily: getComputedStyle(element).fontFamily,
+    fontSize: 14,
+    theme: { background: "#0c1113", foreground: "#dde5e7" },
+  });
+  const fit = new FitAddon();
+  terminal.loadAddon(fit);
+  terminal.open(element);
+  const resizing = new ResizeObserver(() => fit.fit());
+  resizing.observe(element);
+  terminal.attachCustomKeyEventHandler((event) => {
+    const leaves = (event.ctrlKey && event.key === "]") || (event.shiftKey && event.key === "Tab");
+    if (leaves && event.type === "keydown") {
+      event.preventDefault();
+      options.onLeave();
+    }
+    return !leaves;
+  });
+  const socket = new WebSocket(`${location.origin.replace(/^http/, "ws")}${options.path}`);
+  socket.binaryType = "arraybuffer";
+  socket.onopen = () => {
+    options.onState("open");
+    terminal.focus();
+  };
+  socket.onclose = () => options.onState("closed");
+  socket.onmessage = (event) => terminal.write(new Uint8Array(event.data));
+  terminal.onData((text) => socket.readyState === WebSocket.OPEN && socket.send(new TextEncoder().encode(text)));
+  return () => {
+    socket.onclose = null;
+    socket.close();
+    resizing.disconnect();
+    // xterm.js has timers pending that fail on a disposed terminal.
+    setTimeout(() => terminal.dispose(), 1000);
+    element.replaceChildren();
+  };
+}

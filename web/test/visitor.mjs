@@ -1,0 +1,160 @@
+// One person's browser, and the checks that every screen gets.
+import { mkdirSync } from "node:fs";
+import { join } from "node:path";
+import axe from "axe-core";
+import { log, SOON_MS, settings } from "./city.mjs";
+
+/** What all visitors found. */
+export const findings = { screens: new Set(), violations: [], errors: [], commands: new Set() };
+
+const WCAG = ["wcag2a", "wcag2aa", "wcag21a", "wcag21aa", "best-practice"];
+export const DESKTOP = { width: 1280, height: 860 };
+export const PHONE = { width: 360, height: 740 };
+
+export class Visitor {
+  /** HTTP statuses, or other parts of a console message, that the present step provokes. */
+  expected = [];
+
+  static async open(browser, name, options = {}) {
+    const defaults = { viewport: DESKTOP, locale: "en-GB", timezoneId: "Europe/Lisbon", ignoreHTTPSErrors: true };
+    const context = await browser.newContext({ ...defaults, ...options });
+    context.setDefaultTimeout(SOON_MS);
+    return new Visitor(name, await context.newPage());
+  }
+
+  constructor(name, page) {
+    Object.assign(this, { name, page, main: page.getByRole("main"), dialog: page.getByRole("dialog") });
+    page.on("pageerror", (error) => findings.errors.push(`${name}: ${error.stack}`));
+    page.on("dialog", (dialog) => findings.errors.push(`${name}: a script opened a dialog: ${dialog.message()}`));
+    page.on("console", (message) => {
+      const isExpected = this.expected.some((part) => message.text().includes(part));
+      if (message.type() === "error" && !isExpected)
+        findings.errors.push(`${name}: ${message.text()} ${message.location().url}`);
+    });
+    page.on("request", (request) => {
+      const isOurs = request.url().startsWith(settings.url) || request.url().startsWith("blob:");
+      if (!isOurs) findings.errors.push(`${name}: a request to another host: ${request.url()}`);
+    });
+  }
+
+  async expecting(parts, step) {
+    this.expected = parts;
+    await step();
+    this.expected = [];
+  }
+
+  /** With the keyboard alone. */
+  async typeLogin(user, password) {
+    await this.page.locator("[name=user]:focus").waitFor();
+    await this.page.keyboard.type(`${user}`);
+    await this.page.keyboard.press("Tab");
+    await this.page.keyboard.type(`${password}\n`);
+  }
+
+  async logIn(user = settings.user, password = settings.password) {
+    await this.page.goto(settings.url);
+    await this.typeLogin(user, password);
+    await this.page.locator(".hero").waitFor();
+    return this;
+  }
+
+  /** Waits until nothing has been loading for two frames. */
+  settle() {
+    return this.page.waitForFunction(async () => {
+      for (let frame = 0; frame < 4; frame++) {
+        await new Promise(requestAnimationFrame);
+        if (document.querySelector("[aria-busy=true]") || !document.querySelector("h1")) return false;
+      }
+      return true;
+    });
+  }
+
+  async go(hash) {
+    await this.page.evaluate((it) => location.assign(it), hash);
+    await this.settle();
+  }
+
+  tab = (name) => this.main.getByRole("navigation").getByRole("link", { name, exact: true }).click();
+  badge = (text) => this.main.locator(".title .badge", { hasText: text }).waitFor();
+
+  /** Clicks a button of the page, which may be in the menu. */
+  async press(name) {
+    const button = this.main.getByRole("button", { name, exact: true, includeHidden: true }).first();
+    await button.waitFor({ state: "attached" });
+    if (!(await button.isVisible())) await this.main.locator(".menu summary").click();
+    await button.click();
+  }
+
+  /** Opens a form, fills it in by its labels, and submits it. Returns the command that it showed. */
+  async submit(name, values = {}) {
+    await this.press(name);
+    await this.settle();
+    for (const [label, value] of Object.entries(values)) {
+      const field = this.dialog.getByLabel(label, { exact: true });
+      if (!(await field.isVisible())) await this.dialog.locator(".more summary").click();
+      if (value === true) await field.check();
+      else if (await field.evaluate((it) => it.tagName === "SELECT")) await field.selectOption(value);
+      else await field.fill(value);
+    }
+    const command = await this.noteCommand();
+    await this.dialog.locator("[type=submit]").click();
+    await this.page.waitForFunction(
+      () => !document.querySelector("dialog form") || document.querySelector("dialog [role=alert]"),
+    );
+    const refusal = await this.dialog.getByRole("alert").allInnerTexts();
+    if (refusal.length > 0) throw new Error(`${name} was refused: ${refusal}`);
+    return command;
+  }
+
+  async noteCommand() {
+    const command = await this.dialog.locator(".command code").last().innerText();
+    findings.commands.add(command);
+    return command;
+  }
+
+  /** Reads and closes what a form shows after its request. */
+  async result() {
+    const text = await this.dialog.locator(".command code").innerText();
+    await this.dialog.getByRole("button", { name: "Close" }).click();
+    return text;
+  }
+
+  /** Runs axe on the screen, and checks that it fits the window. The demo also saves a picture. */
+  async inspect(screen) {
+    await this.settle();
+    // Evaluation by the debugger is not subject to the content security policy.
+    if (!(await this.page.evaluate(() => "axe" in window))) await this.page.evaluate(axe.source);
+    const found = await this.page.evaluate(async (tags) => {
+      const { violations } = await window.axe.run({ runOnly: tags, resultTypes: ["violations"] });
+      const isWider = (element) => element.scrollWidth > element.clientWidth + 1;
+      return {
+        violations: violations.map((it) => `${it.id}: ${it.nodes[0].html.slice(0, 200)} ${it.nodes[0].failureSummary}`),
+        overflows: [document.documentElement, ...document.querySelectorAll(".dialog-body, .table")].some(isWider),
+      };
+    }, WCAG);
+    findings.screens.add(screen);
+    findings.violations.push(...found.violations.map((text) => `${this.name}, ${screen}: ${text}`));
+    if (found.overflows) findings.errors.push(`${this.name}, ${screen}: it is wider than the window`);
+    if (settings.mode === "demo") await this.screenshot(screen);
+  }
+
+  async screenshot(screen) {
+    mkdirSync(join(settings.screenshots, this.name), { recursive: true });
+    const fullPage = (await this.dialog.count()) === 0;
+    await this.page.screenshot({ path: join(settings.screenshots, this.name, `${screen}.png`), fullPage });
+  }
+
+  /** Runs a step. After a failure it leaves a picture. */
+  async step(what, run) {
+    try {
+      const result = await run(this);
+      log(what);
+      return result;
+    } catch (error) {
+      await this.screenshot("FAILED").catch(() => undefined);
+      throw new Error(`${this.name}: ${what}`, { cause: error });
+    }
+  }
+
+  close = () => this.page.context().close();
+}

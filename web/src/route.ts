@@ -18,4 +18,5 @@ export const href = (...segments: string[]) => `#/${segments.map(encodeURICompon
 
 export function go(...segments: string[]): void {
   location.hash = href(...segments);
+  route.set(segments);
 }

@@ -3,6 +3,7 @@ import { rmSync } from "node:fs";
 import { chromium } from "playwright-core";
 import { log, scpctl, settings, shell } from "./city.mjs";
 import { crawl } from "./crawl.mjs";
+import { everyday, secondFactor } from "./everyday.mjs";
 import * as journey from "./journey.mjs";
 import { asNeighbour, asReader } from "./roles.mjs";
 import * as sweep from "./sweep.mjs";
@@ -22,6 +23,7 @@ async function work(admin) {
   await admin.step("added a project and two users", journey.addPeople);
   await admin.step("restored the database with its row", () => journey.finishRestore(admin, password));
   if (isDemo) await admin.step("created one of every other kind", sweep.furnish);
+  if (isDemo) await admin.step("did the everyday actions", everyday);
   if (isDemo) await admin.step("signed a treaty", sweep.signTreaty);
   // An idle page keeps reloading its data, and would slow the others down.
   await admin.go("#/account");
@@ -47,6 +49,7 @@ async function run(browser) {
   else await admin.step("every page as an administrator", crawl);
   await visit(browser, "reader", "every page as a reader", asReader);
   await visit(browser, "neighbour", "every page as a member of another project", asNeighbour);
+  if (isDemo) await visit(browser, "reader", "logged in with a second factor", secondFactor);
   await checkCommands();
   if (isDemo) {
     figures.console_first_load_kib = await sweep.firstLoadKib(browser);

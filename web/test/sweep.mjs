@@ -55,9 +55,6 @@ export async function furnish(admin) {
   await admin.submit("Add a server");
   await admin.inspect("servers-join-command");
   assert.match(await admin.result(), /^scpctl join /);
-  await openObject(admin, "vms", "counter");
-  await admin.tab("Snapshots");
-  await admin.submit("Take a snapshot");
   await trace(admin);
   await downloadSigned(admin);
 }

@@ -58,15 +58,18 @@ export class Visitor {
     return this;
   }
 
-  /** Waits until nothing has been loading for two frames. */
-  settle() {
-    return this.page.waitForFunction(async () => {
-      for (let frame = 0; frame < 4; frame++) {
+  /** Waits until nothing has been loading for three frames. */
+  async settle() {
+    const hasSettled = await this.page.evaluate(async (limit) => {
+      const deadline = performance.now() + limit;
+      let calm = 0;
+      while (calm < 3 && performance.now() < deadline) {
         await new Promise(requestAnimationFrame);
-        if (document.querySelector("[aria-busy=true]") || !document.querySelector("h1")) return false;
+        calm = document.querySelector("[aria-busy=true]") || !document.querySelector("h1") ? 0 : calm + 1;
       }
-      return true;
-    });
+      return calm === 3;
+    }, SOON_MS);
+    if (!hasSettled) throw new Error(`${this.page.url()} keeps loading`);
   }
 
   async go(hash) {

@@ -32,7 +32,7 @@ export async function logIn(login: Api["SessionCreate"]): Promise<void> {
 
 export async function resumeSession(): Promise<void> {
   if (!(Date.parse(sessionExpiry.get()) > Date.now())) return;
-  await enter(await get("/v1/session", { "X-Scp-Consistency": "stale" }));
+  await enter(await get("/v1/session"));
 }
 
 export async function logOut(): Promise<void> {

@@ -4,8 +4,6 @@ import { store } from "../store";
 import type { Api } from "./types";
 
 export const session = store<Api["Session"] | undefined>(undefined);
-/** While this is false, reads take the node's own state instead of waiting for a quorum. */
-export const hasQuorum = store(true);
 
 export class ApiError extends Error {
   constructor(readonly problem: Pick<Api["Problem"], "status" | "code" | "detail"> & Partial<Api["Problem"]>) {
@@ -48,19 +46,18 @@ export async function request(path: string, init: RequestInit): Promise<Response
   return response;
 }
 
-export async function read(path: string, headers: Record<string, string> = {}): Promise<Response> {
-  const stale = () => request(path, { headers: { ...headers, "X-Scp-Consistency": "stale" } });
-  if (!hasQuorum.get()) return stale();
-  try {
-    return await request(path, { headers });
-  } catch (error) {
-    if (asApiError(error).problem.status === 503) return stale();
-    throw error;
-  }
-}
+/**
+ * Reads the node's own state, which needs no quorum and waits for no election. That state has every change that the node
+ * has answered, and every event that it has sent; the status says how old it is.
+ */
+export const read = (path: string, init: RequestInit = {}) =>
+  request(path, { ...init, headers: { "X-Scp-Consistency": "stale" } });
 
-export const get = async <T>(path: string, headers?: Record<string, string>): Promise<T> =>
-  (await read(path, headers)).json();
+export const get = async <T>(path: string): Promise<T> => (await read(path)).json();
+
+/** For evidence and for other cities: an answer that a quorum has confirmed. */
+export const getConfirmed = async <T>(path: string, headers?: HeadersInit): Promise<T> =>
+  (await request(path, { headers })).json();
 
 type Method = "POST" | "PUT" | "PATCH" | "DELETE";
 

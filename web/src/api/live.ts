@@ -1,6 +1,6 @@
 // Keeps the page current: every event of the city, and a timer, make the visible data load again.
 import { store } from "../store";
-import { asApiError, hasQuorum, request } from "./client";
+import { asApiError, read } from "./client";
 import type { Api } from "./types";
 
 /** A burst of events causes one reload. */
@@ -8,10 +8,15 @@ const SETTLE_MS = 400;
 /** For what changes without an event, such as load and lag. */
 const POLL_MS = 5000;
 /** A node that has lost its power closes no connection. */
-const SILENCE_MS = 20_000;
+const SILENCE_MS = 10_000;
 
 export const revision = store(0);
-export const refresh = () => revision.set(revision.get() + 1);
+/** Set while a page's own object is being deleted: loading that again could only fail. */
+export const isPaused = store(false);
+
+export function refresh(): void {
+  if (!isPaused.get()) revision.set(revision.get() + 1);
+}
 
 export interface CityState {
   status: Api["Status"];
@@ -23,11 +28,9 @@ export interface CityState {
 export const city = store<CityState | undefined>(undefined);
 
 export async function loadStatus(): Promise<void> {
-  const headers: HeadersInit = hasQuorum.get() && city.get() ? {} : { "X-Scp-Consistency": "stale" };
   try {
-    const response = await request("/v1/status", { headers, signal: AbortSignal.timeout(SILENCE_MS) });
+    const response = await read("/v1/status", { signal: AbortSignal.timeout(SILENCE_MS) });
     const status: Api["Status"] = await response.json();
-    hasQuorum.set(status.health !== "unavailable");
     city.set({ status, currentAt: Date.now() - Number(response.headers.get("X-Scp-Age-Ms")), answers: true });
   } catch (error) {
     const known = city.get();
@@ -49,8 +52,8 @@ export function follow(): () => void {
   const tick = () => {
     if (document.hidden) return stream?.close();
     const isClosed = !stream || stream.readyState === EventSource.CLOSED;
-    if (isClosed && hasQuorum.get() && city.get()?.answers) {
-      stream = new EventSource("/v1/events/watch");
+    if (isClosed && city.get()?.answers) {
+      stream = new EventSource("/v1/events/watch?consistency=stale");
       for (const name of ["event", "resync"]) stream.addEventListener(name, soon);
     }
     soon();

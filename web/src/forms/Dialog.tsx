@@ -1,7 +1,7 @@
 // The modal dialog that shows a form: fields, what will be lost, the equivalent command, and the API's refusal.
 import { useId, useLayoutEffect, useRef, useState } from "preact/hooks";
 import { type ApiError, asApiError } from "../api/client";
-import { refresh } from "../api/live";
+import { isPaused, refresh } from "../api/live";
 import { t } from "../i18n";
 import { go } from "../route";
 import { useStore } from "../store";
@@ -23,7 +23,8 @@ function Dialog({ form }: { form: Form }) {
   const close = () => dialog.current?.close();
   const finish = (result: Outcome) => {
     if (result.go) go(...result.go);
-    refresh();
+    // After the old page is gone.
+    setTimeout(refresh);
     if (result.show) return setOutcome(result);
     announce(t("Done: {action}", { action: form.title }));
     close();
@@ -66,6 +67,7 @@ function useSubmission(form: Form, onDone: (outcome: Outcome) => void) {
     event.preventDefault();
     if (state.busy) return;
     setState({ busy: true });
+    isPaused.set(form.loses !== undefined);
     try {
       const onProgress = (progress: number) => setState({ busy: true, progress });
       const result = await form.run(values, { file: file.current, onProgress });
@@ -73,6 +75,7 @@ function useSubmission(form: Form, onDone: (outcome: Outcome) => void) {
     } catch (error) {
       setState({ error: asApiError(error) });
     }
+    isPaused.set(false);
   };
   return { values, set, submit, ...state };
 }

@@ -1,6 +1,6 @@
 // One field of a form, with its label, hint and error.
 import type { JSX } from "preact";
-import { useEffect, useId } from "preact/hooks";
+import { useId, useLayoutEffect } from "preact/hooks";
 import { useItems } from "../api/hooks";
 import type { Field, Values } from "./model";
 
@@ -93,7 +93,7 @@ function Select({ name, field, values, onValue, shared }: Props & { shared: Shar
   const isSettled = !source || data !== undefined;
   const wanted = [value, source?.preferred].map((it) => choices.find((choice) => choice.value === it));
   const valid = (wanted.find(Boolean) ?? choices[0])?.value ?? "";
-  useEffect(() => {
+  useLayoutEffect(() => {
     if (isSettled && valid !== value) onValue(valid);
   });
   return (

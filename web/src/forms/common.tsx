@@ -41,7 +41,40 @@ function Retention({ project }: { project?: string }) {
   );
 }
 
-/** Protection, and deletion by way of the trash. `final`: the trash cannot hold this object. */
+function labelling(place: Place, item: Named): Action {
+  const old = item.labels ?? {};
+  /** A label that is gone from the text gets an empty value, which removes it. */
+  const changes = (text: string): Record<string, string> => ({
+    ...Object.fromEntries(Object.keys(old).map((name) => [name, ""])),
+    ...Object.fromEntries(
+      text
+        .split("\n")
+        .filter((line) => line.trim())
+        .map((line) => {
+          const [name = "", ...value] = line.trim().split("=");
+          return [name, value.join("=")];
+        }),
+    ),
+  });
+  const pairs = (labels: Record<string, string>) => Object.entries(labels).map((pair) => pair.join("="));
+  return action(t("Edit the labels"), () => ({
+    title: `${t("Edit the labels")}: ${item.name}`,
+    fields: {
+      labels: {
+        label: t("Labels"),
+        type: "lines",
+        optional: true,
+        initial: pairs(old).join("\n"),
+        hint: t("One on each line, such as team=water."),
+      },
+    },
+    command: ({ labels }) =>
+      on(`${place.noun} label`, item, labels || pairs(old).length > 0 ? pairs(changes(labels)) : "KEY=VALUE"),
+    run: ({ labels }) => send("PATCH", pathOf(place, item), { labels: changes(labels) } satisfies Api["LabelsChange"]),
+  }));
+}
+
+/** Labels, protection, and deletion by way of the trash. `final`: the trash cannot hold this object. */
 export function lifecycle(place: Place, item: Named, loses: string, fate: "trash" | "final" = "trash"): Action[] {
   const path = pathOf(place, item);
   const label = item.protected ? t("Allow deletion") : t("Protect from deletion");
@@ -63,7 +96,7 @@ export function lifecycle(place: Place, item: Named, loses: string, fate: "trash
     run: ({ purge }) =>
       send("DELETE", url(path, { purge: purge && true })).then(() => thenOpen(place.route ?? place.path)),
   }));
-  return item.protected ? [protection] : [protection, remove];
+  return [labelling(place, item), protection, ...(item.protected ? [] : [remove])];
 }
 
 export const showSecret = (label: string, value: string, ...route: string[]) =>

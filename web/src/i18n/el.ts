@@ -70,10 +70,12 @@ export const catalog: Catalog = {
   "An application needs attention": "Μια εφαρμογή χρειάζεται προσοχή",
   "Analysing…": "Ανάλυση…",
   "and {count} more": "και {count} ακόμη",
+  "Answered by {server}": "Απάντηση από {server}",
   Anywhere: "Οπουδήποτε",
   "API token": "Διακριτικό API",
   "API tokens": "Διακριτικά API",
   Application: "Εφαρμογή",
+  "Application instance": "Στιγμιότυπο εφαρμογής",
   Applications: "Εφαρμογές",
   Approve: "Έγκριση",
   "As configured": "Σύμφωνα με τις ρυθμίσεις",
@@ -86,6 +88,7 @@ export const catalog: Catalog = {
     "Οι ελεγκτές διαβάζουν αρχεία, οι χειριστές φροντίζουν τους διακομιστές, οι διαχειριστές μπορούν τα πάντα.",
   "Back up now": "Αντίγραφο ασφαλείας τώρα",
   "Backup schedule": "Πρόγραμμα αντιγράφων ασφαλείας",
+  "Backup schedules": "Προγράμματα αντιγράφων",
   Backups: "Αντίγραφα ασφαλείας",
   "Between the two numbers, the number of instances follows the load.":
     "Μεταξύ των δύο αριθμών, το πλήθος των στιγμιοτύπων ακολουθεί το φορτίο.",
@@ -96,6 +99,7 @@ export const catalog: Catalog = {
   Cancelled: "Ακυρώθηκε",
   "Cannot move": "Δεν μπορεί να μεταφερθεί",
   Certificate: "Πιστοποιητικό",
+  Certificates: "Πιστοποιητικά",
   "Change the quota": "Αλλαγή ορίου",
   Changed: "Τροποποιήθηκε",
   Changes: "Αλλαγές",
@@ -106,6 +110,7 @@ export const catalog: Catalog = {
   "Classes of data": "Κατηγορίες δεδομένων",
   Close: "Κλείσιμο",
   "Code from your authenticator app": "Κωδικός από την εφαρμογή επαλήθευσης",
+  "Connect to a router": "Σύνδεση σε δρομολογητή",
   Connected: "Συνδεδεμένη",
   "Connecting…": "Γίνεται σύνδεση…",
   "Connection URL": "URL σύνδεσης",
@@ -162,6 +167,7 @@ export const catalog: Catalog = {
   Diagram: "Διάγραμμα",
   Disable: "Απενεργοποίηση",
   Disabled: "Ανενεργός",
+  "Disconnect from the router": "Αποσύνδεση από τον δρομολογητή",
   Disconnected: "Αποσυνδεδεμένη",
   Disk: "Δίσκος",
   "Disk failed": "Βλάβη δίσκου",
@@ -185,6 +191,7 @@ export const catalog: Catalog = {
     "Κάθε μέλος βρίσκεται σε άλλον διακομιστή, με τόση μνήμη και δίσκο.",
   "Each server compares its audit log with the city's hash chain.":
     "Κάθε διακομιστής συγκρίνει το αρχείο ελέγχου του με την αλυσίδα κατακερματισμού της πόλης.",
+  "Edit the labels": "Επεξεργασία ετικετών",
   Effort: "Προσπάθεια",
   "Empty: as configured or detected.": "Κενό: όπως ρυθμίστηκε ή εντοπίστηκε.",
   "Empty: as its size says.": "Κενό: σύμφωνα με το μέγεθός της.",
@@ -366,6 +373,7 @@ export const catalog: Catalog = {
   "Offer it to all projects": "Διάθεση σε όλα τα έργα",
   "One address in front of several VMs, with health checks and HTTPS.":
     "Μία διεύθυνση μπροστά από πολλές VM, με ελέγχους λειτουργίας και HTTPS.",
+  "One on each line, such as team=water.": "Μία σε κάθε γραμμή, όπως team=water.",
   "Open a SQL prompt": "Άνοιγμα γραμμής εντολών SQL",
   "Open connections are closed, and clients have to connect again.":
     "Οι ανοιχτές συνδέσεις κλείνουν και οι πελάτες πρέπει να συνδεθούν ξανά.",
@@ -462,6 +470,7 @@ export const catalog: Catalog = {
   "Roll back": "Επιστροφή",
   "Roll back to release {number}": "Επιστροφή στην έκδοση {number}",
   Router: "Δρομολογητής",
+  Routers: "Δρομολογητές",
   Routes: "Διαδρομές",
   Rules: "Κανόνες",
   "Run this as root on the new server": "Εκτελέστε το ως root στον νέο διακομιστή",
@@ -511,6 +520,7 @@ export const catalog: Catalog = {
   "Storage needs attention": "Η αποθήκευση χρειάζεται προσοχή",
   Stored: "Αποθηκευμένο",
   Subnet: "Υποδίκτυο",
+  Subnets: "Υποδίκτυα",
   Summary: "Σύνοψη",
   Suspend: "Αναστολή",
   Suspended: "Σε αναστολή",
@@ -630,6 +640,7 @@ export const catalog: Catalog = {
   VM: "VM",
   VMs: "Εικονικές μηχανές",
   Volume: "Τόμος",
+  "Volume backup": "Αντίγραφο ασφαλείας τόμου",
   "Volume replica": "Αντίγραφο τόμου",
   Volumes: "Τόμοι",
   Voter: "Με ψήφο",
@@ -668,8 +679,6 @@ export const catalog: Catalog = {
   "ZIP, tar, WAR or JAR. It is analysed first; nothing is deployed yet.":
     "ZIP, tar, WAR ή JAR. Πρώτα αναλύεται· τίποτα δεν εγκαθίσταται ακόμη.",
   Zone: "Ζώνη",
-  "{city}, {country}. Answered by {server}, release {version}.":
-    "{city}, {country}. Απάντηση από {server}, έκδοση {version}.",
   "{file}: {count} files, {size}": "{file}: {count} αρχεία, {size}",
   "{name} exists already, and gets a new release under that name.":
     "Η εφαρμογή {name} υπάρχει ήδη και με αυτό το όνομα λαμβάνει νέα έκδοση.",

@@ -68,10 +68,12 @@ export const catalog: Catalog = {
   "An application needs attention": "Una aplicación requiere atención",
   "Analysing…": "Analizando…",
   "and {count} more": "y {count} más",
+  "Answered by {server}": "Respuesta de {server}",
   Anywhere: "Cualquier lugar",
   "API token": "Token de API",
   "API tokens": "Tokens de API",
   Application: "Aplicación",
+  "Application instance": "Instancia de aplicación",
   Applications: "Aplicaciones",
   Approve: "Aprobar",
   "As configured": "Según la configuración",
@@ -84,6 +86,7 @@ export const catalog: Catalog = {
     "Los auditores leen registros, los operadores cuidan de los servidores, los administradores pueden hacerlo todo.",
   "Back up now": "Hacer una copia ahora",
   "Backup schedule": "Plan de copias de seguridad",
+  "Backup schedules": "Planes de copias",
   Backups: "Copias de seguridad",
   "Between the two numbers, the number of instances follows the load.":
     "Entre los dos números, el número de instancias sigue a la carga.",
@@ -94,6 +97,7 @@ export const catalog: Catalog = {
   Cancelled: "Cancelada",
   "Cannot move": "No se puede mover",
   Certificate: "Certificado",
+  Certificates: "Certificados",
   "Change the quota": "Cambiar la cuota",
   Changed: "Modificación",
   Changes: "Cambios",
@@ -104,6 +108,7 @@ export const catalog: Catalog = {
   "Classes of data": "Clases de datos",
   Close: "Cerrar",
   "Code from your authenticator app": "Código de la aplicación de autenticación",
+  "Connect to a router": "Conectar a un enrutador",
   Connected: "Conectada",
   "Connecting…": "Conectando…",
   "Connection URL": "URL de conexión",
@@ -160,6 +165,7 @@ export const catalog: Catalog = {
   Diagram: "Diagrama",
   Disable: "Desactivar",
   Disabled: "Desactivado",
+  "Disconnect from the router": "Desconectar del enrutador",
   Disconnected: "Desconectada",
   Disk: "Disco",
   "Disk failed": "El disco falló",
@@ -183,6 +189,7 @@ export const catalog: Catalog = {
     "Cada miembro está en un servidor distinto, con esta memoria y este disco.",
   "Each server compares its audit log with the city's hash chain.":
     "Cada servidor compara su registro de auditoría con la cadena de hashes de la ciudad.",
+  "Edit the labels": "Editar las etiquetas",
   Effort: "Esfuerzo",
   "Empty: as configured or detected.": "Vacío: según lo configurado o detectado.",
   "Empty: as its size says.": "Vacío: según el tamaño elegido.",
@@ -364,6 +371,7 @@ export const catalog: Catalog = {
   "Offer it to all projects": "Ofrecerla a todos los proyectos",
   "One address in front of several VMs, with health checks and HTTPS.":
     "Una dirección delante de varias MV, con comprobaciones de estado y HTTPS.",
+  "One on each line, such as team=water.": "Una por línea, como team=water.",
   "Open a SQL prompt": "Abrir una sesión SQL",
   "Open connections are closed, and clients have to connect again.":
     "Las conexiones abiertas se cierran y los clientes deben conectarse de nuevo.",
@@ -459,6 +467,7 @@ export const catalog: Catalog = {
   "Roll back": "Volver a esta",
   "Roll back to release {number}": "Volver a la versión {number}",
   Router: "Enrutador",
+  Routers: "Enrutadores",
   Routes: "Rutas",
   Rules: "Reglas",
   "Run this as root on the new server": "Ejecute esto como root en el nuevo servidor",
@@ -508,6 +517,7 @@ export const catalog: Catalog = {
   "Storage needs attention": "El almacenamiento requiere atención",
   Stored: "Almacenada",
   Subnet: "Subred",
+  Subnets: "Subredes",
   Summary: "Resumen",
   Suspend: "Suspender",
   Suspended: "Suspendido",
@@ -625,6 +635,7 @@ export const catalog: Catalog = {
   VM: "MV",
   VMs: "Máquinas virtuales",
   Volume: "Volumen",
+  "Volume backup": "Copia de seguridad de volumen",
   "Volume replica": "Réplica de volumen",
   Volumes: "Volúmenes",
   Voter: "Votante",
@@ -663,8 +674,6 @@ export const catalog: Catalog = {
   "ZIP, tar, WAR or JAR. It is analysed first; nothing is deployed yet.":
     "ZIP, tar, WAR o JAR. Primero se analiza; aún no se despliega nada.",
   Zone: "Zona",
-  "{city}, {country}. Answered by {server}, release {version}.":
-    "{city}, {country}. Respuesta de {server}, versión {version}.",
   "{file}: {count} files, {size}": "{file}: {count} archivos, {size}",
   "{name} exists already, and gets a new release under that name.":
     "{name} ya existe y, con ese nombre, recibe una nueva versión.",

@@ -46,9 +46,16 @@ function happened({ kind, details }: Api["Event"]): string | undefined {
   return label && t(label) + (facts.length > 0 ? ` (${facts.join(", ")})` : "");
 }
 
-export function eventSentence(event: Api["Event"]): string | undefined {
+/** `names`: those of deleted objects, by id. */
+export function eventSentence(event: Api["Event"], names: Map<string, string>): string {
+  // No field has the subject's name. The sentence begins with its kind, and its name or else its id.
+  const [subject = "", ...clause] = event.message.slice(event.subject.kind.length + 1).split(" ");
+  const name = subject === event.subject.id ? (names.get(subject) ?? subject.slice(0, 8)) : subject;
   const what = isEnglish() ? undefined : happened(event);
-  // No field has the subject's name. The sentence begins with its kind and its name, which has no spaces.
-  const name = event.message.slice(event.subject.kind.length + 1).split(" ")[0];
-  return what && `${word(event.subject.kind)} ${name}: ${what}`;
+  return `${word(event.subject.kind)} ${name}${what ? `: ${what}` : ` ${clause.join(" ")}`}`;
+}
+
+export function namesIn(events: Api["Event"][]): Map<string, string> {
+  const naming = events.filter((it) => /(created|deleted|purged|removed)$/.test(it.kind) && it.details.name);
+  return new Map(naming.map((it) => [it.subject.id, String(it.details.name)]));
 }

@@ -68,10 +68,12 @@ export const catalog: Catalog = {
   "An application needs attention": "Uma aplicação requer atenção",
   "Analysing…": "A analisar…",
   "and {count} more": "e mais {count}",
+  "Answered by {server}": "Resposta de {server}",
   Anywhere: "Qualquer lugar",
   "API token": "Token da API",
   "API tokens": "Tokens da API",
   Application: "Aplicação",
+  "Application instance": "Instância de aplicação",
   Applications: "Aplicações",
   Approve: "Aprovar",
   "As configured": "Conforme a configuração",
@@ -84,6 +86,7 @@ export const catalog: Catalog = {
     "Os auditores leem registos, os operadores cuidam dos servidores, os administradores podem tudo.",
   "Back up now": "Fazer cópia agora",
   "Backup schedule": "Plano de cópias de segurança",
+  "Backup schedules": "Planos de cópias",
   Backups: "Cópias de segurança",
   "Between the two numbers, the number of instances follows the load.":
     "Entre os dois números, o número de instâncias acompanha a carga.",
@@ -94,6 +97,7 @@ export const catalog: Catalog = {
   Cancelled: "Cancelada",
   "Cannot move": "Não pode ser movido",
   Certificate: "Certificado",
+  Certificates: "Certificados",
   "Change the quota": "Alterar a quota",
   Changed: "Alteração",
   Changes: "Alterações",
@@ -104,6 +108,7 @@ export const catalog: Catalog = {
   "Classes of data": "Classes de dados",
   Close: "Fechar",
   "Code from your authenticator app": "Código da aplicação de autenticação",
+  "Connect to a router": "Ligar a um router",
   Connected: "Ligada",
   "Connecting…": "A ligar…",
   "Connection URL": "URL de ligação",
@@ -160,6 +165,7 @@ export const catalog: Catalog = {
   Diagram: "Diagrama",
   Disable: "Desativar",
   Disabled: "Desativado",
+  "Disconnect from the router": "Desligar do router",
   Disconnected: "Desligada",
   Disk: "Disco",
   "Disk failed": "O disco falhou",
@@ -182,6 +188,7 @@ export const catalog: Catalog = {
     "Cada membro fica num servidor diferente, com esta memória e este disco.",
   "Each server compares its audit log with the city's hash chain.":
     "Cada servidor compara o seu registo de auditoria com a cadeia de hashes da cidade.",
+  "Edit the labels": "Editar as etiquetas",
   Effort: "Esforço",
   "Empty: as configured or detected.": "Vazio: conforme configurado ou detetado.",
   "Empty: as its size says.": "Vazio: conforme o tamanho escolhido.",
@@ -363,6 +370,7 @@ export const catalog: Catalog = {
   "Offer it to all projects": "Disponibilizar a todos os projetos",
   "One address in front of several VMs, with health checks and HTTPS.":
     "Um endereço à frente de várias VMs, com verificações de estado e HTTPS.",
+  "One on each line, such as team=water.": "Uma por linha, como team=water.",
   "Open a SQL prompt": "Abrir uma sessão SQL",
   "Open connections are closed, and clients have to connect again.":
     "As ligações abertas são fechadas e os clientes têm de se ligar de novo.",
@@ -458,6 +466,7 @@ export const catalog: Catalog = {
   "Roll back": "Repor",
   "Roll back to release {number}": "Repor a versão {number}",
   Router: "Router",
+  Routers: "Routers",
   Routes: "Rotas",
   Rules: "Regras",
   "Run this as root on the new server": "Execute isto como root no novo servidor",
@@ -507,6 +516,7 @@ export const catalog: Catalog = {
   "Storage needs attention": "O armazenamento requer atenção",
   Stored: "Armazenada",
   Subnet: "Sub-rede",
+  Subnets: "Sub-redes",
   Summary: "Resumo",
   Suspend: "Suspender",
   Suspended: "Suspenso",
@@ -627,6 +637,7 @@ export const catalog: Catalog = {
   VM: "VM",
   VMs: "VMs",
   Volume: "Volume",
+  "Volume backup": "Cópia de segurança de volume",
   "Volume replica": "Réplica de volume",
   Volumes: "Volumes",
   Voter: "Votante",
@@ -664,8 +675,6 @@ export const catalog: Catalog = {
   "ZIP, tar, WAR or JAR. It is analysed first; nothing is deployed yet.":
     "ZIP, tar, WAR ou JAR. Primeiro é analisado; ainda nada é instalado.",
   Zone: "Zona",
-  "{city}, {country}. Answered by {server}, release {version}.":
-    "{city}, {country}. Resposta de {server}, versão {version}.",
   "{file}: {count} files, {size}": "{file}: {count} ficheiros, {size}",
   "{name} exists already, and gets a new release under that name.":
     "{name} já existe e, com esse nome, recebe uma nova versão.",

@@ -94,6 +94,9 @@ const WORDS: Record<string, Label> = {
   database_member: "Database member",
   database_backup: "Database backup",
   image_copy: "Image replica",
+  app_instance: "Application instance",
+  volume_head: "Volume",
+  volume_backup: "Volume backup",
   city_log: "City log",
   admin: "Administrator",
   operator: "Operator",
@@ -119,6 +122,26 @@ const WORDS: Record<string, Label> = {
   projects: "Projects",
   apps: "Applications",
 };
+
+const PLURALS: Record<string, Label> = {
+  network: "Networks",
+  subnet: "Subnets",
+  router: "Routers",
+  security_group: "Security groups",
+  port: "Ports",
+  floating_ip: "Floating IPs",
+  volume: "Volumes",
+  database: "Databases",
+  backup_schedule: "Backup schedules",
+  app: "Applications",
+  load_balancer: "Load balancers",
+  certificate: "Certificates",
+};
+
+export function plural(kind: string): string {
+  const label = PLURALS[kind];
+  return label ? t(label) : word(kind);
+}
 
 export function word(keyword: string): string {
   const label = WORDS[keyword.replaceAll(/[ -]/g, "_")];

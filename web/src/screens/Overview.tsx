@@ -74,7 +74,7 @@ function NextSteps({ status, isEmpty }: { status: Api["Status"]; isEmpty: boolea
   if (offered.length === 0) return null;
   return (
     <Section title={t("Next steps")}>
-      <ul class="cards">
+      <ul class="cards steps">
         {offered.map(([action, text], at) => (
           <li key={text} class="card step">
             <p>{text}</p>
@@ -125,12 +125,14 @@ function Overview() {
   const status = useStore(city)?.status;
   const workloads = useWorkloads();
   if (!status) return null;
-  const about = t("{city}, {country}. Answered by {server}, release {version}.", {
-    city: status.city,
-    country: country(status.country),
-    server: status.answered_by,
-    version: status.software,
-  });
+  const server = status.nodes.find(({ id }) => id === status.answered_by)?.name;
+  const about = [
+    `${status.city}, ${country(status.country)}`,
+    `${t("Release")} ${status.software}`,
+    server && t("Answered by {server}", { server }),
+  ]
+    .filter(Boolean)
+    .join(" · ");
   return (
     <>
       <PageHeader title={t("Overview")} about={about} />

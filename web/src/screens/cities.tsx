@@ -1,6 +1,6 @@
 // Other cities: treaties, and what those allow this city to see.
 import { may } from "../api/access";
-import { get, saveFile, send } from "../api/client";
+import { getConfirmed, saveFile, send } from "../api/client";
 import { useLoad } from "../api/hooks";
 import type { Api, Page } from "../api/types";
 import { on, option } from "../forms/command";
@@ -9,8 +9,7 @@ import { t } from "../i18n";
 import { bytes, country } from "../i18n/format";
 import { HEALTH, healthSentence } from "../i18n/health";
 import { word } from "../i18n/words";
-import { Actions } from "../ui/Actions";
-import { type Screen, screenOf } from "../ui/kind";
+import { screenOf } from "../ui/kind";
 import { Loaded } from "../ui/notices";
 import { Codes, Section, Time } from "../ui/parts";
 import { Table } from "../ui/Table";
@@ -122,7 +121,7 @@ function actions(treaty: Treaty) {
 /** Both cities record each query, so nothing here reloads by itself. */
 function useAbroad<T>(treaty: Treaty, topic: Api["Question"], path: string) {
   const isAllowed = treaty.phase === "in_force" && treaty.questions.includes(topic);
-  const loading = useLoad(isAllowed && path, () => get<T>(path, { "X-SCP-City": treaty.name }), "once");
+  const loading = useLoad(isAllowed && path, () => getConfirmed<T>(path, { "X-SCP-City": treaty.name }), "once");
   return isAllowed && loading;
 }
 
@@ -168,7 +167,7 @@ function Abroad({ item }: { item: Treaty }) {
 
 const topics = (it: Treaty) => it.questions.map(word).join(", ");
 
-const Pages = screenOf<Treaty>({
+export const cities = screenOf<Treaty>({
   path: "treaties",
   route: "cities",
   noun: "federate",
@@ -176,7 +175,7 @@ const Pages = screenOf<Treaty>({
   about: "With a signed treaty, two cities can see each other's status and share images and applications.",
   owner: "city",
   phase: (it) => it.phase,
-  create: () => may.administer() && invite(),
+  create: () => may.administer() && [invite(), accept()],
   actions,
   columns: () => [
     [t("Country"), (it) => country(it.country)],
@@ -193,8 +192,3 @@ const Pages = screenOf<Treaty>({
   ],
   Summary: Abroad,
 });
-
-export const cities: Screen = {
-  ...Pages,
-  View: (props) => <Pages.View {...props} siblings={may.administer() && <Actions of={[accept()]} />} />,
-};

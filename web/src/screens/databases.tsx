@@ -13,7 +13,7 @@ import { loadTab } from "../ui/History";
 import { screenOf } from "../ui/kind";
 import { Log } from "../ui/Log";
 import { Command, Empty, Said } from "../ui/notices";
-import { Ago, Codes, Facts, Link, Phase, Section, Time } from "../ui/parts";
+import { Ago, byServer, Codes, Facts, Link, Phase, Section, Time } from "../ui/parts";
 import { Table } from "../ui/Table";
 import {
   addUser,
@@ -49,7 +49,7 @@ function Members({ item }: { item: Database }) {
       <Section title={t("Members")}>
         <Table
           label={t("Members")}
-          rows={item.members}
+          rows={byServer(item.members)}
           columns={[
             [t("Server"), (it) => <Link to="servers" item={it.node} />],
             [
@@ -60,7 +60,7 @@ function Members({ item }: { item: Database }) {
                 </>
               ),
             ],
-            [t("Synchronous"), (it) => (it.confirmed ? t("Yes") : t("No"))],
+            [t("Synchronous"), (it) => (it.phase === "serving" ? undefined : it.confirmed ? t("Yes") : t("No"))],
             [t("Replication lag"), lag],
             [
               t("Connections"),
@@ -196,7 +196,7 @@ export const databases = screenOf<Database>({
   ],
   Notice: ({ item }) =>
     item.obstacle || item.members.length === 0 ? (
-      <Obstacle route="databases" id={item.id} phase="pending" message={item.obstacle} />
+      <Obstacle route="databases" id={item.id} message={item.obstacle} />
     ) : null,
   facts: (it) => [
     [t("Engine"), it.product],

@@ -20,7 +20,7 @@ import { word } from "../i18n/words";
 import { eventsTab } from "../ui/Events";
 import { screenOf } from "../ui/kind";
 import { Said } from "../ui/notices";
-import { Codes, Link, Phase, Section } from "../ui/parts";
+import { byServer, Codes, Link, Phase, Section } from "../ui/parts";
 import { Table } from "../ui/Table";
 
 const IMAGES: Place = { path: "images", noun: "image" };
@@ -95,7 +95,7 @@ export const images = screenOf<Api["Image"]>({
     <Section title={t("Replicas")}>
       <Table
         label={t("Replicas")}
-        rows={item.replicas}
+        rows={byServer(item.replicas)}
         columns={[
           [t("Server"), (it) => <Link to="servers" item={it.node} />],
           [

@@ -6,7 +6,7 @@ import { useGet, useItems } from "../api/hooks";
 import type { Api, Database, Network, Volume } from "../api/types";
 import { commandLine, inProject, option } from "../forms/command";
 import { deletion, type Place } from "../forms/common";
-import { action, nameField, objectField, orNone, projectField, thenOpen } from "../forms/model";
+import { action, destructive, nameField, objectField, orNone, projectField, thenOpen } from "../forms/model";
 import { t } from "../i18n";
 import { word } from "../i18n/words";
 import { eventsTab } from "../ui/Events";
@@ -15,6 +15,9 @@ import { Command, Loaded, Problem, Said } from "../ui/notices";
 import { Codes, Labelled, Link, Phase, Section } from "../ui/parts";
 
 const NETWORKS: Place = { path: "networks", noun: "network" };
+
+const changeRouter = (router: string, project: string | undefined, body: Api["RouterChange"]) =>
+  send("PATCH", url(`/v1/routers/${encodeURIComponent(router)}`, { project }), body);
 
 const createNetwork = () =>
   may.write() &&
@@ -41,18 +44,35 @@ const createNetwork = () =>
       const { id } = await send<Network>("POST", "/v1/networks", { name, project } satisfies Api["NetworkCreate"]);
       try {
         await send("POST", "/v1/subnets", { name, project, range, network: id } satisfies Api["SubnetCreate"]);
-        const path = url(`/v1/routers/${encodeURIComponent(router)}`, { project });
-        if (router) await send("PATCH", path, { connect: [id] } satisfies Api["RouterChange"]);
+        if (router) await changeRouter(router, project, { connect: [id] });
       } catch (error) {
         // Half a network would be in the way of the next attempt.
-        await deleteNetwork(id, project).catch(() => undefined);
+        await send("DELETE", `/v1/networks/${id}`).catch(() => undefined);
         throw error;
       }
       return thenOpen("networks", id);
     },
   }));
 
-const deleteNetwork = (id: string, _project: string) => send("DELETE", `/v1/networks/${id}`);
+function routing(network: Network) {
+  const project = network.project?.id;
+  const command = (verb: string, router: string) => ["router", verb, router, network.name, inProject(project)];
+  const { router } = network;
+  if (router) {
+    return destructive(t("Disconnect from the router"), () => ({
+      title: `${t("Disconnect from the router")}: ${network.name}`,
+      loses: () => t("Without a router, its VMs reach only each other."),
+      command: () => command("disconnect", router.name),
+      run: () => changeRouter(router.id, project, { disconnect: [network.id] }),
+    }));
+  }
+  return action(t("Connect to a router"), () => ({
+    title: `${t("Connect to a router")}: ${network.name}`,
+    fields: { router: objectField(t("Router"), "/v1/routers", project) },
+    command: (it) => command("connect", it.router),
+    run: (it) => changeRouter(it.router, project, { connect: [network.id] }),
+  }));
+}
 
 /** A picture stays readable up to this many boxes. */
 const BOXES_MAX = 48;
@@ -239,7 +259,10 @@ export const networks = screenOf<Network>({
   about: "Private networks. A project gets its first one with its first VM, application or database.",
   owner: "project",
   create: createNetwork,
-  actions: (it) => [may.change(it) && deletion(NETWORKS, it, t("The network and its address ranges are removed."))],
+  actions: (it) => [
+    may.change(it) && routing(it),
+    may.change(it) && deletion(NETWORKS, it, t("The network and its address ranges are removed.")),
+  ],
   columns: () => [
     [t("Address range"), (it) => <Codes of={it.ranges} />],
     [t("Router"), (it) => it.router?.name],

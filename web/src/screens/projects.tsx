@@ -8,7 +8,7 @@ import { deletion, type Place, pathOf } from "../forms/common";
 import { action, destructive, nameField, numberField, objectField, sizeField, thenOpen } from "../forms/model";
 import { t } from "../i18n";
 import { mib } from "../i18n/format";
-import { word } from "../i18n/words";
+import { plural, word } from "../i18n/words";
 import { ActionButton } from "../ui/Actions";
 import { screenOf } from "../ui/kind";
 import { Loaded, Said } from "../ui/notices";
@@ -125,7 +125,7 @@ function Summary({ item }: { item: Project }) {
           <Meter label={t("Images")} used={usage.images} total={quota.images} />
           <Meter label={t("SSH keys")} used={usage.keypairs} total={quota.keypairs} />
           {item.resources?.map((it) => (
-            <Meter key={it.kind} label={word(it.kind)} used={it.used} total={it.limit} />
+            <Meter key={it.kind} label={plural(it.kind)} used={it.used} total={it.limit} />
           ))}
         </div>
       </Section>

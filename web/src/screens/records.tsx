@@ -1,7 +1,7 @@
 // What a data protection officer needs: where data is, the audit log, and events.
 import { useState } from "preact/hooks";
 import { may, scope } from "../api/access";
-import { get, saveFile, url } from "../api/client";
+import { getConfirmed, saveFile, url } from "../api/client";
 import { useGet } from "../api/hooks";
 import type { Api } from "../api/types";
 import { commandLine, inProject, option, type Words } from "../forms/command";
@@ -23,7 +23,7 @@ function signedDownload(name: string, path: string, command: (file: string) => W
     intro: t("A server signs what this page selects, so that anybody can check later that it is unchanged."),
     command: () => command(file),
     async run() {
-      saveFile(file, (await get<Api["SignedText"]>(path)).text);
+      saveFile(file, (await getConfirmed<Api["SignedText"]>(path)).text);
       return thenShow(<Command label={t("Check the downloaded file")} line={commandLine(["verify", file])} />);
     },
   }));
@@ -46,9 +46,9 @@ function Countries({ holdings }: { holdings: Api["Holding"][] }) {
         return (
           <li key={code} class={`hero card ${isForbidden ? "bad" : "good"}`}>
             <p class="sentence">{country(code)}</p>
+            <p class="muted">{basis(here[0]?.legal_basis ?? "none")}</p>
             <p class="muted">
-              {basis(here[0]?.legal_basis ?? "none")} · {t("Servers")}: {new Set(here.map((it) => it.node.id)).size} ·{" "}
-              {t("Replicas")}: {here.length}
+              {t("Servers")}: {new Set(here.map((it) => it.node.id)).size} · {t("Replicas")}: {here.length}
             </p>
             {isForbidden && <p>{t("A policy forbids some of the data here.")}</p>}
           </li>
@@ -147,7 +147,7 @@ const checkAudit = () =>
     intro: t("Each server compares its audit log with the city's hash chain."),
     command: () => ["audit", "verify", "--all-nodes"],
     async run() {
-      const { items } = await get<Api["AuditChecks"]>("/v1/audit/check?all_nodes=true");
+      const { items } = await getConfirmed<Api["AuditChecks"]>("/v1/audit/check?all_nodes=true");
       const faults = (it: Api["AuditCheck"]) =>
         [it.trouble, ...it.changed.map((fault) => fault.why), ...it.missing].filter(Boolean).join("; ");
       return thenShow(

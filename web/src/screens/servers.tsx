@@ -153,7 +153,7 @@ const Pages = screenOf<Node>({
       </>,
     ],
     [t("Release"), it.software],
-    [t("Engine"), <Codes of={it.engines} />],
+    [t("Databases"), <Codes of={it.engines} />],
     [t("Uptime"), typeof it.live?.uptime_s === "number" && !it.down ? duration(it.live.uptime_s) : undefined],
   ],
   Summary,

@@ -18,7 +18,7 @@ import {
   thenOpen,
 } from "../forms/model";
 import { t } from "../i18n";
-import { dateTime, mib } from "../i18n/format";
+import { dateTime, localInput, mib } from "../i18n/format";
 
 type Vm = Api["Vm"];
 export const VMS: Place = { path: "vms", noun: "vm" };
@@ -142,7 +142,7 @@ export function vmActions(vm: Vm) {
   ];
 }
 
-export const snapshotName = () => new Date().toISOString().slice(0, 16).replace("T", "-").replace(":", "");
+export const snapshotName = () => localInput(Date.now()).slice(0, 16).replace("T", "-").replace(":", "");
 
 export const takeSnapshot = (vm: Vm) =>
   may.change(vm) &&

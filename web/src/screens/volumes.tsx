@@ -22,7 +22,7 @@ import { Obstacle, placementTab } from "../ui/Explain";
 import { History } from "../ui/History";
 import { type Kind, screenOf } from "../ui/kind";
 import { Command, Said } from "../ui/notices";
-import { Ago, Codes, Link, Links, Phase, Section } from "../ui/parts";
+import { Ago, byServer, Codes, Link, Links, Phase, Section } from "../ui/parts";
 import { Table } from "../ui/Table";
 import { imageField, snapshotName } from "./vm-forms";
 import { replicaPhase } from "./workloads";
@@ -141,7 +141,7 @@ function Summary({ item }: { item: Volume }) {
       <Section title={t("Replicas")}>
         <Table
           label={t("Replicas")}
-          rows={item.replicas}
+          rows={byServer(item.replicas)}
           columns={[
             [t("Server"), (it) => <Link to="servers" item={it.node} />],
             [
@@ -184,7 +184,7 @@ const both: Omit<Kind<Volume>, keyof Place | "title" | "about"> = {
   ],
   Notice: ({ item }) =>
     item.replicas.length < item.wanted_replicas ? (
-      <Obstacle route={item.share ? "shares" : "volumes"} id={item.id} phase={volumePhase(item)} />
+      <Obstacle route={item.share ? "shares" : "volumes"} id={item.id} />
     ) : null,
   Summary,
   tabs: () => [placement(), eventsTab()],

@@ -140,12 +140,15 @@ function Sidebar({ current, onNavigate }: { current?: Entry; onNavigate(): void 
   );
 }
 
-const otherServers = ({ status }: CityState) =>
-  status.nodes.filter((node) => node.name !== status.answered_by && node.id !== status.answered_by);
+const otherServers = ({ status }: CityState) => status.nodes.filter((node) => node.id !== status.answered_by);
+
+/** An ordinary election is over sooner, and needs no banner. */
+const ELECTION_MS = 5000;
 
 function Outdated() {
   const state = useStore(city);
   if (!state || (state.answers && state.status.health !== "unavailable")) return null;
+  if (state.answers && Date.now() - state.currentAt < ELECTION_MS) return null;
   const age = { time: clock(state.currentAt), age: duration((Date.now() - state.currentAt) / 1000) };
   return (
     <div class="notice bad outdated">

@@ -3,13 +3,14 @@ import { url } from "../api/client";
 import { useGet } from "../api/hooks";
 import type { Api, Named } from "../api/types";
 import { t } from "../i18n";
-import { eventSentence, eventTone } from "../i18n/events";
+import { eventSentence, eventTone, namesIn } from "../i18n/events";
 import type { Tab } from "./kind";
-import { Loaded, Said } from "./notices";
+import { Loaded } from "./notices";
 import { Ago } from "./parts";
 
 export function Events({ limit, subject, project }: { limit: number; subject?: string; project?: string }) {
   const events = useGet<Api["EventList"]>(url("/v1/events", { newest: true, limit, subject_id: subject, project }));
+  const names = namesIn(events.data?.items ?? []);
   return (
     <Loaded from={events}>
       {({ items }) =>
@@ -20,7 +21,7 @@ export function Events({ limit, subject, project }: { limit: number; subject?: s
             {[...items].reverse().map((event) => (
               <li key={event.sequence}>
                 <span class={`dot ${eventTone(event)}`} />
-                <span title={event.message}>{eventSentence(event) ?? <Said text={event.message} />}</span>
+                <span title={event.message}>{eventSentence(event, names)}</span>
                 <Ago time={event.time} />
               </li>
             ))}

@@ -5,7 +5,7 @@ import { t } from "../i18n";
 import { href } from "../route";
 import type { Tab } from "./kind";
 import { Loaded, Said } from "./notices";
-import { Link, Phase } from "./parts";
+import { byServer, Link } from "./parts";
 import { Table } from "./Table";
 
 function Explanation({ path }: { path: string }) {
@@ -28,7 +28,7 @@ function Explanation({ path }: { path: string }) {
           {nodes.length > 0 && (
             <Table
               label={t("Servers")}
-              rows={nodes}
+              rows={byServer(nodes)}
               columns={[
                 [t("Server"), (it) => <Link to="servers" item={it.node} />],
                 [
@@ -58,20 +58,10 @@ export const WhyLink = ({ route, id }: { route: string; id: string }) => (
 );
 
 /** What stands in an object's way, with the link to the explanation. */
-export function Obstacle({
-  route,
-  id,
-  phase,
-  message,
-}: {
-  route: string;
-  id: string;
-  phase: string;
-  message?: string | null;
-}) {
+export function Obstacle({ route, id, message }: { route: string; id: string; message?: string | null }) {
   return (
     <div class="notice warn row">
-      <span>{message ? <Said text={message} /> : <Phase of={phase} />}</span>
+      <span>{message ? <Said text={message} /> : t("Waiting for a server")}</span>
       <WhyLink route={route} id={id} />
     </div>
   );

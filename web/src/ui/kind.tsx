@@ -13,10 +13,12 @@ import { Empty, Loaded } from "./notices";
 import { Ago, Codes, type Fact, Facts, Link, PageHeader, Phase, Tabs, Time } from "./parts";
 import { type Column, PAGE_ROWS, Pager, Table } from "./Table";
 
+type View<T> = (props: { item: T }) => ComponentChildren;
+
 export interface Tab<T> {
   route: string;
   title: string;
-  View: ComponentType<{ item: T }>;
+  View: View<T>;
 }
 
 export interface Kind<T extends Named> extends Place {
@@ -29,14 +31,14 @@ export interface Kind<T extends Named> extends Place {
   keep?(item: T): boolean;
   phase?(item: T): string;
   columns(): Column<T>[];
-  create?(): Offered;
+  create?(): Offered | Offered[];
   actions?(item: T): Offered[];
   /** The detail page's facts, beside those that all kinds have. */
   facts(item: T): Fact[];
   /** Above the tabs: what is wrong or in progress. */
-  Notice?: ComponentType<{ item: T }>;
+  Notice?: View<T>;
   /** Below the facts. */
-  Summary?: ComponentType<{ item: T }>;
+  Summary?: View<T>;
   tabs?(item: T): (Tab<T> | false)[];
 }
 
@@ -90,7 +92,13 @@ function List<T extends Named>({ kind, siblings }: { kind: Kind<T>; siblings: Co
     setTyped(event.currentTarget.value);
     setPage(0);
   };
-  const create = <ActionButton action={kind.create?.()} look="primary" />;
+  const create = (
+    <div class="actions">
+      {[kind.create?.()].flat().map((it, at) => (
+        <ActionButton key={at} action={it} look={at === 0 ? "primary" : undefined} />
+      ))}
+    </div>
+  );
   return (
     <>
       <PageHeader title={t(kind.title)} about={!isEmpty && t(kind.about)}>

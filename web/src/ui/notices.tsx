@@ -24,21 +24,11 @@ export function Toast() {
   );
 }
 
-/** A sentence of the API, which is English in every language. A command at its end is set as code. */
+/** A sentence of the API, which is English in every language. Commands in backticks, or at its end, are set as code. */
 export function Said({ text }: { text: string | null | undefined }) {
-  const [, prose, command] = /^(.*?(?:^|: ))(scpctl .*)$/s.exec(text ?? "") ?? [];
-  return text ? (
-    <span lang="en">
-      {command ? (
-        <>
-          {prose}
-          <code>{command}</code>
-        </>
-      ) : (
-        text
-      )}
-    </span>
-  ) : null;
+  if (!text) return null;
+  const parts = text.split(text.includes("`") ? /`([^`]+)`/ : /(?<=^|: )(scpctl .*)$/);
+  return <span lang="en">{parts.map((part, at) => (at % 2 === 1 ? <code key={at}>{part}</code> : part))}</span>;
 }
 
 export function Problem({ error }: { error: ApiError }) {

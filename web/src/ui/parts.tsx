@@ -24,6 +24,10 @@ export const Ago = ({ time }: { time?: string | null }) =>
 
 export const Time = ({ time }: { time: string }) => <time dateTime={time}>{dateTime(time)}</time>;
 
+/** The API lists servers by id. */
+export const byServer = <T extends { node: Reference }>(rows: T[]) =>
+  [...rows].sort((a, b) => a.node.name.localeCompare(b.node.name, "en", { numeric: true }));
+
 export const Nothing = () => <span class="muted">–</span>;
 
 export function Link({ to, item }: { to: string; item?: Reference | null }) {

@@ -1,0 +1,87 @@
+// The remaining forms, each submitted once and checked with scpctl, and the second factor.
+import { createHmac } from "node:crypto";
+import { PASSWORD, scpctl, shell, until } from "./city.mjs";
+import { openObject } from "./journey.mjs";
+
+const NOUNS = { databases: "db", "load-balancers": "lb" };
+
+/** List, object, tab, button, values, and what `scpctl NOUN show` then has to print. */
+const ACTIONS = [
+  ["vms", "counter", "", "Edit the labels", { Labels: "team=water board" }, (it) => it.labels.team === "water board"],
+  ["vms", "counter", "", "Protect from deletion", {}, (it) => it.protected],
+  ["volumes", "archive", "", "Resize", { "Size (GiB)": "0.25" }, (it) => it.size_mib === 256],
+  ["volumes", "archive", "", "Attach to a VM", { VM: "counter" }, (it) => it.vm?.name === "counter"],
+  ["apps", "guestbook", "Routes", "Add a route", { "Host name": "www.example.org" }, (it) => it.routes.length === 2],
+  [
+    "apps",
+    "guestbook",
+    "Variables",
+    "Set a variable",
+    { Name: "MOTTO", Value: "it's $5" },
+    (it) => it.env.includes("MOTTO"),
+  ],
+  ["apps", "guestbook", "", "Scale", { "Most instances": "3" }, (it) => it.max_instances === 3],
+  ["databases", "records", "", "Resize", { "Disk (GiB)": "1.5" }, (it) => it.storage_mib === 1536],
+  ["networks", "inner", "", "Disconnect from the router", {}, (it) => !it.router],
+  [
+    "security-groups",
+    "office",
+    "",
+    "Add a rule",
+    { "Allowed incoming traffic": "icmp" },
+    (it) => it.rules.length === 2,
+  ],
+  ["projects", "library", "", "Change the quota", { VMs: "7" }, (it) => it.quota.vms === 7],
+  ["users", "ana", "", "Grant a role in the city", {}, (it) => it.city_roles.includes("auditor")],
+  ["users", "ana", "", "Remove", {}, (it) => it.city_roles.length === 0],
+];
+
+export async function everyday(admin) {
+  for (const [list, name, tab, button, values, check] of ACTIONS) {
+    await openObject(admin, list, name);
+    if (tab) await admin.tab(tab);
+    await admin.settle();
+    await admin.submit(button, values);
+    await until(`${button}: ${name}`, async () =>
+      check(await scpctl(`${NOUNS[list] ?? list.slice(0, -1)} show ${name}`)),
+    );
+  }
+  await admin.go("#/images");
+  await admin.press("Upload an image");
+  await admin.dialog.getByLabel("File").setInputFiles((await shell("realpath guest.qcow2")).trim());
+  await admin.dialog.getByLabel("Name").fill("uploaded");
+  await admin.dialog.locator("[type=submit]").click();
+  await admin.main.getByRole("heading", { name: "uploaded", exact: true }).waitFor();
+  await admin.submit("Delete");
+}
+
+/** RFC 6238, for the time step that is `ahead` of the present one. */
+function code(secret, ahead) {
+  const bits = [...secret]
+    .map((it) => "ABCDEFGHIJKLMNOPQRSTUVWXYZ234567".indexOf(it).toString(2).padStart(5, "0"))
+    .join("");
+  const key = Buffer.from(bits.match(/.{8}/g).map((byte) => Number.parseInt(byte, 2)));
+  const step = Buffer.alloc(8);
+  step.writeBigUInt64BE(BigInt(Math.floor(Date.now() / 30_000) + ahead));
+  const digest = createHmac("sha1", key).update(step).digest();
+  return String((digest.readUInt32BE(digest[19] & 15) & 0x7fffffff) % 1e6).padStart(6, "0");
+}
+
+export async function secondFactor(user) {
+  await user.logIn("ana", PASSWORD);
+  await user.go("#/account");
+  await user.press("Turn on two-factor login");
+  await user.dialog.getByRole("img", { name: "QR code" }).waitFor();
+  const secret = await user.dialog.locator(".command code").first().innerText();
+  await user.dialog.getByLabel("Current password").fill(PASSWORD);
+  await user.dialog.getByLabel("Code from your authenticator app").fill(code(secret, 0));
+  await user.page.keyboard.press("Enter");
+  await user.main.getByRole("button", { name: "Turn off two-factor login" }).waitFor();
+  user.expected = ["401"];
+  await user.page.getByRole("button", { name: "Log out" }).click();
+  await user.typeLogin("ana", PASSWORD);
+  await user.page.locator("[name=code]:focus").waitFor();
+  await user.inspect("login-code");
+  await user.page.keyboard.type(`${code(secret, 1)}\n`);
+  await user.main.getByRole("heading", { name: "Account" }).waitFor();
+}

@@ -5,6 +5,7 @@ pub mod audit;
 pub mod cluster;
 mod folders;
 pub mod full_disks;
+pub mod history;
 pub mod native;
 pub mod requests;
 pub mod server;

@@ -25,6 +25,8 @@ use serde::{Serialize, de::DeserializeOwned};
 use crate::{
     audit::AuditCheck,
     cluster::{AddedDisk, LeftVms, VmStats},
+    history::{Object, Reading, Row},
+    v1::HistoryRange,
 };
 
 /// Frame version of requests and replies.
@@ -145,5 +147,9 @@ requests! {
         [31] GetBackendHealth { pool: String, backend: String } -> Option<bool>;
         /// Reads a certificate chain and its key, and lists the host names that it is valid for.
         [32] InspectCertificate { chain: String, key: String } -> Result<(Issued, Vec<String>), String>;
+        /// What the node has recorded of an object, from the step with the number `first` on.
+        [40] GetHistory { object: Object, range: HistoryRange, first: u64 } -> Vec<Row>;
+        /// The node's last sample for the history.
+        [41] GetReadings {} -> Vec<(Object, Reading)>;
     }
 }

@@ -11,6 +11,7 @@
 //! | `federation/` | Treaties and links with other cities. |
 //! | `alerts/` | Sends the warnings of `status` by mail and webhook. |
 //! | `audit/` | Writes and verifies this node's audit log. |
+//! | `history/` | Samples the load of the server and its workloads, and keeps a week of it. |
 //!
 //! The state, the scheduler and the agent (`control/`) decide what is to be done. Each module is exported at the root of
 //! the crate, and code names it by that path.
@@ -19,6 +20,7 @@ pub mod alerts;
 pub mod audit;
 mod consensus;
 mod federation;
+pub mod history;
 mod identity;
 mod listeners;
 mod peers;

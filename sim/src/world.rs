@@ -159,6 +159,7 @@ impl World {
             volumes: None,
             databases: None,
             apps: None,
+            history: None,
         }
     }
 

@@ -30,7 +30,7 @@ use super::{
     naming::Asked,
     problem::{Code, shown},
     revocation::{Permit, PermitSlot},
-    tag,
+    session, tag,
     view::Names,
 };
 use crate::{
@@ -75,7 +75,10 @@ impl FromRequestParts<Server> for Call {
         }
         let proof = match server.door {
             Door::Local => Proof::Socket,
-            Door::Network => Proof::Token(bearer(&parts.headers)?),
+            Door::Network => Proof::Token(match session::cookie(&parts.headers) {
+                Some(cookie) => session::credential(parts, cookie)?,
+                None => bearer(&parts.headers)?,
+            }),
             Door::City => Proof::Treaty(Visit::new(parts)?),
         };
         let key = idempotency_key(&parts.headers)?;
@@ -145,6 +148,7 @@ pub(crate) fn identify(
         }
         Proof::Token(token) => token,
     };
+    server.shared.logouts.check(token)?;
     Ok(match check {
         Check::Signature => token.verify(&server.shared.signatures, state, cluster.now())?,
         Check::Again => token.check(state, cluster.now())?,
@@ -252,6 +256,11 @@ impl Call {
             .map_err(|denial| forbidden(&denial).reason(format!("{action:?}")))?;
         self.permit.record(action, scope);
         Ok(())
+    }
+
+    /// Another request of the same caller, which the server makes as a part of this one.
+    pub(crate) fn step(&self) -> Self {
+        Self { key: Key::fresh(), read: None, proposals: None, ..self.clone() }
     }
 
     /// An id for what the client gave none: a repeat with the same key gets the same.

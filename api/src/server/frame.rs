@@ -33,7 +33,8 @@ pub(crate) async fn frame(State(server): State<Server>, request: Request, next: 
     let route = request.extensions().get::<MatchedPath>().map_or(NO_ROUTE, MatchedPath::as_str).to_owned();
     let span = tracing::info_span!("request", request_id = %id, %method, %route);
     let response = bounded(&server, request, next, &method, &route).instrument(span.clone()).await;
-    let response = finish(response, &id).await;
+    let mut response = finish(response, &id).await;
+    super::assets::restrict(response.headers_mut());
     let (status, elapsed) = (response.status(), started.elapsed());
     server.shared.meter.answered(&method, &route, status, elapsed);
     span.in_scope(|| {
@@ -67,7 +68,8 @@ async fn bounded(
         Err(problem) => return problem.into_response(),
     };
     let is_upload = *method == Method::PUT && matches!(route, "/v1/images/{image}" | "/v1/packages/{id}")
-        || *method == Method::POST && route == "/v1/vms/{vm}/snapshots";
+        || *method == Method::POST
+            && matches!(route, "/v1/vms/{vm}/snapshots" | "/v1/packages" | "/v1/packages/{id}/deploy");
     let upload = is_upload.then(|| request.extensions_mut().get_or_insert_default::<PermitSlot>().clone());
     let work = AssertUnwindSafe(next.run(request)).catch_unwind();
     let limit = server.shared.options.request_timeout;

@@ -57,6 +57,11 @@ impl Key {
         Self { scoped, given, body }
     }
 
+    /// For a request that the server makes itself, which nobody repeats.
+    pub(crate) fn fresh() -> Self {
+        Self { scoped: Uuid::now_v7(), given: Uuid::now_v7(), body: BodySum::default() }
+    }
+
     pub(crate) fn request(&self, level: Level) -> RequestId {
         if level < Level::RESOURCES {
             // Servers of the first release have to find what this one has done.

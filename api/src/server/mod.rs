@@ -1,8 +1,8 @@
-//! The HTTP server: routes under `/v1`, `/metrics`, `/healthz`, `/errors/{code}`.
+//! The HTTP server: routes under `/v1`, `/metrics`, `/healthz`, `/errors/{code}`, and the console at `/`.
 //!
 //! ```text
 //! frame      request id, limits, timeout, metrics, problem+json for every error           frame.rs
-//!   call     caller (token or local socket), state snapshot, idempotency                  call.rs
+//!   call     caller (token, cookie or local socket), state snapshot, idempotency          call.rs
 //!     route  validates all fields together, authorises, fills in ids, times, hashes       routes/
 //!       └──▶ Cluster::propose ─▶ wait until applied here ─▶ view of the result            view/
 //! ```
@@ -19,6 +19,7 @@
 
 #![allow(clippy::result_large_err, reason = "a problem is the rare path, and becomes an answer at once")]
 
+mod assets;
 mod audit_visibility;
 mod authorize;
 mod batch_context;
@@ -49,14 +50,17 @@ mod refusal;
 mod resolve;
 pub(crate) mod revocation;
 mod routes;
+mod session;
 mod signature_cache;
+mod staging;
 mod tag;
 mod throttle;
 pub(crate) mod token;
+mod totp;
 mod unread;
 mod view;
 
-use std::{sync::Arc, time::Duration};
+use std::{path::PathBuf, sync::Arc, time::Duration};
 
 use axum::{
     Router,
@@ -70,6 +74,7 @@ use scp_client::problem;
 use tokio::sync::Semaphore;
 
 pub use self::{
+    assets::Bundle,
     authorize::{Action, Denial, Identity, Scope, WithToken, authorize},
     cities::{FromCity, Visitor},
     city_status::seen_here,
@@ -108,6 +113,8 @@ pub struct Options {
     pub idle_timeout: Duration,
     /// Serve `/metrics` to anybody: for a scraper within the operators' own network.
     pub open_metrics: bool,
+    /// Raw packages are kept and unpacked here, in files without names.
+    pub staging_dir: PathBuf,
 }
 
 impl Default for Options {
@@ -121,6 +128,7 @@ impl Default for Options {
             request_timeout: Duration::from_secs(30),
             idle_timeout: Duration::from_secs(60),
             open_metrics: false,
+            staging_dir: std::env::temp_dir(),
         }
     }
 }
@@ -129,6 +137,7 @@ impl Default for Options {
 #[derive(Clone)]
 pub struct Api {
     shared: Arc<Shared>,
+    console: Option<Bundle>,
 }
 
 pub(crate) struct Shared {
@@ -137,9 +146,12 @@ pub(crate) struct Shared {
     pub(crate) passwords: Passwords,
     pub(crate) signatures: SignatureCache,
     pub(crate) throttle: Throttle,
+    pub(crate) codes: totp::Codes,
+    pub(crate) logouts: session::Logouts,
     pub(crate) visits: cities::Visits,
     pub(crate) event_cache: EventCache,
     pub(crate) meter: Meter,
+    pub(crate) staging: staging::Staging,
     pub(crate) requests: Arc<Semaphore>,
     pub(crate) watches: Arc<Semaphore>,
     pub(crate) uploads: Arc<Semaphore>,
@@ -171,16 +183,24 @@ impl Api {
             passwords: Passwords::new(options.password_cost),
             signatures: SignatureCache::default(),
             throttle: Throttle::default(),
+            codes: totp::Codes::default(),
+            logouts: session::Logouts::default(),
             visits: cities::Visits::default(),
             event_cache: EventCache::default(),
             meter: Meter::new(),
+            staging: staging::Staging::new(options.staging_dir.clone()),
             requests: places(options.requests_max),
             watches: places(options.watches_max),
             uploads: places(options.uploads_max),
             consoles: places(options.consoles_max),
             options,
         };
-        Self { shared: Arc::new(shared) }
+        Self { shared: Arc::new(shared), console: None }
+    }
+
+    /// The HTTPS listener also serves the web console.
+    pub fn with_console(self, bundle: Bundle) -> Self {
+        Self { console: Some(bundle), ..self }
     }
 
     /// For the HTTPS listener. The peer's address is expected as `ConnectInfo<SocketAddr>` in the
@@ -205,7 +225,9 @@ impl Api {
         let (of_many, document_of_many) = routes::of_many().split_for_parts();
         document.merge(document_of_many);
         let document: Arc<str> = openapi::finish(document).into();
+        let console = self.console.filter(|_| door == Door::Network).map(assets::routes);
         let router = router
+            .merge(console.unwrap_or_default())
             .route("/v1/openapi.json", get(move || openapi::serve(document.clone())))
             .route("/healthz", get(async || "ok\n"))
             .route("/metrics", get(routes::metrics::show))

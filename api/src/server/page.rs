@@ -23,6 +23,8 @@ pub(crate) struct Filter<K, P> {
     limit: usize,
     after: Option<K>,
     pub(crate) name: Option<Name>,
+    /// A part of the name, in lower case.
+    search: Option<String>,
     pub(crate) project: Option<ProjectId>,
     pub(crate) phase: Option<P>,
     selector: Selector,
@@ -65,12 +67,15 @@ impl<K: FromStr + Display + Ord + Clone, P: DeserializeOwned> Filter<K, P> {
         };
         invalid.finish()?;
         let selector = selector.flatten().unwrap_or_default();
-        Ok(Self { limit, after, name, project, phase, selector, labels: call.state.tenancy.labels.clone() })
+        let search = query.search.as_deref().map(|text| text.trim().to_ascii_lowercase());
+        let labels = call.state.tenancy.labels.clone();
+        Ok(Self { limit, after, name, search, project, phase, selector, labels })
     }
 
     pub(crate) fn keeps(&self, subject: Subject, name: &Name, project: Option<ProjectId>) -> bool {
         let labels = || self.labels.get(&subject).map(|labels| &**labels);
         self.name.as_ref().is_none_or(|wanted| wanted == name)
+            && self.search.as_ref().is_none_or(|part| name.as_str().to_ascii_lowercase().contains(part))
             && self.project.is_none_or(|wanted| Some(wanted) == project)
             && self.selector.matches(labels())
     }

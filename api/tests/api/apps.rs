@@ -25,7 +25,7 @@ async fn package(city: &City, user: &str) -> String {
     id
 }
 
-async fn push(city: &City, user: &str, name: &str, mut settings: Value) -> Reply {
+pub async fn push(city: &City, user: &str, name: &str, mut settings: Value) -> Reply {
     settings["package"] = package(city, user).await.into();
     settings["program"] = json!({ "runtime": "static" });
     city.post(user, "/v1/apps", json!({ "name": name, "settings": settings })).await
@@ -35,7 +35,7 @@ async fn patch(city: &City, user: &str, target: &str, body: Value) -> Reply {
     city.by(user, Method::PATCH, target).json(body).send().await
 }
 
-fn report(city: &City, report: Report) {
+pub fn report(city: &City, report: Report) {
     let (node, reports) = (city.cluster.node, vec![report]);
     let answer = city.cluster.apply_as(Actor::Node(node), Command::Report(ReportBatch { node, reports }));
     answer.result.expect("a node may report");

@@ -60,11 +60,14 @@ pub struct City {
 impl City {
     /// At the level that knows everything that came after the first release.
     pub async fn risen() -> Self {
-        let city = Self::new().await;
-        let node = city.cluster.node();
+        Self::new().await.rise()
+    }
+
+    pub fn rise(self) -> Self {
+        let node = self.cluster.node();
         let raise = Command::UpdateNode(Box::new(UpdateNode { node, profile: profile("n1") }));
-        let _ = city.cluster.apply_as(Actor::Leader(node), raise);
-        city
+        let _ = self.cluster.apply_as(Actor::Leader(node), raise);
+        self
     }
 
     pub async fn new() -> Self {
@@ -82,6 +85,11 @@ impl City {
             city.tokens.insert(user, token);
         }
         city
+    }
+
+    /// The same city through another API.
+    pub fn with_api(&self, api: Api) -> Self {
+        Self { cluster: self.cluster.clone(), router: api.router(), api, tokens: self.tokens.clone() }
     }
 
     pub async fn login(&self, user: &str, password: &str) -> Reply {

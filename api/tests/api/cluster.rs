@@ -24,6 +24,7 @@ use scp_api::{
         LiveNode, OpenFolder, OpenedFolder, SavedVolume, ServerCopy, ServiceHealth, SignedTreaty, Snapshot,
         TreatyTerms, VmCapture, VmStats,
     },
+    history::Row,
     requests::{NodeRequest, Request},
     server::FromCity,
 };
@@ -89,6 +90,10 @@ pub struct TestCluster {
     pub backups: Mutex<Vec<SavedVolume>>,
     /// Where questions to another city arrive. The treaty has the same id there.
     pub partner: OnceLock<Router>,
+    /// Changes what reads see, in place of the scheduler and the nodes.
+    pub seen_as: OnceLock<fn(&mut State, NodeId)>,
+    /// What each node has recorded, of any object. None: it hangs.
+    pub history: Mutex<BTreeMap<NodeId, Option<Vec<Row>>>>,
 }
 
 impl TestCluster {
@@ -114,6 +119,8 @@ impl TestCluster {
             audit: Mutex::default(),
             partner: OnceLock::new(),
             backups: Mutex::default(),
+            history: Mutex::default(),
+            seen_as: OnceLock::new(),
         }
     }
 
@@ -221,7 +228,11 @@ impl Cluster for TestCluster {
             (Consistency::Stale, true) => 7,
             (Consistency::Stale, false) => 7000,
         };
-        Ok(Snapshot { state: Arc::new(self.snapshot()), age_ms })
+        let mut state = self.snapshot();
+        if let Some(change) = self.seen_as.get() {
+            change(&mut state, self.node);
+        }
+        Ok(Snapshot { state: Arc::new(state), age_ms })
     }
 
     async fn search_audit(&self, search: AuditSearch) -> Result<AuditFound, ClusterError> {
@@ -364,13 +375,21 @@ impl Cluster for TestCluster {
         self.console(VmId::default()).await
     }
 
-    async fn send(&self, _: NodeId, request: NodeRequest, _: Duration) -> Result<Bytes, ClusterError> {
+    async fn send(&self, node: NodeId, request: NodeRequest, _: Duration) -> Result<Bytes, ClusterError> {
         let reply = match request {
             NodeRequest::GetConsoleLog(it) => it.reply(&format!("<html>{}", it.bytes_max).into_bytes()),
             NodeRequest::GetVmStats(it) => it.reply(&VmStats { cpu_time_ms: 12, ..VmStats::default() }),
             NodeRequest::ListDevices(it) => it.reply(&Ok(crate::disks::devices())),
             NodeRequest::FormatDisk(it) => it.reply(&crate::disks::added(&it.device, it.disk)),
             NodeRequest::Reboot(it) => it.reply(&Err("this server cannot be restarted".into())),
+            NodeRequest::GetHistory(it) => {
+                let rows = self.history.lock().expect("no panic").get(&node).cloned();
+                let Some(rows) = rows.unwrap_or(Some(Vec::new())) else {
+                    return std::future::pending().await;
+                };
+                it.reply(&rows)
+            }
+            NodeRequest::GetReadings(it) => it.reply(&crate::history::readings(node)),
             NodeRequest::GetAppLog(it) => it.reply(&Vec::new()),
             // The chain is the name that it is valid for.
             NodeRequest::InspectCertificate(it) => {

@@ -71,7 +71,8 @@ async fn the_document_is_openapi_3_1_and_whole() {
             assert!(is_whole, "{method} {path}: {parameter}");
         }
         let has_key = parameters.is_some_and(|all| all.iter().any(|it| it["name"] == "idempotency-key"));
-        let takes_key = method != Method::GET && !["/v1/tokens", "/v1/batch"].contains(&path.as_str());
+        let takes_key =
+            method != Method::GET && !["/v1/tokens", "/v1/session", "/v1/batch"].contains(&path.as_str());
         assert_eq!(has_key, takes_key, "{method} {path} says whether it takes an Idempotency-Key");
         let problem =
             &operation["responses"]["default"]["content"]["application/problem+json"]["schema"]["$ref"];
@@ -87,6 +88,19 @@ async fn the_document_is_openapi_3_1_and_whole() {
             path.split('/').filter_map(|part| part.strip_prefix('{')?.strip_suffix('}')).collect();
         assert_eq!(named, wanted, "{method} {path} describes its path parameters");
     }
+}
+
+/// The console generates its types from that file.
+#[tokio::test]
+async fn the_document_in_the_reference_is_current() {
+    let path = concat!(env!("CARGO_MANIFEST_DIR"), "/../docs/reference/openapi.json");
+    let document = document(&City::new().await).await;
+    if std::env::var_os("REWRITE").is_some() {
+        std::fs::write(path, format!("{document:#}\n")).expect("docs/reference is writable");
+    }
+    let stored = std::fs::read(path).ok().and_then(|bytes| serde_json::from_slice::<Value>(&bytes).ok());
+    let regenerate = "REWRITE=1 cargo test --workspace --test api reference";
+    assert!(stored == Some(document), "docs/reference/openapi.json is stale. Regenerate it: {regenerate}");
 }
 
 #[tokio::test]
@@ -112,7 +126,7 @@ async fn the_document_has_every_route_and_every_route_asks_who_it_is() {
         assert!(guide.contains(&format!("`{method} {path}`")), "{method} {path} is not in docs/api.md");
         let target = path.replace(['{', '}'], "");
         let reply = city.ask(method.clone(), &target).send().await;
-        if path == "/v1/tokens" {
+        if method == Method::POST && ["/v1/tokens", "/v1/session"].contains(&path.as_str()) {
             reply.problem("media_type");
         } else {
             assert_eq!(reply.status, StatusCode::UNAUTHORIZED, "{method} {path}");

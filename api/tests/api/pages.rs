@@ -37,6 +37,28 @@ async fn pages_give_everything_once_and_in_order() {
 }
 
 #[tokio::test]
+async fn a_search_finds_a_part_of_the_name_in_any_case_across_pages() {
+    let city = City::risen().await;
+    for name in ["Web-1", "mail", "intraweb"] {
+        city.vm(name).await;
+        city.post("member", "/v1/networks", json!({ "name": name })).await.ok();
+    }
+    for list in ["vms", "networks"] {
+        let first = city.get("reader", &format!("/v1/{list}?search=wEB&limit=1")).await.ok();
+        let token = first["next_page_token"].as_str().expect("another follows");
+        let second = city.get("reader", &format!("/v1/{list}?search=wEB&page_token={token}")).await.ok();
+        let names = BTreeSet::from([&first, &second].map(|page| page["items"][0]["name"].as_str()));
+        assert_eq!(names, [Some("Web-1"), Some("intraweb")].into());
+        assert_eq!(second["items"].as_array().map(Vec::len), Some(1));
+        assert_eq!(city.get("stranger", &format!("/v1/{list}?search=web")).await.ok()["items"], json!([]));
+    }
+    for list in ["users", "projects", "departments", "nodes", "flavors", "images"] {
+        let found = city.get("admin", &format!("/v1/{list}?search=%25%C3%A9")).await.ok();
+        assert_eq!(found["items"], json!([]), "{list}");
+    }
+}
+
+#[tokio::test]
 async fn what_is_deleted_between_two_pages_does_not_break_them() {
     let city = City::new().await;
     for number in 0..4 {

@@ -6,7 +6,8 @@
 //!   flags over scp.toml over manifest.yml over Procfile = stated     ▼
 //!                                       stated over detected ──▶ Program, and the other Settings
 //! ```
-//! [`prepare`] does all of this for a push. [`advisor`] builds on the same detection.
+//! [`prepare`] does all of this for a push, and [`prepare_upload`] for an archive that a node has received. [`push`] decides
+//! what is then asked of the API. [`advisor`] builds on the same detection.
 //!
 //! Guarantees:
 //! - None of the package's code runs, and nothing is unpacked under its own name: an archive's bytes go to one
@@ -26,9 +27,11 @@ mod package;
 pub mod path;
 mod prepare;
 mod private;
+pub mod push;
 mod read;
 mod root;
 mod tree;
+mod workspace;
 mod write;
 
 pub use config::{
@@ -38,6 +41,7 @@ pub use config::{
 pub use detect::{Detection, Files, Finding, Topic, detect};
 pub use error::{Error, ErrorKind, Result};
 pub use package::{Kind, Limits, Overlay, Package};
-pub use prepare::{Prepared, Request, prepare};
+pub use prepare::{Prepared, Request, Upload, prepare, prepare_upload};
 pub use private::{Omitted, Privacy};
 pub use root::{ROOTS, make_root};
+pub use workspace::Workspace;

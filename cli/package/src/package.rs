@@ -7,9 +7,9 @@ use std::{
 };
 
 use crate::{
-    Error, ErrorKind, Files, Result, detect, path,
+    Error, ErrorKind, Files, Result, Upload, Workspace, detect, path,
     read::{self, Unpacked},
-    tree::{Entry, FileEntry, Location, Tree},
+    tree::{Content, Entry, FileEntry, Location, Tree},
     write,
 };
 
@@ -90,7 +90,7 @@ pub struct Overlay {
 pub struct Package {
     tree: Tree,
     kind: Kind,
-    limits: Limits,
+    workspace: Workspace,
     /// The ZIP that the tree is identical to. A WAR or JAR is then written unchanged, signatures included.
     original: Option<FileEntry>,
     config: BTreeMap<&'static str, FileEntry>,
@@ -105,27 +105,37 @@ impl Package {
 
     pub fn open_with(path: &Path, limits: Limits) -> Result<Self> {
         let metadata = path.metadata().map_err(|error| Error::unreadable(path, &error))?;
+        let workspace = Workspace { limits, ..Workspace::default() };
         let unpacked = if metadata.is_dir() {
-            read::directory(path, limits)
+            read::directory(path, &workspace)
         } else if metadata.is_file() {
-            read::archive(&read::local_file(path, &metadata), limits)
+            read::archive(&read::local_file(path, &metadata), &workspace)
         } else {
             Err(Error::package("it is not a file or a directory. Save the archive to a file, and push that"))
         };
+        Self::new(unpacked, &path.to_string_lossy(), workspace)
+    }
+
+    pub(crate) fn open_upload(upload: &Upload, workspace: Workspace) -> Result<Self> {
+        let size = upload.file.metadata().map_err(Error::temporary)?.len();
+        let content = Content { location: Location::Spooled { file: upload.file.clone(), offset: 0 }, size };
+        let file = FileEntry { content, mtime_s: write::FIXED_MTIME_S, is_executable: false };
+        Self::new(read::archive(&file, &workspace), &upload.name, workspace)
+    }
+
+    fn new(unpacked: Result<Unpacked>, name: &str, workspace: Workspace) -> Result<Self> {
         let mut package = Self {
             tree: Tree::default(),
             kind: Kind::Files,
-            limits,
+            workspace,
             original: None,
             config: BTreeMap::new(),
             top_folder: String::new(),
             warnings: Vec::new(),
         };
-        match unpacked.and_then(|unpacked| package.adopt(unpacked, &path.to_string_lossy(), 0)) {
+        match unpacked.and_then(|unpacked| package.adopt(unpacked, name, 0)) {
             Ok(()) => Ok(package),
-            Err(error) if error.kind == ErrorKind::Package => {
-                Err(Error::package(format!("{}: {error}", path.display())))
-            }
+            Err(error) if error.kind == ErrorKind::Package => Err(Error::package(format!("{name}: {error}"))),
             Err(error) => Err(error),
         }
     }
@@ -157,17 +167,21 @@ impl Package {
     pub fn write(&self, overlays: &[Overlay], writer: impl Write) -> Result<()> {
         let Self { tree, kind, original, .. } = self.clone().with_overlays(overlays)?;
         let name = match kind {
-            Kind::Files | Kind::Oci => return write::tar_zst(&tree, writer),
+            Kind::Files | Kind::Oci => return write::tar_zst(&tree, &self.workspace, writer),
             Kind::War => "app.war",
             Kind::Jar => "app.jar",
         };
         let file = match original {
             Some(file) => file,
-            None => write::zip(&tree)?,
+            None => write::zip(&tree, &self.workspace)?,
         };
         // The time of a download says nothing about the application.
         let file = FileEntry { mtime_s: write::FIXED_MTIME_S, is_executable: false, ..file };
-        write::tar_zst(&Tree { entries: [(name.to_owned(), Entry::File(file))].into() }, writer)
+        write::tar_zst(
+            &Tree { entries: [(name.to_owned(), Entry::File(file))].into() },
+            &self.workspace,
+            writer,
+        )
     }
 
     pub fn with_overlays(mut self, overlays: &[Overlay]) -> Result<Self> {
@@ -214,7 +228,7 @@ impl Package {
         self.original = None;
         self.tree.insert(name.clone(), Entry::File(file))?;
         self.tree.check_links()?;
-        self.limits.check_bytes(self.size_bytes(), &name)
+        self.workspace.limits.check_bytes(self.size_bytes(), &name)
     }
 
     pub(crate) fn tree(&self) -> &Tree {
@@ -238,7 +252,7 @@ impl Package {
     /// Makes a directory or an archive inside the package the package. Returns whether there is one at the path.
     pub(crate) fn narrow(&mut self, name: &str) -> Result<bool> {
         let unpacked = if let Some(file) = self.tree.file(name) {
-            read::archive(file, self.limits)?
+            read::archive(file, &self.workspace)?
         } else if matches!(self.tree.entries.get(name), Some(Entry::Directory)) {
             Unpacked { tree: std::mem::take(&mut self.tree).subtree(name), original: None }
         } else {
@@ -280,7 +294,7 @@ impl Package {
         }
         if let Some((name, file)) = self.wrapped_archive().filter(|_| depth < NESTING_MAX) {
             let within = |error: Error| Error { message: format!("{name}: {error}"), ..error };
-            let unpacked = read::archive(&file, self.limits).map_err(within)?;
+            let unpacked = read::archive(&file, &self.workspace).map_err(within)?;
             return self.adopt(unpacked, &name, depth + 1).map_err(within);
         }
         // A WAR of pages only needs no WEB-INF.
@@ -375,6 +389,7 @@ impl Files for Package {
     }
 
     fn read(&self, path: &str) -> Option<Vec<u8>> {
+        self.workspace.check_running().ok()?;
         self.tree.file(path)?.content.head(READ_BYTES_MAX).ok()
     }
 }

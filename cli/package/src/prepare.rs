@@ -2,8 +2,10 @@
 
 use std::{
     collections::BTreeMap,
+    fs::File,
     io::Write,
     path::{Path, PathBuf},
+    sync::Arc,
 };
 
 use scp_model::{
@@ -12,8 +14,8 @@ use scp_model::{
 };
 
 use crate::{
-    Detection, Error, Finding, Kind, ManifestQuery, Package, Parsed, Result, Settings, Topic, config, detect,
-    package::PROCFILE, parse_manifest, parse_procfile, parse_toml, path,
+    Detection, Error, Finding, Kind, ManifestQuery, Package, Parsed, Result, Settings, Topic, Workspace,
+    config, detect, package::PROCFILE, parse_manifest, parse_procfile, parse_toml, path,
 };
 
 const TOML: [&str; 1] = ["scp.toml"];
@@ -31,6 +33,14 @@ pub struct Request {
     pub vars: BTreeMap<String, String>,
     pub vars_files: Vec<PathBuf>,
     pub flags: Settings,
+}
+
+/// An archive that somebody else has sent.
+#[derive(Debug, Clone)]
+pub struct Upload {
+    pub file: Arc<File>,
+    /// As its sender calls it. It is never used as a path.
+    pub name: String,
 }
 
 /// A package with its stated settings. Detection is a second step, because the stated name leads to the existing
@@ -116,16 +126,34 @@ pub fn prepare(request: &Request) -> Result<Prepared> {
     let start = request.path.clone().unwrap_or_else(|| ".".into());
     start.metadata().map_err(|error| Error::unreadable(&start, &error))?;
     // A directory is opened last, since its manifest may point to a small part of it.
-    let mut archive = if start.is_dir() { None } else { Some(Package::open(&start)?) };
-    let toml = Source::find(request.config.as_deref(), &TOML, &start, archive.as_ref())?;
-    let manifest_file = Source::find(request.manifest.as_deref(), &MANIFESTS, &start, archive.as_ref())?;
+    let archive = if start.is_dir() { None } else { Some(Package::open(&start)?) };
+    let prepared = configure(request, flags, Some(&start), archive)?;
+    Ok(Prepared { default_name: default_name(&start), ..prepared })
+}
+
+/// The same for an upload. It reads no file of this computer, whatever the archive's configuration names.
+pub fn prepare_upload(upload: &Upload, flags: Settings, workspace: Workspace) -> Result<Prepared> {
+    let (flags, archive) = (flags.validated()?, Package::open_upload(upload, workspace)?);
+    let prepared = configure(&Request::default(), flags, None, Some(archive))?;
+    Ok(Prepared { default_name: archive_name(&upload.name), ..prepared })
+}
+
+/// `start` is where the package is on this computer.
+fn configure(
+    request: &Request,
+    flags: Settings,
+    start: Option<&Path>,
+    mut archive: Option<Package>,
+) -> Result<Prepared> {
+    let toml = Source::find(request.config.as_deref(), &TOML, start, archive.as_ref())?;
+    let manifest_file = Source::find(request.manifest.as_deref(), &MANIFESTS, start, archive.as_ref())?;
     let mut from_toml = toml.as_ref().map(|file| parse_toml(&file.name, &file.text)).transpose()?;
     let name = flags.name.as_ref().or(from_toml.as_ref().and_then(|parsed| parsed.settings.name.as_ref()));
     let query = ManifestQuery { name: name.map(Name::to_string), vars: vars(request)? };
     let manifest = manifest_file.as_ref().map(|file| parse_manifest(&file.name, &file.text, &query));
     let mut manifest = manifest.transpose()?.unwrap_or_default();
 
-    let mut location = start.clone();
+    let mut location = start.map(Path::to_owned).unwrap_or_default();
     if let (Some(file), Some(path)) = (&manifest_file, &manifest.path) {
         match (&file.local, &mut archive) {
             (Some(local), None) if request.manifest.is_none() || request.path.is_none() => {
@@ -157,7 +185,7 @@ pub fn prepare(request: &Request) -> Result<Prepared> {
         package.omit_local(local);
     }
     let mut warnings = package.warnings().to_vec();
-    warnings.extend(files.iter().filter_map(|file| file.shadow_warning(&start, &package)));
+    warnings.extend(files.iter().filter_map(|file| file.shadow_warning(start?, &package)));
     let mut stated = flags;
     for parsed in
         [from_toml, Parsed { settings: manifest.settings, warnings: manifest.warnings }, from_procfile]
@@ -166,10 +194,11 @@ pub fn prepare(request: &Request) -> Result<Prepared> {
         warnings.extend(parsed.warnings);
     }
     warnings.extend(renamed_archive_warning(package.kind(), &stated));
+    let overlays = start.map(|_| stated.overlay_files()).unwrap_or_default();
     Ok(Prepared {
-        package: package.with_overlays(&stated.overlay_files())?,
+        package: package.with_overlays(&overlays)?,
         stated,
-        default_name: default_name(&start),
+        default_name: None,
         sources: files.into_iter().map(|file| file.name).collect(),
         warnings,
     })
@@ -188,11 +217,11 @@ impl Source {
     fn find(
         named: Option<&Path>,
         names: &[&str],
-        start: &Path,
+        start: Option<&Path>,
         archive: Option<&Package>,
     ) -> Result<Option<Self>> {
-        let directory = if archive.is_some() { start.parent().unwrap_or(start) } else { start };
-        let nearby = names.iter().map(|name| directory.join(name)).find(|path| path.is_file());
+        let directory = start.map(|it| if archive.is_some() { it.parent().unwrap_or(it) } else { it });
+        let nearby = names.iter().filter_map(|name| Some(directory?.join(name))).find(|path| path.is_file());
         match (named.map(Path::to_owned).or(nearby), archive) {
             (Some(path), _) => {
                 let name = path.strip_prefix(".").unwrap_or(&path).display().to_string();
@@ -289,14 +318,25 @@ fn renamed_archive_warning(kind: Kind, stated: &Settings) -> Option<String> {
         .then(|| format!("the package is deployed as {name}, which the command does not name"))
 }
 
-/// `Market_2.1.tar.gz` gives `market`: the next version is then a release of the same application.
 fn default_name(start: &Path) -> Option<Name> {
-    let real = if start.is_dir() { start.canonicalize().ok()? } else { start.to_owned() };
-    let file = real.file_name()?.to_string_lossy().to_lowercase();
-    let stem = if start.is_dir() { &file } else { file.split('.').next()? };
-    let mut words = stem.split(|c: char| !c.is_ascii_alphanumeric()).filter(|word| !word.is_empty());
-    let is_version = |word: &&str| word.trim_start_matches('v').bytes().all(|byte| byte.is_ascii_digit());
-    let first = words.next().filter(|_| stem.is_ascii())?;
-    let rest = words.take_while(|word| start.is_dir() || !is_version(word));
+    if !start.is_dir() {
+        return archive_name(&start.file_name()?.to_string_lossy());
+    }
+    name_of(&start.canonicalize().ok()?.file_name()?.to_string_lossy(), |_| false)
+}
+
+/// `Market_2.1.tar.gz` gives `market`: the next version is then a release of the same application.
+fn archive_name(file: &str) -> Option<Name> {
+    name_of(file.split('.').next()?, |word| {
+        word.trim_start_matches('v').bytes().all(|byte| byte.is_ascii_digit())
+    })
+}
+
+/// The words of a text up to a version, joined by hyphens.
+fn name_of(text: &str, is_version: impl Fn(&str) -> bool) -> Option<Name> {
+    let text = text.to_lowercase();
+    let mut words = text.split(|c: char| !c.is_ascii_alphanumeric()).filter(|word| !word.is_empty());
+    let first = words.next().filter(|_| text.is_ascii())?;
+    let rest = words.take_while(|word| !is_version(word));
     Name::new([first].into_iter().chain(rest).collect::<Vec<_>>().join("-")).ok()
 }

@@ -9,7 +9,7 @@ use tar::{EntryType, Header};
 use zip::{CompressionMethod, ZipWriter, write::SimpleFileOptions};
 
 use crate::{
-    Error, Result, path,
+    Error, Result, Workspace, path,
     tree::{Content, Entry, FileEntry, LINK_REMEDY, Location, Tree},
 };
 
@@ -21,12 +21,13 @@ const BUFFER_BYTES: usize = 128 << 10;
 /// Java's streaming reader expects the manifest first.
 const JAR_FIRST: [&str; 2] = ["META-INF", "META-INF/MANIFEST.MF"];
 
-pub(crate) fn tar_zst(tree: &Tree, writer: impl Write) -> Result<()> {
+pub(crate) fn tar_zst(tree: &Tree, workspace: &Workspace, writer: impl Write) -> Result<()> {
     let failed = |error: io::Error| Error::io(format!("cannot write the package: {error}"));
     let mut encoder = zstd::Encoder::new(writer, ZSTD_LEVEL).map_err(failed)?;
     encoder.include_checksum(true).map_err(failed)?;
     let mut archive = tar::Builder::new(encoder);
     for (name, entry) in &tree.entries {
+        workspace.check_running()?;
         append(&mut archive, name, entry)
             .map_err(|error| Error::io(format!("cannot add {name:?} to the package: {error}")))?;
     }
@@ -60,13 +61,14 @@ fn append(archive: &mut tar::Builder<impl Write>, name: &str, entry: &Entry) -> 
 }
 
 /// A WAR or JAR in a temporary file. Entries are stored: zstd compresses the result, and nested JARs require it.
-pub(crate) fn zip(tree: &Tree) -> Result<FileEntry> {
-    let file = tempfile::tempfile().map_err(Error::temporary)?;
+pub(crate) fn zip(tree: &Tree, workspace: &Workspace) -> Result<FileEntry> {
+    let file = workspace.temporary_file()?;
     let mut archive = ZipWriter::new(BufWriter::with_capacity(BUFFER_BYTES, &file));
     let first = JAR_FIRST.into_iter().filter_map(|name| tree.entries.get_key_value(name));
     for (name, entry) in
         first.chain(tree.entries.iter().filter(|(name, _)| !JAR_FIRST.contains(&name.as_str())))
     {
+        workspace.check_running()?;
         let options = SimpleFileOptions::DEFAULT.compression_method(CompressionMethod::Stored);
         let added = match (entry, tree.file(name)) {
             (Entry::Directory, _) => archive.add_directory(name.as_str(), options).map_err(io::Error::from),

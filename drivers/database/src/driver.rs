@@ -179,14 +179,23 @@ impl Databases {
         engine::read_end(&self.config.paths.member(id, newest).join("engine.log"), bytes_max)
     }
 
-    /// What the member here is busy with.
-    pub async fn activity(&self, id: ResourceId) -> io::Result<Activity> {
+    fn running_engine(&self, id: ResourceId) -> io::Result<Arc<dyn engine::Engine>> {
         let engine = self
             .members()
             .range((id, Epoch(0))..=(id, Epoch(u64::MAX)))
             .next_back()
             .and_then(|(_, running)| running.engine.borrow().clone());
-        let engine = engine.ok_or_else(|| io::Error::other("it does not run yet"))?;
+        engine.ok_or_else(|| io::Error::other("it does not run yet"))
+    }
+
+    /// A counter of the transactions of the member here.
+    pub async fn transactions(&self, id: ResourceId) -> io::Result<u64> {
+        self.running_engine(id)?.transactions().await
+    }
+
+    /// What the member here is busy with.
+    pub async fn activity(&self, id: ResourceId) -> io::Result<Activity> {
+        let engine = self.running_engine(id)?;
         let disk = rustix::fs::statvfs(self.config.paths.mounted(id))?;
         let mib = |blocks: u64| (blocks * disk.f_frsize) >> 20;
         let (used_mib, storage_mib) = (mib(disk.f_blocks - disk.f_bavail), mib(disk.f_blocks));

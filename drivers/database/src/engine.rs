@@ -308,6 +308,8 @@ pub(crate) trait Engine: BackupSource {
     async fn waiting_commits(&self) -> io::Result<u64>;
     /// What it is busy with. Of its disk it says nothing.
     async fn activity(&self) -> io::Result<Activity>;
+    /// A counter of the transactions that have ended. It may restart with the engine.
+    async fn transactions(&self) -> io::Result<u64>;
     /// Of a former primary that does not run, while the present one can be reached.
     async fn left_over(&self) -> io::Result<Option<LeftOver>>;
     /// Of a replica that runs.

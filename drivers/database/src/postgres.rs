@@ -315,6 +315,10 @@ impl Engine for Postgres {
         self.busy_with().await
     }
 
+    async fn transactions(&self) -> io::Result<u64> {
+        self.count_transactions().await
+    }
+
     async fn left_over(&self) -> io::Result<Option<LeftOver>> {
         self.beyond_primary().await
     }

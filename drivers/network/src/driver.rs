@@ -53,10 +53,13 @@ impl Shared {
     }
 
     /// What went through each port whose tap is behind its router.
-    pub(crate) fn counters(&self) -> Result<BTreeMap<ResourceId, Counters>, NetworkError> {
+    pub(crate) fn counters(
+        &self,
+        is_wanted: impl Fn(&NetNumber) -> bool,
+    ) -> Result<BTreeMap<ResourceId, Counters>, NetworkError> {
         let known = self.known().clone();
         let mut counters = BTreeMap::new();
-        for (router, namespace) in &known.namespaces {
+        for (router, namespace) in known.namespaces.iter().filter(|(router, _)| is_wanted(router)) {
             let devices = namespace.run(seen::devices);
             let devices =
                 devices.map_err(|error| NetworkError::namespace(&names::namespace(*router), &error))??;

@@ -103,7 +103,16 @@ impl Networks {
     /// Bytes received and sent by each port's guest, since its tap was made.
     pub async fn counters(&self) -> Result<BTreeMap<ResourceId, Counters>, NetworkError> {
         let shared = self.shared.clone();
-        blocking(move || shared.counters()).await
+        blocking(move || shared.counters(|_| true)).await
+    }
+
+    /// The same for the ports behind these routers only. Each router costs a visit to its namespace.
+    pub async fn counters_behind(
+        &self,
+        routers: BTreeSet<NetNumber>,
+    ) -> Result<BTreeMap<ResourceId, Counters>, NetworkError> {
+        let shared = self.shared.clone();
+        blocking(move || shared.counters(|router| routers.contains(router))).await
     }
 
     /// The IPv4 addresses of the server's own interfaces.

@@ -266,6 +266,13 @@ impl Parts {
                 Some(apps) => apps.backend_health(&it.pool, &it.backend).await,
                 None => None,
             }),
+            NodeRequest::GetHistory(it) => it.reply(&match &engines.history {
+                Some(history) => history.rows(it.clone()).await,
+                None => Vec::new(),
+            }),
+            NodeRequest::GetReadings(it) => {
+                it.reply(&engines.history.as_ref().map(|history| history.readings()).unwrap_or_default())
+            }
             NodeRequest::InspectCertificate(it) => {
                 it.reply(&crate::apps::inspect_certificate(&it.chain, &it.key))
             }

@@ -32,6 +32,7 @@ use crate::{
     databases::DatabaseLeases,
     facts,
     finder::Finder,
+    history::Sampler,
     issuer::Issuer,
     log_owner,
     machine::Published,
@@ -112,8 +113,9 @@ impl Member {
             post: Post::new(start.config.sendmail.clone()),
             audit: audit.clone(),
         });
-        let https = serve::Certificate::new(&start.identity)?;
-        let api = Api::new(cluster.clone(), Options::default());
+        let https = serve::Certificate::new(&start.identity)?.with_console(proposer.published.clone());
+        let options = Options { staging_dir: start.config.data_dir.clone(), ..Options::default() };
+        let api = Api::new(cluster.clone(), options).with_console(serve::CONSOLE);
         core.open_to_clients(Native::new(cluster.clone()));
         cities.open(mesh.clone(), proposer.clone(), api.router_for_cities());
         core.open_to_cities(cities.clone());
@@ -248,6 +250,9 @@ fn start_city_services(start: &Start, core: &Core, cluster: &Arc<dyn Cluster>, a
     core.start_service(VolumeBackups { proposer: proposer.clone(), cluster: cluster.clone() }.into_service());
     core.start_service(ImageScrub(start.server.images.clone()));
     crate::apps::start_acme(core);
+    if let Some(history) = start.server.engines.history.clone() {
+        core.start_service(Sampler::new(history, proposer.clone(), start.server.engines.clone()));
+    }
     if let Some(archive) = audit {
         core.start_service(AuditRepair::new(archive, proposer.clone()));
     }

@@ -21,6 +21,7 @@ use crate::{
     apps::{Applications, InstanceDriver, VolumesAndShares},
     chunks::{Engines, MeshChunks},
     config::{Accelerator, Config, Names, default_zone, host_name},
+    history::History,
     networks::TenantNetworks,
     reboot,
     release::Release,
@@ -96,8 +97,17 @@ impl Server {
             );
         }
         let driver = Arc::new(driver);
-        let engines =
-            Engines { driver, hypervisor, images: images.clone(), connections, volumes, databases, apps };
+        let history = Some(Arc::new(History::new(&config.data_dir)));
+        let engines = Engines {
+            driver,
+            hypervisor,
+            images: images.clone(),
+            connections,
+            volumes,
+            databases,
+            apps,
+            history,
+        };
         Ok(Self { networks, engines, images, chunks, compute, capacity, release: Release::default() })
     }
 

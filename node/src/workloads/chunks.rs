@@ -99,6 +99,8 @@ pub struct Engines {
     pub volumes: Option<Arc<Volumes>>,
     pub databases: Option<Arc<Databases>>,
     pub apps: Option<Arc<crate::apps::Applications>>,
+    /// None: nothing is sampled, as in simulations.
+    pub history: Option<Arc<crate::history::History>>,
 }
 
 /// Serves a peer's request for a chunk.

@@ -337,7 +337,8 @@ impl Connections for TenantNetworks {
 
     async fn traffic(&self, vm: VmId) -> (u64, u64) {
         let ports = self.in_force.borrow().ports.get(&vm).cloned().unwrap_or_default();
-        let known = self.driver.counters().await.unwrap_or_default();
+        let routers = ports.iter().map(|port| port.router).collect();
+        let known = self.driver.counters_behind(routers).await.unwrap_or_default();
         let counters = ports.iter().filter_map(|port| known.get(&port.id));
         counters.fold((0, 0), |(received, sent), it| (received + it.received_bytes, sent + it.sent_bytes))
     }

@@ -48,6 +48,7 @@ async fn engines(engine: &Engine, config: &Config) -> server::Server {
             volumes: None,
             databases: None,
             apps: None,
+            history: None,
         },
         images,
         chunks,

@@ -17,15 +17,18 @@ pub mod disk;
 pub mod egress;
 pub mod event;
 pub mod flavor;
+pub mod history;
 pub mod image;
 pub mod join_approval;
 pub mod keypair;
 pub mod node;
 pub mod overcommit;
+pub mod package;
 pub mod problem;
 pub mod residency;
 pub mod resource;
 pub mod router;
+pub mod session;
 pub mod status;
 pub mod tenancy;
 pub mod time;
@@ -44,9 +47,9 @@ use utoipa::{IntoParams, ToSchema};
 
 pub use self::{
     alert::*, app::*, audit::*, backup::*, batch::*, catalog::*, database::*, disk::*, egress::*, event::*,
-    flavor::*, image::*, join_approval::*, keypair::*, node::*, overcommit::*, problem::*, residency::*,
-    resource::*, router::*, status::*, tenancy::*, time::Time, token::*, trace::*, trash::*, treaty::*,
-    user::*, vm::*, vm_snapshot::*,
+    flavor::*, history::*, image::*, join_approval::*, keypair::*, node::*, overcommit::*, package::*,
+    problem::*, residency::*, resource::*, router::*, session::*, status::*, tenancy::*, time::Time,
+    token::*, trace::*, trash::*, treaty::*, user::*, vm::*, vm_snapshot::*,
 };
 
 /// Page length when none is asked for.
@@ -104,6 +107,9 @@ pub struct ListQuery {
     /// Only the one with this name.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub name: Option<String>,
+    /// Only those whose name contains this text, in any case of letters.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub search: Option<String>,
     /// Only those of this project (id, name or department/name).
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub project: Option<String>,

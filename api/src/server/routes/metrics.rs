@@ -2,6 +2,7 @@
 
 mod apps;
 mod databases;
+mod load;
 
 use std::{collections::BTreeMap, sync::atomic::AtomicU64};
 
@@ -20,6 +21,7 @@ use scp_state::State as City;
 
 use crate::{
     cluster::{Agreement, Consistency, LiveNode, ServiceHealth, Snapshot},
+    requests::{GetReadings, QUICK},
     server::{
         Server,
         authorize::{Action, Scope},
@@ -50,6 +52,8 @@ pub(crate) async fn show(State(server): State<Server>, mut parts: Parts) -> Answ
     capacity(&mut registry, &state);
     databases::register(&mut registry, &state);
     apps::register(&mut registry, &state, &cluster.traffic().await);
+    let readings = cluster.call(cluster.node(), GetReadings {}, QUICK).await.unwrap_or_default();
+    load::register(&mut registry, &view::node_reference(&state, cluster.node()).name, &readings);
     live(&mut registry, &state, &cluster.live_nodes());
     services(&mut registry, &cluster.services());
     let mut text = String::new();

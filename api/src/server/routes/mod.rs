@@ -8,6 +8,7 @@ mod console;
 mod disk;
 mod event;
 mod flavor;
+mod history;
 mod image;
 mod join_approval;
 pub(crate) mod keypair;
@@ -19,7 +20,9 @@ mod project;
 mod pull;
 mod residency;
 mod resource;
+mod session;
 mod status;
+mod totp;
 mod trash;
 mod user;
 mod vm;
@@ -49,9 +52,11 @@ fn city() -> OpenApiRouter<Server> {
     OpenApiRouter::new()
         .routes(routes!(access::login))
         .routes(routes!(access::whoami))
+        .routes(routes!(session::create_session, session::show_session, session::delete_session))
         .routes(routes!(api_token::list_api_tokens, api_token::create_api_token))
         .routes(routes!(api_token::get_api_token, api_token::label_api_token, api_token::revoke_api_token))
         .routes(routes!(status::show))
+        .routes(routes!(history::show_history))
         .routes(routes!(overcommit::show_overcommit, overcommit::set_overcommit))
         .routes(routes!(event::list))
         .routes(routes!(event::watch))
@@ -85,6 +90,7 @@ fn tenancy() -> OpenApiRouter<Server> {
         .routes(routes!(user::list, user::create))
         .routes(routes!(user::show, user::update, user::delete))
         .routes(routes!(user::set_password))
+        .routes(routes!(totp::offer_totp, totp::enable_totp, totp::disable_totp))
         .routes(routes!(user::set_grant, user::remove_grant))
 }
 

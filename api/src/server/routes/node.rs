@@ -168,8 +168,10 @@ pub(crate) async fn remove(
         (status = "default", body = Problem, content_type = "application/problem+json")))]
 pub(crate) async fn list_join_tokens(call: Call, Params(query): Params<v1::ListQuery>) -> Answer {
     call.may(Action::JoinTokenManage, Scope::City)?;
-    if query.name.is_some() {
-        return Err(Problem::invalid_field("name", "does not apply here"));
+    for (field, filter) in [("name", &query.name), ("search", &query.search)] {
+        if filter.is_some() {
+            return Err(Problem::invalid_field(field, "does not apply here"));
+        }
     }
     let filter: Filter<JoinTokenId, NoPhase> = Filter::new(&call, &query, ByProject::No)?;
     call.ok(&filter.page(&call.state.join_tokens, |_| true, |token| view::join_token(&call.state, token)))

@@ -16,11 +16,13 @@ use std::{
 };
 
 use crate::{
-    Error, Limits, Result, path,
+    Error, Limits, Result, Workspace, path,
     tree::{Content, Entry, FileEntry, Location, Tree},
 };
 
 const BUFFER_BYTES: usize = 64 << 10;
+/// Some 250 bytes for each entry of the largest package.
+const NAME_BYTES_MAX: usize = 48 << 20;
 /// What file managers, version control and Python leave behind.
 const JUNK: [&str; 10] = [
     "__MACOSX",
@@ -58,18 +60,18 @@ pub(crate) fn local_file(path: &Path, metadata: &fs::Metadata) -> FileEntry {
     }
 }
 
-pub(crate) fn directory(root: &Path, limits: Limits) -> Result<Unpacked> {
-    let mut builder = Builder::new(limits);
+pub(crate) fn directory(root: &Path, workspace: &Workspace) -> Result<Unpacked> {
+    let mut builder = Builder::new(workspace);
     directory::read(root, &mut builder)?;
     Ok(Unpacked { tree: builder.tree, original: None })
 }
 
 /// Reads an archive, whose format is detected from its content.
-pub(crate) fn archive(file: &FileEntry, limits: Limits) -> Result<Unpacked> {
+pub(crate) fn archive(file: &FileEntry, workspace: &Workspace) -> Result<Unpacked> {
     let unreadable = |error: io::Error| Error::io(format!("cannot read the file: {error}"));
     let head = file.content.head(tar::BLOCK_BYTES).map_err(unreadable)?;
     let mut reader = BufReader::with_capacity(BUFFER_BYTES, file.content.open().map_err(unreadable)?);
-    let mut builder = Builder::new(limits);
+    let mut builder = Builder::new(workspace);
     let mut original = None;
     if head.is_empty() {
         return Err(Error::package("the file is empty. Copy or create it again"));
@@ -115,8 +117,11 @@ fn special_file(name: &str) -> Error {
 struct Builder {
     tree: Tree,
     limits: Limits,
+    workspace: Workspace,
     entries: usize,
     bytes: u64,
+    /// Of paths and of the targets of links, which stay in memory.
+    name_bytes: usize,
     spool: Option<Arc<File>>,
     spool_bytes: u64,
     buffer: Vec<u8>,
@@ -124,12 +129,14 @@ struct Builder {
 }
 
 impl Builder {
-    fn new(limits: Limits) -> Self {
+    fn new(workspace: &Workspace) -> Self {
         Self {
             tree: Tree::default(),
-            limits,
+            limits: workspace.limits,
+            workspace: workspace.clone(),
             entries: 0,
             bytes: 0,
+            name_bytes: 0,
             spool: None,
             spool_bytes: 0,
             buffer: vec![0; BUFFER_BYTES],
@@ -139,6 +146,7 @@ impl Builder {
 
     /// Counts an entry and returns its path; none if it is left out.
     fn admit(&mut self, raw: &str) -> Result<Option<String>> {
+        self.workspace.check_running()?;
         self.entries += 1;
         self.limits.check_entries(self.entries.max(self.tree.entries.len()), raw)?;
         let name = path::normalise(raw).map_err(|fault| {
@@ -158,7 +166,16 @@ impl Builder {
         {
             return Err(Error::package(format!("the symbolic link {name:?} has no valid target. Remove it")));
         }
+        let (before, target_bytes) =
+            (self.tree.entries.len(), if let Entry::Link(it) = &entry { it.len() } else { 0 });
         self.tree.insert(name.clone(), entry)?;
+        self.name_bytes += self.tree.entries.len().saturating_sub(before) * name.len() + target_bytes;
+        if self.name_bytes > NAME_BYTES_MAX {
+            let limit = NAME_BYTES_MAX >> 20;
+            return Err(Error::package(format!(
+                "the paths of the package exceed {limit} MiB together. Leave out generated files"
+            )));
+        }
         self.limits.check_entries(self.tree.entries.len(), &name)
     }
 
@@ -172,12 +189,13 @@ impl Builder {
         self.count_bytes(name, size)?;
         let file = match &self.spool {
             Some(file) => file.clone(),
-            None => self.spool.insert(Arc::new(tempfile::tempfile().map_err(Error::temporary)?)).clone(),
+            None => self.spool.insert(Arc::new(self.workspace.temporary_file()?)).clone(),
         };
         let damaged = |cause: &dyn Display| Error::damaged(format_args!("in {name:?}"), cause);
         let offset = self.spool_bytes;
         let mut copied = 0;
         loop {
+            self.workspace.check_running()?;
             let count = reader.read(&mut self.buffer).map_err(|error| damaged(&error))?;
             if count == 0 && copied == size {
                 self.spool_bytes += size;

@@ -3,7 +3,6 @@
 mod analyse;
 mod catalog;
 mod change;
-mod earlier;
 mod env;
 pub(super) mod logs;
 mod push;

@@ -5,17 +5,20 @@ use std::path::PathBuf;
 use scp_client::v1::{
     self, Certificate, CertificateCreate, CertificateFiles, LoadBalancer, Reference, Resource,
 };
+use scp_package::push::CertificateSource;
 
 use super::{Shown, Verb, run as run_verb, show};
 use crate::{
     app::App,
     error::{CliError, Result},
-    files, wait,
+    files,
+    output::fields,
+    wait,
 };
 
 pub const PEM_BYTES_MAX: usize = 1 << 20;
 
-/// Certificates of the host names of applications and load balancers
+/// Certificates of the host names of applications, load balancers and the console
 ///
 /// A host name without one gets its certificate from the city's CA.
 #[derive(Debug, clap::Subcommand)]
@@ -29,6 +32,16 @@ pub enum Command {
         name: String,
         #[command(flatten)]
         files: Files,
+    },
+    /// The web console's host name and certificate: show them, upload one, or, without files, use ACME
+    Console {
+        /// The host name
+        host: Option<String>,
+        #[command(flatten)]
+        files: Files,
+        /// Remove them, so that the city's CA signs again
+        #[arg(long, conflicts_with_all = ["host", "certificate"])]
+        remove: bool,
     },
 }
 
@@ -105,6 +118,53 @@ pub async fn run(command: &Command, app: &App) -> Result<()> {
             let set = app.client().await?.create_resource::<Certificate>(&order).await?;
             app.out.data(&if app.global.wait { issued(&set, app).await? } else { set }, show)
         }
+        Command::Console { remove: true, .. } => {
+            app.client().await?.delete_console_certificate().await?;
+            app.out.talk("The console's certificate is removed.");
+            Ok(())
+        }
+        Command::Console { host, files, remove: false } => {
+            let client = app.client().await?;
+            let certificate = match (host.clone(), files.read()?) {
+                (None, None) => client.console_certificate().await?,
+                (None, Some(_)) => {
+                    return Err(CliError::usage("the console's host name is missing")
+                        .remedy("scpctl certificate console HOST --certificate FILE --key FILE"));
+                }
+                (Some(host), files) => set_console(&v1::ConsoleCertificateSet { host, files }, app).await?,
+            };
+            app.out.data(&certificate, |it| fields(it.details()))
+        }
+    }
+}
+
+async fn set_console(request: &v1::ConsoleCertificateSet, app: &App) -> Result<Certificate> {
+    let client = app.client().await?;
+    let set = client.set_console_certificate(request).await?;
+    if !app.global.wait {
+        return Ok(set);
+    }
+    let what = format!("the certificate of {}", set.host);
+    let found = wait::until(app, &what, "scpctl certificate console", async || {
+        let found = client.console_certificate().await?;
+        Ok(is_order_over(&found).then_some(found).ok_or("being ordered".into()))
+    })
+    .await?;
+    check_order(&found, "the servers", "scpctl certificate console").map(|()| found)
+}
+
+fn is_order_over(it: &Certificate) -> bool {
+    it.issued.is_some() && !it.interim || it.failure.is_some()
+}
+
+/// `target` is where the host name must lead, and `command` the command that orders again.
+fn check_order(it: &Certificate, target: &str, command: &str) -> Result<()> {
+    let host = &it.host;
+    match it.failure.as_ref().filter(|_| it.issued.is_none() || it.interim) {
+        None => Ok(()),
+        Some(why) => Err(CliError::failed(format!("ACME issued no certificate for {host}"))
+            .because(why)
+            .remedy(format!("check that the name resolves to {target}, then: {command} {host} --wait"))),
     }
 }
 
@@ -134,19 +194,17 @@ pub async fn provide(
     let client = app.client().await?;
     if files.is_none() {
         let existing = of_project(project, app).await?.into_iter().find(|it| it.spec.host == host);
-        // An order that has failed is placed again.
-        if let Some(existing) = existing.filter(|it| it.spec.issued.is_some() || it.spec.failure.is_none()) {
-            return Ok(Some(existing));
-        }
-        let city = client.app_settings().await?;
-        if city.wildcard.is_some() && host.split_once('.').is_some_and(|(_, parent)| parent == city.domain) {
-            return Ok(None);
-        }
-        if city.acme_directory.is_none() {
-            app.out.talk(format!(
-                "The city has no ACME, so its own CA signs {host}. Clients must trust it: scpctl app ca"
-            ));
-            return Ok(None);
+        match CertificateSource::of(host, existing.as_ref().map(|it| &it.spec), &client.app_settings().await?)
+        {
+            CertificateSource::Existing => return Ok(existing),
+            CertificateSource::Wildcard => return Ok(None),
+            CertificateSource::CityAuthority => {
+                app.out.talk(format!(
+                    "The city has no ACME, so its own CA signs {host}. Clients must trust it: scpctl app ca"
+                ));
+                return Ok(None);
+            }
+            CertificateSource::Acme => {}
         }
     }
     let order =
@@ -164,18 +222,10 @@ pub async fn issued(set: &Resource<Certificate>, app: &App) -> Result<Resource<C
     let remedy = format!("scpctl certificate show {}", set.name);
     let found = wait::until(app, &format!("the certificate of {host}"), &remedy, async || {
         let found = client.get_resource::<Certificate>(&set.id, None).await?;
-        let is_over = found.spec.issued.is_some() && !found.spec.interim || found.spec.failure.is_some();
-        Ok(is_over.then_some(found).ok_or("being ordered".into()))
+        Ok(is_order_over(&found.spec).then_some(found).ok_or("being ordered".into()))
     })
     .await?;
-    match found.spec.failure.as_ref().filter(|_| found.spec.issued.is_none() || found.spec.interim) {
-        None => Ok(found),
-        Some(why) => Err(CliError::failed(format!("ACME issued no certificate for {host}"))
-            .because(why)
-            .remedy(format!(
-                "check that the name resolves to the router, then: scpctl certificate set {host} --wait"
-            ))),
-    }
+    check_order(&found.spec, "the router", "scpctl certificate set").map(|()| found)
 }
 
 pub async fn delete_if_unused(name: &str, project: Option<&Reference>, app: &App) -> Result<()> {

@@ -10,11 +10,11 @@ mod settings;
 mod shown;
 mod users;
 
-use rand::Rng;
 use scp_client::v1::{
     Database, DatabaseChange, DatabaseCreate, DatabaseLogQuery, DatabasePublic, Durability, OneQuery,
     Resource, Time,
 };
+use scp_package::push::new_password;
 
 pub(super) use self::seed::{Seed, seed};
 use self::{changes::Changed, programs::Who, users::UserCommand};
@@ -160,13 +160,6 @@ pub enum Command {
     /// Users of a database
     #[command(subcommand)]
     User(UserCommand),
-}
-
-/// Of letters that need no quoting anywhere and are not taken for each other: 139 bits.
-pub(super) fn new_password() -> String {
-    const LETTERS: &[u8] = b"ABCDEFGHJKLMNPQRSTUVWXYZabcdefghijkmnopqrstuvwxyz23456789";
-    let mut random = rand::rng();
-    (0..24).map(|_| char::from(LETTERS[random.random_range(0..LETTERS.len())])).collect()
 }
 
 fn url(database: &Resource<Database>, user: &str, password: &str) -> String {

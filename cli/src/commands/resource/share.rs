@@ -10,7 +10,6 @@ use crate::{
     quantity, wait,
 };
 
-pub const SIZE_MIB: u64 = 1024;
 /// `hard` makes a takeover a pause instead of an error, and `timeo` keeps that pause short.
 const MOUNT_OPTIONS: &str = "vers=4.1,hard,timeo=20,nosuid,nodev";
 
@@ -200,7 +199,7 @@ async fn create(args: &Create, app: &App) -> Result<()> {
         let order = VolumeCreate {
             name: name.clone(),
             project: app.project(),
-            size_mib: size_mib.or(image.is_none().then_some(SIZE_MIB)),
+            size_mib: size_mib.or(image.is_none().then_some(scp_package::push::SHARE_SIZE_MIB)),
             image,
             replicas: args.replicas,
             share: true,

@@ -1,4 +1,4 @@
-//! The probe's write, and commits that wait for a replica.
+//! The probe's write, commits that wait for a replica, and the number of transactions.
 
 use std::{io, path::Path, sync::atomic::Ordering};
 
@@ -31,6 +31,15 @@ impl MariaDb {
         let follows_idle = |idle_until: u64| (idle_until + 1 == number).then_some(number);
         let _ = self.idle_until.fetch_update(Ordering::Relaxed, Ordering::Relaxed, follows_idle);
         Ok(())
+    }
+
+    /// MariaDB has no count of transactions that includes those of autocommit. This one counts each statement's commit, in
+    /// the storage engine and in the binlog.
+    pub(super) async fn count_transactions(&self) -> io::Result<u64> {
+        const ENDED: &str = "
+            SELECT SUM(CAST(VARIABLE_VALUE AS UNSIGNED)) AS ended FROM information_schema.GLOBAL_STATUS
+            WHERE VARIABLE_NAME IN ('HANDLER_COMMIT', 'HANDLER_ROLLBACK')";
+        column(&self.here.one(ENDED).await?, "ended").parse().map_err(io::Error::other)
     }
 
     /// Only the leader of a group commit waits for the replica. The others wait for it, in the state `Commit`.

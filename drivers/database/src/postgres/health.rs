@@ -1,4 +1,4 @@
-//! The probe's write, and commits that wait for a replica.
+//! The probe's write, commits that wait for a replica, and the number of transactions.
 
 use std::{io, path::Path};
 
@@ -22,6 +22,13 @@ impl Postgres {
             *saved = idle_snapshot(id + 1);
         }
         Ok(())
+    }
+
+    /// The platform's own queries go to the database `postgres`, and are left out.
+    pub(super) async fn count_transactions(&self) -> io::Result<u64> {
+        const ENDED: &str = "
+            SELECT coalesce(sum(xact_commit + xact_rollback), 0) FROM pg_stat_database WHERE datname <> 'postgres'";
+        self.query(ENDED).await?.concat().concat().parse().map_err(io::Error::other)
     }
 
     pub(super) async fn count_waiting_commits(&self) -> io::Result<u64> {

@@ -12,7 +12,12 @@ use scp_model::ResourceId;
 use tokio::{io::AsyncWriteExt, net::UnixStream, time::timeout};
 
 use super::Volumes;
-use crate::{gate, head::orders, nbd::client, paths::volumes_in};
+use crate::{
+    gate,
+    head::{Traffic, orders},
+    nbd::client,
+    paths::volumes_in,
+};
 
 #[derive(Debug, Clone, Copy)]
 enum Process {
@@ -38,6 +43,11 @@ impl Volumes {
                 process::signal_kill(&pid_file);
             }
         }
+    }
+
+    /// What the guest of a head on this node has read and written.
+    pub async fn traffic(&self, volume: ResourceId) -> io::Result<Traffic> {
+        orders::traffic(&self.paths().head_socket(volume)).await
     }
 
     fn pid_file(&self, process: Process) -> PathBuf {

@@ -17,7 +17,7 @@ use tokio::{
     time::Instant,
 };
 
-use super::Event;
+use super::{Event, traffic};
 use crate::{
     copy,
     core::{Command, Errno, Range},
@@ -141,6 +141,11 @@ async fn ask(
         };
         match command {
             Some(command) => {
+                if kind == Kind::Read {
+                    traffic::READS.count(bytes.into());
+                } else if kind == Kind::Write {
+                    traffic::WRITES.count(bytes.into());
+                }
                 let asked = Event::Asked { command, bytes: written.into(), answers: answers.clone(), handle };
                 events.send(asked).map_err(io::Error::other)?;
             }

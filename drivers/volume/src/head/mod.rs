@@ -12,6 +12,7 @@ mod guest;
 mod hold;
 mod link;
 pub mod orders;
+mod traffic;
 
 use std::{
     collections::{BTreeMap, HashMap},
@@ -29,13 +30,13 @@ use tokio::{
     time::Instant,
 };
 
-pub use self::hold::HOLD_MAX;
 use self::{
     guest::Answers,
     hold::Hold,
     link::{Link, Sent},
     orders::Said,
 };
+pub use self::{hold::HOLD_MAX, traffic::Traffic};
 use crate::{
     core::{Action, Blocks, Command, Core, Errno, Order, Proof, Ticket},
     paths::Paths,

@@ -3,7 +3,7 @@
 use std::{collections::BTreeSet, fs, io, os::unix::fs::PermissionsExt, path::Path, time::Duration};
 
 use scp_model::{Epoch, NodeId, fact::HeadSync, op::EnsureHead};
-use serde::{Deserialize, Serialize};
+use serde::{Deserialize, Serialize, de::DeserializeOwned};
 use tokio::{
     io::{AsyncBufReadExt, AsyncWriteExt, BufReader, Lines},
     net::{UnixListener, UnixStream},
@@ -11,7 +11,7 @@ use tokio::{
     time::timeout,
 };
 
-use super::{Config, Event, HOLD_MAX};
+use super::{Config, Event, HOLD_MAX, Traffic};
 
 /// Of a head that lives; a flush may take longer.
 const ANSWERED_WITHIN: Duration = Duration::from_secs(5);
@@ -28,6 +28,8 @@ enum Told {
     /// Answered with [`Said`] once the guest's requests are held, and again for [`Told::Release`] if they still are.
     Hold,
     Release,
+    /// Answered with [`Traffic`]. A head of release 0.2 closes the connection instead.
+    Count,
 }
 
 /// What a head says of itself.
@@ -84,6 +86,11 @@ async fn obey(
                 said.wait_for(|said| said.sync.revision >= revision).await.map_err(io::Error::other)?;
             }
             Told::Ask => {}
+            Told::Count => {
+                let total = serde_json::to_string(&super::traffic::total())?;
+                to.write_all(format!("{total}\n").as_bytes()).await?;
+                continue;
+            }
             Told::Hold => {
                 let (held, is_held) = oneshot::channel();
                 let _ = events.send(Event::Hold(connection, held));
@@ -115,7 +122,7 @@ async fn obey(
     Ok(())
 }
 
-async fn tell(socket: &Path, told: &Told, within: Duration) -> io::Result<Said> {
+async fn tell<T: DeserializeOwned>(socket: &Path, told: &Told, within: Duration) -> io::Result<T> {
     let answer = async {
         let mut stream = UnixStream::connect(socket).await?;
         stream.write_all(format!("{}\n", serde_json::to_string(told)?).as_bytes()).await?;
@@ -134,9 +141,13 @@ pub async fn ask(socket: &Path) -> io::Result<Said> {
     tell(socket, &Told::Ask, ANSWERED_WITHIN).await
 }
 
+pub async fn traffic(socket: &Path) -> io::Result<Traffic> {
+    tell(socket, &Told::Count, ANSWERED_WITHIN).await
+}
+
 /// Ends it when everything is on disk everywhere.
 pub async fn close(socket: &Path, within: Duration) -> io::Result<()> {
-    tell(socket, &Told::Close, within).await.map(drop)
+    tell::<Said>(socket, &Told::Close, within).await.map(drop)
 }
 
 /// A head that holds its guest's requests. Dropping this releases them.

@@ -23,9 +23,10 @@ const MAY_USE: &[(&str, &[&str])] = &[
     ("scp-router", &["scp-mutant", "scp-model", "scp-mesh", "scp-host"]),
     ("scp-share", &["scp-mutant", "scp-model", "scp-host"]),
     ("scp-app", &["scp-mutant", "scp-model", "scp-host", "scp-sandbox"]),
-    ("scp-package", &["scp-model"]),
+    ("scp-package", &["scp-model", "scp-client"]),
+    ("scp-web", &[]),
     ("scp-client", &["scp-model"]),
-    ("scp-api", &["scp-mutant", "scp-model", "scp-codec", "scp-state", "scp-client"]),
+    ("scp-api", &["scp-mutant", "scp-model", "scp-codec", "scp-state", "scp-client", "scp-package"]),
     (
         "scp-node",
         &[
@@ -46,6 +47,7 @@ const MAY_USE: &[(&str, &[&str])] = &[
             "scp-share",
             "scp-app",
             "scp-api",
+            "scp-web",
         ],
     ),
     ("scp-cli", &["scp-model", "scp-client", "scp-package"]),

@@ -2,9 +2,11 @@
 
 pub(super) mod access;
 pub(super) mod catalog;
+pub(super) mod deploy;
 pub(super) mod package;
 mod rollback;
 pub(super) mod settings;
+pub(super) mod stage;
 
 use std::collections::{BTreeMap, BTreeSet};
 

@@ -5,6 +5,7 @@ mod alert;
 mod app;
 pub(super) mod backup;
 mod certificate;
+mod console_certificate;
 mod database;
 mod egress;
 mod explain;
@@ -194,6 +195,8 @@ fn applications() -> OpenApiRouter<Server> {
         .routes(routes!(app::access::task_terminal))
         .routes(routes!(app::access::load_balancer_log))
         .routes(routes!(app::package::upload_package))
+        .routes(routes!(app::stage::stage_package))
+        .routes(routes!(app::deploy::deploy_package))
         .routes(routes!(app::catalog::app_package))
         .routes(routes!(app::catalog::publish_app, app::catalog::unpublish_app))
         .routes(routes!(app::catalog::list_catalog))
@@ -201,6 +204,11 @@ fn applications() -> OpenApiRouter<Server> {
         .routes(routes!(app::catalog::catalog_package))
         .routes(routes!(app::settings::show_app_settings, app::settings::change_app_settings))
         .routes(routes!(app::settings::router_authority))
+        .routes(routes!(
+            console_certificate::show_console_certificate,
+            console_certificate::set_console_certificate,
+            console_certificate::delete_console_certificate
+        ))
         .routes(routes!(load_balancer::load_balancer_health))
 }
 

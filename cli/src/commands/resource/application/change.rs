@@ -1,13 +1,16 @@
 //! What of an application can be changed by one request.
 
 use scp_client::v1::{self, AppChange, AppMount};
-use scp_model::app::{CODE_DIR, Runtime};
-use scp_package::Instances;
+use scp_model::app::CODE_DIR;
+use scp_package::{
+    Instances,
+    push::{Owner, bounds},
+};
 
 use super::{
     super::show,
     Application, find, push, rollout,
-    services::{BindOptions, BindingSpec, DatabaseOptions, Owner},
+    services::{self, BindOptions, BindingSpec, DatabaseOptions},
 };
 use crate::{
     app::App,
@@ -117,7 +120,7 @@ pub async fn run(command: &Command, app: &App) -> Result<()> {
     let none = AppChange::default();
     let (name, change) = match command {
         Command::Scale { name, instances, memory, vcpus } => {
-            let (min_instances, max_instances) = push::bounds(*instances);
+            let (min_instances, max_instances) = bounds(*instances);
             (name, AppChange { min_instances, max_instances, memory_mib: *memory, vcpus: *vcpus, ..none })
         }
         Command::Rollback { name, release, no_wait } => {
@@ -131,7 +134,7 @@ pub async fn run(command: &Command, app: &App) -> Result<()> {
             let (found, binding) = (find(name, app).await?, options.clone());
             let options = DatabaseOptions::default();
             let wanted = BindingSpec { name: database.clone(), engine: None, binding, options, dump: None };
-            (name, AppChange { bind: vec![owner(&found).bind(&wanted, app).await?], ..none })
+            (name, AppChange { bind: vec![services::bind(&owner(&found), &wanted, app).await?], ..none })
         }
         Command::Unbind { name, database } => (name, AppChange { unbind: vec![database.clone()], ..none }),
         Command::Mount(mount) => {
@@ -167,13 +170,7 @@ pub async fn apply(name: &str, change: &AppChange, waits: bool, app: &App) -> Re
 }
 
 fn owner(it: &Application) -> Owner<'_> {
-    Owner {
-        name: &it.name,
-        project: it.project.as_ref().map(|project| project.id.clone()),
-        network: it.spec.network.as_ref().map(|network| network.id.clone()),
-        is_php: it.spec.program.runtime == Runtime::Php.word(),
-        bound: &it.spec.databases,
-    }
+    Owner::new(&it.name, Some(it), None, &it.spec.program)
 }
 
 /// The form in which a push names a directory.
@@ -199,7 +196,7 @@ async fn mounted(args: &Mount, app: &App) -> Result<Vec<AppMount>> {
         }
         None => {
             let own = owner.mounts(&[scp_package::SharedDirectory { path, share: None }], &found.spec.mounts);
-            owner.create_shares(&own, None, app).await?;
+            services::create_shares(&owner, &own, None, app).await?;
             mounts.extend(own);
         }
     }

@@ -7,16 +7,16 @@ use scp_client::{
     client::Client,
     v1::{self, AppChange},
 };
-use scp_model::{
-    Name,
-    app::{HealthKind, Runtime},
+use scp_model::{Name, app::HealthKind};
+use scp_package::{
+    ErrorKind, Instances, Prepared, Request, RuntimeChoice, Settings, SharedDirectory, Topic,
+    push::{Owner, Plan, check_runtime},
 };
-use scp_package::{ErrorKind, Instances, Prepared, Request, RuntimeChoice, Settings, SharedDirectory, Topic};
 
 use super::{
     super::{certificate, find_if_any},
-    Application, earlier, rollout,
-    services::{BindOptions, BindingSpec, DatabaseOptions, Owner},
+    Application, rollout,
+    services::{self, BindOptions, BindingSpec, DatabaseOptions},
 };
 use crate::{
     app::App,
@@ -115,12 +115,6 @@ pub fn instances(text: &str) -> std::result::Result<Instances, &'static str> {
     }
 }
 
-/// The minimum and the maximum for the API, which refuses what is too large.
-pub fn bounds(instances: Option<Instances>) -> (Option<u8>, Option<u8>) {
-    let narrow = |count| u8::try_from(count).unwrap_or(u8::MAX);
-    instances.map(|it| (narrow(it.min), narrow(it.max))).unzip()
-}
-
 fn overlay(text: &str) -> std::result::Result<(String, PathBuf), &'static str> {
     let (file, path) = text.rsplit_once(':').ok_or("write FILE:PATH, for example prod.php:config/db.php")?;
     Ok((path.into(), file.into()))
@@ -182,14 +176,13 @@ impl Args {
             stated
                 .push(scp_package::Database { name: bound.database.name.parse().ok(), ..Default::default() });
         }
-        let wanted = stated.into_iter().enumerate().map(|(at, it)| {
+        let wanted = owner.databases(&stated).into_iter().enumerate().map(|(at, it)| {
             let is_first = at == 0;
             let flags = if is_first { self.binding.clone() } else { BindOptions::default() };
             let (any_login, scheme) = (flags.any_login.or(it.any_login), flags.scheme.or(it.scheme));
             let db_setting = if is_first { self.database.db_setting.clone() } else { Vec::new() };
-            let unnamed = || it.engine.map(|engine| owner.database_name(engine, is_first));
             BindingSpec {
-                name: it.name.map(|name| name.to_string()).or_else(unnamed).unwrap_or_default(),
+                name: it.name,
                 engine: it.engine,
                 binding: BindOptions { db_name: flags.db_name, any_login, scheme },
                 options: DatabaseOptions { db_setting, ..self.database },
@@ -215,34 +208,30 @@ pub async fn run(args: &Args, app: &App) -> Result<()> {
         return Err(CliError::usage(format!("{name} is in another network, which cannot change"))
             .remedy("leave --network out, or push the package under another name"));
     }
-    let (settings, program) = detect(&prepared, &name, before, app)?;
-    require_runtime(&program, app).await?;
-    let owner = Owner {
-        name: &name,
-        project: existing.as_ref().and_then(|it| Some(it.project.as_ref()?.id.clone())).or(app.project()),
-        network: network.map(|it| it.id.clone()).or(args.network.clone()),
-        is_php: program.runtime == Runtime::Php.word(),
-        bound: before.map_or(&[], |it| &it.databases),
-    };
+    let plan = Plan::new(&prepared, before)?;
+    describe(&plan, &prepared, &name, app);
+    require_runtime(&plan.program, app).await?;
+    let (settings, mut owner) =
+        (&plan.settings, Owner::new(&name, existing.as_ref(), app.project(), &plan.program));
+    owner.network = owner.network.or(args.network.clone());
     let mounted = before.map_or(&[][..], |it| &it.mounts);
     let mounts = owner.mounts(settings.shared.as_deref().unwrap_or_default(), mounted);
     for gone in mounted.iter().filter(|old| !mounts.iter().any(|it| it.path == old.path)) {
         app.out.talk(format!("  {} is no longer shared; its files stay on {}", gone.path, gone.share));
     }
-    let databases = args.databases(&settings, &owner)?;
+    let databases = args.databases(settings, &owner)?;
     // Not `try_join`: a failed upload must not interrupt an import.
     let (bind, shares, package) = tokio::join!(
-        futures::future::join_all(databases.iter().map(|it| owner.bind(it, app))),
-        owner.create_shares(&mounts, settings.share_size_mib, app),
+        futures::future::join_all(databases.iter().map(|it| services::bind(&owner, it, app))),
+        services::create_shares(&owner, &mounts, settings.share_size_mib, app),
         pack_and_upload(prepared, &owner, app),
     );
     let change = AppChange {
         package: Some(package?.id),
-        program: Some(program),
         mounts: shares.map(|()| Some(mounts))?,
         bind: bind.into_iter().collect::<Result<_>>()?,
         allow_http: args.allow_http.then_some(true),
-        ..change_of(settings, before)
+        ..plan.into_change(before)
     };
     let pushed = submit(existing.as_ref(), owner, change, app).await?;
     let pushed = if args.no_wait { pushed } else { rollout::follow(pushed, app).await? };
@@ -274,75 +263,29 @@ pub async fn submit(
     Ok(pushed)
 }
 
-/// Returns all settings and the program, and prints how they were found.
-fn detect(
-    prepared: &Prepared,
-    name: &str,
-    before: Option<&v1::App>,
-    app: &App,
-) -> Result<(Settings, v1::AppProgram)> {
-    let earlier = before.map(|before| earlier::settings(before, prepared)).unwrap_or_default();
-    let (found, stated) = (prepared.detect(&earlier)?, prepared.stated.clone().over(earlier));
-    let (overlays, package) = (stated.overlays.keys().cloned().collect(), &prepared.package);
-    let program = v1::AppProgram { overlays, ..v1::AppProgram::from(&found.program(&stated)) };
+/// Prints how the settings were found.
+fn describe(plan: &Plan, prepared: &Prepared, name: &str, app: &App) {
+    let (program, package) = (&plan.program, &prepared.package);
     let runtime = program.root.as_ref().unwrap_or(&program.runtime);
     let (files, size) = (count(package.file_count(), "file"), bytes(package.size_bytes()));
     app.out.talk(format!("Pushing {name}: {runtime}, {files}, {size}."));
     prepared.sources.iter().for_each(|file| app.out.talk(format!("  settings from {file}")));
     let (warnings, findings): (Vec<_>, Vec<_>) =
-        found.findings.iter().partition(|it| it.topic == Topic::Warning);
+        plan.findings.iter().partition(|it| it.topic == Topic::Warning);
     findings.iter().for_each(|finding| app.out.talk(format!("  {finding}")));
-    for line in before.map(|before| earlier::changes(&before.program, &program)).unwrap_or_default() {
-        app.out.talk(format!("  {line}"));
-    }
+    plan.changes.iter().for_each(|line| app.out.talk(format!("  {line}")));
     for warning in prepared.warnings.iter().cloned().chain(warnings.iter().map(ToString::to_string)) {
         app.out.talk(format!("warning: {warning}"));
     }
-    Ok((found.settings_under(&stated), program))
 }
 
-/// The city would refuse it too, but only after the upload and the database.
 pub async fn require_runtime(program: &v1::AppProgram, app: &App) -> Result<()> {
-    let Some(root) = &program.root else { return Ok(()) };
-    match app.client().await?.app_settings().await {
-        Ok(city) if !city.runtimes.iter().any(|it| it.name == *root) => {
-            Err(CliError::not_found(format!("the city has no runtime {root}"))
-                .remedy(format!("an administrator adds it: scpctl app runtime add {root}")))
-        }
-        _ => Ok(()),
+    if program.root.is_some()
+        && let Ok(city) = app.client().await?.app_settings().await
+    {
+        check_runtime(program, &city).map_err(|it| CliError::not_found(it.what).remedy(it.remedy))?;
     }
-}
-
-/// Routes are only added, since others may have been added by hand; an empty list removes all, the default one included.
-/// Stated cron jobs replace all others.
-fn change_of(settings: Settings, before: Option<&v1::App>) -> AppChange {
-    let (min_instances, max_instances) = bounds(settings.instances);
-    let is_dropped = |name: &&String| {
-        settings.cron.as_ref().is_some_and(|jobs| !jobs.iter().any(|job| job.name.as_str() == *name))
-    };
-    let remove_cron = before.iter().flat_map(|it| it.cron.keys()).filter(is_dropped).cloned().collect();
-    let jobs = settings.cron.into_iter().flatten();
-    let has_no_route = settings.routes.as_ref().is_some_and(Vec::is_empty);
-    let own_routes = |it: &v1::App| {
-        // The default route is the last.
-        it.routes[..it.routes.len().saturating_sub(it.default_route.into())].to_vec()
-    };
-    AppChange {
-        env: settings.env.into_iter().map(|(name, value)| (name, Some(value))).collect(),
-        memory_mib: settings.memory_mib,
-        vcpus: settings.vcpus,
-        min_instances,
-        max_instances,
-        running: Some(true),
-        add_routes: settings.routes.unwrap_or_default(),
-        remove_routes: before.filter(|_| has_no_route).map(own_routes).unwrap_or_default(),
-        default_route: has_no_route.then_some(false),
-        cron: jobs
-            .map(|it| (it.name.to_string(), v1::CronJob { schedule: it.schedule, command: it.command }))
-            .collect(),
-        remove_cron,
-        ..AppChange::default()
-    }
+    Ok(())
 }
 
 pub fn temporary_file() -> Result<tempfile::NamedTempFile> {

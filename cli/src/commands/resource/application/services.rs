@@ -1,17 +1,14 @@
-//! The databases and shares of an application. Each step reuses what exists, so a push can be repeated after any failure.
+//! Creates and binds the databases and shares of an application, as [`scp_package::push`] decides.
 
 use std::{collections::BTreeSet, path::Path};
 
-use scp_client::v1::{
-    self, AppBind, AppMount, Database, DatabaseChange, DatabaseCreate, DatabaseUser, Resource, Volume,
-    VolumeCreate,
-};
-use scp_model::{database::Engine, name::NAME_BYTES_MAX};
-use scp_package::SharedDirectory;
+use scp_client::v1::{AppBind, AppMount, Database, DatabaseChange, Resource, Volume};
+use scp_model::database::Engine;
+use scp_package::push::{Binding, Owner, ShareStep, WantedDatabase};
 
 use super::super::{
-    database::{Seed, new_password, seed},
-    find_if_any, share,
+    database::{Seed, seed},
+    find_if_any,
 };
 use crate::{
     app::App,
@@ -20,9 +17,6 @@ use crate::{
     output::mib,
     quantity, wait,
 };
-
-const DATABASE_MEMORY_MIB: u64 = 512;
-const DATABASE_STORAGE_MIB: u64 = 2048;
 
 /// What both `push` and `bind` can say about a binding.
 #[derive(Debug, Clone, Default, clap::Args)]
@@ -51,15 +45,6 @@ pub struct DatabaseOptions {
     pub db_setting: Vec<(String, String)>,
 }
 
-/// The application that needs them, which may not exist yet.
-pub struct Owner<'a> {
-    pub name: &'a str,
-    pub project: Option<String>,
-    pub network: Option<String>,
-    pub is_php: bool,
-    pub bound: &'a [v1::AppDatabase],
-}
-
 /// A database to bind.
 pub struct BindingSpec<'a> {
     pub name: String,
@@ -70,136 +55,75 @@ pub struct BindingSpec<'a> {
     pub dump: Option<&'a Path>,
 }
 
-/// `start` and `end` joined, within the length of a name.
-fn joined(start: &str, end: &str) -> String {
-    format!("{start:.0$}-{end}", NAME_BYTES_MAX - 1 - end.len())
+impl BindingSpec<'_> {
+    fn wanted(&self) -> WantedDatabase {
+        let BindOptions { db_name, any_login, scheme } = self.binding.clone();
+        WantedDatabase {
+            name: self.name.clone(),
+            engine: self.engine,
+            schema: db_name,
+            any_login,
+            scheme,
+            memory_mib: self.options.db_memory,
+            storage_mib: self.options.db_storage,
+            settings: self.options.db_setting.clone(),
+            has_dump: self.dump.is_some(),
+        }
+    }
 }
 
-impl Owner<'_> {
-    /// The database of an engine for which no name is stated.
-    pub fn database_name(&self, engine: Engine, is_first: bool) -> String {
-        match self.bound.iter().find(|it| it.engine == engine.word()) {
-            Some(bound) => bound.database.name.clone(),
-            None if is_first && self.bound.is_empty() => self.name.to_owned(),
-            None => joined(self.name, engine.word()),
-        }
+/// Returns when the database accepts the binding's login and has the dump.
+pub async fn bind(owner: &Owner<'_>, spec: &BindingSpec<'_>, app: &App) -> Result<AppBind> {
+    let wanted = spec.wanted();
+    let (client, database) = (app.client().await?, database(owner, &wanted, app).await?);
+    let Binding { change, user, schema, bind } = owner.binding(&wanted, &database);
+    if let Some(change) = change {
+        client.change_resource::<Database>(&database.id, None, &change).await?;
+        wait::database(app, client, &database.id).await?;
     }
-
-    /// Returns when the database accepts the binding's login and has the dump.
-    ///
-    /// The application gets a user of its own, so a new password for the database's first user does not lock it out. In
-    /// both engines all users may do everything with all tables.
-    pub async fn bind(&self, wanted: &BindingSpec<'_>, app: &App) -> Result<AppBind> {
-        let (client, database) = (app.client().await?, self.database(wanted, app).await?);
-        let (spec, BindOptions { db_name, any_login, scheme }) = (&database.spec, wanted.binding.clone());
-        let bound =
-            self.bound.iter().find(|it| it.database.id == database.id && spec.users.contains(&it.user));
-        let schema = db_name.or_else(|| bound.map(|it| it.schema.clone()));
-        let schema = schema.unwrap_or_else(|| spec.main(&database.name, &spec.databases).to_owned());
-        let login = |purpose| DatabaseUser { name: joined(self.name, purpose), password: new_password() };
-        // The password of an existing binding cannot be read, so an import needs a temporary user.
-        let user = if bound.is_none() { Some(login("app")) } else { wanted.dump.map(|_| login("import")) };
-        let settings =
-            wanted.options.db_setting.iter().map(|(key, value)| (key.clone(), Some(value.clone())));
-        let change = DatabaseChange {
-            user: user.clone(),
-            database: Some(schema.clone()).filter(|schema| !spec.databases.contains(schema)),
-            settings: settings.collect(),
-            ..DatabaseChange::default()
-        };
-        if change != DatabaseChange::default() {
+    if let Some((file, user)) = spec.dump.zip(user.as_ref()) {
+        let seeded = seed(Seed { database: &database, schema: &schema, user, file }, app).await;
+        if bind.user.is_none() {
+            let change = DatabaseChange { without_user: Some(user.name.clone()), ..Default::default() };
             client.change_resource::<Database>(&database.id, None, &change).await?;
-            wait::database(app, client, &database.id).await?;
         }
-        if let Some((file, user)) = wanted.dump.zip(user.as_ref()) {
-            let seeded = seed(Seed { database: &database, schema: &schema, user, file }, app).await;
-            if bound.is_some() {
-                let change = DatabaseChange { without_user: Some(user.name.clone()), ..Default::default() };
-                client.change_resource::<Database>(&database.id, None, &change).await?;
+        seeded?;
+    }
+    Ok(bind)
+}
+
+async fn database(owner: &Owner<'_>, wanted: &WantedDatabase, app: &App) -> Result<Resource<Database>> {
+    let (client, name, project) = (app.client().await?, &wanted.name, owner.project.as_deref());
+    let Some(engine) = wanted.engine else { return Ok(client.get_resource(name, project).await?) };
+    let found = find_if_any::<Database>(app, name, project).await?;
+    let order = owner.database_order(wanted, found.as_ref().map(|it| &it.spec));
+    let order = order.map_err(|it| CliError::new(Exit::Refused, "name_taken", it.what).remedy(it.remedy))?;
+    let Some(order) = order else { return Ok(found.expect("a missing database with an engine is ordered")) };
+    let made = client.create_resource::<Database>(&order).await?;
+    app.out.talk(format!("Created the {} database {name}.", engine.product()));
+    explain::warn_if_unplaceable::<Database>(&made.id, app).await;
+    Ok(made)
+}
+
+/// Creates the shares that do not exist, and grows the application's own to `size_mib`.
+pub async fn create_shares(
+    owner: &Owner<'_>,
+    mounts: &[AppMount],
+    size_mib: Option<u64>,
+    app: &App,
+) -> Result<()> {
+    let (client, project) = (app.client().await?, owner.project.as_deref());
+    for name in mounts.iter().map(|it| &it.share).collect::<BTreeSet<_>>() {
+        let found = find_if_any::<Volume>(app, name, project).await?;
+        match owner.share_step(name, found.as_ref().map(|it| &it.spec), size_mib) {
+            ShareStep::Create(order) => {
+                let made = client.create_resource::<Volume>(&order).await?;
+                app.out.talk(format!("Created the share {name} ({}).", mib(made.spec.size_mib)));
+                explain::warn_if_unplaceable::<Volume>(&made.id, app).await;
             }
-            seeded?;
+            ShareStep::Grow(change) => drop(client.change_resource::<Volume>(name, project, &change).await?),
+            ShareStep::Keep => {}
         }
-        let is_legacy = self.is_php && spec.engine == Engine::Mysql.word();
-        let (user, password) = user.filter(|_| bound.is_none()).map(|it| (it.name, it.password)).unzip();
-        let any_login = any_login.or(bound.is_none().then_some(is_legacy));
-        Ok(AppBind { database: database.id, user, password, schema: Some(schema), any_login, scheme })
     }
-
-    async fn database(&self, wanted: &BindingSpec<'_>, app: &App) -> Result<Resource<Database>> {
-        let (client, name, project) = (app.client().await?, &wanted.name, self.project.as_deref());
-        let Some(engine) = wanted.engine else { return Ok(client.get_resource(name, project).await?) };
-        match find_if_any::<Database>(app, name, project).await? {
-            Some(found) if found.spec.engine == engine.word() => return Ok(found),
-            Some(found) => {
-                let (is, engine) = (found.spec.engine, engine.word());
-                let what = format!("the database {name} exists, and is {is} instead of {engine}");
-                return Err(CliError::new(Exit::Refused, "name_taken", what).remedy(format!(
-                    "create another, and name it with --db: scpctl db create {name}-{engine} --engine {engine}"
-                )));
-            }
-            None => {}
-        }
-        let order = DatabaseCreate {
-            id: Some(uuid::Uuid::now_v7().to_string()),
-            name: name.clone(),
-            project: self.project.clone(),
-            engine: engine.word().into(),
-            memory_mib: wanted.options.db_memory.or(Some(DATABASE_MEMORY_MIB)),
-            storage_mib: wanted.options.db_storage.or(Some(DATABASE_STORAGE_MIB)),
-            network: self.network.clone(),
-            password: new_password(),
-            ..DatabaseCreate::default()
-        };
-        let made = client.create_resource::<Database>(&order).await?;
-        app.out.talk(format!("Created the {} database {name}.", engine.product()));
-        explain::warn_if_unplaceable::<Database>(&made.id, app).await;
-        Ok(made)
-    }
-
-    /// A directory that is mounted already stays where its files are, unless another share is named for it.
-    pub fn mounts(&self, shared: &[SharedDirectory], before: &[AppMount]) -> Vec<AppMount> {
-        let mount = |it: &SharedDirectory| {
-            let named = it.share.as_ref().map(ToString::to_string);
-            let is_same = |old: &&AppMount| old.path == it.path && named.iter().all(|it| *it == old.share);
-            let is_alone =
-                named.is_some() && shared.iter().filter(|other| other.share == it.share).count() == 1;
-            before.iter().find(is_same).cloned().unwrap_or_else(|| AppMount {
-                path: it.path.clone(),
-                share: named.clone().unwrap_or_else(|| self.own_share()),
-                directory: if is_alone { "" } else { it.path.trim_start_matches('/') }.into(),
-            })
-        };
-        shared.iter().map(mount).collect()
-    }
-
-    pub fn own_share(&self) -> String {
-        joined(self.name, "files")
-    }
-
-    /// Creates the shares that do not exist, and grows the application's own to `size_mib`.
-    pub async fn create_shares(&self, mounts: &[AppMount], size_mib: Option<u64>, app: &App) -> Result<()> {
-        let client = app.client().await?;
-        for name in mounts.iter().map(|it| &it.share).collect::<BTreeSet<_>>() {
-            let size_mib = size_mib.filter(|_| *name == self.own_share());
-            if let Some(found) = find_if_any::<Volume>(app, name, self.project.as_deref()).await? {
-                if size_mib > Some(found.spec.size_mib) && found.spec.share.is_some() {
-                    let change = v1::VolumeChange { size_mib, ..Default::default() };
-                    client.change_resource::<Volume>(&found.id, None, &change).await?;
-                }
-                continue;
-            }
-            let order = VolumeCreate {
-                name: name.clone(),
-                project: self.project.clone(),
-                size_mib: size_mib.or(Some(share::SIZE_MIB)),
-                share: true,
-                network: self.network.clone(),
-                ..VolumeCreate::default()
-            };
-            let made = client.create_resource::<Volume>(&order).await?;
-            app.out.talk(format!("Created the share {name} ({}).", mib(made.spec.size_mib)));
-            explain::warn_if_unplaceable::<Volume>(&made.id, app).await;
-        }
-        Ok(())
-    }
+    Ok(())
 }

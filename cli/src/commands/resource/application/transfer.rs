@@ -12,14 +12,14 @@ use scp_client::{
     client::ClientError,
     v1::{self, AppChange},
 };
-use scp_model::{Name, app::Runtime, database::Engine};
-use scp_package::SharedDirectory;
+use scp_model::{Name, database::Engine};
+use scp_package::{SharedDirectory, push::Owner};
 use tempfile::NamedTempFile;
 
 use super::{
     super::find_if_any,
     Application, find, push, rollout,
-    services::{BindOptions, BindingSpec, DatabaseOptions, Owner},
+    services::{self, BindOptions, BindingSpec, DatabaseOptions},
 };
 use crate::{
     app::App,
@@ -212,13 +212,7 @@ impl Target {
         let name = blueprint.name;
         let existing = find_if_any::<v1::App>(app, &name, project.as_deref()).await?;
         let before = existing.as_ref().map(|it| &it.spec);
-        let owner = Owner {
-            name: &name,
-            project: existing.as_ref().and_then(|it| Some(it.project.as_ref()?.id.clone())).or(project),
-            network: before.and_then(|it| Some(it.network.as_ref()?.id.clone())),
-            is_php: blueprint.program.runtime == Runtime::Php.word(),
-            bound: before.map_or(&[], |it| &it.databases),
-        };
+        let owner = Owner::new(&name, existing.as_ref(), project, &blueprint.program);
         let databases = self.databases(&blueprint.databases, &owner)?;
         let is_set = |name: &String| {
             self.env.iter().any(|(given, _)| given == name) || before.is_some_and(|it| it.env.contains(name))
@@ -237,8 +231,9 @@ impl Target {
         paths.dedup();
         let shared: Vec<_> = paths.into_iter().map(|path| SharedDirectory { path, share: None }).collect();
         let mounts = owner.mounts(&shared, mounted);
-        owner.create_shares(&mounts, self.share_size, app).await?;
-        let bind = futures::future::join_all(databases.iter().map(|it| owner.bind(it, app))).await;
+        services::create_shares(&owner, &mounts, self.share_size, app).await?;
+        let bind =
+            futures::future::join_all(databases.iter().map(|it| services::bind(&owner, it, app))).await;
         let mut cron = blueprint.cron;
         cron.retain(|job, _| before.is_none_or(|it| !it.cron.contains_key(job)));
         let change = AppChange {

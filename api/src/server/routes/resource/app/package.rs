@@ -9,13 +9,14 @@ use scp_model::{
 use scp_state::limits::ARCHIVE_BYTES_MAX;
 
 use crate::{
+    cluster::ByteStream,
     server::{
         authorize::{Action, Scope},
         body::Params,
         call::{Answer, Call},
         invalid::{Invalid, Unusable, valid},
         problem::Code,
-        routes::image::{content_length, measured, upload_place},
+        routes::image::{About, content_length, measured, upload_place},
     },
     v1::{self, Problem},
 };
@@ -35,7 +36,7 @@ fn view(archive: &Image) -> v1::Package {
         (status = 200, body = v1::Package, description = "was there already"),
         (status = "default", body = Problem, content_type = "application/problem+json")))]
 pub(crate) async fn upload_package(
-    mut call: Call,
+    call: Call,
     Path(id): Path<String>,
     Params(about): Params<v1::PackageUpload>,
     request: Request,
@@ -69,10 +70,15 @@ pub(crate) async fn upload_package(
     invalid.finish()?;
     let _place = upload_place(&call)?;
     let body = measured(request.into_body(), length, call.server.shared.options.idle_timeout);
-    let content = call.cluster().take_disk(id, Box::pin(body)).await?;
     let visibility = if about.runtime { Visibility::Public } else { Visibility::Private };
-    let archive =
-        CreateArchive { id, project, name: valid(name), visibility, content, held_by: call.cluster().node() };
+    store(call, About { id, project, name: valid(name), visibility }, Box::pin(body)).await
+}
+
+/// Stores the bytes on this node, and records them as an archive.
+pub(super) async fn store(mut call: Call, about: About, bytes: ByteStream) -> Answer {
+    let About { id, project, name, visibility } = about;
+    let content = call.cluster().take_disk(id, bytes).await?;
+    let archive = CreateArchive { id, project, name, visibility, content, held_by: call.cluster().node() };
     call.commit(Command::CreateArchive(Box::new(archive))).await?;
     call.created(&view(call.made(call.state.compute.images.get(&id))?))
 }

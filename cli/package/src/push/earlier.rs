@@ -5,7 +5,8 @@
 
 use scp_client::v1;
 use scp_model::app::{HealthKind, Program, Runtime};
-use scp_package::{Prepared, RuntimeChoice, Settings, SharedDirectory};
+
+use crate::{Prepared, RuntimeChoice, Settings, SharedDirectory};
 
 /// The settings that rank below the stated ones and above the detected ones.
 pub fn settings(before: &v1::App, prepared: &Prepared) -> Settings {

@@ -1,0 +1,198 @@
+//! Deploying a raw archive without `scpctl`.
+//!
+//! 1. `POST /v1/packages?file_name=shop.zip` takes a ZIP, tar, WAR or JAR as its body, and returns a [`StagedPackage`].
+//! 2. `POST /v1/packages/{id}/deploy` takes a [`PackageDeploy`], does what `scpctl app push --no-wait` does, and returns the
+//!    application. It waits for a new database first, so the response can take minutes. The rollout's progress is in the
+//!    application's `releases`. After a failure the package is still staged, and the request can be repeated.
+//!
+//! Both requests must come from the same user and go to the same node.
+//!
+//! A SQL dump cannot be loaded this way. `scpctl app push FILE --name NAME --db ENGINE --import DUMP` deploys with one, also after
+//! a first release that failed for lack of tables. `scpctl db import` does not help: it needs a password that a push does not keep.
+
+use std::collections::BTreeMap;
+
+use serde::{Deserialize, Serialize};
+use utoipa::{IntoParams, ToSchema};
+
+use super::{AppProgram, Reference, Time};
+
+/// The largest archive that `POST /v1/packages` takes.
+pub const STAGED_BYTES_MAX: u64 = 1 << 30;
+
+#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize, IntoParams)]
+#[serde(deny_unknown_fields)]
+#[into_params(parameter_in = Query)]
+pub struct PackageStage {
+    /// Such as `shop-2.1.zip`. It gives the application's default name.
+    pub file_name: String,
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub project: Option<String>,
+    /// The application that it is for, if that is known.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub name: Option<String>,
+}
+
+/// An archive that waits on one node for its deployment.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
+pub struct StagedPackage {
+    pub id: String,
+    pub project: Reference,
+    /// It is deleted then, or earlier when the node restarts.
+    pub expires_at: Time,
+    /// From the request, `scp.toml`, `manifest.yml` or the file's name; absent if none of them gives a valid name.
+    pub name: Option<String>,
+    /// The application of that name, which would get a new release.
+    pub existing: Option<Reference>,
+    pub files: u64,
+    pub unpacked_bytes: u64,
+    pub advice: Advice,
+    /// What a deployment under that name would use. Absent if there is a `refusal`.
+    pub settings: Option<PackageSettings>,
+    /// Why it cannot be deployed as it is. A stated `runtime` or `command` may help.
+    pub refusal: Option<String>,
+    /// About the archive and its configuration files, such as files that are left out.
+    pub warnings: Vec<String>,
+}
+
+/// The package's stated settings, over those that an existing application keeps, over the detected ones.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
+pub struct PackageSettings {
+    pub program: AppProgram,
+    /// The configuration files that were used, such as `scp.toml`.
+    pub sources: Vec<String>,
+    /// Engines or names of the databases that the configuration asks for. The advisor's guess is `advice.database`, and
+    /// takes effect only as the deployment's `database`.
+    pub databases: Vec<String>,
+    /// Directories that all instances share.
+    pub shared: Vec<String>,
+    /// The names of its variables.
+    pub env: Vec<String>,
+    pub routes: Vec<String>,
+    /// Absent: the existing application's, or the default.
+    pub min_instances: Option<u8>,
+    pub max_instances: Option<u8>,
+    pub memory_mib: Option<u64>,
+    pub vcpus: Option<u64>,
+    /// How it differs from the existing application, in sentences.
+    pub changes: Vec<String>,
+}
+
+/// What `scpctl app analyse --output json` prints.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
+pub struct Advice {
+    pub path: AdvicePath,
+    pub reasons: Vec<String>,
+    /// Absent: no runtime fits.
+    pub runtime: Option<String>,
+    pub database: Option<AdviceDatabase>,
+    pub effort: AdviceLevel,
+    pub risk: AdviceLevel,
+    pub capacity: AdviceCapacity,
+    /// The most severe first.
+    pub findings: Vec<AdviceFinding>,
+    /// What the analysis cannot tell.
+    pub unknown: Vec<String>,
+}
+
+/// The recommended migration path.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
+#[serde(rename_all = "kebab-case")]
+pub enum AdvicePath {
+    /// The platform runs the application and its database.
+    Paas,
+    /// The application needs a VM; the platform runs its database.
+    IaasDbaas,
+    /// Both need a VM.
+    Iaas,
+}
+
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
+#[serde(rename_all = "kebab-case")]
+pub enum AdviceLevel {
+    Low,
+    Medium,
+    High,
+}
+
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
+pub struct AdviceDatabase {
+    /// `mysql` or `postgres`; absent for an engine that is not managed here.
+    pub engine: Option<String>,
+    pub product: String,
+    /// PostgreSQL's.
+    pub extensions: Vec<String>,
+}
+
+/// An estimate for the whole city, with all replicas.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
+pub struct AdviceCapacity {
+    pub vcpus: u64,
+    pub memory_mib: u64,
+    pub storage_mib: u64,
+    /// What it is estimated from.
+    pub basis: String,
+}
+
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
+pub struct AdviceFinding {
+    /// `runtime`, `extension`, `native`, `database`, `database-rights`, `login`, `password`, `personal-data`, `files`, `mail`,
+    /// `cron`, `prefix`, `https` or `settings`.
+    pub topic: String,
+    pub severity: AdviceSeverity,
+    pub message: String,
+    /// Empty if there is nothing to do.
+    pub advice: String,
+    /// Absent: it is about the whole package.
+    pub file: Option<String>,
+    pub line: Option<u64>,
+    /// How often it was found. `file` and `line` show the first place.
+    pub count: u64,
+    /// The first path that it leaves possible.
+    pub requires: AdvicePath,
+}
+
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
+#[serde(rename_all = "kebab-case")]
+pub enum AdviceSeverity {
+    /// It rules out a path.
+    Blocker,
+    /// Somebody has to act, or to check.
+    Warning,
+    Note,
+}
+
+/// The flags of `scpctl app push`. What is absent comes from the package, or stays as the application has it.
+#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
+#[serde(deny_unknown_fields)]
+pub struct PackageDeploy {
+    /// Of a new or an existing application in the package's project.
+    pub name: String,
+    /// `mysql` or `postgres` to create a database, or the name of an existing one.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub database: Option<String>,
+    /// The number of instances, or with `max_instances` the least.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub instances: Option<u8>,
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub max_instances: Option<u8>,
+    /// Of each instance.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub memory_mib: Option<u64>,
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub vcpus: Option<u64>,
+    /// `php`, `php7.4`, `python`, `node`, `java`, `static` or `oci`.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub runtime: Option<String>,
+    /// The web process, which must listen on `0.0.0.0:$PORT`.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub command: Option<String>,
+    #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
+    pub env: BTreeMap<String, String>,
+    /// Directories that all instances share; an empty list for none.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub shared: Option<Vec<String>>,
+    /// Further host names, as `HOST` or `HOST/PATH`.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub routes: Vec<String>,
+}

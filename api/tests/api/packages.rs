@@ -1,0 +1,245 @@
+//! Raw archives: their analysis, their deployment, and the bounds of staging.
+
+use std::{
+    io::{Cursor, Write},
+    time::Duration,
+};
+
+use axum::http::Method;
+use scp_api::server::Options;
+use scp_model::{
+    Epoch, NodeId, Report, Timestamp,
+    app::{Runtime, settings::AppSupport},
+    database::{Engine, Member, MemberHealth, MemberPhase},
+};
+use scp_state::State;
+use serde_json::{Value, json};
+use tokio::time::sleep;
+use uuid::Uuid;
+use zip::{ZipWriter, write::SimpleFileOptions};
+
+use crate::{
+    apps::report,
+    ask::Reply,
+    city::{CHEAP, City},
+};
+
+const PAGE: (&str, &str) = ("index.html", "<h1>Opening hours</h1>");
+const SHOP: [(&str, &str); 2] = [
+    ("shop/index.php", "<?php $db = new mysqli('localhost', 'shop', 's3cret', 'shop');"),
+    ("shop/scp.toml", "shared = [\"uploads\"]\n[env]\nTOKEN = \"s3cret\"\n"),
+];
+
+fn zip(files: &[(&str, &str)]) -> Vec<u8> {
+    let mut archive = ZipWriter::new(Cursor::new(Vec::new()));
+    for (name, text) in files {
+        archive.start_file(*name, SimpleFileOptions::default()).expect("memory takes it");
+        archive.write_all(text.as_bytes()).expect("memory takes it");
+    }
+    archive.finish().expect("memory takes it").into_inner()
+}
+
+async fn city() -> City {
+    let city = City::risen().await;
+    let runtimes = [(Runtime::Static, "1".into()), (Runtime::Php, "8.2".into())].into();
+    report(&city, Report::AppSupport(AppSupport { runtimes, serves_shares: true }));
+    report(&city, Report::Engines([(Engine::Mysql, "10".into())].into()));
+    city
+}
+
+async fn upload(city: &City, user: &str, file_name: &str, bytes: Vec<u8>) -> Reply {
+    let ask = city.by(user, Method::POST, &format!("/v1/packages?project=default&file_name={file_name}"));
+    ask.header("content-length", &bytes.len().to_string()).body("application/zip", bytes).send().await
+}
+
+fn target(staged: &Value) -> String {
+    format!("/v1/packages/{}/deploy", staged["id"].as_str().expect("an id"))
+}
+
+fn with_ready_databases(state: &mut State, node: NodeId) {
+    for (id, mut status) in state.storage.databases.clone() {
+        let generation = state.resources.values().find(|it| it.id == id).expect("it exists").generation;
+        let member = Member {
+            epoch: Epoch(1),
+            is_confirmed: true,
+            is_leaving: false,
+            position: None,
+            phase: MemberPhase::Serving,
+            since: Timestamp(0),
+            message: None,
+            sequence: 0,
+            health: MemberHealth { configured: generation, ..MemberHealth::default() },
+            oom_killed_at: None,
+        };
+        (status.primary, status.generation) = (Some(node), generation);
+        status.members.insert(node, member);
+        state.storage.databases.insert(id, status);
+    }
+}
+
+#[tokio::test]
+async fn an_upload_gives_the_findings_and_the_settings_and_changes_nothing() {
+    let city = city().await;
+    let before = city.cluster.snapshot().index;
+    let staged = upload(&city, "member", "Shop_2.1.zip", zip(&SHOP)).await.ok();
+    assert_eq!((&staged["name"], &staged["existing"]), (&json!("shop"), &Value::Null));
+    assert_eq!(staged["advice"]["database"]["engine"], "mysql");
+    let findings = staged["advice"]["findings"].as_array().expect("findings");
+    assert!(findings.iter().any(|it| it["file"] == "index.php"), "{findings:?}");
+    let settings = &staged["settings"];
+    assert_eq!(settings["program"]["runtime"], "php");
+    assert_eq!((&settings["shared"], &settings["env"]), (&json!(["uploads"]), &json!(["TOKEN"])));
+    assert!(!staged.to_string().contains("s3cret"));
+    assert_eq!(city.cluster.snapshot().index, before);
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_deployment_waits_for_its_new_database_and_the_next_keeps_the_settings() {
+    let city = city().await;
+    let body = json!({ "name": "shop", "database": "mysql", "instances": 3, "memory_mib": 300 });
+    let shop = target(&upload(&city, "member", "shop.zip", zip(&SHOP)).await.ok());
+    city.post("member", &shop, body.clone()).await.problem("timeout");
+    city.get("member", "/v1/apps/shop").await.problem("not_found");
+    city.cluster.seen_as.get_or_init(|| with_ready_databases);
+    let first = city.post("member", &shop, body).await.ok();
+    let bound = &first["databases"][0];
+    assert_eq!((&bound["database"]["name"], &bound["user"]), (&json!("shop"), &json!("shop-app")));
+    assert_eq!(bound["any_login"], true);
+    assert_eq!(
+        first["mounts"],
+        json!([{ "path": "uploads", "share": "shop-files", "directory": "uploads" }])
+    );
+    assert!(city.get("member", "/v1/volumes/shop-files").await.ok()["share"].is_object());
+
+    let staged = upload(&city, "member", "shop-2.zip", zip(&[("index.php", "<?php echo 2;")])).await.ok();
+    assert_eq!(
+        (&staged["existing"]["id"], &staged["settings"]["shared"]),
+        (&first["id"], &json!(["uploads"]))
+    );
+    let second = city.post("member", &target(&staged), json!({ "name": "shop" })).await.ok();
+    assert_ne!(second["package"], first["package"]);
+    assert_eq!((&second["min_instances"], &second["memory_mib"]), (&json!(3), &json!(300)));
+    for kept in ["id", "databases", "mounts", "env"] {
+        assert_eq!(second[kept], first[kept], "{kept}");
+    }
+    let audit = city.get("auditor", "/v1/audit?user=member").await.ok();
+    let entries = audit["items"].as_array().expect("a list");
+    for id in [&first["id"], &first["package"], &second["package"], &bound["database"]["id"]] {
+        assert!(entries.iter().any(|it| it["subject"]["id"] == *id), "{id} is not in {audit}");
+    }
+}
+
+#[tokio::test]
+async fn only_the_uploader_deploys_and_a_repeat_with_the_key_is_done_once() {
+    let city = city().await;
+    let staged = upload(&city, "member", "site.zip", zip(&[PAGE])).await.ok();
+    let (target, body, key) = (target(&staged), json!({ "name": "site" }), Uuid::now_v7().to_string());
+    for user in ["admin", "manager", "reader", "stranger"] {
+        city.post(user, &target, body.clone()).await.problem("not_found");
+    }
+    let send =
+        || city.by("member", Method::POST, &target).header("idempotency-key", &key).json(body.clone()).send();
+    let (first, index) = (send().await.ok(), city.cluster.snapshot().index);
+    assert_eq!((send().await.ok(), city.cluster.snapshot().index), (first, index));
+    city.post("member", &target, body.clone()).await.problem("not_found");
+
+    let staged = upload(&city, "member", "site.zip", zip(&[PAGE])).await.ok();
+    city.put("admin", "/v1/users/member/grants/default", json!({ "role": "reader" })).await.ok();
+    city.post("member", &self::target(&staged), body).await.problem("forbidden");
+}
+
+#[tokio::test]
+async fn a_refused_deployment_can_be_repeated_with_the_same_package() {
+    let city = city().await;
+    let target = target(&upload(&city, "member", "shop.zip", zip(&SHOP)).await.ok());
+    let post = |body| city.post("member", &target, body);
+    let bad = json!({ "name": "a b", "runtime": "cobol", "instances": 0 });
+    assert_eq!(post(bad).await.invalid(), ["name", "runtime", "instances"]);
+    post(json!({ "name": "shop", "database": "ledger" })).await.problem("not_found");
+    post(json!({ "name": "shop", "runtime": "php7.4" })).await.problem("not_found");
+    city.put("admin", "/v1/projects/default/quota/database", json!({ "limit": 0 })).await.ok();
+    post(json!({ "name": "shop", "database": "mysql" })).await.problem("quota_exceeded");
+    assert_eq!(post(json!({ "name": "shop", "shared": [] })).await.ok()["mounts"], json!([]));
+}
+
+#[tokio::test]
+async fn bad_archives_are_refused_and_none_reads_a_file_of_the_server() {
+    let directory = tempfile::tempdir().expect("a directory");
+    let staging_dir = directory.path().to_owned();
+    let city = City::with(Options { password_cost: CHEAP, staging_dir, ..Options::default() }).await;
+    let own = directory.path().join("scp.toml");
+    std::fs::write(&own, "name = \"of-the-server\"").expect("it is written");
+    let overlay = format!("[overlay]\n\"leak.txt\" = {:?}\n", own.display().to_string());
+    let whole = zip(&[PAGE]);
+    for (bytes, why) in [
+        (b"plain text".to_vec(), "not an archive"),
+        (whole[..whole.len() - 30].to_vec(), "truncated"),
+        (zip(&[("../index.html", "")]), "../index.html"),
+        (zip(&[PAGE, ("scp.toml", "name = ")]), "scp.toml"),
+        (zip(&[PAGE, ("scp.toml", &overlay)]), "overlay"),
+    ] {
+        let problem = upload(&city, "member", "site.zip", bytes).await.problem("bad_content");
+        assert!(problem["detail"].as_str().is_some_and(|it| it.contains(why)), "{problem}");
+    }
+    assert_eq!(upload(&city, "member", "../site.zip", whole.clone()).await.invalid(), ["file_name"]);
+    for (length, code) in [("2000000000", "too_large"), ("99999", "bad_content")] {
+        let ask =
+            city.by("member", Method::POST, "/v1/packages?file_name=a.zip").header("content-length", length);
+        ask.body("application/zip", whole.clone()).send().await.problem(code);
+    }
+    assert_eq!(upload(&city, "member", "site.zip", whole).await.ok()["name"], "site");
+    assert_eq!(
+        std::fs::read_dir(directory.path()).expect("it exists").count(),
+        1,
+        "no staged file has a name"
+    );
+}
+
+#[tokio::test]
+async fn a_tar_archive_and_a_war_are_read_and_what_cannot_start_says_why() {
+    let city = city().await;
+    let (mut tar, mut header) = (tar::Builder::new(Vec::new()), tar::Header::new_gnu());
+    header.set_size(PAGE.1.len() as u64);
+    header.set_mode(0o644);
+    header.set_mtime(0);
+    tar.append_data(&mut header, PAGE.0, PAGE.1.as_bytes()).expect("memory takes it");
+    let tar = upload(&city, "member", "site.tar", tar.into_inner().expect("memory takes it")).await.ok();
+    assert_eq!(tar["settings"]["program"]["runtime"], "static");
+    let war = upload(&city, "member", "portal.war", zip(&[("index.jsp", "hello")])).await.ok();
+    assert_eq!(war["settings"]["program"]["runtime"], "java");
+    let library =
+        zip(&[("META-INF/MANIFEST.MF", "Manifest-Version: 1.0\n"), ("a/A.class", ""), ("a/A.java", "")]);
+    let jar = upload(&city, "member", "library.jar", library).await.ok();
+    assert!(jar["refusal"].as_str().is_some_and(|it| it.contains("Main-Class")), "{jar}");
+}
+
+/// Whether the process has a file open in that directory.
+fn is_staged(directory: &tempfile::TempDir) -> bool {
+    let open = std::fs::read_dir("/proc/self/fd").expect("Linux lists them").flatten();
+    open.filter_map(|it| std::fs::read_link(it.path()).ok()).any(|it| it.starts_with(directory.path()))
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_staged_archive_is_deleted_when_it_is_replaced_expires_or_is_forbidden_here() {
+    let directory = tempfile::tempdir().expect("a directory");
+    let staging_dir = directory.path().to_owned();
+    let city = City::with(Options { password_cost: CHEAP, staging_dir, ..Options::default() }).await.rise();
+    let stage = || upload(&city, "member", "site.zip", zip(&[PAGE]));
+    let oldest = stage().await.ok();
+    stage().await.ok();
+    stage().await.ok();
+    city.post("member", &target(&oldest), json!({ "name": "site" })).await.problem("not_found");
+    sleep(Duration::from_secs(10)).await;
+    assert!(is_staged(&directory));
+    city.cluster.advance_ms(3_600_000);
+    sleep(Duration::from_secs(10)).await;
+    assert!(!is_staged(&directory));
+
+    let staged = stage().await.ok();
+    let strict = json!({ "classes": ["internal"], "policy": ["internal:ES"] });
+    city.put("admin", "/v1/projects/default/data-rules", strict).await.ok();
+    city.post("member", &target(&staged), json!({ "name": "site" })).await.problem("data_forbidden");
+    stage().await.problem("data_forbidden");
+    sleep(Duration::from_secs(10)).await;
+    assert!(!is_staged(&directory));
+}

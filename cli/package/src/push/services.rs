@@ -1,0 +1,214 @@
+//! The databases and shares of an application.
+
+use rand::Rng;
+use scp_client::v1::{
+    self, AppBind, AppMount, Database, DatabaseChange, DatabaseCreate, DatabaseUser, Resource, Volume,
+    VolumeChange, VolumeCreate,
+};
+use scp_model::{app::Runtime, database::Engine, name::NAME_BYTES_MAX};
+
+use super::Refusal;
+use crate::SharedDirectory;
+
+const DATABASE_MEMORY_MIB: u64 = 512;
+const DATABASE_STORAGE_MIB: u64 = 2048;
+/// Of a share whose size is not stated.
+pub const SHARE_SIZE_MIB: u64 = 1024;
+
+/// The application that needs them, which may not exist yet.
+pub struct Owner<'a> {
+    pub name: &'a str,
+    pub project: Option<String>,
+    pub network: Option<String>,
+    pub is_php: bool,
+    pub bound: &'a [v1::AppDatabase],
+}
+
+/// A database to bind.
+#[derive(Debug, Clone, Default)]
+pub struct WantedDatabase {
+    pub name: String,
+    /// With an engine, it is created if it does not exist.
+    pub engine: Option<Engine>,
+    /// The database within it, which is created if necessary.
+    pub schema: Option<String>,
+    pub any_login: Option<bool>,
+    pub scheme: Option<String>,
+    /// Of a new one.
+    pub memory_mib: Option<u64>,
+    pub storage_mib: Option<u64>,
+    /// Of its engine.
+    pub settings: Vec<(String, String)>,
+    /// A dump is imported, which takes a login.
+    pub has_dump: bool,
+}
+
+/// The steps that bind a database.
+pub struct Binding {
+    /// The database must be ready with this change before the application gets `bind`.
+    pub change: Option<DatabaseChange>,
+    /// The user that `change` adds. Unless `bind` names it, it is for the import only.
+    pub user: Option<DatabaseUser>,
+    pub schema: String,
+    pub bind: AppBind,
+}
+
+pub enum ShareStep {
+    Create(VolumeCreate),
+    Grow(VolumeChange),
+    Keep,
+}
+
+/// For a database's user. No two of its characters look alike, and none needs quoting: 139 bits.
+pub fn new_password() -> String {
+    const LETTERS: &[u8] = b"ABCDEFGHJKLMNPQRSTUVWXYZabcdefghijkmnopqrstuvwxyz23456789";
+    let mut random = rand::rng();
+    (0..24).map(|_| char::from(LETTERS[random.random_range(0..LETTERS.len())])).collect()
+}
+
+/// `start` and `end` joined, within the length of a name.
+fn joined(start: &str, end: &str) -> String {
+    format!("{start:.0$}-{end}", NAME_BYTES_MAX - 1 - end.len())
+}
+
+impl<'a> Owner<'a> {
+    /// `project` is that of a new application.
+    pub fn new(
+        name: &'a str,
+        existing: Option<&'a Resource<v1::App>>,
+        project: Option<String>,
+        program: &v1::AppProgram,
+    ) -> Self {
+        Self {
+            name,
+            project: existing.and_then(|it| Some(it.project.as_ref()?.id.clone())).or(project),
+            network: existing.and_then(|it| Some(it.spec.network.as_ref()?.id.clone())),
+            is_php: program.runtime == Runtime::Php.word(),
+            bound: existing.map_or(&[], |it| &it.spec.databases),
+        }
+    }
+
+    /// The database of an engine for which no name is stated.
+    pub fn database_name(&self, engine: Engine, is_first: bool) -> String {
+        match self.bound.iter().find(|it| it.engine == engine.word()) {
+            Some(bound) => bound.database.name.clone(),
+            None if is_first && self.bound.is_empty() => self.name.to_owned(),
+            None => joined(self.name, engine.word()),
+        }
+    }
+
+    /// The databases that the settings state, each with a name.
+    pub fn databases(&self, stated: &[crate::Database]) -> Vec<WantedDatabase> {
+        let wanted = stated.iter().enumerate().map(|(at, it)| {
+            let unnamed = || it.engine.map(|engine| self.database_name(engine, at == 0));
+            WantedDatabase {
+                name: it.name.as_ref().map(ToString::to_string).or_else(unnamed).unwrap_or_default(),
+                engine: it.engine,
+                any_login: it.any_login,
+                scheme: it.scheme.clone(),
+                ..WantedDatabase::default()
+            }
+        });
+        wanted.collect()
+    }
+
+    /// What to create, given the database that has the wanted name. None: nothing.
+    pub fn database_order(
+        &self,
+        wanted: &WantedDatabase,
+        found: Option<&Database>,
+    ) -> Result<Option<DatabaseCreate>, Refusal> {
+        let (name, Some(engine)) = (&wanted.name, wanted.engine.map(Engine::word)) else { return Ok(None) };
+        match found {
+            Some(found) if found.engine == engine => Ok(None),
+            Some(found) => Err(Refusal {
+                what: format!("the database {name} exists, and is {} instead of {engine}", found.engine),
+                remedy: format!(
+                    "create another, and name it with --db: scpctl db create {name}-{engine} --engine {engine}"
+                ),
+            }),
+            None => Ok(Some(DatabaseCreate {
+                id: Some(uuid::Uuid::now_v7().to_string()),
+                name: name.clone(),
+                project: self.project.clone(),
+                engine: engine.into(),
+                memory_mib: wanted.memory_mib.or(Some(DATABASE_MEMORY_MIB)),
+                storage_mib: wanted.storage_mib.or(Some(DATABASE_STORAGE_MIB)),
+                network: self.network.clone(),
+                password: new_password(),
+                ..DatabaseCreate::default()
+            })),
+        }
+    }
+
+    /// The application gets a user of its own, so a new password for the database's first user does not lock it out. In
+    /// both engines all users may do everything with all tables.
+    pub fn binding(&self, wanted: &WantedDatabase, database: &Resource<Database>) -> Binding {
+        let spec = &database.spec;
+        let bound =
+            self.bound.iter().find(|it| it.database.id == database.id && spec.users.contains(&it.user));
+        let schema = wanted.schema.clone().or_else(|| bound.map(|it| it.schema.clone()));
+        let schema = schema.unwrap_or_else(|| spec.main(&database.name, &spec.databases).to_owned());
+        let login = |purpose| DatabaseUser { name: joined(self.name, purpose), password: new_password() };
+        // The password of an existing binding cannot be read, so an import needs a temporary user.
+        let user =
+            if bound.is_none() { Some(login("app")) } else { wanted.has_dump.then(|| login("import")) };
+        let change = DatabaseChange {
+            user: user.clone(),
+            database: Some(schema.clone()).filter(|schema| !spec.databases.contains(schema)),
+            settings: wanted.settings.iter().map(|(key, value)| (key.clone(), Some(value.clone()))).collect(),
+            ..DatabaseChange::default()
+        };
+        let is_legacy = self.is_php && spec.engine == Engine::Mysql.word();
+        let (own, password) =
+            user.clone().filter(|_| bound.is_none()).map(|it| (it.name, it.password)).unzip();
+        let bind = AppBind {
+            database: database.id.clone(),
+            user: own,
+            password,
+            schema: Some(schema.clone()),
+            any_login: wanted.any_login.or(bound.is_none().then_some(is_legacy)),
+            scheme: wanted.scheme.clone(),
+        };
+        Binding { change: Some(change).filter(|it| *it != DatabaseChange::default()), user, schema, bind }
+    }
+
+    /// A directory that is mounted already stays where its files are, unless another share is named for it.
+    pub fn mounts(&self, shared: &[SharedDirectory], before: &[AppMount]) -> Vec<AppMount> {
+        let mount = |it: &SharedDirectory| {
+            let named = it.share.as_ref().map(ToString::to_string);
+            let is_same = |old: &&AppMount| old.path == it.path && named.iter().all(|it| *it == old.share);
+            let is_alone =
+                named.is_some() && shared.iter().filter(|other| other.share == it.share).count() == 1;
+            before.iter().find(is_same).cloned().unwrap_or_else(|| AppMount {
+                path: it.path.clone(),
+                share: named.clone().unwrap_or_else(|| self.own_share()),
+                directory: if is_alone { "" } else { it.path.trim_start_matches('/') }.into(),
+            })
+        };
+        shared.iter().map(mount).collect()
+    }
+
+    pub fn own_share(&self) -> String {
+        joined(self.name, "files")
+    }
+
+    /// Creates a share that does not exist, and grows the application's own to `size_mib`.
+    pub fn share_step(&self, name: &str, found: Option<&Volume>, size_mib: Option<u64>) -> ShareStep {
+        let size_mib = size_mib.filter(|_| name == self.own_share());
+        match found {
+            Some(found) if size_mib > Some(found.size_mib) && found.share.is_some() => {
+                ShareStep::Grow(VolumeChange { size_mib, ..VolumeChange::default() })
+            }
+            Some(_) => ShareStep::Keep,
+            None => ShareStep::Create(VolumeCreate {
+                name: name.into(),
+                project: self.project.clone(),
+                size_mib: size_mib.or(Some(SHARE_SIZE_MIB)),
+                share: true,
+                network: self.network.clone(),
+                ..VolumeCreate::default()
+            }),
+        }
+    }
+}

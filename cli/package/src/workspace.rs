@@ -1,0 +1,37 @@
+//! What reading one package may use.
+
+use std::{
+    fs::File,
+    path::PathBuf,
+    sync::{
+        Arc,
+        atomic::{AtomicBool, Ordering},
+    },
+};
+
+use crate::{Error, Limits, Result};
+
+#[derive(Debug, Clone, Default)]
+pub struct Workspace {
+    pub limits: Limits,
+    /// For temporary files, which have no names. None: the system's directory for them.
+    pub directory: Option<PathBuf>,
+    /// Another thread sets it to end the work early. Any result is then incomplete, and must be discarded.
+    pub stop: Arc<AtomicBool>,
+}
+
+impl Workspace {
+    pub fn temporary_file(&self) -> Result<File> {
+        self.directory
+            .as_ref()
+            .map_or_else(tempfile::tempfile, tempfile::tempfile_in)
+            .map_err(Error::temporary)
+    }
+
+    pub(crate) fn check_running(&self) -> Result<()> {
+        match self.stop.load(Ordering::Relaxed) {
+            true => Err(Error::io("the work on the package was stopped")),
+            false => Ok(()),
+        }
+    }
+}

@@ -1,0 +1,98 @@
+//! Reads the load of what runs on this node. Each reading is in the order of its kind's measures.
+
+use std::{collections::BTreeMap, time::Duration};
+
+use futures::{StreamExt, future::join4, stream};
+use scp_api::history::{Object, Reading};
+use scp_model::{NodeId, ResourceId, Unit, VmId, routing::pool_name, vm::VmPhase};
+use scp_state::State;
+use tokio::time::{Instant, sleep, timeout};
+
+use crate::chunks::Engines;
+
+/// For one object. A healthy source takes milliseconds.
+const ANSWERS_WITHIN: Duration = Duration::from_secs(3);
+/// For all objects of a kind: well within a step.
+const SAMPLED_WITHIN: Duration = Duration::from_secs(10);
+/// Of each kind. The agent's ops share libvirt's connection.
+const ASKED_AT_ONCE: usize = 4;
+const MIB: f64 = (1 << 20) as f64;
+
+type Sample = (Object, (Instant, Reading));
+
+pub(super) async fn read(
+    engines: &Engines,
+    state: &State,
+    me: NodeId,
+) -> BTreeMap<Object, (Instant, Reading)> {
+    let (mut vms, mut volumes, mut databases) = (Vec::new(), Vec::new(), Vec::new());
+    for unit in state.units_on(me) {
+        match unit {
+            Unit::Vm(id) => vms.push(sample(Object::Vm(id), vm(engines, state, id))),
+            Unit::Head(id) => volumes.push(sample(Object::Volume(id), volume(engines, id))),
+            Unit::Member(id) => {
+                databases.push(sample(Object::Database(id), database(engines, state, id, me)))
+            }
+            Unit::Replica(_) | Unit::Instance(_) => {}
+        }
+    }
+    let (vms, volumes, databases, apps) =
+        join4(all(vms), all(volumes), all(databases), apps(engines, state)).await;
+    [vms, volumes, databases, apps].into_iter().flatten().collect()
+}
+
+async fn sample(object: Object, reading: impl Future<Output = Option<Reading>>) -> Option<Sample> {
+    let reading = timeout(ANSWERS_WITHIN, reading).await.ok()??;
+    Some((object, (Instant::now(), reading)))
+}
+
+async fn all(samples: Vec<impl Future<Output = Option<Sample>>>) -> Vec<Sample> {
+    let taken = stream::iter(samples).buffer_unordered(ASKED_AT_ONCE).take_until(sleep(SAMPLED_WITHIN));
+    taken.collect::<Vec<_>>().await.into_iter().flatten().collect()
+}
+
+async fn vm(engines: &Engines, state: &State, id: VmId) -> Option<Reading> {
+    let vm = state.compute.vms.get(&id).filter(|vm| vm.status.phase == VmPhase::Running)?;
+    let it = engines.hypervisor.stats(id).await.ok()?;
+    let mut reading = vec![Some(it.cpu_time_ms as f64 / 1000.0)];
+    let (vcpus, memory) = (state.size(vm).vcpus, it.memory_rss_kib << 10);
+    let whole = [vcpus, memory, it.disk_read_bytes, it.disk_write_bytes, it.net_rx_bytes, it.net_tx_bytes];
+    reading.extend(whole.map(|value| Some(value as f64)));
+    Some(reading)
+}
+
+async fn volume(engines: &Engines, id: ResourceId) -> Option<Reading> {
+    let it = engines.volumes.as_ref()?.traffic(id).await.ok()?;
+    Some([it.read_bytes, it.written_bytes, it.reads, it.writes].map(|value| Some(value as f64)).into())
+}
+
+async fn database(engines: &Engines, state: &State, id: ResourceId, me: NodeId) -> Option<Reading> {
+    let (databases, status) = (engines.databases.as_ref()?, state.storage.databases.get(&id)?);
+    let it = databases.activity(id).await.ok()?;
+    // MariaDB's replicas count what they apply, too.
+    let transactions = if status.primary == Some(me) { databases.transactions(id).await.ok() } else { None };
+    // The engine does not count the time for which a replica is disconnected.
+    let lag_ms = it.behind_ms.unwrap_or_default().max(status.members.get(&me)?.health.lag_s * 1000);
+    Some(vec![
+        Some(it.connections as f64),
+        transactions.map(|count| count as f64),
+        Some(lag_ms as f64 / 1000.0),
+        Some(it.used_mib as f64 * MIB),
+        Some(it.storage_mib as f64 * MIB),
+    ])
+}
+
+/// What this node's router has served, wherever the instances are.
+async fn apps(engines: &Engines, state: &State) -> Vec<Sample> {
+    let Some(apps) = &engines.apps else { return Vec::new() };
+    let pools = timeout(ANSWERS_WITHIN, apps.traffic()).await.unwrap_or_default();
+    let pools: BTreeMap<&str, _> = pools.iter().map(|pool| (pool.name.as_str(), pool)).collect();
+    let mut samples = Vec::new();
+    for app in state.apps() {
+        let Some(pool) = pools.get(pool_name(app.resource.key()).as_str()) else { continue };
+        let (requests, [.., errors]) = (pool.requests.iter().sum::<u64>(), pool.requests);
+        let reading = [requests as f64, errors as f64, pool.latency_sum_us as f64 / 1e6].map(Some);
+        samples.push((Object::App(app.resource.id), (Instant::now(), reading.into())));
+    }
+    samples
+}

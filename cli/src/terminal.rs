@@ -59,7 +59,12 @@ fn change(terminal: OwnedFd, how: impl FnOnce(&mut Termios)) -> std::io::Result<
 /// A password from a file, a pipe on stdin (`-`), or typed at the terminal. Never from the command line,
 /// where every user of the machine could read it.
 pub fn password(prompt: &str, file: Option<&Path>, out: Out) -> Result<String> {
-    let Some(path) = file else { return typed(prompt) };
+    let Some(path) = file else {
+        return typed(prompt, || {
+            CliError::usage("a password is needed and there is no terminal to type it at")
+                .remedy("give it in a file (--password-file FILE) or a pipe (--password-file -)")
+        });
+    };
     let name = files::shown(path);
     let password = first_line(&files::text(path, PASSWORD_FILE_BYTES_MAX)?, &name)?;
     if password.trim() != password {
@@ -75,11 +80,18 @@ fn first_line(text: &str, name: &str) -> Result<String> {
     }
 }
 
-fn typed(prompt: &str) -> Result<String> {
-    let no_terminal = || {
-        CliError::usage("a password is needed and there is no terminal to type it at")
-            .remedy("give it in a file (--password-file FILE) or a pipe (--password-file -)")
-    };
+/// Another secret, typed at the terminal. `option` is how to give it without one.
+pub fn secret(prompt: &str, option: &str) -> Result<String> {
+    typed(prompt, || {
+        CliError::usage(format!(
+            "the {} is needed and there is no terminal to type it at",
+            prompt.to_lowercase()
+        ))
+        .remedy(format!("give it with {option}"))
+    })
+}
+
+fn typed(prompt: &str, no_terminal: impl Fn() -> CliError) -> Result<String> {
     let mut terminal = File::options().read(true).write(true).open("/dev/tty").map_err(|_| no_terminal())?;
     if !terminal.is_terminal() {
         return Err(no_terminal());

@@ -62,6 +62,11 @@ fn main() -> Result<ExitCode> {
         clap_mangen::Man::new(Flags::command()).section("8").render(&mut std::io::stdout())?;
         return Ok(ExitCode::SUCCESS);
     }
+    // The notices of the console's third-party code, for packages.
+    if arguments == ["licenses"] {
+        print!("{}", serve::CONSOLE.licenses);
+        return Ok(ExitCode::SUCCESS);
+    }
     let config = Config::load(Flags::parse())?;
     log(&config);
     std::fs::create_dir_all(&config.data_dir)

@@ -4,16 +4,16 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use scp_model::{
     ApiTokenId, Command, DepartmentId, Digest, FlavorId, JoinTokenId, KeypairId, Kind, Name, NodeId,
-    ProjectId, PublicKey, ResourceId, ResourceKey, Resources, Subject, Timestamp, UserId, VmId,
+    ProjectId, PublicKey, ResourceId, ResourceKey, Resources, SessionId, Subject, Timestamp, UserId, VmId,
     backup::{BackupRun, BackupSchedule, Every, VolumeBackup, VolumeBackups},
     command::{
         Access, AdmitNode, AllowDatabaseExtension, Amend, ApproveJoin, ChangeEgress, ChangeResource,
         CreateApiToken, CreateDepartment, CreateFlavor, CreateJoinToken, CreateKeypair, CreateProject,
         CreateResource, CreateUser, DeleteDepartment, DeleteFlavor, DeleteKeypair, DeleteProject,
-        DeleteResource, DeleteUser, MoveToTrash, RecordAccess, RecordApiTokenUse, ReplacePrimary,
+        DeleteResource, DeleteUser, EndSession, MoveToTrash, RecordAccess, RecordApiTokenUse, ReplacePrimary,
         RequestJoin, RestoreFromTrash, RevokeApiToken, RevokeJoinToken, SetDataClass, SetDataRules,
-        SetJoinApproval, SetLegalBasis, SetOvercommit, SetProtection, SetResourceQuota, SetTrashRetention,
-        UpdateUser,
+        SetJoinApproval, SetLegalBasis, SetOvercommit, SetProtection, SetResourceQuota, SetTotp,
+        SetTrashRetention, UpdateUser,
     },
     database::{Database, Durability, Engine, RESOURCES_MIN},
     label::LabelValue,
@@ -25,7 +25,7 @@ use scp_model::{
     node::{Compute, NodeProfile},
     residency::{Clause, DataClass, DataRules, LegalBasis, Place, Policy},
     resource::Spec,
-    tenancy::{Quota, TokenLimits},
+    tenancy::{Quota, TokenLimits, TotpSecret},
     units::Overcommit,
     volume::Volume,
 };
@@ -189,6 +189,12 @@ fn user(id: UserId, label: Name) -> (Command, Vec<Command>) {
     let later = vec![
         Command::CreateApiToken(Box::new(make)),
         Command::RecordApiTokenUse(RecordApiTokenUse { id: token }),
+        Command::SetTotp(SetTotp { user: id, secret: Some(TotpSecret(vec![6; 20])) }),
+        Command::EndSession(EndSession {
+            user: id,
+            session: SessionId(id.0),
+            expires_at: Timestamp(1 << 50),
+        }),
         Command::UpdateUser(update),
         Command::RevokeApiToken(RevokeApiToken { id: token }),
         Command::DeleteUser(DeleteUser { id }),
@@ -403,7 +409,7 @@ mod tests {
             RecordApiTokenUse ApproveJoin SetJoinApproval ChangeEgress RequestJoin
             RecordVmSnapshot RevertVm AcceptReplica
             MoveToTrash RestoreFromTrash PurgeFromTrash SetTrashRetention SetProtection
-            CreateArchive RunTask CancelTask;
+            CreateArchive RunTask CancelTask EndSession SetTotp;
         city: InitCity AdmitNode UpdateNode MarkNodeDown MarkNodeUp BindVm EvacuateVm AssignImage AssignReplica AssignMember Report
             CorrectTime RemoveNode SetDormant StepApp DeleteArchive ServeShare MoveRouterAddress;
     }

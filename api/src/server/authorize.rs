@@ -3,7 +3,7 @@
 //! | role | permissions |
 //! |---|---|
 //! | admin | everything. Only admins manage departments, projects, quotas, users, overcommit ratios, alerts and treaties, |
-//! | | approve new servers, and allow database extensions |
+//! | | approve new servers, allow database extensions, and set the console's certificate |
 //! | operator | nodes, join tokens, flavors, external networks; create and delete public images |
 //! | | also read all images, projects, quotas, totals, and why a VM is not placed |
 //! | auditor | read users, projects, nodes, all events, the audit log and data locations |
@@ -45,6 +45,9 @@ impl WithToken {
         let TokenLimits { project, role, is_read_only } = self.limits;
         if action == Action::ApiTokenManage {
             return Err("a login: no API token makes or revokes tokens".into());
+        }
+        if action == Action::TotpManage {
+            return Err("a login: no API token changes a second factor".into());
         }
         if is_read_only && !action.only_reads() {
             return Err("an API token that may change things".into());
@@ -145,7 +148,7 @@ actions! {
     ImageRead, ImageManage, ImagePublish,
     VmRead, VmExplain, VmManage, VmConsole, EventRead,
     ResourceRead, ResourceManage, CityResourceRead, CityResourceManage, TreatyManage, DatabaseExtensionAllow,
-    WhereRead, DataClassManage, AlertManage, AuditRead, AppPublish,
+    WhereRead, DataClassManage, AlertManage, AuditRead, AppPublish, TotpManage, ConsoleCertificateManage,
 }
 
 impl Action {
@@ -192,6 +195,8 @@ impl Action {
             | Self::DatabaseExtensionAllow
             | Self::DataClassManage
             | Self::AppPublish
+            | Self::TotpManage
+            | Self::ConsoleCertificateManage
             | Self::AlertManage => false,
         }
     }
@@ -246,9 +251,10 @@ const fn rule(action: Action) -> Rule {
         | Action::UserManage
         | Action::TreatyManage
         | Action::DatabaseExtensionAllow
+        | Action::ConsoleCertificateManage
         | Action::AlertManage => city(&[Admin]),
         Action::UserRead => Rule { everyone: false, own: true, city: &[Admin, Auditor], project: None },
-        Action::PasswordSet | Action::TokensRevoke | Action::ApiTokenManage => {
+        Action::PasswordSet | Action::TokensRevoke | Action::ApiTokenManage | Action::TotpManage => {
             Rule { everyone: false, own: true, city: &[Admin], project: None }
         }
         Action::GrantManage | Action::DataClassManage | Action::AppPublish => project(Manager, &[Admin]),
@@ -364,6 +370,8 @@ mod tests {
         AlertManage       x . .  . . .  .
         AuditRead         x . x  x x x  .
         AppPublish        x . .  x . .  .
+        TotpManage        x . .  . . .  .
+        ConsoleCertificateManage x . .  . . .  .
     ";
 
     #[test]
@@ -409,7 +417,8 @@ mod tests {
         use Action::*;
         let account = [UserRead, PasswordSet, TokensRevoke, ApiTokenManage];
         let expected =
-            [&[StatusRead, DepartmentRead][..], &account, &[FlavorRead, CityResourceRead]].concat();
+            [&[StatusRead, DepartmentRead][..], &account, &[FlavorRead, CityResourceRead, TotpManage]]
+                .concat();
         assert_eq!(own, expected.iter().collect::<Vec<_>>());
         let other = Scope::User(UserId::from_u128(9));
         assert!(authorize(&me, PasswordSet, other).is_err());

@@ -8,7 +8,8 @@
 
 use data_encoding::HEXLOWER;
 use scp_model::{
-    Actor, ApiTokenId, Command, Digest, Proposal, RequestId, Timestamp, command::RecordApiTokenUse,
+    Actor, ApiTokenId, Command, Digest, Proposal, RequestId, SessionId, Timestamp,
+    command::{EndSession, RecordApiTokenUse},
 };
 use scp_state::{State, limits::API_TOKEN_USE_EVERY_MS, use_is_due};
 use sha2::{Digest as _, Sha256};
@@ -17,7 +18,7 @@ use uuid::Uuid;
 use super::{
     authorize::{Identity, WithToken},
     signature_cache::SignatureCache,
-    token::{self, TokenError, Unverified},
+    token::{self, Purpose, TokenError, Unverified},
 };
 use crate::cluster::Cluster;
 
@@ -46,7 +47,9 @@ pub(crate) enum Credential {
 
 impl Credential {
     pub(crate) fn parse(text: &str) -> Result<Self, TokenError> {
-        let Some(hex) = text.strip_prefix(PREFIX) else { return token::parse(text).map(Self::Access) };
+        let Some(hex) = text.strip_prefix(PREFIX) else {
+            return token::parse(text, Purpose::Bearer).map(Self::Access);
+        };
         let bytes = HEXLOWER.decode(hex.as_bytes()).map_err(|_| TokenError::ApiUnknown)?;
         let bytes: [u8; ID_BYTES + SECRET_BYTES] = bytes.try_into().map_err(|_| TokenError::ApiUnknown)?;
         let (id, secret) = bytes.split_first_chunk::<ID_BYTES>().expect("an id is at the beginning");
@@ -81,6 +84,13 @@ impl Credential {
         let owner =
             state.tenancy.users.get(&token.user).filter(|user| user.enabled).ok_or(TokenError::User)?;
         Ok(Identity::of(owner, Some(WithToken { id: *id, limits: token.limits })))
+    }
+
+    /// For a browser's session: the command that ends it.
+    pub(crate) fn session(&self) -> Option<EndSession> {
+        let Self::Access(token) = self else { return None };
+        let token::Claims { user, id, expires_at, .. } = token.claims;
+        token.is_session().then_some(EndSession { user, session: SessionId(id), expires_at })
     }
 
     /// When it ends by itself.

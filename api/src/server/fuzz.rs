@@ -3,4 +3,5 @@
 /// What a client sends as its token.
 pub fn access_token(text: &str) {
     let _ = super::credential::Credential::parse(text);
+    let _ = super::token::parse(text, super::token::Purpose::Session);
 }

@@ -97,7 +97,7 @@ fn complete(operation: &mut Value, method: &str, path: &str, repeated: &BTreeSet
     if is_tagged(path) {
         conditions(operation, method);
     }
-    if method != "get" && path != "/v1/tokens" && path != "/v1/batch" {
+    if method != "get" && !["/v1/tokens", "/v1/session", "/v1/batch"].contains(&path) {
         // Said in words alone: where a format says it, clients take an object of their language and cannot send it.
         let key = json!({
             "name": IDEMPOTENCY_KEY, "in": "header", "required": false, "schema": { "type": "string" },

@@ -73,7 +73,10 @@ impl Permit {
     async fn check(&self, expiry: Expiry) -> Result<(), Problem> {
         let Snapshot { state, .. } = self.server.shared.cluster.read(Consistency::Stale).await?;
         let identity = match (expiry, self.proof.token()) {
-            (Expiry::Ignored, Some(token)) => token.check(&state, self.started_at)?,
+            (Expiry::Ignored, Some(token)) => {
+                self.server.shared.logouts.check(token)?;
+                token.check(&state, self.started_at)?
+            }
             (Expiry::Ends, _) | (_, None) => identify(&self.proof, &state, &self.server, Check::Again)?,
         };
         let used = self.used.lock().unwrap_or_else(PoisonError::into_inner);

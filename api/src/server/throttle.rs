@@ -3,6 +3,8 @@
 //! The first five failures cause no delay. After each further failure the next attempt must wait: 1 s at first, doubling up to
 //! a minute. A success, or 15 minutes without an attempt, resets the count. The address is part of the key so that an attacker
 //! cannot lock a user out.
+//!
+//! A TOTP code has only six digits, so its wait doubles up to an hour, and its failures count for a day.
 
 use std::{
     collections::BTreeMap,
@@ -13,10 +15,15 @@ use std::{
 
 use tokio::time::Instant;
 
+use super::problem::Code;
+use crate::v1::Problem;
+
 const FREE: u32 = 5;
 const WAIT_MIN: Duration = Duration::from_secs(1);
 const WAIT_MAX: Duration = Duration::from_secs(60);
 const FORGET: Duration = Duration::from_secs(15 * 60);
+const CODE_WAIT_MAX: Duration = Duration::from_secs(3600);
+const CODE_FORGET: Duration = Duration::from_secs(24 * 3600);
 /// Keys remembered: some megabytes. When it is full, the one that failed longest ago goes.
 const KEYS_MAX: usize = 10_000;
 /// Of a name, what counts: names are shorter.
@@ -31,17 +38,32 @@ struct Failures {
 }
 
 impl Failures {
-    fn wait(&self) -> Duration {
+    fn wait(&self, longest: Duration) -> Duration {
         match self.count.checked_sub(FREE) {
             None | Some(0) => Duration::ZERO,
-            Some(beyond) => (WAIT_MIN * 2u32.saturating_pow(beyond - 1).min(64)).min(WAIT_MAX),
+            Some(beyond) => (WAIT_MIN * 2u32.saturating_pow(beyond - 1)).min(longest),
         }
     }
 }
 
-#[derive(Default)]
 pub(crate) struct Throttle {
     table: Mutex<BTreeMap<Key, Failures>>,
+    wait_max: Duration,
+    forget: Duration,
+}
+
+/// For passwords.
+impl Default for Throttle {
+    fn default() -> Self {
+        Self { table: Mutex::default(), wait_max: WAIT_MAX, forget: FORGET }
+    }
+}
+
+pub(crate) fn too_many(what: &str, wait: Duration) -> Problem {
+    let seconds = wait.as_secs_f64().ceil();
+    let problem = Problem::new(Code::TooManyLogins, format!("too many {what}: wait {seconds} s"))
+        .remedy(format!("Wait {seconds} s."));
+    Problem { retry_after_s: Some(seconds as u64), ..problem }
 }
 
 fn key(user: &str, address: IpAddr) -> Key {
@@ -57,20 +79,24 @@ fn key(user: &str, address: IpAddr) -> Key {
 }
 
 impl Throttle {
+    pub(crate) fn for_codes() -> Self {
+        Self { table: Mutex::default(), wait_max: CODE_WAIT_MAX, forget: CODE_FORGET }
+    }
+
     /// Whether a try may be made now; if not, after how long. A try counts as failed until
     /// [`Throttle::succeeded`], so that many at once do not all go free.
     pub(crate) fn attempt(&self, user: &str, address: IpAddr) -> Result<(), Duration> {
         let now = Instant::now();
         let mut table = self.table.lock().expect("nothing panics while it holds this lock");
         let key = key(user, address);
-        let failures = table.get(&key).copied().filter(|failures| now - failures.last < FORGET);
+        let failures = table.get(&key).copied().filter(|failures| now - failures.last < self.forget);
         let failures = failures.unwrap_or(Failures { count: 0, last: now });
         let since = now - failures.last;
-        if failures.count > 0 && since < failures.wait() {
-            return Err(failures.wait() - since);
+        if failures.count > 0 && since < failures.wait(self.wait_max) {
+            return Err(failures.wait(self.wait_max) - since);
         }
         if table.len() >= KEYS_MAX && !table.contains_key(&key) {
-            table.retain(|_, failures| now - failures.last < FORGET);
+            table.retain(|_, failures| now - failures.last < self.forget);
             let oldest = table.iter().min_by_key(|(_, failures)| failures.last).map(|(key, _)| key.clone());
             if let Some(oldest) = oldest.filter(|_| table.len() >= KEYS_MAX) {
                 table.remove(&oldest);

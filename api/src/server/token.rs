@@ -2,23 +2,25 @@
 //!
 //! ```text
 //! token   = base64url(payload) "." base64url(signature)            always 163 characters
-//! payload = version 1 | signer 8 | user 16 | issued 8 | expires 8 | token id 16        big endian
+//! payload = purpose 1 | signer 8 | user 16 | issued 8 | expires 8 | token id 16        big endian
 //! signed  = "scp access token 1\0" payload                          ed25519, the signer's identity key
 //! ```
+//!
+//! The first byte is 1 for a bearer token and 2 for a browser's [session](super::session), and neither passes for the other.
 //!
 //! Fields have fixed lengths and one encoding, so a token has exactly one text form and the parser needs no size limits.
 //! A token is accepted if
 //! - the signer is currently a node of the city, and the signature matches its key in the state (so removing a node
 //!   invalidates all tokens that it signed);
 //! - the token has not expired and is not dated in the future;
-//! - the user exists, is enabled, and has not revoked tokens since.
+//! - the user exists, is enabled, and has not revoked tokens since, nor logged this session out.
 //!
 //! `issued` is the *state's* time at issue, not a node's clock. A later revocation has a later state time regardless of the
 //! two nodes' clocks, so clock skew cannot let a token outlive its revocation.
 
 use data_encoding::BASE64URL_NOPAD;
 use ed25519_dalek::{Signature, VerifyingKey};
-use scp_model::{NodeId, Timestamp, UserId, tenancy::User};
+use scp_model::{NodeId, SessionId, Timestamp, UserId, tenancy::User};
 use scp_state::State;
 use uuid::Uuid;
 
@@ -28,7 +30,6 @@ use crate::{
     v1::{Problem, TOKEN_LIFETIME_S_MAX},
 };
 
-const VERSION: u8 = 1;
 const PAYLOAD_BYTES: usize = 1 + 8 + 16 + 8 + 8 + 16;
 const PAYLOAD_CHARACTERS: usize = (PAYLOAD_BYTES * 4).div_ceil(3);
 const SIGNATURE_CHARACTERS: usize = (64usize * 4).div_ceil(3);
@@ -38,6 +39,13 @@ pub const TOKEN_CHARACTERS: usize = PAYLOAD_CHARACTERS + 1 + SIGNATURE_CHARACTER
 const DOMAIN: &[u8] = b"scp access token 1\0";
 /// How far nodes' clocks may be apart, generously: the mesh refuses 5 s already.
 const CLOCK_SKEW_MS: u64 = 60_000;
+
+/// Where a token is accepted: in an `Authorization` header, or in a cookie.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(crate) enum Purpose {
+    Bearer = 1,
+    Session = 2,
+}
 
 /// What a token says.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -50,9 +58,9 @@ pub struct Claims {
 }
 
 impl Claims {
-    fn payload(&self) -> [u8; PAYLOAD_BYTES] {
+    fn payload(&self, purpose: Purpose) -> [u8; PAYLOAD_BYTES] {
         let mut out = [0; PAYLOAD_BYTES];
-        out[0] = VERSION;
+        out[0] = purpose as u8;
         out[1..9].copy_from_slice(&self.signer.0.to_be_bytes());
         out[9..25].copy_from_slice(self.user.0.as_bytes());
         out[25..33].copy_from_slice(&self.issued_at.0.to_be_bytes());
@@ -61,10 +69,10 @@ impl Claims {
         out
     }
 
-    fn from_payload(payload: &[u8; PAYLOAD_BYTES]) -> Option<Self> {
+    fn from_payload(payload: &[u8; PAYLOAD_BYTES], purpose: Purpose) -> Option<Self> {
         let number = |at: usize| u64::from_be_bytes(*payload[at..].first_chunk().expect("8 bytes are left"));
         let uuid = |at: usize| Uuid::from_bytes(*payload[at..].first_chunk().expect("16 bytes are left"));
-        (payload[0] == VERSION).then(|| Self {
+        (payload[0] == purpose as u8).then(|| Self {
             signer: NodeId(number(1)),
             user: UserId(uuid(9)),
             issued_at: Timestamp(number(25)),
@@ -79,11 +87,17 @@ fn signed_message(payload: &[u8; PAYLOAD_BYTES]) -> Vec<u8> {
 }
 
 /// A token for `user`, signed by this node.
-pub(crate) fn issue(cluster: &dyn Cluster, state: &State, user: &User, lifetime_s: u64) -> (String, Claims) {
+pub(crate) fn issue(
+    cluster: &dyn Cluster,
+    state: &State,
+    user: &User,
+    lifetime_s: u64,
+    purpose: Purpose,
+) -> (String, Claims) {
     let issued_at = state.time.max(user.tokens_valid_from.plus_ms(1));
     let expires_at = cluster.now().plus_ms(lifetime_s.min(TOKEN_LIFETIME_S_MAX) * 1000);
     let claims = Claims { signer: cluster.node(), user: user.id, issued_at, expires_at, id: Uuid::new_v4() };
-    let payload = claims.payload();
+    let payload = claims.payload(purpose);
     let signature = cluster.sign(&signed_message(&payload));
     let text = format!("{}.{}", BASE64URL_NOPAD.encode(&payload), BASE64URL_NOPAD.encode(&signature));
     (text, claims)
@@ -114,6 +128,8 @@ pub(crate) enum TokenError {
     User,
     #[error("it was revoked, or the password was changed since")]
     Revoked,
+    #[error("its session was logged out")]
+    LoggedOut,
     #[error("there is no such API token, or it was revoked")]
     ApiUnknown,
     #[error("the API token has expired")]
@@ -130,20 +146,21 @@ impl From<TokenError> for Problem {
             | TokenError::Expired
             | TokenError::Future
             | TokenError::User
+            | TokenError::LoggedOut
             | TokenError::Revoked => "Log in again: scpctl login",
         };
         Problem::new(Code::TokenRefused, format!("the access token is not accepted: {error}")).remedy(remedy)
     }
 }
 
-pub(crate) fn parse(text: &str) -> Result<Unverified, TokenError> {
+pub(crate) fn parse(text: &str, purpose: Purpose) -> Result<Unverified, TokenError> {
     if text.len() != TOKEN_CHARACTERS {
         return Err(TokenError::Malformed);
     }
     let (payload, signature) = text.split_once('.').ok_or(TokenError::Malformed)?;
     let payload = decode(payload).ok_or(TokenError::Malformed)?;
     let signature = decode(signature).ok_or(TokenError::Malformed)?;
-    let claims = Claims::from_payload(&payload).ok_or(TokenError::Malformed)?;
+    let claims = Claims::from_payload(&payload, purpose).ok_or(TokenError::Malformed)?;
     Ok(Unverified { claims, payload, signature })
 }
 
@@ -153,6 +170,10 @@ fn decode<const N: usize>(text: &str) -> Option<[u8; N]> {
 }
 
 impl Unverified {
+    pub(crate) fn is_session(&self) -> bool {
+        self.payload[0] == Purpose::Session as u8
+    }
+
     /// The token's user, when everything about it holds. Many requests come with one token: its signature is computed once,
     /// and all else asked each time.
     pub(crate) fn verify_once<'a>(
@@ -178,7 +199,7 @@ impl Unverified {
 
     /// The same without the signature, for one that was verified before: cheap enough for every event.
     pub(crate) fn check<'a>(&self, state: &'a State, now: Timestamp) -> Result<&'a User, TokenError> {
-        let Claims { signer, user, issued_at, expires_at, .. } = self.claims;
+        let Claims { signer, user, issued_at, expires_at, id } = self.claims;
         if !state.nodes.contains_key(&signer) {
             return Err(TokenError::SignerUnknown);
         }
@@ -194,6 +215,9 @@ impl Unverified {
         if issued_at <= user.tokens_valid_from {
             return Err(TokenError::Revoked);
         }
+        if user.ended_sessions.contains_key(&SessionId(id)) {
+            return Err(TokenError::LoggedOut);
+        }
         Ok(user)
     }
 }
@@ -203,6 +227,10 @@ mod tests {
     use proptest::prelude::*;
 
     use super::*;
+
+    fn parse(text: &str) -> Result<Unverified, TokenError> {
+        super::parse(text, Purpose::Bearer)
+    }
 
     fn text_of(payload: &[u8], signature: &[u8]) -> String {
         format!("{}.{}", BASE64URL_NOPAD.encode(payload), BASE64URL_NOPAD.encode(signature))
@@ -229,7 +257,7 @@ mod tests {
                 id: Uuid::from_u128(ids.1),
             };
             let signature = [signature, signature].concat();
-            let text = text_of(&claims.payload(), &signature);
+            let text = text_of(&claims.payload(Purpose::Bearer), &signature);
             prop_assert_eq!(text.len(), TOKEN_CHARACTERS);
             let read = parse(&text).expect("it was written here");
             prop_assert_eq!(read.claims, claims);
@@ -238,7 +266,7 @@ mod tests {
 
         #[test]
         fn a_token_cut_anywhere_is_malformed(cut in 0..TOKEN_CHARACTERS) {
-            let payload = [VERSION; PAYLOAD_BYTES];
+            let payload = [Purpose::Bearer as u8; PAYLOAD_BYTES];
             let text = text_of(&payload, &[7; 64]);
             prop_assert!(parse(&text).is_ok());
             prop_assert_eq!(parse(&text[..cut]), Err(TokenError::Malformed));
@@ -246,9 +274,9 @@ mod tests {
     }
 
     #[test]
-    fn another_version_is_not_read() {
+    fn a_token_of_another_purpose_is_not_read() {
         let mut payload = [0; PAYLOAD_BYTES];
-        payload[0] = VERSION + 1;
+        payload[0] = Purpose::Session as u8;
         assert_eq!(parse(&text_of(&payload, &[0; 64])), Err(TokenError::Malformed));
     }
 }

@@ -80,6 +80,17 @@ impl Served {
         Self { city, authority, address, _stop: stop }
     }
 
+    /// A TLS connection for HTTP/1.1.
+    pub async fn connect(&self) -> tokio_rustls::client::TlsStream<tokio::net::TcpStream> {
+        let config =
+            scp_api::client::client_config(&self.authority.issuer.pem()).expect("it is a certificate");
+        let stream = tokio::net::TcpStream::connect(self.address).await.expect("it listens");
+        tokio_rustls::TlsConnector::from(config)
+            .connect(self.address.ip().into(), stream)
+            .await
+            .expect("a handshake")
+    }
+
     pub fn client(&self, user: &str) -> Client {
         self.client_at([self.address]).with_token(self.city.token(user))
     }

@@ -38,6 +38,9 @@ pub struct Args {
     /// The password from this file (- for stdin) instead of the terminal
     #[arg(long, value_name = "FILE")]
     password_file: Option<PathBuf>,
+    /// The current code from your authenticator, if you have TOTP; asked for at the terminal when absent
+    #[arg(long)]
+    code: Option<String>,
     /// The token's lifetime, for example 8h; 12h when absent, at most 90d
     #[arg(long, value_name = "TIME", value_parser = quantity::seconds)]
     lifetime: Option<u64>,
@@ -78,8 +81,9 @@ pub async fn run(args: &Args, app: &App) -> Result<()> {
         })?;
     let password =
         terminal::password(&format!("Password of {user}"), args.password_file.as_deref(), app.out)?;
-    let request = v1::TokenRequest { user: user.clone(), password, lifetime_s: args.lifetime };
-    let token = client.login(&request).await.map_err(|error| refused(error.into(), &user))?;
+    let (code, lifetime_s) = (args.code.clone(), args.lifetime);
+    let token =
+        log_in(&client, v1::TokenRequestWithCode { user: user.clone(), password, code, lifetime_s }).await?;
     let client = client.with_token(&token.token);
     let city = client.status().await.map_or_else(|_| "city".to_owned(), |status| status.city);
     learn_nodes(&client, &mut context).await;
@@ -105,6 +109,18 @@ pub async fn run(args: &Args, app: &App) -> Result<()> {
             ("until", done.expires_at.to_string()),
             ("nodes", done.nodes.join("\n")),
         ])
+    })
+}
+
+async fn log_in(client: &Client, mut request: v1::TokenRequestWithCode) -> Result<v1::Token> {
+    let mut answer = client.login_with_code(&request).await;
+    if answer.as_ref().is_err_and(|error| error.code() == "totp_required") {
+        request.code = Some(super::totp::typed_code()?);
+        answer = client.login_with_code(&request).await;
+    }
+    answer.map_err(|error| match error.code() {
+        "totp_refused" => error.into(),
+        _ => refused(error.into(), &request.user),
     })
 }
 

@@ -33,6 +33,7 @@ pub mod ssh;
 pub mod status;
 pub mod storage;
 pub mod token;
+pub mod totp;
 pub mod trash;
 pub mod tunnel;
 pub mod user;

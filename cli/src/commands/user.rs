@@ -7,7 +7,7 @@ use scp_client::{client::collect, v1};
 
 use crate::{
     app::App,
-    commands::label,
+    commands::{label, totp},
     error::{CliError, Result},
     output::{Out, fields, table},
     terminal,
@@ -57,6 +57,9 @@ pub enum Command {
         #[arg(long, value_name = "FILE")]
         current_password_file: Option<PathBuf>,
     },
+    /// A second factor for logins: codes from an authenticator app
+    #[command(subcommand)]
+    Totp(totp::Command),
     /// Give a role, in a project or over the city
     Grant {
         #[command(flatten)]
@@ -206,6 +209,7 @@ pub async fn run(command: &Command, app: &App) -> Result<()> {
             app.out.talk(format!("Taken from {name}."));
             Ok(())
         }
+        Command::Totp(command) => totp::run(command, app).await,
         Command::Enable(name) => enable(app, &name.name, true).await,
         Command::Disable(name) => enable(app, &name.name, false).await,
         Command::RevokeTokens(Name { name }) => {
@@ -339,6 +343,7 @@ fn show(it: &v1::User, projects: &[v1::Project]) -> String {
         ("city roles", city_roles(it)),
         ("grants", grants.collect::<Vec<_>>().join("\n")),
         ("enabled", if it.enabled { "yes" } else { "no" }.into()),
+        ("totp", if it.has_totp { "yes" } else { "no" }.into()),
         ("created", it.created_at.to_string()),
     ];
     fields(about.into_iter().chain(label::row(&it.labels)))

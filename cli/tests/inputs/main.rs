@@ -119,3 +119,8 @@ fn an_administrator_is_told_what_a_step_would_cost_before_it_is_taken() {
 fn access_needs_approval_ends_when_revoked_and_stops_at_the_servers() {
     play(&Options { count: 2, libvirt: true }, &["access"]);
 }
+
+#[test]
+fn the_console_has_its_certificate_and_logins_their_second_factor_on_every_server() {
+    play(&Options { count: 2, libvirt: false }, &["logins"]);
+}

@@ -73,4 +73,5 @@ within() {
 . "$HERE/database-settings.sh"
 . "$HERE/large.sh"
 . "$HERE/apps.sh"
+. "$HERE/logins.sh"
 . "$HERE/examples.sh"

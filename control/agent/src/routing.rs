@@ -200,6 +200,11 @@ impl Builder<'_> {
     }
 
     fn certificates(&mut self) {
+        // ACME validates the console's name at the HTTP port, also in a city without applications.
+        if let Some((_, console)) = self.state.console_certificate().filter(|(_, it)| it.is_acme) {
+            self.routing.http = Some(everywhere(self.state.app_settings().http_port));
+            self.routing.challenges.extend(console.challenge.clone());
+        }
         if self.routing.https.is_none() {
             return;
         }

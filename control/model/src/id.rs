@@ -100,6 +100,8 @@ uuid_ids! {
     UserId: "user";
     JoinTokenId: "join token";
     ApiTokenId: "API token";
+    /// A login in a browser.
+    SessionId: "session";
     KeypairId: "keypair";
     FlavorId: "flavor";
     ImageId: "image";

@@ -101,6 +101,9 @@ pub fn member_id(balancer: ResourceId, placement: Epoch) -> String {
     format!("member-{}-{}", balancer.0.simple(), placement.0)
 }
 
+/// The cookie of a console session. Browsers send it to every port of a host, so the router keeps it from applications.
+pub const SESSION_COOKIE: &str = "__Host-scp-session";
+
 /// Request headers that applications take for a proxy's statement about the client or the URL.
 pub const PROXY_HEADERS: [&str; 20] = [
     "x-forwarded-for",

@@ -79,7 +79,7 @@ pub fn check_url_path(path: &str) -> Result<(), String> {
     }
 }
 
-/// The certificate of a host name. Without one, the city's CA issues one.
+/// The certificate of a host name. Without one, the city's CA issues one. The console's belongs to no project.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Certificate {
     pub host: String,
@@ -92,6 +92,11 @@ pub struct Certificate {
     pub challenge: Option<(String, String)>,
     /// When the last ACME order failed, and why.
     pub failure: Option<(Timestamp, String)>,
+}
+
+impl Certificate {
+    /// The resource name of the console's certificate, which the API's port serves.
+    pub const OF_CONSOLE: &str = "console";
 }
 
 #[derive(Clone, PartialEq, Eq, Serialize, Deserialize)]

@@ -3,6 +3,7 @@
 use std::{
     collections::{BTreeMap, BTreeSet},
     net::SocketAddr,
+    ops::RangeInclusive,
     sync::Arc,
 };
 
@@ -10,7 +11,7 @@ use serde::{Deserialize, Serialize};
 
 use crate::{
     ApiTokenId, CityId, Country, DepartmentId, Digest, JoinTokenId, KeypairId, Name, NodeId, ProjectId,
-    PublicKey, Since, Timestamp, UserId, network::egress::Allowance, shared,
+    PublicKey, SessionId, Since, Timestamp, UserId, network::egress::Allowance, shared,
 };
 
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
@@ -145,6 +146,27 @@ pub struct User {
     /// Access tokens signed before are refused.
     pub tokens_valid_from: Timestamp,
     pub created_at: Timestamp,
+    /// With it, a login needs a code as well as the password.
+    #[serde(default, with = "Since::<3>")]
+    pub totp: Option<TotpSecret>,
+    /// Browser sessions that were logged out, each with its expiry.
+    #[serde(default, with = "Since::<3>")]
+    pub ended_sessions: BTreeMap<SessionId, Timestamp>,
+}
+
+/// The key that a user's authenticator shares with the city (RFC 6238).
+#[derive(Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub struct TotpSecret(pub Vec<u8>);
+
+impl TotpSecret {
+    /// From the minimum of RFC 4226 to the block size of SHA-1.
+    pub const BYTES: RangeInclusive<usize> = 16..=64;
+}
+
+impl std::fmt::Debug for TotpSecret {
+    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
+        f.write_str("TotpSecret")
+    }
 }
 
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]

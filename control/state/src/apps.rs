@@ -86,6 +86,12 @@ impl State {
         self.takers_of(host).find_map(|(_, resource)| Some((resource, Certificate::of(&resource.spec)?)))
     }
 
+    /// The certificate of the console's host name.
+    pub fn console_certificate(&self) -> Option<(&Resource, &Certificate)> {
+        let resource = self.find_resource(Kind::Certificate, None, Certificate::OF_CONSOLE)?;
+        Some((resource, Certificate::of(&resource.spec)?))
+    }
+
     /// The archives that applications, those in the trash included, and the city's settings refer to.
     pub fn archives_in_use(&self) -> BTreeSet<ImageId> {
         let mut used: BTreeSet<ImageId> =

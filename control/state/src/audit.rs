@@ -158,6 +158,8 @@ pub fn subject_of(command: &Command) -> Subject {
         Command::CreateUser(it) => Subject::User(it.id),
         Command::UpdateUser(it) => Subject::User(it.id),
         Command::DeleteUser(it) => Subject::User(it.id),
+        Command::EndSession(it) => Subject::User(it.user),
+        Command::SetTotp(it) => Subject::User(it.user),
         Command::CreateApiToken(it) => Subject::ApiToken(it.id),
         Command::RevokeApiToken(it) => Subject::ApiToken(it.id),
         Command::RecordApiTokenUse(it) => Subject::ApiToken(it.id),

@@ -33,6 +33,12 @@ pub const USERS_MAX: usize = 100_000;
 /// Projects that one user has a role in; keeps a user well within one snapshot frame.
 pub const GRANTS_MAX: usize = 1_000;
 
+/// Logouts of one user that are on record until their sessions expire: far more than a person has in a session's 12 hours.
+pub const ENDED_SESSIONS_MAX: usize = 200;
+
+/// A logout stays on record for so many milliseconds after its session's expiry, for nodes whose clocks are behind.
+pub const ENDED_SESSION_MARGIN_MS: u64 = 3600 * 1000;
+
 /// API tokens of one user: some for each program.
 pub const API_TOKENS_OF_USER_MAX: usize = 200;
 

@@ -1,6 +1,6 @@
 //! Tags (ETags): an object's version as one number, so that an update can name the version that it read.
 
-use scp_model::Subject;
+use scp_model::{Subject, tenancy::User};
 use serde::Serialize;
 use sha2::{Digest as _, Sha256};
 
@@ -23,7 +23,11 @@ impl State {
                 let quotas: Vec<_> = own.take_while(|((project, _), _)| *project == id).collect();
                 number(&(self.tenancy.projects.get(&id)?, quotas, self.residency.projects.get(&id), labels))
             }
-            Subject::User(id) => number(&(self.tenancy.users.get(&id)?, labels)),
+            Subject::User(id) => {
+                let user =
+                    User { ended_sessions: Default::default(), ..self.tenancy.users.get(&id)?.clone() };
+                number(&(user, labels))
+            }
             Subject::ApiToken(id) => {
                 let token = self.tenancy.api_tokens.get(&id)?;
                 number(&(id, &token.name, labels))

@@ -47,7 +47,7 @@ pub fn inspect(chain: &str, key: &str) -> io::Result<CertificateInfo> {
 }
 
 /// The chain of the result starts with the key's certificate.
-pub(crate) fn load(chain: &str, key: &str) -> io::Result<CertifiedKey> {
+pub fn load(chain: &str, key: &str) -> io::Result<CertifiedKey> {
     let certificates = read_certificates(chain)?;
     let key = any_supported_type(&read_key(key)?).map_err(|_| {
         invalid("the private key is damaged or of an unsupported type: use RSA with 2048 to 4096 bits, ECDSA P-256 or P-384, or Ed25519")

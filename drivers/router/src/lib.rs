@@ -39,7 +39,7 @@ mod supervisor;
 
 use std::io;
 
-pub use certificate::{CertificateInfo, inspect};
+pub use certificate::{CertificateInfo, inspect, load as load_certificate};
 pub use control::{is_peer_request, open_backend, open_for_peer, open_pool, socket};
 pub use limits::Limits;
 pub use stats::{BackendStats, Health, LATENCY_BOUNDS_MS, PoolStats, Stats};

@@ -12,26 +12,56 @@ use rustls::{
     server::{ClientHello, ResolvesServerCert},
     sign::CertifiedKey,
 };
-use scp_api::server::listen;
+use scp_api::server::{Bundle, listen};
 use scp_mesh::{HttpsIdentity, Identity};
 use tokio::net::{TcpListener, UnixListener};
 use tokio_util::sync::CancellationToken;
+
+use crate::machine::Published;
+
+/// The web console that is built into this program.
+pub static CONSOLE: Bundle =
+    Bundle { page: scp_web::PAGE, licenses: scp_web::LICENSES, files: scp_web::FILES };
 
 /// The certificates in use; looked up for each handshake and swapped when they are renewed.
 ///
 /// Clients get the one that was made for HTTPS. Where another authority signed it than the city's own, clients that know
 /// ed25519 go on getting the node's, which is what they trust: all but browsers.
+/// A client that asks for the console's host name (SNI) gets the certificate that an administrator has set for it.
 #[derive(Clone)]
 pub struct Certificate {
     node: Arc<ArcSwap<CertifiedKey>>,
     https: Arc<ArcSwapOption<CertifiedKey>>,
+    published: Published,
+    /// The console's certificate as it was last parsed, with its chain in PEM.
+    console: Arc<ArcSwapOption<(String, Arc<CertifiedKey>)>>,
 }
 
 impl Certificate {
     /// From the node's identity alone; good for all clients but browsers.
     pub fn new(identity: &Identity) -> Result<Self> {
         let node = certified(identity.chain(), identity.key.to_tls())?;
-        Ok(Self { node: Arc::new(ArcSwap::from_pointee(node)), https: Arc::default() })
+        let node = Arc::new(ArcSwap::from_pointee(node));
+        Ok(Self { node, https: Arc::default(), published: Published::default(), console: Arc::default() })
+    }
+
+    /// Follows the console's certificate in this state.
+    pub fn with_console(self, published: Published) -> Self {
+        Self { published, ..self }
+    }
+
+    fn of_console(&self, host: &str) -> Option<Arc<CertifiedKey>> {
+        let state = self.published.state();
+        let (_, certificate) =
+            state.console_certificate().filter(|(_, it)| it.host == host.trim_end_matches('.'))?;
+        let issued = certificate.issued.as_ref()?;
+        if let Some(parsed) = self.console.load_full().filter(|parsed| parsed.0 == issued.chain) {
+            return Some(parsed.1.clone());
+        }
+        // The same parser has accepted it before it was stored.
+        let key = Arc::new(scp_router::load_certificate(&issued.chain, &issued.key).ok()?);
+        self.console.store(Some(Arc::new((issued.chain.clone(), key.clone()))));
+        Some(key)
     }
 
     pub fn replace(&self, identity: &Identity) -> Result<()> {
@@ -59,6 +89,9 @@ fn certified(chain: Vec<CertificateDer<'static>>, key: PrivateKeyDer<'static>) -
 
 impl ResolvesServerCert for Certificate {
     fn resolve(&self, hello: ClientHello<'_>) -> Option<Arc<CertifiedKey>> {
+        if let Some(console) = hello.server_name().and_then(|host| self.of_console(host)) {
+            return Some(console);
+        }
         let node = self.node.load_full();
         let Some(https) = self.https.load_full() else { return Some(node) };
         let has_one_authority = https.cert.last() == node.cert.last();

@@ -73,6 +73,9 @@ fn lay_out(source: &Path, binaries: &Binaries) -> Result<()> {
         fs::write(completions.join(file), script).with_context(|| format!("{file} cannot be written"))?;
     }
     cargo::run(Command::new(&binaries.scpctl).arg("manual").arg(&manual))?;
+    let licenses = output(Command::new(&binaries.scpd).arg("licenses"))?;
+    fs::write(built.join("console-licenses.txt"), licenses)
+        .context("the licence notices cannot be written")?;
     let page = output(Command::new(&binaries.scpd).arg("manual"))?;
     fs::write(manual.join("scpd.8"), page).context("the manual page cannot be written")
 }

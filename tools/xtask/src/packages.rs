@@ -75,6 +75,7 @@ const TABLE: &[(Step, &str, &str)] = &[
     (Step::Build, "gcc", "links Rust programs and compiles the C inside crates"),
     (Step::Build, "libc6-dev", "headers for gcc"),
     (Step::Build, "libvirt-dev", "headers of libvirt, for the compute driver"),
+    (Step::Build, "npm", "builds the web console, with Node.js"),
     (Step::Build, "pkg-config", "finds libvirt"),
     (Step::Debian, "e2fsprogs", "makes the disks of a Debian server without mounting them"),
     (Step::Debian, "mmdebstrap", "installs Debian into a directory"),

@@ -18,6 +18,7 @@ mod console;
 mod disks;
 mod egress;
 mod local_calls;
+mod login;
 mod records;
 mod send;
 mod tls;

@@ -42,6 +42,9 @@ codes! {
     Unauthenticated = "unauthenticated", 401, "An access token is needed";
     TokenRefused = "token_refused", 401, "The access token is not accepted";
     LoginFailed = "login_failed", 401, "The user name or the password is wrong";
+    TotpRequired = "totp_required", 401, "A code from the authenticator is needed";
+    TotpRefused = "totp_refused", 401, "The code is not accepted";
+    CrossOrigin = "cross_origin", 403, "The session cannot be used from another origin";
     Forbidden = "forbidden", 403, "Not permitted";
     NoTreaty = "no_treaty", 403, "No treaty allows it";
     NotFound = "not_found", 404, "Not found";

@@ -59,6 +59,9 @@ pub struct Whoami {
     pub name: String,
     pub city_roles: Vec<CityRole>,
     pub grants: Vec<Grant>,
+    /// A login needs a code from an authenticator.
+    #[serde(default)]
+    pub has_totp: bool,
     /// When the token ends; absent over the local socket.
     pub expires_at: Option<Time>,
     /// The API token that was sent; absent after a login.

@@ -63,6 +63,9 @@ pub struct User {
     pub city_roles: Vec<CityRole>,
     pub grants: Vec<Grant>,
     pub enabled: bool,
+    /// A login needs a code from an authenticator.
+    #[serde(default)]
+    pub has_totp: bool,
     /// By what users sort it.
     #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
     pub labels: BTreeMap<String, String>,

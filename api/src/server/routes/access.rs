@@ -1,9 +1,6 @@
 //! Routes for login and the caller's identity.
 
-use std::{
-    net::{IpAddr, Ipv4Addr, SocketAddr},
-    time::Duration,
-};
+use std::net::{IpAddr, Ipv4Addr, SocketAddr};
 
 use axum::extract::FromRequest;
 use axum::{
@@ -20,37 +17,56 @@ use crate::{
         body::Body,
         call::{Answer, Call},
         invalid::Invalid,
-        json_text, token, view,
+        json_text,
+        throttle::too_many,
+        token::{self, Claims, Purpose},
+        view,
     },
     v1::{self, Problem, TOKEN_LIFETIME_S_DEFAULT, TOKEN_LIFETIME_S_MAX},
 };
 
 /// Log in: a user's name and password for an access token.
 #[utoipa::path(post, path = "/v1/tokens", tag = "access", security(()),
-    request_body = v1::TokenRequest,
+    request_body = v1::TokenRequestWithCode,
     responses(
         (status = 201, body = v1::Token),
         (status = "default", body = Problem, content_type = "application/problem+json")))]
 pub(crate) async fn login(State(server): State<Server>, request: Request) -> Answer {
-    let peer = request.extensions().get::<ConnectInfo<SocketAddr>>();
-    let address = peer.map_or(IpAddr::V4(Ipv4Addr::UNSPECIFIED), |peer| peer.0.ip());
-    let Body(body) = Body::<v1::TokenRequest>::from_request(request, &server).await?;
-    let mut invalid = Invalid::default();
-    let lifetime_s =
-        invalid.number("lifetime_s", body.lifetime_s, TOKEN_LIFETIME_S_DEFAULT, 1..=TOKEN_LIFETIME_S_MAX);
-    invalid.check(body.password.len() <= v1::PASSWORD_BYTES_MAX, "password", "is too long");
-    invalid.finish()?;
-    let Snapshot { state, .. } = freshest(&server).await?;
-    let user = state.find_user(&body.user).filter(|user| user.name.as_str() == body.user);
-    check_password(&server, &body.user, address, user.map(|it| it.password_hash.clone()), body.password)
-        .await?;
-    let user = user.filter(|user| user.enabled).ok_or_else(login_failed)?;
-    let (token, claims) = token::issue(&*server.shared.cluster, &state, user, lifetime_s);
-    let body = v1::Token { token, expires_at: claims.expires_at.into(), user: user.id.to_string() };
+    let address = client_address(&request);
+    let Body(body) = Body::from_request(request, &server).await?;
+    let (token, claims) = authenticate(&server, body, address, Purpose::Bearer).await?;
+    let body = v1::Token { token, expires_at: claims.expires_at.into(), user: claims.user.to_string() };
     let mut response = json_text(serde_json::to_string(&body).expect("a token is plain data"));
     *response.status_mut() = StatusCode::CREATED;
     response.headers_mut().insert(header::CACHE_CONTROL, HeaderValue::from_static("no-store"));
     Ok(response)
+}
+
+pub(super) fn client_address(request: &Request) -> IpAddr {
+    let peer = request.extensions().get::<ConnectInfo<SocketAddr>>();
+    peer.map_or(IpAddr::V4(Ipv4Addr::UNSPECIFIED), |peer| peer.0.ip())
+}
+
+/// Checks the password and the second factor, and issues a token.
+pub(super) async fn authenticate(
+    server: &Server,
+    login: v1::TokenRequestWithCode,
+    address: IpAddr,
+    purpose: Purpose,
+) -> Result<(String, Claims), Problem> {
+    let mut invalid = Invalid::default();
+    let lifetime_s =
+        invalid.number("lifetime_s", login.lifetime_s, TOKEN_LIFETIME_S_DEFAULT, 1..=TOKEN_LIFETIME_S_MAX);
+    invalid.check(login.password.len() <= v1::PASSWORD_BYTES_MAX, "password", "is too long");
+    invalid.finish()?;
+    let Snapshot { state, .. } = freshest(server).await?;
+    let user = state.find_user(&login.user).filter(|user| user.name.as_str() == login.user);
+    check_password(server, &login.user, address, user.map(|it| it.password_hash.clone()), login.password)
+        .await?;
+    let user = user.filter(|user| user.enabled).ok_or_else(login_failed)?;
+    let cluster = &*server.shared.cluster;
+    server.shared.codes.check(user, login.code.as_deref(), cluster.now())?;
+    Ok(token::issue(cluster, &state, user, lifetime_s, purpose))
 }
 
 /// One can log in without a quorum, to see what is wrong.
@@ -70,7 +86,11 @@ pub(crate) async fn check_password(
     hash: Option<String>,
     password: String,
 ) -> Result<(), Problem> {
-    server.shared.throttle.attempt(name, address).map_err(too_many)?;
+    server
+        .shared
+        .throttle
+        .attempt(name, address)
+        .map_err(|wait| too_many("failed logins as this user from this address", wait))?;
     if !server.shared.passwords.verify(hash, password).await? {
         return Err(login_failed());
     }
@@ -81,16 +101,6 @@ pub(crate) async fn check_password(
 fn login_failed() -> Problem {
     Problem::new(Code::LoginFailed, "the user name or the password is wrong")
         .remedy("Check both. An administrator can set a new password: scpctl user password NAME")
-}
-
-fn too_many(wait: Duration) -> Problem {
-    let seconds = wait.as_secs_f64().ceil();
-    let problem = Problem::new(
-        Code::TooManyLogins,
-        format!("too many failed logins as this user from this address: wait {seconds} s"),
-    )
-    .remedy(format!("Wait {seconds} s."));
-    Problem { retry_after_s: Some(seconds as u64), ..problem }
 }
 
 /// Whom the server takes the asker for.
@@ -107,14 +117,30 @@ pub(crate) async fn whoami(call: Call) -> Answer {
         let city_roles = vec![v1::CityRole::Admin];
         let name = "root on this server".to_owned();
         let (grants, expires_at, api_token) = (Vec::new(), None, None);
-        return call.ok(&v1::Whoami { user: None, name, city_roles, grants, expires_at, api_token });
+        return call.ok(&v1::Whoami {
+            user: None,
+            name,
+            city_roles,
+            grants,
+            has_totp: false,
+            expires_at,
+            api_token,
+        });
     };
     let (city_roles, grants) = view::grants(user);
     let expires_at = call.proof.token().and_then(|token| token.expires_at(&call.state)).map(Into::into);
     let api_token = call.identity.api_token().and_then(|id| call.state.tenancy.api_tokens.get(&id));
     let api_token = api_token.map(|token| view::api_token(&call.state, token));
     let (id, name) = (Some(user.id.to_string()), user.name.to_string());
-    call.ok(&v1::Whoami { user: id, name, city_roles, grants, expires_at, api_token })
+    call.ok(&v1::Whoami {
+        user: id,
+        name,
+        city_roles,
+        grants,
+        has_totp: user.totp.is_some(),
+        expires_at,
+        api_token,
+    })
 }
 
 /// What a problem's `type` points to.

@@ -28,19 +28,20 @@ use crate::{
 };
 
 /// Users see themselves; admins and auditors see all.
-fn find<'a>(call: &'a Call, text: &str) -> Result<&'a User, Problem> {
+pub(super) fn find<'a>(call: &'a Call, text: &str) -> Result<&'a User, Problem> {
     let user = call.state.find_user(text);
     let visible = user.filter(|user| call.allowed(Action::UserRead, Scope::User(user.id)));
     visible.ok_or_else(|| Problem::not_found("user", text))
 }
 
 /// As much of a user as the asker may see: a project's manager sees who the user is, and their role there.
-fn shown(call: &Call, id: UserId) -> Answer {
+pub(super) fn shown(call: &Call, id: UserId) -> Answer {
     let user = call.made(call.state.tenancy.users.get(&id))?;
     let mut view = view::user(&call.state, user);
     if !call.allowed(Action::UserRead, Scope::User(id)) {
         view.city_roles.clear();
         view.labels.clear();
+        view.has_totp = false;
         view.grants.retain(|grant| {
             let project: Result<ProjectId, _> = grant.project.parse();
             project.is_ok_and(|project| call.allowed(Action::GrantManage, Scope::Project(project)))

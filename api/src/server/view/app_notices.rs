@@ -105,6 +105,7 @@ pub(super) fn warn(state: &State, names: Names, out: &mut Warnings) {
         };
         if let Some(message) = message {
             let remedy = match certificate.is_acme {
+                _ if resource.project.is_none() => "See it, or replace it: scpctl certificate console",
                 true => "See the routes' certificates: scpctl certificate list",
                 false => "Replace it: scpctl certificate set HOST --certificate FILE --key FILE",
             };

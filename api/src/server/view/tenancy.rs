@@ -95,6 +95,7 @@ pub(crate) fn user(state: &State, user: &User) -> v1::User {
         city_roles,
         grants,
         enabled: user.enabled,
+        has_totp: user.totp.is_some(),
         labels: labels_of(state, Subject::User(user.id)),
         created_at: user.created_at.into(),
     }

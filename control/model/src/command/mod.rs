@@ -14,6 +14,7 @@ pub mod image;
 pub mod node;
 pub mod residency;
 pub mod resource;
+pub mod session;
 pub mod trash;
 pub mod vm_snapshot;
 
@@ -23,7 +24,7 @@ use serde::{Deserialize, Serialize};
 
 pub use self::{
     amend::*, api_token::*, app::*, audit::*, city::*, compute::*, disk::*, egress::*, identity::*, image::*,
-    node::*, residency::*, resource::*, trash::*, vm_snapshot::*,
+    node::*, residency::*, resource::*, session::*, trash::*, vm_snapshot::*,
 };
 use crate::{
     ApiTokenId, Level, NodeId, RequestId, Timestamp, UserId,
@@ -150,6 +151,8 @@ commands! {
         AcceptReplica(AcceptReplica) = 72,
         ServeShare(ServeShare) = 73,
         MoveRouterAddress(MoveRouterAddress) = 74,
+        EndSession(EndSession) = 75,
+        SetTotp(SetTotp) = 76,
         AllowDatabaseExtension(AllowDatabaseExtension) = 80,
     }
 }

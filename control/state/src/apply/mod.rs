@@ -72,6 +72,7 @@ mod residency;
 mod resource;
 mod restore;
 mod routing;
+mod session;
 mod time;
 mod trash;
 mod user;
@@ -236,7 +237,7 @@ fn effect(command: &Command) -> &dyn Effect {
         AllowDatabaseExtension CorrectTime SetDataClass SetLegalBasis RemoveDisk RevokeApiToken
         RecordApiTokenUse ApproveJoin SetJoinApproval RevertVm AcceptReplica MoveToTrash
         RestoreFromTrash PurgeFromTrash SetTrashRetention SetProtection SetDormant DeleteArchive
-        CancelTask ServeShare MoveRouterAddress;
+        CancelTask ServeShare MoveRouterAddress EndSession SetTotp;
         boxed:
         InitCity AdmitNode UpdateNode CreateImage CreateVm CreateResource ChangeResource
         SetDataRules RecordAccess AddDisk ChangeVm Amend CreateApiToken RequestJoin ChangeEgress

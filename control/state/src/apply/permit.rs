@@ -91,6 +91,7 @@ fn speaker(command: &Command) -> Speaker {
         | Command::CorrectTime(_) | Command::SetDataRules(_) | Command::SetDataClass(_)
         | Command::SetLegalBasis(_) | Command::RecordAccess(_) | Command::AddDisk(_)
         | Command::RemoveDisk(_) | Command::ChangeVm(_) | Command::CreateApiToken(_)
-        | Command::RevokeApiToken(_) | Command::RecordApiTokenUse(_) => Speaker::Owner,
+        | Command::RevokeApiToken(_) | Command::RecordApiTokenUse(_) | Command::EndSession(_)
+        | Command::SetTotp(_) => Speaker::Owner,
     }
 }

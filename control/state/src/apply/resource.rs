@@ -10,6 +10,7 @@ use scp_model::{
     rejection::QuotaResource,
     resource::{Of, Resource, Spec},
     sandbox::Power,
+    site::Certificate,
     vm::VmPhase,
     volume::Volume,
 };
@@ -148,7 +149,9 @@ impl Change<'_> {
     pub(super) fn create_resource(&mut self, asked: CreateResource, made_for: Option<VmId>) -> Verdict {
         let CreateResource { id, name, project, spec } = asked;
         let kind = spec.kind();
-        if kind.about().is_of_city != project.is_none() {
+        let is_of_console =
+            kind == Kind::Certificate && project.is_none() && name.as_str() == Certificate::OF_CONSOLE;
+        if kind.about().is_of_city != project.is_none() && !is_of_console {
             let owner = if project.is_none() { "a project" } else { "the city" };
             return Err(invalid("project", format!("{} belongs to {owner}", kind.word())));
         }

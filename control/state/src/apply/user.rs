@@ -40,6 +40,8 @@ impl Effect for CreateUser {
             enabled: true,
             tokens_valid_from: change.now(),
             created_at: change.now(),
+            totp: None,
+            ended_sessions: Default::default(),
         };
         change.state.derived.names.insert((NameScope::Users, self.name.clone()), subject);
         change.state.tenancy.users.insert(self.id, user);

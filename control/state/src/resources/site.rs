@@ -103,9 +103,10 @@ fn host_is_free(state: &State, project: Option<ProjectId>, host: &str) -> Result
             format!("{host} is reserved for the city's own names: use a name of your domain"),
         ));
     }
-    match state.takers_of(host).any(|(_, other)| other.project != project) {
-        true => Err(invalid("host", format!("{host} belongs to another project"))),
-        false => Ok(()),
+    match state.takers_of(host).map(|(_, other)| other.project).find(|owner| *owner != project) {
+        Some(Some(_)) => Err(invalid("host", format!("{host} belongs to another project"))),
+        Some(None) => Err(invalid("host", format!("{host} is the name of the city's console"))),
+        None => Ok(()),
     }
 }
 
@@ -115,9 +116,10 @@ pub(super) fn certificate(
     asked: Certificate,
 ) -> Result<Certificate, Rejection> {
     match draft.own::<Certificate>() {
-        Some(before) if before.host != asked.host => return Err(invalid("host", "cannot change")),
-        Some(_) => {}
-        None => host_is_free(state, draft.project, &asked.host)?,
+        Some(before) if before.host == asked.host => {}
+        // Only the console's certificate is not named after its host.
+        Some(_) if draft.project.is_some() => return Err(invalid("host", "cannot change")),
+        Some(_) | None => host_is_free(state, draft.project, &asked.host)?,
     }
     if state.certificate_of(&asked.host).is_some_and(|(other, _)| other.id != draft.id) {
         return Err(invalid("host", format!("{} has a certificate already", asked.host)));

@@ -176,6 +176,10 @@ async fn respond(
         }
         "/large" => response.body(full(vec![b'x'; 16 << 20])),
         "/refuse" => response.status(413).body(full("too large")),
+        "/cookies" => response
+            .header("set-cookie", "__Host-scp-session =planted; Secure; Path=/")
+            .header("set-cookie", "a=1")
+            .body(full("")),
         "/crash" => return Err(io::Error::other("crashed")),
         "/stale" if earlier > 0 => return Err(io::Error::other("closed while idle")),
         "/health" if state.is_sick.load(SeqCst) => response.status(500).body(full("sick")),

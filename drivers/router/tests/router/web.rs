@@ -105,6 +105,25 @@ async fn forwarding_headers_are_the_routers_and_hop_by_hop_headers_end_here() {
 }
 
 #[tokio::test]
+async fn an_application_neither_receives_nor_sets_the_consoles_cookie() {
+    let world = World::new();
+    let _origin = Origin::start("a");
+    let routing = routing([world.near.backend("a")]);
+    world.apply(&routing).await;
+    let mut client = Client::http2(&routing.certificates[0].chain).await;
+    for (sent, received) in [
+        (&["a=1; __Host-scp-session=secret; b=2"][..], Some("a=1; b=2")),
+        (&["__Host-scp-session=secret", "b=2"], Some("b=2")),
+        (&["__Host-scp-session=secret"], None),
+    ] {
+        let request = sent.iter().fold(request("GET", "/"), |request, line| request.header("cookie", *line));
+        let text = client.send(request, full("")).await.text;
+        assert_eq!(text.lines().find_map(|line| line.strip_prefix("cookie: ")), received);
+    }
+    assert_eq!(client.get("/cookies").await.header("set-cookie"), "a=1");
+}
+
+#[tokio::test]
 async fn an_application_that_calls_as_loopback_reaches_only_its_own_hosts() {
     let world = World::new();
     let _origin = Origin::start("a");

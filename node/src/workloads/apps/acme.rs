@@ -42,10 +42,12 @@ fn next_order(certificate: &Certificate, created_at: Timestamp) -> Timestamp {
     certificate.failure.as_ref().map_or(needed_at, |(at, _)| retry(*at).max(needed_at))
 }
 
-/// The certificate with a route that has waited longest, so that names which fail slowly do not keep others waiting.
+/// The certificate in use that has waited longest, so that names which fail slowly do not keep others waiting.
 fn due(state: &State, now: Timestamp) -> Option<(ResourceId, String)> {
     let has_route = |it: &Certificate| state.takers_of(&it.host).any(|(path, _)| path.is_some());
-    let ordered = state.each::<Certificate>().filter(|(_, it)| it.is_acme && has_route(it));
+    let ordered = state
+        .each::<Certificate>()
+        .filter(|(resource, it)| it.is_acme && (resource.project.is_none() || has_route(it)));
     let (at, resource, certificate) = ordered
         .map(|(resource, it)| (next_order(it, resource.created_at), resource, it))
         .min_by_key(|(at, ..)| *at)?;
@@ -68,10 +70,15 @@ impl AcmeOrders {
             .result?)
     }
 
-    /// Unless a user has uploaded a certificate meanwhile.
-    async fn change_certificate(&self, id: ResourceId, change: impl FnOnce(&mut Certificate)) -> Result<()> {
+    /// Unless a user has uploaded a certificate, or given the console another name, meanwhile.
+    async fn change_certificate(
+        &self,
+        id: ResourceId,
+        host: &str,
+        change: impl FnOnce(&mut Certificate),
+    ) -> Result<()> {
         let changed = |before: &Certificate| {
-            let mut certificate = Some(before.clone()).filter(|it| it.is_acme)?;
+            let mut certificate = Some(before.clone()).filter(|it| it.is_acme && it.host == host)?;
             change(&mut certificate);
             Some(Spec::Certificate(certificate))
         };
@@ -98,7 +105,7 @@ impl AcmeOrders {
         let order = self.account(acme).await?.order(host).await?;
         if let Some(challenge) = order.challenge() {
             let challenge = (challenge.token.clone(), challenge.key_authorization.clone());
-            self.change_certificate(id, |it| it.challenge = Some(challenge)).await?;
+            self.change_certificate(id, host, |it| it.challenge = Some(challenge)).await?;
             tokio::time::sleep(SPREAD).await;
         }
         let issued = order.finish().await?;
@@ -126,7 +133,7 @@ impl Service for AcmeOrders {
                 Err(error) => it.failure = Some((now, format!("{error:#}").chars().scan(0, fits).collect())),
             }
         };
-        self.change_certificate(id, record)
+        self.change_certificate(id, &host, record)
             .await
             .with_context(|| format!("the certificate of {host} is not stored"))
     }

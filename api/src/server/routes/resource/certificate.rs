@@ -22,6 +22,9 @@ use crate::{
     v1::{self, Problem},
 };
 
+pub(super) const NEEDS_FILES: &str =
+    "are needed, because the city has no ACME; an administrator sets it: scpctl app settings --help";
+
 impl Served for Certificate {
     type View = v1::Certificate;
     type Create = v1::CertificateCreate;
@@ -68,6 +71,22 @@ pub(super) async fn inspected(
     invalid.finish().map(|()| valid(issued))
 }
 
+/// A host's certificate from files, or else by ACME. The one before serves until ACME has issued another.
+pub(super) async fn replacement(
+    call: &Call,
+    host: &str,
+    files: Option<&v1::CertificateFiles>,
+    before: Option<&Certificate>,
+) -> Result<Certificate, Problem> {
+    let issued = match files {
+        Some(files) => Some(inspected(call, files, host).await?),
+        None => before.and_then(|it| it.issued.clone()),
+    };
+    let is_acme = files.is_none();
+    let is_interim = is_acme && before.is_some_and(|it| !it.is_acme || it.is_interim);
+    Ok(Certificate { host: host.to_owned(), is_acme, issued, is_interim, challenge: None, failure: None })
+}
+
 /// Creates the host's certificate, or replaces it.
 pub(super) async fn set(mut call: Call, Body(body): Body<Labelled<v1::CertificateCreate>>) -> Answer {
     let Labelled { labels, rest: body, .. } = body;
@@ -78,27 +97,15 @@ pub(super) async fn set(mut call: Call, Body(body): Body<Labelled<v1::Certificat
     let id = invalid.id(body.id.as_deref(), ResourceId(call.made_id()));
     invalid.take("name", check_host(&host));
     let has_acme = body.files.is_some() || call.state.app_settings().acme.is_some();
-    let why =
-        "are needed, because the city has no ACME; an administrator sets it: scpctl app settings --help";
-    invalid.check(has_acme, "files", why);
+    invalid.check(has_acme, "files", NEEDS_FILES);
     call.labels = labels::changes(&labels, &mut invalid);
     invalid.finish()?;
     let before = call.state.certificate_of(&host).filter(|(it, _)| it.project == project);
-    let issued = match &body.files {
-        Some(files) => Some(inspected(&call, files, &host).await?),
-        None => before.and_then(|(_, it)| it.issued.clone()),
-    };
-    let (id, is_acme) = (before.map_or(valid(id), |(it, _)| it.id), body.files.is_none());
+    let spec =
+        Spec::Certificate(replacement(&call, &host, body.files.as_ref(), before.map(|(_, it)| it)).await?);
+    let id = before.map_or(valid(id), |(it, _)| it.id);
     let name =
         Name::new(host.as_str()).or_else(|_| Name::new(format!("host-{id}"))).expect("an id fits a name");
-    let spec = Spec::Certificate(Certificate {
-        host: host.clone(),
-        is_acme,
-        issued,
-        is_interim: is_acme && before.is_some_and(|(_, it)| !it.is_acme || it.is_interim),
-        challenge: None,
-        failure: None,
-    });
     let command = match before {
         Some((it, _)) => Command::ChangeResource(Box::new(ChangeResource { id, basis: it.generation, spec })),
         None => Command::CreateResource(Box::new(CreateResource { id, name, project, spec })),

@@ -49,7 +49,7 @@ names! { command_name, COMMANDS, Command:
     RequestJoin ApproveJoin SetJoinApproval ChangeEgress
     RecordVmSnapshot RevertVm AcceptReplica
     MoveToTrash RestoreFromTrash PurgeFromTrash SetTrashRetention SetProtection SetDormant
-    CreateArchive DeleteArchive StepApp RunTask CancelTask ServeShare MoveRouterAddress
+    CreateArchive DeleteArchive StepApp RunTask CancelTask ServeShare MoveRouterAddress EndSession SetTotp
 }
 
 names! { rejection_name, REJECTIONS, Rejection:

@@ -40,8 +40,8 @@ pub fn command(world: &mut World, line: &Line<'_>) -> Option<Command> {
             let kind = kind(line);
             let (id, name) =
                 (id(world, kind, line.subject(1)), line.setting("name").unwrap_or(line.subject(1)));
-            let project =
-                (!kind.about().is_of_city || line.setting("project").is_some()).then(|| project(world, line));
+            let is_of_city = kind.about().is_of_city || line.setting("owner") == Some("city");
+            let project = (!is_of_city || line.setting("project").is_some()).then(|| project(world, line));
             let spec = spec(world, line);
             Command::CreateResource(Box::new(CreateResource { id, name: words::name(name), project, spec }))
         }

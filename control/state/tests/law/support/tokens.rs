@@ -1,6 +1,10 @@
-//! Script commands for API tokens.
+//! Script commands for API tokens, sessions and second factors.
 
-use scp_model::{ApiTokenId, Command, Digest, ProjectId, UserId, command::*, tenancy::TokenLimits};
+use scp_model::{
+    ApiTokenId, Command, Digest, ProjectId, SessionId, UserId,
+    command::*,
+    tenancy::{TokenLimits, TotpSecret},
+};
 
 use super::{
     Line, World,
@@ -31,6 +35,15 @@ pub fn command(world: &mut World, line: &Line<'_>) -> Option<Command> {
             let id = ApiTokenId::from_u128(world.number("api_token", line.subject(0)));
             Command::RecordApiTokenUse(RecordApiTokenUse { id })
         }
+        "logout" => Command::EndSession(EndSession {
+            user: UserId::from_u128(world.number("user", line.subject(0))),
+            session: SessionId::from_u128(line.number("session").unwrap_or(1).into()),
+            expires_at: world.now().plus_ms(12 * 3_600_000),
+        }),
+        "totp" => Command::SetTotp(SetTotp {
+            user: UserId::from_u128(world.number("user", line.subject(0))),
+            secret: line.number("bytes").map(|count| TotpSecret((0..count).map(|_| 7).collect())),
+        }),
         _ => return None,
     })
 }

@@ -7,7 +7,7 @@ use hyper::{
     header::{self, HeaderName, HeaderValue},
     http::request::Parts,
 };
-use scp_model::routing::is_proxy_header;
+use scp_model::routing::{SESSION_COOKIE, is_proxy_header};
 
 use super::{Client, Scheme};
 
@@ -110,6 +110,7 @@ pub(super) fn prepare_request(head: &mut Parts, client: &Client, authority: &Hea
             headers.insert(header::COOKIE, joined);
         }
     }
+    remove_session_cookie(headers);
     let (scheme, default_port) = match client.scheme {
         Scheme::Http => ("http", "80"),
         Scheme::Https => ("https", "443"),
@@ -128,6 +129,34 @@ pub(super) fn prepare_request(head: &mut Parts, client: &Client, authority: &Hea
 
 pub(super) fn prepare_response(headers: &mut HeaderMap) {
     remove(headers, |_| false);
+    // An application must not replace a console session with one of its own choice.
+    if headers.get_all(header::SET_COOKIE).iter().any(|it| is_session_cookie(it.as_bytes())) {
+        let all = headers.get_all(header::SET_COOKIE).into_iter();
+        let others: Vec<HeaderValue> = all.filter(|it| !is_session_cookie(it.as_bytes())).cloned().collect();
+        headers.remove(header::SET_COOKIE);
+        headers.extend(others.into_iter().map(|cookie| (header::SET_COOKIE, cookie)));
+    }
+}
+
+fn is_session_cookie(cookie: &[u8]) -> bool {
+    cookie
+        .split(|byte| *byte == b'=')
+        .next()
+        .is_some_and(|name| name.trim_ascii() == SESSION_COOKIE.as_bytes())
+}
+
+/// From the one `Cookie` header that is left after joining.
+fn remove_session_cookie(headers: &mut HeaderMap) {
+    let Some(line) = headers.get(header::COOKIE) else { return };
+    let cookies = || line.as_bytes().split(|byte| *byte == b';');
+    if !cookies().any(is_session_cookie) {
+        return;
+    }
+    let others: Vec<&[u8]> = cookies().filter(|it| !is_session_cookie(it)).collect();
+    match HeaderValue::from_bytes(others.join(&b';').trim_ascii()).ok().filter(|rest| !rest.is_empty()) {
+        Some(rest) => headers.insert(header::COOKIE, rest),
+        None => headers.remove(header::COOKIE),
+    };
 }
 
 /// The value of a cookie, after [`prepare_request`]. Other cookies may hold any bytes.

@@ -1,0 +1,75 @@
+//! Builds the console with npm and Node.js, in a copy of its sources under `OUT_DIR`. The source tree is never written to.
+
+use std::{
+    env, fs, io,
+    path::{Path, PathBuf},
+    process::{Command, ExitCode},
+};
+
+const LOCK: &str = "package-lock.json";
+/// All that the bundle is built from.
+const SOURCES: [&str; 6] = [".npmrc", "package.json", LOCK, "build.mjs", "embed.mjs", "src"];
+
+fn main() -> ExitCode {
+    let out = PathBuf::from(env::var_os("OUT_DIR").expect("cargo sets OUT_DIR"));
+    match build(&out) {
+        Ok(()) => ExitCode::SUCCESS,
+        Err(error) => {
+            eprintln!("the web console cannot be built: {error}");
+            ExitCode::FAILURE
+        }
+    }
+}
+
+fn build(out: &Path) -> io::Result<()> {
+    let (source, bundle) = (out.join("source"), out.join("bundle"));
+    for directory in [source.join("src"), bundle.clone()].iter().filter(|it| it.exists()) {
+        fs::remove_dir_all(directory)?;
+    }
+    fs::create_dir_all(&source)?;
+    for name in SOURCES {
+        println!("cargo::rerun-if-changed={name}");
+        copy(Path::new(name), &source.join(name))?;
+    }
+    // Inside `node_modules`, which `npm ci` deletes first, so that an interrupted installation is repeated.
+    let installed = source.join("node_modules/.installed-lock");
+    if fs::read(&installed).ok() != Some(fs::read(LOCK)?) {
+        run(Command::new("npm").args(["ci", "--omit=dev", "--ignore-scripts", "--prefer-offline"]), &source)?;
+        fs::copy(LOCK, installed)?;
+    }
+    for script in ["build.mjs", "embed.mjs"] {
+        run(Command::new("node").arg(script).arg(&bundle), &source)?;
+    }
+    let mut names: Vec<String> = fs::read_dir(bundle.join("assets"))?
+        .map(|entry| Ok(entry?.file_name().to_string_lossy().into_owned()))
+        .collect::<io::Result<_>>()?;
+    names.sort();
+    let bytes =
+        |directory: &str, name: &str| format!("include_bytes!({:?})", bundle.join(directory).join(name));
+    let row = |name: &String| format!("({name:?}, {}, {}),\n", bytes("assets", name), bytes("gzip", name));
+    fs::write(out.join("files.rs"), format!("&[\n{}]\n", names.iter().map(row).collect::<String>()))
+}
+
+fn copy(from: &Path, to: &Path) -> io::Result<()> {
+    if !from.is_dir() {
+        return fs::write(to, fs::read(from)?);
+    }
+    fs::create_dir_all(to)?;
+    fs::read_dir(from)?.try_for_each(|entry| {
+        let name = entry?.file_name();
+        copy(&from.join(&name), &to.join(&name))
+    })
+}
+
+fn run(command: &mut Command, directory: &Path) -> io::Result<()> {
+    let program = command.get_program().to_string_lossy().into_owned();
+    // Cargo reads this script's standard output as instructions.
+    match command.current_dir(directory).stdout(io::stderr()).status() {
+        Ok(status) if status.success() => Ok(()),
+        Ok(status) => Err(io::Error::other(format!("{program} failed ({status}); its messages are above"))),
+        Err(error) if error.kind() == io::ErrorKind::NotFound => Err(io::Error::other(format!(
+            "{program} is not installed. Install Node.js 18 or later, with npm. On Debian, as root: apt-get install npm"
+        ))),
+        Err(error) => Err(error),
+    }
+}

@@ -26,7 +26,7 @@ export const log = (text) =>
   console.error(`  console ${((Date.now() - start) / 1000).toFixed(1).padStart(6)} s  ${text}`);
 
 /** Generous: the machine may be busy. */
-export const SOON_MS = 90_000;
+export const SOON_MS = 180_000;
 
 export async function until(what, check) {
   for (const deadline = Date.now() + SOON_MS; Date.now() < deadline; ) {

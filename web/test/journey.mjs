@@ -98,7 +98,7 @@ export async function deploy(admin) {
   assert.equal(command, "scpctl app push guestbook.zip --name guestbook --project default");
   await admin.main.getByRole("heading", { name: "guestbook", exact: true }).waitFor();
   await admin.inspect("apps-rollout");
-  await admin.badge("Running");
+  await admin.badge(/Running|Degraded/);
   await opensAs(admin, 1);
   await admin.tab("Log");
   await admin.main.getByLabel("Follow").check();

@@ -68,7 +68,7 @@ async function run(browser) {
 
 rmSync(settings.screenshots, { recursive: true, force: true });
 const { domain } = await scpctl("app settings");
-const args = [`--host-resolver-rules=MAP *.${domain} 127.0.0.1:${settings.router_port}`, "--no-proxy-server"];
+const args = [`--host-resolver-rules=MAP *.${domain} 127.0.0.1:${settings.router_port}`, "--no-proxy-server", "--disable-gpu"];
 const browser = await chromium.launch({ executablePath: "/usr/bin/chromium", args });
 try {
   const figures = await run(browser);

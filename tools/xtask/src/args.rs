@@ -34,7 +34,7 @@ pub enum Task {
     },
     /// Started by `demo --keep`
     #[command(hide = true)]
-    Forward { to: std::net::SocketAddr },
+    Forward { to: Vec<std::net::SocketAddr> },
     /// Run all tests, or the named steps
     Test {
         #[arg(value_parser = PossibleValuesParser::new(test::steps()))]
@@ -140,6 +140,8 @@ pub enum Part {
     Restart,
     /// The five examples of the pilot cities: advice, deployment, a browser, and the loss of servers
     Pilots,
+    /// The web console in Chromium: a screenshot of every screen, accessibility, size and speed
+    Console,
 }
 
 /// Which scenarios run, and how.

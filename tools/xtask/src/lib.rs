@@ -23,6 +23,7 @@ mod release;
 mod released;
 mod test;
 mod verify;
+mod web;
 
 use std::process::ExitCode;
 
@@ -49,7 +50,7 @@ fn run(task: Task) -> Result<()> {
         Task::Demo { end: true, .. } => demo::end(),
         Task::On { server, command } => demo::on(&server, &command),
         Task::Power { server, state } => demo::power(&server, state),
-        Task::Forward { to } => demo::app::forward::run(to),
+        Task::Forward { to } => demo::forward::run(&to),
         Task::Test { steps } => test::test(&steps),
         Task::Verify => verify::verify(),
         Task::Fix => verify::fix(),

@@ -42,6 +42,7 @@ const STEPS: &[TestStep] = &[
     ("apps", || with_apps(&["wordpress"])),
     ("demo", || demo::demo(args::Demo { keep: true, ..args::Demo::default() }).map(|()| ONE_PASSED)),
     ("story", || story().map(|()| ONE_PASSED)),
+    ("console", || demo::browser::check().map(|()| ONE_PASSED)),
 ];
 
 /// What a stronger test covers on most days, so that `cargo xtask nightly` is soon enough.
@@ -67,6 +68,9 @@ const NIGHTLY: &[TestStep] = &[
     }),
     ("pilots", || {
         demo::demo(args::Demo { part: args::Part::Pilots, ..args::Demo::default() }).map(|()| ONE_PASSED)
+    }),
+    ("whole-console", || {
+        demo::demo(args::Demo { part: args::Part::Console, ..args::Demo::default() }).map(|()| ONE_PASSED)
     }),
     ("restart", || {
         demo::demo(args::Demo { part: args::Part::Restart, ..args::Demo::default() }).map(|()| ONE_PASSED)

@@ -17,6 +17,7 @@ import {
 } from "../forms/model";
 import { t } from "../i18n";
 import { mib } from "../i18n/format";
+import type { Offered } from "../ui/Actions";
 import { eventsTab } from "../ui/Events";
 import { Obstacle, placementTab } from "../ui/Explain";
 import { History } from "../ui/History";
@@ -79,7 +80,7 @@ function create(place: Place, label: string) {
 
 const change = (volume: Volume, body: Api["VolumeChange"]) => send("PATCH", pathOf(VOLUMES, volume), body);
 
-function attachment(volume: Volume) {
+function attachment(volume: Volume): Offered {
   if (volume.share || volume.boots) return false;
   if (volume.vm) {
     return action(t("Detach"), () => ({

@@ -12,7 +12,7 @@ use anyhow::{Context, Result, bail};
 use scp_servers::{Options, Run, Server, Servers, VmProcess, wait_until};
 use serde_json::Value;
 
-use crate::cargo::Binaries;
+use crate::{args::Power, cargo::Binaries};
 
 /// Generous; what is waited for takes seconds on an idle machine.
 pub const SOON: Duration = Duration::from_secs(90);
@@ -91,6 +91,18 @@ impl City {
         let pid = start_on(self.servers.get(name)?, &dir)?;
         self.pids.insert(name.into(), pid);
         Ok(())
+    }
+
+    /// Cuts a server's power, or switches it on again.
+    pub fn power(&mut self, name: &str, state: Power) -> Result<()> {
+        match state {
+            Power::Off => self.servers.get(name)?.kill_everything().map(drop),
+            Power::On => {
+                self.servers.get(name)?.start()?;
+                self.wait_for_lock(name)?;
+                self.start_scpd(name)
+            }
+        }
     }
 
     /// Ends `scpd` on a server by a signal; everything else there goes on.

@@ -15,9 +15,11 @@
 //! - Whatever happens, nothing is left behind, except with `--keep`.
 
 pub mod app;
+pub mod browser;
 mod cities;
 mod city;
 pub mod database;
+pub mod forward;
 pub mod interruptions;
 mod network;
 mod pilots;
@@ -52,27 +54,31 @@ const WATCH_AFTER: Duration = Duration::from_secs(8);
 
 const SERVERS: [&str; 3] = ["n1", "n2", "n3"];
 
+/// A part with servers and figures of its own.
+type Play = fn(&mut City, args::Demo) -> Result<()>;
+
 /// The whole demo.
 pub fn demo(options: args::Demo) -> Result<()> {
     packages::install(&[Step::Build, Step::Servers])?;
     let guest = guest::image()?;
     progress!("compiling scpd and scpctl");
     let binaries = cargo::build_binaries()?;
-    if options.part == args::Part::Cities {
-        let mut city = City::build(&binaries, &guest, &cities::servers())?;
-        let played = cities::play(&mut city, options.json);
-        return if options.keep { keep(city).and(played) } else { city.servers.end().and(played) };
-    }
-    if options.part == args::Part::Pilots {
-        let mut city = City::build(&binaries, &guest, &pilots::servers())?;
-        let played = pilots::play(&mut city, options);
+    let apart: Option<(Options, Play)> = match options.part {
+        args::Part::Cities => Some((cities::servers(), |city, options| cities::play(city, options.json))),
+        args::Part::Pilots => Some((pilots::servers(), pilots::play)),
+        args::Part::Console => Some((browser::servers(), browser::play)),
+        _ => None,
+    };
+    if let Some((servers, play)) = apart {
+        let mut city = City::build(&binaries, &guest, &servers)?;
+        let played = play(&mut city, options);
         return if options.keep { keep(city).and(played) } else { city.servers.end().and(played) };
     }
     let mut timeline = Timeline::begin();
     let mut measures = Measures::default();
     let mut city = City::build(&binaries, &guest, &Options::default())?;
     let told = match options.part {
-        args::Part::All | args::Part::Cities | args::Part::Pilots => {
+        args::Part::All | args::Part::Cities | args::Part::Pilots | args::Part::Console => {
             play(&mut city, &mut timeline, &mut measures)
         }
         args::Part::City => found(&mut city, &mut timeline, &mut measures),
@@ -95,8 +101,10 @@ pub fn demo(options: args::Demo) -> Result<()> {
     }
     if options.keep {
         let has_shop = told.is_ok() && options.part == args::Part::Tour;
-        let url = has_shop.then(|| app::forward::start(&city)).transpose();
+        let url = has_shop.then(|| forward::to_shop(&city)).transpose();
+        let login = told.is_ok().then(|| browser::open(&city)).transpose();
         keep(city)?;
+        login?.iter().for_each(browser::invite);
         url?.into_iter().for_each(|url| eprintln!("Open the shop in your browser:\n\n  {url}\n"));
     } else {
         city.servers.end()?;
@@ -358,15 +366,7 @@ pub fn end() -> Result<()> {
 
 /// Switches a server of the kept city off or on.
 pub fn power(server: &str, state: args::Power) -> Result<()> {
-    let mut city = City::kept()?;
-    match state {
-        args::Power::Off => city.servers.get(server)?.kill_everything().map(drop),
-        args::Power::On => {
-            city.servers.get(server)?.start()?;
-            city.wait_for_lock(server)?;
-            city.start_scpd(server)
-        }
-    }
+    City::kept()?.power(server, state)
 }
 
 /// Runs a command on a server of the kept city, with our terminal.

@@ -1,4 +1,4 @@
-//! `cargo xtask verify`: checks the project's rules that can be automated. It never writes.
+//! `cargo xtask verify`: checks the project's rules that can be automated. It changes no file that git tracks.
 //!
 //! Every check is a function from the source tree to findings, `path:line: what is wrong`. All checks run and all findings are
 //! shown, so one run reports every problem.
@@ -17,7 +17,7 @@ use anyhow::{Result, bail};
 use crate::{
     cargo::{self, cargo},
     packages::{self, Step},
-    progress,
+    progress, web,
 };
 
 pub use docs::story;
@@ -72,6 +72,7 @@ pub fn verify() -> Result<()> {
         "warnings",
     ]));
     report("lints", &problem(lints, "some are fixed by `cargo xtask fix`"), &mut failed);
+    report("console", &problem(web::run("check"), "some are fixed by `cargo xtask fix`"), &mut failed);
     if !failed.is_empty() {
         bail!("verify failed: {}", failed.join(", "));
     }
@@ -106,5 +107,6 @@ pub fn fix() -> Result<()> {
         "--workspace",
         "--all-targets",
     ]))?;
-    cargo::run(&mut cargo(&["fmt", "--all"]))
+    cargo::run(&mut cargo(&["fmt", "--all"]))?;
+    web::run("fix")
 }

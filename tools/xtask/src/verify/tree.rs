@@ -11,7 +11,7 @@ use anyhow::{Context, Result};
 use super::rust;
 
 /// Folders that hold nothing of ours.
-const SKIPPED: [&str; 5] = ["target", ".git", "corpus", "artifacts", "coverage"];
+const SKIPPED: [&str; 6] = ["target", "node_modules", ".git", "corpus", "artifacts", "coverage"];
 /// What is looked at.
 const ENDINGS: [&str; 7] = ["rs", "md", "toml", "sh", "yml", "yaml", "json"];
 

@@ -7,7 +7,6 @@
 //! All figures are what customers outside the city saw.
 
 mod customers;
-pub mod forward;
 pub mod third_party;
 
 use std::{fs, process::Command, time::Instant};

@@ -1,0 +1,176 @@
+//! The web console in a browser: its URL and login for `demo --keep`, the test step `console`, and `demo console`.
+//!
+//! ```text
+//! web/test/run.mjs ─ Chromium ─ a port of the loopback ─ the first server that is on
+//!        └─ one line of JSON for each request to this module: cut a server's power, or run a command on it
+//! ```
+
+use std::{
+    fs,
+    io::{BufRead, BufReader, Read, Write},
+    process::{Command, Stdio},
+};
+
+use anyhow::{Context, Result, bail, ensure};
+use scp_servers::{Options, output};
+use serde_json::{Value, json};
+
+use super::{
+    City, SERVERS, forward,
+    network::FLOATING,
+    timeline::{Measures, Timeline},
+};
+use crate::{
+    args, cargo, guest,
+    packages::{self, Step},
+    progress, web,
+};
+
+const USER: &str = "demo";
+const CLIENT: &str = "10.77.0.203";
+const VISITOR: &str = "10.77.0.204";
+/// In the run's directory: the console's URL and login.
+const LOGIN_FILE: &str = "console.json";
+/// Figures of `demo console`, and the most that each may be.
+const PROMISES: [(&str, f64); 3] =
+    [("console_axe_violations", 0.0), ("console_first_load_kib", 300.0), ("console_list_10000_ms", 500.0)];
+
+fn addresses(city: &City, port: u16) -> Vec<String> {
+    let ours = city.servers.servers.iter().filter(|server| SERVERS.contains(&server.name.as_str()));
+    ours.map(|server| format!("{}:{port}", server.address)).collect()
+}
+
+/// Creates an administrator and a port for the console, once for each city. Returns `url`, `user` and `password`.
+pub fn open(city: &City) -> Result<Value> {
+    let saved = city.servers.run.dir.join(LOGIN_FILE);
+    if let Ok(text) = fs::read_to_string(&saved) {
+        return serde_json::from_str(&text).with_context(|| format!("{} is damaged", saved.display()));
+    }
+    let mut random = [0; 8];
+    fs::File::open("/dev/urandom")?.read_exact(&mut random)?;
+    let password = format!("{:016x}", u64::from_le_bytes(random));
+    fs::write(city.share().join("demo.password"), &password)?;
+    city.scpctl("n1", &["user", "create", USER, "--city", "admin", "--password-file", "demo.password"])?;
+    let port = forward::start(city, &city.servers.outsider("console", CLIENT)?, &addresses(city, 8443))?;
+    let login = json!({ "url": format!("https://localhost:{port}/"), "user": USER, "password": password });
+    fs::write(&saved, login.to_string())?;
+    Ok(login)
+}
+
+pub fn invite(login: &Value) {
+    let field = |name: &str| login[name].as_str().unwrap_or_default();
+    eprintln!(
+        "Open the console in your browser, and accept its certificate, which the city's own CA issued:\n\n  \
+         {}\n  user      {}\n  password  {}\n",
+        field("url"),
+        field("user"),
+        field("password")
+    );
+}
+
+/// The test step: on the city that the step `demo` kept, or else on a new one.
+pub fn check() -> Result<()> {
+    if let Ok(mut city) = City::kept() {
+        return drive(&mut city, "test").map(drop);
+    }
+    let mut city = City::build(&cargo::build_binaries()?, &guest::image()?, &Options::default())?;
+    let checked = prepare(&mut city).and_then(|()| drive(&mut city, "test"));
+    city.servers.end().and(checked).map(drop)
+}
+
+/// Three for the city, and one for its partner.
+pub fn servers() -> Options {
+    Options { count: 4, ..Options::default() }
+}
+
+/// `demo console`, on servers that are still off.
+pub fn play(city: &mut City, options: args::Demo) -> Result<()> {
+    packages::install(&[Step::Browser])?;
+    prepare(city)?;
+    let figures = drive(city, "demo")?;
+    for (name, value) in figures.as_object().into_iter().flatten() {
+        eprintln!("  {name:<30} {value}");
+    }
+    if options.json {
+        println!("{figures:#}");
+    }
+    if options.keep {
+        invite(&open(city)?);
+    }
+    let broken = broken(&figures);
+    ensure!(broken.is_empty(), "a promise is broken: {}", broken.join("; "));
+    Ok(())
+}
+
+fn broken(figures: &Value) -> Vec<String> {
+    let broken = PROMISES.iter().filter(|(name, most)| figures[name].as_f64().is_none_or(|it| it > *most));
+    broken.map(|(name, most)| format!("{name} is {} instead of at most {most}", figures[name])).collect()
+}
+
+/// What the tour's city has too.
+fn prepare(city: &mut City) -> Result<()> {
+    let mut timeline = Timeline::begin();
+    super::found(city, &mut timeline, &mut Measures::default())?;
+    super::supply(city, &mut timeline)?;
+    city.scpctl("n1", &["external-network", "create", "public", "--range", FLOATING]).map(drop)
+}
+
+/// Runs the script and serves its requests. Returns its figures.
+fn drive(city: &mut City, mode: &str) -> Result<Value> {
+    web::install()?;
+    let screenshots = cargo::target_dir()?.join("console");
+    let mut settings = open(city)?;
+    let visitor = city.servers.outsider("tester", VISITOR)?;
+    settings["router_port"] = json!(forward::start(city, &visitor, &addresses(city, 443))?);
+    settings["screenshots"] = json!(screenshots.to_string_lossy());
+    settings["mode"] = json!(mode);
+    let mut command = Command::new("node");
+    command.arg("test/run.mjs").current_dir(web::dir()).env("SCP_CONSOLE", settings.to_string());
+    let mut script =
+        command.stdin(Stdio::piped()).stdout(Stdio::piped()).spawn().context("node cannot be started")?;
+    let mut replies = script.stdin.take().expect("its input is a pipe");
+    let mut figures = Value::Null;
+    for line in BufReader::new(script.stdout.take().expect("its output is a pipe")).lines() {
+        let request: Value = serde_json::from_str(&line?).context("the script wrote no JSON")?;
+        if request["figures"].is_object() {
+            figures = request["figures"].clone();
+            continue;
+        }
+        let reply = serve(city, &request)
+            .map_or_else(|error| json!({ "error": format!("{error:#}") }), |text| json!({ "output": text }));
+        writeln!(replies, "{reply}").context("the script has ended")?;
+    }
+    let status = script.wait().context("the script does not end")?;
+    ensure!(status.success(), "the console's test failed; screenshots are in {}", screenshots.display());
+    if mode == "demo" {
+        progress!("the screenshots are in {}", screenshots.display());
+    }
+    Ok(figures)
+}
+
+fn serve(city: &mut City, request: &Value) -> Result<String> {
+    let server = request["server"].as_str().context("the request names no server")?;
+    match (request["power"].as_str(), request["shell"].as_str()) {
+        (Some("off"), None) => city.power(server, args::Power::Off).map(|()| String::new()),
+        (Some("on"), None) => city.power(server, args::Power::On).map(|()| String::new()),
+        (None, Some(line)) => output(&mut city.command(server, &["sh", "-ec", line])?),
+        _ => bail!("the request is not understood: {request}"),
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_figure_that_is_missing_or_too_high_breaks_its_promise() {
+        let figures = json!({ "console_axe_violations": 0, "console_first_load_kib": 301 });
+        assert_eq!(
+            broken(&figures),
+            [
+                "console_first_load_kib is 301 instead of at most 300",
+                "console_list_10000_ms is null instead of at most 500"
+            ]
+        );
+    }
+}

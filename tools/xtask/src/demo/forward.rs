@@ -1,0 +1,68 @@
+//! Ports on this machine's loopback that lead into a city, so that a browser can open the shop and the console.
+
+use std::{
+    io,
+    net::{Ipv4Addr, Shutdown, SocketAddr, TcpListener, TcpStream},
+    os::{
+        fd::{AsFd, OwnedFd},
+        unix::process::CommandExt,
+    },
+    process::Stdio,
+    time::Duration,
+};
+
+use anyhow::{Context, Result};
+use scp_servers::Outsider;
+
+use super::City;
+
+/// Browsers resolve names below `localhost` themselves.
+const SHOP_HOST: &str = "shop.localhost";
+const SHOP_CLIENT: &str = "10.77.0.202";
+/// A server that is switched off may not even refuse a connection.
+const CONNECT_WITHIN: Duration = Duration::from_secs(2);
+
+/// Returns the shop's URL.
+pub fn to_shop(city: &City) -> Result<String> {
+    city.scpctl("n1", &["app", "route", "add", "shop", SHOP_HOST, "--allow-http"])?;
+    let settings = city.ask("n1", &["app", "settings"])?;
+    let router = settings["address"].as_str().context("the router has no address")?;
+    let port = start(city, &city.servers.outsider("browser", SHOP_CLIENT)?, &[format!("{router}:80")])?;
+    Ok(format!("http://{SHOP_HOST}:{port}/"))
+}
+
+/// Returns the port. The process is in a namespace of the city's run, and ends with that.
+pub fn start(city: &City, from: &Outsider, to: &[String]) -> Result<u16> {
+    let listener = TcpListener::bind((Ipv4Addr::LOCALHOST, 0)).context("no port of the loopback is free")?;
+    let port = listener.local_addr()?.port();
+    // A copy: the next build replaces this program.
+    let program = city.bin().join("xtask");
+    if !program.exists() {
+        std::fs::copy("/proc/self/exe", &program).context("this program cannot be copied")?;
+    }
+    let mut command = from.command(&program.to_string_lossy());
+    command.arg("forward").args(to).stdin(OwnedFd::from(listener)).process_group(0);
+    command.stdout(Stdio::null()).stderr(Stdio::null()).spawn().context("the forwarder cannot be started")?;
+    Ok(port)
+}
+
+/// Forwards each connection of the listener that is standard input to the first address that accepts it.
+pub fn run(to: &[SocketAddr]) -> Result<()> {
+    let listener = TcpListener::from(io::stdin().as_fd().try_clone_to_owned()?);
+    for client in listener.incoming().flatten() {
+        let to = to.to_vec();
+        std::thread::spawn(move || {
+            let server = to.iter().find_map(|to| TcpStream::connect_timeout(to, CONNECT_WITHIN).ok());
+            let server = server.ok_or(io::ErrorKind::ConnectionRefused)?;
+            client.set_nodelay(true).and(server.set_nodelay(true))?;
+            let copy = |mut from: &TcpStream, mut to: &TcpStream| {
+                io::copy(&mut from, &mut to).and(to.shutdown(Shutdown::Write))
+            };
+            std::thread::scope(|scope| {
+                scope.spawn(|| copy(&client, &server));
+                copy(&server, &client)
+            })
+        });
+    }
+    Ok(())
+}

@@ -7,3 +7,4 @@ mod detection;
 mod properties;
 mod pushes;
 mod support;
+mod uploads;

@@ -5,7 +5,7 @@
 //! ```
 //! Both have the same certificate, set the same headers and reuse their connections to the upstream. Only the router writes
 //! an access log. They take turns, and the median of the pairs' ratios counts. On a busy machine the CPU time of a request
-//! is more reliable than the rate.
+//! is more reliable than the rate. The router is the `scpd` that `SCP_BENCH_SCPD` names, by default a release build.
 
 use std::{
     fs,
@@ -40,10 +40,6 @@ use serde_json::json;
 use tokio::{net::TcpStream, time::sleep};
 use tokio_rustls::TlsConnector;
 
-/// As in `scpd`.
-#[global_allocator]
-static ALLOCATOR: mimalloc::MiMalloc = mimalloc::MiMalloc;
-
 const TURNS: usize = 7;
 const ROUTES: u32 = 1_000;
 const IDLE_CONNECTIONS: usize = 5_000;
@@ -55,10 +51,6 @@ const HAPROXY: &str = "127.0.0.1:9443";
 const UPSTREAM: &str = "127.0.0.1:3000";
 
 fn main() -> Result<()> {
-    let arguments: Vec<String> = std::env::args().skip(1).collect();
-    if let Some(result) = scp_router::run(&arguments) {
-        return Ok(result?);
-    }
     isolate()?;
     let dir = tempfile::tempdir()?;
     let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build()?;
@@ -91,7 +83,8 @@ async fn measure(dir: &Path) -> Result<()> {
         format!("http-request return status 200 content-type text/plain string {}", "x".repeat(1024));
     start_haproxy(dir, "upstream", UPSTREAM, &format!("\n{answer}")).await?;
     let haproxy = start_haproxy(dir, "haproxy", HAPROXY, &proxy_section(dir)).await?;
-    let (program, run, logs) = (std::env::current_exe()?, dir.to_owned(), dir.join("logs"));
+    let scpd = std::env::var_os("SCP_BENCH_SCPD").context("run it with: cargo xtask bench router")?;
+    let (program, run, logs) = (scpd.into(), dir.to_owned(), dir.join("logs"));
     let router =
         Router::new(Config { program, run, logs, identity: dir.to_owned(), me: NodeId(1), gate_port: 0 });
     let restart = async || {
@@ -112,12 +105,14 @@ async fn measure(dir: &Path) -> Result<()> {
         sleep(Duration::from_secs(2)).await;
         let open = router.stats().await?.connections;
         ensure!(open == kept, "{open} idle connections are open instead of {kept}");
-        let value = resident_mib(pid)?;
+        // The rest of the resident set is the code of `scpd`, which all processes of a node share.
+        let (value, resident) = (memory_mib(pid, "RssAnon:")?, memory_mib(pid, "VmRSS:")?);
         let met = value <= MEMORY_GOAL_MIB;
         println!(
             "{}",
             json!({ "name": name, "value": value, "unit": "MiB", "goal": MEMORY_GOAL_MIB, "met": met })
         );
+        println!("{}", json!({ "name": format!("{name}_rss"), "value": resident, "unit": "MiB" }));
     }
     Ok(())
 }
@@ -253,9 +248,9 @@ fn cpu_us(pid: Pid) -> Result<f64> {
     fields.skip(11).take(2).map(|ticks| Ok(ticks.parse::<f64>()? * TICK_US)).sum()
 }
 
-fn resident_mib(pid: Pid) -> Result<f64> {
+fn memory_mib(pid: Pid, field: &str) -> Result<f64> {
     let status = fs::read_to_string(format!("/proc/{}/status", pid.as_raw_nonzero()))?;
-    let kib = status.split_once("VmRSS:").and_then(|(_, rest)| rest.split_whitespace().next());
+    let kib = status.split_once(field).and_then(|(_, rest)| rest.split_whitespace().next());
     Ok(kib.context("a process has no resident size")?.parse::<f64>()? / 1024.0)
 }
 

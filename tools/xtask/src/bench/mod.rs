@@ -55,7 +55,7 @@ pub fn bench(name: Option<&str>, as_json: bool) -> Result<()> {
 const DB: &str = "db";
 
 /// The benchmarks that run the node's binary.
-const WITH_SCPD: [&str; 2] = ["kv", "memory"];
+const WITH_SCPD: [&str; 3] = ["kv", "memory", "router"];
 
 /// The node to measure: another one, or as it is shipped.
 fn scpd() -> Result<PathBuf> {

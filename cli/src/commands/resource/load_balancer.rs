@@ -228,7 +228,7 @@ async fn show_health(name: &str, app: &App) -> Result<()> {
         let word = match it.healthy {
             Some(true) => "healthy",
             Some(false) => "unhealthy",
-            None => "not running, or its node does not answer",
+            None => "unknown: just added, not running, or its node does not answer",
         };
         [it.vm.name.clone(), word.into()]
     };

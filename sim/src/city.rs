@@ -5,6 +5,7 @@
 //!                  ─▶ each host runs through the window, from packet to packet; changes are checked
 //! ```
 
+mod data_faults;
 mod founding;
 mod long_cut;
 mod replacement;
@@ -52,6 +53,8 @@ pub struct Settings {
     pub quiet_ms: Option<u64>,
     /// See [`Options::add_databases`].
     pub has_databases: bool,
+    /// Processes on data paths hang, and database members lose data.
+    pub has_data_faults: bool,
     /// See [`Options::add_apps`].
     pub has_apps: bool,
     /// Print what happens while it happens.
@@ -121,6 +124,9 @@ impl City {
         if settings.has_apps {
             city.shared.instances.install();
             city.ledger.apps = Some(Default::default());
+        }
+        if settings.has_data_faults {
+            city.shared.stalls.enable();
         }
         // The release before has no databases.
         if !settings.has_databases {
@@ -197,10 +203,13 @@ impl City {
         let end_us = self.now_us + self.options.safety_ms * 1000;
         let mut upgrade = self.upgrade.take();
         let mut late = LateReports::draw(self.seed).filter(|_| self.options.databases > 0);
+        // With numbers of their own, like late reports.
+        let mut data_faults = self.shared.stalls.is_enabled().then(|| SplitMix::new(self.seed ^ 0xda7a));
         while self.now_us < end_us {
             faulter.step(self);
             upgrade.iter_mut().for_each(|upgrade| upgrade.step(self));
             late.iter_mut().for_each(|late| late.step(self));
+            data_faults.iter_mut().for_each(|rng| self.step_data_faults(rng));
             clients.step(self);
             self.tick()?;
         }
@@ -217,6 +226,7 @@ impl City {
             faulter.darken(self);
         }
         self.until("the city converges", City::is_settled)?;
+        data_faults.iter_mut().try_for_each(|rng| self.play_data_faults(rng))?;
         match self.papers.is_some() {
             true => self.play_second_server()?,
             false => {
@@ -240,6 +250,7 @@ impl City {
             self.step(at)?;
         }
         self.second_lives();
+        self.check_stalls()?;
         if let Some(forged) = self.ledger.forged.take() {
             return Err(Violation(forged));
         }

@@ -3,19 +3,31 @@
 //!
 //! A client writes one row whenever a primary is polled. The row is acknowledged when the primary has the confirmations that
 //! its role requires. A new primary must have every acknowledged row.
+//!
+//! With data faults, members also lose data ([`damage`]) and must prove that theirs is current ([`proof`]).
+
+mod damage;
+mod proof;
 
 use std::{
     collections::{BTreeMap, BTreeSet},
     sync::{Arc, Mutex, PoisonError},
 };
 
+use scp_drivers::Clock;
 use scp_model::{
     Epoch, Fact, NodeId, Op, ResourceId, Timestamp, Unit,
-    database::{Backup, DatabaseStatus, Engine, Position},
+    database::{Backup, DatabaseStatus, Engine, MemberHealth, Position},
     fact::{MemberFact, MemberRun},
     followers::{Asked, Followers, Look, News, ReplicationSpec},
     op::{EnsureMember, Role},
 };
+
+use self::proof::Memory;
+use crate::stalls::{Process, Stalls};
+
+/// A member: its node and its database.
+type Key = (NodeId, ResourceId);
 
 /// All hosts see the same: a member is reached whenever its server is on.
 #[derive(Clone, Default)]
@@ -23,9 +35,16 @@ pub struct Databases(Arc<Mutex<Things>>);
 
 #[derive(Default)]
 struct Things {
-    members: BTreeMap<(NodeId, ResourceId), Member>,
+    members: BTreeMap<Key, Member>,
     acknowledged: BTreeMap<ResourceId, BTreeSet<u64>>,
     rows: u64,
+    stalls: Stalls,
+    clocks: BTreeMap<NodeId, Clock>,
+    /// As the newest state has them, in runs with data faults.
+    statuses: BTreeMap<ResourceId, DatabaseStatus>,
+    down: BTreeSet<NodeId>,
+    /// See [`Databases::expect_detection`].
+    expects_detection: bool,
     /// The first promise that was broken.
     broken: Option<String>,
 }
@@ -34,20 +53,62 @@ struct Member {
     order: EnsureMember,
     /// Its engine runs, as it was ordered last.
     is_running: bool,
-    /// It takes writes.
-    is_primary: bool,
+    /// With data faults: the engine does not run until the member has proved its data.
+    is_engine_stopped: bool,
     /// It was the primary when its database went to the trash, and has had no other role since.
     is_dormant_primary: bool,
-    is_made: bool,
-    timeline: u64,
-    rows: Vec<u64>,
+    disk: Disk,
+    backup: Disk,
+    /// What it held before it was damaged, until it has all rows again.
+    undamaged: Option<Disk>,
+    memory: Memory,
     /// Each takes half a second.
     looks: u64,
     followers: Followers,
     asked: Option<Asked>,
 }
 
+/// A member's files.
+#[derive(Clone, Default)]
+struct Disk {
+    is_made: bool,
+    /// It takes writes.
+    is_primary: bool,
+    timeline: u64,
+    rows: Vec<u64>,
+    sequence: u64,
+    /// The sequence numbers of the other members.
+    witnessed: BTreeMap<NodeId, u64>,
+}
+
+impl Member {
+    fn new(order: &EnsureMember) -> Self {
+        Self {
+            order: order.clone(),
+            is_running: true,
+            is_engine_stopped: false,
+            is_dormant_primary: false,
+            disk: Disk::default(),
+            backup: Disk::default(),
+            undamaged: None,
+            memory: Memory::default(),
+            looks: 0,
+            followers: Followers::default(),
+            asked: None,
+        }
+    }
+
+    /// What the state may assume of it: damage counts from the moment when the data is used.
+    fn assumed(&self) -> &Disk {
+        self.undamaged.as_ref().unwrap_or(&self.disk)
+    }
+}
+
 impl Databases {
+    pub fn new(stalls: Stalls) -> Self {
+        Self(Arc::new(Mutex::new(Things { stalls, ..Things::default() })))
+    }
+
     fn things(&self) -> std::sync::MutexGuard<'_, Things> {
         self.0.lock().unwrap_or_else(PoisonError::into_inner)
     }
@@ -64,9 +125,10 @@ impl Databases {
         // Who has it has those before it.
         let last = things.acknowledged.get(&database)?.last()?;
         let member = |node: NodeId| things.members.get(&(node, database));
-        let lacks = |node: &NodeId| member(*node).is_none_or(|it| it.rows.binary_search(last).is_err());
+        let lacks =
+            |node: &NodeId| member(*node).is_none_or(|it| it.assumed().rows.binary_search(last).is_err());
         let laggard = status.confirmed().find(lacks)?;
-        let is_newly_chosen = |chosen: &Member| !chosen.is_primary && !chosen.is_dormant_primary;
+        let is_newly_chosen = |chosen: &Member| !chosen.assumed().is_primary && !chosen.is_dormant_primary;
         if status.primary.and_then(member).is_some_and(is_newly_chosen) {
             return Some(format!(
                 "a member is confirmed without row {last}: database {database} on {laggard}"
@@ -83,8 +145,43 @@ impl Databases {
     /// Engines end; what is on disks stays.
     pub fn power_off(&self, me: NodeId) {
         let mut things = self.things();
+        let must_prove = things.stalls.is_enabled();
         let members = things.members.iter_mut().filter(|((node, _), _)| *node == me);
-        members.for_each(|(_, member)| member.is_running = false);
+        members.for_each(|(_, member)| (member.is_running, member.is_engine_stopped) = (false, must_prove));
+    }
+
+    /// `scpd` starts on a server.
+    pub fn start_driver(&self, me: NodeId, clock: Clock) {
+        let mut things = self.things();
+        things.clocks.insert(me, clock);
+        let members = things.members.iter_mut().filter(|((node, _), _)| *node == me);
+        members.for_each(|(_, member)| member.memory = Memory::default());
+    }
+
+    /// The databases whose primary runs on a server, and has a confirmed replica.
+    pub fn replaceable_primaries_on(&self, me: NodeId) -> Vec<ResourceId> {
+        let things = self.things();
+        let replaceable = things.statuses.iter().filter(|(id, status)| {
+            let runs = |it: &Member| !it.is_engine_stopped && it.disk.is_primary;
+            let is_replaceable = status.primary == Some(me) && status.confirmed().next().is_some();
+            is_replaceable && things.members.get(&(me, **id)).is_some_and(runs)
+        });
+        replaceable.map(|(id, _)| *id).collect()
+    }
+
+    /// The databases in use that have a primary and two confirmed replicas, each with the nodes of its members.
+    pub fn with_three_members(&self) -> Vec<(ResourceId, Vec<NodeId>)> {
+        let things = self.things();
+        let in_use = things.statuses.iter().filter(|(_, status)| !status.is_dormant);
+        let members = in_use.map(|(id, it)| (*id, it.confirmed().chain(it.primary).collect::<Vec<_>>()));
+        members.filter(|(_, nodes)| nodes.len() == 3).collect()
+    }
+
+    /// How many rows each database that is in use has acknowledged.
+    pub fn writes(&self) -> Vec<(ResourceId, u64)> {
+        let things = self.things();
+        let in_use = things.acknowledged.iter().filter(|(id, _)| things.is_in_use(**id));
+        in_use.map(|(id, rows)| (*id, rows.len() as u64)).collect()
     }
 
     pub fn carry_out(&self, me: NodeId, op: &Op) -> Vec<Fact> {
@@ -92,18 +189,8 @@ impl Databases {
         match op {
             Op::EnsureMember(order) => {
                 let key = (me, order.database);
-                let fresh = || Member {
-                    order: (**order).clone(),
-                    is_running: true,
-                    is_primary: false,
-                    is_dormant_primary: false,
-                    is_made: false,
-                    timeline: 0,
-                    rows: Vec::new(),
-                    looks: 0,
-                    followers: Followers::default(),
-                    asked: None,
-                };
+                let is_engine_stopped = things.stalls.is_enabled();
+                let fresh = || Member { is_engine_stopped, ..Member::new(order) };
                 let member = things.members.entry(key).or_insert_with(fresh);
                 if member.order.epoch != order.epoch {
                     *member = fresh();
@@ -113,6 +200,7 @@ impl Databases {
             }
             Op::RemoveUnit { unit: Unit::Member(database), .. } => {
                 things.members.remove(&(me, *database));
+                things.stalls.end(me, Process::Engine(*database));
                 vec![Fact::UnitGone { unit: Unit::Member(*database) }]
             }
             _ => unreachable!("an op on a database was expected, and not {op:?}"),
@@ -122,8 +210,7 @@ impl Databases {
     /// Everything of a host; clients go on writing.
     pub fn observe(&self, me: NodeId) -> Vec<Fact> {
         let mut things = self.things();
-        let members: Vec<(NodeId, ResourceId)> =
-            things.members.keys().filter(|(node, _)| *node == me).copied().collect();
+        let members: Vec<Key> = things.members.keys().filter(|(node, _)| *node == me).copied().collect();
         let facts = members.into_iter().filter_map(|key| things.look(key));
         let engine = Fact::Engine { engine: Engine::Postgres, version: "15".into() };
         facts.collect::<Vec<_>>().into_iter().chain([engine]).collect()
@@ -131,61 +218,76 @@ impl Databases {
 }
 
 impl Things {
-    fn look(&mut self, key: (NodeId, ResourceId)) -> Option<Fact> {
-        let (me, database) = key;
+    fn member(&mut self, key: Key) -> &mut Member {
+        self.members.get_mut(&key).expect("the caller has found the member")
+    }
+
+    fn look(&mut self, key: Key) -> Option<Fact> {
         let member = self.members.get_mut(&key)?;
         let order = member.order.clone();
         member.is_dormant_primary &= matches!(order.role, Role::Dormant | Role::Primary { .. });
-        let run = match (&order.role, member.is_running) {
-            (Role::Dormant, true) => {
-                member.is_dormant_primary |= std::mem::take(&mut member.is_primary);
-                MemberRun::Starting
-            }
-            (_, false) => MemberRun::Starting,
-            (Role::Primary { is_new, acks, confirmed, others, may_be_alone }, true) => {
-                if !member.is_made && !is_new {
-                    MemberRun::Failing("its data is gone".into())
-                } else {
-                    self.begin(key);
-                    let (revision, may_be_alone) = (order.revision, *may_be_alone);
-                    self.write(key, &ReplicationSpec { revision, acks, confirmed, others, may_be_alone })
-                }
-            }
-            (Role::Replica { of, .. }, true) => {
-                let followed = self.follow((*of, database), key);
-                let position = self.position(key);
-                if followed { MemberRun::Following(position) } else { MemberRun::Starting }
-            }
-            (Role::Halted, true) => {
-                let member = self.members.get_mut(&key).expect("it was found above");
-                member.is_primary = false;
-                if member.is_made { MemberRun::Halted(self.position(key)) } else { MemberRun::Starting }
-            }
+        let run = match (member.is_running, self.stalls.is_enabled()) {
+            (false, _) => MemberRun::Starting,
+            (true, false) => self.take_role(key, &order),
+            (true, true) => self.obstacle(key).unwrap_or_else(|| {
+                let run = self.take_role(key, &order);
+                self.advance(key);
+                run
+            }),
         };
-        let (epoch, generation) = (order.epoch, order.generation);
+        let EnsureMember { database, epoch, generation, .. } = order;
+        let member = &self.members[&key];
         // Of an engine that ended with its server nothing is known but that it was here.
-        let revision = if self.members[&(me, database)].is_running { order.revision } else { 0 };
-        let (sequence, health) = Default::default();
+        let revision = if member.is_running { order.revision } else { 0 };
+        let (sequence, health) = (member.memory.proof.reported(), MemberHealth::default());
         Some(Fact::Member(MemberFact { database, epoch, generation, revision, run, sequence, health }))
     }
 
-    fn position(&self, key: (NodeId, ResourceId)) -> Position {
+    fn take_role(&mut self, key: Key, order: &EnsureMember) -> MemberRun {
+        let member = self.member(key);
+        match &order.role {
+            Role::Dormant => {
+                member.is_dormant_primary |= std::mem::take(&mut member.disk.is_primary);
+                MemberRun::Starting
+            }
+            Role::Primary { is_new: false, .. } if !member.disk.is_made => {
+                MemberRun::Failing("its data is gone".into())
+            }
+            Role::Primary { acks, confirmed, others, may_be_alone, .. } => {
+                self.begin(key);
+                let (revision, may_be_alone) = (order.revision, *may_be_alone);
+                self.write(key, &ReplicationSpec { revision, acks, confirmed, others, may_be_alone })
+            }
+            Role::Replica { of, .. } => {
+                let followed = self.follow((*of, key.1), key);
+                let position = self.position(key);
+                if followed { MemberRun::Following(position) } else { MemberRun::Starting }
+            }
+            Role::Halted => {
+                member.disk.is_primary = false;
+                if member.disk.is_made { MemberRun::Halted(self.position(key)) } else { MemberRun::Starting }
+            }
+        }
+    }
+
+    fn position(&self, key: Key) -> Position {
         let member = &self.members[&key];
-        Position { timeline: member.timeline, offset: member.rows.len() as u64 }
+        Position { timeline: member.disk.timeline, offset: member.disk.rows.len() as u64 }
     }
 
     /// It takes writes from now on, if it did not.
-    fn begin(&mut self, key: (NodeId, ResourceId)) {
-        let newest = self.members.iter().filter(|((_, of), _)| *of == key.1).map(|(_, it)| it.timeline).max();
+    fn begin(&mut self, key: Key) {
+        let newest =
+            self.members.iter().filter(|((_, of), _)| *of == key.1).map(|(_, it)| it.disk.timeline).max();
         let member = self.members.get_mut(&key).expect("whoever begins was found");
-        if member.is_primary {
+        if member.disk.is_primary {
             return;
         }
-        (member.is_primary, member.is_made) = (true, true);
+        (member.disk.is_primary, member.disk.is_made) = (true, true);
         member.followers.begin_anew();
-        member.asked = None;
-        member.timeline = newest.unwrap_or(0) + 1;
-        let known: BTreeSet<u64> = member.rows.iter().copied().collect();
+        (member.asked, member.undamaged) = (None, None);
+        member.disk.timeline = newest.unwrap_or(0) + 1;
+        let known: BTreeSet<u64> = member.disk.rows.iter().copied().collect();
         let acknowledged = self.acknowledged.entry(key.1).or_default();
         let lost = acknowledged.difference(&known).count();
         if lost > 0 && self.broken.is_none() {
@@ -198,7 +300,7 @@ impl Things {
     }
 
     /// One row, to all who follow. What the primary says of them.
-    fn write(&mut self, key: (NodeId, ResourceId), wanted: &ReplicationSpec<'_>) -> MemberRun {
+    fn write(&mut self, key: Key, wanted: &ReplicationSpec<'_>) -> MemberRun {
         self.rows += 1;
         let row = self.rows;
         let connected = |node: &&NodeId| self.is_following(key, (**node, key.1));
@@ -206,7 +308,7 @@ impl Things {
         for node in &here {
             self.follow(key, (*node, key.1));
         }
-        self.members.get_mut(&key).expect("whoever writes was found").rows.push(row);
+        self.members.get_mut(&key).expect("whoever writes was found").disk.rows.push(row);
         // Now and then one of them is behind by this row.
         let is_quick = |node: &&NodeId| !(row + node.0).is_multiple_of(3);
         let quick: BTreeSet<NodeId> = here.iter().filter(is_quick).copied().collect();
@@ -214,7 +316,7 @@ impl Things {
             self.follow(key, (*node, key.1));
         });
         let member = self.members.get_mut(&key).expect("whoever writes was found");
-        let (position, now) = (member.rows.len() as u64, Timestamp(member.looks * 500));
+        let (position, now) = (member.disk.rows.len() as u64, Timestamp(member.looks * 500));
         member.looks += 1;
         let at = |node: &NodeId| (*node, if quick.contains(node) { position } else { position - 1 });
         let look = Look { now, position, followers: here.iter().map(at).collect() };
@@ -235,21 +337,27 @@ impl Things {
         MemberRun::Serving { settled, warning: None, level, lost, backup: Backup::default() }
     }
 
-    fn is_following(&self, from: (NodeId, ResourceId), to: (NodeId, ResourceId)) -> bool {
-        let leads = self.members.get(&from).is_some_and(|it| it.is_running && it.is_primary);
+    fn is_following(&self, from: Key, to: Key) -> bool {
+        let runs = |key: Key| self.members.get(&key).filter(|it| it.is_running && !it.is_engine_stopped);
+        let leads = runs(from).is_some_and(|it| it.disk.is_primary);
         let follows = |role: &Role| matches!(role, Role::Replica { of, .. } if *of == from.0);
-        leads && self.members.get(&to).is_some_and(|it| it.is_running && follows(&it.order.role))
+        let path =
+            [(to.0, Process::DatabaseProxy), (from.0, Process::Gateway), (from.0, Process::Engine(from.1))];
+        leads
+            && runs(to).is_some_and(|it| follows(&it.order.role))
+            && path.into_iter().all(|(node, process)| self.stalls.answers(node, process))
     }
 
     /// Whether the second has everything of the first now.
-    fn follow(&mut self, from: (NodeId, ResourceId), to: (NodeId, ResourceId)) -> bool {
+    fn follow(&mut self, from: Key, to: Key) -> bool {
         if !self.is_following(from, to) {
             return false;
         }
-        let (rows, timeline) = (self.members[&from].rows.clone(), self.members[&from].timeline);
+        let (rows, timeline) = (self.members[&from].disk.rows.clone(), self.members[&from].disk.timeline);
         let replica = self.members.get_mut(&to).expect("whoever follows is there");
-        (replica.rows, replica.timeline) = (rows, timeline);
-        (replica.is_made, replica.is_primary) = (true, false);
+        (replica.disk.rows, replica.disk.timeline) = (rows, timeline);
+        (replica.disk.is_made, replica.disk.is_primary) = (true, false);
+        replica.undamaged = None;
         true
     }
 }

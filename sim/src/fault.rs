@@ -339,7 +339,7 @@ impl Faulter {
         strike(city, &name, "loses power", [(at, Seen::Power, None)]);
         city.kill(at);
         city.hosts[at].world.power_off();
-        disks::damage_replica(city, at);
+        disks::damage_data(city, at);
         city.net.lock().set_kernel_off(city.hosts[at].id, u64::MAX);
         let torn = Loss::Torn(self.rng.draw());
         let loss = *self.rng.pick(&[Loss::All, torn, torn]);

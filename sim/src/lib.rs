@@ -23,7 +23,8 @@
 //! - [`curve`]: only gossip and failure detection, for up to 10,000 members.
 //! - [`trace`]: the digest; [`recorder`]: the readable record of a run, for [`scp_chronicle`]; [`logs`]: the nodes' own log
 //!   output.
-//! - [`workload`], [`client`]: load; [`fault`], [`rot`]: faults; [`upgrade`]: upgrades; [`checks`], [`laws`], [`linear`]: checks.
+//! - [`workload`], [`client`]: load; [`fault`], [`rot`], [`stalls`]: faults; [`upgrade`]: upgrades;
+//!   [`checks`], [`laws`], [`linear`]: checks.
 //!
 //! # Using it
 //! ```text
@@ -31,6 +32,7 @@
 //! cargo xtask sim --seeds 0..400 --transport quic    with QUIC, TLS and certificates inside
 //! cargo xtask sim --seeds 0..400 --two-cities        cut links, suspended treaties, changed policies
 //! cargo xtask sim --seeds 0..400 --databases         long-lived databases, many power cuts, delayed reports
+//! cargo xtask sim --seeds 0..400 --data-faults       the same, with hung processes and damaged database members
 //! cargo xtask sim --seeds 0..400 --apps              pushes, rollbacks, tasks and shares during the faults
 //! cargo xtask sim --seed 7 --report                  one city, in columns; --html FILE draws it as a page
 //! cargo run -p scp-sim -- --seed 7 --replay --log info    with the nodes' logs, which the build above omits
@@ -60,6 +62,7 @@ pub mod quic;
 pub mod recorder;
 pub mod rot;
 mod snapshots;
+pub mod stalls;
 pub mod trace;
 pub mod upgrade;
 mod volumes;

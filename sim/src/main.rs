@@ -60,6 +60,9 @@ struct Flags {
     /// Databases from the beginning, many power cuts, and reports that come late
     #[arg(long, conflicts_with = "two_cities")]
     databases: bool,
+    /// As --databases; processes on data paths also hang, and database members lose data while their server is off
+    #[arg(long, conflicts_with_all = ["two_cities", "quiet"])]
+    data_faults: bool,
     /// Clients also push applications, run tasks and create shares
     #[arg(long, conflicts_with = "two_cities")]
     apps: bool,
@@ -134,6 +137,7 @@ impl Flags {
         add("--mutation", self.mutation.clone());
         words.extend(self.two_cities.then(|| "--two-cities".to_owned()));
         words.extend(self.databases.then(|| "--databases".to_owned()));
+        words.extend(self.data_faults.then(|| "--data-faults".to_owned()));
         words.extend(self.apps.then(|| "--apps".to_owned()));
         words
     }
@@ -236,7 +240,8 @@ fn play(seed: u64, flags: &Flags, record: Option<SharedRecord>) -> Option<Played
         tier: flags.transport,
         nodes: flags.nodes.map(|nodes| nodes as usize),
         quiet_ms: flags.quiet.map(|seconds| seconds * 1000),
-        has_databases: flags.databases,
+        has_databases: flags.databases || flags.data_faults,
+        has_data_faults: flags.data_faults,
         has_apps: flags.apps,
         aloud: flags.replay,
         record,

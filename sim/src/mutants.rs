@@ -22,12 +22,21 @@ const BETWEEN_CITIES: [&str; 2] = ["api/src/server/cities.rs", "node/src/federat
 const NEED_POWER_CUTS: [&str; 2] =
     ["control/state/src/apply/database.rs", "control/state/src/apply/volume.rs"];
 
+/// Bugs in these show when a process hangs or a database member is damaged.
+const NEED_DATA_FAULTS: [&str; 4] = [
+    "drivers/host/src/watchdog.rs",
+    "drivers/database/src/silence.rs",
+    "drivers/database/src/proof.rs",
+    "control/scheduler/src/databases.rs",
+];
+
 /// What is played to find a bug, as the command line says it.
 fn stage(mutation: Mutation) -> &'static [&'static str] {
     match () {
         () if NEED_ADDRESSES.contains(&mutation.name) => &["--transport", "quic"],
         () if BETWEEN_CITIES.contains(&mutation.place) => &["--two-cities"],
         () if NEED_POWER_CUTS.contains(&mutation.place) => &["--databases"],
+        () if NEED_DATA_FAULTS.contains(&mutation.place) => &["--data-faults"],
         () if mutation.place == "control/scheduler/src/apps.rs" => &["--apps"],
         () => &[],
     }

@@ -8,6 +8,7 @@
 
 mod damage;
 mod head;
+mod processes;
 
 use std::{
     collections::{BTreeMap, BTreeSet},
@@ -18,13 +19,14 @@ use scp_model::{
     DiskId, Epoch, Fact, NodeId, Op, ResourceId, Unit,
     command::AddDisk,
     disk::DiskSeen,
-    fact::{HeadFact, HeadRun, ReplicaFact},
+    fact::{HeadFact, HeadRun, HeadSync, ReplicaFact},
     op::EnsureReplica,
     volume::{Defect, Mark, VolumeStatus},
 };
 use scp_volume::core::{Proof, proof::Trust};
 
 use self::head::Head;
+use crate::stalls::{Process, Stalls};
 
 /// All hosts see the same: a copy is reached whenever its server is on. Which packets are lost is no matter here.
 #[derive(Clone, Default)]
@@ -32,6 +34,7 @@ pub struct Volumes(Arc<Mutex<Things>>);
 
 #[derive(Default)]
 struct Things {
+    stalls: Stalls,
     copies: BTreeMap<(NodeId, ResourceId), Copy>,
     heads: BTreeMap<(NodeId, ResourceId), Head>,
     /// Added to servers, beside their system disks.
@@ -79,6 +82,10 @@ impl File {
 }
 
 impl Volumes {
+    pub fn new(stalls: Stalls) -> Self {
+        Self(Arc::new(Mutex::new(Things { stalls, ..Things::default() })))
+    }
+
     fn things(&self) -> std::sync::MutexGuard<'_, Things> {
         self.0.lock().unwrap_or_else(PoisonError::into_inner)
     }
@@ -118,7 +125,7 @@ impl Volumes {
     /// Processes end; what is on disks stays.
     pub fn power_off(&self, me: NodeId) {
         let mut things = self.things();
-        things.tear_writes(me);
+        things.tear_writes(|key| key.0 == me);
         things
             .copies
             .iter_mut()
@@ -140,9 +147,11 @@ impl Volumes {
                 vec![copy.fact(order.volume)]
             }
             Op::EnsureHead(order) => {
-                let head = things.heads.entry((me, order.volume)).or_insert_with(|| Head::new(me, order));
+                let stalls = things.stalls.clone();
+                let new = || Head::new(me, order, stalls.clone());
+                let head = things.heads.entry((me, order.volume)).or_insert_with(new);
                 if head.order.epoch < order.epoch {
-                    *head = Head::new(me, order);
+                    *head = new();
                 }
                 head.take_order(order);
                 things.look(me, order.volume).into_iter().collect()
@@ -232,9 +241,9 @@ impl Things {
             .unwrap_or((volume, Epoch(0)))
     }
 
-    /// The heads of a server end in the middle of a write: one copy has it, and the others do not.
-    fn tear_writes(&mut self, me: NodeId) {
-        let writing = self.heads.iter().filter(|((node, _), head)| *node == me && head.is_writing());
+    /// These heads end in the middle of a write: one copy has it, and the others do not.
+    fn tear_writes(&mut self, ends: impl Fn((NodeId, ResourceId)) -> bool) {
+        let writing = self.heads.iter().filter(|(key, head)| ends(**key) && head.is_writing());
         for ((_, volume), head) in writing {
             let first = head.order.replicas.iter().find(|(_, replica)| replica.is_in_sync);
             let copy = first.and_then(|(node, _)| self.copies.get_mut(&(*node, *volume)));
@@ -253,6 +262,8 @@ impl Things {
         let run = match head.ended.clone() {
             Some(HeadRun::Closed) => return None,
             Some(run) => run,
+            // As the real driver: nothing is known about a head that does not answer.
+            None if !self.stalls.answers(me, Process::Head(volume)) => HeadRun::Running(HeadSync::default()),
             None => {
                 let acknowledged = self.acknowledged.entry(contents).or_default();
                 if let Err(why) = head.run(&mut self.copies, acknowledged) {

@@ -31,7 +31,14 @@ use scp_state::State;
 use sha2::{Digest as _, Sha256};
 use tokio::sync::mpsc;
 
-use crate::{databases::Databases, entropy::SplitMix, instances::Instances, late::Said, volumes::Volumes};
+use crate::{
+    databases::Databases,
+    entropy::SplitMix,
+    instances::Instances,
+    late::Said,
+    stalls::{Process, Stalls},
+    volumes::Volumes,
+};
 
 /// Hints wait here.
 const EVENTS_MAX: usize = 256;
@@ -44,11 +51,19 @@ const OP_MS_MAX: u64 = 400;
 pub const SLOW_OP_MS_MAX: u64 = 3_000;
 
 /// What all servers of a city see.
-#[derive(Default)]
 pub struct Shared {
-    volumes: Volumes,
-    databases: Databases,
+    pub(crate) volumes: Volumes,
+    pub(crate) databases: Databases,
+    pub(crate) stalls: Stalls,
     pub instances: Instances,
+}
+
+impl Default for Shared {
+    fn default() -> Self {
+        let stalls = Stalls::default();
+        let (volumes, databases) = (Volumes::new(stalls.clone()), Databases::new(stalls.clone()));
+        Self { volumes, databases, stalls, instances: Instances::default() }
+    }
 }
 
 /// The engines of one server.
@@ -57,6 +72,7 @@ pub struct World {
     /// Those of the city, and who this server is to them.
     volumes: OnceLock<(NodeId, Volumes, Databases)>,
     instances: OnceLock<Instances>,
+    stalls: OnceLock<Stalls>,
     things: Mutex<Things>,
 }
 
@@ -88,6 +104,7 @@ impl World {
             engine: Engine::default(),
             volumes: OnceLock::new(),
             instances: OnceLock::new(),
+            stalls: OnceLock::new(),
             things: Mutex::new(things),
         })
     }
@@ -96,6 +113,11 @@ impl World {
     pub fn share(&self, me: NodeId, shared: &Shared) {
         let _ = self.volumes.set((me, shared.volumes.clone(), shared.databases.clone()));
         let _ = self.instances.set(shared.instances.clone());
+        let _ = self.stalls.set(shared.stalls.clone());
+    }
+
+    fn stalls(&self) -> &Stalls {
+        self.stalls.get_or_init(Stalls::default)
     }
 
     pub fn instances(&self) -> &Instances {
@@ -125,6 +147,7 @@ impl World {
     pub fn broken_data(&self, state: &State) -> Option<String> {
         let (_, volumes, databases) = self.volumes();
         volumes.follow(state);
+        databases.follow(state);
         volumes
             .broken()
             .or_else(|| databases.broken())
@@ -149,6 +172,8 @@ impl World {
 
     /// As ports of a node's process.
     pub fn engines(self: &Arc<Self>, clock: Clock) -> Engines {
+        let (me, _, databases) = self.volumes();
+        databases.start_driver(*me, clock.clone());
         let hypervisor = Arc::new(Fake::new(&self.engine, clock));
         let driver = SimDriver { world: self.clone(), hypervisor: hypervisor.clone() };
         Engines {
@@ -205,6 +230,7 @@ impl World {
         let (me, volumes, databases) = self.volumes();
         volumes.power_off(*me);
         databases.power_off(*me);
+        self.stalls().power_off(*me);
         self.instances().power_off(*me);
     }
 
@@ -288,7 +314,7 @@ impl Driver for SimDriver {
             || DriverError::Retryable { doing: "carrying an op out".into(), why: "simulated".into() };
         let (took, fails_before, fails_after) = self.world.fate();
         tokio::time::sleep(took).await;
-        if fails_before {
+        if fails_before || !self.world.stalls().await_process_of(self.world.volumes().0, op).await {
             return Err(failed());
         }
         self.world.fence(op)?;
@@ -331,6 +357,12 @@ impl Driver for SimDriver {
         let mut of_vms = self.hypervisor.events()?;
         let ((me, volumes, databases), mut told) = (self.world.volumes().clone(), Vec::new());
         let world = self.world.clone();
+        world.stalls().supervise(me, &volumes, &facts);
+        let stalls = world.stalls().clone();
+        let is_sent = move |fact: &Fact| match fact {
+            Fact::Head(head) => stalls.answers(me, Process::Head(head.volume)),
+            fact => matches!(fact, Fact::Member(_) | Fact::Instance(_)),
+        };
         tokio::spawn(async move {
             loop {
                 tokio::select! {
@@ -343,7 +375,7 @@ impl Driver for SimDriver {
                         let seen = volumes.observe(me).into_iter().chain(databases.observe(me));
                         let now: Vec<Fact> = seen
                             .chain(world.instances().observe(me))
-                            .filter(|fact| matches!(fact, Fact::Head(_) | Fact::Member(_) | Fact::Instance(_)))
+                            .filter(&is_sent)
                             .collect();
                         now.iter().filter(|fact| !told.contains(*fact)).for_each(|fact| drop(facts.try_send(fact.clone())));
                         world.things().said.keep(&now);

@@ -217,6 +217,47 @@ pub const ALL: &[Mutation] = &[
         "A write is acknowledged when one copy has it.",
     ),
     m(
+        "stopped-taken-for-busy",
+        "drivers/host/src/watchdog.rs",
+        "A process that has ever used the CPU counts as busy.",
+    ),
+    m("busy-taken-for-hung", "drivers/host/src/watchdog.rs", "A process that waits for its disk is killed."),
+    m(
+        "proxy-silence-forgotten",
+        "drivers/database/src/silence.rs",
+        "The silence of a proxy is forgotten when a request times out.",
+    ),
+    m(
+        "failing-primary-kept",
+        "control/scheduler/src/databases.rs",
+        "A primary that hangs or has lost its data stays while its node is up.",
+    ),
+    m(
+        "older-member-trusted",
+        "drivers/database/src/proof.rs",
+        "A member counts whatever its sequence number.",
+    ),
+    m(
+        "witnesses-ignored",
+        "drivers/database/src/proof.rs",
+        "A member compares its number only with the one in the state.",
+    ),
+    m(
+        "witnesses-not-awaited",
+        "drivers/database/src/proof.rs",
+        "A member starts without the answers of members that are up.",
+    ),
+    m(
+        "sequence-raised-once",
+        "drivers/database/src/proof.rs",
+        "A member raises its number only when it starts.",
+    ),
+    m(
+        "lost-member-starts-empty",
+        "drivers/database/src/proof.rs",
+        "A primary whose data is gone creates an empty database.",
+    ),
+    m(
         "suspended-city-asks",
         "api/src/server/cities.rs",
         "A city that has suspended a treaty goes on asking.",

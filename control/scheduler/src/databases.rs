@@ -132,7 +132,9 @@ fn replacement(
     let (known, member) = (node(primary)?, status.members.get(&primary)?);
     let is_lost = round.is_lost(known);
     let fails_for = round.view.now.since_ms(member.since);
-    let is_failing = member.phase == MemberPhase::Failing && fails_for >= FAILING_MS;
+    let is_failing = member.phase == MemberPhase::Failing
+        && fails_for >= FAILING_MS
+        && !scp_mutant::on("failing-primary-kept");
     // Only `scpd` may be gone there, or everything: whoever follows the member knows.
     let is_alone = |member: &Member| {
         member.phase != MemberPhase::Following && round.view.now.since_ms(member.since) >= FAILING_MS

@@ -39,6 +39,7 @@ use crate::{
     place::MemberHome,
     proxy,
     reach::{ConnectionKind, Way},
+    silence::ProxySilence,
     storage, tls, version,
 };
 
@@ -48,8 +49,6 @@ const EVENTS_MAX: usize = 256;
 const TAKEN_WITHIN: Duration = Duration::from_secs(1);
 const UP_WITHIN: Duration = Duration::from_secs(10);
 const LOOK_EVERY: Duration = Duration::from_millis(5);
-/// A proxy that answers no request for this long is hung, and is replaced.
-const PROXY_SILENT_S_MAX: u32 = 8;
 /// First word of the command line that makes the program the proxy.
 pub const PROXY: &str = "database-proxy";
 
@@ -85,8 +84,8 @@ pub struct Databases {
     config: Config,
     sandboxes: Sandboxes,
     members: Mutex<Members>,
-    /// For how many seconds the proxy has not answered. Held while the proxy is started or sent a request.
-    proxy: tokio::sync::Mutex<u32>,
+    /// Held while the proxy is started or sent a request.
+    proxy: tokio::sync::Mutex<ProxySilence>,
     facts: mpsc::Sender<Fact>,
     events: Mutex<Option<mpsc::Receiver<Fact>>>,
     /// Who may keep backups.
@@ -126,22 +125,14 @@ impl Databases {
             is_new
         });
         let run = &self.config.paths.run;
-        let mut silent_s = self.proxy.lock().await;
-        if *silent_s >= PROXY_SILENT_S_MAX {
+        let mut silence = self.proxy.lock().await;
+        if silence.is_hung() {
             tracing::warn!("the database proxy does not answer, and is replaced");
             process::kill(&run.join("proxy.pid")).await?;
-            *silent_s = 0;
+            *silence = ProxySilence::default();
         }
         self.ensure_proxy().await?;
-        let mut request = std::pin::pin!(proxy::send_endpoints(run, endpoints));
-        // Second by second: time in which the whole server stood still counts once.
-        while *silent_s < PROXY_SILENT_S_MAX {
-            *silent_s += 1;
-            if let Ok(answer) = timeout(Duration::from_secs(1), &mut request).await {
-                return answer.inspect(|()| *silent_s = 0);
-            }
-        }
-        Err(io::Error::other("the proxy does not answer"))
+        silence.await_answer(proxy::send_endpoints(run, endpoints)).await
     }
 
     /// Marks the backups of these databases as in use, so that the vault keeps them.

@@ -47,7 +47,7 @@ use crate::{
     backup::{self, Keeper, Standby, aside},
     engine::{Engine, Mode, Site, engine_of},
     place::{MemberHome, Note, bound, free_ids},
-    storage, version,
+    proof, storage, version,
 };
 
 /// A process that ends is started again so soon, and a replica that is away is noticed.
@@ -229,8 +229,8 @@ impl Member {
             Role::Primary { .. } | Role::Halted | Role::Dormant => None,
         })?;
         match &order.role {
-            Role::Primary { is_new, acks, confirmed, others, may_be_alone } => {
-                self.make_primary(&*engine, order, *is_new && order.sequence == 0).await?;
+            Role::Primary { acks, confirmed, others, may_be_alone, .. } => {
+                self.make_primary(&*engine, order).await?;
                 let (revision, may_be_alone) = (order.revision, *may_be_alone);
                 let wanted = ReplicationSpec { revision, acks, confirmed, others, may_be_alone };
                 self.lead(&*engine, order, &wanted).await
@@ -374,13 +374,8 @@ impl Member {
         Ok(())
     }
 
-    async fn make_primary(
-        &mut self,
-        engine: &dyn Engine,
-        order: &EnsureMember,
-        is_new: bool,
-    ) -> io::Result<()> {
-        if is_new && !self.note().is_made {
+    async fn make_primary(&mut self, engine: &dyn Engine, order: &EnsureMember) -> io::Result<()> {
+        if proof::may_create(order) && !self.note().is_made {
             self.is_making = true;
             match &order.from {
                 Some(from) => self.restore(order, from).await?,

@@ -24,35 +24,47 @@ const BUSY_PROBES_MAX: u32 = 120;
 
 /// The processes that have failed their last probe, by their pid files.
 #[derive(Default)]
-pub struct Watchdog(BTreeMap<PathBuf, Silence>);
-
-struct Silence {
-    pid: Pid,
-    cpu_ticks: u64,
-    probes: u32,
-    idle_probes: u32,
-}
+pub struct Watchdog(BTreeMap<PathBuf, (Pid, Silence)>);
 
 impl Watchdog {
     /// Records the outcome of a probe. Returns whether the process is hung and must be killed.
     pub fn is_hung(&mut self, pid_file: &Path, has_answered: bool) -> bool {
         let before = self.0.remove(pid_file);
         let Some(pid) = process::find(pid_file).filter(|_| !has_answered) else { return false };
-        let Activity { cpu_ticks, is_waiting } = activity(pid);
-        let first = Silence { pid, cpu_ticks, probes: 0, idle_probes: 0 };
-        let before = before.filter(|before| before.pid == pid).unwrap_or(first);
-        let is_busy = is_waiting || cpu_ticks != before.cpu_ticks;
-        let (probes, idle_probes) = (before.probes + 1, if is_busy { 0 } else { before.idle_probes + 1 });
-        self.0.insert(pid_file.to_owned(), Silence { pid, cpu_ticks, probes, idle_probes });
-        idle_probes >= IDLE_PROBES_MAX || probes >= BUSY_PROBES_MAX
+        let mut silence = before.filter(|(known, _)| *known == pid).map(|(_, it)| it).unwrap_or_default();
+        let is_hung = silence.is_hung(activity(pid));
+        self.0.insert(pid_file.to_owned(), (pid, silence));
+        is_hung
     }
 }
 
+/// The probes that one process has failed in a row. It does no I/O, so that the simulator runs it too.
 #[derive(Default)]
-struct Activity {
-    cpu_ticks: u64,
+pub struct Silence {
+    cpu_ticks: Option<u64>,
+    probes: u32,
+    idle_probes: u32,
+}
+
+impl Silence {
+    /// Records another failed probe. Returns whether the process is hung.
+    pub fn is_hung(&mut self, activity: Activity) -> bool {
+        let before = self.cpu_ticks.replace(activity.cpu_ticks);
+        let before = if scp_mutant::on("stopped-taken-for-busy") { Some(0) } else { before };
+        let is_waiting = activity.is_waiting && !scp_mutant::on("busy-taken-for-hung");
+        let is_busy = is_waiting || before.is_some_and(|before| before != activity.cpu_ticks);
+        self.probes += 1;
+        self.idle_probes = if is_busy { 0 } else { self.idle_probes + 1 };
+        self.idle_probes >= IDLE_PROBES_MAX || self.probes >= BUSY_PROBES_MAX
+    }
+}
+
+/// What the kernel reports about a process.
+#[derive(Clone, Copy, Default)]
+pub struct Activity {
+    pub cpu_ticks: u64,
     /// A thread is runnable, or waits for a disk.
-    is_waiting: bool,
+    pub is_waiting: bool,
 }
 
 fn activity(pid: Pid) -> Activity {

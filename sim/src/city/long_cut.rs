@@ -34,7 +34,7 @@ impl City {
         self.until("the city converges after a long cut", City::is_settled)
     }
 
-    fn pass(&mut self, for_ms: u64) -> Result<(), Violation> {
+    pub(super) fn pass(&mut self, for_ms: u64) -> Result<(), Violation> {
         let end_us = self.now_us + for_ms * 1000;
         while self.now_us < end_us {
             self.tick()?;

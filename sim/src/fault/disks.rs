@@ -50,11 +50,14 @@ impl Faulter {
 }
 
 /// At every second power cut. With numbers of its own: the other faults of a seed stay as they are.
-pub(super) fn damage_replica(city: &City, at: usize) {
+pub(super) fn damage_data(city: &City, at: usize) {
     let (host, mut rng) = (&city.hosts[at], SplitMix::new(city.now_us() ^ at as u64));
     if rng.chance(500)
         && let Some(text) = host.world.damage_replica(&mut rng)
     {
+        strike(city, host.name.as_str(), text, []);
+    }
+    if let Some(text) = city.damage_member(at) {
         strike(city, host.name.as_str(), text, []);
     }
 }

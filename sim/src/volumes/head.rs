@@ -1,5 +1,5 @@
 //! A head in a simulated city: the production core, on a volume of one block that holds the number of writes. Replicas
-//! answer immediately.
+//! answer immediately, unless their storage daemon is stalled.
 
 use std::collections::BTreeMap;
 
@@ -14,6 +14,7 @@ use scp_volume::core::{
 };
 
 use super::Copy;
+use crate::stalls::{Process, Stalls};
 
 const BLOCK: Range = Range { from: 0, to: BLOCK_BYTES };
 /// A replica is backed up at one of so many marks.
@@ -21,7 +22,18 @@ const BACKUP_EVERY: u64 = 32;
 
 type Copies = BTreeMap<(NodeId, ResourceId), Copy>;
 
+/// A request that a stalled storage daemon has not executed yet.
+struct Request {
+    node: NodeId,
+    ticket: Ticket,
+    of: Ticket,
+    command: Command,
+}
+
 pub(super) struct Head {
+    me: NodeId,
+    stalls: Stalls,
+    delayed: Vec<Request>,
     pub(super) order: EnsureHead,
     /// How it ended; none: it has not.
     pub(super) ended: Option<HeadRun>,
@@ -39,8 +51,11 @@ pub(super) struct Head {
 }
 
 impl Head {
-    pub(super) fn new(me: NodeId, order: &EnsureHead) -> Self {
+    pub(super) fn new(me: NodeId, order: &EnsureHead, stalls: Stalls) -> Self {
         Self {
+            me,
+            stalls,
+            delayed: Vec::new(),
             order: order.clone(),
             ended: None,
             core: Core::new(me),
@@ -80,6 +95,7 @@ impl Head {
     /// Connects, resyncs, and lets the guest write once. An error is a broken promise.
     pub(super) fn run(&mut self, copies: &mut Copies, acknowledged: &mut u64) -> Result<(), String> {
         self.connect(copies);
+        std::mem::take(&mut self.delayed).into_iter().for_each(|request| self.send(copies, request));
         self.core.tick();
         self.execute(copies);
         self.core.copy(BLOCK_BYTES);
@@ -133,7 +149,9 @@ impl Head {
         let order = &self.order;
         let reached = |node: &NodeId| {
             let (copy, replica) = copies.get(&(*node, order.volume)).zip(order.replicas.get(node))?;
-            (copy.serves == Some(order.epoch) && copy.epoch == replica.epoch).then_some(copy)
+            // A head notices a silent gateway within a second, and closes the connection.
+            let has_route = *node == self.me || self.stalls.answers(*node, Process::Gateway);
+            (has_route && copy.serves == Some(order.epoch) && copy.epoch == replica.epoch).then_some(copy)
         };
         self.links.retain(|node, start| {
             let is_intact = reached(node).is_some_and(|copy| copy.starts == *start);
@@ -144,7 +162,9 @@ impl Head {
         });
         self.core.order(&Order::from(order));
         for (node, copy) in order.replicas.keys().filter_map(|node| Some((*node, reached(node)?))) {
-            if self.links.insert(node, copy.starts).is_none() {
+            let answers = self.stalls.answers(node, Process::StorageDaemon(order.volume));
+            if answers && self.links.insert(node, copy.starts).is_none() {
+                self.delayed.retain(|request| request.node != node);
                 self.core.offered(node, copy.file.proof);
             }
         }
@@ -159,11 +179,7 @@ impl Head {
             for action in actions {
                 match action {
                     Action::Send { node, ticket, of, command } => {
-                        let copy = copies.get_mut(&(node, self.order.volume));
-                        if let Some(copy) = copy.filter(|_| self.links.contains_key(&node)) {
-                            self.apply(copy, of, command);
-                            self.core.answered(node, ticket, Ok(()));
-                        }
+                        self.send(copies, Request { node, ticket, of, command });
                     }
                     Action::Answer { .. } => self.unanswered = None,
                     Action::Forget { ticket } => {
@@ -178,6 +194,19 @@ impl Head {
                     Action::Disconnect { node } => drop(self.links.remove(&node)),
                 }
             }
+        }
+    }
+
+    fn send(&mut self, copies: &mut Copies, request: Request) {
+        let (node, volume) = (request.node, self.order.volume);
+        let Some(copy) = copies.get_mut(&(node, volume)).filter(|_| self.links.contains_key(&node)) else {
+            return;
+        };
+        if self.stalls.answers(node, Process::StorageDaemon(volume)) {
+            self.apply(copy, request.of, request.command);
+            self.core.answered(node, request.ticket, Ok(()));
+        } else {
+            self.delayed.push(request);
         }
     }
 

@@ -280,10 +280,14 @@ const LONG_SEEDS: [&str; 5] = [
 /// - 802407: a backup was listed as held by a node that is not in the city.
 /// - 802665: the simulator waited for a VM whose image was lost with the only server that was not drained.
 /// - 9, 15 and 146 with databases: a simulated replica was said to be further than it was.
+/// - 14, 30, 33, 43, 104, 117, 144 and 171 with data faults: a lost request, a leader's late clock or a switchover delayed the
+///   failover of a hung primary beyond the simulator's limit.
+/// - 91 and 108 with data faults: the simulator compared the states of a city that had not settled.
 fn seeds() -> Result<Counts> {
     LONG_SEEDS.iter().try_for_each(|seed| simulate(&["--seed", seed]).map(drop))?;
     simulate(&["--seeds", "800000..803000"])?;
     simulate(&["--databases", "--seeds", "0..200"])?;
+    simulate(&["--data-faults", "--seeds", "0..200"])?;
     simulate(&["--apps", "--seeds", "0..200"])
 }
 

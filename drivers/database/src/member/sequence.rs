@@ -6,6 +6,7 @@
 //!   before the engine starts:  number on the disk < the highest stored one ─▶ the data is stale
 //! ```
 //! The number is in the same file system as the data, so whatever restores or deletes the data does the same to it.
+//! [`Proof`] has the rules; this module does the I/O.
 //!
 //! # Caveats
 //! - A copy is recognized only if a later number has reached the state, or a member that answers now.
@@ -26,34 +27,27 @@ use tokio::{
     time::{Instant, sleep},
 };
 
-use crate::witness::Witnesses;
+use crate::{
+    proof::{Proof, next_number},
+    witness::Witnesses,
+};
 
-const RAISE_INTERVAL: Duration = Duration::from_secs(1);
-/// Each report is a Raft entry, and stays in the audit log.
-const REPORT_INTERVAL: Duration = Duration::from_secs(300);
-/// After this, one answer of another member suffices.
-const ALL_ANSWER_WITHIN: Duration = Duration::from_secs(10);
 const RETRY_INTERVAL: Duration = Duration::from_millis(200);
 
 pub(super) struct Sequence {
     file: PathBuf,
-    /// The highest number that is known to have been on the disk.
-    durable: u64,
-    /// When the number was raised last, and the member's position then.
-    raised: Option<(Instant, Position)>,
+    proof: Proof,
     writing: Option<JoinHandle<io::Result<u64>>>,
-    /// The number for the state, and when it is replaced; none: by the next one.
-    reported: (u64, Option<Instant>),
 }
 
 impl Sequence {
     /// `data` is where the member's file system is mounted.
     pub(super) fn new(data: &Path) -> Self {
-        Self { file: data.join("sequence"), durable: 0, raised: None, writing: None, reported: (0, None) }
+        Self { file: data.join("sequence"), proof: Proof::default(), writing: None }
     }
 
     pub(super) fn reported(&self) -> u64 {
-        self.reported.0
+        self.proof.reported()
     }
 
     /// Learns the highest number that the other members have stored. It waits for those whose nodes are up.
@@ -65,18 +59,8 @@ impl Sequence {
         let began = Instant::now();
         loop {
             let answers = witnesses.exchange(0).await;
-            let highest = answers.iter().filter_map(|(_, number)| *number).max();
-            self.durable = self.durable.max(highest.unwrap_or_default());
-            let is_late = began.elapsed() > ALL_ANSWER_WITHIN;
-            if answers.iter().all(|(node, number)| number.is_some() || !is_up(*node))
-                || is_late && highest.is_some()
-            {
+            if self.proof.recall(&answers, &is_up, began.elapsed())? {
                 return Ok(());
-            }
-            if is_late {
-                return Err(io::Error::other(
-                    "it reaches no other member to verify that its data is current",
-                ));
             }
             sleep(RETRY_INTERVAL).await;
         }
@@ -84,13 +68,7 @@ impl Sequence {
 
     /// Whether the disk has a lower number than it once had. `in_state` is the number that the state has.
     pub(super) fn is_stale(&mut self, in_state: u64) -> io::Result<bool> {
-        self.durable = self.durable.max(in_state);
-        let is_stale = read(&self.file)? < self.durable;
-        if is_stale {
-            // So it stays stale after a restart, whichever members answer then.
-            self.reported.0 = self.durable;
-        }
-        Ok(is_stale)
+        Ok(self.proof.is_stale(read(&self.file)?, in_state))
     }
 
     /// Declares the data on the disk current: it was just created or copied, or an administrator accepted it.
@@ -98,8 +76,9 @@ impl Sequence {
         if let Some(writing) = self.writing.take() {
             drop(writing.await);
         }
-        (self.raised, self.reported.1) = (None, None);
-        self.durable = raise(self.file.clone(), self.durable).await?;
+        self.proof.reset();
+        let number = raise(self.file.clone(), self.proof.durable()).await?;
+        self.proof.record(number);
         Ok(())
     }
 
@@ -109,16 +88,13 @@ impl Sequence {
             let Some(written) = writing.now_or_never() else { return };
             self.writing = None;
             match written.map_err(io::Error::other).and_then(|written| written) {
-                Ok(number) => self.durable = self.durable.max(number),
+                Ok(number) => self.proof.record(number),
                 Err(error) => tracing::warn!(file = %self.file.display(), %error, "cannot write the file"),
             }
-            if self.reported.1.is_none_or(|due| due <= Instant::now()) {
-                self.reported = (self.durable, Some(Instant::now() + REPORT_INTERVAL));
-            }
+            self.proof.update_report();
         }
-        if self.raised.is_none_or(|(at, before)| before != position && at.elapsed() >= RAISE_INTERVAL) {
-            self.raised = Some((Instant::now(), position));
-            let raised = raise(self.file.clone(), self.durable);
+        if self.proof.begin_raise(position) {
+            let raised = raise(self.file.clone(), self.proof.durable());
             self.writing = Some(tokio::spawn(async move {
                 let number = raised.await?;
                 // A member that is down does not delay the next number.
@@ -129,11 +105,10 @@ impl Sequence {
     }
 }
 
-/// The number follows the clock, so that it also exceeds what is stored by members that did not answer.
 async fn raise(path: PathBuf, durable: u64) -> io::Result<u64> {
     let written = spawn_blocking(move || {
         let now_ms = u64::try_from(UNIX_EPOCH.elapsed().unwrap_or_default().as_millis()).unwrap_or_default();
-        let number = now_ms.max(read(&path)?.max(durable).saturating_add(1));
+        let number = next_number(read(&path)?, durable, now_ms);
         // In place, so that it works on a full disk. A write within one sector is atomic.
         let file = open(&path, OFlags::WRONLY | OFlags::CREATE)?;
         file.write_all_at(&number.to_be_bytes(), 0)?;
@@ -172,7 +147,7 @@ mod tests {
         sequence.reset().await.unwrap();
         let copy = fs::read(&sequence.file).unwrap();
         sequence.reset().await.unwrap();
-        let (mut restarted, stored) = (Sequence::new(dir.path()), sequence.durable);
+        let (mut restarted, stored) = (Sequence::new(dir.path()), sequence.proof.durable());
         assert!(!restarted.is_stale(stored).unwrap());
         for older in [&copy[..], &[]] {
             fs::write(&sequence.file, older).unwrap();

@@ -1,0 +1,111 @@
+//! The rules by which a member proves that its data is current. They do no I/O, so that the simulator runs them too.
+//! `member::sequence` describes the protocol, and reads and writes the numbers.
+
+use std::{io, time::Duration};
+
+use scp_model::{
+    NodeId,
+    database::Position,
+    op::{EnsureMember, Role},
+};
+use tokio::time::Instant;
+
+const RAISE_INTERVAL: Duration = Duration::from_secs(1);
+/// Each report is a Raft entry, and stays in the audit log.
+const REPORT_INTERVAL: Duration = Duration::from_secs(300);
+/// After this, one answer of another member suffices.
+const ALL_ANSWER_WITHIN: Duration = Duration::from_secs(10);
+
+/// What one `scpd` process knows about a member's sequence number.
+#[derive(Default)]
+pub struct Proof {
+    /// The highest number that is known to have been on the disk.
+    durable: u64,
+    /// When the number was raised last, and the member's position then.
+    raised: Option<(Instant, Position)>,
+    /// The number for the state, and when it is replaced; none: by the next one.
+    reported: (u64, Option<Instant>),
+}
+
+impl Proof {
+    pub fn durable(&self) -> u64 {
+        self.durable
+    }
+
+    pub fn reported(&self) -> u64 {
+        self.reported.0
+    }
+
+    /// Takes the numbers that the other members have stored; none: that member did not answer. Returns whether the answers
+    /// suffice. If they do not, the caller asks again.
+    pub fn recall(
+        &mut self,
+        answers: &[(NodeId, Option<u64>)],
+        is_up: impl Fn(NodeId) -> bool,
+        waited: Duration,
+    ) -> io::Result<bool> {
+        let highest = answers.iter().filter_map(|(_, number)| *number).max();
+        if !scp_mutant::on("witnesses-ignored") {
+            self.record(highest.unwrap_or_default());
+        }
+        let is_late = waited > ALL_ANSWER_WITHIN;
+        let is_complete = answers.iter().all(|(node, number)| number.is_some() || !is_up(*node));
+        if is_complete || is_late && highest.is_some() || scp_mutant::on("witnesses-not-awaited") {
+            return Ok(true);
+        }
+        if is_late {
+            return Err(io::Error::other("it reaches no other member to verify that its data is current"));
+        }
+        Ok(false)
+    }
+
+    /// Whether the disk has a lower number than it once had.
+    pub fn is_stale(&mut self, on_disk: u64, in_state: u64) -> bool {
+        self.record(in_state);
+        let is_stale = on_disk < self.durable && !scp_mutant::on("older-member-trusted");
+        if is_stale {
+            // So it stays stale after a restart, whichever members answer then.
+            self.reported.0 = self.durable;
+        }
+        is_stale
+    }
+
+    /// The data was replaced: the next number is raised and reported without delay.
+    pub fn reset(&mut self) {
+        (self.raised, self.reported.1) = (None, None);
+    }
+
+    /// Whether the number is to be raised now, because the member's log has grown. The caller must then raise it.
+    pub fn begin_raise(&mut self, position: Position) -> bool {
+        let has_grown = |before| before != position && !scp_mutant::on("sequence-raised-once");
+        let is_due =
+            self.raised.is_none_or(|(at, before)| has_grown(before) && at.elapsed() >= RAISE_INTERVAL);
+        if is_due {
+            self.raised = Some((Instant::now(), position));
+        }
+        is_due
+    }
+
+    /// Records that this number has been on the disk.
+    pub fn record(&mut self, number: u64) {
+        self.durable = self.durable.max(number);
+    }
+
+    /// Called after each raise. Replaces the number for the state when that is due.
+    pub fn update_report(&mut self) {
+        if self.reported.1.is_none_or(|due| due <= Instant::now()) {
+            self.reported = (self.durable, Some(Instant::now() + REPORT_INTERVAL));
+        }
+    }
+}
+
+/// The number follows the clock, so that it also exceeds what is stored by members that did not answer.
+pub fn next_number(on_disk: u64, durable: u64, now_ms: u64) -> u64 {
+    now_ms.max(on_disk.max(durable).saturating_add(1))
+}
+
+/// Whether a primary without data may create an empty database: only if no member has ever had data.
+pub fn may_create(order: &EnsureMember) -> bool {
+    matches!(order.role, Role::Primary { is_new: true, .. }) && order.sequence == 0
+        || scp_mutant::on("lost-member-starts-empty")
+}

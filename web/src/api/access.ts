@@ -21,6 +21,7 @@ export async function loadViewer(): Promise<void> {
 
 async function enter(opened: Api["Session"]): Promise<void> {
   sessionExpiry.set(opened.expires_at);
+  isLogoutPending.set(false);
   await loadStatus();
   await loadViewer();
   session.set(opened);
@@ -35,8 +36,11 @@ export async function resumeSession(): Promise<void> {
   await enter(await get("/v1/session"));
 }
 
+/** Without a quorum only this server knows of the last logout. */
+export const isLogoutPending = store(false);
+
 export async function logOut(): Promise<void> {
-  await send("DELETE", "/v1/session");
+  isLogoutPending.set((await send<Api["LogoutPending"] | undefined>("DELETE", "/v1/session")) !== undefined);
   session.set(undefined);
 }
 

@@ -19,7 +19,16 @@ function Dialog({ form }: { form: Form }) {
   const dialog = useRef<HTMLDialogElement>(null);
   const title = useId();
   const [outcome, setOutcome] = useState<Outcome>();
-  useLayoutEffect(() => dialog.current?.showModal(), []);
+  useLayoutEffect(() => {
+    dialog.current?.showModal();
+    // The first field; without one, the button that Enter may safely press.
+    const first = (selector: string) => dialog.current?.querySelector<HTMLElement>(selector);
+    (
+      first("input:not([type=checkbox]), select, textarea") ??
+      first(".primary") ??
+      first(".dialog-buttons button")
+    )?.focus();
+  }, []);
   const close = () => dialog.current?.close();
   const finish = (result: Outcome) => {
     if (result.go) go(...result.go);

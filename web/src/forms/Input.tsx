@@ -26,7 +26,7 @@ export function Input(props: Props) {
   };
   const Control = field.type === "select" ? Select : Box;
   return (
-    <div class={field.type === "checkbox" ? "field checkbox" : "field"}>
+    <div class={`field ${field.type ?? "text"}-field`}>
       <label for={id}>{field.label}</label>
       <Control {...props} shared={shared} />
       <div id={`${id}-notes`} class="notes">

@@ -59,6 +59,7 @@ function labelling(place: Place, item: Named): Action {
   const pairs = (labels: Record<string, string>) => Object.entries(labels).map((pair) => pair.join("="));
   return action(t("Edit the labels"), () => ({
     title: `${t("Edit the labels")}: ${item.name}`,
+    verb: t("Save"),
     fields: {
       labels: {
         label: t("Labels"),

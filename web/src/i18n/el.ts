@@ -13,8 +13,8 @@ export const catalog: Catalog = {
   "A language model wrote this translation. Messages from the servers are in English.":
     "Η μετάφραση γράφτηκε από γλωσσικό μοντέλο. Τα μηνύματα των διακομιστών είναι στα αγγλικά.",
   "A lower quota stops nothing that exists already.": "Ένα χαμηλότερο όριο δεν σταματά τίποτα που υπάρχει ήδη.",
-  "A new database is empty, and takes about a minute. Load a dump with scpctl db import.":
-    "Μια νέα βάση είναι κενή και χρειάζεται περίπου ένα λεπτό. Φορτώστε δεδομένα με scpctl db import.",
+  "A new database is empty, and takes about a minute. To load a dump, run the command below with --import DUMP instead.":
+    "Μια νέα βάση είναι κενή και χρειάζεται περίπου ένα λεπτό. Για φόρτωση δεδομένων, εκτελέστε αντί αυτού την παρακάτω εντολή με --import DUMP.",
   "A new release starts without this variable.": "Ξεκινά νέα έκδοση χωρίς αυτή τη μεταβλητή.",
   "A policy forbids some of the data here.": "Μια πολιτική απαγορεύει εδώ ορισμένα από τα δεδομένα.",
   "A project owns workloads and data, and has its own people and quota.":
@@ -187,8 +187,7 @@ export const catalog: Catalog = {
   "Drop a ZIP with PHP, Python, Node or Java code, and get an HTTPS address.":
     "Σύρετε ένα ZIP με κώδικα PHP, Python, Node ή Java και αποκτήστε διεύθυνση HTTPS.",
   "Drop an archive here, or choose a file": "Σύρετε εδώ ένα πακέτο ή επιλέξτε αρχείο",
-  "Each member is on another server, with this much memory and disk.":
-    "Κάθε μέλος βρίσκεται σε άλλον διακομιστή, με τόση μνήμη και δίσκο.",
+  "Each on another server, with these resources.": "Καθένα σε άλλον διακομιστή, με αυτούς τους πόρους.",
   "Each server compares its audit log with the city's hash chain.":
     "Κάθε διακομιστής συγκρίνει το αρχείο ελέγχου του με την αλυσίδα κατακερματισμού της πόλης.",
   "Edit the labels": "Επεξεργασία ετικετών",
@@ -476,6 +475,7 @@ export const catalog: Catalog = {
   "Run this as root on the new server": "Εκτελέστε το ως root στον νέο διακομιστή",
   Running: "Εκτελείται",
   Runtime: "Περιβάλλον εκτέλεσης",
+  Save: "Αποθήκευση",
   "Saved until": "Τελευταία αποθήκευση",
   Scale: "Κλιμάκωση",
   "Scan this with an authenticator app, and enter the code that it shows.":
@@ -569,6 +569,7 @@ export const catalog: Catalog = {
   "The trash is empty": "Ο κάδος είναι άδειος",
   "The user loses the access that this role gives.": "Ο χρήστης χάνει την πρόσβαση που δίνει αυτός ο ρόλος.",
   "The user name or the password is wrong.": "Το όνομα χρήστη ή ο κωδικός πρόσβασης είναι λάθος.",
+  "The user's API tokens are revoked too.": "Ανακαλούνται και τα διακριτικά API του χρήστη.",
   "The user's roles and API tokens are removed. What the user created stays.":
     "Οι ρόλοι και τα διακριτικά API του χρήστη αφαιρούνται. Ό,τι δημιούργησε παραμένει.",
   "The VM gets no more connections from this load balancer.":
@@ -582,6 +583,7 @@ export const catalog: Catalog = {
   Theme: "Θέμα",
   "There is no image yet. Upload one under Images.": "Δεν υπάρχει ακόμη εικόνα. Μεταφορτώστε μία στις Εικόνες.",
   "These VMs lose their disks: {names}.": "Αυτές οι VM χάνουν τους δίσκους τους: {names}.",
+  "Third-party licences": "Άδειες τρίτων",
   "This application and its database need a VM": "Η εφαρμογή και η βάση δεδομένων της χρειάζονται VM",
   "This application needs a VM; the platform can run its database":
     "Η εφαρμογή χρειάζεται VM· η πλατφόρμα μπορεί να εκτελέσει τη βάση δεδομένων της",
@@ -604,6 +606,7 @@ export const catalog: Catalog = {
   Transactions: "Συναλλαγές",
   "Transactions of a lost primary": "Συναλλαγές χαμένου κύριου μέλους",
   Trash: "Κάδος",
+  Treaty: "Συμφωνία",
   "Turn off two-factor login": "Απενεργοποίηση σύνδεσης δύο παραγόντων",
   "Turn on two-factor login": "Ενεργοποίηση σύνδεσης δύο παραγόντων",
   "Two-factor login": "Σύνδεση δύο παραγόντων",
@@ -669,6 +672,8 @@ export const catalog: Catalog = {
     "Θα επιτρεπόταν μια σύνδεση, και από ποιον κανόνα; Δώστε VM ή διεύθυνση σε κάθε άκρο. Δεν αποστέλλεται τίποτα.",
   Written: "Εγγραφή",
   Yes: "Ναι",
+  "You are logged out on this server. The others follow when the city has a quorum again.":
+    "Αποσυνδεθήκατε από αυτόν τον διακομιστή. Οι υπόλοιποι ακολουθούν όταν η πόλη αποκτήσει ξανά απαρτία.",
   "You can restore it from the trash for {time}, unless its space is needed earlier.":
     "Η επαναφορά από τον κάδο είναι δυνατή για {time}, εκτός αν ο χώρος χρειαστεί νωρίτερα.",
   "You have no role in a project yet. An administrator can give you one.":
@@ -679,7 +684,6 @@ export const catalog: Catalog = {
   "ZIP, tar, WAR or JAR. It is analysed first; nothing is deployed yet.":
     "ZIP, tar, WAR ή JAR. Πρώτα αναλύεται· τίποτα δεν εγκαθίσταται ακόμη.",
   Zone: "Ζώνη",
-  "{file}: {count} files, {size}": "{file}: {count} αρχεία, {size}",
   "{name} exists already, and gets a new release under that name.":
     "Η εφαρμογή {name} υπάρχει ήδη και με αυτό το όνομα λαμβάνει νέα έκδοση.",
   "{name} waits for an administrator's approval.": "Ο διακομιστής {name} αναμένει έγκριση διαχειριστή.",

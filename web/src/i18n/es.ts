@@ -13,8 +13,8 @@ export const catalog: Catalog = {
   "A language model wrote this translation. Messages from the servers are in English.":
     "Un modelo de lenguaje escribió esta traducción. Los mensajes de los servidores están en inglés.",
   "A lower quota stops nothing that exists already.": "Una cuota menor no detiene nada de lo que ya existe.",
-  "A new database is empty, and takes about a minute. Load a dump with scpctl db import.":
-    "Una base de datos nueva está vacía y tarda cerca de un minuto. Cargue un volcado con scpctl db import.",
+  "A new database is empty, and takes about a minute. To load a dump, run the command below with --import DUMP instead.":
+    "Una base de datos nueva está vacía y tarda cerca de un minuto. Para cargar un volcado, ejecute en su lugar el comando de abajo con --import DUMP.",
   "A new release starts without this variable.": "Se inicia una nueva versión sin esta variable.",
   "A policy forbids some of the data here.": "Una política prohíbe aquí algunos de estos datos.",
   "A project owns workloads and data, and has its own people and quota.":
@@ -185,8 +185,7 @@ export const catalog: Catalog = {
   "Drop a ZIP with PHP, Python, Node or Java code, and get an HTTPS address.":
     "Suelte un ZIP con código PHP, Python, Node o Java y obtenga una dirección HTTPS.",
   "Drop an archive here, or choose a file": "Suelte aquí un paquete o elija un archivo",
-  "Each member is on another server, with this much memory and disk.":
-    "Cada miembro está en un servidor distinto, con esta memoria y este disco.",
+  "Each on another server, with these resources.": "Cada uno en otro servidor, con estos recursos.",
   "Each server compares its audit log with the city's hash chain.":
     "Cada servidor compara su registro de auditoría con la cadena de hashes de la ciudad.",
   "Edit the labels": "Editar las etiquetas",
@@ -473,6 +472,7 @@ export const catalog: Catalog = {
   "Run this as root on the new server": "Ejecute esto como root en el nuevo servidor",
   Running: "En ejecución",
   Runtime: "Entorno de ejecución",
+  Save: "Guardar",
   "Saved until": "Última copia",
   Scale: "Escalar",
   "Scan this with an authenticator app, and enter the code that it shows.":
@@ -565,6 +565,7 @@ export const catalog: Catalog = {
   "The trash is empty": "La papelera está vacía",
   "The user loses the access that this role gives.": "El usuario pierde el acceso que da este rol.",
   "The user name or the password is wrong.": "El nombre de usuario o la contraseña son incorrectos.",
+  "The user's API tokens are revoked too.": "También se revocan los tokens de API del usuario.",
   "The user's roles and API tokens are removed. What the user created stays.":
     "Se eliminan los roles y los tokens de API del usuario. Lo que creó se conserva.",
   "The VM gets no more connections from this load balancer.":
@@ -578,6 +579,7 @@ export const catalog: Catalog = {
   Theme: "Tema",
   "There is no image yet. Upload one under Images.": "Aún no hay imágenes. Suba una en Imágenes.",
   "These VMs lose their disks: {names}.": "Estas MV pierden sus discos: {names}.",
+  "Third-party licences": "Licencias de terceros",
   "This application and its database need a VM": "Esta aplicación y su base de datos necesitan una MV",
   "This application needs a VM; the platform can run its database":
     "Esta aplicación necesita una MV; la plataforma puede ejecutar su base de datos",
@@ -599,6 +601,7 @@ export const catalog: Catalog = {
   Transactions: "Transacciones",
   "Transactions of a lost primary": "Transacciones de un primario perdido",
   Trash: "Papelera",
+  Treaty: "Convenio",
   "Turn off two-factor login": "Desactivar la verificación en dos pasos",
   "Turn on two-factor login": "Activar la verificación en dos pasos",
   "Two-factor login": "Verificación en dos pasos",
@@ -664,6 +667,8 @@ export const catalog: Catalog = {
     "¿Se permitiría una conexión, y por qué regla? Indique una MV o una dirección en cada extremo. No se envía nada.",
   Written: "Escritura",
   Yes: "Sí",
+  "You are logged out on this server. The others follow when the city has a quorum again.":
+    "La sesión se cerró en este servidor. En los demás se cerrará cuando la ciudad recupere el cuórum.",
   "You can restore it from the trash for {time}, unless its space is needed earlier.":
     "Se puede restaurar desde la papelera durante {time}, salvo que su espacio se necesite antes.",
   "You have no role in a project yet. An administrator can give you one.":
@@ -674,7 +679,6 @@ export const catalog: Catalog = {
   "ZIP, tar, WAR or JAR. It is analysed first; nothing is deployed yet.":
     "ZIP, tar, WAR o JAR. Primero se analiza; aún no se despliega nada.",
   Zone: "Zona",
-  "{file}: {count} files, {size}": "{file}: {count} archivos, {size}",
   "{name} exists already, and gets a new release under that name.":
     "{name} ya existe y, con ese nombre, recibe una nueva versión.",
   "{name} waits for an administrator's approval.": "{name} espera la aprobación de un administrador.",

@@ -42,7 +42,9 @@ function happened({ kind, details }: Api["Event"]): string | undefined {
   if (kind === "vm_phase_changed") return phase(String(details.to)).text;
   const label = KINDS.find(([pattern]) => pattern.test(kind))?.[1];
   const node = details.node as { name?: string } | undefined;
-  const facts = [node?.name, details.instance, details.release, details.disk].filter((it) => it !== undefined);
+  const facts = [node?.name, details.instance, details.release && `#${details.release}`, details.disk].filter(
+    (it) => it !== undefined,
+  );
   return label && t(label) + (facts.length > 0 ? ` (${facts.join(", ")})` : "");
 }
 

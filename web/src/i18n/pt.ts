@@ -13,8 +13,8 @@ export const catalog: Catalog = {
   "A language model wrote this translation. Messages from the servers are in English.":
     "Esta tradução foi escrita por um modelo de linguagem. As mensagens dos servidores estão em inglês.",
   "A lower quota stops nothing that exists already.": "Uma quota menor não interrompe nada do que já existe.",
-  "A new database is empty, and takes about a minute. Load a dump with scpctl db import.":
-    "Uma base de dados nova está vazia e demora cerca de um minuto. Carregue um dump com scpctl db import.",
+  "A new database is empty, and takes about a minute. To load a dump, run the command below with --import DUMP instead.":
+    "Uma base de dados nova está vazia e demora cerca de um minuto. Para carregar um dump, execute antes o comando abaixo com --import DUMP.",
   "A new release starts without this variable.": "Arranca uma nova versão sem esta variável.",
   "A policy forbids some of the data here.": "Uma política proíbe aqui alguns destes dados.",
   "A project owns workloads and data, and has its own people and quota.":
@@ -184,8 +184,7 @@ export const catalog: Catalog = {
   "Drop a ZIP with PHP, Python, Node or Java code, and get an HTTPS address.":
     "Largue um ZIP com código PHP, Python, Node ou Java e obtenha um endereço HTTPS.",
   "Drop an archive here, or choose a file": "Largue aqui um arquivo ou escolha um ficheiro",
-  "Each member is on another server, with this much memory and disk.":
-    "Cada membro fica num servidor diferente, com esta memória e este disco.",
+  "Each on another server, with these resources.": "Cada um noutro servidor, com estes recursos.",
   "Each server compares its audit log with the city's hash chain.":
     "Cada servidor compara o seu registo de auditoria com a cadeia de hashes da cidade.",
   "Edit the labels": "Editar as etiquetas",
@@ -472,6 +471,7 @@ export const catalog: Catalog = {
   "Run this as root on the new server": "Execute isto como root no novo servidor",
   Running: "Em execução",
   Runtime: "Ambiente de execução",
+  Save: "Guardar",
   "Saved until": "Última cópia",
   Scale: "Dimensionar",
   "Scan this with an authenticator app, and enter the code that it shows.":
@@ -566,6 +566,7 @@ export const catalog: Catalog = {
   "The trash is empty": "A reciclagem está vazia",
   "The user loses the access that this role gives.": "O utilizador perde o acesso que esta função dá.",
   "The user name or the password is wrong.": "O nome de utilizador ou a palavra-passe estão errados.",
+  "The user's API tokens are revoked too.": "Os tokens da API do utilizador também são revogados.",
   "The user's roles and API tokens are removed. What the user created stays.":
     "As funções e os tokens da API do utilizador são removidos. O que ele criou mantém-se.",
   "The VM gets no more connections from this load balancer.":
@@ -579,6 +580,7 @@ export const catalog: Catalog = {
   Theme: "Tema",
   "There is no image yet. Upload one under Images.": "Ainda não há imagens. Carregue uma em Imagens.",
   "These VMs lose their disks: {names}.": "Estas VMs perdem os seus discos: {names}.",
+  "Third-party licences": "Licenças de terceiros",
   "This application and its database need a VM": "Esta aplicação e a sua base de dados precisam de uma VM",
   "This application needs a VM; the platform can run its database":
     "Esta aplicação precisa de uma VM; a plataforma pode executar a sua base de dados",
@@ -601,6 +603,7 @@ export const catalog: Catalog = {
   Transactions: "Transações",
   "Transactions of a lost primary": "Transações de um primário perdido",
   Trash: "Reciclagem",
+  Treaty: "Acordo",
   "Turn off two-factor login": "Desativar a autenticação de dois fatores",
   "Turn on two-factor login": "Ativar a autenticação de dois fatores",
   "Two-factor login": "Autenticação de dois fatores",
@@ -665,6 +668,8 @@ export const catalog: Catalog = {
     "Uma ligação seria permitida, e por que regra? Indique uma VM ou um endereço em cada ponta. Nada é enviado.",
   Written: "Escrita",
   Yes: "Sim",
+  "You are logged out on this server. The others follow when the city has a quorum again.":
+    "A sessão terminou neste servidor. Nos outros termina quando a cidade voltar a ter quórum.",
   "You can restore it from the trash for {time}, unless its space is needed earlier.":
     "Pode restaurar a partir da reciclagem durante {time}, salvo se o espaço for necessário antes.",
   "You have no role in a project yet. An administrator can give you one.":
@@ -675,7 +680,6 @@ export const catalog: Catalog = {
   "ZIP, tar, WAR or JAR. It is analysed first; nothing is deployed yet.":
     "ZIP, tar, WAR ou JAR. Primeiro é analisado; ainda nada é instalado.",
   Zone: "Zona",
-  "{file}: {count} files, {size}": "{file}: {count} ficheiros, {size}",
   "{name} exists already, and gets a new release under that name.":
     "{name} já existe e, com esse nome, recebe uma nova versão.",
   "{name} waits for an administrator's approval.": "{name} aguarda a aprovação de um administrador.",

@@ -97,6 +97,7 @@ const WORDS: Record<string, Label> = {
   app_instance: "Application instance",
   volume_head: "Volume",
   volume_backup: "Volume backup",
+  treaty: "Treaty",
   city_log: "City log",
   admin: "Administrator",
   operator: "Operator",

@@ -45,7 +45,9 @@ function databaseField({ project, existing, advice, settings }: Staged): Field {
     optional: true,
     choices: [{ value: "", text: isDecided ? t("As configured") : t("None") }, ...created],
     initial: isDecided ? "" : (advice.database?.engine ?? ""),
-    hint: t("A new database is empty, and takes about a minute. Load a dump with scpctl db import."),
+    hint: t(
+      "A new database is empty, and takes about a minute. To load a dump, run the command below with --import DUMP instead.",
+    ),
   };
 }
 
@@ -155,14 +157,7 @@ function Advice({ staged }: { staged: Staged }) {
       ))}
       <Facts
         of={[
-          [
-            t("Package"),
-            t("{file}: {count} files, {size}", {
-              file: staged.file,
-              count: staged.files,
-              size: bytes(staged.unpacked_bytes),
-            }),
-          ],
+          [t("Package"), `${staged.file} (${bytes(staged.unpacked_bytes)})`],
           [t("Runtime"), settings?.program.runtime ?? advice.runtime],
           [t("Database"), advice.database?.product],
           [t("Shared directories"), <Codes of={settings?.shared} />],

@@ -84,7 +84,7 @@ export const addRoute = (app: App) =>
       route: {
         label: t("Host name"),
         apiName: "add_routes",
-        hint: t("For example: {example}", { example: "www.example.org, example.org/shop" }),
+        hint: t("For example: {example}", { example: "www.example.org" }),
       },
     },
     command: ({ route }) => on("app route add", app, route),

@@ -35,7 +35,7 @@ function Rollout({ item, release }: { item: App; release: Api["AppRelease"] }) {
           </li>
         ))}
       </ol>
-      {item.message && (
+      {item.message && !/^release \d+ is \w+$/.test(item.message) && (
         <p class="row">
           <Said text={item.message} />
           <WhyLink route="apps" id={item.id} />

@@ -51,7 +51,7 @@ const sizeFields = (it: Pick<Database, "memory_mib" | "storage_mib" | "vcpus" | 
   vcpus: numberField(t("vCPUs"), it.vcpus, 1),
   members: {
     ...numberField(t("Members"), it.wanted_members, 1, 3),
-    hint: t("Each member is on another server, with this much memory and disk."),
+    hint: t("Each on another server, with these resources."),
   },
 });
 

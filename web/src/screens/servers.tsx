@@ -84,7 +84,7 @@ function Disks({ item }: { item: Node }) {
             {(all) => (
               <Table
                 label={t("Other disks of this server")}
-                rows={all.filter((it) => !it.disk)}
+                rows={all.filter((it) => !it.disk && !(it.in_use && it.path.startsWith("/dev/loop")))}
                 columns={[
                   [t("Name"), (it) => it.name],
                   [t("Size"), (it) => mib(it.size_mib)],

@@ -81,7 +81,8 @@ export const revokeGrant = (user: string, project: string) =>
 export const endSessions = (user: Pick<User, "id" | "name">) =>
   destructive(t("End all sessions"), () => ({
     title: `${t("End all sessions")}: ${user.name}`,
-    loses: () => t("Every login of this user ends, in browsers and in scpctl."),
+    loses: () =>
+      `${t("Every login of this user ends, in browsers and in scpctl.")} ${t("The user's API tokens are revoked too.")}`,
     command: () => on("user revoke-tokens", user),
     run: () => send("PATCH", pathOf(USERS, user), { revoke_tokens: true } satisfies Api["UserUpdate"]),
   }));

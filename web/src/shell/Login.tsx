@@ -1,8 +1,9 @@
 // The login page. It asks for a code only when the API says that the user has TOTP.
 import { useState } from "preact/hooks";
-import { logIn } from "../api/access";
+import { isLogoutPending, logIn } from "../api/access";
 import { type ApiError, asApiError } from "../api/client";
 import { t } from "../i18n";
+import { useStore } from "../store";
 import { Problem } from "../ui/notices";
 import { Labelled, PageHeader } from "../ui/parts";
 import { Brand, Preferences } from "./Preferences";
@@ -29,6 +30,7 @@ export function Login() {
   const [error, setError] = useState<ApiError>();
   const [needsCode, setNeedsCode] = useState(false);
   const [isBusy, setBusy] = useState(false);
+  const isPending = useStore(isLogoutPending);
   const submit = async (event: SubmitEvent) => {
     event.preventDefault();
     const data = new FormData(event.currentTarget as HTMLFormElement);
@@ -52,6 +54,11 @@ export function Login() {
       <Brand name="Storm Cloud Platform" />
       <form class="card stack" onSubmit={submit}>
         <PageHeader title={t("Log in")} />
+        {isPending && (
+          <p class="notice warn" role="status">
+            {t("You are logged out on this server. The others follow when the city has a quorum again.")}
+          </p>
+        )}
         <Labelled label={t("User name")}>
           {(id) => <input id={id} name="user" required autocomplete="username" autocapitalize="none" ref={focus} />}
         </Labelled>
@@ -71,6 +78,9 @@ export function Login() {
         </button>
       </form>
       <Preferences />
+      <a class="hint" href="/assets/licenses.txt">
+        {t("Third-party licences")}
+      </a>
     </main>
   );
 }

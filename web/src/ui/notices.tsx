@@ -97,7 +97,9 @@ export function Command({ label, line }: { label: string; line: string }) {
           {t("Copy")}
         </button>
       </div>
-      <code translate={false}>{line}</code>
+      <code translate={false}>
+        {line.split(/( )/).map((word, at) => (word === " " ? word : <span key={at}>{word}</span>))}
+      </code>
     </div>
   );
 }

@@ -1,7 +1,7 @@
 // The city under test. tools/xtask/src/demo/browser.rs starts this program, and serves its requests.
 import { createInterface } from "node:readline";
 
-/** `mode`, `url`, `user`, `password`, `router_port` and `screenshots`. */
+/** `mode`, `url`, `user`, `password` and `screenshots`. */
 export const settings = JSON.parse(process.env.SCP_CONSOLE);
 export const PASSWORD = "correct horse battery staple";
 
@@ -26,7 +26,7 @@ export const log = (text) =>
   console.error(`  console ${((Date.now() - start) / 1000).toFixed(1).padStart(6)} s  ${text}`);
 
 /** Generous: the machine may be busy. */
-export const SOON_MS = 180_000;
+export const SOON_MS = 120_000;
 
 export async function until(what, check) {
   for (const deadline = Date.now() + SOON_MS; Date.now() < deadline; ) {

@@ -72,7 +72,7 @@ export async function secondFactor(user) {
   await user.go("#/account");
   await user.press("Turn on two-factor login");
   await user.dialog.getByRole("img", { name: "QR code" }).waitFor();
-  const secret = await user.dialog.locator(".command code").first().innerText();
+  const secret = await user.dialog.locator(".command code").first().textContent();
   await user.dialog.getByLabel("Current password").fill(PASSWORD);
   await user.dialog.getByLabel("Code from your authenticator app").fill(code(secret, 0));
   await user.page.keyboard.press("Enter");

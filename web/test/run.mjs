@@ -1,7 +1,7 @@
 // `cargo xtask test console`, and with the mode `demo`, `cargo xtask demo console`.
 import { rmSync } from "node:fs";
 import { chromium } from "playwright-core";
-import { log, scpctl, settings, shell } from "./city.mjs";
+import { log, settings, shell } from "./city.mjs";
 import { crawl } from "./crawl.mjs";
 import { everyday, secondFactor } from "./everyday.mjs";
 import * as journey from "./journey.mjs";
@@ -37,7 +37,9 @@ async function visit(browser, name, what, run) {
 
 /** A real shell splits each command, and scpctl parses all that comes before --help. */
 async function checkCommands() {
-  await shell([...findings.commands].map((command) => `${command} --help >/dev/null`).join("\n"));
+  const examples = { RANGE: "192.0.2.0/24", ALLOW: "tcp:22", ROUTE: "www.example.org" };
+  const filled = (command) => command.replace(/\b[A-Z]+\b/g, (word) => examples[word] ?? word);
+  await shell([...findings.commands].map((command) => `${filled(command)} --help >/dev/null`).join("\n"));
   log(`scpctl accepts the ${findings.commands.size} commands that forms showed`);
 }
 
@@ -67,8 +69,7 @@ async function run(browser) {
 }
 
 rmSync(settings.screenshots, { recursive: true, force: true });
-const { domain } = await scpctl("app settings");
-const args = [`--host-resolver-rules=MAP *.${domain} 127.0.0.1:${settings.router_port}`, "--no-proxy-server", "--disable-gpu"];
+const args = ["--no-proxy-server", "--disable-gpu"];
 const browser = await chromium.launch({ executablePath: "/usr/bin/chromium", args });
 try {
   const figures = await run(browser);

@@ -110,14 +110,14 @@ export class Visitor {
   }
 
   async noteCommand() {
-    const command = await this.dialog.locator(".command code").last().innerText();
+    const command = await this.dialog.locator(".command code").last().textContent();
     findings.commands.add(command);
     return command;
   }
 
   /** Reads and closes what a form shows after its request. */
   async result() {
-    const text = await this.dialog.locator(".command code").innerText();
+    const text = await this.dialog.locator(".command code").textContent();
     await this.dialog.getByRole("button", { name: "Close" }).click();
     return text;
   }

@@ -29,6 +29,8 @@ use crate::{
 const USER: &str = "demo";
 const CLIENT: &str = "10.77.0.203";
 const VISITOR: &str = "10.77.0.204";
+/// Below the ports that the servers use for outgoing connections and for load balancers.
+const ROUTER_PORTS: std::ops::Range<u16> = 9443..9543;
 /// In the run's directory: the console's URL and login.
 const LOGIN_FILE: &str = "console.json";
 /// Figures of `demo console`, and the most that each may be.
@@ -51,10 +53,20 @@ pub fn open(city: &City) -> Result<Value> {
     let password = format!("{:016x}", u64::from_le_bytes(random));
     fs::write(city.share().join("demo.password"), &password)?;
     city.scpctl("n1", &["user", "create", USER, "--city", "admin", "--password-file", "demo.password"])?;
-    let port = forward::start(city, &city.servers.outsider("console", CLIENT)?, &addresses(city, 8443))?;
+    let client = city.servers.outsider("console", CLIENT)?;
+    let port = forward::start(city, &client, forward::listen([0])?, &addresses(city, 8443))?;
     let login = json!({ "url": format!("https://localhost:{port}/"), "user": USER, "password": password });
     fs::write(&saved, login.to_string())?;
     Ok(login)
+}
+
+/// Gives applications URLs that this machine's browser can open: names below `localhost`, and one port here and there.
+pub fn open_applications(city: &City) -> Result<()> {
+    let listener = forward::listen(ROUTER_PORTS)?;
+    let port = listener.local_addr()?.port();
+    city.scpctl("n1", &["app", "settings", "--domain", "apps.localhost", "--https-port", &port.to_string()])?;
+    let client = city.servers.outsider("applications", VISITOR)?;
+    forward::start(city, &client, listener, &addresses(city, port)).map(drop)
 }
 
 pub fn invite(login: &Value) {
@@ -112,7 +124,8 @@ fn prepare(city: &mut City) -> Result<()> {
     let mut timeline = Timeline::begin();
     super::found(city, &mut timeline, &mut Measures::default())?;
     super::supply(city, &mut timeline)?;
-    city.scpctl("n1", &["external-network", "create", "public", "--range", FLOATING]).map(drop)
+    city.scpctl("n1", &["external-network", "create", "public", "--range", FLOATING])?;
+    open_applications(city)
 }
 
 /// Runs the script and serves its requests. Returns its figures.
@@ -120,8 +133,6 @@ fn drive(city: &mut City, mode: &str) -> Result<Value> {
     web::install()?;
     let screenshots = cargo::target_dir()?.join("console");
     let mut settings = open(city)?;
-    let visitor = city.servers.outsider("tester", VISITOR)?;
-    settings["router_port"] = json!(forward::start(city, &visitor, &addresses(city, 443))?);
     settings["screenshots"] = json!(screenshots.to_string_lossy());
     settings["mode"] = json!(mode);
     let mut command = Command::new("node");

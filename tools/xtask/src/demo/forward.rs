@@ -27,13 +27,19 @@ pub fn to_shop(city: &City) -> Result<String> {
     city.scpctl("n1", &["app", "route", "add", "shop", SHOP_HOST, "--allow-http"])?;
     let settings = city.ask("n1", &["app", "settings"])?;
     let router = settings["address"].as_str().context("the router has no address")?;
-    let port = start(city, &city.servers.outsider("browser", SHOP_CLIENT)?, &[format!("{router}:80")])?;
+    let client = city.servers.outsider("browser", SHOP_CLIENT)?;
+    let port = start(city, &client, listen([0])?, &[format!("{router}:80")])?;
     Ok(format!("http://{SHOP_HOST}:{port}/"))
 }
 
-/// Returns the port. The process is in a namespace of the city's run, and ends with that.
-pub fn start(city: &City, from: &Outsider, to: &[String]) -> Result<u16> {
-    let listener = TcpListener::bind((Ipv4Addr::LOCALHOST, 0)).context("no port of the loopback is free")?;
+/// At the first of these ports that is free; 0 is any.
+pub fn listen(ports: impl IntoIterator<Item = u16>) -> Result<TcpListener> {
+    let listener = ports.into_iter().find_map(|port| TcpListener::bind((Ipv4Addr::LOCALHOST, port)).ok());
+    listener.context("no port of the loopback is free")
+}
+
+/// Returns the listener's port. The process is in a namespace of the city's run, and ends with that.
+pub fn start(city: &City, from: &Outsider, listener: TcpListener, to: &[String]) -> Result<u16> {
     let port = listener.local_addr()?.port();
     // A copy: the next build replaces this program.
     let program = city.bin().join("xtask");

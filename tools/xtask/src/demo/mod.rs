@@ -101,7 +101,8 @@ pub fn demo(options: args::Demo) -> Result<()> {
     }
     if options.keep {
         let has_shop = told.is_ok() && options.part == args::Part::Tour;
-        let url = has_shop.then(|| forward::to_shop(&city)).transpose();
+        let url = has_shop.then(|| browser::open_applications(&city).and_then(|()| forward::to_shop(&city)));
+        let url = url.transpose();
         let login = told.is_ok().then(|| browser::open(&city)).transpose();
         keep(city)?;
         login?.iter().for_each(browser::invite);

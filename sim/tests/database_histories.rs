@@ -3,15 +3,11 @@
 //!
 //! State, scheduler and agents are the production code; an engine is a list of rows.
 
-#[path = "../../../sim/src/databases.rs"]
-#[allow(dead_code, reason = "the simulator uses more of it")]
-mod databases;
-#[path = "../../scheduler/tests/town/mod.rs"]
+#[path = "../../control/scheduler/tests/town/mod.rs"]
 mod town;
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use databases::Databases;
 use proptest::prelude::*;
 use scp_agent::{Agent, Standing};
 use scp_model::{
@@ -23,6 +19,7 @@ use scp_model::{
     resource::Spec,
 };
 use scp_scheduler::View;
+use scp_sim::databases::Databases;
 use scp_state::State;
 use town::Town;
 

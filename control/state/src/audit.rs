@@ -13,7 +13,10 @@
 
 use scp_model::{
     Actor, Command, Digest, Kind, Name, ProjectId, Proposal, Rejection, ResourceKey, Subject,
-    command::{MarkNodeDown, MarkNodeUp, RemoveDisk, RemoveNode},
+    command::{
+        EndSession, MarkNodeDown, MarkNodeUp, RecordApiTokenUse, RemoveDisk, RemoveNode, RevokeApiToken,
+        SetTotp,
+    },
 };
 use serde::{Deserialize, Serialize};
 use sha2::{Digest as _, Sha256};
@@ -158,11 +161,9 @@ pub fn subject_of(command: &Command) -> Subject {
         Command::CreateUser(it) => Subject::User(it.id),
         Command::UpdateUser(it) => Subject::User(it.id),
         Command::DeleteUser(it) => Subject::User(it.id),
-        Command::EndSession(it) => Subject::User(it.user),
-        Command::SetTotp(it) => Subject::User(it.user),
+        Command::EndSession(EndSession { user, .. }) | Command::SetTotp(SetTotp { user, .. }) => Subject::User(*user),
         Command::CreateApiToken(it) => Subject::ApiToken(it.id),
-        Command::RevokeApiToken(it) => Subject::ApiToken(it.id),
-        Command::RecordApiTokenUse(it) => Subject::ApiToken(it.id),
+        Command::RevokeApiToken(RevokeApiToken { id, .. }) | Command::RecordApiTokenUse(RecordApiTokenUse { id, .. }) => Subject::ApiToken(*id),
         Command::CreateKeypair(it) => Subject::Keypair(it.id),
         Command::DeleteKeypair(it) => Subject::Keypair(it.id),
         Command::CreateFlavor(it) => Subject::Flavor(it.id),

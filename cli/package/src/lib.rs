@@ -40,7 +40,7 @@ pub use config::{
 };
 pub use detect::{Detection, Files, Finding, Topic, detect};
 pub use error::{Error, ErrorKind, Result};
-pub use package::{Kind, Limits, Overlay, Package};
+pub use package::{BadLinks, Kind, Limits, Overlay, Package};
 pub use prepare::{Prepared, Request, Upload, prepare, prepare_upload};
 pub use private::{Omitted, Privacy};
 pub use root::{ROOTS, make_root};

@@ -77,6 +77,15 @@ pub enum Kind {
     Oci,
 }
 
+/// What happens to a symbolic link that leaves the package, or is part of a loop.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
+pub enum BadLinks {
+    #[default]
+    Refuse,
+    /// For the advisor, which is often given a plain copy of a server's directory.
+    Omit,
+}
+
 /// A local file that is laid over the package.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Overlay {
@@ -96,6 +105,8 @@ pub struct Package {
     config: BTreeMap<&'static str, FileEntry>,
     top_folder: String,
     warnings: Vec<String>,
+    bad_links: BadLinks,
+    omitted_links: Vec<String>,
 }
 
 impl Package {
@@ -104,6 +115,10 @@ impl Package {
     }
 
     pub fn open_with(path: &Path, limits: Limits) -> Result<Self> {
+        Self::open_local(path, limits, BadLinks::Refuse)
+    }
+
+    pub(crate) fn open_local(path: &Path, limits: Limits, bad_links: BadLinks) -> Result<Self> {
         let metadata = path.metadata().map_err(|error| Error::unreadable(path, &error))?;
         let workspace = Workspace { limits, ..Workspace::default() };
         let unpacked = if metadata.is_dir() {
@@ -113,17 +128,22 @@ impl Package {
         } else {
             Err(Error::package("it is not a file or a directory. Save the archive to a file, and push that"))
         };
-        Self::new(unpacked, &path.to_string_lossy(), workspace)
+        Self::new(unpacked, &path.to_string_lossy(), workspace, bad_links)
     }
 
     pub(crate) fn open_upload(upload: &Upload, workspace: Workspace) -> Result<Self> {
         let size = upload.file.metadata().map_err(Error::temporary)?.len();
         let content = Content { location: Location::Spooled { file: upload.file.clone(), offset: 0 }, size };
         let file = FileEntry { content, mtime_s: write::FIXED_MTIME_S, is_executable: false };
-        Self::new(read::archive(&file, &workspace), &upload.name, workspace)
+        Self::new(read::archive(&file, &workspace), &upload.name, workspace, BadLinks::Refuse)
     }
 
-    fn new(unpacked: Result<Unpacked>, name: &str, workspace: Workspace) -> Result<Self> {
+    fn new(
+        unpacked: Result<Unpacked>,
+        name: &str,
+        workspace: Workspace,
+        bad_links: BadLinks,
+    ) -> Result<Self> {
         let mut package = Self {
             tree: Tree::default(),
             kind: Kind::Files,
@@ -132,6 +152,8 @@ impl Package {
             config: BTreeMap::new(),
             top_folder: String::new(),
             warnings: Vec::new(),
+            bad_links,
+            omitted_links: Vec::new(),
         };
         match unpacked.and_then(|unpacked| package.adopt(unpacked, name, 0)) {
             Ok(()) => Ok(package),
@@ -152,6 +174,10 @@ impl Package {
     /// What was left out, other than litter and configuration.
     pub fn warnings(&self) -> &[String] {
         &self.warnings
+    }
+
+    pub(crate) fn omitted_links(&self) -> &[String] {
+        &self.omitted_links
     }
 
     pub fn file_count(&self) -> usize {
@@ -276,6 +302,9 @@ impl Package {
         self.drop_virtual_environments();
         let is_war = path::extension(name) == "war" && self.original.is_some();
         let has_top_folder = self.strip_top_folder();
+        if self.bad_links == BadLinks::Omit {
+            self.omitted_links.extend(self.tree.remove_bad_links());
+        }
         self.tree.check_links()?;
         for name in CONFIG_FILES.into_iter().chain([PROCFILE]) {
             if let Some(file) = self.tree.file(name) {

@@ -14,8 +14,8 @@ use scp_model::{
 };
 
 use crate::{
-    Detection, Error, Finding, Kind, ManifestQuery, Package, Parsed, Result, Settings, Topic, Workspace,
-    config, detect, package::PROCFILE, parse_manifest, parse_procfile, parse_toml, path,
+    BadLinks, Detection, Error, Finding, Kind, Limits, ManifestQuery, Package, Parsed, Result, Settings,
+    Topic, Workspace, config, detect, package::PROCFILE, parse_manifest, parse_procfile, parse_toml, path,
 };
 
 const TOML: [&str; 1] = ["scp.toml"];
@@ -33,6 +33,13 @@ pub struct Request {
     pub vars: BTreeMap<String, String>,
     pub vars_files: Vec<PathBuf>,
     pub flags: Settings,
+    pub bad_links: BadLinks,
+}
+
+impl Request {
+    fn open(&self, path: &Path) -> Result<Package> {
+        Package::open_local(path, Limits::default(), self.bad_links)
+    }
 }
 
 /// An archive that somebody else has sent.
@@ -126,7 +133,7 @@ pub fn prepare(request: &Request) -> Result<Prepared> {
     let start = request.path.clone().unwrap_or_else(|| ".".into());
     start.metadata().map_err(|error| Error::unreadable(&start, &error))?;
     // A directory is opened last, since its manifest may point to a small part of it.
-    let archive = if start.is_dir() { None } else { Some(Package::open(&start)?) };
+    let archive = if start.is_dir() { None } else { Some(request.open(&start)?) };
     let prepared = configure(request, flags, Some(&start), archive)?;
     Ok(Prepared { default_name: default_name(&start), ..prepared })
 }
@@ -164,7 +171,7 @@ fn configure(
             _ => {}
         }
     }
-    let mut package = archive.map_or_else(|| Package::open(&location), Ok)?;
+    let mut package = archive.map_or_else(|| request.open(&location), Ok)?;
     let toml = match toml {
         Some(file) => Some(file),
         None => Source::packaged(&package, &TOML)?,
@@ -326,7 +333,7 @@ fn default_name(start: &Path) -> Option<Name> {
 }
 
 /// `Market_2.1.tar.gz` gives `market`: the next version is then a release of the same application.
-fn archive_name(file: &str) -> Option<Name> {
+pub(crate) fn archive_name(file: &str) -> Option<Name> {
     name_of(file.split('.').next()?, |word| {
         word.trim_start_matches('v').bytes().all(|byte| byte.is_ascii_digit())
     })

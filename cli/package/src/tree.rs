@@ -225,6 +225,17 @@ impl Tree {
         Ok(current)
     }
 
+    /// Removes the links that [`Self::check_links`] would refuse, and returns their names.
+    pub fn remove_bad_links(&mut self) -> Vec<String> {
+        let links = self.entries.iter().filter(|(_, entry)| matches!(entry, Entry::Link(_)));
+        let bad: Vec<String> =
+            links.map(|(name, _)| name).filter(|name| self.resolve(name).is_err()).cloned().collect();
+        for name in &bad {
+            self.entries.remove(name);
+        }
+        bad
+    }
+
     pub fn check_links(&self) -> Result<()> {
         for (name, entry) in &self.entries {
             if let Entry::Link(target) = entry

@@ -36,13 +36,14 @@ const PRODUCTS: [Product; 6] = [
         engine: Some(Engine::Mysql),
         usage: r"mysqli?_(?:real_connect|p?connect|query)\s*\(|PDO::MYSQL_|ENGINE=InnoDB|new\s+\\?mysqli\b|mysql:(?:host|dbname|unix)|(?:mysqli?|mariadb)(?:\+\w+)?://|backends\.mysql|import pymysql|DB_CONNECTION=mysql",
         drivers: "mysql mysql2 mariadb pymysql mysqlclient mysql-connector-python mysql-connector-java mysql-connector-j \
-                  mariadb-java-client ext-mysqli ext-pdo_mysql",
+                  mariadb-java-client ext-mysqli ext-pdo_mysql trilogy github.com/go-sql-driver/mysql",
     },
     Product {
         name: "PostgreSQL",
         engine: Some(Engine::Postgres),
         usage: r"pg_(?:p?connect|query)\s*\(|pgsql:(?:host|dbname)|postgres(?:ql)?(?:\+\w+)?://|backends\.postg|import psycopg|DB_CONNECTION=pgsql",
-        drivers: "pg postgres pg-promise psycopg psycopg2 psycopg2-binary asyncpg pg8000 postgresql ext-pgsql ext-pdo_pgsql",
+        drivers: "pg postgres pg-promise psycopg psycopg2 psycopg2-binary asyncpg pg8000 postgresql ext-pgsql ext-pdo_pgsql \
+                  github.com/lib/pq github.com/jackc/pgx",
     },
     Product {
         name: "Oracle",
@@ -70,7 +71,7 @@ const PRODUCTS: [Product; 6] = [
     },
 ];
 /// With one of these, the engine is only a setting.
-const MAPPERS: &str = "django wagtail sqlalchemy flask-sqlalchemy sequelize knex typeorm laravel/framework doctrine/dbal hibernate-core";
+const MAPPERS: &str = "django wagtail sqlalchemy flask-sqlalchemy sequelize knex typeorm laravel/framework doctrine/dbal hibernate-core rails";
 const SERVICES: [(&str, &str); 3] = [
     ("Redis", "redis ioredis django-redis predis/predis jedis bull bullmq"),
     (
@@ -155,7 +156,6 @@ impl Engines {
         findings: &mut Findings,
     ) -> Option<DatabaseNeed> {
         std::mem::take(&mut self.services).into_iter().for_each(|it| findings.add(it));
-        self.read_sql_files(scope, dump, findings);
         if let Some(dump) = dump {
             merge(dump.findings.clone(), findings);
             if dump.tables == 0 {
@@ -165,6 +165,8 @@ impl Engines {
                 ));
             }
         }
+        // After the dump, so that a table in both is reported where its rows are.
+        self.read_sql_files(scope, dump, findings);
         let stated = settings.databases.iter().flatten().find_map(|database| database.engine);
         let (product, place) = self.choose(dump, stated, findings)?;
         let observation = self.describe(product);

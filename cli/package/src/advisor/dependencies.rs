@@ -1,4 +1,4 @@
-//! The dependencies in the files of Composer, npm, pip and Maven, and the libraries of a WAR.
+//! The dependencies in the files of Composer, npm, pip, Maven, Bundler and Go, and the libraries of a WAR.
 
 use std::sync::LazyLock;
 
@@ -11,6 +11,10 @@ use crate::{detect::index::pattern, path};
 
 static REQUIREMENT: LazyLock<Regex> =
     LazyLock::new(|| pattern(r#"^\s*['"]?([A-Za-z][\w.-]*)\s*(?:[\[#<>=~!;'"]|$)"#));
+
+static GEM: LazyLock<Regex> = LazyLock::new(|| pattern(r#"^\s*gem[\s(]+['"]([\w-]+)"#));
+static GO_MODULE: LazyLock<Regex> =
+    LazyLock::new(|| pattern(r"^\s*(?:require\s+)?(\S+?)(?:/v[0-9]+)?\s+v[0-9]\S*\s*$"));
 
 /// The dependencies that a package declares, in lower case.
 pub(super) fn dependencies(scope: &Scope<'_>) -> Vec<(String, SourceLine)> {
@@ -38,7 +42,15 @@ pub(super) fn dependencies(scope: &Scope<'_>) -> Vec<(String, SourceLine)> {
                 }));
             }
         }
-        Some(Runtime::Static | Runtime::Oci) | None => {}
+        None => {
+            for (file, syntax) in [("Gemfile", &GEM), ("go.mod", &GO_MODULE)] {
+                for (line, text) in (1..).zip(scope.index.text(file).lines()) {
+                    let place = SourceLine { file: file.to_owned(), line: Some(line) };
+                    found.extend(syntax.captures(text).map(|name| (name[1].to_lowercase(), place)));
+                }
+            }
+        }
+        Some(Runtime::Static | Runtime::Oci) => {}
     }
     found
 }

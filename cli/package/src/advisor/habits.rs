@@ -1,4 +1,4 @@
-//! What code expects of its server: mail, cron, writable directories and its own TLS.
+//! What code expects of its server: mail, cron, writable directories, Windows and its own TLS.
 
 use std::sync::LazyLock;
 
@@ -28,8 +28,12 @@ static SCHEDULER: LazyLock<Regex> = LazyLock::new(|| {
 });
 static ABSOLUTE_WRITE: LazyLock<Regex> = LazyLock::new(|| {
     pattern(
-        r#"(?:\b(?:move_uploaded_file\s*\([^;\n]*,|(?:file_put_contents|mkdir|makedirs|writeFile|appendFile|createWriteStream|FileOutputStream|FileWriter)(?:Sync)?\s*\()|(?i-u:upload_?(?:dir|path|folder))['"\]\s]*[=,:])\s*['"](/(?:var|srv|home|opt|mnt|data)/[\w./-]*)"#,
+        r#"(?:\b(?:move_uploaded_file\s*\([^;\n]*,|(?:file_put_contents|mkdir|makedirs|writeFile|appendFile|createWriteStream|FileOutputStream|FileWriter)(?:Sync)?\s*\()|(?i-u:(?:uploads?|cache|lock|logs?|storage)_?(?:dir|directory|path|folder))['"\]\s]*[=,:])\s*['"](/(?:var|srv|home|opt|mnt|data)/[\w./-]*)"#,
     )
+});
+static DRIVE: LazyLock<Regex> = LazyLock::new(|| pattern(r"^[A-Za-z]:(?:\\\\?|/)\w\w"));
+static INCLUDE: LazyLock<Regex> = LazyLock::new(|| {
+    pattern(r#"\b(?:include|require)(?:_once)?[\s(]*(?:__DIR__\s*\.\s*)?['"]([\w./\\-]+)['"]"#)
 });
 static UPLOAD: LazyLock<Regex> =
     LazyLock::new(|| pattern(r"\b(?:move_uploaded_file\s*\(|multer\.diskStorage|secure_filename\s*\()"));
@@ -107,6 +111,43 @@ pub(super) fn visit(scope: &Scope<'_>, source: &Source<'_>, findings: &mut Findi
             add(
                 offset,
                 Observation::note(Subject::Prefix, format!("this setting expects the URL path {}", &base[1])),
+            );
+        }
+    }
+}
+
+/// Paths that work only on Windows. A product has them for its installations there.
+pub(super) fn windows(scope: &Scope<'_>, source: &Source<'_>, findings: &mut Findings) {
+    if scope.is_product {
+        return;
+    }
+    let mut warn = |offset: usize, message: String, advice: &str| {
+        findings
+            .add(Observation::warning(Subject::Settings, message, advice).at(SourceLine::of(source, offset)));
+    };
+    for (offset, _) in source.strings_from(0).filter(|(_, string)| DRIVE.is_match(string)) {
+        warn(
+            offset,
+            "this path is on a drive of Windows".to_owned(),
+            "Replace it with a path in the package",
+        );
+    }
+    for include in INCLUDE.captures_iter(&source.text).filter(|_| source.syntax == Syntax::Php) {
+        let written = include[1].replace('\\', "/");
+        let places =
+            [path::parent(source.file), ""].map(|base| path::normalise(&format!("./{base}/{written}")));
+        let places: Vec<String> = places.into_iter().flatten().collect();
+        if written == include[1] && places.iter().any(|place| scope.index.has(place)) {
+            continue;
+        }
+        if let Some(file) =
+            scope.index.files.iter().find(|file| places.iter().any(|it| it.eq_ignore_ascii_case(file)))
+        {
+            let message = format!("only Windows finds {file} under the name that this line includes");
+            warn(
+                include.get_match().start(),
+                message,
+                "Use forward slashes, and the capitals of the file's name",
             );
         }
     }

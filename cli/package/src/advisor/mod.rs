@@ -53,6 +53,7 @@ const SMALL_FILES_MAX: usize = 150;
 /// In a product, code this far down is a library or a module.
 const CORE_DEPTH_MAX: usize = 1;
 const REFUSED: &str = "a push would refuse the package as it is";
+const BAD_LINK: &str = "this symbolic link leads to nothing inside the package, so it is left out";
 const OPTIONAL_DIRECTORIES: [&str; 12] = [
     "plugins",
     "extensions",
@@ -91,6 +92,8 @@ pub struct Input<'a> {
     /// From the package's configuration files.
     pub stated: &'a Settings,
     pub dump: Option<&'a Dump>,
+    /// Symbolic links that a push would refuse.
+    pub omitted_links: &'a [String],
 }
 
 /// The package, as all inspections see it.
@@ -124,6 +127,10 @@ impl Scope<'_> {
 pub fn analyse(input: &Input<'_>) -> Result<Analysis> {
     let (index, mut findings) = (Index::new(input.files), Findings::default());
     let detection = detect_or_guess(input, &index, &mut findings)?;
+    for link in input.omitted_links {
+        let advice = format!("A push refuses it. {}", crate::tree::LINK_REMEDY);
+        findings.add(Observation::warning(Subject::Settings, BAD_LINK, advice).at(SourceLine::file(link)));
+    }
     let mut settings = detection.settings_under(input.stated);
     settings.name = Some(input.name.clone());
     let runtime = settings.runtime.as_ref().map(|choice| choice.runtime);
@@ -144,6 +151,7 @@ pub fn analyse(input: &Input<'_>) -> Result<Analysis> {
         rights::visit(&scope, &source, &mut findings);
         tables::visit(&source, &mut findings);
         habits::visit(&scope, &source, &mut findings);
+        habits::windows(&scope, &source, &mut findings);
         habits::uploads(&source, &settings, &mut findings);
     }
     native.conclude(&mut findings);
@@ -181,6 +189,9 @@ fn detect_or_guess(input: &Input<'_>, index: &Index<'_>, findings: &mut Findings
             let place = SourceLine::file(index.own_with_extension(&[extension])[0]);
             let message = format!("the application is written in {language}, for which there is no runtime");
             findings.add(Observation::needs_vm(Subject::Runtime, message, native::IMAGE_ADVICE).at(place));
+            findings.note_unknown(format!(
+                "What the code needs, and the risks in it: {language} is not read. A dump shows its database."
+            ));
             return Ok(Detection::default());
         }
         Some((_, _, Some(runtime))) => runtime,
@@ -240,6 +251,7 @@ impl crate::Prepared {
             size_bytes: self.package.size_bytes(),
             stated: &self.stated,
             dump,
+            omitted_links: self.package.omitted_links(),
         })
     }
 }

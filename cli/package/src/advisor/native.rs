@@ -61,6 +61,8 @@ pub(super) struct Native {
     computed_command: Option<SourceLine>,
     /// By extension or program: its first use in each file that is not optional.
     central_uses: BTreeMap<&'static str, Vec<SourceLine>>,
+    /// By program: the first computed command whose own line names it.
+    commands: BTreeMap<&'static str, SourceLine>,
 }
 
 impl Native {
@@ -218,6 +220,10 @@ impl Native {
                 None if call.as_str() == "`" => {}
                 None => {
                     is_computed = true;
+                    let line = source.text[call.end()..].split([';', '\n']).next().unwrap_or_default();
+                    if let Some((name, _)) = PROGRAMS.iter().find(|(name, _)| line.contains(name)) {
+                        self.commands.entry(name).or_insert_with(|| SourceLine::of(source, call.start()));
+                    }
                     self.computed_command.get_or_insert_with(|| SourceLine::of(source, call.start()));
                 }
             }
@@ -287,7 +293,8 @@ impl Native {
                 Some((_, package)) => (lacks_program(name), (*package).to_owned()),
                 None => (lacks_extension(name), extension_package(name)),
             };
-            self.needs.push((need.at(places.swap_remove(0)), package));
+            let place = self.commands.remove(name).unwrap_or_else(|| places.swap_remove(0));
+            self.needs.push((need.at(place), package));
         }
         for (name, usage) in self.extension_uses {
             let advice = "The code tests for it first. Check whether it works without it".to_owned();
@@ -333,7 +340,8 @@ fn lacks_extension(name: &str) -> Observation {
 /// The program that a command starts with, unless it is a file of the package.
 fn program(command: &str) -> Option<&str> {
     let is_wrapper = |word: &&str| {
-        ["env", "exec", "nice", "nohup", "sudo", "timeout"].contains(word) || word.parse::<u32>().is_ok()
+        ["env", "exec", "nice", "nohup", "sudo", "timeout"].contains(&path::file_name(word))
+            || word.parse::<u32>().is_ok()
     };
     let first = command
         .split_whitespace()

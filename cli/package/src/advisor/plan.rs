@@ -113,7 +113,7 @@ fn vm_script(analysis: &Analysis, dump: Option<&str>) -> String {
     let (name, disk) = (&analysis.name, analysis.vm_disk_mib() >> 10);
     let mut script = format!(
         r#"{HEAD}# It needs jq, an image of Debian 12 with cloud-init, and a keypair whose private key ssh finds.
-{PRELUDE}: "${{IMAGE:=debian-12}}" "${{FLAVOR:=small}}" "${{KEYPAIR:=me}}" "${{SSH_USER:=debian}}"
+{PRELUDE}: "${{IMAGE:=debian-12}}" "${{FLAVOR:=small}}" "${{KEYPAIR:=me}}" "${{SSH_USER:=debian}}" "${{DISK:={disk}GiB}}" "${{BOOT_SECONDS:=900}}"
 
 "#
     );
@@ -133,13 +133,15 @@ fn vm_script(analysis: &Analysis, dump: Option<&str>) -> String {
 
 for vm in {vms}; do
     if ! scpctl vm show "$vm" &>/dev/null; then
-        scpctl vm create $vm --image "$IMAGE" --flavor "$FLAVOR" --keypair "$KEYPAIR" --disk-size {disk}GiB --user-data cloud-init.yaml --anti-affinity {name} --label app={name} --wait
+        scpctl vm create $vm --image "$IMAGE" --flavor "$FLAVOR" --keypair "$KEYPAIR" --disk-size "$DISK" --user-data cloud-init.yaml --anti-affinity {name} --label app={name} --wait
     fi
 done
 for vm in {vms}; do
-    deadline=$((SECONDS + 900))
-    until in_vm test -e /var/lib/cloud/instance/boot-finished </dev/null; do
+    echo "Waiting until $vm has booted and installed its packages." >&2
+    deadline=$((SECONDS + BOOT_SECONDS))
+    until error=$(in_vm test -e /var/lib/cloud/instance/boot-finished </dev/null 2>&1); do
         if [ $SECONDS -gt $deadline ]; then
+            echo "$error" >&2
             echo "$vm has not finished booting; see: scpctl vm log $vm" >&2
             exit 1
         fi

@@ -5,12 +5,20 @@ use std::{
     path::{Path, PathBuf},
 };
 
+use scp_model::Name;
 use serde::Serialize;
 
 use super::report::{Analysis, Capacity, Severity};
 use crate::{Error, Result};
 
-const ARCHIVES: [&str; 8] = [".zip", ".tar", ".tar.gz", ".tgz", ".tar.zst", ".war", ".jar", ".ear"];
+/// Also formats that cannot be read: the report then says so.
+const ARCHIVES: [&str; 15] = [
+    ".zip", ".tar", ".tar.gz", ".tgz", ".tar.zst", ".war", ".jar", ".ear", ".whl", ".tar.bz2", ".tar.xz",
+    ".7z", ".rar", ".deb", ".rpm",
+];
+/// The letters of Portuguese, Spanish and Greek, and how each is written in a name.
+const LETTERS: &str = "áàâãαά=a β=v ç=c γ=g δ=d éèêεέ=e ζ=z θ=th íïηήιίϊΐ=i κ=k λ=l μ=m ñν=n ξ=x óòôõοόωώ=o π=p ρ=r σς=s τ=t \
+    úü=u υύϋΰ=y φ=f χ=ch ψ=ps \u{300}\u{301}\u{302}\u{303}\u{308}\u{327}=";
 const DUMPS: [&str; 7] = [".sql", ".sql.gz", ".sql.xz", ".sql.zst", ".sql.zip", ".sql.bz2", ".dump"];
 const DOCUMENTS: [&str; 8] = [".md", ".pdf", ".csv", ".ods", ".odt", ".xlsx", ".docx", ".xls"];
 /// A directory with one of these is itself an application.
@@ -37,6 +45,22 @@ pub struct Member {
     pub package: PathBuf,
     /// `NAME.sql`, `NAME.sql.gz` or the like beside it.
     pub dump: Option<PathBuf>,
+}
+
+impl Member {
+    /// The name of its file in Latin letters without accents.
+    pub fn latin_name(&self) -> Option<Name> {
+        let file = self.package.file_name()?.to_string_lossy().to_lowercase();
+        let latin = |letter: char| {
+            let mut rules = LETTERS.split_whitespace().filter_map(|rule| rule.split_once('='));
+            rules
+                .find(|(from, _)| from.contains(letter))
+                .map_or_else(|| letter.to_string(), |(_, to)| to.to_owned())
+        };
+        crate::prepare::archive_name(
+            &file.replace("ου", "ou").replace("ού", "ou").chars().map(latin).collect::<String>(),
+        )
+    }
 }
 
 #[derive(Debug, Clone, PartialEq, Eq)]

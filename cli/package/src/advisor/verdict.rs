@@ -106,7 +106,7 @@ fn reasons(analysis: &Analysis) -> Vec<String> {
             "The runtime {runtime} fits, and nothing was found that needs a server of its own."
         ));
     }
-    if analysis.findings.iter().any(|it| it.message == super::REFUSED) {
+    if analysis.findings.iter().any(|it| [super::REFUSED, super::BAD_LINK].contains(&it.message.as_str())) {
         reasons.push(
             "This advice is provisional: the package is not ready to run. Analyse it again when it is."
                 .to_owned(),

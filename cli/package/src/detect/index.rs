@@ -8,7 +8,7 @@ use super::Files;
 use crate::path;
 
 /// Directories of other people's code, and of code that does not run in production.
-const FOREIGN: [&str; 17] = [
+const FOREIGN: [&str; 20] = [
     "vendor",
     "node_modules",
     "bower_components",
@@ -19,6 +19,9 @@ const FOREIGN: [&str; 17] = [
     "3rdParty",
     "test",
     "tests",
+    "Tests",
+    "_test",
+    "testdata",
     "__tests__",
     "fixtures",
     "doc",

@@ -165,8 +165,11 @@ fn php_root(index: &Index<'_>) -> Option<String> {
     // Frameworks keep a stub in the root for hosts that cannot change the document root. Elsewhere the root's
     // index.php is the application, and public/ is one of its folders.
     let is_framework = index.first_of(&["artisan", "spark", "bin/cake", "bin/console"]).is_some();
+    // A page that only asks the administrator to change the document root.
+    let page = index.text("index.php").to_lowercase().replace(' ', "");
+    let is_notice = |root: &str| page.contains("documentroot") && page.contains(root) && !page.contains('$');
     match usual {
-        Some(root) if is_framework || !index.has("index.php") && !has_root_page(index) => {
+        Some(root) if is_framework || is_notice(root) || !index.has("index.php") && !has_root_page(index) => {
             Some(root.to_owned())
         }
         _ if index.has("index.php") || has_root_page(index) => Some(String::new()),

@@ -29,8 +29,8 @@ const USUAL: [&str; 14] = [
     "thumbnails",
     "subidas",
 ];
-const USUAL_IF_EMPTY: [&str; 7] =
-    ["data", "storage", "documents", "photos", "downloads", "exports", "sessions"];
+const USUAL_IF_EMPTY: [&str; 8] =
+    ["data", "storage", "documents", "photos", "images", "downloads", "exports", "sessions"];
 /// Below these, a usual name belongs to the code.
 const CODE_DIRECTORIES: [&str; 16] = [
     "src",

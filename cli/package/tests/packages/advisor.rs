@@ -3,8 +3,8 @@
 use std::{io::Read, path::Path};
 
 use scp_package::{
-    Files, Request, Settings,
-    advisor::{Analysis, Dump, Input, MigrationPath, Plan, Survey, analyse, list_folder, page},
+    BadLinks, Files, Request, Settings,
+    advisor::{Analysis, Dump, Input, Member, MigrationPath, Plan, Survey, analyse, list_folder, page},
     parse_toml, prepare,
 };
 
@@ -12,7 +12,7 @@ use crate::support::{Memory, Scratch, check};
 
 fn analysis(files: &dyn Files, dump: Option<&Dump>) -> Analysis {
     let name = "town".parse().expect("it is a name");
-    analyse(&Input { name, files, size_bytes: 0, stated: &Settings::default(), dump })
+    analyse(&Input { name, files, size_bytes: 0, stated: &Settings::default(), dump, omitted_links: &[] })
         .expect("it is an application")
 }
 
@@ -96,7 +96,19 @@ fn the_version_follows_the_code_and_what_the_package_states() {
     ];
     check(&rows, |files| outcome(&format!("requirements.txt | app.py=app = Flask() | {files}")));
     check(
-        &[("config.ru | app.rb", "path=iaas & Ruby"), ("pom.xml | src/A.java", "path=paas & mvn package")],
+        &[
+            ("config.ru | app.rb", "path=iaas & Ruby is not read"),
+            (
+                "app.rb | Gemfile=\n  gem 'pg', '~> 1.2'",
+                "path=iaas-dbaas & Gemfile:2: the database is PostgreSQL",
+            ),
+            ("main.go | go.mod=require (\n\tgithub.com/jackc/pgx/v5 v5.5.0\n)", "path=iaas-dbaas & go.mod:2"),
+            (
+                "index.php | lib/_test/a.sql=CREATE TABLE a (email text) ENGINE=InnoDB;",
+                "No database & !Personal data\n",
+            ),
+            ("pom.xml | src/A.java", "path=paas & mvn package"),
+        ],
         outcome,
     );
 }
@@ -140,6 +152,7 @@ fn native_software_needs_a_vm_unless_it_is_optional() {
         ("$c = \"wkhtmltopdf $a\"; system($c);", "path=iaas & wkhtmltopdf & computes"),
         ("$db->exec('drop table a'); exec('rm a'); echo 'ffmpeg';", "path=paas & !Native"),
         ("if (is_executable($p)) exec('ffmpeg -i a');", "path=paas & optional"),
+        ("exec('/usr/bin/env bash -c a');", "path=paas & !Native"),
         ("exec('mysqldump a');", "path=paas & automatic backups"),
         ("ldap_connect($h);", "path=iaas & extension ldap"),
         ("if (extension_loaded('ldap')) ldap_connect($h);", "path=paas & tests for it first"),
@@ -165,6 +178,10 @@ fn native_software_needs_a_vm_unless_it_is_optional() {
         outcome(&format!("index.php{files}{product}"))
     };
     check(&[("a b c d", "path=iaas & rrdtool"), ("a tools/b tools/c tools/d", "path=paas")], uses);
+    let callers: String =
+        (0..3).map(|number| format!(" | {number}.php=<?php rrdtool_graph(); exec($a);")).collect();
+    let found = outcome(&format!("index.php{callers} | run.php=<?php\nexec($path_rrdtool);{product}"));
+    assert!(found.contains("run.php:2: the code runs the program rrdtool"), "{found}");
     check(&rows, |file| outcome(&format!("index.php | {file}=<?php exec('ffmpeg -i a');{product}")));
 }
 
@@ -272,6 +289,10 @@ fn columns_and_default_accounts_are_found_in_dumps() {
             "COPY public.u (id, login, password) FROM stdin;\n1\ta\tadmin\n\\.\n",
             "d.sql:3 & well-known default",
         ),
+        (
+            "insert into u values (1, 'a', 'SHA1:5baa61e4c9b93f3f0682250b6cf8331b7ee68fd8');",
+            "well-known default",
+        ),
         ("INSERT INTO u VALUES (1, 'admin', '$2y$10$abc');", "!well-known & salted hashes"),
     ];
     check(&rows, |rows| of_dump(&format!("CREATE TABLE u (id int, login text, password text);\n{rows}")));
@@ -295,6 +316,13 @@ fn habits_of_the_old_server_are_named() {
             ".htaccess:2 & for ever & below /a",
         ),
         ("index.php=<?php file_put_contents('/var/log/a/b', 1);", "writes to /var/log/a/b"),
+        (r"index.php=<?php fopen('C:\\inetpub\\a.txt', 'w');", "index.php:1: this path is on a drive"),
+        ("index.php=<?php include 'Inc/DB.php'; | inc/db.php", "only Windows finds inc/db.php"),
+        (r"a/index.php=<?php require_once('..\inc\db.php'); | inc/db.php", "only Windows finds inc/db.php"),
+        ("index.php=<?php include 'inc/db.php'; include 'none.php'; | inc/db.php", "!Windows"),
+        ("package.json={} | app.js | content/images/README.md", "content/images/ is shared"),
+        ("index.php=Point the DocumentRoot to public. | public/index.php", "public/: it has the index page"),
+        ("index.php=<?php define('CACHE_DIR', '/var/cache/a');", "writes to /var/cache/a"),
         ("index.php=<?php move_uploaded_file($a, $b);", "would be lost"),
         ("index.php | crontab=0 3 * * * wget http://a/?key=Zx9secret", "crontab:1 & 0 3 * * * & !Zx9secret"),
         ("package.json={} | app.js=if (!req.secure) res.redirect(a)", "never end"),
@@ -333,7 +361,10 @@ fn the_plan_states_what_was_found() {
             "index.php=<?php exec('ogr2ogr a'); | a.sql=CREATE EXTENSION postgis;",
             "gdal-bin & db extension town postgis & town-1 town-2 & lb create town & !postgresql-15",
         ),
-        ("index.php=<?php new mysqli($h); | a\nb.cnf=plugin_load=a", "mariadb-server & !db create & !town-2"),
+        (
+            "index.php=<?php new mysqli($h); | a\nb.cnf=plugin_load=a",
+            "mariadb-server & !db create & !town-2 & DISK:=22GiB & enable --now mariadb & enable apache2 & apt-get install --yes $missing",
+        ),
     ];
     check(&rows, plan);
 }
@@ -360,6 +391,39 @@ put p/.htaccess 'RewriteCond %{HTTPS} off'; put p/scp.toml '[overlay]\n"css/a.ph
     assert_eq!((program.root, program.has_inner_tls), ("php7.4".parse().ok(), true));
     assert_eq!(pushed.package.read("css/a.php"), Some(b"live".to_vec()));
     assert_eq!(detection.findings, []);
+}
+
+#[test]
+fn links_that_a_push_refuses_are_reported() {
+    let scratch = Scratch::new(
+        "site p; ln -s /etc/town/config.php p/config.php; ln -s ../doc p/doc; ln -s css p/style",
+    );
+    let request = Request { path: Some(scratch.path("p")), ..Request::default() };
+    assert!(prepare(&request).is_err());
+    let prepared = prepare(&Request { bad_links: BadLinks::Omit, ..request });
+    let text = prepared.and_then(|it| it.analyse(None)).expect("it is analysed").to_text();
+    assert!(
+        text.contains("config.php, and 1 more: this symbolic link") && text.contains("provisional"),
+        "{text}"
+    );
+}
+
+#[test]
+fn a_folder_keeps_packages_of_any_name_and_format() {
+    let scratch = Scratch::new("touch a.7z b.whl 'Αγορά Δήμου (1).ZIP' Licitações_2.1.tgz Thumbs.db");
+    let folder = list_folder(&scratch.path("")).expect("it is there");
+    let names: Vec<String> =
+        folder.members.iter().filter_map(Member::latin_name).map(|it| it.to_string()).collect();
+    assert!(folder.is_collection);
+    assert_eq!(names, ["licitacoes", "a", "b", "agora-dimou"]);
+}
+
+#[test]
+fn a_table_is_reported_in_the_dump_before_the_package() {
+    let sql = "CREATE TABLE a (email text);";
+    let dump = Dump::scan("d.sql", &mut sql.as_bytes()).expect("it is read");
+    let text = analysis(&Memory::new(&format!("index.php | old.sql={sql}")), Some(&dump)).to_text();
+    assert!(text.contains("d.sql:1, and 1 more: the table a"), "{text}");
 }
 
 #[test]

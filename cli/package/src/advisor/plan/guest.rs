@@ -11,7 +11,8 @@ const HOME: &str = "/srv/app";
 const INSTALL_HEAD: &str = "#!/bin/bash
 # install-application VM: reads a tar archive with package.tar.zst and, for a managed database, database.env.
 set -euo pipefail
-incoming=$(mktemp -d)
+";
+const UNPACK: &str = "incoming=$(mktemp -d)
 trap 'rm -r \"$incoming\"' EXIT
 tar -xm -C \"$incoming\"
 touch \"$incoming/database.env\"
@@ -52,6 +53,33 @@ fn packages(analysis: &Analysis) -> Vec<&str> {
     };
     let own = ["cron qemu-guest-agent zstd", language, database].into_iter().flat_map(str::split_whitespace);
     own.chain(analysis.packages.iter().map(String::as_str)).collect()
+}
+
+/// cloud-init tries only once, and the VM boots even if that fails.
+fn missing_packages(analysis: &Analysis) -> String {
+    let names: Vec<String> = packages(analysis).into_iter().map(quoted).collect();
+    format!(
+        r#"installed=$(dpkg-query --show --showformat '${{Package}} ${{db:Status-Status}}\n' | sed -n 's/ installed$//p')
+missing=$(printf '%s\n' {} | grep -vxF "$installed" || true)
+if [ -n "$missing" ] && ! (apt-get update && DEBIAN_FRONTEND=noninteractive apt-get install --yes $missing) </dev/null; then
+    echo "warning: $1 cannot install these packages:" $missing >&2
+    echo "If the application needs them, let the VM reach Debian's packages and run deploy.sh again." >&2
+fi
+"#,
+        names.join(" ")
+    )
+}
+
+/// An image that already has the packages may have their services disabled.
+fn start_services(analysis: &Analysis) -> String {
+    let service = |package: &str| match package {
+        "mariadb-server" => Some("systemctl enable --now mariadb\n".to_owned()),
+        "postgresql" | "cron" => Some(format!("systemctl enable --now {package}\n")),
+        // These are started when the application is in place.
+        "apache2" | "tomcat10" => Some(format!("systemctl enable {package}\n")),
+        _ => None,
+    };
+    packages(analysis).into_iter().filter_map(service).collect()
 }
 
 /// As the user of the web server, with the application's variables.
@@ -141,7 +169,8 @@ fn apache(analysis: &Analysis) -> String {
 pub(super) fn cloud_init(analysis: &Analysis) -> String {
     let settings = &analysis.settings;
     let (script, mut files) = server(analysis);
-    let mut install = format!("{INSTALL_HEAD}{script}");
+    let (missing, start) = (missing_packages(analysis), start_services(analysis));
+    let mut install = format!("{INSTALL_HEAD}{missing}{UNPACK}{start}{script}");
     if let Some(jobs) = settings.cron.as_ref().filter(|jobs| !jobs.is_empty()) {
         let line = |job: &crate::CronJob| {
             format!(
@@ -150,7 +179,8 @@ pub(super) fn cloud_init(analysis: &Analysis) -> String {
                 as_application(&job.command).replace('%', "\\%")
             )
         };
-        files.push(("/etc/app.cron", jobs.iter().map(line).collect()));
+        let head = "# run-application runs each job as www-data. Remove it from a job that needs root.\n";
+        files.push(("/etc/app.cron", head.to_owned() + &jobs.iter().map(line).collect::<String>()));
         install += "# Only the first VM runs the jobs.\nif [[ $1 == *-1 ]]; then install -m 644 /etc/app.cron /etc/cron.d/app; fi\n";
     }
     let run = format!(

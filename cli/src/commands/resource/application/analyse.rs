@@ -8,7 +8,7 @@ use std::{
 };
 
 use scp_package::{
-    Prepared, Request,
+    BadLinks, ErrorKind, Prepared, Request,
     advisor::{self, Analysis, Dump, Member, Plan, Skipped, Survey},
 };
 
@@ -93,7 +93,9 @@ fn survey(args: &Args, members: &[Member], app: &App) -> Result<Survey> {
                 applications.push(analysis);
             }
             Err(error) => {
-                skipped.push(Skipped { package: file.to_string_lossy().into_owned(), error: error.what })
+                let cause = error.what.strip_prefix(&format!("{}: ", member.package.display()));
+                let error = cause.unwrap_or(&error.what).to_owned();
+                skipped.push(Skipped { package: file.to_string_lossy().into_owned(), error });
             }
         }
     }
@@ -108,11 +110,22 @@ fn survey(args: &Args, members: &[Member], app: &App) -> Result<Survey> {
 }
 
 fn analyse(member: &Member, app: &App) -> Result<(Prepared, Analysis)> {
-    let prepared =
-        scp_package::prepare(&Request { path: Some(member.package.clone()), ..Request::default() })?;
+    let request =
+        Request { path: Some(member.package.clone()), bad_links: BadLinks::Omit, ..Request::default() };
+    let mut prepared = scp_package::prepare(&request)?;
+    prepared.default_name = prepared.default_name.take().or_else(|| member.latin_name());
     prepared.warnings.iter().for_each(|warning| app.out.talk(format!("warning: {warning}")));
     let dump = member.dump.as_deref().map(scan).transpose()?;
-    let analysis = prepared.analyse(dump.as_ref())?;
+    let analysis = prepared.analyse(dump.as_ref()).map_err(|error| match error.kind {
+        // Detection's own advice names flags of a push.
+        ErrorKind::Detection => {
+            CliError::usage(error.message.split(" To choose one").next().unwrap_or_default().to_owned())
+                .remedy(
+                    "name the application's own directory or archive; for a folder of packages, add --folder",
+                )
+        }
+        _ => error.into(),
+    })?;
     Ok((prepared, analysis))
 }
 

@@ -151,6 +151,7 @@ impl Args {
             ..Settings::default()
         };
         Request {
+            bad_links: scp_package::BadLinks::Refuse,
             path: self.path.clone(),
             config: self.config.clone(),
             manifest: self.manifest.clone(),

@@ -1,7 +1,13 @@
 //! `scpctl app publish`, `unpublish`, `catalog` and `install`: releases that one project offers to others, here and in other cities.
 
-use std::collections::BTreeMap;
+use std::{
+    collections::BTreeMap,
+    fs::File,
+    io::{self, BufRead, BufReader},
+    path::Path,
+};
 
+use data_encoding::HEXLOWER;
 use futures::future::join_all;
 use scp_client::{
     client::{Client, collect},
@@ -9,6 +15,7 @@ use scp_client::{
     v1,
 };
 use scp_package::{Kind, Omitted, Package, Privacy};
+use sha2::{Digest, Sha256};
 
 use super::{
     find, push,
@@ -55,7 +62,7 @@ pub async fn publish(args: &Publish, app: &App) -> Result<()> {
     let (client, source) = (app.client().await?, find(&args.name, app).await?);
     let (release, it) = (settled_release(&source)?, &source.spec);
     let query = v1::AppPackageQuery { release: Some(release), ..Default::default() };
-    let stored = save(client.app_package(&source.id, &query).await?, push::temporary_file()?).await?;
+    let stored = save(client.app_package(&source.id, &query), push::temporary_file()?).await?;
     let mut package = Package::open(stored.path())?;
     let omitted = package.remove_private(&Privacy {
         overlays: it.program.overlays.iter().cloned().collect(),
@@ -176,6 +183,23 @@ pub async fn list(app: &App) -> Result<()> {
     silent.map_or(Ok(()), Err)
 }
 
+/// The city checks this too, but only for another city's entry, and only after its databases and shares exist.
+fn check_digest(package: &Path, digest: &str) -> Result<()> {
+    let unreadable = |error: io::Error| CliError::file(package, &error);
+    let (mut file, mut hash) = (BufReader::new(File::open(package).map_err(unreadable)?), Sha256::new());
+    while let block @ [_, ..] = file.fill_buf().map_err(unreadable)? {
+        let length = block.len();
+        hash.update(block);
+        file.consume(length);
+    }
+    if digest == format!("sha256:{}", HEXLOWER.encode(&hash.finalize())) {
+        return Ok(());
+    }
+    Err(CliError::failed("the package does not match its entry in the catalog, and nothing was installed")
+        .because("it was published again during the download, or it is damaged")
+        .remedy("repeat the command; if it fails again, ask the publisher to publish it again"))
+}
+
 pub async fn install(args: &Install, app: &App) -> Result<()> {
     let client = app.client().await?;
     let own = client.status().await?.city;
@@ -197,7 +221,8 @@ pub async fn install(args: &Install, app: &App) -> Result<()> {
             "warning: its publisher has a local version of {path}, which may not be in the package"
         ));
     }
-    let package = save(source.catalog_package(name).await?, push::temporary_file()?).await?;
+    let package = save(source.catalog_package(name), push::temporary_file()?).await?;
+    check_digest(package.path(), &entry.digest)?;
     let blueprint = Blueprint {
         name: args.target.new_name.as_ref().map_or_else(|| name.to_owned(), ToString::to_string),
         package,
@@ -211,4 +236,19 @@ pub async fn install(args: &Install, app: &App) -> Result<()> {
         origin: (city != own).then(|| v1::AppOriginSet { city: city.to_owned(), document }),
     };
     args.target.deploy(blueprint, app.project(), app).await
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn only_the_package_of_the_entry_is_installed() {
+        let digest = "sha256:ba7816bf8f01cfea414140de5dae2223b00361a396177a9cb410ff61f20015ad";
+        let file = tempfile::NamedTempFile::new().expect("a temporary file");
+        for (content, is_accepted) in [("abc", true), ("abd", false), ("ab", false), ("", false)] {
+            std::fs::write(file.path(), content).expect("it is written");
+            assert_eq!(check_digest(file.path(), digest).is_ok(), is_accepted, "{content}");
+        }
+    }
 }

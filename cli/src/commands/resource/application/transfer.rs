@@ -4,6 +4,7 @@ use std::{
     collections::BTreeMap,
     io::Write,
     path::{Path, PathBuf},
+    time::Duration,
 };
 
 use bytes::Bytes;
@@ -26,6 +27,9 @@ use crate::{
     error::{CliError, Exit, Result},
     files, quantity,
 };
+
+/// A node that sends nothing for so long has hung.
+const SILENCE_MAX: Duration = Duration::from_secs(60);
 
 /// What the receiving application has of its own.
 #[derive(Debug, clap::Args)]
@@ -85,13 +89,22 @@ pub struct Blueprint {
     pub origin: Option<v1::AppOriginSet>,
 }
 
+async fn unless_silent<T>(step: impl Future<Output = std::result::Result<T, ClientError>>) -> Result<T> {
+    let silent = |_| {
+        let what = format!("the download of the package has stalled for {} s", SILENCE_MAX.as_secs());
+        CliError::new(Exit::Unavailable, "download_stalled", what)
+            .remedy("nothing was changed: repeat the command when scpctl status is healthy")
+    };
+    Ok(tokio::time::timeout(SILENCE_MAX, step).await.map_err(silent)??)
+}
+
 /// Writes a download to a file. The connection fails if the answer is shorter than announced.
-pub async fn save(
-    bytes: impl Stream<Item = std::result::Result<Bytes, ClientError>>,
+pub async fn save<S: Stream<Item = std::result::Result<Bytes, ClientError>>>(
+    request: impl Future<Output = std::result::Result<S, ClientError>>,
     mut file: NamedTempFile,
 ) -> Result<NamedTempFile> {
-    let mut bytes = std::pin::pin!(bytes);
-    while let Some(chunk) = bytes.try_next().await? {
+    let mut bytes = std::pin::pin!(unless_silent(request).await?);
+    while let Some(chunk) = unless_silent(bytes.try_next()).await? {
         file.write_all(&chunk).map_err(|error| CliError::file(file.path(), &error))?;
     }
     Ok(file)
@@ -117,7 +130,7 @@ pub async fn download(args: &Download, app: &App) -> Result<()> {
     let folder = path.parent().filter(|it| !it.as_os_str().is_empty()).unwrap_or(Path::new("."));
     let file = NamedTempFile::new_in(folder).map_err(|error| CliError::file(folder, &error))?;
     let query = v1::AppPackageQuery { release: Some(release), ..Default::default() };
-    let file = save(app.client().await?.app_package(&source.id, &query).await?, file).await?;
+    let file = save(app.client().await?.app_package(&source.id, &query), file).await?;
     file.as_file().sync_all().map_err(|error| CliError::file(&path, &error))?;
     file.persist_noclobber(&path).map_err(|error| CliError::file(&path, &error.error))?;
     app.out.talk(format!("The package of release {release} is in {}.", files::shown(&path)));
@@ -138,7 +151,7 @@ pub async fn promote(args: &Promote, app: &App) -> Result<()> {
     }
     app.out.talk(format!("Promoting release {release} of {} to the project {}.", source.name, args.to));
     let query = v1::AppPackageQuery { project: None, release: Some(release), built: true };
-    let bytes = app.client().await?.app_package(&source.id, &query).await?;
+    let package = save(app.client().await?.app_package(&source.id, &query), push::temporary_file()?).await?;
     let it = source.spec;
     for path in &it.program.overlays {
         app.out.talk(format!("warning: {path} was laid over the package, and goes along as it is"));
@@ -151,7 +164,7 @@ pub async fn promote(args: &Promote, app: &App) -> Result<()> {
     };
     let blueprint = Blueprint {
         name,
-        package: save(bytes, push::temporary_file()?).await?,
+        package,
         // A second build could install other versions than those that were tried.
         program: v1::AppProgram { needs_build: false, build_command: None, ..it.program },
         databases: it.databases.into_iter().map(database).collect(),
@@ -251,5 +264,21 @@ impl Target {
         };
         let changed = push::submit(existing.as_ref(), owner, change, app).await?;
         push::report(&rollout::follow(changed, app).await?, app)
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use futures::{StreamExt, future, stream};
+
+    use super::*;
+
+    #[tokio::test(start_paused = true)]
+    async fn a_download_that_stalls_ends() {
+        let start = || stream::iter([Ok(Bytes::from("a"))]);
+        let file = || NamedTempFile::new().expect("a temporary file");
+        assert!(save(future::ok(start()), file()).await.is_ok());
+        let stalled = save(future::ok(start().chain(stream::pending())), file()).await;
+        assert!(stalled.is_err_and(|error| error.what.contains("stalled")));
     }
 }

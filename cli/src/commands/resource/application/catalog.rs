@@ -192,7 +192,7 @@ fn check_digest(package: &Path, digest: &str) -> Result<()> {
         hash.update(block);
         file.consume(length);
     }
-    if digest == format!("sha256:{}", HEXLOWER.encode(&hash.finalize())) {
+    if digest == HEXLOWER.encode(&hash.finalize()) {
         return Ok(());
     }
     Err(CliError::failed("the package does not match its entry in the catalog, and nothing was installed")
@@ -244,7 +244,7 @@ mod tests {
 
     #[test]
     fn only_the_package_of_the_entry_is_installed() {
-        let digest = "sha256:ba7816bf8f01cfea414140de5dae2223b00361a396177a9cb410ff61f20015ad";
+        let digest = "ba7816bf8f01cfea414140de5dae2223b00361a396177a9cb410ff61f20015ad";
         let file = tempfile::NamedTempFile::new().expect("a temporary file");
         for (content, is_accepted) in [("abc", true), ("abd", false), ("ab", false), ("", false)] {
             std::fs::write(file.path(), content).expect("it is written");

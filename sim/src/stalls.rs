@@ -198,7 +198,9 @@ impl Stalls {
                 if silence.is_hung(activity) {
                     self.kill(me, process);
                     // As in the driver, a fact that does not fit is found by the next observation.
-                    drop(volumes.kill(me, process).map(|fact| facts.try_send(fact)));
+                    if let Some(fact) = volumes.kill(me, process) {
+                        drop(facts.try_send(fact));
+                    }
                 } else {
                     silences.insert(process, silence);
                 }

@@ -150,7 +150,7 @@ async fn set_console(request: &v1::ConsoleCertificateSet, app: &App) -> Result<C
         Ok(is_order_over(&found).then_some(found).ok_or("being ordered".into()))
     })
     .await?;
-    check_order(&found, "the servers", "scpctl certificate console").map(|()| found)
+    check_order(&found, "the servers", &format!("scpctl certificate console {}", found.host)).map(|()| found)
 }
 
 fn is_order_over(it: &Certificate) -> bool {
@@ -164,7 +164,7 @@ fn check_order(it: &Certificate, target: &str, command: &str) -> Result<()> {
         None => Ok(()),
         Some(why) => Err(CliError::failed(format!("ACME issued no certificate for {host}"))
             .because(why)
-            .remedy(format!("check that the name resolves to {target}, then: {command} {host} --wait"))),
+            .remedy(format!("check that the name resolves to {target}, then: {command} --wait"))),
     }
 }
 
@@ -225,7 +225,7 @@ pub async fn issued(set: &Resource<Certificate>, app: &App) -> Result<Resource<C
         Ok(is_order_over(&found.spec).then_some(found).ok_or("being ordered".into()))
     })
     .await?;
-    check_order(&found.spec, "the router", "scpctl certificate set").map(|()| found)
+    check_order(&found.spec, "the router", &format!("scpctl certificate set {host}")).map(|()| found)
 }
 
 pub async fn delete_if_unused(name: &str, project: Option<&Reference>, app: &App) -> Result<()> {

@@ -129,6 +129,8 @@ pub enum Part {
     All,
     /// Only an empty city of three servers, for use with --keep
     City,
+    /// Only an empty city of one server, for use with --keep
+    Server,
     /// Releases of an application under load, and the loss of its server
     App,
     Network,

@@ -16,20 +16,25 @@ const SCENARIOS: &str = "chaos/nightly";
 /// The one that is a table of `cli/tests/inputs`.
 const LARGE: &str = "large";
 
-/// Plays the named ones; or all, after the steps that the tests leave for the night.
+/// Runs the named steps and scenarios; or all, after the steps that the tests leave for the night.
 pub fn nightly(options: &Chaos) -> Result<()> {
-    if options.names.is_empty() {
-        test::nightly()?;
-    }
     let (is_all, mut scenarios) = (options.names.is_empty(), options.clone());
+    let is_step = |name: &mut String| test::nightly_steps().any(|step| step == name.as_str());
+    let steps: Vec<_> = scenarios.names.extract_if(.., is_step).collect();
+    // A failed step does not keep the scenarios from running.
+    let stepped = match (is_all, steps.is_empty()) {
+        (true, _) => test::nightly(),
+        (false, false) => test::test(&steps),
+        (false, true) => Ok(()),
+    };
     scenarios.names.retain(|name| name != LARGE);
     if is_all || !scenarios.names.is_empty() {
         chaos::play(SCENARIOS, &scenarios, Some(&released::binaries(released::NEWEST)?))?;
     }
-    if is_all || scenarios.names != options.names {
+    if is_all || options.names.iter().any(|name| name == LARGE) {
         large()?;
     }
-    Ok(())
+    stepped
 }
 
 fn large() -> Result<()> {
@@ -48,5 +53,6 @@ pub fn list() -> Result<()> {
     println!(
         "{LARGE}: Each engine with 2 GB, or SCP_LARGE_MIB, under load: failovers, backups, restores, export and import."
     );
+    println!("Steps: {}", test::nightly_steps().collect::<Vec<_>>().join(", "));
     Ok(())
 }

@@ -49,6 +49,8 @@ pub enum Step {
     Browser,
     /// Making a client of the API's description.
     OpenApi,
+    /// Running OpenStack's clients, and building their guest.
+    OpenStack,
     /// Making Debian packages.
     Package,
     /// Deploying the examples that run in VMs.
@@ -95,6 +97,10 @@ const TABLE: &[(Step, &str, &str)] = &[
     (Step::Guest, "syslinux-common", "boot record for the guest's disk"),
     (Step::Guest, "zstd", "compresses the guest's initramfs"),
     (Step::OpenApi, "python3-venv", "a place for the tools that read the API's description"),
+    (Step::OpenStack, "fdisk", "adds the root partition of the guest"),
+    (Step::OpenStack, "iputils-ping", "tempest pings floating IPs"),
+    (Step::OpenStack, "openssh-client", "logs in to guests"),
+    (Step::OpenStack, "python3-venv", "holds OpenStack's clients, tempest and Ansible"),
     (Step::Package, "debhelper", "makes packages of what was built"),
     (Step::Pilots, "fdisk", "partitions the disk of the examples' Debian guest"),
     (Step::Pilots, "libpostgresql-jdbc-java", "compiles the example planning"),

@@ -40,6 +40,7 @@ const STEPS: &[TestStep] = &[
         demo::demo(args::Demo { part: args::Part::Cities, ..args::Demo::default() }).map(|()| ONE_PASSED)
     }),
     ("apps", || with_apps(&["wordpress"])),
+    ("openstack", || crate::openstack::client().map(|()| ONE_PASSED)),
     ("demo", || demo::demo(args::Demo { keep: true, ..args::Demo::default() }).map(|()| ONE_PASSED)),
     ("story", || story().map(|()| ONE_PASSED)),
     ("console", || demo::browser::check().map(|()| ONE_PASSED)),
@@ -63,6 +64,9 @@ const NIGHTLY: &[TestStep] = &[
         packages::install(&[Step::Debian]).and_then(|()| with_apps(&["tomcat", "wagtail", "legacy-php"]))
     }),
     ("slow-drivers", slow_drivers),
+    ("tempest", || crate::openstack::tempest().map(|()| ONE_PASSED)),
+    ("openstack-tools", || crate::openstack::tools().map(|()| ONE_PASSED)),
+    ("openstack-list", || crate::openstack::list().map(|()| ONE_PASSED)),
     ("whole-demo", || {
         demo::demo(args::Demo { part: args::Part::All, ..args::Demo::default() }).map(|()| ONE_PASSED)
     }),
@@ -90,6 +94,11 @@ fn took(seconds: f64, name: &str) {
 /// Names of the steps.
 pub fn steps() -> impl Iterator<Item = &'static str> {
     STEPS.iter().chain(NIGHTLY).map(|(name, _)| *name)
+}
+
+/// Names of the steps that only `cargo xtask nightly` runs by default.
+pub fn nightly_steps() -> impl Iterator<Item = &'static str> {
+    NIGHTLY.iter().map(|(name, _)| *name)
 }
 
 /// What ran, and how it ended.

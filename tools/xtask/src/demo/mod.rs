@@ -66,6 +66,7 @@ pub fn demo(options: args::Demo) -> Result<()> {
     let apart: Option<(Options, Play)> = match options.part {
         args::Part::Cities => Some((cities::servers(), |city, options| cities::play(city, options.json))),
         args::Part::Pilots => Some((pilots::servers(), pilots::play)),
+        args::Part::Server => Some((Options { count: 1, libvirt: true }, |city, _| found_quietly(city))),
         args::Part::Console => Some((browser::servers(), browser::play)),
         _ => None,
     };
@@ -78,9 +79,11 @@ pub fn demo(options: args::Demo) -> Result<()> {
     let mut measures = Measures::default();
     let mut city = City::build(&binaries, &guest, &Options::default())?;
     let told = match options.part {
-        args::Part::All | args::Part::Cities | args::Part::Pilots | args::Part::Console => {
-            play(&mut city, &mut timeline, &mut measures)
-        }
+        args::Part::All
+        | args::Part::Cities
+        | args::Part::Pilots
+        | args::Part::Console
+        | args::Part::Server => play(&mut city, &mut timeline, &mut measures),
         args::Part::City => found(&mut city, &mut timeline, &mut measures),
         args::Part::Tour => tour(&mut city, &mut timeline, &mut measures),
         args::Part::App => app::alone(&mut city, &mut timeline, &mut measures),
@@ -181,6 +184,17 @@ pub fn found(city: &mut City, timeline: &mut Timeline, measures: &mut Measures) 
     let at = timeline.reached(format!("ready: {sentence}"));
     measures.ready_s = Some(seconds(at - begun));
     Ok(())
+}
+
+/// The same without figures, for three servers or for one.
+pub fn found_quietly(city: &mut City) -> Result<()> {
+    if city.servers.servers.len() > 1 {
+        return found(city, &mut Timeline::begin(), &mut Measures::default());
+    }
+    city.start_all()?;
+    city.scpctl("n1", &["init", "--city", "agueda", "--country", "PT"])?;
+    let is_ready = || (city.ask("n1", &["status"]).ok()?["nodes_up"] == 1).then_some(());
+    wait_until(SOON, is_ready).context("the city does not become ready")
 }
 
 /// The same for a benchmark, with two guests; other servers stay off.

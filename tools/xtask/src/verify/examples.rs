@@ -1,14 +1,13 @@
-//! Checks the source of `examples/`, and the script that builds their guest, with each language's own checker.
+//! Checks the source of `examples/`, the script that builds their guest, and the OpenStack tests, with each language's own checker.
 
-use std::{fs, path::PathBuf, process::Command};
+use std::{path::PathBuf, process::Command};
 
 use anyhow::Result;
-use scp_servers::run;
 
 use super::{Findings, tree::Tree};
-use crate::{cargo, guest, progress};
+use crate::cargo;
 
-const DIRECTORIES: [&str; 2] = ["examples/", "tools/xtask/src/demo/pilots/"];
+const DIRECTORIES: [&str; 3] = ["examples/", "tools/xtask/openstack/", "tools/xtask/src/demo/pilots/"];
 /// What the READMEs let a user install there.
 const VENDORED: &str = "/node_modules/";
 const PYTHON_TOOLS: [&str; 2] = ["ruff==0.14.0", "mypy==1.18.2"];
@@ -54,14 +53,6 @@ fn check(words: &[&str], path: &str) -> Option<String> {
 
 /// The interpreter of a cached virtual environment with the tools and the requirements.
 fn python() -> Result<PathBuf> {
-    let dir = guest::cache_dir()?.join("example-linters");
-    let (python, installed) = (dir.join("bin/python"), dir.join("installed.txt"));
-    let wanted = format!("{}\n{}", PYTHON_TOOLS.join("\n"), cargo::read(REQUIREMENTS)?);
-    if fs::read_to_string(&installed).ok().as_ref() != Some(&wanted) {
-        progress!("installing {} (once)", PYTHON_TOOLS.join(" and "));
-        run(Command::new("python3").args(["-m", "venv", "--clear"]).arg(&dir))?;
-        run(Command::new(&python).args(["-m", "pip", "install", "--quiet"]).args(wanted.lines()))?;
-        fs::write(&installed, wanted)?;
-    }
-    Ok(python)
+    let requirements = format!("{}\n{}", PYTHON_TOOLS.join("\n"), cargo::read(REQUIREMENTS)?);
+    crate::python::environment("example-linters", &requirements)
 }

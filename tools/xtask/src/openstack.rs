@@ -1,0 +1,172 @@
+//! Tests the OpenStack API with OpenStack's own tools, unmodified, against real cities.
+//!
+//! ```text
+//! tools/xtask/openstack/*.py ─ openstack, tempest, OpenTofu, Ansible ─▶ the API of n1
+//!   on a client machine      └ ssh, psql ─▶ floating IPs
+//! ```
+//! This module builds the city, the guest and the tools; the scripts contain the checks. The client machine has no route beyond
+//! the servers' network, and none of this machine's environment, so no other cloud's credentials are used.
+
+use std::{
+    fs,
+    hash::{DefaultHasher, Hash, Hasher},
+    path::{Path, PathBuf},
+    process::{Command, Stdio},
+};
+
+use anyhow::{Context, Result, ensure};
+use scp_servers::{Options, Outsider, run};
+
+use crate::{
+    args::Power,
+    cargo,
+    demo::{self, City},
+    guest,
+    packages::{self, Step},
+    progress, python,
+};
+
+const SCRIPTS: &str = "tools/xtask/openstack";
+/// `CLIENT` in `cloud.py`.
+const CLIENT: &str = "10.77.0.129";
+const CLIENTS: &str = "\
+python-openstackclient==10.5.0
+python-troveclient==8.11.0
+openstacksdk==4.27.0
+osc-lib==4.7.1
+keystoneauth1==5.20.0
+";
+const TEMPEST: &str = "tempest==47.0.0\n";
+/// It includes the collection `openstack.cloud`.
+const ANSIBLE: &str = "ansible==12.3.0\nopenstacksdk==4.27.0\n";
+const TOFU: [&str; 2] = ["opentofu=1.11.5", "terraform-provider-openstack=1.31.0"];
+
+/// The step `openstack`: the command-line client, on a city of three servers.
+pub fn client() -> Result<()> {
+    with_city(3, "openstack-clients", CLIENTS, |bench| bench.run("client.py", &[]))
+}
+
+/// The step `tempest`, on a city of one server. Its log and results are copied to the target directory.
+pub fn tempest() -> Result<()> {
+    with_city(1, "openstack-tempest", TEMPEST, |bench| {
+        let checked = bench.run("run_tempest.py", &[]);
+        let saved = cargo::target_dir()?.join("tempest");
+        fs::create_dir_all(&saved)?;
+        for name in ["tempest.log", "results.jsonl"].into_iter().filter(|name| bench.dir.join(name).exists())
+        {
+            fs::copy(bench.dir.join(name), saved.join(name))?;
+        }
+        progress!("tempest's log and results are in {}", saved.display());
+        checked
+    })
+}
+
+/// The step `openstack-tools`: OpenTofu with a failover, and then Ansible.
+pub fn tools() -> Result<()> {
+    let prefix = install_tofu()?;
+    with_city(3, "openstack-ansible", ANSIBLE, |bench| {
+        bench.variables.push(("TOFU_PREFIX", prefix));
+        bench.run("provision.py", &["apply"])?;
+        let lost = fs::read_to_string(bench.dir.join("lost")).context("no server was chosen to fail")?;
+        progress!("cutting the power of {lost}");
+        bench.city.power(&lost, Power::Off)?;
+        bench.run("provision.py", &["recover"])?;
+        bench.city.power(&lost, Power::On)?;
+        bench.run("provision.py", &["destroy"])?;
+        bench.run("provision.py", &["ansible"])
+    })
+}
+
+/// The step `openstack-list`: the time for a list of 1,000 servers.
+pub fn list() -> Result<()> {
+    with_city(1, "openstack-clients", CLIENTS, |bench| bench.run("listing.py", &[]))
+}
+
+/// A city, and a machine from which scripts use it.
+struct Bench<'a> {
+    city: &'a mut City,
+    client: Outsider,
+    python: PathBuf,
+    /// The scripts' working directory and home.
+    dir: PathBuf,
+    variables: Vec<(&'static str, PathBuf)>,
+}
+
+fn with_city(
+    servers: usize,
+    environment: &str,
+    requirements: &str,
+    check: impl FnOnce(&mut Bench) -> Result<()>,
+) -> Result<()> {
+    packages::install(&[Step::OpenStack])?;
+    let (python, image) = (python::environment(environment, requirements)?, cloud_image()?);
+    let options = Options { count: servers, ..Options::default() };
+    let mut city = City::build(&cargo::build_binaries()?, &guest::image()?, &options)?;
+    demo::found_quietly(&mut city)?;
+    let dir = city.share().join("openstack");
+    fs::create_dir(&dir)?;
+    fs::copy(image, dir.join("cloud.qcow2")).context("the guest image cannot be copied")?;
+    let variables = vec![
+        ("HOME", dir.clone()),
+        ("SCP_CONFIG", dir.join("scpctl.toml")),
+        ("CITY_SOCKET", city.servers.get("n1")?.path("/run/scp/scpd.sock")?),
+        ("PYTHONPYCACHEPREFIX", guest::cache_dir()?.join("python-bytecode")),
+    ];
+    let client = city.servers.outsider("openstack", CLIENT)?;
+    let checked = check(&mut Bench { city: &mut city, client, python, dir, variables });
+    if checked.is_err() {
+        eprintln!("--- the end of scpd.log on n1\n{}", city.log_end("n1"));
+    }
+    city.servers.end().and(checked)
+}
+
+impl Bench<'_> {
+    fn run(&self, script: &str, arguments: &[&str]) -> Result<()> {
+        let tools = self.python.parent().expect("the interpreter is in a directory");
+        let path = format!("{}:{}:/usr/sbin:/usr/bin:/sbin:/bin", self.city.bin().display(), tools.display());
+        let selection = std::env::vars().filter(|(name, _)| name.starts_with("SCP_TEMPEST"));
+        let mut command = self.client.command("python");
+        command.arg(cargo::root().join(SCRIPTS).join(script)).args(arguments).current_dir(&self.dir);
+        command.env_clear().env("PATH", path).env("LANG", "C.UTF-8");
+        command.envs(selection).envs(self.variables.clone());
+        let status = command.stdin(Stdio::null()).stdout(std::io::stderr()).status()?;
+        ensure!(status.success(), "{script} failed ({status}); its messages are above");
+        Ok(())
+    }
+}
+
+/// A cached directory for `recipe`, which `build` fills unless an earlier call has finished.
+fn cached(name: &str, recipe: impl Hash, build: impl FnOnce(&Path) -> Result<()>) -> Result<PathBuf> {
+    let mut hasher = DefaultHasher::new();
+    recipe.hash(&mut hasher);
+    let dir = guest::cache_dir()?.join(format!("{name}-{:016x}", hasher.finish()));
+    if !dir.join("finished").exists() {
+        progress!("preparing {name} (once), in {}", dir.display());
+        run(Command::new("rm").args(["-rf", "--one-file-system"]).arg(&dir))?;
+        fs::create_dir_all(&dir)?;
+        build(&dir)?;
+        fs::write(dir.join("finished"), "")?;
+    }
+    Ok(dir)
+}
+
+/// The guest of these tests: it has a writable root disk, and takes its key from the metadata service.
+fn cloud_image() -> Result<PathBuf> {
+    let base = guest::image()?;
+    let sources = ["build.sh", "early.sh", "lease.sh", "start.sh"].into_iter();
+    let sources = sources.map(|name| cargo::read(&format!("{SCRIPTS}/guest/{name}")));
+    let dir = cached("openstack-guest", (&base, sources.collect::<Result<String>>()?), |dir| {
+        let script = cargo::root().join(SCRIPTS).join("guest/build.sh");
+        run(Command::new("bash").arg(script).arg(&base).current_dir(dir))
+    })?;
+    Ok(dir.join("cloud.qcow2"))
+}
+
+fn install_tofu() -> Result<PathBuf> {
+    let dir = cached("opentofu", TOFU, |dir| {
+        let mut create = Command::new("micromamba");
+        create.args(["create", "--yes", "--quiet", "--channel", "conda-forge", "--prefix"]);
+        run(create.arg(dir.join("prefix")).args(TOFU))
+    })?;
+    Ok(dir.join("prefix"))
+}

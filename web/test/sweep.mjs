@@ -51,12 +51,25 @@ export async function furnish(admin) {
   await admin.go("#/tokens");
   await admin.submit("Create an API token", { Name: "monitoring", "Read-only": true });
   await admin.result();
+  await configureOpenStack(admin);
   await admin.go("#/servers");
   await admin.submit("Add a server");
   await admin.inspect("servers-join-command");
   assert.match(await admin.result(), /^scpctl join /);
   await trace(admin);
   await downloadSigned(admin);
+}
+
+async function configureOpenStack(admin) {
+  // The form checks whether the console has a certificate of its own.
+  admin.expected = ["404"];
+  await admin.submit("Configure OpenStack clients");
+  admin.expected = [];
+  await admin.inspect("tokens-openstack");
+  const save = admin.dialog.getByRole("button", { name: "openrc.sh" });
+  const [file] = await Promise.all([admin.page.waitForEvent("download"), save.click()]);
+  assert.match(await shell(`. ${await file.path()}; echo "$OS_APPLICATION_CREDENTIAL_SECRET"`), /^scp_/);
+  await admin.page.keyboard.press("Escape");
 }
 
 async function trace(admin) {

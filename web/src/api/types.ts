@@ -15,6 +15,7 @@ export interface Named {
   project?: Reference | null;
   protected?: boolean;
   labels?: Record<string, string>;
+  annotations?: { display_name?: string | null; description?: string | null; metadata?: Record<string, string> } | null;
   created_at?: string;
 }
 

@@ -110,6 +110,7 @@ export const catalog: Catalog = {
   "Classes of data": "Κατηγορίες δεδομένων",
   Close: "Κλείσιμο",
   "Code from your authenticator app": "Κωδικός από την εφαρμογή επαλήθευσης",
+  "Configure OpenStack clients": "Ρύθμιση πελατών OpenStack",
   "Connect to a router": "Σύνδεση σε δρομολογητή",
   Connected: "Συνδεδεμένη",
   "Connecting…": "Γίνεται σύνδεση…",
@@ -137,6 +138,8 @@ export const catalog: Catalog = {
   "Create a volume": "Δημιουργία τόμου",
   "Create an API token": "Δημιουργία διακριτικού API",
   Created: "Δημιουργία",
+  "Creates an API token for one project, and the files with which openstack, Terraform and Ansible use it.":
+    "Δημιουργεί ένα διακριτικό API για ένα έργο, και τα αρχεία με τα οποία το χρησιμοποιούν τα openstack, Terraform και Ansible.",
   Critical: "Κρίσιμο",
   "Current password": "Τρέχων κωδικός πρόσβασης",
   Dark: "Σκοτεινό",
@@ -163,6 +166,7 @@ export const catalog: Catalog = {
   "Deploy a new release": "Εγκατάσταση νέας έκδοσης",
   "Deploy an application": "Εγκατάσταση εφαρμογής",
   Deploying: "Εγκαθίσταται",
+  Description: "Περιγραφή",
   Detach: "Αποσύνδεση από τη VM",
   Diagram: "Διάγραμμα",
   Disable: "Απενεργοποίηση",
@@ -322,6 +326,7 @@ export const catalog: Catalog = {
   Memory: "Μνήμη",
   "Memory of each instance": "Μνήμη κάθε στιγμιοτύπου",
   Menu: "Μενού",
+  Metadata: "Μεταδεδομένα",
   "Moment to restore": "Στιγμή επαναφοράς",
   "Moment, in your time zone": "Χρονική στιγμή, στη ζώνη ώρας σας",
   More: "Περισσότερα",
@@ -332,6 +337,7 @@ export const catalog: Catalog = {
   "Moved off a server": "Απομάκρυνση από διακομιστή",
   "Moved to the trash": "Μεταφέρθηκε στον κάδο",
   Name: "Όνομα",
+  "Name in OpenStack": "Όνομα στο OpenStack",
   "Name of the new database": "Όνομα της νέας βάσης",
   "Name of the other city": "Όνομα της άλλης πόλης",
   "Neither city can query the other until both sign a new treaty.":
@@ -476,6 +482,8 @@ export const catalog: Catalog = {
   Running: "Εκτελείται",
   Runtime: "Περιβάλλον εκτέλεσης",
   Save: "Αποθήκευση",
+  "Save these files in {directory} now. They contain a secret that is not shown again.":
+    "Αποθηκεύστε τώρα αυτά τα αρχεία στο {directory}. Περιέχουν ένα μυστικό που δεν θα εμφανιστεί ξανά.",
   "Saved until": "Τελευταία αποθήκευση",
   Scale: "Κλιμάκωση",
   "Scan this with an authenticator app, and enter the code that it shows.":

@@ -108,6 +108,7 @@ export const catalog: Catalog = {
   "Classes of data": "Clases de datos",
   Close: "Cerrar",
   "Code from your authenticator app": "Código de la aplicación de autenticación",
+  "Configure OpenStack clients": "Configurar clientes de OpenStack",
   "Connect to a router": "Conectar a un enrutador",
   Connected: "Conectada",
   "Connecting…": "Conectando…",
@@ -135,6 +136,8 @@ export const catalog: Catalog = {
   "Create a volume": "Crear un volumen",
   "Create an API token": "Crear un token de API",
   Created: "Creación",
+  "Creates an API token for one project, and the files with which openstack, Terraform and Ansible use it.":
+    "Crea un token de API para un proyecto, y los archivos con los que openstack, Terraform y Ansible lo usan.",
   Critical: "Crítico",
   "Current password": "Contraseña actual",
   Dark: "Oscuro",
@@ -161,6 +164,7 @@ export const catalog: Catalog = {
   "Deploy a new release": "Desplegar una nueva versión",
   "Deploy an application": "Desplegar una aplicación",
   Deploying: "Desplegándose",
+  Description: "Descripción",
   Detach: "Desconectar",
   Diagram: "Diagrama",
   Disable: "Desactivar",
@@ -320,6 +324,7 @@ export const catalog: Catalog = {
   Memory: "Memoria",
   "Memory of each instance": "Memoria de cada instancia",
   Menu: "Menú",
+  Metadata: "Metadatos",
   "Moment to restore": "Momento que restaurar",
   "Moment, in your time zone": "Momento, en su zona horaria",
   More: "Más",
@@ -330,6 +335,7 @@ export const catalog: Catalog = {
   "Moved off a server": "Salida de un servidor",
   "Moved to the trash": "Envío a la papelera",
   Name: "Nombre",
+  "Name in OpenStack": "Nombre en OpenStack",
   "Name of the new database": "Nombre de la nueva base de datos",
   "Name of the other city": "Nombre de la otra ciudad",
   "Neither city can query the other until both sign a new treaty.":
@@ -473,6 +479,8 @@ export const catalog: Catalog = {
   Running: "En ejecución",
   Runtime: "Entorno de ejecución",
   Save: "Guardar",
+  "Save these files in {directory} now. They contain a secret that is not shown again.":
+    "Guarde ahora estos archivos en {directory}. Contienen un secreto que no se vuelve a mostrar.",
   "Saved until": "Última copia",
   Scale: "Escalar",
   "Scan this with an authenticator app, and enter the code that it shows.":

@@ -28,7 +28,7 @@ const KINDS: [RegExp, Label][] = [
   [/^disk_failed$/, "Disk failed"],
   [/(created|initialised)$/, "Created"],
   [/(deleted|^purged|^node_removed|revoked)$/, "Deleted"],
-  [/(changed|_set|renamed|resized|labelled|scaled|raised)$/, "Changed"],
+  [/(changed|_set|renamed|resized|labelled|annotated|scaled|raised)$/, "Changed"],
 ];
 
 export function eventTone({ kind, details }: Api["Event"]): Tone {

@@ -108,6 +108,7 @@ export const catalog: Catalog = {
   "Classes of data": "Classes de dados",
   Close: "Fechar",
   "Code from your authenticator app": "Código da aplicação de autenticação",
+  "Configure OpenStack clients": "Configurar clientes OpenStack",
   "Connect to a router": "Ligar a um router",
   Connected: "Ligada",
   "Connecting…": "A ligar…",
@@ -135,6 +136,8 @@ export const catalog: Catalog = {
   "Create a volume": "Criar um volume",
   "Create an API token": "Criar um token da API",
   Created: "Criação",
+  "Creates an API token for one project, and the files with which openstack, Terraform and Ansible use it.":
+    "Cria um token da API para um projeto, e os ficheiros com que o openstack, o Terraform e o Ansible o utilizam.",
   Critical: "Crítico",
   "Current password": "Palavra-passe atual",
   Dark: "Escuro",
@@ -161,6 +164,7 @@ export const catalog: Catalog = {
   "Deploy a new release": "Instalar uma nova versão",
   "Deploy an application": "Instalar uma aplicação",
   Deploying: "A instalar",
+  Description: "Descrição",
   Detach: "Desligar",
   Diagram: "Diagrama",
   Disable: "Desativar",
@@ -320,6 +324,7 @@ export const catalog: Catalog = {
   Memory: "Memória",
   "Memory of each instance": "Memória de cada instância",
   Menu: "Menu",
+  Metadata: "Metadados",
   "Moment to restore": "Momento a restaurar",
   "Moment, in your time zone": "Momento, no seu fuso horário",
   More: "Mais",
@@ -330,6 +335,7 @@ export const catalog: Catalog = {
   "Moved off a server": "Saída de um servidor",
   "Moved to the trash": "Envio para a reciclagem",
   Name: "Nome",
+  "Name in OpenStack": "Nome no OpenStack",
   "Name of the new database": "Nome da nova base de dados",
   "Name of the other city": "Nome da outra cidade",
   "Neither city can query the other until both sign a new treaty.":
@@ -472,6 +478,8 @@ export const catalog: Catalog = {
   Running: "Em execução",
   Runtime: "Ambiente de execução",
   Save: "Guardar",
+  "Save these files in {directory} now. They contain a secret that is not shown again.":
+    "Guarde agora estes ficheiros em {directory}. Contêm um segredo que não volta a ser mostrado.",
   "Saved until": "Última cópia",
   Scale: "Dimensionar",
   "Scan this with an authenticator app, and enter the code that it shows.":

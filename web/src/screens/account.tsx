@@ -1,26 +1,18 @@
 // The user's own login, and API tokens.
-import { may, projectName, viewer } from "../api/access";
+import { may, projectName, projects, viewer } from "../api/access";
 import { send } from "../api/client";
 import { useLoad } from "../api/hooks";
 import type { Api } from "../api/types";
 import { option } from "../forms/command";
 import { showSecret } from "../forms/common";
-import {
-  action,
-  checkboxField,
-  destructive,
-  type Field,
-  nameField,
-  numberField,
-  orNone,
-  thenOpen,
-} from "../forms/model";
+import { action, checkboxField, destructive, type Field, nameField, orNone, thenOpen } from "../forms/model";
 import { t } from "../i18n";
 import { word } from "../i18n/words";
 import { Actions } from "../ui/Actions";
 import { type Screen, screenOf } from "../ui/kind";
 import { Command, Loaded } from "../ui/notices";
 import { Ago, Facts, PageHeader, Time } from "../ui/parts";
+import { configureOpenStack, lifetimeField } from "./openstack";
 import { anyProjectField, disableTotp, endSessions, newPasswordField, roleField, rolesOf } from "./users";
 
 const currentPassword = (): Field => ({
@@ -119,12 +111,7 @@ const createToken = () =>
       name: nameField(),
       project: orNone(anyProjectField(), t("All projects")),
       role: orNone(roleField(), t("Your own roles")),
-      days: {
-        ...numberField(t("Lifetime in days"), 90, 1),
-        optional: true,
-        apiName: "lifetime_s",
-        hint: t("Empty: until it is revoked."),
-      },
+      days: lifetimeField(),
       read_only: checkboxField(t("Read-only")),
     },
     command: (it) => [
@@ -169,7 +156,7 @@ export const tokens = screenOf<Token>({
   title: "API tokens",
   about: "Access for programs, such as a deployment pipeline or monitoring.",
   owner: "city",
-  create: createToken,
+  create: () => [createToken(), projects().length > 0 && configureOpenStack()],
   actions: (it) => [revoke(it)],
   columns: () => [
     [t("User"), (it) => it.user.name],

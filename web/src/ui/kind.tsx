@@ -156,13 +156,18 @@ function columnsOf<T extends Named>(kind: Kind<T>): Column<T>[] {
 }
 
 function commonFacts(item: Named): Fact[] {
-  const labels = Object.entries(item.labels ?? {}).map(([name, value]) => `${name}=${value}`);
+  const pairs = (items: Record<string, string> = {}) => Object.entries(items).map((pair) => pair.join("="));
+  const { display_name, description, metadata } = item.annotations ?? {};
+  const [labels, items] = [pairs(item.labels), pairs(metadata)];
   const project = projects().find((it) => it.id === item.project?.id);
   return [
     !!item.project && [
       t("Project"),
       project ? <Link to="projects" item={{ id: project.id, name: projectName(project.id) }} /> : item.project.name,
     ],
+    !!display_name && [t("Name in OpenStack"), display_name],
+    !!description && [t("Description"), description],
+    items.length > 0 && [t("Metadata"), <Codes of={items} />],
     labels.length > 0 && [t("Labels"), <Codes of={labels} />],
     item.created_at !== undefined && [t("Created"), <Time time={item.created_at} />],
     ["ID", <Codes of={[item.id]} />],

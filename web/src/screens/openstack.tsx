@@ -1,0 +1,111 @@
+// The configuration for OpenStack's clients, as `scpctl openstack config` prints it.
+import { projectName } from "../api/access";
+import { get, read, saveFile, send } from "../api/client";
+import type { Api } from "../api/types";
+import { option, quote } from "../forms/command";
+import { action, type Field, nameField, numberField, orNone, thenShow } from "../forms/model";
+import { t } from "../i18n";
+import { anyProjectField, roleField } from "./users";
+
+const DIRECTORY = ".config/openstack";
+
+interface Cloud {
+  city: string;
+  token: Api["ApiTokenCreated"];
+  /** Absent if the console has a certificate of its own. */
+  ca?: { name: string; pem: string };
+}
+
+const auth = ({ token }: Cloud) =>
+  Object.entries({
+    auth_url: `${location.origin}/identity/v3`,
+    application_credential_id: token.id.replaceAll("-", ""),
+    application_credential_secret: token.token,
+  });
+const SETTINGS = Object.entries({
+  auth_type: "v3applicationcredential",
+  region_name: "RegionOne",
+  identity_api_version: "3",
+});
+
+function cloudsYaml(cloud: Cloud): string {
+  const line =
+    (indent: string) =>
+    ([key, value]: [string, string]) =>
+      `${indent}${key}: ${JSON.stringify(value)}\n`;
+  return [
+    `clouds:\n  ${JSON.stringify(cloud.city)}:\n    auth:\n`,
+    ...auth(cloud).map(line("      ")),
+    ...SETTINGS.map(line("    ")),
+    cloud.ca ? line("    ")(["cacert", `~/${DIRECTORY}/${cloud.ca.name}`]) : "",
+  ].join("");
+}
+
+function openrc(cloud: Cloud): string {
+  const lines = [...auth(cloud), ...SETTINGS].map(([key, value]) => `export OS_${key.toUpperCase()}=${quote(value)}\n`);
+  return lines.join("") + (cloud.ca ? `export OS_CACERT="$HOME/${DIRECTORY}/${cloud.ca.name}"\n` : "");
+}
+
+function Files({ cloud }: { cloud: Cloud }) {
+  const files: [string, string][] = [
+    ["clouds.yaml", cloudsYaml(cloud)],
+    ["openrc.sh", openrc(cloud)],
+  ];
+  if (cloud.ca) files.push([cloud.ca.name, cloud.ca.pem]);
+  return (
+    <>
+      <p class="notice warn">
+        {t("Save these files in {directory} now. They contain a secret that is not shown again.", {
+          directory: `~/${DIRECTORY}`,
+        })}
+      </p>
+      <div class="inline-list">
+        {files.map(([name, text]) => (
+          <button type="button" key={name} onClick={() => saveFile(name, text)}>
+            {name}
+          </button>
+        ))}
+      </div>
+    </>
+  );
+}
+
+async function authority(city: string): Promise<Cloud["ca"]> {
+  const own = await get<{ host: string }>("/v1/console-certificate").catch(() => undefined);
+  if (own?.host === location.hostname) return undefined;
+  return { name: `${city}-ca.pem`, pem: await (await read("/v1/app-settings/ca")).text() };
+}
+
+export const lifetimeField = (): Field => ({
+  ...numberField(t("Lifetime in days"), 90, 1),
+  optional: true,
+  apiName: "lifetime_s",
+  hint: t("Empty: until it is revoked."),
+});
+
+export const configureOpenStack = () =>
+  action(t("Configure OpenStack clients"), () => ({
+    title: t("Configure OpenStack clients"),
+    intro: t("Creates an API token for one project, and the files with which openstack, Terraform and Ansible use it."),
+    fields: {
+      name: nameField("openstack"),
+      project: anyProjectField(),
+      role: orNone(roleField(), t("Your own roles")),
+      days: lifetimeField(),
+    },
+    command: (it) => [
+      ["openstack", "config", option("--name", it.name), option("--project", projectName(it.project))],
+      [option("--role", it.role), option("--expires", it.days && `${it.days}d`)],
+    ],
+    async run(it) {
+      const { city } = await get<Api["Status"]>("/v1/status");
+      const ca = await authority(city);
+      const token = await send<Api["ApiTokenCreated"]>("POST", "/v1/api-tokens", {
+        name: it.name,
+        project: it.project,
+        role: (it.role as Api["ProjectRole"]) || undefined,
+        lifetime_s: Number(it.days) * 86_400 || undefined,
+      } satisfies Api["ApiTokenCreate"]);
+      return thenShow(<Files cloud={{ city, token, ca }} />);
+    },
+  }));

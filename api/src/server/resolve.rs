@@ -35,6 +35,10 @@ pub(crate) trait Scoped: Sized {
         false
     }
     /// It is kept only because the trash needs it.
+    /// Other projects that see it.
+    fn shared_with(&self) -> Vec<ProjectId> {
+        Vec::new()
+    }
     fn is_deleted(&self) -> bool {
         false
     }
@@ -84,6 +88,10 @@ impl Scoped for Image {
 
     fn is_public(&self) -> bool {
         self.visibility == Visibility::Public
+    }
+
+    fn shared_with(&self) -> Vec<ProjectId> {
+        self.settings.members.keys().copied().collect()
     }
 
     fn is_deleted(&self) -> bool {
@@ -183,9 +191,10 @@ impl Call {
         project: Option<&str>,
     ) -> Result<&T, Problem> {
         let within = project.map(|text| self.find_project(text)).transpose()?.map(|project| project.id);
+        let sees = |project: ProjectId| self.allowed(see, Scope::Project(project));
         let visible = |it: &T| {
             !it.is_deleted()
-                && (it.is_public() || self.allowed(see, Scope::Project(it.project())))
+                && (it.is_public() || sees(it.project()) || it.shared_with().into_iter().any(sees))
                 && within.is_none_or(|project| it.project() == project)
         };
         let by_id = T::Id::from_str(text).ok().and_then(|id| T::get(&self.state, &id));

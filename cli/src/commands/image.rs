@@ -75,6 +75,8 @@ pub enum Command {
         #[arg(long)]
         public: bool,
     },
+    /// Change who may use an image, and what it requires
+    Set(super::image_settings::Set),
     /// Delete an image that no VM uses
     #[command(visible_aliases = ["rm", "remove"])]
     Delete(Name),
@@ -141,6 +143,7 @@ pub async fn run(command: &Command, app: &App) -> Result<()> {
             app.out.data(&image, show)
         }
         Command::Pull { from, name, public } => pull(app, from, name.as_deref(), *public).await,
+        Command::Set(set) => app.out.data(&super::image_settings::apply(set, app).await?, show),
         Command::Delete(Name { name }) => {
             app.client().await?.delete_image(name, app.within(name).as_deref()).await?;
             app.out.talk(format!("Image {name} is deleted."));
@@ -155,7 +158,7 @@ fn usable_in(image: &v1::Image, project: Option<&str>) -> bool {
         let name = project.rsplit('/').next().unwrap_or(project);
         image.project.id == project || image.project.name == name
     };
-    image.visibility == v1::Visibility::Public || project.is_none_or(own)
+    image.visibility == v1::Visibility::Public || !image.shared_with.is_empty() || project.is_none_or(own)
 }
 
 fn about(app: &App, name: String, public: bool, firmware: Option<Firmware>) -> v1::ImageUpload {
@@ -317,6 +320,11 @@ fn phase(phase: v1::ImagePhase) -> &'static str {
     }
 }
 
+fn state(image: &v1::Image) -> String {
+    let phase = if image.deactivated { "deactivated" } else { phase(image.phase) };
+    image.pending.clone().unwrap_or_else(|| phase.into())
+}
+
 fn format(format: v1::ImageFormat) -> &'static str {
     match format {
         v1::ImageFormat::Raw => "raw",
@@ -349,7 +357,7 @@ fn rows(images: &[v1::Image]) -> String {
         images.iter().map(|it| {
             [
                 it.name.clone(),
-                phase(it.phase).into(),
+                state(it),
                 format(it.format).into(),
                 bytes(it.size_bytes),
                 bytes(it.virtual_size_bytes),
@@ -372,7 +380,7 @@ pub(super) fn show(it: &v1::Image) -> String {
         ("name", it.name.clone()),
         ("id", it.id.clone()),
         ("project", it.project.name.clone()),
-        ("phase", phase(it.phase).into()),
+        ("phase", state(it)),
         ("format", format(it.format).into()),
         ("size", bytes(it.size_bytes)),
         ("disk", bytes(it.virtual_size_bytes)),
@@ -382,7 +390,14 @@ pub(super) fn show(it: &v1::Image) -> String {
         ("replicas", it.replicas.iter().map(replica).collect::<Vec<_>>().join("\n")),
         ("created", it.created_at.to_string()),
     ];
-    fields(about.into_iter().chain(copied_from).chain(label::row(&it.labels)))
+    fields(
+        about
+            .into_iter()
+            .chain(copied_from)
+            .chain(super::image_settings::rows(it))
+            .chain(label::row(&it.labels))
+            .chain(super::annotate::rows(it.annotations.as_ref())),
+    )
 }
 
 #[cfg(test)]

@@ -32,7 +32,7 @@ pub const GONE_OBSERVATIONS: u64 = 2;
 impl Round<'_> {
     pub(crate) fn images(&mut self) {
         let state = self.state;
-        for image in state.compute.images.values() {
+        for image in state.compute.images.values().filter(|image| image.pending.is_none()) {
             let replica = image.replicas.get(&self.me);
             if replica != Some(&ReplicaStatus::Held) || self.world.images.contains(&image.id) {
                 self.memory.missing_images.remove(&image.id);
@@ -44,7 +44,8 @@ impl Round<'_> {
         }
         self.images_left();
         let world = self.world;
-        let unknown = |id: &ImageId| !state.compute.images.contains_key(id);
+        // Data for an image that is only registered is from an upload that is not committed.
+        let unknown = |id: &ImageId| state.compute.images.get(id).is_none_or(|image| image.pending.is_some());
         let now = self.now;
         self.memory.missing_images.retain(|id, _| state.compute.images.contains_key(id));
         self.memory.unknown_images.retain(|id, _| unknown(id) && world.images.contains(id));

@@ -2,12 +2,21 @@
 //!
 //! The file is cut into chunks of [`CHUNK_BYTES`]; the *manifest* lists their digests and is itself
 //! content, so the state holds one digest per image, whatever its size.
+//!
+//! An image can be registered before its data arrives. It then has a name and counts against the quota, and has no replicas:
+//!
+//! ```text
+//!   RegisterImage ─▶ queued ◀─▶ saving ─FillImage─▶ an image like any other
+//!                                  └─▶ failed
+//! ```
 
 use std::collections::BTreeMap;
 
 use serde::{Deserialize, Serialize};
 
-use crate::{Digest, ImageId, Name, NodeId, ProjectId, Since, Timestamp, vm_snapshot::SnapshotPart};
+use crate::{
+    Digest, ImageId, Name, NodeId, ProjectId, ResourceId, Since, Timestamp, vm_snapshot::SnapshotPart,
+};
 
 /// Bytes of every chunk but the last.
 pub const CHUNK_BYTES: u64 = 4 << 20;
@@ -38,6 +47,15 @@ pub struct ImageContent {
 }
 
 impl ImageContent {
+    /// Of an image whose data has not arrived.
+    pub const NONE: Self = Self {
+        format: ImageFormat::Raw,
+        size_bytes: 0,
+        virtual_size_bytes: 0,
+        digest: Digest([0; 32]),
+        manifest: Digest([0; 32]),
+    };
+
     pub fn chunk_count(&self) -> u64 {
         self.size_bytes.div_ceil(CHUNK_BYTES)
     }
@@ -96,9 +114,79 @@ pub struct Image {
     /// replicated as a deleted image is, without name or quota, and the scheduler deletes it when nothing uses it.
     #[serde(default, with = "Since::<3>")]
     pub is_archive: bool,
+    /// It is registered, and its data has not arrived.
+    #[serde(default, with = "Since::<3>")]
+    pub pending: Option<Pending>,
+    #[serde(default, with = "Since::<3>")]
+    pub source: Option<ImageSource>,
+    #[serde(default, with = "Since::<3>")]
+    pub checksums: Option<Checksums>,
+    #[serde(default, with = "Since::<3>")]
+    pub settings: ImageSettings,
+}
+
+/// Why an image has no data.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub enum Pending {
+    /// It waits for an upload.
+    Queued,
+    /// A node receives an upload, or copies a disk.
+    Saving { node: NodeId, since: Timestamp },
+    /// The copy of a disk has failed.
+    Failed { why: String },
+}
+
+/// The volume that an image is a copy of.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
+pub struct ImageSource {
+    pub volume: ResourceId,
+    /// The volume's size. The image may be smaller; the rest was zeros.
+    pub size_mib: u64,
+    /// The image exists only to fill this other volume. None: it is a snapshot.
+    pub clone: Option<ResourceId>,
+}
+
+/// Further digests of an image's file, in hex, which OpenStack's clients compare.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Checksums {
+    pub md5: String,
+    pub sha512: String,
+}
+
+#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub struct ImageSettings {
+    /// It cannot be deleted.
+    pub is_protected: bool,
+    /// No new VM or volume is created from it. Existing ones are not affected.
+    pub is_deactivated: bool,
+    /// The smallest disk that is created from it.
+    pub min_disk_mib: u64,
+    /// The least memory of a VM that is created from it.
+    pub min_memory_mib: u64,
+    /// Other projects that may use it.
+    pub members: BTreeMap<ProjectId, Membership>,
+}
+
+/// A project's answer to an image that is shared with it. The answer decides only whether the project's lists contain the image.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
+pub enum Membership {
+    Pending,
+    Accepted,
+    Rejected,
 }
 
 impl Image {
+    /// Whether it belongs to the project, is public, or is shared with the project.
+    pub fn is_open_to(&self, project: ProjectId) -> bool {
+        let is_member = self.settings.members.contains_key(&project);
+        !self.is_deleted && (self.project == project || self.visibility == Visibility::Public || is_member)
+    }
+
+    /// The smallest disk that it can be the start of.
+    pub fn disk_mib_min(&self) -> u64 {
+        self.content.virtual_size_bytes.div_ceil(1 << 20).max(self.settings.min_disk_mib)
+    }
+
     /// Nodes that have it whole.
     pub fn holders(&self) -> impl Iterator<Item = NodeId> + '_ {
         self.replicas.iter().filter(|(_, status)| **status == ReplicaStatus::Held).map(|(node, _)| *node)

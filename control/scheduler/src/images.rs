@@ -35,7 +35,8 @@ const HELD_MIN: usize = 2;
 
 /// At most `room` assignments, images in the order of their ids.
 pub(crate) fn images(round: &Round<'_>, room: usize) -> Vec<Command> {
-    let orders = round.state.compute.images.values().flat_map(|image| {
+    let stored = round.state.compute.images.values().filter(|image| image.pending.is_none());
+    let orders = stored.flat_map(|image| {
         let copies = Copies { round, image };
         let order = |(node, wanted)| Command::AssignImage(AssignImage { image: image.id, node, wanted });
         let missing = copies.missing();

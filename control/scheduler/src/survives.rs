@@ -128,8 +128,8 @@ fn fits_whole<'a>(board: &Board<'a>, vms: &[&'a Vm], node: NodeId) -> bool {
 fn lone_images(state: &State) -> impl Iterator<Item = String> + '_ {
     let up = |id: &NodeId| is_up(state, *id);
     let many = state.nodes.len() > 1;
-    let lone =
-        state.compute.images.values().filter(move |image| many && image.holders().filter(up).count() < 2);
+    let stored = state.compute.images.values().filter(|image| image.pending.is_none());
+    let lone = stored.filter(move |image| many && image.holders().filter(up).count() < 2);
     lone.map(|image| format!("image {} is stored on fewer than 2 nodes that are up", image.name))
 }
 

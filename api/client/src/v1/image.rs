@@ -102,6 +102,40 @@ pub struct Image {
     /// By what users sort it.
     #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
     pub labels: BTreeMap<String, String>,
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub annotations: Option<super::Annotations>,
+    /// Why it has no data: `queued`, `saving`, or `failed: ` and a reason. Its phase is `unavailable` then.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub pending: Option<String>,
+    /// It cannot be deleted.
+    #[serde(default)]
+    pub protected: bool,
+    /// No new VM or volume is created from it.
+    #[serde(default)]
+    pub deactivated: bool,
+    /// The smallest disk that is created from it.
+    #[serde(default)]
+    pub min_disk_mib: u64,
+    /// The least memory of a VM that is created from it.
+    #[serde(default)]
+    pub min_memory_mib: u64,
+    /// Other projects that may use it, by id.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub shared_with: Vec<String>,
+}
+
+/// What is absent stays.
+#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
+#[serde(default, deny_unknown_fields)]
+pub struct ImageChange {
+    pub visibility: Option<Visibility>,
+    pub protected: Option<bool>,
+    pub deactivated: Option<bool>,
+    pub min_disk_mib: Option<u64>,
+    pub min_memory_mib: Option<u64>,
+    /// Ids of projects, or names of projects that the caller sees.
+    pub share_with: Vec<String>,
+    pub unshare_with: Vec<String>,
 }
 
 /// What goes with the bytes of `PUT /v1/images/{id}`, in the query.

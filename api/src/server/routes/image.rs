@@ -1,7 +1,7 @@
 //! Routes for images. The node that receives an upload validates and stores the data, then commits the image. The image is
 //! replicated from that node.
 
-use std::{io, time::Duration};
+use std::{io, ops::RangeInclusive, time::Duration};
 
 use axum::{
     body::{Body, BodyDataStream, Bytes},
@@ -10,10 +10,11 @@ use axum::{
 };
 use futures::{Stream, StreamExt, stream};
 use scp_model::{
-    Command, ImageId, Level, Subject,
-    command::{CreateImage, DeleteImage},
+    Command, ImageId, Kind, Level, ProjectId, Subject,
+    command::{ChangeImage, CreateImage, DeleteImage, ImageChange},
     explain::Obstacle,
-    image::{Firmware, IMAGE_BYTES_MAX, Image, ImageContent, Visibility},
+    image::{Firmware, IMAGE_BYTES_MAX, Image, ImageContent, ImageSource, Membership, Visibility},
+    volume::Volume,
 };
 use scp_state::{NameScope, feasibility};
 use tokio::{sync::OwnedSemaphorePermit, time::timeout};
@@ -23,7 +24,7 @@ use crate::{
     server::{
         Code,
         authorize::{Action, Scope},
-        body::Params,
+        body::{Body as JsonBody, Params},
         call::{Answer, Call},
         invalid::{Invalid, Unusable, valid},
         page::{ByProject, Filter},
@@ -41,7 +42,12 @@ pub(crate) async fn list(call: Call, Params(query): Params<v1::ListQuery>) -> An
     let filter: Filter<ImageId, v1::ImagePhase> = Filter::new(&call, &query, ByProject::Yes)?;
     let keep = |it: &Image| {
         let visible = it.visibility == Visibility::Public
-            || call.allowed(Action::ImageRead, Scope::Project(it.project));
+            || call.allowed(Action::ImageRead, Scope::Project(it.project))
+            || it
+                .settings
+                .members
+                .keys()
+                .any(|member| call.allowed(Action::ImageRead, Scope::Project(*member)));
         visible
             && !it.is_deleted
             && filter.keeps(Subject::Image(it.id), &it.name, Some(it.project))
@@ -84,13 +90,10 @@ pub(crate) async fn upload(
 ) -> Answer {
     let command = about_image(&call, &image, &about)?;
     let (id, project) = (command.id, command.project);
-    let action = match command.visibility {
-        Visibility::Public => Action::ImagePublish,
-        Visibility::Private => Action::ImageManage,
-    };
-    call.may(action, Scope::Project(project))?;
+    call.may(action_for(command.visibility), Scope::Project(project))?;
     if let Some(there) = call.state.compute.images.get(&id) {
         let same = !there.is_deleted
+            && there.pending.is_none()
             && (&there.name, there.project, there.visibility) == (&command.name, project, command.visibility);
         let taken = || Problem::new(Code::IdTaken, "another image has this id").remedy("Make a new id.");
         return if same { call.ok(&view::image(&call.state, there)) } else { Err(taken()) };
@@ -120,13 +123,79 @@ pub(crate) async fn upload(
     let (firmware, boot_obstacle) = firmware(about.firmware, found, call.state.level);
     let origin = about.from.as_deref().map(pull::origin).transpose()?;
     call.commit(Command::CreateImage(Box::new(CreateImage { firmware, origin, ..image }))).await?;
+    mark_as_snapshot(&mut call, id, &about).await?;
     // What is in a volume may be data, and whoever keeps it knows.
     let boot_obstacle = boot_obstacle.filter(|_| about.volume.is_none());
     let made = view::image(&call.state, call.made(call.state.compute.images.get(&id))?);
     call.created(&v1::Image { boot_obstacle, ..made })
 }
 
-pub(super) fn upload_place(call: &Call) -> Result<OwnedSemaphorePermit, Problem> {
+/// Records which volume of its project a private image was taken from.
+async fn mark_as_snapshot(call: &mut Call, id: ImageId, about: &v1::ImageUpload) -> Result<(), Problem> {
+    let is_wanted = about.visibility == v1::Visibility::Private && call.state.level >= Level::THIRD;
+    let volume = about.volume.as_deref().filter(|_| is_wanted);
+    let volume = volume.and_then(|it| call.find_resource(Kind::Volume, it, about.project.as_deref()).ok());
+    let volume = volume.filter(|it| it.project == call.state.project_of(Subject::Image(id)));
+    let Some(volume) = volume.map(|it| it.id) else { return Ok(()) };
+    let size_mib = call.state.spec_of::<Volume>(volume).map_or(0, |it| it.size_mib);
+    let changes = vec![ImageChange::Source(ImageSource { volume, size_mib, clone: None })];
+    call.step().commit(Command::ChangeImage(ChangeImage { id, changes })).await
+}
+
+/// What changing or deleting an image needs.
+pub(crate) fn action_for(visibility: Visibility) -> Action {
+    match visibility {
+        Visibility::Public => Action::ImagePublish,
+        Visibility::Private => Action::ImageManage,
+    }
+}
+
+/// Change who may use an image, what it requires, and whether it can be deleted.
+#[utoipa::path(patch, path = "/v1/images/{image}/settings", tag = "images", request_body = v1::ImageChange,
+    params(("image", description = "id or name"), v1::OneQuery),
+    responses(
+        (status = 200, body = v1::Image),
+        (status = "default", body = Problem, content_type = "application/problem+json")))]
+pub(crate) async fn change_image(
+    mut call: Call,
+    Path(image): Path<String>,
+    Params(query): Params<v1::OneQuery>,
+    JsonBody(body): JsonBody<v1::ImageChange>,
+) -> Answer {
+    let image: &Image = call.find(Action::ImageRead, &image, query.project.as_deref())?;
+    let visibility = body.visibility.map(|it| match it {
+        v1::Visibility::Private => Visibility::Private,
+        v1::Visibility::Public => Visibility::Public,
+    });
+    for visibility in visibility.into_iter().chain([image.visibility]) {
+        call.may(action_for(visibility), Scope::Project(image.project))?;
+    }
+    let settings = [
+        visibility.map(ImageChange::Visibility),
+        body.protected.map(ImageChange::Protected),
+        body.deactivated.map(ImageChange::Deactivated),
+        body.min_disk_mib.map(ImageChange::MinDiskMib),
+        body.min_memory_mib.map(ImageChange::MinMemoryMib),
+    ];
+    let (id, mut changes): (_, Vec<_>) = (image.id, settings.into_iter().flatten().collect());
+    let project = |text: &str| text.parse::<ProjectId>().or_else(|_| call.find_project(text).map(|it| it.id));
+    for text in &body.share_with {
+        let project = project(text)?;
+        // Only a project's own members decide that its names may resolve to another project's image.
+        let membership = match call.allowed(Action::ImageManage, Scope::Project(project)) {
+            true => Membership::Accepted,
+            false => image.settings.members.get(&project).copied().unwrap_or(Membership::Pending),
+        };
+        changes.push(ImageChange::Member(project, Some(membership)));
+    }
+    for text in &body.unshare_with {
+        changes.push(ImageChange::Member(project(text)?, None));
+    }
+    call.commit(Command::ChangeImage(ChangeImage { id, changes })).await?;
+    call.ok(&view::image(&call.state, call.made(call.state.compute.images.get(&id))?))
+}
+
+pub(crate) fn upload_place(call: &Call) -> Result<OwnedSemaphorePermit, Problem> {
     call.server.shared.uploads.clone().try_acquire_owned().map_err(|_| {
         Problem::new(Code::Overloaded, "too many uploads are in progress on this node")
             .remedy("Try again in a minute, or ask another node.")
@@ -158,11 +227,11 @@ fn firmware(
 }
 
 /// What is known of an image before its bytes.
-pub(super) struct About {
-    pub(super) id: ImageId,
-    pub(super) project: scp_model::ProjectId,
-    pub(super) name: scp_model::Name,
-    pub(super) visibility: Visibility,
+pub(crate) struct About {
+    pub(crate) id: ImageId,
+    pub(crate) project: ProjectId,
+    pub(crate) name: scp_model::Name,
+    pub(crate) visibility: Visibility,
 }
 
 impl About {
@@ -214,7 +283,7 @@ pub(super) fn worth_sending(call: &Call, about: &About, images: u64) -> Result<(
 }
 
 /// The bytes come to this node first.
-fn may_be_here(call: &Call, about: &About) -> Result<(), Problem> {
+pub(crate) fn may_be_here(call: &Call, about: &About) -> Result<(), Problem> {
     let Some(node) = call.state.nodes.get(&call.cluster().node()) else { return Ok(()) };
     let ban = feasibility::ban_of_new_image(&call.state, about.project, about.visibility, node);
     let Some(Obstacle::Residency { country, forbidden }) = ban else { return Ok(()) };
@@ -244,13 +313,25 @@ pub(super) fn measured(
     length: u64,
     idle: Duration,
 ) -> impl Stream<Item = io::Result<Bytes>> + Send {
-    let start = Some((body.into_data_stream(), length));
+    bounded(body, length..=length, idle)
+}
+
+/// The same for a length within a range: OpenStack's clients need not announce one.
+pub(crate) fn bounded(
+    body: Body,
+    length: RangeInclusive<u64>,
+    idle: Duration,
+) -> impl Stream<Item = io::Result<Bytes>> + Send {
+    let optional = length.end() - length.start();
+    let start = Some((body.into_data_stream(), *length.end()));
     stream::unfold(start, move |rest: Option<(BodyDataStream, u64)>| async move {
         let (mut body, left) = rest?;
         let error = match timeout(idle, body.next()).await {
             Err(_) => io::Error::new(io::ErrorKind::TimedOut, "the upload stalled"),
-            Ok(None) if left == 0 => return None,
-            Ok(None) => io::Error::new(io::ErrorKind::UnexpectedEof, format!("{left} bytes are missing")),
+            Ok(None) if left <= optional => return None,
+            Ok(None) => {
+                io::Error::new(io::ErrorKind::UnexpectedEof, format!("{} bytes are missing", left - optional))
+            }
             Ok(Some(Err(error))) => io::Error::other(error),
             Ok(Some(Ok(bytes))) => match left.checked_sub(bytes.len() as u64) {
                 Some(left) => return Some((Ok(bytes), Some((body, left)))),
@@ -277,11 +358,7 @@ pub(crate) async fn delete(
     }
     let image: &Image = call.find(Action::ImageRead, &image, query.project.as_deref())?;
     let id = image.id;
-    let action = match image.visibility {
-        Visibility::Public => Action::ImagePublish,
-        Visibility::Private => Action::ImageManage,
-    };
-    call.may(action, Scope::Project(image.project))?;
+    call.may(action_for(image.visibility), Scope::Project(image.project))?;
     call.commit(Command::DeleteImage(DeleteImage { id })).await?;
     call.no_content()
 }

@@ -74,7 +74,7 @@ pub(crate) async fn piece(
     Ok(call.stamp(bytes.into_response()))
 }
 
-pub(super) fn chunks(list: &[u8]) -> impl Iterator<Item = Digest> + '_ {
+pub(crate) fn chunks(list: &[u8]) -> impl Iterator<Item = Digest> + '_ {
     let (digests, _) = list.as_chunks::<DIGEST_BYTES>();
     digests.iter().map(|digest| Digest(*digest))
 }

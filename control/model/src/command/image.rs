@@ -4,7 +4,7 @@ use serde::{Deserialize, Serialize};
 
 use crate::{
     ImageId, Name, NodeId, ProjectId,
-    image::{Firmware, ImageContent, Origin, Visibility},
+    image::{Checksums, Firmware, ImageContent, ImageSource, Membership, Origin, Pending, Visibility},
 };
 
 /// Proposed by the node that took the bytes in, checked them and has them on disk.
@@ -35,5 +35,58 @@ pub struct AssignImage {
 /// Refused while a VM uses it.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct DeleteImage {
+    pub id: ImageId,
+}
+
+/// Creates an image without data.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub struct RegisterImage {
+    pub id: ImageId,
+    pub project: ProjectId,
+    pub name: Name,
+    pub visibility: Visibility,
+    pub pending: Pending,
+    pub changes: Vec<ImageChange>,
+}
+
+/// Gives a registered image its data. Refused as stale unless the image is still in the state `basis`.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub struct FillImage {
+    pub id: ImageId,
+    pub basis: Pending,
+    pub content: ImageContent,
+    pub held_by: NodeId,
+    pub firmware: Firmware,
+    pub checksums: Option<Checksums>,
+}
+
+/// Applies all changes, or none.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub struct ChangeImage {
+    pub id: ImageId,
+    pub changes: Vec<ImageChange>,
+}
+
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub enum ImageChange {
+    /// Refused if a replica is where the image may then not be.
+    Visibility(Visibility),
+    Protected(bool),
+    Deactivated(bool),
+    MinDiskMib(u64),
+    MinMemoryMib(u64),
+    /// None: the image is no longer shared with the project.
+    Member(ProjectId, Option<Membership>),
+    Source(ImageSource),
+    /// Refused as stale unless the image is in the state `from`.
+    Progress {
+        from: Pending,
+        to: Pending,
+    },
+}
+
+/// Deletes an image that may be in use. Its data stays until the last VM or volume that reads from it is gone.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub struct RetireImage {
     pub id: ImageId,
 }

@@ -11,7 +11,7 @@
 
 use scp_model::{
     Actor, ApiTokenId, Command, EventKind, ProjectId, Proposal, Rejection, Subject, UserId,
-    command::{CreateApiToken, RecordApiTokenUse, RevokeApiToken},
+    command::{CreateApiToken, ImageChange, RecordApiTokenUse, RevokeApiToken},
     tenancy::ApiToken,
 };
 
@@ -135,8 +135,19 @@ pub(super) fn permit(state: &State, proposal: &Proposal, note: &AuditNote) -> Ve
     if token.limits.is_read_only {
         return refused("the API token is for reading only");
     }
-    if token.limits.project.is_some_and(|only| note.project != Some(only)) {
+    if token
+        .limits
+        .project
+        .is_some_and(|only| note.project != Some(only) && !is_answer_of(state, only, proposal))
+    {
         return refused("the API token is for another project");
     }
     Ok(())
+}
+
+/// Whether a project only accepts or rejects an image that is shared with it.
+fn is_answer_of(state: &State, project: ProjectId, proposal: &Proposal) -> bool {
+    let Command::ChangeImage(change) = &proposal.command else { return false };
+    state.compute.images.get(&change.id).is_some_and(|image| image.settings.members.contains_key(&project))
+        && matches!(change.changes[..], [ImageChange::Member(member, Some(_))] if member == project)
 }

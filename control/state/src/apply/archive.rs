@@ -70,6 +70,10 @@ impl Change<'_> {
             snapshot: None,
             is_deleted: true,
             is_archive: true,
+            pending: None,
+            source: None,
+            checksums: None,
+            settings: Default::default(),
         };
         self.state.compute.images.insert(id, archive);
         self.state.begin_holding(Holding::Image(id), held_by);

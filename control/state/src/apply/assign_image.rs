@@ -22,6 +22,9 @@ impl Effect for AssignImage {
         let Some(node) = change.state.nodes.get(&self.node) else {
             return Err(stale(format!("{} is gone", Subject::Node(self.node))));
         };
+        if image.pending.is_some() {
+            return Err(stale(format!("image {} has no data", image.name)));
+        }
         let project = image.project;
         let kind = match (self.wanted, image.replicas.get(&self.node)) {
             (true, Some(ReplicaStatus::Assigned | ReplicaStatus::Held)) | (false, None) => return Ok(()),

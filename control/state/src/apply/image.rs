@@ -1,11 +1,11 @@
 //! Images.
 
 use scp_model::{
-    EventKind, ImageId, NodeId, Rejection, Subject,
-    command::{CreateImage, DeleteImage},
+    EventKind, ImageId, Name, NodeId, ProjectId, Rejection, Subject,
+    command::{CreateImage, DeleteImage, RetireImage},
     flavor::RESOURCES_MAX,
     holding::Holding,
-    image::{Firmware, IMAGE_BYTES_MAX, Image, ImageContent, ReplicaStatus},
+    image::{Firmware, IMAGE_BYTES_MAX, Image, ImageContent, Pending, ReplicaStatus, Visibility},
     rejection::QuotaResource,
 };
 
@@ -13,7 +13,7 @@ use super::{
     Change, Effect, Verdict,
     check::{QuotaRow, counted, invalid, room_for, unfit},
 };
-use crate::{NameScope, derived, feasibility, limits::IMAGES_MAX};
+use crate::{NameScope, State, derived, feasibility, limits::IMAGES_MAX};
 
 impl Effect for CreateImage {
     /// The node that proposes it has the bytes, whole and checked.
@@ -41,41 +41,67 @@ fn insert(create: &CreateImage, change: &mut Change<'_>) -> Verdict {
     }
     sizes_are_possible(&create.content)?;
     let node = change.state.known_node(create.held_by)?;
-    let limit = change.state.known_project(create.project)?.quota.images;
+    change.state.known_project(create.project)?;
     if let Some(obstacle) =
         feasibility::ban_of_new_image(change.state, create.project, create.visibility, node)
     {
         return Err(unfit(format!("image {}", create.name), node, obstacle));
     }
-    let scope = NameScope::Images(create.project);
-    change.state.name_is_free(scope, &create.name, "image")?;
-    room_for("images", change.state.compute.images.len(), IMAGES_MAX)?;
-    let used = change.state.usage_of(create.project).images;
-    QuotaRow { resource: QuotaResource::Images, limit, used, asked: 1 }.check()?;
-
-    let image = Image {
-        id: create.id,
-        name: create.name.clone(),
-        project: create.project,
-        visibility: create.visibility,
-        content: create.content.clone(),
-        replicas: [(create.held_by, ReplicaStatus::Held)].into(),
-        created_at: change.now(),
-        snapshot: None,
-        is_deleted: false,
-        is_archive: false,
-    };
-    change.state.derived.names.insert((scope, create.name.clone()), subject);
-    change.state.derived.usage.get_mut(&create.project).expect("a project has its usage").images += 1;
-    change.state.compute.images.insert(create.id, image);
-    change.state.begin_holding(Holding::Image(create.id), create.held_by);
-    derived::settle_copy(change.state, create.id, create.held_by);
-    let kind = EventKind::ImageCreated { name: create.name.clone() };
-    change.event(subject, Some(create.project), kind);
+    change.add_image(create.id, create.project, &create.name, create.visibility)?;
+    change.store_image(create.id, &create.content, create.held_by);
     Ok(())
 }
 
-fn sizes_are_possible(content: &ImageContent) -> Verdict {
+impl Change<'_> {
+    /// Adds the record of an image, without data.
+    pub(super) fn add_image(
+        &mut self,
+        id: ImageId,
+        project: ProjectId,
+        name: &Name,
+        visibility: Visibility,
+    ) -> Verdict {
+        let limit = self.state.known_project(project)?.quota.images;
+        let (subject, scope) = (Subject::Image(id), NameScope::Images(project));
+        self.state.name_is_free(scope, name, "image")?;
+        room_for("images", self.state.compute.images.len(), IMAGES_MAX)?;
+        let used = self.state.usage_of(project).images;
+        QuotaRow { resource: QuotaResource::Images, limit, used, asked: 1 }.check()?;
+
+        let image = Image {
+            id,
+            name: name.clone(),
+            project,
+            visibility,
+            content: ImageContent::NONE,
+            replicas: Default::default(),
+            created_at: self.now(),
+            snapshot: None,
+            is_deleted: false,
+            is_archive: false,
+            pending: Some(Pending::Queued),
+            source: None,
+            checksums: None,
+            settings: Default::default(),
+        };
+        self.state.derived.names.insert((scope, name.clone()), subject);
+        self.state.derived.usage.get_mut(&project).expect("a project has its usage").images += 1;
+        self.state.compute.images.insert(id, image);
+        self.event(subject, Some(project), EventKind::ImageCreated { name: name.clone() });
+        Ok(())
+    }
+
+    /// Records the data of an image, and its first replica.
+    pub(super) fn store_image(&mut self, id: ImageId, content: &ImageContent, node: NodeId) {
+        let image = self.state.compute.images.get_mut(&id).expect("an image that gets data is known");
+        (image.content, image.pending) = (content.clone(), None);
+        image.replicas.insert(node, ReplicaStatus::Held);
+        self.state.begin_holding(Holding::Image(id), node);
+        derived::settle_copy(self.state, id, node);
+    }
+}
+
+pub(super) fn sizes_are_possible(content: &ImageContent) -> Verdict {
     if !(1..=IMAGE_BYTES_MAX).contains(&content.size_bytes) {
         let why = format!("{} is not within 1 to {IMAGE_BYTES_MAX}", content.size_bytes);
         return Err(invalid("content.size_bytes", why));
@@ -92,23 +118,53 @@ impl Effect for DeleteImage {
     /// Its copies are no longer wanted anywhere; each node drops its own.
     fn apply(&self, change: &mut Change<'_>) -> Verdict {
         let subject = Subject::Image(self.id);
-        let Some(image) = change.state.compute.images.get(&self.id).filter(|image| !image.is_deleted) else {
-            return Err(Rejection::NotFound { subject });
-        };
+        change.state.known_image(self.id)?;
         if let Some(users) = change.state.derived.image_users.get(&self.id) {
             return Err(Rejection::InUse { subject, by: counted(*users, "VM") });
         }
         if let Some(volume) = change.state.volumes_from(self.id).find(|volume| !volume.is_trashed()) {
             return Err(Rejection::InUse { subject, by: format!("volume {}", volume.name) });
         }
+        RetireImage { id: self.id }.apply(change)
+    }
+}
+
+impl Effect for RetireImage {
+    fn apply(&self, change: &mut Change<'_>) -> Verdict {
+        let (subject, image) = (Subject::Image(self.id), change.state.known_image(self.id)?);
+        if image.settings.is_protected {
+            return Err(Rejection::Protected { subject });
+        }
         let (project, name) = (image.project, image.name.clone());
         change.state.derived.names.remove(&(NameScope::Images(project), name));
         change.state.derived.usage.get_mut(&project).expect("a project has its usage").images -= 1;
         change.state.compute.images.get_mut(&self.id).expect("the image was found above").is_deleted = true;
         change.state.tenancy.labels.remove(&subject);
+        change.state.tenancy.annotations.remove(&subject);
         change.release_image(self.id);
         change.event(subject, Some(project), EventKind::ImageDeleted);
         Ok(())
+    }
+}
+
+impl State {
+    pub(super) fn known_image(&self, id: ImageId) -> Result<&Image, Rejection> {
+        let image = self.compute.images.get(&id).filter(|image| !image.is_deleted);
+        image.ok_or(Rejection::NotFound { subject: Subject::Image(id) })
+    }
+
+    /// An image from which the project may create a VM or a volume.
+    pub fn usable_image(&self, id: ImageId, project: ProjectId) -> Result<&Image, Rejection> {
+        let image = self.compute.images.get(&id).filter(|image| image.is_open_to(project));
+        let image = image.ok_or(Rejection::NotFound { subject: Subject::Image(id) })?;
+        let name = &image.name;
+        if image.pending.is_some() {
+            return Err(invalid("image", format!("{name} has no data; see: scpctl image show {id}")));
+        }
+        if image.settings.is_deactivated {
+            return Err(invalid("image", format!("{name} is deactivated; see: scpctl image show {id}")));
+        }
+        Ok(image)
     }
 }
 

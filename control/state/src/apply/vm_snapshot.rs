@@ -52,7 +52,8 @@ impl Effect for RecordVmSnapshot {
 
 fn is_free_image(state: &State, project: ProjectId, id: ImageId) -> Verdict {
     let subject = Subject::Image(id);
-    let image = state.compute.images.get(&id).filter(|image| image.project == project);
+    let image =
+        state.compute.images.get(&id).filter(|image| image.project == project && image.pending.is_none());
     match &image.ok_or(Rejection::NotFound { subject })?.snapshot {
         Some(part) => Err(Rejection::InUse { subject, by: format!("snapshot {}", part.name) }),
         None => Ok(()),
@@ -63,6 +64,7 @@ impl Effect for RevertVm {
     fn apply(&self, change: &mut Change<'_>) -> Verdict {
         let project = project_of(change.state, self.vm)?;
         let state = change.state.clone();
+        state.is_unlocked(self.vm)?;
         let vm = state.name_of(Subject::Vm(self.vm)).expect("the VM was found above");
         let (name, parts) = (&self.snapshot, state.vm_snapshot(self.vm, &self.snapshot));
         if parts.first().is_none_or(|(_, part)| part.disks != parts.len() as u64) {

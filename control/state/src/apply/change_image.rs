@@ -1,0 +1,134 @@
+//! Images that are registered before their data arrives, and the settings of images.
+
+use scp_model::{
+    EventKind, ImageId, Rejection, Subject,
+    command::{ChangeImage, FillImage, ImageChange, RegisterImage},
+    flavor::RESOURCES_MAX,
+    holding::Holding,
+    image::{Firmware, Image, Pending},
+};
+
+use super::{
+    Change, Effect, Verdict,
+    check::{at_most, bytes_within, invalid, stale, unfit},
+    image::sizes_are_possible,
+};
+use crate::{State, feasibility, limits::MESSAGE_BYTES_MAX};
+
+/// Projects with which one image is shared. For more, the image is made public.
+const MEMBERS_MAX: usize = 128;
+/// SHA-512 in hex.
+const CHECKSUM_BYTES_MAX: usize = 128;
+
+impl Effect for RegisterImage {
+    fn apply(&self, change: &mut Change<'_>) -> Verdict {
+        if change.state.compute.images.contains_key(&self.id) {
+            return Err(Rejection::IdTaken { subject: Subject::Image(self.id) });
+        }
+        let progress = ImageChange::Progress { from: Pending::Queued, to: self.pending.clone() };
+        change.whole(|change| {
+            change.add_image(self.id, self.project, &self.name, self.visibility)?;
+            self.changes.iter().chain([&progress]).try_for_each(|it| apply(change.state, self.id, it))
+        })
+    }
+}
+
+impl Effect for FillImage {
+    fn apply(&self, change: &mut Change<'_>) -> Verdict {
+        let image = change.state.known_image(self.id)?;
+        is_still(image, &self.basis)?;
+        sizes_are_possible(&self.content)?;
+        let mut checksums = self.checksums.iter().flat_map(|it| [&it.md5, &it.sha512]);
+        checksums.try_for_each(|it| bytes_within("checksums", it.len(), CHECKSUM_BYTES_MAX))?;
+        let node = change.state.known_node(self.held_by)?;
+        if let Some(obstacle) = feasibility::ban(change.state, Holding::Image(self.id), node) {
+            return Err(unfit(format!("image {}", image.name), node, obstacle));
+        }
+        let project = image.project;
+        change.store_image(self.id, &self.content, self.held_by);
+        image_mut(change.state, self.id).checksums.clone_from(&self.checksums);
+        if self.firmware == Firmware::Uefi {
+            change.state.compute.uefi_images.insert(self.id);
+        }
+        change.event(
+            Subject::Image(self.id),
+            Some(project),
+            EventKind::ImageReplicated { node: self.held_by },
+        );
+        Ok(())
+    }
+}
+
+impl Effect for ChangeImage {
+    fn apply(&self, change: &mut Change<'_>) -> Verdict {
+        let before = change.state.known_image(self.id)?.clone();
+        change.whole(|change| self.changes.iter().try_for_each(|it| apply(change.state, self.id, it)))?;
+        if change.state.compute.images.get(&self.id) != Some(&before) {
+            change.event(Subject::Image(self.id), Some(before.project), EventKind::ImageChanged);
+        }
+        Ok(())
+    }
+}
+
+fn image_mut(state: &mut State, id: ImageId) -> &mut Image {
+    state.compute.images.get_mut(&id).expect("an image that changes is known")
+}
+
+fn is_still(image: &Image, basis: &Pending) -> Verdict {
+    match image.pending.as_ref() == Some(basis) {
+        true => Ok(()),
+        false => Err(stale(format!("image {} has its data, or gets it from another request", image.name))),
+    }
+}
+
+fn within(field: &str, value: u64, limit: u64) -> Result<u64, Rejection> {
+    if value > limit { Err(invalid(field, format!("is at most {limit}"))) } else { Ok(value) }
+}
+
+/// The caller restores the state after a rejection.
+fn apply(state: &mut State, id: ImageId, change: &ImageChange) -> Verdict {
+    if let ImageChange::Member(project, Some(_)) = change {
+        state.known_project(*project)?;
+    }
+    let image = image_mut(state, id);
+    let settings = &mut image.settings;
+    match change {
+        ImageChange::Visibility(visibility) if *visibility == image.visibility => {}
+        ImageChange::Visibility(visibility) => {
+            image.visibility = *visibility;
+            return replicas_may_stay(state, id);
+        }
+        ImageChange::Protected(is_protected) => settings.is_protected = *is_protected,
+        ImageChange::Deactivated(is_deactivated) => settings.is_deactivated = *is_deactivated,
+        ImageChange::MinDiskMib(mib) => {
+            settings.min_disk_mib = within("min_disk_mib", *mib, RESOURCES_MAX.disk_mib)?;
+        }
+        ImageChange::MinMemoryMib(mib) => {
+            settings.min_memory_mib = within("min_memory_mib", *mib, RESOURCES_MAX.memory_mib)?;
+        }
+        ImageChange::Member(project, None) => drop(settings.members.remove(project)),
+        ImageChange::Member(project, Some(membership)) => {
+            settings.members.insert(*project, *membership);
+            at_most("projects that share one image", settings.members.len(), MEMBERS_MAX)?;
+        }
+        ImageChange::Source(source) => image.source = Some(*source),
+        ImageChange::Progress { from, to } => {
+            is_still(image, from)?;
+            if let Pending::Failed { why } = to {
+                bytes_within("why", why.len(), MESSAGE_BYTES_MAX)?;
+            }
+            image.pending = Some(to.clone());
+        }
+    }
+    Ok(())
+}
+
+/// A private image has its project's data class, which may be forbidden where a public one is allowed.
+fn replicas_may_stay(state: &State, id: ImageId) -> Verdict {
+    let image = state.known_image(id)?;
+    let mut nodes = image.replicas.keys().filter_map(|node| state.nodes.get(node));
+    match nodes.find_map(|node| Some((node, feasibility::ban(state, Holding::Image(id), node)?))) {
+        Some((node, obstacle)) => Err(unfit(format!("image {}", image.name), node, obstacle)),
+        None => Ok(()),
+    }
+}

@@ -16,7 +16,7 @@ use scp_model::{
     node::Node,
     resource::Resource,
     routing::{Backend, Check, HostCertificate, HttpRoute, Pool, Routing, TcpRoute, member_id, pool_name},
-    site::{Certificate, Front, Issued, LoadBalancer, Site},
+    site::{Certificate, Front, Issued, LoadBalancer, PrivateFront, Site},
     vm::VmPhase,
     volume::{APPEND_LOCK_PORT, NFS_PORT, Volume, share_namespace},
 };
@@ -51,7 +51,7 @@ pub fn certified_names(state: &State) -> Vec<String> {
 pub(crate) fn ports(state: &State) -> BTreeSet<u16> {
     let balancers = state.each::<LoadBalancer>().filter_map(|(_, balancer)| match balancer.front {
         Front::Tcp(port) => port,
-        Front::Http(_) => None,
+        Front::Http(_) | Front::Private(_) | Front::Closed => None,
     });
     balancers.chain([state.app_settings().http_port, state.app_settings().https_port]).collect()
 }
@@ -122,6 +122,7 @@ impl Builder<'_> {
             check: Check::Connect,
             is_sticky: true,
             has_inner_tls: program.is_some_and(|program| program.has_inner_tls),
+            ..Pool::default()
         };
         self.routing.pools.insert(pool_name(app.resource.key()), pool);
     }
@@ -136,13 +137,12 @@ impl Builder<'_> {
             return;
         }
         let backends = members.iter().filter_map(|vm| {
-            let (_, port) = state.ports_of(vm.id).min_by_key(|(_, port)| port.mac != Some(vm.spec.mac))?;
-            let address = port.addresses.iter().min_by_key(|address| address.is_ipv6())?;
+            let (network, address) = state.balanced_address(vm)?;
             Some(Backend {
                 id: member_id(resource.id, vm.placement?.epoch),
                 place: self.place(vm.node()?)?,
-                namespace: network::router_of(state, port.network)?.namespace(),
-                address: (*address, balancer.member_port).into(),
+                namespace: network::router_of(state, network)?.namespace(),
+                address: (address, balancer.member_port).into(),
                 is_draining: vm.status.phase != VmPhase::Running,
             })
         });
@@ -161,12 +161,27 @@ impl Builder<'_> {
                 self.routing.listeners.extend(port.map(listener));
                 None
             }
+            Front::Private(front) => {
+                self.routing.listeners.extend(self.private_listener(resource, front));
+                None
+            }
+            Front::Closed => None,
         };
         let host = host.unwrap_or_else(|| resource.name.to_string());
         let check =
             balancer.health_path.clone().map_or(Check::Connect, |path| Check::Succeeds { host, path });
-        let pool = Pool { backends, check, is_sticky: balancer.is_sticky, has_inner_tls: false };
+        let LoadBalancer { is_sticky, is_round_robin, .. } = *balancer;
+        let monitor = balancer.monitor.clone();
+        let pool = Pool { backends, check, is_sticky, has_inner_tls: false, is_round_robin, monitor };
         self.routing.pools.insert(pool_name(resource.key()), pool);
+    }
+
+    /// None unless the load balancer's network is on this node.
+    fn private_listener(&self, resource: &Resource, front: &PrivateFront) -> Option<TcpRoute> {
+        let address = (front.address?, front.port?).into();
+        let mut here = network::networks_here(self.state, self.node.id).into_iter();
+        let (_, router) = here.find(|(network, _)| *network == front.network)?;
+        Some(TcpRoute { namespace: Some(router.namespace()), address, pool: pool_name(resource.key()) })
     }
 
     /// For this node's own mounts, and for VMs at each share's address in their network.

@@ -9,7 +9,7 @@ use std::{collections::BTreeMap, net::SocketAddr};
 
 use serde::{Deserialize, Serialize};
 
-use crate::{Epoch, ResourceId, ResourceKey, endpoint::NodeAddress};
+use crate::{Epoch, ResourceId, ResourceKey, endpoint::NodeAddress, site::Monitor};
 
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Routing {
@@ -56,6 +56,12 @@ pub struct Pool {
     pub is_sticky: bool,
     /// Backends speak TLS, with a certificate that is not verified.
     pub has_inner_tls: bool,
+    /// Backends take turns, however busy they are.
+    #[serde(default)]
+    pub is_round_robin: bool,
+    /// None: how often backends are checked follows the traffic.
+    #[serde(default)]
+    pub monitor: Option<Monitor>,
 }
 
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]

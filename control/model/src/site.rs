@@ -1,10 +1,10 @@
 //! What the router serves for a project: host names with their certificates, and load balancers for VMs.
 
-use std::collections::BTreeSet;
+use std::{collections::BTreeSet, net::Ipv4Addr, ops::RangeInclusive};
 
 use serde::{Deserialize, Serialize};
 
-use crate::{Timestamp, VmId, label::Labels};
+use crate::{ResourceId, Since, Timestamp, VmId, label::Labels};
 
 /// The host names of an application or of an HTTP load balancer.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
@@ -136,6 +136,77 @@ pub struct LoadBalancer {
     /// A member is healthy while this path has a status of 2xx or 3xx; none: while its port accepts connections.
     pub health_path: Option<String>,
     pub is_sticky: bool,
+    /// Members take turns. Otherwise the least busy one is chosen.
+    #[serde(default, with = "Since::<3>")]
+    pub is_round_robin: bool,
+    /// None: the router checks members as it does those of applications.
+    #[serde(default, with = "Since::<3>")]
+    pub monitor: Option<Monitor>,
+}
+
+impl LoadBalancer {
+    /// Without members.
+    pub fn new(front: Front) -> Self {
+        Self {
+            front,
+            member_port: 80,
+            members: BTreeSet::new(),
+            selector: Labels::new(),
+            health_path: None,
+            is_sticky: false,
+            is_round_robin: false,
+            monitor: None,
+        }
+    }
+
+    /// Its network and its address there, if it is private.
+    pub fn private_address(&self) -> Option<(ResourceId, Ipv4Addr)> {
+        match self.front {
+            Front::Private(front) => Some((front.network, front.address?)),
+            Front::Http(_) | Front::Tcp(_) | Front::Closed => None,
+        }
+    }
+}
+
+/// How the members of a load balancer are checked.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Monitor {
+    pub interval_s: u16,
+    pub timeout_s: u16,
+    /// Checks in a row that an unhealthy member must pass.
+    pub rise: u8,
+    /// Checks in a row that a healthy member must fail.
+    pub fall: u8,
+    /// The HTTP statuses of a healthy member, such as `200,202` or `200-204`.
+    pub statuses: String,
+}
+
+impl Default for Monitor {
+    fn default() -> Self {
+        Self { interval_s: 2, timeout_s: 3, rise: 1, fall: 1, statuses: "200-399".into() }
+    }
+}
+
+impl Monitor {
+    /// None: `statuses` is malformed.
+    pub fn status_ranges(&self) -> Option<Vec<RangeInclusive<u16>>> {
+        let status = |text: &str| text.trim().parse().ok().filter(|status| (100..600).contains(status));
+        let range = |text: &str| {
+            let (first, last) = text.split_once('-').unwrap_or((text, text));
+            Some(status(first)?..=status(last)?).filter(|range| !range.is_empty())
+        };
+        self.statuses.split(',').map(range).collect()
+    }
+}
+
+/// A TCP port at an address in a project's network. Every node that has a VM of that network serves it.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
+pub struct PrivateFront {
+    pub network: ResourceId,
+    /// None in a request: a free one.
+    pub address: Option<Ipv4Addr>,
+    /// None: the address is reserved, and nothing listens.
+    pub port: Option<u16>,
 }
 
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
@@ -143,10 +214,13 @@ pub enum Front {
     Http(Site),
     /// A port of the router's addresses; none asked for: a free one of [`BALANCER_PORTS`].
     Tcp(Option<u16>),
+    Private(PrivateFront),
+    /// It can become `Tcp`, and has no port until then.
+    Closed,
 }
 
 /// The TCP ports that projects may take. Others need an administrator, because a server may use them itself.
-pub const BALANCER_PORTS: std::ops::RangeInclusive<u16> = 20_000..=29_999;
+pub const BALANCER_PORTS: RangeInclusive<u16> = 20_000..=29_999;
 
 #[cfg(test)]
 mod tests {

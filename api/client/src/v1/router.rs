@@ -24,6 +24,30 @@ pub struct LoadBalancer {
     pub selector: BTreeMap<String, String>,
     pub health_path: Option<String>,
     pub sticky: bool,
+    /// Of a private one: only VMs that reach this network reach it, at `address` and `port`.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub network: Option<Reference>,
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub address: Option<String>,
+    /// Members take turns. Otherwise the least busy one is chosen.
+    #[serde(default)]
+    pub round_robin: bool,
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub monitor: Option<HealthMonitor>,
+}
+
+/// How members are checked. In a change, what is absent stays.
+#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
+#[serde(default, deny_unknown_fields)]
+pub struct HealthMonitor {
+    pub interval_s: Option<u16>,
+    pub timeout_s: Option<u16>,
+    /// Checks in a row that an unhealthy member must pass.
+    pub rise: Option<u8>,
+    /// Checks in a row that a healthy member must fail.
+    pub fall: Option<u8>,
+    /// The statuses of a healthy member at `health_path`, such as `200,202` or `200-204`.
+    pub statuses: Option<String>,
 }
 
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
@@ -39,6 +63,9 @@ pub struct LoadBalancerCreate {
     /// Of a TCP one; a free one from 20000 to 29999 when absent. Other ports need an operator.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub port: Option<u16>,
+    /// Makes a TCP one private: it listens at `port` of a free address in this network.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub network: Option<String>,
     /// With `member_port` at least, unless it is 80 of an HTTP one.
     #[serde(default)]
     pub settings: LoadBalancerChange,
@@ -60,6 +87,8 @@ pub struct LoadBalancerChange {
     pub add_routes: Vec<String>,
     pub remove_routes: Vec<String>,
     pub allow_http: Option<bool>,
+    pub round_robin: Option<bool>,
+    pub monitor: Option<HealthMonitor>,
 }
 
 /// What the routers' health checks say of a load balancer's members.

@@ -1,7 +1,7 @@
 //! `scpctl lb`: the router in front of VMs.
 
 use scp_client::v1::{
-    LoadBalancer, LoadBalancerChange, LoadBalancerCreate, MemberHealth, Resource, ResourceKind,
+    HealthMonitor, LoadBalancer, LoadBalancerChange, LoadBalancerCreate, MemberHealth, Resource, ResourceKind,
 };
 
 use super::{Shown, Verb, application::logs, certificate, names, run as run_verb, show, yes_no};
@@ -30,6 +30,9 @@ pub enum Command {
         /// The router's port for it [default: a free one from 20000 to 29999]
         #[arg(long, requires = "tcp")]
         port: Option<u16>,
+        /// Listen at a free address in this network, for its VMs only, instead of at the router's addresses
+        #[arg(long, requires = "port")]
+        network: Option<String>,
         /// A VM that is a member
         #[arg(long, value_name = "VM", value_delimiter = ',')]
         member: Vec<String>,
@@ -113,11 +116,38 @@ pub struct Options {
     /// Serve plain HTTP too, instead of redirecting it to HTTPS
     #[arg(long, value_name = "BOOL", num_args = 0..=1, require_equals = true, default_missing_value = "true")]
     allow_http: Option<bool>,
+    /// Let members take turns, instead of choosing the least busy one
+    #[arg(long, value_name = "BOOL", num_args = 0..=1, require_equals = true, default_missing_value = "true")]
+    round_robin: Option<bool>,
+    /// Seconds between two health checks [default: 2]
+    #[arg(long, value_name = "SECONDS")]
+    check_interval: Option<u16>,
+    /// Seconds after which a health check fails [default: 3]
+    #[arg(long, value_name = "SECONDS")]
+    check_timeout: Option<u16>,
+    /// Checks in a row that an unhealthy member must pass [default: 1]
+    #[arg(long, value_name = "NUMBER")]
+    check_rise: Option<u8>,
+    /// Checks in a row that a healthy member must fail [default: 1]
+    #[arg(long, value_name = "NUMBER")]
+    check_fall: Option<u8>,
+    /// The statuses of a healthy member at --health-path [default: 200-399]
+    #[arg(long, value_name = "LIST")]
+    check_statuses: Option<String>,
 }
 
 impl Options {
     fn change(&self) -> LoadBalancerChange {
+        let monitor = HealthMonitor {
+            interval_s: self.check_interval,
+            timeout_s: self.check_timeout,
+            rise: self.check_rise,
+            fall: self.check_fall,
+            statuses: self.check_statuses.clone(),
+        };
         LoadBalancerChange {
+            round_robin: self.round_robin,
+            monitor: Some(monitor).filter(|it| *it != HealthMonitor::default()),
             member_port: self.member_port,
             selector: (!self.selector.is_empty()).then(|| self.selector.iter().cloned().collect()),
             health_path: self.health_path.clone(),
@@ -134,7 +164,8 @@ impl Shown for LoadBalancer {
     const CREATE: &str = "lb create NAME --member VM";
 
     fn columns(&self) -> [String; 3] {
-        let sockets = self.router_addresses.iter().filter_map(|address| {
+        let addresses = if self.address.is_some() { self.address.as_slice() } else { &self.router_addresses };
+        let sockets = addresses.iter().filter_map(|address| {
             Some(std::net::SocketAddr::new(address.parse().ok()?, self.port?).to_string())
         });
         let address = self.url.clone().unwrap_or_else(|| sockets.collect::<Vec<_>>().join(", "));
@@ -152,7 +183,10 @@ impl Shown for LoadBalancer {
             ("member port", self.member_port.to_string()),
             ("health check", self.health_path.clone().unwrap_or_else(|| "port".into())),
         ];
-        if self.port.is_none() {
+        rows.extend(self.network.iter().map(|network| ("network", network.name.clone())));
+        rows.extend(self.round_robin.then(|| ("algorithm", "round robin".into())));
+        rows.extend(self.monitor.as_ref().and_then(timing).map(|timing| ("checked", timing)));
+        if self.protocol == "http" {
             rows.extend([
                 ("routes", self.routes.join(", ")),
                 ("router addresses", self.router_addresses.join(", ")),
@@ -164,16 +198,22 @@ impl Shown for LoadBalancer {
     }
 }
 
+fn timing(it: &HealthMonitor) -> Option<String> {
+    let (interval, timeout, rise, fall) = (it.interval_s?, it.timeout_s?, it.rise?, it.fall?);
+    Some(format!("every {interval} s, timeout {timeout} s, rise {rise}, fall {fall}"))
+}
+
 pub async fn run(command: &Command, app: &App) -> Result<()> {
     let (client, none) = (app.client().await?, LoadBalancerChange::default());
     let (name, change) = match command {
-        Command::Create { name, tcp, port, member, options } => {
+        Command::Create { name, tcp, port, network, member, options } => {
             let order = LoadBalancerCreate {
                 id: Some(uuid::Uuid::now_v7().to_string()),
                 name: name.clone(),
                 project: app.project(),
                 protocol: if *tcp { "tcp" } else { "http" }.into(),
                 port: *port,
+                network: network.clone(),
                 settings: LoadBalancerChange { add_members: member.clone(), ..options.change() },
             };
             return finish(&client.create_resource(&order).await?, &order.settings, app).await;

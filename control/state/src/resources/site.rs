@@ -3,11 +3,13 @@
 use scp_model::{
     Kind, Name, ProjectId, Rejection, ResourceKey, Subject,
     site::{
-        BALANCER_PORTS, Certificate, Front, Issued, LoadBalancer, Route, Site, check_host, check_url_path,
+        BALANCER_PORTS, Certificate, Front, Issued, LoadBalancer, Monitor, PrivateFront, Route, Site,
+        check_host, check_url_path,
     },
+    volume::Share,
 };
 
-use super::{Draft, invalid};
+use super::{Draft, invalid, volume::share_address};
 use crate::{
     State,
     limits::{CA_BYTES_MAX, MESSAGE_BYTES_MAX},
@@ -158,6 +160,7 @@ pub(super) fn load_balancer(
     if asked.health_path.as_deref().is_some_and(|path| !is_path(path)) {
         return Err(invalid("health_path", "is a path such as /health"));
     }
+    asked.monitor.iter().try_for_each(monitor_fits)?;
     let key = ResourceKey { kind: Kind::LoadBalancer, id: draft.id };
     id_is_free(state, key)?;
     let front = match (draft.own::<LoadBalancer>().map(|before| &before.front), asked.front.clone()) {
@@ -165,7 +168,18 @@ pub(super) fn load_balancer(
         (Some(Front::Http(before)), Front::Http(asked)) => {
             Front::Http(site(state, key, draft, Some(before), asked)?)
         }
-        (None, Front::Tcp(port)) => Front::Tcp(Some(free_port(state, port)?)),
+        (None | Some(Front::Closed), Front::Tcp(port)) => Front::Tcp(Some(free_port(state, port)?)),
+        (None | Some(Front::Closed | Front::Tcp(_)), Front::Closed) => Front::Closed,
+        (_, Front::Private(PrivateFront { port: Some(0), .. })) => {
+            return Err(invalid("port", "is from 1 to 65535"));
+        }
+        (None, Front::Private(front)) => Front::Private(private_front(state, front)?),
+        (Some(Front::Private(before)), Front::Private(front))
+            if front.network == before.network
+                && front.address.is_none_or(|at| Some(at) == before.address) =>
+        {
+            Front::Private(PrivateFront { port: front.port, ..*before })
+        }
         (Some(Front::Tcp(before)), Front::Tcp(port)) if port.is_none() || port == *before => {
             Front::Tcp(*before)
         }
@@ -174,6 +188,37 @@ pub(super) fn load_balancer(
         }
     };
     Ok(LoadBalancer { front, ..asked })
+}
+
+/// It gets its address as a share does.
+fn private_front(state: &State, front: PrivateFront) -> Result<PrivateFront, Rejection> {
+    let address =
+        share_address(state, Share { network: Some(front.network), address: front.address })?.address;
+    match front.address.filter(|wanted| Some(*wanted) != address) {
+        Some(wanted) => {
+            Err(invalid("address", format!("{wanted} is in use, or not in the network's subnet")))
+        }
+        None => Ok(PrivateFront { address, ..front }),
+    }
+}
+
+fn monitor_fits(monitor: &Monitor) -> Result<(), Rejection> {
+    const SECONDS_MAX: u16 = 3600;
+    const CHECKS_MAX: u8 = 10;
+    const STATUSES_BYTES_MAX: usize = 64;
+    if ![monitor.interval_s, monitor.timeout_s].iter().all(|it| (1..=SECONDS_MAX).contains(it)) {
+        return Err(invalid(
+            "monitor",
+            format!("its interval and timeout are from 1 to {SECONDS_MAX} seconds"),
+        ));
+    }
+    if ![monitor.rise, monitor.fall].iter().all(|it| (1..=CHECKS_MAX).contains(it)) {
+        return Err(invalid("monitor", format!("its numbers of checks in a row are from 1 to {CHECKS_MAX}")));
+    }
+    if monitor.statuses.len() > STATUSES_BYTES_MAX || monitor.status_ranges().is_none() {
+        return Err(invalid("monitor", "its statuses are written as 200, 200,202 or 200-204"));
+    }
+    Ok(())
 }
 
 /// Whether the platform or a load balancer listens on this TCP port of the servers.

@@ -43,6 +43,8 @@ pub(super) struct Condition {
     pub is_being_checked: bool,
     /// The last check connected and got no response in time.
     pub was_slow: bool,
+    /// Checks of a monitor in a row whose result contradicts `health`.
+    pub contradictions: u8,
 }
 
 /// Counts as one active request or connection.
@@ -120,6 +122,11 @@ impl Backend {
 
     /// A failure makes the backend unhealthy.
     pub async fn connect(&self, sockets: &Sockets, patience: Duration) -> io::Result<Box<dyn Stream>> {
+        self.open(sockets, patience).await.inspect_err(|error| self.fail(error))
+    }
+
+    /// The same without an effect on its health.
+    pub async fn open(&self, sockets: &Sockets, patience: Duration) -> io::Result<Box<dyn Stream>> {
         let connect = async {
             if let Some(peer) = &self.peer {
                 return Ok(Box::new(peer.open(&self.id).await?) as Box<dyn Stream>);
@@ -129,7 +136,7 @@ impl Backend {
             Ok(Box::new(socket.connect(self.address).await?))
         };
         let result = timeout(patience, self.while_member(connect)).await;
-        result.unwrap_or_else(|_| Err(io::ErrorKind::TimedOut.into())).inspect_err(|error| self.fail(error))
+        result.unwrap_or_else(|_| Err(io::ErrorKind::TimedOut.into()))
     }
 
     pub fn fail(&self, error: &io::Error) {

@@ -3,7 +3,7 @@
 use std::{io, sync::Arc, time::Duration};
 
 use hyper::{Request, header};
-use scp_model::routing::Check;
+use scp_model::{routing::Check, site::Monitor};
 use tokio::time::{Instant, sleep, timeout};
 
 use super::{
@@ -37,7 +37,11 @@ pub(super) async fn run(server: &Arc<Server>) {
             let (checked_at, is_in_use) =
                 (usage.checked_at, usage.used_at.is_some_and(|at| now - at < IN_USE));
             drop(usage);
-            if is_in_use && checked_at.is_none_or(|at| now - at >= INTERVAL) {
+            if let Some(monitor) = &pool.monitor {
+                if checked_at.is_none_or(|at| now - at >= Duration::from_secs(monitor.interval_s.into())) {
+                    check_pool(server, pool, now);
+                }
+            } else if is_in_use && checked_at.is_none_or(|at| now - at >= INTERVAL) {
                 check_pool(server, pool, now);
             } else if checked_at.is_none_or(|at| now - at >= UNUSED_INTERVAL) {
                 unused.push((checked_at, pool));
@@ -64,6 +68,9 @@ fn check_pool(server: &Arc<Server>, pool: &Arc<Pool>, now: Instant) {
 
 async fn check_backend(server: Arc<Server>, pool: Arc<Pool>, backend: Arc<Backend>) {
     let result = probe(&server, &pool, &backend).await;
+    if let Some(monitor) = &pool.monitor {
+        return count(&backend, monitor, result);
+    }
     let mut condition = lock(&backend.condition);
     condition.is_being_checked = false;
     let was_slow = std::mem::replace(&mut condition.was_slow, matches!(result, Ok(Outcome::Slow)));
@@ -78,13 +85,35 @@ async fn check_backend(server: Arc<Server>, pool: Arc<Pool>, backend: Arc<Backen
     backend.fail(&error);
 }
 
+/// A backend's health changes after the number of checks that its monitor requires, or with its first check.
+fn count(backend: &Backend, monitor: &Monitor, result: io::Result<Outcome>) {
+    let error = match result {
+        Ok(Outcome::Passed) => None,
+        Ok(Outcome::Slow) => Some(io::Error::other("the health check got no response in time")),
+        Err(error) => Some(error),
+    };
+    let (found, needed) =
+        if error.is_none() { (Health::Healthy, monitor.rise) } else { (Health::Unhealthy, monitor.fall) };
+    let mut condition = lock(&backend.condition);
+    condition.is_being_checked = false;
+    condition.contradictions = if condition.health == found { 0 } else { condition.contradictions + 1 };
+    if condition.contradictions < needed && condition.health != Health::default() {
+        return;
+    }
+    condition.contradictions = 0;
+    let Some(error) = error else { return condition.health = Health::Healthy };
+    drop(condition);
+    backend.fail(&error);
+}
+
 enum Outcome {
     Passed,
     Slow,
 }
 
 async fn probe(server: &Server, pool: &Pool, backend: &Arc<Backend>) -> io::Result<Outcome> {
-    let stream = backend.connect(&server.sockets, LAST_CONNECT_TIMEOUT).await?;
+    let limit = pool.monitor.as_ref().map(|monitor| Duration::from_secs(monitor.timeout_s.into()));
+    let stream = backend.open(&server.sockets, limit.unwrap_or(LAST_CONNECT_TIMEOUT)).await?;
     let (Check::Responds { host, path } | Check::Succeeds { host, path }) = &pool.check else {
         return Ok(Outcome::Passed);
     };
@@ -99,9 +128,15 @@ async fn probe(server: &Server, pool: &Pool, backend: &Arc<Backend>) -> io::Resu
         let mut sender = upstream::handshake(server, backend, stream, pool.has_inner_tls, false).await?;
         sender.send_request(request).await.map_err(io::Error::other)
     };
-    let Ok(response) = timeout(RESPONSE_TIMEOUT, exchange).await else { return Ok(Outcome::Slow) };
+    let Ok(response) = timeout(limit.unwrap_or(RESPONSE_TIMEOUT), exchange).await else {
+        return Ok(Outcome::Slow);
+    };
     let status = response?.status();
-    if matches!(pool.check, Check::Succeeds { .. }) && !status.is_success() && !status.is_redirection() {
+    let is_expected = match pool.monitor.as_ref().and_then(Monitor::status_ranges) {
+        Some(ranges) => ranges.iter().any(|range| range.contains(&status.as_u16())),
+        None => status.is_success() || status.is_redirection(),
+    };
+    if matches!(pool.check, Check::Succeeds { .. }) && !is_expected {
         return Err(io::Error::other(format!("the health check got the status {status}")));
     }
     Ok(Outcome::Passed)

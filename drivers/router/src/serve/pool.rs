@@ -25,6 +25,8 @@ pub(super) struct Pool {
     pub members: Vec<Member>,
     pub check: Check,
     pub has_inner_tls: bool,
+    is_round_robin: bool,
+    pub monitor: Option<scp_model::site::Monitor>,
     /// The sticky cookie's name. It differs between pools, because one host may have several.
     pub cookie: Option<String>,
     pub usage: Arc<Mutex<Usage>>,
@@ -53,6 +55,8 @@ impl Pool {
             members,
             check: spec.check.clone(),
             has_inner_tls: spec.has_inner_tls,
+            is_round_robin: spec.is_round_robin,
+            monitor: spec.monitor.clone(),
             cookie: spec.is_sticky.then(|| format!("scp_route_{}", &digest(name.as_bytes())[..8])),
             usage: before.map(|pool| pool.usage.clone()).unwrap_or_default(),
         };
@@ -87,7 +91,8 @@ impl Pool {
         let eligible = || candidates().filter(|backend| usable == 0 || is_usable(backend));
         let first = turn.checked_rem(eligible().count())?;
         let rotated = eligible().skip(first).chain(eligible().take(first));
-        let backend = rotated.min_by_key(|it| (sticky != Some(&it.cookie), it.active()))?;
+        let load = |backend: &Backend| if self.is_round_robin { 0 } else { backend.active() };
+        let backend = rotated.min_by_key(|it| (sticky != Some(&it.cookie), load(it)))?;
         let is_last = usable == 1 || candidates().count() == 1;
         let connect_timeout = if is_last { LAST_CONNECT_TIMEOUT } else { CONNECT_TIMEOUT };
         Some(Choice { lease: backend.lease(), connect_timeout })

@@ -3,7 +3,10 @@
 use std::{cell::Cell, collections::BTreeSet, sync::atomic::Ordering::SeqCst, time::Duration};
 
 use http_body_util::BodyExt;
-use scp_model::routing::{Check, Pool};
+use scp_model::{
+    routing::{Check, Pool},
+    site::Monitor,
+};
 use scp_router::Health;
 use tokio::time::Instant;
 
@@ -95,6 +98,33 @@ async fn health_checks_remove_and_restore_a_backend_but_never_the_last() {
     pool(&mut routing).check = Check::Responds { host: HOST.into(), path: "/health".into() };
     world.apply(&routing).await;
     wait_for_health(&world, "b", Health::Healthy).await;
+}
+
+#[tokio::test]
+async fn a_monitor_counts_checks_by_its_own_statuses_and_round_robin_ignores_the_load() {
+    let world = World::new();
+    let [a, b] = ["a", "b"].map(Origin::start);
+    let mut routing = routing([world.near.backend("a")]);
+    pool(&mut routing).is_round_robin = true;
+    world.apply(&routing).await;
+    let meanwhile = async {
+        a.wait_for("GET /hold").await;
+        pool(&mut routing).backends.push(world.near.backend("b"));
+        world.apply(&routing).await;
+        assert_eq!(backends_of_some_requests().await.len(), 2);
+        a.state.release.add_permits(1);
+    };
+    tokio::join!(get("/hold"), meanwhile);
+
+    wait_for_health(&world, "b", Health::Healthy).await;
+    pool(&mut routing).check = Check::Succeeds { host: HOST.into(), path: "/health".into() };
+    let monitor = Monitor { interval_s: 1, fall: 2, statuses: "500".into(), ..Monitor::default() };
+    pool(&mut routing).monitor = Some(monitor);
+    a.state.is_sick.store(true, SeqCst);
+    world.apply(&routing).await;
+    wait_for_health(&world, "b", Health::Unhealthy).await;
+    assert!(b.seen("GET /health") >= 2);
+    assert_eq!(world.near.stats().await.backends["a"].health, Health::Healthy);
 }
 
 #[tokio::test]

@@ -1,6 +1,6 @@
 //! Load balancers for VMs.
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeMap;
 
 use axum::extract::Path;
 use futures::future::join_all;
@@ -9,12 +9,12 @@ use scp_model::{
     label::{LabelValue, Labels},
     resource::{Of, Resource, Spec},
     routing::{member_id, pool_name},
-    site::{BALANCER_PORTS, Front, LoadBalancer, Site},
+    site::{BALANCER_PORTS, Front, LoadBalancer, Monitor, PrivateFront, Site},
     vm::VmPhase,
 };
 use scp_state::State;
 
-use super::{Look, Made, Served, app::change_site, vm_reference};
+use super::{Look, Made, Served, app::change_site, reference, vm_reference};
 use crate::{
     requests::{GetBackendHealth, QUICK},
     server::{
@@ -36,8 +36,10 @@ impl Served for LoadBalancer {
         let routes = resource.spec.site().map(|site| state.routes_of(site)).unwrap_or_default();
         let (protocol, port) = match self.front {
             Front::Http(_) => ("http", None),
-            Front::Tcp(port) => ("tcp", port),
+            Front::Tcp(port) | Front::Private(PrivateFront { port, .. }) => ("tcp", port),
+            Front::Closed => ("tcp", None),
         };
+        let private = self.private_address();
         v1::LoadBalancer {
             protocol: protocol.into(),
             url: routes.first().map(|route| state.app_settings().url(&route.host, &route.path)),
@@ -50,6 +52,16 @@ impl Served for LoadBalancer {
             selector: self.selector.iter().map(|(key, value)| (key.to_string(), value.to_string())).collect(),
             health_path: self.health_path.clone(),
             sticky: self.is_sticky,
+            network: private.map(|(network, _)| reference(state, Kind::Network, network)),
+            address: private.map(|(_, address)| address.to_string()),
+            round_robin: self.is_round_robin,
+            monitor: self.monitor.as_ref().map(|it| v1::HealthMonitor {
+                interval_s: Some(it.interval_s),
+                timeout_s: Some(it.timeout_s),
+                rise: Some(it.rise),
+                fall: Some(it.fall),
+                statuses: Some(it.statuses.clone()),
+            }),
         }
     }
 
@@ -69,11 +81,15 @@ impl Served for LoadBalancer {
         }
         it.health_path = body.health_path.clone().or(it.health_path).filter(|path| !path.is_empty());
         it.is_sticky = body.sticky.unwrap_or(it.is_sticky);
+        it.is_round_robin = body.round_robin.unwrap_or(it.is_round_robin);
+        if let Some(change) = &body.monitor {
+            it.monitor = Some(changed_monitor(it.monitor.unwrap_or_default(), change));
+        }
         match &mut it.front {
             Front::Http(site) => {
                 change_site(site, &body.add_routes, &body.remove_routes, body.allow_http, invalid)
             }
-            Front::Tcp(_) => {
+            Front::Tcp(_) | Front::Private(_) | Front::Closed => {
                 let is_http = !body.add_routes.is_empty() || !body.remove_routes.is_empty() || it.is_sticky;
                 invalid.check(
                     !is_http,
@@ -83,6 +99,16 @@ impl Served for LoadBalancer {
             }
         }
         Some(Spec::LoadBalancer(it))
+    }
+}
+
+fn changed_monitor(before: Monitor, change: &v1::HealthMonitor) -> Monitor {
+    Monitor {
+        interval_s: change.interval_s.unwrap_or(before.interval_s),
+        timeout_s: change.timeout_s.unwrap_or(before.timeout_s),
+        rise: change.rise.unwrap_or(before.rise),
+        fall: change.fall.unwrap_or(before.fall),
+        statuses: change.statuses.clone().unwrap_or(before.statuses),
     }
 }
 
@@ -102,18 +128,18 @@ impl Made for LoadBalancer {
             ("tcp", port) => Ok(Front::Tcp(port)),
             _ => Err("is http or tcp"),
         };
-        let front = invalid.take("protocol", front)?;
+        let mut front = invalid.take("protocol", front)?;
+        if let Some(text) = &body.network {
+            invalid.check(body.port.is_some(), "network", "needs the protocol tcp and a port");
+            let network = invalid.take("network", look.find(Kind::Network, text))?;
+            front = Front::Private(PrivateFront { network, address: None, port: body.port });
+        }
         invalid.check(
             body.settings.member_port.is_some() || body.protocol != "tcp",
             "member_port",
             "is needed",
         );
-        let (members, selector) = (BTreeSet::new(), Labels::new());
-        Self { front, member_port: 80, members, selector, health_path: None, is_sticky: false }.changed(
-            look,
-            &body.settings,
-            invalid,
-        )
+        Self::new(front).changed(look, &body.settings, invalid)
     }
 
     fn may_be_made(&self, call: &Call) -> Result<(), Problem> {
@@ -125,7 +151,7 @@ impl Made for LoadBalancer {
                     )
                 })
             }
-            Front::Tcp(_) | Front::Http(_) => Ok(()),
+            Front::Tcp(_) | Front::Http(_) | Front::Private(_) | Front::Closed => Ok(()),
         }
     }
 }

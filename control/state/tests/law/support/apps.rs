@@ -219,12 +219,24 @@ pub fn app(world: &mut World, line: &Line<'_>) -> App {
     }
 }
 
-/// `routes=HOST`, or `tcp=PORT`, or `tcp=any`.
+/// `routes=HOST`, `tcp=PORT`, `tcp=any`, `tcp=closed`, or `network=NAME` with `tcp=PORT` and `address=ADDRESS`.
 pub fn load_balancer(world: &mut World, line: &Line<'_>) -> LoadBalancer {
+    let front = match (line.setting("network"), line.setting("tcp")) {
+        (Some(network), port) => Front::Private(scp_model::site::PrivateFront {
+            network: id(world, Kind::Network, network),
+            address: line.setting("address").map(|it| it.parse().expect("an address")),
+            port: port.map(number),
+        }),
+        (None, Some("closed")) => Front::Closed,
+        (None, Some(port)) => Front::Tcp(port.parse().ok()),
+        (None, None) => Front::Http(site(line)),
+    };
+    let monitor =
+        |statuses: &str| scp_model::site::Monitor { statuses: statuses.into(), ..Default::default() };
     LoadBalancer {
-        front: line
-            .setting("tcp")
-            .map_or_else(|| Front::Http(site(line)), |port| Front::Tcp(port.parse().ok())),
+        front,
+        is_round_robin: line.setting("round-robin").is_some(),
+        monitor: line.setting("statuses").map(monitor),
         member_port: line.setting("port").map_or(80, number),
         members: list(line, "members")
             .into_iter()

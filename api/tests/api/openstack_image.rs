@@ -1,0 +1,156 @@
+//! Glance.
+
+use axum::http::Method;
+use serde_json::{Value, json};
+
+use crate::{
+    ask::Reply,
+    city::{City, OTHER},
+    openstack::{Client, hex},
+};
+
+const IMAGES: &str = "/image/v2/images";
+
+impl Client<'_> {
+    /// Registers a raw image with further fields, and returns its path.
+    pub async fn register_image(&self, mut fields: Value) -> String {
+        (fields["disk_format"], fields["container_format"]) = ("raw".into(), "bare".into());
+        format!("/image{}", self.post(IMAGES, fields).await.expect(201)["self"].as_str().unwrap())
+    }
+
+    pub async fn upload(&self, image: &str, data: &'static [u8]) -> Reply {
+        self.ask(Method::PUT, &format!("{image}/file")).body("application/octet-stream", data).send().await
+    }
+
+    async fn patch_image(&self, image: &str, version: &str, steps: Value) -> Reply {
+        let media_type = format!("application/openstack-images-{version}-json-patch");
+        self.ask(Method::PATCH, image).body(&media_type, steps.to_string()).send().await
+    }
+
+    async fn image_names(&self, query: &str) -> Value {
+        let list = self.get(&format!("{IMAGES}?{query}")).await.expect(200);
+        list["images"].as_array().unwrap().iter().map(|image| image["name"].clone()).collect()
+    }
+}
+
+pub fn id_in(path: &str) -> &str {
+    path.rsplit('/').next().unwrap()
+}
+
+#[tokio::test]
+async fn an_image_is_unusable_until_its_data_arrives_and_then_has_its_checksums() {
+    let city = City::risen().await;
+    let os = city.openstack("member").await;
+    let image = os.register_image(json!({ "name": "my disk", "os_distro": "debian" })).await;
+    assert_eq!(city.get("member", "/v1/images/my-disk").await.ok()["pending"], "queued");
+    let vm = json!({ "name": "web", "flavor": "small", "image": id_in(&image) });
+    assert_eq!(city.post("member", "/v1/vms", vm.clone()).await.invalid(), ["image"]);
+    os.get(&format!("{image}/file")).await.expect(204);
+
+    os.upload(&image, b"QFI\xfb, declared as raw").await.expect(415);
+    os.upload(&image, b"lies").await.expect(400);
+    assert_eq!(os.get(&image).await.expect(200)["status"], "queued");
+    os.upload(&image, b"abc").await.expect(204);
+    os.upload(&image, b"other").await.expect(409);
+
+    let shown = os.get(&image).await.expect(200);
+    assert_eq!([&shown["status"], &shown["name"], &shown["os_distro"]], ["active", "my disk", "debian"]);
+    assert_eq!(shown["checksum"], "900150983cd24fb0d6963f7d28e17f72");
+    assert!(shown["os_hash_value"].as_str().unwrap().starts_with("ddaf35a193617aba"));
+    assert_eq!(os.get(&format!("{image}/file")).await.bytes, "abc");
+    city.openstack("reader").await.get(&format!("{image}/file")).await.expect(403);
+    city.post("member", "/v1/vms", vm).await.ok();
+
+    os.delete(&image).await.expect(204);
+    os.get(&image).await.expect(404);
+    assert_eq!(city.cluster.snapshot().compute.images.len(), 1, "the VM still reads from it");
+}
+
+#[tokio::test]
+async fn both_kinds_of_patch_change_what_is_writable_and_the_platform_enforces_it() {
+    let city = City::risen().await;
+    let os = city.openstack("member").await;
+    let id = city.image("debian").await;
+    let image = format!("{IMAGES}/{id}");
+    let steps = json!([{ "replace": "/protected", "value": true }, { "add": "/a~1b", "value": "c" }]);
+    assert_eq!(os.patch_image(&image, "v2.0", steps).await.expect(200)["a/b"], "c");
+    os.delete(&image).await.expect(403);
+    city.delete("member", "/v1/images/debian").await.problem("wrong_state");
+
+    let steps = json!([
+        { "op": "replace", "path": "/min_ram", "value": 1024 },
+        { "op": "add", "path": "/tags/-", "value": "stable" },
+        { "op": "remove", "path": "/a~1b" },
+    ]);
+    let patched = os.patch_image(&image, "v2.1", steps).await.expect(200);
+    assert_eq!((&patched["tags"], patched.get("a/b")), (&json!(["stable"]), None));
+    let vm = json!({ "name": "web", "flavor": "small", "image": "debian" });
+    assert_eq!(city.post("member", "/v1/vms", vm).await.invalid(), ["memory_mib"]);
+
+    for (path, value, status) in [
+        ("/size", "1", 403),
+        ("/os_glance_x", "1", 403),
+        ("/disk_format", "qcow2", 403),
+        ("/visibility", "public", 403),
+        ("/hw_disk_bus", "ide", 400),
+        ("/hw_firmware_type", "uefi", 400),
+    ] {
+        let steps = json!([{ "op": "add", "path": path, "value": value }]);
+        assert_eq!(os.patch_image(&image, "v2.1", steps).await.status, status, "{path}");
+    }
+}
+
+#[tokio::test]
+async fn a_member_project_may_use_an_image_and_lists_it_once_it_has_accepted() {
+    let city = City::risen().await;
+    let (owner, other) = (city.openstack("member").await, city.openstack("stranger").await);
+    let image = owner.register_image(json!({ "name": "lent" })).await;
+    owner.upload(&image, b"abc").await.expect(204);
+    let volume = |image: &str| json!({ "name": "copy", "project": "other", "image": image });
+    other.get(&image).await.expect(404);
+
+    owner.post(&format!("{image}/members"), json!({ "member": hex(OTHER) })).await.expect(200);
+    let member = format!("{image}/members/{}", hex(OTHER));
+    assert_eq!(other.image_names("").await, json!([]));
+    assert_eq!(other.image_names("member_status=pending").await, json!(["lent"]));
+    assert_eq!(city.post("stranger", "/v1/volumes", volume("lent")).await.invalid(), ["image"]);
+    owner.put(&member, json!({ "status": "accepted" })).await.expect(403);
+    other.put(&member, json!({ "status": "accepted" })).await.expect(200);
+    assert_eq!(other.image_names("").await, json!(["lent"]));
+    other.delete(&image).await.expect(403);
+
+    owner.post(&format!("{image}/actions/deactivate"), json!({})).await.expect(204);
+    other.get(&format!("{image}/file")).await.expect(403);
+    assert_eq!(city.post("stranger", "/v1/volumes", volume(id_in(&image))).await.invalid(), ["image"]);
+    owner.post(&format!("{image}/actions/reactivate"), json!({})).await.expect(204);
+    city.post("stranger", "/v1/volumes", volume("lent")).await.ok();
+    owner.delete(&member).await.expect(204);
+    other.get(&image).await.expect(404);
+}
+
+#[tokio::test]
+async fn images_are_filtered_sorted_and_paged() {
+    let city = City::risen().await;
+    let os = city.openstack("member").await;
+    os.upload(&os.register_image(json!({ "name": "a", "tags": ["x", "y"] })).await, b"12345")
+        .await
+        .expect(204);
+    os.upload(&os.register_image(json!({ "name": "b", "tags": ["x"], "k": "v" })).await, b"1")
+        .await
+        .expect(204);
+    os.register_image(json!({ "name": "c", "os_hidden": true })).await;
+    for (query, names) in [
+        ("sort=size:asc", json!(["b", "a"])),
+        ("tag=x&tag=y", json!(["a"])),
+        ("size_max=2", json!(["b"])),
+        ("k=v", json!(["b"])),
+        ("name=in:a,c", json!(["a"])),
+        ("os_hidden=True", json!(["c"])),
+        ("created_at=lt:2000-01-01T00:00:00Z", json!([])),
+    ] {
+        assert_eq!(os.image_names(query).await, names, "{query}");
+    }
+    let first = os.get(&format!("{IMAGES}?limit=1&sort=name:asc")).await.expect(200);
+    let second = os.get(&format!("/image{}", first["next"].as_str().unwrap())).await.expect(200);
+    assert_eq!([&first["images"][0]["name"], &second["images"][0]["name"]], ["a", "b"]);
+}

@@ -1,0 +1,158 @@
+//! Trove and Octavia.
+
+use scp_api::cluster::Cluster;
+use scp_model::{Report, Timestamp, database::Engine};
+use serde_json::{Value, json};
+
+use crate::{
+    apps::report,
+    city::{City, DEFAULT},
+    openstack::{Client, hex},
+};
+
+const PASSWORD: &str = "chosen by the client";
+
+fn trove(path: &str) -> String {
+    format!("/database/v1.0/{}{path}", hex(DEFAULT))
+}
+
+async fn instance(os: &Client<'_>, mut fields: Value, status: u16) -> Value {
+    fields["flavorRef"] = os.get(&trove("/flavors")).await.expect(200)["flavors"][0]["str_id"].take();
+    os.post(&trove("/instances"), json!({ "instance": fields })).await.expect(status)["instance"].take()
+}
+
+async fn city_with_postgres() -> City {
+    let city = City::risen().await;
+    report(&city, Report::Engines([(Engine::Postgres, "15.8".into())].into()));
+    city
+}
+
+#[tokio::test]
+async fn an_instance_has_exactly_the_requested_databases_and_users() {
+    let city = city_with_postgres().await;
+    let os = city.openstack("member").await;
+    let (datastore, databases) =
+        (json!({ "type": "postgresql", "version": "15" }), json!([{ "name": "permits" }]));
+    instance(&os, json!({ "name": "x", "datastore": { "type": "mariadb" } }), 400).await;
+    instance(&os, json!({ "name": "x", "datastore": { "type": "postgresql", "version": "12" } }), 400).await;
+    let users = json!([{ "name": "clerk", "password": PASSWORD, "databases": databases }]);
+    let fields =
+        json!({ "name": "registry", "datastore": datastore, "databases": databases, "users": users });
+    let created = instance(&os, fields, 200).await;
+    assert_eq!([&created["status"], &created["datastore"]["version"]], ["BUILD", "15"]);
+    let path = trove(&format!("/instances/{}", created["id"].as_str().unwrap()));
+
+    os.post(&format!("{path}/databases"), json!({ "databases": [{ "name": "fees" }] })).await.expect(202);
+    for (user, status) in [
+        (json!({ "name": "clerk", "password": PASSWORD }), 400),
+        (json!({ "name": "weak", "password": "short" }), 400),
+        (json!({ "name": "limited", "password": PASSWORD, "databases": databases }), 400),
+        (json!({ "name": "mayor", "password": PASSWORD }), 202),
+    ] {
+        assert_eq!(
+            os.post(&format!("{path}/users"), json!({ "users": [user] })).await.status,
+            status,
+            "{user}"
+        );
+    }
+    os.delete(&format!("{path}/users/clerk")).await.expect(202);
+    os.post(&format!("{path}/action"), json!({ "resize": { "volume": { "size": 11 } } })).await.expect(202);
+    let own = city.get("member", "/v1/databases/registry").await.ok();
+    let facts = json!([own["users"], own["databases"], own["memory_mib"], own["storage_mib"]]);
+    assert_eq!(facts, json!([["mayor"], ["fees", "permits"], 512, 11 << 10]));
+    os.delete(&path).await.expect(202);
+    os.get(&path).await.expect(404);
+}
+
+#[tokio::test]
+async fn a_backup_restores_its_moment_and_keeps_its_instance_until_it_expires() {
+    let city = city_with_postgres().await;
+    let os = city.openstack("member").await;
+    let id =
+        instance(&os, json!({ "name": "registry", "datastore": { "type": "postgresql" } }), 200).await["id"]
+            .take();
+    let (key, request) =
+        (id.as_str().unwrap().parse().unwrap(), json!({ "backup": { "name": "monday", "instance": id } }));
+    let archive_until = |until: Timestamp| {
+        let mut state = city.cluster.state.lock().unwrap();
+        let backup = &mut state.storage.databases.get_mut(&key).unwrap().backup;
+        (backup.full_at, backup.until) = (Timestamp(1), until);
+    };
+    os.post(&trove("/backups"), request.clone()).await.expect(422);
+    archive_until(Timestamp(1));
+    let (at, backup) =
+        (city.cluster.now(), os.post(&trove("/backups"), request).await.expect(202)["backup"].take());
+    let restore = json!({ "name": "copy", "restorePoint": { "backupRef": backup["id"] } });
+    assert_eq!(backup["status"], "BUILDING");
+    instance(&os, restore.clone(), 409).await;
+
+    archive_until(at);
+    let copy = instance(&os, restore, 200).await["id"].as_str().unwrap().parse().unwrap();
+    let state = city.cluster.snapshot();
+    let from = state.spec_of::<scp_model::database::Database>(copy).unwrap().from.as_ref().unwrap();
+    assert_eq!((from.of, from.to), (key, Some(at)));
+    os.delete(&trove(&format!("/instances/{key}"))).await.expect(409);
+    city.cluster.advance_ms(8 * 24 * 3_600_000);
+    let os = city.openstack("member").await;
+    assert_eq!(os.get(&trove("/backups")).await.expect(200)["backups"], json!([]));
+    os.delete(&trove(&format!("/instances/{key}"))).await.expect(202);
+}
+
+/// Creates an object of Octavia, and returns its id.
+async fn part(os: &Client<'_>, path: &str, fields: Value, status: u16) -> String {
+    let kind = path.rsplit('/').next().unwrap().trim_end_matches('s');
+    let made =
+        os.post(&format!("/load-balancer/v2.0/lbaas/{path}"), json!({ kind: fields })).await.expect(status);
+    made[kind]["id"].as_str().unwrap_or_default().to_owned()
+}
+
+#[tokio::test]
+async fn octavias_objects_make_up_one_private_load_balancer() {
+    let city = City::risen().await;
+    let os = city.openstack("member").await;
+    let vm: scp_model::VmId = city.vm("web").await.parse().unwrap();
+    let state = city.cluster.snapshot();
+    let (network, address) = state.balanced_address(&state.compute.vms[&vm]).unwrap();
+    let id =
+        part(&os, "loadbalancers", json!({ "name": "front", "vip_network_id": network.to_string() }), 201)
+            .await;
+
+    let listener = |protocol| json!({ "loadbalancer_id": id, "protocol": protocol, "protocol_port": 80 });
+    part(&os, "listeners", listener("UDP"), 400).await;
+    let listener_id = part(&os, "listeners", listener("HTTP"), 201).await;
+    part(&os, "listeners", listener("TCP"), 409).await;
+    let pool = json!({ "listener_id": listener_id, "protocol": "HTTP", "lb_algorithm": "ROUND_ROBIN" });
+    let pool = part(&os, "pools", pool, 201).await;
+    let members = format!("pools/{pool}/members");
+    part(&os, &members, json!({ "address": "192.0.2.1", "protocol_port": 8080 }), 400).await;
+    part(&os, &members, json!({ "address": address, "protocol_port": 8080, "weight": 2 }), 400).await;
+    part(&os, &members, json!({ "address": address, "protocol_port": 8080 }), 201).await;
+    let monitor = json!({ "pool_id": pool, "type": "HTTP", "delay": 5, "timeout": 4, "max_retries": 2 });
+    part(&os, "healthmonitors", monitor, 201).await;
+
+    let own = city.get("member", "/v1/load-balancers/front").await.ok();
+    let facts = json!([
+        own["port"],
+        own["member_port"],
+        own["members"][0]["name"],
+        own["round_robin"],
+        own["health_path"]
+    ]);
+    assert_eq!(facts, json!([80, 8080, "web", true, "/"]));
+    assert_eq!(
+        own["monitor"],
+        json!({ "interval_s": 5, "timeout_s": 4, "rise": 2, "fall": 3, "statuses": "200" })
+    );
+    let path = |rest: String| format!("/load-balancer/v2/lbaas/{rest}");
+    let balancer = path(format!("loadbalancers/{id}"));
+    assert_eq!(os.get(&balancer).await.expect(200)["loadbalancer"]["vip_address"], own["address"]);
+    city.openstack("stranger").await.get(&path(format!("pools/{pool}"))).await.expect(404);
+    city.openstack("reader").await.delete(&path(format!("pools/{pool}"))).await.expect(403);
+
+    os.delete(&balancer).await.expect(400);
+    os.delete(&path(format!("pools/{pool}"))).await.expect(204);
+    os.delete(&path(format!("listeners/{listener_id}"))).await.expect(204);
+    let own = city.get("member", "/v1/load-balancers/front").await.ok();
+    assert_eq!(json!([own["port"], own["members"], own["monitor"]]), json!([null, [], null]));
+    os.delete(&balancer).await.expect(204);
+}

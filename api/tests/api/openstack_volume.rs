@@ -1,0 +1,125 @@
+//! Cinder.
+
+use scp_api::cluster::Cluster;
+use serde_json::{Value, json};
+use uuid::Uuid;
+
+use crate::{
+    city::{City, DEFAULT},
+    openstack::{Client, hex},
+    openstack_image::id_in,
+};
+
+const VOLUMES: &str = "/volume/v3/volumes";
+const SNAPSHOTS: &str = "/volume/v3/snapshots";
+
+impl Client<'_> {
+    /// Creates a volume or a snapshot, and returns its path when it is complete.
+    async fn made(&self, kind: &str, fields: Value) -> String {
+        let created = self.post(&format!("/volume/v3/{kind}s"), json!({ kind: fields })).await.expect(202);
+        let path = format!("/volume/v3/{kind}s/{}", created[kind]["id"].as_str().unwrap());
+        let mut applied = self.city.cluster.applied();
+        while self.get(&path).await.expect(200)[kind]["status"] == "creating" {
+            applied.changed().await.unwrap();
+        }
+        assert_eq!(self.get(&path).await.expect(200)[kind]["status"], "available");
+        path
+    }
+
+    async fn act(&self, volume: &str, action: Value, status: u16) -> Value {
+        self.post(&format!("{volume}/action"), action).await.expect(status);
+        self.get(volume).await.expect(200)["volume"].take()
+    }
+}
+
+#[tokio::test]
+async fn a_volume_is_the_platforms_and_its_actions_change_it() {
+    let city = City::risen().await;
+    let os = city.openstack("member").await;
+    let volume = os.made("volume", json!({ "name": "data", "size": "1", "metadata": { "k": "v" } })).await;
+    os.act(&volume, json!({ "os-extend": { "new_size": 1 } }), 400).await;
+    os.act(&volume, json!({ "os-extend": { "new_size": 2 } }), 202).await;
+    os.act(&volume, json!({ "os-retype": { "new_type": "replicas-1" } }), 202).await;
+    os.act(&volume, json!({ "os-update_readonly_flag": { "readonly": true } }), 400).await;
+    assert_eq!(os.act(&volume, json!({ "os-reserve": {} }), 202).await["status"], "attaching");
+    os.act(&volume, json!({ "os-reserve": {} }), 400).await;
+    let vm = city.vm("web").await;
+    let attached = os.act(&volume, json!({ "os-attach": { "instance_uuid": vm } }), 202).await;
+    assert_eq!([&attached["status"], &attached["attachments"][0]["device"]], ["in-use", "/dev/vdc"]);
+    let own = city.get("member", "/v1/volumes/data").await.ok();
+    assert_eq!(json!([own["size_mib"], own["wanted_replicas"], own["vm"]["name"]]), json!([2048, 1, "web"]));
+
+    let listed =
+        os.get(&format!("/volume/v3/{}/volumes?metadata=%7B'k':'v'%7D", hex(DEFAULT))).await.expect(200);
+    assert_eq!(listed["volumes"][0]["name"], "data");
+    assert_eq!(os.get(VOLUMES).await.expect(200), listed, "the VM's own disk is not listed");
+    os.delete(&volume).await.expect(400);
+    assert_eq!(os.act(&volume, json!({ "os-detach": {} }), 202).await["status"], "available");
+    os.delete(&volume).await.expect(202);
+    os.get(&volume).await.expect(404);
+}
+
+#[tokio::test]
+async fn snapshots_are_not_images_and_pass_on_what_their_volume_was_made_from() {
+    let city = City::risen().await;
+    let os = city.openstack("member").await;
+    let image = city.image("debian").await;
+    let volume = os.made("volume", json!({ "name": "root", "size": 2, "imageRef": image })).await;
+    let snapshot = os.made("snapshot", json!({ "volume_id": id_in(&volume) })).await;
+    let by_scpctl = Uuid::now_v7();
+    city.put("member", &format!("/v1/images/{by_scpctl}?name=monday&volume=root"), json!({})).await.ok();
+    assert_eq!(os.get(&format!("{SNAPSHOTS}/{by_scpctl}")).await.expect(200)["snapshot"]["size"], 2);
+    assert_eq!(os.get("/image/v2/images").await.expect(200)["images"].as_array().unwrap().len(), 1);
+    os.get(&format!("{SNAPSHOTS}/{image}")).await.expect(404);
+
+    os.post(VOLUMES, json!({ "volume": { "size": 1, "snapshot_id": id_in(&snapshot) } })).await.expect(400);
+    let copy = os.made("volume", json!({ "snapshot_id": id_in(&snapshot) })).await;
+    os.delete(&volume).await.expect(400);
+    os.delete(&format!("{volume}?cascade=True")).await.expect(202);
+    assert_eq!(os.get(SNAPSHOTS).await.expect(200)["snapshots"], json!([]));
+    let copy = &os.get(&copy).await.expect(200)["volume"];
+    let facts = json!([copy["size"], copy["bootable"], copy["volume_image_metadata"]["image_id"]]);
+    assert_eq!(facts, json!([2, "true", image]));
+}
+
+#[tokio::test]
+async fn a_clone_of_a_volume_in_use_gets_its_data() {
+    let city = City::risen().await;
+    let os = city.openstack("member").await;
+    let (volume, vm) = (os.made("volume", json!({ "size": 1 })).await, city.vm("web").await);
+    os.act(&volume, json!({ "os-attach": { "instance_uuid": vm } }), 202).await;
+    city.place(&vm);
+    os.post(SNAPSHOTS, json!({ "snapshot": { "volume_id": id_in(&volume) } })).await.expect(400);
+
+    let clone = os.made("volume", json!({ "source_volid": id_in(&volume) })).await;
+    let own = city.get("member", &format!("/v1/volumes/{}", id_in(&clone))).await.ok();
+    let image = own["image"]["id"].as_str().unwrap().parse().unwrap();
+    assert_eq!(city.cluster.images.lock().unwrap()[&image], "disk");
+    assert_eq!(os.get(&clone).await.expect(200)["volume"]["bootable"], "false");
+    assert_eq!(os.get(SNAPSHOTS).await.expect(200)["snapshots"], json!([]));
+}
+
+#[tokio::test]
+async fn invalid_volumes_get_cinders_statuses() {
+    let city = City::risen().await;
+    let (os, admin) = (city.openstack("member").await, city.openstack("admin").await);
+    let quota = format!("/volume/v3/os-quota-sets/{}", hex(DEFAULT));
+    os.put(&quota, json!({ "quota_set": { "gigabytes": 9000 } })).await.expect(403);
+    admin.put(&quota, json!({ "quota_set": { "gigabytes": 5, "volumes": -1 } })).await.expect(200);
+    let limits = &os.get("/volume/v3/limits").await.expect(200)["limits"]["absolute"];
+    assert_eq!([&limits["maxTotalVolumeGigabytes"], &limits["maxTotalVolumes"]], [5, -1]);
+    let unknown = Uuid::nil();
+    for (fields, status) in [
+        (json!({}), 400),
+        (json!({ "size": "-1" }), 400),
+        (json!({ "size": 6 }), 413),
+        (json!({ "size": 1, "multiattach": true }), 400),
+        (json!({ "size": 1, "availability_zone": "moon" }), 400),
+        (json!({ "size": 1, "imageRef": unknown }), 400),
+        (json!({ "size": 1, "volume_type": "ssd" }), 404),
+        (json!({ "size": 1, "snapshot_id": unknown }), 404),
+    ] {
+        assert_eq!(os.post(VOLUMES, json!({ "volume": fields })).await.status, status, "{fields}");
+    }
+    os.get(&format!("{VOLUMES}/")).await.expect(404);
+}

@@ -55,7 +55,11 @@ class Result:
 def configure() -> None:
     cloud.prepare()
     api = cloud.Api()
-    extensions = json.loads(api.get(api.endpoint("network") + "/v2.0/extensions"))["extensions"]
+
+    def extensions(service: str, version: str = "") -> dict[str, str]:
+        advertised = json.loads(api.get(f"{api.endpoint(service)}{version}/extensions"))["extensions"]
+        return {"api_extensions": ",".join(item["alias"] for item in advertised)}
+
     unserved = f"http://{cloud.CLIENT}/{cloud.GUEST}"
     settings = {
         "auth": {
@@ -77,7 +81,8 @@ def configure() -> None:
         # The defaults are on the internet.
         "image": {"http_image": unserved, "http_qcow2_image": unserved},
         "network": {"public_network_id": cloud.scpctl("external-network show public")["id"]},
-        "network-feature-enabled": {"api_extensions": ",".join(item["alias"] for item in extensions)},
+        "network-feature-enabled": extensions("network", "/v2.0"),
+        "volume-feature-enabled": extensions("block-storage"),
         "scenario": {"img_file": cloud.GUEST.resolve()},
     }
     config = configparser.ConfigParser(default_section="none")

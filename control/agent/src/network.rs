@@ -12,20 +12,24 @@ use scp_model::{
     Kind, Name, NodeId, ProjectId, ResourceId, ResourceKey, Unit,
     database::Database,
     network::{
+        IpRange,
         egress::{CONNECTIONS_MAX, Tenant},
         node::{
-            DnsName, Entrance, Floating, Forward, ForwardProtocol, LeadsTo, LocalPort, NetNumber,
-            NodeNetwork, OwnFloating, Policy, Protocol, RemotePort, Router, Rule, Segment, Service, Source,
-            Subnet,
+            DnsName, Entrance, Floating, Forward, ForwardProtocol, LeadsTo, LocalPort, Mac, NetNumber,
+            NodeNetwork, OwnFloating, Policy, PortFilter, Protocol, RemotePort, Router, Rule, Segment,
+            Service, Source, Subnet,
         },
         spec::{self, ExternalNetwork, FloatingIp, Network, Port},
     },
     op::Card,
     resource::{Of, Resource},
+    site::{Front, LoadBalancer},
     vm::Vm,
     volume::{NFS_PORT, Volume},
 };
 use scp_state::State;
+
+const DNS_PORT: u16 = 53;
 
 /// The network cards of a VM: the one that it was created with first.
 pub(crate) fn cards(state: &State, vm: &Vm) -> Vec<Card> {
@@ -119,7 +123,7 @@ impl Domain {
             state.resources.get(&key)?.project.and_then(|project| state.tenancy.projects.get(&project))?;
         let name = format!("{}.internal", project.name);
         match state.router_of(network) {
-            Some((_, spec::Router { number, networks, has_way_out })) => Some(Self {
+            Some((_, spec::Router { number, networks, has_way_out, .. })) => Some(Self {
                 number: (*number)?,
                 networks: networks.clone(),
                 has_way_out: *has_way_out,
@@ -151,6 +155,7 @@ struct Builder<'a> {
 impl Builder<'_> {
     fn build(mut self, domain: &Domain) -> Router {
         (self.router.has_way_out, self.router.domain) = (domain.has_way_out, domain.name.clone());
+        self.add_inner_ranges(domain);
         for network in &domain.networks {
             let Some(number) = self.state.spec_of::<Network>(*network).and_then(|network| network.number)
             else {
@@ -160,16 +165,80 @@ impl Builder<'_> {
             self.router.segments.insert(number, segment);
         }
         self.router.names.sort_by(|a, b| a.name.cmp(&b.name));
-        let referred = self.router.policies.iter().flat_map(|policy| &policy.rules);
-        let groups: BTreeSet<ResourceId> = referred
-            .filter_map(|rule| match rule.from {
-                Source::Group(group) => Some(group),
-                Source::Range(_) => None,
-            })
-            .collect();
-        self.router.groups = groups.into_iter().map(|group| (group, self.state.members_of(group))).collect();
+        let ports = self.router.segments.values().flat_map(|segment| &segment.here);
+        let policies =
+            self.router.policies.iter().chain(ports.filter_map(|port| port.filter.egress.as_ref()));
+        self.router.groups = self.state.members_for(policies.flat_map(|policy| &policy.rules));
         self.forward(domain);
         self.router
+    }
+
+    /// Static routes, and the ranges that they and address pairs add to the inside. A range is left out once it conflicts
+    /// with the servers' or an external network. Connected subnets take precedence over routes.
+    fn add_inner_ranges(&mut self, domain: &Domain) {
+        let (state, networks) = (self.state, &domain.networks);
+        let is_connected =
+            |range| networks.iter().flat_map(|id| state.subnets_of(*id)).any(|it| it.range.covers(range));
+        let is_inner =
+            |range: &IpRange| !is_connected(*range) && state.outside_reason(networks, *range).is_none();
+        let router = networks.first().and_then(|network| state.router_of(*network));
+        let routes = router.into_iter().flat_map(|(_, router)| &router.options.routes);
+        self.router.routes = routes.filter(|route| is_inner(&route.to)).copied().collect();
+        let users =
+            networks.iter().flat_map(|id| state.users_of(ResourceKey { kind: Kind::Network, id: *id }));
+        let pairs =
+            users.filter_map(|user| Port::of(&user.spec)).flat_map(|port| &port.options.address_pairs);
+        let routed = self.router.routes.iter().map(|route| route.to);
+        self.router.inner_ranges = pairs.map(|pair| pair.range).filter(is_inner).chain(routed).collect();
+    }
+
+    /// The addresses that a port's guest may use besides its own. A port that is in use keeps its MAC to itself.
+    fn pairs(&self, port: &Port, own: Mac) -> BTreeSet<(IpRange, Mac)> {
+        let state = self.state;
+        if port.options.address_pairs.is_empty() && !port.options.has_no_port_security {
+            return BTreeSet::new();
+        }
+        let networks = state.joined_networks(port.network);
+        if port.options.has_no_port_security {
+            let subnets = networks.iter().flat_map(|id| state.subnets_of(*id)).map(|subnet| subnet.range);
+            return subnets
+                .chain(self.router.inner_ranges.iter().copied())
+                .map(|range| (range, own))
+                .collect();
+        }
+        let index = &state.derived.resources;
+        let is_idle = |id: ResourceId| {
+            state.spec_of::<Port>(id).is_some_and(|port| port.vm.is_none())
+                && !state.derived.instance_ports.contains_key(&id)
+        };
+        let is_usable = |pair: &(IpRange, Mac)| {
+            let (range, mac) = *pair;
+            state.outside_reason(&networks, range).is_none()
+                && (mac == own || index.macs.get(&(port.network, mac)).is_none_or(|id| is_idle(*id)))
+        };
+        let pairs = port.options.address_pairs.iter().map(|pair| (pair.range, pair.mac.unwrap_or(own)));
+        pairs.filter(is_usable).collect()
+    }
+
+    /// The address of a pair that other nodes deliver to the pair's port: one in a subnet of the network that no VM, instance
+    /// or service has.
+    fn delivered(&self, network: ResourceId, range: IpRange) -> Option<IpAddr> {
+        let state = self.state;
+        let address =
+            range.single().filter(|at| state.subnets_of(network).any(|it| it.range.contains(*at)))?;
+        let is_reserved_only = |key: &ResourceKey| {
+            let port = state.resources.get(key).and_then(|it| Port::of(&it.spec));
+            port.is_some_and(|port| port.vm.is_none())
+                && !state.derived.instance_ports.contains_key(&key.id)
+                && state.router_at(key.id).is_none()
+        };
+        state
+            .derived
+            .resources
+            .addresses
+            .get(&(network, address))
+            .is_none_or(is_reserved_only)
+            .then_some(address)
     }
 
     /// Floating addresses whose ports are forwarded: from here, or from the node that is their entrance.
@@ -207,7 +276,10 @@ impl Builder<'_> {
     fn segment(&mut self, network: ResourceId) -> Segment {
         let state = self.state;
         let subnets = state.subnets_of(network);
-        let subnets = subnets.filter_map(|it| Some(Subnet { range: it.range, gateway: it.gateway? }));
+        let subnets = subnets.filter_map(|it| {
+            let (is_routed, options) = (state.is_routed(it), it.options.clone());
+            Some(Subnet { range: it.range, gateway: it.gateway?, is_routed, options })
+        });
         let mut segment = Segment { subnets: subnets.collect(), ..Segment::default() };
         let key = ResourceKey { kind: Kind::Network, id: network };
         for (resource, database) in state.users_of(key).filter_map(|it| Some((it, Database::of(&it.spec)?))) {
@@ -227,6 +299,7 @@ impl Builder<'_> {
             let name = Name::new(format!("{}.share", resource.name));
             self.router.names.extend(name.map(|name| DnsName { name, addresses: vec![address] }));
         }
+        segment.services.extend(state.users_of(key).filter_map(private_balancer));
         for (resource, port) in state.users_of(key).filter_map(|user| Some((user, Port::of(&user.spec)?))) {
             self.port(&mut segment, resource, port);
         }
@@ -243,15 +316,39 @@ impl Builder<'_> {
             self.router.names.push(DnsName { name: hostname.clone(), addresses: addresses.clone() });
         }
         self.router.names.push(DnsName { name, addresses: addresses.clone() });
+        if state.router_at(resource.id).is_some() {
+            let (first_port, last_port) = (DNS_PORT, DNS_PORT);
+            let service = |address| Service { address, first_port, last_port, outside: BTreeSet::new() };
+            segment.services.extend(addresses.iter().copied().map(service));
+        }
         let instance = state.derived.instance_ports.get(&resource.id).and_then(|key| state.instance(*key));
         let node = vm.and_then(Vm::node).or(instance.map(|instance| instance.node));
         let Some((node, mac)) = node.zip(port.mac) else { return };
+        let pairs = self.pairs(port, mac);
         if node == self.me {
+            let filter = PortFilter {
+                is_disabled: state.is_port_disabled(port),
+                egress: state.egress_of(port),
+                pairs,
+            };
             let policy = self.policy(port);
             self.floating(resource, port);
-            segment.here.push(LocalPort { id: resource.id, vm: port.vm, mac, addresses, hostname, policy });
+            segment.here.push(LocalPort {
+                id: resource.id,
+                vm: port.vm,
+                mac,
+                addresses,
+                hostname,
+                policy,
+                filter,
+            });
         } else if let Some(node) = state.nodes.get(&node) {
-            segment.elsewhere.push(RemotePort { mac, addresses, node: node.profile.mesh_address.ip() });
+            let node = node.profile.mesh_address.ip();
+            segment.elsewhere.push(RemotePort { mac, addresses, node });
+            for (range, mac) in pairs {
+                let addresses = self.delivered(port.network, range).into_iter().collect();
+                segment.elsewhere.push(RemotePort { mac, addresses, node });
+            }
         }
     }
 
@@ -301,11 +398,17 @@ impl Builder<'_> {
         let id = self.state.derived.resources.floating_of.get(&resource.id);
         let Some(floating) = id.and_then(|id| self.state.spec_of::<FloatingIp>(*id)) else { return };
         let uplink = self.uplinks.iter().position(|network| *network == floating.external);
-        if let (Some(address), Some(uplink), Some(inside)) = (floating.address, uplink, ipv4(&port.addresses))
+        if let (Some(address), Some(uplink), Some(inside)) = (floating.address, uplink, floating.target(port))
         {
             self.router.floating.push(Floating { address, uplink, leads_to: LeadsTo::Port(inside) });
         }
     }
+}
+
+fn private_balancer(resource: &Resource) -> Option<Service> {
+    let Front::Private(front) = LoadBalancer::of(&resource.spec)?.front else { return None };
+    let (address, port) = (IpAddr::V4(front.address?), front.port?);
+    Some(Service { address, first_port: port, last_port: port, outside: BTreeSet::new() })
 }
 
 fn ipv4(addresses: &BTreeSet<IpAddr>) -> Option<Ipv4Addr> {

@@ -132,11 +132,12 @@ fn order(first: u16) -> NodeNetwork {
             addresses: vec![IpAddr::V4(Ipv4Addr::new(10, 0, high, low))],
             hostname: Name::new(format!("vm-{number}")).expect("a name"),
             policy: 0,
+            filter: Default::default(),
         }
     };
     let gateway = IpAddr::V4(Ipv4Addr::new(10, 0, 255, 1));
     let segment = Segment {
-        subnets: vec![Subnet { range: range("10.0.0.0/16"), gateway }],
+        subnets: vec![Subnet::new(range("10.0.0.0/16"), gateway)],
         here: (1..=PORTS).map(port).collect(),
         ..Segment::default()
     };

@@ -23,6 +23,8 @@ pub(crate) const USER: &str = "dnsmasq";
 const LEASE: &str = "1h";
 /// Seconds between the router's announcements, and how long one holds.
 const ANNOUNCED: &str = "60,1800";
+/// A lifetime of zero announces the prefixes but no default route.
+const ANNOUNCED_WITHOUT_ROUTE: &str = "60,0";
 
 /// Who all routers are to DHCPv6: a guest that moves finds its server again. The number is that of examples (RFC 5612).
 const DUID: &str = "32473,53:43:50";
@@ -69,25 +71,59 @@ pub(crate) fn of_router(place: &DnsmasqContext<'_>, router: &Router) -> Files {
     for (number, segment) in &router.segments {
         add_segment(&mut text, *number, segment, mtu);
     }
-    let ports = router.segments.values().flat_map(|segment| &segment.here);
-    let leases = ports.map(|port| lease(port, domain)).collect();
+    let leases =
+        router.segments.values().flat_map(|it| it.here.iter().map(move |port| lease(it, port, domain)));
+    let leases = leases.collect();
     Files { configuration: text, leases, names: name_table(router, domain) }
 }
 
 fn add_segment(text: &mut String, number: NetNumber, segment: &Segment, mtu: u32) {
     let bridge = names::bridge(number);
-    writeln!(text, "interface={bridge}\nra-param={bridge},mtu:{mtu},{ANNOUNCED}").expect(WRITES);
-    for (place, Subnet { range, gateway }) in segment.subnets.iter().enumerate() {
+    let mut of_ipv6 = segment.subnets.iter().filter(|subnet| !subnet.range.is_ipv4()).peekable();
+    let is_no_router = of_ipv6.peek().is_some() && of_ipv6.all(|subnet| subnet.options.has_no_gateway);
+    let announced = if is_no_router { ANNOUNCED_WITHOUT_ROUTE } else { ANNOUNCED };
+    writeln!(text, "interface={bridge}\nra-param={bridge},mtu:{mtu},{announced}").expect(WRITES);
+    for (place, subnet) in segment.subnets.iter().enumerate().filter(|(_, it)| !it.options.has_no_dhcp) {
+        let range = subnet.range;
         let (tag, first) = (format!("s{}x{place}", number.0), range.first());
         let range = match range.is_ipv4() {
             true => format!("{first},static,{},{LEASE}", mask(range.prefix())),
             false => format!("{first},static,{},{LEASE}", range.prefix()),
         };
         writeln!(text, "dhcp-range=set:{tag},{range}").expect(WRITES);
-        if gateway.is_ipv4() {
-            writeln!(text, "dhcp-option=tag:{tag},option:router,{gateway}").expect(WRITES);
+        for option in dhcp_options(subnet) {
+            writeln!(text, "dhcp-option=tag:{tag},{option}").expect(WRITES);
         }
     }
+}
+
+fn dhcp_options(subnet: &Subnet) -> Vec<String> {
+    let Subnet { range, gateway, options, .. } = subnet;
+    let servers = options.dns_servers.iter();
+    let mut lines = Vec::new();
+    if !range.is_ipv4() {
+        let servers: String = servers.map(|server| format!(",[{server}]")).collect();
+        lines.extend((!servers.is_empty()).then(|| format!("option6:dns-server{servers}")));
+        return lines;
+    }
+    let servers: String = servers.map(|server| format!(",{server}")).collect();
+    lines.extend((!servers.is_empty()).then(|| format!("option:dns-server{servers}")));
+    // An option without a value is not sent.
+    lines.push(if options.has_no_gateway {
+        "option:router".into()
+    } else {
+        format!("option:router,{gateway}")
+    });
+    if options.has_no_gateway || !options.routes.is_empty() {
+        let mut routes: String = options.routes.iter().map(|it| format!(",{},{}", it.to, it.via)).collect();
+        write!(routes, ",{}/32,{gateway}", names::METADATA).expect(WRITES);
+        // A client that gets these routes ignores the router option (RFC 3442).
+        if !options.has_no_gateway && options.routes.iter().all(|route| route.to.prefix() > 0) {
+            write!(routes, ",0.0.0.0/0,{gateway}").expect(WRITES);
+        }
+        lines.push(format!("option:classless-static-route{routes}"));
+    }
+    lines
 }
 
 fn mask(prefix: u8) -> Ipv4Addr {
@@ -95,7 +131,7 @@ fn mask(prefix: u8) -> Ipv4Addr {
     u32::MAX.checked_shl(behind).unwrap_or(0).into()
 }
 
-fn lease(port: &LocalPort, domain: &str) -> String {
+fn lease(segment: &Segment, port: &LocalPort, domain: &str) -> String {
     let mac = names::mac(port.mac);
     // A label has no dots; what a guest is called is not what it is found by.
     let name = port.hostname.as_str().replace('.', "-");
@@ -103,7 +139,10 @@ fn lease(port: &LocalPort, domain: &str) -> String {
         true => format!("{mac},{address},{name}.{domain}\n"),
         false => format!("{mac},[{address}],{name}.{domain}\n"),
     };
-    port.addresses.iter().map(address).collect()
+    let has_dhcp =
+        |at: IpAddr| segment.subnets.iter().any(|it| it.range.contains(at) && !it.options.has_no_dhcp);
+    let first = |is_ipv4| port.addresses.iter().find(|at| at.is_ipv4() == is_ipv4 && has_dhcp(**at));
+    [true, false].into_iter().filter_map(first).map(address).collect()
 }
 
 fn name_table(router: &Router, domain: &str) -> String {

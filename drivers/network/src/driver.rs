@@ -297,16 +297,7 @@ pub(crate) fn files(config: &Config, of: &str) -> PathBuf {
 
 /// What is left of a router that is no longer ordered while a guest's tap is in it.
 fn nothing() -> Router {
-    Router {
-        segments: BTreeMap::new(),
-        has_way_out: false,
-        domain: "internal".into(),
-        names: vec![],
-        groups: BTreeMap::new(),
-        policies: vec![],
-        floating: vec![],
-        entrance: None,
-    }
+    Router { domain: "internal".into(), ..Router::default() }
 }
 
 fn ports(order: &NodeNetwork) -> BTreeMap<ResourceId, NetNumber> {

@@ -48,9 +48,8 @@ fn service(address: &str) -> Service {
 
 /// A shop: a web server here, its database on another node.
 pub(crate) fn shop() -> Router {
-    let subnet = |range: &str, gateway: &str| Subnet {
-        range: range.parse().expect(range),
-        gateway: gateway.parse().expect(gateway),
+    let subnet = |range: &str, gateway: &str| {
+        Subnet::new(range.parse().expect(range), gateway.parse().expect(gateway))
     };
     let addresses = |last: u8| {
         vec![format!("10.0.0.{last}").parse().expect("IPv4"), format!("fd53::{last}").parse().expect("IPv6")]
@@ -70,6 +69,7 @@ pub(crate) fn shop() -> Router {
         addresses: addresses(5),
         hostname: name("web.blue"),
         policy: 0,
+        filter: Default::default(),
     };
     let database = RemotePort {
         mac: [2, 0, 0, 0, 0, 6],
@@ -103,7 +103,7 @@ pub(crate) fn shop() -> Router {
             floating(200, LeadsTo::Port([10, 0, 0, 5].into())),
             floating(201, LeadsTo::Forwards(vec![forward])),
         ],
-        entrance: None,
+        ..Router::default()
     }
 }
 

@@ -52,11 +52,11 @@
 //! - A router's namespace is never recreated while it has a tap: the guest would lose its network permanently. A namespace
 //!   that lost its name gets the name back; one that is no longer desired stays until its last tap is gone.
 //! - A network that gains or loses a router changes namespaces while its guests keep running.
-//! - A guest can send only from its own addresses. It reaches floating IPs, the outside and what was allowed for its
+//! - A guest can send only from its own addresses and its pairs, and never from those of a gateway or a service. It reaches floating IPs, the outside and what was allowed for its
 //!   project, and never the platform's own ports.
 //! - A project has a bounded share of the server's connection table.
 //! - A dnsmasq that does not answer is replaced.
-//! - A port's inbound rules are checked for every packet: removing a rule cuts only the connections that it allowed.
+//! - A port's ingress and egress rules are checked for every packet: removing a rule cuts only the connections that it allowed.
 //! - Networking continues when this process exits, and the next process takes over without packet loss.
 //!
 //! # Assumptions

@@ -16,13 +16,15 @@ use crate::{
 };
 
 /// The gateway's, the same on every node as its hardware address.
-const GATEWAY_LINK_LOCAL: Ipv6Addr = Ipv6Addr::new(0xfe80, 0, 0, 0, 0, 0, 0, 1);
+pub(crate) const GATEWAY_LINK_LOCAL: Ipv6Addr = Ipv6Addr::new(0xfe80, 0, 0, 0, 0, 0, 0, 1);
 
 /// Of what guests answer to those who came by another node.
 pub(crate) const ENTRANCE_MARK: &str = "0x1";
 /// Where that is sent.
 pub(crate) const ENTRANCE_TABLE: u32 = 53000;
 pub(crate) const ENTRANCE_PRIORITY: u32 = 530;
+/// The metric by which static routes are recognised.
+pub(crate) const STATIC_METRIC: u32 = 530;
 
 /// What a link is, as far as it cannot be changed.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -120,6 +122,12 @@ impl Links {
         wanted.routes.insert("default".into(), format!("via {gateway} dev {}", names::OUTSIDE));
         for (number, segment) in &router.segments {
             wanted.add_segment(place, *number, segment);
+            for route in &router.routes {
+                if segment.subnets.iter().any(|subnet| subnet.range.contains(route.via)) {
+                    let way = format!("via {} dev {}", route.via, names::bridge(*number));
+                    wanted.routes.insert(format!("{} metric {STATIC_METRIC}", route.to), way);
+                }
+            }
             for port in &segment.here {
                 wanted.add_port(*number, port, place.taps);
             }
@@ -180,7 +188,9 @@ impl Links {
         let (bridge, tap) = (names::bridge(segment), names::tap(local.id));
         // Its guest may not have been started yet.
         if taps.contains(&tap) {
-            self.forwarding.insert(format!("{} dev {tap} master", names::mac(local.mac)), "static".into());
+            for mac in local.filter.pairs.iter().map(|(_, mac)| *mac).chain([local.mac]) {
+                self.forwarding.insert(format!("{} dev {tap} master", names::mac(mac)), "static".into());
+            }
             self.links.insert(tap, port(port_of(&bridge)));
         }
     }

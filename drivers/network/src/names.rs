@@ -28,8 +28,7 @@ pub fn mtu(own_address: IpAddr) -> u32 {
     if own_address.is_ipv4() { 1450 } else { 1430 }
 }
 
-/// The gateway's hardware address: one, on every node, in every network, so that a guest that moves finds it again.
-pub(crate) const GATEWAY_MAC: Mac = [0x02, 0x53, 0x43, 0, 0, 1];
+pub(crate) use scp_model::network::node::GATEWAY_MAC;
 
 /// Where guests ask for what they are to be (the address that all clouds use).
 pub(crate) const METADATA: Ipv4Addr = Ipv4Addr::new(169, 254, 169, 254);

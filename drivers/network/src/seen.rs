@@ -13,7 +13,7 @@ use crate::{
     NetworkError,
     entries::Entries,
     floating::{self, Ways},
-    links::{BridgePort, ENTRANCE_PRIORITY, ENTRANCE_TABLE, Kind, Link, Links},
+    links::{BridgePort, ENTRANCE_PRIORITY, ENTRANCE_TABLE, Kind, Link, Links, STATIC_METRIC},
     names::{self, End},
     tools,
     tunnel::{TunnelLayer, Tunnels},
@@ -194,9 +194,17 @@ pub(crate) fn vanished(links: &BTreeSet<String>) -> Result<BTreeSet<String>, Net
 pub(crate) fn router(number: NetNumber, layer: &dyn TunnelLayer) -> Result<Links, NetworkError> {
     let (tunnels, destinations) = layer.observe(number)?;
     let mut seen = Links { destinations, ..ours(&links()?, Some(number), &tunnels)? };
-    for row in read::<RouteRow>("ip", &["-4", "route", "show", "table", "all"])? {
+    let of_ipv4 = read::<RouteRow>("ip", &["-4", "route", "show", "table", "all"])?;
+    let of_ipv6 = read::<RouteRow>("ip", &["-6", "route", "show", "table", "all"])?;
+    let is_static = |row: &RouteRow| row.table.is_none() && row.metric == Some(STATIC_METRIC);
+    for row in of_ipv4.into_iter().chain(of_ipv6.into_iter().filter(is_static)) {
         let of_entrance = ENTRANCE_TABLE.to_string();
         let key = match &row.table {
+            // `ip` prints a single address without its prefix.
+            None if is_static(&row) => match row.dst.parse::<IpRange>() {
+                Ok(range) => format!("{range} metric {STATIC_METRIC}"),
+                Err(_) => continue,
+            },
             None if row.dst == "default" => row.dst.clone(),
             Some(table) if *table == of_entrance => format!("{} table {table}", row.dst),
             None | Some(_) => continue,

@@ -8,7 +8,9 @@ use utoipa::ToSchema;
 use super::{
     Alert, AlertCreate, App, AppChange, AppCreate, BackupSchedule, BackupScheduleChange,
     BackupScheduleCreate, Certificate, CertificateCreate, Database, DatabaseChange, DatabaseCreate,
-    LoadBalancer, LoadBalancerChange, LoadBalancerCreate, Reference, Share, Time,
+    GroupRule, LoadBalancer, LoadBalancerChange, LoadBalancerCreate, Network, NetworkChange, NetworkCreate,
+    PortSettings, Reference, Router, RouterChange, RouterCreate, ServerGroup, ServerGroupCreate, Share,
+    Subnet, SubnetChange, SubnetCreate, Time, network::is_default,
 };
 
 /// A kind of resource: where it is, and what is asked for to make or change one.
@@ -36,6 +38,8 @@ pub struct Resource<T> {
     /// By what users sort it.
     #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
     pub labels: BTreeMap<String, String>,
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub annotations: Option<super::Annotations>,
     pub created_at: Time,
     #[serde(flatten)]
     pub spec: T,
@@ -68,8 +72,8 @@ macro_rules! kinds {
 }
 
 kinds! {
-    Network, "networks", "network", NetworkCreate, NothingToChange;
-    Subnet, "subnets", "subnet", SubnetCreate, NothingToChange;
+    Network, "networks", "network", NetworkCreate, NetworkChange;
+    Subnet, "subnets", "subnet", SubnetCreate, SubnetChange;
     Router, "routers", "router", RouterCreate, RouterChange;
     SecurityGroup, "security-groups", "security group", SecurityGroupCreate, SecurityGroupChange;
     Port, "ports", "port", PortCreate, PortChange;
@@ -82,91 +86,13 @@ kinds! {
     App, "apps", "app", AppCreate, AppChange;
     LoadBalancer, "load-balancers", "load balancer", LoadBalancerCreate, LoadBalancerChange;
     Certificate, "certificates", "certificate", CertificateCreate, NothingToChange;
+    ServerGroup, "server-groups", "server group", ServerGroupCreate, NothingToChange;
 }
 
 /// Of kinds that stay as they were made.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
 #[serde(deny_unknown_fields)]
 pub struct NothingToChange {}
-
-#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
-pub struct Network {
-    /// Ranges of its subnets.
-    pub ranges: Vec<String>,
-    /// What joins it to others and to the outside.
-    pub router: Option<Reference>,
-    pub ports: u64,
-}
-
-#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
-#[serde(deny_unknown_fields)]
-pub struct NetworkCreate {
-    #[serde(default, skip_serializing_if = "Option::is_none")]
-    pub id: Option<String>,
-    pub name: String,
-    /// Id, name or department/name; the user's only project when absent.
-    #[serde(default, skip_serializing_if = "Option::is_none")]
-    pub project: Option<String>,
-}
-
-#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
-pub struct Subnet {
-    pub network: Reference,
-    pub range: String,
-    pub gateway: String,
-}
-
-#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
-#[serde(deny_unknown_fields)]
-pub struct SubnetCreate {
-    #[serde(default, skip_serializing_if = "Option::is_none")]
-    pub id: Option<String>,
-    pub name: String,
-    #[serde(default, skip_serializing_if = "Option::is_none")]
-    pub project: Option<String>,
-    /// Id or name.
-    pub network: String,
-    /// `10.1.0.0/24`, or a /64 of IPv6; one of each family a network.
-    pub range: String,
-    /// The first address when absent.
-    #[serde(default, skip_serializing_if = "Option::is_none")]
-    pub gateway: Option<String>,
-}
-
-#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
-pub struct Router {
-    pub networks: Vec<Reference>,
-    /// Whether guests reach outside through it.
-    pub way_out: bool,
-}
-
-#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
-#[serde(deny_unknown_fields)]
-pub struct RouterCreate {
-    #[serde(default, skip_serializing_if = "Option::is_none")]
-    pub id: Option<String>,
-    pub name: String,
-    #[serde(default, skip_serializing_if = "Option::is_none")]
-    pub project: Option<String>,
-    /// Ids or names.
-    #[serde(default)]
-    pub networks: Vec<String>,
-    /// Keeps guests inside.
-    #[serde(default)]
-    pub no_way_out: bool,
-}
-
-#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
-#[serde(deny_unknown_fields)]
-pub struct RouterChange {
-    /// Ids or names of networks.
-    #[serde(default)]
-    pub connect: Vec<String>,
-    #[serde(default)]
-    pub disconnect: Vec<String>,
-    #[serde(default, skip_serializing_if = "Option::is_none")]
-    pub way_out: Option<bool>,
-}
 
 /// What may come in.
 #[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize, ToSchema)]
@@ -185,6 +111,9 @@ pub struct SecurityGroup {
     /// Whether members let each other in.
     pub admits_members: bool,
     pub ports: u64,
+    /// The rules of both directions, one for each address family. A new group has two that allow all egress.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub all_rules: Vec<GroupRule>,
 }
 
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
@@ -210,6 +139,11 @@ pub struct SecurityGroupChange {
     pub remove: Vec<SecurityRule>,
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub admits_members: Option<bool>,
+    /// Applied after `remove_rules`. A rule that exists already is refused.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub add_rules: Vec<GroupRule>,
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub remove_rules: Vec<GroupRule>,
 }
 
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
@@ -220,6 +154,8 @@ pub struct Port {
     pub addresses: Vec<String>,
     pub security_groups: Vec<Reference>,
     pub floating_ip: Option<String>,
+    #[serde(default, skip_serializing_if = "is_default")]
+    pub settings: PortSettings,
 }
 
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
@@ -235,7 +171,7 @@ pub struct PortCreate {
     /// The VM that gets it, at once if it runs.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub vm: Option<String>,
-    /// Of each subnet one, where it is to be a certain one.
+    /// At most one of each family; the others are chosen. `settings.fixed_ips` allows any number.
     #[serde(default)]
     pub addresses: Vec<String>,
     #[serde(default, skip_serializing_if = "Option::is_none")]
@@ -243,6 +179,8 @@ pub struct PortCreate {
     /// Ids or names.
     #[serde(default)]
     pub security_groups: Vec<String>,
+    #[serde(default, skip_serializing_if = "is_default")]
+    pub settings: PortSettings,
 }
 
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
@@ -254,6 +192,8 @@ pub struct PortChange {
     /// All that it is to have.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub security_groups: Option<Vec<String>>,
+    #[serde(default, skip_serializing_if = "is_default")]
+    pub settings: PortSettings,
 }
 
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
@@ -307,6 +247,12 @@ pub struct FloatingIpCreate {
     /// The VM that it leads to; to its first port.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub vm: Option<String>,
+    /// Id or name of the port that it leads to, instead of `vm`.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub port: Option<String>,
+    /// The address of that port; its first one of IPv4 when absent.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub fixed_address: Option<String>,
 }
 
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
@@ -321,6 +267,12 @@ pub struct FloatingIpChange {
     /// Forwarded ports that lead nowhere from now on: `tcp:2222`.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub remove: Vec<String>,
+    /// Id or name of the port that it leads to, instead of `vm`.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub port: Option<String>,
+    /// The address of that port; its first one of IPv4 when absent.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub fixed_address: Option<String>,
 }
 
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
@@ -461,6 +413,12 @@ pub struct VolumeChange {
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
 #[serde(deny_unknown_fields)]
 pub struct VmPort {
+    /// The id of the new port. Ports after the first are ordered by their ids in the guest.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub id: Option<String>,
+    /// Id or name of an existing port to attach, in place of the other fields. It outlives the VM.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub port: Option<String>,
     /// Id or name; the project's own when absent.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub network: Option<String>,

@@ -123,6 +123,7 @@ pub async fn run(command: &Command, app: &App) -> Result<()> {
                 external_network: external_network.clone(),
                 address: address.clone(),
                 vm: vm.clone(),
+                ..FloatingIpCreate::default()
             };
             super::create::<FloatingIp>(app, &order).await
         }
@@ -135,7 +136,11 @@ pub async fn run(command: &Command, app: &App) -> Result<()> {
                 let (vm, to) = vm_and_port(vm);
                 PortForwardCreate { port: port.clone(), vm, to }
             });
-            let change = FloatingIpChange { vm: None, forward: new.collect(), remove: remove.clone() };
+            let change = FloatingIpChange {
+                forward: new.collect(),
+                remove: remove.clone(),
+                ..FloatingIpChange::default()
+            };
             super::change::<FloatingIp>(app, name, &change).await?;
             if port.is_some() {
                 app.out.talk(

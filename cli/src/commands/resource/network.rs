@@ -1,11 +1,11 @@
 //! `scpctl network`: networks that connect a project's VMs.
 
 use scp_client::v1::{
-    Egress, EgressChange, EgressRule, Network, NetworkCreate, NetworkTrace, NetworkTraceQuery, Resource,
-    Router, RouterChange, Subnet, SubnetCreate,
+    Egress, EgressChange, EgressRule, Network, NetworkChange, NetworkCreate, NetworkTrace, NetworkTraceQuery,
+    Resource, Router, RouterChange, Subnet, SubnetCreate,
 };
 
-use super::{Shown, Verb, name, run as run_verb};
+use super::{Shown, Verb, name, network_settings::NetworkOptions, run as run_verb};
 use crate::{
     app::App,
     error::Result,
@@ -27,12 +27,19 @@ pub enum Command {
     Create {
         /// Its name
         name: String,
-        /// Range of its addresses, for example 10.20.0.0/24; one of IPv4 and one of IPv6
+        /// Range of its addresses, for example 10.20.0.0/24; may be repeated
         #[arg(long, aliases = ["subnet-range", "cidr"], value_name = "RANGE")]
         range: Vec<String>,
         /// Router that joins it to other networks and to the outside
         #[arg(long)]
         router: Option<String>,
+    },
+    /// Disable or enable a network, or set its default for port security
+    Change {
+        /// Name or id of the network
+        name: String,
+        #[command(flatten)]
+        options: NetworkOptions,
     },
     /// Show whether a connection would pass, by which rule and on which node
     Trace(Trace),
@@ -98,7 +105,8 @@ impl Shown for Network {
 
     fn details(&self) -> Vec<(&'static str, String)> {
         let [ranges, router, ports] = self.columns();
-        vec![("ranges", ranges), ("router", router), ("ports", ports)]
+        [vec![("ranges", ranges), ("router", router), ("ports", ports)], NetworkOptions::rows(&self.settings)]
+            .concat()
     }
 }
 
@@ -111,6 +119,9 @@ pub async fn run(command: &Command, app: &App) -> Result<()> {
             app.out.data(&app.client().await?.network_trace(&query).await?, judged)
         }
         Command::Create { name, range, router } => create(app, name, range, router.as_deref()).await,
+        Command::Change { name, options } => {
+            super::change::<Network>(app, name, &NetworkChange { settings: options.settings() }).await
+        }
         Command::Allow(it) => change_egress(app, EgressChange { allow: it.rules(), revoke: vec![] }).await,
         Command::Revoke(it) => change_egress(app, EgressChange { allow: vec![], revoke: it.rules() }).await,
         Command::Allowed => {
@@ -144,7 +155,7 @@ fn judged(trace: &NetworkTrace) -> String {
 async fn create(app: &App, name: &str, ranges: &[String], router: Option<&str>) -> Result<()> {
     let client = app.client().await?;
     let project = app.project();
-    let order = NetworkCreate { id: None, name: name.into(), project: project.clone() };
+    let order = NetworkCreate { name: name.into(), project: project.clone(), ..NetworkCreate::default() };
     let made: Resource<Network> = client.create_resource::<Network>(&order).await?;
     let mut subnets = Vec::new();
     let completed = async {

@@ -2,7 +2,7 @@
 
 use scp_client::v1::{Port, PortChange, PortCreate};
 
-use super::{Shown, Verb, name as name_of, names, run as run_verb, taken_up};
+use super::{Shown, Verb, name as name_of, names, network_settings::PortOptions, run as run_verb, taken_up};
 use crate::{app::App, error::Result};
 
 /// Ports: the network cards of VMs, with their addresses
@@ -25,7 +25,7 @@ pub enum Command {
         /// VM that gets it
         #[arg(long)]
         vm: Option<String>,
-        /// Its address; one of each range [default: a free one]
+        /// Its address; one of each family [default: a free one]
         #[arg(long)]
         address: Vec<String>,
         /// Its hardware address [default: one of its own]
@@ -34,6 +34,15 @@ pub enum Command {
         /// A security group; may be repeated
         #[arg(long, value_name = "GROUP")]
         security_group: Vec<String>,
+        #[command(flatten)]
+        options: PortOptions,
+    },
+    /// Change a port's addresses, address pairs or port security, or disable it
+    Change {
+        /// Name or id of the port
+        name: String,
+        #[command(flatten)]
+        options: PortOptions,
     },
     /// Attach a port to a VM
     Attach {
@@ -67,28 +76,29 @@ impl Shown for Port {
 
     fn details(&self) -> Vec<(&'static str, String)> {
         let [addresses, vm, network] = self.columns();
-        vec![
+        let rows = vec![
             ("network", network),
             ("vm", vm),
             ("addresses", addresses),
             ("floating IP", self.floating_ip.clone().unwrap_or_default()),
             ("mac", self.mac.clone()),
             ("security groups", names(&self.security_groups)),
-        ]
+        ];
+        [rows, PortOptions::rows(&self.settings)].concat()
     }
 }
 
 pub async fn run(command: &Command, app: &App) -> Result<()> {
     let belong = async |port: &str, vm: &str| {
         let before = app.client().await?.get_resource::<Port>(port, app.within(port).as_deref()).await?;
-        let change = PortChange { vm: Some(vm.into()), security_groups: None };
+        let change = PortChange { vm: Some(vm.into()), ..PortChange::default() };
         super::change::<Port>(app, port, &change).await?;
         let before = before.spec.vm.map(|vm| vm.id);
         taken_up(app, if vm.is_empty() { before.as_deref() } else { Some(vm) }).await
     };
     match command {
         Command::Any(verb) => run_verb::<Port>(verb, app).await,
-        Command::Create { name, network, vm, address, mac, security_group } => {
+        Command::Create { name, network, vm, address, mac, security_group, options } => {
             let order = PortCreate {
                 id: None,
                 name: name.clone(),
@@ -98,14 +108,21 @@ pub async fn run(command: &Command, app: &App) -> Result<()> {
                 addresses: address.clone(),
                 mac: mac.clone(),
                 security_groups: security_group.clone(),
+                settings: options.settings(),
             };
             super::create::<Port>(app, &order).await?;
             taken_up(app, vm.as_deref()).await
         }
+        Command::Change { name, options } => {
+            let settings = options.settings();
+            let security_groups = (settings.port_security == Some(false)).then(Vec::new);
+            super::change::<Port>(app, name, &PortChange { vm: None, security_groups, settings }).await
+        }
         Command::Attach { port, vm } => belong(port, vm).await,
         Command::Detach { port } => belong(port, "").await,
         Command::Protect { port, security_groups } => {
-            let change = PortChange { vm: None, security_groups: Some(security_groups.clone()) };
+            let change =
+                PortChange { security_groups: Some(security_groups.clone()), ..PortChange::default() };
             super::change::<Port>(app, port, &change).await
         }
     }

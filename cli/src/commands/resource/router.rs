@@ -1,8 +1,8 @@
 //! `scpctl router`: routers that connect networks to each other and to the outside.
 
-use scp_client::v1::{Router, RouterChange, RouterCreate};
+use scp_client::v1::{Router, RouterChange, RouterCreate, RouterInterface};
 
-use super::{Shown, Verb, names, run as run_verb, yes_no};
+use super::{Shown, Verb, names, network_settings::RouterOptions, run as run_verb, yes_no};
 use crate::{app::App, error::Result};
 
 /// Routers, which join networks to each other and to the outside
@@ -27,6 +27,13 @@ pub enum Command {
         #[arg(long)]
         no_way_out: bool,
     },
+    /// Set static routes, or disable or enable a router
+    Change {
+        /// Name or id of the router
+        name: String,
+        #[command(flatten)]
+        options: RouterOptions,
+    },
     /// Join networks to a router
     Connect(Networks),
     /// Remove networks from a router
@@ -38,8 +45,11 @@ pub struct Networks {
     /// Name or id of the router
     pub router: String,
     /// Names or ids of networks
-    #[arg(value_name = "NETWORK", required = true)]
+    #[arg(value_name = "NETWORK", required_unless_present = "subnet")]
     pub networks: Vec<String>,
+    /// One subnet instead of a whole network; may be repeated
+    #[arg(long)]
+    pub subnet: Vec<String>,
 }
 
 impl Shown for Router {
@@ -51,7 +61,9 @@ impl Shown for Router {
     }
 
     fn details(&self) -> Vec<(&'static str, String)> {
-        vec![("networks", names(&self.networks)), ("way out", yes_no(self.way_out))]
+        let mut rows = vec![("networks", names(&self.networks)), ("subnets", names(&self.subnets))];
+        rows.push(("way out", yes_no(self.way_out)));
+        [rows, RouterOptions::rows(&self.settings)].concat()
     }
 }
 
@@ -65,15 +77,27 @@ pub async fn run(command: &Command, app: &App) -> Result<()> {
                 project: app.project(),
                 networks: network.clone(),
                 no_way_out: *no_way_out,
+                ..RouterCreate::default()
             };
             super::create::<Router>(app, &order).await
         }
-        Command::Connect(Networks { router, networks }) => {
-            let change = RouterChange { connect: networks.clone(), ..RouterChange::default() };
+        Command::Change { name, options } => {
+            let change = RouterChange { settings: options.settings(), ..RouterChange::default() };
+            super::change::<Router>(app, name, &change).await
+        }
+        Command::Connect(Networks { router, networks, subnet }) => {
+            let connect_subnets =
+                subnet.iter().map(|it| RouterInterface { subnet: it.clone(), port: None }).collect();
+            let change =
+                RouterChange { connect: networks.clone(), connect_subnets, ..RouterChange::default() };
             super::change::<Router>(app, router, &change).await
         }
-        Command::Disconnect(Networks { router, networks }) => {
-            let change = RouterChange { disconnect: networks.clone(), ..RouterChange::default() };
+        Command::Disconnect(Networks { router, networks, subnet }) => {
+            let change = RouterChange {
+                disconnect: networks.clone(),
+                disconnect_subnets: subnet.clone(),
+                ..RouterChange::default()
+            };
             super::change::<Router>(app, router, &change).await
         }
     }

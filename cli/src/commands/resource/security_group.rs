@@ -1,11 +1,13 @@
-//! `scpctl security-group`: firewall rules for VMs' incoming traffic.
+//! `scpctl security-group`: firewall rules for VMs.
 
-use scp_client::v1::{SecurityGroup, SecurityGroupChange, SecurityGroupCreate, SecurityRule};
+use std::collections::BTreeSet;
+
+use scp_client::v1::{GroupRule, SecurityGroup, SecurityGroupChange, SecurityGroupCreate, SecurityRule};
 
 use super::{Shown, Verb, run as run_verb, yes_no};
 use crate::{app::App, error::Result};
 
-/// Security groups: firewall rules for incoming traffic of VMs
+/// Security groups: firewall rules for VMs
 ///
 /// The group `default`, which a VM has unless you say otherwise, lets its own members in and nobody else.
 /// Examples:
@@ -44,12 +46,60 @@ pub struct Rules {
     /// Name or id of the security group
     #[arg(value_name = "GROUP")]
     pub name: String,
-    /// tcp:22, udp:5000-5010, icmp or any; several with commas
+    /// tcp:22, udp:5000-5010, icmp, icmp:TYPE, ip:NUMBER or any; several with commas
     #[arg(value_name = "PROTOCOL[:PORTS]", value_delimiter = ',', required = true)]
     pub rules: Vec<String>,
     /// From whom: a range of addresses, or a security group [default: everybody]
     #[arg(long, value_name = "RANGE|GROUP")]
     pub from: Option<String>,
+    /// A rule for connections that VMs start; a new group has the rule `any`
+    #[arg(long, conflicts_with = "from")]
+    pub egress: bool,
+    /// To whom: a range of addresses, or a security group [default: everybody]
+    #[arg(long, value_name = "RANGE|GROUP", requires = "egress")]
+    pub to: Option<String>,
+    /// What the rule is for
+    #[arg(long)]
+    pub description: Option<String>,
+}
+
+impl Rules {
+    /// The rules in the plain form if that can express them, and otherwise in the detailed form.
+    fn forms(&self) -> (Vec<SecurityRule>, Vec<GroupRule>) {
+        if !self.egress && self.description.is_none() {
+            return (rules(&self.rules, self.from.as_deref()), Vec::new());
+        }
+        let rule = |allow: &String| GroupRule {
+            egress: self.egress,
+            allow: allow.clone(),
+            peer: self.to.clone().or_else(|| self.from.clone()),
+            description: self.description.clone().unwrap_or_default(),
+            ..GroupRule::default()
+        };
+        (Vec::new(), self.rules.iter().map(rule).collect())
+    }
+}
+
+/// One line for each egress rule. The two address families of a rule share a line.
+fn egress_lines(rules: &[GroupRule]) -> String {
+    let egress = || rules.iter().filter(|rule| rule.egress);
+    let line = |rule: &GroupRule| {
+        let has_twin =
+            egress().any(|it| (&it.allow, &it.peer) == (&rule.allow, &rule.peer) && it.ipv6 != rule.ipv6);
+        let family = if rule.ipv6 == Some(true) { "::/0" } else { "0.0.0.0/0" };
+        match rule.peer.as_deref().or((!has_twin).then_some(family)) {
+            Some(to) => format!("{} to {to}", rule.allow),
+            None => rule.allow.clone(),
+        }
+    };
+    let lines: Vec<_> = egress().map(line).collect::<BTreeSet<_>>().into_iter().collect();
+    if lines.is_empty() { "nothing".into() } else { lines.join("\n") }
+}
+
+fn descriptions(rules: &[GroupRule]) -> Option<(&'static str, String)> {
+    let described = rules.iter().filter(|rule| !rule.description.is_empty());
+    let lines: BTreeSet<_> = described.map(|it| format!("{}: {}", it.allow, it.description)).collect();
+    (!lines.is_empty()).then(|| ("rule descriptions", Vec::from_iter(lines).join("\n")))
 }
 
 /// One rule for each `tcp:22` that was typed.
@@ -77,11 +127,10 @@ impl Shown for SecurityGroup {
     fn details(&self) -> Vec<(&'static str, String)> {
         let rules: Vec<String> = self.rules.iter().map(told).collect();
         let members = yes_no(self.admits_members);
-        vec![
-            ("allows", rules.join("\n")),
-            ("members let each other in", members),
-            ("ports", self.ports.to_string()),
-        ]
+        let mut rows = vec![("allows", rules.join("\n")), ("allows out", egress_lines(&self.all_rules))];
+        rows.extend(descriptions(&self.all_rules));
+        rows.extend([("members let each other in", members), ("ports", self.ports.to_string())]);
+        rows
     }
 }
 
@@ -98,15 +147,15 @@ pub async fn run(command: &Command, app: &App) -> Result<()> {
             };
             super::create::<SecurityGroup>(app, &order).await
         }
-        Command::Allow(Rules { name, rules: allow, from }) => {
-            let add = rules(allow, from.as_deref());
-            let change = SecurityGroupChange { add, ..SecurityGroupChange::default() };
-            super::change::<SecurityGroup>(app, name, &change).await
+        Command::Allow(rules) => {
+            let (add, add_rules) = rules.forms();
+            let change = SecurityGroupChange { add, add_rules, ..SecurityGroupChange::default() };
+            super::change::<SecurityGroup>(app, &rules.name, &change).await
         }
-        Command::Revoke(Rules { name, rules: allow, from }) => {
-            let remove = rules(allow, from.as_deref());
-            let change = SecurityGroupChange { remove, ..SecurityGroupChange::default() };
-            super::change::<SecurityGroup>(app, name, &change).await
+        Command::Revoke(rules) => {
+            let (remove, remove_rules) = rules.forms();
+            let change = SecurityGroupChange { remove, remove_rules, ..SecurityGroupChange::default() };
+            super::change::<SecurityGroup>(app, &rules.name, &change).await
         }
     }
 }

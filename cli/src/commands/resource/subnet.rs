@@ -1,8 +1,8 @@
 //! `scpctl subnet`: ranges of a network's addresses.
 
-use scp_client::v1::{Subnet, SubnetCreate};
+use scp_client::v1::{Subnet, SubnetChange, SubnetCreate};
 
-use super::{Shown, Verb, run as run_verb};
+use super::{Shown, Verb, network_settings::SubnetOptions, run as run_verb};
 use crate::{app::App, error::Result};
 
 /// Ranges of a network's addresses
@@ -28,6 +28,18 @@ pub enum Command {
         /// Address of the router in it [default: the first one]
         #[arg(long, value_name = "ADDRESS")]
         gateway: Option<String>,
+        #[command(flatten)]
+        options: SubnetOptions,
+    },
+    /// Change DHCP, DNS servers, pools or routes; VMs see the change when they renew their lease
+    Change {
+        /// Name or id of the subnet
+        name: String,
+        /// Address of the router in it; possible while the subnet is unused
+        #[arg(long, value_name = "ADDRESS")]
+        gateway: Option<String>,
+        #[command(flatten)]
+        options: SubnetOptions,
     },
 }
 
@@ -41,14 +53,18 @@ impl Shown for Subnet {
 
     fn details(&self) -> Vec<(&'static str, String)> {
         let [range, gateway, network] = self.columns();
-        vec![("range", range), ("gateway", gateway), ("network", network)]
+        [
+            vec![("range", range), ("gateway", gateway), ("network", network)],
+            SubnetOptions::rows(&self.settings),
+        ]
+        .concat()
     }
 }
 
 pub async fn run(command: &Command, app: &App) -> Result<()> {
     match command {
         Command::Any(verb) => run_verb::<Subnet>(verb, app).await,
-        Command::Create { name, network, range, gateway } => {
+        Command::Create { name, network, range, gateway, options } => {
             let order = SubnetCreate {
                 id: None,
                 name: name.clone(),
@@ -56,8 +72,13 @@ pub async fn run(command: &Command, app: &App) -> Result<()> {
                 network: network.clone(),
                 range: range.clone(),
                 gateway: gateway.clone(),
+                settings: options.settings(),
             };
             super::create::<Subnet>(app, &order).await
+        }
+        Command::Change { name, gateway, options } => {
+            let change = SubnetChange { gateway: gateway.clone(), settings: options.settings() };
+            super::change::<Subnet>(app, name, &change).await
         }
     }
 }

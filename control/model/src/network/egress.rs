@@ -14,6 +14,7 @@ use serde::{Deserialize, Serialize};
 use super::{
     IpRange,
     node::{NetNumber, NodeNetwork, Protocol},
+    rule::IpFamily,
     verdict::Payload,
 };
 
@@ -134,7 +135,9 @@ impl Perimeter {
                 self.servers.contains(&address)
                     && port.is_some_and(|port| self.platform_ports.contains(&port))
             }
-            Step::Allowances => allowed.iter().any(|it| it.to.contains(address) && it.protocol.has(payload)),
+            Step::Allowances => {
+                allowed.iter().any(|it| it.to.contains(address) && it.protocol.has(payload, IpFamily::V4))
+            }
             Step::Servers => self.servers.contains(&address),
         })
     }

@@ -4,7 +4,9 @@
 
 pub mod egress;
 pub mod node;
+pub mod options;
 pub mod range;
+pub mod rule;
 pub mod spec;
 pub mod verdict;
 

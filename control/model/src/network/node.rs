@@ -17,11 +17,19 @@ use std::{
 
 use serde::{Deserialize, Serialize};
 
-use super::{IpRange, egress::Tenant};
+use super::{
+    IpRange,
+    egress::Tenant,
+    options::{StaticRoute, SubnetOptions},
+    rule::IpFamily,
+};
 use crate::{Name, ProjectId, ResourceId, VmId};
 
 /// Hardware address.
 pub type Mac = [u8; 6];
+
+/// The gateway's hardware address: one, on every node, in every network, so that a guest that moves finds it again.
+pub const GATEWAY_MAC: Mac = [0x02, 0x53, 0x43, 0, 0, 1];
 
 /// Routers and segments are numbered in the city, from 1 on and all differently. The names of interfaces, the VXLAN
 /// identifier and the addresses of the transit link follow from the number.
@@ -88,6 +96,10 @@ pub struct Router {
     pub floating: Vec<Floating>,
     /// From where ports of its floating addresses are forwarded, if that is another node.
     pub entrance: Option<Entrance>,
+    /// Each next hop is in one of its subnets.
+    pub routes: Vec<StaticRoute>,
+    /// Ranges that are inside besides its subnets, through address pairs and routes. No packet from outside has such a source.
+    pub inner_ranges: BTreeSet<IpRange>,
 }
 
 /// The node that answers for all floating addresses of a router whose ports are forwarded. What guests answer goes back
@@ -121,11 +133,21 @@ pub struct Service {
     pub outside: BTreeSet<IpRange>,
 }
 
-#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Subnet {
     pub range: IpRange,
     /// The same on every node.
     pub gateway: IpAddr,
+    /// Whether the router forwards packets from and to it.
+    pub is_routed: bool,
+    pub options: SubnetOptions,
+}
+
+impl Subnet {
+    /// A routed subnet with DHCP.
+    pub fn new(range: IpRange, gateway: IpAddr) -> Self {
+        Self { range, gateway, is_routed: true, options: SubnetOptions::default() }
+    }
 }
 
 /// A port of a guest on this node.
@@ -135,12 +157,24 @@ pub struct LocalPort {
     /// None: an application instance. Its link is the host end of a veth pair, and it gets no metadata.
     pub vm: Option<VmId>,
     pub mac: Mac,
-    /// At most one of each family in each subnet.
+    /// DHCP gives the guest the first one of each family.
     pub addresses: Vec<IpAddr>,
     /// What its guest is told to be called.
     pub hostname: Name,
     /// Place in the router's [`Router::policies`].
     pub policy: usize,
+    pub filter: PortFilter,
+}
+
+/// How a port departs from the default, which is to send anything from its own addresses.
+#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub struct PortFilter {
+    /// Nothing passes in either direction.
+    pub is_disabled: bool,
+    /// The connections that its guest may start; `from` of a rule is the destination. None: all.
+    pub egress: Option<Policy>,
+    /// Further addresses that its guest may use, each with a hardware address. The platform's own are excepted.
+    pub pairs: BTreeSet<(IpRange, Mac)>,
 }
 
 /// A port on another node.
@@ -158,7 +192,7 @@ pub struct DnsName {
     pub addresses: Vec<IpAddr>,
 }
 
-/// What may come in; nothing else does. Answers to what a guest began always do, and a guest may begin anything.
+/// The connections that are allowed in one direction. Their replies always pass.
 #[derive(Debug, Clone, Default, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
 pub struct Policy {
     pub rules: BTreeSet<Rule>,
@@ -184,6 +218,13 @@ pub enum Protocol {
     },
     /// Of IPv4 and IPv6.
     Icmp,
+    /// One type of ICMP or ICMPv6, with one code or all.
+    IcmpType {
+        kind: u8,
+        code: Option<u8>,
+    },
+    /// Another IP protocol.
+    Number(u8),
 }
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
@@ -191,6 +232,17 @@ pub enum Source {
     Range(IpRange),
     /// Members of a security group, by their own addresses: see [`Router::groups`].
     Group(ResourceId),
+    /// The same, by their addresses of one family.
+    GroupIn(ResourceId, IpFamily),
+}
+
+impl Source {
+    pub fn group(self) -> Option<ResourceId> {
+        match self {
+            Self::Group(group) | Self::GroupIn(group, _) => Some(group),
+            Self::Range(_) => None,
+        }
+    }
 }
 
 /// An address outside that leads to a port, and is what the port is seen as there.

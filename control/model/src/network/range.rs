@@ -91,8 +91,24 @@ impl IpRange {
         address.is_ipv4() == self.is_ipv4() && within.contains(&number(address))
     }
 
+    /// Whether every address of `other` is in it.
+    pub fn covers(self, other: Self) -> bool {
+        self.prefix <= other.prefix && self.contains(other.first)
+    }
+
+    /// Its only address, if it has just one.
+    pub fn single(self) -> Option<IpAddr> {
+        (self.size() == 1).then_some(self.first)
+    }
+
     pub fn overlaps(self, other: Self) -> bool {
         self.contains(other.first) || other.contains(self.first)
+    }
+}
+
+impl From<IpAddr> for IpRange {
+    fn from(first: IpAddr) -> Self {
+        Self { first, prefix: bits(first) }
     }
 }
 

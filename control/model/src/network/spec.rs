@@ -1,7 +1,7 @@
 //! Specs of the network resources that tenants and operators request.
 
 use std::{
-    collections::BTreeSet,
+    collections::{BTreeMap, BTreeSet},
     net::{IpAddr, Ipv4Addr},
 };
 
@@ -9,9 +9,11 @@ use serde::{Deserialize, Serialize};
 
 use super::{
     IpRange,
-    node::{ForwardProtocol, Mac, NetNumber, Protocol, Rule, Source},
+    node::{ForwardProtocol, Mac, NetNumber, Protocol, Rule},
+    options::{PortOptions, RouterOptions, SubnetOptions},
+    rule::GroupRule,
 };
-use crate::{ResourceId, VmId};
+use crate::{ResourceId, Since, VmId};
 
 /// Addresses that lead into the city: a range of the network that servers are in, or of another one that they reach.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
@@ -33,15 +35,23 @@ pub struct ExternalNetwork {
 pub struct Network {
     /// Decided in `apply`.
     pub number: Option<NetNumber>,
+    /// None of its ports passes traffic.
+    #[serde(default, with = "Since::<3>")]
+    pub is_disabled: bool,
+    /// The default for new ports that name no security groups.
+    #[serde(default, with = "Since::<3>")]
+    pub has_no_port_security: bool,
 }
 
 /// Addresses of a network.
-#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Subnet {
     pub network: ResourceId,
     pub range: IpRange,
     /// None asked for: the first.
     pub gateway: Option<IpAddr>,
+    #[serde(default, with = "Since::<3>")]
+    pub options: SubnetOptions,
 }
 
 /// Joins networks, and leads outside.
@@ -51,23 +61,36 @@ pub struct Router {
     pub number: Option<NetNumber>,
     pub networks: BTreeSet<ResourceId>,
     pub has_way_out: bool,
+    #[serde(default, with = "Since::<3>")]
+    pub options: RouterOptions,
 }
 
-/// What may come in at ports that have it.
+/// The connections that are allowed at ports that have it.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct SecurityGroup {
+    /// Ingress rules.
     pub rules: BTreeSet<Rule>,
     /// Whether members let each other in.
     pub admits_members: bool,
+    /// Only the egress rules in `rules_by_id` apply. Otherwise the group allows all egress.
+    #[serde(default, with = "Since::<3>")]
+    pub restricts_egress: bool,
+    /// Further rules of both directions.
+    #[serde(default, with = "Since::<3>")]
+    pub rules_by_id: BTreeMap<ResourceId, GroupRule>,
 }
 
 impl SecurityGroup {
     /// Other groups that its rules refer to.
     pub fn groups(&self) -> impl Iterator<Item = ResourceId> {
-        self.rules.iter().filter_map(|rule| match rule.from {
-            Source::Group(group) => Some(group),
-            Source::Range(_) => None,
-        })
+        let peers = self.rules_by_id.values().filter_map(|rule| rule.peer);
+        self.rules.iter().map(|rule| rule.from).chain(peers).filter_map(|peer| peer.group())
+    }
+
+    /// Removes the rules that refer to certain groups.
+    pub fn forget_groups(&mut self, is_gone: impl Fn(ResourceId) -> bool) {
+        self.rules.retain(|rule| !rule.from.group().is_some_and(&is_gone));
+        self.rules_by_id.retain(|_, rule| !rule.peer.and_then(|peer| peer.group()).is_some_and(&is_gone));
     }
 }
 
@@ -79,9 +102,19 @@ pub struct Port {
     pub vm: Option<VmId>,
     /// None asked for: one that follows from its id.
     pub mac: Option<Mac>,
-    /// One of each subnet; those that are not asked for are chosen.
+    /// One of each family unless the options say otherwise; those that are not asked for are chosen.
     pub addresses: BTreeSet<IpAddr>,
     pub groups: BTreeSet<ResourceId>,
+    #[serde(default, with = "Since::<3>")]
+    pub options: PortOptions,
+}
+
+impl Port {
+    /// A port without a VM or security groups, whose addresses are still to be chosen.
+    pub fn in_network(network: ResourceId) -> Self {
+        let (addresses, groups) = Default::default();
+        Self { network, vm: None, mac: None, addresses, groups, options: PortOptions::default() }
+    }
 }
 
 /// An address of an external network, and where it leads: everything to one port, or some of its own ports to several.
@@ -94,6 +127,25 @@ pub struct FloatingIp {
     pub port: Option<ResourceId>,
     /// In the order of its own ports, each of which leads to one place. None while `port` has everything.
     pub forwards: BTreeSet<PortForward>,
+    /// The address of `port` to which it leads. None: the first one of IPv4.
+    #[serde(default, with = "Since::<3>")]
+    pub fixed_address: Option<Ipv4Addr>,
+}
+
+impl FloatingIp {
+    /// A free address of an external network that leads nowhere.
+    pub fn of_network(external: ResourceId) -> Self {
+        Self { external, address: None, port: None, forwards: BTreeSet::new(), fixed_address: None }
+    }
+
+    /// The address of its port to which it leads.
+    pub fn target(&self, port: &Port) -> Option<Ipv4Addr> {
+        let chosen = self.fixed_address.filter(|address| port.addresses.contains(&IpAddr::V4(*address)));
+        chosen.or_else(|| match port.addresses.first()? {
+            IpAddr::V4(first) => Some(*first),
+            IpAddr::V6(_) => None,
+        })
+    }
 }
 
 /// A TCP or UDP port of a floating address that leads to one of a VM.
@@ -130,9 +182,22 @@ pub struct NewPort {
     pub addresses: BTreeSet<IpAddr>,
     /// None: the project's `default`.
     pub groups: Option<BTreeSet<ResourceId>>,
+    #[serde(default, with = "crate::Since::<3>")]
+    pub id: NewPortId,
 }
 
-/// A rule as people write it: `tcp:22`, `udp:5000-5010`, `icmp`, `any`; of everybody unless it says otherwise.
+#[derive(Debug, Clone, Copy, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub enum NewPortId {
+    /// The id follows from the VM's.
+    #[default]
+    Derived,
+    /// Ports that are created together are ordered by their ids in the guest.
+    Chosen(ResourceId),
+    /// This port is attached as it is, and outlives the VM. The other fields are not used.
+    Existing(ResourceId),
+}
+
+/// A rule as people write it: `tcp:22`, `udp:5000-5010`, `icmp`, `icmp:3/4`, `gre`, `ip:47`, `any`.
 pub fn protocol(text: &str) -> Result<Protocol, String> {
     let text = text.trim().to_ascii_lowercase();
     let (word, ports) = match text.split_once([':', '/']) {
@@ -159,7 +224,16 @@ pub fn protocol(text: &str) -> Result<Protocol, String> {
         ("udp", ports) => range(ports).map(|(first, last)| Protocol::Udp { first, last }),
         ("icmp" | "ping", None) => Ok(Protocol::Icmp),
         ("any" | "all", None) => Ok(Protocol::Any),
-        _ => Err(format!("{text:?} is none of tcp:PORT, tcp:FIRST-LAST, udp:PORT, icmp and any")),
+        ("icmp", Some(kind)) => Protocol::icmp_type(kind),
+        ("ip", Some(number)) => {
+            let parsed = number.parse().map(Protocol::numbered);
+            parsed.map_err(|_| format!("{number:?} is not the number of an IP protocol: 0 to 255"))
+        }
+        _ => Protocol::named(&text).ok_or_else(|| {
+            format!(
+                "{text:?} is none of tcp:PORT, tcp:FIRST-LAST, udp:PORT, icmp, icmp:TYPE, ip:NUMBER and any"
+            )
+        }),
     }
 }
 
@@ -176,6 +250,9 @@ mod tests {
             ("tcp", Protocol::Tcp { first: 1, last: 65535 }),
             ("ping", Protocol::Icmp),
             ("any", Protocol::Any),
+            ("icmp:3/4", Protocol::IcmpType { kind: 3, code: Some(4) }),
+            ("GRE", Protocol::Number(47)),
+            ("ip:6", Protocol::Tcp { first: 1, last: 65535 }),
         ] {
             assert_eq!(protocol(text), Ok(expected), "{text}");
         }
@@ -183,7 +260,7 @@ mod tests {
             ("tcp:0", "not a port"),
             ("tcp:70000", "not a port"),
             ("tcp:9-3", "ends before"),
-            ("icmp:8", "none of"),
+            ("icmp:256", "not an ICMP type"),
             ("http", "none of"),
             ("", "none of"),
         ] {

@@ -6,7 +6,10 @@ use std::{
     net::IpAddr,
 };
 
-use super::node::{ForwardProtocol, Policy, Protocol, Rule, Source};
+use super::{
+    node::{ForwardProtocol, Policy, Protocol, Rule, Source},
+    rule::IpFamily,
+};
 use crate::ResourceId;
 
 /// A packet that is no answer, as the port that it is for sees it: behind a floating address, with that port's own number.
@@ -22,7 +25,7 @@ pub enum Payload {
     Tcp(u16),
     /// To that port.
     Udp(u16),
-    /// Of the family that the packet is of.
+    /// An echo request of the family that the packet is of.
     Icmp,
     Other,
 }
@@ -52,20 +55,28 @@ pub fn allowed_by<'a>(
     groups: &BTreeMap<ResourceId, BTreeSet<IpAddr>>,
     packet: Packet,
 ) -> Option<&'a Rule> {
+    let family = IpFamily::of(packet.from.into());
+    let is_member = |group| groups.get(&group).is_some_and(|members| members.contains(&packet.from));
     let is_from = |source: Source| match source {
         Source::Range(range) => range.contains(packet.from),
-        Source::Group(group) => groups.get(&group).is_some_and(|members| members.contains(&packet.from)),
+        Source::Group(group) => is_member(group),
+        Source::GroupIn(group, only) => only == family && is_member(group),
     };
-    policy.rules.iter().find(|rule| rule.protocol.has(packet.payload) && is_from(rule.from))
+    policy.rules.iter().find(|rule| rule.protocol.has(packet.payload, family) && is_from(rule.from))
 }
 
 impl Protocol {
-    pub(super) fn has(self, payload: Payload) -> bool {
+    pub(super) fn has(self, payload: Payload, family: IpFamily) -> bool {
+        let echo_request = if family == IpFamily::V4 { 8 } else { 128 };
         match (self, payload) {
+            (Self::IcmpType { kind, code }, Payload::Icmp) => kind == echo_request && code.unwrap_or(0) == 0,
             (Self::Any, _) | (Self::Icmp, Payload::Icmp) => true,
             (Self::Tcp { first, last }, Payload::Tcp(port))
             | (Self::Udp { first, last }, Payload::Udp(port)) => (first..=last).contains(&port),
-            (Self::Tcp { .. } | Self::Udp { .. } | Self::Icmp, _) => false,
+            (
+                Self::Tcp { .. } | Self::Udp { .. } | Self::Icmp | Self::IcmpType { .. } | Self::Number(_),
+                _,
+            ) => false,
         }
     }
 }

@@ -74,7 +74,9 @@ pub(super) fn floating_ip(
         (Some(own), Some(_)) => return Err(invalid("address", format!("stays {own}"))),
         (None, wanted) => free_address(state, asked.external, wanted)?,
     };
-    Ok(FloatingIp { address: Some(address), ..asked })
+    let port = asked.port.and_then(|port| state.spec_of::<Port>(port));
+    let fixed_address = asked.fixed_address.filter(|at| port.is_some_and(|it| asked.target(it) == Some(*at)));
+    Ok(FloatingIp { address: Some(address), fixed_address, ..asked })
 }
 
 /// That a floating address can lead to a port.
@@ -84,6 +86,9 @@ pub(super) fn can_be_reached(state: &State, draft: &Draft<'_>, port: ResourceId)
     let known = known.ok_or(Rejection::NotFound { subject: Subject::Resource(key) })?;
     if state.derived.instance_ports.contains_key(&port) {
         return Err(invalid("port", "belongs to an instance of an application, which the router serves"));
+    }
+    if let Some(router) = state.router_at(port) {
+        return Err(invalid("port", format!("is an interface of router {}", router.name)));
     }
     match Port::of(&known.spec).is_some_and(|port| port.addresses.iter().any(IpAddr::is_ipv4)) {
         true => Ok(()),

@@ -1,39 +1,22 @@
-//! Networks, subnets and routers.
+//! Networks and routers.
 
-use std::net::{IpAddr, Ipv4Addr, Ipv6Addr};
+use std::collections::BTreeSet;
 
 use scp_model::{
-    Kind, Level, Rejection, ResourceId, ResourceKey,
+    Kind, Rejection, ResourceId, ResourceKey,
     network::{
         IpRange,
         node::NetNumber,
-        spec::{Network, Router, Subnet},
+        spec::{Network, Port, Router, Subnet},
     },
-    resource::Of,
+    resource::{Of, Resource},
 };
 
-use super::{Draft, forward, invalid};
+use super::{Draft, forward, inside, invalid};
 use crate::State;
 
 /// Networks that one router joins.
 const NETWORKS_MAX: usize = 32;
-
-/// Ranges that no tenant's network can have: the platform uses them, or every system takes them for something else.
-fn taken() -> [(IpRange, &'static str); 7] {
-    let range =
-        |first: IpAddr, prefix| IpRange::new(first, prefix).expect("it has no bits behind its prefix");
-    let v4 = |a, b, c, d, prefix| range(Ipv4Addr::new(a, b, c, d).into(), prefix);
-    let v6 = |first: u16, prefix| range(Ipv6Addr::new(first, 0, 0, 0, 0, 0, 0, 0).into(), prefix);
-    [
-        (v4(0, 0, 0, 0, 8), "is no range of addresses that hosts have"),
-        (v4(100, 64, 0, 0, 10), "leads from routers to their servers"),
-        (v4(127, 0, 0, 0, 8), "is loopback"),
-        (v4(169, 254, 0, 0, 16), "is link-local: metadata is there"),
-        (v4(224, 0, 0, 0, 3), "is multicast, or reserved"),
-        (v6(0xfe80, 10), "is link-local"),
-        (v6(0xff00, 8), "is multicast"),
-    ]
-}
 
 /// The next free number: beyond the last, and when there is none the first gap.
 fn next_number(state: &State) -> Result<NetNumber, Rejection> {
@@ -47,54 +30,13 @@ fn next_number(state: &State) -> Result<NetNumber, Rejection> {
     gap.ok_or(Rejection::LimitReached { what: "networks and routers".into(), limit: NetNumber::MAX.0.into() })
 }
 
-pub(super) fn network(state: &State, draft: &Draft<'_>) -> Result<Network, Rejection> {
+pub(super) fn network(state: &State, draft: &Draft<'_>, asked: Network) -> Result<Network, Rejection> {
     let number = draft.own::<Network>().and_then(|network| network.number);
-    Ok(Network { number: Some(number.map_or_else(|| next_number(state), Ok)?) })
-}
-
-pub(super) fn subnet(state: &State, draft: &Draft<'_>, asked: Subnet) -> Result<Subnet, Rejection> {
-    if let Some(before) = draft.own::<Subnet>() {
-        let same = (before.network, before.range) == (asked.network, asked.range)
-            && asked.gateway.is_none_or(|gateway| Some(gateway) == before.gateway);
-        return if same {
-            Ok(*before)
-        } else {
-            Err(invalid("range", "stays: delete the subnet and make another"))
-        };
-    }
-    let range = asked.range;
-    let sizes = if range.is_ipv4() { 8..=29 } else { 64..=64 };
-    if !sizes.contains(&range.prefix()) {
-        let fit =
-            if range.is_ipv4() { "from /8 to /29" } else { "a /64, so that guests find their addresses" };
-        return Err(invalid("range", format!("{range} does not fit: {fit}")));
-    }
-    if let Some((_, why)) = taken().into_iter().find(|(taken, _)| taken.overlaps(range)) {
-        return Err(invalid("range", format!("{range} {why}")));
-    }
-    if let Some(conflict) = state.range_conflict(range).filter(|_| state.level >= Level::THIRD) {
-        let why = "floating IPs would not answer clients from there; choose another range";
-        return Err(invalid("range", format!("{range} overlaps {conflict}: {why}")));
-    }
-    let same_family = |subnet: &&Subnet| subnet.range.is_ipv4() == range.is_ipv4();
-    if let Some(other) = subnets(state, asked.network).find(same_family) {
-        let family = if range.is_ipv4() { "IPv4" } else { "IPv6" };
-        return Err(invalid("range", format!("the network has {} of {family} already", other.range)));
-    }
-    let router = state.router_of(asked.network);
-    let neighbours = router.into_iter().flat_map(|(_, router)| &router.networks);
-    no_overlap(state, neighbours.copied().filter(|id| *id != asked.network), range)?;
-    let gateway = asked.gateway.or_else(|| range.nth(1)).expect("a range has a second address");
-    // The first and the last of IPv4 mean the whole range.
-    let is_edge = range.is_ipv4() && (gateway == range.first() || gateway == range.last());
-    if !range.contains(gateway) || is_edge {
-        return Err(invalid("gateway", format!("{gateway} is not an address of a host in {range}")));
-    }
-    Ok(Subnet { gateway: Some(gateway), ..asked })
+    Ok(Network { number: Some(number.map_or_else(|| next_number(state), Ok)?), ..asked })
 }
 
 /// That a range has no address of another network behind the same router.
-fn no_overlap(
+pub(super) fn no_overlap(
     state: &State,
     others: impl Iterator<Item = ResourceId>,
     range: IpRange,
@@ -133,13 +75,106 @@ pub(super) fn router(state: &State, draft: &Draft<'_>, asked: Router) -> Result<
         let why = "forwards ports to several networks behind it; end that first: scpctl floating-ip detach";
         return Err(invalid("networks", format!("floating address {0} {why} {0}", floating.name)));
     }
+    check_interfaces(state, &asked)?;
+    inside::check_routes(state, draft, &asked)?;
     let number = before.and_then(|router| router.number);
     Ok(Router { number: Some(number.map_or_else(|| next_number(state), Ok)?), ..asked })
 }
 
+fn check_interfaces(state: &State, router: &Router) -> Result<(), Rejection> {
+    for (id, port) in &router.options.interfaces {
+        let subnet = state.spec_of::<Subnet>(*id).filter(|it| router.networks.contains(&it.network));
+        let subnet =
+            subnet.ok_or_else(|| invalid("subnets", format!("{id} is in no network of the router")))?;
+        let is_usable = |id: ResourceId| {
+            let port = state.spec_of::<Port>(id).filter(|it| it.network == subnet.network && it.vm.is_none());
+            let resource = state.resources.get(&ResourceKey { kind: Kind::Port, id });
+            // A port that was created for a VM is deleted with it, even if it is detached.
+            resource.is_some_and(|it| it.made_for.is_none())
+                && !state.derived.instance_ports.contains_key(&id)
+                && port.is_some_and(|port| port.addresses.iter().any(|at| subnet.range.contains(*at)))
+        };
+        match port {
+            None if subnet.options.has_no_gateway => {
+                return Err(invalid("subnets", format!("{} has no gateway", subnet.range)));
+            }
+            Some(port) if !is_usable(*port) => {
+                return Err(invalid("subnets", format!("port {port} is in use, or not in {}", subnet.range)));
+            }
+            Some(_) | None => {}
+        }
+    }
+    Ok(())
+}
+
 impl State {
+    /// A network, and those that its router joins to it.
+    pub fn joined_networks(&self, network: ResourceId) -> BTreeSet<ResourceId> {
+        self.router_of(network).map_or_else(|| [network].into(), |(_, router)| router.networks.clone())
+    }
+
+    /// The subnets of a network, with their ids.
+    pub fn subnets_by_id(&self, network: ResourceId) -> impl Iterator<Item = (ResourceId, &Subnet)> {
+        let users = self.users_of(ResourceKey { kind: Kind::Network, id: network });
+        users.filter_map(|user| Some((user.id, Subnet::of(&user.spec)?)))
+    }
+
+    /// The subnets in which a router has an interface.
+    pub fn connected_subnets(&self, router: &Router) -> Vec<(ResourceId, &Subnet)> {
+        let is_listed = |id: ResourceId| router.options.interfaces.contains_key(&id);
+        let of_network = |network: &ResourceId| {
+            let is_whole = !self.subnets_by_id(*network).any(|(id, _)| is_listed(id));
+            let subnets = self.subnets_by_id(*network);
+            subnets.filter(move |(id, it)| is_listed(*id) || (is_whole && !it.options.has_no_gateway))
+        };
+        router.networks.iter().flat_map(of_network).collect()
+    }
+
+    /// Whether packets are routed from and to a subnet. Without a router, only floating IPs lead there.
+    pub fn is_routed(&self, subnet: &Subnet) -> bool {
+        let Some((_, router)) = self.router_of(subnet.network) else { return !subnet.options.has_no_gateway };
+        !router.options.is_disabled && self.connected_subnets(router).iter().any(|(_, it)| *it == subnet)
+    }
+
+    /// The router that has this port as an interface.
+    pub fn router_at(&self, port: ResourceId) -> Option<&Resource> {
+        self.users_of(ResourceKey { kind: Kind::Port, id: port }).find(|it| it.spec.kind() == Kind::Router)
+    }
+
+    /// The router with the subnet as one more interface, at a port's address or at the gateway's.
+    pub fn with_interface(&self, router: &Router, subnet: ResourceId, port: Option<ResourceId>) -> Router {
+        let mut router = self.with_listed_interfaces(router, subnet);
+        router.networks.extend(self.spec_of::<Subnet>(subnet).map(|subnet| subnet.network));
+        router.options.interfaces.insert(subnet, port);
+        router
+    }
+
+    /// The router without its interface in the subnet, and without the network if that was the last one there.
+    pub fn without_interface(&self, router: &Router, subnet: ResourceId) -> Router {
+        let mut router = self.with_listed_interfaces(router, subnet);
+        router.options.interfaces.remove(&subnet);
+        if let Some(Subnet { network, .. }) = self.spec_of::<Subnet>(subnet)
+            && !self.subnets_by_id(*network).any(|(id, _)| router.options.interfaces.contains_key(&id))
+        {
+            router.networks.remove(network);
+        }
+        router
+    }
+
+    /// The same router, with each connected subnet of one subnet's network listed as an interface.
+    fn with_listed_interfaces(&self, router: &Router, subnet: ResourceId) -> Router {
+        let network = self.spec_of::<Subnet>(subnet).map(|subnet| subnet.network);
+        let mut listed = router.clone();
+        for (id, _) in
+            self.connected_subnets(router).into_iter().filter(|(_, it)| Some(it.network) == network)
+        {
+            listed.options.interfaces.entry(id).or_default();
+        }
+        listed
+    }
+
     /// The router that a network is joined to.
-    pub fn router_of(&self, network: ResourceId) -> Option<(&scp_model::resource::Resource, &Router)> {
+    pub fn router_of(&self, network: ResourceId) -> Option<(&Resource, &Router)> {
         let mut users = self.users_of(ResourceKey { kind: Kind::Network, id: network });
         users.find_map(|user| Some((user, Router::of(&user.spec)?)))
     }

@@ -1,11 +1,15 @@
-//! What may come in at a port.
+//! The connections that the security groups of a port allow.
 
-use std::{collections::BTreeSet, net::IpAddr};
+use std::{
+    collections::{BTreeMap, BTreeSet},
+    net::IpAddr,
+};
 
 use scp_model::{
     Kind, ResourceId, ResourceKey,
     network::{
         node::{Policy, Protocol, Rule, Source},
+        rule::{IpFamily, RuleDirection},
         spec::{Port, SecurityGroup},
     },
     resource::Of,
@@ -13,25 +17,63 @@ use scp_model::{
 
 use crate::State;
 
+fn everything() -> BTreeSet<Rule> {
+    let rule = |family: IpFamily| Rule { protocol: Protocol::Any, from: Source::Range(family.everything()) };
+    IpFamily::BOTH.map(rule).into()
+}
+
+fn rules_by_id(group: &SecurityGroup, direction: RuleDirection) -> impl Iterator<Item = Rule> {
+    group.rules_by_id.values().filter(move |rule| rule.direction == direction).map(|rule| rule.effect())
+}
+
 impl State {
     /// What the security groups of a port let in together.
     pub fn policy_of(&self, port: &Port) -> Policy {
+        if port.options.has_no_port_security {
+            return Policy { rules: everything() };
+        }
         let groups = port.groups.iter().flat_map(|id| self.rules_of(*id));
         Policy { rules: groups.collect() }
     }
 
-    /// The rules of a security group; that members let each other in is one.
+    /// The connections that the security groups of a port let its guest start. None: all, as without any group.
+    pub fn egress_of(&self, port: &Port) -> Option<Policy> {
+        let mut rules = BTreeSet::new();
+        for group in port.groups.iter().filter_map(|id| self.spec_of::<SecurityGroup>(*id)) {
+            if !group.restricts_egress {
+                return None;
+            }
+            rules.extend(rules_by_id(group, RuleDirection::Egress));
+        }
+        (!port.groups.is_empty() && !rules.is_superset(&everything())).then_some(Policy { rules })
+    }
+
+    /// The members of each group that these rules refer to.
+    pub fn members_for<'a>(
+        &self,
+        rules: impl IntoIterator<Item = &'a Rule>,
+    ) -> BTreeMap<ResourceId, BTreeSet<IpAddr>> {
+        let groups: BTreeSet<ResourceId> = rules.into_iter().filter_map(|rule| rule.from.group()).collect();
+        groups.into_iter().map(|group| (group, self.members_of(group))).collect()
+    }
+
+    /// The ingress rules of a security group; that members let each other in is one.
     pub(super) fn rules_of(&self, id: ResourceId) -> impl Iterator<Item = Rule> {
         let group = self.spec_of::<SecurityGroup>(id);
         let members = Rule { protocol: Protocol::Any, from: Source::Group(id) };
         let members = group.filter(|group| group.admits_members).map(|_| members);
-        group.into_iter().flat_map(|group| group.rules.iter().copied()).chain(members)
+        let further = group.into_iter().flat_map(|group| rules_by_id(group, RuleDirection::Ingress));
+        group.into_iter().flat_map(|group| group.rules.iter().copied()).chain(members).chain(further)
     }
 
-    /// Addresses of all ports that have a security group.
+    /// Addresses of all ports that have a security group, with the single addresses of their pairs.
     pub fn members_of(&self, group: ResourceId) -> BTreeSet<IpAddr> {
         let users = self.users_of(ResourceKey { kind: Kind::SecurityGroup, id: group });
         let ports = users.filter_map(|user| Port::of(&user.spec));
-        ports.flat_map(|port| port.addresses.iter().copied()).collect()
+        let addresses = ports.flat_map(|port| {
+            let paired = port.options.address_pairs.iter().filter_map(|pair| pair.range.single());
+            port.addresses.iter().copied().chain(paired)
+        });
+        addresses.collect()
     }
 }

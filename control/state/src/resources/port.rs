@@ -1,35 +1,23 @@
-//! Ports and security groups.
+//! Validates ports.
 
 use std::net::IpAddr;
 
 use scp_model::{
-    Rejection, ResourceId, Subject,
+    Level, Rejection, ResourceId, Subject,
     network::{
-        node::Mac,
-        spec::{Port, SecurityGroup, Subnet},
+        node::{GATEWAY_MAC, Mac},
+        spec::Port,
     },
 };
 use sha2::{Digest as _, Sha256};
 
-use super::{Draft, invalid, network::subnets};
+use super::{Draft, addresses, inside, invalid};
 use crate::State;
 
-/// Rules of one group.
-const RULES_MAX: usize = 200;
 /// Groups of one port.
 const GROUPS_MAX: usize = 16;
 /// Ports of one VM: as many network cards as guests are tested with.
 pub(crate) const PORTS_OF_VM_MAX: usize = 8;
-
-pub(super) fn security_group(asked: SecurityGroup) -> Result<SecurityGroup, Rejection> {
-    if asked.rules.len() > RULES_MAX {
-        return Err(Rejection::LimitReached {
-            what: "rules of one security group".into(),
-            limit: RULES_MAX as u64,
-        });
-    }
-    Ok(asked)
-}
 
 pub(super) fn port(state: &State, draft: &Draft<'_>, asked: Port) -> Result<Port, Rejection> {
     let before = draft.own::<Port>();
@@ -64,63 +52,35 @@ pub(super) fn port(state: &State, draft: &Draft<'_>, asked: Port) -> Result<Port
         }
     }
     let own = before.map(|before| &before.addresses).cloned().unwrap_or_default();
-    let stray =
-        asked.addresses.iter().find(|at| !subnets(state, asked.network).any(|it| it.range.contains(**at)));
-    if let Some(stray) = stray {
-        return Err(invalid("addresses", format!("{stray} is in no subnet of the network")));
-    }
-    let addresses = subnets(state, asked.network).map(|subnet| {
-        let mut wanted = asked.addresses.iter().filter(|at| subnet.range.contains(**at));
-        match (wanted.next(), wanted.next(), own.iter().find(|at| subnet.range.contains(**at))) {
-            (Some(_), Some(second), _) => {
-                Err(invalid("addresses", format!("{second} is the second one of {}", subnet.range)))
-            }
-            (Some(wanted), None, _) if own.contains(wanted) => Ok(*wanted),
-            (Some(wanted), None, _) => is_free(state, subnet, *wanted).map(|()| *wanted),
-            (None, _, Some(own)) => Ok(*own),
-            (None, _, None) => next_address(state, subnet),
-        }
-    });
-    let addresses = addresses.collect::<Result<_, _>>()?;
+    let addresses = addresses::of_port(state, &asked, &own)?;
     let mac = match (before.and_then(|before| before.mac), asked.mac) {
         (Some(own), _) => own,
         (None, asked_mac) => mac(state, asked.network, draft.id, asked_mac)?,
     };
-    Ok(Port { addresses, mac: Some(mac), ..asked })
+    let mut port = Port { addresses, mac: Some(mac), ..asked };
+    port.options.allocate_from.clear();
+    check_options(state, draft, &port)?;
+    Ok(port)
 }
 
-fn is_free(state: &State, subnet: &Subnet, wanted: IpAddr) -> Result<(), Rejection> {
-    let is_edge = subnet.range.is_ipv4() && (wanted == subnet.range.first() || wanted == subnet.range.last());
-    if is_edge {
-        return Err(invalid("addresses", format!("{wanted} means all of {}", subnet.range)));
+fn check_options(state: &State, draft: &Draft<'_>, port: &Port) -> Result<(), Rejection> {
+    let options = &port.options;
+    if options.has_no_port_security && !(port.groups.is_empty() && options.address_pairs.is_empty()) {
+        let why = "a port without port security has neither security groups nor address pairs";
+        return Err(invalid("port_security", why));
     }
-    match state.derived.resources.addresses.get(&(subnet.network, wanted)) {
-        None => Ok(()),
-        Some(key) => {
-            let by = state.resources.get(key).map_or_else(|| key.to_string(), |it| it.name.to_string());
-            Err(invalid("addresses", format!("{wanted} is given to {by}")))
+    let is_public = state.derived.resources.floating_of.contains_key(&draft.id)
+        || state.forwarded_by(draft.id).next().is_some();
+    if options.has_exact_addresses && is_public && !port.addresses.iter().any(IpAddr::is_ipv4) {
+        return Err(invalid("addresses", "a floating IP leads to the port, so it needs an IPv4 address"));
+    }
+    if let Some(router) = state.router_at(draft.id) {
+        let is_moved = draft.own::<Port>().is_some_and(|before| before.addresses != port.addresses);
+        if is_moved || port.vm.is_some() || options.is_disabled {
+            return Err(invalid("port", format!("is an interface of router {}", router.name)));
         }
     }
-}
-
-/// The first address that nobody has.
-pub(super) fn next_address(state: &State, subnet: &Subnet) -> Result<IpAddr, Rejection> {
-    let (range, network) = (subnet.range, subnet.network);
-    let mut given =
-        state.derived.resources.addresses.range((network, range.first())..=(network, range.last()));
-    let mut next = given.next().map(|((_, at), _)| *at);
-    let last = range.size() - u128::from(range.is_ipv4());
-    for place in 1..last {
-        let at = range.nth(place).expect("the place is within the range");
-        if next != Some(at) {
-            return Ok(at);
-        }
-        next = given.next().map(|((_, at), _)| *at);
-    }
-    Err(Rejection::LimitReached {
-        what: format!("addresses of {range}"),
-        limit: u64::try_from(last).unwrap_or(u64::MAX),
-    })
+    inside::check_pairs(state, draft, port)
 }
 
 /// The hardware address that is asked for; else one that follows from the port's id.
@@ -130,6 +90,9 @@ fn mac(state: &State, network: ResourceId, port: ResourceId, asked: Option<Mac>)
         // Bit 0 of the first byte: a group, not one card.
         if asked[0] & 1 == 1 {
             return Err(invalid("mac", "is the address of a group, not of one card"));
+        }
+        if asked == GATEWAY_MAC && state.level >= Level::THIRD {
+            return Err(invalid("mac", "is the router's"));
         }
         return if is_free(&asked) {
             Ok(asked)

@@ -1,27 +1,21 @@
 //! What a resource is when it returns from the trash. It gets its former addresses where they are still free, and others
 //! where they are not.
 
-use std::{
-    collections::BTreeSet,
-    net::{IpAddr, Ipv4Addr},
-};
+use std::{collections::BTreeSet, net::Ipv4Addr};
 
 use scp_model::{
     Kind, ProjectId, Rejection, ResourceId, ResourceKey,
     database::{Database, Outside},
-    network::{
-        node::Source,
-        spec::{FloatingIp, Port, SecurityGroup},
-    },
+    network::spec::{FloatingIp, Port},
     resource::Spec,
     volume::Volume,
 };
 
 use super::{
+    addresses::{is_free, one_of_each_family},
     external::{external_with_room, free_address},
     index::takes_of,
-    network::subnets,
-    port::next_address,
+    inside::pair_refusal,
     quota_suffices,
 };
 use crate::State;
@@ -65,7 +59,7 @@ pub(crate) fn entry(
         spec => return Ok(spec),
     };
     let addresses = match database.network {
-        Some(network) => addresses(state, network, &database.addresses)?,
+        Some(network) => one_of_each_family(state, network, &database.addresses)?,
         None => BTreeSet::new(),
     };
     let outside = database.outside.clone().and_then(|outside| {
@@ -79,16 +73,22 @@ pub(crate) fn entry(
 pub(crate) fn part(state: &State, project: ProjectId, spec: Spec) -> Option<Spec> {
     let has = |kind, id| has(state, project, kind, id);
     match spec {
-        Spec::SecurityGroup(SecurityGroup { mut rules, admits_members }) => {
-            rules.retain(|rule| !matches!(rule.from, Source::Group(id) if !has(Kind::SecurityGroup, id)));
-            Some(Spec::SecurityGroup(SecurityGroup { rules, admits_members }))
+        Spec::SecurityGroup(mut group) => {
+            group.forget_groups(|id| !has(Kind::SecurityGroup, id));
+            Some(Spec::SecurityGroup(group))
         }
         Spec::Port(mut port) if has(Kind::Network, port.network) => {
             port.groups.retain(|group| has(Kind::SecurityGroup, *group));
+            port.mac.take_if(|mac| state.derived.resources.macs.contains_key(&(port.network, *mac)));
+            port.options
+                .address_pairs
+                .retain(|pair| pair_refusal(state, None, port.network, *pair).is_none());
+            if port.options.has_exact_addresses {
+                return Some(Spec::Port(exact_addresses(state, port)));
+            }
             // If the network is full, creating the port fails and says so.
-            let addresses = addresses(state, port.network, &port.addresses).unwrap_or_default();
-            let is_free = |mac: &_| !state.derived.resources.macs.contains_key(&(port.network, *mac));
-            Some(Spec::Port(Port { addresses, mac: port.mac.filter(is_free), ..port }))
+            let addresses = one_of_each_family(state, port.network, &port.addresses).unwrap_or_default();
+            Some(Spec::Port(Port { addresses, ..port }))
         }
         Spec::FloatingIp(mut floating) => {
             let (external, address) = floating_address(state, floating.external, floating.address)?;
@@ -102,18 +102,19 @@ pub(crate) fn part(state: &State, project: ProjectId, spec: Spec) -> Option<Spec
     }
 }
 
-/// One address of each subnet.
-fn addresses(
-    state: &State,
-    network: ResourceId,
-    former: &BTreeSet<IpAddr>,
-) -> Result<BTreeSet<IpAddr>, Rejection> {
-    let is_free = |at: &IpAddr| !state.derived.resources.addresses.contains_key(&(network, *at));
-    let chosen = subnets(state, network).map(|subnet| {
-        let kept = former.iter().copied().find(|at| subnet.range.contains(*at) && is_free(at));
-        kept.map_or_else(|| next_address(state, subnet), Ok)
-    });
-    chosen.collect()
+/// The former addresses of a port that are still free, and another one from its subnet for each that is not.
+fn exact_addresses(state: &State, mut port: Port) -> Port {
+    let network = port.network;
+    for address in std::mem::take(&mut port.addresses) {
+        match state.subnets_by_id(network).find(|(_, subnet)| subnet.range.contains(address)) {
+            Some((_, subnet)) if is_free(state, subnet, address).is_ok() => {
+                port.addresses.insert(address);
+            }
+            Some((id, _)) => port.options.allocate_from.push(id),
+            None => {}
+        }
+    }
+    port
 }
 
 /// An address and its external network; none: no address is free. A lack of addresses must not keep data from its owner.

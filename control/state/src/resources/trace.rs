@@ -1,18 +1,16 @@
 //! What becomes of a packet that starts a connection. The verdicts come from the same values that the servers' rules are rendered
 //! from: a port's [`Policy`] and a server's [`Perimeter`].
 
-use std::{
-    collections::{BTreeMap, BTreeSet},
-    net::{IpAddr, Ipv4Addr},
-};
+use std::net::{IpAddr, Ipv4Addr};
 
 use scp_model::{
     NodeId, ResourceId, VmId,
     database::Database,
     network::{
         egress::{Perimeter, Step},
-        node::{Policy, Rule, Source},
-        spec::{FloatingIp, Port, Subnet},
+        node::{Policy, Rule},
+        options::StaticRoute,
+        spec::{FloatingIp, Network, Port, Subnet},
         verdict::{Packet, Payload, allowed_by},
     },
     resource::Resource,
@@ -43,6 +41,12 @@ pub enum Trace {
     Allowed { group: ResourceId, rule: Rule, node: Option<NodeId> },
     /// No rule lets it in at that port. `from` is the sender's address as the port sees it.
     NoRule { port: ResourceId, node: Option<NodeId>, from: IpAddr },
+    /// No egress rule lets it out at the sender's port.
+    NoEgressRule { port: ResourceId, node: Option<NodeId>, to: IpAddr },
+    /// The receiver's port has no port security, so it admits everything.
+    Unfiltered { port: ResourceId, node: Option<NodeId> },
+    /// A static route leads it to the next hop, whose own rules decide.
+    Routed(StaticRoute),
     /// There is no route.
     NoWay(NoWay),
 }
@@ -63,6 +67,10 @@ pub enum NoWay {
     Overlapping,
     /// Only IPv4 passes between a network and the outside.
     Ipv6,
+    /// This port, or its network, is disabled.
+    Disabled(ResourceId),
+    /// The subnet of this address has no gateway, is not connected to its router, or that router is disabled.
+    Unrouted(IpAddr),
 }
 
 impl State {
@@ -82,11 +90,6 @@ impl State {
             (End::Outside(from), End::Vm(to) | End::Floating(to)) => self.trace_in(from, to, payload),
             (End::Outside(_), End::Outside(_)) => Trace::NoWay(NoWay::Apart),
         }
-    }
-
-    /// A network, and those that its router joins to it.
-    fn joined_networks(&self, network: ResourceId) -> BTreeSet<ResourceId> {
-        self.router_of(network).map_or_else(|| [network].into(), |(_, router)| router.networks.clone())
     }
 
     /// The subnet with this address among those that are joined to a network.
@@ -114,7 +117,23 @@ impl State {
 
     fn trace_out(&self, from: VmId, to: IpAddr, payload: Payload) -> Trace {
         let own = self.ports_of(from).find_map(|(_, port)| self.subnet_with(port.network, to));
-        if own.is_some() || to == METADATA {
+        let is_inside = own.is_some() || to == METADATA;
+        let routed = self.ports_of(from).find_map(|(port, it)| Some((port, self.route_to(it.network, to)?)));
+        let local = self.ports_of(from).find(|(_, it)| self.subnet_with(it.network, to).is_some());
+        let sender = local.map(|(port, _)| port).or(routed.map(|(port, _)| port));
+        let sender = sender.or(self.way_out(from).map(|(port, _)| port).filter(|_| !is_inside));
+        // Egress rules do not apply to the router's DHCP and DNS.
+        let is_exempt = own.is_some_and(|subnet| subnet.gateway == Some(to))
+            && matches!(payload, Payload::Tcp(53) | Payload::Udp(53 | 67 | 547));
+        if let Some(stopped) =
+            sender.filter(|_| !is_exempt).and_then(|it| self.stopped_at(it.id, to, payload))
+        {
+            return stopped;
+        }
+        if let Some((_, route)) = routed.filter(|_| !is_inside) {
+            return Trace::Routed(route);
+        }
+        if is_inside {
             let is_answered = self.router_answers(own, to, payload);
             return if is_answered { Trace::Router } else { Trace::NoWay(NoWay::Vacant) };
         }
@@ -131,6 +150,41 @@ impl State {
             perimeter.judge(&project.egress, to, payload)
         });
         Trace::Perimeter { router, step, node }
+    }
+
+    /// The most specific static route for an address, of the network's router.
+    fn route_to(&self, network: ResourceId, to: IpAddr) -> Option<StaticRoute> {
+        let routes = self.router_of(network)?.1.options.routes.iter();
+        routes.filter(|route| route.to.contains(to)).max_by_key(|route| route.to.prefix()).copied()
+    }
+
+    /// Whether a port passes no traffic.
+    pub fn is_port_disabled(&self, port: &Port) -> bool {
+        port.options.is_disabled || self.spec_of::<Network>(port.network).is_some_and(|it| it.is_disabled)
+    }
+
+    /// Why nothing passes between a port and an address, whatever the rules allow.
+    fn cut_off(&self, id: ResourceId, port: &Port, other: IpAddr) -> Option<NoWay> {
+        if self.is_port_disabled(port) {
+            return Some(NoWay::Disabled(id));
+        }
+        let subnets = port.addresses.iter().filter(|own| own.is_ipv4() == other.is_ipv4());
+        let subnets: Vec<_> =
+            subnets.filter_map(|own| Some((*own, self.subnet_with(port.network, *own)?))).collect();
+        let passes = subnets.iter().any(|(_, it)| it.range.contains(other) || self.is_routed(it));
+        subnets.first().filter(|_| !passes).map(|(own, _)| NoWay::Unrouted(*own))
+    }
+
+    /// Why a packet does not get past the sender's port and subnet.
+    fn stopped_at(&self, id: ResourceId, to: IpAddr, payload: Payload) -> Option<Trace> {
+        let port = self.spec_of::<Port>(id)?;
+        if let Some(why) = self.cut_off(id, port, to) {
+            return Some(Trace::NoWay(why));
+        }
+        let egress = self.egress_of(port)?;
+        let rule = allowed_by(&egress, &self.members_for(&egress.rules), Packet { from: to, payload });
+        let node = port.vm.and_then(|vm| self.node_of(vm));
+        rule.is_none().then_some(Trace::NoEgressRule { port: id, node, to })
     }
 
     /// Whether a router has this address, in that subnet if in any, and accepts the packet.
@@ -155,11 +209,14 @@ impl State {
             let joined = self.joined_networks(spec.network);
             let senders = self.ports_of(from).filter(|(_, sender)| joined.contains(&sender.network));
             // Of the family that the receiver has too.
-            let address = senders
-                .flat_map(|(_, sender)| &sender.addresses)
-                .find(|address| spec.addresses.iter().any(|own| own.is_ipv4() == address.is_ipv4()));
-            if let Some(address) = address {
-                return self.judge(port, spec, Packet { from: *address, payload });
+            let mut addresses =
+                senders.flat_map(|(sender, it)| it.addresses.iter().map(|at| (sender.id, *at)));
+            let ends = addresses.find_map(|(sender, from)| {
+                Some((sender, from, *spec.addresses.iter().find(|own| own.is_ipv4() == from.is_ipv4())?))
+            });
+            if let Some((sender, from, to)) = ends {
+                let stopped = self.stopped_at(sender, to, payload);
+                return stopped.unwrap_or_else(|| self.judge(port, spec, Packet { from, payload }));
             }
         }
         Trace::NoWay(NoWay::Apart)
@@ -183,6 +240,10 @@ impl State {
         let Some((sender, _)) = self.way_out(from) else { return Trace::NoWay(NoWay::Enclosed(from)) };
         let forwarded =
             || self.forwarded_by(port.id).find_map(|(it, _)| self.spec_of::<FloatingIp>(it.id)?.address);
+        let public = self.floating_address_of(port.id).or_else(forwarded);
+        if let Some(stopped) = public.and_then(|to| self.stopped_at(sender.id, to.into(), payload)) {
+            return stopped;
+        }
         let floating = self.floating_address_of(sender.id).or_else(|| forwarded().filter(|_| from == to));
         let server = self.node_of(from).and_then(|node| self.nodes.get(&node)).or(self.nodes.values().next());
         match floating.map(IpAddr::V4).or(server.map(|server| server.profile.mesh_address.ip())) {
@@ -213,13 +274,15 @@ impl State {
 
     fn judge(&self, port: &Resource, spec: &Port, packet: Packet) -> Trace {
         let node = spec.vm.and_then(|vm| self.node_of(vm));
+        if let Some(why) = self.cut_off(port.id, spec, packet.from) {
+            return Trace::NoWay(why);
+        }
+        if spec.options.has_no_port_security {
+            return Trace::Unfiltered { port: port.id, node };
+        }
         let of_group = |group: &ResourceId| {
             let policy = Policy { rules: self.rules_of(*group).collect() };
-            let referred = policy.rules.iter().filter_map(|rule| match rule.from {
-                Source::Group(group) => Some((group, self.members_of(group))),
-                Source::Range(_) => None,
-            });
-            let groups: BTreeMap<ResourceId, BTreeSet<IpAddr>> = referred.collect();
+            let groups = self.members_for(&policy.rules);
             Some((*group, *allowed_by(&policy, &groups, packet)?))
         };
         match spec.groups.iter().find_map(of_group) {

@@ -4,6 +4,7 @@
 mod changes;
 pub(crate) mod kept;
 pub(crate) mod node;
+mod ports;
 pub(crate) mod router;
 
 use std::{collections::BTreeMap, fmt::Write};

@@ -25,10 +25,11 @@ use scp_model::{
             Entrance, Floating, ForwardProtocol, LeadsTo, LocalPort, Policy, Protocol, Router, Service,
             Source,
         },
+        rule::IpFamily,
     },
 };
 
-use super::{Chain, Ruleset, Table};
+use super::{Chain, Ruleset, Table, ports};
 use crate::{
     links::ENTRANCE_MARK,
     names::{self, METADATA, OUTSIDE, TRANSIT},
@@ -36,11 +37,15 @@ use crate::{
 
 /// Of all that is in the namespace.
 pub(crate) fn rules(router: &Router) -> Ruleset {
-    let ports: Vec<_> = router.segments.values().flat_map(|segment| &segment.here).collect();
-    Ruleset([("bridge scp", guard(&ports)), ("inet scp", filter(router, &ports))].into())
+    let here: Vec<_> = router.segments.values().flat_map(|segment| &segment.here).collect();
+    let (mut bridge, mut inet) = (guard(&here), filter(router, &here));
+    ports::add_disabled(&mut bridge, router);
+    ports::add_egress(&mut bridge, &mut inet, router);
+    ports::add_pairs(&mut bridge, &mut inet, router);
+    Ruleset([("bridge scp", bridge), ("inet scp", inet)].into())
 }
 
-fn lines(text: &str) -> Vec<String> {
+pub(super) fn lines(text: &str) -> Vec<String> {
     text.lines().map(str::trim).filter(|line| !line.is_empty()).map(Into::into).collect()
 }
 
@@ -95,9 +100,12 @@ fn guard(ports: &[&LocalPort]) -> Table {
 /// A frame with a VLAN's tag would pass by the rules for IP and be heard all the same where its VLAN is 0.
 const FROM_GUEST: &str = "
     ether type { 8021q, 8021ad } drop
-    iifname . ether saddr != @port_mac drop
+    iifname @disabled drop
     udp sport { 67, 547 } drop
     icmpv6 type { nd-router-advert, nd-redirect } drop
+    meta mark set iifname map @egress_mark
+    iifname vmap @from_paired
+    iifname . ether saddr != @port_mac drop
     icmpv6 type nd-neighbor-advert iifname . @th,64,128 != @port_nd drop
     iifname . ether saddr . ip saddr @port4 accept
     iifname . ether saddr . ip6 saddr @port6 accept
@@ -110,11 +118,13 @@ const FROM_GUEST: &str = "
 
 /// What is sent to all, or to an address that is not the guest's, would pass by what may come in at its port.
 const TO_GUEST: &str = "
+    oifname @disabled drop
     ether type arp accept
     oifname . ip daddr @to4 accept
     oifname . ip6 daddr @to6 accept
     icmpv6 type { nd-neighbor-solicit, nd-neighbor-advert, nd-router-advert } accept
     ip daddr 255.255.255.255 udp sport 67 udp dport 68 accept
+    oifname vmap @to_paired
     drop
 ";
 
@@ -127,7 +137,7 @@ fn filter(router: &Router, ports: &[&LocalPort]) -> Table {
     table.map("to_port6", "type ipv6_addr : verdict");
     for port in ports {
         let policy = router.policies.get(port.policy).cloned().unwrap_or_default();
-        let rules = policy_rules(&policy, &router.groups);
+        let rules = policy_rules(&policy, &router.groups, Peer::Source);
         let chain = format!("in_{:032x}", names::digest(rules.join("\n").as_bytes()));
         for address in addresses(port) {
             let map = if address.is_ipv4() { "to_port4" } else { "to_port6" };
@@ -137,8 +147,9 @@ fn filter(router: &Router, ports: &[&LocalPort]) -> Table {
         table.chain(&chain, Chain::new(rules));
     }
     let subnets = router.segments.values().flat_map(|segment| &segment.subnets);
-    let inside = subnets.filter(|subnet| subnet.range.is_ipv4());
-    let inside = inside.map(|subnet| (subnet.range.to_string(), String::new()));
+    let inside = subnets.map(|subnet| subnet.range).chain(router.inner_ranges.iter().copied());
+    let inside = ports::outermost(inside.filter(|range| range.is_ipv4()));
+    let inside = inside.into_iter().map(|range| (range.to_string(), String::new()));
     table.set("inside", "type ipv4_addr; flags interval").extend(inside);
     translate(&mut table, &router.floating);
     let arrival = "type filter hook prerouting priority mangle; policy accept;";
@@ -149,7 +160,7 @@ fn filter(router: &Router, ports: &[&LocalPort]) -> Table {
     };
     table.chain("entrance", Chain::hooked(arrival, arrived));
     let forward = "type filter hook forward priority filter; policy accept;";
-    table.chain("forward", Chain::hooked(forward, forward_rules(router.has_way_out)));
+    table.chain("forward", Chain::hooked(forward, forward_rules(router)));
     let input = "type filter hook input priority filter; policy drop;";
     let mut asked = lines(INPUT);
     asked.push(format!("iifname \"br*\" ip daddr {METADATA} tcp dport 80 accept"));
@@ -165,24 +176,25 @@ fn service_rules(service: &Service) -> impl Iterator<Item = String> {
     let meant = format!("{family} daddr {address} tcp dport {first_port}-{last_port} accept");
     // Whoever comes from outside does so by a floating address.
     let ranges = outside.iter().filter(|range| range.is_ipv4() == address.is_ipv4());
-    let admitted =
-        ranges.map(|range| format!("iifname \"{OUTSIDE}\" ct status dnat {} ", source_range(*range)));
+    let admitted = ranges
+        .map(|range| format!("iifname \"{OUTSIDE}\" ct status dnat {} ", Peer::Source.in_range(*range)));
     let from: Vec<String> = ["iifname \"br*\" ".into()].into_iter().chain(admitted).collect();
     from.into_iter().map(move |from| format!("{from}{meant}"))
 }
 
-fn forward_rules(has_way_out: bool) -> Vec<String> {
+fn forward_rules(router: &Router) -> Vec<String> {
     // Nobody outside is taken for a guest.
     let mut rules = vec![format!("iifname \"{OUTSIDE}\" ip saddr @inside drop")];
     // Who came by another node would not know this one's address.
     rules.push(format!("oifname \"{OUTSIDE}\" meta mark {ENTRANCE_MARK} drop"));
+    rules.extend(ports::unrouted_rules(router));
     rules.extend(lines(FORWARD));
     // From here it is forwarded to a port elsewhere. That node knows what may come in there.
     rules.push(format!("iifname \"{OUTSIDE}\" ct status dnat accept"));
     // What is not for a port of this node, or for one elsewhere, is for the outside.
     rules.push(format!("iifname \"{OUTSIDE}\" drop"));
     rules.push(format!("ip daddr {TRANSIT} drop"));
-    if !has_way_out {
+    if !router.has_way_out {
         rules.push(format!("oifname \"{OUTSIDE}\" ip saddr != @ways_out drop"));
     }
     rules
@@ -213,7 +225,7 @@ fn group_set(group: ResourceId, is_ipv4: bool) -> String {
     format!("group{}_{}", if is_ipv4 { 4 } else { 6 }, group.0.simple())
 }
 
-fn add_group(table: &mut Table, group: ResourceId, members: &BTreeSet<IpAddr>) {
+pub(super) fn add_group(table: &mut Table, group: ResourceId, members: &BTreeSet<IpAddr>) {
     table.set(&group_set(group, true), "type ipv4_addr");
     table.set(&group_set(group, false), "type ipv6_addr");
     for member in members {
@@ -222,31 +234,54 @@ fn add_group(table: &mut Table, group: ResourceId, members: &BTreeSet<IpAddr>) {
     }
 }
 
-/// A chain that accepts what the policy allows, and nothing else.
-fn policy_rules(policy: &Policy, groups: &BTreeMap<ResourceId, BTreeSet<IpAddr>>) -> Vec<String> {
-    let allowed = policy.rules.iter().flat_map(|rule| {
-        let sources = match rule.from {
-            Source::Range(range) => vec![(range.is_ipv4(), source_range(range))],
-            Source::Group(group) if !groups.contains_key(&group) => vec![],
-            Source::Group(group) => vec![
-                (true, format!("ip saddr @{}", group_set(group, true))),
-                (false, format!("ip6 saddr @{}", group_set(group, false))),
-            ],
-        };
-        sources.into_iter().filter_map(|(is_ipv4, source)| {
-            Some(format!("{source} {}accept", protocol(rule.protocol, is_ipv4)?))
-        })
-    });
-    allowed.chain(["drop".into()]).collect()
+/// The address of a packet that the rules of a policy match.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(super) enum Peer {
+    Source,
+    Destination,
+    /// The source, in the bridge table.
+    SourceOfFrame,
 }
 
-fn source_range(range: IpRange) -> String {
-    match (range.is_ipv4(), range.prefix()) {
-        (true, 0) => "meta nfproto ipv4".into(),
-        (false, 0) => "meta nfproto ipv6".into(),
-        (true, _) => format!("ip saddr {range}"),
-        (false, _) => format!("ip6 saddr {range}"),
+impl Peer {
+    fn field(self, family: IpFamily) -> String {
+        let header = if family == IpFamily::V4 { "ip" } else { "ip6" };
+        format!("{header} {}", if self == Self::Destination { "daddr" } else { "saddr" })
     }
+
+    fn in_range(self, range: IpRange) -> String {
+        match (range.prefix(), self) {
+            (0, Self::SourceOfFrame) => format!("ether type {}", if range.is_ipv4() { "ip" } else { "ip6" }),
+            (0, Self::Source | Self::Destination) => {
+                format!("meta nfproto ipv{}", if range.is_ipv4() { 4 } else { 6 })
+            }
+            (_, _) => format!("{} {range}", self.field(IpFamily::of(range))),
+        }
+    }
+}
+
+/// A chain that accepts what the policy allows, and nothing else.
+pub(super) fn policy_rules(
+    policy: &Policy,
+    groups: &BTreeMap<ResourceId, BTreeSet<IpAddr>>,
+    peer: Peer,
+) -> Vec<String> {
+    let members = |group, family| {
+        let is_ipv4 = family == IpFamily::V4;
+        (is_ipv4, format!("{} @{}", peer.field(family), group_set(group, is_ipv4)))
+    };
+    let allowed = policy.rules.iter().flat_map(|rule| {
+        let peers = match rule.from {
+            Source::Range(range) => vec![(range.is_ipv4(), peer.in_range(range))],
+            Source::Group(group) | Source::GroupIn(group, _) if !groups.contains_key(&group) => vec![],
+            Source::Group(group) => IpFamily::BOTH.map(|family| members(group, family)).into(),
+            Source::GroupIn(group, family) => vec![members(group, family)],
+        };
+        peers
+            .into_iter()
+            .filter_map(|(is_ipv4, peer)| Some(format!("{peer} {}accept", protocol(rule.protocol, is_ipv4)?)))
+    });
+    allowed.chain(["drop".into()]).collect()
 }
 
 /// None: it allows nothing.
@@ -262,6 +297,12 @@ pub(super) fn protocol(protocol: Protocol, is_ipv4: bool) -> Option<String> {
         Protocol::Udp { first, last } => ports("udp", first, last),
         Protocol::Icmp if is_ipv4 => Some("meta l4proto icmp ".into()),
         Protocol::Icmp => Some("meta l4proto ipv6-icmp ".into()),
+        Protocol::IcmpType { kind, code } => {
+            let name = if is_ipv4 { "icmp" } else { "icmpv6" };
+            let code = code.map(|code| format!("{name} code {code} ")).unwrap_or_default();
+            Some(format!("{name} type {kind} {code}"))
+        }
+        Protocol::Number(number) => Some(format!("meta l4proto {number} ")),
     }
 }
 

@@ -353,7 +353,10 @@ impl Guest {
         let script = dir.path().join("told");
         std::fs::write(&script, "#!/bin/sh\n[ \"$1\" = bound ] && env\nexit 0\n").expect("is written");
         std::fs::set_permissions(&script, PermissionsExt::from_mode(0o755)).expect("can be run");
-        let ask = format!("busybox udhcpc -i eth0 -f -q -n -t 3 -T 1 -O mtu -s {}", script.display());
+        let ask = format!(
+            "busybox udhcpc -i eth0 -f -q -n -t 3 -T 1 -O mtu -O staticroutes -s {}",
+            script.display()
+        );
         let told = self.says(&ask);
         told.lines().filter(|line| line.contains('=')).map(Into::into).collect()
     }

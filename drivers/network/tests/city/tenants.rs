@@ -11,9 +11,10 @@ use scp_model::{
         IpRange,
         egress::{Allowance, CONNECTIONS_MAX, Tenant},
         node::{
-            DnsName, Entrance, Floating, LocalPort, NetNumber, NodeNetwork, OwnFloating, Policy, Protocol,
-            RemotePort, Router, Rule, Segment, Source, Subnet, Uplink,
+            DnsName, Entrance, Floating, LocalPort, NetNumber, NodeNetwork, OwnFloating, Policy, PortFilter,
+            Protocol, RemotePort, Router, Rule, Segment, Source, Subnet, Uplink,
         },
+        options::{StaticRoute, SubnetOptions},
     },
 };
 
@@ -27,6 +28,9 @@ pub struct Network {
     pub number: u32,
     pub range4: IpRange,
     pub range6: IpRange,
+    pub is_routed: bool,
+    /// Of its IPv4 subnet.
+    pub options: SubnetOptions,
 }
 
 #[derive(Debug, Clone)]
@@ -41,6 +45,7 @@ pub struct Port {
     pub rules: Vec<Rule>,
     /// Of an application instance, not of a VM.
     pub is_instance: bool,
+    pub filter: PortFilter,
 }
 
 #[derive(Debug, Clone, Default)]
@@ -58,6 +63,8 @@ pub struct Tenants {
     /// By router; each router is a project of its own.
     pub allowed: BTreeMap<u32, BTreeSet<Allowance>>,
     pub connections_max: Option<u32>,
+    /// For cities with one router.
+    pub routes: Vec<StaticRoute>,
 }
 
 pub fn range(text: &str) -> IpRange {
@@ -82,7 +89,16 @@ pub fn open() -> Vec<Rule> {
 
 impl Port {
     pub fn new(name: &'static str, node: usize, network: u32, number: u8) -> Self {
-        Self { name, node, network, number, groups: vec![], rules: open(), is_instance: false }
+        Self {
+            name,
+            node,
+            network,
+            number,
+            groups: vec![],
+            rules: open(),
+            is_instance: false,
+            filter: PortFilter::default(),
+        }
     }
 
     pub fn id(&self) -> ResourceId {
@@ -102,7 +118,14 @@ impl Port {
 
 impl Network {
     pub fn new(router: u32, number: u32, range4: &str, range6: &str) -> Self {
-        Self { router, number, range4: range(range4), range6: range(range6) }
+        Self {
+            router,
+            number,
+            range4: range(range4),
+            range6: range(range6),
+            is_routed: true,
+            options: SubnetOptions::default(),
+        }
     }
 
     fn address(&self, is_ipv4: bool, number: u8) -> IpAddr {
@@ -187,6 +210,8 @@ impl Tenants {
             let subnet = |is_ipv4| Subnet {
                 range: if is_ipv4 { network.range4 } else { network.range6 },
                 gateway: network.address(is_ipv4, 1),
+                is_routed: network.is_routed,
+                options: if is_ipv4 { network.options.clone() } else { SubnetOptions::default() },
             };
             let segment = Segment { subnets: vec![subnet(true), subnet(false)], ..Segment::default() };
             segments.insert(NetNumber(network.number), segment);
@@ -197,6 +222,13 @@ impl Tenants {
             if port.node != node {
                 let node = servers[port.node];
                 segment.elsewhere.push(RemotePort { mac: port.mac(), addresses, node });
+                let paired =
+                    port.filter.pairs.iter().filter_map(|(range, mac)| Some((range.single()?, *mac)));
+                segment.elsewhere.extend(paired.map(|(at, mac)| RemotePort {
+                    mac,
+                    addresses: vec![at],
+                    node,
+                }));
                 continue;
             }
             segment.here.push(LocalPort {
@@ -206,6 +238,7 @@ impl Tenants {
                 addresses,
                 hostname: Name::new(port.name).expect("a name"),
                 policy: policies.iter().position(|known| *known == policy(port)).expect("all are listed"),
+                filter: port.filter.clone(),
             });
         }
         let name = |port: &&Port| DnsName {
@@ -221,6 +254,8 @@ impl Tenants {
             policies,
             floating: self.floating_of(&ports, node),
             entrance: self.entrance(node, servers),
+            routes: self.routes.clone(),
+            inner_ranges: self.routes.iter().map(|route| route.to).collect(),
         }
     }
 

@@ -1,9 +1,9 @@
 //! Routes for external networks and floating IPs.
 
-use std::collections::BTreeSet;
+use std::{collections::BTreeSet, net::Ipv4Addr};
 
 use scp_model::{
-    Kind, ResourceId, ResourceKey,
+    Kind, ResourceId,
     network::{
         IpRange,
         node::{ForwardProtocol, Protocol},
@@ -36,7 +36,7 @@ impl Served for ExternalNetwork {
             interface: self.interface.clone(),
             vlan: self.vlan,
             reaches_servers: self.reaches_servers,
-            given: state.users_of(ResourceKey { kind: Kind::ExternalNetwork, id: resource.id }).count()
+            given: state.users_of(resource.key()).filter(|user| user.spec.kind() != Kind::Router).count()
                 as u64,
         }
     }
@@ -78,6 +78,24 @@ fn port_of(look: &Look<'_>, vm: &str) -> Result<ResourceId, Unusable> {
     port.ok_or_else(|| "it has no port yet: it gets one at its next start".into())
 }
 
+/// The floating IP as it leads to the port and address that a request names, if it names them.
+fn at_port(
+    floating: FloatingIp,
+    look: &Look<'_>,
+    port: Option<&str>,
+    fixed_address: Option<&str>,
+    invalid: &mut Invalid,
+) -> FloatingIp {
+    let port = port.and_then(|text| invalid.take("port", look.find(Kind::Port, text))).or(floating.port);
+    let named = fixed_address.and_then(|text| invalid.take("fixed_address", text.trim().parse::<Ipv4Addr>()));
+    if let Some(address) = named {
+        let spec = port.and_then(|port| look.state.spec_of::<Port>(port));
+        let has_it = spec.is_some_and(|port| port.addresses.contains(&address.into()));
+        invalid.check(has_it, "fixed_address", format!("{address} is not an address of the port"));
+    }
+    FloatingIp { port, fixed_address: named.or(floating.fixed_address), ..floating }
+}
+
 fn forward_shown(state: &State, forward: &PortForward) -> v1::PortForward {
     let vm = state.spec_of::<Port>(forward.port).and_then(|port| port.vm);
     v1::PortForward {
@@ -92,9 +110,12 @@ fn one_port(text: &str) -> Result<(ForwardProtocol, u16), String> {
     match spec::protocol(text)? {
         Protocol::Tcp { first, last } if first == last => Ok((ForwardProtocol::Tcp, first)),
         Protocol::Udp { first, last } if first == last => Ok((ForwardProtocol::Udp, first)),
-        Protocol::Tcp { .. } | Protocol::Udp { .. } | Protocol::Icmp | Protocol::Any => {
-            Err(format!("{text:?} is not one port, as tcp:443 or udp:53 is"))
-        }
+        Protocol::Tcp { .. }
+        | Protocol::Udp { .. }
+        | Protocol::Icmp
+        | Protocol::Any
+        | Protocol::IcmpType { .. }
+        | Protocol::Number(_) => Err(format!("{text:?} is not one port, as tcp:443 or udp:53 is")),
     }
 }
 
@@ -148,7 +169,16 @@ impl Served for FloatingIp {
             None | Some("") => (None, BTreeSet::new()),
             Some(vm) => (Some(invalid.take("vm", port_of(look, vm))?), self.forwards.clone()),
         };
-        Some(Spec::FloatingIp(Self { port, forwards, ..self.clone() }))
+        invalid.check(body.vm.is_none() || body.port.is_none(), "port", "give either this or vm");
+        let forwards = if body.port.is_some() && !forwards_change { self.forwards.clone() } else { forwards };
+        let floating = Self { port, forwards, ..self.clone() };
+        Some(Spec::FloatingIp(at_port(
+            floating,
+            look,
+            body.port.as_deref(),
+            body.fixed_address.as_deref(),
+            invalid,
+        )))
     }
 }
 
@@ -171,6 +201,14 @@ impl Made for FloatingIp {
         let address = body.address.as_deref().map(|text| invalid.take("address", text.trim().parse()));
         let port = body.vm.as_deref().map(|vm| invalid.take("vm", port_of(look, vm)));
         let (address, port) = (address.flatten(), port.flatten());
-        Some(Spec::FloatingIp(Self { external: external?, address, port, forwards: BTreeSet::new() }))
+        invalid.check(body.vm.is_none() || body.port.is_none(), "port", "give either this or vm");
+        let floating = Self { address, port, ..Self::of_network(external?) };
+        Some(Spec::FloatingIp(at_port(
+            floating,
+            look,
+            body.port.as_deref(),
+            body.fixed_address.as_deref(),
+            invalid,
+        )))
     }
 }

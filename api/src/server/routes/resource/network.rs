@@ -7,7 +7,7 @@ use scp_model::{
 };
 use scp_state::State;
 
-use super::{Look, Made, Served, reference};
+use super::{Look, Made, Served, network_settings as settings, reference};
 use crate::{
     server::invalid::Invalid,
     v1::{self, NewResource},
@@ -16,7 +16,7 @@ use crate::{
 impl Served for Network {
     type View = v1::Network;
     type Create = v1::NetworkCreate;
-    type Change = v1::NothingToChange;
+    type Change = v1::NetworkChange;
 
     fn view(&self, state: &State, resource: &Resource) -> Self::View {
         let users = state.users_of(ResourceKey { kind: Kind::Network, id: resource.id });
@@ -24,11 +24,12 @@ impl Served for Network {
             ranges: state.subnets_of(resource.id).map(|subnet| subnet.range.to_string()).collect(),
             router: state.router_of(resource.id).map(|(router, _)| reference(state, Kind::Router, router.id)),
             ports: users.filter(|user| Port::of(&user.spec).is_some()).count() as u64,
+            settings: settings::of_network(self),
         }
     }
 
-    fn changed(&self, _: &Look<'_>, _: &Self::Change, _: &mut Invalid) -> Option<Spec> {
-        Some(Spec::Network(*self))
+    fn changed(&self, _: &Look<'_>, body: &Self::Change, _: &mut Invalid) -> Option<Spec> {
+        Some(Spec::Network(settings::network(*self, &body.settings)))
     }
 }
 
@@ -37,26 +38,30 @@ impl Made for Network {
         body.head()
     }
 
-    fn asked(_: &Look<'_>, _: &Self::Create, _: &mut Invalid) -> Option<Spec> {
-        Some(Spec::Network(Self::default()))
+    fn asked(_: &Look<'_>, body: &Self::Create, _: &mut Invalid) -> Option<Spec> {
+        Some(Spec::Network(settings::network(Self::default(), &body.settings)))
     }
 }
 
 impl Served for Subnet {
     type View = v1::Subnet;
     type Create = v1::SubnetCreate;
-    type Change = v1::NothingToChange;
+    type Change = v1::SubnetChange;
 
     fn view(&self, state: &State, _: &Resource) -> Self::View {
         v1::Subnet {
             network: reference(state, Kind::Network, self.network),
             range: self.range.to_string(),
             gateway: self.gateway.map(|gateway| gateway.to_string()).unwrap_or_default(),
+            settings: settings::of_subnet(&self.options),
         }
     }
 
-    fn changed(&self, _: &Look<'_>, _: &Self::Change, _: &mut Invalid) -> Option<Spec> {
-        Some(Spec::Subnet(*self))
+    fn changed(&self, _: &Look<'_>, body: &Self::Change, invalid: &mut Invalid) -> Option<Spec> {
+        let gateway =
+            body.gateway.as_deref().and_then(|text| invalid.take("gateway", settings::address(text)));
+        let options = settings::subnet(self.options.clone(), &body.settings, invalid);
+        Some(Spec::Subnet(Self { gateway: gateway.or(self.gateway), options, ..*self }))
     }
 }
 
@@ -69,7 +74,8 @@ impl Made for Subnet {
         let network = invalid.take("network", look.find(Kind::Network, &body.network));
         let range = invalid.take("range", body.range.parse());
         let gateway = body.gateway.as_deref().map(|text| invalid.take("gateway", text.trim().parse()));
-        Some(Spec::Subnet(Self { network: network?, range: range?, gateway: gateway.flatten() }))
+        let options = settings::subnet(Default::default(), &body.settings, invalid);
+        Some(Spec::Subnet(Self { network: network?, range: range?, gateway: gateway.flatten(), options }))
     }
 }
 
@@ -80,7 +86,13 @@ impl Served for Router {
 
     fn view(&self, state: &State, _: &Resource) -> Self::View {
         let networks = self.networks.iter().map(|network| reference(state, Kind::Network, *network));
-        v1::Router { networks: networks.collect(), way_out: self.has_way_out }
+        let subnets = state.connected_subnets(self).into_iter();
+        v1::Router {
+            networks: networks.collect(),
+            way_out: self.has_way_out,
+            settings: settings::of_router(state, &self.options),
+            subnets: subnets.map(|(id, _)| reference(state, Kind::Subnet, id)).collect(),
+        }
     }
 
     fn changed(&self, look: &Look<'_>, body: &Self::Change, invalid: &mut Invalid) -> Option<Spec> {
@@ -93,8 +105,25 @@ impl Served for Router {
                 } else if !router.networks.remove(&network) {
                     invalid.add(field, format!("{name} is not connected to it"));
                 }
+                // From now on, all of the network's subnets are connected, or none.
+                for (subnet, _) in look.state.subnets_by_id(network) {
+                    router.options.interfaces.remove(&subnet);
+                }
             }
         }
+        for name in &body.disconnect_subnets {
+            let subnet = invalid.take("disconnect_subnets", look.find(Kind::Subnet, name))?;
+            let is_connected = look.state.connected_subnets(&router).iter().any(|(id, _)| *id == subnet);
+            invalid.check(is_connected, "disconnect_subnets", format!("{name} is not connected to it"));
+            router = look.state.without_interface(&router, subnet);
+        }
+        for v1::RouterInterface { subnet, port } in &body.connect_subnets {
+            let subnet = invalid.take("connect_subnets", look.find(Kind::Subnet, subnet))?;
+            let port =
+                port.as_ref().and_then(|it| invalid.take("connect_subnets", look.find(Kind::Port, it)));
+            router = look.state.with_interface(&router, subnet, port);
+        }
+        router.options = settings::router(router.options, look, &body.settings, invalid);
         router.has_way_out = body.way_out.unwrap_or(router.has_way_out);
         Some(Spec::Router(router))
     }
@@ -109,6 +138,7 @@ impl Made for Router {
         let networks =
             body.networks.iter().map(|text| invalid.take("networks", look.find(Kind::Network, text)));
         let networks = networks.collect::<Option<_>>()?;
-        Some(Spec::Router(Self { number: None, networks, has_way_out: !body.no_way_out }))
+        let options = settings::router(Default::default(), look, &body.settings, invalid);
+        Some(Spec::Router(Self { number: None, networks, has_way_out: !body.no_way_out, options }))
     }
 }

@@ -1,30 +1,31 @@
 //! Routes for security groups and ports, and the network setup of a new VM.
 
-use std::{
-    collections::BTreeSet,
-    net::{IpAddr, Ipv4Addr, Ipv6Addr},
-};
+use std::{collections::BTreeSet, net::IpAddr};
 
 use scp_model::{
     Kind, ResourceId, ResourceKey,
     network::{
         IpRange,
-        node::{Mac, Protocol, Rule, Source},
-        spec::{self, FloatingIp, NewPort, Port, Public, SecurityGroup, VmNetwork},
+        node::{Protocol, Rule, Source},
+        rule::{GroupRule, IpFamily, RuleDirection},
+        spec::{self, FloatingIp, Network, NewPort, NewPortId, Port, Public, SecurityGroup, VmNetwork},
     },
     resource::{Resource, Spec},
 };
-use scp_state::State;
+use scp_state::{State, resources::rules::all_rules};
 
-use super::{Look, Made, Served, reference, vm_reference};
+use super::{
+    Look, Made, Served, group_rules,
+    network_settings::{self as settings, mac, mac_text},
+    reference, vm_reference,
+};
 use crate::{
     server::invalid::Invalid,
     v1::{self, NewResource},
 };
 
 fn everybody() -> [IpRange; 2] {
-    let all = |first: IpAddr| IpRange::new(first, 0).expect("no bits are behind no prefix");
-    [all(Ipv4Addr::UNSPECIFIED.into()), all(Ipv6Addr::UNSPECIFIED.into())]
+    IpFamily::BOTH.map(IpFamily::everything)
 }
 
 /// One rule as people write it is two where it speaks of everybody: one of each family.
@@ -61,6 +62,11 @@ pub(super) fn protocol_text(protocol: Protocol) -> String {
         Protocol::Icmp => "icmp".into(),
         Protocol::Tcp { first, last } => ports("tcp", first, last),
         Protocol::Udp { first, last } => ports("udp", first, last),
+        Protocol::IcmpType { kind, code: None } => format!("icmp:{kind}"),
+        Protocol::IcmpType { kind, code: Some(code) } => format!("icmp:{kind}/{code}"),
+        Protocol::Number(number) => {
+            Protocol::name_of(number).map_or_else(|| format!("ip:{number}"), Into::into)
+        }
     }
 }
 
@@ -68,7 +74,7 @@ pub(super) fn protocol_text(protocol: Protocol) -> String {
 pub(super) fn rule_shown(state: &State, rule: &Rule) -> v1::SecurityRule {
     let from = match rule.from {
         Source::Range(range) => range.to_string(),
-        Source::Group(group) => reference(state, Kind::SecurityGroup, group).name,
+        Source::Group(group) | Source::GroupIn(group, _) => reference(state, Kind::SecurityGroup, group).name,
     };
     v1::SecurityRule { allow: protocol_text(rule.protocol), from: Some(from) }
 }
@@ -91,6 +97,17 @@ fn rules_shown(state: &State, rules: &BTreeSet<Rule>) -> Vec<v1::SecurityRule> {
     shown.collect()
 }
 
+/// A detailed ingress rule in the plain form, which names a group for both address families.
+fn plain(rule: &GroupRule) -> Option<Rule> {
+    let effect = rule.effect();
+    let from = effect.from.group().map_or(effect.from, Source::Group);
+    (rule.direction == RuleDirection::Ingress).then_some(Rule { from, ..effect })
+}
+
+fn ingress(group: &SecurityGroup) -> BTreeSet<Rule> {
+    group.rules.iter().copied().chain(group.rules_by_id.values().filter_map(plain)).collect()
+}
+
 impl Served for SecurityGroup {
     type View = v1::SecurityGroup;
     type Create = v1::SecurityGroupCreate;
@@ -98,8 +115,10 @@ impl Served for SecurityGroup {
 
     fn view(&self, state: &State, resource: &Resource) -> Self::View {
         let users = state.users_of(ResourceKey { kind: Kind::SecurityGroup, id: resource.id });
+        let all = all_rules(resource.id, self);
         v1::SecurityGroup {
-            rules: rules_shown(state, &self.rules),
+            rules: rules_shown(state, &ingress(self)),
+            all_rules: all.iter().map(|(id, rule)| group_rules::rule_view(state, *id, rule)).collect(),
             admits_members: self.admits_members,
             ports: users.filter(|user| user.spec.kind() == Kind::Port).count() as u64,
         }
@@ -108,14 +127,28 @@ impl Served for SecurityGroup {
     fn changed(&self, look: &Look<'_>, body: &Self::Change, invalid: &mut Invalid) -> Option<Spec> {
         let (added, removed) =
             (rules(look, "add", &body.add, invalid)?, rules(look, "remove", &body.remove, invalid)?);
-        if let Some(missing) = removed.difference(&self.rules).next() {
-            let has_other = self.rules.iter().any(|rule| rule.protocol == missing.protocol);
+        let present = ingress(self);
+        if let Some(missing) = removed.difference(&present).next() {
+            let has_other = present.iter().any(|rule| rule.protocol == missing.protocol);
             let but = if has_other { " from there, but one from elsewhere: say from where" } else { "" };
             invalid.add("remove", format!("it has no rule {}{but}", protocol_text(missing.protocol)));
         }
         let rules = self.rules.difference(&removed).copied().chain(added).collect();
         let admits_members = body.admits_members.unwrap_or(self.admits_members);
-        Some(Spec::SecurityGroup(Self { rules, admits_members }))
+        let mut group = Self { rules, admits_members, ..self.clone() };
+        group.rules_by_id.retain(|_, rule| plain(rule).is_none_or(|rule| !removed.contains(&rule)));
+        Some(Spec::SecurityGroup(group))
+    }
+
+    fn changed_by_id(
+        &self,
+        id: ResourceId,
+        look: &Look<'_>,
+        body: &Self::Change,
+        invalid: &mut Invalid,
+    ) -> Option<Spec> {
+        let Spec::SecurityGroup(group) = self.changed(look, body, invalid)? else { return None };
+        group_rules::changed(look, id, group, body, invalid).map(Spec::SecurityGroup)
     }
 }
 
@@ -126,7 +159,7 @@ impl Made for SecurityGroup {
 
     fn asked(look: &Look<'_>, body: &Self::Create, invalid: &mut Invalid) -> Option<Spec> {
         let rules = rules(look, "rules", &body.rules, invalid)?;
-        Some(Spec::SecurityGroup(Self { rules, admits_members: body.admits_members }))
+        Some(Spec::SecurityGroup(Self { rules, admits_members: body.admits_members, ..Self::default() }))
     }
 }
 
@@ -140,18 +173,7 @@ fn groups(
 }
 
 fn addresses(field: &str, texts: &[String], invalid: &mut Invalid) -> Option<BTreeSet<IpAddr>> {
-    let why = |text: &String| format!("{text:?} is not an address");
-    texts.iter().map(|text| invalid.take(field, text.trim().parse().map_err(|_| why(text)))).collect()
-}
-
-/// `02:00:00:00:00:01`, also with dashes.
-fn mac(text: &str) -> Result<Mac, String> {
-    let bytes = text
-        .trim()
-        .split([':', '-'])
-        .map(|byte| u8::from_str_radix(byte, 16).ok().filter(|_| byte.len() == 2));
-    let bytes = bytes.collect::<Option<Vec<u8>>>().and_then(|bytes| Mac::try_from(bytes).ok());
-    bytes.ok_or_else(|| format!("{text:?} is not a hardware address, as 02:00:00:00:00:01 is"))
+    texts.iter().map(|text| invalid.take(field, settings::address(text))).collect()
 }
 
 impl Served for Port {
@@ -166,7 +188,8 @@ impl Served for Port {
         v1::Port {
             network: reference(state, Kind::Network, self.network),
             vm: self.vm.map(|vm| vm_reference(state, vm)),
-            mac: self.mac.unwrap_or_default().map(|byte| format!("{byte:02x}")).join(":"),
+            mac: mac_text(self.mac.unwrap_or_default()),
+            settings: settings::of_port(self),
             addresses: self.addresses.iter().map(ToString::to_string).collect(),
             security_groups: groups.collect(),
             floating_ip: floating.map(|address| address.to_string()),
@@ -183,7 +206,7 @@ impl Served for Port {
             None => self.groups.clone(),
             Some(names) => groups(look, "security_groups", names, invalid)?,
         };
-        Some(Spec::Port(Self { vm, groups, ..self.clone() }))
+        Some(Spec::Port(settings::port(Self { vm, groups, ..self.clone() }, look, &body.settings, invalid)))
     }
 }
 
@@ -199,13 +222,24 @@ impl Made for Port {
         let groups = groups(look, "security_groups", &body.security_groups, invalid);
         let mac = body.mac.as_deref().map(|text| invalid.take("mac", mac(text)));
         let (vm, mac) = (vm.flatten(), mac.flatten());
-        Some(Spec::Port(Self { network: network?, vm, mac, addresses: addresses?, groups: groups? }))
+        let mut port = Self { vm, mac, addresses: addresses?, groups: groups?, ..Self::in_network(network?) };
+        let has_one_list = body.addresses.is_empty() || body.settings.fixed_ips.is_none();
+        invalid.check(has_one_list, "addresses", "give either these or fixed_ips");
+        let is_open = look.state.spec_of::<Network>(port.network).is_some_and(|it| it.has_no_port_security);
+        port.options.has_no_port_security = is_open && port.groups.is_empty();
+        Some(Spec::Port(settings::port(port, look, &body.settings, invalid)))
     }
 }
 
 /// How a new VM is connected.
 pub(crate) fn vm_network(look: &Look<'_>, body: &v1::VmCreate, invalid: &mut Invalid) -> Option<VmNetwork> {
     let ports = body.ports.iter().map(|port| {
+        if let Some(text) = &port.port {
+            let is_alone = *port == v1::VmPort { port: Some(text.clone()), ..v1::VmPort::default() };
+            invalid.check(is_alone, "ports", "an existing port has its own network, addresses and groups");
+            let id = NewPortId::Existing(invalid.take("ports", look.find(Kind::Port, text))?);
+            return Some(NewPort { id, ..NewPort::default() });
+        }
         let network =
             port.network.as_deref().map(|text| invalid.take("ports", look.find(Kind::Network, text)));
         let addresses = addresses("ports", &port.addresses, invalid)?;
@@ -213,7 +247,9 @@ pub(crate) fn vm_network(look: &Look<'_>, body: &v1::VmCreate, invalid: &mut Inv
             None => None,
             Some(names) => Some(groups(look, "ports", names, invalid)?),
         };
-        Some(NewPort { network: network.flatten(), addresses, groups })
+        let chosen = port.id.as_deref().and_then(|text| invalid.take("ports", text.parse()));
+        let id = chosen.map_or(NewPortId::Derived, NewPortId::Chosen);
+        Some(NewPort { network: network.flatten(), addresses, groups, id })
     });
     let ports = ports.collect::<Option<Vec<_>>>()?;
     let allow = rules(look, "allow", &body.allow, invalid)?;

@@ -3,7 +3,7 @@
 use std::net::IpAddr;
 
 use scp_model::{
-    Kind, VmId,
+    Kind, ResourceId, VmId,
     network::{
         egress::Step,
         node::{Protocol, Rule},
@@ -103,9 +103,11 @@ fn payload(text: &str) -> Result<Payload, String> {
         Protocol::Icmp => Ok(Payload::Icmp),
         Protocol::Tcp { first, last } if first == last => Ok(Payload::Tcp(first)),
         Protocol::Udp { first, last } if first == last => Ok(Payload::Udp(first)),
-        Protocol::Tcp { .. } | Protocol::Udp { .. } | Protocol::Any => {
-            Err("one port is needed, as in tcp:5432, or icmp".into())
-        }
+        Protocol::Tcp { .. }
+        | Protocol::Udp { .. }
+        | Protocol::Any
+        | Protocol::IcmpType { .. }
+        | Protocol::Number(_) => Err("one port is needed, as in tcp:5432, or icmp".into()),
     }
 }
 
@@ -154,9 +156,32 @@ fn shown(state: &State, trace: &Trace, traced: &Traced<'_>) -> v1::NetworkTrace 
                  scpctl security-group allow default {packet} --from {sender}"
             )
         }
+        Trace::NoEgressRule { port, node, to: address } => {
+            answer.node = node.map(|node| node_reference(state, node));
+            no_egress_rule(state, *port, *address, traced)
+        }
+        Trace::Unfiltered { port, node } => {
+            (answer.is_allowed, answer.node) = (true, node.map(|node| node_reference(state, node)));
+            format!("port {} of {to} has no port security", reference(state, Kind::Port, *port).name)
+        }
+        Trace::Routed(route) => {
+            answer.is_allowed = true;
+            format!("a static route leads {} to {}; the rules of that port decide", route.to, route.via)
+        }
         Trace::NoWay(why) => no_way(state, *why, traced),
     };
     answer
+}
+
+fn no_egress_rule(state: &State, port: ResourceId, to: IpAddr, traced: &Traced<'_>) -> String {
+    let Traced { from, packet, .. } = *traced;
+    let group = state.spec_of::<spec::Port>(port).and_then(|port| port.groups.first());
+    let group = group.map(|id| reference(state, Kind::SecurityGroup, *id).name).unwrap_or_default();
+    format!(
+        "no security group of {from} (port {}) lets {packet} out to {to}; allow it: \
+         scpctl security-group allow {group} {packet} --egress --to {to}",
+        reference(state, Kind::Port, port).name
+    )
 }
 
 fn at_perimeter(step: Step, traced: &Traced<'_>) -> String {
@@ -203,6 +228,14 @@ fn no_way(state: &State, why: NoWay, traced: &Traced<'_>) -> String {
                 "{from} is outside, but within the range of a network of {to}; see them: scpctl subnet list"
             )
         }
+        NoWay::Disabled(port) => {
+            let port = reference(state, Kind::Port, port).name;
+            format!("port {port} or its network is disabled; see them: scpctl port show {port}")
+        }
+        NoWay::Unrouted(address) => format!(
+            "the subnet of {address} has no gateway, is not connected to its router, or that router is disabled; \
+             see them: scpctl router list"
+        ),
         NoWay::Ipv6 => "only IPv4 passes between a project's networks and the outside".into(),
     }
 }

@@ -1,0 +1,145 @@
+//! Allocates the addresses of subnets to ports, databases and shares.
+
+use std::{collections::BTreeSet, net::IpAddr};
+
+use scp_model::{
+    Kind, Rejection, ResourceId, ResourceKey,
+    network::{
+        options::AddressPool,
+        spec::{Port, Subnet},
+    },
+    resource::Of,
+};
+
+use super::{invalid, network::subnets};
+use crate::State;
+
+/// Addresses of one port.
+const ADDRESSES_MAX: usize = 32;
+
+/// The subnets of a network, grouped by address family. Within a family the oldest is first.
+pub(super) fn families(state: &State, network: ResourceId) -> Vec<Vec<&Subnet>> {
+    let users = state.users_of(ResourceKey { kind: Kind::Network, id: network });
+    let mut families: Vec<Vec<(_, &Subnet)>> = Vec::new();
+    for (created_at, subnet) in users.filter_map(|it| Some((it.created_at, Subnet::of(&it.spec)?))) {
+        match families.iter_mut().find(|family| family[0].1.range.is_ipv4() == subnet.range.is_ipv4()) {
+            Some(family) => family.push((created_at, subnet)),
+            None => families.push(vec![(created_at, subnet)]),
+        }
+    }
+    families.iter_mut().for_each(|family| family.sort_by_key(|(created_at, _)| *created_at));
+    families.into_iter().map(|family| family.into_iter().map(|(_, subnet)| subnet).collect()).collect()
+}
+
+fn subnet_with<'a>(subnets: &[&'a Subnet], address: IpAddr) -> Option<&'a Subnet> {
+    subnets.iter().copied().find(|subnet| subnet.range.contains(address))
+}
+
+/// One of the `former` addresses if it is free; otherwise the first free address of the first subnet that has one.
+pub(super) fn address_in(
+    state: &State,
+    family: &[&Subnet],
+    former: &BTreeSet<IpAddr>,
+) -> Result<IpAddr, Rejection> {
+    let is_usable = |at: &IpAddr| subnet_with(family, *at).is_some_and(|it| is_free(state, it, *at).is_ok());
+    if let Some(kept) = former.iter().copied().find(is_usable) {
+        return Ok(kept);
+    }
+    let none = BTreeSet::new();
+    let mut attempts = family.iter().map(|subnet| next_address(state, subnet, &none));
+    let first = attempts.next().expect("a family has a subnet");
+    first.or_else(|full| attempts.find(Result::is_ok).unwrap_or(Err(full)))
+}
+
+/// One address of each family that the network has.
+pub(super) fn one_of_each_family(
+    state: &State,
+    network: ResourceId,
+    former: &BTreeSet<IpAddr>,
+) -> Result<BTreeSet<IpAddr>, Rejection> {
+    families(state, network).iter().map(|family| address_in(state, family, former)).collect()
+}
+
+/// The addresses of a new or changed port. `own` are those that it has now.
+pub(super) fn of_port(
+    state: &State,
+    asked: &Port,
+    own: &BTreeSet<IpAddr>,
+) -> Result<BTreeSet<IpAddr>, Rejection> {
+    let all: Vec<&Subnet> = subnets(state, asked.network).collect();
+    if let Some(stray) = asked.addresses.iter().find(|at| subnet_with(&all, **at).is_none()) {
+        return Err(invalid("addresses", format!("{stray} is in no subnet of the network")));
+    }
+    if asked.options.has_exact_addresses {
+        return exact(state, asked, own, &all);
+    }
+    let of_family = |family: &Vec<&Subnet>| {
+        let within = |at: &IpAddr| Some((*at, subnet_with(family, *at)?));
+        let mut wanted = asked.addresses.iter().filter_map(within);
+        match (wanted.next(), wanted.next(), own.iter().find_map(within)) {
+            (Some(_), Some((second, subnet)), _) => {
+                Err(invalid("addresses", format!("{second} is the second one of {}", subnet.range)))
+            }
+            (Some((wanted, _)), None, _) if own.contains(&wanted) => Ok(wanted),
+            (Some((wanted, subnet)), None, _) => is_free(state, subnet, wanted).map(|()| wanted),
+            (None, _, Some((own, _))) => Ok(own),
+            (None, _, None) => address_in(state, family, &BTreeSet::new()),
+        }
+    };
+    families(state, asked.network).iter().map(of_family).collect()
+}
+
+/// The listed addresses, and one more for each subnet to allocate from: one that the port has, or a free one.
+fn exact(
+    state: &State,
+    asked: &Port,
+    own: &BTreeSet<IpAddr>,
+    all: &[&Subnet],
+) -> Result<BTreeSet<IpAddr>, Rejection> {
+    if asked.addresses.len() + asked.options.allocate_from.len() > ADDRESSES_MAX {
+        let what = "addresses of one port".into();
+        return Err(Rejection::LimitReached { what, limit: ADDRESSES_MAX as u64 });
+    }
+    for new in asked.addresses.difference(own) {
+        subnet_with(all, *new).map_or(Ok(()), |subnet| is_free(state, subnet, *new))?;
+    }
+    let mut addresses = asked.addresses.clone();
+    for id in &asked.options.allocate_from {
+        let subnet = state.spec_of::<Subnet>(*id).filter(|subnet| subnet.network == asked.network);
+        let subnet =
+            subnet.ok_or_else(|| invalid("addresses", format!("{id} is no subnet of the network")))?;
+        let kept = own.difference(&addresses).copied().find(|at| subnet.range.contains(*at));
+        addresses.insert(kept.map_or_else(|| next_address(state, subnet, &addresses), Ok)?);
+    }
+    Ok(addresses)
+}
+
+pub(super) fn is_free(state: &State, subnet: &Subnet, wanted: IpAddr) -> Result<(), Rejection> {
+    let is_edge = subnet.range.is_ipv4() && (wanted == subnet.range.first() || wanted == subnet.range.last());
+    if is_edge {
+        return Err(invalid("addresses", format!("{wanted} means all of {}", subnet.range)));
+    }
+    match state.derived.resources.addresses.get(&(subnet.network, wanted)) {
+        None => Ok(()),
+        Some(key) => {
+            let by = state.resources.get(key).map_or_else(|| key.to_string(), |it| it.name.to_string());
+            Err(invalid("addresses", format!("{wanted} is given to {by}")))
+        }
+    }
+}
+
+/// The first address of the subnet's pools that is neither allocated nor in `taken`.
+fn next_address(state: &State, subnet: &Subnet, taken: &BTreeSet<IpAddr>) -> Result<IpAddr, Rejection> {
+    let (range, network) = (subnet.range, subnet.network);
+    let whole = AddressPool::hosts_of(range).filter(|_| subnet.options.pools.is_empty());
+    let pools = whole.iter().chain(&subnet.options.pools);
+    let places = pools.filter_map(|pool| Some(range.place_of(pool.first)?..=range.place_of(pool.last)?));
+    let given = &state.derived.resources.addresses;
+    let mut addresses = places.clone().flatten().filter_map(|place| range.nth(place));
+    addresses.find(|at| !given.contains_key(&(network, *at)) && !taken.contains(at)).ok_or_else(|| {
+        let size: u128 = places.map(|places| places.end() - places.start() + 1).sum();
+        // Released versions count one more, and the audit chain hashes the number.
+        let limit = u64::try_from(size + u128::from(whole.is_some())).unwrap_or(u64::MAX);
+        Rejection::LimitReached { what: format!("addresses of {range}"), limit }
+    })
+}

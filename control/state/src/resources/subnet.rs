@@ -1,0 +1,169 @@
+//! Validates subnets and their options.
+
+use std::net::{IpAddr, Ipv4Addr, Ipv6Addr};
+
+use scp_model::{
+    Kind, Level, Rejection, ResourceKey,
+    network::{IpRange, options::AddressPool, spec::Subnet},
+    resource::{Resource, Spec},
+};
+
+use super::{
+    Draft,
+    addresses::is_free,
+    invalid,
+    network::{no_overlap, subnets},
+};
+use crate::State;
+
+/// DNS servers of one subnet, as in Neutron.
+const DNS_SERVERS_MAX: usize = 5;
+/// Host routes of one subnet, as in Neutron. They fit one DHCP option.
+const ROUTES_MAX: usize = 20;
+/// Allocation pools of one subnet.
+const POOLS_MAX: usize = 32;
+
+/// Ranges that no tenant's network can have: the platform uses them, or every system takes them for something else.
+fn taken() -> [(IpRange, &'static str); 7] {
+    let range =
+        |first: IpAddr, prefix| IpRange::new(first, prefix).expect("it has no bits behind its prefix");
+    let v4 = |a, b, c, d, prefix| range(Ipv4Addr::new(a, b, c, d).into(), prefix);
+    let v6 = |first: u16, prefix| range(Ipv6Addr::new(first, 0, 0, 0, 0, 0, 0, 0).into(), prefix);
+    [
+        (v4(0, 0, 0, 0, 8), "is no range of addresses that hosts have"),
+        (v4(100, 64, 0, 0, 10), "leads from routers to their servers"),
+        (v4(127, 0, 0, 0, 8), "is loopback"),
+        (v4(169, 254, 0, 0, 16), "is link-local: metadata is there"),
+        (v4(224, 0, 0, 0, 3), "is multicast, or reserved"),
+        (v6(0xfe80, 10), "is link-local"),
+        (v6(0xff00, 8), "is multicast"),
+    ]
+}
+
+pub(super) fn subnet(state: &State, draft: &Draft<'_>, asked: Subnet) -> Result<Subnet, Rejection> {
+    let gateway = match draft.own::<Subnet>() {
+        Some(before) => changed_gateway(state, before, &asked)?,
+        None => {
+            check_range(state, &asked)?;
+            let hosts = AddressPool::hosts_of(asked.range).expect("a subnet has addresses for hosts");
+            // Whoever wants no gateway often gives the first address to a VM.
+            let usual = if asked.options.has_no_gateway { hosts.last } else { hosts.first };
+            host_in(asked.range, asked.gateway.unwrap_or(usual)).map(Some)?
+        }
+    };
+    let subnet = Subnet { gateway, ..asked };
+    check_options(&subnet)?;
+    Ok(subnet)
+}
+
+fn changed_gateway(state: &State, before: &Subnet, asked: &Subnet) -> Result<Option<IpAddr>, Rejection> {
+    let moved = asked.gateway.filter(|gateway| Some(*gateway) != before.gateway);
+    let is_same = (before.network, before.range) == (asked.network, asked.range);
+    if !is_same || (moved.is_some() && state.level < Level::THIRD) {
+        return Err(invalid("range", "stays: delete the subnet and make another"));
+    }
+    let Some(gateway) = moved else { return Ok(before.gateway) };
+    if let Some(user) = user_of(state, before) {
+        return Err(invalid("gateway", format!("cannot change while {user} has an address in the subnet")));
+    }
+    is_free(state, before, host_in(before.range, gateway)?).map(|()| moved)
+}
+
+fn host_in(range: IpRange, gateway: IpAddr) -> Result<IpAddr, Rejection> {
+    // The first and the last of IPv4 mean the whole range.
+    let is_edge = range.is_ipv4() && (gateway == range.first() || gateway == range.last());
+    if !range.contains(gateway) || is_edge {
+        return Err(invalid("gateway", format!("{gateway} is not an address of a host in {range}")));
+    }
+    Ok(gateway)
+}
+
+fn check_range(state: &State, asked: &Subnet) -> Result<(), Rejection> {
+    let range = asked.range;
+    let sizes = if range.is_ipv4() { 8..=29 } else { 64..=64 };
+    if !sizes.contains(&range.prefix()) {
+        let fit =
+            if range.is_ipv4() { "from /8 to /29" } else { "a /64, so that guests find their addresses" };
+        return Err(invalid("range", format!("{range} does not fit: {fit}")));
+    }
+    if let Some((_, why)) = taken().into_iter().find(|(taken, _)| taken.overlaps(range)) {
+        return Err(invalid("range", format!("{range} {why}")));
+    }
+    if let Some(conflict) = state.range_conflict(range).filter(|_| state.level >= Level::THIRD) {
+        let why = "floating IPs would not answer clients from there; choose another range";
+        return Err(invalid("range", format!("{range} overlaps {conflict}: {why}")));
+    }
+    let same_family = |subnet: &&Subnet| subnet.range.is_ipv4() == range.is_ipv4();
+    if let Some(other) =
+        subnets(state, asked.network).find(same_family).filter(|_| state.level < Level::THIRD)
+    {
+        let family = if range.is_ipv4() { "IPv4" } else { "IPv6" };
+        return Err(invalid("range", format!("the network has {} of {family} already", other.range)));
+    }
+    if let Some(other) = subnets(state, asked.network).find(|other| other.range.overlaps(range)) {
+        let why = format!("{range} overlaps with another subnet of the network, {}", other.range);
+        return Err(invalid("range", why));
+    }
+    let router = state.router_of(asked.network);
+    let neighbours = router.into_iter().flat_map(|(_, router)| &router.networks);
+    no_overlap(state, neighbours.copied().filter(|id| *id != asked.network), range)
+}
+
+fn check_options(subnet: &Subnet) -> Result<(), Rejection> {
+    let Subnet { range, options, .. } = subnet;
+    for (what, count, limit) in [
+        ("DNS servers", options.dns_servers.len(), DNS_SERVERS_MAX),
+        ("host routes", options.routes.len(), ROUTES_MAX),
+        ("allocation pools", options.pools.len(), POOLS_MAX),
+    ] {
+        if count > limit {
+            return Err(Rejection::LimitReached {
+                what: format!("{what} of one subnet"),
+                limit: limit as u64,
+            });
+        }
+    }
+    if let Some(server) = options.dns_servers.iter().find(|it| it.is_ipv4() != range.is_ipv4()) {
+        return Err(invalid("dns_servers", format!("{server} is of another address family than {range}")));
+    }
+    if options.routes.iter().any(|it| !(range.is_ipv4() && it.to.is_ipv4() && it.via.is_ipv4())) {
+        return Err(invalid("routes", "DHCP delivers host routes for IPv4 only"));
+    }
+    let hosts = AddressPool::hosts_of(*range).expect("a subnet has addresses for hosts");
+    let gateway = subnet.gateway.filter(|_| !options.has_no_gateway);
+    for (at, pool) in options.pools.iter().enumerate() {
+        let overlaps = |other: &AddressPool| other.first <= pool.last && pool.first <= other.last;
+        let why = match () {
+            () if pool.first > pool.last => "ends before it begins".to_owned(),
+            () if !hosts.contains(pool.first) || !hosts.contains(pool.last) => {
+                format!("is not within {hosts}")
+            }
+            () if gateway.is_some_and(|gateway| pool.contains(gateway)) => "contains the gateway".into(),
+            () if options.pools[..at].iter().any(overlaps) => "overlaps another pool".into(),
+            () => continue,
+        };
+        return Err(invalid("pools", format!("{pool} {why}")));
+    }
+    Ok(())
+}
+
+/// A port, database or share that has an address in the subnet.
+pub(super) fn user_of(state: &State, subnet: &Subnet) -> Option<String> {
+    let within = |user: &&Resource| {
+        let addresses = match &user.spec {
+            Spec::Port(port) => &port.addresses,
+            Spec::Database(database) => &database.addresses,
+            Spec::Volume(volume) => {
+                let address = volume.share.and_then(|share| share.address);
+                return address.is_some_and(|at| subnet.range.contains(at.into()));
+            }
+            Spec::LoadBalancer(balancer) => {
+                return balancer.private_address().is_some_and(|(_, at)| subnet.range.contains(at.into()));
+            }
+            _ => return false,
+        };
+        addresses.iter().any(|at| subnet.range.contains(*at))
+    };
+    let mut users = state.users_of(ResourceKey { kind: Kind::Network, id: subnet.network });
+    users.find(within).map(|user| format!("{} {}", user.spec.kind().word(), user.name))
+}

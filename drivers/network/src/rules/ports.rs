@@ -1,0 +1,192 @@
+//! The rules for ports that depart from the default: disabled ports, egress rules and address pairs.
+//!
+//! Only the bridge table knows a packet's port, and only the inet table knows its connection. A packet mark carries the one to
+//! the other:
+//!
+//! ```text
+//! egress:  bridge prerouting marks the port's policy ─▶ inet `egress` accepts replies and what the policy allows
+//! pairs:   inet marks replies and the router's own packets ─▶ bridge `to_guest` accepts those and what the port's policy allows
+//! ```
+
+use std::{collections::BTreeSet, net::IpAddr};
+
+use scp_model::network::{
+    IpRange,
+    node::{LocalPort, Router},
+};
+
+use super::{
+    Chain, Table,
+    router::{Peer, add_group, lines, policy_rules},
+};
+use crate::{
+    links::GATEWAY_LINK_LOCAL,
+    names::{self, GATEWAY_MAC, METADATA, OUTSIDE},
+};
+
+/// The mark of packets that need no ingress rule.
+const PASS_MARK: &str = "0x2";
+/// The marks of egress policies lie above those that have other meanings.
+const EGRESS_MARK_SHIFT: u32 = 8;
+
+fn local_ports(router: &Router) -> impl Iterator<Item = &LocalPort> {
+    router.segments.values().flat_map(|segment| &segment.here)
+}
+
+fn tap(port: &LocalPort) -> String {
+    format!("\"{}\"", names::tap(port.id))
+}
+
+fn family(range: IpRange) -> &'static str {
+    if range.is_ipv4() { "ip" } else { "ip6" }
+}
+
+/// The ranges that no other one covers: an interval set refuses overlaps.
+pub(super) fn outermost(ranges: impl Iterator<Item = IpRange>) -> Vec<IpRange> {
+    let all: BTreeSet<IpRange> = ranges.collect();
+    all.iter().copied().filter(|range| !all.iter().any(|it| it != range && it.covers(*range))).collect()
+}
+
+/// Adds a chain that is named after its rules, and returns the verdict that leads there.
+fn jump_to(table: &mut Table, prefix: &str, rules: Vec<String>) -> String {
+    let name = format!("{prefix}_{:032x}", names::digest(rules.join("\n").as_bytes()));
+    table.chain(&name, Chain::new(rules));
+    format!("jump {name}")
+}
+
+fn add_addresses(table: &mut Table, name: &str, addresses: impl Iterator<Item = IpAddr>) {
+    let (v4, v6): (Vec<IpAddr>, Vec<IpAddr>) = addresses.partition(IpAddr::is_ipv4);
+    let elements = |addresses: Vec<IpAddr>| addresses.into_iter().map(|at| (at.to_string(), String::new()));
+    table.set(&format!("{name}4"), "type ipv4_addr").extend(elements(v4));
+    table.set(&format!("{name}6"), "type ipv6_addr").extend(elements(v6));
+}
+
+fn gateways(router: &Router) -> impl Iterator<Item = IpAddr> {
+    let subnets = router.segments.values().flat_map(|segment| &segment.subnets);
+    subnets.map(|subnet| subnet.gateway).chain([GATEWAY_LINK_LOCAL.into()])
+}
+
+pub(super) fn add_disabled(bridge: &mut Table, router: &Router) {
+    let disabled = local_ports(router).filter(|port| port.filter.is_disabled);
+    bridge.set("disabled", "type ifname").extend(disabled.map(|port| (tap(port), String::new())));
+}
+
+/// What a guest needs whatever its egress rules say: replies, neighbour discovery, DHCP, its router's DNS, and metadata.
+const ALWAYS_OUT: &str = "
+    meta mark set 0
+    ct state related accept
+    ct direction reply accept
+    icmpv6 type { nd-router-solicit, nd-neighbor-solicit, nd-neighbor-advert, mld2-listener-report } accept
+    ip daddr 255.255.255.255 udp dport 67 accept
+    ip6 daddr ff02::1:2 udp dport 547 accept
+    ip daddr @gateway4 udp dport { 53, 67 } accept
+    ip daddr @gateway4 tcp dport 53 accept
+    ip6 daddr @gateway6 udp dport { 53, 547 } accept
+    ip6 daddr @gateway6 tcp dport 53 accept
+";
+
+/// Egress rules see the destination that the guest named, so their chain precedes destination NAT.
+pub(super) fn add_egress(bridge: &mut Table, inet: &mut Table, router: &Router) {
+    add_addresses(inet, "gateway", gateways(router));
+    let policies: BTreeSet<_> = local_ports(router).filter_map(|port| port.filter.egress.as_ref()).collect();
+    let (mut marks, mut chains) = (Vec::new(), Vec::new());
+    for (number, policy) in (1u32..).zip(policies) {
+        let mark = format!("{:#x}", number << EGRESS_MARK_SHIFT);
+        let ports = local_ports(router).filter(|port| port.filter.egress.as_ref() == Some(policy));
+        marks.extend(ports.map(|port| (tap(port), mark.clone())));
+        let mut rules = lines(ALWAYS_OUT);
+        rules.push(format!("ip daddr {METADATA} tcp dport 80 accept"));
+        rules.extend(policy_rules(policy, &router.groups, Peer::Destination));
+        chains.push((mark, jump_to(inet, "out", rules)));
+    }
+    bridge.map("egress_mark", "type ifname : mark").extend(marks);
+    inet.map("from_port", "type mark : verdict").extend(chains);
+    let hook = "type filter hook prerouting priority mangle - 10; policy accept;";
+    inet.chain("egress", Chain::hooked(hook, lines("meta mark vmap @from_port")));
+}
+
+pub(super) fn add_pairs(bridge: &mut Table, inet: &mut Table, router: &Router) {
+    let services = router.segments.values().flat_map(|segment| &segment.services).map(|it| it.address);
+    let platform: Vec<IpAddr> = gateways(router).chain(services).collect();
+    add_addresses(bridge, "platform", platform.iter().copied());
+    let (mut from, mut to) = (Vec::new(), Vec::new());
+    for port in local_ports(router).filter(|port| !port.filter.pairs.is_empty()) {
+        from.push((tap(port), jump_to(bridge, "from_pairs", from_pairs(port, &platform))));
+        to.push((tap(port), jump_to(bridge, "to_pairs", to_pairs(port, router))));
+    }
+    let (mut replies, mut own) = (Vec::new(), Vec::new());
+    if !to.is_empty() {
+        router.groups.iter().for_each(|(group, members)| add_group(bridge, *group, members));
+        let pass = format!("oifname != \"{OUTSIDE}\" meta mark set {PASS_MARK}");
+        replies.extend(["ct state related", "ct direction reply"].map(|reply| format!("{reply} {pass}")));
+        own.push(pass);
+    }
+    bridge.map("from_paired", "type ifname : verdict").extend(from);
+    bridge.map("to_paired", "type ifname : verdict").extend(to);
+    inet.chain(
+        "replies",
+        Chain::hooked("type filter hook forward priority filter + 10; policy accept;", replies),
+    );
+    inet.chain("output", Chain::hooked("type filter hook output priority filter; policy accept;", own));
+}
+
+/// Accepts frames from the port's further addresses. Other frames return, and are checked against its own addresses.
+fn from_pairs(port: &LocalPort, platform: &[IpAddr]) -> Vec<String> {
+    let mut rules = vec![
+        format!("ether saddr {} drop", names::mac(GATEWAY_MAC)),
+        // The source address tells the metadata service whose user data to serve.
+        format!("ip daddr {METADATA} return"),
+    ];
+    rules.extend(lines("ip saddr @platform4 drop\narp saddr ip @platform4 drop\nip6 saddr @platform6 drop"));
+    let advertised = "icmpv6 type nd-neighbor-advert @th,64,128";
+    let number = |address: IpAddr| match address {
+        IpAddr::V4(_) => None,
+        IpAddr::V6(address) => Some(format!("{:#034x}", u128::from(address))),
+    };
+    rules.extend(platform.iter().filter_map(|at| Some(format!("{advertised} {} drop", number(*at)?))));
+    let pairs = || port.filter.pairs.iter().map(|(range, mac)| (*range, names::mac(*mac)));
+    for (range, mac) in pairs() {
+        rules.push(match number(range.first()).zip(number(range.last())) {
+            Some((first, last)) => {
+                format!("ether saddr {mac} {advertised} >= {first} @th,64,128 <= {last} accept")
+            }
+            None => format!("ether saddr {mac} arp saddr ether {mac} arp saddr ip {range} accept"),
+        });
+    }
+    rules.push("icmpv6 type nd-neighbor-advert return".into());
+    rules.extend(
+        pairs().map(|(range, mac)| format!("ether saddr {mac} {} saddr {range} accept", family(range))),
+    );
+    rules
+}
+
+/// Applies the port's ingress rules to packets for its further addresses.
+fn to_pairs(port: &LocalPort, router: &Router) -> Vec<String> {
+    let ranges = outermost(port.filter.pairs.iter().map(|(range, _)| *range));
+    let mut rules = vec!["ether type != { ip, ip6 } drop".to_owned()];
+    for word in ["ip", "ip6"] {
+        let own: Vec<_> = ranges.iter().filter(|it| family(**it) == word).map(ToString::to_string).collect();
+        rules.push(match own.is_empty() {
+            true => format!("ether type {word} drop"),
+            false => format!("{word} daddr != {{ {} }} drop", own.join(", ")),
+        });
+    }
+    rules.push(format!("meta mark {PASS_MARK} accept"));
+    // The router has reassembled the packet, and the verdict on its first fragment decides.
+    rules.extend(lines("ip frag-off & 0x1fff != 0 accept\nfrag frag-off != 0 accept"));
+    let policy = router.policies.get(port.policy).cloned().unwrap_or_default();
+    rules.extend(policy_rules(&policy, &router.groups, Peer::SourceOfFrame));
+    rules
+}
+
+/// Drops what the router would forward from or to a subnet that is not routed. Bridged packets pass.
+pub(super) fn unrouted_rules(router: &Router) -> Vec<String> {
+    let subnets = router.segments.values().flat_map(|segment| &segment.subnets);
+    let routed = [format!("iifname \"{OUTSIDE}\""), format!("ether daddr {}", names::mac(GATEWAY_MAC))];
+    let mut rules = Vec::new();
+    for range in subnets.filter(|subnet| !subnet.is_routed).map(|subnet| subnet.range) {
+        rules.push(format!("{} {} saddr {range} drop", routed[1], family(range)));
+        rules.extend(routed.iter().map(|routed| format!("{routed} {} daddr {range} drop", family(range))));
+    }
+    rules
+}

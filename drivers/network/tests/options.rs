@@ -1,0 +1,157 @@
+//! Tests of egress rules, address pairs, static routes and the options of subnets, with real packets.
+
+mod city;
+
+use city::{
+    City,
+    tenants::{Network, Port, Tenants, group, range},
+};
+use scp_model::network::{
+    node::{Policy, Protocol, Rule, Source},
+    options::StaticRoute,
+    rule::IpFamily,
+};
+
+fn networks() -> Vec<Network> {
+    vec![
+        Network::new(1, 101, "10.0.0.0/24", "fd53:1::/64"),
+        Network::new(1, 102, "10.0.1.0/24", "fd53:2::/64"),
+    ]
+}
+
+fn tcp(port: u16, from: Source) -> Rule {
+    Rule { protocol: Protocol::Tcp { first: port, last: port }, from }
+}
+
+fn route(to: &str, via: &str) -> StaticRoute {
+    StaticRoute { to: range(to), via: via.parse().expect(via) }
+}
+
+#[test]
+fn a_guest_starts_only_what_its_egress_rules_allow_and_always_answers() {
+    let city = City::new(2);
+    let mut app = Port::new("app", 0, 101, 11);
+    let ping = Rule {
+        protocol: Protocol::IcmpType { kind: 8, code: None },
+        from: Source::Range(range("10.0.0.12")),
+    };
+    let gre = Rule { protocol: Protocol::Number(47), from: Source::Range(range("::/0")) };
+    app.filter.egress =
+        Some(Policy { rules: [tcp(80, Source::GroupIn(group(1), IpFamily::V4)), ping, gre].into() });
+    let ports =
+        vec![app, Port::new("near", 0, 101, 12), Port { groups: vec![1], ..Port::new("far", 1, 102, 13) }];
+    let mut tenants = Tenants { networks: networks(), ports, ..Tenants::default() };
+    city.apply(&tenants);
+    let guests = city.guests(&tenants);
+    let app = &guests["app"];
+    assert_eq!(app.asks("10.0.1.13", 80).as_deref(), Some("far"));
+    assert!(app.pings("10.0.0.12") && app.dhcp().contains(&"ip=10.0.0.11".into()));
+    assert_eq!((app.asks("fd53:2::d", 80), app.asks("10.0.0.12", 80)), (None, None));
+    for (client, address) in [("near", "10.0.0.11"), ("far", "10.0.0.11"), ("far", "fd53:1::b")] {
+        assert_eq!(guests[client].asks(address, 80).as_deref(), Some("app"), "{client} to {address}");
+    }
+
+    tenants.port_mut("app").filter.egress = None;
+    city.apply(&tenants);
+    assert_eq!(app.asks("10.0.0.12", 80).as_deref(), Some("near"));
+}
+
+#[test]
+fn address_pairs_and_routes_reach_a_guest_under_its_ingress_rules() {
+    let city = City::new(2);
+    let mut vpn = Port { rules: vec![tcp(80, Source::Group(group(1)))], ..Port::new("vpn", 1, 101, 12) };
+    vpn.filter.pairs =
+        ["10.0.0.50", "10.9.0.0/16", "fd53:9::/64"].map(|text| (range(text), vpn.mac())).into();
+    let ports = vec![Port { groups: vec![1], ..Port::new("app", 0, 101, 11) }, vpn];
+    let routes = vec![route("10.9.0.0/16", "10.0.0.12"), route("fd53:9::/64", "fd53:1::c")];
+    let mut tenants = Tenants { networks: networks(), ports, routes, ..Tenants::default() };
+    city.apply(&tenants);
+    let guests = city.guests(&tenants);
+    let (app, vpn) = (&guests["app"], &guests["vpn"]);
+    for address in ["10.0.0.50/32", "10.9.0.7/32", "fd53:9::7/128 nodad", "10.0.0.51/32"] {
+        vpn.ip(&format!("address add dev eth0 {address}"));
+    }
+    for address in ["10.0.0.50", "10.9.0.7", "fd53:9::7"] {
+        assert_eq!(app.asks(address, 80).as_deref(), Some("vpn"), "{address}");
+    }
+    assert!(!app.pings("10.9.0.7"), "no rule admits a ping");
+    assert!(
+        vpn.says("busybox ping -c 1 -W 5 -I 10.9.0.7 10.0.0.11").contains("1 packets received"),
+        "a reply passes"
+    );
+    assert!(!vpn.is_heard_as("10.0.0.51", app, "10.0.0.11"), "no pair has this address");
+    // The routes that the driver reads back are those that it wrote.
+    city.in_router(0, 1, "ip route del 10.9.0.0/16");
+    assert_eq!(city.apply_to(0, &tenants), ["router 1: route 10.9.0.0/16 metric 530 was gone"]);
+
+    tenants.routes.clear();
+    city.apply(&tenants);
+    assert!(!city.in_router(0, 1, "ip -6 route").contains("fd53:9::"));
+}
+
+#[test]
+fn a_pair_never_includes_the_gateway_or_the_outside() {
+    let city = City::new(1);
+    let mut wide = Port::new("wide", 0, 101, 12);
+    wide.filter.pairs = ["10.0.0.0/24", "fd53:1::/64"].map(|text| (range(text), wide.mac())).into();
+    let tenants = Tenants {
+        networks: networks(),
+        ports: vec![Port::new("app", 0, 101, 11), wide],
+        ..Tenants::default()
+    };
+    city.apply(&tenants);
+    let guests = city.guests(&tenants);
+    let (app, wide) = (&guests["app"], &guests["wide"]);
+    wide.ip("address add fd53:1::60/128 dev eth0 nodad");
+    assert_eq!(app.asks("fd53:1::60", 80).as_deref(), Some("wide"));
+    // With this entry the packets leave the guest, whichever address it would put into an ARP request.
+    wide.ip(&format!("neigh replace 10.0.0.11 lladdr {} dev eth0", tenants.port("app").mac_text()));
+    for (address, is_heard) in [("10.0.0.60", true), ("10.0.0.1", false), ("198.51.100.7", false)] {
+        wide.ip(&format!("address add {address}/32 dev eth0"));
+        assert_eq!(wide.is_heard_as(address, app, "10.0.0.11"), is_heard, "{address}");
+    }
+}
+
+#[test]
+fn an_unrouted_subnet_keeps_its_own_traffic_and_a_disabled_port_has_none() {
+    let city = City::new(1);
+    let ports =
+        vec![Port::new("one", 0, 101, 11), Port::new("two", 0, 101, 12), Port::new("far", 0, 102, 13)];
+    let mut tenants = Tenants { networks: networks(), ports, ..Tenants::default() };
+    city.apply(&tenants);
+    let guests = city.guests(&tenants);
+    let one = &guests["one"];
+    assert!(one.pings("10.0.1.13"));
+
+    tenants.networks[0].is_routed = false;
+    city.apply(&tenants);
+    assert!(one.pings("10.0.0.12") && one.pings("10.0.0.1"));
+    assert!(!one.is_heard_as("10.0.0.11", &guests["far"], "10.0.1.13"));
+    assert!(!guests["far"].is_heard_as("10.0.1.13", one, "10.0.0.11"));
+
+    tenants.port_mut("two").filter.is_disabled = true;
+    city.apply(&tenants);
+    assert!(!one.is_heard_as("10.0.0.11", &guests["two"], "10.0.0.12"));
+}
+
+#[test]
+fn dhcp_gives_the_dns_servers_and_routes_of_the_subnet() {
+    let city = City::new(1);
+    let ports = vec![Port::new("one", 0, 101, 11), Port::new("two", 0, 102, 12)];
+    let mut tenants = Tenants { networks: networks(), ports, ..Tenants::default() };
+    tenants.networks[0].options.dns_servers = vec![[10, 0, 0, 53].into(), [10, 0, 0, 54].into()];
+    tenants.networks[0].options.routes = vec![route("10.9.0.0/16", "10.0.0.12")];
+    tenants.networks[1].options.has_no_gateway = true;
+    city.apply(&tenants);
+    let guests = city.guests(&tenants);
+    let lease = guests["one"].dhcp();
+    let routes = "staticroutes=10.9.0.0/16 10.0.0.12 169.254.169.254/32 10.0.0.1 0.0.0.0/0 10.0.0.1";
+    assert!(lease.contains(&"dns=10.0.0.53 10.0.0.54".into()) && lease.contains(&routes.into()), "{lease:?}");
+    let lease = guests["two"].dhcp();
+    assert!(lease.contains(&"ip=10.0.1.12".into()), "{lease:?}");
+    assert!(!lease.iter().any(|line| line.starts_with("router=") || line.contains("0.0.0.0/0")), "{lease:?}");
+
+    tenants.networks[1].options.has_no_dhcp = true;
+    city.apply(&tenants);
+    assert!(!guests["two"].dhcp().iter().any(|line| line.starts_with("ip=")));
+}

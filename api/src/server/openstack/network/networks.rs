@@ -1,0 +1,157 @@
+//! Networks. The city's external networks appear among them, with `router:external`.
+
+use scp_model::{
+    Kind, ProjectId, Subject,
+    network::spec::{ExternalNetwork, Network},
+    resource::Resource,
+};
+use serde::Deserialize;
+use serde_json::{Value, json};
+
+use super::{
+    collection::{Collection, Common, is_set, path, refuse, view},
+    subnets::external_subnet_id,
+};
+use crate::server::{
+    Code,
+    openstack::{Fault, Os, Query, Result, V1, input},
+};
+
+pub(in crate::server::openstack) struct Networks;
+
+#[derive(Default, Deserialize)]
+#[serde(default, deny_unknown_fields)]
+struct Body {
+    #[serde(deserialize_with = "input::boolean")]
+    admin_state_up: Option<bool>,
+    #[serde(deserialize_with = "input::boolean")]
+    port_security_enabled: Option<bool>,
+    #[serde(deserialize_with = "input::boolean")]
+    shared: Option<bool>,
+    #[serde(rename = "router:external", deserialize_with = "input::boolean")]
+    is_external: Option<bool>,
+    #[serde(deserialize_with = "input::number")]
+    mtu: Option<u32>,
+    availability_zone_hints: Value,
+}
+
+impl Body {
+    fn for_v1(&self, os: &Os) -> Result<Value> {
+        if self.is_external == Some(true) {
+            let command = "scpctl external-network create public --range 203.0.113.0/24";
+            return Err(Fault::bad_request(format!(
+                "An administrator creates external networks with: {command}"
+            )));
+        }
+        refuse(&[
+            ("shared", self.shared == Some(true)),
+            ("mtu", self.mtu.is_some_and(|given| given != mtu(os))),
+            ("availability_zone_hints", is_set(&self.availability_zone_hints)),
+        ])?;
+        Ok(
+            json!({ "settings": { "enabled": self.admin_state_up, "port_security": self.port_security_enabled } }),
+        )
+    }
+}
+
+/// VXLAN takes 50 bytes of a frame, or 70 between servers that use IPv6.
+fn mtu(os: &Os) -> u32 {
+    if os.state.nodes.values().all(|node| node.profile.mesh_address.is_ipv4()) { 1450 } else { 1430 }
+}
+
+fn network_view(os: &Os, resource: &Resource, network: Network, subnets: &[String]) -> Value {
+    let own = json!({
+        "admin_state_up": !network.is_disabled,
+        "status": if network.is_disabled { "DOWN" } else { "ACTIVE" },
+        "shared": false,
+        "router:external": resource.project.is_none(),
+        "mtu": mtu(os),
+        "subnets": subnets,
+        "port_security_enabled": !network.has_no_port_security,
+        "availability_zone_hints": [],
+        "availability_zones": super::zones(os),
+    });
+    view(os, resource, own)
+}
+
+fn own_view(os: &Os, resource: &Resource, network: Network) -> Value {
+    let subnets: Vec<_> = os.state.subnets_by_id(resource.id).map(|(id, _)| id.to_string()).collect();
+    network_view(os, resource, network, &subnets)
+}
+
+fn external_view(os: &Os, resource: &Resource) -> Value {
+    network_view(os, resource, Network::default(), &[external_subnet_id(resource.id).to_string()])
+}
+
+/// A project's network, for something that cannot be in an external network.
+pub(super) fn own_network<'a>(os: &'a Os, id: &str) -> Result<(&'a Resource, &'a Network)> {
+    if os.resource::<ExternalNetwork>("Network", id).is_ok() {
+        let why = "An external network holds only floating IPs. Use a network of the project and a router.";
+        return Err(Fault::forbidden(why));
+    }
+    os.resource::<Network>("Network", id)
+}
+
+/// An external network, for a router's gateway or a floating IP.
+pub(super) fn external_network<'a>(os: &'a Os, id: &str) -> Result<&'a Resource> {
+    if os.resource::<Network>("Network", id).is_ok() {
+        return Err(Fault::bad_request(format!("Network {id} is not a valid external network.")));
+    }
+    Ok(os.resource::<ExternalNetwork>("Network", id)?.0)
+}
+
+pub(super) fn any_network<'a>(os: &'a Os, id: &str) -> Result<&'a Resource> {
+    external_network(os, id).or_else(|_| Ok(own_network(os, id)?.0))
+}
+
+impl Collection for Networks {
+    const PATH: &str = "networks";
+    const KEY: &str = "network";
+    const FIELDS: &[&str] =
+        &["admin_state_up", "status", "shared", "router:external", "mtu", "port_security_enabled"];
+
+    fn views(os: &Os, _: &mut Query, _: &[ProjectId]) -> Result<Vec<Value>> {
+        let external = os.resources::<ExternalNetwork>().map(|(it, _)| external_view(os, it));
+        Ok(external.chain(os.resources::<Network>().map(|(it, spec)| own_view(os, it, *spec))).collect())
+    }
+
+    fn view(os: &Os, id: &str) -> Result<Value> {
+        match external_network(os, id) {
+            Ok(external) => Ok(external_view(os, external)),
+            Err(_) => own_network(os, id).map(|(it, spec)| own_view(os, it, *spec)),
+        }
+    }
+
+    async fn create(os: &mut Os, body: Value) -> Result<String> {
+        let (common, body) = Common::split::<Body>(Self::KEY, body)?;
+        let (project, body) = (common.owner(os, None)?, body.for_v1(os)?);
+        common.create(os, Kind::Network, project, body).await
+    }
+
+    async fn update(os: &mut Os, id: &str, body: Value) -> Result<()> {
+        let (common, body) = Common::split::<Body>(Self::KEY, body)?;
+        let key = any_network(os, id)?.key();
+        if key.kind == Kind::Network {
+            let body = body.for_v1(os)?;
+            return common.update(os, key.kind, key.id, body).await;
+        }
+        refuse(&[
+            ("router:external", body.is_external == Some(false)),
+            ("admin_state_up", body.admin_state_up == Some(false)),
+            ("port_security_enabled", body.port_security_enabled == Some(false)),
+        ])?;
+        Body { is_external: None, ..body }.for_v1(os)?;
+        os.annotate(Subject::Resource(key), common.changes()?).await
+    }
+
+    async fn delete(os: &mut Os, id: &str) -> Result<()> {
+        let key = any_network(os, id)?.key();
+        os.run(V1::delete(path(key.kind, key.id))).await.map_err(|fault| {
+            if !fault.is(Code::InUse) {
+                return fault;
+            }
+            let message = format!("There are one or more ports still in use on the network. {fault}");
+            Fault::conflict(message).of_type("NetworkInUse")
+        })
+    }
+}

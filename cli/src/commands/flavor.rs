@@ -115,5 +115,7 @@ fn show(it: &v1::Flavor) -> String {
         ("nested", if it.nested_virtualisation { "yes" } else { "no" }.into()),
         ("created", it.created_at.to_string()),
     ];
-    fields(about.into_iter().chain(label::row(&it.labels)))
+    fields(
+        about.into_iter().chain(label::row(&it.labels)).chain(super::annotate::rows(it.annotations.as_ref())),
+    )
 }

@@ -155,5 +155,7 @@ fn show(it: &v1::Keypair) -> String {
         ("public key", it.public_key.clone()),
         ("created", it.created_at.to_string()),
     ];
-    fields(about.into_iter().chain(label::row(&it.labels)))
+    fields(
+        about.into_iter().chain(label::row(&it.labels)).chain(super::annotate::rows(it.annotations.as_ref())),
+    )
 }

@@ -52,7 +52,7 @@ pub enum Command {
         #[command(flatten)]
         quota: Limits,
         /// Limit for one kind: network, subnet, router, security-group, port, floating-ip, volume, database,
-        /// backup-schedule, app, load-balancer or certificate; may be repeated
+        /// backup-schedule, app, load-balancer, certificate or server-group; may be repeated
         #[arg(long, value_name = "KIND=NUMBER", value_parser = limit)]
         limit: Vec<(String, u64)>,
     },
@@ -210,5 +210,7 @@ fn show(it: &v1::Project) -> String {
         ("networks", resources.join(", ")),
         ("created", it.created_at.to_string()),
     ];
-    fields(about.into_iter().chain(label::row(&it.labels)))
+    fields(
+        about.into_iter().chain(label::row(&it.labels)).chain(super::annotate::rows(it.annotations.as_ref())),
+    )
 }

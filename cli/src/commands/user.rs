@@ -346,7 +346,9 @@ fn show(it: &v1::User, projects: &[v1::Project]) -> String {
         ("totp", if it.has_totp { "yes" } else { "no" }.into()),
         ("created", it.created_at.to_string()),
     ];
-    fields(about.into_iter().chain(label::row(&it.labels)))
+    fields(
+        about.into_iter().chain(label::row(&it.labels)).chain(super::annotate::rows(it.annotations.as_ref())),
+    )
 }
 
 #[cfg(test)]

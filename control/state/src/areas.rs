@@ -6,6 +6,7 @@ use imbl::{OrdMap, OrdSet, Vector};
 use scp_model::{
     ApiTokenId, Country, DepartmentId, DiskId, FlavorId, ImageId, KeypairId, Kind, NodeId, ProjectId,
     ResourceId, Resources, Subject, Timestamp, UserId, VmId,
+    annotation::Annotations,
     app::status::AppStatus,
     database::{DatabaseStatus, Engine},
     disk::Disk,
@@ -34,6 +35,15 @@ pub struct TenancyTables {
     pub resource_quotas: OrdMap<(ProjectId, Kind), u64>,
     /// By what users sort their things: whatever has a name can have some.
     pub labels: OrdMap<Subject, Arc<Labels>>,
+    pub annotations: OrdMap<Subject, Arc<Annotations>>,
+}
+
+impl TenancyTables {
+    /// Removes the labels and annotations of a deleted object.
+    pub(crate) fn forget(&mut self, subject: Subject) {
+        self.labels.remove(&subject);
+        self.annotations.remove(&subject);
+    }
 }
 
 /// VMs, and what they are made of.

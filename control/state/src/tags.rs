@@ -10,6 +10,13 @@ impl State {
     /// Changes with everything that people change of it, and with nothing else; none: there is no such thing, or nothing of it
     /// can be changed.
     pub fn tag(&self, subject: Subject) -> Option<u64> {
+        let annotations = self.tenancy.annotations.get(&subject);
+        let written = annotations
+            .map(|it| number(&(&it.display_name, &it.description, &it.metadata, &it.tags, &it.attributes)));
+        Some(self.tag_without_annotations(subject)? ^ written.unwrap_or_default())
+    }
+
+    fn tag_without_annotations(&self, subject: Subject) -> Option<u64> {
         let labels = self.tenancy.labels.get(&subject).map(|labels| &**labels);
         Some(match subject {
             Subject::City => number(&(self.city.as_ref()?.id, self.overcommit)),
@@ -36,7 +43,10 @@ impl State {
             Subject::Flavor(id) => number(&(self.compute.flavors.get(&id)?, labels)),
             Subject::Image(id) => {
                 let image = self.compute.images.get(&id)?;
+                // Outside the hash, so that the tags of release 0.2 stay what they are.
+                let settings = (image.settings != Default::default()).then(|| number(&image.settings));
                 number(&(image.id, &image.name, self.residency.data_classes.get(&subject), labels))
+                    ^ settings.unwrap_or_default()
             }
             Subject::Vm(id) => {
                 let vm = self.compute.vms.get(&id)?;
@@ -44,7 +54,8 @@ impl State {
                 let size = (&spec.flavor, spec.resources);
                 let class = self.residency.data_classes.get(&subject);
                 // Outside the hash, so that the tags of release 0.2 stay what they are.
-                number(&(&spec.name, size, vm.generation, class, labels)) ^ u64::from(vm.is_protected)
+                let flags = u64::from(vm.is_protected) | u64::from(vm.control.is_locked) << 1;
+                number(&(&spec.name, size, vm.generation, class, labels)) ^ flags
             }
             Subject::Resource(key) => {
                 let resource = self.resources.get(&key)?;

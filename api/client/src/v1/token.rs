@@ -87,6 +87,8 @@ pub struct ApiToken {
     /// By what users sort it.
     #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
     pub labels: BTreeMap<String, String>,
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub annotations: Option<super::Annotations>,
     pub created_at: Time,
     /// Absent: it is good until it is revoked.
     #[serde(default, skip_serializing_if = "Option::is_none")]

@@ -1,9 +1,9 @@
-//! Additions to a command of any kind: labels, and a precondition.
+//! Additions to a command of any kind: labels, annotations, and a precondition.
 
 use serde::{Deserialize, Serialize};
 
 use super::Command;
-use crate::{Subject, label::LabelChanges, released::command::Amended};
+use crate::{Since, Subject, annotation::AnnotationChange, label::LabelChanges, released::command::Amended};
 
 /// Labels something, changes it on a condition, or makes it with labels. All of it or nothing.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
@@ -13,7 +13,10 @@ pub struct Amend {
     /// What it was like when whoever asks read it. Refused when it is not so any more.
     pub tag: Option<u64>,
     pub labels: LabelChanges,
-    /// None: nothing but its labels changes. Never another `Amend`.
+    /// None: only its labels or annotations change. Never another `Amend`.
     #[serde(serialize_with = "Amended::write", deserialize_with = "Amended::read")]
     pub command: Option<Command>,
+    /// Even an empty change records the creator of a new object, and the time of its changes.
+    #[serde(default, with = "Since::<3>")]
+    pub annotations: Option<Box<AnnotationChange>>,
 }

@@ -1,4 +1,4 @@
-//! Labels and preconditions, for any named object.
+//! Labels, annotations and preconditions, for any named object.
 
 use std::sync::Arc;
 
@@ -6,6 +6,7 @@ use scp_model::{EventKind, Rejection, Subject, command::Amend, label::LabelChang
 
 use super::{
     Change, Effect, Verdict,
+    annotate::Age,
     check::{at_most, invalid},
     effect,
 };
@@ -33,6 +34,13 @@ impl Effect for Amend {
                 if is_there && audit::created(command).is_some() {
                     return Ok(());
                 }
+            }
+            if let Some(annotations) = &self.annotations {
+                change.annotate(
+                    self.subject,
+                    annotations,
+                    if is_there { Age::Existing } else { Age::New },
+                )?;
             }
             change.label(self.subject, &self.labels)
         })

@@ -71,8 +71,9 @@ impl State {
             ..before
         };
         state.lose_disks();
-        let labels = std::mem::take(&mut state.tenancy.labels);
-        state.tenancy.labels = labels.into_iter().filter(|(it, _)| state.name_of(*it).is_some()).collect();
+        let described = state.tenancy.labels.keys().chain(state.tenancy.annotations.keys());
+        let lost: Vec<_> = described.copied().filter(|it| state.name_of(*it).is_none()).collect();
+        lost.into_iter().for_each(|subject| state.tenancy.forget(subject));
         let inconsistent = |why: String| Rejection::Invalid { field: "backup".into(), why };
         derived::rebuild(&mut state).map_err(inconsistent)?;
 

@@ -5,6 +5,7 @@ use std::collections::BTreeMap;
 use scp_model::{
     Answer, Country, Digest, DiskId, Epoch, Event, ImageId, Kind, Level, NodeId, ProjectId, RequestId,
     ResourceId, Resources, Subject, Timestamp, VmId,
+    annotation::Annotations,
     app::status::AppStatus,
     database::{DatabaseStatus, Engine},
     disk::Disk,
@@ -73,6 +74,7 @@ pub(super) enum Row {
     ApiToken(Box<ApiToken>),
     App(ResourceId, Box<AppStatus>),
     RouterNode(NodeId),
+    Annotations(Subject, Box<Annotations>),
 }
 
 /// The eviction of a VM, as the first level has it.
@@ -129,6 +131,7 @@ pub(super) enum RowOf<'a> {
     ApiToken(&'a ApiToken),
     App(ResourceId, &'a AppStatus),
     RouterNode(NodeId),
+    Annotations(Subject, &'a Annotations),
 }
 
 /// What is there once.

@@ -12,7 +12,10 @@ use axum::{
     http::{HeaderMap, HeaderValue, StatusCode, header, request::Parts},
     response::{IntoResponse, Response},
 };
-use scp_model::{Actor, Command, Proposal, RequestId, Subject, command::Amend, label::LabelChanges};
+use scp_model::{
+    Actor, Command, Proposal, RequestId, Subject, annotation::AnnotationChange, command::Amend,
+    label::LabelChanges,
+};
 use scp_state::{State, audit::subject_of};
 use serde::Serialize;
 use sha2::{Digest, Sha256};
@@ -60,14 +63,23 @@ pub(crate) struct Call {
     read: Option<u64>,
     /// What is to be labelled with its change.
     pub(crate) labels: LabelChanges,
+    /// Annotations to commit with the change.
+    pub(crate) annotations: Option<Box<AnnotationChange>>,
     /// Where its change is proposed with others.
     proposals: Option<Proposals>,
 }
+
+/// In the extensions of a request that the server sends to its own routes: the caller, who is already authenticated.
+#[derive(Clone)]
+pub(crate) struct OnBehalfOf(pub(crate) Call);
 
 impl FromRequestParts<Server> for Call {
     type Rejection = Problem;
 
     async fn from_request_parts(parts: &mut Parts, server: &Server) -> Result<Self, Problem> {
+        if let Some(OnBehalfOf(call)) = parts.extensions.remove() {
+            return Ok(Self { read: tag::read(&parts.headers)?, ..call });
+        }
         if let Some(company) = parts.extensions.remove::<BatchContext>() {
             let BatchContext { call, proposals } = company;
             let key = Key::new(idempotency_key(&parts.headers)?, &call.identity, parts);
@@ -81,6 +93,17 @@ impl FromRequestParts<Server> for Call {
             }),
             Door::City => Proof::Treaty(Visit::new(parts)?),
         };
+        Self::authenticated(parts, server, proof).await
+    }
+}
+
+impl Call {
+    /// Reads the state, and checks the proof against it.
+    pub(crate) async fn authenticated(
+        parts: &mut Parts,
+        server: &Server,
+        proof: Proof,
+    ) -> Result<Self, Problem> {
         let key = idempotency_key(&parts.headers)?;
         let cluster = &server.shared.cluster;
         let asked = consistency(parts)?;
@@ -96,8 +119,20 @@ impl FromRequestParts<Server> for Call {
         if let Some(PermitSlot(slot)) = parts.extensions.get() {
             slot.get_or_init(|| permit.clone());
         }
-        let call =
-            Self { server, state, age_ms, identity, proof, permit, address, key, read, labels, proposals };
+        let call = Self {
+            server,
+            state,
+            age_ms,
+            identity,
+            proof,
+            permit,
+            address,
+            key,
+            read,
+            labels,
+            annotations: None,
+            proposals,
+        };
         record_use(&call.server.shared.cluster, &call.state, call.actor());
         call.is_questioned(parts).await?;
         Ok(call)
@@ -282,20 +317,22 @@ impl Call {
     /// With the condition and the labels that came with the request.
     fn amended(&mut self, command: Command) -> Result<Command, Problem> {
         let (tag, labels) = (self.read.take(), std::mem::take(&mut self.labels));
-        if tag.is_none() && labels.is_empty() {
+        let annotations = self.annotations.take();
+        if tag.is_none() && labels.is_empty() && annotations.is_none() {
             return Ok(command);
         }
         let subject = subject_of(&command);
         if tag.is_some() && !tag::applies_to(&command) {
             return Err(tag::is_of_no_use());
         }
-        Ok(Command::Amend(Box::new(Amend { subject, tag, labels, command: Some(command) })))
+        Ok(Command::Amend(Box::new(Amend { subject, tag, labels, command: Some(command), annotations })))
     }
 
-    /// Nothing but labels changes.
+    /// Changes only labels and annotations.
     pub(crate) async fn commit_labels(&mut self, subject: Subject) -> Result<(), Problem> {
         let (tag, labels) = (self.read.take(), std::mem::take(&mut self.labels));
-        self.commit(Command::Amend(Box::new(Amend { subject, tag, labels, command: None }))).await
+        let amend = Amend { subject, tag, labels, command: None, annotations: self.annotations.take() };
+        self.commit(Command::Amend(Box::new(amend))).await
     }
 
     /// Has it committed, and goes on with a state that has it applied.

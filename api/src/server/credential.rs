@@ -65,7 +65,7 @@ impl Credential {
         now: Timestamp,
     ) -> Result<Identity, TokenError> {
         match self {
-            Self::Access(token) => Ok(Identity::of(token.verify_once(proven, state, now)?, None)),
+            Self::Access(token) => token.identity(token.verify_once(proven, state, now)?, state, now),
             Self::Api { .. } => self.check(state, now),
         }
     }
@@ -73,7 +73,7 @@ impl Credential {
     /// The same for one that was verified before: cheap enough for every event.
     pub(crate) fn check(&self, state: &State, now: Timestamp) -> Result<Identity, TokenError> {
         let (id, secret_digest) = match self {
-            Self::Access(token) => return Ok(Identity::of(token.check(state, now)?, None)),
+            Self::Access(token) => return token.identity(token.check(state, now)?, state, now),
             Self::Api { id, secret_digest } => (id, secret_digest),
         };
         let token = state.tenancy.api_tokens.get(id).filter(|token| token.secret_digest == *secret_digest);
@@ -86,7 +86,7 @@ impl Credential {
         Ok(Identity::of(owner, Some(WithToken { id: *id, limits: token.limits })))
     }
 
-    /// For a browser's session: the command that ends it.
+    /// For a browser's session or a token of Keystone: the command that ends it.
     pub(crate) fn session(&self) -> Option<EndSession> {
         let Self::Access(token) = self else { return None };
         let token::Claims { user, id, expires_at, .. } = token.claims;

@@ -14,7 +14,7 @@ use tokio::{sync::OwnedSemaphorePermit, time::Instant, time::timeout};
 use tracing::Instrument;
 use uuid::Uuid;
 
-use super::{Server, errors::internal, problem::Code, revocation::PermitSlot};
+use super::{Door, Server, errors::internal, openstack, problem::Code, revocation::PermitSlot};
 use crate::v1::{PROBLEM_JSON, Problem, REQUEST_ID};
 
 /// Names and values of all headers, and the target: a token and a cookie's worth many times over.
@@ -32,8 +32,12 @@ pub(crate) async fn frame(State(server): State<Server>, request: Request, next: 
     let method = request.method().clone();
     let route = request.extensions().get::<MatchedPath>().map_or(NO_ROUTE, MatchedPath::as_str).to_owned();
     let span = tracing::info_span!("request", request_id = %id, %method, %route);
+    let service = openstack::Service::of(request.uri().path()).filter(|_| server.door == Door::Network);
     let response = bounded(&server, request, next, &method, &route).instrument(span.clone()).await;
-    let mut response = finish(response, &id).await;
+    let mut response = match service {
+        Some(service) => openstack::finish(service, response, &id).await,
+        None => finish(response, &id).await,
+    };
     super::assets::restrict(response.headers_mut());
     let (status, elapsed) = (response.status(), started.elapsed());
     server.shared.meter.answered(&method, &route, status, elapsed);
@@ -69,7 +73,8 @@ async fn bounded(
     };
     let is_upload = *method == Method::PUT && matches!(route, "/v1/images/{image}" | "/v1/packages/{id}")
         || *method == Method::POST
-            && matches!(route, "/v1/vms/{vm}/snapshots" | "/v1/packages" | "/v1/packages/{id}/deploy");
+            && matches!(route, "/v1/vms/{vm}/snapshots" | "/v1/packages" | "/v1/packages/{id}/deploy")
+        || openstack::is_transfer(method, route);
     let upload = is_upload.then(|| request.extensions_mut().get_or_insert_default::<PermitSlot>().clone());
     let work = AssertUnwindSafe(next.run(request)).catch_unwind();
     let limit = server.shared.options.request_timeout;
@@ -139,7 +144,7 @@ pub(crate) async fn finish(mut response: Response, id: &str) -> Response {
 }
 
 /// An error that none of our routes made.
-async fn foreign(response: &mut Response) -> Problem {
+pub(crate) async fn foreign(response: &mut Response) -> Problem {
     let status = response.status();
     let body = std::mem::take(response.body_mut());
     let text = to_bytes(body, FOREIGN_BYTES_MAX).await.unwrap_or_default();

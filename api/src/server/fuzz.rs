@@ -4,4 +4,5 @@
 pub fn access_token(text: &str) {
     let _ = super::credential::Credential::parse(text);
     let _ = super::token::parse(text, super::token::Purpose::Session);
+    let _ = super::token::parse_scoped(text);
 }

@@ -1,4 +1,4 @@
-//! The HTTP server: routes under `/v1`, `/metrics`, `/healthz`, `/errors/{code}`, and the console at `/`.
+//! The HTTP server: routes under `/v1`, `/metrics`, `/healthz`, `/errors/{code}`, [OpenStack's API](openstack), and the console at `/`.
 //!
 //! ```text
 //! frame      request id, limits, timeout, metrics, problem+json for every error           frame.rs
@@ -10,7 +10,7 @@
 //! # Guarantees
 //! - The server decides nothing: `state::apply` accepts or rejects a command, once, on every node.
 //! - The response to a write is read from a state that includes the write.
-//! - Every error is `application/problem+json`, whatever its source.
+//! - Every error outside OpenStack's API is `application/problem+json`, whatever its source.
 //! - Every queue and every body is bounded ([`Options`]).
 //!
 //! # Caveats
@@ -44,6 +44,7 @@ mod look;
 mod meter;
 mod naming;
 mod openapi;
+mod openstack;
 mod page;
 pub mod password;
 mod refusal;
@@ -56,6 +57,7 @@ mod staging;
 mod tag;
 mod throttle;
 pub(crate) mod token;
+mod token_scope;
 mod totp;
 mod unread;
 mod view;
@@ -246,9 +248,11 @@ impl Api {
         let of_many = of_many
             .layer(DefaultBodyLimit::max(BODY_BYTES_MAX))
             .with_state(routes::Many { server: server.clone(), routes: router.clone() });
+        let openstack = (door == Door::Network).then(|| openstack::routes(server.clone(), router.clone()));
         router
             .merge(of_many)
             .layer(middleware::from_fn_with_state(server.clone(), cities::doorkeeper))
+            .merge(openstack.unwrap_or_default())
             .layer(middleware::from_fn_with_state(server, frame::frame))
     }
 }

@@ -7,6 +7,7 @@
 //! ```
 //!
 //! The first byte is 1 for a bearer token and 2 for a browser's [session](super::session), and neither passes for the other.
+//! It is 3 for a token of Keystone, which appends `"." base64url(`[scope](super::token_scope)`)` and signs those bytes too.
 //!
 //! Fields have fixed lengths and one encoding, so a token has exactly one text form and the parser needs no size limits.
 //! A token is accepted if
@@ -26,7 +27,7 @@ use uuid::Uuid;
 
 use crate::{
     cluster::Cluster,
-    server::{problem::Code, signature_cache::SignatureCache},
+    server::{authorize::Identity, problem::Code, signature_cache::SignatureCache, token_scope::Scoped},
     v1::{Problem, TOKEN_LIFETIME_S_MAX},
 };
 
@@ -40,11 +41,12 @@ const DOMAIN: &[u8] = b"scp access token 1\0";
 /// How far nodes' clocks may be apart, generously: the mesh refuses 5 s already.
 const CLOCK_SKEW_MS: u64 = 60_000;
 
-/// Where a token is accepted: in an `Authorization` header, or in a cookie.
+/// Where a token is accepted: in an `Authorization` header, in a cookie, or in OpenStack's `X-Auth-Token`.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) enum Purpose {
     Bearer = 1,
     Session = 2,
+    Keystone = 3,
 }
 
 /// What a token says.
@@ -58,6 +60,11 @@ pub struct Claims {
 }
 
 impl Claims {
+    pub(crate) fn new(cluster: &dyn Cluster, state: &State, user: &User, expires_at: Timestamp) -> Self {
+        let issued_at = state.time.max(user.tokens_valid_from.plus_ms(1));
+        Self { signer: cluster.node(), user: user.id, issued_at, expires_at, id: Uuid::new_v4() }
+    }
+
     fn payload(&self, purpose: Purpose) -> [u8; PAYLOAD_BYTES] {
         let mut out = [0; PAYLOAD_BYTES];
         out[0] = purpose as u8;
@@ -82,8 +89,10 @@ impl Claims {
     }
 }
 
-fn signed_message(payload: &[u8; PAYLOAD_BYTES]) -> Vec<u8> {
-    [DOMAIN, payload].concat()
+fn signed_message(payload: &[u8; PAYLOAD_BYTES], scoped: Option<Scoped>) -> Vec<u8> {
+    let mut message = [DOMAIN, payload].concat();
+    message.extend(scoped.into_iter().flat_map(Scoped::to_bytes));
+    message
 }
 
 /// A token for `user`, signed by this node.
@@ -94,19 +103,28 @@ pub(crate) fn issue(
     lifetime_s: u64,
     purpose: Purpose,
 ) -> (String, Claims) {
-    let issued_at = state.time.max(user.tokens_valid_from.plus_ms(1));
     let expires_at = cluster.now().plus_ms(lifetime_s.min(TOKEN_LIFETIME_S_MAX) * 1000);
-    let claims = Claims { signer: cluster.node(), user: user.id, issued_at, expires_at, id: Uuid::new_v4() };
-    let payload = claims.payload(purpose);
-    let signature = cluster.sign(&signed_message(&payload));
-    let text = format!("{}.{}", BASE64URL_NOPAD.encode(&payload), BASE64URL_NOPAD.encode(&signature));
-    (text, claims)
+    let claims = Claims::new(cluster, state, user, expires_at);
+    (signed(cluster, &claims.payload(purpose), None), claims)
+}
+
+/// A token of Keystone.
+pub(crate) fn issue_scoped(cluster: &dyn Cluster, claims: &Claims, scoped: Scoped) -> String {
+    let text = signed(cluster, &claims.payload(Purpose::Keystone), Some(scoped));
+    format!("{text}.{}", BASE64URL_NOPAD.encode(&scoped.to_bytes()))
+}
+
+fn signed(cluster: &dyn Cluster, payload: &[u8; PAYLOAD_BYTES], scoped: Option<Scoped>) -> String {
+    let signature = cluster.sign(&signed_message(payload, scoped));
+    format!("{}.{}", BASE64URL_NOPAD.encode(payload), BASE64URL_NOPAD.encode(&signature))
 }
 
 /// A well-formed token, not believed yet.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(crate) struct Unverified {
     pub(crate) claims: Claims,
+    /// Present in exactly the tokens of Keystone.
+    pub(crate) scoped: Option<Scoped>,
     payload: [u8; PAYLOAD_BYTES],
     signature: [u8; 64],
 }
@@ -134,6 +152,8 @@ pub(crate) enum TokenError {
     ApiUnknown,
     #[error("the API token has expired")]
     ApiExpired,
+    #[error("its user has no role in its scope")]
+    NoRole,
 }
 
 impl From<TokenError> for Problem {
@@ -147,6 +167,7 @@ impl From<TokenError> for Problem {
             | TokenError::Future
             | TokenError::User
             | TokenError::LoggedOut
+            | TokenError::NoRole
             | TokenError::Revoked => "Log in again: scpctl login",
         };
         Problem::new(Code::TokenRefused, format!("the access token is not accepted: {error}")).remedy(remedy)
@@ -161,7 +182,13 @@ pub(crate) fn parse(text: &str, purpose: Purpose) -> Result<Unverified, TokenErr
     let payload = decode(payload).ok_or(TokenError::Malformed)?;
     let signature = decode(signature).ok_or(TokenError::Malformed)?;
     let claims = Claims::from_payload(&payload, purpose).ok_or(TokenError::Malformed)?;
-    Ok(Unverified { claims, payload, signature })
+    Ok(Unverified { claims, scoped: None, payload, signature })
+}
+
+pub(crate) fn parse_scoped(text: &str) -> Result<Unverified, TokenError> {
+    let (token, scope) = text.rsplit_once('.').ok_or(TokenError::Malformed)?;
+    let scoped = decode(scope).and_then(Scoped::from_bytes).ok_or(TokenError::Malformed)?;
+    Ok(Unverified { scoped: Some(scoped), ..parse(token, Purpose::Keystone)? })
 }
 
 /// Exactly `N` bytes in their one encoding.
@@ -170,8 +197,19 @@ fn decode<const N: usize>(text: &str) -> Option<[u8; N]> {
 }
 
 impl Unverified {
+    /// Whether it can be ended alone, without the other tokens of its user.
     pub(crate) fn is_session(&self) -> bool {
-        self.payload[0] == Purpose::Session as u8
+        self.payload[0] != Purpose::Bearer as u8
+    }
+
+    /// The permissions of its user, within its scope.
+    pub(crate) fn identity(
+        &self,
+        user: &User,
+        state: &State,
+        now: Timestamp,
+    ) -> Result<Identity, TokenError> {
+        self.scoped.map_or_else(|| Ok(Identity::of(user, None)), |scoped| scoped.identity(user, state, now))
     }
 
     /// The token's user, when everything about it holds. Many requests come with one token: its signature is computed once,
@@ -184,17 +222,17 @@ impl Unverified {
     ) -> Result<&'a User, TokenError> {
         let signer = state.nodes.get(&self.claims.signer).ok_or(TokenError::SignerUnknown)?;
         let key = &signer.public_key.0;
-        let right = proven.or_verify(key, &self.payload, &self.signature, || self.is_signed_by(key));
+        let message = signed_message(&self.payload, self.scoped);
+        let right = proven.or_verify(key, &message, &self.signature, || self.is_signed_by(key, &message));
         if !right {
             return Err(TokenError::Signature);
         }
         self.check(state, now)
     }
 
-    fn is_signed_by(&self, key: &[u8; 32]) -> bool {
+    fn is_signed_by(&self, key: &[u8; 32], message: &[u8]) -> bool {
         let signature = Signature::from_bytes(&self.signature);
-        VerifyingKey::from_bytes(key)
-            .is_ok_and(|key| key.verify_strict(&signed_message(&self.payload), &signature).is_ok())
+        VerifyingKey::from_bytes(key).is_ok_and(|key| key.verify_strict(message, &signature).is_ok())
     }
 
     /// The same without the signature, for one that was verified before: cheap enough for every event.
@@ -241,6 +279,7 @@ mod tests {
         fn no_text_makes_the_parser_panic(text in "\\PC{0,200}", near in "[A-Za-z0-9_-]{76}\\.[A-Za-z0-9_-]{86}") {
             let _ = parse(&text);
             let _ = parse(&near);
+            let _ = parse_scoped(&format!("{near}.{text}"));
         }
 
         #[test]

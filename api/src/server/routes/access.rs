@@ -8,6 +8,7 @@ use axum::{
     http::{HeaderValue, StatusCode, header},
     response::{IntoResponse, Response},
 };
+use scp_model::tenancy::User;
 
 use crate::{
     cluster::{ClusterError, Consistency, Snapshot},
@@ -42,7 +43,7 @@ pub(crate) async fn login(State(server): State<Server>, request: Request) -> Ans
     Ok(response)
 }
 
-pub(super) fn client_address(request: &Request) -> IpAddr {
+pub(crate) fn client_address(request: &Request) -> IpAddr {
     let peer = request.extensions().get::<ConnectInfo<SocketAddr>>();
     peer.map_or(IpAddr::V4(Ipv4Addr::UNSPECIFIED), |peer| peer.0.ip())
 }
@@ -61,16 +62,26 @@ pub(super) async fn authenticate(
     invalid.finish()?;
     let Snapshot { state, .. } = freshest(server).await?;
     let user = state.find_user(&login.user).filter(|user| user.name.as_str() == login.user);
-    check_password(server, &login.user, address, user.map(|it| it.password_hash.clone()), login.password)
-        .await?;
+    let user = check_login(server, user, login, address).await?;
+    Ok(token::issue(&*server.shared.cluster, &state, user, lifetime_s, purpose))
+}
+
+/// Checks the password and the second factor of the user that `login` names, if there is one.
+pub(crate) async fn check_login<'a>(
+    server: &Server,
+    user: Option<&'a User>,
+    login: v1::TokenRequestWithCode,
+    address: IpAddr,
+) -> Result<&'a User, Problem> {
+    let name = user.map_or(login.user.as_str(), |user| user.name.as_str());
+    check_password(server, name, address, user.map(|it| it.password_hash.clone()), login.password).await?;
     let user = user.filter(|user| user.enabled).ok_or_else(login_failed)?;
-    let cluster = &*server.shared.cluster;
-    server.shared.codes.check(user, login.code.as_deref(), cluster.now())?;
-    Ok(token::issue(cluster, &state, user, lifetime_s, purpose))
+    server.shared.codes.check(user, login.code.as_deref(), server.shared.cluster.now())?;
+    Ok(user)
 }
 
 /// One can log in without a quorum, to see what is wrong.
-async fn freshest(server: &Server) -> Result<Snapshot, Problem> {
+pub(crate) async fn freshest(server: &Server) -> Result<Snapshot, Problem> {
     let cluster = &server.shared.cluster;
     match cluster.read(Consistency::Linearizable).await {
         Err(ClusterError::NoQuorum { .. }) => Ok(cluster.read(Consistency::Stale).await?),

@@ -41,6 +41,7 @@ pub(super) fn shown(call: &Call, id: UserId) -> Answer {
     if !call.allowed(Action::UserRead, Scope::User(id)) {
         view.city_roles.clear();
         view.labels.clear();
+        view.annotations = None;
         view.has_totp = false;
         view.grants.retain(|grant| {
             let project: Result<ProjectId, _> = grant.project.parse();

@@ -1,0 +1,63 @@
+//! Derives the platform's unique, restricted names from OpenStack's, which may be duplicate, empty or any text.
+
+use scp_model::{Name, NodeId, name::NAME_BYTES_MAX};
+use scp_state::{NameScope, State};
+use uuid::Uuid;
+
+/// A hyphen and six hex digits.
+const SUFFIX_BYTES: usize = 7;
+
+/// The display name itself if it is valid and free. Otherwise the nearest valid name, with a random suffix if that is taken.
+pub(super) fn free(state: &State, scope: NameScope, display_name: &str) -> Name {
+    let is_free = |name: &Name| {
+        let looks_like_id = Uuid::try_parse(name.as_str()).is_ok() || name.as_str().parse::<NodeId>().is_ok();
+        !looks_like_id
+            && state.named(scope, name.as_str()).is_none()
+            && state.name_in_another_case(scope, name).is_none()
+    };
+    let plain = Name::new(display_name).ok().or_else(|| nearest(display_name, NAME_BYTES_MAX));
+    let stem = nearest(display_name, NAME_BYTES_MAX - SUFFIX_BYTES);
+    let stem = stem.as_ref().map_or("unnamed", Name::as_str);
+    let suffixed = std::iter::repeat_with(|| {
+        Name::new(format!("{stem}-{:06x}", rand::random::<u32>() >> 8))
+            .expect("a name with a suffix is a name")
+    });
+    plain.into_iter().chain(suffixed).find(is_free).expect("the candidates do not end")
+}
+
+/// The letters and digits of a text, with a hyphen between their groups.
+fn nearest(text: &str, bytes_max: usize) -> Option<Name> {
+    let words: Vec<_> =
+        text.split(|c: char| !c.is_ascii_alphanumeric()).filter(|it| !it.is_empty()).collect();
+    let mut joined = words.join("-");
+    joined.truncate(bytes_max);
+    Name::new(joined.trim_end_matches('-')).ok()
+}
+
+#[cfg(test)]
+mod tests {
+    use proptest::prelude::*;
+    use scp_model::Subject;
+
+    use super::*;
+
+    #[test]
+    fn a_name_stays_as_close_to_the_display_name_as_possible() {
+        let mut state = State::default();
+        let name = |state: &State, text| free(state, NameScope::Users, text).to_string();
+        assert_eq!(name(&state, "web_1.prod"), "web_1.prod");
+        assert_eq!(name(&state, " my web/server!"), "my-web-server");
+        assert!(name(&state, "").starts_with("unnamed-"));
+        state.derived.names.insert((NameScope::Users, Name::new("web").unwrap()), Subject::City);
+        assert!(name(&state, "web").starts_with("web-"));
+        assert!(name(&state, "WEB").starts_with("WEB-"));
+    }
+
+    proptest! {
+        #[test]
+        fn any_text_gives_a_name_that_is_no_id(text in "\\PC{0,100}|[0-9a-f]{32}") {
+            let name = free(&State::default(), NameScope::Users, &text);
+            prop_assert!(Uuid::try_parse(name.as_str()).is_err());
+        }
+    }
+}

@@ -19,3 +19,10 @@ browse() {
     curl -sS --cacert "${TRUST:-town.pem}" --resolve "cloud.town.example:8443:$1" --cookie jar --cookie-jar jar \
         "https://cloud.town.example:8443$2" "${@:3}"
 }
+
+# keystone_login ADDRESS: with the application credential in the OS_ variables.
+keystone_login() {
+    local credential="{\"id\":\"$OS_APPLICATION_CREDENTIAL_ID\",\"secret\":\"$OS_APPLICATION_CREDENTIAL_SECRET\"}"
+    curl -fsS --cacert "$OS_CACERT" "https://$1:8443/identity/v3/auth/tokens?nocatalog" --json \
+        "{\"auth\":{\"identity\":{\"methods\":[\"application_credential\"],\"application_credential\":$credential}}}"
+}

@@ -6,11 +6,12 @@ use clap::{Args, Parser, Subcommand};
 
 use crate::{
     commands::{
-        audit, backup, completions, context, department, events, explain, federate, flavor, holdings, image,
-        init, join, keypair, leave, login, manual, node, overcommit, project, recover,
+        annotate, audit, backup, completions, context, department, events, explain, federate, flavor,
+        holdings, image, init, join, keypair, leave, login, manual, node, openstack, overcommit, project,
+        recover,
         resource::{
             alert, application, certificate, database, external_network, floating_ip, load_balancer, network,
-            port, router, security_group, share, subnet, volume,
+            port, router, security_group, server_group, share, subnet, volume,
         },
         status, storage, token, trash, user, vm,
     },
@@ -55,9 +56,11 @@ Machines:
   image        Disks that VMs start from
   flavor       Sizes of VMs
   keypair      SSH keys put into VMs
+  server-group Keeps VMs on one server, or on different servers
   volume       Disks that survive their servers
   db           Databases that survive their servers
   trash        Deleted applications, VMs, volumes and databases: list, restore, purge
+  annotate     Descriptions and metadata of VMs and other objects
 
 Networks:
   network           What connects the VMs of a project
@@ -74,6 +77,7 @@ People:
   user         Users, passwords and roles
 
 This program:
+  openstack    A configuration for OpenStack's clients
   login        Get a token and remember the city
   context      Cities that scpctl knows
   completions  Completions for your shell
@@ -217,6 +221,8 @@ pub enum Command {
     Port(port::Command),
     #[command(subcommand, visible_alias = "subnets")]
     Subnet(subnet::Command),
+    #[command(subcommand, visible_alias = "server-groups")]
+    ServerGroup(server_group::Command),
     #[command(subcommand, visible_alias = "routers")]
     Router(router::Command),
     #[command(subcommand, visible_alias = "departments", alias = "dept")]
@@ -225,6 +231,9 @@ pub enum Command {
     Project(project::Command),
     #[command(subcommand, visible_alias = "users")]
     User(user::Command),
+    Annotate(annotate::Args),
+    #[command(subcommand)]
+    Openstack(openstack::Command),
     Login(login::Args),
     #[command(subcommand, visible_alias = "contexts")]
     Context(context::Command),

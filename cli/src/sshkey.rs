@@ -2,13 +2,8 @@
 
 use std::path::Path;
 
-use ::ssh_key::{
-    LineEnding, PrivateKey,
-    private::{Ed25519Keypair, Ed25519PrivateKey},
-    public::Ed25519PublicKey,
-};
-use ed25519_dalek::SigningKey;
 use scp_client::input::ssh_key;
+pub use scp_client::input::ssh_key::pair;
 
 use crate::{
     error::{CliError, Result},
@@ -17,14 +12,6 @@ use crate::{
 
 /// Larger than any public key that OpenSSH writes, also in UTF-16.
 const KEY_FILE_BYTES_MAX: usize = 32 << 10;
-
-/// A pair as the files that `ssh-keygen` would have written.
-pub struct Pair {
-    /// One line for `authorized_keys`.
-    pub public: String,
-    /// `-----BEGIN OPENSSH PRIVATE KEY-----…`, without a passphrase.
-    pub private: String,
-}
 
 /// The line in a public key's file, or given in place of that file. A private key is refused before it leaves this machine.
 pub fn read_public(path: &Path) -> Result<String> {
@@ -36,19 +23,6 @@ pub fn read_public(path: &Path) -> Result<String> {
     ssh_key::read(&text).map_err(|error| {
         CliError::usage(format!("{name} is not a public key for SSH: {error}")).remedy(error.remedy(&name))
     })
-}
-
-/// An ed25519 pair from 32 random bytes.
-pub fn pair(secret: [u8; 32], comment: &str) -> Pair {
-    let public = Ed25519PublicKey(SigningKey::from_bytes(&secret).verifying_key().to_bytes());
-    let keys = Ed25519Keypair { public, private: Ed25519PrivateKey::from_bytes(&secret) };
-    let encoded = PrivateKey::new(keys.into(), comment).and_then(|key| {
-        Ok(Pair {
-            public: key.public_key().to_openssh()?,
-            private: key.to_openssh(LineEnding::LF)?.to_string(),
-        })
-    });
-    encoded.expect("an ed25519 key with a short comment can be encoded")
 }
 
 #[cfg(test)]

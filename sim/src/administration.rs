@@ -82,7 +82,10 @@ fn life(rng: &mut SplitMix, id: u128) -> (Command, Vec<Command>) {
             let id = KeypairId::from_u128(id);
             let create =
                 CreateKeypair { id, project: HOME, name: label, public_key: "ssh-ed25519 AAAA".into() };
-            (Command::CreateKeypair(create), vec![Command::DeleteKeypair(DeleteKeypair { id })])
+            match id.0.as_u128() % 4 {
+                0 => unfinished_image(scp_model::ImageId(id.0), create.name),
+                _ => (Command::CreateKeypair(create), vec![Command::DeleteKeypair(DeleteKeypair { id })]),
+            }
         }
         3 => {
             let id = FlavorId::from_u128(id);
@@ -118,6 +121,30 @@ fn life(rng: &mut SplitMix, id: u128) -> (Command, Vec<Command>) {
         10 => law(rng, id - PASSING),
         _ => floating(rng, id),
     }
+}
+
+/// An image that is registered and never gets data: its upload arrives without having claimed it.
+fn unfinished_image(id: scp_model::ImageId, name: Name) -> (Command, Vec<Command>) {
+    use scp_model::{
+        command::{ChangeImage, FillImage, ImageChange, RegisterImage, RetireImage},
+        image::{Firmware, ImageContent, Pending, Visibility},
+    };
+    let (visibility, pending) = (Visibility::Private, Pending::Queued);
+    let register = RegisterImage { id, project: HOME, name, visibility, pending, changes: Vec::new() };
+    let fill = FillImage {
+        id,
+        basis: Pending::Saving { node: NodeId(1), since: Timestamp(1) },
+        content: ImageContent::NONE,
+        held_by: NodeId(1),
+        firmware: Firmware::Bios,
+        checksums: None,
+    };
+    let later = vec![
+        Command::FillImage(Box::new(fill)),
+        Command::ChangeImage(ChangeImage { id, changes: vec![ImageChange::MinMemoryMib(64)] }),
+        Command::RetireImage(RetireImage { id }),
+    ];
+    (Command::RegisterImage(Box::new(register)), later)
 }
 
 /// A server that requests approval with this token, and never joins.
@@ -157,7 +184,7 @@ fn labelled(rng: &mut SplitMix, subject: Subject) -> Command {
     let value = LabelValue::try_from(format!("{}", rng.below(3))).expect("a digit is a value");
     let labels = [(name("floor"), rng.chance(800).then_some(value))].into();
     let tag = rng.chance(500).then(|| rng.draw());
-    Command::Amend(Box::new(Amend { subject, tag, labels, command: None }))
+    Command::Amend(Box::new(Amend { subject, tag, labels, command: None, annotations: None }))
 }
 
 fn user(id: UserId, label: Name) -> (Command, Vec<Command>) {
@@ -216,17 +243,21 @@ fn delete(kind: Kind, id: ResourceId) -> Command {
 fn network(rng: &mut SplitMix, id: u128) -> (Command, Vec<Command>) {
     let id = ResourceId::from_u128(id);
     let range = "10.77.0.0/24".parse().expect("the constant is a range");
-    let port = Port { network: id, vm: None, mac: None, addresses: BTreeSet::new(), groups: BTreeSet::new() };
+    let port = Port::in_network(id);
     let group = SecurityGroup { admits_members: rng.chance(500), ..SecurityGroup::default() };
     let limit = 100 + rng.below(100);
     let mut forwarding = |number| {
         let (protocol, to_number) = (ForwardProtocol::Tcp, 1 + rng.below(9) as u16);
         let forwards = [PortForward { protocol, number, port: id, to_number }].into();
-        Spec::FloatingIp(FloatingIp { external: EXTERNAL, address: None, port: None, forwards })
+        Spec::FloatingIp(FloatingIp { forwards, ..FloatingIp::of_network(EXTERNAL) })
     };
     let [create_forward, change_forward] = [443, 80].map(&mut forwarding);
     let later = vec![
-        create(id, false, Spec::Subnet(Subnet { network: id, range, gateway: None })),
+        create(
+            id,
+            false,
+            Spec::Subnet(Subnet { network: id, range, gateway: None, options: Default::default() }),
+        ),
         create(id, false, Spec::Port(port)),
         create(id, false, create_forward),
         Command::ChangeResource(Box::new(ChangeResource { id, basis: 1, spec: change_forward })),
@@ -379,7 +410,7 @@ fn floating(rng: &mut SplitMix, id: u128) -> (Command, Vec<Command>) {
         };
         return (create(EXTERNAL, true, Spec::ExternalNetwork(external)), Vec::new());
     }
-    let floating = FloatingIp { external: EXTERNAL, address: None, port: None, forwards: BTreeSet::new() };
+    let floating = FloatingIp::of_network(EXTERNAL);
     (create(id, false, Spec::FloatingIp(floating)), vec![delete(Kind::FloatingIp, id)])
 }
 
@@ -407,7 +438,8 @@ mod tests {
             CreateResource ChangeResource DeleteResource SetResourceQuota ReplacePrimary AllowDatabaseExtension
             SetDataRules SetDataClass SetLegalBasis RecordAccess AddDisk RemoveDisk CreateApiToken RevokeApiToken
             RecordApiTokenUse ApproveJoin SetJoinApproval ChangeEgress RequestJoin
-            RecordVmSnapshot RevertVm AcceptReplica
+            RecordVmSnapshot RevertVm AcceptReplica ControlVm
+            RegisterImage FillImage ChangeImage RetireImage
             MoveToTrash RestoreFromTrash PurgeFromTrash SetTrashRetention SetProtection
             CreateArchive RunTask CancelTask EndSession SetTotp;
         city: InitCity AdmitNode UpdateNode MarkNodeDown MarkNodeUp BindVm EvacuateVm AssignImage AssignReplica AssignMember Report

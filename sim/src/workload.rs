@@ -12,9 +12,9 @@ use scp_model::{
     Answer, Command, DepartmentId, Digest, DiskId, ImageId, Name, NodeId, ProjectId, RequestId, Resources,
     Subject, VmId,
     command::{
-        AddDisk, AdmitNode, ChangeVm, CreateDepartment, CreateImage, CreateProject, CreateVm, DeleteImage,
-        DeleteVm, DrainNode, MoveToTrash, PurgeFromTrash, RebootVm, RemoveDisk, RestoreFromTrash,
-        SetNodeSchedulable, SetQuota, SetVmPower, VmAttachments, VmSize,
+        AddDisk, AdmitNode, ChangeVm, ControlVm, CreateDepartment, CreateImage, CreateProject, CreateVm,
+        DeleteImage, DeleteVm, DrainNode, MoveToTrash, PurgeFromTrash, RebootVm, RemoveDisk,
+        RestoreFromTrash, SetNodeSchedulable, SetQuota, SetVmPower, VmAttachments, VmSize,
     },
     disk::{DiskSeen, SIZE_MIB_MIN},
     image::{Firmware, ImageContent, ImageFormat, Origin, Visibility},
@@ -23,6 +23,7 @@ use scp_model::{
     tenancy::{Quota, QuotaChange},
     trash::PurgeReason,
     vm::VmSpec,
+    vm_control::VmAction,
     volume::VmDisk,
 };
 use uuid::Uuid;
@@ -194,11 +195,17 @@ impl Ledger {
             mac: [2, 0, 0, (number >> 16) as u8, (number >> 8) as u8, number as u8],
             zone: None,
             anti_affinity: rng.chance(300).then(|| name("apart")),
+            affinity: None,
             restart: *rng.pick(&[RestartPolicy::Always, RestartPolicy::OnFailure, RestartPolicy::Never]),
             power: Power::Running,
             reboots: 0,
         };
-        let vm = CreateVm { id: VmId::from_u128(u128::from(number)), spec, attachments: None };
+        let vm = CreateVm {
+            id: VmId::from_u128(u128::from(number)),
+            spec,
+            attachments: None,
+            volumes: Vec::new(),
+        };
         if number.is_multiple_of(2) {
             return Command::CreateVm(Box::new(vm));
         }
@@ -287,7 +294,12 @@ impl Ledger {
         let vm = *rng.pick(&known);
         What::Write(match rng.below(5) {
             0 => self.delete_vm(vm),
-            1 => Command::RebootVm(RebootVm { vm }),
+            // By the VM's number, which takes no random number from the run.
+            1 => match vm.0.as_u128() % 5 {
+                0 => Command::ControlVm(Box::new(ControlVm { vm, action: VmAction::HardReboot })),
+                1 => Command::ControlVm(Box::new(ControlVm { vm, action: VmAction::Pause })),
+                _ => Command::RebootVm(RebootVm { vm }),
+            },
             2 => Command::SetVmPower(SetVmPower { vm, power: Power::Stopped }),
             3 => {
                 let resources = Resources { vcpus: 1, memory_mib: 64 * rng.between(1, 6), disk_mib: 16 };

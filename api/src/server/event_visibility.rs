@@ -54,6 +54,7 @@ subject_kinds! {
     LoadBalancer = "load_balancer", Subject::Resource(ResourceKey { kind: Kind::LoadBalancer, .. }),
     Certificate = "certificate", Subject::Resource(ResourceKey { kind: Kind::Certificate, .. }),
     AppSettings = "app_settings", Subject::Resource(ResourceKey { kind: Kind::AppSettings, .. }),
+    ServerGroup = "server_group", Subject::Resource(ResourceKey { kind: Kind::ServerGroup, .. }),
 }
 
 impl SubjectKind {

@@ -1,6 +1,7 @@
 //! API tests against an in-process city: the real state machine, without a cluster network.
 
 mod access;
+mod annotations;
 mod apps;
 mod ask;
 mod assets;
@@ -23,6 +24,14 @@ mod labels;
 mod native;
 mod native_watch;
 mod openapi;
+mod openstack;
+mod openstack_compute;
+mod openstack_identity;
+mod openstack_image;
+mod openstack_network;
+mod openstack_permissions;
+mod openstack_services;
+mod openstack_volume;
 mod packages;
 mod pages;
 mod perimeter;

@@ -1,19 +1,119 @@
 //! `scpctl vm create`: builds the request from the arguments and prints the result.
 
+use std::path::PathBuf;
+
+use clap::ValueEnum;
 use data_encoding::BASE64;
 use scp_client::v1;
 
 use super::{
-    deletion,
+    deletion, label,
     resource::security_group::rules,
-    vm::{Create, Disk, Restart, rows, show},
+    vm::{rows, show},
 };
 use crate::{
     app::App,
     error::{CliError, Result},
     output::Out,
-    sshkey, user_data, wait,
+    quantity, sshkey, user_data, wait,
 };
+
+#[derive(Debug, Clone, Copy, PartialEq, Eq, ValueEnum)]
+pub enum Restart {
+    /// Start it again however it ended
+    Always,
+    /// Start it again after a crash; respect a shutdown from inside
+    OnFailure,
+    /// Leave it as it is
+    Never,
+}
+
+#[derive(Debug, Clone, Copy, PartialEq, Eq, ValueEnum)]
+pub enum Disk {
+    /// It is on several servers, and goes with the VM
+    Lasting,
+    /// It is lost: the VM restarts from its image
+    Ephemeral,
+}
+
+#[derive(Debug, clap::Args)]
+pub struct Create {
+    /// Name of the VM; with --count, NAME-1, NAME-2, …
+    #[arg(value_name = "NAME")]
+    pub name: String,
+    /// Image to start from (name or id)
+    #[arg(long, short, required_unless_present = "boot_volume")]
+    pub image: Option<String>,
+    /// Existing volume to boot from, in place of an image and a new disk
+    #[arg(long, value_name = "VOLUME", conflicts_with_all = ["image", "disk", "disk_size", "replicas"])]
+    pub boot_volume: Option<String>,
+    /// Existing volume to attach; may be repeated
+    #[arg(long)]
+    pub volume: Vec<String>,
+    /// Delete the volumes of --boot-volume and --volume with the VM
+    #[arg(long)]
+    pub delete_volumes: bool,
+    /// Existing port to attach (name or id); may be repeated
+    #[arg(long)]
+    pub port: Vec<String>,
+    /// Size (name or id) [default: small, or the smallest that the image fits]
+    #[arg(long, short)]
+    pub flavor: Option<String>,
+    /// SSH key to let in (name or id); may be repeated
+    #[arg(long, short, visible_alias = "key", aliases = ["key-name", "ssh-key"])]
+    pub keypair: Vec<String>,
+    /// Give it a floating IP
+    #[arg(long)]
+    pub public: bool,
+    /// Incoming traffic to allow: tcp:22, udp:5000-5010, icmp or any; several with commas
+    #[arg(long, value_name = "PROTOCOL[:PORTS]", value_delimiter = ',')]
+    pub allow: Vec<String>,
+    /// Network to connect it to; may be repeated [default: the project's own]
+    #[arg(long)]
+    pub network: Vec<String>,
+    /// Security group, in place of `default`; may be repeated
+    #[arg(long, value_name = "GROUP")]
+    pub security_group: Vec<String>,
+    /// Where its public address is from; needed where there are several
+    #[arg(long, value_name = "NETWORK", requires = "public")]
+    pub external_network: Option<String>,
+    /// What happens to its disk when its server is lost
+    #[arg(long, value_enum, default_value_t = Disk::Lasting)]
+    pub disk: Disk,
+    /// Size of its disk, for example 20GiB [default: the flavor's]
+    #[arg(long, value_name = "SIZE", value_parser = quantity::disk)]
+    pub disk_size: Option<quantity::Disk>,
+    /// Number of replicas of its disk [default: 2]
+    #[arg(long, value_parser = clap::value_parser!(u8).range(1..=3))]
+    pub replicas: Option<u8>,
+    /// cloud-init user data; - reads it from stdin
+    #[arg(long, value_name = "FILE")]
+    pub user_data: Option<PathBuf>,
+    /// Only in this zone
+    #[arg(long, alias = "availability-zone")]
+    pub zone: Option<String>,
+    /// Labels, such as team=water; several with commas
+    #[arg(long = "label", short = 'l', value_name = "KEY=VALUE", value_delimiter = ',', value_parser = label::label)]
+    pub labels: Vec<(String, Option<String>)>,
+    /// VMs of one group never share a node
+    #[arg(long, value_name = "GROUP")]
+    pub anti_affinity: Option<String>,
+    /// VMs of one group always share a node
+    #[arg(long, value_name = "GROUP", conflicts_with = "anti_affinity")]
+    pub affinity: Option<String>,
+    /// Restart policy: what to do when the guest shuts down or crashes
+    #[arg(long, value_enum, default_value_t = Restart::OnFailure)]
+    pub restart: Restart,
+    /// Create it without starting it
+    #[arg(long)]
+    pub stopped: bool,
+    /// Protect it against deletion
+    #[arg(long)]
+    pub protect: bool,
+    /// How many
+    #[arg(long, default_value_t = 1, value_parser = clap::value_parser!(u16).range(1..=1000))]
+    pub count: u16,
+}
 
 pub async fn run(order: &Create, app: &App) -> Result<()> {
     let client = app.client().await?;
@@ -89,23 +189,29 @@ fn tell_hostname(name: &str, out: Out) {
 fn request(order: &Create, project: Option<String>, out: Out) -> Result<v1::VmCreate> {
     order.keypair.iter().try_for_each(|name| is_name_of_keypair(name))?;
     let user_data = order.user_data.as_deref().map(|file| user_data::read(file, out)).transpose()?;
+    let volume = |name: &String| v1::VmVolume { volume: name.clone(), delete_with_vm: order.delete_volumes };
+    let existing =
+        order.port.iter().map(|port| v1::VmPort { port: Some(port.clone()), ..Default::default() });
     Ok(v1::VmCreate {
         id: None,
         name: String::new(),
         project,
         flavor: order.flavor.clone().unwrap_or_default(),
-        image: order.image.clone(),
+        image: order.image.clone().unwrap_or_default(),
         keypairs: order.keypair.clone(),
         user_data_base64: user_data.map(|bytes| BASE64.encode(&bytes)),
         zone: order.zone.clone(),
         anti_affinity: order.anti_affinity.clone(),
+        affinity: order.affinity.clone(),
+        boot_volume: order.boot_volume.as_ref().map(volume),
+        volumes: order.volume.iter().map(volume).collect(),
         restart: match order.restart {
             Restart::Always => v1::RestartPolicy::Always,
             Restart::OnFailure => v1::RestartPolicy::OnFailure,
             Restart::Never => v1::RestartPolicy::Never,
         },
         power: if order.stopped { v1::Power::Stopped } else { v1::Power::Running },
-        ports: ports(order),
+        ports: existing.chain(ports(order)).collect(),
         allow: rules(&order.allow, None),
         public: order.public,
         external_network: order.external_network.clone(),
@@ -119,7 +225,8 @@ fn request(order: &Create, project: Option<String>, out: Out) -> Result<v1::VmCr
 /// A port in each network that was named; none: as usual.
 fn ports(order: &Create) -> Vec<v1::VmPort> {
     let security_groups = Some(order.security_group.clone()).filter(|groups| !groups.is_empty());
-    let port = |network| v1::VmPort { network, addresses: vec![], security_groups: security_groups.clone() };
+    let port =
+        |network| v1::VmPort { network, security_groups: security_groups.clone(), ..Default::default() };
     match (order.network.as_slice(), &security_groups) {
         ([], None) => Vec::new(),
         ([], Some(_)) => vec![port(None)],

@@ -1,5 +1,6 @@
 //! The subcommands, one file per noun, with their arguments and implementation.
 
+pub mod annotate;
 pub mod audit;
 pub mod backup;
 pub mod completions;
@@ -15,6 +16,7 @@ pub mod federate;
 pub mod flavor;
 pub mod holdings;
 pub mod image;
+mod image_settings;
 pub mod init;
 pub mod join;
 pub mod join_approval;
@@ -24,6 +26,7 @@ pub mod leave;
 pub mod login;
 pub mod manual;
 pub mod node;
+pub mod openstack;
 pub mod overcommit;
 pub mod project;
 pub mod recover;
@@ -39,4 +42,5 @@ pub mod tunnel;
 pub mod user;
 pub mod vm;
 pub mod vm_change;
+pub mod vm_control;
 pub mod vm_snapshot;

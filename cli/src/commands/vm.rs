@@ -1,16 +1,13 @@
 //! `scpctl vm`: virtual machines.
 
-use std::path::PathBuf;
-
-use clap::ValueEnum;
 use scp_client::v1;
 
 use crate::{
     app::App,
-    commands::{console, create, deletion, explain, label, ssh, vm_change, vm_snapshot},
+    commands::{console, create, deletion, explain, label, ssh, vm_change, vm_control, vm_snapshot},
     error::{CliError, Exit, Result},
     output::{bytes, count, duration_ms, fields, mib, table},
-    quantity, wait,
+    wait,
 };
 
 /// Virtual machines
@@ -26,7 +23,7 @@ use crate::{
 pub enum Command {
     /// Create a VM and start it
     #[command(visible_alias = "launch", aliases = ["run", "add", "new"])]
-    Create(Box<Create>),
+    Create(Box<create::Create>),
     /// VMs of the project
     #[command(visible_alias = "ls")]
     List {
@@ -48,7 +45,15 @@ pub enum Command {
     Stop(Names),
     /// Restart the guest in place
     #[command(visible_alias = "restart")]
-    Reboot(Names),
+    Reboot {
+        #[command(flatten)]
+        names: Names,
+        /// Power it off and on, without a shutdown
+        #[arg(long)]
+        hard: bool,
+    },
+    #[command(flatten)]
+    Control(vm_control::Command),
     /// Give a VM another size; one that runs has it from its next start on
     ///
     /// If its server lacks the capacity, the VM starts on another one, with its disk. Disks only grow.
@@ -132,88 +137,6 @@ pub struct Names {
     pub names: Vec<String>,
 }
 
-#[derive(Debug, Clone, Copy, PartialEq, Eq, ValueEnum)]
-pub enum Restart {
-    /// Start it again however it ended
-    Always,
-    /// Start it again after a crash; respect a shutdown from inside
-    OnFailure,
-    /// Leave it as it is
-    Never,
-}
-
-#[derive(Debug, Clone, Copy, PartialEq, Eq, ValueEnum)]
-pub enum Disk {
-    /// It is on several servers, and goes with the VM
-    Lasting,
-    /// It is lost: the VM restarts from its image
-    Ephemeral,
-}
-
-#[derive(Debug, clap::Args)]
-pub struct Create {
-    /// Name of the VM; with --count, NAME-1, NAME-2, …
-    #[arg(value_name = "NAME")]
-    pub name: String,
-    /// Image to start from (name or id)
-    #[arg(long, short)]
-    pub image: String,
-    /// Size (name or id) [default: small, or the smallest that the image fits]
-    #[arg(long, short)]
-    pub flavor: Option<String>,
-    /// SSH key to let in (name or id); may be repeated
-    #[arg(long, short, visible_alias = "key", aliases = ["key-name", "ssh-key"])]
-    pub keypair: Vec<String>,
-    /// Give it a floating IP
-    #[arg(long)]
-    pub public: bool,
-    /// Incoming traffic to allow: tcp:22, udp:5000-5010, icmp or any; several with commas
-    #[arg(long, value_name = "PROTOCOL[:PORTS]", value_delimiter = ',')]
-    pub allow: Vec<String>,
-    /// Network to connect it to; may be repeated [default: the project's own]
-    #[arg(long)]
-    pub network: Vec<String>,
-    /// Security group, in place of `default`; may be repeated
-    #[arg(long, value_name = "GROUP")]
-    pub security_group: Vec<String>,
-    /// Where its public address is from; needed where there are several
-    #[arg(long, value_name = "NETWORK", requires = "public")]
-    pub external_network: Option<String>,
-    /// What happens to its disk when its server is lost
-    #[arg(long, value_enum, default_value_t = Disk::Lasting)]
-    pub disk: Disk,
-    /// Size of its disk, for example 20GiB [default: the flavor's]
-    #[arg(long, value_name = "SIZE", value_parser = quantity::disk)]
-    pub disk_size: Option<quantity::Disk>,
-    /// Number of replicas of its disk [default: 2]
-    #[arg(long, value_parser = clap::value_parser!(u8).range(1..=3))]
-    pub replicas: Option<u8>,
-    /// cloud-init user data; - reads it from stdin
-    #[arg(long, value_name = "FILE")]
-    pub user_data: Option<PathBuf>,
-    /// Only in this zone
-    #[arg(long, alias = "availability-zone")]
-    pub zone: Option<String>,
-    /// Labels, such as team=water; several with commas
-    #[arg(long = "label", short = 'l', value_name = "KEY=VALUE", value_delimiter = ',', value_parser = label::label)]
-    pub labels: Vec<(String, Option<String>)>,
-    /// VMs of one group never share a node
-    #[arg(long, value_name = "GROUP")]
-    pub anti_affinity: Option<String>,
-    /// Restart policy: what to do when the guest shuts down or crashes
-    #[arg(long, value_enum, default_value_t = Restart::OnFailure)]
-    pub restart: Restart,
-    /// Create it without starting it
-    #[arg(long)]
-    pub stopped: bool,
-    /// Protect it against deletion
-    #[arg(long)]
-    pub protect: bool,
-    /// How many
-    #[arg(long, default_value_t = 1, value_parser = clap::value_parser!(u16).range(1..=1000))]
-    pub count: u16,
-}
-
 pub async fn run(command: &Command, app: &App) -> Result<()> {
     match command {
         Command::Create(order) => create::run(order, app).await,
@@ -226,7 +149,9 @@ pub async fn run(command: &Command, app: &App) -> Result<()> {
         }
         Command::Start(Names { names }) => change(app, names, Change::Start).await,
         Command::Stop(Names { names }) => change(app, names, Change::Stop).await,
-        Command::Reboot(Names { names }) => change(app, names, Change::Reboot).await,
+        Command::Reboot { names, hard: false } => change(app, &names.names, Change::Reboot).await,
+        Command::Reboot { names, hard: true } => change(app, &names.names, Change::HardReboot).await,
+        Command::Control(command) => vm_control::run(command, app).await,
         Command::Label(order) => {
             let project = app.within(&order.name);
             label::set(app, "vms", project.as_deref(), order, show).await
@@ -264,6 +189,7 @@ enum Change {
     Start,
     Stop,
     Reboot,
+    HardReboot,
 }
 
 async fn change(app: &App, names: &[String], change: Change) -> Result<()> {
@@ -278,11 +204,14 @@ async fn change(app: &App, names: &[String], change: Change) -> Result<()> {
             Change::Start => client.start_vm(&vm.id, None).await.map(drop)?,
             Change::Stop => client.stop_vm(&vm.id, None).await.map(drop)?,
             Change::Reboot => client.reboot_vm(&vm.id, None).await.map(drop)?,
+            Change::HardReboot => {
+                client.control_vm(&vm.id, None, &v1::VmActionKind::HardReboot.into()).await.map(drop)?
+            }
         }
         let what = match change {
             Change::Start => "is being started",
             Change::Stop => "is being stopped",
-            Change::Reboot => "is being rebooted",
+            Change::Reboot | Change::HardReboot => "is being rebooted",
         };
         app.out.talk(format!("VM {} {what}.", vm.name));
     }
@@ -290,7 +219,7 @@ async fn change(app: &App, names: &[String], change: Change) -> Result<()> {
         let goal = match change {
             Change::Start => wait::Goal::Running,
             Change::Stop => wait::Goal::Stopped,
-            Change::Reboot => wait::Goal::Rebooted,
+            Change::Reboot | Change::HardReboot => wait::Goal::Rebooted,
         };
         for vm in &vms {
             let reached = wait::vm(app, client, &vm.id, goal).await?;
@@ -319,16 +248,17 @@ pub fn phase(phase: v1::VmPhase) -> &'static str {
 pub fn known_phase(vm: &v1::Vm) -> &'static str {
     match vm.phase {
         v1::VmPhase::Starting | v1::VmPhase::Running | v1::VmPhase::Stopping if vm.node_down => "unknown",
+        v1::VmPhase::Running if vm.paused && vm.observed_generation >= vm.generation => "paused",
         reported => phase(reported),
     }
 }
 
 fn phase_since(vm: &v1::Vm) -> String {
     let reported = format!("{} since {}", phase(vm.phase), vm.since);
-    if known_phase(vm) == phase(vm.phase) {
-        reported
-    } else {
-        format!("unknown: its server is down (last report: {reported})")
+    match known_phase(vm) {
+        "unknown" => format!("unknown: its server is down (last report: {reported})"),
+        "paused" => "paused".into(),
+        _ => reported,
     }
 }
 
@@ -398,8 +328,10 @@ pub fn show(vm: &v1::Vm) -> String {
         about
             .into_iter()
             .chain(deletion::row(vm.protected))
+            .chain(vm_control::rows(vm))
             .chain(forwards(vm))
-            .chain(label::row(&vm.labels)),
+            .chain(label::row(&vm.labels))
+            .chain(super::annotate::rows(vm.annotations.as_ref())),
     )
 }
 

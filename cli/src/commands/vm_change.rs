@@ -23,10 +23,16 @@ pub struct Resize {
     /// Restart it gracefully, so that it gets its new size now
     #[arg(long)]
     pub restart: bool,
+    /// Restart it now, and keep the way back open until `vm confirm-resize` or `vm revert-resize`
+    #[arg(long, conflicts_with = "restart")]
+    pub trial: bool,
 }
 
 pub async fn resize(order: &Resize, app: &App) -> Result<()> {
     let (name, flavor) = (&order.name, &order.flavor);
+    if order.trial {
+        return super::vm_control::resize_on_trial(name, flavor, app).await;
+    }
     let client = app.client().await?;
     let change = v1::VmChange { flavor: Some(flavor.clone()), ..v1::VmChange::default() };
     let mut vm = client.change_vm(name, app.within(name).as_deref(), &change).await?;
@@ -84,9 +90,9 @@ pub async fn protect(name: &str, is_protected: bool, app: &App) -> Result<()> {
     deletion::protect(app, "vms", &vm.id, &vm.name, is_protected).await
 }
 
-/// Whether it boots from a volume, which would come first among its volumes.
+/// Whether it boots from a volume of its own, which would come first among its volumes.
 async fn has_lasting_disk(client: &Client, vm: &v1::Vm) -> Result<bool> {
-    let Some(first) = vm.volumes.first() else { return Ok(false) };
+    let Some(first) = vm.volumes.first().filter(|_| !vm.has_boot_volume) else { return Ok(false) };
     Ok(client.get_resource::<v1::Volume>(&first.id, None).await?.spec.boots)
 }
 

@@ -5,11 +5,14 @@
 //!  running       nothing              start it
 //!                running              none; reboot it if a reboot was requested since
 //!                paused               resume it (an EnsureVm), with backoff
+//!                                     a hard reboot of either: power it off, then as stopped
 //!                stopped              start it
 //!                crashed              follow its restart policy, with backoff
 //!                shut down by itself  policy Always: as crashed; otherwise report it, and the desired
 //!                                     state becomes stopped
 //!                either of the last two, but its owner changed it since: start it
+//!  paused        paused               none
+//!                anything else        as for running; the EnsureVm also pauses it
 //!  stopped       running, paused      stop it
 //!                anything else        none, unless a start is in progress or failed with an unknown
 //!                                     outcome: then stop it, too
@@ -25,6 +28,7 @@ use scp_model::{
     op::{Card, EnsureVm, Root, Seed, VolumeDisk},
     sandbox::{Power, RestartPolicy},
     vm::Vm,
+    vm_control::VmTask,
     volume::FileDisk,
 };
 
@@ -45,6 +49,8 @@ pub(crate) enum Intent {
     /// It runs; only its record is older than the spec.
     Refresh,
     Reboot,
+    /// The first half of a hard reboot.
+    PowerOff,
     Stop,
     /// It ended and stays so.
     Leave,
@@ -70,10 +76,15 @@ pub(crate) fn intent(vm: &Vm, fact: Option<&VmFact>) -> Intent {
 
 fn intent_running(vm: &Vm, fact: &VmFact) -> Intent {
     let changed = fact.generation < vm.generation || fact.reboots < vm.spec.reboots;
+    let is_hard_reboot = vm.control.task == Some(VmTask::HardReboot) && fact.reboots < vm.spec.reboots;
+    let is_paused = vm.control.is_paused;
     match (fact.run, vm.spec.restart) {
+        (RunState::Running | RunState::Paused, _) if is_hard_reboot => Intent::PowerOff,
         (RunState::Running, _) if fact.reboots < vm.spec.reboots => Intent::Reboot,
-        (RunState::Running, _) if changed => Intent::Refresh,
+        (RunState::Running, _) if changed || is_paused => Intent::Refresh,
         (RunState::Running, _) => Intent::Rest,
+        (RunState::Paused, _) if is_paused && fact.generation < vm.generation => Intent::Refresh,
+        (RunState::Paused, _) if is_paused => Intent::Rest,
         (RunState::Paused, _) => Intent::Resume,
         (RunState::Stopped, _) => Intent::Start,
         (RunState::Shutdown | RunState::Crashed, _) if changed => Intent::Start,
@@ -90,6 +101,8 @@ pub(crate) struct Parts {
     pub(crate) root: Root,
     /// The file that its root volume began as, if it did.
     pub(crate) began_as: Option<FileDisk>,
+    /// Its root volume existed before it, and may have served another VM.
+    pub(crate) has_boot_volume: bool,
     pub(crate) volumes: Vec<VolumeDisk>,
     pub(crate) cards: Vec<Card>,
     pub(crate) nested_virtualisation: bool,
@@ -98,8 +111,12 @@ pub(crate) struct Parts {
 
 /// The order to have the VM running.
 pub(crate) fn ensure(vm: &Vm, epoch: Epoch, parts: Parts) -> Op {
-    let Parts { resources, root, began_as, volumes, cards, nested_virtualisation, firmware } = parts;
+    let Parts { resources, root, began_as, has_boot_volume, volumes, cards, nested_virtualisation, firmware } =
+        parts;
     let spec = &vm.spec;
+    // The guest runs its first-boot steps for each VM that boots from the volume.
+    let instance_id =
+        if has_boot_volume { vm.id.to_string() } else { instance_id(vm.id, epoch, &root, began_as) };
     Op::EnsureVm(Box::new(EnsureVm {
         vm: vm.id,
         epoch,
@@ -107,7 +124,7 @@ pub(crate) fn ensure(vm: &Vm, epoch: Epoch, parts: Parts) -> Op {
         name: spec.name.clone(),
         resources,
         seed: Seed {
-            instance_id: instance_id(vm.id, epoch, &root, began_as),
+            instance_id,
             hostname: spec.name.hostname(),
             ssh_keys: spec.ssh_keys.clone(),
             user_data: spec.user_data.clone(),
@@ -119,6 +136,7 @@ pub(crate) fn ensure(vm: &Vm, epoch: Epoch, parts: Parts) -> Op {
         nested_virtualisation,
         firmware,
         reboots: spec.reboots,
+        is_paused: vm.control.is_paused,
     }))
 }
 
@@ -133,6 +151,10 @@ fn instance_id(vm: VmId, epoch: Epoch, root: &Root, began_as: Option<FileDisk>) 
 
 pub(crate) fn stop(vm: &Vm, epoch: Epoch) -> Op {
     Op::StopVm { vm: vm.id, epoch, generation: vm.generation, grace_ms: STOP_GRACE_MS }
+}
+
+pub(crate) fn power_off(vm: &Vm, epoch: Epoch) -> Op {
+    Op::StopVm { vm: vm.id, epoch, generation: vm.generation, grace_ms: 0 }
 }
 
 pub(crate) fn reboot(vm: &Vm, epoch: Epoch) -> Op {

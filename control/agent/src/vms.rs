@@ -73,6 +73,7 @@ impl<'a> Round<'a> {
             | Intent::Resume
             | Intent::Refresh
             | Intent::Reboot
+            | Intent::PowerOff
             | Intent::Stop
             | Intent::TellShutdown => {
                 let running = here.fact.filter(|fact| fact.run == RunState::Running);
@@ -96,6 +97,12 @@ impl<'a> Round<'a> {
             Intent::Reboot => {
                 if self.hold.is_none() {
                     self.ask(vm::reboot(here.vm, here.epoch));
+                }
+                None
+            }
+            Intent::PowerOff => {
+                if self.caught_up && self.hold.is_none() {
+                    self.ask(vm::power_off(here.vm, here.epoch));
                 }
                 None
             }
@@ -146,7 +153,17 @@ impl<'a> Round<'a> {
             false => Firmware::Bios,
         };
         let resources = self.state.size(here.vm);
-        let parts = vm::Parts { resources, root, began_as, volumes, cards, nested_virtualisation, firmware };
+        let has_boot_volume = self.state.boot_volume_of(here.vm.id).is_some();
+        let parts = vm::Parts {
+            resources,
+            root,
+            began_as,
+            has_boot_volume,
+            volumes,
+            cards,
+            nested_virtualisation,
+            firmware,
+        };
         self.ask(vm::ensure(here.vm, here.epoch, parts));
         None
     }
@@ -225,7 +242,7 @@ impl<'a> Round<'a> {
                 }
             },
             Intent::Refresh | Intent::Reboot => (VmPhase::Running, failure.or(waits_for)),
-            Intent::Stop => (VmPhase::Stopping, failure),
+            Intent::Stop | Intent::PowerOff => (VmPhase::Stopping, failure),
             Intent::Start => match (&waits_for, starting || failure.is_some()) {
                 (Some(_), _) => (VmPhase::Bound, waits_for),
                 (None, true) => (VmPhase::Starting, failure),
@@ -264,6 +281,7 @@ fn observed_generation(here: &Here<'_>) -> u64 {
         | Intent::Resume
         | Intent::Refresh
         | Intent::Reboot
+        | Intent::PowerOff
         | Intent::Stop
         | Intent::TellShutdown => {
             let seen = here.fact.map(|fact| fact.generation.min(here.vm.generation));

@@ -29,7 +29,7 @@ fn town() -> Town {
     let other = town.vm("other").spec.clone();
     let spec = VmSpec { name: town::name("web"), mac: [2; 6], ..(*other).clone() };
     let attachments = Some(VmAttachments { network: VmNetwork::default(), disk: VmDisk::Ephemeral });
-    let create = CreateVm { id: WEB, spec, attachments };
+    let create = CreateVm { id: WEB, spec, volumes: Vec::new(), attachments };
     town.lead(Command::CreateVm(Box::new(create))).expect("a VM");
     let basis = town.state.compute.vms[&WEB].generation;
     town.lead(Command::BindVm(BindVm { vm: WEB, node: town.node("n1"), basis })).expect("a place");
@@ -46,7 +46,7 @@ fn town() -> Town {
     make(&mut town, external, None, Spec::ExternalNetwork(network));
     let port = town.state.ports_of(WEB).next().expect("it is connected").0.id;
     let forward = PortForward { protocol: ForwardProtocol::Tcp, number: 2222, port, to_number: 22 };
-    let floating = FloatingIp { external, address: None, port: None, forwards: [forward].into() };
+    let floating = FloatingIp { forwards: [forward].into(), ..FloatingIp::of_network(external) };
     make(&mut town, ResourceId::from_u128(2), Some(other.project), Spec::FloatingIp(floating));
     town
 }

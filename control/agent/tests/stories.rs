@@ -6,12 +6,14 @@
 //! vm web image=cirros restart=never       the VM is requested
 //! bind web n1 | evacuate web | delete web | start web | stop web | reboot web | resize web | assign cirros n1
 //! down n1 | up n1                         as the leader declares it
+//! suspend web | resume web | reset web    its owner pauses it, resumes it, or reboots it hard
 //! crash web | shut web | pause web        the guest exits; the engine reports it
 //! noted web                               its driver has noted a reboot, and the guest still runs
 //! lose web | lose cirros | orphan win95   somebody tampers with the server
 //! restart                                 the process restarts, and observes
 //! power-cut                               the server restarts
 //! behind | caught-up                      whether the local state is up to date
+//! upgrade                                 the city rises to the third level
 //! wait 1000                               milliseconds pass
 //! plan                                    prints ops and reports; reports reach the state
 //! done | fails retryable disk is full     completes the oldest op that is in progress
@@ -31,11 +33,13 @@ use scp_agent::{Agent, Failure, FailureClass, Standing};
 use scp_model::{
     Actor, Command, Epoch, Fact, Op, Report, Resources, Timestamp, VmId,
     command::{
-        AssignImage, BindVm, ChangeVm, DeleteVm, EvacuateVm, MarkNodeUp, RebootVm, SetVmPower, VmSize,
+        AssignImage, BindVm, ChangeVm, ControlVm, DeleteVm, EvacuateVm, MarkNodeUp, RebootVm, SetVmPower,
+        VmSize,
     },
     fact::{RunState, VmFact},
     node::Orphan,
     sandbox::{Power, RestartPolicy},
+    vm_control::VmAction,
 };
 use scp_state::State;
 use server::Server;
@@ -99,6 +103,7 @@ impl Story {
                 self.server.now = self.town.now;
             }
             ["behind"] => self.behind = Some(self.town.state.clone()),
+            ["upgrade"] => [2, 3].into_iter().for_each(|protocol| self.town.rise_to(protocol)),
             ["caught-up"] => self.behind = None,
             ["restart"] => self.restart(),
             ["power-cut"] => {
@@ -173,6 +178,14 @@ impl Story {
             }
             "delete" => self.lead(Command::DeleteVm(DeleteVm { vm: self.town.vm_id(subject) })),
             "reboot" => self.lead(Command::RebootVm(RebootVm { vm: self.town.vm_id(subject) })),
+            "suspend" | "resume" | "reset" => {
+                let action = match verb {
+                    "suspend" => VmAction::Pause,
+                    "resume" => VmAction::Unpause,
+                    _ => VmAction::HardReboot,
+                };
+                self.lead(Command::ControlVm(Box::new(ControlVm { vm: self.town.vm_id(subject), action })))
+            }
             // It gets twice the memory.
             "resize" => {
                 let vm = self.town.vm(subject);

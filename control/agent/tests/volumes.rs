@@ -34,7 +34,7 @@ fn town() -> Town {
     let other = town.vm("other").clone();
     let spec = VmSpec { name: town::name("web"), mac: [2; 6], ..(*other.spec).clone() };
     let attachments = VmAttachments { network: VmNetwork::default(), disk: VmDisk::Volume { replicas: 1 } };
-    let create = CreateVm { id: WEB, spec, attachments: Some(attachments) };
+    let create = CreateVm { id: WEB, spec, volumes: Vec::new(), attachments: Some(attachments) };
     town.lead(Command::CreateVm(Box::new(create))).expect("a VM");
     let spec = Spec::Volume(Volume {
         size_mib: 2048,
@@ -222,7 +222,12 @@ fn a_resized_guest_is_not_taken_from_a_node_that_is_down_by_a_reboot() {
         let (vm, resources) = (VmId::from_u128(3), Resources { vcpus: 2, ..spec.resources });
         let spec = VmSpec { name: town::name("shop"), mac: [6; 6], ..spec };
         let (network, disk) = (VmNetwork::default(), VmDisk::Volume { replicas: 2 });
-        let create = CreateVm { id: vm, spec, attachments: Some(VmAttachments { network, disk }) };
+        let create = CreateVm {
+            id: vm,
+            spec,
+            volumes: Vec::new(),
+            attachments: Some(VmAttachments { network, disk }),
+        };
         town.lead(Command::CreateVm(Box::new(create))).expect("a VM");
         let volume = town.state.root_of(vm).expect("its disk is a volume");
         let copy = AssignReplica { volume, node: town.node("n1"), wanted: true, basis: 0 };

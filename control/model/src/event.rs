@@ -308,4 +308,8 @@ pub enum EventKind {
     RouterAddressMoved {
         node: NodeId,
     },
+    /// Its display name, description, metadata, tags or attributes changed.
+    Annotated,
+    Vm(crate::vm_control::VmEvent),
+    ImageChanged,
 }

@@ -71,6 +71,8 @@ pub enum Obstacle {
     OtherVersion { engine: String, has: String, needs: String },
     #[error("is in {country}, where its data may not be: {forbidden}")]
     Residency { country: Country, forbidden: Forbidden },
+    #[error("does not hold {vm} of the same affinity group {group}")]
+    Affinity { group: Name, vm: Name },
 }
 
 impl Obstacle {

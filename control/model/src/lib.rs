@@ -15,6 +15,7 @@
 //! [`resource`]: all kinds share one record type and the same commands.
 
 pub mod alert;
+pub mod annotation;
 pub mod app;
 pub mod backup;
 pub mod command;
@@ -51,6 +52,7 @@ pub mod treaty;
 pub mod unit;
 pub mod units;
 pub mod vm;
+pub mod vm_control;
 pub mod vm_snapshot;
 pub mod volume;
 

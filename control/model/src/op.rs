@@ -22,7 +22,7 @@ pub enum Op {
     EnsureImage(EnsureImage),
     /// Drop the node's copy of an image.
     RemoveImage { image: ImageId },
-    /// Have the VM defined and running as ordered. One that is paused goes on; one that runs already goes on, and gets or
+    /// Have the VM defined and running as ordered. One that is paused goes on, unless it is to be paused; one that runs already goes on, and gets or
     /// loses disks and network cards.
     EnsureVm(Box<EnsureVm>),
     /// Have the VM defined and not running: ACPI first, force after `grace_ms`.
@@ -111,6 +111,9 @@ pub struct EnsureVm {
     pub nested_virtualisation: bool,
     pub firmware: Firmware,
     pub reboots: u64,
+    /// The guest is to be paused. Its devices change only after it is resumed.
+    #[serde(default, with = "crate::Since::<3>")]
+    pub is_paused: bool,
 }
 
 /// A network card.

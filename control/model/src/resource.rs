@@ -21,6 +21,7 @@ use crate::{
     site::{Certificate, Front, LoadBalancer, Site},
     trash::Trashed,
     treaty::Treaty,
+    vm_control::ServerGroup,
     volume::Volume,
 };
 
@@ -118,6 +119,7 @@ kinds! {
         LoadBalancer(LoadBalancer) = of_project("load_balancer", 20),
         Certificate(Certificate) = of_project("certificate", 200),
         AppSettings(AppSettings) = of_city("app_settings"),
+        ServerGroup(ServerGroup) = of_project("server_group", 50),
     }
 }
 
@@ -155,7 +157,12 @@ impl Spec {
         let key = |kind: Kind| move |id: &ResourceId| ResourceKey { kind, id: *id };
         match self {
             Self::Subnet(subnet) => [key(Kind::Network)(&subnet.network)].into(),
-            Self::Router(router) => router.networks.iter().map(key(Kind::Network)).collect(),
+            Self::Router(Router { networks, options, .. }) => {
+                let subnets = options.interfaces.keys().map(key(Kind::Subnet));
+                let ports = options.interfaces.values().flatten().map(key(Kind::Port));
+                let external = options.external.iter().map(key(Kind::ExternalNetwork));
+                networks.iter().map(key(Kind::Network)).chain(subnets).chain(ports).chain(external).collect()
+            }
             Self::SecurityGroup(group) => group.groups().map(|id| key(Kind::SecurityGroup)(&id)).collect(),
             Self::Port(port) => {
                 let groups = port.groups.iter().map(key(Kind::SecurityGroup));
@@ -184,6 +191,9 @@ impl Spec {
                     .chain(databases)
                     .chain(shares)
                     .collect()
+            }
+            Self::LoadBalancer(LoadBalancer { front: Front::Private(front), .. }) => {
+                [key(Kind::Network)(&front.network)].into()
             }
             Self::AppSettings(settings) => {
                 settings.address.iter().map(|(external, _)| key(Kind::ExternalNetwork)(external)).collect()

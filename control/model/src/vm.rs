@@ -21,12 +21,15 @@ use serde::{Deserialize, Serialize};
 use crate::{
     ImageId, Name, NodeId, ProjectId, Resources, Since, Timestamp, VmId,
     sandbox::{Placement, Power, RestartPolicy},
+    vm_control::{GroupPolicy, VmControl},
 };
 
 /// The largest cloud-init user data, as in OpenStack and EC2 (before base64).
 pub const USER_DATA_BYTES_MAX: usize = 64 << 10;
 /// The most keys in one VM's `authorized_keys`.
 pub const SSH_KEYS_MAX: usize = 20;
+/// The attribute among a VM's annotations that holds the password which its guest has posted, encrypted with its SSH key.
+pub const PASSWORD_ATTRIBUTE: &str = "password";
 
 /// What was asked for.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
@@ -53,6 +56,19 @@ pub struct VmSpec {
     pub power: Power,
     /// How many reboots were asked for so far.
     pub reboots: u64,
+    /// All VMs of one project and group share a node.
+    #[serde(default, with = "Since::<3>")]
+    pub affinity: Option<Name>,
+}
+
+impl VmSpec {
+    /// The name of its group with this policy.
+    pub fn group(&self, policy: GroupPolicy) -> Option<&Name> {
+        match policy {
+            GroupPolicy::Affinity => self.affinity.as_ref(),
+            GroupPolicy::AntiAffinity => self.anti_affinity.as_ref(),
+        }
+    }
 }
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
@@ -99,6 +115,8 @@ pub struct Vm {
     /// It is being deleted, and its disk is to be kept in the [trash](crate::trash).
     #[serde(default, with = "Since::<3>")]
     pub goes_to_trash: bool,
+    #[serde(default, with = "Since::<3>")]
+    pub control: VmControl,
 }
 
 /// An `Arc` is written as what it holds. serde's own `rc` feature would do the same, but turning it on

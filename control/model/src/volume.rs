@@ -216,6 +216,16 @@ pub enum VmDisk {
     Ephemeral,
     /// A volume of its own, which goes with the VM.
     Volume { replicas: u8 },
+    /// A volume that exists already. It must have begun as the VM's image.
+    Existing(AttachedVolume),
+}
+
+/// An existing volume of a new VM.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
+pub struct AttachedVolume {
+    pub id: ResourceId,
+    /// If it is still attached then.
+    pub is_deleted_with_vm: bool,
 }
 
 /// Where a share's server takes NFS, in its network namespace. The mount protocol of NFS 3 is at the next port.

@@ -88,6 +88,7 @@ fn a_shared_spec_is_written_as_a_plain_one() {
         mac: [2; 6],
         zone: None,
         anti_affinity: None,
+        affinity: None,
         restart: Default::default(),
         power: scp_model::sandbox::Power::Running,
         reboots: 0,
@@ -105,6 +106,7 @@ fn a_shared_spec_is_written_as_a_plain_one() {
         created_at: since,
         is_protected: false,
         goes_to_trash: false,
+        control: Default::default(),
     };
     let json = serde_json::to_value(&vm).expect("a VM is written");
     assert_eq!(json["spec"], serde_json::to_value(&spec).expect("a spec is written"));

@@ -29,13 +29,14 @@ pub(crate) fn place<'a>(round: &Round<'a>, board: &mut Board<'a>, room: usize) -
         if unfit.contains(&needs) || !round.may_bind(vm) {
             continue;
         }
+        let is_in_no_group = vm.spec.anti_affinity.is_none() && vm.spec.affinity.is_none();
         match board.best(vm, |node| round.is_suspected(node)) {
             Some(node) => {
                 board.bind(vm, node);
                 commands.push(Command::BindVm(BindVm { vm: vm.id, node, basis: vm.generation }));
             }
             // Where data may be differs from project to project.
-            None if vm.spec.anti_affinity.is_none() && state.residency.projects.is_empty() => {
+            None if is_in_no_group && state.residency.projects.is_empty() => {
                 unfit.insert(needs);
             }
             None => {}

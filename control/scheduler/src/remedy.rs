@@ -72,6 +72,7 @@ fn free_up<'a>(state: &State, board: &Board<'a>, unit: impl Placeable<'a>) -> Op
             | Obstacle::OtherVersion { .. }
             | Obstacle::Zone { .. }
             | Obstacle::AntiAffinity { .. }
+            | Obstacle::Affinity { .. }
             | Obstacle::Residency { .. } => return None,
         };
         let memory_mib: u64 = victims.iter().map(|victim| victim.spec.resources.memory_mib).sum();

@@ -8,6 +8,7 @@ use scp_model::{
     database::Database,
     image::ReplicaStatus,
     vm::{Vm, VmPhase},
+    vm_control::GroupPolicy,
     volume::{Volume, VolumeStatus},
 };
 
@@ -29,6 +30,8 @@ pub struct Derived {
     pub pending: OrdSet<(Timestamp, VmId)>,
     /// Placed members of each anti-affinity group, by node.
     pub groups: OrdSet<(ProjectId, Name, NodeId, VmId)>,
+    /// The same for affinity groups.
+    pub affinity_groups: OrdSet<(ProjectId, Name, NodeId, VmId)>,
     /// The evictions, by unit.
     pub evictions_of: OrdSet<(Unit, NodeId)>,
     /// Names in use, each within its scope.
@@ -266,10 +269,15 @@ pub(crate) fn seat(state: &mut State, unit: Unit, node: NodeId) {
     seat_beside(state, unit, node);
 }
 
-fn group_of(state: &State, unit: Unit, node: NodeId) -> Option<(ProjectId, Name, NodeId, VmId)> {
+fn group_of(
+    state: &State,
+    unit: Unit,
+    node: NodeId,
+    policy: GroupPolicy,
+) -> Option<(ProjectId, Name, NodeId, VmId)> {
     let Unit::Vm(id) = unit else { return None };
     let spec = &state.compute.vms.get(&id)?.spec;
-    Some((spec.project, spec.anti_affinity.clone()?, node, id))
+    Some((spec.project, spec.group(policy)?.clone(), node, id))
 }
 
 /// The images that a unit needs on its node.
@@ -287,8 +295,11 @@ fn images_of(state: &State, unit: Unit) -> impl Iterator<Item = ImageId> + use<>
 }
 
 fn seat_beside(state: &mut State, unit: Unit, node: NodeId) {
-    if let Some(member) = group_of(state, unit, node) {
+    if let Some(member) = group_of(state, unit, node, GroupPolicy::AntiAffinity) {
         state.derived.groups.insert(member);
+    }
+    if let Some(member) = group_of(state, unit, node, GroupPolicy::Affinity) {
+        state.derived.affinity_groups.insert(member);
     }
     for image in images_of(state, unit) {
         let users = state.derived.image_users_on.entry((image, node)).or_default();
@@ -302,8 +313,11 @@ fn seat_beside(state: &mut State, unit: Unit, node: NodeId) {
 /// The unit is on the node no more.
 pub(crate) fn unseat(state: &mut State, unit: Unit, node: NodeId) {
     state.derived.seats.remove(&(node, unit));
-    if let Some(member) = group_of(state, unit, node) {
+    if let Some(member) = group_of(state, unit, node, GroupPolicy::AntiAffinity) {
         state.derived.groups.remove(&member);
+    }
+    if let Some(member) = group_of(state, unit, node, GroupPolicy::Affinity) {
+        state.derived.affinity_groups.remove(&member);
     }
     for image in images_of(state, unit) {
         let users =

@@ -2,7 +2,7 @@
 //! and applying a plan both decide this here.
 
 use scp_model::{
-    Epoch, ImageId, ProjectId, ResourceId, Resources, Unit,
+    Epoch, ImageId, NodeId, ProjectId, ResourceId, Resources, Unit, VmId,
     app::{InstanceKey, Program, Runtime},
     database::{Database, DatabaseStatus},
     explain::Obstacle,
@@ -45,6 +45,7 @@ pub fn obstacle<'a>(
     ban(state, Holding::Unit(Unit::Vm(vm.id)), node)
         .or_else(|| refusal(node))
         .or_else(|| misfit(vm, node, rival))
+        .or_else(|| separation(state, vm, node))
         .or_else(|| shortage(needs, room))
         // Where it is placed it has its room.
         .or_else(|| {
@@ -174,6 +175,21 @@ fn misfit<'a>(vm: &Vm, node: &Node, rival: impl FnOnce() -> Option<&'a Vm>) -> O
     }
     let group = vm.spec.anti_affinity.as_ref().filter(|_| !scp_mutant::on("anti-affinity-ignored"))?;
     rival().map(|rival| Obstacle::AntiAffinity { group: group.clone(), vm: rival.spec.name.clone() })
+}
+
+/// Whether the VM's affinity group is on other nodes. A member does not count on a node that it has to leave, so that the
+/// group can fail over or be drained: the first member to be placed again determines the node.
+fn separation(state: &State, vm: &Vm, node: &Node) -> Option<Obstacle> {
+    let group = vm.spec.affinity.as_ref()?;
+    let key = |node: u64, id: u128| (vm.spec.project, group.clone(), NodeId(node), VmId::from_u128(id));
+    let stays =
+        |at: &Node| at.is_up() && !at.draining && ban(state, Holding::Unit(Unit::Vm(vm.id)), at).is_none();
+    let mates = || {
+        let members = state.derived.affinity_groups.range(key(0, 0)..=key(u64::MAX, u128::MAX));
+        members.filter(|(_, _, at, id)| *id != vm.id && state.nodes.get(at).is_some_and(stays))
+    };
+    let (.., mate) = mates().next().filter(|_| mates().all(|(_, _, at, _)| *at != node.id))?;
+    Some(Obstacle::Affinity { group: group.clone(), vm: state.compute.vms.get(mate)?.spec.name.clone() })
 }
 
 /// What a node has too little of.

@@ -52,6 +52,7 @@ pub mod trash;
 pub mod treaty;
 pub mod units;
 mod vm_snapshots;
+mod vms;
 pub mod volumes;
 
 use std::sync::Arc;

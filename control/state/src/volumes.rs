@@ -32,6 +32,11 @@ impl State {
         root.map(|(.., id)| *id)
     }
 
+    /// The volume that a VM boots from, if that existed before the VM.
+    pub fn boot_volume_of(&self, vm: VmId) -> Option<ResourceId> {
+        self.root_of(vm).filter(|root| *root != crate::apply::root_volume_id(vm))
+    }
+
     /// A volume of the VM that cannot be opened: whoever has its latest contents is down, or gone for good.
     pub fn lost_volume(&self, vm: VmId) -> Option<&Resource> {
         let is_lost = |volume: &&Resource| {

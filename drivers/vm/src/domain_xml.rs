@@ -85,6 +85,7 @@ pub struct Server {
 pub fn definition_digest(order: &EnsureVm) -> Digest {
     let mut order = order.clone();
     (order.generation, order.reboots, order.epoch) = (0, 0, scp_model::Epoch(0));
+    order.is_paused = false;
     let payload = scp_codec::to_payload(&order).expect("an order is plain data and always encodes");
     Digest(Sha256::digest(payload).into())
 }
@@ -380,6 +381,7 @@ pub(crate) mod tests {
             mac: [0x52, 0x54, 0, 1, 2, 3],
             cards: vec![],
             nested_virtualisation: false,
+            is_paused: false,
             firmware: Firmware::Bios,
             reboots: 1,
         }

@@ -58,6 +58,7 @@ struct Instance {
     stubborn: bool,
     /// None: running.
     off: Option<Off>,
+    is_paused: bool,
     log: Vec<u8>,
     /// Viewers of this run of the guest.
     output: broadcast::Sender<Bytes>,
@@ -66,16 +67,17 @@ struct Instance {
 impl Instance {
     fn new(record: Record, stubborn: bool) -> Self {
         let (output, _) = broadcast::channel(VIEWERS_MAX * 32);
-        Self { record, stubborn, off: Some(Off::Otherwise), log: Vec::new(), output }
+        Self { record, stubborn, off: Some(Off::Otherwise), is_paused: false, log: Vec::new(), output }
     }
 
     fn fact(&self) -> Fact {
+        let active = if self.is_paused { RunState::Paused } else { RunState::Running };
         Fact::Vm(VmFact {
             vm: self.record.vm,
             epoch: self.record.epoch,
             generation: self.record.generation,
             reboots: self.record.reboots,
-            run: self.off.map_or(RunState::Running, |off| off_state(self.record.power, off)),
+            run: self.off.map_or(active, |off| off_state(self.record.power, off)),
             started_at: if self.off.is_none() { self.record.started_at } else { None },
             was_forced: self.off == Some(Off::Forced),
         })
@@ -91,6 +93,7 @@ impl Instance {
 
     fn end(&mut self, off: Off) {
         self.off = Some(off);
+        self.is_paused = false;
         // Viewers' streams end with the guest.
         self.output = broadcast::channel(VIEWERS_MAX * 32).0;
     }
@@ -281,6 +284,9 @@ impl Fake {
             begin(&mut server, vm, now);
         } else {
             instance.record.power = Power::Running;
+        }
+        if let Some(instance) = server.instances.get_mut(&vm).filter(|instance| instance.off.is_none()) {
+            instance.is_paused = order.is_paused;
         }
         Ok(told(&server, vm))
     }

@@ -59,6 +59,7 @@ pub async fn all(world: &mut dyn World) {
     an_obedient_guest_stops_in_order_and_starts_again(world, &*driver).await;
     a_stubborn_guest_is_forced_when_the_grace_is_over(world, &*driver).await;
     a_reboot_is_made_once(world, &*driver).await;
+    a_paused_guest_stays_paused_until_it_is_resumed(world, &*driver).await;
     a_panic_is_a_crash_and_its_last_words_remain(world, &*driver, &mut events).await;
     a_killed_process_is_a_crash(world, &*driver).await;
     a_guest_that_powers_itself_off_has_shut_down(world, &*driver).await;
@@ -164,6 +165,19 @@ async fn starting_twice_is_starting_once(world: &mut dyn World, driver: &dyn Hyp
     assert!(used.memory_rss_kib > 0 && used.disk_read_bytes > 0, "{used:?}");
     remove(world, driver, vm).await;
     assert!(driver.stats(vm).await.is_err());
+}
+
+async fn a_paused_guest_stays_paused_until_it_is_resumed(world: &mut dyn World, driver: &dyn Hypervisor) {
+    let vm = VmId::from_u128(0x120);
+    let order = world.order(vm, EPOCH, Guest::Obedient);
+    let first = start(driver, &order).await;
+    let pause = Op::EnsureVm(Box::new(EnsureVm { generation: 2, is_paused: true, ..order.clone() }));
+    let paused = VmFact { generation: 2, run: RunState::Paused, ..first };
+    assert_eq!(done(driver, &pause).await, paused);
+    assert_eq!(done(driver, &pause).await, paused, "pausing twice is pausing once");
+    let resumed = done(driver, &Op::EnsureVm(Box::new(EnsureVm { generation: 3, ..order }))).await;
+    assert_eq!(resumed, VmFact { generation: 3, ..first }, "it is the same start of the guest");
+    remove(world, driver, vm).await;
 }
 
 async fn a_lower_epoch_is_refused_and_changes_nothing(world: &mut dyn World, driver: &dyn Hypervisor) {

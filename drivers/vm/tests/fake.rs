@@ -47,6 +47,7 @@ fn order(vm: VmId, epoch: Epoch, guest: Guest) -> EnsureVm {
         mac: [2, 0, 0, 0, 0, 1],
         cards: vec![],
         nested_virtualisation: false,
+        is_paused: false,
         firmware: scp_model::image::Firmware::Bios,
         reboots: 0,
     }

@@ -130,6 +130,7 @@ impl World for RealWorld {
             mac: [0x52, 0x54, 0, 0, 0, 1],
             cards: vec![],
             nested_virtualisation: false,
+            is_paused: false,
             firmware: Firmware::Bios,
             reboots: 0,
         }

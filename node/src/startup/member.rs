@@ -263,7 +263,7 @@ fn start_workload_services(server: &Server, core: &Core, issuer: &Arc<Issuer>) {
     let (proposer, published, fresh) = (&core.proposer, &core.proposer.published, &core.fresh);
     if let Some(networks) = &server.networks {
         core.start_service(networks.clone().service(proposer.clone(), fresh.clone()));
-        core.spawn(networks.clone().inform(published.clone(), core.stopping()));
+        core.spawn(networks.clone().inform(proposer.clone(), core.stopping()));
     }
     if let Some(databases) = &server.engines.databases {
         core.start_service(DatabaseCertificates {

@@ -1,5 +1,8 @@
 //! The metadata service at `http://169.254.169.254`: the OpenStack and EC2 paths that cloud-init and others read.
 //! The port on which a request arrives identifies the guest, so no authentication is needed.
+//!
+//! A guest can write one thing: its encrypted administrator's password, as cloudbase-init does. It can do so once, until the
+//! owner clears the password, so a guest cannot fill the log.
 
 use std::{
     collections::{BTreeMap, BTreeSet},
@@ -13,18 +16,22 @@ use axum::body::Body;
 use hyper::{Method, Request, Response, StatusCode, body::Incoming, header, service::service_fn};
 use hyper_util::rt::{TokioIo, TokioTimer};
 use scp_model::{
-    ResourceId, VmId,
+    Actor, Command, Level, ResourceId, Subject, VmId,
+    annotation::AnnotationChange,
+    command::Amend,
     network::spec::{FloatingIp, Port},
-    vm::Vm,
+    vm::{PASSWORD_ATTRIBUTE, Vm},
 };
 use scp_state::State;
 use serde_json::json;
 use tokio::{net::TcpStream, sync::mpsc, time::timeout};
 use tokio_util::sync::CancellationToken;
 
-use crate::machine::Published;
+use crate::proposer::Proposer;
 
-const VERSIONS_OPENSTACK: [&str; 2] = ["2018-08-27", "latest"];
+const VERSIONS_OPENSTACK: [&str; 3] = ["2013-10-17", "2018-08-27", "latest"];
+/// As in OpenStack. A password that is encrypted with an RSA key of 4,096 bits takes 684 bytes.
+const PASSWORD_BYTES_MAX: usize = 1020;
 const VERSIONS_EC2: [&str; 2] = ["2009-04-04", "latest"];
 /// A guest has as many connections at once; further ones are closed, so that none can use up the server's.
 const CONNECTIONS_MAX: u32 = 16;
@@ -64,7 +71,7 @@ impl Drop for ConnectionPermit {
 }
 
 /// Answers guests until cancelled.
-pub async fn serve(visits: &mut Visits, published: &Published, stop: CancellationToken) {
+pub async fn serve(visits: &mut Visits, proposer: &Proposer, stop: CancellationToken) {
     let places = ConnectionCounts::default();
     loop {
         let next = tokio::select! {
@@ -73,18 +80,54 @@ pub async fn serve(visits: &mut Visits, published: &Published, stop: Cancellatio
         };
         let Some((stream, _, vm)) = next else { return };
         let Some(place) = places.take(vm) else { continue };
-        let published = published.clone();
+        let proposer = proposer.clone();
         tokio::spawn(async move {
             let _place = place;
             let service = service_fn(move |request: Request<Incoming>| {
-                let response = answer(&published.state(), vm, &request);
-                async move { Ok::<_, Infallible>(response) }
+                let proposer = proposer.clone();
+                async move {
+                    if request.method() != Method::POST || !is_password(request.uri().path()) {
+                        return Ok::<_, Infallible>(answer(&proposer.published.state(), vm, &request));
+                    }
+                    let mut response = Response::new(Body::empty());
+                    *response.status_mut() = store_password(&proposer, vm, request.into_body()).await;
+                    Ok(response)
+                }
             });
             let mut http = hyper::server::conn::http1::Builder::new();
             http.timer(TokioTimer::new()).header_read_timeout(CONNECTION_TIME);
             // A guest that breaks off, or takes too long, is told nothing more.
             let _ = timeout(CONNECTION_TIME, http.serve_connection(TokioIo::new(stream), service)).await;
         });
+    }
+}
+
+fn is_password(path: &str) -> bool {
+    let version = path.strip_prefix("/openstack/").and_then(|rest| rest.strip_suffix("/password"));
+    version.is_some_and(|version| VERSIONS_OPENSTACK.contains(&version))
+}
+
+async fn store_password(proposer: &Proposer, vm: VmId, body: Incoming) -> StatusCode {
+    let bytes = axum::body::to_bytes(Body::new(body), PASSWORD_BYTES_MAX).await;
+    let text = bytes.ok().and_then(|bytes| String::from_utf8(bytes.to_vec()).ok());
+    let Some(password) = text.filter(|text| !text.is_empty()) else { return StatusCode::BAD_REQUEST };
+    let (subject, state) = (Subject::Vm(vm), proposer.published.state());
+    if state.level < Level::THIRD {
+        return StatusCode::METHOD_NOT_ALLOWED;
+    }
+    if !state.compute.vms.contains_key(&vm) {
+        return StatusCode::NOT_FOUND;
+    }
+    if state.annotations(subject).attribute(PASSWORD_ATTRIBUTE).is_some() {
+        return StatusCode::CONFLICT;
+    }
+    let change = AnnotationChange::default().attribute(PASSWORD_ATTRIBUTE, Some(password));
+    let annotations = Some(Box::new(change));
+    let amend = Amend { subject, tag: None, labels: Default::default(), command: None, annotations };
+    match proposer.command(Actor::Leader(proposer.me()), Command::Amend(Box::new(amend))).await {
+        Ok(answer) if answer.result.is_ok() => StatusCode::OK,
+        Ok(_) => StatusCode::CONFLICT,
+        Err(_) => StatusCode::SERVICE_UNAVAILABLE,
     }
 }
 
@@ -138,9 +181,11 @@ fn find(files: &Files, path: &str) -> Option<Found> {
 fn files(state: &State, vm: &Vm) -> Files {
     let mut files = Files::new();
     let openstack = openstack(state, vm);
+    let password = state.annotations(Subject::Vm(vm.id)).attribute(PASSWORD_ATTRIBUTE).unwrap_or_default();
     for version in VERSIONS_OPENSTACK {
         files.insert(format!("openstack/{version}/meta_data.json"), openstack.clone());
         files.insert(format!("openstack/{version}/vendor_data.json"), b"{}".to_vec());
+        files.insert(format!("openstack/{version}/password"), password.into());
         if !vm.spec.user_data.is_empty() {
             files.insert(format!("openstack/{version}/user_data"), vm.spec.user_data.clone());
         }
@@ -166,7 +211,8 @@ fn openstack(state: &State, vm: &Vm) -> Vec<u8> {
     let keys = vm.spec.ssh_keys.iter().enumerate().map(|(at, key)| (format!("key-{at}"), json!(key)));
     let known = json!({
         "uuid": vm.id.to_string(),
-        "name": vm.spec.name,
+        "name": state.display_name(Subject::Vm(vm.id)),
+        "meta": state.annotations(Subject::Vm(vm.id)).metadata,
         "hostname": vm.spec.name.hostname(),
         "project_id": vm.spec.project.to_string(),
         "availability_zone": zone(state, vm),

@@ -179,9 +179,9 @@ impl TenantNetworks {
     }
 
     /// Tells guests about themselves, until cancelled.
-    pub async fn inform(self: Arc<Self>, published: Published, stop: CancellationToken) {
+    pub async fn inform(self: Arc<Self>, proposer: Proposer, stop: CancellationToken) {
         if let Some(visits) = &mut *self.visits.lock().await {
-            metadata::serve(visits, &published, stop).await;
+            metadata::serve(visits, &proposer, stop).await;
         }
     }
 

@@ -99,11 +99,12 @@ async fn create_vm(cluster: &dyn Cluster, project: ProjectId, number: u8) -> VmI
         mac: [2, 0, 0, 0, 0, number],
         zone: None,
         anti_affinity: None,
+        affinity: None,
         restart: RestartPolicy::Always,
         power: Power::Running,
         reboots: 0,
     };
-    let create = Command::CreateVm(Box::new(CreateVm { id, spec, attachments: None }));
+    let create = Command::CreateVm(Box::new(CreateVm { id, spec, volumes: Vec::new(), attachments: None }));
     propose(cluster, RequestId(Uuid::new_v4()), create).await.result.expect("created");
     id
 }

@@ -70,13 +70,19 @@ pub async fn fill(writer: &Writer, peers: &Peers, count: usize) -> Result<()> {
                 mac: [2, 0, a, b, c, d],
                 zone: None,
                 anti_affinity: None,
+                affinity: None,
                 restart: RestartPolicy::OnFailure,
                 power: Power::Running,
                 reboots: 0,
             };
             anyhow::Ok((
                 me,
-                Command::CreateVm(Box::new(CreateVm { id: VmId(Uuid::new_v4()), spec, attachments: None })),
+                Command::CreateVm(Box::new(CreateVm {
+                    id: VmId(Uuid::new_v4()),
+                    spec,
+                    volumes: Vec::new(),
+                    attachments: None,
+                })),
             ))
         });
         writer.write(vms.collect::<Result<_>>()?).await?;

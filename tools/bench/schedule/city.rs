@@ -207,11 +207,12 @@ impl City {
             mac: [2, mac[3], mac[4], mac[5], mac[6], mac[7]],
             zone: (kind < ZONED).then(|| name(format!("z{zone}"))),
             anti_affinity: in_group.then(|| name(format!("g{run}"))),
+            affinity: None,
             restart: RestartPolicy::OnFailure,
             power: Power::Running,
             reboots: 0,
         };
         let id = VmId::from_u128(id(5, number));
-        self.lead(Command::CreateVm(Box::new(CreateVm { id, spec, attachments: None })));
+        self.lead(Command::CreateVm(Box::new(CreateVm { id, spec, volumes: Vec::new(), attachments: None })));
     }
 }

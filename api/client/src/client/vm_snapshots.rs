@@ -1,4 +1,4 @@
-//! Snapshots of VMs, reverts, and the acceptance of damaged replicas.
+//! Snapshots of VMs, reverts and other actions, and the acceptance of damaged replicas.
 
 use reqwest::Method;
 
@@ -37,6 +37,11 @@ impl Client {
 
     pub async fn list_vm_snapshots(&self, vm: &str, project: Option<&str>) -> Result<List<VmSnapshot>> {
         self.json(Call::new(Method::GET, &["v1", "vms", vm, "snapshots"]).query(&within(project))).await
+    }
+
+    pub async fn control_vm(&self, vm: &str, project: Option<&str>, action: &v1::VmAction) -> Result<v1::Vm> {
+        let path = ["v1", "vms", vm, "actions"];
+        self.json(Call::new(Method::POST, &path).query(&within(project)).body(action)).await
     }
 
     pub async fn revert_vm(&self, vm: &str, project: Option<&str>, snapshot: &str) -> Result<VmSnapshot> {

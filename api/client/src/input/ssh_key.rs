@@ -1,4 +1,4 @@
-//! Parses an SSH public key in any of its common formats.
+//! Parses an SSH public key in any of its common formats, and generates key pairs.
 //!
 //! ```text
 //! one line of a .pub file · the same, line-wrapped · PuTTY's "save public key"   ──▶ `type base64 comment`
@@ -6,7 +6,12 @@
 //! ```
 
 use data_encoding::BASE64;
-use ssh_key::{PublicKey, public::KeyData};
+use ed25519_dalek::SigningKey;
+use ssh_key::{
+    LineEnding, PrivateKey, PublicKey,
+    private::{Ed25519Keypair, Ed25519PrivateKey},
+    public::{Ed25519PublicKey, KeyData},
+};
 
 use super::text::{beginning, plain};
 
@@ -192,6 +197,30 @@ fn finished(said: Option<&str>, key: &str, comment: &str) -> Result<String, KeyE
         return Err(KeyError::ControlCharacter);
     }
     Ok(if comment.is_empty() { format!("{is} {key}") } else { format!("{is} {key} {comment}") })
+}
+
+/// A pair as the files that `ssh-keygen` would have written.
+pub struct Pair {
+    /// One line for `authorized_keys`.
+    pub public: String,
+    /// `-----BEGIN OPENSSH PRIVATE KEY-----…`, without a passphrase.
+    pub private: String,
+}
+
+/// An ed25519 pair from 32 random bytes.
+///
+/// # Panics
+/// When the comment is too long for a key file.
+pub fn pair(secret: [u8; 32], comment: &str) -> Pair {
+    let public = Ed25519PublicKey(SigningKey::from_bytes(&secret).verifying_key().to_bytes());
+    let keys = Ed25519Keypair { public, private: Ed25519PrivateKey::from_bytes(&secret) };
+    let encoded = PrivateKey::new(keys.into(), comment).and_then(|key| {
+        Ok(Pair {
+            public: key.public_key().to_openssh()?,
+            private: key.to_openssh(LineEnding::LF)?.to_string(),
+        })
+    });
+    encoded.expect("an ed25519 key with a short comment can be encoded")
 }
 
 #[cfg(test)]

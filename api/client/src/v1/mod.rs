@@ -7,6 +7,7 @@
 //! - A create request has an optional client-generated `id`, which makes a retry idempotent.
 
 pub mod alert;
+pub mod annotation;
 pub mod app;
 pub mod audit;
 pub mod backup;
@@ -21,7 +22,8 @@ pub mod history;
 pub mod image;
 pub mod join_approval;
 pub mod keypair;
-pub mod node;
+pub mod network;
+mod node;
 pub mod overcommit;
 pub mod package;
 pub mod problem;
@@ -38,6 +40,7 @@ pub mod trash;
 pub mod treaty;
 pub mod user;
 pub mod vm;
+pub mod vm_control;
 pub mod vm_snapshot;
 
 use std::collections::BTreeMap;
@@ -46,10 +49,11 @@ use serde::{Deserialize, Serialize};
 use utoipa::{IntoParams, ToSchema};
 
 pub use self::{
-    alert::*, app::*, audit::*, backup::*, batch::*, catalog::*, database::*, disk::*, egress::*, event::*,
-    flavor::*, history::*, image::*, join_approval::*, keypair::*, node::*, overcommit::*, package::*,
-    problem::*, residency::*, resource::*, router::*, session::*, status::*, tenancy::*, time::Time,
-    token::*, trace::*, trash::*, treaty::*, user::*, vm::*, vm_snapshot::*,
+    alert::*, annotation::*, app::*, audit::*, backup::*, batch::*, catalog::*, database::*, disk::*,
+    egress::*, event::*, flavor::*, history::*, image::*, join_approval::*, keypair::*, network::*, node::*,
+    overcommit::*, package::*, problem::*, residency::*, resource::*, router::*, session::*, status::*,
+    tenancy::*, time::Time, token::*, trace::*, trash::*, treaty::*, user::*, vm::*, vm_control::*,
+    vm_snapshot::*,
 };
 
 /// Page length when none is asked for.

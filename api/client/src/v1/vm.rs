@@ -5,7 +5,7 @@ use std::collections::BTreeMap;
 use serde::{Deserialize, Serialize};
 use utoipa::{IntoParams, ToSchema};
 
-use super::{Consistency, Reference, Resources, SecurityRule, Time, VmPort};
+use super::{Consistency, Reference, Resources, SecurityRule, Time, VmPort, VmVolume};
 
 /// The end of the console log that is given when nothing else is asked.
 pub const CONSOLE_LOG_BYTES_DEFAULT: u64 = 64 << 10;
@@ -107,12 +107,28 @@ pub struct Vm {
     pub anti_affinity: Option<String>,
     pub restart: RestartPolicy,
     pub reboots: u64,
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub affinity: Option<String>,
+    /// Its owner has paused it; `phase` stays `running`.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub paused: bool,
+    /// Every change is refused until it is unlocked.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub locked: bool,
+    /// The previous flavor, while a resize waits for its confirmation.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub resized_from: Option<String>,
+    /// The volume that it boots from existed before it.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub has_boot_volume: bool,
     /// It cannot be deleted.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub protected: bool,
     /// By what users sort it.
     #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
     pub labels: BTreeMap<String, String>,
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub annotations: Option<super::Annotations>,
     /// Raised by every change that its node has to carry out.
     pub generation: u64,
     /// Generation that the node had carried out when it last reported.
@@ -132,7 +148,7 @@ pub struct VmCreate {
     /// Id or name; `small`, or the smallest that the image fits, when absent.
     #[serde(default)]
     pub flavor: String,
-    /// Id or name.
+    /// Id or name; empty with `boot_volume`.
     pub image: String,
     /// Ids or names; at most 20.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
@@ -171,6 +187,15 @@ pub struct VmCreate {
     /// Its disk, where it is not to be as large as the flavor says.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub disk_mib: Option<u64>,
+    /// All VMs of one project and group share a node.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub affinity: Option<String>,
+    /// An existing volume to boot from, in place of a new disk. It must have been created from an image.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub boot_volume: Option<VmVolume>,
+    /// Further existing volumes to attach.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub volumes: Vec<VmVolume>,
     /// By what users sort it.
     #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
     pub labels: BTreeMap<String, String>,
@@ -218,7 +243,7 @@ pub struct NodeVerdict {
     pub node: Reference,
     pub feasible: bool,
     /// The first check that failed: `down`, `cordoned`, `draining`, `no_compute`, `zone`,
-    /// `anti_affinity`, `vcpus`, `memory` or `disk`.
+    /// `anti_affinity`, `affinity`, `vcpus`, `memory` or `disk`.
     pub obstacle: Option<String>,
     /// The same as a clause, with its numbers.
     pub why: Option<String>,

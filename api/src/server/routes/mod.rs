@@ -1,6 +1,7 @@
 //! The API routes, one file per resource. Each annotation defines both the route and its entry in the OpenAPI document.
 
 pub(crate) mod access;
+mod annotation;
 mod api_token;
 mod audit;
 mod batch;
@@ -9,7 +10,7 @@ mod disk;
 mod event;
 mod flavor;
 mod history;
-mod image;
+pub(crate) mod image;
 mod join_approval;
 pub(crate) mod keypair;
 mod label;
@@ -17,15 +18,16 @@ pub(crate) mod metrics;
 mod node;
 mod overcommit;
 mod project;
-mod pull;
+pub(crate) mod pull;
 mod residency;
-mod resource;
+pub(crate) mod resource;
 mod session;
 mod status;
 mod totp;
 mod trash;
 mod user;
 mod vm;
+pub(crate) mod vm_control;
 mod vm_snapshot;
 
 use utoipa_axum::{router::OpenApiRouter, routes};
@@ -81,6 +83,7 @@ fn city() -> OpenApiRouter<Server> {
 
 fn tenancy() -> OpenApiRouter<Server> {
     OpenApiRouter::new()
+        .routes(routes!(annotation::annotate))
         .routes(routes!(project::list_departments, project::create_department))
         .routes(routes!(project::show_department, project::delete_department, label::department))
         .routes(routes!(project::list, project::create))
@@ -112,12 +115,14 @@ fn compute() -> OpenApiRouter<Server> {
         .routes(routes!(flavor::show, flavor::delete, label::flavor))
         .routes(routes!(image::list))
         .routes(routes!(pull::piece))
+        .routes(routes!(image::change_image))
         .routes(routes!(image::show, image::upload, image::delete, label::image))
         .routes(routes!(vm::list, vm::create))
         .routes(routes!(vm::show, vm::change, vm::delete))
         .routes(routes!(vm::start))
         .routes(routes!(vm::stop))
         .routes(routes!(vm::reboot))
+        .routes(routes!(vm_control::control_vm))
         .routes(routes!(vm_snapshot::list_vm_snapshots, vm_snapshot::create_vm_snapshot))
         .routes(routes!(vm_snapshot::revert_vm))
         .routes(routes!(vm::explain))

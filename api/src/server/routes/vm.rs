@@ -3,13 +3,14 @@
 use axum::extract::Path;
 use data_encoding::BASE64;
 use scp_model::{
-    Command, Level, Resources, Subject, VmId,
+    Command, Kind, Level, Resources, Subject, VmId,
     command::{ChangeVm, CreateVm, DeleteVm, RebootVm, SetVmPower, VmAttachments, VmSize},
     flavor::Flavor,
     image::Image,
-    network::spec::VmNetwork,
+    network::spec::{NewPortId, Port, VmNetwork},
     sandbox::{Power, RestartPolicy},
     vm::{SSH_KEYS_MAX, USER_DATA_BYTES_MAX, Vm, VmSpec},
+    volume::{AttachedVolume, VmDisk, Volume},
 };
 use scp_state::State;
 use sha2::{Digest, Sha256};
@@ -77,7 +78,9 @@ pub(crate) async fn create(mut call: Call, Body(body): Body<v1::VmCreate>) -> An
     let id = command.id;
     // A city of the first level has no networks or volumes: a VM that requests nothing special goes without them.
     if call.state.level < Level::RESOURCES {
-        command.attachments.take_if(|attachments| attachments.network == VmNetwork::default());
+        command
+            .attachments
+            .take_if(|it| it.network == VmNetwork::default() && !matches!(it.disk, VmDisk::Existing(_)));
     }
     call.commit(Command::CreateVm(Box::new(command))).await?;
     call.created_one(Subject::Vm(id), &view::vm(&call.state, call.made(call.state.compute.vms.get(&id))?))
@@ -89,7 +92,15 @@ fn understood(call: &Call, body: v1::VmCreate, mut invalid: Invalid) -> Result<C
     let project = invalid.take("project", project.map_err(Unusable::from)).map(|it| it.id);
     if let Some(project) = project {
         call.may(Action::VmManage, Scope::Project(project))?;
+        let has_ports = body.ports.iter().any(|port| port.port.is_some());
+        if has_ports || body.boot_volume.is_some() || !body.volumes.is_empty() {
+            call.may(Action::ResourceManage, Scope::Project(project))?;
+        }
     }
+    let look = Look { state: &call.state, project };
+    let boot = body.boot_volume.as_ref().and_then(|boot| boot_volume(&look, &body, boot, &mut invalid));
+    let volumes = body.volumes.iter().filter_map(|it| attached(&look, "volumes", it, &mut invalid)).collect();
+    let affinity = body.affinity.as_deref().and_then(|group| invalid.name("affinity", group));
     let id = invalid.id(body.id.as_deref(), VmId(call.made_id()));
     let name = invalid.name("name", &body.name);
     let zone = body.zone.as_deref().and_then(|zone| invalid.name("zone", zone));
@@ -99,46 +110,80 @@ fn understood(call: &Call, body: v1::VmCreate, mut invalid: Invalid) -> Result<C
     let user_data =
         invalid.take("user_data_base64", user_data(body.user_data_base64.as_deref())).unwrap_or_default();
     let inside = project.map(|project| {
-        let image = call
-            .state
-            .find_image(project, &body.image)
-            .ok_or_else(|| Unusable::missing("image", &body.image));
-        let image = invalid.take("image", image).map(|image| image.id);
+        let image = match body.boot_volume {
+            Some(_) => boot.and_then(|(_, volume)| volume.image),
+            None => {
+                let image = call.state.find_image(project, &body.image).map(|image| image.id);
+                invalid.take("image", image.ok_or_else(|| Unusable::missing("image", &body.image)))
+            }
+        };
         (project, image, ssh_keys(&call.state, project, &body.keypairs, &mut invalid))
     });
     let image = inside.as_ref().and_then(|(_, image, _)| call.state.compute.images.get(image.as_ref()?));
     let flavor = invalid.take("flavor", flavor(&call.state, &body.flavor, image));
     starts_with(flavor, &mut invalid);
-    let disk = resource::vm_disk(&body, &mut invalid);
-    let network = resource::vm_network(&Look { state: &call.state, project }, &body, &mut invalid);
+    let disk = boot.map_or_else(|| resource::vm_disk(&body, &mut invalid), |(it, _)| VmDisk::Existing(it));
+    let network = resource::vm_network(&look, &body, &mut invalid);
     invalid.finish()?;
     let ((project, image, ssh_keys), flavor, id) = (valid(inside), valid(flavor), valid(id));
+    let (network, disk_mib) = (valid(network), boot.map(|(_, volume)| volume.size_mib).or(body.disk_mib));
     let spec = VmSpec {
         name: valid(name),
         project,
         flavor: flavor.name.clone(),
-        resources: Resources {
-            disk_mib: body.disk_mib.unwrap_or(flavor.resources.disk_mib),
-            ..flavor.resources
-        },
+        resources: Resources { disk_mib: disk_mib.unwrap_or(flavor.resources.disk_mib), ..flavor.resources },
         image: valid(image),
         ssh_keys,
         user_data,
-        mac: mac(&call.state, id),
+        mac: mac_of_first_port(&call.state, id, &network).unwrap_or_else(|| mac(&call.state, id)),
         zone,
         anti_affinity,
-        restart: match body.restart {
-            v1::RestartPolicy::Always => RestartPolicy::Always,
-            v1::RestartPolicy::OnFailure => RestartPolicy::OnFailure,
-            v1::RestartPolicy::Never => RestartPolicy::Never,
-        },
-        power: match body.power {
-            v1::Power::Running => Power::Running,
-            v1::Power::Stopped => Power::Stopped,
-        },
+        affinity,
+        restart: restart_policy(body.restart),
+        power: if body.power == v1::Power::Running { Power::Running } else { Power::Stopped },
         reboots: 0,
     };
-    Ok(CreateVm { id, spec, attachments: Some(VmAttachments { network: valid(network), disk }) })
+    Ok(CreateVm { id, spec, attachments: Some(VmAttachments { network, disk }), volumes })
+}
+
+fn restart_policy(policy: v1::RestartPolicy) -> RestartPolicy {
+    match policy {
+        v1::RestartPolicy::Always => RestartPolicy::Always,
+        v1::RestartPolicy::OnFailure => RestartPolicy::OnFailure,
+        v1::RestartPolicy::Never => RestartPolicy::Never,
+    }
+}
+
+fn attached(
+    look: &Look<'_>,
+    field: &str,
+    it: &v1::VmVolume,
+    invalid: &mut Invalid,
+) -> Option<AttachedVolume> {
+    let id = invalid.take(field, look.find(Kind::Volume, &it.volume))?;
+    Some(AttachedVolume { id, is_deleted_with_vm: it.delete_with_vm })
+}
+
+fn boot_volume(
+    look: &Look<'_>,
+    body: &v1::VmCreate,
+    boot: &v1::VmVolume,
+    invalid: &mut Invalid,
+) -> Option<(AttachedVolume, Volume)> {
+    let has_disk = body.ephemeral_disk || body.disk_replicas.is_some() || body.disk_mib.is_some();
+    let why = "is the VM's disk: leave out the image and the options of a new disk";
+    invalid.check(body.image.is_empty() && !has_disk, "boot_volume", why);
+    let attached = attached(look, "boot_volume", boot, invalid)?;
+    let volume = *look.state.spec_of::<Volume>(attached.id)?;
+    invalid.check(volume.image.is_some(), "boot_volume", "is not bootable: it was not created from an image");
+    Some((attached, volume))
+}
+
+/// The card with the VM's hardware address is the guest's first.
+fn mac_of_first_port(state: &State, vm: VmId, network: &VmNetwork) -> Option<[u8; 6]> {
+    let NewPortId::Existing(port) = network.ports.first()?.id else { return None };
+    let is_free = |mac: &[u8; 6]| state.derived.macs.get(mac).is_none_or(|owner| *owner == vm);
+    state.spec_of::<Port>(port)?.mac.filter(|mac| mac[0] & 0b11 == 0b10 && is_free(mac))
 }
 
 /// The size that is asked for; without one `small`, or the smallest that the image fits.
@@ -160,7 +205,7 @@ fn flavor<'a>(state: &'a State, text: &str, image: Option<&Image>) -> Result<&'a
     found.ok_or_else(|| "is needed: no size has a disk as large as the image".into())
 }
 
-fn starts_with(flavor: Option<&Flavor>, invalid: &mut Invalid) {
+pub(super) fn starts_with(flavor: Option<&Flavor>, invalid: &mut Invalid) {
     let why = format!("has more than {VCPUS_MAX} vCPUs, with which no VM starts");
     invalid.check(flavor.is_none_or(|flavor| flavor.resources.vcpus <= VCPUS_MAX), "flavor", why);
 }

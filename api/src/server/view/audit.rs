@@ -143,11 +143,18 @@ fn verb(command: &Command) -> &'static str {
         Command::ServeShare(_) => "place server of",
         Command::MoveRouterAddress(_) => "move router address of",
         Command::RebootVm(_) => "reboot",
+        Command::RegisterImage(_) => "create",
+        Command::FillImage(_) => "upload",
+        Command::ChangeImage(_) => "change",
+        Command::RetireImage(_) => "delete",
+        Command::ControlVm(it) => super::vm_control::verb(&it.action),
         Command::Report(_) => "report from",
         Command::RecordAccess(_) => "look at",
         Command::AddDisk(_) => "add disk to",
         Command::RemoveDisk(_) => "remove disk of",
-        Command::Amend(amend) => amend.command.as_ref().map_or("label", verb),
+        Command::Amend(amend) => {
+            amend.command.as_ref().map_or(if amend.annotations.is_some() { "annotate" } else { "label" }, verb)
+        }
     }
 }
 

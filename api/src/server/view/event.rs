@@ -76,6 +76,7 @@ fn word(kind: &EventKind) -> &'static str {
         EventKind::ImageCreated { .. } => "image_created",
         EventKind::ImageAssigned { .. } | EventKind::ImageReplicated { .. } | EventKind::ImageReplicaFailed { .. }
         | EventKind::ImageUnassigned { .. } | EventKind::ImageReplicaGone { .. } => image_copy_word(kind),
+        EventKind::ImageChanged => "image_changed",
         EventKind::ImageDeleted => "image_deleted",
         EventKind::VmCreated { .. } => "vm_created",
         EventKind::VmBound { .. } => "vm_bound",
@@ -96,7 +97,9 @@ fn word(kind: &EventKind) -> &'static str {
         EventKind::VmReverted { .. } => "vm_reverted",
         EventKind::ReplicaAccepted { .. } => "replica_accepted",
         EventKind::Labelled => "labelled",
+        EventKind::Annotated => "annotated",
         EventKind::Trash(event) => trash::word(event),
+        EventKind::Vm(event) => super::vm_control::event_word(event),
         EventKind::App(event) => app_notices::word(event),
         EventKind::RouterAddressMoved { .. } => "router_address_moved",
         EventKind::ResourceCreated { .. } => "created",
@@ -191,6 +194,7 @@ fn clause(state: &State, kind: &EventKind) -> String {
         EventKind::DepartmentDeleted | EventKind::ProjectDeleted | EventKind::UserDeleted
         | EventKind::KeypairDeleted | EventKind::FlavorDeleted | EventKind::ImageDeleted
         | EventKind::VmDeleted => "was deleted".into(),
+        EventKind::ImageChanged => "was changed".into(),
         EventKind::ResourceDeleted { name } => format!("was deleted; its name was {name}"),
         EventKind::ImageAssigned { node: id } | EventKind::ImageReplicated { node: id } | EventKind::ImageReplicaFailed { node: id, .. }
         | EventKind::ImageUnassigned { node: id } | EventKind::ImageReplicaGone { node: id } => image_copy_clause(kind, &node(id)),
@@ -199,12 +203,14 @@ fn clause(state: &State, kind: &EventKind) -> String {
         EventKind::VmPowerSet { power } => format!("is to be {}", power_word(*power)),
         EventKind::VmRebootAsked => "is to be rebooted".into(),
         EventKind::VmRenamed { .. } | EventKind::VmResized { .. } | EventKind::Labelled => changed(kind),
+        EventKind::Annotated => "has new annotations".into(),
         EventKind::VmSnapshotTaken { name } => format!("has the new snapshot {name}"),
         EventKind::VmReverted { name } => format!("was reverted to snapshot {name}"),
         EventKind::ReplicaAccepted { node: id } => format!("accepts its damaged replica on {}", node(id)),
         EventKind::VmPhaseChanged { to, message, .. } => phase_clause(*to, message.as_deref()),
         EventKind::VmDeletionStarted => "is being deleted".into(),
         EventKind::Trash(event) => trash::clause(event),
+        EventKind::Vm(event) => super::vm_control::event_clause(event),
         EventKind::App(event) => app_notices::clause(state, event),
         EventKind::RouterAddressMoved { node } => format!("has its router's address on node {}", node_reference(state, *node).name),
         EventKind::VmForcedOff { .. } => "did not shut down, and was switched off by force".into(),
@@ -399,6 +405,7 @@ fn details(state: &State, kind: &EventKind) -> Value {
         | EventKind::VmForcedOff { node: id }
         | EventKind::EvictionFulfilled { node: id } => json!({ "node": node_reference(state, *id) }),
         EventKind::Trash(event) => trash::details(event),
+        EventKind::Vm(event) => super::vm_control::event_details(event),
         EventKind::App(event) => app_notices::details(event),
         EventKind::RouterAddressMoved { node } => json!({ "node": node.to_string() }),
         EventKind::GuestForcedOff { vm } => json!({ "vm": vm.to_string() }),

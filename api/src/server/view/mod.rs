@@ -19,6 +19,7 @@ mod storage;
 mod tenancy;
 mod trash;
 mod vm;
+mod vm_control;
 mod warnings;
 
 use std::collections::BTreeMap;
@@ -61,6 +62,23 @@ pub(crate) fn node_reference(state: &State, id: NodeId) -> v1::Reference {
 pub(crate) fn labels_of(state: &State, subject: Subject) -> BTreeMap<String, String> {
     let labels = state.tenancy.labels.get(&subject).into_iter().flat_map(|labels| labels.iter());
     labels.map(|(key, value)| (key.to_string(), value.to_string())).collect()
+}
+
+pub(crate) fn annotations_of(state: &State, subject: Subject) -> Option<v1::Annotations> {
+    let annotations = state.tenancy.annotations.get(&subject)?;
+    let user = |id| {
+        let name = state.name_of(Subject::User(id)).map_or_else(|| id.to_string(), ToString::to_string);
+        v1::Reference { id: id.to_string(), name }
+    };
+    Some(v1::Annotations {
+        display_name: annotations.display_name.as_ref().map(|name| name.text.clone()),
+        description: Some(annotations.description.clone()).filter(|text| !text.is_empty()),
+        metadata: annotations.metadata.clone(),
+        tags: annotations.tags.iter().cloned().collect(),
+        attributes: annotations.attributes.clone(),
+        creator: annotations.creator.map(user),
+        changed_at: Some(annotations.changed_at.into()),
+    })
 }
 
 pub(crate) fn project_reference(state: &State, id: ProjectId) -> v1::Reference {

@@ -10,7 +10,7 @@ use scp_model::{
 };
 use scp_state::State;
 
-use super::{labels_of, node_reference, project_reference, resources};
+use super::{annotations_of, labels_of, node_reference, project_reference, resources};
 use crate::{cluster::VmStats, v1};
 
 pub(crate) fn vm_phase(phase: VmPhase) -> v1::VmPhase {
@@ -70,8 +70,14 @@ pub(crate) fn vm(state: &State, vm: &Vm) -> v1::Vm {
             RestartPolicy::Never => v1::RestartPolicy::Never,
         },
         reboots: spec.reboots,
+        affinity: spec.affinity.as_ref().map(ToString::to_string),
+        paused: vm.control.is_paused,
+        locked: vm.control.is_locked,
+        has_boot_volume: state.boot_volume_of(vm.id).is_some(),
+        resized_from: vm.control.resize.as_ref().map(|resize| resize.previous.flavor.to_string()),
         protected: vm.is_protected,
         labels: labels_of(state, Subject::Vm(vm.id)),
+        annotations: annotations_of(state, Subject::Vm(vm.id)),
         generation: vm.generation,
         observed_generation: vm.status.observed_generation,
         created_at: vm.created_at.into(),
@@ -116,6 +122,7 @@ fn obstacle_code(obstacle: &Obstacle) -> &'static str {
         Obstacle::NoCompute { .. } => "no_compute",
         Obstacle::Zone { .. } => "zone",
         Obstacle::AntiAffinity { .. } => "anti_affinity",
+        Obstacle::Affinity { .. } => "affinity",
         Obstacle::Vcpus { .. } => "vcpus",
         Obstacle::Memory { .. } => "memory",
         Obstacle::Disk { .. } | Obstacle::OneDisk { .. } | Obstacle::SystemDisk { .. } => "disk",
@@ -155,6 +162,7 @@ pub(crate) fn verdicts(from: &[NodeVerdict], names: Names) -> Vec<v1::NodeVerdic
         (Obstacle::AntiAffinity { .. }, Names::Withheld) => {
             "holds another VM of the same anti-affinity group".to_owned()
         }
+        (Obstacle::Affinity { .. }, Names::Withheld) => "does not hold the VM's affinity group".to_owned(),
         (told, _) => told.to_string(),
     };
     let nodes = from.iter().map(|verdict| v1::NodeVerdict {

@@ -10,9 +10,11 @@ pub mod external_network;
 pub mod floating_ip;
 pub mod load_balancer;
 pub mod network;
+mod network_settings;
 pub mod port;
 pub mod router;
 pub mod security_group;
+pub mod server_group;
 pub mod share;
 pub mod subnet;
 pub mod volume;
@@ -238,7 +240,8 @@ pub fn show<T: Shown>(it: &Resource<T>) -> String {
             .chain(it.spec.details())
             .chain([("created", it.created_at.to_string())])
             .chain(deletion::row(it.protected))
-            .chain(label::row(&it.labels)),
+            .chain(label::row(&it.labels))
+            .chain(super::annotate::rows(it.annotations.as_ref())),
     )
 }
 

@@ -112,6 +112,9 @@ impl Server {
                 instance.starts += 1;
             }
         }
+        if order.is_paused {
+            instance.fact.run = RunState::Paused;
+        }
         Ok(vec![Fact::Vm(instance.fact.clone())])
     }
 

@@ -3,8 +3,12 @@
 use serde::{Deserialize, Serialize};
 
 use crate::{
-    Epoch, FlavorId, Name, NodeId, Resources, VmId, network::spec::VmNetwork, sandbox::Power, vm::VmSpec,
-    volume::VmDisk,
+    Epoch, FlavorId, Name, NodeId, Resources, Since, VmId,
+    network::spec::VmNetwork,
+    sandbox::Power,
+    vm::VmSpec,
+    vm_control::VmAction,
+    volume::{AttachedVolume, VmDisk},
 };
 
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
@@ -31,6 +35,9 @@ pub struct CreateVm {
     /// None: an ephemeral disk, and a port in the project's network if one can be made. The command's tag stores this.
     #[serde(skip)]
     pub attachments: Option<VmAttachments>,
+    /// Existing volumes to attach beside its disk. Only with `attachments`.
+    #[serde(default, with = "Since::<3>")]
+    pub volumes: Vec<AttachedVolume>,
 }
 
 /// What is created together with a VM: its ports, security group and floating IP, and its disk.
@@ -89,4 +96,11 @@ pub struct VmSize {
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct DeleteVm {
     pub vm: VmId,
+}
+
+/// Refused while the VM is locked, unless it locks or unlocks the VM.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub struct ControlVm {
+    pub vm: VmId,
+    pub action: VmAction,
 }

@@ -154,6 +154,11 @@ commands! {
         EndSession(EndSession) = 75,
         SetTotp(SetTotp) = 76,
         AllowDatabaseExtension(AllowDatabaseExtension) = 80,
+        ControlVm(Box<ControlVm>) = 81,
+        RegisterImage(Box<RegisterImage>) = 95,
+        FillImage(Box<FillImage>) = 96,
+        ChangeImage(ChangeImage) = 97,
+        RetireImage(RetireImage) = 98,
     }
 }
 

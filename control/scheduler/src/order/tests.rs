@@ -102,6 +102,10 @@ fn a_city(servers: &[Server]) -> State {
         snapshot: None,
         is_deleted: false,
         is_archive: false,
+        pending: None,
+        source: None,
+        checksums: None,
+        settings: Default::default(),
         id: Default::default(),
         name: name(0),
         project: ProjectId::from_u128(1),
@@ -145,6 +149,7 @@ fn a_vm(number: usize, ask: &Ask) -> Vm {
         mac: [2; 6],
         zone: ask.zone.map(name),
         anti_affinity: ask.group.map(name),
+        affinity: None,
         restart: RestartPolicy::Always,
         power: Power::Running,
         reboots: 0,
@@ -162,6 +167,7 @@ fn a_vm(number: usize, ask: &Ask) -> Vm {
         created_at: since,
         is_protected: false,
         goes_to_trash: false,
+        control: Default::default(),
     }
 }
 

@@ -179,11 +179,12 @@ impl Town {
             mac: [2, 0, mac_tail[0], mac_tail[1], mac_tail[2], mac_tail[3]],
             zone: shape.zone.map(name),
             anti_affinity: shape.group.map(name),
+            affinity: None,
             restart: shape.restart,
             power: shape.power,
             reboots: 0,
         };
-        self.lead(Command::CreateVm(Box::new(CreateVm { id, spec, attachments: None })))
+        self.lead(Command::CreateVm(Box::new(CreateVm { id, spec, volumes: Vec::new(), attachments: None })))
             .expect("the VM is created");
     }
 

@@ -28,6 +28,7 @@ use scp_model::{
 use super::{
     Change, Effect, Verdict,
     check::{invalid, resources_within_bounds},
+    control_vm::has_no_pending_resize,
     vm::wrong_state,
 };
 use crate::{
@@ -44,6 +45,8 @@ impl Effect for ChangeVm {
         if vm.is_deleting() {
             return Err(wrong_state(vm, "being deleted"));
         }
+        change.state.is_unlocked(self.vm)?;
+        self.size.iter().try_for_each(|_| has_no_pending_resize(vm))?;
         change.whole(|change| {
             self.size.iter().try_for_each(|size| change.resize_vm(self.vm, size))?;
             self.name.iter().try_for_each(|name| change.rename_vm(self.vm, name))
@@ -79,7 +82,7 @@ impl Change<'_> {
 
 /// Sizes.
 impl Change<'_> {
-    fn resize_vm(&mut self, id: VmId, size: &VmSize) -> Verdict {
+    pub(super) fn resize_vm(&mut self, id: VmId, size: &VmSize) -> Verdict {
         let vm = self.state.known_vm(id)?.clone();
         let is_as_asked = vm.spec.flavor == size.flavor && vm.spec.resources == size.resources;
         if is_as_asked {

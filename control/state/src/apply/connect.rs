@@ -15,14 +15,16 @@ use scp_model::{
     command::CreateResource,
     network::{
         IpRange,
-        spec::{FloatingIp, Network, NewPort, Port, Public, Router, SecurityGroup, Subnet, VmNetwork},
+        spec::{
+            FloatingIp, Network, NewPort, NewPortId, Port, Public, Router, SecurityGroup, Subnet, VmNetwork,
+        },
     },
     resource::{Of, Resource, Spec},
     volume::Volume,
 };
 use sha2::{Digest as _, Sha256};
 
-use super::{Change, Verdict, check::invalid};
+use super::{Change, Verdict, check::invalid, vm_devices::PortDefaults};
 use crate::{NameScope, State, resources};
 
 /// For each project's own network, the first that is free. Rarely the range of an office, so that its clients are not taken for
@@ -78,10 +80,18 @@ pub(super) struct Home {
 }
 
 /// An id that follows from another one.
-pub(super) fn derived_id(of: uuid::Uuid, what: &str) -> ResourceId {
+pub fn derived_id(of: uuid::Uuid, what: &str) -> ResourceId {
     let hash: [u8; 32] = Sha256::new().chain_update(what).chain_update(of.as_bytes()).finalize().into();
     ResourceId(
         uuid::Builder::from_custom_bytes(*hash.first_chunk().expect("SHA-256 has 32 bytes")).into_uuid(),
+    )
+}
+
+/// The security group `default` as a project gets it when it is first needed, and its id.
+pub fn default_group(project: ProjectId) -> (ResourceId, SecurityGroup) {
+    (
+        derived_id(project.0, "security group"),
+        SecurityGroup { admits_members: true, ..SecurityGroup::default() },
     )
 }
 
@@ -141,28 +151,46 @@ impl Change<'_> {
             return Err(invalid("ports", format!("a VM has at most {}", resources::PORTS_OF_VM_MAX)));
         }
         for (at, new) in ports.iter().enumerate() {
-            let home = if new.network.is_none() || new.groups.is_none() {
-                Some(self.home(spec.project)?)
-            } else {
-                None
-            };
-            let network = new.network.or_else(|| home.as_ref().map(|home| home.network));
-            let groups = new.groups.clone().or_else(|| home.as_ref().map(|home| [home.group].into()));
-            let port = Port {
-                network: network.expect("a port without a network is in the project's own"),
-                vm: Some(id),
-                // The first card keeps the address that the VM was created with.
-                mac: (at == 0).then_some(spec.mac),
-                addresses: new.addresses.clone(),
-                groups: groups.unwrap_or_default().into_iter().chain(own_group).collect(),
-            };
-            let port_id = derived_id(id.0, &format!("port {at}"));
-            self.make(port_id, spec.project, &spec.name, Spec::Port(port), Some(id))?;
+            // The first card keeps the address that the VM was created with.
+            let (port, mac) = (derived_id(id.0, &format!("port {at}")), (at == 0).then_some(spec.mac));
+            self.plug_port(id, new, PortDefaults { id: port, mac, group: own_group })?;
         }
         match wanted.public {
             None => Ok(()),
             Some(public) => self.make_public(id, public),
         }
+    }
+
+    /// Creates a port for the VM, or attaches an existing one.
+    pub(super) fn plug_port(&mut self, vm: VmId, new: &NewPort, defaults: PortDefaults) -> Verdict {
+        let id = match new.id {
+            NewPortId::Derived => defaults.id,
+            NewPortId::Chosen(id) => id,
+            NewPortId::Existing(id) => return self.attach_port(vm, id, defaults.group),
+        };
+        let key = ResourceKey { kind: Kind::Port, id };
+        if new.id != NewPortId::Derived && self.state.resources.contains_key(&key) {
+            return Err(Rejection::IdTaken { subject: scp_model::Subject::Resource(key) });
+        }
+        let spec = self.state.known_vm(vm)?.spec.clone();
+        let home =
+            if new.network.is_none() || new.groups.is_none() { Some(self.home(spec.project)?) } else { None };
+        let network = new.network.or_else(|| home.as_ref().map(|home| home.network));
+        let network = network.expect("a port without a network is in the project's own");
+        let groups = new.groups.clone().or_else(|| home.as_ref().map(|home| [home.group].into()));
+        let mut port = Port {
+            vm: Some(vm),
+            mac: defaults.mac,
+            addresses: new.addresses.clone(),
+            groups: groups.unwrap_or_default().into_iter().chain(defaults.group).collect(),
+            ..Port::in_network(network)
+        };
+        let names_no_group = defaults.group.is_none() && new.groups.as_ref().is_none_or(BTreeSet::is_empty);
+        if names_no_group && self.state.spec_of::<Network>(network).is_some_and(|it| it.has_no_port_security)
+        {
+            (port.groups, port.options.has_no_port_security) = (BTreeSet::new(), true);
+        }
+        self.make(id, spec.project, &spec.name, Spec::Port(port), Some(vm))
     }
 
     /// The security group that a VM has for itself, if it asks for one.
@@ -171,7 +199,7 @@ impl Change<'_> {
             return Ok(None);
         }
         let spec = self.state.known_vm(vm)?.spec.clone();
-        let group = SecurityGroup { rules: wanted.allow.clone(), admits_members: false };
+        let group = SecurityGroup { rules: wanted.allow.clone(), ..SecurityGroup::default() };
         let id = derived_id(vm.0, "group");
         self.make(id, spec.project, &spec.name, Spec::SecurityGroup(group), Some(vm))?;
         Ok(Some(id))
@@ -184,7 +212,7 @@ impl Change<'_> {
             Public::Any => resources::external_with_room(self.state)?,
         };
         let port = self.state.ports_of(vm).next().map(|(port, _)| port.id);
-        let floating = FloatingIp { external, address: None, port, forwards: BTreeSet::new() };
+        let floating = FloatingIp { port, ..FloatingIp::of_network(external) };
         let id = derived_id(vm.0, "floating");
         self.make(id, spec.project, &spec.name, Spec::FloatingIp(floating), Some(vm))
     }
@@ -200,12 +228,14 @@ impl Change<'_> {
                 self.make(network, project, &name, Spec::Network(Network::default()), None)?;
                 let v4 = home_range_v4(self.state);
                 for (label, range) in [("ipv4", v4), ("ipv6", home_range_v6(project))] {
-                    let subnet = Spec::Subnet(Subnet { network, range, gateway: None });
+                    let subnet =
+                        Spec::Subnet(Subnet { network, range, gateway: None, options: Default::default() });
                     let label = Name::new(format!("default-{label}")).expect("letters and digits are a name");
                     self.make(derived_id(project.0, label.as_str()), project, &label, subnet, None)?;
                 }
                 if there(self.state, Kind::Router).is_none() {
-                    let router = Router { number: None, networks: [network].into(), has_way_out: true };
+                    let router =
+                        Router { networks: [network].into(), has_way_out: true, ..Router::default() };
                     self.make(derived_id(project.0, "router"), project, &name, Spec::Router(router), None)?;
                 }
                 network
@@ -214,10 +244,8 @@ impl Change<'_> {
         let group = match there(self.state, Kind::SecurityGroup) {
             Some(group) => group,
             None => {
-                let group =
-                    Spec::SecurityGroup(SecurityGroup { rules: BTreeSet::new(), admits_members: true });
-                let id = derived_id(project.0, "security group");
-                self.make(id, project, &name, group, None)?;
+                let (id, group) = default_group(project);
+                self.make(id, project, &name, Spec::SecurityGroup(group), None)?;
                 id
             }
         };
@@ -280,7 +308,7 @@ impl Change<'_> {
         let left: Vec<(ResourceKey, Volume)> =
             self.state.volumes_of(vm).map(|(volume, spec)| (volume.key(), *spec)).collect();
         for (key, volume) in left {
-            self.respec(key, Spec::Volume(Volume { vm: None, ..volume }));
+            self.respec(key, Spec::Volume(Volume { vm: None, is_root: false, ..volume }));
         }
     }
 
@@ -294,7 +322,7 @@ impl Change<'_> {
     }
 
     /// Nothing that somebody else made refers to it any more.
-    fn release(&mut self, key: ResourceKey) {
+    pub(super) fn release(&mut self, key: ResourceKey) {
         let users: Vec<Arc<Resource>> = self
             .state
             .users_of(key)
@@ -311,7 +339,7 @@ impl Change<'_> {
                     Spec::App(app)
                 }
                 Spec::SecurityGroup(mut group) => {
-                    group.rules.retain(|rule| rule.from != scp_model::network::node::Source::Group(key.id));
+                    group.forget_groups(|id| id == key.id);
                     Spec::SecurityGroup(group)
                 }
                 _ => continue,
@@ -328,7 +356,7 @@ impl Change<'_> {
     }
 
     /// No floating address forwards to that port any more.
-    fn end_forwards(&mut self, port: ResourceId) {
+    pub(super) fn end_forwards(&mut self, port: ResourceId) {
         let by: Vec<ResourceId> = self.state.forwarded_by(port).map(|(floating, _)| floating.id).collect();
         for id in by {
             let mut floating = self.state.spec_of::<FloatingIp>(id).cloned().expect(INDEXED);

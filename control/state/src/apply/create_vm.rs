@@ -32,9 +32,12 @@ impl Effect for CreateVm {
         };
         change.whole(|change| {
             self.create(change)?;
-            if let VmDisk::Volume { replicas } = *disk {
-                change.make_root(self.id, replicas)?;
+            match *disk {
+                VmDisk::Ephemeral => {}
+                VmDisk::Volume { replicas } => change.make_root(self.id, replicas)?,
+                VmDisk::Existing(root) => change.attach_root(self.id, root)?,
             }
+            self.volumes.iter().try_for_each(|volume| change.attach_volume(self.id, *volume).map(drop))?;
             change.connect(self.id, network)
         })
     }
@@ -60,8 +63,18 @@ impl Create for CreateVm {
             return Err(Rejection::IdTaken { subject });
         }
         spec_is_acceptable(spec)?;
-        image_fits(change.state, spec)?;
-        may_exist(change.state, spec)?;
+        match &self.attachments {
+            // Its volume is in the quota already, and keeps an image that has been deleted since.
+            Some(VmAttachments { disk: VmDisk::Existing(_), .. }) => {
+                let resources = Resources { disk_mib: 0, ..spec.resources };
+                may_exist(change.state, &VmSpec { resources, ..spec.clone() })?;
+            }
+            None if !self.volumes.is_empty() => return Err(invalid("volumes", "need attachments")),
+            Some(_) | None => {
+                image_fits(change.state, spec)?;
+                may_exist(change.state, spec)?;
+            }
+        }
 
         insert(change, id, spec);
         let flavor = change.state.derived.names.get(&(NameScope::Flavors, spec.flavor.clone()));
@@ -109,6 +122,9 @@ fn spec_is_acceptable(spec: &VmSpec) -> Verdict {
     if spec.mac[0] & 0b11 != 0b10 {
         return Err(invalid("mac", "a VM's hardware address is locally administered and unicast"));
     }
+    if spec.affinity.is_some() && spec.anti_affinity.is_some() {
+        return Err(invalid("affinity", "a VM cannot be in an anti-affinity group too"));
+    }
     match spec.reboots {
         0 => Ok(()),
         _ => Err(invalid("reboots", "nothing was rebooted yet")),
@@ -116,12 +132,16 @@ fn spec_is_acceptable(spec: &VmSpec) -> Verdict {
 }
 
 /// That the image can be seen from the project, and that its disk fits the VM's.
-fn image_fits(state: &State, spec: &VmSpec) -> Verdict {
+pub(super) fn image_fits(state: &State, spec: &VmSpec) -> Verdict {
     state.known_project(spec.project)?;
-    let image =
-        state.compute.images.get(&spec.image).filter(|image| state.image_is_visible(image, spec.project));
-    let image = image.ok_or(Rejection::NotFound { subject: Subject::Image(spec.image) })?;
-    let needs = image.content.virtual_size_bytes.div_ceil(1 << 20);
+    let image = state.usable_image(spec.image, spec.project)?;
+    let (has, needs) = (spec.resources.memory_mib, image.settings.min_memory_mib);
+    if needs > has {
+        let why =
+            format!("image {} needs {needs} MiB, and the VM has {has}; take a larger flavor", image.name);
+        return Err(invalid("memory_mib", why));
+    }
+    let needs = image.disk_mib_min();
     if needs > spec.resources.disk_mib {
         let has = spec.resources.disk_mib;
         let why =
@@ -164,6 +184,7 @@ pub(super) fn insert(change: &mut Change<'_>, id: VmId, spec: &VmSpec) {
         created_at: now,
         is_protected: false,
         goes_to_trash: false,
+        control: Default::default(),
     };
     state.derived.pending.insert((now, id));
     state.compute.vms.insert(id, vm);

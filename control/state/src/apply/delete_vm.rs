@@ -11,6 +11,7 @@ use super::{Change, Effect, Verdict};
 impl Effect for DeleteVm {
     fn apply(&self, change: &mut Change<'_>) -> Verdict {
         change.state.is_unprotected(Subject::Vm(self.vm))?;
+        change.state.is_unlocked(self.vm)?;
         let is_deleting = change.state.known_vm(self.vm)?.is_deleting();
         // A final deletion overrides one that is on its way to the trash.
         change.state.compute.vms.get_mut(&self.vm).expect("the VM was found above").goes_to_trash = false;

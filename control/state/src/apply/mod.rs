@@ -34,6 +34,7 @@ mod accept_replica;
 mod access;
 mod admit_node;
 mod amend;
+mod annotate;
 mod api_token;
 mod app;
 mod app_instance;
@@ -43,10 +44,12 @@ mod assign_image;
 mod backup;
 pub mod begin_again;
 mod bind_vm;
+mod change_image;
 mod change_vm;
 mod check;
 mod city;
 mod connect;
+mod control_vm;
 mod create_vm;
 mod database;
 mod database_settings;
@@ -77,6 +80,7 @@ mod time;
 mod trash;
 mod user;
 mod vm;
+mod vm_devices;
 mod vm_snapshot;
 mod volume;
 
@@ -85,6 +89,7 @@ use scp_model::{
 };
 
 pub(crate) use self::connect::root_volume_id;
+pub use self::connect::{default_group, derived_id};
 use crate::{
     State,
     audit::{AuditNote, Audited, Chain},
@@ -174,6 +179,7 @@ impl State {
             .and_then(|()| effect(&proposal.command).apply(&mut change));
         let events = change.events;
         self.forget_labels(&events);
+        self.update_annotations(&events);
         debug_assert!(result.is_ok() || events.is_empty(), "a rejected command has no events");
 
         let note = scp_codec::to_payload(&AuditNote { result: result.clone(), ..note });
@@ -229,6 +235,7 @@ fn effect(command: &Command) -> &dyn Effect {
     }
     arms! {
         inline:
+        ChangeImage RetireImage
         SetOvercommit CreateJoinToken RevokeJoinToken SetNodeSchedulable DrainNode MarkNodeDown
         MarkNodeUp RemoveNode CreateDepartment DeleteDepartment CreateProject SetQuota
         DeleteProject CreateUser UpdateUser DeleteUser CreateKeypair DeleteKeypair CreateFlavor
@@ -239,9 +246,10 @@ fn effect(command: &Command) -> &dyn Effect {
         RestoreFromTrash PurgeFromTrash SetTrashRetention SetProtection SetDormant DeleteArchive
         CancelTask ServeShare MoveRouterAddress EndSession SetTotp;
         boxed:
+        RegisterImage FillImage
         InitCity AdmitNode UpdateNode CreateImage CreateVm CreateResource ChangeResource
         SetDataRules RecordAccess AddDisk ChangeVm Amend CreateApiToken RequestJoin ChangeEgress
-        RecordVmSnapshot CreateArchive StepApp RunTask
+        RecordVmSnapshot ControlVm CreateArchive StepApp RunTask
     }
 }
 

@@ -69,6 +69,8 @@ fn speaker(command: &Command) -> Speaker {
         Command::DrainNode(drain) => Speaker::Node(drain.node),
         Command::RemoveNode(remove) => Speaker::Node(remove.node),
         Command::CreateImage(create) => Speaker::Node(create.held_by),
+        Command::FillImage(fill) => Speaker::Node(fill.held_by),
+        Command::RegisterImage(_) | Command::ChangeImage(_) | Command::RetireImage(_) => Speaker::Owner,
         Command::CreateArchive(create) => Speaker::Node(create.held_by),
         Command::InitCity(_) | Command::AdmitNode(_) | Command::RequestJoin(_) => Speaker::Stranger,
         Command::Amend(amend) => amend.command.as_ref().map_or(Speaker::Owner, speaker),
@@ -92,6 +94,6 @@ fn speaker(command: &Command) -> Speaker {
         | Command::SetLegalBasis(_) | Command::RecordAccess(_) | Command::AddDisk(_)
         | Command::RemoveDisk(_) | Command::ChangeVm(_) | Command::CreateApiToken(_)
         | Command::RevokeApiToken(_) | Command::RecordApiTokenUse(_) | Command::EndSession(_)
-        | Command::SetTotp(_) => Speaker::Owner,
+        | Command::ControlVm(_) | Command::SetTotp(_) => Speaker::Owner,
     }
 }

@@ -136,6 +136,7 @@ impl Change<'_> {
             let kind = EventKind::VmPhaseChanged { from, to, message };
             self.event(Subject::Vm(id), Some(project), kind);
         }
+        self.settle_task(id);
     }
 }
 

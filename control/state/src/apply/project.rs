@@ -100,7 +100,8 @@ fn contents(state: &State, project: ProjectId) -> Option<String> {
 
 /// Networks, routers and groups without anybody in them, and schedules of backups, go with their project; who uses others first.
 fn drop_frame(change: &mut Change<'_>, project: ProjectId) {
-    for kind in [Kind::Router, Kind::Network, Kind::SecurityGroup, Kind::BackupSchedule, Kind::Certificate] {
+    let networks = [Kind::Router, Kind::Network, Kind::SecurityGroup];
+    for kind in networks.into_iter().chain([Kind::BackupSchedule, Kind::Certificate, Kind::ServerGroup]) {
         let of_project = change.state.resources_of(kind).filter(|it| it.project == Some(project));
         let keys: Vec<ResourceKey> = of_project.map(Resource::key).collect();
         keys.into_iter().for_each(|key| change.drop_resource(key));

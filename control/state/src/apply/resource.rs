@@ -59,6 +59,10 @@ impl Effect for ChangeResource {
                 before.name
             )));
         }
+        let [from, to] = [&before.spec, &self.spec].map(|spec| device_of(spec).map(|device| device.vm));
+        if from != to {
+            from.into_iter().chain(to).try_for_each(|vm| change.state.is_unlocked(vm))?;
+        }
         let apply = |change: &mut Change<'_>, spec: Spec| {
             let draft = Draft {
                 id: self.id,
@@ -110,7 +114,9 @@ impl Effect for SetResourceQuota {
 
 /// What keeps a resource from being deleted. Parts of it are no obstacle: they go with it.
 fn user_of(state: &State, resource: &Resource) -> Option<String> {
-    let mut users = state.users_of(resource.key()).filter(|user| !is_part(user));
+    // A security group may refer to itself.
+    let is_itself = |user: &Resource| user.key() == resource.key() && state.level >= scp_model::Level::THIRD;
+    let mut users = state.users_of(resource.key()).filter(|user| !is_part(user) && !is_itself(user));
     let by = users.next().map(|user| format!("{} {}", user.spec.kind().word().replace('_', " "), user.name));
     by.or_else(|| resources::held_by(state, resource))
 }
@@ -205,6 +211,10 @@ impl Change<'_> {
         let device_before = device_of(&before.spec);
         let resource = Arc::make_mut(resource);
         resource.spec = spec;
+        if Volume::of(&resource.spec).is_some_and(|volume| volume.vm != resource.made_for) {
+            // A volume that was detached is no longer deleted with its VM.
+            resource.made_for = None;
+        }
         resource.generation += 1;
         let index = &mut self.state.derived.resources;
         index.remove(&before);

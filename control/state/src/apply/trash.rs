@@ -41,6 +41,7 @@ impl Effect for MoveToTrash {
                     return Ok(());
                 }
                 state.is_unprotected(self.subject)?;
+                state.is_unlocked(id)?;
                 let vm = change.state.compute.vms.get_mut(&id).expect("the VM was found above");
                 vm.goes_to_trash = has_trash;
                 change.begin_deletion(id);
@@ -128,12 +129,12 @@ impl Effect for SetDormant {
 }
 
 impl State {
-    /// That deleting it deletes nothing that is protected. A VM takes its root volume with it.
+    /// That deleting it deletes nothing that is protected. A VM takes its own volumes with it.
     pub(super) fn is_unprotected(&self, subject: Subject) -> Verdict {
         let is_protected = match subject {
             Subject::Vm(id) => {
-                if let Some(root) = self.root_of(id) {
-                    self.is_unprotected(Unit::Replica(root).subject())?;
+                for (volume, _) in self.volumes_of(id).filter(|(volume, _)| volume.made_for == Some(id)) {
+                    self.is_unprotected(Subject::Resource(volume.key()))?;
                 }
                 self.compute.vms.get(&id).is_some_and(|vm| vm.is_protected)
             }
@@ -168,9 +169,14 @@ impl Change<'_> {
     }
 
     /// Keeps the root volume of a VM that is about to go, with all that a restore needs.
+    /// Other volumes that are deleted with it become entries of their own.
     pub(super) fn trash_vm(&mut self, id: VmId) {
+        let mut others = self.made_for(id);
+        others.retain(|key| key.kind == Kind::Volume && key.id != super::root_volume_id(id));
+        others.into_iter().for_each(|key| self.trash_resource(key, None));
         let state = &*self.state;
-        let Some((vm, root)) = state.compute.vms.get(&id).zip(state.root_of(id)) else { return };
+        let root = state.root_of(id).filter(|_| state.boot_volume_of(id).is_none());
+        let Some((vm, root)) = state.compute.vms.get(&id).zip(root) else { return };
         let mut own = self.made_for(id);
         own.retain(|key| key.kind != Kind::Volume && !self.outlives(*key, id));
         let parts = own.iter().filter_map(|key| state.resources.get(key));
@@ -205,11 +211,11 @@ impl Change<'_> {
         self.release_name(&entry);
         let deleted_at = self.now();
         let expires_at = deleted_at.plus_ms(self.state.trash_retention_s(project).saturating_mul(1000));
-        entry.trashed = Some(Box::new(Trashed { deleted_at, expires_at, vm }));
         (entry.made_for, entry.generation) = (None, entry.generation + 1);
         if let Spec::Volume(volume) = &mut entry.spec {
-            volume.vm = None;
+            (volume.vm, volume.is_root) = (None, vm.is_some());
         }
+        entry.trashed = Some(Box::new(Trashed { deleted_at, expires_at, vm }));
         let subject = entry.trash_subject();
         self.replace_resource(entry);
         self.settle_processes(key);
@@ -255,7 +261,7 @@ impl Change<'_> {
         self.drop_resource(key);
         self.state.residency.data_classes.remove(&subject);
         for subject in [subject, Subject::Resource(key)] {
-            self.state.tenancy.labels.remove(&subject);
+            self.state.tenancy.forget(subject);
         }
     }
 

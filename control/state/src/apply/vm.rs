@@ -3,10 +3,11 @@
 use std::sync::Arc;
 
 use scp_model::{
-    EventKind, Rejection, Subject,
+    EventKind, Rejection, Subject, VmId,
     command::{RebootVm, SetVmPower},
     sandbox::Power,
     vm::{Vm, VmPhase},
+    vm_control::VmTask,
 };
 
 use super::{Change, Effect, Verdict};
@@ -17,12 +18,11 @@ impl Effect for SetVmPower {
         if vm.is_deleting() {
             return Err(wrong_state(vm, "being deleted"));
         }
-        if vm.spec.power != self.power {
-            if self.power == Power::Running {
-                change.take_up_size(self.vm);
-                change.keep_disk(self.vm);
-            }
-            change.set_power(self.vm, self.power);
+        change.state.is_unlocked(self.vm)?;
+        match self.power {
+            _ if vm.spec.power == self.power => {}
+            Power::Running => change.start_vm(self.vm),
+            Power::Stopped => change.set_power(self.vm, Power::Stopped),
         }
         Ok(())
     }
@@ -44,20 +44,33 @@ impl Effect for RebootVm {
         if vm.spec.power == Power::Stopped {
             return Err(wrong_state(vm, "stopped"));
         }
-        let project = vm.spec.project;
+        change.state.is_unlocked(self.vm)?;
         change.take_up_size(self.vm);
-        let vm = change.state.compute.vms.get_mut(&self.vm).expect("the VM was found above");
-        Arc::make_mut(&mut vm.spec).reboots += 1;
-        vm.generation += 1;
-        change.event(Subject::Vm(self.vm), Some(project), EventKind::VmRebootAsked);
+        change.count_reboot(self.vm, VmTask::Reboot);
         Ok(())
     }
 }
 
 impl Change<'_> {
-    pub(super) fn set_power(&mut self, id: scp_model::VmId, power: Power) {
+    pub(super) fn start_vm(&mut self, id: VmId) {
+        self.take_up_size(id);
+        self.keep_disk(id);
+        self.set_power(id, Power::Running);
+    }
+
+    pub(super) fn count_reboot(&mut self, id: VmId, task: VmTask) {
+        let vm = self.state.compute.vms.get_mut(&id).expect("a VM that is rebooted is known");
+        Arc::make_mut(&mut vm.spec).reboots += 1;
+        vm.generation += 1;
+        let project = vm.spec.project;
+        self.begin_task(id, task);
+        self.event(Subject::Vm(id), Some(project), EventKind::VmRebootAsked);
+    }
+
+    pub(super) fn set_power(&mut self, id: VmId, power: Power) {
         let vm = self.state.compute.vms.get_mut(&id).expect("a VM whose power is set is known");
         Arc::make_mut(&mut vm.spec).power = power;
+        vm.control.is_paused = false;
         vm.generation += 1;
         let project = vm.spec.project;
         self.event(Subject::Vm(id), Some(project), EventKind::VmPowerSet { power });

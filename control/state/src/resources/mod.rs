@@ -1,5 +1,6 @@
 //! Resources: lookup, and validation of new or changed ones ([`complete`]).
 
+mod addresses;
 mod alert;
 mod app;
 mod app_settings;
@@ -8,12 +9,15 @@ mod database;
 mod external;
 mod forward;
 pub mod index;
+mod inside;
 mod network;
 pub mod perimeter;
 pub mod policy;
 mod port;
 pub(crate) mod restored;
+pub mod rules;
 mod site;
+mod subnet;
 pub mod trace;
 mod treaty;
 mod volume;
@@ -58,10 +62,10 @@ pub(crate) fn complete(state: &State, draft: &Draft<'_>, spec: Spec) -> Result<S
     match spec {
         Spec::ExternalNetwork(asked) => external::network(state, draft, asked).map(Spec::ExternalNetwork),
         Spec::FloatingIp(asked) => external::floating_ip(state, draft, asked).map(Spec::FloatingIp),
-        Spec::Network(_) => network::network(state, draft).map(Spec::Network),
-        Spec::Subnet(asked) => network::subnet(state, draft, asked).map(Spec::Subnet),
+        Spec::Network(asked) => network::network(state, draft, asked).map(Spec::Network),
+        Spec::Subnet(asked) => subnet::subnet(state, draft, asked).map(Spec::Subnet),
         Spec::Router(asked) => network::router(state, draft, asked).map(Spec::Router),
-        Spec::SecurityGroup(asked) => port::security_group(asked).map(Spec::SecurityGroup),
+        Spec::SecurityGroup(asked) => rules::security_group(asked).map(Spec::SecurityGroup),
         Spec::Port(asked) => port::port(state, draft, asked).map(Spec::Port),
         Spec::Volume(asked) => volume::volume(state, draft, asked).map(Spec::Volume),
         Spec::Database(asked) => database::database(state, draft, asked).map(Spec::Database),
@@ -72,28 +76,17 @@ pub(crate) fn complete(state: &State, draft: &Draft<'_>, spec: Spec) -> Result<S
         Spec::LoadBalancer(asked) => site::load_balancer(state, draft, asked).map(Spec::LoadBalancer),
         Spec::Certificate(asked) => site::certificate(state, draft, asked).map(Spec::Certificate),
         Spec::AppSettings(asked) => app_settings::settings(state, draft, asked).map(Spec::AppSettings),
+        Spec::ServerGroup(asked) if draft.before.is_none_or(|before| *before == Spec::ServerGroup(asked)) => {
+            Ok(Spec::ServerGroup(asked))
+        }
+        Spec::ServerGroup(_) => Err(invalid("policy", "cannot change: create another group")),
     }
 }
 
 /// Why a resource cannot be deleted, beside that another one uses it.
 pub(crate) fn held_by(state: &State, resource: &Resource) -> Option<String> {
     match &resource.spec {
-        Spec::Subnet(subnet) => {
-            let within = |user: &&Resource| {
-                let addresses = match &user.spec {
-                    Spec::Port(port) => &port.addresses,
-                    Spec::Database(database) => &database.addresses,
-                    Spec::Volume(volume) => {
-                        let address = volume.share.and_then(|share| share.address);
-                        return address.is_some_and(|at| subnet.range.contains(at.into()));
-                    }
-                    _ => return false,
-                };
-                addresses.iter().any(|at| subnet.range.contains(*at))
-            };
-            let mut users = state.users_of(ResourceKey { kind: Kind::Network, id: subnet.network });
-            users.find(within).map(|user| format!("{} {}", user.spec.kind().word(), user.name))
-        }
+        Spec::Subnet(it) => subnet::user_of(state, it),
         Spec::Port(_) if state.derived.instance_ports.contains_key(&resource.id) => {
             Some("an instance of an application".into())
         }

@@ -218,6 +218,7 @@ mod tests {
             mac: [2, 0, 0, 0, 0, 1],
             cards: vec![],
             nested_virtualisation: false,
+            is_paused: false,
             firmware: scp_model::image::Firmware::Bios,
             reboots: 0,
         }

@@ -6,6 +6,7 @@
 //!            off, same epoch ──────────▶ files ─▶ define ─▶ start ─▶ record "running"
 //!            running, same epoch ──────▶ (adopted) devices and record, if something in them changed
 //!            paused, same epoch ───────▶ resume
+//!            to be paused ─────────────▶ start if it is off ─▶ suspend ─▶ record
 //!            lower epoch ──────────────▶ RemoveVm of it, then as if nothing were here
 //!            higher epoch ─────────────▶ fenced
 //! StopVm     record "stopped" ─▶ power button, repeatedly ─▶ (grace period over) destroy
@@ -63,6 +64,7 @@ impl Libvirt {
                 self.start(&doing, order, order.reboots).await?;
             }
             Some((record, state)) => match state {
+                State::Running | State::Paused if order.is_paused => {}
                 State::Running => self.adopt(&doing, order, record).await?,
                 State::Paused => {
                     self.config.connections.connect(order.vm).await?;
@@ -76,7 +78,20 @@ impl Libvirt {
                 State::Off(_) => self.start(&doing, order, order.reboots.max(record.reboots)).await?,
             },
         }
+        if order.is_paused {
+            self.pause(&doing, order).await?;
+        }
         self.told(&doing, order.vm).await
+    }
+
+    /// The record keeps its definition: a paused guest cannot release a device, so its devices change when it is resumed.
+    async fn pause(&self, doing: &str, order: &EnsureVm) -> Result<(), DriverError> {
+        let vm = order.vm;
+        let Some((record, state)) = self.find_own(doing, vm).await? else { return Ok(()) };
+        if state == State::Running {
+            self.link.run(doing, move |connect| domain::suspend(connect, vm)).await?;
+        }
+        self.write(doing, Record { generation: record.generation.max(order.generation), ..record }).await
     }
 
     /// QEMU connects to a new head in the background, and pauses the guest again until it has.
@@ -265,7 +280,9 @@ impl Libvirt {
                 Some(State::Running) => tokio::time::sleep(STOP_POLL).await,
             }
         }
-        tracing::warn!(%vm, "the guest did not shut down at the power button, and is switched off");
+        if !grace.is_zero() {
+            tracing::warn!(%vm, "the guest did not shut down at the power button, and is switched off");
+        }
         self.destroy(doing, vm).await
     }
 

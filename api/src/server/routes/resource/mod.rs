@@ -10,10 +10,13 @@ mod database;
 mod egress;
 mod explain;
 mod external;
+mod group_rules;
 mod load_balancer;
 mod network;
+mod network_settings;
 mod openapi;
 mod port;
+mod server_group;
 pub(super) mod trace;
 pub(crate) mod treaty;
 mod volume;
@@ -37,6 +40,10 @@ use serde::de::DeserializeOwned;
 use utoipa::ToSchema;
 use utoipa_axum::{router::OpenApiRouter, routes};
 
+pub(crate) use self::{
+    group_rules::{loose_range, parse_rule, rule_view},
+    network_settings::mac_text,
+};
 pub(super) use self::{
     port::vm_network,
     volume::{contents, vm_disk},
@@ -51,7 +58,7 @@ use crate::{
         labels::{self, Labelled},
         page::{ByProject, Filter, NoPhase},
         problem::{Code, shown},
-        view::{labels_of, project_reference},
+        view::{annotations_of, labels_of, project_reference},
     },
     v1::{self, NewResource, Problem, ResourceKind},
 };
@@ -66,6 +73,17 @@ pub(crate) trait Served: Of + Clone + Send + Sync {
 
     /// What it is to be after the change.
     fn changed(&self, look: &Look<'_>, body: &Self::Change, invalid: &mut Invalid) -> Option<Spec>;
+
+    /// The same, for a kind whose change depends on the resource's id.
+    fn changed_by_id(
+        &self,
+        _id: ResourceId,
+        look: &Look<'_>,
+        body: &Self::Change,
+        invalid: &mut Invalid,
+    ) -> Option<Spec> {
+        self.changed(look, body, invalid)
+    }
 
     /// Refuses a change that the state would accept, but that destroys data by mistake.
     fn is_safe_change(&self, _state: &State, _resource: &Resource, _after: &Self) -> Result<(), Problem> {
@@ -129,6 +147,7 @@ pub(super) fn all() -> OpenApiRouter<Server> {
         .merge(routes_of::<Volume>())
         .merge(routes_of::<Database>())
         .merge(routes_of::<Alert>())
+        .merge(routes_of::<scp_model::vm_control::ServerGroup>())
         .route("/v1/backup-schedules", get(list::<BackupSchedule>).post(backup::create))
         .route(
             "/v1/backup-schedules/{name}",
@@ -148,6 +167,7 @@ pub(super) fn all() -> OpenApiRouter<Server> {
     openapi::describe::<Database>(&mut document);
     openapi::describe::<Treaty>(&mut document);
     openapi::describe::<Alert>(&mut document);
+    openapi::describe::<scp_model::vm_control::ServerGroup>(&mut document);
     openapi::describe::<BackupSchedule>(&mut document);
     OpenApiRouter::with_openapi(document)
         .merge(router.into())
@@ -220,7 +240,7 @@ fn routes_of<T: Made>() -> Router<Server> {
 }
 
 /// What is needed to see, and to change, a kind.
-fn actions(kind: Kind) -> (Action, Action) {
+pub(super) fn actions(kind: Kind) -> (Action, Action) {
     match (kind, kind.about().is_of_city) {
         // Links of hooks are secrets, and warnings name what tenants have.
         (Kind::Alert, _) => (Action::AlertManage, Action::AlertManage),
@@ -242,6 +262,7 @@ fn shown_as<T: Served>(state: &State, resource: &Resource) -> Option<v1::Resourc
         generation: resource.generation,
         protected: resource.is_protected,
         labels: labels_of(state, Subject::Resource(resource.key())),
+        annotations: annotations_of(state, Subject::Resource(resource.key())),
         created_at: resource.created_at.into(),
         spec: T::of(&resource.spec)?.view(state, resource),
     })
@@ -331,7 +352,7 @@ async fn change<T: Served>(
     }
     let look = Look { state: &call.state, project };
     let before = T::of(&resource.spec).expect("it was looked for among its kind");
-    let spec = before.changed(&look, &body, &mut invalid);
+    let spec = before.changed_by_id(key.id, &look, &body, &mut invalid);
     invalid.finish()?;
     let spec = valid(spec);
     before.may_become(&call, T::of(&spec))?;
@@ -365,7 +386,7 @@ async fn delete<T: Served>(
 
 impl Call {
     /// A resource, among what the asker may see.
-    pub(super) fn find_resource(
+    pub(crate) fn find_resource(
         &self,
         kind: Kind,
         text: &str,

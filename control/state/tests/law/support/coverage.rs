@@ -47,7 +47,8 @@ names! { command_name, COMMANDS, Command:
     AssignMember ReplacePrimary AllowDatabaseExtension CorrectTime SetDataRules SetDataClass SetLegalBasis
     RecordAccess AddDisk RemoveDisk ChangeVm Amend CreateApiToken RevokeApiToken RecordApiTokenUse
     RequestJoin ApproveJoin SetJoinApproval ChangeEgress
-    RecordVmSnapshot RevertVm AcceptReplica
+    RecordVmSnapshot RevertVm AcceptReplica ControlVm
+    RegisterImage FillImage ChangeImage RetireImage
     MoveToTrash RestoreFromTrash PurgeFromTrash SetTrashRetention SetProtection SetDormant
     CreateArchive DeleteArchive StepApp RunTask CancelTask ServeShare MoveRouterAddress EndSession SetTotp
 }

@@ -3,11 +3,14 @@
 
 mod apps;
 pub mod coverage;
+mod images;
+mod networks;
 pub mod nodes;
 pub mod residency;
 pub mod resources;
 mod tokens;
 mod trash;
+pub mod vm_control;
 pub mod words;
 
 use std::collections::BTreeMap;

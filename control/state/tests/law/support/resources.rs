@@ -18,8 +18,8 @@ use scp_model::{
         IpRange,
         node::{ForwardProtocol, Protocol, Rule, Source},
         spec::{
-            ExternalNetwork, FloatingIp, Network, NewPort, Port, PortForward, Public, Router, SecurityGroup,
-            Subnet, VmNetwork, protocol,
+            ExternalNetwork, FloatingIp, NewPort, Port, PortForward, Public, Router, Subnet, VmNetwork,
+            protocol,
         },
         verdict::Payload,
     },
@@ -32,7 +32,7 @@ use scp_model::{
 
 use scp_state::resources::trace::End;
 
-use super::{Line, World, apps, words};
+use super::{Line, World, apps, networks, vm_control, words};
 
 pub fn command(world: &mut World, line: &Line<'_>) -> Option<Command> {
     Some(match line.verb {
@@ -69,8 +69,11 @@ pub fn command(world: &mut World, line: &Line<'_>) -> Option<Command> {
         "create-connected" => {
             let id = VmId::from_u128(world.number("vm", line.subject(0)));
             let spec = words::spec(world, line);
-            let attachments = Some(VmAttachments { network: vm_network(world, line), disk: disk(line) });
-            Command::CreateVm(Box::new(CreateVm { id, spec, attachments }))
+            let disk =
+                vm_control::volumes(world, line, "boot").pop().map_or_else(|| disk(line), VmDisk::Existing);
+            let volumes = vm_control::volumes(world, line, "volumes");
+            let attachments = Some(VmAttachments { network: vm_network(world, line), disk });
+            Command::CreateVm(Box::new(CreateVm { id, spec, attachments, volumes }))
         }
         // `copy VOLUME NODE`, and `copy VOLUME NODE wanted=no`.
         "copy" => {
@@ -133,6 +136,7 @@ fn recovery(world: &mut World, line: &Line<'_>) -> Option<Command> {
             let volume = id(world, Kind::Volume, line.subject(0));
             Command::AcceptReplica(AcceptReplica { volume, node: world.node(line.subject(1)) })
         }
+        "control" => vm_control::command(world, line),
         _ => return None,
     })
 }
@@ -234,13 +238,17 @@ pub fn list<'a>(line: &Line<'a>, key: &str) -> Vec<&'a str> {
     line.setting(key).unwrap_or("").split(',').filter(|part| !part.is_empty()).collect()
 }
 
-/// `allow=tcp:22,icmp from=10.0.0.0/8` or `from=GROUP`.
-fn rules(world: &mut World, line: &Line<'_>) -> BTreeSet<Rule> {
-    let from = line.setting("from").unwrap_or("0.0.0.0/0");
-    let from = match from.parse::<IpRange>() {
+pub fn source(world: &mut World, text: Option<&str>) -> Source {
+    let text = text.unwrap_or("0.0.0.0/0");
+    match text.parse::<IpRange>() {
         Ok(range) => Source::Range(range),
-        Err(_) => Source::Group(id(world, Kind::SecurityGroup, from)),
-    };
+        Err(_) => Source::Group(id(world, Kind::SecurityGroup, text)),
+    }
+}
+
+/// `allow=tcp:22,icmp from=10.0.0.0/8` or `from=GROUP`.
+pub fn rules(world: &mut World, line: &Line<'_>) -> BTreeSet<Rule> {
+    let from = source(world, line.setting("from"));
     list(line, "allow")
         .into_iter()
         .map(|text| Rule { protocol: protocol(text).expect("a rule"), from })
@@ -303,22 +311,22 @@ fn spec(world: &mut World, line: &Line<'_>) -> Spec {
             vlan: line.number("vlan").map(|vlan| u16::try_from(vlan).expect("a VLAN")),
             reaches_servers: false,
         }),
-        Kind::Network => Spec::Network(Network::default()),
+        Kind::Network => Spec::Network(networks::network(line)),
         Kind::Subnet => Spec::Subnet(Subnet {
             network: own(world, "network", Kind::Network).expect("network=…"),
             range: line.setting("range").expect("range=…").parse().expect("a range"),
             gateway: address("gateway"),
+            options: networks::subnet(line),
         }),
         Kind::Router => Spec::Router(Router {
             number: None,
             networks: list(line, "networks").into_iter().map(|name| id(world, Kind::Network, name)).collect(),
             has_way_out: line.setting("way-out") != Some("no"),
+            options: networks::router(world, line),
         }),
-        Kind::SecurityGroup => Spec::SecurityGroup(SecurityGroup {
-            rules: rules(world, line),
-            admits_members: line.setting("members") == Some("yes"),
-        }),
+        Kind::SecurityGroup => Spec::SecurityGroup(networks::security_group(world, line)),
         Kind::Port => Spec::Port(Port {
+            options: networks::port(world, line),
             network: own(world, "network", Kind::Network)
                 .unwrap_or_else(|| id(world, Kind::Network, "default")),
             vm: line.setting("vm").map(|vm| VmId::from_u128(world.number("vm", vm))),
@@ -337,6 +345,7 @@ fn spec(world: &mut World, line: &Line<'_>) -> Spec {
             address: line.setting("address").map(|text| text.parse().expect("an address")),
             port: own(world, "port", Kind::Port),
             forwards: list(line, "forwards").into_iter().map(|text| forward(world, text)).collect(),
+            fixed_address: line.setting("fixed").map(|text| text.parse().expect("an address")),
         }),
         Kind::Database => Spec::Database(database_spec(line)),
         Kind::Treaty => Spec::Treaty(treaty(line)),
@@ -351,6 +360,7 @@ fn spec(world: &mut World, line: &Line<'_>) -> Spec {
         Kind::LoadBalancer => Spec::LoadBalancer(apps::load_balancer(world, line)),
         Kind::Certificate => Spec::Certificate(apps::certificate(line)),
         Kind::AppSettings => Spec::AppSettings(apps::settings(world, line)),
+        Kind::ServerGroup => Spec::ServerGroup(vm_control::group(line)),
     }
 }
 
@@ -421,8 +431,10 @@ fn disk(line: &Line<'_>) -> VmDisk {
 fn vm_network(world: &mut World, line: &Line<'_>) -> VmNetwork {
     let networks = list(line, "networks").into_iter();
     let port = |network| NewPort { network: Some(network), ..NewPort::default() };
+    let mut ports: Vec<NewPort> = networks.map(|name| port(id(world, Kind::Network, name))).collect();
+    ports.extend(line.setting("port").map(|_| vm_control::port(world, line)));
     VmNetwork {
-        ports: networks.map(|name| port(id(world, Kind::Network, name))).collect(),
+        ports,
         allow: rules(world, line),
         public: match line.setting("public") {
             None => None,
@@ -442,7 +454,7 @@ pub fn trace(world: &mut World, line: &Line<'_>) -> String {
         Protocol::Tcp { first, .. } => Payload::Tcp(first),
         Protocol::Udp { first, .. } => Payload::Udp(first),
         Protocol::Icmp => Payload::Icmp,
-        Protocol::Any => Payload::Other,
+        Protocol::Any | Protocol::IcmpType { .. } | Protocol::Number(_) => Payload::Other,
     };
     let told = format!("{:?}\n", world.state.trace(from, to, payload));
     world.short(told)

@@ -5,6 +5,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use scp_model::{
     Actor, ApiTokenId, CityId, Command, Country, DepartmentId, Digest, Epoch, FlavorId, ImageId, KeypairId,
     Name, ProjectId, Report, Resources, UserId, VmId,
+    annotation::AnnotationChange,
     command::*,
     fact::ReportBatch,
     image::{Firmware, ImageContent, ImageFormat, Origin, Visibility},
@@ -56,13 +57,15 @@ fn labels(text: &str) -> LabelChanges {
     changes.collect()
 }
 
-/// `label KIND NAME labels=…`; and any command with `labels=…`, or with `tag=…`: `read` is what it is like now.
+/// `label KIND NAME labels=…`; and any command with `labels=…`, `description=…` or `tag=…`: `read` is what it is like now.
 fn amended(world: &mut World, line: &Line<'_>) -> Option<(Command, Actor)> {
     let labels = labels(line.setting("labels").unwrap_or_default());
+    let description = line.setting("description").map(str::to_owned);
+    let annotations = description.map(|text| Box::new(AnnotationChange::default().description(Some(text))));
     let (subject, command, actor) = if line.verb == "label" {
         let actor = actor(world, "user:root");
         (residency::subject(world, line), None, actor)
-    } else if line.setting("labels").is_some() || line.setting("tag").is_some() {
+    } else if line.setting("labels").is_some() || line.setting("tag").is_some() || annotations.is_some() {
         let (command, actor) = plain(world, line);
         let subject = scp_state::audit::subject_of(&command);
         (subject, Some(command), actor)
@@ -71,7 +74,7 @@ fn amended(world: &mut World, line: &Line<'_>) -> Option<(Command, Actor)> {
     };
     let now = world.state.tag(subject);
     let tag = line.setting("tag").map(|tag| if tag == "read" { now.unwrap_or_default() } else { 1 });
-    Some((Command::Amend(Box::new(Amend { subject, tag, labels, command })), actor))
+    Some((Command::Amend(Box::new(Amend { subject, tag, labels, command, annotations })), actor))
 }
 
 /// The command, and who asks unless the line says otherwise.
@@ -92,6 +95,7 @@ fn plain(world: &mut World, line: &Line<'_>) -> (Command, Actor) {
         .or_else(|| tenancy(world, line).map(|command| (command, root)))
         .or_else(|| tokens::command(world, line).map(|command| (command, root)))
         .or_else(|| super::trash::command(world, line).map(|command| (command, root)))
+        .or_else(|| super::images::command(world, line).map(|command| (command, root)))
         .or_else(|| vm(world, line).map(|command| (command, root)))
         .or_else(|| resources::command(world, line).map(|command| (command, root)))
         .or_else(|| residency::command(world, line).map(|command| (command, root)))
@@ -309,7 +313,12 @@ fn vm(world: &mut World, line: &Line<'_>) -> Option<Command> {
         }
         "create-vm" => {
             let id = VmId::from_u128(world.number("vm", line.subject(0)));
-            Command::CreateVm(Box::new(CreateVm { id, spec: spec(world, line), attachments: None }))
+            Command::CreateVm(Box::new(CreateVm {
+                id,
+                spec: spec(world, line),
+                volumes: Vec::new(),
+                attachments: None,
+            }))
         }
         "start" | "stop" => {
             let power = if line.verb == "start" { Power::Running } else { Power::Stopped };
@@ -333,7 +342,7 @@ fn vm(world: &mut World, line: &Line<'_>) -> Option<Command> {
     })
 }
 
-fn create_image(world: &mut World, line: &Line<'_>) -> CreateImage {
+pub fn create_image(world: &mut World, line: &Line<'_>) -> CreateImage {
     let image = line.subject(0);
     let digest = |what: &str| Digest(Sha256::digest(format!("{what} {image}")).into());
     CreateImage {
@@ -376,6 +385,7 @@ pub fn spec(world: &mut World, line: &Line<'_>) -> VmSpec {
         },
         zone: line.setting("zone").map(name),
         anti_affinity: line.setting("group").map(name),
+        affinity: line.setting("affinity").map(name),
         restart: match line.setting("restart") {
             None | Some("on-failure") => RestartPolicy::OnFailure,
             Some("always") => RestartPolicy::Always,

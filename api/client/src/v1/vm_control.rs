@@ -1,0 +1,80 @@
+//! Actions on VMs, their existing volumes, and server groups.
+
+use serde::{Deserialize, Serialize};
+use utoipa::ToSchema;
+
+use super::Reference;
+
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
+#[serde(rename_all = "snake_case")]
+pub enum VmActionKind {
+    Pause,
+    Unpause,
+    /// Power it off and on, without a shutdown.
+    HardReboot,
+    Lock,
+    Unlock,
+    /// Power it off and replace the contents of its disk with `image`.
+    Rebuild,
+    /// Restart it with `flavor`; its disk grows with `confirm_resize`.
+    Resize,
+    ConfirmResize,
+    RevertResize,
+}
+
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
+#[serde(deny_unknown_fields)]
+pub struct VmAction {
+    pub action: VmActionKind,
+    /// Id or name; only for `rebuild`, which takes the VM's image when absent.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub image: Option<String>,
+    /// Id or name; only for `resize`.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub flavor: Option<String>,
+}
+
+impl From<VmActionKind> for VmAction {
+    fn from(action: VmActionKind) -> Self {
+        Self { action, image: None, flavor: None }
+    }
+}
+
+/// An existing volume of a new VM.
+#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
+#[serde(deny_unknown_fields)]
+pub struct VmVolume {
+    /// Id or name.
+    pub volume: String,
+    /// It is deleted with the VM, if it is still attached then.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub delete_with_vm: bool,
+}
+
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
+#[serde(rename_all = "snake_case")]
+pub enum GroupPolicy {
+    /// All members share a node.
+    Affinity,
+    /// No two members share a node.
+    AntiAffinity,
+}
+
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
+pub struct ServerGroup {
+    pub policy: GroupPolicy,
+    /// The VMs whose `affinity` or `anti_affinity` is the group's name.
+    pub members: Vec<Reference>,
+}
+
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
+#[serde(deny_unknown_fields)]
+pub struct ServerGroupCreate {
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub id: Option<String>,
+    pub name: String,
+    /// Id, name or department/name; the user's only project when absent.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub project: Option<String>,
+    pub policy: GroupPolicy,
+}

@@ -1,0 +1,91 @@
+//! Actions on VMs: pause, hard reboot, lock, rebuild, and resize with confirmation.
+
+use axum::extract::Path;
+use scp_model::{
+    Command, Resources, Subject, VmId,
+    command::{ControlVm, VmSize},
+    vm::Vm,
+    vm_control::VmAction,
+};
+use scp_state::State;
+
+use crate::{
+    server::{
+        authorize::{Action, Scope},
+        body::{Body, Params},
+        call::{Answer, Call},
+        invalid::{Invalid, Unusable, valid},
+        view,
+    },
+    v1::{self, Problem, VmActionKind},
+};
+
+/// Pause, hard reboot, lock, rebuild or resize it. The action is done when `observed_generation` has reached `generation`.
+#[utoipa::path(post, path = "/v1/vms/{vm}/actions", tag = "vms", params(("vm", description = "id or name"), v1::OneQuery),
+    request_body = v1::VmAction,
+    responses(
+        (status = 200, body = v1::Vm),
+        (status = "default", body = Problem, content_type = "application/problem+json")))]
+pub(crate) async fn control_vm(
+    mut call: Call,
+    Path(vm): Path<String>,
+    Params(query): Params<v1::OneQuery>,
+    Body(body): Body<v1::VmAction>,
+) -> Answer {
+    let vm: &Vm = call.find(Action::VmRead, &vm, query.project.as_deref())?;
+    let id = vm.id;
+    call.may(Action::VmManage, Scope::Project(vm.spec.project))?;
+    let command = command(id, action(&call.state, vm, &body)?);
+    call.commit(command).await?;
+    call.one(Subject::Vm(id), &view::vm(&call.state, call.made(call.state.compute.vms.get(&id))?))
+}
+
+pub(crate) fn command(vm: VmId, action: VmAction) -> Command {
+    Command::ControlVm(Box::new(ControlVm { vm, action }))
+}
+
+fn action(state: &State, vm: &Vm, body: &v1::VmAction) -> Result<VmAction, Problem> {
+    let mut invalid = Invalid::default();
+    invalid.check(
+        body.image.is_none() || body.action == VmActionKind::Rebuild,
+        "image",
+        "is only for rebuild",
+    );
+    invalid.check(
+        body.flavor.is_none() || body.action == VmActionKind::Resize,
+        "flavor",
+        "is only for resize",
+    );
+    let action = match body.action {
+        VmActionKind::Pause => Some(VmAction::Pause),
+        VmActionKind::Unpause => Some(VmAction::Unpause),
+        VmActionKind::HardReboot => Some(VmAction::HardReboot),
+        VmActionKind::Lock => Some(VmAction::Lock),
+        VmActionKind::Unlock => Some(VmAction::Unlock),
+        VmActionKind::ConfirmResize => Some(VmAction::ConfirmResize),
+        VmActionKind::RevertResize => Some(VmAction::RevertResize),
+        VmActionKind::Rebuild => {
+            let image = body.image.as_deref().map_or(Ok(vm.spec.image), |text| {
+                let image = state.find_image(vm.spec.project, text).map(|image| image.id);
+                image.ok_or_else(|| Unusable::missing("image", text))
+            });
+            invalid.take("image", image).map(VmAction::Rebuild)
+        }
+        VmActionKind::Resize => size(state, vm, body.flavor.as_deref(), &mut invalid).map(VmAction::Resize),
+    };
+    invalid.finish()?;
+    Ok(valid(action))
+}
+
+fn size(state: &State, vm: &Vm, flavor: Option<&str>, invalid: &mut Invalid) -> Option<VmSize> {
+    let text = invalid.take("flavor", flavor.ok_or_else(|| Unusable::from("is needed")))?;
+    let flavor =
+        invalid.take("flavor", state.find_flavor(text).ok_or_else(|| Unusable::missing("flavor", text)))?;
+    super::vm::starts_with(Some(flavor), invalid);
+    // A boot volume has its own size.
+    let disk = if state.boot_volume_of(vm.id).is_some() { vm.spec.resources } else { flavor.resources };
+    Some(VmSize {
+        flavor: flavor.name.clone(),
+        resources: Resources { disk_mib: disk.disk_mib, ..flavor.resources },
+    })
+}

@@ -1,0 +1,82 @@
+//! `scpctl vm pause`, `lock`, `rebuild`, and the steps of a resize with confirmation.
+
+use scp_client::v1::{self, VmActionKind};
+
+use super::vm::{Name, show};
+use crate::{app::App, error::Result, terminal, wait};
+
+#[derive(Debug, clap::Subcommand)]
+pub enum Command {
+    /// Halt a guest's processors; it keeps its memory
+    Pause(Name),
+    /// Let a paused guest continue
+    Unpause(Name),
+    /// Refuse every change of a VM: stop, reboot, resize, rebuild, attach and delete
+    Lock(Name),
+    /// Allow changes of a VM again
+    Unlock(Name),
+    /// Power a VM off and replace its disk with an image; its addresses and other volumes stay
+    Rebuild {
+        #[command(flatten)]
+        name: Name,
+        /// Image to start from (name or id) [default: the VM's]
+        #[arg(long, short)]
+        image: Option<String>,
+        /// Do not ask at a terminal
+        #[arg(long, short)]
+        yes: bool,
+    },
+    /// Keep the size from `vm resize --trial`, and grow the disk
+    ConfirmResize(Name),
+    /// Restart a VM with the size that it had before `vm resize --trial`
+    RevertResize(Name),
+}
+
+pub async fn run(command: &Command, app: &App) -> Result<()> {
+    let (Name { name }, action, outcome) = match command {
+        Command::Pause(name) => (name, VmActionKind::Pause.into(), "is being paused."),
+        Command::Unpause(name) => (name, VmActionKind::Unpause.into(), "is being resumed."),
+        Command::Lock(name) => (name, VmActionKind::Lock.into(), "is locked."),
+        Command::Unlock(name) => (name, VmActionKind::Unlock.into(), "is unlocked."),
+        Command::ConfirmResize(name) => (name, VmActionKind::ConfirmResize.into(), "keeps its new size."),
+        Command::RevertResize(name) => {
+            (name, VmActionKind::RevertResize.into(), "returns to its previous size.")
+        }
+        Command::Rebuild { name, image, yes } => {
+            if terminal::is_there() {
+                terminal::confirm(
+                    &format!("Rebuild VM {}, and lose all data on its disk?", name.name),
+                    *yes,
+                )?;
+            }
+            (name, v1::VmAction { image: image.clone(), ..VmActionKind::Rebuild.into() }, "is being rebuilt.")
+        }
+    };
+    act(name, &action, outcome, app).await
+}
+
+pub async fn resize_on_trial(name: &str, flavor: &str, app: &App) -> Result<()> {
+    let action = v1::VmAction { flavor: Some(flavor.to_owned()), ..VmActionKind::Resize.into() };
+    let outcome = format!(
+        "gets its new size. Keep it: scpctl vm confirm-resize {name}; or go back: scpctl vm revert-resize {name}"
+    );
+    act(name, &action, &outcome, app).await
+}
+
+async fn act(name: &str, action: &v1::VmAction, outcome: &str, app: &App) -> Result<()> {
+    let client = app.client().await?;
+    let mut vm = client.control_vm(name, app.within(name).as_deref(), action).await?;
+    app.out.talk(format!("VM {} {outcome}", vm.name));
+    if app.global.wait && !matches!(action.action, VmActionKind::Lock | VmActionKind::Unlock) {
+        let goal = if vm.power == v1::Power::Running { wait::Goal::Running } else { wait::Goal::Stopped };
+        vm = wait::vm(app, client, &vm.id, goal).await?.unwrap_or(vm);
+    }
+    app.out.data(&vm, show)
+}
+
+/// The rows of `vm show` that most VMs do not have.
+pub fn rows(vm: &v1::Vm) -> impl Iterator<Item = (&'static str, String)> + use<> {
+    let resize = vm.resized_from.as_ref().map(|flavor| ("resized from", format!("{flavor}, not confirmed")));
+    let affinity = vm.affinity.clone().map(|group| ("affinity", group));
+    affinity.into_iter().chain(vm.locked.then(|| ("locked", "yes".to_owned()))).chain(resize)
+}

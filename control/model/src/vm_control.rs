@@ -1,0 +1,88 @@
+//! What an owner does to a VM beyond starting and stopping it, and server groups.
+//! See [decision 50](../../../docs/decisions/0050-vm-actions-are-desired-state.md).
+//!
+//! ```text
+//!   running ──Pause──▶ paused ──Unpause, a reboot, a resize or a rebuild──▶ running
+//!   any ──Resize──▶ restarts with the new size ──ConfirmResize──▶ the disk grows
+//!                                              └─RevertResize───▶ restarts with the previous size
+//! ```
+
+use serde::{Deserialize, Serialize};
+
+use crate::{ImageId, Name, ResourceId, Timestamp, command::VmSize, network::spec::NewPort};
+
+/// The part of a VM's record that [`VmAction`]s change.
+#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub struct VmControl {
+    /// The guest keeps its memory, and its processors do not run.
+    pub is_paused: bool,
+    /// Every change by a user is refused until the VM is unlocked.
+    pub is_locked: bool,
+    /// The restart in progress. It ends when the node reports that it has executed the VM's generation.
+    pub task: Option<VmTask>,
+    pub resize: Option<Box<PendingResize>>,
+    /// When the VM was first reported as running.
+    pub launched_at: Option<Timestamp>,
+}
+
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
+pub enum VmTask {
+    Reboot,
+    /// The node powers the guest off without a shutdown.
+    HardReboot,
+    Rebuild,
+    Resize,
+    RevertResize,
+}
+
+/// A resize that is neither confirmed nor reverted.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub struct PendingResize {
+    pub previous: VmSize,
+    /// A disk cannot shrink, so it gets this size only with the confirmation.
+    pub disk_mib: u64,
+}
+
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub enum VmAction {
+    Pause,
+    Unpause,
+    /// Powers the guest off and on. A stopped VM starts.
+    HardReboot,
+    Lock,
+    Unlock,
+    /// Powers the guest off and replaces the contents of its disk with this image. Ports and other volumes stay.
+    Rebuild(ImageId),
+    /// Restarts a running guest with this size, and records the previous one.
+    Resize(VmSize),
+    ConfirmResize,
+    RevertResize,
+    AddPort(NewPort),
+    /// A port that was created for the VM is deleted; any other is detached.
+    RemovePort(ResourceId),
+}
+
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub enum VmEvent {
+    Paused,
+    Unpaused,
+    Locked,
+    Unlocked,
+    Rebuilt { image: Name },
+    ResizeConfirmed,
+    ResizeReverted,
+}
+
+/// A named placement rule. Its members are the project's VMs whose `affinity` or `anti_affinity` is the group's name.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
+pub struct ServerGroup {
+    pub policy: GroupPolicy,
+}
+
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
+pub enum GroupPolicy {
+    /// All members are on one node.
+    Affinity,
+    /// No two members share a node.
+    AntiAffinity,
+}

@@ -1,0 +1,235 @@
+//! Pauses, hard reboots, locks, rebuilds and resizes with confirmation: see [`scp_model::vm_control`].
+//!
+//! # Guarantees
+//! - An action takes effect completely or not at all.
+//! - An action never moves a VM off a node that is down, where it may still run.
+
+use std::sync::Arc;
+
+use scp_model::{
+    EventKind, ImageId, Kind, Level, Rejection, ResourceKey, Resources, Subject, VmId,
+    command::{ControlVm, VmSize},
+    resource::Spec,
+    sandbox::Power,
+    vm::{Vm, VmPhase, VmSpec},
+    vm_control::{PendingResize, VmAction, VmControl, VmEvent, VmTask},
+    volume::Volume,
+};
+
+use super::{Change, Effect, Verdict, check::invalid, create_vm::image_fits, vm::wrong_state};
+use crate::{
+    State,
+    resources::{self, Draft},
+};
+
+impl Effect for ControlVm {
+    fn apply(&self, change: &mut Change<'_>) -> Verdict {
+        let vm = change.state.known_vm(self.vm)?.clone();
+        if vm.is_deleting() {
+            return Err(wrong_state(&vm, "being deleted"));
+        }
+        if !matches!(self.action, VmAction::Lock | VmAction::Unlock) {
+            change.state.is_unlocked(vm.id)?;
+        }
+        change.whole(|change| match &self.action {
+            VmAction::Pause => change.pause(&vm),
+            VmAction::Unpause => change.unpause(&vm),
+            VmAction::HardReboot => change.hard_reboot(&vm),
+            VmAction::Lock | VmAction::Unlock => {
+                let is_locked = self.action == VmAction::Lock;
+                if std::mem::replace(&mut change.control(vm.id).is_locked, is_locked) != is_locked {
+                    change.vm_event(&vm, if is_locked { VmEvent::Locked } else { VmEvent::Unlocked });
+                }
+                Ok(())
+            }
+            VmAction::Rebuild(image) => change.rebuild(&vm, *image),
+            VmAction::Resize(size) => change.begin_resize(&vm, size),
+            VmAction::ConfirmResize => change.confirm_resize(&vm),
+            VmAction::RevertResize => change.revert_resize(&vm),
+            VmAction::AddPort(port) => change.add_port(vm.id, port),
+            VmAction::RemovePort(port) => change.remove_port(vm.id, *port),
+        })
+    }
+}
+
+impl State {
+    pub(super) fn is_unlocked(&self, id: VmId) -> Verdict {
+        let locked = self.compute.vms.get(&id).filter(|vm| vm.control.is_locked);
+        locked.map_or(Ok(()), |vm| Err(wrong_state(vm, "locked")))
+    }
+}
+
+impl Change<'_> {
+    fn vm_mut(&mut self, id: VmId) -> &mut Vm {
+        self.state.compute.vms.get_mut(&id).expect("a VM that is controlled is known")
+    }
+
+    fn control(&mut self, id: VmId) -> &mut VmControl {
+        &mut self.vm_mut(id).control
+    }
+
+    fn vm_event(&mut self, vm: &Vm, event: VmEvent) {
+        self.event(Subject::Vm(vm.id), Some(vm.spec.project), EventKind::Vm(event));
+    }
+
+    /// The guest restarts, which also ends a pause.
+    pub(super) fn begin_task(&mut self, id: VmId, task: VmTask) {
+        if self.state.level >= Level::THIRD {
+            let control = self.control(id);
+            (control.task, control.is_paused) = (Some(task), false);
+        }
+    }
+
+    /// Takes in the status that the VM's node has reported.
+    pub(super) fn settle_task(&mut self, id: VmId) {
+        let (now, level) = (self.now(), self.state.level);
+        let vm = self.vm_mut(id);
+        let phase = vm.status.phase;
+        let is_at_rest = matches!(phase, VmPhase::Running | VmPhase::Stopped | VmPhase::Crashed);
+        if is_at_rest && vm.status.observed_generation == vm.generation {
+            vm.control.task = None;
+        }
+        if phase == VmPhase::Running && level >= Level::THIRD {
+            vm.control.launched_at.get_or_insert(now);
+        }
+    }
+
+    fn pause(&mut self, vm: &Vm) -> Verdict {
+        if vm.control.is_paused {
+            return Ok(());
+        }
+        if vm.spec.power != Power::Running || vm.status.phase != VmPhase::Running {
+            return Err(wrong_state(vm, "not running"));
+        }
+        self.control(vm.id).is_paused = true;
+        self.vm_mut(vm.id).generation += 1;
+        self.vm_event(vm, VmEvent::Paused);
+        Ok(())
+    }
+
+    fn unpause(&mut self, vm: &Vm) -> Verdict {
+        if vm.spec.power != Power::Running {
+            return Err(wrong_state(vm, "stopped"));
+        }
+        if vm.control.is_paused {
+            self.control(vm.id).is_paused = false;
+            self.vm_mut(vm.id).generation += 1;
+            self.vm_event(vm, VmEvent::Unpaused);
+        }
+        Ok(())
+    }
+
+    fn hard_reboot(&mut self, vm: &Vm) -> Verdict {
+        if vm.status.phase == VmPhase::Pending {
+            return Err(wrong_state(vm, "not placed yet"));
+        }
+        if vm.spec.power == Power::Stopped {
+            self.start_vm(vm.id);
+        } else {
+            self.take_up_size(vm.id);
+        }
+        self.count_reboot(vm.id, VmTask::HardReboot);
+        Ok(())
+    }
+
+    fn rebuild(&mut self, vm: &Vm, image: ImageId) -> Verdict {
+        let state = &*self.state;
+        state.is_unprotected(Subject::Vm(vm.id))?;
+        has_no_pending_resize(vm)?;
+        if vm.node().and_then(|node| state.nodes.get(&node)).is_some_and(|node| !node.is_up()) {
+            return Err(wrong_state(vm, "on a server that is down"));
+        }
+        if state.boot_volume_of(vm.id).is_some() {
+            return Err(invalid("vm", "boots from a volume that was not created with it"));
+        }
+        image_fits(state, &VmSpec { image, ..(*vm.spec).clone() })?;
+        let known = state.compute.images.get(&image).expect("the image was checked above");
+        let name = known.name.clone();
+        if !known.holders().any(|node| state.nodes.get(&node).is_some_and(|node| node.is_up())) {
+            let why = format!("no server that is up has image {name}; see: scpctl image show {name}");
+            return Err(invalid("image", why));
+        }
+        // With a new placement, an ephemeral disk is new too.
+        self.revoke(vm.id, VmPhase::Pending);
+        self.reset_root(vm.id, image)?;
+        self.replace_image(vm, image);
+        self.vm_mut(vm.id).generation += 1;
+        self.begin_task(vm.id, VmTask::Rebuild);
+        self.vm_event(vm, VmEvent::Rebuilt { image: name });
+        Ok(())
+    }
+
+    fn reset_root(&mut self, vm: VmId, image: ImageId) -> Verdict {
+        let Some(id) = self.state.root_of(vm) else { return Ok(()) };
+        let root = self.state.known_resource(ResourceKey { kind: Kind::Volume, id })?;
+        let volume = *self.state.spec_of::<Volume>(id).expect("the disk of a VM is a volume");
+        let reverts = volume.reverts + u64::from(volume.image == Some(image));
+        let draft = Draft { id, name: &root.name, project: root.project, before: Some(&root.spec) };
+        let asked = Spec::Volume(Volume { image: Some(image), reverts, ..volume });
+        let spec = resources::complete(self.state, &draft, asked)?;
+        self.respec(root.key(), spec);
+        Ok(())
+    }
+
+    /// Only while the VM has no placement: a node's images are counted by the VM's image.
+    fn replace_image(&mut self, vm: &Vm, image: ImageId) {
+        let (users, previous) = (&mut self.state.derived.image_users, vm.spec.image);
+        *users.entry(image).or_default() += 1;
+        match users.get(&previous).copied().expect("an image in use has its count") {
+            1 => users.remove(&previous),
+            count => users.insert(previous, count - 1),
+        };
+        Arc::make_mut(&mut self.vm_mut(vm.id).spec).image = image;
+        self.release_image(previous);
+    }
+
+    fn begin_resize(&mut self, vm: &Vm, size: &VmSize) -> Verdict {
+        has_no_pending_resize(vm)?;
+        let previous = VmSize { flavor: vm.spec.flavor.clone(), resources: vm.spec.resources };
+        let disk_mib = size.resources.disk_mib.max(previous.resources.disk_mib);
+        self.restart_with(vm, size, VmTask::Resize)?;
+        self.control(vm.id).resize = Some(Box::new(PendingResize { previous, disk_mib }));
+        Ok(())
+    }
+
+    fn confirm_resize(&mut self, vm: &Vm) -> Verdict {
+        let pending = self.take_resize(vm)?;
+        let resources = Resources { disk_mib: pending.disk_mib, ..vm.spec.resources };
+        self.resize_vm(vm.id, &VmSize { flavor: vm.spec.flavor.clone(), resources })?;
+        self.vm_event(vm, VmEvent::ResizeConfirmed);
+        Ok(())
+    }
+
+    fn revert_resize(&mut self, vm: &Vm) -> Verdict {
+        let pending = self.take_resize(vm)?;
+        self.restart_with(vm, &pending.previous, VmTask::RevertResize)?;
+        self.vm_event(vm, VmEvent::ResizeReverted);
+        Ok(())
+    }
+
+    fn take_resize(&mut self, vm: &Vm) -> Result<Box<PendingResize>, Rejection> {
+        self.control(vm.id).resize.take().ok_or_else(|| wrong_state(vm, "not being resized"))
+    }
+
+    /// Gives the VM these processors and this memory now. Its disk stays.
+    fn restart_with(&mut self, vm: &Vm, size: &VmSize, task: VmTask) -> Verdict {
+        let resources = Resources { disk_mib: vm.spec.resources.disk_mib, ..size.resources };
+        self.resize_vm(vm.id, &VmSize { flavor: size.flavor.clone(), resources })?;
+        if vm.spec.power == Power::Stopped || !self.state.compute.sizes.contains_key(&vm.id) {
+            return Ok(());
+        }
+        self.take_up_size(vm.id);
+        if self.state.compute.sizes.contains_key(&vm.id) {
+            return Err(wrong_state(vm, "running and unable to move to a server with room"));
+        }
+        self.begin_task(vm.id, task);
+        Ok(())
+    }
+}
+
+pub(super) fn has_no_pending_resize(vm: &Vm) -> Verdict {
+    match vm.control.resize {
+        Some(_) => Err(wrong_state(vm, "waiting for the confirmation of a resize")),
+        None => Ok(()),
+    }
+}

@@ -1,0 +1,111 @@
+//! Attaches existing ports and volumes to VMs, and adds and removes the ports of a VM that exists.
+
+use scp_model::{
+    Kind, ProjectId, Rejection, ResourceId, ResourceKey, Subject, VmId,
+    network::{
+        node::Mac,
+        spec::{NewPort, Port},
+    },
+    resource::{Of, Resource, Spec},
+    volume::{AttachedVolume, Volume},
+};
+
+use super::{Change, Verdict, check::invalid, connect::derived_id};
+use crate::{
+    State,
+    resources::{self, Draft},
+};
+
+/// What the VM determines of one of its ports.
+pub(super) struct PortDefaults {
+    pub(super) id: ResourceId,
+    pub(super) mac: Option<Mac>,
+    /// The VM's own security group.
+    pub(super) group: Option<ResourceId>,
+}
+
+impl State {
+    fn resource_of_project(&self, key: ResourceKey, project: ProjectId) -> Result<Resource, Rejection> {
+        let resource = self.known_resource(key)?;
+        let own = (resource.project == Some(project)).then(|| (*resource).clone());
+        own.ok_or(Rejection::NotFound { subject: Subject::Resource(key) })
+    }
+
+    fn is_unattached(&self, key: ResourceKey, vm: Option<VmId>) -> Verdict {
+        let Some(vm) = vm.and_then(|vm| self.compute.vms.get(&vm)) else { return Ok(()) };
+        Err(Rejection::InUse { subject: Subject::Resource(key), by: format!("vm {}", vm.spec.name) })
+    }
+
+    fn completed(&self, resource: &Resource, spec: Spec) -> Result<Spec, Rejection> {
+        let Resource { id, name, project, spec: before, .. } = resource;
+        resources::complete(self, &Draft { id: *id, name, project: *project, before: Some(before) }, spec)
+    }
+}
+
+impl Change<'_> {
+    pub(super) fn add_port(&mut self, vm: VmId, new: &NewPort) -> Verdict {
+        let id = derived_id(vm.0, &format!("port added at {}", self.index));
+        self.plug_port(vm, new, PortDefaults { id, mac: None, group: None })
+    }
+
+    pub(super) fn attach_port(&mut self, vm: VmId, id: ResourceId, group: Option<ResourceId>) -> Verdict {
+        let (key, project) = (ResourceKey { kind: Kind::Port, id }, self.state.known_vm(vm)?.spec.project);
+        let resource = self.state.resource_of_project(key, project)?;
+        let mut port = Port::of(&resource.spec).cloned().expect("it was looked up among the ports");
+        self.state.is_unattached(key, port.vm)?;
+        port.vm = Some(vm);
+        port.groups.extend(group);
+        let spec = self.state.completed(&resource, Spec::Port(port))?;
+        self.respec(key, spec);
+        Ok(())
+    }
+
+    pub(super) fn remove_port(&mut self, vm: VmId, id: ResourceId) -> Verdict {
+        let key = ResourceKey { kind: Kind::Port, id };
+        let found = self.state.ports_of(vm).find(|(port, _)| port.id == id);
+        let (resource, port) = found.ok_or(Rejection::NotFound { subject: Subject::Resource(key) })?;
+        let (is_own, port) = (resource.made_for == Some(vm), port.clone());
+        if is_own {
+            self.release(key);
+            self.drop_resource(key);
+        } else {
+            self.end_forwards(id);
+            self.respec(key, Spec::Port(Port { vm: None, ..port }));
+        }
+        Ok(())
+    }
+
+    /// The new VM boots from this volume, which counts against the quota by itself.
+    pub(super) fn attach_root(&mut self, vm: VmId, root: AttachedVolume) -> Verdict {
+        let spec = self.state.known_vm(vm)?.spec.clone();
+        let volume = self.attach_volume(vm, root)?;
+        if volume.image != Some(spec.image) {
+            return Err(invalid("boot_volume", "did not begin as the VM's image"));
+        }
+        let usage = self.state.derived.usage.get_mut(&spec.project).expect("a project has its usage");
+        usage.resources.disk_mib -= spec.resources.disk_mib;
+        let key = ResourceKey { kind: Kind::Volume, id: root.id };
+        let resource = self.state.resource_of_project(key, spec.project)?;
+        self.replace_resource(Resource {
+            spec: Spec::Volume(Volume { is_root: true, ..volume }),
+            ..resource
+        });
+        Ok(())
+    }
+
+    pub(super) fn attach_volume(&mut self, vm: VmId, attached: AttachedVolume) -> Result<Volume, Rejection> {
+        let key = ResourceKey { kind: Kind::Volume, id: attached.id };
+        let project = self.state.known_vm(vm)?.spec.project;
+        let resource = self.state.resource_of_project(key, project)?;
+        let before = *Volume::of(&resource.spec).expect("it was looked up among the volumes");
+        self.state.is_unattached(key, before.vm)?;
+        let volume = Volume { vm: Some(vm), ..before };
+        let spec = self.state.completed(&resource, Spec::Volume(volume))?;
+        self.respec(key, spec);
+        if attached.is_deleted_with_vm {
+            let resource = self.state.resource_of_project(key, project)?;
+            self.replace_resource(Resource { made_for: Some(vm), ..resource });
+        }
+        Ok(volume)
+    }
+}

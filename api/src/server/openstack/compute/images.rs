@@ -1,0 +1,159 @@
+//! Images of servers, and Nova's view of Glance's images, which Terraform still reads.
+
+use axum::http::{HeaderValue, StatusCode, header};
+use scp_model::{ImageId, ResourceId, Subject, image::Image, vm::Vm};
+use serde::Deserialize;
+use serde_json::{Value, json};
+
+use super::{MIB_PER_GIB, block_devices::IMAGE_PROPERTY, links, metadata, status::Status, view};
+use crate::server::openstack::{Fault, Id, Os, Query, Reply, Result, empty, image, ok, time, volume};
+
+/// Properties of an image that was taken from a server.
+const SERVER: &str = "instance_uuid";
+const TYPE: &str = "image_type";
+
+fn status(os: &Os, image: &Image) -> &'static str {
+    match image::status(os, image) {
+        "active" => "ACTIVE",
+        "queued" | "saving" => "SAVING",
+        "killed" => "ERROR",
+        _ => "UNKNOWN",
+    }
+}
+
+fn summary(os: &Os, image: &Image) -> Value {
+    let id = image.id.to_string();
+    json!({ "links": links(os, "images", &id), "id": id, "name": os.state.display_name(Subject::Image(image.id)) })
+}
+
+fn detail(os: &Os, image: &Image) -> Value {
+    let (subject, mut view) = (Subject::Image(image.id), summary(os, image));
+    let metadata = &os.state.annotations(subject).metadata;
+    for (key, value) in [
+        ("status", json!(status(os, image))),
+        ("progress", json!(if image.pending.is_none() { 100 } else { 0 })),
+        ("minDisk", json!(image.settings.min_disk_mib.div_ceil(MIB_PER_GIB))),
+        ("minRam", json!(image.settings.min_memory_mib)),
+        ("metadata", json!(metadata)),
+        ("created", json!(time::seconds(image.created_at))),
+        ("updated", json!(time::seconds(os.updated_at(subject, image.created_at)))),
+        ("OS-EXT-IMG-SIZE:size", json!(image.content.size_bytes)),
+    ] {
+        view[key] = value;
+    }
+    if let Some(server) = metadata.get(SERVER).filter(|id| uuid::Uuid::try_parse(id).is_ok()) {
+        view["server"] = json!({ "id": server, "links": links(os, "servers", server) });
+    }
+    view
+}
+
+fn listed(os: &Os, mut query: Query, view: fn(&Os, &Image) -> Value) -> Reply {
+    let page = query.page(os, &[])?;
+    let (name, wanted_status) = (query.take("name"), query.take("status"));
+    // A server is named by its id or its URL.
+    let server = query.take("server").and_then(|text| Some(text.rsplit('/').next()?.to_owned()));
+    let properties = [(SERVER, server), (TYPE, query.take("type"))];
+    let since = query.take("changes-since").map(|text| time::parse("changes-since", &text)).transpose()?;
+    let (min_disk, min_ram) = (query.number("minDisk")?.unwrap_or(0), query.number("minRam")?.unwrap_or(0));
+    query.finish()?;
+    let keeps = |image: &&Image| {
+        let subject = Subject::Image(image.id);
+        let metadata = &os.state.annotations(subject).metadata;
+        name.as_ref().is_none_or(|name| name == os.state.display_name(subject))
+            && wanted_status.as_ref().is_none_or(|wanted| wanted.eq_ignore_ascii_case(status(os, image)))
+            && properties
+                .iter()
+                .all(|(key, wanted)| wanted.is_none() || metadata.get(*key) == wanted.as_ref())
+            && since.is_none_or(|since| os.updated_at(subject, image.created_at) >= since)
+            && image.settings.min_disk_mib.div_ceil(MIB_PER_GIB) >= min_disk
+            && image.settings.min_memory_mib >= min_ram
+    };
+    let images = image::visible(os).filter(keeps).collect();
+    page.of(os, images, |image, _| json!(image.id.to_string()))?.reply(os, "images", |image| view(os, image))
+}
+
+pub(super) async fn list(os: Os, query: Query) -> Reply {
+    listed(&os, query, summary)
+}
+
+pub(super) async fn list_details(os: Os, query: Query) -> Reply {
+    listed(&os, query, detail)
+}
+
+pub(super) async fn show(os: Os, Id(id): Id) -> Reply {
+    ok(&json!({ "image": detail(&os, image::find(&os, &id)?) }))
+}
+
+pub(super) async fn delete(mut os: Os, Id(id): Id) -> Reply {
+    let id = image::find(&os, &id)?.id;
+    image::delete(&mut os, id).await?;
+    empty(StatusCode::NO_CONTENT)
+}
+
+#[derive(Deserialize)]
+#[serde(deny_unknown_fields)]
+pub(super) struct NewImage {
+    name: String,
+    metadata: Option<metadata::Metadata>,
+}
+
+/// The action `createImage`. The image of a server with a boot volume also names a snapshot of each of its volumes, from which
+/// the volumes of a new server are created.
+pub(super) async fn create(os: &mut Os, vm: &Vm, body: NewImage) -> Reply {
+    super::check_name(&body.name)?;
+    let mut properties = body.metadata.unwrap_or_default();
+    metadata::check(&properties)?;
+    Status::of(&os.state, vm).allows("createImage", &["ACTIVE", "SHUTOFF", "PAUSED"])?;
+    let root = os.state.root_of(vm.id).ok_or_else(|| Fault::unsupported("An image of an ephemeral disk"))?;
+    if is_being_saved(os, vm) {
+        return Err(Fault::conflict(
+            "Cannot 'createImage' the instance while it is in task_state image_uploading.",
+        ));
+    }
+    properties.entry(TYPE.into()).or_insert_with(|| "snapshot".into());
+    properties.insert(SERVER.into(), vm.id.to_string());
+    let mut snapshots = Vec::new();
+    let taken = async {
+        if os.state.boot_volume_of(vm.id).is_some() {
+            properties
+                .insert(IMAGE_PROPERTY.into(), snapshot_volumes(os, vm, &body.name, &mut snapshots).await?);
+        }
+        image::from_volume(os, root, &body.name, properties).await
+    };
+    let taken = taken.await;
+    for snapshot in snapshots.into_iter().filter(|_| taken.is_err()) {
+        // What cannot be deleted stays visible to its owner.
+        let _ = image::delete(os, snapshot).await;
+    }
+    let location = HeaderValue::try_from(os.url(&format!("/image/v2/images/{}", taken?))).ok();
+    let mut response = empty(StatusCode::ACCEPTED)?;
+    response.headers_mut().extend(location.map(|url| (header::LOCATION, url)));
+    Ok(response)
+}
+
+fn is_being_saved(os: &Os, vm: &Vm) -> bool {
+    let id = vm.id.to_string();
+    let is_of_vm =
+        |image: &Image| os.state.annotations(Subject::Image(image.id)).metadata.get(SERVER) == Some(&id);
+    image::visible(os).any(|image| image::status(os, image) == "saving" && is_of_vm(image))
+}
+
+/// The mappings as JSON. The volumes are taken one after another, not at one instant.
+async fn snapshot_volumes(os: &mut Os, vm: &Vm, name: &str, taken: &mut Vec<ImageId>) -> Result<String> {
+    let volumes: Vec<ResourceId> = view::attached_volumes(&os.state, vm).collect();
+    let mut mappings = Vec::new();
+    for id in volumes {
+        let (resource, spec) = volume::find(os, &id.to_string())?;
+        let (is_root, is_own) = (spec.is_root, resource.made_for == Some(vm.id));
+        let snapshot = volume::take_snapshot(os, id, name).await?;
+        taken.push(snapshot);
+        mappings.push(json!({
+            "source_type": "snapshot",
+            "destination_type": "volume",
+            "snapshot_id": snapshot.to_string(),
+            "boot_index": is_root.then_some(0),
+            "delete_on_termination": is_own,
+        }));
+    }
+    Ok(Value::Array(mappings).to_string())
+}

@@ -122,7 +122,9 @@ impl Fault {
         if status == StatusCode::UNAUTHORIZED {
             headers.insert(header::WWW_AUTHENTICATE, HeaderValue::from_static("Keystone uri=\"/identity\""));
         }
-        if matches!(status, StatusCode::TOO_MANY_REQUESTS | StatusCode::SERVICE_UNAVAILABLE) {
+        // Trove's client raises a TypeError for this header, and does not show the message.
+        let is_temporary = matches!(status, StatusCode::TOO_MANY_REQUESTS | StatusCode::SERVICE_UNAVAILABLE);
+        if is_temporary && !matches!(service, Service::Database) {
             headers.insert(header::RETRY_AFTER, self.retry_after_s.unwrap_or(1).into());
         }
         response

@@ -31,13 +31,15 @@ async fn the_requests_of_the_guide_do_what_it_says() {
     let city = City::new().await;
     city.image("debian").await;
     let requests = blocks("http");
-    assert_eq!(requests.len(), 4);
+    assert_eq!(requests.len(), 5);
     assert!(run(&city, requests[0]).await.ok()["token"].is_string());
     let made = run(&city, requests[1]).await;
     assert_eq!(made.status, 201);
     assert_eq!(run(&city, requests[1]).await.ok(), made.ok(), "repeated, and done once");
     assert_eq!(run(&city, requests[2]).await.ok()["labels"], serde_json::json!({ "team": "water" }));
-    let told = run(&city, requests[3]).await;
+    let city = city.rise();
+    assert_eq!(run(&city, requests[3]).await.ok()["metadata"], serde_json::json!({ "owner": "ana" }));
+    let told = run(&city, requests[4]).await;
     let lines = std::str::from_utf8(&told.bytes).expect("it is text").lines();
     let mut statuses: Vec<u64> = lines
         .map(|line| {

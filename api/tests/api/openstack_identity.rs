@@ -238,6 +238,33 @@ async fn an_administrator_manages_projects_users_and_roles_with_any_names() {
 }
 
 #[tokio::test]
+async fn updates_of_projects_and_users_take_effect_at_the_next_login() {
+    let city = City::risen().await;
+    let (admin, member) = (city.openstack("admin").await, city.openstack("member").await);
+    let (own, user) = (format!("/identity/v3/projects/{DEFAULT}"), format!("/identity/v3/users/{MEMBER}"));
+    admin.patch(&own, json!({ "project": { "name": "OTHER" } })).await.expect(409);
+    admin.patch(&own, json!({ "project": { "name": "Town hall", "tags": ["a"] } })).await.expect(200);
+    assert_eq!(
+        names(&admin.get("/identity/v3/projects?tags=a").await.expect(200)["projects"]),
+        ["Town hall"]
+    );
+    city.keystone(password("member"), project("Town hall")).await.expect(201);
+
+    admin.patch(&user, json!({ "user": { "name": "clerk" } })).await.expect(400);
+    for (enabled, status) in [(false, 401), (true, 201)] {
+        admin.patch(&user, json!({ "user": { "enabled": enabled } })).await.expect(200);
+        city.keystone(password("member"), Value::Null).await.expect(status);
+    }
+    for (original, status) in [("wrong", 401), (PASSWORD, 204)] {
+        let change =
+            json!({ "user": { "password": "a new and long password", "original_password": original } });
+        member.post(&format!("{user}/password"), change).await.expect(status);
+    }
+    city.keystone(password("member"), Value::Null).await.expect(401);
+    city.login("member", "a new and long password").await.ok();
+}
+
+#[tokio::test]
 async fn a_manager_assigns_roles_in_the_project_but_never_admin() {
     let city = City::risen().await;
     let manager = city.openstack("manager").await;

@@ -52,7 +52,8 @@ impl Envelope {
 /// A part of a body as its type. The error names the field below `key`.
 pub(super) fn typed<T: DeserializeOwned>(key: &str, value: Value) -> Result<T> {
     // serde would take the items of an array for a struct's fields.
-    if value.is_array() && serde_json::from_value::<T>(Value::Object(Map::new())).is_ok() {
+    let accepts = |value: Value| serde_json::from_value::<T>(value).is_ok();
+    if value.is_array() && accepts(Map::new().into()) && !accepts(0.into()) {
         return Err(Fault::bad_request(format!("Invalid input for {key}: expected an object.")));
     }
     serde_path_to_error::deserialize(value).map_err(|error| {

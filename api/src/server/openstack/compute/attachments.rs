@@ -7,7 +7,10 @@ use serde::Deserialize;
 use serde_json::{Value, json};
 
 use super::{status::Status, view};
-use crate::server::openstack::{Envelope, Fault, Id, Ids, Os, Query, Reply, Result, V1, empty, ok, volume};
+use crate::server::{
+    authorize::{Action, Scope},
+    openstack::{Envelope, Fault, Id, Ids, Os, Query, Reply, Result, V1, empty, ok, volume},
+};
 
 pub(super) fn is_available(os: &Os, resource: &Resource, spec: &Volume) -> Result<()> {
     match volume::status(os, resource, spec) {
@@ -58,8 +61,14 @@ fn set_vm(os: &Os, volume: &Resource, vm: &str) -> V1 {
     request.if_match(os.state.tag(Subject::Resource(volume.key())))
 }
 
+fn managed<'a>(os: &'a Os, id: &str) -> Result<&'a Vm> {
+    let vm = os.vm(id)?;
+    os.may(Action::VmManage, Scope::Project(vm.spec.project))?;
+    Ok(vm)
+}
+
 pub(super) async fn attach(mut os: Os, Id(id): Id, body: Envelope) -> Reply {
-    let vm = os.vm(&id)?;
+    let vm = managed(&os, &id)?;
     let body: NewAttachment = body.open("volumeAttachment")?;
     let volume = volume::find(&os, &body.volume)?.0.id;
     Status::of(&os.state, vm).allows("attach_volume", &super::ACCEPTS_DEVICES)?;
@@ -73,7 +82,7 @@ pub(super) async fn attach(mut os: Os, Id(id): Id, body: Envelope) -> Reply {
 }
 
 pub(super) async fn detach(mut os: Os, Ids(id, volume): Ids) -> Reply {
-    let vm = os.vm(&id)?.id;
+    let vm = managed(&os, &id)?.id;
     let request = |os: &Os| {
         if Some(find(os, os.vm(&id)?, &volume)?) == os.state.root_of(vm) {
             return Err(Fault::bad_request("Cannot detach a root device volume."));

@@ -87,6 +87,12 @@ impl Role {
         };
         Some(granted)
     }
+
+    /// The same for the caller. A project's manager does not learn who has a city role.
+    fn shown(os: &Os, user: &User, project: Option<ProjectId>) -> Option<Self> {
+        let most = if os.allowed(Action::UserRead, Scope::City) { Self::Admin } else { Self::Manager };
+        Self::assigned(user, project).map(|role| role.min(most))
+    }
 }
 
 pub(super) const ROLES: Fixed = Fixed {
@@ -132,7 +138,7 @@ impl Assignment {
 
 pub(super) async fn list_of_user(os: Os, Path(path): Path<Assignment>, query: Query) -> Reply {
     let (user, project) = path.target(&os)?;
-    os.list("roles", query, Role::assigned(user, project).map(Role::view).into_iter().collect(), &[])
+    os.list("roles", query, Role::shown(&os, user, project).map(Role::view).into_iter().collect(), &[])
 }
 
 /// Checks, makes or removes one assignment.
@@ -141,6 +147,9 @@ pub(super) async fn assignment(mut os: Os, method: Method, Path(path): Path<Assi
     let text = path.role.as_deref().unwrap_or_default();
     let role =
         Role::ALL.into_iter().find(|role| role.id() == text).ok_or_else(|| Fault::not_found("Role", text))?;
+    if role == Role::Admin {
+        os.may(Action::UserManage, Scope::City)?;
+    }
     let (id, assigned) = (user.id, Role::assigned(user, project));
     let missing = || Fault::new(404, format!("The user is not assigned the role {} there.", role.name()));
     let mut city_roles = view::grants(user).0;
@@ -197,9 +206,7 @@ pub(super) async fn list_assignments(os: Os, mut query: Query) -> Reply {
         let city = [json!({ "system": { "all": true } }), json!({ "domain": domain_reference() })];
         let scopes = user.grants.keys().map(project).chain(city.map(|scope| (None, scope)));
         for (project, scope) in scopes.filter(|(project, _)| sees_all || *project == Some(os.project)) {
-            // A project's manager does not learn who has a city role.
-            let most = if sees_all { Role::Admin } else { Role::Manager };
-            let assigned = Role::assigned(user, project).map(|role| role.min(most));
+            let assigned = Role::shown(&os, user, project);
             let roles = Role::ALL
                 .into_iter()
                 .filter(|it| Some(*it) == assigned || is_effective && Some(*it) < assigned);

@@ -15,7 +15,10 @@ impl Client<'_> {
     /// Registers a raw image with further fields, and returns its path.
     pub async fn register_image(&self, mut fields: Value) -> String {
         (fields["disk_format"], fields["container_format"]) = ("raw".into(), "bare".into());
-        format!("/image{}", self.post(IMAGES, fields).await.expect(201)["self"].as_str().unwrap())
+        format!(
+            "/image{}",
+            self.post(IMAGES, fields).await.expect(201)["self"].as_str().expect("it is a path")
+        )
     }
 
     pub async fn upload(&self, image: &str, data: &'static [u8]) -> Reply {
@@ -29,12 +32,12 @@ impl Client<'_> {
 
     async fn image_names(&self, query: &str) -> Value {
         let list = self.get(&format!("{IMAGES}?{query}")).await.expect(200);
-        list["images"].as_array().unwrap().iter().map(|image| image["name"].clone()).collect()
+        list["images"].as_array().expect("it is a list").iter().map(|image| image["name"].clone()).collect()
     }
 }
 
 pub fn id_in(path: &str) -> &str {
-    path.rsplit('/').next().unwrap()
+    path.rsplit('/').next().expect("a path has a last segment")
 }
 
 #[tokio::test]

@@ -100,7 +100,7 @@ async fn a_backup_restores_its_moment_and_keeps_its_instance_until_it_expires() 
 
 /// Creates an object of Octavia, and returns its id.
 async fn part(os: &Client<'_>, path: &str, fields: Value, status: u16) -> String {
-    let kind = path.rsplit('/').next().unwrap().trim_end_matches('s');
+    let kind = path.rsplit('/').next().expect("a path has a last segment").trim_end_matches('s');
     let made =
         os.post(&format!("/load-balancer/v2.0/lbaas/{path}"), json!({ kind: fields })).await.expect(status);
     made[kind]["id"].as_str().unwrap_or_default().to_owned()

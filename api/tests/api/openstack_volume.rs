@@ -17,10 +17,10 @@ impl Client<'_> {
     /// Creates a volume or a snapshot, and returns its path when it is complete.
     async fn made(&self, kind: &str, fields: Value) -> String {
         let created = self.post(&format!("/volume/v3/{kind}s"), json!({ kind: fields })).await.expect(202);
-        let path = format!("/volume/v3/{kind}s/{}", created[kind]["id"].as_str().unwrap());
+        let path = format!("/volume/v3/{kind}s/{}", created[kind]["id"].as_str().expect("it has an id"));
         let mut applied = self.city.cluster.applied();
         while self.get(&path).await.expect(200)[kind]["status"] == "creating" {
-            applied.changed().await.unwrap();
+            applied.changed().await.expect("the city outlives the test");
         }
         assert_eq!(self.get(&path).await.expect(200)[kind]["status"], "available");
         path

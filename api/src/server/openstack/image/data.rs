@@ -225,8 +225,8 @@ pub(super) async fn upload(mut os: Os, Id(id): Id, headers: HeaderMap, body: Bod
 }
 
 /// The same bytes, if they start as the declared format does.
-async fn of_format(mut bytes: ByteStream, declared: ImageFormat) -> Result<ByteStream> {
-    let mut start = Vec::new();
+async fn of_format(bytes: ByteStream, declared: ImageFormat) -> Result<ByteStream> {
+    let (mut bytes, mut start) = (bytes.fuse(), Vec::new());
     while start.len() < QCOW2_MAGIC.len() {
         let broken = |error| Fault::bad_request(format!("The image's data did not arrive: {error}."));
         let Some(more) = bytes.try_next().await.map_err(broken)? else { break };

@@ -82,7 +82,7 @@ fn address_pairs_and_routes_reach_a_guest_under_its_ingress_rules() {
     assert!(!vpn.is_heard_as("10.0.0.51", app, "10.0.0.11"), "no pair has this address");
     // The routes that the driver reads back are those that it wrote.
     city.in_router(0, 1, "ip route del 10.9.0.0/16");
-    assert_eq!(city.apply_to(0, &tenants), ["router 1: route 10.9.0.0/16 metric 530 was gone"]);
+    assert_eq!(city.apply_to(0, &tenants), ["route 10.9.0.0/16 metric 530 was gone"]);
 
     tenants.routes.clear();
     city.apply(&tenants);

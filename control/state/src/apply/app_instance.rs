@@ -1,6 +1,6 @@
 //! The instances of an application: their placement, what their nodes report, and their end.
 
-use std::{collections::BTreeSet, sync::Arc};
+use std::sync::Arc;
 
 use scp_model::{
     Epoch, Kind, Name, NodeId, Rejection, ResourceId, ResourceKey, Unit,
@@ -75,7 +75,7 @@ impl Change<'_> {
         let name = Name::new(format!("{}-{}", app.resource.name, job.label().replace('.', "-")));
         let name = name.unwrap_or_else(|_| app.resource.name.clone());
         let groups = app.spec.groups.clone().unwrap_or_default();
-        let port = Port { network, vm: None, mac: None, addresses: BTreeSet::new(), groups };
+        let port = Port { groups, ..Port::in_network(network) };
         if self.state.resources.contains_key(&ResourceKey { kind: Kind::Port, id }) {
             return Err(super::check::invalid("id", "another port has it"));
         }

@@ -9,10 +9,9 @@ use scp_model::{
 
 use super::{
     Draft,
+    addresses::one_of_each_family,
     external::{external_with_room, free_address},
     invalid,
-    network::subnets,
-    port::next_address,
     quota_suffices,
 };
 use crate::{
@@ -121,7 +120,7 @@ fn outside(state: &State, before: Option<&Outside>, asked: &Outside) -> Result<O
 
 fn addresses(state: &State, network: Option<ResourceId>) -> Result<BTreeSet<std::net::IpAddr>, Rejection> {
     let network = network.ok_or_else(|| invalid("network", "is needed"))?;
-    subnets(state, network).map(|subnet| next_address(state, subnet)).collect()
+    one_of_each_family(state, network, &BTreeSet::new())
 }
 
 /// What the engines and the platform call their own users and databases.

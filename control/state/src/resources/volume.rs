@@ -11,7 +11,7 @@ use scp_model::{
     volume::{REPLICAS_MAX, SIZE_MIB_MAX, Share, Volume},
 };
 
-use super::{Draft, invalid, network::subnets, port::next_address, quota_suffices};
+use super::{Draft, addresses::{address_in, families}, invalid, quota_suffices};
 use crate::State;
 
 /// Volumes of one VM, the one that it boots from among them.
@@ -91,14 +91,11 @@ fn share(state: &State, draft: &Draft<'_>, asked: &Volume) -> Result<Option<Shar
 /// The share with an IPv4 address of its network: the one that it names if that is free.
 pub(super) fn share_address(state: &State, share: Share) -> Result<Share, Rejection> {
     let network = share.network.ok_or_else(|| invalid("network", "is needed"))?;
-    let subnet = subnets(state, network).find(|subnet| subnet.range.is_ipv4());
-    let subnet =
-        subnet.ok_or_else(|| invalid("network", "has no IPv4 subnet, in which VMs could reach a share"))?;
-    let is_free = |at: &IpAddr| {
-        subnet.range.contains(*at) && !state.derived.resources.addresses.contains_key(&(network, *at))
-    };
-    let kept = share.address.map(IpAddr::V4).filter(is_free);
-    let address = match kept.map_or_else(|| next_address(state, subnet), Ok)? {
+    let family = families(state, network).into_iter().find(|family| family[0].range.is_ipv4());
+    let family =
+        family.ok_or_else(|| invalid("network", "has no IPv4 subnet, in which VMs could reach a share"))?;
+    let former = share.address.map(IpAddr::V4).into_iter().collect();
+    let address = match address_in(state, &family, &former)? {
         IpAddr::V4(address) => Some(address),
         IpAddr::V6(_) => None,
     };
@@ -127,11 +124,8 @@ fn has_room_to_grow(state: &State, id: ResourceId, growth_mib: u64) -> Result<()
 
 fn image_fits(state: &State, project: Option<ProjectId>, asked: &Volume) -> Result<(), Rejection> {
     let Some(id) = asked.image else { return Ok(()) };
-    let is_visible =
-        |it: &&scp_model::image::Image| project.is_some_and(|project| state.image_is_visible(it, project));
-    let image = state.compute.images.get(&id).filter(is_visible);
-    let image = image.ok_or(Rejection::NotFound { subject: Subject::Image(id) })?;
-    let needs = image.content.virtual_size_bytes.div_ceil(1 << 20);
+    let image = state.usable_image(id, project.ok_or(Rejection::NotFound { subject: Subject::Image(id) })?)?;
+    let needs = image.disk_mib_min();
     match needs > asked.size_mib {
         true => Err(invalid("size_mib", format!("image {} needs {needs} MiB", image.name))),
         false => Ok(()),

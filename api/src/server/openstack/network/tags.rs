@@ -8,9 +8,7 @@ use super::{
     collection::Collection,
     security_groups::{SecurityGroups, stored_group},
 };
-use crate::server::openstack::{
-    Cloud, Envelope, Fault, Id, Ids, Os, Reply, Result, created, empty, input, ok,
-};
+use crate::server::openstack::{Cloud, Envelope, Fault, Id, Ids, Os, Reply, Result, created, empty, ok};
 
 const KINDS: [Kind; 7] = [
     Kind::Network,
@@ -53,21 +51,19 @@ async fn change<C: Collection>(os: &mut Os, id: &str, change: AnnotationChange) 
     os.annotate(Subject::Resource(key), change).await
 }
 
-fn listed(body: Envelope) -> Result<Vec<String>> {
-    input::typed("tags", body.open::<Value>("tags")?)
-}
-
 async fn index<C: Collection>(os: Os, Id(id): Id) -> Reply {
     ok(&tags::<C>(&os, &id)?)
 }
 
 async fn replace<C: Collection>(mut os: Os, Id(id): Id, body: Envelope) -> Reply {
-    change::<C>(&mut os, &id, AnnotationChange::default().replace_tags(listed(body)?)).await?;
+    change::<C>(&mut os, &id, AnnotationChange::default().replace_tags(body.open::<Vec<String>>("tags")?))
+        .await?;
     ok(&tags::<C>(&os, &id)?)
 }
 
 async fn extend<C: Collection>(mut os: Os, Id(id): Id, body: Envelope) -> Reply {
-    let added = listed(body)?.iter().fold(AnnotationChange::default(), |change, tag| change.add_tag(tag));
+    let listed: Vec<String> = body.open("tags")?;
+    let added = listed.iter().fold(AnnotationChange::default(), |change, tag| change.add_tag(tag));
     change::<C>(&mut os, &id, added).await?;
     created(&tags::<C>(&os, &id)?)
 }

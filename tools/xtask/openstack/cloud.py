@@ -95,10 +95,11 @@ def prepare() -> None:
     as_root = ("scpctl", "--socket", os.environ["CITY_SOCKET"])
     # A new city raises its format version by itself.
     wait_for("level 3", lambda: json.loads(run(*as_root, "status", "--output", "json"))["level"] >= 3)
+    wait_for("the CA certificate", lambda: attempt(*as_root, "app", "ca").returncode == 0)
     PASSWORD.write_text(secrets.token_hex(16))
     login = f"{USER} --password-file {PASSWORD}"
     run(*as_root, *f"user create {login} --city admin --grant {PROJECT}=member".split())
-    CA.write_text(run(*as_root, "context", "show", "--ca"))
+    CA.write_text(run(*as_root, "app", "ca"))
     scpctl(f"login --node {SERVER} --ca {CA} --user {login}")
     scpctl(f"external-network create public --range {FLOATING} --gateway {CLIENT} --exclude {CLIENT} --reaches-servers")
     scpctl("flavor create test-small --vcpus 1 --memory 128MiB --disk 1GiB")

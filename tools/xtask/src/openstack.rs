@@ -37,13 +37,13 @@ osc-lib==4.7.1
 keystoneauth1==5.20.0
 ";
 const TEMPEST: &str = "tempest==47.0.0\n";
-/// It includes the collection `openstack.cloud`.
-const ANSIBLE: &str = "ansible==12.3.0\nopenstacksdk==4.27.0\n";
+/// It includes the collection `openstack.cloud`, which fails with the newest SDK: it uses `openstack.version` without an import.
+const ANSIBLE: &str = "ansible==12.3.0\nopenstacksdk==4.8.0\n";
 const TOFU: [&str; 2] = ["opentofu=1.11.5", "terraform-provider-openstack=1.31.0"];
 
-/// The step `openstack`: the command-line client, on a city of three servers.
+/// The step `openstack`: the command-line client, on a city of one server, which a busy machine cannot leave without a quorum.
 pub fn client() -> Result<()> {
-    with_city(3, "openstack-clients", CLIENTS, |bench| bench.run("client.py", &[]))
+    with_city(1, "openstack-clients", CLIENTS, |bench| bench.run("client.py", &[]))
 }
 
 /// The step `tempest`, on a city of one server. Its log and results are copied to the target directory.

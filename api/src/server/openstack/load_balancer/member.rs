@@ -154,7 +154,7 @@ async fn delete(mut os: Os, Ids(pool, id): Ids) -> Reply {
         spec.members.remove(&vm);
         match (Balancer { spec, ..before }).has(Part::Member(vm)) {
             true => Err(Fault::conflict(
-                "The server is a member by its labels. Change them with scpctl vm label.",
+                "The server is a member by its labels. Remove one: scpctl vm label NAME KEY=",
             )),
             false => Ok(AnnotationChange::default()),
         }

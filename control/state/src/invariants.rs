@@ -154,6 +154,8 @@ fn references_lead_somewhere(state: &State) -> Verdict {
     for image in state.compute.images.values() {
         let known = image.replicas.keys().all(|node| state.nodes.contains_key(node));
         ensure(known, || format!("image {} has a replica on a node that is not there", image.id))?;
+        let is_unused = || image.replicas.is_empty() && !state.is_image_used(image.id);
+        ensure(image.pending.is_none() || is_unused(), || format!("image {} is used without data", image.id))?;
     }
     for resource in state.resources.values() {
         if let Some(project) =
@@ -165,8 +167,9 @@ fn references_lead_somewhere(state: &State) -> Verdict {
         let missing = used.find(|used| !state.resources.contains_key(used));
         ensure(missing.is_none(), || format!("{} uses {missing:?}, which is not there", resource.key()))?;
     }
-    let stray = state.tenancy.labels.keys().find(|subject| state.name_of(**subject).is_none());
-    ensure(stray.is_none(), || format!("{stray:?} has labels and is not there"))?;
+    let mut described = state.tenancy.labels.keys().chain(state.tenancy.annotations.keys());
+    let stray = described.find(|subject| state.name_of(**subject).is_none());
+    ensure(stray.is_none(), || format!("{stray:?} has labels or annotations and is not there"))?;
     for (vm, size) in &state.compute.sizes {
         let vm = state.compute.vms.get(vm).filter(|vm| vm.placement.is_some() && vm.spec.resources != *size);
         ensure(vm.is_some(), || "a VM has a size of its own that is not placed, or was not resized".into())?;

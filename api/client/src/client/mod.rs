@@ -11,6 +11,7 @@
 //! [`ClientError::Problem`] is the server's error response, with its remedy. [`ClientError::Unreachable`] means that no node
 //! received the request. [`ClientError::Lost`] means that the request was sent and its outcome is unknown.
 
+mod annotations;
 mod apps;
 mod batcher;
 mod calls;

@@ -10,7 +10,7 @@ use scp_model::{
 };
 use scp_state::State;
 
-use super::{labels_of, node_reference, project_reference, resources};
+use super::{annotations_of, labels_of, node_reference, project_reference, resources};
 use crate::{server::fingerprint, v1};
 
 pub(crate) fn department(state: &State, department: &Department) -> v1::Department {
@@ -58,6 +58,7 @@ pub(crate) fn project(state: &State, project: &Project) -> v1::Project {
         usage,
         resources,
         labels: labels_of(state, Subject::Project(project.id)),
+        annotations: annotations_of(state, Subject::Project(project.id)),
         created_at: project.created_at.into(),
     }
 }
@@ -97,6 +98,7 @@ pub(crate) fn user(state: &State, user: &User) -> v1::User {
         enabled: user.enabled,
         has_totp: user.totp.is_some(),
         labels: labels_of(state, Subject::User(user.id)),
+        annotations: annotations_of(state, Subject::User(user.id)),
         created_at: user.created_at.into(),
     }
 }
@@ -107,6 +109,7 @@ pub(crate) fn api_token(state: &State, token: &ApiToken) -> v1::ApiToken {
         id: token.id.to_string(),
         name: token.name.to_string(),
         labels: labels_of(state, Subject::ApiToken(token.id)),
+        annotations: annotations_of(state, Subject::ApiToken(token.id)),
         user: v1::Reference { id: token.user.to_string(), name: owner.unwrap_or_default() },
         project: token.limits.project.map(|project| project_reference(state, project)),
         role: token.limits.role.map(project_role),
@@ -125,6 +128,7 @@ pub(crate) fn keypair(state: &State, keypair: &Keypair) -> v1::Keypair {
         public_key: keypair.public_key.to_string(),
         fingerprint: fingerprint(&keypair.public_key),
         labels: labels_of(state, Subject::Keypair(keypair.id)),
+        annotations: annotations_of(state, Subject::Keypair(keypair.id)),
         created_at: keypair.created_at.into(),
     }
 }
@@ -136,6 +140,7 @@ pub(crate) fn flavor(state: &State, flavor: &Flavor) -> v1::Flavor {
         resources: resources(flavor.resources),
         nested_virtualisation: state.compute.nesting.contains(&Subject::Flavor(flavor.id)),
         labels: labels_of(state, Subject::Flavor(flavor.id)),
+        annotations: annotations_of(state, Subject::Flavor(flavor.id)),
         created_at: flavor.created_at.into(),
     }
 }
@@ -178,6 +183,7 @@ pub(crate) fn image(state: &State, image: &Image) -> v1::Image {
     v1::Image {
         id: image.id.to_string(),
         labels: labels_of(state, Subject::Image(image.id)),
+        annotations: annotations_of(state, Subject::Image(image.id)),
         name: image.name.to_string(),
         project: project_reference(state, image.project),
         visibility: match image.visibility {
@@ -203,6 +209,16 @@ pub(crate) fn image(state: &State, image: &Image) -> v1::Image {
             false => v1::Firmware::Bios,
         },
         boot_obstacle: None,
+        pending: image.pending.as_ref().map(|pending| match pending {
+            scp_model::image::Pending::Queued => "queued".into(),
+            scp_model::image::Pending::Saving { .. } => "saving".into(),
+            scp_model::image::Pending::Failed { why } => format!("failed: {why}"),
+        }),
+        protected: image.settings.is_protected,
+        deactivated: image.settings.is_deactivated,
+        min_disk_mib: image.settings.min_disk_mib,
+        min_memory_mib: image.settings.min_memory_mib,
+        shared_with: image.settings.members.keys().map(ToString::to_string).collect(),
         origin: state
             .compute
             .origins

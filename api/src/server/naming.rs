@@ -43,6 +43,7 @@ impl Asked {
             Command::CreateApiToken(it) => (NameScope::ApiTokens(it.user), &it.name, "API token"),
             Command::CreateKeypair(it) => (NameScope::Keypairs(it.project), &it.name, "keypair"),
             Command::CreateFlavor(it) => (NameScope::Flavors, &it.name, "flavor"),
+            Command::RegisterImage(it) => (NameScope::Images(it.project), &it.name, "image"),
             Command::CreateImage(it) => (NameScope::Images(it.project), &it.name, "image"),
             Command::CreateVm(it) => (NameScope::Vms(it.spec.project), &it.spec.name, "vm"),
             Command::CreateResource(it) => {

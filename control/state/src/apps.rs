@@ -134,6 +134,12 @@ impl State {
         members
     }
 
+    /// The network and the address at which load balancers reach a VM: its first port's, IPv4 if it has one.
+    pub fn balanced_address(&self, vm: &Vm) -> Option<(ResourceId, std::net::IpAddr)> {
+        let (_, port) = self.ports_of(vm.id).min_by_key(|(_, port)| port.mac != Some(vm.spec.mac))?;
+        Some((port.network, *port.addresses.iter().min_by_key(|address| address.is_ipv6())?))
+    }
+
     /// The port of an instance.
     pub fn port_of_instance(&self, instance: &Instance) -> Option<(ResourceId, &Port)> {
         instance.port.and_then(|id| Some((id, self.spec_of::<Port>(id)?)))

@@ -9,7 +9,7 @@ use scp_model::{
     ResourceKey, Subject, Timestamp, Unit, UserId, VmId,
     explain::Obstacle,
     flavor::Flavor,
-    image::{Image, Visibility},
+    image::{Image, Membership, Visibility},
     node::Node,
     resource::Resource,
     tenancy::{ApiToken, CityRole, Department, Keypair, Project, ProjectRole, User},
@@ -259,8 +259,9 @@ impl State {
         })
     }
 
+    /// Whether the project may create VMs and volumes from the image. [`State::usable_image`] gives the reason if not.
     pub fn image_is_visible(&self, image: &Image, project: ProjectId) -> bool {
-        !image.is_deleted && (image.project == project || image.visibility == Visibility::Public)
+        image.is_open_to(project) && image.pending.is_none() && !image.settings.is_deactivated
     }
 
     /// The volumes that need an image, also those in the trash.
@@ -285,14 +286,20 @@ impl State {
     /// one first.
     pub fn find_image(&self, project: ProjectId, name_or_id: &str) -> Option<&Image> {
         let by_id = ImageId::from_str(name_or_id).ok().and_then(|id| self.compute.images.get(&id));
-        let by_id = by_id.filter(|image| self.image_is_visible(image, project));
+        let by_id = by_id.filter(|image| image.is_open_to(project));
         let own = || {
             let Subject::Image(id) = self.named(NameScope::Images(project), name_or_id)? else { return None };
             self.compute.images.get(&id)
         };
         let public = || {
+            // A project that shares an image must not get it into other projects' VMs by its name.
+            let is_wanted = |image: &Image| {
+                image.visibility == Visibility::Public
+                    || image.settings.members.get(&project) == Some(&Membership::Accepted)
+            };
             let named = self.visible_images(project).filter(|image| image.name.as_str() == name_or_id);
-            named.min_by_key(|image| (image.created_at, image.id))
+            let named = named.filter(|image| is_wanted(image));
+            named.min_by_key(|image| (image.visibility != Visibility::Public, image.created_at, image.id))
         };
         by_id.or_else(own).or_else(public)
     }

@@ -302,6 +302,10 @@ impl Client {
         self.get_within(&["v1", "images", image], project).await
     }
 
+    pub async fn change_image(&self, id: &str, change: &crate::v1::ImageChange) -> Result<Image> {
+        self.json(Call::new(Method::PATCH, &["v1", "images", id, "settings"]).body(change)).await
+    }
+
     pub async fn delete_image(&self, image: &str, project: Option<&str>) -> Result<()> {
         self.delete(&["v1", "images", image], project).await
     }

@@ -69,6 +69,8 @@ impl From<Rejection> for Problem {
             Rejection::KeyReused => Problem::new(Code::KeyReused, detail)
                 .reason("a key names one request: nothing was changed by this one")
                 .remedy("Send a new Idempotency-Key with each new request."),
+            Rejection::Protected { subject: Subject::Image(id) } => Problem::new(Code::WrongState, detail)
+                .remedy(format!("If it is to be deleted, remove the protection first: scpctl image set {id} --protected=false")),
             Rejection::Protected { subject } => Problem::new(Code::WrongState, detail).remedy(format!(
                 "If it is to be deleted, remove the protection first: {}",
                 ["scpctl", &noun(subject.kind()), "unprotect", &subject.id()].join(" ")

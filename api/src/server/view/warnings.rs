@@ -237,8 +237,8 @@ fn node_warnings(state: &State, agreement: &Agreement, out: &mut Warnings) {
 
 fn image_warnings(state: &State, out: &mut Warnings) {
     let held_by = |holders: usize| {
-        let found =
-            state.compute.images.values().filter(move |image: &&Image| image.holders().count() == holders);
+        let stored = state.compute.images.values().filter(|image| image.pending.is_none());
+        let found = stored.filter(move |image: &&Image| image.holders().count() == holders);
         found.map(|image| image.name.to_string()).collect::<Vec<_>>()
     };
     let lost = held_by(0);

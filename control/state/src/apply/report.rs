@@ -200,7 +200,7 @@ fn image_mut<'a>(change: &'a mut Change<'_>, image: ImageId) -> &'a mut Image {
 /// Also from a node that was not assigned one: it fetched the image for a VM, and is a source now.
 fn image_held(change: &mut Change<'_>, node: NodeId, image: ImageId) {
     let Some(known) = change.state.compute.images.get(&image) else { return };
-    if known.replicas.get(&node) == Some(&ReplicaStatus::Held) {
+    if known.pending.is_some() || known.replicas.get(&node) == Some(&ReplicaStatus::Held) {
         return;
     }
     let project = known.project;

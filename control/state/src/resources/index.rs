@@ -105,6 +105,10 @@ impl ResourceIndex {
                 self.volumes_of.extend(volume.vm.map(|vm| (vm, !volume.is_root, key.id)));
                 is_new(&mut self.addresses, share_address(volume), key)
             }
+            Spec::LoadBalancer(balancer) if balancer.private_address().is_some() => {
+                let at = balancer.private_address().map(|(network, at)| (network, at.into()));
+                is_new(&mut self.addresses, at, key)
+            }
             Spec::AppSettings(settings) => is_new(&mut self.floating, settings.address, key.id),
             spec => is_new(&mut self.subdomains, spec.site().and_then(|site| site.subdomain.clone()), key),
         };
@@ -174,6 +178,9 @@ impl ResourceIndex {
                     self.volumes_of.remove(&(vm, !volume.is_root, key.id));
                 }
                 forget(&mut self.addresses, share_address(volume));
+            }
+            Spec::LoadBalancer(balancer) if balancer.private_address().is_some() => {
+                forget(&mut self.addresses, balancer.private_address().map(|(network, at)| (network, at.into())));
             }
             Spec::AppSettings(settings) => forget(&mut self.floating, settings.address),
             spec => forget(&mut self.subdomains, spec.site().and_then(|site| site.subdomain.clone())),

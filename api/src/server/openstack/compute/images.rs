@@ -118,7 +118,8 @@ pub(super) async fn create(os: &mut Os, vm: &Vm, body: NewImage) -> Reply {
             properties
                 .insert(IMAGE_PROPERTY.into(), snapshot_volumes(os, vm, &body.name, &mut snapshots).await?);
         }
-        image::from_volume(os, root, &body.name, properties).await
+        // The boot volume's snapshot is the first.
+        image::from_volume(os, root, snapshots.first().copied(), &body.name, properties).await
     };
     let taken = taken.await;
     for snapshot in snapshots.into_iter().filter(|_| taken.is_err()) {

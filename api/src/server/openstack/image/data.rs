@@ -15,7 +15,11 @@ use axum::{
     http::{HeaderMap, HeaderValue, StatusCode, header},
 };
 use data_encoding::HEXLOWER;
-use futures::{StreamExt, TryStreamExt, stream};
+use futures::{
+    StreamExt, TryStreamExt,
+    future::{self, BoxFuture},
+    stream,
+};
 use md5::{Digest as _, Md5};
 use ring::digest;
 use scp_model::{
@@ -30,7 +34,7 @@ use tokio::{sync::OwnedSemaphorePermit, task::JoinHandle};
 
 use super::{CONTAINER_FORMAT, DISK_FORMAT, fields::FIRMWARE, find, find_own, status};
 use crate::{
-    cluster::{ByteStream, Consistency},
+    cluster::{ByteStream, ClusterError, Consistency},
     server::{
         authorize::{Action, Scope},
         errors::internal,
@@ -46,8 +50,12 @@ use crate::{
 const QCOW2_MAGIC: &[u8] = b"QFI\xfb";
 /// The resolution of a node's uptime, and the skew of its clock.
 const UPTIME_SLACK_MS: u64 = 10_000;
-/// How often a copy checks whether its image still exists.
+/// How often a copy checks whether it can start, and whether its image still exists.
 const POLL_INTERVAL: Duration = Duration::from_secs(1);
+/// From the reply of a replica's gateway, which is text.
+const REPLICA_IS_BUSY: &str = "takes a snapshot of it at this moment";
+/// Less than a client's timeout of a minute.
+const BUSY_POLLS_MAX: usize = 40;
 static ZEROS: [u8; 1 << 20] = [0; 1 << 20];
 
 pub(in crate::server::openstack) struct NewImage {
@@ -124,8 +132,9 @@ struct Transfer {
 }
 
 impl Transfer {
-    async fn run(self, mut os: Os, data: Data) -> Result<()> {
-        let Err(fault) = self.store(&mut os, data).await else { return Ok(()) };
+    async fn run(self, mut os: Os, data: Result<Data>) -> Result<()> {
+        let stored = async { self.store(&mut os, data?).await };
+        let Err(fault) = stored.await else { return Ok(()) };
         let why = fault.message.chars().take(MESSAGE_BYTES_MAX / 4).collect();
         let to = if self.hashes.is_some() { Pending::Queued } else { Pending::Failed { why } };
         if let Err(error) = progress(&mut os, self.id, self.claim, to).await {
@@ -218,7 +227,7 @@ pub(super) async fn upload(mut os: Os, Id(id): Id, headers: HeaderMap, body: Bod
     }));
     let task = tokio::spawn(async move {
         progress(&mut os, id, before, transfer.claim.clone()).await?;
-        transfer.run(os, Data { bytes, format }).await
+        transfer.run(os, Ok(Data { bytes, format })).await
     });
     task.await.map_err(|error| internal(&error.to_string()))??;
     empty(StatusCode::NO_CONTENT)
@@ -306,9 +315,40 @@ async fn read_volume(os: &Os, id: ResourceId, layout: Layout) -> Result<Data> {
             let mib = if layout == Layout::Raw { volume.size_mib } else { 1 };
             (Box::pin(stream::iter(0..mib).map(|_| Ok(Bytes::from_static(&ZEROS)))), ImageFormat::Raw)
         }
-        Some(_) | None => (os.cluster().read_volume(id).await.map_err(Problem::from)?.1, ImageFormat::Raw),
+        Some(_) | None => (read_replica(os, id).await?, ImageFormat::Raw),
     };
     Ok(Data { bytes, format })
+}
+
+/// A replica shows one moment at a time, so this waits a while for an earlier copy.
+async fn read_replica(os: &Os, id: ResourceId) -> Result<ByteStream> {
+    for _ in 0..BUSY_POLLS_MAX {
+        match os.cluster().read_volume(id).await {
+            Err(ClusterError::NodeUnreachable { why, .. }) if why.contains(REPLICA_IS_BUSY) => {}
+            read => return Ok(read.map_err(Problem::from)?.1),
+        }
+        tokio::time::sleep(POLL_INTERVAL).await;
+    }
+    Err(Fault::conflict(format!(
+        "Volume {id} is being copied for a snapshot, clone or backup. Try again later."
+    )))
+}
+
+/// Waits until the snapshot is complete.
+async fn read_snapshot(os: &mut Os, id: ImageId) -> Result<Data> {
+    while os.state.compute.images.get(&id).is_some_and(|image| status(os, image) == "saving") {
+        tokio::time::sleep(POLL_INTERVAL).await;
+        os.catch_up(0).await?;
+    }
+    let image = os.state.compute.images.get(&id).filter(|image| image.pending.is_none());
+    let image = image.ok_or_else(|| Fault::conflict(format!("Snapshot {id} has failed or was deleted.")))?;
+    Ok(Data { bytes: read_image(os, image).await?, format: image.content.format })
+}
+
+#[derive(Clone, Copy)]
+enum Original {
+    Volume(ResourceId, Layout),
+    Snapshot(ImageId),
 }
 
 /// Registers an image of what the volume contains now. The returned task copies the data, whether it is awaited or not.
@@ -318,17 +358,28 @@ pub(in crate::server::openstack) async fn start_copy(
     new: NewImage,
     layout: Layout,
 ) -> Result<JoinHandle<Result<()>>> {
-    let (id, place, claim) = (new.id, upload_place(os)?, claim(os));
+    start(os, Original::Volume(volume, layout), new).await
+}
+
+async fn start(os: &mut Os, original: Original, new: NewImage) -> Result<JoinHandle<Result<()>>> {
+    let transfer = Transfer { id: new.id, claim: claim(os), hashes: None, _place: upload_place(os)? };
     let mut own = os.clone();
     // A task, so that a client that disconnects cannot leave a claim without a copy.
     let started = tokio::spawn(async move {
-        let data = read_volume(&own, volume, layout).await?;
-        register(&mut own, new, claim.clone()).await?;
+        let data: BoxFuture<'static, Result<Data>> = match original {
+            Original::Volume(id, layout) => Box::pin(future::ok(read_volume(&own, id, layout).await?)),
+            Original::Snapshot(id) => {
+                let mut os = own.clone();
+                Box::pin(async move { read_snapshot(&mut os, id).await })
+            }
+        };
+        register(&mut own, new, transfer.claim.clone()).await?;
         let index = own.state.index;
-        Ok::<_, Fault>((
-            index,
-            tokio::spawn(Transfer { id, claim, hashes: None, _place: place }.run(own, data)),
-        ))
+        let copy = async move {
+            let data = data.await;
+            transfer.run(own, data).await
+        };
+        Ok::<_, Fault>((index, tokio::spawn(copy)))
     });
     let (index, copy) = started.await.map_err(|error| internal(&error.to_string()))??;
     os.catch_up(index).await?;
@@ -336,9 +387,11 @@ pub(in crate::server::openstack) async fn start_copy(
 }
 
 /// An image of a server's disk. It is `saving` on return, and has the requirements of the disk's own image.
+/// It gets its data from `snapshot`, if the caller has just taken one of that disk.
 pub(in crate::server::openstack) async fn from_volume(
     os: &mut Os,
     volume: ResourceId,
+    snapshot: Option<ImageId>,
     name: &str,
     properties: BTreeMap<String, String>,
 ) -> Result<ImageId> {
@@ -351,5 +404,6 @@ pub(in crate::server::openstack) async fn from_volume(
         new.changes = vec![ImageChange::MinDiskMib(disk), ImageChange::MinMemoryMib(memory)];
     }
     let id = new.id;
-    start_copy(os, volume, new, Layout::Compact).await.map(|_| id)
+    let original = snapshot.map_or(Original::Volume(volume, Layout::Compact), Original::Snapshot);
+    start(os, original, new).await.map(|_| id)
 }

@@ -47,6 +47,7 @@ pub(super) fn routes() -> Router<Cloud> {
         .route("/images", get(listing::list).post(create))
         .route("/images/{id}", get(show).patch(update).delete(remove))
         .route("/images/{id}/file", get(data::download).put(data::upload))
+        .route("/images/{id}/tasks", get(tasks))
         .route("/images/{id}/tags/{tag}", put(add_tag).delete(remove_tag))
         .route("/images/{id}/actions/{action}", post(act))
         .route("/images/{id}/members", get(members::list).post(members::add))
@@ -238,6 +239,12 @@ async fn act(mut os: Os, Ids(id, action): Ids) -> Reply {
     let change = ChangeImage { id: image.id, changes: vec![ImageChange::Deactivated(is_deactivated)] };
     os.commit(Command::ChangeImage(change), None).await?;
     empty(StatusCode::NO_CONTENT)
+}
+
+/// Tasks belong to imports, so an image has none.
+async fn tasks(os: Os, Id(id): Id) -> Reply {
+    find(&os, &id)?;
+    ok(&json!({ "tasks": [] }))
 }
 
 /// There is none: data is uploaded to an image's `file`.

@@ -134,7 +134,7 @@ mod tests {
             assert_eq!(Credential::parse(&text[..cut]), Err(TokenError::ApiUnknown), "{cut}");
         }
         assert_eq!(Credential::parse(&text.to_uppercase()), Err(TokenError::Malformed));
-        let other = text.replace(|c| c == text.chars().last().expect("a character"), "0");
+        let other = format!("{}{}", &text[..text.len() - 1], if text.ends_with('0') { '1' } else { '0' });
         assert_ne!(Credential::parse(&other), Credential::parse(&text));
     }
 }

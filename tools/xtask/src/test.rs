@@ -196,11 +196,21 @@ const ONE_FAILED: Counts = Counts { passed: 0, failed: 1 };
 
 /// A test runner that ended badly, with what it counted, and the tests that failed.
 #[derive(Debug)]
-struct Failed(Counts, Vec<String>);
+struct Failed(Counts, Vec<Failure>);
+
+/// A failed test with the beginning of its output, which the end of the run repeats: CI keeps only the end of a long log.
+#[derive(Debug)]
+struct Failure {
+    name: String,
+    output: Vec<String>,
+}
+
+const FAILURE_LINES_MAX: usize = 40;
 
 impl std::fmt::Display for Failed {
     fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
-        write!(f, "{} tests failed: {}", self.0.failed, self.1.join(", "))
+        write!(f, "{} tests failed", self.0.failed)?;
+        self.1.iter().try_for_each(|Failure { name, output }| write!(f, "\n{name}\n{}", output.join("\n")))
     }
 }
 
@@ -313,16 +323,25 @@ fn run_counted(command: &mut Command) -> Result<Counts> {
         .context("cargo cannot be started")?;
     // The command holds the pipe's other end too; without this the end would never be read.
     command.stdout(Stdio::null()).stderr(Stdio::null());
-    let (mut counts, mut bad) = (Counts::default(), Vec::new());
+    let (mut counts, mut bad, mut is_in_failure) = (Counts::default(), Vec::<Failure>::new(), false);
     for line in BufReader::new(reader).split(b'\n') {
         let line =
             String::from_utf8_lossy(&line.context("the test runner's words cannot be read")?).into_owned();
         eprintln!("{line}");
-        match time_of(&line) {
-            Some((seconds, name, true)) => took(seconds, name),
-            // It is named once more at the end.
-            Some((_, name, false)) if !bad.iter().any(|it| it == name) => bad.push(name.to_owned()),
-            _ => {}
+        if let Some((seconds, name, has_passed)) = time_of(&line) {
+            // A failed test is named once more at the end.
+            is_in_failure = !has_passed && !bad.iter().any(|it| it.name == name);
+            if has_passed {
+                took(seconds, name);
+            } else if is_in_failure {
+                bad.push(Failure { name: name.to_owned(), output: Vec::new() });
+            }
+        } else if let Some(Failure { output, .. }) = bad.last_mut().filter(|_| is_in_failure) {
+            if line.contains("stderr ─") {
+                output.clear();
+            } else if output.len() < FAILURE_LINES_MAX && !line.trim().is_empty() {
+                output.push(line.clone());
+            }
         }
         if let Some(found) = Counts::of_summary(&line) {
             counts.add(found);
@@ -383,6 +402,21 @@ mod tests {
         let failed = "        FAIL [   2.043s] (346/868) scp-drivers::images a_chunk";
         assert_eq!(time_of(failed), Some((2.043, "scp-drivers::images a_chunk", false)));
         assert_eq!(time_of("        SLOW [> 30.000s] (───────) scp-raft::group a_group"), None);
+    }
+
+    #[test]
+    fn the_output_of_a_failed_test_is_repeated_once() {
+        let lines = [
+            "FAIL [ 1.0s] (1/2) a",
+            "stderr ───",
+            "why",
+            "PASS [ 1.0s] (2/2) b",
+            "FAIL [ 1.0s] (1/2) a",
+            "end",
+        ];
+        let error =
+            run_counted(Command::new("sh").args(["-c", "printf '%s\\n' \"$@\"; exit 1", "sh"]).args(lines));
+        assert_eq!(error.expect_err("it failed").to_string(), "1 tests failed\na\nwhy");
     }
 
     #[test]

@@ -140,6 +140,7 @@ pub async fn download(args: &Download, app: &App) -> Result<()> {
 pub async fn promote(args: &Promote, app: &App) -> Result<()> {
     let source = find(&args.name, app).await?;
     let release = settled_release(&source)?;
+    app.client().await?.get_project(&args.to).await?;
     let name = args.target.new_name.as_ref().map_or_else(|| source.name.clone(), ToString::to_string);
     if find_if_any::<v1::App>(app, &name, Some(&args.to)).await?.is_some_and(|it| it.id == source.id) {
         return Err(CliError::usage(format!("{name} is in the project {} already", args.to)).remedy(

@@ -16,9 +16,13 @@ use crate::{
 };
 
 /// The simulator plays these faults with every seed, so on real servers once a night is enough.
-const SIMULATED: [&str; 9] = [
+const SIMULATED: [&str; 13] = [
     "asymmetric-partition",
     "clocks",
+    "damaged-log",
+    "join-leave",
+    "majority-loss",
+    "rolling-restart",
     "frozen-node",
     "power-cut",
     "late-packets",

@@ -10,13 +10,16 @@
 //! reordered. The *note* captures what was on record at that moment, because names change and deleted objects have none.
 //!
 //! At a city's first level (format version) the chain does not cover notes, as the first release did not create them.
+//!
+//! A link holds a proposal as the log does, except that a TOTP secret is removed first.
 
 use scp_model::{
     Actor, Command, Digest, Kind, Name, ProjectId, Proposal, Rejection, ResourceKey, Subject,
     command::{
-        EndSession, MarkNodeDown, MarkNodeUp, RecordApiTokenUse, RemoveDisk, RemoveNode, RevokeApiToken,
-        SetTotp,
+        Amend, EndSession, MarkNodeDown, MarkNodeUp, RecordApiTokenUse, RemoveDisk, RemoveNode,
+        RevokeApiToken, SetTotp,
     },
+    tenancy::TotpSecret,
 };
 use serde::{Deserialize, Serialize};
 use sha2::{Digest as _, Sha256};
@@ -42,6 +45,8 @@ pub struct AuditNote {
 pub struct Audited {
     /// An encoded [`AuditNote`].
     pub note: Vec<u8>,
+    /// What the link holds instead of the log's proposal, if that has a secret.
+    pub redacted: Option<Vec<u8>>,
     pub before: Chain,
     pub head: Digest,
 }
@@ -57,7 +62,23 @@ pub struct Chain {
 impl Chain {
     /// Adds the proposal at `index`, as the log holds it, and its note.
     pub fn link(self, index: u64, proposal: &[u8], note: Vec<u8>) -> Audited {
-        Audited { head: self.head_after(index, proposal, &note), note, before: self }
+        Audited { head: self.head_after(index, proposal, &note), note, redacted: None, before: self }
+    }
+
+    /// The same, without a TOTP secret: the audit log's files outlive it, and are copied for investigations.
+    pub(crate) fn link_redacted(
+        self,
+        index: u64,
+        proposal: &Proposal,
+        payload: &[u8],
+        note: Vec<u8>,
+    ) -> Audited {
+        let redacted = redact(&proposal.command).map(|command| {
+            scp_codec::to_payload(&Proposal { command, ..*proposal })
+                .expect("it is smaller than the original")
+        });
+        let audited = self.link(index, redacted.as_deref().unwrap_or(payload), note);
+        Audited { redacted, ..audited }
     }
 
     pub fn head_after(self, index: u64, proposal: &[u8], note: &[u8]) -> Digest {
@@ -98,6 +119,20 @@ impl AuditNote {
         let project = project.or_else(|| concerned(command));
         let (who, name) = (state.name_of(who).cloned(), name.cloned());
         Self { who, token, subject, name, project, result: Ok(()) }
+    }
+}
+
+/// The command with an empty secret, if it has one.
+fn redact(command: &Command) -> Option<Command> {
+    match command {
+        Command::SetTotp(SetTotp { user, secret: Some(_) }) => {
+            Some(Command::SetTotp(SetTotp { user: *user, secret: Some(TotpSecret(Vec::new())) }))
+        }
+        Command::Amend(amend) => {
+            let command = Some(redact(amend.command.as_ref()?)?);
+            Some(Command::Amend(Box::new(Amend { command, ..Amend::clone(amend) })))
+        }
+        _ => None,
     }
 }
 
@@ -281,6 +316,27 @@ mod tests {
                 assert_ne!(links(other), head, "{other:?}");
             }
             assert_eq!(links(&[(1, 1, 0), (2, 2, 1)]) != head, covers_notes);
+        }
+    }
+
+    #[test]
+    fn a_link_holds_no_totp_secret() {
+        let secret = vec![0xa7; 20];
+        let set =
+            Command::SetTotp(SetTotp { user: Default::default(), secret: Some(TotpSecret(secret.clone())) });
+        let amend = Amend {
+            subject: Subject::City,
+            tag: Some(1),
+            labels: Default::default(),
+            command: Some(set.clone()),
+        };
+        for command in [set, Command::Amend(Box::new(amend))] {
+            let mut state = State::default();
+            let audited = state.apply(1, &Proposal { command, ..proposal(1) }).audit.expect("a new request");
+            let kept = audited.redacted.expect("the command has a secret");
+            assert!(!kept.windows(secret.len()).any(|bytes| bytes == secret));
+            assert_eq!(audited.before.head_after(1, &kept, &audited.note), state.audit_head);
+            scp_codec::from_payload::<Proposal>(&kept).expect("searches can read it");
         }
     }
 

@@ -104,8 +104,9 @@ impl Archive {
         if index <= self.last {
             return;
         }
-        let Audited { note, before, head } = audited;
-        let (proposal, note) = (Bytes::copy_from_slice(proposal), note.into());
+        let Audited { note, redacted, before, head } = audited;
+        let (proposal, note) =
+            (redacted.map_or_else(|| Bytes::copy_from_slice(proposal), Bytes::from), note.into());
         let record = Record { index, proposal, note, covers_notes: before.covers_notes, head };
         let entry = Encoded { index, before: before.head, head, frame: file::encode(&record) };
         // A writer that is gone has said why.

@@ -177,7 +177,8 @@ impl State {
         debug_assert!(result.is_ok() || events.is_empty(), "a rejected command has no events");
 
         let note = scp_codec::to_payload(&AuditNote { result: result.clone(), ..note });
-        let audited = chain.link(index, payload, note.expect("a note is small and encodes"));
+        let audited =
+            chain.link_redacted(index, proposal, payload, note.expect("a note is small and encodes"));
         self.audit_head = audited.head;
         let answer = Answer { index, result };
         self.requests.remember(proposal.request, answer.clone());

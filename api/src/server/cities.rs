@@ -159,9 +159,10 @@ async fn pass_on(server: &Server, city: &HeaderValue, request: Request) -> Resul
     }
     let name = Name::new(text.trim()).map_err(|_| no_treaty(&text))?;
     let treaty = treaty_in_force(&call, &name).await?;
-    call.asks_abroad(name, parts.uri.to_string()).await?;
-    let headers = asked_by(&call, &parts.headers)?;
+    // Not the whole URI, which has a scheme and a host in HTTP/2.
     let path = parts.uri.path_and_query().map_or("/", |path| path.as_str()).to_owned();
+    call.asks_abroad(name, path.clone()).await?;
+    let headers = asked_by(&call, &parts.headers)?;
     let question = CityQuestion { treaty, path, headers };
     let answer = call.cluster().ask_city(question).await?;
     let mut answer =

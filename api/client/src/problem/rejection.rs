@@ -17,7 +17,7 @@ impl From<Rejection> for Problem {
             ),
             Rejection::NotFound { subject } => Problem::not_found(subject.kind(), &subject.id()),
             Rejection::NameTaken { kind, name } => Problem::new(Code::NameTaken, detail)
-                .remedy(format!("Choose another name, or see it: {}", see(&kind, &name))),
+                .remedy(rename(&kind, &name)),
             Rejection::IdTaken { .. } => {
                 Problem::new(Code::IdTaken, detail).remedy("Leave the id out, or send another one.")
             }
@@ -109,6 +109,14 @@ fn see(kind: &str, name: &str) -> String {
         "app_settings" | "app settings" => "scpctl app settings".to_owned(),
         "treaty" | "alert" => format!("scpctl {} list", noun(kind)),
         kind => format!("scpctl {} show {name}", noun(kind)),
+    }
+}
+
+fn rename(kind: &str, name: &str) -> String {
+    match kind {
+        // No command shows a snapshot without the name of its VM.
+        "snapshot" => "Choose another name.".to_owned(),
+        kind => format!("Choose another name, or see it: {}", see(kind, name)),
     }
 }
 

@@ -1,7 +1,7 @@
 //! Databases that start from the backups of another one.
 
 use scp_model::{
-    Kind, Name, Timestamp,
+    Kind, Name, ResourceKey, Timestamp,
     database::{Database, Engine, Restore},
     resource::Resource,
 };
@@ -26,6 +26,8 @@ pub(super) fn source<'a>(
     let (to, aside) = (body.at.map(|at| at.0), body.aside.map(|at| at.0));
     let of = look.find(Kind::Database, text).map_err(|missing| missing.why)?;
     let source = look.state.spec_of::<Database>(of).ok_or("it is gone")?;
+    let key = ResourceKey { kind: Kind::Database, id: of };
+    let created_at = look.state.resources.get(&key).ok_or("it is gone")?.created_at;
     let backup =
         look.state.storage.databases.get(&of).map(|status| status.backup.clone()).unwrap_or_default();
     if source.engine != engine {
@@ -44,6 +46,10 @@ pub(super) fn source<'a>(
         _ if to.is_some_and(|to| to > backup.until.plus_ms(UNTIL_LAGS_MS)) => Err(format!(
             "that point in time is past the end of the backups, which reach until {}. Restore all there is: scpctl db restore {text}",
             v1::Time(backup.until)
+        )),
+        _ if to.is_some_and(|to| to < created_at) => Err(format!(
+            "that point in time is before {text} was created, at {}. Choose a later one",
+            v1::Time(created_at)
         )),
         (_, aside) => Ok((source, Restore { of, secret: source.secret, to, aside })),
     }

@@ -1,6 +1,7 @@
 // The remaining forms, each submitted once and checked with scpctl, and the second factor.
+import assert from "node:assert/strict";
 import { createHmac } from "node:crypto";
-import { PASSWORD, scpctl, shell, until } from "./city.mjs";
+import { PASSWORD, scpctl, settings, shell, until } from "./city.mjs";
 import { openObject } from "./journey.mjs";
 
 const NOUNS = { databases: "db", "load-balancers": "lb" };
@@ -32,6 +33,14 @@ const ACTIONS = [
     (it) => it.rules.length === 2,
   ],
   ["projects", "library", "", "Change the quota", { VMs: "7" }, (it) => it.quota.vms === 7],
+  [
+    "projects",
+    "library",
+    "",
+    "Change another limit",
+    { Quota: "3" },
+    (it) => it.resources.some(({ kind, limit }) => kind === "database" && limit === 3),
+  ],
   ["users", "ana", "", "Grant a role in the city", {}, (it) => it.city_roles.includes("auditor")],
   ["users", "ana", "", "Remove", {}, (it) => it.city_roles.length === 0],
 ];
@@ -55,15 +64,48 @@ export async function everyday(admin) {
   await admin.submit("Delete");
 }
 
-/** RFC 6238, for the time step that is `ahead` of the present one. */
-function code(secret, ahead) {
+/** The server receives the next POST, and the page gets no answer. */
+function loseNextAnswer() {
+  const original = window.fetch;
+  window.fetch = async (path, init) => {
+    const response = await original(path, init);
+    if (init?.method !== "POST") return response;
+    window.fetch = original;
+    throw new Error("the answer is lost");
+  };
+}
+
+export async function repeatAfterLostAnswer(admin) {
+  await admin.go("#/projects");
+  await admin.page.evaluate(loseNextAnswer);
+  await assert.rejects(admin.submit("Create a project", { Name: "museum" }), /does not answer/);
+  await admin.inspect("projects-answer-lost");
+  await admin.dialog.locator("[type=submit]").click();
+  await admin.main.getByRole("heading", { name: "museum", exact: true }).waitFor();
+  await admin.submit("Delete");
+}
+
+/** The browser's server, which has no VM. */
+export async function drain(admin) {
+  await openObject(admin, "servers", "n1");
+  await admin.submit("Drain");
+  await admin.main.getByText("The drain has ended.").waitFor();
+  await admin.inspect("servers-drained");
+  await admin.submit("Return to service");
+}
+
+function decode(secret) {
   const bits = [...secret]
     .map((it) => "ABCDEFGHIJKLMNOPQRSTUVWXYZ234567".indexOf(it).toString(2).padStart(5, "0"))
     .join("");
-  const key = Buffer.from(bits.match(/.{8}/g).map((byte) => Number.parseInt(byte, 2)));
+  return Buffer.from(bits.match(/.{8}/g).map((byte) => Number.parseInt(byte, 2)));
+}
+
+/** RFC 6238, for the time step that is `ahead` of the present one. */
+function code(secret, ahead) {
   const step = Buffer.alloc(8);
   step.writeBigUInt64BE(BigInt(Math.floor(Date.now() / 30_000) + ahead));
-  const digest = createHmac("sha1", key).update(step).digest();
+  const digest = createHmac("sha1", decode(secret)).update(step).digest();
   return String((digest.readUInt32BE(digest[19] & 15) & 0x7fffffff) % 1e6).padStart(6, "0");
 }
 
@@ -84,4 +126,11 @@ export async function secondFactor(user) {
   await user.inspect("login-code");
   await user.page.keyboard.type(`${code(secret, 1)}\n`);
   await user.main.getByRole("heading", { name: "Account" }).waitFor();
+  await shell("scpctl audit verify --all-nodes");
+  const files = Buffer.from(await shell("cat /var/lib/scp/audit/* | base64"), "base64");
+  assert.ok(files.includes("guestbook") && !files.includes(decode(secret)), "the audit files have no TOTP secret");
+  assert.ok(
+    files.includes("/v1/status") && !files.includes(`${new URL(settings.url).host}/v1/`),
+    "a query to another city is recorded by its path",
+  );
 }

@@ -3,7 +3,7 @@ import { rmSync } from "node:fs";
 import { chromium } from "playwright-core";
 import { log, settings, shell } from "./city.mjs";
 import { crawl } from "./crawl.mjs";
-import { everyday, secondFactor } from "./everyday.mjs";
+import { drain, everyday, repeatAfterLostAnswer, secondFactor } from "./everyday.mjs";
 import * as journey from "./journey.mjs";
 import { asNeighbour, asReader } from "./roles.mjs";
 import * as sweep from "./sweep.mjs";
@@ -16,6 +16,7 @@ async function work(admin) {
   if (isDemo) await admin.step("an empty city", () => admin.inspect("overview-empty"));
   const password = await admin.step("ordered a database", journey.createDatabase);
   await admin.step("created a VM", journey.createVm);
+  if (isDemo) await admin.step("drained a server", drain);
   await admin.step("deployed an application, opened it and read its log", journey.deploy);
   if (isDemo) await admin.step("deployed a second release and rolled back", journey.releaseAndRollBack);
   await admin.step("backed the database up", () => journey.startRestore(admin, password));
@@ -24,6 +25,7 @@ async function work(admin) {
   await admin.step("restored the database with its row", () => journey.finishRestore(admin, password));
   if (isDemo) await admin.step("created one of every other kind", sweep.furnish);
   if (isDemo) await admin.step("did the everyday actions", everyday);
+  if (isDemo) await admin.step("repeated a change whose answer was lost", repeatAfterLostAnswer);
   if (isDemo) await admin.step("signed a treaty", sweep.signTreaty);
   // An idle page keeps reloading its data, and would slow the others down.
   await admin.go("#/account");
@@ -37,7 +39,7 @@ async function visit(browser, name, what, run) {
 
 /** A real shell splits each command, and scpctl parses all that comes before --help. */
 async function checkCommands() {
-  const examples = { RANGE: "192.0.2.0/24", ALLOW: "tcp:22", ROUTE: "www.example.org" };
+  const examples = { RANGE: "192.0.2.0/24", ALLOW: "tcp:22", ROUTE: "www.example.org", LIMIT: "5" };
   const filled = (command) => command.replace(/\b[A-Z]+\b/g, (word) => examples[word] ?? word);
   await shell([...findings.commands].map((command) => `${filled(command)} --help >/dev/null`).join("\n"));
   log(`scpctl accepts the ${findings.commands.size} commands that forms showed`);

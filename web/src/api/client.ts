@@ -61,10 +61,30 @@ export const getConfirmed = async <T>(path: string, headers?: HeadersInit): Prom
 
 type Method = "POST" | "PUT" | "PATCH" | "DELETE";
 
+/** Version 7. The id of a new object follows from the key, and the API lists by id. */
+function orderedUuid(): string {
+  const time = Date.now().toString(16).padStart(12, "0");
+  return `${time.slice(0, 8)}-${time.slice(8)}-7${crypto.randomUUID().slice(15)}`;
+}
+
+/** Whether a change may have been made in spite of this error. */
+export const isUncertain = ({ problem }: ApiError) => ["unreachable", "no_quorum", "timeout"].includes(problem.code);
+
+/** The idempotency keys of the open form's changes whose outcome is uncertain, by their requests. */
+export const unanswered = new Map<string, string>();
+
+/** A repeat of a change whose outcome is uncertain has the same key, so the city makes that change once. */
 export async function send<T = unknown>(method: Method, path: string, body?: unknown): Promise<T> {
-  const headers = new Headers({ "X-CSRF-Token": session.get()?.csrf_token ?? "" });
+  const change = JSON.stringify([method, path, body]);
+  const key = unanswered.get(change) ?? orderedUuid();
+  unanswered.delete(change);
+  const headers = new Headers({ "X-CSRF-Token": session.get()?.csrf_token ?? "", "Idempotency-Key": key });
   if (body !== undefined) headers.set("Content-Type", "application/json");
-  const text = await (await request(path, { method, headers, body: JSON.stringify(body) })).text();
+  const response = await request(path, { method, headers, body: JSON.stringify(body) }).catch((error) => {
+    if (isUncertain(asApiError(error))) unanswered.set(change, key);
+    throw error;
+  });
+  const text = await response.text();
   return text ? JSON.parse(text) : (undefined as T);
 }
 

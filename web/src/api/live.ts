@@ -10,11 +10,14 @@ const POLL_MS = 5000;
 /** A node that has lost its power closes no connection. */
 const SILENCE_MS = 10_000;
 
-export const revision = store(0);
+const revision = store(0);
+/** As `revision`, but never paused: the page has to notice a server that stops answering during a deletion. */
+export const pulse = store(0);
 /** Set while a page's own object is being deleted: loading that again could only fail. */
 export const isPaused = store(false);
 
 export function refresh(): void {
+  pulse.set(pulse.get() + 1);
   if (!isPaused.get()) revision.set(revision.get() + 1);
 }
 
@@ -70,7 +73,7 @@ export function follow(): () => void {
 }
 
 /** Runs `load` now and after every change, never twice at the same time. Returns the function that stops it. */
-export function onEveryChange(load: () => Promise<unknown>): () => void {
+export function onEveryChange(load: () => Promise<unknown>, changes = revision): () => void {
   let state: "idle" | "loading" | "outdated" | "stopped" = "idle";
   const done = () => {
     if (state === "stopped") return;
@@ -83,7 +86,7 @@ export function onEveryChange(load: () => Promise<unknown>): () => void {
     state = isIdle ? "loading" : "outdated";
     if (isIdle) load().then(done, done);
   };
-  const unsubscribe = revision.subscribe(run);
+  const unsubscribe = changes.subscribe(run);
   run();
   return () => {
     state = "stopped";

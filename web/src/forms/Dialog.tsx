@@ -1,7 +1,7 @@
 // The modal dialog that shows a form: fields, what will be lost, the equivalent command, and the API's refusal.
 import { useId, useLayoutEffect, useRef, useState } from "preact/hooks";
-import { type ApiError, asApiError } from "../api/client";
-import { isPaused, refresh } from "../api/live";
+import { type ApiError, asApiError, isUncertain, session, unanswered } from "../api/client";
+import { city, isPaused, refresh } from "../api/live";
 import { t } from "../i18n";
 import { go } from "../route";
 import { useStore } from "../store";
@@ -12,14 +12,15 @@ import { type Field, type Form, Next, type Outcome, openForm, type Values } from
 
 export function FormDialog() {
   const form = useStore(openForm);
-  return form ? <Dialog key={form.title} form={form} /> : null;
+  return form ? <Dialog key={`${form.title} ${!!form.outcome}`} form={form} /> : null;
 }
 
 function Dialog({ form }: { form: Form }) {
   const dialog = useRef<HTMLDialogElement>(null);
   const title = useId();
-  const [outcome, setOutcome] = useState<Outcome>();
+  const [outcome, setOutcome] = useState(form.outcome);
   useLayoutEffect(() => {
+    unanswered.clear();
     dialog.current?.showModal();
     // The first field; without one, the button that Enter may safely press.
     const first = (selector: string) => dialog.current?.querySelector<HTMLElement>(selector);
@@ -28,14 +29,16 @@ function Dialog({ form }: { form: Form }) {
       first(".primary") ??
       first(".dialog-buttons button")
     )?.focus();
+    return () => isPaused.set(false);
   }, []);
   const close = () => dialog.current?.close();
   const finish = (result: Outcome) => {
-    if (result.go) go(...result.go);
+    const isOpen = openForm.get() === form;
+    if (result.go && isOpen) go(...result.go);
     // After the old page is gone.
     setTimeout(refresh);
-    if (result.show) return setOutcome(result);
-    announce(t("Done: {action}", { action: form.title }));
+    if (result.show) return isOpen ? setOutcome(result) : reopen(form, result);
+    announce(t("Accepted: {action}", { action: form.title }));
     close();
   };
   return (
@@ -57,6 +60,17 @@ function Dialog({ form }: { form: Form }) {
       )}
     </dialog>
   );
+}
+
+/** Closing a dialog does not stop its request. A password or a refusal that arrives afterwards must still be seen. */
+function reopen(form: Form, outcome: Outcome): void {
+  const stop = openForm.subscribe(showWhenFree);
+  function showWhenFree() {
+    if (openForm.get()) return;
+    stop();
+    if (session.get()) openForm.set({ ...form, outcome });
+  }
+  showWhenFree();
 }
 
 function fieldsOf(form: Form): [string, Field][] {
@@ -81,19 +95,58 @@ function useSubmission(form: Form, onDone: (outcome: Outcome) => void) {
       const onProgress = (progress: number) => setState({ busy: true, progress });
       const result = await form.run(values, { file: file.current, onProgress });
       onDone(result instanceof Next ? result.outcome : {});
-    } catch (error) {
-      setState({ error: asApiError(error) });
+    } catch (thrown) {
+      const error = asApiError(thrown);
+      if (openForm.get() === form) setState({ error });
+      else reopen(form, { show: <Problem error={error} /> });
     }
     isPaused.set(false);
   };
   return { values, set, submit, ...state };
 }
 
+const invalidIn = (error: ApiError | undefined, [name, field]: [string, Field]) =>
+  error?.problem.invalid?.find((it) => it.field === (field.apiName ?? name));
+
+function Refusal({ form, error }: { form: Form; error: ApiError }) {
+  const marked = fieldsOf(form).filter((field) => invalidIn(error, field));
+  const isExplained = marked.length === error.problem.invalid?.length && marked.length > 0;
+  return (
+    <div
+      class="stack"
+      ref={(it) =>
+        (isExplained ? it?.parentElement?.querySelector("[aria-invalid]") : it)?.scrollIntoView({ block: "nearest" })
+      }
+    >
+      {isExplained ? (
+        <p class="notice bad" role="alert">
+          {t("Correct the marked fields.")}
+        </p>
+      ) : (
+        <Problem error={error} />
+      )}
+      {isUncertain(error) && (
+        <p class="notice warn">{t("The change may have been made. You can submit this form again, unchanged.")}</p>
+      )}
+    </div>
+  );
+}
+
+function Waiting() {
+  const answers = useStore(city)?.answers;
+  return (
+    <p class={answers ? "hint" : "field-error"} role="status">
+      {!answers && t("This server does not answer.")} {t("Closing this form does not stop the request.")}
+    </p>
+  );
+}
+
 function Editor({ form, onDone, onCancel }: { form: Form; onDone(outcome: Outcome): void; onCancel(): void }) {
   const { values, set, submit, busy, progress, error } = useSubmission(form, onDone);
   const input = ([name, field]: [string, Field]) => {
-    const invalid = error?.problem.invalid?.find((it) => it.field === (field.apiName ?? name));
-    return <Input key={name} name={name} field={field} values={values} error={invalid?.why} onValue={set(name)} />;
+    const invalid = invalidIn(error, [name, field]);
+    const why = invalid && [invalid.why, invalid.remedy].filter(Boolean).join(". ");
+    return <Input key={name} name={name} field={field} values={values} error={why} onValue={set(name)} />;
   };
   const more = fieldsOf(form).filter(([, field]) => field.advanced);
   const name = form.confirm?.(values);
@@ -113,23 +166,20 @@ function Editor({ form, onDone, onCancel }: { form: Form; onDone(outcome: Outcom
           .filter(([, field]) => !field.advanced)
           .map(input)}
         {more.length > 0 && (
-          <details class="more">
+          <details class="more" open={more.some((field) => invalidIn(error, field)) || undefined}>
             <summary>{t("More options")}</summary>
             {more.map(input)}
           </details>
         )}
         {name && input(["confirmation", { label: t("Type {name} to confirm", { name }) }])}
         {command && <Command label={t("The same on the command line")} line={commandLine(command)} />}
-        {error && (
-          <div ref={(it) => it?.scrollIntoView({ block: "nearest" })}>
-            <Problem error={error} />
-          </div>
-        )}
+        {error && <Refusal form={form} error={error} />}
       </div>
       <div class="dialog-buttons">
+        {busy && <Waiting />}
         {busy && <progress value={progress} aria-label={t("Working…")} />}
         <button type="button" onClick={onCancel}>
-          {t("Cancel")}
+          {busy ? t("Close") : t("Cancel")}
         </button>
         <button
           type="submit"

@@ -88,6 +88,7 @@ function Select({ name, field, values, onValue, shared }: Props & { shared: Shar
   const { source } = field;
   const { data } = useItems<never>(source ? source.path(values) : false);
   const loaded = (data ?? []).flatMap((item) => source?.choice(item, values) || []);
+  loaded.sort((a, b) => (a.rank ?? 0) - (b.rank ?? 0) || a.text.localeCompare(b.text, "en", { numeric: true }));
   const choices = [...(field.choices ?? []), ...loaded];
   const value = values[name] ?? "";
   const isSettled = !source || data !== undefined;

@@ -36,3 +36,11 @@ export const size = (mib: number) => (mib % 1024 === 0 ? `${mib / 1024}GiB` : `$
 export const gibToMib = (gib: string) => Math.round(Number(gib) * 1024);
 
 export const splitList = (text: string) => text.split(/[\s,]+/).filter(Boolean);
+
+/** Lines of NAME=VALUE. */
+export function readPairs(text: string): Record<string, string> {
+  const lines = text.split("\n").map((line) => line.trim().split("="));
+  return Object.fromEntries(
+    lines.filter((parts) => parts.join("=")).map(([name, ...value]) => [name, value.join("=")]),
+  );
+}

@@ -5,7 +5,7 @@ import type { Api, Named } from "../api/types";
 import { t } from "../i18n";
 import { duration } from "../i18n/format";
 import { Secret } from "../ui/notices";
-import { on } from "./command";
+import { on, readPairs } from "./command";
 import { type Action, action, checkboxField, destructive, thenOpen, thenShow } from "./model";
 
 /** Where a kind is: `/v1/PATH`, `#/ROUTE` (its path when absent) and `scpctl NOUN`. */
@@ -46,15 +46,7 @@ function labelling(place: Place, item: Named): Action {
   /** A label that is gone from the text gets an empty value, which removes it. */
   const changes = (text: string): Record<string, string> => ({
     ...Object.fromEntries(Object.keys(old).map((name) => [name, ""])),
-    ...Object.fromEntries(
-      text
-        .split("\n")
-        .filter((line) => line.trim())
-        .map((line) => {
-          const [name = "", ...value] = line.trim().split("=");
-          return [name, value.join("=")];
-        }),
-    ),
+    ...readPairs(text),
   });
   const pairs = (labels: Record<string, string>) => Object.entries(labels).map((pair) => pair.join("="));
   return action(t("Edit the labels"), () => ({

@@ -12,6 +12,8 @@ export type Values<K extends string = string> = Record<K, string>;
 export interface Choice {
   value: string;
   text: string;
+  /** Choices from the API are sorted by this, and then by their text. */
+  rank?: number;
 }
 
 export interface Field {
@@ -61,6 +63,8 @@ export interface Form<K extends string = string> {
   loses?(values: Values<K>): ComponentChildren;
   /** A name to type first, for a loss that cannot be undone. */
   confirm?(values: Values<K>): string | false;
+  /** Of a request that ended after its dialog was closed: the dialog shows only this. */
+  outcome?: Outcome;
   command(values: Values<K>): Words | false;
   run(values: Values<K>, context: Context): Promise<unknown>;
 }
@@ -158,5 +162,14 @@ export const orNone = (field: Field, text = t("None")): Field => ({
 
 export const advanced = (field: Field): Field => ({ ...field, advanced: true });
 
-export const newPassword = () =>
-  Array.from(crypto.getRandomValues(new Uint8Array(16)), (byte) => byte.toString(16).padStart(2, "0")).join("");
+let password: string | undefined;
+openForm.subscribe(() => {
+  password = undefined;
+});
+
+/** A random password. It is the same for each submission of the open form, so that a repeat is the same request. */
+export function formPassword(): string {
+  const bytes = crypto.getRandomValues(new Uint8Array(16));
+  password ??= Array.from(bytes, (byte) => byte.toString(16).padStart(2, "0")).join("");
+  return password;
+}

@@ -36,6 +36,7 @@ export const catalog: Catalog = {
   "A VM starts from a disk image, such as Debian's cloud image.":
     "Μια VM ξεκινά από εικόνα δίσκου, όπως η εικόνα cloud του Debian.",
   "Accept a treaty": "Αποδοχή συμφωνίας",
+  "Accepted: {action}": "Έγινε δεκτό: {action}",
   "Access for programs, such as a deployment pipeline or monitoring.":
     "Πρόσβαση για προγράμματα, όπως η αυτόματη εγκατάσταση ή η παρακολούθηση.",
   Account: "Λογαριασμός",
@@ -69,6 +70,21 @@ export const catalog: Catalog = {
   "An administrator then has to approve the server.": "Έπειτα ένας διαχειριστής πρέπει να εγκρίνει τον διακομιστή.",
   "An application needs attention": "Μια εφαρμογή χρειάζεται προσοχή",
   "Analysing…": "Ανάλυση…",
+  "Change another limit": "Αλλαγή άλλου ορίου",
+  "Closing this form does not stop the request.": "Το κλείσιμο της φόρμας δεν διακόπτει το αίτημα.",
+  "Correct the marked fields.": "Διορθώστε τα επισημασμένα πεδία.",
+  "Files that the application writes anywhere else are lost. Separate the directories with commas.":
+    "Τα αρχεία που γράφει η εφαρμογή οπουδήποτε αλλού χάνονται. Χωρίστε τους καταλόγους με κόμματα.",
+  "One on each line, such as SITE_NAME=Market.": "Μία σε κάθε γραμμή, όπως SITE_NAME=Market.",
+  "The change may have been made. You can submit this form again, unchanged.":
+    "Η αλλαγή ίσως έχει γίνει. Μπορείτε να υποβάλετε ξανά αυτή τη φόρμα, χωρίς αλλαγές.",
+  "The city's settings for applications were changed": "Οι ρυθμίσεις της πόλης για τις εφαρμογές άλλαξαν",
+  "The drain has ended.": "Η εκκένωση ολοκληρώθηκε.",
+  "The timeline lags up to five minutes. For a later moment, type it in the form.":
+    "Το χρονολόγιο καθυστερεί έως πέντε λεπτά. Για μεταγενέστερη στιγμή, πληκτρολογήστε τη στη φόρμα.",
+  "Workloads that have yet to move: {count}.": "Φόρτοι εργασίας που δεν έχουν μετακινηθεί ακόμη: {count}.",
+  "You can switch the server off. Databases and volumes run without its replicas meanwhile.":
+    "Μπορείτε να απενεργοποιήσετε τον διακομιστή. Στο μεταξύ, οι βάσεις δεδομένων και οι τόμοι λειτουργούν χωρίς τα αντίγραφά του.",
   "and {count} more": "και {count} ακόμη",
   "Answered by {server}": "Απάντηση από {server}",
   Anywhere: "Οπουδήποτε",
@@ -179,7 +195,6 @@ export const catalog: Catalog = {
   "Disks for volumes": "Δίσκοι για τόμους",
   "Disks that VMs start from, and snapshots of volumes.":
     "Δίσκοι από τους οποίους ξεκινούν οι VM, και στιγμιότυπα τόμων.",
-  "Done: {action}": "Ολοκληρώθηκε: {action}",
   Down: "Εκτός λειτουργίας",
   "Download, signed": "Λήψη με υπογραφή",
   Drain: "Εκκένωση",

@@ -35,6 +35,7 @@ export const catalog: Catalog = {
   "A VM starts from a disk image, such as Debian's cloud image.":
     "Una MV parte de una imagen de disco, como la imagen cloud de Debian.",
   "Accept a treaty": "Aceptar un convenio",
+  "Accepted: {action}": "Aceptado: {action}",
   "Access for programs, such as a deployment pipeline or monitoring.":
     "Acceso para programas, como una cadena de despliegue o la monitorización.",
   Account: "Cuenta",
@@ -67,6 +68,21 @@ export const catalog: Catalog = {
   "An administrator then has to approve the server.": "Después, un administrador debe aprobar el servidor.",
   "An application needs attention": "Una aplicación requiere atención",
   "Analysing…": "Analizando…",
+  "Change another limit": "Cambiar otro límite",
+  "Closing this form does not stop the request.": "Cerrar este formulario no detiene la solicitud.",
+  "Correct the marked fields.": "Corrija los campos marcados.",
+  "Files that the application writes anywhere else are lost. Separate the directories with commas.":
+    "Los archivos que la aplicación escriba en otro lugar se pierden. Separe los directorios con comas.",
+  "One on each line, such as SITE_NAME=Market.": "Una por línea, como SITE_NAME=Market.",
+  "The change may have been made. You can submit this form again, unchanged.":
+    "Puede que el cambio se haya realizado. Puede enviar este formulario de nuevo, sin modificarlo.",
+  "The city's settings for applications were changed": "Se cambió la configuración de la ciudad para las aplicaciones",
+  "The drain has ended.": "El vaciado ha terminado.",
+  "The timeline lags up to five minutes. For a later moment, type it in the form.":
+    "La línea de tiempo lleva hasta cinco minutos de retraso. Para un momento posterior, escríbalo en el formulario.",
+  "Workloads that have yet to move: {count}.": "Cargas de trabajo que faltan por mover: {count}.",
+  "You can switch the server off. Databases and volumes run without its replicas meanwhile.":
+    "Puede apagar el servidor. Mientras tanto, las bases de datos y los volúmenes funcionan sin sus réplicas.",
   "and {count} more": "y {count} más",
   "Answered by {server}": "Respuesta de {server}",
   Anywhere: "Cualquier lugar",
@@ -177,7 +193,6 @@ export const catalog: Catalog = {
   "Disks for volumes": "Discos para volúmenes",
   "Disks that VMs start from, and snapshots of volumes.":
     "Discos de los que parten las MV, e instantáneas de volúmenes.",
-  "Done: {action}": "Hecho: {action}",
   Down: "Caído",
   "Download, signed": "Descargar con firma",
   Drain: "Vaciar",

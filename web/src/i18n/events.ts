@@ -50,6 +50,7 @@ function happened({ kind, details }: Api["Event"]): string | undefined {
 
 /** `names`: those of deleted objects, by id. */
 export function eventSentence(event: Api["Event"], names: Map<string, string>): string {
+  if (/^app.settings$/.test(event.subject.kind)) return t("The city's settings for applications were changed");
   // No field has the subject's name. The sentence begins with its kind, and its name or else its id.
   const [subject = "", ...clause] = event.message.slice(event.subject.kind.length + 1).split(" ");
   const name = subject === event.subject.id ? (names.get(subject) ?? subject.slice(0, 8)) : subject;

@@ -51,6 +51,8 @@ export function country(code: string): string {
   return /^[A-Z]{2}$/.test(code) ? (new Intl.DisplayNames(locale(), { type: "region" }).of(code) ?? code) : code;
 }
 
+export const timeZone = () => new Intl.DateTimeFormat().resolvedOptions().timeZone;
+
 /** As `<input type="datetime-local">` takes it. */
 export function localInput(time: number): string {
   return new Date(time - new Date(time).getTimezoneOffset() * 60_000).toISOString().slice(0, 19);

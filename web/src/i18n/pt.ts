@@ -34,6 +34,7 @@ export const catalog: Catalog = {
   "A VM starts from a disk image, such as Debian's cloud image.":
     "Uma VM arranca de uma imagem de disco, como a imagem cloud do Debian.",
   "Accept a treaty": "Aceitar um acordo",
+  "Accepted: {action}": "Aceite: {action}",
   "Access for programs, such as a deployment pipeline or monitoring.":
     "Acesso para programas, como um pipeline de instalação ou a monitorização.",
   Account: "Conta",
@@ -67,6 +68,21 @@ export const catalog: Catalog = {
   "An administrator then has to approve the server.": "Depois, um administrador tem de aprovar o servidor.",
   "An application needs attention": "Uma aplicação requer atenção",
   "Analysing…": "A analisar…",
+  "Change another limit": "Alterar outro limite",
+  "Closing this form does not stop the request.": "Fechar este formulário não interrompe o pedido.",
+  "Correct the marked fields.": "Corrija os campos assinalados.",
+  "Files that the application writes anywhere else are lost. Separate the directories with commas.":
+    "Os ficheiros que a aplicação escrever noutro local perdem-se. Separe as pastas com vírgulas.",
+  "One on each line, such as SITE_NAME=Market.": "Uma por linha, como SITE_NAME=Market.",
+  "The change may have been made. You can submit this form again, unchanged.":
+    "A alteração pode ter sido feita. Pode submeter este formulário de novo, sem o alterar.",
+  "The city's settings for applications were changed": "As definições da cidade para aplicações foram alteradas",
+  "The drain has ended.": "O esvaziamento terminou.",
+  "The timeline lags up to five minutes. For a later moment, type it in the form.":
+    "A linha do tempo tem até cinco minutos de atraso. Para um momento posterior, escreva-o no formulário.",
+  "Workloads that have yet to move: {count}.": "Cargas de trabalho ainda por mover: {count}.",
+  "You can switch the server off. Databases and volumes run without its replicas meanwhile.":
+    "Pode desligar o servidor. Entretanto, as bases de dados e os volumes funcionam sem as réplicas dele.",
   "and {count} more": "e mais {count}",
   "Answered by {server}": "Resposta de {server}",
   Anywhere: "Qualquer lugar",
@@ -176,7 +192,6 @@ export const catalog: Catalog = {
   "Disks for VMs, replicated on several servers.": "Discos para VMs, replicados em vários servidores.",
   "Disks for volumes": "Discos para volumes",
   "Disks that VMs start from, and snapshots of volumes.": "Discos de onde as VMs arrancam, e instantâneos de volumes.",
-  "Done: {action}": "Concluído: {action}",
   Down: "Inativo",
   "Download, signed": "Transferir com assinatura",
   Drain: "Esvaziar",

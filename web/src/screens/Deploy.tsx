@@ -3,7 +3,7 @@ import { useState } from "preact/hooks";
 import { type ApiError, asApiError, send, upload, url } from "../api/client";
 import { useGet } from "../api/hooks";
 import type { Api, App } from "../api/types";
-import { inProject, option, size } from "../forms/command";
+import { inProject, option, readPairs, size } from "../forms/command";
 import { Input } from "../forms/Input";
 import {
   action,
@@ -54,6 +54,17 @@ function databaseField({ project, existing, advice, settings }: Staged): Field {
 const blank = (field: Field): Field =>
   advanced({ ...field, initial: "", optional: true, hint: t("Empty: as configured or detected.") });
 
+const sharedOf = (staged: Staged) => staged.settings?.shared ?? [];
+
+/** Nothing if the user has left the directories as they were detected. */
+function changedShared(staged: Staged, text: string): string[] | undefined {
+  const paths = text
+    .split(",")
+    .map((path) => path.trim())
+    .filter(Boolean);
+  return String(paths) === String(sharedOf(staged)) ? undefined : paths;
+}
+
 const deploy = (staged: Staged) =>
   action(t("Deploy"), () => ({
     title: `${t("Deploy")}: ${staged.file}`,
@@ -63,6 +74,18 @@ const deploy = (staged: Staged) =>
     fields: {
       name: nameField(staged.name ?? ""),
       database: databaseField(staged),
+      shared: {
+        label: t("Shared directories"),
+        optional: true,
+        initial: sharedOf(staged).join(", "),
+        hint: t("Files that the application writes anywhere else are lost. Separate the directories with commas."),
+      },
+      env: advanced({
+        label: t("Variables"),
+        type: "lines",
+        optional: true,
+        hint: t("One on each line, such as SITE_NAME=Market."),
+      }),
       instances: blank(numberField(t("Instances"), 2, 1)),
       memory_mib: blank(numberField(`${t("Memory of each instance")} (MiB)`, 256, 1)),
       runtime: blank({ label: t("Runtime") }),
@@ -81,6 +104,9 @@ const deploy = (staged: Staged) =>
         option("--memory", it.memory_mib && size(Number(it.memory_mib))),
         option("--runtime", it.runtime),
         option("--command", it.command),
+        changedShared(staged, it.shared)?.map((path) => option("--shared", path)),
+        changedShared(staged, it.shared)?.length === 0 && ["--shared", ""],
+        Object.entries(readPairs(it.env)).map((pair) => option("--env", pair.join("="))),
       ],
       inProject(staged.project.id),
     ],
@@ -92,6 +118,8 @@ const deploy = (staged: Staged) =>
         memory_mib: Number(it.memory_mib) || undefined,
         runtime: it.runtime || undefined,
         command: it.command || undefined,
+        shared: changedShared(staged, it.shared),
+        env: readPairs(it.env),
       } satisfies Api["PackageDeploy"]);
       return thenOpen("apps", app.id);
     },

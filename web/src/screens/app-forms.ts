@@ -18,7 +18,7 @@ const scale = (app: App) =>
     intro: t("Between the two numbers, the number of instances follows the load."),
     fields: {
       min_instances: numberField(t("Fewest instances"), app.min_instances, 1),
-      max_instances: numberField(t("Most instances"), app.max_instances, 1),
+      max_instances: { ...numberField(t("Most instances"), app.max_instances, 1), apiName: "instances" },
       memory_mib: numberField(`${t("Memory of each instance")} (MiB)`, app.memory_mib, 1),
     },
     command: ({ min_instances: min, max_instances: max, memory_mib }) =>

@@ -131,13 +131,15 @@ function Abroad({ item }: { item: Treaty }) {
   return (
     <>
       {status && (
-        <Loaded from={status}>
-          {(it) => (
-            <div class={`hero card ${HEALTH[it.health].tone}`}>
-              <p class="sentence">{healthSentence(it)}</p>
-            </div>
-          )}
-        </Loaded>
+        <Section title={`${t("Status")}: ${item.name}`}>
+          <Loaded from={status}>
+            {(it) => (
+              <div class={`hero card ${HEALTH[it.health].tone}`}>
+                <p class="sentence">{healthSentence(it)}</p>
+              </div>
+            )}
+          </Loaded>
+        </Section>
       )}
       {images && (
         <Section title={t("Images")}>

@@ -8,15 +8,15 @@ import {
   action,
   advanced,
   destructive,
+  formPassword,
   nameField,
-  newPassword,
   numberField,
   projectField,
   selectField,
   sizeField,
 } from "../forms/model";
 import { t } from "../i18n";
-import { fromLocalInput, localInput } from "../i18n/format";
+import { fromLocalInput, localInput, timeZone } from "../i18n/format";
 
 export const DATABASES: Place = { path: "databases", noun: "db" };
 export const ENGINES = [
@@ -26,8 +26,13 @@ export const ENGINES = [
 /** How far back a database can be restored. */
 const RETENTION_MS = 7 * 86_400_000;
 
-export const restorableSince = (database: Database) =>
-  Math.max(Date.parse(database.created_at), Date.now() - RETENTION_MS);
+/** The first backup ends some time after it begins. Only the database's primary knows when. */
+const FIRST_BACKUP_MS = 60_000;
+
+export function restorableSince({ created_at, backup }: Database): number {
+  const settled = Math.min(Date.parse(created_at) + FIRST_BACKUP_MS, Date.parse(backup?.until ?? created_at));
+  return Math.max(settled, Date.now() - RETENTION_MS);
+}
 
 export function connectionUrl(database: Database, login: string): string {
   const main = database.databases.includes(database.name) ? database.name : database.databases[0];
@@ -35,7 +40,7 @@ export function connectionUrl(database: Database, login: string): string {
 }
 
 async function create(order: Omit<Api["DatabaseCreate"], "password">) {
-  const password = newPassword();
+  const password = formPassword();
   const database = await send<Database>("POST", "/v1/databases", { ...order, password });
   return showSecret(
     t("Connection URL, with the password"),
@@ -108,6 +113,12 @@ export const createDatabase = () =>
       }),
   }));
 
+/** When summer time ends, a local time occurs twice. The timeline's moment says which of the two is meant. */
+const instant = (local: string, moment?: number) =>
+  moment !== undefined && Date.parse(local) === Date.parse(localInput(moment))
+    ? new Date(moment).toISOString()
+    : fromLocalInput(local);
+
 /** Without a moment: everything that was saved. */
 export const restore = (database: Database, moment?: number) =>
   may.change(database) &&
@@ -117,9 +128,11 @@ export const restore = (database: Database, moment?: number) =>
     intro: t("This creates a new database with the data of that moment. The present one stays as it is."),
     fields: {
       at: {
-        label: t("Moment, in your time zone"),
+        label: `${t("Moment, in your time zone")} (${timeZone()})`,
         type: "datetime-local",
         step: 1,
+        min: localInput(Math.max(Date.parse(database.created_at), Date.now() - RETENTION_MS)),
+        apiName: "from",
         optional: true,
         initial: moment === undefined ? "" : localInput(moment),
         hint: t("Empty: the last moment that was saved."),
@@ -131,7 +144,7 @@ export const restore = (database: Database, moment?: number) =>
       on(
         "db restore",
         database,
-        option("--to", fromLocalInput(it.at)),
+        option("--to", instant(it.at, moment)),
         option("--as", it.name),
         "--members",
         it.members,
@@ -145,7 +158,7 @@ export const restore = (database: Database, moment?: number) =>
         network: database.network?.id,
         members: Number(it.members),
         from: database.id,
-        at: fromLocalInput(it.at) || undefined,
+        at: instant(it.at, moment) || undefined,
       }),
   }));
 
@@ -170,7 +183,7 @@ export const addUser = (database: Database) =>
     fields: { user: nameField() },
     command: ({ user }) => on("db user add", database, user),
     async run({ user }) {
-      const password = newPassword();
+      const password = formPassword();
       await change(database, { user: { name: user, password } });
       return showSecret(t("Connection URL, with the password"), connectionUrl(database, `${user}:${password}`));
     },

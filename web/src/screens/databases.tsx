@@ -122,6 +122,7 @@ function Timeline({ item, backup }: { item: Database; backup: Api["DatabaseBacku
           <span>{dateTime(until * 1000)}</span>
         </div>
       </div>
+      <p class="hint">{t("The timeline lags up to five minutes. For a later moment, type it in the form.")}</p>
       <p class="inline-list hint">
         {marks.map((it) => (
           <span key={it.time}>

@@ -5,7 +5,16 @@ import { useGet, useItems } from "../api/hooks";
 import type { Api } from "../api/types";
 import { gibToMib, option, size } from "../forms/command";
 import { deletion, type Place, pathOf } from "../forms/common";
-import { action, destructive, nameField, numberField, objectField, sizeField, thenOpen } from "../forms/model";
+import {
+  action,
+  destructive,
+  nameField,
+  numberField,
+  objectField,
+  selectField,
+  sizeField,
+  thenOpen,
+} from "../forms/model";
 import { t } from "../i18n";
 import { mib } from "../i18n/format";
 import { plural, word } from "../i18n/words";
@@ -68,6 +77,24 @@ const setQuota = ({ id, name, quota }: Project) =>
         images: Number(it.images),
         keypairs: Number(it.keypairs),
       } satisfies Api["QuotaSet"]),
+  }));
+
+const setLimit = ({ id, name, resources = [] }: Project) =>
+  action(t("Change another limit"), () => ({
+    title: `${t("Change another limit")}: ${name}`,
+    verb: t("Save"),
+    intro: t("A lower quota stops nothing that exists already."),
+    fields: {
+      kind: selectField(
+        t("Kind"),
+        resources.map((it) => ({ value: it.kind, text: `${plural(it.kind)} (${it.limit})` })),
+        "database",
+      ),
+      limit: { ...numberField(t("Quota"), 0, 0), initial: "" },
+    },
+    command: (it) => ["project", "quota", projectName(id), "--limit", `${it.kind.replaceAll("_", "-")}=${it.limit}`],
+    run: (it) =>
+      send("PUT", `/v1/projects/${id}/quota/${it.kind}`, { limit: Number(it.limit) } satisfies Api["ResourceQuotaSet"]),
   }));
 
 /** A manager may not list users, and types the name. */
@@ -162,6 +189,7 @@ export const projectList = screenOf<Project>({
   actions: (it) => [
     ...(may.manage(it.id) ? roleActions(it) : []),
     may.administer() && setQuota(it),
+    may.administer() && setLimit(it),
     may.administer() &&
       deletion(
         PROJECTS,

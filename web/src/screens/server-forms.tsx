@@ -2,11 +2,13 @@
 import { may } from "../api/access";
 import { send, url } from "../api/client";
 import { useGet } from "../api/hooks";
+import { city } from "../api/live";
 import type { Api } from "../api/types";
 import { commandLine, on } from "../forms/command";
 import { action, destructive, thenOpen, thenShow } from "../forms/model";
 import { t } from "../i18n";
 import { dateTime } from "../i18n/format";
+import { useStore } from "../store";
 import { Command, Loaded, Said } from "../ui/notices";
 
 type Node = Api["Node"];
@@ -44,34 +46,67 @@ export const approve = (applicant: Api["JoinApplicant"]) =>
     run: () => send("POST", "/v1/join-approval/approve", { node: applicant.id } satisfies Api["JoinApprove"]),
   }));
 
+const names = (list: string[]) => ({ names: list.join(", ") });
+
+function Obstacles({ preview }: { preview: Api["DrainPreview"] }) {
+  const staying = [
+    ...preview.staying.map(({ vm, why }) => `${vm.name}: ${why}`),
+    ...(preview.staying_databases ?? []).map(({ database, why }) => `${database.name}: ${why}`),
+    ...(preview.staying_apps ?? []),
+  ];
+  return (
+    <>
+      {!!preview.only_copies?.length && (
+        <p>{t("No other server has these yet: {names}.", names(preview.only_copies))}</p>
+      )}
+      {staying.map((text) => (
+        <p key={text}>
+          {t("Cannot move")}: <Said text={text} />
+        </p>
+      ))}
+    </>
+  );
+}
+
 function DrainPreview({ node }: { node: Node }) {
   return (
     <Loaded from={useGet<Api["DrainPreview"]>(`/v1/nodes/${node.id}/drain`, "once")}>
-      {(it) => {
-        const staying = [
-          ...it.staying.map(({ vm, why }) => `${vm.name}: ${why}`),
-          ...(it.staying_databases ?? []).map(({ database, why }) => `${database.name}: ${why}`),
-          ...(it.staying_apps ?? []),
-        ];
-        const names = (list: string[]) => ({ names: list.join(", ") });
-        return (
-          <>
-            <p>{t("Everything moves to other servers. VMs that restart for this: {count}.", { count: it.vms })}</p>
-            {!!it.disks_lost?.length && (
-              <p>
-                <strong>{t("These VMs lose their disks: {names}.", names(it.disks_lost.map((vm) => vm.name)))}</strong>
-              </p>
-            )}
-            {!!it.only_copies?.length && <p>{t("No other server has these yet: {names}.", names(it.only_copies))}</p>}
-            {staying.map((text) => (
-              <p key={text}>
-                {t("Cannot move")}: <Said text={text} />
-              </p>
-            ))}
-          </>
-        );
-      }}
+      {(it) => (
+        <>
+          <p>{t("Everything moves to other servers. VMs that restart for this: {count}.", { count: it.vms })}</p>
+          {!!it.disks_lost?.length && (
+            <p>
+              <strong>{t("These VMs lose their disks: {names}.", names(it.disks_lost.map((vm) => vm.name)))}</strong>
+            </p>
+          )}
+          <Obstacles preview={it} />
+        </>
+      )}
     </Loaded>
+  );
+}
+
+/** What a drain still waits for, or that it has ended. */
+export function DrainProgress({ node }: { node: Node }) {
+  const preview = useGet<Api["DrainPreview"]>(`/v1/nodes/${node.id}/drain`).data;
+  const status = useStore(city)?.status;
+  const count = node.vms + (node.database_primaries ?? 0) + (node.app_instances ?? 0) + (node.shares_served ?? 0);
+  if (!preview) return null;
+  const isDone = count === 0;
+  const isNeeded = !status?.survives;
+  return (
+    <div class={isDone && isNeeded ? "notice warn" : "notice busy"} role="status">
+      {count > 0 && <p>{t("Workloads that have yet to move: {count}.", { count })}</p>}
+      {isDone && (
+        <p>
+          <strong>{t("The drain has ended.")}</strong>{" "}
+          {isNeeded
+            ? t("Losing one more server would lose the quorum.")
+            : t("You can switch the server off. Databases and volumes run without its replicas meanwhile.")}
+        </p>
+      )}
+      <Obstacles preview={preview} />
+    </div>
   );
 }
 

@@ -14,7 +14,7 @@ import { Loaded, Said } from "../ui/notices";
 import { Ago, Codes, Meter, Phase, Section } from "../ui/parts";
 import { Table } from "../ui/Table";
 import { ResourceMeters } from "./Overview";
-import { addDisk, addServer, approve, removeDisk, serverActions } from "./server-forms";
+import { addDisk, addServer, approve, DrainProgress, removeDisk, serverActions } from "./server-forms";
 import { nodePhase, useWorkloads, WorkloadList } from "./workloads";
 
 type Node = Api["Node"];
@@ -139,7 +139,9 @@ const Pages = screenOf<Node>({
       <p class="notice bad">
         {t("Declared down")}: <Ago time={item.down.since} />
       </p>
-    ) : null,
+    ) : (
+      item.draining && <DrainProgress node={item} />
+    ),
   facts: (it) => [
     [t("Role"), word(it.role)],
     [t("Location"), `${it.zone}, ${country(it.country)}`],

@@ -30,7 +30,11 @@ const flavorField = (preferred: string): Field => ({
   type: "select",
   source: {
     path: () => "/v1/flavors",
-    choice: (it: Api["Flavor"]) => ({ value: it.name, text: `${it.name} (${resources(it.resources)})` }),
+    choice: (it: Api["Flavor"]) => ({
+      value: it.name,
+      text: `${it.name} (${resources(it.resources)})`,
+      rank: it.resources.memory_mib,
+    }),
     preferred,
   },
 });
@@ -142,7 +146,7 @@ export function vmActions(vm: Vm) {
   ];
 }
 
-export const snapshotName = () => localInput(Date.now()).slice(0, 16).replace("T", "-").replace(":", "");
+export const snapshotName = () => localInput(Date.now()).replace("T", "-").replaceAll(":", "");
 
 export const takeSnapshot = (vm: Vm) =>
   may.change(vm) &&

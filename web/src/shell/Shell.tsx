@@ -2,7 +2,7 @@
 import { useEffect, useRef, useState } from "preact/hooks";
 import { loadViewer, logOut, projectName, projects, scope, viewer } from "../api/access";
 import { asApiError } from "../api/client";
-import { type CityState, city, follow, loadStatus, onEveryChange } from "../api/live";
+import { type CityState, city, follow, loadStatus, onEveryChange, pulse } from "../api/live";
 import { FormDialog } from "../forms/Dialog";
 import { t } from "../i18n";
 import { clock, duration } from "../i18n/format";
@@ -16,7 +16,7 @@ import { type Entry, visibleSections } from "./sections";
 
 function useLiveData() {
   useEffect(() => {
-    const stops = [follow(), onEveryChange(loadStatus), onEveryChange(loadViewer)];
+    const stops = [follow(), onEveryChange(loadStatus, pulse), onEveryChange(loadViewer)];
     return () => {
       for (const stop of stops) stop();
     };
@@ -146,6 +146,7 @@ const otherServers = ({ status }: CityState) => status.nodes.filter((node) => no
 const ELECTION_MS = 5000;
 
 function Outdated() {
+  useStore(pulse);
   const state = useStore(city);
   if (!state || (state.answers && state.status.health !== "unavailable")) return null;
   if (state.answers && Date.now() - state.currentAt < ELECTION_MS) return null;

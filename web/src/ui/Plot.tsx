@@ -64,8 +64,8 @@ export function Plot({ title, lines, history }: { title: string; lines: Line[]; 
         ))}
       </figcaption>
       <div class="y-axis" aria-hidden="true">
-        <span>{format(top)}</span>
-        <span>{format(top / 2)}</span>
+        <span>{known.length > 0 && format(top)}</span>
+        <span>{known.length > 0 && format(top / 2)}</span>
         <span>0</span>
       </div>
       <div class="canvas">

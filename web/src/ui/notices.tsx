@@ -35,9 +35,11 @@ export function Problem({ error }: { error: ApiError }) {
   const { detail, reason, remedy, invalid, status } = error.problem;
   return (
     <div class="notice bad" role="alert">
-      <p>
-        <strong>{status === 0 ? detail : <Said text={detail} />}</strong>
-      </p>
+      {!invalid?.length && (
+        <p>
+          <strong>{status === 0 ? detail : <Said text={detail} />}</strong>
+        </p>
+      )}
       {invalid?.map((it) => (
         <p key={it.field}>
           <Said text={`${it.field}: ${it.why}`} /> <Said text={it.remedy} />

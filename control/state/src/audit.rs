@@ -320,27 +320,6 @@ mod tests {
     }
 
     #[test]
-    fn a_link_holds_no_totp_secret() {
-        let secret = vec![0xa7; 20];
-        let set =
-            Command::SetTotp(SetTotp { user: Default::default(), secret: Some(TotpSecret(secret.clone())) });
-        let amend = Amend {
-            subject: Subject::City,
-            tag: Some(1),
-            labels: Default::default(),
-            command: Some(set.clone()),
-        };
-        for command in [set, Command::Amend(Box::new(amend))] {
-            let mut state = State::default();
-            let audited = state.apply(1, &Proposal { command, ..proposal(1) }).audit.expect("a new request");
-            let kept = audited.redacted.expect("the command has a secret");
-            assert!(!kept.windows(secret.len()).any(|bytes| bytes == secret));
-            assert_eq!(audited.before.head_after(1, &kept, &audited.note), state.audit_head);
-            scp_codec::from_payload::<Proposal>(&kept).expect("searches can read it");
-        }
-    }
-
-    #[test]
     fn each_link_follows_from_the_one_before_and_a_repeated_request_is_none() {
         for level in [Level::FIRST, Level::RESOURCES] {
             let mut state = State { level, ..State::default() };

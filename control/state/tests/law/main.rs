@@ -1,6 +1,7 @@
 //! Tests of the state machine: scripts (`golden`), arbitrary command sequences (`properties`), stored bytes
 //! (`formats`) and reads (`queries`). They form one binary, because they share the script language and linking once is faster.
 
+mod audit;
 mod begin_again;
 mod formats;
 mod golden;

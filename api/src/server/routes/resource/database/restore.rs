@@ -27,7 +27,7 @@ pub(super) fn source<'a>(
     let of = look.find(Kind::Database, text).map_err(|missing| missing.why)?;
     let source = look.state.spec_of::<Database>(of).ok_or("it is gone")?;
     let key = ResourceKey { kind: Kind::Database, id: of };
-    let created_at = look.state.resources.get(&key).ok_or("it is gone")?.created_at;
+    let resource = look.state.resources.get(&key).ok_or("it is gone")?;
     let backup =
         look.state.storage.databases.get(&of).map(|status| status.backup.clone()).unwrap_or_default();
     if source.engine != engine {
@@ -47,9 +47,10 @@ pub(super) fn source<'a>(
             "that point in time is past the end of the backups, which reach until {}. Restore all there is: scpctl db restore {text}",
             v1::Time(backup.until)
         )),
-        _ if to.is_some_and(|to| to < created_at) => Err(format!(
-            "that point in time is before {text} was created, at {}. Choose a later one",
-            v1::Time(created_at)
+        _ if to.is_some_and(|to| to < resource.created_at) => Err(format!(
+            "that point in time is before {} was created, at {}. Choose a later one",
+            resource.name,
+            v1::Time(resource.created_at)
         )),
         (_, aside) => Ok((source, Restore { of, secret: source.secret, to, aside })),
     }

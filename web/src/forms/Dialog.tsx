@@ -111,6 +111,7 @@ const invalidIn = (error: ApiError | undefined, [name, field]: [string, Field]) 
 function Refusal({ form, error }: { form: Form; error: ApiError }) {
   const marked = fieldsOf(form).filter((field) => invalidIn(error, field));
   const isExplained = marked.length === error.problem.invalid?.length && marked.length > 0;
+  const summary = isExplained ? t("Correct the marked fields.") : error.problem.code === "no_quorum" && t("No quorum");
   return (
     <div
       class="stack"
@@ -118,9 +119,9 @@ function Refusal({ form, error }: { form: Form; error: ApiError }) {
         (isExplained ? it?.parentElement?.querySelector("[aria-invalid]") : it)?.scrollIntoView({ block: "nearest" })
       }
     >
-      {isExplained ? (
+      {summary ? (
         <p class="notice bad" role="alert">
-          {t("Correct the marked fields.")}
+          {summary}
         </p>
       ) : (
         <Problem error={error} />

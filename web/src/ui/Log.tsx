@@ -16,6 +16,17 @@ interface Line {
 // biome-ignore lint/suspicious/noControlCharactersInRegex: terminal escapes and control characters are what it removes.
 const CONTROLS = /\x1b\[[0-9;?]*[a-zA-Z]|\x1b[c78]|[\x00-\x08\x0b-\x1f]/g;
 
+/** Apache writes each byte outside ASCII as \xHH, which makes a PHP application's Greek messages unreadable. */
+function unescapeUtf8(text: string): string {
+  return text.replace(/(\\x[89a-f][0-9a-f]){2,}/g, (bytes) => {
+    try {
+      return decodeURIComponent(bytes.replaceAll("\\x", "%"));
+    } catch {
+      return bytes;
+    }
+  });
+}
+
 async function load(path: string, format: "text" | "lines"): Promise<Line[]> {
   if (format === "text") {
     const text = await (await read(path)).text();
@@ -31,7 +42,10 @@ async function load(path: string, format: "text" | "lines"): Promise<Line[]> {
     text: t("The lines of {name} are missing: it does not answer.", { name }),
   }));
   return [
-    ...lines.map((it) => ({ prefix: `${clock(it.time_us / 1000)} ${it.source} ${it.node}`, text: it.text })),
+    ...lines.map((it) => ({
+      prefix: `${clock(it.time_us / 1000)} ${it.source} ${it.node}`,
+      text: unescapeUtf8(it.text),
+    })),
     ...missing,
   ];
 }

@@ -2,7 +2,6 @@
 
 #![allow(clippy::unwrap_used, reason = "helpers of tests fail as tests do")]
 
-#[expect(dead_code, reason = "the other tables use the rest")]
 #[path = "inputs/table.rs"]
 mod table;
 
@@ -19,6 +18,11 @@ fn play(engine_table: &str) {
 fn a_damaged_backup_is_repaired_and_a_failover_leaves_no_gap_in_the_archive() {
     const LOG_MIB: u64 = 160;
     table::play_with_data(&Options { count: 3, libvirt: true }, &["database-archive"], LOG_MIB);
+}
+
+#[test]
+fn a_large_change_of_a_table_without_a_key_delays_no_failover_or_restore() {
+    table::play(&Options { count: 3, libvirt: true }, &["large-keyless"]);
 }
 
 #[test]

@@ -21,6 +21,7 @@ mod events;
 mod health;
 mod history;
 mod identity;
+mod keyless;
 mod physical;
 mod replay;
 mod replica;

@@ -57,7 +57,7 @@ async fn check(client: &Client) -> io::Result<Option<String>> {
     if let Some(table) = client.ask(&[keyless]).await?.first() {
         let table = format!("{}.{}", quoted_name(column(table, "db")), quoted_name(column(table, "name")));
         return Ok(Some(format!(
-            "table {table} has no primary key, so a large UPDATE or DELETE in it can delay a failover by minutes. Add one \
+            "table {table} has no primary key, so a large UPDATE or DELETE in it can make replicas lag by an hour. Add one \
              that applications do not see: ALTER TABLE {table} ADD row_id BIGINT AUTO_INCREMENT PRIMARY KEY INVISIBLE"
         )));
     }

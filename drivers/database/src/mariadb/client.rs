@@ -73,6 +73,11 @@ impl Client {
         Self { connection: Arc::default(), ..self.clone() }
     }
 
+    /// With a connection of its own, which waits for answers without a limit.
+    pub(super) fn patient(&self) -> Self {
+        Self { is_patient: Arc::new(AtomicBool::new(true)), ..self.separate() }
+    }
+
     /// For statements that are replicated. They stay in the engine for as long as no replica acknowledges them, so they take none
     /// of the reserved connections.
     pub(super) fn replicated(&self) -> Self {

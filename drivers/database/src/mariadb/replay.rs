@@ -20,6 +20,7 @@ use super::{
     MariaDb,
     binlog::{self, Transaction},
     config,
+    keyless::ScanCheck,
     replica::Replica,
 };
 use crate::engine::{LOOK_EVERY, Site, write_settings};
@@ -79,6 +80,7 @@ impl MariaDb {
                 return Err(io::Error::other("its relay log lacks transactions that it had received"));
             }
         }
+        self.drop_replay_indexes().await;
         remove_dir(&staged)
     }
 
@@ -97,7 +99,23 @@ impl MariaDb {
     /// Applies consecutive transactions of files outside the data directory, for as long as that takes. The files must have no
     /// complete transaction after the last of them.
     pub(super) async fn apply(&self, files: &[PathBuf], pending: &[Transaction]) -> io::Result<()> {
-        let (Some(first), Some(last)) = (pending.first(), pending.last()) else { return Ok(()) };
+        let applied = async {
+            let Some(last) = pending.last() else { return Ok(()) };
+            loop {
+                let applied = self.applied().await?.1.offset;
+                let Some(first) = pending.iter().find(|it| it.number > applied) else { return Ok(()) };
+                self.start_sql_thread(files, first).await?;
+                self.wait_for_sql_thread(last.number).await?;
+                self.run(&["STOP SLAVE"]).await?;
+            }
+        };
+        let applied = applied.await;
+        // Also after an error: an index can be what a later ALTER TABLE fails on.
+        self.drop_replay_indexes().await;
+        applied
+    }
+
+    async fn start_sql_thread(&self, files: &[PathBuf], first: &Transaction) -> io::Result<()> {
         let applied = self.applied().await?.1.offset;
         if first.number != applied + 1 {
             let missing = format!("the log lacks transactions {} to {}", applied + 1, first.number - 1);
@@ -107,7 +125,7 @@ impl MariaDb {
         self.install_as_relay_logs(&files[first.file..])?;
         self.run(&[
             // One event at a time needs the least memory. It may have been lack of memory that ended the engine.
-            "SET GLOBAL slave_parallel_threads = 0",
+            "SET GLOBAL slave_parallel_threads = 0, GLOBAL slave_transaction_retries = DEFAULT",
             // With GTIDs it would delete the files. Without the name of a primary's log, MariaDB 10.11 crashes.
             &format!(
                 "CHANGE MASTER TO MASTER_HOST = 'none', MASTER_USE_GTID = no, MASTER_LOG_FILE = 'binlog.000001', \
@@ -116,9 +134,7 @@ impl MariaDb {
             ),
             "START SLAVE SQL_THREAD",
         ])
-        .await?;
-        self.wait_for_sql_thread(last.number).await?;
-        self.run(&["STOP SLAVE"]).await
+        .await
     }
 
     fn install_as_relay_logs(&self, files: &[PathBuf]) -> io::Result<()> {
@@ -133,8 +149,10 @@ impl MariaDb {
         self.site.own(&self.data().join("relay.index"))
     }
 
+    /// Until that transaction is applied, or the thread was stopped to add an index.
     async fn wait_for_sql_thread(&self, number: u64) -> io::Result<()> {
-        loop {
+        let mut scans = ScanCheck::new();
+        while !self.interrupt_scan(&mut scans).await? {
             match (self.replica().await, self.applied().await) {
                 (_, Ok((_, applied))) if applied.offset >= number => return Ok(()),
                 (Ok(Some(Replica { applies: false, error, .. })), Ok(_)) => {
@@ -146,5 +164,6 @@ impl MariaDb {
                 _ => sleep(LOOK_EVERY * 5).await,
             }
         }
+        Ok(())
     }
 }

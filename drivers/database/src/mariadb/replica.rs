@@ -11,6 +11,7 @@ use super::{
     config::APPLIER_THREADS,
     confirmer,
     identity::{Identity, last},
+    keyless::ScanCheck,
 };
 use crate::engine::{ADMIN, LOOK_EVERY, UPSTREAM_PORT};
 
@@ -91,9 +92,9 @@ impl MariaDb {
     }
 
     pub(super) async fn wait_until_applied(&self, received: Position) -> io::Result<()> {
-        let until = Instant::now() + APPLIED_WITHIN;
+        let (until, mut scans) = (Instant::now() + APPLIED_WITHIN, ScanCheck::new());
         while self.applied().await?.1 < received {
-            if !self.replica().await?.is_some_and(|it| it.applies) {
+            if !self.replica().await?.is_some_and(|it| it.applies) || self.interrupt_scan(&mut scans).await? {
                 return Ok(());
             }
             if Instant::now() > until {
@@ -164,6 +165,7 @@ impl MariaDb {
             // Another one for the primary: it would first wait for the end of what it takes for the same.
             &format!("SET GLOBAL server_id = {}", Identity::replica().0),
             &format!("SET GLOBAL slave_parallel_threads = {APPLIER_THREADS}"),
+            "SET GLOBAL slave_transaction_retries = DEFAULT",
             "SET GLOBAL gtid_slave_pos = @@gtid_binlog_pos",
             &format!(
                 "CHANGE MASTER TO MASTER_HOST = '127.0.0.1', MASTER_PORT = {UPSTREAM_PORT}, MASTER_USER = {}, \

@@ -1,0 +1,188 @@
+//! Keeps tables without a key from delaying a failover or a restore.
+//!
+//! MariaDB applies a changed row of such a table by scanning the table, so deleting 50,000 rows can take an hour. While the
+//! platform waits for the applier, it watches for that. It then rolls the transaction back, and adds an index on this member alone.
+//! The caller applies the transaction again, and drops the index afterwards. Queries never use the index.
+
+use std::{collections::BTreeSet, fs, io, path::PathBuf, time::Duration};
+
+use tokio::time::Instant;
+
+use super::{
+    MariaDb,
+    client::{Client, Line, column, quoted, quoted_name},
+};
+use crate::engine::write_settings;
+
+const INDEX: &str = "scp$replay";
+/// InnoDB refreshes `INNODB_TRX` only when nobody has read it for 100 ms.
+const CHECK_INTERVAL: Duration = Duration::from_millis(500);
+/// An index costs a few scans, so it is not built for a transaction that changes fewer rows.
+const SCANNING: &str = "
+    SELECT ID, DB FROM information_schema.PROCESSLIST JOIN information_schema.INNODB_TRX ON trx_mysql_thread_id = ID
+    WHERE USER = 'system user' AND STATE LIKE '%rows_log_event::find_row%' AND trx_rows_modified >= 5
+        AND trx_started < NOW() - INTERVAL 1 SECOND";
+/// With four bytes a character, these stay below InnoDB's 3,072 bytes for a key.
+const COLUMNS_MAX: usize = 8;
+const PREFIX_MAX: u64 = 90;
+
+/// When the applier was last checked.
+pub(super) struct ScanCheck(Instant);
+
+impl ScanCheck {
+    pub(super) fn new() -> Self {
+        Self(Instant::now())
+    }
+}
+
+impl MariaDb {
+    /// Lists the tables for which an index was attempted, so that a restart does not forget to drop it.
+    fn indexed_tables_file(&self) -> PathBuf {
+        self.site.data.join("conf/replay-indexes")
+    }
+
+    /// Stops replication and adds an index if the applier is scanning a table without a key. Returns whether it stopped.
+    pub(super) async fn interrupt_scan(&self, check: &mut ScanCheck) -> io::Result<bool> {
+        if check.0.elapsed() < CHECK_INTERVAL {
+            return Ok(false);
+        }
+        let noted = fs::read(self.indexed_tables_file()).unwrap_or_default();
+        let mut attempted: BTreeSet<String> = serde_json::from_slice(&noted).unwrap_or_default();
+        let (mut kills, mut indexes) = (Vec::new(), Vec::new());
+        // Under a large transaction the engine may be slow to answer.
+        for applier in self.here.ask(&[SCANNING.into()]).await.unwrap_or_default() {
+            kills.push(format!("KILL {}", column(&applier, "ID")));
+            for (table, parts) in keyless_in_use(&self.here, column(&applier, "DB")).await.unwrap_or_default()
+            {
+                if attempted.insert(table.clone()) {
+                    indexes.push(format!(
+                        "ALTER TABLE {table} ADD INDEX {} ({parts}) IGNORED",
+                        quoted_name(INDEX)
+                    ));
+                }
+            }
+        }
+        *check = ScanCheck::new();
+        if indexes.is_empty() {
+            return Ok(false);
+        }
+        write_settings(self.indexed_tables_file(), serde_json::to_string(&attempted)?)?;
+        let client = self.here.patient();
+        // A parallel applier would retry the transaction. The next start of the applier resets this.
+        client.ask(&["SET GLOBAL slave_transaction_retries = 0".into()]).await?;
+        // A thread may have ended with the one that was killed before it.
+        for kill in kills {
+            let _ = client.ask(&[kill]).await;
+        }
+        client.ask(&["STOP SLAVE".into()]).await?;
+        for index in indexes {
+            match client.ask(std::slice::from_ref(&index)).await {
+                Ok(_) => {
+                    tracing::info!(database = %self.site.database, index, "a table without a key has a temporary index")
+                }
+                Err(error) => {
+                    tracing::warn!(database = %self.site.database, index, %error, "the log is applied without an index")
+                }
+            }
+        }
+        Ok(true)
+    }
+
+    /// An index that cannot be dropped now is dropped after the next replay: it must not hold up a failover.
+    pub(super) async fn drop_replay_indexes(&self) {
+        if self.indexed_tables_file().exists()
+            && let Err(error) = drop_all(&self.here.patient())
+                .await
+                .and_then(|()| fs::remove_file(self.indexed_tables_file()))
+        {
+            tracing::warn!(database = %self.site.database, %error, "a temporary index was not dropped");
+        }
+    }
+}
+
+/// The log may have renamed or copied a table, so the indexes are found by their name.
+async fn drop_all(client: &Client) -> io::Result<()> {
+    let find = format!(
+        "SELECT DISTINCT TABLE_SCHEMA, TABLE_NAME FROM information_schema.STATISTICS WHERE INDEX_NAME = {}",
+        quoted(INDEX)
+    );
+    for it in client.ask(&[find]).await? {
+        let table = qualified(column(&it, "TABLE_SCHEMA"), column(&it, "TABLE_NAME"));
+        client.ask(&[format!("ALTER TABLE {table} DROP INDEX {}", quoted_name(INDEX))]).await?;
+    }
+    Ok(())
+}
+
+fn qualified(schema: &str, table: &str) -> String {
+    format!("{}.{}", quoted_name(schema), quoted_name(table))
+}
+
+/// The tables of a schema that are in use and have no usable unique key, each with the parts of an index for it.
+async fn keyless_in_use(client: &Client, schema: &str) -> io::Result<Vec<(String, String)>> {
+    let mut found = Vec::new();
+    for open in
+        client.ask(&[format!("SHOW OPEN TABLES FROM {} WHERE In_use > 0", quoted_name(schema))]).await?
+    {
+        let table = column(&open, "Table");
+        let columns = format!(
+            "SELECT COLUMN_NAME, COLUMN_KEY, CHARACTER_MAXIMUM_LENGTH AS length, DATA_TYPE, IS_GENERATED
+             FROM information_schema.COLUMNS WHERE TABLE_SCHEMA = {} AND TABLE_NAME = {} ORDER BY ORDINAL_POSITION",
+            quoted(schema),
+            quoted(table)
+        );
+        found.extend(
+            index_parts(&client.ask(&[columns]).await?).map(|parts| (qualified(schema, table), parts)),
+        );
+    }
+    Ok(found)
+}
+
+/// None if the table has a key. MariaDB also shows a unique key without NULLs as `PRI`.
+fn index_parts(columns: &[Line]) -> Option<String> {
+    if columns.iter().any(|it| column(it, "COLUMN_KEY") == "PRI") {
+        return None;
+    }
+    let part = |it: &Line| {
+        let (name, kind) = (quoted_name(column(it, "COLUMN_NAME")), column(it, "DATA_TYPE"));
+        let is_spatial =
+            ["geometry", "point", "linestring", "polygon"].iter().any(|word| kind.contains(word));
+        match column(it, "length").parse::<u64>().ok().filter(|_| !matches!(kind, "enum" | "set")) {
+            _ if is_spatial || column(it, "IS_GENERATED") != "NEVER" => None,
+            Some(0) => None,
+            Some(length) => Some(format!("{name}({})", length.min(PREFIX_MAX))),
+            None => Some(name),
+        }
+    };
+    let parts: Vec<String> = columns.iter().filter_map(part).take(COLUMNS_MAX).collect();
+    (!parts.is_empty()).then(|| parts.join(", "))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    fn described(name: &str, kind: &str, length: &str, key: &str) -> Line {
+        let values = [
+            ("COLUMN_NAME", name),
+            ("DATA_TYPE", kind),
+            ("length", length),
+            ("COLUMN_KEY", key),
+            ("IS_GENERATED", "NEVER"),
+        ];
+        values.into_iter().map(|(name, value)| (name.to_owned(), value.to_owned())).collect()
+    }
+
+    #[test]
+    fn an_index_has_prefixes_of_texts_and_no_geometry_and_a_keyed_table_gets_none() {
+        let mut columns = vec![
+            described("a`b", "int", "", "MUL"),
+            described("page", "longtext", "4294967295", ""),
+            described("kind", "enum", "5", ""),
+            described("place", "multipoint", "", ""),
+            described("code", "char", "2", ""),
+        ];
+        assert_eq!(index_parts(&columns).as_deref(), Some("`a``b`, `page`(90), `kind`, `code`(2)"));
+        columns.push(described("id", "int", "", "PRI"));
+        assert_eq!(index_parts(&columns), None);
+    }
+}

@@ -35,8 +35,12 @@ pub(super) async fn store_log(
 ) -> io::Result<String> {
     let name = format!("{}-{}", name("log", now(), log.to), log.name);
     let put = |place| vaults.put_log(place, site.database, &site.secret, &name, &log.path);
-    Keeping::put_everywhere(holders, put).await?;
-    Ok(name)
+    match Keeping::put_everywhere(holders, put).await {
+        Err(_) if !log.path.exists() => Err(io::Error::other(
+            "the log grows faster than it is archived, and the engine has removed a part of it",
+        )),
+        stored => stored.map(|()| name),
+    }
 }
 
 /// Up to the next step of 64 MiB or an eighth: each change is a Raft entry, and the next files have room.

@@ -101,6 +101,11 @@ impl Catalog {
         })
     }
 
+    /// When the newest log was stored.
+    pub(super) fn last_log_at(&self) -> Timestamp {
+        self.of_kind("log-").next_back().map(time_of).unwrap_or_default()
+    }
+
     pub(super) fn newest_full(&self) -> Option<&str> {
         self.fulls().next_back().map(|(full, _)| full)
     }

@@ -18,7 +18,7 @@ use crate::engine::{Engine, whole};
 
 /// `scpctl` stops waiting at a member's message that starts with this.
 const REFUSED: &str = "the restore is refused";
-/// The log of a moment is archived sooner, unless something is wrong.
+/// The next log is archived sooner, unless something is wrong.
 const ARCHIVED_WITHIN_MS: u64 = 3 * 60 * 1000;
 
 /// The engine has that database's passwords, and gives itself the new one. `logs` is a directory that it sees as `/data/restore`.
@@ -73,7 +73,7 @@ fn text(at: Timestamp) -> String {
 }
 
 fn refused(from: &Restore, catalog: &Catalog, why: Refusal) -> io::Error {
-    let is_recent = from.to.is_some_and(|to| now().since_ms(to) < ARCHIVED_WITHIN_MS);
+    let is_recent = from.to.is_some_and(|to| may_yet_be_archived(to, catalog, now()));
     let (why, nearest) = match why {
         Refusal::NoBackup => return io::Error::other("no server that is up has a backup of it"),
         Refusal::PastEnd { .. } if is_recent => {
@@ -94,6 +94,11 @@ fn refused(from: &Restore, catalog: &Catalog, why: Refusal) -> io::Error {
         from.of,
         text(nearest)
     ))
+}
+
+/// After large statements the archive can be many minutes behind. A restore waits for as long as logs arrive.
+fn may_yet_be_archived(to: Timestamp, catalog: &Catalog, now: Timestamp) -> bool {
+    now.since_ms(to.max(catalog.last_log_at())) < ARCHIVED_WITHIN_MS
 }
 
 /// The logs to apply need room beside the data. The engines' tools report a full disk in the system's words.
@@ -165,5 +170,18 @@ impl Sources<'_> {
             }
         })
         .await
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_restore_waits_for_an_archive_that_is_behind_but_not_for_one_that_has_stopped() {
+        let minute = |count: u64| Timestamp(count * 60_000);
+        let catalog = Catalog { names: [super::super::catalog::name("log", minute(20), 7) + "-a"].into() };
+        let waits = |to, now| may_yet_be_archived(minute(to), &catalog, minute(now));
+        assert_eq!([waits(10, 21), waits(10, 24), waits(23, 24)], [true, false, true]);
     }
 }

@@ -4,7 +4,7 @@
 //! platform waits for the applier, it watches for that. It then rolls the transaction back, and adds an index on this member alone.
 //! The caller applies the transaction again, and drops the index afterwards. Queries never use the index.
 
-use std::{collections::BTreeSet, fs, io, path::PathBuf, time::Duration};
+use std::{collections::BTreeMap, fs, io, path::PathBuf, time::Duration};
 
 use tokio::time::Instant;
 
@@ -25,6 +25,8 @@ const SCANNING: &str = "
 /// With four bytes a character, these stay below InnoDB's 3,072 bytes for a key.
 const COLUMNS_MAX: usize = 8;
 const PREFIX_MAX: u64 = 90;
+/// A crash or a reader's lock can prevent an index. Each attempt discards the applier's progress, so they have to end.
+const ATTEMPTS_MAX: u32 = 5;
 
 /// When the applier was last checked.
 pub(super) struct ScanCheck(Instant);
@@ -36,7 +38,7 @@ impl ScanCheck {
 }
 
 impl MariaDb {
-    /// Lists the tables for which an index was attempted, so that a restart does not forget to drop it.
+    /// Counts the attempts for each table, so that a restart does not forget to drop an index.
     fn indexed_tables_file(&self) -> PathBuf {
         self.site.data.join("conf/replay-indexes")
     }
@@ -47,14 +49,16 @@ impl MariaDb {
             return Ok(false);
         }
         let noted = fs::read(self.indexed_tables_file()).unwrap_or_default();
-        let mut attempted: BTreeSet<String> = serde_json::from_slice(&noted).unwrap_or_default();
+        let mut attempts: BTreeMap<String, u32> = serde_json::from_slice(&noted).unwrap_or_default();
         let (mut kills, mut indexes) = (Vec::new(), Vec::new());
         // Under a large transaction the engine may be slow to answer.
         for applier in self.here.ask(&[SCANNING.into()]).await.unwrap_or_default() {
             kills.push(format!("KILL {}", column(&applier, "ID")));
             for (table, parts) in keyless_in_use(&self.here, column(&applier, "DB")).await.unwrap_or_default()
             {
-                if attempted.insert(table.clone()) {
+                let count = attempts.entry(table.clone()).or_default();
+                if *count < ATTEMPTS_MAX {
+                    *count += 1;
                     indexes.push(format!(
                         "ALTER TABLE {table} ADD INDEX {} ({parts}) IGNORED",
                         quoted_name(INDEX)
@@ -66,7 +70,7 @@ impl MariaDb {
         if indexes.is_empty() {
             return Ok(false);
         }
-        write_settings(self.indexed_tables_file(), serde_json::to_string(&attempted)?)?;
+        write_settings(self.indexed_tables_file(), serde_json::to_string(&attempts)?)?;
         let client = self.here.patient();
         // A parallel applier would retry the transaction. The next start of the applier resets this.
         client.ask(&["SET GLOBAL slave_transaction_retries = 0".into()]).await?;
@@ -117,18 +121,20 @@ fn qualified(schema: &str, table: &str) -> String {
     format!("{}.{}", quoted_name(schema), quoted_name(table))
 }
 
-/// The tables of a schema that are in use and have no usable unique key, each with the parts of an index for it.
+/// The tables of a schema that are in use and have neither a key nor this index, each with the parts of an index for it.
 async fn keyless_in_use(client: &Client, schema: &str) -> io::Result<Vec<(String, String)>> {
     let mut found = Vec::new();
     for open in
         client.ask(&[format!("SHOW OPEN TABLES FROM {} WHERE In_use > 0", quoted_name(schema))]).await?
     {
         let table = column(&open, "Table");
+        let of_table = format!("TABLE_SCHEMA = {} AND TABLE_NAME = {}", quoted(schema), quoted(table));
         let columns = format!(
             "SELECT COLUMN_NAME, COLUMN_KEY, CHARACTER_MAXIMUM_LENGTH AS length, DATA_TYPE, IS_GENERATED
-             FROM information_schema.COLUMNS WHERE TABLE_SCHEMA = {} AND TABLE_NAME = {} ORDER BY ORDINAL_POSITION",
-            quoted(schema),
-            quoted(table)
+             FROM information_schema.COLUMNS WHERE {of_table}
+                AND NOT EXISTS (SELECT 1 FROM information_schema.STATISTICS WHERE {of_table} AND INDEX_NAME = {})
+             ORDER BY ORDINAL_POSITION",
+            quoted(INDEX)
         );
         found.extend(
             index_parts(&client.ask(&[columns]).await?).map(|parts| (qualified(schema, table), parts)),

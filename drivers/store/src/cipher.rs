@@ -1,0 +1,92 @@
+//! AES-256-XTS (IEEE 1619). The data unit is a sector, and the tweak is the sector's number in the volume. All replicas of a volume
+//! therefore hold the same ciphertext, and can be compared by its checksums.
+
+use aes::{
+    Aes256, Block,
+    cipher::{BlockDecrypt, BlockEncrypt, KeyInit},
+};
+
+use crate::{
+    is_zero,
+    layout::{BLOCK, SECTOR},
+};
+
+const WORD: usize = 16;
+const WORDS: usize = SECTOR / WORD;
+
+/// The key of one volume. It is erased from memory when this is dropped.
+pub struct Cipher {
+    data: Aes256,
+    tweak: Aes256,
+}
+
+impl Cipher {
+    /// The first half of the key encrypts data, and the second half encrypts tweaks.
+    pub fn new(key: &[u8; 64]) -> Self {
+        let half = |bytes: &[u8]| Aes256::new_from_slice(bytes).expect("half of the key has 32 bytes");
+        Self { data: half(&key[..32]), tweak: half(&key[32..]) }
+    }
+
+    /// Identifies the key without revealing it. Never 0.
+    pub fn fingerprint(&self) -> u64 {
+        let mut sector = [0; SECTOR];
+        // No volume has a sector with this number.
+        self.transform(u64::MAX, &mut sector, |words| self.data.encrypt_blocks(words));
+        u64::from_le_bytes(*sector.first_chunk().expect("a sector has eight bytes")) | 1
+    }
+
+    pub(crate) fn encrypt(&self, block: u64, bytes: &mut [u8]) {
+        for (number, sector) in (first_sector(block)..).zip(bytes.chunks_exact_mut(SECTOR)) {
+            self.transform(number, sector, |words| self.data.encrypt_blocks(words));
+        }
+    }
+
+    /// A sector of zeros is a hole, and stays zero. After a power cut, a block can have both holes and ciphertext.
+    pub(crate) fn decrypt(&self, block: u64, bytes: &mut [u8]) {
+        for (number, sector) in (first_sector(block)..).zip(bytes.chunks_exact_mut(SECTOR)) {
+            if !is_zero(sector) {
+                self.transform(number, sector, |words| self.data.decrypt_blocks(words));
+            }
+        }
+    }
+
+    fn transform(&self, number: u64, sector: &mut [u8], cipher: impl Fn(&mut [Block])) {
+        let mut first = Block::from(u128::from(number).to_le_bytes());
+        self.tweak.encrypt_block(&mut first);
+        let mut tweak = u128::from_le_bytes(first.into());
+        let (mut words, mut tweaks) = ([Block::default(); WORDS], [0; WORDS]);
+        for ((word, kept), bytes) in words.iter_mut().zip(&mut tweaks).zip(sector.chunks_exact(WORD)) {
+            let value = u128::from_le_bytes(bytes.try_into().expect("a chunk is a word"));
+            (*word, *kept) = (Block::from((value ^ tweak).to_le_bytes()), tweak);
+            // Multiplication by x in GF(2^128).
+            tweak = (tweak << 1) ^ ((tweak >> 127) * 0x87);
+        }
+        cipher(&mut words);
+        for ((word, tweak), bytes) in words.into_iter().zip(tweaks).zip(sector.chunks_exact_mut(WORD)) {
+            bytes.copy_from_slice(&(u128::from_le_bytes(word.into()) ^ tweak).to_le_bytes());
+        }
+    }
+}
+
+fn first_sector(block: u64) -> u64 {
+    block * (BLOCK / SECTOR) as u64
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn the_ciphertext_is_that_of_openssl() {
+        let cipher = Cipher::new(&std::array::from_fn(|at| at as u8));
+        let plain: Vec<u8> = (0..BLOCK).map(|at| (at * 7 + 1) as u8).collect();
+        let mut bytes = plain.clone();
+        cipher.encrypt(0x123_4567, &mut bytes);
+        let word = |at: usize| format!("{:032x}", u128::from_be_bytes(*bytes[at..].first_chunk().unwrap()));
+        assert_eq!(word(0), "78de6b390f2061ba86ffbd01951abb5e");
+        assert_eq!(word(SECTOR - WORD), "0ae814c078e1a619f5a5d2e5be5ab078");
+        assert_eq!(word(BLOCK - WORD), "f50fcfb63df4a0847a5bbf214725d3ae");
+        cipher.decrypt(0x123_4567, &mut bytes);
+        assert_eq!(bytes, plain);
+    }
+}

@@ -1,0 +1,165 @@
+//! What the store needs of a file, and its two implementations: io_uring, and a thread pool for kernels that forbid io_uring.
+
+mod ring;
+
+use std::{cell::Cell, fs::File, io, os::unix::fs::FileExt, rc::Rc, sync::Arc};
+
+use futures::future::LocalBoxFuture;
+use rustix::fs::{FallocateFlags, OFlags};
+
+use self::ring::Ring;
+use crate::Buffer;
+
+/// Offsets and lengths are multiples of 4096.
+#[derive(Debug)]
+pub enum Operation {
+    /// Fills the buffer. Bytes beyond the length of the disk are zeros.
+    Read {
+        offset: u64,
+        buffer: Buffer,
+    },
+    Write {
+        offset: u64,
+        buffer: Buffer,
+    },
+    /// The range reads as zeros and takes no space. May fail as [`io::ErrorKind::Unsupported`].
+    Punch {
+        offset: u64,
+        bytes: u64,
+    },
+    /// Makes every operation durable that had completed when this one started.
+    Sync,
+    Grow {
+        length: u64,
+    },
+}
+
+/// Operations that are in flight together complete in any order. A power cut keeps any subset of the sectors that were
+/// changed since the last sync.
+pub trait Disk {
+    /// Returns the operation's buffer, or an empty one.
+    fn run(&self, operation: Operation) -> LocalBoxFuture<'_, io::Result<Buffer>>;
+    fn length(&self) -> u64;
+}
+
+/// How a [`FileDisk`] executes operations.
+#[derive(Clone)]
+pub struct Engine(Option<Rc<Ring>>);
+
+impl Engine {
+    /// Needs a `tokio::task::LocalSet`. Fails if the kernel has no io_uring or forbids it.
+    pub fn io_uring() -> io::Result<Self> {
+        Ring::start().map(|ring| Self(Some(ring)))
+    }
+
+    /// Tokio's threads for blocking calls.
+    pub fn threads() -> Self {
+        Self(None)
+    }
+}
+
+/// A file, with direct I/O where its file system has that.
+pub struct FileDisk {
+    file: Arc<File>,
+    /// A read that ends before this has met a truncation by another program.
+    length: Cell<u64>,
+    engine: Engine,
+}
+
+impl FileDisk {
+    pub fn new(file: File, engine: &Engine) -> io::Result<Self> {
+        // Without it, I/O goes through the page cache, and is as durable.
+        let _ = rustix::fs::fcntl_setfl(&file, OFlags::DIRECT);
+        Ok(Self { length: Cell::new(file.metadata()?.len()), file: Arc::new(file), engine: engine.clone() })
+    }
+
+    async fn execute(&self, mut operation: Operation) -> io::Result<Buffer> {
+        let length = self.length.get();
+        if let Some(ring) = self.engine.0.as_ref().filter(|_| !matches!(operation, Operation::Grow { .. })) {
+            let result;
+            (operation, result) = ring.run(self.file.clone(), operation).await;
+            match result {
+                Ok(bytes) if bytes >= required_bytes(&operation, length) => {
+                    return Ok(into_buffer(operation));
+                }
+                // A thread repeats a short transfer, and finds out why it was short.
+                Ok(_) => {}
+                Err(error)
+                    if matches!(error.kind(), io::ErrorKind::Interrupted | io::ErrorKind::WouldBlock) => {}
+                Err(error) => return Err(error),
+            }
+        }
+        let grown = if let Operation::Grow { length } = operation { length } else { 0 };
+        let file = self.file.clone();
+        let done = tokio::task::spawn_blocking(move || execute_blocking(&file, operation, length));
+        let buffer = done.await.map_err(io::Error::other)??;
+        self.length.set(self.length.get().max(grown));
+        Ok(buffer)
+    }
+}
+
+impl Disk for FileDisk {
+    fn run(&self, operation: Operation) -> LocalBoxFuture<'_, io::Result<Buffer>> {
+        Box::pin(self.execute(operation))
+    }
+
+    fn length(&self) -> u64 {
+        self.length.get()
+    }
+}
+
+/// How many bytes a complete transfer has.
+fn required_bytes(operation: &Operation, length: u64) -> usize {
+    match operation {
+        Operation::Read { offset, buffer } => {
+            length.saturating_sub(*offset).min(buffer.len() as u64) as usize
+        }
+        Operation::Write { buffer, .. } => buffer.len(),
+        Operation::Punch { .. } | Operation::Sync | Operation::Grow { .. } => 0,
+    }
+}
+
+fn into_buffer(operation: Operation) -> Buffer {
+    match operation {
+        Operation::Read { buffer, .. } | Operation::Write { buffer, .. } => buffer,
+        Operation::Punch { .. } | Operation::Sync | Operation::Grow { .. } => Buffer::default(),
+    }
+}
+
+const PUNCH: FallocateFlags = FallocateFlags::PUNCH_HOLE.union(FallocateFlags::KEEP_SIZE);
+
+fn execute_blocking(file: &File, mut operation: Operation, length: u64) -> io::Result<Buffer> {
+    let required = required_bytes(&operation, length);
+    match &mut operation {
+        Operation::Read { offset, buffer } => {
+            let mut done = 0;
+            while done < required {
+                match file.read_at(&mut buffer[done..], *offset + done as u64)? {
+                    0 => return Err(io::Error::new(io::ErrorKind::UnexpectedEof, "the file was truncated")),
+                    bytes => done += bytes,
+                }
+            }
+        }
+        Operation::Write { offset, buffer } => file.write_all_at(buffer, *offset)?,
+        Operation::Punch { offset, bytes } => rustix::fs::fallocate(file, PUNCH, *offset, *bytes)?,
+        Operation::Sync => file.sync_data()?,
+        Operation::Grow { length: wanted } => file.set_len(length.max(*wanted))?,
+    }
+    Ok(into_buffer(operation))
+}
+
+/// A file that is deleted after a crash, so it needs no syncs.
+pub struct Scratch<D>(pub D);
+
+impl<D: Disk> Disk for Scratch<D> {
+    fn run(&self, operation: Operation) -> LocalBoxFuture<'_, io::Result<Buffer>> {
+        if matches!(operation, Operation::Sync) {
+            return Box::pin(async { Ok(Buffer::default()) });
+        }
+        self.0.run(operation)
+    }
+
+    fn length(&self) -> u64 {
+        self.0.length()
+    }
+}

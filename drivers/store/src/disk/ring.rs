@@ -1,0 +1,145 @@
+//! One io_uring for a thread. Its task submits all operations that other tasks have queued with one system call.
+
+use std::{
+    cell::RefCell,
+    collections::{BTreeMap, VecDeque},
+    fs::File,
+    io,
+    os::fd::{AsRawFd, RawFd},
+    rc::Rc,
+    sync::Arc,
+    time::Duration,
+};
+
+use io_uring::{IoUring, opcode, squeue, types};
+use tokio::{
+    io::{Interest, unix::AsyncFd},
+    sync::{Notify, oneshot},
+};
+
+use super::{Operation, PUNCH};
+
+/// Operations that the kernel has at one time. The completion queue is twice as long, so it cannot overflow.
+const IN_FLIGHT_MAX: u32 = 128;
+/// After a submission has failed, which happens when the kernel lacks memory.
+const RETRY_AFTER: Duration = Duration::from_millis(10);
+
+type Outcome = (Operation, io::Result<usize>);
+
+struct Job {
+    file: Arc<File>,
+    operation: Operation,
+    done: oneshot::Sender<Outcome>,
+}
+
+#[derive(Default)]
+pub(super) struct Ring {
+    /// Bounded by the requests that the callers have in flight.
+    queue: RefCell<VecDeque<Job>>,
+    queued: Notify,
+}
+
+struct Driver {
+    /// Before `uring`, so that it is dropped while the descriptor is open.
+    readiness: AsyncFd<RawFd>,
+    uring: IoUring,
+    in_flight: BTreeMap<u64, Job>,
+    last: u64,
+}
+
+impl Ring {
+    pub(super) fn start() -> io::Result<Rc<Self>> {
+        let uring = IoUring::new(IN_FLIGHT_MAX)?;
+        // Linux 5.6 added this feature together with the operations that are used here.
+        if !uring.params().is_feature_rw_cur_pos() {
+            return Err(io::ErrorKind::Unsupported.into());
+        }
+        // SAFETY: the descriptor stays open for longer: `readiness` is dropped before `uring`, here and in `Driver`.
+        #[allow(unsafe_code, reason = "Tokio cannot know how long a descriptor stays open")]
+        let readiness = unsafe { AsyncFd::register_with_interest(uring.as_raw_fd(), Interest::READABLE) }?;
+        let ring = Rc::new(Self::default());
+        tokio::task::spawn_local(
+            Driver { readiness, uring, in_flight: BTreeMap::new(), last: 0 }.run(ring.clone()),
+        );
+        Ok(ring)
+    }
+
+    /// Returns the operation, and how many bytes were transferred.
+    pub(super) async fn run(&self, file: Arc<File>, operation: Operation) -> Outcome {
+        let (done, outcome) = oneshot::channel();
+        self.queue.borrow_mut().push_back(Job { file, operation, done });
+        self.queued.notify_one();
+        outcome.await.expect("the ring's task runs as long as the tasks that use it")
+    }
+}
+
+impl Driver {
+    async fn run(mut self, ring: Rc<Ring>) {
+        loop {
+            self.push(&ring);
+            if !self.uring.submission().is_empty() {
+                // What was not submitted stays in the queue.
+                let _ = self.uring.submit();
+            }
+            if self.complete() > 0 {
+                continue;
+            }
+            let has_unsubmitted = !self.uring.submission().is_empty();
+            tokio::select! {
+                () = ring.queued.notified() => {}
+                Ok(mut ready) = self.readiness.readable() => ready.clear_ready(),
+                () = async { tokio::time::sleep(RETRY_AFTER).await }, if has_unsubmitted => {}
+            }
+        }
+    }
+
+    fn push(&mut self, ring: &Ring) {
+        while self.in_flight.len() < IN_FLIGHT_MAX as usize {
+            let Some(job) = ring.queue.borrow_mut().pop_front() else { return };
+            self.last += 1;
+            let entry = entry(self.in_flight.entry(self.last).or_insert(job)).user_data(self.last);
+            // SAFETY: the entry points to the job's buffer, which is on the heap, and to its file. The job stays in `in_flight`,
+            // unused, until its completion has arrived; `drop` leaks the jobs that have not completed.
+            #[allow(unsafe_code, reason = "the kernel uses the buffer after the call has returned")]
+            let pushed = unsafe { self.uring.submission().push(&entry) };
+            pushed.expect("the queue has room for all operations in flight");
+        }
+    }
+
+    fn complete(&mut self) -> usize {
+        let mut count = 0;
+        for completion in self.uring.completion() {
+            let job = self.in_flight.remove(&completion.user_data()).expect("each job completes once");
+            let code = completion.result();
+            let result = usize::try_from(code).map_err(|_| io::Error::from_raw_os_error(-code));
+            drop(job.done.send((job.operation, result)));
+            count += 1;
+        }
+        count
+    }
+}
+
+impl Drop for Driver {
+    fn drop(&mut self) {
+        std::mem::forget(std::mem::take(&mut self.in_flight));
+    }
+}
+
+fn entry(job: &mut Job) -> squeue::Entry {
+    let file = types::Fd(job.file.as_raw_fd());
+    let length = |bytes: usize| u32::try_from(bytes).unwrap_or(u32::MAX);
+    match &mut job.operation {
+        Operation::Read { offset, buffer } => {
+            let bytes = length(buffer.len());
+            opcode::Read::new(file, buffer.as_mut_ptr(), bytes).offset(*offset).build()
+        }
+        Operation::Write { offset, buffer } => {
+            opcode::Write::new(file, buffer.as_ptr(), length(buffer.len())).offset(*offset).build()
+        }
+        Operation::Punch { offset, bytes } => {
+            opcode::Fallocate::new(file, *bytes).offset(*offset).mode(PUNCH.bits().cast_signed()).build()
+        }
+        Operation::Sync => opcode::Fsync::new(file).flags(types::FsyncFlags::DATASYNC).build(),
+        Operation::Grow { .. } => unreachable!("a thread grows a file"),
+    }
+}

@@ -1,0 +1,310 @@
+//! The file format. Numbers are little-endian.
+//!
+//! ```text
+//!  0        header           one sector
+//!  4 KiB    region table     8 bytes for each region of 16 MiB: empty, dirty, or the checksum of its entries
+//!  64 MiB   entries          1 MiB: 8 bytes for each block of the next 32 regions
+//!  65 MiB   data             512 MiB: these regions, in the order of the volume
+//!  577 MiB  entries, data, ...
+//! ```
+//! The header and each sector of the table end with their own checksum. The table's checksums cover the entries, and the
+//! entries cover the data. So a zeroed or outdated part of the file is not mistaken for one that was never written.
+
+use std::{fs::File, io, os::unix::fs::FileExt};
+
+use twox_hash::XxHash3_64;
+
+use crate::{Buffer, Cipher, damage};
+
+pub(crate) const SECTOR: usize = 512;
+pub(crate) const BLOCK: usize = 4096;
+/// The unit of checksums and of copy-on-write.
+pub const BLOCK_BYTES: u64 = BLOCK as u64;
+/// The unit of the dirty map. The first write to a clean region costs a sync; a dirty region is read again after a crash.
+pub const REGION_BYTES: u64 = 16 << 20;
+
+const MAGIC: u64 = u64::from_le_bytes(*b"scpstore");
+const VERSION: u64 = 1;
+const TABLE_END: u64 = 64 << 20;
+const GROUP_REGIONS: u64 = 32;
+/// Numbers in a sector, before its checksum.
+const SECTOR_NUMBERS: usize = SECTOR / 8 - 1;
+pub(crate) const TABLE_PAGE_REGIONS: usize = SECTOR_NUMBERS * (BLOCK / SECTOR);
+pub(crate) const PAGE_ENTRIES: usize = BLOCK / 8;
+
+/// The first sector of the file.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub struct Header {
+    pub size_bytes: u64,
+    /// Unwritten blocks below this offset are read from the image.
+    pub image_bytes: u64,
+    /// [`REGION_BYTES`], except in tests.
+    pub region_bytes: u64,
+    /// [`Cipher::fingerprint`], or 0 if the data is not encrypted.
+    pub key: u64,
+    /// Rises with each write of the header. An earlier copy of the file has a lower one.
+    pub generation: u64,
+    /// Damaged blocks that have been overwritten or have become readable again.
+    pub repaired_blocks: u64,
+    pub scrub: Scrub,
+}
+
+/// The progress of scrubbing. The store only keeps it.
+#[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
+pub struct Scrub {
+    /// Where the current pass continues.
+    pub offset: u64,
+    /// When the last pass ended, in seconds since 1970.
+    pub ended_at: u64,
+    /// The number of the newest request for a check that has arrived.
+    pub requested: u64,
+    /// The number of the newest request that a complete pass has answered.
+    pub completed: u64,
+}
+
+impl Header {
+    pub fn new(size_bytes: u64, image_bytes: u64, cipher: Option<&Cipher>) -> Self {
+        Self {
+            size_bytes,
+            image_bytes,
+            region_bytes: REGION_BYTES,
+            key: cipher.map_or(0, Cipher::fingerprint),
+            generation: 1,
+            repaired_blocks: 0,
+            scrub: Scrub::default(),
+        }
+    }
+
+    /// Reads the header of a file that another process may be serving.
+    pub fn read(file: &File) -> io::Result<Self> {
+        let read = || {
+            let mut sector = [0; SECTOR];
+            file.read_exact_at(&mut sector, 0)?;
+            Self::decode(&sector)
+        };
+        // A read that races with the write of a header can return parts of both.
+        read().or_else(|_| read())
+    }
+
+    /// Reads the header of a file that no process has open, and verifies the region table too.
+    pub fn verify(file: &File) -> io::Result<Self> {
+        let header = Self::read(file)?;
+        header.validate()?;
+        let mut table = vec![0; header.table_pages() * BLOCK];
+        file.read_exact_at(&mut table, table_offset(0))?;
+        Summary::decode_table(&table).map(|_| header)
+    }
+
+    pub(crate) fn encode(&self) -> Buffer {
+        let Self { size_bytes, image_bytes, region_bytes, key, generation, repaired_blocks, scrub } = *self;
+        let fixed = [MAGIC, VERSION, size_bytes, image_bytes, region_bytes, key, generation, repaired_blocks];
+        let scrub = [scrub.offset, scrub.ended_at, scrub.requested, scrub.completed];
+        let mut page = Buffer::zeroed(BLOCK);
+        seal(&mut page[..SECTOR], 0, &[&fixed[..], &scrub].concat());
+        page
+    }
+
+    pub(crate) fn decode(bytes: &[u8]) -> io::Result<Self> {
+        let numbers = unseal(&bytes[..SECTOR], 0).filter(|numbers| numbers[0] == MAGIC);
+        let numbers = numbers.ok_or_else(|| damage("the header does not match its checksum"))?;
+        if numbers[1] != VERSION {
+            return Err(io::Error::other(format!("the file has format {}, of a later release", numbers[1])));
+        }
+        Ok(Self {
+            size_bytes: numbers[2],
+            image_bytes: numbers[3],
+            region_bytes: numbers[4],
+            key: numbers[5],
+            generation: numbers[6],
+            repaired_blocks: numbers[7],
+            scrub: Scrub {
+                offset: numbers[8],
+                ended_at: numbers[9],
+                requested: numbers[10],
+                completed: numbers[11],
+            },
+        })
+    }
+
+    /// Whether the format can hold a volume of this shape.
+    pub(crate) fn validate(&self) -> io::Result<()> {
+        let is_valid = self.size_bytes > 0
+            && self.size_bytes.is_multiple_of(BLOCK_BYTES)
+            && self.region_bytes.is_power_of_two()
+            && self.region_bytes >= BLOCK_BYTES
+            && table_offset(self.table_pages()) <= TABLE_END;
+        let why = || format!("a replica cannot have {} bytes", self.size_bytes);
+        if is_valid { Ok(()) } else { Err(io::Error::new(io::ErrorKind::InvalidInput, why())) }
+    }
+
+    pub(crate) fn region_blocks(&self) -> u64 {
+        self.region_bytes / BLOCK_BYTES
+    }
+
+    pub(crate) fn regions(&self) -> u64 {
+        self.size_bytes.div_ceil(self.region_bytes)
+    }
+
+    pub(crate) fn table_pages(&self) -> usize {
+        (self.regions() as usize).div_ceil(TABLE_PAGE_REGIONS)
+    }
+
+    pub(crate) fn entries_bytes(&self) -> u64 {
+        (self.region_blocks() * 8).max(BLOCK_BYTES)
+    }
+
+    fn group_offset(&self, region: u64) -> u64 {
+        TABLE_END + region / GROUP_REGIONS * GROUP_REGIONS * (self.entries_bytes() + self.region_bytes)
+    }
+
+    /// Where in the file the entries of a region are.
+    pub fn entries_offset(&self, region: u64) -> u64 {
+        self.group_offset(region) + region % GROUP_REGIONS * self.entries_bytes()
+    }
+
+    /// Where in the file a byte of the volume is.
+    pub fn data_offset(&self, offset: u64) -> u64 {
+        self.group_offset(offset / self.region_bytes)
+            + GROUP_REGIONS * self.entries_bytes()
+            + offset % (GROUP_REGIONS * self.region_bytes)
+    }
+
+    pub fn file_bytes(&self) -> u64 {
+        self.data_offset(self.size_bytes - 1) + 1
+    }
+}
+
+pub(crate) fn table_offset(page: usize) -> u64 {
+    (1 + page as u64) * BLOCK_BYTES
+}
+
+/// The seed is the sector's position, so a sector that was written to the wrong place is invalid.
+fn seal(sector: &mut [u8], position: u64, numbers: &[u64]) {
+    let (body, checksum) = sector.split_at_mut(SECTOR - 8);
+    put(body, numbers.iter().copied());
+    checksum.copy_from_slice(&XxHash3_64::oneshot_with_seed(position, body).to_le_bytes());
+}
+
+fn unseal(sector: &[u8], position: u64) -> Option<Vec<u64>> {
+    let (body, checksum) = sector.split_at(SECTOR - 8);
+    (XxHash3_64::oneshot_with_seed(position, body).to_le_bytes() == checksum).then(|| numbers(body).collect())
+}
+
+fn put(bytes: &mut [u8], numbers: impl Iterator<Item = u64>) {
+    bytes.chunks_exact_mut(8).zip(numbers).for_each(|(to, number)| to.copy_from_slice(&number.to_le_bytes()));
+}
+
+fn numbers(bytes: &[u8]) -> impl Iterator<Item = u64> {
+    bytes.chunks_exact(8).map(|bytes| u64::from_le_bytes(bytes.try_into().expect("a chunk has eight bytes")))
+}
+
+/// A region's number in the table.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(crate) struct Summary(pub(crate) u64);
+
+impl Summary {
+    /// All entries are [`Entry::UNWRITTEN`].
+    pub(crate) const EMPTY: Self = Self(0);
+    /// The stored entries say which blocks are unwritten or damaged, but their checksums may be outdated.
+    pub(crate) const DIRTY: Self = Self(1);
+    const IS_CLEAN: u64 = 2;
+    const HAS_DAMAGE: u64 = 1;
+
+    pub(crate) fn of(entries: &[Entry]) -> Self {
+        if entries.iter().all(|entry| *entry == Entry::UNWRITTEN) {
+            return Self::EMPTY;
+        }
+        let clean = Self(XxHash3_64::oneshot(&Entry::encode(entries)) & !Self::HAS_DAMAGE | Self::IS_CLEAN);
+        if entries.iter().any(|entry| entry.is_damaged()) { clean.with_damage() } else { clean }
+    }
+
+    pub(crate) fn has_damage(self) -> bool {
+        self != Self::DIRTY && self.0 & Self::HAS_DAMAGE != 0
+    }
+
+    pub(crate) fn with_damage(self) -> Self {
+        Self(self.0 | Self::HAS_DAMAGE)
+    }
+
+    /// Of a clean region.
+    pub(crate) fn checksum(self) -> u64 {
+        self.0 & !Self::HAS_DAMAGE
+    }
+
+    pub(crate) fn encode_page(table: &[Self], page: usize) -> Buffer {
+        let mut bytes = Buffer::zeroed(BLOCK);
+        let parts = table[page * TABLE_PAGE_REGIONS..].chunks(SECTOR_NUMBERS);
+        let positions = (table_offset(page)..).step_by(SECTOR);
+        for ((sector, part), position) in bytes.chunks_exact_mut(SECTOR).zip(parts).zip(positions) {
+            seal(sector, position, &part.iter().map(|summary| summary.0).collect::<Vec<_>>());
+        }
+        bytes
+    }
+
+    pub(crate) fn decode_table(bytes: &[u8]) -> io::Result<Vec<Self>> {
+        let mut table = Vec::new();
+        for (sector, position) in bytes.chunks_exact(SECTOR).zip((table_offset(0)..).step_by(SECTOR)) {
+            let numbers = unseal(sector, position);
+            let numbers = numbers.ok_or_else(|| damage("the region table does not match its checksum"))?;
+            table.extend(numbers.into_iter().map(Self));
+        }
+        Ok(table)
+    }
+}
+
+/// What a block contains.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(crate) struct Entry(pub(crate) u64);
+
+impl Entry {
+    /// The image's block; beyond the image, zeros.
+    pub(crate) const UNWRITTEN: Self = Self(0);
+    /// Zeros in place of the image's block.
+    pub(crate) const ZERO: Self = Self(4);
+    /// A damaged block whose checksum is unknown: its entry was damaged too, or a part of it was overwritten.
+    pub(crate) const LOST: Self = Self(8 | Self::IS_DAMAGED);
+    const IS_DAMAGED: u64 = 1;
+    const IS_DATA: u64 = 2;
+
+    /// Of a block as it is stored, that is, after encryption.
+    pub(crate) fn of(stored: &[u8]) -> Self {
+        Self(XxHash3_64::oneshot(stored) & !Self::IS_DAMAGED | Self::IS_DATA)
+    }
+
+    pub(crate) fn is_data(self) -> bool {
+        self.0 & Self::IS_DATA != 0
+    }
+
+    pub(crate) fn is_damaged(self) -> bool {
+        self.0 & Self::IS_DAMAGED != 0
+    }
+
+    /// A damaged block keeps its checksum: that identifies an intact copy of it.
+    pub(crate) fn damaged(self) -> Self {
+        if self.is_data() { Self(self.0 | Self::IS_DAMAGED) } else { Self::LOST }
+    }
+
+    pub(crate) fn intact(self) -> Self {
+        if self.is_data() { Self(self.0 & !Self::IS_DAMAGED) } else { self }
+    }
+
+    /// Padded to whole pages.
+    pub(crate) fn encode(entries: &[Self]) -> Buffer {
+        let mut bytes = Buffer::zeroed((entries.len() * 8).next_multiple_of(BLOCK));
+        put(&mut bytes, entries.iter().map(|entry| entry.0));
+        bytes
+    }
+
+    pub(crate) fn decode(bytes: &[u8], count: usize) -> Vec<Self> {
+        numbers(bytes).take(count).map(Self).collect()
+    }
+
+    /// Equal for entries of equal contents, whether or not the blocks are damaged; 0 for unwritten blocks.
+    pub(crate) fn digest(entries: &[Self]) -> u64 {
+        if entries.iter().all(|entry| *entry == Self::UNWRITTEN) {
+            return 0;
+        }
+        let bytes: Vec<u8> = entries.iter().flat_map(|entry| entry.intact().0.to_le_bytes()).collect();
+        XxHash3_64::oneshot(&bytes)
+    }
+}

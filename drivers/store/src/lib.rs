@@ -1,0 +1,54 @@
+//! The replica store: a volume's blocks in one sparse file, with a checksum for each block and optional encryption.
+//!
+//! ```text
+//!  Replica   snapshots, change tracking        replica.rs
+//!  Store     blocks, checksums, dirty map      store/       the file format is in layout.rs
+//!  Disk      read, write, punch, sync          disk/        io_uring, a thread pool, or a simulated disk
+//! ```
+//!
+//! # Guarantees
+//! - After a power cut, each sector has the contents of the last flush or of a later write. A sector that was never written
+//!   has the contents of the image, or zeros.
+//! - A block that does not match its checksum is never returned. The read fails with an error for which [`is_damage`] holds,
+//!   and the block is recorded as damaged until it is overwritten.
+//! - After a failed sync, every operation fails: the kernel may have dropped the data. The file must be opened again.
+//!
+//! # Assumptions
+//! - The disk writes a sector of 512 bytes atomically, and honours syncs.
+//! - One thread uses a store, and polls each of its futures to completion.
+//!
+//! # Caveats
+//! - Data and checksums are not written atomically. After a crash, the checksums of the *dirty* regions are computed again from
+//!   their data, so damage in such a region that nobody had found yet becomes undetectable.
+//! - The image under a clone has no checksums, and is not encrypted.
+//! - Encryption hides neither which blocks are zero nor, from someone who sees the file twice, which 16 bytes have changed.
+
+mod buffer;
+mod cipher;
+pub mod disk;
+mod layout;
+mod locks;
+mod replica;
+mod store;
+
+use std::io;
+
+pub use buffer::Buffer;
+pub use cipher::Cipher;
+pub use layout::{BLOCK_BYTES, Header, REGION_BYTES, Scrub};
+pub use replica::{CHUNK_BYTES, Replica, Snapshot};
+pub use store::{Extent, Source, Store};
+
+/// Whether an operation failed because stored data does not match its checksum.
+pub fn is_damage(error: &io::Error) -> bool {
+    error.kind() == io::ErrorKind::InvalidData
+}
+
+fn damage(message: impl Into<String>) -> io::Error {
+    io::Error::new(io::ErrorKind::InvalidData, message.into())
+}
+
+/// Whether all bytes are zero.
+pub fn is_zero(bytes: &[u8]) -> bool {
+    bytes.chunks(128).all(|chunk| chunk.iter().fold(0, |all, byte| all | byte) == 0)
+}

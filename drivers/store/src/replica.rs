@@ -1,0 +1,193 @@
+//! A store with a snapshot and with change tracking. Neither survives a restart.
+//!
+//! ```text
+//!   write ──▶ save the old chunk, once ──▶ store ──▶ note the chunk as changed
+//!                     │                      │
+//!                   saved ───▶ snapshot ◀────┘
+//! ```
+//! If a chunk cannot be saved, the snapshot fails and the write does not.
+
+use std::{
+    cell::{Cell, RefCell},
+    collections::BTreeMap,
+    io,
+    ops::Range,
+    rc::Rc,
+};
+
+use tokio::sync::RwLock;
+
+use crate::{
+    Buffer, Header, Store,
+    disk::Disk,
+    is_zero,
+    locks::{Locks, Mode},
+    store::split,
+};
+
+/// The unit in which old data is saved, and changes are tracked.
+pub const CHUNK_BYTES: u64 = 64 << 10;
+
+/// A sparse set of chunks.
+#[derive(Default)]
+struct Chunks(BTreeMap<u64, u64>);
+
+impl Chunks {
+    fn insert(&mut self, chunk: u64) {
+        *self.0.entry(chunk / 64).or_default() |= 1 << (chunk % 64);
+    }
+
+    fn contains(&self, chunk: u64) -> bool {
+        self.0.get(&(chunk / 64)).is_some_and(|word| word >> (chunk % 64) & 1 == 1)
+    }
+}
+
+fn chunks(bytes: &Range<u64>) -> Range<u64> {
+    bytes.start / CHUNK_BYTES..bytes.end.div_ceil(CHUNK_BYTES)
+}
+
+/// The contents of a replica at one moment.
+pub struct Snapshot {
+    /// It has the replica's key.
+    saved: Store,
+    chunks: RefCell<Chunks>,
+    locks: Locks,
+    is_valid: Cell<bool>,
+}
+
+impl Snapshot {
+    pub fn size_bytes(&self) -> u64 {
+        self.saved.header().size_bytes
+    }
+
+    async fn save(&self, store: &Store, bytes: &Range<u64>) -> io::Result<()> {
+        for chunk in chunks(&(bytes.start..bytes.end.min(self.size_bytes()))) {
+            let offset = chunk * CHUNK_BYTES;
+            let _lock = self.locks.lock(chunk..chunk + 1, Mode::Exclusive).await;
+            if !self.is_valid.get() || offset >= self.size_bytes() || self.chunks.borrow().contains(chunk) {
+                continue;
+            }
+            let old = store.read(offset, CHUNK_BYTES.min(self.size_bytes() - offset) as usize).await?;
+            if !is_zero(&old) {
+                self.saved.write(offset, old).await?;
+            }
+            self.chunks.borrow_mut().insert(chunk);
+        }
+        Ok(())
+    }
+
+    /// `store` is that of the replica.
+    pub async fn read(&self, store: &Store, offset: u64, bytes: usize) -> io::Result<Buffer> {
+        let range = offset..offset.saturating_add(bytes as u64);
+        if range.end > self.size_bytes() {
+            return Err(io::ErrorKind::InvalidInput.into());
+        }
+        let _lock = self.locks.lock(chunks(&range), Mode::Shared).await;
+        let mut buffer = store.read(offset, bytes).await?;
+        for part in split(range, CHUNK_BYTES) {
+            if self.chunks.borrow().contains(part.start / CHUNK_BYTES) {
+                let old = self.saved.read(part.start, (part.end - part.start) as usize).await?;
+                buffer[(part.start - offset) as usize..][..old.len()].copy_from_slice(&old);
+            }
+        }
+        // Last: writes have not saved anything since the snapshot became invalid.
+        if self.is_valid.get() {
+            Ok(buffer)
+        } else {
+            Err(io::Error::other("the snapshot has ended or failed"))
+        }
+    }
+}
+
+pub struct Replica {
+    store: Store,
+    /// Shared by writes. A snapshot starts while none is in flight.
+    writes: RwLock<()>,
+    snapshot: RefCell<Option<Rc<Snapshot>>>,
+    /// Chunks that have been changed in the current round. None: changes are not tracked.
+    changing: RefCell<Option<Chunks>>,
+    changed: RefCell<Chunks>,
+}
+
+impl Replica {
+    pub fn new(store: Store) -> Self {
+        let (snapshot, changing, changed) = Default::default();
+        Self { store, writes: RwLock::new(()), snapshot, changing, changed }
+    }
+
+    /// For everything but writes and trims.
+    pub fn store(&self) -> &Store {
+        &self.store
+    }
+
+    pub async fn write(&self, offset: u64, data: Buffer) -> io::Result<()> {
+        self.change(offset..offset.saturating_add(data.len() as u64), self.store.write(offset, data)).await
+    }
+
+    pub async fn zero(&self, bytes: Range<u64>) -> io::Result<()> {
+        self.change(bytes.clone(), self.store.zero(bytes)).await
+    }
+
+    /// See [`Store::expect`].
+    pub async fn expect(&self, offset: u64, checksum: u64) -> io::Result<()> {
+        self.change(offset..offset.saturating_add(1), self.store.expect(offset, checksum)).await
+    }
+
+    async fn change(
+        &self,
+        bytes: Range<u64>,
+        change: impl Future<Output = io::Result<()>>,
+    ) -> io::Result<()> {
+        let _write = self.writes.read().await;
+        if let Some(snapshot) = self.snapshot()
+            && snapshot.save(&self.store, &bytes).await.is_err()
+        {
+            snapshot.is_valid.set(false);
+        }
+        let result = change.await;
+        // Afterwards: a reader of this round's changes must find the new data.
+        if let Some(changing) = self.changing.borrow_mut().as_mut() {
+            let within = bytes.start..bytes.end.min(self.store.header().size_bytes);
+            chunks(&within).for_each(|chunk| changing.insert(chunk));
+        }
+        result
+    }
+
+    pub fn snapshot(&self) -> Option<Rc<Snapshot>> {
+        self.snapshot.borrow().clone()
+    }
+
+    /// Starts a snapshot, in place of the previous one. `scratch` is an empty disk for the saved chunks.
+    pub async fn freeze(&self, scratch: Rc<dyn Disk>) -> io::Result<()> {
+        let cipher = self.store.cipher();
+        let header = Header::new(self.store.header().size_bytes, 0, cipher.as_deref());
+        Store::create(&*scratch, header).await?;
+        let saved = Store::open(scratch, None, cipher).await?;
+        let _no_writes = self.writes.write().await;
+        self.thaw();
+        let (chunks, locks) = Default::default();
+        self.snapshot.replace(Some(Rc::new(Snapshot { saved, chunks, locks, is_valid: Cell::new(true) })));
+        Ok(())
+    }
+
+    pub fn thaw(&self) {
+        if let Some(snapshot) = self.snapshot.take() {
+            snapshot.is_valid.set(false);
+        }
+    }
+
+    /// Starts a new round of change tracking. [`Self::has_changed`] then describes the round that has ended.
+    pub fn next_round(&self) {
+        self.changed.replace(self.changing.replace(Some(Chunks::default())).unwrap_or_default());
+    }
+
+    pub fn stop_tracking(&self) {
+        self.changing.take();
+        self.changed.take();
+    }
+
+    /// Whether the chunk at this offset was changed in the previous round.
+    pub fn has_changed(&self, offset: u64) -> bool {
+        self.changed.borrow().contains(offset / CHUNK_BYTES)
+    }
+}

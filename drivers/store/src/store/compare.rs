@@ -1,0 +1,83 @@
+//! Describes the contents without reading them, so that a resync copies only blocks that differ.
+
+use std::{io, ops::Range};
+
+use super::{Store, regions::Stored, split};
+use crate::layout::{BLOCK_BYTES, Entry, Summary};
+
+/// Where the bytes of an extent come from.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum Source {
+    /// Zeros beyond the image.
+    Hole,
+    Image,
+    /// Zeros in place of the image.
+    Zeroed,
+    Data,
+}
+
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub struct Extent {
+    pub bytes: u64,
+    pub source: Source,
+}
+
+impl Store {
+    /// Consecutive extents that cover the range.
+    pub async fn extents(&self, bytes: Range<u64>) -> io::Result<Vec<Extent>> {
+        let mut extents: Vec<Extent> = Vec::new();
+        let mut push = |blocks: Range<u64>, source: Source| {
+            let length =
+                (blocks.end * BLOCK_BYTES).min(bytes.end) - (blocks.start * BLOCK_BYTES).max(bytes.start);
+            match extents.last_mut().filter(|last| last.source == source) {
+                Some(last) => last.bytes += length,
+                None => extents.push(Extent { bytes: length, source }),
+            }
+        };
+        for part in self.by_region(self.blocks(&bytes)?) {
+            let index = part.start / self.header().region_blocks();
+            if self.summary(index) == Summary::EMPTY && !self.is_in_image(part.start) {
+                push(part, Source::Hole);
+                continue;
+            }
+            for (block, entry) in part.clone().zip(self.region(index).await?.get(&part)) {
+                let source = match entry {
+                    Entry::UNWRITTEN if self.is_in_image(block) => Source::Image,
+                    Entry::UNWRITTEN => Source::Hole,
+                    Entry::ZERO => Source::Zeroed,
+                    _ => Source::Data,
+                };
+                push(block..block + 1, source);
+            }
+        }
+        Ok(extents)
+    }
+
+    /// A number that two replicas of one volume share only if they should have the same contents in the region. Damage does not
+    /// change it. It is 0 for a region that was never written, or is beyond the end.
+    pub async fn region_digest(&self, index: u64) -> io::Result<u64> {
+        self.ensure_usable()?;
+        if index >= self.header().regions() {
+            return Ok(0);
+        }
+        let summary = self.summary(index);
+        if summary != Summary::DIRTY && !summary.has_damage() {
+            return Ok(summary.checksum());
+        }
+        let region = self.region(index).await?;
+        let entries: Vec<Entry> = region.entries.borrow().iter().map(|entry| entry.intact()).collect();
+        let is_lost = region.stored.get() == Stored::Lost;
+        Ok(if is_lost { self.summary(index) } else { Summary::of(&entries) }.checksum())
+    }
+
+    /// The same for each part of `part_bytes` of a region.
+    pub async fn digests(&self, index: u64, part_bytes: u64) -> io::Result<Vec<u64>> {
+        self.ensure_usable()?;
+        let (blocks, part_blocks) = (self.header().region_blocks(), part_bytes / BLOCK_BYTES);
+        if index >= self.header().regions() {
+            return Ok(split(0..blocks, part_blocks).map(|_| 0).collect());
+        }
+        let region = self.region(index).await?;
+        Ok(region.entries.borrow().chunks(part_blocks as usize).map(Entry::digest).collect())
+    }
+}

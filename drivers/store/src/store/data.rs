@@ -1,0 +1,203 @@
+//! Reads, writes and trims.
+
+use std::{io, ops::Range};
+
+use super::{
+    Store, bytes_of, read,
+    regions::{Region, SCAN_BLOCKS, Writer},
+    split,
+};
+use crate::{
+    Buffer, damage,
+    disk::Operation,
+    is_damage, is_zero,
+    layout::{BLOCK, BLOCK_BYTES, Entry},
+    locks::Mode,
+};
+
+impl Store {
+    pub async fn read(&self, offset: u64, bytes: usize) -> io::Result<Buffer> {
+        let blocks = self.blocks(&(offset..offset.saturating_add(bytes as u64)))?;
+        let _lock = self.block_locks.lock(blocks.clone(), Mode::Shared).await;
+        let mut parts = Vec::new();
+        for part in self.by_region(blocks) {
+            parts.push(self.read_blocks(part).await?);
+        }
+        let skipped = offset as usize % BLOCK;
+        Ok(match &mut parts[..] {
+            [only] if only.len() == bytes => std::mem::take(only),
+            _ => Buffer::from(
+                &parts.iter().map(|part| &part[..]).collect::<Vec<_>>().concat()[skipped..][..bytes],
+            ),
+        })
+    }
+
+    /// Locked blocks of one region.
+    async fn read_blocks(&self, blocks: Range<u64>) -> io::Result<Buffer> {
+        let region = self.region_of(blocks.start).await?;
+        let (mut buffer, bad) = self.read_verified(&region, &blocks).await?;
+        if let Some(block) = bad.first() {
+            return Err(damage(format!("the block at offset {} is damaged", block * BLOCK_BYTES)));
+        }
+        let (entries, mut first) = (region.get(&blocks), blocks.start);
+        for run in entries.chunk_by(|one, other| one == other && !one.is_data()) {
+            let bytes = &mut buffer[(first - blocks.start) as usize * BLOCK..][..run.len() * BLOCK];
+            match (&self.cipher, &self.image) {
+                (Some(cipher), _) if run[0].is_data() => cipher.decrypt(first, bytes),
+                (None, _) if run[0].is_data() => {}
+                (_, Some(image)) if run[0] == Entry::UNWRITTEN && self.is_in_image(first) => {
+                    bytes.copy_from_slice(&read(&**image, first * BLOCK_BYTES, bytes.len()).await?);
+                }
+                _ => bytes.fill(0),
+            }
+            first += run.len() as u64;
+        }
+        Ok(buffer)
+    }
+
+    /// Reads locked blocks of one region as they are stored. Returns the damaged ones too, and records them durably.
+    pub(super) async fn read_verified(
+        &self,
+        region: &Region,
+        blocks: &Range<u64>,
+    ) -> io::Result<(Buffer, Vec<u64>)> {
+        let entries = region.get(blocks);
+        let mut buffer = match entries.iter().any(|entry| entry.is_data()) {
+            true => self.read_stored(self.position(blocks.start), bytes_of(blocks)).await?.buffer,
+            false => Buffer::zeroed(bytes_of(blocks)),
+        };
+        let (mut bad, mut findings) = (Vec::new(), Vec::new());
+        for ((block, entry), bytes) in blocks.clone().zip(entries).zip(buffer.chunks_exact_mut(BLOCK)) {
+            let mut is_intact =
+                if entry.is_data() { Entry::of(bytes) == entry.intact() } else { !entry.is_damaged() };
+            if !is_intact && !entry.is_damaged() {
+                // The fault may have been on the way from the disk.
+                bytes.copy_from_slice(&self.read_stored(self.position(block), BLOCK).await?.buffer);
+                is_intact = Entry::of(bytes) == entry;
+            }
+            bad.extend((!is_intact).then_some(block));
+            if is_intact == entry.is_damaged() {
+                findings.push((block, if is_intact { entry.intact() } else { entry.damaged() }));
+            }
+        }
+        if !findings.is_empty() {
+            let writer = self.writer(region).await?;
+            findings.into_iter().for_each(|(block, entry)| writer.set(block, &[entry]));
+            self.flush().await?;
+        }
+        Ok((buffer, bad))
+    }
+
+    /// A damaged block that is written only in part stays damaged. After a failure, the range has old or new contents.
+    pub async fn write(&self, offset: u64, data: Buffer) -> io::Result<()> {
+        let bytes = offset..offset.saturating_add(data.len() as u64);
+        let blocks = self.blocks(&bytes)?;
+        let _lock = self.block_locks.lock(blocks.clone(), Mode::Exclusive).await;
+        let (data, lost) = if data.len() == bytes_of(&blocks) {
+            (data, Vec::new())
+        } else {
+            self.pad(&bytes, &data).await?
+        };
+        if self.by_region(blocks.clone()).count() == 1 {
+            return self.write_blocks(blocks, data, &lost).await;
+        }
+        for part in self.by_region(blocks.clone()) {
+            let data = Buffer::from(&data[bytes_of(&(blocks.start..part.start))..][..bytes_of(&part)]);
+            self.write_blocks(part, data, &lost).await?;
+        }
+        Ok(())
+    }
+
+    /// Completes the first and the last block of a write with their present contents. Returns those too that are damaged.
+    async fn pad(&self, bytes: &Range<u64>, data: &[u8]) -> io::Result<(Buffer, Vec<u64>)> {
+        let blocks = self.blocks(bytes)?;
+        let (mut padded, mut lost) = (Buffer::zeroed(bytes_of(&blocks)), Vec::new());
+        let edges = [bytes.start, bytes.end].into_iter().filter(|edge| !edge.is_multiple_of(BLOCK_BYTES));
+        let mut edges: Vec<u64> = edges.map(|edge| edge / BLOCK_BYTES).collect();
+        edges.dedup();
+        for block in edges {
+            match self.read_blocks(block..block + 1).await {
+                Ok(present) => padded[bytes_of(&(blocks.start..block))..][..BLOCK].copy_from_slice(&present),
+                Err(error) if is_damage(&error) => lost.push(block),
+                Err(error) => return Err(error),
+            }
+        }
+        padded[bytes.start as usize % BLOCK..][..data.len()].copy_from_slice(data);
+        Ok((padded, lost))
+    }
+
+    async fn write_blocks(&self, blocks: Range<u64>, mut data: Buffer, lost: &[u64]) -> io::Result<()> {
+        let encode = |(block, bytes): (u64, &mut [u8])| {
+            if let Some(cipher) = self.cipher.as_ref().filter(|_| !is_zero(bytes)) {
+                cipher.encrypt(block, bytes);
+            }
+            if lost.contains(&block) { Entry::LOST } else { self.entry_of(block, bytes) }
+        };
+        let entries: Vec<Entry> = blocks.clone().zip(data.chunks_exact_mut(BLOCK)).map(encode).collect();
+        let region = self.region_of(blocks.start).await?;
+        let writer = self.writer(&region).await?;
+        let written = self.write_at(self.position(blocks.start), data).await;
+        match written {
+            Ok(()) => writer.set(blocks.start, &entries),
+            Err(_) => self.after_failed_write(&writer, &region, blocks).await,
+        }
+        written
+    }
+
+    /// The entry of a block that is stored as these bytes.
+    pub(super) fn entry_of(&self, block: u64, stored: &[u8]) -> Entry {
+        if is_zero(stored) { self.zero_entry(block) } else { Entry::of(stored) }
+    }
+
+    fn zero_entry(&self, block: u64) -> Entry {
+        if self.is_in_image(block) { Entry::ZERO } else { Entry::UNWRITTEN }
+    }
+
+    /// A full disk may have taken a part of the write.
+    async fn after_failed_write(&self, writer: &Writer<'_>, region: &Region, blocks: Range<u64>) {
+        for part in split(blocks, SCAN_BLOCKS) {
+            let mut entries = region.get(&part);
+            match self.recompute(part.start, &mut entries).await {
+                Ok(()) => writer.set(part.start, &entries),
+                // The region stays dirty, and is recovered at the next start.
+                Err(error) => return drop(self.fail(format!("the file cannot be read: {error}"))),
+            }
+        }
+    }
+
+    /// The range reads as zeros afterwards, and its whole blocks take no space.
+    pub async fn zero(&self, bytes: Range<u64>) -> io::Result<()> {
+        self.blocks(&bytes)?;
+        let start = bytes.start.next_multiple_of(BLOCK_BYTES).min(bytes.end);
+        let end = (bytes.end - bytes.end % BLOCK_BYTES).max(start);
+        for edge in [bytes.start..start, end..bytes.end].into_iter().filter(|edge| !edge.is_empty()) {
+            self.write(edge.start, Buffer::zeroed((edge.end - edge.start) as usize)).await?;
+        }
+        for part in self.by_region(start / BLOCK_BYTES..end / BLOCK_BYTES) {
+            self.zero_blocks(part).await?;
+        }
+        Ok(())
+    }
+
+    async fn zero_blocks(&self, blocks: Range<u64>) -> io::Result<()> {
+        let _lock = self.block_locks.lock(blocks.clone(), Mode::Exclusive).await;
+        let region = self.region_of(blocks.start).await?;
+        let entries: Vec<Entry> = blocks.clone().map(|block| self.zero_entry(block)).collect();
+        if region.get(&blocks) == entries {
+            return Ok(());
+        }
+        let writer = self.writer(&region).await?;
+        let (offset, bytes) = (self.position(blocks.start), bytes_of(&blocks));
+        let punched = match self.disk.run(Operation::Punch { offset, bytes: bytes as u64 }).await {
+            Err(error) if error.kind() == io::ErrorKind::Unsupported => {
+                self.write_at(offset, Buffer::zeroed(bytes)).await
+            }
+            punched => punched.map(drop),
+        };
+        match punched {
+            Ok(()) => writer.set(blocks.start, &entries),
+            Err(_) => self.after_failed_write(&writer, &region, blocks).await,
+        }
+        punched
+    }
+}

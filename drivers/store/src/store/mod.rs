@@ -1,0 +1,302 @@
+//! A volume's blocks on a [`Disk`].
+//!
+//! ```text
+//!            first write: set the region dirty, sync
+//!   clean ──────────────────────────────────────────▶ dirty      its entries change in memory
+//!     ▲                                                 │
+//!     └── quiet: sync, write the entries, sync, set its checksum in the table
+//! ```
+//! Checksums of dirty regions are not made durable by a flush, because they can be computed again. Two kinds of change to an entry
+//! cannot, and a flush writes them after it has synced the data: a block of the image has been overwritten, or a block has
+//! become damaged or intact.
+
+mod compare;
+mod data;
+mod regions;
+mod scrub;
+
+use std::{
+    cell::{Cell, RefCell},
+    collections::{BTreeMap, BTreeSet},
+    io,
+    ops::Range,
+    rc::Rc,
+};
+
+use tokio::sync::Mutex;
+
+pub use self::compare::{Extent, Source};
+use self::regions::Region;
+use crate::{
+    Buffer, Cipher, damage,
+    disk::{Disk, Operation},
+    layout::{
+        BLOCK, BLOCK_BYTES, Entry, Header, PAGE_ENTRIES, Scrub, Summary, TABLE_PAGE_REGIONS, table_offset,
+    },
+    locks::Locks,
+};
+
+/// One open file.
+pub struct Store {
+    disk: Rc<dyn Disk>,
+    image: Option<Rc<dyn Disk>>,
+    cipher: Option<Rc<Cipher>>,
+    /// As it is on the disk.
+    header: Cell<Header>,
+    /// Whole pages. A summary is set before it is written, so it must be true by then.
+    table: RefCell<Vec<Summary>>,
+    /// All dirty regions that have been recovered, and some clean ones.
+    regions: RefCell<BTreeMap<u64, Rc<Region>>>,
+    /// Regions that were dirty when the file was opened, and have not been loaded since.
+    unrecovered: RefCell<BTreeSet<u64>>,
+    /// Regions whose writers wait for them to be set dirty.
+    wanted: RefCell<BTreeSet<u64>>,
+    /// Pages of entries that the next flush must write, by region and page.
+    urgent: RefCell<BTreeSet<(u64, usize)>>,
+    /// How many blocks of a region are known to be damaged.
+    damaged: RefCell<BTreeMap<u64, u64>>,
+    repaired_blocks: Cell<u64>,
+    block_locks: Locks,
+    region_locks: Locks,
+    /// Held while the header, the table or entries are written.
+    metadata: Mutex<()>,
+    /// Counts the completed changes; `flushed` is its value when the last successful flush started.
+    changes: Cell<u64>,
+    flushed: Cell<u64>,
+    /// Counts the calls of [`Store::tick`].
+    ticks: Cell<u64>,
+    failure: RefCell<Option<String>>,
+}
+
+impl Store {
+    /// Formats an empty disk, durably.
+    pub async fn create(disk: &dyn Disk, header: Header) -> io::Result<()> {
+        header.validate()?;
+        disk.run(Operation::Grow { length: header.file_bytes() }).await?;
+        let table = vec![Summary::EMPTY; header.table_pages() * TABLE_PAGE_REGIONS];
+        for page in 0..header.table_pages() {
+            let buffer = Summary::encode_page(&table, page);
+            disk.run(Operation::Write { offset: table_offset(page), buffer }).await?;
+        }
+        disk.run(Operation::Write { offset: 0, buffer: header.encode() }).await?;
+        disk.run(Operation::Sync).await.map(drop)
+    }
+
+    /// Opens a file. Dirty regions are recovered when they are first used, or by [`Self::tick`].
+    pub async fn open(
+        disk: Rc<dyn Disk>,
+        image: Option<Rc<dyn Disk>>,
+        cipher: Option<Rc<Cipher>>,
+    ) -> io::Result<Self> {
+        // The previous process may have ended between a write and its sync.
+        disk.run(Operation::Sync).await?;
+        let header = Header::decode(&read(&*disk, 0, BLOCK).await?)?;
+        header.validate()?;
+        if disk.length() < header.file_bytes() {
+            return Err(damage("the file is truncated"));
+        }
+        if header.key != cipher.as_ref().map_or(0, |cipher| cipher.fingerprint()) {
+            return Err(io::Error::new(io::ErrorKind::PermissionDenied, "the file has another key"));
+        }
+        if image.as_ref().map_or(0, |image| image.length()) != header.image_bytes {
+            return Err(io::Error::other("the image does not have the length that it had at the start"));
+        }
+        let table =
+            Summary::decode_table(&read(&*disk, table_offset(0), header.table_pages() * BLOCK).await?)?;
+        let regions = |is: fn(Summary) -> bool| -> BTreeSet<u64> {
+            (0..header.regions()).filter(|region| is(table[*region as usize])).collect()
+        };
+        let (dirty, damaged) = (regions(|summary| summary == Summary::DIRTY), regions(Summary::has_damage));
+        let store = Self {
+            disk,
+            image,
+            cipher,
+            header: Cell::new(header),
+            table: RefCell::new(table),
+            regions: RefCell::default(),
+            unrecovered: RefCell::new(dirty),
+            wanted: RefCell::default(),
+            urgent: RefCell::default(),
+            damaged: RefCell::default(),
+            repaired_blocks: Cell::new(header.repaired_blocks),
+            block_locks: Locks::default(),
+            region_locks: Locks::default(),
+            metadata: Mutex::new(()),
+            changes: Cell::new(0),
+            flushed: Cell::new(0),
+            ticks: Cell::new(0),
+            failure: RefCell::default(),
+        };
+        for region in damaged {
+            store.region(region).await?;
+        }
+        Ok(store)
+    }
+
+    pub fn header(&self) -> Header {
+        self.header.get()
+    }
+
+    pub fn cipher(&self) -> Option<Rc<Cipher>> {
+        self.cipher.clone()
+    }
+
+    pub fn damaged_blocks(&self) -> u64 {
+        self.damaged.borrow().values().sum()
+    }
+
+    pub fn repaired_blocks(&self) -> u64 {
+        self.repaired_blocks.get()
+    }
+
+    /// Fails if the store must be opened again.
+    pub fn ensure_usable(&self) -> io::Result<()> {
+        self.failure.borrow().as_ref().map_or(Ok(()), |why| Err(io::Error::other(why.clone())))
+    }
+
+    fn fail(&self, why: String) -> io::Error {
+        io::Error::other(self.failure.borrow_mut().get_or_insert(why).clone())
+    }
+
+    async fn sync(&self) -> io::Result<()> {
+        let synced = self.disk.run(Operation::Sync).await;
+        synced.map_err(|error| self.fail(format!("the file cannot be synced: {error}")))?;
+        self.ensure_usable()
+    }
+
+    async fn write_at(&self, offset: u64, buffer: Buffer) -> io::Result<()> {
+        self.ensure_usable()?;
+        self.disk.run(Operation::Write { offset, buffer }).await.map(drop)
+    }
+
+    /// Makes all completed writes durable. Flushes that arrive during a sync share the next one.
+    pub async fn flush(&self) -> io::Result<()> {
+        let needed = self.changes.get();
+        let _metadata = self.metadata.lock().await;
+        if self.flushed.get() >= needed { self.ensure_usable() } else { self.flush_locked().await }
+    }
+
+    async fn flush_locked(&self) -> io::Result<()> {
+        let (changes, urgent) = (self.changes.get(), self.urgent.take());
+        // Copied before the sync: an entry must not become durable before its block.
+        let pages = urgent.iter().map(|(region, page)| {
+            let regions = self.regions.borrow();
+            let entries = regions.get(region).expect("a dirty region stays in memory").entries.borrow();
+            let part = entries.chunks(PAGE_ENTRIES).nth(*page).expect("the page is within its region");
+            (self.header().entries_offset(*region) + (page * BLOCK) as u64, Entry::encode(part))
+        });
+        let pages: Vec<(u64, Buffer)> = pages.collect();
+        self.sync().await?;
+        if !pages.is_empty() {
+            if let Err(error) = self.write_all(pages).await {
+                self.urgent.borrow_mut().extend(urgent);
+                return Err(error);
+            }
+            self.sync().await?;
+        }
+        self.flushed.set(changes);
+        Ok(())
+    }
+
+    /// Waits for all writes, also after one has failed.
+    async fn write_all(&self, writes: Vec<(u64, Buffer)>) -> io::Result<()> {
+        let writes = writes.into_iter().map(|(offset, buffer)| self.write_at(offset, buffer));
+        futures::future::join_all(writes).await.into_iter().collect()
+    }
+
+    /// Fails for good if another program has replaced the contents of the file, for example with an earlier copy.
+    pub async fn verify_header(&self) -> io::Result<()> {
+        let _metadata = self.metadata.lock().await;
+        self.verify_header_locked().await
+    }
+
+    async fn verify_header_locked(&self) -> io::Result<()> {
+        match read(&*self.disk, 0, BLOCK).await.and_then(|page| Header::decode(&page)) {
+            Ok(found) if found == self.header() => self.ensure_usable(),
+            Ok(_) => Err(self.fail("another program has changed the file".into())),
+            Err(error) => Err(self.fail(format!("the header cannot be read: {error}"))),
+        }
+    }
+
+    /// Flushes, and stores the next generation. A file with that generation has all writes that had completed before this call.
+    pub async fn checkpoint(&self) -> io::Result<u64> {
+        self.flush().await?;
+        let _metadata = self.metadata.lock().await;
+        self.write_header(self.header()).await.map(|()| self.header().generation)
+    }
+
+    pub async fn update_scrub(&self, update: impl FnOnce(&mut Scrub)) -> io::Result<()> {
+        let _metadata = self.metadata.lock().await;
+        let mut header = self.header();
+        update(&mut header.scrub);
+        if header == self.header() { Ok(()) } else { self.write_header(header).await }
+    }
+
+    async fn write_header(&self, header: Header) -> io::Result<()> {
+        self.verify_header_locked().await?;
+        let header =
+            Header { generation: header.generation + 1, repaired_blocks: self.repaired_blocks(), ..header };
+        let written = self.write_at(0, header.encode()).await;
+        written.map_err(|error| self.fail(format!("the header cannot be written: {error}")))?;
+        self.sync().await?;
+        self.header.set(header);
+        Ok(())
+    }
+
+    /// Grows the volume, durably. A size that is not larger changes nothing.
+    pub async fn grow(&self, size_bytes: u64) -> io::Result<()> {
+        let _metadata = self.metadata.lock().await;
+        let (before, after) = (self.header(), Header { size_bytes, ..self.header() });
+        if size_bytes <= before.size_bytes {
+            return Ok(());
+        }
+        after.validate()?;
+        self.disk.run(Operation::Grow { length: after.file_bytes() }).await?;
+        self.table.borrow_mut().resize(after.table_pages() * TABLE_PAGE_REGIONS, Summary::EMPTY);
+        self.write_table((before.table_pages()..after.table_pages()).collect()).await?;
+        self.sync().await?;
+        self.write_header(after).await
+    }
+
+    async fn write_table(&self, pages: BTreeSet<usize>) -> io::Result<()> {
+        let encode = |page| (table_offset(page), Summary::encode_page(&self.table.borrow(), page));
+        self.write_all(pages.into_iter().map(encode).collect()).await
+    }
+
+    /// The blocks that a range of bytes touches.
+    fn blocks(&self, bytes: &Range<u64>) -> io::Result<Range<u64>> {
+        self.ensure_usable()?;
+        if bytes.start >= bytes.end || bytes.end > self.header().size_bytes {
+            return Err(io::Error::new(io::ErrorKind::InvalidInput, "the range is not within the volume"));
+        }
+        Ok(bytes.start / BLOCK_BYTES..bytes.end.div_ceil(BLOCK_BYTES))
+    }
+
+    /// Splits blocks at the boundaries of regions.
+    fn by_region(&self, blocks: Range<u64>) -> impl Iterator<Item = Range<u64>> + use<> {
+        split(blocks, self.header().region_blocks())
+    }
+
+    fn is_in_image(&self, block: u64) -> bool {
+        block * BLOCK_BYTES < self.header().image_bytes
+    }
+
+    fn position(&self, block: u64) -> u64 {
+        self.header().data_offset(block * BLOCK_BYTES)
+    }
+}
+
+async fn read(disk: &dyn Disk, offset: u64, bytes: usize) -> io::Result<Buffer> {
+    disk.run(Operation::Read { offset, buffer: Buffer::zeroed(bytes) }).await
+}
+
+/// Splits a range at the multiples of `unit`.
+pub(crate) fn split(range: Range<u64>, unit: u64) -> impl Iterator<Item = Range<u64>> {
+    let parts = range.start / unit..range.end.div_ceil(unit);
+    let parts = parts.map(move |part| (part * unit).max(range.start)..((part + 1) * unit).min(range.end));
+    parts.filter(|part| !part.is_empty())
+}
+
+fn bytes_of(blocks: &Range<u64>) -> usize {
+    (blocks.end - blocks.start) as usize * BLOCK
+}

@@ -1,0 +1,80 @@
+//! Finds and lists damaged blocks. Checksums cover the ciphertext, so nothing is decrypted.
+
+use std::{io, ops::Range};
+
+use super::{
+    Store, bytes_of,
+    regions::{SCAN_BLOCKS, Stored},
+    split,
+};
+use crate::{
+    damage,
+    layout::{BLOCK_BYTES, Entry, Summary},
+    locks::Mode,
+};
+
+impl Store {
+    /// Verifies the next written blocks from `offset` on, at most 1 MiB. Returns the offset at which to continue, and how many
+    /// bytes were read.
+    pub async fn scrub(&self, offset: u64) -> io::Result<(u64, u64)> {
+        self.ensure_usable()?;
+        let header = self.header();
+        let mut regions = offset / header.region_bytes..header.regions();
+        let Some(index) = regions.find(|region| self.summary(*region) != Summary::EMPTY) else {
+            return Ok((header.size_bytes, 0));
+        };
+        let (region, blocks) = (self.region(index).await?, self.blocks_of(index));
+        if region.stored.get() == Stored::Recomputed {
+            // Setting the region dirty rewrites its entries.
+            self.writer(&region).await?;
+        }
+        let mut parts = split(blocks.start.max(offset / BLOCK_BYTES)..blocks.end, SCAN_BLOCKS);
+        let Some(part) = parts.find(|part| region.get(part).into_iter().any(Entry::is_data)) else {
+            return Ok((blocks.end * BLOCK_BYTES, 0));
+        };
+        let _lock = self.block_locks.lock(part.clone(), Mode::Shared).await;
+        self.read_verified(&region, &part).await?;
+        Ok((part.end * BLOCK_BYTES, bytes_of(&part) as u64))
+    }
+
+    /// The offsets of the first blocks from `offset` on that are known to be damaged.
+    pub async fn damage(&self, offset: u64, count_max: usize) -> io::Result<Vec<u64>> {
+        let first = offset / self.header().region_bytes;
+        let regions: Vec<u64> = self.damaged.borrow().range(first..).map(|(region, _)| *region).collect();
+        let mut found = Vec::new();
+        for index in regions {
+            let blocks = self.blocks_of(index);
+            let entries = self.region(index).await?.get(&blocks);
+            let damaged = blocks.zip(entries).filter(|(_, entry)| entry.is_damaged());
+            found.extend(damaged.map(|(block, _)| block * BLOCK_BYTES).filter(|at| *at >= offset));
+            if found.len() >= count_max {
+                break;
+            }
+        }
+        found.truncate(count_max);
+        Ok(found)
+    }
+
+    fn block_at(&self, offset: u64) -> io::Result<Range<u64>> {
+        self.blocks(&(offset..offset.saturating_add(1)))
+    }
+
+    /// The checksum that a block should have, for [`Self::expect`] on another replica. Fails if that is not known.
+    pub async fn checksum(&self, offset: u64) -> io::Result<u64> {
+        let block = self.block_at(offset)?;
+        let entry = self.region_of(block.start).await?.get(&block)[0];
+        if entry.is_data() { Ok(entry.intact().0) } else { Err(damage("the block has no checksum")) }
+    }
+
+    /// For a block that a resync cannot copy, because it is damaged at the source. If this replica has the block with that
+    /// checksum, it keeps it. Otherwise its block is outdated and counts as damaged, so it is never read.
+    pub async fn expect(&self, offset: u64, checksum: u64) -> io::Result<()> {
+        let (block, expected) = (self.block_at(offset)?, Entry(checksum));
+        let _lock = self.block_locks.lock(block.clone(), Mode::Exclusive).await;
+        let region = self.region_of(block.start).await?;
+        if region.get(&block)[0].intact() != expected {
+            self.writer(&region).await?.set(block.start, &[expected.damaged()]);
+        }
+        Ok(())
+    }
+}

@@ -1,0 +1,183 @@
+//! Flipped bits, unreadable sectors, other keys, and earlier copies of a file.
+
+use std::rc::Rc;
+
+use scp_store::{Source, Store, is_damage};
+
+use crate::{
+    BLOCK, ENCRYPTED, SMALL, Shape,
+    disk::{SECTOR, SimDisk},
+    filled, run, sectors,
+};
+
+/// A clean store with data in blocks 2 to 4 and 24, and a trimmed block 6.
+async fn written(shape: Shape) -> (Rc<SimDisk>, Store) {
+    let (disk, store) = shape.create(1).await;
+    store.write(2 * BLOCK, filled(1, 3 * BLOCK)).await.unwrap();
+    store.zero(6 * BLOCK..7 * BLOCK).await.unwrap();
+    store.write(24 * BLOCK, filled(2, BLOCK)).await.unwrap();
+    store.clean().await.unwrap();
+    (disk, store)
+}
+
+async fn scrub(store: &Store) -> Vec<u64> {
+    let mut offset = 0;
+    while offset < store.header().size_bytes {
+        offset = store.scrub(offset).await.unwrap().0;
+    }
+    store.damage(0, 100).await.unwrap().into_iter().map(|offset| offset / BLOCK).collect()
+}
+
+#[test]
+fn no_flipped_bit_and_no_zeroed_sector_is_ever_read_as_data() {
+    run(async {
+        let (disk, store) = written(ENCRYPTED).await;
+        let expected = sectors(&store.read(0, SMALL.size as usize).await.unwrap());
+        let places = disk.sectors().into_iter().flat_map(|it| [0, 16, 23, 48, 511, 512].map(|at| (it, at)));
+        for (sector, at) in places {
+            let (disk, offset) = (disk.after_power_cut(0), sector * SECTOR as u64);
+            if at == 512 {
+                disk.corrupt(offset, |bytes| bytes.fill(0))
+            } else {
+                disk.flip(offset + at)
+            }
+            let store = match ENCRYPTED.open(disk).await {
+                Ok(store) => store,
+                Err(error) => {
+                    assert!(is_damage(&error) && offset < 2 * BLOCK, "sector {sector}: {error}");
+                    continue;
+                }
+            };
+            let damaged = scrub(&store).await;
+            for (block, expected) in (0..).zip(expected.chunks(8)) {
+                match store.read(block * BLOCK, BLOCK as usize).await {
+                    Ok(found) => assert_eq!(sectors(&found), expected, "sector {sector}, byte {at}"),
+                    Err(error) => assert!(is_damage(&error) && damaged.contains(&block), "{error}"),
+                }
+            }
+        }
+    });
+}
+
+#[test]
+fn damage_stays_known_through_power_cuts_until_the_block_is_overwritten() {
+    run(async {
+        let (disk, store) = written(SMALL).await;
+        // In a dirty region, whose checksums recovery computes again.
+        store.write(0, filled(3, BLOCK)).await.unwrap();
+        disk.flip(store.header().data_offset(3 * BLOCK + 7));
+        disk.unreadable.borrow_mut().insert(store.header().data_offset(24 * BLOCK) / SECTOR as u64);
+        assert_eq!(scrub(&store).await, [3, 24]);
+        for seed in 0..8 {
+            let store = SMALL.open(disk.after_power_cut(seed)).await.unwrap();
+            assert!(is_damage(&store.read(2 * BLOCK, 2 * BLOCK as usize).await.unwrap_err()));
+        }
+        store.write(3 * BLOCK, filled(4, 512)).await.unwrap();
+        assert!(is_damage(&store.read(3 * BLOCK, SECTOR).await.unwrap_err()), "the rest is unknown");
+        store.clean().await.unwrap();
+        assert_eq!(SMALL.open(disk.after_power_cut(0)).await.unwrap().damaged_blocks(), 2);
+        store.write(3 * BLOCK, filled(1, BLOCK)).await.unwrap();
+        store.write(24 * BLOCK, filled(2, BLOCK)).await.unwrap();
+        store.checkpoint().await.unwrap();
+        let store = SMALL.open(disk.after_power_cut(0)).await.unwrap();
+        assert_eq!((scrub(&store).await, store.repaired_blocks()), (vec![], 2));
+    });
+}
+
+#[test]
+fn a_damaged_checksum_is_recomputed_and_lost_entries_are_not_trusted_after_a_crash() {
+    run(async {
+        let (disk, store) = written(SMALL).await;
+        let entries = store.header().entries_offset(0);
+        disk.flip(entries + 2 * 8 + 3);
+        let store = SMALL.open(disk.clone()).await.unwrap();
+        assert!(scrub(&store).await.is_empty());
+        store.clean().await.unwrap();
+        disk.corrupt(entries, |bytes| bytes.fill(0));
+        let store = SMALL.open(disk.clone()).await.unwrap();
+        assert_eq!(scrub(&store).await.len(), 8);
+        assert_eq!(SMALL.open(disk.after_power_cut(0)).await.unwrap().damaged_blocks(), 8);
+        disk.observer.replace(Some(Box::new(|disk| {
+            let store = run(SMALL.open(disk.after_power_cut(disk.operations()))).unwrap();
+            assert!(
+                is_damage(&run(store.read(2 * BLOCK, SECTOR)).unwrap_err()),
+                "it must not show the image"
+            );
+        })));
+        store.write(0, filled(5, BLOCK)).await.unwrap();
+        store.clean().await.unwrap();
+    });
+}
+
+#[test]
+fn an_encrypted_file_has_no_plaintext_and_opens_only_with_its_key() {
+    run(async {
+        assert!(written(SMALL).await.0.contains(&[1; 16]));
+        let (disk, _) = written(ENCRYPTED).await;
+        assert!(!disk.contains(&[1; 16]));
+        for key in [None, Some(8)] {
+            let error = Shape { key, ..SMALL }.open(disk.clone()).await.err().unwrap();
+            assert!(!is_damage(&error), "the file is intact");
+        }
+    });
+}
+
+#[test]
+fn a_store_stops_when_an_earlier_header_is_put_back() {
+    run(async {
+        let (disk, store) = written(SMALL).await;
+        let mut earlier = Vec::new();
+        disk.corrupt(0, |bytes| earlier = bytes.to_vec());
+        store.checkpoint().await.unwrap();
+        disk.corrupt(0, |bytes| bytes.copy_from_slice(&earlier));
+        assert!(store.checkpoint().await.is_err() && store.read(0, SECTOR).await.is_err());
+    });
+}
+
+#[test]
+fn digests_differ_only_where_contents_differ() {
+    run(async {
+        let ((disk, one), (_, other)) = (written(ENCRYPTED).await, written(ENCRYPTED).await);
+        // The same contents in another way, other contents, and damage.
+        other.write(6 * BLOCK, filled(0, BLOCK)).await.unwrap();
+        other.write(30 * BLOCK, filled(0, BLOCK)).await.unwrap();
+        other.write(13 * BLOCK, filled(9, 512)).await.unwrap();
+        disk.flip(one.header().data_offset(24 * BLOCK));
+        assert_eq!(scrub(&one).await, [24]);
+        for region in 0..5 {
+            let is_equal =
+                one.region_digest(region).await.unwrap() == other.region_digest(region).await.unwrap();
+            assert_eq!(is_equal, region != 1);
+        }
+        let parts = one
+            .digests(1, 2 * BLOCK)
+            .await
+            .unwrap()
+            .into_iter()
+            .zip(other.digests(1, 2 * BLOCK).await.unwrap());
+        assert_eq!(parts.map(|(one, other)| one == other).collect::<Vec<_>>(), [true, true, false, true]);
+
+        // The other replica keeps a block that the damaged one should have, and invalidates an outdated one.
+        let checksum = one.checksum(24 * BLOCK).await.unwrap();
+        other.expect(24 * BLOCK, checksum).await.unwrap();
+        assert_eq!(other.read(24 * BLOCK, 1).await.unwrap()[0], 2);
+        other.write(24 * BLOCK, filled(3, BLOCK)).await.unwrap();
+        other.expect(24 * BLOCK, checksum).await.unwrap();
+        assert!(is_damage(&other.read(24 * BLOCK, 1).await.unwrap_err()));
+
+        let extents = one.extents(0..SMALL.size).await.unwrap();
+        let extents: Vec<_> = extents.into_iter().map(|it| (it.bytes / BLOCK, it.source)).collect();
+        let (image, data, hole) = (Source::Image, Source::Data, Source::Hole);
+        let expected = [
+            (2, image),
+            (3, data),
+            (1, image),
+            (1, Source::Zeroed),
+            (13, image),
+            (4, hole),
+            (1, data),
+            (7, hole),
+        ];
+        assert_eq!(extents, expected);
+    });
+}

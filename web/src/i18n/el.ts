@@ -42,6 +42,7 @@ export const catalog: Catalog = {
   Account: "Λογαριασμός",
   Action: "Ενέργεια",
   Actions: "Ενέργειες",
+  "Add a LUN": "Προσθήκη LUN",
   "Add a member": "Προσθήκη μέλους",
   "Add a route": "Προσθήκη διαδρομής",
   "Add a rule": "Προσθήκη κανόνα",
@@ -49,6 +50,7 @@ export const catalog: Catalog = {
   "Add a user": "Προσθήκη χρήστη",
   "Add an external network": "Προσθήκη εξωτερικού δικτύου",
   "Add an SSH key": "Προσθήκη κλειδιού SSH",
+  "Add or grow a logical volume": "Προσθήκη ή επέκταση λογικού τόμου",
   Address: "Διεύθυνση",
   "Address range": "Εύρος διευθύνσεων",
   Addresses: "Διευθύνσεις",
@@ -75,11 +77,15 @@ export const catalog: Catalog = {
   "Correct the marked fields.": "Διορθώστε τα επισημασμένα πεδία.",
   "Files that the application writes anywhere else are lost. Separate the directories with commas.":
     "Τα αρχεία που γράφει η εφαρμογή οπουδήποτε αλλού χάνονται. Χωρίστε τους καταλόγους με κόμματα.",
+  "LVM volume group": "Ομάδα τόμων LVM",
   "One on each line, such as SITE_NAME=Market.": "Μία σε κάθε γραμμή, όπως SITE_NAME=Market.",
+  "Overwrite data of no known format": "Αντικατάσταση δεδομένων άγνωστης μορφής",
   "The change may have been made. You can submit this form again, unchanged.":
     "Η αλλαγή ίσως έχει γίνει. Μπορείτε να υποβάλετε ξανά αυτή τη φόρμα, χωρίς αλλαγές.",
   "The city's settings for applications were changed": "Οι ρυθμίσεις της πόλης για τις εφαρμογές άλλαξαν",
+  "The disks of one SAN are one failure domain.": "Οι δίσκοι ενός SAN αποτελούν έναν τομέα αστοχίας.",
   "The drain has ended.": "Η εκκένωση ολοκληρώθηκε.",
+  "The LUN is formatted if it is empty.": "Το LUN διαμορφώνεται αν είναι κενό.",
   "The timeline lags up to five minutes. For a later moment, type it in the form.":
     "Το χρονολόγιο καθυστερεί έως πέντε λεπτά. Για μεταγενέστερη στιγμή, πληκτρολογήστε τη στη φόρμα.",
   "Workloads that have yet to move: {count}.": "Φόρτοι εργασίας που δεν έχουν μετακινηθεί ακόμη: {count}.",

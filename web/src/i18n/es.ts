@@ -41,6 +41,7 @@ export const catalog: Catalog = {
   Account: "Cuenta",
   Action: "Acción",
   Actions: "Acciones",
+  "Add a LUN": "Añadir un LUN",
   "Add a member": "Añadir un miembro",
   "Add a route": "Añadir una ruta",
   "Add a rule": "Añadir una regla",
@@ -48,6 +49,7 @@ export const catalog: Catalog = {
   "Add a user": "Añadir un usuario",
   "Add an external network": "Añadir una red externa",
   "Add an SSH key": "Añadir una clave SSH",
+  "Add or grow a logical volume": "Añadir o ampliar un volumen lógico",
   Address: "Dirección",
   "Address range": "Rango de direcciones",
   Addresses: "Direcciones",
@@ -73,11 +75,15 @@ export const catalog: Catalog = {
   "Correct the marked fields.": "Corrija los campos marcados.",
   "Files that the application writes anywhere else are lost. Separate the directories with commas.":
     "Los archivos que la aplicación escriba en otro lugar se pierden. Separe los directorios con comas.",
+  "LVM volume group": "Grupo de volúmenes LVM",
   "One on each line, such as SITE_NAME=Market.": "Una por línea, como SITE_NAME=Market.",
+  "Overwrite data of no known format": "Sobrescribir datos de formato desconocido",
   "The change may have been made. You can submit this form again, unchanged.":
     "Puede que el cambio se haya realizado. Puede enviar este formulario de nuevo, sin modificarlo.",
   "The city's settings for applications were changed": "Se cambió la configuración de la ciudad para las aplicaciones",
+  "The disks of one SAN are one failure domain.": "Los discos de una SAN son un único dominio de fallo.",
   "The drain has ended.": "El vaciado ha terminado.",
+  "The LUN is formatted if it is empty.": "El LUN se formatea si está vacío.",
   "The timeline lags up to five minutes. For a later moment, type it in the form.":
     "La línea de tiempo lleva hasta cinco minutos de retraso. Para un momento posterior, escríbalo en el formulario.",
   "Workloads that have yet to move: {count}.": "Cargas de trabajo que faltan por mover: {count}.",

@@ -40,6 +40,7 @@ export const catalog: Catalog = {
   Account: "Conta",
   Action: "Ação",
   Actions: "Ações",
+  "Add a LUN": "Adicionar um LUN",
   "Add a member": "Adicionar um membro",
   "Add a route": "Adicionar uma rota",
   "Add a rule": "Adicionar uma regra",
@@ -47,6 +48,7 @@ export const catalog: Catalog = {
   "Add a user": "Adicionar um utilizador",
   "Add an external network": "Adicionar uma rede externa",
   "Add an SSH key": "Adicionar uma chave SSH",
+  "Add or grow a logical volume": "Adicionar ou aumentar um volume lógico",
   Address: "Endereço",
   "Address range": "Intervalo de endereços",
   Addresses: "Endereços",
@@ -73,11 +75,15 @@ export const catalog: Catalog = {
   "Correct the marked fields.": "Corrija os campos assinalados.",
   "Files that the application writes anywhere else are lost. Separate the directories with commas.":
     "Os ficheiros que a aplicação escrever noutro local perdem-se. Separe as pastas com vírgulas.",
+  "LVM volume group": "Grupo de volumes LVM",
   "One on each line, such as SITE_NAME=Market.": "Uma por linha, como SITE_NAME=Market.",
+  "Overwrite data of no known format": "Substituir dados de formato desconhecido",
   "The change may have been made. You can submit this form again, unchanged.":
     "A alteração pode ter sido feita. Pode submeter este formulário de novo, sem o alterar.",
   "The city's settings for applications were changed": "As definições da cidade para aplicações foram alteradas",
+  "The disks of one SAN are one failure domain.": "Os discos de uma SAN são um único domínio de falha.",
   "The drain has ended.": "O esvaziamento terminou.",
+  "The LUN is formatted if it is empty.": "O LUN é formatado se estiver vazio.",
   "The timeline lags up to five minutes. For a later moment, type it in the form.":
     "A linha do tempo tem até cinco minutos de atraso. Para um momento posterior, escreva-o no formulário.",
   "Workloads that have yet to move: {count}.": "Cargas de trabalho ainda por mover: {count}.",

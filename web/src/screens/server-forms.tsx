@@ -4,8 +4,8 @@ import { send, url } from "../api/client";
 import { useGet } from "../api/hooks";
 import { city } from "../api/live";
 import type { Api } from "../api/types";
-import { commandLine, on } from "../forms/command";
-import { action, destructive, thenOpen, thenShow } from "../forms/model";
+import { commandLine, gibToMib, on, option, size } from "../forms/command";
+import { action, advanced, checkboxField, destructive, sizeField, thenOpen, thenShow } from "../forms/model";
 import { t } from "../i18n";
 import { dateTime } from "../i18n/format";
 import { useStore } from "../store";
@@ -154,6 +154,53 @@ export const addDisk = (node: Node, device: Api["Device"]) =>
     confirm: () => device.path,
     command: () => on("storage add", node, device.name),
     run: () => send("POST", `/v1/nodes/${node.id}/disks`, { device: device.name } satisfies Api["DiskAdd"]),
+  }));
+
+export const addLun = (node: Node) =>
+  may.operate() &&
+  destructive(t("Add a LUN"), () => ({
+    title: `${t("Add a LUN")}: ${node.name}`,
+    fields: {
+      device: { label: "URL", hint: "iscsi://10.0.0.9/iqn.2001-04.org.example:scp/1" },
+      user: { label: `${t("User")} (CHAP)`, optional: true, autocomplete: "off" },
+      chap: { label: `${t("Password")} (CHAP)`, type: "password", optional: true, autocomplete: "new-password" },
+      san: advanced({ label: "SAN", hint: t("The disks of one SAN are one failure domain."), optional: true }),
+      overwrite: advanced(checkboxField(t("Overwrite data of no known format"))),
+    },
+    loses: (it) =>
+      it.overwrite ? t("The disk is formatted. Everything on it is lost.") : t("The LUN is formatted if it is empty."),
+    confirm: (it) => !!it.overwrite && node.name,
+    command: (it) =>
+      on(
+        "storage add",
+        node,
+        it.device,
+        option("--chap-user", it.user),
+        option("--san", it.san),
+        !!it.overwrite && "--overwrite",
+      ),
+    run: (it) =>
+      send("POST", `/v1/nodes/${node.id}/disks`, {
+        device: it.device,
+        chap: it.user || it.chap ? { user: it.user, password: it.chap } : undefined,
+        san: it.san || undefined,
+        overwrite: !!it.overwrite,
+      } satisfies Api["DiskAdd"]),
+  }));
+
+export const addLogicalVolume = (node: Node) =>
+  may.operate() &&
+  action(t("Add or grow a logical volume"), () => ({
+    title: `${t("Add or grow a logical volume")}: ${node.name}`,
+    fields: {
+      group: { label: t("LVM volume group"), apiName: "lvm.group" },
+      gib: sizeField(t("Disk"), 100 * 1024, "lvm.size_mib"),
+    },
+    command: (it) => on("storage add", node, option("--lvm", it.group), "--size", size(gibToMib(it.gib))),
+    run: (it) =>
+      send("POST", `/v1/nodes/${node.id}/disks`, {
+        lvm: { group: it.group, size_mib: gibToMib(it.gib) },
+      } satisfies Api["DiskAdd"]),
   }));
 
 export const removeDisk = (node: Node, disk: Api["Disk"]) =>

@@ -14,7 +14,16 @@ import { Loaded, Said } from "../ui/notices";
 import { Ago, Codes, Meter, Phase, Section } from "../ui/parts";
 import { Table } from "../ui/Table";
 import { ResourceMeters } from "./Overview";
-import { addDisk, addServer, approve, DrainProgress, removeDisk, serverActions } from "./server-forms";
+import {
+  addDisk,
+  addLogicalVolume,
+  addLun,
+  addServer,
+  approve,
+  DrainProgress,
+  removeDisk,
+  serverActions,
+} from "./server-forms";
 import { nodePhase, useWorkloads, WorkloadList } from "./workloads";
 
 type Node = Api["Node"];
@@ -51,7 +60,17 @@ function Disks({ item }: { item: Node }) {
   const devices = useAll<Api["Device"]>(phaseOf(item) !== "down" && `/v1/nodes/${item.id}/devices`);
   return (
     <>
-      <Section title={t("Disks for volumes")}>
+      <Section
+        title={t("Disks for volumes")}
+        aside={
+          phaseOf(item) !== "down" && (
+            <div class="actions">
+              <ActionButton action={addLun(item)} />
+              <ActionButton action={addLogicalVolume(item)} />
+            </div>
+          )
+        }
+      >
         <Loaded from={disks}>
           {(all) => (
             <Table
@@ -71,7 +90,8 @@ function Disks({ item }: { item: Node }) {
                   t("Allocated capacity"),
                   (it) => <Meter label="" used={it.allocated_mib} total={it.offered_mib} format={mib} />,
                 ],
-                [t("Replicas"), (it) => it.copies],
+                [t("Replicas"), (it) => it.copies + (it.database_members ?? 0)],
+                all.some((it) => it.san) && ["SAN", (it) => it.san],
                 may.operate() && ["", (it) => <ActionButton action={removeDisk(item, it)} look="small" />],
               ]}
             />

@@ -219,6 +219,9 @@ impl World {
                     self.core.compared(node, Some(differing));
                     self.act();
                 }
+                Action::ReadChecksum { .. } | Action::ExpectChecksum { .. } => {
+                    unreachable!("no simulated block is damaged")
+                }
                 Action::Disconnect { node } => {
                     self.disks.get_mut(&node).expect("it has a copy").is_linked = false;
                 }

@@ -227,7 +227,8 @@ impl Copy {
 
     fn fact(&self, volume: ResourceId) -> Fact {
         let Self { epoch, size_mib, serves, is_running, defect, accepted, .. } = *self;
-        Fact::Replica(ReplicaFact { volume, epoch, serves, size_mib, is_running, defect, accepted })
+        let file = Default::default();
+        Fact::Replica(ReplicaFact { volume, epoch, serves, size_mib, is_running, defect, accepted, file })
     }
 }
 

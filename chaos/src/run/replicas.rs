@@ -14,6 +14,8 @@ use crate::{
     workload::Workload,
 };
 
+/// Replicas of the released programs are converted after the upgrade, one after the other.
+const CONVERTED_WITHIN: Duration = Duration::from_secs(120);
 /// Acknowledged after the backup and before the damage.
 const RECORDS_AT_RISK: usize = 50;
 
@@ -75,7 +77,13 @@ impl Run {
 
     /// Damages the replica while its server is off. Once it is in sync again, the other replica's server is lost.
     fn damage_replica(&mut self, step: &Step, damage: Damage, name: &str) -> Result<String> {
-        let volume = volume::whole(&self.city)?;
+        let converted = wait_until(CONVERTED_WITHIN, || {
+            pause(LOOK_EVERY);
+            let volume = volume::whole(&self.city).ok()?;
+            let has_checksums = |format: Option<&str>| format.is_some_and(|format| format != "qcow2");
+            volume.spec.replicas.iter().all(|it| has_checksums(it.format.as_deref())).then_some(volume)
+        });
+        let volume = converted.context("the replicas are not in sync, or are still qcow2")?;
         let mut holders = volume.spec.replicas.iter().map(|replica| replica.node.name.clone());
         let other = holders.find(|holder| holder != name).context("there is no other replica")?;
         if matches!(damage, Damage::Restore | Damage::RestoreVolumes) {
@@ -117,7 +125,7 @@ impl Run {
         let data = copies::data(&self.city, name)?;
         let mut files = fs::read_dir(data.join("volumes").join(volume))?
             .flatten()
-            .map(|dir| dir.path().join("disk.qcow2"));
+            .map(|dir| dir.path().join("disk.raw"));
         let file = files.find(|file| file.exists()).context("the server has no replica")?;
         match damage {
             Damage::Restore => copies::copy(&copies::backup(&self.city, name)?, &data),

@@ -1,4 +1,5 @@
-//! Volume replicas on this node. Each is a qcow2 file that its own process serves to exactly one head (the volume's frontend).
+//! Volume replicas on this node. Each is a file that its own process serves to exactly one head (the volume's frontend): in
+//! the platform's format (`native`), or as qcow2 until it has been converted.
 //!
 //! ```text
 //! create the file ─▶ start its process ─▶ fence all earlier heads ─▶ serve the assigned head
@@ -11,37 +12,36 @@
 //! - A replica in sync whose file is missing, truncated or outdated is not served, and not changed: see [`stamp`].
 //! - The next op completes any interrupted work.
 
+mod qcow2;
+
 use std::{
     collections::BTreeSet,
     fs, io,
     os::unix::fs::{PermissionsExt, chown},
     path::{Path, PathBuf},
-    process::Command,
     time::Duration,
 };
 
 use rustix::fs::{FlockOperation, flock};
 use scp_drivers::{
     DriverError,
-    disk::{
-        DiskCache, cache_of, close_to_others, disk_error, link_base, make_dir, overlay_of, replace, sync_dir,
-    },
+    disk::{close_to_others, disk_error, link_base, make_dir, replace, sync_dir},
     process,
 };
-use scp_host::tripwire;
 use scp_model::{
     DiskId, Epoch, NodeId, ResourceId,
-    fact::ReplicaFact,
-    image::ImageFormat,
+    fact::{ReplicaFact, ReplicaFile},
     op::EnsureReplica,
     op::Serves,
-    volume::{Defect, Mark},
+    volume::{Defect, Mark, ReplicaFormat},
 };
 use serde_json::{Value, json};
 
 use crate::{
+    daemon::control::Request,
     disks::place,
     frozen,
+    native::{self, Native},
     paths::Paths,
     qmp::Monitor,
     stamp::{self, ReplicaFiles},
@@ -53,16 +53,16 @@ pub(crate) const NODE: &str = "copy";
 /// Ids of exports that heads write to begin so.
 const HEAD: &str = "x";
 const LOOK_EVERY: Duration = Duration::from_millis(1);
-/// Of the process, until it takes orders.
-const UP_WITHIN: Duration = Duration::from_secs(20);
 /// Whoever serves a guest's bytes needs no more rights than the guest's own process.
 const USER: &str = "libvirt-qemu";
 
 /// What this node has of a volume's copy.
+#[derive(Clone)]
 pub struct Copies {
     pub paths: Paths,
     /// Where images are, by their digests.
     pub bases: PathBuf,
+    pub native: Native,
 }
 
 /// Holds others off the process of a copy: the gate, and whoever makes it.
@@ -94,15 +94,23 @@ pub fn served(paths: &Paths, volume: ResourceId) -> Option<Serves> {
 
 /// Cuts everybody off, then serves the one who is named; under a [`Turn`].
 pub async fn serve(paths: &Paths, volume: ResourceId, head: Option<Serves>) -> io::Result<()> {
+    let note = |head: Serves| {
+        fs::write(paths.running(volume).join("serves"), format!("{} {}", head.epoch.0, head.node))
+    };
+    if native::is_serving(paths, volume) {
+        stamp::found(fs::remove_file(paths.running(volume).join("serves")))?;
+        native::request(paths, volume, Request::Serve(head.map(|head| head.epoch))).await?;
+        return head.map_or(Ok(()), note);
+    }
     let mut monitor = Monitor::open(&paths.copy_monitor(volume)).await?;
     cut_off(paths, volume, &mut monitor).await?;
-    let Some(Serves { epoch, node }) = head else { return Ok(()) };
+    let Some(head @ Serves { epoch, .. }) = head else { return Ok(()) };
     let export = json!({
         "type": "nbd", "id": format!("{HEAD}{}", epoch.0), "node-name": frozen::top(&mut monitor).await?,
         "name": export(epoch), "writable": true, "allocation-depth": true,
     });
     monitor.order("block-export-add", export).await?;
-    fs::write(paths.running(volume).join("serves"), format!("{} {node}", epoch.0))
+    note(head)
 }
 
 /// Ends what heads write through. Whatever they sent is carried out or dropped when this returns.
@@ -153,9 +161,10 @@ impl Copies {
             }
             let files = ReplicaFiles::new(&self.paths, volume, epoch);
             let defect = files.defect();
-            let size = size_of(&dir.join(DISK)).ok().or(defect.map(|_| 0))?;
+            let size = size_of(&dir).ok().or(defect.map(|_| 0))?;
             // The next order replaces a daemon whose file is no longer the one that it opened.
             let is_running = is_running && !matches!(files.verify(), Ok(None));
+            let file = self.file_fact(volume).filter(|_| is_running && Some(epoch) == newest);
             let head = served(&self.paths, volume).filter(|_| is_running && Some(epoch) == newest);
             let (serves, size_mib) = (head.map(|head| head.epoch), size >> 20);
             Some(ReplicaFact {
@@ -166,9 +175,20 @@ impl Copies {
                 is_running,
                 defect,
                 accepted: files.acceptance(),
+                file: file.unwrap_or_default(),
             })
         };
         Ok(epochs.into_iter().filter_map(fact).collect())
+    }
+
+    /// Of the replica whose process runs.
+    fn file_fact(&self, volume: ResourceId) -> Option<ReplicaFile> {
+        let mut file = ReplicaFile::default();
+        file.storage.format = Some(ReplicaFormat::Qcow2);
+        if native::is_serving(&self.paths, volume) {
+            file = native::status(&self.paths, volume)?;
+        }
+        Some(ReplicaFile { is_converting: self.native.conversions.is_running(volume), ..file })
     }
 
     pub async fn ensure(&self, order: &EnsureReplica) -> Result<(), DriverError> {
@@ -191,12 +211,13 @@ impl Copies {
         if !self.may_serve(order).await.map_err(failed)? {
             return Ok(());
         }
-        self.make(order, &dir).map_err(|error| match error.kind() {
+        self.make(order, &dir).await.map_err(|error| match error.kind() {
             io::ErrorKind::NotFound => DriverError::retryable(&doing, "its image is not on this node yet"),
             _ => disk_error(&doing, &error),
         })?;
         if order.is_dormant {
             // No head writes, and the last one's acknowledged writes were flushed.
+            let _ = native::request(&self.paths, order.volume, Request::Clean).await;
             return self.stop(order.volume).await.map_err(failed);
         }
         // Written before it holds: a head that was served once is never followed by an older one.
@@ -213,14 +234,14 @@ impl Copies {
         }
         self.start(order, &dir).await.map_err(failed)?;
         let is_served = served(&self.paths, order.volume) == order.serves;
-        let has_size = size_of(&dir.join(DISK)).map_err(failed)? == order.size_mib << 20;
-        if is_served && has_size && order.serves.is_some() {
-            return Ok(());
-        }
+        let has_size = size_of(&dir).map_err(failed)? == order.size_mib << 20;
         if !has_size {
             self.resize(order).await.map_err(failed)?;
         }
-        serve(&self.paths, order.volume, order.serves).await.map_err(failed)
+        if !(is_served && has_size && order.serves.is_some()) {
+            serve(&self.paths, order.volume, order.serves).await.map_err(failed)?;
+        }
+        self.follow_storage_order(order).await.map_err(failed)
     }
 
     /// Checks the replica's file. A damaged one is kept as it is while the replica is in sync, and discarded once it is stale.
@@ -228,13 +249,18 @@ impl Copies {
         let (volume, running) = (order.volume, self.paths.running(order.volume));
         let files = ReplicaFiles::new(&self.paths, volume, order.epoch);
         files.set_acceptance(order.accepted)?;
-        if process::find(&running.join("copy.pid")).is_some() && files.verify()?.is_some() {
+        // An earlier `scpd` may have ended before it sent the key.
+        let is_open =
+            !native::is_serving(&self.paths, volume) || native::status(&self.paths, volume).is_some();
+        if process::find(&running.join("copy.pid")).is_some() && is_open && files.verify()?.is_some() {
             return Ok(true);
         }
         process::kill(&running.join("copy.pid")).await?;
         let _ = fs::remove_file(running.join("serves"));
         place::locate(&self.paths, volume, order.epoch, order.disk)?;
         frozen::remove_saved(&self.paths, volume)?;
+        self.native.conversions.cancel(volume);
+        files.finish_switch()?;
         if let Some((_, digest)) = &order.base {
             files.repair_base(&self.bases.join(format!("{digest}.img")))?;
         }
@@ -255,105 +281,66 @@ impl Copies {
     }
 
     /// The file, whole or not at all.
-    fn make(&self, order: &EnsureReplica, dir: &Path) -> io::Result<()> {
-        if dir.join(DISK).try_exists()? {
+    async fn make(&self, order: &EnsureReplica, dir: &Path) -> io::Result<()> {
+        let file = native::file_in(dir);
+        if file.try_exists()? {
             // An earlier release let everybody on the server read it. A needless change would look like a restore.
-            let is_open = fs::metadata(dir.join(DISK))?.permissions().mode() & 0o077 != 0;
-            return if is_open { close_to_others(&dir.join(DISK)) } else { Ok(()) };
+            let is_open = fs::metadata(&file)?.permissions().mode() & 0o077 != 0;
+            return if is_open { close_to_others(&file) } else { Ok(()) };
         }
         let place = place::prepare(&self.paths, order.volume, order.epoch, order.disk)?;
-        let half = self.half(order, dir, &place)?;
-        if let Some((user, group)) = user() {
-            chown(&half, Some(user), Some(group))?;
+        if let Some((_, digest)) = &order.base {
+            link_base(&self.bases.join(format!("{digest}.img")), &dir.join(BASE))?;
+            ReplicaFiles::new(&self.paths, order.volume, order.epoch).confirm_base()?;
         }
+        let (half, name) =
+            if order.storage.format == ReplicaFormat::Qcow2 || self.adopts_file(order, &place)? {
+                let half = self.half(order, dir, &place)?;
+                if let Some((user, group)) = user() {
+                    chown(&half, Some(user), Some(group))?;
+                }
+                (half, DISK)
+            } else {
+                let (copies, order, within) = (self.clone(), order.clone(), place.clone());
+                let create = move || {
+                    native::block_on(async {
+                        copies.create_store(&order, &within, order.size_mib << 20).await.map(drop)
+                    })
+                };
+                tokio::task::spawn_blocking(create).await.map_err(io::Error::other)??;
+                (place.join(native::UNFINISHED), native::FILE)
+            };
         close_to_others(&half)?;
         fs::File::open(&half)?.sync_all()?;
         stamp::stamp_new(&place, &half)?;
-        fs::rename(&half, place.join(DISK))?;
+        fs::rename(&half, place.join(name))?;
         sync_dir(&place)?;
         place::link(&place, dir)?;
         sync_dir(dir)
     }
 
-    /// The file as it begins, on what it stands on: empty, or what a VM wrote to it before it was a volume.
-    fn half(&self, order: &EnsureReplica, dir: &Path, place: &Path) -> io::Result<PathBuf> {
-        let taken = place.join("taken.qcow2");
-        if let Some(file) = order.file {
-            match fs::rename(overlay_of(&self.paths.files_of_vms(), file.vm, file.epoch), &taken) {
-                // It was taken before, or the VM never started.
-                Err(error) if error.kind() != io::ErrorKind::NotFound => return Err(error),
-                Ok(()) | Err(_) => sync_dir(place)?,
-            }
-        }
-        let is_taken = taken.exists();
-        let half = if is_taken { taken } else { place.join("half.qcow2") };
-        let mut command = Command::new("qemu-img");
-        command.args([if is_taken { "rebase" } else { "create" }, "-q", "-f", "qcow2"]);
-        if let Some((format, digest)) = &order.base {
-            link_base(&self.bases.join(format!("{digest}.img")), &dir.join(BASE))?;
-            ReplicaFiles::new(&self.paths, order.volume, order.epoch).confirm_base()?;
-            // Not opened: from another disk it has another path.
-            command.args(["-u", "-F", format_word(*format), "-b"]).arg(dir.join(BASE));
-        }
-        command.arg(&half);
-        if !is_taken {
-            command.arg(format!("{}M", order.size_mib));
-        }
-        let done = command.output()?;
-        match done.status.success() {
-            true => Ok(half),
-            false => {
-                let said = String::from_utf8_lossy(&done.stderr).trim().to_owned();
-                Err(io::Error::other(format!("qemu-img: {said}")))
-            }
-        }
-    }
-
     /// Its process, which serves nobody yet.
-    async fn start(&self, order: &EnsureReplica, dir: &Path) -> io::Result<()> {
+    pub(crate) async fn start(&self, order: &EnsureReplica, dir: &Path) -> io::Result<()> {
         let running = self.paths.running(order.volume);
         let pid = running.join("copy.pid");
         if process::find(&pid).is_some() {
             return Ok(());
         }
         let (monitor, socket) = (self.paths.copy_monitor(order.volume), self.paths.copy_socket(order.volume));
-        for left in [&monitor, &socket, &running.join("serves")] {
-            match fs::remove_file(left) {
-                Err(error) if error.kind() != io::ErrorKind::NotFound => return Err(error),
-                Ok(()) | Err(_) => {}
-            }
+        let (control, status) = (self.paths.copy_control(order.volume), self.paths.copy_status(order.volume));
+        for left in [monitor, socket, control, status, running.join("serves")] {
+            stamp::found(fs::remove_file(left))?;
         }
         let files = ReplicaFiles::new(&self.paths, order.volume, order.epoch);
         if order.base.is_some() {
             files.confirm_base()?;
         }
         files.open()?;
-        let unguarded = |error: &io::Error| tracing::warn!(%error, "writes of other programs to a replica will not be noticed");
-        let tripwire = tripwire::set(&dir.join(DISK)).inspect_err(unguarded).ok();
-        let mut command = Command::new("qemu-storage-daemon");
-        command
-            .arg("--chardev")
-            .arg(format!("socket,id=monitor,path={},server=on,wait=off", monitor.display()))
-            .args(["--monitor", "chardev=monitor", "--blockdev"])
-            .arg(blockdev(order, dir, [cache_of(&place::dir_of_file(dir))?, cache_of(dir)?]).to_string())
-            .arg("--nbd-server")
-            .arg(format!("addr.type=unix,addr.path={}", socket.display()));
-        process::start_holding(&command, &pid, &running.join("copy.log"), tripwire)?;
-        let up = async {
-            while !(monitor.exists() && socket.exists()) {
-                if process::find(&pid).is_none() {
-                    let log = fs::read_to_string(running.join("copy.log")).unwrap_or_default();
-                    let said = log.lines().last().unwrap_or("it ended at once").to_owned();
-                    return Err(io::Error::other(format!("qemu-storage-daemon: {said}")));
-                }
-                tokio::time::sleep(LOOK_EVERY).await;
-            }
-            // Heads run as root.
-            fs::set_permissions(&socket, fs::Permissions::from_mode(0o600))
-        };
-        tokio::time::timeout(UP_WITHIN, up)
-            .await
-            .map_err(|_| io::Error::other("qemu-storage-daemon does not come up"))?
+        if native::is_native(&native::file_in(dir)) {
+            self.start_native(order, &files).await
+        } else {
+            self.start_qcow2(order, dir).await
+        }
     }
 
     /// Nobody may be served meanwhile.
@@ -361,9 +348,15 @@ impl Copies {
         serve(&self.paths, order.volume, None).await?;
         // A snapshot that is being read holds on to the size: it has to be repeated.
         frozen::thaw(&self.paths, order.volume).await?;
-        let mut monitor = Monitor::open(&self.paths.copy_monitor(order.volume)).await?;
-        let size = json!({ "node-name": NODE, "size": order.size_mib << 20 });
-        monitor.order("block_resize", size).await?;
+        let size_bytes = order.size_mib << 20;
+        if native::is_serving(&self.paths, order.volume) {
+            native::request(&self.paths, order.volume, Request::Grow { size_bytes }).await?;
+        } else {
+            let mut monitor = Monitor::open(&self.paths.copy_monitor(order.volume)).await?;
+            // So does a conversion.
+            end_exports(&mut monitor, native::convert::EXPORT).await?;
+            monitor.order("block_resize", json!({ "node-name": NODE, "size": size_bytes })).await?;
+        }
         ReplicaFiles::new(&self.paths, order.volume, order.epoch).renew()
     }
 
@@ -382,6 +375,7 @@ impl Copies {
     }
 
     async fn stop(&self, volume: ResourceId) -> io::Result<()> {
+        self.native.conversions.cancel(volume);
         process::kill(&self.paths.running(volume).join("copy.pid")).await?;
         let _ = fs::remove_file(self.paths.running(volume).join("serves"));
         Ok(())
@@ -396,7 +390,7 @@ impl Copies {
         for epoch in epochs.iter().filter(|epoch| **epoch <= up_to) {
             place::remove(&self.paths, volume, *epoch)?;
         }
-        Ok(())
+        native::remove_unused(&self.paths)
     }
 }
 
@@ -409,33 +403,14 @@ pub(crate) fn epochs(paths: &Paths, volume: ResourceId) -> io::Result<Vec<Epoch>
     Ok(entries.flatten().filter_map(|entry| entry.file_name().to_str()?.parse().ok().map(Epoch)).collect())
 }
 
-/// The tree of a copy, in full: nothing is believed that a file says of itself.
-fn blockdev(order: &EnsureReplica, dir: &Path, [own, of_base]: [DiskCache; 2]) -> Value {
-    let file = |name: &str, cache: DiskCache, is_read_only: bool| {
-        let (cache, aio) = match cache {
-            DiskCache::Direct => (json!({ "direct": true }), "native"),
-            DiskCache::Writeback => (json!({ "direct": false }), "threads"),
-        };
-        json!({
-            "driver": "file", "filename": dir.join(name), "cache": cache, "aio": aio,
-            "discard": "unmap", "read-only": is_read_only,
-        })
-    };
-    let backing = order.base.map(
-        |(format, _)| json!({ "driver": format_word(format), "read-only": true, "file": file(BASE, of_base, true) }),
-    );
-    json!({ "driver": "qcow2", "node-name": NODE, "discard": "unmap", "file": file(DISK, own, false), "backing": backing })
-}
-
-fn format_word(format: ImageFormat) -> &'static str {
-    match format {
-        ImageFormat::Raw => "raw",
-        ImageFormat::Qcow2 => "qcow2",
-    }
+/// Bytes of the volume, as the replica in a directory has it.
+fn size_of(dir: &Path) -> io::Result<u64> {
+    let file = native::file_in(dir);
+    if native::is_native(&file) { Ok(native::header_of(&file)?.size_bytes) } else { qcow2_size(&file) }
 }
 
 /// Bytes of the disk in a qcow2 file.
-fn size_of(disk: &Path) -> io::Result<u64> {
+pub(crate) fn qcow2_size(disk: &Path) -> io::Result<u64> {
     use std::os::unix::fs::FileExt;
     let mut size = [0; 8];
     fs::File::open(disk)?.read_exact_at(&mut size, 24)?;
@@ -462,7 +437,10 @@ pub fn admits(paths: &Paths, volume: ResourceId, head: (NodeId, Epoch)) -> bool 
 
 #[cfg(test)]
 mod tests {
-    use scp_model::{Digest, VmId, volume::FileDisk};
+    use std::process::Command;
+
+    use scp_drivers::disk::overlay_of;
+    use scp_model::{Digest, VmId, image::ImageFormat, volume::FileDisk};
 
     use super::*;
 
@@ -488,7 +466,7 @@ mod tests {
         run("qemu-img", &["create", "-q", "-f", "qcow2", "-F", "raw", "-b", "base.img"], &overlay);
         run("qemu-io", &["-c", "write -P 7 4k 4k"], &overlay);
 
-        let copies = Copies { paths: paths.clone(), bases };
+        let copies = Copies { paths: paths.clone(), bases, native: Native::default() };
         let order = EnsureReplica {
             accepted: None,
             volume: ResourceId::from_u128(7),
@@ -500,6 +478,8 @@ mod tests {
             serves: None,
             required: Some(Mark::EMPTY),
             is_dormant: false,
+            key: None,
+            storage: scp_model::op::StorageOrder { format: ReplicaFormat::Plain, ..Default::default() },
         };
         copies.ensure(&order).await.expect("a copy");
         copies.ensure(&order).await.expect("the same copy");

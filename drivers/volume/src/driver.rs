@@ -5,7 +5,7 @@ mod health;
 mod upgrade;
 
 use std::{
-    collections::BTreeSet,
+    collections::{BTreeMap, BTreeSet},
     fs, io,
     net::IpAddr,
     path::PathBuf,
@@ -24,7 +24,7 @@ use scp_host::tripwire;
 use scp_model::{
     DiskId, Epoch, Fact, NodeId, Op, ResourceId, Unit,
     disk::{Device, DiskSeen},
-    fact::{HeadFact, HeadRun},
+    fact::{HeadFact, HeadRun, ReplicaFile},
     op::{EnsureHead, EnsureReplica},
 };
 use tokio::{net::UnixStream, sync::mpsc};
@@ -32,6 +32,7 @@ use tokio::{net::UnixStream, sync::mpsc};
 use crate::{
     disks::Disks,
     head::{self, orders},
+    native::{self, Native},
     paths::{Paths, volumes_in},
     read,
     store::{self, ReplicaStore},
@@ -44,9 +45,10 @@ const UP_WITHIN: Duration = Duration::from_secs(10);
 const LOOK_EVERY: Duration = Duration::from_millis(2);
 /// A head writes at most 32 MiB when it is closed, and may wait for a copy that is away.
 const CLOSED_WITHIN: Duration = Duration::from_secs(5);
-/// First word of the command line that makes the program a head, or the gate.
+/// First word of the command line that makes the program a head, the gate, or a replica's process.
 pub const HEAD: &str = "volume-head";
 pub const GATE: &str = "volume-gate";
+pub const STORE: &str = "volume-store";
 
 #[derive(Debug, Clone)]
 pub struct Config {
@@ -59,6 +61,7 @@ pub struct Config {
     pub gate: std::net::SocketAddr,
     /// The program that can be a head or the gate.
     pub program: PathBuf,
+    pub keys: scp_host::keys::Keyring,
 }
 
 /// The newest head that was ever begun here.
@@ -94,6 +97,8 @@ pub struct Volumes {
     gate: tokio::sync::Mutex<()>,
     /// Shared by ops on heads; held alone while one is replaced after an upgrade.
     heads: tokio::sync::RwLock<()>,
+    /// What the process of each replica had published when [`Self::supervise`] last reported it.
+    published: Mutex<BTreeMap<ResourceId, ReplicaFile>>,
     facts: mpsc::Sender<Fact>,
     events: Mutex<Option<mpsc::Receiver<Fact>>>,
 }
@@ -101,13 +106,15 @@ pub struct Volumes {
 impl Volumes {
     pub fn new(config: Config) -> Arc<Self> {
         let (facts, events) = mpsc::channel(EVENTS_MAX);
-        let copies = store::open(config.paths.clone(), config.bases.clone());
+        let native = Native::new(config.program.clone(), config.keys.clone());
+        let copies = store::open_with(config.paths.clone(), config.bases.clone(), native);
         let driver = Arc::new(Self {
             disks: Disks::new(config.paths.clone()),
             config,
             copies,
             gate: tokio::sync::Mutex::default(),
             heads: tokio::sync::RwLock::default(),
+            published: Mutex::default(),
             facts,
             events: Mutex::new(Some(events)),
         });
@@ -123,6 +130,23 @@ impl Volumes {
     /// The disks of this server.
     pub async fn devices(&self) -> Result<Vec<Device>, String> {
         self.disks.devices().await
+    }
+
+    /// The project keys of this node.
+    pub fn keys(&self) -> &scp_host::keys::Keyring {
+        &self.config.keys
+    }
+
+    /// Connects or creates a disk, and prepares it as [`Self::add_disk`] does.
+    pub async fn attach_disk(
+        &self,
+        source: &scp_model::disk::DiskSource,
+        disk: DiskId,
+        known: &BTreeSet<DiskId>,
+    ) -> Result<(DiskId, DiskSeen), String> {
+        let (disk, seen) = self.disks.attach(source, disk, known).await?;
+        let _ = self.facts.try_send(Fact::Disk { disk, seen: seen.clone() });
+        Ok((disk, seen))
     }
 
     /// Prepares an unused disk for copies. `known` are those that the city has here already.
@@ -238,14 +262,23 @@ impl Volumes {
         until_up(&socket, &pid, &run.join("gate.log")).await
     }
 
-    /// Starts the gate again if it has ended, and reports replicas whose daemon has ended or whose file another program has changed.
+    /// Starts the gate again if it has ended, and reports replicas whose daemon has ended or has news, or whose file another
+    /// program has changed.
     pub async fn supervise(&self) -> io::Result<()> {
         let volumes = volumes_in(&self.paths().run)?;
+        let published =
+            volumes.iter().filter_map(|volume| Some((*volume, native::status(self.paths(), *volume)?)));
+        let published: BTreeMap<_, _> = published.collect();
+        let before = std::mem::replace(
+            &mut *self.published.lock().unwrap_or_else(PoisonError::into_inner),
+            published.clone(),
+        );
         for volume in &volumes {
             let running = self.paths().running(*volume);
             let pid = running.join("copy.pid");
-            if running.join("serves").exists()
-                && (process::find(&pid).is_none() || tripwire::is_triggered(&pid))
+            let is_serving = running.join("serves").exists();
+            if is_serving && (process::find(&pid).is_none() || tripwire::is_triggered(&pid))
+                || published.get(volume) != before.get(volume)
             {
                 self.replica_facts(*volume)?.into_iter().for_each(|fact| drop(self.facts.try_send(fact)));
             }

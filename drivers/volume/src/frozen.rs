@@ -8,6 +8,8 @@
 //! ```
 //! Adding or removing the filter disconnects the head for a few milliseconds; the head reconnects, and the guest waits. If
 //! there is no space for the saved blocks, the reader gets an error and the guest does not.
+//!
+//! That is the way of qcow2. A replica in the platform's format does the same within its process, and its head stays connected.
 
 use std::{fs, io, path::PathBuf, process::Command};
 
@@ -16,7 +18,9 @@ use serde_json::{Value, json};
 
 use crate::{
     copy::{self, NODE, Turn, cut_off, end_exports, served},
+    daemon::control::Request,
     disks::place,
+    native,
     paths::Paths,
     qmp::Monitor,
 };
@@ -40,12 +44,18 @@ fn saved_file(paths: &Paths, volume: ResourceId) -> io::Result<PathBuf> {
     let newest = copy::epochs(paths, volume)?.into_iter().max();
     let newest =
         newest.ok_or_else(|| io::Error::new(io::ErrorKind::NotFound, "there is no copy of it here"))?;
-    Ok(place::dir_of_file(&paths.copy(volume, newest)).join("saved.qcow2"))
+    let dir = paths.copy(volume, newest);
+    let name = if native::is_native(&native::file_in(&dir)) { "saved.raw" } else { "saved.qcow2" };
+    Ok(place::dir_of_file(&dir).join(name))
 }
 
 /// Has the copy as it is now under [`EXPORT`], until [`thaw`].
 pub async fn freeze(paths: &Paths, volume: ResourceId) -> io::Result<()> {
     let _turn = Turn::take(paths, volume).await?;
+    if native::is_serving(paths, volume) {
+        thaw(paths, volume).await?;
+        return native::request(paths, volume, Request::Freeze { scratch: saved_file(paths, volume)? }).await;
+    }
     let mut monitor = Monitor::open(&paths.copy_monitor(volume)).await?;
     // What somebody left behind who was killed.
     let before = served(paths, volume);
@@ -95,11 +105,15 @@ pub async fn end(paths: &Paths, volume: ResourceId) -> io::Result<()> {
     let _turn = Turn::take(paths, volume).await?;
     let before = served(paths, volume);
     thaw(paths, volume).await?;
-    copy::serve(paths, volume, before).await
+    if native::is_serving(paths, volume) { Ok(()) } else { copy::serve(paths, volume, before).await }
 }
 
-/// The same under a [`Turn`]; nobody is served afterwards.
+/// The same under a [`Turn`]; a qcow2 replica serves nobody afterwards.
 pub(crate) async fn thaw(paths: &Paths, volume: ResourceId) -> io::Result<()> {
+    if native::is_serving(paths, volume) {
+        native::request(paths, volume, Request::Thaw).await?;
+        return remove_saved(paths, volume);
+    }
     let mut monitor = Monitor::open(&paths.copy_monitor(volume)).await?;
     take_away(paths, volume, &mut monitor).await
 }
@@ -116,6 +130,11 @@ async fn take_away(paths: &Paths, volume: ResourceId, monitor: &mut Monitor) -> 
         }
     }
     remove_saved(paths, volume)
+}
+
+/// Whether a snapshot is being read.
+pub(crate) fn is_frozen(paths: &Paths, volume: ResourceId) -> bool {
+    saved_file(paths, volume).is_ok_and(|file| file.exists())
 }
 
 /// Removes the file of saved blocks. No storage daemon may have it open.
@@ -155,7 +174,8 @@ mod tests {
         let dir = tempfile::tempdir().expect("a directory");
         let paths = Paths { data: dir.path().join("data"), run: dir.path().join("run") };
         fs::create_dir_all(&paths.run).expect("a directory");
-        let copies = Copies { paths: paths.clone(), bases: dir.path().join("bases") };
+        let copies =
+            Copies { paths: paths.clone(), bases: dir.path().join("bases"), native: Default::default() };
         let volume = ResourceId::from_u128(7);
         let head = Serves { epoch: Epoch(5), node: NodeId(1) };
         let order = EnsureReplica {
@@ -169,6 +189,8 @@ mod tests {
             serves: Some(head),
             required: None,
             is_dormant: false,
+            key: None,
+            storage: Default::default(),
         };
         copies.ensure(&order).await.expect("a copy");
         let socket = paths.copy_socket(volume);

@@ -186,6 +186,7 @@ impl Gate {
                 reply(&mut stream, &admitted).await?;
                 admitted?;
                 let copy = UnixStream::connect(self.config.paths.copy_socket(volume)).await?;
+                crate::nbd::enlarge_buffer(&copy);
                 let passing = tokio::spawn(pass(stream, copy));
                 self.passing().insert(volume, passing.abort_handle());
                 match passing.await {

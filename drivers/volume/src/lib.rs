@@ -3,7 +3,7 @@
 //! ```text
 //!  scpd: driver.rs ──starts, controls──▶ head      one per volume of a local VM      volume-head
 //!                                        gate      one per node, for remote heads    volume-gate
-//!                                        replica   one per local replica             qemu-storage-daemon
+//!                                        replica   one per local replica             volume-store, or qemu-storage-daemon
 //!
 //!  QEMU ─▶ head ─┬─▶ replica on this node
 //!                └══▶ gate ─▶ replica on another node          TLS, between members only
@@ -20,15 +20,18 @@
 //! - A head exits: its guest is paused. The city grants a new head, and the guest resumes.
 //! - Any of these processes hangs: it is killed after about six seconds without an answer, and then replaced as above.
 //! - A replica's file was deleted, truncated or restored: it is not used, and is resynced in full from a verified one.
+//! - A block does not match its checksum: it is read from another replica, and repaired from there.
 
 pub mod copy;
 pub mod core;
+mod daemon;
 pub mod disks;
 pub mod driver;
 pub mod frozen;
 pub mod gate;
 pub mod head;
 mod marks;
+mod native;
 mod nbd;
 pub mod paths;
 mod qmp;
@@ -37,10 +40,11 @@ mod stamp;
 pub mod store;
 
 pub use driver::{Config, Volumes};
-pub use nbd::map::Allocation;
+pub use native::Native;
+pub use nbd::{checksums::Checksums, map::Allocation};
 pub use paths::Paths;
 
-/// The program as a head or the gate, if its command line says so; none: it is something else. `others` makes what else is
+/// The program as a head, the gate or a replica's process, if its command line says so; none: it is something else. `others` makes what else is
 /// reached through the gate.
 pub fn run(
     arguments: &[String],
@@ -51,6 +55,9 @@ pub fn run(
         [word, config] if word == driver::HEAD => {
             let run = || runtime()?.block_on(head::run(serde_json::from_str(config)?));
             Some(run())
+        }
+        [word, config] if word == driver::STORE => {
+            Some(native::block_on(async { daemon::run(serde_json::from_str(config)?).await }))
         }
         [word, run, data, identity, address] if word == driver::GATE => {
             let run = || {

@@ -15,6 +15,8 @@ use tokio::io::{AsyncRead, AsyncReadExt, AsyncWrite, AsyncWriteExt};
 use crate::{
     copy::{self, Turn},
     core::Proof,
+    daemon::control::Request,
+    native,
     paths::Paths,
     stamp::ReplicaFiles,
 };
@@ -55,6 +57,9 @@ pub(crate) async fn serve(
     loop {
         stream.flush().await?;
         let mark = Mark { epoch: head.1, flush: stream.read_u64().await? };
+        if native::is_serving(paths, volume) {
+            native::request(paths, volume, Request::Checkpoint).await?;
+        }
         session.run(move |files| files.store(mark)).await?;
         stream.write_u8(b'.').await?;
     }

@@ -1,12 +1,15 @@
 //! The file layout of volumes on a node.
 //!
 //! ```text
-//! DATA/VOLUME/EPOCH/disk.qcow2   a replica, under the epoch of its placement; base.img beside it is its backing file
+//! DATA/VOLUME/EPOCH/disk.raw     a replica, under the epoch of its placement; disk.qcow2 before its conversion
+//! DATA/VOLUME/EPOCH/base.img     the image that it is a clone of; base.raw is a qcow2 image unpacked
+//! DATA/unpacked                  one more link to each base.raw, by which replicas share it
 //! DATA/VOLUME/EPOCH/stamp        the replica's last mark; on an added disk it is beside the file there
 //! DATA/VOLUME/served             the newest head that the replica ever served
 //! DATA/VOLUME/head               the newest head that ever ran here, and whether it stopped gracefully
 //! DATA/../disks                  added disks, each with replica files: see `disks`
-//! RUN/VOLUME/copy.nbd, .qmp      the sockets of the replica's process
+//! RUN/VOLUME/copy.nbd, .ctl      the sockets of the replica's process; .qmp in place of .ctl for qcow2
+//! RUN/VOLUME/copy.json           the damage that the process has found, and the checks that it has done
 //! RUN/VOLUME/serves              the head that may write now
 //! RUN/VOLUME/opened, defect      what the check of the replica's file found
 //! RUN/VOLUME/acceptance          the last `scpctl volume accept`, and whether a head has used it
@@ -56,6 +59,14 @@ impl Paths {
 
     pub fn copy_monitor(&self, volume: ResourceId) -> PathBuf {
         self.running(volume).join("copy.qmp")
+    }
+
+    pub fn copy_control(&self, volume: ResourceId) -> PathBuf {
+        self.running(volume).join("copy.ctl")
+    }
+
+    pub fn copy_status(&self, volume: ResourceId) -> PathBuf {
+        self.running(volume).join("copy.json")
     }
 
     pub fn guest_socket(&self, volume: ResourceId) -> PathBuf {

@@ -1,6 +1,8 @@
 //! The stamp beside a replica's file: its last mark, and what the file looked like then. The file is checked against the
 //! stamp before a storage daemon opens it. All writers hold the replica's [`Turn`](crate::copy::Turn).
 
+mod switch;
+
 use std::{
     fs, io,
     os::unix::fs::{FileExt, MetadataExt, OpenOptionsExt},
@@ -22,6 +24,7 @@ use crate::{
     copy::{BASE, DISK},
     core::{Proof, proof::Trust},
     disks::place,
+    native::{self, FILE, file_in},
     paths::Paths,
 };
 
@@ -37,6 +40,8 @@ const STAMP_LAG: Duration = Duration::from_secs(1);
 const FILE_LAG: Duration = Duration::from_secs(5);
 /// No stalled mark explains a change of the replica that is so much later than its stamp.
 const FILE_LAG_MAX: Duration = Duration::from_secs(60);
+/// Each file starts at a random generation. One that is further ahead of the stamp is that of another file.
+const GENERATION_LEAD_MAX: u64 = 1 << 32;
 
 #[derive(Debug, Serialize, Deserialize)]
 struct Stamp {
@@ -51,6 +56,9 @@ struct Stamp {
     /// Another program changed the data under the storage daemon.
     #[serde(default)]
     is_overwritten: bool,
+    /// Of a file in the platform's format, whose header then has this generation or a later one.
+    #[serde(default)]
+    generation: Option<u64>,
 }
 
 /// What the running storage daemon has opened. Lost with a reboot.
@@ -91,21 +99,34 @@ impl ReplicaFiles {
 
     /// Checks a replica that no storage daemon has open. A file that has never been created is no defect.
     pub(crate) fn check(&self, required: Mark) -> io::Result<Option<Defect>> {
-        let (disk, stamp) = (self.dir.join(DISK), read::<Stamp>(&self.stamp_path())?);
+        let (disk, stamp) = (file_in(&self.dir), read::<Stamp>(&self.stamp_path())?);
         let Some(file) = found(fs::metadata(&disk))? else {
             let was_marked = stamp.is_some_and(|stamp| stamp.mark > Mark::EMPTY);
             return Ok((required > Mark::EMPTY || was_marked || disk.is_symlink()).then_some(Defect::Missing));
         };
-        let is_truncated = match &stamp {
+        let header = native::is_native(&disk).then(|| scp_store::Header::verify(&fs::File::open(&disk)?));
+        let header = match header.transpose() {
+            Err(error) if error.kind() == io::ErrorKind::UnexpectedEof => return Ok(Some(Defect::Truncated)),
+            Err(error) if scp_store::is_damage(&error) => return Ok(Some(Defect::Corrupt)),
+            header => header?,
+        };
+        let is_truncated = match (&stamp, header) {
             _ if !self.has_intact_base()? => true,
             _ if self.is_accepted() => return Ok(None),
-            Some(stamp) => file.len() < stamp.length,
-            None => ends_early(&disk)?,
+            (_, Some(header)) if file.len() < header.file_bytes() => true,
+            (Some(stamp), _) => file.len() < stamp.length,
+            (None, header) => header.is_none() && ends_early(&disk)?,
         };
         if is_truncated {
             return Ok(Some(Defect::Truncated));
         }
         if let Some(stamp) = stamp {
+            let is_stamped = |generation: u64| {
+                header.is_some_and(|header| header.generation.wrapping_sub(generation) < GENERATION_LEAD_MAX)
+            };
+            if stamp.generation.is_some_and(|generation| !is_stamped(generation)) {
+                return Ok(Some(Defect::Overwritten));
+            }
             // Heads of release 0.2 write without marks. The state has a mark only when none of them is left.
             let is_marked = required > Mark::UNMARKED && stamp.mark > Mark::UNMARKED;
             if stamp.is_overwritten || is_marked && self.was_replaced_alone(&stamp, &file)? {
@@ -123,7 +144,8 @@ impl ReplicaFiles {
             own.modified()? == changed_at(&own) && changed_at(&own) <= stamp.written_at + STAMP_LAG;
         let is_set_back =
             stamp.modified_at.is_some_and(|at| file.modified().is_ok_and(|now| now + FILE_LAG < at));
-        let is_late = changed_at(file) > stamp.written_at + FILE_LAG_MAX;
+        // The platform's store also writes without a head. Its generation is the better evidence.
+        let is_late = stamp.generation.is_none() && changed_at(file) > stamp.written_at + FILE_LAG_MAX;
         Ok(is_original
             && (stamp.inode != file.ino() || is_late || is_set_back && changed_at(file) > stamp.written_at))
     }
@@ -197,12 +219,12 @@ impl ReplicaFiles {
 
     /// Records what a storage daemon is about to open.
     pub(crate) fn open(&self) -> io::Result<()> {
-        let file = fs::metadata(self.dir.join(DISK))?;
+        let file = fs::metadata(file_in(&self.dir))?;
         let is_modified = match read::<Stamp>(&self.stamp_path())?.filter(|stamp| stamp.mark > Mark::EMPTY) {
             None => false,
             Some(stamp) => {
                 stamp.inode != file.ino()
-                    || changed_at(&file) > stamp.written_at + FILE_LAG
+                    || stamp.generation.is_none() && changed_at(&file) > stamp.written_at + FILE_LAG
                     || changed_at(&fs::metadata(self.stamp_path())?) > stamp.written_at + STAMP_LAG
             }
         };
@@ -211,7 +233,7 @@ impl ReplicaFiles {
     }
 
     fn set_opened(&self, proof: Proof) -> io::Result<()> {
-        let inode = fs::metadata(self.dir.join(DISK))?.ino();
+        let inode = fs::metadata(file_in(&self.dir))?.ino();
         write_volatile(&self.running.join("opened"), &Opened { inode, proof })
     }
 
@@ -222,7 +244,7 @@ impl ReplicaFiles {
         }
         let opened = read::<Opened>(&self.running.join("opened"))?;
         let stamp = read::<Stamp>(&self.stamp_path())?;
-        let Some(file) = found(fs::metadata(self.dir.join(DISK)))? else { return Ok(None) };
+        let Some(file) = found(fs::metadata(file_in(&self.dir)))? else { return Ok(None) };
         let mark = stamp.as_ref().map_or(Mark::UNMARKED, |stamp| stamp.mark);
         let is_accepted = self.is_accepted();
         if stamp.is_some_and(|stamp| file.len() < stamp.length) && !is_accepted {
@@ -247,7 +269,7 @@ impl ReplicaFiles {
         let before = self.proof()?.mark;
         // A flush that is repeated after a reconnection may arrive behind a later one.
         let mark = if before.epoch == mark.epoch { before.max(mark) } else { mark };
-        write_stamp(&self.stamp_path(), &self.dir.join(DISK), mark)?;
+        write_stamp(&self.stamp_path(), &file_in(&self.dir), mark)?;
         if let Some(index) = self.acceptance() {
             write_volatile(&self.running.join(ACCEPTANCE), &Acceptance { index, is_used: true })?;
         }
@@ -258,7 +280,7 @@ impl ReplicaFiles {
     pub(crate) fn renew(&self) -> io::Result<()> {
         match self.proof()? {
             Proof { mark, trust: Trust::Running | Trust::Restarted } => {
-                write_stamp(&self.stamp_path(), &self.dir.join(DISK), mark)
+                write_stamp(&self.stamp_path(), &file_in(&self.dir), mark)
             }
             Proof { trust: Trust::Modified | Trust::Accepted | Trust::Unknown, .. } => Ok(()),
         }
@@ -267,7 +289,9 @@ impl ReplicaFiles {
     /// Deletes the data of a stale replica, so that it is created again.
     pub(crate) fn discard(&self) -> io::Result<()> {
         // The file before its stamp: a file without a stamp would pass for one of release 0.2.
-        let files = [place::dir_of_file(&self.dir).join(DISK), self.stamp_path(), self.dir.join(DISK)];
+        let place = place::dir_of_file(&self.dir);
+        let files =
+            [place.join(DISK), place.join(FILE), self.stamp_path(), self.dir.join(DISK), self.dir.join(FILE)];
         files.iter().try_for_each(|file| found(fs::remove_file(file)).map(drop))
     }
 }
@@ -278,6 +302,9 @@ pub(crate) fn stamp_new(place: &Path, file: &Path) -> io::Result<()> {
 }
 
 fn write_stamp(path: &Path, disk: &Path, mark: Mark) -> io::Result<()> {
+    // Before the sync, which makes it durable.
+    let generation =
+        native::is_native(disk).then(|| native::header_of(disk)).transpose()?.map(|it| it.generation);
     let disk = fs::File::open(disk)?;
     let file = disk.metadata()?;
     // The file may have grown since its flush. A length that is not durable would look like a truncation after a power cut.
@@ -285,7 +312,15 @@ fn write_stamp(path: &Path, disk: &Path, mark: Mark) -> io::Result<()> {
     let (length, inode, modified_at) = (file.len(), file.ino(), file.modified().ok());
     overwrite(
         path,
-        &Stamp { mark, length, inode, written_at: SystemTime::now(), modified_at, is_overwritten: false },
+        &Stamp {
+            mark,
+            length,
+            inode,
+            written_at: SystemTime::now(),
+            modified_at,
+            is_overwritten: false,
+            generation,
+        },
     )
 }
 
@@ -317,7 +352,7 @@ fn changed_at(file: &fs::Metadata) -> SystemTime {
     UNIX_EPOCH + Duration::new(u64::try_from(file.ctime()).unwrap_or(0), nanoseconds)
 }
 
-fn found<T>(result: io::Result<T>) -> io::Result<Option<T>> {
+pub(crate) fn found<T>(result: io::Result<T>) -> io::Result<Option<T>> {
     match result {
         Err(error) if error.kind() == io::ErrorKind::NotFound => Ok(None),
         result => result.map(Some),
@@ -325,12 +360,12 @@ fn found<T>(result: io::Result<T>) -> io::Result<Option<T>> {
 }
 
 /// None: the file is missing or unreadable as `T`, and proves nothing.
-fn read<T: DeserializeOwned>(path: &Path) -> io::Result<Option<T>> {
+pub(crate) fn read<T: DeserializeOwned>(path: &Path) -> io::Result<Option<T>> {
     Ok(found(fs::read(path))?.and_then(|bytes| serde_json::from_slice(&bytes).ok()))
 }
 
 /// Replaces a file in `/run` atomically.
-fn write_volatile(path: &Path, value: &impl Serialize) -> io::Result<()> {
+pub(crate) fn write_volatile(path: &Path, value: &impl Serialize) -> io::Result<()> {
     let new = path.with_extension("new");
     fs::write(&new, serde_json::to_vec(value)?)?;
     fs::rename(new, path)

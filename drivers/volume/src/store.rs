@@ -1,6 +1,7 @@
-//! Replica storage: keeps this node's replicas, and serves each over NBD to one head. [`Copies`] is the qcow2 back end.
+//! Replica storage: keeps this node's replicas, and serves each over NBD to one head. [`Copies`] is the back end,
+//! for qcow2 files and for the platform's own format.
 //!
-//! The replication protocol ([`crate::core`]), the heads and the gateway are the same for every back end. `tests/store.rs` is
+//! The replication protocol ([`crate::core`]), the heads and the gateway are the same for every back end. `tests/store/` is
 //! the contract suite.
 
 use std::{collections::BTreeSet, io, path::PathBuf};
@@ -14,7 +15,7 @@ use scp_model::{
 };
 
 use crate::{
-    Paths,
+    Native, Paths,
     copy::{self, Copies, Turn},
     frozen,
 };
@@ -41,8 +42,13 @@ pub trait ReplicaStore: Send + Sync {
 }
 
 /// The back end of this server. `bases` is the directory of the images from which replicas start.
+pub fn open_with(paths: Paths, bases: PathBuf, native: Native) -> Box<dyn ReplicaStore> {
+    Box::new(Copies { paths, bases, native })
+}
+
+/// A handle that can start only qcow2 replicas. It controls running ones of every format.
 pub fn open(paths: Paths, bases: PathBuf) -> Box<dyn ReplicaStore> {
-    Box::new(Copies { paths, bases })
+    open_with(paths, bases, Native::default())
 }
 
 #[async_trait]

@@ -23,7 +23,7 @@ impl Volumes {
         copy.undamaged = Some(copy.file);
         let what = match *rng.pick(&[Defect::Missing, Defect::Truncated, Defect::Outdated, Defect::Outdated])
         {
-            defect @ (Defect::Missing | Defect::Truncated | Defect::Overwritten) => {
+            defect @ (Defect::Missing | Defect::Truncated | Defect::Overwritten | Defect::Corrupt) => {
                 (copy.file.writes, copy.file.defect) = (0, Some(defect));
                 defect.to_string()
             }

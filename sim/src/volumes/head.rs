@@ -191,6 +191,9 @@ impl Head {
                         differing.insert(BLOCK);
                         self.core.compared(node, Some(differing));
                     }
+                    Action::ReadChecksum { .. } | Action::ExpectChecksum { .. } => {
+                        unreachable!("no simulated block is damaged")
+                    }
                     Action::Disconnect { node } => drop(self.links.remove(&node)),
                 }
             }

@@ -38,8 +38,8 @@ impl Part {
             ("scpd", "volume-head") => Some(Self::Head),
             ("scpd", "volume-gate") => Some(Self::Gate),
             ("scpd", "database-proxy") => Some(Self::Proxy),
+            ("scpd", "volume-store") | ("qemu-storage-da", _) => Some(Self::Copy),
             ("scpd", _) => Some(Self::Scpd),
-            ("qemu-storage-da", _) => Some(Self::Copy),
             ("postgres" | "mariadbd", _) => Some(Self::Engine),
             ("dnsmasq", _) => Some(Self::Dnsmasq),
             _ => {

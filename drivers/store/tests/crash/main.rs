@@ -1,5 +1,7 @@
 //! The store on a simulated disk: power cuts, failing writes and damage. `files` has the same store on real files.
 
+#![allow(clippy::unwrap_used, reason = "the functions that tests share fail their tests")]
+
 mod damage;
 mod disk;
 mod files;

@@ -14,12 +14,16 @@ const COPY_BYTES: u64 = 1 << 20;
 const COPIES_MAX: usize = 2;
 
 /// Bytes on their way from one replica to another.
-#[derive(Debug, Clone, Copy)]
+#[derive(Debug, Clone)]
 pub(super) struct Copy {
-    range: Range,
-    target: NodeId,
+    pub(super) range: Range,
+    pub(super) target: NodeId,
     /// Who reads them; none: the target writes.
-    source: Option<NodeId>,
+    pub(super) source: Option<NodeId>,
+    /// The target, and the sources on which the range is damaged.
+    pub(super) excluded: Vec<NodeId>,
+    /// No source has the block intact.
+    pub(super) is_checksum_only: bool,
 }
 
 impl Core {
@@ -68,13 +72,20 @@ impl Core {
                 && let Some(range) = self.take_missing(target, (bytes_max - begun).min(COPY_BYTES))
             {
                 begun += range.bytes();
-                let ticket = self.next_ticket();
-                self.busy.push((ticket, Command::Write(range)));
-                self.copies.insert(ticket, Copy { range, target, source: Some(source) });
-                self.tell(source, ticket, Command::Read(range));
+                self.start_copy(range, source, target);
             }
+            self.copy_single_blocks(target);
         }
         begun
+    }
+
+    pub(super) fn start_copy(&mut self, range: Range, source: NodeId, target: NodeId) {
+        let ticket = self.next_ticket();
+        self.busy.push((ticket, Command::Write(range)));
+        let copy =
+            Copy { range, target, source: Some(source), excluded: vec![target], is_checksum_only: false };
+        self.copies.insert(ticket, copy);
+        self.tell(source, ticket, Command::Read(range));
     }
 
     /// Bytes to copy that nobody is busy with.
@@ -99,28 +110,40 @@ impl Core {
         }
     }
 
-    fn tell(&mut self, node: NodeId, ticket: Ticket, command: Command) {
+    pub(super) fn tell(&mut self, node: NodeId, ticket: Ticket, command: Command) {
+        self.send(node, ticket, Action::Send { node, ticket, of: ticket, command });
+    }
+
+    pub(super) fn send(&mut self, node: NodeId, ticket: Ticket, action: Action) {
         self.replicas.get_mut(&node).expect("who is told something is known").sent.push(ticket);
-        self.actions.push(Action::Send { node, ticket, of: ticket, command });
+        self.actions.push(action);
     }
 
     /// The source has read them, or the target written.
     pub(super) fn copied(&mut self, ticket: Ticket) {
         let copy = self.copies.get_mut(&ticket).expect("the copy was found before");
-        let Copy { range, target, source } = *copy;
-        if source.is_some() {
-            copy.source = None;
-            return self.tell(target, ticket, Command::Write(range));
+        let Copy { range, target, is_checksum_only, .. } = *copy;
+        if copy.source.take().is_some() {
+            return match is_checksum_only {
+                true => self.send(
+                    target,
+                    ticket,
+                    Action::ExpectChecksum { node: target, ticket, offset: range.from },
+                ),
+                false => self.tell(target, ticket, Command::Write(range)),
+            };
         }
         if let Some(replica) = self.replicas.get_mut(&target) {
             replica.unflushed.insert(range);
+            // A repair is flushed with the next mark.
+            self.marking.is_due |= replica.role == Role::InSync;
         }
         self.end_copy(ticket);
         self.seal(target);
     }
 
     pub(super) fn not_copied(&mut self, node: NodeId, ticket: Ticket) {
-        let copy = *self.copies.get(&ticket).expect("the copy was found before");
+        let copy = self.copies.get(&ticket).expect("the copy was found before").clone();
         self.still_missing(copy.target, copy.range);
         self.end_copy(ticket);
         // A source that is the only one stays what it is: the block is tried again.
@@ -130,7 +153,7 @@ impl Core {
         }
     }
 
-    fn end_copy(&mut self, ticket: Ticket) {
+    pub(super) fn end_copy(&mut self, ticket: Ticket) {
         self.copies.remove(&ticket);
         self.busy.retain(|(busy, _)| *busy != ticket);
         self.actions.push(Action::Forget { ticket });
@@ -142,7 +165,7 @@ impl Core {
             .copies
             .iter()
             .filter(|(_, copy)| copy.source == Some(node) || copy.target == node)
-            .map(|(ticket, copy)| (*ticket, *copy))
+            .map(|(ticket, copy)| (*ticket, copy.clone()))
             .collect();
         for (ticket, copy) in lost {
             self.still_missing(copy.target, copy.range);
@@ -158,7 +181,12 @@ impl Core {
             Role::Copying { missing, comparison } => missing.is_empty() && *comparison == Comparison::Done,
             Role::InSync | Role::Sealing => false,
         };
-        if has_all && !is_copied_to && replica.is_connected && replica.owed.is_empty() {
+        if has_all
+            && replica.single_blocks.is_empty()
+            && !is_copied_to
+            && replica.is_connected
+            && replica.owed.is_empty()
+        {
             replica.role = Role::Sealing;
             self.ask(Command::Flush, Origin::Seal(node));
         }
@@ -179,10 +207,12 @@ impl Core {
         }
     }
 
-    /// Whether there are stale replicas that could be resynced now.
+    /// Whether there are replicas that could be resynced or repaired now.
     pub fn has_work(&self) -> bool {
-        let is_stale =
-            |replica: &Replica| replica.is_connected && matches!(replica.role, Role::Copying { .. });
+        let is_stale = |replica: &Replica| {
+            replica.is_connected
+                && (matches!(replica.role, Role::Copying { .. }) || !replica.single_blocks.is_empty())
+        };
         self.is_ready && self.replicas.values().any(is_stale)
     }
 

@@ -21,6 +21,7 @@
 //!   reported as resynced only after a final flush. From then on it counts as in sync, even before the city records that.
 //! - **A replica that lost data is neither read nor a source.** Each connection starts with a [`Proof`]; a replica whose
 //!   proof fails counts as lost, and is resynced in full once it is stale.
+//! - **A damaged block is neither returned nor copied**, and is repaired from a replica that has it intact: see `repair`.
 //!
 //! # Revisions
 //! A report to the city is valid only for the revision of the current order. The city rejects outdated reports, and the head
@@ -30,6 +31,7 @@ mod admission;
 mod blocks;
 mod copying;
 pub mod proof;
+mod repair;
 mod replica;
 mod requests;
 
@@ -51,6 +53,7 @@ use self::{
 pub use self::{
     blocks::{BLOCK_BYTES, Blocks},
     proof::Proof,
+    repair::{DAMAGED, IO_ERROR},
 };
 
 /// Tells requests apart; later ones have higher numbers.
@@ -133,6 +136,10 @@ pub enum Action {
     Compare { node: NodeId, with: NodeId },
     /// The replica gave an error: reconnect.
     Disconnect { node: NodeId },
+    /// Read the checksum that a damaged block should have, and keep it under the ticket.
+    ReadChecksum { node: NodeId, ticket: Ticket, offset: u64 },
+    /// Send that checksum to the replica. Unless its block has that checksum, the replica records it as damaged.
+    ExpectChecksum { node: NodeId, ticket: Ticket, offset: u64 },
 }
 
 /// Who has a copy, by the city's word.
@@ -291,6 +298,8 @@ impl Core {
         }
         self.admit();
         self.open();
+        // A read of damaged data may wait for a replica that is stale now.
+        self.reroute();
         self.review();
     }
 
@@ -364,8 +373,12 @@ impl Core {
         }
         match (self.copies.contains_key(&ticket), result) {
             (true, Ok(())) => self.copied(ticket),
+            (true, Err(DAMAGED)) if self.copies[&ticket].source == Some(node) => {
+                self.source_is_damaged(node, ticket)
+            }
             (true, Err(_)) => self.not_copied(node, ticket),
             (false, Ok(())) => self.done(node, ticket),
+            (false, Err(DAMAGED)) if self.is_read(ticket) => self.read_elsewhere(node, ticket),
             (false, Err(errno)) => self.failed(node, ticket, errno),
         }
         self.pump(node);

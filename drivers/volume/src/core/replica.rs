@@ -28,6 +28,8 @@ pub(super) struct Replica {
     pub(super) again: Vec<Ticket>,
     /// Sent to it, and not answered.
     pub(super) sent: Vec<Ticket>,
+    /// The offsets of blocks that are copied to it one by one, because of damage here or at the source.
+    pub(super) single_blocks: VecDeque<u64>,
 }
 
 #[derive(Debug, PartialEq, Eq)]
@@ -67,6 +69,7 @@ impl Replica {
             owed: BTreeSet::new(),
             again: Vec::new(),
             sent: Vec::new(),
+            single_blocks: VecDeque::new(),
         }
     }
 
@@ -92,6 +95,7 @@ impl Core {
         let mut lacks = self.unflushed();
         let Some(replica) = self.replicas.get_mut(&node) else { return };
         lacks.extend(&std::mem::take(&mut replica.unflushed));
+        replica.single_blocks.drain(..).for_each(|offset| lacks.insert(super::repair::block_at(offset)));
         let mut known = Comparison::Done;
         if let Role::Copying { missing, comparison } = &replica.role {
             lacks.extend(missing);

@@ -4,7 +4,7 @@
 use scp_model::{NodeId, volume::Mark};
 
 use super::{
-    Action, Command, Core, Errno, Ticket,
+    Action, Command, Core, Errno, IO_ERROR, Ticket,
     replica::{Replica, Role},
 };
 
@@ -26,6 +26,8 @@ pub(super) struct Request {
     pub(super) done_by: Vec<NodeId>,
     /// Every replica in sync has flushed it: it may be forgotten.
     is_flushed: bool,
+    /// Of a read: the replicas on which its range is damaged.
+    damaged_on: Vec<NodeId>,
 }
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -52,6 +54,7 @@ impl Request {
             open,
             done_by,
             is_flushed: false,
+            damaged_on: Vec::new(),
         }
     }
 
@@ -171,12 +174,30 @@ impl Core {
 
     /// A replica to read from.
     pub(super) fn source(&self) -> Option<NodeId> {
-        let own = self.replicas.get(&self.me).is_some_and(Replica::is_readable).then_some(self.me);
-        own.or_else(|| self.replicas.iter().find(|(_, replica)| replica.is_readable()).map(|(node, _)| *node))
+        self.source_except(&[])
+    }
+
+    pub(super) fn is_read(&self, ticket: Ticket) -> bool {
+        self.requests.get(&ticket).is_some_and(|request| matches!(request.command, Command::Read(_)))
+    }
+
+    /// The replica has answered a read with [`DAMAGED`](super::DAMAGED).
+    pub(super) fn read_elsewhere(&mut self, node: NodeId, ticket: Ticket) {
+        let request = self.requests.get_mut(&ticket).expect("the read was found before");
+        request.forget(node);
+        request.damaged_on.push(node);
+        self.route(ticket);
     }
 
     fn route(&mut self, ticket: Ticket) {
-        let Some(node) = self.source() else { return };
+        let damaged_on = &self.requests.get(&ticket).expect("what is sent is known").damaged_on;
+        let Some(node) = self.source_except(damaged_on) else {
+            let mut in_sync = self.replicas.iter().filter(|(_, replica)| replica.role == Role::InSync);
+            if !damaged_on.is_empty() && in_sync.all(|(node, _)| damaged_on.contains(node)) {
+                self.finish(ticket, Err(IO_ERROR));
+            }
+            return;
+        };
         let request = self.requests.get_mut(&ticket).expect("what is sent is known");
         request.open.push(node);
         self.replicas.get_mut(&node).expect("the source is known").sent.push(ticket);

@@ -2,7 +2,7 @@
 //! only the data written to the replica:
 //!
 //! ```text
-//! VOLUME/EPOCH/disk.qcow2 ──▶ DISKS/ID/mount/copies/VOLUME-EPOCH/disk.qcow2
+//! VOLUME/EPOCH/disk.raw ──▶ DISKS/ID/mount/copies/VOLUME-EPOCH/disk.raw
 //! ```
 //! The link is created last. While its target disk is missing, the replica is neither checked nor recreated.
 
@@ -20,7 +20,8 @@ use scp_model::{DiskId, Epoch, ResourceId};
 
 use super::{added, copies_dir, leave_behind};
 use crate::{
-    copy::{DISK, epochs},
+    copy::epochs,
+    native::file_in,
     paths::{Paths, volumes_in},
 };
 
@@ -55,12 +56,12 @@ pub(crate) fn link(place: &Path, dir: &Path) -> io::Result<()> {
         return Ok(());
     }
     sync_dir(place.parent().expect("a copy is in a directory of its disk"))?;
-    let half = dir.join("half.link");
+    let (half, file) = (dir.join("half.link"), file_in(place));
     match fs::remove_file(&half) {
         Err(error) if error.kind() != io::ErrorKind::NotFound => return Err(error),
-        Ok(()) | Err(_) => symlink(place.join(DISK), &half)?,
+        Ok(()) | Err(_) => symlink(&file, &half)?,
     }
-    fs::rename(&half, dir.join(DISK))
+    fs::rename(&half, dir.join(file.file_name().expect("a file has a name")))
 }
 
 /// Makes the replica's directory lead to its file, if that is on an added disk: the link is lost when the system disk is
@@ -72,14 +73,14 @@ pub(crate) fn locate(
     disk: Option<DiskId>,
 ) -> io::Result<()> {
     let dir = paths.copy(volume, epoch);
-    if dir.join(DISK).exists() {
+    if file_in(&dir).exists() {
         return Ok(());
     }
     make_dir(&paths.data)?;
     make_dir(&paths.volume(volume))?;
     make_dir(&dir)?;
     let place = prepare(paths, volume, epoch, disk)?;
-    if place.join(DISK).exists() {
+    if file_in(&place).exists() {
         link(&place, &dir)?;
         sync_dir(&dir)?;
     }
@@ -88,13 +89,13 @@ pub(crate) fn locate(
 
 /// Where the file of a copy really is.
 pub(crate) fn dir_of_file(dir: &Path) -> PathBuf {
-    let leads_to = fs::read_link(dir.join(DISK)).ok();
+    let leads_to = fs::read_link(file_in(dir)).ok();
     leads_to.and_then(|file| Some(file.parent()?.to_owned())).unwrap_or_else(|| dir.to_owned())
 }
 
 /// The added disk that a copy is on.
 pub(crate) fn disk_of(paths: &Paths, dir: &Path) -> Option<DiskId> {
-    let file = fs::read_link(dir.join(DISK)).ok()?;
+    let file = fs::read_link(file_in(dir)).ok()?;
     file.strip_prefix(paths.disks()).ok()?.iter().next()?.to_str()?.parse().ok()
 }
 

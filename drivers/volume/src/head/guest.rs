@@ -17,7 +17,7 @@ use tokio::{
     time::Instant,
 };
 
-use super::{Event, traffic};
+use super::{Event, limits, traffic};
 use crate::{
     copy,
     core::{Command, Errno, Range},
@@ -86,6 +86,7 @@ async fn speak(
     if !server::greet(&mut stream, EXPORT, size).await? {
         return Ok(());
     }
+    crate::nbd::enlarge_buffer(&stream);
     let (from, to) = stream.into_split();
     let (sender, answers) = mpsc::unbounded_channel();
     let room = Arc::new(Semaphore::new(ASKED_MAX));
@@ -138,6 +139,7 @@ async fn ask(
             // What a guest gives back reads as zeros: copies would differ otherwise.
             Kind::Zero | Kind::Trim if is_inside => Some(Command::Zero(range)),
             Kind::Read | Kind::Write | Kind::Zero | Kind::Trim | Kind::BlockStatus => None,
+            Kind::RegionDigests | Kind::BlockDigests | Kind::Damage | Kind::Checksum | Kind::Expect => None,
         };
         match command {
             Some(command) => {
@@ -145,6 +147,11 @@ async fn ask(
                     traffic::READS.count(bytes.into());
                 } else if kind == Kind::Write {
                     traffic::WRITES.count(bytes.into());
+                }
+                match command {
+                    Command::Read(_) | Command::Write(_) => limits::wait(bytes).await,
+                    Command::Zero(_) => limits::wait(0).await,
+                    Command::Flush => {}
                 }
                 let asked = Event::Asked { command, bytes: written.into(), answers: answers.clone(), handle };
                 events.send(asked).map_err(io::Error::other)?;

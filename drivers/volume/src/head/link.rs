@@ -21,9 +21,14 @@ use tokio::{
 use super::Event;
 use crate::{
     copy,
-    core::{Blocks, Command, Errno, Proof, Ticket},
+    core::{Blocks, Command, Errno, Proof, Range, Ticket},
     gate, marks,
-    nbd::{self, Kind, Reply, Request, client, map::Allocation},
+    nbd::{
+        self, Kind, Reply, Request,
+        checksums::{Checksums, NUMBERS_MAX},
+        client,
+        map::Allocation,
+    },
     paths::Paths,
 };
 
@@ -37,6 +42,8 @@ const ASK_AFTER: Duration = Duration::from_millis(100);
 /// and has so long to say so.
 const ALIVE_WITHIN: Duration = Duration::from_millis(500);
 const LOOK_EVERY: Duration = Duration::from_millis(50);
+/// One list of damaged blocks is repaired within this time.
+const DAMAGE_INTERVAL: Duration = Duration::from_secs(2);
 const BUFFER_BYTES: usize = 256 << 10;
 
 pub(super) trait Stream: AsyncRead + AsyncWrite + Unpin + Send {}
@@ -46,11 +53,26 @@ impl<T: AsyncRead + AsyncWrite + Unpin + Send> Stream for T {}
 #[derive(Debug)]
 pub(super) struct Sent {
     pub(super) ticket: Ticket,
-    pub(super) command: Command,
+    pub(super) kind: Kind,
+    pub(super) range: Range,
     /// What is written.
     pub(super) bytes: Bytes,
     /// What the replica stores after this flush.
     pub(super) mark: Option<Mark>,
+}
+
+impl Sent {
+    pub(super) fn new(ticket: Ticket, command: Command, bytes: Bytes, mark: Option<Mark>) -> Self {
+        let (kind, range) = match command {
+            Command::Read(range) => (Kind::Read, range),
+            // A copy of nothing but zeros takes no space.
+            Command::Write(range) if scp_store::is_zero(&bytes) => (Kind::Zero, range),
+            Command::Write(range) => (Kind::Write, range),
+            Command::Zero(range) => (Kind::Zero, range),
+            Command::Flush => (Kind::Flush, Range { from: 0, to: 0 }),
+        };
+        Self { ticket, kind, range, bytes, mark }
+    }
 }
 
 /// The connections to one replica.
@@ -146,7 +168,9 @@ impl Link {
         let export = copy::export_of(self.epoch);
         let (mut data, ping): (Box<dyn Stream>, _) = if self.node == self.me {
             self.hello(&mut self.gateway().await?).await?;
-            (Box::new(UnixStream::connect(self.paths.copy_socket(self.volume)).await?), None)
+            let data = UnixStream::connect(self.paths.copy_socket(self.volume)).await?;
+            nbd::enlarge_buffer(&data);
+            (Box::new(data), None)
         } else {
             let mut data = self.gateway().await?;
             self.hello(&mut data).await?;
@@ -165,6 +189,23 @@ impl Link {
 
     async fn allocation(&self) -> io::Result<Allocation> {
         Allocation::read(|| self.look(), &copy::export_of(self.epoch)).await
+    }
+
+    /// Lists the replica's damaged blocks for the head to repair, again and again.
+    pub(super) async fn list_damage(self, events: mpsc::UnboundedSender<Event>) {
+        let mut offset = 0;
+        loop {
+            let listed = async {
+                Checksums::open(self.look().await?, &copy::export_of(self.epoch)).await?.damage(offset).await
+            };
+            // The link reports a replica that cannot be reached.
+            let offsets = timeout(STUCK_AFTER, listed).await.ok().and_then(Result::ok).unwrap_or_default();
+            offset = offsets.get(NUMBERS_MAX as usize - 1).map_or(0, |last| last + 1);
+            if events.send(Event::Damaged { node: self.node, offsets }).is_err() {
+                return;
+            }
+            tokio::time::sleep(DAMAGE_INTERVAL).await;
+        }
     }
 
     /// A connection to the replica beside the one for writes.
@@ -261,22 +302,14 @@ async fn write(
     let mut to = BufWriter::with_capacity(BUFFER_BYTES, to);
     while let Some(next) = sent.recv().await {
         let mut next = Some(next);
-        while let Some(Sent { ticket, command, bytes, mark }) = next {
-            let (kind, range) = match command {
-                Command::Read(range) => (Kind::Read, Some(range)),
-                // A copy of nothing but zeros takes no space.
-                Command::Write(range) if bytes.iter().all(|byte| *byte == 0) => (Kind::Zero, Some(range)),
-                Command::Write(range) => (Kind::Write, Some(range)),
-                Command::Zero(range) => (Kind::Zero, Some(range)),
-                Command::Flush => (Kind::Flush, None),
-            };
-            let (from, length) = range.map_or((0, 0), |range| (range.from, range.bytes()));
+        while let Some(Sent { ticket, kind, range, bytes, mark }) = next {
+            let (from, length) = (range.from, range.bytes());
             let length = u32::try_from(length).map_err(io::Error::other)?;
-            let expected = if kind == Kind::Read { length as usize } else { 0 };
+            let expected = if matches!(kind, Kind::Read | Kind::Checksum) { length as usize } else { 0 };
             locked(under_way).insert(ticket, Pending { since: Instant::now(), length: expected, mark });
             under_way.begun.notify_one();
             to.write_all(&Request { kind, handle: ticket, from, bytes: length }.to_bytes()).await?;
-            if kind == Kind::Write {
+            if matches!(kind, Kind::Write | Kind::Expect) {
                 to.write_all(&bytes).await?;
             }
             next = sent.try_recv().ok();
@@ -316,6 +349,12 @@ async fn watch(mut ping: Option<Box<dyn Stream>>, under_way: &UnderWay) -> io::R
 
 /// Blocks in which two replicas may differ. Writes that arrive meanwhile go to both.
 pub(super) async fn compare(one: Link, other: Link) -> io::Result<Blocks> {
+    let export = copy::export_of(one.epoch);
+    if let Some(mut own) = Checksums::open_to_compare(one.look().await?, &export).await?
+        && let Some(mut others) = Checksums::open_to_compare(other.look().await?, &export).await?
+    {
+        return own.differences(&mut others).await;
+    }
     let allocation = one.allocation().await?;
     Ok(allocation.differences(&other.allocation().await?))
 }

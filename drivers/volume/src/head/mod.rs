@@ -10,6 +10,7 @@
 
 mod guest;
 mod hold;
+mod limits;
 mod link;
 pub mod orders;
 mod traffic;
@@ -38,7 +39,8 @@ use self::{
 };
 pub use self::{hold::HOLD_MAX, traffic::Traffic};
 use crate::{
-    core::{Action, Blocks, Command, Core, Errno, Order, Proof, Ticket},
+    core::{Action, Blocks, Command, Core, Errno, Order, Proof, Range, Ticket},
+    nbd::Kind,
     paths::Paths,
 };
 
@@ -88,6 +90,10 @@ enum Event {
         node: NodeId,
         differing: Option<Blocks>,
     },
+    Damaged {
+        node: NodeId,
+        offsets: Vec<u64>,
+    },
     /// A guest asks for something, and is answered under its own number.
     Asked {
         command: Command,
@@ -116,6 +122,8 @@ struct Head {
     events: mpsc::UnboundedSender<Event>,
     links: BTreeMap<NodeId, (Link, AbortHandle)>,
     senders: BTreeMap<NodeId, (mpsc::UnboundedSender<Sent>, u64)>,
+    /// A task for each replica that the order calls damaged.
+    damage_listers: tokio::task::JoinSet<()>,
     /// The newest order.
     order: Option<Box<EnsureHead>>,
     /// In bytes, as the guest is told.
@@ -155,6 +163,7 @@ async fn serve(config: Config) -> io::Result<()> {
         events: events.clone(),
         links: BTreeMap::new(),
         senders: BTreeMap::new(),
+        damage_listers: tokio::task::JoinSet::new(),
         order: None,
         size,
         kept: HashMap::new(),
@@ -221,6 +230,7 @@ impl Head {
                 self.core.answered(node, ticket, result);
             }
             Event::Compared { node, differing } => self.core.compared(node, differing),
+            Event::Damaged { node, offsets } => self.core.repair(node, offsets),
             // QEMU repeats it with the next head.
             Event::Asked { .. } if self.closing.is_some() => {}
             Event::Asked { .. } if self.hold.is_some() => {
@@ -279,6 +289,11 @@ impl Head {
                 self.core.lost(*node);
             }
         }
+        limits::set(order.limits);
+        // Dropping the set ends its tasks.
+        let damaged = order.damaged.iter().filter_map(|node| self.links.get(node));
+        self.damage_listers =
+            damaged.map(|(link, _)| link.clone().list_damage(self.events.clone())).collect();
     }
 
     /// Carries out what the core wants. Answers whether it is over.
@@ -288,6 +303,12 @@ impl Head {
             match action {
                 Action::Send { node, ticket, of, command } => self.send(node, ticket, of, command),
                 Action::Answer { ticket, result } => is_over |= self.answer(ticket, result),
+                Action::ReadChecksum { node, ticket, offset } => {
+                    self.send_checksum(node, ticket, Kind::Checksum, offset)
+                }
+                Action::ExpectChecksum { node, ticket, offset } => {
+                    self.send_checksum(node, ticket, Kind::Expect, offset)
+                }
                 Action::Forget { ticket } => drop(self.kept.remove(&ticket)),
                 Action::Compare { node, with } => self.compare(node, with),
                 // The link notices that nobody sends any more, and reconnects.
@@ -317,7 +338,20 @@ impl Head {
         };
         if let Some((sender, _)) = self.senders.get(&node) {
             // A link that broke just now says so itself.
-            let _ = sender.send(Sent { ticket, command, bytes, mark: self.core.mark_of(ticket) });
+            let _ = sender.send(Sent::new(ticket, command, bytes, self.core.mark_of(ticket)));
+        }
+    }
+
+    fn send_checksum(&self, node: NodeId, ticket: Ticket, kind: Kind, offset: u64) {
+        let bytes = self.kept.get(&ticket).map(|kept| kept.bytes.clone()).unwrap_or_default();
+        if let Some((sender, _)) = self.senders.get(&node) {
+            let _ = sender.send(Sent {
+                ticket,
+                kind,
+                range: Range { from: offset, to: offset + 8 },
+                bytes,
+                mark: None,
+            });
         }
     }
 

@@ -9,6 +9,9 @@ use super::{
     write_option,
 };
 
+/// The kind of error when the server refuses an option, such as an export that it does not have.
+pub const REFUSED: io::ErrorKind = io::ErrorKind::Unsupported;
+
 struct OptionReply {
     kind: u32,
     data: Vec<u8>,
@@ -26,7 +29,7 @@ async fn read_reply(from: &mut (impl AsyncRead + Unpin)) -> io::Result<OptionRep
     let mut data = vec![0; length as usize];
     from.read_exact(&mut data).await?;
     if kind & option::IS_ERROR != 0 {
-        return Err(io::Error::other(format!("refused: {}", String::from_utf8_lossy(&data))));
+        return Err(io::Error::new(REFUSED, format!("refused: {}", String::from_utf8_lossy(&data))));
     }
     Ok(OptionReply { kind, data })
 }

@@ -6,14 +6,14 @@ use bytes::Bytes;
 use tokio::io::{AsyncRead, AsyncReadExt, AsyncWrite, AsyncWriteExt};
 
 use super::{Kind, Request, client, invalid};
-use crate::core::{Blocks, Range};
+use crate::core::{Blocks, DAMAGED, Range};
 
 const STRUCTURED_MAGIC: u32 = 0x668e_33ef;
 const IS_LAST: u16 = 1;
-const DATA: u16 = 1;
-const HOLE: u16 = 2;
-const BLOCK_STATUS: u16 = 5;
-const IS_ERROR: u16 = 1 << 15;
+pub const DATA: u16 = 1;
+pub const HOLE: u16 = 2;
+pub const BLOCK_STATUS: u16 = 5;
+pub const IS_ERROR: u16 = 1 << 15;
 /// Asked for at once; a copy answers with a part of it when it has much to tell.
 const ASKED_BYTES: u64 = 1 << 30;
 const CHUNK_BYTES_MAX: u32 = 16 << 20;
@@ -22,16 +22,19 @@ const IS_ZERO: u32 = 2;
 
 /// Which blocks of a replica are listed.
 #[derive(Debug, Clone, Copy)]
-enum Selection {
+pub enum Selection<'a> {
     /// Those that it has itself, rather than from its base image. Trimmed blocks are among them.
     Own,
     /// Those that may contain anything but zeros.
     Data,
+    /// Those in the dirty bitmap that this context names.
+    Changed(&'a str),
 }
 
-impl Selection {
-    const fn context(self) -> &'static str {
+impl<'a> Selection<'a> {
+    const fn context(self) -> &'a str {
         match self {
+            Self::Changed(context) => context,
             Self::Own => "qemu:allocation-depth",
             Self::Data => "base:allocation",
         }
@@ -41,6 +44,7 @@ impl Selection {
         match self {
             // The depth below the top layer: 1 is the top, 0 nowhere.
             Self::Own => status == 1,
+            Self::Changed(_) => status & 1 == 1,
             Self::Data => status & IS_ZERO == 0,
         }
     }
@@ -74,10 +78,10 @@ impl Allocation {
     }
 }
 
-async fn blocks(
+pub async fn blocks(
     stream: &mut (impl AsyncRead + AsyncWrite + Unpin),
     export: &str,
-    selection: Selection,
+    selection: Selection<'_>,
 ) -> io::Result<Blocks> {
     let (size, context) = client::open_with_context(stream, export, selection.context()).await?;
     ask(stream, Request { kind: Kind::Flush, handle: 0, from: 0, bytes: 0 }).await?;
@@ -154,6 +158,13 @@ async fn ask(stream: &mut (impl AsyncWrite + Unpin), request: Request) -> io::Re
     stream.flush().await
 }
 
+/// The start of a structured reply that has one chunk.
+pub fn last_chunk_header(kind: u16, handle: u64, bytes: usize) -> Vec<u8> {
+    let bytes = u32::try_from(bytes).expect("a reply is no longer than the largest request");
+    let (magic, flags) = (STRUCTURED_MAGIC.to_be_bytes(), IS_LAST.to_be_bytes());
+    [&magic[..], &flags, &kind.to_be_bytes(), &handle.to_be_bytes(), &bytes.to_be_bytes()].concat()
+}
+
 struct Chunk {
     is_last: bool,
     kind: u16,
@@ -182,6 +193,9 @@ async fn chunk(stream: &mut (impl AsyncRead + Unpin)) -> io::Result<Chunk> {
     }
     let mut data = vec![0; length as usize];
     stream.read_exact(&mut data).await?;
+    if kind & IS_ERROR != 0 && data.starts_with(&DAMAGED.to_be_bytes()) {
+        return Err(io::Error::other("the replica has a damaged block; see scpctl status"));
+    }
     if kind & IS_ERROR != 0 {
         return Err(io::Error::other(format!(
             "the copy failed: {}",

@@ -1,7 +1,9 @@
 //! The subset of NBD that heads use: as a server for QEMU, and as a client of replicas. See
 //! `doc/proto.md` of the NBD project.
 
+pub mod checksums;
 pub mod client;
+pub mod exports;
 pub mod map;
 pub mod server;
 
@@ -49,6 +51,29 @@ pub enum Kind {
     Trim = 4,
     Zero = 6,
     BlockStatus = 7,
+    /// This and the following are the platform's own. The reply has `bytes` bytes, as numbers of 64 bits. For this one they are
+    /// the digests of the regions from number `from` on.
+    RegionDigests = 0x5301,
+    /// The digests of the 64 KiB blocks of region `from`.
+    BlockDigests = 0x5302,
+    /// The offsets of damaged blocks from `from` on, padded with `u64::MAX`.
+    Damage = 0x5303,
+    /// The checksum that the block at `from` should have.
+    Checksum = 0x5304,
+    /// The request has such a checksum, and the reply has no data: see [`scp_store::Store::expect`].
+    Expect = 0x5305,
+}
+
+impl Kind {
+    /// Whether it only describes a replica. That can take long, and fencing need not wait for it.
+    pub fn is_query(self) -> bool {
+        matches!(self, Self::BlockStatus | Self::RegionDigests | Self::BlockDigests | Self::Damage)
+    }
+}
+
+/// Lets a large request pass a unix socket with one wake-up of its reader. The kernel may grant less.
+pub fn enlarge_buffer(socket: &tokio::net::UnixStream) {
+    let _ = rustix::net::sockopt::set_socket_send_buffer_size_force(socket, 1 << 20);
 }
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -95,6 +120,12 @@ impl Request {
             3 => Kind::Flush,
             4 => Kind::Trim,
             6 => Kind::Zero,
+            7 => Kind::BlockStatus,
+            0x5301 => Kind::RegionDigests,
+            0x5302 => Kind::BlockDigests,
+            0x5303 => Kind::Damage,
+            0x5304 => Kind::Checksum,
+            0x5305 => Kind::Expect,
             other => return Err(invalid(format!("the NBD request {other} was not offered"))),
         };
         let bytes = u32::try_from(number(24..28)).expect("four bytes are a number of 32 bits");

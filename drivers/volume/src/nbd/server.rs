@@ -10,7 +10,7 @@ use super::{
 };
 
 /// Has flags; can flush, trim and write zeros.
-const EXPORT_FLAGS: u16 = 1 | 1 << 2 | 1 << 5 | 1 << 6;
+pub(super) const EXPORT_FLAGS: u16 = 1 | 1 << 2 | 1 << 5 | 1 << 6;
 const INFO_EXPORT: u16 = 0;
 const INFO_BLOCK_SIZE: u16 = 3;
 /// As disks of servers have them.
@@ -55,14 +55,7 @@ pub async fn greet(
                     reply(stream, asked, option::UNKNOWN, b"there is no such export").await?;
                     continue;
                 }
-                let facts =
-                    [&INFO_EXPORT.to_be_bytes()[..], &size.to_be_bytes(), &EXPORT_FLAGS.to_be_bytes()]
-                        .concat();
-                reply(stream, asked, option::IS_INFO, &facts).await?;
-                let sizes = [SECTOR_BYTES, PAGE_BYTES, REQUEST_BYTES_MAX].map(u32::to_be_bytes).concat();
-                reply(stream, asked, option::IS_INFO, &[&INFO_BLOCK_SIZE.to_be_bytes()[..], &sizes].concat())
-                    .await?;
-                reply(stream, asked, option::ACK, &[]).await?;
+                describe(stream, asked, size, EXPORT_FLAGS).await?;
                 if asked == option::GO {
                     return Ok(true);
                 }
@@ -76,7 +69,26 @@ pub async fn greet(
     }
 }
 
-async fn reply(stream: &mut (impl AsyncWrite + Unpin), asked: u32, kind: u32, data: &[u8]) -> io::Result<()> {
+/// The whole answer to the option `GO` or `INFO`.
+pub(super) async fn describe(
+    stream: &mut (impl AsyncWrite + Unpin),
+    asked: u32,
+    size: u64,
+    flags: u16,
+) -> io::Result<()> {
+    let facts = [&INFO_EXPORT.to_be_bytes()[..], &size.to_be_bytes(), &flags.to_be_bytes()].concat();
+    reply(stream, asked, option::IS_INFO, &facts).await?;
+    let sizes = [SECTOR_BYTES, PAGE_BYTES, REQUEST_BYTES_MAX].map(u32::to_be_bytes).concat();
+    reply(stream, asked, option::IS_INFO, &[&INFO_BLOCK_SIZE.to_be_bytes()[..], &sizes].concat()).await?;
+    reply(stream, asked, option::ACK, &[]).await
+}
+
+pub(super) async fn reply(
+    stream: &mut (impl AsyncWrite + Unpin),
+    asked: u32,
+    kind: u32,
+    data: &[u8],
+) -> io::Result<()> {
     stream.write_u64(OPTION_REPLY_MAGIC).await?;
     stream.write_u32(asked).await?;
     stream.write_u32(kind).await?;

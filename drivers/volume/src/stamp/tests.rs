@@ -28,7 +28,11 @@ impl Server {
         let dir = tempfile::tempdir().expect("a directory");
         let paths = Paths { data: dir.path().join("data"), run: dir.path().join("run") };
         let files = ReplicaFiles::new(&paths, VOLUME, EPOCH);
-        let server = Self { copies: Copies { paths, bases: dir.path().join("bases") }, files, dir };
+        let server = Self {
+            copies: Copies { paths, bases: dir.path().join("bases"), native: Default::default() },
+            files,
+            dir,
+        };
         server.shell("mkdir run");
         assert_eq!(
             server.start(Some(Mark::EMPTY)).await,
@@ -60,6 +64,8 @@ impl Server {
             required,
             accepted,
             is_dormant: false,
+            key: None,
+            storage: Default::default(),
         };
         self.copies.ensure(&order).await.expect("no I/O error");
         let fact = self.copies.facts(VOLUME, &[].into()).expect("facts")[0];

@@ -1,31 +1,35 @@
 //! The contract suite of replica storage. The client is `qemu-io`, which knows nothing of the back end.
 
-use std::{collections::BTreeSet, fs, path::PathBuf, process::Command};
+mod native;
+mod pair;
+mod replicated;
+
+use std::{collections::BTreeSet, fs, process::Command, time::Duration};
 
 use scp_drivers::DriverError;
 use scp_model::{
-    Digest, Epoch, NodeId, ResourceId,
+    Digest, Epoch, NodeId, ProjectId, ResourceId,
     image::ImageFormat,
-    op::{EnsureReplica, Serves},
-    volume::Mark,
+    keys::KeyName,
+    op::{EnsureReplica, Serves, StorageOrder},
+    volume::{Mark, ReplicaFormat},
 };
 use scp_volume::{
-    Allocation, Paths,
+    Allocation, Native, Paths,
     copy::export_of,
     frozen::EXPORT,
     store::{self, ReplicaStore},
 };
 use tokio::net::UnixStream;
 
-type Open = fn(Paths, PathBuf) -> Box<dyn ReplicaStore>;
-
+const PROGRAM: &str = env!("CARGO_BIN_EXE_scp-volume-process");
 const VOLUME: ResourceId = ResourceId::from_u128(7);
 const IMAGE: Digest = Digest([3; 32]);
 
 struct Server {
-    open: Open,
+    format: ReplicaFormat,
     paths: Paths,
-    dir: tempfile::TempDir,
+    dir: pair::Home,
 }
 
 fn head(epoch: u64) -> Serves {
@@ -45,21 +49,35 @@ fn order(epoch: u64, head_epoch: u64) -> EnsureReplica {
         required: Some(Mark::EMPTY),
         accepted: None,
         is_dormant: false,
+        key: None,
+        storage: Default::default(),
     }
 }
 
 impl Server {
-    fn new(open: Open) -> Self {
+    fn new(format: ReplicaFormat) -> Self {
         let dir = tempfile::tempdir().expect("a directory");
         let paths = Paths { data: dir.path().join("data"), run: dir.path().join("run") };
         fs::create_dir_all(&paths.run).expect("a directory");
         fs::write(dir.path().join(format!("{IMAGE}.img")), vec![5; 1 << 20]).expect("an image");
-        Self { open, paths, dir }
+        Self { format, paths, dir: pair::Home(dir) }
     }
 
     /// A new handle for every call, as after a restart of `scpd`.
     fn store(&self) -> Box<dyn ReplicaStore> {
-        (self.open)(self.paths.clone(), self.dir.path().to_owned())
+        let native = Native::new(PROGRAM.into(), scp_host::keys::Keyring::for_tests());
+        store::open_with(self.paths.clone(), self.dir.0.path().to_owned(), native)
+    }
+
+    /// The order for this server's format.
+    fn complete(&self, order: EnsureReplica) -> EnsureReplica {
+        let key = KeyName { project: ProjectId::from_u128(1), resource: VOLUME };
+        let key = (self.format == ReplicaFormat::Encrypted).then_some(key);
+        EnsureReplica { key, storage: StorageOrder { format: self.format, ..order.storage }, ..order }
+    }
+
+    async fn ensure(&self, order: EnsureReplica) -> Result<(), DriverError> {
+        self.store().ensure(&self.complete(order)).await
     }
 
     fn succeeds(&self, export: &str, command: &str) -> bool {
@@ -80,49 +98,58 @@ impl Server {
     }
 }
 
+async fn eventually(holds: impl AsyncFn() -> bool) {
+    let poll = async {
+        while !holds().await {
+            tokio::time::sleep(Duration::from_millis(20)).await;
+        }
+    };
+    tokio::time::timeout(Duration::from_secs(120), poll).await.expect("it happens");
+}
+
 fn is_fenced(outcome: Result<(), DriverError>) -> bool {
     matches!(outcome, Err(DriverError::Fenced { .. }))
 }
 
 async fn a_replica_starts_as_its_image_and_a_repeated_order_changes_nothing(server: &Server) {
-    server.store().ensure(&order(3, 5)).await.expect("a replica");
+    server.ensure(order(3, 5)).await.expect("a replica");
     assert!(server.as_head(5, "read -P 5 0 1M") && server.as_head(5, "read -P 0 1M 7M"));
     assert!(server.as_head(5, "write -P 1 4k 4k"));
-    server.store().ensure(&order(3, 5)).await.expect("the same replica");
+    server.ensure(order(3, 5)).await.expect("the same replica");
     assert!(server.as_head(5, "read -P 1 4k 4k") && !server.as_head(5, "read -P 5 4k 4k"));
     assert_eq!(server.epochs(), [(Epoch(3), Some(Epoch(5)), 8)]);
 }
 
 async fn only_the_newest_head_is_served(server: &Server) {
-    server.store().ensure(&order(3, 5)).await.expect("a replica");
+    server.ensure(order(3, 5)).await.expect("a replica");
     assert!(server.as_head(5, "write -P 1 0 4k"));
-    server.store().ensure(&order(3, 6)).await.expect("the next head");
+    server.ensure(order(3, 6)).await.expect("the next head");
     assert!(!server.as_head(5, "write -P 2 0 4k"));
-    assert!(is_fenced(server.store().ensure(&order(3, 5)).await));
+    assert!(is_fenced(server.ensure(order(3, 5)).await));
     assert!(server.store().reset(VOLUME, head(5)).await.is_err());
     server.store().reset(VOLUME, head(6)).await.expect("the head connects again");
     assert!(server.as_head(6, "read -P 1 0 4k"));
 }
 
 async fn a_newer_replica_replaces_an_older_one_and_fences_it(server: &Server) {
-    server.store().ensure(&order(3, 5)).await.expect("a replica");
+    server.ensure(order(3, 5)).await.expect("a replica");
     assert!(server.as_head(5, "write -P 1 0 4k"));
-    server.store().ensure(&order(4, 5)).await.expect("its successor");
+    server.ensure(order(4, 5)).await.expect("its successor");
     assert!(server.as_head(5, "read -P 5 0 4k"));
-    assert!(is_fenced(server.store().ensure(&order(3, 5)).await));
+    assert!(is_fenced(server.ensure(order(3, 5)).await));
     assert!(is_fenced(server.store().remove(VOLUME, Epoch(3)).await));
     assert_eq!(server.epochs(), [(Epoch(4), Some(Epoch(5)), 8)]);
 }
 
 async fn a_replica_grows_and_keeps_its_contents(server: &Server) {
-    server.store().ensure(&order(3, 5)).await.expect("a replica");
+    server.ensure(order(3, 5)).await.expect("a replica");
     assert!(server.as_head(5, "write -P 1 7M 1M") && !server.as_head(5, "write -P 2 8M 1M"));
-    server.store().ensure(&EnsureReplica { size_mib: 16, ..order(3, 5) }).await.expect("a larger one");
+    server.ensure(EnsureReplica { size_mib: 16, ..order(3, 5) }).await.expect("a larger one");
     assert!(server.as_head(5, "read -P 1 7M 1M") && server.as_head(5, "read -P 0 8M 8M"));
 }
 
 async fn a_frozen_replica_does_not_show_later_writes(server: &Server) {
-    server.store().ensure(&order(3, 5)).await.expect("a replica");
+    server.ensure(order(3, 5)).await.expect("a replica");
     server.store().freeze(VOLUME).await.expect("it is frozen");
     assert!(server.as_head(5, "write -P 2 0 1M") && server.succeeds(EXPORT, "read -P 5 0 1M"));
     server.store().thaw(VOLUME).await.expect("it is thawed");
@@ -131,7 +158,7 @@ async fn a_frozen_replica_does_not_show_later_writes(server: &Server) {
 
 async fn a_missing_replica_that_should_hold_writes_is_not_served(server: &Server) {
     let required = Some(Mark { epoch: Epoch(4), ..Mark::EMPTY });
-    server.store().ensure(&EnsureReplica { required, ..order(3, 5) }).await.expect("the order is recorded");
+    server.ensure(EnsureReplica { required, ..order(3, 5) }).await.expect("the order is recorded");
     assert!(!server.as_head(5, "read 0 4k"));
     let facts = server.store().facts(VOLUME, &BTreeSet::new()).expect("facts");
     assert!(matches!(&facts[..], [fact] if fact.defect.is_some() && fact.serves.is_none()), "{facts:?}");
@@ -139,8 +166,8 @@ async fn a_missing_replica_that_should_hold_writes_is_not_served(server: &Server
 
 async fn a_truncated_image_is_never_read(server: &Server) {
     let (image, idle) =
-        (server.dir.path().join(format!("{IMAGE}.img")), EnsureReplica { serves: None, ..order(3, 5) });
-    server.store().ensure(&idle).await.expect("a replica");
+        (server.dir.0.path().join(format!("{IMAGE}.img")), EnsureReplica { serves: None, ..order(3, 5) });
+    server.ensure(idle.clone()).await.expect("a replica");
     fs::File::options()
         .write(true)
         .open(&image)
@@ -148,11 +175,11 @@ async fn a_truncated_image_is_never_read(server: &Server) {
         .expect("it is truncated");
     // In sync, and then stale: the replica is discarded, and cannot be recreated yet.
     for required in [idle.required, None] {
-        let _ = server.store().ensure(&EnsureReplica { required, ..order(3, 5) }).await;
+        let _ = server.ensure(EnsureReplica { required, ..order(3, 5) }).await;
         assert!(!server.as_head(5, "read -P 0 8k 4k"));
     }
     fs::remove_file(&image).and_then(|()| fs::write(&image, vec![5; 1 << 20])).expect("it is fetched again");
-    server.store().ensure(&EnsureReplica { required: None, ..order(3, 5) }).await.expect("a replica");
+    server.ensure(EnsureReplica { required: None, ..order(3, 5) }).await.expect("a replica");
     assert!(server.as_head(5, "read -P 5 0 1M"));
 }
 
@@ -161,7 +188,7 @@ async fn trimmed_blocks_are_resynced_only_where_the_other_replica_has_data(serve
         let socket = server.paths.copy_socket(VOLUME);
         Allocation::read(|| UnixStream::connect(&socket), &export_of(Epoch(5))).await.expect("an allocation")
     };
-    server.store().ensure(&order(3, 5)).await.expect("a replica");
+    server.ensure(order(3, 5)).await.expect("a replica");
     assert!(server.as_head(5, "write -P 1 6M 1M"));
     let stale = allocation().await;
     assert!(server.as_head(5, "write -z -u 0 8M") && server.as_head(5, "write -P 2 3M 1M"));
@@ -171,8 +198,8 @@ async fn trimmed_blocks_are_resynced_only_where_the_other_replica_has_data(serve
     assert_eq!(mib.collect::<Vec<_>>(), [[0, 1], [3, 4], [6, 7]]);
 }
 
-async fn check(open: Open, law: impl AsyncFnOnce(&Server)) {
-    let server = Server::new(open);
+async fn check(format: ReplicaFormat, law: impl AsyncFnOnce(&Server)) {
+    let server = Server::new(format);
     law(&server).await;
     let facts = server.store().facts(VOLUME, &BTreeSet::new()).expect("facts");
     assert!(facts.iter().all(|fact| fact.is_running != fact.defect.is_some()), "{facts:?}");
@@ -182,18 +209,28 @@ async fn check(open: Open, law: impl AsyncFnOnce(&Server)) {
     assert!(server.epochs().is_empty() && !server.as_head(5, "read 0 4k") && !server.as_head(6, "read 0 4k"));
 }
 
-async fn suite(open: Open) {
-    check(open, a_replica_starts_as_its_image_and_a_repeated_order_changes_nothing).await;
-    check(open, only_the_newest_head_is_served).await;
-    check(open, a_newer_replica_replaces_an_older_one_and_fences_it).await;
-    check(open, a_replica_grows_and_keeps_its_contents).await;
-    check(open, a_frozen_replica_does_not_show_later_writes).await;
-    check(open, trimmed_blocks_are_resynced_only_where_the_other_replica_has_data).await;
-    check(open, a_truncated_image_is_never_read).await;
-    check(open, a_missing_replica_that_should_hold_writes_is_not_served).await;
+async fn suite(format: ReplicaFormat) {
+    check(format, a_replica_starts_as_its_image_and_a_repeated_order_changes_nothing).await;
+    check(format, only_the_newest_head_is_served).await;
+    check(format, a_newer_replica_replaces_an_older_one_and_fences_it).await;
+    check(format, a_replica_grows_and_keeps_its_contents).await;
+    check(format, a_frozen_replica_does_not_show_later_writes).await;
+    check(format, trimmed_blocks_are_resynced_only_where_the_other_replica_has_data).await;
+    check(format, a_truncated_image_is_never_read).await;
+    check(format, a_missing_replica_that_should_hold_writes_is_not_served).await;
 }
 
 #[tokio::test]
 async fn qcow2_passes_the_replica_store_suite() {
-    suite(store::open).await;
+    suite(ReplicaFormat::Qcow2).await;
+}
+
+#[tokio::test]
+async fn the_native_store_passes_the_replica_store_suite() {
+    suite(ReplicaFormat::Plain).await;
+}
+
+#[tokio::test]
+async fn the_encrypted_store_passes_the_replica_store_suite() {
+    suite(ReplicaFormat::Encrypted).await;
 }

@@ -1,0 +1,123 @@
+//! Creates and starts qcow2 replicas, which `qemu-storage-daemon` serves. New ones are created only while release 0.2 is in the
+//! city, and from the file of a VM whose disk was no volume.
+
+use std::{
+    fs, io,
+    os::unix::fs::PermissionsExt,
+    path::{Path, PathBuf},
+    process::Command,
+    time::Duration,
+};
+
+use scp_drivers::{
+    disk::{DiskCache, cache_of, overlay_of, sync_dir},
+    process,
+};
+use scp_host::tripwire;
+use scp_model::{image::ImageFormat, op::EnsureReplica};
+use serde_json::{Value, json};
+
+use super::{BASE, Copies, DISK, LOOK_EVERY, NODE};
+use crate::disks::place;
+
+/// Of the process, until it takes orders.
+const UP_WITHIN: Duration = Duration::from_secs(20);
+const TAKEN: &str = "taken.qcow2";
+
+impl Copies {
+    /// Whether the replica begins as a file that a VM has written to.
+    pub(super) fn adopts_file(&self, order: &EnsureReplica, place: &Path) -> io::Result<bool> {
+        let Some(file) = order.file else { return Ok(false) };
+        Ok(overlay_of(&self.paths.files_of_vms(), file.vm, file.epoch).try_exists()?
+            || place.join(TAKEN).try_exists()?)
+    }
+
+    /// The file as it begins, on what it stands on: empty, or what a VM wrote to it before it was a volume.
+    pub(super) fn half(&self, order: &EnsureReplica, dir: &Path, place: &Path) -> io::Result<PathBuf> {
+        let taken = place.join(TAKEN);
+        if let Some(file) = order.file {
+            match fs::rename(overlay_of(&self.paths.files_of_vms(), file.vm, file.epoch), &taken) {
+                // It was taken before, or the VM never started.
+                Err(error) if error.kind() != io::ErrorKind::NotFound => return Err(error),
+                Ok(()) | Err(_) => sync_dir(place)?,
+            }
+        }
+        let is_taken = taken.exists();
+        let half = if is_taken { taken } else { place.join("half.qcow2") };
+        let mut command = Command::new("qemu-img");
+        command.args([if is_taken { "rebase" } else { "create" }, "-q", "-f", "qcow2"]);
+        if let Some((format, _)) = &order.base {
+            // Not opened: from another disk it has another path.
+            command.args(["-u", "-F", format_word(*format), "-b"]).arg(dir.join(BASE));
+        }
+        command.arg(&half);
+        if !is_taken {
+            command.arg(format!("{}M", order.size_mib));
+        }
+        let done = command.output()?;
+        match done.status.success() {
+            true => Ok(half),
+            false => {
+                let said = String::from_utf8_lossy(&done.stderr).trim().to_owned();
+                Err(io::Error::other(format!("qemu-img: {said}")))
+            }
+        }
+    }
+
+    pub(super) async fn start_qcow2(&self, order: &EnsureReplica, dir: &Path) -> io::Result<()> {
+        let running = self.paths.running(order.volume);
+        let (monitor, socket) = (self.paths.copy_monitor(order.volume), self.paths.copy_socket(order.volume));
+        let pid = running.join("copy.pid");
+        let unguarded = |error: &io::Error| tracing::warn!(%error, "writes of other programs to a replica will not be noticed");
+        let tripwire = tripwire::set(&dir.join(DISK)).inspect_err(unguarded).ok();
+        let mut command = Command::new("qemu-storage-daemon");
+        command
+            .arg("--chardev")
+            .arg(format!("socket,id=monitor,path={},server=on,wait=off", monitor.display()))
+            .args(["--monitor", "chardev=monitor", "--blockdev"])
+            .arg(blockdev(order, dir, [cache_of(&place::dir_of_file(dir))?, cache_of(dir)?]).to_string())
+            .arg("--nbd-server")
+            .arg(format!("addr.type=unix,addr.path={}", socket.display()));
+        process::start_holding(&command, &pid, &running.join("copy.log"), tripwire)?;
+        let up = async {
+            while !(monitor.exists() && socket.exists()) {
+                if process::find(&pid).is_none() {
+                    let log = fs::read_to_string(running.join("copy.log")).unwrap_or_default();
+                    let said = log.lines().last().unwrap_or("it ended at once").to_owned();
+                    return Err(io::Error::other(format!("qemu-storage-daemon: {said}")));
+                }
+                tokio::time::sleep(LOOK_EVERY).await;
+            }
+            // Heads run as root.
+            fs::set_permissions(&socket, fs::Permissions::from_mode(0o600))
+        };
+        tokio::time::timeout(UP_WITHIN, up)
+            .await
+            .map_err(|_| io::Error::other("qemu-storage-daemon does not come up"))?
+    }
+}
+
+/// The tree of a copy, in full: nothing is believed that a file says of itself.
+fn blockdev(order: &EnsureReplica, dir: &Path, [own, of_base]: [DiskCache; 2]) -> Value {
+    let file = |name: &str, cache: DiskCache, is_read_only: bool| {
+        let (cache, aio) = match cache {
+            DiskCache::Direct => (json!({ "direct": true }), "native"),
+            DiskCache::Writeback => (json!({ "direct": false }), "threads"),
+        };
+        json!({
+            "driver": "file", "filename": dir.join(name), "cache": cache, "aio": aio,
+            "discard": "unmap", "read-only": is_read_only,
+        })
+    };
+    let backing = order.base.map(
+        |(format, _)| json!({ "driver": format_word(format), "read-only": true, "file": file(BASE, of_base, true) }),
+    );
+    json!({ "driver": "qcow2", "node-name": NODE, "discard": "unmap", "file": file(DISK, own, false), "backing": backing })
+}
+
+fn format_word(format: ImageFormat) -> &'static str {
+    match format {
+        ImageFormat::Raw => "raw",
+        ImageFormat::Qcow2 => "qcow2",
+    }
+}

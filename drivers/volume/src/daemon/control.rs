@@ -1,0 +1,126 @@
+//! The control protocol of a replica's process: one line of JSON each way, over a root-only socket. The process outlives
+//! upgrades, so requests are only ever added.
+
+use std::{
+    fs, io,
+    os::unix::fs::OpenOptionsExt,
+    path::{Path, PathBuf},
+    rc::Rc,
+    time::Duration,
+};
+
+use scp_model::Epoch;
+use scp_store::disk::{FileDisk, Scratch};
+use serde::{Deserialize, Serialize};
+use tokio::{
+    io::{AsyncBufReadExt, AsyncWriteExt, BufReader},
+    net::{UnixListener, UnixStream},
+    task::spawn_local,
+};
+
+use super::Daemon;
+
+/// A request takes milliseconds, unless the disk hangs.
+const ANSWERED_WITHIN: Duration = Duration::from_secs(20);
+
+/// Not `Debug`: one request has the key.
+#[derive(Serialize, Deserialize)]
+pub(crate) enum Request {
+    Open {
+        key: Option<Vec<u8>>,
+    },
+    /// When this is answered, earlier heads have written their last byte.
+    Serve(Option<Epoch>),
+    Grow {
+        size_bytes: u64,
+    },
+    Freeze {
+        scratch: PathBuf,
+    },
+    Thaw,
+    /// Raises the file's generation, so that earlier copies of it can be recognized.
+    Checkpoint,
+    /// Starts a check, unless one with this number has been requested.
+    Check(u64),
+    NextRound,
+    StopTracking,
+    /// Stores all checksums, before the process is ended.
+    Clean,
+}
+
+pub(crate) async fn send(socket: &Path, request: &Request) -> io::Result<()> {
+    let exchange = async {
+        let mut stream = UnixStream::connect(socket).await?;
+        stream.write_all(format!("{}\n", serde_json::to_string(request)?).as_bytes()).await?;
+        let line = BufReader::new(stream).lines().next_line().await?;
+        let line = line.ok_or_else(|| io::Error::other("the replica's process has ended"))?;
+        serde_json::from_str::<Result<(), String>>(&line)?.map_err(io::Error::other)
+    };
+    let answered = tokio::time::timeout(ANSWERED_WITHIN, exchange).await;
+    answered.map_err(|_| io::Error::other("the replica's process does not answer"))?
+}
+
+async fn receive(stream: &mut UnixStream) -> io::Result<Request> {
+    let mut line = String::new();
+    BufReader::new(stream).read_line(&mut line).await?;
+    serde_json::from_str(&line).map_err(|_| io::Error::other("the request is unknown"))
+}
+
+pub(super) async fn respond<T>(stream: &mut UnixStream, result: &io::Result<T>) -> io::Result<()> {
+    let result = result.as_ref().map(drop).map_err(ToString::to_string);
+    stream.write_all(format!("{}\n", serde_json::to_string(&result)?).as_bytes()).await
+}
+
+/// Waits for the request that opens the file. Returns the key, and the connection for the answer.
+pub(super) async fn accept_open(listener: &UnixListener) -> io::Result<(Option<[u8; 64]>, UnixStream)> {
+    loop {
+        let (mut stream, _) = listener.accept().await?;
+        if let Ok(Request::Open { key }) = receive(&mut stream).await {
+            let key = key.map(<[u8; 64]>::try_from).transpose();
+            return Ok((key.map_err(|_| io::Error::other("the key does not have 64 bytes"))?, stream));
+        }
+    }
+}
+
+pub(super) async fn serve(listener: UnixListener, daemon: Rc<Daemon>) {
+    loop {
+        let mut stream = super::serve::next_client(&listener).await;
+        let daemon = daemon.clone();
+        spawn_local(async move {
+            let result = async { daemon.execute(receive(&mut stream).await?).await }.await;
+            // The client may have given up.
+            let _ = respond(&mut stream, &result).await;
+        });
+    }
+}
+
+impl Daemon {
+    async fn execute(&self, request: Request) -> io::Result<()> {
+        match request {
+            Request::Open { .. } => return Err(io::Error::other("the replica is open already")),
+            Request::Serve(head) => self.serve(head).await?,
+            Request::Grow { size_bytes } => self.store().grow(size_bytes).await?,
+            Request::Freeze { scratch } => {
+                let file =
+                    fs::File::options().read(true).write(true).create_new(true).mode(0o600).open(scratch)?;
+                self.replica.freeze(Rc::new(Scratch(FileDisk::new(file, &self.engine)?))).await?;
+            }
+            Request::Thaw => self.replica.thaw(),
+            Request::Checkpoint => self.store().checkpoint().await.map(drop)?,
+            Request::Check(number) => {
+                let restart = |scrub: &mut scp_store::Scrub| {
+                    if number > scrub.requested {
+                        (scrub.requested, scrub.offset) = (number, 0);
+                    }
+                };
+                self.store().update_scrub(restart).await?;
+                self.check_requested.notify_one();
+                self.publish()?;
+            }
+            Request::NextRound => self.replica.next_round(),
+            Request::StopTracking => self.replica.stop_tracking(),
+            Request::Clean => self.store().clean().await?,
+        }
+        Ok(())
+    }
+}

@@ -1,0 +1,282 @@
+//! Serves a replica over NBD. Each request is a task that runs to its end, also when its connection is cut.
+
+use std::{io, rc::Rc, sync::Arc, time::Duration};
+
+use scp_store::{Buffer, CHUNK_BYTES, Extent, Snapshot, Source, is_damage, is_zero};
+use tokio::{
+    io::{AsyncRead, AsyncReadExt, AsyncWrite, AsyncWriteExt, BufReader, BufWriter},
+    net::{UnixListener, UnixStream},
+    sync::{OwnedSemaphorePermit, Semaphore, mpsc},
+    task::spawn_local,
+};
+
+use super::Daemon;
+use crate::{
+    copy::export_of,
+    core::{BLOCK_BYTES, DAMAGED, Errno, IO_ERROR},
+    frozen,
+    native::convert,
+    nbd::{
+        Kind, REQUEST_BYTES_MAX, Reply, Request,
+        checksums::{COMPARED, NUMBERS_MAX},
+        exports::{self, Context, Offer, Session},
+        map::{self, BLOCK_STATUS, DATA, HOLE, IS_ERROR},
+    },
+};
+
+/// Requests of one connection whose replies have not been sent. A head has 64 writes in flight, and its reads.
+const IN_FLIGHT_MAX: usize = 160;
+const BUFFER_BYTES: usize = 128 << 10;
+/// Block status describes at most so much at a time.
+const STATUS_BYTES_MAX: u64 = 1 << 30;
+/// The flag of a request for the status of one extent only.
+const ONE_EXTENT: u8 = 1 << 3;
+
+enum Export {
+    /// With the number of cuts when it was chosen.
+    Head(u64),
+    Snapshot(Rc<Snapshot>),
+    /// The present contents, read-only.
+    Conversion,
+}
+
+/// What is written for one request.
+struct Answer {
+    header: Vec<u8>,
+    body: Buffer,
+    _permit: OwnedSemaphorePermit,
+}
+
+struct Connection {
+    daemon: Rc<Daemon>,
+    session: Session<Export>,
+}
+
+pub(super) async fn next_client(listener: &UnixListener) -> UnixStream {
+    loop {
+        match listener.accept().await {
+            Ok((stream, _)) => return stream,
+            // Too many open files, as a rule.
+            Err(_) => tokio::time::sleep(Duration::from_millis(100)).await,
+        }
+    }
+}
+
+pub(super) async fn accept(listener: UnixListener, daemon: Rc<Daemon>) {
+    loop {
+        let (stream, daemon) = (next_client(&listener).await, daemon.clone());
+        // A client that disconnects reports the reason itself.
+        spawn_local(async move { drop(serve(stream, daemon).await) });
+    }
+}
+
+impl Daemon {
+    fn offer(&self, name: &str) -> Option<Offer<Export>> {
+        let size = self.store().header().size_bytes;
+        if name == frozen::EXPORT {
+            let snapshot = self.replica.snapshot()?;
+            return Some(Offer {
+                size: snapshot.size_bytes(),
+                export: Export::Snapshot(snapshot),
+                is_writable: false,
+            });
+        }
+        if name == convert::EXPORT {
+            return Some(Offer { export: Export::Conversion, size, is_writable: false });
+        }
+        let name = name.strip_suffix(COMPARED).filter(|_| !self.config.is_modified).unwrap_or(name);
+        let export = Export::Head(*self.cuts.borrow());
+        (name == export_of(self.head.get()?)).then_some(Offer { export, size, is_writable: true })
+    }
+}
+
+async fn serve(mut stream: UnixStream, daemon: Rc<Daemon>) -> io::Result<()> {
+    let Some(session) = exports::negotiate(&mut stream, |name| daemon.offer(name)).await? else {
+        return Ok(());
+    };
+    crate::nbd::enlarge_buffer(&stream);
+    let (mut cuts, connection) = (daemon.cuts.subscribe(), Rc::new(Connection { daemon, session }));
+    let is_cut =
+        |cuts: &u64| matches!(connection.session.offer.export, Export::Head(before) if before != *cuts);
+    let ((from, to), (sender, answers)) = (stream.split(), mpsc::unbounded_channel());
+    let transfer =
+        async { tokio::try_join!(read_requests(from, &connection, sender), write_answers(to, answers)) };
+    tokio::select! {
+        biased;
+        _ = cuts.wait_for(is_cut) => Ok(()),
+        ended = transfer => ended.map(drop),
+    }
+}
+
+async fn read_requests(
+    from: impl AsyncRead + Unpin,
+    connection: &Rc<Connection>,
+    answers: mpsc::UnboundedSender<Answer>,
+) -> io::Result<()> {
+    let (mut from, permits) =
+        (BufReader::with_capacity(BUFFER_BYTES, from), Arc::new(Semaphore::new(IN_FLIGHT_MAX)));
+    loop {
+        let permit = permits.clone().acquire_owned().await.map_err(io::Error::other)?;
+        let mut header = [0; 28];
+        from.read_exact(&mut header).await?;
+        let request = Request::from_bytes(&header)?;
+        let mut payload = match request.kind {
+            Kind::Disconnect => return Ok(()),
+            Kind::Write | Kind::Expect if request.bytes > REQUEST_BYTES_MAX => {
+                return Err(io::Error::other("a write is too long"));
+            }
+            Kind::Write | Kind::Expect => Buffer::zeroed(request.bytes as usize),
+            _ => Buffer::default(),
+        };
+        from.read_exact(&mut payload).await?;
+        // No await between this check and the count: a cut waits for every request that has passed it.
+        let weight = match connection.session.offer.export {
+            Export::Head(before) if before != *connection.daemon.cuts.borrow() => return Ok(()),
+            Export::Head(_) => usize::from(!request.kind.is_query()),
+            Export::Snapshot(_) | Export::Conversion => 0,
+        };
+        connection.daemon.in_flight.send_modify(|count| *count += weight);
+        let (connection, answers) = (connection.clone(), answers.clone());
+        spawn_local(async move {
+            let mut result = connection.execute(request, payload).await;
+            connection.daemon.in_flight.send_modify(|count| *count -= weight);
+            if request.kind == Kind::BlockStatus && header[5] & ONE_EXTENT != 0 {
+                result = result.map(|status| Buffer::from(&status[..12]));
+            }
+            let (header, body) = connection.encode(request, result);
+            // The client may be gone.
+            drop(answers.send(Answer { header, body, _permit: permit }));
+        });
+    }
+}
+
+async fn write_answers(
+    to: impl AsyncWrite + Unpin,
+    mut answers: mpsc::UnboundedReceiver<Answer>,
+) -> io::Result<()> {
+    let mut to = BufWriter::with_capacity(BUFFER_BYTES, to);
+    while let Some(first) = answers.recv().await {
+        let mut next = Some(first);
+        while let Some(answer) = next {
+            to.write_all(&answer.header).await?;
+            to.write_all(&answer.body).await?;
+            next = answers.try_recv().ok();
+        }
+        to.flush().await?;
+    }
+    Ok(())
+}
+
+fn numbers(numbers: impl IntoIterator<Item = u64>) -> Buffer {
+    Buffer::from(&numbers.into_iter().flat_map(u64::to_be_bytes).collect::<Vec<u8>>()[..])
+}
+
+impl Connection {
+    async fn execute(&self, request: Request, payload: Buffer) -> io::Result<Buffer> {
+        let (Request { kind, from, bytes, .. }, offer) = (request, &self.session.offer);
+        let (replica, store) = (&self.daemon.replica, self.daemon.store());
+        let (range, count) = (from..from.saturating_add(bytes.into()), bytes / 8);
+        let nothing = |()| Buffer::default();
+        match (kind, &offer.export) {
+            (Kind::Read, _) if bytes > REQUEST_BYTES_MAX => Err(io::ErrorKind::InvalidInput.into()),
+            (Kind::Read, Export::Snapshot(snapshot)) => snapshot.read(store, from, bytes as usize).await,
+            (Kind::Read, _) => store.read(from, bytes as usize).await,
+            (Kind::Flush, _) => store.flush().await.map(nothing),
+            (Kind::BlockStatus, _) => self.status(from, u64::from(bytes).min(STATUS_BYTES_MAX)).await,
+            _ if !offer.is_writable => Err(io::ErrorKind::InvalidInput.into()),
+            (Kind::Write, _) => replica.write(from, payload).await.map(nothing),
+            (Kind::Zero | Kind::Trim, _) => replica.zero(range).await.map(nothing),
+            (Kind::Expect, _) => {
+                let checksum = payload.first_chunk().ok_or(io::ErrorKind::InvalidInput)?;
+                replica.expect(from, u64::from_be_bytes(*checksum)).await.map(nothing)
+            }
+            (Kind::Checksum, _) => Ok(numbers([store.checksum(from).await?])),
+            (Kind::BlockDigests, _) => store.digests(from, BLOCK_BYTES).await.map(numbers),
+            (Kind::RegionDigests, _) if count <= NUMBERS_MAX => {
+                let mut digests = Vec::new();
+                for region in from..from.saturating_add(count.into()) {
+                    digests.push(store.region_digest(region).await?);
+                }
+                Ok(numbers(digests))
+            }
+            (Kind::Damage, _) if count <= NUMBERS_MAX => {
+                let mut offsets = store.damage(from, count as usize).await?;
+                offsets.resize(count as usize, u64::MAX);
+                Ok(numbers(offsets))
+            }
+            (Kind::RegionDigests | Kind::Damage | Kind::Disconnect, _) => {
+                Err(io::ErrorKind::InvalidInput.into())
+            }
+        }
+    }
+
+    /// The context's id, and the length and flags of each extent.
+    async fn status(&self, from: u64, bytes: u64) -> io::Result<Buffer> {
+        let to = from.saturating_add(bytes);
+        let context = self.session.context.filter(|_| bytes > 0 && to <= self.session.offer.size);
+        let extents: Vec<(u64, u64)> =
+            match (context.ok_or(io::ErrorKind::InvalidInput)?, &self.session.offer.export) {
+                (Context::Changes, _) => {
+                    let chunks =
+                        (from / CHUNK_BYTES..to.div_ceil(CHUNK_BYTES)).map(|chunk| chunk * CHUNK_BYTES);
+                    let extent = |start: u64| {
+                        (
+                            (start + CHUNK_BYTES).min(to) - start.max(from),
+                            self.daemon.replica.has_changed(start).into(),
+                        )
+                    };
+                    chunks.map(extent).collect()
+                }
+                // All of it may be data.
+                (context, Export::Snapshot(_)) => vec![(bytes, u64::from(context == Context::Depth))],
+                (context, Export::Head(_) | Export::Conversion) => {
+                    let flags = |source: Source| match (context == Context::Depth, source) {
+                        (true, Source::Hole) | (false, Source::Data | Source::Image) => 0,
+                        (true, Source::Data | Source::Zeroed) => 1,
+                        (true, Source::Image) => 2,
+                        (false, Source::Hole | Source::Zeroed) => 3,
+                    };
+                    let extents = self.daemon.store().extents(from..to).await?;
+                    extents.into_iter().map(|Extent { bytes, source }| (bytes, flags(source))).collect()
+                }
+            };
+        let extents = numbers(extents.into_iter().map(|(bytes, flags)| bytes << 32 | flags));
+        Ok(Buffer::from(&[&[0; 4][..], &extents[..]].concat()[..]))
+    }
+
+    fn encode(&self, request: Request, result: io::Result<Buffer>) -> (Vec<u8>, Buffer) {
+        let Request { kind, handle, from, bytes } = request;
+        let result = result.map_err(|error| self.errno(&error));
+        if !self.session.is_structured || !matches!(kind, Kind::Read | Kind::BlockStatus) {
+            let error = result.as_ref().err().copied().unwrap_or(0);
+            return (Reply { error, handle }.to_bytes().into(), result.unwrap_or_default());
+        }
+        let (kind, start, body) = match result {
+            Err(errno) => (IS_ERROR | 1, [&errno.to_be_bytes()[..], &[0, 0]].concat(), Buffer::default()),
+            Ok(status) if kind == Kind::BlockStatus => (BLOCK_STATUS, Vec::new(), status),
+            Ok(data) if is_zero(&data) => {
+                (HOLE, [&from.to_be_bytes()[..], &bytes.to_be_bytes()].concat(), Buffer::default())
+            }
+            Ok(data) => (DATA, from.to_be_bytes().into(), data),
+        };
+        ([map::last_chunk_header(kind, handle, start.len() + body.len()), start].concat(), body)
+    }
+
+    /// As `errno.h` has it.
+    fn errno(&self, error: &io::Error) -> Errno {
+        match error.kind() {
+            _ if is_damage(error) => DAMAGED,
+            io::ErrorKind::InvalidInput => 22,
+            io::ErrorKind::StorageFull | io::ErrorKind::QuotaExceeded => 28,
+            // The next start restores a truncated image, or reports it.
+            io::ErrorKind::UnexpectedEof => {
+                self.daemon.failure.replace(Some(error.to_string()));
+                IO_ERROR
+            }
+            _ => {
+                tracing::warn!(%error, "a request has failed");
+                IO_ERROR
+            }
+        }
+    }
+}

@@ -1,0 +1,126 @@
+//! What a replica's process does in the background.
+
+use std::{fs, io, os::unix::fs::MetadataExt, rc::Rc, time::Duration};
+
+use rustix::fs::{FlockOperation, flock};
+use scp_model::{fact::ReplicaFile, volume::ReplicaStorage};
+use scp_store::Scrub;
+use tokio::time::{Instant, sleep, timeout};
+
+use super::Daemon;
+use crate::native::{format_of, now_s};
+
+const TICK: Duration = Duration::from_secs(1);
+/// From the end of one scrub to the start of the next.
+const SCRUB_INTERVAL_S: u64 = 7 * 24 * 3600;
+/// 9 TiB a week for each node, and little enough for a disk that guests use.
+const SCRUB_BYTES_PER_S: f64 = (16 << 20) as f64;
+/// Somebody waits for a check. It is the rate of a resync.
+const CHECK_BYTES_PER_S: f64 = (64 << 20) as f64;
+/// So often a scrub stores its position, or a waiting one tries to start.
+const SCRUB_STEP: Duration = Duration::from_secs(60);
+
+/// Returns when the process must exit.
+pub(super) async fn run(daemon: &Rc<Daemon>) -> io::Result<()> {
+    let recovering = daemon.clone();
+    // What fails here is tried again by each tick.
+    tokio::task::spawn_local(async move { while let Ok(1..) = recovering.store().recover(1).await {} });
+    let (mut changed_at, mut logged) = (None, String::new());
+    loop {
+        sleep(TICK).await;
+        let (least, file) = (daemon.store().header().file_bytes(), daemon.file.metadata()?);
+        if file.nlink() == 0 || file.len() < least {
+            return Err(io::Error::other("the replica's file was deleted or truncated"));
+        }
+        // An idle disk is not woken.
+        let time = Some((file.ctime(), file.ctime_nsec()));
+        if std::mem::replace(&mut changed_at, time) != time {
+            daemon.store().verify_header().await?;
+        }
+        if let Err(error) = daemon.store().tick().await.and(daemon.publish())
+            && error.to_string() != logged
+        {
+            logged = error.to_string();
+            tracing::warn!(%error, "the replica's checksums or status cannot be stored; this is tried again");
+        }
+        daemon.store().ensure_usable()?;
+        if let Some(why) = daemon.failure.take() {
+            return Err(io::Error::other(why));
+        }
+    }
+}
+
+impl Daemon {
+    /// Writes the status file, if it has changed.
+    pub(super) fn publish(&self) -> io::Result<()> {
+        let (store, header) = (self.store(), self.store().header());
+        let storage = ReplicaStorage {
+            format: Some(format_of(&header)),
+            damaged_blocks: store.damaged_blocks(),
+            repaired_blocks: store.repaired_blocks(),
+            checked: header.scrub.completed,
+        };
+        let status = ReplicaFile { storage, check: header.scrub.requested, is_converting: false };
+        let before = self.published.get();
+        if before == Some(status) {
+            return Ok(());
+        }
+        if before.unwrap_or_default().storage.damaged_blocks != storage.damaged_blocks {
+            tracing::warn!(blocks = storage.damaged_blocks, "the number of damaged blocks has changed");
+        }
+        crate::stamp::write_volatile(&self.config.status, &status)?;
+        self.published.set(Some(status));
+        Ok(())
+    }
+}
+
+/// Verifies all blocks once a week, and when a check is requested.
+pub(super) async fn scrub(daemon: Rc<Daemon>) {
+    loop {
+        let scrub = daemon.store().header().scrub;
+        let result = if scrub.requested > scrub.completed {
+            pass(&daemon, scrub, CHECK_BYTES_PER_S).await
+        } else if let Some(_turn) = weekly_turn(&daemon, scrub) {
+            pass(&daemon, scrub, SCRUB_BYTES_PER_S).await
+        } else {
+            let _ = timeout(SCRUB_STEP, daemon.check_requested.notified()).await;
+            Ok(())
+        };
+        if let Err(error) = result {
+            tracing::warn!(%error, "the scrub has failed; it is tried again");
+            sleep(SCRUB_STEP).await;
+        }
+    }
+}
+
+/// The node's lock, if a scrub is due and no other replica has the lock.
+fn weekly_turn(daemon: &Daemon, scrub: Scrub) -> Option<fs::File> {
+    let is_due = scrub.offset > 0 || now_s().abs_diff(scrub.ended_at) >= SCRUB_INTERVAL_S;
+    let lock = is_due.then(|| fs::File::create(&daemon.config.scrub_lock))?.ok()?;
+    flock(&lock, FlockOperation::NonBlockingLockExclusive).ok().map(|()| lock)
+}
+
+/// Continues a pass to its end, or until a newer request restarts it.
+async fn pass(daemon: &Daemon, began: Scrub, bytes_per_s: f64) -> io::Result<()> {
+    let (store, mut offset, mut stored_at) = (daemon.store(), began.offset, Instant::now());
+    let save = async |progress: Scrub| {
+        store
+            .update_scrub(|scrub| *scrub = if scrub.requested == began.requested { progress } else { *scrub })
+            .await
+    };
+    while offset < store.header().size_bytes {
+        if store.header().scrub.requested != began.requested {
+            return Ok(());
+        }
+        let started = Instant::now();
+        let (next, bytes) = store.scrub(offset).await?;
+        offset = next;
+        tokio::time::sleep_until(started + Duration::from_secs_f64(bytes as f64 / bytes_per_s)).await;
+        if stored_at.elapsed() >= SCRUB_STEP {
+            stored_at = Instant::now();
+            save(Scrub { offset, ..began }).await?;
+        }
+    }
+    save(Scrub { offset: 0, ended_at: now_s(), completed: began.requested, ..began }).await?;
+    daemon.publish()
+}

@@ -1,0 +1,272 @@
+//! Converts a replica to a later format on its own disk, while its head keeps writing: from qcow2, or from plain to encrypted.
+//!
+//! ```text
+//!  copy all ─▶ read it back ─▶ copy what has changed, until that is little ─▶ cut the head off, copy the rest ─▶ switch
+//! ```
+//! The old file is the replica until the switch, which is one rename. A crash before it leaves a file that is deleted; after
+//! it, [`ReplicaFiles::finish_switch`] completes the work. The head reconnects, and resends what it has not flushed.
+
+use std::{
+    collections::BTreeMap,
+    fs, io,
+    os::unix::fs::MetadataExt,
+    path::{Path, PathBuf},
+    sync::{
+        Arc, Mutex, MutexGuard, PoisonError,
+        atomic::{AtomicBool, Ordering},
+    },
+    time::Duration,
+};
+
+use scp_host::process;
+use scp_model::{Epoch, ResourceId, op::EnsureReplica, volume::ReplicaFormat};
+use scp_store::{Buffer, Store, is_zero};
+use tokio::time::{Instant, sleep, sleep_until};
+
+use super::{
+    block_on, file_in, image,
+    source::{Source, stop_tracking},
+};
+use crate::{
+    copy::{self, Copies, Turn},
+    core::{BLOCK_BYTES, proof::Trust},
+    disks::place,
+    frozen,
+    nbd::map,
+    stamp::ReplicaFiles,
+};
+
+/// The name of the export that a conversion reads.
+pub(crate) const EXPORT: &str = "convert";
+const PIECE_BYTES: u64 = 1 << 20;
+/// The first copy, and reading it back, have the rate of a resync. Later rounds must overtake the guest, and have no limit.
+const PIECE_INTERVAL: Duration = Duration::from_millis(16);
+/// The head is cut off after a round that copied no more than this.
+const LAST_ROUND_BYTES: u64 = 16 << 20;
+/// A guest that writes faster than the conversion copies is not slowed down: the conversion is repeated later.
+const ROUNDS_MAX: usize = 100;
+const FROZEN_PAUSE: Duration = Duration::from_secs(10);
+/// Guests pause when the disk is full, so a conversion leaves a twentieth of it free, or this much.
+const RESERVE_BYTES_MAX: u64 = 10 << 30;
+/// The pause after a failure doubles up to this.
+const PAUSE_MAX_S: u32 = 3600;
+
+struct Entry {
+    target: (Epoch, ReplicaFormat),
+    is_over: Arc<AtomicBool>,
+}
+
+/// The conversions of one node. They end with `scpd`, and then start over.
+#[derive(Clone, Default)]
+pub(crate) struct Conversions {
+    entries: Arc<Mutex<BTreeMap<ResourceId, Entry>>>,
+    /// One runs at a time.
+    turn: Arc<tokio::sync::Mutex<()>>,
+}
+
+impl Conversions {
+    fn entries(&self) -> MutexGuard<'_, BTreeMap<ResourceId, Entry>> {
+        let mut entries = self.entries.lock().unwrap_or_else(PoisonError::into_inner);
+        entries.retain(|_, entry| !entry.is_over.load(Ordering::SeqCst));
+        entries
+    }
+
+    pub(crate) fn is_running(&self, volume: ResourceId) -> bool {
+        self.entries().contains_key(&volume)
+    }
+
+    /// Under the replica's lock, so no switch follows.
+    pub(crate) fn cancel(&self, volume: ResourceId) {
+        if let Some(entry) = self.entries().remove(&volume) {
+            entry.is_over.store(true, Ordering::SeqCst);
+        }
+    }
+
+    pub(super) fn start(&self, copies: &Copies, order: &EnsureReplica) {
+        let (volume, target) = (order.volume, (order.epoch, order.storage.format));
+        if self.entries().get(&volume).is_some_and(|entry| entry.target == target) {
+            return;
+        }
+        self.cancel(volume);
+        let is_over = Arc::new(AtomicBool::new(false));
+        let conversion =
+            Conversion { copies: copies.clone(), order: order.clone(), is_over: is_over.clone() };
+        let turn = self.turn.clone();
+        // A store stays on one thread. Until its turn, a conversion needs none.
+        tokio::spawn(async move {
+            let mut pause_s = 1;
+            while conversion.ensure_wanted().is_ok() {
+                let (turn, attempt) = (turn.clone().lock_owned().await, conversion.clone());
+                let (done, result) = tokio::sync::oneshot::channel();
+                std::thread::spawn(move || {
+                    drop(done.send(block_on(attempt.run())));
+                    drop(turn);
+                });
+                match result.await.unwrap_or_else(|error| Err(io::Error::other(error))) {
+                    Ok(()) => tracing::info!(%volume, format = ?target.1, "a replica was converted"),
+                    Err(_) if conversion.ensure_wanted().is_err() => {}
+                    Err(error) => {
+                        tracing::warn!(%volume, %error, "a replica cannot be converted; this is tried again");
+                        sleep(Duration::from_secs(pause_s.into())).await;
+                        pause_s = PAUSE_MAX_S.min(pause_s * 2);
+                    }
+                }
+            }
+        });
+        self.entries().insert(volume, Entry { target, is_over });
+    }
+}
+
+#[derive(Clone)]
+struct Conversion {
+    copies: Copies,
+    order: EnsureReplica,
+    is_over: Arc<AtomicBool>,
+}
+
+impl Conversion {
+    fn ensure_wanted(&self) -> io::Result<()> {
+        if self.is_over.load(Ordering::SeqCst) { Err(io::Error::other("it was cancelled")) } else { Ok(()) }
+    }
+
+    async fn lock(&self) -> io::Result<Turn> {
+        let turn = Turn::take(&self.copies.paths, self.order.volume).await?;
+        self.ensure_wanted().map(|()| turn)
+    }
+
+    /// A switch would end a snapshot that a backup is reading.
+    async fn lock_unless_frozen(&self) -> io::Result<Option<Turn>> {
+        let turn = self.lock().await?;
+        Ok((!frozen::is_frozen(&self.copies.paths, self.order.volume)).then_some(turn))
+    }
+
+    fn dir(&self) -> PathBuf {
+        self.copies.paths.copy(self.order.volume, self.order.epoch)
+    }
+
+    fn files(&self) -> ReplicaFiles {
+        ReplicaFiles::new(&self.copies.paths, self.order.volume, self.order.epoch)
+    }
+
+    async fn run(&self) -> io::Result<()> {
+        self.ensure_wanted()?;
+        let result = self.convert().await;
+        if result.is_err() {
+            let _turn = Turn::take(&self.copies.paths, self.order.volume).await?;
+            self.files().finish_switch()?;
+            // The process may have ended.
+            let _ = stop_tracking(&self.copies.paths, self.order.volume).await;
+        }
+        result
+    }
+
+    async fn convert(&self) -> io::Result<()> {
+        let (paths, volume, place) = (&self.copies.paths, self.order.volume, place::dir_of_file(&self.dir()));
+        // This can take minutes, for which the lock must not be held.
+        image::raw(paths, &self.order)?;
+        let turn = self.lock().await?;
+        self.files().finish_switch()?;
+        ensure_space(&place, fs::metadata(file_in(&place))?.blocks() * 512)?;
+        stop_tracking(paths, volume).await?;
+        let mut source = Source::new(paths, volume)?;
+        source.next_round().await?;
+        let store = self.copies.create_store(&self.order, &place, source.connect().await?.1).await?;
+        drop(turn);
+        self.copy(&source, &store, PIECE_INTERVAL).await?;
+        self.read_back(&store).await?;
+        for _ in 0..ROUNDS_MAX {
+            let turn = self.lock().await?;
+            source.next_round().await?;
+            drop(turn);
+            if self.copy(&source, &store, Duration::ZERO).await? <= LAST_ROUND_BYTES {
+                match self.lock_unless_frozen().await? {
+                    Some(_turn) => return self.finish(source, store).await,
+                    None => sleep(FROZEN_PAUSE).await,
+                }
+            }
+        }
+        Err(io::Error::other(
+            "the guest writes faster than the replica is copied, or a snapshot is being read",
+        ))
+    }
+
+    /// Copies the blocks of the current round, and flushes. Returns their bytes.
+    async fn copy(&self, source: &Source<'_>, store: &Store, interval: Duration) -> io::Result<u64> {
+        let (mut blocks, (mut stream, size)) = (source.blocks().await?, source.connect().await?);
+        let (bytes, place) = (blocks.bytes(), place::dir_of_file(&self.dir()));
+        store.grow(size).await?;
+        while let Some(range) = blocks.take_first(PIECE_BYTES) {
+            let next = Instant::now() + interval;
+            self.ensure_wanted()?;
+            ensure_space(&place, PIECE_BYTES)?;
+            let data = map::read(&mut stream, range.from, range.bytes()).await?;
+            let are_zero: Vec<bool> = data.chunks(BLOCK_BYTES as usize).map(is_zero).collect();
+            let mut offset = range.from;
+            for run in are_zero.chunk_by(|one, other| one == other) {
+                let end = offset + run.len() as u64 * BLOCK_BYTES;
+                let part = &data[(offset - range.from) as usize..(end - range.from) as usize];
+                if run[0] {
+                    store.zero(offset..end).await?
+                } else {
+                    store.write(offset, Buffer::from(part)).await?
+                }
+                offset = end;
+            }
+            if !interval.is_zero() && are_zero.contains(&false) {
+                sleep_until(next).await;
+            }
+        }
+        store.clean().await?;
+        Ok(bytes)
+    }
+
+    async fn read_back(&self, store: &Store) -> io::Result<()> {
+        let mut offset = 0;
+        while offset < store.header().size_bytes {
+            let next = Instant::now() + PIECE_INTERVAL;
+            self.ensure_wanted()?;
+            offset = store.scrub(offset).await?.0;
+            sleep_until(next).await;
+        }
+        match store.damaged_blocks() + store.repaired_blocks() {
+            0 => Ok(()),
+            _ => Err(io::Error::other("the disk does not return what was written to it")),
+        }
+    }
+
+    /// Under the replica's lock.
+    async fn finish(&self, mut source: Source<'_>, store: Store) -> io::Result<()> {
+        let (paths, volume, files) = (&self.copies.paths, self.order.volume, self.files());
+        source.verify()?;
+        // A new stamp would hide the doubt about a restored file.
+        if !matches!(files.proof()?.trust, Trust::Running | Trust::Restarted) {
+            return Err(io::Error::other("no head has confirmed the replica since its files were modified"));
+        }
+        let head = copy::served(paths, volume);
+        let last_round = async {
+            copy::serve(paths, volume, None).await?;
+            source.next_round().await?;
+            self.copy(&source, &store, Duration::ZERO).await?;
+            files.prepare_switch()
+        };
+        if let Err(error) = last_round.await {
+            return copy::serve(paths, volume, head).await.and(Err(error));
+        }
+        drop(store);
+        process::kill(&paths.running(volume).join("copy.pid")).await?;
+        files.switch()?;
+        // From here on, the agent's next order repeats whatever fails.
+        self.is_over.store(true, Ordering::SeqCst);
+        self.copies.start(&self.order, &self.dir()).await?;
+        copy::serve(paths, volume, head).await
+    }
+}
+
+fn ensure_space(dir: &Path, bytes: u64) -> io::Result<()> {
+    let disk = rustix::fs::statvfs(dir)?;
+    let reserve = (disk.f_blocks * disk.f_frsize / 20).min(RESERVE_BYTES_MAX);
+    if disk.f_bavail * disk.f_frsize >= bytes + reserve {
+        return Ok(());
+    }
+    Err(io::Error::new(io::ErrorKind::StorageFull, "its disk has no room for a second file"))
+}

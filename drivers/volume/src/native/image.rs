@@ -1,0 +1,84 @@
+//! The raw image under a clone. A qcow2 image is unpacked once for each node, and shared by hard links.
+
+use std::{
+    fs, io,
+    os::unix::fs::MetadataExt,
+    path::{Path, PathBuf},
+    process::Command,
+    sync::{Mutex, PoisonError},
+};
+
+use scp_drivers::disk::{close_to_others, make_dir, sync_dir};
+use scp_model::{image::ImageFormat, op::EnsureReplica};
+
+use crate::{
+    copy::{BASE, qcow2_size},
+    paths::Paths,
+    stamp::found,
+};
+
+const UNPACKED: &str = "base.raw";
+
+/// VMs are often created together, from one image.
+static UNPACKING: Mutex<()> = Mutex::new(());
+
+fn shared_dir(paths: &Paths) -> PathBuf {
+    paths.data.join("unpacked")
+}
+
+/// The image of a replica as a raw file. This blocks while the image is unpacked.
+pub(super) fn raw(paths: &Paths, order: &EnsureReplica) -> io::Result<Option<PathBuf>> {
+    let dir = paths.copy(order.volume, order.epoch);
+    let (base, own) = (dir.join(BASE), dir.join(UNPACKED));
+    let digest = match order.base {
+        None => return Ok(None),
+        Some((ImageFormat::Raw, _)) => return Ok(Some(base)),
+        Some((ImageFormat::Qcow2, digest)) => digest,
+    };
+    // qemu-img ignores a part of a sector.
+    let size = qcow2_size(&base)? / 512 * 512;
+    let is_complete = |file: &Path| fs::metadata(file).is_ok_and(|file| file.len() == size);
+    if is_complete(&own) {
+        return Ok(Some(own));
+    }
+    let _turn = UNPACKING.lock().unwrap_or_else(PoisonError::into_inner);
+    // An image that was fetched again because it was damaged has another inode.
+    let shared = shared_dir(paths).join(format!("{digest}-{}.raw", fs::metadata(&base)?.ino()));
+    found(fs::remove_file(&own))?;
+    if !is_complete(&shared) || fs::hard_link(&shared, &own).is_err() {
+        unpack(&base, &own)?;
+        make_dir(&shared_dir(paths))?;
+        found(fs::remove_file(&shared))?;
+        fs::hard_link(&own, &shared)?;
+    }
+    sync_dir(&dir)?;
+    Ok(Some(own))
+}
+
+fn unpack(image: &Path, raw: &Path) -> io::Result<()> {
+    let unfinished = raw.with_extension("raw.new");
+    // The qemu-img of an earlier scpd may still write to it.
+    found(fs::remove_file(&unfinished))?;
+    fs::File::create(&unfinished)?;
+    close_to_others(&unfinished)?;
+    let done = Command::new("qemu-img")
+        .args(["convert", "-f", "qcow2", "-O", "raw"])
+        .args([image, &unfinished])
+        .output()?;
+    if !done.status.success() {
+        fs::remove_file(&unfinished)?;
+        return Err(io::Error::other(format!("qemu-img: {}", String::from_utf8_lossy(&done.stderr).trim())));
+    }
+    fs::File::open(&unfinished)?.sync_all()?;
+    fs::rename(unfinished, raw)
+}
+
+/// Removes the unpacked images that no replica links to.
+pub(crate) fn remove_unused(paths: &Paths) -> io::Result<()> {
+    for entry in found(fs::read_dir(shared_dir(paths)))?.into_iter().flatten().flatten() {
+        if entry.metadata().is_ok_and(|file| file.nlink() == 1) {
+            found(fs::remove_file(entry.path()))?;
+        }
+    }
+    Ok(())
+}

@@ -1,0 +1,202 @@
+//! Creates and starts replicas in the platform's own format. [`copy`](crate::copy) has what all formats share, and
+//! [`daemon`](crate::daemon) is the process.
+
+pub(crate) mod convert;
+mod image;
+mod source;
+
+use std::{
+    fs,
+    hash::{BuildHasher, RandomState},
+    io,
+    os::unix::fs::OpenOptionsExt,
+    path::{Path, PathBuf},
+    process::Command,
+    rc::Rc,
+    time::{Duration, UNIX_EPOCH},
+};
+
+use scp_host::{keys::Keyring, process};
+use scp_model::{ResourceId, fact::ReplicaFile, op::EnsureReplica, volume::ReplicaFormat};
+use scp_store::{
+    Cipher, Header, Store,
+    disk::{Disk, Engine, FileDisk},
+};
+
+pub(crate) use self::image::remove_unused;
+use crate::{
+    copy::{Copies, DISK},
+    core::proof::Trust,
+    daemon::{
+        self,
+        control::{self, Request},
+    },
+    driver::STORE,
+    paths::Paths,
+    stamp::{self, ReplicaFiles},
+};
+
+/// The file of a replica in this format.
+pub(crate) const FILE: &str = "disk.raw";
+/// The same while it is being created or converted.
+pub(crate) const UNFINISHED: &str = "disk.raw.new";
+const POLL_INTERVAL: Duration = Duration::from_millis(1);
+/// Until the process listens.
+const UP_WITHIN: Duration = Duration::from_secs(20);
+
+/// What a node needs for such replicas. The default can control running ones, and start none.
+#[derive(Clone, Default)]
+pub struct Native {
+    /// The program that can be a replica's process.
+    program: PathBuf,
+    keys: Keyring,
+    pub(crate) conversions: convert::Conversions,
+}
+
+impl Native {
+    pub fn new(program: PathBuf, keys: Keyring) -> Self {
+        Self { program, keys, conversions: convert::Conversions::default() }
+    }
+
+    /// Fails while the city is locked.
+    fn key(
+        &self,
+        order: &EnsureReplica,
+        format: ReplicaFormat,
+    ) -> io::Result<Option<scp_host::keys::VolumeKey>> {
+        if format < ReplicaFormat::Encrypted {
+            return Ok(None);
+        }
+        let name = order
+            .key
+            .ok_or_else(|| io::Error::other("the replica is encrypted, and its volume has no key"))?;
+        self.keys.volume_key(name).map(Some).map_err(|locked| io::Error::other(locked.to_string()))
+    }
+}
+
+pub(crate) fn now_s() -> u64 {
+    UNIX_EPOCH.elapsed().unwrap_or_default().as_secs()
+}
+
+pub(crate) fn format_of(header: &Header) -> ReplicaFormat {
+    if header.key == 0 { ReplicaFormat::Plain } else { ReplicaFormat::Encrypted }
+}
+
+/// The file of the replica in a directory. A converted one takes precedence over the qcow2 file that it replaces.
+pub(crate) fn file_in(dir: &Path) -> PathBuf {
+    dir.join(if dir.join(FILE).symlink_metadata().is_ok() { FILE } else { DISK })
+}
+
+pub(crate) fn is_native(file: &Path) -> bool {
+    file.ends_with(FILE) || file.ends_with(UNFINISHED)
+}
+
+pub(crate) fn header_of(file: &Path) -> io::Result<Header> {
+    Header::read(&fs::File::open(file)?)
+}
+
+/// Whether the replica's process is, or last was, one of ours. This reads no disk.
+pub(crate) fn is_serving(paths: &Paths, volume: ResourceId) -> bool {
+    paths.copy_control(volume).exists()
+}
+
+pub(crate) async fn request(paths: &Paths, volume: ResourceId, request: Request) -> io::Result<()> {
+    control::send(&paths.copy_control(volume), &request).await
+}
+
+/// What the replica's process has published; none: it has not opened its file.
+pub(crate) fn status(paths: &Paths, volume: ResourceId) -> Option<ReplicaFile> {
+    stamp::read(&paths.copy_status(volume)).ok()?
+}
+
+/// Runs a future that uses a store. The thread must be one that may block.
+pub(crate) fn block_on<T>(future: impl Future<Output = io::Result<T>>) -> io::Result<T> {
+    let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build()?;
+    tokio::task::LocalSet::new().block_on(&runtime, future)
+}
+
+impl Copies {
+    /// Creates and opens an empty [`UNFINISHED`] file in `place`, in the ordered format. The image is linked already.
+    pub(crate) async fn create_store(
+        &self,
+        order: &EnsureReplica,
+        place: &Path,
+        size_bytes: u64,
+    ) -> io::Result<Store> {
+        let key = self.native.key(order, order.storage.format)?;
+        let (cipher, engine) = (key.map(|key| Rc::new(Cipher::new(key.bytes()))), Engine::threads());
+        let image = match image::raw(&self.paths, order)? {
+            Some(image) => Some(Rc::new(FileDisk::new(fs::File::open(image)?, &engine)?) as Rc<dyn Disk>),
+            None => None,
+        };
+        let path = place.join(UNFINISHED);
+        stamp::found(fs::remove_file(&path))?;
+        let file = fs::File::options().read(true).write(true).create_new(true).mode(0o600).open(path)?;
+        let disk = Rc::new(FileDisk::new(file, &engine)?);
+        let mut header =
+            Header::new(size_bytes, image.as_ref().map_or(0, |it| it.length()), cipher.as_deref());
+        header.scrub.ended_at = now_s();
+        // Far from that of any other file that the replica has had.
+        header.generation = RandomState::new().hash_one(size_bytes) >> 1;
+        Store::create(&*disk, header).await?;
+        Store::open(disk, image, cipher).await
+    }
+
+    /// Starts the process of a file that has passed its check. It serves nobody yet.
+    pub(crate) async fn start_native(&self, order: &EnsureReplica, files: &ReplicaFiles) -> io::Result<()> {
+        let (paths, volume) = (&self.paths, order.volume);
+        let file = paths.copy(volume, order.epoch).join(FILE);
+        let header = header_of(&file)?;
+        let key = self.native.key(order, format_of(&header))?;
+        // An administrator has accepted a truncated file. The blocks that it lacks do not match their checksums.
+        if fs::metadata(&file)?.len() < header.file_bytes() {
+            fs::File::options().write(true).open(&file)?.set_len(header.file_bytes())?;
+        }
+        let (own_paths, own_order) = (paths.clone(), order.clone());
+        let image = tokio::task::spawn_blocking(move || image::raw(&own_paths, &own_order));
+        let config = daemon::Config {
+            image: image.await.map_err(io::Error::other)??,
+            file,
+            socket: paths.copy_socket(volume),
+            control: paths.copy_control(volume),
+            status: paths.copy_status(volume),
+            scrub_lock: paths.run.join("scrub.lock"),
+            is_modified: matches!(files.proof()?.trust, Trust::Modified | Trust::Accepted),
+        };
+        let (pid, log) = (paths.running(volume).join("copy.pid"), paths.running(volume).join("copy.log"));
+        process::start(
+            Command::new(&self.native.program).arg(STORE).arg(serde_json::to_string(&config)?),
+            &pid,
+            &log,
+        )?;
+        let listens = async {
+            while tokio::net::UnixStream::connect(&config.control).await.is_err()
+                && process::find(&pid).is_some()
+            {
+                tokio::time::sleep(POLL_INTERVAL).await;
+            }
+        };
+        // If it does not, the request fails.
+        let _ = tokio::time::timeout(UP_WITHIN, listens).await;
+        let opened = request(paths, volume, Request::Open { key: key.map(|key| key.bytes().to_vec()) }).await;
+        if opened.is_err() {
+            process::kill(&pid).await?;
+        }
+        opened.map_err(|error| io::Error::other(format!("the replica cannot be opened: {error}")))
+    }
+
+    /// Starts the check and the conversion that the order wants, and cancels a conversion that it does not want.
+    pub(crate) async fn follow_storage_order(&self, order: &EnsureReplica) -> io::Result<()> {
+        let status = status(&self.paths, order.volume);
+        if status.is_some_and(|status| status.check < order.storage.check) {
+            request(&self.paths, order.volume, Request::Check(order.storage.check)).await?;
+        }
+        let format = status.and_then(|status| status.storage.format).unwrap_or(ReplicaFormat::Qcow2);
+        if order.storage.converts && format < order.storage.format {
+            self.native.conversions.start(self, order);
+        } else {
+            self.native.conversions.cancel(order.volume);
+        }
+        Ok(())
+    }
+}

@@ -1,0 +1,104 @@
+//! The running replica that a conversion reads, in either format. It is exported read-only, and tracks changes in rounds.
+
+use std::{fs, io};
+
+use scp_model::ResourceId;
+use serde_json::json;
+use tokio::net::UnixStream;
+
+use super::{convert::EXPORT, is_serving, request};
+use crate::{
+    copy::{NODE, end_exports},
+    core::Blocks,
+    daemon::control::Request,
+    nbd::{client, map},
+    paths::Paths,
+    qmp::Monitor,
+};
+
+pub(super) struct Source<'a> {
+    paths: &'a Paths,
+    volume: ResourceId,
+    /// Its pid file. Another process would not know what has changed.
+    process: Vec<u8>,
+    /// The number of rounds that have started.
+    rounds: u64,
+}
+
+fn bitmap(round: u64) -> String {
+    format!("{EXPORT}-{round}")
+}
+
+impl<'a> Source<'a> {
+    pub(super) fn new(paths: &'a Paths, volume: ResourceId) -> io::Result<Self> {
+        Ok(Self { paths, volume, process: fs::read(paths.running(volume).join("copy.pid"))?, rounds: 0 })
+    }
+
+    /// Under the replica's lock.
+    pub(super) fn verify(&self) -> io::Result<()> {
+        let is_same = Self::new(self.paths, self.volume)?.process == self.process;
+        if is_same { Ok(()) } else { Err(io::Error::other("the replica's process was restarted")) }
+    }
+
+    /// Under the replica's lock. Ends the current round of tracking, and starts the next one without a gap.
+    pub(super) async fn next_round(&mut self) -> io::Result<()> {
+        self.verify()?;
+        let round = self.rounds;
+        self.rounds += 1;
+        if is_serving(self.paths, self.volume) {
+            return request(self.paths, self.volume, Request::NextRound).await;
+        }
+        let mut monitor = Monitor::open(&self.paths.copy_monitor(self.volume)).await?;
+        let named = |round: u64| json!({ "node": NODE, "name": bitmap(round) });
+        end_exports(&mut monitor, EXPORT).await?;
+        monitor.order("block-dirty-bitmap-add", named(round)).await?;
+        let ended = round.checked_sub(1);
+        if let Some(ended) = ended {
+            monitor.order("block-dirty-bitmap-disable", named(ended)).await?;
+        }
+        if let Some(copied) = round.checked_sub(2) {
+            monitor.order("block-dirty-bitmap-remove", named(copied)).await?;
+        }
+        let export = json!({
+            "type": "nbd", "id": EXPORT, "node-name": NODE, "name": EXPORT, "writable": false, "allocation-depth": true,
+            "bitmaps": ended.map(bitmap).into_iter().collect::<Vec<_>>(),
+        });
+        monitor.order("block-export-add", export).await.map(drop)
+    }
+
+    /// What has to be copied: in the first round everything that is not the image's, and then what the previous round changed.
+    pub(super) async fn blocks(&self) -> io::Result<Blocks> {
+        let mut stream = UnixStream::connect(self.paths.copy_socket(self.volume)).await?;
+        let changes = self.rounds.checked_sub(2).map(|round| format!("qemu:dirty-bitmap:{}", bitmap(round)));
+        map::blocks(
+            &mut stream,
+            EXPORT,
+            changes.as_deref().map_or(map::Selection::Own, map::Selection::Changed),
+        )
+        .await
+    }
+
+    /// A connection for [`map::read`], and the replica's size.
+    pub(super) async fn connect(&self) -> io::Result<(UnixStream, u64)> {
+        let mut stream = UnixStream::connect(self.paths.copy_socket(self.volume)).await?;
+        let size = client::open_structured(&mut stream, EXPORT).await?;
+        Ok((stream, size))
+    }
+}
+
+/// Under the replica's lock. Removes what any conversion has left in the replica's process.
+pub(super) async fn stop_tracking(paths: &Paths, volume: ResourceId) -> io::Result<()> {
+    if is_serving(paths, volume) {
+        return request(paths, volume, Request::StopTracking).await;
+    }
+    let mut monitor = Monitor::open(&paths.copy_monitor(volume)).await?;
+    end_exports(&mut monitor, EXPORT).await?;
+    let nodes = monitor.order("query-named-block-nodes", json!({ "flat": true })).await?;
+    let own = nodes.as_array().into_iter().flatten().filter(|node| node["node-name"] == NODE);
+    let names: Vec<_> =
+        own.filter_map(|node| node["dirty-bitmaps"].as_array()).flatten().map(|it| &it["name"]).collect();
+    for name in names {
+        monitor.order("block-dirty-bitmap-remove", json!({ "node": NODE, "name": name })).await?;
+    }
+    Ok(())
+}

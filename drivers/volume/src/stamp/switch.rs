@@ -1,0 +1,54 @@
+//! Replaces a replica's file with its converted one, so that a crash at any step leaves one of them with a valid stamp.
+//!
+//! ```text
+//!  write stamp.next ─▶ rename disk.raw.new to disk.raw ─▶ link it, stamp it, delete the qcow2 file ─▶ delete stamp.next
+//! ```
+
+use std::{fs, io, os::unix::fs::MetadataExt};
+
+use scp_drivers::disk::sync_dir;
+
+use super::{ReplicaFiles, Stamp, found, read, write_stamp};
+use crate::{
+    copy::DISK,
+    disks::place,
+    native::{FILE, UNFINISHED},
+};
+
+const NEXT: &str = "stamp.next";
+
+impl ReplicaFiles {
+    /// The converted file is durable and has all writes of the old one, whose process still runs.
+    pub(crate) fn prepare_switch(&self) -> io::Result<()> {
+        let place = place::dir_of_file(&self.dir);
+        write_stamp(&place.join(NEXT), &place.join(UNFINISHED), self.proof()?.mark)
+    }
+
+    /// The old file's process has ended.
+    pub(crate) fn switch(&self) -> io::Result<()> {
+        let place = place::dir_of_file(&self.dir);
+        fs::rename(place.join(UNFINISHED), place.join(FILE))?;
+        self.finish_switch()
+    }
+
+    /// Completes a switch that has renamed its file, and otherwise deletes what a conversion has left.
+    pub(crate) fn finish_switch(&self) -> io::Result<()> {
+        let place = place::dir_of_file(&self.dir);
+        let (file, next) = (place.join(FILE), read::<Stamp>(&place.join(NEXT))?);
+        let inode = found(fs::metadata(&file))?.map(|file| file.ino());
+        if let Some(next) = next.filter(|next| Some(next.inode) == inode) {
+            sync_dir(&place)?;
+            place::link(&place, &self.dir)?;
+            sync_dir(&self.dir)?;
+            write_stamp(&self.stamp_path(), &file, next.mark)?;
+            for old in [self.dir.join(DISK), place.join(DISK)] {
+                found(fs::remove_file(old))?;
+            }
+        }
+        // Durably: it would set the mark back, or fit a later file with the same inode.
+        if found(fs::remove_file(place.join(NEXT)))?.is_some() {
+            sync_dir(&place)?;
+        }
+        found(fs::remove_file(place.join(UNFINISHED))).map(drop)
+    }
+}

@@ -1,0 +1,220 @@
+//! A volume with two replicas and a head: damage, resyncs, conversions and limits. The guest is `qemu-io`.
+
+use std::{fs, os::unix::fs::FileExt, path::PathBuf, process::Command, time::Duration};
+
+use scp_drivers::{Driver, domain_xml::EXPORT};
+use scp_model::{
+    Epoch, Fact, Op, ProjectId,
+    fact::{HeadRun, HeadSync, ReplicaFile},
+    keys::KeyName,
+    op::{EnsureHead, EnsureReplica, HeadReplica, Serves, StorageOrder},
+    volume::{IoLimits, ReplicaFormat},
+};
+use tokio::time::Instant;
+
+use crate::{
+    PROGRAM, VOLUME, eventually,
+    pair::{self, Home, Node},
+};
+
+const EPOCH: Epoch = Epoch(1);
+const SIZE_MIB: u64 = 48;
+
+struct City {
+    nodes: [Node; 2],
+    head: EnsureHead,
+    _home: Home,
+}
+
+impl City {
+    /// The head is on the first node.
+    async fn new(format: ReplicaFormat) -> Self {
+        let home = Home(tempfile::tempdir().expect("a directory"));
+        let nodes = pair::nodes(home.0.path(), PROGRAM.as_ref()).expect("two nodes");
+        let replicas = nodes.iter().map(|Node { config, .. }| {
+            (
+                config.me,
+                HeadReplica { epoch: EPOCH, address: config.gate.ip(), is_in_sync: true, is_away: false },
+            )
+        });
+        let head = EnsureHead {
+            volume: VOLUME,
+            epoch: EPOCH,
+            revision: 0,
+            size_mib: SIZE_MIB,
+            replicas: replicas.collect(),
+            required: Default::default(),
+            opened_as: None,
+            damaged: Default::default(),
+            limits: IoLimits::default(),
+        };
+        let mut city = Self { nodes, head, _home: home };
+        for node in 0..2 {
+            city.order_replica(node, StorageOrder { format, ..StorageOrder::default() }).await;
+        }
+        city.order_head(|_| ()).await;
+        eventually(async || city.nodes[0].config.paths.guest_socket(VOLUME).exists()).await;
+        city
+    }
+
+    async fn order_replica(&self, node: usize, storage: StorageOrder) {
+        let order = EnsureReplica {
+            epoch: EPOCH,
+            size_mib: SIZE_MIB,
+            base: None,
+            serves: Some(Serves { epoch: EPOCH, node: self.nodes[0].config.me }),
+            key: Some(KeyName { project: ProjectId::from_u128(1), resource: VOLUME }),
+            storage,
+            ..crate::order(1, 1)
+        };
+        self.nodes[node].driver.carry_out(&Op::EnsureReplica(Box::new(order))).await.expect("a replica");
+    }
+
+    async fn order_head(&mut self, change: impl FnOnce(&mut EnsureHead)) {
+        change(&mut self.head);
+        self.head.revision += 1;
+        self.nodes[0].driver.carry_out(&Op::EnsureHead(Box::new(self.head.clone()))).await.expect("a head");
+    }
+
+    async fn set_in_sync(&mut self, node: usize, is_in_sync: bool) {
+        let node = self.nodes[node].config.me;
+        self.order_head(|head| head.replicas.get_mut(&node).expect("it has one").is_in_sync = is_in_sync)
+            .await;
+    }
+
+    async fn repair(&mut self) {
+        self.order_head(|head| head.damaged = head.replicas.keys().copied().collect()).await;
+    }
+
+    async fn file(&self, node: usize) -> ReplicaFile {
+        let facts = self.nodes[node].driver.observe().await.expect("facts");
+        facts
+            .into_iter()
+            .find_map(|fact| if let Fact::Replica(it) = fact { Some(it.file) } else { None })
+            .unwrap_or_default()
+    }
+
+    async fn sync(&self) -> HeadSync {
+        let facts = self.nodes[0].driver.observe().await.expect("facts");
+        let run =
+            facts.into_iter().find_map(|fact| if let Fact::Head(it) = fact { Some(it.run) } else { None });
+        let Some(HeadRun::Running(sync)) = run else { panic!("the head is {run:?}") };
+        sync
+    }
+
+    /// Scrubs both replicas. Returns their damaged blocks.
+    async fn check(&self, check: u64) -> [u64; 2] {
+        for node in 0..2 {
+            self.order_replica(node, StorageOrder { check, ..StorageOrder::default() }).await;
+            eventually(async || self.file(node).await.storage.checked == check).await;
+        }
+        [self.file(0).await.storage.damaged_blocks, self.file(1).await.storage.damaged_blocks]
+    }
+
+    fn path(&self, node: usize) -> PathBuf {
+        self.nodes[node].config.paths.copy(VOLUME, EPOCH).join("disk.raw")
+    }
+
+    fn flip(&self, node: usize, offset: u64) {
+        let file = fs::File::options().read(true).write(true).open(self.path(node)).expect("a replica");
+        let (at, mut byte) = (scp_store::Header::read(&file).expect("a header").data_offset(offset), [0]);
+        file.read_exact_at(&mut byte, at).expect("a byte");
+        file.write_all_at(&[byte[0] ^ 1], at).and_then(|()| file.sync_data()).expect("it is written");
+    }
+
+    fn guest(&self, commands: &[impl AsRef<str>]) -> bool {
+        let socket = self.nodes[0].config.paths.guest_socket(VOLUME);
+        let mut qemu_io = Command::new("qemu-io");
+        qemu_io.args(["-f", "raw"]).args(commands.iter().flat_map(|command| ["-c", command.as_ref()]));
+        let done = qemu_io.arg(format!("nbd+unix:///{EXPORT}?socket={}", socket.display())).output();
+        let done = done.expect("qemu-io is installed with QEMU");
+        done.status.success() && !String::from_utf8_lossy(&done.stdout).contains("failed")
+    }
+}
+
+#[tokio::test]
+async fn a_flipped_bit_never_reaches_the_guest_and_is_repaired_from_the_other_replica() {
+    let mut city = City::new(ReplicaFormat::Encrypted).await;
+    assert!(city.guest(&["write -P 1 0 2M"]));
+    city.flip(0, 5000);
+    city.flip(1, 1 << 20);
+    assert!(city.guest(&["read -P 1 0 1M"]));
+    assert_eq!(city.check(1).await, [1, 1]);
+    city.repair().await;
+    for node in 0..2 {
+        eventually(async || city.file(node).await.storage.repaired_blocks == 1).await;
+    }
+    assert_eq!(city.check(2).await, [0, 0]);
+
+    // With no intact copy left, only that block fails, until the guest overwrites it.
+    (0..2).for_each(|node| city.flip(node, 8192));
+    assert!(!city.guest(&["read 8k 4k"]) && city.guest(&["read -P 1 0 8k", "read -P 1 12k 1M"]));
+    assert!(city.guest(&["write -P 2 8k 4k", "read -P 2 8k 4k"]));
+    assert_eq!(city.check(3).await, [0, 0]);
+}
+
+#[tokio::test]
+async fn a_resync_from_a_damaged_replica_keeps_intact_blocks_and_never_revives_outdated_ones() {
+    let mut city = City::new(ReplicaFormat::Plain).await;
+    assert!(city.guest(&["write -P 1 0 1M"]));
+    let other = city.nodes[1].config.me;
+    let mut replica = None;
+    city.order_head(|head| replica = head.replicas.remove(&other)).await;
+    // The second replica misses these writes. All three blocks are in one unit of a resync.
+    assert!(city.guest(&["write -P 2 4k 8k"]));
+    city.flip(0, 0);
+    city.flip(0, 4096);
+    let replica = HeadReplica { is_in_sync: false, ..replica.expect("it had one") };
+    city.order_head(|head| head.replicas.extend([(other, replica)])).await;
+    eventually(async || city.sync().await.level.contains(&other)).await;
+    city.set_in_sync(1, true).await;
+    assert!(city.guest(&["read -P 1 0 4k", "read -P 2 8k 4k"]) && !city.guest(&["read 4k 4k"]));
+    assert_eq!(city.check(1).await, [2, 1]);
+    city.repair().await;
+    eventually(async || city.file(0).await.storage.damaged_blocks == 1).await;
+}
+
+#[tokio::test]
+async fn replicas_are_converted_and_encrypted_while_the_guest_writes() {
+    let mut city = City::new(ReplicaFormat::Qcow2).await;
+    assert!(city.guest(&["write -P 77 0 3M", "write -z -u 1M 1M"]));
+    let mut reads = vec!["read -P 77 0 1M".to_owned(), "read -P 0 1M 1M".into(), "read -P 77 2M 1M".into()];
+    let has_plaintext = |path: PathBuf| {
+        let (file, mut bytes) = (fs::File::open(path).expect("a replica"), [0; 64]);
+        file.read_exact_at(&mut bytes, scp_store::Header::read(&file).expect("a header").data_offset(0))
+            .expect("data");
+        bytes == [77; 64]
+    };
+    for (node, format) in
+        [(0, ReplicaFormat::Plain), (1, ReplicaFormat::Encrypted), (0, ReplicaFormat::Encrypted)]
+    {
+        city.order_replica(node, StorageOrder { format, converts: true, check: 0 }).await;
+        loop {
+            // The guest blocks this thread, on which the conversion is started.
+            tokio::task::yield_now().await;
+            let file = city.file(node).await;
+            if file.storage.format == Some(format) && !file.is_converting {
+                break;
+            }
+            assert!(reads.len() < 5000, "the conversion does not end");
+            let place = format!("-P {} {} 512", 1 + reads.len() % 250, (4 << 20) + reads.len() * 7680);
+            assert!(city.guest(&[format!("write {place}")]));
+            reads.push(format!("read {place}"));
+        }
+        assert_eq!(has_plaintext(city.path(node)), format == ReplicaFormat::Plain);
+        assert!(!city.path(node).with_extension("qcow2").exists());
+    }
+    assert!(city.guest(&reads));
+    let own = city.nodes[0].config.me;
+    city.order_head(|head| head.replicas.retain(|node, _| *node != own)).await;
+    assert!(city.guest(&reads), "the second replica has everything too");
+}
+
+#[tokio::test]
+async fn a_guest_is_no_faster_than_its_limit() {
+    let mut city = City::new(ReplicaFormat::Plain).await;
+    city.order_head(|head| head.limits.iops = 20).await;
+    let began = Instant::now();
+    assert!(city.guest(&["read 0 4k"; 13]));
+    assert!(began.elapsed() >= Duration::from_millis(500));
+}

@@ -15,15 +15,22 @@ has_more_than() { [ "$(last_line)" -gt "$1" ]; }
 writes() { eventually has_more_than $(($(last_line) + 1)); }
 has_line() { debugfs -R 'cat /lines' "$(image_file "$1-data")" 2>/dev/null | grep -x "$2"; }
 
+# flip_written_block VOLUME: overwrites a sector of the last extent with data in this server's replica.
+flip_written_block() {
+    local file && file=$(echo "/var/lib/scp/volumes/$(volume_id "$1")"/*/disk.raw)
+    local start && start=$(qemu-img map -U -f raw --output json "$file" | grep '"data": true' | tail -n 1 | grep -o '[0-9]*' | head -n 1)
+    head -c 512 /dev/urandom | dd of="$file" bs=512 seek=$((start / 512)) conv=notrunc,fsync status=none
+}
+
 # slow_replica SECONDS: the replica of data cannot be frozen meanwhile.
 slow_replica() { flock "/run/scp/volumes/$(volume_id data)/lock" sleep "$1" >/dev/null 2>&1 & }
 
 # halfway SNAPSHOT: begins one, and returns while the guest is frozen and the heads hold its writes.
 halfway() {
-    local boot && boot=/var/lib/scp/volumes/$(volume_id web) && eventually eval "! compgen -G '$boot/*/saved.qcow2'"
+    local boot && boot=/var/lib/scp/volumes/$(volume_id web) && eventually eval "! compgen -G '$boot/*/saved.raw'"
     slow_replica 5
     scpctl vm snapshot web "$1" --timeout 1 >"$1.out" 2>&1 &
-    eventually compgen -G "$boot/*/saved.qcow2" && compgen -G '/run/scp/console/*.frozen' >/dev/null
+    eventually compgen -G "$boot/*/saved.raw" && compgen -G '/run/scp/console/*.frozen' >/dev/null
 }
 freezer() { pgrep --ns $$ --nslist net -f '^scpd guest-freeze'; }
 

@@ -77,6 +77,7 @@ enum OpKey {
         is_stale: bool,
         is_dormant: bool,
         accepted: Option<u64>,
+        storage: scp_model::op::StorageOrder,
     },
     EnsureHead {
         epoch: Epoch,
@@ -117,6 +118,7 @@ impl OpKey {
                     size_mib: order.size_mib,
                     is_stale: order.required.is_none(),
                     accepted: order.accepted,
+                    storage: order.storage,
                     is_dormant: order.is_dormant,
                 }
             }
@@ -336,6 +338,7 @@ enum ReportKey {
     AppSupport,
     Engines,
     Disks,
+    Storage(ResourceId),
     Closed(ResourceId, Epoch),
     Image(ImageId),
     Orphans,
@@ -353,6 +356,7 @@ impl ReportKey {
             Report::VolumeSync { volume, .. } | Report::HeadLost { volume, .. } => Self::Volume(*volume),
             Report::VolumeProof { volume, .. } => Self::Proof(*volume),
             Report::ReplicaChecked { volume, .. } => Self::Replica(*volume),
+            Report::ReplicaStorage { volume, .. } => Self::Storage(*volume),
             Report::HeadClosed { volume, epoch } => Self::Closed(*volume, *epoch),
             Report::Member(fact) => Self::Member(fact.database),
             Report::Instance(fact) => Self::Instance(fact.key.epoch),

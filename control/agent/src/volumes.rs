@@ -2,9 +2,9 @@
 
 use scp_model::{
     Epoch, Level, NodeId, Op, Report, ResourceId, Unit, VmId,
-    fact::{HeadRun, HeadSync},
-    op::{EnsureHead, EnsureReplica, HeadReplica, OpSubject},
-    volume::{Volume, VolumeStatus},
+    fact::{HeadRun, HeadSync, ReplicaFile},
+    op::{EnsureHead, EnsureReplica, HeadReplica, OpSubject, StorageOrder},
+    volume::{Replica, ReplicaFormat, Volume, VolumeStatus},
 };
 
 use crate::round::Round;
@@ -53,6 +53,15 @@ impl Round<'_> {
             self.queue_report(Report::ReplicaChecked { volume: id, revision: status.revision, defect });
         }
         let accepted = replica.accepted;
+        let storage = self.storage_order(id, volume, status);
+        let file = fact.filter(|fact| fact.is_running).map(|fact| fact.file);
+        if let Some(storage) = file.map(|file| file.storage).filter(|it| *it != replica.storage)
+            && storage.format.is_some()
+            && self.state.level >= Level::THIRD
+        {
+            self.queue_report(Report::ReplicaStorage { volume: id, epoch, storage });
+        }
+        let is_as_wanted = is_as_wanted && file.is_none_or(|file| has_received(file, storage));
         if is_as_wanted && fact.is_some_and(|fact| fact.accepted == accepted) || !self.may_serve {
             return;
         }
@@ -82,8 +91,33 @@ impl Round<'_> {
             required,
             accepted,
             is_dormant,
+            key: self.state.key_of_volume(id),
+            storage,
         };
         self.ask(Op::EnsureReplica(Box::new(order)));
+    }
+
+    /// Replicas are converted in the order of their nodes, and only while all of them are in sync and intact.
+    fn storage_order(&self, id: ResourceId, volume: &Volume, status: &VolumeStatus) -> StorageOrder {
+        let format = match self.state.key_of_volume(id) {
+            // Release 0.2 could not open another format after a downgrade.
+            _ if self.state.level < Level::THIRD => ReplicaFormat::Qcow2,
+            Some(_) => ReplicaFormat::Encrypted,
+            None => ReplicaFormat::Plain,
+        };
+        let is_sound = |(node, replica): (&NodeId, &Replica)| {
+            status.is_current(*node)
+                && self.state.is_there(*node, replica)
+                && replica.storage.damaged_blocks == 0
+        };
+        let next = status.replicas.iter().find(|(_, replica)| replica.storage.format < Some(format));
+        let is_next =
+            next.is_some_and(|(node, replica)| *node == self.me && replica.storage.format.is_some());
+        StorageOrder {
+            format,
+            converts: is_next && status.replicas.iter().all(is_sound),
+            check: volume.checks,
+        }
     }
 
     fn head(&mut self, id: ResourceId, epoch: Epoch, volume: &Volume, status: &VolumeStatus) {
@@ -110,7 +144,7 @@ impl Round<'_> {
         if !self.may_serve {
             return;
         }
-        let replica = |(node, replica): (&NodeId, &scp_model::volume::Replica)| {
+        let replica = |(node, replica): (&NodeId, &Replica)| {
             let address = self.state.nodes.get(node)?.profile.mesh_address.ip();
             let is_away = !self.state.is_there(*node, replica) || replica.defect.is_some();
             Some((
@@ -121,7 +155,9 @@ impl Round<'_> {
         let replicas = status.replicas.iter().filter_map(replica).collect();
         let (revision, size_mib) = (status.revision, spec.size_mib);
         let (required, opened_as) = (status.mark, status.opened_as);
-        let order = EnsureHead { volume, epoch, revision, size_mib, replicas, required, opened_as };
+        let (damaged, limits) = (status.with_damaged_blocks().collect(), spec.limits);
+        let order =
+            EnsureHead { volume, epoch, revision, size_mib, replicas, required, opened_as, damaged, limits };
         self.ask(Op::EnsureHead(Box::new(order)));
     }
 
@@ -141,6 +177,14 @@ impl Round<'_> {
         let why = why.map_or_else(String::new, |why| format!(": {why}"));
         Some(format!("waits for volume {}{why}", volume.name))
     }
+}
+
+/// Whether the driver has started the check and the conversion that are wanted.
+fn has_received(file: ReplicaFile, order: StorageOrder) -> bool {
+    file.storage.format.is_none_or(|format| {
+        let has_check = format == ReplicaFormat::Qcow2 || file.check >= order.check;
+        has_check && file.is_converting == (order.converts && format < order.format)
+    })
 }
 
 /// Whether the state shows already what the head says.

@@ -355,6 +355,7 @@ impl Story {
             | Report::VmForcedOff { .. }
             | Report::VolumeProof { .. }
             | Report::ReplicaChecked { .. }
+            | Report::ReplicaStorage { .. }
             | Report::HeadClosed { .. } => format!("{report:?}"),
             Report::Orphans { orphans } => {
                 let names: Vec<&str> = orphans.iter().map(|orphan| orphan.name.as_str()).collect();

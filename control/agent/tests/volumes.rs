@@ -43,7 +43,10 @@ fn town() -> Town {
         vm: Some(WEB),
         is_root: false,
         reverts: 0,
+        checks: 0,
+        limits: Default::default(),
         share: None,
+        is_encrypted: false,
     });
     let project = Some(other.spec.project);
     let create = CreateResource { id: DATA, name: town::name("data"), project, spec };
@@ -92,6 +95,7 @@ fn observed(town: &Town, other: u64) -> Vec<Fact> {
             size_mib,
             is_running: true,
             defect: None,
+            file: Default::default(),
         }));
         let sync = HeadSync { revision: status.revision, is_ready: true, size_mib, ..HeadSync::default() };
         facts.push(Fact::Head(HeadFact { volume, epoch: head, run: HeadRun::Running(sync) }));
@@ -186,7 +190,7 @@ fn a_disk_is_told_to_be_gone_only_when_it_is_and_let_go_when_nothing_is_on_it() 
     let mut town = town();
     let (me, disk) = (town.node("n1"), DiskId::from_u128(9));
     let seen = DiskSeen { name: "ata-1".into(), size_mib: 50_000, fault: None };
-    let add = AddDisk { node: me, disk, seen: seen.clone() };
+    let add = AddDisk { node: me, disk, seen: seen.clone(), san: None };
     town.lead(Command::AddDisk(Box::new(add))).expect("a disk");
     let mut agent = Agent::new(me);
     let told = |agent: &mut Agent, town: &Town| {
@@ -265,5 +269,43 @@ fn the_only_replica_is_kept_when_it_has_lost_data_and_its_vm_waits_for_it() {
         town.report("n1", plan.reports);
         assert_eq!(town.state.lost_volume(WEB).map(|volume| volume.id), defect.map(|_| DATA));
         assert_eq!(town.state.data_loss(DATA).as_deref(), defect.map(|_| "the replica on n1 is truncated"));
+    }
+}
+
+#[test]
+fn replicas_are_converted_one_at_a_time_and_only_while_all_are_intact() {
+    use scp_model::volume::{ReplicaFormat::*, ReplicaStorage};
+    let mut town = town();
+    town.rise_to(Level::THIRD.0);
+    let (volume, project) = (ResourceId::from_u128(3), Some(town.vm("other").spec.project));
+    let spec = Spec::Volume(Volume { vm: None, replicas: 2, ..*town.state.spec_of::<Volume>(DATA).unwrap() });
+    let create = CreateResource { id: volume, name: town::name("old"), project, spec };
+    town.lead(Command::CreateResource(Box::new(create))).expect("a volume");
+    let mut names = ["n2", "n3"];
+    names.sort_by_key(|name| town.node(name));
+    for node in names.map(|name| town.node(name)) {
+        let basis = town.state.storage.volumes[&volume].revision;
+        town.lead(Command::AssignReplica(AssignReplica { volume, node, wanted: true, basis }))
+            .expect("a replica");
+    }
+    for (formats, damaged_blocks, expected) in [
+        ([Qcow2, Qcow2], 0, [true, false]),
+        ([Plain, Qcow2], 1, [false, false]),
+        ([Plain, Qcow2], 0, [false, true]),
+        ([Plain, Plain], 0, [false, false]),
+    ] {
+        for (name, format) in names.into_iter().zip(formats) {
+            let epoch = town.state.storage.volumes[&volume].replicas[&town.node(name)].epoch;
+            let storage =
+                ReplicaStorage { format: Some(format), damaged_blocks, ..ReplicaStorage::default() };
+            town.report(name, vec![Report::ReplicaStorage { volume, epoch, storage }]);
+        }
+        let converts = names.map(|name| {
+            let mut agent = Agent::new(town.node(name));
+            agent.observed(Vec::new());
+            let ops = plan(&mut agent, &town);
+            ops.iter().any(|op| matches!(op, Op::EnsureReplica(order) if order.storage.converts))
+        });
+        assert_eq!(converts, expected, "{formats:?} with {damaged_blocks} damaged blocks");
     }
 }

@@ -13,7 +13,7 @@ use crate::{
     network::egress::InterfaceAddress,
     node::Orphan,
     vm::VmPhase,
-    volume::{Defect, Mark},
+    volume::{Defect, Mark, ReplicaStorage},
 };
 
 /// What a driver sees, in answer to an op or when asked to observe.
@@ -76,6 +76,16 @@ pub struct ReplicaFact {
     pub defect: Option<Defect>,
     /// The administrator's acceptance that it has received.
     pub accepted: Option<u64>,
+    pub file: ReplicaFile,
+}
+
+/// The file of a replica whose process runs.
+#[derive(Debug, Clone, Copy, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub struct ReplicaFile {
+    pub storage: ReplicaStorage,
+    /// The newest request for a check that it has received.
+    pub check: u64,
+    pub is_converting: bool,
 }
 
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
@@ -279,6 +289,12 @@ pub enum Report {
         content: ImageContent,
     },
     AppSupport(AppSupport),
+    /// The state of the file of the replica with this epoch.
+    ReplicaStorage {
+        volume: ResourceId,
+        epoch: Epoch,
+        storage: ReplicaStorage,
+    },
 }
 
 /// The most reports in one command: a batch stays well under a mesh frame.

@@ -9,10 +9,11 @@ use std::{
 };
 
 use crate::{
-    Digest, DiskId, Epoch, ImageId, Name, NodeId, ResourceId, Resources, Timestamp, Unit, VmId,
+    Digest, DiskId, Epoch, ImageId, Name, NodeId, ProjectId, ResourceId, Resources, Timestamp, Unit, VmId,
     app::{InstanceKey, order::EnsureInstance},
-    database::{Engine, Restore},
+    database::{Encryption, Engine, Restore},
     image::{Firmware, ImageContent, ImageFormat},
+    keys::KeyName,
     volume::{Contents, FileDisk, Mark},
 };
 
@@ -48,6 +49,17 @@ pub enum Op {
 }
 
 impl Op {
+    /// The project whose key the driver needs.
+    pub fn key_needed(&self) -> Option<ProjectId> {
+        match self {
+            Self::EnsureReplica(order) => order.key.map(|key| key.project),
+            Self::EnsureMember(order) if order.role != Role::Dormant => {
+                order.encryption.is_on().then_some(order.project)
+            }
+            _ => None,
+        }
+    }
+
     /// Ops on one subject are carried out one after the other, on different ones side by side.
     pub fn subject(&self) -> OpSubject {
         match self {
@@ -181,6 +193,22 @@ pub struct EnsureReplica {
     pub accepted: Option<u64>,
     /// Its volume is in the trash and has no head: the file is kept, and no process serves it.
     pub is_dormant: bool,
+    /// None: its volume is not encrypted.
+    #[serde(default)]
+    pub key: Option<KeyName>,
+    #[serde(default)]
+    pub storage: StorageOrder,
+}
+
+/// What is wanted of a replica's file.
+#[derive(Debug, Clone, Copy, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub struct StorageOrder {
+    /// Of a new file.
+    pub format: crate::volume::ReplicaFormat,
+    /// A file in an earlier format is converted in the background.
+    pub converts: bool,
+    /// As [`Volume::checks`](crate::volume::Volume::checks): a higher number starts a check.
+    pub check: u64,
 }
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
@@ -203,6 +231,11 @@ pub struct EnsureHead {
     pub required: Mark,
     #[serde(default)]
     pub opened_as: Option<Contents>,
+    /// Replicas with damaged blocks, which the head repairs.
+    #[serde(default)]
+    pub damaged: BTreeSet<NodeId>,
+    #[serde(default)]
+    pub limits: crate::volume::IoLimits,
 }
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
@@ -245,10 +278,15 @@ pub struct EnsureMember {
     pub may_restart: bool,
     pub restarts: u64,
     pub secret: Digest,
+    pub encryption: Encryption,
+    /// Whose key encrypts it.
+    pub project: ProjectId,
     pub full_after: Timestamp,
     pub from: Option<Restore>,
     /// By which clients find it.
     pub dns_name: String,
+    /// The added disk that holds its data; none: the system disk.
+    pub disk: Option<DiskId>,
 }
 
 impl EnsureMember {

@@ -41,6 +41,21 @@ pub struct Volume {
     /// It holds a file system that the platform serves by NFS.
     #[serde(default, with = "Since::<3>")]
     pub share: Option<Share>,
+    /// Its replicas are to be encrypted with a key of its project. It cannot be taken back.
+    #[serde(default, with = "Since::<3>")]
+    pub is_encrypted: bool,
+    /// How often a check of its replicas was requested.
+    #[serde(default, with = "Since::<3>")]
+    pub checks: u64,
+    #[serde(default, with = "Since::<3>")]
+    pub limits: IoLimits,
+}
+
+/// What a volume's head lets its guest do in a second, reads and writes together. 0: no limit.
+#[derive(Debug, Clone, Copy, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub struct IoLimits {
+    pub iops: u32,
+    pub mib_per_s: u32,
 }
 
 /// Where VMs mount a share. Both are decided in `apply`.
@@ -78,7 +93,7 @@ pub struct VolumeStatus {
     /// Replicas in sync that the head does not use, because they may lack acknowledged writes.
     #[serde(default, with = "Since::<3>")]
     pub refused: BTreeSet<NodeId>,
-    /// Of a share: the node that serves it, and has its head.
+    /// Of a share or an exported volume: the node that serves it, and has its head.
     #[serde(default, with = "Since::<3>")]
     pub server: Option<NodeId>,
 }
@@ -115,6 +130,11 @@ impl VolumeStatus {
     pub fn is_current(&self, node: NodeId) -> bool {
         let is_sound = |replica: &Replica| replica.is_in_sync && replica.defect.is_none();
         self.replicas.get(&node).is_some_and(is_sound) && !self.refused.contains(&node)
+    }
+
+    /// Nodes whose replicas are in sync and have damaged blocks.
+    pub fn with_damaged_blocks(&self) -> impl Iterator<Item = NodeId> + '_ {
+        self.in_sync().filter(|node| self.replicas[node].storage.damaged_blocks > 0)
     }
 
     /// The least that a replica in sync must prove. After a head of release 0.2 has closed, that is the file's existence.
@@ -158,6 +178,8 @@ pub enum Defect {
     Outdated,
     /// Another program wrote to it, or its image was truncated under the storage daemon.
     Overwritten,
+    /// Its header or its region table does not match its checksum.
+    Corrupt,
 }
 
 impl std::fmt::Display for Defect {
@@ -167,6 +189,7 @@ impl std::fmt::Display for Defect {
             Self::Truncated => "is truncated",
             Self::Outdated => "is older than the last acknowledged write",
             Self::Overwritten => "was changed by another program",
+            Self::Corrupt => "has damaged metadata",
         })
     }
 }
@@ -196,6 +219,33 @@ pub struct Replica {
     /// The index at which an administrator accepted it, whatever it lacks. Cleared when a head has marked the volume again.
     #[serde(default, with = "Since::<3>")]
     pub accepted: Option<u64>,
+    #[serde(default, with = "Since::<3>")]
+    pub storage: ReplicaStorage,
+}
+
+/// How a replica's file is stored. A replica is only ever converted to a later variant.
+#[derive(Debug, Clone, Copy, Default, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
+pub enum ReplicaFormat {
+    /// Of release 0.2, without checksums.
+    #[default]
+    Qcow2,
+    /// The platform's own format, with a checksum for each block.
+    Plain,
+    /// The same, and encrypted.
+    Encrypted,
+}
+
+/// What a node has reported about the file of its replica. Blocks have 4 KiB.
+#[derive(Debug, Clone, Copy, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub struct ReplicaStorage {
+    /// None: the node has not reported yet.
+    pub format: Option<ReplicaFormat>,
+    /// Blocks that do not match their checksums. They are never read, and a head repairs them from another replica.
+    pub damaged_blocks: u64,
+    /// Since the file was created.
+    pub repaired_blocks: u64,
+    /// The newest of the volume's [checks](Volume::checks) that is complete.
+    pub checked: u64,
 }
 
 /// What is known of the bytes of those replicas that are in sync.

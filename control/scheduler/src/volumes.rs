@@ -64,7 +64,8 @@ fn next_step<'a>(
             node,
             has_everything: status.is_current(node),
             is_unwanted: leaving_disk(node).is_some(),
-            is_removable: true,
+            // It may have the only intact copy of a block.
+            is_removable: !status.is_current(node) || status.with_damaged_blocks().all(|it| it == node),
             usefulness: 2 * u8::from(is_reachable) + u8::from(is_beside_head),
         }
     });

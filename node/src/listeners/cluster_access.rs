@@ -17,10 +17,12 @@ use scp_api::{
         LiveNode, OpenFolder, OpenedFolder, PoolTraffic, SavedVolume, ServerCopy, ServiceHealth,
         SignedTreaty, Snapshot, TreatyTerms, VmCapture, node_of,
     },
-    requests::{FormatDisk, NodeRequest},
+    requests::{AttachDisk, FormatDisk, NodeRequest},
 };
 use scp_mesh::{Identity, Lane, NodeKey};
 use scp_model::{
+    command::AddDisk,
+    disk::{DEFAULT_SAN, DiskSeen},
     Answer, Command, Digest, ImageId, JoinTokenId, NodeId, Proposal, ResourceId, ResourceKey, Timestamp,
     VmId,
     alert::Alert,
@@ -177,6 +179,11 @@ impl Cluster for ClusterAccess {
             // No disk is formatted unless the city's level can record it.
             let record = Command::RemoveDisk(RemoveDisk { node, disk });
             self.proposer.release.admits(&record, &self.proposer.published.state(), self.now())?;
+        }
+        if let NodeRequest::AttachDisk(AttachDisk { disk, .. }) = request {
+            let seen = DiskSeen { name: String::new(), size_mib: 0, fault: None };
+            let record = AddDisk { node, disk, seen, san: DEFAULT_SAN.parse().ok() };
+            self.proposer.release.admits(&Command::AddDisk(Box::new(record)), &self.proposer.published.state(), self.now())?;
         }
         if node == self.me() {
             return self.service.answer_api(request).await.map_err(refused);
@@ -339,7 +346,7 @@ impl Cluster for ClusterAccess {
         let nearest = state
             .openable(status)
             .filter(|node| status.is_current(*node))
-            .min_by_key(|node| *node != self.me());
+            .min_by_key(|node| (status.replicas[node].storage.damaged_blocks > 0, *node != self.me()));
         let node = nearest.and_then(|node| state.nodes.get(&node));
         let node = node.ok_or_else(|| not_found("no server with an in-sync replica of the volume is up"))?;
         let read = volumes.read(volume, (node.id, node.profile.mesh_address.ip())).await;

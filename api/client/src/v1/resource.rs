@@ -8,9 +8,10 @@ use utoipa::ToSchema;
 use super::{
     Alert, AlertCreate, App, AppChange, AppCreate, BackupSchedule, BackupScheduleChange,
     BackupScheduleCreate, Certificate, CertificateCreate, Database, DatabaseChange, DatabaseCreate,
-    GroupRule, LoadBalancer, LoadBalancerChange, LoadBalancerCreate, Network, NetworkChange, NetworkCreate,
-    PortSettings, Reference, Router, RouterChange, RouterCreate, ServerGroup, ServerGroupCreate, Share,
-    Subnet, SubnetChange, SubnetCreate, Time, network::is_default,
+    GroupRule, IscsiExport, IscsiExportChange, IscsiExportCreate, LoadBalancer, LoadBalancerChange,
+    LoadBalancerCreate, Network, NetworkChange, NetworkCreate, PortSettings, Reference, Router, RouterChange,
+    RouterCreate, ServerGroup, ServerGroupCreate, Share, Subnet, SubnetChange, SubnetCreate, Time,
+    network::is_default,
 };
 
 /// A kind of resource: where it is, and what is asked for to make or change one.
@@ -87,6 +88,7 @@ kinds! {
     LoadBalancer, "load-balancers", "load balancer", LoadBalancerCreate, LoadBalancerChange;
     Certificate, "certificates", "certificate", CertificateCreate, NothingToChange;
     ServerGroup, "server-groups", "server group", ServerGroupCreate, NothingToChange;
+    IscsiExport, "iscsi-exports", "iSCSI export", IscsiExportCreate, IscsiExportChange;
 }
 
 /// Of kinds that stay as they were made.
@@ -336,9 +338,20 @@ pub struct Volume {
     pub boots: bool,
     /// Where it can be written to now.
     pub written_on: Option<Reference>,
+    /// How often a check of its replicas was requested.
+    #[serde(default)]
+    pub checks: u64,
+    /// The most reads and writes in a second; absent: no limit.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub iops_limit: Option<u32>,
+    /// The most MiB that are read and written in a second; absent: no limit.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub mib_per_s_limit: Option<u32>,
     /// It is a share: the platform serves its file system by NFS, on the node where it is written to.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub share: Option<Share>,
+    #[serde(default)]
+    pub encryption: super::EncryptionState,
 }
 
 /// A copy of a volume.
@@ -357,6 +370,18 @@ pub struct VolumeReplica {
     pub disk_fault: Option<String>,
     /// Since when it is in sync, or is not.
     pub since: Time,
+    /// `qcow2` (without checksums), `plain` or `encrypted`. Absent until its node has reported it.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub format: Option<String>,
+    /// Blocks of 4 KiB that do not match their checksums, and have not been repaired yet.
+    #[serde(default)]
+    pub damaged_blocks: u64,
+    /// Since the replica was created.
+    #[serde(default)]
+    pub repaired_blocks: u64,
+    /// The newest of the volume's `checks` that is complete.
+    #[serde(default)]
+    pub checked: u64,
 }
 
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
@@ -385,6 +410,9 @@ pub struct VolumeCreate {
     /// Id or name of the network in which VMs mount a share; the project's own when absent.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub network: Option<String>,
+    /// When absent, it is encrypted if the city has encryption enabled.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub encrypted: Option<bool>,
 }
 
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
@@ -404,9 +432,21 @@ pub struct VolumeChange {
     /// Revert it even if it began as `image`.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub revert: bool,
+    /// Start verifying all replicas against their checksums. Damaged blocks are repaired from another replica.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub check: bool,
+    /// The most reads and writes in a second; 0: no limit. Needs an operator.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub iops_limit: Option<u32>,
+    /// The most MiB that are read and written in a second; 0: no limit. Needs an operator.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub mib_per_s_limit: Option<u32>,
     /// Turn it into a share, for good. Needs an operator, as reverting a share does.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub share: bool,
+    /// Encrypt it, one replica at a time. It cannot be taken back.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub encrypt: bool,
 }
 
 /// How a new VM is connected, where it is not to be as usual.

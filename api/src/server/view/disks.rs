@@ -49,9 +49,11 @@ pub(super) fn warn(state: &State, seen: &Seen, out: &mut Warnings) {
     }
     state.storage.disks.iter().for_each(|((node, id), disk)| added_disk(state, *node, *id, disk, seen, out));
     old_heads(state, seen, out);
+    sans_and_exports(state, seen, out);
     let (mut lost, mut gone, mut few) = (Vec::new(), Vec::new(), Vec::new());
     let mut needed = BTreeSet::new();
     data_loss(state, seen, out);
+    damaged_blocks(state, seen, out);
     for volume in state.resources_of(Kind::Volume).filter(|volume| state.data_loss(volume.id).is_none()) {
         match copies(state, volume) {
             Copies::Gone => gone.push(seen.names.of(&volume.name, volume.id)),
@@ -98,6 +100,29 @@ pub(super) fn warn(state: &State, seen: &Seen, out: &mut Warnings) {
     }
 }
 
+fn sans_and_exports(state: &State, seen: &Seen, out: &mut Warnings) {
+    for (resource, san) in state.on_one_san().take(WARNINGS_EACH) {
+        let (kind, name) = (resource.key().kind.word(), seen.names.of(&resource.name, resource.id));
+        let message = format!(
+            "{kind} {name} has all its current replicas on SAN {san}, and would not survive its loss"
+        );
+        let remedy = "Make room on a disk outside that SAN, then add a replica and remove one. See the disks: scpctl storage list";
+        out.add("replicas_on_one_san", message, remedy).about(resource.id);
+    }
+    let exports = state.each::<scp_model::iscsi::IscsiExport>().filter(|(resource, export)| {
+        super::iscsi_server(state, export).is_none() && state.time.since_ms(resource.created_at) >= COPIED_MS
+    });
+    for (resource, export) in exports.take(WARNINGS_EACH) {
+        let name = seen.names.of(&resource.name, resource.id);
+        let message = format!("iSCSI export {name} has no server at the moment, and its initiators wait");
+        let remedy = format!(
+            "A server needs the package tgt and a current replica to read: scpctl volume explain {}",
+            export.volume
+        );
+        out.add("iscsi_export_unavailable", message, remedy).about(resource.id).critical();
+    }
+}
+
 /// Volumes that wait because their reachable replicas have lost data.
 fn data_loss(state: &State, seen: &Seen, out: &mut Warnings) {
     let volumes = state.resources_of(Kind::Volume);
@@ -118,6 +143,28 @@ fn data_loss(state: &State, seen: &Seen, out: &mut Warnings) {
             );
         }
         out.add("volume_replica_damaged", message, remedy).about(id).critical();
+    }
+}
+
+/// Replicas with blocks that do not match their checksums.
+fn damaged_blocks(state: &State, seen: &Seen, out: &mut Warnings) {
+    let damaged = state.resources_of(Kind::Volume).filter_map(|volume| {
+        let status = state.storage.volumes.get(&volume.id)?;
+        let replicas = status.replicas.iter().filter(|(_, replica)| replica.storage.damaged_blocks > 0);
+        let places = replicas.map(|(node, replica)| {
+            let blocks = plural(replica.storage.damaged_blocks, "damaged block");
+            format!("{blocks} on {}", node_reference(state, *node).name)
+        });
+        let places: Vec<String> = places.collect();
+        (!places.is_empty()).then(|| (volume, places.join(" and ")))
+    });
+    for (volume, places) in damaged.take(WARNINGS_EACH) {
+        let (name, id) = (seen.names.of(&volume.name, volume.id), volume.id);
+        let remedy = format!(
+            "Blocks that are intact on another replica are repaired automatically; for others, restore a backup. Examine \
+             the disk, and see what is left: scpctl volume check {id}"
+        );
+        out.add("volume_blocks_damaged", format!("volume {name} has {places}"), remedy).about(id).critical();
     }
 }
 

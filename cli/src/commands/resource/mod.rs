@@ -8,6 +8,7 @@ pub(super) mod copies;
 pub mod database;
 pub mod external_network;
 pub mod floating_ip;
+pub mod iscsi;
 pub mod load_balancer;
 pub mod network;
 mod network_settings;
@@ -18,6 +19,7 @@ pub mod server_group;
 pub mod share;
 pub mod subnet;
 pub mod volume;
+mod volume_check;
 
 use scp_client::v1::{self, Resource, ResourceKind};
 

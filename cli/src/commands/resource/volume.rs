@@ -45,6 +45,9 @@ pub enum Command {
         /// Protect it against deletion
         #[arg(long)]
         protect: bool,
+        /// Do not encrypt it at rest
+        #[arg(long)]
+        unencrypted: bool,
     },
     /// Attach a volume to a VM
     Attach {
@@ -105,6 +108,24 @@ pub enum Command {
         #[arg(long, short)]
         yes: bool,
     },
+    /// Verify all replicas against their checksums, repair damaged blocks, and wait for the result
+    #[command(visible_alias = "scrub")]
+    Check {
+        /// Name or id of the volume; its VM keeps running
+        volume: String,
+    },
+    /// Limit the reads and writes of a volume; needs an operator
+    #[command(group(clap::ArgGroup::new("limits").required(true).multiple(true)))]
+    Limit {
+        /// Name or id of the volume
+        volume: String,
+        /// The most requests in a second; 0 removes the limit
+        #[arg(long, value_name = "COUNT", group = "limits")]
+        iops: Option<u32>,
+        /// The most MiB in a second; 0 removes the limit
+        #[arg(long, value_name = "MIB", group = "limits")]
+        mib_per_second: Option<u32>,
+    },
     /// Export a volume to a raw disk file; its VM keeps running
     Export {
         /// Name or id of the volume
@@ -112,8 +133,15 @@ pub enum Command {
         /// The file; it must not exist yet
         file: PathBuf,
     },
+    /// Offer a volume to a physical machine over iSCSI, at an address that fails over
+    ExportIscsi(super::iscsi::Create),
     /// Where its replicas are, and why there are no more: the reason for each node, and the remedy
     Explain {
+        /// Name or id of the volume
+        volume: String,
+    },
+    /// Encrypt a volume or share, one replica at a time; it stays in use
+    Encrypt {
         /// Name or id of the volume
         volume: String,
     },
@@ -159,7 +187,9 @@ impl Shown for Volume {
             ("in-sync replicas", copies),
             ("on", self.replicas.iter().map(copy).collect::<Vec<_>>().join(", ")),
             ("image", name_of(self.image.as_ref())),
+            ("encrypted", crate::commands::encryption::state(self.encryption)),
         ];
+        rows.extend(super::volume_check::details(self));
         match &self.share {
             Some(it) => rows.extend(share::details(self, it)),
             None => rows.extend([
@@ -214,6 +244,21 @@ async fn create_as(app: &App, order: &VolumeCreate, is_protected: bool) -> Resul
     app.out.data(&made, super::show)
 }
 
+async fn encrypt(app: &App, volume: &str) -> Result<()> {
+    let (client, change) = (app.client().await?, VolumeChange { encrypt: true, ..VolumeChange::default() });
+    let mut changed =
+        client.change_resource::<Volume>(volume, app.within(volume).as_deref(), &change).await?;
+    if app.global.wait {
+        changed = wait::until(app, "the volume", &format!("scpctl volume show {volume}"), async || {
+            let found = client.get_resource::<Volume>(&changed.id, None).await?;
+            let is_done = found.spec.encryption == scp_client::v1::EncryptionState::Encrypted;
+            Ok(is_done.then_some(found).ok_or("its replicas are being encrypted".into()))
+        })
+        .await?;
+    }
+    app.out.data(&changed, super::show)
+}
+
 async fn accept(app: &App, volume: &str, node: &str, yes: bool) -> Result<()> {
     let question =
         format!("Continue volume {volume} with its replica on {node}, and lose the writes that it lacks?");
@@ -229,7 +274,7 @@ pub async fn run(command: &Command, app: &App) -> Result<()> {
     match command {
         Command::Any(verb) => run_verb::<Volume>(verb, app).await,
         Command::Protection(command) => super::protect::<Volume>(command, app).await,
-        Command::Create { name, size, from_image, vm, replicas, protect } => {
+        Command::Create { name, size, from_image, vm, replicas, protect, unencrypted } => {
             let order = VolumeCreate {
                 id: None,
                 name: name.clone(),
@@ -238,6 +283,7 @@ pub async fn run(command: &Command, app: &App) -> Result<()> {
                 image: from_image.clone(),
                 vm: vm.clone(),
                 replicas: *replicas,
+                encrypted: unencrypted.then_some(false),
                 ..VolumeCreate::default()
             };
             create_as(app, &order, *protect).await
@@ -287,7 +333,17 @@ pub async fn run(command: &Command, app: &App) -> Result<()> {
             change(volume, VolumeChange { image, revert, ..VolumeChange::default() }).await
         }
         Command::Accept { volume, server, yes } => accept(app, volume, server, *yes).await,
+        Command::Check { volume } => super::volume_check::run(app, volume).await,
+        Command::Limit { volume, iops, mib_per_second } => {
+            change(
+                volume,
+                VolumeChange { iops_limit: *iops, mib_per_s_limit: *mib_per_second, ..Default::default() },
+            )
+            .await
+        }
+        Command::Encrypt { volume } => encrypt(app, volume).await,
         Command::Explain { volume } => explain::copies::<Volume>(volume, app).await,
+        Command::ExportIscsi(order) => super::iscsi::create(order, app).await,
         Command::Export { volume, file } => copies::export(app, volume, file).await,
         Command::Replicas { volume, count } => {
             change(volume, VolumeChange { replicas: Some(*count), ..VolumeChange::default() }).await

@@ -77,6 +77,9 @@ fn take(change: &mut Change<'_>, node: NodeId, report: &Report) {
         Report::ReplicaChecked { volume, revision, defect } => {
             change.replica_checked(*volume, node, *revision, *defect);
         }
+        Report::ReplicaStorage { volume, epoch, storage } => {
+            change.replica_storage_seen(*volume, node, *epoch, *storage);
+        }
         Report::HeadLost { volume, epoch } => change.head_lost(*volume, (node, *epoch)),
         Report::HeadClosed { volume, epoch } => change.head_closed(*volume, node, *epoch),
         Report::Member(fact) => change.member_seen(node, fact),

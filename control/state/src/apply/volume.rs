@@ -30,7 +30,7 @@ use scp_model::{
     holding::Holding,
     resource::Resource,
     sandbox::Placement,
-    volume::{Contents, Defect, FileDisk, Mark, REPLICAS_MAX, Replica, Volume, VolumeStatus},
+    volume::{Contents, Defect, FileDisk, Mark, REPLICAS_MAX, Replica, ReplicaStorage, Volume, VolumeStatus},
 };
 
 use super::{
@@ -105,7 +105,7 @@ impl Change<'_> {
 
     fn add_replica(&mut self, id: ResourceId, node: NodeId) {
         let volume = self.state.spec_of::<Volume>(id).expect("a volume that changes is known");
-        let disk = self.state.disk_for(node, derived::takes_of_replica(volume).disk_mib);
+        let disk = self.state.disk_for(Unit::Replica(id), node, derived::takes_of_replica(volume).disk_mib);
         self.add_replica_on(id, node, disk);
         self.settle_head(id);
     }
@@ -117,9 +117,9 @@ impl Change<'_> {
         self.status(id, |status| {
             // Nobody wrote anything yet: there is nothing that it could lack.
             let is_in_sync = status.contents == Contents::Untouched;
-            status
-                .replicas
-                .insert(node, Replica { epoch, disk, is_in_sync, since, defect: None, accepted: None });
+            let storage = ReplicaStorage::default();
+            let replica = Replica { epoch, disk, is_in_sync, since, defect: None, accepted: None, storage };
+            status.replicas.insert(node, replica);
         });
         self.settle_on(Unit::Replica(id), node, takes);
         derived::promise_on(self.state, (node, disk), 0, takes.disk_mib);
@@ -193,6 +193,10 @@ impl Change<'_> {
                 derived::promise_on(self.state, (node, replica.disk), less.disk_mib, more.disk_mib);
             }
         }
+        if volume.limits != before.limits {
+            // A head gets a new order for each revision.
+            self.status(id, |_| ());
+        }
         derived::settle_replicas(self.state, id);
         self.settle_head(id);
     }
@@ -231,7 +235,7 @@ impl Change<'_> {
     }
 
     /// The node is to end the head, if there is one.
-    fn end_head(&mut self, id: ResourceId) {
+    pub(super) fn end_head(&mut self, id: ResourceId) {
         let Some(head) = self.state.storage.volumes.get_mut(&id).and_then(|status| status.head.take()) else {
             return;
         };
@@ -353,6 +357,23 @@ impl Change<'_> {
         }
     }
 
+    /// What a node reports about the file of its replica. When damage appears or is gone, the head gets a new order.
+    pub(super) fn replica_storage_seen(
+        &mut self,
+        id: ResourceId,
+        node: NodeId,
+        epoch: Epoch,
+        storage: ReplicaStorage,
+    ) {
+        let Some(status) = self.state.storage.volumes.get_mut(&id) else { return };
+        let Some(replica) = status.replicas.get_mut(&node).filter(|it| it.epoch == epoch) else { return };
+        let before = std::mem::replace(&mut replica.storage, storage);
+        if (before.damaged_blocks > 0) != (storage.damaged_blocks > 0) {
+            status.revision = self.index;
+            self.settle_head(id);
+        }
+    }
+
     /// The head ended by itself, and its node has made sure of it.
     pub(super) fn head_lost(&mut self, id: ResourceId, head: (NodeId, Epoch)) {
         let Some(status) = self.state.storage.volumes.get_mut(&id) else { return };
@@ -392,12 +413,13 @@ impl Change<'_> {
     }
 }
 
-/// Beside the VM, or the share's server. Otherwise there is a head only while a replica is to be resynced.
+/// Beside the VM, or the server of the share or the export. Otherwise there is a head only while a replica is to be resynced or
+/// repaired.
 fn place_of_head(state: &State, id: ResourceId, status: &VolumeStatus) -> Option<NodeId> {
     if let Some(vm) = state.spec_of::<Volume>(id)?.vm {
         return state.compute.vms.get(&vm)?.node();
     }
-    if status.server.is_some() && state.is_share_in_use(id) {
+    if status.server.is_some() && state.needs_server(id) {
         return status.server;
     }
     let is_up = |node: &NodeId| state.nodes.get(node).is_some_and(|node| node.is_up());
@@ -409,7 +431,10 @@ fn place_of_head(state: &State, id: ResourceId, status: &VolumeStatus) -> Option
     let head = status.head.map(|head| head.node).filter(|node| is_up(node) && may_be_on(node));
     let mut replicas = status.replicas.iter();
     let needs_resync = |replica: &Replica| !replica.is_in_sync || replica.defect.is_some();
-    let has_work = replicas.any(|(node, replica)| needs_resync(replica) && is_there((node, replica)));
+    let is_damaged = |node: NodeId| status.replicas[&node].storage.damaged_blocks > 0;
+    let can_repair = state.openable(status).count() > 1 && state.openable(status).any(is_damaged);
+    let has_work =
+        can_repair || replicas.any(|(node, replica)| needs_resync(replica) && is_there((node, replica)));
     // If a policy forbids every node with a current replica, the head reads from there and runs beside a new one.
     let others = status.replicas.iter().filter(|it| state.level >= Level::THIRD && is_there(*it));
     let mut candidates = state.openable(status).chain(others.map(|(node, _)| *node));

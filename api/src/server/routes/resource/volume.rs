@@ -6,7 +6,7 @@ use scp_model::{
     command::{AcceptReplica, Access},
     resource::{Resource, Spec},
     vm_snapshot::SnapshotPart,
-    volume::{REPLICAS, Share, VmDisk, Volume},
+    volume::{IoLimits, REPLICAS, ReplicaFormat, Share, VmDisk, Volume},
 };
 use scp_state::State;
 
@@ -18,7 +18,7 @@ use crate::{
         body::{Body, Params},
         call::{Answer, Call},
         invalid::{Invalid, Unusable},
-        view::node_reference,
+        view::{encryption, node_reference},
     },
     v1::{self, NewResource, Problem},
 };
@@ -40,6 +40,10 @@ impl Served for Volume {
                 disk: disk.map(|disk| disk.name.clone()),
                 disk_fault: disk.and_then(|disk| disk.fault.clone()),
                 since: replica.since.into(),
+                format: replica.storage.format.map(|format| format_name(format).into()),
+                damaged_blocks: replica.storage.damaged_blocks,
+                repaired_blocks: replica.storage.repaired_blocks,
+                checked: replica.storage.checked,
             }
         });
         let image = self.image.map(|id| v1::Reference {
@@ -57,8 +61,12 @@ impl Served for Volume {
             image,
             vm: self.vm.map(|vm| vm_reference(state, vm)),
             boots: self.is_root,
+            checks: self.checks,
+            iops_limit: Some(self.limits.iops).filter(|limit| *limit > 0),
+            mib_per_s_limit: Some(self.limits.mib_per_s).filter(|limit| *limit > 0),
             written_on: status.and_then(|status| status.head).map(|head| node_reference(state, head.node)),
             share: self.share.map(|share| share_view(state, resource, share)),
+            encryption: encryption::of_volume(state, resource.id, self),
         }
     }
 
@@ -81,7 +89,24 @@ impl Served for Volume {
         invalid.check(!body.revert || body.image.is_some(), "revert", "needs the image to revert to");
         let reverts = self.reverts + u64::from(body.revert && image == self.image);
         let share = self.share.or(body.share.then(Share::default));
-        Some(Spec::Volume(Self { size_mib, replicas, vm, image, reverts, share, ..*self }))
+        let is_encrypted = self.is_encrypted || body.encrypt;
+        let checks = self.checks + u64::from(body.check);
+        let limits = IoLimits {
+            iops: body.iops_limit.unwrap_or(self.limits.iops),
+            mib_per_s: body.mib_per_s_limit.unwrap_or(self.limits.mib_per_s),
+        };
+        Some(Spec::Volume(Self {
+            size_mib,
+            replicas,
+            vm,
+            image,
+            reverts,
+            checks,
+            limits,
+            share,
+            is_encrypted,
+            ..*self
+        }))
     }
 
     /// A revert discards the replicas first. The state does not check this, because release 0.2 applies the same command.
@@ -109,9 +134,21 @@ impl Served for Volume {
     }
 
     fn may_become(&self, call: &Call, after: Option<&Self>) -> Result<(), Problem> {
+        if after.is_some_and(|after| after.limits != self.limits) {
+            let may = call.may(Action::CityResourceManage, Scope::City);
+            may.map_err(|problem| problem.remedy("Ask an operator: limits protect the other projects."))?;
+        }
         let is_foreign =
             |after: &Self| after.share.is_some() && (self.share.is_none() || after.is_reverted_from(self));
         if after.is_some_and(is_foreign) { may_mount_foreign(call) } else { Ok(()) }
+    }
+}
+
+const fn format_name(format: ReplicaFormat) -> &'static str {
+    match format {
+        ReplicaFormat::Qcow2 => "qcow2",
+        ReplicaFormat::Plain => "plain",
+        ReplicaFormat::Encrypted => "encrypted",
     }
 }
 
@@ -171,7 +208,10 @@ impl Made for Volume {
             vm,
             is_root: false,
             reverts: 0,
+            checks: 0,
+            limits: Default::default(),
             share: body.share.then_some(Share { network, address: None }),
+            is_encrypted: body.encrypted.unwrap_or(look.state.keys.is_enabled()),
         }))
     }
 

@@ -1,0 +1,86 @@
+//! `scpctl volume check`, and the rows of `volume show` about checksums and limits.
+
+use std::{cell::Cell, time::Duration};
+
+use scp_client::v1::{Volume, VolumeChange, VolumeReplica};
+use tokio::time::Instant;
+
+use crate::{
+    app::App,
+    error::{CliError, Result},
+    wait,
+};
+
+/// Repairs have ended when none has succeeded for so long. A volume without a VM needs a head first.
+const REPAIRED_WITHIN: Duration = Duration::from_secs(30);
+
+fn sum(volume: &Volume, count: fn(&VolumeReplica) -> u64) -> u64 {
+    volume.replicas.iter().map(count).sum()
+}
+
+/// "3 on n1, 1 on n2"; none if no replica has such blocks.
+fn by_node(volume: &Volume, count: fn(&VolumeReplica) -> u64) -> Option<String> {
+    let replicas = volume.replicas.iter().filter(|it| count(it) > 0);
+    let parts: Vec<String> = replicas.map(|it| format!("{} on {}", count(it), it.node.name)).collect();
+    (!parts.is_empty()).then(|| parts.join(", "))
+}
+
+fn is_qcow2(replica: &VolumeReplica) -> bool {
+    replica.format.as_deref() == Some("qcow2")
+}
+
+pub(super) fn details(volume: &Volume) -> impl Iterator<Item = (&'static str, String)> {
+    let old: Vec<&str> =
+        volume.replicas.iter().filter(|it| is_qcow2(it)).map(|it| it.node.name.as_str()).collect();
+    let rows = [
+        (
+            "without checksums",
+            (!old.is_empty()).then(|| format!("on {} (not converted yet)", old.join(", "))),
+        ),
+        ("damaged blocks", by_node(volume, |it| it.damaged_blocks)),
+        ("repaired blocks", by_node(volume, |it| it.repaired_blocks)),
+        ("IOPS limit", volume.iops_limit.map(|limit| limit.to_string())),
+        ("bandwidth limit", volume.mib_per_s_limit.map(|limit| format!("{limit} MiB/s"))),
+    ];
+    rows.into_iter().filter_map(|(name, value)| Some((name, value?)))
+}
+
+pub(super) async fn run(app: &App, name: &str) -> Result<()> {
+    let client = app.client().await?;
+    let change = VolumeChange { check: true, ..VolumeChange::default() };
+    let before = client.change_resource::<Volume>(name, app.within(name).as_deref(), &change).await?;
+    let is_pending = |replica: &&VolumeReplica| replica.checked < before.spec.checks;
+    let progress = Cell::new((0, Instant::now()));
+    let after = wait::until(app, "the check", &format!("scpctl volume show {name}"), async || {
+        let volume = client.get_resource::<Volume>(&before.id, None).await?;
+        let replicas = &volume.spec.replicas;
+        let reading = replicas.iter().filter(is_pending).find(|it| it.up && !is_qcow2(it));
+        let damaged = sum(&volume.spec, |it| it.damaged_blocks);
+        if reading.is_some() || damaged != progress.get().0 {
+            progress.set((damaged, Instant::now()));
+        }
+        let may_repair =
+            replicas.iter().filter(|it| it.up).count() > 1 && progress.get().1.elapsed() < REPAIRED_WITHIN;
+        let state = match reading {
+            Some(replica) => Some(format!("reading the replica on {}", replica.node.name)),
+            None => (damaged > 0 && may_repair).then(|| format!("repairing {damaged} blocks")),
+        };
+        Ok(state.map_or(Ok(volume), Err))
+    })
+    .await?;
+    app.out.data(&after, super::show)?;
+    if let Some(damaged) = by_node(&after.spec, |it| it.damaged_blocks) {
+        let why = format!("volume {name} has damaged blocks that no reachable replica has intact: {damaged}");
+        let remedy = format!("Bring back its other replicas, or restore a backup: scpctl backup list {name}");
+        return Err(CliError::failed(why).remedy(remedy));
+    }
+    if let Some(replica) = after.spec.replicas.iter().find(is_pending) {
+        let why = if replica.up { "it has no checksums yet" } else { "it is unreachable" };
+        let error = CliError::failed(format!("the replica on {} was not checked: {why}", replica.node.name));
+        return Err(error.remedy(format!("Repeat the check later: scpctl volume check {name}")));
+    }
+    let repaired =
+        sum(&after.spec, |it| it.repaired_blocks).saturating_sub(sum(&before.spec, |it| it.repaired_blocks));
+    app.out.talk(format!("All replicas match their checksums. Blocks repaired: {repaired}."));
+    Ok(())
+}

@@ -1,51 +1,91 @@
-//! Benchmarks writes to a volume with two replicas against a plain file and QEMU's `quorum`, with `fio`.
+//! Benchmarks writes to an encrypted volume with two replicas against Ceph RBD and a plain file, with `fio`.
 //!
 //! ```text
-//!   ours     fio ─▶ head ─┬─▶ replica            the real driver, on two nodes at 127.0.0.1 and 127.0.0.2
-//!                         └══▶ gate ─▶ replica   TLS
-//!   quorum   fio ─▶ quorum ─▶ two replicas       the same kind of replicas, both over unix sockets: no encryption cost
-//!   file     fio ─▶ one file                     direct I/O
+//!   ours    fio ─▶ head ─┬─▶ replica            the real driver, on two nodes at 127.0.0.1 and 127.0.0.2; encrypted
+//!                        └══▶ gate ─▶ replica   TLS
+//!   qcow2   the same, with the replicas of release 0.2: no checksums, not encrypted
+//!   ceph    fio ─▶ OSD ─▶ OSD                   BlueStore on files; no encryption, and every write is durable
+//!   file    fio ─▶ one file                     direct I/O
 //! ```
-//! Targets are filled once, then runs alternate; results are medians. *Synced* means a flush after each write. The files are
-//! in `/var/tmp`.
+//! Targets are filled once, then runs alternate; results are medians. *Synced* means a flush after each write. CPU time is that
+//! of the whole machine, `fio` included, so the machine must be idle. The files are in `/var/tmp`.
 
-use std::{
-    error::Error,
-    fs,
-    net::{IpAddr, TcpListener},
-    path::Path,
-    process::Command,
-    sync::Arc,
-    time::{Duration, UNIX_EPOCH},
-};
+#[path = "../tests/store/pair.rs"]
+mod pair;
+
+use std::{error::Error, fs, net::TcpListener, path::Path, process::Command, time::Duration};
 
 use scp_drivers::{Driver, domain_xml::EXPORT, process};
-use scp_mesh::{
-    Identity, IdentityDirectory,
-    authority::{Authority, Subject},
-};
 use scp_model::{
-    CityId, Epoch, Op, ResourceId, Timestamp,
-    op::{EnsureHead, EnsureReplica, HeadReplica, Serves},
+    Epoch, Op, ProjectId, ResourceId,
+    keys::KeyName,
+    op::{EnsureHead, EnsureReplica, HeadReplica, Serves, StorageOrder},
+    volume::ReplicaFormat,
 };
-use scp_volume::{Config, Paths, Volumes, copy::export_of, gate};
+use scp_volume::gate;
 use serde_json::{Value, json};
+
+use self::pair::{Home, Node};
 
 type Result<T> = std::result::Result<T, Box<dyn Error>>;
 
 const OURS: ResourceId = ResourceId::from_u128(1);
-const QUORUM: ResourceId = ResourceId::from_u128(2);
+const QCOW2: ResourceId = ResourceId::from_u128(2);
 const EPOCH: Epoch = Epoch(1);
 const SIZE_MIB: u64 = 256;
 const TURNS: usize = 3;
-/// Name, what fio is told, and how many times quorum's writes are to be reached.
-const LOADS: [(&str, &str, Option<f64>); 5] = [
-    ("synced_4k_depth_1", "--rw=randwrite --bs=4k --iodepth=1 --fsync=1", None),
-    ("synced_4k_depth_16", "--rw=randwrite --bs=4k --iodepth=16 --fsync=1", Some(3.0)),
-    ("plain_4k_depth_1", "--rw=randwrite --bs=4k --iodepth=1", None),
-    ("plain_4k_depth_16", "--rw=randwrite --bs=4k --iodepth=16", None),
-    ("sequence_1m", "--rw=write --bs=1m --iodepth=4", None),
+const SIDES: [&str; 4] = ["ours", "qcow2", "ceph", "file"];
+/// Name, `fio`'s options, the side that ours is divided by, and the goal.
+const LOADS: [(&str, &str, &str, Option<f64>); 5] = [
+    ("synced_4k_depth_1", "--rw=randwrite --bs=4k --iodepth=1 --fsync=1", "ceph", None),
+    ("synced_4k_depth_16", "--rw=randwrite --bs=4k --iodepth=16 --fsync=1", "ceph", Some(10.0)),
+    ("plain_4k_depth_1", "--rw=randwrite --bs=4k --iodepth=1", "file", None),
+    ("plain_4k_depth_16", "--rw=randwrite --bs=4k --iodepth=16", "file", Some(0.25)),
+    ("sequence_1m", "--rw=write --bs=1m --iodepth=4", "qcow2", Some(1.5)),
 ];
+/// By then a replica has cleaned its regions, and has dropped their checksums from memory.
+const IDLE_AFTER: Duration = Duration::from_secs(25);
+const IDLE_MIB_MAX: f64 = 32.0;
+
+/// A cluster of one monitor and two OSDs in the current directory; `$1` is the monitor's port. It creates the image `v`.
+const CEPH: &str = r#"
+id=$(cat /proc/sys/kernel/random/uuid)
+cat > ceph.conf <<END
+[global]
+fsid = $id
+mon_host = v2:127.0.0.1:$1
+public_addr = 127.0.0.1
+cluster_addr = 127.0.0.1
+ms_bind_msgr1 = false
+auth_cluster_required = none
+auth_service_required = none
+auth_client_required = none
+mon_data = $PWD/mon
+osd_data = $PWD/osd\$id
+run_dir = $PWD
+crash_dir = $PWD
+log_file = $PWD/\$name.log
+mon_cluster_log_to_file = false
+mon_data_avail_crit = 1
+osd_pool_default_size = 2
+osd_crush_chooseleaf_type = 0
+bluestore_block_size = 4294967296
+bluestore_debug_enforce_settings = ssd
+rbd_cache = false
+END
+export CEPH_CONF=$PWD/ceph.conf
+start() { name=$1; shift; "$@" > "$name.out" 2>&1 & echo "$! $(cut -d' ' -f22 /proc/$!/stat)" > "$name.pid"; }
+monmaptool --create --fsid "$id" --addv a "[v2:127.0.0.1:$1]" map
+ceph-mon --mkfs -i a --monmap map
+start mon ceph-mon -f -i a --public-addr "v2:127.0.0.1:$1"
+for _ in 0 1; do
+    osd=$(cat /proc/sys/kernel/random/uuid) && number=$(timeout 60 ceph osd new "$osd") && mkdir "osd$number"
+    ceph-osd -i "$number" --mkfs --osd-uuid "$osd"
+    start "osd$number" ceph-osd -f -i "$number"
+done
+timeout 60 ceph osd pool create rbd 16
+timeout 120 rbd create v --size "$2" --image-feature layering
+"#;
 
 struct NothingElse;
 
@@ -57,151 +97,148 @@ impl gate::Others for NothingElse {
 }
 
 fn main() -> Result<()> {
-    // This program is head and gate, too.
+    // This program is head, gate and replica, too.
     let arguments: Vec<String> = std::env::args().skip(1).collect();
     if let Some(ended) = scp_volume::run(&arguments, |_| Box::new(NothingElse)) {
         return Ok(ended?);
     }
-    let (dir, runtime) = (tempfile::tempdir_in("/var/tmp")?, tokio::runtime::Runtime::new()?);
-    let measured = runtime.block_on(start(dir.path())).and_then(|sides| measure(&sides, dir.path()));
-    runtime.block_on(end_all(dir.path()))?;
-    measured
+    let (home, runtime) = (Home(tempfile::tempdir_in("/var/tmp")?), tokio::runtime::Runtime::new()?);
+    let dir = home.0.path();
+    let nodes = runtime.block_on(async { pair::nodes(dir, &std::env::current_exe()?) })?;
+    let sides = [
+        runtime.block_on(start_volume(&nodes, OURS, ReplicaFormat::Encrypted))?,
+        runtime.block_on(start_volume(&nodes, QCOW2, ReplicaFormat::Qcow2))?,
+        start_ceph(dir)?,
+        "--ioengine=libaio --direct=1 --filename=plain".into(),
+    ];
+    measure(&sides, dir)?;
+    runtime.block_on(async { tokio::time::sleep(IDLE_AFTER).await });
+    measure_memory(&nodes)
 }
 
-async fn end_all(dir: &Path) -> Result<()> {
-    for entry in fs::read_dir(dir)? {
-        let path = entry?.path();
-        if path.is_dir() {
-            Box::pin(end_all(&path)).await?;
-        } else if path.extension().is_some_and(|extension| extension == "pid") {
-            process::kill(&path).await?;
-        }
-    }
-    Ok(())
-}
-
-fn nodes(dir: &Path) -> Result<Vec<(Config, Arc<Volumes>)>> {
-    let now = Timestamp(UNIX_EPOCH.elapsed()?.as_millis().try_into()?);
-    let authority = Authority::create(CityId::from_u128(1), &"bench".parse()?, now)?;
-    let port = TcpListener::bind("127.0.0.1:0")?.local_addr()?.port();
-    let node = |number: u8| {
-        let (name, address) = (format!("n{number}"), IpAddr::from([127, 0, 0, number]));
-        let dir = dir.join(&name);
-        fs::create_dir(&dir)?;
-        let directory = IdentityDirectory::open(dir.join("identity"))?;
-        let key = directory.load_or_create_key()?;
-        let subject = Subject { public_key: key.public_key(), name: name.parse()?, addresses: vec![address] };
-        directory.store(&Identity::new(
-            key,
-            &authority.issue(&subject, now)?,
-            authority.certificate_pem(),
-        )?)?;
-        let config = Config {
-            paths: Paths { data: dir.join("volumes"), run: dir.join("run") },
-            bases: dir.join("bases"),
-            identity: dir.join("identity"),
-            me: subject.node(),
-            gate: (address, port).into(),
-            program: std::env::current_exe()?,
+/// Returns `fio`'s options for it.
+async fn start_volume(nodes: &[Node; 2], volume: ResourceId, format: ReplicaFormat) -> Result<String> {
+    let home = &nodes[0];
+    for node in nodes {
+        let order = EnsureReplica {
+            accepted: None,
+            volume,
+            epoch: EPOCH,
+            disk: None,
+            size_mib: SIZE_MIB,
+            base: None,
+            file: None,
+            serves: Some(Serves { epoch: EPOCH, node: home.config.me }),
+            required: None,
+            is_dormant: false,
+            key: Some(KeyName { project: ProjectId::from_u128(1), resource: volume }),
+            storage: StorageOrder { format, ..StorageOrder::default() },
         };
-        Ok((config.clone(), Volumes::new(config)))
-    };
-    [1, 2].into_iter().map(node).collect()
-}
-
-/// Starts everything, and says how fio reaches ours, quorum and the file.
-async fn start(dir: &Path) -> Result<[String; 3]> {
-    let nodes = nodes(dir)?;
-    let (home, driver) = &nodes[0];
-    let serves = Some(Serves { epoch: EPOCH, node: home.me });
-    for (_, driver) in &nodes {
-        for volume in [OURS, QUORUM] {
-            let order = EnsureReplica {
-                accepted: None,
-                volume,
-                epoch: EPOCH,
-                disk: None,
-                size_mib: SIZE_MIB,
-                base: None,
-                file: None,
-                serves,
-                required: None,
-                is_dormant: false,
-            };
-            driver.carry_out(&Op::EnsureReplica(Box::new(order))).await?;
-        }
+        node.driver.carry_out(&Op::EnsureReplica(Box::new(order))).await?;
     }
-    let replicas = nodes.iter().map(|(node, _)| {
-        (node.me, HeadReplica { epoch: EPOCH, address: node.gate.ip(), is_in_sync: true, is_away: false })
+    let replicas = nodes.iter().map(|Node { config, .. }| {
+        (config.me, HeadReplica { epoch: EPOCH, address: config.gate.ip(), is_in_sync: true, is_away: false })
     });
     let head = EnsureHead {
-        volume: OURS,
+        volume,
         epoch: EPOCH,
         revision: 1,
         size_mib: SIZE_MIB,
         replicas: replicas.collect(),
         required: Default::default(),
         opened_as: None,
+        damaged: Default::default(),
+        limits: Default::default(),
     };
-    driver.carry_out(&Op::EnsureHead(Box::new(head))).await?;
-
-    let sockets = [home.paths.guest_socket(OURS), dir.join("quorum.sock")];
-    let children = nodes.iter().map(|(node, _)| {
-        let server = json!({ "type": "unix", "path": node.paths.copy_socket(QUORUM) });
-        json!({ "driver": "nbd", "server": server, "export": export_of(EPOCH) })
-    });
-    let children: Vec<Value> = children.collect();
-    let tree = json!({ "driver": "quorum", "node-name": "all", "children": children, "vote-threshold": 2 });
-    let mut quorum = Command::new("qemu-storage-daemon");
-    quorum.args(["--blockdev", &tree.to_string()]);
-    quorum.args(["--nbd-server", &format!("addr.type=unix,addr.path={}", sockets[1].display())]);
-    quorum.args(["--export", &format!("type=nbd,id=all,node-name=all,name={EXPORT},writable=on")]);
-    process::start(&quorum, &dir.join("quorum.pid"), &dir.join("quorum.log"))?;
-    let listen = async {
-        while !sockets.iter().all(|socket| socket.exists()) {
+    home.driver.carry_out(&Op::EnsureHead(Box::new(head))).await?;
+    let socket = home.config.paths.guest_socket(volume);
+    let listens = async {
+        while !socket.exists() {
             tokio::time::sleep(Duration::from_millis(50)).await;
         }
     };
-    tokio::time::timeout(Duration::from_secs(20), listen).await.map_err(|_| "a head does not come up")?;
-    let [ours, quorum] = sockets
-        .map(|socket| format!("--ioengine=nbd --uri=nbd+unix:///{EXPORT}?socket={}", socket.display()));
-    Ok([ours, quorum, "--ioengine=libaio --direct=1 --filename=plain".into()])
+    tokio::time::timeout(Duration::from_secs(20), listens).await.map_err(|_| "a head does not come up")?;
+    Ok(format!("--ioengine=nbd --uri=nbd+unix:///{EXPORT}?socket={}", socket.display()))
 }
 
-/// Writes a second.
-fn fio(options: &str, dir: &Path) -> Result<f64> {
+fn start_ceph(dir: &Path) -> Result<String> {
+    let port = TcpListener::bind("127.0.0.1:0")?.local_addr()?.port();
+    let mut shell = Command::new("sh");
+    let done = shell
+        .args(["-ec", CEPH, "sh", &port.to_string(), &SIZE_MIB.to_string()])
+        .current_dir(dir)
+        .output()?;
+    if !done.status.success() {
+        return Err(format!("Ceph does not start: {}", String::from_utf8_lossy(&done.stderr)).into());
+    }
+    Ok("--ioengine=rbd --pool=rbd --rbdname=v".into())
+}
+
+/// The CPU time that the machine has used since its start.
+fn busy_us() -> Result<f64> {
+    let stat = fs::read_to_string("/proc/stat")?;
+    let ticks: Vec<f64> =
+        stat.split_whitespace().skip(1).take(7).map(str::parse).collect::<std::result::Result<_, _>>()?;
+    // Without idle and iowait. A tick has 10 ms.
+    Ok((ticks.iter().sum::<f64>() - ticks[3] - ticks[4]) * 10_000.0)
+}
+
+/// Writes a second, and CPU time for each.
+fn fio(options: &str, dir: &Path) -> Result<[f64; 2]> {
     let options = format!("--name=bench --size={SIZE_MIB}m --output-format=json {options}");
-    let done = Command::new("fio").args(options.split(' ')).current_dir(dir).output()?;
+    let (mut fio, before) = (Command::new("fio"), busy_us()?);
+    let done =
+        fio.args(options.split(' ')).env("CEPH_CONF", dir.join("ceph.conf")).current_dir(dir).output()?;
     if !done.status.success() {
         return Err(format!("fio {options}: {}", String::from_utf8_lossy(&done.stderr)).into());
     }
     // Its NBD engine greets first.
     let begins = done.stdout.iter().position(|byte| *byte == b'{').unwrap_or_default();
     let report: Value = serde_json::from_slice(&done.stdout[begins..])?;
-    Ok(report["jobs"][0]["write"]["iops"].as_f64().ok_or("fio tells no result")?)
+    let number = |name: &str| report["jobs"][0]["write"][name].as_f64().ok_or("fio reports no result");
+    Ok([number("iops")?, (busy_us()? - before) / number("total_ios")?])
 }
 
-fn measure(sides: &[String; 3], dir: &Path) -> Result<()> {
+fn measure(sides: &[String; 4], dir: &Path) -> Result<()> {
     for side in sides {
         fio(&format!("{side} --rw=write --bs=1m --end_fsync=1"), dir)?;
     }
-    for (name, load, goal) in LOADS {
-        let mut results: [Vec<f64>; 3] = Default::default();
+    for (name, load, peer, goal) in LOADS {
+        let mut results: [Vec<[f64; 2]>; 4] = Default::default();
         for _ in 0..TURNS {
             for (side, results) in sides.iter().zip(&mut results) {
-                results.push(fio(&format!("{side} {load} --time_based --runtime=2"), dir)?);
+                results.push(fio(&format!("{side} {load} --time_based --runtime=4"), dir)?);
             }
         }
-        let [ours, quorum, file] = results.map(|mut results| {
-            results.sort_by(f64::total_cmp);
-            results[TURNS / 2].round()
+        let [rates, cpu] = [0, 1].map(|column| {
+            let median = |results: &Vec<[f64; 2]>| {
+                let mut values: Vec<f64> = results.iter().map(|result| result[column]).collect();
+                values.sort_by(f64::total_cmp);
+                values[TURNS / 2].round()
+            };
+            SIDES.into_iter().zip(results.iter().map(median)).collect::<std::collections::BTreeMap<_, _>>()
         });
+        let value = rates["ours"] / rates[peer];
         let measure = json!({
-            "name": name, "value": ours / quorum, "unit": "times quorum",
-            "goal": goal, "met": goal.map(|goal| ours / quorum >= goal),
-            "writes_per_s": { "ours": ours, "quorum": quorum, "file": file },
+            "name": name, "value": value, "unit": format!("times {peer}"), "goal": goal, "met": goal.map(|goal| value >= goal),
+            "writes_per_s": rates, "cpu_us_per_write": cpu,
         });
         println!("{measure}");
     }
+    Ok(())
+}
+
+/// The proportional set size of the head and both replicas.
+fn measure_memory(nodes: &[Node; 2]) -> Result<()> {
+    let mut mib = 0.0;
+    for file in nodes.iter().flat_map(|node| pair::pid_files(&node.config.paths.running(OURS))) {
+        let pid = process::find(&file).ok_or("a process of the volume has ended")?;
+        let memory = fs::read_to_string(format!("/proc/{}/smaps_rollup", pid.as_raw_nonzero()))?;
+        let kib =
+            memory.split_whitespace().skip_while(|word| *word != "Pss:").nth(1).ok_or("there is no Pss")?;
+        mib += kib.parse::<f64>()? / 1024.0;
+    }
+    let (name, met) = ("idle_volume_memory", mib <= IDLE_MIB_MAX);
+    println!("{}", json!({ "name": name, "value": mib, "unit": "MiB", "goal": IDLE_MIB_MAX, "met": met }));
     Ok(())
 }

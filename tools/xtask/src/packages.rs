@@ -41,8 +41,8 @@ pub enum Step {
     BesideHaproxy,
     /// Measuring databases beside Patroni.
     BesidePatroni,
-    /// Measuring volumes beside QEMU's quorum.
-    BesideQuorum,
+    /// Measuring volumes beside Ceph.
+    BesideCeph,
     /// Measuring beside serf.
     BesideSerf,
     /// Opening pages in tests.
@@ -68,7 +68,10 @@ const TABLE: &[(Step, &str, &str)] = &[
     (Step::BesidePatroni, "haproxy", "finds Patroni's primary"),
     (Step::BesidePatroni, "patroni", "the peer that databases are measured beside"),
     (Step::BesidePatroni, "python3-etcd", "Patroni's way to etcd"),
-    (Step::BesideQuorum, "fio", "writes to volumes and to their peers"),
+    (Step::BesideCeph, "ceph-common", "creates Ceph's pool and image"),
+    (Step::BesideCeph, "ceph-mon", "the peer that volumes are measured beside"),
+    (Step::BesideCeph, "ceph-osd", "stores Ceph's replicas"),
+    (Step::BesideCeph, "fio", "writes to volumes and to their peers"),
     (Step::BesideSerf, "iproute2", "the benchmark's own network"),
     (Step::BesideSerf, "nftables", "counts both sides' bytes, and loses packets"),
     (Step::BesideSerf, "serf", "the peer that gossip is measured beside"),
@@ -155,12 +158,14 @@ const TABLE: &[(Step, &str, &str)] = &[
     (Step::Servers, "postgresql-15-postgis-3", "an extension that dumps use, in tests"),
     (Step::Servers, "postgresql-client-15", "psql, a client of databases"),
     (Step::Servers, "procps", "looks at processes"),
+    (Step::Servers, "qemu-block-extra", "an iSCSI initiator that needs no kernel module, in tests"),
     (Step::Servers, "qemu-system-x86", "runs virtual machines"),
     (Step::Servers, "qemu-utils", "qemu-img, for disks of virtual machines"),
     (Step::Servers, "restic", "keeps backups of volumes"),
     (Step::Servers, "rpcbind", "nfs-ganesha needs it for NFS 3"),
     (Step::Servers, "runc", "runs database members apart from the server"),
     (Step::Servers, "sysbench", "a client of databases that stays connected, and ends at its first error"),
+    (Step::Servers, "tgt", "exports volumes over iSCSI"),
     (Step::Servers, "util-linux", "nsenter and unshare"),
     (Step::Servers, "xfsprogs", "file systems of database members"),
     (Step::Servers, "zip", "packs applications"),

@@ -68,7 +68,7 @@ fn beside(bench: &str) -> &'static [Step] {
         "gossip" => &[Step::BesideSerf],
         "kv" => &[Step::BesideEtcd],
         "router" => &[Step::BesideHaproxy],
-        "volume" => &[Step::Servers, Step::BesideQuorum],
+        "volume" => &[Step::Servers, Step::BesideCeph],
         _ => &[],
     }
 }

@@ -3,6 +3,7 @@
 //! | module | job |
 //! |---|---|
 //! | [`file`] | atomic, durable file writes |
+//! | [`keys`] | unwrapped project keys, and the keys of volumes and databases |
 //! | [`process`] | processes that outlive `scpd` |
 //! | [`tripwire`] | detects other programs' writes to a process's file |
 //! | [`watchdog`] | tells a hung process from a busy one |
@@ -12,6 +13,7 @@
 pub mod file;
 pub mod gateway;
 pub mod keepalive;
+pub mod keys;
 pub mod namespace;
 pub mod process;
 pub mod tripwire;

@@ -1,0 +1,170 @@
+//! The unwrapped project keys of a node, which exist only in `scpd`'s memory, and the keys that are derived from them.
+//!
+//! The key of a volume or database is a function of its project's key and its id, so it is stored nowhere and cannot be lost by
+//! itself. **The derivation is a stored format**: a change makes all encrypted data unreadable.
+
+use std::{collections::BTreeMap, fmt, sync::Arc};
+
+use ring::hmac;
+use rustix::process::{DumpableBehavior, set_dumpable_behavior};
+use scp_model::{Digest, ProjectId, keys::KeyName};
+use tokio::sync::watch;
+use zeroize::Zeroizing;
+
+/// The bytes of an unwrapped project key.
+pub type ProjectKeyBytes = Zeroizing<[u8; 32]>;
+
+/// This node does not have the project's key. That says nothing about the data.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub struct Locked;
+
+impl fmt::Display for Locked {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.write_str("its encryption key is not available on this server yet. See why: scpctl encryption show")
+    }
+}
+
+impl std::error::Error for Locked {}
+
+/// A key for AES-256-XTS: the data key, then the tweak key. For a database's disk it is the master key of fscrypt.
+#[derive(Clone, PartialEq, Eq)]
+pub struct VolumeKey(Zeroizing<[u8; 64]>);
+
+impl VolumeKey {
+    pub fn from_bytes(bytes: [u8; 64]) -> Self {
+        Self(Zeroizing::new(bytes))
+    }
+
+    pub fn bytes(&self) -> &[u8; 64] {
+        &self.0
+    }
+
+    /// Identifies the key without revealing it.
+    pub fn check(&self) -> [u8; 16] {
+        *prf(self.bytes(), &[b"check"]).first_chunk().expect("SHA-512 has 64 bytes")
+    }
+}
+
+impl fmt::Debug for VolumeKey {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.write_str("VolumeKey")
+    }
+}
+
+/// HMAC-SHA-512.
+fn prf(key: &[u8], parts: &[&[u8]]) -> Zeroizing<[u8; 64]> {
+    let tag = hmac::sign(&hmac::Key::new(hmac::HMAC_SHA512, key), &parts.concat());
+    Zeroizing::new(tag.as_ref().try_into().expect("SHA-512 has 64 bytes"))
+}
+
+/// What a database needs beside the key of its disk.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum DatabaseSecret {
+    Password,
+    Backups,
+}
+
+/// The project keys of this node. Clones share them. A new one is empty.
+#[derive(Clone, Default)]
+pub struct Keyring {
+    projects: Arc<watch::Sender<BTreeMap<ProjectId, ProjectKeyBytes>>>,
+    /// The key of every project.
+    test_key: Option<[u8; 32]>,
+}
+
+impl fmt::Debug for Keyring {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.write_str("Keyring")
+    }
+}
+
+impl Keyring {
+    /// Has one publicly known key for every project.
+    pub fn for_tests() -> Self {
+        Self { test_key: Some([7; 32]), ..Self::default() }
+    }
+
+    /// These are all keys from now on.
+    pub fn replace(&self, projects: BTreeMap<ProjectId, ProjectKeyBytes>) {
+        self.projects.send_replace(projects);
+    }
+
+    /// Returns when the project's key is here.
+    pub async fn wait_for(&self, project: ProjectId) {
+        let mut projects = self.projects.subscribe();
+        let _ = projects.wait_for(|keys| self.test_key.is_some() || keys.contains_key(&project)).await;
+    }
+
+    /// The key of a volume's replicas.
+    pub fn volume_key(&self, name: KeyName) -> Result<VolumeKey, Locked> {
+        self.derive(name, "volume", &[]).map(VolumeKey)
+    }
+
+    /// The key of the disks of a database's members.
+    pub fn database_key(&self, name: KeyName) -> Result<VolumeKey, Locked> {
+        self.derive(name, "database", &[]).map(VolumeKey)
+    }
+
+    /// `salt` is the database's `secret` in the state.
+    pub fn database_secret(
+        &self,
+        name: KeyName,
+        which: DatabaseSecret,
+        salt: Digest,
+    ) -> Result<Digest, Locked> {
+        let label = match which {
+            DatabaseSecret::Password => "database password",
+            DatabaseSecret::Backups => "database backups",
+        };
+        Ok(Digest(*self.derive(name, label, &salt.0)?.first_chunk().expect("SHA-512 has 64 bytes")))
+    }
+
+    /// The CHAP password of an iSCSI export: 16 characters, the most that Windows takes, with 80 bits. `salt` is the export's
+    /// time of creation.
+    pub fn chap_password(&self, name: KeyName, salt: u64) -> Result<String, Locked> {
+        const DIGITS: &[u8; 32] = b"abcdefghijkmnpqrstuvwxyz23456789";
+        let bytes = self.derive(name, "iscsi password", &salt.to_be_bytes())?;
+        Ok(bytes[..16].iter().map(|byte| char::from(DIGITS[usize::from(byte % 32)])).collect())
+    }
+
+    fn derive(&self, name: KeyName, label: &str, salt: &[u8]) -> Result<Zeroizing<[u8; 64]>, Locked> {
+        let projects = self.projects.borrow();
+        let key = projects.get(&name.project).map(|key| &**key).or(self.test_key.as_ref()).ok_or(Locked)?;
+        Ok(prf(key, &[label.as_bytes(), &[0], name.resource.0.as_bytes(), salt]))
+    }
+}
+
+/// Keeps this process's memory out of core dumps. Programs that it starts are not affected.
+pub fn forbid_core_dumps() {
+    set_dumpable_behavior(DumpableBehavior::NotDumpable)
+        .expect("the kernel accepts this value from any process");
+}
+
+#[cfg(test)]
+mod tests {
+    use scp_model::ResourceId;
+
+    use super::*;
+
+    const NAME: KeyName = KeyName { project: ProjectId::from_u128(1), resource: ResourceId::from_u128(2) };
+
+    /// The expected values are from Python's `hmac`.
+    #[test]
+    fn derived_keys_never_change() {
+        let keyring = Keyring::for_tests();
+        let start = |bytes: &[u8]| u64::from_be_bytes(*bytes.first_chunk().unwrap());
+        let secret = |which| start(&keyring.database_secret(NAME, which, Digest([3; 32])).unwrap().0);
+        assert_eq!(start(keyring.volume_key(NAME).unwrap().bytes()), 0x6a70_a2c2_1cab_c34f);
+        assert_eq!(start(&keyring.volume_key(NAME).unwrap().check()), 0xa6b4_0a25_56f3_6f43);
+        assert_eq!(start(keyring.database_key(NAME).unwrap().bytes()), 0x8055_1bb6_d493_9d02);
+        assert_eq!(secret(DatabaseSecret::Password), 0x240a_f5a1_1e19_7fb0);
+        assert_eq!(secret(DatabaseSecret::Backups), 0xb538_a944_756a_ca77);
+    }
+
+    #[test]
+    fn a_key_of_another_project_unlocks_nothing() {
+        let keyring = Keyring::default();
+        keyring.replace([(ProjectId::from_u128(9), Zeroizing::new([1; 32]))].into());
+        assert_eq!(keyring.volume_key(NAME), Err(Locked));
+    }
+}

@@ -1,0 +1,273 @@
+//! What one server does with the city's secret.
+
+use std::{
+    collections::{BTreeMap, BTreeSet},
+    io,
+    path::PathBuf,
+    sync::{Mutex, MutexGuard, PoisonError},
+};
+
+use futures::{StreamExt, future::join_all, stream::FuturesUnordered};
+use scp_host::keys::{Keyring, forbid_core_dumps};
+use scp_model::{
+    Command, Digest, NodeId, ProjectId,
+    command::{AddProjectKey, DealSecret},
+    keys::{CityKeys, Dealing, HOLDERS_MAX, ProjectKey},
+};
+use zeroize::Zeroizing;
+
+use crate::{City, Part, Secret, Share, plan::Plan, shares::Shares};
+
+#[derive(Debug, thiserror::Error)]
+pub enum Error {
+    #[error("{found} of the {needed} needed shares of the city's secret are available")]
+    Locked { found: usize, needed: u8 },
+    #[error("this is not the recovery code of these keys")]
+    WrongCode,
+    #[error("the keys in the city's state are inconsistent")]
+    Inconsistent,
+    #[error("node {node} did not store its share of the city's secret: {why}")]
+    NotStored { node: NodeId, why: String },
+    #[error("the change of the keys was not committed: {0}")]
+    NotCommitted(String),
+    #[error("old shares of the city's secret cannot be erased: {0}")]
+    NotErased(#[from] io::Error),
+}
+
+/// The secret of one dealing, and the earlier ones that it carries.
+#[derive(Clone, Default)]
+struct Secrets {
+    check: Option<Digest>,
+    by_generation: BTreeMap<u64, Secret>,
+}
+
+fn purpose_of_former(generation: u64) -> String {
+    format!("secret {generation}")
+}
+
+fn purpose_of_project(project: ProjectId) -> String {
+    format!("project {project}")
+}
+
+impl Secrets {
+    fn open(dealing: &Dealing, secret: Secret) -> Result<Self, Error> {
+        if secret.check() != dealing.check {
+            return Err(Error::Inconsistent);
+        }
+        let former = dealing.former.iter().map(|(generation, wrapped)| {
+            Some((*generation, secret.open(&wrapped.0, &purpose_of_former(*generation))?))
+        });
+        let mut by_generation = former.collect::<Option<BTreeMap<_, _>>>().ok_or(Error::Inconsistent)?;
+        by_generation.insert(dealing.generation, secret);
+        Ok(Self { check: Some(dealing.check), by_generation })
+    }
+
+    fn of(&self, dealing: &Dealing) -> Option<&Secret> {
+        self.by_generation.get(&dealing.generation).filter(|_| self.check == Some(dealing.check))
+    }
+}
+
+/// This server's shares, and the secrets in its memory.
+pub struct Custody {
+    shares: Shares,
+    secrets: Mutex<Secrets>,
+    keyring: Keyring,
+}
+
+impl Custody {
+    /// Locked. `dir` is for shares, and is created with the first.
+    pub fn new(dir: PathBuf) -> Self {
+        Self { shares: Shares { dir }, secrets: Mutex::default(), keyring: Keyring::default() }
+    }
+
+    /// Has the project keys whenever this server is unlocked.
+    pub fn keyring(&self) -> Keyring {
+        self.keyring.clone()
+    }
+
+    fn secrets(&self) -> MutexGuard<'_, Secrets> {
+        self.secrets.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+
+    pub fn is_unlocked(&self, dealing: &Dealing) -> bool {
+        self.secrets().of(dealing).is_some()
+    }
+
+    fn share(&self, me: NodeId, dealing: &Dealing) -> Option<Secret> {
+        self.shares.load(dealing).filter(|share| dealing.holders.get(&me) == Some(&share.check()))
+    }
+
+    /// Blocks until the share is durable.
+    pub fn store(&self, share: &Share) -> io::Result<()> {
+        self.shares.store(share)
+    }
+
+    /// For a current member that unlocks.
+    pub fn part(&self, me: NodeId, dealing: &Dealing) -> Option<Part> {
+        let secret = self.secrets().of(dealing).cloned();
+        secret.map(Part::Secret).or_else(|| self.share(me, dealing).map(Part::Share))
+    }
+
+    /// For a server that has left its city.
+    pub fn forget(&self) -> io::Result<()> {
+        *self.secrets() = Secrets::default();
+        self.keyring.replace(BTreeMap::new());
+        self.shares.erase(|_| true)
+    }
+
+    /// Obtains the current secret, and fills the keyring.
+    pub async fn unlock(&self, city: &dyn City) -> Result<(), Error> {
+        let view = city.view();
+        let Some(dealing) = &view.keys.dealing else { return Ok(()) };
+        let unlocked = match self.is_unlocked(dealing) {
+            true => Ok(()),
+            false => self.collect(city, dealing, &view.members).await.and_then(|it| self.adopt(dealing, it)),
+        };
+        // Also when that failed: the secrets of the dealing before open all but the newest projects.
+        self.fill_keyring(&view.keys);
+        unlocked
+    }
+
+    /// `seed` is the private key of the recovery code.
+    pub fn unlock_with_code(&self, keys: &CityKeys, seed: &[u8; 32]) -> Result<(), Error> {
+        let dealing = keys.dealing.as_ref().ok_or(Error::WrongCode)?;
+        self.adopt(dealing, Secret::unseal(&dealing.sealed, seed).ok_or(Error::WrongCode)?)?;
+        self.fill_keyring(keys);
+        Ok(())
+    }
+
+    fn adopt(&self, dealing: &Dealing, secret: Secret) -> Result<(), Error> {
+        forbid_core_dumps();
+        *self.secrets() = Secrets::open(dealing, secret)?;
+        Ok(())
+    }
+
+    async fn collect(
+        &self,
+        city: &dyn City,
+        dealing: &Dealing,
+        members: &BTreeSet<NodeId>,
+    ) -> Result<Secret, Error> {
+        let me = city.me();
+        let mut shares: BTreeMap<NodeId, Secret> =
+            self.share(me, dealing).map(|it| (me, it)).into_iter().collect();
+        // A member without a share may have been given the recovery code.
+        let is_small = members.len() <= 2 * HOLDERS_MAX;
+        let is_asked = |node: &NodeId| *node != me && (is_small || dealing.holders.contains_key(node));
+        let request = |node: NodeId| async move { (node, city.request_part(node, dealing.check).await) };
+        let mut answers = FuturesUnordered::new();
+        for node in members.iter().copied().filter(is_asked) {
+            answers.push(request(node));
+        }
+        while shares.len() < usize::from(dealing.threshold) {
+            match answers.next().await {
+                None => return Err(Error::Locked { found: shares.len(), needed: dealing.threshold }),
+                Some((_, Some(Part::Secret(secret)))) if secret.check() == dealing.check => {
+                    return Ok(secret);
+                }
+                Some((node, Some(Part::Share(share))))
+                    if dealing.holders.get(&node) == Some(&share.check()) =>
+                {
+                    shares.insert(node, share);
+                }
+                Some(_) => {}
+            }
+        }
+        Ok(Secret::combine(&shares))
+    }
+
+    fn fill_keyring(&self, keys: &CityKeys) {
+        let secrets = self.secrets();
+        let opened = keys.projects.iter().filter_map(|(project, key)| {
+            let secret = secrets.by_generation.get(&key.generation)?;
+            Some((*project, Zeroizing::new(secret.open(&key.wrapped.0, &purpose_of_project(*project))?.0)))
+        });
+        self.keyring.replace(opened.collect());
+    }
+
+    /// Gives a project a new key, unless this server is locked. The key is used only once it is read back from the state.
+    pub async fn add_project_key(&self, city: &dyn City, project: ProjectId) -> Result<(), Error> {
+        let keys = city.view().keys;
+        let key = keys.dealing.as_ref().and_then(|dealing| {
+            let wrapped = self.secrets().of(dealing)?.wrap(&Secret::generate(), &purpose_of_project(project));
+            Some(ProjectKey { generation: dealing.generation, wrapped })
+        });
+        let Some(key) = key else { return Ok(()) };
+        let add = AddProjectKey { node: city.me(), project, key };
+        city.commit(Command::AddProjectKey(add)).await.map_err(Error::NotCommitted)
+    }
+}
+
+/// Deals the secret when that is due. It repeats a failed attempt with the same shares, so that they do not pile up on disks.
+#[derive(Default)]
+pub struct Dealer {
+    attempt: Option<Attempt>,
+}
+
+struct Attempt {
+    plan: Plan,
+    dealing: Dealing,
+    shares: BTreeMap<NodeId, Secret>,
+}
+
+impl Attempt {
+    fn new(plan: Plan, keys: &CityKeys, known: &Secrets) -> Result<Self, Error> {
+        let secret = Secret::generate();
+        let shares = secret.split(plan.threshold, plan.holders.iter().copied());
+        // The current secret in any case: a project may get a key with it before this dealing commits.
+        let current = keys.dealing.as_ref().map(|dealing| dealing.generation);
+        let needed: BTreeSet<u64> = keys.projects.values().map(|key| key.generation).chain(current).collect();
+        let former = needed.into_iter().map(|generation| {
+            let former = known.by_generation.get(&generation)?;
+            Some((generation, secret.wrap(former, &purpose_of_former(generation))))
+        });
+        let dealing = Dealing {
+            generation: plan.generation,
+            check: secret.check(),
+            threshold: plan.threshold,
+            holders: shares.iter().map(|(node, share)| (*node, share.check())).collect(),
+            recovery_key: plan.recovery_key,
+            sealed: secret.seal(plan.recovery_key).ok_or(Error::Inconsistent)?,
+            former: former.collect::<Option<_>>().ok_or(Error::Inconsistent)?,
+        };
+        // The old shares are erased afterwards, so the new ones are tried first.
+        let enough = shares.iter().take(plan.threshold.into()).map(|(node, share)| (*node, share.clone()));
+        Secrets::open(&dealing, Secret::combine(&enough.collect()))?;
+        Ok(Self { plan, dealing, shares })
+    }
+}
+
+impl Dealer {
+    /// The leader deals when the servers or the recovery code have changed, and any server when its own share is lost. Of two
+    /// dealers, one is refused. A server that has the current secret also erases its older shares here.
+    pub async fn deal_if_due(&mut self, custody: &Custody, city: &dyn City) -> Result<(), Error> {
+        let (view, me, known) = (city.view(), city.me(), custody.secrets().clone());
+        if let Some(dealing) = view.keys.dealing.as_ref().filter(|dealing| known.of(dealing).is_some()) {
+            custody.shares.erase_before(dealing)?;
+        }
+        let last = self.attempt.take();
+        let is_due = |plan: &Plan| match &view.keys.dealing {
+            None => view.is_leader,
+            Some(dealing) => {
+                let is_lost = dealing.holders.contains_key(&me) && custody.share(me, dealing).is_none();
+                let is_outdated = view.is_leader && !plan.is_met_by(dealing, &view.members);
+                (is_lost || is_outdated) && known.of(dealing).is_some()
+            }
+        };
+        let Some(plan) = Plan::of(&view).filter(is_due) else { return Ok(()) };
+        let Attempt { dealing, shares, .. } =
+            &*self.attempt.insert(match last.filter(|it| it.plan == plan) {
+                Some(last) => last,
+                None => Attempt::new(plan, &view.keys, &known)?,
+            });
+        let mut sending = Vec::new();
+        for (node, value) in shares {
+            let (node, generation, check) = (*node, dealing.generation, dealing.check);
+            let sent = city.send_share(node, Share { generation, check, value: value.clone() });
+            sending.push(async move { sent.await.map_err(|why| Error::NotStored { node, why }) });
+        }
+        join_all(sending).await.into_iter().collect::<Result<(), Error>>()?;
+        let deal = DealSecret { dealer: me, dealing: dealing.clone() };
+        city.commit(Command::DealSecret(Box::new(deal))).await.map_err(Error::NotCommitted)
+    }
+}

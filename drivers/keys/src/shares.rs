@@ -1,0 +1,61 @@
+//! A server's shares on its system disk: one file of 32 bytes for each, named `GENERATION-CHECK`.
+
+use std::{
+    fs::{self, DirBuilder, File},
+    io::{self, Write},
+    os::unix::fs::DirBuilderExt,
+    path::{Path, PathBuf},
+};
+
+use scp_host::file::{replace, sync_dir};
+use scp_model::{Digest, keys::Dealing};
+use zeroize::Zeroizing;
+
+use crate::{Secret, Share};
+
+pub(crate) struct Shares {
+    pub(crate) dir: PathBuf,
+}
+
+impl Shares {
+    fn path(&self, generation: u64, check: Digest) -> PathBuf {
+        self.dir.join(format!("{generation}-{check}"))
+    }
+
+    /// Returns when the share would survive a power cut.
+    pub(crate) fn store(&self, share: &Share) -> io::Result<()> {
+        DirBuilder::new().recursive(true).mode(0o700).create(&self.dir)?;
+        self.dir.parent().map_or(Ok(()), sync_dir)?;
+        replace(&self.path(share.generation, share.check), &share.value.0)
+    }
+
+    pub(crate) fn load(&self, dealing: &Dealing) -> Option<Secret> {
+        let bytes = Zeroizing::new(fs::read(self.path(dealing.generation, dealing.check)).ok()?);
+        <[u8; 32]>::try_from(bytes.as_slice()).ok().map(Secret)
+    }
+
+    /// Erases the shares of dealings that can never be the city's again. Those of later generations may still commit.
+    pub(crate) fn erase_before(&self, dealing: &Dealing) -> io::Result<()> {
+        let current = self.path(dealing.generation, dealing.check);
+        let generation = |path: &Path| path.file_name()?.to_str()?.split_once('-')?.0.parse::<u64>().ok();
+        self.erase(|path| path != current && generation(path).is_some_and(|it| it <= dealing.generation))
+    }
+
+    /// Overwrites before it deletes. An SSD may keep the old block all the same.
+    pub(crate) fn erase(&self, is_obsolete: impl Fn(&Path) -> bool) -> io::Result<()> {
+        let entries = match fs::read_dir(&self.dir) {
+            Err(error) if error.kind() == io::ErrorKind::NotFound => return Ok(()),
+            entries => entries?,
+        };
+        for entry in entries {
+            let path = entry?.path();
+            if is_obsolete(&path) {
+                let mut file = File::options().write(true).open(&path)?;
+                file.write_all(&[0; 32])?;
+                file.sync_data()?;
+                fs::remove_file(path)?;
+            }
+        }
+        Ok(())
+    }
+}

@@ -1,0 +1,377 @@
+//! Simulated cities with the real protocol, cryptography and files. Servers join, leave, crash at any step, lag behind the log and
+//! lose shares; requests are lost or take effect late. After every step the disks alone must give every project key.
+
+#![allow(clippy::unwrap_used, reason = "helpers of tests fail as tests do")]
+
+use std::{
+    collections::{BTreeMap, BTreeSet},
+    fs,
+    path::PathBuf,
+    sync::{Arc, Mutex, MutexGuard},
+};
+
+use async_trait::async_trait;
+use futures::FutureExt;
+use rand::{Rng, SeedableRng, rngs::StdRng, seq::IteratorRandom};
+use scp_host::keys::VolumeKey;
+use scp_keys::{City, Custody, Dealer, Part, Share, View};
+use scp_model::{
+    Command, Digest, NodeId, ProjectId, PublicKey, ResourceId,
+    keys::{Dealing, KeyName, threshold},
+};
+
+const SEEDS: u64 = 12;
+const STEPS: usize = 200;
+const SERVERS_MAX: usize = 8;
+
+fn public_key(seed: u8) -> PublicKey {
+    PublicKey(ed25519_dalek::SigningKey::from_bytes(&[seed; 32]).verifying_key().to_bytes())
+}
+
+fn key_of(custody: &Custody, project: ProjectId) -> Option<VolumeKey> {
+    custody.keyring().volume_key(KeyName { project, resource: ResourceId::from_u128(1) }).ok()
+}
+
+/// A request that has not taken effect yet.
+enum Late {
+    Share(NodeId, Share),
+    Command(Command),
+}
+
+struct World {
+    rng: StdRng,
+    dir: tempfile::TempDir,
+    /// The committed state.
+    now: View,
+    /// What each server has applied.
+    applied: BTreeMap<NodeId, View>,
+    running: BTreeMap<NodeId, Arc<Custody>>,
+    late: Vec<Late>,
+    has_faults: bool,
+    /// A share was lost, and no dealing has given all holders one since.
+    has_loss: bool,
+    joined: u64,
+    codes: u8,
+    /// The key with which each project's data was written.
+    written: BTreeMap<ProjectId, VolumeKey>,
+    crashes_while_dealing: usize,
+}
+
+enum Fate {
+    Arrives,
+    Lost,
+    ReplyLost,
+    Late,
+    /// The sender crashes, and the request arrives late.
+    Crash,
+}
+
+impl World {
+    fn disk(&self, node: NodeId) -> PathBuf {
+        self.dir.path().join(node.to_string())
+    }
+
+    fn dealing(&self) -> Option<&Dealing> {
+        self.now.keys.dealing.as_ref()
+    }
+
+    /// Members whose disks have their share of the current secret.
+    fn holders(&self) -> Vec<NodeId> {
+        let holds = |node: &NodeId| {
+            self.dealing().is_some_and(|it| Custody::new(self.disk(*node)).part(*node, it).is_some())
+        };
+        self.now.members.iter().copied().filter(holds).collect()
+    }
+
+    fn fate(&mut self) -> Fate {
+        match if self.has_faults { self.rng.random_range(0..24) } else { 24 } {
+            0 => Fate::Lost,
+            1 => Fate::ReplyLost,
+            2 => Fate::Late,
+            3 => Fate::Crash,
+            _ => Fate::Arrives,
+        }
+    }
+
+    /// The checks are those of `scp_state::apply::keys`.
+    fn deliver(&mut self, request: Late) -> Result<(), String> {
+        match request {
+            Late::Share(node, share) => self.running.get(&node).ok_or("it is down")?.store(&share).unwrap(),
+            Late::Command(Command::DealSecret(deal)) => {
+                let has_left = deal.dealing.holders.keys().any(|node| !self.now.members.contains(node));
+                if has_left || self.now.keys.obstacle_to(&deal.dealing).is_some() {
+                    return Err("stale".into());
+                }
+                let count = deal.dealing.holders.len();
+                Arc::make_mut(&mut self.now.keys).dealing = Some(deal.dealing);
+                self.has_loss = self.holders().len() < count;
+            }
+            Late::Command(Command::AddProjectKey(add)) => {
+                let is_current = self.dealing().is_some_and(|it| it.generation == add.key.generation);
+                if !is_current || self.now.keys.projects.contains_key(&add.project) {
+                    return Err("stale".into());
+                }
+                Arc::make_mut(&mut self.now.keys).projects.insert(add.project, add.key);
+            }
+            Late::Command(other) => panic!("{other:?} is no command for keys"),
+        }
+        Ok(())
+    }
+
+    fn boot(&mut self, node: NodeId) {
+        self.running.insert(node, Arc::new(Custody::new(self.disk(node))));
+        self.now.up.insert(node);
+    }
+
+    fn join(&mut self) {
+        self.joined += 1;
+        self.now.members.insert(NodeId(self.joined));
+        self.boot(NodeId(self.joined));
+    }
+
+    fn replace_code(&mut self) {
+        self.codes += 1;
+        Arc::make_mut(&mut self.now.keys).recovery_key = Some(public_key(self.codes));
+    }
+
+    /// Whether the city can do without this server's share. It is never asked to survive two losses at a time.
+    fn can_spare(&self, node: NodeId) -> bool {
+        let others = self.holders().into_iter().filter(|it| *it != node).count();
+        !self.has_loss && self.dealing().is_some_and(|it| others >= usize::from(it.threshold))
+    }
+
+    fn disturb(&mut self, node: NodeId) {
+        match self.rng.random_range(0..12) {
+            0..=2 if self.now.members.len() < SERVERS_MAX => self.join(),
+            3 if self.can_spare(node) => {
+                self.now.members.remove(&node);
+                self.now.up.remove(&node);
+                self.running.remove(&node);
+            }
+            4 => {
+                self.running.remove(&node);
+                self.now.up.remove(&node);
+            }
+            5 => self.now.members.clone().into_iter().for_each(|node| self.boot(node)),
+            6 if self.can_spare(node) && self.holders().contains(&node) => {
+                fs::read_dir(self.disk(node))
+                    .unwrap()
+                    .for_each(|it| fs::write(it.unwrap().path(), [1; 32]).unwrap());
+                self.has_loss = true;
+            }
+            7 => self.replace_code(),
+            8..=10 if !self.late.is_empty() => {
+                let at = self.rng.random_range(0..self.late.len());
+                let request = self.late.swap_remove(at);
+                drop(self.deliver(request));
+            }
+            _ => self.boot(node),
+        }
+    }
+}
+
+/// The city as one server reaches it.
+struct Port<'a> {
+    world: &'a Mutex<World>,
+    me: NodeId,
+    /// After a power cut, with only these servers back. None: the running ones, with faults.
+    disks: Option<&'a [NodeId]>,
+}
+
+impl Port<'_> {
+    fn world(&self) -> MutexGuard<'_, World> {
+        self.world.lock().unwrap()
+    }
+
+    async fn send(&self, request: Late) -> Result<(), String> {
+        let fate = self.world().fate();
+        match fate {
+            Fate::Arrives => return self.world().deliver(request),
+            Fate::Lost => {}
+            Fate::ReplyLost => drop(self.world().deliver(request)),
+            Fate::Late => self.world().late.push(request),
+            Fate::Crash => {
+                self.world().late.push(request);
+                std::future::pending::<()>().await;
+            }
+        }
+        Err("no answer".into())
+    }
+}
+
+#[async_trait]
+impl City for Port<'_> {
+    fn me(&self) -> NodeId {
+        self.me
+    }
+
+    fn view(&self) -> View {
+        let world = self.world();
+        if self.disks.is_some() { world.now.clone() } else { world.applied[&self.me].clone() }
+    }
+
+    async fn request_part(&self, node: NodeId, check: Digest) -> Option<Part> {
+        let mut world = self.world();
+        let custody = match self.disks {
+            Some(disks) => disks.contains(&node).then(|| Arc::new(Custody::new(world.disk(node)))),
+            None => {
+                matches!(world.fate(), Fate::Arrives).then(|| world.running.get(&node).cloned()).flatten()
+            }
+        };
+        custody?.part(node, world.dealing().filter(|dealing| dealing.check == check)?)
+    }
+
+    async fn send_share(&self, node: NodeId, share: Share) -> Result<(), String> {
+        self.send(Late::Share(node, share)).await
+    }
+
+    async fn commit(&self, command: Command) -> Result<(), String> {
+        self.send(Late::Command(command)).await
+    }
+}
+
+struct Simulation {
+    world: Mutex<World>,
+    dealers: BTreeMap<NodeId, Dealer>,
+}
+
+impl Simulation {
+    fn new(seed: u64) -> Self {
+        let mut world = World {
+            rng: StdRng::seed_from_u64(seed),
+            // In memory, where thousands of syncs take no time.
+            dir: tempfile::tempdir_in("/dev/shm").unwrap(),
+            now: View::default(),
+            applied: BTreeMap::new(),
+            running: BTreeMap::new(),
+            late: Vec::new(),
+            has_faults: true,
+            has_loss: false,
+            joined: 0,
+            codes: 0,
+            written: BTreeMap::new(),
+            crashes_while_dealing: 0,
+        };
+        world.join();
+        world.replace_code();
+        Self { world: Mutex::new(world), dealers: BTreeMap::new() }
+    }
+
+    fn world(&mut self) -> &mut World {
+        self.world.get_mut().unwrap()
+    }
+
+    /// One round of a server's services. Any server may believe that it leads.
+    fn round(&mut self, me: NodeId) {
+        let world = self.world();
+        let Some(custody) = world.running.get(&me).cloned() else { return };
+        if !world.has_faults || !world.applied.contains_key(&me) || world.rng.random_bool(0.7) {
+            world.applied.insert(me, View { is_leader: true, ..world.now.clone() });
+        }
+        let project = ProjectId::from_u128(world.rng.random_range(0..40));
+        let port = Port { world: &self.world, me, disks: None };
+        drop(custody.unlock(&port).now_or_never());
+        for project in port.view().keys.projects.keys() {
+            if let Some(key) = key_of(&custody, *project) {
+                assert_eq!(*port.world().written.entry(*project).or_insert(key.clone()), key);
+            }
+        }
+        drop(custody.add_project_key(&port, project).now_or_never());
+        if self.dealers.entry(me).or_default().deal_if_due(&custody, &port).now_or_never().is_none() {
+            self.dealers.remove(&me);
+            self.world().crashes_while_dealing += 1;
+            self.world().boot(me);
+        }
+    }
+
+    /// A new server that can read these disks, and nothing else.
+    fn after_power_cut(&self, disks: &[NodeId]) -> Option<Custody> {
+        let custody = Custody::new(self.world.lock().unwrap().disk(NodeId(0)));
+        let port = Port { world: &self.world, me: NodeId(0), disks: Some(disks) };
+        custody.unlock(&port).now_or_never().unwrap().is_ok().then_some(custody)
+    }
+
+    fn assert_has_all_keys(&mut self, custody: &Custody) {
+        let world = self.world();
+        assert!(world.now.keys.projects.keys().all(|project| key_of(custody, *project).is_some()));
+        assert!(world.written.iter().all(|(project, key)| key_of(custody, *project).as_ref() == Some(key)));
+    }
+
+    fn check_disks(&mut self) {
+        let world = self.world();
+        let Some(needed) = world.dealing().map(|dealing| usize::from(dealing.threshold)) else { return };
+        let disks = world.holders().into_iter().choose_multiple(&mut world.rng, needed);
+        let custody = self.after_power_cut(&disks).expect("enough shares are left");
+        self.assert_has_all_keys(&custody);
+        assert!(self.after_power_cut(&disks[1..]).is_none());
+    }
+
+    fn heal(&mut self) {
+        let members: BTreeSet<NodeId> = self.world().now.members.clone();
+        self.world().has_faults = false;
+        members.iter().for_each(|node| self.world().boot(*node));
+        (0..3).for_each(|_| members.iter().for_each(|node| self.round(*node)));
+        let world = self.world();
+        let dealing = world.dealing().unwrap().clone();
+        assert_eq!(world.holders(), Vec::from_iter(members.iter().copied()));
+        assert_eq!((dealing.holders.len(), dealing.threshold), (members.len(), threshold(members.len())));
+
+        // One more dealing also rules out the shares of attempts that never committed.
+        world.replace_code();
+        (0..2).for_each(|_| members.iter().for_each(|node| self.round(*node)));
+        let world = self.world();
+        let dealing = world.dealing().unwrap().clone();
+        assert!(members.iter().all(|node| fs::read_dir(world.disk(*node)).unwrap().count() == 1));
+
+        let (custody, keys) = (Custody::new(world.disk(NodeId(0))), world.now.keys.clone());
+        assert!(custody.unlock_with_code(&keys, &[world.codes - 1; 32]).is_err());
+        custody.unlock_with_code(&keys, &[world.codes; 32]).unwrap();
+        self.assert_has_all_keys(&custody);
+        members.iter().for_each(|node| self.round(*node));
+        assert_eq!(self.world().dealing(), Some(&dealing), "a settled city does not deal again");
+    }
+}
+
+#[test]
+fn no_crash_or_change_of_servers_loses_a_key() {
+    let (mut crashes, mut dealings, mut thresholds) = (0, 0, BTreeSet::new());
+    for seed in 0..std::env::var("SCP_SEEDS").map_or(SEEDS, |count| count.parse().unwrap()) {
+        println!("seed {seed}");
+        let mut simulation = Simulation::new(seed);
+        for _ in 0..STEPS {
+            let world = simulation.world();
+            let node = world.now.members.iter().copied().choose(&mut world.rng).unwrap();
+            if world.rng.random_bool(0.3) {
+                world.disturb(node);
+            } else {
+                simulation.round(node);
+            }
+            simulation.check_disks();
+            thresholds.extend(simulation.world().dealing().map(|dealing| dealing.threshold));
+        }
+        simulation.heal();
+        crashes += simulation.world().crashes_while_dealing;
+        dealings += simulation.world().dealing().unwrap().generation;
+    }
+    println!("{dealings} dealings, {crashes} crashes of a dealer");
+    assert!(crashes > 0 && thresholds == BTreeSet::from([1, 2, 3]));
+}
+
+#[test]
+fn the_last_of_three_servers_continues_with_the_recovery_code() {
+    let mut simulation = Simulation::new(0);
+    (0..2).for_each(|_| simulation.world().join());
+    simulation.heal();
+    let (world, last) = (simulation.world(), NodeId(1));
+    (world.now.members, world.now.up) = ([last].into(), [last].into());
+    world.running.clear();
+    world.boot(last);
+    simulation.round(last);
+    assert!(simulation.after_power_cut(&[last]).is_none());
+
+    let world = simulation.world();
+    assert!(!world.written.is_empty());
+    world.running[&last].unlock_with_code(&world.now.keys, &[world.codes; 32]).unwrap();
+    simulation.round(last);
+    simulation.heal();
+}

@@ -289,6 +289,7 @@ fn database_of(members: u8) -> Spec {
         full_after: Timestamp(0),
         from: None,
         locale: None,
+        encryption: Default::default(),
         settings: BTreeMap::new(),
     })
 }
@@ -365,8 +366,18 @@ pub fn home_only() -> DataRules {
 /// A volume that is saved, and deleted before or after its schedule.
 fn backups(rng: &mut SplitMix, id: u128) -> (Command, Vec<Command>) {
     let id = ResourceId::from_u128(id);
-    let volume =
-        Volume { size_mib: 1, replicas: 1, image: None, vm: None, is_root: false, reverts: 0, share: None };
+    let volume = Volume {
+        size_mib: 1,
+        replicas: 1,
+        image: None,
+        vm: None,
+        is_root: false,
+        reverts: 0,
+        checks: 0,
+        limits: Default::default(),
+        share: None,
+        is_encrypted: false,
+    };
     let spec = |run: Option<BackupRun>, last: Option<VolumeBackup>| {
         let saved = VolumeBackups { last, ..VolumeBackups::default() };
         Spec::BackupSchedule(BackupSchedule {
@@ -410,6 +421,24 @@ fn floating(rng: &mut SplitMix, id: u128) -> (Command, Vec<Command>) {
         };
         return (create(EXTERNAL, true, Spec::ExternalNetwork(external)), Vec::new());
     }
+    if rng.chance(300) {
+        let volume = Volume {
+            size_mib: 1,
+            replicas: 2,
+            image: None,
+            vm: None,
+            is_root: false,
+            reverts: 0,
+            checks: 0,
+            limits: Default::default(),
+            share: None,
+            is_encrypted: false,
+        };
+        let allow = ["198.51.100.0/24".parse().expect("the constant is a range")].into();
+        let export = create(id, false, Spec::IscsiExport(scp_model::iscsi::IscsiExport::new(id, allow)));
+        let later = vec![export, delete(Kind::IscsiExport, id), delete(Kind::Volume, id)];
+        return (create(id, false, Spec::Volume(volume)), later);
+    }
     let floating = FloatingIp::of_network(EXTERNAL);
     (create(id, false, Spec::FloatingIp(floating)), vec![delete(Kind::FloatingIp, id)])
 }
@@ -444,6 +473,8 @@ mod tests {
             CreateArchive RunTask CancelTask EndSession SetTotp;
         city: InitCity AdmitNode UpdateNode MarkNodeDown MarkNodeUp BindVm EvacuateVm AssignImage AssignReplica AssignMember Report
             CorrectTime RemoveNode SetDormant StepApp DeleteArchive ServeShare MoveRouterAddress;
+        // The simulation in `scp-keys` plays these, with the real cryptography.
+        keys: SetRecoveryKey DealSecret AddProjectKey;
     }
 
     #[test]

@@ -100,6 +100,7 @@ impl City {
             full_after: scp_model::Timestamp(0),
             from: None,
             locale: None,
+            encryption: Default::default(),
             settings: BTreeMap::new(),
         };
         let (name, project, spec) = (town::name("shop"), Some(town::PROJECT), Spec::Database(database));

@@ -86,9 +86,12 @@ impl Round<'_> {
             may_restart: status.restarting == Some(me),
             restarts: database.restarts,
             secret: database.secret,
+            encryption: database.encryption,
+            project: resource.project.unwrap_or_default(),
             full_after: database.full_after,
             from: database.from.clone(),
             dns_name: self.state.database_name(resource),
+            disk: status.members.get(&me).and_then(|member| member.disk),
         };
         self.ask(Op::EnsureMember(Box::new(order)));
     }

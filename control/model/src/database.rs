@@ -121,7 +121,7 @@ pub struct Database {
     pub restarts: u64,
     /// How clients reach it who are in none of the project's networks; none: not at all.
     pub outside: Option<Outside>,
-    /// The platform's own passwords follow from it.
+    /// The platform's own password and the key of the backups follow from it: see [`Encryption`].
     pub secret: Digest,
     /// The last backup of everything is to be younger than that.
     pub full_after: Timestamp,
@@ -132,6 +132,26 @@ pub struct Database {
     pub locale: Option<String>,
     #[serde(default, with = "Since::<3>")]
     pub settings: settings::Settings,
+    #[serde(default, with = "Since::<3>")]
+    pub encryption: Encryption,
+}
+
+/// Whether a database's disks are encrypted, and what its `secret` is worth without the key of its project.
+#[derive(Debug, Clone, Copy, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub enum Encryption {
+    /// `secret` alone gives the platform's password and the key of the backups.
+    #[default]
+    Off,
+    /// `secret` is only a salt: password and backup key are derived with the project key.
+    FromCreation,
+    /// New backups need the project key. The password, and backups from before the conversion, do not.
+    Converted,
+}
+
+impl Encryption {
+    pub fn is_on(self) -> bool {
+        self != Self::Off
+    }
 }
 
 /// What a user's password is checked against. During a rotation that of the former password follows, after a blank.
@@ -160,6 +180,9 @@ pub struct Restore {
     pub to: Option<Timestamp>,
     /// With what was set aside then.
     pub aside: Option<Timestamp>,
+    /// Of that one.
+    #[serde(default, with = "Since::<3>")]
+    pub encryption: Encryption,
 }
 
 /// How far the backups of a database are.
@@ -269,6 +292,12 @@ pub struct Member {
     /// When its count of out-of-memory kills rose last.
     #[serde(default, with = "Since::<3>")]
     pub oom_killed_at: Option<Timestamp>,
+    /// It was placed when its database was encrypted, or has reported since that its disk is.
+    #[serde(default, with = "Since::<3>")]
+    pub is_encrypted: bool,
+    /// Where on its node; none: on the system disk.
+    #[serde(default, with = "Since::<3>")]
+    pub disk: Option<crate::DiskId>,
 }
 
 /// What a member measures every few seconds. The values of a healthy member are constant, so they cause no reports.
@@ -286,6 +315,8 @@ pub struct MemberHealth {
     pub configured: u64,
     /// The rest takes effect when its engine restarts.
     pub needs_restart: bool,
+    /// False also while that is not known.
+    pub is_encrypted: bool,
 }
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]

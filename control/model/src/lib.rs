@@ -31,6 +31,8 @@ pub mod health;
 pub mod holding;
 pub mod id;
 pub mod image;
+pub mod iscsi;
+pub mod keys;
 pub mod label;
 pub mod level;
 pub mod name;

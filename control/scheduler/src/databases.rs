@@ -4,18 +4,22 @@
 //! - Failover: if the primary's server is lost, or the primary has been failing for [`FAILING_MS`], another member takes over,
 //!   if all members that may have unique data are present. If only `scpd` is down, the primary stays while it has followers.
 //! - Switchover: if its node drains or may no longer store the data, the primary stops gracefully and another member continues.
+//!   So does a primary that is the last member with an unencrypted disk: it converts its disk as a replica.
+//! - A member leaves a disk that is being removed, or has been missing or failing for [`REBUILD_MS`]. If no other node fits, it
+//!   is recreated on another disk of its node, provided that commits do not need it meanwhile.
 
 use scp_model::{
     Command, Kind, NodeId, ResourceId, ResourceKey, Unit,
     command::{ReplacePrimary, SetDormant},
     database::{Database, DatabaseStatus, Durability, Member, MemberPhase},
+    disk::Disk,
     holding::Holding,
     node::Node,
 };
-use scp_state::State;
+use scp_state::{State, feasibility};
 
 use crate::{
-    Round,
+    REBUILD_MS, Round,
     board::Board,
     replicated::{Replica, Replicated},
 };
@@ -100,7 +104,8 @@ fn is_unsettled(id: ResourceId, status: &DatabaseStatus, round: &Round<'_>) -> b
     let is_behind = |(node, member): (&NodeId, &Member)| {
         member.is_leaving || is_up(node) && *node != primary && !member.is_confirmed
     };
-    let is_misplaced = |node: NodeId| round.is_misplaced(Unit::Member(id), node);
+    let is_misplaced =
+        |node: NodeId| round.is_misplaced(Unit::Member(id), node) || leaves_disk(round, status, node);
     let can_hand_over = is_misplaced(primary) && status.confirmed().any(|it| is_up(&it) && !is_misplaced(it));
     let must_move_backups = |node: &NodeId| {
         !round.state.nodes.contains_key(node)
@@ -140,14 +145,23 @@ fn replacement(
         member.phase != MemberPhase::Following && round.view.now.since_ms(member.since) >= FAILING_MS
     };
     let is_deserted = !known.is_up() && status.members.values().filter(|it| it.is_confirmed).all(is_alone);
-    let leaves = |it: &Node| round.must_leave(Unit::Member(id), it);
+    let leaves = |it: &Node| round.must_leave(Unit::Member(id), it) || leaves_disk(round, status, it.id);
     // Members that all have to go would hand over to each other without end.
     let has_heir = status.confirmed().filter_map(node).any(|it| it.is_up() && !leaves(it));
-    match (is_lost || is_failing || is_deserted, known.is_up() && leaves(known) && has_heir) {
+    let hands_over = leaves(known) || is_last_to_encrypt(database, status, primary);
+    match (is_lost || is_failing || is_deserted, known.is_up() && hands_over && has_heir) {
         (true, _) => Some(false),
         (false, true) => Some(true),
         (false, false) => None,
     }
+}
+
+fn is_last_to_encrypt(database: &Database, status: &DatabaseStatus, primary: NodeId) -> bool {
+    let is_as_needed = |(node, member): (&NodeId, &Member)| match *node == primary {
+        true => !member.is_encrypted && member.phase == MemberPhase::Serving,
+        false => member.is_encrypted && member.is_confirmed && member.phase == MemberPhase::Following,
+    };
+    database.encryption.is_on() && status.restarting.is_none() && status.members.iter().all(is_as_needed)
 }
 
 /// Members come and go while there is a primary to copy from. The primary itself hands over before it goes.
@@ -163,10 +177,52 @@ fn next_member<'a>(
     let members = status.members.iter().map(|(&node, member)| Replica {
         node,
         has_everything: Some(node) == status.primary || member.is_confirmed,
-        is_unwanted: member.is_leaving,
+        is_unwanted: member.is_leaving || leaves_disk(round, status, node),
         is_removable: Some(node) != status.primary && !member.is_leaving,
         usefulness: 0,
     });
     let database = Replicated::find(round.state, ResourceKey { kind: Kind::Database, id })?;
-    database.next_step(&members.collect::<Vec<_>>(), round, board)
+    database.next_step(&members.collect::<Vec<_>>(), round, board).or_else(|| {
+        let spec = round.state.spec_of::<Database>(id)?;
+        database
+            .nodes()
+            .find(|node| moves_within(round, spec, status, *node))
+            .map(|node| database.removal(node))
+    })
+}
+
+fn disk_of<'a>(state: &'a State, status: &DatabaseStatus, node: NodeId) -> Option<&'a Disk> {
+    state.storage.disks.get(&(node, status.members.get(&node)?.disk?))
+}
+
+fn leaves_disk(round: &Round<'_>, status: &DatabaseStatus, node: NodeId) -> bool {
+    let lasts = |since| round.view.now.since_ms(since) >= REBUILD_MS;
+    disk_of(round.state, status, node)
+        .is_some_and(|disk| disk.is_leaving || disk.faulty_since.is_some_and(lasts))
+}
+
+/// Whether a member is removed now, so that its node can get a new one on another disk.
+fn moves_within(round: &Round<'_>, database: &Database, status: &DatabaseStatus, node: NodeId) -> bool {
+    let state = round.state;
+    if !leaves_disk(round, status, node) || status.primary == Some(node) {
+        return false;
+    }
+    let is_faulty = |node| disk_of(state, status, node).is_some_and(|disk| disk.faulty_since.is_some());
+    let works = |other: NodeId| !is_faulty(other) && state.nodes.get(&other).is_some_and(Node::is_up);
+    let is_needed = status.members[&node].is_confirmed
+        && !database.may_be_alone()
+        && !status.confirmed().any(|other| other != node && works(other));
+    if is_needed || !status.primary.is_some_and(works) || status.members.values().any(|it| it.is_leaving) {
+        return false;
+    }
+    let is_complete = status.members.len() >= usize::from(database.members)
+        && status
+            .members
+            .iter()
+            .all(|(at, it)| works(*at) && (it.is_confirmed || status.primary == Some(*at)));
+    let has_room = |node: &Node| {
+        feasibility::refusal(node).is_none()
+            && state.rooms_on(node).is_some_and(|mut rooms| rooms.take(database.resources.disk_mib).is_ok())
+    };
+    is_faulty(node) || is_complete && state.nodes.get(&node).is_some_and(has_room)
 }

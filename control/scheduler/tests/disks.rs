@@ -30,7 +30,7 @@ fn city(names: &[&str]) -> Town {
     names[1..].iter().for_each(|name| town.join(&town::node(name)));
     town.rise();
     for name in names {
-        let add = AddDisk { node: town.node(name), disk: FIRST, seen: seen(200_000, None) };
+        let add = AddDisk { node: town.node(name), disk: FIRST, seen: seen(200_000, None), san: None };
         town.lead(Command::AddDisk(Box::new(add))).expect("a disk");
     }
     let spec = Spec::Volume(Volume {
@@ -40,7 +40,10 @@ fn city(names: &[&str]) -> Town {
         vm: None,
         is_root: false,
         reverts: 0,
+        checks: 0,
+        limits: Default::default(),
         share: None,
+        is_encrypted: false,
     });
     let create = CreateResource { id: DATA, name: town::name("data"), project: Some(PROJECT), spec };
     town.lead(Command::CreateResource(Box::new(create))).expect("a volume");
@@ -118,7 +121,7 @@ fn new_copies_are_on_added_disks_and_go_elsewhere_before_one_is_removed() {
 #[test]
 fn where_there_is_no_other_server_copies_move_to_another_disk_of_theirs() {
     let mut town = city(&["n1", "n2"]);
-    let add = AddDisk { node: town.node("n1"), disk: SECOND, seen: seen(100_000, None) };
+    let add = AddDisk { node: town.node("n1"), disk: SECOND, seen: seen(100_000, None), san: None };
     town.lead(Command::AddDisk(Box::new(add))).expect("another disk");
     remove(&mut town, "n1", FIRST).expect("n2 has another copy");
     settle(&mut town);
@@ -199,4 +202,52 @@ fn a_remedy_names_no_vm_of_another_project() {
     std::sync::Arc::make_mut(&mut foreign.spec).project = ProjectId::from_u128(2);
     town.state.compute.vms.insert(foreign.id, foreign);
     assert!(remedy(&town).is_some_and(|it| it.starts_with("Add a node")));
+}
+
+fn put_on_san(town: &mut Town, name: &str, san: &str) {
+    let add =
+        AddDisk { node: town.node(name), disk: FIRST, seen: seen(200_000, None), san: Some(town::name(san)) };
+    town.lead(Command::AddDisk(Box::new(add))).expect("a known disk");
+}
+
+fn set_replicas(town: &mut Town, replicas: u8) {
+    let (resource, volume) = town.state.each::<Volume>().next().expect("it is there");
+    let change = ChangeResource {
+        id: DATA,
+        basis: resource.generation,
+        spec: Spec::Volume(Volume { replicas, ..*volume }),
+    };
+    town.lead(Command::ChangeResource(Box::new(change))).expect("there is room");
+    settle(town);
+}
+
+#[test]
+fn replicas_on_one_san_are_one_failure_domain() {
+    let mut town = city(&["n1", "n2", "n3"]);
+    let first: Vec<String> = copies(&town).into_keys().collect();
+    first.iter().for_each(|name| put_on_san(&mut town, name, "netapp"));
+    assert_eq!(town.state.on_one_san().count(), 1);
+    // The remedy of the warning: the replica that goes is one of the two on the SAN.
+    set_replicas(&mut town, 3);
+    set_replicas(&mut town, 2);
+    assert_eq!(town.state.on_one_san().count(), 0);
+    assert_eq!(copies(&town).keys().filter(|name| first.contains(name)).count(), 1);
+}
+
+#[test]
+fn a_replica_goes_to_a_node_with_room_outside_the_san_of_the_first() {
+    for apart in ["n1", "n2", "n3"] {
+        let mut town = city(&["n1", "n2", "n3"]);
+        set_replicas(&mut town, 1);
+        for name in ["n1", "n2", "n3"] {
+            put_on_san(&mut town, name, if name == apart { "dell" } else { "netapp" });
+        }
+        // Too large for the system disks.
+        let (resource, volume) = town.state.each::<Volume>().next().expect("it is there");
+        let spec = Spec::Volume(Volume { size_mib: 150_000, ..*volume });
+        let change = ChangeResource { id: DATA, basis: resource.generation, spec };
+        town.lead(Command::ChangeResource(Box::new(change))).expect("there is room");
+        set_replicas(&mut town, 2);
+        assert!(copies(&town).len() == 2 && copies(&town).contains_key(apart), "{:?}", copies(&town));
+    }
 }

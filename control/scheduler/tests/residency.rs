@@ -125,7 +125,10 @@ fn filled() -> Town {
             vm: None,
             is_root: false,
             reverts: 0,
+            checks: 0,
+            limits: Default::default(),
             share: None,
+            is_encrypted: false,
         };
         let create = CreateResource {
             id: ResourceId::from_u128(id),

@@ -6,9 +6,10 @@ mod town;
 use std::collections::{BTreeMap, BTreeSet};
 
 use scp_model::{
-    Command, Digest, Epoch, Kind, Report, ResourceId, ResourceKey, Resources, Subject, Timestamp,
-    command::{ChangeResource, CreateResource, DrainNode, MoveToTrash},
+    Command, Digest, DiskId, Epoch, Kind, Report, ResourceId, ResourceKey, Resources, Subject, Timestamp,
+    command::{AddDisk, ChangeResource, CreateResource, DrainNode, MoveToTrash, RemoveDisk},
     database::{Backup, Database, DatabaseStatus, Durability, Engine, Position},
+    disk::DiskSeen,
     fact::{MemberFact, MemberRun},
     op::Role,
     resource::Spec,
@@ -38,7 +39,10 @@ fn volume(size_mib: u64) -> Spec {
         vm: None,
         is_root: false,
         reverts: 0,
+        checks: 0,
+        limits: Default::default(),
         share: None,
+        is_encrypted: false,
     })
 }
 
@@ -58,6 +62,7 @@ fn database(memory_mib: u64) -> Spec {
         outside: None,
         full_after: Timestamp(0),
         locale: None,
+        encryption: Default::default(),
         settings: Default::default(),
         from: None,
     })
@@ -207,4 +212,31 @@ fn a_dormant_database_wakes_to_leave_a_drained_node_and_sleeps_again() {
     settle(&mut town);
     let moved = status(&town);
     assert!(moved.is_dormant && moved.members.len() == 1 && !moved.members.contains_key(&node), "{moved:?}");
+}
+
+#[test]
+fn members_leave_removed_disks_one_at_a_time_also_without_another_node() {
+    let (names, disk) = (["n1", "n2", "n3"], DiskId::from_u128(1));
+    let mut town = city(&names);
+    for name in names {
+        let seen = DiskSeen { name: "ata-1".into(), size_mib: 20_000, fault: None };
+        town.lead(Command::AddDisk(Box::new(AddDisk { node: town.node(name), disk, seen, san: None })))
+            .expect("a disk");
+    }
+    let Spec::Database(spec) = database(256) else { unreachable!("it is a database") };
+    let key = create(&mut town, 1, Spec::Database(Database { members: 3, ..spec }));
+    let disks = |town: &Town| {
+        town.state.storage.databases[&key.id].members.values().map(|it| it.disk).collect::<Vec<_>>()
+    };
+    assert_eq!(disks(&town), [Some(disk); 3]);
+    for name in names {
+        town.lead(Command::RemoveDisk(RemoveDisk { node: town.node(name), disk }))
+            .expect("it has other members");
+    }
+    for _ in 0..100 {
+        round(&mut town);
+        assert!(disks(&town).len() >= 2, "{:?}", town.state.storage.databases[&key.id]);
+    }
+    assert_eq!(disks(&town), [None; 3]);
+    assert!(names.iter().all(|name| town.state.promised_on(town.node(name), disk) == 0));
 }

@@ -125,6 +125,7 @@ impl State {
             city: _,
             join_tokens: _,
             tenancy: _,
+            keys: _,
             derived: _,
             requests: _,
             events: _,

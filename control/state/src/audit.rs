@@ -11,7 +11,7 @@
 //!
 //! At a city's first level (format version) the chain does not cover notes, as the first release did not create them.
 //!
-//! A link holds a proposal as the log does, except that a TOTP secret is removed first.
+//! A link holds a proposal as the log does, except that TOTP secrets and wrapped keys are removed first.
 
 use scp_model::{
     Actor, Command, Digest, Kind, Name, ProjectId, Proposal, Rejection, ResourceKey, Subject,
@@ -19,6 +19,7 @@ use scp_model::{
         Amend, EndSession, MarkNodeDown, MarkNodeUp, RecordApiTokenUse, RemoveDisk, RemoveNode,
         RevokeApiToken, SetTotp,
     },
+    keys::Wrapped,
     tenancy::TotpSecret,
 };
 use serde::{Deserialize, Serialize};
@@ -65,7 +66,7 @@ impl Chain {
         Audited { head: self.head_after(index, proposal, &note), note, redacted: None, before: self }
     }
 
-    /// The same, without a TOTP secret: the audit log's files outlive it, and are copied for investigations.
+    /// The same, without secrets: the audit log's files outlive them, and are copied for investigations.
     pub(crate) fn link_redacted(
         self,
         index: u64,
@@ -128,6 +129,17 @@ fn redact(command: &Command) -> Option<Command> {
         Command::SetTotp(SetTotp { user, secret: Some(_) }) => {
             Some(Command::SetTotp(SetTotp { user: *user, secret: Some(TotpSecret(Vec::new())) }))
         }
+        Command::DealSecret(deal) => {
+            let mut deal = deal.clone();
+            deal.dealing.sealed = Wrapped::default();
+            deal.dealing.former.clear();
+            Some(Command::DealSecret(deal))
+        }
+        Command::AddProjectKey(add) => {
+            let mut add = add.clone();
+            add.key.wrapped = Wrapped::default();
+            Some(Command::AddProjectKey(add))
+        }
         Command::Amend(amend) => {
             let command = Some(redact(amend.command.as_ref()?)?);
             Some(Command::Amend(Box::new(Amend { command, ..Amend::clone(amend) })))
@@ -172,6 +184,8 @@ pub fn subject_of(command: &Command) -> Subject {
         Command::InitCity(_) | Command::SetOvercommit(_) | Command::AllowDatabaseExtension(_)
         | Command::SetJoinApproval(_) | Command::MoveRouterAddress(_) | Command::CorrectTime(_)
         | Command::SetLegalBasis(_) => Subject::City,
+        Command::SetRecoveryKey(_) | Command::DealSecret(_) => Subject::City,
+        Command::AddProjectKey(it) => Subject::Project(it.project),
         Command::CreateJoinToken(it) => Subject::JoinToken(it.id),
         Command::RevokeJoinToken(it) => Subject::JoinToken(it.id),
         Command::RequestJoin(it) => Subject::Node(it.admission.node),

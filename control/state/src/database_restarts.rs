@@ -8,7 +8,7 @@
 
 use scp_model::{
     Kind, Level, NodeId, ResourceId, ResourceKey,
-    database::{DatabaseStatus, Member, MemberPhase},
+    database::{Database, DatabaseStatus, Member, MemberPhase},
 };
 
 use crate::State;
@@ -42,12 +42,14 @@ impl State {
         self.members_up(status).all(is_steady).then_some(next)
     }
 
-    /// Whether all running members of a database have its settings and resources.
+    /// Whether all running members of a database have its settings, resources and encryption.
     pub fn is_configured(&self, id: ResourceId) -> bool {
         let Some(status) = self.storage.databases.get(&id) else { return false };
         let generation = self.database_generation(id);
+        let is_encrypted = self.spec_of::<Database>(id).is_some_and(|database| database.encryption.is_on());
         let is_done = |(_, member): (NodeId, &Member)| {
-            !member.health.needs_restart && (!is_running(member) || member.health.configured == generation)
+            let is_current = !is_running(member) || member.health.configured == generation;
+            !member.health.needs_restart && is_current && member.is_encrypted == is_encrypted
         };
         self.level < Level::THIRD || status.restarting.is_none() && self.members_up(status).all(is_done)
     }

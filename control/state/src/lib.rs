@@ -39,6 +39,7 @@ mod derived;
 pub mod disks;
 pub mod feasibility;
 pub mod invariants;
+mod keys;
 pub mod level;
 pub mod limits;
 mod names;
@@ -61,6 +62,7 @@ use imbl::{OrdMap, Vector};
 use scp_model::{
     DepartmentId, Digest, Event, JoinTokenId, Kind, Level, NodeId, ProjectId, ResourceKey, Resources,
     Timestamp, Unit, UserId,
+    keys::CityKeys,
     node::Node,
     resource::Resource,
     tenancy::{City, JoinToken},
@@ -98,6 +100,7 @@ pub struct State {
     pub storage: StorageTables,
     pub apps: AppTables,
     pub residency: ResidencyTables,
+    pub keys: Arc<CityKeys>,
 
     /// What follows from the tables.
     pub derived: Derived,

@@ -142,3 +142,8 @@ pub const TASKS_KEPT: usize = 30;
 pub const ARCHIVE_BYTES_MAX: u64 = 4 << 30;
 /// Archives of one project that nothing uses: they count against no quota.
 pub const ARCHIVES_UNUSED_MAX: usize = 100;
+
+/// A key of 32 bytes with its tag, and a nonce or a public key, has at most 92.
+pub const WRAPPED_KEY_BYTES_MAX: usize = 128;
+/// Earlier secrets in a dealing, which is one row of a snapshot. Only a dealing under which a project got its key adds one.
+pub const FORMER_SECRETS_MAX: usize = 5_000;

@@ -24,7 +24,7 @@ mod row;
 use std::sync::Arc;
 
 use scp_codec::{CodecError, HEADER_BYTES};
-use scp_model::{Digest, Level, Timestamp, Unit, image::Image, unit::Eviction};
+use scp_model::{Digest, Level, Timestamp, Unit, image::Image, keys::CityKeys, unit::Eviction};
 use sha2::{Digest as _, Sha256};
 
 use self::row::{Head, Row, RowOf, VmEviction};
@@ -123,7 +123,7 @@ fn rows(state: &State) -> impl Iterator<Item = RowOf<'_>> {
     let quotas = state.tenancy.resource_quotas.iter();
     let known_from =
         (state.residency.holdings_known_from > Timestamp(0)).then_some(state.residency.holdings_known_from);
-    let tables: [Rows<'_>; 37] = [
+    let tables: [Rows<'_>; 38] = [
         Box::new(std::iter::once(RowOf::Head(Box::new(head)))),
         Box::new(level.into_iter()),
         Box::new(state.city.iter().map(RowOf::City)),
@@ -169,10 +169,16 @@ fn rows(state: &State) -> impl Iterator<Item = RowOf<'_>> {
                 .map(|((node, holding), held)| RowOf::Holding(*node, *holding, held)),
         ),
         Box::new(state.residency.past_holdings.iter().map(RowOf::PastHolding)),
+        Box::new(key_rows(&state.keys)),
         Box::new(requests),
         Box::new(state.events.iter().map(RowOf::Event)),
     ];
     tables.into_iter().flatten()
+}
+
+fn key_rows(keys: &CityKeys) -> impl Iterator<Item = RowOf<'_>> {
+    let projects = keys.projects.iter().map(|(project, key)| RowOf::ProjectKey(*project, key));
+    keys.recovery_key.iter().map(RowOf::RecoveryKey).chain(keys.dealing.iter().map(RowOf::Dealing)).chain(projects)
 }
 
 fn eviction_row(eviction: &Eviction) -> RowOf<'_> {
@@ -341,6 +347,9 @@ fn insert(state: &mut State, row: Row) -> Result<bool, SnapshotError> {
             state.residency.past_holdings.push_back(*past);
             true
         }
+        Row::RecoveryKey(key) => Arc::make_mut(&mut state.keys).recovery_key.replace(key).is_none(),
+        Row::Dealing(dealing) => Arc::make_mut(&mut state.keys).dealing.replace(*dealing).is_none(),
+        Row::ProjectKey(id, key) => Arc::make_mut(&mut state.keys).projects.insert(id, key).is_none(),
         Row::Request(request, answer) => state.requests.remember(request, answer),
         Row::Event(event) => {
             state.events.push_back(event);

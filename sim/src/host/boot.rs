@@ -90,6 +90,7 @@ impl Boot {
             published,
             issuer: issuer.clone(),
             audit: None,
+            custody: None,
         };
         let core = match Core::start(config, ports).await {
             Ok(core) => Arc::new(core),

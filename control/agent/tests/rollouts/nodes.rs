@@ -1,6 +1,6 @@
 //! Nodes that are lost, drained, broken or in the wrong country.
 
-use scp_agent::routing::routing;
+use scp_agent::{network::node_network, routing::routing};
 use scp_model::{
     Actor, Command, NodeId, ResourceId,
     app::{
@@ -8,6 +8,7 @@ use scp_model::{
         status::{Job, ReleasePhase, TaskPhase},
     },
     command::{DrainNode, SetDataRules, UpdateNode},
+    iscsi::{ISCSI_PORT, IscsiExport},
     network::spec::ExternalNetwork,
     node::NodeProfile,
     residency::{DataRules, Policy},
@@ -124,8 +125,18 @@ fn a_build_on_a_lost_node_is_repeated_and_a_release_command_is_not() {
 fn another_node_takes_a_share_over_with_a_higher_epoch() {
     let (mut city, id) = (City::of(&["n1", "n2", "n3"]), ResourceId::from_u128(9));
     let share = Some(Share::default());
-    let volume =
-        Volume { size_mib: 64, replicas: 3, image: None, vm: None, is_root: false, reverts: 0, share };
+    let volume = Volume {
+        size_mib: 64,
+        replicas: 3,
+        image: None,
+        vm: None,
+        is_root: false,
+        reverts: 0,
+        checks: 0,
+        limits: Default::default(),
+        share,
+        is_encrypted: false,
+    };
     city.add(id, "files", Spec::Volume(volume));
     city.settle();
     let head = |city: &City| city.town.state.storage.volumes[&id].head.expect("it is served");
@@ -140,6 +151,59 @@ fn another_node_takes_a_share_over_with_a_higher_epoch() {
     city.power_on(&name);
     city.settle();
     assert_eq!(head(&city), second, "it does not move back");
+}
+
+#[test]
+fn only_the_server_of_an_exported_volume_has_its_portal_and_another_node_takes_over() {
+    let (mut city, id) = (City::of(&["n1", "n2", "n3"]), ResourceId::from_u128(9));
+    let (range, excluded) = ("192.0.2.0/29".parse().expect("a range"), [].into());
+    let external = ExternalNetwork {
+        range,
+        excluded,
+        gateway: None,
+        interface: None,
+        vlan: None,
+        reaches_servers: false,
+    };
+    city.add(ResourceId::from_u128(8), "public", Spec::ExternalNetwork(external));
+    let volume = Volume {
+        size_mib: 64,
+        replicas: 3,
+        image: None,
+        vm: None,
+        is_root: false,
+        reverts: 0,
+        checks: 0,
+        limits: Default::default(),
+        share: None,
+        is_encrypted: false,
+    };
+    city.add(id, "archive", Spec::Volume(volume));
+    let allow = ["198.51.100.7/32".parse().expect("a range")];
+    city.add(id, "archive", Spec::IscsiExport(IscsiExport::new(id, allow.into())));
+    city.settle();
+    let served = |city: &City| {
+        let state = &city.town.state;
+        let head = state.storage.volumes[&id].head.expect("it is served");
+        for node in state.nodes.keys().copied() {
+            let (routers, routing) = (node_network(state, node).routers, routing(state, node));
+            let services = routers.values().flat_map(|it| it.segments.values()).flat_map(|it| &it.services);
+            let portals =
+                services.filter(|it| it.first_port == ISCSI_PORT && it.outside == allow.into()).count();
+            let floating = routers.values().map(|it| it.floating.len()).sum();
+            let backends = routing.pools.get(&format!("iscsi-{id}")).map_or(0, |pool| pool.backends.len());
+            assert_eq!([portals, floating, backends], [usize::from(node == head.node); 3]);
+        }
+        head
+    };
+    let (first, before) = (served(&city), city.town.state.clone());
+    city.power_off(&name_of(&city, Some(first.node)));
+    city.settle();
+    let second = served(&city);
+    assert!(second.node != first.node && second.epoch > first.epoch);
+    let mut moved = before.clone();
+    moved.storage = city.town.state.storage.clone();
+    assert!(!scp_agent::network::is_same(&before, &moved), "the networks follow the server");
 }
 
 #[test]

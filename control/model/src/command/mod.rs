@@ -11,6 +11,7 @@ pub mod disk;
 pub mod egress;
 pub mod identity;
 pub mod image;
+pub mod keys;
 pub mod node;
 pub mod residency;
 pub mod resource;
@@ -24,7 +25,7 @@ use serde::{Deserialize, Serialize};
 
 pub use self::{
     amend::*, api_token::*, app::*, audit::*, city::*, compute::*, disk::*, egress::*, identity::*, image::*,
-    node::*, residency::*, resource::*, session::*, trash::*, vm_snapshot::*,
+    keys::*, node::*, residency::*, resource::*, session::*, trash::*, vm_snapshot::*,
 };
 use crate::{
     ApiTokenId, Level, NodeId, RequestId, Timestamp, UserId,
@@ -159,6 +160,9 @@ commands! {
         FillImage(Box<FillImage>) = 96,
         ChangeImage(ChangeImage) = 97,
         RetireImage(RetireImage) = 98,
+        SetRecoveryKey(SetRecoveryKey) = 115,
+        DealSecret(Box<DealSecret>) = 116,
+        AddProjectKey(AddProjectKey) = 117,
     }
 }
 

@@ -52,6 +52,7 @@ impl Change<'_> {
         let network = match spec {
             Spec::Database(database) => &mut database.network,
             Spec::Volume(Volume { share: Some(share), .. }) => &mut share.network,
+            Spec::IscsiExport(export) => &mut export.network,
             Spec::App(app) => {
                 app.groups.get_or_insert_with(|| [home.group].into());
                 &mut app.network
@@ -67,6 +68,7 @@ impl Change<'_> {
 pub(super) fn needs_home(spec: &Spec) -> bool {
     match spec {
         Spec::Database(database) => database.network.is_none(),
+        Spec::IscsiExport(export) => export.network.is_none(),
         Spec::Volume(volume) => volume.share.is_some_and(|share| share.network.is_none()),
         Spec::App(app) => app.network.is_none() || app.groups.is_none(),
         _ => false,
@@ -137,7 +139,10 @@ impl Change<'_> {
             vm: Some(id),
             is_root: true,
             reverts: 0,
+            checks: 0,
+            limits: Default::default(),
             share: None,
+            is_encrypted: self.state.keys.is_enabled(),
         };
         self.make(root_volume_id(id), spec.project, &spec.name, Spec::Volume(volume), Some(id))
     }

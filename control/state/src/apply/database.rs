@@ -40,7 +40,7 @@ use super::{
     check::{clipped, stale, unfit},
 };
 use crate::{
-    State,
+    State, derived,
     feasibility::{self, Room},
     limits::MESSAGE_BYTES_MAX,
 };
@@ -176,14 +176,8 @@ impl Change<'_> {
     pub(super) fn change_database(&mut self, id: ResourceId, before: &Database) {
         let now = self.state.spec_of::<Database>(id).expect("a database that changes is known").resources;
         if now != before.resources {
-            let nodes: Vec<NodeId> = self
-                .state
-                .storage
-                .databases
-                .get(&id)
-                .map(|it| it.members.keys().copied().collect())
-                .unwrap_or_default();
-            for node in nodes {
+            for (node, disk) in self.state.disks_of(Unit::Member(id)) {
+                derived::promise_on(self.state, (node, disk), before.resources.disk_mib, now.disk_mib);
                 let allocated = self.state.derived.allocated.get_mut(&node).expect("a node has its sum");
                 *allocated = allocated.minus(before.resources).plus(now);
             }
@@ -193,7 +187,11 @@ impl Change<'_> {
 
     fn add_member(&mut self, id: ResourceId, node: NodeId) {
         let (epoch, since) = (Epoch(self.index), self.now());
+        let takes = self.state.takes_of_member(id);
+        let disk = self.state.disk_for(Unit::Member(id), node, takes.disk_mib);
+        let disk = disk.filter(|_| self.state.level >= Level::THIRD);
         let member = Member {
+            disk,
             epoch,
             is_confirmed: false,
             is_leaving: false,
@@ -204,6 +202,7 @@ impl Change<'_> {
             sequence: 0,
             health: MemberHealth::default(),
             oom_killed_at: None,
+            is_encrypted: self.state.spec_of::<Database>(id).is_some_and(|it| it.encryption.is_on()),
         };
         let is_first = self.database(id, |status| {
             let is_first = status.members.is_empty();
@@ -213,8 +212,8 @@ impl Change<'_> {
             }
             is_first
         });
-        let takes = self.state.takes_of_member(id);
         self.settle_on(Unit::Member(id), node, takes);
+        derived::promise_on(self.state, (node, disk), 0, takes.disk_mib);
         self.database_event(id, EventKind::MemberAssigned { node });
         if is_first {
             self.database_event(id, EventKind::PrimaryChosen { node });
@@ -249,6 +248,9 @@ impl Change<'_> {
         let takes = self.state.takes_of_member(id);
         let Some(member) = self.database(id, |status| status.members.remove(&node)) else { return };
         self.evict(Unit::Member(id), node, member.epoch, takes);
+        if let Some(eviction) = self.state.evictions.get_mut(&(node, Unit::Member(id))) {
+            eviction.disk = member.disk;
+        }
         self.database_event(id, EventKind::MemberUnassigned { node });
     }
 
@@ -298,6 +300,7 @@ impl Change<'_> {
             (member.phase, member.since) = (phase, now);
         }
         member.message = message;
+        member.is_encrypted |= fact.health.is_encrypted;
         if fact.health.oom_kills > member.health.oom_kills {
             member.oom_killed_at = Some(now);
         }

@@ -64,6 +64,7 @@ mod image;
 mod join_approval;
 mod join_token;
 mod keypair;
+mod keys;
 mod liveness;
 mod node;
 mod permit;
@@ -236,6 +237,7 @@ fn effect(command: &Command) -> &dyn Effect {
     }
     arms! {
         inline:
+        SetRecoveryKey AddProjectKey
         ChangeImage RetireImage
         SetOvercommit CreateJoinToken RevokeJoinToken SetNodeSchedulable DrainNode MarkNodeDown
         MarkNodeUp RemoveNode CreateDepartment DeleteDepartment CreateProject SetQuota
@@ -247,6 +249,7 @@ fn effect(command: &Command) -> &dyn Effect {
         RestoreFromTrash PurgeFromTrash SetTrashRetention SetProtection SetDormant DeleteArchive
         CancelTask ServeShare MoveRouterAddress EndSession SetTotp;
         boxed:
+        DealSecret
         RegisterImage FillImage
         InitCity AdmitNode UpdateNode CreateImage CreateVm CreateResource ChangeResource
         SetDataRules RecordAccess AddDisk ChangeVm Amend CreateApiToken RequestJoin ChangeEgress

@@ -64,6 +64,9 @@ enum Speaker {
 fn speaker(command: &Command) -> Speaker {
     match command {
         Command::Report(batch) => Speaker::Only(batch.node),
+        Command::DealSecret(deal) => Speaker::Only(deal.dealer),
+        Command::AddProjectKey(add) => Speaker::Only(add.node),
+        Command::SetRecoveryKey(_) => Speaker::Owner,
         Command::UpdateNode(update) => Speaker::Node(update.node),
         Command::SetNodeSchedulable(set) => Speaker::Node(set.node),
         Command::DrainNode(drain) => Speaker::Node(drain.node),

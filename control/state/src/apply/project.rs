@@ -1,5 +1,7 @@
 //! Projects and their quotas.
 
+use std::sync::Arc;
+
 use scp_model::{
     EventKind, Kind, ProjectId, Rejection, ResourceKey, Subject, UserId,
     command::{CreateProject, DeleteProject, SetQuota},
@@ -85,6 +87,9 @@ impl Effect for DeleteProject {
         change.state.derived.usage.remove(&self.id);
         change.state.tenancy.projects.remove(&self.id);
         change.state.residency.projects.remove(&self.id);
+        if change.state.keys.projects.contains_key(&self.id) {
+            Arc::make_mut(&mut change.state.keys).projects.remove(&self.id);
+        }
         change.event(subject, Some(self.id), EventKind::ProjectDeleted);
         Ok(())
     }

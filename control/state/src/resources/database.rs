@@ -4,15 +4,14 @@ use std::collections::BTreeSet;
 
 use scp_model::{
     Kind, Level, Rejection, ResourceId, ResourceKey, Resources,
-    database::{Database, MEMBERS_MAX, NAMES_MAX, Outside, RESOURCES_MIN},
+    database::{Database, Encryption, MEMBERS_MAX, NAMES_MAX, Outside, RESOURCES_MIN},
 };
 
 use super::{
     Draft,
     addresses::one_of_each_family,
     external::{external_with_room, free_address},
-    invalid,
-    quota_suffices,
+    invalid, quota_suffices,
 };
 use crate::{
     State,
@@ -34,6 +33,7 @@ pub(super) fn database(state: &State, draft: &Draft<'_>, asked: Database) -> Res
     }
     names_fit(&asked)?;
     settings_fit(&asked)?;
+    encryption_fits(state, before, asked.encryption)?;
     if let Some(before) = before {
         let stays = [
             ("engine", before.engine == asked.engine),
@@ -73,12 +73,16 @@ fn has_room_to_grow(
     before: Resources,
     now: Resources,
 ) -> Result<(), Rejection> {
-    let members = state.storage.databases.get(&id).into_iter().flat_map(|status| status.members.keys());
-    let lacks = members.filter_map(|node| state.nodes.get(node)).filter_map(|node| {
-        let offered = state.offered_by_system(node);
+    let lacks = state.disks_of(scp_model::Unit::Member(id)).into_iter().filter_map(|(node, disk)| {
+        let node = state.nodes.get(&node)?;
+        let mut offered = state.offered_by_system(node);
         let on_added = state.disks_on(node.id).map(|(disk, _)| state.promised_on(node.id, disk)).sum();
         let allocated = state.allocated_on(node.id).minus(state.test_restore_reserve(node.id));
-        let free = offered.minus(allocated.minus(Resources { disk_mib: on_added, ..Resources::default() }));
+        let mut free =
+            offered.minus(allocated.minus(Resources { disk_mib: on_added, ..Resources::default() }));
+        if let Some(added) = disk.and_then(|disk| state.storage.disks.get(&(node.id, disk))) {
+            (offered.disk_mib, free.disk_mib) = (state.offered_on(added), state.free_on(node, disk));
+        }
         Some(format!("{} {}", node.profile.name, shortage(now.minus(before), Room { offered, free })?))
     });
     let lacks: Vec<String> = lacks.collect();
@@ -88,6 +92,18 @@ fn has_room_to_grow(
         what: format!("database {}", database.name),
         why: format!("its members grow where they are, and {}", lacks.join(", and ")),
     })
+}
+
+/// Any other change would change the platform's password, or lose the key of the backups.
+fn encryption_fits(state: &State, before: Option<&Database>, asked: Encryption) -> Result<(), Rejection> {
+    match (before.map(|before| before.encryption), asked) {
+        (None, Encryption::Off) => Ok(()),
+        (Some(before), _) if before == asked => Ok(()),
+        (None, Encryption::FromCreation) | (Some(Encryption::Off), Encryption::Converted) => {
+            state.can_encrypt()
+        }
+        _ => Err(invalid("encrypted", "stays: make another database")),
+    }
 }
 
 /// Only their size: which settings there are may differ between releases, so the API and the members check that.

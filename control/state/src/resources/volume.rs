@@ -11,7 +11,11 @@ use scp_model::{
     volume::{REPLICAS_MAX, SIZE_MIB_MAX, Share, Volume},
 };
 
-use super::{Draft, addresses::{address_in, families}, invalid, quota_suffices};
+use super::{
+    Draft,
+    addresses::{address_in, families},
+    invalid, quota_suffices,
+};
 use crate::State;
 
 /// Volumes of one VM, the one that it boots from among them.
@@ -29,6 +33,9 @@ pub(super) fn volume(state: &State, draft: &Draft<'_>, asked: Volume) -> Result<
         if before.is_root != asked.is_root {
             return Err(invalid("is_root", "stays: make another volume"));
         }
+        if asked.vm.is_some() || asked.share.is_some() || asked.is_reverted_from(before) {
+            super::iscsi::is_not_exported(state, draft.id)?;
+        }
         if asked.is_reverted_from(before) {
             image_fits(state, draft.project, &asked)?;
             before.vm.into_iter().try_for_each(|vm| is_stopped(state, draft.id, vm))?;
@@ -41,6 +48,11 @@ pub(super) fn volume(state: &State, draft: &Draft<'_>, asked: Volume) -> Result<
         }
     } else {
         image_fits(state, draft.project, &asked)?;
+    }
+    match (before.is_some_and(|before| before.is_encrypted), asked.is_encrypted) {
+        (true, false) => return Err(invalid("encrypted", "stays: copy the data to another volume")),
+        (false, true) => state.can_encrypt()?,
+        (true, true) | (false, false) => {}
     }
     let old_vm = before.and_then(|before| before.vm);
     if asked.vm != old_vm {
@@ -124,7 +136,8 @@ fn has_room_to_grow(state: &State, id: ResourceId, growth_mib: u64) -> Result<()
 
 fn image_fits(state: &State, project: Option<ProjectId>, asked: &Volume) -> Result<(), Rejection> {
     let Some(id) = asked.image else { return Ok(()) };
-    let image = state.usable_image(id, project.ok_or(Rejection::NotFound { subject: Subject::Image(id) })?)?;
+    let image =
+        state.usable_image(id, project.ok_or(Rejection::NotFound { subject: Subject::Image(id) })?)?;
     let needs = image.disk_mib_min();
     match needs > asked.size_mib {
         true => Err(invalid("size_mib", format!("image {} needs {needs} MiB", image.name))),

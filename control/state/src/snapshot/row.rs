@@ -3,7 +3,7 @@
 use std::collections::BTreeMap;
 
 use scp_model::{
-    Answer, Country, Digest, DiskId, Epoch, Event, ImageId, Kind, Level, NodeId, ProjectId, RequestId,
+    Answer, Country, Digest, DiskId, Epoch, Event, ImageId, Kind, Level, NodeId, ProjectId, PublicKey, RequestId,
     ResourceId, Resources, Subject, Timestamp, VmId,
     annotation::Annotations,
     app::status::AppStatus,
@@ -12,6 +12,7 @@ use scp_model::{
     flavor::Flavor,
     holding::{Held, Holding, PastHolding},
     image::{Image, Origin, ReplicaStatus},
+    keys::{Dealing, ProjectKey},
     label::Labels,
     node::Node,
     residency::{DataClass, LegalBasis, Residency},
@@ -75,6 +76,9 @@ pub(super) enum Row {
     App(ResourceId, Box<AppStatus>),
     RouterNode(NodeId),
     Annotations(Subject, Box<Annotations>),
+    RecoveryKey(PublicKey),
+    Dealing(Box<Dealing>),
+    ProjectKey(ProjectId, ProjectKey),
 }
 
 /// The eviction of a VM, as the first level has it.
@@ -132,6 +136,9 @@ pub(super) enum RowOf<'a> {
     App(ResourceId, &'a AppStatus),
     RouterNode(NodeId),
     Annotations(Subject, &'a Annotations),
+    RecoveryKey(&'a PublicKey),
+    Dealing(&'a Dealing),
+    ProjectKey(ProjectId, &'a ProjectKey),
 }
 
 /// What is there once.

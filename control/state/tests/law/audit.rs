@@ -2,7 +2,8 @@
 
 use scp_model::{
     Actor, Command, NodeId, Proposal, RequestId, Subject, Timestamp,
-    command::{Amend, SetTotp},
+    command::{AddProjectKey, Amend, DealSecret, SetTotp},
+    keys::{Dealing, ProjectKey, Wrapped},
     tenancy::TotpSecret,
 };
 use scp_state::State;
@@ -17,6 +18,7 @@ fn a_link_holds_no_totp_secret() {
         tag: Some(1),
         labels: Default::default(),
         command: Some(set.clone()),
+        annotations: None,
     };
     for command in [set, Command::Amend(Box::new(amend))] {
         let (mut state, request) = (State::default(), RequestId::from_u128(1));
@@ -26,5 +28,28 @@ fn a_link_holds_no_totp_secret() {
         assert!(!kept.windows(secret.len()).any(|bytes| bytes == secret));
         assert_eq!(audited.before.head_after(1, &kept, &audited.note), state.audit_head);
         scp_codec::from_payload::<Proposal>(&kept).expect("searches can read it");
+    }
+}
+
+#[test]
+fn a_link_holds_no_wrapped_key() {
+    let (node, wrapped) = (NodeId(1), Wrapped(vec![0xa7; 60]));
+    let dealing = Dealing {
+        generation: 2,
+        check: Default::default(),
+        threshold: 1,
+        holders: Default::default(),
+        recovery_key: Default::default(),
+        sealed: wrapped.clone(),
+        former: [(1, wrapped.clone())].into(),
+    };
+    let add = AddProjectKey { node, project: Default::default(), key: ProjectKey { generation: 1, wrapped } };
+    for command in
+        [Command::DealSecret(Box::new(DealSecret { dealer: node, dealing })), Command::AddProjectKey(add)]
+    {
+        let (request, actor) = (RequestId::from_u128(1), Actor::Node(node));
+        let applied = State::default().apply(1, &Proposal { request, actor, time: Timestamp(5), command });
+        let kept = applied.audit.and_then(|audited| audited.redacted).expect("the command has a key");
+        assert!(!kept.windows(8).any(|bytes| bytes == [0xa7; 8]));
     }
 }

@@ -4,6 +4,7 @@
 mod apps;
 pub mod coverage;
 mod images;
+mod keys;
 mod networks;
 pub mod nodes;
 pub mod residency;
@@ -306,7 +307,12 @@ impl World {
         }
         for (id, status) in &self.state.storage.databases {
             let member = |(node, member): (&NodeId, &Member)| {
-                format!("{node} {}{:?}", if member.is_confirmed { "confirmed, " } else { "" }, member.phase)
+                let disk = member.disk.map_or_else(String::new, |disk| format!(" on disk {disk}"));
+                format!(
+                    "{node} {}{:?}{disk}",
+                    if member.is_confirmed { "confirmed, " } else { "" },
+                    member.phase
+                )
             };
             let members = status.members.iter().map(member).collect::<Vec<_>>().join("; ");
             let primary = status.primary.map_or_else(|| "nobody".into(), |primary| primary.to_string());

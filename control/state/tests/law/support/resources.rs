@@ -179,7 +179,9 @@ fn member_report(world: &mut World, line: &Line<'_>) -> Option<Report> {
     };
     let (configured, needs_restart) =
         (line.number("configured").unwrap_or(0), line.setting("restart").is_some());
-    let (sequence, health) = (0, MemberHealth { configured, needs_restart, ..MemberHealth::default() });
+    let is_encrypted = line.setting("encrypted").is_some();
+    let (sequence, health) =
+        (0, MemberHealth { configured, needs_restart, is_encrypted, ..MemberHealth::default() });
     Some(Report::Member(MemberFact { database, epoch, generation: 1, revision, run, sequence, health }))
 }
 
@@ -189,7 +191,8 @@ pub fn report(world: &mut World, line: &Line<'_>) -> Option<Report> {
         return Some(report);
     }
     let what = line.subject(1);
-    if !["sync", "truncated", "missing", "head-lost", "head-closed", "head-gone", "copy-gone"].contains(&what)
+    if !["sync", "blocks", "truncated", "missing", "head-lost", "head-closed", "head-gone", "copy-gone"]
+        .contains(&what)
     {
         return None;
     }
@@ -205,6 +208,15 @@ pub fn report(world: &mut World, line: &Line<'_>) -> Option<Report> {
         "truncated" | "missing" => {
             let defect = Some(if what == "missing" { Defect::Missing } else { Defect::Truncated });
             Report::ReplicaChecked { volume, revision: status.revision, defect }
+        }
+        "blocks" => {
+            let replica = status.replicas.get(&world.node(line.subject(0)));
+            let storage = scp_model::volume::ReplicaStorage {
+                format: Some(scp_model::volume::ReplicaFormat::Plain),
+                damaged_blocks: line.number("damaged").unwrap_or(0),
+                ..Default::default()
+            };
+            Report::ReplicaStorage { volume, epoch: replica.map_or(Epoch(0), |it| it.epoch), storage }
         }
         "head-lost" => Report::HeadLost { volume, epoch },
         "head-closed" => Report::HeadClosed { volume, epoch },
@@ -285,6 +297,7 @@ fn database_spec(line: &Line<'_>) -> Database {
         full_after: Timestamp(0),
         from: None,
         locale: line.setting("locale").map(str::to_owned),
+        encryption: super::keys::encryption(line),
         settings: line.setting("work_mem").map(|it| ("work_mem".into(), it.into())).into_iter().collect(),
     }
 }
@@ -361,7 +374,16 @@ fn spec(world: &mut World, line: &Line<'_>) -> Spec {
         Kind::Certificate => Spec::Certificate(apps::certificate(line)),
         Kind::AppSettings => Spec::AppSettings(apps::settings(world, line)),
         Kind::ServerGroup => Spec::ServerGroup(vm_control::group(line)),
+        Kind::IscsiExport => Spec::IscsiExport(iscsi_export(world, line)),
     }
+}
+
+/// `volume=archive allow=198.51.100.0/24 address=192.0.2.5`.
+fn iscsi_export(world: &mut World, line: &Line<'_>) -> scp_model::iscsi::IscsiExport {
+    let volume = id(world, Kind::Volume, line.setting("volume").expect("volume=…"));
+    let allow = list(line, "allow").into_iter().map(|text| text.parse().expect("a range")).collect();
+    let address = line.setting("address").map(|text| text.parse().expect("an address"));
+    scp_model::iscsi::IscsiExport { address, ..scp_model::iscsi::IscsiExport::new(volume, allow) }
 }
 
 fn volume(world: &mut World, line: &Line<'_>) -> Volume {
@@ -372,7 +394,10 @@ fn volume(world: &mut World, line: &Line<'_>) -> Volume {
         vm: line.setting("vm").map(|vm| VmId::from_u128(world.number("vm", vm))),
         is_root: line.setting("root") == Some("yes"),
         reverts: line.number("reverts").unwrap_or(0),
+        checks: line.number("checks").unwrap_or(0),
+        limits: scp_model::volume::IoLimits { iops: line.number("iops").unwrap_or(0) as u32, mib_per_s: 0 },
         share: line.setting("share").map(|_| Share::default()),
+        is_encrypted: line.setting("encrypted").is_some(),
     }
 }
 

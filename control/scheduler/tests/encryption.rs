@@ -1,0 +1,128 @@
+//! The members of a database are encrypted one at a time, and never while they are the primary.
+
+#[path = "town/mod.rs"]
+mod town;
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use scp_model::{
+    Actor, Command, Digest, NodeId, PublicKey, Report, ResourceId, Resources, Timestamp,
+    command::{ChangeResource, CreateResource, DealSecret, SetRecoveryKey},
+    database::{Backup, Database, Durability, Encryption, Engine, MemberHealth, Position},
+    fact::{MemberFact, MemberRun},
+    keys::{Dealing, Wrapped},
+    op::Role,
+    resource::Spec,
+};
+use scp_scheduler::View;
+use town::{PROJECT, Town};
+
+const SHOP: ResourceId = ResourceId::from_u128(1);
+
+fn city() -> Town {
+    let mut town = Town::new(&town::node("n1"));
+    ["n2", "n3"].iter().for_each(|name| town.join(&town::node(name)));
+    town.rise();
+    town.rise_to(3);
+    for name in ["n1", "n2", "n3"] {
+        town.report(name, vec![Report::Engines([(Engine::Postgres, "15".into())].into())]);
+    }
+    let (dealer, key) = (town.node("n1"), PublicKey([1; 32]));
+    town.lead(Command::SetRecoveryKey(SetRecoveryKey { key, replaces: None })).expect("it is the first");
+    let dealing = Dealing {
+        generation: 1,
+        check: Digest([1; 32]),
+        threshold: 1,
+        holders: [(dealer, Digest([2; 32]))].into(),
+        recovery_key: key,
+        sealed: Wrapped(vec![3]),
+        former: BTreeMap::new(),
+    };
+    let deal = Command::DealSecret(Box::new(DealSecret { dealer, dealing }));
+    town.propose(Actor::Node(dealer), deal).expect("it is the first");
+    town
+}
+
+fn database(encryption: Encryption) -> Spec {
+    Spec::Database(Database {
+        engine: Engine::Postgres,
+        members: 3,
+        resources: Resources { vcpus: 1, memory_mib: 256, disk_mib: 1024 },
+        durability: Durability::Replicated,
+        network: None,
+        addresses: BTreeSet::new(),
+        users: BTreeMap::new(),
+        schemas: BTreeSet::new(),
+        extensions: BTreeSet::new(),
+        secret: Digest([7; 32]),
+        restarts: 0,
+        outside: None,
+        full_after: Timestamp(0),
+        from: None,
+        locale: None,
+        settings: BTreeMap::new(),
+        encryption,
+    })
+}
+
+/// A member asks for its turn as the driver does, and has converted by the round after it got it.
+fn round(town: &mut Town, generation: u64, converted: &mut Vec<NodeId>) {
+    town.pass_ms(1_000);
+    let (suspicions, heard, servers_there) = Default::default();
+    let view = View {
+        now: town.now,
+        me: town.node("n1"),
+        leader_since: Timestamp(0),
+        suspicions,
+        heard,
+        servers_there,
+    };
+    scp_scheduler::plan(&town.state, &view)
+        .into_iter()
+        .for_each(|command| town.lead(command).expect("it fits"));
+    let status = town.state.storage.databases[&SHOP].clone();
+    assert!(status.restarting.is_none() || status.restarting != status.primary);
+    converted.extend(status.restarting.filter(|node| !converted.contains(node)));
+    for (node, member) in &status.members {
+        let run = match town.state.role_of(SHOP, *node).expect("a member has a role") {
+            Role::Primary { others: level, .. } => {
+                let (lost, backup) = (BTreeSet::new(), Backup::default());
+                MemberRun::Serving { settled: generation, warning: None, level, lost, backup }
+            }
+            Role::Replica { .. } => MemberRun::Following(Position::default()),
+            Role::Halted | Role::Dormant => MemberRun::Halted(Position::default()),
+        };
+        let is_encrypted = converted.contains(node);
+        let needs_restart = generation > 1 && !is_encrypted && matches!(run, MemberRun::Following(_));
+        let health =
+            MemberHealth { configured: generation, needs_restart, is_encrypted, ..MemberHealth::default() };
+        let (epoch, revision) = (member.epoch, town.state.storage.databases[&SHOP].revision);
+        let fact = MemberFact { database: SHOP, epoch, generation, revision, run, sequence: 0, health };
+        let name = town.node_name(*node).to_owned();
+        town.report(&name, vec![Report::Member(fact)]);
+    }
+}
+
+#[test]
+fn the_primary_hands_over_once_and_is_encrypted_last() {
+    let (mut town, mut converted) = (city(), Vec::new());
+    let spec = database(Encryption::Off);
+    let create = CreateResource { id: SHOP, name: town::name("shop"), project: Some(PROJECT), spec };
+    town.lead(Command::CreateResource(Box::new(create))).expect("it is within the quota");
+    (0..10).for_each(|_| round(&mut town, 1, &mut converted));
+    let before = town.state.storage.databases[&SHOP].clone();
+    assert_eq!((before.confirmed().count(), converted.len()), (2, 0));
+
+    let change = ChangeResource { id: SHOP, basis: 1, spec: database(Encryption::Converted) };
+    town.lead(Command::ChangeResource(Box::new(change))).expect("the city has a secret");
+    let mut primaries = vec![before.primary];
+    for _ in 0..20 {
+        round(&mut town, 2, &mut converted);
+        assert!(converted.len() == 3 || !town.state.is_configured(SHOP));
+        primaries.push(town.state.storage.databases[&SHOP].primary);
+    }
+    primaries.retain(Option::is_some);
+    primaries.dedup();
+    assert_eq!((converted.len(), converted.last().copied(), primaries.len()), (3, before.primary, 2));
+    assert!(town.state.is_configured(SHOP));
+}

@@ -1,0 +1,54 @@
+//! Queries about the keys of encryption at rest.
+
+use std::collections::BTreeSet;
+
+use scp_model::{
+    Kind, NodeId, ProjectId, Rejection, ResourceId, ResourceKey,
+    keys::KeyName,
+    resource::{Resource, Spec},
+};
+
+use crate::State;
+
+fn is_encrypted(resource: &Resource) -> bool {
+    match &resource.spec {
+        Spec::Volume(volume) => volume.is_encrypted,
+        Spec::Database(database) => database.encryption.is_on(),
+        _ => false,
+    }
+}
+
+impl State {
+    /// None: the volume is not encrypted.
+    pub fn key_of_volume(&self, id: ResourceId) -> Option<KeyName> {
+        let volume = self.resources.get(&ResourceKey { kind: Kind::Volume, id })?;
+        Some(KeyName { project: volume.project.filter(|_| is_encrypted(volume))?, resource: id })
+    }
+
+    /// Projects that have something to encrypt, and no key yet.
+    pub fn projects_without_key(&self) -> BTreeSet<ProjectId> {
+        let stored =
+            [Kind::Volume, Kind::Database].into_iter().flat_map(|it| self.resources_and_trash_of(it));
+        let projects =
+            stored.filter(|resource| is_encrypted(resource)).filter_map(|resource| resource.project);
+        // The password of an iSCSI export is derived from the key too.
+        let projects =
+            projects.chain(self.resources_of(Kind::IscsiExport).filter_map(|export| export.project));
+        projects.filter(|project| !self.keys.projects.contains_key(project)).collect()
+    }
+
+    /// Whether too few members would hold a share of the city's secret without this node.
+    pub fn needs_share_of(&self, node: NodeId) -> bool {
+        self.keys.dealing.as_ref().is_some_and(|dealing| {
+            let others = dealing.holders.keys().filter(|it| **it != node && self.nodes.contains_key(*it));
+            dealing.holders.contains_key(&node) && others.count() < usize::from(dealing.threshold)
+        })
+    }
+
+    /// That something can be encrypted from now on.
+    pub(crate) fn can_encrypt(&self) -> Result<(), Rejection> {
+        let why = "the city has no recovery code yet. An administrator creates one: scpctl encryption enable";
+        let refused = || Rejection::Invalid { field: "encrypted".into(), why: why.into() };
+        self.keys.is_enabled().then_some(()).ok_or_else(refused)
+    }
+}

@@ -1,0 +1,60 @@
+//! Script commands for the keys of encryption at rest.
+
+use scp_model::{
+    Actor, Command, Digest, ProjectId, PublicKey,
+    command::{AddProjectKey, DealSecret, SetRecoveryKey},
+    database::Encryption,
+    keys::{Dealing, ProjectKey, Wrapped},
+};
+
+use super::{Line, World};
+
+fn list<'a>(line: &Line<'a>, key: &str) -> impl Iterator<Item = &'a str> + use<'a> {
+    line.settings.get(key).copied().unwrap_or_default().split(',').filter(|it| !it.is_empty())
+}
+
+fn recovery_key(word: &str) -> PublicKey {
+    PublicKey([word.as_bytes()[0]; 32])
+}
+
+/// `encrypted=yes` or `encrypted=converted`.
+pub fn encryption(line: &Line<'_>) -> Encryption {
+    match line.setting("encrypted") {
+        None => Encryption::Off,
+        Some("converted") => Encryption::Converted,
+        Some(_) => Encryption::FromCreation,
+    }
+}
+
+/// `recovery-key x replaces=y`, `deal 2 holders=a,b threshold=1 code=x former=1`, `project-key default generation=2`.
+pub fn command(world: &mut World, line: &Line<'_>, root: Actor) -> Option<(Command, Actor)> {
+    let wrapped = || Wrapped(vec![7; 60]);
+    Some(match line.verb {
+        "recovery-key" => {
+            let (key, replaces) = (recovery_key(line.subject(0)), line.setting("replaces").map(recovery_key));
+            (Command::SetRecoveryKey(SetRecoveryKey { key, replaces }), root)
+        }
+        "deal" => {
+            let dealing = Dealing {
+                generation: line.subject(0).parse().expect("a generation"),
+                check: Digest([1; 32]),
+                threshold: u8::try_from(line.number("threshold").unwrap_or(1)).expect("a few"),
+                holders: list(line, "holders").map(|name| (world.node(name), Digest([2; 32]))).collect(),
+                recovery_key: recovery_key(line.setting("code").unwrap_or("x")),
+                sealed: wrapped(),
+                former: list(line, "former")
+                    .map(|it| (it.parse().expect("a generation"), wrapped()))
+                    .collect(),
+            };
+            let dealer = world.node("a");
+            (Command::DealSecret(Box::new(DealSecret { dealer, dealing })), Actor::Node(dealer))
+        }
+        "project-key" => {
+            let (node, project) =
+                (world.node("a"), ProjectId::from_u128(world.number("project", line.subject(0))));
+            let key = ProjectKey { generation: line.number("generation").unwrap_or(1), wrapped: wrapped() };
+            (Command::AddProjectKey(AddProjectKey { node, project, key }), Actor::Node(node))
+        }
+        _ => return None,
+    })
+}

@@ -20,7 +20,7 @@ use scp_model::{
     database::{Activity, Engine, MemberHealth},
     endpoint::Endpoints,
     fact::{MemberFact, MemberRun},
-    op::EnsureMember,
+    op::{EnsureMember, Role},
 };
 use scp_sandbox::Sandboxes;
 use tokio::{
@@ -39,6 +39,7 @@ use crate::{
     place::MemberHome,
     proxy,
     reach::{ConnectionKind, Way},
+    secrets::Secrets,
     silence::ProxySilence,
     storage, tls, version,
 };
@@ -61,6 +62,7 @@ pub struct Config {
     pub gate_port: u16,
     /// The program that can be the proxy.
     pub program: PathBuf,
+    pub keys: scp_host::keys::Keyring,
 }
 
 struct Running {
@@ -194,7 +196,7 @@ impl Databases {
     }
 
     async fn ensure_proxy(&self) -> io::Result<()> {
-        let Config { paths, identity, me, gate_port, program } = &self.config;
+        let Config { paths, identity, me, gate_port, program, .. } = &self.config;
         make_dir(&paths.run)?;
         let (pid, log) = (paths.run.join("proxy.pid"), paths.run.join("proxy.log"));
         let config = proxy::Config {
@@ -242,6 +244,11 @@ impl Databases {
         if let Some(newest) = epochs.into_iter().max().filter(|newest| *newest > order.epoch) {
             return Err(DriverError::Fenced { doing, got: order.epoch.0, granted: newest.0 });
         }
+        if order.role != Role::Dormant {
+            // An engine that runs goes on with its last order.
+            Secrets::of(&self.config.keys, order)
+                .map_err(|locked| DriverError::retryable(doing.clone(), locked))?;
+        }
         let mut said = self.order(order).map_err(|known| DriverError::Fenced {
             doing: doing.clone(),
             got: order.revision,
@@ -277,6 +284,8 @@ impl Databases {
             database: order.database,
             epoch: order.epoch,
             vaults: self.vaults(),
+            keys: self.config.keys.clone(),
+            disk: order.disk,
         };
         let (shows, engine) = watch::channel(None);
         let tells = Tells { facts: self.facts.clone(), said: tells, engine: shows };
@@ -294,10 +303,15 @@ impl Databases {
         }
         self.members().retain(|(known, epoch), _| *known != id || *epoch > up_to);
         let removed = async {
-            for epoch in epochs {
+            for epoch in &epochs {
                 self.sandboxes.remove(&format!("{id}-{}", epoch.0)).await?;
             }
             storage::release(&paths.mounted(id)).await?;
+            // Also of `up_to`, whose directory a restored system disk may lack.
+            epochs
+                .iter()
+                .chain([&up_to])
+                .try_for_each(|epoch| crate::added_disk::remove(paths, id, *epoch))?;
             for dir in [paths.running(id), paths.database(id)] {
                 match fs::remove_dir_all(&dir) {
                     Err(error) if error.kind() != io::ErrorKind::NotFound => return Err(error),

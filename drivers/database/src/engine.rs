@@ -33,6 +33,7 @@ use scp_sandbox::Sandboxes;
 use sha2::{Digest as _, Sha256};
 use tokio::{sync::watch, time::timeout};
 
+use crate::secrets::{BackupKeys, Secrets};
 use crate::{backup::source::BackupSource, mariadb::MariaDb, postgres::Postgres, reach};
 
 /// Where a replica finds its primary, inside its sandbox: the proxy listens there.
@@ -46,8 +47,8 @@ pub(crate) const LOOK_EVERY: Duration = Duration::from_millis(10);
 /// The platform's own user.
 pub(crate) const ADMIN: &str = "scp";
 
-/// A member's place on this node.
-#[derive(Debug, Clone)]
+/// A member's place on this node. It is no `Debug`, because it has secrets.
+#[derive(Clone)]
 pub(crate) struct Site {
     pub(crate) sandboxes: Sandboxes,
     /// Of the sandbox.
@@ -61,13 +62,20 @@ pub(crate) struct Site {
     pub(crate) resources: Resources,
     /// Those of the database's owner.
     pub(crate) settings: watch::Receiver<Settings>,
+    /// [`Secrets::password`] of the database whose data the engine has.
     pub(crate) secret: Digest,
+    /// They change with a conversion.
+    pub(crate) secrets: watch::Receiver<Secrets>,
     pub(crate) database: ResourceId,
     /// Where the proxy of this node is found.
     pub(crate) run: PathBuf,
 }
 
 impl Site {
+    pub(crate) fn backup_keys(&self) -> BackupKeys {
+        self.secrets.borrow().backups
+    }
+
     /// Those of the owner's settings that are valid for the engine's memory.
     pub(crate) fn valid_settings(&self, engine: database::Engine) -> Vec<(&'static Setting, String)> {
         settings::valid(engine, &self.settings.borrow(), self.resources.memory_mib)

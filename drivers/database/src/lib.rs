@@ -19,6 +19,7 @@
 //! - The proxy exits: its clients are disconnected and reconnect; `scpd` restarts it.
 //! - A former primary returns: its unacknowledged transactions are rolled back, or it is cloned again.
 
+mod added_disk;
 mod backup;
 mod clients;
 pub mod driver;
@@ -33,6 +34,7 @@ pub mod proof;
 pub mod proxy;
 pub mod reach;
 mod route;
+mod secrets;
 mod session;
 pub mod silence;
 mod storage;

@@ -14,6 +14,7 @@
 //! - A member with outdated data (see [`sequence`]) accepts no writes and reports no position until it is cloned again.
 //! - A former primary's diverged transactions are saved before they are discarded.
 
+mod disk;
 mod dormant;
 mod lead;
 mod monitor;
@@ -42,12 +43,14 @@ use tokio::{
     time::Instant,
 };
 
-use self::{monitor::Monitor, replica::Outage, sequence::Sequence, tuning::Tuning};
+use self::{disk::DiskState, monitor::Monitor, replica::Outage, sequence::Sequence, tuning::Tuning};
 use crate::{
     backup::{self, Keeper, Standby, aside},
     engine::{Engine, Mode, Site, engine_of},
     place::{MemberHome, Note, bound, free_ids},
-    proof, storage, version,
+    proof,
+    secrets::Secrets,
+    storage, version,
 };
 
 /// A process that ends is started again so soon, and a replica that is away is noticed.
@@ -74,13 +77,10 @@ pub(crate) async fn run(
     let mut member = None;
     loop {
         let order = orders.borrow_and_update().clone();
-        if order.role == Role::Dormant {
+        if let Some(run) = dormant::reason(&place, &order.role) {
             engine.send_replace(None);
-            let is_stopped = dormant::stop(&place, member.take()).await;
-            said.send_modify(|fact| {
-                (fact.generation, fact.revision, fact.run) =
-                    (order.generation, order.revision, MemberRun::Starting);
-            });
+            let is_stopped = dormant::stop(&place, member.take()).await && order.role == Role::Dormant;
+            dormant::report(&order, run, &said, &facts);
             tokio::select! {
                 changed = orders.changed() => if changed.is_err() { return },
                 () = tokio::time::sleep(PAUSE), if !is_stopped => {}
@@ -164,6 +164,7 @@ struct Member {
     has_read_log: bool,
     monitor: Monitor,
     tuning: Tuning,
+    disk: DiskState,
     /// Since when a primary knows that it is to restart its engine.
     restart_since: Option<Instant>,
     /// Since when a primary that has begun keeps clients waiting.
@@ -199,6 +200,7 @@ impl Member {
             has_read_log: false,
             monitor: Monitor::default(),
             tuning: Tuning::default(),
+            disk: DiskState::default(),
             restart_since: None,
             held_since: None,
             bringing: None,
@@ -252,6 +254,7 @@ impl Member {
             oom_kills: self.note.as_ref().map_or(0, |note| note.oom_kills),
             configured: self.tuning.configured,
             needs_restart: self.tuning.needs_restart,
+            is_encrypted: self.disk.mounted.is_encrypted,
             ..self.monitor.health()
         }
     }
@@ -309,14 +312,14 @@ impl Member {
             note.write(&dir)?;
             self.note = Some(note);
         }
-        let first_id = self.note().first_id;
-        let (data, owner) = (self.place.paths.mounted(order.database), first_id + USER);
+        let data = self.place.paths.mounted(order.database);
         self.count_oom_kills()?;
         if storage::is_lost(&self.place.image(), &data)? {
+            self.place.require_disk()?;
             self.keep(|note| note.is_made = false)?;
             storage::keep_damaged(&self.place.image())?;
         }
-        storage::ensure(&self.place.image(), order.resources.disk_mib, &data, owner).await?;
+        self.prepare_disk(order).await?;
         self.tuning
             .settings
             .send_if_modified(|known| std::mem::replace(known, order.settings.clone()) != *known);
@@ -364,7 +367,8 @@ impl Member {
             me: self.place.me,
             resources: order.resources,
             settings: self.tuning.settings.subscribe(),
-            secret: order.secret,
+            secret: self.disk.secrets.borrow().password,
+            secrets: self.disk.secrets.subscribe(),
             database: order.database,
             run: self.place.paths.run.clone(),
         };
@@ -413,8 +417,10 @@ impl Member {
     async fn restore(&self, order: &EnsureMember, from: &Restore) -> io::Result<()> {
         let site = self.site.clone().expect("a member that is prepared has its site");
         let (logs, password) = (site.data.join("restore"), site.password());
-        let engine = engine_of(order.engine, Site { secret: from.secret, ..site }.with_default_settings());
-        backup::restore(&self.place.vaults, from, &*engine, &password, &logs).await
+        let source = Secrets::of_source(&self.place.keys, order, from).map_err(io::Error::other)?;
+        let engine =
+            engine_of(order.engine, Site { secret: source.password, ..site }.with_default_settings());
+        backup::restore(&self.place.vaults, from, source.backups, &*engine, &password, &logs).await
     }
 
     /// Users, databases and extensions, as they were asked for.
@@ -443,7 +449,7 @@ impl Member {
             self.bringing = Some(tokio::spawn(aside::bring(
                 self.place.vaults.clone(),
                 order.database,
-                order.secret,
+                self.disk.secrets.borrow().backups,
                 dir,
             )));
         }

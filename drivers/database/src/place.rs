@@ -56,7 +56,10 @@ pub(crate) struct MemberHome {
     pub(crate) me: NodeId,
     pub(crate) database: ResourceId,
     pub(crate) epoch: Epoch,
+    /// None: its data is on the system disk.
+    pub(crate) disk: Option<scp_model::DiskId>,
     pub(crate) vaults: Vaults,
+    pub(crate) keys: scp_host::keys::Keyring,
 }
 
 impl MemberHome {
@@ -66,7 +69,7 @@ impl MemberHome {
 
     /// The file that holds the member's file system.
     pub(crate) fn image(&self) -> PathBuf {
-        self.dir().join("disk.img")
+        self.data_dir().join("disk.img")
     }
 
     /// What only this member had waits there for a vault.

@@ -1,24 +1,51 @@
 //! A member's storage: its own file system in an image file on the node, so a tenant can fill only that one. The file system is
-//! XFS, which can grow while mounted.
+//! XFS, which can grow while mounted, or ext4 if it is [`encrypted`].
 //!
 //! The engine owns the files, and `scpd` reads and writes some of them as root. The mount therefore has `nosymfollow`: the kernel
 //! follows no symbolic link in it.
+
+pub(crate) mod encrypted;
 
 use std::{
     fs, io,
     os::unix::fs::{FileExt, MetadataExt, PermissionsExt, chown},
     path::Path,
+    process::Output,
 };
 
-use scp_host::file::make_dir;
+use scp_host::{file::make_dir, keys::VolumeKey};
 use tokio::process::Command;
 
 const MOUNT_OPTIONS: &str = "nosuid,nodev,noatime,nosymfollow";
 /// The flag by which `statvfs` shows `nosymfollow`.
 const ST_NOSYMFOLLOW: u64 = 0x2000;
 
+/// In ext4's superblock, and what `statfs` reports for it.
+const EXT4_MAGIC: u16 = 0xef53;
+
+/// A member's disk as it is to be.
+#[derive(Clone, Copy)]
+pub(crate) struct Disk<'a> {
+    pub(crate) image: &'a Path,
+    pub(crate) size_mib: u64,
+    pub(crate) at: &'a Path,
+    pub(crate) owner: u32,
+    /// With a key, a new image is encrypted. An existing one stays as it is.
+    pub(crate) key: Option<&'a VolumeKey>,
+}
+
+#[derive(Debug, Clone, Copy, Default)]
+pub(crate) struct Mounted {
+    pub(crate) is_encrypted: bool,
+    /// It gets its new size when it is mounted again.
+    pub(crate) needs_remount: bool,
+}
+
 async fn tool(program: &str, words: &[&str]) -> io::Result<String> {
-    let done = Command::new(program).args(words).output().await?;
+    output_of(program, &Command::new(program).args(words).output().await?)
+}
+
+fn output_of(program: &str, done: &Output) -> io::Result<String> {
     if done.status.success() {
         return Ok(String::from_utf8_lossy(&done.stdout).into_owned());
     }
@@ -36,21 +63,44 @@ fn is_mounted(at: &Path) -> bool {
     device(at).is_some_and(|own| Some(own) != above)
 }
 
+struct Superblock {
+    is_ext4: bool,
+    size_bytes: u64,
+}
+
+impl Superblock {
+    /// None: the image has neither XFS nor ext4.
+    fn read(image: &Path) -> io::Result<Option<Self>> {
+        let mut start = [0; 2048];
+        fs::File::open(image)?.read_exact_at(&mut start, 0)?;
+        let digit = |number: u64, byte: &u8| number << 8 | u64::from(*byte);
+        let xfs = |at: usize, bytes: usize| start[at..at + bytes].iter().fold(0, digit);
+        let ext4 = |at: usize, bytes: usize| start[1024 + at..][..bytes].iter().rev().fold(0, digit);
+        Ok(if start.starts_with(b"XFSB") {
+            Some(Self { is_ext4: false, size_bytes: xfs(8, 8).saturating_mul(xfs(4, 4)) })
+        } else {
+            let blocks = ext4(0x150, 4) << 32 | ext4(0x4, 4);
+            let is_ext4 = ext4(0x38, 2) == u64::from(EXT4_MAGIC);
+            is_ext4.then_some(Self { is_ext4, size_bytes: blocks.saturating_mul(4096) })
+        })
+    }
+}
+
+fn is_encrypted(image: &Path, at: &Path) -> io::Result<bool> {
+    match is_mounted(at) {
+        true => Ok(rustix::fs::statfs(at)?.f_type == rustix::fs::FsWord::from(EXT4_MAGIC)),
+        false => Ok(Superblock::read(image)?.is_some_and(|superblock| superblock.is_ext4)),
+    }
+}
+
 /// Whether an image that is not mounted at `at` is missing, has no file system, or is shorter than its file system.
 pub(crate) fn is_lost(image: &Path, at: &Path) -> io::Result<bool> {
     if is_mounted(at) {
         return Ok(false);
     }
-    let (mut magic, mut block_bytes, mut blocks) = ([0; 4], [0; 4], [0; 8]);
-    let read_superblock = fs::File::open(image).and_then(|file| {
-        file.read_exact_at(&mut magic, 0)?;
-        file.read_exact_at(&mut block_bytes, 4)?;
-        file.read_exact_at(&mut blocks, 8)?;
-        Ok(file.metadata()?.len())
-    });
-    let size = u64::from_be_bytes(blocks).saturating_mul(u32::from_be_bytes(block_bytes).into());
-    match read_superblock {
-        Ok(length) => Ok(magic != *b"XFSB" || length < size),
+    match Superblock::read(image) {
+        Ok(None) => Ok(true),
+        Ok(Some(superblock)) => Ok(fs::metadata(image)?.len() < superblock.size_bytes),
         Err(error) if matches!(error.kind(), io::ErrorKind::NotFound | io::ErrorKind::UnexpectedEof) => {
             Ok(true)
         }
@@ -69,17 +119,24 @@ pub(crate) fn discard_damaged(image: &Path) -> io::Result<()> {
 }
 
 /// Has it there, of that size, mounted and owned by that user.
-pub(crate) async fn ensure(image: &Path, size_mib: u64, at: &Path, owner: u32) -> io::Result<()> {
+pub(crate) async fn ensure(disk: &Disk<'_>) -> io::Result<Mounted> {
+    let Disk { image, size_mib, at, owner, key } = *disk;
     let size = size_mib << 20;
     if !image.exists() {
         let half = image.with_extension("half");
         fs::File::create(&half)?.set_len(size)?;
-        tool("mkfs.xfs", &["-q", text(&half)?]).await?;
+        match key {
+            Some(_) => encrypted::make(&half).await?,
+            None => drop(tool("mkfs.xfs", &["-q", text(&half)?]).await?),
+        }
         fs::rename(&half, image)?;
     }
     if fs::metadata(image)?.mode() & 0o077 != 0 {
         // Also one that release 0.2 created.
         fs::set_permissions(image, fs::Permissions::from_mode(0o600))?;
+    }
+    if is_encrypted(image, at)? {
+        return encrypted::ensure(disk).await;
     }
     if !is_mounted(at) {
         make_dir(at)?;
@@ -100,11 +157,17 @@ pub(crate) async fn ensure(image: &Path, size_mib: u64, at: &Path, owner: u32) -
         tool("xfs_growfs", &[text(at)?]).await?;
         fs::remove_file(growing)?;
     }
-    Ok(())
+    Ok(Mounted::default())
 }
 
 /// Whether it is there or not, it is not mounted afterwards.
 pub(crate) async fn release(at: &Path) -> io::Result<()> {
+    unmount(&encrypted::copy_of(at)).await?;
+    unmount(&encrypted::root_of(at)).await?;
+    unmount(at).await
+}
+
+async fn unmount(at: &Path) -> io::Result<()> {
     if is_mounted(at) {
         tool("umount", &[text(at)?]).await?;
     }

@@ -34,7 +34,7 @@ pub(super) async fn store_log(
     log: &Log,
 ) -> io::Result<String> {
     let name = format!("{}-{}", name("log", now(), log.to), log.name);
-    let put = |place| vaults.put_log(place, site.database, &site.secret, &name, &log.path);
+    let put = |place| vaults.put_log(place, site.database, site.backup_keys(), &name, &log.path);
     match Keeping::put_everywhere(holders, put).await {
         Err(_) if !log.path.exists() => Err(io::Error::other(
             "the log grows faster than it is archived, and the engine has removed a part of it",

@@ -12,10 +12,10 @@ use std::{
 };
 
 use scp_host::file::{make_dir, sync_dir};
-use scp_model::{Digest, ResourceId};
+use scp_model::ResourceId;
 
 use super::{Vaults, remote::union};
-use crate::engine::LeftOver;
+use crate::{engine::LeftOver, secrets::BackupKeys};
 
 const AGAIN_AFTER: Duration = Duration::from_secs(5);
 const HALF: &str = "half";
@@ -45,9 +45,9 @@ fn files(dir: &Path) -> Vec<(PathBuf, String)> {
 }
 
 /// Brings what is in a folder to the vaults that have a backup of the database.
-pub(crate) async fn bring(vaults: Vaults, id: ResourceId, secret: Digest, dir: PathBuf) {
+pub(crate) async fn bring(vaults: Vaults, id: ResourceId, keys: BackupKeys, dir: PathBuf) {
     while is_waiting(&dir) {
-        if let Err(error) = try_to_bring(&vaults, id, &secret, &dir).await {
+        if let Err(error) = try_to_bring(&vaults, id, keys, &dir).await {
             tracing::warn!(database = %id, %error, "what only a former primary had is not with the backups yet");
             tokio::time::sleep(AGAIN_AFTER).await;
         }
@@ -55,7 +55,7 @@ pub(crate) async fn bring(vaults: Vaults, id: ResourceId, secret: Digest, dir: P
     tracing::info!(database = %id, "what only a former primary had is with the backups");
 }
 
-async fn try_to_bring(vaults: &Vaults, id: ResourceId, secret: &Digest, dir: &Path) -> io::Result<()> {
+async fn try_to_bring(vaults: &Vaults, id: ResourceId, keys: BackupKeys, dir: &Path) -> io::Result<()> {
     let found = vaults.found(id).await;
     let kept: Vec<_> = found.iter().filter(|kept| union([*kept]).newest_full().is_some()).collect();
     if kept.is_empty() {
@@ -63,7 +63,7 @@ async fn try_to_bring(vaults: &Vaults, id: ResourceId, secret: &Digest, dir: &Pa
     }
     for (path, name) in files(dir) {
         for kept in kept.iter().filter(|kept| !kept.names.contains(&name)) {
-            vaults.put_log(kept.place, id, secret, &name, &path).await?;
+            vaults.put_log(kept.place, id, keys, &name, &path).await?;
         }
         fs::remove_file(path)?;
     }

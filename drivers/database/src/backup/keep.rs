@@ -144,7 +144,7 @@ impl Keeping {
     /// Stores an empty file.
     pub(super) async fn put_name(&self, place: NodeAddress, name: &str) -> io::Result<()> {
         self.vaults
-            .put(place, self.site.database, &self.site.secret, name, &mut &[][..], async { Ok(()) })
+            .put(place, self.site.database, self.site.backup_keys(), name, &mut &[][..], async { Ok(()) })
             .await
     }
 

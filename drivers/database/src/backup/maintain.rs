@@ -152,7 +152,7 @@ impl Keeping {
         let engine = self.engine.clone();
         let made = tokio::spawn(async move { engine.full(whole(far.into_std()?)?).await });
         let ended = async { made.await.map_err(io::Error::other)? };
-        self.vaults.put(place, id, &self.site.secret, &full, &mut near, ended).await?;
+        self.vaults.put(place, id, self.site.backup_keys(), &full, &mut near, ended).await?;
         self.put_name(place, &name("done", now(), started_at.0)).await?;
         tracing::info!(database = %id, node = %place.node, "a full backup is stored");
         self.archive_now.notify_one();

@@ -20,6 +20,7 @@ use tokio::{
 
 use super::{catalog::Catalog, sealed, vault};
 use crate::reach::{Stream, Way};
+use crate::secrets::BackupKeys;
 
 /// So many servers keep each backup.
 const HOLDERS: usize = 2;
@@ -159,13 +160,13 @@ impl Vaults {
         &self,
         place: NodeAddress,
         id: ResourceId,
-        secret: &Digest,
+        keys: BackupKeys,
         name: &str,
         from: &mut (impl AsyncRead + Unpin),
         ended: impl Future<Output = io::Result<()>>,
     ) -> io::Result<()> {
         let mut to = self.ask(place, id, &["put", name]).await?;
-        let sent = sealed::seal(secret, name, from, &mut to, ended).await;
+        let sent = sealed::seal(&keys.current, name, from, &mut to, ended).await;
         is_kept(to, sent.map(drop)).await
     }
 
@@ -174,7 +175,7 @@ impl Vaults {
         &self,
         place: NodeAddress,
         id: ResourceId,
-        secret: &Digest,
+        keys: BackupKeys,
         name: &str,
         path: &Path,
     ) -> io::Result<()> {
@@ -185,19 +186,20 @@ impl Vaults {
         let ended = async {
             if zstd.wait().await?.success() { Ok(()) } else { Err(io::Error::other("zstd failed")) }
         };
-        self.put(place, id, secret, name, &mut from, ended).await
+        self.put(place, id, keys, name, &mut from, ended).await
     }
 
     pub(super) async fn get(
         &self,
         place: NodeAddress,
         id: ResourceId,
-        secret: &Digest,
+        keys: BackupKeys,
         name: &str,
         to: &mut (impl AsyncWrite + Unpin),
     ) -> io::Result<()> {
         let mut from = self.ask(place, id, &["get", name]).await?;
-        sealed::open(secret, name, &mut from, to).await
+        let secrets: Vec<Digest> = [keys.current].into_iter().chain(keys.other).collect();
+        sealed::open_with_any(&secrets, name, &mut from, to).await
     }
 
     /// Has another node keep it, too.

@@ -14,7 +14,10 @@ use super::{
     sealed::DAMAGED,
     source::{Recovery, has_ended_early},
 };
-use crate::engine::{Engine, whole};
+use crate::{
+    engine::{Engine, whole},
+    secrets::BackupKeys,
+};
 
 /// `scpctl` stops waiting at a member's message that starts with this.
 const REFUSED: &str = "the restore is refused";
@@ -25,11 +28,12 @@ const ARCHIVED_WITHIN_MS: u64 = 3 * 60 * 1000;
 pub(crate) async fn restore(
     vaults: &Vaults,
     from: &Restore,
+    keys: BackupKeys,
     engine: &dyn Engine,
     password: &str,
     logs: &Path,
 ) -> io::Result<()> {
-    let sources = Sources { vaults, from, servers: vaults.found(from.of).await };
+    let sources = Sources { vaults, from, keys, servers: vaults.found(from.of).await };
     let catalog = union(&sources.servers);
     let plan = match from.aside {
         Some(at) => catalog.plan_from_full(Some(at)),
@@ -116,6 +120,7 @@ fn with_remedy(from: &Restore, error: io::Error) -> io::Error {
 struct Sources<'a> {
     vaults: &'a Vaults,
     from: &'a Restore,
+    keys: BackupKeys,
     servers: Vec<Kept>,
 }
 
@@ -147,7 +152,7 @@ impl Sources<'_> {
     async fn fetch(&self, name: &str, dir: &Path) -> io::Result<()> {
         self.try_each(name, |server| async move {
             let mut to = tokio::fs::File::create(dir.join(format!("{}.zst", file_of(name)))).await?;
-            self.vaults.get(server.place, self.from.of, &self.from.secret, name, &mut to).await
+            self.vaults.get(server.place, self.from.of, self.keys, name, &mut to).await
         })
         .await
     }
@@ -158,7 +163,7 @@ impl Sources<'_> {
             let far = whole(far.into_std()?)?;
             let opened = async move {
                 let opened =
-                    self.vaults.get(server.place, self.from.of, &self.from.secret, name, &mut near).await;
+                    self.vaults.get(server.place, self.from.of, self.keys, name, &mut near).await;
                 // Without its end the engine would wait for more.
                 drop(near);
                 opened

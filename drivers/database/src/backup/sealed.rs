@@ -93,19 +93,35 @@ pub async fn open(
     from: &mut (impl AsyncRead + Unpin),
     to: &mut (impl AsyncWrite + Unpin),
 ) -> io::Result<()> {
+    open_with_any(&[*secret], name, from, to).await
+}
+
+/// The same with whichever secret opens the first piece.
+pub(crate) async fn open_with_any(
+    secrets: &[Digest],
+    name: &str,
+    from: &mut (impl AsyncRead + Unpin),
+    to: &mut (impl AsyncWrite + Unpin),
+) -> io::Result<()> {
     let mut nonce = [0; NONCE_BYTES];
     from.read_exact(&mut nonce).await?;
-    let mut opener = stream::DecryptorBE32::from_aead(cipher(secret), (&nonce).into());
+    let mut openers: Vec<_> =
+        secrets.iter().map(|secret| stream::DecryptorBE32::from_aead(cipher(secret), (&nonce).into())).collect();
     loop {
         let (bytes, is_last) = piece(from.read_u32().await?)?;
         let mut sealed = vec![0; bytes];
         from.read_exact(&mut sealed).await?;
-        let payload = Payload { msg: &sealed, aad: name.as_bytes() };
+        let (msg, aad) = (&sealed[..], name.as_bytes());
         if is_last {
-            to.write_all(&opener.decrypt_last(payload).map_err(|_| broken())?).await?;
+            let opened = openers.into_iter().find_map(|opener| opener.decrypt_last(Payload { msg, aad }).ok());
+            to.write_all(&opened.ok_or_else(broken)?).await?;
             return to.flush().await;
         }
-        to.write_all(&opener.decrypt_next(payload).map_err(|_| broken())?).await?;
+        let opened =
+            (0..openers.len()).find_map(|at| Some((at, openers[at].decrypt_next(Payload { msg, aad }).ok()?)));
+        let (at, opened) = opened.ok_or_else(broken)?;
+        openers = vec![openers.swap_remove(at)];
+        to.write_all(&opened).await?;
     }
 }
 

@@ -7,7 +7,7 @@
 use std::{fs, io, path::PathBuf, time::Duration};
 
 use rand::seq::IteratorRandom;
-use scp_host::file::make_dir;
+use scp_host::{file::make_dir, keys::VolumeKey};
 use scp_model::{
     Timestamp,
     database::{self, Restore},
@@ -167,7 +167,11 @@ impl Trial {
         make_dir(&vaults.vault)?;
         let (data, owner) = (self.data(), FIRST_ID + USER);
         // The log to apply needs room beside the data.
-        storage::ensure(&self.image(), site.resources.disk_mib * 3 / 2, &data, owner).await?;
+        let (image, size_mib) = (self.image(), site.resources.disk_mib * 3 / 2);
+        // Nobody reads it after this process.
+        let key = site.secrets.borrow().disk.is_some().then(|| VolumeKey::from_bytes(rand::random()));
+        storage::ensure(&storage::Disk { image: &image, size_mib, at: &data, owner, key: key.as_ref() })
+            .await?;
         let sandbox = Sandbox {
             root: scp_sandbox::Root::of_node(),
             name: self.sandbox(),
@@ -178,13 +182,14 @@ impl Trial {
         };
         site.sandboxes.ensure(&sandbox).await?;
         let (logs, password) = (data.join("restore"), site.password());
-        let from = Restore { of: site.database, secret: site.secret, to: Some(self.moment), aside: None };
+        let (to, encryption) = (Some(self.moment), database::Encryption::default());
+        let from = Restore { of: site.database, secret: site.secret, to, aside: None, encryption };
         let (pid, log) = (site.run.join("trial.pid"), vaults.vault.join("trial.log"));
         let engine = engine_of(
             self.engine,
             Site { name: sandbox.name, data, owner, pid, log, ..site.clone() }.with_default_settings(),
         );
-        restore(vaults, &from, &*engine, &password, &logs).await?;
+        restore(vaults, &from, site.backup_keys(), &*engine, &password, &logs).await?;
         match engine.check().await?.map(u64::from) == Some(self.marker) {
             true => Ok(()),
             false => {

@@ -67,7 +67,8 @@ impl Member {
         let updated = (self.is_outdated() && !all_follow).then(|| {
             "it runs the version from before the last update, until all replicas follow it".to_owned()
         });
-        let unsettled = self.warning.clone().or_else(|| self.tuning.error.clone());
+        let unsettled =
+            self.warning.clone().or_else(|| self.tuning.error.clone().or(self.disk.error.clone()));
         let warning = self.watch_disk(engine, order).await?.or(unsettled).or(late).or(updated);
         let warning = warning.or_else(|| engine.advice());
         Ok(MemberRun::Serving { settled: self.settled, warning, level, lost, backup })

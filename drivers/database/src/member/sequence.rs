@@ -71,6 +71,15 @@ impl Sequence {
         Ok(self.proof.is_stale(read(&self.file)?, in_state))
     }
 
+    /// Returns when nothing writes to the file any more.
+    pub(super) async fn finish_writing(&mut self) {
+        let Some(writing) = &mut self.writing else { return };
+        if let Ok(Ok(number)) = writing.await {
+            self.proof.record(number);
+        }
+        self.writing = None;
+    }
+
     /// Declares the data on the disk current: it was just created or copied, or an administrator accepted it.
     pub(super) async fn reset(&mut self) -> io::Result<()> {
         if let Some(writing) = self.writing.take() {

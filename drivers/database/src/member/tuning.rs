@@ -47,7 +47,9 @@ impl Member {
         let needs_restart = engine.needs_restart().await;
         let tuning = &mut self.tuning;
         let needed_restart = tuning.needs_restart;
-        tuning.needs_restart = tuning.has_other_limits || *needs_restart.as_ref().unwrap_or(&needed_restart);
+        tuning.needs_restart = tuning.has_other_limits
+            || self.disk.needs_restart()
+            || *needs_restart.as_ref().unwrap_or(&needed_restart);
         if needed_restart && !tuning.needs_restart {
             tracing::info!(database = %order.database, "a member has restarted with its new settings");
         }

@@ -1,0 +1,105 @@
+//! Keeps a member's disk mounted, and does what needs a stopped engine: the conversion to an encrypted disk, and some growth.
+//!
+//! ```text
+//!   needs a restart ─▶ its turn (one member at a time) ─▶ engine stops ─▶ files are copied ─▶ engine starts, catches up
+//! ```
+//! A primary with replicas is not converted: the scheduler hands over from it when it is the last. After a failed conversion
+//! the member continues on its old disk.
+
+use std::{io, time::Duration};
+
+use scp_host::process;
+use scp_model::op::{EnsureMember, Role};
+use scp_sandbox::USER;
+use tokio::{sync::watch, time::Instant};
+
+use super::Member;
+use crate::{
+    secrets::Secrets,
+    storage::{self, Disk, Mounted, encrypted},
+};
+
+/// Each attempt stops the engine. A change of the database, such as a restart, ends the pause.
+const RETRY_AFTER: Duration = Duration::from_secs(3600);
+
+#[derive(Default)]
+pub(super) struct DiskState {
+    pub(super) secrets: watch::Sender<Secrets>,
+    pub(super) mounted: Mounted,
+    /// Why it is not converted, or has not grown.
+    pub(super) error: Option<String>,
+    /// The database's generation at the last failed attempt, and its time.
+    failed: Option<(u64, Instant)>,
+    is_conversion_due: bool,
+    is_growth_due: bool,
+}
+
+impl DiskState {
+    pub(super) fn needs_restart(&self) -> bool {
+        self.is_growth_due || self.is_conversion_due
+    }
+
+    fn has_failed(&self, order: &EnsureMember) -> bool {
+        self.failed.is_some_and(|it| it.0 == order.generation && it.1.elapsed() < RETRY_AFTER)
+    }
+
+    fn report(&mut self, order: &EnsureMember, cause: &io::Error) {
+        let error = Some(format!("its disk is not encrypted yet: {cause}"));
+        if self.error != error {
+            tracing::warn!(database = %order.database, error = %cause, "a member's disk is not encrypted yet");
+        }
+        self.error = error;
+    }
+}
+
+impl Member {
+    pub(super) async fn prepare_disk(&mut self, order: &EnsureMember) -> io::Result<()> {
+        let secrets = Secrets::of(&self.place.keys, order).map_err(io::Error::other)?;
+        self.disk.secrets.send_replace(secrets.clone());
+        let (image, at) = (self.place.image(), self.place.paths.mounted(order.database));
+        let (size_mib, owner) = (order.resources.disk_mib, self.note().first_id + USER);
+        let disk = Disk { image: &image, size_mib, at: &at, owner, key: secrets.disk.as_ref() };
+        self.disk.mounted = storage::ensure(&disk).await?;
+        self.disk.is_conversion_due = self.is_conversion_due(order, &disk);
+        self.disk.is_growth_due = self.disk.mounted.needs_remount && !self.disk.has_failed(order);
+        let converts = self.disk.is_conversion_due && order.may_restart;
+        let is_stopped = process::find(&self.place.running().join("engine.pid")).is_none();
+        if !is_stopped || !converts && !self.disk.is_growth_due {
+            return Ok(());
+        }
+        // Nothing may write from here on. A copy with an older sequence number would count as stale.
+        (self.keeper, self.standby) = (None, None);
+        self.sequence.finish_writing().await;
+        self.place.sandboxes.remove(&self.place.sandbox()).await?;
+        self.disk.error = None;
+        if !converts {
+            storage::release(&at).await?;
+        } else if let Err(error) = encrypted::convert(&disk).await {
+            self.disk.failed = Some((order.generation, Instant::now()));
+            self.disk.report(order, &error);
+        } else {
+            tracing::info!(database = %order.database, "a member's disk is encrypted");
+        }
+        (self.disk.is_conversion_due, self.disk.is_growth_due) = (false, false);
+        self.disk.mounted = storage::ensure(&disk).await?;
+        if self.disk.mounted.needs_remount {
+            self.disk.failed = Some((order.generation, Instant::now()));
+            self.disk.error = Some("its disk has not grown, because another process has it mounted".into());
+        }
+        Ok(())
+    }
+
+    fn is_conversion_due(&mut self, order: &EnsureMember, disk: &Disk<'_>) -> bool {
+        let may_pause = match order.role {
+            Role::Replica { .. } => true,
+            Role::Primary { .. } => order.peers.is_empty(),
+            Role::Halted | Role::Dormant => false,
+        };
+        if disk.key.is_none() || self.disk.mounted.is_encrypted || !may_pause || self.disk.has_failed(order) {
+            return false;
+        }
+        encrypted::has_room_to_convert(disk.image, disk.at)
+            .inspect_err(|error| self.disk.report(order, error))
+            .is_ok()
+    }
+}

@@ -1,0 +1,95 @@
+//! What follows from a database's `secret` and its project's key.
+
+use scp_host::keys::{DatabaseSecret, Keyring, Locked, VolumeKey};
+use scp_model::{
+    Digest,
+    database::{Encryption, Restore},
+    keys::KeyName,
+    op::EnsureMember,
+};
+
+/// The keys of a database's backups.
+#[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
+pub(crate) struct BackupKeys {
+    /// Seals new files.
+    pub(crate) current: Digest,
+    /// Opens those from the other side of a conversion.
+    pub(crate) other: Option<Digest>,
+}
+
+#[derive(Clone, Default)]
+pub(crate) struct Secrets {
+    /// The platform's own password follows from it.
+    pub(crate) password: Digest,
+    pub(crate) backups: BackupKeys,
+    /// None: the database is not encrypted.
+    pub(crate) disk: Option<VolumeKey>,
+}
+
+impl Secrets {
+    pub(crate) fn of(keys: &Keyring, order: &EnsureMember) -> Result<Self, Locked> {
+        let name = KeyName { project: order.project, resource: order.database };
+        Self::derive(keys, name, order.encryption, order.secret)
+    }
+
+    /// Of the database that this one is restored from, which is in the same project.
+    pub(crate) fn of_source(keys: &Keyring, order: &EnsureMember, from: &Restore) -> Result<Self, Locked> {
+        Self::derive(
+            keys,
+            KeyName { project: order.project, resource: from.of },
+            from.encryption,
+            from.secret,
+        )
+    }
+
+    fn derive(keys: &Keyring, name: KeyName, encryption: Encryption, secret: Digest) -> Result<Self, Locked> {
+        let derived = |which| keys.database_secret(name, which, secret);
+        let (password, current, other) = match encryption {
+            // Another member may already know of a conversion.
+            Encryption::Off => (secret, secret, derived(DatabaseSecret::Backups).ok()),
+            Encryption::FromCreation => {
+                (derived(DatabaseSecret::Password)?, derived(DatabaseSecret::Backups)?, None)
+            }
+            Encryption::Converted => (secret, derived(DatabaseSecret::Backups)?, Some(secret)),
+        };
+        let disk = encryption.is_on().then(|| keys.database_key(name)).transpose()?;
+        Ok(Self { password, backups: BackupKeys { current, other }, disk })
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::sealed;
+
+    const SECRET: Digest = Digest([1; 32]);
+
+    fn secrets(keys: &Keyring, encryption: Encryption) -> Result<Secrets, Locked> {
+        Secrets::derive(
+            keys,
+            KeyName { project: Default::default(), resource: Default::default() },
+            encryption,
+            SECRET,
+        )
+    }
+
+    async fn can_read(reader: &Secrets, writer: &Secrets) -> bool {
+        // More than one piece.
+        let (text, mut file, mut read) = (vec![7; 300 << 10], Vec::new(), Vec::new());
+        sealed::seal(&writer.backups.current, "log", &mut &*text, &mut file, async { Ok(()) }).await.unwrap();
+        let keys: Vec<Digest> = [reader.backups.current].into_iter().chain(reader.backups.other).collect();
+        sealed::open_with_any(&keys, "log", &mut &*file, &mut read).await.is_ok() && read == text
+    }
+
+    #[tokio::test]
+    async fn the_state_alone_opens_no_new_backup_and_a_conversion_loses_no_old_one() {
+        let [off, new, converted] = [Encryption::Off, Encryption::FromCreation, Encryption::Converted]
+            .map(|encryption| secrets(&Keyring::for_tests(), encryption).unwrap());
+        let without_key = secrets(&Keyring::default(), Encryption::Off).unwrap();
+        assert!(can_read(&converted, &off).await && can_read(&off, &converted).await);
+        assert!(can_read(&without_key, &off).await);
+        assert!(!can_read(&without_key, &converted).await && !can_read(&without_key, &new).await);
+        assert!(converted.password == off.password && new.password != SECRET);
+        assert!(secrets(&Keyring::default(), Encryption::Converted).is_err());
+    }
+}

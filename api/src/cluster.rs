@@ -158,6 +158,9 @@ pub struct PoolTraffic {
     pub latency_sum_us: u64,
 }
 
+/// The service that fails while its node lacks the city's secret.
+pub const UNLOCK_SERVICE: &str = "unlock";
+
 /// How a service of a node has done since `scpd` started.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct ServiceHealth {

@@ -17,7 +17,7 @@ use scp_model::{
     DiskId, ResourceId, VmId,
     app::order::{LogFilter, LogLine},
     database::Activity,
-    disk::Device,
+    disk::{Device, DiskSource},
     site::Issued,
 };
 use serde::{Serialize, de::DeserializeOwned};
@@ -151,5 +151,11 @@ requests! {
         [40] GetHistory { object: Object, range: HistoryRange, first: u64 } -> Vec<Row>;
         /// The node's last sample for the history.
         [41] GetReadings {} -> Vec<(Object, Reading)>;
+        /// Logs in to a LUN, or creates or grows a logical volume, and continues as `FormatDisk` does.
+        [60] AttachDisk { source: DiskSource, disk: DiskId } -> Result<AddedDisk, String>;
+        /// Derives the CHAP password of an iSCSI export from its project's key.
+        [61] GetChapPassword { export: ResourceId } -> Result<String, String>;
+        /// Whether the node has the city's current secret in memory.
+        [117] IsUnlocked {} -> bool;
     }
 }

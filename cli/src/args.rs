@@ -10,8 +10,8 @@ use crate::{
         holdings, image, init, join, keypair, leave, login, manual, node, openstack, overcommit, project,
         recover,
         resource::{
-            alert, application, certificate, database, external_network, floating_ip, load_balancer, network,
-            port, router, security_group, server_group, share, subnet, volume,
+            alert, application, certificate, database, external_network, floating_ip, iscsi, load_balancer,
+            network, port, router, security_group, server_group, share, subnet, volume,
         },
         status, storage, token, trash, user, vm,
     },
@@ -36,6 +36,7 @@ The city:
   node         Servers: list, cordon, drain, remove
   token        API tokens for programs; join tokens for further servers
   storage      Disks of servers that hold volumes
+  encryption   Encryption at rest, and the recovery code
   overcommit   Overcommit ratios for processors, memory and disk
   alert        Alerts by mail or webhook
   events       What happened, or is happening
@@ -58,6 +59,7 @@ Machines:
   keypair      SSH keys put into VMs
   server-group Keeps VMs on one server, or on different servers
   volume       Disks that survive their servers
+  iscsi-export Volumes that physical machines use over iSCSI
   db           Databases that survive their servers
   trash        Deleted applications, VMs, volumes and databases: list, restore, purge
   annotate     Descriptions and metadata of VMs and other objects
@@ -175,6 +177,8 @@ pub enum Command {
     #[command(subcommand)]
     Storage(storage::Command),
     #[command(subcommand)]
+    Encryption(crate::commands::encryption::Command),
+    #[command(subcommand)]
     Overcommit(overcommit::Command),
     #[command(subcommand, visible_alias = "alerts")]
     Alert(alert::Command),
@@ -223,6 +227,8 @@ pub enum Command {
     Subnet(subnet::Command),
     #[command(subcommand, visible_alias = "server-groups")]
     ServerGroup(server_group::Command),
+    #[command(subcommand, visible_alias = "iscsi-exports")]
+    IscsiExport(iscsi::Command),
     #[command(subcommand, visible_alias = "routers")]
     Router(router::Command),
     #[command(subcommand, visible_alias = "departments", alias = "dept")]

@@ -5,7 +5,7 @@ use std::{path::Path, time::Duration};
 use bytes::Bytes;
 use scp_client::local::{
     LocalBackup, LocalBeginAgain, LocalBegunAgain, LocalInit, LocalInitialised, LocalJoin, LocalJoined,
-    LocalLocate, LocalRecovered, LocalRecovery, LocalStatus,
+    LocalLocate, LocalRecovered, LocalRecovery, LocalStatus, LocalUnlock,
 };
 use serde::{Serialize, de::DeserializeOwned};
 
@@ -67,6 +67,11 @@ impl Local {
 
     pub async fn locate(&self, order: &LocalLocate) -> Result<()> {
         let _: serde_json::Value = self.post("locate", order).await?;
+        Ok(())
+    }
+
+    pub async fn unlock(&self, order: &LocalUnlock) -> Result<()> {
+        let _: serde_json::Value = self.post("unlock", order).await?;
         Ok(())
     }
 

@@ -18,6 +18,7 @@ use axum::{
     response::{IntoResponse, Response},
     routing::{get, post},
 };
+use scp_client::input::recovery_code::{RecoveryCode, key_text};
 use serde_json::{Value, json};
 use support::{Said, TestHome, said, serve};
 
@@ -38,6 +39,7 @@ struct Scpd {
     city: Mutex<Option<String>>,
     orders: Mutex<Vec<Value>>,
     looks: AtomicUsize,
+    recovery_key: Mutex<Value>,
     /// Whether it is of a release whose nodes look differently.
     strange: bool,
 }
@@ -62,6 +64,12 @@ impl Scpd {
         });
         self.orders.lock().unwrap().push(order);
         answer
+    }
+
+    fn encryption(&self) -> Value {
+        let none = json!({ "encrypted": 0, "converting": 0, "unencrypted": 0 });
+        json!({ "enabled": true, "recovery_key": *self.recovery_key.lock().unwrap(), "generation": 1, "threshold": 1,
+                "shares_outside": 0, "servers": [], "volumes": none, "databases": none })
     }
 
     fn join(&self, order: Value) -> Response {
@@ -90,7 +98,7 @@ impl Scpd {
     }
 
     fn serve(self: &Arc<Self>, place: &TestHome) {
-        let [a, b, c, d, e] = std::array::from_fn(|_| Arc::clone(self));
+        let [a, b, c, d, e, f, g] = std::array::from_fn(|_| Arc::clone(self));
         let router = Router::new()
             .route("/local/status", get(async move || Json(a.status())))
             .route("/local/init", post(async move |Json(order): Json<Value>| Json(b.init(order))))
@@ -103,6 +111,14 @@ impl Scpd {
                 }),
             )
             .route("/v1/nodes/00000000000000a2", get(async move || e.node()))
+            .route("/v1/encryption", get(async move || Json(f.encryption())))
+            .route(
+                "/v1/encryption/recovery-key",
+                axum::routing::put(async move |Json(order): Json<Value>| {
+                    *g.recovery_key.lock().unwrap() = order["recovery_key"].clone();
+                    Json(g.encryption())
+                }),
+            )
             .route("/v1/status", get(async || Json(status())));
         serve(&place.socket(), router);
     }
@@ -174,6 +190,8 @@ fn init_for_programs_is_one_json_object() {
     scpd.serve(&place);
     let made = place.over_socket("init --city lisboa --country PT --output json --quiet").ok();
     assert_eq!(made.json()["join_token"], "the-token");
+    let code: RecoveryCode = made.json()["recovery_code"].as_str().unwrap().parse().unwrap();
+    assert_eq!(*scpd.recovery_key.lock().unwrap(), key_text(code.public_key()));
     assert_eq!(made.err, "");
 }
 

@@ -3,7 +3,7 @@
 //! | folder | job |
 //! |---|---|
 //! | `startup/` | Starts the server: its configuration, its drivers, and the tasks of a city member. |
-//! | `identity/` | How a server becomes a member of a city, proves that it is one, and leaves. |
+//! | `identity/` | How a server becomes a member of a city, proves that it is one, obtains its keys, and leaves. |
 //! | `consensus/` | Connects the state to Raft: writes, reads, the leader's loops, and recovery after the loss of quorum. |
 //! | `peers/` | Requests between the nodes of a city, and what each node knows about the others. |
 //! | `listeners/` | Serves the API on HTTPS and on the local socket, and gives the API access to the city. |
@@ -32,7 +32,7 @@ pub use consensus::{
     proposer, recovery,
 };
 pub use federation::{cities, treaty};
-pub use identity::{admit, birthplace, init_city, issuer, leave, log_owner, removal, renewal, second_server};
+pub use identity::{admit, birthplace, encryption, init_city, issuer, leave, log_owner, removal, renewal, second_server};
 pub use listeners::{cluster_access, local, serve};
 pub use peers::{contacts, facts, finder, follow, live, profile, server_checks, service, wire};
 pub use startup::{addresses, config, core, daemon, member, release, server, services};

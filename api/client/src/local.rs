@@ -11,6 +11,7 @@
 //! GET  /local/recovery LocalRecovery: what remains of a city without a quorum
 //! POST /local/recover  {}         -> LocalRecovered
 //! POST /local/locate   LocalLocate -> {}
+//! POST /local/unlock   LocalUnlock -> {}
 //! ```
 
 use bytes::Bytes;
@@ -67,13 +68,19 @@ pub struct LocalBackup {
 }
 
 /// A city is to go on with the backup that follows.
-#[derive(Debug, Clone, Serialize, Deserialize)]
+#[derive(Debug, Clone, Default, Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]
 pub struct LocalBeginAgain {
     /// Of an encrypted backup.
     pub passphrase: Option<String>,
     pub node_name: Option<String>,
     pub zone: Option<String>,
+    /// Opens the encryption keys in the backup.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub recovery_code: Option<String>,
+    /// Without a recovery code: the city continues without the encryption keys in the backup.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub discard_keys: bool,
 }
 
 impl LocalBeginAgain {
@@ -125,6 +132,13 @@ pub struct LocalJoined {
     pub api_address: String,
     /// What the network check noticed and that did not stand in the way.
     pub warnings: Vec<String>,
+}
+
+/// Gives a server the city's secret when too few shares of it are left.
+#[derive(Clone, Serialize, Deserialize)]
+#[serde(deny_unknown_fields)]
+pub struct LocalUnlock {
+    pub recovery_code: String,
 }
 
 /// Where another node is now.

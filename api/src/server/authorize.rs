@@ -3,7 +3,7 @@
 //! | role | permissions |
 //! |---|---|
 //! | admin | everything. Only admins manage departments, projects, quotas, users, overcommit ratios, alerts and treaties, |
-//! | | approve new servers, allow database extensions, and set the console's certificate |
+//! | | approve new servers, allow database extensions, and set the console's certificate and the recovery code |
 //! | operator | nodes, join tokens, flavors, external networks; create and delete public images |
 //! | | also read all images, projects, quotas, totals, and why a VM is not placed |
 //! | auditor | read users, projects, nodes, all events, the audit log and data locations |
@@ -140,7 +140,7 @@ macro_rules! actions {
 
 actions! {
     StatusRead, MetricsRead, CityEventRead,
-    NodeRead, NodeManage, OvercommitManage, JoinTokenManage, JoinApprove,
+    NodeRead, NodeManage, OvercommitManage, EncryptionManage, JoinTokenManage, JoinApprove,
     DepartmentRead, DepartmentManage, ProjectRead, ProjectManage,
     UserRead, UserManage, PasswordSet, TokensRevoke, ApiTokenManage, GrantManage,
     FlavorRead, FlavorManage,
@@ -174,6 +174,7 @@ impl Action {
             | Self::AuditRead => true,
             Self::NodeManage
             | Self::OvercommitManage
+            | Self::EncryptionManage
             | Self::JoinTokenManage
             | Self::JoinApprove
             | Self::DepartmentManage
@@ -245,6 +246,7 @@ const fn rule(action: Action) -> Rule {
         | Action::ImagePublish
         | Action::CityResourceManage => city(&[Admin, Operator]),
         Action::OvercommitManage
+        | Action::EncryptionManage
         | Action::JoinApprove
         | Action::DepartmentManage
         | Action::ProjectManage
@@ -335,6 +337,7 @@ mod tests {
         NodeRead          x x x  . . .  .
         NodeManage        x x .  . . .  .
         OvercommitManage  x . .  . . .  .
+        EncryptionManage  x . .  . . .  .
         JoinTokenManage   x x .  . . .  .
         JoinApprove       x . .  . . .  .
         DepartmentRead    x x x  x x x  x

@@ -42,7 +42,7 @@ fn zip(files: &[(&str, &str)]) -> Vec<u8> {
 async fn city() -> City {
     let city = City::risen().await;
     let runtimes = [(Runtime::Static, "1".into()), (Runtime::Php, "8.2".into())].into();
-    report(&city, Report::AppSupport(AppSupport { runtimes, serves_shares: true }));
+    report(&city, Report::AppSupport(AppSupport { runtimes, serves_shares: true, serves_iscsi: false }));
     report(&city, Report::Engines([(Engine::Mysql, "10".into())].into()));
     city
 }
@@ -60,6 +60,7 @@ fn with_ready_databases(state: &mut State, node: NodeId) {
     for (id, mut status) in state.storage.databases.clone() {
         let generation = state.resources.values().find(|it| it.id == id).expect("it exists").generation;
         let member = Member {
+            disk: None,
             epoch: Epoch(1),
             is_confirmed: true,
             is_leaving: false,
@@ -69,6 +70,7 @@ fn with_ready_databases(state: &mut State, node: NodeId) {
             message: None,
             sequence: 0,
             health: MemberHealth { configured: generation, ..MemberHealth::default() },
+            is_encrypted: false,
             oom_killed_at: None,
         };
         (status.primary, status.generation) = (Some(node), generation);

@@ -8,14 +8,18 @@ use std::{
 
 use scp_client::{
     client::Client,
-    input::address,
+    input::{address, recovery_code::RecoveryCode},
     local::{LocalBeginAgain, LocalBegunAgain, LocalInit, LocalInitialised, LocalStatus},
     v1,
 };
 
 use crate::{
     app::App,
-    commands::{backup, status},
+    commands::{
+        backup,
+        encryption::{self, WithCode},
+        status,
+    },
     contexts::Context,
     daemon::{self, Daemon},
     error::{CliError, Exit, Result},
@@ -27,7 +31,7 @@ use crate::{
 /// Create a city on this server
 ///
 /// Starts scpd if it is not running, makes the city with this server as its first node, remembers it as
-/// the current context, and prints the command that further servers join with.
+/// the current context, and prints the command that further servers join with, and the recovery code for encrypted data.
 ///
 /// Example:
 ///   scpctl init --city lisboa --country PT --zone rack-1
@@ -47,6 +51,12 @@ pub struct Args {
     /// The passphrase of the backup, from this file (- for stdin); asked for when absent
     #[arg(long, value_name = "FILE", requires = "from_backup")]
     passphrase_file: Option<PathBuf>,
+    /// The city's recovery code, which opens the encryption keys in the backup, from this file (- for stdin)
+    #[arg(long, value_name = "FILE", requires = "from_backup")]
+    recovery_code_file: Option<PathBuf>,
+    /// Restore without the encryption keys in the backup; the city gets a new recovery code
+    #[arg(long, requires = "from_backup", conflicts_with = "recovery_code_file")]
+    without_recovery_code: bool,
     #[command(flatten)]
     server: Server,
     /// The password of the user admin, from this file (- for stdin); generated and shown once when absent
@@ -149,11 +159,15 @@ pub async fn run(args: &Args, app: &App) -> Result<()> {
     spinner.finish_and_clear();
     let made = made?;
     // Before anything else can fail: the password and the token are not told again.
-    app.out.data(&made, show)?;
+    let code = RecoveryCode::generate();
+    app.out.data(&WithCode { answer: &made, recovery_code: Some(code.reveal()) }, |it| {
+        show(&made, it.recovery_code.as_deref())
+    })?;
     remember(app, &made, admin_password.or(made.admin_password.clone())).await;
     if made.admin_password.is_some() {
         app.out.talk(format!("The password of {} is shown this once.", made.admin_user));
     }
+    encryption::enable_here(app, &code).await;
     app.out.talk("The join command is for the next server, as root; for further ones: scpctl token create");
     status::say(app).await;
     Ok(())
@@ -163,13 +177,24 @@ async fn begin_again(file: &Path, args: &Args, app: &App) -> Result<()> {
     let local = args.server.ready(app).await?;
     let (backup, passphrase) = backup::read(file, args.passphrase_file.as_deref(), app)?;
     let (node_name, zone) = (args.server.node_name.clone(), args.server.zone.clone());
+    let given =
+        args.recovery_code_file.as_deref().map(|file| encryption::read_code(Some(file), app)).transpose()?;
+    let (recovery_code, discard_keys) =
+        (given.as_ref().map(RecoveryCode::reveal), args.without_recovery_code);
+    let order = LocalBeginAgain { passphrase, node_name, zone, recovery_code, discard_keys };
     let spinner = app.spinner("The city is restored");
-    let begun = local.begin_again(&LocalBeginAgain { passphrase, node_name, zone }, &backup).await;
+    let begun = local.begin_again(&order, &backup).await;
     spinner.finish_and_clear();
     let begun = begun?;
-    app.out.data(&begun, |begun| show(&begun.city))?;
+    let shown_code = given.is_none().then(RecoveryCode::generate);
+    let shown = WithCode { answer: &begun, recovery_code: shown_code.as_ref().map(RecoveryCode::reveal) };
+    app.out.data(&shown, |it| show(&begun.city, it.recovery_code.as_deref()))?;
     let LocalBegunAgain { city, backup_of, lost } = &begun;
     remember(app, city, None).await;
+    // A given code is the backup's already, unless the backup is from before encryption was enabled.
+    if let Some(code) = given.or(shown_code) {
+        encryption::enable_here(app, &code).await;
+    }
     app.out.talk(format!(
         "{} is restored to its state at {backup_of}. Users log in with their passwords, once they trust its new CA: \
          scpctl context show --ca",
@@ -231,7 +256,7 @@ async fn remember(app: &App, made: &LocalInitialised, password: Option<String>) 
     app.remember(&made.city, context);
 }
 
-fn show(made: &LocalInitialised) -> String {
+fn show(made: &LocalInitialised, recovery_code: Option<&str>) -> String {
     let mut rows = vec![
         ("city", made.city.clone()),
         ("node", format!("{} ({})", made.node_name, made.node)),
@@ -241,6 +266,7 @@ fn show(made: &LocalInitialised) -> String {
     if let Some(password) = &made.admin_password {
         rows.push(("password", password.clone()));
     }
+    rows.extend(recovery_code.map(|code| ("recovery code", code.to_owned())));
     rows.push(("join", join_command(made)));
     fields(rows)
 }

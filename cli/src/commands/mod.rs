@@ -10,6 +10,7 @@ pub mod create;
 pub mod data_rules;
 pub mod deletion;
 pub mod department;
+pub mod encryption;
 pub mod events;
 pub mod explain;
 pub mod federate;

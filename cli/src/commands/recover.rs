@@ -64,6 +64,12 @@ pub async fn run(args: &Args, app: &App) -> Result<()> {
             )),
         }
     }
+    if let Ok(encryption) = client.get_encryption().await
+        && encryption.enabled
+        && encryption.servers.iter().all(|server| server.unlocked != Some(true))
+    {
+        app.out.talk("Encrypted volumes and databases need the recovery code now: scpctl encryption unlock");
+    }
     app.out.talk("Add servers in place of the lost ones: scpctl token create");
     Ok(())
 }

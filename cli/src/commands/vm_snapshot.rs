@@ -67,6 +67,7 @@ pub async fn create(vm: &str, create: &VmSnapshotCreate, app: &App) -> Result<()
              For that, install qemu-guest-agent in the guest.",
         );
     }
+    app.out.talk("The images of a snapshot are not encrypted at rest, even if the disks are.");
     let (vm, name) = (&made.vm.name, &made.name);
     app.out.talk(format!("To go back to it: scpctl vm stop {vm} --wait && scpctl vm revert {vm} {name}"));
     app.out.data(&made, show)

@@ -76,6 +76,11 @@ fn a_release_is_promoted_and_installed_in_another_city_without_its_data_or_secre
 }
 
 #[test]
+fn a_volume_is_exported_over_iscsi_and_a_database_waits_for_its_disk() {
+    play(&Options { count: 2, libvirt: true }, &["storage"]);
+}
+
+#[test]
 fn deleted_data_is_restored_from_the_trash() {
     play(&Options { count: 3, libvirt: true }, &["trash"]);
 }
@@ -123,4 +128,14 @@ fn access_needs_approval_ends_when_revoked_and_stops_at_the_servers() {
 #[test]
 fn the_console_has_its_certificate_and_logins_their_second_factor_on_every_server() {
     play(&Options { count: 2, libvirt: false }, &["logins"]);
+}
+
+#[test]
+fn the_recovery_code_unlocks_a_server_without_its_share_and_a_restored_city() {
+    play(&Options { count: 1, libvirt: true }, &["encryption"]);
+}
+
+#[test]
+fn two_servers_of_three_unlock_each_other_and_one_does_not() {
+    play(&Options { count: 3, libvirt: true }, &["encryption-city"]);
 }

@@ -50,6 +50,9 @@ ipv6_alone() {
     ip -4 address flush dev eth0 && ip address add "$1/64" dev eth0 nodad && ip -6 route add default dev eth0
 }
 
+# initiator COMMAND: qemu-io, on the iSCSI target in the file url, with the password in the file chap.
+initiator() { LIBISCSI_CHAP_USERNAME=scp LIBISCSI_CHAP_PASSWORD=$(cat chap) timeout 10 qemu-io -f raw -c "$1" "$(cat url)"; }
+
 metrics() { curl -s --unix-socket /run/scp/scpd.sock http://localhost/metrics; }
 half_of_memory() { awk '/^MemTotal/ { printf "%dM", $2 / 2048 }' /proc/meminfo; }
 
@@ -75,3 +78,4 @@ within() {
 . "$HERE/apps.sh"
 . "$HERE/logins.sh"
 . "$HERE/examples.sh"
+. "$HERE/encryption.sh"

@@ -2,6 +2,7 @@
 
 pub mod admit;
 pub mod birthplace;
+pub mod encryption;
 pub mod init_city;
 pub mod issuer;
 pub mod leave;

@@ -4,9 +4,10 @@
 //! - while Raft needs the node's vote: the membership change after a removal needs a majority of the previous
 //!   voters;
 //! - while no other voter holds the city key: without that key no node can join, and no certificate is
-//!   renewed.
+//!   renewed;
+//! - while too few other nodes hold a share of the secret for encryption at rest.
 //!
-//! Where possible, both conditions clear within seconds: other voters are chosen, and a new voter fetches the
+//! Where possible, these conditions clear within seconds: other voters are chosen, and a new voter fetches the
 //! key. A node that is down has neither vote nor key to lose; `RemoveNode` with force is for such nodes.
 //!
 //! The node that receives the request runs these checks on its local view; nothing in the log depends on them.
@@ -35,6 +36,10 @@ pub async fn refused(proposer: &Proposer, issuer: &Issuer, node: NodeId) -> Opti
     let voters = proposer.raft.status().borrow().voters.clone();
     if let Some(rejection) = needs_vote_of(&state, &voters, node) {
         return Some(rejection);
+    }
+    if state.needs_share_of(node) {
+        let state = "needed for its share of the city's secret, until that is dealt again; see scpctl encryption show";
+        return Some(Rejection::WrongState { subject: Subject::Node(node), state: state.into() });
     }
     for voter in voters.into_iter().filter(|voter| *voter != node) {
         if holds_key(proposer, issuer, voter).await {

@@ -1,6 +1,7 @@
 //! The local socket: `/local/*` for this server's root, and `/v1` as the city's administrator.
 
 mod backups;
+mod keys;
 
 use std::{
     net::{SocketAddr, ToSocketAddrs},
@@ -59,6 +60,7 @@ pub fn router(daemon: Arc<Daemon>) -> Router {
         .route("/local/recovery", get(recovery))
         .route("/local/recover", post(recover))
         .route("/local/locate", post(locate))
+        .route("/local/unlock", post(keys::unlock))
         .layer(DefaultBodyLimit::max(BODY_BYTES_MAX))
         .fallback(member_api)
         .with_state(daemon)

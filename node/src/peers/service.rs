@@ -11,6 +11,7 @@ use scp_api::{
     requests::{NodeRequest, Request},
 };
 use scp_drivers::console::ConsoleError;
+use scp_keys::Custody;
 use scp_mesh::{
     CityLink, Duplex, JoinRefusal, JoinReply, JoinRequest, Lane, Observer, Refusal, RefusalKind, Service,
     Stranger, StreamHandler, renew,
@@ -24,7 +25,7 @@ use crate::{
     chunks::{self, Engines},
     cities::Cities,
     contacts::Contacts,
-    disks,
+    disks, encryption,
     finder::Whereabouts,
     issuer::Issuer,
     proposer::{propose_here, propose_many_here},
@@ -48,6 +49,7 @@ pub struct Parts {
     pub contacts: Arc<Contacts>,
     pub server_checks: ServerChecks,
     pub audit: Option<Arc<Archive>>,
+    pub custody: Option<Arc<Custody>>,
 }
 
 /// The node's [`Service`]. The mesh holds it, and its parts hold the mesh: it is open only while the node
@@ -193,6 +195,10 @@ impl Service for NodeService {
 }
 
 impl Parts {
+    fn custody(&self) -> Result<&Arc<Custody>, Refusal> {
+        self.custody.as_ref().ok_or_else(|| not_found("this server holds no keys"))
+    }
+
     async fn forwarded(&self, from: NodeId, request: &[u8]) -> Result<Bytes, Refusal> {
         match wire::unpack(Lane::Forward, request) {
             Ok(request) => self.answer_peer(from, request).await,
@@ -222,6 +228,12 @@ impl Parts {
             }
             PeerRequest::CertifyRouter(it) => {
                 it.reply(&self.issuer.certify_router(from, &it.name, &it.public_half)?)
+            }
+            PeerRequest::StoreShare(it) => {
+                it.reply(&encryption::store(self.custody()?.clone(), it.share.clone()).await?)
+            }
+            PeerRequest::GetKeyPart(it) => {
+                it.reply(&encryption::part_for(proposer, self.custody()?, from, it.check).await)
             }
             PeerRequest::GetClock(it) => it.reply(&proposer.clock.own()),
             PeerRequest::GetWhereabouts(it) => it.reply(&(self.whereabouts)()),
@@ -276,11 +288,23 @@ impl Parts {
             NodeRequest::InspectCertificate(it) => {
                 it.reply(&crate::apps::inspect_certificate(&it.chain, &it.key))
             }
+            NodeRequest::IsUnlocked(it) => {
+                let (custody, state) = (self.custody()?, proposer.published.state());
+                it.reply(&state.keys.dealing.as_ref().is_some_and(|dealing| custody.is_unlocked(dealing)))
+            }
             NodeRequest::Reboot(it) => it.reply(&reboot::reboot(proposer, it.vms).await),
             NodeRequest::CheckAudit(it) => {
                 it.reply(&audit::check(self.audit.clone(), proposer.published.state()).await.map_err(failed)?)
             }
             NodeRequest::ListDevices(it) => it.reply(&disks::devices(engines.volumes.as_ref()).await),
+            NodeRequest::AttachDisk(it) => {
+                it.reply(&disks::attach(engines.volumes.clone(), proposer, it.source.clone(), it.disk).await)
+            }
+            NodeRequest::GetChapPassword(it) => {
+                let apps =
+                    engines.apps.as_ref().ok_or_else(|| not_found("this server exports no volumes"))?;
+                it.reply(&apps.chap_password(&proposer.published.state(), it.export))
+            }
             NodeRequest::FormatDisk(it) => {
                 it.reply(&disks::add(engines.volumes.clone(), proposer, it.device.clone(), it.disk).await)
             }

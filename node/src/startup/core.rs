@@ -76,6 +76,8 @@ pub struct CorePorts {
     pub issuer: Arc<Issuer>,
     /// Keeps what is applied here.
     pub audit: Option<Arc<Archive>>,
+    /// None: it holds no keys, as in simulations.
+    pub custody: Option<Arc<scp_keys::Custody>>,
 }
 
 /// A running core.
@@ -151,6 +153,7 @@ impl Core {
             contacts: self.contacts.clone(),
             server_checks: server_checks.clone(),
             audit: ports.audit,
+            custody: ports.custody,
         });
         let facts = Facts {
             proposer: proposer.clone(),

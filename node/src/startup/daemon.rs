@@ -149,6 +149,10 @@ impl Daemon {
         known.clone().expect("it was waited for")
     }
 
+    pub fn custody(&self) -> &scp_keys::Custody {
+        &self.server.custody
+    }
+
     /// This server's id: known before it belongs to a city.
     pub fn node(&self) -> Result<scp_model::NodeId> {
         Ok(self.directory.load_or_create_key()?.id())
@@ -303,6 +307,7 @@ impl Daemon {
         }
         self.directory.forget_city().map_err(anyhow::Error::from)?;
         init_city::forget(&self.config.data_dir)?;
+        self.server.custody.forget().context("the share of the city's secret cannot be erased")?;
         Ok(())
     }
 

@@ -201,6 +201,7 @@ async fn start_core(
         published,
         issuer,
         audit,
+        custody: Some(start.server.custody.clone()),
     };
     let data_dir = &start.config.data_dir;
     let config = scp_raft::Config {
@@ -243,6 +244,7 @@ fn start_city_services(start: &Start, core: &Core, cluster: &Arc<dyn Cluster>, a
         data_dir: data_dir.clone(),
         after_s: start.config.alert_after_s,
     };
+    crate::encryption::start_services(core, &start.server.custody);
     core.start_service(profile.into_service());
     core.start_service(alerts.into_service());
     core.start_service(DirectoryMark { data_dir: data_dir.clone(), raft: proposer.raft.clone() });

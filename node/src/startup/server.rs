@@ -8,6 +8,8 @@ use scp_database::Databases;
 use scp_drivers::{
     Connections, Drivers, HypervisorConfig, Images, connections::Unconnected, hypervisor, probe,
 };
+use scp_host::keys::Keyring;
+use scp_keys::Custody;
 use scp_mesh::{Clock, IdentityDirectory};
 use scp_model::{
     Country, Resources,
@@ -21,6 +23,7 @@ use crate::{
     apps::{Applications, InstanceDriver, VolumesAndShares},
     chunks::{Engines, MeshChunks},
     config::{Accelerator, Config, Names, default_zone, host_name},
+    encryption::AwaitsKeys,
     history::History,
     networks::TenantNetworks,
     reboot,
@@ -45,6 +48,8 @@ pub struct Server {
     pub compute: watch::Receiver<Compute>,
     pub capacity: Resources,
     pub release: Release,
+    /// The city's secret. It outlives a restart of the member, as in `scpctl recover`.
+    pub custody: Arc<Custody>,
 }
 
 impl Server {
@@ -85,8 +90,9 @@ impl Server {
         }
         let capacity =
             probe::resources(&config.data_dir).context("cannot determine this server's capacity")?;
-        let volumes = volumes(config, &images)?;
-        let databases = databases(config)?;
+        let custody = Arc::new(Custody::new(config.data_dir.join("identity/shares")));
+        let volumes = volumes(config, &images, custody.keyring())?;
+        let databases = databases(config, custody.keyring())?;
         let mut driver = Drivers::new(images.clone(), hypervisor.clone());
         let apps = apps(config, &images, volumes.clone(), networks.clone())?;
         if let Some((apps, databases)) = apps.clone().zip(databases.clone()) {
@@ -96,7 +102,7 @@ impl Server {
                 Arc::new(InstanceDriver(apps)),
             );
         }
-        let driver = Arc::new(driver);
+        let driver = Arc::new(AwaitsKeys { driver: Arc::new(driver), keyring: custody.keyring() });
         let history = Some(Arc::new(History::new(&config.data_dir)));
         let engines = Engines {
             driver,
@@ -108,7 +114,8 @@ impl Server {
             apps,
             history,
         };
-        Ok(Self { networks, engines, images, chunks, compute, capacity, release: Release::default() })
+        let release = Release::default();
+        Ok(Self { networks, engines, images, chunks, compute, capacity, release, custody })
     }
 
     /// What the city is told of this server.
@@ -143,7 +150,7 @@ fn reserved(config: &Config, capacity: Resources) -> Resources {
 }
 
 /// Copies of volumes, and heads of those whose VMs run here.
-fn volumes(config: &Config, images: &Images) -> Result<Option<Arc<Volumes>>> {
+fn volumes(config: &Config, images: &Images, keys: Keyring) -> Result<Option<Arc<Volumes>>> {
     if config.accelerator == Accelerator::None {
         return Ok(None);
     }
@@ -156,12 +163,13 @@ fn volumes(config: &Config, images: &Images) -> Result<Option<Arc<Volumes>>> {
         me,
         // TCP beside the mesh's UDP: one number for a firewall.
         gate: config.mesh_address,
+        keys,
         program: std::env::current_exe().context("cannot determine the path of this program")?,
     })))
 }
 
 /// Members of databases, and the way to them.
-fn databases(config: &Config) -> Result<Option<Arc<Databases>>> {
+fn databases(config: &Config, keys: Keyring) -> Result<Option<Arc<Databases>>> {
     if config.accelerator == Accelerator::None {
         return Ok(None);
     }
@@ -173,6 +181,7 @@ fn databases(config: &Config) -> Result<Option<Arc<Databases>>> {
         identity,
         me,
         gate_port: config.mesh_address.port(),
+        keys,
         program: std::env::current_exe().context("cannot determine the path of this program")?,
     })))
 }

@@ -77,7 +77,7 @@ async fn begin_again(
     passphrase: Option<&str>,
     backup: &[u8],
 ) -> Result<LocalBegunAgain, String> {
-    let order = LocalBeginAgain { passphrase: passphrase.map(str::to_owned), node_name: None, zone: None };
+    let order = LocalBeginAgain { passphrase: passphrase.map(str::to_owned), ..Default::default() };
     match server.client().local_begin_again(&order, backup).await {
         Ok(begun) => Ok(begun),
         Err(ClientError::Problem(problem)) => Err(problem.detail),

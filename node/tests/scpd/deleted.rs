@@ -56,6 +56,7 @@ async fn engines(engine: &Engine, config: &Config) -> server::Server {
         compute: settled(Compute::Tcg),
         capacity: Resources { vcpus: 4, memory_mib: 4096, disk_mib: 64 << 10 },
         release: Release::default(),
+        custody: Arc::new(scp_keys::Custody::new(config.data_dir.join("identity/shares"))),
     }
 }
 

@@ -18,6 +18,7 @@ mod calls;
 mod console;
 mod disks;
 mod egress;
+mod encryption;
 mod local_calls;
 mod login;
 mod records;

@@ -60,6 +60,8 @@ pub struct Database {
     /// Engine settings that its owner has set.
     #[serde(default)]
     pub settings: BTreeMap<String, String>,
+    #[serde(default)]
+    pub encryption: super::EncryptionState,
 }
 
 /// The PostgreSQL extensions that databases of the city may have.
@@ -231,6 +233,9 @@ pub struct DatabaseCreate {
     /// By which it sorts text, for example `pt-PT`. It cannot be changed later.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub locale: Option<String>,
+    /// When absent, it is encrypted if the city has encryption enabled.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub encrypted: Option<bool>,
 }
 
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
@@ -287,6 +292,9 @@ pub struct DatabaseChange {
     /// An extension that is no longer asked for. Where it was made it stays.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub without_extension: Option<String>,
+    /// Encrypt it: members restart one at a time. It cannot be taken back.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub encrypt: bool,
 }
 
 /// Of which member the log is wanted, and how much of it.

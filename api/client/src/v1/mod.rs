@@ -16,10 +16,12 @@ pub mod catalog;
 pub mod database;
 pub mod disk;
 pub mod egress;
+pub mod encryption;
 pub mod event;
 pub mod flavor;
 pub mod history;
 pub mod image;
+pub mod iscsi;
 pub mod join_approval;
 pub mod keypair;
 pub mod network;
@@ -50,10 +52,10 @@ use utoipa::{IntoParams, ToSchema};
 
 pub use self::{
     alert::*, annotation::*, app::*, audit::*, backup::*, batch::*, catalog::*, database::*, disk::*,
-    egress::*, event::*, flavor::*, history::*, image::*, join_approval::*, keypair::*, network::*, node::*,
-    overcommit::*, package::*, problem::*, residency::*, resource::*, router::*, session::*, status::*,
-    tenancy::*, time::Time, token::*, trace::*, trash::*, treaty::*, user::*, vm::*, vm_control::*,
-    vm_snapshot::*,
+    egress::*, encryption::*, event::*, flavor::*, history::*, image::*, iscsi::*, join_approval::*,
+    keypair::*, network::*, node::*, overcommit::*, package::*, problem::*, residency::*, resource::*,
+    router::*, session::*, status::*, tenancy::*, time::Time, token::*, trace::*, trash::*, treaty::*,
+    user::*, vm::*, vm_control::*, vm_snapshot::*,
 };
 
 /// Page length when none is asked for.

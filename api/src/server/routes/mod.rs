@@ -7,6 +7,7 @@ mod audit;
 mod batch;
 mod console;
 mod disk;
+mod encryption;
 mod event;
 mod flavor;
 mod history;
@@ -60,6 +61,8 @@ fn city() -> OpenApiRouter<Server> {
         .routes(routes!(status::show))
         .routes(routes!(history::show_history))
         .routes(routes!(overcommit::show_overcommit, overcommit::set_overcommit))
+        .routes(routes!(encryption::show_encryption))
+        .routes(routes!(encryption::set_recovery_key))
         .routes(routes!(event::list))
         .routes(routes!(event::watch))
         .routes(routes!(audit::list))

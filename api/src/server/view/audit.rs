@@ -85,6 +85,9 @@ fn looked(access: &RecordAccess, on: &str) -> String {
 fn verb(command: &Command) -> &'static str {
     match command {
         Command::InitCity(_) => "found",
+        Command::SetRecoveryKey(_) => "set recovery code of",
+        Command::DealSecret(_) => "deal secret of",
+        Command::AddProjectKey(_) => "create encryption key of",
         Command::CreateImage(it) if it.origin.is_some() => "copy from another city",
         Command::CreateJoinToken(_) | Command::CreateDepartment(_) | Command::CreateProject(_)
         | Command::CreateUser(_) | Command::CreateKeypair(_) | Command::CreateFlavor(_)

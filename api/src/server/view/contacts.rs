@@ -12,7 +12,7 @@ use super::{
     status::{Quorum, Seen},
     warnings::{WARNINGS_EACH, Warnings, plural},
 };
-use crate::cluster::{Contact, ServiceHealth, Standing};
+use crate::cluster::{Contact, ServiceHealth, Standing, UNLOCK_SERVICE};
 use crate::health;
 
 /// Whoever is up asks every second whether it has everything; so long it may have been busy.
@@ -48,6 +48,9 @@ fn silent(name: &str, since: Option<Timestamp>, out: &mut Warnings) {
 }
 
 fn service_fails(node: &str, service: &ServiceHealth, out: &mut Warnings) {
+    if service.name == UNLOCK_SERVICE {
+        return super::encryption::locked(node, service, out);
+    }
     let (name, why) = (&service.name, service.error.as_deref().unwrap_or_default());
     let times = plural(service.failures_in_a_row, "time");
     let message = format!("the service {name} on {node} failed {times} in a row: {why}");

@@ -10,6 +10,7 @@ mod contacts;
 mod databases;
 mod disks;
 mod drain;
+pub(crate) mod encryption;
 mod event;
 mod node;
 mod release;
@@ -35,7 +36,7 @@ pub(crate) use self::{
     node::{applicant, join_token, node, phase as node_phase},
     residency::{Period, holdings, legal_basis, project_data, warnings},
     status::{Quorum, Seen, counts, in_grace, status},
-    storage::{added as added_disk, device, disks},
+    storage::{added as added_disk, device, disks, iscsi_server},
     tenancy::{
         api_token, department, flavor, grants, image, image_phase, keypair, project, quota_usage, user,
     },

@@ -118,7 +118,7 @@ fn notes(state: &State) -> Vec<String> {
     let is_alone = state.nodes.len() == 1 && state.resources_of(Kind::Volume).next().is_some();
     let alone = "disks of VMs are on this server only, until another one joins: scpctl token create";
     let notes = [has_tunnels.then_some(note), is_alone.then_some(alone), access::join_approval_note(state)];
-    notes.into_iter().flatten().map(str::to_owned).collect()
+    notes.into_iter().chain([super::encryption::note(state)]).flatten().map(str::to_owned).collect()
 }
 
 /// What the sentence is made of.
@@ -142,6 +142,7 @@ fn facts(state: &State, agreement: &Agreement, quorum: Quorum, seen: &Seen, warn
         failures: warnings.failures.clone(),
         warnings: warnings.list.len(),
         lacks_spare_room: seen.without_spare_room.is_some(),
+        depends_on_san: state.on_one_san().next().is_some(),
         names_shown: seen.nodes_shown,
     }
 }

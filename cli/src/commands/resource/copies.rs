@@ -39,6 +39,10 @@ pub(crate) async fn snapshot_as(app: &App, volume: &str, about: v1::ImageUpload)
     let about = v1::ImageUpload { volume: Some(volume.into()), ..about };
     app.out.talk(format!("Copying volume {volume}. It stays in use."));
     let image = client.snapshot_volume(Client::new_image_id(), &about).await?;
+    let source = client.get_resource::<v1::Volume>(volume, app.within(volume).as_deref()).await;
+    if source.is_ok_and(|source| source.spec.encryption != v1::EncryptionState::Unencrypted) {
+        app.out.talk(format!("Volume {volume} is encrypted at rest, but image {} is not.", image.name));
+    }
     match app.global.wait {
         true => wait::replicated(app, client, &image.id).await,
         false => Ok(image),

@@ -78,6 +78,9 @@ pub enum Command {
         /// Protect it against deletion
         #[arg(long)]
         protect: bool,
+        /// Do not encrypt it at rest
+        #[arg(long)]
+        unencrypted: bool,
     },
     /// Open psql or mariadb, from any machine that reaches a node
     #[command(visible_aliases = ["psql", "shell"])]
@@ -269,6 +272,7 @@ pub async fn run(command: &Command, app: &App) -> Result<()> {
             public,
             allow,
             protect,
+            unencrypted,
         } => {
             let order = DatabaseCreate {
                 id: Some(uuid::Uuid::now_v7().to_string()),
@@ -288,6 +292,7 @@ pub async fn run(command: &Command, app: &App) -> Result<()> {
                 network: network.clone(),
                 public: public.then(|| DatabasePublic { external_network: None, allow: allow.clone() }),
                 password: new_password(),
+                encrypted: unencrypted.then_some(false),
                 ..DatabaseCreate::default()
             };
             create(order, *protect, app).await

@@ -78,6 +78,9 @@ pub struct Create {
     /// Protect it against deletion
     #[arg(long)]
     protect: bool,
+    /// Do not encrypt it at rest
+    #[arg(long)]
+    unencrypted: bool,
 }
 
 /// A volume, seen as a share.
@@ -183,9 +186,9 @@ async fn create(args: &Create, app: &App) -> Result<()> {
     let (client, name, size_mib) =
         (app.client().await?, &args.name, args.size.map(|size| size.mib_with_warning(app.out)));
     let mut made: Resource<Volume> = if args.from_volume.as_ref() == Some(name) {
-        if args.network.is_some() || args.protect {
+        if args.network.is_some() || args.protect || args.unencrypted {
             return Err(CliError::usage(
-                "--network and --protect are for a new share, and this volume exists",
+                "--network, --protect and --unencrypted are for a new share, and this volume exists",
             )
             .remedy("leave them out, or give the share another name"));
         }
@@ -204,6 +207,7 @@ async fn create(args: &Create, app: &App) -> Result<()> {
             replicas: args.replicas,
             share: true,
             network: args.network.clone(),
+            encrypted: args.unencrypted.then_some(false),
             ..VolumeCreate::default()
         };
         super::create_protected(app, &order, args.protect).await?

@@ -9,7 +9,7 @@ use scp_api::{
 };
 use scp_model::{Kind, ProjectId, volume::Volume};
 
-use super::{Failure, initialised, names, to_its_end};
+use super::{Failure, initialised, keys, names, to_its_end};
 use crate::{
     backup::{self, BadBackup},
     daemon::{Daemon, LifeError},
@@ -41,10 +41,11 @@ pub(super) async fn begin_again(
     let line = body.iter().position(|byte| *byte == b'\n').unwrap_or(body.len());
     let asked: LocalBeginAgain = serde_json::from_slice(&body[..line])
         .map_err(|error| LifeError::Invalid { field: "first line", why: error.to_string() })?;
-    let names = names(asked.node_name, asked.zone)?;
-    let read = backup::read(body.slice((line + 1).min(body.len())..), asked.passphrase).await;
-    let (about, state) =
+    let names = names(asked.node_name.clone(), asked.zone.clone())?;
+    let read = backup::read(body.slice((line + 1).min(body.len())..), asked.passphrase.clone()).await;
+    let (about, mut state) =
         read.map_err(|bad| LifeError::Backup { why: bad.to_string(), remedy: remedy(&bad) })?;
+    state.keys = keys::of_backup(&daemon, &state.keys, &asked)?;
     let beginning = daemon.clone();
     let member = to_its_end(async move { beginning.begin_again(state, names).await }).await?;
     let city = initialised(&daemon, &member).await?;

@@ -166,7 +166,7 @@ fn basic_view(os: &Os, resource: &Resource, volume: &Volume) -> Value {
         "user_id": os.creator(subject),
         "created_at": time::micros(resource.created_at),
         "updated_at": time::micros(os.updated_at(subject, resource.created_at)),
-        "encrypted": false,
+        "encrypted": volume.is_encrypted,
         "multiattach": false,
         "replication_status": null,
         "consistencygroup_id": null,

@@ -19,7 +19,7 @@ use axum::{
 use scp_model::{
     Command, Digest, Kind, Name, ResourceId, Resources, Subject, Timestamp,
     command::{Access, ReplacePrimary},
-    database::{Aside, Database, DatabaseStatus, Durability, Engine, Member, MemberPhase, Outside},
+    database::{Aside, Database, DatabaseStatus, Durability, Encryption, Engine, Member, MemberPhase, Outside},
     resource::{Resource, Spec},
 };
 use scp_state::{
@@ -37,7 +37,7 @@ use crate::{
         invalid::Invalid,
         problem::Code,
         routes::console,
-        view::node_reference,
+        view::{encryption, node_reference},
     },
     v1::{self, NewResource, Problem},
 };
@@ -179,6 +179,7 @@ impl Served for Database {
             }),
             locale: self.locale.clone(),
             settings: self.settings.clone(),
+            encryption: encryption::of_database(state, resource.id, self),
             public: self.outside.as_ref().and_then(|outside| {
                 let allow = outside.from.iter().map(ToString::to_string).collect();
                 Some(v1::DatabaseOutside { address: outside.address?.to_string(), allow })
@@ -196,6 +197,9 @@ impl Served for Database {
         settings::change(look.state, &mut changed, body, invalid);
         changed.full_after = body.backup_after.map_or(self.full_after, |after| after.0);
         changed.restarts += u64::from(body.restart == Some(true));
+        if body.encrypt && !self.encryption.is_on() {
+            changed.encryption = Encryption::Converted;
+        }
         if let Some(public) = &body.public {
             changed.outside = Some(outside(look, public, invalid)?);
         }
@@ -274,6 +278,10 @@ impl Made for Database {
             from,
             locale: invalid.take("locale", settings::locale(body.locale.as_deref(), source))?,
             settings: source.map(|it| it.settings.clone()).unwrap_or_default(),
+            encryption: match body.encrypted.unwrap_or(look.state.keys.is_enabled()) {
+                true => Encryption::FromCreation,
+                false => Encryption::Off,
+            },
         };
         settings::check_memory(&database, invalid);
         Some(Spec::Database(database))

@@ -28,6 +28,13 @@ pub enum Changed {
         /// Name or id of the database
         name: String,
     },
+    /// Encrypt it: each member stops in turn and copies its data
+    ///
+    /// With three members clients only pause for a switchover. With fewer, writes wait while a member copies.
+    Encrypt {
+        /// Name or id of the database
+        name: String,
+    },
     /// Change its disk, memory, processors or number of members
     ///
     /// For memory and processors the members restart one at a time. Clients are disconnected once, when the primary does.
@@ -103,6 +110,10 @@ impl Changed {
             }
             Self::Private { name } => {
                 change.private = Some(true);
+                name
+            }
+            Self::Encrypt { name } => {
+                change.encrypt = true;
                 name
             }
             Self::Restart { name } => {

@@ -1,0 +1,63 @@
+//! Encryption at rest.
+
+use serde::{Deserialize, Serialize};
+use utoipa::ToSchema;
+
+use super::Reference;
+
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
+pub struct Encryption {
+    /// Whether new volumes, shares and databases are encrypted by default.
+    pub enabled: bool,
+    /// The public key of the recovery code that is in force, in hex.
+    pub recovery_key: Option<String>,
+    /// One that was set, and is in force as soon as enough servers are up to deal the secret.
+    pub pending_recovery_key: Option<String>,
+    /// How often the city's secret has been dealt.
+    pub generation: u64,
+    /// So many shares give the secret. With 1, each server's system disk has all of it.
+    pub threshold: u8,
+    /// Shares on servers that have left the city. They are worthless after the next dealing.
+    pub shares_outside: u64,
+    pub servers: Vec<EncryptionServer>,
+    /// Shares and the trash included.
+    pub volumes: EncryptionCounts,
+    pub databases: EncryptionCounts,
+}
+
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
+pub struct EncryptionServer {
+    pub node: Reference,
+    /// Whether it was given a share of the current secret.
+    pub holds_share: bool,
+    /// Whether it has the secret in memory; absent: it does not answer.
+    pub unlocked: Option<bool>,
+}
+
+#[derive(Debug, Clone, Copy, Default, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
+pub struct EncryptionCounts {
+    pub encrypted: u64,
+    pub converting: u64,
+    pub unencrypted: u64,
+}
+
+/// Whether a volume or database is encrypted at rest.
+#[derive(Debug, Clone, Copy, Default, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
+#[serde(rename_all = "lowercase")]
+pub enum EncryptionState {
+    #[default]
+    Unencrypted,
+    /// Some replicas or members are not encrypted yet.
+    Converting,
+    Encrypted,
+}
+
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
+#[serde(deny_unknown_fields)]
+pub struct RecoveryKeySet {
+    /// The Ed25519 public key of the recovery code, in hex. The code itself never reaches the city.
+    pub recovery_key: String,
+    /// The city's latest key, if it has one.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub replaces: Option<String>,
+}

@@ -1,0 +1,257 @@
+//! `scpctl encryption`: the city's secret and its recovery code.
+
+use std::{
+    path::{Path, PathBuf},
+    time::Duration,
+};
+
+use scp_client::{
+    client::Client,
+    input::recovery_code::{RecoveryCode, key_text},
+    local::LocalUnlock,
+    v1,
+};
+use tokio::time::{Instant, sleep};
+
+use crate::{
+    app::App,
+    error::{CliError, Exit, Result},
+    output::{fields, table},
+    terminal, wait,
+};
+
+/// So many hex digits of its public key name a recovery code.
+const ID_DIGITS: usize = 8;
+/// A new city raises its level within its first second.
+const LEVEL_RISES_WITHIN: Duration = Duration::from_secs(30);
+const RETRY_INTERVAL: Duration = Duration::from_millis(50);
+const KEEP_THE_CODE: &str = "Keep the recovery code on paper, away from the servers. It cannot be shown again, and if most servers \
+                             are lost, encrypted data cannot be read without it.";
+
+/// Encryption at rest, and the recovery code
+///
+/// New volumes, shares and databases are encrypted. The keys are protected by the city's secret, of which each server holds
+/// one share. The servers unlock each other after a power cut. When too many of them are lost, only the recovery code helps.
+#[derive(Debug, clap::Subcommand)]
+#[command(verbatim_doc_comment)]
+pub enum Command {
+    /// What is protected, what is not, and which servers are unlocked
+    #[command(visible_alias = "status")]
+    Show,
+    /// Create the recovery code of an upgraded city; new data is encrypted from then on
+    Enable,
+    /// Check that a recovery code is the city's; the code does not leave this machine
+    CheckCode(Code),
+    /// Replace a recovery code that is lost or disclosed; older backups of the city's state still need the old one
+    ReplaceCode {
+        /// Do not ask
+        #[arg(long, short)]
+        yes: bool,
+    },
+    /// Unlock the city with the recovery code, as root on one of its servers
+    Unlock(Code),
+}
+
+#[derive(Debug, clap::Args)]
+pub struct Code {
+    /// The recovery code, from this file (- for stdin); asked for when absent
+    #[arg(long, value_name = "FILE")]
+    recovery_code_file: Option<PathBuf>,
+}
+
+pub fn read_code(file: Option<&Path>, app: &App) -> Result<RecoveryCode> {
+    let text = match file {
+        Some(file) => terminal::password("Recovery code", Some(file), app.out)?,
+        None => terminal::secret("Recovery code", "--recovery-code-file FILE")?,
+    };
+    text.parse().map_err(|why: String| CliError::usage(why).remedy("compare it with what you wrote down"))
+}
+
+fn id(key: &str) -> &str {
+    key.get(..ID_DIGITS).unwrap_or(key)
+}
+
+/// An answer with the recovery code that is shown beside it.
+#[derive(serde::Serialize)]
+pub struct WithCode<T> {
+    #[serde(flatten)]
+    pub answer: T,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub recovery_code: Option<String>,
+}
+
+/// The code has been shown before: nothing is ever encrypted under a code that nobody has seen.
+async fn put_in_force(
+    app: &App,
+    client: &Client,
+    code: &RecoveryCode,
+    replaces: Option<String>,
+) -> Result<()> {
+    let request = v1::RecoveryKeySet { recovery_key: key_text(code.public_key()), replaces };
+    client.set_recovery_key(&request).await?;
+    wait::until(app, "the recovery code", "scpctl encryption show", async || {
+        let is_in_force = client.get_encryption().await?.recovery_key.as_ref() == Some(&request.recovery_key);
+        Ok(is_in_force
+            .then_some(())
+            .ok_or_else(|| "waiting for the servers to store their shares".to_owned()))
+    })
+    .await
+}
+
+/// For a city that this server has just created. The city works without it.
+pub async fn enable_here(app: &App, code: &RecoveryCode) {
+    let enabled = async {
+        let client = Client::unix(app.socket())?;
+        let deadline = Instant::now() + LEVEL_RISES_WITHIN;
+        loop {
+            match put_in_force(app, &client, code, None).await {
+                Err(error) if &*error.code == "level_too_low" && Instant::now() < deadline => {
+                    sleep(RETRY_INTERVAL).await
+                }
+                done => return done,
+            }
+        }
+    };
+    match enabled.await {
+        Ok(()) => app.out.talk(KEEP_THE_CODE),
+        Err(error) => app.out.talk(format!(
+            "Encryption may not be enabled ({}). Keep the recovery code, and check: scpctl encryption show",
+            error.what
+        )),
+    }
+}
+
+async fn set_code(app: &App, replaces: Option<String>) -> Result<()> {
+    let code = RecoveryCode::generate();
+    let key = key_text(code.public_key());
+    let shown = serde_json::json!({ "recovery_code": code.reveal(), "recovery_key": key });
+    app.out.data(&shown, |_| fields([("recovery code", code.reveal()), ("id", id(&key).to_owned())]))?;
+    let set = put_in_force(app, app.client().await?, &code, replaces).await;
+    set.map_err(|error| error.because("the code above is not in force yet; an earlier one still is"))?;
+    app.out.talk(KEEP_THE_CODE);
+    app.out.talk(
+        "Backups of the city's state from before do not open with it. Take one: scpctl backup city FILE",
+    );
+    Ok(())
+}
+
+async fn enable(app: &App) -> Result<()> {
+    let client = app.client().await?;
+    let current = client.get_encryption().await?;
+    if current.enabled {
+        return Err(CliError::new(Exit::Refused, "already_enabled", "encryption is enabled already")
+            .remedy("for a new recovery code: scpctl encryption replace-code"));
+    }
+    if client.status().await?.level < scp_model::Level::THIRD.0 {
+        return Err(CliError::new(
+            Exit::Refused,
+            "level_too_low",
+            "encryption needs release 0.3 on every server",
+        )
+        .remedy("see which are not upgraded: scpctl status"));
+    }
+    set_code(app, current.pending_recovery_key).await
+}
+
+async fn check_code(app: &App, code: &RecoveryCode) -> Result<()> {
+    let (current, key) = (app.client().await?.get_encryption().await?, key_text(code.public_key()));
+    if current.recovery_key.as_ref() != Some(&key) {
+        let what = format!("the recovery code {} is not the one in force", id(&key));
+        return Err(CliError::new(Exit::Refused, "wrong_code", what).remedy(
+            "if that one is lost, replace it while the city is unlocked: scpctl encryption replace-code",
+        ));
+    }
+    app.out.talk(format!("This is the city's recovery code, {}.", id(&key)));
+    Ok(())
+}
+
+pub async fn run(command: &Command, app: &App) -> Result<()> {
+    match command {
+        Command::Show => app.out.data(&app.client().await?.get_encryption().await?, show),
+        Command::Enable => enable(app).await,
+        Command::CheckCode(code) => {
+            check_code(app, &read_code(code.recovery_code_file.as_deref(), app)?).await
+        }
+        Command::ReplaceCode { yes } => {
+            let current = app.client().await?.get_encryption().await?;
+            if !current.enabled {
+                return enable(app).await;
+            }
+            terminal::confirm("Replace the city's recovery code with a new one?", *yes)?;
+            set_code(app, current.pending_recovery_key.or(current.recovery_key)).await
+        }
+        Command::Unlock(code) => {
+            let local = app.local()?;
+            let recovery_code = read_code(code.recovery_code_file.as_deref(), app)?.reveal();
+            local.unlock(&LocalUnlock { recovery_code }).await?;
+            app.out.talk(
+                "This server is unlocked, and the others follow. Volumes and databases start within five minutes.\n\
+                 Remove or replace the lost servers, or it needs the code again after a restart: scpctl encryption show",
+            );
+            Ok(())
+        }
+    }
+}
+
+/// For `show` of a volume or database.
+pub fn state(state: v1::EncryptionState) -> String {
+    match state {
+        v1::EncryptionState::Unencrypted => "no",
+        v1::EncryptionState::Converting => "in progress",
+        v1::EncryptionState::Encrypted => "yes",
+    }
+    .into()
+}
+
+fn counts(counts: v1::EncryptionCounts, command: &str) -> String {
+    let v1::EncryptionCounts { encrypted, converting, unencrypted } = counts;
+    let remedy = if unencrypted > 0 { format!(": {command} NAME") } else { String::new() };
+    format!("{encrypted} encrypted, {converting} in progress, {unencrypted} not encrypted{remedy}")
+}
+
+fn show(it: &v1::Encryption) -> String {
+    let Some(key) = &it.recovery_key else {
+        return match it.pending_recovery_key {
+            Some(_) => {
+                "Nothing is encrypted yet. Encryption starts when enough servers are up: scpctl node list\n"
+            }
+            None => "Nothing is encrypted, because the city has no recovery code: scpctl encryption enable\n",
+        }
+        .into();
+    };
+    let protection = match it.threshold {
+        1 => "NOT protected against the loss of a system disk: with fewer than three servers, each has the whole secret.\n\
+              Only added disks and a SAN's LUNs are useless by themselves."
+            .to_owned(),
+        needed => format!("One disk or one server is useless by itself. The system disks of any {needed} servers give the keys."),
+    };
+    let pending = it
+        .pending_recovery_key
+        .as_ref()
+        .map(|key| format!("; {} replaces it when enough servers are up", id(key)));
+    let mut rows = vec![
+        ("recovery code", format!("{}{}", id(key), pending.unwrap_or_default())),
+        ("dealings", it.generation.to_string()),
+        ("volumes and shares", counts(it.volumes, "scpctl volume encrypt")),
+        ("databases", counts(it.databases, "scpctl db encrypt")),
+        (
+            "never encrypted",
+            "images, snapshots, ephemeral disks, packages, user data, variables of applications, logs".into(),
+        ),
+    ];
+    if it.shares_outside > 0 {
+        rows.push((
+            "removed servers",
+            format!("{} with a valid share, until enough servers are up and unlocked", it.shares_outside),
+        ));
+    }
+    let mut servers: Vec<&v1::EncryptionServer> = it.servers.iter().collect();
+    servers.sort_by_key(|server| &server.node.name);
+    let servers = servers.into_iter().map(|server| {
+        let state = server
+            .unlocked
+            .map_or("does not answer", |is_unlocked| if is_unlocked { "unlocked" } else { "LOCKED" });
+        [server.node.name.clone(), if server.holds_share { "yes" } else { "no" }.into(), state.into()]
+    });
+    format!("{protection}\n\n{}\n{}", fields(rows), table(["NODE", "SHARE", "STATE"], servers))
+}

@@ -1,0 +1,217 @@
+//! Connects [`scp_keys`] to the city: two services, the requests between nodes, and ops that wait for a key.
+//!
+//! The mesh and Raft need no key, so they start first. A node hands out its share only after it has confirmed with a quorum that
+//! the sender is still a member.
+
+use std::{sync::Arc, time::Duration};
+
+use anyhow::Result;
+use async_trait::async_trait;
+use scp_api::cluster::UNLOCK_SERVICE;
+use scp_drivers::{Driver, DriverError};
+use scp_host::keys::Keyring;
+use scp_keys::{City, Custody, Dealer, Part, Share, View};
+use scp_mesh::{Refusal, RefusalKind};
+use scp_model::{Actor, Command, Digest, Fact, NodeId, Op};
+use scp_state::State;
+use tokio::{
+    sync::mpsc,
+    time::{Instant, sleep, timeout},
+};
+
+use crate::{
+    core::Core,
+    proposer::Proposer,
+    services::Service,
+    wire::{self, GetKeyPart, StoreShare},
+};
+
+/// Long enough for a sync on a busy disk, or for an election.
+const CALL_TIMEOUT: Duration = Duration::from_secs(5);
+/// After a power cut the other servers come within this time, or the round fails and `status` counts it.
+const UNLOCK_WITHIN: Duration = Duration::from_secs(10);
+/// Between attempts to unlock, and between two looks at a state that keeps changing.
+const PAUSE: Duration = Duration::from_millis(50);
+/// A lost share is noticed so soon, as is a new leader or voter.
+const CHECK_INTERVAL: Duration = Duration::from_secs(5);
+/// A project gets its key when its first volume is placed, and a node unlocks while it catches up.
+const KEY_WITHIN: Duration = Duration::from_secs(5);
+
+#[derive(Clone)]
+struct Peers {
+    proposer: Proposer,
+    custody: Arc<Custody>,
+}
+
+#[async_trait]
+impl City for Peers {
+    fn me(&self) -> NodeId {
+        self.proposer.me()
+    }
+
+    fn view(&self) -> View {
+        let (state, status) = (self.proposer.published.state(), self.proposer.raft.status().borrow().clone());
+        View {
+            keys: state.keys.clone(),
+            members: state.nodes.keys().copied().collect(),
+            up: state.nodes_up().map(|node| node.id).collect(),
+            is_leader: status.leader == Some(self.me()),
+            voters: status.voters,
+        }
+    }
+
+    async fn request_part(&self, node: NodeId, check: Digest) -> Option<Part> {
+        wire::call(&*self.proposer.transport, node, GetKeyPart { check }, CALL_TIMEOUT).await.ok()?
+    }
+
+    async fn send_share(&self, node: NodeId, share: Share) -> Result<(), String> {
+        if node == self.me() {
+            return store(self.custody.clone(), share).await.map_err(|refusal| refusal.why);
+        }
+        let stored = wire::call(&*self.proposer.transport, node, StoreShare { share }, CALL_TIMEOUT).await;
+        stored.map_err(|error| error.to_string())
+    }
+
+    async fn commit(&self, command: Command) -> Result<(), String> {
+        let answer = self.proposer.command(Actor::Node(self.me()), command).await;
+        answer.map_err(|error| error.to_string())?.result.map_err(|rejection| rejection.to_string())
+    }
+}
+
+impl Peers {
+    /// Returns when the state has changed in a way that matters, and after [`CHECK_INTERVAL`] at the latest.
+    async fn until(&self, has_changed: impl Fn(&State) -> bool) {
+        let mut applied = self.proposer.published.applied();
+        let changed = async {
+            while !has_changed(&self.proposer.published.state()) {
+                sleep(PAUSE).await;
+                if applied.changed().await.is_err() {
+                    std::future::pending::<()>().await;
+                }
+            }
+        };
+        let _ = timeout(CHECK_INTERVAL, changed).await;
+    }
+}
+
+/// Answers [`StoreShare`].
+pub async fn store(custody: Arc<Custody>, share: Share) -> Result<(), Refusal> {
+    let stored = tokio::task::spawn_blocking(move || custody.store(&share)).await;
+    let stored = stored.map_err(std::io::Error::other).and_then(|stored| stored);
+    stored.map_err(|error| Refusal::new(RefusalKind::Failed, error.to_string()))
+}
+
+/// Answers [`GetKeyPart`].
+pub async fn part_for(proposer: &Proposer, custody: &Custody, from: NodeId, check: Digest) -> Option<Part> {
+    proposer.raft.linearizable().await.ok()?;
+    let state = proposer.published.state();
+    let dealing = state.keys.dealing.as_ref().filter(|dealing| dealing.check == check)?;
+    state.nodes.get(&from).and_then(|_| custody.part(proposer.me(), dealing))
+}
+
+pub fn start_services(core: &Core, custody: &Arc<Custody>) {
+    let peers = Peers { proposer: core.proposer.clone(), custody: custody.clone() };
+    core.start_service(Unlocking { peers: peers.clone(), seen: Arc::default() });
+    core.start_service(Dealing { peers, dealer: Dealer::default(), seen: None });
+}
+
+/// Keeps this node's keyring filled.
+struct Unlocking {
+    peers: Peers,
+    seen: Arc<scp_model::keys::CityKeys>,
+}
+
+impl Service for Unlocking {
+    const NAME: &str = UNLOCK_SERVICE;
+    const RETRY: Duration = PAUSE;
+
+    async fn reconcile(&mut self) -> Result<()> {
+        let (began, mut pause) = (Instant::now(), PAUSE);
+        loop {
+            self.seen = self.peers.proposer.published.state().keys.clone();
+            match self.peers.custody.unlock(&self.peers).await {
+                Err(_) if began.elapsed() < UNLOCK_WITHIN => sleep(pause).await,
+                unlocked => return Ok(unlocked?),
+            }
+            pause = Duration::from_secs(1).min(pause + PAUSE);
+        }
+    }
+
+    async fn wait(&mut self) {
+        self.peers.until(|state| !Arc::ptr_eq(&state.keys, &self.seen)).await;
+    }
+}
+
+/// Deals the secret, and on the leader gives projects their keys.
+struct Dealing {
+    peers: Peers,
+    dealer: Dealer,
+    /// The state of the last round, unless this node was locked then or the city has no recovery code.
+    seen: Option<Arc<State>>,
+}
+
+impl Dealing {
+    fn can_act(&self, state: &State) -> bool {
+        let is_unlocked = state.keys.dealing.as_ref().is_none_or(|it| self.peers.custody.is_unlocked(it));
+        state.keys.recovery_key.is_some() && is_unlocked
+    }
+}
+
+impl Service for Dealing {
+    const NAME: &str = "key-dealer";
+    const RETRY: Duration = Duration::from_secs(1);
+
+    async fn reconcile(&mut self) -> Result<()> {
+        let (peers, state) = (&self.peers, self.peers.proposer.published.state());
+        self.seen = self.can_act(&state).then(|| state.clone());
+        if self.seen.is_none() {
+            return Ok(());
+        }
+        if peers.view().is_leader {
+            for project in state.projects_without_key() {
+                peers.custody.add_project_key(peers, project).await?;
+            }
+        }
+        Ok(self.dealer.deal_if_due(&peers.custody, peers).await?)
+    }
+
+    async fn wait(&mut self) {
+        sleep(PAUSE).await;
+        match &self.seen {
+            Some(seen) => {
+                let is_same = |state: &State| {
+                    Arc::ptr_eq(&state.keys, &seen.keys)
+                        && state.nodes.ptr_eq(&seen.nodes)
+                        && state.resources.ptr_eq(&seen.resources)
+                };
+                self.peers.until(|state| !is_same(state)).await;
+            }
+            // With a recovery code it is only locked, and looks again at once.
+            None => self.peers.until(|state| state.keys.recovery_key.is_some()).await,
+        }
+    }
+}
+
+/// Holds an op back for a moment while its key is on its way, which saves it the agent's backoff.
+pub struct AwaitsKeys {
+    pub driver: Arc<dyn Driver>,
+    pub keyring: Keyring,
+}
+
+#[async_trait]
+impl Driver for AwaitsKeys {
+    async fn carry_out(&self, op: &Op) -> Result<Vec<Fact>, DriverError> {
+        if let Some(project) = op.key_needed() {
+            let _ = timeout(KEY_WITHIN, self.keyring.wait_for(project)).await;
+        }
+        self.driver.carry_out(op).await
+    }
+
+    async fn observe(&self) -> Result<Vec<Fact>, DriverError> {
+        self.driver.observe().await
+    }
+
+    fn events(&self) -> Option<mpsc::Receiver<Fact>> {
+        self.driver.events()
+    }
+}

@@ -1,0 +1,56 @@
+//! The recovery code, for root on the local socket.
+
+use std::sync::Arc;
+
+use axum::{Json, extract::State};
+use scp_api::{
+    input::recovery_code::{RecoveryCode, key_text},
+    local::{LocalBeginAgain, LocalUnlock},
+};
+use scp_model::keys::CityKeys;
+
+use super::{Failure, valid};
+use crate::daemon::{Daemon, LifeError};
+
+fn open(daemon: &Daemon, keys: &CityKeys, text: &str) -> Result<(), LifeError> {
+    let code: RecoveryCode = valid("recovery_code", text.parse())?;
+    let invalid = |why: String| LifeError::Invalid { field: "recovery_code", why };
+    let dealing = keys.dealing.as_ref().ok_or_else(|| invalid("the city has no encryption keys".into()))?;
+    daemon.custody().unlock_with_code(keys, &code.seed()).map_err(|error| {
+        invalid(format!("{error}; they need the one with the id {}", &key_text(dealing.recovery_key)[..8]))
+    })
+}
+
+pub(super) async fn unlock(
+    State(daemon): State<Arc<Daemon>>,
+    Json(asked): Json<LocalUnlock>,
+) -> Result<Json<serde_json::Value>, Failure> {
+    let member = daemon.member().ok_or(LifeError::NoMember)?;
+    open(&daemon, &member.proposer.published.state().keys, &asked.recovery_code)?;
+    tracing::warn!("root unlocked this server with the recovery code");
+    Ok(Json(serde_json::json!({})))
+}
+
+/// The keys with which a city continues from a backup. With a recovery code this server is unlocked, and deals new shares.
+pub(super) fn of_backup(
+    daemon: &Daemon,
+    keys: &Arc<CityKeys>,
+    asked: &LocalBeginAgain,
+) -> Result<Arc<CityKeys>, LifeError> {
+    match &asked.recovery_code {
+        // The restore is refused later, and this server's own city must keep its keys.
+        Some(_) if daemon.member().is_some() => Ok(keys.clone()),
+        Some(code) if keys.is_enabled() => {
+            open(daemon, keys, code)?;
+            // This code stays in force, even if another one was about to replace it.
+            let recovery_key = keys.dealing.as_ref().map(|dealing| dealing.recovery_key);
+            Ok(Arc::new(CityKeys { recovery_key, ..CityKeys::clone(keys) }))
+        }
+        None if !keys.projects.is_empty() && !asked.discard_keys => Err(LifeError::Backup {
+            why: "the backup has encryption keys, which only the city's recovery code opens".into(),
+            remedy: "Repeat it with --recovery-code-file FILE. If the code is lost: --without-recovery-code"
+                .into(),
+        }),
+        Some(_) | None => Ok(Arc::default()),
+    }
+}

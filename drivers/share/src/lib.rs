@@ -1,4 +1,5 @@
-//! Shares: a file system on a replicated volume, which many nodes and VMs use at once.
+//! Shares: a file system on a replicated volume, which many nodes and VMs use at once. [`IscsiTargets`] serves
+//! a volume as a block device, with the same export.
 //!
 //! ```text
 //!  any node                        the node of the volume's head
@@ -44,6 +45,8 @@ use std::{
 
 use scp_model::{Epoch, ResourceId};
 use serde::Serialize;
+
+pub use self::server::iscsi::{IscsiTarget, IscsiTargets};
 
 #[derive(Debug, Clone)]
 pub struct Config {
@@ -95,6 +98,7 @@ pub fn run(arguments: &[String]) -> Option<io::Result<()>> {
         server::export::COMMAND => |config| server::export::run(serde_json::from_str(config)?),
         server::export::GUARD_COMMAND => |config| server::export::guard(&serde_json::from_str(config)?),
         server::ganesha::COMMAND => |config| server::ganesha::run(&serde_json::from_str(config)?),
+        server::tgtd::COMMAND => |config| server::tgtd::run(&serde_json::from_str(config)?),
         _ => return None,
     };
     Some(run(config))

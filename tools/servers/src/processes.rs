@@ -66,7 +66,7 @@ pub(crate) struct Inside {
 const SANDBOXES: &str = "run/scp/databases/sandboxes";
 
 /// Runs in a server's mount namespace, whose `/run` is its own. A forced unmount aborts a FUSE connection.
-pub(crate) const ABORT_SHARES: &str = r"grep -o ' /run/scp/shares/[^ ]* fuse.scp-share ' /proc/self/mounts | cut -d' ' -f2 |
+pub(crate) const ABORT_SHARES: &str = r"grep -Eo ' /run/scp/(shares|iscsi)/[^ ]* fuse.scp-share ' /proc/self/mounts | cut -d' ' -f2 |
     xargs --no-run-if-empty umount --force --lazy --no-canonicalize --internal-only";
 
 /// A namespace that is held: the number of one that is gone is another's at once, whose processes would be killed.
@@ -83,7 +83,8 @@ fn sandboxes(anchor: u32) -> Vec<Held> {
         notes.filter_map(|note| fs::read_to_string(note).ok()?.split(' ').next()?.parse::<u32>().ok());
     let named = fs::read_dir(format!("/proc/{anchor}/root/run/netns")).into_iter().flatten().flatten();
     let named = named.filter(|entry| {
-        ["scp-share-", "scp-instance-"].iter().any(|it| entry.file_name().to_string_lossy().starts_with(it))
+        let prefixes = ["scp-share-", "scp-iscsi-", "scp-instance-"];
+        prefixes.iter().any(|it| entry.file_name().to_string_lossy().starts_with(it))
     });
     let paths = first.map(|pid| format!("/proc/{pid}/ns/net").into()).chain(named.map(|entry| entry.path()));
     let network = paths.filter_map(|path: PathBuf| {
@@ -131,9 +132,10 @@ impl Inside {
         Ok(())
     }
 
-    /// Aborts the FUSE connections of its shares, so that nothing waits for a process that is being killed.
+    /// Aborts the FUSE connections of its shares and iSCSI exports, so that nothing waits for a killed process.
     fn abort_shares(&self) -> Result<()> {
-        let has_shares = |pid: &u32| Path::new(&format!("/proc/{pid}/root/run/scp/shares")).exists();
+        let has = |pid: u32, dir: &str| Path::new(&format!("/proc/{pid}/root/run/scp/{dir}")).exists();
+        let has_shares = |pid: &u32| has(*pid, "shares") || has(*pid, "iscsi");
         let Some(anchor) = self.anchor.filter(has_shares) else { return Ok(()) };
         // Without power, nothing reacts to the errors.
         self.signal(Signal::STOP)?;

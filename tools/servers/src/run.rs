@@ -54,7 +54,8 @@ for anchor in "$2"/*/anchor; do
         read -r first first_began <"$note"
         [ "$(sed 's/.*) //' "/proc/$first/stat" | cut -d' ' -f20)" = "${first_began:-none}" ] && kill -9 "$first"
     done
-    for share in "/proc/$pid/root/run/netns"/scp-share-* "/proc/$pid/root/run/netns"/scp-instance-*; do
+    for share in "/proc/$pid/root/run/netns"/scp-share-* "/proc/$pid/root/run/netns"/scp-iscsi-* \
+        "/proc/$pid/root/run/netns"/scp-instance-*; do
         # Held open, so that its number stays its own.
         { inode=$(stat -L -c %i /dev/fd/3) && kill -9 $(find /proc/[0-9]*/ns/net -printf '%l %h\n' | grep -F "net:[$inode] " | cut -d/ -f3); } 3<"$share"
     done

@@ -1,4 +1,4 @@
-//! `share-export`: shows a head's volume as a file, for a loop device. A kernel may have no NBD client.
+//! `share-export`: shows a head's volume as a file, for a loop device or tgtd. A kernel may have no NBD client.
 //!
 //! It is not qemu-storage-daemon's FUSE export, because this one must answer `getattr` while the head blocks: every
 //! `mount -o loop` of the machine asks for the attributes of every loop device's file. It also keeps no second page cache.
@@ -39,13 +39,31 @@ pub struct Config {
     pub volume: ResourceId,
     pub files: Files,
     pub size: u64,
+    pub user: User,
 }
 
-pub fn run(Config { program, volume, files, size }: Config) -> io::Result<()> {
+/// What uses the file.
+#[derive(Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
+pub enum User {
+    Ext4,
+    /// Each of its writes is flushed.
+    Tgtd,
+}
+
+pub fn run(Config { program, volume, files, size, user }: Config) -> io::Result<()> {
     // Its allocations must not wait for writes that it has to carry out itself. A container may not permit this.
     let _ = rustix::process::configure_io_flusher_behavior(true);
-    // In this process, because it ends with every server, and has none of ganesha's restrictions.
-    crate::append_lock::serve(volume)?;
+    let (owner, options) = match user {
+        User::Ext4 => {
+            // In this process, because it ends with every server, and has none of ganesha's restrictions.
+            crate::append_lock::serve(volume)?;
+            (0, "rootmode=100000")
+        }
+        User::Tgtd => (
+            super::tgtd::user_of(rustix::process::getpid()),
+            "rootmode=100000,allow_other,default_permissions",
+        ),
+    };
     let (jobs, queue) = mpsc::channel::<Job>();
     let device = crate::fuse::open_device()?;
     let guard = crate::own_command(&program, GUARD_COMMAND, &files)?;
@@ -54,7 +72,7 @@ pub fn run(Config { program, volume, files, size }: Config) -> io::Result<()> {
         let mut disk = Disk { head: None, superblock: None };
         queue.iter().for_each(|job| job(&mut disk));
     });
-    files.export().serve(device, Export { size, jobs }, "rootmode=100000")
+    files.export().serve(device, Export { size, jobs, user, owner }, options)
 }
 
 /// `share-guard`: holds the FUSE connection open until the export has ended and ganesha is killed. ext4 reports success for a
@@ -64,7 +82,7 @@ pub fn guard(files: &Files) -> io::Result<()> {
     if let Some(export) = export.and_then(|pid| pidfd_open(pid, PidfdFlags::empty()).ok()) {
         rustix::io::retry_on_intr(|| poll(&mut [PollFd::new(&export, PollFlags::IN)], None))?;
     }
-    files.kill_ganesha();
+    files.kill_servers();
     Ok(())
 }
 
@@ -110,7 +128,7 @@ impl Disk {
         bytes
     }
 
-    fn write(&mut self, offset: u64, mut bytes: Vec<u8>) {
+    fn write(&mut self, offset: u64, bytes: Vec<u8>) {
         let range = offset..offset + bytes.len() as u64;
         if SUPERBLOCK.start <= range.start && range.end <= SUPERBLOCK.end {
             let mut superblock = self.superblock.take().unwrap_or_else(|| self.read(SUPERBLOCK));
@@ -119,13 +137,25 @@ impl Disk {
             return;
         }
         self.write_superblock();
+        let (start, bytes) = self.fill_sectors(offset, bytes);
+        self.retry(|head| head.write(start, &bytes));
+    }
+
+    fn write_durably(&mut self, offset: u64, bytes: Vec<u8>) {
+        let (start, bytes) = self.fill_sectors(offset, bytes);
+        self.retry(|head| head.write(start, &bytes).and_then(|()| head.flush()));
+    }
+
+    /// Extends a write to whole sectors, and returns its offset and bytes.
+    fn fill_sectors(&mut self, offset: u64, bytes: Vec<u8>) -> (u64, Vec<u8>) {
+        let range = offset..offset + bytes.len() as u64;
         let sectors = whole_sectors(&range);
-        if sectors != range {
-            let mut whole = self.read(sectors.clone());
-            whole[(offset - sectors.start) as usize..][..bytes.len()].copy_from_slice(&bytes);
-            bytes = whole;
+        if sectors == range {
+            return (offset, bytes);
         }
-        self.retry(|head| head.write(sectors.start, &bytes));
+        let mut whole = self.read(sectors.clone());
+        whole[(offset - sectors.start) as usize..][..bytes.len()].copy_from_slice(&bytes);
+        (sectors.start, whole)
     }
 
     fn write_superblock(&mut self) {
@@ -147,6 +177,9 @@ fn whole_sectors(range: &Range<u64>) -> Range<u64> {
 struct Export {
     size: u64,
     jobs: mpsc::Sender<Job>,
+    user: User,
+    /// The user id that may open the file.
+    owner: u32,
 }
 
 impl Export {
@@ -173,7 +206,7 @@ impl Filesystem for Export {
             kind: FileType::RegularFile,
             perm: 0o600,
             nlink: 1,
-            uid: 0,
+            uid: self.owner,
             gid: 0,
             rdev: 0,
             blksize: 4096,
@@ -219,14 +252,20 @@ impl Filesystem for Export {
         if offset as u64 + data.len() as u64 > self.size {
             return reply.error(libc::ENOSPC);
         }
-        let (bytes, length) = (data.to_vec(), data.len() as u32);
+        let (bytes, length, user) = (data.to_vec(), data.len() as u32, self.user);
         self.queue(move |disk| {
-            disk.write(offset as u64, bytes);
+            match user {
+                User::Ext4 => disk.write(offset as u64, bytes),
+                User::Tgtd => disk.write_durably(offset as u64, bytes),
+            }
             reply.written(length);
         });
     }
 
     fn fsync(&mut self, _: &Request<'_>, _: u64, _: u64, _: bool, reply: ReplyEmpty) {
+        if self.user == User::Tgtd {
+            return reply.ok();
+        }
         self.queue(move |disk| {
             disk.flush();
             reply.ok();

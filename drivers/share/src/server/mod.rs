@@ -3,7 +3,9 @@
 pub mod export;
 mod filesystem;
 pub mod ganesha;
+pub mod iscsi;
 mod nbd;
+pub mod tgtd;
 
 use std::{
     fs, io,
@@ -60,6 +62,11 @@ impl Files {
         self.0.join("ganesha.pid")
     }
 
+    /// In place of ganesha, if the volume is exported over iSCSI.
+    fn tgtd(&self) -> PathBuf {
+        self.0.join("tgtd.pid")
+    }
+
     fn guard(&self) -> PathBuf {
         self.0.join("guard.pid")
     }
@@ -68,7 +75,7 @@ impl Files {
         self.0.join("rpcbind.pid")
     }
 
-    /// Names the loop device, once the file system is ready and ganesha starts.
+    /// Names the loop device, once the file system is ready and ganesha starts. Empty once an iSCSI target is ready.
     fn device(&self) -> PathBuf {
         self.0.join("device")
     }
@@ -82,9 +89,10 @@ impl Files {
         serde_json::from_slice(&fs::read(self.0.join("server.json")).ok()?).ok()
     }
 
-    /// Kills everything in ganesha's mount namespace, which unmounts the file system.
-    fn kill_ganesha(&self) {
-        for pid in [self.ganesha(), self.rpcbind()].iter().filter_map(|file| process::find(file)) {
+    /// Kills what serves clients: tgtd, or everything in ganesha's mount namespace, which unmounts the file system.
+    fn kill_servers(&self) {
+        for pid in [self.ganesha(), self.rpcbind(), self.tgtd()].iter().filter_map(|file| process::find(file))
+        {
             // It may have ended.
             let _ = kill_process_group(pid, Signal::KILL);
         }
@@ -92,9 +100,10 @@ impl Files {
 
     async fn stop(&self, unmount_timeout: Duration) -> io::Result<()> {
         // First, so that it cannot pass the errors of an aborted export on to clients.
-        self.kill_ganesha();
+        self.kill_servers();
         let unmounted = async || {
             process::wait_for_end(&self.ganesha()).await?;
+            process::wait_for_end(&self.tgtd()).await?;
             process::kill(&self.rpcbind()).await
         };
         // What clients were told is in the journal, so the unmount is not needed.
@@ -252,7 +261,13 @@ impl Shares {
         let command = own_command(
             program,
             export::COMMAND,
-            &export::Config { program: program.clone(), volume: server.volume, files: files.clone(), size },
+            &export::Config {
+                program: program.clone(),
+                volume: server.volume,
+                files: files.clone(),
+                size,
+                user: export::User::Ext4,
+            },
         )?;
         process::start_holding(&command, &export.pid_file(), &export.log(), Some(socket))?;
         export.wait_until_mounted().await?;
@@ -335,7 +350,7 @@ fn verdict(files: &Files, answer: io::Result<()>) -> io::Result<()> {
 }
 
 fn no_head(error: &io::Error) -> io::Error {
-    io::Error::other(format!("the head of the share's volume does not answer: {error}"))
+    io::Error::other(format!("the head of the volume does not answer: {error}"))
 }
 
 async fn head_size(server: &Server) -> io::Result<u64> {

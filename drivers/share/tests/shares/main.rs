@@ -5,6 +5,7 @@
 #![allow(clippy::unwrap_used)]
 
 mod clients;
+mod iscsi;
 mod power;
 mod rig;
 mod servers;
@@ -35,6 +36,8 @@ const TESTS: &[Test] = tests![
     clients::appends_of_two_nodes_are_all_kept_through_a_takeover,
     clients::a_repeated_call_spares_a_newer_file_of_the_same_name,
     clients::a_caller_without_a_server_can_be_freed,
+    iscsi::a_target_needs_its_password_and_flushes_every_write,
+    iscsi::an_initiator_writes_through_a_new_head_and_a_new_target,
 ];
 const NIGHTLY: &[Test] = tests![
     servers::a_growth_survives_a_crash_at_any_write,

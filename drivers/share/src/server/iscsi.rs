@@ -1,0 +1,255 @@
+//! Serves a volume to physical machines over iSCSI, with tgtd.
+//!
+//! ```text
+//!  initiator ─▶ router ─▶ tgtd ─▶ FUSE ─▶ export ─NBD─▶ head
+//! ```
+//! # Guarantees
+//! - **A write is flushed to every in-sync replica before the initiator gets its status.** An initiator outlives the failure of
+//!   a server, and would not repeat a write that a volatile cache had lost.
+//! - The initiator never gets an I/O error from a failover: the export's guard kills tgtd before the file fails.
+//! - The portal is unreachable until the target exists and requires CHAP. Initiators give up a target that is "not found".
+//! - tgtd runs without privileges, as a user of its own, in a network namespace with nothing but the portal's address.
+//! - The password reaches tgtd through a pipe and its control socket. It is on no command line and in no file.
+//!
+//! The processes outlive `scpd`. They are one unit: if one ends or hangs, or the volume grows, all are replaced, and the
+//! initiator logs in again.
+
+use std::{
+    fs, io,
+    net::Ipv4Addr,
+    os::unix::fs::{MetadataExt, chown},
+    path::{Path, PathBuf},
+    process::Command,
+    time::Duration,
+};
+
+use rustix::fs::{Mode, OFlags};
+use scp_host::{
+    file::{make_dir, replace},
+    namespace::{NAMES, Namespace},
+    process,
+    watchdog::{PROBE_INTERVAL, Watchdog},
+};
+use scp_model::{
+    Epoch, ResourceId,
+    iscsi::{ISCSI_PORT, target_namespace},
+};
+use tokio::{
+    io::{AsyncReadExt, AsyncWriteExt},
+    time::{Instant, timeout},
+};
+
+use super::{Files, Record, export, head_size, ip, no_head, tgtd};
+use crate::{PerShare, Server, fuse::POLL_INTERVAL, ignore_missing, own_command};
+
+/// An exported volume whose head is on this node.
+pub struct IscsiTarget {
+    pub head: Server,
+    /// Of the portal.
+    pub address: Ipv4Addr,
+    /// For CHAP, or why it is unavailable. A target that runs does not need it.
+    pub password: Result<String, String>,
+}
+
+/// The iSCSI targets of one node. Calls for different volumes do not wait for each other.
+pub struct IscsiTargets {
+    program: PathBuf,
+    run: PathBuf,
+    states: PerShare<State>,
+}
+
+#[derive(Default)]
+struct State {
+    watchdog: Watchdog,
+    /// Of the last call that looked.
+    last: Option<Outcome>,
+}
+
+struct Outcome {
+    epoch: Epoch,
+    at: Instant,
+    result: Result<(), String>,
+}
+
+impl IscsiTargets {
+    /// `program` handles [`crate::run`], and `run` is a directory that does not outlive a boot.
+    pub fn new(program: PathBuf, run: PathBuf) -> Self {
+        Self { program, run, states: PerShare::default() }
+    }
+
+    fn files(&self, volume: ResourceId) -> Files {
+        Files(self.run.join(volume.to_string()))
+    }
+
+    /// Has the volume served. An error says why it is not; call again. The call may be cancelled.
+    pub async fn serve(&self, target: &IscsiTarget) -> io::Result<()> {
+        let Server { volume, epoch, .. } = target.head;
+        let mut state = self.states.lock(volume).await;
+        // The watchdog counts probes, and relies on their interval.
+        let is_recent = |last: &&Outcome| last.epoch == epoch && last.at.elapsed() < PROBE_INTERVAL;
+        if let Some(last) = state.last.as_ref().filter(is_recent) {
+            return last.result.clone().map_err(io::Error::other);
+        }
+        let (files, at) = (self.files(volume), Instant::now());
+        let result = self.reconcile(target, &files, &mut state.watchdog).await;
+        crate::bound_logs(&files.0);
+        // A head that was granted a moment ago is about to listen.
+        let is_final = files.record().is_some_and(|record| record.epoch == epoch);
+        let outcome = Outcome { epoch, at, result: result.as_ref().map_err(ToString::to_string).copied() };
+        state.last = is_final.then_some(outcome);
+        result
+    }
+
+    /// Ends the target. Every write that it has acknowledged is durable already.
+    pub async fn stop_serving(&self, volume: ResourceId) -> io::Result<()> {
+        let mut state = self.states.lock(volume).await;
+        *state = State::default();
+        let (files, namespace) = (self.files(volume), target_namespace(volume));
+        if !files.0.exists() {
+            return Ok(());
+        }
+        files.stop(Duration::ZERO).await?;
+        if Path::new(NAMES).join(&namespace).exists() {
+            ip(format!("netns delete {namespace}")).await?;
+        }
+        fs::remove_dir_all(&files.0)
+    }
+
+    /// The volumes for which [`Self::stop_serving`] has something to do.
+    pub fn served(&self) -> Vec<(ResourceId, Epoch)> {
+        let epoch = |volume| self.files(volume).record().map(|record| record.epoch).unwrap_or_default();
+        crate::volumes_in(&self.run, "").into_iter().map(|volume| (volume, epoch(volume))).collect()
+    }
+
+    async fn reconcile(
+        &self,
+        target: &IscsiTarget,
+        files: &Files,
+        watchdog: &mut Watchdog,
+    ) -> io::Result<()> {
+        let mut is_working = false;
+        if let Some(record) = files.record() {
+            if record.epoch > target.head.epoch {
+                return Err(io::Error::other(format!("it is served at the later epoch {}", record.epoch.0)));
+            }
+            let answer = probe(target).await;
+            let export = files.export();
+            let is_hung = watchdog.is_hung(&files.tgtd(), answer.is_ok())
+                | watchdog.is_hung(&export.pid_file(), export.answers().await);
+            let reason = match failure(&target.head, &record, files) {
+                Some(reason) => reason,
+                None if is_hung => "one of its processes hangs",
+                None => {
+                    is_working = true;
+                    let Some(reason) = self.reason_to_renew(&target.head, &record, files).await else {
+                        return answer;
+                    };
+                    reason
+                }
+            };
+            tracing::warn!(volume = %target.head.volume, reason, "replacing an iSCSI target");
+        }
+        match &target.password {
+            Ok(password) => {
+                files.stop(Duration::ZERO).await?;
+                self.start(target, password, files).await
+            }
+            Err(_) if is_working => Ok(()),
+            Err(why) => files.stop(Duration::ZERO).await.and(Err(io::Error::other(why.clone()))),
+        }
+    }
+
+    async fn reason_to_renew(&self, head: &Server, record: &Record, files: &Files) -> Option<&'static str> {
+        let export = process::find(&files.export().pid_file());
+        if export.is_some_and(|pid| process::is_outdated(pid, &self.program)) {
+            return Some("scpd was upgraded");
+        }
+        let has_grown =
+            head.size_mib << 20 > record.size && head_size(head).await.is_ok_and(|size| size > record.size);
+        has_grown.then_some("its volume has grown")
+    }
+
+    async fn start(&self, target: &IscsiTarget, password: &str, files: &Files) -> io::Result<()> {
+        let Server { volume, epoch, ref head_socket, .. } = target.head;
+        let socket = rustix::fs::open(head_socket, OFlags::PATH | OFlags::CLOEXEC, Mode::empty());
+        let socket = socket.map_err(|error| no_head(&error.into()))?;
+        let size = head_size(&target.head).await?;
+        let record = Record { epoch, size, socket_inode: rustix::fs::fstat(&socket)?.st_ino };
+        [&self.run, &files.0].into_iter().try_for_each(|dir| make_dir(dir))?;
+        replace(&files.0.join("server.json"), &serde_json::to_vec(&record)?)?;
+        let namespace = target_namespace(volume);
+        if Namespace::open(&namespace).is_err() {
+            ignore_missing(fs::remove_file(Path::new(NAMES).join(&namespace)))?;
+            ip(format!("netns add {namespace}")).await?;
+        }
+        ip(format!("-n {namespace} link set lo up")).await?;
+        ip(format!("-n {namespace} address flush dev lo scope global")).await?;
+
+        let (export, program) = (files.export(), self.program.clone());
+        fs::File::create(&export.mount_point)?;
+        let config = export::Config { program, volume, files: files.clone(), size, user: export::User::Tgtd };
+        let command = own_command(&self.program, export::COMMAND, &config)?;
+        process::start_holding(&command, &export.pid_file(), &export.log(), Some(socket))?;
+        export.wait_until_mounted().await?;
+
+        let pid =
+            process::find(&export.pid_file()).ok_or_else(|| io::Error::other("its export has ended"))?;
+        let (user, control) = (tgtd::user_of(pid), files.0.join("control"));
+        ignore_missing(fs::remove_dir_all(&control))?;
+        fs::create_dir(&control)?;
+        chown(&control, Some(user), Some(user))?;
+        fs::set_permissions(&control, std::os::unix::fs::PermissionsExt::from_mode(0o700))?;
+        let setup = tgtd::Setup { volume, user, control, disk: export.mount_point };
+        let log = files.tgtd().with_extension("log");
+        let mut command = Command::new("nsenter");
+        command.arg(format!("--net={NAMES}/{namespace}")).args(setup.command_line());
+        process::start(&command, &files.tgtd(), &log)?;
+        setup.configure(&self.program, password).await.map_err(|error| {
+            io::Error::other(format!(
+                "tgtd does not start: {error}; its log ends with: {}",
+                crate::last_line(&log)
+            ))
+        })?;
+        ip(format!("-n {namespace} address add {}/32 dev lo", target.address)).await?;
+        fs::write(files.device(), "")
+    }
+}
+
+fn failure(head: &Server, record: &Record, files: &Files) -> Option<&'static str> {
+    let socket = fs::metadata(&head.head_socket).map(|socket| socket.ino());
+    let pid_files = [files.tgtd(), files.export().pid_file(), files.guard()];
+    if record.epoch != head.epoch || socket.is_ok_and(|inode| inode != record.socket_inode) {
+        Some("its volume has a new head")
+    } else if !files.device().exists() {
+        Some("its start was not completed")
+    } else {
+        pid_files.iter().any(|file| process::find(file).is_none()).then_some("one of its processes has ended")
+    }
+}
+
+/// Logs in to a discovery session, which needs no password (RFC 7143, section 11.12).
+async fn probe(target: &IscsiTarget) -> io::Result<()> {
+    const HEADER_BYTES: usize = 48;
+    /// An immediate login request that goes from the operational stage to the full feature phase.
+    const LOGIN: [u8; 2] = [0x43, 0x87];
+    const LOGIN_RESPONSE: u8 = 0x23;
+    const KEYS: &[u8] = b"InitiatorName=iqn.2026-01.internal.scp:probe\0SessionType=Discovery\0";
+    let mut request = vec![0; HEADER_BYTES];
+    request[..2].copy_from_slice(&LOGIN);
+    request[4..8].copy_from_slice(&(KEYS.len() as u32).to_be_bytes());
+    request.extend(KEYS);
+    request.resize(request.len().next_multiple_of(4), 0);
+    let connect =
+        || std::net::TcpStream::connect_timeout(&(target.address, ISCSI_PORT).into(), POLL_INTERVAL);
+    let stream = Namespace::open(&target_namespace(target.head.volume))?.run(connect)??;
+    stream.set_nonblocking(true)?;
+    let mut stream = tokio::net::TcpStream::from_std(stream)?;
+    let answer = async {
+        stream.write_all(&request).await?;
+        stream.read_u8().await
+    };
+    match timeout(PROBE_INTERVAL, answer).await?? {
+        LOGIN_RESPONSE => Ok(()),
+        opcode => Err(io::Error::other(format!("tgtd answered a login with opcode {opcode:#x}"))),
+    }
+}

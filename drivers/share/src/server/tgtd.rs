@@ -1,0 +1,149 @@
+//! tgtd's command line, and `share-iscsi-setup`, which configures a tgtd that has just started.
+//!
+//! It sends the requests of `tgtadm` itself, because `tgtadm` takes a password only on its command line. It is a process of its
+//! own, because tgtd accepts requests only from the user that it runs as.
+
+use std::{
+    io::{self, Read, Write},
+    os::unix::net::UnixStream,
+    path::{Path, PathBuf},
+    process::Stdio,
+    time::Duration,
+};
+
+use rustix::{
+    process::{Gid, Pid, Uid},
+    thread::{set_thread_res_gid, set_thread_res_uid},
+};
+use scp_model::{
+    ResourceId,
+    iscsi::{CHAP_USER, EXPORTED_LUN, ISCSI_PORT, target_name},
+};
+use serde::{Deserialize, Serialize};
+use tokio::{io::AsyncWriteExt, time::timeout};
+
+use crate::{fuse::POLL_INTERVAL, own_command};
+
+pub const COMMAND: &str = "share-iscsi-setup";
+/// Below the user ids of databases and applications.
+const FIRST_USER: u32 = 0x3000_0000;
+const START_TIMEOUT: Duration = Duration::from_secs(20);
+/// The caching mode page with the write cache off, so that initiators send no flushes.
+const NO_WRITE_CACHE: &str = "8:0:18:0x10:0:0xff:0xff:0:0:0xff:0xff:0xff:0xff:0x80:0x14:0:0:0:0:0:0";
+/// Of `struct tgtadm_req` on 64-bit machines.
+const HEADER_BYTES: usize = 120;
+
+/// The user of the tgtd above an export. No two processes that live have the same pid, so no two targets have the same user.
+pub fn user_of(export: Pid) -> u32 {
+    FIRST_USER + export.as_raw_nonzero().get().unsigned_abs()
+}
+
+#[derive(Serialize, Deserialize)]
+pub struct Setup {
+    pub volume: ResourceId,
+    pub user: u32,
+    /// The directory of the control socket, which `user` owns.
+    pub control: PathBuf,
+    pub disk: PathBuf,
+}
+
+impl Setup {
+    /// With one I/O thread, a write of a session that has ended cannot overtake a write of the next session.
+    pub fn command_line(&self) -> Vec<String> {
+        let user = self.user;
+        let rest = format!(
+            "setpriv --reuid={user} --regid={user} --clear-groups --no-new-privs --bounding-set=-all \
+             tgtd --foreground --nr_iothreads 1 --iscsi portal=0.0.0.0:{ISCSI_PORT},nop_interval=10,nop_count=6"
+        );
+        let socket = format!("TGT_IPC_SOCKET={}/s", self.control.display());
+        let first = ["env", "-i", "PATH=/usr/sbin:/usr/bin:/sbin:/bin", &socket];
+        first.into_iter().chain(rest.split(' ')).map(str::to_owned).collect()
+    }
+
+    pub async fn configure(&self, program: &Path, password: &str) -> io::Result<()> {
+        let mut command = tokio::process::Command::from(own_command(program, COMMAND, self)?);
+        command.stdin(Stdio::piped()).stdout(Stdio::null()).stderr(Stdio::piped()).kill_on_drop(true);
+        let mut child = command.spawn()?;
+        child.stdin.take().expect("its input is a pipe").write_all(password.as_bytes()).await?;
+        let output = timeout(START_TIMEOUT, child.wait_with_output()).await??;
+        match output.status.success() {
+            true => Ok(()),
+            false => Err(io::Error::other(String::from_utf8_lossy(&output.stderr).trim().to_owned())),
+        }
+    }
+
+    fn request(&self, object: Object, operation: Operation, parameters: &str) -> io::Result<()> {
+        let length = HEADER_BYTES + parameters.len() + 1;
+        let target: i32 = if (object, operation) == (Object::Account, Operation::New) { -1 } else { 1 };
+        let lun = if object == Object::LogicalUnit { u64::from(EXPORTED_LUN) } else { u64::MAX };
+        let mut request = vec![0; length];
+        let mut put = |at: usize, bytes: &[u8]| request[at..][..bytes.len()].copy_from_slice(bytes);
+        put(0, &(object as u32).to_ne_bytes());
+        put(4, &(operation as u32).to_ne_bytes());
+        put(8, b"iscsi");
+        put(72, &(length as u32).to_ne_bytes());
+        put(76, &target.to_ne_bytes());
+        put(88, &lun.to_ne_bytes());
+        put(HEADER_BYTES, parameters.as_bytes());
+        let mut stream = self.connect()?;
+        stream.write_all(&request)?;
+        let mut response = [0; 8];
+        stream.read_exact(&mut response)?;
+        match u32::from_ne_bytes(*response.first_chunk().expect("a response begins with its error")) {
+            0 => Ok(()),
+            error => Err(io::Error::other(format!("{operation:?} {object:?} failed with error {error}"))),
+        }
+    }
+
+    /// Waits until tgtd listens.
+    fn connect(&self) -> io::Result<UnixStream> {
+        let socket = self.control.join("s.0");
+        for _ in 0..START_TIMEOUT.as_millis() / POLL_INTERVAL.as_millis() / 2 {
+            match UnixStream::connect(&socket) {
+                Ok(stream) => return Ok(stream),
+                Err(_) => std::thread::park_timeout(POLL_INTERVAL),
+            }
+        }
+        UnixStream::connect(&socket)
+    }
+}
+
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+enum Object {
+    Target = 1,
+    LogicalUnit = 2,
+    Account = 7,
+}
+
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+enum Operation {
+    New = 0,
+    Bind = 3,
+    Update = 5,
+}
+
+/// Reads the password from standard input.
+pub fn run(setup: &Setup) -> io::Result<()> {
+    let password = io::read_to_string(io::stdin())?;
+    if password.is_empty() {
+        return Err(io::Error::other("no password was given"));
+    }
+    let (user, group) = (Uid::from_raw(setup.user), Gid::from_raw(setup.user));
+    set_thread_res_gid(group, group, group)?;
+    set_thread_res_uid(user, user, user)?;
+    // Initiators recognise the disk by these after a failover.
+    let id = setup.volume.0.simple();
+    let identity = format!("vendor_id=SCP,product_id=VOLUME,scsi_id={id},scsi_sn={id}");
+    let steps = [
+        (Object::Target, Operation::New, format!("targetname={}", target_name(setup.volume))),
+        (Object::LogicalUnit, Operation::New, format!("path={}", setup.disk.display())),
+        (Object::LogicalUnit, Operation::Update, format!("targetOps {identity},mode_page={NO_WRITE_CACHE}")),
+        (Object::Account, Operation::New, format!("user={CHAP_USER},password={password}")),
+        (Object::Account, Operation::Bind, format!("user={CHAP_USER}")),
+        // Last, because a target without an account needs no password. The router's firewall has the allowed ranges.
+        (Object::Target, Operation::Bind, "initiator-address=ALL".to_owned()),
+    ];
+    steps
+        .iter()
+        .try_for_each(|(object, operation, parameters)| setup.request(*object, *operation, parameters))
+}

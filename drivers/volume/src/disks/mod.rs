@@ -1,7 +1,7 @@
-//! Disks that were added to this server for volumes.
+//! Disks that were added to this server for volumes and databases.
 //!
 //! ```text
-//! DISKS/ID/disk.json             the disk's name and size: reported even while it is missing
+//! DISKS/ID/disk.json             the disk's name, size and LUN: reported even while it is missing
 //! DISKS/ID/mount                 the mount point; ID is the file system's own id
 //! DISKS/ID/mount/copies/V-E      the replica file of volume V at epoch E: see [`place`]
 //! DISKS/ID/left/V-E              a replica removed while the disk was missing: deleted when the disk returns
@@ -13,11 +13,14 @@
 //! - A disk that holds any data is never formatted. `mkfs` checks this again itself.
 //!
 //! # Failure paths
-//! - A disk is missing at startup, or returns: each check tries to mount it.
+//! - A disk is missing at startup, or returns: each check tries to mount it, and logs in to its LUN if it has one.
 //! - A disk fails: the processes that use it are stopped so that it can be remounted, and the reason is reported to the city.
 //! - A disk hangs: it counts as unavailable after [`HANGS_AFTER`], and nothing here waits for it.
 
+mod attach;
 mod device;
+mod lun;
+mod lvm;
 pub(crate) mod place;
 mod tool;
 
@@ -38,10 +41,11 @@ use scp_model::{
 use serde::{Deserialize, Serialize};
 use tokio::{
     sync::watch,
+    task::JoinHandle,
     time::{Instant, timeout},
 };
 
-use self::tool::run;
+use self::{lun::Login, tool::run};
 use crate::paths::Paths;
 
 /// By which people recognise the file system.
@@ -88,7 +92,12 @@ pub(crate) fn leave_behind(disks: &Path, disk: DiskId, copy: &str) -> io::Result
 struct Note {
     name: String,
     size_mib: u64,
+    /// If it is a LUN.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    login: Option<Login>,
 }
+
+type LoginTask = JoinHandle<Result<PathBuf, String>>;
 
 /// A look at a disk that is in progress.
 #[derive(Clone)]
@@ -105,6 +114,7 @@ pub struct Disks {
     away: Mutex<BTreeSet<DiskId>>,
     /// Held while one is added, removed or mounted.
     change: tokio::sync::Mutex<()>,
+    logging_in: tokio::sync::Mutex<BTreeMap<DiskId, LoginTask>>,
 }
 
 impl Disks {
@@ -115,6 +125,7 @@ impl Disks {
             checks: Mutex::default(),
             away: Mutex::default(),
             change: tokio::sync::Mutex::default(),
+            logging_in: tokio::sync::Mutex::default(),
         }
     }
 
@@ -129,7 +140,7 @@ impl Disks {
         for disk in added(&self.dir) {
             let used = timeout(MOUNT_WITHIN, self.use_disk(disk)).await;
             let fault = used.unwrap_or_else(|_| Err("it does not answer".into())).err();
-            let Note { name, size_mib } = self.note(disk);
+            let Note { name, size_mib, .. } = self.note(disk);
             all.push((disk, DiskSeen { name, size_mib, fault }));
         }
         let away = all.iter().filter(|(_, seen)| seen.fault.is_some()).map(|(disk, _)| *disk).collect();
@@ -140,8 +151,12 @@ impl Disks {
     async fn use_disk(&self, disk: DiskId) -> Result<(), String> {
         {
             // Whoever formats one takes minutes, and mounts it.
-            let Ok(_change) = self.change.try_lock() else { return Ok(()) };
+            let Ok(_change) = self.change.try_lock() else {
+                let is_missing = self.away().contains(&disk) && !self.is_mounted(disk);
+                return if is_missing { Err("it is missing".into()) } else { Ok(()) };
+            };
             if !self.is_mounted(disk) {
+                self.reconnect(disk).await?;
                 self.mount(disk).await?;
             }
         }
@@ -177,7 +192,10 @@ impl Disks {
         let device = device.map_err(|_| "it is missing".to_owned())?;
         let (device, at) = (device.trim(), self.mountpoint(disk));
         make_dir(&at).map_err(|error| error.to_string())?;
-        let options = ["-t", "xfs", "-o", "nodev,nosuid,noexec,noatime", device, &at.to_string_lossy()];
+        // With `_netdev`, systemd unmounts it before it stops the network.
+        let network = if self.note(disk).login.is_some() { ",_netdev" } else { "" };
+        let flags = format!("nodev,nosuid,noexec,noatime{network}");
+        let options = ["-t", "xfs", "-o", &flags, device, &at.to_string_lossy()];
         let mounted = run("mount", &options).await;
         mounted.map_err(|why| format!("{why}; if it is damaged, on its server: xfs_repair {device}"))?;
         if !self.is_mounted(disk) {
@@ -205,7 +223,9 @@ impl Disks {
         let own = self.dir.join(disk.to_string());
         let room = rustix::fs::statvfs(&copies)?;
         let size_mib = (room.f_blocks.saturating_mul(room.f_frsize) >> 20) * (100 - KEPT_PERCENT) / 100;
-        let note = Note { name: device::lasting_name(device), size_mib };
+        let login = self.note(disk).login;
+        let name = login.as_ref().map_or_else(|| device::lasting_name(device), |login| login.lun.to_string());
+        let note = Note { name, size_mib, login };
         if note != self.note(disk) {
             replace(&own.join("disk.json"), &serde_json::to_vec(&note)?)?;
         }
@@ -238,7 +258,7 @@ impl Disks {
         device::devices(&self.paths).await
     }
 
-    /// Formats an unused disk and mounts it. One that holds copies already stays as it is.
+    /// Formats an unused disk and mounts it. One that was added before keeps its contents, and grows with its device.
     pub async fn add(
         &self,
         word: &str,
@@ -246,22 +266,48 @@ impl Disks {
         known: &BTreeSet<DiskId>,
     ) -> Result<(DiskId, DiskSeen), String> {
         let _change = self.change.lock().await;
-        let devices = self.devices().await?;
-        let device = devices.into_iter().find(|device| device::is_called(device, word));
-        let device = device.ok_or_else(|| format!("there is no disk {word}"))?;
-        let disk = match device.in_use {
-            Some(DeviceUse::Volumes(disk)) => disk,
+        self.adopt(&self.device(word).await?, disk, known, None).await
+    }
+
+    async fn device(&self, word: &str) -> Result<Device, String> {
+        let device = self.devices().await?.into_iter().find(|device| device::is_called(device, word));
+        device.ok_or_else(|| format!("there is no disk {word}"))
+    }
+
+    async fn adopt(
+        &self,
+        device: &Device,
+        disk: DiskId,
+        known: &BTreeSet<DiskId>,
+        login: Option<Login>,
+    ) -> Result<(DiskId, DiskSeen), String> {
+        let disk = match device.in_use.clone() {
+            Some(DeviceUse::Volumes(disk)) => {
+                self.grow(disk, device, login).await?;
+                disk
+            }
             Some(DeviceUse::Other { what, empty_with }) => {
                 return Err(refusal(&device.path, &what, empty_with));
             }
             None => {
                 self.forget_unfinished(known);
-                self.format(disk, &device).await?;
+                self.format(disk, device, login).await?;
                 disk
             }
         };
-        let Note { name, size_mib } = self.note(disk);
+        let Note { name, size_mib, .. } = self.note(disk);
         Ok((disk, DiskSeen { name, size_mib, fault: None }))
+    }
+
+    async fn grow(&self, disk: DiskId, device: &Device, login: Option<Login>) -> Result<(), String> {
+        run("xfs_growfs", &[&self.mountpoint(disk).to_string_lossy()]).await?;
+        let known = self.note(disk);
+        let note = Note { login: login.or(known.login), ..known };
+        let noted = || {
+            replace(&self.dir.join(disk.to_string()).join("disk.json"), &serde_json::to_vec(&note)?)?;
+            self.settle(disk, Path::new(&device.path))
+        };
+        noted().map_err(|error| error.to_string())
     }
 
     /// What somebody began to add who was killed before the disk was formatted.
@@ -273,8 +319,8 @@ impl Disks {
         }
     }
 
-    async fn format(&self, disk: DiskId, device: &Device) -> Result<(), String> {
-        let note = Note { name: device.name.clone(), size_mib: device.size_mib };
+    async fn format(&self, disk: DiskId, device: &Device, login: Option<Login>) -> Result<(), String> {
+        let note = Note { name: device.name.clone(), size_mib: device.size_mib, login };
         let noted = || {
             make_dir(&self.mountpoint(disk))?;
             replace(&self.dir.join(disk.to_string()).join("disk.json"), &serde_json::to_vec(&note)?)
@@ -303,7 +349,17 @@ impl Disks {
         if let Ok(device) = run("findfs", &[&format!("UUID={disk}")]).await {
             run("wipefs", &["--all", device.trim()]).await?;
         }
-        self.forget(disk).map_err(|error| error.to_string())
+        let login = self.note(disk).login;
+        self.forget(disk).map_err(|error| error.to_string())?;
+        if let Some(task) = self.logging_in.lock().await.remove(&disk) {
+            task.abort();
+        }
+        // The SAN may have replaced the LUN, and the new one may have been added under the same number.
+        let others = self.logins();
+        if let Some(login) = login.filter(|login| others.iter().all(|other| other.lun != login.lun)) {
+            lun::disconnect(&login, &others).await;
+        }
+        Ok(())
     }
 
     /// Removes what is on the system disk of it, and nothing else: the mount point has to be empty.

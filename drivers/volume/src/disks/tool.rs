@@ -15,6 +15,8 @@ pub(super) async fn run(program: &str, arguments: &[&str]) -> Result<String, Str
     command.args(arguments).env("PATH", SEARCH_PATH).env("LC_ALL", "C").stdin(Stdio::null());
     // What was where some seconds ago may be another disk by now.
     command.env("BLKID_FILE", "/dev/null");
+    // The warning would hide the cause of a failure.
+    command.env("LVM_SUPPRESS_FD_WARNINGS", "1");
     let output = match timeout(WITHIN, command.kill_on_drop(true).output()).await {
         Ok(output) => output.map_err(|error| format!("{program}: {error}"))?,
         Err(_) => return Err(format!("{program} does not end: the disk may not answer")),
@@ -24,8 +26,17 @@ pub(super) async fn run(program: &str, arguments: &[&str]) -> Result<String, Str
     }
     let said = [output.stderr, output.stdout].concat();
     let said = String::from_utf8_lossy(&said);
-    let first = said.lines().map(str::trim).find(|line| !line.is_empty()).unwrap_or("it failed");
+    let is_cause = |line: &&str| !line.is_empty() && !line.starts_with("WARNING");
+    let first = said.lines().map(str::trim).find(is_cause).unwrap_or("it failed");
     // Most begin with their own name.
     let first = first.strip_prefix(program).map_or(first, |rest| rest.trim_start_matches([':', ' ']));
     Err(format!("{program}: {first}"))
+}
+
+/// Fails with the command that installs a program, unless it is installed.
+pub(super) fn require(program: &str, package: &str) -> Result<(), String> {
+    match std::env::split_paths(SEARCH_PATH).any(|dir| dir.join(program).exists()) {
+        true => Ok(()),
+        false => Err(format!("{program} is not installed. Run on the server: apt-get install {package}")),
+    }
 }

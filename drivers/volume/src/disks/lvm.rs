@@ -1,0 +1,66 @@
+//! Creates and grows the platform's logical volume in a volume group. It uses only the group's free extents, and never changes
+//! a logical volume that lacks its tag.
+
+use super::tool::{require, run};
+
+const NAME: &str = "scp-volumes";
+const TAG: &str = "scp";
+
+#[derive(Debug, PartialEq, Eq)]
+enum Step {
+    Create,
+    Grow,
+    Keep,
+}
+
+/// Has the logical volume with at least that size, and returns its path.
+pub(super) async fn ensure(group: &str, size_mib: u64) -> Result<String, String> {
+    require("lvs", "lvm2")?;
+    let columns = "lv_name,lv_size,vg_extent_size,lv_tags";
+    let options =
+        ["--noheadings", "--units", "b", "--nosuffix", "--separator", " ", "--options", columns, group];
+    let listed = run("lvs", &options).await?;
+    let (volume, size) = (format!("{group}/{NAME}"), format!("{size_mib}m"));
+    let arguments: (&str, &[&str]) = match step(&listed, size_mib).map_err(|why| format!("{volume} {why}"))? {
+        // Free extents can have the signatures of deleted logical volumes.
+        Step::Create => (
+            "lvcreate",
+            &["--yes", "--wipesignatures", "y", "--addtag", TAG, "--name", NAME, "--size", &size, group],
+        ),
+        Step::Grow => ("lvextend", &["--size", &size, &volume]),
+        Step::Keep => ("lvchange", &["--activate", "y", &volume]),
+    };
+    run(arguments.0, arguments.1).await.map(|_| format!("/dev/{volume}"))
+}
+
+fn step(listed: &str, size_mib: u64) -> Result<Step, String> {
+    let mut rows = listed.lines().map(|line| line.split_whitespace().collect::<Vec<_>>());
+    let Some(row) = rows.find(|row| row.first() == Some(&NAME)) else { return Ok(Step::Create) };
+    let number = |column: usize| row.get(column).and_then(|text| text.parse::<u64>().ok());
+    let (size, extent) = number(1).zip(number(2)).ok_or("has a size that lvs does not print")?;
+    if !row.get(3).is_some_and(|tags| tags.split(',').any(|tag| tag == TAG)) {
+        return Err("exists, and the platform did not create it. Rename it, or add it by its path".into());
+    }
+    // LVM rounds up to whole extents.
+    match size_mib.saturating_mul(1 << 20) {
+        wanted if wanted > size => Ok(Step::Grow),
+        wanted if size - wanted < extent => Ok(Step::Keep),
+        _ => Err(format!("has {} MiB, and can only grow", size >> 20)),
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn only_the_platforms_own_volume_grows_and_none_shrinks() {
+        let listed =
+            |tags: &str| format!("  root 8589934592 4194304 \n  scp-volumes 12884901888 4194304 {tags}\n");
+        assert_eq!(step("  root 8589934592 4194304 scp\n", 12_288), Ok(Step::Create));
+        assert_eq!(step(&listed("other,scp"), 12_289), Ok(Step::Grow));
+        assert_eq!(step(&listed("scp"), 12_285), Ok(Step::Keep));
+        assert!(step(&listed("scp"), 12_284).is_err_and(|why| why.contains("can only grow")));
+        assert!(step(&listed(""), 20_000).is_err_and(|why| why.contains("did not create it")));
+    }
+}

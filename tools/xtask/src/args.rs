@@ -142,6 +142,8 @@ pub enum Part {
     Restart,
     /// The five examples of the pilot cities: advice, deployment, a browser, and the loss of servers
     Pilots,
+    /// Flipped bits, a search for plain text on the disks, a power cut on all servers, and an iSCSI failover
+    Storage,
     /// The web console in Chromium: a screenshot of every screen, accessibility, size and speed
     Console,
 }

@@ -73,6 +73,9 @@ const NIGHTLY: &[TestStep] = &[
     ("pilots", || {
         demo::demo(args::Demo { part: args::Part::Pilots, ..args::Demo::default() }).map(|()| ONE_PASSED)
     }),
+    ("storage", || {
+        demo::demo(args::Demo { part: args::Part::Storage, ..args::Demo::default() }).map(|()| ONE_PASSED)
+    }),
     ("whole-console", || {
         demo::demo(args::Demo { part: args::Part::Console, ..args::Demo::default() }).map(|()| ONE_PASSED)
     }),

@@ -13,7 +13,7 @@ use scp_servers::{output, run};
 use crate::{guest, progress};
 
 /// Of Debian's, beside what our packages need: what every server has.
-const BASE: &str = "systemd-sysv,linux-image-amd64,apparmor,dbus,udev,iproute2,iputils-ping,lvm2,procps,initramfs-tools,libnss-myhostname";
+const BASE: &str = "systemd-sysv,linux-image-amd64,apparmor,dbus,udev,iproute2,iputils-ping,lvm2,open-iscsi,procps,initramfs-tools,libnss-myhostname";
 /// Installed on the day itself: Debian starts it where nobody prevents that.
 const ON_THE_DAY: &str = "postgresql";
 /// What that needs in turn is there already: it takes minutes to install under emulation.

@@ -3,7 +3,7 @@
 //!
 //! ```text
 //! n1: release 0.1, by hand ─ city, VM ─ upgrade by apt ─┐
-//!                                                       ├─ join ─ LVM ─ node restart n1 ─ address ─ reboot of n2 ─ purge
+//!                                                       ├─ join ─ LVM, SAN ─ restart n1 ─ address ─ reboot n2 ─ iSCSI ─ purge
 //! n2: apt install ─ init with options ──────────────────┘
 //! ```
 //!
@@ -15,6 +15,7 @@ mod counter;
 mod disk;
 mod install;
 mod server;
+mod storage;
 
 use std::{
     fs,
@@ -79,9 +80,13 @@ fn day(mut servers: [Server; 2]) -> Result<()> {
     city::vm_of_the_release_keeps_its_disk(n1)?;
     city::join(n1, n2)?;
     city::add_logical_volume(n1, n2)?;
+    storage::create_and_grow_logical_volume(n1)?;
+    storage::add_lun(n1, n2)?;
     city::restart_node(n1, n2)?;
+    storage::disks_are_back(n1, n2)?;
     city::create_vm(n1, n2)?;
     city::reboot(n1, n2)?;
+    storage::use_export(n1, n2)?;
     city::create_vm_on_first(n1)?;
     install::purge_keeps_vm_and_data(n2)?;
     install::purge_removes_data_on_request(n1)?;

@@ -25,6 +25,7 @@ mod network;
 mod pilots;
 mod restart;
 pub mod seeded;
+mod storage;
 mod timeline;
 mod volume;
 mod watch;
@@ -68,6 +69,7 @@ pub fn demo(options: args::Demo) -> Result<()> {
         args::Part::Pilots => Some((pilots::servers(), pilots::play)),
         args::Part::Server => Some((Options { count: 1, libvirt: true }, |city, _| found_quietly(city))),
         args::Part::Console => Some((browser::servers(), browser::play)),
+        args::Part::Storage => Some((Options::default(), storage::play)),
         _ => None,
     };
     if let Some((servers, play)) = apart {
@@ -83,6 +85,7 @@ pub fn demo(options: args::Demo) -> Result<()> {
         | args::Part::Cities
         | args::Part::Pilots
         | args::Part::Console
+        | args::Part::Storage
         | args::Part::Server => play(&mut city, &mut timeline, &mut measures),
         args::Part::City => found(&mut city, &mut timeline, &mut measures),
         args::Part::Tour => tour(&mut city, &mut timeline, &mut measures),

@@ -182,7 +182,7 @@ pub async fn disk_removed(app: &App, client: &Client, id: &str, name: &str) -> R
             return Ok(Ok(()));
         };
         let first = disk.waits_for.first().cloned().unwrap_or_else(|| "its server is releasing it".into());
-        Ok(Err(format!("{} left on it; {first}", disk.copies)))
+        Ok(Err(format!("{} left on it; {first}", disk.copies + disk.database_members)))
     })
     .await
 }

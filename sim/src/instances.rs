@@ -112,7 +112,11 @@ impl Instances {
     pub fn observe(&self, me: NodeId) -> Vec<Fact> {
         let things = self.things();
         let here = things.sandboxes.iter().filter(|((node, _), _)| *node == me);
-        let support = || AppSupport { runtimes: [(Runtime::Static, "1".into())].into(), serves_shares: true };
+        let support = || AppSupport {
+            runtimes: [(Runtime::Static, "1".into())].into(),
+            serves_shares: true,
+            serves_iscsi: true,
+        };
         here.map(|(_, it)| it.fact()).chain(things.is_installed.then(support).map(Fact::AppSupport)).collect()
     }
 

@@ -245,7 +245,7 @@ impl Ledger {
         let (node, disk) = (*rng.pick(nodes), DiskId::from_u128(u128::from(self.number())));
         self.disks.push((node, disk));
         let seen = DiskSeen { name: format!("disk-{disk}"), size_mib: SIZE_MIB_MIN, fault: None };
-        Command::AddDisk(Box::new(AddDisk { node, disk, seen }))
+        Command::AddDisk(Box::new(AddDisk { node, disk, seen, san: None }))
     }
 
     fn delete_vm(&mut self, vm: VmId) -> Command {

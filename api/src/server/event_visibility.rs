@@ -55,6 +55,7 @@ subject_kinds! {
     Certificate = "certificate", Subject::Resource(ResourceKey { kind: Kind::Certificate, .. }),
     AppSettings = "app_settings", Subject::Resource(ResourceKey { kind: Kind::AppSettings, .. }),
     ServerGroup = "server_group", Subject::Resource(ResourceKey { kind: Kind::ServerGroup, .. }),
+    IscsiExport = "iscsi_export", Subject::Resource(ResourceKey { kind: Kind::IscsiExport, .. }),
 }
 
 impl SubjectKind {

@@ -183,6 +183,10 @@ fn volume_in_use(state: &State, key: ResourceKey, rejection: Rejection) -> Probl
         let (detail, remedy) = (format!("{detail}, which runs"), Some(format!("Stop it first: {stop}")));
         return Problem { detail, remedy, ..problem };
     }
+    if let Some((export, _)) = state.export_of(key.id) {
+        return problem
+            .remedy(format!("Log the initiator out, then: scpctl iscsi-export delete {}", export.name));
+    }
     if state.is_share_in_use(key.id) {
         return share_in_use(state, key, problem);
     }

@@ -381,6 +381,8 @@ impl Cluster for TestCluster {
             NodeRequest::GetVmStats(it) => it.reply(&VmStats { cpu_time_ms: 12, ..VmStats::default() }),
             NodeRequest::ListDevices(it) => it.reply(&Ok(crate::disks::devices())),
             NodeRequest::FormatDisk(it) => it.reply(&crate::disks::added(&it.device, it.disk)),
+            NodeRequest::AttachDisk(it) => it.reply(&crate::disks::added("/dev/sdb", it.disk)),
+            NodeRequest::GetChapPassword(it) => it.reply(&Ok("sixteen-letters!".into())),
             NodeRequest::Reboot(it) => it.reply(&Err("this server cannot be restarted".into())),
             NodeRequest::GetHistory(it) => {
                 let rows = self.history.lock().expect("no panic").get(&node).cloned();

@@ -4,9 +4,11 @@ use std::collections::BTreeMap;
 
 use scp_api::cluster::{AddedDisk, Cluster};
 use scp_model::{
-    Actor, Command, DiskId, Report,
+    Actor, Command, Digest, DiskId, PublicKey, Report,
+    app::settings::AppSupport,
     disk::{Device, DeviceUse, DiskSeen},
     fact::ReportBatch,
+    keys::{Dealing, Wrapped},
 };
 use serde_json::{Value, json};
 
@@ -73,4 +75,48 @@ async fn an_administrator_adds_an_unused_disk_and_sees_it_with_all_others() {
     assert_eq!(removed.ok()["phase"], "faulty");
     let missing = city.delete("admin", &format!("{DISKS}/ata-WDC_3")).await;
     missing.problem("not_found");
+}
+
+/// The node has tgt, and the city has a secret.
+pub fn allow_exports(city: &City) {
+    let dealing = Dealing {
+        generation: 1,
+        check: Digest([1; 32]),
+        threshold: 1,
+        holders: [(city.cluster.node, Digest([2; 32]))].into(),
+        recovery_key: PublicKey([3; 32]),
+        sealed: Wrapped::default(),
+        former: BTreeMap::new(),
+    };
+    std::sync::Arc::make_mut(&mut city.cluster.state.lock().expect("no panic").keys)
+        .dealing
+        .get_or_insert(dealing);
+    let (node, support) = (city.cluster.node(), AppSupport { serves_iscsi: true, ..AppSupport::default() });
+    let reports = vec![Report::AppSupport(support)];
+    city.cluster
+        .apply_as(Actor::Node(node), Command::Report(ReportBatch { node, reports }))
+        .result
+        .expect("a report");
+}
+
+#[tokio::test]
+async fn a_lun_is_on_a_san_and_its_password_is_in_no_response() {
+    let city = City::risen().await;
+    let (lun, password) = ("iscsi://192.0.2.9/iqn.2001-04.org.example:a/1", "swordfish-swordfish");
+    let chap = json!({ "user": "n1", "password": password });
+    for invalid in [
+        json!({}),
+        json!({ "device": format!("iscsi://n1%{password}@192.0.2.9/iqn.a/1") }),
+        json!({ "device": lun, "chap": { "user": "n1", "password": format!("{password}\nnode.startup = automatic") } }),
+        json!({ "device": "/dev/sdb", "chap": chap }),
+        json!({ "device": lun, "lvm": { "group": "spare", "size_mib": 20_480 } }),
+        json!({ "lvm": { "group": "--all", "size_mib": 20_480 } }),
+        json!({ "lvm": { "group": "spare", "size_mib": 100 } }),
+    ] {
+        let problem = city.post("admin", DISKS, invalid).await.problem("invalid");
+        assert!(!format!("{problem:?}").contains(password), "{problem:?}");
+    }
+    let disk = city.post("admin", DISKS, json!({ "device": lun, "chap": chap })).await.ok();
+    assert_eq!(disk["san"], "default");
+    assert!(!format!("{disk} {:?}", city.cluster.snapshot()).contains(password));
 }

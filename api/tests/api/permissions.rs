@@ -126,6 +126,9 @@ async fn every_route_serves_the_roles_of_the_table_and_no_other() {
         .expect("it is told");
     let mut wrong = Vec::new();
     for row in table() {
+        if row.stays && row.target == "/v1/iscsi-exports" {
+            crate::disks::allow_exports(&city);
+        }
         wrong.extend(row.wrong_at_home(&city).await);
         wrong.extend(row.wrong_from_abroad(&abroad, &city).await);
         if row.stays {

@@ -52,7 +52,7 @@ pub enum Command {
         #[command(flatten)]
         quota: Limits,
         /// Limit for one kind: network, subnet, router, security-group, port, floating-ip, volume, database,
-        /// backup-schedule, app, load-balancer, certificate or server-group; may be repeated
+        /// backup-schedule, app, load-balancer, certificate, server-group or iscsi-export; may be repeated
         #[arg(long, value_name = "KIND=NUMBER", value_parser = limit)]
         limit: Vec<(String, u64)>,
     },

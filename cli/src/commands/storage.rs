@@ -1,12 +1,15 @@
 //! `scpctl storage`: disks of servers that hold volumes.
 
+use std::path::PathBuf;
+
 use scp_client::{client::Client, v1};
+use scp_model::iscsi::Lun;
 
 use crate::{
     app::App,
     error::{CliError, Exit, Result},
     output::{mib, table},
-    terminal, wait,
+    quantity, terminal, wait,
 };
 
 /// Disks of servers that hold volumes
@@ -15,6 +18,8 @@ use crate::{
 ///   scpctl storage list
 ///   scpctl storage add n1               which disks of n1 are unused
 ///   scpctl storage add n1 /dev/sdb      after a question
+///   scpctl storage add n1 iscsi://10.0.0.9/iqn.2001-04.org.example:scp/1 --chap-user n1
+///   scpctl storage add n1 --lvm spare --size 500GiB
 ///   scpctl storage remove n1 /dev/sdb --wait
 #[derive(Debug, clap::Subcommand)]
 #[command(verbatim_doc_comment)]
@@ -22,17 +27,8 @@ pub enum Command {
     /// All disks that hold volumes
     #[command(visible_alias = "ls")]
     List,
-    /// Format an unused disk of a server for volumes; without a disk: list those that are unused
-    Add {
-        /// Name or id of the node
-        #[arg(id = "node_name", value_name = "NODE")]
-        node: String,
-        /// Name or path of the disk
-        device: Option<String>,
-        /// Do not ask
-        #[arg(long, short)]
-        yes: bool,
-    },
+    /// Format an unused disk, LUN or logical volume for volumes and databases; without one: list the unused disks
+    Add(Add),
     /// Move the replicas off a disk, and stop using it
     #[command(visible_alias = "rm")]
     Remove {
@@ -44,6 +40,36 @@ pub enum Command {
     },
 }
 
+#[derive(Debug, clap::Args)]
+pub struct Add {
+    /// Name or id of the node
+    #[arg(id = "node_name", value_name = "NODE")]
+    node: String,
+    /// Name or path of the disk, or iscsi://PORTAL/TARGET/LUN
+    device: Option<String>,
+    /// Create the logical volume scp-volumes in this LVM volume group, or grow it
+    #[arg(long, value_name = "GROUP", conflicts_with = "device", requires = "size")]
+    lvm: Option<String>,
+    /// Size of that logical volume, for example 500GiB
+    #[arg(long, value_name = "SIZE", value_parser = quantity::disk, requires = "lvm")]
+    size: Option<quantity::Disk>,
+    /// Log in to the LUN with CHAP, as this user
+    #[arg(long, value_name = "USER", requires = "device")]
+    chap_user: Option<String>,
+    /// File with the CHAP password; - for stdin [default: ask]
+    #[arg(long, value_name = "FILE", requires = "chap_user")]
+    password_file: Option<PathBuf>,
+    /// Name of the SAN that it is on; disks of one SAN are one failure domain [default for a LUN: default]
+    #[arg(long, value_name = "NAME")]
+    san: Option<String>,
+    /// Format a LUN that contains data of no known format
+    #[arg(long, requires = "device")]
+    overwrite: bool,
+    /// Do not ask
+    #[arg(long, short)]
+    yes: bool,
+}
+
 pub async fn run(command: &Command, app: &App) -> Result<()> {
     let client = app.client().await?;
     match command {
@@ -52,7 +78,7 @@ pub async fn run(command: &Command, app: &App) -> Result<()> {
             disks.sort_by(|a, b| a.node.name.cmp(&b.node.name));
             app.out.data(&disks, |disks| rows(disks))
         }
-        Command::Add { node, device: None, .. } => {
+        Command::Add(Add { node, device: None, lvm: None, .. }) => {
             let devices = client.list_devices(node).await?.items;
             let unused: Vec<v1::Device> = devices.iter().filter(|it| it.in_use.is_none()).cloned().collect();
             if unused.is_empty() {
@@ -61,12 +87,46 @@ pub async fn run(command: &Command, app: &App) -> Result<()> {
             app.out
                 .data(&unused, |unused| if unused.is_empty() { String::new() } else { device_rows(unused) })
         }
-        Command::Add { node, device: Some(device), yes } => add(app, client, node, device, *yes).await,
+        Command::Add(order) => add(app, client, order).await,
         Command::Remove { node, device } => remove(app, client, node, device).await,
     }
 }
 
-async fn add(app: &App, client: &Client, node: &str, word: &str, yes: bool) -> Result<()> {
+async fn add(app: &App, client: &Client, order: &Add) -> Result<()> {
+    let (node, word) = (&order.node, order.device.as_deref().unwrap_or_default());
+    let mut request =
+        v1::DiskAdd { san: order.san.clone(), overwrite: order.overwrite, ..Default::default() };
+    if let Some((group, size)) = order.lvm.clone().zip(order.size) {
+        let size_mib = size.mib_with_warning(app.out);
+        let question =
+            format!("Use {} of volume group {group} on {node}? It cannot shrink later.", mib(size_mib));
+        terminal::confirm(&question, order.yes)?;
+        request.lvm = Some(v1::LogicalVolume { group, size_mib });
+    } else if word.contains("://") {
+        let lun: Lun = word.parse().map_err(|why| CliError::usage(format!("the LUN's URL {why}")))?;
+        let condition = if order.overwrite { "unless it has a known format" } else { "if it is empty" };
+        terminal::confirm(&format!("Log {node} in to {lun}, and format the LUN {condition}?"), order.yes)?;
+        request.device = lun.to_string();
+    } else {
+        request.device = confirm_device(client, order, word).await?;
+    }
+    if let Some(user) = order.chap_user.clone() {
+        let password = terminal::password("CHAP password", order.password_file.as_deref(), app.out)?;
+        request.chap = Some(v1::ChapCredentials { user, password });
+    }
+    let disk = app.slow_client().await?.add_disk(node, &request).await?;
+    app.out.talk(format!(
+        "{} holds volumes of {}: {} for them. New ones go there first.",
+        disk.name,
+        disk.node.name,
+        mib(disk.size_mib)
+    ));
+    Ok(())
+}
+
+/// The lasting name of a disk that the server has already.
+async fn confirm_device(client: &Client, order: &Add, word: &str) -> Result<String> {
+    let (node, yes) = (&order.node, order.yes);
     let devices = client.list_devices(node).await?.items;
     let device = find(&devices, word).ok_or_else(|| {
         CliError::not_found(format!("{node} has no disk {word}"))
@@ -82,14 +142,7 @@ async fn add(app: &App, client: &Client, node: &str, word: &str, yes: bool) -> R
         );
         terminal::confirm(&question, yes)?;
     }
-    let disk = app.slow_client().await?.add_disk(node, &v1::DiskAdd { device: device.name.clone() }).await?;
-    app.out.talk(format!(
-        "{} holds volumes of {}: {} for them. New ones go there first.",
-        disk.name,
-        disk.node.name,
-        mib(disk.size_mib)
-    ));
-    Ok(())
+    Ok(device.name.clone())
 }
 
 /// What somebody has on a disk is theirs to remove.
@@ -123,7 +176,7 @@ async fn remove(app: &App, client: &Client, node: &str, word: &str) -> Result<()
     app.out.talk(format!(
         "{name} of {} is released when it is empty: {} to move.{}",
         disk.node.name,
-        copies(disk.copies),
+        copies(disk.copies + disk.database_members),
         disk.waits_for.iter().map(|what| format!("\n  {what}")).collect::<String>()
     ));
     if app.global.wait {
@@ -164,7 +217,7 @@ fn device_rows(devices: &[v1::Device]) -> String {
 fn state(disk: &v1::Disk) -> String {
     match disk.phase {
         v1::DiskPhase::InUse => "in use".into(),
-        v1::DiskPhase::Leaving => format!("leaving: {} to move", copies(disk.copies)),
+        v1::DiskPhase::Leaving => format!("leaving: {} to move", copies(disk.copies + disk.database_members)),
         v1::DiskPhase::Faulty => format!("faulty: {}", disk.fault.as_deref().unwrap_or("it cannot be used")),
     }
 }
@@ -175,11 +228,13 @@ fn rows(disks: &[v1::Disk]) -> String {
         disks.iter().map(|disk| {
             [
                 disk.node.name.clone(),
-                disk.name.clone(),
+                disk.san
+                    .as_ref()
+                    .map_or_else(|| disk.name.clone(), |san| format!("{} (SAN {san})", disk.name)),
                 mib(disk.size_mib),
                 disk.unused_mib.map(mib).unwrap_or_else(|| "?".into()),
                 format!("{} of {}", mib(disk.allocated_mib), mib(disk.offered_mib)),
-                disk.copies.to_string(),
+                (disk.copies + disk.database_members).to_string(),
                 state(disk),
             ]
         }),
@@ -244,6 +299,8 @@ mod tests {
             unused_mib: Some(3 << 20),
             copies: 2,
             waits_for: vec![],
+            database_members: 0,
+            san: None,
         };
         let disks = [
             disk("ata-A", v1::DiskPhase::InUse, None),

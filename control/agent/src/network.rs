@@ -11,6 +11,7 @@ use std::{
 use scp_model::{
     Kind, Name, NodeId, ProjectId, ResourceId, ResourceKey, Unit,
     database::Database,
+    iscsi::{ISCSI_PORT, IscsiExport},
     network::{
         IpRange,
         egress::{CONNECTIONS_MAX, Tenant},
@@ -97,6 +98,9 @@ fn domains_here(state: &State, me: NodeId) -> BTreeMap<NetNumber, Domain> {
     let forwarding = state.forwarding().filter(|(joined, _, _)| state.entrance(joined.id) == Some(me));
     let forwarding = forwarding.filter_map(|(_, _, floating)| floating.forwards.first());
     let forwarded = forwarding.filter_map(|forward| Some(state.spec_of::<Port>(forward.port)?.network));
+    let exports =
+        state.each::<IscsiExport>().filter(|(_, export)| state.server_of(export.volume) == Some(me));
+    let guests = guests.chain(exports.filter_map(|(_, export)| export.network));
     let here: BTreeSet<ResourceId> =
         guests.chain(entered.filter_map(|(_, database)| database.network)).chain(forwarded).collect();
     here.into_iter().filter_map(|network| Domain::around(state, network)).map(|it| (it.number, it)).collect()
@@ -300,6 +304,8 @@ impl Builder<'_> {
             self.router.names.extend(name.map(|name| DnsName { name, addresses: vec![address] }));
         }
         segment.services.extend(state.users_of(key).filter_map(private_balancer));
+        let exports = state.users_of(key).filter_map(|user| IscsiExport::of(&user.spec));
+        segment.services.extend(exports.filter_map(|export| self.portal(export)));
         for (resource, port) in state.users_of(key).filter_map(|user| Some((user, Port::of(&user.spec)?))) {
             self.port(&mut segment, resource, port);
         }
@@ -374,6 +380,22 @@ impl Builder<'_> {
         database.addresses.iter().map(service).collect()
     }
 
+    /// The portal of an iSCSI export, on the one node that serves its volume.
+    fn portal(&mut self, export: &IscsiExport) -> Option<Service> {
+        let (external, address) =
+            export.portal().filter(|_| self.state.server_of(export.volume) == Some(self.me))?;
+        let (uplink, to) =
+            (self.uplinks.iter().position(|network| *network == external)?, export.inner_address?);
+        let forward = Forward { protocol: ForwardProtocol::Tcp, port: ISCSI_PORT, to, to_port: ISCSI_PORT };
+        self.router.floating.push(Floating { address, uplink, leads_to: LeadsTo::Forwards(vec![forward]) });
+        Some(Service {
+            address: to.into(),
+            first_port: ISCSI_PORT,
+            last_port: ISCSI_PORT,
+            outside: export.allow.clone(),
+        })
+    }
+
     /// The place of what its groups admit together.
     fn policy(&mut self, port: &Port) -> usize {
         let policy = if scp_mutant::on("groups-admit-everybody") {
@@ -430,4 +452,5 @@ pub fn is_same(a: &State, b: &State) -> bool {
         && a.apps.router_node == b.apps.router_node
         && a.nodes.ptr_eq(&b.nodes)
         && a.tenancy.projects.ptr_eq(&b.tenancy.projects)
+        && a.each::<IscsiExport>().all(|(_, it)| a.server_of(it.volume) == b.server_of(it.volume))
 }

@@ -12,6 +12,7 @@ use scp_model::{
     app::{HealthKind, InstanceKey, PORT},
     endpoint::NodeAddress,
     holding::Holding,
+    iscsi::{ISCSI_PORT, IscsiExport, target_namespace},
     network::node::NetNumber,
     node::Node,
     resource::Resource,
@@ -30,6 +31,7 @@ pub fn routing(state: &State, me: NodeId) -> Routing {
     state.apps().for_each(|app| builder.app(app));
     state.each::<LoadBalancer>().for_each(|(resource, balancer)| builder.balancer(resource, balancer));
     builder.shares();
+    state.each::<IscsiExport>().for_each(|(_, export)| builder.iscsi_export(export));
     builder.certificates();
     builder.routing
 }
@@ -212,6 +214,24 @@ impl Builder<'_> {
                     .insert(pool, Pool { backends: server.into_iter().collect(), ..Pool::default() });
             }
         }
+    }
+
+    /// Only the node that serves the volume has its portal.
+    fn iscsi_export(&mut self, export: &IscsiExport) {
+        let (state, me, volume) = (self.state, self.node.id, export.volume);
+        let inner = export.inner().filter(|_| state.server_of(volume) == Some(me));
+        let Some((network, address)) = inner else { return };
+        let Some(router) = network::router_of(state, network) else { return };
+        let pool = format!("iscsi-{volume}");
+        let target = state.grant(Unit::Head(volume), me).and_then(|epoch| {
+            // tgtd listens at the portal's own address, because discovery returns the address of its socket.
+            let (namespace, address) = (target_namespace(volume), (export.address?, ISCSI_PORT).into());
+            let (id, place) = (format!("{pool}-{}", epoch.0), self.place(me)?);
+            Some(Backend { id, place, namespace, address, is_draining: false })
+        });
+        let (namespace, address) = (Some(router.namespace()), (address, ISCSI_PORT).into());
+        self.routing.listeners.push(TcpRoute { namespace, address, pool: pool.clone() });
+        self.routing.pools.insert(pool, Pool { backends: target.into_iter().collect(), ..Pool::default() });
     }
 
     fn certificates(&mut self) {

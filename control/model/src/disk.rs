@@ -1,4 +1,4 @@
-//! Disks that were added to nodes to store volume replicas. A node's other data is on its system disk.
+//! Disks that were added to nodes to store volume replicas and database members. A node's other data is on its system disk.
 //!
 //! ```text
 //!  unused ── AddDisk ──▶ in use ── RemoveDisk ──▶ leaving ── empty, and released by its node ──▶ unused
@@ -10,7 +10,10 @@
 
 use serde::{Deserialize, Serialize};
 
-use crate::{DiskId, Timestamp};
+use crate::{
+    DiskId, Name, Since, Timestamp,
+    iscsi::{Chap, Lun},
+};
 
 /// In MiB: 10 GiB. Less is gained than the system disk has left.
 pub const SIZE_MIB_MIN: u64 = 10 << 10;
@@ -23,6 +26,9 @@ pub struct Disk {
     pub is_leaving: bool,
     /// Since when there is the fault that was seen.
     pub faulty_since: Option<Timestamp>,
+    /// The SAN that it is on. All disks of one SAN are one failure domain, whichever nodes have them.
+    #[serde(default, with = "Since::<3>")]
+    pub san: Option<Name>,
 }
 
 impl Disk {
@@ -84,4 +90,20 @@ pub enum DeviceUse {
         /// What to type on the server to have it unused; none: it cannot be.
         empty_with: Option<String>,
     },
+}
+
+/// The SAN of a LUN whose administrator names none. Two portals or targets may well be one SAN.
+pub const DEFAULT_SAN: &str = "default";
+
+/// A disk that a node has to connect or create before it can be added.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub enum DiskSource {
+    Lun {
+        lun: Lun,
+        chap: Option<Chap>,
+        /// Bytes of no known format may be overwritten. A known format never is.
+        may_overwrite: bool,
+    },
+    /// The platform's logical volume in an LVM volume group: created with this size, or grown to it.
+    LogicalVolume { group: String, size_mib: u64 },
 }

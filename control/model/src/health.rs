@@ -38,6 +38,8 @@ pub struct Facts {
     pub warnings: usize,
     /// The loss of a node would leave VMs for which the others have no room.
     pub lacks_spare_room: bool,
+    /// Some volume or database has several replicas, and all of them are on one SAN.
+    pub depends_on_san: bool,
     /// Whether the asker may know which nodes there are.
     pub names_shown: bool,
 }
@@ -130,12 +132,13 @@ fn members(facts: &Facts) -> String {
 }
 
 fn survival(facts: &Facts) -> String {
+    let except = if facts.depends_on_san { ", but not the loss of a SAN" } else { "" };
     match facts.survives() {
         0 if facts.voters() < VOTERS_MIN => "Not highly available".into(),
         0 => "Losing one more node would lose the quorum".into(),
         _ if facts.lacks_spare_room => "Not all VMs would survive the loss of a node".into(),
-        1 => "Survives any 1 node".into(),
-        n => format!("Survives any {n} nodes"),
+        1 => format!("Survives any 1 node{except}"),
+        n => format!("Survives any {n} nodes{except}"),
     }
 }
 
@@ -221,6 +224,8 @@ mod tests {
         let pending_alone = Facts { vms_waiting: 1, ..city("v") };
         let full = Facts { failures: vec!["the disk of n2 is full".into()], ..city("vvv") };
         let full_to_a_tenant = Facts { names_shown: false, ..full.clone() };
+        let on_san = Facts { warnings: 1, depends_on_san: true, ..city("vvv") };
+        assert!(sentence(&on_san).contains("Survives any 1 node, but not the loss of a SAN."));
         let crowded = Facts { warnings: 1, lacks_spare_room: true, ..city("vvv") };
         let table = [
             (

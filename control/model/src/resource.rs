@@ -17,6 +17,7 @@ use crate::{
     app::{App, settings::AppSettings},
     backup::BackupSchedule,
     database::Database,
+    iscsi::IscsiExport,
     network::spec::{ExternalNetwork, FloatingIp, Network, Port, Router, SecurityGroup, Subnet},
     site::{Certificate, Front, LoadBalancer, Site},
     trash::Trashed,
@@ -120,6 +121,7 @@ kinds! {
         Certificate(Certificate) = of_project("certificate", 200),
         AppSettings(AppSettings) = of_city("app_settings"),
         ServerGroup(ServerGroup) = of_project("server_group", 50),
+        IscsiExport(IscsiExport) = of_project("iscsi_export", 20),
     }
 }
 
@@ -194,6 +196,11 @@ impl Spec {
             }
             Self::LoadBalancer(LoadBalancer { front: Front::Private(front), .. }) => {
                 [key(Kind::Network)(&front.network)].into()
+            }
+            Self::IscsiExport(export) => {
+                let external = export.external.iter().map(key(Kind::ExternalNetwork));
+                let network = export.network.iter().map(key(Kind::Network));
+                external.chain(network).chain([key(Kind::Volume)(&export.volume)]).collect()
             }
             Self::AppSettings(settings) => {
                 settings.address.iter().map(|(external, _)| key(Kind::ExternalNetwork)(external)).collect()

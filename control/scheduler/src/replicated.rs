@@ -1,12 +1,13 @@
 //! Maintains the requested number of volume replicas and database members, on nodes that are not leaving.
 //!
-//! - With too few, one is added on the node with the most free capacity, in another zone if possible; never two on one node.
+//! - With too few, one is added on the node with the most free capacity, on another SAN and in another zone if
+//!   possible; never two on one node.
 //! - A replica that must leave ([`departure`](crate::departure)) is replaced: it is removed only after a new one is in sync.
 //! - With too many, the least useful replica is removed once enough others are in sync.
 //! - If no node fits, the existing replicas stay. `status` counts these cases, and `explain` gives the reason.
 
 use scp_model::{
-    Command, NodeId, ProjectId, ResourceKey, Resources, Unit,
+    Command, Level, NodeId, ProjectId, ResourceKey, Resources, Unit,
     command::{AssignMember, AssignReplica},
     database::{Database, DatabaseStatus},
     explain::Obstacle,
@@ -108,7 +109,14 @@ impl<'a> Replicated<'a> {
             let needed = if round.is_misplaced(unit, replica.node) { wanted.min(2) } else { wanted };
             replica.is_removable && current >= needed && (!stays(replica) || staying > wanted)
         });
-        let first = spare.min_by_key(|replica| (stays(replica), replica.has_everything, replica.usefulness));
+        let first = spare.min_by_key(|replica| {
+            let is_up = round.state.nodes.get(&replica.node).is_some_and(|node| node.is_up());
+            let shares_san = self.shares_san(round.state, replica.node);
+            // A replica outside a shared SAN is kept, unless its node is down and cannot replace the others.
+            let is_apart =
+                !shares_san && (is_up || !replicas.iter().any(|it| self.shares_san(round.state, it.node)));
+            (stays(replica), replica.has_everything, is_apart, replica.usefulness)
+        });
         first.map(|replica| self.removal(replica.node))
     }
 
@@ -134,6 +142,14 @@ impl<'a> Replicated<'a> {
         }
     }
 
+    fn shares_san(self, state: &State, node: NodeId) -> bool {
+        let size_mib = match self.data {
+            Data::Volume(volume, _) => volume.size_mib,
+            Data::Database(database, _) => database.resources.disk_mib,
+        };
+        state.shares_san(self.unit(), node, size_mib)
+    }
+
     pub(crate) fn removal(self, node: NodeId) -> Command {
         self.assign(node, false)
     }
@@ -155,6 +171,7 @@ impl<'a> Replicated<'a> {
 #[derive(PartialEq, Eq, PartialOrd, Ord)]
 pub(crate) struct Rank {
     is_away_from_vm: bool,
+    shares_a_san: bool,
     shares_a_zone: bool,
     /// Of its disk for a volume, of its memory for a database.
     taken_ppm: u128,
@@ -192,6 +209,7 @@ impl<'a> Placeable<'a> for Replicated<'a> {
         };
         Rank {
             is_away_from_vm: self.first_beside(board.state()).and_then(Vm::node) != Some(slot.node.id),
+            shares_a_san: self.shares_san(board.state(), slot.node.id),
             shares_a_zone: self
                 .nodes()
                 .filter_map(|node| board.slot(node))
@@ -201,8 +219,18 @@ impl<'a> Placeable<'a> for Replicated<'a> {
         }
     }
 
-    fn uses_added_disks(self, _: &Board<'a>) -> bool {
-        matches!(self.data, Data::Volume(..))
+    fn uses_added_disks(self, board: &Board<'a>) -> bool {
+        // Of a member, the reserve for test restores is on the system disk.
+        let needs = |slot: &Slot<'_>| self.needs_on(board.state(), Some(slot.node.id)).disk_mib;
+        let has_reserve =
+            |slot: &Slot<'_>, size_mib| board.state().free_on_system(slot.node) + size_mib >= needs(slot);
+        match self.data {
+            Data::Volume(..) => true,
+            Data::Database(database, _) => {
+                board.state().level >= Level::THIRD
+                    && self.candidates(board).any(|slot| has_reserve(slot, database.resources.disk_mib))
+            }
+        }
     }
 
     fn has_copy_on(self, node: NodeId) -> bool {

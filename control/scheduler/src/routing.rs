@@ -1,9 +1,10 @@
-//! Which node serves each share -> `ServeShare`, and which answers at the router's floating IP -> `MoveRouterAddress`. Both
+//! Which node serves each share and each exported volume -> `ServeShare`, and which answers at the router's floating IP -> `MoveRouterAddress`. Both
 //! stay where they are for as long as they can, because each move is a pause for clients.
 
 use scp_model::{
     Command, NodeId, ResourceId, Unit,
     command::{MoveRouterAddress, ServeShare},
+    iscsi::IscsiExport,
     node::Node,
     volume::Volume,
 };
@@ -16,10 +17,11 @@ pub(crate) fn routing(round: &Round<'_>, earlier: &[Command], room: usize) -> Ve
     let has_servers = round.state.nodes.values().any(|node| node.app_support.serves_shares);
     let volumes = has_servers.then(|| round.state.each::<Volume>()).into_iter().flatten();
     let shares = volumes.filter(|(_, volume)| volume.share.is_some());
+    let exported = round.state.each::<IscsiExport>().map(|(_, export)| export.volume);
+    let shares = shares.map(|(resource, _)| resource.id).chain(exported);
     // A change of its replicas would make the plan stale. A new share thus has all of them before it is first written to.
     let changes = |id| earlier.iter().any(|it| matches!(it, Command::AssignReplica(it) if it.volume == id));
-    let shares = shares.filter(|(resource, _)| !changes(resource.id));
-    let shares = shares.filter_map(|(resource, _)| share_server(round, resource.id));
+    let shares = shares.filter(|id| !changes(*id)).filter_map(|id| share_server(round, id));
     router_address(round).into_iter().chain(shares).take(room).collect()
 }
 
@@ -31,7 +33,8 @@ fn share_server(round: &Round<'_>, volume: ResourceId) -> Option<Command> {
     };
     let stays = |node: &Node| !round.must_leave(Unit::Head(volume), node);
     let present = status.server.and_then(|node| state.nodes.get(&node)).filter(|node| !round.is_lost(node));
-    if present.is_some_and(|node| stays(node) && (node.app_support.serves_shares || !node.is_up())) {
+    let is_equipped = |node: &Node| feasibility::has_server_programs(state, volume, node);
+    if present.is_some_and(|node| stays(node) && (is_equipped(node) || !node.is_up())) {
         return None;
     }
     // Beside a current replica if possible. Without any there is nothing to serve.

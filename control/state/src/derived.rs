@@ -202,8 +202,9 @@ fn databases(state: &mut State, gathered: &mut Gathered) -> Result<(), String> {
     for (id, status) in &state.storage.databases.clone() {
         state.spec_of::<Database>(*id).ok_or_else(|| format!("database {id} is no resource"))?;
         let takes = state.takes_of_member(*id);
-        for node in status.members.keys() {
+        for (node, member) in &status.members {
             allocate(state, *node, Unit::Member(*id), takes)?;
+            promise_on(state, (*node, member.disk), 0, takes.disk_mib);
             gathered.seats.push((*node, Unit::Member(*id)));
         }
     }

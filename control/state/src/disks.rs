@@ -1,15 +1,19 @@
 //! Disk capacity of nodes: the free space on each disk, and the choice of a disk for a volume replica.
 //!
-//! Replicas go to the disks added for them, or to the system disk if they fit on none of those. Everything else (images,
-//! databases, file-backed VM disks) is on the system disk. A node's capacity is the sum of its disks; a separate
+//! Replicas and database members go to the added disks, or to the system disk if they fit on none of those. Everything else
+//! (images, database backups, file-backed VM disks) is on the system disk. A node's capacity is the sum of its disks; a separate
 //! check ensures that each item fits on a single disk.
+//!
+//! The disks of one SAN are one failure domain. A second replica goes to the same SAN only if no other disk of its node has
+//! room, because it still survives the loss of a node there.
 
-use std::cmp::Reverse;
+use std::{cmp::Reverse, collections::BTreeSet};
 
 use scp_model::{
-    DiskId, NodeId, Resources, Unit,
+    DiskId, Kind, Name, NodeId, ResourceId, Resources, Unit,
     disk::Disk,
     node::Node,
+    resource::Resource,
     volume::{Replica, VolumeStatus},
 };
 
@@ -116,9 +120,71 @@ impl State {
         offered.saturating_sub(self.promised_on(node.id, id))
     }
 
-    /// On which disk of a node a copy is made; none: on its system disk.
-    pub(crate) fn disk_for(&self, node: NodeId, size_mib: u64) -> Option<DiskId> {
-        self.rooms_on(self.nodes.get(&node)?)?.choose(size_mib)
+    /// On which disk of a node a new replica or member is created; none: on its system disk.
+    pub(crate) fn disk_for(&self, unit: Unit, node: NodeId, size_mib: u64) -> Option<DiskId> {
+        let rooms = self.rooms_on(self.nodes.get(&node)?)?;
+        let taken = self.sans_beside(unit, node);
+        let mut apart = rooms.clone();
+        apart.added.retain(|(disk, _)| self.san_of(node, Some(*disk)).is_none_or(|san| !taken.contains(san)));
+        let size = Resources { disk_mib: size_mib, ..Resources::default() };
+        let on_system =
+            if matches!(unit, Unit::Member(_)) { self.member_needs(size, Some(node)) } else { size };
+        let is_system_full = rooms.system_mib < on_system.disk_mib;
+        apart.choose(size_mib).or_else(|| rooms.choose(size_mib).filter(|_| is_system_full))
+    }
+
+    /// The nodes that have a replica of a volume or a member of a database, each with its disk.
+    pub fn disks_of(&self, unit: Unit) -> Vec<(NodeId, Option<DiskId>)> {
+        let disks = match unit {
+            Unit::Replica(id) => (self.storage.volumes.get(&id))
+                .map(|status| status.replicas.iter().map(|(node, it)| (*node, it.disk)).collect()),
+            Unit::Member(id) => (self.storage.databases.get(&id))
+                .map(|status| status.members.iter().map(|(node, it)| (*node, it.disk)).collect()),
+            Unit::Vm(_) | Unit::Head(_) | Unit::Instance(_) => None,
+        };
+        disks.unwrap_or_default()
+    }
+
+    fn san_of(&self, node: NodeId, disk: Option<DiskId>) -> Option<&Name> {
+        self.storage.disks.get(&(node, disk?))?.san.as_ref()
+    }
+
+    /// The SANs on which other nodes have a unit.
+    fn sans_beside(&self, unit: Unit, node: NodeId) -> BTreeSet<&Name> {
+        let others = self.disks_of(unit).into_iter().filter(|(other, _)| *other != node);
+        others.filter_map(|(other, disk)| self.san_of(other, disk)).collect()
+    }
+
+    /// Whether a node's replica or member is on the same SAN as another one. For a node without one: whether it would be.
+    pub fn shares_san(&self, unit: Unit, node: NodeId, size_mib: u64) -> bool {
+        if self.disks_on(node).all(|(_, disk)| disk.san.is_none()) {
+            return false;
+        }
+        let present = self.disks_of(unit).into_iter().find(|(holder, _)| *holder == node);
+        let disk = present.map_or_else(|| self.disk_for(unit, node, size_mib), |(_, disk)| disk);
+        self.san_of(node, disk).is_some_and(|san| self.sans_beside(unit, node).contains(san))
+    }
+
+    /// Volumes and databases with several current replicas that are all on one SAN, each with that SAN.
+    pub fn on_one_san(&self) -> impl Iterator<Item = (&Resource, &Name)> {
+        let has_sans = self.storage.disks.values().any(|disk| disk.san.is_some());
+        let all = has_sans.then(|| self.current_copies()).into_iter().flatten();
+        all.filter(|(_, nodes)| nodes.len() > 1).filter_map(|(resource, nodes)| {
+            let is_volume = resource.key().kind == Kind::Volume;
+            let unit = if is_volume { Unit::Replica(resource.id) } else { Unit::Member(resource.id) };
+            let current = self.disks_of(unit).into_iter().filter(|(node, _)| nodes.contains(node));
+            let mut sans = current.map(|(node, disk)| self.san_of(node, disk));
+            let first = sans.next()??;
+            sans.all(|san| san == Some(first)).then_some((resource, first))
+        })
+    }
+
+    /// Databases that have a member on a disk of a node; none: on its system disk.
+    pub fn members_on(&self, node: NodeId, disk: Option<DiskId>) -> impl Iterator<Item = ResourceId> + '_ {
+        self.units_on(node).filter_map(move |unit| {
+            let Unit::Member(id) = unit else { return None };
+            (self.storage.databases.get(&id)?.members.get(&node)?.disk == disk).then_some(id)
+        })
     }
 
     /// Whether a copy can be read and written: its node is up, and its disk is there.
@@ -128,11 +194,7 @@ impl State {
     }
 
     /// Volumes that have a copy on an added disk.
-    pub fn copies_on(
-        &self,
-        node: NodeId,
-        disk: DiskId,
-    ) -> impl Iterator<Item = (scp_model::ResourceId, &VolumeStatus)> {
+    pub fn copies_on(&self, node: NodeId, disk: DiskId) -> impl Iterator<Item = (ResourceId, &VolumeStatus)> {
         self.units_on(node).filter_map(move |unit| {
             let Unit::Replica(volume) = unit else { return None };
             let status = self.storage.volumes.get(&volume)?;

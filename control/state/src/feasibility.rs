@@ -115,11 +115,14 @@ pub fn obstacle_of_member(
         })
     };
     let needs = state.member_needs(database.resources, Some(node.id));
+    // The reserve for test restores is on the system disk in any case.
+    let on_any_disk = (state.level >= scp_model::Level::THIRD).then_some(database.resources.disk_mib);
+    let on_system = needs.disk_mib - on_any_disk.unwrap_or(0);
     ban(state, Holding::Unit(Unit::Member(id)), node)
         .or_else(|| refusal(node))
         .or_else(missing)
         .or_else(|| shortage(needs, room))
-        .or_else(|| fits_on_no_disk(state, node, needs.disk_mib, std::iter::empty()))
+        .or_else(|| fits_on_no_disk(state, node, on_system, on_any_disk.into_iter()))
 }
 
 /// The same for an instance of a release, which takes so much.
@@ -144,12 +147,22 @@ pub fn ban_of_app(state: &State, app: ResourceId, node: &Node) -> Option<Obstacl
     ban(state, Holding::Unit(Unit::Instance(InstanceKey { app, epoch: Epoch(0) })), node)
 }
 
-/// The same for the server of a share. A cordoned node may serve one, because it has a replica already.
+/// Whether a node has the programs that serve this share or exported volume.
+pub fn has_server_programs(state: &State, volume: ResourceId, node: &Node) -> bool {
+    match state.export_of(volume) {
+        Some(_) => node.app_support.serves_iscsi,
+        None => node.app_support.serves_shares,
+    }
+}
+
+/// The first check that a node does not pass for the server of a share or an exported volume. A cordoned node may
+/// serve one, because it has a replica already.
 pub fn obstacle_of_share_server(state: &State, volume: ResourceId, node: &Node) -> Option<Obstacle> {
-    let missing = || Obstacle::NoEngine { engine: "NFS server".into() };
+    let engine = if state.export_of(volume).is_some() { "iSCSI target" } else { "NFS server" };
+    let missing = || Obstacle::NoEngine { engine: engine.into() };
     ban(state, Holding::Unit(Unit::Head(volume)), node)
         .or_else(|| (!node.is_up()).then_some(Obstacle::Down))
-        .or_else(|| (!node.app_support.serves_shares).then(missing))
+        .or_else(|| (!has_server_programs(state, volume, node)).then(missing))
 }
 
 /// Why a node takes nothing at all. A draining node is cordoned too; the drain is the reason.

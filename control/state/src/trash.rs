@@ -82,7 +82,9 @@ impl State {
                     self.storage.volumes.get(&id)?.replicas.get(&node)?.disk,
                     derived::takes_of_replica(self.spec_of::<Volume>(id)?),
                 ),
-                Unit::Member(id) => (None, self.takes_of_member(id)),
+                Unit::Member(id) => {
+                    (self.storage.databases.get(&id)?.members.get(&node)?.disk, self.takes_of_member(id))
+                }
                 Unit::Vm(_) | Unit::Head(_) | Unit::Instance(_) => return None,
             };
             Some(TrashedCopy { entry, disk, takes })

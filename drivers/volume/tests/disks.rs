@@ -8,16 +8,17 @@ use std::{
     collections::BTreeSet,
     fs,
     path::{Path, PathBuf},
+    time::Duration,
 };
 
 use scp_host::process;
 use scp_model::{
     DiskId, Epoch, NodeId, ResourceId,
     disk::{DeviceUse, DiskSeen},
-    op::{EnsureReplica, Serves},
-    volume::{Defect, Mark},
+    op::{EnsureReplica, Serves, StorageOrder},
+    volume::{Defect, Mark, ReplicaFormat},
 };
-use scp_volume::{Paths, copy::Copies, disks::Disks};
+use scp_volume::{Native, Paths, copy::Copies, disks::Disks};
 use support::{in_server, run, until};
 
 const VOLUME: ResourceId = ResourceId::from_u128(7);
@@ -85,13 +86,50 @@ async fn look(disks: &Disks) -> DiskSeen {
     all.remove(0).1
 }
 
+fn order_on(id: DiskId) -> EnsureReplica {
+    let serves = Some(Serves { epoch: Epoch(5), node: NodeId(1) });
+    EnsureReplica {
+        accepted: None,
+        volume: VOLUME,
+        epoch: Epoch(3),
+        disk: Some(id),
+        size_mib: 8,
+        base: None,
+        file: None,
+        serves,
+        required: Some(Mark::EMPTY),
+        is_dormant: false,
+        key: None,
+        storage: Default::default(),
+    }
+}
+
+/// Converts a qcow2 replica. Returns the order for its new format.
+async fn convert(copies: &Copies, order: EnsureReplica) -> EnsureReplica {
+    let storage = StorageOrder { format: ReplicaFormat::Plain, converts: true, check: 0 };
+    let order = EnsureReplica { storage, ..order };
+    copies.ensure(&order).await.expect("the conversion starts");
+    let is_done = || {
+        let facts = copies.facts(VOLUME, &BTreeSet::new()).expect("facts");
+        facts.iter().any(|it| it.file.storage.format == Some(storage.format) && it.serves.is_some())
+    };
+    let done = async {
+        while !is_done() {
+            tokio::time::sleep(Duration::from_millis(20)).await;
+        }
+    };
+    tokio::time::timeout(Duration::from_secs(120), done).await.expect("the conversion ends");
+    order
+}
+
 #[test]
 fn a_copy_is_on_its_disk_after_a_restart_and_never_begins_anew_while_that_is_missing() {
     alone("a_copy_is_on_its_disk_after_a_restart_and_never_begins_anew_while_that_is_missing", async |dir| {
         let paths = Paths { data: dir.join("volumes"), run: dir.join("run") };
         fs::create_dir_all(&paths.run).expect("a directory");
+        let native = Native::new(env!("CARGO_BIN_EXE_scp-volume-process").into(), Default::default());
         let (disks, copies) =
-            (Disks::new(paths.clone()), Copies { paths: paths.clone(), bases: dir.join("bases") });
+            (Disks::new(paths.clone()), Copies { paths: paths.clone(), bases: dir.join("bases"), native });
         let (id, file) = (new_id(), file(dir, "disk", 12));
         let plugged = Plugged::new(&file);
         let (disk, seen) =
@@ -103,23 +141,12 @@ fn a_copy_is_on_its_disk_after_a_restart_and_never_begins_anew_while_that_is_mis
         let again = disks.add(&plugged.device, DiskId::from_u128(1), &BTreeSet::new()).await;
         assert_eq!(again.expect("it stays as it is").0, id);
 
-        let serves = Some(Serves { epoch: Epoch(5), node: NodeId(1) });
-        let order = EnsureReplica {
-            accepted: None,
-            volume: VOLUME,
-            epoch: Epoch(3),
-            disk: Some(id),
-            size_mib: 8,
-            base: None,
-            file: None,
-            serves,
-            required: Some(Mark::EMPTY),
-            is_dormant: false,
-        };
+        let order = order_on(id);
         copies.ensure(&order).await.expect("a copy");
         io(&paths, "write -P 7 0 8M");
-        let on_disk = mountpoint(&paths, id).join("copies").join(format!("{VOLUME}-3")).join("disk.qcow2");
-        assert!(fs::metadata(&on_disk).expect("it is there").len() > 8 << 20);
+        let order = convert(&copies, order).await;
+        let on_disk = mountpoint(&paths, id).join("copies").join(format!("{VOLUME}-3")).join("disk.raw");
+        assert!(on_disk.exists() && !on_disk.with_extension("qcow2").exists());
 
         // The server starts again, and the disk has another name.
         pull(&paths, id, plugged).await;

@@ -21,13 +21,13 @@ use scp_api::{
 };
 use scp_mesh::{Identity, Lane, NodeKey};
 use scp_model::{
-    command::AddDisk,
-    disk::{DEFAULT_SAN, DiskSeen},
     Answer, Command, Digest, ImageId, JoinTokenId, NodeId, Proposal, ResourceId, ResourceKey, Timestamp,
     VmId,
     alert::Alert,
     app::InstanceKey,
+    command::AddDisk,
     command::{RemoveDisk, RemoveNode},
+    disk::{DEFAULT_SAN, DiskSeen},
     explain::{CopiesExplanation, Explanation, Staying},
     image::{CHUNK_BYTES, Firmware, Image, ImageContent},
 };
@@ -183,7 +183,11 @@ impl Cluster for ClusterAccess {
         if let NodeRequest::AttachDisk(AttachDisk { disk, .. }) = request {
             let seen = DiskSeen { name: String::new(), size_mib: 0, fault: None };
             let record = AddDisk { node, disk, seen, san: DEFAULT_SAN.parse().ok() };
-            self.proposer.release.admits(&Command::AddDisk(Box::new(record)), &self.proposer.published.state(), self.now())?;
+            self.proposer.release.admits(
+                &Command::AddDisk(Box::new(record)),
+                &self.proposer.published.state(),
+                self.now(),
+            )?;
         }
         if node == self.me() {
             return self.service.answer_api(request).await.map_err(refused);

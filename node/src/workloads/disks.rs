@@ -4,7 +4,7 @@ use std::sync::Arc;
 
 use scp_model::{
     DiskId,
-    disk::{Device, DiskSeen},
+    disk::{Device, DiskSeen, DiskSource},
 };
 use scp_volume::Volumes;
 
@@ -27,5 +27,18 @@ pub async fn add(
     let volumes = volumes.ok_or(NO_VOLUMES)?;
     let known = proposer.published.state().disks_on(proposer.me()).map(|(disk, _)| disk).collect();
     let adding = tokio::spawn(async move { volumes.add_disk(&device, disk, &known).await });
+    adding.await.map_err(|error| error.to_string())?
+}
+
+/// The same for a LUN or a logical volume.
+pub async fn attach(
+    volumes: Option<Arc<Volumes>>,
+    proposer: &Proposer,
+    source: DiskSource,
+    disk: DiskId,
+) -> Result<(DiskId, DiskSeen), String> {
+    let volumes = volumes.ok_or(NO_VOLUMES)?;
+    let known = proposer.published.state().disks_on(proposer.me()).map(|(disk, _)| disk).collect();
+    let adding = tokio::spawn(async move { volumes.attach_disk(&source, disk, &known).await });
     adding.await.map_err(|error| error.to_string())?
 }

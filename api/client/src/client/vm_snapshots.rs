@@ -59,4 +59,14 @@ impl Client {
         let (path, accept) = (["v1", "volumes", volume, "accept"], ReplicaAccept { node: node.into() });
         self.json(Call::new(Method::POST, &path).query(&within(project)).body(&accept)).await
     }
+
+    /// The CHAP user and password of an iSCSI export.
+    pub async fn iscsi_credentials(
+        &self,
+        export: &str,
+        project: Option<&str>,
+    ) -> Result<v1::ChapCredentials> {
+        let path = ["v1", "iscsi-exports", export, "credentials"];
+        self.json(Call::new(Method::GET, &path).query(&within(project))).await
+    }
 }

@@ -3,7 +3,7 @@
 use serde::{Deserialize, Serialize};
 use utoipa::ToSchema;
 
-use super::Reference;
+use super::{ChapCredentials, Reference};
 
 /// One word for the condition of a disk that holds volumes.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize, ToSchema)]
@@ -39,6 +39,12 @@ pub struct Disk {
     /// While it leaves, or is faulty: what is to become of copies that are there, at most 20.
     #[serde(default)]
     pub waits_for: Vec<String>,
+    /// Members of databases that are there.
+    #[serde(default)]
+    pub database_members: u64,
+    /// The SAN that it is on. All disks of one SAN are one failure domain.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub san: Option<String>,
 }
 
 /// A disk of a server, whatever is on it.
@@ -58,9 +64,30 @@ pub struct Device {
     pub empty_with: Option<String>,
 }
 
-#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
+/// Names either a device or a logical volume.
+#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
 #[serde(deny_unknown_fields)]
 pub struct DiskAdd {
-    /// Name or path of an unused disk. Everything on it is overwritten.
+    /// Name or path of an unused disk, or `iscsi://PORTAL/TARGET/LUN`. Everything on it is overwritten.
+    #[serde(default, skip_serializing_if = "String::is_empty")]
     pub device: String,
+    /// For a LUN whose target requires CHAP.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub chap: Option<ChapCredentials>,
+    /// Formats a LUN that contains data of no known format. A known format is never overwritten.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub overwrite: bool,
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub lvm: Option<LogicalVolume>,
+    /// The name of the SAN that it is on; absent: `default` for a new LUN, and no change otherwise.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub san: Option<String>,
+}
+
+/// The platform's logical volume in an LVM volume group of a server. It is created with this size, or grown to it.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
+#[serde(deny_unknown_fields)]
+pub struct LogicalVolume {
+    pub group: String,
+    pub size_mib: u64,
 }

@@ -2,18 +2,21 @@
 
 use axum::extract::Path;
 use scp_model::{
-    Command, DiskId, NodeId,
+    Command, DiskId, Name, NodeId,
     command::{AddDisk, RemoveDisk},
+    disk::{DEFAULT_SAN, DiskSource, SIZE_MIB_MIN},
+    iscsi::{Chap, Lun},
 };
 
 use super::node::find;
 use crate::{
     cluster::ClusterError,
-    requests::{FormatDisk, ListDevices, QUICK, SLOW},
+    requests::{AttachDisk, FormatDisk, ListDevices, QUICK, SLOW},
     server::{
         authorize::{Action, Scope},
         body::Body,
         call::{Answer, Call},
+        invalid::Invalid,
         view,
     },
     v1::{self, Problem},
@@ -44,7 +47,8 @@ pub(crate) async fn list_devices(call: Call, Path(node): Path<String>) -> Answer
     call.ok(&v1::List { items, next_page_token: None })
 }
 
-/// Format an unused disk of a server, and have volumes on it. One that holds volumes already stays as it is.
+/// Format an unused disk, a LUN or a new logical volume for volumes and databases. One that was added before keeps its
+/// contents, and grows with its device.
 #[utoipa::path(post, path = "/v1/nodes/{node}/disks", tag = "nodes", params(("node", description = "id or name")),
     request_body = v1::DiskAdd,
     responses(
@@ -57,10 +61,51 @@ pub(crate) async fn add_disk(
 ) -> Answer {
     let node = find(&call, &node)?;
     call.may(Action::NodeManage, Scope::City)?;
-    let request = FormatDisk { device: body.device, disk: DiskId(call.made_id()) };
-    let (disk, seen) = call.cluster().call(node, request, SLOW).await?.map_err(ClusterError::refused)?;
-    call.commit(Command::AddDisk(Box::new(AddDisk { node, disk, seen }))).await?;
-    call.created(&shown(&call, node, disk)?)
+    let mut invalid = Invalid::default();
+    let named_san = body.san.as_deref().and_then(|name| invalid.name("san", name));
+    let source = source(&body, &mut invalid);
+    invalid.finish()?;
+    let (is_lun, disk) = (matches!(source, Some(DiskSource::Lun { .. })), DiskId(call.made_id()));
+    let added = match source {
+        Some(source) => call.cluster().call(node, AttachDisk { source, disk }, SLOW).await?,
+        None => call.cluster().call(node, FormatDisk { device: body.device, disk }, SLOW).await?,
+    };
+    let (disk, seen) = added.map_err(ClusterError::refused)?;
+    let has_san = call.state.storage.disks.get(&(node, disk)).is_some_and(|known| known.san.is_some());
+    let san = named_san.or_else(|| Name::new(DEFAULT_SAN).ok().filter(|_| is_lun && !has_san));
+    let size_mib = seen.size_mib;
+    call.commit(Command::AddDisk(Box::new(AddDisk { node, disk, seen, san }))).await?;
+    // The state learns of a growth from the node's next report.
+    call.created(&v1::Disk { size_mib, ..shown(&call, node, disk)? })
+}
+
+/// What the node has to connect or create first; none: the device is there already, or the request is invalid.
+fn source(body: &v1::DiskAdd, invalid: &mut Invalid) -> Option<DiskSource> {
+    let is_lun = body.device.starts_with(Lun::SCHEME);
+    invalid.check(body.device.is_empty() == body.lvm.is_some(), "device", "or lvm is needed, and not both");
+    invalid.check(is_lun || body.chap.is_none(), "chap", "is for a LUN");
+    invalid.check(is_lun || !body.overwrite, "overwrite", "is for a LUN");
+    if let Some(v1::LogicalVolume { group, size_mib }) = body.lvm.clone() {
+        let is_name = (1..=127).contains(&group.len())
+            && !group.starts_with(['-', '.'])
+            && group.bytes().all(|c| c.is_ascii_alphanumeric() || b"+_.-".contains(&c));
+        invalid.check(is_name, "lvm.group", "is not the name of a volume group");
+        invalid.check(size_mib >= SIZE_MIB_MIN, "lvm.size_mib", format!("is at least {SIZE_MIB_MIN} MiB"));
+        return Some(DiskSource::LogicalVolume { group, size_mib });
+    }
+    if !is_lun {
+        return None;
+    }
+    let chap = body.chap.clone().map(|v1::ChapCredentials { user, password }| Chap { user, password });
+    let is_storable =
+        chap.iter().all(|chap| Chap::is_storable(&chap.user) && Chap::is_storable(&chap.password));
+    invalid.check(
+        is_storable,
+        "chap",
+        "needs a user and a password of 1 to 255 ASCII characters, without spaces",
+    );
+    let lun = invalid.take("device", body.device.parse::<Lun>())?;
+    Some(DiskSource::Lun { lun, chap, may_overwrite: body.overwrite })
 }
 
 /// Move what is on a disk elsewhere, and then let go of it. Refused when a volume would be lost.

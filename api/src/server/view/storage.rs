@@ -3,6 +3,7 @@
 use scp_model::{
     DiskId, Kind, NodeId, ResourceId, ResourceKey, Unit,
     disk::{Device, DeviceUse, Disk},
+    iscsi::IscsiExport,
     node::Node,
     volume::VolumeStatus,
 };
@@ -42,6 +43,8 @@ fn system(state: &State, node: &Node, said: Option<&LiveNode>) -> v1::Disk {
         unused_mib: said.and_then(|said| said.disk_mib_free),
         copies: copies.count() as u64,
         waits_for: Vec::new(),
+        database_members: state.members_on(node.id, None).count() as u64,
+        san: None,
     }
 }
 
@@ -58,7 +61,10 @@ pub(crate) fn added(
         (None, true) => v1::DiskPhase::Leaving,
         (None, false) => v1::DiskPhase::InUse,
     };
-    let waits = state.copies_on(node, id).filter(|_| phase != v1::DiskPhase::InUse).take(WAITS_MAX);
+    let volumes =
+        state.copies_on(node, id).map(|(volume, status)| waits_for(state, node, volume, status, names));
+    let members = state.members_on(node, Some(id)).map(|database| member_waits_for(state, database, names));
+    let waits = volumes.chain(members).take(if phase == v1::DiskPhase::InUse { 0 } else { WAITS_MAX });
     v1::Disk {
         id: Some(id.to_string()),
         node: node_reference(state, node),
@@ -70,8 +76,24 @@ pub(crate) fn added(
         allocated_mib: state.promised_on(node, id),
         unused_mib: said.and_then(|said| said.disks_mib_free.get(&LiveNode::short(id)).copied()),
         copies: state.copies_on(node, id).count() as u64,
-        waits_for: waits.map(|(volume, status)| waits_for(state, node, volume, status, names)).collect(),
+        waits_for: waits.collect(),
+        database_members: state.members_on(node, Some(id)).count() as u64,
+        san: disk.san.as_ref().map(ToString::to_string),
     }
+}
+
+fn member_waits_for(state: &State, id: ResourceId, names: Names) -> String {
+    let known = state.resources.get(&ResourceKey { kind: Kind::Database, id });
+    let name = known.map_or_else(|| id.to_string(), |database| names.of(&database.name, id));
+    format!("database {name}: its member is removed as soon as commits do not need it")
+}
+
+/// The node that serves an exported volume now.
+pub(crate) fn iscsi_server(state: &State, export: &IscsiExport) -> Option<NodeId> {
+    let has_head = |node: &NodeId| state.grant(Unit::Head(export.volume), *node).is_some();
+    state
+        .server_of(export.volume)
+        .filter(|node| has_head(node) && state.nodes.get(node).is_some_and(Node::is_up))
 }
 
 /// What has to happen before a copy can go.

@@ -99,4 +99,6 @@ pub struct AppSupport {
     /// With their versions. [`Runtime::Oci`] stands for sandboxes as such, which added roots need too.
     pub runtimes: BTreeMap<Runtime, String>,
     pub serves_shares: bool,
+    #[serde(default, with = "crate::Since::<3>")]
+    pub serves_iscsi: bool,
 }

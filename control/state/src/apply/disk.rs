@@ -33,14 +33,20 @@ impl Effect for AddDisk {
     fn apply(&self, change: &mut Change<'_>) -> Verdict {
         change.state.known_node(self.node)?;
         let key = (self.node, self.disk);
-        if change.state.storage.disks.get(&key).is_some_and(|disk| !disk.is_leaving) {
+        let known = change.state.storage.disks.get(&key).cloned();
+        let san = self.san.clone().or_else(|| known.as_ref()?.san.clone());
+        if let Some(known) = known.filter(|disk| !disk.is_leaving) {
+            if known.san != san {
+                change.state.storage.disks.insert(key, Disk { san, ..known });
+                change.event(Subject::Node(self.node), None, EventKind::NodeChanged);
+            }
             return Ok(());
         }
         at_most("disks of one node", change.state.disks_on(self.node).count() + 1, DISKS_OF_NODE_MAX)?;
         let seen = clip(&self.seen);
         let faulty_since = seen.fault.as_ref().map(|_| change.now());
         let disk = seen.name.clone();
-        change.state.storage.disks.insert(key, Disk { seen, is_leaving: false, faulty_since });
+        change.state.storage.disks.insert(key, Disk { seen, is_leaving: false, faulty_since, san });
         change.event(Subject::Node(self.node), None, EventKind::DiskChanged { disk, to: DiskChange::Added });
         Ok(())
     }
@@ -59,7 +65,12 @@ impl Effect for RemoveDisk {
             let is_faulty = disk.faulty_since.is_some();
             return Err(Rejection::DiskNeeded { disk: name, volume: volume.name.clone(), is_faulty });
         }
-        let lost: Vec<ResourceKey> = lost.into_iter().map(Resource::key).collect();
+        let databases = databases_lost_with(change.state, self.node, self.disk);
+        if let Some(database) = databases.iter().find(|database| !database.is_trashed()) {
+            let by = format!("database {}, whose only current member is on disk {name}", database.name);
+            return Err(Rejection::InUse { subject: Subject::Node(self.node), by });
+        }
+        let lost: Vec<ResourceKey> = lost.into_iter().chain(databases).map(Resource::key).collect();
         lost.into_iter().for_each(|key| change.purge(key, PurgeReason::StorageRemoved));
         change.state.storage.disks.get_mut(&key).expect("the disk was found above").is_leaving = true;
         change.event(
@@ -77,6 +88,24 @@ fn lost_with(state: &State, node: NodeId, disk: DiskId) -> Vec<&Resource> {
     let only = state.copies_on(node, disk).filter(|(volume, _)| state.is_only_copy(*volume, node));
     let lost = only.filter(|(volume, _)| is_faulty || !can_be_copied(state, *volume));
     lost.filter_map(|(id, _)| state.resources.get(&ResourceKey { kind: Kind::Volume, id }).map(|it| &**it))
+        .collect()
+}
+
+/// The databases that the city would lose with a disk.
+fn databases_lost_with(state: &State, node: NodeId, disk: DiskId) -> Vec<&Resource> {
+    let is_faulty = state.storage.disks.get(&(node, disk)).is_some_and(|disk| disk.faulty_since.is_some());
+    let can_move = |id: ResourceId| {
+        let Ok((database, status)) = super::database::known(state, id) else { return false };
+        let mut others = state.nodes.values().filter(|other| !status.members.contains_key(&other.id));
+        status.members.len() > 1
+            || others.any(|other| {
+                feasibility::obstacle_of_member(state, id, database, status, other, Room::of(state, other))
+                    .is_none()
+            })
+    };
+    let only = state.members_on(node, Some(disk)).filter(|id| state.is_only_member(*id, node));
+    let lost = only.filter(|id| is_faulty || !can_move(*id));
+    lost.filter_map(|id| state.resources.get(&ResourceKey { kind: Kind::Database, id }).map(|it| &**it))
         .collect()
 }
 

@@ -7,6 +7,7 @@ use scp_model::{
     backup::BackupSchedule,
     command::{ChangeResource, CreateResource, DeleteResource, SetResourceQuota},
     holding::Holding,
+    iscsi::IscsiExport,
     rejection::QuotaResource,
     resource::{Of, Resource, Spec},
     sandbox::Power,
@@ -193,6 +194,10 @@ impl Change<'_> {
             Kind::Volume => self.begin_volume(id),
             Kind::Database => self.begin_database(id),
             Kind::App => self.change_app(id),
+            Kind::IscsiExport => {
+                let export = self.state.spec_of::<IscsiExport>(id).expect("the export was inserted above");
+                self.end_server(export.volume);
+            }
             _ => {}
         }
         self.settle_app_settings(kind);
@@ -286,6 +291,9 @@ impl Change<'_> {
         self.refresh_guests(self.device(key), None);
         let resource = self.state.resources.remove(&key).expect("a resource that goes is known");
         self.state.derived.resources.remove(&resource);
+        if let Spec::IscsiExport(export) = &resource.spec {
+            self.end_server(export.volume);
+        }
         if let Spec::BackupSchedule(before) = &resource.spec {
             self.settle_backups(before, None);
         }

@@ -1,4 +1,4 @@
-//! Which node serves a share, and which answers at the router's floating IP.
+//! Which node serves a share or an exported volume, and which answers at the router's floating IP.
 
 use scp_model::{
     EventKind, Kind, Name, NodeId, ResourceId, ResourceKey, Subject, Unit,
@@ -20,7 +20,7 @@ impl Effect for ServeShare {
     /// The head's epoch fences the former server.
     fn apply(&self, change: &mut Change<'_>) -> Verdict {
         let state = &*change.state;
-        let status = state.storage.volumes.get(&self.volume).filter(|_| state.is_share_in_use(self.volume));
+        let status = state.storage.volumes.get(&self.volume).filter(|_| state.needs_server(self.volume));
         if status.is_none_or(|status| status.revision != self.basis) {
             return Err(stale("the share has changed meanwhile"));
         }
@@ -48,6 +48,14 @@ impl Effect for MoveRouterAddress {
 }
 
 impl Change<'_> {
+    /// An export begins or ends. A new head fences whatever used the volume before.
+    pub(super) fn end_server(&mut self, volume: ResourceId) {
+        let Some(status) = self.state.storage.volumes.get_mut(&volume) else { return };
+        status.server = None;
+        self.end_head(volume);
+        self.settle_head(volume);
+    }
+
     pub(super) fn end_share_servers_on(&mut self, node: NodeId) {
         let served = self.state.storage.volumes.iter().filter(|(_, status)| status.server == Some(node));
         for id in served.map(|(id, _)| *id).collect::<Vec<ResourceId>>() {

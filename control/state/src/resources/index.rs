@@ -109,6 +109,10 @@ impl ResourceIndex {
                 let at = balancer.private_address().map(|(network, at)| (network, at.into()));
                 is_new(&mut self.addresses, at, key)
             }
+            Spec::IscsiExport(export) => {
+                is_new(&mut self.addresses, export.inner(), key)
+                    && is_new(&mut self.floating, export.portal(), key.id)
+            }
             Spec::AppSettings(settings) => is_new(&mut self.floating, settings.address, key.id),
             spec => is_new(&mut self.subdomains, spec.site().and_then(|site| site.subdomain.clone()), key),
         };
@@ -180,7 +184,14 @@ impl ResourceIndex {
                 forget(&mut self.addresses, share_address(volume));
             }
             Spec::LoadBalancer(balancer) if balancer.private_address().is_some() => {
-                forget(&mut self.addresses, balancer.private_address().map(|(network, at)| (network, at.into())));
+                forget(
+                    &mut self.addresses,
+                    balancer.private_address().map(|(network, at)| (network, at.into())),
+                );
+            }
+            Spec::IscsiExport(export) => {
+                forget(&mut self.addresses, export.inner());
+                forget(&mut self.floating, export.portal());
             }
             Spec::AppSettings(settings) => forget(&mut self.floating, settings.address),
             spec => forget(&mut self.subdomains, spec.site().and_then(|site| site.subdomain.clone())),

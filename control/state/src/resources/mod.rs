@@ -10,6 +10,7 @@ mod external;
 mod forward;
 pub mod index;
 mod inside;
+mod iscsi;
 mod network;
 pub mod perimeter;
 pub mod policy;
@@ -80,6 +81,7 @@ pub(crate) fn complete(state: &State, draft: &Draft<'_>, spec: Spec) -> Result<S
             Ok(Spec::ServerGroup(asked))
         }
         Spec::ServerGroup(_) => Err(invalid("policy", "cannot change: create another group")),
+        Spec::IscsiExport(asked) => iscsi::export(state, draft, asked).map(Spec::IscsiExport),
     }
 }
 

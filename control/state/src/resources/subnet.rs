@@ -160,6 +160,9 @@ pub(super) fn user_of(state: &State, subnet: &Subnet) -> Option<String> {
             Spec::LoadBalancer(balancer) => {
                 return balancer.private_address().is_some_and(|(_, at)| subnet.range.contains(at.into()));
             }
+            Spec::IscsiExport(export) => {
+                return export.inner().is_some_and(|(_, at)| subnet.range.contains(at));
+            }
             _ => return false,
         };
         addresses.iter().any(|at| subnet.range.contains(*at))

@@ -1,15 +1,52 @@
 //! A member of a database in the trash keeps its disk image and nothing else: no engine, sandbox, mount or loop device.
 //! It starts again as it does after a reboot, with the same checks of its data.
+//!
+//! A member whose added disk is missing is stopped in the same way, because its loop device would keep the failed file system
+//! from being mounted again.
 
 use std::{io, time::Duration};
 
-use tokio::time::timeout;
+use scp_model::{
+    Fact,
+    fact::{MemberFact, MemberRun},
+    op::{EnsureMember, Role},
+};
+use tokio::{
+    sync::{mpsc, watch},
+    time::timeout,
+};
 
 use super::Member;
 use crate::{place::MemberHome, storage};
 
 /// An engine that has not stopped gracefully by then ends with its sandbox, as in a power cut.
 const STOP_WITHIN: Duration = Duration::from_secs(15);
+
+/// What a member reports that has to be stopped; none: it is to run.
+pub(super) fn reason(place: &MemberHome, role: &Role) -> Option<MemberRun> {
+    match role {
+        Role::Dormant => Some(MemberRun::Starting),
+        Role::Primary { .. } | Role::Replica { .. } | Role::Halted => {
+            place.require_disk().err().map(|error| MemberRun::Failing(error.to_string()))
+        }
+    }
+}
+
+pub(super) fn report(
+    order: &EnsureMember,
+    run: MemberRun,
+    said: &watch::Sender<MemberFact>,
+    facts: &mpsc::Sender<Fact>,
+) {
+    let is_new = said.borrow().run != run;
+    said.send_modify(|fact| {
+        (fact.generation, fact.revision, fact.run) = (order.generation, order.revision, run)
+    });
+    if is_new && order.role != Role::Dormant {
+        // A hint: the next observation has it too.
+        let _ = facts.try_send(Fact::Member(said.borrow().clone()));
+    }
+}
 
 /// Whether everything is released. `member` is none if this process has not run it.
 pub(super) async fn stop(place: &MemberHome, member: Option<Member>) -> bool {
@@ -25,7 +62,7 @@ pub(super) async fn stop(place: &MemberHome, member: Option<Member>) -> bool {
     }
     let released = release(place).await;
     if let Err(error) = &released {
-        tracing::warn!(database = %place.database, %error, "a member of a deleted database could not be stopped");
+        tracing::warn!(database = %place.database, %error, "a member of a database could not be stopped");
     }
     released.is_ok()
 }

@@ -156,6 +156,12 @@ impl Driver for VolumesAndShares {
             let stopped = self.0.shares.stop_serving(*volume).await;
             stopped.map_err(|error| DriverError::retryable("stopping the share's server", error))?;
         }
+        if let Op::RemoveUnit { unit: Unit::Head(volume), epoch } = op
+            && self.0.iscsi.served().iter().any(|(served, since)| served == volume && since <= epoch)
+        {
+            let stopped = self.0.iscsi.stop_serving(*volume).await;
+            stopped.map_err(|error| DriverError::retryable("stopping the iSCSI target", error))?;
+        }
         self.0.volumes.carry_out(op).await
     }
 

@@ -5,6 +5,7 @@
 //! | `driver` | carries out the agent's ops on instances |
 //! | `router` | gives the router its configuration, and certificates of the city's CA |
 //! | `shares` | serves the shares whose heads are here, and keeps those mounted that instances need |
+//! | `iscsi` | runs the iSCSI targets of the exported volumes whose heads are here |
 //! | `upkeep` | gives instances the city's settings, and deletes what nothing needs |
 //! | `acme` | obtains and renews certificates, on the leader |
 //!
@@ -12,6 +13,7 @@
 
 mod acme;
 mod driver;
+mod iscsi;
 mod router;
 mod shares;
 mod upkeep;
@@ -37,7 +39,7 @@ use scp_model::{
     site::Issued,
 };
 use scp_router::{Health, Router};
-use scp_share::Shares;
+use scp_share::{IscsiTargets, Shares};
 use scp_volume::Volumes;
 use tokio::net::UnixStream;
 
@@ -52,6 +54,7 @@ const LINES_SEARCHED: usize = 100_000;
 pub struct Applications {
     instances: Instances,
     shares: Shares,
+    iscsi: IscsiTargets,
     router: Router,
     images: Arc<Images>,
     volumes: Arc<Volumes>,
@@ -86,11 +89,22 @@ impl Applications {
         });
         let shares =
             Shares::new(scp_share::Config { program: program.clone(), run: run("shares"), router_socket });
+        let iscsi = IscsiTargets::new(program.clone(), run("iscsi"));
         let (identity, gate_port) = (data.join("identity"), config.mesh_address.port());
         let router =
             Router::new(scp_router::Config { program, run: run("router"), logs, identity, me, gate_port });
         let support = Mutex::new(find_support());
-        Ok(Self { instances, shares, router, images, volumes, networks, router_run: run("router"), support })
+        Ok(Self {
+            instances,
+            shares,
+            iscsi,
+            router,
+            images,
+            volumes,
+            networks,
+            router_run: run("router"),
+            support,
+        })
     }
 
     pub fn start_services(self: &Arc<Self>, core: &Core, issuer: &Arc<Issuer>) {
@@ -104,6 +118,7 @@ impl Applications {
         ));
         core.start_service(certificate);
         core.start_service(shares::ShareProcesses::new(self.clone(), proposer, fresh.clone()));
+        core.start_service(iscsi::IscsiProcesses::new(self.clone(), proposer, fresh.clone()));
         core.start_service(upkeep::Upkeep::new(self.clone(), proposer, fresh.clone(), issuer.clone()));
     }
 
@@ -156,7 +171,7 @@ impl Applications {
             .unwrap_or_default()
             .pools
             .into_iter()
-            .filter(|(name, _)| !name.starts_with("share-"));
+            .filter(|(name, _)| !name.starts_with("share-") && !name.starts_with("iscsi-"));
         pools
             .map(|(name, it)| PoolTraffic { name, requests: it.requests, latency_sum_us: it.latency_sum_us })
             .collect()
@@ -181,6 +196,7 @@ fn find_support() -> AppSupport {
     AppSupport {
         runtimes,
         serves_shares: has("ganesha.nfsd") && has("rpcbind") && Path::new("/dev/fuse").exists(),
+        serves_iscsi: has("tgtd") && Path::new("/dev/fuse").exists(),
     }
 }
 

@@ -11,6 +11,7 @@ mod egress;
 mod explain;
 mod external;
 mod group_rules;
+mod iscsi;
 mod load_balancer;
 mod network;
 mod network_settings;
@@ -148,6 +149,7 @@ pub(super) fn all() -> OpenApiRouter<Server> {
         .merge(routes_of::<Database>())
         .merge(routes_of::<Alert>())
         .merge(routes_of::<scp_model::vm_control::ServerGroup>())
+        .merge(routes_of::<scp_model::iscsi::IscsiExport>())
         .route("/v1/backup-schedules", get(list::<BackupSchedule>).post(backup::create))
         .route(
             "/v1/backup-schedules/{name}",
@@ -168,6 +170,7 @@ pub(super) fn all() -> OpenApiRouter<Server> {
     openapi::describe::<Treaty>(&mut document);
     openapi::describe::<Alert>(&mut document);
     openapi::describe::<scp_model::vm_control::ServerGroup>(&mut document);
+    openapi::describe::<scp_model::iscsi::IscsiExport>(&mut document);
     openapi::describe::<BackupSchedule>(&mut document);
     OpenApiRouter::with_openapi(document)
         .merge(router.into())
@@ -177,6 +180,7 @@ pub(super) fn all() -> OpenApiRouter<Server> {
         .routes(routes!(treaty::offer))
         .routes(routes!(volume::content))
         .routes(routes!(volume::accept_replica))
+        .routes(routes!(iscsi::iscsi_credentials))
         .routes(routes!(explain::explain_volume))
         .routes(routes!(explain::explain_database))
         .routes(routes!(database::connect))

@@ -93,7 +93,11 @@ pub fn planned(world: &mut World, line: &Line<'_>) -> Option<Command> {
 pub fn report(world: &mut World, line: &Line<'_>) -> Option<Report> {
     if line.subject(1) == "runtimes" {
         let runtimes = [(Runtime::Static, "1".into()), (Runtime::Oci, "1".into())].into();
-        return Some(Report::AppSupport(AppSupport { runtimes, serves_shares: true }));
+        return Some(Report::AppSupport(AppSupport {
+            runtimes,
+            serves_shares: true,
+            serves_iscsi: line.setting("iscsi").is_some(),
+        }));
     }
     let key = (line.subject(1) == "instance").then(|| instance(world, line, 2))?;
     let run = match line.subject(5) {

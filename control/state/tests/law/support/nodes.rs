@@ -63,7 +63,8 @@ pub fn command(world: &mut World, line: &Line<'_>) -> Option<Command> {
             let (node, disk) = (world.node(line.subject(0)), disk(world, line.subject(1)));
             let size_mib = line.number("size").unwrap_or(20_480);
             let seen = DiskSeen { name: line.subject(1).into(), size_mib, fault: None };
-            Command::AddDisk(Box::new(AddDisk { node, disk, seen }))
+            let san = line.setting("san").map(|name| name.parse().expect("a name"));
+            Command::AddDisk(Box::new(AddDisk { node, disk, seen, san }))
         }
         "remove-disk" => {
             let (node, disk) = (world.node(line.subject(0)), disk(world, line.subject(1)));

@@ -1,0 +1,80 @@
+//! Validates iSCSI exports. An export holds its volume as a VM does.
+
+use scp_model::{
+    Kind, Rejection, ResourceId, ResourceKey, Subject,
+    iscsi::IscsiExport,
+    resource::{Of, Resource},
+    volume::{Share, Volume},
+};
+
+use super::{
+    Draft,
+    external::{external_with_room, free_address},
+    invalid,
+    volume::share_address,
+};
+use crate::State;
+
+/// Each range is a firewall rule.
+const RANGES_MAX: usize = 100;
+
+pub(super) fn export(state: &State, draft: &Draft<'_>, asked: IscsiExport) -> Result<IscsiExport, Rejection> {
+    if asked.allow.len() > RANGES_MAX {
+        return Err(Rejection::LimitReached { what: "ranges".into(), limit: RANGES_MAX as u64 });
+    }
+    if asked.allow.is_empty() || asked.allow.iter().any(|range| !range.is_ipv4()) {
+        return Err(invalid("allow", "needs the IPv4 addresses of the initiators, such as 192.0.2.7/32"));
+    }
+    if let Some(before) = draft.own::<IscsiExport>() {
+        let is_same = asked.volume == before.volume
+            && asked.external.is_none_or(|it| Some(it) == before.external)
+            && asked.address.is_none_or(|it| Some(it) == before.address);
+        return match is_same {
+            true => Ok(IscsiExport { allow: asked.allow, ..before.clone() }),
+            false => Err(invalid("volume", "and address cannot change: create another export")),
+        };
+    }
+    is_unused(state, asked.volume)?;
+    let external = asked.external.map_or_else(|| external_with_room(state), Ok)?;
+    let address = Some(free_address(state, external, asked.address)?);
+    let inner_address = share_address(state, Share { network: asked.network, address: None })?.address;
+    Ok(IscsiExport { external: Some(external), address, inner_address, ..asked })
+}
+
+fn is_unused(state: &State, id: ResourceId) -> Result<(), Rejection> {
+    let key = ResourceKey { kind: Kind::Volume, id };
+    let subject = Subject::Resource(key);
+    let volume = state.resources.get(&key).filter(|it| !it.is_trashed()).and_then(|it| Volume::of(&it.spec));
+    let volume = volume.ok_or(Rejection::NotFound { subject })?;
+    if volume.share.is_some() {
+        return Err(invalid("volume", "is a share, which is served by NFS"));
+    }
+    match volume.vm.and_then(|vm| state.compute.vms.get(&vm)) {
+        Some(vm) => Err(Rejection::InUse { subject, by: format!("vm {}", vm.spec.name) }),
+        None => is_not_exported(state, id),
+    }
+}
+
+pub(super) fn is_not_exported(state: &State, id: ResourceId) -> Result<(), Rejection> {
+    let Some((export, _)) = state.export_of(id) else { return Ok(()) };
+    let subject = Subject::Resource(ResourceKey { kind: Kind::Volume, id });
+    Err(Rejection::InUse { subject, by: format!("iscsi export {}", export.name) })
+}
+
+impl State {
+    /// The iSCSI export that holds a volume.
+    pub fn export_of(&self, volume: ResourceId) -> Option<(&Resource, &IscsiExport)> {
+        let mut users = self.users_of(ResourceKey { kind: Kind::Volume, id: volume });
+        users.find_map(|user| Some((user, IscsiExport::of(&user.spec)?)))
+    }
+
+    /// Whether a volume needs a server: it is a share in use, or it is exported.
+    pub fn needs_server(&self, volume: ResourceId) -> bool {
+        self.is_share_in_use(volume) || self.export_of(volume).is_some()
+    }
+
+    /// The node that serves a share or an exported volume.
+    pub fn server_of(&self, volume: ResourceId) -> Option<scp_model::NodeId> {
+        self.storage.volumes.get(&volume)?.server
+    }
+}

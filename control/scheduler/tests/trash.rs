@@ -11,7 +11,7 @@ use scp_model::{
     database::{Backup, Database, DatabaseStatus, Durability, Engine, Position},
     disk::DiskSeen,
     fact::{MemberFact, MemberRun},
-    op::Role,
+    op::{Acks, Role},
     resource::Spec,
     trash::RETENTION_S,
     volume::Volume,
@@ -110,11 +110,16 @@ fn round(town: &mut Town) -> bool {
     for (database, status) in town.state.storage.databases.clone() {
         for (node, member) in &status.members {
             let run = match town.state.role_of(database, *node).expect("a member has a role") {
-                Role::Primary { others: level, .. } => MemberRun::Serving {
+                Role::Primary { others: level, acks, confirmed, .. } => MemberRun::Serving {
                     settled: 1,
                     warning: None,
                     level,
-                    lost: BTreeSet::new(),
+                    // A primary reports the members whose acknowledgements it has stopped counting.
+                    lost: if let Acks::AnyOf(counted) = acks {
+                        &confirmed - &counted
+                    } else {
+                        BTreeSet::new()
+                    },
                     backup: Backup::default(),
                 },
                 Role::Replica { .. } => MemberRun::Following(Position::default()),

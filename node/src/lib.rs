@@ -32,7 +32,9 @@ pub use consensus::{
     proposer, recovery,
 };
 pub use federation::{cities, treaty};
-pub use identity::{admit, birthplace, encryption, init_city, issuer, leave, log_owner, removal, renewal, second_server};
+pub use identity::{
+    admit, birthplace, encryption, init_city, issuer, leave, log_owner, removal, renewal, second_server,
+};
 pub use listeners::{cluster_access, local, serve};
 pub use peers::{contacts, facts, finder, follow, live, profile, server_checks, service, wire};
 pub use startup::{addresses, config, core, daemon, member, release, server, services};

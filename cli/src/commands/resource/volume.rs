@@ -244,6 +244,12 @@ async fn create_as(app: &App, order: &VolumeCreate, is_protected: bool) -> Resul
     app.out.data(&made, super::show)
 }
 
+async fn clone(app: &App, volume: &str, name: &str, vm: Option<String>) -> Result<()> {
+    let image = Some(copies::snapshot(app, volume, name).await?.id);
+    create(app, &VolumeCreate { name: name.into(), project: app.project(), image, vm, ..Default::default() })
+        .await
+}
+
 async fn encrypt(app: &App, volume: &str) -> Result<()> {
     let (client, change) = (app.client().await?, VolumeChange { encrypt: true, ..VolumeChange::default() });
     let mut changed =
@@ -310,19 +316,7 @@ pub async fn run(command: &Command, app: &App) -> Result<()> {
             let image = copies::snapshot(app, volume, name).await?;
             app.out.data(&image, crate::commands::image::show)
         }
-        Command::Clone { volume, name, vm } => {
-            let image = copies::snapshot(app, volume, name).await?;
-            let order = VolumeCreate {
-                id: None,
-                name: name.clone(),
-                project: app.project(),
-                size_mib: None,
-                image: Some(image.id),
-                vm: vm.clone(),
-                ..VolumeCreate::default()
-            };
-            create(app, &order).await
-        }
+        Command::Clone { volume, name, vm } => clone(app, volume, name, vm.clone()).await,
         Command::Revert { volume, snapshot, yes } => {
             if terminal::is_there() {
                 let question =

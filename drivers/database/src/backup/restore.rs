@@ -162,8 +162,7 @@ impl Sources<'_> {
             let (mut near, far) = UnixStream::pair()?;
             let far = whole(far.into_std()?)?;
             let opened = async move {
-                let opened =
-                    self.vaults.get(server.place, self.from.of, self.keys, name, &mut near).await;
+                let opened = self.vaults.get(server.place, self.from.of, self.keys, name, &mut near).await;
                 // Without its end the engine would wait for more.
                 drop(near);
                 opened

@@ -105,20 +105,23 @@ pub(crate) async fn open_with_any(
 ) -> io::Result<()> {
     let mut nonce = [0; NONCE_BYTES];
     from.read_exact(&mut nonce).await?;
-    let mut openers: Vec<_> =
-        secrets.iter().map(|secret| stream::DecryptorBE32::from_aead(cipher(secret), (&nonce).into())).collect();
+    let mut openers: Vec<_> = secrets
+        .iter()
+        .map(|secret| stream::DecryptorBE32::from_aead(cipher(secret), (&nonce).into()))
+        .collect();
     loop {
         let (bytes, is_last) = piece(from.read_u32().await?)?;
         let mut sealed = vec![0; bytes];
         from.read_exact(&mut sealed).await?;
         let (msg, aad) = (&sealed[..], name.as_bytes());
         if is_last {
-            let opened = openers.into_iter().find_map(|opener| opener.decrypt_last(Payload { msg, aad }).ok());
+            let opened =
+                openers.into_iter().find_map(|opener| opener.decrypt_last(Payload { msg, aad }).ok());
             to.write_all(&opened.ok_or_else(broken)?).await?;
             return to.flush().await;
         }
-        let opened =
-            (0..openers.len()).find_map(|at| Some((at, openers[at].decrypt_next(Payload { msg, aad }).ok()?)));
+        let opened = (0..openers.len())
+            .find_map(|at| Some((at, openers[at].decrypt_next(Payload { msg, aad }).ok()?)));
         let (at, opened) = opened.ok_or_else(broken)?;
         openers = vec![openers.swap_remove(at)];
         to.write_all(&opened).await?;

@@ -72,7 +72,11 @@ impl Keeping {
         let (id, mut intact) = (self.site.database, None);
         let mut damaged: Vec<(NodeAddress, io::Error)> = Vec::new();
         for holder in holders.iter().filter(|holder| holder.names.contains(name)) {
-            match self.vaults.get(holder.place, id, self.site.backup_keys(), name, &mut tokio::io::sink()).await {
+            match self
+                .vaults
+                .get(holder.place, id, self.site.backup_keys(), name, &mut tokio::io::sink())
+                .await
+            {
                 Ok(()) => intact = Some(holder.place),
                 Err(error) => damaged.push((holder.place, error)),
             }

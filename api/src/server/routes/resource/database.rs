@@ -19,7 +19,9 @@ use axum::{
 use scp_model::{
     Command, Digest, Kind, Name, ResourceId, Resources, Subject, Timestamp,
     command::{Access, ReplacePrimary},
-    database::{Aside, Database, DatabaseStatus, Durability, Encryption, Engine, Member, MemberPhase, Outside},
+    database::{
+        Aside, Database, DatabaseStatus, Durability, Encryption, Engine, Member, MemberPhase, Outside,
+    },
     resource::{Resource, Spec},
 };
 use scp_state::{

@@ -52,7 +52,9 @@ pub(super) fn source<'a>(
             resource.name,
             v1::Time(resource.created_at)
         )),
-        (_, aside) => Ok((source, Restore { of, secret: source.secret, to, aside, encryption: source.encryption })),
+        (_, aside) => {
+            Ok((source, Restore { of, secret: source.secret, to, aside, encryption: source.encryption }))
+        }
     }
 }
 

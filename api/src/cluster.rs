@@ -225,6 +225,9 @@ pub enum ClusterError {
     CityUnreachable { city: Name, why: String },
     #[error("{node} cannot be reached: {why}")]
     NodeUnreachable { node: NodeId, why: String },
+    /// A replica serves one point-in-time reader at a time.
+    #[error("the volume is being read for a snapshot, clone, export or backup")]
+    VolumeBusy,
     #[error("too many requests are in progress")]
     Overloaded,
     /// Nothing was written: some servers still run a release that could not read it.

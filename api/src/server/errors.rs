@@ -49,6 +49,9 @@ impl From<ClusterError> for Problem {
             ClusterError::CityUnreachable { city, why } => Problem::new(Code::CityUnreachable, detail)
                 .reason(why)
                 .remedy(format!("What it may be: scpctl federate show {city}")),
+            ClusterError::VolumeBusy => {
+                Problem::new(Code::InUse, detail).remedy("Try again when that has finished.")
+            }
             ClusterError::Overloaded => {
                 Problem::new(Code::Overloaded, detail).remedy("Try again in a second.")
             }

@@ -1,12 +1,13 @@
 //! Cinder.
 
+use axum::http::Method;
 use scp_api::cluster::Cluster;
 use serde_json::{Value, json};
 use uuid::Uuid;
 
 use crate::{
-    city::{City, DEFAULT},
-    openstack::{Client, hex},
+    city::{City, DEFAULT, OTHER},
+    openstack::{Client, hex, password},
     openstack_image::id_in,
 };
 
@@ -97,6 +98,64 @@ async fn a_clone_of_a_volume_in_use_gets_its_data() {
     assert_eq!(city.cluster.images.lock().unwrap()[&image], "disk");
     assert_eq!(os.get(&clone).await.expect(200)["volume"]["bootable"], "false");
     assert_eq!(os.get(SNAPSHOTS).await.expect(200)["snapshots"], json!([]));
+}
+
+#[tokio::test]
+async fn copies_of_a_volume_have_its_data_class() {
+    let city = City::risen().await;
+    let os = city.openstack("member").await;
+    let rules = json!({ "classes": ["public", "personal", "special"], "policy": ["personal:eea"] });
+    city.put("admin", "/v1/projects/default/data-rules", rules).await.ok();
+    let classify = async |kind: &str, name: &str, class: &str| {
+        let body = json!({ "kind": kind, "name": name, "class": class });
+        city.put("manager", "/v1/projects/default/data-class", body).await.ok();
+    };
+    let class = |id: &str| city.cluster.snapshot().class_of_image(id.parse().unwrap()).word();
+    let image = city.image("debian").await;
+    let volume = os.made("volume", json!({ "name": "root", "size": 2, "imageRef": image })).await;
+    let snapshot =
+        async |of: &str| class(id_in(&os.made("snapshot", json!({ "volume_id": id_in(of) })).await));
+    classify("volume", "root", "public").await;
+    assert_eq!(snapshot(&volume).await, "special", "the copy contains the image too");
+    classify("image", "debian", "public").await;
+    classify("volume", "root", "personal").await;
+    assert_eq!(snapshot(&volume).await, "personal");
+    let clone = os.made("volume", json!({ "source_volid": id_in(&volume) })).await;
+    assert_eq!(snapshot(&clone).await, "personal");
+
+    let by_scpctl = Uuid::now_v7().to_string();
+    city.put("member", &format!("/v1/images/{by_scpctl}?name=monday&volume=root"), json!({})).await.ok();
+    let publish = city.by("admin", Method::PATCH, &format!("/v1/images/{by_scpctl}/settings"));
+    publish.json(json!({ "visibility": "public" })).send().await.ok();
+    assert_eq!(class(&by_scpctl), "personal");
+}
+
+#[tokio::test]
+async fn an_image_cannot_give_a_server_the_snapshot_of_another_project() {
+    let city = City::risen().await;
+    let (owner, other) = (city.openstack("member").await, city.openstack("stranger").await);
+    let volume = owner.made("volume", json!({ "size": 1 })).await;
+    let snapshot = owner.made("snapshot", json!({ "volume_id": id_in(&volume) })).await;
+    let mappings = json!([{ "source_type": "snapshot", "snapshot_id": id_in(&snapshot), "boot_index": 0 }]);
+    let image = other.register_image(json!({ "block_device_mapping": mappings.to_string() })).await;
+    other.upload(&image, b"abc").await.expect(204);
+    other.post(&format!("{image}/members"), json!({ "member": hex(DEFAULT) })).await.expect(200);
+    let flavor = city.get("member", "/v1/flavors/small").await.ok()["id"].take();
+    let server = json!({ "server": { "name": "web", "flavorRef": flavor, "imageRef": id_in(&image) } });
+
+    let scope = json!({ "project": { "id": hex(OTHER) } });
+    let admin = city.client(city.keystone(password("admin"), scope).await);
+    for client in [&other, &admin] {
+        let refused = client.post("/compute/v2.1/servers", server.clone()).await;
+        assert!(
+            refused.status == 400 && refused.json().to_string().contains(id_in(&snapshot)),
+            "{:?}",
+            refused.bytes
+        );
+    }
+    owner.post("/compute/v2.1/servers", server).await.expect(202);
+    let volumes = owner.get(VOLUMES).await.expect(200)["volumes"].take();
+    assert_eq!(volumes.as_array().map(Vec::len), Some(1), "the server boots from the image's own data");
 }
 
 #[tokio::test]

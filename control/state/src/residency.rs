@@ -83,6 +83,26 @@ impl State {
         known.map(|(project, volume)| self.volume_parts(project, id, volume)).unwrap_or_default()
     }
 
+    /// The class that a copy of a volume declares: the most sensitive of the volume's own and its image's.
+    /// None: the copy has the most sensitive class of its project.
+    pub fn class_of_copy(&self, volume: ResourceId) -> Option<DataClass> {
+        let parts = self.parts_of_volume(volume);
+        let own = parts.first()?;
+        let classes = parts.iter().map(|part| part.class.unwrap_or(self.class_of_project(part.project)));
+        let class = own.class.and(classes.max())?;
+        let residency = self.residency.projects.get(&own.project).cloned().unwrap_or_default();
+        residency.all().all(|rules| rules.classes.contains(&class)).then_some(class)
+    }
+
+    /// Gives an image the class of a volume of its project.
+    pub(crate) fn inherit_class(&mut self, image: ImageId, volume: ResourceId) {
+        let owner = self.parts_of_volume(volume).first().map(|part| part.project);
+        let is_own = self.compute.images.get(&image).is_some_and(|image| Some(image.project) == owner);
+        if let Some(class) = self.class_of_copy(volume).filter(|_| is_own) {
+            self.residency.data_classes.insert(Subject::Image(image), class);
+        }
+    }
+
     fn parts_of_vm(&self, id: VmId) -> Vec<Part> {
         let Some(vm) = self.compute.vms.get(&id) else { return Vec::new() };
         let own = Part { project: vm.spec.project, class: self.class_of(Subject::Vm(id)) };

@@ -35,6 +35,9 @@ use crate::{
     store::{self, ReplicaStore},
 };
 
+/// The refusal of a second `freeze`. It is part of the protocol: a gateway outlives an upgrade of `scpd`.
+pub(crate) const BUSY: &str = "somebody else takes a snapshot of it at this moment; try again later";
+
 /// What the process is started with.
 #[derive(Debug, Clone)]
 pub struct Config {
@@ -206,9 +209,7 @@ impl Gate {
         let paths = &self.config.paths;
         let is_first = self.frozen.lock().unwrap_or_else(PoisonError::into_inner).insert(volume);
         if !is_first {
-            let busy =
-                Err(io::Error::other("somebody else takes a snapshot of it at this moment; try again later"));
-            return reply(&mut stream, &busy).await;
+            return reply(&mut stream, &Err(io::Error::other(BUSY))).await;
         }
         let frozen = self.store.freeze(volume).await;
         let shown = async {

@@ -42,10 +42,14 @@ pub async fn there(
     of(stream).await
 }
 
+/// Fails with [`io::ErrorKind::ResourceBusy`] while the replica has another reader.
 async fn ask(stream: &mut (impl AsyncRead + AsyncWrite + Unpin), volume: ResourceId) -> io::Result<()> {
     stream.write_all(format!("freeze {volume}\n").as_bytes()).await?;
     stream.flush().await?;
-    gate::answer(stream).await
+    gate::answer(stream).await.map_err(|error| match error.to_string() == gate::BUSY {
+        true => io::Error::new(io::ErrorKind::ResourceBusy, error),
+        false => error,
+    })
 }
 
 /// What is behind the gate.

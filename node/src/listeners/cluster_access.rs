@@ -343,7 +343,10 @@ impl Cluster for ClusterAccess {
         let node = nearest.and_then(|node| state.nodes.get(&node));
         let node = node.ok_or_else(|| not_found("no server with an in-sync replica of the volume is up"))?;
         let read = volumes.read(volume, (node.id, node.profile.mesh_address.ip())).await;
-        read.map_err(|error| ClusterError::NodeUnreachable { node: node.id, why: error.to_string() })
+        read.map_err(|error| match error.kind() {
+            std::io::ErrorKind::ResourceBusy => ClusterError::VolumeBusy,
+            _ => ClusterError::NodeUnreachable { node: node.id, why: error.to_string() },
+        })
     }
 
     async fn capture_vm(&self, vm: VmId, volumes: &[ResourceId]) -> Result<VmCapture, ClusterError> {

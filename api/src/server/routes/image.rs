@@ -13,7 +13,10 @@ use scp_model::{
     Command, ImageId, Kind, Level, ProjectId, Subject,
     command::{ChangeImage, CreateImage, DeleteImage, ImageChange},
     explain::Obstacle,
+    holding::Holding,
     image::{Firmware, IMAGE_BYTES_MAX, Image, ImageContent, ImageSource, Membership, Visibility},
+    node::Node,
+    resource::Resource,
     volume::Volume,
 };
 use scp_state::{NameScope, feasibility};
@@ -103,6 +106,7 @@ pub(crate) async fn upload(
     let project_name = about.project.as_deref();
     let content = match (about.volume.as_deref(), about.backup.as_deref(), about.from.as_deref()) {
         (Some(volume), _, _) => {
+            volume_may_be_here(&call, call.find_resource(Kind::Volume, volume, project_name)?)?;
             let (_, contents) = super::resource::contents(&call, volume, project_name).await?;
             call.cluster().take_disk(id, contents).await?
         }
@@ -138,7 +142,8 @@ async fn mark_as_snapshot(call: &mut Call, id: ImageId, about: &v1::ImageUpload)
     let volume = volume.filter(|it| it.project == call.state.project_of(Subject::Image(id)));
     let Some(volume) = volume.map(|it| it.id) else { return Ok(()) };
     let size_mib = call.state.spec_of::<Volume>(volume).map_or(0, |it| it.size_mib);
-    let changes = vec![ImageChange::Source(ImageSource { volume, size_mib, clone: None })];
+    let source = ImageSource { volume, size_mib, clone: None };
+    let changes = vec![ImageChange::Source(source), ImageChange::ClassOf(volume)];
     call.step().commit(Command::ChangeImage(ChangeImage { id, changes })).await
 }
 
@@ -286,8 +291,19 @@ pub(super) fn worth_sending(call: &Call, about: &About, images: u64) -> Result<(
 pub(crate) fn may_be_here(call: &Call, about: &About) -> Result<(), Problem> {
     let Some(node) = call.state.nodes.get(&call.cluster().node()) else { return Ok(()) };
     let ban = feasibility::ban_of_new_image(&call.state, about.project, about.visibility, node);
+    refuse_here(ban, format!("image {}", about.name), node)
+}
+
+/// The same for a copy of a volume, which also contains the data of the volume's image.
+pub(crate) fn volume_may_be_here(call: &Call, volume: &Resource) -> Result<(), Problem> {
+    let Some(node) = call.state.nodes.get(&call.cluster().node()) else { return Ok(()) };
+    let ban = feasibility::ban(&call.state, Holding::VolumeBackup(volume.id), node);
+    refuse_here(ban, format!("a copy of volume {}", volume.name), node)
+}
+
+fn refuse_here(ban: Option<Obstacle>, what: String, node: &Node) -> Result<(), Problem> {
     let Some(Obstacle::Residency { country, forbidden }) = ban else { return Ok(()) };
-    let (what, node) = (format!("image {}", about.name), node.profile.name.clone());
+    let node = node.profile.name.clone();
     let refused = Problem::from(scp_model::Rejection::DataForbidden { what, node, country, forbidden });
     Err(refused
         .remedy("Ask a node where it may be: repeat it with --node ADDRESS; for addresses: scpctl node list"))

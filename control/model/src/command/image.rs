@@ -3,7 +3,7 @@
 use serde::{Deserialize, Serialize};
 
 use crate::{
-    ImageId, Name, NodeId, ProjectId,
+    ImageId, Name, NodeId, ProjectId, ResourceId,
     image::{Checksums, Firmware, ImageContent, ImageSource, Membership, Origin, Pending, Visibility},
 };
 
@@ -83,6 +83,8 @@ pub enum ImageChange {
         from: Pending,
         to: Pending,
     },
+    /// The image is a copy of this volume, and gets the data class that the volume has declared.
+    ClassOf(ResourceId),
 }
 
 /// Deletes an image that may be in use. Its data stays until the last VM or volume that reads from it is gone.

@@ -112,6 +112,10 @@ fn apply(state: &mut State, id: ImageId, change: &ImageChange) -> Verdict {
             at_most("projects that share one image", settings.members.len(), MEMBERS_MAX)?;
         }
         ImageChange::Source(source) => image.source = Some(*source),
+        ImageChange::ClassOf(volume) => {
+            state.inherit_class(id, *volume);
+            return replicas_may_stay(state, id);
+        }
         ImageChange::Progress { from, to } => {
             is_still(image, from)?;
             if let Pending::Failed { why } = to {

@@ -43,6 +43,7 @@ impl Effect for RecordVmSnapshot {
                 disks: self.images.len() as u64,
                 source: source.clone(),
             });
+            change.state.inherit_class(*id, source.id);
         }
         let taken = EventKind::VmSnapshotTaken { name: self.name.clone() };
         change.event(Subject::Vm(self.vm), Some(project), taken);

@@ -30,7 +30,7 @@ use scp_model::{
     volume::{Contents, Volume},
 };
 use scp_state::{NameScope, limits::MESSAGE_BYTES_MAX};
-use tokio::{sync::OwnedSemaphorePermit, task::JoinHandle};
+use tokio::{sync::OwnedSemaphorePermit, task::JoinHandle, time::Instant};
 
 use super::{CONTAINER_FORMAT, DISK_FORMAT, fields::FIRMWARE, find, find_own, status};
 use crate::{
@@ -40,7 +40,7 @@ use crate::{
         errors::internal,
         openstack::{Fault, Id, Os, Reply, Result, empty},
         routes::{
-            image::{About, action_for, bounded, may_be_here, upload_place},
+            image::{About, action_for, bounded, may_be_here, upload_place, volume_may_be_here},
             pull::chunks,
         },
     },
@@ -52,10 +52,8 @@ const QCOW2_MAGIC: &[u8] = b"QFI\xfb";
 const UPTIME_SLACK_MS: u64 = 10_000;
 /// How often a copy checks whether it can start, and whether its image still exists.
 const POLL_INTERVAL: Duration = Duration::from_secs(1);
-/// From the reply of a replica's gateway, which is text.
-const REPLICA_IS_BUSY: &str = "takes a snapshot of it at this moment";
 /// Less than a client's timeout of a minute.
-const BUSY_POLLS_MAX: usize = 40;
+const REPLICA_WAIT_MAX: Duration = Duration::from_secs(40);
 static ZEROS: [u8; 1 << 20] = [0; 1 << 20];
 
 pub(in crate::server::openstack) struct NewImage {
@@ -78,7 +76,9 @@ pub(super) async fn register(os: &mut Os, new: NewImage, pending: Pending) -> Re
     os.may(Action::ImageManage, Scope::Project(project))?;
     os.may(action_for(visibility), Scope::Project(project))?;
     let command = |os: &Os, name: Name| {
-        if pending != Pending::Queued {
+        // A copy that inherits a class was checked with its volume.
+        let inherits = |it: &ImageChange| matches!(it, ImageChange::ClassOf(volume) if os.state.class_of_copy(*volume).is_some());
+        if pending != Pending::Queued && !changes.iter().any(inherits) {
             may_be_here(os, &About { id, project, name: name.clone(), visibility })?;
         }
         let (pending, changes) = (pending.clone(), changes.clone());
@@ -212,8 +212,7 @@ pub(super) async fn upload(mut os: Os, Id(id): Id, headers: HeaderMap, body: Bod
     let Image { id, project, name, visibility, .. } = image;
     may_be_here(&os, &About { id, project, name, visibility })?;
     let place = upload_place(&os)?;
-    let announced = headers.get("x-openstack-image-size").and_then(|it| it.to_str().ok()?.parse().ok());
-    let length = announced.map_or(1..=IMAGE_BYTES_MAX, |length| length..=length);
+    let length = announced_size(&headers)?.map_or(1..=IMAGE_BYTES_MAX, |length| length..=length);
     let bytes =
         of_format(Box::pin(bounded(body, length, os.server.shared.options.idle_timeout)), format).await?;
 
@@ -231,6 +230,12 @@ pub(super) async fn upload(mut os: Os, Id(id): Id, headers: HeaderMap, body: Bod
     });
     task.await.map_err(|error| internal(&error.to_string()))??;
     empty(StatusCode::NO_CONTENT)
+}
+
+fn announced_size(headers: &HeaderMap) -> Result<Option<u64>> {
+    let Some(value) = headers.get("x-openstack-image-size") else { return Ok(None) };
+    let size = value.to_str().ok().and_then(|text| text.parse().ok());
+    size.map(Some).ok_or_else(|| Fault::bad_request("X-OpenStack-Image-Size is a number of bytes."))
 }
 
 /// The same bytes, if they start as the declared format does.
@@ -304,6 +309,7 @@ pub(in crate::server::openstack) enum Layout {
 async fn read_volume(os: &Os, id: ResourceId, layout: Layout) -> Result<Data> {
     let (resource, volume) = os.resource::<Volume>("Volume", &id.to_string())?;
     os.may(Action::ResourceManage, resource.project.map_or(Scope::City, Scope::Project))?;
+    volume_may_be_here(os, resource)?;
     os.look(Access::Content, Subject::Resource(resource.key())).await?;
     let is_untouched = os.state.storage.volumes.get(&id).is_some_and(|it| it.contents == Contents::Untouched);
     let (bytes, format): (ByteStream, _) = match volume.image.and_then(|id| os.state.compute.images.get(&id))
@@ -320,18 +326,21 @@ async fn read_volume(os: &Os, id: ResourceId, layout: Layout) -> Result<Data> {
     Ok(Data { bytes, format })
 }
 
-/// A replica shows one moment at a time, so this waits a while for an earlier copy.
+/// Waits a while for an earlier copy, and for a replica that is still being created: a new volume is `available` at once.
 async fn read_replica(os: &Os, id: ResourceId) -> Result<ByteStream> {
-    for _ in 0..BUSY_POLLS_MAX {
+    let is_new = os.state.storage.volumes.get(&id).is_some_and(|it| it.contents == Contents::Untouched);
+    let deadline = Instant::now() + REPLICA_WAIT_MAX;
+    loop {
         match os.cluster().read_volume(id).await {
-            Err(ClusterError::NodeUnreachable { why, .. }) if why.contains(REPLICA_IS_BUSY) => {}
-            read => return Ok(read.map_err(Problem::from)?.1),
+            Ok((_, bytes)) => return Ok(bytes),
+            Err(error)
+                if Instant::now() < deadline && (is_new || matches!(error, ClusterError::VolumeBusy)) =>
+            {
+                tokio::time::sleep(POLL_INTERVAL).await;
+            }
+            Err(error) => return Err(Problem::from(error).into()),
         }
-        tokio::time::sleep(POLL_INTERVAL).await;
     }
-    Err(Fault::conflict(format!(
-        "Volume {id} is being copied for a snapshot, clone or backup. Try again later."
-    )))
 }
 
 /// Waits until the snapshot is complete.
@@ -355,9 +364,10 @@ enum Original {
 pub(in crate::server::openstack) async fn start_copy(
     os: &mut Os,
     volume: ResourceId,
-    new: NewImage,
+    mut new: NewImage,
     layout: Layout,
 ) -> Result<JoinHandle<Result<()>>> {
+    new.changes.push(ImageChange::ClassOf(volume));
     start(os, Original::Volume(volume, layout), new).await
 }
 
@@ -403,6 +413,7 @@ pub(in crate::server::openstack) async fn from_volume(
         let (disk, memory) = (base.settings.min_disk_mib, base.settings.min_memory_mib);
         new.changes = vec![ImageChange::MinDiskMib(disk), ImageChange::MinMemoryMib(memory)];
     }
+    new.changes.push(ImageChange::ClassOf(volume));
     let id = new.id;
     let original = snapshot.map_or(Original::Volume(volume, Layout::Compact), Original::Snapshot);
     start(os, original, new).await.map(|_| id)

@@ -6,9 +6,9 @@
 use std::collections::BTreeMap;
 
 use scp_model::{
-    ImageId, Kind, ProjectId, ResourceId, ResourceKey, Subject,
+    Command, ImageId, Kind, ProjectId, ResourceId, ResourceKey, Subject,
     annotation::AnnotationChange,
-    command::ImageChange,
+    command::{ImageChange, SetDataClass},
     image::{Image, ImageSource},
     volume::Contents,
 };
@@ -84,7 +84,10 @@ fn start(os: &Os, source: Source, annotations: AnnotationChange) -> Result<Start
             annotations,
         ),
         Source::Snapshot(id) => {
-            let (_, source) = snapshots::find(os, &id.to_string())?;
+            // An administrator sees the snapshots of all projects.
+            let found = snapshots::find(os, &id.to_string()).ok().filter(|(it, _)| it.project == os.project);
+            let missing = || Fault::not_found("Snapshot", &id.to_string()).with_status(400);
+            let (_, source) = found.ok_or_else(missing)?;
             let annotations = inherited(&os.state, Subject::Image(id), annotations);
             let annotations = annotations.attribute(SNAPSHOT, Some(id.to_string()));
             Start { image: Some(id), size_mib_min: source.size_mib, annotations, ..Start::default() }
@@ -145,15 +148,30 @@ pub(in crate::server::openstack) async fn create(os: &mut Os, new: NewVolume) ->
     };
     let id =
         ResourceId(os.create(scope, annotations.display_name.as_deref().unwrap_or_default(), request).await?);
-    let Some(volume) = copy_of else { return Ok(id) };
+    let Source::Volume(volume) = new.source else { return Ok(id) };
     let source = ImageSource { volume, size_mib: size_mib_min, clone: Some(id) };
-    match image::start_copy(os, volume, copy_for(project, copy, source), Layout::Compact).await {
-        Ok(copying) => drop(tokio::spawn(finish_clone(os.clone(), id, copy, copying))),
-        Err(fault) => {
-            return os.run(V1::delete(format!("/v1/volumes/{id}?purge=true"))).await.and(Err(fault));
-        }
-    }
+    let image = copy_of.map(|_| copy_for(project, copy, source));
+    // A task, so that a client that disconnects cannot leave a clone that never gets its data.
+    let mut own = os.clone();
+    let started = tokio::spawn(async move {
+        let Err(fault) = start_clone(&mut own, id, volume, image).await else { return Ok(own.state.index) };
+        own.run(V1::delete(format!("/v1/volumes/{id}?purge=true"))).await.and(Err(fault))
+    });
+    os.catch_up(started.await.map_err(|error| internal(&error.to_string()))??).await?;
     Ok(id)
+}
+
+/// Gives a clone the data class of its source, and starts to fill it through `image` if it needs one.
+async fn start_clone(os: &mut Os, id: ResourceId, source: ResourceId, image: Option<NewImage>) -> Result<()> {
+    if let Some(class) = os.state.class_of_copy(source) {
+        let subject = Subject::Resource(ResourceKey { kind: Kind::Volume, id });
+        os.commit(Command::SetDataClass(SetDataClass { subject, class: Some(class) }), None).await?;
+    }
+    let Some(image) = image else { return Ok(()) };
+    let copy = image.id;
+    let copying = image::start_copy(os, source, image, Layout::Compact).await?;
+    tokio::spawn(finish_clone(os.clone(), id, copy, copying));
+    Ok(())
 }
 
 fn copy_for(project: ProjectId, id: ImageId, source: ImageSource) -> NewImage {

@@ -170,7 +170,7 @@ where
 
 async fn answer(router: Router, request: Request<Incoming>) -> axum::response::Response {
     let (parts, body) = request.into_parts();
-    let (body, unread) = unread::lend(body);
+    let (body, unread) = unread::lend(body, parts.version);
     let response = match router.oneshot(Request::from_parts(parts, body)).await {
         Ok(response) => response,
         Err(never) => match never {},

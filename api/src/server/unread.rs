@@ -5,12 +5,17 @@
 //! rest first, up to a limit.
 
 use std::{
+    io,
     pin::Pin,
-    task::{Context, Poll},
+    task::{Context, Poll, ready},
     time::Duration,
 };
 
-use axum::body::{Body, Bytes, HttpBody};
+use axum::{
+    BoxError,
+    body::{Body, Bytes, HttpBody},
+    http::Version,
+};
 use futures::StreamExt;
 use hyper::body::{Frame, Incoming, SizeHint};
 use tokio::{sync::oneshot, time::timeout};
@@ -23,6 +28,7 @@ const SILENCE_MAX: Duration = Duration::from_secs(2);
 /// A body that comes back when it is dropped before its end.
 struct Lent {
     body: Option<Incoming>,
+    version: Version,
     back: Option<oneshot::Sender<Incoming>>,
 }
 
@@ -30,9 +36,9 @@ struct Lent {
 pub(super) struct Unread(oneshot::Receiver<Incoming>);
 
 /// The body for whoever answers, and what is left of it then.
-pub(super) fn lend(body: Incoming) -> (Body, Unread) {
+pub(super) fn lend(body: Incoming, version: Version) -> (Body, Unread) {
     let (back, unread) = oneshot::channel();
-    (Body::new(Lent { body: Some(body), back: Some(back) }), Unread(unread))
+    (Body::new(Lent { body: Some(body), version, back: Some(back) }), Unread(unread))
 }
 
 impl Unread {
@@ -52,16 +58,21 @@ impl Unread {
 
 impl HttpBody for Lent {
     type Data = Bytes;
-    type Error = hyper::Error;
+    type Error = BoxError;
 
     fn poll_frame(
         mut self: Pin<&mut Self>,
         context: &mut Context<'_>,
-    ) -> Poll<Option<Result<Frame<Bytes>, hyper::Error>>> {
-        match &mut self.body {
-            Some(body) => Pin::new(body).poll_frame(context),
-            None => Poll::Ready(None),
+    ) -> Poll<Option<Result<Frame<Bytes>, BoxError>>> {
+        let Some(body) = &mut self.body else { return Poll::Ready(None) };
+        let frame = ready!(Pin::new(body).poll_frame(context));
+        // hyper reports a stream that was reset with NO_ERROR as the end of the body, also if bytes are missing.
+        if frame.is_none() && self.version == Version::HTTP_2 && !self.is_end_stream() {
+            let reset = io::Error::new(io::ErrorKind::UnexpectedEof, "the client reset the stream");
+            self.body = None;
+            return Poll::Ready(Some(Err(reset.into())));
         }
+        Poll::Ready(frame.map(|frame| frame.map_err(BoxError::from)))
     }
 
     fn is_end_stream(&self) -> bool {

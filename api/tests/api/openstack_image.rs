@@ -1,12 +1,15 @@
 //! Glance.
 
 use axum::http::Method;
+use scp_api::cluster::Cluster;
 use serde_json::{Value, json};
+use tokio::io::AsyncWriteExt;
 
 use crate::{
     ask::Reply,
     city::{City, OTHER},
     openstack::{Client, hex},
+    wire::Served,
 };
 
 const IMAGES: &str = "/image/v2/images";
@@ -28,6 +31,18 @@ impl Client<'_> {
     async fn patch_image(&self, image: &str, version: &str, steps: Value) -> Reply {
         let media_type = format!("application/openstack-images-{version}-json-patch");
         self.ask(Method::PATCH, image).body(&media_type, steps.to_string()).send().await
+    }
+
+    /// The image's next status.
+    async fn status_after(&self, image: &str, before: &str) -> Value {
+        let mut applied = self.city.cluster.applied();
+        loop {
+            let status = self.get(image).await.expect(200)["status"].take();
+            if status != before {
+                return status;
+            }
+            applied.changed().await.expect("the city outlives the test");
+        }
     }
 
     async fn image_names(&self, query: &str) -> Value {
@@ -67,6 +82,55 @@ async fn an_image_is_unusable_until_its_data_arrives_and_then_has_its_checksums(
     os.delete(&image).await.expect(204);
     os.get(&image).await.expect(404);
     assert_eq!(city.cluster.snapshot().compute.images.len(), 1, "the VM still reads from it");
+}
+
+/// An HTTP/2 frame with fewer than 65,536 bytes.
+fn frame(kind: u8, flags: u8, stream: u8, payload: &[u8]) -> Vec<u8> {
+    let [high, low] = u16::try_from(payload.len()).expect("it is short").to_be_bytes();
+    [&[0, high, low, kind, flags, 0, 0, 0, stream], payload].concat()
+}
+
+/// HPACK's literal form, for texts of fewer than 16,511 bytes.
+fn literal(text: &str) -> Vec<u8> {
+    let length = match text.len().checked_sub(127) {
+        None => vec![text.len() as u8],
+        Some(rest) => vec![127, rest as u8 | 128, (rest >> 7) as u8],
+    };
+    [&length, text.as_bytes()].concat()
+}
+
+#[tokio::test]
+async fn an_upload_whose_stream_is_reset_without_an_error_does_not_become_active() {
+    const DATA: u8 = 0;
+    const HEADERS: u8 = 1;
+    const RESET: u8 = 3;
+    const SETTINGS: u8 = 4;
+    const END_HEADERS: u8 = 4;
+    let served = Served::of(City::risen().await).await;
+    let os = served.city.openstack("member").await;
+    let image = os.register_image(json!({ "name": "half" })).await;
+    let path = format!("{image}/file");
+    let headers = [(":method", "PUT"), (":scheme", "https"), (":path", &path), ("x-auth-token", &os.token)];
+    let headers = headers.map(|(name, value)| [vec![0], literal(name), literal(value)].concat()).concat();
+    let start = [
+        b"PRI * HTTP/2.0\r\n\r\nSM\r\n\r\n".to_vec(),
+        frame(SETTINGS, 0, 0, &[]),
+        frame(HEADERS, END_HEADERS, 1, &headers),
+        frame(DATA, 0, 1, b"the first half"),
+    ];
+    let mut stream = served.connect().await;
+    stream.write_all(&start.concat()).await.unwrap();
+    stream.flush().await.unwrap();
+    assert_eq!(os.status_after(&image, "queued").await, "saving");
+    stream.write_all(&frame(RESET, 0, 1, &[0; 4])).await.unwrap();
+    stream.flush().await.unwrap();
+    assert_eq!(os.status_after(&image, "saving").await, "queued");
+
+    for size in ["5", "3", "four"] {
+        let upload = os.ask(Method::PUT, &path).header("x-openstack-image-size", size);
+        upload.body("application/octet-stream", "disk").send().await.expect(400);
+    }
+    os.upload(&image, b"disk").await.expect(204);
 }
 
 #[tokio::test]

@@ -121,7 +121,12 @@ pub(super) async fn take(
     if wanted.len() as u64 != about.size_bytes.div_ceil(CHUNK_BYTES) {
         return Err(broken("the list of chunks is not as long as the image"));
     }
-    let content = call.cluster().take_image(image, Box::pin(source.contents(wanted))).await?;
+    let bytes = Box::pin(source.contents(wanted));
+    let content = match about.format {
+        // It may be a copy of a disk, whose guest can write any header.
+        v1::ImageFormat::Raw => call.cluster().take_disk(image, bytes).await?,
+        v1::ImageFormat::Qcow2 => call.cluster().take_image(image, bytes).await?,
+    };
     if content.digest.to_string() != about.digest {
         return Err(broken("the bytes are not those of the image"));
     }

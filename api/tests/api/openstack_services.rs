@@ -43,11 +43,13 @@ async fn an_instance_has_exactly_the_requested_databases_and_users() {
     let path = trove(&format!("/instances/{}", created["id"].as_str().unwrap()));
 
     os.post(&format!("{path}/databases"), json!({ "databases": [{ "name": "fees" }] })).await.expect(202);
+    let all = json!([{ "name": "fees" }, { "name": "permits" }]);
     for (user, status) in [
-        (json!({ "name": "clerk", "password": PASSWORD }), 400),
-        (json!({ "name": "weak", "password": "short" }), 400),
+        (json!({ "name": "clerk", "password": PASSWORD, "databases": all }), 400),
+        (json!({ "name": "weak", "password": "short", "databases": all }), 400),
+        (json!({ "name": "without", "password": PASSWORD }), 400),
         (json!({ "name": "limited", "password": PASSWORD, "databases": databases }), 400),
-        (json!({ "name": "mayor", "password": PASSWORD }), 202),
+        (json!({ "name": "mayor", "password": PASSWORD, "databases": all }), 202),
     ] {
         assert_eq!(
             os.post(&format!("{path}/users"), json!({ "users": [user] })).await.status,

@@ -97,6 +97,7 @@ pub(super) fn with_users(os: &Os, mut database: Database, new: &[NewUser]) -> Re
                 shown(&it.name)
             )));
         }
+        has_all(&database, &it.databases)?;
         database = with_password(os, &database, it)?;
     }
     Ok(database)
@@ -106,13 +107,24 @@ fn with_password(os: &Os, database: &Database, user: &NewUser) -> Result<Databas
     if user.host.as_deref().is_some_and(|host| !["", ANY_HOST].contains(&host)) {
         return Err(Fault::unsupported("A user that is limited to one host"));
     }
-    all_exist(database, &user.databases)?;
-    let is_named = |name: &Name| user.databases.iter().any(|it| it.name == name.as_str());
-    if !user.databases.is_empty() && !database.schemas.iter().all(is_named) {
-        return Err(Fault::unsupported("A user that is limited to some of an instance's databases"));
+    if !user.databases.is_empty() {
+        has_all(database, &user.databases)?;
     }
     let user = v1::DatabaseUser { name: user.name.clone(), password: user.password.clone() };
     changed(os, database, &v1::DatabaseChange { user: Some(user), ..Default::default() })
+}
+
+/// Refuses a user who is to have fewer databases than the instance has.
+fn has_all(database: &Database, named: &[NewDatabase]) -> Result<()> {
+    all_exist(database, named)?;
+    if database.schemas.iter().all(|name| named.iter().any(|it| it.name == name.as_str())) {
+        return Ok(());
+    }
+    let all: Vec<&str> = database.schemas.iter().map(Name::as_str).collect();
+    Err(Fault::bad_request(format!(
+        "Every user has access to every database of its instance, so a user has to name all of them: --databases {}",
+        all.join(" ")
+    )))
 }
 
 fn all_exist(database: &Database, named: &[NewDatabase]) -> Result<()> {

@@ -326,13 +326,15 @@ impl Builder<'_> {
         let Some((node, mac)) = node.zip(port.mac) else { return };
         let pairs = self.pairs(port, mac);
         if node == self.me {
+            self.floating_of_pairs(port.network, &pairs);
             let filter = PortFilter {
                 is_disabled: state.is_port_disabled(port),
                 egress: state.egress_of(port),
                 pairs,
+                has_any_mac: port.options.has_no_port_security,
             };
             let policy = self.policy(port);
-            self.floating(resource, port);
+            self.router.floating.extend(self.floating(resource.id, port));
             segment.here.push(LocalPort {
                 id: resource.id,
                 vm: port.vm,
@@ -390,18 +392,28 @@ impl Builder<'_> {
         })
     }
 
-    fn floating(&mut self, resource: &Resource, port: &Port) {
+    fn floating(&self, id: ResourceId, port: &Port) -> Option<Floating> {
         let all_are_up = || self.state.nodes.values().all(scp_model::node::Node::is_up);
         if scp_mutant::on("floating-needs-every-server") && !all_are_up() {
-            return;
+            return None;
         }
-        let id = self.state.derived.resources.floating_of.get(&resource.id);
-        let Some(floating) = id.and_then(|id| self.state.spec_of::<FloatingIp>(*id)) else { return };
-        let uplink = self.uplinks.iter().position(|network| *network == floating.external);
-        if let (Some(address), Some(uplink), Some(inside)) = (floating.address, uplink, floating.target(port))
-        {
-            self.router.floating.push(Floating { address, uplink, leads_to: LeadsTo::Port(inside) });
-        }
+        let floating =
+            self.state.spec_of::<FloatingIp>(*self.state.derived.resources.floating_of.get(&id)?)?;
+        let uplink = self.uplinks.iter().position(|network| *network == floating.external)?;
+        Some(Floating { address: floating.address?, uplink, leads_to: LeadsTo::Port(floating.target(port)?) })
+    }
+
+    /// The floating IP of a port that only reserves an address leads to the guest that has the address as a pair.
+    fn floating_of_pairs(&mut self, network: ResourceId, pairs: &BTreeSet<(IpRange, Mac)>) {
+        let addresses: BTreeSet<IpAddr> =
+            pairs.iter().filter_map(|(range, _)| self.delivered(network, *range)).collect();
+        let floating = |address: IpAddr| {
+            let id = self.state.derived.resources.addresses.get(&(network, address))?.id;
+            let floating = self.floating(id, self.state.spec_of::<Port>(id)?)?;
+            matches!(floating.leads_to, LeadsTo::Port(target) if address == target).then_some(floating)
+        };
+        let found: Vec<Floating> = addresses.into_iter().filter_map(floating).collect();
+        self.router.floating.extend(found);
     }
 }
 

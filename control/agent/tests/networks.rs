@@ -6,10 +6,11 @@ mod town;
 use scp_agent::network::node_network;
 use scp_model::{
     Command, ProjectId, ResourceId, VmId,
-    command::{BindVm, CreateResource, CreateVm, DrainNode, VmAttachments},
+    command::{BindVm, ChangeResource, CreateResource, CreateVm, DrainNode, VmAttachments},
     network::{
-        node::{ForwardProtocol, Router},
-        spec::{ExternalNetwork, FloatingIp, PortForward, VmNetwork},
+        node::{ForwardProtocol, LeadsTo, Router},
+        options::AddressPair,
+        spec::{ExternalNetwork, FloatingIp, Port, PortForward, VmNetwork},
     },
     resource::Spec,
     vm::VmSpec,
@@ -52,7 +53,8 @@ fn town() -> Town {
 }
 
 fn make(town: &mut Town, id: ResourceId, project: Option<ProjectId>, spec: Spec) {
-    let create = CreateResource { id, name: town::name("shared"), project, spec };
+    let create =
+        CreateResource { id, name: town::name(&format!("shared-{}", id.0.as_u128())), project, spec };
     town.lead(Command::CreateResource(Box::new(create))).expect("a resource");
 }
 
@@ -88,4 +90,31 @@ fn one_node_answers_for_an_address_and_another_one_as_soon_as_that_is_down_or_dr
     town.kill(second);
     let third = entrance(&town);
     assert!(third != first && third != second);
+}
+
+#[test]
+fn the_floating_ip_of_a_reserved_address_leads_to_the_guest_that_has_it_as_a_pair() {
+    let mut town = town();
+    let (resource, port) = town.state.ports_of(WEB).next().expect("it is connected");
+    let (id, basis, project, mut port) = (resource.id, resource.generation, resource.project, port.clone());
+    let reserved = ResourceId::from_u128(3);
+    make(&mut town, reserved, project, Spec::Port(Port::in_network(port.network)));
+    let floating = FloatingIp { port: Some(reserved), ..FloatingIp::of_network(ResourceId::from_u128(1)) };
+    let address = floating.target(town.state.spec_of(reserved).expect("a port")).expect("it has IPv4");
+    make(&mut town, ResourceId::from_u128(4), project, Spec::FloatingIp(floating));
+    let answering = |town: &Town| {
+        let leads_there =
+            |router: &Router| router.floating.iter().any(|it| it.leads_to == LeadsTo::Port(address));
+        routers(town)
+            .iter()
+            .filter(|(_, router)| leads_there(router))
+            .map(|(name, _)| *name)
+            .collect::<Vec<_>>()
+    };
+    assert!(answering(&town).is_empty());
+
+    port.options.address_pairs.insert(AddressPair { range: std::net::IpAddr::V4(address).into(), mac: None });
+    let change = ChangeResource { id, basis, spec: Spec::Port(port) };
+    town.lead(Command::ChangeResource(Box::new(change))).expect("a pair");
+    assert_eq!(answering(&town), ["n1"]);
 }

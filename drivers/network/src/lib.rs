@@ -52,8 +52,8 @@
 //! - A router's namespace is never recreated while it has a tap: the guest would lose its network permanently. A namespace
 //!   that lost its name gets the name back; one that is no longer desired stays until its last tap is gone.
 //! - A network that gains or loses a router changes namespaces while its guests keep running.
-//! - A guest can send only from its own addresses and its pairs, and never from those of a gateway or a service. It reaches floating IPs, the outside and what was allowed for its
-//!   project, and never the platform's own ports.
+//! - A guest can send only from its own addresses and its pairs, and never from those of a gateway or a service. It reaches
+//!   floating IPs, the outside and what was allowed for its project, and never the platform's own ports.
 //! - A project has a bounded share of the server's connection table.
 //! - A dnsmasq that does not answer is replaced.
 //! - A port's ingress and egress rules are checked for every packet: removing a rule cuts only the connections that it allowed.
@@ -67,6 +67,7 @@
 //!
 //! # Caveats
 //! - Broadcast and multicast stay on their node, and reach no other guest there either: no VRRP, no mDNS.
+//! - Other nodes know only the MACs of ports and pairs, so a port with any MAC is reached at another one only from its node.
 //! - Only IPv4 goes outside.
 //! - Other rules on the server (Docker's, a firewall's) may drop what these let through.
 //! - Flushing the server's rules opens all its ports at its own floating IP, until the next [`Networks::apply`].

@@ -60,7 +60,7 @@ pub(crate) struct Link {
     pub(crate) place: Option<BridgePort>,
 }
 
-/// A link's place in a bridge. Nothing is learned there and nothing sent there that is not known to be there.
+/// A link's place in a bridge. Nothing is learned there, and only a port with any MAC gets frames for unknown addresses.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(crate) struct BridgePort {
     pub(crate) bridge: String,
@@ -122,7 +122,10 @@ impl Links {
         wanted.routes.insert("default".into(), format!("via {gateway} dev {}", names::OUTSIDE));
         for (number, segment) in &router.segments {
             wanted.add_segment(place, *number, segment);
-            for route in &router.routes {
+            // The kernel refuses an IPv6 next hop that is the router itself.
+            for route in
+                router.routes.iter().filter(|it| segment.services.iter().all(|own| own.address != it.via))
+            {
                 if segment.subnets.iter().any(|subnet| subnet.range.contains(route.via)) {
                     let way = format!("via {} dev {}", route.via, names::bridge(*number));
                     wanted.routes.insert(format!("{} metric {STATIC_METRIC}", route.to), way);
@@ -191,7 +194,7 @@ impl Links {
             for mac in local.filter.pairs.iter().map(|(_, mac)| *mac).chain([local.mac]) {
                 self.forwarding.insert(format!("{} dev {tap} master", names::mac(mac)), "static".into());
             }
-            self.links.insert(tap, port(port_of(&bridge)));
+            self.links.insert(tap, port(BridgePort { flood: local.filter.has_any_mac, ..port_of(&bridge) }));
         }
     }
 

@@ -5,6 +5,7 @@ mod city;
 use city::{
     City,
     tenants::{Network, Port, Tenants, group, range},
+    until,
 };
 use scp_model::network::{
     node::{Policy, Protocol, Rule, Source},
@@ -103,13 +104,57 @@ fn a_pair_never_includes_the_gateway_or_the_outside() {
     let guests = city.guests(&tenants);
     let (app, wide) = (&guests["app"], &guests["wide"]);
     wide.ip("address add fd53:1::60/128 dev eth0 nodad");
-    assert_eq!(app.asks("fd53:1::60", 80).as_deref(), Some("wide"));
+    // The kernel starts to answer for a new IPv6 address in the background.
+    until("the pair answers", || app.asks("fd53:1::60", 80).as_deref() == Some("wide"));
     // With this entry the packets leave the guest, whichever address it would put into an ARP request.
     wide.ip(&format!("neigh replace 10.0.0.11 lladdr {} dev eth0", tenants.port("app").mac_text()));
     for (address, is_heard) in [("10.0.0.60", true), ("10.0.0.1", false), ("198.51.100.7", false)] {
         wide.ip(&format!("address add {address}/32 dev eth0"));
         assert_eq!(wide.is_heard_as(address, app, "10.0.0.11"), is_heard, "{address}");
     }
+}
+
+#[test]
+fn only_a_port_with_any_mac_is_reached_at_another_one() {
+    let city = City::new(1);
+    let mut open = Port::new("open", 0, 101, 12);
+    open.filter.pairs = ["10.0.0.0/24", "fd53:1::/64"].map(|text| (range(text), open.mac())).into();
+    let ports = vec![Port::new("app", 0, 101, 11), open];
+    let mut tenants = Tenants { networks: networks(), ports, ..Tenants::default() };
+    city.apply(&tenants);
+    let guests = city.guests(&tenants);
+    let (app, open) = (&guests["app"], &guests["open"]);
+    let neighbour = format!("neigh replace 10.0.0.11 lladdr {} dev eth0", tenants.port("app").mac_text());
+    open.ip("link set dev eth0 address 02:00:00:00:00:99");
+    open.ip(&neighbour);
+    assert!(!open.is_heard_as("10.0.0.12", app, "10.0.0.11"));
+
+    tenants.port_mut("open").filter.has_any_mac = true;
+    city.apply(&tenants);
+    assert_eq!(app.asks("10.0.0.12", 80).as_deref(), Some("open"));
+    open.ip("link set dev eth0 address 02:53:43:00:00:01");
+    open.ip(&neighbour);
+    assert!(!open.is_heard_as("10.0.0.12", app, "10.0.0.11"), "that MAC is the gateway's");
+}
+
+#[test]
+fn a_router_without_a_routed_subnet_forwards_nothing_from_a_pair() {
+    let city = City::new(1);
+    let [mut vpn, mut far] = [Port::new("vpn", 0, 101, 11), Port::new("far", 0, 102, 12)];
+    vpn.filter.pairs = [(range("10.8.0.0/16"), vpn.mac())].into();
+    far.filter.pairs = [(range("10.9.0.0/16"), far.mac())].into();
+    let routes = vec![route("10.8.0.0/16", "10.0.0.11"), route("10.9.0.0/16", "10.0.1.12")];
+    let mut tenants = Tenants { networks: networks(), ports: vec![vpn, far], routes, ..Tenants::default() };
+    city.apply(&tenants);
+    let guests = city.guests(&tenants);
+    let (vpn, far) = (&guests["vpn"], &guests["far"]);
+    vpn.ip("address add 10.8.0.7/32 dev eth0");
+    far.ip("address add 10.9.0.7/32 dev eth0");
+    assert!(vpn.is_heard_as("10.8.0.7", far, "10.9.0.7"));
+
+    tenants.networks.iter_mut().for_each(|network| network.is_routed = false);
+    city.apply(&tenants);
+    assert!(!vpn.is_heard_as("10.8.0.7", far, "10.9.0.7"));
 }
 
 #[test]

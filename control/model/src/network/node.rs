@@ -175,6 +175,8 @@ pub struct PortFilter {
     pub egress: Option<Policy>,
     /// Further addresses that its guest may use, each with a hardware address. The platform's own are excepted.
     pub pairs: BTreeSet<(IpRange, Mac)>,
+    /// Its guest may use `pairs` with any hardware address but the gateway's, and gets this node's frames for unknown ones.
+    pub has_any_mac: bool,
 }
 
 /// A port on another node.

@@ -12,7 +12,7 @@ use std::{collections::BTreeSet, net::IpAddr};
 
 use scp_model::network::{
     IpRange,
-    node::{LocalPort, Router},
+    node::{LocalPort, Mac, Router},
 };
 
 use super::{
@@ -144,7 +144,11 @@ fn from_pairs(port: &LocalPort, platform: &[IpAddr]) -> Vec<String> {
         IpAddr::V6(address) => Some(format!("{:#034x}", u128::from(address))),
     };
     rules.extend(platform.iter().filter_map(|at| Some(format!("{advertised} {} drop", number(*at)?))));
-    let pairs = || port.filter.pairs.iter().map(|(range, mac)| (*range, names::mac(*mac)));
+    let sender = |mac: Mac| match port.filter.has_any_mac {
+        true => format!("!= {}", names::mac(GATEWAY_MAC)),
+        false => names::mac(mac),
+    };
+    let pairs = || port.filter.pairs.iter().map(|(range, mac)| (*range, sender(*mac)));
     for (range, mac) in pairs() {
         rules.push(match number(range.first()).zip(number(range.last())) {
             Some((first, last)) => {
@@ -163,7 +167,8 @@ fn from_pairs(port: &LocalPort, platform: &[IpAddr]) -> Vec<String> {
 /// Applies the port's ingress rules to packets for its further addresses.
 fn to_pairs(port: &LocalPort, router: &Router) -> Vec<String> {
     let ranges = outermost(port.filter.pairs.iter().map(|(range, _)| *range));
-    let mut rules = vec!["ether type != { ip, ip6 } drop".to_owned()];
+    // A pair may cover another guest's address, but the replies with that guest's user data are not for this one.
+    let mut rules = vec!["ether type != { ip, ip6 } drop".to_owned(), format!("ip saddr {METADATA} drop")];
     for word in ["ip", "ip6"] {
         let own: Vec<_> = ranges.iter().filter(|it| family(**it) == word).map(ToString::to_string).collect();
         rules.push(match own.is_empty() {
@@ -183,6 +188,10 @@ fn to_pairs(port: &LocalPort, router: &Router) -> Vec<String> {
 pub(super) fn unrouted_rules(router: &Router) -> Vec<String> {
     let subnets = router.segments.values().flat_map(|segment| &segment.subnets);
     let routed = [format!("iifname \"{OUTSIDE}\""), format!("ether daddr {}", names::mac(GATEWAY_MAC))];
+    if subnets.clone().next().is_some() && subnets.clone().all(|subnet| !subnet.is_routed) {
+        // This includes the ranges of pairs and routes.
+        return routed.map(|routed| format!("{routed} drop")).into();
+    }
     let mut rules = Vec::new();
     for range in subnets.filter(|subnet| !subnet.is_routed).map(|subnet| subnet.range) {
         rules.push(format!("{} {} saddr {range} drop", routed[1], family(range)));

@@ -173,6 +173,9 @@ pub(super) fn load_balancer(
         (_, Front::Private(PrivateFront { port: Some(0), .. })) => {
             return Err(invalid("port", "is from 1 to 65535"));
         }
+        (_, Front::Private(PrivateFront { port: Some(53), .. })) => {
+            return Err(invalid("port", "53 is that of the network's DNS server; choose another"));
+        }
         (None, Front::Private(front)) => Front::Private(private_front(state, front)?),
         (Some(Front::Private(before)), Front::Private(front))
             if front.network == before.network

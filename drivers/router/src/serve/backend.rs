@@ -140,7 +140,11 @@ impl Backend {
     }
 
     pub fn fail(&self, error: &io::Error) {
-        let before = std::mem::replace(&mut lock(&self.condition).health, Health::Unhealthy);
+        let mut condition = lock(&self.condition);
+        // Failed checks that were counted so far must not count towards the recovery.
+        condition.contradictions = 0;
+        let before = std::mem::replace(&mut condition.health, Health::Unhealthy);
+        drop(condition);
         if before != Health::Unhealthy && !self.removed.is_cancelled() {
             tracing::info!(backend = self.id, %error, "a backend is unhealthy");
         }

@@ -154,11 +154,16 @@ async fn pairs_and_routes_stay_inside_the_project() {
         ("192.0.2.10", 400),
         ("169.254.0.0/16", 400),
         ("0.0.0.0/0", 400),
-        ("10.1.0.50", 200),
-        ("172.20.0.0/16", 200),
     ] {
         let pairs = json!({ "allowed_address_pairs": [{ "ip_address": address }] });
         assert_eq!(try_update(&os, "ports", &port, pairs).await.status, status, "{address}");
+    }
+    for address in ["10.1.0.50/32", "10.1.0.50", "172.20.0.0/16"] {
+        let pairs = json!({ "allowed_address_pairs": [{ "ip_address": address }] });
+        assert_eq!(
+            update(&os, "ports", &port, pairs).await["allowed_address_pairs"][0]["ip_address"],
+            address
+        );
     }
     try_update(&os, "ports", &port, json!({ "port_security_enabled": false })).await.expect(409);
 

@@ -1,6 +1,6 @@
 //! What all of Neutron's collections share: routes, bulk creation, the common attributes, and errors.
 
-use std::future::Future;
+use std::{collections::BTreeMap, future::Future};
 
 use axum::{Router, http::StatusCode, routing::get};
 use scp_model::{Kind, ProjectId, ResourceId, Subject, annotation::AnnotationChange, resource::Resource};
@@ -133,6 +133,9 @@ pub(super) struct Common {
     pub(super) description: Option<String>,
     project_id: Option<String>,
     tenant_id: Option<String>,
+    /// Attributes that the collection stores with the object. `None` removes one.
+    #[serde(skip)]
+    pub(super) attributes: BTreeMap<String, Option<String>>,
 }
 
 impl Common {
@@ -161,7 +164,8 @@ impl Common {
     }
 
     pub(super) fn annotations(&self) -> AnnotationChange {
-        AnnotationChange::default().display_name(self.name.clone()).description(self.description.clone())
+        let change = AnnotationChange { attributes: self.attributes.clone(), ..AnnotationChange::default() };
+        change.display_name(self.name.clone()).description(self.description.clone())
     }
 
     /// The same for an update, which cannot change the owner.

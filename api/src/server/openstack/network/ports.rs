@@ -3,8 +3,9 @@
 use std::{collections::BTreeSet, net::IpAddr};
 
 use scp_model::{
-    Kind, ProjectId, ResourceId,
+    Kind, Level, ProjectId, ResourceId, ResourceKey, Subject,
     network::{
+        IpRange,
         node::GATEWAY_MAC,
         options::AddressPair,
         spec::{Port, Router},
@@ -32,6 +33,9 @@ use crate::server::{
 };
 
 const ROUTER_INTERFACE: &str = "network:router_interface";
+/// The attribute that lists the single addresses among a port's pairs that were written with a prefix, as `10.0.0.5/32`.
+/// Terraform compares the text.
+const PAIRS_WITH_PREFIX: &str = "pairs_with_prefix";
 
 pub(in crate::server::openstack) struct Ports;
 
@@ -127,6 +131,14 @@ impl Body {
         }))
     }
 
+    /// The attribute [`PAIRS_WITH_PREFIX`], if the body has pairs.
+    fn pair_attribute(&self) -> Option<(String, Option<String>)> {
+        let written = self.allowed_address_pairs.as_ref()?.iter().filter(|it| it.ip_address.contains('/'));
+        let single = written.filter_map(|it| it.ip_address.parse::<IpRange>().ok()?.single());
+        let text = single.map(|address| address.to_string()).collect::<Vec<_>>().join(" ");
+        Some((PAIRS_WITH_PREFIX.into(), Some(text).filter(|text| !text.is_empty())))
+    }
+
     async fn groups(&self, os: &mut Os) -> Result<Option<Vec<String>>> {
         let Some(named) = &self.security_groups else { return Ok(None) };
         let mut ids = Vec::new();
@@ -157,8 +169,12 @@ pub(in crate::server::openstack) fn fixed_ips(state: &State, port: &Port) -> Vec
 
 fn attributes(state: &State, id: ResourceId, port: &Port) -> Value {
     let mac = port.mac.unwrap_or_default();
+    let annotations = state.annotations(Subject::Resource(ResourceKey { kind: Kind::Port, id }));
+    let with_prefix = annotations.attribute(PAIRS_WITH_PREFIX).unwrap_or_default();
     let pair = |pair: &AddressPair| {
-        let address = pair.range.single().map_or_else(|| pair.range.to_string(), |at| at.to_string());
+        let bare = pair.range.single().map(|at| at.to_string());
+        let bare = bare.filter(|at| with_prefix.split(' ').all(|it| it != at));
+        let address = bare.unwrap_or_else(|| pair.range.to_string());
         json!({ "ip_address": address, "mac_address": mac_text(pair.mac.unwrap_or(mac)) })
     };
     let (device, owner) = match (port.vm, state.router_at(id)) {
@@ -289,7 +305,8 @@ impl Collection for Ports {
     }
 
     async fn create(os: &mut Os, body: Value) -> Result<String> {
-        let (common, body) = Common::split::<Body>(Self::KEY, body)?;
+        let (mut common, body) = Common::split::<Body>(Self::KEY, body)?;
+        common.attributes.extend(body.pair_attribute());
         let network =
             body.network_id.as_deref().ok_or_else(|| Fault::bad_request("A port needs 'network_id'."))?;
         let (resource, network) = own_network(os, network)?;
@@ -312,17 +329,22 @@ impl Collection for Ports {
         let Ok((resource, port)) = os.resource::<Port>("Port", id) else {
             return update_interface(os, id, &now, &body);
         };
-        let (common, body) = Common::split::<Body>(Self::KEY, body)?;
+        let (mut common, body) = Common::split::<Body>(Self::KEY, body)?;
+        common.attributes.extend(body.pair_attribute());
         if body.network_id.is_some() {
             return Err(read_only("network_id"));
         }
-        let (id, mut settings) = (resource.id, body.settings(os, port.network, &now)?);
-        // Otherwise the port would get an address in each subnet family that was added since.
-        if body.fixed_ips.is_none() && os.state.level >= scp_model::Level::THIRD {
-            settings["fixed_ips"] = json!(port.addresses);
-        }
-        let groups = body.groups(os).await?;
-        common.update(os, Kind::Port, id, json!({ "security_groups": groups, "settings": settings })).await
+        let (route, settings) = (path(Kind::Port, resource.id), body.settings(os, port.network, &now)?);
+        let (annotations, groups) = (common.changes()?, body.groups(os).await?);
+        let request = |os: &Os| {
+            let mut change = json!({ "security_groups": groups, "settings": settings });
+            // Otherwise the port would get an address in each subnet family that was added since.
+            if body.fixed_ips.is_none() && os.state.level >= Level::THIRD {
+                change["settings"]["fixed_ips"] = json!(os.resource::<Port>("Port", id)?.1.addresses);
+            }
+            Ok(V1::patch(&route, &change).annotations(annotations.clone()))
+        };
+        os.change(request).await
     }
 
     async fn delete(os: &mut Os, id: &str) -> Result<()> {

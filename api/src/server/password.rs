@@ -1,12 +1,19 @@
 //! Password hashing with Argon2id, off the async threads and with limited concurrency.
 
-use std::sync::Arc;
+use std::{
+    net::{IpAddr, Ipv4Addr},
+    sync::{Arc, Mutex, MutexGuard, PoisonError},
+    time::Duration,
+};
 
 use argon2::password_hash::{PasswordHash, PasswordHasher, PasswordVerifier, SaltString};
 use argon2::{Algorithm, Argon2, Params, Version};
-use tokio::{sync::Semaphore, time::timeout};
+use tokio::{
+    sync::{OwnedSemaphorePermit, Semaphore},
+    time::timeout,
+};
 
-use super::{errors::internal, problem::Code};
+use super::{errors::internal, problem::Code, throttle::origin};
 use crate::{input::text, v1::Problem};
 
 /// What one hash costs.
@@ -27,8 +34,12 @@ impl Default for PasswordCost {
 
 /// Hashes at once: 128 MiB in all, so that logins never crowd a node's memory.
 const HASHES_MAX: usize = 2;
-/// A login waits this long for its turn before it is turned away.
-const TURN_MAX: std::time::Duration = std::time::Duration::from_secs(5);
+/// A login waits this long for its turn: two thirds of a request's time limit.
+const TURN_MAX: Duration = Duration::from_secs(20);
+/// Logins that wait: a quarter of the requests that a node has in progress, so a flood leaves room for all others.
+const WAITING_MAX: usize = 256;
+/// Those from one address, so that its flood delays other logins by some seconds, and does not exclude them.
+const WAITING_OF_ADDRESS_MAX: usize = 128;
 
 /// The hash of a password in PHC format, whichever way its letters were typed. Takes its time: not for async threads.
 pub fn hash(cost: PasswordCost, password: &str) -> Result<String, String> {
@@ -65,23 +76,58 @@ fn hasher(cost: PasswordCost) -> Result<Argon2<'static>, String> {
 pub(crate) struct Passwords {
     cost: PasswordCost,
     turns: Arc<Semaphore>,
+    /// The address of each login that waits for a turn.
+    waiting: Arc<Mutex<Vec<IpAddr>>>,
+}
+
+/// A place in the queue.
+struct Waiting<'a>(&'a Passwords, IpAddr);
+
+impl Drop for Waiting<'_> {
+    fn drop(&mut self) {
+        let mut waiting = self.0.waiting();
+        if let Some(at) = waiting.iter().position(|address| *address == self.1) {
+            waiting.swap_remove(at);
+        }
+    }
+}
+
+/// The permission to compute hashes, one after the other.
+pub(crate) struct Turn(Arc<OwnedSemaphorePermit>);
+
+impl Turn {
+    /// The turn lasts until the work ends, even if its request is cancelled.
+    async fn run<T: Send + 'static>(&self, work: impl FnOnce() -> T + Send + 'static) -> Result<T, Problem> {
+        let permit = self.0.clone();
+        let done = tokio::task::spawn_blocking(move || {
+            let _permit = permit;
+            work()
+        });
+        done.await.map_err(|error| internal(&error.to_string()))
+    }
 }
 
 impl Passwords {
     pub(crate) fn new(cost: PasswordCost) -> Self {
-        Self { cost, turns: Arc::new(Semaphore::new(HASHES_MAX)) }
+        Self { cost, turns: Arc::new(Semaphore::new(HASHES_MAX)), waiting: Arc::default() }
     }
 
     pub(crate) async fn hash(&self, password: String) -> Result<String, Problem> {
         let cost = self.cost;
-        self.in_turn(move || hash(cost, &password)).await?.map_err(|why| internal(&why))
+        let turn = self.turn(Ipv4Addr::UNSPECIFIED.into()).await?;
+        turn.run(move || hash(cost, &password)).await?.map_err(|why| internal(&why))
     }
 
     /// `None`: there is no such user. It takes the same time as for one that there is, so that nobody
     /// learns by the clock who exists.
-    pub(crate) async fn verify(&self, hash: Option<String>, password: String) -> Result<bool, Problem> {
+    pub(crate) async fn verify(
+        &self,
+        turn: &Turn,
+        hash: Option<String>,
+        password: String,
+    ) -> Result<bool, Problem> {
         let hash = hash.unwrap_or_else(|| self.nobody());
-        self.in_turn(move || verify(&hash, &password)).await
+        turn.run(move || verify(&hash, &password)).await
     }
 
     /// A hash at today's cost that belongs to no password anybody knows.
@@ -91,21 +137,28 @@ impl Passwords {
         format!("$argon2id$v=19$m={memory_kib},t={passes},p={lanes}${salt}${hash}")
     }
 
-    async fn in_turn<T: Send + 'static>(
-        &self,
-        work: impl FnOnce() -> T + Send + 'static,
-    ) -> Result<T, Problem> {
+    fn waiting(&self) -> MutexGuard<'_, Vec<IpAddr>> {
+        self.waiting.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+
+    fn enqueue(&self, address: IpAddr) -> Option<Waiting<'_>> {
+        let mut waiting = self.waiting();
+        let of_address = waiting.iter().filter(|other| **other == address).count();
+        (waiting.len() < WAITING_MAX && of_address < WAITING_OF_ADDRESS_MAX).then(|| {
+            waiting.push(address);
+            Waiting(self, address)
+        })
+    }
+
+    /// Waits for a turn, in the order of arrival.
+    pub(crate) async fn turn(&self, address: IpAddr) -> Result<Turn, Problem> {
         let crowded = || {
             Problem::new(Code::Overloaded, "too many logins are in progress")
                 .remedy("Try again in some seconds.")
         };
+        let _place = self.enqueue(origin(address)).ok_or_else(crowded)?;
         let turn = timeout(TURN_MAX, self.turns.clone().acquire_owned()).await.map_err(|_| crowded())?;
-        let turn = turn.map_err(|_| crowded())?;
-        let done = tokio::task::spawn_blocking(move || {
-            let _turn = turn;
-            work()
-        });
-        done.await.map_err(|error| internal(&error.to_string()))
+        Ok(Turn(Arc::new(turn.map_err(|_| crowded())?)))
     }
 }
 
@@ -137,6 +190,19 @@ mod tests {
         let parsed = PasswordHash::new(&nobody).expect("it is a PHC string");
         let params = Params::try_from(&parsed).expect("with Argon2's parameters");
         assert_eq!((params.m_cost(), params.t_cost(), params.p_cost()), (8, 1, 1));
-        assert_eq!(passwords.verify(None, String::new()).await, Ok(false));
+        let turn = passwords.turn(Ipv4Addr::LOCALHOST.into()).await.expect("nobody else waits");
+        assert_eq!(passwords.verify(&turn, None, String::new()).await, Ok(false));
+    }
+
+    #[test]
+    fn the_queue_is_bounded_and_one_address_cannot_fill_it() {
+        let passwords = Passwords::new(CHEAP);
+        let flood = |host: u8| -> Vec<_> {
+            (0..WAITING_MAX).filter_map(|_| passwords.enqueue([192, 0, 2, host].into())).collect()
+        };
+        let (first, second) = (flood(1), flood(2));
+        assert_eq!([first.len(), second.len(), flood(3).len()], [128, 128, 0]);
+        drop(first);
+        assert_eq!(flood(3).len(), 128);
     }
 }

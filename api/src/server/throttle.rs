@@ -66,21 +66,32 @@ pub(crate) fn too_many(what: &str, wait: Duration) -> Problem {
     Problem { retry_after_s: Some(seconds as u64), ..problem }
 }
 
-fn key(user: &str, address: IpAddr) -> Key {
-    // Whoever has one IPv6 address has 2^64 of them.
-    let address = match address {
+/// The addresses that count as one client: whoever has one IPv6 address has 2^64 of them.
+pub(crate) fn origin(address: IpAddr) -> IpAddr {
+    match address {
         IpAddr::V6(address) if address.to_ipv4_mapped().is_none() => {
             let network = u128::from(address) & !u128::from(u64::MAX);
             IpAddr::V6(Ipv6Addr::from(network))
         }
         other => other.to_canonical(),
-    };
-    (user.chars().take(NAME_CHARACTERS_MAX).collect(), address)
+    }
+}
+
+fn key(user: &str, address: IpAddr) -> Key {
+    (user.chars().take(NAME_CHARACTERS_MAX).collect(), origin(address))
 }
 
 impl Throttle {
     pub(crate) fn for_codes() -> Self {
         Self { table: Mutex::default(), wait_max: CODE_WAIT_MAX, forget: CODE_FORGET }
+    }
+
+    /// As [`Throttle::attempt`], but it counts nothing.
+    pub(crate) fn check(&self, user: &str, address: IpAddr) -> Result<(), Duration> {
+        let table = self.table.lock().expect("nothing panics while it holds this lock");
+        let left =
+            table.get(&key(user, address)).map(|it| it.wait(self.wait_max).saturating_sub(it.last.elapsed()));
+        left.filter(|left| !left.is_zero()).map_or(Ok(()), Err)
     }
 
     /// Whether a try may be made now; if not, after how long. A try counts as failed until

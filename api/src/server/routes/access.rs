@@ -97,15 +97,16 @@ pub(crate) async fn check_password(
     hash: Option<String>,
     password: String,
 ) -> Result<(), Problem> {
-    server
-        .shared
-        .throttle
-        .attempt(name, address)
-        .map_err(|wait| too_many("failed logins as this user from this address", wait))?;
-    if !server.shared.passwords.verify(hash, password).await? {
+    let (throttle, passwords) = (&server.shared.throttle, &server.shared.passwords);
+    let throttled = |wait| too_many("failed logins as this user from this address", wait);
+    throttle.check(name, address).map_err(throttled)?;
+    // An attempt counts as failed until it succeeds. It is counted in its turn, so that logins that only wait throttle nobody.
+    let turn = passwords.turn(address).await?;
+    throttle.attempt(name, address).map_err(throttled)?;
+    if !passwords.verify(&turn, hash, password).await? {
         return Err(login_failed());
     }
-    server.shared.throttle.succeeded(name, address);
+    throttle.succeeded(name, address);
     Ok(())
 }
 

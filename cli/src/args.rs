@@ -77,7 +77,7 @@ People:
   user         Users, passwords and roles
 
 This program:
-  openstack    A configuration for OpenStack's clients
+  openstack    A configuration for OpenStack's clients, and Keystone's directory
   login        Get a token and remember the city
   context      Cities that scpctl knows
   completions  Completions for your shell

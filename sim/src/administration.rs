@@ -7,15 +7,16 @@ use scp_model::{
     ProjectId, PublicKey, ResourceId, ResourceKey, Resources, SessionId, Subject, Timestamp, UserId, VmId,
     backup::{BackupRun, BackupSchedule, Every, VolumeBackup, VolumeBackups},
     command::{
-        Access, AdmitNode, AllowDatabaseExtension, Amend, ApproveJoin, ChangeEgress, ChangeResource,
-        CreateApiToken, CreateDepartment, CreateFlavor, CreateJoinToken, CreateKeypair, CreateProject,
-        CreateResource, CreateUser, DeleteDepartment, DeleteFlavor, DeleteKeypair, DeleteProject,
-        DeleteResource, DeleteUser, EndSession, MoveToTrash, RecordAccess, RecordApiTokenUse, ReplacePrimary,
-        RequestJoin, RestoreFromTrash, RevokeApiToken, RevokeJoinToken, SetDataClass, SetDataRules,
-        SetJoinApproval, SetLegalBasis, SetOvercommit, SetProtection, SetResourceQuota, SetTotp,
-        SetTrashRetention, UpdateUser,
+        Access, AdmitNode, AllowDatabaseExtension, Amend, ApproveJoin, ChangeDirectory, ChangeEgress,
+        ChangeResource, CreateApiToken, CreateDepartment, CreateFlavor, CreateJoinToken, CreateKeypair,
+        CreateProject, CreateResource, CreateUser, DeleteDepartment, DeleteFlavor, DeleteKeypair,
+        DeleteProject, DeleteResource, DeleteUser, EndSession, MoveToTrash, RecordAccess, RecordApiTokenUse,
+        ReplacePrimary, RequestJoin, RestoreFromTrash, RevokeApiToken, RevokeJoinToken, SetDataClass,
+        SetDataRules, SetJoinApproval, SetLegalBasis, SetOvercommit, SetProtection, SetResourceQuota,
+        SetTotp, SetTrashRetention, UpdateUser,
     },
     database::{Database, Durability, Engine, RESOURCES_MIN},
+    directory::{Blob, Credential, Entry, EntryKind},
     label::LabelValue,
     network::{
         egress::Allowance,
@@ -213,7 +214,11 @@ fn user(id: UserId, label: Name) -> (Command, Vec<Command>) {
         limits: TokenLimits { project: Some(TIGHT), ..TokenLimits::default() },
         expires_at: None,
     };
+    let credential =
+        Credential { r#type: "cert".into(), user_id: id, project_id: None, blob: Blob("x".into()) };
+    let (key, entry) = (EntryKind::Credential.key(&id.to_string()), Some(Entry::Credential(credential)));
     let later = vec![
+        Command::ChangeDirectory(Box::new(ChangeDirectory { key, version: None, entry })),
         Command::CreateApiToken(Box::new(make)),
         Command::RecordApiTokenUse(RecordApiTokenUse { id: token }),
         Command::SetTotp(SetTotp { user: id, secret: Some(TotpSecret(vec![6; 20])) }),
@@ -439,7 +444,7 @@ mod tests {
             SetDataRules SetDataClass SetLegalBasis RecordAccess AddDisk RemoveDisk CreateApiToken RevokeApiToken
             RecordApiTokenUse ApproveJoin SetJoinApproval ChangeEgress RequestJoin
             RecordVmSnapshot RevertVm AcceptReplica ControlVm
-            RegisterImage FillImage ChangeImage RetireImage
+            RegisterImage FillImage ChangeImage RetireImage ChangeDirectory
             MoveToTrash RestoreFromTrash PurgeFromTrash SetTrashRetention SetProtection
             CreateArchive RunTask CancelTask EndSession SetTotp;
         city: InitCity AdmitNode UpdateNode MarkNodeDown MarkNodeUp BindVm EvacuateVm AssignImage AssignReplica AssignMember Report

@@ -113,11 +113,15 @@ fn cross_origin(detail: &str) -> Problem {
 
 /// The sessions whose logout this node has received, and the city has not committed yet.
 #[derive(Default)]
-pub(crate) struct Logouts(Mutex<BTreeSet<SessionId>>);
+pub(crate) struct Logouts {
+    pending: Mutex<BTreeSet<SessionId>>,
+    /// Held during a logout by an API token, so that the next one counts it against their limit.
+    pub(crate) of_programs: tokio::sync::Mutex<()>,
+}
 
 impl Logouts {
     fn pending(&self) -> MutexGuard<'_, BTreeSet<SessionId>> {
-        self.0.lock().unwrap_or_else(PoisonError::into_inner)
+        self.pending.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
     pub(crate) fn check(&self, credential: &Credential) -> Result<(), TokenError> {

@@ -5,8 +5,10 @@
 //! ```
 //! A scope only removes permissions. A city administrator keeps all of theirs in every token that has a scope.
 
+use std::collections::BTreeSet;
+
 use scp_model::{
-    ApiTokenId, ProjectId, Timestamp,
+    ApiTokenId, ProjectId, Timestamp, UserId,
     tenancy::{CityRole, User},
 };
 use scp_state::State;
@@ -27,7 +29,7 @@ pub(crate) enum TokenScope {
     Project(ProjectId),
     /// The user's city roles.
     Domain,
-    /// As `Domain`: a city is one domain.
+    /// As `Domain`, which is always the default domain.
     System,
 }
 
@@ -70,6 +72,16 @@ impl Scoped {
         Some(Self { methods: bytes[0], scope, api_token }).filter(|scoped| scoped.to_bytes() == bytes)
     }
 
+    /// The ids of the directory's roles in the scope. An API token that is limited to a role or to reading carries none.
+    pub(crate) fn extra_roles(self, user: UserId, state: &State) -> BTreeSet<&str> {
+        let token = self.api_token.and_then(|id| state.tenancy.api_tokens.get(&id));
+        let is_limited = token.is_some_and(|token| token.limits.role.is_some() || token.limits.is_read_only);
+        match self.scope {
+            TokenScope::Project(project) if !is_limited => state.extra_roles(user, project),
+            _ => BTreeSet::new(),
+        }
+    }
+
     /// The user's current permissions within the scope. Fails if the user has no role there.
     pub(crate) fn identity(self, user: &User, state: &State, now: Timestamp) -> Result<Identity, TokenError> {
         let token = self.api_token.map(|id| match state.tenancy.api_tokens.get(&id) {
@@ -88,7 +100,7 @@ impl Scoped {
                 city_roles = is_admin.then_some(CityRole::Admin).into_iter().collect();
                 grants = role.map(|role| (project, *role)).into_iter().collect();
                 let only = token.and_then(|token| token.limits.project);
-                (is_admin || role.is_some())
+                (is_admin || role.is_some() || !self.extra_roles(user.id, state).is_empty())
                     && state.tenancy.projects.contains_key(&project)
                     && only.is_none_or(|only| only == project)
             }

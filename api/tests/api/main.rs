@@ -26,6 +26,7 @@ mod native_watch;
 mod openapi;
 mod openstack;
 mod openstack_compute;
+mod openstack_directory;
 mod openstack_identity;
 mod openstack_image;
 mod openstack_network;

@@ -4,10 +4,11 @@ use axum::http::Method;
 use futures::future::join_all;
 use scp_api::cluster::Cluster;
 use scp_model::{
-    Command, UserId,
-    command::SetTotp,
+    Command, SessionId, UserId,
+    command::{EndSession, SetTotp},
     tenancy::{CityRole, ProjectRole, TotpSecret},
 };
+use scp_state::limits::ENDED_SESSIONS_MAX;
 use serde_json::{Value, json};
 use totp_lite::{Sha1, totp_custom};
 
@@ -240,7 +241,7 @@ async fn an_administrator_manages_projects_users_and_roles_with_any_names() {
 #[tokio::test]
 async fn updates_of_projects_and_users_take_effect_at_the_next_login() {
     let city = City::risen().await;
-    let (admin, member) = (city.openstack("admin").await, city.openstack("member").await);
+    let admin = city.openstack("admin").await;
     let (own, user) = (format!("/identity/v3/projects/{DEFAULT}"), format!("/identity/v3/users/{MEMBER}"));
     admin.patch(&own, json!({ "project": { "name": "OTHER" } })).await.expect(409);
     admin.patch(&own, json!({ "project": { "name": "Town hall", "tags": ["a"] } })).await.expect(200);
@@ -255,6 +256,8 @@ async fn updates_of_projects_and_users_take_effect_at_the_next_login() {
         admin.patch(&user, json!({ "user": { "enabled": enabled } })).await.expect(200);
         city.keystone(password("member"), Value::Null).await.expect(status);
     }
+    city.cluster.advance_ms(10);
+    let member = city.openstack("member").await;
     for (original, status) in [("wrong", 401), (PASSWORD, 204)] {
         let change =
             json!({ "user": { "password": "a new and long password", "original_password": original } });
@@ -290,7 +293,98 @@ async fn what_is_not_implemented_is_refused() {
     for query in ["colour=red", "limit=-1", "marker=missing", "sort_key=colour", "sort_dir=up"] {
         admin.get(&format!("/identity/v3/projects?{query}")).await.expect(400);
     }
-    admin.post("/identity/v3/domains", json!({ "domain": { "name": "a" } })).await.expect(405);
+    admin.post("/identity/v3/domains", json!({ "domain": { "name": "a", "tags": ["b"] } })).await.expect(400);
+    let mut both = password("member");
+    both["methods"] = json!(["password", "totp"]);
+    both["totp"] = json!({ "user": { "name": "member", "passcode": "123456" } });
+    city.keystone(both, Value::Null).await.expect(401);
+}
+
+/// The clock is paused, so no wait of the throttle ends.
+#[tokio::test(start_paused = true)]
+async fn concurrent_logins_wait_for_their_turn_and_concurrent_guesses_are_throttled() {
+    let city = City::risen().await;
+    for reply in join_all((0..30).map(|_| city.keystone(password("member"), Value::Null))).await {
+        reply.expect(201);
+    }
+    let guesses = join_all((0..30).map(|_| city.login("member", "wrong"))).await;
+    let count = |status: u16| guesses.iter().filter(|reply| reply.status == status).count();
+    assert_eq!([count(401), count(429)], [6, 24]);
+}
+
+/// With a new API token of the member.
+async fn credential(city: &City, request: Value) -> Value {
+    let secret = json!({ "secret": city.post("member", "/v1/api-tokens", request).await.ok()["token"] });
+    json!({ "methods": ["application_credential"], "application_credential": secret })
+}
+
+#[tokio::test]
+async fn a_limited_api_token_gets_no_wider_or_longer_token() {
+    let city = City::risen().await;
+    city.put("admin", "/v1/users/member/grants/other", json!({ "role": "member" })).await.ok();
+    let request = json!({ "name": "ci", "project": "default", "role": "reader", "lifetime_s": 60 });
+    let limited = credential(&city, request).await;
+    let unscoped = city.client(city.keystone(limited.clone(), json!("unscoped")).await);
+    for identity in [limited, with_token(&unscoped)] {
+        city.keystone(identity, project("other")).await.expect(401);
+    }
+    let scoped = city.keystone(with_token(&unscoped), project("default")).await;
+    assert_eq!(names(&scoped.json()["token"]["roles"]), ["reader"]);
+    let scoped = city.client(scoped);
+    city.cluster.advance_ms(61_000);
+    scoped.get("/identity/v3/auth/catalog").await.expect(401);
+}
+
+#[tokio::test]
+async fn an_api_token_cannot_end_its_owners_logins_by_revoking_its_own_tokens() {
+    let city = City::risen().await;
+    let owner = city.openstack("member").await;
+    let reading = credential(&city, json!({ "name": "monitor", "read_only": true })).await;
+    let expires_at = city.cluster.now().plus_ms(3_600_000);
+    for session in (1..ENDED_SESSIONS_MAX as u128 / 2).map(SessionId::from_u128) {
+        city.cluster.must(Command::EndSession(EndSession { user: MEMBER, session, expires_at }));
+    }
+    let logins = join_all((0..3).map(|_| city.keystone(reading.clone(), Value::Null))).await;
+    let programs: Vec<_> = logins.into_iter().map(|login| city.client(login)).collect();
+    let replies = join_all(programs.iter().map(|it| about(it, Method::DELETE, it))).await;
+    let mut statuses: Vec<_> = replies.iter().map(|reply| reply.status.as_u16()).collect();
+    statuses.sort_unstable();
+    assert_eq!(statuses, [204, 403, 403]);
+    about(&owner, Method::DELETE, &owner).await.expect(204);
+}
+
+#[tokio::test]
+async fn tokens_end_with_the_password_and_do_not_return_after_the_user_was_disabled() {
+    let city = City::risen().await;
+    let (admin, target) = (city.openstack("admin").await, format!("/identity/v3/users/{MEMBER}"));
+    let program = credential(&city, json!({ "name": "ci" })).await;
+    for changes in
+        [vec![json!({ "password": PASSWORD })], [false, true].map(|it| json!({ "enabled": it })).into()]
+    {
+        city.cluster.advance_ms(10);
+        let member = city.openstack("member").await;
+        city.cluster.advance_ms(10);
+        for change in changes {
+            admin.patch(&target, json!({ "user": change })).await.expect(200);
+        }
+        member.get(&target).await.expect(401);
+    }
+    city.keystone(program, Value::Null).await.expect(401);
+}
+
+#[tokio::test]
+async fn a_reader_of_the_system_is_an_auditor() {
+    let city = City::risen().await;
+    let admin = city.openstack("admin").await;
+    let target =
+        async |role| format!("/identity/v3/system/users/{MEMBER}/roles/{}", role_id(&admin, role).await);
+    let (reader, administrator) = (target("reader").await, target("admin").await);
+    admin.ask(Method::PUT, &target("member").await).send().await.expect(400);
+    for reply in join_all([&reader, &administrator].map(|it| admin.ask(Method::PUT, it).send())).await {
+        reply.expect(204);
+    }
+    admin.delete(&administrator).await.expect(204);
+    assert_eq!(city.cluster.snapshot().tenancy.users[&MEMBER].city_roles, [CityRole::Auditor].into());
 }
 
 #[tokio::test]

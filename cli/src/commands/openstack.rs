@@ -4,9 +4,13 @@ use std::{
     fs::{self, File, Permissions},
     os::{fd::AsFd, unix::fs::PermissionsExt},
     path::{Path, PathBuf},
+    time::Duration,
 };
 
-use scp_client::{client::collect, v1};
+use scp_client::{
+    client::{ClientError, collect},
+    v1,
+};
 use serde::Serialize;
 
 use super::user::ProjectRole;
@@ -14,9 +18,12 @@ use crate::{
     app::{App, address},
     contexts,
     error::{CliError, Result},
-    output::quoted,
+    output::{quoted, table},
     quantity,
 };
+
+/// A new server requests its certificate every five seconds.
+const CERTIFICATE_WAIT_S: u32 = 30;
 
 /// Use the city with OpenStack's clients: openstack, Terraform, Ansible
 ///
@@ -28,6 +35,8 @@ use crate::{
 pub enum Command {
     /// Print a clouds.yaml with a new API token for one project, and save the city's CA certificate
     Config(Config),
+    /// List the services, roles, groups and other objects that administrators have registered in Keystone
+    Directory,
 }
 
 #[derive(Debug, clap::Args)]
@@ -62,12 +71,34 @@ struct Cloud {
 }
 
 pub async fn run(command: &Command, app: &App) -> Result<()> {
-    let Command::Config(config) = command;
+    match command {
+        Command::Config(config) => configure(config, app).await,
+        Command::Directory => app.out.data(&app.client().await?.directory().await?, |directory| {
+            let rows =
+                directory.entries.iter().map(|it| [it.kind.clone(), it.summary.clone(), it.id.clone()]);
+            table(["KIND", "SUMMARY", "ID"], rows)
+        }),
+    }
+}
+
+/// In the first seconds of a city, its servers have no certificate that OpenStack's clients could verify.
+async fn authority(app: &App) -> Result<Vec<u8>> {
+    let client = app.client().await?;
+    for _ in 0..CERTIFICATE_WAIT_S {
+        match client.router_authority().await {
+            Err(ClientError::Problem(problem)) if problem.status == 404 => {}
+            other => return Ok(other?.into()),
+        }
+        tokio::time::sleep(Duration::from_secs(1)).await;
+    }
+    Ok(client.router_authority().await?.into())
+}
+
+async fn configure(config: &Config, app: &App) -> Result<()> {
     let client = app.client().await?;
     let (city, node, project) = (client.status().await?.city, node(app).await?, project(app).await?);
     let default_file = || Ok::<_, CliError>(contexts::path()?.with_file_name(format!("{city}-ca.pem")));
-    let cacert =
-        save(&config.ca_file.clone().map_or_else(default_file, Ok)?, &client.router_authority().await?)?;
+    let cacert = save(&config.ca_file.clone().map_or_else(default_file, Ok)?, &authority(app).await?)?;
     let is_root = client.whoami().await?.user.is_none();
     let suffix = uuid::Uuid::new_v4().as_fields().0;
     let request = v1::ApiTokenCreate {

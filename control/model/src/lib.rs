@@ -20,6 +20,7 @@ pub mod app;
 pub mod backup;
 pub mod command;
 pub mod database;
+pub mod directory;
 pub mod disk;
 pub mod endpoint;
 pub mod event;

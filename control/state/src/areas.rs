@@ -9,6 +9,7 @@ use scp_model::{
     annotation::Annotations,
     app::status::AppStatus,
     database::{DatabaseStatus, Engine},
+    directory::{EntryKey, Registered},
     disk::Disk,
     flavor::Flavor,
     holding::{Held, Holding, PastHolding},
@@ -36,6 +37,7 @@ pub struct TenancyTables {
     /// By what users sort their things: whatever has a name can have some.
     pub labels: OrdMap<Subject, Arc<Labels>>,
     pub annotations: OrdMap<Subject, Arc<Annotations>>,
+    pub directory: OrdMap<EntryKey, Arc<Registered>>,
 }
 
 impl TenancyTables {

@@ -11,13 +11,14 @@
 //!
 //! At a city's first level (format version) the chain does not cover notes, as the first release did not create them.
 //!
-//! A link holds a proposal as the log does, except that a TOTP secret is removed first.
+//! A link holds a proposal as the log does, except that a TOTP secret, a directory entry's blob or the hash of a guest's
+//! password is removed first.
 
 use scp_model::{
     Actor, Command, Digest, Kind, Name, ProjectId, Proposal, Rejection, ResourceKey, Subject,
     command::{
-        Amend, EndSession, MarkNodeDown, MarkNodeUp, RecordApiTokenUse, RemoveDisk, RemoveNode,
-        RevokeApiToken, SetTotp,
+        Amend, ChangeDirectory, EndSession, MarkNodeDown, MarkNodeUp, RecordApiTokenUse, RemoveDisk,
+        RemoveNode, RevokeApiToken, SetTotp,
     },
     tenancy::TotpSecret,
 };
@@ -65,7 +66,7 @@ impl Chain {
         Audited { head: self.head_after(index, proposal, &note), note, redacted: None, before: self }
     }
 
-    /// The same, without a TOTP secret: the audit log's files outlive it, and are copied for investigations.
+    /// The same, without secrets: the audit log's files outlive it, and are copied for investigations.
     pub(crate) fn link_redacted(
         self,
         index: u64,
@@ -128,6 +129,11 @@ fn redact(command: &Command) -> Option<Command> {
         Command::SetTotp(SetTotp { user, secret: Some(_) }) => {
             Some(Command::SetTotp(SetTotp { user: *user, secret: Some(TotpSecret(Vec::new())) }))
         }
+        Command::ChangeDirectory(change) => {
+            let entry = Some(change.entry.as_ref().filter(|entry| entry.blob().is_some())?.redacted());
+            let (key, version) = (change.key.clone(), change.version);
+            Some(Command::ChangeDirectory(Box::new(ChangeDirectory { key, version, entry })))
+        }
         Command::Amend(amend) => {
             let command = Some(redact(amend.command.as_ref()?)?);
             Some(Command::Amend(Box::new(Amend { command, ..Amend::clone(amend) })))
@@ -171,7 +177,7 @@ pub fn subject_of(command: &Command) -> Subject {
     match command {
         Command::InitCity(_) | Command::SetOvercommit(_) | Command::AllowDatabaseExtension(_)
         | Command::SetJoinApproval(_) | Command::MoveRouterAddress(_) | Command::CorrectTime(_)
-        | Command::SetLegalBasis(_) => Subject::City,
+        | Command::SetLegalBasis(_) | Command::ChangeDirectory(_) => Subject::City,
         Command::CreateJoinToken(it) => Subject::JoinToken(it.id),
         Command::RevokeJoinToken(it) => Subject::JoinToken(it.id),
         Command::RequestJoin(it) => Subject::Node(it.admission.node),

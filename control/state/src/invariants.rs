@@ -49,6 +49,7 @@ fn tables_are_sound(state: &State) -> Verdict {
 fn records_refer_soundly(state: &State) -> Verdict {
     records_are_under_their_ids(state)?;
     references_lead_somewhere(state)?;
+    state.check_directory()?;
     placements_are_sound(state)?;
     volumes_are_sound(state)?;
     disks_are_sound(state)?;

@@ -36,6 +36,7 @@ pub mod database_reserve;
 mod database_restarts;
 mod databases;
 mod derived;
+mod directory;
 pub mod disks;
 pub mod feasibility;
 pub mod invariants;

@@ -49,6 +49,21 @@ pub const API_TOKENS_MAX: usize = 100_000;
 /// an hour, however often it is used.
 pub const API_TOKEN_USE_EVERY_MS: u64 = 3600 * 1000;
 
+/// Directory entries of one kind, other than [relations](RELATIONS_MAX). With their blobs, some 50 MiB at most.
+pub const ENTRIES_MAX: usize = 1_000;
+
+/// Memberships in the directory's groups, and assignments of its roles, each. Issuing a token scans the assignments.
+pub const RELATIONS_MAX: usize = 10_000;
+
+/// Bytes of a directory entry's id or name: Keystone's limit for a region's id.
+pub const ENTRY_ID_BYTES_MAX: usize = 255;
+
+/// Bytes of an encoded directory entry, without its blob.
+pub const ENTRY_BYTES_MAX: usize = 2 << 10;
+
+/// Bytes of the blob of a policy or credential: enough for a certificate chain with its key.
+pub const BLOB_BYTES_MAX: usize = 16 << 10;
+
 /// Flavors of a city; people choose from a list.
 pub const FLAVORS_MAX: usize = 1_000;
 

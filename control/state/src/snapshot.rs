@@ -123,7 +123,7 @@ fn rows(state: &State) -> impl Iterator<Item = RowOf<'_>> {
     let quotas = state.tenancy.resource_quotas.iter();
     let known_from =
         (state.residency.holdings_known_from > Timestamp(0)).then_some(state.residency.holdings_known_from);
-    let tables: [Rows<'_>; 37] = [
+    let tables: [Rows<'_>; 38] = [
         Box::new(std::iter::once(RowOf::Head(Box::new(head)))),
         Box::new(level.into_iter()),
         Box::new(state.city.iter().map(RowOf::City)),
@@ -155,6 +155,7 @@ fn rows(state: &State) -> impl Iterator<Item = RowOf<'_>> {
         ),
         Box::new(state.tenancy.labels.iter().map(|(subject, labels)| RowOf::Labels(*subject, labels))),
         Box::new(state.tenancy.annotations.iter().map(|(subject, it)| RowOf::Annotations(*subject, it))),
+        Box::new(state.tenancy.directory.iter().map(|(key, it)| RowOf::Directory(key, it))),
         Box::new(state.compute.origins.iter().map(|(image, origin)| RowOf::Origin(*image, origin))),
         Box::new(state.compute.uefi_images.iter().map(|image| RowOf::UefiImage(*image))),
         Box::new(
@@ -328,6 +329,7 @@ fn insert(state: &mut State, row: Row) -> Result<bool, SnapshotError> {
         Row::Residency(id, residency) => state.residency.projects.insert(id, residency).is_none(),
         Row::DataClass(subject, class) => state.residency.data_classes.insert(subject, class).is_none(),
         Row::Annotations(subject, it) => state.tenancy.annotations.insert(subject, Arc::from(it)).is_none(),
+        Row::Directory(key, it) => state.tenancy.directory.insert(key, Arc::from(it)).is_none(),
         Row::Labels(subject, labels) => state.tenancy.labels.insert(subject, Arc::new(labels)).is_none(),
         Row::Origin(image, origin) => state.compute.origins.insert(image, origin).is_none(),
         Row::UefiImage(image) => state.compute.uefi_images.insert(image).is_none(),

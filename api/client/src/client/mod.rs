@@ -16,6 +16,7 @@ mod apps;
 mod batcher;
 mod calls;
 mod console;
+mod directory;
 mod disks;
 mod egress;
 mod local_calls;

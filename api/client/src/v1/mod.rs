@@ -14,6 +14,7 @@ pub mod backup;
 pub mod batch;
 pub mod catalog;
 pub mod database;
+pub mod directory;
 pub mod disk;
 pub mod egress;
 pub mod event;
@@ -49,11 +50,11 @@ use serde::{Deserialize, Serialize};
 use utoipa::{IntoParams, ToSchema};
 
 pub use self::{
-    alert::*, annotation::*, app::*, audit::*, backup::*, batch::*, catalog::*, database::*, disk::*,
-    egress::*, event::*, flavor::*, history::*, image::*, join_approval::*, keypair::*, network::*, node::*,
-    overcommit::*, package::*, problem::*, residency::*, resource::*, router::*, session::*, status::*,
-    tenancy::*, time::Time, token::*, trace::*, trash::*, treaty::*, user::*, vm::*, vm_control::*,
-    vm_snapshot::*,
+    alert::*, annotation::*, app::*, audit::*, backup::*, batch::*, catalog::*, database::*, directory::*,
+    disk::*, egress::*, event::*, flavor::*, history::*, image::*, join_approval::*, keypair::*, network::*,
+    node::*, overcommit::*, package::*, problem::*, residency::*, resource::*, router::*, session::*,
+    status::*, tenancy::*, time::Time, token::*, trace::*, trash::*, treaty::*, user::*, vm::*,
+    vm_control::*, vm_snapshot::*,
 };
 
 /// Page length when none is asked for.

@@ -158,6 +158,7 @@ impl From<Problem> for Fault {
                 format!("This cloud does not implement the request: {}.", problem.detail)
             }
             _ if !fields.is_empty() => format!("Invalid input for {}.", fields.join("; ")),
+            (Some(Code::TokenRefused), _) => format!("Authentication failed: {}.", problem.detail),
             (_, Some(remedy)) => format!("{}: {}. {remedy}", problem.title, problem.detail),
             (_, None) => format!("{}: {}.", problem.title, problem.detail),
         };

@@ -1,4 +1,4 @@
-//! OpenStack's API, as a translation onto the routes of `/v1`. It has no state of its own.
+//! OpenStack's API, as a translation onto the routes of `/v1`. Its only state of its own is Keystone's directory.
 //!
 //! ```text
 //! /identity /compute /image /networking /volume /database /load-balancer                      service.rs

@@ -87,6 +87,12 @@ impl Os {
             (_, Service::Identity) => ProjectId::default(),
             _ => return Err(Fault::forbidden("This service needs a token that is scoped to a project.")),
         };
+        // A user whose only roles in the project are the directory's also gets a token for it.
+        if service != Service::Identity && !call.allowed(Action::ResourceRead, Scope::Project(project)) {
+            return Err(Fault::forbidden(
+                "This service needs the role reader, member or manager in the project.",
+            ));
+        }
         service.check_microversion(&parts.headers)?;
         let named = path_parameters(parts).await?.into_iter().find(|(key, _)| key == PATH_PROJECT);
         if named.is_some_and(|(_, text)| text.parse::<ProjectId>() != Ok(project)) {

@@ -6,6 +6,7 @@ mod api_token;
 mod audit;
 mod batch;
 mod console;
+mod directory;
 mod disk;
 mod event;
 mod flavor;
@@ -93,6 +94,7 @@ fn tenancy() -> OpenApiRouter<Server> {
         .routes(routes!(user::list, user::create))
         .routes(routes!(user::show, user::update, user::delete))
         .routes(routes!(user::set_password))
+        .routes(routes!(directory::show_directory))
         .routes(routes!(totp::offer_totp, totp::enable_totp, totp::disable_totp))
         .routes(routes!(user::set_grant, user::remove_grant))
 }

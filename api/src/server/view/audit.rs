@@ -36,6 +36,11 @@ pub(crate) fn audit_entry(state: &State, entry: &AuditEntry) -> v1::AuditEntry {
         address,
         what: match command {
             Command::RecordAccess(access) => looked(access, &on),
+            Command::ChangeDirectory(change) => {
+                let name = change.entry.as_ref().and_then(|entry| entry.unique_name());
+                let name = name.map(|name| format!(" ({})", name.escape_debug())).unwrap_or_default();
+                format!("{} Keystone {}{name}", verb(command), change.key)
+            }
             _ => format!("{} {on}", verb(command)),
         },
         subject: v1::Subject { kind: subject.kind().to_owned(), id: subject.id() },
@@ -142,6 +147,8 @@ fn verb(command: &Command) -> &'static str {
         Command::CancelTask(_) => "cancel task of",
         Command::ServeShare(_) => "place server of",
         Command::MoveRouterAddress(_) => "move router address of",
+        Command::ChangeDirectory(it) if it.entry.is_none() => "delete",
+        Command::ChangeDirectory(it) => it.version.map_or("create", |_| "change"),
         Command::RebootVm(_) => "reboot",
         Command::RegisterImage(_) => "create",
         Command::FillImage(_) => "upload",

@@ -7,6 +7,7 @@ pub mod app;
 pub mod audit;
 pub mod city;
 pub mod compute;
+pub mod directory;
 pub mod disk;
 pub mod egress;
 pub mod identity;
@@ -23,8 +24,8 @@ use std::net::IpAddr;
 use serde::{Deserialize, Serialize};
 
 pub use self::{
-    amend::*, api_token::*, app::*, audit::*, city::*, compute::*, disk::*, egress::*, identity::*, image::*,
-    node::*, residency::*, resource::*, session::*, trash::*, vm_snapshot::*,
+    amend::*, api_token::*, app::*, audit::*, city::*, compute::*, directory::*, disk::*, egress::*,
+    identity::*, image::*, node::*, residency::*, resource::*, session::*, trash::*, vm_snapshot::*,
 };
 use crate::{
     ApiTokenId, Level, NodeId, RequestId, Timestamp, UserId,
@@ -159,6 +160,7 @@ commands! {
         FillImage(Box<FillImage>) = 96,
         ChangeImage(ChangeImage) = 97,
         RetireImage(RetireImage) = 98,
+        ChangeDirectory(Box<ChangeDirectory>) = 100,
     }
 }
 

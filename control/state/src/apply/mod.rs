@@ -55,6 +55,7 @@ mod database;
 mod database_settings;
 mod delete_vm;
 mod department;
+mod directory;
 mod disk;
 mod egress;
 mod evacuate_vm;
@@ -247,7 +248,7 @@ fn effect(command: &Command) -> &dyn Effect {
         RestoreFromTrash PurgeFromTrash SetTrashRetention SetProtection SetDormant DeleteArchive
         CancelTask ServeShare MoveRouterAddress EndSession SetTotp;
         boxed:
-        RegisterImage FillImage
+        RegisterImage FillImage ChangeDirectory
         InitCity AdmitNode UpdateNode CreateImage CreateVm CreateResource ChangeResource
         SetDataRules RecordAccess AddDisk ChangeVm Amend CreateApiToken RequestJoin ChangeEgress
         RecordVmSnapshot ControlVm CreateArchive StepApp RunTask

@@ -3,6 +3,7 @@
 use scp_model::{
     EventKind, Kind, ProjectId, Rejection, ResourceKey, Subject, UserId,
     command::{CreateProject, DeleteProject, SetQuota},
+    directory::Target,
     resource::Resource,
     tenancy::Project,
 };
@@ -81,6 +82,7 @@ impl Effect for DeleteProject {
         drop_frame(change, self.id);
         take_roles_away(change.state, self.id);
         change.drop_api_tokens_for(self.id);
+        change.state.drop_entries_of(&Target::Project(self.id));
         change.state.derived.names.remove(&(scope, name));
         change.state.derived.usage.remove(&self.id);
         change.state.tenancy.projects.remove(&self.id);

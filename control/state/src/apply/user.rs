@@ -3,6 +3,7 @@
 use scp_model::{
     EventKind, ProjectId, Rejection, Subject,
     command::{CreateUser, DeleteUser, UpdateUser},
+    directory::Target,
     tenancy::{CityRole, User},
 };
 
@@ -101,6 +102,7 @@ impl Effect for DeleteUser {
         admin_remains(change.state, user, None)?;
         let name = user.name.clone();
         change.drop_api_tokens_of(self.id);
+        change.state.drop_entries_of(&Target::User(self.id));
         change.state.derived.names.remove(&(NameScope::Users, name));
         change.state.tenancy.users.remove(&self.id);
         change.event(subject, None, EventKind::UserDeleted);

@@ -8,6 +8,7 @@ use scp_model::{
     annotation::Annotations,
     app::status::AppStatus,
     database::{DatabaseStatus, Engine},
+    directory::{EntryKey, Registered},
     disk::Disk,
     flavor::Flavor,
     holding::{Held, Holding, PastHolding},
@@ -75,6 +76,7 @@ pub(super) enum Row {
     App(ResourceId, Box<AppStatus>),
     RouterNode(NodeId),
     Annotations(Subject, Box<Annotations>),
+    Directory(EntryKey, Box<Registered>),
 }
 
 /// The eviction of a VM, as the first level has it.
@@ -132,6 +134,7 @@ pub(super) enum RowOf<'a> {
     App(ResourceId, &'a AppStatus),
     RouterNode(NodeId),
     Annotations(Subject, &'a Annotations),
+    Directory(&'a EntryKey, &'a Registered),
 }
 
 /// What is there once.

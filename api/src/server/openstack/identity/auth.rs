@@ -6,13 +6,14 @@ use axum::{
     extract::{FromRequest, FromRequestParts, Request, State as Shared},
     http::StatusCode,
 };
-use scp_model::{ProjectId, Subject, Timestamp, UserId, tenancy::User};
+use scp_model::{ProjectId, Subject, Timestamp, UserId, directory::DEFAULT_DOMAIN, tenancy::User};
 use scp_state::State;
 use serde::Deserialize;
 
 use super::{
-    DEFAULT_PROJECT, Domain, tokens,
-    tokens::{APPLICATION_CREDENTIAL, PASSWORD, TOKEN, TOTP},
+    DEFAULT_PROJECT,
+    domains::{self, NamedDomain},
+    tokens::{self, APPLICATION_CREDENTIAL, LIFETIME_MS, PASSWORD, TOKEN, TOTP},
 };
 use crate::{
     server::{
@@ -26,9 +27,6 @@ use crate::{
     },
     v1::{self, Problem},
 };
-
-/// Keystone's default. Clients authenticate again by themselves.
-const LIFETIME_MS: u64 = 3600 * 1000;
 
 #[derive(Deserialize)]
 #[serde(deny_unknown_fields)]
@@ -58,7 +56,7 @@ struct OfUser {
 struct NamedUser {
     id: Option<String>,
     name: Option<String>,
-    domain: Option<Domain>,
+    domain: Option<NamedDomain>,
     #[serde(alias = "passcode")]
     password: Option<String>,
 }
@@ -82,8 +80,8 @@ struct ApplicationCredential {
 #[serde(rename_all = "snake_case", deny_unknown_fields)]
 enum RequestedScope {
     Unscoped,
-    Project { id: Option<String>, name: Option<String>, domain: Option<Domain> },
-    Domain(Domain),
+    Project { id: Option<String>, name: Option<String>, domain: Option<NamedDomain> },
+    Domain(NamedDomain),
     System { all: bool },
 }
 
@@ -158,6 +156,7 @@ async fn with_password<'a>(
 ) -> Result<Login<'a>> {
     let user = named.find(state);
     let is_same = |other: &NamedUser| other.find(state).map(|it| it.id) == user.map(|it| it.id);
+    let has_code = totp.is_some();
     let code = totp.filter(is_same).and_then(|totp| totp.password);
     let password = named.password.filter(|password| password.len() <= v1::PASSWORD_BYTES_MAX);
     let login = v1::TokenRequestWithCode {
@@ -172,6 +171,9 @@ async fn with_password<'a>(
         ),
         fault => fault,
     })?;
+    if has_code && user.totp.is_none() {
+        return Err(Fault::unauthorized("This user has no second factor. Remove the totp method."));
+    }
     let methods = if user.totp.is_some() { PASSWORD | TOTP } else { PASSWORD };
     let scoped = Scoped { methods, scope: default_scope(state, user.id), api_token: None };
     Ok(Login { user, claims: claims(server, state, user, None), scoped, is_confined: false })
@@ -221,6 +223,10 @@ fn default_scope(state: &State, user: UserId) -> TokenScope {
     project.and_then(|id| id.parse().ok()).map_or(TokenScope::None, TokenScope::Project)
 }
 
+fn is_in(state: &State, subject: Subject, domain: Option<&NamedDomain>) -> bool {
+    domain.is_none_or(|domain| domain.is(state, domains::of(state, subject)))
+}
+
 impl NamedUser {
     fn find<'a>(&self, state: &'a State) -> Option<&'a User> {
         let users = &state.tenancy.users;
@@ -232,7 +238,7 @@ impl NamedUser {
                 .or_else(|| users.values().find(|user| state.display_name(Subject::User(user.id)) == name)),
             (None, None) => None,
         };
-        user.filter(|_| self.domain.as_ref().is_none_or(Domain::is_default))
+        user.filter(|user| is_in(state, Subject::User(user.id), self.domain.as_ref()))
     }
 }
 
@@ -242,13 +248,17 @@ impl RequestedScope {
         let mut candidates = match self {
             Self::Unscoped => vec![TokenScope::None],
             Self::System { all } => all.then_some(TokenScope::System).into_iter().collect(),
-            Self::Domain(domain) => domain.is_default().then_some(TokenScope::Domain).into_iter().collect(),
-            Self::Project { domain: Some(domain), .. } if !domain.is_default() => Vec::new(),
-            Self::Project { id: Some(id), .. } => {
-                id.parse().ok().map(TokenScope::Project).into_iter().collect()
+            Self::Domain(domain) => {
+                domain.is(state, DEFAULT_DOMAIN).then_some(TokenScope::Domain).into_iter().collect()
             }
-            Self::Project { name, .. } => {
-                projects_named(state, &name.unwrap_or_default()).map(TokenScope::Project).collect()
+            Self::Project { id, name, domain } => {
+                let projects: Vec<ProjectId> = match id {
+                    Some(id) => id.parse().into_iter().collect(),
+                    None => projects_named(state, &name.unwrap_or_default()).collect(),
+                };
+                let inside =
+                    projects.into_iter().filter(|id| is_in(state, Subject::Project(*id), domain.as_ref()));
+                inside.map(TokenScope::Project).collect()
             }
         };
         candidates.retain(|scope| has_role(*scope));

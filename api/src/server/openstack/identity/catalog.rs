@@ -1,12 +1,15 @@
-//! The catalog, and the read-only domain, region, services and endpoints. Every URL is on the node that the client reached.
+//! The catalog: the platform's services, on the node that the client reached, and those that administrators registered.
 
-use scp_model::ProjectId;
+use reqwest::Url;
+use scp_model::{
+    ProjectId, UserId,
+    directory::{Endpoint, Entry, EntryKind, HOME_REGION, Service},
+};
+use scp_state::State;
 use serde_json::{Value, json};
 
-use super::{DOMAIN_ID, DOMAIN_NAME, links};
-use crate::server::openstack::{Fault, Id, Os, Query, Reply, hex, ok};
+use crate::server::openstack::{Fault, Os, Reply, Result, hex, ok};
 
-const REGION: &str = "RegionOne";
 const INTERFACES: [&str; 3] = ["public", "internal", "admin"];
 const PROJECT: &str = "%(project_id)s";
 
@@ -29,98 +32,90 @@ fn service_id(at: usize) -> String {
 fn endpoints_of(service: usize, url: &str) -> impl Iterator<Item = Value> {
     INTERFACES.iter().enumerate().map(move |(at, interface)| {
         let id = format!("{:032x}", ((service + 1) << 8) + at + 1);
-        json!({ "id": id, "interface": interface, "region": REGION, "region_id": REGION, "url": url })
+        json!({ "id": id, "interface": interface, "region": HOME_REGION, "region_id": HOME_REGION, "url": url })
     })
 }
 
-/// A token's catalog. Without a project, only Keystone accepts the token.
-pub(super) fn of(origin: &str, project: Option<ProjectId>) -> Value {
+/// A registered URL with its variables replaced. `None` if it has an unknown one, or needs a project and there is none.
+fn expanded(url: &str, user: UserId, project: Option<ProjectId>) -> Option<String> {
+    let project = project.map(|project| project.0);
+    let mut url = url.replace("$(", "%(");
+    for (name, id) in [("user_id", Some(user.0)), ("project_id", project), ("tenant_id", project)] {
+        if let Some(id) = id {
+            url = url.replace(&format!("%({name})s"), &hex(id));
+        }
+    }
+    (!url.contains("%(")).then_some(url)
+}
+
+/// A token's catalog. Without a project, Keystone is the only one of the platform's services that accepts the token.
+pub(super) fn of(state: &State, origin: &str, user: UserId, project: Option<ProjectId>) -> Value {
     let usable = SERVICES.iter().enumerate().take(if project.is_some() { SERVICES.len() } else { 1 });
-    let entries = usable.map(|(at, (kind, name, path))| {
+    let own = usable.map(|(at, (kind, name, path))| {
         let url = format!("{origin}{}", path.replace(PROJECT, &hex(project.unwrap_or_default().0)));
         let endpoints: Vec<_> = endpoints_of(at, &url).collect();
         json!({ "id": service_id(at), "type": kind, "name": name, "endpoints": endpoints })
     });
-    entries.collect()
+    let registered = state.entries(EntryKind::Service).filter_map(|(service, entry)| {
+        let Entry::Service(Service { r#type: kind, name, enabled: true, .. }) = entry else { return None };
+        let endpoints = state.entries(EntryKind::Endpoint).filter_map(|(id, entry)| match entry {
+            Entry::Endpoint(it) if it.enabled && it.service_id == service => {
+                let (url, region) = (expanded(&it.url, user, project)?, &it.region_id);
+                Some(json!({ "id": id, "interface": it.interface, "region": region, "region_id": region, "url": url }))
+            }
+            _ => None,
+        });
+        let (name, endpoints) = (name.as_deref().unwrap_or_default(), endpoints.collect::<Value>());
+        Some(json!({ "id": service, "type": kind, "name": name, "endpoints": endpoints }))
+    });
+    own.chain(registered).collect()
 }
 
 pub(super) async fn show(os: Os) -> Reply {
     let links = json!({ "self": os.url(os.uri.path()), "next": null, "previous": null });
-    ok(&json!({ "catalog": of(&os.origin, super::token_project(&os)), "links": links }))
+    ok(&json!({ "catalog": of(&os.state, &os.origin, os.user, super::token_project(&os)), "links": links }))
 }
 
-/// A collection that cannot be changed.
-#[derive(Clone, Copy)]
-pub(super) struct Fixed {
-    pub(super) plural: &'static str,
-    pub(super) singular: &'static str,
-    pub(super) filters: &'static [&'static str],
-    pub(super) views: fn(&Os) -> Vec<Value>,
+pub(super) fn own_services() -> Vec<Value> {
+    let services = SERVICES.iter().enumerate().map(|(at, (kind, name, _))| {
+        json!({ "id": service_id(at), "type": kind, "name": name, "description": "", "enabled": true })
+    });
+    services.collect()
 }
 
-impl Fixed {
-    fn linked(&self, os: &Os) -> Vec<Value> {
-        let mut views = (self.views)(os);
-        for view in &mut views {
-            view["links"] = links(os, self.plural, view["id"].as_str().unwrap_or_default());
+pub(super) fn own_endpoints(origin: &str) -> Vec<Value> {
+    let mut views = Vec::new();
+    for (at, (_, _, path)) in SERVICES.iter().enumerate() {
+        for mut view in endpoints_of(at, &format!("{origin}{path}")) {
+            (view["service_id"], view["enabled"]) = (service_id(at).into(), true.into());
+            views.push(view);
         }
-        views
     }
+    views
+}
 
-    pub(super) fn list(&self, os: &Os, query: Query) -> Reply {
-        os.list(self.plural, query, self.linked(os), self.filters)
-    }
-
-    pub(super) fn show(&self, os: &Os, id: &Id) -> Reply {
-        let view = self.linked(os).into_iter().find(|view| view["id"] == id.0.as_str());
-        ok(&json!({ (self.singular): view.ok_or_else(|| Fault::not_found(self.singular, &id.0))? }))
+/// Clients choose a service by its type, so a second one of a type could take the place of the platform's.
+pub(super) fn check_service(service: &Service) -> Result<()> {
+    match service.r#type.trim() {
+        "" => Err(Fault::bad_request("Invalid input for type: the service needs one.")),
+        kind if SERVICES.iter().any(|own| own.0 == kind) => {
+            Err(Fault::conflict(format!("The platform itself has the service of the type {kind}.")))
+        }
+        _ => Ok(()),
     }
 }
 
-pub(super) const DOMAINS: Fixed = Fixed {
-    plural: "domains",
-    singular: "domain",
-    filters: &["name", "enabled"],
-    views: |os| {
-        let city = os.state.city.as_ref().map(|city| city.name.as_str());
-        let (tags, options) = (json!([]), json!({}));
-        vec![json!({
-            "id": DOMAIN_ID, "name": DOMAIN_NAME, "description": city, "enabled": true, "tags": tags, "options": options,
-        })]
-    },
-};
-
-pub(super) const REGIONS: Fixed = Fixed {
-    plural: "regions",
-    singular: "region",
-    filters: &["parent_region_id"],
-    views: |_| vec![json!({ "id": REGION, "description": "", "parent_region_id": null })],
-};
-
-pub(super) const SERVICE_LIST: Fixed = Fixed {
-    plural: "services",
-    singular: "service",
-    filters: &["type", "name"],
-    views: |_| {
-        let services = SERVICES.iter().enumerate().map(|(at, (kind, name, _))| {
-            json!({ "id": service_id(at), "type": kind, "name": name, "description": "", "enabled": true })
-        });
-        services.collect()
-    },
-};
-
-pub(super) const ENDPOINTS: Fixed = Fixed {
-    plural: "endpoints",
-    singular: "endpoint",
-    filters: &["service_id", "interface", "region_id"],
-    views: |os| {
-        let mut views = Vec::new();
-        for (at, (_, _, path)) in SERVICES.iter().enumerate() {
-            for mut view in endpoints_of(at, &os.url(path)) {
-                (view["service_id"], view["enabled"]) = (service_id(at).into(), true.into());
-                views.push(view);
-            }
-        }
-        views
-    },
-};
+pub(super) fn check_endpoint(endpoint: &Endpoint) -> Result<()> {
+    if (0..SERVICES.len()).any(|at| service_id(at) == endpoint.service_id) {
+        return Err(Fault::forbidden("The endpoints of the platform's own services are immutable."));
+    }
+    if !INTERFACES.contains(&endpoint.interface.as_str()) {
+        return Err(Fault::bad_request("Invalid input for interface: expected public, internal or admin."));
+    }
+    match expanded(&endpoint.url, UserId::default(), Some(ProjectId::default())) {
+        Some(url) if Url::parse(&url).is_ok() => Ok(()),
+        _ => Err(Fault::bad_request(
+            "Invalid input for url: expected a URL whose only variables are %(project_id)s and %(user_id)s.",
+        )),
+    }
+}

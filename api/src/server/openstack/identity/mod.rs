@@ -1,12 +1,16 @@
-//! Keystone v3: tokens, the catalog, projects, users, roles and application credentials.
+//! Keystone v3: tokens, the catalog, projects, users, roles, application credentials and the directory.
 //!
-//! A city is one domain and one region. A token is signed and has a [scope](crate::server::token_scope); it is not stored.
+//! A token is signed and has a [scope](crate::server::token_scope); it is not stored.
 
 mod auth;
 mod catalog;
 mod credentials;
+mod directory;
+mod domains;
+mod groups;
 mod projects;
 mod roles;
+mod s3;
 mod tokens;
 mod users;
 
@@ -16,20 +20,19 @@ use axum::{
 };
 use scp_model::{ProjectId, Subject};
 use scp_state::State;
-use serde::Deserialize;
 use serde_json::{Map, Value, json};
 use uuid::Uuid;
 
-use super::{Cloud, Fault, Id, Os, Query, Result, hex};
+use super::{Cloud, Fault, Os, Query, Result, hex};
 use crate::server::problem::shown;
 
-const DOMAIN_ID: &str = "default";
-const DOMAIN_NAME: &str = "Default";
 /// The attribute of a user that gives the scope of a login without one.
 const DEFAULT_PROJECT: &str = "default_project_id";
 
 pub(super) fn routes() -> Router<Cloud> {
-    let mut router = Router::new()
+    let membership = get(groups::membership).put(groups::membership).delete(groups::membership);
+    let of_group = get(groups::assignment).put(groups::assignment).delete(groups::assignment);
+    let mut router = directory::routes()
         .route("/auth/tokens", post(auth::issue).get(tokens::validate).delete(tokens::revoke))
         .route("/auth/catalog", get(catalog::show))
         .route("/auth/projects", get(projects::list_own))
@@ -44,7 +47,12 @@ pub(super) fn routes() -> Router<Cloud> {
             "/users/{id}/application_credentials/{credential}",
             get(credentials::show).delete(credentials::delete),
         )
-        .route("/roles", post(roles::create))
+        .route("/users/{id}/groups", get(groups::list_of_user))
+        .route("/groups/{group}/users", get(groups::list_members))
+        .route("/groups/{group}/users/{user}", membership)
+        .route("/projects/{id}/groups/{group}/roles", get(groups::list_roles))
+        .route("/projects/{id}/groups/{group}/roles/{role}", of_group)
+        .route("/s3tokens", post(s3::validate))
         .route("/role_assignments", get(roles::list_assignments));
     for target in ["/projects/{id}", "/domains/{domain}", "/system"] {
         let one = get(roles::assignment).put(roles::assignment).delete(roles::assignment);
@@ -52,38 +60,13 @@ pub(super) fn routes() -> Router<Cloud> {
             .route(&format!("{target}/users/{{user}}/roles"), get(roles::list_of_user))
             .route(&format!("{target}/users/{{user}}/roles/{{role}}"), one);
     }
-    for fixed in [catalog::DOMAINS, catalog::REGIONS, catalog::SERVICE_LIST, catalog::ENDPOINTS, roles::ROLES]
-    {
-        let list = get(move |os: Os, query: Query| async move { fixed.list(&os, query) });
-        let show = get(move |os: Os, id: Id| async move { fixed.show(&os, &id) });
-        router = router
-            .route(&format!("/{}", fixed.plural), list)
-            .route(&format!("/{}/{{{}}}", fixed.plural, fixed.singular), show);
-    }
     router
-}
-
-/// A domain in a login.
-#[derive(Deserialize)]
-#[serde(deny_unknown_fields)]
-struct Domain {
-    id: Option<String>,
-    name: Option<String>,
-}
-
-impl Domain {
-    fn is_default(&self) -> bool {
-        self.id.iter().chain(&self.name).all(|text| text.eq_ignore_ascii_case(DOMAIN_ID))
-    }
-}
-
-fn domain_reference() -> Value {
-    json!({ "id": DOMAIN_ID, "name": DOMAIN_NAME })
 }
 
 /// A user or project inside another object.
 fn reference(state: &State, subject: Subject, id: Uuid) -> Value {
-    json!({ "id": hex(id), "name": state.display_name(subject), "domain": domain_reference() })
+    let domain = domains::reference(state, domains::of(state, subject));
+    json!({ "id": hex(id), "name": state.display_name(subject), "domain": domain })
 }
 
 fn links(os: &Os, collection: &str, id: &str) -> Value {
@@ -94,13 +77,11 @@ fn token_project(os: &Os) -> Option<ProjectId> {
     Some(os.project).filter(|project| !project.0.is_nil())
 }
 
-fn check_domain(id: Option<&str>) -> Result<()> {
-    id.filter(|id| *id != DOMAIN_ID).map_or(Ok(()), |id| Err(Fault::not_found("Domain", id)))
-}
-
 /// Clients repeat the domain when they look up one object.
-fn finish_lookup(mut query: Query) -> Result<()> {
-    check_domain(query.take("domain_id").as_deref())?;
+fn finish_lookup(mut query: Query, view: &Value) -> Result<()> {
+    if query.take("domain_id").is_some_and(|domain| view["domain_id"] != domain) {
+        return Err(Fault::new(404, "The object is not in this domain."));
+    }
     query.finish()
 }
 

@@ -1,12 +1,14 @@
-//! Projects. Their departments are not shown: all projects are in the one domain.
+//! Projects. Their departments are not shown.
 
 use axum::http::StatusCode;
-use scp_model::{ProjectId, Subject, annotation::AnnotationChange, tenancy::Project};
+use scp_model::{
+    ProjectId, Subject, annotation::AnnotationChange, directory::DEFAULT_DOMAIN, tenancy::Project,
+};
 use scp_state::NameScope;
 use serde::Deserialize;
 use serde_json::{Map, Value, json};
 
-use super::{DOMAIN_ID, check_domain, check_name, check_no_options, links, users};
+use super::{check_name, check_no_options, domains, links, users};
 use crate::server::{
     Action, Identity, Scope,
     openstack::{Envelope, Fault, Id, Os, Query, Reply, Result, V1, created, empty, hex, ok},
@@ -28,10 +30,10 @@ struct ProjectBody {
 }
 
 impl ProjectBody {
-    fn annotations(&self) -> Result<AnnotationChange> {
-        check_domain(self.domain_id.as_deref())?;
+    fn annotations(&self, domain: &str) -> Result<AnnotationChange> {
+        domains::check_unchanged(self.domain_id.as_deref(), domain)?;
         check_no_options(self.options.as_ref())?;
-        if self.parent_id.as_ref().is_some_and(|parent| parent != DOMAIN_ID) || self.is_domain == Some(true) {
+        if self.parent_id.as_ref().is_some_and(|parent| parent != domain) || self.is_domain == Some(true) {
             return Err(Fault::unsupported("A hierarchy of projects"));
         }
         if self.enabled == Some(false) {
@@ -47,15 +49,15 @@ impl ProjectBody {
 
 fn view(os: &Os, project: &Project) -> Value {
     let (subject, id) = (Subject::Project(project.id), hex(project.id.0));
-    let annotations = os.state.annotations(subject);
+    let (annotations, domain) = (os.state.annotations(subject), domains::of(&os.state, subject));
     json!({
         "links": links(os, "projects", &id),
         "id": id,
         "name": os.state.display_name(subject),
         "description": annotations.description,
         "tags": annotations.tags,
-        "domain_id": DOMAIN_ID,
-        "parent_id": DOMAIN_ID,
+        "domain_id": domain,
+        "parent_id": domain,
         "enabled": true,
         "is_domain": false,
         "options": {},
@@ -99,24 +101,30 @@ pub(super) async fn list_of_user(os: Os, Id(user): Id, query: Query) -> Reply {
         false => users::find(&os, &user)?,
     };
     let is_admin = users::is_admin(user);
-    let has_role =
-        |it: &&Project| (is_admin || user.grants.contains_key(&it.id)) && only.is_none_or(|id| id == it.id);
+    let extra: Vec<_> = os.state.assignments_of(user.id).map(|it| it.project_id).collect();
+    let has_role = |it: &&Project| {
+        (is_admin || user.grants.contains_key(&it.id) || extra.contains(&it.id))
+            && only.is_none_or(|id| id == it.id)
+    };
     let views =
         os.state.tenancy.projects.values().filter(has_role).map(|project| view(&os, project)).collect();
     os.list("projects", query, views, FILTERS)
 }
 
 pub(super) async fn show(os: Os, Id(id): Id, query: Query) -> Reply {
-    let project = find(&os, &id)?;
-    super::finish_lookup(query)?;
-    ok(&json!({ "project": view(&os, project) }))
+    let view = view(&os, find(&os, &id)?);
+    super::finish_lookup(query, &view)?;
+    ok(&json!({ "project": view }))
 }
 
 /// The new project is in the department of the token's project, or else in the only department.
 pub(super) async fn create(mut os: Os, body: Envelope) -> Reply {
     os.may(Action::ProjectManage, Scope::City)?;
     let body: ProjectBody = body.open("project")?;
-    let (annotations, name) = (body.annotations()?, body.name.unwrap_or_default());
+    let domain = body.domain_id.as_deref();
+    let annotations =
+        domains::joined(&os.state, domain, body.annotations(domain.unwrap_or(DEFAULT_DOMAIN))?)?;
+    let name = body.name.unwrap_or_default();
     let tenancy = &os.state.tenancy;
     let only = tenancy.departments.keys().next().copied().filter(|_| tenancy.departments.len() == 1);
     let department = tenancy.projects.get(&os.project).map(|project| project.department).or(only);
@@ -140,7 +148,8 @@ pub(super) async fn update(mut os: Os, Id(id): Id, body: Envelope) -> Reply {
     let project = find(&os, &id)?.id;
     let body: ProjectBody = body.open("project")?;
     body.name.iter().try_for_each(|name| check_unique(&os, name, Some(project)))?;
-    let annotations = body.annotations()?.display_name(body.name);
+    let annotations =
+        body.annotations(domains::of(&os.state, Subject::Project(project)))?.display_name(body.name);
     os.annotate(Subject::Project(project), annotations).await?;
     ok(&json!({ "project": view(&os, find(&os, &id)?) }))
 }

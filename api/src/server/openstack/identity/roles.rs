@@ -1,6 +1,7 @@
-//! The four fixed roles, and their assignments.
+//! The platform's four roles, and their assignments. Those of the directory's roles are in [`groups`].
 //!
 //! A user has one role in a project, which includes the lower ones. `admin` is the city role, wherever it is assigned.
+//! `reader` on the system or the default domain is the city role auditor.
 
 use axum::{
     extract::Path,
@@ -8,16 +9,17 @@ use axum::{
 };
 use scp_model::{
     ProjectId, Subject,
-    tenancy::{ProjectRole, User},
+    directory::{self, DEFAULT_DOMAIN, Holder},
+    tenancy::{CityRole, ProjectRole, User},
 };
 use serde::Deserialize;
 use serde_json::{Value, json};
 
-use super::{catalog::Fixed, check_domain, domain_reference, projects, reference, users};
+use super::{domains, groups, projects, reference, users};
 use crate::{
     server::{
         Action, Identity, Scope, authorize,
-        openstack::{Envelope, Fault, Os, Query, Reply, Result, V1, empty},
+        openstack::{Fault, Os, Query, Reply, Result, V1, empty},
         view,
     },
     v1,
@@ -47,11 +49,15 @@ impl Role {
         format!("{:032x}", self as u8)
     }
 
+    pub(super) fn by_id(id: &str) -> Option<Self> {
+        Self::ALL.into_iter().find(|role| role.id() == id)
+    }
+
     pub(super) fn reference(self) -> Value {
         json!({ "id": self.id(), "name": self.name() })
     }
 
-    fn view(self) -> Value {
+    pub(super) fn view(self) -> Value {
         json!({ "id": self.id(), "name": self.name(), "domain_id": null, "description": null, "options": {} })
     }
 
@@ -79,7 +85,8 @@ impl Role {
     /// A user's role in a project, or in the city.
     fn assigned(user: &User, project: Option<ProjectId>) -> Option<Self> {
         let admin = users::is_admin(user).then_some(Self::Admin);
-        let Some(project) = project else { return admin };
+        let auditor = user.city_roles.contains(&CityRole::Auditor).then_some(Self::Reader);
+        let Some(project) = project else { return admin.or(auditor) };
         let granted = match user.grants.get(&project)? {
             ProjectRole::Reader => Self::Reader,
             ProjectRole::Member => Self::Member,
@@ -92,24 +99,6 @@ impl Role {
     fn shown(os: &Os, user: &User, project: Option<ProjectId>) -> Option<Self> {
         let most = if os.allowed(Action::UserRead, Scope::City) { Self::Admin } else { Self::Manager };
         Self::assigned(user, project).map(|role| role.min(most))
-    }
-}
-
-pub(super) const ROLES: Fixed = Fixed {
-    plural: "roles",
-    singular: "role",
-    filters: &["name", "domain_id"],
-    views: |_| Role::ALL.map(Role::view).into(),
-};
-
-pub(super) async fn create(os: Os, body: Envelope) -> Reply {
-    os.may(Action::UserManage, Scope::City)?;
-    let role: Value = body.open("role")?;
-    match Role::ALL.iter().find(|known| role["name"] == known.name()) {
-        Some(known) => Err(Fault::conflict(format!("The role {} exists.", known.name()))),
-        None => {
-            Err(Fault::forbidden("The roles of this cloud are fixed: reader, member, manager and admin."))
-        }
     }
 }
 
@@ -131,43 +120,68 @@ impl Assignment {
             Some(project) => os.may(Action::GrantManage, Scope::Project(project))?,
             None => os.may(Action::UserManage, Scope::City)?,
         }
-        check_domain(self.domain.as_deref())?;
+        if let Some(domain) = self.domain.as_deref().filter(|domain| *domain != DEFAULT_DOMAIN) {
+            domains::check_exists(&os.state, domain)?;
+            return Err(Fault::forbidden(
+                "Only the default domain has roles. Assign the role in each project.",
+            ));
+        }
         Ok((users::by_id(os, &self.user)?, project))
     }
 }
 
 pub(super) async fn list_of_user(os: Os, Path(path): Path<Assignment>, query: Query) -> Reply {
     let (user, project) = path.target(&os)?;
-    os.list("roles", query, Role::shown(&os, user, project).map(Role::view).into_iter().collect(), &[])
+    let extra =
+        project.into_iter().flat_map(|project| groups::roles_of(&os, project, &Holder::User(user.id)));
+    let views = Role::shown(&os, user, project).map(Role::view).into_iter().chain(extra);
+    os.list("roles", query, views.collect(), &[])
 }
 
 /// Checks, makes or removes one assignment.
 pub(super) async fn assignment(mut os: Os, method: Method, Path(path): Path<Assignment>) -> Reply {
     let (user, project) = path.target(&os)?;
-    let text = path.role.as_deref().unwrap_or_default();
-    let role =
-        Role::ALL.into_iter().find(|role| role.id() == text).ok_or_else(|| Fault::not_found("Role", text))?;
-    if role == Role::Admin {
-        os.may(Action::UserManage, Scope::City)?;
-    }
-    let (id, assigned) = (user.id, Role::assigned(user, project));
-    let missing = || Fault::new(404, format!("The user is not assigned the role {} there.", role.name()));
-    let mut city_roles = view::grants(user).0;
-    city_roles.retain(|role| *role != v1::CityRole::Admin);
-    let grant = project.map(|project| format!("/v1/users/{id}/grants/{project}"));
-    match method {
-        Method::PUT if project.is_none() && role != Role::Admin => {
-            return Err(Fault::unsupported("A role other than admin on the domain or the system"));
+    let (id, role_id) = (user.id, path.role.clone().unwrap_or_default());
+    let unsupported = || Fault::unsupported("A role other than admin and reader on the domain or the system");
+    let role = match (Role::by_id(&role_id), project) {
+        (Some(role), _) => role,
+        (None, Some(project_id)) => {
+            let assignment = directory::Assignment { project_id, holder: Holder::User(id), role_id };
+            return groups::assign(os, &method, assignment).await;
         }
-        Method::PUT => city_roles.push(v1::CityRole::Admin),
-        Method::DELETE if assigned == Some(role) => {}
+        (None, None) => return Err(unsupported()),
+    };
+    let city_role = match (role, project) {
+        (Role::Admin, _) => Some(v1::CityRole::Admin),
+        (Role::Reader, None) => Some(v1::CityRole::Auditor),
+        _ => None,
+    };
+    city_role.map_or(Ok(()), |_| os.may(Action::UserManage, Scope::City))?;
+    let assigned = Role::shown(&os, user, project);
+    let is_held = match project {
+        Some(_) => assigned == Some(role),
+        None => city_role.is_some_and(|it| view::grants(user).0.contains(&it)),
+    };
+    match method {
+        Method::PUT if project.is_none() && city_role.is_none() => return Err(unsupported()),
+        Method::PUT => {}
+        Method::DELETE if is_held => {}
         Method::GET | Method::HEAD if assigned >= Some(role) => return empty(StatusCode::NO_CONTENT),
-        _ => return Err(missing()),
+        _ => {
+            return Err(Fault::new(404, format!("The user is not assigned the role {} there.", role.name())));
+        }
     }
-    if role == Role::Admin {
-        os.run(V1::patch(format!("/v1/users/{id}"), &json!({ "city_roles": city_roles }))).await?;
+    if let Some(city_role) = city_role {
+        os.change(|os| {
+            let mut roles = view::grants(users::by_id(os, &path.user)?).0;
+            roles.retain(|role| *role != city_role);
+            roles.extend((method == Method::PUT).then_some(city_role));
+            let request = V1::patch(format!("/v1/users/{id}"), &json!({ "city_roles": roles }));
+            Ok(request.if_match(os.state.tag(Subject::User(id))))
+        })
+        .await?;
     }
-    if let Some(grant) = grant {
+    if let Some(grant) = project.map(|project| format!("/v1/users/{id}/grants/{project}")) {
         os.change(|os| {
             let highest =
                 Role::assigned(users::by_id(os, &path.user)?, project).map_or(role, |held| held.max(role));
@@ -192,6 +206,7 @@ pub(super) async fn list_assignments(os: Os, mut query: Query) -> Reply {
     query.flag("include_names")?;
     let filters = [
         ("user.id", "/user/id"),
+        ("group.id", "/group/id"),
         ("role.id", "/role/id"),
         ("scope.project.id", "/scope/project/id"),
         ("scope.domain.id", "/scope/domain/id"),
@@ -203,7 +218,8 @@ pub(super) async fn list_assignments(os: Os, mut query: Query) -> Reply {
         let project = |id: &ProjectId| {
             (Some(*id), json!({ "project": reference(&os.state, Subject::Project(*id), id.0) }))
         };
-        let city = [json!({ "system": { "all": true } }), json!({ "domain": domain_reference() })];
+        let domain = domains::reference(&os.state, DEFAULT_DOMAIN);
+        let city = [json!({ "system": { "all": true } }), json!({ "domain": domain })];
         let scopes = user.grants.keys().map(project).chain(city.map(|scope| (None, scope)));
         for (project, scope) in scopes.filter(|(project, _)| sees_all || *project == Some(os.project)) {
             let assigned = Role::shown(&os, user, project);
@@ -213,6 +229,11 @@ pub(super) async fn list_assignments(os: Os, mut query: Query) -> Reply {
             let user = reference(&os.state, Subject::User(user.id), user.id.0);
             views.extend(roles.map(|role| json!({ "role": role.reference(), "user": user, "scope": scope })));
         }
+    }
+    for it in os.state.assignments().filter(|_| sees_all) {
+        let holders =
+            if is_effective { groups::users_of(&os.state, &it.holder) } else { vec![it.holder.clone()] };
+        views.extend(holders.iter().map(|holder| groups::assignment_view(&os.state, it, holder)));
     }
     views.retain(|view| {
         let has =

@@ -2,11 +2,14 @@
 
 use axum::http::{HeaderMap, HeaderValue, StatusCode};
 use data_encoding::BASE64URL_NOPAD;
-use scp_model::{Actor, SessionId, Subject, command::EndSession};
-use scp_state::State;
+use scp_model::{Actor, SessionId, Subject, command::EndSession, directory::DEFAULT_DOMAIN};
+use scp_state::{
+    State,
+    limits::{ENDED_SESSION_MARGIN_MS, ENDED_SESSIONS_MAX},
+};
 use serde_json::{Value, json};
 
-use super::{catalog, domain_reference, reference, roles::Role};
+use super::{catalog, domains, groups, reference, roles::Role};
 use crate::{
     server::{
         Action, Claims, Identity, Scope, Server, authorize,
@@ -20,16 +23,20 @@ use crate::{
 };
 
 const SUBJECT_TOKEN: &str = "x-subject-token";
+/// Keystone's default. Clients authenticate again by themselves.
+pub(super) const LIFETIME_MS: u64 = 3600 * 1000;
 
 pub(super) const PASSWORD: u8 = 1;
 pub(super) const TOTP: u8 = 2;
 pub(super) const TOKEN: u8 = 4;
 pub(super) const APPLICATION_CREDENTIAL: u8 = 8;
-const METHODS: [(u8, &str); 4] = [
+pub(super) const EC2: u8 = 16;
+const METHODS: [(u8, &str); 5] = [
     (PASSWORD, "password"),
     (TOTP, "totp"),
     (TOKEN, "token"),
     (APPLICATION_CREDENTIAL, "application_credential"),
+    (EC2, "ec2credential"),
 ];
 
 /// The origin for the catalog's URLs, unless the request wants no catalog.
@@ -67,13 +74,15 @@ pub(super) fn view(
             token["is_domain"] = false.into();
             ("project", reference(state, Subject::Project(id), id.0), Scope::Project(id), Some(id))
         }
-        TokenScope::Domain => ("domain", domain_reference(), Scope::City, None),
+        TokenScope::Domain => ("domain", domains::reference(state, DEFAULT_DOMAIN), Scope::City, None),
         TokenScope::System => ("system", json!({ "all": true }), Scope::City, None),
     };
     token[key] = target;
-    token["roles"] = Role::effective(identity, scope).map(Role::reference).collect();
+    let extra =
+        scoped.extra_roles(claims.user, state).into_iter().map(|id| groups::role_reference(state, id));
+    token["roles"] = Role::effective(identity, scope).map(Role::reference).chain(extra).collect();
     if let Some(origin) = catalog_origin {
-        token["catalog"] = catalog::of(origin, project);
+        token["catalog"] = catalog::of(state, origin, claims.user, project);
     }
     json!({ "token": token })
 }
@@ -112,8 +121,27 @@ pub(super) async fn validate(os: Os, query: Query, headers: HeaderMap) -> Reply 
     with_token(StatusCode::OK, text, &view(&os.state, &claims, scoped, &identity, catalog))
 }
 
-pub(super) async fn revoke(os: Os, headers: HeaderMap) -> Reply {
+/// A full record of logouts ends all logins of its user. An API token, which may be limited to reading, must not cause that.
+fn check_room_for_logout(os: &Os, claims: &Claims) -> Result<()> {
+    let ended =
+        os.state.tenancy.users.get(&claims.user).into_iter().flat_map(|it| it.ended_sessions.values());
+    let on_record = ended.filter(|end| os.cluster().now().since_ms(**end) < ENDED_SESSION_MARGIN_MS);
+    match on_record.count() < ENDED_SESSIONS_MAX / 2 {
+        true => Ok(()),
+        false => Err(Fault::forbidden(
+            "The user has revoked too many tokens recently. Let this one expire, or delete its application credential.",
+        )),
+    }
+}
+
+pub(super) async fn revoke(mut os: Os, headers: HeaderMap) -> Reply {
     let (_, claims, ..) = subject(&os, &headers, Action::TokensRevoke)?;
+    let (server, is_program) = (os.server.clone(), os.identity.api_token().is_some());
+    let _turn = if is_program { Some(server.shared.logouts.of_programs.lock().await) } else { None };
+    if is_program {
+        os.refresh().await?;
+        check_room_for_logout(&os, &claims)?;
+    }
     let end = EndSession { user: claims.user, session: SessionId(claims.id), expires_at: claims.expires_at };
     // The state accepts no change to a user from an API token that is limited to a project.
     let actor = match os.actor() {

@@ -11,7 +11,7 @@ use scp_state::NameScope;
 use serde::Deserialize;
 use serde_json::{Map, Value, json};
 
-use super::{DEFAULT_PROJECT, DOMAIN_ID, check_domain, check_name, check_no_options, links, projects};
+use super::{DEFAULT_PROJECT, check_name, check_no_options, domains, links, projects};
 use crate::{
     server::{
         Action, Code, Scope,
@@ -21,6 +21,8 @@ use crate::{
 };
 
 const EMAIL: &str = "email";
+/// Text that Keystone stores and does not interpret.
+const PROJECT_ID: &str = "project_id";
 
 #[derive(Deserialize)]
 #[serde(deny_unknown_fields)]
@@ -31,20 +33,22 @@ struct UserBody {
     description: Option<String>,
     email: Option<String>,
     default_project_id: Option<String>,
+    project_id: Option<String>,
     domain_id: Option<String>,
     options: Option<Map<String, Value>>,
 }
 
 impl UserBody {
     fn annotations(&self, os: &Os) -> Result<AnnotationChange> {
-        check_domain(self.domain_id.as_deref())?;
         check_no_options(self.options.as_ref())?;
         self.email.iter().try_for_each(|email| input::check_length(EMAIL, email))?;
+        self.project_id.iter().try_for_each(|text| input::check_length(PROJECT_ID, text))?;
         let password = self.password.as_deref().map_or(Ok(()), v1::password_is_acceptable);
         password.map_err(|why| Problem::invalid_field("password", why))?;
         let change = AnnotationChange::default()
             .description(self.description.clone())
-            .attribute(EMAIL, self.email.clone());
+            .attribute(EMAIL, self.email.clone())
+            .attribute(PROJECT_ID, self.project_id.clone());
         Ok(match self.default_project_id.as_deref() {
             None => change,
             Some("") => change.remove_attribute(DEFAULT_PROJECT),
@@ -65,12 +69,12 @@ fn view(os: &Os, user: &User) -> Value {
         "id": id,
         "name": os.state.display_name(subject),
         "description": annotations.description,
-        "domain_id": DOMAIN_ID,
+        "domain_id": domains::of(&os.state, subject),
         "enabled": user.enabled,
         "password_expires_at": null,
         "options": {},
     });
-    for key in [EMAIL, DEFAULT_PROJECT] {
+    for key in [EMAIL, PROJECT_ID, DEFAULT_PROJECT] {
         if let Some(value) = annotations.attribute(key) {
             view[key] = value.into();
         }
@@ -91,20 +95,26 @@ pub(super) fn find<'a>(os: &'a Os, id: &str) -> Result<&'a User> {
 
 pub(super) async fn list(os: Os, query: Query) -> Reply {
     os.may(Action::UserRead, Scope::City)?;
-    let views = os.state.tenancy.users.values().map(|user| view(&os, user)).collect();
-    os.list("users", query, views, &["name", "domain_id", "enabled"])
+    list_some(&os, query, |_| true)
+}
+
+/// Without a permission check.
+pub(super) fn list_some(os: &Os, query: Query, keep: impl Fn(UserId) -> bool) -> Reply {
+    let users = os.state.tenancy.users.values().filter(|user| keep(user.id));
+    os.list("users", query, users.map(|user| view(os, user)).collect(), &["name", "domain_id", "enabled"])
 }
 
 pub(super) async fn show(os: Os, Id(id): Id, query: Query) -> Reply {
-    let user = find(&os, &id)?;
-    super::finish_lookup(query)?;
-    ok(&json!({ "user": view(&os, user) }))
+    let view = view(&os, find(&os, &id)?);
+    super::finish_lookup(query, &view)?;
+    ok(&json!({ "user": view }))
 }
 
 pub(super) async fn create(mut os: Os, body: Envelope) -> Reply {
     os.may(Action::UserManage, Scope::City)?;
     let body: UserBody = body.open("user")?;
-    let (annotations, name) = (body.annotations(&os)?, body.name.unwrap_or_default());
+    let annotations = domains::joined(&os.state, body.domain_id.as_deref(), body.annotations(&os)?)?;
+    let name = body.name.unwrap_or_default();
     // A user without a password cannot log in until one is set.
     let password = body.password.unwrap_or_else(|| HEXLOWER.encode(&rand::random::<[u8; 32]>()));
     let id = os
@@ -129,11 +139,14 @@ pub(super) async fn update(mut os: Os, Id(id): Id, body: Envelope) -> Reply {
     if body.name.as_ref().is_some_and(|name| name != os.state.display_name(Subject::User(user))) {
         return Err(Fault::unsupported("Renaming a user"));
     }
+    domains::check_unchanged(body.domain_id.as_deref(), domains::of(&os.state, Subject::User(user)))?;
     let annotations = body.annotations(&os)?;
     if let Some(password) = body.password {
         os.run(V1::put(format!("/v1/users/{user}/password"), &json!({ "password": password }))).await?;
     }
-    let change = V1::patch(format!("/v1/users/{user}"), &json!({ "enabled": body.enabled }));
+    // As in Keystone, tokens and application credentials do not return when the user is enabled again.
+    let change = json!({ "enabled": body.enabled, "revoke_tokens": body.enabled == Some(false) });
+    let change = V1::patch(format!("/v1/users/{user}"), &change);
     os.run(change.annotations(annotations)).await?;
     ok(&json!({ "user": view(&os, by_id(&os, &id)?) }))
 }

@@ -48,7 +48,7 @@ names! { command_name, COMMANDS, Command:
     RecordAccess AddDisk RemoveDisk ChangeVm Amend CreateApiToken RevokeApiToken RecordApiTokenUse
     RequestJoin ApproveJoin SetJoinApproval ChangeEgress
     RecordVmSnapshot RevertVm AcceptReplica ControlVm
-    RegisterImage FillImage ChangeImage RetireImage
+    RegisterImage FillImage ChangeImage RetireImage ChangeDirectory
     MoveToTrash RestoreFromTrash PurgeFromTrash SetTrashRetention SetProtection SetDormant
     CreateArchive DeleteArchive StepApp RunTask CancelTask ServeShare MoveRouterAddress EndSession SetTotp
 }

@@ -1,8 +1,9 @@
-//! Script commands for API tokens, sessions and second factors.
+//! Script commands for API tokens, sessions, second factors and the directory.
 
 use scp_model::{
     ApiTokenId, Command, Digest, ProjectId, SessionId, UserId,
     command::*,
+    directory::{self, Assignment, Blob, Credential, Entry, EntryKey, Holder, Membership},
     tenancy::{TokenLimits, TotpSecret},
 };
 
@@ -44,6 +45,52 @@ pub fn command(world: &mut World, line: &Line<'_>) -> Option<Command> {
             user: UserId::from_u128(world.number("user", line.subject(0))),
             secret: line.number("bytes").map(|count| TotpSecret((0..count).map(|_| 7).collect())),
         }),
+        "register" | "unregister" => {
+            let (key, entry) = entry(world, line);
+            let entry = (line.verb == "register").then_some(entry);
+            Command::ChangeDirectory(Box::new(ChangeDirectory {
+                key,
+                version: line.number("version"),
+                entry,
+            }))
+        }
         _ => return None,
     })
+}
+
+/// `KIND ID`, with the settings of that kind.
+fn entry(world: &mut World, line: &Line<'_>) -> (EntryKey, Entry) {
+    let id = line.subject(1);
+    let text = |key| line.setting(key).unwrap_or(id).to_owned();
+    let user_id = UserId::from_u128(world.number("user", line.setting("user").unwrap_or("root")));
+    let project_id =
+        ProjectId::from_u128(world.number("project", line.setting("project").unwrap_or("default")));
+    let (name, description) = (text("name"), None);
+    let entry = match line.subject(0) {
+        "domain" => Entry::Domain(directory::Domain { name, description, enabled: true }),
+        "role" => Entry::Role(directory::Role { name, description }),
+        "group" => {
+            Entry::Group(directory::Group { name, description, domain_id: text("domain"), project_id: None })
+        }
+        "region" => {
+            let parent_region_id = line.setting("parent").map(str::to_owned);
+            Entry::Region(directory::Region { description, parent_region_id })
+        }
+        "credential" => {
+            let blob = Blob((0..line.number("bytes").unwrap_or(1)).map(|_| 'x').collect());
+            Entry::Credential(Credential { r#type: name, user_id, project_id: Some(project_id), blob })
+        }
+        "membership" => {
+            let membership = Membership { group_id: id.to_owned(), user_id };
+            return (membership.key(), Entry::Membership(membership));
+        }
+        "assignment" => {
+            let holder =
+                line.setting("group").map_or(Holder::User(user_id), |id| Holder::Group(id.to_owned()));
+            let assignment = Assignment { project_id, holder, role_id: id.to_owned() };
+            return (assignment.key(), Entry::Assignment(assignment));
+        }
+        other => panic!("scripts have no directory entry of the kind {other}"),
+    };
+    (entry.kind().key(id), entry)
 }

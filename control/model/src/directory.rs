@@ -1,0 +1,254 @@
+//! The directory: the objects of Keystone that an administrator registers, and that have no counterpart in the platform.
+//!
+//! No entry grants a permission in the city. The names of variants and fields are Keystone's, so JSON needs no translation.
+
+use std::fmt;
+
+use serde::{Deserialize, Serialize};
+
+use crate::{ProjectId, UserId};
+
+/// The id of the domain that every city has. It is not an entry.
+pub const DEFAULT_DOMAIN: &str = "default";
+/// The id of the city's own region. It is not an entry.
+pub const HOME_REGION: &str = "RegionOne";
+
+macro_rules! entries {
+    ($($kind:ident $word:literal,)*) => {
+        #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
+        pub enum EntryKind { $($kind,)* }
+
+        impl EntryKind {
+            pub fn word(self) -> &'static str {
+                match self { $(Self::$kind => $word,)* }
+            }
+        }
+
+        #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+        #[serde(rename_all = "snake_case")]
+        pub enum Entry { $($kind($kind),)* }
+
+        impl Entry {
+            pub fn kind(&self) -> EntryKind {
+                match self { $(Self::$kind(_) => EntryKind::$kind,)* }
+            }
+        }
+    };
+}
+
+entries! {
+    Domain "domain",
+    Region "region",
+    Service "service",
+    Endpoint "endpoint",
+    Role "role",
+    Group "group",
+    Membership "membership",
+    Assignment "assignment",
+    Policy "policy",
+    Credential "credential",
+}
+
+#[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
+pub struct EntryKey {
+    pub kind: EntryKind,
+    pub id: String,
+}
+
+impl EntryKind {
+    pub fn key(self, id: &str) -> EntryKey {
+        EntryKey { kind: self, id: id.to_owned() }
+    }
+}
+
+impl fmt::Display for EntryKey {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        write!(f, "{} {}", self.kind.word(), self.id.escape_debug())
+    }
+}
+
+/// An entry in the state.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Registered {
+    pub entry: Entry,
+    /// 1 at its creation, and one more after each change.
+    pub version: u64,
+}
+
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(deny_unknown_fields)]
+pub struct Domain {
+    pub name: String,
+    pub description: Option<String>,
+    pub enabled: bool,
+}
+
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(deny_unknown_fields)]
+pub struct Region {
+    pub description: Option<String>,
+    pub parent_region_id: Option<String>,
+}
+
+/// A service that runs elsewhere, and accepts the city's tokens.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(deny_unknown_fields)]
+pub struct Service {
+    pub r#type: String,
+    pub name: Option<String>,
+    pub description: Option<String>,
+    pub enabled: bool,
+}
+
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(deny_unknown_fields)]
+pub struct Endpoint {
+    pub service_id: String,
+    pub interface: String,
+    pub url: String,
+    pub region_id: Option<String>,
+    pub enabled: bool,
+}
+
+/// A role that only a registered service interprets.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(deny_unknown_fields)]
+pub struct Role {
+    pub name: String,
+    pub description: Option<String>,
+}
+
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(deny_unknown_fields)]
+pub struct Group {
+    pub name: String,
+    pub description: Option<String>,
+    pub domain_id: String,
+    /// Text that Keystone stores and does not interpret.
+    pub project_id: Option<String>,
+}
+
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Membership {
+    pub group_id: String,
+    pub user_id: UserId,
+}
+
+impl Membership {
+    pub fn key(&self) -> EntryKey {
+        EntryKind::Membership.key(&format!("{}/{}", self.group_id, self.user_id))
+    }
+}
+
+/// A [`Role`] in a project.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Assignment {
+    pub project_id: ProjectId,
+    pub holder: Holder,
+    pub role_id: String,
+}
+
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub enum Holder {
+    User(UserId),
+    Group(String),
+}
+
+impl Assignment {
+    pub fn key(&self) -> EntryKey {
+        let holder = match &self.holder {
+            Holder::User(user) => user.to_string(),
+            Holder::Group(group) => group.clone(),
+        };
+        EntryKind::Assignment.key(&format!("{}/{holder}/{}", self.project_id, self.role_id))
+    }
+}
+
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(deny_unknown_fields)]
+pub struct Policy {
+    pub r#type: String,
+    pub blob: Blob,
+}
+
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(deny_unknown_fields)]
+pub struct Credential {
+    pub r#type: String,
+    pub user_id: UserId,
+    pub project_id: Option<ProjectId>,
+    pub blob: Blob,
+}
+
+/// Text that may be secret. Neither the audit log nor debug output has it.
+#[derive(Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Blob(pub String);
+
+impl fmt::Debug for Blob {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.write_str("Blob")
+    }
+}
+
+/// An object that has to exist for as long as an entry refers to it.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub enum Target {
+    Entry(EntryKey),
+    User(UserId),
+    Project(ProjectId),
+}
+
+impl Entry {
+    /// The name of a domain, role or group. It is unique within the kind, regardless of case.
+    pub fn unique_name(&self) -> Option<&str> {
+        match self {
+            Self::Domain(Domain { name, .. })
+            | Self::Role(Role { name, .. })
+            | Self::Group(Group { name, .. }) => Some(name),
+            _ => None,
+        }
+    }
+
+    pub fn blob(&self) -> Option<&Blob> {
+        match self {
+            Self::Policy(Policy { blob, .. }) | Self::Credential(Credential { blob, .. }) => Some(blob),
+            _ => None,
+        }
+    }
+
+    /// The entry with an empty blob.
+    pub fn redacted(&self) -> Self {
+        let mut entry = self.clone();
+        if let Self::Policy(Policy { blob, .. }) | Self::Credential(Credential { blob, .. }) = &mut entry {
+            *blob = Blob::default();
+        }
+        entry
+    }
+
+    pub fn targets(&self) -> Vec<Target> {
+        let entry = |kind: EntryKind, id: &str| Target::Entry(kind.key(id));
+        let region = |id: &Option<String>| {
+            id.as_deref().filter(|id| *id != HOME_REGION).map(|id| entry(EntryKind::Region, id))
+        };
+        match self {
+            Self::Domain(_) | Self::Service(_) | Self::Role(_) | Self::Policy(_) => Vec::new(),
+            Self::Region(it) => region(&it.parent_region_id).into_iter().collect(),
+            Self::Endpoint(it) => {
+                region(&it.region_id).into_iter().chain([entry(EntryKind::Service, &it.service_id)]).collect()
+            }
+            Self::Group(it) if it.domain_id == DEFAULT_DOMAIN => Vec::new(),
+            Self::Group(it) => vec![entry(EntryKind::Domain, &it.domain_id)],
+            Self::Membership(it) => vec![entry(EntryKind::Group, &it.group_id), Target::User(it.user_id)],
+            Self::Assignment(it) => {
+                let holder = match &it.holder {
+                    Holder::User(user) => Target::User(*user),
+                    Holder::Group(group) => entry(EntryKind::Group, group),
+                };
+                vec![Target::Project(it.project_id), holder, entry(EntryKind::Role, &it.role_id)]
+            }
+            Self::Credential(it) => {
+                it.project_id.map(Target::Project).into_iter().chain([Target::User(it.user_id)]).collect()
+            }
+        }
+    }
+}

@@ -196,6 +196,7 @@ impl Ledger {
             zone: None,
             anti_affinity: rng.chance(300).then(|| name("apart")),
             affinity: None,
+            setup: Default::default(),
             restart: *rng.pick(&[RestartPolicy::Always, RestartPolicy::OnFailure, RestartPolicy::Never]),
             power: Power::Running,
             reboots: 0,

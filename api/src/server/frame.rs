@@ -26,9 +26,14 @@ const FOREIGN_BYTES_MAX: usize = 4 << 10;
 /// Route label of what has none.
 const NO_ROUTE: &str = "none";
 
-pub(crate) async fn frame(State(server): State<Server>, request: Request, next: Next) -> Response {
+/// The id that the response and the log will have.
+#[derive(Clone)]
+pub(crate) struct RequestId(pub(crate) String);
+
+pub(crate) async fn frame(State(server): State<Server>, mut request: Request, next: Next) -> Response {
     let started = Instant::now();
     let id = request_id(request.headers());
+    request.extensions_mut().insert(RequestId(id.clone()));
     let method = request.method().clone();
     let route = request.extensions().get::<MatchedPath>().map_or(NO_ROUTE, MatchedPath::as_str).to_owned();
     let span = tracing::info_span!("request", request_id = %id, %method, %route);

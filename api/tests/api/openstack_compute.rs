@@ -1,5 +1,6 @@
 //! Nova's API on the in-memory city. [`settle`] stands in for the scheduler and the node.
 
+use axum::http::Method;
 use scp_model::{Actor, Command, Report, Unit, VmId, fact::ReportBatch, sandbox::Power, vm::VmPhase};
 use serde_json::{Value, json};
 
@@ -188,6 +189,7 @@ async fn actions_pass_through_novas_statuses() {
     os.act_on(&id, json!({ "lock": null }), 202).await;
     os.act_on(&id, json!({ "os-stop": null }), 409).await;
     os.remove(&format!("servers/{id}"), 409).await;
+    os.add(&format!("servers/{id}/metadata"), json!({ "metadata": { "a": "b" } }), 409).await;
     os.act_on(&id, json!({ "suspend": null }), 400).await;
     let history = os.nova(&format!("servers/{id}/os-instance-actions")).await;
     let actions: Vec<_> =
@@ -264,6 +266,69 @@ async fn a_server_gains_and_loses_devices_and_security_groups() {
     let groups = os.nova(&format!("servers/{id}/os-security-groups")).await["security_groups"].take();
     assert_eq!((groups.as_array().unwrap().len(), &groups[0]["rules"][0]["to_port"]), (1, &json!(22)));
     os.remove(&format!("os-security-groups/{group}"), 400).await;
+}
+
+#[tokio::test]
+async fn the_password_and_the_disk_config_are_settings_of_the_guest() {
+    let city = City::risen().await;
+    let (os, image) = (city.openstack("member").await, city.image("debian").await);
+    let id =
+        os.running(json!({ "imageRef": image, "adminPass": "first", "OS-DCF:diskConfig": "MANUAL" })).await;
+    let setup = || city.cluster.snapshot().compute.vms[&id.parse::<VmId>().unwrap()].spec.setup.clone();
+    let first = setup();
+    assert!(first.keeps_partitions && first.root_password_hash.as_ref().unwrap().starts_with("$6$"));
+    os.through(&id, json!({ "rebuild": { "imageRef": image, "adminPass": "second" } })).await;
+    assert!(setup().keeps_partitions && setup().root_password_hash.is_some() && setup() != first);
+    os.through(&id, json!({ "rebuild": { "imageRef": image } })).await;
+    let auto = json!({ "server": { "OS-DCF:diskConfig": "AUTO" } });
+    let updated = os.put(&format!("{NOVA}/servers/{id}"), auto).await.expect(200);
+    assert_eq!((setup(), &updated["server"]["OS-DCF:diskConfig"]), (Default::default(), &json!("AUTO")));
+}
+
+#[tokio::test]
+async fn a_volume_keeps_its_device_when_others_come_and_go() {
+    let city = City::risen().await;
+    let (os, image) = (city.openstack("member").await, city.image("debian").await);
+    let id = os.running(json!({ "imageRef": image })).await;
+    let [oldest, older, newest] = [os.volume(None).await, os.volume(None).await, os.volume(None).await];
+    let path = format!("servers/{id}/os-volume_attachments");
+    let attach = async |volume: &str| {
+        let body = json!({ "volumeAttachment": { "volumeId": volume, "device": "/dev/vdz" } });
+        os.add(&path, body, 200).await["volumeAttachment"]["device"].take()
+    };
+    let device =
+        async |volume: &str| os.nova(&format!("{path}/{volume}")).await["volumeAttachment"]["device"].take();
+    assert_eq!([attach(&newest).await, attach(&older).await], ["/dev/vdc", "/dev/vdd"]);
+    os.through(&id, json!({ "pause": null })).await;
+    os.remove(&format!("{path}/{newest}"), 409).await;
+    let resize = json!({ "action": "resize", "flavor": "small" });
+    assert_eq!(city.post("member", &format!("/v1/vms/{id}/actions"), resize).await.status, 409);
+    os.through(&id, json!({ "unpause": null })).await;
+    os.through(&id, json!({ "os-stop": null })).await;
+    os.act_on(&id, json!({ "lock": null }), 202).await;
+    let revert =
+        city.by("member", Method::PATCH, &format!("/v1/volumes/{older}")).json(json!({ "image": image }));
+    assert_eq!(revert.send().await.status, 409, "a lock keeps the contents of the disks");
+    os.act_on(&id, json!({ "unlock": null }), 202).await;
+    os.remove(&format!("{path}/{newest}"), 202).await;
+    assert_eq!([device(&older).await, attach(&newest).await], ["/dev/vdd", "/dev/vdc"]);
+    assert_eq!(attach(&oldest).await, "/dev/vde");
+    os.remove(&format!("{path}/{older}"), 202).await;
+    os.through(&id, json!({ "os-start": null })).await;
+    assert_eq!([device(&newest).await, device(&oldest).await], ["/dev/vdc", "/dev/vdd"]);
+}
+
+#[tokio::test]
+async fn a_server_without_ports_gets_none_when_it_is_placed_again() {
+    let city = City::risen().await;
+    let (os, image) = (city.openstack("member").await, city.image("debian").await);
+    let id = os.running(json!({ "imageRef": image })).await;
+    os.through(&id, json!({ "os-stop": null })).await;
+    let interfaces = format!("servers/{id}/os-interface");
+    let port = os.nova(&interfaces).await["interfaceAttachments"][0]["port_id"].take();
+    os.remove(&format!("{interfaces}/{}", port.as_str().unwrap()), 202).await;
+    os.through(&id, json!({ "rebuild": { "imageRef": image } })).await;
+    assert_eq!(os.server(&id).await["addresses"], json!({}));
 }
 
 #[tokio::test]

@@ -205,6 +205,8 @@ fn request(order: &Create, project: Option<String>, out: Out) -> Result<v1::VmCr
         affinity: order.affinity.clone(),
         boot_volume: order.boot_volume.as_ref().map(volume),
         volumes: order.volume.iter().map(volume).collect(),
+        root_password: None,
+        keep_partitions: false,
         restart: match order.restart {
             Restart::Always => v1::RestartPolicy::Always,
             Restart::OnFailure => v1::RestartPolicy::OnFailure,

@@ -15,7 +15,7 @@ pub enum Command {
     Lock(Name),
     /// Allow changes of a VM again
     Unlock(Name),
-    /// Power a VM off and replace its disk with an image; its addresses and other volumes stay
+    /// Replace the disk of a VM with an image; its addresses and other volumes stay
     Rebuild {
         #[command(flatten)]
         name: Name,

@@ -3,11 +3,12 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use scp_model::{
-    Epoch, ImageId, Level, NodeId, Op, Report, Timestamp, Unit, VmId,
+    Epoch, ImageId, Level, NodeId, Op, Report, ResourceId, Timestamp, Unit, VmId,
     fact::{REPORTS_MAX, RunState, VmFact},
     op::OpSubject,
     sandbox::Power,
     vm::{Vm, VmPhase},
+    vm_control::VmTask,
     volume::Volume,
 };
 use scp_state::State;
@@ -164,6 +165,7 @@ impl<'a> Round<'a> {
                 Unit::Head(_) if self.is_detaching(*unit) && self.now.since_ms(since) < DETACH_MS => {
                     self.wake(since.plus_ms(DETACH_MS));
                 }
+                Unit::Replica(volume) if self.serves_shutdown(*volume) => {}
                 Unit::Head(_) | Unit::Replica(_) | Unit::Member(_) | Unit::Instance(_) => {
                     self.ask(Op::RemoveUnit { unit: *unit, epoch: *epoch })
                 }
@@ -179,8 +181,24 @@ impl<'a> Round<'a> {
         let vm = self.state.compute.vms.get(&id).filter(|vm| vm.placement.is_none() && !vm.is_deleting())?;
         let runs = self.world.vms.get(&(id, epoch)).is_some_and(|fact| fact.run == RunState::Running);
         let is_drained = self.state.nodes.get(&self.me).is_some_and(|node| node.draining);
-        (runs && (is_drained || self.state.volumes_of(id).next().is_some()))
-            .then(|| crate::vm::stop(vm, epoch))
+        let has_data = match vm.control.task {
+            Some(VmTask::Rebuild) => self.has_further_volumes(id),
+            _ => is_drained || self.state.volumes_of(id).next().is_some(),
+        };
+        (runs && has_data).then(|| crate::vm::stop(vm, epoch))
+    }
+
+    fn has_further_volumes(&self, vm: VmId) -> bool {
+        self.state.volumes_of(vm).any(|(_, volume)| !volume.is_root)
+    }
+
+    /// Whether a guest that is being rebuilt still needs its old disk, to shut down and flush its other volumes.
+    fn serves_shutdown(&self, volume: ResourceId) -> bool {
+        let root = self.state.spec_of::<Volume>(volume).filter(|volume| volume.is_root);
+        root.and_then(|root| self.state.compute.vms.get(&root.vm?)).is_some_and(|vm| {
+            let is_rebuilt = vm.control.task == Some(VmTask::Rebuild) && !vm.is_deleting();
+            is_rebuilt && self.has_further_volumes(vm.id) && self.state.holdout(vm.id).is_some()
+        })
     }
 
     /// Whether a volume was taken from its VM, and a guest here has still to be told that it has other devices. A head that

@@ -128,6 +128,7 @@ pub(crate) fn ensure(vm: &Vm, epoch: Epoch, parts: Parts) -> Op {
             hostname: spec.name.hostname(),
             ssh_keys: spec.ssh_keys.clone(),
             user_data: spec.user_data.clone(),
+            setup: spec.setup.clone(),
         },
         root,
         volumes,
@@ -137,6 +138,7 @@ pub(crate) fn ensure(vm: &Vm, epoch: Epoch, parts: Parts) -> Op {
         firmware,
         reboots: spec.reboots,
         is_paused: vm.control.is_paused,
+        has_only_cards: vm.control.has_lost_port,
     }))
 }
 

@@ -132,7 +132,9 @@ impl<'a> Round<'a> {
             .state
             .volumes_of(here.vm.id)
             .map(|(volume, spec)| (spec.is_root, VolumeDisk { volume: volume.id, size_mib: spec.size_mib }));
-        let (roots, volumes): (Vec<_>, Vec<_>) = volumes.partition(|(is_root, _)| *is_root);
+        let (roots, mut volumes): (Vec<_>, Vec<_>) = volumes.partition(|(is_root, _)| *is_root);
+        let slots = self.state.disk_slots(here.vm.id);
+        volumes.sort_by_key(|(_, disk)| slots.iter().position(|slot| *slot == Some(disk.volume)));
         let status = roots.first().and_then(|(_, disk)| self.state.storage.volumes.get(&disk.volume));
         let began_as = status.and_then(|status| status.began_as);
         let root = match roots.first() {

@@ -7,15 +7,16 @@ use scp_agent::{Agent, Standing};
 use scp_model::{
     Command, DiskId, Epoch, EventKind, Fact, Level, Op, Report, ResourceId, Resources, Unit, VmId,
     command::{
-        AddDisk, AssignReplica, BindVm, ChangeResource, ChangeVm, CreateResource, CreateVm, DrainNode,
-        EvacuateVm, RebootVm, RemoveDisk, VmAttachments, VmSize,
+        AddDisk, AssignReplica, BindVm, ChangeResource, ChangeVm, ControlVm, CreateResource, CreateVm,
+        DrainNode, EvacuateVm, RebootVm, RemoveDisk, VmAttachments, VmSize,
     },
     disk::DiskSeen,
     fact::{HeadFact, HeadRun, HeadSync, ReplicaFact, RunState, VmFact},
     network::spec::VmNetwork,
     op::OpSubject,
     resource::Spec,
-    vm::VmSpec,
+    vm::{GuestSetup, VmSpec},
+    vm_control::VmAction,
     volume::{Defect, Mark, VmDisk, Volume},
 };
 use town::Town;
@@ -134,6 +135,26 @@ fn a_guest_that_is_drained_shuts_down_then_goes_and_then_its_disk_is_closed() {
     // The other guest, which has still to be told something, does not keep its disks here.
     let ops = plan(&mut agent, &town);
     assert!(closes(&ops, root) && closes(&ops, DATA), "{ops:?}");
+}
+
+#[test]
+fn a_guest_that_is_rebuilt_keeps_its_old_disk_until_it_has_flushed_its_other_volumes() {
+    let mut town = town();
+    town.rise_to(Level::THIRD.0);
+    let (node, epoch) = (town.node("n1"), epoch(&town, WEB));
+    let mut agent = Agent::new(node);
+    agent.observed(observed(&town, 0));
+    let action = VmAction::Rebuild(town.image_id("cirros"), GuestSetup::default());
+    town.lead(Command::ControlVm(Box::new(ControlVm { vm: WEB, action }))).expect("it is rebuilt");
+    let removes_disk =
+        |ops: &[Op]| ops.iter().any(|op| matches!(op, Op::RemoveUnit { unit: Unit::Replica(_), .. }));
+
+    let ops = plan(&mut agent, &town);
+    let stop = about_web(&ops).expect("something is done about it");
+    assert!(matches!(stop, Op::StopVm { grace_ms: 1.., .. }) && !removes_disk(&ops), "{ops:?}");
+    agent.finished(stop, Ok(vec![Fact::VmGone { vm: WEB }]), town.now);
+    town.report("n1", vec![Report::VmGone { vm: WEB, epoch }]);
+    assert!(removes_disk(&plan(&mut agent, &town)));
 }
 
 #[test]

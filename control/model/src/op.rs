@@ -13,6 +13,7 @@ use crate::{
     app::{InstanceKey, order::EnsureInstance},
     database::{Engine, Restore},
     image::{Firmware, ImageContent, ImageFormat},
+    vm::GuestSetup,
     volume::{Contents, FileDisk, Mark},
 };
 
@@ -114,6 +115,9 @@ pub struct EnsureVm {
     /// The guest is to be paused. Its devices change only after it is resumed.
     #[serde(default, with = "crate::Since::<3>")]
     pub is_paused: bool,
+    /// Without `cards`, the guest has no network at all.
+    #[serde(default, with = "crate::Since::<3>")]
+    pub has_only_cards: bool,
 }
 
 /// A network card.
@@ -158,6 +162,8 @@ pub struct Seed {
     pub hostname: Name,
     pub ssh_keys: Vec<String>,
     pub user_data: Vec<u8>,
+    #[serde(default, with = "crate::Since::<3>")]
+    pub setup: GuestSetup,
 }
 
 /// A copy of a volume on this node.

@@ -59,6 +59,17 @@ pub struct VmSpec {
     /// All VMs of one project and group share a node.
     #[serde(default, with = "Since::<3>")]
     pub affinity: Option<Name>,
+    #[serde(default, with = "Since::<3>")]
+    pub setup: GuestSetup,
+}
+
+/// Settings for cloud-init, which the guest gets as vendor data. The user data overrides them.
+#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub struct GuestSetup {
+    /// In the format of `crypt(3)`. The guest sets it at the first boot of its disk.
+    pub root_password_hash: Option<String>,
+    /// The root partition and its file system do not grow with the disk.
+    pub keeps_partitions: bool,
 }
 
 impl VmSpec {

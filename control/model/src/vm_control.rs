@@ -2,14 +2,14 @@
 //! See [decision 50](../../../docs/decisions/0050-vm-actions-are-desired-state.md).
 //!
 //! ```text
-//!   running ──Pause──▶ paused ──Unpause, a reboot, a resize or a rebuild──▶ running
+//!   running ──Pause──▶ paused ──Unpause, a reboot or a rebuild──▶ running
 //!   any ──Resize──▶ restarts with the new size ──ConfirmResize──▶ the disk grows
 //!                                              └─RevertResize───▶ restarts with the previous size
 //! ```
 
 use serde::{Deserialize, Serialize};
 
-use crate::{ImageId, Name, ResourceId, Timestamp, command::VmSize, network::spec::NewPort};
+use crate::{ImageId, Name, ResourceId, Timestamp, command::VmSize, network::spec::NewPort, vm::GuestSetup};
 
 /// The part of a VM's record that [`VmAction`]s change.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
@@ -23,6 +23,10 @@ pub struct VmControl {
     pub resize: Option<Box<PendingResize>>,
     /// When the VM was first reported as running.
     pub launched_at: Option<Timestamp>,
+    /// The positions of its further volumes before the last change of a volume. Read them with `State::disk_slots`.
+    pub disk_slots: Vec<Option<ResourceId>>,
+    /// A port was taken from it. If that was its last one, it gets no other network card in its place.
+    pub has_lost_port: bool,
 }
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
@@ -51,8 +55,8 @@ pub enum VmAction {
     HardReboot,
     Lock,
     Unlock,
-    /// Powers the guest off and replaces the contents of its disk with this image. Ports and other volumes stay.
-    Rebuild(ImageId),
+    /// Replaces the contents of its disk with this image. Ports and other volumes stay.
+    Rebuild(ImageId, GuestSetup),
     /// Restarts a running guest with this size, and records the previous one.
     Resize(VmSize),
     ConfirmResize,
@@ -60,6 +64,8 @@ pub enum VmAction {
     AddPort(NewPort),
     /// A port that was created for the VM is deleted; any other is detached.
     RemovePort(ResourceId),
+    /// The guest gets these settings at its next start.
+    SetUp(GuestSetup),
 }
 
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]

@@ -89,6 +89,7 @@ fn a_shared_spec_is_written_as_a_plain_one() {
         zone: None,
         anti_affinity: None,
         affinity: None,
+        setup: Default::default(),
         restart: Default::default(),
         power: scp_model::sandbox::Power::Running,
         reboots: 0,

@@ -21,6 +21,7 @@ use scp_model::{
         RemoveNode, RevokeApiToken, SetTotp,
     },
     tenancy::TotpSecret,
+    vm_control::VmAction,
 };
 use serde::{Deserialize, Serialize};
 use sha2::{Digest as _, Sha256};
@@ -133,6 +134,19 @@ fn redact(command: &Command) -> Option<Command> {
             let entry = Some(change.entry.as_ref().filter(|entry| entry.blob().is_some())?.redacted());
             let (key, version) = (change.key.clone(), change.version);
             Some(Command::ChangeDirectory(Box::new(ChangeDirectory { key, version, entry })))
+        }
+        Command::CreateVm(create) if create.spec.setup.root_password_hash.is_some() => {
+            let mut create = create.clone();
+            create.spec.setup.root_password_hash = Some(String::new());
+            Some(Command::CreateVm(create))
+        }
+        Command::ControlVm(control) => {
+            let mut control = control.clone();
+            let (VmAction::Rebuild(_, setup) | VmAction::SetUp(setup)) = &mut control.action else {
+                return None;
+            };
+            setup.root_password_hash.as_mut()?.clear();
+            Some(Command::ControlVm(control))
         }
         Command::Amend(amend) => {
             let command = Some(redact(amend.command.as_ref()?)?);

@@ -37,6 +37,23 @@ impl State {
         self.root_of(vm).filter(|root| *root != crate::apply::root_volume_id(vm))
     }
 
+    /// The VM's further volumes in the order of their names in a Linux guest. A volume takes the first free position when it is
+    /// attached. A detached one leaves a gap until the guest starts again.
+    pub fn disk_slots(&self, vm: VmId) -> Vec<Option<ResourceId>> {
+        let further = self.volumes_of(vm).filter(|(_, volume)| !volume.is_root);
+        let attached: Vec<ResourceId> = further.map(|(volume, _)| volume.id).collect();
+        let recorded = self.compute.vms.get(&vm).into_iter().flat_map(|vm| &vm.control.disk_slots);
+        let mut slots: Vec<_> = recorded.map(|slot| slot.filter(|id| attached.contains(id))).collect();
+        for id in attached.into_iter().map(Some) {
+            match slots.iter().position(Option::is_none) {
+                _ if slots.contains(&id) => {}
+                Some(free) => slots[free] = id,
+                None => slots.push(id),
+            }
+        }
+        slots
+    }
+
     /// A volume of the VM that cannot be opened: whoever has its latest contents is down, or gone for good.
     pub fn lost_volume(&self, vm: VmId) -> Option<&Resource> {
         let is_lost = |volume: &&Resource| {

@@ -13,7 +13,7 @@
 //! - **Serial console** on a unix socket, logged by virtlogd, which rotates: the ring survives the
 //!   guest, QEMU, libvirtd and `scpd`.
 //! - **`error_policy` stop**: a full or failing disk pauses the guest instead of giving it misleading results.
-//! - **Network**: a tap for each port, created and connected by [`Connections`](crate::Connections). A VM without ports has
+//! - **Network**: a tap for each port, created and connected by [`Connections`](crate::Connections). A VM that never had a port has
 //!   QEMU's user-mode network: outbound connections work, and the console is the only way in.
 //! - **UEFI** only for images that need it: libvirt picks the firmware, without secure boot, which would reject an owner's own
 //!   builds. A guest's firmware variables stay on the server; on another server the guest boots from the default path for
@@ -221,7 +221,7 @@ fn agent_channel(xml: &mut Xml) -> io::Result<()> {
 }
 
 fn network_cards(xml: &mut Xml, order: &EnsureVm, taps: &[Tap]) -> io::Result<()> {
-    if order.cards.is_empty() {
+    if order.cards.is_empty() && !order.has_only_cards {
         return node(xml, "interface", &[("type", "user")], |xml| {
             leaf(xml, "mac", &[("address", &mac_text(order.mac))])?;
             leaf(xml, "model", &[("type", "virtio")])
@@ -377,11 +377,13 @@ pub(crate) mod tests {
                 hostname: Name::new("web-1").expect("a name"),
                 ssh_keys: vec!["ssh-ed25519 AAAAC3Nza \"quoted\" \\ josé@câmara".into()],
                 user_data: Vec::new(),
+                setup: Default::default(),
             },
             mac: [0x52, 0x54, 0, 1, 2, 3],
             cards: vec![],
             nested_virtualisation: false,
             is_paused: false,
+            has_only_cards: false,
             firmware: Firmware::Bios,
             reboots: 1,
         }

@@ -4,6 +4,7 @@
 //! meta-data        instance id, hostname, public keys
 //! network-config   version 2: DHCP on each network card, by its MAC
 //! user-data        the user's bytes, unchanged
+//! vendor-data      root's password and whether partitions grow, unless both are the default
 //! ```
 //!
 //! # Guarantees
@@ -15,7 +16,7 @@
 use std::io::{self, Cursor, Write};
 
 use fatfs::{DateTime, FileSystem, FormatVolumeOptions, FsOptions, TimeProvider};
-use scp_model::op::EnsureVm;
+use scp_model::{op::EnsureVm, vm::GuestSetup};
 use sha2::{Digest as _, Sha256};
 
 /// Room for the largest user data, twenty keys and the file system itself; a FAT12 volume.
@@ -35,15 +36,29 @@ pub enum SeedError {
 /// The seed volume of a VM.
 pub fn build(order: &EnsureVm) -> Result<Vec<u8>, SeedError> {
     let meta_data = meta_data(order)?;
-    let files: [(&str, &[u8]); 3] = [
+    let (network_config, vendor_data) = (network_config(order), vendor_data(&order.seed.setup));
+    let mut files: Vec<(&str, &[u8])> = vec![
         ("meta-data", meta_data.as_bytes()),
-        ("network-config", &network_config(order).into_bytes()),
+        ("network-config", network_config.as_bytes()),
         (
             "user-data",
             if order.seed.user_data.is_empty() { b"#cloud-config\n{}\n" } else { &order.seed.user_data },
         ),
     ];
+    files.extend(vendor_data.as_ref().map(|text| ("vendor-data", text.as_bytes())));
     volume(&files, volume_id(order)).map_err(|error| SeedError::TooLarge(error.to_string()))
+}
+
+fn vendor_data(setup: &GuestSetup) -> Option<String> {
+    let mut text = String::new();
+    if let Some(hash) = &setup.root_password_hash {
+        text += "chpasswd:\n  expire: false\n  users:\n    - name: root\n      type: hash\n";
+        text += &format!("      password: {}\n", quoted(hash));
+    }
+    if setup.keeps_partitions {
+        text += "growpart:\n  mode: \"off\"\nresize_rootfs: false\n";
+    }
+    (!text.is_empty()).then(|| format!("#cloud-config\n{text}"))
 }
 
 fn meta_data(order: &EnsureVm) -> Result<String, SeedError> {
@@ -192,6 +207,15 @@ mod tests {
         let out = Command::new("blkid").args(["-p", "-o", "export"]).arg(&path).output().expect("blkid");
         let told = String::from_utf8_lossy(&out.stdout).into_owned();
         assert!(told.lines().any(|line| line == "LABEL=cidata"), "{told}");
+    }
+
+    #[test]
+    fn a_password_and_fixed_partitions_are_vendor_data() {
+        let mut order = order();
+        assert_eq!(vendor_data(&order.seed.setup), None);
+        order.seed.setup = GuestSetup { root_password_hash: Some("$6$a$b".into()), keeps_partitions: true };
+        let written = read_back(&build(&order).expect("fits"), "vendor-data");
+        crate::golden::check("vendor-data.txt", &String::from_utf8_lossy(&written));
     }
 
     #[test]

@@ -100,6 +100,7 @@ async fn create_vm(cluster: &dyn Cluster, project: ProjectId, number: u8) -> VmI
         zone: None,
         anti_affinity: None,
         affinity: None,
+        setup: Default::default(),
         restart: RestartPolicy::Always,
         power: Power::Running,
         reboots: 0,

@@ -71,6 +71,7 @@ pub async fn fill(writer: &Writer, peers: &Peers, count: usize) -> Result<()> {
                 zone: None,
                 anti_affinity: None,
                 affinity: None,
+                setup: Default::default(),
                 restart: RestartPolicy::OnFailure,
                 power: Power::Running,
                 reboots: 0,

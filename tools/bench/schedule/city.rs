@@ -208,6 +208,7 @@ impl City {
             zone: (kind < ZONED).then(|| name(format!("z{zone}"))),
             anti_affinity: in_group.then(|| name(format!("g{run}"))),
             affinity: None,
+            setup: Default::default(),
             restart: RestartPolicy::OnFailure,
             power: Power::Running,
             reboots: 0,

@@ -196,6 +196,12 @@ pub struct VmCreate {
     /// Further existing volumes to attach.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub volumes: Vec<VmVolume>,
+    /// cloud-init sets it for `root` at the first boot. Only its hash is stored.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub root_password: Option<String>,
+    /// cloud-init does not grow the root partition and its file system with the disk.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub keep_partitions: bool,
     /// By what users sort it.
     #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
     pub labels: BTreeMap<String, String>,

@@ -50,6 +50,12 @@ fn item(os: &Os, subject: Subject, key: &str) -> Reply {
 }
 
 async fn store(os: &mut Os, subject: Subject, change: AnnotationChange) -> Result<()> {
+    if let Subject::Vm(id) = subject
+        && os.state.compute.vms.get(&id).is_some_and(|vm| vm.control.is_locked)
+    {
+        os.may_annotate(subject)?;
+        return Err(Fault::conflict(format!("Instance {id} is locked.")));
+    }
     let stored = os.annotate(subject, change).await;
     stored.map_err(|fault| if fault.is(Code::LimitReached) { fault.with_status(403) } else { fault })
 }

@@ -84,7 +84,7 @@ pub(super) fn is_transfer(method: &Method, route: &str) -> bool {
     let ends_with = |ends: &[&str]| ends.iter().any(|end| route.ends_with(end));
     match (Service::of(route), method) {
         (Some(Service::Image), &Method::PUT) => ends_with(&["/file", "/stage"]),
-        (Some(Service::Compute), &Method::POST) => ends_with(&["/action"]),
+        (Some(Service::Compute), &Method::POST) => ends_with(&["/action", "/os-snapshots"]),
         (Some(Service::Volume), &Method::POST) => ends_with(&["/action", "/volumes", "/snapshots"]),
         _ => false,
     }

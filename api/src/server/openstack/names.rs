@@ -9,6 +9,10 @@ const SUFFIX_BYTES: usize = 7;
 
 /// The display name itself if it is valid and free. Otherwise the nearest valid name, with a random suffix if that is taken.
 pub(super) fn free(state: &State, scope: NameScope, display_name: &str) -> Name {
+    // A VM's name is its guest's host name, which in Nova is one label in lower case.
+    let host = matches!(scope, NameScope::Vms(_))
+        .then(|| display_name.to_ascii_lowercase().replace(['.', '_'], "-"));
+    let display_name = host.as_deref().unwrap_or(display_name);
     let is_free = |name: &Name| {
         let looks_like_id = Uuid::try_parse(name.as_str()).is_ok() || name.as_str().parse::<NodeId>().is_ok();
         !looks_like_id
@@ -47,6 +51,7 @@ mod tests {
         let name = |state: &State, text| free(state, NameScope::Users, text).to_string();
         assert_eq!(name(&state, "web_1.prod"), "web_1.prod");
         assert_eq!(name(&state, " my web/server!"), "my-web-server");
+        assert_eq!(free(&state, NameScope::Vms(Default::default()), "Web_1.prod").as_str(), "web-1-prod");
         assert!(name(&state, "").starts_with("unnamed-"));
         state.derived.names.insert((NameScope::Users, Name::new("web").unwrap()), Subject::City);
         assert!(name(&state, "web").starts_with("web-"));

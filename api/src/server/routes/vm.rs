@@ -4,12 +4,12 @@ use axum::extract::Path;
 use data_encoding::BASE64;
 use scp_model::{
     Command, Kind, Level, Resources, Subject, VmId,
-    command::{ChangeVm, CreateVm, DeleteVm, RebootVm, SetVmPower, VmAttachments, VmSize},
+    command::{ChangeVm, CreateVm, DeleteVm, RebootVm, SetVmPower, VmAttachments},
     flavor::Flavor,
     image::Image,
     network::spec::{NewPortId, Port, VmNetwork},
     sandbox::{Power, RestartPolicy},
-    vm::{SSH_KEYS_MAX, USER_DATA_BYTES_MAX, Vm, VmSpec},
+    vm::{GuestSetup, SSH_KEYS_MAX, USER_DATA_BYTES_MAX, Vm, VmSpec},
     volume::{AttachedVolume, VmDisk, Volume},
 };
 use scp_state::State;
@@ -124,6 +124,8 @@ fn understood(call: &Call, body: v1::VmCreate, mut invalid: Invalid) -> Result<C
     starts_with(flavor, &mut invalid);
     let disk = boot.map_or_else(|| resource::vm_disk(&body, &mut invalid), |(it, _)| VmDisk::Existing(it));
     let network = resource::vm_network(&look, &body, &mut invalid);
+    let hash =
+        id.and_then(|id| super::vm_control::password_hash(id, body.root_password.as_deref(), &mut invalid));
     invalid.finish()?;
     let ((project, image, ssh_keys), flavor, id) = (valid(inside), valid(flavor), valid(id));
     let (network, disk_mib) = (valid(network), boot.map(|(_, volume)| volume.size_mib).or(body.disk_mib));
@@ -139,6 +141,7 @@ fn understood(call: &Call, body: v1::VmCreate, mut invalid: Invalid) -> Result<C
         zone,
         anti_affinity,
         affinity,
+        setup: GuestSetup { root_password_hash: hash, keeps_partitions: body.keep_partitions },
         restart: restart_policy(body.restart),
         power: if body.power == v1::Power::Running { Power::Running } else { Power::Stopped },
         reboots: 0,
@@ -234,11 +237,7 @@ pub(crate) async fn change(
     starts_with(flavor, &mut invalid);
     let labels = labels::changes(&body.labels, &mut invalid);
     invalid.finish()?;
-    let size = flavor.map(|flavor| {
-        // What is on a disk stays, however small the flavor is.
-        let disk_mib = flavor.resources.disk_mib.max(vm.spec.resources.disk_mib);
-        VmSize { flavor: flavor.name.clone(), resources: Resources { disk_mib, ..flavor.resources } }
-    });
+    let size = flavor.map(|flavor| super::vm_control::size_with(&call.state, vm, flavor));
     call.labels = labels;
     call.commit(Command::ChangeVm(Box::new(ChangeVm { vm: id, name, size }))).await?;
     shown(&call, id)

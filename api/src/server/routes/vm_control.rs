@@ -4,10 +4,13 @@ use axum::extract::Path;
 use scp_model::{
     Command, Resources, Subject, VmId,
     command::{ControlVm, VmSize},
+    flavor::Flavor,
     vm::Vm,
     vm_control::VmAction,
 };
 use scp_state::State;
+use sha_crypt::{Sha512Params, sha512_crypt_b64};
+use sha2::{Digest as _, Sha256};
 
 use crate::{
     server::{
@@ -69,7 +72,7 @@ fn action(state: &State, vm: &Vm, body: &v1::VmAction) -> Result<VmAction, Probl
                 let image = state.find_image(vm.spec.project, text).map(|image| image.id);
                 image.ok_or_else(|| Unusable::missing("image", text))
             });
-            invalid.take("image", image).map(VmAction::Rebuild)
+            invalid.take("image", image).map(|image| VmAction::Rebuild(image, vm.spec.setup.clone()))
         }
         VmActionKind::Resize => size(state, vm, body.flavor.as_deref(), &mut invalid).map(VmAction::Resize),
     };
@@ -82,10 +85,40 @@ fn size(state: &State, vm: &Vm, flavor: Option<&str>, invalid: &mut Invalid) -> 
     let flavor =
         invalid.take("flavor", state.find_flavor(text).ok_or_else(|| Unusable::missing("flavor", text)))?;
     super::vm::starts_with(Some(flavor), invalid);
-    // A boot volume has its own size.
-    let disk = if state.boot_volume_of(vm.id).is_some() { vm.spec.resources } else { flavor.resources };
-    Some(VmSize {
-        flavor: flavor.name.clone(),
-        resources: Resources { disk_mib: disk.disk_mib, ..flavor.resources },
-    })
+    Some(size_with(state, vm, flavor))
+}
+
+/// A disk never shrinks, and a boot volume has its own size.
+pub(super) fn size_with(state: &State, vm: &Vm, flavor: &Flavor) -> VmSize {
+    let least = if state.boot_volume_of(vm.id).is_some() { 0 } else { flavor.resources.disk_mib };
+    let disk_mib = vm.spec.resources.disk_mib.max(least);
+    VmSize { flavor: flavor.name.clone(), resources: Resources { disk_mib, ..flavor.resources } }
+}
+
+/// The time of a hash grows with the square of the password's length.
+const PASSWORD_BYTES_MAX: usize = 255;
+
+/// The salt follows from the VM's id, so a repeated request has the same hash.
+pub(crate) fn password_hash(vm: VmId, password: Option<&str>, invalid: &mut Invalid) -> Option<String> {
+    let password = password?;
+    if !(1..=PASSWORD_BYTES_MAX).contains(&password.len()) || password.contains(char::is_control) {
+        invalid
+            .add("root_password", format!("has 1 to {PASSWORD_BYTES_MAX} bytes, and no control characters"));
+        return None;
+    }
+    let salt = data_encoding::HEXLOWER.encode(&Sha256::digest(vm.0.as_bytes())[..8]);
+    let hash = sha512_crypt_b64(password.as_bytes(), salt.as_bytes(), &Sha512Params::default());
+    Some(format!("$6${salt}${}", hash.expect("the default number of rounds is valid")))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_root_password_is_hashed_as_by_the_c_library() {
+        let hash = |password| password_hash(VmId::from_u128(1), Some(password), &mut Invalid::default());
+        let expected = "$6$7c3ccd10bb7ec37b$IuCwpdEHLSZYf1dyZpwt9OK6cYnfasp3g5TlaoSBJvAGUS8Lokier2ZBzLVThgEBpu6j4/vV/ya72fia66Eps1";
+        assert_eq!([hash("secret"), hash("two\nlines")], [Some(expected.to_owned()), None]);
+    }
 }

@@ -150,6 +150,7 @@ fn a_vm(number: usize, ask: &Ask) -> Vm {
         zone: ask.zone.map(name),
         anti_affinity: ask.group.map(name),
         affinity: None,
+        setup: Default::default(),
         restart: RestartPolicy::Always,
         power: Power::Running,
         reboots: 0,

@@ -180,6 +180,7 @@ impl Town {
             zone: shape.zone.map(name),
             anti_affinity: shape.group.map(name),
             affinity: None,
+            setup: Default::default(),
             restart: shape.restart,
             power: shape.power,
             reboots: 0,

@@ -116,9 +116,10 @@ fn home_range_v6(project: ProjectId) -> IpRange {
 }
 
 impl Change<'_> {
-    /// A VM without any port gets one in its project's own network. Nothing of it may keep the VM from running.
+    /// A VM that never had a port gets one in its project's own network. Nothing of it may keep the VM from running.
     pub(super) fn connect_if_alone(&mut self, id: VmId) {
-        if self.state.level < Level::RESOURCES || self.state.ports_of(id).next().is_some() {
+        let has_lost_port = self.state.compute.vms.get(&id).is_some_and(|vm| vm.control.has_lost_port);
+        if self.state.level < Level::RESOURCES || has_lost_port || self.state.ports_of(id).next().is_some() {
             return;
         }
         let _ = self.whole(|change| change.connect(id, &VmNetwork::default()));

@@ -11,12 +11,17 @@ use scp_model::{
     command::{ControlVm, VmSize},
     resource::Spec,
     sandbox::Power,
-    vm::{Vm, VmPhase, VmSpec},
+    vm::{GuestSetup, Vm, VmPhase, VmSpec},
     vm_control::{PendingResize, VmAction, VmControl, VmEvent, VmTask},
     volume::Volume,
 };
 
-use super::{Change, Effect, Verdict, check::invalid, create_vm::image_fits, vm::wrong_state};
+use super::{
+    Change, Effect, Verdict,
+    check::invalid,
+    create_vm::{image_fits, setup_is_acceptable},
+    vm::wrong_state,
+};
 use crate::{
     State,
     resources::{self, Draft},
@@ -42,7 +47,11 @@ impl Effect for ControlVm {
                 }
                 Ok(())
             }
-            VmAction::Rebuild(image) => change.rebuild(&vm, *image),
+            VmAction::Rebuild(image, setup) => {
+                change.rebuild(&vm, *image)?;
+                change.set_up(vm.id, setup)
+            }
+            VmAction::SetUp(setup) => change.set_up(vm.id, setup),
             VmAction::Resize(size) => change.begin_resize(&vm, size),
             VmAction::ConfirmResize => change.confirm_resize(&vm),
             VmAction::RevertResize => change.revert_resize(&vm),
@@ -56,6 +65,11 @@ impl State {
     pub(super) fn is_unlocked(&self, id: VmId) -> Verdict {
         let locked = self.compute.vms.get(&id).filter(|vm| vm.control.is_locked);
         locked.map_or(Ok(()), |vm| Err(wrong_state(vm, "locked")))
+    }
+
+    pub(super) fn is_not_paused(&self, id: VmId) -> Verdict {
+        let paused = self.compute.vms.get(&id).filter(|vm| vm.control.is_paused);
+        paused.map_or(Ok(()), |vm| Err(wrong_state(vm, "paused")))
     }
 }
 
@@ -159,6 +173,12 @@ impl Change<'_> {
         Ok(())
     }
 
+    fn set_up(&mut self, vm: VmId, setup: &GuestSetup) -> Verdict {
+        setup_is_acceptable(setup)?;
+        Arc::make_mut(&mut self.vm_mut(vm).spec).setup = setup.clone();
+        Ok(())
+    }
+
     fn reset_root(&mut self, vm: VmId, image: ImageId) -> Verdict {
         let Some(id) = self.state.root_of(vm) else { return Ok(()) };
         let root = self.state.known_resource(ResourceKey { kind: Kind::Volume, id })?;
@@ -213,10 +233,15 @@ impl Change<'_> {
 
     /// Gives the VM these processors and this memory now. Its disk stays.
     fn restart_with(&mut self, vm: &Vm, size: &VmSize, task: VmTask) -> Verdict {
+        // A paused guest cannot shut down.
+        self.state.is_not_paused(vm.id)?;
         let resources = Resources { disk_mib: vm.spec.resources.disk_mib, ..size.resources };
         self.resize_vm(vm.id, &VmSize { flavor: size.flavor.clone(), resources })?;
         if vm.spec.power == Power::Stopped || !self.state.compute.sizes.contains_key(&vm.id) {
             return Ok(());
+        }
+        if self.state.root_of(vm.id).is_none() {
+            return Err(wrong_state(vm, "running with an ephemeral disk"));
         }
         self.take_up_size(vm.id);
         if self.state.compute.sizes.contains_key(&vm.id) {

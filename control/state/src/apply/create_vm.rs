@@ -7,7 +7,7 @@ use scp_model::{
     command::{CreateVm, VmAttachments},
     rejection::QuotaResource,
     tenancy::Quota,
-    vm::{SSH_KEYS_MAX, USER_DATA_BYTES_MAX, Vm, VmPhase, VmSpec, VmStatus},
+    vm::{GuestSetup, SSH_KEYS_MAX, USER_DATA_BYTES_MAX, Vm, VmPhase, VmSpec, VmStatus},
     volume::VmDisk,
 };
 
@@ -118,6 +118,7 @@ fn spec_is_acceptable(spec: &VmSpec) -> Verdict {
         return Err(invalid("ssh_keys", format!("{} keys, at most {SSH_KEYS_MAX} fit", spec.ssh_keys.len())));
     }
     spec.ssh_keys.iter().try_for_each(|key| line_within("ssh_keys", key, SSH_KEY_BYTES_MAX))?;
+    setup_is_acceptable(&spec.setup)?;
     // Bit 0 of the first byte: a group, not one card. Bit 1: given by us, not by the card's maker.
     if spec.mac[0] & 0b11 != 0b10 {
         return Err(invalid("mac", "a VM's hardware address is locally administered and unicast"));
@@ -129,6 +130,10 @@ fn spec_is_acceptable(spec: &VmSpec) -> Verdict {
         0 => Ok(()),
         _ => Err(invalid("reboots", "nothing was rebooted yet")),
     }
+}
+
+pub(super) fn setup_is_acceptable(setup: &GuestSetup) -> Verdict {
+    setup.root_password_hash.iter().try_for_each(|hash| line_within("root_password", hash, 255))
 }
 
 /// That the image can be seen from the project, and that its disk fits the VM's.

@@ -61,6 +61,7 @@ impl Change<'_> {
     /// The VM is the node's from now on, and its volumes are opened there; this command's index is the epoch.
     pub(super) fn grant(&mut self, id: VmId, node: NodeId) {
         self.connect_if_alone(id);
+        self.close_disk_slots(id);
         self.begin_disk(id);
         let (epoch, since) = (Epoch(self.index), self.now());
         let vm = self.state.compute.vms.get_mut(&id).expect("a VM that is bound is known");

@@ -60,9 +60,13 @@ impl Effect for ChangeResource {
             )));
         }
         let [from, to] = [&before.spec, &self.spec].map(|spec| device_of(spec).map(|device| device.vm));
-        if from != to {
+        let volumes = Volume::of(&self.spec).zip(Volume::of(&before.spec));
+        if from != to || volumes.is_some_and(|(volume, before)| volume.is_reverted_from(before)) {
             from.into_iter().chain(to).try_for_each(|vm| change.state.is_unlocked(vm))?;
         }
+        // A paused guest cannot write what it has cached, nor release the disk.
+        let detached = from.filter(|_| from != to && volumes.is_some());
+        detached.into_iter().try_for_each(|vm| change.state.is_not_paused(vm))?;
         let apply = |change: &mut Change<'_>, spec: Spec| {
             let draft = Draft {
                 id: self.id,
@@ -202,9 +206,12 @@ impl Change<'_> {
 
     /// It has another spec from now on, which was checked.
     pub(super) fn respec(&mut self, key: ResourceKey, spec: Spec) {
-        let before = self.state.resources.get(&key).and_then(|before| Volume::of(&before.spec));
-        if Volume::of(&spec).zip(before).is_some_and(|(volume, before)| volume.is_reverted_from(before)) {
-            self.begin_anew(key.id);
+        let before = self.state.resources.get(&key).and_then(|before| Volume::of(&before.spec)).copied();
+        if let Some((volume, before)) = Volume::of(&spec).zip(before) {
+            if volume.is_reverted_from(&before) {
+                self.begin_anew(key.id);
+            }
+            before.vm.into_iter().chain(volume.vm).for_each(|vm| self.record_disk_slots(vm));
         }
         let resource = self.state.resources.get_mut(&key).expect("a resource that changes is known");
         let before = resource.clone();
@@ -262,6 +269,11 @@ impl Change<'_> {
         if before == now {
             return;
         }
+        let port =
+            before.filter(|device| device.size_mib == 0 && self.state.level >= scp_model::Level::THIRD);
+        if let Some(vm) = port.and_then(|port| self.state.compute.vms.get_mut(&port.vm)) {
+            vm.control.has_lost_port = true;
+        }
         let vms: BTreeSet<VmId> = before.into_iter().chain(now).map(|device| device.vm).collect();
         for vm in vms {
             let vm = self.state.compute.vms.get_mut(&vm).filter(|vm| {
@@ -310,7 +322,7 @@ impl Change<'_> {
 #[derive(Clone, Copy, PartialEq, Eq)]
 struct Device {
     vm: VmId,
-    /// Of a disk.
+    /// Of a disk; 0 for a port.
     size_mib: u64,
 }
 

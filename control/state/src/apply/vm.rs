@@ -55,6 +55,7 @@ impl Change<'_> {
     pub(super) fn start_vm(&mut self, id: VmId) {
         self.take_up_size(id);
         self.keep_disk(id);
+        self.close_disk_slots(id);
         self.set_power(id, Power::Running);
     }
 
@@ -64,6 +65,7 @@ impl Change<'_> {
         vm.generation += 1;
         let project = vm.spec.project;
         self.begin_task(id, task);
+        self.close_disk_slots(id);
         self.event(Subject::Vm(id), Some(project), EventKind::VmRebootAsked);
     }
 

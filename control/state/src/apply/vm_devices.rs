@@ -1,7 +1,7 @@
 //! Attaches existing ports and volumes to VMs, and adds and removes the ports of a VM that exists.
 
 use scp_model::{
-    Kind, ProjectId, Rejection, ResourceId, ResourceKey, Subject, VmId,
+    Kind, Level, ProjectId, Rejection, ResourceId, ResourceKey, Subject, VmId,
     network::{
         node::Mac,
         spec::{NewPort, Port},
@@ -43,6 +43,22 @@ impl State {
 }
 
 impl Change<'_> {
+    /// One of the VM's volumes is about to be attached or detached. The others keep their positions.
+    pub(super) fn record_disk_slots(&mut self, vm: VmId) {
+        let (slots, level) = (self.state.disk_slots(vm), self.state.level);
+        if let Some(vm) = self.state.compute.vms.get_mut(&vm).filter(|_| level >= Level::THIRD) {
+            vm.control.disk_slots = slots;
+        }
+    }
+
+    /// The guest is about to boot, and names its disks without gaps.
+    pub(super) fn close_disk_slots(&mut self, vm: VmId) {
+        self.record_disk_slots(vm);
+        if let Some(vm) = self.state.compute.vms.get_mut(&vm) {
+            vm.control.disk_slots.retain(Option::is_some);
+        }
+    }
+
     pub(super) fn add_port(&mut self, vm: VmId, new: &NewPort) -> Verdict {
         let id = derived_id(vm.0, &format!("port added at {}", self.index));
         self.plug_port(vm, new, PortDefaults { id, mac: None, group: None })

@@ -4,7 +4,8 @@ use axum::http::StatusCode;
 use scp_model::{
     Subject, VmId,
     annotation::AnnotationChange,
-    vm::{PASSWORD_ATTRIBUTE, Vm},
+    vm::{GuestSetup, PASSWORD_ATTRIBUTE, Vm},
+    vm_control::VmAction,
 };
 use serde::Deserialize;
 use serde_json::{Value, json};
@@ -19,8 +20,10 @@ use crate::{
     server::{
         authorize::{Action, Scope},
         errors::internal,
+        invalid::Invalid,
         openstack::{Envelope, Fault, Id, Os, Reply, Result, V1, accepted, empty, image, input, ok},
         problem::shown,
+        routes::vm_control,
     },
     v1::{self, CONSOLE_LOG_BYTES_MAX, VmActionKind},
 };
@@ -68,6 +71,7 @@ pub(super) async fn act(mut os: Os, Id(id): Id, body: Envelope) -> Reply {
         "rebuild" => return rebuild(os, &vm, arguments).await,
         "os-getConsoleOutput" => return console_output(os, &vm, input::typed(&action, arguments)?).await,
         "createImage" => return images::create(os, &vm, input::typed(&action, arguments)?).await,
+        "createBackup" => return images::back_up(os, &vm, input::typed(&action, arguments)?).await,
         "reboot" => reboot(os, &vm, input::typed(&action, arguments)?).await?,
         "resize" => resize(os, &vm, arguments).await?,
         "addSecurityGroup" => security_groups::add(os, &vm, input::typed(&action, arguments)?).await?,
@@ -114,15 +118,17 @@ struct Resize {
 }
 
 async fn resize(os: &mut Os, vm: &Vm, mut arguments: Value) -> Result<()> {
-    let annotations = Described::take(&mut arguments, &["OS-DCF:diskConfig"])?.annotations()?;
+    let described = Described::take(&mut arguments, &["OS-DCF:diskConfig"])?;
     let body: Resize = input::typed("resize", arguments)?;
     let flavor = flavors::find(os, &super::reference_id(&body.flavor)).map_err(invalid)?;
     if flavor.name == vm.spec.flavor {
         return Err(Fault::bad_request("When resizing, instances must change flavor."));
     }
     Status::of(&os.state, vm).allows("resize", &["ACTIVE", "SHUTOFF"])?;
+    images::is_not_being_saved(os, vm, "resize")?;
     let action = v1::VmAction { flavor: Some(flavor.id.to_string()), ..VmActionKind::Resize.into() };
-    os.run(control(vm.id, action).annotations(annotations)).await
+    os.run(control(vm.id, action)).await?;
+    described.set_up(os, vm.id).await
 }
 
 #[derive(Deserialize)]
@@ -131,9 +137,9 @@ struct Rebuild {
     #[serde(rename = "imageRef")]
     image: String,
     metadata: Option<metadata::Metadata>,
-    /// As at a creation.
+    /// Without one, the new disk has no password.
     #[serde(rename = "adminPass")]
-    _admin_password: Option<String>,
+    admin_password: Option<String>,
     #[serde(default, deserialize_with = "input::boolean")]
     preserve_ephemeral: Option<bool>,
 }
@@ -151,8 +157,14 @@ async fn rebuild(os: &mut Os, vm: &Vm, mut arguments: Value) -> Reply {
     }
     let image = image::find(os, &body.image).map_err(invalid)?.id;
     Status::of(&os.state, vm).allows("rebuild", &["ACTIVE", "SHUTOFF", "ERROR"])?;
-    let action = v1::VmAction { image: Some(image.to_string()), ..VmActionKind::Rebuild.into() };
-    os.run(control(vm.id, action).annotations(annotations)).await?;
+    images::is_not_being_saved(os, vm, "rebuild")?;
+    let (mut problems, password) = (Invalid::default(), body.admin_password.filter(|it| !it.is_empty()));
+    let setup = GuestSetup {
+        root_password_hash: vm_control::password_hash(vm.id, password.as_deref(), &mut problems),
+        keeps_partitions: described.keeps_partitions().unwrap_or(vm.spec.setup.keeps_partitions),
+    };
+    problems.finish()?;
+    os.commit(vm_control::command(vm.id, VmAction::Rebuild(image, setup)), Some(annotations)).await?;
     if let Some(name) = described.name.filter(|name| os.state.display_name(Subject::Vm(vm.id)) != name) {
         servers::rename(os, vm.id, &name, AnnotationChange::default()).await?;
     }

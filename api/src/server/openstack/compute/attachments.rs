@@ -51,9 +51,8 @@ pub(super) async fn show(os: Os, Ids(id, volume): Ids) -> Reply {
 struct NewAttachment {
     #[serde(rename = "volumeId")]
     volume: String,
-    /// A wish, as with Nova on libvirt. The response has the actual name.
-    #[serde(rename = "device")]
-    _device: Option<String>,
+    /// Nova defines it as a hint. The response has the name that the guest uses.
+    device: Option<String>,
 }
 
 fn set_vm(os: &Os, volume: &Resource, vm: &str) -> V1 {
@@ -70,6 +69,9 @@ fn managed<'a>(os: &'a Os, id: &str) -> Result<&'a Vm> {
 pub(super) async fn attach(mut os: Os, Id(id): Id, body: Envelope) -> Reply {
     let vm = managed(&os, &id)?;
     let body: NewAttachment = body.open("volumeAttachment")?;
+    if body.device.as_deref().is_some_and(|name| !name.is_empty() && !name.starts_with("/dev/")) {
+        return Err(Fault::bad_request("Invalid input for device: it is a path such as /dev/vdc."));
+    }
     let volume = volume::find(&os, &body.volume)?.0.id;
     Status::of(&os.state, vm).allows("attach_volume", &super::ACCEPTS_DEVICES)?;
     let vm = vm.id;

@@ -27,7 +27,7 @@ pub(super) struct Mapping {
     delete_on_termination: Option<bool>,
     #[serde(default, deserialize_with = "input::number")]
     volume_size: Option<u32>,
-    /// A wish, as with Nova on libvirt: the guest names its disks.
+    /// Nova defines it as a hint. The server's attachments have the names that the guest uses.
     #[serde(rename = "device_name")]
     _device_name: Option<String>,
     device_type: Option<String>,
@@ -106,6 +106,10 @@ impl Mapping {
                 if self.is_boot() && !volume::is_bootable(&os.state, resource, spec) {
                     return Err(Fault::bad_request(format!("Block Device {} is not bootable.", resource.id)));
                 }
+                if size_gib.is_some_and(|size| size > spec.size_mib.div_ceil(super::MIB_PER_GIB)) {
+                    let why = format!("Volume {} is smaller than volume_size. Extend it first.", resource.id);
+                    return Err(Fault::bad_request(why));
+                }
                 super::attachments::is_available(os, resource, spec)?;
                 Contents::Existing(resource.id)
             }
@@ -139,6 +143,8 @@ impl Disks {
         if let Some(image) = image.filter(|_| !has_boot_volume) {
             mappings.extend(mappings_of(os, image)?);
         }
+        // The volumes are attached in this order.
+        mappings.sort_by_key(|it| it.boot_index.filter(|index| *index >= 0).unwrap_or(i64::MAX));
         for mapping in &mappings {
             disks.add(os, mapping)?;
         }

@@ -2,9 +2,12 @@
 
 use std::net::IpAddr;
 
-use axum::http::{HeaderValue, header};
+use axum::{
+    Extension,
+    http::{HeaderValue, header},
+};
 use scp_model::{
-    ResourceId, Subject, VmId,
+    ResourceId, VmId,
     annotation::AnnotationChange,
     network::spec::{Network, Port},
     vm_control::{GroupPolicy, ServerGroup},
@@ -18,12 +21,14 @@ use super::{
     block_devices::{Disks, Mapping, invalid},
     flavors, interfaces, keypairs, links, metadata, security_groups,
     servers::Described,
-    view::{self, DISK_CONFIG, KEY_NAME, RESERVATION},
+    view::{self, CREATE_REQUEST, KEY_NAME, RESERVATION},
 };
 use crate::{
     server::{
         Code,
         authorize::{Action, Scope},
+        errors::internal,
+        frame::RequestId,
         openstack::{Envelope, Fault, Os, Reply, Result, V1, accepted, input, network::ensure_default_group},
     },
     v1::{VmCreate, VmPort},
@@ -57,9 +62,9 @@ struct NewServer {
     return_reservation_id: Option<bool>,
     #[serde(default, deserialize_with = "input::boolean")]
     config_drive: Option<bool>,
-    /// Not injected and not returned, as in Nova without password injection.
+    /// None is generated, and so none is returned.
     #[serde(rename = "adminPass")]
-    _admin_password: Option<String>,
+    admin_password: Option<String>,
     /// Clients send these as empty lists.
     #[serde(default)]
     personality: Vec<Value>,
@@ -132,6 +137,8 @@ impl NewServer {
             // Python's encoder breaks lines.
             user_data_base64: self.user_data.map(|text| text.split_ascii_whitespace().collect()),
             zone: self.availability_zone.filter(|zone| !zone.is_empty()),
+            root_password: self.admin_password.filter(|password| !password.is_empty()),
+            keep_partitions: described.keeps_partitions().unwrap_or_default(),
             ..VmCreate::default()
         };
         join_group(os, hints.group.as_deref(), &mut template)?;
@@ -247,7 +254,11 @@ async fn roll_back(os: &mut Os, vms: &[VmId], volumes: &[ResourceId]) {
     }
 }
 
-pub(super) async fn create(mut os: Os, mut body: Envelope) -> Reply {
+pub(super) async fn create(
+    mut os: Os,
+    Extension(RequestId(request)): Extension<RequestId>,
+    mut body: Envelope,
+) -> Reply {
     os.may(Action::VmManage, Scope::Project(os.project))?;
     let hints = body.0.remove("os:scheduler_hints").or_else(|| body.0.remove("OS-SCH-HNT:scheduler_hints"));
     let hints: Hints =
@@ -262,18 +273,23 @@ pub(super) async fn create(mut os: Os, mut body: Envelope) -> Reply {
         return Err(Fault::bad_request("Several servers cannot share a port, a fixed IP or a volume."));
     }
     let reservation = format!("r-{:08x}", rand::random::<u32>());
-    plan.annotations =
-        plan.annotations.attribute(RESERVATION, wants_reservation.then(|| reservation.clone()));
-    let id = plan.create_all(&mut os, &name, min, max).await?.to_string();
+    plan.annotations = plan
+        .annotations
+        .attribute(RESERVATION, wants_reservation.then(|| reservation.clone()))
+        .attribute(CREATE_REQUEST, Some(request));
+    // A task of its own finishes or rolls back also when the client has gone, or the request has timed out.
+    let creation =
+        tokio::spawn(async move { plan.create_all(&mut os, &name, min, max).await.map(|id| (os, id)) });
+    let (os, id) = creation.await.map_err(|error| internal(&error.to_string()))??;
+    let id = id.to_string();
     if wants_reservation {
         return accepted(&json!({ "reservation_id": reservation }));
     }
     let vm = os.vm(&id)?;
-    let disk_config = os.state.annotations(Subject::Vm(vm.id)).attribute(DISK_CONFIG);
     let mut response = accepted(&json!({ "server": {
         "id": id,
         "links": links(&os, "servers", &id),
-        "OS-DCF:diskConfig": disk_config.unwrap_or("MANUAL"),
+        "OS-DCF:diskConfig": view::disk_config(vm),
         "security_groups": view::group_names(&os.state, &view::ports(&os.state, vm)),
     } }))?;
     let location = HeaderValue::try_from(os.url(&format!("/compute/v2.1/servers/{id}"))).ok();

@@ -107,6 +107,9 @@ pub(super) async fn associate(os: &mut Os, vm: &Vm, body: Association) -> Result
 
 pub(super) async fn disassociate(os: &mut Os, vm: &Vm, body: Association) -> Result<()> {
     let (resource, floating) = find(os, vm, body.address)?;
+    if body.fixed_address.is_some() {
+        return Err(Fault::unsupported("removeFloatingIp with a fixed_address"));
+    }
     if port_of(os, floating).and_then(|port| port.vm) != Some(vm.id) {
         return Err(Fault::conflict(format!(
             "Floating IP {} is not associated with the instance.",

@@ -1,4 +1,5 @@
-//! Instance actions, from the events that the state still holds. An action is identified by the log index of its command.
+//! Instance actions, from the events that the state still holds. A creation has the id of its request, and any other action
+//! the log index of its command.
 
 use std::collections::BTreeMap;
 
@@ -6,6 +7,7 @@ use scp_model::{Actor, Event, EventKind, Subject, sandbox::Power, vm::Vm, vm_con
 use serde_json::{Value, json};
 use uuid::Uuid;
 
+use super::view::CREATE_REQUEST;
 use crate::server::openstack::{Fault, Id, Ids, Os, Reply, hex, ok, time};
 
 fn action(event: &Event) -> Option<&'static str> {
@@ -33,7 +35,10 @@ fn actions(os: &Os, vm: &Vm) -> impl Iterator<Item = Value> {
     let events = os.state.events.iter().filter(|event| event.subject == Subject::Vm(vm.id));
     let by_index: BTreeMap<u64, _> =
         events.filter_map(|event| Some((event.index, (event, action(event)?)))).collect();
+    let created_by = os.state.annotations(Subject::Vm(vm.id)).attribute(CREATE_REQUEST);
     by_index.into_values().rev().map(move |(event, action)| {
+        let request = created_by.filter(|_| action == "create");
+        let request = request.map_or_else(|| Uuid::from_u128(event.index.into()).to_string(), str::to_owned);
         let user = match event.actor {
             Actor::User(user, _) | Actor::Program { user, .. } => user.0,
             Actor::Node(_) | Actor::Leader(_) | Actor::Local(_) => Uuid::nil(),
@@ -41,7 +46,7 @@ fn actions(os: &Os, vm: &Vm) -> impl Iterator<Item = Value> {
         json!({
             "action": action,
             "instance_uuid": vm.id.to_string(),
-            "request_id": format!("req-{}", Uuid::from_u128(event.index.into())),
+            "request_id": format!("req-{request}"),
             "user_id": hex(user),
             "project_id": hex(vm.spec.project.0),
             "start_time": time::micros(event.time),

@@ -1,16 +1,19 @@
 //! Images of servers, and Nova's view of Glance's images, which Terraform still reads.
 
+use std::{collections::BTreeSet, time::Duration};
+
 use axum::http::{HeaderValue, StatusCode, header};
 use scp_model::{ImageId, ResourceId, Subject, image::Image, vm::Vm};
 use serde::Deserialize;
 use serde_json::{Value, json};
 
 use super::{MIB_PER_GIB, block_devices::IMAGE_PROPERTY, links, metadata, status::Status, view};
-use crate::server::openstack::{Fault, Id, Os, Query, Reply, Result, empty, image, ok, time, volume};
+use crate::server::openstack::{Fault, Id, Os, Query, Reply, Result, empty, image, input, ok, time, volume};
 
 /// Properties of an image that was taken from a server.
 const SERVER: &str = "instance_uuid";
 const TYPE: &str = "image_type";
+const BACKUP_TYPE: &str = "backup_type";
 
 fn status(os: &Os, image: &Image) -> &'static str {
     match image::status(os, image) {
@@ -97,19 +100,78 @@ pub(super) struct NewImage {
     metadata: Option<metadata::Metadata>,
 }
 
-/// The action `createImage`. The image of a server with a boot volume also names a snapshot of each of its volumes, from which
-/// the volumes of a new server are created.
+/// The action `createImage`.
 pub(super) async fn create(os: &mut Os, vm: &Vm, body: NewImage) -> Reply {
+    let id = take(os, vm, body).await?;
+    located(os, id)
+}
+
+#[derive(Deserialize)]
+#[serde(deny_unknown_fields)]
+pub(super) struct NewBackup {
+    name: String,
+    backup_type: String,
+    /// How many backups of this type are kept.
+    #[serde(default, deserialize_with = "input::number")]
+    rotation: Option<usize>,
+    metadata: Option<metadata::Metadata>,
+}
+
+/// The action `createBackup`: an image, after which the oldest ones of its type are deleted.
+pub(super) async fn back_up(os: &mut Os, vm: &Vm, body: NewBackup) -> Reply {
+    let rotation = body.rotation.ok_or_else(|| Fault::bad_request("The backup needs a rotation."))?;
+    if os.state.boot_volume_of(vm.id).is_some() {
+        return Err(Fault::unsupported("A backup of a server with a boot volume"));
+    }
+    let mut metadata = body.metadata.unwrap_or_default();
+    metadata.extend([(TYPE.into(), "backup".into()), (BACKUP_TYPE.into(), body.backup_type)]);
+    let id = take(os, vm, NewImage { name: body.name, metadata: Some(metadata) }).await?;
+    let own = os.clone();
+    tokio::spawn(async move {
+        if let Err(fault) = rotate(own, id, rotation).await {
+            tracing::warn!(image = %id, %fault, "older backups of a server were not deleted");
+        }
+    });
+    located(os, id)
+}
+
+/// Nothing is deleted unless the new backup is complete, and only complete ones count.
+async fn rotate(mut os: Os, new: ImageId, kept: usize) -> Result<()> {
+    while image::status(&os, image::find(&os, &new.to_string())?) == "saving" {
+        tokio::time::sleep(Duration::from_secs(1)).await;
+        // Without a leader the next round tries again.
+        let _ = os.refresh().await;
+    }
+    let series = |image: &Image| {
+        let metadata = &os.state.annotations(Subject::Image(image.id)).metadata;
+        let properties = [SERVER, TYPE, BACKUP_TYPE].map(|key| metadata.get(key));
+        (image::status(&os, image) == "active").then_some((image.project, properties))
+    };
+    let Some(own) = series(image::find(&os, &new.to_string())?) else { return Ok(()) };
+    let backups = image::visible(&os).filter(|image| series(image) == Some(own));
+    let backups: BTreeSet<_> = backups.map(|image| (image.created_at, image.id)).collect();
+    for (_, id) in backups.into_iter().rev().skip(kept) {
+        image::delete(&mut os, id).await?;
+    }
+    Ok(())
+}
+
+fn located(os: &Os, id: ImageId) -> Reply {
+    let location = HeaderValue::try_from(os.url(&format!("/image/v2/images/{id}"))).ok();
+    let mut response = empty(StatusCode::ACCEPTED)?;
+    response.headers_mut().extend(location.map(|url| (header::LOCATION, url)));
+    Ok(response)
+}
+
+/// The image of a server with a boot volume also names a snapshot of each of its volumes, from which the volumes of a new
+/// server are created.
+async fn take(os: &mut Os, vm: &Vm, body: NewImage) -> Result<ImageId> {
     super::check_name(&body.name)?;
     let mut properties = body.metadata.unwrap_or_default();
     metadata::check(&properties)?;
     Status::of(&os.state, vm).allows("createImage", &["ACTIVE", "SHUTOFF", "PAUSED"])?;
     let root = os.state.root_of(vm.id).ok_or_else(|| Fault::unsupported("An image of an ephemeral disk"))?;
-    if is_being_saved(os, vm) {
-        return Err(Fault::conflict(
-            "Cannot 'createImage' the instance while it is in task_state image_uploading.",
-        ));
-    }
+    is_not_being_saved(os, vm, "createImage")?;
     properties.entry(TYPE.into()).or_insert_with(|| "snapshot".into());
     properties.insert(SERVER.into(), vm.id.to_string());
     let mut snapshots = Vec::new();
@@ -126,17 +188,19 @@ pub(super) async fn create(os: &mut Os, vm: &Vm, body: NewImage) -> Reply {
         // What cannot be deleted stays visible to its owner.
         let _ = image::delete(os, snapshot).await;
     }
-    let location = HeaderValue::try_from(os.url(&format!("/image/v2/images/{}", taken?))).ok();
-    let mut response = empty(StatusCode::ACCEPTED)?;
-    response.headers_mut().extend(location.map(|url| (header::LOCATION, url)));
-    Ok(response)
+    taken
 }
 
-fn is_being_saved(os: &Os, vm: &Vm) -> bool {
+/// Refuses an action that would interrupt the copy of the server's disk.
+pub(super) fn is_not_being_saved(os: &Os, vm: &Vm, action: &str) -> Result<()> {
     let id = vm.id.to_string();
     let is_of_vm =
         |image: &Image| os.state.annotations(Subject::Image(image.id)).metadata.get(SERVER) == Some(&id);
-    image::visible(os).any(|image| image::status(os, image) == "saving" && is_of_vm(image))
+    if image::visible(os).any(|image| image::status(os, image) == "saving" && is_of_vm(image)) {
+        let why = format!("Cannot '{action}' the instance while it is in task_state image_uploading.");
+        return Err(Fault::conflict(why));
+    }
+    Ok(())
 }
 
 /// The mappings as JSON. The volumes are taken one after another, not at one instant.

@@ -89,14 +89,21 @@ pub(super) async fn defaults(os: Os, Id(id): Id, query: Query) -> Reply {
 }
 
 /// The requests to `/v1` that set these limits.
-fn changes(project: ProjectId, body: Map<String, Value>) -> Result<Vec<V1>> {
+fn changes(os: &Os, project: ProjectId, mut body: Map<String, Value>) -> Result<Vec<V1>> {
+    let force = body.remove("force").map(input::boolean).transpose();
+    let force = force.map_err(|_| Fault::bad_request("Invalid input for force: use true or false."))?;
+    let rows = rows(os, Some(project));
     let path = format!("/v1/projects/{project}/quota");
     let (mut fields, mut requests) = (Map::new(), Vec::new());
-    // A quota may always be set below what is in use.
-    for (key, value) in body.into_iter().filter(|(key, _)| key != "force") {
+    for (key, value) in body {
         let number = input::number::<i64, _>(value).ok().flatten().filter(|number| *number >= -1);
         let number = number.ok_or_else(|| Fault::bad_request("A quota is an integer of at least -1."))?;
         let limit = u64::try_from(number).map_or(QUOTA_MAX, |limit| limit.min(QUOTA_MAX));
+        let used = rows.get(key.as_str()).map_or(0, |row| row.used);
+        if limit < used && force.flatten() != Some(true) {
+            let why = format!("The quota {key} would be less than the {used} in use. That needs force.");
+            return Err(Fault::bad_request(why));
+        }
         if let Some((_, field)) = FIELDS.iter().find(|(name, _)| *name == key) {
             fields.insert((*field).to_owned(), json!(limit));
         } else if let Some((_, kind)) = KINDS.iter().find(|(name, _)| *name == key) {
@@ -116,7 +123,7 @@ pub(super) async fn update(mut os: Os, Id(id): Id, query: Query, body: Envelope)
     os.may(Action::ProjectManage, Scope::City)?;
     query.finish()?;
     let project = os.project_or_own(Some(&id))?;
-    for request in changes(project, body.open("quota_set")?)? {
+    for request in changes(&os, project, body.open("quota_set")?)? {
         os.run(request).await?;
     }
     ok(&json!({ "quota_set": quota_set(&os, Some(project), |row| json!(row.limit)) }))

@@ -16,6 +16,7 @@ mod keypairs;
 mod limits;
 mod security_groups;
 mod servers;
+mod snapshots;
 mod status;
 mod view;
 mod volumes;
@@ -114,6 +115,9 @@ fn proxy_routes() -> Router<Cloud> {
         .route("/os-volumes", get(volumes::list).post(volumes::create))
         .route("/os-volumes/detail", get(volumes::list))
         .route("/os-volumes/{id}", get(volumes::show).delete(volume::delete))
+        .route("/os-snapshots", get(snapshots::list).post(snapshots::create))
+        .route("/os-snapshots/detail", get(snapshots::list))
+        .route("/os-snapshots/{id}", get(snapshots::show).delete(volume::snapshots::delete))
         .route("/os-security-groups", get(security_groups::list).post(security_groups::create))
         .route("/os-security-groups/{id}", group)
         .route("/os-security-group-rules", post(security_groups::create_rule))

@@ -7,7 +7,8 @@ use regex::{Regex, RegexBuilder};
 use scp_model::{
     ProjectId, Subject, Timestamp, VmId,
     annotation::AnnotationChange,
-    vm::{PASSWORD_ATTRIBUTE, Vm},
+    vm::{GuestSetup, PASSWORD_ATTRIBUTE, Vm},
+    vm_control::VmAction,
 };
 use scp_state::NameScope;
 use serde::{Deserialize, Serialize};
@@ -15,11 +16,12 @@ use serde_json::{Value, json};
 
 use super::{
     status::Status,
-    view::{self, ACCESS_IPV4, ACCESS_IPV6, DISK_CONFIG, Detail, RESERVATION, Viewer},
+    view::{self, ACCESS_IPV4, ACCESS_IPV6, Detail, RESERVATION, Viewer},
 };
 use crate::server::{
     authorize::{Action, Scope},
     openstack::{Envelope, Fault, Id, Ids, Os, Query, Reply, Result, V1, empty, input, names, ok, time},
+    routes::vm_control,
 };
 
 /// A filter's compiled size. Matching takes linear time.
@@ -158,7 +160,15 @@ pub(super) struct Described {
     #[serde(rename = "accessIPv6")]
     access_ipv6: Option<String>,
     #[serde(rename = "OS-DCF:diskConfig")]
-    disk_config: Option<String>,
+    disk_config: Option<DiskConfig>,
+}
+
+/// Whether cloud-init grows the root partition and its file system with the disk.
+#[derive(Clone, Copy, PartialEq, Eq, Deserialize)]
+#[serde(rename_all = "UPPERCASE")]
+enum DiskConfig {
+    Auto,
+    Manual,
 }
 
 impl Described {
@@ -170,16 +180,26 @@ impl Described {
         input::typed("server", Value::Object(taken.collect()))
     }
 
-    /// All but the name.
+    pub(super) fn keeps_partitions(&self) -> Option<bool> {
+        self.disk_config.map(|mode| mode == DiskConfig::Manual)
+    }
+
+    /// Gives an existing server the requested `diskConfig`.
+    pub(super) async fn set_up(&self, os: &mut Os, id: VmId) -> Result<()> {
+        let spec = os.vm(&id.to_string())?.spec.clone();
+        let changed = self.keeps_partitions().filter(|keeps| *keeps != spec.setup.keeps_partitions);
+        let Some(keeps_partitions) = changed else { return Ok(()) };
+        os.may(Action::VmManage, Scope::Project(spec.project))?;
+        let setup = GuestSetup { keeps_partitions, ..spec.setup.clone() };
+        os.commit(vm_control::command(id, VmAction::SetUp(setup)), None).await
+    }
+
+    /// The access addresses.
     pub(super) fn annotations(&self) -> Result<AnnotationChange> {
         self.name.as_deref().map_or(Ok(()), super::check_name)?;
-        if self.disk_config.as_deref().is_some_and(|mode| !["AUTO", "MANUAL"].contains(&mode)) {
-            return Err(Fault::bad_request("Invalid input for OS-DCF:diskConfig: use AUTO or MANUAL."));
-        }
         Ok(AnnotationChange::default()
             .attribute(ACCESS_IPV4, canonical::<Ipv4Addr>(ACCESS_IPV4, self.access_ipv4.as_deref())?)
-            .attribute(ACCESS_IPV6, canonical::<Ipv6Addr>(ACCESS_IPV6, self.access_ipv6.as_deref())?)
-            .attribute(DISK_CONFIG, self.disk_config.clone()))
+            .attribute(ACCESS_IPV6, canonical::<Ipv6Addr>(ACCESS_IPV6, self.access_ipv6.as_deref())?))
     }
 }
 
@@ -210,6 +230,7 @@ pub(super) async fn update(mut os: Os, Id(id): Id, body: Envelope) -> Reply {
     let id = os.vm(&id)?.id;
     let body: Described = body.open("server")?;
     let annotations = body.annotations()?;
+    body.set_up(&mut os, id).await?;
     match &body.name {
         Some(name) => rename(&mut os, id, name, annotations).await?,
         None => os.annotate(Subject::Vm(id), annotations).await?,

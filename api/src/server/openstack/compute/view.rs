@@ -21,7 +21,7 @@ use crate::server::{
 /// Attributes among a VM's annotations.
 pub(super) const ACCESS_IPV4: &str = "accessIPv4";
 pub(super) const ACCESS_IPV6: &str = "accessIPv6";
-pub(super) const DISK_CONFIG: &str = "diskConfig";
+pub(super) const CREATE_REQUEST: &str = "request_id";
 pub(super) const KEY_NAME: &str = "key_name";
 pub(super) const RESERVATION: &str = "reservation_id";
 
@@ -198,6 +198,10 @@ pub(super) fn zone<'a>(state: &'a State, vm: &'a Vm) -> &'a str {
     vm.spec.zone.as_ref().or_else(of_node).map_or("", Name::as_str)
 }
 
+pub(super) fn disk_config(vm: &Vm) -> &'static str {
+    if vm.spec.setup.keeps_partitions { "MANUAL" } else { "AUTO" }
+}
+
 pub(super) fn host<'a>(state: &'a State, vm: &Vm) -> Option<&'a str> {
     Some(state.nodes.get(&vm.node()?)?.profile.name.as_str())
 }
@@ -281,7 +285,7 @@ impl<'a> Viewer<'a> {
             addresses: addresses(state, &ports, detail),
             access_ipv4: annotations.attribute(ACCESS_IPV4).unwrap_or_default(),
             access_ipv6: annotations.attribute(ACCESS_IPV6).unwrap_or_default(),
-            disk_config: annotations.attribute(DISK_CONFIG).unwrap_or("MANUAL"),
+            disk_config: disk_config(vm),
             progress: status.has_progress().then_some(0),
             fault: (status.status == "ERROR").then(fault),
             extensions: (detail == Detail::Extended).then(|| self.extensions(vm, status, &ports)),

@@ -5,7 +5,7 @@
 mod actions;
 mod create;
 mod info;
-mod snapshots;
+pub(super) mod snapshots;
 
 use std::collections::BTreeMap;
 
@@ -111,11 +111,10 @@ fn must_be(os: &Os, resource: &Resource, volume: &Volume, wanted: &[&str]) -> Re
     if wanted.contains(&status) { Ok(()) } else { Err(Fault::bad_request(why())) }
 }
 
-/// The name that a Linux guest gives the volume when it boots: its own disk is `vda`, and the cloud-init seed `vdb`. A volume
-/// that is attached to a running guest gets the first free name instead, which is the same unless an older one is attached later.
+/// The name that a Linux guest gives the volume: its own disk is `vda`, and the cloud-init seed `vdb`.
 pub(super) fn device_of(state: &State, vm: VmId, volume: ResourceId) -> String {
-    let mut further = state.volumes_of(vm).filter(|(_, it)| !it.is_root).zip('c'..='z');
-    format!("/dev/vd{}", further.find(|((it, _), _)| it.id == volume).map_or('a', |(_, letter)| letter))
+    let mut further = state.disk_slots(vm).into_iter().zip('c'..='z');
+    format!("/dev/vd{}", further.find(|(slot, _)| *slot == Some(volume)).map_or('a', |(_, letter)| letter))
 }
 
 fn image_metadata(state: &State, subject: Subject) -> BTreeMap<&str, &str> {

@@ -44,7 +44,7 @@ fn as_snapshot<'a>(os: &Os, image: &'a Image) -> Option<(&'a Image, ImageSource)
     Some((image, image.source.or_else(of_vm).filter(|source| is_visible && source.clone.is_none())?))
 }
 
-pub(super) fn all(os: &Os) -> impl Iterator<Item = (&Image, ImageSource)> {
+pub(in crate::server::openstack) fn all(os: &Os) -> impl Iterator<Item = (&Image, ImageSource)> {
     os.state.compute.images.values().filter_map(|image| as_snapshot(os, image))
 }
 
@@ -52,12 +52,12 @@ pub(super) fn of_volume(os: &Os, volume: ResourceId) -> impl Iterator<Item = Ima
     all(os).filter(move |(_, source)| source.volume == volume).map(|(image, _)| image.id)
 }
 
-pub(super) fn find<'a>(os: &'a Os, id: &str) -> Result<(&'a Image, ImageSource)> {
+pub(in crate::server::openstack) fn find<'a>(os: &'a Os, id: &str) -> Result<(&'a Image, ImageSource)> {
     let image = id.parse().ok().and_then(|id: ImageId| os.state.compute.images.get(&id));
     image.and_then(|image| as_snapshot(os, image)).ok_or_else(|| Fault::not_found("Snapshot", id))
 }
 
-fn view(os: &Os, image: &Image, source: ImageSource) -> Value {
+pub(in crate::server::openstack) fn view(os: &Os, image: &Image, source: ImageSource) -> Value {
     let subject = Subject::Image(image.id);
     let annotations = os.state.annotations(subject);
     let status = match image::status(os, image) {
@@ -132,18 +132,22 @@ struct SnapshotBody {
     force: Option<bool>,
 }
 
-async fn create(mut os: Os, body: Envelope) -> Reply {
+pub(in crate::server::openstack) async fn take_requested(os: &mut Os, body: Envelope) -> Result<ImageId> {
     let SnapshotBody { volume_id, name, description, metadata, force } = body.open("snapshot")?;
-    let (resource, volume) = find_own(&os, &volume_id.unwrap_or_default())?;
+    let (resource, volume) = find_own(os, &volume_id.unwrap_or_default())?;
     must_be(
-        &os,
+        os,
         resource,
         volume,
         if force == Some(true) { &["available", "in-use"] } else { &["available"] },
     )?;
     let annotations = Update { name: Some(name), description: Some(description), metadata }.change()?;
     let volume = resource.id;
-    let id = take(&mut os, volume, annotations).await?;
+    take(os, volume, annotations).await
+}
+
+async fn create(mut os: Os, body: Envelope) -> Reply {
+    let id = take_requested(&mut os, body).await?;
     accepted(&basic_view(&os, &id.to_string())?)
 }
 
@@ -153,7 +157,7 @@ async fn update(mut os: Os, Id(id): Id, body: Envelope) -> Reply {
     ok(&basic_view(&os, &id)?)
 }
 
-async fn delete(mut os: Os, Id(id): Id) -> Reply {
+pub(in crate::server::openstack) async fn delete(mut os: Os, Id(id): Id) -> Reply {
     let id = find(&os, &id)?.0.id;
     image::delete(&mut os, id).await?;
     empty(StatusCode::ACCEPTED)

@@ -17,7 +17,9 @@ pub fn command(world: &mut World, line: &Line<'_>) -> Command {
         "hard-reboot" => VmAction::HardReboot,
         "lock" => VmAction::Lock,
         "unlock" => VmAction::Unlock,
-        "rebuild" => VmAction::Rebuild(ImageId::from_u128(world.number("image", line.subject(2)))),
+        "rebuild" => {
+            VmAction::Rebuild(ImageId::from_u128(world.number("image", line.subject(2))), Default::default())
+        }
         "resize" => VmAction::Resize(VmSize {
             flavor: words::name("other"),
             resources: words::resources(line.setting("size").expect("size=…")),

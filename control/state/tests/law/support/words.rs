@@ -386,6 +386,7 @@ pub fn spec(world: &mut World, line: &Line<'_>) -> VmSpec {
         zone: line.setting("zone").map(name),
         anti_affinity: line.setting("group").map(name),
         affinity: line.setting("affinity").map(name),
+        setup: Default::default(),
         restart: match line.setting("restart") {
             None | Some("on-failure") => RestartPolicy::OnFailure,
             Some("always") => RestartPolicy::Always,

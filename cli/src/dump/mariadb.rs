@@ -75,7 +75,44 @@ pub fn adapt(statement: &mut Statement, database: Option<&str>, report: &mut Rep
     if statement.starts_any(&["CREATE|ALTER TABLE", "CREATE OR REPLACE TABLE"]) {
         convert_storage(statement, report);
     }
+    // The header of mysqldump, which also turns off other checks: rows that the old server held are accepted as they are.
+    if statement.equals("SET @ OLD_SQL_MODE = @ @ SQL_MODE , SQL_MODE = 'NO_AUTO_VALUE_ON_ZERO'") {
+        let mode = "'NO_AUTO_VALUE_ON_ZERO,ALLOW_INVALID_DATES', check_constraint_checks = 0";
+        statement.replace(statement.token_count() - 1, mode);
+    }
     Action::Keep
+}
+
+/// Adapts what `mariadb-dump` writes for a column whose default is a sequence. It cannot be loaded as it is.
+#[derive(Default)]
+pub struct Sequences {
+    /// The database that the dump's header names.
+    source: Option<String>,
+    exist: bool,
+}
+
+impl Sequences {
+    pub fn see_comment(&mut self, comment: &[u8]) {
+        if let Some(header) = comment.strip_prefix(b"-- Host: ") {
+            let header = String::from_utf8_lossy(header);
+            self.source = header.split_once(" Database: ").map(|(_, name)| name.trim_end().to_owned());
+        }
+    }
+
+    pub fn adapt(&mut self, statement: &mut Statement) -> Action {
+        self.exist |= statement.starts("CREATE SEQUENCE");
+        if self.exist && statement.starts("LOCK TABLES") {
+            return Action::Omit("left out table locks, which do not cover sequences");
+        }
+        if self.exist && statement.starts("CREATE") {
+            for at in statement.find_all("NEXTVAL|LASTVAL|SETVAL ( ? . ?") {
+                if self.source == Some(statement.name(at + 2)) {
+                    statement.remove(at + 2..at + 4);
+                }
+            }
+        }
+        Action::Keep
+    }
 }
 
 /// Only administrators may name another definer; the importing user becomes the definer instead.

@@ -16,7 +16,7 @@
 mod container;
 mod ending;
 mod large;
-mod lexer;
+pub mod lexer;
 mod mariadb;
 mod postgres;
 mod script;
@@ -152,6 +152,7 @@ fn translate_sql(
         report: Report::default(),
         endings: Endings::default(),
         postgres: postgres::Rules::default(),
+        sequences: mariadb::Sequences::default(),
         database: None,
         databases: BTreeSet::new(),
         has_content: false,
@@ -167,6 +168,7 @@ struct Translation<'a> {
     report: Report,
     endings: Endings,
     postgres: postgres::Rules,
+    sequences: mariadb::Sequences,
     /// The database that the dump selected last.
     database: Option<String>,
     /// The selected databases that have any content.
@@ -194,7 +196,10 @@ impl Translation<'_> {
                 Some(other) if other != engine && !self.has_content => {
                     return Err(DumpError::OtherEngine(other));
                 }
-                _ => self.skip_from(line)?,
+                _ => {
+                    self.sequences.see_comment(&text);
+                    self.skip_from(line)?;
+                }
             },
             (Piece::Delimiter, Engine::MariaDb) => {
                 // The client recognises it only at the start of a line, and the caller may have used the first one.
@@ -245,7 +250,10 @@ impl Translation<'_> {
         let report = if is_wanted { &mut self.report } else { &mut discarded };
         let action = match self.options.engine {
             Engine::Postgres => self.postgres.adapt(statement, report),
-            Engine::MariaDb => mariadb::adapt(statement, self.database.as_deref(), report),
+            Engine::MariaDb => match self.sequences.adapt(statement) {
+                Action::Keep => mariadb::adapt(statement, self.database.as_deref(), report),
+                other => other,
+            },
         };
         let is_session_state = statement.token_count() == 0
             || statement.starts_any(&[

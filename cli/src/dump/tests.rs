@@ -175,6 +175,10 @@ fn mysql_statements_that_need_the_old_server_are_adapted() {
                 "CREATE TABLE t (CHECK (type = memory)) ENGINE=MyISAM ROW_FORMAT=FIXED;",
                 "CREATE TABLE t (CHECK (type = memory)) ENGINE=InnoDB ;",
             ),
+            (
+                "-- Host: h    Database: a\nCREATE SEQUENCE s; CREATE TABLE t (n int DEFAULT nextval(`a`.`s`) + nextval(b.s)); LOCK TABLES t WRITE;",
+                "CREATE SEQUENCE s;CREATE TABLE t (n int DEFAULT nextval(`s`) + nextval(b.s));",
+            ),
             ("USE town; INSERT INTO `town`.`t` VALUES ('town.t');", "INSERT INTO `t` VALUES ('town.t');"),
             (
                 "USE town; CREATE VIEW v AS SELECT town.id FROM town.town;",

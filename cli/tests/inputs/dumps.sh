@@ -15,3 +15,15 @@ create_single() { scpctl db create "$1" --engine "$(engine "$1")" --members 1 --
 
 # import_all DATABASE FILES…: from dumps/.
 import_all() { for it in "${@:2}"; do db import "$1" "dumps/$it" || return; done; }
+
+# checksums DATABASE: of the tables of my-values.sql in that inner database.
+checksums() {
+    query my "SELECT CONCAT('CHECKSUM TABLE \`', REPLACE(TABLE_NAME, '\`', '\`\`'), '\`;') FROM information_schema.TABLES
+        WHERE TABLE_SCHEMA = DATABASE() AND TABLE_NAME LIKE 'v\_%' AND TABLE_TYPE <> 'SEQUENCE' ORDER BY 1" -d "$1" >"$1.checks" &&
+        query my "$(cat "$1.checks")" -d "$1" | cut -d. -f2-
+}
+# pg_values DATABASE: a line for each row and large object of pg-values.sql, and one for the sequence.
+pg_values() {
+    query pg 'SELECT md5(t::text) FROM v_types t; SELECT t FROM "v_odd "" \ é" t; SELECT last_value FROM v_types_id_seq;
+        SELECT md5(lo_get(n::oid)) FROM generate_series(9, 10) n' -d "$1"
+}

@@ -2,6 +2,7 @@
 
 mod backups;
 mod changes;
+mod exact;
 mod export;
 mod import;
 mod programs;

@@ -3,16 +3,21 @@
 use std::{
     fs::File,
     io::{self, BufRead, BufReader, BufWriter, Read, Seek, Write},
+    net::Ipv4Addr,
     path::{Path, PathBuf},
     process::{Child, ChildStdin, ChildStdout, Command, Stdio},
 };
 
-use super::programs::{self, Target, Who};
+use tokio::{net::TcpListener, runtime::Handle};
+
+use super::{
+    exact,
+    programs::{self, Target, Who},
+};
 use crate::{
     app::App,
     dump::Engine,
     error::{CliError, Result},
-    output::Out,
 };
 
 /// The `COPY` target of each table that hides rows even from its owner, followed by a tab and its name.
@@ -54,10 +59,9 @@ pub async fn run(args: &Args, app: &App) -> Result<()> {
         tempfile::Builder::new().prefix("scp-export-").suffix(".part").tempfile_in(folder).map_err(failed)?;
     let output = part.as_file().try_clone().map_err(failed)?;
     let who = Who { name: &args.name, user: args.user.as_deref(), database: args.database.as_deref() };
-    let out = app.out;
     let exporting = programs::through_tunnel(who, app, move |target| match target.engine {
         Engine::Postgres => export_postgres(target, &output),
-        Engine::MariaDb => export_mariadb(target, &output, out),
+        Engine::MariaDb => export_mariadb(target, &output),
     });
     let exported = tokio::select! {
         exported = exporting => exported,
@@ -84,44 +88,24 @@ fn stdio(file: &File) -> Result<Stdio> {
     file.try_clone().map(Stdio::from).map_err(io_failed)
 }
 
-fn export_mariadb(target: &Target, mut output: &File, out: Out) -> Result<()> {
-    let mut dump = target.mariadb("mariadb-dump");
+fn export_mariadb(target: &Target, output: &File) -> Result<()> {
+    let runtime = Handle::current();
+    let listener = runtime.block_on(TcpListener::bind((Ipv4Addr::LOCALHOST, 0))).map_err(io_failed)?;
+    let port = listener.local_addr().map_err(io_failed)?.port();
+    let relay = runtime.spawn(exact::relay(listener, target.port));
+    let mut dump = Target { port, ..target.clone() }.mariadb("mariadb-dump");
+    // The relay has to read the queries. The tunnel has its own encryption.
+    dump.args(["--skip-ssl", "--skip-compress"]);
     dump.args(["--single-transaction", "--routines", "--triggers", "--events", "--hex-blob"]);
     dump.args(["--max-allowed-packet=1G", "--default-character-set=utf8mb4"]);
     // The old rows of system-versioned tables. Clients before 10.11 ignore the option.
     dump.arg("--loose-dump-history");
-    target.run(dump.arg(&target.database).stdout(stdio(output)?))?;
-    let columns = output.rewind().and_then(|()| float_columns(BufReader::new(output))).map_err(io_failed)?;
-    if !columns.is_empty() {
-        out.talk(format!(
-            "warning: MariaDB exports FLOAT values with six digits only. To keep all digits, change these columns to \
-             DOUBLE and export again: {}",
-            crate::output::clean(&columns.join(", "))
-        ));
+    let dumped = target.run(dump.arg(&target.database).stdout(stdio(output)?));
+    relay.abort();
+    match runtime.block_on(relay) {
+        Ok(Err(cause)) => dumped.map_err(|error| error.because(cause.to_string())),
+        Ok(Ok(())) | Err(_) => dumped,
     }
-    Ok(())
-}
-
-/// The `FLOAT` columns of a dump that have no fixed number of decimals, as `table.column`.
-fn float_columns(mut dump: impl BufRead) -> io::Result<Vec<String>> {
-    /// Enough for an identifier and a type. A row can have a gigabyte.
-    const START_BYTES: u64 = 512;
-    let (mut columns, mut table, mut start) = (Vec::new(), None, Vec::new());
-    while dump.by_ref().take(START_BYTES).read_until(b'\n', &mut start)? > 0 {
-        if !start.ends_with(b"\n") {
-            dump.skip_until(b'\n')?;
-        }
-        let line = String::from_utf8_lossy(&start);
-        if let Some((column, rest)) = line.strip_prefix("  `").and_then(|rest| rest.split_once("` ")) {
-            let is_float = rest.split([' ', ',', '\n']).next() == Some("float");
-            columns.extend(table.iter().filter(|_| is_float).map(|table| format!("{table}.{column}")));
-        } else {
-            let name = line.strip_prefix("CREATE TABLE `").and_then(|rest| rest.split_once("` ("));
-            table = name.map(|(name, _)| name.to_owned());
-        }
-        start.clear();
-    }
-    Ok(columns)
 }
 
 /// Without a role, the user has its own privileges as well as those of the role that all users share.

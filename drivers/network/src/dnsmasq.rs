@@ -6,11 +6,11 @@
 //! Each run of [`Dnsmasq::ensure`] sends a DNS query. One process serves DNS and DHCP, so the answer checks both.
 //!
 //! ```text
-//! RUN/dns/17/conf-DIGEST, leases, names, pid
+//! RUN/dns/17/conf-DIGEST, leases, offered, names, pid
 //! ```
 
 use std::{
-    collections::BTreeMap,
+    collections::{BTreeMap, BTreeSet},
     fmt,
     fs::{self, Permissions},
     io,
@@ -101,25 +101,32 @@ impl Dnsmasq {
         } else if is_right && self.told.as_ref() == Some(files) {
             return Ok(None);
         }
-        let leases = fs::read_to_string(self.dir.join("leases")).unwrap_or_default();
+        let offered = self.offered();
+        let kept = process.filter(|_| is_right && !has_moved(&offered, &files.leases));
         self.told = None;
-        self.write(&configuration, files).map_err(|error| NetworkError::file(&self.dir, &error))?;
-        match process {
-            Some((pid, _)) if is_right && !has_moved(&leases, &files.leases) => {
-                // One that ended just now is started next time.
-                let _ = kill_process(pid, Signal::HUP);
-            }
-            Some(_) => {
-                self.end(&[Signal::TERM, Signal::KILL])?;
-                self.start(&configuration)?;
-            }
+        if kept.is_none() {
+            self.stop()?;
+        }
+        let offered = if kept.is_some() { offered.as_str() } else { "" };
+        self.write(&configuration, files, offered).map_err(|error| NetworkError::file(&self.dir, &error))?;
+        match kept {
+            // One that ended just now is started next time.
+            Some((pid, _)) => kill_process(pid, Signal::HUP).unwrap_or_default(),
             None => self.start(&configuration)?,
         }
         self.told = Some(files.clone());
         Ok(failure)
     }
 
-    fn write(&self, configuration: &Path, files: &Files) -> io::Result<()> {
+    /// Every line that the running process has had in `leases`. It keeps an address leased also after its port is gone.
+    fn offered(&self) -> String {
+        let texts =
+            ["offered", "leases"].map(|name| fs::read_to_string(self.dir.join(name)).unwrap_or_default());
+        let lines: BTreeSet<&str> = texts.iter().flat_map(|text| text.split_inclusive('\n')).collect();
+        lines.into_iter().collect()
+    }
+
+    fn write(&self, configuration: &Path, files: &Files, offered: &str) -> io::Result<()> {
         make_readable_dir(&self.dir)?;
         for entry in fs::read_dir(&self.dir)?.flatten() {
             let is_old = entry.file_name().to_string_lossy().starts_with("conf-");
@@ -128,9 +135,10 @@ impl Dnsmasq {
             }
         }
         let files = [
-            (configuration, &files.configuration),
-            (&self.dir.join("leases"), &files.leases),
-            (&self.dir.join("names"), &files.names),
+            (configuration, files.configuration.as_str()),
+            (&self.dir.join("offered"), offered),
+            (&self.dir.join("leases"), files.leases.as_str()),
+            (&self.dir.join("names"), files.names.as_str()),
         ];
         for (path, text) in files {
             // Atomically: dnsmasq may read at any moment.

@@ -81,6 +81,13 @@ fn a_guest_gets_its_addresses_its_name_and_the_width_of_its_network() {
     city.apply(&tenants);
     let told = city.guest(tenants.port("new")).dhcp();
     assert!(told.contains(&"ip=10.0.0.11".into()), "{told:#?}");
+    // Also if no port had it in between.
+    tenants.ports.pop();
+    city.apply(&tenants);
+    tenants.ports.push(Port::new("later", 0, 101, 11));
+    city.apply(&tenants);
+    let lease = city.guest(tenants.port("later")).dhcp();
+    assert!(lease.contains(&"ip=10.0.0.11".into()), "{lease:#?}");
 }
 
 #[test]

@@ -229,7 +229,9 @@ impl<'a> Round<'a> {
         match here.intent {
             Intent::Rest => match here.vm.spec.power {
                 Power::Running => {
-                    let forced = self.memory.forced.contains(&(here.vm.id, here.epoch));
+                    // A guest is seen running before its start has ended, and cleared the note of the stop before it.
+                    let is_started = self.memory.is_in_flight(here.vm.id, |op| matches!(op, Op::EnsureVm(_)));
+                    let forced = !is_started && self.memory.forced.contains(&(here.vm.id, here.epoch));
                     (
                         VmPhase::Running,
                         forced.then(|| "it did not shut down, and was rebooted by force".into()),

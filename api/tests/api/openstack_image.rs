@@ -1,6 +1,6 @@
 //! Glance.
 
-use axum::http::Method;
+use axum::{body::Body, http::Method};
 use scp_api::cluster::Cluster;
 use serde_json::{Value, json};
 use tokio::io::AsyncWriteExt;
@@ -8,6 +8,7 @@ use tokio::io::AsyncWriteExt;
 use crate::{
     ask::Reply,
     city::{City, OTHER},
+    cluster::Fault,
     openstack::{Client, hex},
     wire::Served,
 };
@@ -131,6 +132,26 @@ async fn an_upload_whose_stream_is_reset_without_an_error_does_not_become_active
         upload.body("application/octet-stream", "disk").send().await.expect(400);
     }
     os.upload(&image, b"disk").await.expect(204);
+}
+
+#[tokio::test]
+async fn an_upload_survives_an_election_at_its_end() {
+    let city = City::risen().await;
+    let os = city.openstack("member").await;
+    for fault in [Fault::NoQuorum, Fault::AnswerLost] {
+        let image = os.register_image(json!({})).await;
+        let (sender, data) = futures::channel::mpsc::unbounded::<std::io::Result<&[u8]>>();
+        sender.unbounded_send(Ok(b"disk")).unwrap();
+        let upload = os.ask(Method::PUT, &format!("{image}/file"));
+        let upload = upload.body("application/octet-stream", Body::from_stream(data)).send();
+        let end = async {
+            assert_eq!(os.status_after(&image, "queued").await, "saving");
+            city.cluster.fail_next(fault);
+            drop(sender);
+        };
+        tokio::join!(upload, end).0.expect(204);
+        assert_eq!(os.get(&format!("{image}/file")).await.bytes, "disk");
+    }
 }
 
 #[tokio::test]

@@ -36,6 +36,7 @@ use super::{CONTAINER_FORMAT, DISK_FORMAT, fields::FIRMWARE, find, find_own, sta
 use crate::{
     cluster::{ByteStream, ClusterError, Consistency},
     server::{
+        Code,
         authorize::{Action, Scope},
         errors::internal,
         openstack::{Fault, Id, Os, Reply, Result, empty},
@@ -54,6 +55,8 @@ const UPTIME_SLACK_MS: u64 = 10_000;
 const POLL_INTERVAL: Duration = Duration::from_secs(1);
 /// Less than a client's timeout of a minute.
 const REPLICA_WAIT_MAX: Duration = Duration::from_secs(40);
+/// Long enough for a server to restart.
+const QUORUM_WAIT_MAX: Duration = Duration::from_secs(600);
 static ZEROS: [u8; 1 << 20] = [0; 1 << 20];
 
 pub(in crate::server::openstack) struct NewImage {
@@ -137,7 +140,13 @@ impl Transfer {
         let Err(fault) = stored.await else { return Ok(()) };
         let why = fault.message.chars().take(MESSAGE_BYTES_MAX / 4).collect();
         let to = if self.hashes.is_some() { Pending::Queued } else { Pending::Failed { why } };
-        if let Err(error) = progress(&mut os, self.id, self.claim, to).await {
+        let released = loop {
+            let released = progress(&mut os, self.id, self.claim.clone(), to.clone()).await;
+            if !is_quorum_back(&mut os, &released).await {
+                break released;
+            }
+        };
+        if let Err(error) = released {
             tracing::info!(image = %self.id, %fault, %error, "the failure of an image's transfer is not recorded");
         }
         Err(fault)
@@ -173,8 +182,29 @@ impl Transfer {
             firmware,
             checksums,
         };
-        os.commit(Command::FillImage(Box::new(fill)), None).await
+        loop {
+            let filled = os.commit(Command::FillImage(Box::new(fill.clone())), None).await;
+            if !is_quorum_back(os, &filled).await {
+                return filled;
+            }
+            if os.state.compute.images.get(&id).is_some_and(|image| image.content == fill.content) {
+                return Ok(());
+            }
+        }
     }
+}
+
+/// Whether a step failed for lack of a quorum, and can be repeated now, so that an election does not waste a finished copy.
+/// The step may have taken effect; the state then shows it.
+pub(in crate::server::openstack) async fn is_quorum_back(os: &mut Os, step: &Result<()>) -> bool {
+    let deadline = Instant::now() + QUORUM_WAIT_MAX;
+    while step.as_ref().is_err_and(|fault| fault.is(Code::NoQuorum)) && Instant::now() < deadline {
+        tokio::time::sleep(POLL_INTERVAL).await;
+        if os.refresh().await.is_ok() {
+            return true;
+        }
+    }
+    false
 }
 
 /// Resolves when the image no longer exists.

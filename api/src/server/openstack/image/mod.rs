@@ -25,7 +25,7 @@ use serde_json::{Value, json};
 
 use self::fields::Edit;
 pub(super) use self::{
-    data::{Layout, NewImage, from_volume, start_copy},
+    data::{Layout, NewImage, from_volume, is_quorum_back, start_copy},
     fields::check_property,
 };
 use super::{Cloud, Envelope, Fault, Id, Ids, Os, Reply, Result, created, empty, hex, ok, time};

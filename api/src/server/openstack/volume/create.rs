@@ -10,7 +10,7 @@ use scp_model::{
     annotation::AnnotationChange,
     command::{ImageChange, SetDataClass},
     image::{Image, ImageSource},
-    volume::Contents,
+    volume::{Contents, Volume},
 };
 use scp_state::NameScope;
 use serde::{Deserialize, de::IgnoredAny};
@@ -191,11 +191,27 @@ async fn finish_clone(mut os: Os, id: ResourceId, copy: ImageId, copying: JoinHa
     };
     let filled = async {
         copying.await.map_err(|error| internal(&error.to_string()))??;
-        os.refresh().await?;
-        os.change(revert).await
+        loop {
+            let reverted = match os.refresh().await {
+                Ok(()) => os.change(revert).await,
+                failed => failed,
+            };
+            if !image::is_quorum_back(&mut os, &reverted).await {
+                return reverted;
+            }
+            if os.state.spec_of::<Volume>(id).is_some_and(|volume| volume.image == Some(copy)) {
+                return Ok(());
+            }
+        }
     };
     let filled = filled.await;
-    if let Err(fault) = filled.and(image::delete(&mut os, copy).await) {
+    let deleted = loop {
+        let deleted = image::delete(&mut os, copy).await;
+        if !image::is_quorum_back(&mut os, &deleted).await {
+            break deleted;
+        }
+    };
+    if let Err(fault) = filled.and(deleted) {
         tracing::warn!(volume = %id, %fault, "a volume's clone was not completed");
     }
 }

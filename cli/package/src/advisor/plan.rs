@@ -1,11 +1,13 @@
 //! The files that carry out an analysis: `scp.toml` for PaaS, cloud-init for VMs, and a script with the commands.
 
 mod guest;
+mod local_database;
 
 use std::path::{Path, PathBuf};
 
 use scp_model::database::Engine;
 
+use self::local_database::LOGIN_FILE;
 use super::{
     report::{Analysis, MigrationPath},
     verdict::DATABASE_MEMORY_MIB,
@@ -126,6 +128,13 @@ fn vm_script(analysis: &Analysis, dump: Option<&str>) -> String {
     }
     let vms: Vec<String> = (1..=analysis.vm_count()).map(|number| format!("{name}-{number}")).collect();
     let vms = vms.join(" ");
+    let (copy_dump, dump_argument) = match dump.filter(|_| guest::local_engine(analysis).is_some()) {
+        Some(dump) => (
+            format!("    in_vm test -e {LOGIN_FILE} </dev/null || in_vm 'umask 077; cat >dump' <{dump}\n"),
+            " dump",
+        ),
+        None => (String::new(), ""),
+    };
     script += &format!(
         r#"in_vm() {{
     scpctl vm ssh "$SSH_USER@$vm" -- "$@"
@@ -147,23 +156,25 @@ for vm in {vms}; do
         fi
         sleep 5
     done
-    tar -c {files} | in_vm "sudo install-application $vm"
+{copy_dump}    tar -c {files} | in_vm "sudo install-application $vm{dump_argument}"
 done
 "#
     );
-    if let (MigrationPath::Iaas, Some(dump)) = (analysis.path, dump) {
+    if let (MigrationPath::Iaas, None, Some(dump)) = (analysis.path, guest::local_engine(analysis), dump) {
         script += &format!(
             "in_vm 'umask 077; cat >dump' <{dump}\necho \"The dump is the file dump in $vm: load it into the database there.\"\n"
         );
     }
-    let port = guest::port(analysis);
-    script += &format!(
+    script + &load_balancer(name, guest::port(analysis))
+}
+
+fn load_balancer(name: &str, port: u16) -> String {
+    format!(
         r#"
 if ! scpctl lb show {name} &>/dev/null; then
     scpctl lb create {name} --selector app={name} --member-port {port} --sticky >/dev/null
 fi
 scpctl lb show {name}
 "#
-    );
-    script
+    )
 }

@@ -365,6 +365,11 @@ fn the_plan_states_what_was_found() {
             "index.php=<?php new mysqli($h); | a\nb.cnf=plugin_load=a",
             "mariadb-server & !db create & !town-2 & DISK:=22GiB & enable --now mariadb & enable apache2 & apt-get install --yes $missing",
         ),
+        (
+            "index.php=<?php new mysqli($h); | a.cnf=plugin_load=a",
+            "cat >dump' </d.sql & install-application $vm dump & name=app_town",
+        ),
+        ("index.php=<?php oci_connect($h);", "load it into the database there & !load-database"),
     ];
     check(&rows, plan);
 }

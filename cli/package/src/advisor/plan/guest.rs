@@ -2,6 +2,7 @@
 
 use scp_model::{app::Runtime, database::Engine};
 
+use super::local_database::{self, LOGIN_FILE};
 use crate::{
     advisor::{Analysis, MigrationPath, Severity},
     detect::index::quoted,
@@ -9,14 +10,15 @@ use crate::{
 
 const HOME: &str = "/srv/app";
 const INSTALL_HEAD: &str = "#!/bin/bash
-# install-application VM: reads a tar archive with package.tar.zst and, for a managed database, database.env.
+# install-application VM [DUMP]: reads a tar archive with package.tar.zst and, for a managed database, database.env.
 set -euo pipefail
 ";
 const UNPACK: &str = "incoming=$(mktemp -d)
 trap 'rm -r \"$incoming\"' EXIT
 tar -xm -C \"$incoming\"
 touch \"$incoming/database.env\"
-cat /etc/app-settings.env \"$incoming/database.env\" | install -m 640 -g www-data /dev/stdin /etc/app.env
+";
+const INSTALL: &str = "cat /etc/app-settings.env \"$incoming/database.env\" | install -m 640 -g www-data /dev/stdin /etc/app.env
 mkdir -p /srv/app
 tar --zstd -xmf \"$incoming/package.tar.zst\" -C /srv/app --no-same-owner
 chown -R www-data: /srv/app
@@ -31,8 +33,12 @@ pub(super) fn port(analysis: &Analysis) -> u16 {
     if matches!(runtime(analysis), Some(Runtime::Php | Runtime::Static)) { 80 } else { 8080 }
 }
 
+/// The engine that runs in the VM itself.
+pub(super) fn local_engine(analysis: &Analysis) -> Option<Engine> {
+    analysis.database.as_ref()?.engine.filter(|_| analysis.path == MigrationPath::Iaas)
+}
+
 fn packages(analysis: &Analysis) -> Vec<&str> {
-    let engine = analysis.database.as_ref().and_then(|database| database.engine);
     let language = match runtime(analysis) {
         Some(Runtime::Php) => {
             "apache2 libapache2-mod-php composer php-cli php-curl php-gd php-intl php-mbstring php-mysql php-pgsql php-sqlite3 \
@@ -45,11 +51,11 @@ fn packages(analysis: &Analysis) -> Vec<&str> {
         Some(Runtime::Oci) | None => "",
     };
     let has_postgis = analysis.database.as_ref().is_some_and(|it| it.extensions.contains("postgis"));
-    let database = match (analysis.path, engine) {
-        (MigrationPath::Iaas, Some(Engine::Mysql)) => "mariadb-server",
-        (MigrationPath::Iaas, Some(Engine::Postgres)) if has_postgis => "postgresql postgresql-15-postgis-3",
-        (MigrationPath::Iaas, Some(Engine::Postgres)) => "postgresql",
-        _ => "",
+    let database = match local_engine(analysis) {
+        Some(Engine::Mysql) => "mariadb-server unzip",
+        Some(Engine::Postgres) if has_postgis => "postgresql postgresql-15-postgis-3 unzip",
+        Some(Engine::Postgres) => "postgresql unzip",
+        None => "",
     };
     let own = ["cron qemu-guest-agent zstd", language, database].into_iter().flat_map(str::split_whitespace);
     own.chain(analysis.packages.iter().map(String::as_str)).collect()
@@ -170,7 +176,12 @@ pub(super) fn cloud_init(analysis: &Analysis) -> String {
     let settings = &analysis.settings;
     let (script, mut files) = server(analysis);
     let (missing, start) = (missing_packages(analysis), start_services(analysis));
-    let mut install = format!("{INSTALL_HEAD}{missing}{UNPACK}{start}{script}");
+    let mut load = String::new();
+    if let Some(engine) = local_engine(analysis) {
+        files.push(("/usr/local/sbin/load-database", local_database::program(&analysis.name, engine)));
+        load = format!("load-database \"${{2:-}}\"\ncp {LOGIN_FILE} \"$incoming/database.env\"\n");
+    }
+    let mut install = format!("{INSTALL_HEAD}{missing}{UNPACK}{start}{load}{INSTALL}{script}");
     if let Some(jobs) = settings.cron.as_ref().filter(|jobs| !jobs.is_empty()) {
         let line = |job: &crate::CronJob| {
             format!(
@@ -193,6 +204,10 @@ pub(super) fn cloud_init(analysis: &Analysis) -> String {
         ("/usr/local/sbin/run-application", run),
         ("/usr/local/sbin/install-application", install + "sync\n"),
     ]);
+    cloud_config(analysis, files)
+}
+
+fn cloud_config(analysis: &Analysis, files: Vec<(&str, String)>) -> String {
     let mut yaml = "#cloud-config\n# Written by the advisor, for Debian 12. Check that it provides for these findings:\n".to_owned();
     for blocker in analysis.with_severity(Severity::Blocker) {
         let line = format!("# - {}: {}", blocker.place(), blocker.message);

@@ -1,9 +1,14 @@
 //! Trove's backups. The platform archives every database continuously, so a backup is a name for a moment of that archive,
 //! stored as an annotation of the instance. It expires with the archive.
 
+use std::time::Duration;
+
 use axum::{Router, http::StatusCode, routing::get};
 use scp_model::{
-    ResourceId, Subject, Timestamp, annotation::AnnotationChange, database::Database, resource::Resource,
+    ResourceId, Subject, Timestamp,
+    annotation::AnnotationChange,
+    database::{Database, Engine},
+    resource::Resource,
 };
 use scp_state::State;
 use serde::{Deserialize, Serialize};
@@ -148,6 +153,10 @@ async fn create(mut os: Os, body: Envelope) -> Reply {
     annotations.attributes.extend(expired.map(|it| (format!("{PREFIX}{}", it.id), None)));
     let backup_after = (incremental != Some(true)).then(|| backup.at.into());
     change(&mut os, &text, &v1::DatabaseChange { backup_after, ..Default::default() }, annotations).await?;
+    // MariaDB restores whole seconds, and the backup must not contain what the client does next.
+    if super::find(&os, &text)?.1.engine == Engine::Mysql {
+        tokio::time::sleep(Duration::from_millis(1000 - backup.at.0 % 1000)).await;
+    }
     accepted(&json!({ "backup": view(&os, &backup)? }))
 }
 

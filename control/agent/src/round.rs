@@ -182,22 +182,19 @@ impl<'a> Round<'a> {
         let runs = self.world.vms.get(&(id, epoch)).is_some_and(|fact| fact.run == RunState::Running);
         let is_drained = self.state.nodes.get(&self.me).is_some_and(|node| node.draining);
         let has_data = match vm.control.task {
-            Some(VmTask::Rebuild) => self.has_further_volumes(id),
+            Some(VmTask::Rebuild) => self.state.volumes_of(id).any(|(_, volume)| !volume.is_root),
             _ => is_drained || self.state.volumes_of(id).next().is_some(),
         };
         (runs && has_data).then(|| crate::vm::stop(vm, epoch))
     }
 
-    fn has_further_volumes(&self, vm: VmId) -> bool {
-        self.state.volumes_of(vm).any(|(_, volume)| !volume.is_root)
-    }
-
-    /// Whether a guest that is being rebuilt still needs its old disk, to shut down and flush its other volumes.
+    /// Whether the old disk of a VM that is being rebuilt is still in use. Without it, the guest could not shut down, and
+    /// QEMU and the head would wait for their last flush.
     fn serves_shutdown(&self, volume: ResourceId) -> bool {
         let root = self.state.spec_of::<Volume>(volume).filter(|volume| volume.is_root);
         root.and_then(|root| self.state.compute.vms.get(&root.vm?)).is_some_and(|vm| {
             let is_rebuilt = vm.control.task == Some(VmTask::Rebuild) && !vm.is_deleting();
-            is_rebuilt && self.has_further_volumes(vm.id) && self.state.holdout(vm.id).is_some()
+            is_rebuilt && self.state.holdout(vm.id).or(self.state.holdout(Unit::Head(volume))).is_some()
         })
     }
 

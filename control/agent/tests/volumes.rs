@@ -154,6 +154,9 @@ fn a_guest_that_is_rebuilt_keeps_its_old_disk_until_it_has_flushed_its_other_vol
     assert!(matches!(stop, Op::StopVm { grace_ms: 1.., .. }) && !removes_disk(&ops), "{ops:?}");
     agent.finished(stop, Ok(vec![Fact::VmGone { vm: WEB }]), town.now);
     town.report("n1", vec![Report::VmGone { vm: WEB, epoch }]);
+    let (ops, root) = (plan(&mut agent, &town), town.state.root_of(WEB).expect("its disk is a volume"));
+    assert!(closes(&ops, root) && !removes_disk(&ops), "{ops:?}");
+    town.report("n1", vec![Report::UnitGone { unit: Unit::Head(root), epoch }]);
     assert!(removes_disk(&plan(&mut agent, &town)));
 }
 

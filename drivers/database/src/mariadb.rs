@@ -96,6 +96,7 @@ pub(crate) struct MariaDb {
     joined: Mutex<Option<Instant>>,
     stall: Mutex<Option<Stall>>,
     scanned: Mutex<Scanned>,
+    index_drop_tried_at: Mutex<Option<Instant>>,
     /// Binlogs up to this transaction are not needed for backups.
     archived: AtomicU64,
     /// Up to this transaction the open binlog has nothing but probes.
@@ -119,6 +120,7 @@ impl MariaDb {
             joined: Mutex::default(),
             stall: Mutex::default(),
             scanned: Mutex::default(),
+            index_drop_tried_at: Mutex::default(),
             archived: AtomicU64::new(0),
             idle_until: AtomicU64::new(0),
             event_listing: Mutex::default(),
@@ -171,6 +173,7 @@ impl MariaDb {
         if self.applied().await?.1 == Position::default() {
             self.run(&["RESET MASTER", &format!("SET GLOBAL gtid_binlog_state = {}", quoted(at))]).await?;
         }
+        self.expect_copied_indexes()?;
         fs::remove_file(self.data().join("xtrabackup_binlog_info"))
     }
 
@@ -343,6 +346,7 @@ impl Engine for MariaDb {
         let (_, applied) = last(column(&line, "at"));
         let me = Identity(column(&line, "me").parse().map_err(io::Error::other)?);
         if !me.is_replica() {
+            self.drop_leftover_indexes().await;
             self.bound_logs().await?;
             let follower = |line: &Line| {
                 Some((column(line, "node").parse().ok()?, column(line, "position").parse().ok()?))
@@ -354,6 +358,9 @@ impl Engine for MariaDb {
         self.bound_logs().await?;
         let replica = self.replica().await?;
         let is_following = replica.as_ref().is_some_and(|it| it.receives && it.applies);
+        if is_following {
+            self.drop_leftover_indexes().await;
+        }
         let position = self.received(replica.as_ref()).await?.max(applied);
         // A primary that is gone does not keep this one from saying how far it is.
         if let Some(replica) = replica.filter(|_| is_following)

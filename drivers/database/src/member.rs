@@ -21,6 +21,7 @@ mod replica;
 mod sequence;
 mod staleness;
 mod tuning;
+mod watchdog;
 
 use std::{io, sync::Arc, time::Duration};
 
@@ -42,7 +43,7 @@ use tokio::{
     time::Instant,
 };
 
-use self::{monitor::Monitor, replica::Outage, sequence::Sequence, tuning::Tuning};
+use self::{monitor::Monitor, replica::Outage, sequence::Sequence, tuning::Tuning, watchdog::Watchdog};
 use crate::{
     backup::{self, Keeper, Standby, aside},
     engine::{Engine, Mode, Site, engine_of},
@@ -180,6 +181,8 @@ struct Member {
     keeper: Option<Keeper>,
     /// While it follows a primary.
     standby: Option<Standby>,
+    /// While it has data. A restore or a copy has none yet.
+    watchdog: Option<Watchdog>,
 }
 
 impl Member {
@@ -209,6 +212,7 @@ impl Member {
             engine: None,
             keeper: None,
             standby: None,
+            watchdog: None,
         }
     }
 
@@ -218,6 +222,7 @@ impl Member {
             self.standby = None;
         }
         let engine = self.prepare(order).await?;
+        self.watch_for_hang(order);
         self.verify_data(&*engine, order).await?;
         bound(&self.place.dir().join("engine.log"))?;
         self.bring_aside(order);
@@ -244,6 +249,15 @@ impl Member {
                 (self.keeper, self.held_since) = (None, None);
                 self.halt(&*engine, order).await
             }
+        }
+    }
+
+    fn watch_for_hang(&mut self, order: &EnsureMember) {
+        if !self.note().is_made {
+            self.watchdog = None;
+        } else if self.watchdog.is_none() {
+            let site = self.site.clone().expect("a member that is prepared has its site");
+            self.watchdog = Some(Watchdog::start(self.shared_engine(), site, order.engine));
         }
     }
 
@@ -369,7 +383,7 @@ impl Member {
             run: self.place.paths.run.clone(),
         };
         // Backups hold on to the former engine.
-        (self.site, self.keeper, self.standby) = (Some(site.clone()), None, None);
+        (self.site, self.keeper, self.standby, self.watchdog) = (Some(site.clone()), None, None, None);
         self.engine = Some(engine_of(order.engine, site));
         Ok(())
     }
@@ -395,7 +409,7 @@ impl Member {
         }
         let seen = engine.look().await;
         if seen.is_err() && self.note().restarts < order.restarts {
-            // `scpctl db restart` is the remedy for a hung engine that no other member can replace.
+            // `scpctl db restart` is the remedy for an engine that accepts connections, but never answers.
             self.close_to_clients().await?;
             engine.stop().await?;
         }

@@ -4,15 +4,15 @@
 //! platform waits for the applier, it watches for that. It then rolls the transaction back, and adds an index on this member alone.
 //! The caller applies the transaction again, and drops the index afterwards. Queries never use the index.
 
-use std::{collections::BTreeMap, fs, io, path::PathBuf, time::Duration};
+use std::{collections::BTreeMap, fs, io, path::PathBuf, sync::PoisonError, time::Duration};
 
-use tokio::time::Instant;
+use tokio::time::{Instant, sleep};
 
 use super::{
     MariaDb,
     client::{Client, Line, column, quoted, quoted_name},
 };
-use crate::engine::write_settings;
+use crate::engine::{ADMIN, write_settings};
 
 const INDEX: &str = "scp$replay";
 /// InnoDB refreshes `INNODB_TRX` only when nobody has read it for 100 ms.
@@ -27,6 +27,8 @@ const COLUMNS_MAX: usize = 8;
 const PREFIX_MAX: u64 = 90;
 /// A crash or a reader's lock can prevent an index. Each attempt discards the applier's progress, so they have to end.
 const ATTEMPTS_MAX: u32 = 5;
+/// An attempt to drop an index holds up the table's queries while it waits for its lock.
+const DROP_INTERVAL: Duration = Duration::from_secs(10);
 
 /// When the applier was last checked.
 pub(super) struct ScanCheck(Instant);
@@ -41,6 +43,11 @@ impl MariaDb {
     /// Counts the attempts for each table, so that a restart does not forget to drop an index.
     fn indexed_tables_file(&self) -> PathBuf {
         self.site.data.join("conf/replay-indexes")
+    }
+
+    /// A copy may have been taken before its source had dropped an index.
+    pub(super) fn expect_copied_indexes(&self) -> io::Result<()> {
+        write_settings(self.indexed_tables_file(), "{}")
     }
 
     /// Stops replication and adds an index if the applier is scanning a table without a key. Returns whether it stopped.
@@ -92,7 +99,29 @@ impl MariaDb {
         Ok(true)
     }
 
-    /// An index that cannot be dropped now is dropped after the next replay: it must not hold up a failover.
+    /// The engine goes on building an index when the member's role changes or `scpd` restarts. Until it has finished, the index
+    /// can be neither used nor found.
+    pub(super) async fn wait_for_replay_indexes(&self) -> io::Result<()> {
+        let building = [format!(
+            "SELECT 1 FROM information_schema.PROCESSLIST WHERE USER = '{ADMIN}' AND INFO LIKE 'ALTER TABLE %{INDEX}%'"
+        )];
+        while self.indexed_tables_file().exists() && !self.here.ask(&building).await?.is_empty() {
+            sleep(CHECK_INTERVAL).await;
+        }
+        Ok(())
+    }
+
+    /// For a member that serves or follows, and so needs none.
+    pub(super) async fn drop_leftover_indexes(&self) {
+        let tried_at = || self.index_drop_tried_at.lock().unwrap_or_else(PoisonError::into_inner);
+        let is_due = tried_at().is_none_or(|at| at.elapsed() >= DROP_INTERVAL);
+        if is_due {
+            self.drop_replay_indexes().await;
+            *tried_at() = Some(Instant::now());
+        }
+    }
+
+    /// An index that cannot be dropped now is left to [`Self::drop_leftover_indexes`]: it must not hold up a failover.
     pub(super) async fn drop_replay_indexes(&self) {
         if self.indexed_tables_file().exists()
             && let Err(error) = drop_all(&self.here.patient())
@@ -112,7 +141,7 @@ async fn drop_all(client: &Client) -> io::Result<()> {
     );
     for it in client.ask(&[find]).await? {
         let table = qualified(column(&it, "TABLE_SCHEMA"), column(&it, "TABLE_NAME"));
-        client.ask(&[format!("ALTER TABLE {table} DROP INDEX {}", quoted_name(INDEX))]).await?;
+        client.ask(&[format!("ALTER TABLE {table} WAIT 1 DROP INDEX {}", quoted_name(INDEX))]).await?;
     }
     Ok(())
 }

@@ -78,6 +78,7 @@ impl MariaDb {
 
     /// Ends to follow, with everything applied that it received.
     pub(super) async fn leave(&self) -> io::Result<()> {
+        self.wait_for_replay_indexes().await?;
         if self.replica().await?.is_some_and(|it| it.receives) {
             self.run(&["STOP SLAVE IO_THREAD"]).await?;
         }

@@ -92,6 +92,11 @@ impl Member {
         self.monitor.poll_replica(shared, disconnected.unwrap_or_default());
         let seen = match engine.look().await {
             Err(_) if engine.lacks_log() => Seen { is_replica: true, ..Seen::default() },
+            // `scpctl db restart` is the remedy for an engine that accepts connections, but never answers.
+            Err(_) if self.note().restarts < order.restarts => {
+                engine.stop().await?;
+                return Ok(MemberRun::Starting);
+            }
             seen => seen?,
         };
         if !seen.is_replica {

@@ -1,0 +1,115 @@
+//! Kills a hung engine, so that the member starts it again. To the database that is a crash, which costs no acknowledged commit.
+//!
+//! A slow engine must never be killed, as [`scp_host::watchdog`] would in the end: it would start its replay over, for ever.
+//! An engine is hung only if its main thread, which does little but accept connections, does not even run while connections wait.
+//!
+//! The watchdog is a task of its own, because a member can be waiting for the engine without a limit.
+
+use std::{fs, net::Ipv4Addr, sync::Arc, time::Duration};
+
+use rustix::process::Pid;
+use scp_host::process;
+use scp_model::database;
+use tokio::{
+    task::AbortHandle,
+    time::{MissedTickBehavior, interval, timeout},
+};
+
+use crate::{
+    engine::{Engine, Site},
+    reach,
+};
+
+const INTERVAL: Duration = Duration::from_secs(10);
+const TIMEOUT: Duration = Duration::from_secs(4);
+/// A failover comes first. Checks are counted, and not time: time in which the whole server stood still counts once.
+const HUNG_AFTER_CHECKS: u32 = 4;
+
+/// Watches until it is dropped.
+pub(super) struct Watchdog(AbortHandle);
+
+impl Drop for Watchdog {
+    fn drop(&mut self) {
+        self.0.abort();
+    }
+}
+
+impl Watchdog {
+    pub(super) fn start(engine: Arc<dyn Engine>, site: Site, kind: database::Engine) -> Self {
+        let watch = async move {
+            loop {
+                until_hung(|| inspect(&*engine, &site, kind)).await;
+                tracing::warn!(database = %site.database, "a hung engine is killed");
+                if let Err(error) = site.end(&[]).await {
+                    tracing::warn!(database = %site.database, %error, "a hung engine did not end");
+                }
+            }
+        };
+        Self(tokio::spawn(watch).abort_handle())
+    }
+}
+
+/// How often the main thread of a process has left the processor.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+struct Progress {
+    pid: Pid,
+    switches: u64,
+}
+
+impl Progress {
+    fn of(pid: Pid) -> Option<Self> {
+        let status = fs::read_to_string(format!("/proc/{}/status", pid.as_raw_nonzero())).ok()?;
+        let counts = status.lines().filter_map(|line| line.split_once("_ctxt_switches:"));
+        let switches =
+            counts.filter_map(|(_, count)| count.trim().parse::<u64>().ok()).reduce(|a, b| a + b)?;
+        Some(Self { pid, switches })
+    }
+}
+
+/// Connects to an engine, which makes its main thread run. None if it is known to be well, or does not listen because it is
+/// starting or stopping.
+async fn inspect(engine: &dyn Engine, site: &Site, kind: database::Engine) -> Option<Progress> {
+    let pid = process::find(&site.pid)?;
+    let is_well = match kind {
+        // It logs each connection without a login.
+        database::Engine::Mysql => matches!(timeout(TIMEOUT, engine.transactions()).await, Ok(Ok(_))),
+        // An open session is a process of its own, which answers even if the postmaster hangs.
+        database::Engine::Postgres => false,
+    };
+    if is_well {
+        return None;
+    }
+    // The kernel completes the connection, until too many are waiting.
+    match timeout(TIMEOUT, reach::connect(pid, (Ipv4Addr::LOCALHOST, kind.port()).into())).await {
+        Ok(Err(_)) => None,
+        Ok(Ok(_)) | Err(_) => Progress::of(pid),
+    }
+}
+
+async fn until_hung<F: Future<Output = Option<Progress>>>(mut inspect: impl FnMut() -> F) {
+    let (mut last, mut checks, mut ticks) = (None, 0, interval(INTERVAL));
+    ticks.set_missed_tick_behavior(MissedTickBehavior::Delay);
+    while checks < HUNG_AFTER_CHECKS {
+        ticks.tick().await;
+        let progress = inspect().await;
+        checks = u32::from(progress.is_some()) + if progress == last { checks } else { 0 };
+        last = progress;
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use std::future::ready;
+
+    use super::*;
+
+    #[tokio::test(start_paused = true)]
+    async fn only_an_engine_that_stays_silent_and_never_runs_is_hung() {
+        let pid = Progress::of(rustix::process::getpid()).expect("the kernel counts switches").pid;
+        let slow = [1, 1, 1, 2, 2, 2, 3].map(Some);
+        let seen = [&slow[..], &[None; 5], &[Some(3); 4], &[None]].concat();
+        let mut seen = seen.into_iter().map(|switches| Some(Progress { pid, switches: switches? }));
+        until_hung(|| ready(seen.next().expect("it has ended by then"))).await;
+        assert_eq!(seen.count(), 1);
+    }
+}

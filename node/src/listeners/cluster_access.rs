@@ -31,6 +31,7 @@ use scp_model::{
 };
 use scp_raft::OldCopy;
 use scp_state::State;
+use sha2::{Digest as _, Sha256};
 use tokio::{sync::watch, time::Instant};
 
 use crate::{
@@ -305,8 +306,15 @@ impl Cluster for ClusterAccess {
     async fn image_piece(&self, image: &Image, piece: Digest) -> Result<Bytes, ClusterError> {
         // The list of the largest image is twice a chunk.
         let bytes_max = 2 * CHUNK_BYTES;
+        let is_intact = |node: NodeId, bytes: &Bytes| {
+            let is_intact = Digest(Sha256::digest(bytes).into()) == piece;
+            if !is_intact {
+                tracing::warn!(image = %image.id, %node, %piece, "a chunk is damaged; other replicas are tried");
+            }
+            is_intact
+        };
         let here = self.engines.images.read_chunk(piece, bytes_max).await.map_err(internal)?;
-        if let Some(bytes) = here {
+        if let Some(bytes) = here.filter(|bytes| is_intact(self.me(), bytes)) {
             return Ok(bytes);
         }
         let ask = wire::pack(&WantChunk { digest: piece, bytes_max }).map_err(internal)?;
@@ -314,7 +322,8 @@ impl Cluster for ClusterAccess {
             ClusterError::NotFound { why: format!("no server has all of image {}", image.name) };
         for node in image.holders().filter(|node| *node != self.me()) {
             match self.proposer.transport.request(node, Lane::Bulk, ask.clone(), ASK_TIMEOUT).await {
-                Ok(bytes) => return Ok(bytes),
+                Ok(bytes) if is_intact(node, &bytes) => return Ok(bytes),
+                Ok(_) => {}
                 Err(error) => failure = unreachable(node, error),
             }
         }

@@ -316,13 +316,7 @@ async fn read_image(os: &Os, image: &Image) -> Result<ByteStream> {
     let digests: Vec<_> = chunks(&manifest).collect();
     Ok(Box::pin(stream::iter(digests).then(move |wanted| {
         let (cluster, image) = (cluster.clone(), image.clone());
-        async move {
-            let chunk = cluster.image_piece(&image, wanted).await.map_err(io::Error::other)?;
-            match digest::digest(&digest::SHA256, &chunk).as_ref() == wanted.0 {
-                true => Ok(chunk),
-                false => Err(io::Error::other(format!("a chunk of image {} is damaged", image.id))),
-            }
-        }
+        async move { cluster.image_piece(&image, wanted).await.map_err(io::Error::other) }
     })))
 }
 

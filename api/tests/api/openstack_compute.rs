@@ -117,7 +117,11 @@ async fn a_server_is_a_vm_with_a_display_name_and_metadata() {
     assert_eq!(vm["ssh_keys"][0], keypair["keypair"]["public_key"]);
     assert!(server.get("OS-EXT-SRV-ATTR:host").is_none());
 
-    os.put(&format!("{NOVA}/servers/{id}"), json!({ "server": { "name": "shop" } })).await.expect(200);
+    // The second name gives the VM the name that it has already.
+    for name in ["shop", "Shop"] {
+        os.put(&format!("{NOVA}/servers/{id}"), json!({ "server": { "name": name } })).await.expect(200);
+        assert_eq!(os.server(&id).await["name"], name);
+    }
     os.add(&format!("servers/{id}/metadata"), json!({ "metadata": { "c": "d" } }), 200).await;
     os.remove(&format!("servers/{id}/metadata/a"), 204).await;
     assert_eq!(os.server(&id).await["metadata"], json!({ "c": "d" }));

@@ -9,9 +9,7 @@ const SUFFIX_BYTES: usize = 7;
 
 /// The display name itself if it is valid and free. Otherwise the nearest valid name, with a random suffix if that is taken.
 pub(super) fn free(state: &State, scope: NameScope, display_name: &str) -> Name {
-    // A VM's name is its guest's host name, which in Nova is one label in lower case.
-    let host = matches!(scope, NameScope::Vms(_))
-        .then(|| display_name.to_ascii_lowercase().replace(['.', '_'], "-"));
+    let host = matches!(scope, NameScope::Vms(_)).then(|| host_label(display_name));
     let display_name = host.as_deref().unwrap_or(display_name);
     let is_free = |name: &Name| {
         let looks_like_id = Uuid::try_parse(name.as_str()).is_ok() || name.as_str().parse::<NodeId>().is_ok();
@@ -19,14 +17,27 @@ pub(super) fn free(state: &State, scope: NameScope, display_name: &str) -> Name 
             && state.named(scope, name.as_str()).is_none()
             && state.name_in_another_case(scope, name).is_none()
     };
-    let plain = Name::new(display_name).ok().or_else(|| nearest(display_name, NAME_BYTES_MAX));
     let stem = nearest(display_name, NAME_BYTES_MAX - SUFFIX_BYTES);
     let stem = stem.as_ref().map_or("unnamed", Name::as_str);
     let suffixed = std::iter::repeat_with(|| {
         Name::new(format!("{stem}-{:06x}", rand::random::<u32>() >> 8))
             .expect("a name with a suffix is a name")
     });
-    plain.into_iter().chain(suffixed).find(is_free).expect("the candidates do not end")
+    plain(display_name).into_iter().chain(suffixed).find(is_free).expect("the candidates do not end")
+}
+
+/// Whether the display name gives this name to a VM, unless it is taken.
+pub(super) fn gives_vm_name(display_name: &str, name: &Name) -> bool {
+    plain(&host_label(display_name)).as_ref() == Some(name)
+}
+
+/// A VM's name is its guest's host name, which in Nova is one label in lower case.
+fn host_label(text: &str) -> String {
+    text.to_ascii_lowercase().replace(['.', '_'], "-")
+}
+
+fn plain(text: &str) -> Option<Name> {
+    Name::new(text).ok().or_else(|| nearest(text, NAME_BYTES_MAX))
 }
 
 /// The letters and digits of a text, with a hyphen between their groups.

@@ -221,9 +221,13 @@ pub(super) async fn rename(os: &mut Os, id: VmId, name: &str, annotations: Annot
     if os.state.display_name(subject) == name {
         return os.annotate(subject, annotations).await;
     }
+    let annotations = annotations.display_name(Some(name.to_owned()));
+    if names::gives_vm_name(name, &os.vm(&id.to_string())?.spec.name) {
+        return os.annotate(subject, annotations).await;
+    }
     let free = names::free(&os.state, NameScope::Vms(project), name);
     let request = V1::patch(format!("/v1/vms/{id}"), &json!({ "name": free }));
-    os.run(request.annotations(annotations.display_name(Some(name.to_owned())))).await
+    os.run(request.annotations(annotations)).await
 }
 
 pub(super) async fn update(mut os: Os, Id(id): Id, body: Envelope) -> Reply {

@@ -72,6 +72,7 @@ within() {
 . "$HERE/snapshots.sh"
 . "$HERE/database-settings.sh"
 . "$HERE/large.sh"
+. "$HERE/database-archive.sh"
 . "$HERE/apps.sh"
 . "$HERE/logins.sh"
 . "$HERE/examples.sh"

@@ -22,7 +22,8 @@ fn a_damaged_backup_is_repaired_and_a_failover_leaves_no_gap_in_the_archive() {
 
 #[test]
 fn a_large_change_of_a_table_without_a_key_delays_no_failover_or_restore() {
-    table::play(&Options { count: 3, libvirt: true }, &["large-keyless"]);
+    const ROWS_MIB: u64 = 200;
+    table::play_with_data(&Options { count: 3, libvirt: true }, &["large-keyless"], ROWS_MIB);
 }
 
 #[test]

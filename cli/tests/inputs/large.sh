@@ -111,6 +111,36 @@ move_primary_from_n1() {
     while has_primary "$(large)" n1; do scpctl db switchover "$(large)" --wait --timeout 7200 && eventually is_whole "$(large)" || return; done
 }
 
+# For large-keyless.txt. member_sql SERVER SQL: as the platform's own user.
+member_sql() { MYSQL_PWD=$(cat admin.password) mariadb -BN -u scp -S "$(files_of "$1")$(mounted my)/run/my.sock" -e "$2"; }
+note_admin_password() { head -1 "$(files_of "$(primary my)")$(mounted my)/../ack-guard" >admin.password; }
+# lose_primary_after SQL: when both replicas have received it.
+lose_primary_after() {
+    local it gtid && eventually is_whole my && move_primary_from_n1 && primary my >lost && gtid=$(large_sql "$1; SELECT @@last_gtid") || return
+    for it in $(replicas); do eventually has_received "$it" "${gtid##*-}"; done
+    on "$(cat lost)" power_off
+}
+has_received() { [ "$(member_sql "$1" 'SHOW SLAVE STATUS' | grep -oP 'Slave_Pos\t0-\d+-\K\d+')" -ge "$2" ]; }
+# Notes in the file "indexing" a server whose member is building the temporary index.
+is_indexing() {
+    local it && for it in n1 n2 n3; do
+        member_sql $it 'SHOW PROCESSLIST' | grep 'ADD INDEX' && echo $it >indexing && return
+    done
+}
+# is_unindexed ROWS: each member has so many, and no index.
+is_unindexed() {
+    local it && for it in n1 n2 n3; do
+        prints "$1" member_sql $it "SELECT COUNT(*) FROM my.visit WHERE NOT EXISTS (SELECT 1 FROM information_schema.STATISTICS WHERE TABLE_NAME = 'visit')" || return
+    done
+}
+# catch_up ROWS: a replica that follows the new primary without an interruption goes on scanning, until it is restarted.
+catch_up() {
+    local it && if for it in $(replicas); do member_sql $it 'SHOW PROCESSLIST'; done | grep find_row; then
+        scpctl db restart my --wait >/dev/null || return
+    fi
+    eventually is_unindexed "$1"
+}
+
 # For database-archive.txt. Each takes pg or my.
 vault() { echo "/var/lib/scp/backups/$(id_of "$1")"; }
 has_backup() { eventually shows 'full backup at' db show "$1"; }

@@ -18,7 +18,9 @@ mod table;
 
 use scp_servers::Options;
 
-use self::table::play;
+fn play(options: &Options, tables: &[&str]) {
+    table::play_with_data(options, tables, 0);
+}
 
 #[test]
 fn what_people_and_programs_send_is_understood_or_answered_with_its_cause() {

@@ -85,11 +85,7 @@ impl Row<'_> {
 }
 
 /// Plays tables after each other on new servers, and tells all rows that differ.
-pub fn play(options: &Options, tables: &[&str]) {
-    play_with_data(options, tables, 0);
-}
-
-/// The same for tables that write `$SIZE_MIB` of data. Their rows get more time.
+/// Rows get more time with the `$SIZE_MIB` of data that the tables write.
 pub fn play_with_data(options: &Options, tables: &[&str], size_mib: u64) {
     let mut servers = Servers::build(options).unwrap();
     for server in &mut servers.servers {

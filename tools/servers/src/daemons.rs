@@ -1,6 +1,6 @@
 //! A server's own libvirt: its configuration and daemons, started as systemd would on a real server.
 
-use std::{fs, path::Path, time::Duration};
+use std::{fs, io, path::Path, time::Duration};
 
 use anyhow::{Context, Result, bail};
 
@@ -13,9 +13,36 @@ const DAEMONS: [(&str, &str); 2] =
 /// Generous: a loaded machine takes seconds to start a daemon that needs a fraction of one.
 const READY_WITHIN: Duration = Duration::from_secs(60);
 
+/// libvirt's cache of QEMU's capabilities, on a server's disks.
+const CAPABILITIES: &str = "var/cache/libvirt/qemu/capabilities";
+/// New servers start with the cache of an earlier one, which libvirt validates. Probing takes 8 s where `/dev/kvm` exists and
+/// does not work.
+const SAVED_CAPABILITIES: &str = "/var/cache/scp-servers/qemu-capabilities";
+
+/// A failure only costs a later server its own probe.
+pub(crate) fn save_capabilities(disks: &Path) {
+    let _ = copy_capabilities(&disks.join(CAPABILITIES), Path::new(SAVED_CAPABILITIES));
+}
+
+/// Each file appears atomically, because runs start and end concurrently.
+fn copy_capabilities(from: &Path, to: &Path) -> io::Result<()> {
+    let files = fs::read_dir(from)?;
+    fs::create_dir_all(to)?;
+    let part = to.join(format!("{}-{:?}.part", std::process::id(), std::thread::current().id()));
+    for file in files.flatten().filter(|file| file.path().extension().is_some_and(|it| it == "xml")) {
+        fs::copy(file.path(), &part)?;
+        fs::rename(&part, to.join(file.file_name()))?;
+    }
+    Ok(())
+}
+
 /// Gives the server an `/etc/libvirt` of its own. It begins empty: the daemons' built-in defaults hold,
 /// no network is started by itself, and no domain of the machine is seen.
 pub(crate) fn configure(disks: &Path) -> Result<()> {
+    if !disks.join(CAPABILITIES).exists() {
+        // Nothing is saved before the first run has ended.
+        let _ = copy_capabilities(Path::new(SAVED_CAPABILITIES), &disks.join(CAPABILITIES));
+    }
     let etc = disks.join("etc/libvirt");
     fs::create_dir_all(etc.join("qemu")).context("/etc/libvirt cannot be made")?;
     // There is no polkit on the server: root's socket is for root by its file mode.

@@ -5,7 +5,7 @@ use std::{collections::BTreeMap, process::Command};
 use anyhow::{Context, Result, bail};
 
 use crate::{
-    command,
+    command, daemons,
     outsider::Outsider,
     run::{self, Reaper, Run},
     server::Server,
@@ -100,6 +100,7 @@ impl Servers {
     fn take_down(&mut self) -> Result<()> {
         for server in &mut self.servers {
             server.kill_everything()?;
+            daemons::save_capabilities(server.disks());
         }
         self.run.end()?;
         match self.reaper.take() {

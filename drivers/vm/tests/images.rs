@@ -328,6 +328,28 @@ async fn the_scrub_removes_what_rotted_and_the_next_order_mends_it() {
 }
 
 #[tokio::test]
+async fn the_repair_of_a_base_file_reaches_the_volumes_that_link_it() {
+    let dir = tempfile::tempdir().expect("a directory");
+    let images = Images::open(dir.path().join("images"), Arc::new(Nobody)).await.expect("opens");
+    let content = take(&images, &disk(1)).await.expect("a disk");
+    let link = dir.path().join("link");
+    fs::hard_link(base(&images, &content), &link).expect("links");
+    let damage = || {
+        let mut bytes = disk(1);
+        *bytes.last_mut().expect("is not empty") ^= 1;
+        fs::write(&link, bytes).expect("writes");
+    };
+    damage();
+    assert_eq!(images.verify_before_use(content.digest).await, Ok(()));
+    assert!(fs::read(&link).expect("is there") == disk(1));
+    damage();
+    assert_eq!(images.time_since_scrub(), None);
+    assert_eq!(images.scrub().await.expect("reads").images_damaged, [IMAGE]);
+    assert!(fs::read(&link).expect("is there") == disk(1));
+    assert!(images.time_since_scrub().is_some());
+}
+
+#[tokio::test]
 async fn a_damaged_base_file_is_rebuilt_before_its_use_or_else_is_no_longer_held() {
     let dir = tempfile::tempdir().expect("a directory");
     let images = Images::open(dir.path(), Arc::new(Nobody)).await.expect("opens");

@@ -10,6 +10,8 @@ use crate::services::Service;
 
 /// Every chunk is read once a week, as storage arrays do.
 const INTERVAL: Duration = Duration::from_secs(7 * 24 * 3600);
+/// A start is busy enough.
+const AFTER_START: Duration = Duration::from_secs(3600);
 
 pub struct ImageScrub(pub Arc<Images>);
 
@@ -18,14 +20,14 @@ impl Service for ImageScrub {
     const RETRY: Duration = Duration::from_secs(3600);
     const DEADLINE: Duration = INTERVAL;
 
-    /// A start is busy enough.
     async fn ready(&mut self) {
-        self.wait().await;
+        let due_in = INTERVAL.saturating_sub(self.0.time_since_scrub().unwrap_or(INTERVAL));
+        tokio::time::sleep(due_in.max(AFTER_START)).await;
     }
 
     async fn reconcile(&mut self) -> Result<()> {
         let report = self.0.scrub().await?;
-        match report.chunks_damaged.len() {
+        match report.chunks_damaged.len() + report.images_damaged.len() {
             0 => tracing::info!(chunks = report.chunks_checked, "no image is damaged"),
             damaged => {
                 tracing::error!(damaged, images = ?report.images_damaged, "images were damaged on this disk");

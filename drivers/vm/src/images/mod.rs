@@ -82,7 +82,7 @@ pub struct ScrubReport {
     pub chunks_checked: u64,
     /// Removed; fetched again by the next `EnsureImage`.
     pub chunks_damaged: Vec<Digest>,
-    /// No longer reported as held, until `EnsureImage` has fixed them.
+    /// Repaired, or no longer reported as held until `EnsureImage` has fixed them.
     pub images_damaged: Vec<ImageId>,
 }
 

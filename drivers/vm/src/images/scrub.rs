@@ -1,13 +1,20 @@
 //! The scrub: periodically verifies stored images and removes corrupt data.
 //!
-//! A damaged chunk or base file is removed and its images are *wanted* again instead of *held*: they are
-//! no longer reported, the agent issues `EnsureImage` again, and only the missing data is fetched.
-//! A running VM keeps its open file; its next start uses the repaired file.
+//! A damaged base file is repaired from its chunks in place, because volumes and VMs have hard links to it. A damaged chunk is
+//! removed, and its images are *wanted* again instead of *held*: they are no longer reported, the agent issues `EnsureImage`
+//! again, and only the missing data is fetched.
 //!
 //! The index remembers what the scrub in progress has checked, so that a restart does not start over.
 //! Losing the index costs reading some chunks twice.
 
-use std::{collections::BTreeSet, fs, io, path::Path};
+use std::{
+    collections::BTreeSet,
+    fs::{self, File},
+    io,
+    os::unix::fs::FileExt,
+    path::Path,
+    time::Duration,
+};
 
 use scp_model::{Digest, ImageId};
 
@@ -19,6 +26,12 @@ use crate::DriverError;
 
 /// The cache of the index: it holds 32 bytes a chunk.
 const INDEX_CACHE_BYTES: u64 = 4 << 20;
+
+/// An empty file whose modification time is the end of the last scrub.
+const LAST_SCRUB: &str = "scrubbed";
+/// Hashing more would delay a new VM by minutes. Only the scrub checks larger files.
+const VERIFIED_BEFORE_USE_BYTES_MAX: u64 = 8 << 30;
+const REPAIR_BLOCK_BYTES: usize = 1 << 20;
 
 /// What the scrub in progress has found sound. All of it can be found again.
 pub(super) struct Index(sled::Db);
@@ -63,6 +76,19 @@ impl Images {
         self.on_disk("scrubbing the images", move |store| scrub(store, &index)).await
     }
 
+    /// None: no scrub has finished, or the clock was set back.
+    pub fn time_since_scrub(&self) -> Option<Duration> {
+        fs::metadata(self.dir().join(LAST_SCRUB)).ok()?.modified().ok()?.elapsed().ok()
+    }
+
+    /// [`Self::verify_base`] before a new disk is based on the file. A file that has not arrived is left to the caller.
+    pub async fn verify_before_use(&self, digest: Digest) -> Result<(), DriverError> {
+        match fs::metadata(self.store.base_path(digest)) {
+            Ok(file) if file.len() <= VERIFIED_BEFORE_USE_BYTES_MAX => self.verify_base(digest).await,
+            Ok(_) | Err(_) => Ok(()),
+        }
+    }
+
     /// Checks one base file now, and rebuilds it from its chunks if it is damaged. If that fails, the file is removed, so its
     /// images are fetched again.
     pub async fn verify_base(&self, digest: Digest) -> Result<(), DriverError> {
@@ -85,7 +111,26 @@ fn rebuild_base(store: &Store, digest: Digest) -> io::Result<()> {
     let mut chunks = store.chunks_of(&content)?;
     // The last is the manifest.
     chunks.pop();
-    store.place_base(store.assemble(&content, &chunks)?, digest)
+    let (intact, base) = (store.assemble(&content, &chunks)?, store.base_path(digest));
+    if fs::metadata(&base).is_ok_and(|file| file.len() == content.size_bytes) {
+        return overwrite_differences(&File::open(intact.path())?, &base);
+    }
+    // A replica detects a base of another length, and links the new file.
+    store.place_base(intact, digest)
+}
+
+fn overwrite_differences(intact: &File, damaged: &Path) -> io::Result<()> {
+    let (damaged, size) = (File::options().read(true).write(true).open(damaged)?, intact.metadata()?.len());
+    let (mut right, mut found) = (vec![0; REPAIR_BLOCK_BYTES], vec![0; REPAIR_BLOCK_BYTES]);
+    for offset in (0..size).step_by(REPAIR_BLOCK_BYTES) {
+        let bytes =
+            usize::try_from(size - offset).map_or(REPAIR_BLOCK_BYTES, |left| left.min(REPAIR_BLOCK_BYTES));
+        intact.read_exact_at(&mut right[..bytes], offset)?;
+        if damaged.read_exact_at(&mut found[..bytes], offset).is_err() || found[..bytes] != right[..bytes] {
+            damaged.write_all_at(&right[..bytes], offset)?;
+        }
+    }
+    damaged.sync_data()
 }
 
 fn scrub(store: &Store, index: &Index) -> io::Result<ScrubReport> {
@@ -114,6 +159,7 @@ fn scrub(store: &Store, index: &Index) -> io::Result<ScrubReport> {
     }
     demote_damaged(store, &mut report)?;
     index.begin_anew();
+    File::create(store.dir().join(LAST_SCRUB))?;
     Ok(report)
 }
 
@@ -122,9 +168,12 @@ fn demote_damaged(store: &Store, report: &mut ScrubReport) -> io::Result<()> {
     let damaged: BTreeSet<Digest> = report.chunks_damaged.iter().copied().collect();
     for (image, content) in store.records(Kind::Held)? {
         let base = store.base_path(content.digest);
-        let base_is_sound = Store::digest_file(&base).is_ok_and(|digest| digest == content.digest);
+        let was_sound = Store::digest_file(&base).is_ok_and(|digest| digest == content.digest);
+        let base_is_sound = was_sound || rebuild_base(store, content.digest).is_ok();
+        if !was_sound {
+            tracing::warn!(%image, repaired = base_is_sound, "a base file was damaged on disk");
+        }
         if !base_is_sound {
-            tracing::warn!(%image, "a base file was damaged on disk and has been removed");
             remove_if_there(&base)?;
         }
         let chunks = store.chunks_of(&content)?;
@@ -132,6 +181,8 @@ fn demote_damaged(store: &Store, report: &mut ScrubReport) -> io::Result<()> {
             && chunks.iter().all(|digest| !damaged.contains(digest));
         if !base_is_sound || !chunks_are_sound {
             demote(store, image)?;
+        }
+        if !was_sound || !chunks_are_sound {
             report.images_damaged.push(image);
         }
     }

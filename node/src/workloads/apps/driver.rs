@@ -156,6 +156,12 @@ impl Driver for VolumesAndShares {
             let stopped = self.0.shares.stop_serving(*volume).await;
             stopped.map_err(|error| DriverError::retryable("stopping the share's server", error))?;
         }
+        if let Op::EnsureReplica(order) = op
+            && let Some((_, digest)) = order.base
+            && !self.0.volumes.paths().copy(order.volume, order.epoch).exists()
+        {
+            self.0.images.verify_before_use(digest).await?;
+        }
         self.0.volumes.carry_out(op).await
     }
 

@@ -35,6 +35,9 @@ use crate::{
     store::{self, ReplicaStore},
 };
 
+/// How long a reader waits for a replica that is being created.
+const REPLICA_START_MAX: Duration = Duration::from_secs(10);
+const REPLICA_START_POLL: Duration = Duration::from_millis(50);
 /// The refusal of a second `freeze`. It is part of the protocol: a gateway outlives an upgrade of `scpd`.
 pub(crate) const BUSY: &str = "somebody else takes a snapshot of it at this moment; try again later";
 
@@ -207,6 +210,11 @@ impl Gate {
         mut stream: impl AsyncRead + AsyncWrite + Unpin,
     ) -> io::Result<()> {
         let paths = &self.config.paths;
+        // The replica of a new volume is in sync before its daemon has started.
+        let deadline = tokio::time::Instant::now() + REPLICA_START_MAX;
+        while !paths.copy_socket(volume).exists() && tokio::time::Instant::now() < deadline {
+            tokio::time::sleep(REPLICA_START_POLL).await;
+        }
         let is_first = self.frozen.lock().unwrap_or_else(PoisonError::into_inner).insert(volume);
         if !is_first {
             return reply(&mut stream, &Err(io::Error::other(BUSY))).await;

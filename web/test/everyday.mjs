@@ -94,6 +94,46 @@ export async function drain(admin) {
   await admin.submit("Return to service");
 }
 
+/** The disk is a sparse file behind a loop device. */
+export async function addAndRemoveDisk(admin) {
+  const device = (await shell("truncate -s 11G /var/lib/spare; losetup --find --show /var/lib/spare")).trim();
+  const added = async () => (await scpctl("storage list")).filter((it) => it.id);
+  try {
+    await openObject(admin, "servers", "n1");
+    await admin.tab("Disks");
+    // The machine may have other unused disks, so the button is that of this row.
+    const row = admin.main.getByRole("row").filter({ has: admin.page.getByText(device, { exact: true }) });
+    await row.getByRole("button", { name: "Use for volumes" }).click();
+    await admin.dialog.getByLabel(`Type ${device} to confirm`).fill(device);
+    await admin.noteCommand();
+    await admin.inspect("servers-add-disk");
+    await admin.dialog.locator("[type=submit]").click();
+    await until("the disk is in use", async () => (await added())[0]?.phase === "in_use");
+    const disks = admin.main.getByRole("table", { name: "Disks for volumes" });
+    await disks.getByText(device).waitFor();
+    await admin.inspect("servers-disk-added");
+    await disks.getByRole("button", { name: "Remove" }).click();
+    await admin.dialog.locator("[type=submit]").click();
+    await until("the disk is removed", async () => (await added()).length === 0);
+  } finally {
+    await shell(`losetup --detach ${device}`);
+  }
+}
+
+export async function longerPlots(admin) {
+  await openObject(admin, "servers", "n1");
+  await admin.tab("Load");
+  for (const [button, seconds] of Object.entries({ Day: 86_400, Week: 7 * 86_400 })) {
+    const range = button.toLowerCase();
+    const answered = admin.page.waitForResponse((it) => it.url().includes(`range=${range}`));
+    await admin.press(button);
+    const { step_s, series } = await (await answered).json();
+    assert.equal(step_s * series[0].values.length, seconds);
+    await admin.main.getByRole("img", { name: /^CPU\. Highest value/ }).waitFor();
+    await admin.inspect(`servers-load-${range}`);
+  }
+}
+
 function decode(secret) {
   const bits = [...secret]
     .map((it) => "ABCDEFGHIJKLMNOPQRSTUVWXYZ234567".indexOf(it).toString(2).padStart(5, "0"))

@@ -3,7 +3,7 @@ import { rmSync } from "node:fs";
 import { chromium } from "playwright-core";
 import { log, settings, shell } from "./city.mjs";
 import { crawl } from "./crawl.mjs";
-import { drain, everyday, repeatAfterLostAnswer, secondFactor } from "./everyday.mjs";
+import { addAndRemoveDisk, drain, everyday, longerPlots, repeatAfterLostAnswer, secondFactor } from "./everyday.mjs";
 import * as journey from "./journey.mjs";
 import { asNeighbour, asReader } from "./roles.mjs";
 import * as sweep from "./sweep.mjs";
@@ -25,6 +25,8 @@ async function work(admin) {
   await admin.step("restored the database with its row", () => journey.finishRestore(admin, password));
   if (isDemo) await admin.step("created one of every other kind", sweep.furnish);
   if (isDemo) await admin.step("did the everyday actions", everyday);
+  if (isDemo) await admin.step("added a disk and removed it", addAndRemoveDisk);
+  if (isDemo) await admin.step("saw the plots of a day and a week", longerPlots);
   if (isDemo) await admin.step("repeated a change whose answer was lost", repeatAfterLostAnswer);
   if (isDemo) await admin.step("signed a treaty", sweep.signTreaty);
   // An idle page keeps reloading its data, and would slow the others down.

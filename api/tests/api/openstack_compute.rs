@@ -18,7 +18,10 @@ fn id_of(object: &Value) -> String {
 
 fn report(city: &City, reports: Vec<Report>) {
     let node = city.cluster.node;
-    city.cluster.apply_as(Actor::Node(node), Command::Report(ReportBatch { node, reports })).result.unwrap();
+    city.cluster
+        .apply_as(Actor::Node(node), Command::Report(ReportBatch { node, reports }))
+        .result
+        .expect("the answer has this shape");
 }
 
 /// The node removes what it has to, and executes the VM's desired state.
@@ -29,14 +32,15 @@ fn settle(city: &City, id: &str) {
         unit => Report::UnitGone { unit, epoch: eviction.epoch },
     });
     report(city, gone.collect());
-    let vm: VmId = id.parse().unwrap();
+    let vm: VmId = id.parse().expect("the answer has this shape");
     let find = || city.cluster.snapshot().compute.vms.get(&vm).cloned();
     if find().is_some_and(|it| it.placement.is_none()) {
         city.place(id);
     }
     let Some(now) = find() else { return };
     let phase = if now.spec.power == Power::Running { VmPhase::Running } else { VmPhase::Stopped };
-    let (epoch, observed_generation) = (now.placement.unwrap().epoch, now.generation);
+    let (epoch, observed_generation) =
+        (now.placement.expect("the answer has this shape").epoch, now.generation);
     report(city, vec![Report::Vm { vm, epoch, observed_generation, phase, message: None, failures: 0 }]);
 }
 
@@ -59,7 +63,10 @@ impl Client<'_> {
 
     async fn boot(&self, fields: Value, status: u16) -> Value {
         let mut server = json!({ "name": "web", "flavorRef": SMALL });
-        server.as_object_mut().unwrap().extend(fields.as_object().unwrap().clone());
+        server
+            .as_object_mut()
+            .expect("the answer has this shape")
+            .extend(fields.as_object().expect("the answer has this shape").clone());
         self.add("servers", json!({ "server": server }), status).await["server"].take()
     }
 

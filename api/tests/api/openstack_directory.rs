@@ -15,7 +15,7 @@ const MEMBER: UserId = UserId::from_u128(5);
 /// Returns the new object's id.
 async fn register(admin: &Client<'_>, plural: &str, body: Value) -> String {
     let made = admin.post(&format!("/identity/v3/{plural}"), body).await.expect(201);
-    made.as_object().unwrap().values().next().unwrap()["id"].as_str().unwrap().to_owned()
+    made.as_object().expect("the answer has this shape").values().next().expect("the answer has this shape")["id"].as_str().expect("the answer has this shape").to_owned()
 }
 
 async fn send(client: &Client<'_>, method: Method, path: &str) -> Reply {
@@ -27,7 +27,11 @@ async fn login(city: &City, identity: Value, project: ProjectId) -> Reply {
 }
 
 fn column(list: &Value, key: &str) -> Vec<String> {
-    list.as_array().unwrap().iter().map(|item| item[key].as_str().unwrap().to_owned()).collect()
+    list.as_array()
+        .expect("the answer has this shape")
+        .iter()
+        .map(|item| item[key].as_str().expect("the answer has this shape").to_owned())
+        .collect()
 }
 
 async fn kinds(city: &City) -> Vec<String> {

@@ -70,7 +70,14 @@ impl Caller<'_> {
     async fn send(&self, request: &str) -> Reply {
         let request = request.replace("OWN", &self.project);
         let mut words = request.splitn(3, ' ');
-        let (method, target) = (words.next().unwrap().parse().unwrap(), words.next().unwrap());
+        let (method, target) = (
+            words
+                .next()
+                .expect("a row has a method and a path")
+                .parse()
+                .expect("a row has a method and a path"),
+            words.next().expect("a row has a method and a path"),
+        );
         let media = match &method {
             _ if target.ends_with("/file") => "application/octet-stream",
             &Method::PATCH if target.starts_with("/image") => "application/openstack-images-v2.1-json-patch",
@@ -97,16 +104,17 @@ async fn given(city: &City) -> BTreeMap<String, String> {
         ("$USER", UserId::from_u128(5).to_string()),
         ("$ROLE", format!("{:032x}", 2)),
         ("$FLAVOR", FlavorId::from_u128(1).to_string()),
-        ("$OUTSIDE", outside["id"].as_str().unwrap().to_owned()),
+        ("$OUTSIDE", outside["id"].as_str().expect("the answer has this shape").to_owned()),
     ];
     given.into_iter().map(|(name, id)| (name.to_owned(), id)).collect()
 }
 
 /// Trove refuses a backup before the first automatic one.
 fn complete_backups(city: &City) {
-    let mut state = city.cluster.state.lock().unwrap();
+    let mut state = city.cluster.state.lock().expect("no test panics with the lock");
     for id in state.storage.databases.keys().copied().collect::<Vec<_>>() {
-        state.storage.databases.get_mut(&id).unwrap().backup.full_at = Timestamp(1);
+        state.storage.databases.get_mut(&id).expect("the answer has this shape").backup.full_at =
+            Timestamp(1);
     }
 }
 
@@ -138,9 +146,12 @@ async fn play(city: &City) -> (Vec<String>, Vec<String>) {
         complete_backups(city);
         if name != "$_" {
             let made = made.json();
-            let id = made.get("id").or_else(|| made.as_object()?.values().next()?.get("id")).unwrap();
-            own.push(id.as_str().unwrap().to_owned());
-            ids.insert(name.to_owned(), id.as_str().unwrap().to_owned());
+            let id = made
+                .get("id")
+                .or_else(|| made.as_object()?.values().next()?.get("id"))
+                .expect("the answer has this shape");
+            own.push(id.as_str().expect("the answer has this shape").to_owned());
+            ids.insert(name.to_owned(), id.as_str().expect("the answer has this shape").to_owned());
         }
     }
     (own, failures)

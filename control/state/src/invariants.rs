@@ -156,7 +156,9 @@ fn references_lead_somewhere(state: &State) -> Verdict {
         let known = image.replicas.keys().all(|node| state.nodes.contains_key(node));
         ensure(known, || format!("image {} has a replica on a node that is not there", image.id))?;
         let is_unused = || image.replicas.is_empty() && !state.is_image_used(image.id);
-        ensure(image.pending.is_none() || is_unused(), || format!("image {} is used without data", image.id))?;
+        ensure(image.pending.is_none() || is_unused(), || {
+            format!("image {} is used without data", image.id)
+        })?;
     }
     for resource in state.resources.values() {
         if let Some(project) =

@@ -24,7 +24,7 @@ mod row;
 use std::sync::Arc;
 
 use scp_codec::{CodecError, HEADER_BYTES};
-use scp_model::{Digest, Level, Timestamp, Unit, image::Image, unit::Eviction};
+use scp_model::{Digest, ImageId, Level, Timestamp, Unit, image::Image, unit::Eviction};
 use sha2::{Digest as _, Sha256};
 
 use self::row::{Head, Row, RowOf, VmEviction};
@@ -277,6 +277,11 @@ fn split_entry(payload: &[u8]) -> Result<(&[u8], &[u8]), SnapshotError> {
     rest.split_at_checked(length).ok_or_else(cut)
 }
 
+fn image_of_replica(state: &mut State, id: ImageId) -> Result<&mut Image, SnapshotError> {
+    let image = state.compute.images.get_mut(&id);
+    image.ok_or_else(|| inconsistent(format!("a replica of image {id}, which is not there")))
+}
+
 /// Whether the row was new.
 fn insert(state: &mut State, row: Row) -> Result<bool, SnapshotError> {
     let new = match row {
@@ -298,10 +303,7 @@ fn insert(state: &mut State, row: Row) -> Result<bool, SnapshotError> {
         Row::Flavor(flavor) => state.compute.flavors.insert(flavor.id, flavor).is_none(),
         Row::Image(image) => state.compute.images.insert(image.id, image).is_none(),
         Row::ImageReplica(id, node, status) => {
-            let image = state.compute.images.get_mut(&id);
-            let image =
-                image.ok_or_else(|| inconsistent(format!("a replica of image {id}, which is not there")))?;
-            image.replicas.insert(node, status).is_none()
+            image_of_replica(state, id)?.replicas.insert(node, status).is_none()
         }
         Row::Vm(vm) => state.compute.vms.insert(vm.id, vm).is_none(),
         Row::Size(vm, size) => state.compute.sizes.insert(vm, size).is_none(),

@@ -69,16 +69,19 @@ impl From<Rejection> for Problem {
             Rejection::KeyReused => Problem::new(Code::KeyReused, detail)
                 .reason("a key names one request: nothing was changed by this one")
                 .remedy("Send a new Idempotency-Key with each new request."),
-            Rejection::Protected { subject: Subject::Image(id) } => Problem::new(Code::WrongState, detail)
-                .remedy(format!("If it is to be deleted, remove the protection first: scpctl image set {id} --protected=false")),
-            Rejection::Protected { subject } => Problem::new(Code::WrongState, detail).remedy(format!(
-                "If it is to be deleted, remove the protection first: {}",
-                ["scpctl", &noun(subject.kind()), "unprotect", &subject.id()].join(" ")
-            )),
+            Rejection::Protected { subject } => Problem::new(Code::WrongState, detail)
+                .remedy(format!("If it is to be deleted, remove the protection first: {}", unprotect(&subject))),
             Rejection::NoRoom { .. } => Problem::new(Code::NoRoom, detail).remedy(
                 "Choose a smaller size, or see what servers and their disks have: scpctl node list; scpctl storage list",
             ),
         }
+    }
+}
+
+fn unprotect(subject: &Subject) -> String {
+    match subject {
+        Subject::Image(id) => format!("scpctl image set {id} --protected=false"),
+        _ => ["scpctl", &noun(subject.kind()), "unprotect", &subject.id()].join(" "),
     }
 }
 

@@ -94,12 +94,12 @@ fn verb(command: &Command) -> &'static str {
         Command::CreateJoinToken(_) | Command::CreateDepartment(_) | Command::CreateProject(_)
         | Command::CreateUser(_) | Command::CreateKeypair(_) | Command::CreateFlavor(_)
         | Command::CreateImage(_) | Command::CreateVm(_) | Command::CreateResource(_)
-        | Command::CreateApiToken(_) => "create",
+        | Command::CreateApiToken(_) | Command::RegisterImage(_) => "create",
         Command::DeleteDepartment(_) | Command::DeleteProject(_) | Command::DeleteUser(_)
-        | Command::DeleteKeypair(_) | Command::DeleteFlavor(_) | Command::DeleteImage(_)
+        | Command::DeleteKeypair(_) | Command::DeleteFlavor(_) | Command::DeleteImage(_) | Command::RetireImage(_)
         | Command::DeleteVm(_) | Command::MoveToTrash(_) | Command::DeleteResource(_) => "delete",
         Command::UpdateNode(_) | Command::UpdateUser(_) | Command::ChangeResource(_)
-        | Command::ChangeVm(_) => "change",
+        | Command::ChangeVm(_) | Command::ChangeImage(_) => "change",
         Command::RevokeJoinToken(_) | Command::RevokeApiToken(_) => "revoke",
         Command::RecordApiTokenUse(_) => "begin to use",
         Command::EndSession(_) => "log out",
@@ -150,18 +150,13 @@ fn verb(command: &Command) -> &'static str {
         Command::ChangeDirectory(it) if it.entry.is_none() => "delete",
         Command::ChangeDirectory(it) => it.version.map_or("create", |_| "change"),
         Command::RebootVm(_) => "reboot",
-        Command::RegisterImage(_) => "create",
         Command::FillImage(_) => "upload",
-        Command::ChangeImage(_) => "change",
-        Command::RetireImage(_) => "delete",
         Command::ControlVm(it) => super::vm_control::verb(&it.action),
         Command::Report(_) => "report from",
         Command::RecordAccess(_) => "look at",
         Command::AddDisk(_) => "add disk to",
         Command::RemoveDisk(_) => "remove disk of",
-        Command::Amend(amend) => {
-            amend.command.as_ref().map_or(if amend.annotations.is_some() { "annotate" } else { "label" }, verb)
-        }
+        Command::Amend(it) => it.command.as_ref().map_or(if it.annotations.is_some() { "annotate" } else { "label" }, verb),
     }
 }
 

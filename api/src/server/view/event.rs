@@ -95,7 +95,6 @@ fn word(kind: &EventKind) -> &'static str {
         EventKind::VmResized { .. } => "vm_resized",
         EventKind::VmSnapshotTaken { .. } => "vm_snapshot_taken",
         EventKind::VmReverted { .. } => "vm_reverted",
-        EventKind::ReplicaAccepted { .. } => "replica_accepted",
         EventKind::Labelled => "labelled",
         EventKind::Annotated => "annotated",
         EventKind::Trash(event) => trash::word(event),
@@ -107,10 +106,8 @@ fn word(kind: &EventKind) -> &'static str {
         EventKind::ResourceDeleted { .. } => "deleted",
         EventKind::NetworkRepaired { .. } => "network_repaired",
         EventKind::VolumeOpened { .. } => "volume_opened",
-        EventKind::ReplicaAssigned { .. } => "replica_assigned",
-        EventKind::ReplicaInSync { .. } => "replica_in_sync",
-        EventKind::ReplicaStale { .. } => "replica_stale",
-        EventKind::ReplicaUnassigned { .. } => "replica_unassigned",
+        EventKind::ReplicaAssigned { .. } | EventKind::ReplicaInSync { .. } | EventKind::ReplicaStale { .. }
+        | EventKind::ReplicaUnassigned { .. } | EventKind::ReplicaAccepted { .. } => replica_word(kind),
         EventKind::MemberAssigned { .. } | EventKind::MemberConfirmed { .. } | EventKind::MemberUnconfirmed { .. }
         | EventKind::MemberUnassigned { .. } => member_word(kind),
         EventKind::PrimaryHalted { .. } => "primary_halted",
@@ -138,6 +135,16 @@ fn image_copy_word(kind: &EventKind) -> &'static str {
         EventKind::ImageReplicaFailed { .. } => "image_replica_failed",
         EventKind::ImageUnassigned { .. } => "image_unassigned",
         _ => "image_replica_gone",
+    }
+}
+
+fn replica_word(kind: &EventKind) -> &'static str {
+    match kind {
+        EventKind::ReplicaAssigned { .. } => "replica_assigned",
+        EventKind::ReplicaInSync { .. } => "replica_in_sync",
+        EventKind::ReplicaStale { .. } => "replica_stale",
+        EventKind::ReplicaAccepted { .. } => "replica_accepted",
+        _ => "replica_unassigned",
     }
 }
 
@@ -180,21 +187,14 @@ fn clause(state: &State, kind: &EventKind) -> String {
         EventKind::JoinApproved { name } => format!("was approved for server {name}"),
         EventKind::JoinTokenRevoked | EventKind::ApiTokenRevoked => "was revoked".into(),
         EventKind::ProjectQuotaSet => "has a new quota".into(),
-        EventKind::UserChanged | EventKind::ResourceChanged => "was changed".into(),
-        EventKind::JoinTokenCreated
-        | EventKind::ApiTokenCreated { .. }
-        | EventKind::DepartmentCreated { .. }
-        | EventKind::ProjectCreated { .. }
-        | EventKind::UserCreated { .. }
-        | EventKind::KeypairCreated { .. }
-        | EventKind::FlavorCreated { .. }
-        | EventKind::ImageCreated { .. }
-        | EventKind::VmCreated { .. }
+        EventKind::UserChanged | EventKind::ResourceChanged | EventKind::ImageChanged => "was changed".into(),
+        EventKind::JoinTokenCreated | EventKind::ApiTokenCreated { .. } | EventKind::DepartmentCreated { .. }
+        | EventKind::ProjectCreated { .. } | EventKind::UserCreated { .. } | EventKind::KeypairCreated { .. }
+        | EventKind::FlavorCreated { .. } | EventKind::ImageCreated { .. } | EventKind::VmCreated { .. }
         | EventKind::ResourceCreated { .. } => "was created".into(),
         EventKind::DepartmentDeleted | EventKind::ProjectDeleted | EventKind::UserDeleted
         | EventKind::KeypairDeleted | EventKind::FlavorDeleted | EventKind::ImageDeleted
         | EventKind::VmDeleted => "was deleted".into(),
-        EventKind::ImageChanged => "was changed".into(),
         EventKind::ResourceDeleted { name } => format!("was deleted; its name was {name}"),
         EventKind::ImageAssigned { node: id } | EventKind::ImageReplicated { node: id } | EventKind::ImageReplicaFailed { node: id, .. }
         | EventKind::ImageUnassigned { node: id } | EventKind::ImageReplicaGone { node: id } => image_copy_clause(kind, &node(id)),

@@ -11,8 +11,7 @@ use super::{
     Draft,
     addresses::one_of_each_family,
     external::{external_with_room, free_address},
-    invalid,
-    quota_suffices,
+    invalid, quota_suffices,
 };
 use crate::{
     State,

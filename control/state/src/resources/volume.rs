@@ -11,7 +11,11 @@ use scp_model::{
     volume::{REPLICAS_MAX, SIZE_MIB_MAX, Share, Volume},
 };
 
-use super::{Draft, addresses::{address_in, families}, invalid, quota_suffices};
+use super::{
+    Draft,
+    addresses::{address_in, families},
+    invalid, quota_suffices,
+};
 use crate::State;
 
 /// Volumes of one VM, the one that it boots from among them.
@@ -124,7 +128,8 @@ fn has_room_to_grow(state: &State, id: ResourceId, growth_mib: u64) -> Result<()
 
 fn image_fits(state: &State, project: Option<ProjectId>, asked: &Volume) -> Result<(), Rejection> {
     let Some(id) = asked.image else { return Ok(()) };
-    let image = state.usable_image(id, project.ok_or(Rejection::NotFound { subject: Subject::Image(id) })?)?;
+    let image =
+        state.usable_image(id, project.ok_or(Rejection::NotFound { subject: Subject::Image(id) })?)?;
     let needs = image.disk_mib_min();
     match needs > asked.size_mib {
         true => Err(invalid("size_mib", format!("image {} needs {needs} MiB", image.name))),

@@ -135,7 +135,10 @@ pub(super) fn patch(os: &Os, image: &Image, headers: &HeaderMap, body: &[u8]) ->
         "application/openstack-images-v2.1-json-patch" => named_operation,
         "application/openstack-images-v2.0-json-patch" => keyed_operation,
         _ => {
-            return Err(Fault::new(415, "A patch has the type application/openstack-images-v2.1-json-patch."));
+            return Err(Fault::new(
+                415,
+                "A patch has the type application/openstack-images-v2.1-json-patch.",
+            ));
         }
     };
     let steps: Vec<Map<String, Value>> = serde_json::from_slice(body)

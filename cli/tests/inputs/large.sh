@@ -133,13 +133,6 @@ is_unindexed() {
         prints "$1" member_sql $it "SELECT COUNT(*) FROM my.visit WHERE NOT EXISTS (SELECT 1 FROM information_schema.STATISTICS WHERE TABLE_NAME = 'visit')" || return
     done
 }
-# catch_up ROWS: a replica that follows the new primary without an interruption goes on scanning, until it is restarted.
-catch_up() {
-    local it && if for it in $(replicas); do member_sql $it 'SHOW PROCESSLIST'; done | grep find_row; then
-        scpctl db restart my --wait >/dev/null || return
-    fi
-    eventually is_unindexed "$1"
-}
 
 # For database-archive.txt. Each takes pg or my.
 vault() { echo "/var/lib/scp/backups/$(id_of "$1")"; }

@@ -12,6 +12,8 @@ engine_pid() { grep -o -m1 '^[0-9]*' "$(runtime "$1")/engine.pid"; }
 signal_replicas() { for it in $(replicas); do kill "-$1" "$(engine_pid "$it")"; done; }
 # admin SERVER SQL: as the platform's own user.
 admin() { MYSQL_PWD=$(cat admin.password) mariadb -BN -u scp -S "$(runtime "$1")/data/run/my.sock" -e "$2"; }
+# senders: the primary's newest connection that sends its log.
+senders() { admin "$(primary my)" "SELECT MAX(ID) FROM information_schema.PROCESSLIST WHERE Command = 'Binlog Dump'"; }
 prints() { [ "$("${@:2}")" = "$1" ]; }
 
 # ticks_go_on: whether the event adds rows.

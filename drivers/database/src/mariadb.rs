@@ -58,6 +58,7 @@ use self::{
     client::{Client, Line, Way, column, quoted},
     copies::Copies,
     identity::{Identity, last},
+    keyless::Applier,
     physical::PhysicalBackups,
     replay::Scanned,
     replica::{Replica, Stall},
@@ -96,6 +97,7 @@ pub(crate) struct MariaDb {
     joined: Mutex<Option<Instant>>,
     stall: Mutex<Option<Stall>>,
     scanned: Mutex<Scanned>,
+    applier: Mutex<Applier>,
     index_drop_tried_at: Mutex<Option<Instant>>,
     /// Binlogs up to this transaction are not needed for backups.
     archived: AtomicU64,
@@ -120,6 +122,7 @@ impl MariaDb {
             joined: Mutex::default(),
             stall: Mutex::default(),
             scanned: Mutex::default(),
+            applier: Mutex::default(),
             index_drop_tried_at: Mutex::default(),
             archived: AtomicU64::new(0),
             idle_until: AtomicU64::new(0),
@@ -357,10 +360,10 @@ impl Engine for MariaDb {
         ack_guard::disable(&self.site);
         self.bound_logs().await?;
         let replica = self.replica().await?;
-        let is_following = replica.as_ref().is_some_and(|it| it.receives && it.applies);
-        if is_following {
-            self.drop_leftover_indexes().await;
-        }
+        let is_following = match &replica {
+            Some(replica) if replica.receives => self.tend_applier(replica, applied).await?,
+            _ => false,
+        };
         let position = self.received(replica.as_ref()).await?.max(applied);
         // A primary that is gone does not keep this one from saying how far it is.
         if let Some(replica) = replica.filter(|_| is_following)

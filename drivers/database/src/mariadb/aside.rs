@@ -72,7 +72,8 @@ impl MariaDb {
                 @@max_connections AS most";
         let line = self.here.one(ACTIVITY).await?;
         let number = |name: &str| column(&line, name).parse().unwrap_or_default();
-        let behind_ms = self.replica().await?.and_then(|replica| replica.behind_ms);
+        let behind_ms =
+            self.replica().await?.and_then(|replica| replica.behind_ms.max(self.applier().stuck_ms()));
         let (connections, connections_max) = (number("now"), number("most"));
         Ok(Activity { connections, connections_max, behind_ms, ..Activity::default() })
     }

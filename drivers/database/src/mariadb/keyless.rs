@@ -1,16 +1,27 @@
-//! Keeps tables without a key from delaying a failover or a restore.
+//! Keeps tables without a key from delaying a replica, a failover or a restore.
 //!
-//! MariaDB applies a changed row of such a table by scanning the table, so deleting 50,000 rows can take an hour. While the
-//! platform waits for the applier, it watches for that. It then rolls the transaction back, and adds an index on this member alone.
+//! MariaDB applies a changed row of such a table by scanning the table, so deleting 50,000 rows can take an hour. The
+//! platform watches the applier for that. It then rolls the transaction back, and adds an index on this member alone.
 //! The caller applies the transaction again, and drops the index afterwards. Queries never use the index.
 
-use std::{collections::BTreeMap, fs, io, path::PathBuf, sync::PoisonError, time::Duration};
+use std::{
+    collections::BTreeMap,
+    fs, io,
+    path::PathBuf,
+    sync::{MutexGuard, PoisonError},
+    time::Duration,
+};
 
-use tokio::time::{Instant, sleep};
+use scp_model::{ResourceId, database::Position};
+use tokio::{
+    task::JoinHandle,
+    time::{Instant, sleep},
+};
 
 use super::{
     MariaDb,
     client::{Client, Line, column, quoted, quoted_name},
+    replica::Replica,
 };
 use crate::engine::{ADMIN, write_settings};
 
@@ -39,7 +50,103 @@ impl ScanCheck {
     }
 }
 
+/// The statements that end a scan.
+struct Remedy {
+    database: ResourceId,
+    kills: Vec<String>,
+    indexes: Vec<String>,
+}
+
+impl Remedy {
+    async fn apply(self, client: Client, stop: &str) -> io::Result<()> {
+        // A parallel applier would retry the transaction. The next start of the applier resets this.
+        client.ask(&["SET GLOBAL slave_transaction_retries = 0".into()]).await?;
+        // A thread may have ended with the one that was killed before it.
+        for kill in self.kills {
+            let _ = client.ask(&[kill]).await;
+        }
+        client.ask(&[stop.into()]).await?;
+        for index in self.indexes {
+            match client.ask(std::slice::from_ref(&index)).await {
+                Ok(_) => {
+                    tracing::info!(database = %self.database, index, "a table without a key has a temporary index")
+                }
+                Err(error) => {
+                    tracing::warn!(database = %self.database, index, %error, "the log is applied without an index")
+                }
+            }
+        }
+        Ok(())
+    }
+}
+
+/// The applier of a replica that follows its primary.
+#[derive(Default)]
+pub(super) struct Applier {
+    /// Since when it has stayed at that position, although more was received.
+    stuck: Option<(Position, Instant)>,
+    checked_at: Option<Instant>,
+    /// It is stopped for this task, which adds indexes.
+    indexing: Option<JoinHandle<io::Result<()>>>,
+    /// The indexes stay until this transaction is applied.
+    indexed_until: u64,
+}
+
+impl Applier {
+    /// MariaDB reports no lag while the applier is stopped.
+    pub(super) fn stuck_ms(&self) -> Option<u64> {
+        self.stuck.and_then(|(_, since)| since.elapsed().as_millis().try_into().ok())
+    }
+
+    fn is_indexing(&self) -> bool {
+        self.indexing.as_ref().is_some_and(|task| !task.is_finished())
+    }
+}
+
 impl MariaDb {
+    pub(super) fn applier(&self) -> MutexGuard<'_, Applier> {
+        self.applier.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+
+    /// Ends the scans of a replica that is connected to its primary. It goes on receiving and acknowledging meanwhile, so commits
+    /// do not wait. Returns whether the applier runs, or is stopped only for this.
+    pub(super) async fn tend_applier(&self, replica: &Replica, applied: Position) -> io::Result<bool> {
+        let (is_indexed, needs_indexes, is_check_due) = {
+            let mut applier = self.applier();
+            let stuck = applier.stuck.filter(|(at, _)| *at == applied).unwrap_or((applied, Instant::now()));
+            applier.stuck = (applied < replica.received).then_some(stuck);
+            if applier.is_indexing() {
+                return Ok(true);
+            }
+            let is_check_due = applier.stuck.is_some_and(|(_, since)| since.elapsed() >= CHECK_INTERVAL)
+                && applier.checked_at.is_none_or(|at| at.elapsed() >= CHECK_INTERVAL);
+            (applier.indexing.take().is_some(), applied.offset < applier.indexed_until, is_check_due)
+        };
+        if is_indexed {
+            // Only while the receiver runs: with both threads stopped, this would delete the relay logs.
+            if !self.replica().await?.is_some_and(|it| it.receives) {
+                return Ok(false);
+            }
+            self.run(&["SET GLOBAL slave_transaction_retries = DEFAULT", "START SLAVE SQL_THREAD"]).await?;
+            return Ok(true);
+        }
+        if replica.applies && is_check_due {
+            let remedy = self.find_scan().await?;
+            let mut applier = self.applier();
+            applier.checked_at = Some(Instant::now());
+            if let Some(remedy) = remedy {
+                applier.indexed_until = replica.received.offset;
+                applier.indexing =
+                    Some(tokio::spawn(remedy.apply(self.here.patient(), "STOP SLAVE SQL_THREAD")));
+                return Ok(true);
+            }
+        }
+        if replica.applies && !needs_indexes {
+            self.drop_leftover_indexes().await;
+        }
+        Ok(replica.applies)
+    }
+
     /// Counts the attempts for each table, so that a restart does not forget to drop an index.
     fn indexed_tables_file(&self) -> PathBuf {
         self.site.data.join("conf/replay-indexes")
@@ -55,6 +162,14 @@ impl MariaDb {
         if check.0.elapsed() < CHECK_INTERVAL {
             return Ok(false);
         }
+        let remedy = self.find_scan().await?;
+        *check = ScanCheck::new();
+        let Some(remedy) = remedy else { return Ok(false) };
+        remedy.apply(self.here.patient(), "STOP SLAVE").await.map(|()| true)
+    }
+
+    /// Counts an attempt for each table that it finds.
+    async fn find_scan(&self) -> io::Result<Option<Remedy>> {
         let noted = fs::read(self.indexed_tables_file()).unwrap_or_default();
         let mut attempts: BTreeMap<String, u32> = serde_json::from_slice(&noted).unwrap_or_default();
         let (mut kills, mut indexes) = (Vec::new(), Vec::new());
@@ -73,35 +188,20 @@ impl MariaDb {
                 }
             }
         }
-        *check = ScanCheck::new();
         if indexes.is_empty() {
-            return Ok(false);
+            return Ok(None);
         }
         write_settings(self.indexed_tables_file(), serde_json::to_string(&attempts)?)?;
-        let client = self.here.patient();
-        // A parallel applier would retry the transaction. The next start of the applier resets this.
-        client.ask(&["SET GLOBAL slave_transaction_retries = 0".into()]).await?;
-        // A thread may have ended with the one that was killed before it.
-        for kill in kills {
-            let _ = client.ask(&[kill]).await;
-        }
-        client.ask(&["STOP SLAVE".into()]).await?;
-        for index in indexes {
-            match client.ask(std::slice::from_ref(&index)).await {
-                Ok(_) => {
-                    tracing::info!(database = %self.site.database, index, "a table without a key has a temporary index")
-                }
-                Err(error) => {
-                    tracing::warn!(database = %self.site.database, index, %error, "the log is applied without an index")
-                }
-            }
-        }
-        Ok(true)
+        Ok(Some(Remedy { database: self.site.database, kills, indexes }))
     }
 
     /// The engine goes on building an index when the member's role changes or `scpd` restarts. Until it has finished, the index
     /// can be neither used nor found.
     pub(super) async fn wait_for_replay_indexes(&self) -> io::Result<()> {
+        while self.applier().is_indexing() {
+            sleep(CHECK_INTERVAL).await;
+        }
+        *self.applier() = Applier::default();
         let building = [format!(
             "SELECT 1 FROM information_schema.PROCESSLIST WHERE USER = '{ADMIN}' AND INFO LIKE 'ALTER TABLE %{INDEX}%'"
         )];

@@ -14,8 +14,10 @@ use crate::{
 
 fn member(primary: Option<&str>, it: &DatabaseMember) -> String {
     let role = if primary == Some(it.node.id.as_str()) { "primary" } else { "replica" };
+    let behind = format!("{} s behind", it.lag_s);
     let state = match (it.up, it.confirmed, it.phase.as_str()) {
         (false, ..) => "its server is down",
+        (true, _, "following") if it.lag_s > 0 => &behind,
         (true, true, "following") => "has everything",
         (true, _, phase) => phase,
     };

@@ -8,6 +8,7 @@ mod config;
 mod extensions;
 mod health;
 mod history;
+mod script_guard;
 mod settings;
 mod standby;
 pub(crate) mod users;

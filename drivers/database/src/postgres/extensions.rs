@@ -4,8 +4,9 @@ use std::io;
 
 use postgres_protocol::escape::escape_identifier;
 use scp_model::{Name, database::extensions, op::EnsureMember};
+use tokio_postgres::Client;
 
-use super::{Postgres, column, failed};
+use super::{Postgres, column, script_guard};
 
 impl Postgres {
     /// Installs the missing extensions in one database. One that fails does not hold up the others.
@@ -20,12 +21,9 @@ impl Postgres {
             order.extensions.iter().filter(|it| !installed.iter().any(|name| name == it.as_str()))
         {
             let problem = if extensions::is_allowed(extension, &order.allowed_extensions) {
-                let create = format!(
-                    "CREATE EXTENSION IF NOT EXISTS {} CASCADE",
-                    escape_identifier(extension.as_str())
-                );
-                let Err(error) = client.batch_execute(&create).await else { continue };
-                format!("{}. Install its package on each of its servers", failed(&error))
+                let Err(error) = install(&client, extension.as_str()).await else { continue };
+                column(&client, "ROLLBACK").await?;
+                error.to_string()
             } else {
                 extensions::refusal(extension)
             };
@@ -34,4 +32,17 @@ impl Postgres {
         }
         outcome
     }
+}
+
+/// Installs it in the database's default schema. After an error the transaction is still open.
+async fn install(client: &Client, extension: &str) -> io::Result<()> {
+    let begin = "BEGIN ISOLATION LEVEL READ COMMITTED; SELECT pg_catalog.current_schema()";
+    let schema = column(client, begin).await?.pop().unwrap_or_else(|| "public".into());
+    column(client, "SET LOCAL search_path = pg_catalog, pg_temp").await?;
+    let refused = |error| io::Error::other(format!("extension {extension} is not installed: {error}"));
+    script_guard::protect(client, extension, &schema).await.map_err(refused)?;
+    let [name, schema] = [extension, &schema].map(escape_identifier);
+    let create = format!("CREATE EXTENSION IF NOT EXISTS {name} SCHEMA {schema} CASCADE; COMMIT");
+    let failed = |error| io::Error::other(format!("{error}. Install its package on each of its servers"));
+    column(client, &create).await.map(drop).map_err(failed)
 }

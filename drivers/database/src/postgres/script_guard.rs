@@ -1,0 +1,146 @@
+//! Keeps a tenant's objects from capturing the script of an untrusted extension.
+//!
+//! The script runs as the superuser, with the extension's schema on its search path, and tenants own that schema. A function,
+//! operator or type there could be a better match for a name in the script than the intended one. So the installation is refused
+//! while such an object exists, and none can be created, renamed or moved between that check and the end of the transaction.
+
+use std::{
+    collections::{BTreeSet, HashSet},
+    fs, io,
+    path::Path,
+    time::Duration,
+};
+
+use postgres_protocol::escape::escape_literal;
+use tokio::time::{Instant, sleep};
+use tokio_postgres::Client;
+
+use super::{MAJOR, column};
+
+/// Revoking `CREATE` would not do: the schema's owner can grant it again.
+const LOCK: &str = "SET LOCAL lock_timeout = '1s';
+    LOCK pg_namespace, pg_proc, pg_operator, pg_type IN SHARE ROW EXCLUSIVE MODE";
+const WRITERS: &str = "
+    SELECT transactionid FROM pg_locks JOIN pg_stat_activity USING (pid)
+    WHERE locktype = 'transactionid' AND granted AND datname = current_database() AND pid <> pg_backend_pid()";
+const WRITERS_END_WITHIN: Duration = Duration::from_secs(1);
+const POLL_INTERVAL: Duration = Duration::from_millis(50);
+
+/// The start of a query, in which `needed` is the extension with all that it requires.
+fn with_needed(extension: &str) -> String {
+    format!(
+        "WITH RECURSIVE available AS (
+            SELECT v.name, v.version, v.trusted, v.schema, v.requires, e.installed_version IS NOT NULL AS installed
+            FROM pg_available_extension_versions v JOIN pg_available_extensions e
+                ON e.name = v.name AND e.default_version = v.version
+        ), needed AS (
+            SELECT * FROM available WHERE name = {}
+            UNION SELECT available.* FROM available JOIN needed ON available.name = ANY (needed.requires)
+        )",
+        escape_literal(extension)
+    )
+}
+
+/// Call it in the installing transaction, at `READ COMMITTED` and with only `pg_catalog` on the search path.
+pub(super) async fn protect(client: &Client, extension: &str, schema: &str) -> io::Result<()> {
+    let needed = with_needed(extension);
+    // Tenants can install trusted extensions themselves.
+    let untrusted = format!("{needed} SELECT name FROM needed WHERE NOT trusted AND NOT installed");
+    if column(client, &untrusted).await?.is_empty() {
+        return Ok(());
+    }
+    // A refusal is repeated until the tenant acts, so it must not take the locks.
+    check_objects(client, &needed, schema).await?;
+    column(client, LOCK).await?;
+    wait_for_writers(client).await?;
+    check_objects(client, &needed, schema).await
+}
+
+/// PostgreSQL releases a catalog's lock before the commit, so an open transaction may have created an object already.
+async fn wait_for_writers(client: &Client) -> io::Result<()> {
+    let until = Instant::now() + WRITERS_END_WITHIN;
+    let mut open = column(client, WRITERS).await?;
+    while !open.is_empty() {
+        if Instant::now() > until {
+            return Err(io::Error::other("a transaction that has written is still open. End it"));
+        }
+        sleep(POLL_INTERVAL).await;
+        let current = column(client, WRITERS).await?;
+        open.retain(|id| current.contains(id));
+    }
+    Ok(())
+}
+
+async fn check_objects(client: &Client, needed: &str, schema: &str) -> io::Result<()> {
+    // A call with one argument can also resolve to a cast to the type of that name, except to a row type.
+    let objects = format!(
+        "{needed} SELECT object.name FROM (
+            SELECT proname, pronamespace, proowner FROM pg_proc
+            UNION SELECT oprname, oprnamespace, oprowner FROM pg_operator
+            UNION SELECT typname, typnamespace, typowner FROM pg_type WHERE typtype <> 'c'
+        ) object (name, namespace, owner)
+        JOIN pg_roles ON pg_roles.oid = owner AND NOT rolsuper JOIN pg_namespace n ON n.oid = namespace
+        WHERE nspname = {} OR nspname IN (SELECT schema FROM needed)
+            OR n.oid IN (SELECT extnamespace FROM pg_extension JOIN needed ON extname = needed.name)",
+        escape_literal(schema)
+    );
+    let names: BTreeSet<String> = column(client, &objects).await?.into_iter().collect();
+    if names.is_empty() {
+        return Ok(());
+    }
+    let versions = column(client, &format!("{needed} SELECT name || '--' || version FROM needed")).await?;
+    let used = tokio::task::spawn_blocking(move || used_by_scripts(&names, &versions));
+    let used: Vec<String> = used.await.map_err(io::Error::other)??.into_iter().collect();
+    if used.is_empty() {
+        return Ok(());
+    }
+    Err(io::Error::other(format!(
+        "its script runs as the superuser, and could call these functions, operators or types of the database's users: {}. \
+         Move them to another schema until it is installed",
+        used.join(", ")
+    )))
+}
+
+/// `versions`: each as `NAME--VERSION`. One without a script of its own is installed through those of earlier versions.
+fn used_by_scripts(names: &BTreeSet<String>, versions: &[String]) -> io::Result<BTreeSet<String>> {
+    let dir = Path::new("/usr/share/postgresql").join(MAJOR).join("extension");
+    let mut used = BTreeSet::new();
+    for version in versions {
+        let own = format!("{version}.sql");
+        let earlier = format!("{}--", version.split("--").next().unwrap_or_default());
+        let prefix = if dir.join(&own).exists() { own } else { earlier };
+        for entry in fs::read_dir(&dir)? {
+            let entry = entry?;
+            if entry.file_name().to_string_lossy().starts_with(&prefix) {
+                used.extend(used_by(names, &String::from_utf8_lossy(&fs::read(entry.path())?)));
+            }
+        }
+    }
+    Ok(used)
+}
+
+/// The names that are words of a script. An operator always counts: `IN`, `CASE` and others use one without naming it.
+fn used_by(names: &BTreeSet<String>, script: &str) -> Vec<String> {
+    let is_word = |it: char| it.is_ascii_alphanumeric() || it == '_';
+    let script = script.to_ascii_lowercase();
+    let words: HashSet<&str> = script.split(|it| !is_word(it)).filter(|it| !it.is_empty()).collect();
+    let is_used = |name: &&String| {
+        let name = name.to_ascii_lowercase();
+        match name.chars().all(is_word) {
+            true => words.contains(name.as_str()),
+            false => name.chars().all(|it| it.is_ascii_punctuation()) || script.contains(&name),
+        }
+    };
+    names.iter().filter(is_used).cloned().collect()
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_script_uses_its_words_and_any_operator() {
+        let names = BTreeSet::from(["format", "form", "=", "odd name", "taxa_média"].map(String::from));
+        assert_eq!(used_by(&names, r#"SELECT FORMAT('%s', "odd name"(1))"#), ["=", "format", "odd name"]);
+    }
+}

@@ -63,9 +63,9 @@ async fn a_rename_through_v1_replaces_the_display_name_for_good() {
     let vm = city.get("member", &format!("/v1/vms/{id}")).await.ok();
     assert_eq!(
         (&vm["name"], &vm["annotations"]["display_name"]),
-        (&json!("Web-server-1"), &json!("Web server #1"))
+        (&json!("web-server-1"), &json!("Web server #1"))
     );
-    for name in ["shop", "Web-server-1"] {
+    for name in ["shop", "web-server-1"] {
         patch(&city, &format!("/v1/vms/{id}"), json!({ "name": name })).await.ok();
         assert_eq!(os.get(&target).await.expect(200)["server"]["name"], name);
     }

@@ -13,40 +13,33 @@ pub const DEFAULT_DOMAIN: &str = "default";
 /// The id of the city's own region. It is not an entry.
 pub const HOME_REGION: &str = "RegionOne";
 
-macro_rules! entries {
-    ($($kind:ident $word:literal,)*) => {
-        #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
-        pub enum EntryKind { $($kind,)* }
-
-        impl EntryKind {
-            pub fn word(self) -> &'static str {
-                match self { $(Self::$kind => $word,)* }
-            }
-        }
-
-        #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
-        #[serde(rename_all = "snake_case")]
-        pub enum Entry { $($kind($kind),)* }
-
-        impl Entry {
-            pub fn kind(&self) -> EntryKind {
-                match self { $(Self::$kind(_) => EntryKind::$kind,)* }
-            }
-        }
-    };
+#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
+pub enum EntryKind {
+    Domain,
+    Region,
+    Service,
+    Endpoint,
+    Role,
+    Group,
+    Membership,
+    Assignment,
+    Policy,
+    Credential,
 }
 
-entries! {
-    Domain "domain",
-    Region "region",
-    Service "service",
-    Endpoint "endpoint",
-    Role "role",
-    Group "group",
-    Membership "membership",
-    Assignment "assignment",
-    Policy "policy",
-    Credential "credential",
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(rename_all = "snake_case")]
+pub enum Entry {
+    Domain(Domain),
+    Region(Region),
+    Service(CatalogService),
+    Endpoint(CatalogEndpoint),
+    Role(ExtraRole),
+    Group(Group),
+    Membership(GroupMember),
+    Assignment(Assignment),
+    Policy(StoredPolicy),
+    Credential(Credential),
 }
 
 #[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
@@ -56,6 +49,21 @@ pub struct EntryKey {
 }
 
 impl EntryKind {
+    pub fn word(self) -> &'static str {
+        match self {
+            Self::Domain => "domain",
+            Self::Region => "region",
+            Self::Service => "service",
+            Self::Endpoint => "endpoint",
+            Self::Role => "role",
+            Self::Group => "group",
+            Self::Membership => "membership",
+            Self::Assignment => "assignment",
+            Self::Policy => "policy",
+            Self::Credential => "credential",
+        }
+    }
+
     pub fn key(self, id: &str) -> EntryKey {
         EntryKey { kind: self, id: id.to_owned() }
     }
@@ -93,7 +101,7 @@ pub struct Region {
 /// A service that runs elsewhere, and accepts the city's tokens.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]
-pub struct Service {
+pub struct CatalogService {
     pub r#type: String,
     pub name: Option<String>,
     pub description: Option<String>,
@@ -102,7 +110,7 @@ pub struct Service {
 
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]
-pub struct Endpoint {
+pub struct CatalogEndpoint {
     pub service_id: String,
     pub interface: String,
     pub url: String,
@@ -113,7 +121,7 @@ pub struct Endpoint {
 /// A role that only a registered service interprets.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]
-pub struct Role {
+pub struct ExtraRole {
     pub name: String,
     pub description: Option<String>,
 }
@@ -129,18 +137,18 @@ pub struct Group {
 }
 
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
-pub struct Membership {
+pub struct GroupMember {
     pub group_id: String,
     pub user_id: UserId,
 }
 
-impl Membership {
+impl GroupMember {
     pub fn key(&self) -> EntryKey {
         EntryKind::Membership.key(&format!("{}/{}", self.group_id, self.user_id))
     }
 }
 
-/// A [`Role`] in a project.
+/// A [`ExtraRole`] in a project.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Assignment {
     pub project_id: ProjectId,
@@ -166,7 +174,7 @@ impl Assignment {
 
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]
-pub struct Policy {
+pub struct StoredPolicy {
     pub r#type: String,
     pub blob: Blob,
 }
@@ -199,11 +207,26 @@ pub enum Target {
 }
 
 impl Entry {
+    pub fn kind(&self) -> EntryKind {
+        match self {
+            Self::Domain(_) => EntryKind::Domain,
+            Self::Region(_) => EntryKind::Region,
+            Self::Service(_) => EntryKind::Service,
+            Self::Endpoint(_) => EntryKind::Endpoint,
+            Self::Role(_) => EntryKind::Role,
+            Self::Group(_) => EntryKind::Group,
+            Self::Membership(_) => EntryKind::Membership,
+            Self::Assignment(_) => EntryKind::Assignment,
+            Self::Policy(_) => EntryKind::Policy,
+            Self::Credential(_) => EntryKind::Credential,
+        }
+    }
+
     /// The name of a domain, role or group. It is unique within the kind, regardless of case.
     pub fn unique_name(&self) -> Option<&str> {
         match self {
             Self::Domain(Domain { name, .. })
-            | Self::Role(Role { name, .. })
+            | Self::Role(ExtraRole { name, .. })
             | Self::Group(Group { name, .. }) => Some(name),
             _ => None,
         }
@@ -211,7 +234,7 @@ impl Entry {
 
     pub fn blob(&self) -> Option<&Blob> {
         match self {
-            Self::Policy(Policy { blob, .. }) | Self::Credential(Credential { blob, .. }) => Some(blob),
+            Self::Policy(StoredPolicy { blob, .. }) | Self::Credential(Credential { blob, .. }) => Some(blob),
             _ => None,
         }
     }
@@ -219,7 +242,9 @@ impl Entry {
     /// The entry with an empty blob.
     pub fn redacted(&self) -> Self {
         let mut entry = self.clone();
-        if let Self::Policy(Policy { blob, .. }) | Self::Credential(Credential { blob, .. }) = &mut entry {
+        if let Self::Policy(StoredPolicy { blob, .. }) | Self::Credential(Credential { blob, .. }) =
+            &mut entry
+        {
             *blob = Blob::default();
         }
         entry

@@ -4,7 +4,7 @@ use std::collections::BTreeSet;
 
 use scp_model::{
     ProjectId, UserId,
-    directory::{Assignment, Entry, EntryKey, EntryKind, Holder, Membership, Target},
+    directory::{Assignment, Entry, EntryKey, EntryKind, GroupMember, Holder, Target},
 };
 
 use crate::State;
@@ -28,7 +28,7 @@ impl State {
     }
 
     pub fn is_in_group(&self, user: UserId, group: &str) -> bool {
-        self.entry(&Membership { group_id: group.to_owned(), user_id: user }.key()).is_some()
+        self.entry(&GroupMember { group_id: group.to_owned(), user_id: user }.key()).is_some()
     }
 
     /// The assignments of a user, and of the user's groups.

@@ -3,7 +3,7 @@
 use scp_model::{
     Actor, Command, NodeId, Proposal, RequestId, Subject, Timestamp,
     command::{Amend, ChangeDirectory, SetTotp},
-    directory::{Blob, Entry, EntryKind, Policy},
+    directory::{Blob, Entry, EntryKind, StoredPolicy},
     tenancy::TotpSecret,
 };
 use scp_state::State;
@@ -20,7 +20,7 @@ fn a_link_holds_no_totp_secret_and_no_blob() {
         command: Some(set.clone()),
         annotations: None,
     };
-    let entry = Some(Entry::Policy(Policy { r#type: "text/plain".into(), blob: Blob("x".repeat(20)) }));
+    let entry = Some(Entry::Policy(StoredPolicy { r#type: "text/plain".into(), blob: Blob("x".repeat(20)) }));
     let store = ChangeDirectory { key: EntryKind::Policy.key("1"), version: None, entry };
     for command in [set, Command::Amend(Box::new(amend)), Command::ChangeDirectory(Box::new(store))] {
         let (mut state, request) = (State::default(), RequestId::from_u128(1));

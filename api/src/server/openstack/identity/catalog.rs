@@ -3,7 +3,7 @@
 use reqwest::Url;
 use scp_model::{
     ProjectId, UserId,
-    directory::{Endpoint, Entry, EntryKind, HOME_REGION, Service},
+    directory::{CatalogEndpoint, CatalogService, Entry, EntryKind, HOME_REGION},
 };
 use scp_state::State;
 use serde_json::{Value, json};
@@ -57,7 +57,7 @@ pub(super) fn of(state: &State, origin: &str, user: UserId, project: Option<Proj
         json!({ "id": service_id(at), "type": kind, "name": name, "endpoints": endpoints })
     });
     let registered = state.entries(EntryKind::Service).filter_map(|(service, entry)| {
-        let Entry::Service(Service { r#type: kind, name, enabled: true, .. }) = entry else { return None };
+        let Entry::Service(CatalogService { r#type: kind, name, enabled: true, .. }) = entry else { return None };
         let endpoints = state.entries(EntryKind::Endpoint).filter_map(|(id, entry)| match entry {
             Entry::Endpoint(it) if it.enabled && it.service_id == service => {
                 let (url, region) = (expanded(&it.url, user, project)?, &it.region_id);
@@ -95,7 +95,7 @@ pub(super) fn own_endpoints(origin: &str) -> Vec<Value> {
 }
 
 /// Clients choose a service by its type, so a second one of a type could take the place of the platform's.
-pub(super) fn check_service(service: &Service) -> Result<()> {
+pub(super) fn check_service(service: &CatalogService) -> Result<()> {
     match service.r#type.trim() {
         "" => Err(Fault::bad_request("Invalid input for type: the service needs one.")),
         kind if SERVICES.iter().any(|own| own.0 == kind) => {
@@ -105,7 +105,7 @@ pub(super) fn check_service(service: &Service) -> Result<()> {
     }
 }
 
-pub(super) fn check_endpoint(endpoint: &Endpoint) -> Result<()> {
+pub(super) fn check_endpoint(endpoint: &CatalogEndpoint) -> Result<()> {
     if (0..SERVICES.len()).any(|at| service_id(at) == endpoint.service_id) {
         return Err(Fault::forbidden("The endpoints of the platform's own services are immutable."));
     }

@@ -8,7 +8,7 @@ use axum::{
 };
 use scp_model::{
     ProjectId, Subject,
-    directory::{Assignment, Entry, EntryKey, EntryKind, Holder, Membership},
+    directory::{Assignment, Entry, EntryKey, EntryKind, GroupMember, Holder},
 };
 use scp_state::State;
 use serde_json::{Value, json};
@@ -39,7 +39,7 @@ async fn relation(mut os: Os, method: &Method, key: EntryKey, entry: Entry) -> R
 pub(super) async fn membership(os: Os, method: Method, Ids(group_id, user): Ids) -> Reply {
     os.may(Action::UserRead, Scope::City)?;
     GROUPS.find(&os, &group_id)?;
-    let membership = Membership { group_id, user_id: users::by_id(&os, &user)?.id };
+    let membership = GroupMember { group_id, user_id: users::by_id(&os, &user)?.id };
     relation(os, &method, membership.key(), Entry::Membership(membership)).await
 }
 

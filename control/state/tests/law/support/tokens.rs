@@ -3,7 +3,7 @@
 use scp_model::{
     ApiTokenId, Command, Digest, ProjectId, SessionId, UserId,
     command::*,
-    directory::{self, Assignment, Blob, Credential, Entry, EntryKey, Holder, Membership},
+    directory::{self, Assignment, Blob, Credential, Entry, EntryKey, GroupMember, Holder},
     tenancy::{TokenLimits, TotpSecret},
 };
 
@@ -68,7 +68,7 @@ fn entry(world: &mut World, line: &Line<'_>) -> (EntryKey, Entry) {
     let (name, description) = (text("name"), None);
     let entry = match line.subject(0) {
         "domain" => Entry::Domain(directory::Domain { name, description, enabled: true }),
-        "role" => Entry::Role(directory::Role { name, description }),
+        "role" => Entry::Role(directory::ExtraRole { name, description }),
         "group" => {
             Entry::Group(directory::Group { name, description, domain_id: text("domain"), project_id: None })
         }
@@ -81,7 +81,7 @@ fn entry(world: &mut World, line: &Line<'_>) -> (EntryKey, Entry) {
             Entry::Credential(Credential { r#type: name, user_id, project_id: Some(project_id), blob })
         }
         "membership" => {
-            let membership = Membership { group_id: id.to_owned(), user_id };
+            let membership = GroupMember { group_id: id.to_owned(), user_id };
             return (membership.key(), Entry::Membership(membership));
         }
         "assignment" => {

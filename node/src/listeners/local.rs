@@ -6,6 +6,7 @@ use std::{
     net::{SocketAddr, ToSocketAddrs},
     path::Path,
     sync::Arc,
+    time::Duration,
 };
 
 use axum::{
@@ -41,6 +42,7 @@ use crate::{
 
 /// How long the token that `init` prints is good for.
 const FIRST_TOKEN_VALIDITY_MS: u64 = 24 * 3600 * 1000;
+const LEVEL_WAIT_MAX: Duration = Duration::from_secs(5);
 /// The largest body of `/local`.
 const BODY_BYTES_MAX: usize = 64 << 10;
 
@@ -122,6 +124,7 @@ async fn init(
 /// What the founder of a city is told.
 async fn initialised(daemon: &Daemon, member: &Member) -> Result<LocalInitialised, LifeError> {
     let join_token = first_token(member).await?;
+    await_level(member).await;
     let state = member.proposer.published.state();
     let node = member.proposer.me();
     Ok(LocalInitialised {
@@ -135,6 +138,17 @@ async fn initialised(daemon: &Daemon, member: &Member) -> Result<LocalInitialise
         join_token,
         join_address: daemon.config.mesh_address.to_string(),
     })
+}
+
+/// A city starts at the first format level, and its leader raises that within a second. A script's next command needs the
+/// current one.
+async fn await_level(member: &Member) {
+    let proposer = &member.proposer;
+    let mut applied = proposer.published.applied();
+    let risen =
+        applied.wait_for(|_| proposer.published.state().level_within_reach(proposer.clock.now()).is_none());
+    // The city exists either way, and its password must be shown.
+    let _ = tokio::time::timeout(LEVEL_WAIT_MAX, risen).await;
 }
 
 async fn first_token(member: &Member) -> Result<String, LifeError> {

@@ -35,8 +35,8 @@ use crate::{
     store::{self, ReplicaStore},
 };
 
-/// How long a reader waits for a replica that is being created.
-const REPLICA_START_MAX: Duration = Duration::from_secs(10);
+/// How long a reader waits for a replica that is being created; less than it waits for the gateway's answer.
+const REPLICA_START_MAX: Duration = Duration::from_secs(4);
 const REPLICA_START_POLL: Duration = Duration::from_millis(50);
 /// The refusal of a second `freeze`. It is part of the protocol: a gateway outlives an upgrade of `scpd`.
 pub(crate) const BUSY: &str = "somebody else takes a snapshot of it at this moment; try again later";

@@ -180,10 +180,8 @@ impl ResourceIndex {
                 forget(&mut self.addresses, share_address(volume));
             }
             Spec::LoadBalancer(balancer) if balancer.private_address().is_some() => {
-                forget(
-                    &mut self.addresses,
-                    balancer.private_address().map(|(network, at)| (network, at.into())),
-                );
+                let at = balancer.private_address().map(|(network, at)| (network, at.into()));
+                forget(&mut self.addresses, at);
             }
             Spec::AppSettings(settings) => forget(&mut self.floating, settings.address),
             spec => forget(&mut self.subdomains, spec.site().and_then(|site| site.subdomain.clone())),

@@ -8,7 +8,7 @@ use std::{sync::Arc, time::Duration};
 
 use axum::{body::Body, http::Request};
 use scp_api::{
-    cluster::Cluster,
+    cluster::{Cluster, ClusterError},
     server::{PasswordCost, password},
 };
 use scp_mesh::{Clock, IdentityDirectory, JoinToken, SystemClock, token::JoinSecret};
@@ -214,9 +214,18 @@ pub async fn token_for(server: &Server, validity_ms: u64) -> JoinToken {
     token
 }
 
+/// Repeats the request during an election, as a client does.
 pub async fn propose(cluster: &dyn Cluster, request: RequestId, command: Command) -> Answer {
     let proposal = Proposal { request, actor: Actor::Local(cluster.node()), time: cluster.now(), command };
-    cluster.propose(proposal).await.expect("the city answers")
+    let deadline = tokio::time::Instant::now() + PATIENCE;
+    loop {
+        match cluster.propose(proposal.clone()).await {
+            Err(ClusterError::NoQuorum { .. }) if tokio::time::Instant::now() < deadline => {
+                tokio::time::sleep(Duration::from_millis(50)).await;
+            }
+            answer => return answer.expect("the city answers"),
+        }
+    }
 }
 
 pub fn department(number: u128) -> Command {

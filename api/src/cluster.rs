@@ -228,6 +228,9 @@ pub enum ClusterError {
     CityUnreachable { city: Name, why: String },
     #[error("{node} cannot be reached: {why}")]
     NodeUnreachable { node: NodeId, why: String },
+    /// A replica serves one point-in-time reader at a time.
+    #[error("the volume is being read for a snapshot, clone, export or backup")]
+    VolumeBusy,
     #[error("too many requests are in progress")]
     Overloaded,
     /// Nothing was written: some servers still run a release that could not read it.
@@ -330,7 +333,7 @@ pub trait Cluster: Send + Sync + 'static {
     async fn take_image(&self, image: ImageId, body: ByteStream) -> Result<ImageContent, ClusterError>;
     /// The same with a disk's bytes, whatever they look like.
     async fn take_disk(&self, image: ImageId, body: ByteStream) -> Result<ImageContent, ClusterError>;
-    /// A chunk of an image, or the list of all, from wherever it is.
+    /// A chunk of an image, or the list of all, from a replica where it matches its digest.
     async fn image_piece(&self, image: &Image, piece: Digest) -> Result<Bytes, ClusterError>;
     /// What starts a machine from an image that this node took in, or why nothing does, where that can be told.
     async fn firmware(&self, image: ImageId) -> Option<Result<Firmware, String>>;

@@ -123,9 +123,8 @@ impl Run {
 
     fn damage_files(&self, damage: Damage, name: &str, volume: &str) -> Result<()> {
         let data = copies::data(&self.city, name)?;
-        let mut files = fs::read_dir(data.join("volumes").join(volume))?
-            .flatten()
-            .map(|dir| dir.path().join("disk.raw"));
+        let mut files =
+            fs::read_dir(data.join("volumes").join(volume))?.flatten().map(|dir| dir.path().join("disk.raw"));
         let file = files.find(|file| file.exists()).context("the server has no replica")?;
         match damage {
             Damage::Restore => copies::copy(&copies::backup(&self.city, name)?, &data),

@@ -14,6 +14,7 @@ use crate::{
     database::{Encryption, Engine, Restore},
     image::{Firmware, ImageContent, ImageFormat},
     keys::KeyName,
+    vm::GuestSetup,
     volume::{Contents, FileDisk, Mark},
 };
 
@@ -126,6 +127,9 @@ pub struct EnsureVm {
     /// The guest is to be paused. Its devices change only after it is resumed.
     #[serde(default, with = "crate::Since::<3>")]
     pub is_paused: bool,
+    /// Without `cards`, the guest has no network at all.
+    #[serde(default, with = "crate::Since::<3>")]
+    pub has_only_cards: bool,
 }
 
 /// A network card.
@@ -170,6 +174,8 @@ pub struct Seed {
     pub hostname: Name,
     pub ssh_keys: Vec<String>,
     pub user_data: Vec<u8>,
+    #[serde(default, with = "crate::Since::<3>")]
+    pub setup: GuestSetup,
 }
 
 /// A copy of a volume on this node.

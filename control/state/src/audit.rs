@@ -11,16 +11,19 @@
 //!
 //! At a city's first level (format version) the chain does not cover notes, as the first release did not create them.
 //!
-//! A link holds a proposal as the log does, except that TOTP secrets and wrapped keys are removed first.
+//! A link holds a proposal as the log does, except that TOTP secrets, wrapped keys, a directory entry's blob and the hash of a
+//! guest's password are removed first.
 
 use scp_model::{
     Actor, Command, Digest, Kind, Name, ProjectId, Proposal, Rejection, ResourceKey, Subject,
     command::{
-        Amend, EndSession, MarkNodeDown, MarkNodeUp, RecordApiTokenUse, RemoveDisk, RemoveNode,
-        RevokeApiToken, SetTotp,
+        Amend, ChangeDirectory, CreateDepartment, CreateFlavor, CreateKeypair, CreateProject, DeleteArchive,
+        DeleteDepartment, DeleteFlavor, DeleteImage, DeleteKeypair, DeleteProject, EndSession, MarkNodeDown,
+        MarkNodeUp, RecordApiTokenUse, RemoveDisk, RemoveNode, RetireImage, RevokeApiToken, SetTotp,
     },
     keys::Wrapped,
     tenancy::TotpSecret,
+    vm_control::VmAction,
 };
 use serde::{Deserialize, Serialize};
 use sha2::{Digest as _, Sha256};
@@ -129,6 +132,24 @@ fn redact(command: &Command) -> Option<Command> {
         Command::SetTotp(SetTotp { user, secret: Some(_) }) => {
             Some(Command::SetTotp(SetTotp { user: *user, secret: Some(TotpSecret(Vec::new())) }))
         }
+        Command::ChangeDirectory(change) => {
+            let entry = Some(change.entry.as_ref().filter(|entry| entry.blob().is_some())?.redacted());
+            let (key, version) = (change.key.clone(), change.version);
+            Some(Command::ChangeDirectory(Box::new(ChangeDirectory { key, version, entry })))
+        }
+        Command::CreateVm(create) if create.spec.setup.root_password_hash.is_some() => {
+            let mut create = create.clone();
+            create.spec.setup.root_password_hash = Some(String::new());
+            Some(Command::CreateVm(create))
+        }
+        Command::ControlVm(control) => {
+            let mut control = control.clone();
+            let (VmAction::Rebuild(_, setup) | VmAction::SetUp(setup)) = &mut control.action else {
+                return None;
+            };
+            setup.root_password_hash.as_mut()?.clear();
+            Some(Command::ControlVm(control))
+        }
         Command::DealSecret(deal) => {
             let mut deal = deal.clone();
             deal.dealing.sealed = Wrapped::default();
@@ -183,7 +204,7 @@ pub fn subject_of(command: &Command) -> Subject {
     match command {
         Command::InitCity(_) | Command::SetOvercommit(_) | Command::AllowDatabaseExtension(_)
         | Command::SetJoinApproval(_) | Command::MoveRouterAddress(_) | Command::CorrectTime(_)
-        | Command::SetLegalBasis(_) => Subject::City,
+        | Command::SetLegalBasis(_) | Command::ChangeDirectory(_) => Subject::City,
         Command::SetRecoveryKey(_) | Command::DealSecret(_) => Subject::City,
         Command::AddProjectKey(it) => Subject::Project(it.project),
         Command::CreateJoinToken(it) => Subject::JoinToken(it.id),
@@ -201,10 +222,8 @@ pub fn subject_of(command: &Command) -> Subject {
         Command::MarkNodeDown(MarkNodeDown { node, .. }) | Command::MarkNodeUp(MarkNodeUp { node, .. }) => Subject::Node(*node),
         Command::RemoveNode(RemoveNode { node, .. }) | Command::RemoveDisk(RemoveDisk { node, .. }) => Subject::Node(*node),
         Command::Report(it) => Subject::Node(it.node),
-        Command::CreateDepartment(it) => Subject::Department(it.id),
-        Command::DeleteDepartment(it) => Subject::Department(it.id),
-        Command::CreateProject(it) => Subject::Project(it.id),
-        Command::DeleteProject(it) => Subject::Project(it.id),
+        Command::CreateDepartment(CreateDepartment { id, .. }) | Command::DeleteDepartment(DeleteDepartment { id, .. }) => Subject::Department(*id),
+        Command::CreateProject(CreateProject { id, .. }) | Command::DeleteProject(DeleteProject { id, .. }) => Subject::Project(*id),
         Command::SetQuota(it) => Subject::Project(it.project),
         Command::SetResourceQuota(it) => Subject::Project(it.project),
         Command::SetDataRules(it) => Subject::Project(it.project),
@@ -214,17 +233,16 @@ pub fn subject_of(command: &Command) -> Subject {
         Command::EndSession(EndSession { user, .. }) | Command::SetTotp(SetTotp { user, .. }) => Subject::User(*user),
         Command::CreateApiToken(it) => Subject::ApiToken(it.id),
         Command::RevokeApiToken(RevokeApiToken { id, .. }) | Command::RecordApiTokenUse(RecordApiTokenUse { id, .. }) => Subject::ApiToken(*id),
-        Command::CreateKeypair(it) => Subject::Keypair(it.id),
-        Command::DeleteKeypair(it) => Subject::Keypair(it.id),
-        Command::CreateFlavor(it) => Subject::Flavor(it.id),
-        Command::DeleteFlavor(it) => Subject::Flavor(it.id),
+        Command::CreateKeypair(CreateKeypair { id, .. }) | Command::DeleteKeypair(DeleteKeypair { id, .. }) => Subject::Keypair(*id),
+        Command::CreateFlavor(CreateFlavor { id, .. }) | Command::DeleteFlavor(DeleteFlavor { id, .. }) => Subject::Flavor(*id),
         Command::CreateImage(it) => Subject::Image(it.id),
         Command::RegisterImage(it) => Subject::Image(it.id),
         Command::FillImage(it) => Subject::Image(it.id),
         Command::ChangeImage(it) => Subject::Image(it.id),
-        Command::RetireImage(it) => Subject::Image(it.id),
+        Command::CreateArchive(it) => Subject::Image(it.id),
+        Command::RetireImage(RetireImage { id, .. }) | Command::DeleteImage(DeleteImage { id, .. })
+        | Command::DeleteArchive(DeleteArchive { id, .. }) => Subject::Image(*id),
         Command::AssignImage(it) => Subject::Image(it.image),
-        Command::DeleteImage(it) => Subject::Image(it.id),
         Command::CreateVm(it) => Subject::Vm(it.id),
         Command::BindVm(it) => Subject::Vm(it.vm),
         Command::EvacuateVm(it) => Subject::Vm(it.vm),
@@ -248,8 +266,6 @@ pub fn subject_of(command: &Command) -> Subject {
         Command::PurgeFromTrash(it) => it.subject,
         Command::SetTrashRetention(it) => Subject::Project(it.project),
         Command::SetProtection(it) => it.subject,
-        Command::CreateArchive(it) => Subject::Image(it.id),
-        Command::DeleteArchive(it) => Subject::Image(it.id),
         Command::StepApp(it) => resource(Kind::App, it.app),
         Command::RunTask(it) => resource(Kind::App, it.app),
         Command::CancelTask(it) => resource(Kind::App, it.app),

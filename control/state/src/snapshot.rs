@@ -24,7 +24,7 @@ mod row;
 use std::sync::Arc;
 
 use scp_codec::{CodecError, HEADER_BYTES};
-use scp_model::{Digest, Level, Timestamp, Unit, image::Image, keys::CityKeys, unit::Eviction};
+use scp_model::{Digest, ImageId, Level, Timestamp, Unit, image::Image, keys::CityKeys, unit::Eviction};
 use sha2::{Digest as _, Sha256};
 
 use self::row::{Head, Row, RowOf, VmEviction};
@@ -155,6 +155,7 @@ fn rows(state: &State) -> impl Iterator<Item = RowOf<'_>> {
         ),
         Box::new(state.tenancy.labels.iter().map(|(subject, labels)| RowOf::Labels(*subject, labels))),
         Box::new(state.tenancy.annotations.iter().map(|(subject, it)| RowOf::Annotations(*subject, it))),
+        Box::new(state.tenancy.directory.iter().map(|(key, it)| RowOf::Directory(key, it))),
         Box::new(state.compute.origins.iter().map(|(image, origin)| RowOf::Origin(*image, origin))),
         Box::new(state.compute.uefi_images.iter().map(|image| RowOf::UefiImage(*image))),
         Box::new(
@@ -178,7 +179,11 @@ fn rows(state: &State) -> impl Iterator<Item = RowOf<'_>> {
 
 fn key_rows(keys: &CityKeys) -> impl Iterator<Item = RowOf<'_>> {
     let projects = keys.projects.iter().map(|(project, key)| RowOf::ProjectKey(*project, key));
-    keys.recovery_key.iter().map(RowOf::RecoveryKey).chain(keys.dealing.iter().map(RowOf::Dealing)).chain(projects)
+    keys.recovery_key
+        .iter()
+        .map(RowOf::RecoveryKey)
+        .chain(keys.dealing.iter().map(RowOf::Dealing))
+        .chain(projects)
 }
 
 fn eviction_row(eviction: &Eviction) -> RowOf<'_> {
@@ -282,6 +287,11 @@ fn split_entry(payload: &[u8]) -> Result<(&[u8], &[u8]), SnapshotError> {
     rest.split_at_checked(length).ok_or_else(cut)
 }
 
+fn image_of_replica(state: &mut State, id: ImageId) -> Result<&mut Image, SnapshotError> {
+    let image = state.compute.images.get_mut(&id);
+    image.ok_or_else(|| inconsistent(format!("a replica of image {id}, which is not there")))
+}
+
 /// Whether the row was new.
 fn insert(state: &mut State, row: Row) -> Result<bool, SnapshotError> {
     let new = match row {
@@ -303,10 +313,7 @@ fn insert(state: &mut State, row: Row) -> Result<bool, SnapshotError> {
         Row::Flavor(flavor) => state.compute.flavors.insert(flavor.id, flavor).is_none(),
         Row::Image(image) => state.compute.images.insert(image.id, image).is_none(),
         Row::ImageReplica(id, node, status) => {
-            let image = state.compute.images.get_mut(&id);
-            let image =
-                image.ok_or_else(|| inconsistent(format!("a replica of image {id}, which is not there")))?;
-            image.replicas.insert(node, status).is_none()
+            image_of_replica(state, id)?.replicas.insert(node, status).is_none()
         }
         Row::Vm(vm) => state.compute.vms.insert(vm.id, vm).is_none(),
         Row::Size(vm, size) => state.compute.sizes.insert(vm, size).is_none(),
@@ -334,6 +341,7 @@ fn insert(state: &mut State, row: Row) -> Result<bool, SnapshotError> {
         Row::Residency(id, residency) => state.residency.projects.insert(id, residency).is_none(),
         Row::DataClass(subject, class) => state.residency.data_classes.insert(subject, class).is_none(),
         Row::Annotations(subject, it) => state.tenancy.annotations.insert(subject, Arc::from(it)).is_none(),
+        Row::Directory(key, it) => state.tenancy.directory.insert(key, Arc::from(it)).is_none(),
         Row::Labels(subject, labels) => state.tenancy.labels.insert(subject, Arc::new(labels)).is_none(),
         Row::Origin(image, origin) => state.compute.origins.insert(image, origin).is_none(),
         Row::UefiImage(image) => state.compute.uefi_images.insert(image).is_none(),

@@ -33,6 +33,7 @@ use scp_model::{
 };
 use scp_raft::OldCopy;
 use scp_state::State;
+use sha2::{Digest as _, Sha256};
 use tokio::{sync::watch, time::Instant};
 
 use crate::{
@@ -316,8 +317,15 @@ impl Cluster for ClusterAccess {
     async fn image_piece(&self, image: &Image, piece: Digest) -> Result<Bytes, ClusterError> {
         // The list of the largest image is twice a chunk.
         let bytes_max = 2 * CHUNK_BYTES;
+        let is_intact = |node: NodeId, bytes: &Bytes| {
+            let is_intact = Digest(Sha256::digest(bytes).into()) == piece;
+            if !is_intact {
+                tracing::warn!(image = %image.id, %node, %piece, "a chunk is damaged; other replicas are tried");
+            }
+            is_intact
+        };
         let here = self.engines.images.read_chunk(piece, bytes_max).await.map_err(internal)?;
-        if let Some(bytes) = here {
+        if let Some(bytes) = here.filter(|bytes| is_intact(self.me(), bytes)) {
             return Ok(bytes);
         }
         let ask = wire::pack(&WantChunk { digest: piece, bytes_max }).map_err(internal)?;
@@ -325,7 +333,8 @@ impl Cluster for ClusterAccess {
             ClusterError::NotFound { why: format!("no server has all of image {}", image.name) };
         for node in image.holders().filter(|node| *node != self.me()) {
             match self.proposer.transport.request(node, Lane::Bulk, ask.clone(), ASK_TIMEOUT).await {
-                Ok(bytes) => return Ok(bytes),
+                Ok(bytes) if is_intact(node, &bytes) => return Ok(bytes),
+                Ok(_) => {}
                 Err(error) => failure = unreachable(node, error),
             }
         }
@@ -354,7 +363,10 @@ impl Cluster for ClusterAccess {
         let node = nearest.and_then(|node| state.nodes.get(&node));
         let node = node.ok_or_else(|| not_found("no server with an in-sync replica of the volume is up"))?;
         let read = volumes.read(volume, (node.id, node.profile.mesh_address.ip())).await;
-        read.map_err(|error| ClusterError::NodeUnreachable { node: node.id, why: error.to_string() })
+        read.map_err(|error| match error.kind() {
+            std::io::ErrorKind::ResourceBusy => ClusterError::VolumeBusy,
+            _ => ClusterError::NodeUnreachable { node: node.id, why: error.to_string() },
+        })
     }
 
     async fn capture_vm(&self, vm: VmId, volumes: &[ResourceId]) -> Result<VmCapture, ClusterError> {

@@ -14,6 +14,7 @@ pub mod backup;
 pub mod batch;
 pub mod catalog;
 pub mod database;
+pub mod directory;
 pub mod disk;
 pub mod egress;
 pub mod encryption;
@@ -51,8 +52,8 @@ use serde::{Deserialize, Serialize};
 use utoipa::{IntoParams, ToSchema};
 
 pub use self::{
-    alert::*, annotation::*, app::*, audit::*, backup::*, batch::*, catalog::*, database::*, disk::*,
-    egress::*, encryption::*, event::*, flavor::*, history::*, image::*, iscsi::*, join_approval::*,
+    alert::*, annotation::*, app::*, audit::*, backup::*, batch::*, catalog::*, database::*, directory::*,
+    disk::*, egress::*, encryption::*, event::*, flavor::*, history::*, image::*, iscsi::*, join_approval::*,
     keypair::*, network::*, node::*, overcommit::*, package::*, problem::*, residency::*, resource::*,
     router::*, session::*, status::*, tenancy::*, time::Time, token::*, trace::*, trash::*, treaty::*,
     user::*, vm::*, vm_control::*, vm_snapshot::*,

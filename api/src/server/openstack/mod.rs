@@ -1,4 +1,4 @@
-//! OpenStack's API, as a translation onto the routes of `/v1`. It has no state of its own.
+//! OpenStack's API, as a translation onto the routes of `/v1`. Its only state of its own is Keystone's directory.
 //!
 //! ```text
 //! /identity /compute /image /networking /volume /database /load-balancer                      service.rs
@@ -84,7 +84,7 @@ pub(super) fn is_transfer(method: &Method, route: &str) -> bool {
     let ends_with = |ends: &[&str]| ends.iter().any(|end| route.ends_with(end));
     match (Service::of(route), method) {
         (Some(Service::Image), &Method::PUT) => ends_with(&["/file", "/stage"]),
-        (Some(Service::Compute), &Method::POST) => ends_with(&["/action"]),
+        (Some(Service::Compute), &Method::POST) => ends_with(&["/action", "/os-snapshots"]),
         (Some(Service::Volume), &Method::POST) => ends_with(&["/action", "/volumes", "/snapshots"]),
         _ => false,
     }

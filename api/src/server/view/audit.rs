@@ -36,6 +36,11 @@ pub(crate) fn audit_entry(state: &State, entry: &AuditEntry) -> v1::AuditEntry {
         address,
         what: match command {
             Command::RecordAccess(access) => looked(access, &on),
+            Command::ChangeDirectory(change) => {
+                let name = change.entry.as_ref().and_then(|entry| entry.unique_name());
+                let name = name.map(|name| format!(" ({})", name.escape_debug())).unwrap_or_default();
+                format!("{} Keystone {}{name}", verb(command), change.key)
+            }
             _ => format!("{} {on}", verb(command)),
         },
         subject: v1::Subject { kind: subject.kind().to_owned(), id: subject.id() },
@@ -92,12 +97,12 @@ fn verb(command: &Command) -> &'static str {
         Command::CreateJoinToken(_) | Command::CreateDepartment(_) | Command::CreateProject(_)
         | Command::CreateUser(_) | Command::CreateKeypair(_) | Command::CreateFlavor(_)
         | Command::CreateImage(_) | Command::CreateVm(_) | Command::CreateResource(_)
-        | Command::CreateApiToken(_) => "create",
+        | Command::CreateApiToken(_) | Command::RegisterImage(_) => "create",
         Command::DeleteDepartment(_) | Command::DeleteProject(_) | Command::DeleteUser(_)
-        | Command::DeleteKeypair(_) | Command::DeleteFlavor(_) | Command::DeleteImage(_)
+        | Command::DeleteKeypair(_) | Command::DeleteFlavor(_) | Command::DeleteImage(_) | Command::RetireImage(_)
         | Command::DeleteVm(_) | Command::MoveToTrash(_) | Command::DeleteResource(_) => "delete",
         Command::UpdateNode(_) | Command::UpdateUser(_) | Command::ChangeResource(_)
-        | Command::ChangeVm(_) => "change",
+        | Command::ChangeVm(_) | Command::ChangeImage(_) => "change",
         Command::RevokeJoinToken(_) | Command::RevokeApiToken(_) => "revoke",
         Command::RecordApiTokenUse(_) => "begin to use",
         Command::EndSession(_) => "log out",
@@ -145,19 +150,16 @@ fn verb(command: &Command) -> &'static str {
         Command::CancelTask(_) => "cancel task of",
         Command::ServeShare(_) => "place server of",
         Command::MoveRouterAddress(_) => "move router address of",
+        Command::ChangeDirectory(it) if it.entry.is_none() => "delete",
+        Command::ChangeDirectory(it) => it.version.map_or("create", |_| "change"),
         Command::RebootVm(_) => "reboot",
-        Command::RegisterImage(_) => "create",
         Command::FillImage(_) => "upload",
-        Command::ChangeImage(_) => "change",
-        Command::RetireImage(_) => "delete",
         Command::ControlVm(it) => super::vm_control::verb(&it.action),
         Command::Report(_) => "report from",
         Command::RecordAccess(_) => "look at",
         Command::AddDisk(_) => "add disk to",
         Command::RemoveDisk(_) => "remove disk of",
-        Command::Amend(amend) => {
-            amend.command.as_ref().map_or(if amend.annotations.is_some() { "annotate" } else { "label" }, verb)
-        }
+        Command::Amend(it) => it.command.as_ref().map_or(if it.annotations.is_some() { "annotate" } else { "label" }, verb),
     }
 }
 

@@ -55,6 +55,7 @@ mod database;
 mod database_settings;
 mod delete_vm;
 mod department;
+mod directory;
 mod disk;
 mod egress;
 mod evacuate_vm;
@@ -250,7 +251,7 @@ fn effect(command: &Command) -> &dyn Effect {
         CancelTask ServeShare MoveRouterAddress EndSession SetTotp;
         boxed:
         DealSecret
-        RegisterImage FillImage
+        RegisterImage FillImage ChangeDirectory
         InitCity AdmitNode UpdateNode CreateImage CreateVm CreateResource ChangeResource
         SetDataRules RecordAccess AddDisk ChangeVm Amend CreateApiToken RequestJoin ChangeEgress
         RecordVmSnapshot ControlVm CreateArchive StepApp RunTask

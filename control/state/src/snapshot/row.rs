@@ -3,11 +3,12 @@
 use std::collections::BTreeMap;
 
 use scp_model::{
-    Answer, Country, Digest, DiskId, Epoch, Event, ImageId, Kind, Level, NodeId, ProjectId, PublicKey, RequestId,
-    ResourceId, Resources, Subject, Timestamp, VmId,
+    Answer, Country, Digest, DiskId, Epoch, Event, ImageId, Kind, Level, NodeId, ProjectId, PublicKey,
+    RequestId, ResourceId, Resources, Subject, Timestamp, VmId,
     annotation::Annotations,
     app::status::AppStatus,
     database::{DatabaseStatus, Engine},
+    directory::{EntryKey, Registered},
     disk::Disk,
     flavor::Flavor,
     holding::{Held, Holding, PastHolding},
@@ -76,6 +77,7 @@ pub(super) enum Row {
     App(ResourceId, Box<AppStatus>),
     RouterNode(NodeId),
     Annotations(Subject, Box<Annotations>),
+    Directory(EntryKey, Box<Registered>),
     RecoveryKey(PublicKey),
     Dealing(Box<Dealing>),
     ProjectKey(ProjectId, ProjectKey),
@@ -136,6 +138,7 @@ pub(super) enum RowOf<'a> {
     App(ResourceId, &'a AppStatus),
     RouterNode(NodeId),
     Annotations(Subject, &'a Annotations),
+    Directory(&'a EntryKey, &'a Registered),
     RecoveryKey(&'a PublicKey),
     Dealing(&'a Dealing),
     ProjectKey(ProjectId, &'a ProjectKey),

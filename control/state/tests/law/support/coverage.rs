@@ -49,7 +49,7 @@ names! { command_name, COMMANDS, Command:
     RequestJoin ApproveJoin SetJoinApproval ChangeEgress
     RecordVmSnapshot RevertVm AcceptReplica ControlVm
     SetRecoveryKey DealSecret AddProjectKey
-    RegisterImage FillImage ChangeImage RetireImage
+    RegisterImage FillImage ChangeImage RetireImage ChangeDirectory
     MoveToTrash RestoreFromTrash PurgeFromTrash SetTrashRetention SetProtection SetDormant
     CreateArchive DeleteArchive StepApp RunTask CancelTask ServeShare MoveRouterAddress EndSession SetTotp
 }

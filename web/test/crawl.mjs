@@ -27,6 +27,8 @@ async function inspectForms(visitor, screen, opened) {
     await visitor.inspect(`${screen}-form-${at + 1}`);
     await visitor.page.keyboard.press("Escape");
     await visitor.dialog.waitFor({ state: "detached" });
+    // The menu behind a dialog closes a moment after it.
+    await visitor.main.locator(".menu[open]").waitFor({ state: "detached" });
   }
 }
 

@@ -507,6 +507,7 @@ export const catalog: Catalog = {
   "Search by name, or label=value": "Αναζήτηση: όνομα ή ετικέτα=τιμή",
   "Security group": "Ομάδα ασφαλείας",
   "Security groups": "Ομάδες ασφαλείας",
+  "Server groups": "Ομάδες διακομιστών",
   "Send the downloaded file {file} back to the other city.": "Επιστρέψτε το αρχείο {file} στην άλλη πόλη.",
   "Send the downloaded file {file} to the other city. Accept the copy that it signs and returns.":
     "Στείλτε το αρχείο {file} στην άλλη πόλη. Αποδεχθείτε το αντίγραφο που θα υπογράψει και θα επιστρέψει.",

@@ -451,6 +451,7 @@ export const messages = [
   "Search by name, or label=value",
   "Security group",
   "Security groups",
+  "Server groups",
   "Send the downloaded file {file} back to the other city.",
   "Send the downloaded file {file} to the other city. Accept the copy that it signs and returns.",
   "Sent",

@@ -504,6 +504,7 @@ export const catalog: Catalog = {
   "Search by name, or label=value": "Buscar por nombre o etiqueta=valor",
   "Security group": "Grupo de seguridad",
   "Security groups": "Grupos de seguridad",
+  "Server groups": "Grupos de servidores",
   "Send the downloaded file {file} back to the other city.": "Devuelva el archivo descargado {file} a la otra ciudad.",
   "Send the downloaded file {file} to the other city. Accept the copy that it signs and returns.":
     "Envíe el archivo descargado {file} a la otra ciudad. Acepte la copia que esta firme y devuelva.",

@@ -503,6 +503,7 @@ export const catalog: Catalog = {
   "Search by name, or label=value": "Pesquisar por nome ou etiqueta=valor",
   "Security group": "Grupo de segurança",
   "Security groups": "Grupos de segurança",
+  "Server groups": "Grupos de servidores",
   "Send the downloaded file {file} back to the other city.": "Devolva o ficheiro transferido {file} à outra cidade.",
   "Send the downloaded file {file} to the other city. Accept the copy that it signs and returns.":
     "Envie o ficheiro transferido {file} à outra cidade. Aceite a cópia que ela assinar e devolver.",

@@ -137,6 +137,7 @@ const PLURALS: Record<string, Label> = {
   app: "Applications",
   load_balancer: "Load balancers",
   certificate: "Certificates",
+  server_group: "Server groups",
 };
 
 export function plural(kind: string): string {

@@ -23,6 +23,7 @@ mod local_calls;
 mod login;
 mod records;
 mod send;
+mod tenancy;
 mod tls;
 mod tokens;
 mod trash;

@@ -10,6 +10,7 @@ pub mod residency;
 pub mod resources;
 mod tokens;
 mod trash;
+mod users;
 pub mod vm_control;
 pub mod words;
 

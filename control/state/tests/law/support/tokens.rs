@@ -7,10 +7,7 @@ use scp_model::{
     tenancy::{TokenLimits, TotpSecret},
 };
 
-use super::{
-    Line, World,
-    words::{own_name, project_role},
-};
+use super::{Line, World, users::project_role, words::own_name};
 
 pub fn command(world: &mut World, line: &Line<'_>) -> Option<Command> {
     Some(match line.verb {

@@ -123,7 +123,7 @@ fn rows(state: &State) -> impl Iterator<Item = RowOf<'_>> {
     let quotas = state.tenancy.resource_quotas.iter();
     let known_from =
         (state.residency.holdings_known_from > Timestamp(0)).then_some(state.residency.holdings_known_from);
-    let tables: [Rows<'_>; 38] = [
+    let tables: [Rows<'_>; 39] = [
         Box::new(std::iter::once(RowOf::Head(Box::new(head)))),
         Box::new(level.into_iter()),
         Box::new(state.city.iter().map(RowOf::City)),

@@ -7,7 +7,7 @@ use super::{
     server::{Server, WITHIN_S},
 };
 
-const APT: &str = "DEBIAN_FRONTEND=noninteractive apt-get -qq";
+pub const APT: &str = "DEBIAN_FRONTEND=noninteractive apt-get -qq";
 
 /// Today's packages, which start no server of Debian's.
 pub fn packages(server: &mut Server) -> Result<()> {

@@ -3,9 +3,11 @@
 //!
 //! ```text
 //! n1: release 0.1, by hand ─ city, VM ─ upgrade by apt ─┐
-//!                                                       ├─ join ─ LVM, SAN ─ restart n1 ─ address ─ reboot n2 ─ iSCSI ─ purge
+//!                                                       ├─ join ─ LVM ─ node restart n1 ─ address ─ reboot of n2 ─ purge
 //! n2: apt install ─ init with options ──────────────────┘
 //! ```
+//!
+//! `cargo xtask test debian-storage` tests LVM and iSCSI on the same installation.
 //!
 //! Both servers are emulated VMs: a minute there takes seconds on a real server. With `SCP_DEBIAN_HOLD=1`, a failed step leaves
 //! them running and reads commands from standard input.
@@ -35,25 +37,48 @@ use crate::{
 
 /// Plays the day, and leaves nothing of it behind.
 pub fn first_day() -> Result<()> {
+    play(bring_release, day)
+}
+
+/// Tests LVM, a SAN and an iSCSI export with Debian's kernel.
+pub fn storage() -> Result<()> {
+    play(|_| Ok(()), storage::steps)
+}
+
+/// `supply` adds files to the directory that the servers have at `/mnt`.
+fn play(supply: fn(&Path) -> Result<()>, steps: fn(&mut [Server; 2]) -> Result<()>) -> Result<()> {
     packages::install(&[Step::Debian, Step::Guest, Step::Servers])?;
     // As they are shipped, unless others are named: under emulation, programs without optimisation miss their own time limits.
     let debs = package::build(std::env::var_os("SCP_BINARIES").is_some())?;
     let machine = disk::machine(&debs)?;
     let dir = guest::cache_dir()?.join(format!("debian-{}", std::process::id()));
     fs::create_dir_all(&dir).with_context(|| format!("{} cannot be made", dir.display()))?;
-    let day = bring(&debs, &dir).and_then(|brought| server::boot_two(&machine, &brought, &dir)).and_then(day);
+    let servers = bring(&debs, supply, &dir).and_then(|brought| server::boot_two(&machine, &brought, &dir));
+    let day = servers.and_then(|mut servers| {
+        steps(&mut servers)?;
+        ensure!(!servers.iter().any(|server| server.has_failed), "a step failed: see above");
+        Ok(())
+    });
     let removed = fs::remove_dir_all(&dir);
     day?;
     removed.context("the directory of the day cannot be removed")
 }
 
-/// A disk with what the administrator brings along: the packages, the release, images and user data.
-fn bring(debs: &[PathBuf], dir: &Path) -> Result<PathBuf> {
+/// A disk with the packages, and what else the administrator brings along.
+fn bring(debs: &[PathBuf], supply: fn(&Path) -> Result<()>, dir: &Path) -> Result<PathBuf> {
     let files = dir.join("files");
     fs::create_dir(&files).with_context(|| format!("{} cannot be made", files.display()))?;
     run(Command::new("cp").args(debs).arg(&files))?;
+    supply(&files)?;
+    let disk = dir.join("brought");
+    run(Command::new("mke2fs").args(["-q", "-t", "ext4", "-d"]).args([&files, &disk]).arg("512M"))?;
+    Ok(disk)
+}
+
+/// The first release, images and user data.
+fn bring_release(files: &Path) -> Result<()> {
     let release = released::binaries(released::FIRST)?;
-    run(Command::new("install").arg("--strip").args([&release.scpd, &release.scpctl, &files]))?;
+    run(Command::new("install").arg("--strip").args([&release.scpd, &release.scpctl]).arg(files))?;
     fs::copy(guest::image()?, files.join("guest.qcow2")).context("the image cannot be copied")?;
     let unit = released::read(released::FIRST, "node/scpd.service")?;
     let written = [
@@ -64,13 +89,11 @@ fn bring(debs: &[PathBuf], dir: &Path) -> Result<PathBuf> {
     for (name, bytes) in written {
         fs::write(files.join(name), bytes).with_context(|| format!("{name} cannot be written"))?;
     }
-    let disk = dir.join("brought");
-    run(Command::new("mke2fs").args(["-q", "-t", "ext4", "-d"]).args([&files, &disk]).arg("512M"))?;
-    Ok(disk)
+    Ok(())
 }
 
-fn day(mut servers: [Server; 2]) -> Result<()> {
-    let [n1, n2] = &mut servers;
+fn day(servers: &mut [Server; 2]) -> Result<()> {
+    let [n1, n2] = &mut *servers;
     std::thread::scope(|scope| {
         let second = scope.spawn(|| install::packages(n2).and_then(|()| install::init_with_options(n2)));
         install::release_with_a_city(n1)?;
@@ -80,17 +103,11 @@ fn day(mut servers: [Server; 2]) -> Result<()> {
     city::vm_of_the_release_keeps_its_disk(n1)?;
     city::join(n1, n2)?;
     city::add_logical_volume(n1, n2)?;
-    storage::create_and_grow_logical_volume(n1)?;
-    storage::add_lun(n1, n2)?;
     city::restart_node(n1, n2)?;
-    storage::disks_are_back(n1, n2)?;
     city::create_vm(n1, n2)?;
     city::reboot(n1, n2)?;
-    storage::use_export(n1, n2)?;
     city::create_vm_on_first(n1)?;
     install::purge_keeps_vm_and_data(n2)?;
     install::purge_removes_data_on_request(n1)?;
-    servers.iter_mut().try_for_each(Server::apparmor_denied_nothing)?;
-    ensure!(!servers.iter().any(|server| server.has_failed), "a step failed: see above");
-    Ok(())
+    servers.iter_mut().try_for_each(Server::apparmor_denied_nothing)
 }

@@ -1,97 +1,152 @@
-//! The Debian test's steps that need the device mapper or the kernel's iSCSI initiator.
+//! The steps that need the device mapper or the kernel's iSCSI initiator.
+//!
+//! ```text
+//! n2's initiator ─▶ export ─▶ volume ledger ─▶ n1's initiator ─▶ LUN of n2's tgt
+//! ```
+//! `n1` is a city of one server. `n2` has no `scpd`: it is the SAN, and the physical machine that uses an export.
 
-use anyhow::Result;
+use anyhow::{Context, Result};
 
-use super::server::{Server, WITHIN_S};
+use super::{
+    install::APT,
+    server::{Server, WITHIN_S},
+};
 
 const SAN_TARGET: &str = "iqn.2001-04.org.example:san";
+const TGTADM: &str = "tgtadm --lld iscsi";
 const LOGICAL_VOLUME: &str = "/dev/spare/scp-volumes";
+const PORTAL: &str = "192.0.2.200";
+/// The exported volume on `n2`.
+const EXPORTED: &str = "$(echo /dev/disk/by-path/ip-192.0.2.200*-lun-1)";
+const LUN: &str = "/dev/disk/by-path/*-lun-1";
 
-/// After the volume group `spare` exists on `n1`.
-pub fn create_and_grow_logical_volume(n1: &mut Server) -> Result<()> {
-    const ADD: &str = "scpctl storage add n1 --yes --lvm";
-    n1.refuses(&format!("{ADD} absent --size 10GiB"), "absent")?;
-    n1.type_in(&format!("{ADD} spare --size 10GiB"))?;
-    n1.type_in(&format!("{ADD} spare --size 11GiB"))?;
-    n1.shows(&format!("findmnt --noheadings --output SIZE {LOGICAL_VOLUME}"), "10.9G")?;
-    n1.refuses(&format!("{ADD} spare --size 10GiB"), "can only grow").map(drop)
+pub fn steps(servers: &mut [Server; 2]) -> Result<()> {
+    let [n1, n2] = servers;
+    n1.type_in(&format!("{APT} install --no-install-recommends /mnt/*.deb"))?;
+    n1.until("test -S /run/scp/scpd.sock")?;
+    n1.type_in("scpctl init --city agueda --country PT")?;
+    set_up_san(n2, n1)?;
+    add_lun(n1, n2)?;
+    export_volume(n1, n2)?;
+    create_and_grow_logical_volume(n1)?;
+    reboot(n1, n2)?;
+    grow_lun(n1, n2)?;
+    remove_disks(n1, n2)?;
+    n1.apparmor_denied_nothing()
 }
 
-/// Debian's own tgt on `n2` is the SAN. LUN 1 is empty, LUN 2 has a file system, and LUN 3 has bytes of no known format.
-pub fn add_lun(n1: &mut Server, n2: &mut Server) -> Result<()> {
-    n2.type_in("truncate --size 10G /srv/lun1 /srv/lun2 /srv/lun3 && mkswap /srv/lun2")?;
-    n2.type_in("echo minutes | dd of=/srv/lun3 conv=notrunc && systemctl start tgt")?;
-    let tgtadm = |arguments: &str| format!("tgtadm --lld iscsi {arguments}");
-    n2.type_in(&tgtadm(&format!("--mode target --op new --tid 1 --targetname {SAN_TARGET}")))?;
+/// LUN 1 is empty, LUN 2 has a known format, and LUN 3 has bytes of no known format.
+fn set_up_san(san: &mut Server, client: &Server) -> Result<()> {
+    san.type_in("truncate --size 10G /srv/lun1 /srv/lun2 /srv/lun3 && mkswap /srv/lun2")?;
+    san.type_in("echo minutes | dd of=/srv/lun3 conv=notrunc && systemctl start tgt")?;
+    san.type_in(&format!("{TGTADM} --mode target --op new --tid 1 --targetname {SAN_TARGET}"))?;
     for lun in 1..=3 {
-        n2.type_in(&tgtadm(&format!(
-            "--mode logicalunit --op new --tid 1 --lun {lun} --backing-store /srv/lun{lun}"
-        )))?;
+        san.type_in(&offer(lun))?;
     }
-    n2.type_in(&tgtadm("--mode account --op new --user n1 --password of-the-test-san"))?;
-    n2.type_in(&tgtadm("--mode account --op bind --tid 1 --user n1"))?;
-    n2.type_in(&tgtadm(&format!("--mode target --op bind --tid 1 --initiator-address {}", n1.address)))?;
+    san.type_in(&format!("{TGTADM} --mode account --op new --user n1 --password of-the-test-san"))?;
+    san.type_in(&format!("{TGTADM} --mode account --op bind --tid 1 --user n1"))?;
+    san.type_in(&format!("{TGTADM} --mode target --op bind --tid 1 --initiator-address {}", client.address))
+        .map(drop)
+}
 
-    n1.type_in("echo of-the-test-san > right && echo of-another-san > wrong")?;
-    let add = |lun: u8, file: &str| {
-        format!("scpctl storage add n1 {} --chap-user n1 --password-file {file} --yes", url(n2, lun))
-    };
-    n1.refuses(&add(1, "wrong"), "cannot log in")?;
-    n1.refuses(&add(2, "right"), "has something on it: swap")?;
-    n1.refuses(&add(3, "right"), "--overwrite")?;
-    n1.type_in("! iscsiadm --mode session")?;
-    n1.type_in(&add(1, "right"))?;
-    // The record keeps the password that works: the next boot needs it.
-    n1.refuses(&add(3, "wrong"), "--overwrite")?;
-    n1.shows("scpctl storage list", "(SAN default)")?;
-    n1.type_in(
-        "! journalctl --unit scpd | grep of-the-test-san && ! grep -r of-the-test-san /var/lib/scp/raft",
-    )?;
-    n2.shows("head -n 1 /srv/lun3", "minutes").map(drop)
+fn offer(lun: u8) -> String {
+    format!("{TGTADM} --mode logicalunit --op new --tid 1 --lun {lun} --backing-store /srv/lun{lun}")
 }
 
 fn url(san: &Server, lun: u8) -> String {
     format!("iscsi://{}/{SAN_TARGET}/{lun}", san.address)
 }
 
-/// After `n1` has restarted. The LUN is removed then, because its SAN is about to restart.
-pub fn disks_are_back(n1: &mut Server, n2: &mut Server) -> Result<()> {
-    n1.until(&format!("findmnt {LOGICAL_VOLUME}"))?;
-    n1.until("findmnt /dev/disk/by-path/*-lun-1 && scpctl storage list | grep 'iscsi://.*in use'")?;
-    n1.type_in(&format!("scpctl storage remove n1 {} --wait --timeout {WITHIN_S}", url(n2, 1)))?;
-    n1.until("! iscsiadm --mode session")?;
-    n2.type_in(
-        "tgtadm --lld iscsi --mode target --op delete --force --tid 1 && systemctl stop tgt && rm /srv/lun?",
-    )
-    .map(drop)
+fn add_lun(n1: &mut Server, san: &mut Server) -> Result<()> {
+    n1.type_in("echo of-the-test-san > right && echo of-another-san > wrong")?;
+    let add = |lun: u8, file: &str| {
+        format!("scpctl storage add n1 {} --chap-user n1 --password-file {file} --yes", url(san, lun))
+    };
+    n1.refuses(&add(1, "wrong"), "cannot log in")?;
+    n1.refuses(&add(2, "right"), "has something on it: swap")?;
+    n1.refuses(&add(3, "right"), "--overwrite")?;
+    n1.type_in("! iscsiadm --mode session && ! iscsiadm --mode node")?;
+    n1.type_in(&add(1, "right"))?;
+    n1.type_in(&format!("findmnt {LUN} && ! ls /dev/disk/by-path/*-lun-[23]"))?;
+    // The record keeps the password that works: the next boot needs it.
+    n1.refuses(&add(3, "wrong"), "--overwrite")?;
+    n1.shows("scpctl storage list", "(SAN default)")?;
+    n1.type_in(
+        "! journalctl --unit scpd | grep of-the-test-san && ! grep -r of-the-test-san /var/lib/scp/raft",
+    )?;
+    san.shows("head -n 1 /srv/lun3", "minutes").map(drop)
 }
 
-/// The kernel's initiator discovers an export, logs in, and writes. It runs on the server that does not serve the export.
-pub fn use_export(n1: &mut Server, n2: &mut Server) -> Result<()> {
-    const PORTAL: &str = "192.0.2.200";
-    const DISK: &str = "/dev/disk/by-path/ip-192.0.2.200*-lun-1";
-    n1.until("scpctl encryption enable")?;
+/// The volume is on the LUN, because that is the only added disk. `host` logs in as the manual describes.
+fn export_volume(n1: &mut Server, host: &mut Server) -> Result<()> {
     n1.type_in(&format!("scpctl external-network create hall --range {PORTAL}/32"))?;
-    n1.type_in(&format!("scpctl volume create ledger --size 16MiB --wait --timeout {WITHIN_S}"))?;
-    n1.until(&format!("scpctl volume export-iscsi ledger --allow 192.0.2.0/30 --address {PORTAL}"))?;
-    let served_by = n1.until("scpctl iscsi-export show ledger | grep 'served by *n[12]'")?;
-    let host = if served_by.contains("n1") { n2 } else { n1 };
-    host.until(&format!(
-        "iscsiadm --mode discovery --type sendtargets --portal {PORTAL} | grep {PORTAL}:3260"
+    n1.type_in(&format!(
+        "scpctl volume create ledger --size 16MiB --replicas 1 --wait --timeout {WITHIN_S}"
     ))?;
-    let node = format!("iscsiadm --mode node --portal {PORTAL}");
-    host.type_in(&format!("! {node} --login"))?;
-    let settings =
-        "s/^ *user */node.session.auth.username = /p; s/^ *password */node.session.auth.password = /p";
-    host.type_in(&format!("record=$(echo /etc/iscsi/nodes/*/{PORTAL},*/default)"))?;
-    host.type_in("echo 'node.session.auth.authmethod = CHAP' >> $record")?;
-    host.type_in(&format!("scpctl iscsi-export credentials ledger | sed -n '{settings}' >> $record"))?;
-    host.type_in(&format!("{node} --login"))?;
-    host.until(&format!("test -b {DISK}"))?;
-    host.type_in(&format!(
-        "echo minutes | dd of=$(echo {DISK}) conv=fsync && {node} --logout && {node} --op delete"
-    ))?;
-    host.type_in("scpctl iscsi-export delete ledger")?;
-    host.until("rm -f ledger.raw && scpctl volume export ledger ledger.raw")?;
-    host.shows("head -n 1 ledger.raw", "minutes").map(drop)
+    n1.until(&format!("scpctl volume export-iscsi ledger --allow {}/32", host.address))?;
+    let credentials = n1.until("scpctl iscsi-export credentials ledger")?;
+    let discover = format!("iscsiadm --mode discovery --type sendtargets --portal {PORTAL}");
+    host.until(&format!("{discover} | grep {PORTAL}:3260"))?;
+    host.shows("! iscsiadm --mode node --login", "authorization failure")?;
+    let field = |name: &str| {
+        let value = credentials.lines().find_map(|line| line.trim().strip_prefix(name));
+        value.map(str::trim).with_context(|| format!("the export has no {name}"))
+    };
+    for (key, value) in
+        [("authmethod", "CHAP"), ("username", field("user")?), ("password", field("password")?)]
+    {
+        host.type_in(&format!("echo 'node.session.auth.{key} = {value}' >> /etc/iscsi/iscsid.conf"))?;
+    }
+    host.type_in(&format!("{discover} --login"))?;
+    host.until(&format!("test -b {EXPORTED}"))?;
+    host.type_in(&format!("echo council-minutes | dd of={EXPORTED} conv=fsync"))?;
+    n1.type_in(&format!("ls $(findmnt --noheadings --output TARGET {LUN})/copies/*/disk.raw")).map(drop)
+}
+
+fn create_and_grow_logical_volume(n1: &mut Server) -> Result<()> {
+    const ADD: &str = "scpctl storage add n1 --yes --lvm";
+    n1.type_in("vgcreate spare /dev/vdc")?;
+    n1.refuses(&format!("{ADD} absent --size 10GiB"), "\"absent\" not found")?;
+    n1.refuses(&format!("{ADD} spare --size 100GiB"), "insufficient free space")?;
+    n1.type_in(&format!("{ADD} spare --size 10GiB"))?;
+    n1.type_in(&format!("{ADD} spare --size 11GiB"))?;
+    n1.shows(&format!("findmnt --noheadings --output SIZE {LOGICAL_VOLUME}"), "10.9G")?;
+    n1.refuses(&format!("{ADD} spare --size 10GiB"), "can only grow").map(drop)
+}
+
+/// `n1` logs in to its SAN again, and `host` to the export. Nobody types anything for that.
+fn reboot(n1: &mut Server, host: &mut Server) -> Result<()> {
+    // As ifupdown does on a standard installation. The kernel's command line has configured this interface.
+    let network = "-p RemainAfterExit=yes -p Before=network.target -p ExecStop='ip link set eth0 down'";
+    n1.type_in(&format!("systemd-run {network} true"))?;
+    n1.console.restart()?;
+    n1.until(&format!("findmnt {LOGICAL_VOLUME}"))?;
+    n1.until(&format!("findmnt {LUN} && scpctl storage list | grep 'iscsi://.*in use'"))?;
+    reads_minutes(host)
+}
+
+fn reads_minutes(host: &mut Server) -> Result<()> {
+    host.until(&format!("dd if={EXPORTED} iflag=direct count=1 | grep --text council-minutes")).map(drop)
+}
+
+/// tgt notices the size of a file only when it opens it.
+fn grow_lun(n1: &mut Server, n2: &mut Server) -> Result<()> {
+    n2.type_in("truncate --size 12G /srv/lun1")?;
+    n2.until(&format!("{TGTADM} --mode logicalunit --op delete --tid 1 --lun 1 && {}", offer(1)))?;
+    n1.until(&format!("scpctl storage add n1 {} --yes", url(n2, 1)))?;
+    n1.shows(&format!("findmnt --noheadings --output SIZE {LUN}"), "11.9G")?;
+    reads_minutes(n2)
+}
+
+fn remove_disks(n1: &mut Server, n2: &mut Server) -> Result<()> {
+    n2.type_in("iscsiadm --mode node --logout")?;
+    n1.type_in("scpctl iscsi-export delete ledger")?;
+    n1.until("rm -f ledger.raw && scpctl volume export ledger ledger.raw")?;
+    n1.shows("head -n 1 ledger.raw", "council-minutes")?;
+    n1.until("scpctl volume delete ledger --purge --yes")?;
+    for disk in [&url(n2, 1), LOGICAL_VOLUME] {
+        n1.until(&format!("scpctl storage remove n1 {disk} --wait --timeout {WITHIN_S}"))?;
+    }
+    n1.until("! iscsiadm --mode session && ! iscsiadm --mode node")?;
+    n1.until(&format!("lvremove --yes {LOGICAL_VOLUME}")).map(drop)
 }

@@ -5,7 +5,9 @@ encryption() { scpctl encryption show --output json; }
 has_threshold() { encryption | grep "\"threshold\": $1"; }
 unlocked() { [ "$(encryption | grep -c '"unlocked": true')" = "$1" ]; }
 has_one_share() { [ "$(ls /var/lib/scp/identity/shares | wc -l)" = 1 ]; }
-has_project_key() { shows 'create encryption key' audit list; }
+lacks_share() { has_one_share && [ ! -e "/var/lib/scp/identity/shares/$1" ]; }
+in_replicas() { grep -rqF "$1" /var/lib/scp/volumes; }
+has_project_key() { shows 'create encryption key' audit list --nodes; }
 
 # on_disk DATABASE TEXT: whether the member's disk on this server has that text.
 on_disk() { sync -f "$(mounted "$1")" && tar --sparse -cf - "$(stored "$1")"/*/disk.img 2>/dev/null | grep -qaF "$2"; }

@@ -32,8 +32,10 @@ const SIMULATED: [&str; 13] = [
     "slow-disk",
 ];
 
-/// These run only in the nightly run. They mostly wait for timeouts; the tables and `demo app` fail MariaDB over too.
-const SLOW: [&str; 4] = ["volume-hang", "database-hang", "member-damage", "mysql"];
+/// These run only in the nightly run. They mostly wait for timeouts. The tables and `demo app` fail MariaDB over too, the
+/// simulator restarts `scpd` under VMs, and the tests of `raft/` fill the log's disk.
+const SLOW: [&str; 6] =
+    ["volume-hang", "database-hang", "member-damage", "mysql", "planned-restart", "disk-full"];
 
 /// The short run of the others, which belongs to the tests.
 pub fn smoke() -> Result<()> {

@@ -17,9 +17,10 @@
 use scp_model::{
     Actor, Command, Digest, Kind, Name, ProjectId, Proposal, Rejection, ResourceKey, Subject,
     command::{
-        Amend, ChangeDirectory, CreateDepartment, CreateFlavor, CreateKeypair, CreateProject, DeleteArchive,
-        DeleteDepartment, DeleteFlavor, DeleteImage, DeleteKeypair, DeleteProject, EndSession, MarkNodeDown,
-        MarkNodeUp, RecordApiTokenUse, RemoveDisk, RemoveNode, RetireImage, RevokeApiToken, SetTotp,
+        Amend, ChangeDirectory, CreateDepartment, CreateFlavor, CreateJoinToken, CreateKeypair,
+        CreateProject, DeleteArchive, DeleteDepartment, DeleteFlavor, DeleteImage, DeleteKeypair,
+        DeleteProject, EndSession, MarkNodeDown, MarkNodeUp, RecordApiTokenUse, RemoveDisk, RemoveNode,
+        RetireImage, RevokeApiToken, RevokeJoinToken, SetTotp,
     },
     keys::Wrapped,
     tenancy::TotpSecret,
@@ -204,11 +205,9 @@ pub fn subject_of(command: &Command) -> Subject {
     match command {
         Command::InitCity(_) | Command::SetOvercommit(_) | Command::AllowDatabaseExtension(_)
         | Command::SetJoinApproval(_) | Command::MoveRouterAddress(_) | Command::CorrectTime(_)
-        | Command::SetLegalBasis(_) | Command::ChangeDirectory(_) => Subject::City,
-        Command::SetRecoveryKey(_) | Command::DealSecret(_) => Subject::City,
+        | Command::SetLegalBasis(_) | Command::ChangeDirectory(_) | Command::SetRecoveryKey(_) | Command::DealSecret(_) => Subject::City,
         Command::AddProjectKey(it) => Subject::Project(it.project),
-        Command::CreateJoinToken(it) => Subject::JoinToken(it.id),
-        Command::RevokeJoinToken(it) => Subject::JoinToken(it.id),
+        Command::CreateJoinToken(CreateJoinToken { id, .. }) | Command::RevokeJoinToken(RevokeJoinToken { id, .. }) => Subject::JoinToken(*id),
         Command::RequestJoin(it) => Subject::Node(it.admission.node),
         Command::ApproveJoin(it) => Subject::Node(it.node),
         Command::ChangeEgress(it) => Subject::Project(it.project),

@@ -292,6 +292,12 @@ fn image_of_replica(state: &mut State, id: ImageId) -> Result<&mut Image, Snapsh
     image.ok_or_else(|| inconsistent(format!("a replica of image {id}, which is not there")))
 }
 
+fn insert_vm_eviction(state: &mut State, eviction: VmEviction) -> bool {
+    let VmEviction { vm, node, epoch, resources: takes, since } = eviction;
+    let unit = Unit::Vm(vm);
+    state.evictions.insert((node, unit), Eviction { unit, node, epoch, takes, disk: None, since }).is_none()
+}
+
 /// Whether the row was new.
 fn insert(state: &mut State, row: Row) -> Result<bool, SnapshotError> {
     let new = match row {
@@ -318,11 +324,7 @@ fn insert(state: &mut State, row: Row) -> Result<bool, SnapshotError> {
         Row::Vm(vm) => state.compute.vms.insert(vm.id, vm).is_none(),
         Row::Size(vm, size) => state.compute.sizes.insert(vm, size).is_none(),
         Row::FileDisk(vm) => state.compute.file_disks.insert(vm).is_none(),
-        Row::Eviction(VmEviction { vm, node, epoch, resources: takes, since }) => {
-            let unit = Unit::Vm(vm);
-            let eviction = Eviction { unit, node, epoch, takes, disk: None, since };
-            state.evictions.insert((node, unit), eviction).is_none()
-        }
+        Row::Eviction(eviction) => insert_vm_eviction(state, eviction),
         Row::UnitEviction(eviction) => {
             eviction.vm().is_none()
                 && state.evictions.insert((eviction.node, eviction.unit), eviction).is_none()

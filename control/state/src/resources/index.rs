@@ -152,6 +152,12 @@ impl ResourceIndex {
         for host in hosts_of(resource) {
             self.hosts.remove(&host);
         }
+        self.release(resource);
+    }
+
+    /// Frees the numbers, addresses and names that only this kind of resource holds.
+    fn release(&mut self, resource: &Resource) {
+        let key = resource.key();
         match &resource.spec {
             Spec::Network(network) => forget(&mut self.numbers, network.number),
             Spec::Router(router) => forget(&mut self.numbers, router.number),

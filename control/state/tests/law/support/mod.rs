@@ -264,31 +264,8 @@ impl World {
         out
     }
 
-    /// What is where.
-    fn show(&self) -> String {
+    fn show_storage(&self) -> String {
         let mut out = String::new();
-        for node in self.state.nodes.values() {
-            let free = self.state.free(node);
-            let liveness = if node.is_up() { "up" } else { "down" };
-            let cordon = match (node.draining, node.schedulable) {
-                (true, _) => ", draining",
-                (false, true) => "",
-                (false, false) => ", cordoned",
-            };
-            let (vcpus, memory, disk) = (free.vcpus, free.memory_mib, free.disk_mib);
-            out += &format!("node {} {liveness}{cordon}, free {vcpus}/{memory}/{disk}\n", node.profile.name);
-        }
-        out += &self.show_vms();
-        for (subject, labels) in &self.state.tenancy.labels {
-            let labels: Vec<_> = labels.iter().map(|(key, value)| format!("{key}={value}")).collect();
-            out += &format!("{subject} is labelled {}\n", labels.join(", "));
-        }
-        for eviction in self.state.evictions.values() {
-            out += &format!(
-                "eviction of {} on {} to epoch {}\n",
-                eviction.unit, eviction.node, eviction.epoch.0
-            );
-        }
         for ((node, id), disk) in &self.state.storage.disks {
             let leaving = if disk.is_leaving { ", leaving" } else { "" };
             let fault = disk.seen.fault.as_ref().map(|why| format!(", {why}")).unwrap_or_default();
@@ -322,6 +299,35 @@ impl World {
                 out += &format!("database {id} restarts its member on {node}\n");
             }
         }
+        out
+    }
+
+    /// What is where.
+    fn show(&self) -> String {
+        let mut out = String::new();
+        for node in self.state.nodes.values() {
+            let free = self.state.free(node);
+            let liveness = if node.is_up() { "up" } else { "down" };
+            let cordon = match (node.draining, node.schedulable) {
+                (true, _) => ", draining",
+                (false, true) => "",
+                (false, false) => ", cordoned",
+            };
+            let (vcpus, memory, disk) = (free.vcpus, free.memory_mib, free.disk_mib);
+            out += &format!("node {} {liveness}{cordon}, free {vcpus}/{memory}/{disk}\n", node.profile.name);
+        }
+        out += &self.show_vms();
+        for (subject, labels) in &self.state.tenancy.labels {
+            let labels: Vec<_> = labels.iter().map(|(key, value)| format!("{key}={value}")).collect();
+            out += &format!("{subject} is labelled {}\n", labels.join(", "));
+        }
+        for eviction in self.state.evictions.values() {
+            out += &format!(
+                "eviction of {} on {} to epoch {}\n",
+                eviction.unit, eviction.node, eviction.epoch.0
+            );
+        }
+        out += &self.show_storage();
         for image in self.state.compute.images.values() {
             out += &format!("image {} {:?}\n", image.name, image.replicas);
         }

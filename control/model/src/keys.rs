@@ -7,7 +7,7 @@
 //! ```
 //! Each *dealing* makes a new secret and splits it into shares. A project key is wrapped once, with the secret of that time, and
 //! is never rewritten: later dealings carry that secret along.
-//! See [decision 54](../../../docs/decisions/0054-the-city-secret-is-dealt-in-shares.md).
+//! See [decision 52](../../../docs/decisions/0052-the-city-secret-is-dealt-in-shares.md).
 
 use std::collections::BTreeMap;
 

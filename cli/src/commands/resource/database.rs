@@ -2,6 +2,7 @@
 
 mod backups;
 mod changes;
+mod definition;
 mod exact;
 mod export;
 mod import;

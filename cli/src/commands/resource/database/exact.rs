@@ -2,9 +2,15 @@
 //!
 //! The server sends a `FLOAT` with six digits, and `?` for a byte that has no Unicode character. `mariadb-dump` has no option
 //! against either. So it connects through this relay, which changes the columns of each query for a table's rows. The query
-//! stays in the dump's own session, and therefore in its snapshot. Everything else passes unchanged.
+//! stays in the dump's own session, and therefore in its snapshot. The relay also corrects each table's
+//! [definition](super::definition). Everything else passes unchanged.
 
-use std::{io, net::Ipv4Addr};
+use std::{
+    collections::BTreeSet,
+    io::{self, BufRead, Write},
+    net::Ipv4Addr,
+    sync::mpsc,
+};
 
 use data_encoding::HEXUPPER;
 use tokio::{
@@ -12,9 +18,15 @@ use tokio::{
     net::{TcpListener, TcpStream},
 };
 
+use super::definition;
 use crate::dump::{Engine, lexer};
 
-/// How `mariadb-dump` starts the query for a table's rows, after the protocol's code for a query.
+pub(super) const SYNTAX: lexer::Syntax = lexer::Syntax { engine: Engine::MariaDb, backslash_escapes: true };
+/// The kind of an error after which the connection goes on.
+pub(super) const REFUSED: io::ErrorKind = io::ErrorKind::InvalidInput;
+/// How `mariadb-dump` asks for a table's definition, after the protocol's code for a query.
+const DEFINITION_QUERY: &[u8] = b"\x03show create table ";
+/// How it starts the query for the rows, which follows.
 const ROWS_QUERY: &[u8] = b"\x03SELECT /*!40001 SQL_NO_CACHE */ ";
 /// A row for each column: its [`Column::kind`], 1 if it is visible, and its name.
 const COLUMNS: &str = "
@@ -22,24 +34,33 @@ const COLUMNS: &str = "
             WHEN DATA_TYPE = 'float' OR COLUMN_TYPE LIKE 'double(%' THEN 'f'
             WHEN COLUMN_TYPE = 'year(2)' THEN 'y'
             WHEN DATA_TYPE RLIKE 'geometry|point|linestring|polygon' THEN 'g'
-            WHEN DATA_TYPE RLIKE 'char|text' AND CHARACTER_SET_NAME NOT RLIKE '^(utf|ucs2|latin1)' THEN 'b'
+            WHEN CHARACTER_SET_NAME NOT RLIKE '^(utf|ucs2|latin1)' THEN IF(DATA_TYPE RLIKE 'char|text', 'b', 'e')
             ELSE '-' END,
         EXTRA NOT LIKE '%INVISIBLE%', COLUMN_NAME)
     FROM information_schema.COLUMNS WHERE TABLE_SCHEMA = DATABASE() AND TABLE_NAME = _utf8mb4";
 /// The capabilities TLS and compression, with which the relay could not read the queries.
 const OPAQUE: u16 = 1 << 11 | 1 << 5;
+const OK: u8 = 0x00;
+const NULL: u8 = 0xfb;
 const END: u8 = 0xfe;
 const ERROR: u8 = 0xff;
 const BUFFER_BYTES: usize = 64 << 10;
 
-struct Column {
-    kind: u8,
+pub(super) struct Column {
+    pub(super) kind: u8,
     is_visible: bool,
     /// Quoted.
-    name: String,
+    pub(super) name: String,
 }
 
 impl Column {
+    /// From a row of [`COLUMNS`].
+    fn parse(row: &[u8]) -> Option<Self> {
+        let [kind, visible, name @ ..] = row else { return None };
+        let name = format!("`{}`", String::from_utf8_lossy(name).replace('`', "``"));
+        Some(Self { kind: *kind, is_visible: *visible == b'1', name })
+    }
+
     fn expression(&self) -> String {
         let name = &self.name;
         match self.kind {
@@ -53,6 +74,8 @@ impl Column {
             b'g' => format!("IF(LENGTH({name}) = 0, NULL, {name}) AS {name}"),
             // CAST would return NULL for a value above max_allowed_packet.
             b'b' => format!("CONVERT({name} USING binary) AS {name}"),
+            // An ENUM or SET whose text does not identify a member.
+            b'n' => format!("CAST({name} AS UNSIGNED) AS {name}"),
             _ => name.clone(),
         }
     }
@@ -71,8 +94,7 @@ struct RowsQuery<'a> {
 impl<'a> RowsQuery<'a> {
     fn parse(sql: &'a [u8]) -> Option<Self> {
         let text = str::from_utf8(sql).ok()?;
-        let mut tokens =
-            lexer::tokens(sql, lexer::Syntax { engine: Engine::MariaDb, backslash_escapes: true });
+        let mut tokens = lexer::tokens(sql, SYNTAX);
         let mut columns = Vec::new();
         loop {
             let range = tokens.next()?.range;
@@ -90,14 +112,6 @@ impl<'a> RowsQuery<'a> {
         }
     }
 
-    fn for_columns(&self) -> String {
-        let name = self.table.strip_prefix('`').and_then(|name| name.strip_suffix('`')).unwrap_or(self.table);
-        format!(
-            "\x03{COLUMNS} X'{}' ORDER BY ORDINAL_POSITION",
-            HEXUPPER.encode(name.replace("``", "`").as_bytes())
-        )
-    }
-
     fn exact(&self, known: &[Column]) -> String {
         let expression = |name: &&str| {
             known
@@ -113,22 +127,63 @@ impl<'a> RowsQuery<'a> {
     }
 }
 
+/// What the relay finds out about the tables.
+pub(super) enum Finding {
+    /// This table has an unset `NOT NULL` geometry. It is sent before the table's rows are read.
+    UnsetGeometry(String),
+    Warning(String),
+}
+
+/// Copies the output of `mariadb-dump`, and returns the warnings.
+///
+/// An unset geometry is written as NULL, which MariaDB refuses in an `INSERT` of one row unless it has `IGNORE`.
+pub(super) fn copy(
+    mut dump: impl BufRead,
+    mut to: impl Write,
+    findings: &mpsc::Receiver<Finding>,
+) -> io::Result<Vec<String>> {
+    let (mut line, mut inserts, mut warnings, mut is_in_routine) =
+        (Vec::new(), Vec::new(), Vec::new(), false);
+    while dump.read_until(b'\n', &mut line)? > 0 {
+        for finding in findings.try_iter() {
+            match finding {
+                Finding::UnsetGeometry(table) => inserts.push(format!("INSERT INTO {table} ")),
+                Finding::Warning(warning) => warnings.push(warning),
+            }
+        }
+        if let Some(delimiter) = line.strip_prefix(b"DELIMITER ") {
+            is_in_routine = delimiter.trim_ascii() != b";";
+        }
+        if !is_in_routine && inserts.iter().any(|insert| line.starts_with(insert.as_bytes())) {
+            line.splice(.."INSERT".len(), *b"INSERT IGNORE");
+        }
+        to.write_all(&line)?;
+        line.clear();
+    }
+    to.flush().map(|()| warnings)
+}
+
 /// Relays one connection to a port of this machine, until either side closes it.
-pub(super) async fn relay(listener: TcpListener, port: u16) -> io::Result<()> {
+pub(super) async fn relay(
+    listener: TcpListener,
+    port: u16,
+    findings: mpsc::Sender<Finding>,
+) -> io::Result<()> {
     let (mut client, _) = listener.accept().await?;
     drop(listener);
-    let mut server = TcpStream::connect((Ipv4Addr::LOCALHOST, port)).await?;
+    let server = TcpStream::connect((Ipv4Addr::LOCALHOST, port)).await?;
     client.set_nodelay(true).and(server.set_nodelay(true))?;
+    let mut session = Session { server, numbered: BTreeSet::new(), findings };
     let (mut buffer, mut first_byte) = (vec![0; BUFFER_BYTES], [0]);
     loop {
         tokio::select! {
-            read = server.read(&mut buffer) => match read? {
+            read = session.server.read(&mut buffer) => match read? {
                 0 => return Ok(()),
                 count => client.write_all(&buffer[..count]).await?,
             },
             peeked = client.peek(&mut first_byte) => match peeked? {
                 0 => return Ok(()),
-                _ => pass_request(read_packet(&mut client).await?, &mut server).await?,
+                _ => session.pass(read_packet(&mut client).await?).await?,
             },
         }
     }
@@ -139,39 +194,126 @@ struct Packet {
     body: Vec<u8>,
 }
 
-/// The client has read all earlier answers when it sends a request, so the relay can ask a question of its own first.
-async fn pass_request(mut packet: Packet, server: &mut TcpStream) -> io::Result<()> {
-    if let (1, [low, high, ..]) = (packet.number, &packet.body[..])
-        && u16::from_le_bytes([*low, *high]) & OPAQUE != 0
-    {
-        return Err(io::Error::other("mariadb-dump asks for TLS or compression within the tunnel"));
-    }
-    if let Some(sql) = packet.body.strip_prefix(ROWS_QUERY) {
-        let query =
-            RowsQuery::parse(sql).ok_or_else(|| io::Error::other("mariadb-dump sent an unknown query"))?;
-        write_packet(server, &Packet { number: 0, body: query.for_columns().into() }).await?;
-        packet.body = query.exact(&read_columns(server).await?).into();
-    }
-    write_packet(server, &packet).await
+struct Session {
+    server: TcpStream,
+    /// Those of the table whose definition was read last.
+    numbered: BTreeSet<String>,
+    findings: mpsc::Sender<Finding>,
 }
 
-/// Reads the answer to [`COLUMNS`]: a description and the rows, each followed by an end packet.
-async fn read_columns(server: &mut (impl AsyncRead + Unpin)) -> io::Result<Vec<Column>> {
-    let (mut columns, mut is_described) = (Vec::new(), false);
+impl Session {
+    /// The client has read all earlier answers when it sends a request, so the relay can ask questions of its own first.
+    async fn pass(&mut self, mut packet: Packet) -> io::Result<()> {
+        if let (1, [low, high, ..]) = (packet.number, &packet.body[..])
+            && u16::from_le_bytes([*low, *high]) & OPAQUE != 0
+        {
+            return Err(io::Error::other("mariadb-dump asks for TLS or compression within the tunnel"));
+        }
+        if let Some(sql) = packet.body.strip_prefix(ROWS_QUERY) {
+            let query = RowsQuery::parse(sql)
+                .ok_or_else(|| io::Error::other("mariadb-dump sent an unknown query"))?;
+            packet.body = self.rows_query(&query).await?.into();
+        } else if let Some(table) = packet.body.strip_prefix(DEFINITION_QUERY)
+            && let Some(query) = self.definition_query(&String::from_utf8_lossy(table)).await?
+        {
+            packet.body = query.into();
+        }
+        write_packet(&mut self.server, &packet).await
+    }
+
+    async fn rows_query(&mut self, query: &RowsQuery<'_>) -> io::Result<String> {
+        let mut known = columns(&mut self.server, query.table).await?;
+        for column in &mut known {
+            if self.numbered.contains(&column.name) {
+                column.kind = b'n';
+            }
+        }
+        let geometries = known.iter().filter(|column| column.kind == b'g');
+        let unset: Vec<String> = geometries.map(|column| format!("LENGTH({}) = 0", column.name)).collect();
+        if !unset.is_empty() {
+            let any = format!(
+                "SELECT 1 FROM (SELECT {} AS unset {}) a WHERE unset LIMIT 1",
+                unset.join(" OR "),
+                query.rest
+            );
+            if !ask(&mut self.server, &any).await?.is_empty() {
+                let _ = self.findings.send(Finding::UnsetGeometry(query.table.into()));
+            }
+        }
+        Ok(query.exact(&known))
+    }
+
+    /// A query whose answer is the exact definition, if `SHOW CREATE TABLE` prints another.
+    async fn definition_query(&mut self, table: &str) -> io::Result<Option<String>> {
+        let printed = match ask(&mut self.server, &format!("SHOW CREATE TABLE {table}")).await {
+            // The client gets the same error, and reports it.
+            Err(error) if error.kind() == REFUSED => return Ok(None),
+            rows => rows?.concat(),
+        };
+        if !printed.starts_with(b"CREATE TABLE ") {
+            return Ok(None);
+        }
+        let exact = definition::exact(&mut self.server, table, &printed).await?;
+        self.numbered = exact.numbered;
+        for warning in exact.warnings {
+            let _ = self.findings.send(Finding::Warning(warning));
+        }
+        let query =
+            || format!("\x03SELECT '' AS `Table`, X'{}' AS `Create Table`", HEXUPPER.encode(&exact.text));
+        Ok((exact.text != printed).then(query))
+    }
+}
+
+/// `table` is quoted.
+pub(super) async fn columns(server: &mut TcpStream, table: &str) -> io::Result<Vec<Column>> {
+    let name = table.strip_prefix('`').and_then(|name| name.strip_suffix('`')).unwrap_or(table);
+    let name = HEXUPPER.encode(name.replace("``", "`").as_bytes());
+    let rows = ask(server, &format!("{COLUMNS} X'{name}' ORDER BY ORDINAL_POSITION")).await?;
+    Ok(rows.iter().filter_map(|row| Column::parse(row)).collect())
+}
+
+/// The last value of each row, unless it is NULL.
+pub(super) async fn ask(server: &mut TcpStream, sql: &str) -> io::Result<Vec<Vec<u8>>> {
+    write_packet(server, &Packet { number: 0, body: format!("\x03{sql}").into() }).await?;
+    read_values(server).await
+}
+
+pub(super) async fn ask_one(server: &mut TcpStream, sql: &str) -> io::Result<String> {
+    let value =
+        ask(server, sql).await?.pop().ok_or_else(|| io::Error::new(REFUSED, "MariaDB does not reveal it"))?;
+    Ok(String::from_utf8_lossy(&value).into_owned())
+}
+
+/// Reads an answer: an OK packet, or a description and the rows, each followed by an end packet.
+async fn read_values(server: &mut (impl AsyncRead + Unpin)) -> io::Result<Vec<Vec<u8>>> {
+    let (mut values, mut is_described) = (Vec::new(), false);
     loop {
         match &read_packet(server).await?.body[..] {
             // Its code and its SQL state come first.
             [ERROR, rest @ ..] => {
-                return Err(io::Error::other(String::from_utf8_lossy(rest.get(8..).unwrap_or(rest))));
+                return Err(io::Error::new(REFUSED, String::from_utf8_lossy(rest.get(8..).unwrap_or(rest))));
             }
-            [END, ..] if is_described => return Ok(columns),
+            [END, ..] if is_described => return Ok(values),
             [END, ..] => is_described = true,
-            // A name has at most 192 bytes, so the value's length takes one.
-            [_, kind, visible, name @ ..] if is_described => {
-                let name = format!("`{}`", String::from_utf8_lossy(name).replace('`', "``"));
-                columns.push(Column { kind: *kind, is_visible: *visible == b'1', name });
-            }
+            row if is_described => values.extend(last_value(row).map(<[u8]>::to_vec)),
+            [OK, ..] => return Ok(values),
             _ => {}
+        }
+    }
+}
+
+/// Each value follows its length, which takes one, three or four bytes.
+fn last_value(mut row: &[u8]) -> Option<&[u8]> {
+    loop {
+        let (length, rest) = match row {
+            [NULL, ..] | [] => return None,
+            [0xfc, low, high, rest @ ..] => (u32::from_le_bytes([*low, *high, 0, 0]), rest),
+            [0xfd, low, middle, high, rest @ ..] => (u32::from_le_bytes([*low, *middle, *high, 0]), rest),
+            [length, rest @ ..] => (u32::from(*length), rest),
+        };
+        match rest.split_at_checked(length as usize)? {
+            (value, []) => return Some(value),
+            (_, later) => row = later,
         }
     }
 }
@@ -197,7 +339,8 @@ mod tests {
         let bodies: [&[u8]; 7] =
             [b"\x01", b"\x03def", b"\xfe", b"\x03-1n", b"\x08y1` FROM", b"\x03b0h", b"\xfe"];
         let answer = bodies.map(|body| [&body.len().to_le_bytes()[..4], body].concat()).concat();
-        let known = read_columns(&mut &answer[..]).await.unwrap();
+        let rows = read_values(&mut &answer[..]).await.unwrap();
+        let known: Vec<Column> = rows.iter().filter_map(|row| Column::parse(row)).collect();
         let exact = |sql: &str| RowsQuery::parse(sql.as_bytes()).unwrap().exact(&known);
         assert_eq!(exact("* FROM `t`"), "\x03SELECT SQL_NO_CACHE `n`, YEAR(``` FROM`) AS ``` FROM` FROM `t`");
         assert_eq!(

@@ -92,7 +92,8 @@ fn export_mariadb(target: &Target, output: &File) -> Result<()> {
     let runtime = Handle::current();
     let listener = runtime.block_on(TcpListener::bind((Ipv4Addr::LOCALHOST, 0))).map_err(io_failed)?;
     let port = listener.local_addr().map_err(io_failed)?.port();
-    let relay = runtime.spawn(exact::relay(listener, target.port));
+    let (found, findings) = std::sync::mpsc::channel();
+    let relay = runtime.spawn(exact::relay(listener, target.port, found));
     let mut dump = Target { port, ..target.clone() }.mariadb("mariadb-dump");
     // The relay has to read the queries. The tunnel has its own encryption.
     dump.args(["--skip-ssl", "--skip-compress"]);
@@ -100,7 +101,16 @@ fn export_mariadb(target: &Target, output: &File) -> Result<()> {
     dump.args(["--max-allowed-packet=1G", "--default-character-set=utf8mb4"]);
     // The old rows of system-versioned tables. Clients before 10.11 ignore the option.
     dump.arg("--loose-dump-history");
-    let dumped = target.run(dump.arg(&target.database).stdout(stdio(output)?));
+    let dumped = target.spawn(dump.arg(&target.database).stdout(Stdio::piped())).and_then(|mut child| {
+        let text = BufReader::new(child.stdout.take().expect("its output is a pipe"));
+        let copied = exact::copy(text, BufWriter::new(output), &findings);
+        let status = programs::wait(&mut child)?;
+        for warning in copied.map_err(io_failed)? {
+            // Also with --quiet, as the warnings of the client programs are.
+            let _ = writeln!(io::stderr(), "warning: {}", crate::output::clean(&warning));
+        }
+        status.success().then_some(()).ok_or_else(|| CliError::failed("mariadb-dump ended with an error"))
+    });
     relay.abort();
     match runtime.block_on(relay) {
         Ok(Err(cause)) => dumped.map_err(|error| error.because(cause.to_string())),

@@ -32,6 +32,18 @@ CREATE TABLE v_bytes (a text CHARSET cp1250, b varchar(256) CHARSET greek, c cha
 INSERT INTO v_bytes SELECT BINARY a, BINARY a, 0xe9, 0xed40, '😀' FROM v_latin1;
 INSERT INTO v_bytes VALUES ('', '', '', '', NULL);
 
+-- SHOW CREATE TABLE prints other defaults and members than these. The collation takes all emoji for the same one.
+CREATE TABLE v_defaults (
+    a varchar(9) NOT NULL DEFAULT 'x😀?', b float NOT NULL DEFAULT 16777215, c float ZEROFILL INVISIBLE DEFAULT 1.2345678e-9,
+    d year(2) DEFAULT 1901, e char(2) CHARSET cp1250 DEFAULT 0x81, f binary(3) DEFAULT 0xff, g char(1) CHARSET utf16 DEFAULT '😀',
+    `h,`` DEFAULT` enum('(', '😀', 'why?') DEFAULT '😀', i set('a', '😀') DEFAULT 'a,😀', j text DEFAULT '😀', k float DEFAULT (b / 3));
+CREATE TABLE v_members (a enum('', 'x'), b set('', 'x'), c enum('😀', '😁'), d enum('a', 'A'), e enum('a', 0xff) CHARSET binary);
+INSERT INTO v_members VALUES (1, 1, 1, 1, 1), (2, 3, 2, 2, 2), (0, 0, NULL, NULL, NULL);
+CREATE TABLE v_unknowable (flags set('', 'x') DEFAULT 'x');
+CREATE TABLE v_lone (n int);
+INSERT INTO v_lone VALUES (1);
+ALTER TABLE v_lone ADD unset point NOT NULL;
+
 CREATE SEQUENCE v_sequence START 5 INCREMENT 3;
 CREATE TABLE v_numbered (n int DEFAULT NEXTVAL(v_sequence));
 INSERT INTO v_numbered VALUES ();

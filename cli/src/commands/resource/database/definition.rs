@@ -1,0 +1,185 @@
+//! Makes a MariaDB table's definition exact, for [the export](super::exact).
+//!
+//! `SHOW CREATE TABLE` prints a `FLOAT` default with six digits and a `YEAR(2)` without its century. In a default or a member of an
+//! `ENUM` or `SET`, it prints `?` for an emoji and for a byte that has no Unicode character. The server is asked for each such
+//! value, which then replaces the printed one.
+
+use std::{collections::BTreeSet, io, ops::Range};
+
+use data_encoding::HEXUPPER;
+use tokio::net::TcpStream;
+
+use super::exact::{self, Column, REFUSED};
+use crate::dump::lexer::{self, Kind, Token};
+
+/// A range of the definition, and the text to replace it.
+type Edit = (Range<usize>, String);
+
+/// The outcome for one table.
+#[derive(Default)]
+pub(super) struct Definition {
+    pub(super) text: Vec<u8>,
+    /// The `ENUM` and `SET` columns whose values only their numbers identify.
+    pub(super) numbered: BTreeSet<String>,
+    pub(super) warnings: Vec<String>,
+}
+
+/// `table` is quoted, and `printed` is its `SHOW CREATE TABLE`.
+pub(super) async fn exact(server: &mut TcpStream, table: &str, printed: &[u8]) -> io::Result<Definition> {
+    let (mut definition, mut edits) = (Definition::default(), Vec::new());
+    let known = exact::columns(server, table).await?;
+    for tokens in elements(printed) {
+        let [first, ..] = &tokens[..] else { continue };
+        let Some(column) = known.iter().find(|it| it.name.as_bytes() == &printed[first.range.clone()]) else {
+            continue;
+        };
+        let found = Printed { table, column, text: printed, tokens };
+        match found.correct(server, &mut edits, &mut definition.numbered).await {
+            Ok(()) => {}
+            Err(error) if error.kind() == REFUSED => definition.warnings.push(format!(
+                "the export may have changed the definition of column {} in table {table}: {error}",
+                column.name
+            )),
+            Err(error) => return Err(error),
+        }
+    }
+    definition.text = printed.to_vec();
+    for (range, text) in edits.into_iter().rev() {
+        definition.text.splice(range, text.into_bytes());
+    }
+    Ok(definition)
+}
+
+/// The tokens of each column, key and constraint.
+fn elements(printed: &[u8]) -> Vec<Vec<Token>> {
+    let (mut elements, mut depth) = (Vec::new(), 0);
+    for token in lexer::tokens(printed, exact::SYNTAX) {
+        let text = &printed[token.range.clone()];
+        match (text, depth) {
+            (b"(", 0) | (b",", 1) => elements.push(Vec::new()),
+            (b")", 1) => break,
+            _ => elements.last_mut().into_iter().for_each(|element| element.push(token.clone())),
+        }
+        depth += i32::from(text == b"(") - i32::from(text == b")");
+    }
+    elements
+}
+
+/// A column in the definition.
+struct Printed<'a> {
+    table: &'a str,
+    column: &'a Column,
+    text: &'a [u8],
+    /// Its name, its type, and the rest.
+    tokens: Vec<Token>,
+}
+
+impl Printed<'_> {
+    fn token(&self, at: usize) -> &[u8] {
+        self.tokens.get(at).map_or(&[][..], |token| &self.text[token.range.clone()])
+    }
+
+    /// Adds edits in the order of the text, and the column to [`Definition::numbered`] if it belongs there.
+    async fn correct(
+        &self,
+        server: &mut TcpStream,
+        edits: &mut Vec<Edit>,
+        numbered: &mut BTreeSet<String>,
+    ) -> io::Result<()> {
+        let (mut is_numbered, mut has_empty_member) = (false, false);
+        if matches!(self.token(1), b"enum" | b"set") {
+            let listed = self.tokens.iter().skip(3).take_while(|it| self.text[it.range.start] != b')');
+            let listed: Vec<&Token> = listed.filter(|token| token.kind == Kind::String).collect();
+            let (mut seen, edits_before) = (BTreeSet::new(), edits.len());
+            for (at, member) in self.members(server, listed.len()).await?.split_terminator(',').enumerate() {
+                let (Some((is_found, hex)), Some(token)) = (member.split_at_checked(1), listed.get(at))
+                else {
+                    break;
+                };
+                is_numbered |= is_found != "1" || hex.is_empty() || !seen.insert(hex.to_owned());
+                has_empty_member |= hex.is_empty();
+                edits.extend(self.replacement(token, hex));
+            }
+            if is_numbered || edits.len() > edits_before {
+                numbered.insert(self.column.name.clone());
+            }
+        }
+        let default = (2..self.tokens.len()).find(|at| self.token(*at) == b"DEFAULT");
+        if let Some(token) = default.and_then(|at| self.tokens.get(at + 1)) {
+            edits.extend(match self.token(1) {
+                b"float" | b"double" | b"year" => self.number_default(server, token).await?,
+                b"char" | b"varchar" | b"binary" | b"varbinary" | b"enum" | b"set" => {
+                    self.text_default(server, token).await?
+                }
+                _ => None,
+            });
+            if has_empty_member && self.token(1) == b"set" && token.kind == Kind::String {
+                return Err(io::Error::new(
+                    REFUSED,
+                    "MariaDB does not reveal whether its default has the empty member",
+                ));
+            }
+        }
+        Ok(())
+    }
+
+    /// For each member: 1 unless the collation takes its text for an earlier member, its bytes in hexadecimal, and a comma.
+    async fn members(&self, server: &mut TcpStream, count: usize) -> io::Result<String> {
+        let number = if self.token(1) == b"set" { "1 << (i - 1)" } else { "i" };
+        let list = format!(
+            "BEGIN NOT ATOMIC DECLARE kept, parsed TYPE OF {}.{}; SET @scp_members = '';
+             FOR i IN 1..{count} DO
+                 SET kept = {number}; SET parsed = CONCAT(kept);
+                 SET @scp_members = CONCAT(@scp_members, HEX(parsed) = HEX(kept), HEX(kept), ',');
+             END FOR; END",
+            self.table, self.column.name
+        );
+        exact::ask(server, &list).await?;
+        exact::ask_one(server, "SELECT @scp_members").await
+    }
+
+    /// Evaluates an expression with the column's `DEFAULT()`, also if the table is empty.
+    async fn of_default(&self, server: &mut TcpStream, expression: &str) -> io::Result<String> {
+        let none = format!("SELECT {} FROM {} LIMIT 0", self.column.name, self.table);
+        let query = format!("SELECT {expression} FROM (SELECT 1 AS ` 1`) a LEFT JOIN ({none}) b ON FALSE");
+        exact::ask_one(server, &query).await
+    }
+
+    async fn number_default(&self, server: &mut TcpStream, first: &Token) -> io::Result<Option<Edit>> {
+        let start = first.range.start;
+        let length = self.text[start..].iter().take_while(|byte| !b" ,\n".contains(byte)).count();
+        let Ok(printed) = String::from_utf8_lossy(&self.text[start..start + length]).parse::<f64>() else {
+            return Ok(None);
+        };
+        let name = &self.column.name;
+        let expression = match self.column.kind {
+            b'f' => format!("CAST(DEFAULT({name}) AS DOUBLE)"),
+            b'y' => format!("YEAR(DEFAULT({name}))"),
+            _ => return Ok(None),
+        };
+        let stored = self.of_default(server, &expression).await?;
+        let loaded = if self.token(1) == b"float" { f64::from(printed as f32) } else { printed };
+        Ok((stored.parse() != Ok(loaded)).then_some((start..start + length, stored)))
+    }
+
+    async fn text_default(&self, server: &mut TcpStream, token: &Token) -> io::Result<Option<Edit>> {
+        if token.kind != Kind::String || !self.may_be_inexact(token) {
+            return Ok(None);
+        }
+        let hex = self.of_default(server, &format!("HEX(DEFAULT({}))", self.column.name)).await?;
+        Ok(self.replacement(token, &hex))
+    }
+
+    fn may_be_inexact(&self, token: &Token) -> bool {
+        let printed = &self.text[token.range.clone()];
+        let is_legacy = matches!(self.column.kind, b'b' | b'e');
+        printed.contains(&b'?') || str::from_utf8(printed).is_err() || is_legacy && !printed.is_ascii()
+    }
+
+    /// Replaces a string with the stored bytes, unless it is exact.
+    fn replacement(&self, token: &Token, hex: &str) -> Option<Edit> {
+        let inner = &self.text[token.range.start + 1..token.range.end - 1];
+        let is_exact = !self.may_be_inexact(token) || inner.is_ascii() && HEXUPPER.encode(inner) == hex;
+        (!is_exact).then(|| (token.range.clone(), format!("X'{hex}'")))
+    }
+}

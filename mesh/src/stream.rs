@@ -5,7 +5,10 @@ use std::{io, sync::Arc};
 
 use rustls::pki_types::ServerName;
 use scp_model::{NodeId, Timestamp};
-use tokio::net::TcpStream;
+use tokio::{
+    io::{AsyncRead, AsyncWrite},
+    net::TcpStream,
+};
 use tokio_rustls::{TlsAcceptor, TlsConnector, client, server};
 
 use crate::{
@@ -27,6 +30,15 @@ pub async fn connect(
     stream: TcpStream,
 ) -> io::Result<client::TlsStream<TcpStream>> {
     stream.set_nodelay(true)?;
+    connect_over(identity, node, stream).await
+}
+
+/// The same over any stream.
+pub async fn connect_over<S: AsyncRead + AsyncWrite + Unpin>(
+    identity: &Identity,
+    node: NodeId,
+    stream: S,
+) -> io::Result<client::TlsStream<S>> {
     let config =
         tls::dialer(identity.chain(), identity.key.to_tls(), ALPN_VOLUME).map_err(io::Error::other)?;
     let name = ServerName::try_from(tls::server_name(node)).map_err(io::Error::other)?;
@@ -43,6 +55,14 @@ pub async fn accept(
     stream: TcpStream,
 ) -> io::Result<(NodeId, server::TlsStream<TcpStream>)> {
     stream.set_nodelay(true)?;
+    accept_over(identity, stream).await
+}
+
+/// The same over any stream.
+pub async fn accept_over<S: AsyncRead + AsyncWrite + Unpin>(
+    identity: &Identity,
+    stream: S,
+) -> io::Result<(NodeId, server::TlsStream<S>)> {
     let config =
         tls::acceptor(identity.chain(), identity.key.to_tls(), &[ALPN_VOLUME]).map_err(io::Error::other)?;
     let stream = TlsAcceptor::from(Arc::new(config)).accept(stream).await?;

@@ -31,6 +31,8 @@ const STEP_TIMEOUT: Duration = Duration::from_secs(5);
 const REQUEST_BYTES_MAX: usize = 200;
 /// For each direction: a replica that is slow for a moment does not make its server look dead.
 const BUFFER_BYTES: usize = 1 << 20;
+/// Below TLS, which would otherwise make a system call for each 4 KiB that it reads.
+const READ_AHEAD_BYTES: usize = 64 << 10;
 
 pub trait Stream: AsyncRead + AsyncWrite + Unpin + Send {}
 impl<T: AsyncRead + AsyncWrite + Unpin + Send> Stream for T {}
@@ -71,14 +73,19 @@ pub async fn reach(identity: &Path, node: NodeId, address: SocketAddr) -> io::Re
     let identity = load_identity(identity)?;
     let stream = TcpStream::connect(address).await?;
     let socket = Socket::of(&stream)?;
-    Ok(socket.monitor(scp_mesh::stream::connect(&identity, node, stream).await?))
+    Ok(socket.monitor(scp_mesh::stream::connect_over(&identity, node, buffered(stream)?).await?))
+}
+
+fn buffered(stream: TcpStream) -> io::Result<BufReader<TcpStream>> {
+    stream.set_nodelay(true)?;
+    Ok(BufReader::with_capacity(READ_AHEAD_BYTES, stream))
 }
 
 /// Authenticates the node that has connected.
 pub async fn accept(identity: &Path, stream: TcpStream) -> io::Result<(NodeId, impl Stream + use<>)> {
     let identity = load_identity(identity)?;
     let socket = Socket::of(&stream)?;
-    let (node, stream) = timeout(STEP_TIMEOUT, scp_mesh::stream::accept(&identity, stream))
+    let (node, stream) = timeout(STEP_TIMEOUT, scp_mesh::stream::accept_over(&identity, buffered(stream)?))
         .await
         .map_err(|_| io::Error::other("the peer did not finish the TLS handshake"))??;
     Ok((node, socket.monitor(stream)))

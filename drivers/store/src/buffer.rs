@@ -22,9 +22,17 @@ impl Buffer {
 
 impl From<&[u8]> for Buffer {
     fn from(bytes: &[u8]) -> Self {
-        let mut buffer = Self::zeroed(bytes.len());
-        buffer.copy_from_slice(bytes);
-        buffer
+        let mut memory = Vec::<u8>::with_capacity(bytes.len() + ALIGNMENT - 1);
+        let start = memory.as_ptr().addr().wrapping_neg() % ALIGNMENT;
+        memory.resize(start, 0);
+        memory.extend_from_slice(bytes);
+        Self { memory, start }
+    }
+}
+
+impl AsRef<[u8]> for Buffer {
+    fn as_ref(&self) -> &[u8] {
+        self
     }
 }
 

@@ -9,13 +9,14 @@
 //! # Guarantees
 //! - After a power cut, each sector has the contents of the last flush or of a later write. A sector that was never written
 //!   has the contents of the image, or zeros.
+//! - With a journal, a crash of the process alone loses no completed write.
 //! - A block that does not match its checksum is never returned. The read fails with an error for which [`is_damage`] holds,
 //!   and the block is recorded as damaged until it is overwritten.
 //! - After a failed sync, every operation fails: the kernel may have dropped the data. The file must be opened again.
 //!
 //! # Assumptions
 //! - The disk writes a sector of 512 bytes atomically, and honours syncs.
-//! - One thread uses a store, and polls each of its futures to completion.
+//! - One thread uses a store, and polls each of its futures to completion. Dropping them all is like a crash of the process.
 //!
 //! # Caveats
 //! - Data and checksums are not written atomically. After a crash, the checksums of the *dirty* regions are computed again from

@@ -181,6 +181,10 @@ impl Replica {
         self.changed.replace(self.changing.replace(Some(Chunks::default())).unwrap_or_default());
     }
 
+    pub fn is_tracking(&self) -> bool {
+        self.changing.borrow().is_some()
+    }
+
     pub fn stop_tracking(&self) {
         self.changing.take();
         self.changed.take();

@@ -1,19 +1,29 @@
 //! Benchmarks writes to an encrypted volume with two replicas against Ceph RBD and a plain file, with `fio`.
 //!
 //! ```text
-//!   ours    fio ─▶ head ─┬─▶ replica            the real driver, on two nodes at 127.0.0.1 and 127.0.0.2; encrypted
-//!                        └══▶ gate ─▶ replica   TLS
+//!   ours    fio ─▶ head with replica ══TLS═▶ gate ─▶ replica       the real driver on two nodes; encrypted
 //!   qcow2   the same, with the replicas of release 0.2: no checksums, not encrypted
 //!   ceph    fio ─▶ OSD ─▶ OSD                   BlueStore on files; no encryption, and every write is durable
 //!   file    fio ─▶ one file                     direct I/O
 //! ```
 //! Targets are filled once, then runs alternate; results are medians. *Synced* means a flush after each write. CPU time is that
-//! of the whole machine, `fio` included, so the machine must be idle. The files are in `/var/tmp`.
+//! of `fio` and the target's processes, without the kernel's own threads. Rates need an idle machine.
+//!
+//! Everything runs in a network and a process tree of its own, which needs root. The files are in `/var/tmp`. `SCP_BENCH_SCPD`
+//! names a program for the volumes' processes, and `SCP_BENCH_LOADS` a part of the names of the loads to run.
 
 #[path = "../tests/store/pair.rs"]
 mod pair;
 
-use std::{error::Error, fs, net::TcpListener, path::Path, process::Command, time::Duration};
+use std::{
+    collections::{BTreeMap, BTreeSet},
+    env,
+    error::Error,
+    fs,
+    path::{Path, PathBuf},
+    process::Command,
+    time::Duration,
+};
 
 use scp_drivers::{Driver, domain_xml::EXPORT, process};
 use scp_model::{
@@ -29,11 +39,17 @@ use self::pair::{Home, Node};
 
 type Result<T> = std::result::Result<T, Box<dyn Error>>;
 
+#[global_allocator]
+static ALLOCATOR: mimalloc::MiMalloc = mimalloc::MiMalloc;
+
+/// Set in the benchmark's own network.
+const INSIDE: &str = "SCP_BENCH_INSIDE";
 const OURS: ResourceId = ResourceId::from_u128(1);
 const QCOW2: ResourceId = ResourceId::from_u128(2);
 const EPOCH: Epoch = Epoch(1);
 const SIZE_MIB: u64 = 256;
 const TURNS: usize = 3;
+const RUN_S: u64 = 2;
 const SIDES: [&str; 4] = ["ours", "qcow2", "ceph", "file"];
 /// Name, `fio`'s options, the side that ours is divided by, and the goal.
 const LOADS: [(&str, &str, &str, Option<f64>); 5] = [
@@ -47,13 +63,13 @@ const LOADS: [(&str, &str, &str, Option<f64>); 5] = [
 const IDLE_AFTER: Duration = Duration::from_secs(25);
 const IDLE_MIB_MAX: f64 = 32.0;
 
-/// A cluster of one monitor and two OSDs in the current directory; `$1` is the monitor's port. It creates the image `v`.
+/// A cluster of one monitor and two OSDs in the current directory. It creates the image `v`, of `$1` MiB.
 const CEPH: &str = r#"
 id=$(cat /proc/sys/kernel/random/uuid)
 cat > ceph.conf <<END
 [global]
 fsid = $id
-mon_host = v2:127.0.0.1:$1
+mon_host = v2:127.0.0.1:3300
 public_addr = 127.0.0.1
 cluster_addr = 127.0.0.1
 ms_bind_msgr1 = false
@@ -68,6 +84,7 @@ log_file = $PWD/\$name.log
 mon_cluster_log_to_file = false
 mon_data_avail_crit = 1
 osd_pool_default_size = 2
+osd_pool_default_pg_autoscale_mode = off
 osd_crush_chooseleaf_type = 0
 bluestore_block_size = 4294967296
 bluestore_debug_enforce_settings = ssd
@@ -75,16 +92,16 @@ rbd_cache = false
 END
 export CEPH_CONF=$PWD/ceph.conf
 start() { name=$1; shift; "$@" > "$name.out" 2>&1 & echo "$! $(cut -d' ' -f22 /proc/$!/stat)" > "$name.pid"; }
-monmaptool --create --fsid "$id" --addv a "[v2:127.0.0.1:$1]" map
+monmaptool --create --fsid "$id" --addv a "[v2:127.0.0.1:3300]" map
 ceph-mon --mkfs -i a --monmap map
-start mon ceph-mon -f -i a --public-addr "v2:127.0.0.1:$1"
+start mon ceph-mon -f -i a --public-addr v2:127.0.0.1:3300
 for _ in 0 1; do
     osd=$(cat /proc/sys/kernel/random/uuid) && number=$(timeout 60 ceph osd new "$osd") && mkdir "osd$number"
     ceph-osd -i "$number" --mkfs --osd-uuid "$osd"
     start "osd$number" ceph-osd -f -i "$number"
 done
 timeout 60 ceph osd pool create rbd 16
-timeout 120 rbd create v --size "$2" --image-feature layering
+timeout 120 rbd create v --size "$1" --image-feature layering
 "#;
 
 struct NothingElse;
@@ -98,26 +115,72 @@ impl gate::Others for NothingElse {
 
 fn main() -> Result<()> {
     // This program is head, gate and replica, too.
-    let arguments: Vec<String> = std::env::args().skip(1).collect();
+    let arguments: Vec<String> = env::args().skip(1).collect();
     if let Some(ended) = scp_volume::run(&arguments, |_| Box::new(NothingElse)) {
         return Ok(ended?);
     }
+    if env::var_os(INSIDE).is_none() {
+        return enter();
+    }
     let (home, runtime) = (Home(tempfile::tempdir_in("/var/tmp")?), tokio::runtime::Runtime::new()?);
     let dir = home.0.path();
-    let nodes = runtime.block_on(async { pair::nodes(dir, &std::env::current_exe()?) })?;
+    let program = env::var_os("SCP_BENCH_SCPD").map_or_else(env::current_exe, |scpd| Ok(scpd.into()))?;
+    let nodes = runtime.block_on(async { pair::nodes(dir, &program) })?;
     let sides = [
         runtime.block_on(start_volume(&nodes, OURS, ReplicaFormat::Encrypted))?,
         runtime.block_on(start_volume(&nodes, QCOW2, ReplicaFormat::Qcow2))?,
         start_ceph(dir)?,
-        "--ioengine=libaio --direct=1 --filename=plain".into(),
+        Side { options: "--ioengine=libaio --direct=1 --filename=plain".into(), pid_files: Vec::new() },
     ];
     measure(&sides, dir)?;
     runtime.block_on(async { tokio::time::sleep(IDLE_AFTER).await });
     measure_memory(&nodes)
 }
 
-/// Returns `fio`'s options for it.
-async fn start_volume(nodes: &[Node; 2], volume: ResourceId, format: ReplicaFormat) -> Result<String> {
+/// Runs this program again in namespaces, which end with it.
+fn enter() -> Result<()> {
+    let mut unshare = Command::new("unshare");
+    unshare.args(["--net", "--pid", "--fork", "--kill-child", "--mount-proc"]);
+    unshare.args(["sh", "-ec", r#"ip link set lo up; "$0""#]).arg(env::current_exe()?);
+    // As `scpd` sets it.
+    let status = unshare.env(INSIDE, "1").env("MIMALLOC_PURGE_DELAY", "10000").status()?;
+    if status.success() {
+        Ok(())
+    } else {
+        Err(format!("the benchmark failed ({status}); it needs root").into())
+    }
+}
+
+/// What `fio` writes to.
+struct Side {
+    options: String,
+    pid_files: Vec<PathBuf>,
+}
+
+impl Side {
+    /// Its running processes. A head and its local replica are one.
+    fn processes(&self) -> Result<BTreeSet<PathBuf>> {
+        let dir = |file: &PathBuf| {
+            let pid =
+                process::find(file).ok_or_else(|| format!("the process of {} has ended", file.display()))?;
+            Ok(format!("/proc/{}", pid.as_raw_nonzero()).into())
+        };
+        self.pid_files.iter().map(dir).collect()
+    }
+
+    /// The CPU time of its processes, and of every `fio` that has ended.
+    fn cpu_us(&self) -> Result<f64> {
+        // In proc(5), fields 14 and 15 are a process's own times, and 16 and 17 those of its children. A tick has 10 ms.
+        let us = |process: &Path, field: usize| -> Result<f64> {
+            let stat = fs::read_to_string(process.join("stat"))?;
+            let fields = stat.rsplit(") ").next().unwrap_or_default().split(' ').skip(field - 3);
+            fields.take(2).map(|ticks| Ok(ticks.parse::<f64>()? * 10_000.0)).sum()
+        };
+        self.processes()?.iter().map(|process| us(process, 14)).chain([us("/proc/self".as_ref(), 16)]).sum()
+    }
+}
+
+async fn start_volume(nodes: &[Node; 2], volume: ResourceId, format: ReplicaFormat) -> Result<Side> {
     let home = &nodes[0];
     for node in nodes {
         let order = EnsureReplica {
@@ -158,35 +221,39 @@ async fn start_volume(nodes: &[Node; 2], volume: ResourceId, format: ReplicaForm
         }
     };
     tokio::time::timeout(Duration::from_secs(20), listens).await.map_err(|_| "a head does not come up")?;
-    Ok(format!("--ioengine=nbd --uri=nbd+unix:///{EXPORT}?socket={}", socket.display()))
+    let options = format!("--ioengine=nbd --uri=nbd+unix:///{EXPORT}?socket={}", socket.display());
+    let gates = nodes.iter().map(|node| node.config.paths.run.join("gate.pid"));
+    Ok(Side { options, pid_files: own_pid_files(nodes, volume).into_iter().chain(gates).collect() })
 }
 
-fn start_ceph(dir: &Path) -> Result<String> {
-    let port = TcpListener::bind("127.0.0.1:0")?.local_addr()?.port();
+/// Those of the head and both replicas.
+fn own_pid_files(nodes: &[Node; 2], volume: ResourceId) -> Vec<PathBuf> {
+    let replicas = nodes.iter().map(|node| node.config.paths.copy_pid(volume));
+    replicas.chain([nodes[0].config.paths.head_pid(volume)]).collect()
+}
+
+fn start_ceph(dir: &Path) -> Result<Side> {
     let mut shell = Command::new("sh");
-    let done = shell
-        .args(["-ec", CEPH, "sh", &port.to_string(), &SIZE_MIB.to_string()])
-        .current_dir(dir)
-        .output()?;
+    let done = shell.args(["-ec", CEPH, "sh", &SIZE_MIB.to_string()]).current_dir(dir).output()?;
     if !done.status.success() {
         return Err(format!("Ceph does not start: {}", String::from_utf8_lossy(&done.stderr)).into());
     }
-    Ok("--ioengine=rbd --pool=rbd --rbdname=v".into())
-}
-
-/// The CPU time that the machine has used since its start.
-fn busy_us() -> Result<f64> {
-    let stat = fs::read_to_string("/proc/stat")?;
-    let ticks: Vec<f64> =
-        stat.split_whitespace().skip(1).take(7).map(str::parse).collect::<std::result::Result<_, _>>()?;
-    // Without idle and iowait. A tick has 10 ms.
-    Ok((ticks.iter().sum::<f64>() - ticks[3] - ticks[4]) * 10_000.0)
+    let pid_files = ["mon.pid", "osd0.pid", "osd1.pid"].map(|name| dir.join(name)).into();
+    Ok(Side { options: "--ioengine=rbd --pool=rbd --rbdname=v".into(), pid_files })
 }
 
 /// Writes a second, and CPU time for each.
-fn fio(options: &str, dir: &Path) -> Result<[f64; 2]> {
-    let options = format!("--name=bench --size={SIZE_MIB}m --output-format=json {options}");
-    let (mut fio, before) = (Command::new("fio"), busy_us()?);
+fn fio(side: &Side, load: &str, dir: &Path) -> Result<[f64; 2]> {
+    let before = side.cpu_us()?;
+    let (rate, writes) = run_fio(side, load, dir)?;
+    Ok([rate, (side.cpu_us()? - before) / writes])
+}
+
+/// Writes a second, and their number.
+fn run_fio(side: &Side, load: &str, dir: &Path) -> Result<(f64, f64)> {
+    let options =
+        format!("--name=bench --thread --size={SIZE_MIB}m --output-format=json {} {load}", side.options);
+    let mut fio = Command::new("fio");
     let done =
         fio.args(options.split(' ')).env("CEPH_CONF", dir.join("ceph.conf")).current_dir(dir).output()?;
     if !done.status.success() {
@@ -196,18 +263,19 @@ fn fio(options: &str, dir: &Path) -> Result<[f64; 2]> {
     let begins = done.stdout.iter().position(|byte| *byte == b'{').unwrap_or_default();
     let report: Value = serde_json::from_slice(&done.stdout[begins..])?;
     let number = |name: &str| report["jobs"][0]["write"][name].as_f64().ok_or("fio reports no result");
-    Ok([number("iops")?, (busy_us()? - before) / number("total_ios")?])
+    Ok((number("iops")?, number("total_ios")?))
 }
 
-fn measure(sides: &[String; 4], dir: &Path) -> Result<()> {
+fn measure(sides: &[Side; 4], dir: &Path) -> Result<()> {
     for side in sides {
-        fio(&format!("{side} --rw=write --bs=1m --end_fsync=1"), dir)?;
+        run_fio(side, "--rw=write --bs=1m --end_fsync=1", dir)?;
     }
-    for (name, load, peer, goal) in LOADS {
+    let wanted = env::var("SCP_BENCH_LOADS").unwrap_or_default();
+    for (name, load, peer, goal) in LOADS.into_iter().filter(|load| load.0.contains(&wanted)) {
         let mut results: [Vec<[f64; 2]>; 4] = Default::default();
         for _ in 0..TURNS {
             for (side, results) in sides.iter().zip(&mut results) {
-                results.push(fio(&format!("{side} {load} --time_based --runtime=4"), dir)?);
+                results.push(fio(side, &format!("{load} --time_based --runtime={RUN_S}"), dir)?);
             }
         }
         let [rates, cpu] = [0, 1].map(|column| {
@@ -216,7 +284,7 @@ fn measure(sides: &[String; 4], dir: &Path) -> Result<()> {
                 values.sort_by(f64::total_cmp);
                 values[TURNS / 2].round()
             };
-            SIDES.into_iter().zip(results.iter().map(median)).collect::<std::collections::BTreeMap<_, _>>()
+            SIDES.into_iter().zip(results.iter().map(median)).collect::<BTreeMap<_, _>>()
         });
         let value = rates["ours"] / rates[peer];
         let measure = json!({
@@ -231,9 +299,8 @@ fn measure(sides: &[String; 4], dir: &Path) -> Result<()> {
 /// The proportional set size of the head and both replicas.
 fn measure_memory(nodes: &[Node; 2]) -> Result<()> {
     let mut mib = 0.0;
-    for file in nodes.iter().flat_map(|node| pair::pid_files(&node.config.paths.running(OURS))) {
-        let pid = process::find(&file).ok_or("a process of the volume has ended")?;
-        let memory = fs::read_to_string(format!("/proc/{}/smaps_rollup", pid.as_raw_nonzero()))?;
+    for process in (Side { options: String::new(), pid_files: own_pid_files(nodes, OURS) }).processes()? {
+        let memory = fs::read_to_string(process.join("smaps_rollup"))?;
         let kib =
             memory.split_whitespace().skip_while(|word| *word != "Pss:").nth(1).ok_or("there is no Pss")?;
         mib += kib.parse::<f64>()? / 1024.0;

@@ -185,7 +185,7 @@ impl Copies {
     fn file_fact(&self, volume: ResourceId) -> Option<ReplicaFile> {
         let mut file = ReplicaFile::default();
         file.storage.format = Some(ReplicaFormat::Qcow2);
-        if native::is_serving(&self.paths, volume) {
+        if !self.paths.copy_monitor(volume).exists() {
             file = native::status(&self.paths, volume)?;
         }
         Some(ReplicaFile { is_converting: self.native.conversions.is_running(volume), ..file })
@@ -255,7 +255,7 @@ impl Copies {
         if process::find(&running.join("copy.pid")).is_some() && is_open && files.verify()?.is_some() {
             return Ok(true);
         }
-        process::kill(&running.join("copy.pid")).await?;
+        native::end_daemon(&self.paths, volume).await?;
         let _ = fs::remove_file(running.join("serves"));
         place::locate(&self.paths, volume, order.epoch, order.disk)?;
         frozen::remove_saved(&self.paths, volume)?;
@@ -376,7 +376,7 @@ impl Copies {
 
     async fn stop(&self, volume: ResourceId) -> io::Result<()> {
         self.native.conversions.cancel(volume);
-        process::kill(&self.paths.running(volume).join("copy.pid")).await?;
+        native::end_daemon(&self.paths, volume).await?;
         let _ = fs::remove_file(self.paths.running(volume).join("serves"));
         Ok(())
     }

@@ -198,7 +198,7 @@ impl Volumes {
     }
 
     fn head_pid(&self, volume: ResourceId) -> PathBuf {
-        self.paths().running(volume).join("head.pid")
+        self.paths().head_pid(volume)
     }
 
     async fn head_fact(&self, volume: ResourceId) -> Option<HeadFact> {
@@ -374,7 +374,13 @@ impl Volumes {
         // Noted before its process ends, or that would be taken for a crash.
         let note = |ended| self.note_head(volume, LastHead { epoch, ended: Some(ended) });
         let closed = closed.and_then(|()| note(Ended::InOrder));
-        process::kill(&pid).await?;
+        if closed.is_ok() && native::is_hosted(self.paths(), volume) {
+            // The process is only the replica's from now on, so a backup that reads it continues.
+            let _ = fs::remove_file(self.paths().head_socket(volume));
+            fs::remove_file(&pid)?;
+        } else {
+            process::kill(&pid).await?;
+        }
         let _ = fs::remove_file(self.paths().guest_socket(volume));
         let Err(error) = closed else { return Ok(Ended::InOrder) };
         tracing::warn!(%volume, %error, "a volume is not closed in order");

@@ -7,7 +7,8 @@
 //! ```
 //! A head sends `open VOLUME EPOCH`; `look VOLUME EPOCH` for an extra connection beside the one that it writes through; or
 //! `ping`, which echoes each byte to show that this server is alive. A snapshot's reader sends `freeze VOLUME` and then reads:
-//! see [`frozen`]. `marks VOLUME EPOCH` goes to [`marks`]. All other requests go to [`Others`].
+//! see [`frozen`]. `marks VOLUME EPOCH` goes to [`marks`]. `switching VOLUME` asks whether the replica's
+//! absence is planned and short. All other requests go to [`Others`].
 
 use std::{
     collections::{BTreeMap, BTreeSet},
@@ -114,6 +115,7 @@ enum Hello {
     Open(ResourceId, Epoch),
     Look(ResourceId, Epoch),
     Marks(ResourceId, Epoch),
+    Switching(ResourceId),
     Other(String),
 }
 
@@ -123,6 +125,7 @@ async fn hello(stream: &mut (impl AsyncRead + Unpin)) -> io::Result<Hello> {
     match line.split(' ').collect::<Vec<_>>()[..] {
         ["ping"] => Ok(Hello::Ping),
         ["freeze", volume] => Ok(Hello::Freeze(volume.parse().map_err(|_| unknown())?)),
+        ["switching", volume] => Ok(Hello::Switching(volume.parse().map_err(|_| unknown())?)),
         [how @ ("open" | "look" | "marks"), volume, epoch] => {
             let epoch = epoch.parse().map(Epoch).map_err(|_| unknown())?;
             let volume = volume.parse().map_err(|_| unknown())?;
@@ -154,7 +157,7 @@ impl Gate {
                 }
                 return;
             }
-            Ok(Hello::Ping | Hello::Look(..) | Hello::Other(_)) => Ok(()),
+            Ok(Hello::Ping | Hello::Look(..) | Hello::Switching(_) | Hello::Other(_)) => Ok(()),
             Err(error) => Err(error),
         };
         let _ = reply(&mut stream, &answer).await;
@@ -164,6 +167,9 @@ impl Gate {
         let (node, mut stream) = gateway::accept(&self.config.identity, stream).await?;
         match hello(&mut stream).await? {
             Hello::Ping => echo(stream).await,
+            Hello::Switching(volume) => {
+                reply(&mut stream, &fs::metadata(self.config.paths.switching(volume)).map(drop)).await
+            }
             Hello::Freeze(volume) => self.show(volume, stream).await,
             Hello::Marks(volume, epoch) => {
                 marks::serve(stream, &self.config.paths, volume, (node, epoch)).await

@@ -5,7 +5,7 @@
 //!                                        gate      one per node, for remote heads    volume-gate
 //!                                        replica   one per local replica             volume-store, or qemu-storage-daemon
 //!
-//!  QEMU ─▶ head ─┬─▶ replica on this node
+//!  QEMU ─▶ head ─┬─▶ replica on this node                       the head moves it into its own process
 //!                └══▶ gate ─▶ replica on another node          TLS, between members only
 //! ```
 //!
@@ -17,7 +17,7 @@
 //! # Failure paths
 //! - A replica's process exits: the head waits and asks the city to continue without it; the process restarts within a second.
 //! - The gate exits: it restarts equally fast; heads reconnect and resend the writes that replicas may have lost.
-//! - A head exits: its guest is paused. The city grants a new head, and the guest resumes.
+//! - A head exits, and the replica in its process with it: its guest is paused. The city grants a new head, and the guest resumes.
 //! - Any of these processes hangs: it is killed after about six seconds without an answer, and then replaced as above.
 //! - A replica's file was deleted, truncated or restored: it is not used, and is resynced in full from a verified one.
 //! - A block does not match its checksum: it is read from another replica, and repaired from there.
@@ -44,20 +44,40 @@ pub use native::Native;
 pub use nbd::{checksums::Checksums, map::Allocation};
 pub use paths::Paths;
 
+/// The allocator returns freed memory only while it is being used, so an idle volume would keep its buffers.
+async fn return_memory() {
+    const INTERVAL: std::time::Duration = std::time::Duration::from_secs(10);
+    loop {
+        tokio::time::sleep(INTERVAL).await;
+        #[allow(unsafe_code, reason = "the allocator has no safe call for this")]
+        // SAFETY: the function has no preconditions.
+        unsafe {
+            libmimalloc_sys::mi_collect(true);
+        }
+    }
+}
+
 /// The program as a head, the gate or a replica's process, if its command line says so; none: it is something else. `others` makes what else is
 /// reached through the gate.
 pub fn run(
     arguments: &[String],
     others: impl FnOnce(&Paths) -> Box<dyn gate::Others>,
 ) -> Option<std::io::Result<()>> {
-    let runtime = || tokio::runtime::Builder::new_current_thread().enable_all().build();
+    let runtime = || {
+        let built = tokio::runtime::Builder::new_current_thread().enable_all().build();
+        built.inspect(|runtime| drop(runtime.spawn(return_memory())))
+    };
     match arguments {
         [word, config] if word == driver::HEAD => {
             let run = || runtime()?.block_on(head::run(serde_json::from_str(config)?));
             Some(run())
         }
         [word, config] if word == driver::STORE => {
-            Some(native::block_on(async { daemon::run(serde_json::from_str(config)?).await }))
+            let run = || {
+                let (runtime, config) = (runtime()?, serde_json::from_str(config)?);
+                runtime.block_on(async { tokio::task::LocalSet::new().run_until(daemon::run(config)).await })
+            };
+            Some(run())
         }
         [word, run, data, identity, address] if word == driver::GATE => {
             let run = || {

@@ -10,6 +10,8 @@
 //! DATA/../disks                  added disks, each with replica files: see `disks`
 //! RUN/VOLUME/copy.nbd, .ctl      the sockets of the replica's process; .qmp in place of .ctl for qcow2
 //! RUN/VOLUME/copy.json           the damage that the process has found, and the checks that it has done
+//! RUN/VOLUME/copy.journal        blocks of the image that were overwritten since the last flush
+//! RUN/VOLUME/switching           the replica is changing its file or its process, and its head should wait for it
 //! RUN/VOLUME/serves              the head that may write now
 //! RUN/VOLUME/opened, defect      what the check of the replica's file found
 //! RUN/VOLUME/acceptance          the last `scpctl volume accept`, and whether a head has used it
@@ -67,6 +69,20 @@ impl Paths {
 
     pub fn copy_status(&self, volume: ResourceId) -> PathBuf {
         self.running(volume).join("copy.json")
+    }
+
+    /// It names the head's process while the replica is inside that.
+    pub fn copy_pid(&self, volume: ResourceId) -> PathBuf {
+        self.running(volume).join("copy.pid")
+    }
+
+    pub fn head_pid(&self, volume: ResourceId) -> PathBuf {
+        self.running(volume).join("head.pid")
+    }
+
+    /// It exists from the start of a planned interruption until the head has connected again.
+    pub fn switching(&self, volume: ResourceId) -> PathBuf {
+        self.running(volume).join("switching")
     }
 
     pub fn guest_socket(&self, volume: ResourceId) -> PathBuf {

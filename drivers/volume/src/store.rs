@@ -74,7 +74,8 @@ impl ReplicaStore for Copies {
                 "the copy is not served to this head",
             ));
         }
-        copy::serve(&self.paths, volume, Some(head)).await
+        copy::serve(&self.paths, volume, Some(head)).await?;
+        crate::stamp::found(std::fs::remove_file(self.paths.switching(volume))).map(drop)
     }
 
     async fn freeze(&self, volume: ResourceId) -> io::Result<()> {

@@ -50,10 +50,20 @@ impl Part {
     }
 }
 
+/// Whether a head has moved its local replica into its process.
+fn has_replica(pid: u32) -> bool {
+    let mut files = fs::read_dir(format!("/proc/{pid}/fd")).into_iter().flatten().flatten();
+    files.any(|file| fs::read_link(file.path()).is_ok_and(|path| path.ends_with("disk.raw")))
+}
+
 impl Server {
     /// Its processes of that kind.
     pub fn pids_of(&self, part: Part) -> Result<Vec<u32>> {
-        Ok(self.pids()?.into_iter().filter(|pid| Part::of(*pid) == Some(part)).collect())
+        let is_part = |pid: &u32| match Part::of(*pid) {
+            Some(Part::Head) if part == Part::Copy => has_replica(*pid),
+            found => found == Some(part),
+        };
+        Ok(self.pids()?.into_iter().filter(is_part).collect())
     }
 
     /// Sends them a signal, and says how many there were.

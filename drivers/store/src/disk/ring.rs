@@ -5,7 +5,8 @@ use std::{
     collections::{BTreeMap, VecDeque},
     fs::File,
     io,
-    os::fd::{AsRawFd, RawFd},
+    mem::ManuallyDrop,
+    os::fd::{AsRawFd, BorrowedFd, OwnedFd},
     rc::Rc,
     sync::Arc,
     time::Duration,
@@ -40,9 +41,9 @@ pub(super) struct Ring {
 }
 
 struct Driver {
-    /// Before `uring`, so that it is dropped while the descriptor is open.
-    readiness: AsyncFd<RawFd>,
-    uring: IoUring,
+    readiness: AsyncFd<OwnedFd>,
+    /// Taken only by `drop`.
+    uring: Option<IoUring>,
     in_flight: BTreeMap<u64, Job>,
     last: u64,
 }
@@ -54,12 +55,15 @@ impl Ring {
         if !uring.params().is_feature_rw_cur_pos() {
             return Err(io::ErrorKind::Unsupported.into());
         }
-        // SAFETY: the descriptor stays open for longer: `readiness` is dropped before `uring`, here and in `Driver`.
+        // SAFETY: `uring` keeps its descriptor open during this statement.
+        #[allow(unsafe_code, reason = "the ring offers only a raw descriptor")]
+        let descriptor = unsafe { BorrowedFd::borrow_raw(uring.as_raw_fd()) }.try_clone_to_owned()?;
+        // SAFETY: `readiness` owns the descriptor, so it stays open and the same.
         #[allow(unsafe_code, reason = "Tokio cannot know how long a descriptor stays open")]
-        let readiness = unsafe { AsyncFd::register_with_interest(uring.as_raw_fd(), Interest::READABLE) }?;
+        let readiness = unsafe { AsyncFd::register_with_interest(descriptor, Interest::READABLE) }?;
         let ring = Rc::new(Self::default());
         tokio::task::spawn_local(
-            Driver { readiness, uring, in_flight: BTreeMap::new(), last: 0 }.run(ring.clone()),
+            Driver { readiness, uring: Some(uring), in_flight: BTreeMap::new(), last: 0 }.run(ring.clone()),
         );
         Ok(ring)
     }
@@ -74,17 +78,21 @@ impl Ring {
 }
 
 impl Driver {
+    fn uring(&mut self) -> &mut IoUring {
+        self.uring.as_mut().expect("the driver has not been dropped")
+    }
+
     async fn run(mut self, ring: Rc<Ring>) {
         loop {
             self.push(&ring);
-            if !self.uring.submission().is_empty() {
+            if !self.uring().submission().is_empty() {
                 // What was not submitted stays in the queue.
-                let _ = self.uring.submit();
+                let _ = self.uring().submit();
             }
             if self.complete() > 0 {
                 continue;
             }
-            let has_unsubmitted = !self.uring.submission().is_empty();
+            let has_unsubmitted = !self.uring().submission().is_empty();
             tokio::select! {
                 () = ring.queued.notified() => {}
                 Ok(mut ready) = self.readiness.readable() => ready.clear_ready(),
@@ -99,16 +107,16 @@ impl Driver {
             self.last += 1;
             let entry = entry(self.in_flight.entry(self.last).or_insert(job)).user_data(self.last);
             // SAFETY: the entry points to the job's buffer, which is on the heap, and to its file. The job stays in `in_flight`,
-            // unused, until its completion has arrived; `drop` leaks the jobs that have not completed.
+            // unused, until its completion has arrived, also after `drop`.
             #[allow(unsafe_code, reason = "the kernel uses the buffer after the call has returned")]
-            let pushed = unsafe { self.uring.submission().push(&entry) };
+            let pushed = unsafe { self.uring().submission().push(&entry) };
             pushed.expect("the queue has room for all operations in flight");
         }
     }
 
     fn complete(&mut self) -> usize {
         let mut count = 0;
-        for completion in self.uring.completion() {
+        for completion in self.uring.iter_mut().flat_map(IoUring::completion) {
             let job = self.in_flight.remove(&completion.user_data()).expect("each job completes once");
             let code = completion.result();
             let result = usize::try_from(code).map_err(|_| io::Error::from_raw_os_error(-code));
@@ -120,8 +128,18 @@ impl Driver {
 }
 
 impl Drop for Driver {
+    /// A thread waits for the operations in flight. Their files stay open, and so locked, until they have completed.
     fn drop(&mut self) {
-        std::mem::forget(std::mem::take(&mut self.in_flight));
+        let Some(mut uring) = self.uring.take().filter(|_| !self.in_flight.is_empty()) else { return };
+        // Leaked if no thread can be started.
+        let mut in_flight = ManuallyDrop::new(std::mem::take(&mut self.in_flight));
+        let _ = std::thread::Builder::new().spawn(move || {
+            while !in_flight.is_empty() {
+                // It is repeated after a signal, and while the kernel lacks memory.
+                let _ = uring.submit_and_wait(1);
+                uring.completion().for_each(|completion| drop(in_flight.remove(&completion.user_data())));
+            }
+        });
     }
 }
 

@@ -138,10 +138,26 @@ impl Store {
         let writer = self.writer(&region).await?;
         let written = self.write_at(self.position(blocks.start), data).await;
         match written {
-            Ok(()) => writer.set(blocks.start, &entries),
+            Ok(()) => self.commit(&writer, &region, &blocks, &entries).await?,
             Err(_) => self.after_failed_write(&writer, &region, blocks).await,
         }
         written
+    }
+
+    /// Sets the entries of blocks that have been written, so that they survive the process.
+    async fn commit(
+        &self,
+        writer: &Writer<'_>,
+        region: &Region,
+        blocks: &Range<u64>,
+        entries: &[Entry],
+    ) -> io::Result<()> {
+        let covers_image = self.is_in_image(blocks.start) && region.get(blocks).contains(&Entry::UNWRITTEN);
+        writer.set(blocks.start, entries);
+        match self.journal.as_ref().filter(|_| covers_image).map(|journal| journal.record(blocks)) {
+            Some(Err(_)) => self.flush().await,
+            Some(Ok(())) | None => Ok(()),
+        }
     }
 
     /// The entry of a block that is stored as these bytes.
@@ -195,7 +211,7 @@ impl Store {
             punched => punched.map(drop),
         };
         match punched {
-            Ok(()) => writer.set(blocks.start, &entries),
+            Ok(()) => self.commit(&writer, &region, &blocks, &entries).await?,
             Err(_) => self.after_failed_write(&writer, &region, blocks).await,
         }
         punched

@@ -12,6 +12,7 @@
 
 mod compare;
 mod data;
+mod journal;
 mod regions;
 mod scrub;
 
@@ -26,7 +27,7 @@ use std::{
 use tokio::sync::Mutex;
 
 pub use self::compare::{Extent, Source};
-use self::regions::Region;
+use self::{journal::Journal, regions::Region};
 use crate::{
     Buffer, Cipher, damage,
     disk::{Disk, Operation},
@@ -53,6 +54,7 @@ pub struct Store {
     wanted: RefCell<BTreeSet<u64>>,
     /// Pages of entries that the next flush must write, by region and page.
     urgent: RefCell<BTreeSet<(u64, usize)>>,
+    journal: Option<Journal>,
     /// How many blocks of a region are known to be damaged.
     damaged: RefCell<BTreeMap<u64, u64>>,
     repaired_blocks: Cell<u64>,
@@ -117,6 +119,7 @@ impl Store {
             unrecovered: RefCell::new(dirty),
             wanted: RefCell::default(),
             urgent: RefCell::default(),
+            journal: None,
             damaged: RefCell::default(),
             repaired_blocks: Cell::new(header.repaired_blocks),
             block_locks: Locks::default(),
@@ -155,6 +158,7 @@ impl Store {
     }
 
     fn fail(&self, why: String) -> io::Error {
+        self.journal.iter().for_each(Journal::discard);
         io::Error::other(self.failure.borrow_mut().get_or_insert(why).clone())
     }
 
@@ -195,6 +199,9 @@ impl Store {
             self.sync().await?;
         }
         self.flushed.set(changes);
+        if self.urgent.borrow().is_empty() {
+            self.journal.iter().for_each(Journal::clear);
+        }
         Ok(())
     }
 

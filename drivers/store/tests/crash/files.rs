@@ -8,7 +8,7 @@ use scp_store::{
     disk::{Engine, FileDisk},
 };
 
-use crate::{BLOCK, ENCRYPTED, filled, sectors};
+use crate::{BLOCK, ENCRYPTED, IMAGE, filled, sectors};
 
 const MIB: u64 = 1 << 20;
 
@@ -54,6 +54,29 @@ async fn the_thread_pool_serves_a_file() {
 async fn io_uring_serves_a_file() {
     let test = async { exercise(Engine::io_uring().expect("the kernel allows io_uring")).await };
     tokio::task::LocalSet::new().run_until(test).await;
+}
+
+#[test]
+fn the_journal_keeps_unflushed_writes_over_the_image_when_only_the_process_crashes() {
+    crate::run(async {
+        let journal = tempfile::tempfile().unwrap();
+        let (disk, mut store) = ENCRYPTED.create(1).await;
+        store.use_journal(journal.try_clone().unwrap()).await.unwrap();
+        store.write(0, filled(1, BLOCK)).await.unwrap();
+        store.flush().await.unwrap();
+        store.write(BLOCK, filled(2, BLOCK)).await.unwrap();
+        store.zero(9 * BLOCK..10 * BLOCK).await.unwrap();
+        let found = async |store: Store| {
+            let sectors = sectors(&store.read(0, 10 * BLOCK as usize).await.unwrap());
+            [0, 1, 2, 9].map(|block| sectors[block * 8])
+        };
+        let mut store = ENCRYPTED.open(disk.clone()).await.unwrap();
+        assert_eq!(found(ENCRYPTED.open(disk.clone()).await.unwrap()).await, [1, IMAGE, IMAGE, IMAGE]);
+        store.use_journal(journal).await.unwrap();
+        assert_eq!(found(store).await, [1, 2, IMAGE, 0]);
+        let after_power_cut = ENCRYPTED.open(disk.after_power_cut(1)).await.unwrap();
+        assert_eq!(found(after_power_cut).await, [1, 2, IMAGE, 0]);
+    });
 }
 
 /// Only a new format may change these numbers.

@@ -166,8 +166,7 @@ impl Core {
                 self.actions.push(Action::Disconnect { node: *node });
             }
         }
-        if self.is_ready && self.marking.is_due && !self.requests.values().any(|it| it.origin == Origin::Own)
-        {
+        if self.is_ready && self.marking.is_due && !self.has_own_flush() {
             self.ask(Command::Flush, Origin::Own);
         }
     }

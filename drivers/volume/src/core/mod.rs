@@ -199,7 +199,7 @@ pub struct Core {
     /// Of writes that are not flushed yet.
     unflushed_bytes: u64,
     /// Flushes in progress.
-    flushes: usize,
+    flushes: BTreeSet<Ticket>,
     copies: BTreeMap<Ticket, Copy>,
     /// Parts of writes that a replica gets again, and of which write each is.
     replays: BTreeMap<Ticket, (Ticket, Command)>,
@@ -221,7 +221,7 @@ impl Core {
             moment: 0,
             next: 1,
             unflushed_bytes: 0,
-            flushes: 0,
+            flushes: BTreeSet::new(),
             copies: BTreeMap::new(),
             replays: BTreeMap::new(),
             marking: Marking::default(),

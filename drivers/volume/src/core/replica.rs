@@ -181,7 +181,7 @@ impl Core {
             self.actions.push(Action::Send { node, ticket, of, command });
         }
         let is_ready = replica.is_connected && replica.owed.is_empty() && Self::is_needed(replica);
-        if !is_ready || self.flushes == 0 {
+        if !is_ready || self.flushes.is_empty() {
             return;
         }
         // While it was stale, writes were answered without it. A flush may overtake those that it is still busy with.
@@ -189,9 +189,9 @@ impl Core {
         if replica.role == Role::Sealing && self.requests.values().any(is_late) {
             return;
         }
-        for (ticket, request) in &self.requests {
-            let is_due =
-                request.command == Command::Flush && request.is_for(node) && !request.done_by.contains(&node);
+        for ticket in &self.flushes {
+            let request = &self.requests[ticket];
+            let is_due = request.is_for(node) && !request.done_by.contains(&node);
             if is_due && !replica.sent.contains(ticket) {
                 replica.sent.push(*ticket);
                 self.actions.push(Action::Send {

@@ -157,14 +157,18 @@ impl Core {
             Command::Flush => {
                 self.moment += 1;
                 request.moment = self.moment;
-                self.flushes += 1;
+                self.flushes.insert(ticket);
                 self.pump_all();
             }
         }
         let has_too_much = self.unflushed_bytes > UNFLUSHED_BYTES_MAX;
-        if has_too_much && !self.requests.values().any(|request| request.origin == Origin::Own) {
+        if has_too_much && !self.has_own_flush() {
             self.ask(Command::Flush, Origin::Own);
         }
+    }
+
+    pub(super) fn has_own_flush(&self) -> bool {
+        self.flushes.iter().any(|ticket| self.requests[ticket].origin == Origin::Own)
     }
 
     fn pump_all(&mut self) {
@@ -318,7 +322,7 @@ impl Core {
         let Some(request) = self.requests.remove(&ticket) else { return };
         match request.command {
             Command::Write(range) => self.unflushed_bytes -= range.bytes(),
-            Command::Flush => self.flushes -= 1,
+            Command::Flush => drop(self.flushes.remove(&ticket)),
             Command::Read(_) | Command::Zero(_) => {}
         }
         self.busy.retain(|(busy, _)| *busy != ticket);

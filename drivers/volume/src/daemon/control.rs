@@ -18,7 +18,7 @@ use tokio::{
     task::spawn_local,
 };
 
-use super::Daemon;
+use super::{Daemon, Opening};
 
 /// A request takes milliseconds, unless the disk hangs.
 const ANSWERED_WITHIN: Duration = Duration::from_secs(20);
@@ -46,15 +46,19 @@ pub(crate) enum Request {
     StopTracking,
     /// Stores all checksums, before the process is ended.
     Clean,
+    /// From the head that is served, under the replica's lock. The daemon answers with its [`Opening`], and ends.
+    HandOver(Epoch),
+    /// In place of SIGKILL, for a daemon inside a head.
+    End,
 }
 
-pub(crate) async fn send(socket: &Path, request: &Request) -> io::Result<()> {
+pub(crate) async fn send(socket: &Path, request: &Request) -> io::Result<Option<Opening>> {
     let exchange = async {
         let mut stream = UnixStream::connect(socket).await?;
         stream.write_all(format!("{}\n", serde_json::to_string(request)?).as_bytes()).await?;
         let line = BufReader::new(stream).lines().next_line().await?;
         let line = line.ok_or_else(|| io::Error::other("the replica's process has ended"))?;
-        serde_json::from_str::<Result<(), String>>(&line)?.map_err(io::Error::other)
+        serde_json::from_str::<Result<Option<Opening>, String>>(&line)?.map_err(io::Error::other)
     };
     let answered = tokio::time::timeout(ANSWERED_WITHIN, exchange).await;
     answered.map_err(|_| io::Error::other("the replica's process does not answer"))?
@@ -66,18 +70,20 @@ async fn receive(stream: &mut UnixStream) -> io::Result<Request> {
     serde_json::from_str(&line).map_err(|_| io::Error::other("the request is unknown"))
 }
 
-pub(super) async fn respond<T>(stream: &mut UnixStream, result: &io::Result<T>) -> io::Result<()> {
-    let result = result.as_ref().map(drop).map_err(ToString::to_string);
+pub(super) async fn respond(
+    stream: &mut UnixStream,
+    result: Result<Option<&Opening>, &io::Error>,
+) -> io::Result<()> {
+    let result = result.map_err(ToString::to_string);
     stream.write_all(format!("{}\n", serde_json::to_string(&result)?).as_bytes()).await
 }
 
 /// Waits for the request that opens the file. Returns the key, and the connection for the answer.
-pub(super) async fn accept_open(listener: &UnixListener) -> io::Result<(Option<[u8; 64]>, UnixStream)> {
+pub(super) async fn accept_open(listener: &UnixListener) -> io::Result<(Option<Vec<u8>>, UnixStream)> {
     loop {
         let (mut stream, _) = listener.accept().await?;
         if let Ok(Request::Open { key }) = receive(&mut stream).await {
-            let key = key.map(<[u8; 64]>::try_from).transpose();
-            return Ok((key.map_err(|_| io::Error::other("the key does not have 64 bytes"))?, stream));
+            return Ok((key, stream));
         }
     }
 }
@@ -89,20 +95,25 @@ pub(super) async fn serve(listener: UnixListener, daemon: Rc<Daemon>) {
         spawn_local(async move {
             let result = async { daemon.execute(receive(&mut stream).await?).await }.await;
             // The client may have given up.
-            let _ = respond(&mut stream, &result).await;
+            let _ = respond(&mut stream, result.as_ref().map(Option::as_ref)).await;
+            if daemon.is_ending.get() {
+                daemon.ended.notify_one();
+            }
         });
     }
 }
 
 impl Daemon {
-    async fn execute(&self, request: Request) -> io::Result<()> {
+    async fn execute(&self, request: Request) -> io::Result<Option<Opening>> {
         match request {
             Request::Open { .. } => return Err(io::Error::other("the replica is open already")),
             Request::Serve(head) => self.serve(head).await?,
             Request::Grow { size_bytes } => self.store().grow(size_bytes).await?,
             Request::Freeze { scratch } => {
-                let file =
-                    fs::File::options().read(true).write(true).create_new(true).mode(0o600).open(scratch)?;
+                // On another thread: a disk that hangs must not stop the head.
+                let create =
+                    || fs::File::options().read(true).write(true).create_new(true).mode(0o600).open(scratch);
+                let file = tokio::task::spawn_blocking(create).await.map_err(io::Error::other)??;
                 self.replica.freeze(Rc::new(Scratch(FileDisk::new(file, &self.engine)?))).await?;
             }
             Request::Thaw => self.replica.thaw(),
@@ -120,7 +131,9 @@ impl Daemon {
             Request::NextRound => self.replica.next_round(),
             Request::StopTracking => self.replica.stop_tracking(),
             Request::Clean => self.store().clean().await?,
+            Request::HandOver(head) => return self.hand_over(head).await.map(Some),
+            Request::End => self.is_ending.set(true),
         }
-        Ok(())
+        Ok(None)
     }
 }

@@ -1,27 +1,32 @@
-//! The process of one replica in the platform's own format (`scpd volume-store`). It serves an [`scp_store::Replica`].
+//! Serves one replica in the platform's own format: as a process (`scpd volume-store`), or inside the volume's head.
 //!
 //! ```text
 //!  head, gate ──NBD──▶ serve.rs ───┐
+//!  the own head ─────▶ direct.rs ──┤
 //!  scpd, gate ──JSON─▶ control.rs ─┼─▶ the store ─▶ io_uring, or threads
 //!                      upkeep.rs ──┘   recovery, cleaning, scrubbing; writes RUN/VOLUME/copy.json
 //! ```
-//! The first control request opens the file, and carries the key. The process exits when the store has failed or another
+//! The first control request opens the file, and carries the key. The daemon ends when the store has failed or another
 //! program has replaced the file's contents; `scpd` then checks the file and starts a new process.
 
 pub(crate) mod control;
+pub(crate) mod direct;
 mod serve;
 mod upkeep;
 
 use std::{
     cell::{Cell, RefCell},
     fs, io,
-    os::unix::fs::PermissionsExt,
+    os::unix::fs::{OpenOptionsExt, PermissionsExt},
     path::{Path, PathBuf},
     rc::Rc,
     time::Duration,
 };
 
-use rustix::fs::{FlockOperation, flock};
+use rustix::{
+    fs::{FlockOperation, flock},
+    io::Errno,
+};
 use scp_model::{Epoch, fact::ReplicaFile};
 use scp_store::{
     Cipher, Replica, Store,
@@ -36,9 +41,11 @@ use tokio::{
 
 /// `scpd` may end between starting the process and sending the key.
 const OPENED_WITHIN: Duration = Duration::from_secs(20);
+/// How often the lock on the file is tried.
+const LOCK_INTERVAL: Duration = Duration::from_millis(1);
 
 /// What the process is started with.
-#[derive(Debug, Serialize, Deserialize)]
+#[derive(Debug, Clone, Serialize, Deserialize)]
 pub(crate) struct Config {
     pub(crate) file: PathBuf,
     /// A raw file.
@@ -46,14 +53,24 @@ pub(crate) struct Config {
     pub(crate) socket: PathBuf,
     pub(crate) control: PathBuf,
     pub(crate) status: PathBuf,
+    pub(crate) journal: PathBuf,
     /// Shared by all replicas of the node, so that only one is scrubbed at a time.
     pub(crate) scrub_lock: PathBuf,
     /// The files may have been copied while they were in use. A resync then does not rely on their checksums.
     pub(crate) is_modified: bool,
 }
 
+/// All that is needed to open the replica. Not `Debug`, because of the key.
+#[derive(Clone, Serialize, Deserialize)]
+pub(crate) struct Opening {
+    config: Config,
+    key: Option<Vec<u8>>,
+}
+
 struct Daemon {
     config: Config,
+    /// For a head that takes the replica over.
+    key: Option<Vec<u8>>,
     replica: Replica,
     engine: Engine,
     /// For `fstat`.
@@ -67,14 +84,20 @@ struct Daemon {
     in_flight: watch::Sender<usize>,
     check_requested: Notify,
     published: Cell<Option<ReplicaFile>>,
-    /// Why the process must exit.
+    /// Why the daemon must end.
     failure: RefCell<Option<String>>,
+    /// A request has ended the daemon. `ended` is notified once that request is answered.
+    is_ending: Cell<bool>,
+    ended: Notify,
 }
 
 fn listen(socket: &Path) -> io::Result<UnixListener> {
-    let listener = UnixListener::bind(socket)?;
-    fs::set_permissions(socket, fs::Permissions::from_mode(0o600))?;
-    Ok(listener)
+    // The socket of a previous daemon is replaced atomically: its existence shows the replica's format.
+    let new = socket.with_extension("tmp");
+    crate::stamp::found(fs::remove_file(&new))?;
+    let listener = UnixListener::bind(&new)?;
+    fs::set_permissions(&new, fs::Permissions::from_mode(0o600))?;
+    fs::rename(new, socket).map(|()| listener)
 }
 
 /// Needs a `LocalSet`.
@@ -83,35 +106,87 @@ pub(crate) async fn run(config: Config) -> io::Result<()> {
     let control = listen(&config.control)?;
     let first = tokio::time::timeout(OPENED_WITHIN, control::accept_open(&control)).await;
     let (key, mut opener) = first.map_err(|_| io::Error::other("nobody has opened the replica"))??;
-    let opened = Daemon::open(config, key.map(|key| Rc::new(Cipher::new(&key)))).await;
-    let started = opened.and_then(|daemon| {
-        daemon.publish()?;
-        Ok((listen(&daemon.config.socket)?, Rc::new(daemon)))
-    });
-    control::respond(&mut opener, &started).await?;
-    let (clients, daemon) = started?;
-    spawn_local(control::serve(control, daemon.clone()));
-    spawn_local(serve::accept(clients, daemon.clone()));
-    spawn_local(upkeep::scrub(daemon.clone()));
-    upkeep::run(&daemon).await
+    let started = Daemon::start(Opening { config, key }).await;
+    control::respond(&mut opener, started.as_ref().map(|_| None)).await?;
+    started?.run(control).await
+}
+
+/// A replica inside its head's process. It ends when its `LocalSet` is dropped.
+pub(crate) struct Hosted {
+    daemon: Rc<Daemon>,
+    control: UnixListener,
+}
+
+impl Hosted {
+    /// Opens the replica that another daemon has handed over, and serves it to the same head.
+    pub(crate) async fn start(opening: Opening, head: Epoch) -> io::Result<(Self, direct::Connector)> {
+        let daemon = Daemon::start(opening).await?;
+        daemon.serve(Some(head)).await?;
+        let (control, connector) = (listen(&daemon.config.control)?, direct::listen(daemon.clone()));
+        Ok((Self { daemon, control }, connector))
+    }
+
+    pub(crate) async fn run(self) -> io::Result<()> {
+        self.daemon.run(self.control).await
+    }
+}
+
+/// Writes that the previous daemon has submitted can outlive it. They keep its lock until they have completed.
+async fn lock(file: &fs::File) -> io::Result<()> {
+    let locked = async {
+        loop {
+            match flock(file, FlockOperation::NonBlockingLockExclusive) {
+                Err(Errno::WOULDBLOCK) => tokio::time::sleep(LOCK_INTERVAL).await,
+                result => return result.map_err(io::Error::from),
+            }
+        }
+    };
+    let locked = tokio::time::timeout(OPENED_WITHIN, locked).await;
+    locked.map_err(|_| io::Error::other("the previous process is still writing to the file"))?
 }
 
 impl Daemon {
-    async fn open(config: Config, cipher: Option<Rc<Cipher>>) -> io::Result<Self> {
+    async fn start(opening: Opening) -> io::Result<Rc<Self>> {
+        let daemon = Rc::new(Self::open(opening).await?);
+        daemon.publish()?;
+        spawn_local(serve::accept(listen(&daemon.config.socket)?, daemon.clone()));
+        Ok(daemon)
+    }
+
+    async fn run(self: Rc<Self>, control: UnixListener) -> io::Result<()> {
+        spawn_local(control::serve(control, self.clone()));
+        spawn_local(upkeep::scrub(self.clone()));
+        tokio::select! {
+            failed = upkeep::run(&self) => failed,
+            () = self.ended.notified() => Ok(()),
+        }
+    }
+
+    async fn open(Opening { config, key }: Opening) -> io::Result<Self> {
+        let bytes = key.as_deref().map(<&[u8; 64]>::try_from).transpose();
+        let bytes = bytes.map_err(|_| io::Error::other("the key does not have 64 bytes"))?;
+        let cipher = bytes.map(|bytes| Rc::new(Cipher::new(bytes)));
         let engine = Engine::io_uring().unwrap_or_else(|error| {
             tracing::info!(%error, "io_uring is not available; threads are used instead");
             Engine::threads()
         });
         let file = fs::File::options().read(true).write(true).open(&config.file)?;
-        // Writes that the previous process has submitted can outlive it. They keep its lock until they have completed.
-        flock(&file, FlockOperation::LockExclusive)?;
+        lock(&file).await?;
         let image = match &config.image {
             Some(image) => Some(Rc::new(FileDisk::new(fs::File::open(image)?, &engine)?) as Rc<dyn Disk>),
             None => None,
         };
-        let store = Store::open(Rc::new(FileDisk::new(file.try_clone()?, &engine)?), image, cipher).await?;
+        let has_image = image.is_some();
+        let mut store =
+            Store::open(Rc::new(FileDisk::new(file.try_clone()?, &engine)?), image, cipher).await?;
+        if has_image {
+            let mut options = fs::File::options();
+            options.read(true).write(true).create(true).truncate(false).mode(0o600);
+            store.use_journal(options.open(&config.journal)?).await?;
+        }
         Ok(Self {
             config,
+            key,
             replica: Replica::new(store),
             engine,
             file,
@@ -122,6 +197,8 @@ impl Daemon {
             check_requested: Notify::new(),
             published: Cell::new(None),
             failure: RefCell::new(None),
+            is_ending: Cell::new(false),
+            ended: Notify::new(),
         })
     }
 
@@ -146,5 +223,19 @@ impl Daemon {
         }
         self.head.set(head);
         Ok(())
+    }
+
+    /// Cuts the head off and stores everything, so that the head can open the file itself.
+    async fn hand_over(&self, head: Epoch) -> io::Result<Opening> {
+        if self.head.get() != Some(head) || self.replica.snapshot().is_some() || self.replica.is_tracking() {
+            return Err(io::Error::other("the replica serves another head, a snapshot or a conversion"));
+        }
+        self.serve(None).await?;
+        let stored = async { self.store().clean().await.and(self.store().checkpoint().await) };
+        if let Err(error) = stored.await {
+            return self.serve(Some(head)).await.and(Err(error));
+        }
+        self.is_ending.set(true);
+        Ok(Opening { config: self.config.clone(), key: self.key.clone() })
     }
 }

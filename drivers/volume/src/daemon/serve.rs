@@ -32,7 +32,7 @@ const STATUS_BYTES_MAX: u64 = 1 << 30;
 /// The flag of a request for the status of one extent only.
 const ONE_EXTENT: u8 = 1 << 3;
 
-enum Export {
+pub(super) enum Export {
     /// With the number of cuts when it was chosen.
     Head(u64),
     Snapshot(Rc<Snapshot>),
@@ -47,9 +47,9 @@ struct Answer {
     _permit: OwnedSemaphorePermit,
 }
 
-struct Connection {
-    daemon: Rc<Daemon>,
-    session: Session<Export>,
+pub(super) struct Connection {
+    pub(super) daemon: Rc<Daemon>,
+    pub(super) session: Session<Export>,
 }
 
 pub(super) async fn next_client(listener: &UnixListener) -> UnixStream {
@@ -71,7 +71,7 @@ pub(super) async fn accept(listener: UnixListener, daemon: Rc<Daemon>) {
 }
 
 impl Daemon {
-    fn offer(&self, name: &str) -> Option<Offer<Export>> {
+    pub(super) fn offer(&self, name: &str) -> Option<Offer<Export>> {
         let size = self.store().header().size_bytes;
         if name == frozen::EXPORT {
             let snapshot = self.replica.snapshot()?;
@@ -95,15 +95,13 @@ async fn serve(mut stream: UnixStream, daemon: Rc<Daemon>) -> io::Result<()> {
         return Ok(());
     };
     crate::nbd::enlarge_buffer(&stream);
-    let (mut cuts, connection) = (daemon.cuts.subscribe(), Rc::new(Connection { daemon, session }));
-    let is_cut =
-        |cuts: &u64| matches!(connection.session.offer.export, Export::Head(before) if before != *cuts);
+    let connection = Rc::new(Connection { daemon, session });
     let ((from, to), (sender, answers)) = (stream.split(), mpsc::unbounded_channel());
     let transfer =
         async { tokio::try_join!(read_requests(from, &connection, sender), write_answers(to, answers)) };
     tokio::select! {
         biased;
-        _ = cuts.wait_for(is_cut) => Ok(()),
+        () = connection.until_cut() => Ok(()),
         ended = transfer => ended.map(drop),
     }
 }
@@ -129,24 +127,15 @@ async fn read_requests(
             _ => Buffer::default(),
         };
         from.read_exact(&mut payload).await?;
-        // No await between this check and the count: a cut waits for every request that has passed it.
-        let weight = match connection.session.offer.export {
-            Export::Head(before) if before != *connection.daemon.cuts.borrow() => return Ok(()),
-            Export::Head(_) => usize::from(!request.kind.is_query()),
-            Export::Snapshot(_) | Export::Conversion => 0,
-        };
-        connection.daemon.in_flight.send_modify(|count| *count += weight);
-        let (connection, answers) = (connection.clone(), answers.clone());
-        spawn_local(async move {
-            let mut result = connection.execute(request, payload).await;
-            connection.daemon.in_flight.send_modify(|count| *count -= weight);
+        let answers = answers.clone();
+        connection.start(request, payload, move |connection, mut result| {
             if request.kind == Kind::BlockStatus && header[5] & ONE_EXTENT != 0 {
                 result = result.map(|status| Buffer::from(&status[..12]));
             }
             let (header, body) = connection.encode(request, result);
             // The client may be gone.
             drop(answers.send(Answer { header, body, _permit: permit }));
-        });
+        })?;
     }
 }
 
@@ -172,6 +161,44 @@ fn numbers(numbers: impl IntoIterator<Item = u64>) -> Buffer {
 }
 
 impl Connection {
+    fn is_cut(&self, cuts: u64) -> bool {
+        matches!(self.session.offer.export, Export::Head(before) if before != cuts)
+    }
+
+    pub(super) async fn until_cut(&self) {
+        // The daemon has the sender, so this cannot fail.
+        let _ = self.daemon.cuts.subscribe().wait_for(|cuts| self.is_cut(*cuts)).await;
+    }
+
+    /// Executes a request in a task of its own. Fails if the connection has been cut.
+    pub(super) fn start(
+        self: &Rc<Self>,
+        request: Request,
+        payload: Buffer,
+        answer: impl FnOnce(&Self, io::Result<Buffer>) + 'static,
+    ) -> io::Result<()> {
+        // No await between this check and the count: a cut waits for every request that has passed it.
+        if self.is_cut(*self.daemon.cuts.borrow()) {
+            return Err(io::ErrorKind::ConnectionAborted.into());
+        }
+        let is_counted = matches!(self.session.offer.export, Export::Head(_)) && !request.kind.is_query();
+        let (connection, weight) = (self.clone(), usize::from(is_counted));
+        // Only the return to zero is awaited.
+        self.daemon.in_flight.send_if_modified(|count| {
+            *count += weight;
+            false
+        });
+        spawn_local(async move {
+            let result = connection.execute(request, payload).await;
+            connection.daemon.in_flight.send_if_modified(|count| {
+                *count -= weight;
+                *count == 0
+            });
+            answer(&connection, result);
+        });
+        Ok(())
+    }
+
     async fn execute(&self, request: Request, payload: Buffer) -> io::Result<Buffer> {
         let (Request { kind, from, bytes, .. }, offer) = (request, &self.session.offer);
         let (replica, store) = (&self.daemon.replica, self.daemon.store());
@@ -263,7 +290,7 @@ impl Connection {
     }
 
     /// As `errno.h` has it.
-    fn errno(&self, error: &io::Error) -> Errno {
+    pub(super) fn errno(&self, error: &io::Error) -> Errno {
         match error.kind() {
             _ if is_damage(error) => DAMAGED,
             io::ErrorKind::InvalidInput => 22,

@@ -20,7 +20,7 @@ const CHECK_BYTES_PER_S: f64 = (64 << 20) as f64;
 /// So often a scrub stores its position, or a waiting one tries to start.
 const SCRUB_STEP: Duration = Duration::from_secs(60);
 
-/// Returns when the process must exit.
+/// Returns when the daemon must end.
 pub(super) async fn run(daemon: &Rc<Daemon>) -> io::Result<()> {
     let recovering = daemon.clone();
     // What fails here is tried again by each tick.

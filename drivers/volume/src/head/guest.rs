@@ -65,7 +65,10 @@ pub(super) fn serve(
         chown(socket, Some(user), Some(group))?;
     }
     tokio::spawn(async move {
-        while let Ok((stream, _)) = listener.accept().await {
+        // The process can outlive the head. QEMU must then connect to the next one.
+        while let Some(Ok((stream, _))) =
+            tokio::select! { accepted = listener.accept() => Some(accepted), () = events.closed() => None }
+        {
             let (size, events) = (size.clone(), events.clone());
             tokio::spawn(async move {
                 if let Err(error) = speak(stream, size, events).await {
@@ -95,6 +98,7 @@ async fn speak(
         ended = answer(to, answers) => ended,
         ended = ask(from, size, &events, answers_given) => ended,
         () = grown_and_at_rest(sized, &room) => Ok(()),
+        () = events.closed() => Ok(()),
     }
 }
 

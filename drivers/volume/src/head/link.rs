@@ -18,10 +18,11 @@ use tokio::{
     time::{Instant, timeout},
 };
 
-use super::Event;
+use super::{Event, host::Local};
 use crate::{
     copy,
     core::{Blocks, Command, Errno, Proof, Range, Ticket},
+    daemon::direct::{Direct, Outcome},
     gate, marks,
     nbd::{
         self, Kind, Reply, Request,
@@ -73,11 +74,26 @@ impl Sent {
         };
         Self { ticket, kind, range, bytes, mark }
     }
+
+    /// Records the request as pending.
+    fn begin(self, under_way: &UnderWay) -> io::Result<(Request, Bytes)> {
+        let Self { ticket, kind, range, bytes, mark } = self;
+        let length = u32::try_from(range.bytes()).map_err(io::Error::other)?;
+        let expected = if matches!(kind, Kind::Read | Kind::Checksum) { length as usize } else { 0 };
+        locked(under_way).insert(ticket, Pending { since: Instant::now(), length: expected, mark });
+        under_way.begun.notify_one();
+        Ok((Request { kind, handle: ticket, from: range.from, bytes: length }, bytes))
+    }
+}
+
+enum Data {
+    Socket(Box<dyn Stream>),
+    Direct(Direct),
 }
 
 /// The connections to one replica.
 struct Connection {
-    data: Box<dyn Stream>,
+    data: Data,
     /// To its server, if that is another one.
     ping: Option<Box<dyn Stream>>,
     /// None: its server runs release 0.2.
@@ -105,6 +121,7 @@ pub(super) struct Link {
     pub(super) volume: ResourceId,
     pub(super) epoch: Epoch,
     pub(super) paths: Paths,
+    pub(super) local: Local,
     pub(super) identity: PathBuf,
 }
 
@@ -123,11 +140,13 @@ fn locked(under_way: &UnderWay) -> std::sync::MutexGuard<'_, BTreeMap<Ticket, Pe
 impl Link {
     /// Keeps it up until nobody listens any more.
     pub(super) async fn keep(self, events: mpsc::UnboundedSender<Event>) {
-        let mut told = String::new();
+        let (mut told, mut switched) = (String::new(), None);
         loop {
             let (sender, sent) = mpsc::unbounded_channel();
-            let opened = timeout(CONNECT_WITHIN, self.open()).await;
-            let opened = opened.unwrap_or_else(|_| Err(io::Error::other("it does not answer")));
+            let opened = match switched.take() {
+                Some(connection) => Ok(connection),
+                None => self.open_in_time().await,
+            };
             let why = match opened {
                 Ok(connection) => {
                     let Connection { size, proof, .. } = connection;
@@ -135,11 +154,17 @@ impl Link {
                         return;
                     }
                     tracing::info!(node = %self.node, ?proof, "connected to a copy");
-                    let why = self.speak(connection, sent, &events).await;
+                    let ended = self.speak(connection, sent, &events).await;
+                    if ended.as_ref().is_err_and(|error| error.kind() != io::ErrorKind::TimedOut) {
+                        switched = self.await_switch().await;
+                    }
+                    if switched.is_some() {
+                        continue;
+                    }
                     if events.send(Event::Lost { node: self.node }).is_err() {
                         return;
                     }
-                    why
+                    ended.map_or_else(|error| error.to_string(), |()| "it is not needed any more".into())
                 }
                 Err(error) => error.to_string(),
             };
@@ -154,6 +179,33 @@ impl Link {
         }
     }
 
+    /// Connects again if the replica has announced its absence. Until then it counts as slow, not as lost, so it stays in sync.
+    async fn await_switch(&self) -> Option<Connection> {
+        let is_announced = async {
+            if self.node == self.me {
+                return self.paths.switching(self.volume).metadata().map(drop);
+            }
+            let mut stream = self.secret().await?;
+            stream.write_all(format!("switching {}\n", self.volume).as_bytes()).await?;
+            stream.flush().await?;
+            gate::answer(&mut stream).await
+        };
+        timeout(ALIVE_WITHIN, is_announced).await.ok()?.ok()?;
+        let reopened = async {
+            loop {
+                match self.open_in_time().await {
+                    Ok(connection) => return connection,
+                    Err(_) => tokio::time::sleep(PAUSE).await,
+                }
+            }
+        };
+        timeout(STUCK_AFTER, reopened).await.ok()
+    }
+
+    async fn open_in_time(&self) -> io::Result<Connection> {
+        timeout(CONNECT_WITHIN, self.open()).await.map_err(|_| io::Error::other("it does not answer"))?
+    }
+
     async fn hello(&self, stream: &mut (impl AsyncRead + AsyncWrite + Unpin)) -> io::Result<()> {
         stream.write_all(format!("open {} {}\n", self.volume, self.epoch.0).as_bytes()).await?;
         stream.flush().await?;
@@ -166,25 +218,37 @@ impl Link {
 
     async fn open(&self) -> io::Result<Connection> {
         let export = copy::export_of(self.epoch);
-        let (mut data, ping): (Box<dyn Stream>, _) = if self.node == self.me {
+        let ((data, size), ping) = if self.node == self.me {
             self.hello(&mut self.gateway().await?).await?;
-            let data = UnixStream::connect(self.paths.copy_socket(self.volume)).await?;
-            nbd::enlarge_buffer(&data);
-            (Box::new(data), None)
+            (self.open_local(&export).await?, None)
         } else {
             let mut data = self.gateway().await?;
             self.hello(&mut data).await?;
             let mut ping = self.gateway().await?;
             ping.write_all(b"ping\n").await?;
             ping.flush().await?;
-            (data, Some(ping))
+            let size = client::open(&mut data, &export).await?;
+            ((Data::Socket(data), size), Some(ping))
         };
-        let size = client::open(&mut data, &export).await?;
         // Last: if the storage daemon is replaced before the proof is read, the data connection breaks.
         let mut marks = self.gateway().await?;
         let proof = marks::request_proof(&mut marks, self.volume, self.epoch).await?;
         let marks = proof.is_some().then_some(marks);
         Ok(Connection { data, ping, marks, size, proof: proof.unwrap_or(Proof::UNKNOWN) })
+    }
+
+    /// Returns the replica's size too.
+    async fn open_local(&self, export: &str) -> io::Result<(Data, u64)> {
+        if let Some(connector) = self.local.get()
+            && let Some(direct) = connector.connect(export).await
+        {
+            let size = direct.size;
+            return Ok((Data::Direct(direct), size));
+        }
+        let mut data = UnixStream::connect(self.paths.copy_socket(self.volume)).await?;
+        nbd::enlarge_buffer(&data);
+        let size = client::open(&mut data, export).await?;
+        Ok((Data::Socket(Box::new(data)), size))
     }
 
     async fn allocation(&self) -> io::Result<Allocation> {
@@ -227,49 +291,41 @@ impl Link {
         })
     }
 
-    /// Passes requests and answers until it breaks; says why.
+    /// Passes requests and answers until the connection breaks, or the head has dropped its sender.
     async fn speak(
         &self,
         Connection { data, ping, marks, .. }: Connection,
         sent: mpsc::UnboundedReceiver<Sent>,
         events: &mpsc::UnboundedSender<Event>,
-    ) -> String {
-        let (from, to) = tokio::io::split(data);
+    ) -> io::Result<()> {
         let under_way = UnderWay::default();
         let (flushed, to_mark) = mpsc::unbounded_channel();
-        let ended = tokio::select! {
-            ended = write(to, sent, &under_way) => ended,
-            ended = self.read(from, &under_way, events, flushed) => ended,
-            ended = self.store_marks(marks, &under_way, events, to_mark) => ended,
-            ended = watch(ping, &under_way) => ended,
+        let complete = |(ticket, result): Outcome| {
+            let mark = locked(&under_way).get(&ticket).and_then(|pending| pending.mark);
+            if let Some(mark) = mark.filter(|_| result.is_ok()) {
+                return flushed.send((ticket, mark)).map_err(io::Error::other);
+            }
+            locked(&under_way).remove(&ticket);
+            // A head that has ended has dropped its sender too.
+            drop(events.send(Event::Answered { node: self.node, ticket, result }));
+            Ok(())
         };
-        ended.map_or_else(|error| error.to_string(), |()| "it is not needed any more".into())
-    }
-
-    async fn read(
-        &self,
-        from: impl AsyncRead + Unpin,
-        under_way: &UnderWay,
-        events: &mpsc::UnboundedSender<Event>,
-        flushed: mpsc::UnboundedSender<(Ticket, Mark)>,
-    ) -> io::Result<()> {
-        let mut from = BufReader::with_capacity(BUFFER_BYTES, from);
-        loop {
-            let Reply { error, handle: ticket } = Reply::read(&mut from).await?;
-            let known = locked(under_way).get(&ticket).copied();
-            let Pending { length, mark, .. } =
-                known.ok_or_else(|| io::Error::other("it answers what nobody asked"))?;
-            if let Some(mark) = mark.filter(|_| error == 0) {
-                flushed.send((ticket, mark)).map_err(io::Error::other)?;
-                continue;
+        let transfer = async {
+            match data {
+                Data::Direct(direct) => pass_directly(direct, sent, &under_way, complete).await,
+                Data::Socket(stream) => {
+                    let (from, to) = tokio::io::split(stream);
+                    tokio::select! {
+                        ended = write(to, sent, &under_way) => ended,
+                        ended = read(from, &under_way, complete) => ended,
+                    }
+                }
             }
-            locked(under_way).remove(&ticket);
-            let mut bytes = vec![0; if error == 0 { length } else { 0 }];
-            from.read_exact(&mut bytes).await?;
-            let result = if error == 0 { Ok(Bytes::from(bytes)) } else { Err(error as Errno) };
-            if events.send(Event::Answered { node: self.node, ticket, result }).is_err() {
-                return Ok(());
-            }
+        };
+        tokio::select! {
+            ended = transfer => ended,
+            ended = self.store_marks(marks, &under_way, events, to_mark) => ended,
+            ended = watch(ping, &under_way) => ended.map_err(|error| io::Error::new(io::ErrorKind::TimedOut, error)),
         }
     }
 
@@ -294,6 +350,40 @@ impl Link {
     }
 }
 
+async fn pass_directly(
+    mut direct: Direct,
+    mut sent: mpsc::UnboundedReceiver<Sent>,
+    under_way: &UnderWay,
+    complete: impl Fn(Outcome) -> io::Result<()>,
+) -> io::Result<()> {
+    let closed = || io::Error::other("the replica in this process has closed the connection");
+    loop {
+        tokio::select! {
+            next = sent.recv() => match next {
+                Some(next) => direct.requests.send(next.begin(under_way)?).map_err(|_| closed())?,
+                None => return Ok(()),
+            },
+            outcome = direct.outcomes.recv() => complete(outcome.ok_or_else(closed)?)?,
+        }
+    }
+}
+
+async fn read(
+    from: impl AsyncRead + Unpin,
+    under_way: &UnderWay,
+    complete: impl Fn(Outcome) -> io::Result<()>,
+) -> io::Result<()> {
+    let mut from = BufReader::with_capacity(BUFFER_BYTES, from);
+    loop {
+        let Reply { error, handle: ticket } = Reply::read(&mut from).await?;
+        let length = locked(under_way).get(&ticket).map(|pending| pending.length);
+        let length = length.ok_or_else(|| io::Error::other("it answers what nobody asked"))?;
+        let mut bytes = vec![0; if error == 0 { length } else { 0 }];
+        from.read_exact(&mut bytes).await?;
+        complete((ticket, if error == 0 { Ok(bytes.into()) } else { Err(error as Errno) }))?;
+    }
+}
+
 async fn write(
     to: impl AsyncWrite + Unpin,
     mut sent: mpsc::UnboundedReceiver<Sent>,
@@ -302,14 +392,10 @@ async fn write(
     let mut to = BufWriter::with_capacity(BUFFER_BYTES, to);
     while let Some(next) = sent.recv().await {
         let mut next = Some(next);
-        while let Some(Sent { ticket, kind, range, bytes, mark }) = next {
-            let (from, length) = (range.from, range.bytes());
-            let length = u32::try_from(length).map_err(io::Error::other)?;
-            let expected = if matches!(kind, Kind::Read | Kind::Checksum) { length as usize } else { 0 };
-            locked(under_way).insert(ticket, Pending { since: Instant::now(), length: expected, mark });
-            under_way.begun.notify_one();
-            to.write_all(&Request { kind, handle: ticket, from, bytes: length }.to_bytes()).await?;
-            if matches!(kind, Kind::Write | Kind::Expect) {
+        while let Some(one) = next {
+            let (request, bytes) = one.begin(under_way)?;
+            to.write_all(&request.to_bytes()).await?;
+            if request.kind.has_payload() {
                 to.write_all(&bytes).await?;
             }
             next = sent.try_recv().ok();

@@ -2,7 +2,7 @@
 //! [`core`](crate::core); this module has the connections.
 //!
 //! ```text
-//!  QEMU ──NBD──▶ guest.rs ─┐                       ┌─▶ link.rs ──▶ replica on this node
+//!  QEMU ──NBD──▶ guest.rs ─┐                       ┌─▶ link.rs ──▶ replica on this node, which host.rs moves into this process
 //!                          ├─▶ one task: the core ─┤
 //!  scpd ──JSON─▶ orders.rs ┘                       └─▶ link.rs ══TLS═▶ gate of another node ─▶ replica there
 //! ```
@@ -10,6 +10,7 @@
 
 mod guest;
 mod hold;
+mod host;
 mod limits;
 mod link;
 pub mod orders;
@@ -23,6 +24,7 @@ use std::{
 };
 
 use bytes::Bytes;
+use futures::FutureExt;
 use scp_model::{Epoch, NodeId, ResourceId, fact::HeadSync, op::EnsureHead, volume::Mark};
 use serde::{Deserialize, Serialize};
 use tokio::{
@@ -70,7 +72,14 @@ pub struct Config {
     pub gate_port: u16,
 }
 
+impl Config {
+    fn paths(&self) -> Paths {
+        Paths { data: self.data.clone(), run: self.run.clone() }
+    }
+}
+
 enum Event {
+    /// It replaces the previous connection, if that was not reported as lost.
     Connected {
         node: NodeId,
         sender: mpsc::UnboundedSender<Sent>,
@@ -121,6 +130,7 @@ struct Head {
     core: Core,
     events: mpsc::UnboundedSender<Event>,
     links: BTreeMap<NodeId, (Link, AbortHandle)>,
+    local: host::Local,
     senders: BTreeMap<NodeId, (mpsc::UnboundedSender<Sent>, u64)>,
     /// A task for each replica that the order calls damaged.
     damage_listers: tokio::task::JoinSet<()>,
@@ -144,24 +154,31 @@ struct Closing {
     done: oneshot::Sender<()>,
 }
 
-/// Runs until it is closed.
+/// Runs until it is closed, and the replica in its process has ended.
 pub async fn run(config: Config) -> io::Result<()> {
-    serve(config).await?;
-    tokio::time::sleep(ENDS_AFTER).await;
-    Ok(())
+    let ((said, heard), local) = (watch::channel(Said::new(&config)), host::Local::default());
+    let head = async {
+        serve(config.clone(), said, local.clone()).await?;
+        tokio::time::sleep(ENDS_AFTER).await;
+        match host::is_this_process(&config.paths().head_pid(config.volume)) {
+            true => Err(io::Error::other("the head is closed, and scpd has not recorded that")),
+            false => Ok(()),
+        }
+    };
+    tokio::try_join!(head, host::run(&config, heard, local.clone()).map(Ok)).map(drop)
 }
 
-async fn serve(config: Config) -> io::Result<()> {
+async fn serve(config: Config, said: watch::Sender<Said>, local: host::Local) -> io::Result<()> {
     let (events, mut happened) = mpsc::unbounded_channel();
-    let paths = Paths { data: config.data.clone(), run: config.run.clone() };
-    let (said, heard) = watch::channel(Said::new(&config));
-    orders::serve(&paths.head_socket(config.volume), events.clone(), heard)?;
+    let paths = config.paths();
+    orders::serve(&paths.head_socket(config.volume), events.clone(), said.subscribe())?;
     let (volume, (size, sized)) = (config.volume, watch::channel(config.size_mib << 20));
     let mut head = Head {
         core: Core::new(config.me),
         config,
         events: events.clone(),
         links: BTreeMap::new(),
+        local,
         senders: BTreeMap::new(),
         damage_listers: tokio::task::JoinSet::new(),
         order: None,
@@ -214,6 +231,7 @@ impl Head {
     fn take(&mut self, event: Event) -> bool {
         match event {
             Event::Connected { node, sender, size, proof } => {
+                self.core.lost(node);
                 self.senders.insert(node, (sender, size));
                 self.core.offered(node, proof);
             }
@@ -279,7 +297,8 @@ impl Head {
                 address,
                 volume: self.config.volume,
                 epoch: self.config.epoch,
-                paths: Paths { data: self.config.data.clone(), run: self.config.run.clone() },
+                paths: self.config.paths(),
+                local: self.local.clone(),
                 identity: self.config.identity.clone(),
             };
             let task = tokio::spawn(link.clone().keep(self.events.clone())).abort_handle();

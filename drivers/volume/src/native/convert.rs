@@ -4,7 +4,8 @@
 //!  copy all ─▶ read it back ─▶ copy what has changed, until that is little ─▶ cut the head off, copy the rest ─▶ switch
 //! ```
 //! The old file is the replica until the switch, which is one rename. A crash before it leaves a file that is deleted; after
-//! it, [`ReplicaFiles::finish_switch`] completes the work. The head reconnects, and resends what it has not flushed.
+//! it, [`ReplicaFiles::finish_switch`] completes the work. The head waits for the switch without reporting the replica as
+//! lost, reconnects, and resends what it has not flushed.
 
 use std::{
     collections::BTreeMap,
@@ -18,13 +19,12 @@ use std::{
     time::Duration,
 };
 
-use scp_host::process;
 use scp_model::{Epoch, ResourceId, op::EnsureReplica, volume::ReplicaFormat};
 use scp_store::{Buffer, Store, is_zero};
 use tokio::time::{Instant, sleep, sleep_until};
 
 use super::{
-    block_on, file_in, image,
+    block_on, end_daemon, file_in, image,
     source::{Source, stop_tracking},
 };
 use crate::{
@@ -244,6 +244,7 @@ impl Conversion {
         }
         let head = copy::served(paths, volume);
         let last_round = async {
+            fs::write(paths.switching(volume), "")?;
             copy::serve(paths, volume, None).await?;
             source.next_round().await?;
             self.copy(&source, &store, Duration::ZERO).await?;
@@ -253,7 +254,7 @@ impl Conversion {
             return copy::serve(paths, volume, head).await.and(Err(error));
         }
         drop(store);
-        process::kill(&paths.running(volume).join("copy.pid")).await?;
+        end_daemon(paths, volume).await?;
         files.switch()?;
         // From here on, the agent's next order repeats whatever fails.
         self.is_over.store(true, Ordering::SeqCst);

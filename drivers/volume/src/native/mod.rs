@@ -101,7 +101,23 @@ pub(crate) fn is_serving(paths: &Paths, volume: ResourceId) -> bool {
 }
 
 pub(crate) async fn request(paths: &Paths, volume: ResourceId, request: Request) -> io::Result<()> {
-    control::send(&paths.copy_control(volume), &request).await
+    control::send(&paths.copy_control(volume), &request).await.map(drop)
+}
+
+/// Whether the replica is inside the process of a running head.
+pub(crate) fn is_hosted(paths: &Paths, volume: ResourceId) -> bool {
+    process::find(&paths.copy_pid(volume))
+        .is_some_and(|pid| Some(pid) == process::find(&paths.head_pid(volume)))
+}
+
+/// Under the replica's lock. Ends the daemon of a replica in any format. A head that has it inside continues, unless it hangs.
+pub(crate) async fn end_daemon(paths: &Paths, volume: ResourceId) -> io::Result<()> {
+    if is_hosted(paths, volume) {
+        // The daemon may be ending by itself.
+        let _ = request(paths, volume, Request::End).await;
+        let _ = process::wait_for_end(&paths.copy_pid(volume)).await;
+    }
+    process::kill(&paths.copy_pid(volume)).await
 }
 
 /// What the replica's process has published; none: it has not opened its file.
@@ -160,6 +176,7 @@ impl Copies {
             socket: paths.copy_socket(volume),
             control: paths.copy_control(volume),
             status: paths.copy_status(volume),
+            journal: paths.running(volume).join("copy.journal"),
             scrub_lock: paths.run.join("scrub.lock"),
             is_modified: matches!(files.proof()?.trust, Trust::Modified | Trust::Accepted),
         };

@@ -65,6 +65,11 @@ pub enum Kind {
 }
 
 impl Kind {
+    /// Whether data follows the request.
+    pub fn has_payload(self) -> bool {
+        matches!(self, Self::Write | Self::Expect)
+    }
+
     /// Whether it only describes a replica. That can take long, and fencing need not wait for it.
     pub fn is_query(self) -> bool {
         matches!(self, Self::BlockStatus | Self::RegionDigests | Self::BlockDigests | Self::Damage)

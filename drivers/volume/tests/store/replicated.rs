@@ -1,15 +1,22 @@
 //! A volume with two replicas and a head: damage, resyncs, conversions and limits. The guest is `qemu-io`.
 
-use std::{fs, os::unix::fs::FileExt, path::PathBuf, process::Command, time::Duration};
+use std::{
+    fs,
+    os::unix::fs::FileExt,
+    path::PathBuf,
+    process::{Command, Stdio},
+    time::Duration,
+};
 
-use scp_drivers::{Driver, domain_xml::EXPORT};
+use scp_drivers::{Driver, domain_xml::EXPORT, process};
 use scp_model::{
-    Epoch, Fact, Op, ProjectId,
+    Epoch, Fact, Op, ProjectId, Unit,
     fact::{HeadRun, HeadSync, ReplicaFile},
     keys::KeyName,
     op::{EnsureHead, EnsureReplica, HeadReplica, Serves, StorageOrder},
-    volume::{IoLimits, ReplicaFormat},
+    volume::{IoLimits, Mark, ReplicaFormat},
 };
+use scp_volume::head::orders;
 use tokio::time::Instant;
 
 use crate::{
@@ -58,13 +65,18 @@ impl City {
     }
 
     async fn order_replica(&self, node: usize, storage: StorageOrder) {
+        self.order_replica_for(node, self.head.epoch, storage).await;
+    }
+
+    async fn order_replica_for(&self, node: usize, head: Epoch, storage: StorageOrder) {
         let order = EnsureReplica {
             epoch: EPOCH,
             size_mib: SIZE_MIB,
             base: None,
-            serves: Some(Serves { epoch: EPOCH, node: self.nodes[0].config.me }),
+            serves: Some(Serves { epoch: head, node: self.nodes[0].config.me }),
             key: Some(KeyName { project: ProjectId::from_u128(1), resource: VOLUME }),
             storage,
+            required: self.head.replicas[&self.nodes[node].config.me].is_in_sync.then_some(Mark::EMPTY),
             ..crate::order(1, 1)
         };
         self.nodes[node].driver.carry_out(&Op::EnsureReplica(Box::new(order))).await.expect("a replica");
@@ -109,6 +121,25 @@ impl City {
             eventually(async || self.file(node).await.storage.checked == check).await;
         }
         [self.file(0).await.storage.damaged_blocks, self.file(1).await.storage.damaged_blocks]
+    }
+
+    /// Waits until the first replica is in the head's process.
+    async fn hosted(&self) {
+        let paths = &self.nodes[0].config.paths;
+        eventually(async || {
+            let pids = [paths.copy_pid(VOLUME), paths.head_pid(VOLUME)].map(|file| process::find(&file));
+            pids[0].is_some() && pids[0] == pids[1] && !paths.switching(VOLUME).exists()
+        })
+        .await;
+    }
+
+    async fn next_head(&mut self) {
+        self.head.epoch.0 += 1;
+        for node in 0..2 {
+            self.order_replica(node, StorageOrder::default()).await;
+        }
+        self.order_head(|_| ()).await;
+        self.hosted().await;
     }
 
     fn path(&self, node: usize) -> PathBuf {
@@ -178,6 +209,15 @@ async fn a_resync_from_a_damaged_replica_keeps_intact_blocks_and_never_revives_o
 async fn replicas_are_converted_and_encrypted_while_the_guest_writes() {
     let mut city = City::new(ReplicaFormat::Qcow2).await;
     assert!(city.guest(&["write -P 77 0 3M", "write -z -u 1M 1M"]));
+    let (own, socket) = (city.nodes[0].config.me, city.nodes[0].config.paths.head_socket(VOLUME));
+    // On a thread of its own, so that it misses no report while the guest blocks this one.
+    let reports = tokio::task::spawn_blocking(move || {
+        let mut was_lost = false;
+        let follow = orders::follow(&socket, |said| was_lost |= said.sync.lost.contains(&own));
+        let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build().expect("a runtime");
+        drop(runtime.block_on(follow));
+        was_lost
+    });
     let mut reads = vec!["read -P 77 0 1M".to_owned(), "read -P 0 1M 1M".into(), "read -P 77 2M 1M".into()];
     let has_plaintext = |path: PathBuf| {
         let (file, mut bytes) = (fs::File::open(path).expect("a replica"), [0; 64]);
@@ -205,9 +245,66 @@ async fn replicas_are_converted_and_encrypted_while_the_guest_writes() {
         assert!(!city.path(node).with_extension("qcow2").exists());
     }
     assert!(city.guest(&reads));
-    let own = city.nodes[0].config.me;
     city.order_head(|head| head.replicas.retain(|node, _| *node != own)).await;
     assert!(city.guest(&reads), "the second replica has everything too");
+    drop(city);
+    assert!(!reports.await.expect("the head has ended"), "a replica in conversion stays in sync");
+}
+
+#[tokio::test]
+async fn a_replica_inside_its_head_outlives_that_head_and_fences_it() {
+    let mut city = City::new(ReplicaFormat::Encrypted).await;
+    let (paths, driver) = (city.nodes[0].config.paths.clone(), city.nodes[0].driver.clone());
+    city.hosted().await;
+    assert!(city.guest(&["write -P 1 0 1M"]));
+
+    let first = process::find(&paths.copy_pid(VOLUME));
+    driver.carry_out(&Op::RemoveUnit { unit: Unit::Head(VOLUME), epoch: EPOCH }).await.expect("it closes");
+    assert_eq!(process::find(&paths.copy_pid(VOLUME)), first, "a closed head leaves the replica running");
+    city.next_head().await;
+    assert!(city.guest(&["read -P 1 0 1M", "write -P 2 0 4k"]));
+
+    process::kill(&paths.head_pid(VOLUME)).await.expect("the head crashes");
+    city.next_head().await;
+    assert!(city.guest(&["read -P 2 0 4k", "read -P 1 4k 4k"]));
+
+    // Only the replica in the head's own process is given to a later head.
+    city.order_replica_for(0, Epoch(9), StorageOrder::default()).await;
+    let qemu_io = |command: &str, export: &str, socket: PathBuf| {
+        let mut qemu_io = Command::new("qemu-io");
+        qemu_io.args(["-f", "raw", "-c", command]).stdout(Stdio::null());
+        qemu_io.arg(format!("nbd+unix:///{export}?socket={}", socket.display()));
+        qemu_io
+    };
+    let reads = |node: usize, head: Epoch, command: &str| {
+        let socket = city.nodes[node].config.paths.copy_socket(VOLUME);
+        qemu_io(command, &head.0.to_string(), socket).status().expect("qemu-io runs").success()
+    };
+    let mut guest = qemu_io("write -P 3 0 4k", EXPORT, paths.guest_socket(VOLUME)).spawn().expect("a guest");
+    eventually(async || reads(1, city.head.epoch, "read -P 3 0 4k")).await;
+    assert!(reads(0, Epoch(9), "read -P 2 0 4k") && guest.try_wait().expect("a guest").is_none());
+    guest.kill().and_then(|()| guest.wait()).expect("the guest ends");
+}
+
+#[tokio::test]
+async fn a_head_continues_when_the_replica_in_its_process_fails_or_is_removed() {
+    for fails in [true, false] {
+        let mut city = City::new(ReplicaFormat::Plain).await;
+        let paths = city.nodes[0].config.paths.clone();
+        city.hosted().await;
+        assert!(city.guest(&["write -P 1 0 1M"]));
+        if fails {
+            fs::remove_file(city.path(0)).expect("the file is deleted");
+        } else {
+            let remove = Op::RemoveUnit { unit: Unit::Replica(VOLUME), epoch: EPOCH };
+            city.nodes[0].driver.carry_out(&remove).await.expect("the replica is removed");
+        }
+        eventually(async || process::find(&paths.copy_pid(VOLUME)).is_none()).await;
+        city.set_in_sync(0, false).await;
+        assert!(city.guest(&["read -P 1 0 1M", "write -P 2 0 4k"]));
+        city.order_replica(0, StorageOrder { format: ReplicaFormat::Plain, ..StorageOrder::default() }).await;
+        eventually(async || city.sync().await.level.contains(&city.nodes[0].config.me)).await;
+    }
 }
 
 #[tokio::test]

@@ -46,7 +46,10 @@ impl MemberHome {
         let Some(disk) = self.disk else { return Ok(()) };
         // Not with its parents: those are there when the disk is.
         let created = match fs::DirBuilder::new().mode(0o700).create(self.data_dir()) {
-            Err(error) if error.kind() == io::ErrorKind::AlreadyExists => Ok(()),
+            // The kernel's cache still has the name when the file system has failed.
+            Err(error) if error.kind() == io::ErrorKind::AlreadyExists => {
+                fs::metadata(self.data_dir()).map(drop)
+            }
             created => created.and_then(|()| sync_dir(&self.copies_on(disk))),
         };
         created.map_err(|error| {

@@ -33,6 +33,7 @@ use std::{
     time::Duration,
 };
 
+use rustix::io::Errno;
 use scp_host::file::{make_dir, replace};
 use scp_model::{
     DiskId,
@@ -160,8 +161,9 @@ impl Disks {
                 self.mount(disk).await?;
             }
         }
-        self.clear(disk).map_err(|error| error.to_string())?;
-        let Err(why) = self.check(disk).await else { return Ok(()) };
+        let Err(why) = self.check(disk).await else {
+            return self.clear(disk).map_err(|error| error.to_string());
+        };
         place::end_users(&self.paths, disk).await;
         let at = self.mountpoint(disk);
         // It is remounted by the next look, if it can be.
@@ -180,11 +182,13 @@ impl Disks {
         serde_json::from_slice(&text).unwrap_or_default()
     }
 
-    /// Another file system begins there.
+    /// Another file system begins there. XFS that has shut down after an I/O error fails every `stat`.
     fn is_mounted(&self, disk: DiskId) -> bool {
-        let on = |path: &Path| fs::metadata(path).map(|it| it.dev()).ok();
-        let here = on(&self.mountpoint(disk));
-        here.is_some() && here != on(&self.dir)
+        let on = |path: &Path| fs::metadata(path).map(|it| it.dev());
+        match on(&self.mountpoint(disk)) {
+            Ok(here) => on(&self.dir).ok() != Some(here),
+            Err(error) => Errno::from_io_error(&error) == Some(Errno::IO),
+        }
     }
 
     async fn mount(&self, disk: DiskId) -> Result<(), String> {

@@ -185,7 +185,10 @@ impl Ways {
                 continue;
             };
             let table = table(place);
-            ways.routes.insert(format!("{} table {table}", uplink.range), format!("dev {device} scope link"));
+            // `ip` prints a single address without its prefix.
+            let range = uplink.range.to_string();
+            let range = range.trim_end_matches("/32");
+            ways.routes.insert(format!("{range} table {table}"), format!("dev {device} scope link"));
             if let Some(gateway) = uplink.gateway {
                 // Its own address may be the only one that the server has there.
                 ways.routes

@@ -2,6 +2,7 @@
 //!
 //! # Guarantees
 //! - Packages that are already installed cost one `dpkg-query`; nothing is done twice.
+//! - No service is started. Debian still enables the services for the next boot.
 //! - Each package is printed with its reason before apt runs.
 //! - A package is downgraded to the Debian release's version only when apt cannot install a missing package beside the newer
 //!   one (`qemu-utils` from backports conflicts with the release's `qemu-system-x86`). The downgrade is announced first.
@@ -72,6 +73,8 @@ const TABLE: &[(Step, &str, &str)] = &[
     (Step::BesideCeph, "ceph-mon", "the peer that volumes are measured beside"),
     (Step::BesideCeph, "ceph-osd", "stores Ceph's replicas"),
     (Step::BesideCeph, "fio", "writes to volumes and to their peers"),
+    (Step::BesideCeph, "iproute2", "the benchmark's own network"),
+    (Step::BesideCeph, "util-linux", "unshare, for a network and a process tree of its own"),
     (Step::BesideSerf, "iproute2", "the benchmark's own network"),
     (Step::BesideSerf, "nftables", "counts both sides' bytes, and loses packets"),
     (Step::BesideSerf, "serf", "the peer that gossip is measured beside"),
@@ -285,7 +288,8 @@ fn removed(simulation: &str) -> Vec<&str> {
 fn install_now(words: &[String]) -> Result<()> {
     // Daemons that a package would start run per server, started by us: never on the machine itself.
     let mut command = apt_install(words, &[]);
-    let status = command.env("RUNLEVEL", "1").stdin(Stdio::null()).stdout(std::io::stderr()).status();
+    command.env("RUNLEVEL", "1").env("SYSTEMD_OFFLINE", "1");
+    let status = command.stdin(Stdio::null()).stdout(std::io::stderr()).status();
     match status.context("apt-get could not be started")? {
         status if status.success() => Ok(()),
         status => bail!("apt-get failed ({status})"),

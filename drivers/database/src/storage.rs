@@ -168,7 +168,9 @@ pub(crate) async fn release(at: &Path) -> io::Result<()> {
 }
 
 async fn unmount(at: &Path) -> io::Result<()> {
-    if is_mounted(at) {
+    // XFS that has shut down after an I/O error fails every `stat`.
+    let has_failed = matches!(rustix::fs::stat(at), Err(rustix::io::Errno::IO));
+    if has_failed || is_mounted(at) {
         tool("umount", &[text(at)?]).await?;
     }
     Ok(())

@@ -12,6 +12,7 @@ use anyhow::{Context, Result, bail};
 use rustix::process::{Pid, Signal, kill_process};
 use scp_client::{
     client::{Client, ClientError, Result as ClientResult},
+    input::recovery_code::{RecoveryCode, key_text},
     local::{LocalInit, LocalJoin},
     v1::{self, Consistency, JoinTokenCreate},
 };
@@ -47,6 +48,7 @@ pub struct City {
     pub runtime: Runtime,
     pub programs: Programs,
     disk_mib: Option<u64>,
+    is_encrypted: bool,
     /// How VMs run, if any.
     accelerator: &'static str,
     /// Only in scenarios that move them: every look at the time costs a read of a file.
@@ -74,6 +76,7 @@ impl City {
             runtime: runtime.context("the async runtime cannot be made")?,
             programs,
             disk_mib: plan.disk_mib,
+            is_encrypted: plan.encrypted,
             accelerator: if plan.runs_anything() { "tcg" } else { "none" },
             clocks,
             pids: BTreeMap::new(),
@@ -90,6 +93,9 @@ impl City {
             city.wait_for_scpd(name)?;
         }
         city.found(&names[0])?;
+        if plan.encrypted {
+            city.enable_encryption(&names[0])?;
+        }
         for name in &names[1..plan.nodes] {
             city.join(name)?;
         }
@@ -254,6 +260,27 @@ impl City {
         Ok(())
     }
 
+    /// The recovery code is not kept: the city has to unlock without it.
+    fn enable_encryption(&self, name: &str) -> Result<()> {
+        let recovery_key = key_text(RecoveryCode::generate().public_key());
+        let request = &v1::RecoveryKeySet { recovery_key, replaces: None };
+        self.ask(name, |client| async move { client.with_deadline(SOON).set_recovery_key(request).await })?;
+        wait_until(SOON, || self.trouble_with_keys(name).is_none().then_some(()))
+            .context("the city's secret is not dealt")
+    }
+
+    fn trouble_with_keys(&self, name: &str) -> Option<String> {
+        let keys = match self.ask(name, |client| async move { client.get_encryption().await }) {
+            Ok(keys) => keys,
+            Err(error) => return Some(format!("{error:#}")),
+        };
+        if keys.shares_outside > 0 {
+            return Some("a server that has left holds a valid share".into());
+        }
+        let lacking = keys.servers.iter().find(|it| !it.holds_share || it.unlocked != Some(true))?;
+        Some(format!("{} is locked, or holds no share", lacking.node.name))
+    }
+
     /// Has a server join by way of any member.
     pub fn join(&mut self, name: &str) -> Result<()> {
         let member = self.members.keys().next().context("there is no city to join")?.clone();
@@ -316,6 +343,10 @@ impl City {
                 return Some(format!("{name} knows {} nodes, {} up", status.nodes_total, status.nodes_up));
             }
             applied.insert(name, status.applied_index);
+        }
+        let asked = self.members.keys().next().filter(|_| self.is_encrypted);
+        if let Some(trouble) = asked.and_then(|name| self.trouble_with_keys(name)) {
+            return Some(trouble);
         }
         let (least, most) = (applied.values().min()?, applied.values().max()?);
         // Nodes are asked one after the other, under load: what is applied meanwhile is no trouble.

@@ -36,6 +36,7 @@
 //! database = "postgres"           # or "mysql": a real database with three members, and a client that writes rows
 //! disk_mib = 96                   # each data directory is a tmpfs of this size
 //! released = false                # all servers start with the released `scpd`
+//! encrypted = false               # data is encrypted; after each step all servers are unlocked and hold a share
 //!
 //! [load]                          # all optional
 //! registers = 2                   # at a time; each lives for 10 s

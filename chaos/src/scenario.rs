@@ -44,11 +44,22 @@ pub struct CityPlan {
     pub database: Option<Engine>,
     /// All servers begin with the released `scpd`: for `upgrade`.
     pub released: bool,
+    /// The city has a recovery code, so its data is encrypted. After each step all servers must be unlocked and hold a share.
+    pub encrypted: bool,
 }
 
 impl Default for CityPlan {
     fn default() -> Self {
-        Self { nodes: 3, spare: 0, disk_mib: None, vms: 0, records: false, database: None, released: false }
+        Self {
+            nodes: 3,
+            spare: 0,
+            disk_mib: None,
+            vms: 0,
+            records: false,
+            database: None,
+            released: false,
+            encrypted: false,
+        }
     }
 }
 

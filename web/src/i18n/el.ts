@@ -225,6 +225,8 @@ export const catalog: Catalog = {
   "Emulation (slow)": "Εξομοίωση (αργή)",
   Enable: "Ενεργοποίηση",
   Enabled: "Ενεργός",
+  Encrypted: "Κρυπτογράφηση",
+  Encrypting: "Σε εξέλιξη",
   "End all sessions": "Λήξη όλων των συνδέσεων",
   "End the treaty": "Λύση της συμφωνίας",
   Ended: "Έληξε",

@@ -196,6 +196,8 @@ export const messages = [
   "Emulation (slow)",
   "Enable",
   "Enabled",
+  "Encrypted",
+  "Encrypting",
   "End all sessions",
   "End the treaty",
   "Ended",

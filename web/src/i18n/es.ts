@@ -223,6 +223,8 @@ export const catalog: Catalog = {
   "Emulation (slow)": "Emulación (lenta)",
   Enable: "Activar",
   Enabled: "Activado",
+  Encrypted: "Cifrado",
+  Encrypting: "En curso",
   "End all sessions": "Cerrar todas las sesiones",
   "End the treaty": "Finalizar el convenio",
   Ended: "Finalizado",

@@ -222,6 +222,8 @@ export const catalog: Catalog = {
   "Emulation (slow)": "Emulação (lenta)",
   Enable: "Ativar",
   Enabled: "Ativado",
+  Encrypted: "Cifragem",
+  Encrypting: "Em curso",
   "End all sessions": "Terminar todas as sessões",
   "End the treaty": "Terminar o acordo",
   Ended: "Terminado",

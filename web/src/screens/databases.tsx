@@ -26,7 +26,7 @@ import {
   restorableSince,
   restore,
 } from "./database-forms";
-import { memberPhase } from "./workloads";
+import { encryption, memberPhase } from "./workloads";
 
 const working = (it: Database) =>
   it.members.filter((member) => ["serving", "following"].includes(memberPhase(member))).length;
@@ -205,6 +205,7 @@ export const databases = screenOf<Database>({
     [t("Addresses"), <Codes of={[`${it.dns_name}:${it.port}`, it.public && `${it.public.address}:${it.port}`]} />],
     [t("Databases"), <Codes of={it.databases} />],
     [t("Network"), <Link to="networks" item={it.network} />],
+    [t("Encrypted"), encryption(it)],
   ],
   Summary: Members,
   tabs: (it) => [

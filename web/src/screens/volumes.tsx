@@ -26,7 +26,7 @@ import { Command, Said } from "../ui/notices";
 import { Ago, byServer, Codes, Link, Links, Phase, Section } from "../ui/parts";
 import { Table } from "../ui/Table";
 import { imageField, snapshotName } from "./vm-forms";
-import { replicaPhase } from "./workloads";
+import { encryption, replicaPhase } from "./workloads";
 
 const VOLUMES: Place = { path: "volumes", noun: "volume" };
 const SHARES: Place = { path: "volumes", route: "shares", noun: "share" };
@@ -180,6 +180,7 @@ const both: Omit<Kind<Volume>, keyof Place | "title" | "about"> = {
     [t("Size"), mib(it.size_mib)],
     [t("Replicas"), replicas(it)],
     [t("Used by"), user(it)],
+    [t("Encrypted"), encryption(it)],
     !!it.share && [t("Addresses"), <Codes of={[it.share.dns_name, it.share.address]} />],
     !!it.image && [t("Image"), <Link to="images" item={it.image} />],
   ],

@@ -21,6 +21,8 @@ export const vmPhase = (vm: Api["Vm"]) => (vm.node_down ? "unknown" : vm.phase);
 export const memberPhase = (member: Api["DatabaseMember"]) => (member.up ? member.phase : "unreachable");
 export const replicaPhase = (it: Api["VolumeReplica"]) =>
   it.up ? (it.in_sync ? "in_sync" : "resyncing") : "unreachable";
+export const encryption = (it: Volume | Database) =>
+  ({ encrypted: t("Yes"), converting: t("Encrypting"), unencrypted: t("No") })[it.encryption ?? "unencrypted"];
 
 async function loadWorkloads(project: string): Promise<Workload[]> {
   const all = <T,>(path: string) => scan<T>(url(`/v1/${path}`, { project }), LIMIT_MAX - 1, () => true);

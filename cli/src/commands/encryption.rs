@@ -25,6 +25,8 @@ const ID_DIGITS: usize = 8;
 /// A new city raises its level within its first second.
 const LEVEL_RISES_WITHIN: Duration = Duration::from_secs(30);
 const RETRY_INTERVAL: Duration = Duration::from_millis(50);
+/// A dealing takes a fraction of a second, and no event announces it.
+const QUICK_CHECKS: u32 = 10;
 const KEEP_THE_CODE: &str = "Keep the recovery code on paper, away from the servers. It cannot be shown again, and if most servers \
                              are lost, encrypted data cannot be read without it.";
 
@@ -89,11 +91,18 @@ async fn put_in_force(
 ) -> Result<()> {
     let request = v1::RecoveryKeySet { recovery_key: key_text(code.public_key()), replaces };
     client.set_recovery_key(&request).await?;
+    let is_in_force = async || -> std::result::Result<bool, scp_client::client::ClientError> {
+        Ok(client.get_encryption().await?.recovery_key.as_ref() == Some(&request.recovery_key))
+    };
+    for _ in 0..QUICK_CHECKS {
+        sleep(RETRY_INTERVAL).await;
+        if is_in_force().await? {
+            return Ok(());
+        }
+    }
     wait::until(app, "the recovery code", "scpctl encryption show", async || {
-        let is_in_force = client.get_encryption().await?.recovery_key.as_ref() == Some(&request.recovery_key);
-        Ok(is_in_force
-            .then_some(())
-            .ok_or_else(|| "waiting for the servers to store their shares".to_owned()))
+        let waiting = || "waiting for the servers to store their shares".to_owned();
+        Ok(is_in_force().await?.then_some(()).ok_or_else(waiting))
     })
     .await
 }
@@ -127,7 +136,9 @@ async fn set_code(app: &App, replaces: Option<String>) -> Result<()> {
     let shown = serde_json::json!({ "recovery_code": code.reveal(), "recovery_key": key });
     app.out.data(&shown, |_| fields([("recovery code", code.reveal()), ("id", id(&key).to_owned())]))?;
     let set = put_in_force(app, app.client().await?, &code, replaces).await;
-    set.map_err(|error| error.because("the code above is not in force yet; an earlier one still is"))?;
+    let pending =
+        "the code above is not in force yet, but may be at any moment. Keep it, and any earlier one";
+    set.map_err(|error| error.because(pending))?;
     app.out.talk(KEEP_THE_CODE);
     app.out.talk(
         "Backups of the city's state from before do not open with it. Take one: scpctl backup city FILE",

@@ -64,14 +64,27 @@ pub async fn run(args: &Args, app: &App) -> Result<()> {
             )),
         }
     }
-    if let Ok(encryption) = client.get_encryption().await
-        && encryption.enabled
-        && encryption.servers.iter().all(|server| server.unlocked != Some(true))
-    {
-        app.out.talk("Encrypted volumes and databases need the recovery code now: scpctl encryption unlock");
+    if let Some(advice) = client.get_encryption().await.ok().as_ref().and_then(advice_on_keys) {
+        app.out.talk(advice);
     }
     app.out.talk("Add servers in place of the lost ones: scpctl token create");
     Ok(())
+}
+
+/// The secret is not dealt again while a lost server is still a member of a small city.
+fn advice_on_keys(encryption: &scp_client::v1::Encryption) -> Option<&'static str> {
+    let servers = &encryption.servers;
+    let shares_left = servers.iter().filter(|server| server.holds_share && server.unlocked.is_some()).count();
+    if !encryption.enabled {
+        None
+    } else if servers.iter().all(|server| server.unlocked != Some(true)) {
+        Some("Encrypted volumes and databases need the recovery code now: scpctl encryption unlock")
+    } else {
+        let has_lost_member = servers.iter().any(|server| server.unlocked.is_none());
+        (has_lost_member && shares_left < usize::from(encryption.threshold)).then_some(
+            "Until the lost servers are removed, a restart of this server needs the recovery code: scpctl encryption show",
+        )
+    }
 }
 
 fn rows(left: &LocalRecovery) -> String {

@@ -82,7 +82,12 @@ pub(super) fn note(state: &State) -> Option<&'static str> {
     };
     let is_plain = state.each::<Volume>().any(|(_, volume)| !volume.is_encrypted)
         || state.each::<Database>().any(|(_, database)| !database.encryption.is_on());
-    if dealing.threshold == 1 {
+    let holders_up = state.nodes_up().filter(|node| dealing.holders.contains_key(&node.id)).count();
+    if holders_up < usize::from(dealing.threshold) {
+        Some(
+            "after a restart the city would need its recovery code, because too few servers with a share are up. Start or remove the others: scpctl encryption show",
+        )
+    } else if dealing.threshold == 1 {
         Some(
             "with fewer than three servers, encryption does not protect a stolen system disk: scpctl encryption show",
         )

@@ -1,6 +1,11 @@
 //! Memory that is aligned for direct I/O.
 
-use std::ops::{Deref, DerefMut};
+use std::{
+    io,
+    ops::{Deref, DerefMut},
+};
+
+use tokio::io::{AsyncRead, AsyncReadExt};
 
 const ALIGNMENT: usize = 4096;
 
@@ -18,15 +23,32 @@ impl Buffer {
         memory.truncate(start + bytes);
         Self { memory, start }
     }
+
+    /// An empty buffer that can grow to so many bytes without moving.
+    fn with_capacity(bytes: usize) -> Self {
+        let mut memory = Vec::<u8>::with_capacity(bytes + ALIGNMENT - 1);
+        let start = memory.as_ptr().addr().wrapping_neg() % ALIGNMENT;
+        memory.resize(start, 0);
+        Self { memory, start }
+    }
+
+    /// Reads exactly so many bytes, into memory that is not cleared first.
+    pub async fn read_from(from: impl AsyncRead + Unpin, bytes: usize) -> io::Result<Self> {
+        let (mut buffer, mut from) = (Self::with_capacity(bytes), from.take(bytes as u64));
+        while buffer.len() < bytes {
+            if from.read_buf(&mut buffer.memory).await? == 0 {
+                return Err(io::ErrorKind::UnexpectedEof.into());
+            }
+        }
+        Ok(buffer)
+    }
 }
 
 impl From<&[u8]> for Buffer {
     fn from(bytes: &[u8]) -> Self {
-        let mut memory = Vec::<u8>::with_capacity(bytes.len() + ALIGNMENT - 1);
-        let start = memory.as_ptr().addr().wrapping_neg() % ALIGNMENT;
-        memory.resize(start, 0);
-        memory.extend_from_slice(bytes);
-        Self { memory, start }
+        let mut buffer = Self::with_capacity(bytes.len());
+        buffer.memory.extend_from_slice(bytes);
+        buffer
     }
 }
 

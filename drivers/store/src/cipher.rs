@@ -3,7 +3,7 @@
 
 use aes::{
     Aes256, Block,
-    cipher::{BlockDecrypt, BlockEncrypt, KeyInit},
+    cipher::{BlockDecrypt, BlockEncrypt, KeyInit, inout::InOutBuf},
 };
 
 use crate::{
@@ -13,6 +13,7 @@ use crate::{
 
 const WORD: usize = 16;
 const WORDS: usize = SECTOR / WORD;
+const SECTORS: usize = BLOCK / SECTOR;
 
 /// The key of one volume. It is erased from memory when this is dropped.
 pub struct Cipher {
@@ -31,45 +32,54 @@ impl Cipher {
     pub fn fingerprint(&self) -> u64 {
         let mut sector = [0; SECTOR];
         // No volume has a sector with this number.
-        self.transform(u64::MAX, &mut sector, |words| self.data.encrypt_blocks(words));
+        self.transform(u64::MAX, &mut sector, |words| self.data.encrypt_blocks_inout(words));
         u64::from_le_bytes(*sector.first_chunk().expect("a sector has eight bytes")) | 1
     }
 
     pub(crate) fn encrypt(&self, block: u64, bytes: &mut [u8]) {
-        for (number, sector) in (first_sector(block)..).zip(bytes.chunks_exact_mut(SECTOR)) {
-            self.transform(number, sector, |words| self.data.encrypt_blocks(words));
+        for (block, bytes) in (block..).zip(bytes.chunks_exact_mut(BLOCK)) {
+            self.transform(first_sector(block), bytes, |words| self.data.encrypt_blocks_inout(words));
         }
     }
 
     /// A sector of zeros is a hole, and stays zero. After a power cut, a block can have both holes and ciphertext.
     pub(crate) fn decrypt(&self, block: u64, bytes: &mut [u8]) {
-        for (number, sector) in (first_sector(block)..).zip(bytes.chunks_exact_mut(SECTOR)) {
-            if !is_zero(sector) {
-                self.transform(number, sector, |words| self.data.decrypt_blocks(words));
+        for (block, bytes) in (block..).zip(bytes.chunks_exact_mut(BLOCK)) {
+            let are_holes: [bool; SECTORS] =
+                std::array::from_fn(|at| is_zero(&bytes[at * SECTOR..][..SECTOR]));
+            self.transform(first_sector(block), bytes, |words| self.data.decrypt_blocks_inout(words));
+            for (sector, _) in bytes.chunks_exact_mut(SECTOR).zip(are_holes).filter(|(_, is_hole)| *is_hole) {
+                sector.fill(0);
             }
         }
     }
 
-    fn transform(&self, number: u64, sector: &mut [u8], cipher: impl Fn(&mut [Block])) {
-        let mut first = Block::from(u128::from(number).to_le_bytes());
-        self.tweak.encrypt_block(&mut first);
-        let mut tweak = u128::from_le_bytes(first.into());
-        let (mut words, mut tweaks) = ([Block::default(); WORDS], [0; WORDS]);
-        for ((word, kept), bytes) in words.iter_mut().zip(&mut tweaks).zip(sector.chunks_exact(WORD)) {
-            let value = u128::from_le_bytes(bytes.try_into().expect("a chunk is a word"));
-            (*word, *kept) = (Block::from((value ^ tweak).to_le_bytes()), tweak);
-            // Multiplication by x in GF(2^128).
-            tweak = (tweak << 1) ^ ((tweak >> 127) * 0x87);
+    /// Transforms the sectors of one block together and in place, which keeps the processor's AES units busy.
+    fn transform(&self, first: u64, bytes: &mut [u8], cipher: impl Fn(InOutBuf<'_, '_, Block>)) {
+        let number = |at: usize| Block::from(u128::from(first.wrapping_add(at as u64)).to_le_bytes());
+        let mut tweaks: [Block; SECTORS] = std::array::from_fn(number);
+        self.tweak.encrypt_blocks(&mut tweaks);
+        let mut masks = [[0; WORD]; BLOCK / WORD];
+        for (sector, masks) in masks.as_chunks_mut::<WORDS>().0.iter_mut().enumerate() {
+            let mut tweak = u128::from_le_bytes(tweaks[sector].into());
+            for mask in masks {
+                *mask = tweak.to_le_bytes();
+                // Multiplication by x in GF(2^128).
+                tweak = (tweak << 1) ^ ((tweak >> 127) * 0x87);
+            }
         }
-        cipher(&mut words);
-        for ((word, tweak), bytes) in words.into_iter().zip(tweaks).zip(sector.chunks_exact_mut(WORD)) {
-            bytes.copy_from_slice(&(u128::from_le_bytes(word.into()) ^ tweak).to_le_bytes());
-        }
+        xor(bytes, masks.as_flattened());
+        cipher(InOutBuf::from(&mut *bytes).into_chunks().0);
+        xor(bytes, masks.as_flattened());
     }
 }
 
+fn xor(bytes: &mut [u8], masks: &[u8]) {
+    bytes.iter_mut().zip(masks).for_each(|(byte, mask)| *byte ^= mask);
+}
+
 fn first_sector(block: u64) -> u64 {
-    block * (BLOCK / SECTOR) as u64
+    block * SECTORS as u64
 }
 
 #[cfg(test)]

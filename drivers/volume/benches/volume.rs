@@ -7,7 +7,7 @@
 //!   file    fio ─▶ one file                     direct I/O
 //! ```
 //! Targets are filled once, then runs alternate; results are medians. *Synced* means a flush after each write. CPU time is that
-//! of `fio` and the target's processes, without the kernel's own threads. Rates need an idle machine.
+//! of the target's processes and, separately, of `fio` with its start. The kernel's own threads are not counted. Rates need an idle machine.
 //!
 //! Everything runs in a network and a process tree of its own, which needs root. The files are in `/var/tmp`. `SCP_BENCH_SCPD`
 //! names a program for the volumes' processes, and `SCP_BENCH_LOADS` a part of the names of the loads to run.
@@ -168,15 +168,16 @@ impl Side {
         self.pid_files.iter().map(dir).collect()
     }
 
-    /// The CPU time of its processes, and of every `fio` that has ended.
-    fn cpu_us(&self) -> Result<f64> {
+    /// The CPU time of its processes, and that of every `fio` that has ended.
+    fn cpu_us(&self) -> Result<[f64; 2]> {
         // In proc(5), fields 14 and 15 are a process's own times, and 16 and 17 those of its children. A tick has 10 ms.
         let us = |process: &Path, field: usize| -> Result<f64> {
             let stat = fs::read_to_string(process.join("stat"))?;
             let fields = stat.rsplit(") ").next().unwrap_or_default().split(' ').skip(field - 3);
             fields.take(2).map(|ticks| Ok(ticks.parse::<f64>()? * 10_000.0)).sum()
         };
-        self.processes()?.iter().map(|process| us(process, 14)).chain([us("/proc/self".as_ref(), 16)]).sum()
+        let own = self.processes()?.iter().map(|process| us(process, 14)).sum::<Result<f64>>()?;
+        Ok([own, us("/proc/self".as_ref(), 16)?])
     }
 }
 
@@ -242,11 +243,12 @@ fn start_ceph(dir: &Path) -> Result<Side> {
     Ok(Side { options: "--ioengine=rbd --pool=rbd --rbdname=v".into(), pid_files })
 }
 
-/// Writes a second, and CPU time for each.
-fn fio(side: &Side, load: &str, dir: &Path) -> Result<[f64; 2]> {
+/// Writes a second, and the target's and `fio`'s CPU time for each.
+fn fio(side: &Side, load: &str, dir: &Path) -> Result<[f64; 3]> {
     let before = side.cpu_us()?;
     let (rate, writes) = run_fio(side, load, dir)?;
-    Ok([rate, (side.cpu_us()? - before) / writes])
+    let after = side.cpu_us()?;
+    Ok([rate, (after[0] - before[0]) / writes, (after[1] - before[1]) / writes])
 }
 
 /// Writes a second, and their number.
@@ -272,14 +274,14 @@ fn measure(sides: &[Side; 4], dir: &Path) -> Result<()> {
     }
     let wanted = env::var("SCP_BENCH_LOADS").unwrap_or_default();
     for (name, load, peer, goal) in LOADS.into_iter().filter(|load| load.0.contains(&wanted)) {
-        let mut results: [Vec<[f64; 2]>; 4] = Default::default();
+        let mut results: [Vec<[f64; 3]>; 4] = Default::default();
         for _ in 0..TURNS {
             for (side, results) in sides.iter().zip(&mut results) {
                 results.push(fio(side, &format!("{load} --time_based --runtime={RUN_S}"), dir)?);
             }
         }
-        let [rates, cpu] = [0, 1].map(|column| {
-            let median = |results: &Vec<[f64; 2]>| {
+        let [rates, cpu, fio_cpu] = [0, 1, 2].map(|column| {
+            let median = |results: &Vec<[f64; 3]>| {
                 let mut values: Vec<f64> = results.iter().map(|result| result[column]).collect();
                 values.sort_by(f64::total_cmp);
                 values[TURNS / 2].round()
@@ -289,7 +291,7 @@ fn measure(sides: &[Side; 4], dir: &Path) -> Result<()> {
         let value = rates["ours"] / rates[peer];
         let measure = json!({
             "name": name, "value": value, "unit": format!("times {peer}"), "goal": goal, "met": goal.map(|goal| value >= goal),
-            "writes_per_s": rates, "cpu_us_per_write": cpu,
+            "writes_per_s": rates, "cpu_us_per_write": cpu, "fio_cpu_us_per_write": fio_cpu,
         });
         println!("{measure}");
     }

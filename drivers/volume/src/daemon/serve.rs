@@ -118,15 +118,14 @@ async fn read_requests(
         let mut header = [0; 28];
         from.read_exact(&mut header).await?;
         let request = Request::from_bytes(&header)?;
-        let mut payload = match request.kind {
+        let payload = match request.kind {
             Kind::Disconnect => return Ok(()),
             Kind::Write | Kind::Expect if request.bytes > REQUEST_BYTES_MAX => {
                 return Err(io::Error::other("a write is too long"));
             }
-            Kind::Write | Kind::Expect => Buffer::zeroed(request.bytes as usize),
+            Kind::Write | Kind::Expect => Buffer::read_from(&mut from, request.bytes as usize).await?,
             _ => Buffer::default(),
         };
-        from.read_exact(&mut payload).await?;
         let answers = answers.clone();
         connection.start(request, payload, move |connection, mut result| {
             if request.kind == Kind::BlockStatus && header[5] & ONE_EXTENT != 0 {

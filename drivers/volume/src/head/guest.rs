@@ -26,7 +26,8 @@ use crate::{
 
 /// QEMU has 16 requests in progress. Whoever sends more waits.
 const ASKED_MAX: usize = 64;
-const BUFFER_BYTES: usize = 256 << 10;
+/// It holds 16 small requests. Most of a large one passes it by, without being copied.
+const BUFFER_BYTES: usize = 80 << 10;
 /// A guest that asks for nothing for so long is at rest.
 const AT_REST: Duration = Duration::from_millis(10);
 const LOOK_EVERY: Duration = Duration::from_millis(1);
@@ -130,8 +131,7 @@ async fn ask(
         if kind == Kind::Write && bytes > REQUEST_BYTES_MAX {
             return Err(io::Error::other("a write is too long"));
         }
-        let mut written = vec![0; if kind == Kind::Write { bytes as usize } else { 0 }];
-        from.read_exact(&mut written).await?;
+        let written = read_payload(&mut from, if kind == Kind::Write { bytes } else { 0 }).await?;
         answers.room.acquire().await.map_err(io::Error::other)?.forget();
         let range = Range { from: begin, to: begin.saturating_add(bytes.into()) };
         let is_inside = range.from < range.to && range.to <= size;
@@ -157,12 +157,23 @@ async fn ask(
                     Command::Zero(_) => limits::wait(0).await,
                     Command::Flush => {}
                 }
-                let asked = Event::Asked { command, bytes: written.into(), answers: answers.clone(), handle };
+                let asked = Event::Asked { command, bytes: written, answers: answers.clone(), handle };
                 events.send(asked).map_err(io::Error::other)?;
             }
             None => answers.give(handle, Err(INVALID)),
         }
     }
+}
+
+/// Reads into memory that is not cleared first.
+async fn read_payload(from: impl AsyncRead + Unpin, bytes: u32) -> io::Result<Bytes> {
+    let (mut payload, mut from) = (Vec::with_capacity(bytes as usize), from.take(bytes.into()));
+    while from.limit() > 0 {
+        if from.read_buf(&mut payload).await? == 0 {
+            return Err(io::ErrorKind::UnexpectedEof.into());
+        }
+    }
+    Ok(payload.into())
 }
 
 async fn answer(

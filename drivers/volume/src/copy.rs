@@ -98,7 +98,8 @@ pub async fn serve(paths: &Paths, volume: ResourceId, head: Option<Serves>) -> i
         fs::write(paths.running(volume).join("serves"), format!("{} {}", head.epoch.0, head.node))
     };
     if native::is_serving(paths, volume) {
-        stamp::found(fs::remove_file(paths.running(volume).join("serves")))?;
+        // Emptied and not removed: the driver reports a process that has ended only while this file exists.
+        fs::write(paths.running(volume).join("serves"), "")?;
         native::request(paths, volume, Request::Serve(head.map(|head| head.epoch))).await?;
         return head.map_or(Ok(()), note);
     }

@@ -65,10 +65,14 @@ superuser() {
     PGPASSWORD=$(cat scp.password) psql -qAt -v ON_ERROR_STOP=1 -h "$(mounted pg)/run" -U scp -d postgres "$@"
 }
 
-# cancel_commit SQL: Ctrl-C while it waits for a replica.
+# cancel_commit LEVEL HOW: cancels a commit of a session with that client_min_messages while it waits for a replica.
+# HOW is Ctrl-C or pg_cancel_backend.
 cancel_commit() {
-    client pg -v QUIET=off -c "$1" -c 'INSERT INTO t VALUES (random() * 1e9)' &
+    client pg -v QUIET=off -c "SET client_min_messages = $1" -c 'INSERT INTO t VALUES (random() * 1e9)' &
     local waits="SELECT pid FROM pg_stat_activity WHERE wait_event = 'SyncRep' AND usename = 'pg'"
     until [ -n "$(superuser -c "$waits")" ]; do sleep 0.3; done
-    kill -INT "$(pgrep -P $! psql)" && wait $!
+    case $2 in
+        Ctrl-C) kill -INT "$(pgrep -P $! psql)" ;;
+        pg_cancel_backend) sql pg "SET ROLE NONE; SELECT 'cancelled', pg_cancel_backend(pid) FROM ($waits) waits" ;;
+    esac && wait $!
 }

@@ -34,6 +34,21 @@ kill_waiting_commit() {
     wait $!
 }
 
+# kill_at_once: inserts while no replica answers, and a stored program kills each wait as it begins.
+kill_at_once() {
+    local server pids killer status && server=$(primary my) && pids=$(for it in $(replicas); do engine_pid "$it"; done)
+    printf '%s\n' 'DELIMITER //' "BEGIN NOT ATOMIC DECLARE CONTINUE HANDLER FOR SQLEXCEPTION BEGIN END;
+        DO GET_LOCK('killer', 0); WHILE IS_FREE_LOCK('stop') DO
+        FOR it IN (SELECT ID FROM information_schema.PROCESSLIST WHERE State LIKE 'Waiting for semi%') DO KILL QUERY it.ID; END FOR;
+        END WHILE; END//" >killer.sql
+    admin "$server" 'source killer.sql' &
+    killer=$!
+    session my victim 'DO 0;' && eventually prints 0 admin "$server" "SELECT IS_FREE_LOCK('killer')" && kill -STOP $pids &&
+        session my victim "INSERT INTO t VALUES (0); SELECT 'acknowledged';"
+    status=$?
+    kill -CONT $pids && admin "$server" "DO GET_LOCK('stop', 0), GET_LOCK('killer', 60)" && wait $killer && return $status
+}
+
 # use_up_connections: opens them until the engine refuses one. They end with release_connections.
 use_up_connections() {
     sleep 600 >/dev/null 2>&1 &

@@ -15,11 +15,10 @@ has_more_than() { [ "$(last_line)" -gt "$1" ]; }
 writes() { eventually has_more_than $(($(last_line) + 1)); }
 has_line() { debugfs -R 'cat /lines' "$(image_file "$1-data")" 2>/dev/null | grep -x "$2"; }
 
-# flip_written_block VOLUME: overwrites a sector of the last extent with data in this server's replica.
+# flip_written_block VOLUME: overwrites the boot disk's counter in this server's replica, whose data starts at 65 MiB.
 flip_written_block() {
     local file && file=$(echo "/var/lib/scp/volumes/$(volume_id "$1")"/*/disk.raw)
-    local start && start=$(qemu-img map -U -f raw --output json "$file" | grep '"data": true' | tail -n 1 | grep -o '[0-9]*' | head -n 1)
-    head -c 512 /dev/urandom | dd of="$file" bs=512 seek=$((start / 512)) conv=notrunc,fsync status=none
+    head -c 512 /dev/urandom | dd of="$file" bs=512 seek=$((65 * 2048 + 140000)) conv=notrunc,fsync status=none
 }
 
 # slow_replica SECONDS: the replica of data cannot be frozen meanwhile.

@@ -69,6 +69,10 @@ impl Connection {
             _lock: lock,
         })
     }
+
+    pub(crate) fn local_port(&self) -> io::Result<u16> {
+        Ok(self.engine.local_addr()?.port())
+    }
 }
 
 fn no_lease() -> io::Error {

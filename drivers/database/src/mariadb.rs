@@ -28,6 +28,7 @@ mod replica;
 mod sessions;
 mod settings;
 mod users;
+mod variable;
 
 use std::{
     collections::BTreeSet,

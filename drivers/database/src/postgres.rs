@@ -3,6 +3,7 @@
 //! A killed primary can become a replica only after `pg_rewind`. The new primary must first have a checkpoint on its own
 //! timeline, or `pg_rewind` would find nothing to rewind: [`Engine::checkpoint`] creates one.
 
+pub(crate) mod ack_guard;
 mod aside;
 mod config;
 mod extensions;
@@ -272,6 +273,7 @@ impl Engine for Postgres {
                     ELSE (SELECT timeline_id FROM pg_control_checkpoint()) END,
                 coalesce((SELECT string_agg(application_name || ' ' || (flush_lsn - '0/0'::pg_lsn), ',')
                     FROM pg_stat_replication WHERE state = 'streaming' AND flush_lsn IS NOT NULL), '')";
+        ack_guard::enable(&self.site)?;
         let rows = self.query(STATUS).await?;
         let unclear = || io::Error::other("PostgreSQL answers what nobody asked");
         let [is_replica, offset, is_following, timeline, followers] =

@@ -19,7 +19,8 @@ use tokio::{
 };
 
 use crate::{
-    backup::vault, clients::Connection, engine::COPY_PORT, lease::Lease, mariadb, paths::running, witness,
+    backup::vault, clients::Connection, engine::COPY_PORT, lease::Lease, mariadb, paths::running, postgres,
+    witness,
 };
 
 pub(crate) use gateway::Stream;
@@ -96,14 +97,23 @@ async fn here(run: &Path, id: ResourceId, wanted: ConnectionKind) -> io::Result<
     let engine = engine(&dir, wanted);
     Ok(match wanted {
         ConnectionKind::Write => {
-            mariadb::ack_guard::guard(&dir, Connection::open(&dir, Lease::of(run, id), engine).await?)?
+            let connection = Connection::open(&dir, Lease::of(run, id), engine).await?;
+            guard(&dir, connection.local_port()?, Box::new(connection)).await?
         }
-        ConnectionKind::Read => mariadb::ack_guard::guard(&dir, engine.await?)?,
+        ConnectionKind::Read => {
+            let connection = engine.await?;
+            guard(&dir, connection.local_addr()?.port(), Box::new(connection)).await?
+        }
         ConnectionKind::Follow if scp_mutant::on("replicas-not-awaited") => {
             Box::new(in_batches(engine.await?))
         }
         ConnectionKind::Follow | ConnectionKind::Copy => Box::new(engine.await?),
     })
+}
+
+/// Keeps a client from being told of a commit whose wait for a replica was cut short. Each guard knows its own engine's members.
+async fn guard(dir: &Path, local_port: u16, engine: Box<dyn Stream>) -> io::Result<Box<dyn Stream>> {
+    mariadb::ack_guard::guard(dir, postgres::ack_guard::guard(dir, local_port, engine)?).await
 }
 
 /// Part of a seeded bug: what the engine sends is passed on late.

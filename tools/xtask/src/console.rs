@@ -100,10 +100,13 @@ impl Console {
         self.expect(ANSWER_WITHIN, &["# "]).map(drop)
     }
 
-    /// Restarts the guest, and logs in again.
-    pub fn restart(&mut self) -> Result<()> {
+    /// Restarts the guest, and logs in again. Returns what the console showed meanwhile.
+    pub fn restart(&mut self) -> Result<String> {
+        let from = self.seen;
         self.type_line("systemctl reboot")?;
-        self.log_in_after_boot()
+        self.log_in_after_boot()?;
+        let shown = self.shown.lock().unwrap_or_else(PoisonError::into_inner);
+        Ok(String::from_utf8_lossy(shown.get(from..).unwrap_or_default()).into_owned())
     }
 
     /// Waits for a guest that starts, and logs in as root.

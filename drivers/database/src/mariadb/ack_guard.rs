@@ -3,39 +3,50 @@
 //! MariaDB ends the wait when the waiting thread is killed, by `KILL` or `KILL QUERY` in any form, and then reports success to
 //! that client and to all others of the same group commit. It counts such commits in `Rpl_semi_sync_master_no_tx`.
 //!
-//! So every late answer is held on the primary's server until that counter has been read. If it has risen, the answer waits until
-//! a replica has the whole log; if none does in time, the client is disconnected and never learns an outcome. This runs in the
-//! proxy and the gateway, and understands nothing of the protocol, so it covers compressed sessions and stored programs too.
+//! So that counter is read on the primary's server before every answer passes. If it has changed since the connection's last
+//! answer, the answer waits until a replica has the whole log; if none does in time, the client is disconnected and never learns
+//! an outcome. This runs in the proxy and the gateway, and understands nothing of the protocol, so it covers compressed sessions
+//! and stored programs too.
 //!
-//! Caveat: a wait that is killed within [`LATE_AFTER`] of its request is not noticed.
+//! The counter is read [from the engine's memory](super::variable). Where the kernel forbids that, each answer costs a query.
 
 use std::{
     collections::BTreeMap,
     fs, io,
     path::{Path, PathBuf},
     pin::Pin,
-    sync::{Arc, Mutex, PoisonError},
+    sync::{
+        Arc, Mutex, PoisonError,
+        atomic::{AtomicU64, Ordering},
+    },
     task::{Context, Poll, ready},
     time::Duration,
 };
 
 use bytes::{Buf, Bytes};
 use futures::future::BoxFuture;
+use rustix::process::Pid;
+use scp_host::process;
 use scp_model::database::Position;
 use tokio::{
     io::{AsyncRead, AsyncWrite, ReadBuf},
-    time::{Instant, sleep},
+    task::spawn_blocking,
+    time::{Instant, sleep, timeout},
 };
 
 use super::{
     CONFIRMS, FOLLOWERS,
     client::{Client, Way, column},
     identity::last,
+    variable::Variable,
 };
 use crate::{engine::Site, paths::running, reach::Stream};
 
-/// Most answers are faster and cost nothing. For slower ones a further query matters little.
-const LATE_AFTER: Duration = Duration::from_millis(10);
+const COUNTER_SYMBOL: &str = "rpl_semi_sync_master_no_transactions";
+/// An engine that is short of memory can hold up a read of its counter, and with it the thread that serves all databases. After
+/// such a read, other threads do the reading for [`OFFLOADED_FOR`].
+const SLOW_READ: Duration = Duration::from_millis(20);
+const OFFLOADED_FOR: Duration = Duration::from_secs(10);
 /// A replica that follows reports its position four times a second.
 const CONFIRMED_WITHIN: Duration = Duration::from_secs(3);
 const POLL_INTERVAL: Duration = Duration::from_millis(50);
@@ -60,90 +71,114 @@ pub(super) fn disable(site: &Site) {
 }
 
 /// Guards a client's connection to the member with that runtime directory, if it is a MariaDB primary.
-pub(crate) fn guard(dir: &Path, engine: impl Stream + 'static) -> io::Result<Box<dyn Stream>> {
+pub(crate) async fn guard(dir: &Path, engine: Box<dyn Stream>) -> io::Result<Box<dyn Stream>> {
     let access = match fs::read_to_string(dir.join(ACCESS_FILE)) {
-        Err(error) if error.kind() == io::ErrorKind::NotFound => return Ok(Box::new(engine)),
+        Err(error) if error.kind() == io::ErrorKind::NotFound => return Ok(engine),
         access => access?,
     };
-    let mut monitors = MONITORS.lock().unwrap_or_else(PoisonError::into_inner);
-    let monitor = match monitors.get(dir).filter(|monitor| monitor.access == access) {
-        Some(monitor) => monitor.clone(),
-        None => {
-            monitors.retain(|dir, _| dir.join(ACCESS_FILE).exists());
-            let monitor = Arc::new(Monitor::new(dir, access));
-            monitors.insert(dir.into(), monitor.clone());
-            monitor
-        }
+    let monitor = Monitor::of(dir, access).await?;
+    let count = match monitor.count_now()? {
+        Some(count) => count,
+        None => monitor.count().await?,
     };
-    let (since, state) = (Instant::now(), State::Open);
-    Ok(Box::new(Guarded { engine, monitor, since, has_answered: false, held: Bytes::new(), state }))
+    Ok(Box::new(Guarded { engine, monitor, count, held: Bytes::new(), state: State::Open }))
 }
 
+/// Of one process of the engine.
 struct Monitor {
     access: String,
+    process: Pid,
     client: Client,
-    counter: tokio::sync::Mutex<Counter>,
-}
-
-#[derive(Default)]
-struct Counter {
-    value: String,
-    /// When the last query started. It covers all answers that had arrived before.
-    read_at: Option<Instant>,
-    /// When the counter was seen to rise, and the end of the log then, until a replica has that.
-    unconfirmed: Option<(Instant, Position)>,
+    counter: Option<Arc<Variable>>,
+    offloaded_until: Mutex<Instant>,
+    /// A value of the counter whose commits a replica has.
+    confirmed: AtomicU64,
+    /// Held by the one connection that asks whether a replica has them.
+    asking: tokio::sync::Mutex<()>,
 }
 
 impl Monitor {
-    fn new(dir: &Path, access: String) -> Self {
+    async fn of(dir: &Path, access: String) -> io::Result<Arc<Self>> {
+        let monitors = || MONITORS.lock().unwrap_or_else(PoisonError::into_inner);
+        let process = process::find(&dir.join("engine.pid"));
+        let process = process.ok_or_else(|| io::Error::other("the engine does not run"))?;
+        let known = monitors().get(dir).cloned();
+        if let Some(monitor) =
+            known.filter(|it| it.access == access && it.process == process && it.count_now().is_ok())
+        {
+            return Ok(monitor);
+        }
+        let counter = spawn_blocking(move || Variable::find(process, COUNTER_SYMBOL)).await?;
+        if let Err(error) = &counter {
+            tracing::warn!(dir = %dir.display(), %error, "MariaDB's memory cannot be read, so each answer costs a query");
+        }
         let (password, pid) = access.split_once('\n').unwrap_or_default();
         let way = Way::Reserved { sandbox_pid: pid.into(), socket: dir.join("data/run/my.sock") };
-        Self { client: Client::new(way, password.into()), access, counter: tokio::sync::Mutex::default() }
+        let monitor = Arc::new(Self {
+            client: Client::new(way, password.into()),
+            access,
+            process,
+            counter: counter.ok().map(Arc::new),
+            offloaded_until: Mutex::new(Instant::now()),
+            confirmed: AtomicU64::new(0),
+            asking: tokio::sync::Mutex::default(),
+        });
+        let mut monitors = monitors();
+        monitors.retain(|dir, _| dir.join(ACCESS_FILE).exists());
+        monitors.insert(dir.into(), monitor.clone());
+        Ok(monitor)
     }
 
-    /// Returns when an answer that has just arrived, to a request of that time, may be passed on.
-    async fn verify(self: Arc<Self>, requested_at: Instant) -> io::Result<()> {
-        let arrived_at = Instant::now();
-        let mut needed_at = arrived_at;
-        loop {
-            let mut counter = self.counter.lock().await;
-            if counter.read_at.is_none_or(|at| at < needed_at) && self.refresh(&mut counter).await.is_err() {
-                // The engine may have restarted, and counts from zero then.
-                counter.value.clear();
-                self.refresh(&mut counter).await?;
-            }
-            if counter.unconfirmed.is_none_or(|(noticed_at, _)| noticed_at < requested_at) {
-                return Ok(());
-            }
-            drop(counter);
-            if arrived_at.elapsed() > CONFIRMED_WITHIN {
-                return Err(unconfirmed());
-            }
-            needed_at = Instant::now();
+    /// The counter, if this thread may read it.
+    fn count_now(&self) -> io::Result<Option<u64>> {
+        let mut offloaded_until = self.offloaded_until.lock().unwrap_or_else(PoisonError::into_inner);
+        let started_at = Instant::now();
+        let Some(counter) = self.counter.as_ref().filter(|_| *offloaded_until <= started_at) else {
+            return Ok(None);
+        };
+        let count = counter.value()?;
+        if started_at.elapsed() > SLOW_READ {
+            *offloaded_until = Instant::now() + OFFLOADED_FOR;
+        }
+        Ok(Some(count))
+    }
+
+    async fn count(&self) -> io::Result<u64> {
+        if let Some(counter) = self.counter.clone() {
+            return spawn_blocking(move || counter.value()).await?;
+        }
+        let status = self.client.one("SHOW GLOBAL STATUS LIKE 'Rpl_semi_sync_master_no_tx'").await?;
+        column(&status, "Value").parse().map_err(io::Error::other)
+    }
+
+    /// Returns the counter when an answer that has just arrived may be passed on. `before` is the counter at the previous one.
+    async fn verify(self: Arc<Self>, before: u64) -> io::Result<u64> {
+        let count = self.count().await?;
+        if count != before {
+            timeout(CONFIRMED_WITHIN, self.confirm(count)).await.map_err(|_| unconfirmed())??;
+        }
+        Ok(count)
+    }
+
+    /// Waits until a replica has the log as it is now.
+    async fn confirm(&self, count: u64) -> io::Result<()> {
+        let _asking = self.asking.lock().await;
+        if self.confirmed.load(Ordering::Relaxed) == count {
+            return Ok(());
+        }
+        // The engine closes an idle connection after some hours.
+        let client = self.client.separate();
+        let end = client.one("SELECT @@gtid_binlog_pos AS at").await?;
+        let Position { timeline, offset } = last(column(&end, "at")).1;
+        let confirmed = format!(
+            "SELECT NOT @@rpl_semi_sync_master_enabled OR EXISTS (SELECT 1 FROM {FOLLOWERS}
+                WHERE timeline = {timeline} AND position >= {offset}
+                AND BINARY CONCAT('{CONFIRMS}', node) IN (SELECT BINARY User FROM mysql.global_priv)) AS confirmed"
+        );
+        while column(&client.one(&confirmed).await?, "confirmed") != "1" {
             sleep(POLL_INTERVAL).await;
         }
-    }
-
-    async fn refresh(&self, counter: &mut Counter) -> io::Result<()> {
-        let started_at = Instant::now();
-        let status = self.client.one("SHOW GLOBAL STATUS LIKE 'Rpl_semi_sync_master_no_tx'").await?;
-        let value = column(&status, "Value");
-        if value != counter.value && value != "0" {
-            let end = self.client.one("SELECT @@gtid_binlog_pos AS at").await?;
-            counter.unconfirmed = Some((Instant::now(), last(column(&end, "at")).1));
-        }
-        value.clone_into(&mut counter.value);
-        if let Some((_, Position { timeline, offset })) = counter.unconfirmed {
-            let confirmed = format!(
-                "SELECT NOT @@rpl_semi_sync_master_enabled OR EXISTS (SELECT 1 FROM {FOLLOWERS}
-                    WHERE timeline = {timeline} AND position >= {offset}
-                    AND BINARY CONCAT('{CONFIRMS}', node) IN (SELECT BINARY User FROM mysql.global_priv)) AS confirmed"
-            );
-            if column(&self.client.one(&confirmed).await?, "confirmed") == "1" {
-                counter.unconfirmed = None;
-            }
-        }
-        counter.read_at = Some(started_at);
+        self.confirmed.store(count, Ordering::Relaxed);
         Ok(())
     }
 }
@@ -154,21 +189,20 @@ fn unconfirmed() -> io::Error {
 
 enum State {
     Open,
-    Verifying(BoxFuture<'static, io::Result<()>>),
+    Verifying(BoxFuture<'static, io::Result<u64>>),
     Disconnected,
 }
 
-struct Guarded<S> {
-    engine: S,
+struct Guarded {
+    engine: Box<dyn Stream>,
     monitor: Arc<Monitor>,
-    /// Since when the client has been waiting: its request, or the previous part of the answer.
-    since: Instant,
-    has_answered: bool,
+    /// The counter when the connection was opened, or when its last answer passed.
+    count: u64,
     held: Bytes,
     state: State,
 }
 
-impl<S: Stream> AsyncRead for Guarded<S> {
+impl AsyncRead for Guarded {
     fn poll_read(
         mut self: Pin<&mut Self>,
         context: &mut Context<'_>,
@@ -178,22 +212,24 @@ impl<S: Stream> AsyncRead for Guarded<S> {
             let is_holding = !self.held.is_empty();
             match &mut self.state {
                 State::Disconnected => return Poll::Ready(Err(unconfirmed())),
-                State::Verifying(verified) => {
-                    if let Err(error) = ready!(verified.as_mut().poll(context)) {
+                State::Verifying(verified) => match ready!(verified.as_mut().poll(context)) {
+                    Ok(count) => (self.count, self.state) = (count, State::Open),
+                    Err(error) => {
                         self.state = State::Disconnected;
                         return Poll::Ready(Err(error));
                     }
-                    self.state = State::Open;
-                }
+                },
                 State::Open if !is_holding => {
                     let start = to.filled().len();
                     ready!(Pin::new(&mut self.engine).poll_read(context, to))?;
-                    if to.filled().len() == start || self.since.elapsed() < LATE_AFTER {
+                    if to.filled().len() == start
+                        || self.monitor.count_now().is_ok_and(|now| now == Some(self.count))
+                    {
                         break;
                     }
                     self.held = Bytes::copy_from_slice(&to.filled()[start..]);
                     to.set_filled(start);
-                    self.state = State::Verifying(Box::pin(self.monitor.clone().verify(self.since)));
+                    self.state = State::Verifying(Box::pin(self.monitor.clone().verify(self.count)));
                 }
                 State::Open => {
                     let count = self.held.len().min(to.remaining());
@@ -203,20 +239,16 @@ impl<S: Stream> AsyncRead for Guarded<S> {
                 }
             }
         }
-        (self.since, self.has_answered) = (Instant::now(), true);
         Poll::Ready(Ok(()))
     }
 }
 
-impl<S: Stream> AsyncWrite for Guarded<S> {
+impl AsyncWrite for Guarded {
     fn poll_write(
         mut self: Pin<&mut Self>,
         context: &mut Context<'_>,
         bytes: &[u8],
     ) -> Poll<io::Result<usize>> {
-        if std::mem::take(&mut self.has_answered) {
-            self.since = Instant::now();
-        }
         Pin::new(&mut self.engine).poll_write(context, bytes)
     }
 

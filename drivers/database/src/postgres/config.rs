@@ -5,7 +5,7 @@ use std::{collections::BTreeSet, fs, io, path::PathBuf};
 use scp_host::file::make_dir;
 use scp_model::followers::Asked;
 
-use super::{OWNERS, PORT, Postgres};
+use super::{OWNERS, PORT, Postgres, ack_guard::LOG_LINE_PREFIX};
 use crate::engine::{ADMIN, Mode, UPSTREAM_PORT, open_to_all, write_settings};
 
 impl Postgres {
@@ -70,7 +70,7 @@ impl Postgres {
             ("wal_receiver_timeout", "10s".into()),
             ("wal_sender_timeout", "10s".into()),
             ("logging_collector", "off".into()),
-            ("log_line_prefix", "%m ".into()),
+            ("log_line_prefix", LOG_LINE_PREFIX.into()),
             ("timezone", "Etc/UTC".into()),
             ("shared_preload_libraries", "pg_stat_statements".into()),
             ("include_if_exists", "/data/conf/role.conf".into()),

@@ -46,6 +46,8 @@ pub(super) struct Login {
 /// What [`prepare`] has changed.
 pub(super) struct Prepared {
     pub is_new: bool,
+    /// The kernel had the LUN before.
+    was_attached: bool,
     /// Files of the record, with their former contents.
     former: Vec<(PathBuf, String)>,
 }
@@ -61,8 +63,8 @@ pub(super) async fn prepare(lun: &Lun, chap: Option<&Chap>) -> Result<Prepared, 
     require("iscsiadm", "open-iscsi")?;
     let files = || RECORDS.iter().flat_map(|dir| record_files(Path::new(dir), lun)).collect::<Vec<_>>();
     let lacks_record = files().is_empty();
-    let mut prepared =
-        Prepared { is_new: lacks_record && session(Path::new(CLASSES), lun).is_none(), former: Vec::new() };
+    let is_new = lacks_record && session(Path::new(CLASSES), lun).is_none();
+    let mut prepared = Prepared { is_new, was_attached: unit_of(lun).is_some(), former: Vec::new() };
     if lacks_record {
         iscsiadm(lun, &["--op", "new"]).await?;
         let settings = SETTINGS.iter().flat_map(|(name, value)| ["--name", *name, "--value", *value]);
@@ -85,6 +87,9 @@ impl Prepared {
             if let Err(error) = write_record(file, former) {
                 tracing::warn!(%lun, %error, "cannot restore a node record of open-iscsi");
             }
+        }
+        if !self.was_attached {
+            detach(lun).await;
         }
         if self.is_new {
             log_out(lun).await;
@@ -133,7 +138,7 @@ pub(super) async fn connect(lun: Lun) -> Result<PathBuf, String> {
     let host = session.parent().map(name).unwrap_or_default();
     write_attribute(classes.join("scsi_host").join(host).join("scan"), format!("- - {}", lun.number)).await?;
     for _ in 0..DEVICE_POLLS_MAX {
-        let unit = units(&session).find(|unit| unit_number(unit) == Some(lun.number));
+        let unit = unit_of(&lun);
         let device = unit.as_deref().and_then(block_device).filter(|device| device.exists());
         if let Some((unit, device)) = unit.zip(device) {
             return write_attribute(unit.join("rescan"), "1".into()).await.map(|()| device);
@@ -149,19 +154,26 @@ pub(super) async fn disconnect(login: &Login, others: &[Login]) {
     if !login.is_own {
         return;
     }
-    let all: Vec<PathBuf> = session(Path::new(CLASSES), lun).iter().flat_map(|it| units(it)).collect();
-    let (own, rest): (Vec<_>, Vec<_>) =
-        all.into_iter().partition(|unit| unit_number(unit) == Some(lun.number));
-    for unit in own {
-        if let Err(error) = write_attribute(unit.join("delete"), "1".into()).await {
-            tracing::warn!(%lun, error, "the device of a removed LUN stays");
-        }
-    }
-    if !others.iter().any(|other| other.is_same_session(lun))
-        && rest.iter().all(|it| block_device(it).is_none())
-    {
+    detach(lun).await;
+    let is_other_disk =
+        |unit: PathBuf| unit_number(&unit) != Some(lun.number) && block_device(&unit).is_some();
+    let has_other_disk = session(Path::new(CLASSES), lun).is_some_and(|it| units(&it).any(is_other_disk));
+    if !has_other_disk && !others.iter().any(|other| other.is_same_session(lun)) {
         log_out(lun).await;
     }
+}
+
+/// Removes the LUN's device from the kernel.
+async fn detach(lun: &Lun) {
+    if let Some(unit) = unit_of(lun)
+        && let Err(error) = write_attribute(unit.join("delete"), "1".into()).await
+    {
+        tracing::warn!(%lun, error, "cannot remove the device of a LUN that is not used");
+    }
+}
+
+fn unit_of(lun: &Lun) -> Option<PathBuf> {
+    units(&session(Path::new(CLASSES), lun)?).find(|unit| unit_number(unit) == Some(lun.number))
 }
 
 impl Login {

@@ -8,6 +8,8 @@ use tokio::{process::Command, time::timeout};
 const WITHIN: Duration = Duration::from_secs(300);
 /// Where Debian has them; `scpd` may have been started with less.
 const SEARCH_PATH: &str = "/usr/sbin:/usr/bin:/sbin:/bin";
+/// Lines that come before the cause of a failure.
+const PREAMBLES: [&str; 2] = ["WARNING", "iscsiadm: Could not login to"];
 
 /// What a program printed; if it failed, what it said first.
 pub(super) async fn run(program: &str, arguments: &[&str]) -> Result<String, String> {
@@ -26,7 +28,7 @@ pub(super) async fn run(program: &str, arguments: &[&str]) -> Result<String, Str
     }
     let said = [output.stderr, output.stdout].concat();
     let said = String::from_utf8_lossy(&said);
-    let is_cause = |line: &&str| !line.is_empty() && !line.starts_with("WARNING");
+    let is_cause = |line: &&str| !line.is_empty() && !PREAMBLES.iter().any(|it| line.starts_with(it));
     let first = said.lines().map(str::trim).find(is_cause).unwrap_or("it failed");
     // Most begin with their own name.
     let first = first.strip_prefix(program).map_or(first, |rest| rest.trim_start_matches([':', ' ']));

@@ -19,8 +19,9 @@ pub const WITHIN_S: u64 = 1_200;
 const LOOK_EVERY: Duration = Duration::from_secs(10);
 const SPARE_BYTES: u64 = 32 << 30;
 /// Without the guards against speculation, which cost an emulated processor half of its time. The kernel's messages
-/// would get between what commands answer.
-const KERNEL_WORDS: &str = "root=/dev/vda rw console=ttyS0 quiet loglevel=1 mitigations=off net.ifnames=0";
+/// would get between what commands answer. On a busy machine, systemd would give up on the console after 90 seconds.
+const KERNEL_WORDS: &str = "root=/dev/vda rw console=ttyS0 quiet loglevel=1 mitigations=off net.ifnames=0 \
+                            systemd.default_timeout_start_sec=900 systemd.default_device_timeout_sec=900";
 
 /// A server at which root is logged in.
 pub struct Server {

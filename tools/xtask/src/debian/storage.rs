@@ -5,7 +5,7 @@
 //! ```
 //! `n1` is a city of one server. `n2` has no `scpd`: it is the SAN, and the physical machine that uses an export.
 
-use anyhow::{Context, Result};
+use anyhow::{Context, Result, ensure};
 
 use super::{
     install::APT,
@@ -30,7 +30,7 @@ pub fn steps(servers: &mut [Server; 2]) -> Result<()> {
     export_volume(n1, n2)?;
     create_and_grow_logical_volume(n1)?;
     reboot(n1, n2)?;
-    grow_lun(n1, n2)?;
+    lose_and_grow_lun(n1, n2)?;
     remove_disks(n1, n2)?;
     n1.apparmor_denied_nothing()
 }
@@ -62,14 +62,14 @@ fn add_lun(n1: &mut Server, san: &mut Server) -> Result<()> {
     let add = |lun: u8, file: &str| {
         format!("scpctl storage add n1 {} --chap-user n1 --password-file {file} --yes", url(san, lun))
     };
-    n1.refuses(&add(1, "wrong"), "cannot log in")?;
+    n1.refuses(&add(1, "wrong"), "authorization failure")?;
     n1.refuses(&add(2, "right"), "has something on it: swap")?;
     n1.refuses(&add(3, "right"), "--overwrite")?;
     n1.type_in("! iscsiadm --mode session && ! iscsiadm --mode node")?;
     n1.type_in(&add(1, "right"))?;
-    n1.type_in(&format!("findmnt {LUN} && ! ls /dev/disk/by-path/*-lun-[23]"))?;
     // The record keeps the password that works: the next boot needs it.
     n1.refuses(&add(3, "wrong"), "--overwrite")?;
+    n1.until(&format!("findmnt {LUN} && ! ls /dev/disk/by-path/*-lun-[23]"))?;
     n1.shows("scpctl storage list", "(SAN default)")?;
     n1.type_in(
         "! journalctl --unit scpd | grep of-the-test-san && ! grep -r of-the-test-san /var/lib/scp/raft",
@@ -119,7 +119,12 @@ fn reboot(n1: &mut Server, host: &mut Server) -> Result<()> {
     // As ifupdown does on a standard installation. The kernel's command line has configured this interface.
     let network = "-p RemainAfterExit=yes -p Before=network.target -p ExecStop='ip link set eth0 down'";
     n1.type_in(&format!("systemd-run {network} true"))?;
-    n1.console.restart()?;
+    // The kernel's log has the end of the shutdown, which the journal misses.
+    n1.type_in("dmesg --console-level info")?;
+    let shutdown = n1.console.restart()?;
+    for delay in ["(tgtd)", "session recovery timed out"] {
+        ensure!(!shutdown.contains(delay), "the shutdown waited for iSCSI:\n{shutdown}");
+    }
     n1.until(&format!("findmnt {LOGICAL_VOLUME}"))?;
     n1.until(&format!("findmnt {LUN} && scpctl storage list | grep 'iscsi://.*in use'"))?;
     reads_minutes(host)
@@ -129,10 +134,12 @@ fn reads_minutes(host: &mut Server) -> Result<()> {
     host.until(&format!("dd if={EXPORTED} iflag=direct count=1 | grep --text council-minutes")).map(drop)
 }
 
-/// tgt notices the size of a file only when it opens it.
-fn grow_lun(n1: &mut Server, n2: &mut Server) -> Result<()> {
-    n2.type_in("truncate --size 12G /srv/lun1")?;
-    n2.until(&format!("{TGTADM} --mode logicalunit --op delete --tid 1 --lun 1 && {}", offer(1)))?;
+/// The SAN withdraws the LUN, and offers it again with a larger size.
+fn lose_and_grow_lun(n1: &mut Server, n2: &mut Server) -> Result<()> {
+    n2.until(&format!("{TGTADM} --mode logicalunit --op delete --tid 1 --lun 1"))?;
+    n1.until("scpctl storage list | grep 'iscsi://.*faulty'")?;
+    n2.type_in(&format!("truncate --size 12G /srv/lun1 && {}", offer(1)))?;
+    n1.until("scpctl storage list | grep 'iscsi://.*in use'")?;
     n1.until(&format!("scpctl storage add n1 {} --yes", url(n2, 1)))?;
     n1.shows(&format!("findmnt --noheadings --output SIZE {LUN}"), "11.9G")?;
     reads_minutes(n2)

@@ -124,7 +124,8 @@ pub fn play(city: &mut City, timeline: &mut Timeline, figures: &mut Figures) -> 
     let witness = SERVERS.into_iter().find(|server| *server != home).context("there is no other server")?;
     let heir = city.ask(witness, &["iscsi-export", "show", VOLUME])?["served_by"]["name"].clone();
     timeline.reached(format!(
-        "{heir} serves the same address after {:.1} s; {lost} records are lost",
+        "{} serves the same address after {:.1} s; {lost} records are lost",
+        text(&heir)?,
         pause.as_secs_f64()
     ));
     city.start(&home)

@@ -1,0 +1,198 @@
+//! Keeps a primary from acknowledging a commit whose wait for a replica was cancelled.
+//!
+//! PostgreSQL ends the wait at any cancel, also by `pg_cancel_backend()`, and reports success with a warning. The proxy turns that
+//! warning into an error, but `client_min_messages = error` suppresses it. No session can keep it out of the engine's log, where
+//! it is written before the answer is sent.
+//!
+//! So the log's new lines are read on the primary's server before every answer passes. A client whose warning is only there is
+//! disconnected and never learns an outcome.
+//!
+//! Caveat: the line is lost if the log's disk is full, or if it is written at the instant of the log's rotation.
+
+use std::{
+    collections::{BTreeMap, BTreeSet},
+    fs,
+    io::{self, BufRead, BufReader, Read, Seek, SeekFrom},
+    os::unix::fs::symlink,
+    path::{Path, PathBuf},
+    pin::Pin,
+    sync::{Arc, LazyLock, Mutex, PoisonError, Weak},
+    task::{Context, Poll, ready},
+};
+
+use regex::bytes::Regex;
+use tokio::io::{AsyncRead, AsyncWrite, ReadBuf};
+
+use crate::{engine::Site, paths::running, reach::Stream};
+
+/// The time, and for a session the address and port of its client.
+pub(super) const LOG_LINE_PREFIX: &str = "%m %q%r ";
+/// In a member's runtime directory.
+const LOG_LINK: &str = "ack-guard-log";
+/// The field of the warning by which the proxy recognises it.
+const WARNING_FIELD: &[u8] = b"\0RSyncRepWaitForLSN\0";
+/// A statement in the log can be of any length.
+const LINE_BYTES_MAX: u64 = 64 << 10;
+
+static CANCELLED: LazyLock<Regex> = LazyLock::new(|| {
+    let line = r"(?-u)127\.0\.0\.1\((\d+)\) WARNING:  canceling wait for synchronous replication";
+    Regex::new(line).expect("the pattern is valid")
+});
+/// Those that connections are using, by their paths.
+static LOGS: Mutex<BTreeMap<PathBuf, Weak<Mutex<Log>>>> = Mutex::new(BTreeMap::new());
+
+/// Has new connections to this member guarded.
+pub(super) fn enable(site: &Site) -> io::Result<()> {
+    let link = running(&site.run, site.database).join(LOG_LINK);
+    if fs::read_link(&link).is_ok_and(|before| before == site.log) {
+        return Ok(());
+    }
+    let _ = fs::remove_file(&link);
+    symlink(&site.log, link)
+}
+
+/// Guards a client's connection from that local port to the member with that runtime directory, if it is PostgreSQL.
+pub(crate) fn guard(dir: &Path, port: u16, engine: Box<dyn Stream>) -> io::Result<Box<dyn Stream>> {
+    let path = match fs::read_link(dir.join(LOG_LINK)) {
+        Err(error) if error.kind() == io::ErrorKind::NotFound => return Ok(engine),
+        path => path?,
+    };
+    let mut logs = LOGS.lock().unwrap_or_else(PoisonError::into_inner);
+    logs.retain(|_, log| log.strong_count() > 0);
+    let log = match logs.get(&path).and_then(Weak::upgrade) {
+        Some(log) => log,
+        None => Arc::new(Mutex::new(Log::open(&path)?)),
+    };
+    logs.insert(path, Arc::downgrade(&log));
+    // An earlier connection may have had this port.
+    log.lock().unwrap_or_else(PoisonError::into_inner).cancelled()?.remove(&port);
+    Ok(Box::new(Guarded { engine, log, port }))
+}
+
+struct Log {
+    file: fs::File,
+    /// Where [`bound`](crate::place::bound) copies it before it empties it.
+    rotated: PathBuf,
+    /// So much has been read.
+    offset: u64,
+    /// The ports of the connections whose wait was cancelled.
+    cancelled: BTreeSet<u16>,
+}
+
+impl Log {
+    fn open(path: &Path) -> io::Result<Self> {
+        let file = fs::File::open(path)?;
+        let offset = file.metadata()?.len();
+        Ok(Self { file, rotated: path.with_extension("log.1"), offset, cancelled: BTreeSet::new() })
+    }
+
+    /// Brings [`Self::cancelled`] up to date. It takes one system call while nothing is logged.
+    fn cancelled(&mut self) -> io::Result<&mut BTreeSet<u16>> {
+        let length = self.file.metadata()?.len();
+        if length < self.offset {
+            if let Ok(rotated) = fs::File::open(&self.rotated) {
+                scan(&rotated, self.offset, &mut self.cancelled)?;
+            }
+            self.offset = 0;
+        }
+        if length > self.offset {
+            self.offset = scan(&self.file, self.offset, &mut self.cancelled)?;
+        }
+        Ok(&mut self.cancelled)
+    }
+}
+
+/// Adds the ports of the warnings from `offset` on. Returns the offset after the last complete line.
+fn scan(mut file: &fs::File, mut offset: u64, ports: &mut BTreeSet<u16>) -> io::Result<u64> {
+    file.seek(SeekFrom::Start(offset))?;
+    let (mut lines, mut line) = (BufReader::new(file), Vec::new());
+    loop {
+        line.clear();
+        let length = lines.by_ref().take(LINE_BYTES_MAX).read_until(b'\n', &mut line)? as u64;
+        if length < LINE_BYTES_MAX && !line.ends_with(b"\n") {
+            return Ok(offset);
+        }
+        offset += length;
+        ports.extend(
+            CANCELLED.captures(&line).and_then(|found| str::from_utf8(&found[1]).ok()?.parse::<u16>().ok()),
+        );
+    }
+}
+
+struct Guarded {
+    engine: Box<dyn Stream>,
+    log: Arc<Mutex<Log>>,
+    port: u16,
+}
+
+impl Guarded {
+    fn check(&self, answer: &[u8]) -> io::Result<()> {
+        let is_cancelled =
+            self.log.lock().unwrap_or_else(PoisonError::into_inner).cancelled()?.contains(&self.port);
+        // With the warning, the proxy ends the session and tells the client why.
+        if is_cancelled && !answer.windows(WARNING_FIELD.len()).any(|bytes| bytes == WARNING_FIELD) {
+            return Err(io::Error::other("a commit's wait for a replica was cancelled"));
+        }
+        Ok(())
+    }
+}
+
+impl AsyncRead for Guarded {
+    fn poll_read(
+        mut self: Pin<&mut Self>,
+        context: &mut Context<'_>,
+        to: &mut ReadBuf<'_>,
+    ) -> Poll<io::Result<()>> {
+        let start = to.filled().len();
+        ready!(Pin::new(&mut self.engine).poll_read(context, to))?;
+        let checked = self.check(&to.filled()[start..]);
+        if checked.is_err() {
+            to.set_filled(start);
+        }
+        Poll::Ready(checked)
+    }
+}
+
+impl AsyncWrite for Guarded {
+    fn poll_write(
+        mut self: Pin<&mut Self>,
+        context: &mut Context<'_>,
+        bytes: &[u8],
+    ) -> Poll<io::Result<usize>> {
+        Pin::new(&mut self.engine).poll_write(context, bytes)
+    }
+
+    fn poll_flush(mut self: Pin<&mut Self>, context: &mut Context<'_>) -> Poll<io::Result<()>> {
+        Pin::new(&mut self.engine).poll_flush(context)
+    }
+
+    fn poll_shutdown(mut self: Pin<&mut Self>, context: &mut Context<'_>) -> Poll<io::Result<()>> {
+        Pin::new(&mut self.engine).poll_shutdown(context)
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use std::io::Write;
+
+    use super::*;
+
+    #[test]
+    fn a_cancelled_wait_is_found_in_a_line_that_arrives_in_parts_and_across_a_rotation() {
+        let dir = tempfile::tempdir().unwrap();
+        let path = dir.path().join("engine.log");
+        let mut engine = fs::File::options().create(true).append(true).open(&path).unwrap();
+        let line = |port| {
+            format!("12:00 UTC 127.0.0.1({port}) WARNING:  canceling wait for synchronous replication\n")
+        };
+        write!(engine, "{}", line(1)).unwrap();
+        let mut log = Log::open(&path).unwrap();
+        write!(engine, "{}\n{}", "x".repeat(200_000), &line(2)[..30]).unwrap();
+        assert!(log.cancelled().unwrap().is_empty());
+        write!(engine, "{}{}", &line(2)[30..], line(3)).unwrap();
+        fs::copy(&path, &log.rotated).unwrap();
+        engine.set_len(0).unwrap();
+        write!(engine, "{}", line(4)).unwrap();
+        assert_eq!(*log.cancelled().unwrap(), BTreeSet::from([2, 3, 4]));
+    }
+}

@@ -1,6 +1,6 @@
 //! `scpctl vm create`: builds the request from the arguments and prints the result.
 
-use std::path::PathBuf;
+use std::path::{Path, PathBuf};
 
 use clap::ValueEnum;
 use data_encoding::BASE64;
@@ -15,7 +15,7 @@ use crate::{
     app::App,
     error::{CliError, Result},
     output::Out,
-    quantity, sshkey, user_data, wait,
+    quantity, sshkey, terminal, user_data, wait,
 };
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq, ValueEnum)]
@@ -89,6 +89,12 @@ pub struct Create {
     /// cloud-init user data; - reads it from stdin
     #[arg(long, value_name = "FILE")]
     pub user_data: Option<PathBuf>,
+    /// File with a password for root, which cloud-init sets; - reads it from stdin
+    #[arg(long, value_name = "FILE")]
+    pub root_password_file: Option<PathBuf>,
+    /// Keep cloud-init from growing the root partition to the size of the disk
+    #[arg(long)]
+    pub keep_partitions: bool,
     /// Only in this zone
     #[arg(long, alias = "availability-zone")]
     pub zone: Option<String>,
@@ -139,7 +145,7 @@ pub async fn run(order: &Create, app: &App) -> Result<()> {
             Err(error) => return Err(ended_at(&name, order.count, error.into(), &made, app.out)),
         }
     }
-    if order.keypair.is_empty() && order.user_data.is_none() {
+    if order.keypair.is_empty() && order.user_data.is_none() && order.root_password_file.is_none() {
         app.out.talk(
             "warning: without --keypair and --user-data nobody can log in, unless the image has a password of its own",
         );
@@ -188,7 +194,14 @@ fn tell_hostname(name: &str, out: Out) {
 
 fn request(order: &Create, project: Option<String>, out: Out) -> Result<v1::VmCreate> {
     order.keypair.iter().try_for_each(|name| is_name_of_keypair(name))?;
+    let password_file = order.root_password_file.as_deref();
+    if [order.user_data.as_deref(), password_file].iter().all(|file| *file == Some(Path::new("-"))) {
+        return Err(CliError::usage("--user-data and --root-password-file cannot both read stdin")
+            .remedy("give one of them a file"));
+    }
     let user_data = order.user_data.as_deref().map(|file| user_data::read(file, out)).transpose()?;
+    let root_password =
+        password_file.map(|file| terminal::password("Password of root", Some(file), out)).transpose()?;
     let volume = |name: &String| v1::VmVolume { volume: name.clone(), delete_with_vm: order.delete_volumes };
     let existing =
         order.port.iter().map(|port| v1::VmPort { port: Some(port.clone()), ..Default::default() });
@@ -205,8 +218,8 @@ fn request(order: &Create, project: Option<String>, out: Out) -> Result<v1::VmCr
         affinity: order.affinity.clone(),
         boot_volume: order.boot_volume.as_ref().map(volume),
         volumes: order.volume.iter().map(volume).collect(),
-        root_password: None,
-        keep_partitions: false,
+        root_password,
+        keep_partitions: order.keep_partitions,
         restart: match order.restart {
             Restart::Always => v1::RestartPolicy::Always,
             Restart::OnFailure => v1::RestartPolicy::OnFailure,

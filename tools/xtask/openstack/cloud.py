@@ -128,10 +128,10 @@ def new_key(path: str) -> None:
     run("ssh-keygen", "-q", "-t", "ed25519", "-N", "", "-f", path)
 
 
-def ssh(key: str, address: str, script: str) -> str:
+def ssh(key: str, address: str, script: str, user: str = "root") -> str:
     """Runs a script in a guest, as soon as the guest accepts the key."""
     options = "StrictHostKeyChecking=no UserKnownHostsFile=/dev/null BatchMode=yes LogLevel=ERROR"
-    command = ["ssh", "-F", "none", "-i", key, *(f"-o{option}" for option in options.split()), f"root@{address}"]
+    command = ["ssh", "-F", "none", "-i", key, *(f"-o{option}" for option in options.split()), f"{user}@{address}"]
     wait_for(f"SSH at {address}", lambda: attempt(*command, "-oConnectTimeout=5", "true").returncode == 0)
     return run(*command, script).strip()
 

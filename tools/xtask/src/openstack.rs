@@ -82,6 +82,15 @@ pub fn list() -> Result<()> {
     with_city(1, "openstack-clients", CLIENTS, |bench| bench.run("listing.py", &[]))
 }
 
+/// The step `openstack-cloud-init`: what Nova leaves to the guest, in Debian with its own cloud-init.
+pub fn cloud_init() -> Result<()> {
+    packages::install(&[Step::Debian, Step::Pilots])?;
+    let image = demo::pilots::image::debian()?;
+    with_city(1, "openstack-clients", CLIENTS, |bench| {
+        bench.run("cloud_init.py", &[&image.to_string_lossy()])
+    })
+}
+
 /// A city, and a machine from which scripts use it.
 struct Bench<'a> {
     city: &'a mut City,

@@ -68,6 +68,7 @@ const NIGHTLY: &[TestStep] = &[
     ("tempest", || crate::openstack::tempest().map(|()| ONE_PASSED)),
     ("openstack-tools", || crate::openstack::tools().map(|()| ONE_PASSED)),
     ("openstack-list", || crate::openstack::list().map(|()| ONE_PASSED)),
+    ("openstack-cloud-init", || crate::openstack::cloud_init().map(|()| ONE_PASSED)),
     ("whole-demo", || {
         demo::demo(args::Demo { part: args::Part::All, ..args::Demo::default() }).map(|()| ONE_PASSED)
     }),

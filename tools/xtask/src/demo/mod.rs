@@ -22,7 +22,7 @@ pub mod database;
 pub mod forward;
 pub mod interruptions;
 mod network;
-mod pilots;
+pub mod pilots;
 mod restart;
 pub mod seeded;
 mod storage;

@@ -8,7 +8,7 @@
 
 mod catalog;
 mod failure;
-mod image;
+pub mod image;
 mod partner;
 mod site;
 

@@ -251,7 +251,7 @@ fn ports(order: &Create) -> Vec<v1::VmPort> {
 
 /// Whoever knows ssh gives the key, or its file, where its name in the city is needed.
 fn is_name_of_keypair(text: &str) -> Result<()> {
-    let path = std::path::Path::new(text);
+    let path = Path::new(text);
     if scp_model::Name::new(text).is_ok() || sshkey::read_public(path).is_err() {
         return Ok(());
     }

@@ -116,5 +116,5 @@ fn replicas(volume: &Value) -> impl Iterator<Item = &Value> {
 }
 
 fn text(value: &Value) -> Result<&str> {
-    value.as_str().with_context(|| format!("scpctl returned {value} in place of a text"))
+    value.as_str().with_context(|| format!("expected a string in the output of scpctl, but found {value}"))
 }

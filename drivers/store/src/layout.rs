@@ -2,7 +2,7 @@
 //!
 //! ```text
 //!  0        header           one sector
-//!  4 KiB    region table     8 bytes for each region of 16 MiB: empty, dirty, or the checksum of its entries
+//!  4 KiB    region table     8 bytes for each region of 16 MiB: empty, what is dirty, or the checksum of its entries
 //!  64 MiB   entries          1 MiB: 8 bytes for each block of the next 32 regions
 //!  65 MiB   data             512 MiB: these regions, in the order of the volume
 //!  577 MiB  entries, data, ...
@@ -10,7 +10,7 @@
 //! The header and each sector of the table end with their own checksum. The table's checksums cover the entries, and the
 //! entries cover the data. So a zeroed or outdated part of the file is not mistaken for one that was never written.
 
-use std::{fs::File, io, os::unix::fs::FileExt};
+use std::{fs::File, io, ops::Range, os::unix::fs::FileExt};
 
 use twox_hash::XxHash3_64;
 
@@ -20,13 +20,15 @@ pub(crate) const SECTOR: usize = 512;
 pub(crate) const BLOCK: usize = 4096;
 /// The unit of checksums and of copy-on-write.
 pub const BLOCK_BYTES: u64 = BLOCK as u64;
-/// The unit of the dirty map. The first write to a clean region costs a sync; a dirty region is read again after a crash.
+/// The unit of the dirty map. The first write to a clean part costs a sync; dirty parts are read again after a crash.
 pub const REGION_BYTES: u64 = 16 << 20;
 
 const MAGIC: u64 = u64::from_le_bytes(*b"scpstore");
 const VERSION: u64 = 1;
 const TABLE_END: u64 = 64 << 20;
 const GROUP_REGIONS: u64 = 32;
+/// A region has so many parts, of 64 KiB. The number of a part fits in a byte.
+const REGION_PARTS: u64 = 256;
 /// Numbers in a sector, before its checksum.
 const SECTOR_NUMBERS: usize = SECTOR / 8 - 1;
 pub(crate) const TABLE_PAGE_REGIONS: usize = SECTOR_NUMBERS * (BLOCK / SECTOR);
@@ -141,6 +143,17 @@ impl Header {
         self.region_bytes / BLOCK_BYTES
     }
 
+    pub(crate) fn part_blocks(&self) -> u64 {
+        self.region_blocks().div_ceil(REGION_PARTS)
+    }
+
+    /// The parts of their region that these blocks touch.
+    pub(crate) fn parts(&self, blocks: &Range<u64>) -> impl Iterator<Item = u8> + use<> {
+        let (region, part) = (self.region_blocks(), self.part_blocks());
+        let first = blocks.start % region;
+        (first / part..(first + blocks.end - blocks.start).div_ceil(part)).map(|part| part as u8)
+    }
+
     pub(crate) fn regions(&self) -> u64 {
         self.size_bytes.div_ceil(self.region_bytes)
     }
@@ -207,8 +220,45 @@ impl Summary {
     pub(crate) const EMPTY: Self = Self(0);
     /// The stored entries say which blocks are unwritten or damaged, but their checksums may be outdated.
     pub(crate) const DIRTY: Self = Self(1);
+    /// The same only for the parts that it lists, which are none yet. The high half of the first byte counts them, and the
+    /// other seven bytes are their numbers.
+    pub(crate) const PARTLY_DIRTY: Self = Self(5);
     const IS_CLEAN: u64 = 2;
     const HAS_DAMAGE: u64 = 1;
+
+    pub(crate) fn is_dirty(self) -> bool {
+        self != Self::EMPTY && self.0 & Self::IS_CLEAN == 0
+    }
+
+    /// Of a partly dirty region.
+    pub(crate) fn dirty_parts(self) -> impl Iterator<Item = u8> {
+        let [first, parts @ ..] = self.0.to_le_bytes();
+        parts.into_iter().take(usize::from(first >> 4))
+    }
+
+    fn is_dirty_at(self, part: u8) -> bool {
+        self == Self::DIRTY || self.is_dirty() && self.dirty_parts().any(|dirty| dirty == part)
+    }
+
+    /// Whether everything is dirty that is dirty in `other`, which is a dirty summary.
+    pub(crate) fn covers(self, other: Self) -> bool {
+        self.union(other) == self
+    }
+
+    /// What is dirty in either. `other` is a dirty summary.
+    pub(crate) fn union(self, other: Self) -> Self {
+        if other == Self::DIRTY { other } else { self.with_dirty(other.dirty_parts()) }
+    }
+
+    /// A dirty summary. An eighth part makes the whole region dirty.
+    pub(crate) fn with_dirty(self, parts: impl Iterator<Item = u8>) -> Self {
+        let add = |summary: Self, part: u8| match summary.dirty_parts().count() {
+            _ if summary.is_dirty_at(part) => summary,
+            7 => Self::DIRTY,
+            count => Self((summary.0 + (1 << 4)) | (u64::from(part) << (8 * (count + 1)))),
+        };
+        parts.fold(if self.is_dirty() { self } else { Self::PARTLY_DIRTY }, add)
+    }
 
     pub(crate) fn of(entries: &[Entry]) -> Self {
         if entries.iter().all(|entry| *entry == Entry::UNWRITTEN) {
@@ -219,7 +269,7 @@ impl Summary {
     }
 
     pub(crate) fn has_damage(self) -> bool {
-        self != Self::DIRTY && self.0 & Self::HAS_DAMAGE != 0
+        !self.is_dirty() && self.0 & Self::HAS_DAMAGE != 0
     }
 
     pub(crate) fn with_damage(self) -> Self {

@@ -19,8 +19,8 @@
 //! - One thread uses a store, and polls each of its futures to completion. Dropping them all is like a crash of the process.
 //!
 //! # Caveats
-//! - Data and checksums are not written atomically. After a crash, the checksums of the *dirty* regions are computed again from
-//!   their data, so damage in such a region that nobody had found yet becomes undetectable.
+//! - Data and checksums are not written atomically. After a crash, the checksums of the *dirty* parts are computed again from
+//!   their data, so damage in such a part that nobody had found yet becomes undetectable.
 //! - The image under a clone has no checksums, and is not encrypted.
 //! - Encryption hides neither which blocks are zero nor, from someone who sees the file twice, which 16 bytes have changed.
 

@@ -61,7 +61,7 @@ impl Store {
             return Ok(0);
         }
         let summary = self.summary(index);
-        if summary != Summary::DIRTY && !summary.has_damage() {
+        if !summary.is_dirty() && !summary.has_damage() {
             return Ok(summary.checksum());
         }
         let region = self.region(index).await?;

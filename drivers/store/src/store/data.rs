@@ -81,7 +81,7 @@ impl Store {
             }
         }
         if !findings.is_empty() {
-            let writer = self.writer(region).await?;
+            let writer = self.entry_writer(region).await?;
             findings.into_iter().for_each(|(block, entry)| writer.set(block, &[entry]));
             self.flush().await?;
         }
@@ -135,7 +135,7 @@ impl Store {
         };
         let entries: Vec<Entry> = blocks.clone().zip(data.chunks_exact_mut(BLOCK)).map(encode).collect();
         let region = self.region_of(blocks.start).await?;
-        let writer = self.writer(&region).await?;
+        let writer = self.writer(&region, &blocks).await?;
         let written = self.write_at(self.position(blocks.start), data).await;
         match written {
             Ok(()) => self.commit(&writer, &region, &blocks, &entries).await?,
@@ -152,8 +152,13 @@ impl Store {
         blocks: &Range<u64>,
         entries: &[Entry],
     ) -> io::Result<()> {
-        let covers_image = self.is_in_image(blocks.start) && region.get(blocks).contains(&Entry::UNWRITTEN);
+        let before = region.get(blocks);
+        let covers_image = self.is_in_image(blocks.start) && before.contains(&Entry::UNWRITTEN);
         writer.set(blocks.start, entries);
+        // Recovery would keep the old entry of a damaged block.
+        if before.into_iter().any(Entry::is_damaged) {
+            return self.flush().await;
+        }
         match self.journal.as_ref().filter(|_| covers_image).map(|journal| journal.record(blocks)) {
             Some(Err(_)) => self.flush().await,
             Some(Ok(())) | None => Ok(()),
@@ -202,7 +207,7 @@ impl Store {
         if region.get(&blocks) == entries {
             return Ok(());
         }
-        let writer = self.writer(&region).await?;
+        let writer = self.writer(&region, &blocks).await?;
         let (offset, bytes) = (self.position(blocks.start), bytes_of(&blocks));
         let punched = match self.disk.run(Operation::Punch { offset, bytes: bytes as u64 }).await {
             Err(error) if error.kind() == io::ErrorKind::Unsupported => {

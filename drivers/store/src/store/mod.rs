@@ -1,14 +1,17 @@
 //! A volume's blocks on a [`Disk`].
 //!
 //! ```text
-//!            first write: set the region dirty, sync
+//!            first write to a part: set it dirty, sync
 //!   clean ──────────────────────────────────────────▶ dirty      its entries change in memory
 //!     ▲                                                 │
-//!     └── quiet: sync, write the entries, sync, set its checksum in the table
+//!     └── later: sync, write the entries, sync, set its checksum in the table
 //! ```
-//! Checksums of dirty regions are not made durable by a flush, because they can be computed again. Two kinds of change to an entry
+//! Checksums of dirty parts are not made durable by a flush, because they can be computed again. Two kinds of change to an entry
 //! cannot, and a flush writes them after it has synced the data: a block of the image has been overwritten, or a block has
 //! become damaged or intact.
+//!
+//! Recovery cannot distinguish damage from a write, so as little as possible is dirty: parts of 64 KiB, for ten seconds. Only
+//! under many writes is a whole region set dirty, which saves syncs.
 
 mod compare;
 mod data;
@@ -50,8 +53,10 @@ pub struct Store {
     regions: RefCell<BTreeMap<u64, Rc<Region>>>,
     /// Regions that were dirty when the file was opened, and have not been loaded since.
     unrecovered: RefCell<BTreeSet<u64>>,
-    /// Regions whose writers wait for them to be set dirty.
-    wanted: RefCell<BTreeSet<u64>>,
+    /// What the waiting writers of each region need to be set dirty.
+    wanted: RefCell<BTreeMap<u64, Summary>>,
+    /// Syncs that have set something dirty since the last tick.
+    markings: Cell<u32>,
     /// Pages of entries that the next flush must write, by region and page.
     urgent: RefCell<BTreeSet<(u64, usize)>>,
     journal: Option<Journal>,
@@ -108,7 +113,7 @@ impl Store {
         let regions = |is: fn(Summary) -> bool| -> BTreeSet<u64> {
             (0..header.regions()).filter(|region| is(table[*region as usize])).collect()
         };
-        let (dirty, damaged) = (regions(|summary| summary == Summary::DIRTY), regions(Summary::has_damage));
+        let (dirty, damaged) = (regions(Summary::is_dirty), regions(Summary::has_damage));
         let store = Self {
             disk,
             image,
@@ -118,6 +123,7 @@ impl Store {
             regions: RefCell::default(),
             unrecovered: RefCell::new(dirty),
             wanted: RefCell::default(),
+            markings: Cell::new(0),
             urgent: RefCell::default(),
             journal: None,
             damaged: RefCell::default(),

@@ -19,6 +19,12 @@ const CACHED_MAX: usize = 2048;
 const DIRTY_MAX: usize = 1536;
 /// A region is cleaned after so many ticks without a write, and leaves memory after so many without any use.
 const QUIET_TICKS: u64 = 10;
+/// A region is also cleaned while it is being written to: a partly dirty one after [`QUIET_TICKS`], and otherwise after these.
+const DIRTY_TICKS_MAX: u64 = 60;
+/// So many of those are cleaned in one tick, because their writers wait.
+const RENEWED_MAX: usize = 32;
+/// After so many syncs within one tick, whole regions are set dirty.
+const PART_MARKINGS_MAX: u32 = 16;
 /// Blocks that are read at one time to compute their checksums.
 pub(super) const SCAN_BLOCKS: u64 = 256;
 
@@ -37,8 +43,9 @@ pub(super) struct Region {
     first_block: u64,
     pub(super) entries: RefCell<Vec<Entry>>,
     pub(super) stored: Cell<Stored>,
-    /// The disk durably says that it is dirty, so it may be changed.
-    is_marked: Cell<bool>,
+    /// What is durably dirty, and so may be changed.
+    marked: Cell<Summary>,
+    dirty_since: Cell<u64>,
     writers: Cell<u32>,
     used_at: Cell<u64>,
     written_at: Cell<u64>,
@@ -124,12 +131,14 @@ impl Store {
             0 => self.damaged.borrow_mut().remove(&index),
             count => self.damaged.borrow_mut().insert(index, count as u64),
         };
+        let was_dirty = self.unrecovered.borrow_mut().remove(&index);
         let region = Rc::new(Region {
             index,
             first_block: index * self.header().region_blocks(),
             entries: RefCell::new(entries),
             stored: Cell::new(stored),
-            is_marked: Cell::new(self.unrecovered.borrow_mut().remove(&index)),
+            marked: Cell::new(if was_dirty { self.summary(index) } else { Summary::EMPTY }),
+            dirty_since: Cell::new(self.ticks.get()),
             writers: Cell::new(0),
             used_at: Cell::new(self.ticks.get()),
             written_at: Cell::new(self.ticks.get()),
@@ -145,7 +154,7 @@ impl Store {
     /// Drops clean regions that nobody uses.
     fn evict(&self, mut is_wanted: impl FnMut(&Region) -> bool) {
         self.regions.borrow_mut().retain(|index, region| {
-            Rc::strong_count(region) > 1 || self.summary(*index) == Summary::DIRTY || !is_wanted(region)
+            Rc::strong_count(region) > 1 || self.summary(*index).is_dirty() || !is_wanted(region)
         });
     }
 
@@ -162,6 +171,10 @@ impl Store {
         }
         if summary == Summary::DIRTY {
             self.recompute_region(index, &mut entries).await?;
+            return Ok((entries, Stored::Intact));
+        }
+        if summary.is_dirty() {
+            self.recompute_parts(index, &mut entries).await?;
             return Ok((entries, Stored::Intact));
         }
         if Summary::of(&entries).checksum() == summary.checksum() {
@@ -200,6 +213,17 @@ impl Store {
         Ok(())
     }
 
+    /// The other parts keep their checksums, so damage in them is still found.
+    async fn recompute_parts(&self, index: u64, entries: &mut [Entry]) -> io::Result<()> {
+        let (blocks, part_blocks) = (self.blocks_of(index), self.header().part_blocks());
+        for part in self.summary(index).dirty_parts() {
+            let start = u64::from(part) * part_blocks;
+            let end = (start + part_blocks).min(blocks.end - blocks.start);
+            self.recompute(blocks.start + start, &mut entries[start as usize..end as usize]).await?;
+        }
+        Ok(())
+    }
+
     /// Makes entries agree with what their blocks contain, after writes whose outcome is unknown.
     pub(super) async fn recompute(&self, first_block: u64, entries: &mut [Entry]) -> io::Result<()> {
         let stored = self.read_stored(self.position(first_block), entries.len() * BLOCK).await?;
@@ -233,16 +257,33 @@ impl Store {
         Ok(pages)
     }
 
-    /// Sets the region dirty, if it is not.
-    pub(super) async fn writer<'a>(&'a self, region: &'a Region) -> io::Result<Writer<'a>> {
+    /// The right to change entries, and no data.
+    pub(super) async fn entry_writer<'a>(&'a self, region: &'a Region) -> io::Result<Writer<'a>> {
+        self.mark(region, Summary::PARTLY_DIRTY).await
+    }
+
+    /// The right to change these blocks of the region.
+    pub(super) async fn writer<'a>(
+        &'a self,
+        region: &'a Region,
+        blocks: &Range<u64>,
+    ) -> io::Result<Writer<'a>> {
+        self.mark(region, Summary::PARTLY_DIRTY.with_dirty(self.header().parts(blocks))).await
+    }
+
+    async fn mark<'a>(&'a self, region: &'a Region, needed: Summary) -> io::Result<Writer<'a>> {
+        let want = || {
+            let mut wanted = self.wanted.borrow_mut();
+            wanted.entry(region.index).and_modify(|all| *all = all.union(needed)).or_insert(needed);
+        };
         region.writers.set(region.writers.get() + 1);
         let writer = Writer { store: self, region };
-        if !region.is_marked.get() {
-            self.wanted.borrow_mut().insert(region.index);
+        if !region.marked.get().covers(needed) {
+            want();
             let _metadata = self.metadata.lock().await;
-            if !region.is_marked.get() {
+            if !region.marked.get().covers(needed) {
                 // A batch that failed has taken it out.
-                self.wanted.borrow_mut().insert(region.index);
+                want();
                 self.mark_wanted().await?;
             }
         }
@@ -257,17 +298,25 @@ impl Store {
             dirty.truncate(DIRTY_MAX / 16);
             self.clean_locked(dirty).await?;
         }
-        let wanted: Vec<Rc<Region>> =
-            self.wanted.take().into_iter().filter_map(|it| self.cached(it)).collect();
+        let needed = self.wanted.take();
+        let wanted: Vec<Rc<Region>> = needed.keys().filter_map(|it| self.cached(*it)).collect();
         // Recovery trusts the stored entries of a dirty region.
         let broken: Vec<_> = wanted.iter().filter(|it| it.stored.get() != Stored::Intact).cloned().collect();
         if !broken.is_empty() {
             self.write_entries(&broken).await?;
         }
-        wanted.iter().for_each(|region| self.set_summary(region.index, Summary::DIRTY));
+        let is_busy = self.markings.replace(self.markings.get().saturating_add(1)) >= PART_MARKINGS_MAX;
+        for region in &wanted {
+            let before = self.summary(region.index);
+            if !before.is_dirty() {
+                region.dirty_since.set(self.ticks.get());
+            }
+            let needed = if is_busy { Summary::DIRTY } else { needed[&region.index] };
+            self.set_summary(region.index, before.union(needed));
+        }
         self.write_table(wanted.iter().map(|region| table_page(region.index)).collect()).await?;
         self.sync().await?;
-        wanted.iter().for_each(|region| region.is_marked.set(true));
+        wanted.iter().for_each(|region| region.marked.set(self.summary(region.index)));
         Ok(())
     }
 
@@ -282,7 +331,7 @@ impl Store {
     }
 
     fn idle_dirty_regions(&self) -> Vec<Rc<Region>> {
-        let is_idle = |it: &&Rc<Region>| it.writers.get() == 0 && self.summary(it.index) == Summary::DIRTY;
+        let is_idle = |it: &&Rc<Region>| it.writers.get() == 0 && self.summary(it.index).is_dirty();
         self.regions.borrow().values().filter(is_idle).cloned().collect()
     }
 
@@ -291,7 +340,7 @@ impl Store {
         if regions.is_empty() {
             return Ok(());
         }
-        regions.iter().for_each(|region| region.is_marked.set(false));
+        regions.iter().for_each(|region| region.marked.set(Summary::EMPTY));
         self.flush_locked().await?;
         self.write_entries(&regions).await?;
         regions
@@ -301,15 +350,22 @@ impl Store {
         self.sync().await
     }
 
-    /// Recovers one region, cleans those that are quiet, and frees memory. To be called about once a second.
+    /// Recovers one region, cleans those that are quiet or have long been dirty, and frees memory. To be called about once a second.
     pub async fn tick(&self) -> io::Result<()> {
         let now = self.ticks.get() + 1;
         self.ticks.set(now);
+        self.markings.set(0);
         self.recover(1).await?;
         let _metadata = self.metadata.lock().await;
-        let mut quiet = self.idle_dirty_regions();
-        quiet.retain(|region| region.written_at.get() + QUIET_TICKS <= now);
-        self.clean_locked(quiet).await?;
+        let is_quiet = |region: &Rc<Region>| region.written_at.get() + QUIET_TICKS <= now;
+        let (mut due, mut busy): (Vec<_>, Vec<_>) = self.idle_dirty_regions().into_iter().partition(is_quiet);
+        busy.retain(|region| {
+            let is_whole = self.summary(region.index) == Summary::DIRTY;
+            region.dirty_since.get() + if is_whole { DIRTY_TICKS_MAX } else { QUIET_TICKS } <= now
+        });
+        busy.sort_by_key(|region| region.dirty_since.get());
+        due.extend(busy.into_iter().take(RENEWED_MAX));
+        self.clean_locked(due).await?;
         self.evict(|region| region.used_at.get() + QUIET_TICKS <= now);
         Ok(())
     }

@@ -26,7 +26,7 @@ impl Store {
         let (region, blocks) = (self.region(index).await?, self.blocks_of(index));
         if region.stored.get() == Stored::Recomputed {
             // Setting the region dirty rewrites its entries.
-            self.writer(&region).await?;
+            self.entry_writer(&region).await?;
         }
         let mut parts = split(blocks.start.max(offset / BLOCK_BYTES)..blocks.end, SCAN_BLOCKS);
         let Some(part) = parts.find(|part| region.get(part).into_iter().any(Entry::is_data)) else {
@@ -73,7 +73,7 @@ impl Store {
         let _lock = self.block_locks.lock(block.clone(), Mode::Exclusive).await;
         let region = self.region_of(block.start).await?;
         if region.get(&block)[0].intact() != expected {
-            self.writer(&region).await?.set(block.start, &[expected.damaged()]);
+            self.entry_writer(&region).await?.set(block.start, &[expected.damaged()]);
         }
         Ok(())
     }

@@ -85,6 +85,39 @@ fn damage_stays_known_through_power_cuts_until_the_block_is_overwritten() {
 }
 
 #[test]
+fn a_crash_does_not_hide_damage_in_a_region_that_is_always_written_to() {
+    let shape = Shape { size: 1024 * BLOCK, image: 0, region: 1024 * BLOCK, key: None };
+    run(async {
+        let (disk, store) = shape.create(1).await;
+        // The whole region is dirty at first, and is never quiet.
+        store.write(0, filled(1, 64 * BLOCK)).await.unwrap();
+        for tick in 0..90 {
+            store.tick().await.unwrap();
+            store.write((100 + tick / 3 * 4) * BLOCK, filled(2, BLOCK)).await.unwrap();
+        }
+        store.write(5 * BLOCK, filled(3, BLOCK)).await.unwrap();
+        store.flush().await.unwrap();
+        for block in [3, 8, 180] {
+            disk.flip(store.header().data_offset(block * BLOCK));
+        }
+        let store = shape.open(disk.after_power_cut(0)).await.unwrap();
+        assert_eq!(scrub(&store).await, [3, 8, 180]);
+        assert_eq!(store.read(5 * BLOCK, 1).await.unwrap()[0], 3);
+    });
+}
+
+#[test]
+fn a_write_over_a_damaged_block_survives_the_process_without_a_flush() {
+    run(async {
+        let (disk, store) = written(SMALL).await;
+        disk.flip(store.header().data_offset(3 * BLOCK));
+        assert_eq!(scrub(&store).await, [3]);
+        store.write(3 * BLOCK, filled(4, BLOCK)).await.unwrap();
+        assert_eq!(SMALL.open(disk).await.unwrap().read(3 * BLOCK, 1).await.unwrap()[0], 4);
+    });
+}
+
+#[test]
 fn a_damaged_checksum_is_recomputed_and_lost_entries_are_not_trusted_after_a_crash() {
     run(async {
         let (disk, store) = written(SMALL).await;

@@ -208,6 +208,27 @@ fn entries_that_span_sectors_survive_torn_writes() {
 }
 
 #[test]
+fn dirty_parts_of_several_blocks_survive_power_cuts() {
+    for seed in seeds(1) {
+        let shape = Shape { size: 45 * BLOCK, region: 1024 * BLOCK, ..SMALL };
+        assert_eq!(workload(shape, seed, |_| ()).1.first(), None);
+    }
+}
+
+#[test]
+fn many_writes_do_not_each_cost_a_sync() {
+    let shape = Shape { size: 16 * 1024 * BLOCK, image: 0, region: 1024 * BLOCK, key: None };
+    run(async {
+        let (disk, store) = shape.create(1).await;
+        let (before, random) = (disk.syncs.get(), Random::new(1));
+        for _ in 0..500 {
+            store.write(random.below(16 * 1024) * BLOCK, filled(1, BLOCK)).await.unwrap();
+        }
+        assert!(disk.syncs.get() - before <= 16 + 16, "sixteen for parts, and one for each region");
+    });
+}
+
+#[test]
 fn a_failed_write_or_sync_loses_no_flushed_write_and_damages_no_block() {
     for seed in seeds(12) {
         let fail = |disk: &SimDisk| disk.fails_at.set(Some(disk.operations() + Random::new(seed).below(80)));

@@ -24,7 +24,7 @@ use scp_host::tripwire;
 use scp_model::{
     DiskId, Epoch, Fact, NodeId, Op, ResourceId, Unit,
     disk::{Device, DiskSeen},
-    fact::{HeadFact, HeadRun, ReplicaFile},
+    fact::{HeadFact, HeadRun},
     op::{EnsureHead, EnsureReplica},
 };
 use tokio::{net::UnixStream, sync::mpsc};
@@ -32,7 +32,7 @@ use tokio::{net::UnixStream, sync::mpsc};
 use crate::{
     disks::Disks,
     head::{self, orders},
-    native::{self, Native},
+    native::{self, Native, Status},
     paths::{Paths, volumes_in},
     read,
     store::{self, ReplicaStore},
@@ -98,7 +98,7 @@ pub struct Volumes {
     /// Shared by ops on heads; held alone while one is replaced after an upgrade.
     heads: tokio::sync::RwLock<()>,
     /// What the process of each replica had published when [`Self::supervise`] last reported it.
-    published: Mutex<BTreeMap<ResourceId, ReplicaFile>>,
+    published: Mutex<BTreeMap<ResourceId, Status>>,
     facts: mpsc::Sender<Fact>,
     events: Mutex<Option<mpsc::Receiver<Fact>>>,
 }
@@ -267,12 +267,13 @@ impl Volumes {
     pub async fn supervise(&self) -> io::Result<()> {
         let volumes = volumes_in(&self.paths().run)?;
         let published =
-            volumes.iter().filter_map(|volume| Some((*volume, native::status(self.paths(), *volume)?)));
+            volumes.iter().filter_map(|volume| Some((*volume, Status::read(self.paths(), *volume)?)));
         let published: BTreeMap<_, _> = published.collect();
         let before = std::mem::replace(
             &mut *self.published.lock().unwrap_or_else(PoisonError::into_inner),
             published.clone(),
         );
+        published.iter().for_each(|(volume, status)| status.log_changes(*volume, before.get(volume)));
         for volume in &volumes {
             let running = self.paths().running(*volume);
             let pid = running.join("copy.pid");

@@ -9,7 +9,7 @@ use std::{
 use async_trait::async_trait;
 use axum::{body::Body, http};
 use bytes::Bytes;
-use futures::future::join_all;
+use futures::{TryStreamExt, future::join_all};
 use scp_api::{
     audit::{AuditFound, AuditSearch},
     cluster::{
@@ -41,7 +41,7 @@ use crate::{
     audit::{self, Archive},
     chunks::Engines,
     cities::Cities,
-    cluster_errors::{console_error, internal, no_quorum, not_taken, refused, unreachable},
+    cluster_errors::{ReplicaReadError, console_error, internal, no_quorum, not_taken, refused, unreachable},
     contacts::Contacts,
     issuer::Issuer,
     live::LiveNodes,
@@ -363,10 +363,15 @@ impl Cluster for ClusterAccess {
         let node = nearest.and_then(|node| state.nodes.get(&node));
         let node = node.ok_or_else(|| not_found("no server with an in-sync replica of the volume is up"))?;
         let read = volumes.read(volume, (node.id, node.profile.mesh_address.ip())).await;
-        read.map_err(|error| match error.kind() {
+        let (size, contents) = read.map_err(|error| match error.kind() {
             std::io::ErrorKind::ResourceBusy => ClusterError::VolumeBusy,
             _ => ClusterError::NodeUnreachable { node: node.id, why: error.to_string() },
-        })
+        })?;
+        let name = node.profile.name.clone();
+        let explain = move |cause: std::io::Error| {
+            std::io::Error::new(cause.kind(), ReplicaReadError { volume, node: name.clone(), cause })
+        };
+        Ok((size, Box::pin(contents.map_err(explain))))
     }
 
     async fn capture_vm(&self, vm: VmId, volumes: &[ResourceId]) -> Result<VmCapture, ClusterError> {

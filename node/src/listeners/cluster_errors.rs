@@ -3,16 +3,31 @@
 use scp_api::cluster::ClusterError;
 use scp_drivers::{DriverError, console::ConsoleError, images::TakeError};
 use scp_mesh::{MeshError, Refusal, RefusalKind};
-use scp_model::NodeId;
+use scp_model::{Name, NodeId, ResourceId};
 use scp_raft::ReadError;
 
 use crate::workloads::volume_backups::repository::FolderError;
+
+/// A replica has failed while it was read for a snapshot, a clone, an export or a backup.
+#[derive(Debug, thiserror::Error)]
+#[error(
+    "the volume's replica on {node} cannot be read: {cause}; check and repair the replicas, then try again: scpctl volume \
+     check {volume}"
+)]
+pub(crate) struct ReplicaReadError {
+    pub(crate) volume: ResourceId,
+    pub(crate) node: Name,
+    pub(crate) cause: std::io::Error,
+}
 
 pub(crate) fn not_taken(error: TakeError) -> ClusterError {
     match error {
         TakeError::BadContent { code, why } => ClusterError::BadContent { code, why },
         TakeError::Broken(error) if error.get_ref().is_some_and(|cause| cause.is::<FolderError>()) => {
             ClusterError::BadContent { code: "broken_off", why: error.to_string() }
+        }
+        TakeError::Broken(error) if error.get_ref().is_some_and(|cause| cause.is::<ReplicaReadError>()) => {
+            ClusterError::refused(error.to_string())
         }
         broken @ TakeError::Broken(_) => {
             ClusterError::BadContent { code: "broken_off", why: format!("{broken}; repeat the upload") }
@@ -55,5 +70,21 @@ pub(crate) fn unreachable(node: NodeId, error: MeshError) -> ClusterError {
         MeshError::Refused { refusal, .. } => refused(refusal),
         MeshError::Busy { .. } => ClusterError::Overloaded,
         other => ClusterError::NodeUnreachable { node, why: other.to_string() },
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use std::io;
+
+    use super::*;
+
+    #[test]
+    fn a_replica_that_cannot_be_read_is_no_failed_upload() {
+        let (volume, node) = (ResourceId::from_u128(7), "n1".parse().expect("a name"));
+        let error = ReplicaReadError { volume, node, cause: io::Error::other("a block is damaged") };
+        let error = not_taken(TakeError::Broken(io::Error::other(error)));
+        let ClusterError::Refused { why } = error else { panic!("{error:?}") };
+        assert!(why.ends_with(&format!("scpctl volume check {volume}")) && !why.contains("upload"), "{why}");
     }
 }

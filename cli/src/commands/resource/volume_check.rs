@@ -71,7 +71,10 @@ pub(super) async fn run(app: &App, name: &str) -> Result<()> {
     app.out.data(&after, super::show)?;
     if let Some(damaged) = by_node(&after.spec, |it| it.damaged_blocks) {
         let why = format!("volume {name} has damaged blocks that no reachable replica has intact: {damaged}");
-        let remedy = format!("Bring back its other replicas, or restore a backup: scpctl backup list {name}");
+        let remedy = format!(
+            "The logs of these servers have the offsets. Bring back the other replicas, overwrite the blocks in the guest, or \
+             restore a backup: scpctl backup list {name}"
+        );
         return Err(CliError::failed(why).remedy(remedy));
     }
     if let Some(replica) = after.spec.replicas.iter().find(is_pending) {

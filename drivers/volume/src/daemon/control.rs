@@ -126,7 +126,7 @@ impl Daemon {
                 };
                 self.store().update_scrub(restart).await?;
                 self.check_requested.notify_one();
-                self.publish()?;
+                self.publish().await?;
             }
             Request::NextRound => self.replica.next_round(),
             Request::StopTracking => self.replica.stop_tracking(),

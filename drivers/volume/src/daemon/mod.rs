@@ -27,7 +27,7 @@ use rustix::{
     fs::{FlockOperation, flock},
     io::Errno,
 };
-use scp_model::{Epoch, fact::ReplicaFile};
+use scp_model::Epoch;
 use scp_store::{
     Cipher, Replica, Store,
     disk::{Disk, Engine, FileDisk},
@@ -38,6 +38,8 @@ use tokio::{
     sync::{Notify, watch},
     task::spawn_local,
 };
+
+use crate::native::Status;
 
 /// `scpd` may end between starting the process and sending the key.
 const OPENED_WITHIN: Duration = Duration::from_secs(20);
@@ -83,7 +85,7 @@ struct Daemon {
     /// Requests of heads that have started and not completed.
     in_flight: watch::Sender<usize>,
     check_requested: Notify,
-    published: Cell<Option<ReplicaFile>>,
+    published: RefCell<Option<Status>>,
     /// Why the daemon must end.
     failure: RefCell<Option<String>>,
     /// A request has ended the daemon. `ended` is notified once that request is answered.
@@ -148,7 +150,7 @@ async fn lock(file: &fs::File) -> io::Result<()> {
 impl Daemon {
     async fn start(opening: Opening) -> io::Result<Rc<Self>> {
         let daemon = Rc::new(Self::open(opening).await?);
-        daemon.publish()?;
+        daemon.publish().await?;
         spawn_local(serve::accept(listen(&daemon.config.socket)?, daemon.clone()));
         Ok(daemon)
     }
@@ -195,7 +197,7 @@ impl Daemon {
             cuts: watch::Sender::new(0),
             in_flight: watch::Sender::new(0),
             check_requested: Notify::new(),
-            published: Cell::new(None),
+            published: RefCell::new(None),
             failure: RefCell::new(None),
             is_ending: Cell::new(false),
             ended: Notify::new(),

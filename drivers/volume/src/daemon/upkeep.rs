@@ -8,7 +8,7 @@ use scp_store::Scrub;
 use tokio::time::{Instant, sleep, timeout};
 
 use super::Daemon;
-use crate::native::{format_of, now_s};
+use crate::native::{Status, format_of, now_s};
 
 const TICK: Duration = Duration::from_secs(1);
 /// From the end of one scrub to the start of the next.
@@ -19,6 +19,8 @@ const SCRUB_BYTES_PER_S: f64 = (16 << 20) as f64;
 const CHECK_BYTES_PER_S: f64 = (64 << 20) as f64;
 /// So often a scrub stores its position, or a waiting one tries to start.
 const SCRUB_STEP: Duration = Duration::from_secs(60);
+/// The status file has the offsets of so many damaged blocks.
+const LISTED_MAX: usize = 16;
 
 /// Returns when the daemon must end.
 pub(super) async fn run(daemon: &Rc<Daemon>) -> io::Result<()> {
@@ -37,7 +39,7 @@ pub(super) async fn run(daemon: &Rc<Daemon>) -> io::Result<()> {
         if std::mem::replace(&mut changed_at, time) != time {
             daemon.store().verify_header().await?;
         }
-        if let Err(error) = daemon.store().tick().await.and(daemon.publish())
+        if let Err(error) = daemon.store().tick().await.and(daemon.publish().await)
             && error.to_string() != logged
         {
             logged = error.to_string();
@@ -52,7 +54,9 @@ pub(super) async fn run(daemon: &Rc<Daemon>) -> io::Result<()> {
 
 impl Daemon {
     /// Writes the status file, if it has changed.
-    pub(super) fn publish(&self) -> io::Result<()> {
+    pub(super) async fn publish(&self) -> io::Result<()> {
+        // The count is published even if the list cannot be read.
+        let damaged_offsets = self.store().damage(0, LISTED_MAX).await.unwrap_or_default();
         let (store, header) = (self.store(), self.store().header());
         let storage = ReplicaStorage {
             format: Some(format_of(&header)),
@@ -60,16 +64,13 @@ impl Daemon {
             repaired_blocks: store.repaired_blocks(),
             checked: header.scrub.completed,
         };
-        let status = ReplicaFile { storage, check: header.scrub.requested, is_converting: false };
-        let before = self.published.get();
-        if before == Some(status) {
+        let file = ReplicaFile { storage, check: header.scrub.requested, is_converting: false };
+        let status = Status { file, damaged_offsets };
+        if self.published.borrow().as_ref() == Some(&status) {
             return Ok(());
         }
-        if before.unwrap_or_default().storage.damaged_blocks != storage.damaged_blocks {
-            tracing::warn!(blocks = storage.damaged_blocks, "the number of damaged blocks has changed");
-        }
         crate::stamp::write_volatile(&self.config.status, &status)?;
-        self.published.set(Some(status));
+        self.published.replace(Some(status));
         Ok(())
     }
 }
@@ -122,5 +123,5 @@ async fn pass(daemon: &Daemon, began: Scrub, bytes_per_s: f64) -> io::Result<()>
         }
     }
     save(Scrub { offset: 0, ended_at: now_s(), completed: began.requested, ..began }).await?;
-    daemon.publish()
+    daemon.publish().await
 }

@@ -4,6 +4,7 @@
 pub(crate) mod convert;
 mod image;
 mod source;
+mod status;
 
 use std::{
     fs,
@@ -23,7 +24,7 @@ use scp_store::{
     disk::{Disk, Engine, FileDisk},
 };
 
-pub(crate) use self::image::remove_unused;
+pub(crate) use self::{image::remove_unused, status::Status};
 use crate::{
     copy::{Copies, DISK},
     core::proof::Trust,
@@ -122,7 +123,7 @@ pub(crate) async fn end_daemon(paths: &Paths, volume: ResourceId) -> io::Result<
 
 /// What the replica's process has published; none: it has not opened its file.
 pub(crate) fn status(paths: &Paths, volume: ResourceId) -> Option<ReplicaFile> {
-    stamp::read(&paths.copy_status(volume)).ok()?
+    Status::read(paths, volume).map(|status| status.file)
 }
 
 /// Runs a future that uses a store. The thread must be one that may block.

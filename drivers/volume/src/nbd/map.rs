@@ -194,7 +194,7 @@ async fn chunk(stream: &mut (impl AsyncRead + Unpin)) -> io::Result<Chunk> {
     let mut data = vec![0; length as usize];
     stream.read_exact(&mut data).await?;
     if kind & IS_ERROR != 0 && data.starts_with(&DAMAGED.to_be_bytes()) {
-        return Err(io::Error::other("the replica has a damaged block; see scpctl status"));
+        return Err(io::Error::other("a block does not match its checksum"));
     }
     if kind & IS_ERROR != 0 {
         return Err(io::Error::other(format!(

@@ -171,6 +171,8 @@ async fn a_flipped_bit_never_reaches_the_guest_and_is_repaired_from_the_other_re
     city.flip(1, 1 << 20);
     assert!(city.guest(&["read -P 1 0 1M"]));
     assert_eq!(city.check(1).await, [1, 1]);
+    let status = fs::read_to_string(city.nodes[0].config.paths.copy_status(VOLUME)).expect("a status");
+    assert!(status.contains(r#""damaged_offsets":[4096]"#), "{status}");
     city.repair().await;
     for node in 0..2 {
         eventually(async || city.file(node).await.storage.repaired_blocks == 1).await;

@@ -1,0 +1,37 @@
+//! The status file of a replica's process.
+
+use scp_model::{ResourceId, fact::ReplicaFile};
+use serde::{Deserialize, Serialize};
+
+use crate::{paths::Paths, stamp};
+
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub(crate) struct Status {
+    #[serde(flatten)]
+    pub(crate) file: ReplicaFile,
+    /// Of the first damaged blocks, in bytes from the start of the volume.
+    #[serde(default)]
+    pub(crate) damaged_offsets: Vec<u64>,
+}
+
+impl Status {
+    pub(crate) fn read(paths: &Paths, volume: ResourceId) -> Option<Self> {
+        stamp::read(&paths.copy_status(volume)).ok()?
+    }
+
+    /// For the log of `scpd`: that of the replica's process does not survive a reboot.
+    pub(crate) fn log_changes(&self, volume: ResourceId, before: Option<&Self>) {
+        let (now, offsets) = (self.file.storage, &self.damaged_offsets);
+        let is_known = before.is_some_and(|before| {
+            before.file.storage.damaged_blocks == now.damaged_blocks && before.damaged_offsets == *offsets
+        });
+        if now.damaged_blocks > 0 && !is_known {
+            tracing::warn!(%volume, blocks = now.damaged_blocks, ?offsets, "a replica has damaged blocks");
+        }
+        let repaired_before = before.map_or(now.repaired_blocks, |it| it.file.storage.repaired_blocks);
+        if now.repaired_blocks > repaired_before {
+            let blocks = now.repaired_blocks - repaired_before;
+            tracing::warn!(%volume, blocks, "damaged blocks of a replica were repaired or overwritten");
+        }
+    }
+}

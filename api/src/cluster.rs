@@ -147,6 +147,17 @@ pub struct Standing {
     /// Its services that keep failing.
     #[serde(default, with = "Since::<3>")]
     pub failing_services: Vec<ServiceHealth>,
+    #[serde(default, with = "Since::<3>")]
+    pub keys: KeyStanding,
+}
+
+/// What a node has of the city's secret.
+#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub struct KeyStanding {
+    /// The city has a secret, and the node does not have it in memory.
+    pub is_locked: bool,
+    /// Why it cannot use its share, as an adjective.
+    pub share_fault: Option<String>,
 }
 
 /// What a node's router has served for one application or load balancer, since it started.

@@ -24,7 +24,7 @@ use serde::{Serialize, de::DeserializeOwned};
 
 use crate::{
     audit::AuditCheck,
-    cluster::{AddedDisk, LeftVms, VmStats},
+    cluster::{AddedDisk, KeyStanding, LeftVms, VmStats},
     history::{Object, Reading, Row},
     v1::HistoryRange,
 };
@@ -155,7 +155,7 @@ requests! {
         [60] AttachDisk { source: DiskSource, disk: DiskId } -> Result<AddedDisk, String>;
         /// Derives the CHAP password of an iSCSI export from its project's key.
         [61] GetChapPassword { export: ResourceId } -> Result<String, String>;
-        /// Whether the node has the city's current secret in memory.
-        [117] IsUnlocked {} -> bool;
+        /// Whether the node has the city's current secret in memory, and its share on disk.
+        [117] GetKeyStanding {} -> KeyStanding;
     }
 }

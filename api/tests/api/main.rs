@@ -38,6 +38,7 @@ mod pages;
 mod perimeter;
 mod permissions;
 mod problems;
+mod redundancy;
 mod residency;
 mod revocation;
 mod roles;

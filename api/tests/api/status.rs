@@ -67,7 +67,7 @@ async fn a_disk_that_fills_up_is_a_warning_in_time() {
 }
 
 /// A city of three voters, all of which answer and are well.
-async fn three() -> (City, [NodeId; 3]) {
+pub async fn three() -> (City, [NodeId; 3]) {
     let city = City::new().await;
     let me = Cluster::node(&*city.cluster);
     let nodes = [me, city.add_node("second"), city.add_node("third")];
@@ -78,20 +78,20 @@ async fn three() -> (City, [NodeId; 3]) {
     (city, nodes)
 }
 
-fn answers(city: &City, node: NodeId, change: impl FnOnce(&mut Standing)) {
+pub fn answers(city: &City, node: NodeId, change: impl FnOnce(&mut Standing)) {
     let clock = Cluster::now(&*city.cluster);
     let mut standing = Standing { clock, current_ms_ago: Some(300), ..Standing::default() };
     change(&mut standing);
     city.cluster.contacts.lock().expect("no panic").insert(node, Contact::Answers(Some(standing)));
 }
 
-fn is_silent(city: &City, node: NodeId) {
+pub fn is_silent(city: &City, node: NodeId) {
     let since = Timestamp(Cluster::now(&*city.cluster).0 - 12_000);
     city.cluster.contacts.lock().expect("no panic").insert(node, Contact::Silent(Some(since)));
 }
 
 /// What an operator is told who asks that node alone, and the codes of its warnings.
-async fn stale(city: &City) -> (String, Vec<String>) {
+pub async fn stale(city: &City) -> (String, Vec<String>) {
     let status = city.get("operator", "/v1/status?consistency=stale").await.ok();
     let warnings = status["warnings"].as_array().expect("warnings");
     let codes = warnings.iter().map(|warning| warning["code"].as_str().expect("a code").to_owned());

@@ -29,6 +29,8 @@ const RETRY_INTERVAL: Duration = Duration::from_millis(50);
 const QUICK_CHECKS: u32 = 10;
 const KEEP_THE_CODE: &str = "Keep the recovery code on paper, away from the servers. It cannot be shown again, and if most servers \
                              are lost, encrypted data cannot be read without it.";
+const OLD_CODE_STILL_OPENS: &str = "The keys of existing projects have not changed. The old code still opens them from older backups, \
+                                    and from the Raft log and daily backups on each system disk.";
 
 /// Encryption at rest, and the recovery code
 ///
@@ -44,7 +46,7 @@ pub enum Command {
     Enable,
     /// Check that a recovery code is the city's; the code does not leave this machine
     CheckCode(Code),
-    /// Replace a recovery code that is lost or disclosed; older backups of the city's state still need the old one
+    /// Replace a recovery code that is lost or disclosed; the old one still opens older backups, also those on the servers
     ReplaceCode {
         /// Do not ask
         #[arg(long, short)]
@@ -189,7 +191,9 @@ pub async fn run(command: &Command, app: &App) -> Result<()> {
                 return enable(app).await;
             }
             terminal::confirm("Replace the city's recovery code with a new one?", *yes)?;
-            set_code(app, current.pending_recovery_key.or(current.recovery_key)).await
+            set_code(app, current.pending_recovery_key.or(current.recovery_key)).await?;
+            app.out.talk(OLD_CODE_STILL_OPENS);
+            Ok(())
         }
         Command::Unlock(code) => {
             let local = app.local()?;
@@ -214,9 +218,17 @@ pub fn state(state: v1::EncryptionState) -> String {
     .into()
 }
 
+/// For `volume show`: a volume encrypts what is written to it, and not the image under it.
+pub fn state_over(own: v1::EncryptionState, image: Option<&v1::Reference>) -> String {
+    match image.filter(|_| own == v1::EncryptionState::Encrypted) {
+        Some(image) => format!("only new writes; the data from image {} is not", image.name),
+        None => state(own),
+    }
+}
+
 fn counts(counts: v1::EncryptionCounts, command: &str) -> String {
     let v1::EncryptionCounts { encrypted, converting, unencrypted } = counts;
-    let remedy = if unencrypted > 0 { format!(": {command} NAME") } else { String::new() };
+    let remedy = if unencrypted > 0 { format!(": {command}") } else { String::new() };
     format!("{encrypted} encrypted, {converting} in progress, {unencrypted} not encrypted{remedy}")
 }
 
@@ -243,13 +255,18 @@ fn show(it: &v1::Encryption) -> String {
     let mut rows = vec![
         ("recovery code", format!("{}{}", id(key), pending.unwrap_or_default())),
         ("dealings", it.generation.to_string()),
-        ("volumes and shares", counts(it.volumes, "scpctl volume encrypt")),
-        ("databases", counts(it.databases, "scpctl db encrypt")),
+        ("volumes and shares", counts(it.volumes, "scpctl volume encrypt NAME")),
+        ("databases", counts(it.databases, "scpctl db encrypt NAME")),
         (
             "never encrypted",
             "images, snapshots, ephemeral disks, packages, user data, variables of applications, logs".into(),
         ),
     ];
+    if it.volumes_on_private_images > 0 {
+        let count = it.volumes_on_private_images;
+        let why = "began as a private image, snapshot or backup; only what was written since is encrypted";
+        rows.insert(3, ("partly encrypted", format!("{count} of those volumes {why}")));
+    }
     if it.shares_outside > 0 {
         rows.push((
             "removed servers",
@@ -262,7 +279,22 @@ fn show(it: &v1::Encryption) -> String {
         let state = server
             .unlocked
             .map_or("does not answer", |is_unlocked| if is_unlocked { "unlocked" } else { "LOCKED" });
-        [server.node.name.clone(), if server.holds_share { "yes" } else { "no" }.into(), state.into()]
+        let given = if server.holds_share { "yes" } else { "no" };
+        [server.node.name.clone(), server.share_fault.as_deref().unwrap_or(given).into(), state.into()]
     });
     format!("{protection}\n\n{}\n{}", fields(rows), table(["NODE", "SHARE", "STATE"], servers))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_volume_over_an_image_is_not_called_encrypted() {
+        let image = v1::Reference { id: "1".into(), name: "restored".into() };
+        assert_eq!(state_over(v1::EncryptionState::Encrypted, None), "yes");
+        assert_eq!(state_over(v1::EncryptionState::Unencrypted, Some(&image)), "no");
+        let shown = state_over(v1::EncryptionState::Encrypted, Some(&image));
+        assert_eq!(shown, "only new writes; the data from image restored is not");
+    }
 }

@@ -6,6 +6,7 @@ has_threshold() { encryption | grep "\"threshold\": $1"; }
 unlocked() { [ "$(encryption | grep -c '"unlocked": true')" = "$1" ]; }
 has_one_share() { [ "$(ls /var/lib/scp/identity/shares | wc -l)" = 1 ]; }
 lacks_share() { has_one_share && [ ! -e "/var/lib/scp/identity/shares/$1" ]; }
+overwrite_share() { cat "$1" >"$(echo /var/lib/scp/identity/shares/*)"; }
 in_replicas() { grep -rqF "$1" /var/lib/scp/volumes; }
 has_project_key() { shows 'create encryption key' audit list --nodes; }
 

@@ -40,6 +40,8 @@ pub struct Facts {
     pub lacks_spare_room: bool,
     /// Some volume or database has several replicas, and all of them are on one SAN.
     pub depends_on_san: bool,
+    /// The fewest usable replicas that any replicated volume or database has. None: the city has no such data.
+    pub fewest_replicas: Option<usize>,
     /// Whether the asker may know which nodes there are.
     pub names_shown: bool,
 }
@@ -133,12 +135,13 @@ fn members(facts: &Facts) -> String {
 
 fn survival(facts: &Facts) -> String {
     let except = if facts.depends_on_san { ", but not the loss of a SAN" } else { "" };
+    let data_survives = facts.fewest_replicas.map_or(usize::MAX, |replicas| replicas.saturating_sub(1));
     match facts.survives() {
         0 if facts.voters() < VOTERS_MIN => "Not highly available".into(),
         0 => "Losing one more node would lose the quorum".into(),
+        _ if data_survives == 0 => "Not all data would survive the loss of a node".into(),
         _ if facts.lacks_spare_room => "Not all VMs would survive the loss of a node".into(),
-        1 => format!("Survives any 1 node{except}"),
-        n => format!("Survives any {n} nodes{except}"),
+        nodes => format!("Survives any {}{except}", count(nodes.min(data_survives), "node")),
     }
 }
 
@@ -277,6 +280,14 @@ mod tests {
         for (facts, expected) in table {
             assert_eq!(sentence(&facts), expected, "{facts:?}");
         }
+    }
+
+    #[test]
+    fn the_city_survives_no_more_than_its_data() {
+        let with = |replicas| survival(&Facts { fewest_replicas: Some(replicas), ..city("vvvvv") });
+        assert_eq!(with(1), "Not all data would survive the loss of a node");
+        assert_eq!(with(2), "Survives any 1 node");
+        assert_eq!(with(3), "Survives any 2 nodes");
     }
 
     #[test]

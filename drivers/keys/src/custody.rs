@@ -16,7 +16,7 @@ use scp_model::{
 };
 use zeroize::Zeroizing;
 
-use crate::{City, Part, Secret, Share, plan::Plan, shares::Shares};
+use crate::{City, Part, Secret, Share, ShareFault, plan::Plan, shares::Shares};
 
 #[derive(Debug, thiserror::Error)]
 pub enum Error {
@@ -94,7 +94,12 @@ impl Custody {
     }
 
     fn share(&self, me: NodeId, dealing: &Dealing) -> Option<Secret> {
-        self.shares.load(dealing).filter(|share| dealing.holders.get(&me) == Some(&share.check()))
+        self.shares.load(dealing, *dealing.holders.get(&me)?).ok()
+    }
+
+    /// Reads this server's share from its disk. None: it is intact, or the server was given none.
+    pub fn share_fault(&self, me: NodeId, dealing: &Dealing) -> Option<ShareFault> {
+        self.shares.load(dealing, *dealing.holders.get(&me)?).err()
     }
 
     /// Blocks until the share is durable.
@@ -249,7 +254,7 @@ impl Dealer {
         let is_due = |plan: &Plan| match &view.keys.dealing {
             None => view.is_leader,
             Some(dealing) => {
-                let is_lost = dealing.holders.contains_key(&me) && custody.share(me, dealing).is_none();
+                let is_lost = custody.share_fault(me, dealing).is_some();
                 let is_outdated = view.is_leader && !plan.is_met_by(dealing, &view.members);
                 (is_lost || is_outdated) && known.of(dealing).is_some()
             }

@@ -12,7 +12,7 @@
 //! - Only shares are written to disk. With a threshold of 1 a share is the secret.
 //!
 //! # Failure paths
-//! - A share is lost or damaged: its server unlocks with the others' help, and deals again.
+//! - A share is lost or damaged: its server reports that, unlocks with the others' help, and deals again.
 //! - Too few shares are left and no server is unlocked: the city stays locked until somebody enters the recovery code.
 //! - Too few servers are up for shares that survive a loss: the current dealing stays.
 //!
@@ -34,6 +34,7 @@ use serde::{Deserialize, Serialize};
 pub use self::{
     custody::{Custody, Dealer, Error},
     secret::Secret,
+    shares::ShareFault,
 };
 
 /// What one server knows of its city. It may be out of date.

@@ -13,6 +13,17 @@ use zeroize::Zeroizing;
 
 use crate::{Secret, Share};
 
+/// Why a server cannot use the share that it was given.
+#[derive(Debug, thiserror::Error)]
+pub enum ShareFault {
+    #[error("missing")]
+    Missing,
+    #[error("damaged")]
+    Damaged,
+    #[error("unreadable ({0})")]
+    Unreadable(io::Error),
+}
+
 pub(crate) struct Shares {
     pub(crate) dir: PathBuf,
 }
@@ -29,9 +40,15 @@ impl Shares {
         replace(&self.path(share.generation, share.check), &share.value.0)
     }
 
-    pub(crate) fn load(&self, dealing: &Dealing) -> Option<Secret> {
-        let bytes = Zeroizing::new(fs::read(self.path(dealing.generation, dealing.check)).ok()?);
-        <[u8; 32]>::try_from(bytes.as_slice()).ok().map(Secret)
+    /// `check` is the share's hash in the dealing.
+    pub(crate) fn load(&self, dealing: &Dealing, check: Digest) -> Result<Secret, ShareFault> {
+        let bytes = match fs::read(self.path(dealing.generation, dealing.check)) {
+            Ok(bytes) => Zeroizing::new(bytes),
+            Err(error) if error.kind() == io::ErrorKind::NotFound => return Err(ShareFault::Missing),
+            Err(error) => return Err(ShareFault::Unreadable(error)),
+        };
+        let share = <[u8; 32]>::try_from(bytes.as_slice()).ok().map(Secret);
+        share.filter(|share| share.check() == check).ok_or(ShareFault::Damaged)
     }
 
     /// Erases the shares of dealings that can never be the city's again. Those of later generations may still commit.

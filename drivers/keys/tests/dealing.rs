@@ -375,3 +375,25 @@ fn the_last_of_three_servers_continues_with_the_recovery_code() {
     simulation.round(last);
     simulation.heal();
 }
+
+#[test]
+fn a_server_knows_what_is_wrong_with_its_share() {
+    let mut simulation = Simulation::new(0);
+    simulation.heal();
+    let (world, me) = (simulation.world(), NodeId(1));
+    let fault =
+        |node| world.running[&me].share_fault(node, world.dealing().unwrap()).map(|it| it.to_string());
+    let file = fs::read_dir(world.disk(me)).unwrap().next().unwrap().unwrap().path();
+    assert_eq!(fault(me), None);
+    let mut bytes = fs::read(&file).unwrap();
+    bytes[7] ^= 1;
+    for damaged in [&bytes[..], &bytes[..31]] {
+        fs::write(&file, damaged).unwrap();
+        assert_eq!(fault(me).unwrap(), "damaged");
+    }
+    fs::remove_file(&file).unwrap();
+    assert_eq!(fault(me).unwrap(), "missing");
+    assert_eq!(fault(NodeId(2)), None, "it was given no share");
+    fs::create_dir(&file).unwrap();
+    assert!(fault(me).unwrap().starts_with("unreadable"));
+}

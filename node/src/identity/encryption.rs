@@ -7,7 +7,7 @@ use std::{sync::Arc, time::Duration};
 
 use anyhow::Result;
 use async_trait::async_trait;
-use scp_api::cluster::UNLOCK_SERVICE;
+use scp_api::cluster::{KeyStanding, UNLOCK_SERVICE};
 use scp_drivers::{Driver, DriverError};
 use scp_host::keys::Keyring;
 use scp_keys::{City, Custody, Dealer, Part, Share, View};
@@ -109,10 +109,18 @@ pub async fn part_for(proposer: &Proposer, custody: &Custody, from: NodeId, chec
     state.nodes.get(&from).and_then(|_| custody.part(proposer.me(), dealing))
 }
 
+/// Whether this node is locked, and whether its share is intact on disk.
+pub fn standing(proposer: &Proposer, custody: &Custody) -> KeyStanding {
+    let state = proposer.published.state();
+    let Some(dealing) = &state.keys.dealing else { return KeyStanding::default() };
+    let share_fault = custody.share_fault(proposer.me(), dealing).map(|fault| fault.to_string());
+    KeyStanding { is_locked: !custody.is_unlocked(dealing), share_fault }
+}
+
 pub fn start_services(core: &Core, custody: &Arc<Custody>) {
     let peers = Peers { proposer: core.proposer.clone(), custody: custody.clone() };
     core.start_service(Unlocking { peers: peers.clone(), seen: Arc::default() });
-    core.start_service(Dealing { peers, dealer: Dealer::default(), seen: None });
+    core.start_service(Dealing { peers, dealer: Dealer::default(), seen: None, share_fault: None });
 }
 
 /// Keeps this node's keyring filled.
@@ -148,9 +156,20 @@ struct Dealing {
     dealer: Dealer,
     /// The state of the last round, unless this node was locked then or the city has no recovery code.
     seen: Option<Arc<State>>,
+    /// What was last logged about this node's share.
+    share_fault: Option<String>,
 }
 
 impl Dealing {
+    /// A new dealing replaces a bad share within moments, so the log may be the only trace of a failing disk.
+    fn log_share_fault(&mut self) {
+        let fault = standing(&self.peers.proposer, &self.peers.custody).share_fault;
+        if let Some(fault) = fault.as_ref().filter(|_| fault != self.share_fault) {
+            tracing::warn!(%fault, "this server cannot use its share of the city's secret");
+        }
+        self.share_fault = fault;
+    }
+
     fn can_act(&self, state: &State) -> bool {
         let is_unlocked = state.keys.dealing.as_ref().is_none_or(|it| self.peers.custody.is_unlocked(it));
         state.keys.recovery_key.is_some() && is_unlocked
@@ -162,6 +181,7 @@ impl Service for Dealing {
     const RETRY: Duration = Duration::from_secs(1);
 
     async fn reconcile(&mut self) -> Result<()> {
+        self.log_share_fault();
         let (peers, state) = (&self.peers, self.peers.proposer.published.state());
         self.seen = self.can_act(&state).then(|| state.clone());
         if self.seen.is_none() {

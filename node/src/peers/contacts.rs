@@ -8,6 +8,7 @@ use std::{collections::BTreeMap, sync::Arc, time::Duration};
 
 use futures::future::join_all;
 use scp_api::cluster::{Contact, ServiceHealth, Standing};
+use scp_keys::Custody;
 use scp_mesh::MeshError;
 use scp_model::{NodeId, ResourceId, Timestamp, op::Failing};
 use tokio::{
@@ -16,6 +17,7 @@ use tokio::{
 };
 
 use crate::{
+    encryption,
     live::LiveNodes,
     proposer::Proposer,
     services::Services,
@@ -37,6 +39,7 @@ pub struct Contacts {
     proposer: Proposer,
     live: LiveNodes,
     pub services: Services,
+    custody: Option<Arc<Custody>>,
     fresh: watch::Receiver<Option<Instant>>,
     failing: watch::Receiver<Vec<Failing>>,
     undelivered: watch::Sender<BTreeMap<ResourceId, String>>,
@@ -56,6 +59,7 @@ impl Contacts {
     pub fn new(
         proposer: Proposer,
         live: LiveNodes,
+        custody: Option<Arc<Custody>>,
         own: (watch::Receiver<Option<Instant>>, watch::Receiver<Vec<Failing>>),
     ) -> Self {
         let (fresh, failing) = own;
@@ -63,6 +67,7 @@ impl Contacts {
             proposer,
             live,
             services: Services::default(),
+            custody,
             fresh,
             failing,
             undelivered: watch::Sender::default(),
@@ -90,6 +95,11 @@ impl Contacts {
                 .into_iter()
                 .filter(ServiceHealth::keeps_failing)
                 .collect(),
+            keys: self
+                .custody
+                .as_ref()
+                .map(|it| encryption::standing(&self.proposer, it))
+                .unwrap_or_default(),
         }
     }
 

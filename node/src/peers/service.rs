@@ -288,10 +288,7 @@ impl Parts {
             NodeRequest::InspectCertificate(it) => {
                 it.reply(&crate::apps::inspect_certificate(&it.chain, &it.key))
             }
-            NodeRequest::IsUnlocked(it) => {
-                let (custody, state) = (self.custody()?, proposer.published.state());
-                it.reply(&state.keys.dealing.as_ref().is_some_and(|dealing| custody.is_unlocked(dealing)))
-            }
+            NodeRequest::GetKeyStanding(it) => it.reply(&encryption::standing(proposer, self.custody()?)),
             NodeRequest::Reboot(it) => it.reply(&reboot::reboot(proposer, it.vms).await),
             NodeRequest::CheckAudit(it) => {
                 it.reply(&audit::check(self.audit.clone(), proposer.published.state()).await.map_err(failed)?)

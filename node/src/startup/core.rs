@@ -118,7 +118,7 @@ impl Core {
             (watch::Sender::new(None), watch::Sender::default(), LiveNodes::default());
         let own = (fresh.subscribe(), failing.subscribe());
         let core = Self {
-            contacts: Arc::new(Contacts::new(proposer.clone(), live.clone(), own)),
+            contacts: Arc::new(Contacts::new(proposer.clone(), live.clone(), ports.custody.clone(), own)),
             proposer,
             fresh: fresh.subscribe(),
             live,

@@ -389,6 +389,7 @@ export const catalog: Catalog = {
     "Καμία VM και κανένας τόμος δεν θα μπορεί πλέον να ξεκινήσει από αυτήν.",
   "Nobody has a role in this project yet.": "Κανείς δεν έχει ακόμη ρόλο σε αυτό το έργο.",
   None: "Κανένα",
+  "Not all data has its replicas.": "Δεν έχουν όλα τα δεδομένα τα αντίγραφά τους.",
   "Not all VMs would survive the loss of a server.": "Δεν θα άντεχαν όλες οι VM την απώλεια ενός διακομιστή.",
   "Not found": "Δεν βρέθηκε",
   "Not highly available": "Χωρίς υψηλή διαθεσιμότητα",

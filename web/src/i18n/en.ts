@@ -343,6 +343,7 @@ export const messages = [
   "No VM or volume can start from it any more.",
   "Nobody has a role in this project yet.",
   "None",
+  "Not all data has its replicas.",
   "Not all VMs would survive the loss of a server.",
   "Not found",
   "Not highly available",

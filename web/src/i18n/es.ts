@@ -387,6 +387,7 @@ export const catalog: Catalog = {
   "No VM or volume can start from it any more.": "Ya no se podrán crear MV ni volúmenes a partir de ella.",
   "Nobody has a role in this project yet.": "Nadie tiene aún un rol en este proyecto.",
   None: "Ninguno",
+  "Not all data has its replicas.": "No todos los datos tienen sus réplicas.",
   "Not all VMs would survive the loss of a server.": "No todas las MV resistirían la pérdida de un servidor.",
   "Not found": "No encontrado",
   "Not highly available": "Sin alta disponibilidad",

@@ -15,6 +15,8 @@ export function survival(status: Api["Status"]): string {
   if (status.health === "unavailable") return t("Workloads keep running; changes and failovers wait.");
   if (status.voters < 3) return t("A city needs three servers to survive the loss of one.");
   if (status.survives === 0) return t("Losing one more server would lose the quorum.");
+  if (status.warnings.some((it) => /^(volume|database)_under_replicated$/.test(it.code)))
+    return t("Not all data has its replicas.");
   if (status.warnings.some((it) => it.code === "no_spare_room"))
     return t("Not all VMs would survive the loss of a server.");
   if (status.survives === 1) return t("The city survives the loss of any one server.");

@@ -386,6 +386,7 @@ export const catalog: Catalog = {
   "No VM or volume can start from it any more.": "Deixa de ser possível criar VMs ou volumes a partir dela.",
   "Nobody has a role in this project yet.": "Ainda ninguém tem uma função neste projeto.",
   None: "Nenhum",
+  "Not all data has its replicas.": "Nem todos os dados têm as suas réplicas.",
   "Not all VMs would survive the loss of a server.": "Nem todas as VMs resistiriam à perda de um servidor.",
   "Not found": "Não encontrado",
   "Not highly available": "Sem alta disponibilidade",

@@ -22,6 +22,9 @@ pub struct Encryption {
     pub servers: Vec<EncryptionServer>,
     /// Shares and the trash included.
     pub volumes: EncryptionCounts,
+    /// Encrypted volumes that began as a private image, such as a snapshot or a restored backup. The image is not encrypted.
+    #[serde(default)]
+    pub volumes_on_private_images: u64,
     pub databases: EncryptionCounts,
 }
 
@@ -30,6 +33,9 @@ pub struct EncryptionServer {
     pub node: Reference,
     /// Whether it was given a share of the current secret.
     pub holds_share: bool,
+    /// Why that share cannot be used: `missing`, `damaged`, or `unreadable` with the system's error.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub share_fault: Option<String>,
     /// Whether it has the secret in memory; absent: it does not answer.
     pub unlocked: Option<bool>,
 }

@@ -7,7 +7,7 @@ use scp_model::{Command, command::SetRecoveryKey};
 
 use crate::{
     input::recovery_code::parse_key,
-    requests::IsUnlocked,
+    requests::GetKeyStanding,
     server::{
         authorize::{Action, Scope},
         body::Body,
@@ -25,11 +25,11 @@ async fn shown(call: &Call) -> Answer {
     let mut asked = Vec::new();
     for node in call.state.nodes_up().map(|node| node.id) {
         asked.push(async move {
-            Some((node, call.cluster().call(node, IsUnlocked {}, ANSWERS_WITHIN).await.ok()?))
+            Some((node, call.cluster().call(node, GetKeyStanding {}, ANSWERS_WITHIN).await.ok()?))
         });
     }
-    let unlocked = join_all(asked).await.into_iter().flatten().collect();
-    call.ok(&view::encryption::of_city(&call.state, &unlocked))
+    let answers = join_all(asked).await.into_iter().flatten().collect();
+    call.ok(&view::encryption::of_city(&call.state, &answers))
 }
 
 /// What is encrypted at rest, and where the shares of the city's secret are.

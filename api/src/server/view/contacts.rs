@@ -4,6 +4,7 @@ use scp_model::{
     Kind, ResourceKey, Timestamp, Unit,
     node::Node,
     op::{Failing, OpSubject},
+    volume::Volume,
 };
 use scp_state::State;
 
@@ -17,6 +18,8 @@ use crate::health;
 
 /// Whoever is up asks every second whether it has everything; so long it may have been busy.
 const CURRENT_MS_MAX: u64 = 15_000;
+/// The services that fail on a locked node because no volume opens.
+const NEED_KEYS: [&str; 2] = ["iscsi", "shares"];
 
 pub(super) fn warn(state: &State, quorum: Quorum, seen: &Seen, out: &mut Warnings) {
     let up = state.nodes_up().filter_map(|node| Some((node, seen.contacts.get(&node.id)?)));
@@ -33,9 +36,27 @@ pub(super) fn warn(state: &State, quorum: Quorum, seen: &Seen, out: &mut Warning
                     starts_guests(name, out);
                 }
                 undelivered(state, standing, out);
-                standing.failing_services.iter().for_each(|service| service_fails(name, service, out));
-                standing.failing.iter().for_each(|failing| fails(state, name, failing, seen.names, out));
+                super::encryption::warn(state, seen, name, standing, out);
+                failures(state, name, standing, seen.names, out);
             }
+        }
+    }
+}
+
+/// What keeps failing on a node, without the consequences of its being locked.
+fn failures(state: &State, node: &str, standing: &Standing, names: Names, out: &mut Warnings) {
+    let is_locked = standing.keys.is_locked;
+    for service in &standing.failing_services {
+        let needs_key = NEED_KEYS.contains(&service.name.as_str());
+        if !(service.name == UNLOCK_SERVICE || (is_locked && needs_key)) {
+            service_fails(node, service, out);
+        }
+    }
+    for failing in &standing.failing {
+        let needs_key = matches!(failing.subject, OpSubject::Unit(Unit::Replica(id) | Unit::Head(id))
+            if state.spec_of::<Volume>(id).is_some_and(|volume| volume.is_encrypted));
+        if !(is_locked && needs_key) {
+            fails(state, node, failing, names, out);
         }
     }
 }
@@ -48,9 +69,6 @@ fn silent(name: &str, since: Option<Timestamp>, out: &mut Warnings) {
 }
 
 fn service_fails(node: &str, service: &ServiceHealth, out: &mut Warnings) {
-    if service.name == UNLOCK_SERVICE {
-        return super::encryption::locked(node, service, out);
-    }
     let (name, why) = (&service.name, service.error.as_deref().unwrap_or_default());
     let times = plural(service.failures_in_a_row, "time");
     let message = format!("the service {name} on {node} failed {times} in a row: {why}");

@@ -1,7 +1,6 @@
-//! Warnings about databases that accept no writes, or would accept none after one more failure.
+//! Warnings about databases that accept no writes, lag or run out of memory.
 
 use scp_model::{
-    NodeId,
     database::{Database, DatabaseStatus, MemberPhase},
     resource::Resource,
 };
@@ -10,15 +9,13 @@ use scp_state::State;
 use super::Names;
 use super::warnings::{WARNINGS_EACH, Warnings, plural};
 
-/// A failover takes seconds, and a new member is copied within that time unless it is large.
-const WHOLE_WITHIN_MS: u64 = 60_000;
 /// A large transaction delays a replica for some seconds.
 const LAG_S_MAX: u64 = 30;
 const OOM_KILL_SHOWN_FOR_MS: u64 = 60 * 60 * 1000;
 
 pub(super) fn warn(state: &State, names: Names, out: &mut Warnings) {
-    let (mut silent, mut few) = (Vec::new(), Vec::new());
-    for (resource, database) in state.each::<Database>() {
+    let mut silent = Vec::new();
+    for (resource, _) in state.each::<Database>() {
         let Some(status) = state.storage.databases.get(&resource.id) else { continue };
         if status.is_lost() {
             let message = format!("database {} was lost with the servers that had it", resource.name);
@@ -28,14 +25,8 @@ pub(super) fn warn(state: &State, names: Names, out: &mut Warnings) {
             continue;
         }
         let primary = status.primary.and_then(|primary| Some((primary, status.members.get(&primary)?)));
-        let is_up = |node: &NodeId| state.nodes.get(node).is_some_and(|node| node.is_up());
-        let others = status.confirmed().filter(is_up).count();
-        let changes = status.members.values().map(|member| member.since).chain([resource.created_at]);
-        let is_late = changes.max().is_some_and(|at| state.time.since_ms(at) >= WHOLE_WITHIN_MS);
         if !state.takes_writes(resource.id) {
             silent.push((resource, status));
-        } else if is_late && others + 1 < usize::from(database.members).min(state.nodes.len()) {
-            few.push(names.of(&resource.name, resource.id));
         }
         if let Some(message) = primary.and_then(|(_, member)| member.message.as_ref()) {
             let name = names.of(&resource.name, resource.id);
@@ -54,12 +45,6 @@ pub(super) fn warn(state: &State, names: Names, out: &mut Warnings) {
         }
         let remedy = format!("See what its members wait for: scpctl db show {name}");
         out.add("database_unavailable", message, remedy).about(id).critical();
-    }
-    if let Some(first) = few.first() {
-        let message = format!("{} on fewer servers than wanted", plural(few.len() as u64, "database"));
-        let remedy =
-            format!("Wait: members are being created. If this persists, see why: scpctl db explain {first}");
-        out.add("database_under_replicated", message, remedy);
     }
 }
 

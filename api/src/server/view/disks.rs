@@ -1,8 +1,8 @@
-//! Warnings about disks that are filling up and volumes with too few replicas.
+//! Warnings about disks that are filling up and volumes without a usable replica.
 
 use std::collections::BTreeSet;
 
-use scp_model::{DiskId, Kind, NodeId, disk::Disk, resource::Resource, volume::Defect, volume::Volume};
+use scp_model::{DiskId, Kind, NodeId, disk::Disk, resource::Resource, volume::Defect};
 use scp_state::State;
 
 use super::{
@@ -16,8 +16,8 @@ use crate::{cluster::LiveNode, full_disks::percent_full};
 const NEARLY_FULL_PERCENT: u64 = 80;
 /// What is left is gone at any moment.
 const FULL_PERCENT: u64 = 97;
-/// A copy is made within that time, unless it is large or there is no room.
-const COPIED_MS: u64 = 60_000;
+/// A new export has a server within that time.
+const SERVED_WITHIN_MS: u64 = 60_000;
 
 fn old_heads(state: &State, seen: &Seen, out: &mut Warnings) {
     let count: u64 =
@@ -50,15 +50,14 @@ pub(super) fn warn(state: &State, seen: &Seen, out: &mut Warnings) {
     state.storage.disks.iter().for_each(|((node, id), disk)| added_disk(state, *node, *id, disk, seen, out));
     old_heads(state, seen, out);
     sans_and_exports(state, seen, out);
-    let (mut lost, mut gone, mut few) = (Vec::new(), Vec::new(), Vec::new());
+    let (mut lost, mut gone) = (Vec::new(), Vec::new());
     let mut needed = BTreeSet::new();
     data_loss(state, seen, out);
     damaged_blocks(state, seen, out);
     for volume in state.resources_of(Kind::Volume).filter(|volume| state.data_loss(volume.id).is_none()) {
         match copies(state, volume) {
             Copies::Gone => gone.push(seen.names.of(&volume.name, volume.id)),
-            Copies::Enough => {}
-            Copies::Few => few.push(seen.names.of(&volume.name, volume.id)),
+            Copies::Some => {}
             Copies::None => {
                 lost.push(seen.names.of(&volume.name, volume.id));
                 needed.extend(state.storage.volumes.get(&volume.id).into_iter().flat_map(|it| it.in_sync()));
@@ -90,14 +89,6 @@ pub(super) fn warn(state: &State, seen: &Seen, out: &mut Warnings) {
         );
         out.add("disk_on_one_server", message, remedy);
     }
-    if let Some(first) = few.first() {
-        let count = plural(few.len() as u64, "volume");
-        let message = format!("{count} on fewer servers than wanted: {}", named(&few));
-        let remedy = format!(
-            "Wait: replicas are being created. If this persists, see why: scpctl volume explain {first}"
-        );
-        out.add("volume_under_replicated", message, remedy);
-    }
 }
 
 fn sans_and_exports(state: &State, seen: &Seen, out: &mut Warnings) {
@@ -110,7 +101,8 @@ fn sans_and_exports(state: &State, seen: &Seen, out: &mut Warnings) {
         out.add("replicas_on_one_san", message, remedy).about(resource.id);
     }
     let exports = state.each::<scp_model::iscsi::IscsiExport>().filter(|(resource, export)| {
-        super::iscsi_server(state, export).is_none() && state.time.since_ms(resource.created_at) >= COPIED_MS
+        super::iscsi_server(state, export).is_none()
+            && state.time.since_ms(resource.created_at) >= SERVED_WITHIN_MS
     });
     for (resource, export) in exports.take(WARNINGS_EACH) {
         let name = seen.names.of(&resource.name, resource.id);
@@ -202,27 +194,18 @@ fn plural_copies(count: usize) -> String {
 
 /// Current copies on servers that are up.
 enum Copies {
-    Enough,
-    Few,
+    Some,
     None,
     /// On no server, up or down.
     Gone,
 }
 
 fn copies(state: &State, resource: &Resource) -> Copies {
-    let known = state.spec_of::<Volume>(resource.id).zip(state.storage.volumes.get(&resource.id));
-    let Some((volume, status)) = known else { return Copies::Enough };
-    if status.is_lost() {
-        return Copies::Gone;
-    }
-    let there = state.openable(status).count();
-    if there == 0 && !status.replicas.is_empty() {
-        return Copies::None;
-    }
-    let changes = status.replicas.values().map(|replica| replica.since).chain([resource.created_at]);
-    let is_late = changes.max().is_some_and(|at| state.time.since_ms(at) >= COPIED_MS);
-    match is_late && there > 0 && there < usize::from(volume.replicas).min(state.nodes.len()) {
-        true => Copies::Few,
-        false => Copies::Enough,
+    match state.storage.volumes.get(&resource.id) {
+        Some(status) if status.is_lost() => Copies::Gone,
+        Some(status) if !status.replicas.is_empty() && state.openable(status).next().is_none() => {
+            Copies::None
+        }
+        Some(_) | None => Copies::Some,
     }
 }

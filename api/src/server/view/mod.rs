@@ -13,6 +13,7 @@ mod drain;
 pub(crate) mod encryption;
 mod event;
 mod node;
+mod redundancy;
 mod release;
 mod residency;
 mod status;

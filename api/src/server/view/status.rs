@@ -11,7 +11,7 @@ use scp_model::{
 use scp_state::State;
 
 use super::{
-    Names, access, node, overcommit, resources,
+    Names, access, node, overcommit, redundancy, resources,
     warnings::{Warnings, warnings},
 };
 use crate::{
@@ -118,7 +118,12 @@ fn notes(state: &State) -> Vec<String> {
     let is_alone = state.nodes.len() == 1 && state.resources_of(Kind::Volume).next().is_some();
     let alone = "disks of VMs are on this server only, until another one joins: scpctl token create";
     let notes = [has_tunnels.then_some(note), is_alone.then_some(alone), access::join_approval_note(state)];
-    notes.into_iter().chain([super::encryption::note(state)]).flatten().map(str::to_owned).collect()
+    notes
+        .into_iter()
+        .chain([redundancy::note(state), super::encryption::note(state)])
+        .flatten()
+        .map(str::to_owned)
+        .collect()
 }
 
 /// What the sentence is made of.
@@ -143,6 +148,7 @@ fn facts(state: &State, agreement: &Agreement, quorum: Quorum, seen: &Seen, warn
         warnings: warnings.list.len(),
         lacks_spare_room: seen.without_spare_room.is_some(),
         depends_on_san: state.on_one_san().next().is_some(),
+        fewest_replicas: redundancy::fewest_replicas(state),
         names_shown: seen.nodes_shown,
     }
 }

@@ -12,7 +12,8 @@ use scp_model::{
 use scp_state::State;
 
 use super::{
-    Names, access, app_notices, backups, clocks, contacts, databases, disks, drain, release, residency,
+    Names, access, app_notices, backups, clocks, contacts, databases, disks, drain, redundancy, release,
+    residency,
     status::{Quorum, Seen, grace_left_ms},
 };
 use crate::{
@@ -108,6 +109,7 @@ pub(super) fn warnings(state: &State, agreement: &Agreement, quorum: Quorum, see
     clocks::warn(state, seen, &mut out);
     disks::warn(state, seen, &mut out);
     databases::warn(state, seen.names, &mut out);
+    redundancy::warn(state, seen, &mut out);
     app_notices::warn(state, seen.names, &mut out);
     backups::warn(state, seen.names, &mut out);
     access::warn(state, seen.names, &mut out);

@@ -361,6 +361,7 @@ async fn restore_one(schedule: &str, backup: &Backup, name: String, app: &App) -
     };
     let made = client.pull_image(Client::new_image_id(), &about).await?;
     let made = if app.global.wait { wait::replicated(app, client, &made.id).await? } else { made };
+    app.out.talk(format!("The restored data is in image {name}, which is not encrypted at rest."));
     if backup.boots {
         app.out.talk(format!(
             "A VM from it: scpctl vm create NAME --image {name}\n\

@@ -187,7 +187,7 @@ impl Shown for Volume {
             ("in-sync replicas", copies),
             ("on", self.replicas.iter().map(copy).collect::<Vec<_>>().join(", ")),
             ("image", name_of(self.image.as_ref())),
-            ("encrypted", crate::commands::encryption::state(self.encryption)),
+            ("encrypted", crate::commands::encryption::state_over(self.encryption, self.image.as_ref())),
         ];
         rows.extend(super::volume_check::details(self));
         match &self.share {

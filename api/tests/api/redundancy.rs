@@ -1,0 +1,176 @@
+//! What the status says about missing replicas, locked nodes and unusable shares of the city's secret.
+
+use std::sync::Arc;
+
+use scp_api::cluster::{KeyStanding, ServiceHealth, Standing, UNLOCK_SERVICE};
+use scp_model::{
+    Digest, Epoch, NodeId, ProjectId, Report, ResourceId, Unit,
+    database::{Engine, Member, MemberHealth, MemberPhase},
+    keys::{ProjectKey, Wrapped},
+    op::{Failing, OpSubject},
+    volume::{Contents, Defect, Replica, ReplicaStorage, VolumeStatus},
+};
+use serde_json::{Value, json};
+
+use crate::{
+    city::City,
+    status::{answers, is_silent, stale, three},
+};
+
+const HEALTHY: &str = "Healthy. Survives any 1 node. 3 nodes, 3 voters.";
+const EXPOSED: &str =
+    "Works, with 1 warning. Not all data would survive the loss of a node. 3 nodes, 3 voters.";
+
+async fn create(city: &City, path: &str, body: Value) -> ResourceId {
+    let created = city.post("member", path, body).await.ok();
+    created["id"].as_str().and_then(|id| id.parse().ok()).expect("an id")
+}
+
+async fn warning(city: &City, id: &str) -> Value {
+    let status = city.get("admin", "/v1/status").await.ok();
+    let found = status["warnings"].as_array().expect("warnings").iter().find(|it| it["id"] == id);
+    found.unwrap_or_else(|| panic!("{id} is not in {status}")).clone()
+}
+
+#[tokio::test]
+async fn a_volume_with_one_usable_replica_is_reported_at_once() {
+    let (city, [first, second, _]) = three().await;
+    let city = city.rise();
+    let id = create(&city, "/v1/volumes", json!({ "name": "archive", "size_mib": 8 })).await;
+    assert_eq!(stale(&city).await.0, HEALTHY, "a new volume holds no data");
+    let (since, storage) = (city.cluster.snapshot().time, ReplicaStorage::default());
+    let good = Replica {
+        epoch: Epoch(1),
+        disk: None,
+        is_in_sync: true,
+        since,
+        defect: None,
+        accepted: None,
+        storage,
+    };
+    let has = |other: Replica| {
+        let replicas = [(first, good), (second, other)].into();
+        let status = VolumeStatus { replicas, contents: Contents::Equal, ..VolumeStatus::default() };
+        city.cluster.state.lock().expect("no panic").storage.volumes.insert(id, status);
+    };
+    has(good);
+    assert_eq!(stale(&city).await.0, HEALTHY);
+    for (replica, why) in [
+        (Replica { is_in_sync: false, ..good }, "is not in sync yet"),
+        (Replica { defect: Some(Defect::Corrupt), ..good }, "has damaged metadata"),
+    ] {
+        has(replica);
+        assert_eq!(stale(&city).await.0, EXPOSED);
+        let message = format!("1 volume on fewer servers than wanted: archive (the replica on second {why})");
+        assert_eq!(warning(&city, "volume_under_replicated").await["message"], message);
+    }
+    has(Replica { storage: ReplicaStorage { damaged_blocks: 1, ..storage }, ..good });
+    assert_eq!(stale(&city).await.0, EXPOSED);
+}
+
+#[tokio::test]
+async fn a_database_that_lacks_a_member_is_reported_at_once() {
+    let (city, nodes) = three().await;
+    let city = city.rise();
+    crate::apps::report(&city, Report::Engines([(Engine::Mysql, "10".into())].into()));
+    let body =
+        json!({ "name": "ledger", "engine": "mysql", "members": 3, "password": "a long password of it" });
+    let id = create(&city, "/v1/databases", body).await;
+    let member = |place: usize, current: usize| Member {
+        epoch: Epoch(1),
+        is_confirmed: (1..current).contains(&place),
+        is_leaving: false,
+        position: None,
+        phase: if place == 0 { MemberPhase::Serving } else { MemberPhase::Following },
+        since: city.cluster.snapshot().time,
+        message: None,
+        sequence: 0,
+        health: MemberHealth::default(),
+        oom_killed_at: None,
+        is_encrypted: false,
+        disk: None,
+    };
+    let has = |current: usize| {
+        let members = (0..3).map(|place| (nodes[place], member(place, current))).collect();
+        let mut state = city.cluster.state.lock().expect("no panic");
+        let status = state.storage.databases.get_mut(&id).expect("it was created");
+        (status.primary, status.members) = (Some(nodes[0]), members);
+    };
+    has(3);
+    assert_eq!(stale(&city).await.0, HEALTHY);
+    has(2);
+    let (sentence, codes) = stale(&city).await;
+    assert!(sentence.starts_with("Works, with 1 warning. Survives any 1 node."), "{sentence}");
+    assert_eq!(codes, ["database_under_replicated"]);
+    has(1);
+    assert_eq!(stale(&city).await.0, EXPOSED);
+}
+
+/// A city of three in which each server has a share, and a project has a key.
+async fn encrypted() -> (City, [NodeId; 3]) {
+    let (city, nodes) = three().await;
+    let city = city.rise();
+    crate::disks::allow_exports(&city);
+    {
+        let mut state = city.cluster.state.lock().expect("no panic");
+        let keys = Arc::make_mut(&mut state.keys);
+        let dealing = keys.dealing.as_mut().expect("it was dealt");
+        (dealing.threshold, dealing.holders) = (2, nodes.map(|node| (node, Digest([2; 32]))).into());
+        keys.projects
+            .insert(ProjectId::from_u128(1), ProjectKey { generation: 1, wrapped: Wrapped::default() });
+    }
+    (city, nodes)
+}
+
+/// The node has been locked for a while.
+fn lock(standing: &mut Standing, share_fault: Option<&str>) {
+    let service = |name: &str| ServiceHealth { name: name.into(), ..ServiceHealth::default() };
+    standing.keys = KeyStanding { is_locked: true, share_fault: share_fault.map(Into::into) };
+    standing.failing_services = vec![service("iscsi"), service(UNLOCK_SERVICE)];
+}
+
+#[tokio::test]
+async fn a_locked_node_is_one_warning_from_the_start() {
+    let (city, [_, second, _]) = encrypted().await;
+    let id = create(&city, "/v1/volumes", json!({ "name": "archive", "size_mib": 8 })).await;
+    answers(&city, second, |standing| standing.keys.is_locked = true);
+    let (sentence, codes) = stale(&city).await;
+    assert!(sentence.starts_with("Works, with 1 warning."), "{sentence}");
+    assert_eq!(codes, ["locked"]);
+    let failing = Failing { subject: OpSubject::Unit(Unit::Replica(id)), tries: 7, why: "no key".into() };
+    answers(&city, second, |standing| {
+        lock(standing, None);
+        standing.failing = vec![failing];
+    });
+    let (sentence, codes) = stale(&city).await;
+    assert!(sentence.starts_with("Degraded: second is locked."), "{sentence}");
+    assert_eq!(codes, ["locked"]);
+}
+
+#[tokio::test]
+async fn a_damaged_share_is_named_and_the_remedy_counts_only_intact_ones() {
+    let (city, [first, second, third]) = encrypted().await;
+    answers(&city, first, |standing| standing.keys.share_fault = Some("damaged".into()));
+    let message = warning(&city, "key_share_unusable:n1").await["message"].to_string();
+    assert!(message.contains("on n1 is damaged"), "{message}");
+    let remedy = async || warning(&city, "locked:n1").await["remedy"].as_str().expect("text").to_owned();
+    answers(&city, first, |standing| lock(standing, Some("damaged")));
+    assert!(remedy().await.starts_with("Wait:"));
+    answers(&city, second, |standing| lock(standing, None));
+    is_silent(&city, third);
+    assert!(remedy().await.starts_with("Start third."));
+    answers(&city, third, |standing| lock(standing, Some("missing")));
+    assert!(remedy().await.starts_with("Too few intact shares are left"));
+}
+
+#[tokio::test]
+async fn a_volume_over_a_private_image_is_counted_apart() {
+    let (city, _) = encrypted().await;
+    city.image("restored").await;
+    create(&city, "/v1/volumes", json!({ "name": "empty", "size_mib": 8 })).await;
+    assert_eq!(city.get("admin", "/v1/status").await.ok()["notes"], json!([]));
+    create(&city, "/v1/volumes", json!({ "name": "archive", "image": "restored" })).await;
+    assert_eq!(city.get("admin", "/v1/encryption").await.ok()["volumes_on_private_images"], 1);
+    let notes = city.get("admin", "/v1/status").await.ok()["notes"].to_string();
+    assert!(notes.contains("began as private images"), "{notes}");
+}

@@ -98,6 +98,7 @@ pub fn run(arguments: &[String]) -> Option<io::Result<()>> {
         server::export::COMMAND => |config| server::export::run(serde_json::from_str(config)?),
         server::export::GUARD_COMMAND => |config| server::export::guard(&serde_json::from_str(config)?),
         server::ganesha::COMMAND => |config| server::ganesha::run(&serde_json::from_str(config)?),
+        server::portal::COMMAND => |config| server::portal::run(&serde_json::from_str(config)?),
         server::tgtd::COMMAND => |config| server::tgtd::run(&serde_json::from_str(config)?),
         _ => return None,
     };

@@ -33,6 +33,8 @@ const CONNECT_TIMEOUT: Duration = Duration::from_secs(2);
 const RETRY_INTERVAL: Duration = Duration::from_millis(100);
 /// A server that has lost its disk answers with errors until it is replaced. After so many, an error is believed.
 const SERVER_ERRORS_MAX: u32 = 300;
+/// A failed read usually means a damaged block: the export's guard ends a server before its disk is lost.
+const READ_ERRORS_MAX: u32 = 10;
 
 pub struct Nfs {
     volume: ResourceId,
@@ -116,7 +118,9 @@ impl Nfs {
             Ok(Ok(Nfs3Result::Err((status, _)))) => {
                 let error = errno(status);
                 attempts.server_errors += 1;
-                if !matches!(error, Errno::IO | Errno::ROFS) || attempts.server_errors > SERVER_ERRORS_MAX {
+                let is_read = matches!(procedure, NFS_PROGRAM::NFSPROC3_READ);
+                let errors_max = if is_read { READ_ERRORS_MAX } else { SERVER_ERRORS_MAX };
+                if !matches!(error, Errno::IO | Errno::ROFS) || attempts.server_errors > errors_max {
                     return Some(Answer { result: Err(error), was_repeated });
                 }
             }

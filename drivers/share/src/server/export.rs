@@ -23,7 +23,11 @@ use scp_host::process;
 use scp_model::ResourceId;
 use serde::{Deserialize, Serialize};
 
-use super::{Files, filesystem::SUPERBLOCK, nbd::Head};
+use super::{
+    Files,
+    filesystem::SUPERBLOCK,
+    nbd::{Head, Refused},
+};
 use crate::fuse::TRANSFER_BYTES_MAX;
 
 pub const COMMAND: &str = "share-export";
@@ -31,6 +35,8 @@ pub const GUARD_COMMAND: &str = "share-guard";
 /// The inherited descriptor of the head's socket file. A later head has another file at the same path.
 const HEAD_SOCKET: &str = "/proc/self/fd/3";
 const SECTOR_BYTES: u64 = 512;
+/// An initiator's write of only zeros frees its range if it has at least this length.
+const ZEROS_BYTES_MIN: usize = 64 << 10;
 const RETRY_INTERVAL: Duration = Duration::from_millis(200);
 
 #[derive(Serialize, Deserialize)]
@@ -96,7 +102,7 @@ struct Disk {
 }
 
 impl Disk {
-    /// Repeats a request until it succeeds: ext4 gives up at the first error. A head disconnects when its volume has grown.
+    /// Repeats a request until it succeeds: ext4 gives up at the first failed write. A head disconnects when its volume has grown.
     fn retry<T>(&mut self, request: impl Fn(&mut Head) -> io::Result<T>) -> T {
         let mut has_failed = false;
         loop {
@@ -119,43 +125,51 @@ impl Disk {
         }
     }
 
-    fn read(&mut self, range: Range<u64>) -> Vec<u8> {
+    /// A refused read is not repeated: it would delay every other request, including the write that replaces a damaged block.
+    fn read(&mut self, range: Range<u64>) -> Result<Vec<u8>, Refused> {
         self.write_superblock();
         let Range { start, end } = whole_sectors(&range);
-        let mut bytes = self.retry(|head| head.read(start, (end - start) as usize));
+        let read = self.retry(|head| head.read(start, (end - start) as usize));
+        let mut bytes = read.inspect_err(|error| tracing::warn!(%error, start, end, "a read has failed"))?;
         bytes.truncate((range.end - start) as usize);
         bytes.drain(..(range.start - start) as usize);
-        bytes
+        Ok(bytes)
     }
 
-    fn write(&mut self, offset: u64, bytes: Vec<u8>) {
+    fn write(&mut self, offset: u64, bytes: Vec<u8>) -> Result<(), Refused> {
         let range = offset..offset + bytes.len() as u64;
         if SUPERBLOCK.start <= range.start && range.end <= SUPERBLOCK.end {
-            let mut superblock = self.superblock.take().unwrap_or_else(|| self.read(SUPERBLOCK));
+            let mut superblock = self.superblock.take().map_or_else(|| self.read(SUPERBLOCK), Ok)?;
             superblock[(offset - SUPERBLOCK.start) as usize..][..bytes.len()].copy_from_slice(&bytes);
             self.superblock = Some(superblock);
-            return;
+            return Ok(());
         }
         self.write_superblock();
-        let (start, bytes) = self.fill_sectors(offset, bytes);
+        let (start, bytes) = self.fill_sectors(offset, bytes)?;
         self.retry(|head| head.write(start, &bytes));
+        Ok(())
     }
 
-    fn write_durably(&mut self, offset: u64, bytes: Vec<u8>) {
-        let (start, bytes) = self.fill_sectors(offset, bytes);
-        self.retry(|head| head.write(start, &bytes).and_then(|()| head.flush()));
+    fn write_durably(&mut self, offset: u64, bytes: Vec<u8>) -> Result<(), Refused> {
+        let (start, bytes) = self.fill_sectors(offset, bytes)?;
+        let is_zeros = bytes.len() >= ZEROS_BYTES_MIN && bytes[0] == 0 && bytes.starts_with(&bytes[1..]);
+        self.retry(|head| {
+            if is_zeros { head.zero(start, bytes.len()) } else { head.write(start, &bytes) }?;
+            head.flush()
+        });
+        Ok(())
     }
 
     /// Extends a write to whole sectors, and returns its offset and bytes.
-    fn fill_sectors(&mut self, offset: u64, bytes: Vec<u8>) -> (u64, Vec<u8>) {
+    fn fill_sectors(&mut self, offset: u64, bytes: Vec<u8>) -> Result<(u64, Vec<u8>), Refused> {
         let range = offset..offset + bytes.len() as u64;
         let sectors = whole_sectors(&range);
         if sectors == range {
-            return (offset, bytes);
+            return Ok((offset, bytes));
         }
-        let mut whole = self.read(sectors.clone());
+        let mut whole = self.read(sectors.clone())?;
         whole[(offset - sectors.start) as usize..][..bytes.len()].copy_from_slice(&bytes);
-        (sectors.start, whole)
+        Ok((sectors.start, whole))
     }
 
     fn write_superblock(&mut self) {
@@ -234,7 +248,10 @@ impl Filesystem for Export {
         if range.is_empty() {
             return reply.data(&[]);
         }
-        self.queue(move |disk| reply.data(&disk.read(range)));
+        self.queue(move |disk| match disk.read(range) {
+            Ok(bytes) => reply.data(&bytes),
+            Err(_) => reply.error(libc::EIO),
+        });
     }
 
     fn write(
@@ -254,11 +271,14 @@ impl Filesystem for Export {
         }
         let (bytes, length, user) = (data.to_vec(), data.len() as u32, self.user);
         self.queue(move |disk| {
-            match user {
+            let written = match user {
                 User::Ext4 => disk.write(offset as u64, bytes),
                 User::Tgtd => disk.write_durably(offset as u64, bytes),
+            };
+            match written {
+                Ok(()) => reply.written(length),
+                Err(_) => reply.error(libc::EIO),
             }
-            reply.written(length);
         });
     }
 

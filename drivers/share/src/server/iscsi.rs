@@ -1,14 +1,15 @@
 //! Serves a volume to physical machines over iSCSI, with tgtd.
 //!
 //! ```text
-//!  initiator ─▶ router ─▶ tgtd ─▶ FUSE ─▶ export ─NBD─▶ head
+//!  initiator ─▶ router ─▶ portal ─▶ tgtd ─▶ FUSE ─▶ export ─NBD─▶ head
 //! ```
 //! # Guarantees
 //! - **A write is flushed to every in-sync replica before the initiator gets its status.** An initiator outlives the failure of
 //!   a server, and would not repeat a write that a volatile cache had lost.
 //! - The initiator never gets an I/O error from a failover: the export's guard kills tgtd before the file fails.
 //! - The portal is unreachable until the target exists and requires CHAP. Initiators give up a target that is "not found".
-//! - tgtd runs without privileges, as a user of its own, in a network namespace with nothing but the portal's address.
+//! - A block that no replica can read is a medium error, and delays no other request.
+//! - tgtd and the portal run without privileges, as a user of their own, in a network namespace with only a loopback device.
 //! - The password reaches tgtd through a pipe and its control socket. It is on no command line and in no file.
 //!
 //! The processes outlive `scpd`. They are one unit: if one ends or hangs, or the volume grows, all are replaced, and the
@@ -39,8 +40,10 @@ use tokio::{
     time::{Instant, timeout},
 };
 
-use super::{Files, Record, export, head_size, ip, no_head, tgtd};
-use crate::{PerShare, Server, fuse::POLL_INTERVAL, ignore_missing, own_command};
+use super::{Files, Record, export, head_size, ip, no_head, portal, tgtd};
+use crate::{PerShare, Server, fuse::POLL_INTERVAL, ignore_missing, own_command, tool};
+
+const PORTAL_START_TIMEOUT: Duration = Duration::from_secs(20);
 
 /// An exported volume whose head is on this node.
 pub struct IscsiTarget {
@@ -201,8 +204,8 @@ impl IscsiTargets {
         fs::set_permissions(&control, std::os::unix::fs::PermissionsExt::from_mode(0o700))?;
         let setup = tgtd::Setup { volume, user, control, disk: export.mount_point };
         let log = files.tgtd().with_extension("log");
-        let mut command = Command::new("nsenter");
-        command.arg(format!("--net={NAMES}/{namespace}")).args(setup.command_line());
+        let mut command = Command::new("unshare");
+        command.arg("--net").args(setup.command_line());
         process::start(&command, &files.tgtd(), &log)?;
         setup.configure(&self.program, password).await.map_err(|error| {
             io::Error::other(format!(
@@ -210,14 +213,44 @@ impl IscsiTargets {
                 crate::last_line(&log)
             ))
         })?;
-        ip(format!("-n {namespace} address add {}/32 dev lo", target.address)).await?;
+        self.start_portal(target, user, files).await?;
         fs::write(files.device(), "")
+    }
+
+    async fn start_portal(&self, target: &IscsiTarget, user: u32, files: &Files) -> io::Result<()> {
+        let (volume, address) = (target.head.volume, target.address);
+        let tgtd = process::find(&files.tgtd()).ok_or_else(|| io::Error::other("tgtd has ended"))?;
+        let beside_tgtd = move || {
+            let mut command = Command::new("nsenter");
+            command.arg(format!("--net=/proc/{}/ns/net", tgtd.as_raw_nonzero()));
+            command
+        };
+        let add_address = format!("address add {address}/32 dev lo");
+        ip(format!("-n {} {add_address}", target_namespace(volume))).await?;
+        for words in ["link set lo up".to_owned(), add_address] {
+            tokio::task::spawn_blocking(move || tool(beside_tgtd().arg("ip").args(words.split(' '))))
+                .await??;
+        }
+        let inner = own_command(&self.program, portal::COMMAND, &portal::Config { volume, address, user })?;
+        let log = files.portal().with_extension("log");
+        process::start(beside_tgtd().arg(&self.program).args(inner.get_args()), &files.portal(), &log)?;
+        let deadline = Instant::now() + PORTAL_START_TIMEOUT;
+        while let Err(error) = probe(target).await {
+            if Instant::now() > deadline || process::find(&files.portal()).is_none() {
+                let cause = crate::last_line(&log);
+                return Err(io::Error::other(format!(
+                    "its portal does not answer: {error}; its log ends with: {cause}"
+                )));
+            }
+            tokio::time::sleep(POLL_INTERVAL).await;
+        }
+        Ok(())
     }
 }
 
 fn failure(head: &Server, record: &Record, files: &Files) -> Option<&'static str> {
     let socket = fs::metadata(&head.head_socket).map(|socket| socket.ino());
-    let pid_files = [files.tgtd(), files.export().pid_file(), files.guard()];
+    let pid_files = [files.portal(), files.tgtd(), files.export().pid_file(), files.guard()];
     if record.epoch != head.epoch || socket.is_ok_and(|inode| inode != record.socket_inode) {
         Some("its volume has a new head")
     } else if !files.device().exists() {
@@ -229,12 +262,11 @@ fn failure(head: &Server, record: &Record, files: &Files) -> Option<&'static str
 
 /// Logs in to a discovery session, which needs no password (RFC 7143, section 11.12).
 async fn probe(target: &IscsiTarget) -> io::Result<()> {
-    const HEADER_BYTES: usize = 48;
     /// An immediate login request that goes from the operational stage to the full feature phase.
     const LOGIN: [u8; 2] = [0x43, 0x87];
     const LOGIN_RESPONSE: u8 = 0x23;
     const KEYS: &[u8] = b"InitiatorName=iqn.2026-01.internal.scp:probe\0SessionType=Discovery\0";
-    let mut request = vec![0; HEADER_BYTES];
+    let mut request = vec![0; portal::HEADER_BYTES];
     request[..2].copy_from_slice(&LOGIN);
     request[4..8].copy_from_slice(&(KEYS.len() as u32).to_be_bytes());
     request.extend(KEYS);

@@ -5,6 +5,7 @@ mod filesystem;
 pub mod ganesha;
 pub mod iscsi;
 mod nbd;
+pub mod portal;
 pub mod tgtd;
 
 use std::{
@@ -67,6 +68,11 @@ impl Files {
         self.0.join("tgtd.pid")
     }
 
+    /// In front of tgtd.
+    fn portal(&self) -> PathBuf {
+        self.0.join("portal.pid")
+    }
+
     fn guard(&self) -> PathBuf {
         self.0.join("guard.pid")
     }
@@ -89,10 +95,10 @@ impl Files {
         serde_json::from_slice(&fs::read(self.0.join("server.json")).ok()?).ok()
     }
 
-    /// Kills what serves clients: tgtd, or everything in ganesha's mount namespace, which unmounts the file system.
+    /// Kills what serves clients: tgtd and its portal, or everything in ganesha's mount namespace, which unmounts the file system.
     fn kill_servers(&self) {
-        for pid in [self.ganesha(), self.rpcbind(), self.tgtd()].iter().filter_map(|file| process::find(file))
-        {
+        let servers = [self.ganesha(), self.rpcbind(), self.portal(), self.tgtd()];
+        for pid in servers.iter().filter_map(|file| process::find(file)) {
             // It may have ended.
             let _ = kill_process_group(pid, Signal::KILL);
         }
@@ -104,6 +110,7 @@ impl Files {
         let unmounted = async || {
             process::wait_for_end(&self.ganesha()).await?;
             process::wait_for_end(&self.tgtd()).await?;
+            process::wait_for_end(&self.portal()).await?;
             process::kill(&self.rpcbind()).await
         };
         // What clients were told is in the journal, so the unmount is not needed.

@@ -1,6 +1,7 @@
 //! A blocking NBD client of a head, with one request in flight: a loop device sends no more.
 
 use std::{
+    fmt,
     io::{self, Read, Write},
     os::unix::net::UnixStream,
     path::Path,
@@ -21,7 +22,20 @@ enum Kind {
     Read = 0,
     Write = 1,
     Flush = 3,
+    Zero = 6,
 }
+
+/// The head's answer that it cannot execute a request, with an error number. The connection stays usable.
+#[derive(Debug)]
+pub struct Refused(u32);
+
+impl fmt::Display for Refused {
+    fn fmt(&self, formatter: &mut fmt::Formatter<'_>) -> fmt::Result {
+        write!(formatter, "the head answered with error {}", self.0)
+    }
+}
+
+impl std::error::Error for Refused {}
 
 pub struct Head {
     stream: UnixStream,
@@ -44,15 +58,23 @@ impl Head {
         Ok(Self { stream, size })
     }
 
-    pub fn read(&mut self, offset: u64, length: usize) -> io::Result<Vec<u8>> {
-        self.request(Kind::Read, offset, length, &[])?;
+    /// A head refuses a read only if no in-sync replica can read the range. While one is unreachable, it waits.
+    pub fn read(&mut self, offset: u64, length: usize) -> io::Result<Result<Vec<u8>, Refused>> {
+        if let Err(error) = self.request(Kind::Read, offset, length, &[]) {
+            return error.downcast().map(Err);
+        }
         let mut bytes = vec![0; length];
         self.stream.read_exact(&mut bytes)?;
-        Ok(bytes)
+        Ok(Ok(bytes))
     }
 
     pub fn write(&mut self, offset: u64, bytes: &[u8]) -> io::Result<()> {
         self.request(Kind::Write, offset, bytes.len(), bytes)
+    }
+
+    /// The range reads as zeros afterwards, and takes no space.
+    pub fn zero(&mut self, offset: u64, length: usize) -> io::Result<()> {
+        self.request(Kind::Zero, offset, length, &[])
     }
 
     pub fn flush(&mut self) -> io::Result<()> {
@@ -67,9 +89,9 @@ impl Head {
         if reply[..4] != REPLY_MAGIC.to_be_bytes() {
             return Err(io::Error::other("the head sent no NBD reply"));
         }
-        match reply[4..8] {
-            [0, 0, 0, 0] => Ok(()),
-            _ => Err(io::Error::other(format!("the head answered with error {}", reply[7]))),
+        match u32::from_be_bytes([reply[4], reply[5], reply[6], reply[7]]) {
+            0 => Ok(()),
+            error => Err(io::Error::other(Refused(error))),
         }
     }
 }

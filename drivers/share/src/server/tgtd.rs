@@ -13,7 +13,7 @@ use std::{
 
 use rustix::{
     process::{Gid, Pid, Uid},
-    thread::{set_thread_res_gid, set_thread_res_uid},
+    thread::{set_no_new_privs, set_thread_groups, set_thread_res_gid, set_thread_res_uid},
 };
 use scp_model::{
     ResourceId,
@@ -36,6 +36,15 @@ const HEADER_BYTES: usize = 120;
 /// The user of the tgtd above an export. No two processes that live have the same pid, so no two targets have the same user.
 pub fn user_of(export: Pid) -> u32 {
     FIRST_USER + export.as_raw_nonzero().get().unsigned_abs()
+}
+
+/// Gives up root, in a process that has one thread.
+pub fn become_user(id: u32) -> io::Result<()> {
+    let (user, group) = (Uid::from_raw(id), Gid::from_raw(id));
+    set_no_new_privs(true)?;
+    set_thread_groups(&[])?;
+    set_thread_res_gid(group, group, group)?;
+    Ok(set_thread_res_uid(user, user, user)?)
 }
 
 #[derive(Serialize, Deserialize)]
@@ -128,9 +137,7 @@ pub fn run(setup: &Setup) -> io::Result<()> {
     if password.is_empty() {
         return Err(io::Error::other("no password was given"));
     }
-    let (user, group) = (Uid::from_raw(setup.user), Gid::from_raw(setup.user));
-    set_thread_res_gid(group, group, group)?;
-    set_thread_res_uid(user, user, user)?;
+    become_user(setup.user)?;
     // Initiators recognise the disk by these after a failover.
     let id = setup.volume.0.simple();
     let identity = format!("vendor_id=SCP,product_id=VOLUME,scsi_id={id},scsi_sn={id}");

@@ -15,7 +15,7 @@ use scp_host::{namespace::Namespace, process};
 use scp_model::iscsi::{CHAP_USER, ISCSI_PORT, target_name, target_namespace};
 use scp_share::{IscsiTarget, IscsiTargets, Server};
 
-use crate::rig::{Rig, image, pid, shell, volume, wait_until};
+use crate::rig::{Rig, damaged_head, image, pid, shell, volume, wait_until};
 
 const ADDRESS: Ipv4Addr = Ipv4Addr::new(192, 0, 2, 9);
 const PASSWORD: &str = "k7qm2xw9hd4tbn5e";
@@ -84,9 +84,13 @@ impl Initiator {
     }
 
     /// A command that has succeeded ends with its rate.
-    fn await_success(&mut self) {
+    fn outcome(&mut self) -> String {
         let mut lines = (&mut self.1).lines().map(Result::unwrap);
-        let last = lines.find(|line| line.contains("ops/sec") || line.contains("failed")).unwrap();
+        lines.find(|line| line.contains("ops/sec") || line.contains("failed")).unwrap()
+    }
+
+    fn await_success(&mut self) {
+        let last = self.outcome();
         assert!(!last.contains("failed"), "{last}");
     }
 
@@ -99,6 +103,8 @@ impl Initiator {
 /// Writes that have been passed to the head, and how many of them a flush has followed.
 static WRITES: AtomicU32 = AtomicU32::new(0);
 static FLUSHED: AtomicU32 = AtomicU32::new(0);
+/// The writes that free their range.
+static ZEROINGS: AtomicU32 = AtomicU32::new(0);
 
 fn counting_head(server: &Server) -> Server {
     let (head, head_socket) = (server.head_socket.clone(), PathBuf::from("/run/counting.sock"));
@@ -115,6 +121,9 @@ fn counting_head(server: &Server) -> Server {
             if request[7] == 1 {
                 WRITES.fetch_add(1, SeqCst);
                 length = u32::from_be_bytes(*request.last_chunk().unwrap());
+            } else if request[7] == 6 {
+                WRITES.fetch_add(1, SeqCst);
+                ZEROINGS.fetch_add(1, SeqCst);
             } else if request[7] == 3 {
                 FLUSHED.store(WRITES.load(SeqCst), SeqCst);
             }
@@ -148,7 +157,9 @@ pub fn a_target_needs_its_password_and_flushes_every_write(rig: &mut Rig) {
     }
 
     let tgtd = pid(&format!("iscsi/{}/tgtd", volume(1)));
-    assert_ne!(fs::metadata(format!("/proc/{}", tgtd.as_raw_nonzero())).unwrap().uid(), 0);
+    for process in [tgtd, pid(&format!("iscsi/{}/portal", volume(1)))] {
+        assert_ne!(fs::metadata(format!("/proc/{}", process.as_raw_nonzero())).unwrap().uid(), 0);
+    }
     let dirs = fs::read_dir("/proc").unwrap().flatten().map(|entry| entry.path().join("cmdline"));
     let files =
         fs::read_dir(format!("/run/iscsi/{}", volume(1))).unwrap().flatten().map(|entry| entry.path());
@@ -164,6 +175,38 @@ pub fn a_target_needs_its_password_and_flushes_every_write(rig: &mut Rig) {
     assert_eq!(pid(&format!("iscsi/{}/tgtd", volume(1))), tgtd);
     rig.runtime.block_on(targets.stop_serving(volume(1))).unwrap();
     assert!(targets.served().is_empty());
+}
+
+pub fn zeroing_a_range_takes_few_requests(rig: &mut Rig) {
+    let (targets, head) = (targets(), counting_head(&rig.head(volume(1), 8)));
+    serve(rig, &targets, &head);
+    start_router();
+    let mut initiator = Initiator::log_in();
+    // Any 48 of these bytes look like the header of a WRITE SAME.
+    initiator.run("write -P 0x41 0 4M");
+    let before = WRITES.load(SeqCst);
+    initiator.run("write -z 1M 2M");
+    let writes = WRITES.load(SeqCst);
+    assert!(writes - before <= 32, "{} writes", writes - before);
+    assert!(ZEROINGS.load(SeqCst) > 0);
+    assert_eq!(FLUSHED.load(SeqCst), writes);
+    let expected = [0x41, 0, 0, 0x41].map(|byte| vec![byte; 1 << 20]).concat();
+    assert!(fs::read(image(volume(1))).unwrap().starts_with(&expected));
+    rig.runtime.block_on(targets.stop_serving(volume(1))).unwrap();
+}
+
+pub fn a_damaged_block_fails_only_its_own_reads(rig: &mut Rig) {
+    let (targets, head) = (targets(), damaged_head(&rig.head(volume(1), 8), 4 << 20));
+    serve(rig, &targets, &head);
+    start_router();
+    let mut initiator = Initiator::log_in();
+    initiator.send("read 4M 4k");
+    let outcome = initiator.outcome();
+    assert!(outcome.contains("read failed: Input/output error"), "{outcome}");
+    for command in ["read 4100k 4k", "write -P 9 4M 4k", "read -P 9 4M 4k"] {
+        initiator.run(command);
+    }
+    rig.runtime.block_on(targets.stop_serving(volume(1))).unwrap();
 }
 
 pub fn an_initiator_writes_through_a_new_head_and_a_new_target(rig: &mut Rig) {
@@ -184,14 +227,18 @@ pub fn an_initiator_writes_through_a_new_head_and_a_new_target(rig: &mut Rig) {
     let stale = IscsiTarget { head: first, address: ADDRESS, password: Ok(PASSWORD.into()) };
     assert!(rig.runtime.block_on(targets.serve(&stale)).is_err());
 
-    kill_process(pid(&tgtd), Signal::KILL).unwrap();
-    wait_until("tgtd has ended", has_ended);
-    initiator.send("write -P 3 8k 4k");
-    wait_until("tgtd is replaced", || {
-        serve(rig, &targets, &second);
-        !has_ended()
-    });
-    initiator.await_success();
-    assert_eq!(fs::read(image(volume(1))).unwrap()[..3 << 12], [[1; 4096], [2; 4096], [3; 4096]].concat());
+    for (name, write) in [("tgtd", "write -P 3 8k 4k"), ("portal", "write -P 4 12k 4k")] {
+        let file = format!("iscsi/{}/{name}", volume(1));
+        let has_ended = || process::find(format!("/run/{file}.pid").as_ref()).is_none();
+        kill_process(pid(&file), Signal::KILL).unwrap();
+        wait_until("the process has ended", has_ended);
+        initiator.send(write);
+        wait_until("the process is replaced", || {
+            serve(rig, &targets, &second);
+            !has_ended()
+        });
+        initiator.await_success();
+    }
+    assert_eq!(fs::read(image(volume(1))).unwrap()[..4 << 12], [1, 2, 3, 4].map(|it| [it; 4096]).concat());
     rig.runtime.block_on(targets.stop_serving(volume(1))).unwrap();
 }

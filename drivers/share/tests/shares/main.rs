@@ -29,6 +29,7 @@ const TESTS: &[Test] = tests![
     servers::only_a_blank_volume_is_formatted,
     servers::a_copy_of_a_share_is_served_beside_it,
     servers::an_export_that_ends_acknowledges_nothing,
+    servers::a_damaged_block_fails_only_its_own_file,
     servers::failed_processes_are_replaced,
     power::a_power_cut_leaves_nothing_behind,
     clients::every_user_owns_the_files,
@@ -37,6 +38,8 @@ const TESTS: &[Test] = tests![
     clients::a_repeated_call_spares_a_newer_file_of_the_same_name,
     clients::a_caller_without_a_server_can_be_freed,
     iscsi::a_target_needs_its_password_and_flushes_every_write,
+    iscsi::zeroing_a_range_takes_few_requests,
+    iscsi::a_damaged_block_fails_only_its_own_reads,
     iscsi::an_initiator_writes_through_a_new_head_and_a_new_target,
 ];
 const NIGHTLY: &[Test] = tests![

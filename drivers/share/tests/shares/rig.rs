@@ -6,7 +6,7 @@ use std::{
     os::unix::net,
     path::{Path, PathBuf},
     process::{Child, Command},
-    sync::atomic::{AtomicU32, Ordering::SeqCst},
+    sync::atomic::{AtomicBool, AtomicU32, Ordering::SeqCst},
     time::Duration,
 };
 
@@ -146,6 +146,43 @@ pub fn failing_head(server: &Server, mut writes: usize) -> Server {
         let client = listener.incoming().flatten().find(|client| relay(client).is_ok()).unwrap();
         drop(listener);
         client.shutdown(std::net::Shutdown::Both)
+    });
+    Server { head_socket, ..server.clone() }
+}
+
+/// A relay to a head on which reading the byte at `offset` fails, until it is overwritten.
+pub fn damaged_head(server: &Server, offset: u64) -> Server {
+    static IS_REPAIRED: AtomicBool = AtomicBool::new(false);
+    const HANDSHAKE_BYTES: u64 = 24;
+    /// The magic number of a reply, and `EIO`.
+    const IO_ERROR: [u8; 8] = [0x67, 0x44, 0x66, 0x98, 0, 0, 0, 5];
+    let (head, head_socket) = (server.head_socket.clone(), PathBuf::from("/run/damaged.sock"));
+    let listener = net::UnixListener::bind(&head_socket).unwrap();
+    let relay = move |mut client: &net::UnixStream, mut head: net::UnixStream| -> io::Result<()> {
+        let (mut from, mut to) = (head.try_clone()?, client.try_clone()?);
+        std::thread::spawn(move || io::copy(&mut from, &mut to));
+        io::copy(&mut client.take(HANDSHAKE_BYTES), &mut head)?;
+        loop {
+            let mut request = [0; 28];
+            client.read_exact(&mut request)?;
+            let start = u64::from_be_bytes(request[16..24].try_into().unwrap());
+            let length = u64::from(u32::from_be_bytes(*request.last_chunk().unwrap()));
+            if (start..start + length).contains(&offset) && !IS_REPAIRED.load(SeqCst) {
+                if request[7] == 0 {
+                    client.write_all(&[&IO_ERROR, &request[8..16]].concat())?;
+                    continue;
+                }
+                IS_REPAIRED.store(true, SeqCst);
+            }
+            head.write_all(&request)?;
+            io::copy(&mut client.take(if request[7] == 1 { length } else { 0 }), &mut head)?;
+        }
+    };
+    std::thread::spawn(move || {
+        for client in listener.incoming().flatten() {
+            let head = net::UnixStream::connect(&head).unwrap();
+            std::thread::spawn(move || relay(&client, head));
+        }
     });
     Server { head_socket, ..server.clone() }
 }

@@ -305,3 +305,21 @@ pub fn failed_processes_are_replaced(rig: &mut Rig) {
 pub fn hung_processes_are_replaced(rig: &mut Rig) {
     replace_each_process(rig, Signal::STOP);
 }
+
+pub fn a_damaged_block_fails_only_its_own_file(rig: &mut Rig) {
+    let server = rig.share(32);
+    let dir = rig.mount(0, server.volume);
+    let (damaged, intact) = (content(1, 4096), content(2, 4096));
+    fs::write(dir.join("damaged"), &damaged).unwrap();
+    fs::write(dir.join("intact"), &intact).unwrap();
+    rig.stop(0, server.volume);
+    let block = fs::read(image(server.volume)).unwrap().chunks(4096).position(|it| it == damaged).unwrap();
+    rig.serve(0, &rig::damaged_head(&server, block as u64 * 4096));
+
+    // The other node has nothing in its cache.
+    let dir = rig.mount(1, server.volume);
+    assert_eq!(fs::read(dir.join("damaged")).unwrap_err().raw_os_error(), Some(libc::EIO));
+    assert_eq!(fs::read(dir.join("intact")).unwrap(), intact);
+    fs::write(dir.join("damaged"), "restored").unwrap();
+    assert_eq!(fs::read(dir.join("damaged")).unwrap(), b"restored");
+}

@@ -40,6 +40,14 @@ impl Call {
             .remedy(format!(
                 "Repeat this when it is gone; this waits for it: scpctl vm delete {name} --wait"
             )),
+            Rejection::NameTaken { kind, name } if kind == Kind::IscsiExport.word() => {
+                Problem::new(Code::NameTaken, format!("the iSCSI export {name} exists already"))
+                    .remedy(format!("See its volume and portal: scpctl iscsi-export show {name}"))
+            }
+            Rejection::NameTaken { kind, .. } if kind.contains('_') => {
+                let detail = rejection.to_string().replace(kind, &kind.replace('_', " "));
+                Problem { detail, ..rejection.into() }
+            }
             Rejection::QuotaExceeded { resource, used, asked: more, .. } => {
                 let project = asked.and_then(Asked::project).or(project);
                 let project = project.and_then(|project| project_name(state, project));

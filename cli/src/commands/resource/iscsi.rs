@@ -3,7 +3,7 @@
 use scp_client::v1::{ChapCredentials, IscsiExport, IscsiExportChange, IscsiExportCreate, Volume};
 
 use super::{Shown, Verb, name as name_of, run as run_verb};
-use crate::{app::App, error::Result, output::fields};
+use crate::{app::App, error::Result, output::fields, wait};
 
 /// Volumes that physical machines use over iSCSI
 ///
@@ -86,7 +86,18 @@ pub async fn create(order: &Create, app: &App) -> Result<()> {
         external_network: order.external_network.clone(),
         address: order.address.clone(),
     };
-    super::create::<IscsiExport>(app, &create).await?;
+    let client = app.client().await?;
+    let mut made = client.create_resource::<IscsiExport>(&create).await?;
+    if app.global.wait {
+        let (id, remedy) = (made.id, format!("scpctl volume explain {}", create.volume));
+        made = wait::until(app, "the iSCSI export", &remedy, async || {
+            let export = client.get_resource::<IscsiExport>(&id, None).await?;
+            let is_served = export.spec.served_by.is_some();
+            Ok(is_served.then_some(export).ok_or_else(|| "waiting for a server".to_owned()))
+        })
+        .await?;
+    }
+    app.out.data(&made, super::show)?;
     app.out.talk(format!(
         "iSCSI is not encrypted: use it on a network that you trust. Its CHAP password: scpctl iscsi-export credentials {}",
         volume.name

@@ -4,7 +4,7 @@
 //! command could occupy the only I/O thread for days. The portal replaces it with a command that does not exist. tgtd refuses
 //! that, and the initiator writes the data itself.
 //!
-//! tgtd has no setting for this. Its `aio` back end refuses WRITE SAME, but acknowledges COMPARE AND WRITE without writing.
+//! tgtd has no setting for this. Its `aio` back end refuses WRITE SAME, but acknowledges WRITE AND VERIFY without writing.
 
 use std::{io, net::Ipv4Addr, ops::Range, time::Duration};
 

@@ -30,6 +30,7 @@ const TESTS: &[Test] = tests![
     servers::a_copy_of_a_share_is_served_beside_it,
     servers::an_export_that_ends_acknowledges_nothing,
     servers::a_damaged_block_fails_only_its_own_file,
+    servers::a_damaged_directory_block_is_reported,
     servers::failed_processes_are_replaced,
     power::a_power_cut_leaves_nothing_behind,
     clients::every_user_owns_the_files,

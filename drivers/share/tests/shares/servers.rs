@@ -323,3 +323,21 @@ pub fn a_damaged_block_fails_only_its_own_file(rig: &mut Rig) {
     fs::write(dir.join("damaged"), "restored").unwrap();
     assert_eq!(fs::read(dir.join("damaged")).unwrap(), b"restored");
 }
+
+pub fn a_damaged_directory_block_is_reported(rig: &mut Rig) {
+    let server = rig.share(32);
+    let dir = rig.mount(0, server.volume);
+    fs::create_dir(dir.join("damaged")).unwrap();
+    rig.stop(0, server.volume);
+    let output =
+        Command::new("debugfs").args(["-R", "blocks /files/damaged"]).arg(image(server.volume)).output();
+    let block: u64 = String::from_utf8(output.unwrap().stdout).unwrap().trim().parse().unwrap();
+    let server = rig::damaged_head(&server, block * 4096);
+    rig.serve(0, &server);
+
+    let dir = rig.mount(1, server.volume);
+    std::thread::spawn(move || fs::metadata(dir.join("damaged/other")));
+    wait_until("the damage is reported", || {
+        rig.try_serve(0, &server).is_err_and(|error| error.to_string().contains("file system is damaged"))
+    });
+}

@@ -236,7 +236,7 @@ impl Summary {
         parts.into_iter().take(usize::from(first >> 4))
     }
 
-    fn is_dirty_at(self, part: u8) -> bool {
+    pub(crate) fn is_dirty_at(self, part: u8) -> bool {
         self == Self::DIRTY || self.is_dirty() && self.dirty_parts().any(|dirty| dirty == part)
     }
 

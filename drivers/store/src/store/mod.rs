@@ -11,7 +11,7 @@
 //! become damaged or intact.
 //!
 //! Recovery cannot distinguish damage from a write, so as little as possible is dirty: parts of 64 KiB, for ten seconds. Only
-//! under many writes is a whole region set dirty, which saves syncs.
+//! under many writes is a whole region set dirty, which saves syncs. What is dirty is verified in the background.
 
 mod compare;
 mod data;

@@ -25,6 +25,8 @@ const DIRTY_TICKS_MAX: u64 = 60;
 const RENEWED_MAX: usize = 32;
 /// After so many syncs within one tick, whole regions are set dirty.
 const PART_MARKINGS_MAX: u32 = 16;
+/// A region that stays wholly dirty is verified once in so many ticks.
+const VERIFY_TICKS: u64 = 600;
 /// Blocks that are read at one time to compute their checksums.
 pub(super) const SCAN_BLOCKS: u64 = 256;
 
@@ -46,6 +48,10 @@ pub(super) struct Region {
     /// What is durably dirty, and so may be changed.
     marked: Cell<Summary>,
     dirty_since: Cell<u64>,
+    /// The dirty parts that have been verified since it was last clean.
+    verified: Cell<Summary>,
+    /// When all of it was last verified.
+    verified_at: Cell<Option<u64>>,
     writers: Cell<u32>,
     used_at: Cell<u64>,
     written_at: Cell<u64>,
@@ -139,6 +145,8 @@ impl Store {
             stored: Cell::new(stored),
             marked: Cell::new(if was_dirty { self.summary(index) } else { Summary::EMPTY }),
             dirty_since: Cell::new(self.ticks.get()),
+            verified: Cell::new(Summary::EMPTY),
+            verified_at: Cell::new(None),
             writers: Cell::new(0),
             used_at: Cell::new(self.ticks.get()),
             written_at: Cell::new(self.ticks.get()),
@@ -215,13 +223,18 @@ impl Store {
 
     /// The other parts keep their checksums, so damage in them is still found.
     async fn recompute_parts(&self, index: u64, entries: &mut [Entry]) -> io::Result<()> {
-        let (blocks, part_blocks) = (self.blocks_of(index), self.header().part_blocks());
-        for part in self.summary(index).dirty_parts() {
-            let start = u64::from(part) * part_blocks;
-            let end = (start + part_blocks).min(blocks.end - blocks.start);
-            self.recompute(blocks.start + start, &mut entries[start as usize..end as usize]).await?;
+        let first = self.blocks_of(index).start;
+        let at = |block: u64| (block - first) as usize;
+        for part in self.summary(index).dirty_parts().map(|part| self.blocks_of_part(index, part)) {
+            self.recompute(part.start, &mut entries[at(part.start)..at(part.end)]).await?;
         }
         Ok(())
+    }
+
+    fn blocks_of_part(&self, region: u64, part: u8) -> Range<u64> {
+        let (blocks, count) = (self.blocks_of(region), self.header().part_blocks());
+        let start = blocks.start + u64::from(part) * count;
+        start..(start + count).min(blocks.end)
     }
 
     /// Makes entries agree with what their blocks contain, after writes whose outcome is unknown.
@@ -310,6 +323,7 @@ impl Store {
             let before = self.summary(region.index);
             if !before.is_dirty() {
                 region.dirty_since.set(self.ticks.get());
+                region.verified.set(Summary::EMPTY);
             }
             let needed = if is_busy { Summary::DIRTY } else { needed[&region.index] };
             self.set_summary(region.index, before.union(needed));
@@ -350,13 +364,14 @@ impl Store {
         self.sync().await
     }
 
-    /// Recovers one region, cleans those that are quiet or have long been dirty, and frees memory. To be called about once a second.
+    /// Recovers one region, cleans those that are quiet or have long been dirty, frees memory, and verifies what is dirty. To be
+    /// called about once a second.
     pub async fn tick(&self) -> io::Result<()> {
         let now = self.ticks.get() + 1;
         self.ticks.set(now);
         self.markings.set(0);
         self.recover(1).await?;
-        let _metadata = self.metadata.lock().await;
+        let metadata = self.metadata.lock().await;
         let is_quiet = |region: &Rc<Region>| region.written_at.get() + QUIET_TICKS <= now;
         let (mut due, mut busy): (Vec<_>, Vec<_>) = self.idle_dirty_regions().into_iter().partition(is_quiet);
         busy.retain(|region| {
@@ -366,7 +381,35 @@ impl Store {
         busy.sort_by_key(|region| region.dirty_since.get());
         due.extend(busy.into_iter().take(RENEWED_MAX));
         self.clean_locked(due).await?;
+        drop(metadata);
         self.evict(|region| region.used_at.get() + QUIET_TICKS <= now);
+        self.verify_dirty(now).await
+    }
+
+    /// Finds damage before a crash can hide it: in new dirty parts, and in one region that stays wholly dirty.
+    async fn verify_dirty(&self, now: u64) -> io::Result<()> {
+        let is_dirty = |region: &&Rc<Region>| self.summary(region.index).is_dirty();
+        let dirty: Vec<Rc<Region>> = self.regions.borrow().values().filter(is_dirty).cloned().collect();
+        let (mut whole, partly): (Vec<_>, Vec<_>) =
+            dirty.into_iter().partition(|region| self.summary(region.index) == Summary::DIRTY);
+        for region in partly {
+            let summary = self.summary(region.index);
+            let parts = Some(summary).filter(|it| it.is_dirty()).into_iter().flat_map(Summary::dirty_parts);
+            let verified = region.verified.replace(summary);
+            for part in parts.filter(|part| !verified.is_dirty_at(*part)) {
+                self.verify(&region, self.blocks_of_part(region.index, part)).await?;
+            }
+        }
+        // A region that a stream of writes has passed through is cleaned before this.
+        whole.retain(|region| region.dirty_since.get() + QUIET_TICKS < region.written_at.get());
+        whole.retain(|region| region.verified_at.get().is_none_or(|at| at + VERIFY_TICKS <= now));
+        let Some(region) = whole.into_iter().min_by_key(|region| region.verified_at.get()) else {
+            return Ok(());
+        };
+        region.verified_at.set(Some(now));
+        for blocks in split(self.blocks_of(region.index), SCAN_BLOCKS) {
+            self.verify(&region, blocks).await?;
+        }
         Ok(())
     }
 

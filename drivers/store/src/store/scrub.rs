@@ -4,7 +4,7 @@ use std::{io, ops::Range};
 
 use super::{
     Store, bytes_of,
-    regions::{SCAN_BLOCKS, Stored},
+    regions::{Region, SCAN_BLOCKS, Stored},
     split,
 };
 use crate::{
@@ -32,9 +32,14 @@ impl Store {
         let Some(part) = parts.find(|part| region.get(part).into_iter().any(Entry::is_data)) else {
             return Ok((blocks.end * BLOCK_BYTES, 0));
         };
-        let _lock = self.block_locks.lock(part.clone(), Mode::Shared).await;
-        self.read_verified(&region, &part).await?;
+        self.verify(&region, part.clone()).await?;
         Ok((part.end * BLOCK_BYTES, bytes_of(&part) as u64))
+    }
+
+    /// Records which of these blocks of the region are damaged.
+    pub(super) async fn verify(&self, region: &Region, blocks: Range<u64>) -> io::Result<()> {
+        let _lock = self.block_locks.lock(blocks.clone(), Mode::Shared).await;
+        self.read_verified(region, &blocks).await.map(drop)
     }
 
     /// The offsets of the first blocks from `offset` on that are known to be damaged.

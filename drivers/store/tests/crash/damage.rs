@@ -107,6 +107,25 @@ fn a_crash_does_not_hide_damage_in_a_region_that_is_always_written_to() {
 }
 
 #[test]
+fn damage_in_what_is_dirty_is_found_before_a_crash_without_a_scrub() {
+    let shape = Shape { size: 1024 * BLOCK, image: 0, region: 1024 * BLOCK, key: None };
+    // One dirty part, and a region that stays wholly dirty.
+    for (blocks, ticks) in [(1, 1), (64, 12)] {
+        run(async {
+            let (disk, store) = shape.create(1).await;
+            store.write(0, filled(1, 4 * BLOCK)).await.unwrap();
+            store.clean().await.unwrap();
+            disk.flip(store.header().data_offset(0));
+            for _ in 0..ticks {
+                store.write(BLOCK, filled(2, blocks * BLOCK)).await.unwrap();
+                store.tick().await.unwrap();
+            }
+            assert_eq!(scrub(&shape.open(disk.after_power_cut(0)).await.unwrap()).await, [0]);
+        });
+    }
+}
+
+#[test]
 fn a_write_over_a_damaged_block_survives_the_process_without_a_flush() {
     run(async {
         let (disk, store) = written(SMALL).await;

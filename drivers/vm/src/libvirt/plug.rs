@@ -27,6 +27,8 @@ use crate::{
 
 /// A head lets go of a guest that asks for nothing within a tenth of it.
 const AT_REST: Duration = Duration::from_millis(100);
+/// QEMU needs several reads to notice that its connection has ended, and to make a new one.
+const GROW_RETRIES: u32 = 20;
 
 /// What a running guest has of what can come and go.
 #[derive(Debug, Default, PartialEq, Eq)]
@@ -191,7 +193,19 @@ impl Libvirt {
         self.link.run(doing, move |connect| domain::suspend(connect, vm)).await?;
         tokio::time::sleep(AT_REST).await;
         self.link.run(doing, move |connect| domain::resume(connect, vm)).await?;
-        self.link.run(doing, move |connect| domain::grow(connect, vm, &target, &alias, bytes)).await
+        let grow = || {
+            let (target, alias) = (target.clone(), alias.clone());
+            self.link.run(doing, move |connect| domain::grow(connect, vm, &target, &alias, bytes))
+        };
+        for _ in 0..GROW_RETRIES {
+            match grow().await {
+                Err(error) if error.to_string().contains("Cannot grow NBD") => {
+                    tokio::time::sleep(AT_REST).await
+                }
+                result => return result,
+            }
+        }
+        grow().await
     }
 }
 

@@ -155,6 +155,8 @@ requests! {
         [60] AttachDisk { source: DiskSource, disk: DiskId } -> Result<AddedDisk, String>;
         /// Derives the CHAP password of an iSCSI export from its project's key.
         [61] GetChapPassword { export: ResourceId } -> Result<String, String>;
+        /// Has the node's head zero up to 256 blocks that no replica has intact, and returns their offsets.
+        [62] ZeroDamagedBlocks { volume: ResourceId } -> Result<Vec<u64>, String>;
         /// Whether the node has the city's current secret in memory, and its share on disk.
         [117] GetKeyStanding {} -> KeyStanding;
     }

@@ -177,6 +177,15 @@ impl Volumes {
         read::there(&self.config.identity, node, gate, volume).await
     }
 
+    /// Has the head on this node zero some of the blocks that no replica has intact. Returns their offsets.
+    pub async fn zero_damaged_blocks(&self, volume: ResourceId) -> io::Result<Vec<u64>> {
+        let offsets = orders::zero_damaged(&self.paths().head_socket(volume)).await?;
+        if !offsets.is_empty() {
+            tracing::warn!(%volume, ?offsets, "damaged blocks were replaced with zeros");
+        }
+        Ok(offsets)
+    }
+
     pub fn paths(&self) -> &Paths {
         &self.config.paths
     }

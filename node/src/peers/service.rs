@@ -302,6 +302,11 @@ impl Parts {
                     engines.apps.as_ref().ok_or_else(|| not_found("this server exports no volumes"))?;
                 it.reply(&apps.chap_password(&proposer.published.state(), it.export))
             }
+            NodeRequest::ZeroDamagedBlocks(it) => {
+                let volumes =
+                    engines.volumes.as_ref().ok_or_else(|| not_found("this server has no volumes"))?;
+                it.reply(&volumes.zero_damaged_blocks(it.volume).await.map_err(|error| error.to_string()))
+            }
             NodeRequest::FormatDisk(it) => {
                 it.reply(&disks::add(engines.volumes.clone(), proposer, it.device.clone(), it.disk).await)
             }

@@ -58,3 +58,10 @@ pub struct ReplicaAccept {
     /// Id or name of the replica's node.
     pub node: String,
 }
+
+/// Blocks of 4 KiB that no replica had intact, and that read as zeros now.
+#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
+pub struct ZeroedBlocks {
+    /// In bytes from the start of the volume.
+    pub offsets: Vec<u64>,
+}

@@ -79,6 +79,7 @@ fn looked(access: &RecordAccess, on: &str) -> String {
         (Access::ConsoleLog, _) => format!("read console log of {on}"),
         (Access::Connection { port }, _) => format!("connect to port {port} of {on}"),
         (Access::Content, _) => format!("read content of {on}"),
+        (Access::ZeroDamagedBlocks, _) => format!("zero damaged blocks of {on}"),
         (Access::Environment, _) => format!("read variables of {on}"),
         (Access::DatabaseLog | Access::AppLog, _) => format!("read log of {on}"),
         (Access::DatabaseConnection, _) => format!("connect to {on}"),

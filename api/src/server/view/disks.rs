@@ -153,8 +153,8 @@ fn damaged_blocks(state: &State, seen: &Seen, out: &mut Warnings) {
     for (volume, places) in damaged.take(WARNINGS_EACH) {
         let (name, id) = (seen.names.of(&volume.name, volume.id), volume.id);
         let remedy = format!(
-            "Blocks that are intact on another replica are repaired automatically; for others, restore a backup. Examine \
-             the disk, and see what is left: scpctl volume check {id}"
+            "Blocks that are intact on another replica are repaired automatically; a VM that reads any other block is \
+             paused. Examine the disk, and see what is left and how to continue: scpctl volume check {id}"
         );
         out.add("volume_blocks_damaged", format!("volume {name} has {places}"), remedy).about(id).critical();
     }

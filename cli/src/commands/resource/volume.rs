@@ -114,6 +114,14 @@ pub enum Command {
         /// Name or id of the volume; its VM keeps running
         volume: String,
     },
+    /// Replace the blocks that no replica has intact with zeros, so that the guest can continue; their data is lost
+    ZeroDamaged {
+        /// Name or id of the volume
+        volume: String,
+        /// Do not ask
+        #[arg(long, short)]
+        yes: bool,
+    },
     /// Limit the reads and writes of a volume; needs an operator
     #[command(group(clap::ArgGroup::new("limits").required(true).multiple(true)))]
     Limit {
@@ -328,6 +336,7 @@ pub async fn run(command: &Command, app: &App) -> Result<()> {
         }
         Command::Accept { volume, server, yes } => accept(app, volume, server, *yes).await,
         Command::Check { volume } => super::volume_check::run(app, volume).await,
+        Command::ZeroDamaged { volume, yes } => super::volume_check::zero_damaged(app, volume, *yes).await,
         Command::Limit { volume, iops, mib_per_second } => {
             change(
                 volume,

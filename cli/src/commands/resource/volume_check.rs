@@ -1,14 +1,14 @@
-//! `scpctl volume check`, and the rows of `volume show` about checksums and limits.
+//! `scpctl volume check` and `zero-damaged`, and the rows of `volume show` about checksums and limits.
 
 use std::{cell::Cell, time::Duration};
 
-use scp_client::v1::{Volume, VolumeChange, VolumeReplica};
+use scp_client::v1::{Volume, VolumeChange, VolumeReplica, ZeroedBlocks};
 use tokio::time::Instant;
 
 use crate::{
     app::App,
     error::{CliError, Result},
-    wait,
+    terminal, wait,
 };
 
 /// Repairs have ended when none has succeeded for so long. A volume without a VM needs a head first.
@@ -72,8 +72,8 @@ pub(super) async fn run(app: &App, name: &str) -> Result<()> {
     if let Some(damaged) = by_node(&after.spec, |it| it.damaged_blocks) {
         let why = format!("volume {name} has damaged blocks that no reachable replica has intact: {damaged}");
         let remedy = format!(
-            "The logs of these servers have the offsets. Bring back the other replicas, overwrite the blocks in the guest, or \
-             restore a backup: scpctl backup list {name}"
+            "Bring back its other replicas, or restore a backup. Otherwise an administrator can give these blocks up: \
+             scpctl volume zero-damaged {name}"
         );
         return Err(CliError::failed(why).remedy(remedy));
     }
@@ -85,5 +85,27 @@ pub(super) async fn run(app: &App, name: &str) -> Result<()> {
     let repaired =
         sum(&after.spec, |it| it.repaired_blocks).saturating_sub(sum(&before.spec, |it| it.repaired_blocks));
     app.out.talk(format!("All replicas match their checksums. Blocks repaired: {repaired}."));
+    Ok(())
+}
+
+pub(super) async fn zero_damaged(app: &App, name: &str, yes: bool) -> Result<()> {
+    terminal::confirm(&format!("Replace the damaged blocks of volume {name} with zeros?"), yes)?;
+    let (client, mut zeroed) = (app.client().await?, ZeroedBlocks::default());
+    // Blocks that were zeroed before a failure are printed too.
+    let result = loop {
+        match client.zero_damaged_blocks(name, app.within(name).as_deref()).await {
+            Ok(next) if !next.offsets.is_empty() => zeroed.offsets.extend(next.offsets),
+            result => break result,
+        }
+    };
+    let line = |offset: &u64| format!("zeroed 4 KiB at offset {offset}\n");
+    app.out.data(&zeroed, |zeroed| zeroed.offsets.iter().map(line).collect())?;
+    result?;
+    app.out.talk(match zeroed.offsets.len() {
+        0 => {
+            format!("No block is known to be damaged on all replicas. To search: scpctl volume check {name}")
+        }
+        count => format!("Blocks zeroed: {count}. Check the file systems in the guest."),
+    });
     Ok(())
 }

@@ -35,6 +35,8 @@ pub enum Access {
     Environment,
     /// Of an application or a load balancer.
     AppLog,
+    /// The blocks of a volume that no replica has intact are replaced with zeros.
+    ZeroDamagedBlocks,
 }
 
 /// The other side of a treaty.

@@ -28,6 +28,8 @@ pub(super) struct Request {
     is_flushed: bool,
     /// Of a read: the replicas on which its range is damaged.
     damaged_on: Vec<NodeId>,
+    /// Of a read: it becomes a [`Command::Zero`] if no replica has the range intact.
+    zeroes_damage: bool,
 }
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -55,6 +57,7 @@ impl Request {
             done_by,
             is_flushed: false,
             damaged_on: Vec::new(),
+            zeroes_damage: false,
         }
     }
 
@@ -81,6 +84,14 @@ impl Core {
     /// What a guest asks for.
     pub fn guest(&mut self, command: Command) -> Ticket {
         self.ask(command, Origin::Guest)
+    }
+
+    /// Reads a block, and zeroes it if it is damaged on every replica. No write comes between the two. It fails instead while a
+    /// replica is stale, which may have the block intact.
+    pub fn read_or_zero(&mut self, offset: u64) -> Ticket {
+        let ticket = self.guest(Command::Read(super::repair::block_at(offset)));
+        self.requests.get_mut(&ticket).expect("no replica has answered yet").zeroes_damage = true;
+        ticket
     }
 
     pub(super) fn ask(&mut self, command: Command, origin: Origin) -> Ticket {
@@ -198,7 +209,7 @@ impl Core {
         let Some(node) = self.source_except(damaged_on) else {
             let mut in_sync = self.replicas.iter().filter(|(_, replica)| replica.role == Role::InSync);
             if !damaged_on.is_empty() && in_sync.all(|(node, _)| damaged_on.contains(node)) {
-                self.finish(ticket, Err(IO_ERROR));
+                self.damaged_everywhere(ticket);
             }
             return;
         };
@@ -206,6 +217,18 @@ impl Core {
         request.open.push(node);
         self.replicas.get_mut(&node).expect("the source is known").sent.push(ticket);
         self.actions.push(Action::Send { node, ticket, of: ticket, command: request.command });
+    }
+
+    fn damaged_everywhere(&mut self, ticket: Ticket) {
+        let are_in_sync = self.replicas.values().all(|replica| replica.role == Role::InSync);
+        let request = self.requests.get_mut(&ticket).expect("the read was found before");
+        let Some(range) = request.command.range().filter(|_| request.zeroes_damage && are_in_sync) else {
+            return self.finish(ticket, Err(IO_ERROR));
+        };
+        *request = Request::new(Command::Zero(range), request.origin, None);
+        // Ahead of the writes that have waited for the read.
+        self.busy.retain(|(busy, _)| *busy != ticket);
+        self.waiting.push_front(ticket);
     }
 
     /// Reads that nobody is asked for any more.

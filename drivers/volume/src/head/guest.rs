@@ -42,6 +42,12 @@ pub(super) struct Answers {
 }
 
 impl Answers {
+    /// For requests that do not come from a guest.
+    pub(super) fn channel() -> (Self, mpsc::UnboundedReceiver<(Reply, Bytes)>) {
+        let (sender, receiver) = mpsc::unbounded_channel();
+        (Self { sender, room: Arc::new(Semaphore::new(0)) }, receiver)
+    }
+
     pub(super) fn give(&self, handle: u64, result: Result<Bytes, Errno>) {
         self.room.add_permits(1);
         let (error, bytes) = match result {

@@ -255,15 +255,17 @@ impl Link {
         Allocation::read(|| self.look(), &copy::export_of(self.epoch)).await
     }
 
+    pub(super) async fn damage(&self, offset: u64) -> io::Result<Vec<u64>> {
+        Checksums::open(self.look().await?, &copy::export_of(self.epoch)).await?.damage(offset).await
+    }
+
     /// Lists the replica's damaged blocks for the head to repair, again and again.
     pub(super) async fn list_damage(self, events: mpsc::UnboundedSender<Event>) {
         let mut offset = 0;
         loop {
-            let listed = async {
-                Checksums::open(self.look().await?, &copy::export_of(self.epoch)).await?.damage(offset).await
-            };
             // The link reports a replica that cannot be reached.
-            let offsets = timeout(STUCK_AFTER, listed).await.ok().and_then(Result::ok).unwrap_or_default();
+            let offsets =
+                timeout(STUCK_AFTER, self.damage(offset)).await.ok().and_then(Result::ok).unwrap_or_default();
             offset = offsets.get(NUMBERS_MAX as usize - 1).map_or(0, |last| last + 1);
             if events.send(Event::Damaged { node: self.node, offsets }).is_err() {
                 return;

@@ -15,6 +15,7 @@ mod limits;
 mod link;
 pub mod orders;
 mod traffic;
+mod zero_damaged;
 
 use std::{
     collections::{BTreeMap, HashMap},
@@ -110,6 +111,12 @@ enum Event {
         answers: Answers,
         handle: u64,
     },
+    /// See [`Core::read_or_zero`].
+    ReadOrZero {
+        offset: u64,
+        answers: Answers,
+    },
+    ZeroDamaged(oneshot::Sender<zero_damaged::Outcome>),
     Order(Box<EnsureHead>),
     /// To end in order.
     Close(oneshot::Sender<()>),
@@ -250,8 +257,8 @@ impl Head {
             Event::Compared { node, differing } => self.core.compared(node, differing),
             Event::Damaged { node, offsets } => self.core.repair(node, offsets),
             // QEMU repeats it with the next head.
-            Event::Asked { .. } if self.closing.is_some() => {}
-            Event::Asked { .. } if self.hold.is_some() => {
+            Event::Asked { .. } | Event::ReadOrZero { .. } if self.closing.is_some() => {}
+            Event::Asked { .. } | Event::ReadOrZero { .. } if self.hold.is_some() => {
                 self.hold.as_mut().expect("the guard has checked it").defer(event);
             }
             Event::Asked { command, bytes, answers, handle } => {
@@ -261,6 +268,10 @@ impl Head {
                 }
                 self.asked.insert(ticket, (answers, handle));
             }
+            Event::ReadOrZero { offset, answers } => {
+                self.asked.insert(self.core.read_or_zero(offset), (answers, offset));
+            }
+            Event::ZeroDamaged(done) => self.zero_damaged(done),
             Event::Order(order) => {
                 self.order(&order);
                 self.order = Some(order);

@@ -11,10 +11,11 @@ use tokio::{
     time::timeout,
 };
 
-use super::{Config, Event, HOLD_MAX, Traffic};
+use super::{Config, Event, HOLD_MAX, Traffic, zero_damaged};
 
 /// Of a head that lives; a flush may take longer.
 const ANSWERED_WITHIN: Duration = Duration::from_secs(5);
+const ZEROED_WITHIN: Duration = Duration::from_secs(20);
 
 #[derive(Debug, Serialize, Deserialize)]
 enum Told {
@@ -30,6 +31,8 @@ enum Told {
     Release,
     /// Answered with [`Traffic`]. A head of release 0.2 closes the connection instead.
     Count,
+    /// Answered with the offsets of the zeroed blocks, or an error.
+    ZeroDamaged,
 }
 
 /// What a head says of itself.
@@ -91,6 +94,13 @@ async fn obey(
                 to.write_all(format!("{total}\n").as_bytes()).await?;
                 continue;
             }
+            Told::ZeroDamaged => {
+                let (done, outcome) = oneshot::channel();
+                let _ = events.send(Event::ZeroDamaged(done));
+                let outcome = serde_json::to_string(&outcome.await.map_err(io::Error::other)?)?;
+                to.write_all(format!("{outcome}\n").as_bytes()).await?;
+                continue;
+            }
             Told::Hold => {
                 let (held, is_held) = oneshot::channel();
                 let _ = events.send(Event::Hold(connection, held));
@@ -143,6 +153,10 @@ pub async fn ask(socket: &Path) -> io::Result<Said> {
 
 pub async fn traffic(socket: &Path) -> io::Result<Traffic> {
     tell(socket, &Told::Count, ANSWERED_WITHIN).await
+}
+
+pub(crate) async fn zero_damaged(socket: &Path) -> io::Result<Vec<u64>> {
+    tell::<zero_damaged::Outcome>(socket, &Told::ZeroDamaged, ZEROED_WITHIN).await?.map_err(io::Error::other)
 }
 
 /// Ends it when everything is on disk everywhere.

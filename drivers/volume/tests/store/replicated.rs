@@ -10,7 +10,7 @@ use std::{
 
 use scp_drivers::{Driver, domain_xml::EXPORT, process};
 use scp_model::{
-    Epoch, Fact, Op, ProjectId, Unit,
+    Epoch, Fact, NodeId, Op, ProjectId, Unit,
     fact::{HeadRun, HeadSync, ReplicaFile},
     keys::KeyName,
     op::{EnsureHead, EnsureReplica, HeadReplica, Serves, StorageOrder},
@@ -184,6 +184,27 @@ async fn a_flipped_bit_never_reaches_the_guest_and_is_repaired_from_the_other_re
     assert!(!city.guest(&["read 8k 4k"]) && city.guest(&["read -P 1 0 8k", "read -P 1 12k 1M"]));
     assert!(city.guest(&["write -P 2 8k 4k", "read -P 2 8k 4k"]));
     assert_eq!(city.check(3).await, [0, 0]);
+}
+
+#[tokio::test]
+async fn only_blocks_that_no_replica_can_have_intact_are_zeroed() {
+    let mut city = City::new(ReplicaFormat::Encrypted).await;
+    let driver = city.nodes[0].driver.clone();
+    assert!(city.guest(&["write -P 1 0 1M"]));
+    for (node, offset) in [(0, 0), (1, 4096), (0, 8192), (1, 8192)] {
+        city.flip(node, offset);
+    }
+    assert_eq!(city.check(1).await, [2, 2]);
+    // A third replica, which is unreachable.
+    let absent =
+        HeadReplica { is_in_sync: false, is_away: true, ..city.head.replicas[&city.nodes[1].config.me] };
+    city.order_head(|head| head.replicas.extend([(NodeId(u64::MAX), absent)])).await;
+    let error = driver.zero_damaged_blocks(VOLUME).await.expect_err("it may have the block");
+    assert!(error.to_string().contains("not in sync") && !city.guest(&["read 8k 4k"]), "{error}");
+    city.order_head(|head| head.replicas.retain(|_, replica| replica.is_in_sync)).await;
+    assert_eq!(driver.zero_damaged_blocks(VOLUME).await.expect("it is zeroed"), [8192]);
+    assert!(city.guest(&["read -P 1 0 4k", "read -P 1 4k 4k", "read -P 0 8k 4k", "read -P 1 12k 4k"]));
+    assert_eq!(city.check(2).await, [1, 1]);
 }
 
 #[tokio::test]

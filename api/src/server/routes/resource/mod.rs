@@ -180,6 +180,7 @@ pub(super) fn all() -> OpenApiRouter<Server> {
         .routes(routes!(treaty::offer))
         .routes(routes!(volume::content))
         .routes(routes!(volume::accept_replica))
+        .routes(routes!(volume::zero_damaged_blocks))
         .routes(routes!(iscsi::iscsi_credentials))
         .routes(routes!(explain::explain_volume))
         .routes(routes!(explain::explain_database))

@@ -12,7 +12,8 @@ use scp_state::State;
 
 use super::{Look, Made, Served, reference, scope, shown_again, vm_reference};
 use crate::{
-    cluster::ByteStream,
+    cluster::{ByteStream, ClusterError},
+    requests::{SLOW, ZeroDamagedBlocks},
     server::{
         authorize::{Action, Scope},
         body::{Body, Params},
@@ -266,6 +267,30 @@ pub(crate) async fn accept_replica(
     let node = crate::server::routes::node::find(&call, &body.node)?;
     call.commit(Command::AcceptReplica(AcceptReplica { volume: key.id, node })).await?;
     shown_again::<Volume>(&call, key)
+}
+
+/// Replace up to 256 blocks that no replica has intact with zeros. Their data is lost. Repeat until none is returned.
+#[utoipa::path(post, path = "/v1/volumes/{name}/zero-damaged", tag = "resources",
+    params(("name", description = "id or name"), v1::OneQuery),
+    responses(
+        (status = 200, body = v1::ZeroedBlocks),
+        (status = "default", body = Problem, content_type = "application/problem+json")))]
+pub(crate) async fn zero_damaged_blocks(
+    call: Call,
+    Path(name): Path<String>,
+    Params(query): Params<v1::OneQuery>,
+) -> Answer {
+    let key = call.find_resource(Kind::Volume, &name, query.project.as_deref())?.key();
+    call.may(Action::ResourceManage, Scope::City)?;
+    let status = call.state.storage.volumes.get(&key.id);
+    let Some(status) = status.filter(|status| status.with_damaged_blocks().next().is_some()) else {
+        return call.ok(&v1::ZeroedBlocks::default());
+    };
+    let closed = || ClusterError::refused(format!("volume {name} is not open; start a VM that has it"));
+    let node = status.head.ok_or_else(closed)?.node;
+    call.look(Access::ZeroDamagedBlocks, Subject::Resource(key)).await?;
+    let offsets = call.cluster().call(node, ZeroDamagedBlocks { volume: key.id }, SLOW).await?;
+    call.ok(&v1::ZeroedBlocks { offsets: offsets.map_err(ClusterError::refused)? })
 }
 
 /// How a new VM's disk is kept.

@@ -1,0 +1,45 @@
+//! Replaces the blocks that no replica has intact with zeros. Until then, a VM that reads one is paused again and again.
+
+use std::io;
+
+use tokio::sync::{mpsc, oneshot};
+
+use super::{Event, Head, guest::Answers, link::Link};
+
+/// So many blocks of one replica's list are tried for each request. Zeroing one costs a flush.
+const BLOCKS_MAX: usize = 256;
+
+/// The offsets of the zeroed blocks.
+pub(super) type Outcome = Result<Vec<u64>, String>;
+
+impl Head {
+    pub(super) fn zero_damaged(&self, done: oneshot::Sender<Outcome>) {
+        // Any replica's list has the blocks that are damaged on all.
+        let link = self.links.values().next().filter(|_| self.core.sync().is_ready);
+        let Some((link, _)) = link else { return drop(done.send(Err("the volume is not open yet".into()))) };
+        let (link, events) = (link.clone(), self.events.clone());
+        tokio::spawn(async move {
+            let zeroed = run(&link, &events).await;
+            drop(done.send(zeroed.map_err(|error| format!("the damaged blocks cannot be zeroed: {error}"))));
+        });
+    }
+}
+
+async fn run(link: &Link, events: &mpsc::UnboundedSender<Event>) -> io::Result<Vec<u64>> {
+    let mut zeroed = Vec::new();
+    for offset in link.damage(0).await?.into_iter().take(BLOCKS_MAX) {
+        let (answers, mut answer) = Answers::channel();
+        drop(events.send(Event::ReadOrZero { offset, answers }));
+        match answer.recv().await {
+            Some((reply, read)) if reply.error == 0 => zeroed.extend(read.is_empty().then_some(offset)),
+            // The next request meets the failure again.
+            _ if !zeroed.is_empty() => break,
+            Some(_) => {
+                let why = "a replica has failed or is not in sync, and may have them intact; bring it back, or remove it";
+                return Err(io::Error::other(why));
+            }
+            None => return Err(io::Error::other("the volume was closed")),
+        }
+    }
+    Ok(zeroed)
+}

@@ -253,7 +253,8 @@ impl Images {
     {
         let mut body = std::pin::pin!(body);
         let mut intake = Intake::new(self.store.clone(), taken_as);
-        let mut buffer = Vec::new();
+        // One for all chunks: the allocator retains what is freed for some seconds.
+        let mut buffer = Vec::with_capacity(CHUNK_BYTES as usize);
         let mut received = 0u64;
         while let Some(bytes) = body.next().await {
             let mut bytes = bytes.map_err(TakeError::Broken)?;
@@ -267,12 +268,12 @@ impl Images {
                 let room = CHUNK_BYTES as usize - buffer.len();
                 buffer.extend_from_slice(&bytes.split_to(room.min(bytes.len())));
                 if buffer.len() as u64 == CHUNK_BYTES {
-                    intake = absorb(intake, std::mem::take(&mut buffer), leftovers).await?;
+                    (intake, buffer) = absorb(intake, buffer, leftovers).await?;
                 }
             }
         }
         if !buffer.is_empty() {
-            intake = absorb(intake, buffer, leftovers).await?;
+            intake = absorb(intake, buffer, leftovers).await?.0;
         }
         let pins = leftovers.pins.clone();
         let finished = blocking(move || intake.finish(&pins).map(|content| (content, intake.chunks)));
@@ -312,11 +313,18 @@ impl Images {
     }
 }
 
-async fn absorb(mut intake: Intake, chunk: Vec<u8>, leftovers: &mut Leftovers) -> Result<Intake, TakeError> {
+/// Returns the chunk's buffer too, emptied.
+async fn absorb(
+    mut intake: Intake,
+    chunk: Vec<u8>,
+    leftovers: &mut Leftovers,
+) -> Result<(Intake, Vec<u8>), TakeError> {
     let pins = leftovers.pins.clone();
-    let intake = blocking(move || intake.absorb(&chunk, &pins).map(|()| intake)).await?;
+    let (intake, mut buffer) =
+        blocking(move || intake.absorb(&chunk, &pins).map(|()| (intake, chunk))).await?;
+    buffer.clear();
     leftovers.chunks.extend(intake.chunks.last());
-    Ok(intake)
+    Ok((intake, buffer))
 }
 
 /// Hashing and writing block; the runtime's own threads stay free.

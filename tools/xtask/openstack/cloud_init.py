@@ -6,7 +6,7 @@ from pathlib import Path
 from typing import Any
 
 import cloud
-import openstack
+import openstack  # type: ignore[import-not-found]
 from cloud import expect, progress, scpctl
 
 KEY = "debian-key"

@@ -4,7 +4,8 @@ large() { cat large.db; }
 large_sql() { sql "$(large)" "$1"; }
 # by_engine POSTGRESQL MARIADB: prints one of the two.
 by_engine() { [ "$(large)" = pg ] && echo "$1" || echo "$2"; }
-storage_mib() { echo $((SIZE_MIB * 5 > 1024 ? SIZE_MIB * 5 : 1024)); }
+# With less, the first statements outrun the archive: a member retains a quarter of its disk for it.
+storage_mib() { echo $((SIZE_MIB * 5 > 2560 ? SIZE_MIB * 5 : 2560)); }
 # A statement changes 100 MiB, or half of a smaller database.
 statement_rows() { echo $(((SIZE_MIB < 200 ? SIZE_MIB / 2 : 100) * 1024)); }
 statements() { echo $(((SIZE_MIB * 1024 + $(statement_rows) - 1) / $(statement_rows))); }

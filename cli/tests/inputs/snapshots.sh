@@ -15,10 +15,10 @@ has_more_than() { [ "$(last_line)" -gt "$1" ]; }
 writes() { eventually has_more_than $(($(last_line) + 1)); }
 has_line() { debugfs -R 'cat /lines' "$(image_file "$1-data")" 2>/dev/null | grep -x "$2"; }
 
-# flip_written_block VOLUME: overwrites the boot disk's counter in this server's replica, whose data starts at 65 MiB.
+# flip_written_block VOLUME SECTOR: overwrites a counter in this server's replica, whose data starts at 65 MiB.
 flip_written_block() {
     local file && file=$(echo "/var/lib/scp/volumes/$(volume_id "$1")"/*/disk.raw)
-    head -c 512 /dev/urandom | dd of="$file" bs=512 seek=$((65 * 2048 + 140000)) conv=notrunc,fsync status=none
+    head -c 512 /dev/urandom | dd of="$file" bs=512 seek=$((65 * 2048 + $2)) conv=notrunc,fsync status=none
 }
 
 # slow_replica SECONDS: the replica of data cannot be frozen meanwhile.

@@ -242,12 +242,15 @@ async fn until_stopped(task: impl Future<Output = ()>, stop: CancellationToken) 
 /// A node whose agreement has panicked would refuse everything and still count as up: it ends too, and is started again.
 async fn end_with_agreement(raft: Raft, stop: CancellationToken) {
     let mut status = raft.status();
-    tokio::select! {
-        () = stop.cancelled() => {}
-        panicked = status.wait_for(|status| status.role == Role::Panicked) => {
-            assert!(panicked.is_err(), "Raft panicked; the lines above say why");
+    let watched = async {
+        if status.wait_for(|status| status.role == Role::Panicked).await.is_err() {
+            return;
         }
-    }
+        // A runtime that shuts down cancels Raft's tasks, which looks like a panic. It cancels this task too, meanwhile.
+        tokio::time::sleep(Duration::from_millis(100)).await;
+        assert!(stop.is_cancelled(), "Raft panicked; the lines above say why");
+    };
+    until_stopped(watched, stop.clone()).await;
 }
 
 /// Whether this is the only server with its identity: asked before it does anything in its name.

@@ -60,6 +60,12 @@ pub enum Step {
 
 /// Every package that any step needs: which, for what, and why.
 const TABLE: &[(Step, &str, &str)] = &[
+    (Step::BesideCeph, "ceph-common", "creates Ceph's pool and image"),
+    (Step::BesideCeph, "ceph-mon", "the peer that volumes are measured beside"),
+    (Step::BesideCeph, "ceph-osd", "stores Ceph's replicas"),
+    (Step::BesideCeph, "fio", "writes to volumes and to their peers"),
+    (Step::BesideCeph, "iproute2", "the benchmark's own network"),
+    (Step::BesideCeph, "util-linux", "unshare, for a network and a process tree of its own"),
     (Step::BesideEtcd, "etcd-server", "the peer that the city is measured beside"),
     (Step::BesideEtcd, "strace", "counts both sides' syncs"),
     (Step::BesideHaproxy, "haproxy", "the peer that the router is measured beside"),
@@ -69,12 +75,6 @@ const TABLE: &[(Step, &str, &str)] = &[
     (Step::BesidePatroni, "haproxy", "finds Patroni's primary"),
     (Step::BesidePatroni, "patroni", "the peer that databases are measured beside"),
     (Step::BesidePatroni, "python3-etcd", "Patroni's way to etcd"),
-    (Step::BesideCeph, "ceph-common", "creates Ceph's pool and image"),
-    (Step::BesideCeph, "ceph-mon", "the peer that volumes are measured beside"),
-    (Step::BesideCeph, "ceph-osd", "stores Ceph's replicas"),
-    (Step::BesideCeph, "fio", "writes to volumes and to their peers"),
-    (Step::BesideCeph, "iproute2", "the benchmark's own network"),
-    (Step::BesideCeph, "util-linux", "unshare, for a network and a process tree of its own"),
     (Step::BesideSerf, "iproute2", "the benchmark's own network"),
     (Step::BesideSerf, "nftables", "counts both sides' bytes, and loses packets"),
     (Step::BesideSerf, "serf", "the peer that gossip is measured beside"),

@@ -329,6 +329,7 @@ fn format(format: v1::ImageFormat) -> &'static str {
     match format {
         v1::ImageFormat::Raw => "raw",
         v1::ImageFormat::Qcow2 => "qcow2",
+        v1::ImageFormat::Iso => "iso",
     }
 }
 

@@ -30,6 +30,8 @@ pub const IMAGE_REPLICAS: usize = 3;
 pub enum ImageFormat {
     Raw,
     Qcow2,
+    /// A CD or DVD (ISO 9660 or UDF). Its bytes are read as those of a raw disk.
+    Iso,
 }
 
 /// What an image is, as found by the node that took it in.

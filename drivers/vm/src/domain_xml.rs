@@ -312,7 +312,7 @@ pub fn guest_socket(sockets: &Path, volume: ResourceId) -> PathBuf {
 /// user, and a guest that breaks out of QEMU could then change what others start from.
 fn backing(xml: &mut Xml, disk: &RootDisk, base: &Path) -> io::Result<()> {
     let format = match disk.format {
-        ImageFormat::Raw => "raw",
+        ImageFormat::Raw | ImageFormat::Iso => "raw",
         ImageFormat::Qcow2 => "qcow2",
     };
     node(xml, "backingStore", &[("type", "file")], |xml| {

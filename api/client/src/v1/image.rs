@@ -30,6 +30,8 @@ pub enum Firmware {
 pub enum ImageFormat {
     Raw,
     Qcow2,
+    /// A CD or DVD.
+    Iso,
 }
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize, ToSchema)]

@@ -193,6 +193,7 @@ pub(crate) fn image(state: &State, image: &Image) -> v1::Image {
         format: match image.content.format {
             ImageFormat::Raw => v1::ImageFormat::Raw,
             ImageFormat::Qcow2 => v1::ImageFormat::Qcow2,
+            ImageFormat::Iso => v1::ImageFormat::Iso,
         },
         size_bytes: image.content.size_bytes,
         virtual_size_bytes: image.content.virtual_size_bytes,

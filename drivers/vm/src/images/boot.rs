@@ -68,7 +68,7 @@ impl Images {
         });
         let (path, format, temporary) = found.await.ok()??;
         let beginning = match format {
-            ImageFormat::Raw => path,
+            ImageFormat::Raw | ImageFormat::Iso => path,
             ImageFormat::Qcow2 if !installed("qemu-img") => return None,
             ImageFormat::Qcow2 => {
                 copy_beginning(&path, temporary.path()).await?;

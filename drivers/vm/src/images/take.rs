@@ -298,7 +298,7 @@ impl Images {
         let assembled = self.on_disk(DOING, move |store| store.assemble(&whole, &chunks));
         let temporary = assembled.await.map_err(TakeError::Failed)?;
         match content.format {
-            ImageFormat::Raw => {}
+            ImageFormat::Raw | ImageFormat::Iso => {}
             ImageFormat::Qcow2 => second_opinion(temporary.path(), content.virtual_size_bytes)
                 .await
                 .map_err(TakeError::Failed)??,

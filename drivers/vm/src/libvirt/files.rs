@@ -139,7 +139,7 @@ impl Files {
     async fn make_overlay(&self, doing: &str, disk: &RootDisk, overlay: &Path) -> Result<(), DriverError> {
         let half = overlay.with_extension("new");
         let format = match disk.format {
-            ImageFormat::Raw => "raw",
+            ImageFormat::Raw | ImageFormat::Iso => "raw",
             ImageFormat::Qcow2 => "qcow2",
         };
         let made = ["create", "-q", "-f", "qcow2", "-F", format, "-b", "base.img"];

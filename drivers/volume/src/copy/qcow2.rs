@@ -117,7 +117,7 @@ fn blockdev(order: &EnsureReplica, dir: &Path, [own, of_base]: [DiskCache; 2]) -
 
 fn format_word(format: ImageFormat) -> &'static str {
     match format {
-        ImageFormat::Raw => "raw",
+        ImageFormat::Raw | ImageFormat::Iso => "raw",
         ImageFormat::Qcow2 => "qcow2",
     }
 }

@@ -32,7 +32,7 @@ pub(super) fn raw(paths: &Paths, order: &EnsureReplica) -> io::Result<Option<Pat
     let (base, own) = (dir.join(BASE), dir.join(UNPACKED));
     let digest = match order.base {
         None => return Ok(None),
-        Some((ImageFormat::Raw, _)) => return Ok(Some(base)),
+        Some((ImageFormat::Raw | ImageFormat::Iso, _)) => return Ok(Some(base)),
         Some((ImageFormat::Qcow2, digest)) => digest,
     };
     // qemu-img ignores a part of a sector.

@@ -157,7 +157,7 @@ impl Transfer {
         let bytes = os.permit.clone().guard(data.bytes);
         let taking = match data.format {
             ImageFormat::Raw => cluster.take_disk(id, bytes),
-            ImageFormat::Qcow2 => cluster.take_image(id, bytes),
+            ImageFormat::Qcow2 | ImageFormat::Iso => cluster.take_image(id, bytes),
         };
         let content = tokio::select! {
             content = taking => content.map_err(Problem::from)?,

@@ -112,6 +112,7 @@ fn format_name(format: ImageFormat) -> &'static str {
     match format {
         ImageFormat::Raw => "raw",
         ImageFormat::Qcow2 => "qcow2",
+        ImageFormat::Iso => "iso",
     }
 }
 

@@ -364,6 +364,8 @@ pub trait Cluster: Send + Sync + 'static {
     ) -> Result<(u64, ByteStream), ClusterError>;
     /// Opens the serial console of a VM, wherever it runs.
     async fn console(&self, vm: VmId) -> Result<Box<dyn Duplex>, ClusterError>;
+    /// Connects to the VNC server of a VM, wherever it runs. [`ClusterError::Refused`]: it was started without a screen.
+    async fn screen(&self, vm: VmId) -> Result<Box<dyn Duplex>, ClusterError>;
     /// Opens a TCP connection to a port of a VM, wherever it runs; its security groups are not asked.
     async fn connect(&self, vm: VmId, port: u16) -> Result<Box<dyn Duplex>, ClusterError>;
     /// Opens a connection to a database's primary, wherever it is.

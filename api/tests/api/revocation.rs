@@ -78,6 +78,7 @@ async fn tunnels(served: &Served, token: &str) -> Open {
     let client = served.client("member").with_token(token);
     let opened = [
         ("console", client.console("web", None).await),
+        ("screen", client.screen("web", None).await),
         ("ssh", client.connect("web", 22, None).await),
         ("database", client.connect_database("shop", None).await),
     ];

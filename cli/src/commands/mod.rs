@@ -33,6 +33,7 @@ pub mod project;
 pub mod recover;
 pub mod resource;
 pub mod restart;
+pub mod screen;
 pub mod ssh;
 pub mod status;
 pub mod storage;

@@ -1,9 +1,12 @@
 //! Local port forwarding: tunnels each connection to a local port into the city through a node.
 
-use std::{future::Future, net::Ipv4Addr};
+use std::{
+    future::Future,
+    net::{Ipv4Addr, SocketAddr},
+};
 
 use scp_client::client::{Console, Result as Answer};
-use tokio::net::TcpListener;
+use tokio::net::{TcpListener, TcpStream};
 
 use crate::error::{CliError, Result};
 
@@ -21,13 +24,22 @@ impl Tunnel {
         Ok(Self { listener, port })
     }
 
+    /// The next local connection, and its peer.
+    pub async fn accept(&self) -> (TcpStream, SocketAddr) {
+        loop {
+            if let Ok(accepted) = self.listener.accept().await {
+                return accepted;
+            }
+        }
+    }
+
     /// Carries all connections, for ever.
     pub async fn serve<F>(self, connect: impl Fn() -> F)
     where
         F: Future<Output = Answer<Console>> + Send + 'static,
     {
         loop {
-            let Ok((stream, _)) = self.listener.accept().await else { continue };
+            let (stream, _) = self.accept().await;
             let connected = connect();
             tokio::spawn(async move {
                 match connected.await {

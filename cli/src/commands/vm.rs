@@ -4,7 +4,7 @@ use scp_client::v1;
 
 use crate::{
     app::App,
-    commands::{console, create, deletion, explain, label, ssh, vm_change, vm_control, vm_snapshot},
+    commands::{console, create, deletion, explain, label, screen, ssh, vm_change, vm_control, vm_snapshot},
     error::{CliError, Exit, Result},
     output::{bytes, count, duration_ms, fields, mib, table},
     wait,
@@ -97,6 +97,12 @@ pub enum Command {
     /// When stdin is no terminal, it is sent as it is and the console is left at its end.
     #[command(verbatim_doc_comment)]
     Console(Name),
+    /// The screen, keyboard and mouse, at a local port for a VNC viewer
+    ///
+    /// The connection goes through a node of the city, until Ctrl-C. The web console shows the screen without a viewer.
+    /// Example: scpctl vm screen web --listen 5901
+    #[command(verbatim_doc_comment, visible_alias = "vnc")]
+    Screen(screen::Args),
     /// Log in to a VM, with your own ssh client and keys
     ///
     /// The connection goes through a node of the city: the VM needs no public address, and no security group
@@ -165,6 +171,7 @@ pub async fn run(command: &Command, app: &App) -> Result<()> {
         Command::Protect(Name { name }) => vm_change::protect(name, true, app).await,
         Command::Unprotect(Name { name }) => vm_change::protect(name, false, app).await,
         Command::Console(Name { name }) => console::run(name, app).await,
+        Command::Screen(args) => screen::run(args, app).await,
         Command::Ssh(args) => ssh::run(args, app).await,
         Command::Log { name, follow, bytes } => console::log(&name.name, *follow, *bytes, app).await,
         Command::Stats(Name { name }) => stats(name, app).await,

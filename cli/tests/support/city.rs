@@ -338,6 +338,10 @@ impl Cluster for TestCluster {
     }
 
     /// A guest that shouts back.
+    async fn screen(&self, vm: VmId) -> Result<Box<dyn Duplex>, ClusterError> {
+        self.console(vm).await
+    }
+
     async fn console(&self, _: VmId) -> Result<Box<dyn Duplex>, ClusterError> {
         let (ours, mut guest) = tokio::io::duplex(1024);
         tokio::spawn(async move {

@@ -45,6 +45,8 @@ pub enum ConsoleError {
     NotHere { vm: VmId },
     #[error("VM {vm} is not running; its log is there: scpctl vm log {vm}")]
     NotRunning { vm: VmId },
+    #[error("VM {vm} has no screen yet, because it was started before the upgrade")]
+    NoScreen { vm: VmId },
     #[error("the console of VM {vm} has {viewers} viewers already, the most there may be")]
     TooManyViewers { vm: VmId, viewers: usize },
     #[error("the console of VM {vm} cannot be opened: {why}")]

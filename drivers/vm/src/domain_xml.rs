@@ -22,6 +22,8 @@
 //! - **A channel for the guest agent**, which freezes file systems for snapshots. Its controller has a fixed slot on the root
 //!   bus, so the disks and cards of VMs from earlier releases keep their PCI addresses.
 
+pub mod screen;
+
 use std::{
     io,
     path::{Path, PathBuf},
@@ -192,7 +194,7 @@ fn devices(xml: &mut Xml, order: &EnsureVm, paths: Paths<'_>, server: Server) ->
     for _ in 0..OTHER_DEVICES + order.volumes.len() + order.cards.len().max(1) + SPARE_PORTS {
         leaf(xml, "controller", &[("type", "pci"), ("model", "pcie-root-port")])?;
     }
-    leaf(xml, "controller", &[("type", "usb"), ("model", "none")])?;
+    screen::devices(xml)?;
     agent_channel(xml)?;
     network_cards(xml, order, paths.taps)?;
     node(xml, "serial", &[("type", "unix")], |xml| {

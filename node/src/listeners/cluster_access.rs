@@ -41,7 +41,9 @@ use crate::{
     audit::{self, Archive},
     chunks::Engines,
     cities::Cities,
-    cluster_errors::{ReplicaReadError, console_error, internal, no_quorum, not_taken, refused, unreachable},
+    cluster_errors::{
+        ReplicaReadError, console_error, internal, no_quorum, not_taken, refused, screen_error, unreachable,
+    },
     contacts::Contacts,
     issuer::Issuer,
     live::LiveNodes,
@@ -403,6 +405,16 @@ impl Cluster for ClusterAccess {
         let opening = wire::pack(&Opening::Console { vm }).map_err(internal)?;
         let opened = self.proposer.transport.open(node, opening, ASK_TIMEOUT).await;
         Ok(Box::new(opened.map_err(|error| unreachable(node, error))?))
+    }
+
+    async fn screen(&self, vm: VmId) -> Result<Box<dyn Duplex>, ClusterError> {
+        let node = self.node_of(vm)?;
+        if node == self.me() {
+            return Ok(Box::new(self.engines.hypervisor.screen(vm).await.map_err(console_error)?));
+        }
+        let opening = wire::pack(&Opening::Screen { vm }).map_err(internal)?;
+        let opened = self.proposer.transport.open(node, opening, ASK_TIMEOUT).await;
+        Ok(Box::new(opened.map_err(|error| screen_error(node, error))?))
     }
 
     async fn connect(&self, vm: VmId, port: u16) -> Result<Box<dyn Duplex>, ClusterError> {

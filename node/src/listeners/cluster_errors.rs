@@ -52,8 +52,19 @@ pub(crate) fn console_error(error: ConsoleError) -> ClusterError {
         ConsoleError::NotHere { .. } | ConsoleError::NotRunning { .. } => {
             ClusterError::NotFound { why: error.to_string() }
         }
+        ConsoleError::NoScreen { .. } => ClusterError::refused(error.to_string()),
         ConsoleError::TooManyViewers { .. } => ClusterError::Overloaded,
         ConsoleError::Failed { .. } => internal(error),
+    }
+}
+
+/// A node refuses a screen as forbidden when the VM has none.
+pub(crate) fn screen_error(node: NodeId, error: MeshError) -> ClusterError {
+    match error {
+        MeshError::Refused { refusal, .. } if refusal.kind == RefusalKind::Forbidden => {
+            ClusterError::refused(refusal.why)
+        }
+        other => unreachable(node, other),
     }
 }
 

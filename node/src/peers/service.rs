@@ -119,13 +119,10 @@ impl Service for NodeService {
         let parts = self.parts()?;
         match wire::unpack::<Opening>(Lane::Bulk, &opening)? {
             Opening::Console { vm } => {
-                let mut console =
-                    parts.engines.hypervisor.console(vm).await.map_err(|error| refuse_console(&error))?;
-                Ok(Box::new(move |mut duplex| {
-                    Box::pin(async move {
-                        let _ = tokio::io::copy_bidirectional(&mut console, &mut duplex).await;
-                    })
-                }))
+                parts.engines.hypervisor.console(vm).await.map(relay).map_err(|error| refuse_console(&error))
+            }
+            Opening::Screen { vm } => {
+                parts.engines.hypervisor.screen(vm).await.map(relay).map_err(|error| refuse_console(&error))
             }
             Opening::City { treaty } => {
                 let linked = self.cities.load_full().and_then(|cities| cities.open_link(treaty));
@@ -153,12 +150,7 @@ impl Service for NodeService {
                     .apps
                     .as_ref()
                     .ok_or_else(|| not_found("this server runs no applications"))?;
-                let mut terminal = apps.terminal(instance).await.map_err(not_found)?;
-                Ok(Box::new(move |mut duplex| {
-                    Box::pin(async move {
-                        let _ = tokio::io::copy_bidirectional(&mut terminal, &mut duplex).await;
-                    })
-                }))
+                apps.terminal(instance).await.map(relay).map_err(not_found)
             }
             Opening::Connection { vm, port } => {
                 let opened = parts.engines.connections.open(vm, port).await;
@@ -323,9 +315,21 @@ fn not_found(error: impl ToString) -> Refusal {
     Refusal::new(RefusalKind::NotFound, error.to_string())
 }
 
+/// Carries bytes between a peer's stream and a local one.
+fn relay(
+    mut local: impl tokio::io::AsyncRead + tokio::io::AsyncWrite + Unpin + Send + 'static,
+) -> StreamHandler {
+    Box::new(move |mut duplex| {
+        Box::pin(async move {
+            let _ = tokio::io::copy_bidirectional(&mut local, &mut duplex).await;
+        })
+    })
+}
+
 fn refuse_console(error: &ConsoleError) -> Refusal {
     let kind = match error {
         ConsoleError::NotHere { .. } | ConsoleError::NotRunning { .. } => RefusalKind::NotFound,
+        ConsoleError::NoScreen { .. } => RefusalKind::Forbidden,
         ConsoleError::TooManyViewers { .. } => RefusalKind::Busy,
         ConsoleError::Failed { .. } => RefusalKind::Failed,
     };

@@ -115,6 +115,10 @@ pub enum Opening {
     Terminal {
         instance: scp_model::app::InstanceKey,
     },
+    /// A connection to a VM's VNC server.
+    Screen {
+        vm: VmId,
+    },
 }
 
 /// Why a call has no reply.

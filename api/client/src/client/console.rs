@@ -108,6 +108,12 @@ impl Client {
         self.socket(&["v1", "vms", vm, "console"], &pairs(&query)).await
     }
 
+    /// Opens the screen of a VM: a connection to its VNC server.
+    pub async fn screen(&self, vm: &str, project: Option<&str>) -> Result<Console> {
+        let query = OneQuery { project: project.map(Into::into), consistency: None };
+        self.socket(&["v1", "vms", vm, "screen"], &pairs(&query)).await
+    }
+
     /// Opens a TCP connection to a port of a VM, past its security groups. Closing the input ends it.
     pub async fn connect(&self, vm: &str, port: u16, project: Option<&str>) -> Result<Console> {
         let query = ConnectQuery { port, project: project.map(Into::into) };

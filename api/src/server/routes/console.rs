@@ -1,4 +1,4 @@
-//! WebSocket routes for the serial console and for connections to a VM's ports, with binary messages in both directions.
+//! WebSocket routes for a VM's serial console, screen and ports, with binary messages in both directions.
 //! Also the route for the console log.
 
 use std::time::Duration;
@@ -16,7 +16,7 @@ use axum::{
     response::{IntoResponse, Response},
 };
 use scp_model::{
-    Subject, VmId,
+    Level, Subject, VmId,
     command::Access,
     vm::{Vm, VmPhase},
 };
@@ -27,8 +27,7 @@ use tokio::{
 };
 
 use crate::{
-    cluster::Duplex,
-    cluster::node_of,
+    cluster::{ClusterError, Duplex, node_of},
     requests::{GetConsoleLog, QUICK},
     server::{
         Code,
@@ -66,6 +65,38 @@ pub(crate) async fn open(
     call.look(Access::Console, Subject::Vm(vm)).await?;
     let console = call.cluster().console(vm).await.map_err(|error| of_guest(&call, vm, error))?;
     Ok(relayed(&call, console, admitted))
+}
+
+/// The screen, keyboard and pointer: a WebSocket that carries VNC (RFB 3.8, no further authentication), as noVNC expects it.
+#[utoipa::path(get, path = "/v1/vms/{vm}/screen", tag = "vms", params(("vm", description = "id or name"), v1::OneQuery),
+    responses(
+        (status = 101, description = "a WebSocket"),
+        (status = "default", body = Problem, content_type = "application/problem+json")))]
+pub(crate) async fn screen(
+    call: Call,
+    Path(vm): Path<String>,
+    Params(query): Params<v1::OneQuery>,
+    upgrade: Result<WebSocketUpgrade, WebSocketUpgradeRejection>,
+) -> Answer {
+    let (vm, admitted) = admitted(&call, &vm, query.project.as_deref(), upgrade)?;
+    // Below that level, the audit log cannot record the access.
+    let (state, needed) = (&call.state, Level::THIRD);
+    if state.level < needed {
+        let behind = state.held_back_by(needed, state.time).map(|node| node.profile.name.to_string());
+        return Err(ClusterError::LevelTooLow { needed, level: state.level, behind: behind.collect() }.into());
+    }
+    call.look(Access::Screen, Subject::Vm(vm)).await?;
+    let screen = call.cluster().screen(vm).await.map_err(|error| {
+        let mut problem = Problem::from(error);
+        if let Some(it) = state.compute.vms.get(&vm).filter(|_| problem.code == Code::WrongState.text()) {
+            let name = &it.spec.name;
+            problem = problem.remedy(format!(
+                "Stop and start it; a reboot is not enough: scpctl vm stop {name} --wait && scpctl vm start {name}"
+            ));
+        }
+        of_guest(&call, vm, problem)
+    })?;
+    Ok(relayed(&call, screen, admitted))
 }
 
 /// A TCP connection to a port of a VM: WebSocket, binary both ways. It needs no security group to let it in.

@@ -133,6 +133,7 @@ fn compute() -> OpenApiRouter<Server> {
         .routes(routes!(vm::explain))
         .routes(routes!(vm::stats))
         .routes(routes!(console::open))
+        .routes(routes!(console::screen))
         .routes(routes!(console::connect))
         .routes(routes!(console::log))
 }

@@ -76,6 +76,7 @@ fn looked(access: &RecordAccess, on: &str) -> String {
         (Access::QuestionAbroad, Some((question, city))) => format!("ask {city} {question}"),
         (Access::Question | Access::QuestionAbroad, None) => format!("ask about {on}"),
         (Access::Console, _) => format!("open console of {on}"),
+        (Access::Screen, _) => format!("open screen of {on}"),
         (Access::ConsoleLog, _) => format!("read console log of {on}"),
         (Access::Connection { port }, _) => format!("connect to port {port} of {on}"),
         (Access::Content, _) => format!("read content of {on}"),

@@ -37,6 +37,8 @@ pub enum Access {
     AppLog,
     /// The blocks of a volume that no replica has intact are replaced with zeros.
     ZeroDamagedBlocks,
+    /// The graphical console of a VM.
+    Screen,
 }
 
 /// The other side of a treaty.

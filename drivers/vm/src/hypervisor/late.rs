@@ -141,6 +141,11 @@ impl Hypervisor for Late {
         found.map_err(|error| ConsoleError::Failed { vm, why: error.to_string() })?.console(vm).await
     }
 
+    async fn screen(&self, vm: VmId) -> Result<tokio::net::UnixStream, ConsoleError> {
+        let found = self.now().await;
+        found.map_err(|error| ConsoleError::Failed { vm, why: error.to_string() })?.screen(vm).await
+    }
+
     async fn console_log(&self, vm: VmId, bytes_max: u64) -> Result<Bytes, ConsoleError> {
         let found = self.now().await;
         let found = found.map_err(|error| ConsoleError::Failed { vm, why: error.to_string() })?;

@@ -10,7 +10,10 @@ use bytes::Bytes;
 #[cfg(feature = "libvirt")]
 use futures::future::BoxFuture;
 use scp_model::{Fact, Op, VmId, node::Compute};
-use tokio::sync::{mpsc, watch};
+use tokio::{
+    net::UnixStream,
+    sync::{mpsc, watch},
+};
 
 #[cfg(feature = "libvirt")]
 use self::late::{Held, Late};
@@ -26,6 +29,11 @@ pub trait Hypervisor: Driver {
     /// Opens the serial console of a running VM. Several viewers share it: all see what the guest says,
     /// what each types reaches the guest. A viewer that does not keep up loses bytes, never the guest.
     async fn console(&self, vm: VmId) -> Result<ConsoleStream, ConsoleError>;
+
+    /// Connects to the VNC server of a running VM. Each viewer has its own connection.
+    async fn screen(&self, vm: VmId) -> Result<UnixStream, ConsoleError> {
+        Err(ConsoleError::NotHere { vm })
+    }
 
     /// The end of what the guest said on its console, at most `bytes_max`; there after a crash too.
     async fn console_log(&self, vm: VmId, bytes_max: u64) -> Result<Bytes, ConsoleError>;

@@ -47,13 +47,13 @@ use scp_model::{
     Fact, Op, VmId,
     node::{Compute, Orphan},
 };
-use tokio::sync::mpsc;
+use tokio::{net::UnixStream, sync::mpsc};
 
 use crate::{
     Driver, DriverError, Hypervisor, HypervisorConfig, VmStats,
     console::{self, ConsoleError, ConsoleStream, Consoles},
     disk::disk_error,
-    domain_xml::{Server, domain_name},
+    domain_xml::{Server, domain_name, screen},
     freeze::FrozenGuest,
     probe::Accelerator,
 };
@@ -122,6 +122,16 @@ impl Libvirt {
             })
         };
         lock.lock_owned().await
+    }
+
+    async fn require_running(&self, vm: VmId) -> Result<(), ConsoleError> {
+        let failed = |error: DriverError| ConsoleError::Failed { vm, why: error.to_string() };
+        let found = self.link.run("opening a console", move |connect| domain::find(connect, vm)).await;
+        match found.map_err(failed)? {
+            Some(found) if found.record.is_ok() && found.state.is_active() => Ok(()),
+            Some(found) if found.record.is_ok() => Err(ConsoleError::NotRunning { vm }),
+            Some(_) | None => Err(ConsoleError::NotHere { vm }),
+        }
     }
 
     fn is_in_hand(&self, vm: VmId) -> bool {
@@ -236,15 +246,18 @@ impl Driver for Libvirt {
 #[async_trait]
 impl Hypervisor for Libvirt {
     async fn console(&self, vm: VmId) -> Result<ConsoleStream, ConsoleError> {
-        let failed = |error: DriverError| ConsoleError::Failed { vm, why: error.to_string() };
-        let found = self.link.run("opening a console", move |connect| domain::find(connect, vm)).await;
-        match found.map_err(failed)? {
-            Some(found) if found.record.is_ok() && found.state.is_active() => {
-                self.consoles.attach(vm, &self.files.console_socket(vm)).await
-            }
-            Some(found) if found.record.is_ok() => Err(ConsoleError::NotRunning { vm }),
-            Some(_) | None => Err(ConsoleError::NotHere { vm }),
-        }
+        self.require_running(vm).await?;
+        self.consoles.attach(vm, &self.files.console_socket(vm)).await
+    }
+
+    async fn screen(&self, vm: VmId) -> Result<UnixStream, ConsoleError> {
+        let failed = |why: String| ConsoleError::Failed { vm, why };
+        self.require_running(vm).await?;
+        let xml = self.link.run("opening a screen", move |connect| domain::xml(connect, vm)).await;
+        let xml = xml.map_err(|error| failed(error.to_string()))?;
+        let socket = screen::socket(&xml).map_err(|error| failed(error.to_string()))?;
+        let socket = socket.ok_or(ConsoleError::NoScreen { vm })?;
+        UnixStream::connect(socket).await.map_err(|error| failed(error.to_string()))
     }
 
     async fn console_log(&self, vm: VmId, bytes_max: u64) -> Result<Bytes, ConsoleError> {

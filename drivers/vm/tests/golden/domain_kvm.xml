@@ -65,7 +65,17 @@
     <controller type="pci" model="pcie-root-port"/>
     <controller type="pci" model="pcie-root-port"/>
     <controller type="pci" model="pcie-root-port"/>
-    <controller type="usb" model="none"/>
+    <controller type="usb" model="qemu-xhci" ports="1">
+      <address type="pci" bus="0x00" slot="0x11" function="0x0"/>
+    </controller>
+    <input type="tablet" bus="usb"/>
+    <graphics type="vnc" sharePolicy="ignore">
+      <listen type="socket"/>
+    </graphics>
+    <video>
+      <model type="vga"/>
+      <address type="pci" bus="0x00" slot="0x12" function="0x0"/>
+    </video>
     <controller type="virtio-serial" index="0">
       <address type="pci" bus="0x00" slot="0x10" function="0x0"/>
     </controller>

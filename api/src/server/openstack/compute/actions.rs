@@ -12,7 +12,7 @@ use serde_json::{Value, json};
 
 use super::{
     block_devices::invalid,
-    flavors, floating_ips, images, interfaces, metadata, security_groups,
+    flavors, floating_ips, images, interfaces, metadata, screen, security_groups,
     servers::{self, Described},
     status::Status,
 };
@@ -70,6 +70,7 @@ pub(super) async fn act(mut os: Os, Id(id): Id, body: Envelope) -> Reply {
     match action.as_str() {
         "rebuild" => return rebuild(os, &vm, arguments).await,
         "os-getConsoleOutput" => return console_output(os, &vm, input::typed(&action, arguments)?).await,
+        "os-getVNCConsole" => return screen::url(os, &vm, &input::typed(&action, arguments)?),
         "createImage" => return images::create(os, &vm, input::typed(&action, arguments)?).await,
         "createBackup" => return images::back_up(os, &vm, input::typed(&action, arguments)?).await,
         "reboot" => reboot(os, &vm, input::typed(&action, arguments)?).await?,

@@ -14,6 +14,7 @@ mod images;
 mod interfaces;
 mod keypairs;
 mod limits;
+mod screen;
 mod security_groups;
 mod servers;
 mod snapshots;

@@ -20,12 +20,19 @@ function notice(directory) {
   return header;
 }
 
+// noVNC's licence file only names the notices of the code that it includes.
+function included(directory) {
+  if (!directory.endsWith("/@novnc/novnc")) return "";
+  const read = (path) => readFileSync(join(directory, path), "utf8");
+  return `\n${read("vendor/pako/LICENSE")}\n${read("core/crypto/des.js").split("*/")[0]}*/\n`;
+}
+
 // esbuild only builds the bundle.
 const { packages } = JSON.parse(readFileSync("package-lock.json", "utf8"));
 const notices = Object.entries(packages)
   .filter(([directory, it]) => directory && !it.dev && !it.optional && !directory.endsWith("/esbuild"))
   .map(([directory, it]) => {
     const name = directory.split("node_modules/").at(-1);
-    return `\n==== ${name} ${it.version} (${it.license})\n\n${notice(directory).trim()}\n`;
+    return `\n==== ${name} ${it.version} (${it.license})\n\n${notice(directory).trim()}\n${included(directory)}`;
   });
 writeFileSync(join(bundle, "licenses.txt"), `The web console contains these packages.\n${notices.join("")}`);

@@ -27,7 +27,7 @@ mod tests {
 
     #[test]
     fn the_bundled_packages_have_their_notices() {
-        for package in ["preact", "@xterm/xterm"] {
+        for package in ["preact", "@xterm/xterm", "@novnc/novnc"] {
             let notice =
                 LICENSES.split("\n==== ").find(|it| it.starts_with(&format!("{package} "))).expect(package);
             assert!(notice.contains("Copyright"), "{notice}");

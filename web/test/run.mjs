@@ -6,6 +6,7 @@ import { crawl } from "./crawl.mjs";
 import { addAndRemoveDisk, drain, everyday, longerPlots, repeatAfterLostAnswer, secondFactor } from "./everyday.mjs";
 import * as journey from "./journey.mjs";
 import { asNeighbour, asReader } from "./roles.mjs";
+import { useScreen } from "./screen.mjs";
 import * as sweep from "./sweep.mjs";
 import { findings, Visitor } from "./visitor.mjs";
 
@@ -21,8 +22,10 @@ async function work(admin) {
   if (isDemo) await admin.step("deployed a second release and rolled back", journey.releaseAndRollBack);
   await admin.step("backed the database up", () => journey.startRestore(admin, password));
   await admin.step("typed in the VM's console", journey.typeInConsole);
+  const awaitBoot = await admin.step("operated the VM's screen", useScreen);
   await admin.step("added a project and two users", journey.addPeople);
   await admin.step("restored the database with its row", () => journey.finishRestore(admin, password));
+  await admin.step("saw the VM boot after Ctrl+Alt+Del", awaitBoot);
   if (isDemo) await admin.step("created one of every other kind", sweep.furnish);
   if (isDemo) await admin.step("did the everyday actions", everyday);
   if (isDemo) await admin.step("added a disk and removed it", addAndRemoveDisk);

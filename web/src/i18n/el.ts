@@ -75,17 +75,24 @@ export const catalog: Catalog = {
   "Change another limit": "Αλλαγή άλλου ορίου",
   "Closing this form does not stop the request.": "Το κλείσιμο της φόρμας δεν διακόπτει το αίτημα.",
   "Correct the marked fields.": "Διορθώστε τα επισημασμένα πεδία.",
+  "Ctrl+Alt+Shift leaves the screen.": "Με Ctrl+Alt+Shift βγαίνετε από την οθόνη.",
   "Files that the application writes anywhere else are lost. Separate the directories with commas.":
     "Τα αρχεία που γράφει η εφαρμογή οπουδήποτε αλλού χάνονται. Χωρίστε τους καταλόγους με κόμματα.",
+  "Full screen": "Πλήρης οθόνη",
   "LVM volume group": "Ομάδα τόμων LVM",
   "One on each line, such as SITE_NAME=Market.": "Μία σε κάθε γραμμή, όπως SITE_NAME=Market.",
   "Overwrite data of no known format": "Αντικατάσταση δεδομένων άγνωστης μορφής",
+  "Scale to fit": "Προσαρμογή στο παράθυρο",
+  Screen: "Οθόνη",
+  "Send Ctrl+Alt+Del": "Αποστολή Ctrl+Alt+Del",
   "The change may have been made. You can submit this form again, unchanged.":
     "Η αλλαγή ίσως έχει γίνει. Μπορείτε να υποβάλετε ξανά αυτή τη φόρμα, χωρίς αλλαγές.",
   "The city's settings for applications were changed": "Οι ρυθμίσεις της πόλης για τις εφαρμογές άλλαξαν",
   "The disks of one SAN are one failure domain.": "Οι δίσκοι ενός SAN αποτελούν έναν τομέα αστοχίας.",
   "The drain has ended.": "Η εκκένωση ολοκληρώθηκε.",
   "The LUN is formatted if it is empty.": "Το LUN διαμορφώνεται αν είναι κενό.",
+  "The screen cannot be opened. A VM that was started before the upgrade has none until you stop and start it.":
+    "Η οθόνη δεν ανοίγει. Μια VM που ξεκίνησε πριν από την αναβάθμιση δεν έχει οθόνη μέχρι να τη σταματήσετε και να την ξεκινήσετε.",
   "The timeline lags up to five minutes. For a later moment, type it in the form.":
     "Το χρονολόγιο καθυστερεί έως πέντε λεπτά. Για μεταγενέστερη στιγμή, πληκτρολογήστε τη στη φόρμα.",
   "Workloads that have yet to move: {count}.": "Φόρτοι εργασίας που δεν έχουν μετακινηθεί ακόμη: {count}.",

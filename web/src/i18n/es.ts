@@ -73,17 +73,24 @@ export const catalog: Catalog = {
   "Change another limit": "Cambiar otro límite",
   "Closing this form does not stop the request.": "Cerrar este formulario no detiene la solicitud.",
   "Correct the marked fields.": "Corrija los campos marcados.",
+  "Ctrl+Alt+Shift leaves the screen.": "Ctrl+Alt+Mayús sale de la pantalla.",
   "Files that the application writes anywhere else are lost. Separate the directories with commas.":
     "Los archivos que la aplicación escriba en otro lugar se pierden. Separe los directorios con comas.",
+  "Full screen": "Pantalla completa",
   "LVM volume group": "Grupo de volúmenes LVM",
   "One on each line, such as SITE_NAME=Market.": "Una por línea, como SITE_NAME=Market.",
   "Overwrite data of no known format": "Sobrescribir datos de formato desconocido",
+  "Scale to fit": "Ajustar a la ventana",
+  Screen: "Pantalla",
+  "Send Ctrl+Alt+Del": "Enviar Ctrl+Alt+Supr",
   "The change may have been made. You can submit this form again, unchanged.":
     "Puede que el cambio se haya realizado. Puede enviar este formulario de nuevo, sin modificarlo.",
   "The city's settings for applications were changed": "Se cambió la configuración de la ciudad para las aplicaciones",
   "The disks of one SAN are one failure domain.": "Los discos de una SAN son un único dominio de fallo.",
   "The drain has ended.": "El vaciado ha terminado.",
   "The LUN is formatted if it is empty.": "El LUN se formatea si está vacío.",
+  "The screen cannot be opened. A VM that was started before the upgrade has none until you stop and start it.":
+    "No se puede abrir la pantalla. Una VM iniciada antes de la actualización no la tiene hasta que se detiene y se inicia.",
   "The timeline lags up to five minutes. For a later moment, type it in the form.":
     "La línea de tiempo lleva hasta cinco minutos de retraso. Para un momento posterior, escríbalo en el formulario.",
   "Workloads that have yet to move: {count}.": "Cargas de trabajo que faltan por mover: {count}.",

@@ -73,17 +73,24 @@ export const catalog: Catalog = {
   "Change another limit": "Alterar outro limite",
   "Closing this form does not stop the request.": "Fechar este formulário não interrompe o pedido.",
   "Correct the marked fields.": "Corrija os campos assinalados.",
+  "Ctrl+Alt+Shift leaves the screen.": "Ctrl+Alt+Shift sai do ecrã.",
   "Files that the application writes anywhere else are lost. Separate the directories with commas.":
     "Os ficheiros que a aplicação escrever noutro local perdem-se. Separe as pastas com vírgulas.",
+  "Full screen": "Ecrã inteiro",
   "LVM volume group": "Grupo de volumes LVM",
   "One on each line, such as SITE_NAME=Market.": "Uma por linha, como SITE_NAME=Market.",
   "Overwrite data of no known format": "Substituir dados de formato desconhecido",
+  "Scale to fit": "Ajustar à janela",
+  Screen: "Ecrã",
+  "Send Ctrl+Alt+Del": "Enviar Ctrl+Alt+Del",
   "The change may have been made. You can submit this form again, unchanged.":
     "A alteração pode ter sido feita. Pode submeter este formulário de novo, sem o alterar.",
   "The city's settings for applications were changed": "As definições da cidade para aplicações foram alteradas",
   "The disks of one SAN are one failure domain.": "Os discos de uma SAN são um único domínio de falha.",
   "The drain has ended.": "O esvaziamento terminou.",
   "The LUN is formatted if it is empty.": "O LUN é formatado se estiver vazio.",
+  "The screen cannot be opened. A VM that was started before the upgrade has none until you stop and start it.":
+    "Não é possível abrir o ecrã. Uma VM iniciada antes da atualização só tem ecrã depois de ser parada e iniciada.",
   "The timeline lags up to five minutes. For a later moment, type it in the form.":
     "A linha do tempo tem até cinco minutos de atraso. Para um momento posterior, escreva-o no formulário.",
   "Workloads that have yet to move: {count}.": "Cargas de trabalho ainda por mover: {count}.",

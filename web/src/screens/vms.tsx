@@ -14,6 +14,7 @@ import { Empty, Loaded } from "../ui/notices";
 import { Ago, Codes, Link, Links, Section, Time } from "../ui/parts";
 import { Table } from "../ui/Table";
 import { createVm, resources, revert, takeSnapshot, VMS, vmActions } from "./vm-forms";
+import { ConnectionBadge, VmScreen } from "./vm-screen";
 import { vmPhase } from "./workloads";
 
 type Vm = Api["Vm"];
@@ -43,17 +44,10 @@ function SerialConsole({ item }: { item: Vm }) {
   }, [item.id, item.epoch, isRunning, attempt, screenReaderMode]);
   if (!isRunning)
     return <Empty title={t("The VM is not running")} text={t("The console opens here as soon as it runs.")} />;
-  const badge = {
-    connecting: ["busy", t("Connecting…")],
-    open: ["good", t("Connected")],
-    closed: ["bad", t("Disconnected")],
-  }[state];
   return (
     <div class="stack">
       <div class="toolbar">
-        <span role="status" aria-busy={state === "connecting"} class={`badge ${badge[0]}`}>
-          {badge[1]}
-        </span>
+        <ConnectionBadge state={state} />
         <span class="muted grow">{t("Press Enter for a prompt. Shift+Tab leaves the terminal.")}</span>
         <label class="check">
           <input type="checkbox" onChange={(it) => setScreenReaderMode(it.currentTarget.checked)} />
@@ -126,6 +120,7 @@ export const vms = screenOf<Vm>({
   ],
   Summary: ({ item }) => <History kind="vm" id={item.id} />,
   tabs: (vm) => [
+    may.change(vm) && { route: "screen", title: t("Screen"), View: VmScreen },
     may.change(vm) && { route: "console", title: t("Serial console"), View: SerialConsole },
     may.change(vm) && !!vm.node && { route: "log", title: t("Log"), View: ConsoleLog },
     { route: "snapshots", title: t("Snapshots"), View: Snapshots },

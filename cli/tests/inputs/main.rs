@@ -128,6 +128,11 @@ fn access_needs_approval_ends_when_revoked_and_stops_at_the_servers() {
 }
 
 #[test]
+fn a_screen_opens_through_any_node_and_is_authorised_audited_and_revoked() {
+    play(&Options { count: 2, libvirt: true }, &["screen"]);
+}
+
+#[test]
 fn the_console_has_its_certificate_and_logins_their_second_factor_on_every_server() {
     play(&Options { count: 2, libvirt: false }, &["logins"]);
 }

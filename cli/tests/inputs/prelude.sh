@@ -78,5 +78,6 @@ within() {
 . "$HERE/database-archive.sh"
 . "$HERE/apps.sh"
 . "$HERE/logins.sh"
+. "$HERE/screen.sh"
 . "$HERE/examples.sh"
 . "$HERE/encryption.sh"

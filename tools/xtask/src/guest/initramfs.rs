@@ -46,9 +46,10 @@ const MODULES: [&str; 17] = [
 
 const INIT: &str = include_str!("init.sh");
 
-/// What busybox' init keeps running after init.sh: the console's login, and what shuts down in order.
+/// What busybox' init keeps running after init.sh: the console's login, a shell on the screen, and what shuts down in order.
 const INITTAB: &str = "\
 ttyS0::respawn:/sbin/getty -L 115200 ttyS0 vt100
+tty1::askfirst:-/bin/sh
 ::ctrlaltdel:/sbin/reboot
 ::shutdown:/bin/umount -a -r
 ";

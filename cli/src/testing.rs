@@ -45,6 +45,7 @@ pub fn vm(name: &str, phase: v1::VmPhase) -> v1::Vm {
         locked: false,
         resized_from: None,
         has_boot_volume: false,
+        hardware: Default::default(),
         protected: false,
         labels: Default::default(),
         annotations: None,

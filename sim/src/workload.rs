@@ -197,6 +197,8 @@ impl Ledger {
             anti_affinity: rng.chance(300).then(|| name("apart")),
             affinity: None,
             setup: Default::default(),
+            hardware: Default::default(),
+            has_blank_disk: false,
             restart: *rng.pick(&[RestartPolicy::Always, RestartPolicy::OnFailure, RestartPolicy::Never]),
             power: Power::Running,
             reboots: 0,
@@ -306,7 +308,12 @@ impl Ledger {
                 let resources = Resources { vcpus: 1, memory_mib: 64 * rng.between(1, 6), disk_mib: 16 };
                 let size = VmSize { flavor: name("other"), resources };
                 let renamed = rng.chance(500).then(|| name(&format!("vm-{}", self.number())));
-                Command::ChangeVm(Box::new(ChangeVm { vm, name: renamed, size: Some(size) }))
+                Command::ChangeVm(Box::new(ChangeVm {
+                    vm,
+                    name: renamed,
+                    size: Some(size),
+                    hardware: Default::default(),
+                }))
             }
             _ => Command::SetVmPower(SetVmPower { vm, power: Power::Running }),
         })

@@ -148,7 +148,7 @@ impl Call {
 
     /// By which VMs, as far as the asker may see them.
     fn image_in_use(&self, image: ImageId, rejection: Rejection) -> Problem {
-        let users = self.state.compute.vms.values().filter(|vm| vm.spec.image == image);
+        let users = self.state.compute.vms.values().filter(|vm| vm.spec.images().any(|it| it == image));
         let (seen, hidden): (Vec<_>, Vec<_>) =
             users.partition(|vm| self.allowed(Action::VmRead, Scope::Project(vm.spec.project)));
         let problem = with_name(&self.state, Subject::Image(image), rejection);

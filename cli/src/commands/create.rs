@@ -7,7 +7,7 @@ use data_encoding::BASE64;
 use scp_client::v1;
 
 use super::{
-    deletion, label,
+    deletion, hardware, label,
     resource::security_group::rules,
     vm::{rows, show},
 };
@@ -41,8 +41,8 @@ pub struct Create {
     /// Name of the VM; with --count, NAME-1, NAME-2, …
     #[arg(value_name = "NAME")]
     pub name: String,
-    /// Image to start from (name or id)
-    #[arg(long, short, required_unless_present = "boot_volume")]
+    /// Image to start from (name or id); with --cdrom alone, the disk is blank
+    #[arg(long, short, required_unless_present_any = ["boot_volume", "cdrom"])]
     pub image: Option<String>,
     /// Existing volume to boot from, in place of an image and a new disk
     #[arg(long, value_name = "VOLUME", conflicts_with_all = ["image", "disk", "disk_size", "replicas"])]
@@ -119,6 +119,8 @@ pub struct Create {
     /// How many
     #[arg(long, default_value_t = 1, value_parser = clap::value_parser!(u16).range(1..=1000))]
     pub count: u16,
+    #[command(flatten)]
+    pub hardware: hardware::Options,
 }
 
 pub async fn run(order: &Create, app: &App) -> Result<()> {
@@ -145,7 +147,9 @@ pub async fn run(order: &Create, app: &App) -> Result<()> {
             Err(error) => return Err(ended_at(&name, order.count, error.into(), &made, app.out)),
         }
     }
-    if order.keypair.is_empty() && order.user_data.is_none() && order.root_password_file.is_none() {
+    let has_login =
+        !order.keypair.is_empty() || order.user_data.is_some() || order.root_password_file.is_some();
+    if !has_login && order.hardware.cdrom.is_none() {
         app.out.talk(
             "warning: without --keypair and --user-data nobody can log in, unless the image has a password of its own",
         );
@@ -211,6 +215,7 @@ fn request(order: &Create, project: Option<String>, out: Out) -> Result<v1::VmCr
         project,
         flavor: order.flavor.clone().unwrap_or_default(),
         image: order.image.clone().unwrap_or_default(),
+        hardware: order.hardware.change(),
         keypairs: order.keypair.clone(),
         user_data_base64: user_data.map(|bytes| BASE64.encode(&bytes)),
         zone: order.zone.clone(),

@@ -15,6 +15,7 @@ pub mod events;
 pub mod explain;
 pub mod federate;
 pub mod flavor;
+mod hardware;
 pub mod holdings;
 pub mod image;
 mod image_settings;

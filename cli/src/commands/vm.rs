@@ -4,7 +4,9 @@ use scp_client::v1;
 
 use crate::{
     app::App,
-    commands::{console, create, deletion, explain, label, screen, ssh, vm_change, vm_control, vm_snapshot},
+    commands::{
+        console, create, deletion, explain, hardware, label, screen, ssh, vm_change, vm_control, vm_snapshot,
+    },
     error::{CliError, Exit, Result},
     output::{bytes, count, duration_ms, fields, mib, table},
     wait,
@@ -54,6 +56,8 @@ pub enum Command {
     },
     #[command(flatten)]
     Control(vm_control::Command),
+    #[command(flatten)]
+    Hardware(hardware::Command),
     /// Give a VM another size; one that runs has it from its next start on
     ///
     /// If its server lacks the capacity, the VM starts on another one, with its disk. Disks only grow.
@@ -158,6 +162,7 @@ pub async fn run(command: &Command, app: &App) -> Result<()> {
         Command::Reboot { names, hard: false } => change(app, &names.names, Change::Reboot).await,
         Command::Reboot { names, hard: true } => change(app, &names.names, Change::HardReboot).await,
         Command::Control(command) => vm_control::run(command, app).await,
+        Command::Hardware(command) => hardware::run(command, app).await,
         Command::Label(order) => {
             let project = app.within(&order.name);
             label::set(app, "vms", project.as_deref(), order, show).await
@@ -307,6 +312,7 @@ pub fn show(vm: &v1::Vm) -> String {
         v1::Power::Running => "running",
         v1::Power::Stopped => "stopped",
     };
+    let image = (!vm.image.id.is_empty()).then(|| format!("{} ({})", vm.image.name, vm.image.id));
     let about = [
         ("name", vm.name.clone()),
         ("id", vm.id.clone()),
@@ -318,7 +324,7 @@ pub fn show(vm: &v1::Vm) -> String {
         ("node", node.unwrap_or_default()),
         ("epoch", vm.epoch.map(|epoch| epoch.to_string()).unwrap_or_default()),
         ("flavor", flavor),
-        ("image", format!("{} ({})", vm.image.name, vm.image.id)),
+        ("image", image.unwrap_or_default()),
         ("floating IP", vm.floating_ip.clone().unwrap_or_default()),
         ("addresses", vm.addresses.join(", ")),
         ("mac", vm.mac.clone()),
@@ -336,6 +342,7 @@ pub fn show(vm: &v1::Vm) -> String {
             .into_iter()
             .chain(deletion::row(vm.protected))
             .chain(vm_control::rows(vm))
+            .chain(hardware::rows(&vm.hardware))
             .chain(forwards(vm))
             .chain(label::row(&vm.labels))
             .chain(super::annotate::rows(vm.annotations.as_ref())),

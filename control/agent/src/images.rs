@@ -154,7 +154,8 @@ impl Round<'_> {
     /// Drops our copy, unless something here may stand on it. Of an instance that the state does not
     /// know, nobody knows what it stands on.
     fn drop_image(&mut self, image: ImageId) {
-        let uses = |id| self.state.compute.vms.get(id).is_some_and(|vm| vm.spec.image == image);
+        let uses =
+            |id| self.state.compute.vms.get(id).is_some_and(|vm| vm.spec.images().any(|it| it == image));
         let seen = self.world.vms.values().any(|fact| {
             match claim(self.state, self.me, fact.vm.into(), fact.epoch) {
                 Claim::Ours | Claim::Ended => {

@@ -348,7 +348,9 @@ enum ReportKey {
 impl ReportKey {
     fn of(report: &Report) -> Self {
         match report {
-            Report::Vm { vm, .. } | Report::VmShutdown { vm, .. } => Self::Vm(*vm),
+            Report::Vm { vm, .. } | Report::VmShutdown { vm, .. } | Report::Firmware { vm, .. } => {
+                Self::Vm(*vm)
+            }
             Report::VmGone { vm, epoch } | Report::VmForcedOff { vm, epoch } => {
                 Self::Gone(Unit::Vm(*vm), *epoch)
             }

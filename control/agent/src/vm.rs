@@ -25,7 +25,7 @@ use scp_model::{
     Epoch, Op, Resources, VmId,
     fact::{RunState, VmFact},
     image::Firmware,
-    op::{Card, EnsureVm, Root, Seed, VolumeDisk},
+    op::{Card, EnsureVm, Root, Seed, VmDevices, VolumeDisk},
     sandbox::{Power, RestartPolicy},
     vm::Vm,
     vm_control::VmTask,
@@ -49,7 +49,7 @@ pub(crate) enum Intent {
     /// It runs; only its record is older than the spec.
     Refresh,
     Reboot,
-    /// The first half of a hard reboot.
+    /// The first half of a hard reboot, or of a reboot with other hardware.
     PowerOff,
     Stop,
     /// It ended and stays so.
@@ -78,8 +78,11 @@ fn intent_running(vm: &Vm, fact: &VmFact) -> Intent {
     let changed = fact.generation < vm.generation || fact.reboots < vm.spec.reboots;
     let is_hard_reboot = vm.control.task == Some(VmTask::HardReboot) && fact.reboots < vm.spec.reboots;
     let is_paused = vm.control.is_paused;
+    let has_old_hardware = fact.generation < vm.control.hardware_generation;
     match (fact.run, vm.spec.restart) {
         (RunState::Running | RunState::Paused, _) if is_hard_reboot => Intent::PowerOff,
+        // A reboot in place would start the definition from before the change.
+        (RunState::Running, _) if fact.reboots < vm.spec.reboots && has_old_hardware => Intent::PowerOff,
         (RunState::Running, _) if fact.reboots < vm.spec.reboots => Intent::Reboot,
         (RunState::Running, _) if changed || is_paused => Intent::Refresh,
         (RunState::Running, _) => Intent::Rest,
@@ -107,12 +110,22 @@ pub(crate) struct Parts {
     pub(crate) cards: Vec<Card>,
     pub(crate) nested_virtualisation: bool,
     pub(crate) firmware: Firmware,
+    pub(crate) devices: VmDevices,
 }
 
 /// The order to have the VM running.
 pub(crate) fn ensure(vm: &Vm, epoch: Epoch, parts: Parts) -> Op {
-    let Parts { resources, root, began_as, has_boot_volume, volumes, cards, nested_virtualisation, firmware } =
-        parts;
+    let Parts {
+        resources,
+        root,
+        began_as,
+        has_boot_volume,
+        volumes,
+        cards,
+        nested_virtualisation,
+        firmware,
+        devices,
+    } = parts;
     let spec = &vm.spec;
     // The guest runs its first-boot steps for each VM that boots from the volume.
     let instance_id =
@@ -139,6 +152,7 @@ pub(crate) fn ensure(vm: &Vm, epoch: Epoch, parts: Parts) -> Op {
         reboots: spec.reboots,
         is_paused: vm.control.is_paused,
         has_only_cards: vm.control.has_lost_port,
+        devices,
     }))
 }
 
@@ -156,7 +170,11 @@ pub(crate) fn stop(vm: &Vm, epoch: Epoch) -> Op {
 }
 
 pub(crate) fn power_off(vm: &Vm, epoch: Epoch) -> Op {
-    Op::StopVm { vm: vm.id, epoch, generation: vm.generation, grace_ms: 0 }
+    match vm.control.task == Some(VmTask::HardReboot) {
+        true => Op::StopVm { vm: vm.id, epoch, generation: vm.generation, grace_ms: 0 },
+        // The instance keeps its generation until it starts with the new hardware.
+        false => Op::StopVm { vm: vm.id, epoch, generation: 0, grace_ms: STOP_GRACE_MS },
+    }
 }
 
 pub(crate) fn reboot(vm: &Vm, epoch: Epoch) -> Op {

@@ -1,10 +1,11 @@
 //! Reconciles the VMs placed on this node: executes each intent and reports each phase.
 
 use scp_model::{
-    Epoch, Op, Report, Subject, Unit,
+    Epoch, ImageId, Op, Report, ResourceId, Subject, Unit,
     fact::{RunState, VmFact},
-    image::Firmware,
-    op::{OpSubject, Root, RootDisk, VolumeDisk},
+    image::Image,
+    keys::KeyName,
+    op::{OpSubject, Root, RootDisk, VmDevices, VolumeDisk},
     sandbox::Power,
     vm::{Vm, VmPhase},
 };
@@ -144,16 +145,17 @@ impl<'a> Round<'a> {
                 Err(waits_for) => return Some(waits_for),
             },
         };
+        let devices = match self.devices(here.vm) {
+            Ok(devices) => devices,
+            Err(waits_for) => return Some(waits_for),
+        };
         if let Some(waits_for) = self.unready_volume(here.vm.id) {
             return Some(waits_for);
         }
         let volumes = volumes.into_iter().map(|(_, disk)| disk).collect();
         let cards = crate::network::cards(self.state, here.vm);
         let nested_virtualisation = self.state.compute.nesting.contains(&Subject::Vm(here.vm.id));
-        let firmware = match self.state.compute.uefi_images.contains(&here.vm.spec.image) {
-            true => Firmware::Uefi,
-            false => Firmware::Bios,
-        };
+        let firmware = self.state.firmware_of(&here.vm.spec);
         let resources = self.state.size(here.vm);
         let has_boot_volume = self.state.boot_volume_of(here.vm.id).is_some();
         let parts = vm::Parts {
@@ -165,15 +167,25 @@ impl<'a> Round<'a> {
             cards,
             nested_virtualisation,
             firmware,
+            devices,
         };
         self.ask(vm::ensure(here.vm, here.epoch, parts));
         None
     }
 
-    /// The disk of a VM that has no volume: an overlay on its image, which has to be here.
-    fn local_disk(&mut self, vm: &Vm) -> Result<RootDisk, String> {
-        let id = vm.spec.image;
-        let Some(image) = self.state.compute.images.get(&id) else {
+    fn devices(&mut self, vm: &Vm) -> Result<VmDevices, String> {
+        let (hardware, stores) = (vm.spec.hardware, vm.control.stores.clone());
+        let eject = |why| format!("{why}. To go on without its CD: scpctl vm eject {}", vm.spec.name);
+        let cd = hardware.cd_drive.image().map(|id| self.local_image(id).map_err(eject)).transpose()?;
+        let key = KeyName { project: vm.spec.project, resource: ResourceId(vm.id.0) };
+        let tpm_key = stores.tpm.is_encrypted.then_some(key);
+        Ok(VmDevices { hardware, cd: cd.map(|image| image.content.digest), stores, tpm_key })
+    }
+
+    /// An image that a VM reads from this node's store. One that is missing is fetched.
+    fn local_image(&mut self, id: ImageId) -> Result<&'a Image, String> {
+        let state = self.state;
+        let Some(image) = state.compute.images.get(&id) else {
             return Err(format!("its image {id} does not exist"));
         };
         if !self.world.images.contains(&id) {
@@ -188,6 +200,12 @@ impl<'a> Round<'a> {
             let why = why.map_or_else(String::new, |why| format!(": {why}"));
             return Err(format!("waits for image {}{why}", image.name));
         }
+        Ok(image)
+    }
+
+    /// The disk of a VM that has no volume: an overlay on its image, which has to be here.
+    fn local_disk(&mut self, vm: &Vm) -> Result<RootDisk, String> {
+        let image = self.local_image(vm.spec.image)?;
         let content = &image.content;
         Ok(RootDisk {
             image: image.id,

@@ -192,7 +192,12 @@ impl Story {
                 let resources =
                     Resources { memory_mib: 2 * vm.spec.resources.memory_mib, ..vm.spec.resources };
                 let size = Some(VmSize { flavor: vm.spec.flavor.clone(), resources });
-                self.lead(Command::ChangeVm(Box::new(ChangeVm { vm: vm.id, name: None, size })))
+                self.lead(Command::ChangeVm(Box::new(ChangeVm {
+                    vm: vm.id,
+                    name: None,
+                    size,
+                    hardware: Default::default(),
+                })))
             }
             "start" | "stop" => {
                 let power = if verb == "start" { Power::Running } else { Power::Stopped };
@@ -356,6 +361,7 @@ impl Story {
             | Report::VolumeProof { .. }
             | Report::ReplicaChecked { .. }
             | Report::ReplicaStorage { .. }
+            | Report::Firmware { .. }
             | Report::HeadClosed { .. } => format!("{report:?}"),
             Report::Orphans { orphans } => {
                 let names: Vec<&str> = orphans.iter().map(|orphan| orphan.name.as_str()).collect();

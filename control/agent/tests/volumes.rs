@@ -262,7 +262,13 @@ fn a_resized_guest_is_not_taken_from_a_node_that_is_down_by_a_reboot() {
         town.lead(Command::AssignReplica(copy)).expect("a copy elsewhere");
         town.lead(Command::BindVm(BindVm { vm, node, basis: 1 })).expect("a place");
         let size = Some(VmSize { flavor: town::name("large"), resources });
-        town.lead(Command::ChangeVm(Box::new(ChangeVm { vm, name: None, size }))).expect("there is room");
+        town.lead(Command::ChangeVm(Box::new(ChangeVm {
+            vm,
+            name: None,
+            size,
+            hardware: Default::default(),
+        })))
+        .expect("there is room");
         if is_down {
             town.kill("n2");
         }

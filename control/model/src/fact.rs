@@ -9,6 +9,7 @@ use crate::{
     app::{InstanceKey, order::InstanceFact, settings::AppSupport},
     database::{Backup, Engine, MemberHealth, Position},
     disk::DiskSeen,
+    hardware::{FirmwareStore, StoreKind},
     image::ImageContent,
     network::egress::InterfaceAddress,
     node::Orphan,
@@ -294,6 +295,12 @@ pub enum Report {
         volume: ResourceId,
         epoch: Epoch,
         storage: ReplicaStorage,
+    },
+    /// A VM's UEFI variables or TPM state have changed. Of no effect when the store's epoch or serial is not the present one.
+    Firmware {
+        vm: VmId,
+        kind: StoreKind,
+        store: FirmwareStore,
     },
 }
 

@@ -28,6 +28,7 @@ pub mod explain;
 pub mod fact;
 pub mod flavor;
 pub mod followers;
+pub mod hardware;
 pub mod health;
 pub mod holding;
 pub mod id;

@@ -12,6 +12,7 @@ use crate::{
     Digest, DiskId, Epoch, ImageId, Name, NodeId, ProjectId, ResourceId, Resources, Timestamp, Unit, VmId,
     app::{InstanceKey, order::EnsureInstance},
     database::{Encryption, Engine, Restore},
+    hardware::{FirmwareStores, Hardware},
     image::{Firmware, ImageContent, ImageFormat},
     keys::KeyName,
     vm::GuestSetup,
@@ -54,6 +55,7 @@ impl Op {
     pub fn key_needed(&self) -> Option<ProjectId> {
         match self {
             Self::EnsureReplica(order) => order.key.map(|key| key.project),
+            Self::EnsureVm(order) => order.devices.tpm_key.map(|key| key.project),
             Self::EnsureMember(order) if order.role != Role::Dormant => {
                 order.encryption.is_on().then_some(order.project)
             }
@@ -130,6 +132,20 @@ pub struct EnsureVm {
     /// Without `cards`, the guest has no network at all.
     #[serde(default, with = "crate::Since::<3>")]
     pub has_only_cards: bool,
+    #[serde(default, with = "crate::Since::<3>")]
+    pub devices: VmDevices,
+}
+
+/// A VM's hardware profile, and what its devices start with.
+#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub struct VmDevices {
+    pub hardware: Hardware,
+    /// The digest of the image in the CD drive.
+    pub cd: Option<Digest>,
+    /// Used only if the node has no files of these stores for this placement.
+    pub stores: FirmwareStores,
+    /// None: the TPM's state is not encrypted.
+    pub tpm_key: Option<KeyName>,
 }
 
 /// A network card.

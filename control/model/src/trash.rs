@@ -13,6 +13,7 @@ use serde::{Deserialize, Serialize};
 
 use crate::{
     ImageId, Kind, Name, ResourceId, ResourceKey, Subject, Timestamp, VmId,
+    hardware::FirmwareStores,
     resource::{Of, Resource, Spec},
     vm::VmSpec,
     volume::Volume,
@@ -44,6 +45,7 @@ pub struct DeletedVm {
     pub attached: Vec<ResourceKey>,
     /// Floating IPs that outlived it, each with the port that it led to.
     pub floating_ips: Vec<(ResourceId, ResourceId)>,
+    pub stores: FirmwareStores,
 }
 
 /// A resource that was created for a VM, and deleted with it.
@@ -105,6 +107,6 @@ impl Resource {
     /// The images that have to exist as long as it does.
     pub fn images(&self) -> impl Iterator<Item = ImageId> + use<> {
         let base = Volume::of(&self.spec).and_then(|volume| volume.image);
-        base.into_iter().chain(self.deleted_vm().map(|vm| vm.spec.image))
+        base.into_iter().chain(self.deleted_vm().and_then(|vm| vm.spec.base_image()))
     }
 }

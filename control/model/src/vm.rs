@@ -20,6 +20,7 @@ use serde::{Deserialize, Serialize};
 
 use crate::{
     ImageId, Name, NodeId, ProjectId, Resources, Since, Timestamp, VmId,
+    hardware::Hardware,
     sandbox::{Placement, Power, RestartPolicy},
     vm_control::{GroupPolicy, VmControl},
 };
@@ -41,6 +42,7 @@ pub struct VmSpec {
     pub flavor: Name,
     /// A guest that was resized while it ran has less or more until it starts again.
     pub resources: Resources,
+    /// Nil with a blank disk: see [`Self::base_image`].
     pub image: ImageId,
     /// Lines for `authorized_keys`, copied from the keypairs.
     pub ssh_keys: Vec<String>,
@@ -61,6 +63,11 @@ pub struct VmSpec {
     pub affinity: Option<Name>,
     #[serde(default, with = "Since::<3>")]
     pub setup: GuestSetup,
+    #[serde(default, with = "Since::<3>")]
+    pub hardware: Hardware,
+    /// Its disk began empty, and not as an image.
+    #[serde(default, with = "Since::<3>")]
+    pub has_blank_disk: bool,
 }
 
 /// Settings for cloud-init, which the guest gets as vendor data. The user data overrides them.
@@ -73,6 +80,16 @@ pub struct GuestSetup {
 }
 
 impl VmSpec {
+    /// The image that its disk began as.
+    pub fn base_image(&self) -> Option<ImageId> {
+        (!self.has_blank_disk).then_some(self.image)
+    }
+
+    /// The images that have to exist as long as it has this spec.
+    pub fn images(&self) -> impl Iterator<Item = ImageId> + use<> {
+        self.base_image().into_iter().chain(self.hardware.cd_drive.image())
+    }
+
     /// The name of its group with this policy.
     pub fn group(&self, policy: GroupPolicy) -> Option<&Name> {
         match policy {
@@ -132,7 +149,7 @@ pub struct Vm {
 
 /// An `Arc` is written as what it holds. serde's own `rc` feature would do the same, but turning it on
 /// here and not elsewhere builds serde twice.
-mod shared {
+pub(crate) mod shared {
     use std::sync::Arc;
 
     use serde::{Deserialize, Deserializer, Serialize, Serializer};

@@ -9,7 +9,10 @@
 
 use serde::{Deserialize, Serialize};
 
-use crate::{ImageId, Name, ResourceId, Timestamp, command::VmSize, network::spec::NewPort, vm::GuestSetup};
+use crate::{
+    ImageId, Name, ResourceId, Timestamp, command::VmSize, hardware::FirmwareStores, network::spec::NewPort,
+    vm::GuestSetup,
+};
 
 /// The part of a VM's record that [`VmAction`]s change.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
@@ -27,6 +30,9 @@ pub struct VmControl {
     pub disk_slots: Vec<Option<ResourceId>>,
     /// A port was taken from it. If that was its last one, it gets no other network card in its place.
     pub has_lost_port: bool,
+    /// The generation of the last change of its hardware.
+    pub hardware_generation: u64,
+    pub stores: FirmwareStores,
 }
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
@@ -77,6 +83,7 @@ pub enum VmEvent {
     Rebuilt { image: Name },
     ResizeConfirmed,
     ResizeReverted,
+    HardwareChanged,
 }
 
 /// A named placement rule. Its members are the project's VMs whose `affinity` or `anti_affinity` is the group's name.

@@ -90,6 +90,8 @@ fn a_shared_spec_is_written_as_a_plain_one() {
         anti_affinity: None,
         affinity: None,
         setup: Default::default(),
+        hardware: Default::default(),
+        has_blank_disk: false,
         restart: Default::default(),
         power: scp_model::sandbox::Power::Running,
         reboots: 0,

@@ -11,11 +11,11 @@
 //!
 //! At a city's first level (format version) the chain does not cover notes, as the first release did not create them.
 //!
-//! A link holds a proposal as the log does, except that TOTP secrets, wrapped keys, a directory entry's blob and the hash of a
-//! guest's password are removed first.
+//! A link holds a proposal as the log does, except that TOTP secrets, wrapped keys, a directory entry's blob, the hash of a
+//! guest's password, and UEFI variables and TPM state are removed first.
 
 use scp_model::{
-    Actor, Command, Digest, Kind, Name, ProjectId, Proposal, Rejection, ResourceKey, Subject,
+    Actor, Command, Digest, Kind, Name, ProjectId, Proposal, Rejection, Report, ResourceKey, Subject,
     command::{
         Amend, ChangeDirectory, CreateDepartment, CreateFlavor, CreateJoinToken, CreateKeypair,
         CreateProject, DeleteArchive, DeleteDepartment, DeleteFlavor, DeleteImage, DeleteKeypair,
@@ -150,6 +150,15 @@ fn redact(command: &Command) -> Option<Command> {
             };
             setup.root_password_hash.as_mut()?.clear();
             Some(Command::ControlVm(control))
+        }
+        Command::Report(batch) if batch.reports.iter().any(|it| matches!(it, Report::Firmware { .. })) => {
+            let mut batch = batch.clone();
+            for report in &mut batch.reports {
+                if let Report::Firmware { store, .. } = report {
+                    store.contents = Default::default();
+                }
+            }
+            Some(Command::Report(batch))
         }
         Command::DealSecret(deal) => {
             let mut deal = deal.clone();

@@ -7,7 +7,7 @@ use scp_model::{
     app::InstanceKey,
     database::Database,
     image::ReplicaStatus,
-    vm::{Vm, VmPhase},
+    vm::{Vm, VmPhase, VmSpec},
     vm_control::GroupPolicy,
     volume::{Volume, VolumeStatus},
 };
@@ -165,7 +165,7 @@ fn vms(state: &mut State, gathered: &mut Gathered) -> Result<(), String> {
         let usage = usage.ok_or_else(|| format!("vm {} is of no project", vm.id))?;
         usage.vms += 1;
         usage.resources = usage.resources.plus(counts);
-        *state.derived.image_users.entry(vm.spec.image).or_default() += 1;
+        use_images(state, &vm.spec);
         gathered.macs.push((vm.spec.mac, vm.id));
         if let Some(node) = vm.node() {
             allocate(state, node, vm.id.into(), takes)?;
@@ -281,18 +281,34 @@ fn group_of(
     Some((spec.project, spec.group(policy)?.clone(), node, id))
 }
 
+pub(crate) fn use_images(state: &mut State, spec: &VmSpec) {
+    spec.images().for_each(|image| *state.derived.image_users.entry(image).or_default() += 1);
+}
+
+pub(crate) fn release_images(state: &mut State, spec: &VmSpec) {
+    for image in spec.images() {
+        let users = state.derived.image_users.get_mut(&image).expect("an image in use has its count");
+        *users -= 1;
+        if *users == 0 {
+            state.derived.image_users.remove(&image);
+        }
+    }
+}
+
 /// The images that a unit needs on its node.
 fn images_of(state: &State, unit: Unit) -> impl Iterator<Item = ImageId> + use<> {
+    let mut cd = None;
     let (image, archives) = match unit {
         Unit::Vm(id) => {
-            let vm = state.compute.vms.get(&id).filter(|_| state.root_of(id).is_none());
-            (vm.map(|vm| vm.spec.image), None)
+            let spec = state.compute.vms.get(&id).map(|vm| &vm.spec);
+            cd = spec.and_then(|spec| spec.hardware.cd_drive.image());
+            (spec.filter(|_| state.root_of(id).is_none()).and_then(|spec| spec.base_image()), None)
         }
         Unit::Replica(volume) => (state.spec_of::<Volume>(volume).and_then(|volume| volume.image), None),
         Unit::Instance(key) => (None, state.instance(key).map(|instance| instance.archives.clone())),
         Unit::Head(_) | Unit::Member(_) => (None, None),
     };
-    image.into_iter().chain(archives.into_iter().flatten())
+    image.into_iter().chain(cd).chain(archives.into_iter().flatten())
 }
 
 fn seat_beside(state: &mut State, unit: Unit, node: NodeId) {

@@ -182,7 +182,8 @@ fn references_lead_somewhere(state: &State) -> Verdict {
         ensure(is_file, || format!("the disk of vm {vm} is no file, or the vm is gone"))?;
     }
     for vm in state.compute.vms.values() {
-        ensure(state.compute.images.contains_key(&vm.spec.image), || format!("vm {} has no image", vm.id))?;
+        let has_images = vm.spec.images().all(|image| state.compute.images.contains_key(&image));
+        ensure(has_images, || format!("vm {} has no image", vm.id))?;
     }
     Ok(())
 }

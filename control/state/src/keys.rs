@@ -34,6 +34,8 @@ impl State {
         // The password of an iSCSI export is derived from the key too.
         let projects =
             projects.chain(self.resources_of(Kind::IscsiExport).filter_map(|export| export.project));
+        let with_tpm = self.compute.vms.values().filter(|vm| vm.control.stores.tpm.is_encrypted);
+        let projects = projects.chain(with_tpm.map(|vm| vm.spec.project));
         projects.filter(|project| !self.keys.projects.contains_key(project)).collect()
     }
 

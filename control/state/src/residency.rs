@@ -108,7 +108,8 @@ impl State {
         let own = Part { project: vm.spec.project, class: self.class_of(Subject::Vm(id)) };
         let image = self.root_of(id).is_none().then(|| self.image_part(vm.spec.image)).flatten();
         let volumes = self.volumes_of(id).flat_map(|(volume, _)| self.parts_of_volume(volume.id));
-        std::iter::once(own).chain(image).chain(volumes).collect()
+        let cd = vm.spec.hardware.cd_drive.image().and_then(|image| self.image_part(image));
+        std::iter::once(own).chain(image).chain(cd).chain(volumes).collect()
     }
 
     /// One that begins with another's backups has what that one had.

@@ -1,15 +1,31 @@
 //! Queries on the VMs of a project and of a server group.
 
 use scp_model::{
-    Name, ProjectId, Subject,
+    Epoch, Name, NodeId, ProjectId, Subject, Unit, VmId,
+    image::Firmware,
     resource::{Of, Resource},
-    vm::Vm,
+    vm::{Vm, VmSpec},
     vm_control::ServerGroup,
 };
 
 use crate::{NameScope, State};
 
 impl State {
+    /// The firmware of its hardware profile, or else of its image.
+    pub fn firmware_of(&self, spec: &VmSpec) -> Firmware {
+        let is_uefi = spec.base_image().is_some_and(|image| self.compute.uefi_images.contains(&image));
+        spec.hardware.firmware.unwrap_or(if is_uefi { Firmware::Uefi } else { Firmware::Bios })
+    }
+
+    /// The placement whose UEFI variables and TPM state this node may report. A guest that leaves its node still writes them
+    /// while it shuts down.
+    pub fn firmware_epoch(&self, vm: VmId, node: NodeId) -> Option<Epoch> {
+        match self.compute.vms.get(&vm)?.placement {
+            Some(placement) => (placement.node == node).then_some(placement.epoch),
+            None => self.evictions.get(&(node, Unit::Vm(vm))).map(|eviction| eviction.epoch),
+        }
+    }
+
     /// In the order of their names.
     pub fn vms_of(&self, project: ProjectId) -> impl Iterator<Item = &Vm> {
         let scope = NameScope::Vms(project);

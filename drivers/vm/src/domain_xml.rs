@@ -386,6 +386,7 @@ pub(crate) mod tests {
             nested_virtualisation: false,
             is_paused: false,
             has_only_cards: false,
+            devices: Default::default(),
             firmware: Firmware::Bios,
             reboots: 1,
         }

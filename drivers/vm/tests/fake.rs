@@ -55,6 +55,7 @@ fn order(vm: VmId, epoch: Epoch, guest: Guest) -> EnsureVm {
         nested_virtualisation: false,
         is_paused: false,
         has_only_cards: false,
+        devices: Default::default(),
         firmware: scp_model::image::Firmware::Bios,
         reboots: 0,
     }

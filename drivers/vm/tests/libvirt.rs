@@ -138,6 +138,7 @@ impl World for RealWorld {
             nested_virtualisation: false,
             is_paused: false,
             has_only_cards: false,
+            devices: Default::default(),
             firmware: Firmware::Bios,
             reboots: 0,
         }

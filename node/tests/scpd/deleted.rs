@@ -102,6 +102,8 @@ async fn create_vm(cluster: &dyn Cluster, project: ProjectId, number: u8) -> VmI
         anti_affinity: None,
         affinity: None,
         setup: Default::default(),
+        hardware: Default::default(),
+        has_blank_disk: false,
         restart: RestartPolicy::Always,
         power: Power::Running,
         reboots: 0,

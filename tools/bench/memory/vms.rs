@@ -72,6 +72,8 @@ pub async fn fill(writer: &Writer, peers: &Peers, count: usize) -> Result<()> {
                 anti_affinity: None,
                 affinity: None,
                 setup: Default::default(),
+                hardware: Default::default(),
+                has_blank_disk: false,
                 restart: RestartPolicy::OnFailure,
                 power: Power::Running,
                 reboots: 0,

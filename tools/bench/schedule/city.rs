@@ -209,6 +209,8 @@ impl City {
             anti_affinity: in_group.then(|| name(format!("g{run}"))),
             affinity: None,
             setup: Default::default(),
+            hardware: Default::default(),
+            has_blank_disk: false,
             restart: RestartPolicy::OnFailure,
             power: Power::Running,
             reboots: 0,

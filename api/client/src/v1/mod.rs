@@ -20,6 +20,7 @@ pub mod egress;
 pub mod encryption;
 pub mod event;
 pub mod flavor;
+pub mod hardware;
 pub mod history;
 pub mod image;
 pub mod iscsi;
@@ -53,10 +54,10 @@ use utoipa::{IntoParams, ToSchema};
 
 pub use self::{
     alert::*, annotation::*, app::*, audit::*, backup::*, batch::*, catalog::*, database::*, directory::*,
-    disk::*, egress::*, encryption::*, event::*, flavor::*, history::*, image::*, iscsi::*, join_approval::*,
-    keypair::*, network::*, node::*, overcommit::*, package::*, problem::*, residency::*, resource::*,
-    router::*, session::*, status::*, tenancy::*, time::Time, token::*, trace::*, trash::*, treaty::*,
-    user::*, vm::*, vm_control::*, vm_snapshot::*,
+    disk::*, egress::*, encryption::*, event::*, flavor::*, hardware::*, history::*, image::*, iscsi::*,
+    join_approval::*, keypair::*, network::*, node::*, overcommit::*, package::*, problem::*, residency::*,
+    resource::*, router::*, session::*, status::*, tenancy::*, time::Time, token::*, trace::*, trash::*,
+    treaty::*, user::*, vm::*, vm_control::*, vm_snapshot::*,
 };
 
 /// Page length when none is asked for.

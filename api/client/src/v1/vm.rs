@@ -5,7 +5,9 @@ use std::collections::BTreeMap;
 use serde::{Deserialize, Serialize};
 use utoipa::{IntoParams, ToSchema};
 
-use super::{Consistency, Reference, Resources, SecurityRule, Time, VmPort, VmVolume};
+use super::{
+    Consistency, Hardware, HardwareChange, Reference, Resources, SecurityRule, Time, VmPort, VmVolume,
+};
 
 /// The end of the console log that is given when nothing else is asked.
 pub const CONSOLE_LOG_BYTES_DEFAULT: u64 = 64 << 10;
@@ -86,7 +88,10 @@ pub struct Vm {
     /// What it has until it starts again, where it was resized meanwhile.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub resources_until_start: Option<Resources>,
+    /// Its id and name are empty if the disk began blank.
     pub image: Reference,
+    #[serde(default)]
+    pub hardware: Hardware,
     pub ssh_keys: Vec<String>,
     pub user_data_bytes: u64,
     /// Hardware address of its network card.
@@ -148,8 +153,10 @@ pub struct VmCreate {
     /// Id or name; `small`, or the smallest that the image fits, when absent.
     #[serde(default)]
     pub flavor: String,
-    /// Id or name; empty with `boot_volume`.
+    /// Id or name. Empty with `boot_volume`, or for a blank disk and an installer in `hardware.cdrom`.
     pub image: String,
+    #[serde(default, skip_serializing_if = "HardwareChange::is_empty")]
+    pub hardware: HardwareChange,
     /// Ids or names; at most 20.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub keypairs: Vec<String>,
@@ -190,7 +197,7 @@ pub struct VmCreate {
     /// All VMs of one project and group share a node.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub affinity: Option<String>,
-    /// An existing volume to boot from, in place of a new disk. It must have been created from an image.
+    /// An existing volume to boot from, in place of a new disk.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub boot_volume: Option<VmVolume>,
     /// Further existing volumes to attach.
@@ -217,6 +224,8 @@ pub struct VmChange {
     /// Id or name of another size. A guest that runs has it from its next start on; its disk never shrinks.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub flavor: Option<String>,
+    #[serde(default, skip_serializing_if = "HardwareChange::is_empty")]
+    pub hardware: HardwareChange,
     /// Those that are not named stay. `null` takes one away.
     #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
     pub labels: BTreeMap<String, Option<String>>,

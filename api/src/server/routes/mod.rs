@@ -11,6 +11,7 @@ mod disk;
 mod encryption;
 mod event;
 mod flavor;
+mod hardware;
 mod history;
 pub(crate) mod image;
 mod join_approval;

@@ -3,9 +3,10 @@
 use axum::extract::Path;
 use data_encoding::BASE64;
 use scp_model::{
-    Command, Kind, Level, Resources, Subject, VmId,
+    Command, ImageId, Kind, Level, ProjectId, Resources, Subject, VmId,
     command::{ChangeVm, CreateVm, DeleteVm, RebootVm, SetVmPower, VmAttachments},
     flavor::Flavor,
+    hardware::{CdDrive, Hardware},
     image::Image,
     network::spec::{NewPortId, Port, VmNetwork},
     sandbox::{Power, RestartPolicy},
@@ -28,6 +29,7 @@ use crate::{
         page::{ByProject, Filter},
         routes::{
             flavor::VCPUS_MAX,
+            hardware,
             resource::{self, Look},
         },
         view,
@@ -110,16 +112,12 @@ fn understood(call: &Call, body: v1::VmCreate, mut invalid: Invalid) -> Result<C
     let user_data =
         invalid.take("user_data_base64", user_data(body.user_data_base64.as_deref())).unwrap_or_default();
     let inside = project.map(|project| {
-        let image = match body.boot_volume {
-            Some(_) => boot.and_then(|(_, volume)| volume.image),
-            None => {
-                let image = call.state.find_image(project, &body.image).map(|image| image.id);
-                invalid.take("image", image.ok_or_else(|| Unusable::missing("image", &body.image)))
-            }
-        };
-        (project, image, ssh_keys(&call.state, project, &body.keypairs, &mut invalid))
+        let image = base_image(&call.state, project, &body, boot.map(|(_, volume)| volume), &mut invalid);
+        let change = hardware::change(&call.state, project, CdDrive::Absent, &body.hardware, &mut invalid);
+        let ssh_keys = ssh_keys(&call.state, project, &body.keypairs, &mut invalid);
+        (project, image, ssh_keys, Hardware::default().with(change))
     });
-    let image = inside.as_ref().and_then(|(_, image, _)| call.state.compute.images.get(image.as_ref()?));
+    let image = inside.as_ref().and_then(|(_, image, ..)| call.state.compute.images.get(image.as_ref()?));
     let flavor = invalid.take("flavor", flavor(&call.state, &body.flavor, image));
     starts_with(flavor, &mut invalid);
     let disk = boot.map_or_else(|| resource::vm_disk(&body, &mut invalid), |(it, _)| VmDisk::Existing(it));
@@ -127,14 +125,16 @@ fn understood(call: &Call, body: v1::VmCreate, mut invalid: Invalid) -> Result<C
     let hash =
         id.and_then(|id| super::vm_control::password_hash(id, body.root_password.as_deref(), &mut invalid));
     invalid.finish()?;
-    let ((project, image, ssh_keys), flavor, id) = (valid(inside), valid(flavor), valid(id));
+    let ((project, image, ssh_keys, hardware), flavor, id) = (valid(inside), valid(flavor), valid(id));
     let (network, disk_mib) = (valid(network), boot.map(|(_, volume)| volume.size_mib).or(body.disk_mib));
     let spec = VmSpec {
         name: valid(name),
         project,
         flavor: flavor.name.clone(),
         resources: Resources { disk_mib: disk_mib.unwrap_or(flavor.resources.disk_mib), ..flavor.resources },
-        image: valid(image),
+        image: image.unwrap_or_default(),
+        has_blank_disk: image.is_none(),
+        hardware,
         ssh_keys,
         user_data,
         mac: mac_of_first_port(&call.state, id, &network).unwrap_or_else(|| mac(&call.state, id)),
@@ -147,6 +147,22 @@ fn understood(call: &Call, body: v1::VmCreate, mut invalid: Invalid) -> Result<C
         reboots: 0,
     };
     Ok(CreateVm { id, spec, attachments: Some(VmAttachments { network, disk }), volumes })
+}
+
+/// None: the disk is blank, or the request is invalid.
+fn base_image(
+    state: &State,
+    project: ProjectId,
+    body: &v1::VmCreate,
+    boot: Option<Volume>,
+    invalid: &mut Invalid,
+) -> Option<ImageId> {
+    let has_cd = body.hardware.cdrom.as_ref().is_some_and(|image| !image.is_empty());
+    if body.boot_volume.is_some() || (body.image.is_empty() && has_cd) {
+        return boot?.image;
+    }
+    let image = state.find_image(project, &body.image).map(|image| image.id);
+    invalid.take("image", image.ok_or_else(|| Unusable::missing("image", &body.image)))
 }
 
 fn restart_policy(policy: v1::RestartPolicy) -> RestartPolicy {
@@ -178,7 +194,6 @@ fn boot_volume(
     invalid.check(body.image.is_empty() && !has_disk, "boot_volume", why);
     let attached = attached(look, "boot_volume", boot, invalid)?;
     let volume = *look.state.spec_of::<Volume>(attached.id)?;
-    invalid.check(volume.image.is_some(), "boot_volume", "is not bootable: it was not created from an image");
     Some((attached, volume))
 }
 
@@ -213,7 +228,7 @@ pub(super) fn starts_with(flavor: Option<&Flavor>, invalid: &mut Invalid) {
     invalid.check(flavor.is_none_or(|flavor| flavor.resources.vcpus <= VCPUS_MAX), "flavor", why);
 }
 
-/// Change its name, its size or its labels. A guest that runs has its new size from its next start on.
+/// Change its name, its size, its hardware or its labels. A guest that runs has its new size from its next start on.
 #[utoipa::path(patch, path = "/v1/vms/{vm}", tag = "vms", request_body = v1::VmChange,
     params(("vm", description = "id or name"), v1::OneQuery),
     responses(
@@ -235,11 +250,13 @@ pub(crate) async fn change(
         invalid.take("flavor", flavor)
     });
     starts_with(flavor, &mut invalid);
+    let drive = vm.spec.hardware.cd_drive;
+    let hardware = hardware::change(&call.state, vm.spec.project, drive, &body.hardware, &mut invalid);
     let labels = labels::changes(&body.labels, &mut invalid);
     invalid.finish()?;
     let size = flavor.map(|flavor| super::vm_control::size_with(&call.state, vm, flavor));
     call.labels = labels;
-    call.commit(Command::ChangeVm(Box::new(ChangeVm { vm: id, name, size }))).await?;
+    call.commit(Command::ChangeVm(Box::new(ChangeVm { vm: id, name, size, hardware }))).await?;
     shown(&call, id)
 }
 
@@ -254,12 +271,7 @@ fn user_data(base64: Option<&str>) -> Result<Vec<u8>, String> {
     if bytes.len() <= USER_DATA_BYTES_MAX { Ok(bytes) } else { Err(too_large()) }
 }
 
-fn ssh_keys(
-    state: &State,
-    project: scp_model::ProjectId,
-    keypairs: &[String],
-    invalid: &mut Invalid,
-) -> Vec<String> {
+fn ssh_keys(state: &State, project: ProjectId, keypairs: &[String], invalid: &mut Invalid) -> Vec<String> {
     invalid.check(keypairs.len() <= SSH_KEYS_MAX, "keypairs", format!("at most {SSH_KEYS_MAX}"));
     let mut lines: Vec<String> = Vec::new();
     for (at, text) in keypairs.iter().take(SSH_KEYS_MAX).enumerate() {

@@ -68,7 +68,9 @@ fn action(state: &State, vm: &Vm, body: &v1::VmAction) -> Result<VmAction, Probl
         VmActionKind::ConfirmResize => Some(VmAction::ConfirmResize),
         VmActionKind::RevertResize => Some(VmAction::RevertResize),
         VmActionKind::Rebuild => {
-            let image = body.image.as_deref().map_or(Ok(vm.spec.image), |text| {
+            let own =
+                vm.spec.base_image().ok_or_else(|| Unusable::from("is needed: the VM's disk began blank"));
+            let image = body.image.as_deref().map_or(own, |text| {
                 let image = state.find_image(vm.spec.project, text).map(|image| image.id);
                 image.ok_or_else(|| Unusable::missing("image", text))
             });

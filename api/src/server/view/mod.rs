@@ -12,6 +12,7 @@ mod disks;
 mod drain;
 pub(crate) mod encryption;
 mod event;
+mod hardware;
 mod node;
 mod redundancy;
 mod release;

@@ -10,7 +10,7 @@ use scp_model::{
 };
 use scp_state::State;
 
-use super::{annotations_of, labels_of, node_reference, project_reference, resources};
+use super::{annotations_of, hardware, labels_of, node_reference, project_reference, resources};
 use crate::{cluster::VmStats, v1};
 
 pub(crate) fn vm_phase(phase: VmPhase) -> v1::VmPhase {
@@ -28,11 +28,7 @@ pub(crate) fn vm_phase(phase: VmPhase) -> v1::VmPhase {
 
 pub(crate) fn vm(state: &State, vm: &Vm) -> v1::Vm {
     let spec = &vm.spec;
-    let image = state
-        .compute
-        .images
-        .get(&spec.image)
-        .map_or_else(|| spec.image.to_string(), |it| it.name.to_string());
+    let blank = || v1::Reference { id: String::new(), name: String::new() };
     let down =
         vm.placement.and_then(|placement| state.nodes.get(&placement.node)).filter(|node| !node.is_up());
     v1::Vm {
@@ -54,7 +50,8 @@ pub(crate) fn vm(state: &State, vm: &Vm) -> v1::Vm {
         flavor: spec.flavor.to_string(),
         resources: resources(spec.resources),
         resources_until_start: state.compute.sizes.get(&vm.id).copied().map(resources),
-        image: v1::Reference { id: spec.image.to_string(), name: image },
+        image: spec.base_image().map_or_else(blank, |image| hardware::image_reference(state, image)),
+        hardware: hardware::hardware(state, vm),
         ssh_keys: spec.ssh_keys.clone(),
         user_data_bytes: spec.user_data.len() as u64,
         mac: spec.mac.map(|byte| format!("{byte:02x}")).join(":"),

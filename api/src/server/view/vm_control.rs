@@ -12,6 +12,7 @@ pub(super) fn event_word(event: &VmEvent) -> &'static str {
         VmEvent::Rebuilt { .. } => "vm_rebuilt",
         VmEvent::ResizeConfirmed => "vm_resize_confirmed",
         VmEvent::ResizeReverted => "vm_resize_reverted",
+        VmEvent::HardwareChanged => "vm_hardware_changed",
     }
 }
 
@@ -24,6 +25,7 @@ pub(super) fn event_clause(event: &VmEvent) -> String {
         VmEvent::Rebuilt { image } => format!("is rebuilt from image {image}"),
         VmEvent::ResizeConfirmed => "keeps its new size".into(),
         VmEvent::ResizeReverted => "returns to its previous size".into(),
+        VmEvent::HardwareChanged => "has other hardware, or another CD".into(),
     }
 }
 

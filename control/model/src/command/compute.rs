@@ -4,6 +4,7 @@ use serde::{Deserialize, Serialize};
 
 use crate::{
     Epoch, FlavorId, Name, NodeId, Resources, Since, VmId,
+    hardware::HardwareChange,
     network::spec::VmNetwork,
     sandbox::Power,
     vm::VmSpec,
@@ -84,6 +85,8 @@ pub struct ChangeVm {
     pub name: Option<Name>,
     /// A guest that runs has it from its next start on. Refused where no node has room for it.
     pub size: Option<VmSize>,
+    #[serde(default, with = "Since::<3>")]
+    pub hardware: HardwareChange,
 }
 
 /// A flavor as it is at that moment; the disk may be larger, and never shrinks.

@@ -151,6 +151,8 @@ fn a_vm(number: usize, ask: &Ask) -> Vm {
         anti_affinity: ask.group.map(name),
         affinity: None,
         setup: Default::default(),
+        hardware: Default::default(),
+        has_blank_disk: false,
         restart: RestartPolicy::Always,
         power: Power::Running,
         reboots: 0,

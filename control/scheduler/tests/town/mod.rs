@@ -181,6 +181,8 @@ impl Town {
             anti_affinity: shape.group.map(name),
             affinity: None,
             setup: Default::default(),
+            hardware: Default::default(),
+            has_blank_disk: false,
             restart: shape.restart,
             power: shape.power,
             reboots: 0,

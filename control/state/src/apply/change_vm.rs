@@ -1,4 +1,4 @@
-//! Renames or resizes a VM.
+//! Renames or resizes a VM, or changes its hardware.
 //!
 //! ```text
 //!  resized while running ─▶ keeps its old size ─(restarts)─▶ fits on its node? ─▶ stays, with the new size
@@ -49,6 +49,7 @@ impl Effect for ChangeVm {
         self.size.iter().try_for_each(|_| has_no_pending_resize(vm))?;
         change.whole(|change| {
             self.size.iter().try_for_each(|size| change.resize_vm(self.vm, size))?;
+            change.change_hardware(self.vm, self.hardware)?;
             self.name.iter().try_for_each(|name| change.rename_vm(self.vm, name))
         })
     }

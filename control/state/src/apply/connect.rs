@@ -136,7 +136,7 @@ impl Change<'_> {
         let volume = Volume {
             size_mib,
             replicas,
-            image: Some(spec.image),
+            image: spec.base_image(),
             vm: Some(id),
             is_root: true,
             reverts: 0,

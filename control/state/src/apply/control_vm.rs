@@ -166,7 +166,7 @@ impl Change<'_> {
         // With a new placement, an ephemeral disk is new too.
         self.revoke(vm.id, VmPhase::Pending);
         self.reset_root(vm.id, image)?;
-        self.replace_image(vm, image);
+        self.replace_spec(vm, VmSpec { image, has_blank_disk: false, ..(*vm.spec).clone() });
         self.vm_mut(vm.id).generation += 1;
         self.begin_task(vm.id, VmTask::Rebuild);
         self.vm_event(vm, VmEvent::Rebuilt { image: name });
@@ -189,18 +189,6 @@ impl Change<'_> {
         let spec = resources::complete(self.state, &draft, asked)?;
         self.respec(root.key(), spec);
         Ok(())
-    }
-
-    /// Only while the VM has no placement: a node's images are counted by the VM's image.
-    fn replace_image(&mut self, vm: &Vm, image: ImageId) {
-        let (users, previous) = (&mut self.state.derived.image_users, vm.spec.image);
-        *users.entry(image).or_default() += 1;
-        match users.get(&previous).copied().expect("an image in use has its count") {
-            1 => users.remove(&previous),
-            count => users.insert(previous, count - 1),
-        };
-        Arc::make_mut(&mut self.vm_mut(vm.id).spec).image = image;
-        self.release_image(previous);
     }
 
     fn begin_resize(&mut self, vm: &Vm, size: &VmSize) -> Verdict {

@@ -5,6 +5,7 @@ use std::sync::Arc;
 use scp_model::{
     EventKind, Rejection, Resources, Subject, VmId,
     command::{CreateVm, VmAttachments},
+    hardware::StoreKind,
     rejection::QuotaResource,
     tenancy::Quota,
     vm::{GuestSetup, SSH_KEYS_MAX, USER_DATA_BYTES_MAX, Vm, VmPhase, VmSpec, VmStatus},
@@ -16,7 +17,7 @@ use super::{
     check::{QuotaRow, invalid, line_within, resources_within_bounds, room_for},
 };
 use crate::{
-    NameScope, State, Usage,
+    NameScope, State, Usage, derived,
     limits::{SSH_KEY_BYTES_MAX, VMS_MAX},
 };
 
@@ -63,6 +64,7 @@ impl Create for CreateVm {
             return Err(Rejection::IdTaken { subject });
         }
         spec_is_acceptable(spec)?;
+        super::hardware::is_acceptable(change.state, spec, None)?;
         match &self.attachments {
             // Its volume is in the quota already, and keeps an image that has been deleted since.
             Some(VmAttachments { disk: VmDisk::Existing(_), .. }) => {
@@ -70,6 +72,12 @@ impl Create for CreateVm {
                 may_exist(change.state, &VmSpec { resources, ..spec.clone() })?;
             }
             None if !self.volumes.is_empty() => return Err(invalid("volumes", "need attachments")),
+            Some(VmAttachments { disk: VmDisk::Volume { .. }, .. }) if spec.has_blank_disk => {
+                may_exist(change.state, spec)?;
+            }
+            Some(_) | None if spec.has_blank_disk => {
+                return Err(invalid("image", "is needed for an ephemeral disk"));
+            }
             Some(_) | None => {
                 image_fits(change.state, spec)?;
                 may_exist(change.state, spec)?;
@@ -77,6 +85,9 @@ impl Create for CreateVm {
         }
 
         insert(change, id, spec);
+        if spec.hardware.has_tpm {
+            change.reset_store(id, StoreKind::Tpm);
+        }
         let flavor = change.state.derived.names.get(&(NameScope::Flavors, spec.flavor.clone()));
         if flavor.is_some_and(|flavor| change.state.compute.nesting.contains(flavor)) {
             change.state.compute.nesting.insert(subject);
@@ -175,7 +186,7 @@ pub(super) fn insert(change: &mut Change<'_>, id: VmId, spec: &VmSpec) {
     let state = &mut *change.state;
     state.derived.names.insert((NameScope::Vms(spec.project), spec.name.clone()), Subject::Vm(id));
     state.derived.macs.insert(spec.mac, id);
-    *state.derived.image_users.entry(spec.image).or_default() += 1;
+    derived::use_images(state, spec);
     let usage = state.derived.usage.get_mut(&spec.project).expect("a project has its usage");
     usage.vms += 1;
     usage.resources = usage.resources.plus(spec.resources);

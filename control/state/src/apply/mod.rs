@@ -61,6 +61,7 @@ mod egress;
 mod evacuate_vm;
 mod file_disk;
 mod flavor;
+mod hardware;
 mod image;
 mod join_approval;
 mod join_token;

@@ -116,14 +116,14 @@ impl Change<'_> {
         if !vm.is_deleting() || self.state.holdout(id).is_some() {
             return;
         }
-        let (project, image, counts) = (vm.spec.project, vm.spec.image, self.state.counts(vm));
+        let (project, images, counts) = (vm.spec.project, vm.spec.images(), self.state.counts(vm));
         if vm.goes_to_trash {
             self.trash_vm(id);
         }
         self.disconnect(id);
         forget(self.state, id, counts);
         self.event(Subject::Vm(id), Some(project), EventKind::VmDeleted);
-        self.release_image(image);
+        images.for_each(|image| self.release_image(image));
     }
 
     /// What a node saw of its VM.
@@ -152,11 +152,7 @@ fn forget(state: &mut State, id: VmId, counts: Resources) {
     let spec = &vm.spec;
     state.derived.names.remove(&(NameScope::Vms(spec.project), spec.name.clone()));
     state.derived.macs.remove(&spec.mac);
-    let users = state.derived.image_users.get_mut(&spec.image).expect("an image in use has its count");
-    *users -= 1;
-    if *users == 0 {
-        state.derived.image_users.remove(&spec.image);
-    }
+    derived::release_images(state, spec);
     let usage = state.derived.usage.get_mut(&spec.project).expect("a project has its usage");
     usage.vms -= 1;
     if !scp_mutant::on("usage-not-released") {

@@ -88,6 +88,7 @@ fn take(change: &mut Change<'_>, node: NodeId, report: &Report) {
                 |(engine, version): (&Engine, &String)| (*engine, clipped(version, SOFTWARE_BYTES_MAX));
             change.state.storage.engines.insert(node, engines.iter().map(clip).collect());
         }
+        Report::Firmware { vm, kind, store } => change.store_seen(node, *vm, *kind, store),
         Report::Instance(fact) => change.instance_seen(node, fact),
         Report::Built { key, content } => change.build_stored(node, *key, content),
         Report::AppSupport(support) => {

@@ -72,7 +72,8 @@ impl Change<'_> {
         create_vm::insert(self, id, &spec);
         let usage = self.state.derived.usage.get_mut(&project).expect("a project has its usage");
         usage.resources.disk_mib -= spec.resources.disk_mib;
-        self.state.compute.vms.get_mut(&id).expect("the VM was inserted above").created_at = vm.created_at;
+        let restored = self.state.compute.vms.get_mut(&id).expect("the VM was inserted above");
+        (restored.created_at, restored.control.stores) = (vm.created_at, vm.stores.clone());
         if vm.has_nesting {
             self.state.compute.nesting.insert(Subject::Vm(id));
         }

@@ -187,9 +187,13 @@ impl Change<'_> {
             (!own.contains(&ResourceKey { kind: Kind::FloatingIp, id: floating }))
                 .then_some((floating, port.id))
         });
+        // The trash keeps no CD from being deleted.
+        let mut spec = (*vm.spec).clone();
+        spec.hardware.cd_drive = spec.hardware.cd_drive.ejected();
         let deleted = DeletedVm {
             id,
-            spec: (*vm.spec).clone(),
+            spec,
+            stores: vm.control.stores.clone(),
             created_at: vm.created_at,
             has_nesting: state.compute.nesting.contains(&Subject::Vm(id)),
             parts: parts.collect(),

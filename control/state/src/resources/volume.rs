@@ -4,6 +4,7 @@ use std::net::IpAddr;
 
 use scp_model::{
     Kind, ProjectId, Rejection, ResourceId, ResourceKey, Resources, Subject, Unit, VmId,
+    hardware::DiskBus,
     holding::Holding,
     node::Node,
     resource::Resource,
@@ -60,6 +61,16 @@ pub(super) fn volume(state: &State, draft: &Draft<'_>, asked: Volume) -> Result<
         if before.is_some_and(|before| before.is_root) {
             return Err(invalid("vm", "boots from it; delete the VM instead"));
         }
+        let has_sata = |vm: &VmId| {
+            state.compute.vms.get(vm).is_some_and(|vm| vm.spec.hardware.disk_bus == DiskBus::Sata)
+        };
+        // SATA disks cannot be hot-plugged.
+        asked
+            .vm
+            .into_iter()
+            .chain(old_vm)
+            .filter(has_sata)
+            .try_for_each(|vm| is_stopped(state, draft.id, vm))?;
     }
     if asked.vm != old_vm || asked.image != before.and_then(|before| before.image) {
         may_be_beside_vm(state, draft, &asked)?;

@@ -231,6 +231,7 @@ mod tests {
             nested_virtualisation: false,
             is_paused: false,
             has_only_cards: false,
+            devices: Default::default(),
             firmware: scp_model::image::Firmware::Bios,
             reboots: 0,
         }

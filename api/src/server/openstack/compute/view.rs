@@ -275,9 +275,9 @@ impl<'a> Viewer<'a> {
             user_id: hex(annotations.creator.unwrap_or_default().0),
             metadata: &annotations.metadata,
             host_id: host_id(vm),
-            image: match state.boot_volume_of(vm.id) {
-                Some(_) => Image::None(""),
-                None => Image::Of(reference("images", vm.spec.image.to_string())),
+            image: match vm.spec.base_image().filter(|_| state.boot_volume_of(vm.id).is_none()) {
+                None => Image::None(""),
+                Some(image) => Image::Of(reference("images", image.to_string())),
             },
             flavor: reference("flavors", self.flavor_id(vm).to_owned()),
             created: time::seconds(vm.created_at),

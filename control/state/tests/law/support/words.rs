@@ -268,7 +268,7 @@ fn vm(world: &mut World, line: &Line<'_>) -> Option<Command> {
                 flavor: name(line.setting("flavor").unwrap_or("other")),
                 resources: resources(size),
             });
-            Command::ChangeVm(Box::new(ChangeVm { vm, name: renamed, size }))
+            Command::ChangeVm(Box::new(ChangeVm { vm, name: renamed, size, hardware: Default::default() }))
         }
         "reboot" => Command::RebootVm(RebootVm { vm: VmId::from_u128(world.number("vm", line.subject(0))) }),
         "delete-vm" => {
@@ -323,6 +323,8 @@ pub fn spec(world: &mut World, line: &Line<'_>) -> VmSpec {
         anti_affinity: line.setting("group").map(name),
         affinity: line.setting("affinity").map(name),
         setup: Default::default(),
+        hardware: Default::default(),
+        has_blank_disk: false,
         restart: match line.setting("restart") {
             None | Some("on-failure") => RestartPolicy::OnFailure,
             Some("always") => RestartPolicy::Always,

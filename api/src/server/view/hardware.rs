@@ -1,0 +1,47 @@
+//! The hardware profile of a VM.
+
+use scp_model::{
+    ImageId,
+    hardware::{BootDevice, CdDrive, Clock, DiskBus, NicModel},
+    image::Firmware,
+    vm::Vm,
+};
+use scp_state::State;
+
+use crate::v1;
+
+pub(super) fn image_reference(state: &State, id: ImageId) -> v1::Reference {
+    let name = state.compute.images.get(&id).map_or_else(|| id.to_string(), |it| it.name.to_string());
+    v1::Reference { id: id.to_string(), name }
+}
+
+pub(super) fn hardware(state: &State, vm: &Vm) -> v1::Hardware {
+    let hardware = vm.spec.hardware;
+    v1::Hardware {
+        firmware: match state.firmware_of(&vm.spec) {
+            Firmware::Bios => v1::Firmware::Bios,
+            Firmware::Uefi => v1::Firmware::Uefi,
+        },
+        disk_bus: match hardware.disk_bus {
+            DiskBus::Virtio => v1::DiskBus::Virtio,
+            DiskBus::Sata => v1::DiskBus::Sata,
+        },
+        nic_model: match hardware.nic_model {
+            NicModel::Virtio => v1::NicModel::Virtio,
+            NicModel::E1000e => v1::NicModel::E1000e,
+        },
+        secure_boot: hardware.has_secure_boot,
+        tpm: hardware.has_tpm,
+        tpm_encrypted: vm.control.stores.tpm.is_encrypted,
+        clock: match hardware.clock {
+            Clock::Utc => v1::GuestClock::Utc,
+            Clock::Local => v1::GuestClock::Local,
+        },
+        cd_drive: hardware.cd_drive != CdDrive::Absent,
+        cdrom: hardware.cd_drive.image().map(|image| image_reference(state, image)),
+        boot: match hardware.boot {
+            BootDevice::Disk => v1::BootDevice::Disk,
+            BootDevice::Cdrom => v1::BootDevice::Cdrom,
+        },
+    }
+}

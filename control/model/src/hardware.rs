@@ -1,0 +1,170 @@
+//! A VM's hardware profile, and what its firmware stores outside its disks.
+//!
+//! ```text
+//!   guest writes a UEFI variable, or its TPM changes ─▶ a file on its node ─Report::Firmware─▶ state
+//!   the VM starts on another node ◀─ the same file ◀─EnsureVm──────────────────────────────────┘
+//! ```
+
+use std::{fmt, sync::Arc};
+
+use serde::{Deserialize, Serialize};
+
+use crate::{Epoch, ImageId, image::Firmware};
+
+/// The largest contents of one [`FirmwareStore`]. OVMF has 256 KiB for variables, and a TPM has less. Both stores and the VM's
+/// user data fit in one frame of a snapshot.
+pub const STORE_BYTES_MAX: usize = 320 << 10;
+
+/// The default is what a cloud image expects.
+#[derive(Debug, Clone, Copy, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Hardware {
+    /// None: the firmware of the VM's image.
+    pub firmware: Option<Firmware>,
+    pub disk_bus: DiskBus,
+    pub nic_model: NicModel,
+    /// With Microsoft's and Debian's keys. Only if `firmware` is UEFI.
+    pub has_secure_boot: bool,
+    pub has_tpm: bool,
+    pub clock: Clock,
+    pub cd_drive: CdDrive,
+    /// The device that is tried first.
+    pub boot: BootDevice,
+}
+
+#[derive(Debug, Clone, Copy, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub enum DiskBus {
+    #[default]
+    Virtio,
+    /// Its disks cannot be attached or detached while the guest runs.
+    Sata,
+}
+
+#[derive(Debug, Clone, Copy, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub enum NicModel {
+    #[default]
+    Virtio,
+    E1000e,
+}
+
+/// The time that the guest's hardware clock shows at its start.
+#[derive(Debug, Clone, Copy, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub enum Clock {
+    #[default]
+    Utc,
+    /// In the time zone of the VM's server.
+    Local,
+}
+
+#[derive(Debug, Clone, Copy, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub enum CdDrive {
+    #[default]
+    Absent,
+    Empty,
+    Loaded(ImageId),
+}
+
+impl CdDrive {
+    pub fn image(self) -> Option<ImageId> {
+        match self {
+            Self::Loaded(image) => Some(image),
+            Self::Absent | Self::Empty => None,
+        }
+    }
+
+    #[must_use]
+    pub fn ejected(self) -> Self {
+        match self {
+            Self::Absent => Self::Absent,
+            Self::Empty | Self::Loaded(_) => Self::Empty,
+        }
+    }
+}
+
+#[derive(Debug, Clone, Copy, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub enum BootDevice {
+    #[default]
+    Disk,
+    Cdrom,
+}
+
+/// Changes what is given, and leaves the rest.
+#[derive(Debug, Clone, Copy, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub struct HardwareChange {
+    pub firmware: Option<Firmware>,
+    pub disk_bus: Option<DiskBus>,
+    pub nic_model: Option<NicModel>,
+    pub has_secure_boot: Option<bool>,
+    pub has_tpm: Option<bool>,
+    pub clock: Option<Clock>,
+    pub cd_drive: Option<CdDrive>,
+    pub boot: Option<BootDevice>,
+}
+
+impl Hardware {
+    /// Secure Boot selects UEFI, unless the change names a firmware.
+    #[must_use]
+    pub fn with(self, change: HardwareChange) -> Self {
+        let implied = (change.has_secure_boot == Some(true)).then_some(Firmware::Uefi);
+        Self {
+            firmware: change.firmware.or(implied).or(self.firmware),
+            disk_bus: change.disk_bus.unwrap_or(self.disk_bus),
+            nic_model: change.nic_model.unwrap_or(self.nic_model),
+            has_secure_boot: change.has_secure_boot.unwrap_or(self.has_secure_boot),
+            has_tpm: change.has_tpm.unwrap_or(self.has_tpm),
+            clock: change.clock.unwrap_or(self.clock),
+            cd_drive: change.cd_drive.unwrap_or(self.cd_drive),
+            boot: change.boot.unwrap_or(self.boot),
+        }
+    }
+}
+
+#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
+pub enum StoreKind {
+    Variables,
+    Tpm,
+}
+
+/// The UEFI variables or the TPM state of a VM, as its node last reported them.
+#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub struct FirmwareStore {
+    /// Changes when the store is reset: a node then discards its file.
+    pub serial: u64,
+    /// The placement that reported `contents`.
+    pub epoch: Epoch,
+    /// The TPM encrypts its state, with a key that is derived from the project's key. Fixed until the store is reset.
+    pub is_encrypted: bool,
+    /// Empty: nothing was reported yet.
+    pub contents: StoreContents,
+}
+
+#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub struct FirmwareStores {
+    pub variables: FirmwareStore,
+    pub tpm: FirmwareStore,
+}
+
+impl FirmwareStores {
+    pub fn get(&self, kind: StoreKind) -> &FirmwareStore {
+        match kind {
+            StoreKind::Variables => &self.variables,
+            StoreKind::Tpm => &self.tpm,
+        }
+    }
+
+    pub fn get_mut(&mut self, kind: StoreKind) -> &mut FirmwareStore {
+        match kind {
+            StoreKind::Variables => &mut self.variables,
+            StoreKind::Tpm => &mut self.tpm,
+        }
+    }
+}
+
+/// A store's file, compressed with zstd. Clones share the bytes, and `Debug` does not print them.
+#[derive(Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub struct StoreContents(#[serde(with = "crate::vm::shared")] pub Arc<Vec<u8>>);
+
+impl fmt::Debug for StoreContents {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        write!(f, "{} bytes", self.0.len())
+    }
+}

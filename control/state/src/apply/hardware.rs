@@ -1,0 +1,119 @@
+//! Validates and changes a VM's [hardware](scp_model::hardware), and records its UEFI variables and TPM state.
+//!
+//! # Guarantees
+//! - An image in a CD drive counts as used, and is replicated to the VM's node.
+//! - A store is reset only while its guest is off, and a report about it from before the reset changes nothing.
+//! - Once a VM has a new placement, an earlier one cannot change its stores.
+
+use std::sync::Arc;
+
+use scp_model::{
+    EventKind, ImageId, NodeId, Subject, Unit, VmId,
+    hardware::{BootDevice, CdDrive, FirmwareStore, Hardware, HardwareChange, STORE_BYTES_MAX, StoreKind},
+    holding::Holding,
+    image::{Firmware, ImageFormat},
+    sandbox::Power,
+    vm::{Vm, VmPhase, VmSpec},
+    vm_control::VmEvent,
+};
+
+use super::{
+    Change, Verdict,
+    check::{invalid, unfit},
+};
+use crate::{State, derived, feasibility};
+
+/// `before` is the image that is in the drive already.
+pub(super) fn is_acceptable(state: &State, spec: &VmSpec, before: Option<ImageId>) -> Verdict {
+    let hardware = spec.hardware;
+    if hardware.has_secure_boot && hardware.firmware != Some(Firmware::Uefi) {
+        return Err(invalid("secure_boot", "needs the firmware uefi"));
+    }
+    if hardware.boot == BootDevice::Cdrom && hardware.cd_drive == CdDrive::Absent {
+        return Err(invalid("boot", "the VM has no CD drive to boot from"));
+    }
+    let Some(id) = hardware.cd_drive.image().filter(|id| Some(*id) != before) else { return Ok(()) };
+    let image = state.usable_image(id, spec.project)?;
+    match image.content.format == ImageFormat::Iso {
+        true => Ok(()),
+        false => Err(invalid("cdrom", format!("image {} is a disk, and no ISO image", image.name))),
+    }
+}
+
+impl Change<'_> {
+    pub(super) fn change_hardware(&mut self, id: VmId, change: HardwareChange) -> Verdict {
+        let vm = self.state.known_vm(id)?.clone();
+        let (before, hardware) = (vm.spec.hardware, vm.spec.hardware.with(change));
+        if hardware == before {
+            return Ok(());
+        }
+        let spec = VmSpec { hardware, ..(*vm.spec).clone() };
+        is_acceptable(self.state, &spec, before.cd_drive.image())?;
+        self.may_read_cd(&vm, hardware)?;
+        let resets_variables = self.state.firmware_of(&spec) != self.state.firmware_of(&vm.spec)
+            || hardware.has_secure_boot != before.has_secure_boot;
+        let resets_tpm = hardware.has_tpm != before.has_tpm;
+        let needs_stop = resets_variables || resets_tpm || hardware.disk_bus != before.disk_bus;
+        let is_stopped = vm.spec.power == Power::Stopped && vm.status.phase == VmPhase::Stopped;
+        if needs_stop && vm.placement.is_some() && !is_stopped {
+            let name = &spec.name;
+            let why = format!(
+                "firmware, Secure Boot, TPM and disk bus change only while the VM is stopped: \
+                 scpctl vm stop {name} --wait"
+            );
+            return Err(invalid("hardware", why));
+        }
+        self.replace_spec(&vm, spec);
+        let changed = self.state.compute.vms.get_mut(&id).expect("the VM was found above");
+        changed.generation += 1;
+        changed.control.hardware_generation = changed.generation;
+        if resets_variables {
+            self.reset_store(id, StoreKind::Variables);
+        }
+        if resets_tpm {
+            self.reset_store(id, StoreKind::Tpm);
+        }
+        self.event(Subject::Vm(id), Some(vm.spec.project), EventKind::Vm(VmEvent::HardwareChanged));
+        Ok(())
+    }
+
+    /// The VM keeps its node, so a new CD's data has to be allowed there.
+    fn may_read_cd(&self, vm: &Vm, hardware: Hardware) -> Verdict {
+        let node = vm.node().and_then(|node| self.state.nodes.get(&node));
+        let inserted = hardware.cd_drive.image().filter(|_| hardware.cd_drive != vm.spec.hardware.cd_drive);
+        let Some((node, image)) = node.zip(inserted) else { return Ok(()) };
+        match feasibility::ban(self.state, Holding::Image(image), node) {
+            Some(obstacle) => Err(unfit(format!("the CD of vm {}", vm.spec.name), node, obstacle)),
+            None => Ok(()),
+        }
+    }
+
+    /// Gives the VM a spec with other images, and updates what is counted by image.
+    pub(super) fn replace_spec(&mut self, vm: &Vm, spec: VmSpec) {
+        let unit = Unit::Vm(vm.id);
+        let node = self.state.compute.vms.get(&vm.id).and_then(Vm::node);
+        node.into_iter().for_each(|node| derived::unseat(self.state, unit, node));
+        derived::use_images(self.state, &spec);
+        derived::release_images(self.state, &vm.spec);
+        self.state.compute.vms.get_mut(&vm.id).expect("a VM that changes is known").spec = Arc::new(spec);
+        node.into_iter().for_each(|node| derived::seat(self.state, unit, node));
+        vm.spec.images().for_each(|image| self.release_image(image));
+    }
+
+    pub(super) fn reset_store(&mut self, id: VmId, kind: StoreKind) {
+        let (serial, can_encrypt) = (self.index, self.state.keys.is_enabled());
+        let vm = self.state.compute.vms.get_mut(&id).expect("a VM whose store is reset is known");
+        let is_encrypted = kind == StoreKind::Tpm && vm.spec.hardware.has_tpm && can_encrypt;
+        *vm.control.stores.get_mut(kind) = FirmwareStore { serial, is_encrypted, ..Default::default() };
+    }
+
+    pub(super) fn store_seen(&mut self, node: NodeId, id: VmId, kind: StoreKind, seen: &FirmwareStore) {
+        let is_granted = self.state.firmware_epoch(id, node) == Some(seen.epoch);
+        let Some(vm) = self.state.compute.vms.get_mut(&id).filter(|_| is_granted) else { return };
+        let store = vm.control.stores.get_mut(kind);
+        let fits = (1..=STORE_BYTES_MAX).contains(&seen.contents.0.len());
+        if fits && store.serial == seen.serial && store.epoch <= seen.epoch {
+            (store.epoch, store.contents) = (seen.epoch, seen.contents.clone());
+        }
+    }
+}

@@ -124,6 +124,7 @@ impl State {
             index: _,
             time: _,
             audit_head: _,
+            audit: _,
             city: _,
             join_tokens: _,
             tenancy: _,

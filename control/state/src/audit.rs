@@ -11,24 +11,32 @@
 //!
 //! At a city's first level (format version) the chain does not cover notes, as the first release did not create them.
 //!
-//! A link holds a proposal as the log does, except that TOTP secrets, wrapped keys, a directory entry's blob, the hash of a
-//! guest's password, and UEFI variables and TPM state are removed first.
+//! A link holds a proposal as the log does, except for secrets and user data (`redact.rs`).
+
+mod anchors;
+mod redact;
+
+use std::collections::BTreeSet;
 
 use scp_model::{
-    Actor, Command, Digest, Kind, Name, ProjectId, Proposal, Rejection, Report, ResourceKey, Subject,
+    Actor, Command, Digest, Kind, Level, Name, ProjectId, Proposal, Rejection, ResourceKey, Since, Subject,
     command::{
-        Amend, ChangeDirectory, CreateDepartment, CreateFlavor, CreateJoinToken, CreateKeypair,
-        CreateProject, DeleteArchive, DeleteDepartment, DeleteFlavor, DeleteImage, DeleteKeypair,
-        DeleteProject, EndSession, MarkNodeDown, MarkNodeUp, RecordApiTokenUse, RemoveDisk, RemoveNode,
-        RetireImage, RevokeApiToken, RevokeJoinToken, SetTotp,
+        CreateDepartment, CreateFlavor, CreateJoinToken, CreateKeypair, CreateProject, DeleteArchive,
+        DeleteDepartment, DeleteFlavor, DeleteImage, DeleteKeypair, DeleteProject, EndSession, MarkNodeDown,
+        MarkNodeUp, RecordApiTokenUse, RemoveDisk, RemoveNode, RetireImage, RevokeApiToken, RevokeJoinToken,
+        SetTotp,
     },
-    keys::Wrapped,
-    tenancy::TotpSecret,
-    vm_control::VmAction,
+    resource::Spec,
+    tenancy::{CityRole, Quota},
 };
 use serde::{Deserialize, Serialize};
 use sha2::{Digest as _, Sha256};
 
+use self::redact::Digester;
+pub use self::{
+    anchors::{AuditAnchors, AuditContent, RETENTION_MS},
+    redact::DIGEST_PREFIX,
+};
 use crate::State;
 
 /// What the audit log keeps of a command beside the command.
@@ -43,6 +51,16 @@ pub struct AuditNote {
     /// Whose members may read it; none: it is the city's.
     pub project: Option<ProjectId>,
     pub result: Result<(), Rejection>,
+    #[serde(default, with = "Since::<3>")]
+    pub previous: Option<AuditPrevious>,
+}
+
+/// The value that a command replaces, with digests for its secrets. Readers compare the two, so the chain hashes no wording.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub enum AuditPrevious {
+    CityRoles(BTreeSet<CityRole>),
+    Quota(Quota),
+    Spec(Box<Spec>),
 }
 
 /// A link, as it is kept.
@@ -52,6 +70,8 @@ pub struct Audited {
     pub note: Vec<u8>,
     /// What the link holds instead of the log's proposal, if that has a secret.
     pub redacted: Option<Vec<u8>>,
+    /// It raises the city to level 3. Earlier entries hold content, and their files must be able to expire without later ones.
+    pub starts_file: bool,
     pub before: Chain,
     pub head: Digest,
 }
@@ -67,23 +87,8 @@ pub struct Chain {
 impl Chain {
     /// Adds the proposal at `index`, as the log holds it, and its note.
     pub fn link(self, index: u64, proposal: &[u8], note: Vec<u8>) -> Audited {
-        Audited { head: self.head_after(index, proposal, &note), note, redacted: None, before: self }
-    }
-
-    /// The same, without secrets: the audit log's files outlive them, and are copied for investigations.
-    pub(crate) fn link_redacted(
-        self,
-        index: u64,
-        proposal: &Proposal,
-        payload: &[u8],
-        note: Vec<u8>,
-    ) -> Audited {
-        let redacted = redact(&proposal.command).map(|command| {
-            scp_codec::to_payload(&Proposal { command, ..*proposal })
-                .expect("it is smaller than the original")
-        });
-        let audited = self.link(index, redacted.as_deref().unwrap_or(payload), note);
-        Audited { redacted, ..audited }
+        let head = self.head_after(index, proposal, &note);
+        Audited { head, note, redacted: None, starts_file: false, before: self }
     }
 
     pub fn head_after(self, index: u64, proposal: &[u8], note: &[u8]) -> Digest {
@@ -123,60 +128,50 @@ impl AuditNote {
         };
         let project = project.or_else(|| concerned(command));
         let (who, name) = (state.name_of(who).cloned(), name.cloned());
-        Self { who, token, subject, name, project, result: Ok(()) }
+        Self {
+            who,
+            token,
+            subject,
+            name,
+            project,
+            result: Ok(()),
+            previous: previous(state, proposal, command),
+        }
     }
 }
 
-/// The command with an empty secret, if it has one.
-fn redact(command: &Command) -> Option<Command> {
-    match command {
-        Command::SetTotp(SetTotp { user, secret: Some(_) }) => {
-            Some(Command::SetTotp(SetTotp { user: *user, secret: Some(TotpSecret(Vec::new())) }))
-        }
-        Command::ChangeDirectory(change) => {
-            let entry = Some(change.entry.as_ref().filter(|entry| entry.blob().is_some())?.redacted());
-            let (key, version) = (change.key.clone(), change.version);
-            Some(Command::ChangeDirectory(Box::new(ChangeDirectory { key, version, entry })))
-        }
-        Command::CreateVm(create) if create.spec.setup.root_password_hash.is_some() => {
-            let mut create = create.clone();
-            create.spec.setup.root_password_hash = Some(String::new());
-            Some(Command::CreateVm(create))
-        }
-        Command::ControlVm(control) => {
-            let mut control = control.clone();
-            let (VmAction::Rebuild(_, setup) | VmAction::SetUp(setup)) = &mut control.action else {
-                return None;
-            };
-            setup.root_password_hash.as_mut()?.clear();
-            Some(Command::ControlVm(control))
-        }
-        Command::Report(batch) if batch.reports.iter().any(|it| matches!(it, Report::Firmware { .. })) => {
-            let mut batch = batch.clone();
-            for report in &mut batch.reports {
-                if let Report::Firmware { store, .. } = report {
-                    store.contents = Default::default();
-                }
-            }
-            Some(Command::Report(batch))
-        }
-        Command::DealSecret(deal) => {
-            let mut deal = deal.clone();
-            deal.dealing.sealed = Wrapped::default();
-            deal.dealing.former.clear();
-            Some(Command::DealSecret(deal))
-        }
-        Command::AddProjectKey(add) => {
-            let mut add = add.clone();
-            add.key.wrapped = Wrapped::default();
-            Some(Command::AddProjectKey(add))
-        }
-        Command::Amend(amend) => {
-            let command = Some(redact(amend.command.as_ref()?)?);
-            Some(Command::Amend(Box::new(Amend { command, ..Amend::clone(amend) })))
-        }
-        _ => None,
+/// What a link holds instead of a proposal with secrets: the audit log's files outlive them, and are copied for investigations.
+pub(crate) fn redacted(level: Level, proposal: &Proposal) -> Option<Vec<u8>> {
+    let emptied = redact::emptied(&proposal.command);
+    let digested = match level >= Level::THIRD {
+        true => Digester(proposal.request).command(emptied.as_ref().unwrap_or(&proposal.command)),
+        false => None,
+    };
+    let command = digested.or(emptied)?;
+    Some(
+        scp_codec::to_payload(&Proposal { command, ..*proposal })
+            .expect("it is far below the largest payload"),
+    )
+}
+
+/// What a command of a user or of root is about to replace.
+fn previous(state: &State, proposal: &Proposal, command: &Command) -> Option<AuditPrevious> {
+    if state.level < Level::THIRD || matches!(proposal.actor, Actor::Node(_) | Actor::Leader(_)) {
+        return None;
     }
+    Some(match command {
+        Command::UpdateUser(it) if it.city_roles.is_some() => {
+            AuditPrevious::CityRoles(state.tenancy.users.get(&it.id)?.city_roles.clone())
+        }
+        Command::SetQuota(it) => AuditPrevious::Quota(state.tenancy.projects.get(&it.project)?.quota),
+        Command::ChangeResource(it) => {
+            let mut spec =
+                state.resources.get(&ResourceKey { kind: it.spec.kind(), id: it.id })?.spec.clone();
+            Digester(proposal.request).spec(&mut spec);
+            AuditPrevious::Spec(Box::new(spec))
+        }
+        _ => return None,
+    })
 }
 
 /// A user's role in a project is that project's affair.
@@ -267,6 +262,8 @@ pub fn subject_of(command: &Command) -> Subject {
         Command::ReplacePrimary(it) => resource(Kind::Database, it.database),
         Command::SetDataClass(it) => it.subject,
         Command::RecordAccess(it) => it.subject,
+        Command::RecordAttempt(it) => it.subject,
+        Command::CountersignAudit(it) => resource(Kind::Treaty, it.treaty),
         Command::AddDisk(it) => Subject::Node(it.node),
         Command::Amend(it) => it.subject,
         Command::MoveToTrash(it) => it.subject,
@@ -327,7 +324,7 @@ impl State {
 
 #[cfg(test)]
 mod tests {
-    use scp_model::{Level, NodeId, RequestId, Timestamp, command::DeleteVm};
+    use scp_model::{NodeId, RequestId, Timestamp, command::DeleteVm};
 
     use super::*;
 

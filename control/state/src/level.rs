@@ -64,6 +64,9 @@ impl State {
         if self.level == Level::FIRST && level >= Level::THIRD {
             self.require_join_approval_if_new();
         }
+        if self.level < Level::THIRD && level >= Level::THIRD {
+            self.anchor_audit();
+        }
         self.level = level;
         if !has_holdings && level >= Level::RESOURCES {
             self.begin_holdings();

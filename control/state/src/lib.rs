@@ -87,6 +87,7 @@ pub struct State {
     pub time: Timestamp,
     /// Head of the hash chain over all commands applied.
     pub audit_head: Digest,
+    pub audit: Arc<audit::AuditAnchors>,
     /// What all members can read: nothing of a higher level is written.
     pub level: Level,
     pub city: Option<City>,

@@ -110,7 +110,8 @@ type Rows<'a> = Box<dyn Iterator<Item = RowOf<'a>> + 'a>;
 
 fn rows(state: &State) -> impl Iterator<Item = RowOf<'_>> {
     let State { index, time, audit_head, overcommit, next_event, .. } = *state;
-    let head = Head { index, time, audit_head, overcommit, next_event };
+    let head =
+        Head { index, time, audit_head, overcommit, next_event, audit: Box::new((*state.audit).clone()) };
     let images = state.compute.images.iter().flat_map(|(&id, image)| {
         let replicas = image.replicas.iter();
         let replicas = replicas.map(move |(node, status)| RowOf::ImageReplica(id, *node, status));
@@ -301,8 +302,9 @@ fn insert_vm_eviction(state: &mut State, eviction: VmEviction) -> bool {
 /// Whether the row was new.
 fn insert(state: &mut State, row: Row) -> Result<bool, SnapshotError> {
     let new = match row {
-        Row::Head(Head { index, time, audit_head, overcommit, next_event }) => {
-            *state = State { index, time, audit_head, overcommit, next_event, ..State::default() };
+        Row::Head(Head { index, time, audit_head, overcommit, next_event, audit }) => {
+            let audit = audit.into();
+            *state = State { index, time, audit_head, audit, overcommit, next_event, ..State::default() };
             true
         }
         Row::Level(level) => {

@@ -154,6 +154,8 @@ fn verb(command: &Command) -> &'static str {
         Command::ControlVm(it) => super::vm_control::verb(&it.action),
         Command::Report(_) => "report from",
         Command::RecordAccess(_) => "look at",
+        Command::RecordAttempt(_) => "attempt",
+        Command::CountersignAudit(_) => "countersign under",
         Command::AddDisk(_) => "add disk to",
         Command::RemoveDisk(_) => "remove disk of",
         Command::Amend(it) => it.command.as_ref().map_or(if it.annotations.is_some() { "annotate" } else { "label" }, verb),

@@ -1,8 +1,8 @@
-//! Commands that change nothing and are only recorded in the audit log.
+//! Commands that exist for the audit log.
 
 use serde::{Deserialize, Serialize};
 
-use crate::{Name, Subject};
+use crate::{Digest, Name, ResourceId, Subject, Timestamp};
 
 /// Somebody is about to see what others keep to themselves. It changes nothing but the audit log.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
@@ -49,4 +49,60 @@ pub struct Abroad {
     pub user: Option<String>,
     /// What is asked, as the path of the question.
     pub question: String,
+}
+
+/// A login, or the failure of a request that the state did not reject. It changes nothing but the audit log.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub struct RecordAttempt {
+    pub attempt: Attempt,
+    pub subject: Subject,
+    /// Who it was, if not a user of this city.
+    pub who: Option<String>,
+    /// None: it succeeded.
+    pub failure: Option<String>,
+    /// Zero: the entry stands for one attempt. Otherwise it summarises so many that exceeded the rate limit.
+    pub omitted: u64,
+}
+
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub enum Attempt {
+    Login,
+    /// A request that the API denied: its method and path.
+    Request(String),
+    /// The [`RecordAccess`] at this index.
+    Access(u64),
+}
+
+/// The hash of a city's audit chain after one of its entries.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
+pub struct AuditPoint {
+    pub index: u64,
+    pub hash: Digest,
+}
+
+/// What a partner city has signed about both audit logs.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub struct AuditWitness {
+    /// Of the partner's log. This city countersigns it from now on.
+    pub theirs: AuditPoint,
+    /// Of this city's log, as the partner has countersigned it.
+    pub ours: Option<AuditPoint>,
+    pub signed_at: Timestamp,
+    /// The signed text.
+    pub document: String,
+    pub conflict: Option<AuditConflict>,
+}
+
+/// A countersigned hash that its log no longer has: that log was rewritten or rolled back.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
+pub enum AuditConflict {
+    Ours(AuditPoint),
+    Theirs(AuditPoint),
+}
+
+/// Stores an exchange of hashes with a partner city. After a conflict the stored exchange is evidence, and is not replaced.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub struct CountersignAudit {
+    pub treaty: ResourceId,
+    pub witness: AuditWitness,
 }

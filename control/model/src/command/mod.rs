@@ -165,6 +165,8 @@ commands! {
         SetRecoveryKey(SetRecoveryKey) = 115,
         DealSecret(Box<DealSecret>) = 116,
         AddProjectKey(AddProjectKey) = 117,
+        RecordAttempt(Box<RecordAttempt>) = 180,
+        CountersignAudit(Box<CountersignAudit>) = 181,
     }
 }
 

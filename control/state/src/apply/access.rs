@@ -1,12 +1,24 @@
-//! Audited access, which is recorded and changes nothing.
+//! Commands for the audit log: accesses, logins, denials, and the hashes of partner cities.
 
-use scp_model::{Rejection, Subject, command::RecordAccess};
+use std::{collections::BTreeSet, sync::Arc};
 
-use super::{Change, Effect, Verdict, check::at_most};
+use scp_model::{
+    Kind, Rejection, ResourceKey, Subject,
+    command::{Attempt, AuditConflict, AuditWitness, CountersignAudit, RecordAccess, RecordAttempt},
+};
+
+use super::{
+    Change, Effect, Verdict,
+    check::{at_most, room_for},
+};
 
 /// A path with its query.
 const QUESTION_BYTES_MAX: usize = 8 << 10;
 const USER_BYTES_MAX: usize = 256;
+/// A signed text with a certificate.
+const DOCUMENT_BYTES_MAX: usize = 4 << 10;
+/// All their documents are in one row of a snapshot.
+const WITNESSES_MAX: usize = 128;
 
 impl Effect for RecordAccess {
     fn apply(&self, change: &mut Change<'_>) -> Verdict {
@@ -18,6 +30,45 @@ impl Effect for RecordAccess {
             at_most("bytes of a question", abroad.question.len(), QUESTION_BYTES_MAX)?;
             at_most("bytes of a user's name", abroad.user.as_ref().map_or(0, String::len), USER_BYTES_MAX)?;
         }
+        Ok(())
+    }
+}
+
+impl Effect for RecordAttempt {
+    fn apply(&self, _: &mut Change<'_>) -> Verdict {
+        if let Attempt::Request(request) = &self.attempt {
+            at_most("bytes of a request", request.len(), QUESTION_BYTES_MAX)?;
+        }
+        at_most("bytes of a user's name", self.who.as_ref().map_or(0, String::len), USER_BYTES_MAX)?;
+        at_most("bytes of a reason", self.failure.as_ref().map_or(0, String::len), QUESTION_BYTES_MAX)
+    }
+}
+
+impl Effect for CountersignAudit {
+    fn apply(&self, change: &mut Change<'_>) -> Verdict {
+        let (state, key) = (&*change.state, ResourceKey { kind: Kind::Treaty, id: self.treaty });
+        if !state.resources.contains_key(&key) {
+            return Err(Rejection::NotFound { subject: Subject::Resource(key) });
+        }
+        at_most("bytes of a signed hash", self.witness.document.len(), DOCUMENT_BYTES_MAX)?;
+        let current: BTreeSet<_> = state.audit_witnesses().map(|(treaty, _)| treaty.id).collect();
+        let held = state.audit_witnesses().find(|(treaty, _)| treaty.id == self.treaty).map(|(_, it)| it);
+        let witness = match (held, self.witness.conflict) {
+            (Some(held), _) if held.conflict.is_some() => return Ok(()),
+            // The earlier text proves what the partner's log held.
+            (Some(held), conflict @ Some(AuditConflict::Theirs(_))) => {
+                AuditWitness { conflict, ..held.clone() }
+            }
+            (Some(_), _) => self.witness.clone(),
+            (None, _) => {
+                room_for("countersigned audit logs", current.len(), WITNESSES_MAX)?;
+                self.witness.clone()
+            }
+        };
+        let now = change.now();
+        let witnesses = &mut Arc::make_mut(&mut change.state.audit).witnesses;
+        witnesses.retain(|treaty, _| current.contains(treaty));
+        witnesses.insert(self.treaty, (now, witness));
         Ok(())
     }
 }

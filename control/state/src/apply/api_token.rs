@@ -125,7 +125,10 @@ pub(super) fn permit(state: &State, proposal: &Proposal, note: &AuditNote) -> Ve
     let Some(token) = token.filter(|token| !token.has_expired(state.time)) else {
         return refused("the API token was revoked or has expired");
     };
-    if matches!(proposal.command, Command::RecordApiTokenUse(_) | Command::RecordAccess(_)) {
+    if matches!(
+        proposal.command,
+        Command::RecordApiTokenUse(_) | Command::RecordAccess(_) | Command::RecordAttempt(_)
+    ) {
         // They are what is written down of those who read.
         return Ok(());
     }

@@ -70,6 +70,10 @@ impl State {
             },
             ..before
         };
+        if state.level >= Level::THIRD {
+            // The earlier entries were on the lost servers.
+            Arc::make_mut(&mut state.audit).complete_after = Some(index);
+        }
         state.lose_disks();
         let described = state.tenancy.labels.keys().chain(state.tenancy.annotations.keys());
         let lost: Vec<_> = described.copied().filter(|it| state.name_of(*it).is_none()).collect();

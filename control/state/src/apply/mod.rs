@@ -95,7 +95,7 @@ pub(crate) use self::connect::root_volume_id;
 pub use self::connect::{default_group, derived_id};
 use crate::{
     State,
-    audit::{AuditNote, Audited, Chain},
+    audit::{AuditNote, Audited, Chain, redacted},
     invariants, limits,
 };
 
@@ -171,7 +171,7 @@ impl State {
             true => proposal.time,
             false => self.time.max(proposal.time),
         };
-        let note = AuditNote::before(self, proposal);
+        let (note, level) = (AuditNote::before(self, proposal), self.level);
         let chain = Chain { head: self.audit_head, covers_notes: self.level >= Level::RESOURCES };
 
         let actor = proposal.actor.without_address();
@@ -186,8 +186,10 @@ impl State {
         debug_assert!(result.is_ok() || events.is_empty(), "a rejected command has no events");
 
         let note = scp_codec::to_payload(&AuditNote { result: result.clone(), ..note });
+        let redacted = redacted(level, proposal);
+        let link = chain.link(index, redacted.as_deref().unwrap_or(payload), note.expect("a note encodes"));
         let audited =
-            chain.link_redacted(index, proposal, payload, note.expect("a note is small and encodes"));
+            Audited { redacted, starts_file: level < Level::THIRD && self.level >= Level::THIRD, ..link };
         self.audit_head = audited.head;
         let answer = Answer { index, result };
         self.requests.remember(proposal.request, answer.clone());
@@ -252,6 +254,7 @@ fn effect(command: &Command) -> &dyn Effect {
         CancelTask ServeShare MoveRouterAddress EndSession SetTotp;
         boxed:
         DealSecret
+        RecordAttempt CountersignAudit
         RegisterImage FillImage ChangeDirectory
         InitCity AdmitNode UpdateNode CreateImage CreateVm CreateResource ChangeResource
         SetDataRules RecordAccess AddDisk ChangeVm Amend CreateApiToken RequestJoin ChangeEgress

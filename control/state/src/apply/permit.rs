@@ -67,6 +67,7 @@ fn speaker(command: &Command) -> Speaker {
         Command::DealSecret(deal) => Speaker::Only(deal.dealer),
         Command::AddProjectKey(add) => Speaker::Only(add.node),
         Command::SetRecoveryKey(_) => Speaker::Owner,
+        Command::RecordAttempt(_) | Command::CountersignAudit(_) => Speaker::Owner,
         Command::UpdateNode(update) => Speaker::Node(update.node),
         Command::SetNodeSchedulable(set) => Speaker::Node(set.node),
         Command::DrainNode(drain) => Speaker::Node(drain.node),

@@ -4,7 +4,7 @@ use std::collections::BTreeMap;
 
 use scp_model::{
     Answer, Country, Digest, DiskId, Epoch, Event, ImageId, Kind, Level, NodeId, ProjectId, PublicKey,
-    RequestId, ResourceId, Resources, Subject, Timestamp, VmId,
+    RequestId, ResourceId, Resources, Since, Subject, Timestamp, VmId,
     annotation::Annotations,
     app::status::AppStatus,
     database::{DatabaseStatus, Engine},
@@ -25,6 +25,8 @@ use scp_model::{
     volume::VolumeStatus,
 };
 use serde::{Deserialize, Serialize};
+
+use crate::audit::AuditAnchors;
 
 /// One record as it is read. New tables go before `End`'s place in the stream and behind it in this list.
 #[derive(Deserialize)]
@@ -152,4 +154,6 @@ pub(super) struct Head {
     pub(super) audit_head: Digest,
     pub(super) overcommit: Overcommit,
     pub(super) next_event: u64,
+    #[serde(default, with = "Since::<3>")]
+    pub(super) audit: Box<AuditAnchors>,
 }

@@ -2,7 +2,10 @@
 
 use scp_model::{
     Command, ImageId, KeypairId, Kind, Name, ProjectId, ResourceKey, Subject, VmId,
-    command::{Abroad, Access, RecordAccess, SetDataClass, SetDataRules, SetLegalBasis},
+    command::{
+        Abroad, Access, Attempt, AuditConflict, AuditPoint, AuditWitness, CountersignAudit, RecordAccess,
+        RecordAttempt, SetDataClass, SetDataRules, SetLegalBasis,
+    },
     residency::{DataRules, Policy},
 };
 
@@ -44,6 +47,23 @@ pub fn command(world: &mut World, line: &Line<'_>) -> Option<Command> {
                 question: "/".repeat(bytes),
             });
             Command::RecordAccess(Box::new(RecordAccess { access: Access::Console, subject, abroad }))
+        }
+        "attempt" => Command::RecordAttempt(Box::new(RecordAttempt {
+            attempt: Attempt::Login,
+            subject: Subject::City,
+            who: Some(line.subject(0).to_owned()),
+            failure: Some("wrong password".into()),
+            omitted: 0,
+        })),
+        "countersign" => {
+            let index = line.subject(1).parse().expect("an index");
+            let theirs = AuditPoint { index, hash: Default::default() };
+            let conflict = line.setting("conflict").map(|_| AuditConflict::Theirs(theirs));
+            let (signed_at, document) = (world.state.time, "signed".into());
+            Command::CountersignAudit(Box::new(CountersignAudit {
+                treaty: resources::id(world, Kind::Treaty, line.subject(0)),
+                witness: AuditWitness { theirs, ours: None, signed_at, document, conflict },
+            }))
         }
         _ => return None,
     })

@@ -1,0 +1,197 @@
+//! Removes secrets and user data from a command before it becomes a link of the audit chain.
+//!
+//! | from level | what | becomes |
+//! |---|---|---|
+//! | any | TOTP secrets, wrapped keys, a directory entry's blob, the hash of a guest's password, UEFI and TPM state | empty |
+//! | 3 | user data, annotations, variables, shell commands, passwords and their hashes, keys, URLs with logins | a digest |
+//!
+//! The first row occurs only in commands of level 3. The chain hashes the result, so these rules are a stored format: once a level
+//! is released, a new rule for its commands needs the next level.
+
+use std::collections::BTreeMap;
+
+use scp_model::{
+    Command, Digest, Name, Report, RequestId,
+    annotation::AnnotationChange,
+    app::{App, CronJob, Program, settings::AppSettings},
+    command::{Amend, ChangeDirectory, SetTotp},
+    keys::Wrapped,
+    resource::Spec,
+    tenancy::TotpSecret,
+    vm_control::VmAction,
+};
+use sha2::{Digest as _, Sha256};
+
+/// The start of a text that stands for a secret.
+pub const DIGEST_PREFIX: &str = "digest:";
+/// 128 bits: a request with very many short values must still fit an audit file's frame.
+const DIGEST_DIGITS: usize = 32;
+
+/// The command with an empty secret, if it has one.
+pub(super) fn emptied(command: &Command) -> Option<Command> {
+    match command {
+        Command::SetTotp(SetTotp { user, secret: Some(_) }) => {
+            Some(Command::SetTotp(SetTotp { user: *user, secret: Some(TotpSecret(Vec::new())) }))
+        }
+        Command::ChangeDirectory(change) => {
+            let entry = Some(change.entry.as_ref().filter(|entry| entry.blob().is_some())?.redacted());
+            let (key, version) = (change.key.clone(), change.version);
+            Some(Command::ChangeDirectory(Box::new(ChangeDirectory { key, version, entry })))
+        }
+        Command::CreateVm(create) if create.spec.setup.root_password_hash.is_some() => {
+            let mut create = create.clone();
+            create.spec.setup.root_password_hash = Some(String::new());
+            Some(Command::CreateVm(create))
+        }
+        Command::ControlVm(control) => {
+            let mut control = control.clone();
+            let (VmAction::Rebuild(_, setup) | VmAction::SetUp(setup)) = &mut control.action else {
+                return None;
+            };
+            setup.root_password_hash.as_mut()?.clear();
+            Some(Command::ControlVm(control))
+        }
+        Command::Report(batch) if batch.reports.iter().any(|it| matches!(it, Report::Firmware { .. })) => {
+            let mut batch = batch.clone();
+            for report in &mut batch.reports {
+                if let Report::Firmware { store, .. } = report {
+                    store.contents = Default::default();
+                }
+            }
+            Some(Command::Report(batch))
+        }
+        Command::DealSecret(deal) => {
+            let mut deal = deal.clone();
+            deal.dealing.sealed = Wrapped::default();
+            deal.dealing.former.clear();
+            Some(Command::DealSecret(deal))
+        }
+        Command::AddProjectKey(add) => {
+            let mut add = add.clone();
+            add.key.wrapped = Wrapped::default();
+            Some(Command::AddProjectKey(add))
+        }
+        Command::Amend(amend) => {
+            let command = Some(emptied(amend.command.as_ref()?)?);
+            Some(Command::Amend(Box::new(Amend { command, ..Amend::clone(amend) })))
+        }
+        _ => None,
+    }
+}
+
+/// Replaces values with digests. The request's id is their salt, so equal values look equal only within one entry.
+#[derive(Clone, Copy)]
+pub(super) struct Digester(pub(super) RequestId);
+
+impl Digester {
+    /// The command with digests, if it is of a kind that has any.
+    pub(super) fn command(self, command: &Command) -> Option<Command> {
+        fn changed<T: Clone>(value: &T, change: impl FnOnce(&mut T)) -> T {
+            let mut value = value.clone();
+            change(&mut value);
+            value
+        }
+        Some(match command {
+            Command::CreateUser(it) => {
+                Command::CreateUser(changed(it, |it| self.text(&mut it.password_hash)))
+            }
+            Command::UpdateUser(it) => {
+                Command::UpdateUser(changed(it, |it| self.optional(&mut it.password_hash)))
+            }
+            Command::CreateVm(it) if !it.spec.user_data.is_empty() => {
+                Command::CreateVm(changed(it, |it| it.spec.user_data = self.short(&it.spec.user_data).into()))
+            }
+            Command::CreateResource(it) => Command::CreateResource(changed(it, |it| self.spec(&mut it.spec))),
+            Command::ChangeResource(it) => Command::ChangeResource(changed(it, |it| self.spec(&mut it.spec))),
+            Command::RunTask(it) => Command::RunTask(changed(it, |it| self.text(&mut it.command))),
+            Command::Amend(it) => Command::Amend(changed(it, |it| {
+                if let Some(command) = it.command.as_ref().and_then(|command| self.command(command)) {
+                    it.command = Some(command);
+                }
+                it.annotations.iter_mut().for_each(|change| self.annotations(change));
+            })),
+            _ => return None,
+        })
+    }
+
+    pub(super) fn spec(self, spec: &mut Spec) {
+        match spec {
+            Spec::App(app) => self.app(app),
+            Spec::AppSettings(settings) => self.settings(settings),
+            Spec::Database(database) => {
+                database.users.values_mut().for_each(|verifier| self.text(verifier));
+                database.secret = self.digest(&database.secret.0);
+                database.from.iter_mut().for_each(|from| from.secret = self.digest(&from.secret.0));
+            }
+            Spec::BackupSchedule(schedule) => self.text(&mut schedule.key),
+            Spec::Certificate(it) => it.issued.iter_mut().for_each(|issued| self.text(&mut issued.key)),
+            Spec::Alert(alert) => {
+                // A webhook's URL is often its password.
+                self.text(&mut alert.address);
+                self.optional(&mut alert.relay);
+            }
+            Spec::ExternalNetwork(_)
+            | Spec::Network(_)
+            | Spec::Subnet(_)
+            | Spec::Router(_)
+            | Spec::SecurityGroup(_)
+            | Spec::Port(_)
+            | Spec::FloatingIp(_)
+            | Spec::Volume(_)
+            | Spec::Treaty(_)
+            | Spec::LoadBalancer(_)
+            | Spec::ServerGroup(_)
+            | Spec::IscsiExport(_) => {}
+        }
+    }
+
+    fn app(self, app: &mut App) {
+        app.template.env.values_mut().for_each(|value| self.text(value));
+        app.template.databases.values_mut().for_each(|binding| self.text(&mut binding.password));
+        self.commands(&mut app.template.program, &mut app.cron);
+        if let Some(publication) = &mut app.publication {
+            self.commands(&mut publication.program, &mut publication.cron);
+        }
+    }
+
+    fn commands(self, program: &mut Program, cron: &mut BTreeMap<Name, CronJob>) {
+        for command in [&mut program.build_command, &mut program.release_command, &mut program.command] {
+            self.optional(command);
+        }
+        program.php_settings.values_mut().for_each(|value| self.text(value));
+        cron.values_mut().for_each(|job| self.text(&mut job.command));
+    }
+
+    fn settings(self, settings: &mut AppSettings) {
+        settings.wildcard.iter_mut().for_each(|issued| self.text(&mut issued.key));
+        settings.mail.iter_mut().for_each(|relay| self.text(&mut relay.url));
+        settings.acme.iter_mut().for_each(|acme| self.optional(&mut acme.account));
+        let registries = &mut settings.registries;
+        for url in [&mut registries.pypi, &mut registries.npm, &mut registries.composer] {
+            self.optional(url);
+        }
+    }
+
+    fn annotations(self, change: &mut AnnotationChange) {
+        self.optional(&mut change.description);
+        change.metadata.values_mut().chain(change.attributes.values_mut()).for_each(|it| self.optional(it));
+    }
+
+    fn optional(self, text: &mut Option<String>) {
+        text.iter_mut().for_each(|text| self.text(text));
+    }
+
+    fn text(self, text: &mut String) {
+        if !text.is_empty() {
+            *text = self.short(text.as_bytes());
+        }
+    }
+
+    fn short(self, content: &[u8]) -> String {
+        format!("{DIGEST_PREFIX}{}", &self.digest(content).to_string()[..DIGEST_DIGITS])
+    }
+
+    fn digest(self, content: &[u8]) -> Digest {
+        Digest(Sha256::new().chain_update(self.0.0.as_bytes()).chain_update(content).finalize().into())
+    }
+}

@@ -26,6 +26,12 @@ const blueShare = (visitor) =>
 
 const logged = async (vm, text) => (await shell(`scpctl vm log ${vm}`)).split(text).length - 1;
 
+/** At a share of the screen's width. */
+export async function clickAt(visitor, share) {
+  const { width, height } = await canvasOf(visitor).boundingBox();
+  await canvasOf(visitor).click({ position: { x: width * share, y: height / 2 } });
+}
+
 export async function openScreen(visitor, vm) {
   await openObject(visitor, "vms", vm);
   await visitor.tab("Screen");
@@ -35,7 +41,7 @@ export async function openScreen(visitor, vm) {
 /** Runs a command in the shell that the guest has on its screen, and waits until the screen has turned blue. */
 export async function operate(visitor, vm, command) {
   const before = await logged(vm, "typed 42");
-  await canvasOf(visitor).click();
+  await clickAt(visitor, 0.5);
   assert.ok((await blueShare(visitor)) < 0.1);
   await until("the guest runs what is typed", async () => {
     await type(visitor.page, "\necho typed $((6*7)) >/dev/ttyS0\n");

@@ -72,6 +72,8 @@ def create_server() -> str:
     address = str(query("floating ip create public")["floating_ip_address"])
     openstack(f"server add floating ip web {address}")
     expect(scpctl("vm show web")["floating_ip"], address, "scpctl's floating IP of the server")
+    screen = query("console url show web")["url"].split("#")[1]
+    expect(screen, f"/vms/{scpctl('vm show web')['id']}/screen", "the page of the server's screen")
     progress(f"created an image and a server at {address}")
     return address
 

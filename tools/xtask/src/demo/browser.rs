@@ -90,6 +90,18 @@ pub fn check() -> Result<()> {
     city.servers.end().and(checked).map(drop)
 }
 
+/// The nightly step `import`.
+pub fn import() -> Result<()> {
+    packages::install(&[Step::Browser, Step::Servers])?;
+    let ova = guest::foreign::ova()?;
+    let mut city = City::build(&cargo::build_binaries()?, &guest::image()?, &Options::default())?;
+    let checked = fs::copy(ova, city.share().join("registry.ova"))
+        .context("the OVA cannot be copied")
+        .and_then(|_| super::found_quietly(&mut city))
+        .and_then(|()| drive(&mut city, "import"));
+    city.servers.end().and(checked).map(drop)
+}
+
 /// Three for the city, and one for its partner.
 pub fn servers() -> Options {
     Options { count: 4, ..Options::default() }
@@ -136,7 +148,8 @@ fn drive(city: &mut City, mode: &str) -> Result<Value> {
     settings["screenshots"] = json!(screenshots.to_string_lossy());
     settings["mode"] = json!(mode);
     let mut command = Command::new("node");
-    command.arg("test/run.mjs").current_dir(web::dir()).env("SCP_CONSOLE", settings.to_string());
+    let file = if mode == "import" { "test/import.mjs" } else { "test/run.mjs" };
+    command.arg(file).current_dir(web::dir()).env("SCP_CONSOLE", settings.to_string());
     let mut script =
         command.stdin(Stdio::piped()).stdout(Stdio::piped()).spawn().context("node cannot be started")?;
     let mut replies = script.stdin.take().expect("its input is a pipe");

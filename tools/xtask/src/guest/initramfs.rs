@@ -54,13 +54,12 @@ tty1::askfirst:-/bin/sh
 ::shutdown:/bin/umount -a -r
 ";
 
-/// Unpacks the newest cloud kernel that Debian offers.
-pub fn kernel(into: &Path) -> Result<Kernel> {
+/// Unpacks the newest kernel of one of Debian's metapackages.
+pub fn kernel(package: &str, into: &Path) -> Result<Kernel> {
     packages::update_lists()?;
-    let depends =
-        output(Command::new("apt-cache").args(["depends", "--important", "linux-image-cloud-amd64"]))?;
+    let depends = output(Command::new("apt-cache").args(["depends", "--important", package]))?;
     let name = depends.lines().find_map(|line| line.trim().strip_prefix("Depends: "));
-    let name = name.context("Debian's package lists know no linux-image-cloud-amd64")?;
+    let name = name.with_context(|| format!("Debian's package lists know no {package}"))?;
     packages::unpack(name, into)?;
     let version = name.trim_start_matches("linux-image-").to_string();
     let image = into.join(format!("boot/vmlinuz-{version}"));
@@ -72,24 +71,29 @@ pub fn kernel(into: &Path) -> Result<Kernel> {
 
 /// Fills `root` and packs it into `initrd`.
 pub fn build(root: &Path, kernel: &Kernel, initrd: &Path) -> Result<()> {
+    fill(root, kernel, &MODULES, INIT)?;
+    install_program(root, "dropbear")?;
+    install_program(root, "dropbearkey")?;
+    install_agent(root)?;
+    pack(root, initrd)
+}
+
+/// What every guest has: busybox, kernel modules, and its first process.
+pub fn fill(root: &Path, kernel: &Kernel, modules: &[&str], init: &str) -> Result<()> {
     for dir in
         ["bin", "sbin", "usr/bin", "usr/sbin", "etc/acpi/PWRF", "root", "proc", "sys", "dev", "var/log"]
     {
         fs::create_dir_all(root.join(dir)).with_context(|| format!("{dir} cannot be made"))?;
     }
     install_busybox(root)?;
-    install_program(root, "dropbear")?;
-    install_program(root, "dropbearkey")?;
-    install_agent(root)?;
-    install_modules(root, kernel)?;
-    file(&root.join("init"), INIT, 0o755)?;
+    install_modules(root, kernel, modules)?;
+    file(&root.join("init"), init, 0o755)?;
     file(&root.join("etc/inittab"), INITTAB, 0o644)?;
     file(&root.join("etc/passwd"), "root::0:0:root:/root:/bin/sh\n", 0o644)?;
     file(&root.join("etc/group"), "root:x:0:\n", 0o644)?;
     file(&root.join("etc/shells"), "/bin/sh\n", 0o644)?;
     file(&root.join("etc/issue"), "\n", 0o644)?;
-    file(&root.join("etc/acpi/PWRF/00000080"), "#!/bin/sh\nexec poweroff\n", 0o755)?;
-    pack(root, initrd)
+    file(&root.join("etc/acpi/PWRF/00000080"), "#!/bin/sh\nexec poweroff\n", 0o755)
 }
 
 fn file(path: &Path, text: &str, mode: u32) -> Result<()> {
@@ -141,7 +145,7 @@ fn install_with_libraries(root: &Path, program: &Path, in_guest: &Path) -> Resul
 }
 
 /// The modules, what they depend on, and the index that modprobe reads.
-fn install_modules(root: &Path, kernel: &Kernel) -> Result<()> {
+fn install_modules(root: &Path, kernel: &Kernel, modules: &[&str]) -> Result<()> {
     let base = kernel.modules.ancestors().nth(3).expect("it ends in lib/modules/VERSION");
     run(Command::new("depmod").arg("-b").arg(base).arg(&kernel.version))?;
     let index =
@@ -149,7 +153,7 @@ fn install_modules(root: &Path, kernel: &Kernel) -> Result<()> {
     let built_in = fs::read_to_string(kernel.modules.join("modules.builtin")).unwrap_or_default();
     let to = root.join("lib/modules").join(&kernel.version);
     let mut loaded = String::new();
-    for name in MODULES {
+    for name in modules {
         let file = format!("/{name}.ko");
         if built_in.lines().any(|line| line.ends_with(&file)) {
             continue;
@@ -179,7 +183,7 @@ fn install_modules(root: &Path, kernel: &Kernel) -> Result<()> {
 }
 
 /// `find | cpio | zstd`, in one order and without times, so that one recipe gives one image.
-fn pack(root: &Path, initrd: &Path) -> Result<()> {
+pub fn pack(root: &Path, initrd: &Path) -> Result<()> {
     let script = "find . -mindepth 1 -exec touch -h -d @0 {} + && find . -mindepth 1 | LC_ALL=C sort \
                   | cpio --quiet --create --format=newc --owner=0:0 --reproducible";
     let packed = Command::new("sh").args(["-c", script]).current_dir(root).output();

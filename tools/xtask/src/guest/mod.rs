@@ -22,6 +22,7 @@
 
 mod check;
 mod disk;
+pub mod foreign;
 mod initramfs;
 
 use std::{
@@ -49,9 +50,9 @@ pub fn cache_dir() -> Result<PathBuf> {
 }
 
 /// Everything that shapes the image. The hash only has to change when this does.
-fn recipe() -> String {
+fn recipe(own: &[&str]) -> String {
     let mut hasher = DefaultHasher::new();
-    for part in [include_str!("init.sh"), include_str!("initramfs.rs"), include_str!("disk.rs")] {
+    for part in own.iter().chain(&[include_str!("initramfs.rs"), include_str!("disk.rs")]) {
         part.hash(&mut hasher);
     }
     format!("{:012x}", hasher.finish() & 0xffff_ffff_ffff)
@@ -59,8 +60,13 @@ fn recipe() -> String {
 
 /// The image, built first if this machine has none of this recipe.
 pub fn image() -> Result<PathBuf> {
+    cached(&format!("guest-{}.qcow2", recipe(&[include_str!("init.sh")])), build)
+}
+
+/// `build` gets a directory to work in, and returns the file that it made there.
+fn cached(name: &str, build: fn(&Path) -> Result<PathBuf>) -> Result<PathBuf> {
     let dir = cache_dir()?;
-    let path = dir.join(format!("guest-{}.qcow2", recipe()));
+    let path = dir.join(name);
     if path.exists() {
         return Ok(path);
     }
@@ -78,7 +84,7 @@ pub fn image() -> Result<PathBuf> {
 fn build(work: &Path) -> Result<PathBuf> {
     let root = work.join("root");
     fs::create_dir_all(&root).with_context(|| format!("{} cannot be made", root.display()))?;
-    let kernel = initramfs::kernel(&work.join("kernel"))?;
+    let kernel = initramfs::kernel("linux-image-cloud-amd64", &work.join("kernel"))?;
     let initrd = work.join("initrd");
     initramfs::build(&root, &kernel, &initrd)?;
     disk::build(work, &kernel.image, &initrd)

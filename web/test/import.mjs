@@ -1,0 +1,57 @@
+// `cargo xtask nightly import`: an imported guest is operated through noVNC, before and after the loss of its server.
+import assert from "node:assert/strict";
+import { chromium } from "playwright-core";
+import { power, scpctl, shell, until } from "./city.mjs";
+import { clickAt, openScreen, operate } from "./screen.mjs";
+import { findings, Visitor } from "./visitor.mjs";
+
+const VM = "registry";
+const logShows = (pattern) =>
+  until(`the guest prints ${pattern}`, async () => (await shell(`scpctl vm log ${VM} || true`)).match(pattern));
+
+async function importOva() {
+  // The browser talks to n1, so the VM has to be elsewhere when its server dies.
+  await shell("scpctl node cordon n1; scpctl vm import registry.ova --wait; scpctl node uncordon n1");
+  await logShows(/scp-guest: ready/);
+  const [, address] = await logShows(/scp-guest: address (\S+) 00:50:56:12:34:56/);
+  assert.ok((await scpctl(`vm show ${VM}`)).addresses.includes(address));
+}
+
+async function writeNote(admin) {
+  await openScreen(admin, VM);
+  await operate(admin, VM, 'echo saved >/disk/note; sync; cat /proc/modules; echo "written" >/dev/ttyS0');
+  await logShows(/written/);
+  // The tablet's range is 0 to 32,767.
+  await clickAt(admin, 0.25);
+  await logShows(/ 3 +8[12]\d\d\s/);
+  await admin.screenshot("imported");
+}
+
+/** The page stays open, and reconnects by itself. */
+async function loseServer(admin) {
+  const lost = (await scpctl(`vm show ${VM}`)).node.name;
+  await power(lost, "off");
+  await logShows(/scp-guest: note: saved[\s\S]*scp-guest: ready/);
+  assert.notEqual((await scpctl(`vm show ${VM}`)).node.name, lost);
+  await admin.main.getByText("Connected", { exact: true }).waitFor();
+  await operate(admin, VM, "cat /disk/note");
+  await admin.screenshot("after-failover");
+}
+
+const browser = await chromium.launch({
+  executablePath: "/usr/bin/chromium",
+  args: ["--no-proxy-server", "--disable-gpu"],
+});
+try {
+  const admin = await Visitor.open(browser, "import");
+  await admin.step("imported an OVA; its guest has its MAC address and a lease", importOva);
+  await admin.expecting(["401"], () => admin.logIn());
+  await admin.step("wrote a file through the screen, and moved the pointer", writeNote);
+  admin.expected = ["503", "WebSocket", "Failed when connecting"];
+  await admin.step("lost the server, and found the file on another one", loseServer);
+} catch (error) {
+  findings.errors.push(error);
+}
+await browser.close();
+for (const problem of findings.errors) console.error(problem);
+process.exit(findings.errors.length === 0 ? 0 : 1);

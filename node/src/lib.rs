@@ -41,4 +41,4 @@ pub use startup::{addresses, config, core, daemon, member, release, server, serv
 pub use workloads::{agent_loop, apps, chunks, databases, metadata, networks, reboot, scrub, volume_backups};
 
 use listeners::cluster_errors;
-use workloads::{database_certificates, disks, vm_capture, volumes};
+use workloads::{database_certificates, disks, firmware, vm_capture, volumes};

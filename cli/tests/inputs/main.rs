@@ -127,6 +127,12 @@ fn access_needs_approval_ends_when_revoked_and_stops_at_the_servers() {
     play(&Options { count: 2, libvirt: true }, &["access"]);
 }
 
+/// The slow rows need `SCP_INSTALLER`, the file of `cargo xtask guest --installer`.
+#[test]
+fn a_guest_gets_its_hardware_and_keeps_its_variables_and_tpm_through_a_failover() {
+    play(&Options { count: 3, libvirt: true }, &["hardware"]);
+}
+
 #[test]
 fn a_screen_opens_through_any_node_and_is_authorised_audited_and_revoked() {
     play(&Options { count: 2, libvirt: true }, &["screen"]);

@@ -81,3 +81,4 @@ within() {
 . "$HERE/screen.sh"
 . "$HERE/examples.sh"
 . "$HERE/encryption.sh"
+. "$HERE/hardware.sh"

@@ -127,6 +127,14 @@ impl Keyring {
         Ok(bytes[..16].iter().map(|byte| char::from(DIGITS[usize::from(byte % 32)])).collect())
     }
 
+    /// What a VM's TPM encrypts its state with. `name.resource` is the VM's id.
+    pub fn tpm_passphrase(&self, name: KeyName) -> Result<Zeroizing<[u8; 64]>, Locked> {
+        let mut passphrase = self.derive(name, "tpm", &[])?;
+        // Printable, with 6 bits in each byte.
+        passphrase.iter_mut().for_each(|byte| *byte = b'0' + *byte % 64);
+        Ok(passphrase)
+    }
+
     fn derive(&self, name: KeyName, label: &str, salt: &[u8]) -> Result<Zeroizing<[u8; 64]>, Locked> {
         let projects = self.projects.borrow();
         let key = projects.get(&name.project).map(|key| &**key).or(self.test_key.as_ref()).ok_or(Locked)?;

@@ -15,13 +15,13 @@
 //! - **`error_policy` stop**: a full or failing disk pauses the guest instead of giving it misleading results.
 //! - **Network**: a tap for each port, created and connected by [`Connections`](crate::Connections). A VM that never had a port has
 //!   QEMU's user-mode network: outbound connections work, and the console is the only way in.
-//! - **UEFI** only for images that need it: libvirt picks the firmware, without secure boot, which would reject an owner's own
-//!   builds. A guest's firmware variables stay on the server; on another server the guest boots from the default path for
-//!   removable disks.
+//! - **UEFI** only where the image or the [`hardware`] profile needs it: libvirt picks the firmware. Secure Boot is off by
+//!   default, because it would reject an owner's own builds.
 //! - **pvpanic**: the guest's kernel reports a panic, so a crash does not look like a hang.
 //! - **A channel for the guest agent**, which freezes file systems for snapshots. Its controller has a fixed slot on the root
 //!   bus, so the disks and cards of VMs from earlier releases keep their PCI addresses.
 
+pub mod hardware;
 pub mod screen;
 
 use std::{
@@ -32,7 +32,8 @@ use std::{
 use quick_xml::{Writer, events::BytesText};
 use scp_model::{
     Digest, ResourceId, VmId,
-    image::{Firmware, ImageFormat},
+    hardware::{Clock, DiskBus, NicModel},
+    image::ImageFormat,
     op::{Card, EnsureVm, Root, RootDisk},
 };
 use sha2::{Digest as _, Sha256};
@@ -71,6 +72,8 @@ pub struct Paths<'a> {
     /// Where heads of volumes listen.
     pub volumes: &'a Path,
     pub seed: &'a Path,
+    /// The image in the CD drive.
+    pub cd: Option<&'a Path>,
     pub console_socket: &'a Path,
     pub console_log: &'a Path,
     pub taps: &'a [Tap],
@@ -88,6 +91,7 @@ pub fn definition_digest(order: &EnsureVm) -> Digest {
     let mut order = order.clone();
     (order.generation, order.reboots, order.epoch) = (0, 0, scp_model::Epoch(0));
     order.is_paused = false;
+    order.devices.stores = Default::default();
     let payload = scp_codec::to_payload(&order).expect("an order is plain data and always encodes");
     Digest(Sha256::digest(payload).into())
 }
@@ -130,23 +134,7 @@ fn machine(xml: &mut Xml, order: &EnsureVm, server: Server) -> io::Result<()> {
     let vcpus = order.resources.vcpus.to_string();
     text(xml, "memory", &[("unit", "MiB")], &order.resources.memory_mib.to_string())?;
     text(xml, "vcpu", &[("placement", "static")], &vcpus)?;
-    let firmware: &[(&str, &str)] = match order.firmware {
-        Firmware::Bios => &[],
-        Firmware::Uefi => &[("firmware", "efi")],
-    };
-    node(xml, "os", firmware, |xml| {
-        text(xml, "type", &[("arch", "x86_64"), ("machine", "q35")], "hvm")?;
-        if order.firmware == Firmware::Uefi {
-            node(xml, "firmware", &[], |xml| {
-                leaf(xml, "feature", &[("enabled", "no"), ("name", "secure-boot")])
-            })?;
-        }
-        leaf(xml, "boot", &[("dev", "hd")])
-    })?;
-    node(xml, "features", &[], |xml| {
-        leaf(xml, "acpi", &[])?;
-        leaf(xml, "apic", &[])
-    })?;
+    hardware::os(xml, order)?;
     let cpu: &[(&str, &str)] = match server.accelerator {
         Accelerator::Kvm => &[("mode", "host-passthrough"), ("check", "none"), ("migratable", "on")],
         Accelerator::Tcg => &[("mode", "maximum"), ("check", "none")],
@@ -157,7 +145,11 @@ fn machine(xml: &mut Xml, order: &EnsureVm, server: Server) -> io::Result<()> {
         let hidden = if is_hidden { ["vmx", "svm"].as_slice() } else { &[] };
         hidden.iter().try_for_each(|name| leaf(xml, "feature", &[("policy", "disable"), ("name", name)]))
     })?;
-    node(xml, "clock", &[("offset", "utc")], |xml| {
+    let offset = match order.devices.hardware.clock {
+        Clock::Utc => "utc",
+        Clock::Local => "localtime",
+    };
+    node(xml, "clock", &[("offset", offset)], |xml| {
         leaf(xml, "timer", &[("name", "rtc"), ("tickpolicy", "catchup")])?;
         leaf(xml, "timer", &[("name", "pit"), ("tickpolicy", "delay")])?;
         leaf(xml, "timer", &[("name", "hpet"), ("present", "no")])
@@ -179,17 +171,20 @@ fn devices(xml: &mut Xml, order: &EnsureVm, paths: Paths<'_>, server: Server) ->
         DiskCache::Writeback => [("cache", "writeback"), ("io", "threads")],
     });
     overlay.extend([("error_policy", "stop"), ("discard", "unmap")]);
+    let bus = order.devices.hardware.disk_bus;
+    let root = hardware::target(bus, 'a');
     match &order.root {
         Root::Local(local) => {
-            disk(xml, paths.overlay, &overlay, "vda", |xml: &mut Xml| backing(xml, local, paths.base))?;
+            disk(xml, paths.overlay, &overlay, &root, |xml: &mut Xml| backing(xml, local, paths.base))?;
         }
-        Root::Volume(disk) => volume(xml, paths.volumes, disk.volume, "vda")?,
+        Root::Volume(disk) => volume(xml, paths.volumes, disk.volume, &root)?,
     }
     let seed = [("name", "qemu"), ("type", "raw")];
     disk(xml, paths.seed, &seed, "vdb", |xml: &mut Xml| leaf(xml, "readonly", &[]))?;
-    for (disk, target) in order.volumes.iter().zip(further_targets()) {
+    for (disk, target) in order.volumes.iter().zip(further_targets(bus)) {
         volume(xml, paths.volumes, disk.volume, &target)?;
     }
+    hardware::devices(xml, order, paths.cd)?;
     leaf(xml, "controller", &[("type", "pci"), ("index", "0"), ("model", "pcie-root")])?;
     for _ in 0..OTHER_DEVICES + order.volumes.len() + order.cards.len().max(1) + SPARE_PORTS {
         leaf(xml, "controller", &[("type", "pci"), ("model", "pcie-root-port")])?;
@@ -223,10 +218,11 @@ fn agent_channel(xml: &mut Xml) -> io::Result<()> {
 }
 
 fn network_cards(xml: &mut Xml, order: &EnsureVm, taps: &[Tap]) -> io::Result<()> {
+    let model = order.devices.hardware.nic_model;
     if order.cards.is_empty() && !order.has_only_cards {
         return node(xml, "interface", &[("type", "user")], |xml| {
             leaf(xml, "mac", &[("address", &mac_text(order.mac))])?;
-            leaf(xml, "model", &[("type", "virtio")])
+            hardware::nic(xml, model, None)
         });
     }
     let tap_of = |card: &Card| taps.iter().find(|tap| tap.port == card.port);
@@ -234,27 +230,26 @@ fn network_cards(xml: &mut Xml, order: &EnsureVm, taps: &[Tap]) -> io::Result<()
         .cards
         .iter()
         .filter_map(|card| Some((card, tap_of(card)?)))
-        .try_for_each(|(card, tap)| network_card(xml, &mac_text(card.mac), &tap.name, Some(tap.mtu)))
+        .try_for_each(|(card, tap)| network_card(xml, &mac_text(card.mac), &tap.name, model, Some(tap.mtu)))
 }
 
-fn network_card(xml: &mut Xml, mac: &str, tap: &str, mtu: Option<u32>) -> io::Result<()> {
+fn network_card(xml: &mut Xml, mac: &str, tap: &str, model: NicModel, mtu: Option<u32>) -> io::Result<()> {
     node(xml, "interface", &[("type", "ethernet")], |xml| {
         leaf(xml, "mac", &[("address", mac)])?;
         // It is there already, and moves behind its router once it is open.
         leaf(xml, "target", &[("dev", tap), ("managed", "no")])?;
-        leaf(xml, "model", &[("type", "virtio")])?;
-        mtu.map_or(Ok(()), |mtu| leaf(xml, "mtu", &[("size", &mtu.to_string())]))
+        hardware::nic(xml, model, mtu)
     })
 }
 
-/// Where a guest finds volumes that it does not boot from; the seed is `vdb`.
-pub fn further_targets() -> impl Iterator<Item = String> {
-    ('c'..='z').map(|letter| format!("vd{letter}"))
+/// Where a guest finds volumes that it does not boot from; the seed is `vdb`, and the CD drive `sdb`.
+pub fn further_targets(bus: DiskBus) -> impl Iterator<Item = String> {
+    ('c'..='z').map(move |position| hardware::target(bus, position))
 }
 
 /// A network card, for a guest that runs. One that is taken away needs no MTU.
-pub fn card_device(mac: &str, tap: &str, mtu: Option<u32>) -> String {
-    device(|xml| network_card(xml, mac, tap, mtu))
+pub fn card_device(mac: &str, tap: &str, model: NicModel, mtu: Option<u32>) -> String {
+    device(|xml| network_card(xml, mac, tap, model, mtu))
 }
 
 /// A volume, for a guest that runs.
@@ -278,7 +273,7 @@ fn disk(
     node(xml, "disk", &[("type", "file"), ("device", "disk")], |xml| {
         leaf(xml, "driver", driver)?;
         leaf(xml, "source", &[("file", &path_text(file))])?;
-        leaf(xml, "target", &[("dev", target), ("bus", "virtio")])?;
+        hardware::target_element(xml, target)?;
         inner(xml)
     })
 }
@@ -298,7 +293,7 @@ fn volume(xml: &mut Xml, sockets: &Path, id: ResourceId, target: &str) -> io::Re
         node(xml, "source", &[("protocol", "nbd"), ("name", EXPORT)], |xml| {
             leaf(xml, "host", &[("transport", "unix"), ("socket", &path_text(&socket))])
         })?;
-        leaf(xml, "target", &[("dev", target), ("bus", "virtio")])?;
+        hardware::target_element(xml, target)?;
         // A virtio disk tells so much of it.
         text(xml, "serial", &[], &serial[..20])
     })
@@ -354,6 +349,7 @@ fn leaf(xml: &mut Xml, name: &str, attributes: &[(&str, &str)]) -> io::Result<()
 pub(crate) mod tests {
     use scp_model::{
         Epoch, ImageId, Name, Resources, Timestamp,
+        image::Firmware,
         op::{Seed, VolumeDisk},
     };
 
@@ -413,6 +409,7 @@ pub(crate) mod tests {
             overlay: Path::new("/var/lib/scp/vms/x/overlay.qcow2"),
             volumes: Path::new("/run/scp/volumes"),
             seed: Path::new("/var/lib/scp/vms/x/seed.img"),
+            cd: None,
             console_socket: Path::new("/run/scp/x.sock"),
             console_log: Path::new("/var/lib/scp/vms/x/console & <log>"),
             taps: &taps,

@@ -16,6 +16,7 @@
 //! - [`images`]: imports and verifies images, fetches them from peers, serves chunks.
 //! - [`probe`]: detects which accelerator works and what resources the server has.
 //! - [`domain_xml`], [`seed`]: pure builders of a guest's configuration.
+//! - [`firmware`]: the files with a guest's UEFI variables and TPM state.
 //! - [`libvirt`]: executes VM ops; [`console`]: serial consoles and their logs.
 //! - `suite`: the contract that every [`Hypervisor`] passes, fake and real alike.
 
@@ -25,6 +26,7 @@ pub mod disk;
 pub mod domain_xml;
 #[cfg(feature = "fake")]
 pub mod fake;
+pub mod firmware;
 pub mod freeze;
 #[cfg(test)]
 mod golden;

@@ -91,6 +91,7 @@ impl RealWorld {
             reboot_grace_ms: 60_000,
             clock: self.clock.clone(),
             connections: Arc::new(scp_drivers::connections::Unconnected),
+            keys: Default::default(),
         };
         Libvirt::connect(config, &Compute::Tcg).await.expect("libvirtd runs")
     }

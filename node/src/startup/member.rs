@@ -32,6 +32,7 @@ use crate::{
     databases::DatabaseLeases,
     facts,
     finder::Finder,
+    firmware::{self, FirmwareReports},
     history::Sampler,
     issuer::Issuer,
     log_owner,
@@ -175,13 +176,16 @@ async fn start_core(
     let mesh = Mesh::start(mesh_config, start.identity.clone(), mesh_ports).await?;
     start.peers.iter().for_each(|(peer, address)| mesh.set_address(*peer, Some(*address)));
     let addresses = mesh.clone();
+    let mut engines = start.server.engines.clone();
+    let (driver, removals) = firmware::before_removals(engines.driver);
+    engines.driver = driver;
     let ports = CorePorts {
         transport: Arc::new(mesh.clone()) as Arc<dyn Transport>,
         service,
         set_address: Arc::new(move |peer, address| addresses.set_address(peer, address)),
         members,
         disk: Arc::new(disk),
-        engines: start.server.engines.clone(),
+        engines,
         clock,
         measure: facts::of_server(start.config.data_dir.clone(), start.server.engines.volumes.clone()),
         ask_kernel: server_checks::by_tcp(),
@@ -211,7 +215,11 @@ async fn start_core(
         ..scp_raft::Config::new(start.identity.id())
     };
     match Core::start(config, ports).await {
-        Ok(core) => Ok((core, mesh)),
+        Ok(core) => {
+            let vms = data_dir.join("compute/vms");
+            core.start_service(FirmwareReports::new(core.proposer.clone(), vms, removals));
+            Ok((core, mesh))
+        }
         Err(error) => {
             mesh.shutdown().await;
             if let Some(StartError::Forgotten(_)) = error.downcast_ref() {

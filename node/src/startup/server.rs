@@ -64,15 +64,13 @@ impl Server {
             Accelerator::None => (None, unconnected(), None),
             Accelerator::Auto | Accelerator::Kvm | Accelerator::Tcg => open_networks(config).await,
         };
+        let custody = Arc::new(Custody::new(config.data_dir.join("identity/shares")));
+        let open = |accelerator| open(config, &images, accelerator, &connections, custody.keyring(), clock);
         let (hypervisor, compute) = match config.accelerator {
             Accelerator::None => switched_off(),
-            Accelerator::Auto => open(config, &images, None, &connections, clock).await,
-            Accelerator::Kvm => {
-                open(config, &images, Some(probe::Accelerator::Kvm), &connections, clock).await
-            }
-            Accelerator::Tcg => {
-                open(config, &images, Some(probe::Accelerator::Tcg), &connections, clock).await
-            }
+            Accelerator::Auto => open(None).await,
+            Accelerator::Kvm => open(Some(probe::Accelerator::Kvm)).await,
+            Accelerator::Tcg => open(Some(probe::Accelerator::Tcg)).await,
         };
         let compute = match (&networks, why) {
             (Some(networks), _) => networks.compute(compute),
@@ -90,7 +88,6 @@ impl Server {
         }
         let capacity =
             probe::resources(&config.data_dir).context("cannot determine this server's capacity")?;
-        let custody = Arc::new(Custody::new(config.data_dir.join("identity/shares")));
         let volumes = volumes(config, &images, custody.keyring())?;
         let databases = databases(config, custody.keyring())?;
         let mut driver = Drivers::new(images.clone(), hypervisor.clone());
@@ -235,6 +232,7 @@ async fn open(
     images: &Images,
     accelerator: Option<probe::Accelerator>,
     connections: &Arc<dyn Connections>,
+    keys: Keyring,
     clock: Arc<dyn Clock>,
 ) -> Opened {
     hypervisor::open(HypervisorConfig {
@@ -247,6 +245,7 @@ async fn open(
         reboot_grace_ms: hypervisor::REBOOT_GRACE_MS,
         clock: Arc::new(move || clock.now()),
         connections: connections.clone(),
+        keys,
     })
     .await
 }

@@ -6,6 +6,7 @@ pub mod chunks;
 pub(crate) mod database_certificates;
 pub mod databases;
 pub(crate) mod disks;
+pub(crate) mod firmware;
 pub mod metadata;
 pub mod networks;
 pub mod reboot;

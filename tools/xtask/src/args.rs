@@ -87,7 +87,11 @@ pub enum Task {
         arguments: Vec<String>,
     },
     /// Build the guest image and print its path
-    Guest,
+    Guest {
+        /// The installation CD of a guest without virtio drivers
+        #[arg(long)]
+        installer: bool,
+    },
     /// Record the data that the last release stores, as a test fixture
     Fixture,
 }

@@ -66,8 +66,9 @@ fn run(task: Task) -> Result<()> {
         Task::Release => release::release(),
         Task::Package { quick } => package::package(quick),
         Task::Sim { arguments } => release::sim(&arguments),
-        Task::Guest => {
-            println!("{}", guest::image()?.display());
+        Task::Guest { installer } => {
+            let image = if installer { guest::installer::iso()? } else { guest::image()? };
+            println!("{}", image.display());
             Ok(())
         }
         Task::Fixture => fixture::fixture(),

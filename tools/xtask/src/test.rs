@@ -267,6 +267,7 @@ fn slow_tables() -> Result<Counts> {
     cargo::use_programs_of_tests();
     cargo::build_binaries()?;
     let mut command = cargo(&["test", "--locked", "--workspace", "--test", "inputs"]);
+    command.env("SCP_INSTALLER", crate::guest::installer::iso()?);
     run_counted(command.env("SCP_SLOW_TABLES", "1").env("SCP_GUEST_IMAGE", crate::guest::image()?))
 }
 

@@ -78,6 +78,8 @@ pub struct HypervisorConfig {
     pub reboot_grace_ms: u64,
     pub clock: Clock,
     pub connections: Arc<dyn Connections>,
+    /// For the state of TPMs.
+    pub keys: scp_host::keys::Keyring,
 }
 
 /// libvirt of this server.
@@ -219,6 +221,7 @@ mod tests {
             reboot_grace_ms: 0,
             clock: Arc::new(|| Timestamp(0)),
             connections: Arc::new(crate::connections::Unconnected),
+            keys: Default::default(),
         }
     }
 

@@ -10,12 +10,13 @@ use virt::{
     connect::Connect,
     domain::Domain,
     error::{Error, ErrorNumber},
+    secret::Secret,
 };
 use virt_sys as sys;
 
 use crate::{
     VmStats,
-    domain_xml::{NAME_PREFIX, domain_name},
+    domain_xml::{NAME_PREFIX, domain_name, hardware::tpm_secret},
     record::{NAMESPACE, Off, PREFIX, Power, Record, RecordError, off_state},
 };
 
@@ -230,6 +231,21 @@ pub(super) fn detach(connect: &Connect, vm: VmId, device: &str) -> Result<(), Er
     expect(connect, vm)?.detach_device_flags(device, sys::VIR_DOMAIN_DEVICE_MODIFY_LIVE).map(drop)
 }
 
+/// Changes the CD, also if the guest has locked the tray.
+pub(super) fn change_cd(connect: &Connect, vm: VmId, drive: &str) -> Result<(), Error> {
+    let flags = sys::VIR_DOMAIN_DEVICE_MODIFY_LIVE | sys::VIR_DOMAIN_DEVICE_MODIFY_FORCE;
+    expect(connect, vm)?.update_device_flags(drive, flags).map(drop)
+}
+
+pub(super) fn set_tpm_passphrase(connect: &Connect, vm: VmId, passphrase: &[u8]) -> Result<(), Error> {
+    Secret::define_xml(connect, &tpm_secret(vm), 0)?.set_value(passphrase, 0)
+}
+
+/// Most VMs have none, and a libvirtd may have no driver for secrets.
+pub(super) fn forget_tpm_passphrase(connect: &Connect, vm: VmId) -> Result<(), Error> {
+    Secret::lookup_by_uuid(connect, vm.0).map_or(Ok(()), |secret| secret.undefine())
+}
+
 /// Size of a running guest's disk, as the guest sees it.
 pub(super) fn disk_bytes(connect: &Connect, vm: VmId, target: &str) -> Result<u64, Error> {
     Ok(expect(connect, vm)?.get_block_info(target, 0)?.capacity)
@@ -277,7 +293,7 @@ pub(super) fn undefine(connect: &Connect, vm: VmId) -> Result<(), Error> {
 pub(super) fn stats(connect: &Connect, vm: VmId) -> Result<VmStats, Error> {
     let domain = expect(connect, vm)?;
     let info = domain.get_info()?;
-    let disk = domain.get_block_stats("vda")?;
+    let disk = domain.get_block_stats("vda").or_else(|_| domain.get_block_stats("sda"))?;
     let memory = domain.memory_stats(0)?;
     let count = |value: i64| u64::try_from(value).unwrap_or(0);
     Ok(VmStats {

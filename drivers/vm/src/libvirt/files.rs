@@ -5,9 +5,11 @@
 //!                                        file even if the image is removed from this node
 //!                        overlay.qcow2   the guest's writes; its backing file is `base.img` beside it
 //!                        seed.img        cloud-init's seed
+//!                        cd-<digest>.iso hard link to the image in the CD drive
+//!                        variables-*, tpm-*   markers of [`crate::firmware`]
 //!                        console.log*    the guest's console output; rotated by virtlogd
 //! ```
-//! All files except `base.img` are accessible only to root and QEMU's user.
+//! All files except the hard links are accessible only to root and QEMU's user.
 //!
 //! The path contains the epoch, so files of an ended placement are never mistaken for those of the current
 //! one, even when libvirt has forgotten the domain.
@@ -22,6 +24,7 @@ use std::{
 
 use scp_model::{
     Epoch, VmId,
+    hardware::StoreKind,
     image::ImageFormat,
     op::{EnsureVm, Root, RootDisk},
 };
@@ -32,6 +35,7 @@ use crate::{
     disk::{
         DiskCache, cache_of, close_to_others, disk_error, link_base, make_dir, overlay_of, replace, sync_dir,
     },
+    firmware::StoreFiles,
     images::SEARCH_PATH,
 };
 
@@ -100,6 +104,10 @@ impl Files {
         self.dir(vm, epoch).join("seed.img")
     }
 
+    pub(super) fn cd(&self, order: &EnsureVm) -> Option<PathBuf> {
+        order.devices.cd.map(|digest| self.dir(order.vm, order.epoch).join(format!("cd-{digest}.iso")))
+    }
+
     pub(super) fn console_log(&self, vm: VmId, epoch: Epoch) -> PathBuf {
         self.dir(vm, epoch).join("console.log")
     }
@@ -133,7 +141,30 @@ impl Files {
         if let Root::Local(disk) = &order.root {
             link_base(&self.bases.join(format!("{}.img", disk.digest)), &self.base(order.vm, order.epoch))?;
         }
+        self.link_cd(order)?;
+        let stores = StoreFiles::new(&self.vms, order.vm, order.epoch);
+        for kind in [StoreKind::Variables, StoreKind::Tpm] {
+            stores.restore(kind, order.devices.stores.get(kind))?;
+        }
         replace(&self.seed(order.vm, order.epoch), seed)
+    }
+
+    /// Links the image in the CD drive, and removes the links to earlier ones. QEMU keeps reading a file that it has open.
+    fn link_cd(&self, order: &EnsureVm) -> io::Result<()> {
+        let (dir, cd) = (self.dir(order.vm, order.epoch), self.cd(order));
+        if let Some((digest, link)) = order.devices.cd.zip(cd.as_ref()) {
+            link_base(&self.bases.join(format!("{digest}.img")), link)?;
+        }
+        let links =
+            names(&dir)?.into_iter().filter(|name| name.starts_with("cd-")).map(|name| dir.join(name));
+        links.filter(|link| Some(link) != cd.as_ref()).try_for_each(fs::remove_file)
+    }
+
+    /// The same for a guest that runs.
+    pub(super) async fn prepare_cd(&self, doing: &str, order: &EnsureVm) -> Result<(), DriverError> {
+        let (files, order) = (self.clone(), order.clone());
+        let linked = tokio::task::spawn_blocking(move || files.link_cd(&order)).await;
+        linked.expect("linking does not panic").map_err(|error| disk_error(doing, &error))
     }
 
     async fn make_overlay(&self, doing: &str, disk: &RootDisk, overlay: &Path) -> Result<(), DriverError> {

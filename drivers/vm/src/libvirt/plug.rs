@@ -1,11 +1,11 @@
-//! Hot-plugging: attaches and detaches a running guest's disks and NICs, and grows its disks.
+//! Hot-plugging: attaches and detaches a running guest's disks and NICs, grows its disks, and changes its CD.
 //!
 //! The current devices are read from libvirt, so an interrupted op resumes when it is repeated. A detached disk is gone only
 //! when the guest has released it.
 
 use std::{
     collections::{BTreeMap, BTreeSet},
-    path::Path,
+    path::{Path, PathBuf},
     time::Duration,
 };
 
@@ -21,7 +21,7 @@ use scp_model::{
 use super::{Libvirt, domain};
 use crate::{
     DriverError,
-    domain_xml::{card_device, further_targets, volume_device},
+    domain_xml::{card_device, further_targets, hardware::cd_device, volume_device},
     seed::mac_text,
 };
 
@@ -38,6 +38,8 @@ struct Devices {
     cards: BTreeMap<String, String>,
     /// Names of all disks.
     targets: BTreeSet<String>,
+    has_cd_drive: bool,
+    cd: Option<PathBuf>,
 }
 
 #[derive(Debug, Default, Clone, PartialEq, Eq)]
@@ -53,6 +55,7 @@ struct Part {
     disk: Disk,
     volume: Option<ResourceId>,
     mac: Option<String>,
+    file: Option<PathBuf>,
 }
 
 impl Part {
@@ -63,6 +66,7 @@ impl Part {
         match element.local_name().as_ref() {
             "target" => self.disk.target = value("dev")?.unwrap_or_default(),
             "alias" => self.disk.alias = value("name")?.unwrap_or_default(),
+            "source" => self.file = value("file")?.map(PathBuf::from),
             "mac" => self.mac = value("address")?,
             // A volume is known by where its head listens.
             "host" => {
@@ -87,6 +91,9 @@ fn devices(xml: &str) -> Result<Devices, quick_xml::Error> {
             }
             Event::Start(element) | Event::Empty(element) => part.read(&element)?,
             Event::End(element) => match (element.local_name().as_ref(), std::mem::take(&mut part)) {
+                ("disk", Part { disk, file, .. }) if disk.target == "sdb" => {
+                    (found.has_cd_drive, found.cd) = (true, file);
+                }
                 ("disk", Part { disk, volume, .. }) => {
                     found.targets.insert(disk.target.clone());
                     found.volumes.extend(volume.map(|volume| (volume, disk)));
@@ -113,12 +120,20 @@ impl Libvirt {
         let cards: BTreeSet<String> = order.cards.iter().map(|card| mac_text(card.mac)).collect();
         self.unplug(doing, order, &disks, &cards).await?;
         let has = self.devices(doing, order).await?;
+        let (hardware, cd) = (order.devices.hardware, self.files.cd(order));
+        self.files.prepare_cd(doing, order).await?;
+        // A drive is added or removed at the next start.
+        if has.has_cd_drive && has.cd != cd {
+            let (vm, drive) = (order.vm, cd_device(cd.as_deref()));
+            self.link.run(doing, move |connect| domain::change_cd(connect, vm, &drive)).await?;
+        }
         for disk in &disks {
             match has.volumes.get(&disk.volume) {
                 Some(there) => self.grow(doing, order, there, disk.size_mib << 20).await?,
                 None => {
                     let has = self.devices(doing, order).await?;
-                    let target = further_targets().find(|target| !has.targets.contains(target));
+                    let target =
+                        further_targets(hardware.disk_bus).find(|target| !has.targets.contains(target));
                     let target = target.ok_or_else(|| no_room(doing, order))?;
                     let device = volume_device(&self.config.volumes, disk.volume, &target);
                     self.attach(doing, order, device).await?;
@@ -131,7 +146,8 @@ impl Libvirt {
             let tap = taps.iter().find(|tap| tap.port == card.port);
             let tap = tap.ok_or_else(|| DriverError::retryable(doing, "its port is not there yet"))?;
             connections.prepare_one(order.vm, card.port).await?;
-            self.attach(doing, order, card_device(&mac_text(card.mac), &tap.name, Some(tap.mtu))).await?;
+            let device = card_device(&mac_text(card.mac), &tap.name, hardware.nic_model, Some(tap.mtu));
+            self.attach(doing, order, device).await?;
             connections.connect(order.vm).await?;
         }
         Ok(())
@@ -156,7 +172,9 @@ impl Libvirt {
             let volumes = has.volumes.iter().filter(|(id, _)| disks.iter().all(|disk| disk.volume != **id));
             let volumes = volumes.map(|(id, disk)| volume_device(&self.config.volumes, *id, &disk.target));
             let cards = has.cards.iter().filter(|(mac, _)| !cards.contains(*mac));
-            volumes.chain(cards.map(|(mac, tap)| card_device(mac, tap, None))).collect()
+            volumes
+                .chain(cards.map(|(mac, tap)| card_device(mac, tap, order.devices.hardware.nic_model, None)))
+                .collect()
         };
         let surplus_now = surplus(&self.devices(doing, order).await?);
         if surplus_now.is_empty() {
@@ -227,7 +245,7 @@ mod tests {
         let volume = ResourceId::from_u128(7);
         let disk = volume_device(Path::new("/run/scp/volumes"), volume, "vdc");
         let disk = disk.replace("</disk>", "<alias name='virtio-disk2'/></disk>");
-        let card = card_device("52:54:00:01:02:03", "p-1", Some(1450));
+        let card = card_device("52:54:00:01:02:03", "p-1", Default::default(), Some(1450));
         let local = "<disk type='file'><source file='/x'/><target dev='vda'/></disk>";
         let found =
             devices(&format!("<domain><devices>{local}{disk}{card}</devices></domain>")).expect("it is XML");

@@ -41,6 +41,8 @@ const RESUME_PAUSE: Duration = Duration::from_millis(100);
 
 /// Where libvirt looks for it.
 const UEFI: &str = "/usr/share/qemu/firmware";
+/// libvirt creates a TPM with it.
+const SWTPM_SETUP: &str = "/usr/bin/swtpm_setup";
 
 /// Which instance an op is about.
 #[derive(Debug, Clone, Copy)]
@@ -127,6 +129,14 @@ impl Libvirt {
 
     async fn start(&self, doing: &str, order: &EnsureVm, reboots: u64) -> Result<(), DriverError> {
         self.files.prepare(order).await?;
+        if let Some(key) = order.devices.tpm_key {
+            let passphrase = self.config.keys.tpm_passphrase(key);
+            let (vm, passphrase) =
+                (order.vm, passphrase.map_err(|locked| DriverError::retryable(doing, locked))?);
+            self.link
+                .run(doing, move |connect| domain::set_tpm_passphrase(connect, vm, &*passphrase))
+                .await?;
+        }
         let record = Record {
             vm: order.vm,
             epoch: order.epoch,
@@ -152,6 +162,10 @@ impl Libvirt {
             let why = "this server has no firmware for UEFI; install it there: apt install ovmf";
             return Err(DriverError::retryable(doing, why));
         }
+        if order.devices.hardware.has_tpm && !Path::new(SWTPM_SETUP).exists() {
+            let why = "this server cannot emulate a TPM; install the emulator there: apt install swtpm-tools";
+            return Err(DriverError::retryable(doing, why));
+        }
         if let Some(card) = order.cards.iter().find(|card| taps.iter().all(|tap| tap.port != card.port)) {
             return Err(DriverError::retryable(doing, format!("port {} is not there yet", card.port)));
         }
@@ -160,11 +174,13 @@ impl Libvirt {
             (self.files.overlay(order.vm, order.epoch), self.files.seed(order.vm, order.epoch));
         let log = self.files.console_log(order.vm, order.epoch);
         let socket = self.files.console_socket(order.vm);
+        let cd = self.files.cd(order);
         let paths = Paths {
             base: &base,
             volumes: &self.config.volumes,
             overlay: &overlay,
             seed: &seed,
+            cd: cd.as_deref(),
             console_socket: &socket,
             console_log: &log,
             taps,
@@ -260,6 +276,7 @@ impl Libvirt {
     async fn take_away(&self, doing: &str, vm: VmId, epoch: Epoch) -> Result<(), DriverError> {
         self.destroy(doing, vm).await?;
         self.remove_files(doing, vm, epoch).await?;
+        self.link.run(doing, move |connect| domain::forget_tpm_passphrase(connect, vm)).await?;
         self.link.run(doing, move |connect| domain::undefine(connect, vm)).await
     }
 

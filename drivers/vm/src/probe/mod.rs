@@ -232,6 +232,7 @@ mod tests {
             reboot_grace_ms: 0,
             clock: Arc::new(|| Timestamp(0)),
             connections: Arc::new(crate::connections::Unconnected),
+            keys: Default::default(),
         }
     }
 

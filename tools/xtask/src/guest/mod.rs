@@ -24,6 +24,7 @@ mod check;
 mod disk;
 pub mod foreign;
 mod initramfs;
+pub mod installer;
 
 use std::{
     fs,

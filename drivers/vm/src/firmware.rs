@@ -1,0 +1,167 @@
+//! The files with a VM's UEFI variables and TPM state: restores them before a start, and reads them for the city.
+//!
+//! The files are where libvirt keeps them, so libvirt creates them for a new guest and deletes them with the domain. An empty
+//! *marker* among the instance's files records which placement and which serial of the store a file belongs to.
+//!
+//! # Guarantees
+//! - A file of the current placement is never replaced: it is at least as new as the city's copy, also after a power cut.
+//! - A file of another placement, or from before a reset, is neither used nor read.
+
+use std::{
+    fs::{self, File},
+    io::{self, Read},
+    os::unix::fs::OpenOptionsExt,
+    path::{Path, PathBuf},
+    sync::Arc,
+    time::SystemTime,
+};
+
+use rustix::fs::OFlags;
+use scp_model::{
+    Epoch, VmId,
+    hardware::{FirmwareStore, STORE_BYTES_MAX, StoreContents, StoreKind},
+};
+
+use crate::{
+    disk::{make_dir, replace, sync_dir},
+    domain_xml::domain_name,
+};
+
+/// The state directory of libvirt's system instance.
+const LIBVIRT_DIR: &str = "/var/lib/libvirt";
+/// OVMF's file has 528 KiB.
+const FILE_BYTES_MAX: usize = 4 << 20;
+
+/// The stores of one placement of a VM.
+#[derive(Debug, Clone)]
+pub struct StoreFiles {
+    vm: VmId,
+    epoch: Epoch,
+    instance: PathBuf,
+    libvirt: PathBuf,
+}
+
+impl StoreFiles {
+    /// `vms` is the directory with the files of all instances.
+    pub fn new(vms: &Path, vm: VmId, epoch: Epoch) -> Self {
+        let instance = vms.join(vm.to_string()).join(epoch.0.to_string());
+        Self { vm, epoch, instance, libvirt: LIBVIRT_DIR.into() }
+    }
+
+    fn file(&self, kind: StoreKind) -> PathBuf {
+        self.libvirt.join(match kind {
+            StoreKind::Variables => format!("qemu/nvram/{}_VARS.fd", domain_name(self.vm)),
+            StoreKind::Tpm => format!("swtpm/{}/tpm2/tpm2-00.permall", self.vm),
+        })
+    }
+
+    fn marker(&self, kind: StoreKind, store: &FirmwareStore) -> PathBuf {
+        self.instance.join(match kind {
+            StoreKind::Variables => format!("variables-{}", store.serial),
+            StoreKind::Tpm => format!("tpm-{}", store.serial),
+        })
+    }
+
+    fn is_current(&self, kind: StoreKind, store: &FirmwareStore) -> bool {
+        // Release 0.2 wrote no markers.
+        let is_unmarked = store.serial == 0 && (store.contents.0.is_empty() || store.epoch == self.epoch);
+        self.marker(kind, store).exists() || (is_unmarked && self.instance.exists())
+    }
+
+    /// Prepares a store for a start of the guest. Without a file, libvirt creates a new store.
+    pub fn restore(&self, kind: StoreKind, store: &FirmwareStore) -> io::Result<()> {
+        let (file, is_empty) = (self.file(kind), store.contents.0.is_empty());
+        if self.is_current(kind, store) && (is_empty || file.exists()) {
+            return Ok(());
+        }
+        let dir = file.parent().expect("a store is in a directory");
+        // libvirt creates a TPM only in an empty directory.
+        let removed = match kind {
+            StoreKind::Variables => fs::remove_file(&file),
+            StoreKind::Tpm => fs::remove_dir_all(dir),
+        };
+        match removed {
+            Err(error) if error.kind() != io::ErrorKind::NotFound => return Err(error),
+            Ok(()) => sync_dir(if kind == StoreKind::Tpm { dir.parent().unwrap_or(dir) } else { dir })?,
+            Err(_) => {}
+        }
+        if !is_empty {
+            let missing: Vec<&Path> = dir.ancestors().take_while(|above| !above.exists()).collect();
+            missing.into_iter().rev().try_for_each(make_dir)?;
+            replace(&file, &zstd::bulk::decompress(&store.contents.0, FILE_BYTES_MAX)?)?;
+        }
+        replace(&self.marker(kind, store), &[])
+    }
+
+    /// When the guest last wrote to the store. None: there is no file of it.
+    pub fn modified(&self, kind: StoreKind, store: &FirmwareStore) -> Option<SystemTime> {
+        let file = self.is_current(kind, store).then(|| self.file(kind))?;
+        fs::symlink_metadata(file).and_then(|found| found.modified()).ok()
+    }
+
+    /// The contents of a store whose [`Self::modified`] is known. None: the guest is writing to it.
+    pub fn read(&self, kind: StoreKind) -> io::Result<Option<StoreContents>> {
+        let path = self.file(kind);
+        // OVMF recovers from the state of its flash at any instant, but a read is no instant.
+        let bytes = read_durably(&path)?;
+        if bytes.is_empty() || bytes != read_durably(&path)? {
+            return Ok(None);
+        }
+        sync_dir(path.parent().expect("a store is in a directory"))?;
+        let contents = zstd::bulk::compress(&bytes, zstd::DEFAULT_COMPRESSION_LEVEL)?;
+        if bytes.len() > FILE_BYTES_MAX || contents.len() > STORE_BYTES_MAX {
+            return Err(io::Error::other(format!("{} is too large to be stored", path.display())));
+        }
+        Ok(Some(StoreContents(Arc::new(contents))))
+    }
+}
+
+/// The file belongs to the user of QEMU or swtpm, who could put a link or a pipe in its place.
+fn read_durably(path: &Path) -> io::Result<Vec<u8>> {
+    let flags = (OFlags::NOFOLLOW | OFlags::NONBLOCK).bits().cast_signed();
+    let (file, mut bytes) = (File::options().read(true).custom_flags(flags).open(path)?, Vec::new());
+    (&file).take(FILE_BYTES_MAX as u64 + 1).read_to_end(&mut bytes)?;
+    file.sync_all()?;
+    Ok(bytes)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    fn placement(dir: &Path, epoch: u64) -> StoreFiles {
+        let files = StoreFiles::new(&dir.join("vms"), VmId::from_u128(1), Epoch(epoch));
+        make_dir(&files.instance).expect("a directory");
+        StoreFiles { libvirt: dir.join("libvirt"), ..files }
+    }
+
+    fn saved(bytes: &[u8]) -> FirmwareStore {
+        let contents = StoreContents(Arc::new(zstd::bulk::compress(bytes, 3).expect("it compresses")));
+        FirmwareStore { serial: 5, epoch: Epoch(7), is_encrypted: false, contents }
+    }
+
+    #[test]
+    fn a_file_is_kept_within_its_placement_and_replaced_after_a_move_or_a_reset() {
+        for kind in [StoreKind::Variables, StoreKind::Tpm] {
+            let dir = tempfile::tempdir().expect("a directory");
+            let (files, store) = (placement(dir.path(), 7), saved(b"saved"));
+            let has = || fs::read(files.file(kind)).ok();
+            files.restore(kind, &store).expect("it is restored");
+            assert_eq!(files.read(kind).expect("it is read"), Some(store.contents.clone()));
+
+            fs::write(files.file(kind), "newer").expect("the guest writes");
+            files.restore(kind, &store).expect("it is kept");
+            assert_eq!(has(), Some(b"newer".to_vec()));
+
+            let moved = placement(dir.path(), 9);
+            assert_eq!(moved.modified(kind, &store), None);
+            moved.restore(kind, &store).expect("it is restored");
+            assert_eq!(has(), Some(b"saved".to_vec()));
+
+            let reset = FirmwareStore { serial: 11, ..FirmwareStore::default() };
+            assert_eq!(moved.modified(kind, &reset), None);
+            moved.restore(kind, &reset).expect("it is removed");
+            assert_eq!(has(), None);
+        }
+    }
+}

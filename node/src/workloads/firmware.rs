@@ -1,0 +1,179 @@
+//! Reports the UEFI variables and TPM state of this node's VMs to the city, so that they follow a VM to another node.
+//!
+//! # Guarantees
+//! - A VM that leaves a node that has a quorum takes along what it wrote until its shutdown ended.
+//!
+//! # Caveats
+//! - The guest does not wait for the report. A server that fails loses the changes of the last [`INTERVAL`] and one commit.
+
+use std::{
+    collections::BTreeMap,
+    path::PathBuf,
+    sync::Arc,
+    time::{Duration, SystemTime},
+};
+
+use anyhow::{Context, Result};
+use async_trait::async_trait;
+use scp_drivers::{Driver, DriverError, firmware::StoreFiles};
+use scp_model::{
+    Actor, Command, Epoch, Fact, Level, Op, Report, Unit, VmId,
+    fact::ReportBatch,
+    hardware::{FirmwareStore, StoreKind},
+    image::Firmware,
+};
+use scp_state::State;
+use tokio::{
+    sync::{mpsc, oneshot},
+    time::{Instant, sleep, timeout},
+};
+
+use crate::{proposer::Proposer, services::Service};
+
+const INTERVAL: Duration = Duration::from_millis(500);
+/// A guest that writes variables in a loop adds no more to the log, for each store.
+const BYTES_PER_S: f64 = 32.0 * 1024.0;
+/// File times are coarse: two writes can have the same one. A file is read again until it is so old.
+const SETTLED_AFTER: Duration = Duration::from_millis(100);
+/// How long the removal of a VM waits for its last report: enough for an election.
+const LAST_REPORT_WITHIN: Duration = Duration::from_secs(5);
+/// Removals that wait; further ones wait for room.
+const REMOVALS_MAX: usize = 64;
+
+type Removal = oneshot::Sender<()>;
+
+/// Delays the removal of a VM, which deletes its stores, until they are reported.
+struct ReportsFirst {
+    driver: Arc<dyn Driver>,
+    removals: mpsc::Sender<Removal>,
+}
+
+#[async_trait]
+impl Driver for ReportsFirst {
+    async fn carry_out(&self, op: &Op) -> Result<Vec<Fact>, DriverError> {
+        if matches!(op, Op::RemoveVm { .. }) {
+            let (removal, round) = oneshot::channel();
+            let reported = async {
+                let _ = self.removals.send(removal).await;
+                round.await
+            };
+            let _ = timeout(LAST_REPORT_WITHIN, reported).await;
+        }
+        self.driver.carry_out(op).await
+    }
+
+    async fn observe(&self) -> Result<Vec<Fact>, DriverError> {
+        self.driver.observe().await
+    }
+
+    fn events(&self) -> Option<mpsc::Receiver<Fact>> {
+        self.driver.events()
+    }
+}
+
+/// Requests for a round before a VM is removed.
+pub struct Removals(mpsc::Receiver<Removal>);
+
+/// The driver for the agent, and what [`FirmwareReports`] needs to hear from it.
+pub fn before_removals(driver: Arc<dyn Driver>) -> (Arc<dyn Driver>, Removals) {
+    let (removals, requests) = mpsc::channel(REMOVALS_MAX);
+    (Arc::new(ReportsFirst { driver, removals }), Removals(requests))
+}
+
+/// One store of one placement, with its serial.
+type Key = (VmId, Epoch, StoreKind, u64);
+
+struct Reported {
+    /// The time of the file that the city has. None: the file was too new to be known by its time.
+    modified: Option<SystemTime>,
+    next_at: Instant,
+}
+
+pub struct FirmwareReports {
+    proposer: Proposer,
+    /// The directory with the files of all instances.
+    vms: PathBuf,
+    removals: Removals,
+    /// Dropped at the end of the next round.
+    waiting: Vec<Removal>,
+    reported: BTreeMap<Key, Reported>,
+}
+
+impl FirmwareReports {
+    pub fn new(proposer: Proposer, vms: PathBuf, removals: Removals) -> Self {
+        Self { proposer, vms, removals, waiting: Vec::new(), reported: BTreeMap::new() }
+    }
+
+    /// The stores of the VMs that are placed here, or are leaving.
+    fn stores(&self, state: &State) -> BTreeMap<Key, FirmwareStore> {
+        let me = self.proposer.me();
+        let leaving = state.evictions.keys().filter_map(|(node, unit)| match unit {
+            Unit::Vm(vm) if *node == me => state.compute.vms.get(vm),
+            _ => None,
+        });
+        let mut stores = BTreeMap::new();
+        for vm in state.vms_on(me).chain(leaving).filter(|_| state.level >= Level::THIRD) {
+            let Some(epoch) = state.firmware_epoch(vm.id, me) else { continue };
+            let variables = (state.firmware_of(&vm.spec) == Firmware::Uefi).then_some(StoreKind::Variables);
+            for kind in variables.into_iter().chain(vm.spec.hardware.has_tpm.then_some(StoreKind::Tpm)) {
+                let store = vm.control.stores.get(kind);
+                stores.insert((vm.id, epoch, kind, store.serial), store.clone());
+            }
+        }
+        stores
+    }
+
+    async fn report(&mut self, key: Key, store: FirmwareStore) -> Result<()> {
+        let (vm, epoch, kind, _) = key;
+        let before = self.reported.get(&key);
+        if self.waiting.is_empty() && before.is_some_and(|before| before.next_at > Instant::now()) {
+            return Ok(());
+        }
+        let (files, known) = (StoreFiles::new(&self.vms, vm, epoch), before.and_then(|it| it.modified));
+        let current = store.clone();
+        let read = tokio::task::spawn_blocking(move || {
+            let Some(modified) = files.modified(kind, &current).filter(|at| Some(*at) != known) else {
+                return Ok(None);
+            };
+            let settled = modified.elapsed().is_ok_and(|age| age > SETTLED_AFTER).then_some(modified);
+            files.read(kind).map(|contents| Some((settled, contents?)))
+        });
+        let Some((modified, contents)) = read.await?? else { return Ok(()) };
+        let mut next_at = Instant::now();
+        if contents != store.contents {
+            next_at += Duration::from_secs_f64(contents.0.len() as f64 / BYTES_PER_S);
+            let (node, store) = (self.proposer.me(), FirmwareStore { epoch, contents, ..store });
+            let batch = ReportBatch { node, reports: vec![Report::Firmware { vm, kind, store }] };
+            self.proposer.command(Actor::Node(node), Command::Report(batch)).await?.result?;
+        }
+        self.reported.insert(key, Reported { modified, next_at });
+        Ok(())
+    }
+}
+
+impl Service for FirmwareReports {
+    const NAME: &str = "vm-firmware";
+
+    async fn reconcile(&mut self) -> Result<()> {
+        while let Ok(removal) = self.removals.0.try_recv() {
+            self.waiting.push(removal);
+        }
+        let stores = self.stores(&self.proposer.published.state());
+        self.reported.retain(|key, _| stores.contains_key(key));
+        let mut outcome = Ok(());
+        for (key, store) in stores {
+            let reported = self.report(key, store).await;
+            let what = || format!("cannot save the UEFI variables or TPM state of VM {}", key.0);
+            outcome = outcome.and(reported.with_context(what));
+        }
+        self.waiting.clear();
+        outcome
+    }
+
+    async fn wait(&mut self) {
+        tokio::select! {
+            Some(removal) = self.removals.0.recv() => self.waiting.push(removal),
+            () = sleep(INTERVAL) => {}
+        }
+    }
+}

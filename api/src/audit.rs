@@ -2,9 +2,12 @@
 
 use std::{fmt, sync::Arc};
 
-use scp_model::{Proposal, Timestamp};
-use scp_state::audit::AuditNote;
+use scp_model::{Digest, Proposal, Timestamp};
+use scp_state::{State, audit::AuditNote};
 use serde::{Deserialize, Serialize};
+
+/// The service that fails while its node's audit files are changed.
+pub const CHECK_SERVICE: &str = "audit-check";
 
 /// A command that was applied, and what was on record then.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -13,6 +16,8 @@ pub struct AuditEntry {
     pub index: u64,
     pub proposal: Proposal,
     pub note: AuditNote,
+    /// The chain's head after it.
+    pub hash: Digest,
 }
 
 /// Which entries somebody wants, the newest first.
@@ -23,11 +28,13 @@ pub struct AuditSearch {
     pub since: Timestamp,
     pub most: usize,
     pub is_wanted: Arc<dyn Fn(&AuditEntry) -> bool + Send + Sync>,
+    /// The entries come from one pass that verifies all files against this state, and none is newer than the state.
+    pub verified_by: Option<Arc<State>>,
 }
 
 impl fmt::Debug for AuditSearch {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        let Self { before, since, most, is_wanted: _ } = self;
+        let Self { before, since, most, is_wanted: _, verified_by: _ } = self;
         f.debug_struct("AuditSearch")
             .field("before", before)
             .field("since", since)
@@ -45,6 +52,8 @@ pub struct AuditFound {
     pub more: bool,
     /// Something could not be read, or is not here.
     pub is_incomplete: bool,
+    /// Of a verified search.
+    pub check: Option<AuditCheck>,
 }
 
 /// What a look through all files of a node gave.
@@ -74,4 +83,14 @@ pub struct AuditFault {
     /// The last good one before it.
     pub after: u64,
     pub why: String,
+}
+
+impl fmt::Display for AuditFault {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        match self.entry {
+            Some(entry) => write!(f, "entry {entry}: {}", self.why),
+            None if self.after == 0 => f.write_str(&self.why),
+            None => write!(f, "after entry {}: {}", self.after, self.why),
+        }
+    }
 }

@@ -18,10 +18,11 @@ use rustls::{
     server::ParsedCertificate,
 };
 
-use crate::v1::{AuditList, CatalogEntry, Time, Where};
+use crate::v1::{AuditList, AuditStatement, CatalogEntry, Time, Where};
 
 const WHERE: &str = "Storm Cloud Platform: where data is, signed, form 1";
 const AUDIT: &str = "Storm Cloud Platform: who did what, signed, form 1";
+const AUDIT_HASH: &str = "Storm Cloud Platform: hashes of two audit logs, signed, form 1";
 const ORIGIN: &str = "Storm Cloud Platform: a published application, signed, form 1";
 const SIGNATURE: &str = "signature: ";
 /// At the beginning of a line, as no text within the JSON is.
@@ -45,6 +46,7 @@ pub enum SignedError {
 pub enum Said {
     Where(Where),
     Audit(AuditList),
+    AuditHash(Box<AuditStatement>),
     Origin(Box<CatalogEntry>),
 }
 
@@ -53,6 +55,7 @@ impl Said {
         match self {
             Self::Where(said) => said.answered_at,
             Self::Audit(said) => said.answered_at,
+            Self::AuditHash(said) => said.answered_at,
             Self::Origin(said) => said.answered_at,
         }
     }
@@ -62,12 +65,16 @@ impl Said {
         let (first_line, json) = match self {
             Self::Where(said) => (WHERE, serde_json::to_string_pretty(said)),
             Self::Audit(said) => (AUDIT, serde_json::to_string_pretty(said)),
+            Self::AuditHash(said) => (AUDIT_HASH, serde_json::to_string_pretty(said)),
             Self::Origin(said) => (ORIGIN, serde_json::to_string_pretty(said)),
         };
         (first_line, json.expect("what is said is plain data"))
     }
 
     fn read(text: &str) -> Option<Self> {
+        if let Some(json) = text.strip_prefix(AUDIT_HASH) {
+            return serde_json::from_str(json).ok().map(Self::AuditHash);
+        }
         if let Some(json) = text.strip_prefix(ORIGIN) {
             return serde_json::from_str(json).ok().map(Self::Origin);
         }

@@ -23,7 +23,7 @@ use tokio::time::timeout;
 use uuid::Uuid;
 
 use super::{
-    Door, Server,
+    Door, Server, attempts,
     authorize::{Action, Denial, Identity, Scope, authorize},
     batch_context::{BatchContext, Proposals},
     cities::Visit,
@@ -82,6 +82,7 @@ impl FromRequestParts<Server> for Call {
         }
         if let Some(company) = parts.extensions.remove::<BatchContext>() {
             let BatchContext { call, proposals } = company;
+            attempts::note_caller(&call);
             let key = Key::new(idempotency_key(&parts.headers)?, &call.identity, parts);
             return Ok(Self { key, read: tag::read(&parts.headers)?, proposals: Some(proposals), ..call });
         }
@@ -134,6 +135,7 @@ impl Call {
             proposals,
         };
         record_use(&call.server.shared.cluster, &call.state, call.actor());
+        attempts::note_caller(&call);
         call.is_questioned(parts).await?;
         Ok(call)
     }
@@ -288,6 +290,7 @@ impl Call {
 
     pub(crate) fn may(&self, action: Action, scope: Scope) -> Result<(), Problem> {
         authorize(&self.identity, action, scope)
+            .inspect_err(|_| attempts::note_denial(scope))
             .map_err(|denial| forbidden(&denial).reason(format!("{action:?}")))?;
         self.permit.record(action, scope);
         Ok(())
@@ -351,7 +354,10 @@ impl Call {
             Some(proposals) => proposals.propose(proposal).await?,
             None => cluster.propose(proposal).await?,
         };
-        answer.result.map_err(|rejection| self.refused(name.as_ref(), project, rejection))?;
+        answer
+            .result
+            .inspect_err(|_| attempts::note_rejection())
+            .map_err(|rejection| self.refused(name.as_ref(), project, rejection))?;
         let mut applied = cluster.applied();
         let here =
             matches!(timeout(CATCH_UP_MAX, applied.wait_for(|at| *at >= answer.index)).await, Ok(Ok(_)));

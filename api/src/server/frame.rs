@@ -14,7 +14,7 @@ use tokio::{sync::OwnedSemaphorePermit, time::Instant, time::timeout};
 use tracing::Instrument;
 use uuid::Uuid;
 
-use super::{Door, Server, errors::internal, openstack, problem::Code, revocation::PermitSlot};
+use super::{Door, Server, attempts, errors::internal, openstack, problem::Code, revocation::PermitSlot};
 use crate::v1::{PROBLEM_JSON, Problem, REQUEST_ID};
 
 /// Names and values of all headers, and the target: a token and a cookie's worth many times over.
@@ -38,7 +38,10 @@ pub(crate) async fn frame(State(server): State<Server>, mut request: Request, ne
     let route = request.extensions().get::<MatchedPath>().map_or(NO_ROUTE, MatchedPath::as_str).to_owned();
     let span = tracing::info_span!("request", request_id = %id, %method, %route);
     let service = openstack::Service::of(request.uri().path()).filter(|_| server.door == Door::Network);
-    let response = bounded(&server, request, next, &method, &route).instrument(span.clone()).await;
+    let uri = request.uri().clone();
+    let work = bounded(&server, request, next, &method, &route);
+    let response =
+        attempts::observed(server.clone(), method.clone(), uri, work).instrument(span.clone()).await;
     let mut response = match service {
         Some(service) => openstack::finish(service, response, &id).await,
         None => finish(response, &id).await,

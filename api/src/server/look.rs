@@ -14,7 +14,7 @@ use scp_model::{
 use tokio::time::timeout;
 use uuid::Uuid;
 
-use super::{authorize::Identity, call::Call};
+use super::{attempts, authorize::Identity, call::Call};
 use crate::{cluster::ClusterError, v1::Problem};
 
 /// Longer than an election, and shorter than clients wait.
@@ -46,7 +46,11 @@ impl Call {
             command: Command::RecordAccess(Box::new(access.clone())),
         };
         let why = match timeout(WRITTEN_WITHIN, self.cluster().propose(proposal)).await {
-            Ok(Ok(answer)) => return answer.result.map_err(Problem::from),
+            Ok(Ok(answer)) => {
+                answer.result.inspect_err(|_| attempts::note_rejection())?;
+                attempts::note_access(answer.index, access.subject);
+                return Ok(());
+            }
             Ok(Err(
                 error @ (ClusterError::NoQuorum { .. }
                 | ClusterError::ReadOnly { .. }

@@ -20,6 +20,7 @@
 #![allow(clippy::result_large_err, reason = "a problem is the rare path, and becomes an answer at once")]
 
 mod assets;
+mod attempts;
 mod audit_visibility;
 mod authorize;
 mod batch_context;
@@ -27,6 +28,7 @@ mod body;
 mod call;
 mod cities;
 mod city_status;
+mod countersign;
 pub(crate) mod credential;
 mod errors;
 mod event_cache;
@@ -80,6 +82,7 @@ pub use self::{
     authorize::{Action, Denial, Identity, Scope, WithToken, authorize},
     cities::{FromCity, Visitor},
     city_status::seen_here,
+    countersign::exchange_audit_hashes,
     errors::release_node,
     password::PasswordCost,
     problem::Code,
@@ -148,6 +151,7 @@ pub(crate) struct Shared {
     pub(crate) passwords: Passwords,
     pub(crate) signatures: SignatureCache,
     pub(crate) throttle: Throttle,
+    pub(crate) budgets: attempts::Budgets,
     pub(crate) codes: totp::Codes,
     pub(crate) logouts: session::Logouts,
     pub(crate) visits: cities::Visits,
@@ -185,6 +189,7 @@ impl Api {
             passwords: Passwords::new(options.password_cost),
             signatures: SignatureCache::default(),
             throttle: Throttle::default(),
+            budgets: attempts::Budgets::default(),
             codes: totp::Codes::default(),
             logouts: session::Logouts::default(),
             visits: cities::Visits::default(),
@@ -218,7 +223,8 @@ impl Api {
 
     /// For links with other cities. The treaty of a link is expected as [`FromCity`] in the request's extensions.
     pub fn router_for_cities(&self) -> Router {
-        self.routes(Door::City)
+        let server = Server { shared: self.shared.clone(), door: Door::City };
+        self.routes(Door::City).merge(countersign::route(server))
     }
 
     fn routes(&self, door: Door) -> Router {

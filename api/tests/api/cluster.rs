@@ -157,7 +157,12 @@ impl TestCluster {
         let scp_state::Applied { answer, audit, .. } = state.apply(index, &proposal);
         if let Some(audited) = audit {
             let note = scp_codec::from_payload(&audited.note).expect("a note");
-            self.audit.lock().expect("no panic").push(AuditEntry { index, proposal, note });
+            self.audit.lock().expect("no panic").push(AuditEntry {
+                index,
+                proposal,
+                note,
+                hash: audited.head,
+            });
         }
         self.applied.send_replace(index);
         answer
@@ -243,7 +248,7 @@ impl Cluster for TestCluster {
         };
         let mut wanted = all.iter().rev().filter(is_wanted);
         let entries = wanted.by_ref().take(search.most).cloned().collect();
-        Ok(AuditFound { entries, more: wanted.next().is_some(), is_incomplete: false })
+        Ok(AuditFound { entries, more: wanted.next().is_some(), is_incomplete: false, check: None })
     }
 
     fn applied(&self) -> watch::Receiver<u64> {

@@ -154,7 +154,7 @@ async fn what_a_program_does_is_in_the_audit_log_with_the_name_of_its_token() {
         items.iter().find(|it| it["what"] == what).cloned().unwrap_or_else(|| panic!("{what}: {entries}"))
     };
     assert_eq!(entry("stop vm web")["api_token"], "ci");
-    assert_eq!(entry("create api token ci").get("api_token"), None);
+    assert_eq!(entry("create api token ci: user = member").get("api_token"), None);
     // Its use is written down once, beside the request.
     let used = || city.cluster.snapshot().tenancy.api_tokens.values().all(|token| token.used_at.is_some());
     for _ in 0..1000 {

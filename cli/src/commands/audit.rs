@@ -2,14 +2,17 @@
 
 use std::path::PathBuf;
 
-use scp_client::v1;
+use scp_client::{
+    signed::{self, Said},
+    v1::{self, AuditOutcome},
+};
 
 use crate::{
     app::App,
     commands::holdings::time,
     error::{CliError, Result},
     files,
-    output::{count, table},
+    output::{clean, count, fields, table},
 };
 
 /// Two GiB are read and hashed within this.
@@ -17,7 +20,7 @@ const CHECK_TIMEOUT: std::time::Duration = std::time::Duration::from_secs(30);
 
 /// The audit log: who did what, from where, with which result
 ///
-/// Every change is in the audit log, refused ones too, and every access to a console, a disk or a database.
+/// Every change is in the audit log, refused ones too, as are logins, denials, and every access to a console, a disk or a database.
 #[derive(Debug, clap::Subcommand)]
 pub enum Command {
     List(List),
@@ -37,6 +40,9 @@ pub struct AuditFilter {
     /// Also what servers do automatically
     #[arg(long)]
     nodes: bool,
+    /// With --project: the deleted projects of that name, even if another project has the name now
+    #[arg(long)]
+    deleted: bool,
 }
 
 impl AuditFilter {
@@ -46,6 +52,7 @@ impl AuditFilter {
             user: self.user.clone(),
             since: self.since.map(|time| time.to_string()),
             nodes: self.nodes,
+            deleted: self.deleted,
             ..v1::AuditQuery::default()
         }
     }
@@ -70,7 +77,7 @@ pub struct List {
 
 /// Write entries to a file that anybody can check
 ///
-/// It is signed by a node of the city, and has up to 50,000 of the newest entries.
+/// A node of the city verifies its files and signs it. It names its filter, and has up to 50,000 of the newest entries.
 ///
 /// Examples:
 ///   scpctl audit export health.txt --project health --since 2026-01-01
@@ -113,7 +120,7 @@ async fn list(args: &List, app: &App) -> Result<()> {
 }
 
 /// Entries, and whether there are others.
-pub fn print_entries(app: &App, found: &v1::AuditList) -> Result<()> {
+fn print_entries(app: &App, found: &v1::AuditList) -> Result<()> {
     app.out.data(found, |found| rows(&found.items))?;
     if found.is_incomplete {
         let where_to_look = "See which: scpctl audit verify --all-nodes";
@@ -122,10 +129,64 @@ pub fn print_entries(app: &App, found: &v1::AuditList) -> Result<()> {
     Ok(())
 }
 
+/// A verified export: what it covers, and its entries.
+pub fn print_export(app: &App, found: &v1::AuditList) -> Result<()> {
+    describe(app, found);
+    app.out.data(found, |found| rows(&found.items))
+}
+
+fn describe(app: &App, found: &v1::AuditList) {
+    let Some(export) = &found.export else {
+        return app.out.talk("Its signer did not verify its files first, and does not name the filter.");
+    };
+    let (node, from, to) = (&export.node.name, export.verified_from, export.verified_to);
+    app.out.talk(clean(&format!(
+        "Requested by {}. Filter: {}.",
+        export.requested_by,
+        export.filter.join("; ")
+    )));
+    app.out.talk(clean(&format!("{node} verified entries {from} to {to} before it signed.")));
+    if let Some(before) = found.before {
+        app.out.talk(format!("It is not complete: matching entries before {before} exceed its limit."));
+    }
+    if found.is_incomplete {
+        let missing =
+            export.missing.iter().map(|gap| format!(" It does not have {gap}.")).collect::<String>();
+        app.out
+            .talk(clean(&format!("It is not complete: {node} lacks entries or cannot read them.{missing}")));
+    }
+    export.countersignatures.iter().for_each(|it| app.out.talk(countersigned(it)));
+}
+
+fn countersigned(it: &v1::AuditCountersignature) -> String {
+    clean(&match (&it.conflict, &it.ours) {
+        (Some(conflict), _) => format!("Conflict: {conflict}."),
+        (None, Some(ours)) => {
+            format!("{} countersigned entry {} on {}: {}", it.city, ours.entry, it.signed_at, ours.hash)
+        }
+        (None, None) => format!("{} has not countersigned yet.", it.city),
+    })
+}
+
+/// What a city has signed for a partner.
+pub fn print_statement(app: &App, said: &v1::AuditStatement) -> Result<()> {
+    let of = |city: &v1::Reference, it: &v1::AuditHash| {
+        format!("entry {} of {}: {}", it.entry, city.name, it.hash)
+    };
+    app.out.data(said, |said| {
+        let countersigns = said.countersigns.as_ref().map(|it| ("countersigns", of(&said.partner, it)));
+        let lacks = said.lacks.as_ref().map(|it| ("lacks", of(&said.city, it)));
+        fields([Some(("latest", of(&said.city, &said.latest))), countersigns, lacks].into_iter().flatten())
+    })
+}
+
 async fn export(args: &Export, app: &App) -> Result<()> {
     let client = app.client().await?.clone().with_deadline(CHECK_TIMEOUT);
     let signed = client.list_audit_signed(&args.wanted.query(app)).await?;
     tokio::fs::write(&args.file, &signed.text).await.map_err(|error| CliError::file(&args.file, &error))?;
+    if let Some(Said::Audit(found)) = signed::unverified(&signed.text) {
+        describe(app, &found);
+    }
     let file = files::shown(&args.file);
     app.out.talk(format!("{file} is written. Anybody can check it: scpctl verify {file} --ca city.pem"));
     Ok(())
@@ -161,7 +222,12 @@ fn rows(entries: &[v1::AuditEntry]) -> String {
                 it.address.clone().unwrap_or_default(),
                 it.what.clone(),
                 it.project.as_ref().map(|project| project.name.clone()).unwrap_or_default(),
-                it.refused.as_ref().map_or_else(|| "done".into(), |why| format!("refused: {why}")),
+                match (it.outcome, &it.refused) {
+                    (Some(AuditOutcome::Failed), Some(why)) => format!("failed: {why}"),
+                    (_, Some(why)) => format!("refused: {why}"),
+                    (Some(AuditOutcome::Allowed), None) => "allowed".into(),
+                    (_, None) => "done".into(),
+                },
             ]
         }),
     )
@@ -179,9 +245,20 @@ async fn verify(args: &Verify, app: &App) -> Result<()> {
             app.out.talk(format!("{node} keeps no entries at the moment: {why}"));
         }
     }
-    match checks.items.iter().find(|it| !it.is_unchanged) {
+    checks.countersignatures.iter().for_each(|it| app.out.talk(countersigned(it)));
+    if let Some(bad) = checks.items.iter().find(|it| !it.is_unchanged) {
+        return Err(fault(bad));
+    }
+    if !checks.lost.is_empty() {
+        return Err(CliError::failed(format!("no server has the {}", checks.lost.join(", or the ")))
+            .because("they were removed from every server, or every server's disk was full")
+            .remedy("export what is left: scpctl audit export audit.txt --nodes"));
+    }
+    match checks.countersignatures.iter().find_map(|it| it.conflict.clone()) {
         None => Ok(()),
-        Some(bad) => Err(fault(bad)),
+        Some(conflict) => Err(CliError::failed(conflict)
+            .because("it was rewritten, or its city was set back to an earlier copy of its disks")
+            .remedy("save the evidence in both cities: scpctl audit verify --output json")),
     }
 }
 
@@ -208,8 +285,11 @@ fn fault(check: &v1::AuditCheck) -> CliError {
             .because(why)
             .remedy("ask the others: scpctl audit verify --all-nodes");
     };
-    let entry =
-        first.entry.map_or_else(|| format!("the entry after {}", first.after), |it| format!("entry {it}"));
+    let entry = match (first.entry, first.after) {
+        (Some(entry), _) => format!("entry {entry}"),
+        (None, 0) => "the first entry".to_owned(),
+        (None, after) => format!("the entry after {after}"),
+    };
     let file = first.file.as_ref().map(|file| format!(" in {file}")).unwrap_or_default();
     CliError::failed(format!("{entry}{file} on {node} is not what was applied"))
         .because(first.why.clone())

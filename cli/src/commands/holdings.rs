@@ -106,12 +106,14 @@ pub async fn verify(args: &Verify, app: &App) -> Result<()> {
     let (city, at) = match &said {
         Said::Where(said) => (&said.city.name, said.answered_at),
         Said::Audit(said) => (&said.city.name, said.answered_at),
+        Said::AuditHash(said) => (&said.city.name, said.answered_at),
         Said::Origin(entry) => (&entry.city, entry.answered_at),
     };
     app.out.talk(format!("{file} is what the city {city} signed on {at}, unchanged."));
     match &said {
         Said::Where(said) => told(app, said),
-        Said::Audit(said) => audit::print_entries(app, said),
+        Said::Audit(said) => audit::print_export(app, said),
+        Said::AuditHash(said) => audit::print_statement(app, said),
         Said::Origin(entry) => {
             app.out.data(entry, |_| format!("{}  {}\n", entry.digest, crate::output::clean(&entry.name)))
         }

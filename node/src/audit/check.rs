@@ -3,13 +3,21 @@
 use std::{io, path::Path};
 
 use scp_api::audit::{AuditCheck, AuditFault};
-use scp_model::Digest;
-use scp_state::{State, audit::Chain};
+use scp_model::{Digest, Timestamp};
+use scp_state::{
+    State,
+    audit::{Chain, RETENTION_MS},
+};
 
-use super::file::{self, Beginning, Contents, Piece, Record};
+use super::{
+    file::{self, Beginning, Contents, Piece, Record},
+    writer::FULL_BYTES,
+};
 
 /// Places that are told; whoever changed more has changed these, too.
 const FAULTS_MAX: usize = 100;
+/// The clock may have been corrected since a file expired.
+const CLOCK_SLACK_MS: u64 = 24 * 3600 * 1000;
 
 /// How far the chain was followed.
 struct Walk<'a> {
@@ -21,12 +29,45 @@ struct Walk<'a> {
     head: Option<Digest>,
     /// The same for the last one that the state has.
     reached: (u64, Option<Digest>),
+    cut: Option<Cut>,
+    /// The time of the oldest entry.
+    oldest: Option<Timestamp>,
+    /// Of all files, without torn ends.
+    bytes: u64,
+    /// An entry so far had its note in the chain, so all later ones must.
+    covers_notes: bool,
 }
 
-pub fn check(dir: &Path, state: &State, trouble: Option<String>) -> io::Result<AuditCheck> {
+/// The oldest file does not begin where the chain does.
+struct Cut {
+    /// Index of its first entry.
+    first: u64,
+    file: String,
+    /// The node had the earlier entries.
+    follows: bool,
+}
+
+/// `visit` gets every entry up to the state's, the oldest first.
+pub fn check(
+    dir: &Path,
+    state: &State,
+    now: Timestamp,
+    trouble: Option<String>,
+    visit: &mut dyn FnMut(&Record),
+) -> io::Result<AuditCheck> {
     let head = Some(Digest::default());
-    let check = AuditCheck { to: state.index, trouble, ..AuditCheck::default() };
-    let mut walk = Walk { state, check, file: String::new(), last: 0, head, reached: (0, head) };
+    let mut walk = Walk {
+        state,
+        check: AuditCheck { to: state.index, trouble, ..AuditCheck::default() },
+        file: String::new(),
+        last: 0,
+        head,
+        reached: (0, head),
+        cut: None,
+        oldest: None,
+        bytes: 0,
+        covers_notes: false,
+    };
     for path in file::all(dir)? {
         let contents = match file::read(&path) {
             // Its time had come while the others were read.
@@ -36,8 +77,10 @@ pub fn check(dir: &Path, state: &State, trouble: Option<String>) -> io::Result<A
         walk.file = path.display().to_string();
         walk.check.files += 1;
         walk.begin(contents.beginning, file::first_index(&path).unwrap_or_default());
-        walk.follow(contents);
+        walk.bytes += contents.torn_at.unwrap_or(contents.bytes);
+        walk.follow(contents, visit);
     }
+    walk.judge_cut(now);
     Ok(walk.finish())
 }
 
@@ -50,10 +93,13 @@ impl Walk<'_> {
         };
         let is_oldest = self.check.files == 1;
         match self.head {
+            Some(head) if head != beginning.head && is_oldest => {
+                self.cut = Some(Cut { first, file: self.file.clone(), follows: beginning.follows });
+            }
             Some(head) if head != beginning.head && !beginning.follows => {
                 self.check.missing.push((self.last, first));
             }
-            Some(head) if head != beginning.head && !is_oldest => {
+            Some(head) if head != beginning.head => {
                 let file = self.file.clone();
                 self.fault(None, &format!("what came before entry {first}, where {file} begins, is gone"));
             }
@@ -65,11 +111,32 @@ impl Walk<'_> {
         }
     }
 
-    fn follow(&mut self, contents: Contents) {
+    /// Only expiry explains that the beginning is gone.
+    fn judge_cut(&mut self, now: Timestamp) {
+        let is_old = self.oldest.is_some_and(|time| now.since_ms(time) + CLOCK_SLACK_MS > RETENTION_MS);
+        let Some(Cut { first, file, follows }) =
+            self.cut.take().filter(|_| !is_old && self.bytes < FULL_BYTES)
+        else {
+            return;
+        };
+        if follows {
+            let why = format!("the entries before {first} were removed before they expired");
+            self.check.changed.insert(0, AuditFault { file: Some(file), entry: None, after: 0, why });
+        } else {
+            self.check.missing.insert(0, (0, first));
+        }
+    }
+
+    fn follow(&mut self, contents: Contents, visit: &mut dyn FnMut(&Record)) {
         let mut pieces = contents.pieces.into_iter().peekable();
         while let Some(piece) = pieces.next() {
             match piece {
-                Piece::Record(record) => self.link(&record),
+                Piece::Record(record) => {
+                    self.link(&record);
+                    if record.index <= self.state.index {
+                        visit(&record);
+                    }
+                }
                 Piece::Damaged { index, why } => {
                     let behind = match pieces.peek() {
                         Some(Piece::Record(next)) => next.index,
@@ -94,13 +161,14 @@ impl Walk<'_> {
         let linked = self
             .head
             .map(|head| Chain { head, covers_notes: *covers_notes }.head_after(*index, proposal, note));
-        if linked.is_some_and(|linked| linked != *head) {
+        if linked.is_some_and(|linked| linked != *head) || (self.covers_notes && !covers_notes) {
             self.fault(Some(*index), "it does not follow from the entries before it");
         }
         (self.last, self.head) = (*index, Some(*head));
+        self.covers_notes |= covers_notes;
         self.check.entries += 1;
         if self.check.from == 0 {
-            self.check.from = *index;
+            (self.check.from, self.oldest) = (*index, record.time());
         }
         if *index <= self.state.index {
             self.reached = (*index, self.head);

@@ -9,7 +9,7 @@ use std::{
 
 use bytes::Bytes;
 use scp_codec::{self as codec, CodecError};
-use scp_model::Digest;
+use scp_model::{Digest, Proposal, Timestamp};
 use serde::{Deserialize, Serialize};
 
 /// Version of all frames.
@@ -165,4 +165,11 @@ fn index_of(rest: &[u8]) -> Option<u64> {
     let end = rest.len().min(codec::HEADER_BYTES + 9);
     let payload = rest.get(codec::HEADER_BYTES..end)?;
     (1..=payload.len()).find_map(|length| codec::from_payload(&payload[..length]).ok())
+}
+
+impl Record {
+    /// When its command was proposed; none: it cannot be decoded.
+    pub fn time(&self) -> Option<Timestamp> {
+        codec::from_payload::<Proposal>(&self.proposal).ok().map(|proposal| proposal.time)
+    }
 }

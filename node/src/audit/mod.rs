@@ -16,21 +16,23 @@
 //! - A node that installed a snapshot lacks the earlier entries, and the next file records the gap. The entries are fetched from
 //!   other nodes ([`missed`]).
 //!
-//! # Caveats
-//! - An attacker with write access to all of a server's files can delete the oldest ones, which looks like normal expiry. Other
-//!   nodes have them too.
+//! # Expiry
+//! A file is removed when the first entry after it is older than the retention period, or when all files are too large. The oldest
+//! retained entry, whose time the chain covers, or the size of the rest therefore proves that a missing beginning has expired.
 
 mod check;
 mod file;
 pub mod missed;
 mod search;
+pub mod services;
 mod writer;
 
 use std::{
     io,
     path::{Path, PathBuf},
     sync::{
-        Arc, Mutex, PoisonError,
+        Arc, Mutex, PoisonError, RwLock,
+        atomic::{AtomicBool, Ordering},
         mpsc::{self, Receiver, SyncSender},
     },
     thread,
@@ -39,7 +41,7 @@ use std::{
 
 use bytes::Bytes;
 use scp_api::audit::{AuditCheck, AuditFound, AuditSearch};
-use scp_model::Digest;
+use scp_model::{Digest, Timestamp};
 use scp_state::{State, audit::Audited};
 
 use self::{
@@ -59,6 +61,7 @@ struct Encoded {
     before: Digest,
     head: Digest,
     frame: Vec<u8>,
+    starts_file: bool,
 }
 
 /// What the writer is asked for.
@@ -87,6 +90,10 @@ pub struct Archive {
     /// Index of the last entry that was here at the start: those up to it are applied again, and are kept already.
     last: u64,
     trouble: Trouble,
+    /// The last check found a fault.
+    is_changed: AtomicBool,
+    /// Keeps files from expiring during a check, which would take that for a fault.
+    expiry: RwLock<()>,
 }
 
 impl Archive {
@@ -96,7 +103,7 @@ impl Archive {
         let (orders, taken): (_, Receiver<Order>) = mpsc::sync_channel(QUEUE_MAX);
         let last = writer.last();
         thread::Builder::new().name("audit".into()).spawn(move || writer.run(&taken))?;
-        Ok(Self { dir, orders, last, trouble })
+        Ok(Self { dir, orders, last, trouble, is_changed: AtomicBool::new(false), expiry: RwLock::default() })
     }
 
     /// Keeps what was applied at `index`.
@@ -104,11 +111,11 @@ impl Archive {
         if index <= self.last {
             return;
         }
-        let Audited { note, redacted, before, head } = audited;
+        let Audited { note, redacted, starts_file, before, head } = audited;
         let (proposal, note) =
             (redacted.map_or_else(|| Bytes::copy_from_slice(proposal), Bytes::from), note.into());
         let record = Record { index, proposal, note, covers_notes: before.covers_notes, head };
-        let entry = Encoded { index, before: before.head, head, frame: file::encode(&record) };
+        let entry = Encoded { index, before: before.head, head, frame: file::encode(&record), starts_file };
         // A writer that is gone has said why.
         let _ = self.orders.send(Order::Keep(entry));
     }
@@ -140,15 +147,35 @@ impl Archive {
     }
 
     /// Whether all files are what was applied up to a state; blocks.
-    pub fn check(&self, state: &State) -> io::Result<AuditCheck> {
+    pub fn check(&self, state: &State, now: Timestamp) -> io::Result<AuditCheck> {
+        self.walk(state, now, &mut |_| {})
+    }
+
+    fn walk(&self, state: &State, now: Timestamp, visit: &mut dyn FnMut(&Record)) -> io::Result<AuditCheck> {
+        let _files = self.expiry.read().unwrap_or_else(PoisonError::into_inner);
         self.written();
-        check::check(&self.dir, state, self.trouble())
+        let check = check::check(&self.dir, state, now, self.trouble(), visit)?;
+        self.is_changed.store(!check.changed.is_empty(), Ordering::Relaxed);
+        Ok(check)
+    }
+
+    /// Removes the files whose retention has ended; blocks.
+    pub fn expire(&self, now: Timestamp) -> io::Result<()> {
+        let _files = self.expiry.write().unwrap_or_else(PoisonError::into_inner);
+        writer::remove_expired(&self.dir, now)
     }
 
     /// Looks for entries; blocks.
-    pub fn search(&self, search: &AuditSearch) -> io::Result<AuditFound> {
+    pub fn search(&self, search: &AuditSearch, now: Timestamp) -> io::Result<AuditFound> {
+        if let Some(state) = &search.verified_by {
+            let mut newest = search::Newest::new(search);
+            let check = self.walk(state, now, &mut |record| newest.consider(record))?;
+            return Ok(newest.found(check));
+        }
         self.written();
-        search::search(&self.dir, search)
+        let mut found = search::search(&self.dir, search)?;
+        found.is_incomplete |= self.is_changed.load(Ordering::Relaxed);
+        Ok(found)
     }
 }
 
@@ -168,15 +195,23 @@ pub fn put_aside(data_dir: &Path) -> io::Result<()> {
 }
 
 /// The same for who must not block.
-pub async fn check(archive: Option<Arc<Archive>>, state: Arc<State>) -> io::Result<AuditCheck> {
+pub async fn check(
+    archive: Option<Arc<Archive>>,
+    state: Arc<State>,
+    now: Timestamp,
+) -> io::Result<AuditCheck> {
     let archive = archive.ok_or_else(no_archive)?;
-    tokio::task::spawn_blocking(move || archive.check(&state)).await.map_err(io::Error::other)?
+    tokio::task::spawn_blocking(move || archive.check(&state, now)).await.map_err(io::Error::other)?
 }
 
 /// The same for who must not block.
-pub async fn search(archive: Option<Arc<Archive>>, search: AuditSearch) -> io::Result<AuditFound> {
+pub async fn search(
+    archive: Option<Arc<Archive>>,
+    search: AuditSearch,
+    now: Timestamp,
+) -> io::Result<AuditFound> {
     let archive = archive.ok_or_else(no_archive)?;
-    tokio::task::spawn_blocking(move || archive.search(&search)).await.map_err(io::Error::other)?
+    tokio::task::spawn_blocking(move || archive.search(&search, now)).await.map_err(io::Error::other)?
 }
 
 fn no_archive() -> io::Error {

@@ -1,12 +1,12 @@
 //! Searches the audit log file by file, newest entry first.
 
-use std::{io, path::Path};
+use std::{collections::VecDeque, io, path::Path};
 
-use scp_api::audit::{AuditEntry, AuditFound, AuditSearch};
+use scp_api::audit::{AuditCheck, AuditEntry, AuditFound, AuditSearch};
 use scp_codec as codec;
 use scp_model::Digest;
 
-use super::file::{self, Piece};
+use super::file::{self, Piece, Record};
 
 /// Entries are in the order of their times, but for what the clocks of those who proposed them differ.
 const CLOCKS_MS: u64 = 60_000;
@@ -32,7 +32,8 @@ pub fn search(dir: &Path, search: &AuditSearch) -> io::Result<AuditFound> {
         found.is_incomplete |= contents.beginning.is_none() || (needed.is_some() && needed != last);
         needed = contents.beginning.filter(|beginning| !beginning.follows).map(|beginning| beginning.head);
         for piece in contents.pieces.into_iter().rev() {
-            let Some(entry) = entry(piece) else {
+            let entry = if let Piece::Record(record) = &piece { entry(record) } else { None };
+            let Some(entry) = entry else {
                 found.is_incomplete = true;
                 continue;
             };
@@ -58,8 +59,50 @@ pub fn search(dir: &Path, search: &AuditSearch) -> io::Result<AuditFound> {
     Ok(found)
 }
 
-fn entry(piece: Piece) -> Option<AuditEntry> {
-    let Piece::Record(record) = piece else { return None };
-    let proposal = codec::from_payload(&record.proposal).ok()?;
-    Some(AuditEntry { index: record.index, proposal, note: codec::from_payload(&record.note).ok()? })
+fn entry(record: &Record) -> Option<AuditEntry> {
+    let (proposal, note) =
+        (codec::from_payload(&record.proposal).ok()?, codec::from_payload(&record.note).ok()?);
+    Some(AuditEntry { index: record.index, proposal, note, hash: record.head })
+}
+
+/// Collects the newest wanted entries while a check reads all of them, the oldest first.
+pub struct Newest<'a> {
+    search: &'a AuditSearch,
+    entries: VecDeque<AuditEntry>,
+    more: bool,
+    /// The last entry that is too old for the search, and the last one that cannot be decoded.
+    too_old: u64,
+    unreadable: u64,
+}
+
+impl<'a> Newest<'a> {
+    pub fn new(search: &'a AuditSearch) -> Self {
+        Self { search, entries: VecDeque::new(), more: false, too_old: 0, unreadable: 0 }
+    }
+
+    pub fn consider(&mut self, record: &Record) {
+        if self.search.before.is_some_and(|before| record.index >= before) {
+            return;
+        }
+        match entry(record) {
+            None => self.unreadable = record.index,
+            Some(entry) if entry.proposal.time.plus_ms(CLOCKS_MS) < self.search.since => {
+                self.too_old = entry.index
+            }
+            Some(entry) if entry.proposal.time >= self.search.since && (self.search.is_wanted)(&entry) => {
+                self.entries.push_front(entry);
+                self.more |= self.entries.len() > self.search.most;
+                self.entries.truncate(self.search.most);
+            }
+            Some(_) => {}
+        }
+    }
+
+    /// Entries before a gap are not linked to the state, so any gap after the start of the result makes it incomplete.
+    pub fn found(self, check: AuditCheck) -> AuditFound {
+        let start = self.entries.back().filter(|_| self.more).map_or(self.too_old, |entry| entry.index);
+        let has_gap = check.missing.iter().any(|(_, before)| *before > start);
+        let is_incomplete = has_gap || self.unreadable > start || !check.changed.is_empty();
+        AuditFound { entries: self.entries.into(), more: self.more, is_incomplete, check: Some(check) }
+    }
 }

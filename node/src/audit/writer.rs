@@ -9,7 +9,8 @@ use std::{
     time::{Duration, SystemTime},
 };
 
-use scp_model::Digest;
+use scp_model::{Digest, Timestamp};
+use scp_state::audit::RETENTION_MS;
 
 use super::{
     Encoded, Order, Trouble,
@@ -20,8 +21,8 @@ use super::{
 const FILE_BYTES: u64 = 16 << 20;
 /// All files together: some millions of entries.
 const ALL_BYTES_MAX: u64 = 2 << 30;
-/// The longest that an entry is kept: over a year, so that yearly audits find all of it.
-const AGE_MAX: Duration = Duration::from_secs(400 * 24 * 3600);
+/// What remains at least after files were removed for their size: a file may exceed [`FILE_BYTES`] by one entry.
+pub const FULL_BYTES: u64 = ALL_BYTES_MAX - 3 * FILE_BYTES;
 /// A city where little happens begins a new file after this long, so that entries can go when their time has come.
 const FILE_AGE_MAX: Duration = Duration::from_secs(30 * 24 * 3600);
 /// Left to the city's own log and to guests, in bytes.
@@ -85,7 +86,8 @@ impl Writer {
             }
             let bytes = contents.torn_at.unwrap_or(contents.bytes);
             if is_whole {
-                let since = fs::metadata(&path)?.modified()?;
+                let about = fs::metadata(&path)?;
+                let since = about.created().or_else(|_| about.modified())?;
                 let file = fs::OpenOptions::new().append(true).open(&path)?;
                 open = Some(Open { file, path, bytes, since });
             }
@@ -130,13 +132,13 @@ impl Writer {
         }
     }
 
-    fn keep(&mut self, Encoded { index, before, head, frame }: Encoded) {
+    fn keep(&mut self, Encoded { index, before, head, frame, starts_file }: Encoded) {
         let follows = self.end.head == Some(before);
         let is_full = |open: &Open| {
             let is_old = open.since.elapsed().is_ok_and(|age| age > FILE_AGE_MAX);
             open.bytes + self.waiting.len() as u64 >= FILE_BYTES || is_old
         };
-        if !follows || self.file.as_ref().is_none_or(is_full) {
+        if !follows || starts_file || self.file.as_ref().is_none_or(is_full) {
             self.write();
             // What could not be written is missing, too.
             let follows = self.end.head == Some(before);
@@ -168,7 +170,7 @@ impl Writer {
         if let Some(before) = self.file.take() {
             before.file.sync_data()?;
         }
-        remove_old(&self.dir)?;
+        make_room(&self.dir)?;
         has_room(&self.dir)?;
         let path = file::free_name(&self.dir, index);
         let file = file::create(&path)?;
@@ -226,21 +228,36 @@ pub fn has_room(dir: &Path) -> io::Result<()> {
     }
 }
 
-/// Removes the oldest files while all are too large, and those that are too old.
-fn remove_old(dir: &Path) -> io::Result<()> {
+/// Removes the oldest files while all are too large.
+fn make_room(dir: &Path) -> io::Result<()> {
     let mut files = Vec::new();
     for path in file::all(dir)? {
-        let found = fs::metadata(&path)?;
-        files.push((path, found.len(), found.modified()?));
+        // It may just have expired.
+        files.extend(fs::metadata(&path).ok().map(|found| (path, found.len())));
     }
-    let mut all: u64 = files.iter().map(|(_, bytes, _)| bytes).sum();
-    for (path, bytes, last_written) in files {
-        let is_old = last_written.elapsed().is_ok_and(|age| age > AGE_MAX);
-        if !is_old && all + FILE_BYTES <= ALL_BYTES_MAX {
-            return Ok(());
+    let mut all: u64 = files.iter().map(|(_, bytes)| bytes).sum();
+    for (path, bytes) in files {
+        if all + FILE_BYTES <= ALL_BYTES_MAX {
+            break;
         }
         fs::remove_file(path)?;
         all -= bytes;
     }
     Ok(())
+}
+
+/// Removes the files before the newest one whose first entry is older than the retention period.
+pub fn remove_expired(dir: &Path, now: Timestamp) -> io::Result<()> {
+    let files = file::all(dir)?;
+    let mut expired = 0;
+    for (at, path) in files.iter().enumerate().skip(1) {
+        match file::read(path)?.pieces.first() {
+            None => {}
+            Some(Piece::Record(first)) if first.time().is_some_and(|it| now.since_ms(it) > RETENTION_MS) => {
+                expired = at
+            }
+            Some(_) => break,
+        }
+    }
+    files[..expired].iter().try_for_each(fs::remove_file)
 }

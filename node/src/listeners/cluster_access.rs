@@ -279,7 +279,7 @@ impl Cluster for ClusterAccess {
     }
 
     async fn search_audit(&self, search: AuditSearch) -> Result<AuditFound, ClusterError> {
-        audit::search(self.audit.clone(), search).await.map_err(internal)
+        audit::search(self.audit.clone(), search, self.now()).await.map_err(internal)
     }
 
     async fn ask_city(&self, question: CityQuestion) -> Result<http::Response<Body>, ClusterError> {

@@ -7,7 +7,7 @@
 use std::{collections::BTreeMap, sync::Arc, time::Duration};
 
 use futures::future::join_all;
-use scp_api::cluster::{Contact, ServiceHealth, Standing};
+use scp_api::cluster::{Contact, Standing};
 use scp_keys::Custody;
 use scp_mesh::MeshError;
 use scp_model::{NodeId, ResourceId, Timestamp, op::Failing};
@@ -93,7 +93,9 @@ impl Contacts {
                 .services
                 .health()
                 .into_iter()
-                .filter(ServiceHealth::keeps_failing)
+                .filter(|it| {
+                    it.keeps_failing() || (it.name == scp_api::audit::CHECK_SERVICE && it.error.is_some())
+                })
                 .collect(),
             keys: self
                 .custody

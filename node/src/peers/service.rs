@@ -282,9 +282,11 @@ impl Parts {
             }
             NodeRequest::GetKeyStanding(it) => it.reply(&encryption::standing(proposer, self.custody()?)),
             NodeRequest::Reboot(it) => it.reply(&reboot::reboot(proposer, it.vms).await),
-            NodeRequest::CheckAudit(it) => {
-                it.reply(&audit::check(self.audit.clone(), proposer.published.state()).await.map_err(failed)?)
-            }
+            NodeRequest::CheckAudit(it) => it.reply(
+                &audit::check(self.audit.clone(), proposer.published.state(), proposer.clock.now())
+                    .await
+                    .map_err(failed)?,
+            ),
             NodeRequest::ListDevices(it) => it.reply(&disks::devices(engines.volumes.as_ref()).await),
             NodeRequest::AttachDisk(it) => {
                 it.reply(&disks::attach(engines.volumes.clone(), proposer, it.source.clone(), it.disk).await)

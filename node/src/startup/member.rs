@@ -20,7 +20,11 @@ use tokio::{net::TcpListener, sync::watch, time::Instant};
 
 use crate::{
     alerts::{Alerts, post::Post},
-    audit::{Archive, missed::AuditRepair},
+    audit::{
+        Archive,
+        missed::AuditRepair,
+        services::{AuditVerifier, Countersigner},
+    },
     backup::CityBackups,
     birthplace::{self, DirectoryMark},
     cities::Cities,
@@ -264,7 +268,9 @@ fn start_city_services(start: &Start, core: &Core, cluster: &Arc<dyn Cluster>, a
         core.start_service(Sampler::new(history, proposer.clone(), start.server.engines.clone()));
     }
     if let Some(archive) = audit {
-        core.start_service(AuditRepair::new(archive, proposer.clone()));
+        core.start_service(AuditRepair::new(archive.clone(), proposer.clone()));
+        core.start_service(AuditVerifier::new(archive, proposer.clone()));
+        core.start_service(Countersigner::new(cluster.clone(), proposer.clone()));
     }
 }
 

@@ -58,7 +58,7 @@ impl Node {
     }
 
     fn check(&self) -> AuditCheck {
-        self.archive.check(&self.state).expect("the files are read")
+        self.archive.check(&self.state, self.state.time).expect("the files are read")
     }
 
     fn file(&self) -> PathBuf {

@@ -13,9 +13,12 @@ pub const AUDIT_EXPORT_MAX: u64 = 50_000;
 #[serde(deny_unknown_fields)]
 #[into_params(parameter_in = Query)]
 pub struct AuditQuery {
-    /// Only those that concern this project (id, name or department/name).
+    /// Only those that concern this project (id, name or department/name). Auditors can name a deleted one.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub project: Option<String>,
+    /// `project` means the deleted projects of that name, even if another project has the name now.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub deleted: bool,
     /// Only what this user did (id, or the name of then).
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub user: Option<String>,
@@ -50,15 +53,90 @@ pub struct AuditEntry {
     /// Address that it was asked from; none: on a server itself, or not known.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub address: Option<String>,
-    /// In words: `create vm shop`.
+    /// In words, with what changed after a colon: `create vm shop`, `change user ana: grant city role admin`.
     pub what: String,
     pub subject: Subject,
     /// The project that it concerns, by its present name; none: the city.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub project: Option<Reference>,
-    /// Why it was refused; none: it was done.
+    /// Why it was refused, or failed.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub refused: Option<String>,
+    /// Absent in answers and exports of release 0.2.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub outcome: Option<AuditOutcome>,
+    /// The hash of the chain after this entry.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub hash: Option<String>,
+}
+
+/// How a request ended.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
+#[serde(rename_all = "snake_case")]
+pub enum AuditOutcome {
+    /// The change was committed, or the login succeeded.
+    Done,
+    /// An access was permitted. If it then failed, a later entry says so.
+    Allowed,
+    Refused,
+    Failed,
+}
+
+/// What a signed export covers.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
+pub struct AuditExport {
+    pub requested_by: String,
+    /// Each condition that selected its entries, the requester's permissions among them.
+    pub filter: Vec<String>,
+    /// The server that verified its files and signed.
+    pub node: Reference,
+    /// The chain is unbroken from this entry to `verified_to`. Earlier entries could not be verified.
+    pub verified_from: u64,
+    pub verified_to: u64,
+    /// The hash of the chain after `verified_to`.
+    pub hash: String,
+    /// Entries that the server does not have, for people.
+    pub missing: Vec<String>,
+    /// Only for auditors and administrators.
+    pub countersignatures: Vec<AuditCountersignature>,
+}
+
+/// The hash of an audit chain after one of its entries.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
+pub struct AuditHash {
+    pub entry: u64,
+    pub hash: String,
+}
+
+/// The latest exchange of hashes with a partner city.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
+pub struct AuditCountersignature {
+    pub city: String,
+    pub signed_at: Time,
+    /// Of this city's log, countersigned by the partner.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub ours: Option<AuditHash>,
+    /// Of the partner's log, countersigned by this city.
+    pub theirs: AuditHash,
+    /// Which log lacks a countersigned hash, for people.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub conflict: Option<String>,
+    /// The partner's signed text, for `scpctl verify` with the partner's CA.
+    pub document: String,
+}
+
+/// What a city signs for a partner city.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub struct AuditStatement {
+    pub city: Reference,
+    pub answered_at: Time,
+    /// Of the city's own log.
+    pub latest: AuditHash,
+    pub partner: Reference,
+    /// The latest hash of the partner's log that the city has received.
+    pub countersigns: Option<AuditHash>,
+    /// A hash that the partner holds of the city's log, and that log does not have.
+    pub lacks: Option<AuditHash>,
 }
 
 /// The newest entries that were asked for, in their order.
@@ -72,6 +150,9 @@ pub struct AuditList {
     pub before: Option<u64>,
     /// The asked node lacks some entries or cannot read them.
     pub is_incomplete: bool,
+    /// Of a signed answer.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub export: Option<Box<AuditExport>>,
 }
 
 /// Whose audit log to look through.
@@ -122,4 +203,9 @@ pub struct AuditFault {
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
 pub struct AuditChecks {
     pub items: Vec<AuditCheck>,
+    /// Entries that were written and that no node has, for people. Known only when every node was checked.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub lost: Vec<String>,
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub countersignatures: Vec<AuditCountersignature>,
 }

@@ -90,6 +90,11 @@ pub(super) fn is_transfer(method: &Method, route: &str) -> bool {
     }
 }
 
+/// The message of an error response that is not rendered yet.
+pub(super) fn fault_message(response: &Response) -> Option<&str> {
+    response.extensions().get::<Fault>().map(|fault| fault.message.as_str())
+}
+
 /// Gives every error the service's body, and every response the service's headers.
 pub(super) async fn finish(service: Service, mut response: Response, id: &str) -> Response {
     let extensions = response.extensions_mut();

@@ -13,7 +13,7 @@ use scp_model::tenancy::User;
 use crate::{
     cluster::{ClusterError, Consistency, Snapshot},
     server::{
-        Code, Server,
+        Code, Server, attempts,
         authorize::Identity,
         body::Body,
         call::{Answer, Call},
@@ -66,8 +66,20 @@ pub(super) async fn authenticate(
     Ok(token::issue(&*server.shared.cluster, &state, user, lifetime_s, purpose))
 }
 
-/// Checks the password and the second factor of the user that `login` names, if there is one.
+/// Checks the password and the second factor of the user that `login` names, if there is one, and records the attempt.
 pub(crate) async fn check_login<'a>(
+    server: &Server,
+    user: Option<&'a User>,
+    login: v1::TokenRequestWithCode,
+    address: IpAddr,
+) -> Result<&'a User, Problem> {
+    let typed = login.user.clone();
+    let checked = check_factors(server, user, login, address).await;
+    attempts::login(server, user, &typed, address, checked.as_ref().err()).await;
+    checked
+}
+
+async fn check_factors<'a>(
     server: &Server,
     user: Option<&'a User>,
     login: v1::TokenRequestWithCode,

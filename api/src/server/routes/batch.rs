@@ -63,7 +63,12 @@ pub(crate) async fn carry_out(State(Many { server, routes }): State<Many>, reque
     let under_way: FuturesUnordered<_> = requests
         .into_iter()
         .enumerate()
-        .map(|(at, request)| line(at, routes.clone().oneshot(request), id.clone()))
+        .map(|(at, request)| {
+            let (method, uri) = (request.method().clone(), request.uri().clone());
+            let work =
+                routes.clone().oneshot(request).map(|answer| answer.unwrap_or_else(|never| match never {}));
+            line(at, crate::server::attempts::observed(server.clone(), method, uri, work), id.clone())
+        })
         .collect();
     let mut under_way = under_way.ready_chunks(BATCH_CHANGES_MAX);
     let mut carried = Box::pin(carried.fuse());
@@ -134,9 +139,9 @@ fn alone(change: Change) -> Result<HttpRequest, (&'static str, String)> {
 }
 
 /// Carries a change out; what became of it, as a line.
-async fn line(at: usize, answer: impl Future<Output = Result<Response, Infallible>>, id: String) -> Bytes {
+async fn line(at: usize, answer: impl Future<Output = Response>, id: String) -> Bytes {
     let answer = match AssertUnwindSafe(answer).catch_unwind().await {
-        Ok(Ok(answer)) => answer,
+        Ok(answer) => answer,
         Err(_) => internal("a change panicked").into_response(),
     };
     let answer = finish(answer, &id).await;

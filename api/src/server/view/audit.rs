@@ -1,21 +1,64 @@
 //! Formats audit log entries as text.
 
+use std::collections::BTreeMap;
+
 use scp_model::{
-    Actor, Command, Subject,
-    command::{Access, RecordAccess},
+    Actor, Command, Rejection, Subject,
+    command::{Access, Attempt, AuditConflict, RecordAccess, RecordAttempt},
     sandbox::Power,
 };
 use scp_state::State;
 
-use super::project_reference;
+use super::{audit_changes::changes, project_reference, warnings::Warnings};
 use crate::{
     audit::{self, AuditEntry},
-    cluster::ClusterError,
-    v1,
+    cluster::{ClusterError, ServiceHealth},
+    server::countersign::shown,
+    v1::{self, AuditOutcome},
 };
 
-pub(crate) fn audit_entry(state: &State, entry: &AuditEntry) -> v1::AuditEntry {
-    let AuditEntry { index, proposal, note } = entry;
+/// Entries in their order. A failed access gets the outcome that a later one of them records.
+pub(crate) fn entries(
+    state: &State,
+    newest_first: &[AuditEntry],
+    concealed: impl Fn(Rejection) -> Rejection,
+) -> Vec<v1::AuditEntry> {
+    let mut failures = BTreeMap::new();
+    let mut items = Vec::with_capacity(newest_first.len());
+    for entry in newest_first {
+        let mut item = audit_entry(state, entry);
+        (item.outcome, item.refused) = failures.remove(&entry.index).unwrap_or_else(|| {
+            let (outcome, why) = outcome(entry, &concealed);
+            (Some(outcome), why)
+        });
+        if let Command::RecordAttempt(it) = &entry.proposal.command
+            && let Attempt::Access { index, .. } = it.attempt
+        {
+            failures.insert(index, (item.outcome, item.refused.clone()));
+        }
+        items.push(item);
+    }
+    items.reverse();
+    items
+}
+
+fn outcome(entry: &AuditEntry, concealed: impl Fn(Rejection) -> Rejection) -> (AuditOutcome, Option<String>) {
+    match (&entry.proposal.command, &entry.note.result) {
+        (Command::RecordAttempt(it), _) if it.failure.is_some() => match it.attempt {
+            Attempt::Access { is_refused: false, .. } => (AuditOutcome::Failed, it.failure.clone()),
+            Attempt::Access { .. } | Attempt::Login | Attempt::Request(_) => {
+                (AuditOutcome::Refused, it.failure.clone())
+            }
+        },
+        (_, Err(rejection)) => (AuditOutcome::Refused, Some(concealed(rejection.clone()).to_string())),
+        (Command::RecordAccess(_), Ok(())) => (AuditOutcome::Allowed, None),
+        (_, Ok(())) => (AuditOutcome::Done, None),
+    }
+}
+
+/// Without its outcome.
+fn audit_entry(state: &State, entry: &AuditEntry) -> v1::AuditEntry {
+    let AuditEntry { index, proposal, note, hash } = entry;
     let (subject, command) = (note.subject, &proposal.command);
     let name = note.name.as_ref().map_or_else(|| subject.id(), ToString::to_string);
     let on = match subject {
@@ -41,7 +84,11 @@ pub(crate) fn audit_entry(state: &State, entry: &AuditEntry) -> v1::AuditEntry {
                 let name = name.map(|name| format!(" ({})", name.escape_debug())).unwrap_or_default();
                 format!("{} Keystone {}{name}", verb(command), change.key)
             }
-            _ => format!("{} {on}", verb(command)),
+            Command::RecordAttempt(attempt) => attempted(attempt),
+            _ => match changes(state, command, note.previous.as_ref()).join(", ") {
+                changes if changes.is_empty() => format!("{} {on}", verb(command)),
+                changes => format!("{} {on}: {changes}", verb(command)),
+            },
         },
         subject: v1::Subject { kind: subject.kind().to_owned(), id: subject.id() },
         project: note.project.map(|project| match &note.name {
@@ -50,11 +97,30 @@ pub(crate) fn audit_entry(state: &State, entry: &AuditEntry) -> v1::AuditEntry {
             }
             _ => project_reference(state, project),
         }),
-        refused: note.result.as_ref().err().map(ToString::to_string),
+        refused: None,
+        outcome: None,
+        hash: Some(hash.to_string()),
+    }
+}
+
+fn attempted(record: &RecordAttempt) -> String {
+    let what = match &record.attempt {
+        Attempt::Login => "log in".to_owned(),
+        Attempt::Request(request) => request.clone(),
+        Attempt::Access { index, .. } => format!("end the access of entry {index}"),
+    };
+    match record.omitted {
+        0 => what,
+        omitted => format!("{what} (the last of {omitted} more that have no entry of their own)"),
     }
 }
 
 fn who(entry: &AuditEntry) -> String {
+    if let Command::RecordAttempt(attempt) = &entry.proposal.command
+        && let Some(who) = &attempt.who
+    {
+        return who.clone();
+    }
     if let Command::RecordAccess(access) = &entry.proposal.command
         && let Some(abroad) = &access.abroad
         && let Some(user) = &abroad.user
@@ -177,10 +243,6 @@ pub(crate) fn audit_check(
         file: it.file,
         why: it.why,
     };
-    let gap = |(after, before)| match after {
-        0 => format!("entries before {before}"),
-        after => format!("entries after {after} and before {before}"),
-    };
     v1::AuditCheck {
         node,
         is_unchanged: changed.is_empty() && files > 0,
@@ -188,7 +250,58 @@ pub(crate) fn audit_check(
         from,
         to,
         changed: changed.into_iter().map(fault).collect(),
-        missing: missing.into_iter().map(gap).collect(),
+        missing: gaps(&missing),
         trouble,
     }
+}
+
+pub(crate) fn gaps(gaps: &[(u64, u64)]) -> Vec<String> {
+    let texts = gaps.iter().map(|(after, before)| match after {
+        0 => format!("entries before {before}"),
+        after => format!("entries after {after} and before {before}"),
+    });
+    texts.collect()
+}
+
+pub(crate) fn countersignatures(state: &State) -> Vec<v1::AuditCountersignature> {
+    let all = state.audit_witnesses().map(|(treaty, witness)| v1::AuditCountersignature {
+        city: treaty.name.to_string(),
+        signed_at: witness.signed_at.into(),
+        ours: witness.ours.map(shown),
+        theirs: shown(witness.theirs),
+        conflict: witness.conflict.map(|it| conflict(treaty.name.as_str(), it)),
+        document: witness.document.clone(),
+    });
+    all.collect()
+}
+
+fn conflict(city: &str, conflict: AuditConflict) -> String {
+    match conflict {
+        AuditConflict::Ours(it) => {
+            format!("this city's audit log lacks entry {} as {city} countersigned it", it.index)
+        }
+        AuditConflict::Theirs(it) => {
+            format!("the audit log of {city} lacks entry {} as this city countersigned it", it.index)
+        }
+    }
+}
+
+pub(super) fn warn(state: &State, out: &mut Warnings) {
+    for (treaty, witness) in state.audit_witnesses() {
+        let Some(found) = witness.conflict else { continue };
+        let message = format!("{}: it was rewritten or rolled back", conflict(treaty.name.as_str(), found));
+        let remedy = "Save the evidence in both cities: scpctl audit verify --output json";
+        out.add("audit_log_conflict", message, remedy).about(&treaty.name);
+    }
+}
+
+pub(super) fn warn_of_files(node: &str, service: &ServiceHealth, out: &mut Warnings) {
+    let message =
+        format!("the audit log on {node} fails its check: {}", service.error.as_deref().unwrap_or_default());
+    out.add(
+        "audit_log_changed",
+        message,
+        "See which servers have it intact: scpctl audit verify --all-nodes",
+    )
+    .about(node);
 }

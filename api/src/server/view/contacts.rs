@@ -48,7 +48,9 @@ fn failures(state: &State, node: &str, standing: &Standing, names: Names, out: &
     let is_locked = standing.keys.is_locked;
     for service in &standing.failing_services {
         let needs_key = NEED_KEYS.contains(&service.name.as_str());
-        if !(service.name == UNLOCK_SERVICE || (is_locked && needs_key)) {
+        if service.name == crate::audit::CHECK_SERVICE {
+            super::audit::warn_of_files(node, service, out);
+        } else if !(service.name == UNLOCK_SERVICE || (is_locked && needs_key)) {
             service_fails(node, service, out);
         }
     }

@@ -3,7 +3,8 @@
 mod access;
 mod app;
 mod app_notices;
-mod audit;
+pub(crate) mod audit;
+mod audit_changes;
 mod backups;
 mod clocks;
 mod contacts;
@@ -32,7 +33,6 @@ use scp_state::State;
 
 pub(crate) use self::{
     app::{app, app_settings, issued, router_addresses, task},
-    audit::{audit_check, audit_entry},
     drain::drain_preview,
     event::event,
     node::{applicant, join_token, node, phase as node_phase},

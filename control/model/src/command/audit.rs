@@ -70,7 +70,10 @@ pub enum Attempt {
     /// A request that the API denied: its method and path.
     Request(String),
     /// The [`RecordAccess`] at this index.
-    Access(u64),
+    Access {
+        index: u64,
+        is_refused: bool,
+    },
 }
 
 /// The hash of a city's audit chain after one of its entries.

@@ -1,0 +1,193 @@
+//! Describes what an audited command changes. No description has a secret, or the digest of one.
+
+use std::collections::BTreeSet;
+
+use scp_model::{
+    Command, ProjectId,
+    command::{Amend, CreateApiToken, ImageChange, UpdateUser},
+    tenancy::{CityRole, ProjectRole},
+};
+use scp_state::{
+    State,
+    audit::{AuditPrevious, DIGEST_PREFIX},
+};
+use serde::Serialize;
+use serde_json::Value;
+
+use super::project_reference;
+use crate::v1;
+
+/// Further changes of one entry are only counted.
+const CHANGES_MAX: usize = 20;
+/// A longer value, such as a certificate, is not shown.
+const VALUE_BYTES_MAX: usize = 200;
+
+pub(super) fn changes(state: &State, command: &Command, previous: Option<&AuditPrevious>) -> Vec<String> {
+    let mut all = match (command, previous) {
+        (Command::Amend(amend), _) => amended(state, amend, previous),
+        (Command::CreateUser(it), _) => {
+            let grants = it.grants.iter().map(|(project, role)| grant(state, *project, Some(*role)));
+            city_roles(&BTreeSet::new(), &it.city_roles).into_iter().chain(grants).collect()
+        }
+        (Command::UpdateUser(it), _) => user(state, it, previous),
+        (Command::CreateApiToken(it), _) => api_token(state, it),
+        (Command::ChangeResource(it), Some(AuditPrevious::Spec(before))) => {
+            // A spec is an object with one key, its kind.
+            let inner = |spec: Value| spec.as_object().and_then(|it| it.values().next().cloned());
+            compared(&inner(json(before)).unwrap_or_default(), &inner(json(&it.spec)).unwrap_or_default())
+        }
+        (Command::SetQuota(it), Some(AuditPrevious::Quota(before))) => {
+            compared(&json(before), &json(&it.quota.of(*before)))
+        }
+        (Command::SetQuota(it), _) => compared(&Value::Null, &json(&it.quota)),
+        (Command::SetOvercommit(it), _) => compared(&Value::Null, &json(&it.overcommit)),
+        (Command::SetResourceQuota(it), _) => vec![format!("{} = {}", it.kind.word(), it.limit)],
+        (Command::SetDataRules(it), _) => {
+            let (classes, clauses) = (listed(&it.rules.classes, ","), listed(&it.rules.policy.clauses, " "));
+            vec![format!("classes = {classes}"), format!("policy = {clauses}")]
+        }
+        (Command::SetDataClass(it), _) => vec![format!("class = {}", listed(it.class, ""))],
+        (Command::SetLegalBasis(it), _) => {
+            vec![format!("{} = {}", it.country, it.basis.map_or("default".into(), |basis| basis.to_string()))]
+        }
+        (Command::SetJoinApproval(it), _) => vec![format!("required = {}", it.is_required)],
+        (Command::SetTrashRetention(it), _) => vec![format!("retention_s = {}", it.retention_s)],
+        (Command::AllowDatabaseExtension(it), _) => {
+            vec![format!("{} {}", if it.is_allowed { "allow" } else { "disallow" }, it.extension)]
+        }
+        (Command::ChangeEgress(it), _) => {
+            let allowed = it.allow.iter().map(|it| format!("allow {}", json(it)));
+            allowed.chain(it.revoke.iter().map(|it| format!("revoke {}", json(it)))).collect()
+        }
+        (Command::ChangeVm(it), _) => {
+            let name = it.name.iter().map(|name| format!("name = {name}"));
+            name.chain(it.size.iter().map(|size| format!("flavor = {}", size.flavor))).collect()
+        }
+        (Command::ChangeImage(it), _) => {
+            let is_setting =
+                |it: &&ImageChange| !matches!(it, ImageChange::Source(_) | ImageChange::Progress { .. });
+            it.changes.iter().filter(is_setting).filter_map(|it| shown(&json(it))).collect()
+        }
+        (Command::CountersignAudit(it), _) => {
+            let theirs = it.witness.theirs;
+            vec![format!("its entry {} has the hash {}", theirs.index, theirs.hash)]
+        }
+        _ => Vec::new(),
+    };
+    if all.len() > CHANGES_MAX + 1 {
+        let more = all.split_off(CHANGES_MAX).len();
+        all.push(format!("{more} more"));
+    }
+    all
+}
+
+fn amended(state: &State, amend: &Amend, previous: Option<&AuditPrevious>) -> Vec<String> {
+    let mut all = amend.command.as_ref().map(|it| changes(state, it, previous)).unwrap_or_default();
+    all.extend(amend.labels.iter().map(|(key, value)| match value {
+        Some(value) => format!("label {key} = {value}"),
+        None => format!("remove label {key}"),
+    }));
+    all
+}
+
+fn user(state: &State, update: &UpdateUser, previous: Option<&AuditPrevious>) -> Vec<String> {
+    let mut all = match (&update.city_roles, previous) {
+        (None, _) => Vec::new(),
+        (Some(roles), Some(AuditPrevious::CityRoles(before))) => city_roles(before, roles),
+        (Some(roles), _) => vec![format!("city roles = {}", listed(roles.iter().map(word), ","))],
+    };
+    all.extend(update.grants.iter().map(|(project, role)| grant(state, *project, *role)));
+    all.extend(update.enabled.map(|enabled| if enabled { "enable" } else { "disable" }.to_owned()));
+    match update.password_hash {
+        Some(_) => all.push("set password".into()),
+        None => all.extend(update.revoke_tokens.then(|| "revoke all tokens".to_owned())),
+    }
+    all
+}
+
+fn city_roles(before: &BTreeSet<CityRole>, after: &BTreeSet<CityRole>) -> Vec<String> {
+    let granted = after.difference(before).map(|role| format!("grant city role {}", word(role)));
+    granted.chain(before.difference(after).map(|role| format!("revoke city role {}", word(role)))).collect()
+}
+
+fn grant(state: &State, project: ProjectId, role: Option<ProjectRole>) -> String {
+    let project = project_reference(state, project).name;
+    match role {
+        Some(role) => format!("grant role {} in project {project}", word(role)),
+        None => format!("revoke role in project {project}"),
+    }
+}
+
+fn api_token(state: &State, token: &CreateApiToken) -> Vec<String> {
+    let owner = state.tenancy.users.get(&token.user).map_or(token.user.to_string(), |it| it.name.to_string());
+    let parts = [
+        Some(format!("user = {owner}")),
+        token.limits.project.map(|project| format!("project = {}", project_reference(state, project).name)),
+        token.limits.role.map(|role| format!("role = {}", word(role))),
+        token.limits.is_read_only.then(|| "read-only".to_owned()),
+        token.expires_at.map(|at| format!("expires = {}", v1::Time(at))),
+    ];
+    parts.into_iter().flatten().collect()
+}
+
+fn word(role: impl std::fmt::Debug) -> String {
+    format!("{role:?}").to_lowercase()
+}
+
+fn listed(items: impl IntoIterator<Item = impl ToString>, separator: &str) -> String {
+    let items: Vec<String> = items.into_iter().map(|item| item.to_string()).collect();
+    if items.is_empty() { "none".into() } else { items.join(separator) }
+}
+
+fn json(value: &impl Serialize) -> Value {
+    serde_json::to_value(value).unwrap_or_default()
+}
+
+fn compared(before: &Value, after: &Value) -> Vec<String> {
+    let mut all = Vec::new();
+    compare("", before, after, &mut all);
+    all
+}
+
+/// Adds a line for each field below `path` that differs.
+fn compare(path: &str, before: &Value, after: &Value, all: &mut Vec<String>) {
+    if before == after {
+        return;
+    }
+    let is_nested = |value: &Value| value.is_object() || value.is_null();
+    if is_nested(before) && after.is_object() {
+        let keys = [before, after].into_iter().filter_map(Value::as_object).flat_map(|object| object.keys());
+        for key in keys.collect::<BTreeSet<_>>() {
+            let path = if path.is_empty() { key.clone() } else { format!("{path}.{key}") };
+            compare(&path, &before[key], &after[key], all);
+        }
+        return;
+    }
+    // Digests and keys are arrays of bytes.
+    let items = |value: &Value| value.as_array().filter(|items| !items.iter().any(Value::is_number)).cloned();
+    if let Some((before, after)) = items(before).zip(items(after)) {
+        let item = |value: &Value| shown(value).unwrap_or_else(|| "an item".into());
+        all.extend(
+            after.iter().filter(|it| !before.contains(it)).map(|it| format!("add {} to {path}", item(it))),
+        );
+        all.extend(
+            before
+                .iter()
+                .filter(|it| !after.contains(it))
+                .map(|it| format!("remove {} from {path}", item(it))),
+        );
+        return;
+    }
+    all.push(match (shown(before), shown(after)) {
+        _ if after.is_null() => format!("remove {path}"),
+        (Some(old), Some(new)) if !before.is_null() => format!("{path} = {new} (was {old})"),
+        (_, Some(new)) => format!("{path} = {new}"),
+        (_, None) => format!("set {path}"),
+    });
+}
+
+fn shown(value: &Value) -> Option<String> {
+    let is_bytes = value.as_array().is_some_and(|items| items.iter().any(Value::is_number));
+    Some(value.to_string())
+        .filter(|text| !is_bytes && text.len() <= VALUE_BYTES_MAX && !text.contains(DIGEST_PREFIX))
+}

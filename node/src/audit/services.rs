@@ -1,0 +1,142 @@
+//! The services that watch the audit log: one verifies and expires this node's files, one exchanges hashes with partner cities.
+
+use std::{collections::BTreeMap, sync::Arc, time::Duration};
+
+use anyhow::{Result, anyhow};
+use futures::future::join_all;
+use scp_api::{audit::CHECK_SERVICE, cluster::Cluster, server::exchange_audit_hashes};
+use scp_model::{Actor, Command, Level, ResourceId, treaty::Treaty};
+use tokio::time::{Instant, sleep};
+
+use super::Archive;
+use crate::{proposer::Proposer, services::Service};
+
+/// The shortest pause between two checks.
+const CHECK_PAUSE_MIN: Duration = Duration::from_secs(10);
+/// The pause is this many times as long as the check, which therefore takes 0.5% of one core.
+const CHECK_PAUSE_FACTOR: u32 = 200;
+const CHECK_PAUSE_MAX: Duration = Duration::from_secs(6 * 3600);
+/// A fault is reported only if it is still there after this: a snapshot may just be replacing the state.
+const CONFIRM_AFTER: Duration = Duration::from_secs(1);
+
+const EXCHANGE_INTERVAL: Duration = Duration::from_secs(3600);
+/// Doubles until both cities have countersigned.
+const EXCHANGE_RETRY_MIN: Duration = Duration::from_secs(1);
+/// For a partner that does not answer.
+const EXCHANGE_RETRY_MAX: Duration = Duration::from_secs(60);
+
+/// Verifies this node's files continuously, and fails for as long as they are changed.
+pub struct AuditVerifier {
+    archive: Arc<Archive>,
+    proposer: Proposer,
+    due: Instant,
+    fault: Option<String>,
+}
+
+impl AuditVerifier {
+    pub fn new(archive: Arc<Archive>, proposer: Proposer) -> Self {
+        Self { archive, proposer, due: Instant::now(), fault: None }
+    }
+
+    async fn first_fault(&self) -> Result<Option<String>> {
+        let (state, now) = (self.proposer.published.state(), self.proposer.clock.now());
+        let check = super::check(Some(self.archive.clone()), state, now).await?;
+        Ok(check.changed.first().map(ToString::to_string))
+    }
+}
+
+impl Service for AuditVerifier {
+    const NAME: &str = CHECK_SERVICE;
+    /// Twice 2 GiB from a slow disk.
+    const DEADLINE: Duration = Duration::from_secs(3600);
+
+    async fn ready(&mut self) {
+        self.wait().await;
+    }
+
+    async fn reconcile(&mut self) -> Result<()> {
+        if Instant::now() >= self.due {
+            let (archive, now) = (self.archive.clone(), self.proposer.clock.now());
+            tokio::task::spawn_blocking(move || archive.expire(now)).await??;
+            let started = Instant::now();
+            self.fault = self.first_fault().await?;
+            let pause = (started.elapsed() * CHECK_PAUSE_FACTOR).min(CHECK_PAUSE_MAX);
+            if self.fault.is_some() {
+                sleep(CONFIRM_AFTER).await;
+                self.fault = self.first_fault().await?;
+            }
+            self.due = Instant::now() + pause;
+        }
+        self.fault.as_ref().map_or(Ok(()), |fault| Err(anyhow!("{fault}")))
+    }
+
+    async fn wait(&mut self) {
+        sleep(CHECK_PAUSE_MIN).await;
+    }
+}
+
+/// Exchanges audit hashes with every partner city, on the leader.
+pub struct Countersigner {
+    cluster: Arc<dyn Cluster>,
+    proposer: Proposer,
+    /// The next exchange under each treaty, and the pause before it.
+    due: BTreeMap<ResourceId, (Instant, Duration)>,
+}
+
+impl Countersigner {
+    pub fn new(cluster: Arc<dyn Cluster>, proposer: Proposer) -> Self {
+        Self { cluster, proposer, due: BTreeMap::new() }
+    }
+
+    /// Returns the pause before the next exchange.
+    async fn exchange(&self, treaty: ResourceId) -> Duration {
+        let longer = self.due.get(&treaty).map_or(EXCHANGE_RETRY_MIN, |(_, pause)| *pause * 2);
+        match self.store(treaty).await {
+            Ok(true) => EXCHANGE_INTERVAL,
+            Ok(false) => longer.min(EXCHANGE_INTERVAL),
+            Err(why) => {
+                tracing::debug!(%treaty, why, "no audit hashes were exchanged");
+                longer.min(EXCHANGE_RETRY_MAX)
+            }
+        }
+    }
+
+    /// Returns whether the partner has countersigned this city's log.
+    async fn store(&self, treaty: ResourceId) -> Result<bool, String> {
+        let countersign = exchange_audit_hashes(&*self.cluster, treaty).await?;
+        let is_mutual = countersign.witness.ours.is_some();
+        let command = Command::CountersignAudit(Box::new(countersign));
+        let answer = self.proposer.command(Actor::Leader(self.proposer.me()), command).await;
+        answer.map_err(|error| error.to_string())?.result.map_err(|rejection| rejection.to_string())?;
+        Ok(is_mutual)
+    }
+}
+
+impl Service for Countersigner {
+    const NAME: &str = "audit-countersign";
+
+    async fn reconcile(&mut self) -> Result<()> {
+        let (state, now) = (self.proposer.published.state(), self.proposer.clock.now());
+        let takes_part = state.level >= Level::THIRD && self.cluster.leader() == Some(self.proposer.me());
+        let has_conflict =
+            |id| state.audit_witnesses().any(|(it, held)| it.id == id && held.conflict.is_some());
+        let treaties: Vec<ResourceId> = state
+            .each::<Treaty>()
+            .filter(|(it, treaty)| takes_part && treaty.is_in_force(now) && !has_conflict(it.id))
+            .map(|(it, _)| it.id)
+            .collect();
+        self.due.retain(|treaty, _| treaties.contains(treaty));
+        let is_due = |treaty: &ResourceId| self.due.get(treaty).is_none_or(|(at, _)| *at <= Instant::now());
+        let due: Vec<ResourceId> = treaties.into_iter().filter(is_due).collect();
+        let exchanges: Vec<_> = due.iter().map(|treaty| self.exchange(*treaty)).collect();
+        let pauses = join_all(exchanges).await;
+        for (treaty, pause) in due.into_iter().zip(pauses) {
+            self.due.insert(treaty, (Instant::now() + pause, pause));
+        }
+        Ok(())
+    }
+
+    async fn wait(&mut self) {
+        sleep(EXCHANGE_RETRY_MIN).await;
+    }
+}

@@ -344,6 +344,10 @@ pub trait Cluster: Send + Sync + 'static {
     async fn take_image(&self, image: ImageId, body: ByteStream) -> Result<ImageContent, ClusterError>;
     /// The same with a disk's bytes, whatever they look like.
     async fn take_disk(&self, image: ImageId, body: ByteStream) -> Result<ImageContent, ClusterError>;
+    /// How far this node is with converting an upload; none unless it is being converted.
+    fn conversion_percent(&self, _image: ImageId) -> Option<u8> {
+        None
+    }
     /// A chunk of an image, or the list of all, from a replica where it matches its digest.
     async fn image_piece(&self, image: &Image, piece: Digest) -> Result<Bytes, ClusterError>;
     /// What starts a machine from an image that this node took in, or why nothing does, where that can be told.

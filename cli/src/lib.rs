@@ -31,6 +31,7 @@ mod moment;
 mod named;
 mod option_names;
 mod output;
+mod ovf;
 mod problem;
 mod quantity;
 mod sshkey;

@@ -1,10 +1,13 @@
 //! `scpctl image`: disks that VMs start from.
 
-use std::path::{Path, PathBuf};
+use std::{
+    path::{Path, PathBuf},
+    time::Duration,
+};
 
 use indicatif::{ProgressBar, ProgressStyle};
 use scp_client::{
-    client::{Client, Upload, collect},
+    client::{Client, FilePart, collect},
     v1,
 };
 
@@ -15,8 +18,15 @@ use crate::{
     error::{CliError, Exit, Result},
     files,
     output::{bytes, fields, table},
+    ovf::{
+        package::{Folder, Member},
+        vmdk,
+    },
     wait, writer,
 };
+
+const CONVERSION_POLL_INTERVAL: Duration = Duration::from_millis(500);
+const VHD_FOOTER_BYTES: u64 = 512;
 
 /// Disks that VMs start from
 ///
@@ -41,7 +51,7 @@ pub enum Command {
     /// Everything about an image, and where it is
     #[command(visible_aliases = ["get", "info"])]
     Show(Name),
-    /// Upload a qcow2 or raw image; the format is found from its bytes
+    /// Upload a disk (qcow2, raw, VMDK, VHD, VHDX, VDI) or an ISO image; the format is found from its bytes
     #[command(visible_aliases = ["create", "import"], alias = "upload")]
     Add {
         /// The image's file (- for stdin), or its URL
@@ -128,7 +138,8 @@ pub async fn run(command: &Command, app: &App) -> Result<()> {
             match &link {
                 Some(link) => {
                     let downloaded = download::verified(link, checksum.as_deref(), app).await?;
-                    upload(app, downloaded.path(), named, about).await
+                    has_vhd_footer(downloaded.path(), named)?;
+                    upload(app, &[FilePart::whole(downloaded.path())], named, about).await
                 }
                 None if checksum.is_some() => Err(CliError::usage(
                     "--checksum is for a URL, and this is a file",
@@ -181,37 +192,89 @@ async fn add(app: &App, given: &Path, about: v1::ImageUpload) -> Result<()> {
     let file = file.as_path();
     let meta = std::fs::metadata(file).map_err(|error| CliError::file(file, &error))?;
     is_whole(file, &meta)?;
+    let mut parts = vec![FilePart::whole(file)];
     if !files::is_stdin(given) {
         is_at_rest(file, &meta).await?;
+        has_vhd_footer(file, given)?;
+        if let Some(extents) = vmdk::extents(&Member::whole(file)?, &Folder::beside(file))? {
+            for Member { file, .. } in &extents {
+                is_whole(file, &std::fs::metadata(file).map_err(|error| CliError::file(file, &error))?)?;
+            }
+            parts = extents.iter().map(Member::part).collect();
+        }
     }
-    upload(app, file, given, about).await
+    upload(app, &parts, given, about).await
+}
+
+/// Only its name tells a truncated fixed VHD from a raw disk.
+fn has_vhd_footer(file: &Path, given: &Path) -> Result<()> {
+    if !given.extension().is_some_and(|ending| ending.eq_ignore_ascii_case("vhd")) {
+        return Ok(());
+    }
+    let file = Member::whole(file)?;
+    if file.bytes(file.size_bytes().saturating_sub(VHD_FOOTER_BYTES), 8)? == b"conectix" {
+        return Ok(());
+    }
+    Err(CliError::usage(format!("{} is truncated: it lacks the footer of a VHD", given.display()))
+        .remedy("copy or export it again; if it has another format, give it another ending"))
+}
+
+/// Uploads the parts as one file, and shows the progress of the upload and of its conversion.
+pub(super) async fn send(
+    app: &App,
+    parts: &[FilePart],
+    shown: &str,
+    about: &v1::ImageUpload,
+) -> Result<v1::Image> {
+    let mut length = 0;
+    for part in parts {
+        length += match &part.range {
+            Some(range) => range.end - range.start,
+            None => Member::whole(&part.file)?.size_bytes(),
+        };
+    }
+    let (client, id) = (app.client().await?, Client::new_image_id());
+    let bar = if app.out.animated() { bar(length) } else { ProgressBar::hidden() };
+    app.out.talk(format!("Uploading {shown} ({}) as {}.", bytes(length), about.name));
+    let seen = bar.clone();
+    let upload = client.upload_image_parts(id, about, parts, move |sent, total| {
+        seen.set_length(total);
+        seen.set_position(sent);
+        seen.set_message(if sent == total { "being checked" } else { "" });
+    });
+    let conversion = async {
+        let mut printed = None;
+        loop {
+            tokio::time::sleep(CONVERSION_POLL_INTERVAL).await;
+            if bar.position() < length {
+                continue;
+            }
+            // A node of release 0.2 has no such route.
+            let answer = client.image_conversion(id, about.project.as_deref()).await;
+            let Some(percent) = answer.ok().and_then(|it| it.percent) else { continue };
+            bar.set_message(format!("converting: {percent} %"));
+            if bar.is_hidden() && printed.replace(percent / 10) != Some(percent / 10) {
+                app.out.talk(format!("Converting: {percent} %"));
+            }
+        }
+    };
+    let result = tokio::select! {
+        result = upload => result,
+        never = conversion => never,
+    };
+    bar.finish_and_clear();
+    Ok(result?)
 }
 
 /// `given` is what the user calls the file.
-async fn upload(app: &App, file: &Path, given: &Path, about: v1::ImageUpload) -> Result<()> {
-    let meta = std::fs::metadata(file).map_err(|error| CliError::file(file, &error))?;
-    let order = Upload { id: Client::new_image_id(), about, file: file.to_owned() };
+async fn upload(app: &App, parts: &[FilePart], given: &Path, about: v1::ImageUpload) -> Result<()> {
     let client = app.client().await?;
-    let bar = if app.out.animated() { bar(meta.len()) } else { ProgressBar::hidden() };
-    app.out.talk(format!(
-        "Uploading {} ({}) as {}.",
-        files::shown(given),
-        bytes(meta.len()),
-        order.about.name
-    ));
-    let seen = bar.clone();
-    let result = client
-        .upload_image(&order, move |sent, total| {
-            seen.set_length(total);
-            seen.set_position(sent);
-            if sent == total {
-                seen.set_message("being checked");
-            }
-        })
-        .await;
-    bar.finish_and_clear();
-    let mut image = result?;
+    let mut image = send(app, parts, &files::shown(given), &about).await?;
     match &image.boot_obstacle {
+        None if image.format == v1::ImageFormat::Iso => app.out.talk(format!(
+            "Image {0} is usable. Install from it: scpctl vm create NAME --cdrom {0}",
+            image.name
+        )),
         None => app.out.talk(format!("Image {} is usable.", image.name)),
         Some(why) => app.out.talk(format!(
             "warning: no VM starts from image {}: {why}. As the contents of a volume it is good.",

@@ -46,4 +46,5 @@ pub mod user;
 pub mod vm;
 pub mod vm_change;
 pub mod vm_control;
+pub mod vm_import;
 pub mod vm_snapshot;

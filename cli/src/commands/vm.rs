@@ -5,7 +5,8 @@ use scp_client::v1;
 use crate::{
     app::App,
     commands::{
-        console, create, deletion, explain, hardware, label, screen, ssh, vm_change, vm_control, vm_snapshot,
+        console, create, deletion, explain, hardware, label, screen, ssh, vm_change, vm_control, vm_import,
+        vm_snapshot,
     },
     error::{CliError, Exit, Result},
     output::{bytes, count, duration_ms, fields, mib, table},
@@ -26,6 +27,13 @@ pub enum Command {
     /// Create a VM and start it
     #[command(visible_alias = "launch", aliases = ["run", "add", "new"])]
     Create(Box<create::Create>),
+    /// Create a VM from an OVA or OVF export of VMware or VirtualBox
+    ///
+    /// It gets the processors, memory, firmware, disks and MAC addresses in the file, with SATA disks and
+    /// e1000e cards, which need no virtio drivers. Shut the original down first.
+    /// Example: scpctl vm import registry.ova --network office --wait
+    #[command(verbatim_doc_comment)]
+    Import(Box<vm_import::Import>),
     /// VMs of the project
     #[command(visible_alias = "ls")]
     List {
@@ -150,6 +158,7 @@ pub struct Names {
 pub async fn run(command: &Command, app: &App) -> Result<()> {
     match command {
         Command::Create(order) => create::run(order, app).await,
+        Command::Import(order) => vm_import::run(order, app).await,
         Command::List { all_projects, phase, label } => {
             list(app, *all_projects, phase.as_deref(), label).await
         }

@@ -59,7 +59,8 @@ impl Server {
         let images = Images::open(config.data_dir.join("images"), chunks.clone())
             .await
             .context("cannot open the image store")?;
-        let images = Arc::new(images);
+        let run = std::path::absolute(volumes_run_dir(config))?.with_file_name("conversions");
+        let images = Arc::new(images.with_conversion(run).await.context("cannot open the image store")?);
         let (networks, connections, why) = match config.accelerator {
             Accelerator::None => (None, unconnected(), None),
             Accelerator::Auto | Accelerator::Kvm | Accelerator::Tcg => open_networks(config).await,

@@ -63,6 +63,10 @@ pub trait ImageStore: Send + Sync + 'static {
     async fn firmware(&self, _image: ImageId) -> Option<Result<Firmware, String>> {
         None
     }
+    /// How far the conversion of an upload is; none unless it is being converted.
+    fn conversion_percent(&self, _image: ImageId) -> Option<u8> {
+        None
+    }
     /// Content that is here.
     async fn read_chunk(&self, digest: Digest, bytes_max: u64) -> Result<Option<Bytes>, DriverError>;
 }
@@ -79,6 +83,10 @@ impl ImageStore for Images {
 
     async fn firmware(&self, image: ImageId) -> Option<Result<Firmware, String>> {
         Self::firmware(self, image).await
+    }
+
+    fn conversion_percent(&self, image: ImageId) -> Option<u8> {
+        Self::conversion_percent(self, image)
     }
 
     async fn read_chunk(&self, digest: Digest, bytes_max: u64) -> Result<Option<Bytes>, DriverError> {

@@ -49,7 +49,7 @@ pub use self::{
     calls::collect,
     console::{Console, ConsoleInput, ConsoleOutput},
     tls::client_config,
-    upload::Upload,
+    upload::{FilePart, Upload},
     watch::{Watch, Watched},
 };
 use crate::v1::{Consistency, Problem};

@@ -2,18 +2,19 @@
 
 use std::{
     fs::Metadata,
-    io,
+    io::{self, SeekFrom},
+    ops::Range,
     path::{Path, PathBuf},
     sync::Arc,
 };
 
 use bytes::Bytes;
-use futures::{Stream, TryStreamExt};
+use futures::{Stream, StreamExt, TryStreamExt, stream};
 use reqwest::{Body, Method, header};
 use scp_model::{ImageId, RequestId};
 use serde::de::DeserializeOwned;
 use tokio::{
-    io::AsyncReadExt,
+    io::{AsyncReadExt, AsyncSeekExt},
     time::{Instant, sleep},
 };
 use tokio_util::io::ReaderStream;
@@ -35,6 +36,26 @@ pub struct Upload {
     pub id: ImageId,
     pub about: ImageUpload,
     pub file: PathBuf,
+}
+
+/// A file, or a range of its bytes.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub struct FilePart {
+    pub file: PathBuf,
+    /// None: all of it.
+    pub range: Option<Range<u64>>,
+}
+
+impl FilePart {
+    pub fn whole(file: &Path) -> Self {
+        Self { file: file.to_owned(), range: None }
+    }
+
+    async fn read(self, range: Range<u64>) -> io::Result<impl Stream<Item = io::Result<Bytes>>> {
+        let mut file = tokio::fs::File::open(&self.file).await?;
+        file.seek(SeekFrom::Start(range.start)).await?;
+        Ok(ReaderStream::with_capacity(file.take(range.end - range.start), READ_BYTES))
+    }
 }
 
 /// A file that is read, as it was before.
@@ -83,12 +104,26 @@ impl Client {
         upload: &Upload,
         progress: impl Fn(u64, u64) + Send + Sync + 'static,
     ) -> Result<Image> {
+        self.upload_image_parts(upload.id, &upload.about, &[FilePart::whole(&upload.file)], progress).await
+    }
+
+    /// The same for an image whose file is these parts, one after another.
+    pub async fn upload_image_parts(
+        &self,
+        id: ImageId,
+        about: &ImageUpload,
+        parts: &[FilePart],
+        progress: impl Fn(u64, u64) + Send + Sync + 'static,
+    ) -> Result<Image> {
         let progress: Progress = Arc::new(progress);
-        let to = Destination::image(upload.id, &upload.about);
-        self.until_taken(async |key, round| {
-            self.upload_once(&upload.file, &to, key, round, progress.clone()).await
-        })
-        .await
+        let to = Destination::image(id, about);
+        self.until_taken(async |key, round| self.upload_once(parts, &to, key, round, progress.clone()).await)
+            .await
+    }
+
+    /// How far the conversion of an upload is, as the node that is tried first knows it.
+    pub async fn image_conversion(&self, id: ImageId, project: Option<&str>) -> Result<v1::ImageConversion> {
+        self.get_within(&["v1", "images", &id.to_string(), "conversion"], project).await
     }
 
     /// The same for the tar.zst of a package.
@@ -101,7 +136,8 @@ impl Client {
     ) -> Result<v1::Package> {
         let progress: Progress = Arc::new(progress);
         let to = Destination { collection: "packages", id, query: pairs(about) };
-        self.until_taken(async |key, round| self.upload_once(file, &to, key, round, progress.clone()).await)
+        let parts = [FilePart::whole(file)];
+        self.until_taken(async |key, round| self.upload_once(&parts, &to, key, round, progress.clone()).await)
             .await
     }
 
@@ -189,31 +225,37 @@ impl Client {
 
     async fn upload_once<T: DeserializeOwned>(
         &self,
-        file: &Path,
+        parts: &[FilePart],
         to: &Destination,
         key: RequestId,
         round: usize,
         progress: Progress,
     ) -> Result<T> {
-        let io = |source| ClientError::Io { doing: format!("reading {}", file.display()), source };
-        let open = tokio::fs::File::open(file).await.map_err(io)?;
-        let before = open.metadata().await.map_err(io)?;
-        let total = before.len();
-        let same = Unchanged { file: file.to_owned(), before };
+        let io =
+            |file: &Path, source| ClientError::Io { doing: format!("reading {}", file.display()), source };
+        let (mut same, mut ranges) = (Vec::new(), Vec::new());
+        for part in parts {
+            let open = tokio::fs::File::open(&part.file).await.map_err(|error| io(&part.file, error))?;
+            let before = open.metadata().await.map_err(|error| io(&part.file, error))?;
+            ranges.push((part.clone(), part.range.clone().unwrap_or(0..before.len())));
+            same.push(Unchanged { file: part.file.clone(), before });
+        }
+        let total = ranges.iter().map(|it| it.1.end - it.1.start).sum();
         let last = same.clone();
         let mut sent = 0u64;
         progress(0, total);
-        let bytes = ReaderStream::with_capacity(open.take(total), READ_BYTES).and_then(move |chunk| {
+        let bytes = stream::iter(ranges).then(|it| it.0.read(it.1)).try_flatten().and_then(move |chunk| {
             sent += chunk.len() as u64;
             progress(sent, total);
             // Without its last bytes the node takes in nothing.
-            std::future::ready(if sent < total { Ok(chunk) } else { last.check().map(|()| chunk) })
+            let checked = if sent < total { Ok(()) } else { last.iter().try_for_each(Unchanged::check) };
+            std::future::ready(checked.map(|()| chunk))
         });
         let address = self.address(round);
         let taken = self.put(to, key, &address, Body::wrap_stream(bytes), total).await;
         match taken {
             Err(ClientError::Lost { .. } | ClientError::Unreachable { .. }) => {
-                same.check().map_err(io).and(taken)
+                same.iter().try_for_each(|it| it.check().map_err(|error| io(&it.file, error))).and(taken)
             }
             taken => taken,
         }

@@ -126,6 +126,13 @@ pub struct Image {
     pub shared_with: Vec<String>,
 }
 
+/// The progress of an upload in the format of another hypervisor.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
+pub struct ImageConversion {
+    /// Null unless this node has received the whole file and is converting it.
+    pub percent: Option<u8>,
+}
+
 /// What is absent stays.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
 #[serde(default, deny_unknown_fields)]

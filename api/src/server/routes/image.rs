@@ -75,7 +75,7 @@ pub(crate) async fn show(
 }
 
 /// Upload an image: the id is made by the client, the body is the file, with its Content-Length. The
-/// format is found in the bytes. A repeat with the same id is answered with the image that is there.
+/// format is found in the bytes; VMDK, VHD, VHDX and VDI are converted. A repeat with the same id is answered with the image that is there.
 /// With `volume` there is no body: the image is a snapshot of that volume. Nor with `backup`: it is what was saved then. Nor
 /// with `from`: it is a copy of another city's.
 #[utoipa::path(put, path = "/v1/images/{image}", tag = "images",
@@ -132,6 +132,26 @@ pub(crate) async fn upload(
     let boot_obstacle = boot_obstacle.filter(|_| about.volume.is_none());
     let made = view::image(&call.state, call.made(call.state.compute.images.get(&id))?);
     call.created(&v1::Image { boot_obstacle, ..made })
+}
+
+/// How far the conversion of an upload is. Only the node that receives the upload knows.
+#[utoipa::path(get, path = "/v1/images/{image}/conversion", tag = "images",
+    params(("image", description = "id of the upload"), v1::OneQuery),
+    responses(
+        (status = 200, body = v1::ImageConversion),
+        (status = "default", body = Problem, content_type = "application/problem+json")))]
+pub(crate) async fn conversion(
+    call: Call,
+    Path(image): Path<String>,
+    Params(query): Params<v1::OneQuery>,
+) -> Answer {
+    // The image does not exist yet, and only its uploader knows the id.
+    let project = call.project_for(Action::ImageManage, query.project.as_deref())?.id;
+    if !call.allowed(Action::ImagePublish, Scope::Project(project)) {
+        call.may(Action::ImageManage, Scope::Project(project))?;
+    }
+    let id = image.parse().map_err(|_| Problem::not_found("upload", &image))?;
+    call.ok(&v1::ImageConversion { percent: call.cluster().conversion_percent(id) })
 }
 
 /// Records which volume of its project a private image was taken from.

@@ -122,6 +122,7 @@ fn compute() -> OpenApiRouter<Server> {
         .routes(routes!(image::list))
         .routes(routes!(pull::piece))
         .routes(routes!(image::change_image))
+        .routes(routes!(image::conversion))
         .routes(routes!(image::show, image::upload, image::delete, label::image))
         .routes(routes!(vm::list, vm::create))
         .routes(routes!(vm::show, vm::change, vm::delete))

@@ -54,7 +54,7 @@ pub(crate) fn vm(state: &State, vm: &Vm) -> v1::Vm {
         hardware: hardware::hardware(state, vm),
         ssh_keys: spec.ssh_keys.clone(),
         user_data_bytes: spec.user_data.len() as u64,
-        mac: spec.mac.map(|byte| format!("{byte:02x}")).join(":"),
+        mac: first_mac(state, vm).map(|byte| format!("{byte:02x}")).join(":"),
         addresses: addresses(state, vm),
         floating_ip: floating_ip(state, vm),
         forwards: forwards(state, vm),
@@ -86,6 +86,13 @@ fn volumes(state: &State, vm: &Vm) -> Vec<v1::Reference> {
     volumes
         .map(|(volume, _)| v1::Reference { id: volume.id.to_string(), name: volume.name.to_string() })
         .collect()
+}
+
+/// A port may have been given its own MAC address, as in an import.
+fn first_mac(state: &State, vm: &Vm) -> [u8; 6] {
+    let ports = state.ports_of(vm.id);
+    let first = ports.min_by_key(|(port, spec)| (spec.mac != Some(vm.spec.mac), port.created_at, port.id));
+    first.and_then(|(_, port)| port.mac).unwrap_or(vm.spec.mac)
 }
 
 /// Those of the card that it was created with come first, and IPv4 before IPv6.

@@ -184,6 +184,9 @@ pub struct NewPort {
     pub groups: Option<BTreeSet<ResourceId>>,
     #[serde(default, with = "crate::Since::<3>")]
     pub id: NewPortId,
+    /// None: it is chosen.
+    #[serde(default, with = "crate::Since::<3>")]
+    pub mac: Option<Mac>,
 }
 
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq, Serialize, Deserialize)]

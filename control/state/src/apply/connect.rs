@@ -186,7 +186,7 @@ impl Change<'_> {
         let groups = new.groups.clone().or_else(|| home.as_ref().map(|home| [home.group].into()));
         let mut port = Port {
             vm: Some(vm),
-            mac: defaults.mac,
+            mac: new.mac.or(defaults.mac),
             addresses: new.addresses.clone(),
             groups: groups.unwrap_or_default().into_iter().chain(defaults.group).collect(),
             ..Port::in_network(network)

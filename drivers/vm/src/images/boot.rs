@@ -68,7 +68,9 @@ impl Images {
         });
         let (path, format, temporary) = found.await.ok()??;
         let beginning = match format {
-            ImageFormat::Raw | ImageFormat::Iso => path,
+            ImageFormat::Raw => path,
+            // A CD boots from its El Torito catalog, with either firmware.
+            ImageFormat::Iso => return None,
             ImageFormat::Qcow2 if !installed("qemu-img") => return None,
             ImageFormat::Qcow2 => {
                 copy_beginning(&path, temporary.path()).await?;

@@ -1,7 +1,6 @@
 //! Detects a file's format from its bytes. File names and content types are never trusted.
 
-/// A fixed VHD is told by its last sector only.
-pub const TAIL_BYTES: usize = 512;
+use super::foreign::{Source, VHD_MAGIC};
 
 /// What the bytes are.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -9,6 +8,8 @@ pub enum Detected {
     Qcow2,
     /// No mark of anything else: a plain disk.
     Raw,
+    Iso,
+    Convertible(Source),
     /// Something that is not taken in.
     Foreign(Foreign),
 }
@@ -32,24 +33,21 @@ const fn mark(at: usize, bytes: &'static [u8], name: &'static str, remedy: &'sta
     Mark { at, bytes, foreign: Foreign { name, remedy } }
 }
 
-const INSTALLER: &str =
-    "it is an installation medium, not a disk: take the vendor's cloud image, or install it to a disk first";
+const SNAPSHOT: &str =
+    "it needs its parent disk; delete the VM's snapshots in VMware, or export the VM as an OVA";
 const WEB_PAGE: &str = "the download went wrong; fetch the image itself with `curl -fLO URL`";
 
 /// Order matters only where one mark could stand inside another format's file: longer marks first.
 const MARKS: &[Mark] = &[
     mark(0, b"QFI\xfb\0\0\0\x01", "qcow (version 1)", "qemu-img convert -f qcow -O qcow2 FILE IMAGE.qcow2"),
-    mark(0, b"KDMV", "VMDK", "qemu-img convert -f vmdk -O qcow2 FILE IMAGE.qcow2"),
-    mark(0, b"COWD", "VMDK (ESX)", "qemu-img convert -f vmdk -O qcow2 FILE IMAGE.qcow2"),
+    mark(0, b"COWD", "a snapshot of a VMDK", SNAPSHOT),
+    mark(0, b"\xbe\xba\xfe\xca\0\0\0\0", "a snapshot of a VMDK", SNAPSHOT),
     mark(
         0,
         b"# Disk DescriptorFile",
-        "VMDK descriptor",
-        "qemu-img convert -f vmdk -O qcow2 FILE IMAGE.qcow2",
+        "a VMDK descriptor, which points to other files",
+        "upload the file that ends in -flat.vmdk, or export the VM as an OVA",
     ),
-    mark(0, b"vhdxfile", "VHDX", "qemu-img convert -f vhdx -O qcow2 FILE IMAGE.qcow2"),
-    mark(0, b"conectix", "VHD", "qemu-img convert -f vpc -O qcow2 FILE IMAGE.qcow2"),
-    mark(64, b"\x7f\x10\xda\xbe", "VDI", "qemu-img convert -f vdi -O qcow2 FILE IMAGE.qcow2"),
     mark(0, b"QED\0", "QED", "qemu-img convert -f qed -O qcow2 FILE IMAGE.qcow2"),
     mark(0, b"WithoutFreeSpace", "Parallels", "qemu-img convert -f parallels -O qcow2 FILE IMAGE.qcow2"),
     mark(0, b"WithouFreSpacExt", "Parallels", "qemu-img convert -f parallels -O qcow2 FILE IMAGE.qcow2"),
@@ -66,16 +64,29 @@ const MARKS: &[Mark] = &[
     mark(0, b"\x04\x22\x4d\x18", "lz4", "unlz4 FILE, then add the result (or `qemu-img convert` it)"),
     mark(0, b"PK\x03\x04", "zip", "unzip FILE, then add the disk in it (or `qemu-img convert` it)"),
     mark(0, b"7z\xbc\xaf\x27\x1c", "7-Zip", "7z x FILE, then add the disk in it (or `qemu-img convert` it)"),
-    mark(257, b"ustar", "tar (an OVA perhaps)", "tar xf FILE, then `qemu-img convert` the disk in it"),
+    mark(
+        257,
+        b"ustar",
+        "tar (an OVA perhaps)",
+        "`scpctl vm import FILE`, or tar xf FILE and add the disk in it",
+    ),
     mark(0, b"\x7fELF", "ELF program", "it is a program, not a disk"),
-    mark(0x8001, b"CD001", "ISO 9660", INSTALLER),
 ];
 
-/// What a file is that begins with `head` and ends with `tail`.
-pub fn detect(head: &[u8], tail: &[u8]) -> Detected {
-    let stands =
-        |at: usize, bytes: &[u8], within: &[u8]| within.get(at..).is_some_and(|b| b.starts_with(bytes));
-    if let Some(mark) = MARKS.iter().find(|mark| stands(mark.at, mark.bytes, head)) {
+const CONVERTIBLE: [(usize, &[u8], Source); 4] = [
+    (0, b"KDMV", Source::Vmdk),
+    (0, b"vhdxfile", Source::Vhdx),
+    (0, VHD_MAGIC, Source::Vhd),
+    (64, b"\x7f\x10\xda\xbe", Source::Vdi),
+];
+
+/// What a file is that begins with `head`. A fixed VHD begins as a raw disk.
+pub fn detect(head: &[u8]) -> Detected {
+    let stands = |at: usize, bytes: &[u8]| head.get(at..).is_some_and(|rest| rest.starts_with(bytes));
+    if let Some((_, _, source)) = CONVERTIBLE.iter().find(|it| stands(it.0, it.1)) {
+        return Detected::Convertible(*source);
+    }
+    if let Some(mark) = MARKS.iter().find(|mark| stands(mark.at, mark.bytes)) {
         return Detected::Foreign(mark.foreign);
     }
     if is_markup(head) {
@@ -84,9 +95,9 @@ pub fn detect(head: &[u8], tail: &[u8]) -> Detected {
     if head.starts_with(&super::qcow2::MAGIC) {
         return Detected::Qcow2;
     }
-    if tail.len() >= TAIL_BYTES && stands(tail.len() - TAIL_BYTES, b"conectix", tail) {
-        let remedy = "qemu-img convert -f vpc -O qcow2 FILE IMAGE.qcow2";
-        return Detected::Foreign(Foreign { name: "VHD (fixed)", remedy });
+    // The first volume descriptor of ISO 9660 or of UDF, in sector 16.
+    if stands(0x8001, b"CD001") || stands(0x8001, b"BEA01") {
+        return Detected::Iso;
     }
     Detected::Raw
 }
@@ -126,12 +137,9 @@ mod tests {
         for mark in MARKS {
             let mut head = vec![0u8; HEAD_BYTES];
             head[mark.at..mark.at + mark.bytes.len()].copy_from_slice(mark.bytes);
-            assert_eq!(detect(&head, &[]), Detected::Foreign(mark.foreign));
+            assert_eq!(detect(&head), Detected::Foreign(mark.foreign));
             assert!(!mark.foreign.remedy.is_empty());
         }
-        let mut tail = [0u8; TAIL_BYTES];
-        tail[..8].copy_from_slice(b"conectix");
-        assert!(matches!(detect(&[0; 64], &tail), Detected::Foreign(Foreign { name: "VHD (fixed)", .. })));
     }
 
     #[test]
@@ -145,12 +153,12 @@ mod tests {
             "<!-- x",
         ] {
             assert!(
-                matches!(detect(page.as_bytes(), &[]), Detected::Foreign(it) if it.remedy == WEB_PAGE),
+                matches!(detect(page.as_bytes()), Detected::Foreign(it) if it.remedy == WEB_PAGE),
                 "{page}"
             );
         }
         for disk in [b"<\0\0\0".as_slice(), b"<", b"\n\n\0", b"\xeb\x63\x90\0"] {
-            assert_eq!(detect(disk, &[]), Detected::Raw);
+            assert_eq!(detect(disk), Detected::Raw);
         }
         assert!(is_text(b"404: Not Found") && is_text(b"{\"message\":\"gone\"}\0\0\0"));
         assert!(!is_text(b"\xeb\x63\x90\x10\x8e\xd0\xbc") && !is_text(&[0; 512]) && !is_text(b""));
@@ -160,15 +168,15 @@ mod tests {
     fn a_disk_without_marks_is_raw_and_qcow2_is_told_by_its_magic() {
         let mut disk = vec![0u8; HEAD_BYTES];
         disk[510..512].copy_from_slice(&[0x55, 0xaa]);
-        assert_eq!(detect(&disk, &[]), Detected::Raw);
-        assert_eq!(detect(b"QFI\xfb\0\0\0\x03", &[]), Detected::Qcow2);
-        assert_eq!(detect(b"QFI\xfb", &[]), Detected::Qcow2);
+        assert_eq!(detect(&disk), Detected::Raw);
+        assert_eq!(detect(b"QFI\xfb\0\0\0\x03"), Detected::Qcow2);
+        assert_eq!(detect(b"QFI\xfb"), Detected::Qcow2);
     }
 
     proptest! {
         #[test]
-        fn arbitrary_bytes_never_panic(head: Vec<u8>, tail: Vec<u8>) {
-            let _ = detect(&head, &tail);
+        fn arbitrary_bytes_never_panic(head: Vec<u8>) {
+            let _ = detect(&head);
         }
     }
 }

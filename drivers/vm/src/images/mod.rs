@@ -15,8 +15,10 @@
 //! - No other process writes into the directory. The scrub detects bit rot.
 
 mod boot;
+mod convert;
 mod detect;
 mod fetch;
+mod foreign;
 #[cfg(fuzzing)]
 #[doc(hidden)]
 pub mod fuzz;
@@ -51,6 +53,7 @@ pub struct Images {
     source: Arc<dyn ChunkSource>,
     /// Fetches in progress.
     fetches: Mutex<BTreeMap<ImageId, Arc<fetch::Counters>>>,
+    converter: Option<convert::Converter>,
 }
 
 /// Why bytes were not taken in as an image.
@@ -103,7 +106,24 @@ impl Images {
             .await
             .expect("opening the image store does not panic")
             .map_err(|error| disk_error("opening the image store", &at, &error))?;
-        Ok(Self { store: Arc::new(store), index: Arc::new(index), source, fetches: Mutex::default() })
+        Ok(Self {
+            store: Arc::new(store),
+            index: Arc::new(index),
+            source,
+            fetches: Mutex::default(),
+            converter: None,
+        })
+    }
+
+    /// Lets [`Images::take`] convert the disks of other hypervisors, in sandboxes whose state is in `run`.
+    pub async fn with_conversion(self, run: PathBuf) -> io::Result<Self> {
+        let converter = convert::Converter::open(self.dir().join("converting"), run).await?;
+        Ok(Self { converter: Some(converter), ..self })
+    }
+
+    /// How far the conversion of an upload is, in percent; none unless it is being converted.
+    pub fn conversion_percent(&self, image: ImageId) -> Option<u8> {
+        self.converter.as_ref()?.percent(image)
     }
 
     /// Where the base files are that overlays stand on: `<digest>.img`.

@@ -12,6 +12,11 @@ impl Refusal {
         Self { code, why: why.into() }
     }
 
+    pub fn too_large() -> Self {
+        let most = scp_model::image::IMAGE_BYTES_MAX >> 40;
+        Self::new("image_too_large", format!("the image exceeds {most} TiB, the most that is taken in"))
+    }
+
     /// A qcow2 header that cannot be right.
     pub fn header(what: impl std::fmt::Display) -> Self {
         Self::new(

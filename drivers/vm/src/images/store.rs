@@ -6,6 +6,7 @@
 //! <dir>/held/<image>      record: the image is complete and verified
 //! <dir>/wanted/<image>    record: the image is being fetched; keeps its chunks from being collected
 //! <dir>/tmp/              half-written files; emptied when the store is opened
+//! <dir>/converting/       uploads that are being converted
 //! <dir>/index/            sled: the scrub's progress. May be deleted at any time
 //! ```
 //!

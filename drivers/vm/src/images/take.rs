@@ -4,12 +4,14 @@
 //! stream ─▶ 4 MiB buffer ─▶ hash, store chunk ─▶ … ─▶ manifest ─▶ assemble ─▶ qemu-img ─▶ record, base
 //!                             │ first chunk: format and header, so that a wrong file is refused early
 //! ```
+//! A disk of another hypervisor is [converted](super::convert) first.
+//!
 //! Memory: one chunk being filled and one being written, whatever the image's size.
 
 use std::sync::Arc;
 
 use bytes::Bytes;
-use futures::{Stream, StreamExt};
+use futures::{Stream, StreamExt, stream};
 use scp_model::{
     Digest, ImageId,
     image::{CHUNK_BYTES, IMAGE_BYTES_MAX, ImageContent, ImageFormat},
@@ -19,7 +21,7 @@ use sha2::{Digest as _, Sha256};
 use super::{
     Images, TakeError,
     detect::{self, Detected},
-    qcow2,
+    foreign, qcow2,
     refusal::Refusal,
     second_opinion::second_opinion,
     store::{Kind, Pins, Store, digest_of, disk_error},
@@ -49,23 +51,13 @@ struct Intake {
     whole: Sha256,
     /// The first bytes of the file, for its format and header.
     head: Vec<u8>,
-    /// The last [`detect::TAIL_BYTES`] of the file.
-    tail: Vec<u8>,
     chunks: Vec<Digest>,
     size_bytes: u64,
 }
 
 impl Intake {
     fn new(store: Arc<Store>, taken_as: TakenAs) -> Self {
-        Self {
-            store,
-            taken_as,
-            whole: Sha256::new(),
-            head: vec![],
-            tail: vec![],
-            chunks: vec![],
-            size_bytes: 0,
-        }
+        Self { store, taken_as, whole: Sha256::new(), head: vec![], chunks: vec![], size_bytes: 0 }
     }
 
     /// Hashes and keeps one chunk.
@@ -73,11 +65,8 @@ impl Intake {
         if self.chunks.is_empty() {
             self.head = chunk[..chunk.len().min(qcow2::HEADER_BYTES_MAX)].to_vec();
             // The size is not known yet; whatever else is wrong is wrong already.
-            self.format(&[], u64::MAX)?;
+            self.format(u64::MAX)?;
         }
-        let keep = detect::TAIL_BYTES.min(chunk.len());
-        self.tail.extend_from_slice(&chunk[chunk.len() - keep..]);
-        self.tail.drain(..self.tail.len().saturating_sub(detect::TAIL_BYTES));
         self.whole.update(chunk);
         self.size_bytes += chunk.len() as u64;
         let digest = digest_of(chunk);
@@ -87,9 +76,20 @@ impl Intake {
         Ok(())
     }
 
-    fn format(&self, tail: &[u8], file_bytes: u64) -> Result<(ImageFormat, u64), Refusal> {
+    /// The length of a fixed VHD's footer at the end of the last chunk, which is no part of the disk.
+    fn footer_bytes(&self, last: &[u8]) -> Result<usize, Refusal> {
+        let head = if self.chunks.is_empty() { last } else { &self.head };
+        match (self.taken_as, detect::detect(head)) {
+            (TakenAs::File, Detected::Raw | Detected::Iso) => {
+                foreign::vhd_footer_bytes(last, self.size_bytes + last.len() as u64)
+            }
+            _ => Ok(0),
+        }
+    }
+
+    fn format(&self, file_bytes: u64) -> Result<(ImageFormat, u64), Refusal> {
         match self.taken_as {
-            TakenAs::File => format_of(&self.head, tail, file_bytes),
+            TakenAs::File => format_of(&self.head, file_bytes),
             TakenAs::Disk => Ok((ImageFormat::Raw, file_bytes)),
         }
     }
@@ -103,7 +103,7 @@ impl Intake {
         if self.size_bytes == 0 {
             return Err(Refusal::new("image_empty", "the file is empty").into());
         }
-        let (format, virtual_size_bytes) = self.format(&self.tail, self.size_bytes)?;
+        let (format, virtual_size_bytes) = self.format(self.size_bytes)?;
         let manifest: Vec<u8> = self.chunks.iter().flat_map(|digest| digest.0).collect();
         let content = ImageContent {
             format,
@@ -119,12 +119,19 @@ impl Intake {
 }
 
 /// What the bytes are and how large the disk is that a guest sees; or why they are not taken in.
-fn format_of(head: &[u8], tail: &[u8], file_bytes: u64) -> Result<(ImageFormat, u64), Refusal> {
-    match detect::detect(head, tail) {
+fn format_of(head: &[u8], file_bytes: u64) -> Result<(ImageFormat, u64), Refusal> {
+    match detect::detect(head) {
+        Detected::Iso if file_bytes == u64::MAX => Ok((ImageFormat::Iso, file_bytes)),
+        Detected::Iso => foreign::check_iso(head, file_bytes).map(|()| (ImageFormat::Iso, file_bytes)),
+        // An upload in such a format was converted before it came here.
+        Detected::Convertible(source) => Err(Refusal::header(format!("it is a {}", source.name()))),
         Detected::Qcow2 => Ok((ImageFormat::Qcow2, qcow2::parse(head, file_bytes)?.virtual_bytes)),
         Detected::Foreign(foreign) => Err(Refusal::new(
             "image_format_unsupported",
-            format!("this is {}; qcow2 and raw are taken in: {}", foreign.name, foreign.remedy),
+            format!(
+                "this is {}; an image is qcow2, raw, VMDK, VHD, VHDX, VDI or ISO: {}",
+                foreign.name, foreign.remedy
+            ),
         )),
         Detected::Raw if file_bytes != u64::MAX && !file_bytes.is_multiple_of(512) => Err(Refusal::new(
             "image_raw_size",
@@ -217,7 +224,24 @@ impl Images {
     where
         S: Stream<Item = std::io::Result<Bytes>> + Send,
     {
-        self.take_as(TakenAs::File, image, body).await
+        let (mut body, mut head) = (Box::pin(body.fuse()), Vec::new());
+        let mut rest = Bytes::new();
+        while head.len() < foreign::HEAD_BYTES
+            && let Some(bytes) = body.next().await
+        {
+            rest = bytes.map_err(TakeError::Broken)?;
+            head.extend_from_slice(&rest.split_to(rest.len().min(foreign::HEAD_BYTES - head.len())));
+        }
+        let head = Bytes::from(head);
+        let body = stream::iter([Ok(head.clone()), Ok(rest)]).chain(body);
+        let Detected::Convertible(source) = detect::detect(&head) else {
+            return self.take_as(TakenAs::File, image, body).await;
+        };
+        source.check(&head)?;
+        let unable = || Refusal::new("image_format_unsupported", "this server converts no disks");
+        let converter = self.converter.as_ref().ok_or_else(unable)?;
+        let (converted, _progress) = converter.convert(image, source, body).await?;
+        self.take_as(TakenAs::File, image, converted).await
     }
 
     /// The same with the bytes of a disk, whatever they look like.
@@ -260,18 +284,18 @@ impl Images {
             let mut bytes = bytes.map_err(TakeError::Broken)?;
             received += bytes.len() as u64;
             if received > IMAGE_BYTES_MAX {
-                let why =
-                    format!("the image exceeds {} TiB, the most that is taken in", IMAGE_BYTES_MAX >> 40);
-                return Err(Refusal::new("image_too_large", why).into());
+                return Err(Refusal::too_large().into());
             }
             while !bytes.is_empty() {
-                let room = CHUNK_BYTES as usize - buffer.len();
-                buffer.extend_from_slice(&bytes.split_to(room.min(bytes.len())));
+                // Only when more follows: the last chunk may end with a footer.
                 if buffer.len() as u64 == CHUNK_BYTES {
                     (intake, buffer) = absorb(intake, buffer, leftovers).await?;
                 }
+                let room = CHUNK_BYTES as usize - buffer.len();
+                buffer.extend_from_slice(&bytes.split_to(room.min(bytes.len())));
             }
         }
+        buffer.truncate(buffer.len() - intake.footer_bytes(&buffer)?);
         if !buffer.is_empty() {
             intake = absorb(intake, buffer, leftovers).await?.0;
         }

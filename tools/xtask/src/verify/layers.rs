@@ -16,7 +16,7 @@ const MAY_USE: &[(&str, &[&str])] = &[
     ("scp-mesh", &["scp-model", "scp-codec"]),
     ("scp-host", &["scp-mutant", "scp-model", "scp-mesh"]),
     ("scp-keys", &["scp-model", "scp-host"]),
-    ("scp-drivers", &["scp-model", "scp-codec", "scp-host"]),
+    ("scp-drivers", &["scp-model", "scp-codec", "scp-host", "scp-sandbox"]),
     ("scp-network", &["scp-model", "scp-host"]),
     ("scp-store", &[]),
     ("scp-volume", &["scp-mutant", "scp-model", "scp-mesh", "scp-host", "scp-drivers", "scp-store"]),

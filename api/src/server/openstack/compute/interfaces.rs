@@ -129,7 +129,7 @@ async fn new_port(os: &mut Os, project: ProjectId, body: NewInterface) -> Result
     }
     let (id, addresses) =
         (ResourceId(Uuid::now_v7()), body.fixed_ips.iter().map(|it| it.ip_address).collect());
-    Ok((NewPort { network, addresses, groups: Some(groups), id: NewPortId::Chosen(id) }, id))
+    Ok((NewPort { network, addresses, groups: Some(groups), id: NewPortId::Chosen(id), mac: None }, id))
 }
 
 pub(super) async fn attach(mut os: Os, Id(id): Id, body: Envelope) -> Reply {

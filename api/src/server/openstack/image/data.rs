@@ -32,7 +32,7 @@ use scp_model::{
 use scp_state::{NameScope, limits::MESSAGE_BYTES_MAX};
 use tokio::{sync::OwnedSemaphorePermit, task::JoinHandle, time::Instant};
 
-use super::{CONTAINER_FORMAT, DISK_FORMAT, fields::FIRMWARE, find, find_own, status};
+use super::{CONTAINER_FORMAT, DISK_FORMAT, declared::Declared, fields::FIRMWARE, find, find_own, status};
 use crate::{
     cluster::{ByteStream, ClusterError, Consistency},
     server::{
@@ -48,7 +48,6 @@ use crate::{
     v1::Problem,
 };
 
-const QCOW2_MAGIC: &[u8] = b"QFI\xfb";
 /// The resolution of a node's uptime, and the skew of its clock.
 const UPTIME_SLACK_MS: u64 = 10_000;
 /// How often a copy checks whether it can start, and whether its image still exists.
@@ -116,6 +115,7 @@ async fn progress(os: &mut Os, id: ImageId, from: Pending, to: Pending) -> Resul
 
 struct Data {
     bytes: ByteStream,
+    /// Raw is stored as it is; the other formats are detected again.
     format: ImageFormat,
 }
 
@@ -131,6 +131,8 @@ struct Transfer {
     claim: Pending,
     /// Of an upload, which can be repeated after a failure. A copy cannot.
     hashes: Option<Arc<Mutex<Hashes>>>,
+    /// The stored file is not the uploaded one, so the hashes do not describe it.
+    is_converted: bool,
     _place: OwnedSemaphorePermit,
 }
 
@@ -169,7 +171,7 @@ impl Transfer {
                 Some(_) => Firmware::Bios,
                 None => cluster.firmware(id).await.and_then(Result::ok).unwrap_or_default(),
             };
-        let checksums = self.hashes.as_ref().map(|hashes| {
+        let checksums = self.hashes.as_ref().filter(|_| !self.is_converted).map(|hashes| {
             let hashes = hashes.lock().unwrap_or_else(PoisonError::into_inner);
             let (md5, sha512) = (hashes.md5.clone().finalize(), hashes.sha512.clone().finish());
             Checksums { md5: HEXLOWER.encode(&md5), sha512: HEXLOWER.encode(sha512.as_ref()) }
@@ -230,25 +232,22 @@ pub(super) async fn upload(mut os: Os, Id(id): Id, headers: HeaderMap, body: Bod
         return Err(Fault::conflict(format!("Image {id} is {status}, and its data cannot be replaced.")));
     };
     let declared = os.state.annotations(Subject::Image(image.id));
-    let format = match (declared.attribute(DISK_FORMAT), declared.attribute(CONTAINER_FORMAT)) {
-        (Some("qcow2"), Some(_)) => ImageFormat::Qcow2,
-        (Some(_), Some(_)) => ImageFormat::Raw,
-        _ => {
-            return Err(Fault::bad_request(
-                "Set the image's disk_format and container_format before its data.",
-            ));
-        }
-    };
+    let declared = declared.attribute(CONTAINER_FORMAT).and(declared.attribute(DISK_FORMAT));
+    let declared = declared.and_then(Declared::named).ok_or_else(|| {
+        Fault::bad_request("Set the image's disk_format and container_format before its data.")
+    })?;
     let Image { id, project, name, visibility, .. } = image;
     may_be_here(&os, &About { id, project, name, visibility })?;
     let place = upload_place(&os)?;
     let length = announced_size(&headers)?.map_or(1..=IMAGE_BYTES_MAX, |length| length..=length);
     let bytes =
-        of_format(Box::pin(bounded(body, length, os.server.shared.options.idle_timeout)), format).await?;
+        declared.check(Box::pin(bounded(body, length, os.server.shared.options.idle_timeout))).await?;
+    let (format, is_converted) = (declared.stored, declared.is_converted);
 
     let hashes =
         Arc::new(Mutex::new(Hashes { md5: Md5::new(), sha512: digest::Context::new(&digest::SHA512) }));
-    let transfer = Transfer { id, claim: claim(&os), hashes: Some(hashes.clone()), _place: place };
+    let transfer =
+        Transfer { id, claim: claim(&os), hashes: Some(hashes.clone()), is_converted, _place: place };
     let bytes = Box::pin(bytes.inspect_ok(move |bytes| {
         let mut hashes = hashes.lock().unwrap_or_else(PoisonError::into_inner);
         hashes.md5.update(bytes);
@@ -266,26 +265,6 @@ fn announced_size(headers: &HeaderMap) -> Result<Option<u64>> {
     let Some(value) = headers.get("x-openstack-image-size") else { return Ok(None) };
     let size = value.to_str().ok().and_then(|text| text.parse().ok());
     size.map(Some).ok_or_else(|| Fault::bad_request("X-OpenStack-Image-Size is a number of bytes."))
-}
-
-/// The same bytes, if they start as the declared format does.
-async fn of_format(bytes: ByteStream, declared: ImageFormat) -> Result<ByteStream> {
-    let (mut bytes, mut start) = (bytes.fuse(), Vec::new());
-    while start.len() < QCOW2_MAGIC.len() {
-        let broken = |error| Fault::bad_request(format!("The image's data did not arrive: {error}."));
-        let Some(more) = bytes.try_next().await.map_err(broken)? else { break };
-        start.extend_from_slice(&more);
-    }
-    let why = match (declared, start.starts_with(QCOW2_MAGIC)) {
-        (ImageFormat::Raw, true) => {
-            "The data is in the format qcow2, not raw. Create the image with --disk-format qcow2."
-        }
-        (ImageFormat::Qcow2, false) => {
-            "The data is not in the format qcow2. Convert it with qemu-img convert -O qcow2."
-        }
-        _ => return Ok(Box::pin(stream::iter([Ok(start.into())]).chain(bytes))),
-    };
-    Err(Fault::new(415, why))
 }
 
 pub(super) async fn download(os: Os, Id(id): Id) -> Reply {
@@ -396,7 +375,13 @@ pub(in crate::server::openstack) async fn start_copy(
 }
 
 async fn start(os: &mut Os, original: Original, new: NewImage) -> Result<JoinHandle<Result<()>>> {
-    let transfer = Transfer { id: new.id, claim: claim(os), hashes: None, _place: upload_place(os)? };
+    let transfer = Transfer {
+        id: new.id,
+        claim: claim(os),
+        hashes: None,
+        is_converted: false,
+        _place: upload_place(os)?,
+    };
     let mut own = os.clone();
     // A task, so that a client that disconnects cannot leave a claim without a copy.
     let started = tokio::spawn(async move {

@@ -92,7 +92,8 @@ impl Edit {
     }
 
     fn set_format(&mut self, os: &Os, image: Option<&Image>, key: &str, name: Option<String>) -> Result<()> {
-        let known: &[&str] = if key == DISK_FORMAT { &["qcow2", "raw"] } else { &["bare"] };
+        let disk_formats = super::declared::FORMATS.map(|format| format.name);
+        let known: &[&str] = if key == DISK_FORMAT { &disk_formats } else { &["bare"] };
         if let Some(name) = name.as_deref().filter(|name| !known.contains(name)) {
             let (name, known) = (shown(name), known.join(" or "));
             return Err(Fault::bad_request(format!(

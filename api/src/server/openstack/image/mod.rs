@@ -4,6 +4,7 @@
 //! shown here.
 
 mod data;
+mod declared;
 mod fields;
 mod listing;
 mod members;

@@ -249,7 +249,8 @@ pub(crate) fn vm_network(look: &Look<'_>, body: &v1::VmCreate, invalid: &mut Inv
         };
         let chosen = port.id.as_deref().and_then(|text| invalid.take("ports", text.parse()));
         let id = chosen.map_or(NewPortId::Derived, NewPortId::Chosen);
-        Some(NewPort { network: network.flatten(), addresses, groups, id })
+        let mac = port.mac.as_deref().and_then(|text| invalid.take("ports", mac(text)));
+        Some(NewPort { network: network.flatten(), addresses, groups, id, mac })
     });
     let ports = ports.collect::<Option<Vec<_>>>()?;
     let allow = rules(look, "allow", &body.allow, invalid)?;

@@ -1,0 +1,395 @@
+//! `scpctl vm import`: creates a VM from an OVA or OVF export.
+//!
+//! ```text
+//! read the descriptor ─▶ check names ─▶ check digests ─▶ flavor ─▶ an image a disk ─▶ a volume a further disk ─▶ VM
+//! ```
+//! Uploads take long, so a failed import leaves its images. Their label names their source, and a repeated import uses them.
+
+use std::{collections::BTreeMap, path::PathBuf};
+
+use data_encoding::HEXLOWER;
+use scp_client::{
+    client::{Client, collect},
+    v1,
+};
+use scp_model::Name;
+use sha2::{Digest, Sha256};
+
+use super::{hardware, image, label, resource::security_group::rules, vm::show};
+use crate::{
+    app::App,
+    error::{CliError, Exit, Result},
+    output::{count, fields, mib, quoted},
+    ovf::{
+        descriptor::Machine,
+        package::{Medium, Package},
+    },
+    wait,
+};
+
+const SOURCE_LABEL: &str = "import-source";
+/// Leaves room for `-disk16` in the names of images and volumes.
+const NAME_BYTES_MAX: usize = 56;
+
+#[derive(Debug, clap::Args)]
+pub struct Import {
+    /// The .ova file, or the .ovf file with its disks beside it
+    pub file: PathBuf,
+    /// Name of the VM [default: its name in the file]
+    #[arg(long)]
+    pub name: Option<String>,
+    /// Show the VM that the file describes, and create nothing
+    #[arg(long)]
+    pub dry_run: bool,
+    /// Create it without starting it
+    #[arg(long)]
+    pub stopped: bool,
+    /// Size (name or id) [default: one with the processors and memory in the file]
+    #[arg(long, short)]
+    pub flavor: Option<String>,
+    /// One of the sizes that an appliance offers [default: the appliance's own]
+    #[arg(long, value_name = "ID")]
+    pub configuration: Option<String>,
+    /// Number of the disk to boot from, as --dry-run shows it
+    #[arg(long, value_name = "NUMBER", default_value_t = 1, value_parser = clap::value_parser!(u16).range(1..))]
+    pub boot_disk: u16,
+    /// Network of the first card; repeat it for the next ones [default: the project's own]
+    #[arg(long)]
+    pub network: Vec<String>,
+    /// IP address of the first card; repeat it for the next ones
+    #[arg(long)]
+    pub address: Vec<String>,
+    /// Give the cards new MAC addresses, as a copy of a VM needs
+    #[arg(long)]
+    pub new_mac: bool,
+    /// Security group, in place of `default`; may be repeated
+    #[arg(long, value_name = "GROUP")]
+    pub security_group: Vec<String>,
+    /// Incoming traffic to allow: tcp:22, udp:5000-5010, icmp or any; several with commas
+    #[arg(long, value_name = "PROTOCOL[:PORTS]", value_delimiter = ',')]
+    pub allow: Vec<String>,
+    /// Give it a floating IP
+    #[arg(long)]
+    pub public: bool,
+    /// Number of replicas of its disks [default: 2]
+    #[arg(long, value_parser = clap::value_parser!(u8).range(1..=3))]
+    pub replicas: Option<u8>,
+    /// Only in this zone
+    #[arg(long)]
+    pub zone: Option<String>,
+    /// Labels, such as team=water; several with commas
+    #[arg(long = "label", short = 'l', value_name = "KEY=VALUE", value_delimiter = ',', value_parser = label::label)]
+    pub labels: Vec<(String, Option<String>)>,
+    #[command(flatten)]
+    pub hardware: hardware::Options,
+}
+
+/// A disk of the new VM.
+struct Disk {
+    name: String,
+    size_mib: u64,
+    /// None: it is blank.
+    image: Option<String>,
+}
+
+pub async fn run(order: &Import, app: &App) -> Result<()> {
+    let package = Package::open(&order.file)?;
+    let machine = machine(order, &package)?;
+    let media = machine.disks.iter().map(|disk| disk.file.as_ref().map(|it| package.medium(it)).transpose());
+    let media: Vec<Option<Medium>> = media.collect::<Result<_>>()?;
+    let cd = machine.cd.as_ref().filter(|_| order.hardware.cdrom.is_none());
+    let cd = cd.map(|file| package.medium(file)).transpose()?;
+    let mut request = request(order, &machine, app)?;
+    if order.dry_run {
+        return app.out.data(&machine, describe);
+    }
+    if media[0].is_none() && cd.is_none() && order.hardware.cdrom.is_none() {
+        return Err(CliError::usage("the VM's boot disk is blank, and it has no CD")
+            .remedy("choose another disk with --boot-disk NUMBER, or an ISO image with --cdrom IMAGE"));
+    }
+    let client = app.client().await?;
+    check_names(order, &machine.name, app).await?;
+    package.verify(media.iter().flatten().chain(&cd), app.out)?;
+    request.flavor = flavor(order, &machine, app).await?;
+    let mut disks = Vec::new();
+    for ((disk, medium), number) in machine.disks.iter().zip(&media).zip(1..) {
+        let mut new =
+            Disk { name: format!("{}-disk{number}", machine.name), size_mib: disk.size_mib, image: None };
+        if let Some(medium) = medium {
+            let image = upload(medium, &new.name, app).await?;
+            if let Some(why) = image.boot_obstacle.filter(|_| number == 1) {
+                app.out.talk(format!(
+                    "warning: the first disk may not boot: {why}. --boot-disk selects another."
+                ));
+            }
+            new.size_mib = new.size_mib.max(image.virtual_size_bytes.div_ceil(1 << 20));
+            new.image = Some(image.id);
+        }
+        disks.push(new);
+    }
+    if let Some(cd) = &cd {
+        request.hardware.cdrom = Some(upload(cd, &format!("{}-cd", machine.name), app).await?.id);
+    }
+    let mut vm = create(request, &disks, app).await?;
+    app.out.talk(format!("VM {} is imported ({}).", vm.name, vm.id));
+    remark(order, &machine, &vm, app);
+    if app.global.wait {
+        let goal = if order.stopped { wait::Goal::Stopped } else { wait::Goal::Running };
+        vm = wait::vm(app, client, &vm.id, goal).await?.expect("a VM that reached its phase is there");
+    }
+    app.out.data(&vm, show)
+}
+
+/// The descriptor's VM with its name here, and with the chosen disk first.
+fn machine(order: &Import, package: &Package) -> Result<Machine> {
+    let descriptor = &package.descriptor;
+    let mut machine = Machine::read(&descriptor.text()?, order.configuration.as_deref())
+        .map_err(|why| CliError::usage(format!("{} cannot be imported: {why}", descriptor.name)))?;
+    let name = order.name.clone().unwrap_or_else(|| {
+        let words = machine.name.split(|c: char| !c.is_ascii_alphanumeric() && !"_.".contains(c));
+        let joined = words.filter(|word| !word.is_empty()).collect::<Vec<_>>().join("-");
+        joined[..joined.len().min(NAME_BYTES_MAX)].trim_matches(['-', '_', '.']).to_owned()
+    });
+    let unusable = |why: String| CliError::usage(format!("{name:?} cannot be the VM's name: {why}"));
+    let checked = match Name::new(&name) {
+        Ok(_) if name.len() > NAME_BYTES_MAX => Err(format!("it has more than {NAME_BYTES_MAX} characters")),
+        Ok(_) => Ok(()),
+        Err(error) => Err(error.to_string()),
+    };
+    checked.map_err(|why| unusable(why).remedy("give another: --name NAME"))?;
+    machine.name = name;
+    let total = machine.disks.len();
+    let missing = || CliError::usage(format!("there is no disk {}: the VM has {total}", order.boot_disk));
+    machine.disks.get_mut(..usize::from(order.boot_disk)).ok_or_else(missing)?.rotate_right(1);
+    Ok(machine)
+}
+
+fn describe(machine: &Machine) -> String {
+    let firmware = match machine.firmware {
+        Some(v1::Firmware::Uefi) if machine.secure_boot => "uefi, with Secure Boot",
+        Some(v1::Firmware::Uefi) => "uefi",
+        Some(v1::Firmware::Bios) => "bios",
+        None => "detected from the boot disk",
+    };
+    let disks = machine.disks.iter().zip(1..).map(|(disk, number)| {
+        let file = disk.file.as_ref().map_or("blank", |file| &file.name);
+        let size = if disk.size_mib == 0 { "its size".into() } else { mib(disk.size_mib) };
+        ("disk", format!("{number}: {size}, {file}"))
+    });
+    let cards = machine.cards.iter().zip(1..).map(|(card, number)| {
+        (
+            "card",
+            format!("{number}: {}, was in {}", card.mac.as_deref().unwrap_or("no MAC address"), card.network),
+        )
+    });
+    let about = [
+        ("name", machine.name.clone()),
+        ("vCPUs", machine.vcpus.to_string()),
+        ("memory", mib(machine.memory_mib)),
+        ("firmware", firmware.into()),
+        ("TPM", if machine.tpm { "on" } else { "off" }.into()),
+        ("clock", if machine.clock == v1::GuestClock::Local { "local" } else { "utc" }.into()),
+    ];
+    fields(
+        about
+            .into_iter()
+            .chain(disks)
+            .chain(machine.cd.iter().map(|cd| ("CD", cd.name.clone())))
+            .chain(cards),
+    )
+}
+
+/// All but the flavor, the disks and the CD.
+fn request(order: &Import, machine: &Machine, app: &App) -> Result<v1::VmCreate> {
+    let cards = machine.cards.len().max(1);
+    if order.network.len().max(order.address.len()) > cards {
+        let has = count(cards as u64, "network card");
+        return Err(CliError::usage(format!(
+            "the VM has {has}: give --network and --address once for each at most"
+        )));
+    }
+    // Cards are ordered by their ports' ids, and these ids ascend.
+    let port = |at: usize| v1::VmPort {
+        id: Some(uuid::Uuid::now_v7().to_string()),
+        network: order.network.get(at).cloned(),
+        addresses: order.address.get(at).cloned().into_iter().collect(),
+        mac: machine.cards.get(at).and_then(|card| card.mac.clone()).filter(|_| !order.new_mac),
+        security_groups: Some(order.security_group.clone()).filter(|groups| !groups.is_empty()),
+        ..Default::default()
+    };
+    let given = order.hardware.change();
+    let has_secure_boot = machine.secure_boot && given.firmware != Some(v1::Firmware::Bios);
+    let secure_boot = given.secure_boot.or(has_secure_boot.then_some(true));
+    let hardware = v1::HardwareChange {
+        firmware: given.firmware.or(machine.firmware.filter(|_| secure_boot != Some(true))),
+        disk_bus: given.disk_bus.or(Some(v1::DiskBus::Sata)),
+        nic_model: given.nic_model.or(Some(v1::NicModel::E1000e)),
+        secure_boot,
+        tpm: given.tpm.or(Some(machine.tpm)),
+        clock: given.clock.or(Some(machine.clock)),
+        cd_drive: given.cd_drive.or(machine.cd_drive.then_some(true)),
+        ..given
+    };
+    Ok(v1::VmCreate {
+        id: Some(uuid::Uuid::now_v7().to_string()),
+        name: machine.name.clone(),
+        project: app.project(),
+        zone: order.zone.clone(),
+        power: if order.stopped { v1::Power::Stopped } else { v1::Power::Running },
+        ports: (0..cards).map(port).collect(),
+        allow: rules(&order.allow, None),
+        public: order.public,
+        disk_replicas: order.replicas,
+        labels: order.labels.iter().filter_map(|it| Some((it.0.clone(), it.1.clone()?))).collect(),
+        hardware,
+        ..Default::default()
+    })
+}
+
+fn found<T, E: Into<CliError>>(answer: std::result::Result<T, E>) -> Result<Option<T>> {
+    match answer.map_err(Into::into) {
+        Err(error) if error.exit == Exit::NotFound => Ok(None),
+        other => other.map(Some),
+    }
+}
+
+/// Finds common mistakes before gigabytes are read.
+async fn check_names(order: &Import, name: &str, app: &App) -> Result<()> {
+    let client = app.client().await?;
+    if found(client.get_vm(name, app.project().as_deref()).await)?.is_some() {
+        let file = quoted(&order.file.to_string_lossy());
+        return Err(CliError::new(Exit::Refused, "name_taken", format!("there is a VM {name} already"))
+            .remedy(format!("to import a copy: scpctl vm import {file} --name {name}-2 --new-mac")));
+    }
+    if let Some(flavor) = &order.flavor {
+        client.get_flavor(flavor).await?;
+    }
+    Ok(())
+}
+
+/// Only operators create flavors. Others get the smallest one that is large enough.
+async fn flavor(order: &Import, machine: &Machine, app: &App) -> Result<String> {
+    if let Some(flavor) = &order.flavor {
+        return Ok(flavor.clone());
+    }
+    let (client, Machine { vcpus, memory_mib, .. }) = (app.client().await?, machine);
+    let flavors = collect(v1::ListQuery::default(), |query| client.list_flavors(query)).await?;
+    let size = |it: &v1::Flavor| (it.resources.memory_mib, it.resources.vcpus);
+    let fitting = flavors.into_iter().filter(|it| size(it).0 >= *memory_mib && size(it).1 >= *vcpus);
+    let smallest = fitting.min_by_key(|it| (size(it), it.nested_virtualisation));
+    if let Some(exact) = smallest.as_ref().filter(|it| size(it) == (*memory_mib, *vcpus)) {
+        return Ok(exact.id.clone());
+    }
+    let (name, disk_mib) = (format!("c{vcpus}-m{memory_mib}"), machine.disks[0].size_mib.max(1));
+    let resources = v1::Resources { vcpus: *vcpus, memory_mib: *memory_mib, disk_mib };
+    let new = v1::FlavorCreate { id: None, name: name.clone(), resources, nested_virtualisation: None };
+    let create =
+        format!("scpctl flavor create {name} --vcpus {vcpus} --memory {memory_mib}MiB --disk {disk_mib}MiB");
+    match (client.create_flavor(&new).await.map_err(CliError::from), smallest) {
+        (Ok(made), _) => {
+            app.out.talk(format!("Flavor {name} is created."));
+            Ok(made.id)
+        }
+        (Err(error), _) if error.exit != Exit::Denied => Err(error),
+        (Err(_), Some(larger)) => {
+            let name = larger.name;
+            app.out.talk(format!(
+                "warning: the VM gets the larger flavor {name}. An operator can add its size: {create}"
+            ));
+            Ok(larger.id)
+        }
+        (Err(_), None) => Err(CliError::new(Exit::Refused, "no_flavor", "no flavor is as large as the VM")
+            .remedy(format!("choose one with --flavor, or ask an operator for: {create}"))),
+    }
+}
+
+/// Changes when the medium's files do.
+fn fingerprint(medium: &Medium) -> Result<String> {
+    let mut hash = Sha256::new();
+    for member in &medium.data {
+        let identity =
+            std::fs::canonicalize(&member.file).and_then(|path| Ok((path.metadata()?.modified()?, path)));
+        let identity = identity.map_err(|error| CliError::file(&member.file, &error))?;
+        hash.update(format!("{identity:?} {:?}\n", member.range));
+    }
+    Ok(HEXLOWER.encode(&hash.finalize()[..16]))
+}
+
+async fn upload(medium: &Medium, name: &str, app: &App) -> Result<v1::Image> {
+    let (client, source) = (app.client().await?, fingerprint(medium)?);
+    if let Some(earlier) = found(client.get_image(name, app.project().as_deref()).await)? {
+        if earlier.labels.get(SOURCE_LABEL) == Some(&source) {
+            app.out.talk(format!("Image {name} is there from an earlier import of this file."));
+            return Ok(earlier);
+        }
+        return Err(CliError::new(
+            Exit::Refused,
+            "name_taken",
+            format!("there is another image {name} already"),
+        )
+        .remedy(format!("give the VM another --name, or delete the image: scpctl image delete {name}")));
+    }
+    let about = v1::ImageUpload { name: name.into(), project: app.project(), ..Default::default() };
+    let (parts, _temporary) = medium.unpacked(app.out)?;
+    let image = image::send(app, &parts, &medium.data[0].name, &about).await?;
+    let labels = BTreeMap::from([(SOURCE_LABEL.to_owned(), Some(source))]);
+    client.label::<v1::Image>("images", &image.id, None, &labels).await?;
+    Ok(image)
+}
+
+/// Creates the VM and its further volumes. If the city refuses one of them, the volumes are removed again.
+async fn create(mut request: v1::VmCreate, disks: &[Disk], app: &App) -> Result<v1::Vm> {
+    let client = app.client().await?;
+    let mut error = match create_parts(&mut request, disks, client).await {
+        Ok(vm) => return Ok(vm),
+        Err(error) => error,
+    };
+    // After any other failure the VM may exist.
+    if matches!(error.exit, Exit::Usage | Exit::NotFound | Exit::Denied | Exit::Refused) {
+        for v1::VmVolume { volume, .. } in &request.volumes {
+            // Not everybody may bypass the trash.
+            if client.delete_for_good("volumes", volume).await.is_err()
+                && client.delete_resource::<v1::Volume>(volume, None).await.is_err()
+            {
+                error = error.because(format!("a new volume remains: scpctl volume delete {volume}"));
+            }
+        }
+    }
+    Err(error.because("the uploaded images remain, and the same import uses them when it is repeated"))
+}
+
+async fn create_parts(request: &mut v1::VmCreate, disks: &[Disk], client: &Client) -> Result<v1::Vm> {
+    let (boot, further) = disks.split_first().expect("a machine has a disk");
+    (request.image, request.disk_mib) = (boot.image.clone().unwrap_or_default(), Some(boot.size_mib));
+    for disk in further {
+        let volume = v1::VolumeCreate {
+            name: disk.name.clone(),
+            project: request.project.clone(),
+            size_mib: Some(disk.size_mib),
+            image: disk.image.clone(),
+            replicas: request.disk_replicas,
+            ..Default::default()
+        };
+        let volume = client.create_resource::<v1::Volume>(&volume).await?.id;
+        request.volumes.push(v1::VmVolume { volume, delete_with_vm: true });
+    }
+    Ok(client.create_vm(request).await?)
+}
+
+/// What an export does not carry over, and the next step.
+fn remark(order: &Import, machine: &Machine, vm: &v1::Vm, app: &App) {
+    if machine.tpm && vm.hardware.tpm {
+        app.out.talk("warning: its TPM is new and empty; an encrypted disk will ask for its recovery key");
+    }
+    if !order.new_mac && machine.cards.iter().any(|card| card.mac.is_none()) {
+        app.out.talk("warning: the export lacks a card's MAC address, so the card has a new one");
+    }
+    if machine.has_properties {
+        app.out.talk(
+            "warning: the appliance's OVF properties are not passed to it; configure it on its console",
+        );
+    }
+    if order.stopped {
+        app.out.talk(format!("Shut the original down, then: scpctl vm start {}", vm.name));
+    }
+}

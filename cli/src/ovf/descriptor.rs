@@ -1,0 +1,257 @@
+//! The VM that an OVF descriptor describes, with the extensions of VMware (`vmw:`) and VirtualBox (`vbox:`).
+
+use std::collections::BTreeSet;
+
+use scp_client::v1::{Firmware, GuestClock};
+use serde::Serialize;
+
+use super::xml::Element;
+
+/// The values of `rasd:ResourceType`.
+const PROCESSOR: &str = "3";
+const MEMORY: &str = "4";
+const ETHERNET: &str = "10";
+const CD: &str = "15";
+const DVD: &str = "16";
+const DISK: &str = "17";
+/// OVF 2 also uses "logical disk".
+const LOGICAL_DISK: &str = "31";
+
+#[derive(Debug, Clone, PartialEq, Eq, Serialize)]
+pub struct Machine {
+    pub name: String,
+    pub vcpus: u64,
+    pub memory_mib: u64,
+    /// None: the descriptor does not state it.
+    pub firmware: Option<Firmware>,
+    pub secure_boot: bool,
+    pub tpm: bool,
+    pub clock: GuestClock,
+    /// The boot disk is first.
+    pub disks: Vec<Disk>,
+    pub cd_drive: bool,
+    pub cd: Option<File>,
+    pub cards: Vec<Card>,
+    /// It expects settings in an OVF environment.
+    pub has_properties: bool,
+}
+
+#[derive(Debug, Clone, PartialEq, Eq, Serialize)]
+pub struct Disk {
+    /// 0 if the descriptor leaves it to the file.
+    pub size_mib: u64,
+    /// None: the disk is blank.
+    pub file: Option<File>,
+}
+
+#[derive(Debug, Clone, PartialEq, Eq, Serialize)]
+pub struct File {
+    pub name: String,
+    pub size_bytes: Option<u64>,
+    pub is_gzip: bool,
+    /// It is stored as `NAME.000000000`, `NAME.000000001` and so on.
+    pub is_chunked: bool,
+}
+
+#[derive(Debug, Clone, PartialEq, Eq, Serialize)]
+pub struct Card {
+    /// The network's name in the other hypervisor.
+    pub network: String,
+    pub mac: Option<String>,
+}
+
+impl Machine {
+    /// `configuration` selects one of an appliance's sizes.
+    pub fn read(text: &str, configuration: Option<&str>) -> Result<Self, String> {
+        let envelope = Element::parse(text).map_err(|why| format!("it is not valid XML: {why}"))?;
+        let system = system(&envelope)?;
+        let section = system.child("VirtualHardwareSection").ok_or("it has no VirtualHardwareSection")?;
+        let items = items(section, self::configuration(&envelope, configuration)?);
+        let of = |kinds: &[&str]| -> Vec<&Element> {
+            let is_wanted =
+                |item: &&Element| item.field("ResourceType").is_some_and(|it| kinds.contains(&it));
+            items.iter().copied().filter(is_wanted).collect()
+        };
+        let vbox = system.child("Machine").and_then(|machine| machine.child("Hardware"));
+        let drives = of(&[CD, DVD]);
+        let cd = drives.iter().find_map(|drive| drive.field("HostResource")?.split_once("/file/"));
+        let is_on = |key| setting(section, key).is_some_and(|value| value.eq_ignore_ascii_case("true"));
+        let vbox_type = |name| vbox?.child(name)?.attribute("type");
+        let firmware = setting(section, "firmware").or(vbox_type("Firmware")).map(firmware);
+        Ok(Self {
+            name: system.field("Name").or(system.attribute("id")).unwrap_or_default().to_owned(),
+            vcpus: of(&[PROCESSOR]).last().map_or(Ok(1), |item| quantity(item))?,
+            memory_mib: memory_mib(of(&[MEMORY]).last().ok_or("it states no memory size")?)?,
+            firmware,
+            secure_boot: firmware == Some(Firmware::Uefi)
+                && (is_on("bootOptions.efiSecureBootEnabled") || is_on("uefi.secureBoot.enabled")),
+            tpm: items.iter().any(|item| item.field("ResourceSubType") == Some("vmware.vtpm"))
+                || vbox_type("TrustedPlatformModule").is_some_and(|kind| kind != "None"),
+            clock: clock(system, vbox),
+            disks: disks(&envelope, system, &of(&[DISK, LOGICAL_DISK]))?,
+            cd_drive: !drives.is_empty(),
+            cd: cd.map(|(_, id)| file(&envelope, id)).transpose()?,
+            cards: cards(&of(&[ETHERNET]), vbox)?,
+            has_properties: system.within("ProductSection", "Property").next().is_some(),
+        })
+    }
+}
+
+fn system(envelope: &Element) -> Result<&Element, String> {
+    let in_collection = envelope.within("VirtualSystemCollection", "VirtualSystem");
+    match envelope.all("VirtualSystem").chain(in_collection).collect::<Vec<_>>()[..] {
+        [system] => Ok(system),
+        [] => Err("it has no VirtualSystem of OVF 1 or 2".into()),
+        ref several => Err(format!("it describes {} VMs; export each one separately", several.len())),
+    }
+}
+
+fn configuration<'a>(envelope: &'a Element, wanted: Option<&'a str>) -> Result<Option<&'a str>, String> {
+    let all = || envelope.within("DeploymentOptionSection", "Configuration");
+    let ids: Vec<&str> = all().filter_map(|it| it.attribute("id")).collect();
+    let default = all().find(|it| matches!(it.attribute("default"), Some("true" | "1")));
+    match wanted {
+        None => Ok(default.and_then(|it| it.attribute("id")).or(ids.first().copied())),
+        Some(id) if ids.contains(&id) => Ok(Some(id)),
+        Some(_) if ids.is_empty() => Err("it has no configurations; leave out --configuration".into()),
+        Some(id) => Err(format!("it has no configuration {id}, only {}", ids.join(", "))),
+    }
+}
+
+/// The devices of a configuration. Items with a bound are the limits of a range, not values.
+fn items<'a>(section: &'a Element, configuration: Option<&str>) -> Vec<&'a Element> {
+    let applies = |item: &&Element| {
+        let is_selected = |ids: &str| ids.split_whitespace().any(|id| Some(id) == configuration);
+        ["Item", "StorageItem", "EthernetPortItem"].contains(&item.name.as_str())
+            && item.attribute("bound").is_none_or(|bound| bound == "normal")
+            && item.attribute("configuration").is_none_or(is_selected)
+    };
+    section.children.iter().filter(applies).collect()
+}
+
+/// VMware's `Config` and `ExtraConfig`.
+fn setting<'a>(section: &'a Element, key: &str) -> Option<&'a str> {
+    section.children.iter().find(|it| it.attribute("key") == Some(key))?.attribute("value")
+}
+
+fn firmware(name: &str) -> Firmware {
+    if name.to_ascii_lowercase().contains("efi") { Firmware::Uefi } else { Firmware::Bios }
+}
+
+fn clock(system: &Element, vbox: Option<&Element>) -> GuestClock {
+    let os = system.child("OperatingSystemSection");
+    let names =
+        os.into_iter().flat_map(|os| [os.attribute("osType"), os.field("OSType"), os.field("Description")]);
+    let mut names = names.flatten().map(str::to_ascii_lowercase);
+    let is_local = match vbox.and_then(|hardware| hardware.child("RTC")?.attribute("localOrUTC")) {
+        Some(stated) => stated == "local",
+        None => names.any(|name| name.starts_with("win") || name.contains("windows")),
+    };
+    if is_local { GuestClock::Local } else { GuestClock::Utc }
+}
+
+fn quantity(item: &Element) -> Result<u64, String> {
+    let text = item.field("VirtualQuantity").unwrap_or_default();
+    let number = text.parse().ok().filter(|number| *number > 0);
+    number.ok_or_else(|| format!("{text:?} is not a number of processors or a memory size"))
+}
+
+fn memory_mib(item: &Element) -> Result<u64, String> {
+    mib(quantity(item)?, item.field("AllocationUnits").unwrap_or("MegaBytes"))
+}
+
+/// Units are `byte * 2^20`, or words as VirtualBox writes them.
+fn mib(amount: u64, unit: &str) -> Result<u64, String> {
+    let plain = unit.replace(' ', "").to_ascii_lowercase();
+    let power = |text: &str| {
+        let (base, exponent) = text.split_once('^').unwrap_or((text, "1"));
+        base.parse::<u64>().ok()?.checked_pow(exponent.parse().ok()?)
+    };
+    let factor = match plain.as_str() {
+        "byte" | "bytes" => Some(1),
+        "kilobytes" | "kb" => Some(1 << 10),
+        "megabytes" | "mb" => Some(1 << 20),
+        "gigabytes" | "gb" => Some(1 << 30),
+        other => other.strip_prefix("byte*").and_then(power),
+    };
+    let bytes = factor.and_then(|factor| amount.checked_mul(factor));
+    bytes.map(|bytes| bytes.div_ceil(1 << 20)).ok_or_else(|| format!("{amount} of {unit:?} is not a size"))
+}
+
+fn file(envelope: &Element, id: &str) -> Result<File, String> {
+    let found = envelope.within("References", "File").find(|file| file.attribute("id") == Some(id));
+    let found = found.ok_or_else(|| format!("it uses the file {id}, which is not among its References"))?;
+    let name = found.attribute("href").unwrap_or_default().to_owned();
+    let is_gzip = match found.attribute("compression") {
+        None | Some("" | "identity") => false,
+        Some("gzip") => true,
+        Some(other) => return Err(format!("{name} is compressed with {other}, and OVF allows only gzip")),
+    };
+    let size_bytes = found.attribute("size").and_then(|size| size.parse().ok());
+    Ok(File { name, size_bytes, is_gzip, is_chunked: found.attribute("chunkSize").is_some() })
+}
+
+/// In the order of the `DiskSection`, which is that of the other hypervisor, unless VMware names a boot disk.
+fn disks(envelope: &Element, system: &Element, items: &[&Element]) -> Result<Vec<Disk>, String> {
+    let listed: Vec<&Element> = envelope.within("DiskSection", "Disk").collect();
+    let boot = system.all("BootOrderSection").find(|it| it.attribute("type") == Some("disk"));
+    let boot = boot.and_then(|it| it.attribute("instanceId"));
+    let (mut disks, mut seen) = (Vec::new(), BTreeSet::new());
+    for item in items {
+        let Some(resource) = item.field("HostResource").filter(|it| seen.insert(*it)) else { continue };
+        let id = resource.rsplit('/').next().unwrap_or(resource);
+        let position = listed.iter().position(|disk| disk.attribute("diskId") == Some(id));
+        let disk = match position {
+            _ if resource.contains("/file/") => Disk { size_mib: 0, file: Some(file(envelope, id)?) },
+            Some(position) => disk(envelope, listed[position], id)?,
+            None => return Err(format!("it uses the disk {id}, which is not in its DiskSection")),
+        };
+        let is_boot = boot.is_some() && item.field("InstanceID") == boot;
+        disks.push(((!is_boot, position.unwrap_or(usize::MAX)), disk));
+    }
+    disks.sort_by_key(|disk| disk.0);
+    if disks.is_empty() {
+        return Err("its VM has no disk".into());
+    }
+    Ok(disks.into_iter().map(|disk| disk.1).collect())
+}
+
+fn disk(envelope: &Element, disk: &Element, id: &str) -> Result<Disk, String> {
+    if disk.attribute("parentRef").is_some_and(|parent| !parent.is_empty()) {
+        return Err(format!(
+            "disk {id} holds only the changes to a parent disk; export the VM without snapshots"
+        ));
+    }
+    let file =
+        disk.attribute("fileRef").filter(|id| !id.is_empty()).map(|id| file(envelope, id)).transpose()?;
+    let size_mib = match disk.attribute("capacity").and_then(|text| text.parse().ok()) {
+        Some(amount) => mib(amount, disk.attribute("capacityAllocationUnits").unwrap_or("byte"))?,
+        None if file.is_some() => 0,
+        None => return Err(format!("the blank disk {id} has no number as its capacity")),
+    };
+    Ok(Disk { size_mib, file })
+}
+
+/// VirtualBox has the addresses in its own section, with an item for each enabled adapter.
+fn cards(items: &[&Element], vbox: Option<&Element>) -> Result<Vec<Card>, String> {
+    let adapters = vbox.into_iter().flat_map(|hardware| hardware.within("Network", "Adapter"));
+    let mut adapters = adapters.filter(|adapter| adapter.attribute("enabled") == Some("true"));
+    let mut seen = BTreeSet::new();
+    let mut items: Vec<_> =
+        items.iter().filter(|it| it.field("InstanceID").is_none_or(|id| seen.insert(id))).collect();
+    items.sort_by_key(|item| item.field("AddressOnParent").and_then(|slot| slot.parse::<u64>().ok()));
+    let card = |item: &&Element| {
+        let of_vbox = adapters.next().and_then(|adapter| adapter.attribute("MACAddress"));
+        let address = item.field("Address").or(of_vbox).filter(|text| !text.is_empty());
+        let network = item.field("Connection").unwrap_or_default().to_owned();
+        Ok(Card { network, mac: address.map(mac).transpose()? })
+    };
+    items.into_iter().map(card).collect()
+}
+
+fn mac(text: &str) -> Result<String, String> {
+    let bytes = data_encoding::HEXLOWER_PERMISSIVE.decode(text.replace([':', '-'], "").as_bytes());
+    let bytes = bytes.ok().filter(|bytes| bytes.len() == 6);
+    let bytes = bytes.ok_or_else(|| format!("{text:?} is not a MAC address"))?;
+    Ok(bytes.iter().map(|byte| format!("{byte:02x}")).collect::<Vec<_>>().join(":"))
+}

@@ -1,0 +1,91 @@
+//! An XML document as a tree of local names. Exporters differ in their prefixes, and DTDs are never expanded.
+
+use std::collections::BTreeMap;
+
+use quick_xml::{
+    Reader,
+    escape::unescape,
+    events::{BytesStart, Event},
+};
+
+/// Descriptors have about ten levels.
+const DEPTH_MAX: usize = 64;
+
+#[derive(Debug, Default)]
+pub struct Element {
+    pub name: String,
+    pub children: Vec<Element>,
+    attributes: BTreeMap<String, String>,
+    text: String,
+}
+
+impl Element {
+    /// Returns the root element.
+    pub fn parse(text: &str) -> Result<Self, String> {
+        let mut reader = Reader::from_str(text);
+        reader.config_mut().expand_empty_elements = true;
+        let mut open: Vec<Self> = Vec::new();
+        loop {
+            let more = match reader.read_event().map_err(|error| error.to_string())? {
+                Event::Start(_) if open.len() == DEPTH_MAX => {
+                    return Err(format!("it has more than {DEPTH_MAX} levels"));
+                }
+                Event::Start(start) => {
+                    open.push(Self::of(&start)?);
+                    continue;
+                }
+                Event::End(_) => {
+                    let done = open.pop().ok_or("it closes an element that is not open")?;
+                    let Some(parent) = open.last_mut() else { return Ok(done) };
+                    parent.children.push(done);
+                    continue;
+                }
+                Event::Eof => return Err("it ends before its last element".into()),
+                Event::Text(text) => text.into_inner().into_owned(),
+                Event::CData(text) => text.into_inner().into_owned(),
+                Event::GeneralRef(name) => unescaped(&format!("&{};", name.into_inner())),
+                _ => continue,
+            };
+            if let Some(element) = open.last_mut() {
+                element.text.push_str(&more);
+            }
+        }
+    }
+
+    fn of(start: &BytesStart<'_>) -> Result<Self, String> {
+        let mut attributes = BTreeMap::new();
+        for attribute in start.attributes().with_checks(false) {
+            let attribute = attribute.map_err(|error| error.to_string())?;
+            attributes
+                .insert(attribute.key.local_name().into_inner().to_owned(), unescaped(&attribute.value));
+        }
+        Ok(Self { name: start.local_name().into_inner().to_owned(), attributes, ..Self::default() })
+    }
+
+    pub fn attribute(&self, name: &str) -> Option<&str> {
+        self.attributes.get(name).map(|value| value.trim())
+    }
+
+    pub fn all<'a>(&'a self, name: &'a str) -> impl Iterator<Item = &'a Self> {
+        self.children.iter().filter(move |child| child.name == name)
+    }
+
+    pub fn child(&self, name: &str) -> Option<&Self> {
+        self.children.iter().find(|child| child.name == name)
+    }
+
+    /// The children with this name of the child `section`.
+    pub fn within<'a>(&'a self, section: &'a str, name: &'a str) -> impl Iterator<Item = &'a Self> {
+        self.all(section).flat_map(move |section| section.all(name))
+    }
+
+    /// The text of a child, unless it is empty.
+    pub fn field(&self, name: &str) -> Option<&str> {
+        self.child(name).map(|child| child.text.trim()).filter(|text| !text.is_empty())
+    }
+}
+
+/// An entity that XML does not predefine stays as it is written.
+fn unescaped(text: &str) -> String {
+    unescape(text).map_or_else(|_| text.to_owned(), Into::into)
+}

@@ -1,0 +1,331 @@
+//! Converts another hypervisor's disk to qcow2, with `qemu-img` in a sandbox.
+//!
+//! ```text
+//! stream ─▶ converting/NAME/source ─▶ info ─▶ map ─▶ convert ─▶ converting/NAME/target ─▶ taken in like an upload
+//! ```
+//!
+//! # Guarantees
+//! - `qemu-img` is given the format and never probes. Its sandbox has no network and none of the node's data; it can read
+//!   the source and write the target, and can create no file beside them.
+//! - The target is untrusted: it is read after the sandbox has ended, and is checked like any uploaded qcow2 file.
+//! - Files and sandbox are removed when the upload ends in any way, or when `scpd` next starts.
+
+use std::{
+    collections::BTreeMap,
+    fs::{self, File, Permissions},
+    io::{self, BufRead, BufReader},
+    os::unix::fs::{PermissionsExt, chown},
+    path::{Path, PathBuf},
+    process::Stdio,
+    sync::{
+        Arc, Mutex, PoisonError, Weak,
+        atomic::{AtomicU8, AtomicU32, Ordering},
+    },
+    time::Duration,
+};
+
+use bytes::Bytes;
+use futures::{Stream, StreamExt, stream};
+use scp_host::file::make_dir;
+use scp_model::{ImageId, image::IMAGE_BYTES_MAX};
+use scp_sandbox::{IDS, Root, Sandbox, Sandboxes, USER};
+use tokio::io::{AsyncReadExt, AsyncWriteExt};
+
+use super::{
+    TakeError, foreign::Source, qcow2::VIRTUAL_BYTES_MAX, refusal::Refusal, second_opinion::installed,
+    store::disk_error,
+};
+use crate::DriverError;
+
+const DOING: &str = "converting a disk";
+/// The user ids of conversions follow those of applications.
+const FIRST_ID: u32 = 0x7000_0000;
+/// Far more than a node has uploads at one time.
+const ID_RANGES: u32 = 1024;
+/// For the tables of the largest disk. The page cache counts too, and is reclaimed.
+const MEMORY_MIB: u64 = 1024;
+/// A conversion may take this long, and a second more for each MiB of its source.
+const TIME_BASE: Duration = Duration::from_secs(600);
+const BUFFER_BYTES: usize = 1 << 20;
+/// Longer than a line of `qemu-img map`, and than all of `qemu-img info`.
+const RECORD_BYTES_MAX: u64 = 64 << 10;
+const SOURCE: &str = "source";
+const TARGET: &str = "target";
+
+/// The conversions of a node.
+pub(super) struct Converter {
+    sandboxes: Sandboxes,
+    dir: PathBuf,
+    started: AtomicU32,
+    percents: Mutex<BTreeMap<ImageId, Weak<AtomicU8>>>,
+}
+
+impl Converter {
+    /// Removes what an earlier process left in both directories.
+    pub(super) async fn open(dir: PathBuf, run: PathBuf) -> io::Result<Self> {
+        let sandboxes = Sandboxes { run };
+        make_dir(&dir)?;
+        for entry in fs::read_dir(&dir)? {
+            let entry = entry?;
+            if let Err(error) = remove(&sandboxes, &entry.file_name().to_string_lossy(), &entry.path()).await
+            {
+                tracing::warn!(%error, "an interrupted conversion was not removed");
+            }
+        }
+        Ok(Self { sandboxes, dir, started: AtomicU32::new(0), percents: Mutex::default() })
+    }
+
+    /// The first half is `qemu-img`'s, and the second is for storing its result. None before the source is complete.
+    pub(super) fn percent(&self, image: ImageId) -> Option<u8> {
+        let percents = self.percents.lock().unwrap_or_else(PoisonError::into_inner);
+        Some(percents.get(&image)?.upgrade()?.load(Ordering::Relaxed))
+    }
+
+    /// Returns the qcow2 file's bytes, and the progress, which is reported for as long as the caller holds it.
+    pub(super) async fn convert(
+        &self,
+        image: ImageId,
+        source: Source,
+        body: impl Stream<Item = io::Result<Bytes>> + Send,
+    ) -> Result<(impl Stream<Item = io::Result<Bytes>> + Send + 'static, Arc<AtomicU8>), TakeError> {
+        if let Some(missing) = ["qemu-img", "runc"].into_iter().find(|program| !installed(program)) {
+            let why = format!("this server cannot convert a {}: {missing} is not installed", source.name());
+            return Err(Refusal::new("image_format_unsupported", why).into());
+        }
+        let job = self.job(source);
+        job.create_files().map_err(|error| job.failed(&error))?;
+        let source_bytes = job.receive(body).await?;
+        let percent = Arc::new(AtomicU8::new(0));
+        {
+            let mut percents = self.percents.lock().unwrap_or_else(PoisonError::into_inner);
+            percents.retain(|_, percent| percent.strong_count() > 0);
+            percents.insert(image, Arc::downgrade(&percent));
+        }
+        let limit = TIME_BASE + Duration::from_secs(source_bytes >> 20);
+        let late =
+            |_| Refusal::new("image_corrupt", format!("the conversion did not end in {} s", limit.as_secs()));
+        tokio::time::timeout(limit, job.run(source_bytes, percent.clone())).await.map_err(late)??;
+        let target = job.finish().await.map_err(|error| job.failed(&error))?;
+        let total = target.metadata().await.map_err(|error| job.failed(&error))?.len();
+        Ok((read(target, total, percent.clone()), percent))
+    }
+
+    fn job(&self, source: Source) -> Job {
+        let name = format!("convert-{}", uuid::Uuid::new_v4());
+        let first_id = FIRST_ID + self.started.fetch_add(1, Ordering::Relaxed) % ID_RANGES * IDS;
+        let (data, root) = (self.dir.join(&name), Root::of_node());
+        let sandbox = Sandbox { name, first_id, memory_mib: MEMORY_MIB, vcpus: 1, root, data };
+        Job { sandboxes: self.sandboxes.clone(), sandbox, source }
+    }
+}
+
+async fn remove(sandboxes: &Sandboxes, name: &str, dir: &Path) -> io::Result<()> {
+    sandboxes.remove(name).await?;
+    match tokio::fs::remove_dir_all(dir).await {
+        Err(error) if error.kind() != io::ErrorKind::NotFound => Err(error),
+        Ok(()) | Err(_) => Ok(()),
+    }
+}
+
+/// The file is closed at its end, which frees its space before the image's base file is assembled.
+fn read(file: tokio::fs::File, total: u64, percent: Arc<AtomicU8>) -> impl Stream<Item = io::Result<Bytes>> {
+    stream::try_unfold((file, 0, percent), move |state| async move {
+        let (mut file, done, percent) = state;
+        let mut buffer = Vec::with_capacity(BUFFER_BYTES);
+        let count = file.read_buf(&mut buffer).await? as u64;
+        percent.store(50 + ((done + count) * 49 / total.max(1)).min(49) as u8, Ordering::Relaxed);
+        Ok((count > 0).then(|| (Bytes::from(buffer), (file, done + count, percent))))
+    })
+}
+
+/// One conversion.
+struct Job {
+    sandboxes: Sandboxes,
+    sandbox: Sandbox,
+    source: Source,
+}
+
+impl Drop for Job {
+    fn drop(&mut self) {
+        let (sandboxes, sandbox) = (self.sandboxes.clone(), self.sandbox.clone());
+        let Ok(runtime) = tokio::runtime::Handle::try_current() else { return };
+        runtime.spawn(async move {
+            if let Err(error) = remove(&sandboxes, &sandbox.name, &sandbox.data).await {
+                tracing::warn!(%error, "the files of a conversion were not removed");
+            }
+        });
+    }
+}
+
+#[derive(serde::Deserialize)]
+#[serde(rename_all = "kebab-case")]
+struct Info {
+    virtual_size: u64,
+    backing_filename: Option<String>,
+}
+
+/// A line of `qemu-img map`. Compressed data has no offset, but a checksum.
+#[derive(serde::Deserialize)]
+struct Extent {
+    length: u64,
+    data: bool,
+    offset: Option<u64>,
+}
+
+impl Job {
+    fn failed(&self, error: &io::Error) -> TakeError {
+        TakeError::Failed(disk_error(DOING, &self.sandbox.data, error))
+    }
+
+    /// All belong to root; the sandbox has the rights of their group.
+    fn create_files(&self) -> io::Result<()> {
+        let dir = &self.sandbox.data;
+        let grant = |path: &Path, mode| {
+            chown(path, None, Some(self.sandbox.first_id + USER))?;
+            fs::set_permissions(path, Permissions::from_mode(mode))
+        };
+        fs::create_dir(dir)?;
+        grant(dir, 0o751)?;
+        for (name, mode) in [(SOURCE, 0o640), (TARGET, 0o660)] {
+            File::create_new(dir.join(name))?;
+            grant(&dir.join(name), mode)?;
+        }
+        Ok(())
+    }
+
+    async fn receive(&self, body: impl Stream<Item = io::Result<Bytes>>) -> Result<u64, TakeError> {
+        let file = tokio::fs::File::create(self.sandbox.data.join(SOURCE)).await;
+        let mut file =
+            tokio::io::BufWriter::with_capacity(BUFFER_BYTES, file.map_err(|it| self.failed(&it))?);
+        let (mut body, mut received) = (std::pin::pin!(body), 0);
+        while let Some(bytes) = body.next().await {
+            let bytes = bytes.map_err(TakeError::Broken)?;
+            received += bytes.len() as u64;
+            if received > IMAGE_BYTES_MAX {
+                return Err(Refusal::too_large().into());
+            }
+            file.write_all(&bytes).await.map_err(|error| self.failed(&error))?;
+        }
+        file.flush().await.map_err(|error| self.failed(&error))?;
+        Ok(received)
+    }
+
+    async fn run(&self, source_bytes: u64, percent: Arc<AtomicU8>) -> Result<(), TakeError> {
+        let started = self.sandboxes.ensure(&self.sandbox).await;
+        started.map_err(|error| TakeError::Failed(DriverError::retryable("starting a sandbox", error)))?;
+        let options = match self.source {
+            Source::Vmdk => "driver=vmdk",
+            // For most creators QEMU would compute the size from the geometry, and drop the end of the disk.
+            Source::Vhd => "driver=vpc,force_size_calc=current_size",
+            Source::Vhdx => "driver=vhdx",
+            Source::Vdi => "driver=vdi",
+        };
+        let source = format!("{options},file.driver=file,file.filename={SOURCE}");
+        self.check_info(&source).await?;
+        // `convert` reads what is behind the end of a VMDK or VDI as zeros.
+        let map = ["qemu-img", "map", "--output=json", "--image-opts", &source];
+        let end = self.qemu_img(&map, b'\n', 0, |end, line| {
+            let extent = serde_json::from_str::<Extent>(line.trim().trim_matches(['[', ']', ','])).ok();
+            let stored =
+                extent.filter(|it| it.data).and_then(|it| Some(it.offset?.saturating_add(it.length)));
+            *end = stored.unwrap_or(0).max(*end);
+        });
+        if end.await.map_err(|error| self.refused(&error))? > source_bytes {
+            return Err(self.source.truncated().into());
+        }
+        self.write_target(&source, percent).await
+    }
+
+    async fn check_info(&self, source: &str) -> Result<(), TakeError> {
+        let info = ["qemu-img", "info", "--output=json", "--image-opts", source];
+        let info =
+            self.qemu_img(&info, 0, None, |info, text| *info = serde_json::from_str::<Info>(text).ok());
+        let info = info.await.map_err(|error| self.refused(&error))?;
+        let info = info.ok_or_else(|| self.refused(&io::Error::other("its description is unreadable")))?;
+        if info.backing_filename.is_some() {
+            return Err(self.source.has_parent().into());
+        }
+        if !(1..=VIRTUAL_BYTES_MAX).contains(&info.virtual_size) {
+            let (size, most) = (info.virtual_size, VIRTUAL_BYTES_MAX >> 40);
+            let why =
+                format!("the image claims a disk of {size} bytes; it must be above 0 and at most {most} TiB");
+            return Err(Refusal::new("image_virtual_size", why).into());
+        }
+        Ok(())
+    }
+
+    async fn write_target(&self, source: &str, percent: Arc<AtomicU8>) -> Result<(), TakeError> {
+        // A compressed source can expand a thousandfold, and the store needs the result's size twice.
+        let disk = rustix::fs::statvfs(&self.sandbox.data).map_err(|error| self.failed(&error.into()))?;
+        let bytes_max = (disk.f_bavail.saturating_mul(disk.f_frsize) / 2).min(IMAGE_BYTES_MAX);
+        let limit = format!("--fsize={bytes_max}");
+        let limited = ["env", "--ignore-signal=XFSZ", "prlimit", &limit, "--"];
+        let convert = ["qemu-img", "convert", "-p", "-O", "qcow2", "--image-opts", source, TARGET];
+        let command = [&limited[..], &convert].concat();
+        let converted = self.qemu_img(&command, b'\r', percent, |percent, line| {
+            // "    (39.97/100%)"
+            let whole = line.trim().trim_start_matches('(').split('.').next();
+            if let Some(done) = whole.and_then(|text| text.parse::<u8>().ok()) {
+                percent.store(done.min(100) / 2, Ordering::Relaxed);
+            }
+        });
+        let Err(error) = converted.await else { return Ok(()) };
+        let reports = |text: &str| error.to_string().contains(text);
+        Err(match reports("File too large") {
+            true if bytes_max == IMAGE_BYTES_MAX => Refusal::too_large().into(),
+            is_over if is_over || reports("No space left") => self.failed(&io::ErrorKind::StorageFull.into()),
+            _ => self.refused(&error),
+        })
+    }
+
+    /// Runs a command in the sandbox, and folds the records of its output, each of which ends with `delimiter`.
+    async fn qemu_img<T: Send + 'static>(
+        &self,
+        command: &[&str],
+        delimiter: u8,
+        mut state: T,
+        fold: fn(&mut T, &str),
+    ) -> io::Result<T> {
+        let (output, pipe) = io::pipe()?;
+        let reading = tokio::task::spawn_blocking(move || {
+            let (mut output, mut record) = (BufReader::new(output), Vec::new());
+            while io::Read::take(&mut output, RECORD_BYTES_MAX).read_until(delimiter, &mut record)? > 0 {
+                fold(&mut state, &String::from_utf8_lossy(&record));
+                record.clear();
+            }
+            Ok(state)
+        });
+        self.sandboxes.pass(&self.sandbox.name, command, &[], Stdio::null(), pipe.into()).await?;
+        reading.await.map_err(io::Error::other)?
+    }
+
+    /// `error` has the last message of `qemu-img`.
+    fn refused(&self, error: &io::Error) -> TakeError {
+        let message: String = error.to_string().chars().filter(|c| !c.is_control()).take(300).collect();
+        let message = message.rsplit_once("': ").map_or(&*message, |(_, cause)| cause);
+        let (name, message) = (self.source.name(), message.trim_start_matches("qemu-img: "));
+        let refusal = match self.source {
+            _ if message.contains("truncated") => self.source.truncated(),
+            Source::Vhdx if message.contains("not supported") => Refusal::new(
+                "image_backing_file",
+                "this VHDX holds only the changes to a parent disk in another file, or has sectors of 4096 bytes: \
+                 delete the VM's checkpoints in Hyper-V, or merge the disk with Merge-VHD",
+            ),
+            Source::Vmdk | Source::Vhd | Source::Vhdx | Source::Vdi => Refusal::new(
+                "image_corrupt",
+                format!(
+                    "the {name} file is truncated or damaged (qemu-img: {message}). Shut its VM down, then copy or \
+                     export it again"
+                ),
+            ),
+        };
+        refusal.into()
+    }
+
+    /// Ends the sandbox, and returns the target, which has no name any more.
+    async fn finish(&self) -> io::Result<tokio::fs::File> {
+        let target = tokio::fs::File::open(self.sandbox.data.join(TARGET)).await?;
+        remove(&self.sandboxes, &self.sandbox.name, &self.sandbox.data).await?;
+        Ok(target)
+    }
+}

@@ -149,7 +149,20 @@ pub struct Standing {
     pub failing_services: Vec<ServiceHealth>,
     #[serde(default, with = "Since::<3>")]
     pub keys: KeyStanding,
+    /// Of the leader: the treaties whose cities it cannot reach.
+    #[serde(default, with = "Since::<3>")]
+    pub cut_links: BTreeMap<ResourceId, CutLink>,
 }
+
+/// A partner city that does not answer.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub struct CutLink {
+    pub since: Timestamp,
+    pub why: String,
+}
+
+/// The reason with which a city closes the link of a city that it has no treaty with. Other releases compare it.
+pub const NO_TREATY_HERE: &str = "there is no treaty with this city; one is needed on both sides";
 
 /// What a node has of the city's secret.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]

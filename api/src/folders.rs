@@ -14,6 +14,8 @@ pub struct OpenFolder {
     pub passphrase: Option<String>,
     /// Repositories that schedules have already, each with its key.
     pub known: Vec<(Digest, String)>,
+    /// Servers on which the backups may not be, each with the reason.
+    pub barred: Vec<(scp_model::NodeId, String)>,
 }
 
 /// What a schedule has to know of its folder.

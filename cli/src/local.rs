@@ -5,7 +5,7 @@ use std::{path::Path, time::Duration};
 use bytes::Bytes;
 use scp_client::local::{
     LocalBackup, LocalBeginAgain, LocalBegunAgain, LocalInit, LocalInitialised, LocalJoin, LocalJoined,
-    LocalLocate, LocalRecovered, LocalRecovery, LocalStatus, LocalUnlock,
+    LocalLeft, LocalLocate, LocalRecovered, LocalRecovery, LocalStatus, LocalUnlock,
 };
 use serde::{Serialize, de::DeserializeOwned};
 
@@ -52,9 +52,12 @@ impl Local {
         self.post("join", order).await
     }
 
-    pub async fn leave(&self) -> Result<()> {
-        let _: serde_json::Value = self.post("leave", &serde_json::json!({})).await?;
-        Ok(())
+    pub async fn leave(&self) -> Result<LocalLeft> {
+        self.post("leave", &serde_json::json!({})).await
+    }
+
+    pub async fn erase(&self) -> Result<LocalLeft> {
+        self.post("erase", &serde_json::json!({})).await
     }
 
     pub async fn recovery(&self) -> Result<LocalRecovery> {

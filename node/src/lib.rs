@@ -40,5 +40,6 @@ pub use peers::{contacts, facts, finder, follow, live, profile, server_checks, s
 pub use startup::{addresses, config, core, daemon, member, release, server, services};
 pub use workloads::{agent_loop, apps, chunks, databases, metadata, networks, reboot, scrub, volume_backups};
 
+use identity::erase;
 use listeners::cluster_errors;
-use workloads::{database_certificates, disks, firmware, vm_capture, volumes};
+use workloads::{database_certificates, disks, firmware, leftovers, vm_capture, volumes};

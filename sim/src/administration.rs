@@ -8,12 +8,12 @@ use scp_model::{
     backup::{BackupRun, BackupSchedule, Every, VolumeBackup, VolumeBackups},
     command::{
         Access, AdmitNode, AllowDatabaseExtension, Amend, ApproveJoin, ChangeDirectory, ChangeEgress,
-        ChangeResource, CreateApiToken, CreateDepartment, CreateFlavor, CreateJoinToken, CreateKeypair,
-        CreateProject, CreateResource, CreateUser, DeleteDepartment, DeleteFlavor, DeleteKeypair,
-        DeleteProject, DeleteResource, DeleteUser, EndSession, MoveToTrash, RecordAccess, RecordApiTokenUse,
-        ReplacePrimary, RequestJoin, RestoreFromTrash, RevokeApiToken, RevokeJoinToken, SetDataClass,
-        SetDataRules, SetJoinApproval, SetLegalBasis, SetOvercommit, SetProtection, SetResourceQuota,
-        SetTotp, SetTrashRetention, UpdateUser,
+        ChangeResource, ConfirmErasure, CreateApiToken, CreateDepartment, CreateFlavor, CreateJoinToken,
+        CreateKeypair, CreateProject, CreateResource, CreateUser, DeleteDepartment, DeleteFlavor,
+        DeleteKeypair, DeleteProject, DeleteResource, DeleteUser, EndSession, MoveToTrash, RecordAccess,
+        RecordApiTokenUse, ReplacePrimary, RequestJoin, RestoreFromTrash, RevokeApiToken, RevokeJoinToken,
+        SetController, SetDataClass, SetDataRules, SetJoinApproval, SetLegalBasis, SetOvercommit,
+        SetProtection, SetResourceQuota, SetTotp, SetTrashRetention, UpdateUser,
     },
     database::{Database, Durability, Engine, RESOURCES_MIN},
     directory::{Blob, Credential, Entry, EntryKind},
@@ -356,7 +356,12 @@ fn law(rng: &mut SplitMix, number: u128) -> (Command, Vec<Command>) {
             Command::SetLegalBasis(SetLegalBasis { country, basis })
         }
     };
-    (first, vec![Command::RecordAccess(Box::new(look))])
+    let last = match rng.below(8) {
+        0 => Command::ConfirmErasure(ConfirmErasure { copies: vec![1 + rng.below(4)], node: None }),
+        1 => Command::SetController(SetController { controller: format!("Town hall {number}") }),
+        _ => Command::RecordAccess(Box::new(look)),
+    };
+    (first, vec![last])
 }
 
 /// Data that is not public stays in the city's own country.
@@ -472,6 +477,7 @@ mod tests {
             CreateResource ChangeResource DeleteResource SetResourceQuota ReplacePrimary AllowDatabaseExtension
             SetDataRules SetDataClass SetLegalBasis RecordAccess AddDisk RemoveDisk CreateApiToken RevokeApiToken
             RecordApiTokenUse ApproveJoin SetJoinApproval ChangeEgress RequestJoin
+            ConfirmErasure SetController
             RecordVmSnapshot RevertVm AcceptReplica ControlVm
             RegisterImage FillImage ChangeImage RetireImage ChangeDirectory
             MoveToTrash RestoreFromTrash PurgeFromTrash SetTrashRetention SetProtection

@@ -232,7 +232,7 @@ impl Ledger {
         let number = self.number();
         let create = image(ImageId::from_u128(u128::from(number)), &format!("image-{number}"));
         if rng.chance(300) {
-            let origin = Origin { city: name("valladolid"), image: name("debian") };
+            let origin = Origin { city: name("valladolid"), image: name("debian"), class: None };
             let firmware = if rng.chance(500) { Firmware::Uefi } else { Firmware::Bios };
             return Command::CreateImage(Box::new(CreateImage { firmware, origin: Some(origin), ..create }));
         }

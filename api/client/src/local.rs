@@ -7,7 +7,8 @@
 //! POST /local/backup   LocalBackup -> the encrypted file
 //! POST /local/begin-again  LocalBeginAgain in the first line, then a backup -> LocalBegunAgain
 //! POST /local/join     LocalJoin  -> LocalJoined
-//! POST /local/leave    {}         -> {}
+//! POST /local/leave    {}         -> LocalLeft
+//! POST /local/erase    {}         -> LocalLeft
 //! GET  /local/recovery LocalRecovery: what remains of a city without a quorum
 //! POST /local/recover  {}         -> LocalRecovered
 //! POST /local/locate   LocalLocate -> {}
@@ -132,6 +133,20 @@ pub struct LocalJoined {
     pub api_address: String,
     /// What the network check noticed and that did not stand in the way.
     pub warnings: Vec<String>,
+}
+
+/// What a server still has of its former city.
+#[derive(Debug, Clone, Serialize, Deserialize)]
+pub struct LocalLeft {
+    /// Release 0.2 does not report them.
+    #[serde(default)]
+    pub remnants: Vec<LocalRemnant>,
+}
+
+#[derive(Debug, Clone, Serialize, Deserialize)]
+pub struct LocalRemnant {
+    pub path: String,
+    pub what: String,
 }
 
 /// Gives a server the city's secret when too few shares of it are left.

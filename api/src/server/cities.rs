@@ -267,7 +267,9 @@ impl Visit {
                 let is_named = |project: &&ProjectId| {
                     state.class_of_project(**project) <= treaty.data || scp_mutant::on("any-project-shown")
                 };
-                state.tenancy.projects.keys().filter(is_named).copied().collect()
+                let may_leave =
+                    |project: &&ProjectId| state.forbids_project(**project, treaty.country, now).is_none();
+                state.tenancy.projects.keys().filter(is_named).filter(may_leave).copied().collect()
             }
             false => BTreeSet::new(),
         };
@@ -309,6 +311,12 @@ impl Call {
             );
             return Err(Problem::new(Code::NoTreaty, why));
         }
+        self.may_know(image)
+    }
+
+    /// That its owner's policy lets whoever asks see an image's name and labels.
+    pub(crate) fn may_know(&self, image: ImageId) -> Result<(), Problem> {
+        let Identity::Visitor(visitor) = &self.identity else { return Ok(()) };
         match self.state.forbids_copy(image, visitor.country, self.cluster().now()) {
             None => Ok(()),
             Some(_) if scp_mutant::on("policy-ends-at-border") => Ok(()),

@@ -23,6 +23,10 @@ const WRITTEN_WITHIN: Duration = Duration::from_secs(5);
 impl Call {
     /// Writes down that the asker is about to see this.
     pub(crate) async fn look(&self, access: Access, subject: Subject) -> Result<(), Problem> {
+        // Variables are in the city's log, and nothing is read when blocks are zeroed.
+        if !matches!(access, Access::Environment | Access::ZeroDamagedBlocks) {
+            self.may_pass_here(subject)?;
+        }
         let abroad = match &self.identity {
             Identity::Visitor(visitor) => {
                 let (city, user) = (visitor.city.clone(), Some(visitor.user.clone()));
@@ -31,6 +35,29 @@ impl Call {
             Identity::Local(_) | Identity::User { .. } => None,
         };
         self.record(RecordAccess { access, subject, abroad }).await
+    }
+
+    /// The same for a download, which `scpctl where` lists.
+    pub(crate) async fn export(&self, subject: Subject) -> Result<(), Problem> {
+        let is_listed = self.state.level >= scp_model::Level::THIRD;
+        self.look(if is_listed { Access::Export } else { Access::Content }, subject).await
+    }
+
+    /// That its project's policy lets an object's data pass through this node.
+    pub(crate) fn may_pass_here(&self, subject: Subject) -> Result<(), Problem> {
+        let Some(here) = self.state.nodes.get(&self.cluster().node()) else { return Ok(()) };
+        let now = self.cluster().now();
+        let Some(forbidden) = self.state.forbids_transit(subject, here, now) else { return Ok(()) };
+        let (node, country) = (here.profile.name.clone(), here.profile.country);
+        let what = format!("the data of {}", self.state.title(subject));
+        let refused = Problem::from(scp_model::Rejection::DataForbidden { what, node, country, forbidden });
+        let other = self.state.nodes_up().find(|it| self.state.forbids_transit(subject, it, now).is_none());
+        Err(refused.remedy(match other.filter(|_| !matches!(self.identity, Identity::Visitor(_))) {
+            Some(other) => {
+                format!("Repeat it through {}: add --node {}", other.profile.name, other.profile.api_address)
+            }
+            None => "Repeat it later, through a server where the data may be.".to_owned(),
+        }))
     }
 
     /// Writes down a question between cities.

@@ -23,7 +23,8 @@ const CERTIFICATE_BYTES_MAX: usize = 1 << 20;
 /// Where data is, by which law, and since when
 ///
 /// Lists everything that holds bytes: VMs, replicas of volumes, images and snapshots, members of databases, their backups, and
-/// the city's own log, which is on every node.
+/// the city's own log, which is on every node. Transfers to other cities, exports and data that was left behind are listed
+/// until their erasure is confirmed.
 ///
 /// Examples:
 ///   scpctl where --project health
@@ -44,6 +45,9 @@ pub struct Where {
     /// Write it to this file, signed by a node of the city
     #[arg(long, value_name = "FILE")]
     signed: Option<PathBuf>,
+    /// Confirm that copies were erased: their numbers in the list, or the name of a former server
+    #[arg(long, value_name = "COPY", value_delimiter = ',', conflicts_with_all = ["at", "since", "signed"])]
+    confirm_erased: Vec<String>,
 }
 
 /// Verify the signature of a report or audit export
@@ -81,6 +85,9 @@ pub async fn run(args: &Where, app: &App) -> Result<()> {
         consistency: None,
     };
     let client = app.client().await?;
+    if !args.confirm_erased.is_empty() {
+        return confirm_erased(app, &args.confirm_erased, &client.get_where(&query).await?).await;
+    }
     if let Some(path) = &args.signed {
         let signed = client.get_where_signed(&query).await?;
         tokio::fs::write(path, &signed.text).await.map_err(|error| CliError::file(path, &error))?;
@@ -90,6 +97,28 @@ pub async fn run(args: &Where, app: &App) -> Result<()> {
     }
     let said = client.get_where(&query).await?;
     told(app, &said)
+}
+
+async fn confirm_erased(app: &App, wanted: &[String], listed: &v1::Where) -> Result<()> {
+    let outside = || listed.holdings.iter().filter_map(|it| Some((it, it.outside.as_ref()?)));
+    let is_named = |text: &str, it: &v1::Holding, copy: &v1::OutsideCopy| match text.parse::<u64>() {
+        Ok(number) => number == copy.number,
+        Err(_) => copy.on_former_server && it.node.name == text,
+    };
+    if let Some(text) = wanted.iter().find(|text| !outside().any(|(it, copy)| is_named(text, it, copy))) {
+        return Err(CliError::usage(format!(
+            "{text} is neither the number of a listed copy nor a former server with data"
+        ))
+        .remedy("see the list: scpctl where"));
+    }
+    let named: Vec<_> =
+        outside().filter(|(it, copy)| wanted.iter().any(|text| is_named(text, it, copy))).collect();
+    let copies = named.iter().map(|(_, copy)| copy.number).collect();
+    let confirmed = app.client().await?.confirm_erasure(&v1::ErasureConfirm { copies }).await?;
+    for (it, copy) in named {
+        app.out.talk(format!("Confirmed as erased: {} {}, {}.", kind(&it.kind), it.name, copy.place));
+    }
+    app.out.data(&confirmed, |_| String::new())
 }
 
 pub async fn verify(args: &Verify, app: &App) -> Result<()> {
@@ -132,16 +161,28 @@ fn authority(app: &App) -> Result<String> {
 
 fn told(app: &App, said: &v1::Where) -> Result<()> {
     app.out.data(said, |said| rows(&said.holdings))?;
-    let countries: BTreeSet<&str> = said.holdings.iter().map(|it| it.country.as_str()).collect();
+    let countries: BTreeSet<&str> = said.holdings.iter().map(country).collect();
     let countries = countries.into_iter().collect::<Vec<_>>().join(", ");
     app.out.talk(format!("{} in {countries}.", count(said.holdings.len(), "holding")));
+    let outside = said.holdings.iter().filter(|it| it.outside.is_some() && it.until.is_none()).count();
+    if outside > 0 {
+        app.out.talk(format!(
+            "The city does not manage {outside} of them. Once one is erased: scpctl where --confirm-erased NUMBER"
+        ));
+    }
+    if let Some(controller) = &said.controller {
+        app.out.talk(format!("Controller: {controller}"));
+    }
     if said.at < said.known_from {
         app.out.talk(format!("What ended before {} is not known any more.", said.known_from));
     }
     for it in said.holdings.iter().filter(|it| it.until.is_none()) {
         if let Some(forbidden) = &it.forbidden {
             let (kind, name, node) = (kind(&it.kind), &it.name, &it.node.name);
-            app.out.talk(format!("The {kind} {name} may not be on {node} any more ({forbidden})."));
+            app.out.talk(match &it.outside {
+                Some(copy) => format!("The {kind} {name}, {}, may not be there ({forbidden}).", copy.place),
+                None => format!("The {kind} {name} may not be on {node} any more ({forbidden})."),
+            });
         }
     }
     said.warnings.iter().for_each(|warning| app.out.talk(format!("Soon: {warning}.")));
@@ -152,19 +193,31 @@ fn kind(word: &str) -> String {
     word.replace('_', " ")
 }
 
+fn country(it: &v1::Holding) -> &str {
+    if it.country == v1::COUNTRY_UNKNOWN { "(unknown)" } else { &it.country }
+}
+
+/// `7: personal, transferred to the city manchester`.
+fn note(copy: &v1::OutsideCopy) -> String {
+    let class = copy.data_class.as_ref().map(|class| format!("{class}, ")).unwrap_or_default();
+    let erased = copy.erasure_confirmed_by.as_ref().map(|by| format!("; erasure confirmed by {by}"));
+    format!("{}: {class}{}{}", copy.number, copy.place, erased.unwrap_or_default())
+}
+
 fn rows(holdings: &[v1::Holding]) -> String {
     table(
-        ["PROJECT", "WHAT", "NAME", "NODE", "COUNTRY", "LAW", "SINCE", "UNTIL"],
+        ["PROJECT", "WHAT", "NAME", "NODE", "COUNTRY", "LAW", "SINCE", "UNTIL", "OUTSIDE"],
         holdings.iter().map(|it| {
             [
                 it.project.as_ref().map_or_else(|| "(city)".into(), |project| project.name.clone()),
                 format!("{}{}", kind(&it.kind), if it.in_trash { " (trash)" } else { "" }),
                 it.name.clone(),
                 it.node.name.clone(),
-                it.country.clone(),
+                country(it).to_owned(),
                 it.legal_basis.clone(),
                 it.since.to_string(),
                 it.until.map(|until| until.to_string()).unwrap_or_default(),
+                it.outside.as_ref().map(note).unwrap_or_default(),
             ]
         }),
     )

@@ -85,6 +85,9 @@ pub struct Origin {
     pub city: Name,
     /// Its name there, then.
     pub image: Name,
+    /// Its class there, unless that is public. The copy is never less sensitive.
+    #[serde(default, with = "Since::<3>")]
+    pub class: Option<crate::residency::DataClass>,
 }
 
 /// One node's copy.

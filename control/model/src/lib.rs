@@ -41,6 +41,7 @@ pub mod name;
 pub mod network;
 pub mod node;
 pub mod op;
+pub mod outside;
 pub mod rejection;
 pub mod released;
 pub mod residency;

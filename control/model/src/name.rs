@@ -219,6 +219,16 @@ impl Country {
     pub fn as_str(&self) -> &str {
         std::str::from_utf8(&self.0).expect("a country is two ASCII letters")
     }
+
+    /// What to write instead of a common code that ISO 3166-1 assigns to no country. Stored ones still have to parse.
+    pub fn misnomer(self) -> Option<&'static str> {
+        match &self.0 {
+            b"UK" => Some("the code of the United Kingdom is GB"),
+            b"EL" => Some("the code of Greece is GR"),
+            b"EU" => Some("EU is no country; name the member state, or in a policy the place eea"),
+            _ => None,
+        }
+    }
 }
 
 impl FromStr for Country {

@@ -4,7 +4,7 @@ use std::{collections::BTreeMap, sync::Arc};
 
 use imbl::{OrdMap, OrdSet, Vector};
 use scp_model::{
-    ApiTokenId, Country, DepartmentId, DiskId, FlavorId, ImageId, KeypairId, Kind, NodeId, ProjectId,
+    ApiTokenId, CityId, Country, DepartmentId, DiskId, FlavorId, ImageId, KeypairId, Kind, NodeId, ProjectId,
     ResourceId, Resources, Subject, Timestamp, UserId, VmId,
     annotation::Annotations,
     app::status::AppStatus,
@@ -15,6 +15,7 @@ use scp_model::{
     holding::{Held, Holding, PastHolding},
     image::{Image, Origin},
     label::Labels,
+    outside::OutsideCopy,
     residency::{DataClass, LegalBasis, Residency},
     tenancy::{ApiToken, Department, Keypair, Project, User},
     vm::Vm,
@@ -103,6 +104,12 @@ pub struct ResidencyTables {
     pub past_holdings: Vector<PastHolding>,
     /// What ended before is forgotten.
     pub holdings_known_from: Timestamp,
+    /// Copies that the city no longer manages, by their numbers.
+    pub outside: OrdMap<u64, OutsideCopy>,
+    /// For each city whose treaty was left: when that treaty was offered, as its text has it.
+    pub left_treaties: OrdMap<CityId, String>,
+    /// Who answers for the personal data in this city.
+    pub controller: Option<String>,
 }
 
 // Each comparison names all fields, so that a new table does not compile until it is compared or left out on purpose.
@@ -170,11 +177,21 @@ impl StorageTables {
 
 impl ResidencyTables {
     fn is_unchanged(&self, before: &Self) -> bool {
-        let Self { projects, data_classes, legal_bases, holdings, past_holdings: _, holdings_known_from: _ } =
-            self;
+        let Self {
+            projects,
+            data_classes,
+            legal_bases,
+            holdings,
+            outside,
+            past_holdings: _,
+            holdings_known_from: _,
+            left_treaties: _,
+            controller: _,
+        } = self;
         projects.ptr_eq(&before.projects)
             && data_classes.ptr_eq(&before.data_classes)
             && legal_bases.ptr_eq(&before.legal_bases)
             && holdings.ptr_eq(&before.holdings)
+            && outside.ptr_eq(&before.outside)
     }
 }

@@ -67,7 +67,13 @@ impl State {
         if self.level < Level::THIRD && level >= Level::THIRD {
             self.anchor_audit();
         }
+        let has_full_audit_entries = self.level == Level::RESOURCES && level >= Level::THIRD;
         self.level = level;
+        if has_full_audit_entries {
+            for node in self.nodes.keys().copied().collect::<Vec<_>>() {
+                self.list_old_audit_files(node, self.index.saturating_sub(1));
+            }
+        }
         if !has_holdings && level >= Level::RESOURCES {
             self.begin_holdings();
             self.compute.file_disks = self.compute.vms.keys().copied().collect();

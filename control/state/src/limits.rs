@@ -79,6 +79,9 @@ pub const LABELS_MAX: usize = 32;
 /// Past holdings that are kept for `scpctl where`: some 4 MiB. A city of a few servers moves so much in years.
 pub const PAST_HOLDINGS_MAX: usize = 20_000;
 
+/// Outside copies from which on the oldest erased one, or else the oldest export, is forgotten: some 4 MiB.
+pub const OUTSIDE_COPIES_MAX: usize = 20_000;
+
 /// Keypairs of a city, beside each project's quota.
 pub const KEYPAIRS_MAX: usize = 1_000_000;
 

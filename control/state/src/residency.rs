@@ -59,12 +59,13 @@ impl State {
         self.residency.data_classes.get(&subject).copied()
     }
 
-    /// An image that all projects may read is public, unless it says otherwise.
+    /// An image that all projects may read is public, unless it says otherwise or came from another city with a class.
     fn image_part(&self, id: ImageId) -> Option<Part> {
         let image = self.compute.images.get(&id)?;
         let is_public = image.visibility == Visibility::Public;
         let class = self.class_of(Subject::Image(id)).or_else(|| is_public.then_some(DataClass::Public));
-        Some(Part { project: image.project, class })
+        let least = self.compute.origins.get(&id).and_then(|origin| origin.class);
+        Some(Part { project: image.project, class: class.and(class.max(least)) })
     }
 
     /// A volume that was asked for, whether it is there already or not.
@@ -124,7 +125,7 @@ impl State {
     }
 
     /// An instance handles what is in its databases and shares.
-    fn parts_of_app(&self, id: ResourceId) -> Vec<Part> {
+    pub(crate) fn parts_of_app(&self, id: ResourceId) -> Vec<Part> {
         let key = ResourceKey { kind: Kind::App, id };
         let Some(app) = self.resources.get(&key) else { return Vec::new() };
         let own = app.project.map(|project| Part { project, class: self.class_of(Subject::Resource(key)) });
@@ -139,7 +140,7 @@ impl State {
     }
 
     /// Whose bytes a holding has; none: it is of the city, or its owner has deleted it.
-    fn parts_of(&self, holding: Holding) -> Vec<Part> {
+    pub(crate) fn parts_of(&self, holding: Holding) -> Vec<Part> {
         match holding {
             Holding::Unit(Unit::Vm(vm)) => self.parts_of_vm(vm),
             Holding::Unit(Unit::Replica(volume) | Unit::Head(volume)) | Holding::VolumeBackup(volume) => {
@@ -162,7 +163,8 @@ impl State {
         self.law_in(node.profile.country)
     }
 
-    fn law_in(&self, country: Country) -> Location {
+    /// The law in a country.
+    pub fn law_in(&self, country: Country) -> Location {
         let basis =
             self.residency.legal_bases.get(&country).copied().unwrap_or_else(|| LegalBasis::of(country));
         Location { country, basis }
@@ -200,7 +202,7 @@ impl State {
         })
     }
 
-    fn breaks(
+    pub(crate) fn breaks(
         &self,
         rules: &DataRules,
         class: Option<DataClass>,
@@ -268,7 +270,9 @@ impl State {
     /// Whether a project has no data any more that keeps its next rules from coming into force.
     pub fn may_follow(&self, project: ProjectId) -> bool {
         let next = self.residency.projects.get(&project).and_then(|residency| residency.next.as_ref());
-        next.is_some_and(|next| self.broken_by(project, next).is_empty())
+        next.is_some_and(|next| {
+            self.broken_by(project, next).is_empty() && self.transfers_broken_by(project, next).is_empty()
+        })
     }
 
     /// Adequacy decisions that end soon, and what has to go elsewhere by then.
@@ -300,6 +304,9 @@ impl State {
 
     /// From now on the node may have something of it. An entry that is there stays.
     pub(crate) fn begin_holding(&mut self, holding: Holding, node: NodeId) {
+        if matches!(holding, Holding::Log | Holding::Backup(_)) {
+            self.resume_holding(holding, node);
+        }
         let since = self.time;
         self.hold_since(holding, node, since);
     }
@@ -388,6 +395,7 @@ impl State {
         let entries: Vec<(Holding, Held)> = entries.collect();
         holdings.into_iter().for_each(|holding| self.end_holding(holding, node));
         change(self);
+        self.relocate_outside(node);
         let since = self.time;
         for (holding, held) in entries {
             self.residency.holdings.insert((node, holding), Held { since, ..held });

@@ -170,12 +170,19 @@ fn rows(state: &State) -> impl Iterator<Item = RowOf<'_>> {
                 .iter()
                 .map(|((node, holding), held)| RowOf::Holding(*node, *holding, held)),
         ),
-        Box::new(state.residency.past_holdings.iter().map(RowOf::PastHolding)),
+        Box::new(register_rows(&state.residency)),
         Box::new(key_rows(&state.keys)),
         Box::new(requests),
         Box::new(state.events.iter().map(RowOf::Event)),
     ];
     tables.into_iter().flatten()
+}
+
+fn register_rows(tables: &crate::ResidencyTables) -> impl Iterator<Item = RowOf<'_>> {
+    let outside = tables.outside.iter().map(|(number, copy)| RowOf::OutsideCopy(*number, copy));
+    let left = tables.left_treaties.iter().map(|(city, at)| RowOf::LeftTreaty(*city, at));
+    let controller = tables.controller.as_deref().map(RowOf::Controller);
+    tables.past_holdings.iter().map(RowOf::PastHolding).chain(outside).chain(left).chain(controller)
 }
 
 fn key_rows(keys: &CityKeys) -> impl Iterator<Item = RowOf<'_>> {
@@ -359,6 +366,9 @@ fn insert(state: &mut State, row: Row) -> Result<bool, SnapshotError> {
             state.residency.past_holdings.push_back(*past);
             true
         }
+        Row::OutsideCopy(number, copy) => state.residency.outside.insert(number, *copy).is_none(),
+        Row::LeftTreaty(city, at) => state.residency.left_treaties.insert(city, at).is_none(),
+        Row::Controller(text) => state.residency.controller.replace(text).is_none(),
         Row::RecoveryKey(key) => Arc::make_mut(&mut state.keys).recovery_key.replace(key).is_none(),
         Row::Dealing(dealing) => Arc::make_mut(&mut state.keys).dealing.replace(*dealing).is_none(),
         Row::ProjectKey(id, key) => Arc::make_mut(&mut state.keys).projects.insert(id, key).is_none(),

@@ -183,6 +183,11 @@ pub fn accept(
     Ok(SignedTreaty { name: other.city, treaty })
 }
 
+/// When a stored treaty was offered, as its text has it. Of two treaties between two cities the later offer holds.
+pub fn offered_at(document: &str) -> Option<String> {
+    Some(read(document).ok()?.offered.signed?.at)
+}
+
 fn read(given: &str) -> Result<Document, TreatyError> {
     let unreadable = |why: String| TreatyError::Unreadable(why);
     // Mail programs add spaces and empty lines at the end.

@@ -29,7 +29,7 @@ use futures::{StreamExt, stream::FuturesUnordered};
 use hyper::{body::Incoming, service::service_fn};
 use hyper_util::rt::{TokioIo, TokioTimer};
 use scp_api::{
-    cluster::{CityQuestion, ClusterError},
+    cluster::{CityQuestion, ClusterError, CutLink, NO_TREATY_HERE},
     server::FromCity,
     v1,
 };
@@ -43,6 +43,7 @@ use tokio_util::task::AbortOnDropHandle;
 use tower::ServiceExt;
 
 use crate::{
+    contacts::Contacts,
     proposer::Proposer,
     services::Service,
     wire::{self, Opening},
@@ -60,6 +61,13 @@ const OPEN_TIMEOUT: Duration = Duration::from_secs(4);
 /// How often a city is asked where its servers are.
 const TENDED_EVERY: Duration = Duration::from_secs(30);
 
+/// The same while it does not answer.
+const RETRIED_EVERY: Duration = Duration::from_secs(5);
+/// A link is reported as cut after this: longer than the other city needs to elect a leader, and that leader to dial.
+const CUT_AFTER_MS: u64 = 20_000;
+/// Of the reason for a cut link, which the other city may have chosen.
+const WHY_CHARACTERS_MAX: usize = 300;
+
 /// The links of one node.
 pub struct Cities {
     mesh: OnceLock<Mesh>,
@@ -67,6 +75,8 @@ pub struct Cities {
     /// It holds the city, and so this: let go of when the node ends.
     router: ArcSwapOption<Router>,
     links: Mutex<BTreeMap<ResourceId, Vec<CityLink>>>,
+    /// The cities that did not answer the leader's last question.
+    cut: Mutex<BTreeMap<ResourceId, CutLink>>,
 }
 
 impl Default for Cities {
@@ -76,6 +86,7 @@ impl Default for Cities {
             proposer: OnceLock::new(),
             router: ArcSwapOption::empty(),
             links: Mutex::default(),
+            cut: Mutex::default(),
         }
     }
 }
@@ -88,6 +99,14 @@ fn lock<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
 pub struct TreatyLinks {
     cities: Arc<Cities>,
     tended: BTreeMap<ResourceId, AbortOnDropHandle<()>>,
+    contacts: Option<Arc<Contacts>>,
+}
+
+impl TreatyLinks {
+    /// Has cut links shown in `scpctl status`.
+    pub fn reporting_to(self, contacts: Arc<Contacts>) -> Self {
+        Self { contacts: Some(contacts), ..self }
+    }
 }
 
 impl Service for TreatyLinks {
@@ -102,6 +121,15 @@ impl Service for TreatyLinks {
             link.close("the treaty was suspended or has ended");
         }
         let leads = proposer.raft.status().borrow().leader == Some(proposer.me());
+        let mut cut = {
+            let mut cut = lock(&self.cities.cut);
+            cut.retain(|treaty, _| leads && in_force.contains(treaty));
+            cut.clone()
+        };
+        cut.retain(|_, link| now.since_ms(link.since) >= CUT_AFTER_MS);
+        if let Some(contacts) = &self.contacts {
+            contacts.cut_links.send_replace(cut);
+        }
         self.tended.retain(|_, task| !task.is_finished() || scp_mutant::on("link-never-renewed"));
         for treaty in in_force.into_iter().filter(|_| leads) {
             let tend = || AbortOnDropHandle::new(tokio::spawn(self.cities.clone().tend(treaty)));
@@ -146,7 +174,7 @@ impl Cities {
                 self.keep(resource.id, link).await;
             }
             Some(_) => link.close("the treaty is suspended, or its time is over"),
-            None => link.close("there is no treaty with this city; one is needed on both sides"),
+            None => link.close(NO_TREATY_HERE),
         }
     }
 
@@ -252,7 +280,7 @@ impl Cities {
 
     /// The service that keeps a link for each treaty in force, on the leader, and closes the links of all others.
     pub fn service(self: Arc<Self>) -> TreatyLinks {
-        TreatyLinks { cities: self, tended: BTreeMap::new() }
+        TreatyLinks { cities: self, tended: BTreeMap::new(), contacts: None }
     }
 
     fn links_but(&self, kept: &BTreeSet<ResourceId>) -> Vec<CityLink> {
@@ -263,13 +291,28 @@ impl Cities {
     /// Has a link with a city, and asks it where its servers are: all may have moved since the treaty was signed.
     async fn tend(self: Arc<Self>, treaty: ResourceId) {
         let question = CityQuestion { treaty, path: "/healthz".into(), headers: HeaderMap::new() };
-        if let Ok(answer) = self.ask(question).await {
-            let said =
-                answer.headers().get(v1::ADDRESSES).and_then(|said| said.to_str().ok()).unwrap_or_default();
-            let addresses: Vec<SocketAddr> = said.split(',').filter_map(|text| text.parse().ok()).collect();
-            self.note(treaty, addresses).await;
+        let Some(since) = self.proposer.get().map(|proposer| proposer.clock.now()) else { return };
+        let answer = match self.ask(question).await {
+            Ok(answer) => answer,
+            Err(error) => {
+                let why = match error {
+                    ClusterError::CityUnreachable { why, .. } => why,
+                    other => other.to_string(),
+                };
+                let why = why.chars().filter(|c| !c.is_control()).take(WHY_CHARACTERS_MAX).collect();
+                lock(&self.cut).entry(treaty).or_insert(CutLink { since, why: String::new() }).why = why;
+                return sleep(RETRIED_EVERY).await;
+            }
+        };
+        lock(&self.cut).remove(&treaty);
+        let said =
+            answer.headers().get(v1::ADDRESSES).and_then(|said| said.to_str().ok()).unwrap_or_default();
+        let addresses: Vec<SocketAddr> = said.split(',').filter_map(|text| text.parse().ok()).collect();
+        self.note(treaty, addresses).await;
+        match self.open_link(treaty) {
+            Some(link) => drop(timeout(TENDED_EVERY, link.closed()).await),
+            None => sleep(TENDED_EVERY).await,
         }
-        sleep(TENDED_EVERY).await;
     }
 
     async fn note(&self, id: ResourceId, addresses: Vec<SocketAddr>) {

@@ -3,6 +3,7 @@
 pub mod admit;
 pub mod birthplace;
 pub mod encryption;
+pub(crate) mod erase;
 pub mod init_city;
 pub mod issuer;
 pub mod leave;

@@ -21,8 +21,8 @@ use data_encoding::BASE32_NOPAD;
 use scp_api::{
     input::address,
     local::{
-        LocalInit, LocalInitialised, LocalJoin, LocalJoined, LocalLocate, LocalRecovered, LocalRecovery,
-        LocalStatus,
+        LocalInit, LocalInitialised, LocalJoin, LocalJoined, LocalLeft, LocalLocate, LocalRecovered,
+        LocalRecovery, LocalStatus,
     },
     server::{PasswordCost, password, release_node},
     v1::{self, PROBLEM_JSON, Problem},
@@ -59,6 +59,7 @@ pub fn router(daemon: Arc<Daemon>) -> Router {
         )
         .route("/local/join", post(join))
         .route("/local/leave", post(leave))
+        .route("/local/erase", post(erase))
         .route("/local/recovery", get(recovery))
         .route("/local/recover", post(recover))
         .route("/local/locate", post(locate))
@@ -108,6 +109,7 @@ async fn init(
 ) -> Result<Json<LocalInitialised>, Failure> {
     let city: Name = valid("city", asked.city.parse())?;
     let country: Country = valid("country", asked.country.parse())?;
+    valid("country", country.misnomer().map_or(Ok(()), Err))?;
     let names = names(asked.node_name, asked.zone)?;
     if let Some(password) = &asked.admin_password {
         v1::password_is_acceptable(password)
@@ -225,7 +227,7 @@ async fn locate(
     Ok(Json(serde_json::json!({})))
 }
 
-async fn leave(State(daemon): State<Arc<Daemon>>) -> Result<Json<serde_json::Value>, Failure> {
+async fn leave(State(daemon): State<Arc<Daemon>>) -> Result<Json<LocalLeft>, Failure> {
     let leaving = daemon.clone();
     if let Err(error) = to_its_end(async move { leaving.leave().await }).await {
         let held = daemon.member().and_then(|member| {
@@ -235,7 +237,20 @@ async fn leave(State(daemon): State<Arc<Daemon>>) -> Result<Json<serde_json::Val
         });
         return Err(Failure { error, held });
     }
-    Ok(Json(serde_json::json!({})))
+    left(&daemon).await
+}
+
+async fn erase(State(daemon): State<Arc<Daemon>>) -> Result<Json<LocalLeft>, Failure> {
+    let erasing = daemon.clone();
+    to_its_end(async move { erasing.erase().await }).await?;
+    left(&daemon).await
+}
+
+async fn left(daemon: &Daemon) -> Result<Json<LocalLeft>, Failure> {
+    let data_dir = daemon.config.data_dir.clone();
+    let found = tokio::task::spawn_blocking(move || crate::erase::remnants(&data_dir)).await;
+    let remnants = found.map_err(anyhow::Error::from).and_then(|found| found).map_err(LifeError::from)?;
+    Ok(Json(LocalLeft { remnants }))
 }
 
 async fn recovery(State(daemon): State<Arc<Daemon>>) -> Result<Json<LocalRecovery>, Failure> {

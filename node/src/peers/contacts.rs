@@ -43,6 +43,8 @@ pub struct Contacts {
     fresh: watch::Receiver<Option<Instant>>,
     failing: watch::Receiver<Vec<Failing>>,
     undelivered: watch::Sender<BTreeMap<ResourceId, String>>,
+    /// Partner cities that this node, as the leader, cannot reach.
+    pub cut_links: watch::Sender<BTreeMap<ResourceId, scp_api::cluster::CutLink>>,
     /// Locked while others are asked: who comes meanwhile waits for the same answers.
     known: Mutex<Known>,
 }
@@ -71,6 +73,7 @@ impl Contacts {
             fresh,
             failing,
             undelivered: watch::Sender::default(),
+            cut_links: watch::Sender::default(),
             known: Mutex::default(),
         }
     }
@@ -88,6 +91,7 @@ impl Contacts {
             read_only: self.proposer.raft.status().borrow().read_only.clone(),
             failing: self.failing.borrow().clone(),
             undelivered: self.undelivered.borrow().clone(),
+            cut_links: self.cut_links.borrow().clone(),
             starts_guests: crate::reboot::guests_begin_by_themselves().is_some(),
             failing_services: self
                 .services

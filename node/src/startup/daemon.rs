@@ -90,6 +90,8 @@ pub struct Daemon {
     change: Mutex<()>,
     /// `recover` has stopped the member and not started it again. The log here may be the last one of its city.
     is_recovering: AtomicBool,
+    /// `leave --erase` has removed the key that the drivers know this server by.
+    is_erased: AtomicBool,
 }
 
 impl Daemon {
@@ -121,6 +123,7 @@ impl Daemon {
             too_new: watch::Sender::new(None),
             change: Mutex::new(()),
             is_recovering: AtomicBool::new(false),
+            is_erased: AtomicBool::new(false),
         };
         if let Some(identity) = daemon.directory.load()? {
             let member = daemon.start_member(identity, Vec::new()).await?;
@@ -193,6 +196,19 @@ impl Daemon {
         Ok(member)
     }
 
+    /// Fails unless this server can become a member.
+    async fn ready_for_a_city(&self, names: &Names) -> Result<MutexGuard<'_, ()>, LifeError> {
+        let guard = self.alone().await?;
+        if self.is_erased.load(Ordering::Relaxed) {
+            return Err(anyhow::anyhow!("this server was erased. First: systemctl restart scpd").into());
+        }
+        match names.country.or(self.config.names.country).and_then(Country::misnomer) {
+            Some(meant) => Err(LifeError::Invalid { field: "--country of scpd", why: meant.into() }),
+            None => Ok(guard),
+        }
+    }
+
+    /// Fails while this server belongs to a city.
     async fn alone(&self) -> Result<MutexGuard<'_, ()>, LifeError> {
         let guard = self.change.lock().await;
         match self.member() {
@@ -210,7 +226,7 @@ impl Daemon {
 
     /// `scpctl init`.
     pub async fn init(&self, city: NewCity, names: Names) -> Result<Arc<Member>, LifeError> {
-        let _alone = self.alone().await?;
+        let _alone = self.ready_for_a_city(&names).await?;
         let profile = self.server.profile(&self.config, names.or(self.config.names.clone()))?;
         let NewCity { name, country, password_hash } = city;
         let founding = Founding { name, country, profile, password_hash };
@@ -224,7 +240,7 @@ impl Daemon {
 
     /// `scpctl init --from-backup`: the city of a backup goes on here, with everything that is not on its old servers.
     pub async fn begin_again(&self, backup: State, names: Names) -> Result<Arc<Member>, LifeError> {
-        let _alone = self.alone().await?;
+        let _alone = self.ready_for_a_city(&names).await?;
         let profile = self.server.profile(&self.config, names.or(self.config.names.clone()))?;
         let (data_dir, raft_dir) = (&self.config.data_dir, self.raft_dir());
         log_owner::wipe(data_dir, &raft_dir)?;
@@ -249,7 +265,7 @@ impl Daemon {
         token: scp_mesh::JoinToken,
         names: Names,
     ) -> Result<(Arc<Member>, Joined), LifeError> {
-        let _alone = match self.alone().await {
+        let _alone = match self.ready_for_a_city(&names).await {
             Ok(alone) => alone,
             Err(error) => return self.joined_before(&token).await.ok_or(error),
         };
@@ -309,6 +325,19 @@ impl Daemon {
         init_city::forget(&self.config.data_dir)?;
         self.server.custody.forget().context("the share of the city's secret cannot be erased")?;
         Ok(())
+    }
+
+    /// `scpctl leave --erase`, once the server has left: see [`crate::erase`].
+    pub(crate) async fn erase(&self) -> Result<(), LifeError> {
+        let _alone = self.alone().await?;
+        if self.raft_dir().exists() && !self.is_erased.load(Ordering::Relaxed) {
+            log_owner::released(&self.raft_dir()).await?;
+        }
+        self.is_erased.store(true, Ordering::Relaxed);
+        let data_dir = self.config.data_dir.clone();
+        Ok(tokio::task::spawn_blocking(move || crate::erase::erase(&data_dir))
+            .await
+            .map_err(anyhow::Error::from)??)
     }
 
     /// `scpctl recover`: whoever else voted is lost for good, and the city goes on with what this server has. Says where the log

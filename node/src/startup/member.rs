@@ -135,7 +135,7 @@ impl Member {
             https,
         };
         core.start_service(renewal.into_service(identity));
-        core.start_service(cities.service());
+        core.start_service(cities.service().reporting_to(core.contacts.clone()));
         core.start_service(finder.clone().service(start.config.mesh_address.ip()));
         start_city_services(&start, &core, &cluster, audit.clone());
         start_workload_services(&start.server, &core, &issuer);
@@ -262,6 +262,10 @@ fn start_city_services(start: &Start, core: &Core, cluster: &Arc<dyn Cluster>, a
     core.start_service(DirectoryMark { data_dir: data_dir.clone(), raft: proposer.raft.clone() });
     core.start_service(CityBackups { data_dir: data_dir.clone(), published: proposer.published.clone() });
     core.start_service(VolumeBackups { proposer: proposer.clone(), cluster: cluster.clone() }.into_service());
+    core.start_service(crate::leftovers::Leftovers {
+        proposer: proposer.clone(),
+        data_dir: data_dir.clone(),
+    });
     core.start_service(ImageScrub(start.server.images.clone()));
     crate::apps::start_acme(core);
     if let Some(history) = start.server.engines.history.clone() {

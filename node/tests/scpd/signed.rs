@@ -32,9 +32,11 @@ fn said() -> signed::Said {
         until: None,
         forbidden: None,
         in_trash: false,
+        outside: None,
     };
     signed::Said::Where(v1::Where {
         city: reference("porto"),
+        controller: None,
         country: "PT".into(),
         at: NOW.into(),
         answered_at: NOW.into(),

@@ -155,8 +155,10 @@ impl Federation {
             signed.push(self.sign(offer)?);
         }
         self.troubles(&signed)?;
+        // The files from before are outdated.
+        self.sign(Order::offer(SITES[1].name, &requests::QUESTIONS, "special"))?;
         for city in 0..2 {
-            self.insist((city, 0), &Order::accept(&signed[0]))?;
+            self.insist((city, 0), &Order::resume(SITES[1 - city].name))?;
             self.insist((city, 0), &Order::drop_policy())?;
         }
         self.live_apart()?;

@@ -4,7 +4,8 @@ use reqwest::Method;
 
 use super::{Client, Result, send::Call};
 use crate::v1::{
-    DataClassSet, DataRulesSet, LegalBasis, LegalBasisSet, List, ProjectData, SignedText, Where, WhereQuery,
+    Controller, DataClassSet, DataRulesSet, ErasureConfirm, LegalBasis, LegalBasisSet, List, ProjectData,
+    SignedText, Where, WhereQuery,
 };
 
 impl Client {
@@ -33,7 +34,19 @@ impl Client {
         self.json(Call::new(Method::GET, &["v1", "where"]).query(query)).await
     }
 
-    /// The same as a text that is signed: see [`crate::signed`].
+    pub async fn confirm_erasure(&self, confirm: &ErasureConfirm) -> Result<ErasureConfirm> {
+        self.json(Call::new(Method::POST, &["v1", "where", "erasures"]).body(confirm)).await
+    }
+
+    pub async fn get_controller(&self) -> Result<Controller> {
+        self.get(&["v1", "controller"]).await
+    }
+
+    pub async fn set_controller(&self, set: &Controller) -> Result<Controller> {
+        self.json(Call::new(Method::PUT, &["v1", "controller"]).body(set)).await
+    }
+
+    /// The holdings as a text that is signed: see [`crate::signed`].
     pub async fn get_where_signed(&self, query: &WhereQuery) -> Result<SignedText> {
         self.json(Call::new(Method::GET, &["v1", "where", "signed"]).query(query)).await
     }

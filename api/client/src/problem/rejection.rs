@@ -53,6 +53,11 @@ impl From<Rejection> for Problem {
             Rejection::DataForbidden { .. } => Problem::new(Code::DataForbidden, detail).remedy(
                 "See the project's policy, which an administrator can change: scpctl project policy PROJECT",
             ),
+            Rejection::DataMisplaced { .. } if detail.contains("transferred to the city") => {
+                Problem::new(Code::DataForbidden, detail).remedy(
+                    "Have that city erase it, then: scpctl where --confirm-erased NUMBER. With --move the policy waits for that.",
+                )
+            }
             Rejection::DataMisplaced { .. } => Problem::new(Code::DataForbidden, detail)
                 .remedy("Repeat it with --move, and the data is moved first."),
             Rejection::DiskNeeded { volume, is_faulty, .. } => {

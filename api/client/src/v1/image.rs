@@ -101,6 +101,9 @@ pub struct Image {
     /// `CITY:IMAGE`, when it is a copy of another city's.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub origin: Option<String>,
+    /// `public`, `internal`, `personal` or `special`. Release 0.2 does not report it.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub data_class: Option<String>,
     /// By what users sort it.
     #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
     pub labels: BTreeMap<String, String>,

@@ -8,6 +8,9 @@ use super::{Reference, Time};
 /// The most entries in one answer; of more than that one project at a time can be asked for.
 pub const WHERE_ENTRIES_MAX: usize = 50_000;
 
+/// The country of an export.
+pub const COUNTRY_UNKNOWN: &str = "ZZ";
+
 /// One clause of a policy.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
 pub struct Clause {
@@ -107,6 +110,9 @@ pub struct WhereQuery {
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
 pub struct Where {
     pub city: Reference,
+    /// Who answers for the personal data in the city, if that is set.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub controller: Option<String>,
     /// The city's country.
     pub country: String,
     /// The time that the entries are of.
@@ -126,12 +132,14 @@ pub struct Where {
 /// Something that holds somebody's bytes on a node.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
 pub struct Holding {
-    /// `vm`, `volume_copy`, `database_member`, `database_backup`, `image_copy` or `city_log`.
+    /// `vm`, `volume_copy`, `database_member`, `database_backup`, `image_copy` or `city_log`, among others. Of a transfer or
+    /// an export: `image`, `volume`, `database` or `app`.
     pub kind: String,
     pub name: String,
     /// None: the city's.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub project: Option<Reference>,
+    /// Empty for a transfer or an export.
     pub node: Reference,
     /// Where the server stands: a rack, a room, a site.
     #[serde(default, skip_serializing_if = "Option::is_none")]
@@ -149,6 +157,53 @@ pub struct Holding {
     /// Its owner has deleted it, and it is kept so that it can be restored.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub in_trash: bool,
+    /// Present if the city does not manage it.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub outside: Option<OutsideCopy>,
+}
+
+/// A copy that the city does not manage. It is listed until its erasure is confirmed.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
+pub struct OutsideCopy {
+    /// For `POST /v1/where/erasures`.
+    pub number: u64,
+    pub reason: OutsideReason,
+    /// For people: `left behind in /mnt/backup on n1`.
+    pub place: String,
+    /// It is in the data directory of a server that was removed, which `scpctl leave --erase` erases.
+    pub on_former_server: bool,
+    /// None: it is the city's.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub data_class: Option<String>,
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub erasure_confirmed_by: Option<String>,
+}
+
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
+#[serde(rename_all = "snake_case")]
+pub enum OutsideReason {
+    /// On a server or in a folder.
+    LeftBehind,
+    /// To another city.
+    Transferred,
+    /// By a user. Its country is unknown: `ZZ`.
+    Exported,
+}
+
+/// An administrator's statement that outside copies were erased.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
+#[serde(deny_unknown_fields)]
+pub struct ErasureConfirm {
+    /// Their numbers.
+    pub copies: Vec<u64>,
+}
+
+/// Who answers for the personal data in the city (GDPR, article 4).
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
+#[serde(deny_unknown_fields)]
+pub struct Controller {
+    /// Name and address, in one line; none: it is not set.
+    pub controller: Option<String>,
 }
 
 /// A text that a node has signed: see [`crate::signed`].

@@ -53,6 +53,7 @@ pub(crate) async fn list(call: Call, Params(query): Params<v1::ListQuery>) -> An
                 .any(|member| call.allowed(Action::ImageRead, Scope::Project(*member)));
         visible
             && !it.is_deleted
+            && call.may_know(it.id).is_ok()
             && filter.keeps(Subject::Image(it.id), &it.name, Some(it.project))
             && filter.phase.is_none_or(|wanted| wanted == view::image_phase(&call.state, it))
     };
@@ -71,6 +72,7 @@ pub(crate) async fn show(
     Params(query): Params<v1::OneQuery>,
 ) -> Answer {
     let image: &Image = call.find(Action::ImageRead, &image, query.project.as_deref())?;
+    call.may_know(image.id)?;
     call.one(Subject::Image(image.id), &view::image(&call.state, image))
 }
 
@@ -104,7 +106,8 @@ pub(crate) async fn upload(
     worth_sending(&call, &command, 1)?;
     let _place = upload_place(&call)?;
     let project_name = about.project.as_deref();
-    let content = match (about.volume.as_deref(), about.backup.as_deref(), about.from.as_deref()) {
+    let mut origin = about.from.as_deref().map(pull::origin).transpose()?;
+    let content = match (about.volume.as_deref(), about.backup.as_deref(), origin.as_mut()) {
         (Some(volume), _, _) => {
             volume_may_be_here(&call, call.find_resource(Kind::Volume, volume, project_name)?)?;
             let (_, contents) = super::resource::contents(&call, volume, project_name).await?;
@@ -114,7 +117,7 @@ pub(crate) async fn upload(
             let (_, contents) = super::resource::backup::contents(&call, backup, project_name).await?;
             call.cluster().take_disk(id, contents).await?
         }
-        (None, None, Some(from)) => pull::take(&call, from, id).await?,
+        (None, None, Some(from)) => pull::take(&call, from, id, project).await?,
         (None, None, None) => {
             let length = content_length(&request)?;
             let idle = call.server.shared.options.idle_timeout;
@@ -125,7 +128,6 @@ pub(crate) async fn upload(
     let image = command.create(content, call.cluster().node());
     let found = call.cluster().firmware(id).await;
     let (firmware, boot_obstacle) = firmware(about.firmware, found, call.state.level);
-    let origin = about.from.as_deref().map(pull::origin).transpose()?;
     call.commit(Command::CreateImage(Box::new(CreateImage { firmware, origin, ..image }))).await?;
     mark_as_snapshot(&mut call, id, &about).await?;
     // What is in a volume may be data, and whoever keeps it knows.

@@ -111,6 +111,8 @@ fn residency() -> OpenApiRouter<Server> {
         .routes(routes!(residency::set_legal_basis))
         .routes(routes!(residency::show_where))
         .routes(routes!(residency::show_where_signed))
+        .routes(routes!(residency::confirm_erasure))
+        .routes(routes!(residency::show_controller, residency::set_controller))
 }
 
 fn compute() -> OpenApiRouter<Server> {

@@ -13,15 +13,15 @@ use axum::{
 };
 use futures::{Stream, StreamExt, stream};
 use scp_model::{
-    Digest, Name, Subject,
-    command::Access,
+    Digest, Level, Name, ProjectId, Rejection, Subject,
     image::{CHUNK_BYTES, Image, ImageContent, Origin, Visibility},
+    residency::DataClass,
 };
 use sha2::{Digest as _, Sha256};
 use tokio::time::sleep;
 
 use crate::{
-    cluster::CityQuestion,
+    cluster::{CityQuestion, ClusterError},
     server::{
         authorize::{Action, Scope},
         body::Params,
@@ -58,12 +58,13 @@ pub(crate) async fn piece(
         call.may(Action::ImageManage, Scope::Project(image.project))?;
     }
     call.may_copy(image.id)?;
+    call.may_pass_here(Subject::Image(image.id))?;
     let not_of_it = || Problem::not_found("piece", &digest);
     let wanted: Digest = digest.parse().map_err(|_| not_of_it())?;
     let list = call.cluster().image_piece(image, image.content.manifest).await?;
     if wanted == image.content.manifest {
         // Once for the image: whoever copies it begins with the list.
-        call.look(Access::Content, Subject::Image(image.id)).await?;
+        call.export(Subject::Image(image.id)).await?;
         return Ok(call.stamp(list.into_response()));
     }
     // Nothing else that the store keeps is given away.
@@ -92,20 +93,20 @@ pub(super) fn origin(text: &str) -> Result<Origin, Problem> {
     let unread = || Problem::invalid_field("from", "is CITY:IMAGE, for example valladolid:debian-12");
     let (city, image) = text.split_once(':').ok_or_else(unread)?;
     let name = |text: &str| Name::new(text.trim()).map_err(|_| unread());
-    Ok(Origin { city: name(city)?, image: name(image)? })
+    Ok(Origin { city: name(city)?, image: name(image)?, class: None })
 }
 
-/// Takes in an image of another city; `text` is `CITY:IMAGE`.
+/// Takes in an image of another city, and notes its class in `origin`.
 pub(super) async fn take(
     call: &Call,
-    text: &str,
+    origin: &mut Origin,
     image: scp_model::ImageId,
+    project: ProjectId,
 ) -> Result<ImageContent, Problem> {
-    let origin = origin(text)?;
     treaty_in_force(call, &origin.city).await?;
     call.asks_abroad(origin.city.clone(), format!("/v1/images/{}", origin.image)).await?;
     let source = Source {
-        city: origin.city,
+        city: origin.city.clone(),
         image: origin.image.to_string(),
         headers: asked_by(call, &HeaderMap::new())?,
         call: call.clone(),
@@ -115,6 +116,7 @@ pub(super) async fn take(
     if about.visibility != v1::Visibility::Public {
         return Err(Problem::invalid_field("from", "is not a public image there"));
     }
+    origin.class = kept_class(call, &about, project)?;
     let list =
         source.piece(about.manifest.parse().map_err(|_| broken("its release gives no images away"))?).await?;
     let wanted: Vec<Digest> = chunks(&list).collect();
@@ -133,9 +135,32 @@ pub(super) async fn take(
     Ok(content)
 }
 
+/// The class that the copy keeps, unless it is public. Checked before the other city gives anything away.
+fn kept_class(call: &Call, about: &v1::Image, project: ProjectId) -> Result<Option<DataClass>, Problem> {
+    let class = about.data_class.as_deref().map(str::parse::<DataClass>).transpose();
+    let class = class.map_err(|_| broken("its data class is unknown here"))?;
+    let Some(class) = class.filter(|class| *class > DataClass::Public) else { return Ok(None) };
+    if call.state.level < Level::THIRD {
+        let (needed, level) = (Level::THIRD, call.state.level);
+        return Err(ClusterError::LevelTooLow { needed, level, behind: Vec::new() }.into());
+    }
+    let here = call.state.nodes.get(&call.cluster().node());
+    match here.map_or(Ok(()), |here| call.state.accepts_class(project, class, here)) {
+        Ok(()) => Ok(Some(class)),
+        Err(rejection @ Rejection::Invalid { .. }) => {
+            let name = call.state.name_of(Subject::Project(project)).map(Name::to_string).unwrap_or_default();
+            let remedy = format!(
+                "Pull it into another project, or declare the class: scpctl project policy {name} --class public,{class}"
+            );
+            Err(Problem::from(rejection).remedy(remedy))
+        }
+        Err(rejection) => Err(rejection.into()),
+    }
+}
+
 /// Asked again, the other city would say the same.
 fn is_final(problem: &Problem) -> bool {
-    [Code::NoTreaty, Code::NotFound].iter().any(|code| problem.code == code.text())
+    [Code::NoTreaty, Code::NotFound, Code::DataForbidden].iter().any(|code| problem.code == code.text())
 }
 
 fn broken(why: &str) -> Problem {

@@ -6,7 +6,7 @@ use axum::extract::Path;
 use scp_client::signed::{self, Said};
 use scp_model::{
     Command, Country, Kind, ResourceKey, Subject, Timestamp,
-    command::{SetDataClass, SetDataRules, SetLegalBasis},
+    command::{ConfirmErasure, SetController, SetDataClass, SetDataRules, SetLegalBasis},
     residency::{DataRules, LegalBasis, Policy},
     tenancy::Project,
 };
@@ -57,6 +57,9 @@ pub(crate) async fn set_data_rules(
     let clauses = invalid.take("policy", all_of(&body.policy));
     invalid.finish()?;
     let rules = DataRules { classes: valid(classes), policy: Policy { clauses: valid(clauses) } };
+    if let Some(meant) = view::countries_in(&rules).find_map(|country| call.state.misnomer(country)) {
+        return Err(Problem::invalid_field("policy", meant));
+    }
     let set = SetDataRules { project, rules, moves_data: body.move_data };
     call.commit(Command::SetDataRules(Box::new(set))).await?;
     told(&call, call.made(call.state.tenancy.projects.get(&project))?)
@@ -139,6 +142,9 @@ pub(crate) async fn set_legal_basis(
     let basis = invalid.take("basis", body.basis.as_deref().map(str::parse::<LegalBasis>).transpose());
     invalid.finish()?;
     let country = valid(country);
+    if let Some(meant) = call.state.misnomer(country).filter(|_| body.basis.is_some()) {
+        return Err(Problem::invalid_field("country", meant));
+    }
     call.commit(Command::SetLegalBasis(SetLegalBasis { country, basis: valid(basis) })).await?;
     call.ok(&view::legal_basis(&call.state, country))
 }
@@ -165,7 +171,41 @@ pub(crate) async fn show_where_signed(call: Call, Params(query): Params<v1::Wher
     call.ok(&v1::SignedText { text })
 }
 
-fn said(call: &Call, query: &v1::WhereQuery) -> Result<v1::Where, Problem> {
+/// Confirm that copies outside the city's control were erased. They are listed as past from then on, with the caller's name.
+#[utoipa::path(post, path = "/v1/where/erasures", tag = "residency", request_body = v1::ErasureConfirm,
+    responses(
+        (status = 200, body = v1::ErasureConfirm),
+        (status = "default", body = Problem, content_type = "application/problem+json")))]
+pub(crate) async fn confirm_erasure(mut call: Call, Body(body): Body<v1::ErasureConfirm>) -> Answer {
+    call.may(Action::ProjectManage, Scope::City)?;
+    call.commit(Command::ConfirmErasure(ConfirmErasure { copies: body.copies.clone(), node: None })).await?;
+    call.ok(&body)
+}
+
+/// Who answers for the personal data in the city.
+#[utoipa::path(get, path = "/v1/controller", tag = "residency",
+    responses(
+        (status = 200, body = v1::Controller),
+        (status = "default", body = Problem, content_type = "application/problem+json")))]
+pub(crate) async fn show_controller(call: Call) -> Answer {
+    call.may(Action::StatusRead, Scope::City)?;
+    call.ok(&v1::Controller { controller: call.state.residency.controller.clone() })
+}
+
+/// Name the controller. It appears in the record of processing and in signed documents.
+#[utoipa::path(put, path = "/v1/controller", tag = "residency", request_body = v1::Controller,
+    responses(
+        (status = 200, body = v1::Controller),
+        (status = "default", body = Problem, content_type = "application/problem+json")))]
+pub(crate) async fn set_controller(mut call: Call, Body(body): Body<v1::Controller>) -> Answer {
+    call.may(Action::ProjectManage, Scope::City)?;
+    let controller = super::resource::treaty::controller(body.controller.as_deref().unwrap_or_default());
+    let controller = controller.map_err(|why| Problem::invalid_field("controller", why))?;
+    call.commit(Command::SetController(SetController { controller })).await?;
+    call.ok(&v1::Controller { controller: call.state.residency.controller.clone() })
+}
+
+pub(super) fn said(call: &Call, query: &v1::WhereQuery) -> Result<v1::Where, Problem> {
     let project = query.project.as_deref().map(|text| call.find_project(text)).transpose()?;
     if let Some(project) = project {
         call.may(Action::WhereRead, Scope::Project(project.id))?;
@@ -197,7 +237,10 @@ fn said(call: &Call, query: &v1::WhereQuery) -> Result<v1::Where, Problem> {
     }
     let city = call.state.city.as_ref().ok_or_else(|| Problem::from(scp_model::Rejection::NotInitialised))?;
     let may_know = call.allowed(Action::NodeRead, Scope::City);
+    let mut warnings = if may_know { view::warnings(&call.state, now) } else { Vec::new() };
+    warnings.extend(view::ending_transfers(&call.state, now, shows));
     Ok(v1::Where {
+        controller: call.state.residency.controller.clone(),
         city: v1::Reference { id: city.id.to_string(), name: city.name.to_string() },
         country: city.country.to_string(),
         at: at.into(),
@@ -205,6 +248,6 @@ fn said(call: &Call, query: &v1::WhereQuery) -> Result<v1::Where, Problem> {
         known_from: call.state.residency.holdings_known_from.max(Timestamp(0)).into(),
         project: project.map(|project| view::project_reference(&call.state, project.id)),
         holdings,
-        warnings: if may_know { view::warnings(&call.state, now) } else { Vec::new() },
+        warnings,
     })
 }

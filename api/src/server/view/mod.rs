@@ -13,8 +13,10 @@ mod disks;
 mod drain;
 pub(crate) mod encryption;
 mod event;
+mod federation;
 mod hardware;
 mod node;
+mod outside;
 mod redundancy;
 mod release;
 mod residency;
@@ -35,7 +37,9 @@ pub(crate) use self::{
     app::{app, app_settings, issued, router_addresses, task},
     drain::drain_preview,
     event::event,
+    federation::countries_in,
     node::{applicant, join_token, node, phase as node_phase},
+    outside::ending_transfers,
     residency::{Period, holdings, legal_basis, project_data, warnings},
     status::{Quorum, Seen, counts, in_grace, status},
     storage::{added as added_disk, device, disks, iscsi_server},

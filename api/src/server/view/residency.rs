@@ -22,11 +22,13 @@ pub(crate) fn project_data(
         state.residency.holdings.get(&(node, holding)).is_some_and(|held| held.project == Some(project.id))
     };
     let misplaced = state.misplaced(now).into_iter().filter(|it| shows_data && is_own(it.node, it.holding));
+    let abroad =
+        residency.all().last().filter(|_| shows_data).map(|it| state.transfers_broken_by(project.id, it));
     v1::ProjectData {
         project: project_reference(state, project.id),
         rules: data_rules(&residency.rules),
         next: residency.next.as_ref().map(data_rules),
-        misplaced: misplaced.map(|it| state.describe(&it)).collect(),
+        misplaced: misplaced.map(|it| state.describe(&it)).chain(abroad.into_iter().flatten()).collect(),
     }
 }
 
@@ -91,7 +93,8 @@ pub(crate) fn holdings(
         let entry = entry(state, it.holding, &it.held, it.location, period.at);
         v1::Holding { node, until: Some(it.until.into()), ..entry }
     });
-    let mut all: Vec<v1::Holding> = present.chain(past).collect();
+    let mut all: Vec<v1::Holding> =
+        present.chain(past).chain(super::outside::entries(state, period, &shows)).collect();
     all.sort_by(|a, b| {
         let order = |it: &v1::Holding| {
             let project = it.project.as_ref().map(|project| project.name.clone());
@@ -115,6 +118,7 @@ fn entry(state: &State, holding: Holding, held: &Held, location: Location, at: T
         until: None,
         forbidden: None,
         in_trash: false,
+        outside: None,
     }
 }
 

@@ -210,6 +210,7 @@ pub(crate) fn image(state: &State, image: &Image) -> v1::Image {
             false => v1::Firmware::Bios,
         },
         boot_obstacle: None,
+        data_class: Some(state.class_of_image(image.id).to_string()),
         pending: image.pending.as_ref().map(|pending| match pending {
             scp_model::image::Pending::Queued => "queued".into(),
             scp_model::image::Pending::Saving { .. } => "saving".into(),

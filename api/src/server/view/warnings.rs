@@ -117,6 +117,9 @@ pub(super) fn warnings(state: &State, agreement: &Agreement, quorum: Quorum, see
     for (place, (code, message)) in residency::matters(state, seen.at).into_iter().enumerate() {
         out.add(code, message, "See what is where: scpctl where").about(place);
     }
+    super::outside::warn(state, seen.at, &mut out);
+    super::federation::warn_of_links(state, seen, &mut out);
+    super::federation::warn_of_countries(state, &mut out);
     image_warnings(state, &mut out);
     vm_warnings(state, seen.names, &mut out);
     drain_warnings(state, seen, &mut out);

@@ -4,7 +4,8 @@ use serde::{Deserialize, Serialize};
 
 use crate::{Digest, Name, ResourceId, Subject, Timestamp};
 
-/// Somebody is about to see what others keep to themselves. It changes nothing but the audit log.
+/// Somebody is about to see what others keep to themselves. It changes the audit log, and lists an export or a transfer
+/// as an [outside copy](crate::outside).
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct RecordAccess {
     pub access: Access,
@@ -37,6 +38,8 @@ pub enum Access {
     AppLog,
     /// The blocks of a volume that no replica has intact are replaced with zeros.
     ZeroDamagedBlocks,
+    /// The bytes of an object are downloaded. From the third level on.
+    Export,
     /// The graphical console of a VM.
     Screen,
 }

@@ -167,6 +167,8 @@ commands! {
         AddProjectKey(AddProjectKey) = 117,
         RecordAttempt(Box<RecordAttempt>) = 180,
         CountersignAudit(Box<CountersignAudit>) = 181,
+        ConfirmErasure(ConfirmErasure) = 182,
+        SetController(SetController) = 183,
     }
 }
 

@@ -3,7 +3,7 @@
 use serde::{Deserialize, Serialize};
 
 use crate::{
-    Country, ProjectId, Subject,
+    Country, NodeId, ProjectId, Subject,
     residency::{DataClass, DataRules, LegalBasis},
 };
 
@@ -31,4 +31,18 @@ pub struct SetDataClass {
 pub struct SetLegalBasis {
     pub country: Country,
     pub basis: Option<LegalBasis>,
+}
+
+/// Ends [outside copies](crate::outside). Refused for an unknown number, and for a copy that somebody else has to confirm.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub struct ConfirmErasure {
+    pub copies: Vec<u64>,
+    /// The node that has erased its own files; none: an administrator vouches for the erasure.
+    pub node: Option<NodeId>,
+}
+
+/// Names the controller of the city's personal data (GDPR, article 4). Refused unless it is one line of limited length.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub struct SetController {
+    pub controller: String,
 }

@@ -4,7 +4,9 @@ use std::{collections::BTreeSet, sync::Arc};
 
 use scp_model::{
     Kind, Rejection, ResourceKey, Subject,
-    command::{Attempt, AuditConflict, AuditWitness, CountersignAudit, RecordAccess, RecordAttempt},
+    command::{Access, Attempt, AuditConflict, AuditWitness, CountersignAudit, RecordAccess, RecordAttempt},
+    outside::CopyPlace,
+    treaty::Treaty,
 };
 
 use super::{
@@ -30,8 +32,25 @@ impl Effect for RecordAccess {
             at_most("bytes of a question", abroad.question.len(), QUESTION_BYTES_MAX)?;
             at_most("bytes of a user's name", abroad.user.as_ref().map_or(0, String::len), USER_BYTES_MAX)?;
         }
+        list_departure(self, change);
         Ok(())
     }
+}
+
+/// A client of a database can copy all of it, so each one counts as an export.
+fn list_departure(access: &RecordAccess, change: &mut Change<'_>) {
+    let (place, country) = match (access.access, &access.abroad) {
+        (Access::Content | Access::Export, Some(abroad)) => {
+            let treaty = change.state.find_resource(Kind::Treaty, None, abroad.city.as_str());
+            let treaty = treaty.and_then(|it| change.state.spec_of::<Treaty>(it.id));
+            (CopyPlace::City { name: abroad.city.clone() }, treaty.map(|treaty| treaty.country))
+        }
+        (Access::Export | Access::DatabaseConnection, None) => {
+            (CopyPlace::Export { user: change.actor_name() }, None)
+        }
+        _ => return,
+    };
+    change.state.record_departure(access.subject, place, country);
 }
 
 impl Effect for RecordAttempt {

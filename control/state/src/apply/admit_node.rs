@@ -89,6 +89,7 @@ pub(super) fn enrol(change: &mut Change<'_>, id: NodeId, key: PublicKey, profile
     change.state.derived.allocated.insert(id, Resources::default());
     change.state.nodes.insert(id, node);
     change.state.begin_holding(Holding::Log, id);
+    change.state.share_old_audit_files(id);
     change.event(Subject::Node(id), None, EventKind::NodeAdmitted { name });
     Ok(())
 }

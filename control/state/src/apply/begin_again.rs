@@ -49,6 +49,7 @@ impl State {
         let index = self.index + INDICES_SKIPPED;
         let mut before = self.clone();
         before.time = self.time.max(*now);
+        self.nodes.keys().for_each(|node| before.leave_server(*node));
         // Its events are dropped: `CityBegunAgain` stands for them.
         Change { state: &mut before, index, actor: Actor::Local(*node), events: Vec::new() }.lose_instances();
         for (node, holding) in self.residency.holdings.keys() {

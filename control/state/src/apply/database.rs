@@ -339,7 +339,10 @@ impl Change<'_> {
         let is_known = |node: &&NodeId| self.state.nodes.contains_key(*node);
         let new: Vec<NodeId> = now.difference(before).filter(is_known).copied().collect();
         new.into_iter().for_each(|node| self.state.begin_holding(Holding::Backup(id), node));
-        before.difference(now).for_each(|node| self.state.end_holding(Holding::Backup(id), *node));
+        for node in before.difference(now) {
+            self.state.leave_database_backups(*node, id);
+            self.state.end_holding(Holding::Backup(id), *node);
+        }
     }
 
     fn members_synced(&mut self, id: ResourceId, level: &BTreeSet<NodeId>, lost: &BTreeSet<NodeId>) {

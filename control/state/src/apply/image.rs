@@ -47,6 +47,9 @@ fn insert(create: &CreateImage, change: &mut Change<'_>) -> Verdict {
     {
         return Err(unfit(format!("image {}", create.name), node, obstacle));
     }
+    if let Some(class) = create.origin.as_ref().and_then(|origin| origin.class) {
+        change.state.accepts_class(create.project, class, node)?;
+    }
     change.add_image(create.id, create.project, &create.name, create.visibility)?;
     change.store_image(create.id, &create.content, create.held_by);
     Ok(())

@@ -69,6 +69,7 @@ mod keypair;
 mod keys;
 mod liveness;
 mod node;
+mod outside;
 mod permit;
 mod placement;
 mod project;
@@ -242,6 +243,7 @@ fn effect(command: &Command) -> &dyn Effect {
     arms! {
         inline:
         SetRecoveryKey AddProjectKey
+        ConfirmErasure SetController
         ChangeImage RetireImage
         SetOvercommit CreateJoinToken RevokeJoinToken SetNodeSchedulable DrainNode MarkNodeDown
         MarkNodeUp RemoveNode CreateDepartment DeleteDepartment CreateProject SetQuota

@@ -26,10 +26,18 @@ impl Effect for SetDataRules {
             true => Vec::new(),
             false => change.state.broken_by(self.project, &self.rules),
         };
-        let residency = match (broken.is_empty(), self.moves_data) {
+        let abroad = match before.rules == self.rules {
+            true => Vec::new(),
+            false => change.state.transfers_broken_by(self.project, &self.rules),
+        };
+        let residency = match (broken.is_empty() && abroad.is_empty(), self.moves_data) {
             (true, _) => Residency { rules: self.rules.clone(), next: None },
             (false, true) => Residency { next: Some(self.rules.clone()), ..before.clone() },
-            (false, false) => return Err(misplaced(change.state, &broken)),
+            (false, false) if abroad.is_empty() => return Err(misplaced(change.state, &broken)),
+            (false, false) => {
+                let first = abroad[..abroad.len().min(MISPLACED_NAMED_MAX)].join("; ");
+                return Err(Rejection::DataMisplaced { count: abroad.len() as u64, first });
+            }
         };
         if residency == before {
             return Ok(());
@@ -55,6 +63,17 @@ fn rules_are_acceptable(rules: &DataRules) -> Verdict {
 
 /// That whatever declares a class of its own finds it in the project's.
 fn classes_suffice(state: &State, project: ProjectId, rules: &DataRules) -> Verdict {
+    for (image, origin) in &state.compute.origins {
+        let subject = Subject::Image(*image);
+        if let Some(class) = origin.class.filter(|class| *class > rules.class())
+            && project_of(state, subject) == Some(project)
+        {
+            return Err(invalid(
+                "classes",
+                format!("{} came from {} as {class} data", state.title(subject), origin.city),
+            ));
+        }
+    }
     let own = state.residency.data_classes.iter().filter(|(_, class)| !rules.classes.contains(class));
     let mut own = own.filter(|(subject, _)| project_of(state, **subject) == Some(project));
     match own.next() {
@@ -75,6 +94,15 @@ impl Effect for SetDataClass {
         let residency = change.state.residency.projects.get(&project).cloned().unwrap_or_default();
         if let Some(class) = class.filter(|class| !residency.all().all(|it| it.classes.contains(class))) {
             return Err(invalid("class", format!("its project has no {class} data")));
+        }
+        if let Subject::Image(image) = subject
+            && let Some(origin) = change.state.compute.origins.get(&image)
+            && let Some(least) = origin.class.filter(|least| class.is_some_and(|class| class < *least))
+        {
+            return Err(invalid(
+                "class",
+                format!("the image came from {} as {least} data, and stays so", origin.city),
+            ));
         }
         let (now, before) = (change.now(), change.state.residency.data_classes.clone());
         let places = |all: &[Misplaced]| all.iter().map(|it| (it.node, it.holding)).collect::<BTreeSet<_>>();

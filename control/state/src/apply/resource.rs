@@ -309,6 +309,12 @@ impl Change<'_> {
         if let Spec::BackupSchedule(before) = &resource.spec {
             self.settle_backups(before, None);
         }
+        if let Spec::Treaty(treaty) = &resource.spec
+            && self.state.level >= scp_model::Level::THIRD
+            && let Some(at) = crate::treaty::offered_at(&treaty.document)
+        {
+            self.state.residency.left_treaties.insert(treaty.city, at);
+        }
         self.state.residency.data_classes.remove(&Subject::Resource(key));
         resource.images().for_each(|image| self.release_image(image));
         if !resource.is_trashed() {

@@ -53,6 +53,10 @@ impl Effect for CorrectTime {
             back(&mut past.until);
         }
         back(&mut state.residency.holdings_known_from);
+        each(&mut state.residency.outside, |copy| {
+            back(&mut copy.since);
+            copy.end.iter_mut().for_each(|end| back(&mut end.at));
+        });
         // Good for as long as was asked for, and no longer.
         let ahead_ms = from.since_ms(to);
         each(&mut state.join_tokens, |token| {

@@ -3,8 +3,8 @@
 use std::collections::BTreeMap;
 
 use scp_model::{
-    Answer, Country, Digest, DiskId, Epoch, Event, ImageId, Kind, Level, NodeId, ProjectId, PublicKey,
-    RequestId, ResourceId, Resources, Since, Subject, Timestamp, VmId,
+    Answer, CityId, Country, Digest, DiskId, Epoch, Event, ImageId, Kind, Level, NodeId, ProjectId,
+    PublicKey, RequestId, ResourceId, Resources, Since, Subject, Timestamp, VmId,
     annotation::Annotations,
     app::status::AppStatus,
     database::{DatabaseStatus, Engine},
@@ -16,6 +16,7 @@ use scp_model::{
     keys::{Dealing, ProjectKey},
     label::Labels,
     node::Node,
+    outside::OutsideCopy,
     residency::{DataClass, LegalBasis, Residency},
     resource::Resource,
     tenancy::{ApiToken, City, Department, JoinToken, Keypair, Project, User},
@@ -83,6 +84,9 @@ pub(super) enum Row {
     RecoveryKey(PublicKey),
     Dealing(Box<Dealing>),
     ProjectKey(ProjectId, ProjectKey),
+    OutsideCopy(u64, Box<OutsideCopy>),
+    LeftTreaty(CityId, String),
+    Controller(String),
 }
 
 /// The eviction of a VM, as the first level has it.
@@ -144,6 +148,9 @@ pub(super) enum RowOf<'a> {
     RecoveryKey(&'a PublicKey),
     Dealing(&'a Dealing),
     ProjectKey(ProjectId, &'a ProjectKey),
+    OutsideCopy(u64, &'a OutsideCopy),
+    LeftTreaty(CityId, &'a str),
+    Controller(&'a str),
 }
 
 /// What is there once.

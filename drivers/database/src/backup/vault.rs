@@ -20,7 +20,7 @@ use super::sealed::{NONCE_BYTES, is_truncated, piece};
 
 const BUFFER_BYTES: usize = 1 << 20;
 /// Of a database that is no more.
-const KEPT_FOR: Duration = Duration::from_secs(14 * 24 * 3600);
+const KEPT_FOR: Duration = Duration::from_millis(scp_model::outside::DELETED_BACKUPS_KEPT_MS);
 /// Whoever wrote it is gone.
 const BROKE_OFF_AFTER: Duration = Duration::from_secs(24 * 3600);
 /// The node needs room for more important things.

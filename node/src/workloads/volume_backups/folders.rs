@@ -132,7 +132,17 @@ pub async fn open(proposer: &Proposer, order: OpenFolder) -> Result<OpenedFolder
         }
     });
     let seen = join_all(looks).await.into_iter().filter_map(|(node, looked)| Some((node, looked?)));
-    let seen: Vec<(NodeId, Option<Digest>)> = seen.collect();
+    let mut seen: Vec<(NodeId, Option<Digest>)> = seen.collect();
+    let ban = |node: NodeId| order.barred.iter().find(|(barred, _)| *barred == node).map(|(_, why)| why);
+    // An empty folder of the same name on another server is not the one that was meant.
+    let has_backups = seen.iter().any(|(_, found)| found.is_some());
+    seen.retain(|(_, found)| found.is_some() || !has_backups);
+    if let Some(why) = seen.iter().map(|(node, _)| ban(*node)).reduce(|all, next| next.and(all)).flatten() {
+        return Err(refused(format!(
+            "{why}; mount the disk at {folder} on a server where they may be, and repeat it"
+        )));
+    }
+    seen.retain(|(node, _)| ban(*node).is_none());
     let known = seen.iter().find_map(|(_, found)| order.known.iter().find(|(it, _)| Some(*it) == *found));
     if let Some((repository, key)) = known {
         return Ok(OpenedFolder { repository: *repository, key: key.clone() });

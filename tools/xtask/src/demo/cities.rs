@@ -158,6 +158,8 @@ fn copy_an_image(city: &City, found: &mut Findings) -> Result<()> {
     ] {
         city.scpctl("n1", words)?;
     }
+    // The copy keeps its class, so the project that receives it has to have one for it.
+    city.scpctl("n3", &["project", "policy", "default", "--class", "public,internal,personal"])?;
     let pull = || city.scpctl("n4", &["image", "pull", "agueda:register"]);
     let refused = pull().err().map(|error| error.to_string()).unwrap_or_default();
     progress!("manchester receives: {}", refused.lines().next().unwrap_or("nothing"));

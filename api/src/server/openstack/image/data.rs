@@ -282,7 +282,7 @@ pub(super) async fn download(os: Os, Id(id): Id) -> Reply {
         let through = if image.is_open_to(os.project) { os.project } else { image.project };
         os.may(Action::ImageManage, Scope::Project(through))?;
     }
-    os.look(Access::Content, Subject::Image(image.id)).await?;
+    os.export(Subject::Image(image.id)).await?;
     let mut response = os.bytes(image.content.size_bytes, read_image(&os, image).await?);
     let md5 = image.checksums.as_ref().and_then(|it| HeaderValue::try_from(&it.md5).ok());
     response.headers_mut().extend(md5.map(|md5| (header::HeaderName::from_static("content-md5"), md5)));

@@ -11,7 +11,7 @@ use scp_state::State;
 
 use super::{Look, Served, reference, scope, shown_again, shown_as};
 use crate::{
-    cluster::{ByteStream, OpenFolder, SavedVolume},
+    cluster::{ByteStream, OpenFolder, OpenedFolder, SavedVolume},
     server::{
         authorize::{Action, Scope},
         body::{Body, Params},
@@ -150,28 +150,39 @@ pub(super) async fn create(mut call: Call, Body(body): Body<v1::BackupScheduleCr
         return call.ok(&shown_as::<BackupSchedule>(&call.state, there));
     }
     let known = call.state.each::<BackupSchedule>().map(|(_, it)| (it.repository, it.key.clone())).collect();
-    let order = OpenFolder { folder: body.folder.clone(), passphrase: body.passphrase.clone(), known };
-    let opened = call.cluster().open_backup_folder(order).await?;
     let every = every(body.every);
     let spec = BackupSchedule {
         volume: volume.flatten(),
         every,
         at_minute: body.at_minute.unwrap_or(usual_minute(every)),
         keep: body.keep.unwrap_or(KEEP),
-        folder: body.folder,
-        repository: opened.repository,
-        key: opened.key,
+        folder: body.folder.clone(),
+        repository: Default::default(),
+        key: String::new(),
         // The first ones are made at once.
         asked_at: Some(call.state.time.max(call.cluster().now())),
         run: None,
         volumes: Default::default(),
         has_all_disks: body.all_disks,
     };
-    let spec = Spec::BackupSchedule(spec);
+    let barred = barred(&call.state, project, &spec);
+    let order = OpenFolder { folder: body.folder, passphrase: body.passphrase, known, barred };
+    let OpenedFolder { repository, key: secret } = call.cluster().open_backup_folder(order).await?;
+    let spec = Spec::BackupSchedule(BackupSchedule { repository, key: secret, ..spec });
     let create = CreateResource { id, name: valid(name), project: Some(project), spec };
     call.commit(Command::CreateResource(Box::new(create))).await?;
     let made = call.state.resources.get(&key);
     call.created(&shown_as::<BackupSchedule>(&call.state, call.made(made)?))
+}
+
+/// The servers on which the project's policy forbids these backups.
+fn barred(state: &State, project: ProjectId, schedule: &BackupSchedule) -> Vec<(scp_model::NodeId, String)> {
+    let barred = state.nodes.values().filter_map(|it| {
+        let forbidden = state.forbids_schedule(project, schedule, it)?;
+        let (what, node, country) = ("the backups".to_owned(), it.profile.name.clone(), it.profile.country);
+        Some((it.id, Rejection::DataForbidden { what, node, country, forbidden }.to_string()))
+    });
+    barred.collect()
 }
 
 /// Makes backups now, whenever the next ones are due.

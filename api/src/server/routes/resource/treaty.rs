@@ -9,7 +9,7 @@ use scp_model::{
     resource::{Resource, Spec},
     treaty::{Question, Treaty},
 };
-use scp_state::State;
+use scp_state::{State, treaty::offered_at};
 
 use super::{Look, Served, shown_as};
 use crate::{
@@ -107,8 +107,8 @@ pub(crate) async fn offer(call: Call, Body(body): Body<v1::TreatyOffer>) -> Answ
 }
 
 /// One line that people can read.
-fn controller(text: &str) -> Result<String, String> {
-    const CHARACTERS_MAX: usize = 500;
+pub(crate) fn controller(text: &str) -> Result<String, String> {
+    const CHARACTERS_MAX: usize = scp_model::outside::CONTROLLER_CHARACTERS_MAX;
     let text = crate::input::text::plain(text).replace('\n', " ");
     match text.chars().count() {
         0 => {
@@ -135,10 +135,12 @@ pub(super) async fn accept(mut call: Call, Body(body): Body<v1::TreatyAccept>) -
     call.created(&shown_as::<Treaty>(&call.state, call.made(made)?))
 }
 
-/// A new treaty with the same city takes the place of the old one.
+/// A new treaty with the same city takes the place of the old one. A suspension stays.
 async fn keep(call: &mut Call, id: ResourceId, signed: SignedTreaty) -> Result<ResourceKey, Problem> {
     let SignedTreaty { name, treaty } = signed;
-    let spec = Spec::Treaty(treaty);
+    is_not_outdated(call, &name, &treaty)?;
+    let is_suspended = find(&call.state, &name).is_some_and(|(_, before)| before.is_suspended);
+    let spec = Spec::Treaty(Treaty { is_suspended, ..treaty });
     let known = find(&call.state, &name).map(|(known, _)| (known.key(), known.generation));
     if let Some((key, basis)) = known {
         call.commit(Command::ChangeResource(Box::new(ChangeResource { id: key.id, basis, spec }))).await?;
@@ -147,6 +149,32 @@ async fn keep(call: &mut Call, id: ResourceId, signed: SignedTreaty) -> Result<R
     let create = CreateResource { id, name, project: None, spec };
     call.commit(Command::CreateResource(Box::new(create))).await?;
     Ok(ResourceKey { kind: Kind::Treaty, id })
+}
+
+/// A file stays valid after its treaty was replaced or left, so treaties are ordered by the time of their offers.
+fn is_not_outdated(call: &Call, city: &Name, treaty: &Treaty) -> Result<(), Problem> {
+    /// The clocks of two cities differ by less. An offer from the future would outdate all that follow it.
+    const AHEAD_MS_MAX: u64 = 3_600_000;
+    let time = |text: &str| text.parse::<v1::Time>().ok().map(|time| time.0);
+    let offered = |treaty: &Treaty| time(&offered_at(&treaty.document)?);
+    let Some(at) = offered(treaty) else { return Ok(()) };
+    let present =
+        find(&call.state, city).filter(|(_, it)| it.city == treaty.city).and_then(|(_, it)| offered(it));
+    let left = call.state.residency.left_treaties.get(&treaty.city).and_then(|text| time(text));
+    let why = match () {
+        () if present.is_some_and(|present| at < present) => {
+            format!("is older than the present treaty with {city}")
+        }
+        () if left.is_some_and(|left| at <= left) => {
+            format!("is of a treaty with {city} that was left or replaced")
+        }
+        () if at > call.cluster().now().plus_ms(AHEAD_MS_MAX) => {
+            format!("is dated {}, in the future", v1::Time(at))
+        }
+        () => return Ok(()),
+    };
+    let remedy = format!("Sign a new one: scpctl federate invite {city} --controller TEXT --until DAY");
+    Err(Problem::invalid_field("document", why).remedy(remedy))
 }
 
 /// The treaty with a city, by its name.

@@ -232,7 +232,10 @@ pub(crate) async fn content(
     Path(name): Path<String>,
     Params(query): Params<v1::OneQuery>,
 ) -> Answer {
-    let (length, bytes) = contents(&call, &name, query.project.as_deref()).await?;
+    let volume = call.find_resource(Kind::Volume, &name, query.project.as_deref())?;
+    call.may(Action::ResourceManage, scope(volume.project))?;
+    call.export(Subject::Resource(volume.key())).await?;
+    let (length, bytes) = call.cluster().read_volume(volume.id).await?;
     Ok(call.bytes(length, bytes))
 }
 

@@ -145,6 +145,7 @@ impl World {
             "show" => self.show(),
             "show-app" => apps::show(self, &line),
             "where" => self.short(residency::holdings(self)),
+            "outside" => residency::outside(self),
             "repeat" => self.repeat(&line),
             "keyed" => self.keyed(&line),
             "trace" => resources::trace(self, &line),

@@ -3,8 +3,8 @@
 use scp_model::{
     Command, ImageId, KeypairId, Kind, Name, ProjectId, ResourceKey, Subject, VmId,
     command::{
-        Abroad, Access, Attempt, AuditConflict, AuditPoint, AuditWitness, CountersignAudit, RecordAccess,
-        RecordAttempt, SetDataClass, SetDataRules, SetLegalBasis,
+        Abroad, Access, Attempt, AuditConflict, AuditPoint, AuditWitness, ConfirmErasure, CountersignAudit,
+        RecordAccess, RecordAttempt, SetController, SetDataClass, SetDataRules, SetLegalBasis,
     },
     residency::{DataRules, Policy},
 };
@@ -65,6 +65,17 @@ pub fn command(world: &mut World, line: &Line<'_>) -> Option<Command> {
                 witness: AuditWitness { theirs, ours: None, signed_at, document, conflict },
             }))
         }
+        "export" => {
+            let city = line.setting("to").map(|city| Name::new(city).expect("a name"));
+            let abroad = city.map(|city| Abroad { city, user: Some("ana".into()), question: String::new() });
+            let (access, subject) = (Access::Export, subject(world, line));
+            Command::RecordAccess(Box::new(RecordAccess { access, subject, abroad }))
+        }
+        "erased" => Command::ConfirmErasure(ConfirmErasure {
+            copies: line.subjects.iter().map(|number| number.parse().expect("a number")).collect(),
+            node: line.setting("on").map(|name| world.node(name)),
+        }),
+        "controller" => Command::SetController(SetController { controller: line.subjects.join(" ") }),
         _ => return None,
     })
 }
@@ -102,4 +113,22 @@ pub fn holdings(world: &World) -> String {
     let mut lines: Vec<String> = now.chain(past).chain(misplaced).collect();
     lines.sort();
     lines.concat()
+}
+
+/// The copies that the city does not manage.
+pub fn outside(world: &World) -> String {
+    let state = &world.state;
+    let lines = state.residency.outside.iter().map(|(number, it)| {
+        let class = state.class_of_outside(it).map_or("the city's", |class| class.word());
+        let country = it.country.map_or_else(|| "unknown".into(), |country| country.to_string());
+        let end = match (&it.end, state.forbids_outside(it, state.time)) {
+            (Some(end), _) => {
+                format!("; ended by {}", end.confirmed_by.as_deref().unwrap_or("a new holding"))
+            }
+            (None, Some(forbidden)) => format!("; forbidden by {forbidden}"),
+            (None, None) => String::new(),
+        };
+        format!("{number}: {} {} ({class}), {} ({country}){end}\n", it.content.word(), it.name, it.place)
+    });
+    lines.collect()
 }

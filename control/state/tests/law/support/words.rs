@@ -237,8 +237,11 @@ fn vm(world: &mut World, line: &Line<'_>) -> Option<Command> {
     Some(match line.verb {
         "create-image" => Command::CreateImage(Box::new(create_image(world, line))),
         "copy-image" => {
-            let origin =
-                Origin { city: name(line.setting("from").unwrap_or("valladolid")), image: own_name(line) };
+            let origin = Origin {
+                city: name(line.setting("from").unwrap_or("valladolid")),
+                image: own_name(line),
+                class: line.setting("class").map(|class| class.parse().expect("a class")),
+            };
             let firmware = if line.setting("uefi").is_some() { Firmware::Uefi } else { Firmware::Bios };
             let image = create_image(world, line);
             Command::CreateImage(Box::new(CreateImage { firmware, origin: Some(origin), ..image }))

@@ -87,6 +87,7 @@ async fn log(call: &Call, key: ResourceKey, query: v1::AppLogQuery) -> Answer {
     let mut invalid = Invalid::default();
     let lines_max = invalid.number("lines", query.lines, LINES, 1..=LINES_MAX);
     invalid.finish()?;
+    call.may_pass_here(Subject::Resource(key))?;
     let is_following =
         query.since_us.is_some_and(|us| call.cluster().now().since_ms(Timestamp(us / 1000)) < FOLLOWING_MS);
     if !is_following {

@@ -12,7 +12,7 @@ use scp_model::{
         App, Binding,
         publication::{NeededDatabase, Publication, SignedOrigin},
     },
-    command::{Access, ChangeResource},
+    command::ChangeResource,
     resource::{Resource, Spec},
 };
 use scp_state::{State, apps::AppRecord};
@@ -45,7 +45,7 @@ fn permitted<'a>(
 async fn download(call: &Call, app: &Resource, id: ImageId) -> Result<Response, Problem> {
     let archive = call.state.compute.images.get(&id).cloned();
     let archive = archive.ok_or_else(|| Problem::not_found("package", app.name.as_str()))?;
-    call.look(Access::Content, Subject::Resource(app.key())).await?;
+    call.export(Subject::Resource(app.key())).await?;
     let list = call.cluster().image_piece(&archive, archive.content.manifest).await?;
     let (length, reader) = (archive.content.size_bytes, call.clone());
     let pieces = stream::iter(chunks(&list).collect::<Vec<_>>()).then(move |digest| {

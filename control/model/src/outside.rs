@@ -1,0 +1,98 @@
+//! Outside copies: data that exists where the city no longer manages it. `scpctl where` lists them beside the holdings.
+//!
+//! ```text
+//!  a transfer or an export ──────────────────────────┐
+//!  a holding ends without a confirmed removal ───────┴─▶ listed ─▶ its erasure is confirmed ─▶ past
+//! ```
+
+use serde::{Deserialize, Serialize};
+
+use crate::{Country, Name, NodeId, ProjectId, Subject, Timestamp, holding::Holding, residency::DataClass};
+
+const DAY_MS: u64 = 24 * 3600 * 1000;
+/// A server keeps the backups of a deleted database this long: a city that is restored from an earlier state has their key.
+pub const DELETED_BACKUPS_KEPT_MS: u64 = 14 * DAY_MS;
+/// The controller's name and address fit a paragraph.
+pub const CONTROLLER_CHARACTERS_MAX: usize = 500;
+
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub struct OutsideCopy {
+    pub content: CopyContent,
+    pub name: Name,
+    /// None: the city's. With the name that it had, because the copy may outlast its project.
+    pub project: Option<(ProjectId, Name)>,
+    /// Its class when it left the city's control; none: it is the city's.
+    pub class: Option<DataClass>,
+    pub place: CopyPlace,
+    /// None: unknown, as for an export.
+    pub country: Option<Country>,
+    pub since: Timestamp,
+    pub end: Option<CopyEnd>,
+}
+
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
+pub enum CopyContent {
+    /// What a server held.
+    Holding(Holding),
+    /// An image, volume, database or application that was read.
+    Object(Subject),
+    /// Audit entries up to this index. They have user data and secrets in full, where later ones have digests.
+    AuditEntries { last_index: u64 },
+}
+
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub enum CopyPlace {
+    /// In the data directory of a server that was removed.
+    FormerServer { node: NodeId, name: Name },
+    /// In the data directory of a server that removes it later, and confirms that.
+    Server { node: NodeId, name: Name },
+    /// In a backup folder that no schedule maintains any more.
+    Folder { node: NodeId, name: Name, path: String },
+    /// Transferred under a treaty.
+    City { name: Name },
+    /// Downloaded by a user.
+    Export { user: String },
+}
+
+/// Why a copy is no longer listed.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub struct CopyEnd {
+    pub at: Timestamp,
+    /// Who confirmed the erasure; none: the copy is a holding again.
+    pub confirmed_by: Option<String>,
+}
+
+impl CopyContent {
+    /// Its kind in the API.
+    pub fn word(&self) -> &'static str {
+        match self {
+            Self::Holding(holding) => holding.word(),
+            Self::Object(subject) => subject.kind(),
+            Self::AuditEntries { .. } => "audit_files",
+        }
+    }
+}
+
+impl CopyPlace {
+    /// The server that has or had the copy.
+    pub fn server(&self) -> Option<(NodeId, &Name)> {
+        match self {
+            Self::FormerServer { node, name }
+            | Self::Server { node, name }
+            | Self::Folder { node, name, .. } => Some((*node, name)),
+            Self::City { .. } | Self::Export { .. } => None,
+        }
+    }
+}
+
+impl std::fmt::Display for CopyPlace {
+    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
+        match self {
+            Self::FormerServer { name, .. } => write!(f, "left behind on the former server {name}"),
+            Self::Server { name, .. } => write!(f, "left behind on {name}"),
+            Self::Folder { name, path, .. } => write!(f, "left behind in {path} on {name}"),
+            Self::City { name } => write!(f, "transferred to the city {name}"),
+            Self::Export { user } => write!(f, "exported by {user}"),
+        }
+    }
+}

@@ -1,0 +1,231 @@
+//! The register of [outside copies](scp_model::outside): transfers, exports, and data that was left behind.
+//!
+//! # Guarantees
+//! - From [`Level::THIRD`] on, a holding that ends without its node's confirmation becomes an outside copy.
+//! - A copy is listed until its erasure is confirmed. Only when the register is full, the oldest exports are forgotten.
+//! - A number is never used twice.
+
+use scp_model::{
+    Country, Kind, Level, Name, NodeId, ProjectId, ResourceId, Subject, Timestamp, Unit,
+    backup::BackupSchedule,
+    holding::Holding,
+    outside::{CopyContent, CopyEnd, CopyPlace, OutsideCopy},
+    residency::{DataClass, DataRules, Forbidden},
+};
+
+use crate::{State, limits::OUTSIDE_COPIES_MAX};
+
+/// Queries.
+impl State {
+    /// The copies whose erasure nobody has confirmed, with their numbers.
+    pub fn outside_copies(&self) -> impl Iterator<Item = (u64, &OutsideCopy)> {
+        self.residency
+            .outside
+            .iter()
+            .filter(|(_, copy)| copy.end.is_none())
+            .map(|(number, copy)| (*number, copy))
+    }
+
+    /// The class of a copy under these rules. It follows its original to a more sensitive class, and never to a lesser one.
+    fn class_under(&self, copy: &OutsideCopy, rules: &DataRules) -> Option<DataClass> {
+        let parts = match copy.content {
+            CopyContent::Holding(holding) => self.parts_of(holding),
+            CopyContent::Object(subject) => self.parts_of_subject(subject),
+            CopyContent::AuditEntries { .. } => Vec::new(),
+        };
+        copy.class.max(parts.first().map(|own| own.class.unwrap_or(rules.class())))
+    }
+
+    /// The present class of a copy.
+    pub fn class_of_outside(&self, copy: &OutsideCopy) -> Option<DataClass> {
+        let residency = copy.project.as_ref().and_then(|(project, _)| self.residency.projects.get(project));
+        residency.map_or(copy.class, |residency| self.class_under(copy, &residency.rules))
+    }
+
+    fn copy_breaks(&self, copy: &OutsideCopy, rules: &DataRules, now: Timestamp) -> Option<Forbidden> {
+        self.breaks(rules, self.class_under(copy, rules), self.law_in(copy.country?), now)
+    }
+
+    /// Why a copy may not be where it is; none: it may, or its country is unknown.
+    pub fn forbids_outside(&self, copy: &OutsideCopy, now: Timestamp) -> Option<Forbidden> {
+        let residency = self.residency.projects.get(&copy.project.as_ref()?.0)?;
+        residency.all().find_map(|rules| self.copy_breaks(copy, rules, now))
+    }
+
+    /// The copies of a project in other cities that these rules forbid, as people read them.
+    pub fn transfers_broken_by(&self, project: ProjectId, rules: &DataRules) -> Vec<String> {
+        let transfers = self.outside_copies().filter(|(_, copy)| {
+            matches!(copy.place, CopyPlace::City { .. })
+                && copy.project.as_ref().is_some_and(|it| it.0 == project)
+        });
+        let broken = transfers.filter_map(|(number, copy)| {
+            let (forbidden, kind) = (self.copy_breaks(copy, rules, self.time)?, copy.content.word());
+            Some(format!("copy {number} of {kind} {}, {} ({forbidden})", copy.name, copy.place))
+        });
+        broken.collect()
+    }
+}
+
+/// Changes.
+impl State {
+    fn add_outside(&mut self, copy: OutsideCopy) {
+        if self.level < Level::THIRD {
+            return;
+        }
+        let register = &mut self.residency.outside;
+        let number = register.get_max().map_or(1, |(last, _)| last + 1);
+        // Before the insertion: the highest number stays in the register.
+        if register.len() >= OUTSIDE_COPIES_MAX {
+            let ended = register.iter().find_map(|(number, it)| Some((*number, it.end.as_ref()?.at)));
+            let export = || {
+                let mut exports =
+                    register.iter().filter(|(_, it)| matches!(it.place, CopyPlace::Export { .. }));
+                exports.next().map(|(number, it)| (*number, it.since))
+            };
+            if let Some((oldest, at)) = ended.or_else(export) {
+                register.remove(&oldest);
+                self.residency.holdings_known_from = self.residency.holdings_known_from.max(at);
+            }
+        }
+        self.residency.outside.insert(number, copy);
+    }
+
+    fn with_name(&self, project: Option<ProjectId>) -> Option<(ProjectId, Name)> {
+        let project = project?;
+        let known = self.tenancy.projects.get(&project).map(|it| it.name.clone());
+        Some((project, known.or_else(|| Name::new(project.to_string()).ok())?))
+    }
+
+    /// Records that an object was read to a place outside the city. A repetition adds no entry.
+    pub(crate) fn record_departure(&mut self, subject: Subject, place: CopyPlace, country: Option<Country>) {
+        let (content, parts) = (CopyContent::Object(subject), self.parts_of_subject(subject));
+        let class = self.class_of_parts(&parts);
+        let is_same = |it: &OutsideCopy| {
+            (it.content, &it.place, it.country, it.class) == (content, &place, country, class)
+        };
+        if self.outside_copies().any(|(_, it)| is_same(it)) {
+            return;
+        }
+        let Some(name) = self.name_of(subject).cloned() else { return };
+        let (project, since) = (self.with_name(self.project_of(subject)), self.time);
+        self.add_outside(OutsideCopy { content, name, project, class, place, country, since, end: None });
+    }
+
+    /// Records that a holding's data stays at this place. Called before the holding ends.
+    fn leave_behind(&mut self, node: NodeId, holding: Holding, place: impl FnOnce(Name) -> CopyPlace) {
+        let Some((known, held)) = self.nodes.get(&node).zip(self.residency.holdings.get(&(node, holding)))
+        else {
+            return;
+        };
+        let of_project = || held.project.map(|project| self.class_of_project(project));
+        self.add_outside(OutsideCopy {
+            content: CopyContent::Holding(holding),
+            name: held.name.clone(),
+            project: self.with_name(held.project),
+            class: self.class_of_parts(&self.parts_of(holding)).or_else(of_project),
+            place: place(known.profile.name.clone()),
+            country: Some(known.profile.country),
+            since: self.time,
+            end: None,
+        });
+    }
+
+    /// A node no longer counts as a holder of a database's backups, and still has their files.
+    pub(crate) fn leave_database_backups(&mut self, node: NodeId, database: ResourceId) {
+        self.leave_behind(node, Holding::Backup(database), |name| CopyPlace::Server { node, name });
+    }
+
+    /// A schedule is deleted. Its folder keeps the backups.
+    pub(crate) fn leave_folder(&mut self, schedule: &BackupSchedule) {
+        for (volume, known) in &schedule.volumes {
+            let Some(node) = known.last.map(|last| last.node) else { continue };
+            let place = |name| CopyPlace::Folder { node, name, path: schedule.folder.clone() };
+            self.leave_behind(node, Holding::VolumeBackup(*volume), place);
+        }
+    }
+
+    /// A node is removed. Whatever it has not confirmed as removed stays on it.
+    pub(crate) fn leave_server(&mut self, node: NodeId) {
+        let awaited = self.outside_copies().filter_map(|(number, copy)| match &copy.place {
+            CopyPlace::Server { node: at, name } if *at == node => Some((number, name.clone())),
+            _ => None,
+        });
+        for (number, name) in awaited.collect::<Vec<_>>() {
+            let copy = self.residency.outside.get_mut(&number).expect("the copy was listed above");
+            copy.place = CopyPlace::FormerServer { node, name };
+        }
+        for holding in self.holdings_on(node).map(|(holding, _)| holding).collect::<Vec<_>>() {
+            match holding {
+                // It stores nothing.
+                Holding::Unit(Unit::Head(_)) => {}
+                Holding::VolumeBackup(volume) => {
+                    let schedules = self.resources_of(Kind::BackupSchedule);
+                    let schedules = schedules.filter_map(|it| self.spec_of::<BackupSchedule>(it.id));
+                    let folders =
+                        schedules.filter(|it| it.volumes.contains_key(&volume)).map(|it| it.folder.clone());
+                    for path in folders.collect::<std::collections::BTreeSet<_>>() {
+                        self.leave_behind(node, holding, |name| CopyPlace::Folder { node, name, path });
+                    }
+                }
+                Holding::Unit(_) | Holding::Image(_) | Holding::Backup(_) | Holding::Log => {
+                    self.leave_behind(node, holding, |name| CopyPlace::FormerServer { node, name });
+                }
+            }
+        }
+    }
+
+    /// A node has a holding again, and with it what was left of that holding there.
+    pub(crate) fn resume_holding(&mut self, holding: Holding, node: NodeId) {
+        let left = self.outside_copies().filter(|(_, copy)| {
+            copy.content == CopyContent::Holding(holding)
+                && copy.place.server().is_some_and(|it| it.0 == node)
+        });
+        for number in left.map(|(number, _)| number).collect::<Vec<_>>() {
+            self.end_outside(number, None);
+        }
+    }
+
+    pub(crate) fn end_outside(&mut self, number: u64, confirmed_by: Option<String>) {
+        if let Some(copy) = self.residency.outside.get_mut(&number) {
+            copy.end.get_or_insert(CopyEnd { at: self.time, confirmed_by });
+        }
+    }
+
+    /// Lists a node's audit files with the entries up to `last_index`, which were written without digests.
+    pub(crate) fn list_old_audit_files(&mut self, node: NodeId, last_index: u64) {
+        let Some((known, city)) = self.nodes.get(&node).zip(self.city.as_ref()) else { return };
+        self.add_outside(OutsideCopy {
+            content: CopyContent::AuditEntries { last_index },
+            name: city.name.clone(),
+            project: None,
+            class: None,
+            place: CopyPlace::Server { node, name: known.profile.name.clone() },
+            country: Some(known.profile.country),
+            since: self.time,
+            end: None,
+        });
+    }
+
+    /// A new node fetches the audit entries that the others still have.
+    pub(crate) fn share_old_audit_files(&mut self, node: NodeId) {
+        let last_index = self.outside_copies().find_map(|(_, copy)| match (copy.content, &copy.place) {
+            (CopyContent::AuditEntries { last_index }, CopyPlace::Server { .. }) => Some(last_index),
+            _ => None,
+        });
+        if let Some(last_index) = last_index {
+            self.list_old_audit_files(node, last_index);
+        }
+    }
+
+    /// A server was moved to another country, with its files.
+    pub(crate) fn relocate_outside(&mut self, node: NodeId) {
+        let country = self.nodes.get(&node).map(|known| known.profile.country);
+        let there = self
+            .outside_copies()
+            .filter(|(_, it)| matches!(it.place, CopyPlace::Server { node: at, .. } if at == node));
+        for (number, copy) in there.map(|(number, copy)| (number, copy.clone())).collect::<Vec<_>>() {
+            self.end_outside(number, None);
+            self.add_outside(OutsideCopy { country, since: self.time, ..copy });
+        }
+    }
+}

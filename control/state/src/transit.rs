@@ -1,0 +1,112 @@
+//! Data residency for data in transit: the servers that it may pass through, and the cities that may see or receive it.
+
+use std::collections::BTreeSet;
+
+use scp_model::{
+    Country, Kind, ProjectId, Rejection, Subject, Timestamp, Unit,
+    backup::BackupSchedule,
+    holding::Holding,
+    node::Node,
+    residency::{DataClass, Forbidden},
+    treaty::Treaty,
+};
+
+use crate::{State, residency::Part};
+
+/// The holding that contains an object's data.
+fn holding_of(subject: Subject) -> Option<Holding> {
+    match subject {
+        Subject::Vm(vm) => Some(Holding::Unit(Unit::Vm(vm))),
+        Subject::Image(image) => Some(Holding::Image(image)),
+        Subject::Resource(key) if key.kind == Kind::Volume => Some(Holding::Unit(Unit::Replica(key.id))),
+        Subject::Resource(key) if key.kind == Kind::Database => Some(Holding::Unit(Unit::Member(key.id))),
+        _ => None,
+    }
+}
+
+impl State {
+    /// Whose data a reader of this object sees.
+    pub(crate) fn parts_of_subject(&self, subject: Subject) -> Vec<Part> {
+        if let Some(holding) = holding_of(subject) {
+            return self.parts_of(holding);
+        }
+        let Subject::Resource(key) = subject else { return Vec::new() };
+        match key.kind {
+            Kind::App => self.parts_of_app(key.id),
+            Kind::BackupSchedule => self
+                .spec_of::<BackupSchedule>(key.id)
+                .map_or_else(Vec::new, |schedule| self.parts_of_schedule(self.project_of(subject), schedule)),
+            _ => Vec::new(),
+        }
+    }
+
+    /// The volumes that a schedule saves; without any, whatever its project may get.
+    fn parts_of_schedule(&self, project: Option<ProjectId>, schedule: &BackupSchedule) -> Vec<Part> {
+        let volumes = self.volumes_to_save(project, schedule);
+        let parts: Vec<Part> =
+            volumes.flat_map(|(it, _)| self.parts_of(Holding::VolumeBackup(it.id))).collect();
+        if parts.is_empty() {
+            project.map(|project| Part { project, class: None }).into_iter().collect()
+        } else {
+            parts
+        }
+    }
+
+    /// The most sensitive class among them.
+    pub(crate) fn class_of_parts(&self, parts: &[Part]) -> Option<DataClass> {
+        parts.iter().map(|part| part.class.unwrap_or(self.class_of_project(part.project))).max()
+    }
+
+    /// Why an object's data may not pass through a node. A node that still stores it may serve it: it sees nothing new.
+    pub fn forbids_transit(&self, subject: Subject, node: &Node, now: Timestamp) -> Option<Forbidden> {
+        if holding_of(subject)
+            .is_some_and(|holding| self.residency.holdings.contains_key(&(node.id, holding)))
+        {
+            return None;
+        }
+        self.forbids_parts(&self.parts_of_subject(subject), self.location(node), now)
+    }
+
+    /// Why a node may not have the folder of a schedule.
+    pub fn forbids_schedule(
+        &self,
+        project: ProjectId,
+        schedule: &BackupSchedule,
+        node: &Node,
+    ) -> Option<Forbidden> {
+        self.forbids_parts(&self.parts_of_schedule(Some(project), schedule), self.location(node), self.time)
+    }
+
+    /// Why a country may not see what is in a project. Names and labels count as its most sensitive data.
+    pub fn forbids_project(&self, project: ProjectId, country: Country, now: Timestamp) -> Option<Forbidden> {
+        self.forbids_parts(&[Part { project, class: None }], self.law_in(country), now)
+    }
+
+    /// That a project may receive another city's image of this class, and a node may store it.
+    pub fn accepts_class(&self, project: ProjectId, class: DataClass, node: &Node) -> Result<(), Rejection> {
+        let residency = self.residency.projects.get(&project).cloned().unwrap_or_default();
+        if residency.all().any(|rules| rules.class() < class) {
+            let why = format!("is {class} data, and the project has no such class");
+            return Err(Rejection::Invalid { field: "from".into(), why });
+        }
+        let forbidden =
+            self.forbids_parts(&[Part { project, class: Some(class) }], self.location(node), self.time);
+        forbidden.map_or(Ok(()), |forbidden| {
+            let (what, node, country) =
+                (format!("{class} data"), node.profile.name.clone(), node.profile.country);
+            Err(Rejection::DataForbidden { what, node, country, forbidden })
+        })
+    }
+
+    /// The countries of the city, its servers and its partner cities.
+    pub fn countries(&self) -> BTreeSet<Country> {
+        let servers = self.nodes.values().map(|node| node.profile.country);
+        let partners = self.each::<Treaty>().map(|(_, treaty)| treaty.country);
+        self.city.iter().map(|city| city.country).chain(servers).chain(partners).collect()
+    }
+
+    /// What to write instead of a code that is no country. A code that the city, a server or a partner has stays usable.
+    pub fn misnomer(&self, country: Country) -> Option<&'static str> {
+        country.misnomer().filter(|_| !self.countries().contains(&country))
+    }
+}

@@ -1,0 +1,122 @@
+//! What a server keeps of a city that it has left, and `scpctl leave --erase`, which removes it.
+//!
+//! The server's key goes first: with its key and without its log, it could return to the city and vote twice
+//! ([`log_owner`](crate::log_owner)). An erasure that was interrupted can be repeated.
+
+use std::{
+    fs, io,
+    os::unix::fs::MetadataExt,
+    path::{Path, PathBuf},
+};
+
+use anyhow::{Context, Result};
+use scp_api::local::LocalRemnant;
+
+/// The folders of the data directory that have tenants' data. A name that ends with `-` is a prefix.
+const FOLDERS: [(&str, &str); 14] = [
+    ("raft", "the city's log, with names, settings and the user data of VMs"),
+    ("raft-before-", "the city's log from before a recovery"),
+    ("audit", "the audit log"),
+    ("audit-before-", "the audit log of an earlier city"),
+    ("backups", "backups of the city's state and of databases"),
+    ("images", "images, snapshots and packages"),
+    ("volumes", "replicas of volumes"),
+    ("databases", "members of databases"),
+    ("compute/vms", "files of VMs"),
+    ("apps", "code of applications"),
+    ("app-logs", "logs of applications"),
+    ("history", "the load history of workloads"),
+    ("network", "addresses and names of VMs"),
+    ("alerts", "the alerts that were sent"),
+];
+
+/// All of those places that exist, with the replicas on added disks.
+fn places(data_dir: &Path) -> io::Result<Vec<(PathBuf, &'static str)>> {
+    let (entries, mut places) = (children(data_dir)?, Vec::new());
+    for (name, what) in FOLDERS {
+        let has_prefix =
+            |path: &&PathBuf| path.file_name().is_some_and(|it| it.to_string_lossy().starts_with(name));
+        match name.ends_with('-') {
+            true => places.extend(entries.iter().filter(has_prefix).map(|path| (path.clone(), what))),
+            false => places.push((data_dir.join(name), what)),
+        }
+    }
+    let disks = children(&data_dir.join("disks"))?.into_iter();
+    places.extend(disks.map(|disk| (disk.join("mount/copies"), "replicas on an added disk")));
+    places.retain(|(path, _)| path.exists());
+    Ok(places)
+}
+
+fn children(dir: &Path) -> io::Result<Vec<PathBuf>> {
+    match fs::read_dir(dir) {
+        Ok(entries) => entries.map(|entry| Ok(entry?.path())).collect(),
+        Err(error) if error.kind() == io::ErrorKind::NotFound => Ok(Vec::new()),
+        Err(error) => Err(error),
+    }
+}
+
+fn has_files(path: &Path) -> io::Result<bool> {
+    let mut pending = if path.is_dir() { children(path)? } else { return Ok(true) };
+    while let Some(path) = pending.pop() {
+        match path.symlink_metadata()?.is_dir() {
+            true => pending.extend(children(&path)?),
+            false => return Ok(true),
+        }
+    }
+    Ok(false)
+}
+
+/// What is still on this server.
+pub fn remnants(data_dir: &Path) -> Result<Vec<LocalRemnant>> {
+    let mut remnants = Vec::new();
+    for (path, what) in places(data_dir)? {
+        if has_files(&path).with_context(|| format!("cannot read {}", path.display()))? {
+            remnants.push(LocalRemnant {
+                path: std::path::absolute(path)?.display().to_string(),
+                what: what.into(),
+            });
+        }
+    }
+    // Its mount point is empty, and what is on it is unknown.
+    for disk in children(&data_dir.join("disks"))?
+        .into_iter()
+        .filter(|it| it.is_dir() && !it.join("mount/copies").exists())
+    {
+        let path = std::path::absolute(disk.join("mount"))?.display().to_string();
+        remnants.push(LocalRemnant { path, what: "an added disk that is missing".into() });
+    }
+    Ok(remnants)
+}
+
+/// Removes the server's identity and all tenants' data, durably. The folders themselves stay: they may be mount points.
+pub fn erase(data_dir: &Path) -> Result<()> {
+    let first = ["identity", "city"].map(|name| data_dir.join(name)).into_iter().filter(|path| path.exists());
+    for path in first.chain(places(data_dir)?.into_iter().map(|(path, _)| path)) {
+        let erased = match path.is_dir() {
+            true => empty(&path).and_then(|()| fs::File::open(&path)?.sync_all()),
+            false => fs::remove_file(&path).and_then(|()| fs::File::open(data_dir)?.sync_all()),
+        };
+        erased.with_context(|| format!("cannot erase {}", path.display()))?;
+    }
+    Ok(())
+}
+
+/// Follows no link, and enters no other file system: a share that is mounted there belongs to the city.
+fn empty(dir: &Path) -> io::Result<()> {
+    let device = dir.metadata()?.dev();
+    for path in children(dir)? {
+        let found = path.symlink_metadata()?;
+        if !found.is_dir() {
+            fs::remove_file(&path)?;
+        } else if found.dev() == device {
+            empty(&path)?;
+            fs::remove_dir(&path)?;
+        } else {
+            return Err(io::Error::other(format!(
+                "{} is a mount point; unmount it, and repeat",
+                path.display()
+            )));
+        }
+    }
+    Ok(())
+}

@@ -1,0 +1,136 @@
+//! Erases and confirms what is listed as left behind on this server: backups of databases that it no longer holds, and audit
+//! files with user data.
+
+use std::{
+    fs, io,
+    path::{Path, PathBuf},
+    time::Duration,
+};
+
+use anyhow::{Context, Result};
+use scp_model::{
+    Actor, Command, ResourceId,
+    command::ConfirmErasure,
+    holding::Holding,
+    outside::{CopyContent, CopyPlace, DELETED_BACKUPS_KEPT_MS},
+};
+
+use crate::{proposer::Proposer, services::Service};
+
+const INTERVAL: Duration = Duration::from_secs(10);
+/// A server that has just joined may still be fetching older audit entries.
+const AUDIT_FETCHED_MS: u64 = 24 * 3600 * 1000;
+
+pub struct Leftovers {
+    pub proposer: Proposer,
+    pub data_dir: PathBuf,
+}
+
+/// What has to be gone before a copy is confirmed.
+enum Check {
+    Backups { database: ResourceId, has_expired: bool },
+    AuditEntries { last_index: u64 },
+}
+
+impl Service for Leftovers {
+    const NAME: &str = "leftovers";
+
+    async fn reconcile(&mut self) -> Result<()> {
+        let (state, me) = (self.proposer.published.state(), self.proposer.me());
+        let own = state
+            .outside_copies()
+            .filter(|(_, it)| matches!(it.place, CopyPlace::Server { node, .. } if node == me));
+        let checks = own.filter_map(|(number, copy)| {
+            let age_ms = self.proposer.clock.now().since_ms(copy.since);
+            let check = match copy.content {
+                CopyContent::Holding(Holding::Backup(database)) => {
+                    let is_deleted = !state.storage.databases.contains_key(&database);
+                    Check::Backups { database, has_expired: is_deleted && age_ms >= DELETED_BACKUPS_KEPT_MS }
+                }
+                CopyContent::AuditEntries { last_index } if age_ms >= AUDIT_FETCHED_MS => {
+                    Check::AuditEntries { last_index }
+                }
+                CopyContent::Holding(_) | CopyContent::Object(_) | CopyContent::AuditEntries { .. } => {
+                    return None;
+                }
+            };
+            Some((number, check))
+        });
+        let (checks, data_dir): (Vec<_>, _) = (checks.collect(), self.data_dir.clone());
+        if checks.is_empty() {
+            return Ok(());
+        }
+        let look = move || {
+            let gone = checks.iter().map(|(number, check)| Ok(check.settle(&data_dir)?.then_some(*number)));
+            gone.filter_map(io::Result::transpose).collect::<io::Result<Vec<u64>>>()
+        };
+        let copies =
+            tokio::task::spawn_blocking(look).await?.context("data that was left behind cannot be erased")?;
+        if !copies.is_empty() {
+            let confirm = Command::ConfirmErasure(ConfirmErasure { copies, node: Some(me) });
+            self.proposer.command(Actor::Node(me), confirm).await?.result?;
+        }
+        Ok(())
+    }
+
+    async fn wait(&mut self) {
+        tokio::time::sleep(INTERVAL).await;
+    }
+}
+
+impl Check {
+    /// Removes what has expired, and returns whether nothing is left.
+    fn settle(&self, data_dir: &Path) -> io::Result<bool> {
+        match *self {
+            Self::Backups { database, has_expired } => {
+                let vault = scp_database::paths::vault(&data_dir.join("databases"));
+                let dir = vault.join(database.to_string());
+                if has_expired && dir.try_exists()? {
+                    fs::remove_dir_all(&dir)?;
+                    fs::File::open(&vault)?.sync_all()?;
+                }
+                Ok(names(&dir)?.is_empty())
+            }
+            // A file's name begins with the index of its first entry.
+            Self::AuditEntries { last_index } => {
+                let is_old = |name: &String| {
+                    name.split('-')
+                        .next()
+                        .and_then(|it| it.parse().ok())
+                        .is_some_and(|first: u64| first <= last_index)
+                };
+                Ok(!names(&data_dir.join("audit"))?.iter().any(is_old))
+            }
+        }
+    }
+}
+
+fn names(dir: &Path) -> io::Result<Vec<String>> {
+    match fs::read_dir(dir) {
+        Ok(entries) => entries.map(|entry| Ok(entry?.file_name().to_string_lossy().into_owned())).collect(),
+        Err(error) if error.kind() == io::ErrorKind::NotFound => Ok(Vec::new()),
+        Err(error) => Err(error),
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn an_erasure_is_confirmed_only_when_the_files_are_gone() {
+        let dir = tempfile::tempdir().expect("a directory");
+        let database = ResourceId::from_u128(1);
+        let (full, old) = (format!("backups/{database}/full-1"), "audit/00000000000000000001-0.log");
+        for file in [&full, old, "audit/00000000000000000051-0.log"].map(|name| dir.path().join(name)) {
+            fs::create_dir_all(file.parent().expect("it has one")).expect("writable");
+            fs::write(file, "data").expect("writable");
+        }
+        let is_gone = |check: Check| check.settle(dir.path()).expect("readable");
+        assert!(!is_gone(Check::Backups { database, has_expired: false }));
+        assert!(is_gone(Check::Backups { database, has_expired: true }) && !dir.path().join(full).exists());
+        assert!(!is_gone(Check::AuditEntries { last_index: 50 }));
+        fs::remove_file(dir.path().join(old)).expect("it is there");
+        assert!(is_gone(Check::AuditEntries { last_index: 50 }));
+    }
+}

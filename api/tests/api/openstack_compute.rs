@@ -95,6 +95,33 @@ impl Client<'_> {
 }
 
 #[tokio::test]
+async fn a_server_gets_its_hardware_from_the_properties_of_its_image_or_boot_volume() {
+    let city = City::risen().await;
+    let (os, image) = (city.openstack("member").await, city.image("windows").await);
+    let properties = [
+        ("hw_disk_bus", "sata"),
+        ("hw_vif_model", "e1000e"),
+        ("hw_tpm_version", "2.0"),
+        ("os_secure_boot", "required"),
+        ("os_type", "windows"),
+    ];
+    let steps =
+        properties.map(|(key, value)| json!({ "op": "add", "path": format!("/{key}"), "value": value }));
+    os.patch_image(&format!("/image/v2/images/{image}"), "v2.1", json!(steps)).await.expect(200);
+    let mapping = json!({
+        "boot_index": 0, "source_type": "image", "destination_type": "volume", "uuid": image, "volume_size": 1,
+    });
+    for fields in [json!({ "imageRef": image }), json!({ "block_device_mapping_v2": [mapping] })] {
+        let id = id_of(&os.boot(fields, 202).await);
+        let expected = json!({
+            "firmware": "uefi", "disk_bus": "sata", "nic_model": "e1000e", "secure_boot": true, "tpm": true,
+            "tpm_encrypted": false, "clock": "local", "cd_drive": false, "cdrom": null, "boot": "disk",
+        });
+        assert_eq!(city.get("member", &format!("/v1/vms/{id}")).await.ok()["hardware"], expected);
+    }
+}
+
+#[tokio::test]
 async fn a_server_is_a_vm_with_a_display_name_and_metadata() {
     let city = City::risen().await;
     let (os, image) = (city.openstack("member").await, city.image("debian").await);

@@ -29,7 +29,7 @@ impl Client<'_> {
         self.ask(Method::PUT, &format!("{image}/file")).body("application/octet-stream", data).send().await
     }
 
-    async fn patch_image(&self, image: &str, version: &str, steps: Value) -> Reply {
+    pub async fn patch_image(&self, image: &str, version: &str, steps: Value) -> Reply {
         let media_type = format!("application/openstack-images-{version}-json-patch");
         self.ask(Method::PATCH, image).body(&media_type, steps.to_string()).send().await
     }

@@ -19,6 +19,7 @@ import {
 } from "../forms/model";
 import { t } from "../i18n";
 import { dateTime, localInput, mib } from "../i18n/format";
+import { cdFields, hardwareChange, hardwareFields, hardwareOptions } from "./vm-hardware";
 
 type Vm = Api["Vm"];
 export const VMS: Place = { path: "vms", noun: "vm" };
@@ -39,16 +40,35 @@ const flavorField = (preferred: string): Field => ({
   },
 });
 
-export const imageField = (): Field => ({
+/** Marks an ISO image among the choices. No name has a colon. */
+const ISO = "iso:";
+
+export const imageField = (kinds: "disks" | "disks and installers" = "disks"): Field => ({
   label: t("Image"),
   type: "select",
   source: {
     path: () => "/v1/images",
-    choice: (it: Api["Image"], values) =>
-      (it.visibility === "public" || it.project.id === values.project) && { value: it.name, text: it.name },
+    choice(it: Api["Image"], values) {
+      if (it.visibility !== "public" && it.project.id !== values.project) return false;
+      if (it.format !== "iso") return { value: it.name, text: it.name };
+      const text = t("{name} (install on a blank disk)", { name: it.name });
+      return kinds !== "disks" && { value: ISO + it.name, text, rank: 1 };
+    },
     empty: t("There is no image yet. Upload one under Images."),
   },
 });
+
+/** An ISO image goes into the CD drive, and leaves the disk blank. */
+function newVm(values: { image: string } & Parameters<typeof hardwareChange>[0]) {
+  const hardware = hardwareChange(values);
+  if (!values.image.startsWith(ISO)) return { image: values.image, hardware };
+  return { image: "", hardware: { ...hardware, cdrom: values.image.slice(ISO.length) } };
+}
+
+function advancedHardware() {
+  const fields = Object.entries(hardwareFields()).map(([key, field]) => [key, advanced(field)]);
+  return Object.fromEntries(fields) as Record<keyof ReturnType<typeof hardwareFields>, Field>;
+}
 
 export const createVm = () =>
   may.write() &&
@@ -57,7 +77,7 @@ export const createVm = () =>
     fields: {
       name: nameField(),
       project: projectField(),
-      image: imageField(),
+      image: imageField("disks and installers"),
       flavor: flavorField("small"),
       keypair: orNone(objectField(t("SSH key"), "/v1/keypairs")),
       public: checkboxField(t("Give it a floating IP"), t("It is then reachable from outside the city.")),
@@ -73,13 +93,15 @@ export const createVm = () =>
         optional: true,
         hint: t("Empty: as its size says."),
       }),
+      ...advancedHardware(),
     },
     command: (it) => [
       [
         "vm",
         "create",
         it.name,
-        option("--image", it.image),
+        option("--image", newVm(it).image),
+        hardwareOptions(newVm(it).hardware),
         option("--flavor", it.flavor),
         option("--keypair", it.keypair),
       ],
@@ -90,11 +112,11 @@ export const createVm = () =>
       ],
       [option("--disk-size", it.disk && size(gibToMib(it.disk))), inProject(it.project)],
     ],
-    async run({ name, project, image, flavor, ...it }) {
+    async run({ name, project, flavor, ...it }) {
       const vm = await send<Vm>("POST", "/v1/vms", {
         name,
         project,
-        image,
+        ...newVm(it),
         flavor,
         keypairs: it.keypair ? [it.keypair] : [],
         public: it.public !== "",
@@ -117,6 +139,25 @@ function power(vm: Vm, verb: "start" | "stop" | "reboot", label: string, intro?:
 
 const change = (vm: Vm, body: Api["VmChange"]) => send("PATCH", pathOf(VMS, vm), body);
 
+const changeHardware = (vm: Vm) =>
+  action(t("Change the hardware"), () => ({
+    title: `${t("Change the hardware")}: ${vm.name}`,
+    intro: t("Stop the VM to change its firmware, Secure Boot, TPM or disk bus. The rest changes at its next start."),
+    fields: hardwareFields(vm.hardware),
+    command: (it) => on("vm hardware", vm, hardwareOptions(hardwareChange(it, vm.hardware))),
+    run: (it) => change(vm, { hardware: hardwareChange(it, vm.hardware) }),
+  }));
+
+const changeCd = (vm: Vm) =>
+  action(t("Change the CD"), () => ({
+    title: `${t("Change the CD")}: ${vm.name}`,
+    intro: vm.hardware?.cd_drive ? undefined : t("The VM gets a CD drive at its next start."),
+    fields: cdFields(vm.project.id, vm.hardware),
+    command: ({ cdrom, first }) =>
+      cdrom ? on("vm hardware", vm, option("--cdrom", cdrom), "--boot", first ? "cdrom" : "disk") : on("vm eject", vm),
+    run: ({ cdrom, first }) => change(vm, { hardware: cdrom ? { cdrom, boot: first ? "cdrom" : "disk" } : { cdrom } }),
+  }));
+
 export function vmActions(vm: Vm) {
   if (!may.change(vm)) return [];
   const interrupts = t("Its services are unavailable until it has started again. Its disks stay.");
@@ -131,6 +172,8 @@ export function vmActions(vm: Vm) {
       command: ({ flavor }) => on("vm resize", vm, option("--flavor", flavor)),
       run: ({ flavor }) => change(vm, { flavor }),
     })),
+    changeHardware(vm),
+    changeCd(vm),
     action(t("Rename"), () => ({
       title: `${t("Rename")}: ${vm.name}`,
       fields: { name: nameField(vm.name) },

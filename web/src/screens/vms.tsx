@@ -14,6 +14,7 @@ import { Empty, Loaded } from "../ui/notices";
 import { Ago, Codes, Link, Links, Section, Time } from "../ui/parts";
 import { Table } from "../ui/Table";
 import { createVm, resources, revert, takeSnapshot, VMS, vmActions } from "./vm-forms";
+import { hardwareSummary } from "./vm-hardware";
 import { ConnectionBadge, VmScreen } from "./vm-screen";
 import { vmPhase } from "./workloads";
 
@@ -108,7 +109,9 @@ export const vms = screenOf<Vm>({
   Notice: ({ item }) => (item.phase === "pending" || item.message ? <Obstacle route="vms" {...item} /> : null),
   facts: (vm) => [
     [t("Size"), `${vm.flavor} (${resources(vm.resources)})`],
-    [t("Image"), <Link to="images" item={vm.image} />],
+    [t("Image"), <Link to="images" item={vm.image.id ? vm.image : null} />],
+    [t("Hardware"), vm.hardware && hardwareSummary(vm.hardware)],
+    [t("ISO image"), <Link to="images" item={vm.hardware?.cdrom} />],
     [t("Server"), <Link to="servers" item={vm.node} />],
     [t("Addresses"), <Codes of={vm.addresses} />],
     [

@@ -5,6 +5,7 @@ mod audit;
 mod begin_again;
 mod formats;
 mod golden;
+mod hardware;
 mod limits;
 mod properties;
 mod queries;

@@ -29,7 +29,7 @@ const WEB: &str = "
     report a sync web level=b";
 const TRASH_WEB: &str = "trash vm web\n report a gone web";
 
-fn city(script: &str) -> World {
+pub fn city(script: &str) -> World {
     let mut world = World::new();
     ok(&mut world, CITY);
     ok(&mut world, script);
@@ -37,14 +37,14 @@ fn city(script: &str) -> World {
 }
 
 #[track_caller]
-fn ok(world: &mut World, script: &str) -> String {
+pub fn ok(world: &mut World, script: &str) -> String {
     let answers = world.run(script);
     assert!(!answers.contains("rejected"), "{answers}");
     answers
 }
 
 #[track_caller]
-fn refused(world: &mut World, line: &str, why: &str) {
+pub fn refused(world: &mut World, line: &str, why: &str) {
     let answer = world.run(line);
     assert!(answer.starts_with("rejected") && answer.contains(why), "{line}: {answer}");
 }

@@ -19,7 +19,7 @@ use uuid::Uuid;
 
 use super::{
     block_devices::{Disks, Mapping, invalid},
-    flavors, interfaces, keypairs, links, metadata, security_groups,
+    flavors, hardware, interfaces, keypairs, links, metadata, security_groups,
     servers::Described,
     view::{self, CREATE_REQUEST, KEY_NAME, RESERVATION},
 };
@@ -206,6 +206,7 @@ impl Plan {
     async fn create(&self, os: &mut Os, name: &str, volumes: &mut Vec<ResourceId>) -> Result<VmId> {
         let (boot_volume, volumes) = self.disks.provide(os, volumes).await?;
         let mut body = VmCreate { boot_volume, volumes, ..self.template.clone() };
+        hardware::from_properties(&os.state, &mut body);
         for port in body.ports.iter_mut().filter(|port| port.port.is_none()) {
             port.id = Some(Uuid::now_v7().to_string());
         }

@@ -9,6 +9,7 @@ mod create;
 pub(super) mod flavors;
 mod floating_ips;
 mod groups;
+mod hardware;
 mod history;
 mod images;
 mod interfaces;

@@ -5,7 +5,7 @@ use scp_model::{
     Subject,
     annotation::AnnotationChange,
     command::ImageChange,
-    image::{Image, Pending, Visibility},
+    image::{Image, ImageFormat, Pending, Visibility},
 };
 use serde_json::{Map, Value};
 
@@ -18,10 +18,22 @@ use crate::server::{
 /// Decides how VMs start, and can be set until the data arrives.
 pub(super) const FIRMWARE: &str = "hw_firmware_type";
 /// Properties with these prefixes configure a VM in OpenStack.
-const EFFECTIVE: [&str; 3] = ["hw_", "img_", "trait:"];
-/// Those of them that describe what every VM has.
-const FULFILLED: [(&str, &str); 3] =
-    [("hw_disk_bus", "virtio"), ("hw_vif_model", "virtio"), ("hw_qemu_guest_agent", "yes")];
+const EFFECTIVE: [&str; 4] = ["hw_", "img_", "trait:", "os_secure_boot"];
+/// Those of them that a VM can have.
+const FULFILLED: [(&str, &str); 12] = [
+    ("hw_cdrom_bus", "sata"),
+    ("hw_disk_bus", "sata"),
+    ("hw_disk_bus", "virtio"),
+    ("hw_machine_type", "q35"),
+    ("hw_qemu_guest_agent", "yes"),
+    ("hw_tpm_model", "tpm-crb"),
+    ("hw_tpm_version", "2.0"),
+    ("hw_vif_model", "e1000e"),
+    ("hw_vif_model", "virtio"),
+    ("os_secure_boot", "disabled"),
+    ("os_secure_boot", "optional"),
+    ("os_secure_boot", "required"),
+];
 
 #[derive(Default)]
 pub(super) struct Edit {
@@ -113,7 +125,10 @@ impl Edit {
 
 /// Whether VMs from the image can start with this firmware.
 fn is_possible_firmware(os: &Os, image: Option<&Image>, value: &str) -> bool {
-    match image.filter(|image| !matches!(image.pending, Some(Pending::Queued))) {
+    let is_decided = |image: &&Image| {
+        !matches!(image.pending, Some(Pending::Queued)) && image.content.format != ImageFormat::Iso
+    };
+    match image.filter(is_decided) {
         Some(image) => {
             value == if os.state.compute.uefi_images.contains(&image.id) { "uefi" } else { "bios" }
         }
@@ -121,7 +136,7 @@ fn is_possible_firmware(os: &Os, image: Option<&Image>, value: &str) -> bool {
     }
 }
 
-/// Refuses a property that would configure VMs in OpenStack, unless every VM is as it says.
+/// Refuses a property that would configure VMs in OpenStack, unless a VM can be as it says.
 pub(in crate::server::openstack) fn check_property(key: &str, value: &str) -> Result<()> {
     let is_fulfilled =
         FULFILLED.contains(&(key, value)) || !EFFECTIVE.iter().any(|prefix| key.starts_with(prefix));

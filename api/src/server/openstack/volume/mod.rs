@@ -15,8 +15,8 @@ use axum::{
     routing::{get, post},
 };
 use scp_model::{
-    ImageId, ProjectId, ResourceId, Subject, VmId, annotation::AnnotationChange, resource::Resource,
-    volume::Volume,
+    ImageId, ProjectId, ResourceId, Subject, VmId, annotation::AnnotationChange, hardware::DiskBus,
+    resource::Resource, volume::Volume,
 };
 use scp_state::State;
 use serde::Deserialize;
@@ -114,10 +114,15 @@ fn must_be(os: &Os, resource: &Resource, volume: &Volume, wanted: &[&str]) -> Re
 /// The name that a Linux guest gives the volume: its own disk is `vda`, and the cloud-init seed `vdb`.
 pub(super) fn device_of(state: &State, vm: VmId, volume: ResourceId) -> String {
     let mut further = state.disk_slots(vm).into_iter().zip('c'..='z');
-    format!("/dev/vd{}", further.find(|(slot, _)| *slot == Some(volume)).map_or('a', |(_, letter)| letter))
+    let letter = further.find(|(slot, _)| *slot == Some(volume)).map_or('a', |(_, letter)| letter);
+    match state.compute.vms.get(&vm).map(|vm| vm.spec.hardware.disk_bus) {
+        // The seed is no SATA disk.
+        Some(DiskBus::Sata) => format!("/dev/sd{}", ('a'..letter).next_back().unwrap_or('a')),
+        Some(DiskBus::Virtio) | None => format!("/dev/vd{letter}"),
+    }
 }
 
-fn image_metadata(state: &State, subject: Subject) -> BTreeMap<&str, &str> {
+pub(super) fn image_metadata(state: &State, subject: Subject) -> BTreeMap<&str, &str> {
     let attributes = state.annotations(subject).attributes.iter();
     attributes.filter_map(|(key, value)| Some((key.strip_prefix(IMAGE_PREFIX)?, value.as_str()))).collect()
 }

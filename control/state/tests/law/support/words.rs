@@ -6,6 +6,7 @@ use scp_model::{
     annotation::AnnotationChange,
     command::*,
     fact::ReportBatch,
+    hardware::{CdDrive, HardwareChange},
     image::{Firmware, ImageContent, ImageFormat, Origin, Visibility},
     label::{LabelChanges, LabelValue},
     node::{Evidence, Orphan},
@@ -233,6 +234,18 @@ fn quota(text: &str) -> Quota {
     quota
 }
 
+/// `hardware VM tpm=on|off cd=IMAGE`.
+fn change_hardware(world: &mut World, line: &Line<'_>) -> Command {
+    let vm = VmId::from_u128(world.number("vm", line.subject(0)));
+    let cd = line.setting("cd").map(|image| ImageId::from_u128(world.number("image", image)));
+    let hardware = HardwareChange {
+        has_tpm: line.setting("tpm").map(|it| it == "on"),
+        cd_drive: cd.map(CdDrive::Loaded),
+        ..HardwareChange::default()
+    };
+    Command::ChangeVm(Box::new(ChangeVm { vm, name: None, size: None, hardware }))
+}
+
 fn vm(world: &mut World, line: &Line<'_>) -> Option<Command> {
     Some(match line.verb {
         "create-image" => Command::CreateImage(Box::new(create_image(world, line))),
@@ -273,6 +286,7 @@ fn vm(world: &mut World, line: &Line<'_>) -> Option<Command> {
             });
             Command::ChangeVm(Box::new(ChangeVm { vm, name: renamed, size, hardware: Default::default() }))
         }
+        "hardware" => change_hardware(world, line),
         "reboot" => Command::RebootVm(RebootVm { vm: VmId::from_u128(world.number("vm", line.subject(0))) }),
         "delete-vm" => {
             Command::DeleteVm(DeleteVm { vm: VmId::from_u128(world.number("vm", line.subject(0))) })
@@ -293,7 +307,7 @@ pub fn create_image(world: &mut World, line: &Line<'_>) -> CreateImage {
             Some(_) | None => Visibility::Private,
         },
         content: ImageContent {
-            format: ImageFormat::Qcow2,
+            format: line.setting("iso").map_or(ImageFormat::Qcow2, |_| ImageFormat::Iso),
             size_bytes: line.number("size").unwrap_or(5 << 20),
             virtual_size_bytes: line.number("virtual").unwrap_or(1 << 30),
             digest: digest("file"),

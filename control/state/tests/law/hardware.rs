@@ -1,0 +1,93 @@
+//! A VM's hardware, its CD, and its UEFI variables and TPM state.
+
+use std::sync::Arc;
+
+use scp_model::{
+    Actor, Command, Epoch, Proposal, Report, RequestId, VmId,
+    fact::ReportBatch,
+    hardware::{FirmwareStore, StoreContents, StoreKind},
+    vm::Vm,
+};
+
+use crate::{
+    support::World,
+    trash::{city, ok, refused},
+};
+
+const WEB: &str = "
+    create-connected web replicas=2
+    hardware web tpm=on
+    bind web a
+    copy web b
+    report a sync web level=b
+    report a running web";
+
+fn web(world: &mut World) -> Vm {
+    let id = VmId::from_u128(world.number("vm", "web"));
+    world.state.compute.vms[&id].clone()
+}
+
+/// The TPM's store as the VM's present placement reports it.
+fn written(world: &mut World, contents: &[u8]) -> FirmwareStore {
+    let vm = web(world);
+    let epoch = vm.placement.map_or(Epoch(0), |placement| placement.epoch);
+    FirmwareStore { epoch, contents: StoreContents(Arc::new(contents.to_vec())), ..vm.control.stores.tpm }
+}
+
+fn report(world: &mut World, node: &str, store: FirmwareStore) -> (Actor, Command) {
+    let (node, vm) = (world.node(node), web(world).id);
+    let reports = vec![Report::Firmware { vm, kind: StoreKind::Tpm, store }];
+    (Actor::Node(node), Command::Report(ReportBatch { node, reports }))
+}
+
+/// What the city has after the report.
+fn after(world: &mut World, node: &str, store: FirmwareStore) -> Vec<u8> {
+    let (actor, command) = report(world, node, store);
+    assert_eq!(world.apply(command, actor).0, Ok(()));
+    web(world).control.stores.tpm.contents.0.to_vec()
+}
+
+#[test]
+fn only_the_latest_placement_of_a_vm_changes_its_tpm_state() {
+    let world = &mut city(WEB);
+    let [first, at_shutdown, late] = [b"1", b"2", b"3"].map(|contents| written(world, contents));
+    assert_eq!(after(world, "b", first.clone()), b"");
+    assert_eq!(after(world, "a", first), b"1");
+    ok(world, "drain a\n evacuate web");
+    assert_eq!(after(world, "a", at_shutdown), b"2");
+    ok(world, "down a\n bind web b");
+    assert_eq!(after(world, "a", late), b"2");
+}
+
+#[test]
+fn a_tpm_is_replaced_only_while_its_guest_is_off_and_its_old_state_never_returns() {
+    let world = &mut city(WEB);
+    let old = written(world, b"old");
+    assert_eq!(after(world, "a", old.clone()), b"old");
+    refused(world, "hardware web tpm=off", "scpctl vm stop web");
+    ok(world, "stop web\n report a stopped web\n hardware web tpm=off\n hardware web tpm=on");
+    assert_eq!(after(world, "a", old), b"");
+}
+
+#[test]
+fn the_trash_keeps_a_tpms_state_and_no_cd() {
+    let world = &mut city(WEB);
+    let store = written(world, b"keys");
+    after(world, "a", store);
+    ok(world, "create-image rescue iso=yes\n hardware web cd=rescue");
+    refused(world, "hardware web cd=debian", "no ISO image");
+    refused(world, "delete-image rescue", "1 VM");
+    ok(world, "trash vm web\n report a gone web\n delete-image rescue\n restore vm web");
+    assert_eq!(*web(world).control.stores.tpm.contents.0, b"keys");
+}
+
+#[test]
+fn the_audit_log_holds_no_tpm_state() {
+    let world = &mut city(WEB);
+    let store = written(world, &[0xa7; 60]);
+    let (actor, command) = report(world, "a", store);
+    let proposal = Proposal { request: RequestId::from_u128(u128::MAX), actor, time: world.now(), command };
+    let applied = world.state.apply(world.state.index + 1, &proposal);
+    let kept = applied.audit.and_then(|audited| audited.redacted).expect("the command has a secret");
+    assert!(!kept.windows(8).any(|bytes| bytes == [0xa7; 8]));
+}

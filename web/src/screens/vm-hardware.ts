@@ -1,0 +1,78 @@
+// The hardware profile of a VM: its fields, its options for scpctl, and its summary.
+import type { Api } from "../api/types";
+import { option, type Words } from "../forms/command";
+import { checkboxField, type Field, orNone, selectField, type Values } from "../forms/model";
+import { t } from "../i18n";
+
+type Hardware = Api["Hardware"];
+type Change = Api["HardwareChange"];
+
+const NAMES: Record<string, string> = { bios: "BIOS", uefi: "UEFI", virtio: "virtio", sata: "SATA", e1000e: "e1000e" };
+const named = (...values: string[]) => values.map((value) => ({ value, text: NAMES[value] ?? value }));
+const checked = (field: Field, isOn?: boolean): Field => ({ ...field, initial: isOn ? "on" : "" });
+
+/** Without `now`, for a new VM. */
+export function hardwareFields(now?: Hardware) {
+  const firmware = selectField(t("Firmware"), named("bios", "uefi"), now?.firmware);
+  const withoutDrivers = t("For a guest without virtio drivers: SATA and e1000e.");
+  const clocks = [
+    { value: "utc", text: "UTC" },
+    { value: "local", text: t("Local time") },
+  ];
+  return {
+    firmware: now ? firmware : orNone(firmware, t("Default")),
+    disk_bus: { ...selectField(t("Disk bus"), named("virtio", "sata"), now?.disk_bus), hint: withoutDrivers },
+    nic_model: selectField(t("Network card"), named("virtio", "e1000e"), now?.nic_model),
+    clock: selectField(t("Hardware clock"), clocks, now?.clock),
+    secure_boot: checked(checkboxField("Secure Boot"), now?.secure_boot),
+    tpm: checked(checkboxField("TPM 2.0", now?.tpm ? t("Removing it destroys its keys.") : undefined), now?.tpm),
+  };
+}
+
+const DEFAULTS = {
+  firmware: "",
+  disk_bus: "virtio",
+  nic_model: "virtio",
+  clock: "utc",
+  secure_boot: false,
+  tpm: false,
+};
+
+/** What differs from the hardware that the VM has now, or from the defaults. */
+export function hardwareChange(values: Values<keyof typeof DEFAULTS>, now?: Hardware): Change {
+  const before = now ?? DEFAULTS;
+  const keys = Object.keys(DEFAULTS) as (keyof typeof DEFAULTS)[];
+  const wanted = keys.map((key) => [key, typeof before[key] === "boolean" ? values[key] !== "" : values[key]] as const);
+  return Object.fromEntries(wanted.filter(([key, value]) => value !== before[key]));
+}
+
+export const hardwareOptions = (change: Change): Words =>
+  Object.entries(change).map(([key, value]) => {
+    const name = `--${key.replace("_", "-")}`;
+    return typeof value === "boolean" ? `${name}=${value ? "on" : "off"}` : option(name, value);
+  });
+
+export const cdFields = (project: string, now?: Hardware) => ({
+  cdrom: {
+    ...orNone({ label: t("ISO image"), type: "select" }),
+    initial: now?.cdrom?.name ?? "",
+    source: {
+      path: () => "/v1/images",
+      choice: (it: Api["Image"]) =>
+        it.format === "iso" &&
+        (it.visibility === "public" || it.project.id === project) && { value: it.name, text: it.name },
+    },
+  },
+  first: checked(checkboxField(t("Boot from the CD first")), now?.boot === "cdrom"),
+});
+
+export const hardwareSummary = (it: Hardware) =>
+  [
+    NAMES[it.firmware],
+    it.secure_boot && "Secure Boot",
+    it.tpm && "TPM 2.0",
+    ...new Set([NAMES[it.disk_bus], NAMES[it.nic_model]]),
+    it.clock === "local" && t("Local time"),
+  ]
+    .filter(Boolean)
+    .join(" · ");

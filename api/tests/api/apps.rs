@@ -94,6 +94,10 @@ async fn no_answer_event_or_audit_entry_has_a_secret_except_the_variables_for_me
     for secret in ["variable", "second", "binding", "key", "relay", "registry"] {
         assert!(stored.contains(&format!("s3cret-{secret}")), "the city has the {secret}");
     }
+    for entry in city.cluster.audit.lock().expect("no panic").iter() {
+        let bytes = scp_codec::to_payload(&(&entry.proposal, &entry.note)).expect("it encodes");
+        assert!(!String::from_utf8_lossy(&bytes).contains("s3cret"), "the files would hold {entry:?}");
+    }
     let env = city.get("member", "/v1/apps/shop/env").await.ok();
     assert_eq!(env["env"], json!({ "TOKEN": "s3cret-second" }));
     city.get("reader", "/v1/apps/shop/env").await.problem("forbidden");

@@ -42,7 +42,7 @@ async fn entries_are_read_by_those_whom_they_concern_and_by_nobody_else() {
     for user in ALL {
         let list = read(&city, user, "").await;
         for (what, may) in ENTRIES {
-            let sees = list.items.iter().any(|entry| entry.what == *what);
+            let sees = list.items.iter().any(|entry| entry.what.split(": ").next() == Some(*what));
             assert_eq!(sees, may.contains(&user), "{what:?} by {user}: {:#?}", list.items);
         }
     }

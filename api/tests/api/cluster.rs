@@ -18,7 +18,7 @@ use axum::{
 use ed25519_dalek::{Signer, SigningKey};
 use futures::StreamExt;
 use scp_api::{
-    audit::{AuditEntry, AuditFound, AuditSearch},
+    audit::{AuditCheck, AuditEntry, AuditFound, AuditSearch},
     cluster::{
         Agreement, ByteStream, CityQuestion, Cluster, ClusterError, Consistency, Contact, Duplex, JoinHint,
         LiveNode, OpenFolder, OpenedFolder, SavedVolume, ServerCopy, ServiceHealth, SignedTreaty, Snapshot,
@@ -85,7 +85,9 @@ pub struct TestCluster {
     /// What finds no place elsewhere.
     pub staying: Mutex<Vec<Staying>>,
     /// The audit log.
-    audit: Mutex<Vec<AuditEntry>>,
+    pub audit: Mutex<Vec<AuditEntry>>,
+    /// What each node lacks of it.
+    pub audit_gaps: Mutex<BTreeMap<NodeId, Vec<(u64, u64)>>>,
     /// What is in the folder /mnt/backup.
     pub backups: Mutex<Vec<SavedVolume>>,
     /// Where questions to another city arrive. The treaty has the same id there.
@@ -117,6 +119,7 @@ impl TestCluster {
             contacts: Mutex::default(),
             staying: Mutex::default(),
             audit: Mutex::default(),
+            audit_gaps: Mutex::default(),
             partner: OnceLock::new(),
             backups: Mutex::default(),
             history: Mutex::default(),
@@ -157,6 +160,9 @@ impl TestCluster {
         let scp_state::Applied { answer, audit, .. } = state.apply(index, &proposal);
         if let Some(audited) = audit {
             let note = scp_codec::from_payload(&audited.note).expect("a note");
+            let redacted =
+                audited.redacted.as_ref().map(|it| scp_codec::from_payload(it).expect("a proposal"));
+            let proposal = redacted.unwrap_or(proposal);
             self.audit.lock().expect("no panic").push(AuditEntry {
                 index,
                 proposal,
@@ -387,6 +393,11 @@ impl Cluster for TestCluster {
     async fn send(&self, node: NodeId, request: NodeRequest, _: Duration) -> Result<Bytes, ClusterError> {
         let reply = match request {
             NodeRequest::GetConsoleLog(it) => it.reply(&format!("<html>{}", it.bytes_max).into_bytes()),
+            NodeRequest::CheckAudit(it) => {
+                let missing =
+                    self.audit_gaps.lock().expect("no panic").get(&node).cloned().unwrap_or_default();
+                it.reply(&AuditCheck { files: 1, missing, ..AuditCheck::default() })
+            }
             NodeRequest::GetVmStats(it) => it.reply(&VmStats { cpu_time_ms: 12, ..VmStats::default() }),
             NodeRequest::ListDevices(it) => it.reply(&Ok(crate::disks::devices())),
             NodeRequest::FormatDisk(it) => it.reply(&crate::disks::added(&it.device, it.disk)),

@@ -6,6 +6,7 @@ mod apps;
 mod ask;
 mod assets;
 mod audit;
+mod audit_details;
 mod backups;
 mod bad_input;
 mod batch;

@@ -93,7 +93,14 @@ impl Row {
         for (user, may) in USERS.into_iter().map(Some).chain([None]).zip(&self.may) {
             wrong.extend(self.wrong(user.unwrap_or("anybody"), *may, self.by(city, user)).await);
             let after = std::mem::replace(&mut *city.cluster.state.lock().expect("no panic"), before.clone());
-            assert!(*may || after.index == before.index, "{} by {user:?} was proposed", self.line);
+            // A denial is an entry of the audit log, and changes nothing else.
+            let entries = std::mem::take(&mut *city.cluster.audit.lock().expect("no panic"));
+            let is_denial = matches!(entries.last(), Some(it) if matches!(it.proposal.command, scp_model::Command::RecordAttempt(_)));
+            assert!(
+                *may || after.index <= before.index + u64::from(is_denial),
+                "{} by {user:?} was proposed",
+                self.line
+            );
         }
         wrong
     }

@@ -144,6 +144,11 @@ fn the_console_has_its_certificate_and_logins_their_second_factor_on_every_serve
 }
 
 #[test]
+fn a_tampered_audit_log_is_not_signed_and_partner_cities_countersign() {
+    play(&Options { count: 3, libvirt: false }, &["audit"]);
+}
+
+#[test]
 fn the_recovery_code_unlocks_a_server_without_its_share_and_a_restored_city() {
     play(&Options { count: 1, libvirt: true }, &["encryption"]);
 }

@@ -2,7 +2,7 @@
 
 use std::{collections::BTreeSet, fs, path::PathBuf, sync::Arc};
 
-use scp_api::audit::AuditCheck;
+use scp_api::audit::{AuditCheck, AuditFound, AuditSearch};
 use scp_api::requests::{CheckAudit, SLOW};
 use scp_codec as codec;
 use scp_model::{Actor, Command, Level, NodeId, Proposal, RequestId, Timestamp, command::DeleteVm};
@@ -10,13 +10,18 @@ use scp_node::audit::{
     Archive,
     missed::{keep_page, newest_gap, page},
 };
-use scp_state::State;
+use scp_state::{
+    State,
+    audit::{Audited, RETENTION_MS},
+};
 use tempfile::TempDir;
 use uuid::Uuid;
 
 use crate::site::{Site, cluster, department, eventually, id, propose, start_again};
 
 const ENTRIES: u64 = 12;
+/// The index of the entry that starts another file.
+const SECOND_FILE: u64 = 30;
 
 /// A state, and the audit log of how it came to be.
 struct Node {
@@ -53,7 +58,7 @@ impl Node {
             };
             let payload = codec::to_payload(&proposal).expect("it encodes");
             let audited = self.state.apply(index, &proposal).audit.expect("a new request");
-            self.archive.keep(index, &payload, *audited);
+            self.archive.keep(index, &payload, Audited { starts_file: index == SECOND_FILE, ..*audited });
         }
     }
 
@@ -62,8 +67,23 @@ impl Node {
     }
 
     fn file(&self) -> PathBuf {
-        let mut files = fs::read_dir(self.dir.path()).expect("a directory");
-        files.next().expect("a file").expect("it is read").path()
+        let files = fs::read_dir(self.dir.path()).expect("a directory");
+        files.map(|file| file.expect("it is read").path()).min().expect("a file")
+    }
+
+    fn export(&self) -> AuditFound {
+        let (is_wanted, verified_by) = (Arc::new(|_: &_| true), Some(Arc::new(self.state.clone())));
+        let search = AuditSearch { before: None, since: Timestamp(0), most: 100, is_wanted, verified_by };
+        self.archive.search(&search, self.state.time).expect("the files are read")
+    }
+
+    /// The frames of the oldest file: its beginning, then its entries.
+    fn frames(&self) -> Vec<Vec<u8>> {
+        let (mut rest, mut frames) = (fs::read(self.file()).expect("it is read"), Vec::new());
+        while let Ok(header) = codec::Header::parse(&rest, rest.len()) {
+            frames.push(rest.drain(..codec::HEADER_BYTES + header.length).collect());
+        }
+        frames
     }
 }
 
@@ -116,6 +136,46 @@ fn an_audit_log_that_was_cut_is_found_and_completed_from_the_citys_log() {
         fs::write(node.file(), &whole).expect("it is written");
         node = node.restarted();
     }
+}
+
+#[test]
+fn an_export_finds_any_entry_that_was_cut_out() {
+    let mut node = Node::new();
+    node.apply_to(ENTRIES);
+    let intact = node.export();
+    assert_eq!((intact.entries.len() as u64, intact.is_incomplete), (ENTRIES, false));
+    let frames = node.frames();
+    for at in 1..frames.len() {
+        fs::write(node.file(), [&frames[..at], &frames[at + 1..]].concat().concat()).expect("it is written");
+        let found = node.export();
+        assert!(found.is_incomplete && found.check.is_some_and(|it| !it.changed.is_empty()), "entry {at}");
+    }
+}
+
+#[test]
+fn a_beginning_that_was_cut_off_is_found_unless_it_has_expired() {
+    let mut node = Node::new();
+    node.apply_to(ENTRIES);
+    let (third, frames) = (node.export().entries[ENTRIES as usize - 3].hash, node.frames());
+    for follows in [true, false] {
+        // A well-formed file that begins after the third entry.
+        let beginning = codec::encode(1, &(third, follows)).expect("it encodes");
+        fs::write(node.file(), [beginning, frames[4..].concat()].concat()).expect("it is written");
+        let check = node.check();
+        assert_eq!((check.changed.len(), check.missing.len()), if follows { (1, 0) } else { (0, 1) });
+        assert!(node.export().is_incomplete);
+    }
+    fs::write(node.file(), frames.concat()).expect("it is written");
+
+    node.apply_to(SECOND_FILE + 2);
+    let due = Timestamp(SECOND_FILE + RETENTION_MS + 1);
+    node.check();
+    node.archive.expire(Timestamp(due.0 - 1)).expect("the files are read");
+    assert_eq!(node.check().from, 1, "the next file does not prove yet that it has expired");
+    node.archive.expire(due).expect("the oldest file is removed");
+    let later = node.archive.check(&node.state, due).expect("the files are read");
+    assert_eq!((later.from, later.changed, later.missing), (SECOND_FILE, vec![], vec![]));
+    assert!(node.check().changed[0].why.contains("before they expired"), "the same files, 400 days earlier");
 }
 
 #[test]

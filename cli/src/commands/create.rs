@@ -71,6 +71,9 @@ pub struct Create {
     /// Network to connect it to; may be repeated [default: the project's own]
     #[arg(long)]
     pub network: Vec<String>,
+    /// Its address in one of these networks; may be repeated [default: a free one]
+    #[arg(long, value_delimiter = ',', conflicts_with = "count")]
+    pub address: Vec<std::net::IpAddr>,
     /// Security group, in place of `default`; may be repeated
     #[arg(long, value_name = "GROUP")]
     pub security_group: Vec<String>,
@@ -125,7 +128,8 @@ pub struct Create {
 
 pub async fn run(order: &Create, app: &App) -> Result<()> {
     let client = app.client().await?;
-    let base = request(order, app.project(), app.out)?;
+    let mut base = request(order, app.project(), app.out)?;
+    super::create_addresses::assign(&mut base.ports, &order.address, app).await?;
     if order.protect {
         deletion::require_protection(app).await?;
     }

@@ -7,6 +7,7 @@ pub mod completions;
 pub mod console;
 pub mod context;
 pub mod create;
+mod create_addresses;
 pub mod data_rules;
 pub mod deletion;
 pub mod department;

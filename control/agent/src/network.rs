@@ -159,12 +159,16 @@ struct Builder<'a> {
 impl Builder<'_> {
     fn build(mut self, domain: &Domain) -> Router {
         (self.router.has_way_out, self.router.domain) = (domain.has_way_out, domain.name.clone());
+        self.router.lan = domain.networks.first().and_then(|network| self.state.lan_of(*network));
         self.add_inner_ranges(domain);
         for network in &domain.networks {
             let Some(number) = self.state.spec_of::<Network>(*network).and_then(|network| network.number)
             else {
                 continue;
             };
+            if self.router.lan.is_none() {
+                self.add_shared(*network);
+            }
             let segment = self.segment(*network);
             self.router.segments.insert(number, segment);
         }
@@ -194,6 +198,20 @@ impl Builder<'_> {
             users.filter_map(|user| Port::of(&user.spec)).flat_map(|port| &port.options.address_pairs);
         let routed = self.router.routes.iter().map(|route| route.to);
         self.router.inner_ranges = pairs.map(|pair| pair.range).filter(is_inner).chain(routed).collect();
+    }
+
+    /// The IPv4 addresses that several ports of the network have as a pair.
+    fn add_shared(&mut self, network: ResourceId) {
+        let users = self.state.users_of(ResourceKey { kind: Kind::Network, id: network });
+        let mut seen = BTreeSet::new();
+        for pair in users.filter_map(|user| Port::of(&user.spec)).flat_map(|port| &port.options.address_pairs)
+        {
+            if let Some(IpAddr::V4(address)) = self.delivered(network, pair.range)
+                && !seen.insert(address)
+            {
+                self.router.shared.insert(address);
+            }
+        }
     }
 
     /// The addresses that a port's guest may use besides its own. A port that is in use keeps its MAC to itself.
@@ -354,7 +372,8 @@ impl Builder<'_> {
             let node = node.profile.mesh_address.ip();
             segment.elsewhere.push(RemotePort { mac, addresses, node });
             for (range, mac) in pairs {
-                let addresses = self.delivered(port.network, range).into_iter().collect();
+                let is_fixed = |at: &IpAddr| !matches!(at, IpAddr::V4(at) if self.router.shared.contains(at));
+                let addresses = self.delivered(port.network, range).into_iter().filter(is_fixed).collect();
                 segment.elsewhere.push(RemotePort { mac, addresses, node });
             }
         }

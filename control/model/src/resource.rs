@@ -158,6 +158,7 @@ impl Spec {
     pub fn uses(&self) -> BTreeSet<ResourceKey> {
         let key = |kind: Kind| move |id: &ResourceId| ResourceKey { kind, id: *id };
         match self {
+            Self::Network(network) => network.external.iter().map(key(Kind::ExternalNetwork)).collect(),
             Self::Subnet(subnet) => [key(Kind::Network)(&subnet.network)].into(),
             Self::Router(Router { networks, options, .. }) => {
                 let subnets = options.interfaces.keys().map(key(Kind::Subnet));

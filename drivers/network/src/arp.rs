@@ -7,7 +7,7 @@
 //! ```
 
 use std::{
-    collections::BTreeSet,
+    collections::{BTreeMap, BTreeSet},
     io,
     net::Ipv4Addr,
     os::fd::{AsRawFd, OwnedFd},
@@ -24,6 +24,7 @@ use tokio::time::Instant;
 
 const BYTES: usize = 28;
 const BROADCAST: Mac = [0xff; 6];
+const ETHER_TYPE: [u8; 2] = [8, 6];
 const FIXED: [u8; 6] = [0, 1, 8, 0, 6, 4];
 
 /// Neighbours answer within a fraction of a millisecond; a busy one is given time, since what it holds would be taken from it.
@@ -130,8 +131,16 @@ pub(crate) fn announce(speaker: Speaker, addresses: &BTreeSet<Ipv4Addr>) -> io::
     Ok(())
 }
 
-/// Those of the addresses that somebody else answers for.
-pub(crate) fn ask(speaker: Speaker, addresses: &BTreeSet<Ipv4Addr>) -> io::Result<BTreeSet<Ipv4Addr>> {
+/// Announces an address in the name of a host behind an interface: the frame has the host's MAC as its source.
+pub(crate) fn announce_host(index: u32, mac: Mac, address: Ipv4Addr) -> io::Result<()> {
+    let socket = socket_with(AddressFamily::PACKET, SocketType::RAW, SocketFlags::CLOEXEC, None)?;
+    let request = packet(Operation::Request, mac, address, [0; 6], address);
+    let parts: [&[u8]; 4] = [&BROADCAST, &mac, &ETHER_TYPE, &request];
+    send(&socket, index, &parts.concat())
+}
+
+/// Those of the addresses that somebody else answers for, and who does.
+pub(crate) fn ask(speaker: Speaker, addresses: &BTreeSet<Ipv4Addr>) -> io::Result<BTreeMap<Ipv4Addr, Mac>> {
     let socket = listen()?;
     for address in addresses {
         send(
@@ -140,12 +149,12 @@ pub(crate) fn ask(speaker: Speaker, addresses: &BTreeSet<Ipv4Addr>) -> io::Resul
             &packet(Operation::Request, speaker.mac, speaker.address, [0; 6], *address),
         )?;
     }
-    let mut answered = BTreeSet::new();
+    let mut answered = BTreeMap::new();
     let until = Instant::now() + ANSWER_WITHIN;
     while answered.len() < addresses.len() {
         while let Some(said) = hear(&socket)? {
             if said.mac != speaker.mac && addresses.contains(&said.address) {
-                answered.insert(said.address);
+                answered.insert(said.address, said.mac);
             }
         }
         let left = until.saturating_duration_since(Instant::now());

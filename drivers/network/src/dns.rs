@@ -64,12 +64,12 @@ pub(crate) fn of_router(place: &DnsmasqContext<'_>, router: &Router) -> Files {
          dhcp-duid={DUID}\nenable-ra\ndhcp-option=option:mtu,{mtu}\ndhcp-option=option6:domain-search,{domain}\n\
          dhcp-hostsfile={dir}/leases\naddn-hosts={dir}/names\n"
     );
-    if router.has_way_out {
+    if router.has_way_out || router.lan.is_some() {
         let resolver = names::transit_address(place.router, End::Node);
         writeln!(text, "server={resolver}#{RESOLVER_PORT}").expect(WRITES);
     }
-    for (number, segment) in &router.segments {
-        add_segment(&mut text, *number, segment, mtu);
+    for number in router.segments.keys() {
+        add_segment(&mut text, router, *number, mtu);
     }
     let leases =
         router.segments.values().flat_map(|it| it.here.iter().map(move |port| lease(it, port, domain)));
@@ -77,8 +77,8 @@ pub(crate) fn of_router(place: &DnsmasqContext<'_>, router: &Router) -> Files {
     Files { configuration: text, leases, names: name_table(router, domain) }
 }
 
-fn add_segment(text: &mut String, number: NetNumber, segment: &Segment, mtu: u32) {
-    let bridge = names::bridge(number);
+fn add_segment(text: &mut String, router: &Router, number: NetNumber, mtu: u32) {
+    let (bridge, segment) = (names::bridge(number), &router.segments[&number]);
     let mut of_ipv6 = segment.subnets.iter().filter(|subnet| !subnet.range.is_ipv4()).peekable();
     let is_no_router = of_ipv6.peek().is_some() && of_ipv6.all(|subnet| subnet.options.has_no_gateway);
     let announced = if is_no_router { ANNOUNCED_WITHOUT_ROUTE } else { ANNOUNCED };
@@ -91,13 +91,17 @@ fn add_segment(text: &mut String, number: NetNumber, segment: &Segment, mtu: u32
             false => format!("{first},static,{},{LEASE}", range.prefix()),
         };
         writeln!(text, "dhcp-range=set:{tag},{range}").expect(WRITES);
-        for option in dhcp_options(subnet) {
+        if router.lan.is_some() {
+            // The bridge has no address in the subnet.
+            writeln!(text, "shared-network={bridge},{}", subnet.gateway).expect(WRITES);
+        }
+        for option in dhcp_options(subnet, router) {
             writeln!(text, "dhcp-option=tag:{tag},{option}").expect(WRITES);
         }
     }
 }
 
-fn dhcp_options(subnet: &Subnet) -> Vec<String> {
+fn dhcp_options(subnet: &Subnet, router: &Router) -> Vec<String> {
     let Subnet { range, gateway, options, .. } = subnet;
     let servers = options.dns_servers.iter();
     let mut lines = Vec::new();
@@ -106,7 +110,9 @@ fn dhcp_options(subnet: &Subnet) -> Vec<String> {
         lines.extend((!servers.is_empty()).then(|| format!("option6:dns-server{servers}")));
         return lines;
     }
-    let servers: String = servers.map(|server| format!(",{server}")).collect();
+    let is_bridged = router.lan.is_some();
+    let own = (is_bridged && options.dns_servers.is_empty()).then_some(IpAddr::V4(names::METADATA));
+    let servers: String = servers.chain(&own).map(|server| format!(",{server}")).collect();
     lines.extend((!servers.is_empty()).then(|| format!("option:dns-server{servers}")));
     // An option without a value is not sent.
     lines.push(if options.has_no_gateway {
@@ -114,9 +120,11 @@ fn dhcp_options(subnet: &Subnet) -> Vec<String> {
     } else {
         format!("option:router,{gateway}")
     });
-    if options.has_no_gateway || !options.routes.is_empty() {
+    if is_bridged || options.has_no_gateway || !options.routes.is_empty() {
         let mut routes: String = options.routes.iter().map(|it| format!(",{},{}", it.to, it.via)).collect();
-        write!(routes, ",{}/32,{gateway}", names::METADATA).expect(WRITES);
+        // An unspecified next hop means "on the link".
+        let hop = if is_bridged { Ipv4Addr::UNSPECIFIED.into() } else { *gateway };
+        write!(routes, ",{}/32,{hop}", names::METADATA).expect(WRITES);
         // A client that gets these routes ignores the router option (RFC 3442).
         if !options.has_no_gateway && options.routes.iter().all(|route| route.to.prefix() > 0) {
             write!(routes, ",0.0.0.0/0,{gateway}").expect(WRITES);

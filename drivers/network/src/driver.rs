@@ -1,6 +1,7 @@
 //! Applies a node's desired network state step by step. All calls block, so they run on a blocking thread.
 
 use std::{
+    borrow::Cow,
     collections::{BTreeMap, BTreeSet},
     net::Ipv4Addr,
     path::PathBuf,
@@ -15,6 +16,7 @@ use tokio::{sync::mpsc, time::Instant};
 
 use crate::{
     Config, Counters, Missing, NetworkError, Repair, dnsmasq,
+    lan::{self, Lans},
     metadata::Visit,
     missing, names,
     namespace::{NAMES, Namespace},
@@ -78,6 +80,7 @@ pub(crate) struct Driver {
     /// The node's own namespace.
     home: Namespace,
     node: NodeSide,
+    lans: Lans,
     routers: BTreeMap<NetNumber, LiveRouter>,
     shared: Shared,
     /// The router of each port, of the order that was given last.
@@ -102,7 +105,9 @@ impl Driver {
             }
         }
         let node = NodeSide::open(config.clone(), shared.held.clone());
-        let driver = Self { config, home, node, routers, shared, ports: BTreeMap::new(), is_equipped: false };
+        let lans = Lans::new(&config);
+        let driver =
+            Self { config, home, node, lans, routers, shared, ports: BTreeMap::new(), is_equipped: false };
         driver.publish();
         Ok(driver)
     }
@@ -117,10 +122,11 @@ impl Driver {
         if has_routers && !missing::has_bridge_filter() {
             return Err(NetworkError::Lacks(missing::bridge_filter()));
         }
+        let (screened, mut failures) = lan::screen(order)?;
+        let order = &*screened;
         // Without these rules no guest gets a way to anywhere.
         let protected = self.node.protect(order)?;
         let mut repairs = Vec::new();
-        let mut failures = Vec::new();
         let mut take = |router, done: Result<Vec<String>, NetworkError>| match done {
             Ok(found) => repairs.extend(found.into_iter().map(|what| Repair { router, what })),
             Err(error) => failures.push(error),
@@ -147,7 +153,12 @@ impl Driver {
         }
         self.publish();
         let routers: BTreeSet<_> = self.routers.keys().copied().collect();
-        take(None, self.node.connect(order, &routers));
+        let served = self.served(order);
+        take(None, self.node.connect(&served, &routers));
+        take(None, self.lans.connect(order, self.config.own_address));
+        for router in self.routers.values_mut() {
+            take(Some(router.number), router.announce().map(|()| vec![]));
+        }
         if routers.is_empty() {
             take(None, if order.own.is_some() { self.node.stop_resolver() } else { self.node.leave() });
         }
@@ -156,6 +167,19 @@ impl Driver {
             1 => Err(failures.remove(0)),
             _ => Err(NetworkError::Several(failures)),
         }
+    }
+
+    /// The order without the floating IPs of shared addresses that a guest of another node holds.
+    fn served<'a>(&self, order: &'a NodeNetwork) -> Cow<'a, NodeNetwork> {
+        let mut served = Cow::Borrowed(order);
+        for (number, wanted) in order.routers.iter().filter(|(_, router)| !router.shared.is_empty()) {
+            if let Some((live, router)) =
+                self.routers.get(number).zip(served.to_mut().routers.get_mut(number))
+            {
+                router.floating.retain(|floating| live.serves(wanted, floating));
+            }
+        }
+        served
     }
 
     /// A network that has got a router, or lost it, is in another namespace from now on. Its guests run on, and their taps go

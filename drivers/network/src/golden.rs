@@ -121,7 +121,7 @@ fn a_router_is_made_as_reviewed() {
         ("ip, on the node", steps.outside.join("\n")),
         ("ip", steps.ip.join("\n")),
         ("bridge", steps.bridge.join("\n")),
-        ("nft", rules::router::rules(&router).whole()),
+        ("nft", rules::router::rules(&router, 1450).whole()),
         ("dnsmasq's configuration", files.configuration),
         ("dnsmasq's leases", files.leases),
         ("names", files.names),
@@ -144,7 +144,7 @@ fn answers_go_back_through_the_entrance_as_reviewed() {
         RouterContext { router: NetNumber(17), node: "10.77.0.11".parse().expect("an address"), taps: &taps };
     let links = |router| Links::of_router(&place, router);
     let steps = links(&elsewhere).steps_from(&links(&router));
-    let changes = rules::router::rules(&elsewhere).changes(&rules::router::rules(&router));
+    let changes = rules::router::rules(&elsewhere, 1450).changes(&rules::router::rules(&router, 1450));
     check("entrance.txt", &[steps.ip.join("\n"), format!("{:?}", steps.destinations), changes].join("\n\n"));
 }
 

@@ -30,6 +30,14 @@
 //! The address is claimed like any floating IP (see `floating`) and needs no router on the node. The rules are added before the
 //! route and removed after it.
 //!
+//! # Bridged networks and shared addresses
+//! A router with a `lan` has one segment and no tunnel: its guests are hosts of an uplink's network (see `lan`). A segment with
+//! `shared` addresses sends ARP and VRRP to the router's other nodes (see `rules::shared` and `presence`).
+//!
+//! # MTU
+//! Guests are told [`mtu`], but a router's links take full Ethernet frames. For guests that ignore it, TCP's MSS is clamped, a
+//! larger packet that may be fragmented crosses in a fragmented tunnel packet, and another gets the tunnel's ICMP error.
+//!
 //! # Life cycle of a guest's tap
 //! 1. [`Networks::apply`] with a desired state that has the port sets up rules, gateway, DHCP and names.
 //! 2. [`Networks::prepare`] puts the tap in the node's namespace, where the hypervisor opens it while the guest is paused.
@@ -66,7 +74,7 @@
 //! - Guests derive their IPv6 interface addresses from the MAC (EUI-64), as in OpenStack.
 //!
 //! # Caveats
-//! - Broadcast and multicast stay on their node, and reach no other guest there either: no VRRP, no mDNS.
+//! - Except on a bridged network, no broadcast or multicast but ARP, neighbour discovery and VRRP reaches a guest: no mDNS.
 //! - Other nodes know only the MACs of ports and pairs, so a port with any MAC is reached at another one only from its node.
 //! - Only IPv4 goes outside.
 //! - Other rules on the server (Docker's, a firewall's) may drop what these let through.
@@ -81,12 +89,14 @@ mod entries;
 mod floating;
 #[cfg(test)]
 mod golden;
+mod lan;
 mod links;
 mod metadata;
 mod missing;
 mod names;
 mod networks;
 mod node;
+mod presence;
 mod router;
 mod rules;
 mod seen;
@@ -103,7 +113,10 @@ use std::{
 };
 
 pub use scp_host::namespace;
-use scp_model::{ResourceId, network::node::NetNumber};
+use scp_model::{
+    ResourceId,
+    network::{IpRange, node::NetNumber},
+};
 
 pub use missing::Missing;
 pub use names::{mtu, namespace as router_namespace, tap};
@@ -171,6 +184,16 @@ pub enum NetworkError {
         interface.as_deref().unwrap_or("with its own address")
     )]
     NoUplink { address: Ipv4Addr, interface: Option<String> },
+    #[error(
+        "VMs on this node are cut off from external network {range}: the server has no interface {}; `ip address` shows those \
+         that it has",
+        interface.as_deref().unwrap_or("with its own address")
+    )]
+    NoLan { range: IpRange, interface: Option<String> },
+    #[error(
+        "port {port} passes no traffic: {address} belongs to a server or a gateway; give its VM another port"
+    )]
+    Impostor { port: ResourceId, address: String },
     #[error(
         "the tap of port {port} is neither on the node nor behind its router: its guest is to be restarted"
     )]

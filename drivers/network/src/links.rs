@@ -7,12 +7,15 @@ use std::{
     net::{IpAddr, Ipv6Addr},
 };
 
-use scp_model::network::node::{LocalPort, Mac, NetNumber, RemotePort, Router, Segment};
+use scp_model::network::{
+    lan::ETHERNET_MTU,
+    node::{LocalPort, Mac, NetNumber, RemotePort, Router, Segment},
+};
 
 use crate::{
     entries::{Entries, Verbs, changes, differences},
     names::{self, End},
-    tunnel::{Destinations, Remote, Tunnel, Tunnels},
+    tunnel::{Destinations, FLOOD, Remote, Tunnel, Tunnels},
 };
 
 /// The gateway's, the same on every node as its hardware address.
@@ -36,6 +39,8 @@ pub(crate) enum Kind {
         router: NetNumber,
         end: End,
     },
+    /// The router's end of the veth pair that leads to a LAN: the node's end goes with it.
+    Lan(NetNumber),
     /// A guest's tap, or the end of a veth that plays one.
     Port,
     /// Of another interface.
@@ -121,7 +126,18 @@ impl Links {
         let gateway = names::transit_address(place.router, End::Node);
         wanted.routes.insert("default".into(), format!("via {gateway} dev {}", names::OUTSIDE));
         for (number, segment) in &router.segments {
+            for port in &segment.here {
+                wanted.add_port(*number, port, place.taps);
+            }
+            if router.lan.is_some() {
+                wanted.add_bridged(place.router, *number, segment);
+                continue;
+            }
             wanted.add_segment(place, *number, segment);
+            if router.shared.iter().any(|at| segment.subnets.iter().any(|it| it.range.contains((*at).into())))
+            {
+                wanted.flood(*number, router);
+            }
             // The kernel refuses an IPv6 next hop that is the router itself.
             for route in
                 router.routes.iter().filter(|it| segment.services.iter().all(|own| own.address != it.via))
@@ -131,9 +147,6 @@ impl Links {
                     wanted.routes.insert(format!("{} metric {STATIC_METRIC}", route.to), way);
                 }
             }
-            for port in &segment.here {
-                wanted.add_port(*number, port, place.taps);
-            }
             for port in &segment.elsewhere {
                 wanted.add_remote(*number, port);
             }
@@ -142,7 +155,10 @@ impl Links {
         if let (Some(entrance), Some((number, _))) = (&router.entrance, router.segments.first_key_value()) {
             wanted.answer_through(entrance.node, &names::tunnel(*number));
         }
-        wanted.links.values_mut().for_each(|link| link.mtu = Some(names::mtu(place.node)));
+        for (name, link) in &mut wanted.links {
+            // A bridge would drop the larger frames of a guest that ignores the announced MTU, and tell nobody.
+            link.mtu = Some(if name == names::OUTSIDE { names::mtu(place.node) } else { ETHERNET_MTU });
+        }
         wanted
     }
 
@@ -186,6 +202,37 @@ impl Links {
         self.links.insert(bridge, bridge_link);
     }
 
+    /// The router takes no address of the LAN: it serves its guests at the address of the metadata service.
+    fn add_bridged(&mut self, router: NetNumber, number: NetNumber, segment: &Segment) {
+        let bridge = names::bridge(number);
+        self.address(IpAddr::V4(names::METADATA), 32, &bridge);
+        for subnet in &segment.subnets {
+            self.routes.insert(
+                format!("{} metric {STATIC_METRIC}", subnet.range),
+                format!("dev {bridge} scope link"),
+            );
+        }
+        // A guest need not answer ARP from outside its subnet.
+        for local in &segment.here {
+            local.addresses.iter().for_each(|address| self.neighbour(*address, local.mac, &bridge));
+        }
+        let place = BridgePort { flood: true, ..port_of(&bridge) };
+        self.links.insert(names::LAN.into(), Link { kind: Kind::Lan(router), ..port(place) });
+        self.links.insert(bridge, Link { is_filtered: true, ..link(Kind::Bridge, Some(names::GATEWAY_MAC)) });
+    }
+
+    /// Sends a segment's broadcasts to the router's other nodes. The bridge must not answer ARP from its cache then: it would
+    /// name a former holder of a shared address, and swallow the new one's announcement.
+    fn flood(&mut self, segment: NetNumber, router: &Router) {
+        let tunnel = names::tunnel(segment);
+        let nodes = router.segments.values().flat_map(|it| &it.elsewhere).map(|port| port.node);
+        self.destinations
+            .extend(nodes.map(|node| (Remote { link: tunnel.clone(), mac: FLOOD.into() }, node)));
+        if let Some(place) = self.links.get_mut(&tunnel).and_then(|link| link.place.as_mut()) {
+            place.neigh_suppress = false;
+        }
+    }
+
     /// Its guest says itself where its addresses are, and the rules see to it that nobody else does.
     fn add_port(&mut self, segment: NetNumber, local: &LocalPort, taps: &BTreeSet<String>) {
         let (bridge, tap) = (names::bridge(segment), names::tap(local.id));
@@ -205,7 +252,7 @@ impl Links {
         }
         let mac = names::mac(remote.mac);
         self.forwarding.insert(format!("{mac} dev {tunnel} master"), "static".into());
-        self.destinations.insert(Remote { link: tunnel, mac }, remote.node);
+        self.destinations.insert((Remote { link: tunnel, mac }, remote.node));
     }
 
     /// Sends what is marked to the router on another node. That one has the same hardware address as the one here, so it is
@@ -213,7 +260,7 @@ impl Links {
     fn answer_through(&mut self, node: IpAddr, tunnel: &str) {
         let (router, mac) = (names::ENTRANCE, names::GATEWAY_MAC);
         self.neighbour(IpAddr::V4(router), mac, tunnel);
-        self.destinations.insert(Remote { link: tunnel.into(), mac: names::mac(mac) }, node);
+        self.destinations.insert((Remote { link: tunnel.into(), mac: names::mac(mac) }, node));
         self.routes
             .insert(format!("default table {ENTRANCE_TABLE}"), format!("via {router} dev {tunnel} onlink"));
         let rule = format!("pref {ENTRANCE_PRIORITY} fwmark {ENTRANCE_MARK} lookup {ENTRANCE_TABLE}");
@@ -291,7 +338,7 @@ impl Links {
         for table in tables {
             table.retain(|key, _| !key.split(' ').any(|word| word == name));
         }
-        self.destinations.retain(|remote, _| remote.link != name);
+        self.destinations.retain(|(remote, _)| remote.link != name);
         self.routes.retain(|_, rest| !rest.split(' ').any(|word| word == name));
     }
 
@@ -325,8 +372,9 @@ impl Links {
     }
 
     fn destination_entries(&self) -> Entries {
-        let entry = |(Remote { link, mac }, node): (&Remote, &IpAddr)| {
-            (format!("{mac} dev {link}"), node.to_string())
+        let entry = |(Remote { link, mac }, node): &(Remote, IpAddr)| match mac == FLOOD {
+            true => (format!("{mac} dev {link} dst {node}"), String::new()),
+            false => (format!("{mac} dev {link}"), node.to_string()),
         };
         self.destinations.iter().map(entry).collect()
     }
@@ -358,7 +406,7 @@ impl Link {
             // A guest has it open: it stays, and nobody hears it.
             Kind::Port if !is_abandoned && self.place.is_none() => return false,
             Kind::Port if !is_abandoned => steps.remove.push(format!("link set dev {name} nomaster")),
-            Kind::Port | Kind::Bridge | Kind::Transit { .. } | Kind::Vlan { .. } => {
+            Kind::Port | Kind::Bridge | Kind::Transit { .. } | Kind::Lan(_) | Kind::Vlan { .. } => {
                 steps.remove.push(format!("link del dev {name}"));
             }
             Kind::Foreign => return false,
@@ -373,6 +421,11 @@ impl Link {
             Kind::Transit { router, end: End::Router } => steps.outside.push(format!(
                 "link add {} type veth peer name {name} netns {}",
                 names::transit(*router),
+                names::namespace(*router)
+            )),
+            Kind::Lan(router) => steps.outside.push(format!(
+                "link add {} type veth peer name {name} netns {}",
+                names::lan_link(*router),
                 names::namespace(*router)
             )),
             Kind::Vlan { id, on } => {

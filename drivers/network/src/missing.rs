@@ -12,9 +12,10 @@ pub struct Missing {
 }
 
 /// Programs, and Debian's packages that have them.
-const PROGRAMS: [(&str, &str, &[&str]); 6] = [
+const PROGRAMS: [(&str, &str, &[&str]); 7] = [
     ("ip", "iproute2", &["-V"]),
     ("bridge", "iproute2", &["-V"]),
+    ("tc", "iproute2", &["-V"]),
     ("nft", "nftables", &["--version"]),
     ("dnsmasq", "dnsmasq-base", &["--version"]),
     ("conntrack", "conntrack", &["--version"]),

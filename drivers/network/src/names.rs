@@ -5,6 +5,7 @@
 //! | namespace of router 17 | `scp-router-17` | `/run/netns` |
 //! | its transit link | `scpr17` and `ext` | node, router |
 //! | segment 101 | `br101`, `vx101` | router |
+//! | its link to a LAN, if it is bridged | `scpl17` and `lan` | node, router |
 //! | VLAN 100 of interface 3 | `scpv100.3` | node |
 //! | a port's tap | `p-` and 13 characters | node until its guest has opened it, then router |
 //!
@@ -51,6 +52,14 @@ const ROUTER_PREFIX: &str = NetNumber::NAMESPACE_PREFIX;
 
 /// The router's end of its transit link.
 pub(crate) const OUTSIDE: &str = "ext";
+
+/// A bridged router's end of its link to the LAN.
+pub(crate) const LAN: &str = "lan";
+
+/// The node's end of that link.
+pub(crate) fn lan_link(router: NetNumber) -> String {
+    format!("scpl{}", router.0)
+}
 
 pub fn namespace(router: NetNumber) -> String {
     router.namespace()

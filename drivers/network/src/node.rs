@@ -192,7 +192,9 @@ impl NodeSide {
         for (speaker, addresses) in
             self.speakers(&doubtful, |address| Some(&ordered.get(&address)?.device))?
         {
-            lost.extend(arp::ask(speaker, &addresses).map_err(|error| NetworkError::arp(&error))?);
+            lost.extend(
+                arp::ask(speaker, &addresses).map_err(|error| NetworkError::arp(&error))?.into_keys(),
+            );
         }
         let before = self.claims.clone();
         self.claims.renew(&ordered, &lost);

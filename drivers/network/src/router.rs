@@ -8,7 +8,10 @@ use std::{
     sync::Arc,
 };
 
-use scp_model::network::node::{Floating, NetNumber, Router};
+use scp_model::network::{
+    lan::ETHERNET_MTU,
+    node::{Floating, NetNumber, Router},
+};
 use tokio::sync::mpsc;
 
 use crate::{
@@ -19,6 +22,7 @@ use crate::{
     names,
     namespace::{NAMES, Namespace},
     node,
+    presence::Presence,
     rules::{
         self,
         kept::{Kept, Scope, Since},
@@ -47,6 +51,7 @@ pub(crate) struct LiveRouter {
     watch: Watch,
     /// How often the kernel was believed that nothing had changed.
     unread: u32,
+    presence: Presence,
 }
 
 impl LiveRouter {
@@ -82,6 +87,7 @@ impl LiveRouter {
             number,
             watch,
             unread: 0,
+            presence: Presence::default(),
             namespace: Arc::new(namespace),
             metadata: None,
             tunnels,
@@ -123,7 +129,7 @@ impl LiveRouter {
             (false, false) => Since::Untouched,
         };
         // Before any link: nothing passes that the rules have not seen.
-        if (!is_known || is_new || since != Since::Untouched) && self.filter(order, since)? {
+        if (!is_known || is_new || since != Since::Untouched) && self.filter(order, node, since)? {
             touched.push("rules were changed".into());
         }
         // Whether a guest still has its tap is read.
@@ -139,13 +145,17 @@ impl LiveRouter {
         // Our own changes are no news. What somebody else changed at that moment is read within a minute.
         self.watch.news();
         touched.extend(self.serve(order, node)?.map(|failure| format!("dnsmasq {failure}")));
+        if !order.shared.is_empty() {
+            let presence = &mut self.presence;
+            inside(self.number, &self.namespace, || presence.locate(order))?;
+        }
         repairs.extend(touched.into_iter().filter(|_| is_known));
         Ok(repairs)
     }
 
     /// Makes its rules what the order says; tells whether somebody had changed them.
-    fn filter(&mut self, order: &Router, since: Since) -> Result<bool, NetworkError> {
-        let wanted = rules::router::rules(order);
+    fn filter(&mut self, order: &Router, node: IpAddr, since: Since) -> Result<bool, NetworkError> {
+        let wanted = rules::router::rules(order, mtu(order, node));
         // Connections that came by the other node have a state here that another one could not have beside it.
         let was_elsewhere = self.order.as_ref().is_none_or(|old| old.entrance.is_some());
         let moved = moved(self.order.as_ref().map_or(&order.floating, |old| &old.floating), &order.floating);
@@ -192,12 +202,26 @@ impl LiveRouter {
             return self.dnsmasq.remove().map(|()| None);
         }
         let place =
-            dns::DnsmasqContext { router: self.number, mtu: names::mtu(node), dir: self.dnsmasq.dir() };
+            dns::DnsmasqContext { router: self.number, mtu: mtu(order, node), dir: self.dnsmasq.dir() };
         let files = dns::of_router(&place, order);
         let subnets = order.segments.values().flat_map(|segment| &segment.subnets);
-        let listener = subnets.map(|subnet| (subnet.gateway, DNS_PORT).into()).min();
+        let own = |gateway| if order.lan.is_some() { names::METADATA.into() } else { gateway };
+        let listener = subnets.map(|subnet| (own(subnet.gateway), DNS_PORT).into()).min();
         let dnsmasq = &mut self.dnsmasq;
         inside(self.number, &self.namespace, || dnsmasq.ensure(&files, listener))
+    }
+
+    /// Announces bridged guests that are new here. The node's end of the link has to be connected.
+    pub(crate) fn announce(&mut self) -> Result<(), NetworkError> {
+        let bridged = self.order.as_ref().filter(|order| order.lan.is_some());
+        let Some((order, known)) = bridged.zip(self.known.as_ref()) else { return Ok(()) };
+        let presence = &mut self.presence;
+        inside(self.number, &self.namespace, || presence.announce(order, &known.ports()))
+    }
+
+    /// Whether this node answers for a floating IP of the router.
+    pub(crate) fn serves(&self, order: &Router, floating: &Floating) -> bool {
+        self.presence.serves(order, floating)
     }
 
     /// Hears guests that ask for metadata.
@@ -288,6 +312,8 @@ impl LiveRouter {
         }
         let order = self.order.clone().ok_or(NetworkError::UnknownRouter { router: self.number })?;
         self.connect(&order, node, false)?;
+        self.presence.forget(&order, tap);
+        self.announce()?;
         Ok(self.inside(seen::devices)?.contains_key(tap))
     }
 
@@ -332,6 +358,11 @@ impl LiveRouter {
         tools::run("ip", &["netns", "del", &names::namespace(self.number)], "")?;
         Ok(true)
     }
+}
+
+/// What its guests are told.
+fn mtu(order: &Router, node: IpAddr) -> u32 {
+    if order.lan.is_some() { ETHERNET_MTU } else { names::mtu(node) }
 }
 
 /// Of its ports on this node.

@@ -238,7 +238,7 @@ pub(crate) fn ours(
             Kind::Foreign => continue,
             // Addresses that somebody gave it are not ours.
             Kind::Vlan { .. } => {}
-            Kind::Bridge | Kind::Tunnel(_) | Kind::Transit { .. } | Kind::Port => {
+            Kind::Bridge | Kind::Tunnel(_) | Kind::Transit { .. } | Kind::Lan(_) | Kind::Port => {
                 seen.addresses.extend(row.addresses().map(|(address, prefix)| {
                     let detection = if address.is_ipv6() { "nodad" } else { "" };
                     (format!("{address}/{prefix} dev {}", row.ifname), detection.into())
@@ -264,6 +264,7 @@ impl LinkRow {
             (Some("veth"), Some(router)) if self.ifname == names::OUTSIDE => {
                 Kind::Transit { router, end: End::Router }
             }
+            (Some("veth"), Some(router)) if self.ifname == names::LAN => Kind::Lan(router),
             (Some("veth"), None) => match names::transit_of(&self.ifname) {
                 Some(router) => Kind::Transit { router, end: End::Node },
                 None => Kind::Foreign,
@@ -299,6 +300,10 @@ impl LinkRow {
 
     pub(crate) fn name(&self) -> &str {
         &self.ifname
+    }
+
+    pub(crate) fn has_flag(&self, flag: &str) -> bool {
+        self.flags.contains(flag)
     }
 
     pub(crate) fn index(&self) -> u32 {
@@ -363,6 +368,12 @@ pub(crate) fn proxies(ours: &BTreeSet<Ipv4Addr>) -> Result<Entries, NetworkError
     let rows = read::<ProxyRow>("ip", &["-4", "neigh", "show", "proxy"])?;
     let rows = rows.into_iter().filter(|row| is_ours(row.dst));
     Ok(rows.filter_map(|row| Some((format!("proxy {} dev {}", row.dst, row.dev?), String::new()))).collect())
+}
+
+/// The hardware addresses that the kernel has learned for these hosts.
+pub(crate) fn neighbour_macs(hosts: &BTreeSet<IpAddr>) -> Result<Vec<String>, NetworkError> {
+    let rows = read::<NeighbourRow>("ip", &["-4", "neigh", "show"])?;
+    Ok(rows.into_iter().filter(|row| hosts.contains(&row.dst)).filter_map(|row| row.lladdr).collect())
 }
 
 /// The static entries of bridges.

@@ -7,7 +7,7 @@
 //! node that has its destination. `tests/tunnels.rs` is the contract suite.
 
 use std::{
-    collections::BTreeMap,
+    collections::{BTreeMap, BTreeSet},
     fmt::Debug,
     net::{IpAddr, Ipv4Addr},
 };
@@ -41,8 +41,11 @@ pub struct Remote {
     pub mac: String,
 }
 
-/// The node to which frames for each remote address go.
-pub type Destinations = BTreeMap<Remote, IpAddr>;
+/// The nodes to which frames for each remote address go: one, or any number for [`FLOOD`].
+pub type Destinations = BTreeSet<(Remote, IpAddr)>;
+
+/// Stands for every address without a destination of its own, such as broadcast and multicast.
+pub const FLOOD: &str = "00:00:00:00:00:00";
 
 /// A back end. `create` runs in the node's network namespace, and the other methods in the router's.
 pub trait TunnelLayer: Debug + Send + Sync {
@@ -74,11 +77,13 @@ impl TunnelLayer for Vxlan {
     }
 
     fn forward(&self, wanted: &Destinations, seen: &Destinations) -> Result<(), NetworkError> {
-        let old = seen.keys().filter(|remote| !wanted.contains_key(remote));
-        let old = old.map(|Remote { link, mac }| format!("fdb del {mac} dev {link} self"));
-        let new = wanted.iter().filter(|(remote, node)| seen.get(remote) != Some(node));
-        let new = new.map(|(Remote { link, mac }, node)| {
-            format!("fdb replace {mac} dev {link} self dst {node} static")
+        let replaced: BTreeSet<_> =
+            wanted.iter().map(|(remote, _)| remote).filter(|it| it.mac != FLOOD).collect();
+        let old = seen.difference(wanted).filter(|(remote, _)| !replaced.contains(remote));
+        let old = old.map(|(Remote { link, mac }, node)| format!("fdb del {mac} dev {link} self dst {node}"));
+        let new = wanted.difference(seen).map(|(Remote { link, mac }, node)| {
+            let verb = if mac == FLOOD { "append" } else { "replace" };
+            format!("fdb {verb} {mac} dev {link} self dst {node} static")
         });
         tools::batch("bridge", &old.chain(new).collect::<Vec<_>>())
     }

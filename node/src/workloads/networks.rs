@@ -19,7 +19,10 @@ use scp_drivers::{Connections, DriverError, connections::Tap};
 use scp_model::{
     Actor, Command, Level, Report, ResourceId, VmId,
     fact::ReportBatch,
-    network::node::{NetNumber, NodeNetwork},
+    network::{
+        lan::ETHERNET_MTU,
+        node::{NetNumber, NodeNetwork},
+    },
     node::Compute,
 };
 use scp_network::{NetworkError, Networks, Repair};
@@ -56,6 +59,7 @@ struct Port {
     id: ResourceId,
     router: NetNumber,
     addresses: Vec<IpAddr>,
+    is_bridged: bool,
 }
 
 /// What was carried out last.
@@ -88,8 +92,11 @@ impl InForce {
             router.segments.values().flat_map(|segment| &segment.here).map(move |port| (*number, port))
         }) {
             let (id, addresses) = (port.id, port.addresses.clone());
+            let is_bridged = order.routers[&router].lan.is_some();
             match port.vm {
-                Some(vm) => in_force.ports.entry(vm).or_default().push(Port { id, router, addresses }),
+                Some(vm) => {
+                    in_force.ports.entry(vm).or_default().push(Port { id, router, addresses, is_bridged })
+                }
                 None => drop(in_force.instance_ports.insert(id)),
             }
         }
@@ -196,6 +203,10 @@ impl TenantNetworks {
         // Those whose router is in order may go on, whatever else is in the way: the driver refuses the others.
         self.in_force.send_replace(InForce::of(order, trouble));
         done
+    }
+
+    fn mtu_of(&self, port: &Port) -> u32 {
+        if port.is_bridged { ETHERNET_MTU } else { self.mtu }
     }
 
     /// Waits until the port of an instance is in force.
@@ -307,7 +318,7 @@ impl Connections for TenantNetworks {
         let ports = self.ports(&format!("looking for the network cards of VM {vm}"), vm).await?;
         Ok(ports
             .iter()
-            .map(|port| Tap { port: port.id, name: scp_network::tap(port.id), mtu: self.mtu })
+            .map(|port| Tap { port: port.id, name: scp_network::tap(port.id), mtu: self.mtu_of(port) })
             .collect())
     }
 
@@ -322,7 +333,7 @@ impl Connections for TenantNetworks {
         for port in self.ports(&doing, vm).await? {
             let prepared = self.driver.prepare(port.id).await;
             let name = prepared.map_err(|error| DriverError::retryable(&doing, error))?;
-            taps.push(Tap { port: port.id, name, mtu: self.mtu });
+            taps.push(Tap { port: port.id, name, mtu: self.mtu_of(&port) });
         }
         Ok(taps)
     }

@@ -19,6 +19,9 @@ pub struct Network {
     /// What joins it to others and to the outside.
     pub router: Option<Reference>,
     pub ports: u64,
+    /// The external network to which it is bridged.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub external_network: Option<Reference>,
     #[serde(default, skip_serializing_if = "is_default")]
     pub settings: NetworkSettings,
 }
@@ -32,6 +35,10 @@ pub struct NetworkCreate {
     /// Id, name or department/name; the user's only project when absent.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub project: Option<String>,
+    /// Id or name of an external network to bridge it to. Only operators create such a network and its subnets, whose pools
+    /// are the addresses that the project may use there.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub external_network: Option<String>,
     #[serde(default, skip_serializing_if = "is_default")]
     pub settings: NetworkSettings,
 }

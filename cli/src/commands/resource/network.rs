@@ -2,7 +2,7 @@
 
 use scp_client::v1::{
     Egress, EgressChange, EgressRule, Network, NetworkChange, NetworkCreate, NetworkTrace, NetworkTraceQuery,
-    Resource, Router, RouterChange, Subnet, SubnetCreate,
+    Resource, Router, RouterChange, Subnet, SubnetCreate, SubnetSettings,
 };
 
 use super::{Shown, Verb, name, network_settings::NetworkOptions, run as run_verb};
@@ -24,16 +24,7 @@ pub enum Command {
     Any(Verb),
     /// Create a network
     #[command(visible_alias = "add")]
-    Create {
-        /// Its name
-        name: String,
-        /// Range of its addresses, for example 10.20.0.0/24; may be repeated
-        #[arg(long, aliases = ["subnet-range", "cidr"], value_name = "RANGE")]
-        range: Vec<String>,
-        /// Router that joins it to other networks and to the outside
-        #[arg(long)]
-        router: Option<String>,
-    },
+    Create(Create),
     /// Disable or enable a network, or set its default for port security
     Change {
         /// Name or id of the network
@@ -49,6 +40,27 @@ pub enum Command {
     Revoke(Destinations),
     /// What the project's VMs may reach in the servers' network
     Allowed,
+}
+
+#[derive(Debug, clap::Args)]
+pub struct Create {
+    /// Its name
+    name: String,
+    /// Range of its addresses, for example 10.20.0.0/24; may be repeated
+    #[arg(long, aliases = ["subnet-range", "cidr"], value_name = "RANGE")]
+    range: Vec<String>,
+    /// Router that joins it to other networks and to the outside
+    #[arg(long)]
+    router: Option<String>,
+    /// Bridge it to this external network, so that its VMs are hosts of that LAN; for administrators
+    #[arg(long, value_name = "NETWORK", requires = "pools", conflicts_with = "router")]
+    external_network: Option<String>,
+    /// Addresses of the first range that its VMs get, with commas; if it is bridged, they can have no others
+    #[arg(long, value_name = "FIRST-LAST", value_delimiter = ',', requires = "range")]
+    pools: Option<Vec<String>>,
+    /// Gateway of the first range [default: that of the external network, or the first address]
+    #[arg(long, value_name = "ADDRESS", requires = "range")]
+    gateway: Option<String>,
 }
 
 #[derive(Debug, clap::Args)]
@@ -105,8 +117,9 @@ impl Shown for Network {
 
     fn details(&self) -> Vec<(&'static str, String)> {
         let [ranges, router, ports] = self.columns();
-        [vec![("ranges", ranges), ("router", router), ("ports", ports)], NetworkOptions::rows(&self.settings)]
-            .concat()
+        let mut rows = vec![("ranges", ranges), ("router", router), ("ports", ports)];
+        rows.extend(self.external_network.iter().map(|it| ("bridged to", it.name.clone())));
+        [rows, NetworkOptions::rows(&self.settings)].concat()
     }
 }
 
@@ -118,7 +131,7 @@ pub async fn run(command: &Command, app: &App) -> Result<()> {
             let query = NetworkTraceQuery { from: trace.from.clone(), to, packet, project: app.project() };
             app.out.data(&app.client().await?.network_trace(&query).await?, judged)
         }
-        Command::Create { name, range, router } => create(app, name, range, router.as_deref()).await,
+        Command::Create(wanted) => create(app, wanted).await,
         Command::Change { name, options } => {
             super::change::<Network>(app, name, &NetworkChange { settings: options.settings() }).await
         }
@@ -152,10 +165,16 @@ fn judged(trace: &NetworkTrace) -> String {
 }
 
 /// The network with its ranges, or nothing.
-async fn create(app: &App, name: &str, ranges: &[String], router: Option<&str>) -> Result<()> {
+async fn create(app: &App, wanted: &Create) -> Result<()> {
+    let (name, ranges, router) = (wanted.name.as_str(), &wanted.range, wanted.router.as_deref());
     let client = app.client().await?;
     let project = app.project();
-    let order = NetworkCreate { name: name.into(), project: project.clone(), ..NetworkCreate::default() };
+    let order = NetworkCreate {
+        name: name.into(),
+        project: project.clone(),
+        external_network: wanted.external_network.clone(),
+        ..NetworkCreate::default()
+    };
     let made: Resource<Network> = client.create_resource::<Network>(&order).await?;
     let mut subnets = Vec::new();
     let completed = async {
@@ -165,6 +184,11 @@ async fn create(app: &App, name: &str, ranges: &[String], router: Option<&str>) 
                 project: project.clone(),
                 network: made.id.clone(),
                 range: range.clone(),
+                gateway: wanted.gateway.clone().filter(|_| at == 0),
+                settings: SubnetSettings {
+                    pools: wanted.pools.clone().filter(|_| at == 0),
+                    ..SubnetSettings::default()
+                },
                 ..SubnetCreate::default()
             };
             subnets.push(client.create_resource::<Subnet>(&subnet).await?.id);

@@ -3,6 +3,7 @@
 //! Tenants request resources ([`spec`]); the configuration that a node needs for them is a [`node::NodeNetwork`].
 
 pub mod egress;
+pub mod lan;
 pub mod node;
 pub mod options;
 pub mod range;

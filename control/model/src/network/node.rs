@@ -20,6 +20,7 @@ use serde::{Deserialize, Serialize};
 use super::{
     IpRange,
     egress::Tenant,
+    lan::Lan,
     options::{StaticRoute, SubnetOptions},
     rule::IpFamily,
 };
@@ -100,6 +101,10 @@ pub struct Router {
     pub routes: Vec<StaticRoute>,
     /// Ranges that are inside besides its subnets, through address pairs and routes. No packet from outside has such a source.
     pub inner_ranges: BTreeSet<IpRange>,
+    /// Its only segment is bridged to an uplink. It then uses no tunnel and routes nothing.
+    pub lan: Option<Lan>,
+    /// Addresses that several ports have as a pair. ARP decides which of them holds one.
+    pub shared: BTreeSet<Ipv4Addr>,
 }
 
 /// The node that answers for all floating addresses of a router whose ports are forwarded. What guests answer goes back

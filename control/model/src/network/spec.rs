@@ -41,6 +41,9 @@ pub struct Network {
     /// The default for new ports that name no security groups.
     #[serde(default, with = "Since::<3>")]
     pub has_no_port_security: bool,
+    /// The external network to which it is bridged: its ports are hosts of that LAN.
+    #[serde(default, with = "Since::<3>")]
+    pub external: Option<ResourceId>,
 }
 
 /// Addresses of a network.

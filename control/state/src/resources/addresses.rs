@@ -11,7 +11,7 @@ use scp_model::{
     resource::Of,
 };
 
-use super::{invalid, network::subnets};
+use super::{bridged, invalid, network::subnets};
 use crate::State;
 
 /// Addresses of one port.
@@ -41,7 +41,7 @@ pub(super) fn address_in(
     family: &[&Subnet],
     former: &BTreeSet<IpAddr>,
 ) -> Result<IpAddr, Rejection> {
-    let is_usable = |at: &IpAddr| subnet_with(family, *at).is_some_and(|it| is_free(state, it, *at).is_ok());
+    let is_usable = |at: &IpAddr| subnet_with(family, *at).is_some_and(|it| is_available(state, it, *at));
     if let Some(kept) = former.iter().copied().find(is_usable) {
         return Ok(kept);
     }
@@ -112,6 +112,11 @@ fn exact(
         addresses.insert(kept.map_or_else(|| next_address(state, subnet, &addresses), Ok)?);
     }
     Ok(addresses)
+}
+
+/// Whether something may have its former address again.
+pub(super) fn is_available(state: &State, subnet: &Subnet, address: IpAddr) -> bool {
+    is_free(state, subnet, address).is_ok() && bridged::refusal(state, subnet.network, address).is_none()
 }
 
 pub(super) fn is_free(state: &State, subnet: &Subnet, wanted: IpAddr) -> Result<(), Rejection> {

@@ -8,7 +8,7 @@ use scp_model::{
     resource::Of,
 };
 
-use super::{Draft, forward, invalid};
+use super::{Draft, bridged, forward, invalid};
 use crate::State;
 
 /// Linux names interfaces with at most so many bytes.
@@ -90,6 +90,9 @@ pub(super) fn can_be_reached(state: &State, draft: &Draft<'_>, port: ResourceId)
     if let Some(router) = state.router_at(port) {
         return Err(invalid("port", format!("is an interface of router {}", router.name)));
     }
+    if Port::of(&known.spec).is_some_and(|port| state.bridged_to(port.network).is_some()) {
+        return Err(invalid("port", "is on a bridged network, and is reached at its own address"));
+    }
     match Port::of(&known.spec).is_some_and(|port| port.addresses.iter().any(IpAddr::is_ipv4)) {
         true => Ok(()),
         false => Err(invalid("port", "has no IPv4 address to lead to")),
@@ -121,6 +124,7 @@ pub(super) fn free_address(
             .values()
             .any(|node| node.profile.mesh_address.ip() == at || node.profile.api_address.ip() == at)
     };
+    let granted = bridged::pools(state);
     let why_not = |at: Ipv4Addr| {
         let any = IpAddr::V4(at);
         match () {
@@ -129,6 +133,9 @@ pub(super) fn free_address(
             () if network.excluded.iter().any(|range| range.contains(any)) => Some("is excluded"),
             () if state.derived.resources.floating.contains_key(&(external, at)) => Some("is given already"),
             () if of_server(any) => Some("is a server's own"),
+            () if granted.iter().any(|(_, pool)| pool.contains(any)) => {
+                Some("is granted to a bridged network")
+            }
             () => None,
         }
     };

@@ -17,7 +17,7 @@ use scp_model::{
     resource::Of,
 };
 
-use super::{Draft, invalid};
+use super::{Draft, bridged, invalid};
 use crate::State;
 
 /// RFC 1918 and RFC 4193.
@@ -76,8 +76,9 @@ pub(super) fn pair_refusal(
         let kind = owner.spec.kind().word();
         return Some(format!("the platform has {} for {kind} {}", pair.range.first(), owner.name));
     }
-    // Frames are delivered by a table, not by learning, so each address has one place.
-    let is_local = address.is_some_and(|at| state.subnets_of(network).any(|it| it.range.contains(at)));
+    // A MAC and an IPv6 address are delivered by a table, so each has one place. ARP finds the holder of an IPv4 address.
+    let is_local =
+        address.is_some_and(|at| at.is_ipv6() && state.subnets_of(network).any(|it| it.range.contains(at)));
     let collides = |other: &AddressPair| {
         (is_local && other.range == pair.range) || (pair.mac.is_some() && other.mac == pair.mac)
     };
@@ -94,7 +95,8 @@ pub(super) fn pair_refusal(
             holder.name
         )
     });
-    held.or_else(|| state.outside_reason(&joined, pair.range))
+    held.or_else(|| bridged::refusal(state, network, pair.range.first()))
+        .or_else(|| state.outside_reason(&joined, pair.range))
 }
 
 pub(super) fn check_routes(state: &State, draft: &Draft<'_>, router: &Router) -> Result<(), Rejection> {

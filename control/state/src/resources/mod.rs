@@ -5,6 +5,7 @@ mod alert;
 mod app;
 mod app_settings;
 mod backup;
+mod bridged;
 mod database;
 mod external;
 mod forward;
@@ -60,6 +61,7 @@ pub(crate) fn complete(state: &State, draft: &Draft<'_>, spec: Spec) -> Result<S
         let is_usable = |it: &&Arc<Resource>| it.project.is_none() || it.project == draft.project;
         known.filter(is_usable).ok_or(Rejection::NotFound { subject: Subject::Resource(used) })?;
     }
+    bridged::check_user(state, &spec)?;
     match spec {
         Spec::ExternalNetwork(asked) => external::network(state, draft, asked).map(Spec::ExternalNetwork),
         Spec::FloatingIp(asked) => external::floating_ip(state, draft, asked).map(Spec::FloatingIp),

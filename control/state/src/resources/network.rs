@@ -12,7 +12,7 @@ use scp_model::{
     resource::{Of, Resource},
 };
 
-use super::{Draft, forward, inside, invalid};
+use super::{Draft, bridged, forward, inside, invalid};
 use crate::State;
 
 /// Networks that one router joins.
@@ -31,6 +31,7 @@ fn next_number(state: &State) -> Result<NetNumber, Rejection> {
 }
 
 pub(super) fn network(state: &State, draft: &Draft<'_>, asked: Network) -> Result<Network, Rejection> {
+    bridged::check_network(draft, &asked)?;
     let number = draft.own::<Network>().and_then(|network| network.number);
     Ok(Network { number: Some(number.map_or_else(|| next_number(state), Ok)?), ..asked })
 }

@@ -7,7 +7,7 @@ use scp_model::{
     network::{
         IpRange,
         node::{NodeNetwork, Uplink},
-        spec::ExternalNetwork,
+        spec::{ExternalNetwork, Subnet},
     },
     node::Node,
 };
@@ -46,6 +46,11 @@ impl State {
             let (resource, spec) = self.each::<ExternalNetwork>().find(|(_, it)| it.range.overlaps(range))?;
             Some(RangeConflict::External { name: resource.name.clone(), range: spec.range })
         })
+    }
+
+    /// The same for a subnet. One of a bridged network is part of the outside.
+    pub fn subnet_conflict(&self, subnet: &Subnet) -> Option<RangeConflict> {
+        self.range_conflict(subnet.range).filter(|_| self.bridged_to(subnet.network).is_none())
     }
 
     /// A node's networks without its routers and tenants: the part that follows from servers and external networks.

@@ -11,7 +11,7 @@ use scp_model::{
 };
 use sha2::{Digest as _, Sha256};
 
-use super::{Draft, addresses, inside, invalid};
+use super::{Draft, addresses, bridged, inside, invalid};
 use crate::State;
 
 /// Groups of one port.
@@ -80,12 +80,16 @@ fn check_options(state: &State, draft: &Draft<'_>, port: &Port) -> Result<(), Re
             return Err(invalid("port", format!("is an interface of router {}", router.name)));
         }
     }
+    bridged::check_port(state, port)?;
     inside::check_pairs(state, draft, port)
 }
 
 /// The hardware address that is asked for; else one that follows from the port's id.
 fn mac(state: &State, network: ResourceId, port: ResourceId, asked: Option<Mac>) -> Result<Mac, Rejection> {
-    let is_free = |mac: &Mac| !state.derived.resources.macs.contains_key(&(network, *mac));
+    let is_free = |mac: &Mac| {
+        !state.derived.resources.macs.contains_key(&(network, *mac))
+            && !bridged::has_mac(state, network, *mac)
+    };
     if let Some(asked) = asked {
         // Bit 0 of the first byte: a group, not one card.
         if asked[0] & 1 == 1 {

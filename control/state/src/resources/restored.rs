@@ -12,7 +12,8 @@ use scp_model::{
 };
 
 use super::{
-    addresses::{is_free, one_of_each_family},
+    addresses::{is_available, one_of_each_family},
+    bridged,
     external::{external_with_room, free_address},
     index::takes_of,
     inside::pair_refusal,
@@ -79,7 +80,10 @@ pub(crate) fn part(state: &State, project: ProjectId, spec: Spec) -> Option<Spec
         }
         Spec::Port(mut port) if has(Kind::Network, port.network) => {
             port.groups.retain(|group| has(Kind::SecurityGroup, *group));
-            port.mac.take_if(|mac| state.derived.resources.macs.contains_key(&(port.network, *mac)));
+            port.mac.take_if(|mac| {
+                state.derived.resources.macs.contains_key(&(port.network, *mac))
+                    || bridged::has_mac(state, port.network, *mac)
+            });
             port.options
                 .address_pairs
                 .retain(|pair| pair_refusal(state, None, port.network, *pair).is_none());
@@ -107,7 +111,7 @@ fn exact_addresses(state: &State, mut port: Port) -> Port {
     let network = port.network;
     for address in std::mem::take(&mut port.addresses) {
         match state.subnets_by_id(network).find(|(_, subnet)| subnet.range.contains(address)) {
-            Some((_, subnet)) if is_free(state, subnet, address).is_ok() => {
+            Some((_, subnet)) if is_available(state, subnet, address) => {
                 port.addresses.insert(address);
             }
             Some((id, _)) => port.options.allocate_from.push(id),

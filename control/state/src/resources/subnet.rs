@@ -11,7 +11,7 @@ use scp_model::{
 use super::{
     Draft,
     addresses::is_free,
-    invalid,
+    bridged, invalid,
     network::{no_overlap, subnets},
 };
 use crate::State;
@@ -48,11 +48,13 @@ pub(super) fn subnet(state: &State, draft: &Draft<'_>, asked: Subnet) -> Result<
             let hosts = AddressPool::hosts_of(asked.range).expect("a subnet has addresses for hosts");
             // Whoever wants no gateway often gives the first address to a VM.
             let usual = if asked.options.has_no_gateway { hosts.last } else { hosts.first };
-            host_in(asked.range, asked.gateway.unwrap_or(usual)).map(Some)?
+            host_in(asked.range, asked.gateway.or(bridged::gateway(state, &asked)).unwrap_or(usual))
+                .map(Some)?
         }
     };
     let subnet = Subnet { gateway, ..asked };
     check_options(&subnet)?;
+    bridged::check_subnet(state, draft, &subnet)?;
     Ok(subnet)
 }
 
@@ -89,7 +91,7 @@ fn check_range(state: &State, asked: &Subnet) -> Result<(), Rejection> {
     if let Some((_, why)) = taken().into_iter().find(|(taken, _)| taken.overlaps(range)) {
         return Err(invalid("range", format!("{range} {why}")));
     }
-    if let Some(conflict) = state.range_conflict(range).filter(|_| state.level >= Level::THIRD) {
+    if let Some(conflict) = state.subnet_conflict(asked).filter(|_| state.level >= Level::THIRD) {
         let why = "floating IPs would not answer clients from there; choose another range";
         return Err(invalid("range", format!("{range} overlaps {conflict}: {why}")));
     }

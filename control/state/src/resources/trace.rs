@@ -47,6 +47,8 @@ pub enum Trace {
     Unfiltered { port: ResourceId, node: Option<NodeId> },
     /// A static route leads it to the next hop, whose own rules decide.
     Routed(StaticRoute),
+    /// It leaves by a bridged port, unless that step closes the server for which it is meant.
+    Bridged { port: ResourceId, blocker: Option<Step>, node: Option<NodeId> },
     /// There is no route.
     NoWay(NoWay),
 }
@@ -115,7 +117,43 @@ impl State {
         })
     }
 
+    /// A VM's first port on a bridged network, and its address there.
+    fn bridged_port(&self, vm: VmId) -> Option<(&Resource, &Port, IpAddr)> {
+        let mut ports = self.ports_of(vm).filter(|(_, port)| self.bridged_to(port.network).is_some());
+        ports.find_map(|(resource, port)| Some((resource, port, *port.addresses.first()?)))
+    }
+
+    /// None: the packet takes no bridged port. One for another subnet does if the VM has no other way out.
+    fn trace_bridged(&self, from: VmId, to: IpAddr, payload: Payload) -> Option<Trace> {
+        let local = self.ports_of(from).find(|(_, port)| self.subnet_with(port.network, to).is_some());
+        let is_routed = to.is_ipv4() && to != METADATA && self.way_out(from).is_none();
+        let routed =
+            self.bridged_port(from).filter(|_| is_routed).map(|(resource, port, _)| (resource, port));
+        let (resource, port) = local.or(routed)?;
+        let blocker = self.lan_of(port.network)?.blocker(to, payload);
+        let sent = Trace::Bridged { port: resource.id, blocker, node: self.node_of(from) };
+        Some(self.stopped_at(resource.id, to, payload).unwrap_or(sent))
+    }
+
+    /// From a VM to another one's bridged port, which sees the sender as any host of the LAN does.
+    fn trace_to_bridged(&self, from: VmId, to: VmId, payload: Payload) -> Option<Trace> {
+        let (port, spec, address) = self.bridged_port(to)?;
+        let seen_as = match self.trace_out(from, address, payload) {
+            Trace::Bridged { port, blocker: None, .. } => *self.spec_of::<Port>(port)?.addresses.first()?,
+            Trace::Perimeter { step, node, .. } if step.is_none_or(Step::accepts) => {
+                let floating = self.way_out(from).and_then(|(port, _)| self.floating_address_of(port.id));
+                let server = node.and_then(|node| self.nodes.get(&node)).or(self.nodes.values().next())?;
+                floating.map_or(server.profile.mesh_address.ip(), IpAddr::V4)
+            }
+            stopped => return Some(stopped),
+        };
+        Some(self.judge(port, spec, Packet { from: seen_as, payload }))
+    }
+
     fn trace_out(&self, from: VmId, to: IpAddr, payload: Payload) -> Trace {
+        if let Some(trace) = self.trace_bridged(from, to, payload) {
+            return trace;
+        }
         let own = self.ports_of(from).find_map(|(_, port)| self.subnet_with(port.network, to));
         let is_inside = own.is_some() || to == METADATA;
         let routed = self.ports_of(from).find_map(|(port, it)| Some((port, self.route_to(it.network, to)?)));
@@ -219,7 +257,7 @@ impl State {
                 return stopped.unwrap_or_else(|| self.judge(port, spec, Packet { from, payload }));
             }
         }
-        Trace::NoWay(NoWay::Apart)
+        self.trace_to_bridged(from, to, payload).unwrap_or(Trace::NoWay(NoWay::Apart))
     }
 
     /// From one VM to another one's floating IP. Unless the sender's own router translates it, the packet goes outside and
@@ -237,7 +275,9 @@ impl State {
         if from != to && is_joined && translated_on == self.node_of(from) {
             return self.trace_inside(from, to, payload);
         }
-        let Some((sender, _)) = self.way_out(from) else { return Trace::NoWay(NoWay::Enclosed(from)) };
+        let bridged = self.bridged_port(from).filter(|_| self.way_out(from).is_none());
+        let sender = self.way_out(from).map(|(port, _)| port).or(bridged.map(|(port, _, _)| port));
+        let Some(sender) = sender else { return Trace::NoWay(NoWay::Enclosed(from)) };
         let forwarded =
             || self.forwarded_by(port.id).find_map(|(it, _)| self.spec_of::<FloatingIp>(it.id)?.address);
         let public = self.floating_address_of(port.id).or_else(forwarded);
@@ -246,7 +286,8 @@ impl State {
         }
         let floating = self.floating_address_of(sender.id).or_else(|| forwarded().filter(|_| from == to));
         let server = self.node_of(from).and_then(|node| self.nodes.get(&node)).or(self.nodes.values().next());
-        match floating.map(IpAddr::V4).or(server.map(|server| server.profile.mesh_address.ip())) {
+        let own = floating.map(IpAddr::V4).or(bridged.map(|(_, _, address)| address));
+        match own.or(server.map(|server| server.profile.mesh_address.ip())) {
             Some(seen_as) => self.trace_in(seen_as, to, payload),
             None => Trace::NoWay(NoWay::Enclosed(from)),
         }
@@ -262,7 +303,11 @@ impl State {
     }
 
     fn trace_in(&self, from: IpAddr, to: VmId, payload: Payload) -> Trace {
-        match self.public_port(to, payload) {
+        let public = self.public_port(to, payload);
+        if let Some((port, spec, _)) = self.bridged_port(to).filter(|_| public.is_none() && from.is_ipv4()) {
+            return self.judge(port, spec, Packet { from, payload });
+        }
+        match public {
             None => Trace::NoWay(NoWay::NotPublic(to)),
             Some(_) if from.is_ipv6() => Trace::NoWay(NoWay::Ipv6),
             Some((_, port)) if self.subnet_with(port.network, from).is_some() => {

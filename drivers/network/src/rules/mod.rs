@@ -3,9 +3,11 @@
 #[cfg(test)]
 mod changes;
 pub(crate) mod kept;
+mod lan;
 pub(crate) mod node;
 mod ports;
 pub(crate) mod router;
+mod shared;
 
 use std::{collections::BTreeMap, fmt::Write};
 

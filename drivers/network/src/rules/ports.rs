@@ -63,7 +63,9 @@ fn add_addresses(table: &mut Table, name: &str, addresses: impl Iterator<Item = 
 
 fn gateways(router: &Router) -> impl Iterator<Item = IpAddr> {
     let subnets = router.segments.values().flat_map(|segment| &segment.subnets);
-    subnets.map(|subnet| subnet.gateway).chain([GATEWAY_LINK_LOCAL.into()])
+    // The gateway of a bridged subnet is the LAN's own.
+    let own = |gateway| if router.lan.is_some() { METADATA.into() } else { gateway };
+    subnets.map(move |subnet| own(subnet.gateway)).chain([GATEWAY_LINK_LOCAL.into()])
 }
 
 pub(super) fn add_disabled(bridge: &mut Table, router: &Router) {
@@ -182,6 +184,35 @@ fn to_pairs(port: &LocalPort, router: &Router) -> Vec<String> {
     let policy = router.policies.get(port.policy).cloned().unwrap_or_default();
     rules.extend(policy_rules(&policy, &router.groups, Peer::SourceOfFrame));
     rules
+}
+
+/// Applies ingress rules to broadcast and multicast: to all of it on a bridged network, and otherwise to VRRP at ports with a
+/// shared address.
+pub(super) fn add_listeners(bridge: &mut Table, router: &Router) {
+    let is_shared = |range: &IpRange| router.shared.iter().any(|at| range.single() == Some((*at).into()));
+    let listens = |port: &&LocalPort| {
+        router.lan.is_some() || port.filter.pairs.iter().any(|(range, _)| is_shared(range))
+    };
+    let mut listeners = Vec::new();
+    for port in local_ports(router).filter(listens) {
+        let mut rules = vec!["ether type != ip return".to_owned()];
+        if router.lan.is_some() {
+            let subnets = router.segments.values().flat_map(|segment| &segment.subnets);
+            let broadcasts: String = subnets.map(|subnet| format!(", {}", subnet.range.last())).collect();
+            rules.push(format!("ip daddr != {{ 224.0.0.0/4, 255.255.255.255{broadcasts} }} return"));
+            // Switches stop sending a group to hosts that miss their queries. The first fragment decides about a packet.
+            rules.extend(lines("ip protocol igmp accept\nip frag-off & 0x1fff != 0 accept"));
+        } else {
+            rules.push("ip daddr != 224.0.0.18 return".into());
+        }
+        let policy = router.policies.get(port.policy).cloned().unwrap_or_default();
+        rules.extend(policy_rules(&policy, &router.groups, Peer::SourceOfFrame));
+        listeners.push((tap(port), jump_to(bridge, "to_listener", rules)));
+    }
+    if !listeners.is_empty() {
+        router.groups.iter().for_each(|(group, members)| add_group(bridge, *group, members));
+    }
+    bridge.map("to_listener", "type ifname : verdict").extend(listeners);
 }
 
 /// Drops what the router would forward from or to a subnet that is not routed. Bridged packets pass.

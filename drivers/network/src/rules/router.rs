@@ -29,20 +29,42 @@ use scp_model::{
     },
 };
 
-use super::{Chain, Ruleset, Table, ports};
+use super::{Chain, Ruleset, Table, lan, ports, shared};
 use crate::{
     links::ENTRANCE_MARK,
     names::{self, METADATA, OUTSIDE, TRANSIT},
 };
 
-/// Of all that is in the namespace.
-pub(crate) fn rules(router: &Router) -> Ruleset {
+/// Of all that is in the namespace. `mtu`: what its guests are told.
+pub(crate) fn rules(router: &Router, mtu: u32) -> Ruleset {
     let here: Vec<_> = router.segments.values().flat_map(|segment| &segment.here).collect();
     let (mut bridge, mut inet) = (guard(&here), filter(router, &here));
     ports::add_disabled(&mut bridge, router);
     ports::add_egress(&mut bridge, &mut inet, router);
     ports::add_pairs(&mut bridge, &mut inet, router);
+    ports::add_listeners(&mut bridge, router);
+    match &router.lan {
+        Some(it) => lan::add(&mut bridge, &mut inet, router, it),
+        None => clamp_segments(&mut inet, mtu),
+    }
+    if !router.shared.is_empty() {
+        shared::add(&mut bridge, router);
+    }
     Ruleset([("bridge scp", bridge), ("inet scp", inet)].into())
+}
+
+/// Lowers TCP's maximum segment size to what fits the tunnels, for guests that ignore the announced MTU and drop ICMP.
+fn clamp_segments(inet: &mut Table, mtu: u32) {
+    // The headers of IP and TCP.
+    let rules = [("ipv4", mtu - 40), ("ipv6", mtu - 60)].map(|(family, size)| {
+        format!(
+            "meta nfproto {family} tcp flags & syn == syn tcp option maxseg size > {size} tcp option maxseg size set {size}"
+        )
+    });
+    let hook = "type filter hook prerouting priority mangle + 10; policy accept;";
+    inet.chain("clamp", Chain::hooked(hook, rules.to_vec()));
+    let hook = "type filter hook output priority mangle + 10; policy accept;";
+    inet.chain("clamp_own", Chain::hooked(hook, rules.into()));
 }
 
 pub(super) fn lines(text: &str) -> Vec<String> {
@@ -124,6 +146,7 @@ const TO_GUEST: &str = "
     oifname . ip6 daddr @to6 accept
     icmpv6 type { nd-neighbor-solicit, nd-neighbor-advert, nd-router-advert } accept
     ip daddr 255.255.255.255 udp sport 67 udp dport 68 accept
+    oifname vmap @to_listener
     oifname vmap @to_paired
     drop
 ";
@@ -155,6 +178,8 @@ fn filter(router: &Router, ports: &[&LocalPort]) -> Table {
     let arrival = "type filter hook prerouting priority mangle; policy accept;";
     let arrived = match &router.entrance {
         Some(entrance) => answer_through(&mut table, entrance),
+        // Clients come through the LAN's own router.
+        None if router.lan.is_some() => vec![],
         // Of a node that has not heard yet that it is the entrance no more. It would leave a connection that is in the way.
         None => vec![format!("{FROM_ENTRANCE} drop")],
     };
@@ -188,6 +213,7 @@ fn forward_rules(router: &Router) -> Vec<String> {
     // Who came by another node would not know this one's address.
     rules.push(format!("oifname \"{OUTSIDE}\" meta mark {ENTRANCE_MARK} drop"));
     rules.extend(ports::unrouted_rules(router));
+    rules.extend(lan::foreign_dhcp_rule(router));
     rules.extend(lines(FORWARD));
     // From here it is forwarded to a port elsewhere. That node knows what may come in there.
     rules.push(format!("iifname \"{OUTSIDE}\" ct status dnat accept"));

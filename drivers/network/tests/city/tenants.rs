@@ -10,6 +10,7 @@ use scp_model::{
     network::{
         IpRange,
         egress::{Allowance, CONNECTIONS_MAX, Tenant},
+        lan::Lan,
         node::{
             DnsName, Entrance, Floating, LocalPort, NetNumber, NodeNetwork, OwnFloating, Policy, PortFilter,
             Protocol, RemotePort, Router, Rule, Segment, Source, Subnet, Uplink,
@@ -65,6 +66,10 @@ pub struct Tenants {
     pub connections_max: Option<u32>,
     /// For cities with one router.
     pub routes: Vec<StaticRoute>,
+    /// Routers that are bridged to the first uplink.
+    pub bridged: BTreeSet<u32>,
+    /// Addresses that several ports have as a pair.
+    pub shared: BTreeSet<Ipv4Addr>,
 }
 
 pub fn range(text: &str) -> IpRange {
@@ -154,7 +159,10 @@ impl Tenants {
     }
 
     fn all_addresses(&self, port: &Port) -> Vec<IpAddr> {
-        [true, false].map(|is_ipv4| self.network(port).address(is_ipv4, port.number)).into()
+        let network = self.network(port);
+        let families =
+            [true, false].into_iter().filter(|is_ipv4| *is_ipv4 || !self.bridged.contains(&network.router));
+        families.map(|is_ipv4| network.address(is_ipv4, port.number)).collect()
     }
 
     /// Of the node at that place, whose servers have these addresses.
@@ -213,7 +221,8 @@ impl Tenants {
                 is_routed: network.is_routed,
                 options: if is_ipv4 { network.options.clone() } else { SubnetOptions::default() },
             };
-            let segment = Segment { subnets: vec![subnet(true), subnet(false)], ..Segment::default() };
+            let mut segment = Segment { subnets: vec![subnet(true), subnet(false)], ..Segment::default() };
+            segment.subnets.retain(|it| it.range.is_ipv4() || !self.bridged.contains(&number));
             segments.insert(NetNumber(network.number), segment);
         }
         for port in &ports {
@@ -222,13 +231,7 @@ impl Tenants {
             if port.node != node {
                 let node = servers[port.node];
                 segment.elsewhere.push(RemotePort { mac: port.mac(), addresses, node });
-                let paired =
-                    port.filter.pairs.iter().filter_map(|(range, mac)| Some((range.single()?, *mac)));
-                segment.elsewhere.extend(paired.map(|(at, mac)| RemotePort {
-                    mac,
-                    addresses: vec![at],
-                    node,
-                }));
+                segment.elsewhere.extend(self.paired(port, node));
                 continue;
             }
             segment.here.push(LocalPort {
@@ -256,7 +259,15 @@ impl Tenants {
             entrance: self.entrance(node, servers),
             routes: self.routes.clone(),
             inner_ranges: self.routes.iter().map(|route| route.to).collect(),
+            lan: self.bridged.contains(&number).then(|| lan(servers)),
+            shared: self.shared.clone(),
         }
+    }
+
+    fn paired(&self, port: &Port, node: IpAddr) -> Vec<RemotePort> {
+        let single = port.filter.pairs.iter().filter_map(|(range, mac)| Some((range.single()?, *mac)));
+        let fixed = single.filter(|(at, _)| !self.shared.iter().any(|shared| at == shared));
+        fixed.map(|(at, mac)| RemotePort { mac, addresses: vec![at], node }).collect()
     }
 
     fn groups(&self, ports: &[&Port]) -> BTreeMap<ResourceId, BTreeSet<IpAddr>> {
@@ -274,6 +285,14 @@ impl Tenants {
         let whole = self.floating.iter().filter(|(name, _)| is_here(name)).map(|(_, floating)| floating);
         let forwarded = self.forwarded.iter().filter(|(entrance, _)| *entrance == node);
         whole.chain(forwarded.flat_map(|(_, floating)| floating)).cloned().collect()
+    }
+}
+
+fn lan(servers: &[IpAddr]) -> Lan {
+    Lan {
+        servers: servers.iter().copied().collect(),
+        platform_ports: PLATFORM_PORTS.into(),
+        ..Lan::default()
     }
 }
 

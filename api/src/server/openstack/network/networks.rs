@@ -1,8 +1,11 @@
 //! Networks. The city's external networks appear among them, with `router:external`.
 
 use scp_model::{
-    Kind, ProjectId, Subject,
-    network::spec::{ExternalNetwork, Network},
+    Kind, ProjectId, ResourceId, ResourceKey, Subject,
+    network::{
+        lan::ETHERNET_MTU,
+        spec::{ExternalNetwork, Network},
+    },
     resource::Resource,
 };
 use serde::Deserialize;
@@ -33,10 +36,41 @@ struct Body {
     #[serde(deserialize_with = "input::number")]
     mtu: Option<u32>,
     availability_zone_hints: Value,
+    /// The name of an external network, which also determines the interface and the VLAN.
+    #[serde(rename = "provider:physical_network")]
+    physical_network: Option<String>,
+    #[serde(rename = "provider:network_type")]
+    network_type: Option<String>,
+    #[serde(rename = "provider:segmentation_id", deserialize_with = "input::number")]
+    segmentation_id: Option<u32>,
 }
 
 impl Body {
-    fn for_v1(&self, os: &Os) -> Result<Value> {
+    /// The external network that the provider attributes name. They must agree with it.
+    fn provider(&self, os: &Os) -> Result<Option<ResourceId>> {
+        let Some(name) = &self.physical_network else {
+            let is_tunnel = self.network_type.as_deref().is_none_or(|it| it == "vxlan");
+            refuse(&[
+                ("provider:network_type", !is_tunnel),
+                ("provider:segmentation_id", self.segmentation_id.is_some()),
+            ])?;
+            return Ok(None);
+        };
+        let found = os.state.find_resource(Kind::ExternalNetwork, None, name).map(|it| it.id);
+        let id = found.ok_or_else(|| {
+            Fault::bad_request("provider:physical_network is not the name of an external network.")
+        })?;
+        let vlan = vlan(os, id);
+        let has_other_type = self.network_type.as_deref().is_some_and(|it| it != network_type(vlan));
+        if has_other_type || self.segmentation_id.is_some_and(|it| Some(it) != vlan.map(u32::from)) {
+            let actual = vlan.map_or_else(|| "flat".to_owned(), |vlan| format!("VLAN {vlan}"));
+            return Err(Fault::bad_request(format!("External network {name} is {actual}.")));
+        }
+        Ok(Some(id))
+    }
+
+    /// `external`: where the network is bridged to.
+    fn for_v1(&self, os: &Os, external: Option<ResourceId>) -> Result<Value> {
         if self.is_external == Some(true) {
             let command = "scpctl external-network create public --range 203.0.113.0/24";
             return Err(Fault::bad_request(format!(
@@ -45,7 +79,7 @@ impl Body {
         }
         refuse(&[
             ("shared", self.shared == Some(true)),
-            ("mtu", self.mtu.is_some_and(|given| given != mtu(os))),
+            ("mtu", self.mtu.is_some_and(|given| given != mtu(os, external))),
             ("availability_zone_hints", is_set(&self.availability_zone_hints)),
         ])?;
         Ok(
@@ -54,23 +88,41 @@ impl Body {
     }
 }
 
-/// VXLAN takes 50 bytes of a frame, or 70 between servers that use IPv6.
-fn mtu(os: &Os) -> u32 {
+fn vlan(os: &Os, external: ResourceId) -> Option<u16> {
+    os.state.spec_of::<ExternalNetwork>(external)?.vlan
+}
+
+fn network_type(vlan: Option<u16>) -> &'static str {
+    if vlan.is_some() { "vlan" } else { "flat" }
+}
+
+/// VXLAN takes 50 bytes of a frame, or 70 between servers that use IPv6. A bridged network uses no tunnel.
+fn mtu(os: &Os, external: Option<ResourceId>) -> u32 {
+    if external.is_some() {
+        return ETHERNET_MTU;
+    }
     if os.state.nodes.values().all(|node| node.profile.mesh_address.is_ipv4()) { 1450 } else { 1430 }
 }
 
 fn network_view(os: &Os, resource: &Resource, network: Network, subnets: &[String]) -> Value {
-    let own = json!({
+    let mut own = json!({
         "admin_state_up": !network.is_disabled,
         "status": if network.is_disabled { "DOWN" } else { "ACTIVE" },
         "shared": false,
         "router:external": resource.project.is_none(),
-        "mtu": mtu(os),
+        "mtu": mtu(os, network.external),
         "subnets": subnets,
         "port_security_enabled": !network.has_no_port_security,
         "availability_zone_hints": [],
         "availability_zones": super::zones(os),
     });
+    let provider = |id| os.state.resources.get(&ResourceKey { kind: Kind::ExternalNetwork, id });
+    if let Some(external) = network.external.and_then(provider) {
+        let vlan = vlan(os, external.id);
+        own["provider:physical_network"] = json!(external.name.as_str());
+        own["provider:network_type"] = json!(network_type(vlan));
+        own["provider:segmentation_id"] = json!(vlan);
+    }
     view(os, resource, own)
 }
 
@@ -124,15 +176,21 @@ impl Collection for Networks {
 
     async fn create(os: &mut Os, body: Value) -> Result<String> {
         let (common, body) = Common::split::<Body>(Self::KEY, body)?;
-        let (project, body) = (common.owner(os, None)?, body.for_v1(os)?);
+        let external = body.provider(os)?;
+        let (project, mut body) = (common.owner(os, None)?, body.for_v1(os, external)?);
+        if let Some(external) = external {
+            body["external_network"] = json!(external.to_string());
+        }
         common.create(os, Kind::Network, project, body).await
     }
 
     async fn update(os: &mut Os, id: &str, body: Value) -> Result<()> {
         let (common, body) = Common::split::<Body>(Self::KEY, body)?;
         let key = any_network(os, id)?.key();
+        let external = os.state.bridged_to(key.id);
+        refuse(&[("provider:physical_network", body.provider(os)?.is_some_and(|it| Some(it) != external))])?;
         if key.kind == Kind::Network {
-            let body = body.for_v1(os)?;
+            let body = body.for_v1(os, external)?;
             return common.update(os, key.kind, key.id, body).await;
         }
         refuse(&[
@@ -140,7 +198,7 @@ impl Collection for Networks {
             ("admin_state_up", body.admin_state_up == Some(false)),
             ("port_security_enabled", body.port_security_enabled == Some(false)),
         ])?;
-        Body { is_external: None, ..body }.for_v1(os)?;
+        Body { is_external: None, ..body }.for_v1(os, None)?;
         os.annotate(Subject::Resource(key), common.changes()?).await
     }
 

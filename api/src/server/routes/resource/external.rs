@@ -36,8 +36,10 @@ impl Served for ExternalNetwork {
             interface: self.interface.clone(),
             vlan: self.vlan,
             reaches_servers: self.reaches_servers,
-            given: state.users_of(resource.key()).filter(|user| user.spec.kind() != Kind::Router).count()
-                as u64,
+            given: state
+                .users_of(resource.key())
+                .filter(|user| !matches!(user.spec.kind(), Kind::Router | Kind::Network))
+                .count() as u64,
         }
     }
 

@@ -1,7 +1,7 @@
 //! Networks, subnets and routers.
 
 use scp_model::{
-    Kind, ResourceKey,
+    Kind, ResourceId, ResourceKey,
     network::spec::{Network, Port, Router, Subnet},
     resource::{Of, Resource, Spec},
 };
@@ -9,9 +9,21 @@ use scp_state::State;
 
 use super::{Look, Made, Served, network_settings as settings, reference};
 use crate::{
-    server::invalid::Invalid,
-    v1::{self, NewResource},
+    server::{
+        authorize::{Action, Scope},
+        call::Call,
+        invalid::Invalid,
+    },
+    v1::{self, NewResource, Problem},
 };
+
+/// A bridged network and its pools are a grant: they let a project use addresses of a LAN that is not its own.
+fn may_grant(call: &Call, external: Option<ResourceId>) -> Result<(), Problem> {
+    let may = external.map_or(Ok(()), |_| call.may(Action::CityResourceManage, Scope::City));
+    may.map_err(|problem| {
+        problem.remedy("Ask an operator, who decides which projects use an external network.")
+    })
+}
 
 impl Served for Network {
     type View = v1::Network;
@@ -24,6 +36,7 @@ impl Served for Network {
             ranges: state.subnets_of(resource.id).map(|subnet| subnet.range.to_string()).collect(),
             router: state.router_of(resource.id).map(|(router, _)| reference(state, Kind::Router, router.id)),
             ports: users.filter(|user| Port::of(&user.spec).is_some()).count() as u64,
+            external_network: self.external.map(|id| reference(state, Kind::ExternalNetwork, id)),
             settings: settings::of_network(self),
         }
     }
@@ -38,8 +51,15 @@ impl Made for Network {
         body.head()
     }
 
-    fn asked(_: &Look<'_>, body: &Self::Create, _: &mut Invalid) -> Option<Spec> {
-        Some(Spec::Network(settings::network(Self::default(), &body.settings)))
+    fn asked(look: &Look<'_>, body: &Self::Create, invalid: &mut Invalid) -> Option<Spec> {
+        let external = body.external_network.as_deref();
+        let external = external
+            .and_then(|text| invalid.take("external_network", look.find(Kind::ExternalNetwork, text)));
+        Some(Spec::Network(settings::network(Self { external, ..Self::default() }, &body.settings)))
+    }
+
+    fn may_be_made(&self, call: &Call) -> Result<(), Problem> {
+        may_grant(call, self.external)
     }
 }
 
@@ -63,6 +83,10 @@ impl Served for Subnet {
         let options = settings::subnet(self.options.clone(), &body.settings, invalid);
         Some(Spec::Subnet(Self { gateway: gateway.or(self.gateway), options, ..*self }))
     }
+
+    fn may_become(&self, call: &Call, after: Option<&Self>) -> Result<(), Problem> {
+        after.filter(|after| *after != self).map_or(Ok(()), |after| after.may_be_made(call))
+    }
 }
 
 impl Made for Subnet {
@@ -76,6 +100,10 @@ impl Made for Subnet {
         let gateway = body.gateway.as_deref().map(|text| invalid.take("gateway", text.trim().parse()));
         let options = settings::subnet(Default::default(), &body.settings, invalid);
         Some(Spec::Subnet(Self { network: network?, range: range?, gateway: gateway.flatten(), options }))
+    }
+
+    fn may_be_made(&self, call: &Call) -> Result<(), Problem> {
+        may_grant(call, call.state.bridged_to(self.network))
     }
 }
 

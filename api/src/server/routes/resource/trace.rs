@@ -164,6 +164,11 @@ fn shown(state: &State, trace: &Trace, traced: &Traced<'_>) -> v1::NetworkTrace 
             (answer.is_allowed, answer.node) = (true, node.map(|node| node_reference(state, node)));
             format!("port {} of {to} has no port security", reference(state, Kind::Port, *port).name)
         }
+        Trace::Bridged { port, blocker, node } => {
+            (answer.is_allowed, answer.node) =
+                (blocker.is_none(), node.map(|node| node_reference(state, node)));
+            blocker.map_or_else(|| leaves_bridged(state, *port, from), |step| at_perimeter(step, traced))
+        }
         Trace::Routed(route) => {
             answer.is_allowed = true;
             format!("a static route leads {} to {}; the rules of that port decide", route.to, route.via)
@@ -171,6 +176,11 @@ fn shown(state: &State, trace: &Trace, traced: &Traced<'_>) -> v1::NetworkTrace 
         Trace::NoWay(why) => no_way(state, *why, traced),
     };
     answer
+}
+
+fn leaves_bridged(state: &State, port: ResourceId, from: &str) -> String {
+    let port = reference(state, Kind::Port, port).name;
+    format!("{from} reaches the external network through port {port}; what happens there is up to others")
 }
 
 fn no_egress_rule(state: &State, port: ResourceId, to: IpAddr, traced: &Traced<'_>) -> String {

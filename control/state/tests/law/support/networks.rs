@@ -33,9 +33,10 @@ fn routes(line: &Line<'_>) -> Vec<StaticRoute> {
     list(line, "routes").into_iter().map(route).collect()
 }
 
-pub fn network(line: &Line<'_>) -> Network {
+pub fn network(world: &mut World, line: &Line<'_>) -> Network {
     let (is_disabled, has_no_port_security) = (is_off(line, "enabled"), is_off(line, "port-security"));
-    Network { number: None, is_disabled, has_no_port_security }
+    let external = line.setting("external").map(|name| id(world, Kind::ExternalNetwork, name));
+    Network { number: None, is_disabled, has_no_port_security, external }
 }
 
 /// `has-gateway=no dhcp=no dns=9.9.9.9 pools=10.1.0.10-10.1.0.11`.

@@ -324,7 +324,7 @@ fn spec(world: &mut World, line: &Line<'_>) -> Spec {
             vlan: line.number("vlan").map(|vlan| u16::try_from(vlan).expect("a VLAN")),
             reaches_servers: false,
         }),
-        Kind::Network => Spec::Network(networks::network(line)),
+        Kind::Network => Spec::Network(networks::network(world, line)),
         Kind::Subnet => Spec::Subnet(Subnet {
             network: own(world, "network", Kind::Network).expect("network=…"),
             range: line.setting("range").expect("range=…").parse().expect("a range"),

@@ -1,0 +1,43 @@
+//! A project's network that is bridged to an external network: its guests are hosts of that LAN.
+
+use std::{collections::BTreeSet, net::IpAddr};
+
+use serde::{Deserialize, Serialize};
+
+use super::{
+    egress::{Allowance, Step},
+    rule::IpFamily,
+    verdict::Payload,
+};
+
+/// Ethernet's MTU. Bridged networks use no tunnel, so their guests have all of it.
+pub const ETHERNET_MTU: u32 = 1500;
+
+/// Where a router's only segment is bridged to, and what its guests must not reach there.
+#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Lan {
+    /// Place in [`super::node::NodeNetwork::uplinks`].
+    pub uplink: usize,
+    /// IPv4 addresses of all servers.
+    pub servers: BTreeSet<IpAddr>,
+    /// Closed on every server, whatever else is allowed.
+    pub platform_ports: BTreeSet<u16>,
+    /// The servers' other ports are open.
+    pub reaches_servers: bool,
+    /// What an administrator opened for the project.
+    pub allowed: BTreeSet<Allowance>,
+}
+
+impl Lan {
+    /// The rule that keeps a guest from starting this connection, if one does.
+    pub fn blocker(&self, to: IpAddr, payload: Payload) -> Option<Step> {
+        if !self.servers.contains(&to) {
+            return None;
+        }
+        if payload.forwardable().is_some_and(|(_, port)| self.platform_ports.contains(&port)) {
+            return Some(Step::PlatformPorts);
+        }
+        let allows = |it: &Allowance| it.to.contains(to) && it.protocol.has(payload, IpFamily::V4);
+        (!self.reaches_servers && !self.allowed.iter().any(allows)).then_some(Step::Servers)
+    }
+}

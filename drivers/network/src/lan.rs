@@ -1,0 +1,258 @@
+//! Bridges a project's segment to an uplink, so that its guests are hosts of that LAN with their own MACs.
+//!
+//! ```text
+//! LAN ── eth0 ── nft: for a guest's MAC and address, or for all ─▶ scpl17 ═══ lan ── br17 ── p-… ── guest
+//!         ▲ └──◀ tc: to the wire ◀───────────────────────────────────┤
+//!         └────◀ tc: for the server's own MAC, and ARP ◀─────────────┘
+//! ```
+//! The uplink joins no bridge, and keeps its addresses and routes. It only becomes promiscuous and gets two nftables hooks,
+//! which take a packet away only if both its MAC and its IP address are a guest's, and otherwise copy. The egress hook lets the
+//! server and other projects' guests on it reach these guests; a macvlan device could not.
+//!
+//! The guests' rules are in their router's namespace (`rules::lan`).
+
+use std::{
+    borrow::Cow,
+    collections::{BTreeMap, BTreeSet},
+    fs,
+    net::IpAddr,
+    path::PathBuf,
+};
+
+use scp_model::network::node::{LocalPort, Mac, NodeNetwork, Router};
+
+use crate::{
+    Config, NetworkError, names,
+    seen::{self, LinkRow},
+    tools,
+    uplinks::Found,
+};
+
+const REMOVE_RULES: &str = "table netdev scp {}\ndelete table netdev scp\n";
+/// Matches broadcast and multicast frames.
+pub(crate) const TO_ALL: &str = "ether daddr & 01:00:00:00:00:00 == 01:00:00:00:00:00";
+
+/// The node's side of all bridged networks.
+#[derive(Debug)]
+pub(crate) struct Lans {
+    /// Lists the interfaces that were made promiscuous. It exists while anything is bridged.
+    record: PathBuf,
+    /// The rules that were loaded last, and how `nft` listed them.
+    loaded: Option<(String, String)>,
+}
+
+/// One bridged network on this node.
+struct Attachment<'a> {
+    link: &'a LinkRow,
+    uplink: &'a LinkRow,
+    router: &'a Router,
+}
+
+impl Lans {
+    pub(crate) fn new(config: &Config) -> Self {
+        Self { record: config.run_dir.join("promiscuous"), loaded: None }
+    }
+
+    /// Connects the links of bridged routers to their uplinks, and returns what somebody else had changed.
+    pub(crate) fn connect(&mut self, order: &NodeNetwork, own: IpAddr) -> Result<Vec<String>, NetworkError> {
+        if !is_bridging(order) && !self.record.exists() {
+            return Ok(vec![]);
+        }
+        let rows = seen::links()?;
+        let found = Found::of(order, &rows, own);
+        let row = |name: &str| rows.iter().find(|row| row.name() == name);
+        let (mut attachments, mut missing) = (Vec::new(), None);
+        for (number, router) in &order.routers {
+            let Some(lan) = &router.lan else { continue };
+            match (row(&names::lan_link(*number)), found.device(lan.uplink).and_then(row)) {
+                (Some(link), Some(uplink)) => attachments.push(Attachment { link, uplink, router }),
+                // Its router has failed, and reports why.
+                (None, Some(_)) => {}
+                (_, None) => missing = order.uplinks.get(lan.uplink),
+            }
+        }
+        let mut repairs = Vec::new();
+        if attachments.is_empty() {
+            self.loaded = None;
+            tools::run("nft", &["-f", "-"], REMOVE_RULES)?;
+        }
+        self.set_promiscuous(&attachments, &rows)?;
+        for attachment in &attachments {
+            let link = attachment.link;
+            // A new link still has a random MAC.
+            if attachment.redirect()? && link.mac() == attachment.uplink.mac() {
+                repairs.push(format!("link {} was changed", link.name()));
+            }
+        }
+        if !attachments.is_empty() && self.load(rules(&attachments))? {
+            repairs.push("rules of the bridged networks were changed".into());
+        }
+        match missing {
+            None => Ok(repairs),
+            Some(uplink) => {
+                Err(NetworkError::NoLan { range: uplink.range, interface: uplink.interface.clone() })
+            }
+        }
+    }
+
+    /// An interface that was promiscuous before stays so.
+    fn set_promiscuous(&self, attachments: &[Attachment<'_>], rows: &[LinkRow]) -> Result<(), NetworkError> {
+        let recorded = fs::read_to_string(&self.record).ok();
+        let before: BTreeSet<&str> = recorded.iter().flat_map(|text| text.lines()).collect();
+        let used: BTreeSet<&str> = attachments.iter().map(|it| it.uplink.name()).collect();
+        let set = |row: &LinkRow, word: &str| format!("link set dev {} promisc {word}", row.name());
+        let old = rows.iter().filter(|row| before.contains(row.name()) && !used.contains(row.name()));
+        tools::batch("ip", &old.map(|row| set(row, "off")).collect::<Vec<_>>())?;
+        let new: Vec<_> =
+            rows.iter().filter(|row| used.contains(row.name()) && !row.has_flag("PROMISC")).collect();
+        let ours: BTreeSet<&str> =
+            before.intersection(&used).copied().chain(new.iter().map(|row| row.name())).collect();
+        let text =
+            (!used.is_empty()).then(|| ours.iter().map(|name| format!("{name}\n")).collect::<String>());
+        let stored = match &text {
+            _ if text == recorded => Ok(()),
+            Some(text) => fs::write(&self.record, text),
+            None => fs::remove_file(&self.record),
+        };
+        stored.map_err(|error| NetworkError::file(&self.record, &error))?;
+        tools::batch("ip", &new.into_iter().map(|row| set(row, "on")).collect::<Vec<_>>())
+    }
+
+    /// Replaces the rules in one step, if they differ. Returns whether somebody else had changed them.
+    fn load(&mut self, wanted: String) -> Result<bool, NetworkError> {
+        let list = || tools::run("nft", &["-s", "list", "table", "netdev", "scp"], "").unwrap_or_default();
+        let same = self.loaded.take().filter(|(text, _)| *text == wanted);
+        if same.as_ref().is_some_and(|(_, listing)| *listing == list()) {
+            self.loaded = same;
+            return Ok(false);
+        }
+        tools::run("nft", &["-f", "-"], &wanted)?;
+        self.loaded = Some((wanted, list()));
+        Ok(same.is_some())
+    }
+}
+
+impl Attachment<'_> {
+    /// Sends what guests transmit to the wire or to the server. nftables cannot inject a frame into an interface's ingress.
+    /// Returns whether anything had to change.
+    fn redirect(&self) -> Result<bool, NetworkError> {
+        let (link, uplink) = (self.link.name(), self.uplink.name());
+        let mac = names::mac(self.uplink.mac().unwrap_or_default());
+        let filters = [
+            format!(
+                "protocol arp u32 match u8 1 1 at -14 action mirred ingress mirror dev {uplink} action mirred egress"
+            ),
+            format!("protocol all u32 match ether dst {mac} action mirred ingress"),
+            "protocol all u32 match u32 0 0 action mirred egress".to_owned(),
+        ];
+        let listed = tools::run("tc", &["filter", "show", "dev", link, "ingress"], "")?;
+        let is_complete = listed.matches(&format!("to device {uplink})")).count() == filters.len() + 1;
+        if is_complete && self.link.has_flag("UP") && self.link.mac() == self.uplink.mac() {
+            return Ok(false);
+        }
+        // Without its filters the link would deliver to the server's own stack.
+        tools::batch("ip", &[format!("link set dev {link} down addrgenmode none")])?;
+        let mut lines =
+            ["replace", "del", "add"].map(|verb| format!("qdisc {verb} dev {link} ingress")).to_vec();
+        lines.extend((1..).zip(filters).map(|(priority, filter)| {
+            format!("filter add dev {link} ingress pref {priority} {filter} redirect dev {uplink}")
+        }));
+        tools::batch("tc", &lines)?;
+        // With the uplink's MAC, frames for the server are classified as its own.
+        tools::batch("ip", &[format!("link set dev {link} address {mac} up")])?;
+        Ok(true)
+    }
+}
+
+fn is_bridging(order: &NodeNetwork) -> bool {
+    order.routers.values().any(|router| router.lan.is_some())
+}
+
+pub(crate) fn enabled_ports(router: &Router) -> impl Iterator<Item = &LocalPort> {
+    router.segments.values().flat_map(|segment| &segment.here).filter(|port| !port.filter.is_disabled)
+}
+
+fn addresses(port: &LocalPort) -> impl Iterator<Item = IpAddr> {
+    let pairs = port.filter.pairs.iter().filter_map(|(range, _)| range.single());
+    port.addresses.iter().copied().chain(pairs).filter(IpAddr::is_ipv4)
+}
+
+/// The rule with a set of these items in place of `{}`; none without items.
+fn with_set(rule: &str, items: impl Iterator<Item = String>) -> Option<String> {
+    let items: Vec<_> = items.collect::<BTreeSet<_>>().into_iter().collect();
+    (!items.is_empty()).then(|| rule.replace("{}", &format!("{{ {} }}", items.join(", "))))
+}
+
+fn rules(attachments: &[Attachment<'_>]) -> String {
+    let mut by_uplink: BTreeMap<(u32, &str), Vec<&Attachment<'_>>> = BTreeMap::new();
+    for it in attachments {
+        by_uplink.entry((it.uplink.index(), it.uplink.name())).or_default().push(it);
+    }
+    let macs =
+        |it: &Attachment<'_>| enabled_ports(it.router).map(|port| names::mac(port.mac)).collect::<Vec<_>>();
+    let mut lines = vec![format!("{REMOVE_RULES}table netdev scp {{")];
+    for ((index, uplink), attachments) in by_uplink {
+        // Tagged frames belong to the uplink's VLANs.
+        lines.push(format!("chain to_guests_{index} {{\nether type != {{ ip, arp }} accept"));
+        for it in &attachments {
+            let to = format!("to \"{}\"", it.link.name());
+            // A rule holds its link's index, so a new link needs new rules.
+            lines.push(format!("# link {}", it.link.index()));
+            let ends = enabled_ports(it.router)
+                .flat_map(|port| addresses(port).map(|at| format!("{} . {at}", names::mac(port.mac))));
+            lines.extend(with_set(&format!("ether type ip ether daddr . ip daddr {{}} fwd {to}"), ends));
+            lines
+                .extend(with_set(&format!("ether type arp ether daddr {{}} dup {to}"), macs(it).into_iter()));
+            lines.push(format!("{TO_ALL} dup {to}"));
+        }
+        let hook = |name: &str| {
+            format!(
+                "}}\nchain {name}_{index} {{\ntype filter hook {name} device \"{uplink}\" priority 0; policy accept;"
+            )
+        };
+        let jump = format!("jump to_guests_{index}");
+        lines.extend([hook("egress"), jump.clone(), hook("ingress")]);
+        // The egress hook has distributed what this node's guests send.
+        lines.extend(with_set("ether saddr {} accept", attachments.iter().flat_map(|it| macs(it))));
+        lines.extend([jump, "}".into()]);
+    }
+    lines.join("\n") + "\n}\n"
+}
+
+/// The order with those bridged ports disabled that would take the place of a server or a gateway, and an error for each.
+/// The state knows no MACs of these, and a server may get an address after it was granted to a project.
+pub(crate) fn screen(order: &NodeNetwork) -> Result<(Cow<'_, NodeNetwork>, Vec<NetworkError>), NetworkError> {
+    if !is_bridging(order) {
+        return Ok((Cow::Borrowed(order), vec![]));
+    }
+    let bridged = || order.routers.values().filter_map(|router| Some((router, router.lan.as_ref()?)));
+    let subnets = bridged().flat_map(|(router, _)| router.segments.values()).flat_map(|it| &it.subnets);
+    let gateways = subnets.filter(|it| !it.options.has_no_gateway).map(|it| it.gateway);
+    let mut vital: BTreeSet<IpAddr> = bridged().flat_map(|(_, lan)| lan.servers.iter().copied()).collect();
+    vital.extend(gateways.chain(order.uplinks.iter().filter_map(|it| it.gateway.map(IpAddr::V4))));
+    let mut macs: BTreeSet<String> = seen::links()?.iter().filter_map(LinkRow::mac).map(names::mac).collect();
+    macs.extend(seen::neighbour_macs(&vital)?);
+    let (mut order, mut errors) = (order.clone(), Vec::new());
+    let segments =
+        order.routers.values_mut().filter(|it| it.lan.is_some()).flat_map(|it| it.segments.values_mut());
+    for port in segments.flat_map(|it| &mut it.here).filter(|port| !port.filter.is_disabled) {
+        let address = addresses(port).find(|at| vital.contains(at)).map(|at| at.to_string());
+        if let Some(address) = address.or_else(|| macs.get(&names::mac(port.mac)).cloned()) {
+            port.filter.is_disabled = true;
+            errors.push(NetworkError::Impostor { port: port.id, address });
+        }
+    }
+    Ok((Cow::Owned(order), errors))
+}
+
+/// Each port's own IPv4 addresses, if its guest is plugged in.
+pub(crate) fn hosts(router: &Router, taps: &BTreeSet<String>) -> BTreeSet<(Mac, std::net::Ipv4Addr)> {
+    let ports = enabled_ports(router).filter(|port| taps.contains(&names::tap(port.id)));
+    let hosts = ports.flat_map(|port| {
+        port.addresses.iter().filter_map(|at| match at {
+            IpAddr::V4(at) => Some((port.mac, *at)),
+            IpAddr::V6(_) => None,
+        })
+    });
+    hosts.collect()
+}

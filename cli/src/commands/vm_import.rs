@@ -203,7 +203,7 @@ fn describe(machine: &Machine) -> String {
 fn request(order: &Import, machine: &Machine, app: &App) -> Result<v1::VmCreate> {
     let cards = machine.cards.len().max(1);
     if order.network.len().max(order.address.len()) > cards {
-        let has = count(cards as u64, "network card");
+        let has = count(cards, "network card");
         return Err(CliError::usage(format!(
             "the VM has {has}: give --network and --address once for each at most"
         )));

@@ -127,6 +127,14 @@ fn access_needs_approval_ends_when_revoked_and_stops_at_the_servers() {
     play(&Options { count: 2, libvirt: true }, &["access"]);
 }
 
+/// Needs `SCP_GUEST_IMAGE`, and for the slow rows `SCP_FOREIGN_OVA`, the file of `cargo xtask guest --foreign`.
+#[test]
+fn disks_and_vms_of_other_hypervisors_are_imported_whole_or_refused() {
+    // The test guest, and the compressed disk of the slow rows.
+    const DATA_MIB: u64 = 40;
+    table::play_with_data(&Options { count: 1, libvirt: true }, &["importing"], DATA_MIB);
+}
+
 /// The slow rows need `SCP_INSTALLER`, the file of `cargo xtask guest --installer`.
 #[test]
 fn a_guest_gets_its_hardware_and_keeps_its_variables_and_tpm_through_a_failover() {

@@ -83,3 +83,4 @@ within() {
 . "$HERE/examples.sh"
 . "$HERE/encryption.sh"
 . "$HERE/hardware.sh"
+. "$HERE/importing.sh"

@@ -62,6 +62,7 @@ impl Row<'_> {
         command.env("HERE", HERE).env("FOLDER", folder).env("HOME", server.disks());
         command.envs(std::env::var_os("SCP_GUEST_IMAGE").map(|image| ("GUEST_IMAGE", image)));
         command.envs(std::env::var_os("SCP_INSTALLER").map(|image| ("INSTALLER", image)));
+        command.envs(std::env::var_os("SCP_FOREIGN_OVA").map(|file| ("FOREIGN_OVA", file)));
         command.env("SIZE_MIB", size_mib.to_string()).stdin(Stdio::null()).output().unwrap()
     }
 

@@ -347,6 +347,10 @@ impl Cluster for ClusterAccess {
         self.engines.images.firmware(image).await
     }
 
+    fn conversion_percent(&self, image: ImageId) -> Option<u8> {
+        self.engines.images.conversion_percent(image)
+    }
+
     async fn read_volume(&self, volume: ResourceId) -> Result<(u64, ByteStream), ClusterError> {
         let not_found = |why: &str| ClusterError::NotFound { why: why.into() };
         let volumes = self.engines.volumes.as_ref();

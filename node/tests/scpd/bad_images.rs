@@ -56,7 +56,7 @@ impl Files {
         files.qemu_img("create -q -f qcow2 plain.qcow2 1M");
         files.qemu_img("create -q -f qcow2 -F raw -b base.qcow2 backed.qcow2");
         files.qemu_img("create -q -f qcow2 -o data_file=data,data_file_raw=on external.qcow2 1M");
-        for format in ["vmdk", "vdi", "vhdx", "vpc", "qed", "parallels"] {
+        for format in ["qed", "parallels"] {
             files.qemu_img(&format!("convert -O {format} base.qcow2 {format}.qcow2"));
         }
         files
@@ -126,15 +126,12 @@ fn headers_that_lie(files: &Files) -> Vec<Case> {
 
 fn other_formats(files: &Files) -> Vec<Case> {
     vec![
-        ("VMDK", files.read("vmdk"), True, Content(FORMAT, "qemu-img convert -f vmdk")),
-        ("VDI", files.read("vdi"), True, Content(FORMAT, "VDI")),
-        ("VHDX", files.read("vhdx"), True, Content(FORMAT, "VHDX")),
-        ("VHD", files.read("vpc"), True, Content(FORMAT, "VHD")),
+        ("a VMDK descriptor", marked(0, b"# Disk DescriptorFile"), True, Content(FORMAT, "other files")),
+        ("a part of a VMDK", marked(0, b"KDMV"), True, Content("image_external_data", "several files")),
         ("QED", files.read("qed"), True, Content(FORMAT, "QED")),
         ("Parallels", files.read("parallels"), True, Content(FORMAT, "Parallels")),
         ("qcow, version 1", marked(0, b"QFI\xfb\0\0\0\x01"), True, Content(FORMAT, "version 1")),
         ("LUKS", marked(0, b"LUKS\xba\xbe"), True, Content(FORMAT, "decrypt it")),
-        ("ISO 9660", marked(0x8001, b"CD001"), True, Content(FORMAT, "installation medium")),
         ("gzip", marked(0, b"\x1f\x8b\x08"), True, Content(FORMAT, "gunzip FILE")),
         ("xz", marked(0, b"\xfd7zXZ\0"), True, Content(FORMAT, "unxz FILE")),
         ("zstd", marked(0, b"\x28\xb5\x2f\xfd"), True, Content(FORMAT, "unzstd FILE")),

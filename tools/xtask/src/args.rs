@@ -91,6 +91,9 @@ pub enum Task {
         /// The installation CD of a guest without virtio drivers
         #[arg(long)]
         installer: bool,
+        /// The OVA of a guest without virtio drivers
+        #[arg(long, conflicts_with = "installer")]
+        foreign: bool,
     },
     /// Record the data that the last release stores, as a test fixture
     Fixture,

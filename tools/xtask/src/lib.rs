@@ -66,8 +66,12 @@ fn run(task: Task) -> Result<()> {
         Task::Release => release::release(),
         Task::Package { quick } => package::package(quick),
         Task::Sim { arguments } => release::sim(&arguments),
-        Task::Guest { installer } => {
-            let image = if installer { guest::installer::iso()? } else { guest::image()? };
+        Task::Guest { installer, foreign } => {
+            let image = match (installer, foreign) {
+                (true, _) => guest::installer::iso()?,
+                (_, true) => guest::foreign::ova()?,
+                _ => guest::image()?,
+            };
             println!("{}", image.display());
             Ok(())
         }

@@ -268,6 +268,7 @@ fn slow_tables() -> Result<Counts> {
     cargo::build_binaries()?;
     let mut command = cargo(&["test", "--locked", "--workspace", "--test", "inputs"]);
     command.env("SCP_INSTALLER", crate::guest::installer::iso()?);
+    command.env("SCP_FOREIGN_OVA", crate::guest::foreign::ova()?);
     run_counted(command.env("SCP_SLOW_TABLES", "1").env("SCP_GUEST_IMAGE", crate::guest::image()?))
 }
 

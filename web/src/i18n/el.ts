@@ -7,7 +7,8 @@ export const catalog: Catalog = {
   "A database needs attention": "Μια βάση δεδομένων χρειάζεται προσοχή",
   "A disabled user cannot log in, and keeps all roles.":
     "Ένας ανενεργός χρήστης δεν μπορεί να συνδεθεί και κρατά όλους τους ρόλους.",
-  "A disk in the format qcow2 or raw.": "Δίσκος σε μορφή qcow2 ή raw.",
+  "A disk (qcow2, raw, VMDK, VHD, VHDX, VDI) or an ISO image.":
+    "Δίσκος (qcow2, raw, VMDK, VHD, VHDX, VDI) ή εικόνα ISO.",
   "A full backup is made daily, and changes are saved every minute. Any moment of the last seven days can be restored.":
     "Πλήρες αντίγραφο λαμβάνεται καθημερινά και οι αλλαγές αποθηκεύονται κάθε λεπτό. Μπορεί να επανέλθει κάθε στιγμή των τελευταίων επτά ημερών.",
   "A language model wrote this translation. Messages from the servers are in English.":

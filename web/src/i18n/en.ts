@@ -3,7 +3,7 @@ export const messages = [
   "A city needs three servers to survive the loss of one.",
   "A database needs attention",
   "A disabled user cannot log in, and keeps all roles.",
-  "A disk in the format qcow2 or raw.",
+  "A disk (qcow2, raw, VMDK, VHD, VHDX, VDI) or an ISO image.",
   "A full backup is made daily, and changes are saved every minute. Any moment of the last seven days can be restored.",
   "A language model wrote this translation. Messages from the servers are in English.",
   "A lower quota stops nothing that exists already.",

@@ -7,7 +7,8 @@ export const catalog: Catalog = {
   "A database needs attention": "Una base de datos requiere atención",
   "A disabled user cannot log in, and keeps all roles.":
     "Un usuario desactivado no puede iniciar sesión y conserva todos sus roles.",
-  "A disk in the format qcow2 or raw.": "Un disco en formato qcow2 o raw.",
+  "A disk (qcow2, raw, VMDK, VHD, VHDX, VDI) or an ISO image.":
+    "Un disco (qcow2, raw, VMDK, VHD, VHDX, VDI) o una imagen ISO.",
   "A full backup is made daily, and changes are saved every minute. Any moment of the last seven days can be restored.":
     "Se hace una copia completa al día y los cambios se guardan cada minuto. Se puede restaurar cualquier momento de los últimos siete días.",
   "A language model wrote this translation. Messages from the servers are in English.":

@@ -7,7 +7,8 @@ export const catalog: Catalog = {
   "A database needs attention": "Uma base de dados requer atenção",
   "A disabled user cannot log in, and keeps all roles.":
     "Um utilizador desativado não pode iniciar sessão e mantém todas as funções.",
-  "A disk in the format qcow2 or raw.": "Um disco no formato qcow2 ou raw.",
+  "A disk (qcow2, raw, VMDK, VHD, VHDX, VDI) or an ISO image.":
+    "Um disco (qcow2, raw, VMDK, VHD, VHDX, VDI) ou uma imagem ISO.",
   "A full backup is made daily, and changes are saved every minute. Any moment of the last seven days can be restored.":
     "É feita uma cópia completa por dia e as alterações são guardadas a cada minuto. Pode restaurar qualquer momento dos últimos sete dias.",
   "A language model wrote this translation. Messages from the servers are in English.":

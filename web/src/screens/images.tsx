@@ -1,6 +1,6 @@
 // What a VM is made from: images, sizes (flavors) and SSH keys (keypairs).
 import { may, projectName, projects } from "../api/access";
-import { send, upload, url } from "../api/client";
+import { get, send, upload, url } from "../api/client";
 import type { Api } from "../api/types";
 import { gibToMib, inProject, option, size } from "../forms/command";
 import { deletion, type Place } from "../forms/common";
@@ -29,13 +29,22 @@ const KEYPAIRS: Place = { path: "keypairs", noun: "keypair" };
 
 const nameOfFile = (file: string) => file.replace(/\.[^.]*$/, "").replace(/[^\w.-]/g, "-");
 
+const CONVERSION_POLL_MS = 2000;
+
+/** The bar starts again for the conversion. The upload itself reports any failure. */
+async function showConversion(id: string, project: string, onProgress: (share: number) => void) {
+  const path = url(`/v1/images/${id}/conversion`, { project });
+  const conversion = await get<Api["ImageConversion"]>(path).catch(() => undefined);
+  if (typeof conversion?.percent === "number") onProgress(conversion.percent / 100);
+}
+
 /** An operator without a role in a project can upload only public images, into any project. */
 export const uploadImage = () =>
   (may.write() || may.operate()) &&
   action(t("Upload an image"), () => ({
     title: t("Upload an image"),
     fields: {
-      file: { label: t("File"), type: "file", hint: t("A disk in the format qcow2 or raw.") },
+      file: { label: t("File"), type: "file", hint: t("A disk (qcow2, raw, VMDK, VHD, VHDX, VDI) or an ISO image.") },
       name: { ...nameField(), optional: true, hint: t("Empty: the file's name.") },
       project: may.write()
         ? projectField()
@@ -56,7 +65,15 @@ export const uploadImage = () =>
     async run(it, { file, onProgress }) {
       const id = crypto.randomUUID();
       const query = { name: it.name || nameOfFile(it.file), project: it.project, visibility: it.public && "public" };
-      await upload("PUT", url(`/v1/images/${id}`, query), file ?? new Blob(), onProgress);
+      let isOver = false;
+      const report = (share: number) => isOver || onProgress(share);
+      const poll = setInterval(() => showConversion(id, it.project, report), CONVERSION_POLL_MS);
+      try {
+        await upload("PUT", url(`/v1/images/${id}`, query), file ?? new Blob(), onProgress);
+      } finally {
+        isOver = true;
+        clearInterval(poll);
+      }
       return thenOpen("images", id);
     },
   }));

@@ -44,6 +44,7 @@ The city:
   audit        The audit log: who did what, from where, with which result
   federate     Treaties with other cities
   where        Where data is, by which law, and since when
+  processing   The record of processing activities, and the controller
   verify       Verify the signature of a report or audit export
 
 Applications:
@@ -190,6 +191,8 @@ pub enum Command {
     #[command(subcommand, visible_alias = "federation")]
     Federate(federate::Command),
     Where(holdings::Where),
+    #[command(subcommand)]
+    Processing(crate::commands::processing::Command),
     Verify(holdings::Verify),
     #[command(subcommand, visible_alias = "apps", alias = "application")]
     App(application::Command),

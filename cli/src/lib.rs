@@ -114,6 +114,7 @@ async fn run(command: Command, app: &App) -> Result<()> {
         Command::Audit(command) => audit::run(&command, app).await,
         Command::Federate(command) => federate::run(&command, app).await,
         Command::Where(args) => holdings::run(&args, app).await,
+        Command::Processing(command) => commands::processing::run(&command, app).await,
         Command::Verify(args) => holdings::verify(&args, app).await,
         Command::App(command) => application::run(&command, app).await,
         Command::Share(command) => share::run(&command, app).await,

@@ -77,6 +77,7 @@ async fn statement(
     };
     let partner = state.resources.get(&ResourceKey { kind: Kind::Treaty, id }).map(|it| it.name.to_string());
     let said = v1::AuditStatement {
+        controller: state.residency.controller.clone(),
         city: v1::Reference { id: city.id.to_string(), name: city.name.to_string() },
         answered_at: cluster.now().into(),
         latest: shown(AuditPoint { index: newest.index, hash: newest.hash }),

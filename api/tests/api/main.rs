@@ -34,6 +34,7 @@ mod openstack_network;
 mod openstack_permissions;
 mod openstack_services;
 mod openstack_volume;
+mod outside;
 mod packages;
 mod pages;
 mod perimeter;

@@ -31,6 +31,7 @@ pub mod manual;
 pub mod node;
 pub mod openstack;
 pub mod overcommit;
+pub mod processing;
 pub mod project;
 pub mod recover;
 pub mod resource;

@@ -83,6 +83,11 @@ fn a_volume_is_exported_over_iscsi_and_a_database_waits_for_its_disk() {
 }
 
 #[test]
+fn data_that_leaves_or_stays_behind_is_listed_until_it_is_erased() {
+    play(&Options { count: 3, libvirt: true }, &["whereabouts"]);
+}
+
+#[test]
 fn deleted_data_is_restored_from_the_trash() {
     play(&Options { count: 3, libvirt: true }, &["trash"]);
 }

@@ -82,5 +82,6 @@ within() {
 . "$HERE/screen.sh"
 . "$HERE/examples.sh"
 . "$HERE/encryption.sh"
+. "$HERE/whereabouts.sh"
 . "$HERE/hardware.sh"
 . "$HERE/importing.sh"

@@ -205,6 +205,8 @@ pub struct Backup {
 
 /// So many of them are told.
 pub const ASIDE_MAX: usize = 10;
+/// How far back a database can be restored.
+pub const BACKUP_RETENTION_MS: u64 = 7 * 24 * 3600 * 1000;
 
 /// What a former primary had, and nobody else: no client was told that it is safe, or safety was not asked for.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]

@@ -38,6 +38,11 @@ impl Client {
         self.json(Call::new(Method::POST, &["v1", "where", "erasures"]).body(confirm)).await
     }
 
+    pub async fn get_processing(&self, project: Option<&str>) -> Result<crate::v1::ProcessingRecord> {
+        let query = crate::v1::OneQuery { project: project.map(Into::into), consistency: None };
+        self.json(Call::new(Method::GET, &["v1", "processing"]).query(&query)).await
+    }
+
     pub async fn get_controller(&self) -> Result<Controller> {
         self.get(&["v1", "controller"]).await
     }

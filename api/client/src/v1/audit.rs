@@ -128,6 +128,9 @@ pub struct AuditCountersignature {
 /// What a city signs for a partner city.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct AuditStatement {
+    /// Who answers for the personal data in the city, if that is set.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub controller: Option<String>,
     pub city: Reference,
     pub answered_at: Time,
     /// Of the city's own log.
@@ -142,6 +145,9 @@ pub struct AuditStatement {
 /// The newest entries that were asked for, in their order.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
 pub struct AuditList {
+    /// Who answers for the personal data in the city, if that is set.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub controller: Option<String>,
     pub city: Reference,
     pub answered_at: Time,
     pub items: Vec<AuditEntry>,

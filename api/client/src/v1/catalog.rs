@@ -10,6 +10,9 @@ use super::{AppProgram, CronJob, Time};
 /// A published release. It has no variable's value and no login.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
 pub struct CatalogEntry {
+    /// Who answers for the personal data in the city, if that is set.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub controller: Option<String>,
     pub city: String,
     pub name: String,
     pub description: String,

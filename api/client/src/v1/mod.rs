@@ -31,6 +31,7 @@ mod node;
 pub mod overcommit;
 pub mod package;
 pub mod problem;
+pub mod processing;
 pub mod residency;
 pub mod resource;
 pub mod router;
@@ -55,9 +56,9 @@ use utoipa::{IntoParams, ToSchema};
 pub use self::{
     alert::*, annotation::*, app::*, audit::*, backup::*, batch::*, catalog::*, database::*, directory::*,
     disk::*, egress::*, encryption::*, event::*, flavor::*, hardware::*, history::*, image::*, iscsi::*,
-    join_approval::*, keypair::*, network::*, node::*, overcommit::*, package::*, problem::*, residency::*,
-    resource::*, router::*, session::*, status::*, tenancy::*, time::Time, token::*, trace::*, trash::*,
-    treaty::*, user::*, vm::*, vm_control::*, vm_snapshot::*,
+    join_approval::*, keypair::*, network::*, node::*, overcommit::*, package::*, problem::*, processing::*,
+    residency::*, resource::*, router::*, session::*, status::*, tenancy::*, time::Time, token::*, trace::*,
+    trash::*, treaty::*, user::*, vm::*, vm_control::*, vm_snapshot::*,
 };
 
 /// Page length when none is asked for.

@@ -112,6 +112,7 @@ async fn found(call: &Call, query: &v1::AuditQuery, purpose: Purpose) -> Result<
     let mut items = view::audit::entries(&call.state, &found.entries, |rejection| call.concealed(rejection));
     name_deleted_projects(&mut items, &projects);
     Ok(v1::AuditList {
+        controller: call.state.residency.controller.clone(),
         city: v1::Reference { id: city.id.to_string(), name: city.name.to_string() },
         answered_at: call.cluster().now().into(),
         items,

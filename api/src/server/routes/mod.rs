@@ -20,6 +20,7 @@ mod label;
 pub(crate) mod metrics;
 mod node;
 mod overcommit;
+mod processing;
 mod project;
 pub(crate) mod pull;
 mod residency;
@@ -112,6 +113,7 @@ fn residency() -> OpenApiRouter<Server> {
         .routes(routes!(residency::show_where))
         .routes(routes!(residency::show_where_signed))
         .routes(routes!(residency::confirm_erasure))
+        .routes(routes!(processing::show_processing))
         .routes(routes!(residency::show_controller, residency::set_controller))
 }
 

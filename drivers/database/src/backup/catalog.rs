@@ -15,13 +15,12 @@ use std::collections::BTreeSet;
 
 use scp_model::{
     Timestamp,
-    database::{ASIDE_MAX, Aside},
+    database::{ASIDE_MAX, Aside, BACKUP_RETENTION_MS},
 };
 
 use crate::engine::Log;
 
 pub(super) const HOUR_MS: u64 = 3600 * 1000;
-const RETENTION_MS: u64 = 7 * 24 * HOUR_MS;
 /// Clocks of servers differ by less.
 const CLOCKS_MS: u64 = 60 * 1000;
 pub(super) const CHECKPOINT: &str = "-logs";
@@ -227,7 +226,7 @@ impl Catalog {
     pub(super) fn expired(&self, now: Timestamp) -> BTreeSet<&str> {
         let mut expired = BTreeSet::new();
         // To go back as far as promised, the last full backup before that is needed, and the logs since.
-        if let Some((base, _)) = self.fulls().rfind(|(_, done)| now.since_ms(*done) > RETENTION_MS) {
+        if let Some((base, _)) = self.fulls().rfind(|(_, done)| now.since_ms(*done) > BACKUP_RETENTION_MS) {
             let is_old = |name: &&str| time_of(name).plus_ms(CLOCKS_MS) < time_of(base);
             expired.extend(self.names.iter().map(String::as_str).filter(is_old));
         }

@@ -164,6 +164,7 @@ fn entry(call: &Call, app: &Resource, it: &Publication) -> v1::CatalogEntry {
         (name.to_string(), v1::CronJob { schedule: job.schedule.clone(), command: job.command.clone() })
     });
     v1::CatalogEntry {
+        controller: call.state.residency.controller.clone(),
         city: call.state.city.as_ref().map(|city| city.name.to_string()).unwrap_or_default(),
         name: app.name.to_string(),
         description: it.description.clone(),

@@ -1,0 +1,41 @@
+//! The record of processing activities (GDPR, article 30).
+
+use serde::{Deserialize, Serialize};
+use utoipa::ToSchema;
+
+use super::{Reference, Time};
+
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
+pub struct ProcessingRecord {
+    pub city: Reference,
+    pub country: String,
+    /// None: it is not set.
+    pub controller: Option<String>,
+    pub answered_at: Time,
+    /// One for each project that the caller may see.
+    pub activities: Vec<ProcessingActivity>,
+}
+
+/// What one project does with data. Each item of its lists is a phrase for people.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
+pub struct ProcessingActivity {
+    pub project: Reference,
+    pub department: String,
+    /// The project's description.
+    pub purposes: Option<String>,
+    /// The item `legal-basis` of the project's metadata: why the processing is lawful (GDPR, article 6).
+    pub legal_basis: Option<String>,
+    /// Its VMs, applications, databases and volumes.
+    pub systems: Vec<String>,
+    pub data_classes: Vec<String>,
+    pub policy: Vec<String>,
+    /// Countries, each with the legal basis for data there.
+    pub locations: Vec<String>,
+    /// Transfers, exports and data that was left behind.
+    pub outside_copies: Vec<String>,
+    /// Those that may see what is in the project.
+    pub partner_cities: Vec<String>,
+    pub retention: Vec<String>,
+    /// Of each database and each volume with backups.
+    pub last_test_restores: Vec<String>,
+}

@@ -1,0 +1,141 @@
+//! `scpctl processing`: the city's controller, and the record of processing activities.
+
+use std::path::PathBuf;
+
+use maud::{DOCTYPE, PreEscaped, html};
+use scp_client::v1;
+
+use crate::{
+    app::App,
+    error::{CliError, Result},
+    files,
+    output::clean,
+};
+
+const NOT_STATED: &str = "not stated";
+const STYLE: &str = "body{font:1rem/1.5 system-ui,sans-serif;max-width:60rem;margin:2rem auto;padding:0 1rem}\
+    table{border-collapse:collapse;width:100%}th{width:14rem}\
+    th,td{border:1px solid #999;padding:.3rem .6rem;text-align:left;vertical-align:top;white-space:pre-wrap}";
+
+/// The record of processing activities (GDPR, article 30), and the city's controller
+///
+/// Examples:
+///   scpctl processing controller "Town hall, 1 Main Street"
+///   scpctl processing record record.html
+#[derive(Debug, clap::Subcommand)]
+#[command(verbatim_doc_comment)]
+pub enum Command {
+    /// Show who answers for the personal data in this city, or set it
+    Controller {
+        /// Name and address, as in a contract
+        text: Option<String>,
+    },
+    /// Write the record of all projects that you may see, or of --project
+    Record {
+        /// The file to write: its name ends with .html or .csv
+        file: PathBuf,
+    },
+}
+
+pub async fn run(command: &Command, app: &App) -> Result<()> {
+    match command {
+        Command::Controller { text } => {
+            let client = app.client().await?;
+            let set = match text {
+                Some(_) => client.set_controller(&v1::Controller { controller: text.clone() }).await?,
+                None => client.get_controller().await?,
+            };
+            app.out.data(&set, |set| format!("{}\n", clean(set.controller.as_deref().unwrap_or(NOT_STATED))))
+        }
+        Command::Record { file } => {
+            let write = match file.extension().and_then(|it| it.to_str()).map(str::to_lowercase).as_deref() {
+                Some("html" | "htm") => page,
+                Some("csv") => csv,
+                _ => {
+                    return Err(CliError::usage(format!(
+                        "{} ends with neither .html nor .csv",
+                        files::shown(file)
+                    ))
+                    .remedy("scpctl processing record record.html"));
+                }
+            };
+            let record = app.client().await?.get_processing(app.global.project.as_deref()).await?;
+            tokio::fs::write(file, write(&record)).await.map_err(|error| CliError::file(file, &error))?;
+            app.out.talk(format!("{} is written.", files::shown(file)));
+            if record.controller.is_none() {
+                app.out.talk("It names no controller. Set one: scpctl processing controller TEXT");
+            }
+            if let Some(it) = record.activities.iter().find(|it| it.purposes.is_none()) {
+                let name = &it.project.name;
+                app.out.talk(format!(
+                    "Not every project states its purposes: scpctl annotate project {name} --description TEXT"
+                ));
+            }
+            Ok(())
+        }
+    }
+}
+
+type Field = (&'static str, fn(&v1::ProcessingActivity) -> String);
+
+/// What both formats have of an activity.
+const FIELDS: [Field; 12] = [
+    ("Project", |it| it.project.name.clone()),
+    ("Department", |it| it.department.clone()),
+    ("Purposes", |it| it.purposes.as_deref().unwrap_or(NOT_STATED).to_owned()),
+    ("Legal basis", |it| it.legal_basis.as_deref().unwrap_or(NOT_STATED).to_owned()),
+    ("Systems", |it| lines(&it.systems)),
+    ("Data classes", |it| it.data_classes.join(", ")),
+    ("Policy", |it| lines(&it.policy)),
+    ("Locations and their law", |it| lines(&it.locations)),
+    ("Copies outside", |it| lines(&it.outside_copies)),
+    ("Partner cities", |it| lines(&it.partner_cities)),
+    ("Retention", |it| lines(&it.retention)),
+    ("Last test restore", |it| lines(&it.last_test_restores)),
+];
+
+fn lines(items: &[String]) -> String {
+    if items.is_empty() { "none".into() } else { items.join("\n") }
+}
+
+fn page(record: &v1::ProcessingRecord) -> String {
+    let title = format!("Record of processing activities: {}", record.city.name);
+    let page = html! {
+        (DOCTYPE)
+        html lang="en" {
+            head { meta charset="utf-8"; title { (title) } style { (PreEscaped(STYLE)) } }
+            body {
+                h1 { (title) }
+                p { "Controller: " (record.controller.as_deref().unwrap_or(NOT_STATED)) }
+                p { "Country: " (record.country) ". As of " (record.answered_at.to_string()) "." }
+                p { "Names, settings and the user data of VMs are also in the city's log, on every server." }
+                @for activity in &record.activities {
+                    h2 { (activity.project.name) }
+                    table {
+                        @for (name, value) in FIELDS { tr { th scope="row" { (name) } td { (value(activity)) } } }
+                    }
+                }
+            }
+        }
+    };
+    page.into_string()
+}
+
+/// RFC 4180, with a byte order mark so that spreadsheets read UTF-8.
+fn csv(record: &v1::ProcessingRecord) -> String {
+    let row = |cells: Vec<String>| cells.iter().map(|text| cell(text)).collect::<Vec<_>>().join(",") + "\r\n";
+    let names = ["City", "Controller", "As of"].into_iter().chain(FIELDS.map(|(name, _)| name));
+    let mut text = "\u{feff}".to_owned() + &row(names.map(Into::into).collect());
+    let controller = record.controller.as_deref().unwrap_or(NOT_STATED);
+    for activity in &record.activities {
+        let city = [record.city.name.clone(), controller.to_owned(), record.answered_at.to_string()];
+        text += &row(city.into_iter().chain(FIELDS.map(|(_, value)| value(activity))).collect());
+    }
+    text
+}
+
+/// A spreadsheet would execute a text that begins like a formula.
+fn cell(text: &str) -> String {
+    let guard = if text.trim_start().starts_with(['=', '+', '-', '@']) { "'" } else { "" };
+    format!("\"{guard}{}\"", text.replace('"', "\"\""))
+}

@@ -99,6 +99,7 @@ const WORDS: Record<string, Label> = {
   volume_backup: "Volume backup",
   treaty: "Treaty",
   city_log: "City log",
+  audit_files: "Audit log",
   admin: "Administrator",
   operator: "Operator",
   auditor: "Auditor",

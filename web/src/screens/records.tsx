@@ -48,7 +48,7 @@ function Countries({ holdings }: { holdings: Api["Holding"][] }) {
             <p class="sentence">{country(code)}</p>
             <p class="muted">{basis(here[0]?.legal_basis ?? "none")}</p>
             <p class="muted">
-              {t("Servers")}: {new Set(here.map((it) => it.node.id)).size} · {t("Replicas")}: {here.length}
+              {t("Servers")}: {new Set(here.filter((it) => !it.outside).map((it) => it.node.id)).size} · {t("Replicas")}: {here.length}
             </p>
             {isForbidden && <p>{t("A policy forbids some of the data here.")}</p>}
           </li>
@@ -75,7 +75,7 @@ function Holdings({ holdings }: { holdings: Api["Holding"][] }) {
         ],
         [t("Kind"), (it) => word(it.kind)],
         [t("Project"), (it) => it.project?.name],
-        [t("Server"), (it) => <Link to="servers" item={it.node} />],
+        [t("Server"), (it) => (it.outside ? <Said text={it.outside.place} /> : <Link to="servers" item={it.node} />)],
         [
           t("Location"),
           (it) => (

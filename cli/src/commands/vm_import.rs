@@ -56,9 +56,9 @@ pub struct Import {
     /// Network of the first card; repeat it for the next ones [default: the project's own]
     #[arg(long)]
     pub network: Vec<String>,
-    /// IP address of the first card; repeat it for the next ones
-    #[arg(long)]
-    pub address: Vec<String>,
+    /// Its address in one of these networks; may be repeated [default: a free one]
+    #[arg(long, value_delimiter = ',')]
+    pub address: Vec<std::net::IpAddr>,
     /// Give the cards new MAC addresses, as a copy of a VM needs
     #[arg(long)]
     pub new_mac: bool,
@@ -109,6 +109,9 @@ pub async fn run(order: &Import, app: &App) -> Result<()> {
     }
     let client = app.client().await?;
     check_names(order, &machine.name, app).await?;
+    let without_network = request.ports.split_off(order.network.len().max(1));
+    super::create_addresses::assign(&mut request.ports, &order.address, app).await?;
+    request.ports.extend(without_network);
     package.verify(media.iter().flatten().chain(&cd), app.out)?;
     request.flavor = flavor(order, &machine, app).await?;
     let mut disks = Vec::new();
@@ -202,17 +205,14 @@ fn describe(machine: &Machine) -> String {
 /// All but the flavor, the disks and the CD.
 fn request(order: &Import, machine: &Machine, app: &App) -> Result<v1::VmCreate> {
     let cards = machine.cards.len().max(1);
-    if order.network.len().max(order.address.len()) > cards {
+    if order.network.len() > cards {
         let has = count(cards, "network card");
-        return Err(CliError::usage(format!(
-            "the VM has {has}: give --network and --address once for each at most"
-        )));
+        return Err(CliError::usage(format!("the VM has {has}: give --network once for each at most")));
     }
     // Cards are ordered by their ports' ids, and these ids ascend.
     let port = |at: usize| v1::VmPort {
         id: Some(uuid::Uuid::now_v7().to_string()),
         network: order.network.get(at).cloned(),
-        addresses: order.address.get(at).cloned().into_iter().collect(),
         mac: machine.cards.get(at).and_then(|card| card.mac.clone()).filter(|_| !order.new_mac),
         security_groups: Some(order.security_group.clone()).filter(|groups| !groups.is_empty()),
         ..Default::default()

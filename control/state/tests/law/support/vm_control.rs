@@ -37,7 +37,8 @@ pub fn command(world: &mut World, line: &Line<'_>) -> Command {
 /// `port=NAME` attaches an existing port; without it, a port is created in the project's network.
 pub fn port(world: &mut World, line: &Line<'_>) -> NewPort {
     let existing = line.setting("port").map(|name| NewPortId::Existing(id(world, Kind::Port, name)));
-    NewPort { id: existing.unwrap_or_default(), ..NewPort::default() }
+    let mac = line.setting("mac").map(|_| [0, 0x50, 0x56, 0, 0, 1]);
+    NewPort { id: existing.unwrap_or_default(), mac, ..NewPort::default() }
 }
 
 /// `KEY=kept,scratch!`: a volume with `!` is deleted with the VM.

@@ -262,3 +262,45 @@ async fn a_bulk_request_creates_all_objects_or_none() {
         try_update(&os, "networks", second, field).await.expect(400);
     }
 }
+
+#[tokio::test]
+async fn only_an_administrator_grants_addresses_of_a_provider_network() {
+    let city = City::risen().await;
+    let (os, admin) = (city.openstack("member").await, city.openstack("admin").await);
+    let body = json!({ "name": "office", "range": "192.168.1.0/24", "gateway": "192.168.1.1", "vlan": 20 });
+    city.post("admin", "/v1/external-networks", body).await.ok();
+    let provider = |vlan: u16| {
+        json!({
+            "project_id": hex(DEFAULT),
+            "provider:physical_network": "office",
+            "provider:network_type": "vlan",
+            "provider:segmentation_id": vlan,
+        })
+    };
+    try_create(&os, "networks", provider(20)).await.expect(403);
+    try_create(&admin, "networks", provider(21)).await.expect(400);
+    let network = create(&admin, "networks", provider(20)).await;
+    assert_eq!((&network["mtu"], &network["provider:segmentation_id"]), (&json!(1500), &json!(20)));
+
+    let pools = |last: &str| json!([{ "start": "192.168.1.20", "end": last }]);
+    let subnet = json!({
+        "network_id": id(&network),
+        "cidr": "192.168.1.0/24",
+        "ip_version": 4,
+        "allocation_pools": pools("192.168.1.29"),
+    });
+    try_create(&os, "subnets", subnet.clone()).await.expect(403);
+    let subnet = create(&admin, "subnets", subnet).await;
+    try_update(&os, "subnets", &subnet, json!({ "allocation_pools": pools("192.168.1.99") }))
+        .await
+        .expect(403);
+
+    let port =
+        |address: &str| json!({ "network_id": id(&network), "fixed_ips": [{ "ip_address": address }] });
+    try_create(&os, "ports", port("192.168.1.30")).await.expect(400);
+    for address in ["192.168.1.21", "192.168.1.22"] {
+        let port = create(&os, "ports", port(address)).await;
+        update(&os, "ports", &port, json!({ "allowed_address_pairs": [{ "ip_address": "192.168.1.25" }] }))
+            .await;
+    }
+}

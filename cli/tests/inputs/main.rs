@@ -46,6 +46,11 @@ fn a_vms_disks_are_taken_at_one_instant_and_its_guest_never_stays_frozen() {
 }
 
 #[test]
+fn a_vm_keeps_its_office_address_on_the_lan() {
+    play(&Options { count: 4, libvirt: true }, &["office"]);
+}
+
+#[test]
 fn the_commands_of_the_manual_that_no_other_table_has_work() {
     play(&Options { count: 2, libvirt: true }, &["manual"]);
 }

@@ -78,6 +78,7 @@ within() {
 . "$HERE/database-archive.sh"
 . "$HERE/apps.sh"
 . "$HERE/logins.sh"
+. "$HERE/office.sh"
 . "$HERE/audit.sh"
 . "$HERE/screen.sh"
 . "$HERE/examples.sh"

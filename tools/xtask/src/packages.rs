@@ -133,6 +133,7 @@ const TABLE: &[(Step, &str, &str)] = &[
     (Step::Servers, "golang-github-containers-common", "which system calls a sandbox may make"),
     (Step::Servers, "iproute2", "network namespaces and bridges, of servers and of tenants"),
     (Step::Servers, "iptables", "NFQUEUE, by which chaos delays packets"),
+    (Step::Servers, "keepalived", "moves a shared address, in the tests of tenant networks"),
     (Step::Servers, "libapache2-mod-php8.2", "the PHP runtime, with Apache"),
     (Step::Servers, "libfaketime", "moves the clocks of servers in chaos"),
     (Step::Servers, "libvirt-clients", "virsh, to look at a server by hand"),

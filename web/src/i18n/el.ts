@@ -33,6 +33,8 @@ export const catalog: Catalog = {
   "A token never allows more than your own roles do.":
     "Ένα διακριτικό δεν επιτρέπει ποτέ περισσότερα από τους δικούς σας ρόλους.",
   "A user who exists already gets a new password.": "Ένας χρήστης που υπάρχει ήδη λαμβάνει νέο κωδικό πρόσβασης.",
+  "A VM may use these addresses besides its own. For keepalived, give the same one to two VMs.":
+    "Μια VM μπορεί να χρησιμοποιεί αυτές τις διευθύνσεις εκτός από τις δικές της. Για το keepalived, δώστε την ίδια σε δύο VM.",
   "A VM needs attention": "Μια VM χρειάζεται προσοχή",
   "A VM starts from a disk image, such as Debian's cloud image.":
     "Μια VM ξεκινά από εικόνα δίσκου, όπως η εικόνα cloud του Debian.",
@@ -53,6 +55,7 @@ export const catalog: Catalog = {
   "Add an SSH key": "Προσθήκη κλειδιού SSH",
   "Add or grow a logical volume": "Προσθήκη ή επέκταση λογικού τόμου",
   Address: "Διεύθυνση",
+  "Address pools": "Ομάδες διευθύνσεων",
   "Address range": "Εύρος διευθύνσεων",
   Addresses: "Διευθύνσεις",
   "Addresses at which VMs are reachable from outside the city.":
@@ -84,6 +87,8 @@ export const catalog: Catalog = {
   "Files that the application writes anywhere else are lost. Separate the directories with commas.":
     "Τα αρχεία που γράφει η εφαρμογή οπουδήποτε αλλού χάνονται. Χωρίστε τους καταλόγους με κόμματα.",
   "For a guest without virtio drivers: SATA and e1000e.": "Για σύστημα χωρίς οδηγούς virtio: SATA και e1000e.",
+  "For administrators: its VMs become hosts of that LAN. It then needs address pools and no router.":
+    "Για διαχειριστές: οι VM του γίνονται μέλη αυτού του LAN. Χρειάζεται τότε ομάδες διευθύνσεων και όχι δρομολογητή.",
   "Full screen": "Πλήρης οθόνη",
   "Hardware clock": "Ρολόι υλικού",
   "ISO image": "Εικόνα ISO",
@@ -96,6 +101,7 @@ export const catalog: Catalog = {
   "Scale to fit": "Προσαρμογή στο παράθυρο",
   Screen: "Οθόνη",
   "Send Ctrl+Alt+Del": "Αποστολή Ctrl+Alt+Del",
+  "Set shared addresses": "Ορισμός κοινόχρηστων διευθύνσεων",
   "Stop the VM to change its firmware, Secure Boot, TPM or disk bus. The rest changes at its next start.":
     "Σταματήστε το VM για να αλλάξετε υλικολογισμικό, Secure Boot, TPM ή δίαυλο δίσκων. Τα υπόλοιπα αλλάζουν στην επόμενη εκκίνηση.",
   "The VM gets a CD drive at its next start.": "Το VM αποκτά μονάδα CD στην επόμενη εκκίνηση.",

@@ -32,6 +32,8 @@ export const catalog: Catalog = {
     "Una instantánea guarda todos los discos en un mismo instante, para poder volver a él.",
   "A token never allows more than your own roles do.": "Un token nunca permite más que sus propios roles.",
   "A user who exists already gets a new password.": "Un usuario que ya exista recibe una nueva contraseña.",
+  "A VM may use these addresses besides its own. For keepalived, give the same one to two VMs.":
+    "Una VM puede usar estas direcciones además de las suyas. Para keepalived, asigne la misma a dos VM.",
   "A VM needs attention": "Una MV requiere atención",
   "A VM starts from a disk image, such as Debian's cloud image.":
     "Una MV parte de una imagen de disco, como la imagen cloud de Debian.",
@@ -52,6 +54,7 @@ export const catalog: Catalog = {
   "Add an SSH key": "Añadir una clave SSH",
   "Add or grow a logical volume": "Añadir o ampliar un volumen lógico",
   Address: "Dirección",
+  "Address pools": "Grupos de direcciones",
   "Address range": "Rango de direcciones",
   Addresses: "Direcciones",
   "Addresses at which VMs are reachable from outside the city.":
@@ -82,6 +85,8 @@ export const catalog: Catalog = {
   "Files that the application writes anywhere else are lost. Separate the directories with commas.":
     "Los archivos que la aplicación escriba en otro lugar se pierden. Separe los directorios con comas.",
   "For a guest without virtio drivers: SATA and e1000e.": "Para un sistema sin controladores virtio: SATA y e1000e.",
+  "For administrators: its VMs become hosts of that LAN. It then needs address pools and no router.":
+    "Para administradores: sus VM pasan a formar parte de esa LAN. Necesita entonces grupos de direcciones y ningún router.",
   "Full screen": "Pantalla completa",
   "Hardware clock": "Reloj de hardware",
   "ISO image": "Imagen ISO",
@@ -94,6 +99,7 @@ export const catalog: Catalog = {
   "Scale to fit": "Ajustar a la ventana",
   Screen: "Pantalla",
   "Send Ctrl+Alt+Del": "Enviar Ctrl+Alt+Supr",
+  "Set shared addresses": "Definir direcciones compartidas",
   "Stop the VM to change its firmware, Secure Boot, TPM or disk bus. The rest changes at its next start.":
     "Detenga la VM para cambiar el firmware, Secure Boot, el TPM o el bus de los discos. El resto cambia en el próximo arranque.",
   "The VM gets a CD drive at its next start.": "La VM recibe una unidad de CD en el próximo arranque.",

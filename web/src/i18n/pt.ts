@@ -31,6 +31,8 @@ export const catalog: Catalog = {
     "Um instantâneo guarda todos os discos num mesmo instante, para poder voltar a ele.",
   "A token never allows more than your own roles do.": "Um token nunca permite mais do que as suas próprias funções.",
   "A user who exists already gets a new password.": "Um utilizador que já exista recebe uma nova palavra-passe.",
+  "A VM may use these addresses besides its own. For keepalived, give the same one to two VMs.":
+    "Uma VM pode usar estes endereços além dos seus. Para o keepalived, atribua o mesmo a duas VMs.",
   "A VM needs attention": "Uma VM requer atenção",
   "A VM starts from a disk image, such as Debian's cloud image.":
     "Uma VM arranca de uma imagem de disco, como a imagem cloud do Debian.",
@@ -51,6 +53,7 @@ export const catalog: Catalog = {
   "Add an SSH key": "Adicionar uma chave SSH",
   "Add or grow a logical volume": "Adicionar ou aumentar um volume lógico",
   Address: "Endereço",
+  "Address pools": "Conjuntos de endereços",
   "Address range": "Intervalo de endereços",
   Addresses: "Endereços",
   "Addresses at which VMs are reachable from outside the city.":
@@ -82,6 +85,8 @@ export const catalog: Catalog = {
   "Files that the application writes anywhere else are lost. Separate the directories with commas.":
     "Os ficheiros que a aplicação escrever noutro local perdem-se. Separe as pastas com vírgulas.",
   "For a guest without virtio drivers: SATA and e1000e.": "Para um sistema sem controladores virtio: SATA e e1000e.",
+  "For administrators: its VMs become hosts of that LAN. It then needs address pools and no router.":
+    "Para administradores: as suas VMs passam a fazer parte dessa LAN. Precisa então de conjuntos de endereços e não de um router.",
   "Full screen": "Ecrã inteiro",
   "Hardware clock": "Relógio de hardware",
   "ISO image": "Imagem ISO",
@@ -94,6 +99,7 @@ export const catalog: Catalog = {
   "Scale to fit": "Ajustar à janela",
   Screen: "Ecrã",
   "Send Ctrl+Alt+Del": "Enviar Ctrl+Alt+Del",
+  "Set shared addresses": "Definir endereços partilhados",
   "Stop the VM to change its firmware, Secure Boot, TPM or disk bus. The rest changes at its next start.":
     "Pare a VM para alterar o firmware, o Secure Boot, o TPM ou o barramento dos discos. O resto muda no próximo arranque.",
   "The VM gets a CD drive at its next start.": "A VM recebe um leitor de CD no próximo arranque.",

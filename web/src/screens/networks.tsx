@@ -4,9 +4,9 @@ import { may } from "../api/access";
 import { asApiError, get, send, url } from "../api/client";
 import { useGet, useItems } from "../api/hooks";
 import type { Api, Database, Network, Volume } from "../api/types";
-import { commandLine, inProject, option } from "../forms/command";
+import { commandLine, inProject, option, splitList } from "../forms/command";
 import { deletion, type Place } from "../forms/common";
-import { action, destructive, nameField, objectField, orNone, projectField, thenOpen } from "../forms/model";
+import { action, advanced, destructive, nameField, objectField, orNone, projectField, thenOpen } from "../forms/model";
 import { t } from "../i18n";
 import { word } from "../i18n/words";
 import { eventsTab } from "../ui/Events";
@@ -31,6 +31,15 @@ const createNetwork = () =>
         ...orNone(objectField(t("Router"), "/v1/routers")),
         hint: t("Without a router, its VMs reach only each other."),
       },
+      external: advanced({
+        ...orNone(objectField(t("External network"), "/v1/external-networks", "")),
+        hint: t("For administrators: its VMs become hosts of that LAN. It then needs address pools and no router."),
+      }),
+      pools: advanced({
+        label: t("Address pools"),
+        optional: true,
+        hint: t("For example: {example}", { example: "192.168.1.20-192.168.1.29" }),
+      }),
     },
     command: (it) => [
       "network",
@@ -38,12 +47,22 @@ const createNetwork = () =>
       it.name,
       option("--range", it.range),
       option("--router", it.router),
+      option("--external-network", it.external),
+      option("--pools", splitList(it.pools).join(",")),
       inProject(it.project),
     ],
-    async run({ name, project, range, router }) {
-      const { id } = await send<Network>("POST", "/v1/networks", { name, project } satisfies Api["NetworkCreate"]);
+    async run({ name, project, range, router, external, pools }) {
+      const network = { name, project, external_network: external || undefined } satisfies Api["NetworkCreate"];
+      const { id } = await send<Network>("POST", "/v1/networks", network);
+      const settings = pools ? { pools: splitList(pools) } : undefined;
       try {
-        await send("POST", "/v1/subnets", { name, project, range, network: id } satisfies Api["SubnetCreate"]);
+        await send("POST", "/v1/subnets", {
+          name,
+          project,
+          range,
+          network: id,
+          settings,
+        } satisfies Api["SubnetCreate"]);
         if (router) await changeRouter(router, project, { connect: [id] });
       } catch (error) {
         // Half a network would be in the way of the next attempt.
@@ -71,6 +90,37 @@ function routing(network: Network) {
     fields: { router: objectField(t("Router"), "/v1/routers", project) },
     command: (it) => command("connect", it.router),
     run: (it) => changeRouter(it.router, project, { connect: [network.id] }),
+  }));
+}
+
+function addressPairs(network: Network) {
+  const project = network.project?.id;
+  return action(t("Set shared addresses"), () => ({
+    title: `${t("Set shared addresses")}: ${network.name}`,
+    intro: t("A VM may use these addresses besides its own. For keepalived, give the same one to two VMs."),
+    fields: {
+      port: {
+        label: t("Port"),
+        type: "select",
+        source: {
+          path: () => url("/v1/ports", { project }),
+          choice: (it: Api["PortResource"]) =>
+            it.network.id === network.id && { value: it.name, text: `${it.name} (${it.addresses.join(", ")})` },
+        },
+      },
+      pairs: { label: t("Address"), optional: true },
+    },
+    command: (it) => [
+      "port",
+      "change",
+      it.port,
+      `--address-pairs=${splitList(it.pairs).join(",")}`,
+      inProject(project),
+    ],
+    run: (it) =>
+      send("PATCH", url(`/v1/ports/${encodeURIComponent(it.port)}`, { project }), {
+        settings: { address_pairs: splitList(it.pairs) },
+      } satisfies Api["PortChange"]),
   }));
 }
 
@@ -117,6 +167,11 @@ function Diagram({ item }: { item: Network }) {
     <Section title={t("Diagram")}>
       <div class="card diagram">
         {router?.way_out && <div class="box outside">{t("Outside the city")}</div>}
+        {item.external_network && (
+          <div class="box outside">
+            {t("External network")} {item.external_network.name}
+          </div>
+        )}
         {router && (
           <div class="box">
             <span>
@@ -260,12 +315,14 @@ export const networks = screenOf<Network>({
   owner: "project",
   create: createNetwork,
   actions: (it) => [
-    may.change(it) && routing(it),
+    may.change(it) && !it.external_network && routing(it),
+    may.change(it) && it.ports > 0 && addressPairs(it),
     may.change(it) && deletion(NETWORKS, it, t("The network and its address ranges are removed.")),
   ],
   columns: () => [
     [t("Address range"), (it) => <Codes of={it.ranges} />],
     [t("Router"), (it) => it.router?.name],
+    [t("External network"), (it) => it.external_network?.name],
     [t("Ports"), (it) => it.ports],
   ],
   facts: (it) => [

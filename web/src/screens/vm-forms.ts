@@ -87,6 +87,7 @@ export const createVm = () =>
         optional: true,
       },
       network: advanced(orNone(objectField(t("Network"), "/v1/networks"), t("Default"))),
+      address: advanced({ label: t("Address"), optional: true }),
       disk: advanced({
         ...sizeField(t("Disk"), 0, "disk_mib"),
         initial: "",
@@ -109,6 +110,7 @@ export const createVm = () =>
         it.public !== "" && "--public",
         option("--allow", splitList(it.allow).join(",")),
         option("--network", it.network),
+        option("--address", it.address),
       ],
       [option("--disk-size", it.disk && size(gibToMib(it.disk))), inProject(it.project)],
     ],
@@ -121,7 +123,10 @@ export const createVm = () =>
         keypairs: it.keypair ? [it.keypair] : [],
         public: it.public !== "",
         allow: splitList(it.allow).map((allow) => ({ allow })),
-        ports: it.network ? [{ network: it.network }] : undefined,
+        ports:
+          it.network || it.address
+            ? [{ network: it.network || undefined, addresses: splitList(it.address) }]
+            : undefined,
         disk_mib: it.disk ? gibToMib(it.disk) : undefined,
       } satisfies Api["VmCreate"]);
       return thenOpen("vms", vm.id);

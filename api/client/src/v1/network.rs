@@ -35,7 +35,7 @@ pub struct NetworkCreate {
     /// Id, name or department/name; the user's only project when absent.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub project: Option<String>,
-    /// Id or name of an external network to bridge it to. Only operators create such a network and its subnets, whose pools
+    /// Id or name of an external network to bridge it to. Only administrators create such a network and its subnets, whose pools
     /// are the addresses that the project may use there.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub external_network: Option<String>,

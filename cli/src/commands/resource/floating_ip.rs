@@ -28,6 +28,9 @@ pub enum Command {
         /// VM that it leads to
         #[arg(long)]
         vm: Option<String>,
+        /// Port that it leads to, such as one that reserves a shared address
+        #[arg(long, conflicts_with = "vm")]
+        port: Option<String>,
         /// This address [default: a free one]
         #[arg(long)]
         address: Option<String>,
@@ -115,7 +118,7 @@ fn vm_and_port(text: &str) -> (String, Option<u16>) {
 pub async fn run(command: &Command, app: &App) -> Result<()> {
     match command {
         Command::Any(verb) => run_verb::<FloatingIp>(verb, app).await,
-        Command::Create { name, vm, address, external_network } => {
+        Command::Create { name, vm, port, address, external_network } => {
             let order = FloatingIpCreate {
                 id: None,
                 name: name.clone(),
@@ -123,6 +126,7 @@ pub async fn run(command: &Command, app: &App) -> Result<()> {
                 external_network: external_network.clone(),
                 address: address.clone(),
                 vm: vm.clone(),
+                port: port.clone(),
                 ..FloatingIpCreate::default()
             };
             super::create::<FloatingIp>(app, &order).await

@@ -21,7 +21,7 @@ use crate::{
 fn may_grant(call: &Call, external: Option<ResourceId>) -> Result<(), Problem> {
     let may = external.map_or(Ok(()), |_| call.may(Action::CityResourceManage, Scope::City));
     may.map_err(|problem| {
-        problem.remedy("Ask an operator, who decides which projects use an external network.")
+        problem.remedy("Ask an administrator, who decides which projects use an external network.")
     })
 }
 

@@ -390,7 +390,11 @@ impl Client {
         self.json(Call::new(Method::GET, path)).await
     }
 
-    async fn get_within<T: DeserializeOwned>(&self, path: &[&str], project: Option<&str>) -> Result<T> {
+    pub(super) async fn get_within<T: DeserializeOwned>(
+        &self,
+        path: &[&str],
+        project: Option<&str>,
+    ) -> Result<T> {
         self.json(Call::new(Method::GET, path).query(&within(project))).await
     }
 

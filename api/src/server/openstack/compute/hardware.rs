@@ -2,7 +2,7 @@
 
 use std::collections::BTreeMap;
 
-use scp_model::{Kind, ResourceKey, Subject, image::ImageFormat};
+use scp_model::{ImageId, Kind, ResourceKey, Subject, image::ImageFormat};
 use scp_state::State;
 
 use crate::{
@@ -12,7 +12,7 @@ use crate::{
 
 /// As in Nova, a server from an ISO image gets a blank disk, and the image in its CD drive.
 pub(super) fn from_properties(state: &State, body: &mut VmCreate) {
-    let image = body.image.parse().ok().and_then(|id| state.compute.images.get(&id));
+    let image = body.image.parse::<ImageId>().ok().and_then(|id| state.compute.images.get(&id));
     let volume = body.boot_volume.as_ref().and_then(|boot| boot.volume.parse().ok());
     let properties = match (image, volume) {
         (Some(image), _) => {

@@ -174,6 +174,11 @@ impl Route {
         );
     }
 
+    /// Whether new clients are led to that member.
+    pub(crate) fn is_current(&self, leads: Leads) -> bool {
+        self.read(|endpoint| leads.is_current(endpoint)).unwrap_or(false)
+    }
+
     /// Waits until that member takes no new clients.
     pub(crate) async fn handover(&self, leads: Leads) {
         self.wait_while(|endpoint| leads.is_current(endpoint)).await;

@@ -21,7 +21,7 @@ use std::{future::poll_fn, io, task::Poll, time::Duration};
 use async_trait::async_trait;
 use bytes::BytesMut;
 use scp_model::database::Engine;
-use tokio::time::timeout;
+use tokio::time::{sleep, timeout};
 
 use self::wire::Wire;
 use crate::{
@@ -53,7 +53,7 @@ trait Protocol: Send {
     fn is_idle(&self) -> bool;
     /// Asks the engine what the session has. False: something of it cannot move.
     async fn save(&mut self, ends: &mut Ends) -> io::Result<bool>;
-    /// Logs in at the engine, and makes the session there what was saved.
+    /// Logs in at the engine, and makes the session there what was saved. It can be repeated on a new connection.
     async fn restore(&mut self, ends: &mut Ends, route: &Route) -> io::Result<()>;
 }
 
@@ -115,8 +115,22 @@ impl Ends {
 
     async fn move_on(&mut self, session: &mut impl Protocol, route: &Route) -> io::Result<()> {
         route.while_leading(self.leads, self.relay_until_saved(session)).await?;
-        timeout(MOVED_WITHIN, self.connect(route)).await?;
-        logged_in(route, self.leads, session.restore(self, route)).await
+        timeout(MOVED_WITHIN, self.resume(session, route)).await?
+    }
+
+    /// The next member may hand over, too, or lose the connection. Nothing of the client has been sent yet, so a retry is safe.
+    async fn resume(&mut self, session: &mut impl Protocol, route: &Route) -> io::Result<()> {
+        loop {
+            self.connect(route).await;
+            let leads = self.leads;
+            match logged_in(route, leads, session.restore(self, route)).await {
+                Err(error) if is_lost_connection(&error) || !route.is_current(leads) => {
+                    tracing::info!(database = %route.database, %error, "a session's move is retried");
+                    sleep(PAUSE).await;
+                }
+                restored => return restored,
+            }
+        }
     }
 
     /// Leaves the engine first: a primary that hands over waits for that.
@@ -177,6 +191,11 @@ impl Ends {
             .await;
         }
     }
+}
+
+fn is_lost_connection(error: &io::Error) -> bool {
+    use io::ErrorKind::{BrokenPipe, ConnectionReset, UnexpectedEof};
+    matches!(error.kind(), BrokenPipe | ConnectionReset | UnexpectedEof)
 }
 
 fn malformed() -> io::Error {

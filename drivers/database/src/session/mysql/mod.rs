@@ -244,9 +244,8 @@ impl Protocol for Session {
     }
 
     async fn restore(&mut self, ends: &mut Ends, _: &Route) -> io::Result<()> {
-        let saved = std::mem::take(&mut self.saved);
-        self.alias.point_to(self.login.again(&mut ends.engine, &saved.database).await?.into());
-        saved.write(&mut ends.engine).await?;
-        self.statements.prepare_again(&mut ends.engine).await
+        self.alias.point_to(self.login.again(&mut ends.engine, &self.saved.database).await?.into());
+        self.saved.write(&mut ends.engine).await?;
+        self.statements.prepare_again(&mut ends.engine).await.map(|()| self.saved = Saved::default())
     }
 }

@@ -161,7 +161,7 @@ impl Protocol for Session {
 
     async fn restore(&mut self, ends: &mut Ends, route: &Route) -> io::Result<()> {
         self.alias.point_to(self.login.at_engine(ends, route, &mut BytesMut::new()).await?);
-        for row in std::mem::take(&mut self.saved) {
+        for row in &self.saved {
             let [kind, name, text, types] = &row[..] else { return Err(malformed()) };
             match &kind[..] {
                 b"setting" => {
@@ -176,7 +176,7 @@ impl Protocol for Session {
         }
         // It may have failed the first time, too.
         ends.engine.output.extend_from_slice(&self.traffic.unnamed);
-        sync(ends).await.map(drop)
+        sync(ends).await.map(|_| self.saved = Vec::new())
     }
 }
 

@@ -24,6 +24,7 @@ mod backup;
 mod clients;
 pub mod driver;
 mod engine;
+mod engine_log;
 mod lease;
 mod mariadb;
 mod member;

@@ -51,7 +51,7 @@ use self::{
 use crate::{
     backup::{self, Keeper, Standby, aside},
     engine::{Engine, Mode, Site, engine_of},
-    place::{MemberHome, Note, bound, free_ids},
+    place::{MemberHome, Note, free_ids},
     proof,
     secrets::Secrets,
     storage, version,
@@ -229,7 +229,7 @@ impl Member {
         let engine = self.prepare(order).await?;
         self.watch_for_hang(order);
         self.verify_data(&*engine, order).await?;
-        bound(&self.place.dir().join("engine.log"))?;
+        crate::engine_log::maintain(&self.place.dir().join("engine.log"))?;
         self.bring_aside(order);
         if !engine.is_running() {
             self.check_version(order.engine).await?;

@@ -14,8 +14,6 @@ use serde::{Deserialize, Serialize};
 
 use crate::{backup::Vaults, lease::Lease, paths::Paths};
 
-const LOG_BYTES_MAX: u64 = 16 << 20;
-
 /// What outlasts the server.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(default)]
@@ -109,15 +107,6 @@ impl MemberHome {
             },
         }
     }
-}
-
-/// Keeps the last part of a log that has grown large, and begins it again. Its writer appends and notices nothing.
-pub(crate) fn bound(log: &Path) -> io::Result<()> {
-    if fs::metadata(log).is_ok_and(|log| log.len() > LOG_BYTES_MAX) {
-        fs::copy(log, log.with_extension("log.1"))?;
-        fs::File::options().write(true).open(log)?.set_len(0)?;
-    }
-    Ok(())
 }
 
 /// A range of user ids that no other member here has.

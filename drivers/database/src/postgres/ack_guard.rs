@@ -7,7 +7,7 @@
 //! So the log's new lines are read on the primary's server before every answer passes. A client whose warning is only there is
 //! disconnected and never learns an outcome.
 //!
-//! Caveat: the line is lost if the log's disk is full, or if it is written at the instant of the log's rotation.
+//! Caveat: the line is lost if the log's disk is full and its [reserve](crate::engine_log) is used up.
 
 use std::{
     collections::{BTreeMap, BTreeSet},
@@ -71,7 +71,7 @@ pub(crate) fn guard(dir: &Path, port: u16, engine: Box<dyn Stream>) -> io::Resul
 
 struct Log {
     file: fs::File,
-    /// Where [`bound`](crate::place::bound) copies it before it empties it.
+    /// Where [`engine_log`](crate::engine_log) moves its start.
     rotated: PathBuf,
     /// So much has been read.
     offset: u64,

@@ -12,15 +12,18 @@ use crate::cluster::ByteStream;
 pub struct OpenFolder {
     pub folder: String,
     pub passphrase: Option<String>,
-    /// Repositories that schedules have already, each with its key.
-    pub known: Vec<(Digest, String)>,
+    /// The new schedule, for which the key is wrapped.
+    pub schedule: scp_model::keys::KeyName,
 }
 
 /// What a schedule has to know of its folder.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct OpenedFolder {
     pub repository: Digest,
+    /// Empty with `wrapped_key`.
     pub key: String,
+    /// In a city with encryption.
+    pub wrapped_key: Option<scp_model::keys::Wrapped>,
 }
 
 /// A backup, as its folder has it.

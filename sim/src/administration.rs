@@ -382,6 +382,7 @@ fn backups(rng: &mut SplitMix, id: u128) -> (Command, Vec<Command>) {
         limits: Default::default(),
         share: None,
         is_encrypted: false,
+        flattening: Default::default(),
     };
     let spec = |run: Option<BackupRun>, last: Option<VolumeBackup>| {
         let saved = VolumeBackups { last, ..VolumeBackups::default() };
@@ -396,6 +397,7 @@ fn backups(rng: &mut SplitMix, id: u128) -> (Command, Vec<Command>) {
             asked_at: None,
             run,
             has_all_disks: false,
+            wrapped_key: None,
             volumes: last.is_some().then_some((id, saved)).into_iter().collect(),
         })
     };
@@ -438,6 +440,7 @@ fn floating(rng: &mut SplitMix, id: u128) -> (Command, Vec<Command>) {
             limits: Default::default(),
             share: None,
             is_encrypted: false,
+            flattening: Default::default(),
         };
         let allow = ["198.51.100.0/24".parse().expect("the constant is a range")].into();
         let export = create(id, false, Spec::IscsiExport(scp_model::iscsi::IscsiExport::new(id, allow)));

@@ -153,15 +153,17 @@ impl Call {
             users.partition(|vm| self.allowed(Action::VmRead, Scope::Project(vm.spec.project)));
         let problem = with_name(&self.state, Subject::Image(image), rejection);
         if seen.is_empty() {
-            let mut volumes = self
-                .state
-                .each::<Volume>()
-                .filter(|(it, volume)| volume.image == Some(image) && !it.is_trashed());
-            let volume = volumes
-                .next()
-                .map(|(it, _)| it)
-                .filter(|it| hidden.is_empty() && self.sees(Subject::Resource(it.key())));
-            let Some(Resource { name, .. }) = volume else { return problem };
+            let mut volumes = self.state.each::<Volume>().filter(|(_, volume)| {
+                volume.image == Some(image) && volume.flattening == scp_model::volume::Flattening::Off
+            });
+            let volume =
+                volumes.next().filter(|(it, _)| hidden.is_empty() && self.sees(Subject::Resource(it.key())));
+            let Some((Resource { name, .. }, volume)) = volume else { return problem };
+            if volume.is_encrypted {
+                return problem.remedy(format!(
+                    "The volume still reads from it. To copy its data into the volume: scpctl volume encrypt {name}"
+                ));
+            }
             return problem.remedy(format!(
                 "The volume was created from it or reverted to it, and still reads from it. To free the image, stop the \
                  volume's VM, then: scpctl volume snapshot {name} {name}-base && scpctl volume revert {name} {name}-base"

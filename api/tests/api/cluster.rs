@@ -274,7 +274,9 @@ impl Cluster for TestCluster {
 
     async fn open_backup_folder(&self, order: OpenFolder) -> Result<OpenedFolder, ClusterError> {
         match order.folder.as_str() {
-            "/mnt/backup" => Ok(OpenedFolder { repository: Digest([8; 32]), key: "the key".into() }),
+            "/mnt/backup" => {
+                Ok(OpenedFolder { repository: Digest([8; 32]), key: "the key".into(), wrapped_key: None })
+            }
             other => Err(ClusterError::Refused { why: format!("no server has the folder {other}") }),
         }
     }

@@ -21,3 +21,34 @@ unencrypted_database() {
     id_of "$1"
 }
 add_citizen() { sql "$1" "CREATE TABLE IF NOT EXISTS t (name text); INSERT INTO t VALUES ('$2')"; }
+
+# anywhere TEXT: whether a file of this server's platform has that text.
+anywhere() { grep -rqF "$1" /var/lib/scp; }
+nowhere() { ! anywhere "$@"; }
+exports() { rm -f exported.raw && scpctl volume export "$1" exported.raw && cmp exported.raw "$2"; }
+
+# stored_data VOLUME: a digest of the first MiB of this server's replica, whose data starts at 65 MiB.
+stored_data() { dd if="$(echo "/var/lib/scp/volumes/$(volume_id "$1")"/*/disk.raw)" bs=1M skip=65 count=1 status=none | sha256sum; }
+
+# Has an scpd that starts afterwards leave restic's last password in folder.key.
+note_folder_key() {
+    mkdir -p bin && printf '#!/bin/sh\nprintf %%s "$RESTIC_PASSWORD" >%s/folder.key\nexec %s "$@"\n' "$PWD" "$(command -v restic)" >bin/restic
+    chmod +x bin/restic && PATH=$PWD/bin:$PATH
+}
+
+# dump_state DATA_DIR COMMAND…: restarts scpd with that command. It then writes its state, which is copied to state.bin.
+dump_state() {
+    kill_scpd "$1" && rm -f "$1"/backups/*.backup && "${@:2}" && eventually compgen -G "$1/backups/*.backup"
+    cp "$1"/backups/*.backup state.bin
+}
+
+# state_gives_password: whether any 32 bytes of state.bin are the secret of the platform's password for the database my.
+state_gives_password() {
+    python3 -c 'import hashlib, sys
+state, password = open("state.bin", "rb").read(), open("internal.password").read().strip()
+sys.exit(all(hashlib.sha256(b"admin" + state[at:at + 32]).hexdigest() != password for at in range(len(state))))'
+}
+
+# A second city on this server, without a context.
+older() { start_scpd --listen 10.77.0.11 --data-dir ~/older; }
+as_root() { SCP_CONFIG=none.toml scpctl "$@"; }

@@ -2,7 +2,7 @@
 
 field() { grep -m1 "\"$1\"" | cut -d'"' -f4; }
 volume_id() { scpctl volume show "$1" --output json | field id; }
-image_file() { find /var/lib/scp -name "$(scpctl image show "$1" --output json | field digest).img" | head -n 1; }
+image_file() { ls "$1.raw" 2>/dev/null || find /var/lib/scp -name "$(scpctl image show "$1" --output json | field digest).img" | head -n 1; }
 sector() { dd if="$(image_file "$1")" bs=512 skip="$2" count=1 status=none | tr -d '\0'; }
 counters() { echo "$(sector "$1-web" 140000) $(sector "$1-data" 20000)"; }
 

@@ -4,7 +4,7 @@ use scp_model::{
     Epoch, Level, NodeId, Op, Report, ResourceId, Unit, VmId,
     fact::{HeadRun, HeadSync, ReplicaFile},
     op::{EnsureHead, EnsureReplica, HeadReplica, OpSubject, StorageOrder},
-    volume::{Replica, ReplicaFormat, Volume, VolumeStatus},
+    volume::{Flattening, Replica, ReplicaFormat, Volume, VolumeStatus},
 };
 
 use crate::round::Round;
@@ -65,7 +65,7 @@ impl Round<'_> {
         if is_as_wanted && fact.is_some_and(|fact| fact.accepted == accepted) || !self.may_serve {
             return;
         }
-        let base = match volume.image {
+        let base = match volume.base_image() {
             None => None,
             Some(image) => {
                 let Some(known) = self.state.compute.images.get(&image) else { return };
@@ -110,14 +110,12 @@ impl Round<'_> {
                 && self.state.is_there(*node, replica)
                 && replica.storage.damaged_blocks == 0
         };
-        let next = status.replicas.iter().find(|(_, replica)| replica.storage.format < Some(format));
+        let flattens = volume.flattening == Flattening::InProgress;
+        let order = StorageOrder { format, converts: false, check: volume.checks, flattens };
+        let next = status.replicas.iter().find(|(_, replica)| order.is_unmet_by(replica.storage));
         let is_next =
             next.is_some_and(|(node, replica)| *node == self.me && replica.storage.format.is_some());
-        StorageOrder {
-            format,
-            converts: is_next && status.replicas.iter().all(is_sound),
-            check: volume.checks,
-        }
+        StorageOrder { converts: is_next && status.replicas.iter().all(is_sound), ..order }
     }
 
     fn head(&mut self, id: ResourceId, epoch: Epoch, volume: &Volume, status: &VolumeStatus) {
@@ -183,7 +181,7 @@ impl Round<'_> {
 fn has_received(file: ReplicaFile, order: StorageOrder) -> bool {
     file.storage.format.is_none_or(|format| {
         let has_check = format == ReplicaFormat::Qcow2 || file.check >= order.check;
-        has_check && file.is_converting == (order.converts && format < order.format)
+        has_check && file.is_converting == (order.converts && order.is_unmet_by(file.storage))
     })
 }
 

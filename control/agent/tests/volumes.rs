@@ -48,6 +48,7 @@ fn town() -> Town {
         limits: Default::default(),
         share: None,
         is_encrypted: false,
+        flattening: Default::default(),
     });
     let project = Some(other.spec.project);
     let create = CreateResource { id: DATA, name: town::name("data"), project, spec };

@@ -10,7 +10,7 @@ use std::collections::BTreeMap;
 
 use serde::{Deserialize, Serialize};
 
-use crate::{Digest, NodeId, ResourceId, Since, Timestamp};
+use crate::{Digest, NodeId, ResourceId, Since, Timestamp, keys::Wrapped};
 
 const MINUTE_MS: u64 = 60_000;
 /// After a failure it is tried again that late.
@@ -30,7 +30,8 @@ pub struct BackupSchedule {
     pub folder: String,
     /// By which a server knows that it sees this folder and no empty one of the same name.
     pub repository: Digest,
-    /// Opens the repository. People have a passphrase of their own, which the city does not know.
+    /// Opens the repository. People have a passphrase of their own, which the city does not know. Empty with
+    /// `wrapped_key`.
     pub key: String,
     /// When somebody last asked for backups out of turn.
     pub asked_at: Option<Timestamp>,
@@ -40,6 +41,9 @@ pub struct BackupSchedule {
     /// With `volume`, it saves the other volumes of that volume's VM.
     #[serde(default, with = "Since::<3>")]
     pub has_all_disks: bool,
+    /// `key`, wrapped with the key of the schedule's project.
+    #[serde(default, with = "Since::<3>")]
+    pub wrapped_key: Option<Wrapped>,
 }
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
@@ -155,6 +159,7 @@ mod tests {
             folder: "/mnt/backup".into(),
             repository: Digest([0; 32]),
             key: String::new(),
+            wrapped_key: None,
             asked_at: None,
             run: None,
             volumes: BTreeMap::new(),

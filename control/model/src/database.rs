@@ -144,8 +144,11 @@ pub enum Encryption {
     Off,
     /// `secret` is only a salt: password and backup key are derived with the project key.
     FromCreation,
-    /// New backups need the project key. The password, and backups from before the conversion, do not.
+    /// New backups need the project key. The password, and backups from before the conversion, do not. The leader soon
+    /// replaces it with `Wrapped`.
     Converted,
+    /// Converted, and `secret` is zeros: this is the secret, wrapped with the project key.
+    Wrapped(crate::keys::WrappedSecret),
 }
 
 impl Encryption {

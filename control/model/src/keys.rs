@@ -18,7 +18,7 @@ use crate::{Digest, NodeId, ProjectId, PublicKey, ResourceId};
 /// The most servers that hold a share. More add nothing to availability, and each is a disk that a thief could use.
 pub const HOLDERS_MAX: usize = 15;
 
-/// Names the key of a volume or a database. It contains no secret.
+/// Names the key of a volume, a database or a backup schedule. It contains no secret.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
 pub struct KeyName {
     pub project: ProjectId,
@@ -28,6 +28,22 @@ pub struct KeyName {
 /// A key, encrypted and authenticated with another one.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Wrapped(pub Vec<u8>);
+
+/// A [`Wrapped`] key of 32 bytes, which can be copied.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
+pub struct WrappedSecret([[u8; 30]; 2]);
+
+impl WrappedSecret {
+    /// None: it has another length.
+    pub fn new(wrapped: &Wrapped) -> Option<Self> {
+        let (first, second) = wrapped.0.split_first_chunk()?;
+        Some(Self([*first, second.try_into().ok()?]))
+    }
+
+    pub fn wrapped(&self) -> Wrapped {
+        Wrapped(self.0.concat())
+    }
+}
 
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct ProjectKey {

@@ -215,6 +215,16 @@ pub struct StorageOrder {
     pub converts: bool,
     /// As [`Volume::checks`](crate::volume::Volume::checks): a higher number starts a check.
     pub check: u64,
+    /// A conversion also copies the image's data into the file.
+    #[serde(default)]
+    pub flattens: bool,
+}
+
+impl StorageOrder {
+    /// Whether a file has to be converted, now or when it is its turn.
+    pub fn is_unmet_by(self, file: crate::volume::ReplicaStorage) -> bool {
+        file.format < Some(self.format) || self.flattens && !file.is_standalone
+    }
 }
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]

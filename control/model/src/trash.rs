@@ -104,7 +104,7 @@ impl Resource {
 
     /// The images that have to exist as long as it does.
     pub fn images(&self) -> impl Iterator<Item = ImageId> + use<> {
-        let base = Volume::of(&self.spec).and_then(|volume| volume.image);
+        let base = Volume::of(&self.spec).and_then(Volume::base_image);
         base.into_iter().chain(self.deleted_vm().map(|vm| vm.spec.image))
     }
 }

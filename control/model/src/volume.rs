@@ -49,6 +49,20 @@ pub struct Volume {
     pub checks: u64,
     #[serde(default, with = "Since::<3>")]
     pub limits: IoLimits,
+    #[serde(default, with = "Since::<3>")]
+    pub flattening: Flattening,
+}
+
+/// Whether an encrypted volume copies the data of its image, which is not encrypted, into its replicas.
+#[derive(Debug, Clone, Copy, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub enum Flattening {
+    /// Unwritten blocks are read from the image.
+    #[default]
+    Off,
+    /// Replicas are converted one at a time. New ones still start from the image.
+    InProgress,
+    /// No replica needs the image, which may be gone. New replicas are empty, and are resynced.
+    Done,
 }
 
 /// What a volume's head lets its guest do in a second, reads and writes together. 0: no limit.
@@ -67,6 +81,11 @@ pub struct Share {
 }
 
 impl Volume {
+    /// The image that its replicas may need.
+    pub fn base_image(&self) -> Option<ImageId> {
+        self.image.filter(|_| self.flattening != Flattening::Done)
+    }
+
     /// Whether the change from `before` to this discards the volume's contents.
     pub fn is_reverted_from(&self, before: &Self) -> bool {
         (self.image, self.reverts) != (before.image, before.reverts)
@@ -246,6 +265,8 @@ pub struct ReplicaStorage {
     pub repaired_blocks: u64,
     /// The newest of the volume's [checks](Volume::checks) that is complete.
     pub checked: u64,
+    /// The file is in the platform's format, and has no image under it.
+    pub is_standalone: bool,
 }
 
 /// What is known of the bytes of those replicas that are in sync.

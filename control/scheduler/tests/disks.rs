@@ -44,6 +44,7 @@ fn city(names: &[&str]) -> Town {
         limits: Default::default(),
         share: None,
         is_encrypted: false,
+        flattening: Default::default(),
     });
     let create = CreateResource { id: DATA, name: town::name("data"), project: Some(PROJECT), spec };
     town.lead(Command::CreateResource(Box::new(create))).expect("a volume");

@@ -129,6 +129,7 @@ fn filled() -> Town {
             limits: Default::default(),
             share: None,
             is_encrypted: false,
+            flattening: Default::default(),
         };
         let create = CreateResource {
             id: ResourceId::from_u128(id),

@@ -43,6 +43,7 @@ fn volume(size_mib: u64) -> Spec {
         limits: Default::default(),
         share: None,
         is_encrypted: false,
+        flattening: Default::default(),
     })
 }
 

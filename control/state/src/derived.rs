@@ -288,7 +288,7 @@ fn images_of(state: &State, unit: Unit) -> impl Iterator<Item = ImageId> + use<>
             let vm = state.compute.vms.get(&id).filter(|_| state.root_of(id).is_none());
             (vm.map(|vm| vm.spec.image), None)
         }
-        Unit::Replica(volume) => (state.spec_of::<Volume>(volume).and_then(|volume| volume.image), None),
+        Unit::Replica(volume) => (state.spec_of::<Volume>(volume).and_then(Volume::base_image), None),
         Unit::Instance(key) => (None, state.instance(key).map(|instance| instance.archives.clone())),
         Unit::Head(_) | Unit::Member(_) => (None, None),
     };
@@ -321,13 +321,17 @@ pub(crate) fn unseat(state: &mut State, unit: Unit, node: NodeId) {
         state.derived.affinity_groups.remove(&member);
     }
     for image in images_of(state, unit) {
-        let users =
-            state.derived.image_users_on.get_mut(&(image, node)).expect("an image in use has its count");
-        *users -= 1;
-        if *users == 0 {
-            state.derived.image_users_on.remove(&(image, node));
-            settle_copy(state, image, node);
-        }
+        stop_using_image(state, image, node);
+    }
+}
+
+/// One unit on the node needs the image no more.
+pub(crate) fn stop_using_image(state: &mut State, image: ImageId, node: NodeId) {
+    let users = state.derived.image_users_on.get_mut(&(image, node)).expect("an image in use has its count");
+    *users -= 1;
+    if *users == 0 {
+        state.derived.image_users_on.remove(&(image, node));
+        settle_copy(state, image, node);
     }
 }
 

@@ -14,6 +14,8 @@ fn is_encrypted(resource: &Resource) -> bool {
     match &resource.spec {
         Spec::Volume(volume) => volume.is_encrypted,
         Spec::Database(database) => database.encryption.is_on(),
+        // Its key is wrapped.
+        Spec::BackupSchedule(_) => true,
         _ => false,
     }
 }
@@ -27,8 +29,9 @@ impl State {
 
     /// Projects that have something to encrypt, and no key yet.
     pub fn projects_without_key(&self) -> BTreeSet<ProjectId> {
-        let stored =
-            [Kind::Volume, Kind::Database].into_iter().flat_map(|it| self.resources_and_trash_of(it));
+        let stored = [Kind::Volume, Kind::Database, Kind::BackupSchedule]
+            .into_iter()
+            .flat_map(|it| self.resources_and_trash_of(it));
         let projects =
             stored.filter(|resource| is_encrypted(resource)).filter_map(|resource| resource.project);
         // The password of an iSCSI export is derived from the key too.

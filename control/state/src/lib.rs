@@ -39,6 +39,7 @@ mod derived;
 mod directory;
 pub mod disks;
 pub mod feasibility;
+mod flattening;
 pub mod invariants;
 mod keys;
 pub mod level;

@@ -43,6 +43,13 @@ impl Secrets {
     }
 
     fn derive(keys: &Keyring, name: KeyName, encryption: Encryption, secret: Digest) -> Result<Self, Locked> {
+        let secret = match encryption {
+            Encryption::Wrapped(wrapped) => {
+                let opened = keys.open(name, &wrapped.wrapped())?;
+                Digest(opened.and_then(|secret| secret.try_into().ok()).ok_or(Locked)?)
+            }
+            Encryption::Off | Encryption::FromCreation | Encryption::Converted => secret,
+        };
         let derived = |which| keys.database_secret(name, which, secret);
         let (password, current, other) = match encryption {
             // Another member may already know of a conversion.
@@ -50,7 +57,9 @@ impl Secrets {
             Encryption::FromCreation => {
                 (derived(DatabaseSecret::Password)?, derived(DatabaseSecret::Backups)?, None)
             }
-            Encryption::Converted => (secret, derived(DatabaseSecret::Backups)?, Some(secret)),
+            Encryption::Converted | Encryption::Wrapped(_) => {
+                (secret, derived(DatabaseSecret::Backups)?, Some(secret))
+            }
         };
         let disk = encryption.is_on().then(|| keys.database_key(name)).transpose()?;
         Ok(Self { password, backups: BackupKeys { current, other }, disk })

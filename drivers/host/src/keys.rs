@@ -5,9 +5,16 @@
 
 use std::{collections::BTreeMap, fmt, sync::Arc};
 
-use ring::hmac;
+use ring::{
+    aead::{Aad, CHACHA20_POLY1305, LessSafeKey, NONCE_LEN, Nonce, UnboundKey},
+    hmac,
+    rand::{SecureRandom, SystemRandom},
+};
 use rustix::process::{DumpableBehavior, set_dumpable_behavior};
-use scp_model::{Digest, ProjectId, keys::KeyName};
+use scp_model::{
+    Digest, ProjectId,
+    keys::{KeyName, Wrapped},
+};
 use tokio::sync::watch;
 use zeroize::Zeroizing;
 
@@ -127,6 +134,29 @@ impl Keyring {
         Ok(bytes[..16].iter().map(|byte| char::from(DIGITS[usize::from(byte % 32)])).collect())
     }
 
+    /// Encrypts a secret of a resource for the state: a random nonce, then ChaCha20-Poly1305.
+    pub fn wrap(&self, name: KeyName, secret: &[u8]) -> Result<Wrapped, Locked> {
+        let (cipher, mut nonce, mut bytes) = (self.wrapping_key(name)?, [0; NONCE_LEN], secret.to_vec());
+        SystemRandom::new().fill(&mut nonce).expect("the kernel has randomness after it has booted");
+        let tag =
+            cipher.seal_in_place_separate_tag(Nonce::assume_unique_for_key(nonce), Aad::empty(), &mut bytes);
+        let tag = tag.expect("a secret is within the cipher's limit");
+        Ok(Wrapped([&nonce[..], &bytes[..], tag.as_ref()].concat()))
+    }
+
+    /// None: it was wrapped with another key, or for another resource.
+    pub fn open(&self, name: KeyName, wrapped: &Wrapped) -> Result<Option<Vec<u8>>, Locked> {
+        let cipher = self.wrapping_key(name)?;
+        let Some((nonce, rest)) = wrapped.0.split_first_chunk::<NONCE_LEN>() else { return Ok(None) };
+        let (nonce, mut bytes) = (Nonce::assume_unique_for_key(*nonce), Zeroizing::new(rest.to_vec()));
+        Ok(cipher.open_in_place(nonce, Aad::empty(), bytes.as_mut_slice()).ok().map(|secret| secret.to_vec()))
+    }
+
+    fn wrapping_key(&self, name: KeyName) -> Result<LessSafeKey, Locked> {
+        let key = UnboundKey::new(&CHACHA20_POLY1305, &self.derive(name, "wrapping", &[])?[..32]);
+        Ok(LessSafeKey::new(key.expect("the key has 32 bytes")))
+    }
+
     fn derive(&self, name: KeyName, label: &str, salt: &[u8]) -> Result<Zeroizing<[u8; 64]>, Locked> {
         let projects = self.projects.borrow();
         let key = projects.get(&name.project).map(|key| &**key).or(self.test_key.as_ref()).ok_or(Locked)?;
@@ -159,6 +189,25 @@ mod tests {
         assert_eq!(start(keyring.database_key(NAME).unwrap().bytes()), 0x8055_1bb6_d493_9d02);
         assert_eq!(secret(DatabaseSecret::Password), 0x240a_f5a1_1e19_7fb0);
         assert_eq!(secret(DatabaseSecret::Backups), 0xb538_a944_756a_ca77);
+    }
+
+    /// The stored value is from Python's `cryptography`.
+    #[test]
+    fn a_wrapped_secret_opens_for_ever_and_only_for_its_resource() {
+        let keyring = Keyring::for_tests();
+        let stored = Wrapped(
+            [
+                &b"twelve bytes"[..],
+                b"\x66\xcc\x79\xd5\xdf\xd3\x5d\xfb\xb2\xdf\xf3\x0a\xeb\xf4\xec\xc7\x39\x79\x14",
+            ]
+            .concat(),
+        );
+        for wrapped in [stored, keyring.wrap(NAME, b"key").unwrap()] {
+            assert_eq!(keyring.open(NAME, &wrapped), Ok(Some(b"key".to_vec())));
+            let other = KeyName { resource: ResourceId::from_u128(3), ..NAME };
+            assert_eq!(keyring.open(other, &wrapped), Ok(None));
+            assert_eq!(Keyring::default().open(NAME, &wrapped), Err(Locked));
+        }
     }
 
     #[test]

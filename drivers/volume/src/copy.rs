@@ -269,7 +269,8 @@ impl Copies {
         // Checking a large file without a stamp takes seconds.
         let checked = tokio::task::spawn_blocking(move || (files.check(required), files));
         let (defect, files) = checked.await.map_err(io::Error::other)?;
-        let defect: Option<Defect> = defect?;
+        let lacks_image = native::flatten::lacks_image(&self.paths.copy(volume, order.epoch), order);
+        let defect = defect?.or(lacks_image.then_some(Defect::Outdated));
         if let Some(defect) = defect.filter(|_| defect != files.defect()) {
             tracing::warn!(%volume, "the replica's file {defect}; it is not used until it has been resynced");
         }
@@ -333,7 +334,7 @@ impl Copies {
             stamp::found(fs::remove_file(left))?;
         }
         let files = ReplicaFiles::new(&self.paths, order.volume, order.epoch);
-        if order.base.is_some() {
+        if !native::flatten::unlink_unused_image(&self.paths, dir)? && order.base.is_some() {
             files.confirm_base()?;
         }
         files.open()?;

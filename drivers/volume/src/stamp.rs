@@ -30,7 +30,7 @@ use crate::{
 
 const STAMP: &str = "stamp";
 /// The length of the image on which the replica is based, recorded when it was first linked.
-const BASE_LENGTH: &str = "base.length";
+pub(crate) const BASE_LENGTH: &str = "base.length";
 const ACCEPTANCE: &str = "acceptance";
 /// One sector, overwritten in place: a power cut leaves the old or the new stamp, and a full disk does not prevent it.
 const STAMP_BYTES: usize = 512;

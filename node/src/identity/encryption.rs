@@ -1,4 +1,4 @@
-//! Connects [`scp_keys`] to the city: two services, the requests between nodes, and ops that wait for a key.
+//! Connects [`scp_keys`] to the city: its services, the requests between nodes, and ops that wait for a key.
 //!
 //! The mesh and Raft need no key, so they start first. A node hands out its share only after it has confirmed with a quorum that
 //! the sender is still a member.
@@ -12,13 +12,14 @@ use scp_drivers::{Driver, DriverError};
 use scp_host::keys::Keyring;
 use scp_keys::{City, Custody, Dealer, Part, Share, View};
 use scp_mesh::{Refusal, RefusalKind};
-use scp_model::{Actor, Command, Digest, Fact, NodeId, Op};
+use scp_model::{Actor, Command, Digest, Fact, NodeId, Op, ProjectId};
 use scp_state::State;
 use tokio::{
     sync::mpsc,
     time::{Instant, sleep, timeout},
 };
 
+use super::wrapping::Wrapping;
 use crate::{
     core::Core,
     proposer::Proposer,
@@ -117,9 +118,20 @@ pub fn standing(proposer: &Proposer, custody: &Custody) -> KeyStanding {
     KeyStanding { is_locked: !custody.is_unlocked(dealing), share_fault }
 }
 
+/// Gives a project its key if it has none, and waits a moment for it. On a locked server it does not arrive.
+pub async fn await_project_key(proposer: &Proposer, custody: &Arc<Custody>, project: ProjectId) {
+    if !proposer.published.state().keys.projects.contains_key(&project) {
+        let peers = Peers { proposer: proposer.clone(), custody: custody.clone() };
+        // Another server may be faster.
+        let _ = custody.add_project_key(&peers, project).await;
+    }
+    let _ = timeout(KEY_WITHIN, custody.keyring().wait_for(project)).await;
+}
+
 pub fn start_services(core: &Core, custody: &Arc<Custody>) {
     let peers = Peers { proposer: core.proposer.clone(), custody: custody.clone() };
     core.start_service(Unlocking { peers: peers.clone(), seen: Arc::default() });
+    core.start_service(Wrapping { proposer: core.proposer.clone(), keys: custody.keyring() });
     core.start_service(Dealing { peers, dealer: Dealer::default(), seen: None, share_fault: None });
 }
 

@@ -10,3 +10,4 @@ pub mod log_owner;
 pub mod removal;
 pub mod renewal;
 pub mod second_server;
+mod wrapping;

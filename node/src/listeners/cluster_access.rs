@@ -379,11 +379,11 @@ impl Cluster for ClusterAccess {
     }
 
     async fn open_backup_folder(&self, order: OpenFolder) -> Result<OpenedFolder, ClusterError> {
-        folders::open(&self.proposer, order).await
+        folders::open(&self.proposer, self.service.custody(), order).await
     }
 
     async fn backups(&self, schedule: ResourceId) -> Result<Vec<SavedVolume>, ClusterError> {
-        folders::list(&self.proposer, schedule).await
+        folders::list(&self.proposer, &self.service.keyring(), schedule).await
     }
 
     async fn read_backup(
@@ -391,7 +391,7 @@ impl Cluster for ClusterAccess {
         schedule: ResourceId,
         backup: SavedVolume,
     ) -> Result<(u64, ByteStream), ClusterError> {
-        folders::read(&self.proposer, schedule, backup).await
+        folders::read(&self.proposer, &self.service.keyring(), schedule, backup).await
     }
 
     async fn console(&self, vm: VmId) -> Result<Box<dyn Duplex>, ClusterError> {

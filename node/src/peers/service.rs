@@ -67,6 +67,16 @@ impl NodeService {
         self.parts.store(Some(Arc::new(parts)));
     }
 
+    /// None: it is not open, or this node holds no keys.
+    pub fn custody(&self) -> Option<Arc<Custody>> {
+        self.parts.load().as_ref()?.custody.clone()
+    }
+
+    /// The project keys that this node has.
+    pub fn keyring(&self) -> scp_host::keys::Keyring {
+        self.parts.load().as_ref().map(|parts| parts.keyring()).unwrap_or_default()
+    }
+
     /// Serves users' programs from now on.
     pub fn open_to_clients(&self, native: Native) {
         self.clients.store(Some(Arc::new(native)));
@@ -140,7 +150,7 @@ impl Service for NodeService {
             }
             Opening::Backup { schedule, backup } => {
                 let state = parts.admitter.proposer.published.state();
-                let sender = folders::send(&state, schedule, *backup).await?;
+                let sender = folders::send(&state, &parts.keyring(), schedule, *backup).await?;
                 Ok(Box::new(move |duplex| Box::pin(sender.run(duplex))))
             }
             Opening::HoldVm { vm, volumes } => {
@@ -195,6 +205,10 @@ impl Service for NodeService {
 }
 
 impl Parts {
+    fn keyring(&self) -> scp_host::keys::Keyring {
+        self.custody.as_ref().map(|custody| custody.keyring()).unwrap_or_default()
+    }
+
     fn custody(&self) -> Result<&Arc<Custody>, Refusal> {
         self.custody.as_ref().ok_or_else(|| not_found("this server holds no keys"))
     }
@@ -247,7 +261,9 @@ impl Parts {
             }
             PeerRequest::LookAtFolder(it) => it.reply(&folders::look_here(&it.folder).await),
             PeerRequest::PrepareFolder(it) => it.reply(&folders::prepare_here(&it).await),
-            PeerRequest::ListBackups(it) => it.reply(&folders::list_here(&state(), it.schedule).await?),
+            PeerRequest::ListBackups(it) => {
+                it.reply(&folders::list_here(&state(), &self.keyring(), it.schedule).await?)
+            }
         };
         reply.map_err(|error| wire::unreadable(&error))
     }

@@ -249,7 +249,10 @@ fn start_city_services(start: &Start, core: &Core, cluster: &Arc<dyn Cluster>, a
     core.start_service(alerts.into_service());
     core.start_service(DirectoryMark { data_dir: data_dir.clone(), raft: proposer.raft.clone() });
     core.start_service(CityBackups { data_dir: data_dir.clone(), published: proposer.published.clone() });
-    core.start_service(VolumeBackups { proposer: proposer.clone(), cluster: cluster.clone() }.into_service());
+    let keys = start.server.custody.keyring();
+    core.start_service(
+        VolumeBackups { proposer: proposer.clone(), cluster: cluster.clone(), keys }.into_service(),
+    );
     core.start_service(ImageScrub(start.server.images.clone()));
     crate::apps::start_acme(core);
     if let Some(history) = start.server.engines.history.clone() {

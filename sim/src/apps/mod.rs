@@ -71,6 +71,7 @@ impl Applications {
                 limits: Default::default(),
                 share,
                 is_encrypted: false,
+                flattening: Default::default(),
             };
             return create(Spec::Volume(volume));
         }

@@ -352,6 +352,9 @@ pub struct Volume {
     pub share: Option<Share>,
     #[serde(default)]
     pub encryption: super::EncryptionState,
+    /// It has copied the data of its image, and no longer needs the image.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub flattened: bool,
 }
 
 /// A copy of a volume.
@@ -444,7 +447,7 @@ pub struct VolumeChange {
     /// Turn it into a share, for good. Needs an operator, as reverting a share does.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub share: bool,
-    /// Encrypt it, one replica at a time. It cannot be taken back.
+    /// Encrypt it, one replica at a time, and copy the data of its image into it. It cannot be taken back.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub encrypt: bool,
 }

@@ -4,10 +4,10 @@ use std::collections::BTreeMap;
 
 use scp_model::{
     Kind, NodeId, ResourceId,
-    database::Database,
+    database::{Database, Encryption},
     image::Visibility,
     resource::Of,
-    volume::{ReplicaFormat, Volume},
+    volume::{Flattening, ReplicaFormat, Volume},
 };
 use scp_state::State;
 
@@ -26,6 +26,7 @@ pub(crate) fn of_volume(state: &State, id: ResourceId, volume: &Volume) -> Encry
     let mut replicas = state.storage.volumes.get(&id).into_iter().flat_map(|status| status.replicas.values());
     match volume.is_encrypted {
         false => EncryptionState::Unencrypted,
+        true if volume.flattening == Flattening::InProgress => EncryptionState::Converting,
         true if replicas.all(|it| it.storage.format == Some(ReplicaFormat::Encrypted)) => {
             EncryptionState::Encrypted
         }
@@ -37,6 +38,8 @@ pub(crate) fn of_database(state: &State, id: ResourceId, database: &Database) ->
     let mut members = state.storage.databases.get(&id).into_iter().flat_map(|status| status.members.values());
     match database.encryption.is_on() {
         false => EncryptionState::Unencrypted,
+        // Its secret is not wrapped yet.
+        true if database.encryption == Encryption::Converted => EncryptionState::Converting,
         true if members.all(|member| member.is_encrypted) => EncryptionState::Encrypted,
         true => EncryptionState::Converting,
     }
@@ -57,7 +60,8 @@ fn counts<T: Of>(state: &State, of: fn(&State, ResourceId, &T) -> EncryptionStat
 /// Encrypted volumes that read what they have not overwritten from a private image.
 fn on_private_images(state: &State) -> usize {
     let volumes = state.resources_and_trash_of(Kind::Volume).filter_map(|it| Volume::of(&it.spec));
-    let images = volumes.filter(|it| it.is_encrypted).filter_map(|it| state.compute.images.get(&it.image?));
+    let images =
+        volumes.filter(|it| it.is_encrypted).filter_map(|it| state.compute.images.get(&it.base_image()?));
     images.filter(|image| image.visibility == Visibility::Private).count()
 }
 

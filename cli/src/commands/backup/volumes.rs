@@ -361,8 +361,8 @@ async fn restore_one(schedule: &str, backup: &Backup, name: String, app: &App) -
     };
     let made = client.pull_image(Client::new_image_id(), &about).await?;
     let made = if app.global.wait { wait::replicated(app, client, &made.id).await? } else { made };
-    app.out.talk(format!("The restored data is in image {name}, which is not encrypted at rest."));
     if backup.boots {
+        app.out.talk(format!("The restored data is in image {name}, which is not encrypted at rest."));
         app.out.talk(format!(
             "A VM from it: scpctl vm create NAME --image {name}\n\
              Or back into {old}, while its VM is stopped: scpctl volume revert {old} {name}"
@@ -374,8 +374,8 @@ async fn restore_one(schedule: &str, backup: &Backup, name: String, app: &App) -
         name,
         project: app.project(),
         size_mib: None,
-        image: Some(made.id),
+        image: Some(made.id.clone()),
         ..VolumeCreate::default()
     };
-    resource::volume::create(app, &volume).await
+    resource::volume::create_and_flatten(app, &volume, &made.id).await
 }

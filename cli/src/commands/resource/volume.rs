@@ -2,7 +2,7 @@
 
 use std::path::PathBuf;
 
-use scp_client::v1::{VmPhase, Volume, VolumeChange, VolumeCreate, VolumeReplica};
+use scp_client::v1::{EncryptionState, VmPhase, Volume, VolumeChange, VolumeCreate, VolumeReplica};
 
 use super::{Shown, Verb, copies, name as name_of, run as run_verb, share, taken_up, yes_no};
 use crate::{
@@ -148,7 +148,7 @@ pub enum Command {
         /// Name or id of the volume
         volume: String,
     },
-    /// Encrypt a volume or share, one replica at a time; it stays in use
+    /// Encrypt a volume or share with the data of its image, one replica at a time; it stays in use
     Encrypt {
         /// Name or id of the volume
         volume: String,
@@ -190,12 +190,13 @@ impl Shown for Volume {
 
     fn details(&self) -> Vec<(&'static str, String)> {
         let [size, copies, vm] = self.columns();
+        let image = self.image.as_ref().filter(|_| !self.flattened);
         let mut rows = vec![
             ("size", size),
             ("in-sync replicas", copies),
             ("on", self.replicas.iter().map(copy).collect::<Vec<_>>().join(", ")),
             ("image", name_of(self.image.as_ref())),
-            ("encrypted", crate::commands::encryption::state_over(self.encryption, self.image.as_ref())),
+            ("encrypted", crate::commands::encryption::state_over(self.encryption, image)),
         ];
         rows.extend(super::volume_check::details(self));
         match &self.share {
@@ -252,6 +253,29 @@ async fn create_as(app: &App, order: &VolumeCreate, is_protected: bool) -> Resul
     app.out.data(&made, super::show)
 }
 
+/// Creates a volume from an image that was made for it. An encrypted volume copies the data, and the image is deleted.
+pub async fn create_and_flatten(app: &App, order: &VolumeCreate, image: &str) -> Result<()> {
+    let client = app.client().await?;
+    let mut made = client.create_resource::<Volume>(order).await?;
+    if made.spec.encryption != EncryptionState::Unencrypted {
+        let change = VolumeChange { encrypt: true, ..VolumeChange::default() };
+        made = client.change_resource::<Volume>(&made.id, None, &change).await?;
+    }
+    let name = &order.name;
+    if made.spec.encryption == EncryptionState::Converting {
+        client.delete_image(image, None).await?;
+        app.out.talk(format!(
+            "Volume {name} can be used while it copies the data from an unencrypted image, which is then removed. \
+             To wait for that: scpctl volume encrypt {name} --wait"
+        ));
+    } else {
+        app.out.talk(format!("The restored data is in image {name}, which is not encrypted at rest."));
+    }
+    explain::warn_if_unplaceable::<Volume>(&made.id, app).await;
+    let made = if app.global.wait { wait::volume(app, client, &made.id).await? } else { made };
+    app.out.data(&made, super::show)
+}
+
 async fn clone(app: &App, volume: &str, name: &str, vm: Option<String>) -> Result<()> {
     let image = Some(copies::snapshot(app, volume, name).await?.id);
     create(app, &VolumeCreate { name: name.into(), project: app.project(), image, vm, ..Default::default() })
@@ -265,7 +289,7 @@ async fn encrypt(app: &App, volume: &str) -> Result<()> {
     if app.global.wait {
         changed = wait::until(app, "the volume", &format!("scpctl volume show {volume}"), async || {
             let found = client.get_resource::<Volume>(&changed.id, None).await?;
-            let is_done = found.spec.encryption == scp_client::v1::EncryptionState::Encrypted;
+            let is_done = found.spec.encryption == EncryptionState::Encrypted;
             Ok(is_done.then_some(found).ok_or("its replicas are being encrypted".into()))
         })
         .await?;

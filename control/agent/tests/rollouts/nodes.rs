@@ -136,6 +136,7 @@ fn another_node_takes_a_share_over_with_a_higher_epoch() {
         limits: Default::default(),
         share,
         is_encrypted: false,
+        flattening: Default::default(),
     };
     city.add(id, "files", Spec::Volume(volume));
     city.settle();
@@ -177,6 +178,7 @@ fn only_the_server_of_an_exported_volume_has_its_portal_and_another_node_takes_o
         limits: Default::default(),
         share: None,
         is_encrypted: false,
+        flattening: Default::default(),
     };
     city.add(id, "archive", Spec::Volume(volume));
     let allow = ["198.51.100.7/32".parse().expect("a range")];

@@ -144,6 +144,7 @@ impl Change<'_> {
             limits: Default::default(),
             share: None,
             is_encrypted: self.state.keys.is_enabled(),
+            flattening: Default::default(),
         };
         self.make(root_volume_id(id), spec.project, &spec.name, Spec::Volume(volume), Some(id))
     }

@@ -7,6 +7,8 @@ use scp_model::{
     holding::Holding,
     image::{Firmware, IMAGE_BYTES_MAX, Image, ImageContent, Pending, ReplicaStatus, Visibility},
     rejection::QuotaResource,
+    resource::{Of, Resource},
+    volume::{Flattening, Volume},
 };
 
 use super::{
@@ -122,7 +124,10 @@ impl Effect for DeleteImage {
         if let Some(users) = change.state.derived.image_users.get(&self.id) {
             return Err(Rejection::InUse { subject, by: counted(*users, "VM") });
         }
-        if let Some(volume) = change.state.volumes_from(self.id).find(|volume| !volume.is_trashed()) {
+        // One that is being flattened keeps the deleted image until it has its data.
+        let keeps_reading = |it: &Volume| it.flattening == Flattening::Off;
+        let is_obstacle = |it: &&Resource| !it.is_trashed() && Volume::of(&it.spec).is_none_or(keeps_reading);
+        if let Some(volume) = change.state.volumes_from(self.id).find(is_obstacle) {
             return Err(Rejection::InUse { subject, by: format!("volume {}", volume.name) });
         }
         RetireImage { id: self.id }.apply(change)

@@ -193,6 +193,10 @@ impl Change<'_> {
                 derived::promise_on(self.state, (node, replica.disk), less.disk_mib, more.disk_mib);
             }
         }
+        if let Some(image) = before.base_image().filter(|_| volume.base_image().is_none()) {
+            let nodes: Vec<NodeId> = self.state.storage.volumes[&id].replicas.keys().copied().collect();
+            nodes.into_iter().for_each(|node| derived::stop_using_image(self.state, image, node));
+        }
         if volume.limits != before.limits {
             // A head gets a new order for each revision.
             self.status(id, |_| ());
@@ -371,6 +375,8 @@ impl Change<'_> {
         if (before.damaged_blocks > 0) != (storage.damaged_blocks > 0) {
             status.revision = self.index;
             self.settle_head(id);
+        } else if before.is_standalone != storage.is_standalone {
+            self.settle_head(id);
         }
     }
 
@@ -414,7 +420,7 @@ impl Change<'_> {
 }
 
 /// Beside the VM, or the server of the share or the export. Otherwise there is a head only while a replica is to be resynced or
-/// repaired.
+/// repaired, or a flattened volume is to be marked.
 fn place_of_head(state: &State, id: ResourceId, status: &VolumeStatus) -> Option<NodeId> {
     if let Some(vm) = state.spec_of::<Volume>(id)?.vm {
         return state.compute.vms.get(&vm)?.node();
@@ -433,8 +439,9 @@ fn place_of_head(state: &State, id: ResourceId, status: &VolumeStatus) -> Option
     let needs_resync = |replica: &Replica| !replica.is_in_sync || replica.defect.is_some();
     let is_damaged = |node: NodeId| status.replicas[&node].storage.damaged_blocks > 0;
     let can_repair = state.openable(status).count() > 1 && state.openable(status).any(is_damaged);
-    let has_work =
-        can_repair || replicas.any(|(node, replica)| needs_resync(replica) && is_there((node, replica)));
+    let has_work = can_repair
+        || state.has_copied_image(id)
+        || replicas.any(|(node, replica)| needs_resync(replica) && is_there((node, replica)));
     // If a policy forbids every node with a current replica, the head reads from there and runs beside a new one.
     let others = status.replicas.iter().filter(|it| state.level >= Level::THIRD && is_there(*it));
     let mut candidates = state.openable(status).chain(others.map(|(node, _)| *node));

@@ -5,6 +5,7 @@ use scp_model::{
     backup::{BackupSchedule, KEEP_MAX},
     control_character,
     holding::Holding,
+    keys::Wrapped,
     resource::Resource,
     volume::Volume,
 };
@@ -35,6 +36,11 @@ pub(super) fn schedule(
     let is_path = asked.folder.starts_with('/') && control_character(&asked.folder).is_none();
     if !is_path || asked.folder.len() > PATH_BYTES_MAX || asked.key.len() > MESSAGE_BYTES_MAX {
         return Err(invalid("folder", format!("is a path of at most {PATH_BYTES_MAX} bytes, from / on")));
+    }
+    let was_wrapped = before.is_some_and(|before| before.wrapped_key.is_some());
+    let fits = |wrapped: &Wrapped| asked.key.is_empty() && wrapped.0.len() <= 2 * MESSAGE_BYTES_MAX;
+    if !asked.wrapped_key.as_ref().map_or(!was_wrapped, fits) {
+        return Err(invalid("key", "is either wrapped or not, and a wrapped one stays so"));
     }
     if before.is_none()
         && let Some(volume) = asked.volume

@@ -3,7 +3,7 @@
 use std::collections::BTreeSet;
 
 use scp_model::{
-    Kind, Level, Rejection, ResourceId, ResourceKey, Resources,
+    Digest, Kind, Level, Rejection, ResourceId, ResourceKey, Resources,
     database::{Database, Encryption, MEMBERS_MAX, NAMES_MAX, Outside, RESOURCES_MIN},
 };
 
@@ -35,10 +35,14 @@ pub(super) fn database(state: &State, draft: &Draft<'_>, asked: Database) -> Res
     settings_fit(&asked)?;
     encryption_fits(state, before, asked.encryption)?;
     if let Some(before) = before {
+        let secret = match asked.encryption {
+            Encryption::Wrapped(_) => Digest([0; 32]),
+            Encryption::Off | Encryption::FromCreation | Encryption::Converted => before.secret,
+        };
         let stays = [
             ("engine", before.engine == asked.engine),
             ("network", asked.network.is_none() || before.network == asked.network),
-            ("secret", before.secret == asked.secret),
+            ("secret", secret == asked.secret),
             ("locale", before.locale == asked.locale),
         ];
         if let Some((field, _)) = stays.into_iter().find(|(_, is_same)| !is_same) {
@@ -97,7 +101,7 @@ fn has_room_to_grow(
 /// Any other change would change the platform's password, or lose the key of the backups.
 fn encryption_fits(state: &State, before: Option<&Database>, asked: Encryption) -> Result<(), Rejection> {
     match (before.map(|before| before.encryption), asked) {
-        (None, Encryption::Off) => Ok(()),
+        (None, Encryption::Off) | (Some(Encryption::Converted), Encryption::Wrapped(_)) => Ok(()),
         (Some(before), _) if before == asked => Ok(()),
         (None, Encryption::FromCreation) | (Some(Encryption::Off), Encryption::Converted) => {
             state.can_encrypt()

@@ -67,7 +67,8 @@ pub(super) fn volume(state: &State, draft: &Draft<'_>, asked: Volume) -> Result<
     let disk_mib = asked.size_mib - before.map_or(0, |before| before.size_mib);
     quota_suffices(state, draft.project, Resources { disk_mib, ..Resources::default() })?;
     has_room_to_grow(state, draft.id, disk_mib)?;
-    Ok(Volume { share: share(state, draft, &asked)?, ..asked })
+    let flattening = state.next_flattening(draft.project, draft.id, before, &asked)?;
+    Ok(Volume { share: share(state, draft, &asked)?, flattening, ..asked })
 }
 
 /// ext4 needs room for its journal.

@@ -5,6 +5,10 @@ use std::{io, ops::Range};
 use super::{Store, regions::Stored, split};
 use crate::layout::{BLOCK_BYTES, Entry, Summary};
 
+/// Enters the digests of blocks that may be read from an image. Unwritten blocks are zeros in a flattened replica of the same
+/// volume, so the two must not compare as equal.
+const FROM_IMAGE: u64 = 0x9e37_79b9_7f4a_7c15;
+
 /// Where the bytes of an extent come from.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Source {
@@ -54,8 +58,16 @@ impl Store {
     }
 
     /// A number that two replicas of one volume share only if they should have the same contents in the region. Damage does not
-    /// change it. It is 0 for a region that was never written, or is beyond the end.
+    /// change it. It is 0 for a region beyond the image that was never written, or is beyond the end.
     pub async fn region_digest(&self, index: u64) -> io::Result<u64> {
+        Ok(self.digest_of_entries(index).await? ^ self.image_salt(index * self.header().region_blocks()))
+    }
+
+    fn image_salt(&self, block: u64) -> u64 {
+        if self.is_in_image(block) { FROM_IMAGE } else { 0 }
+    }
+
+    async fn digest_of_entries(&self, index: u64) -> io::Result<u64> {
         self.ensure_usable()?;
         if index >= self.header().regions() {
             return Ok(0);
@@ -78,6 +90,10 @@ impl Store {
             return Ok(split(0..blocks, part_blocks).map(|_| 0).collect());
         }
         let region = self.region(index).await?;
-        Ok(region.entries.borrow().chunks(part_blocks as usize).map(Entry::digest).collect())
+        let digest = |(part, entries): (u64, &[Entry])| match entries.contains(&Entry::UNWRITTEN) {
+            true => Entry::digest(entries) ^ self.image_salt(index * blocks + part * part_blocks),
+            false => Entry::digest(entries),
+        };
+        Ok((0..).zip(region.entries.borrow().chunks(part_blocks as usize)).map(digest).collect())
     }
 }

@@ -256,7 +256,11 @@ impl Connection {
                 // All of it may be data.
                 (context, Export::Snapshot(_)) => vec![(bytes, u64::from(context == Context::Depth))],
                 (context, Export::Head(_) | Export::Conversion) => {
+                    // Another replica of a flattened volume may still have the image where this one has a hole.
+                    let owns_holes = matches!(self.session.offer.export, Export::Head(_))
+                        && self.daemon.store().header().image_bytes == 0;
                     let flags = |source: Source| match (context == Context::Depth, source) {
+                        (true, Source::Hole) if owns_holes => 1,
                         (true, Source::Hole) | (false, Source::Data | Source::Image) => 0,
                         (true, Source::Data | Source::Zeroed) => 1,
                         (true, Source::Image) => 2,

@@ -63,6 +63,7 @@ impl Daemon {
             damaged_blocks: store.damaged_blocks(),
             repaired_blocks: store.repaired_blocks(),
             checked: header.scrub.completed,
+            is_standalone: header.image_bytes == 0,
         };
         let file = ReplicaFile { storage, check: header.scrub.requested, is_converting: false };
         let status = Status { file, damaged_offsets };

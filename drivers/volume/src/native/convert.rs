@@ -1,4 +1,5 @@
 //! Converts a replica to a later format on its own disk, while its head keeps writing: from qcow2, or from plain to encrypted.
+//! It can also [flatten] the replica.
 //!
 //! ```text
 //!  copy all ─▶ read it back ─▶ copy what has changed, until that is little ─▶ cut the head off, copy the rest ─▶ switch
@@ -24,7 +25,7 @@ use scp_store::{Buffer, Store, is_zero};
 use tokio::time::{Instant, sleep, sleep_until};
 
 use super::{
-    block_on, end_daemon, file_in, image,
+    block_on, end_daemon, file_in, flatten, image,
     source::{Source, stop_tracking},
 };
 use crate::{
@@ -52,7 +53,7 @@ const RESERVE_BYTES_MAX: u64 = 10 << 30;
 const PAUSE_MAX_S: u32 = 3600;
 
 struct Entry {
-    target: (Epoch, ReplicaFormat),
+    target: (Epoch, ReplicaFormat, bool),
     is_over: Arc<AtomicBool>,
 }
 
@@ -83,7 +84,7 @@ impl Conversions {
     }
 
     pub(super) fn start(&self, copies: &Copies, order: &EnsureReplica) {
-        let (volume, target) = (order.volume, (order.epoch, order.storage.format));
+        let (volume, target) = (order.volume, (order.epoch, order.storage.format, order.storage.flattens));
         if self.entries().get(&volume).is_some_and(|entry| entry.target == target) {
             return;
         }
@@ -170,10 +171,17 @@ impl Conversion {
         stop_tracking(paths, volume).await?;
         let mut source = Source::new(paths, volume)?;
         source.next_round().await?;
-        let store = self.copies.create_store(&self.order, &place, source.connect().await?.1).await?;
+        let mut target = self.order.clone();
+        if target.storage.flattens {
+            (target.base, source.first_round) = (None, map::Selection::Data);
+        }
+        let store = self.copies.create_store(&target, &place, source.connect().await?.1).await?;
         drop(turn);
         self.copy(&source, &store, PIECE_INTERVAL).await?;
         self.read_back(&store).await?;
+        if target.storage.flattens {
+            flatten::verify_image(&self.dir(), &self.order)?;
+        }
         for _ in 0..ROUNDS_MAX {
             let turn = self.lock().await?;
             source.next_round().await?;

@@ -17,7 +17,7 @@ use crate::{
     stamp::found,
 };
 
-const UNPACKED: &str = "base.raw";
+pub(super) const UNPACKED: &str = "base.raw";
 
 /// VMs are often created together, from one image.
 static UNPACKING: Mutex<()> = Mutex::new(());

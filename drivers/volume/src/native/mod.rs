@@ -2,6 +2,7 @@
 //! [`daemon`](crate::daemon) is the process.
 
 pub(crate) mod convert;
+pub(crate) mod flatten;
 mod image;
 mod source;
 mod status;
@@ -169,7 +170,8 @@ impl Copies {
         if fs::metadata(&file)?.len() < header.file_bytes() {
             fs::File::options().write(true).open(&file)?.set_len(header.file_bytes())?;
         }
-        let (own_paths, own_order) = (paths.clone(), order.clone());
+        let base = order.base.filter(|_| header.image_bytes > 0);
+        let (own_paths, own_order) = (paths.clone(), EnsureReplica { base, ..order.clone() });
         let image = tokio::task::spawn_blocking(move || image::raw(&own_paths, &own_order));
         let config = daemon::Config {
             image: image.await.map_err(io::Error::other)??,
@@ -209,8 +211,9 @@ impl Copies {
         if status.is_some_and(|status| status.check < order.storage.check) {
             request(&self.paths, order.volume, Request::Check(order.storage.check)).await?;
         }
-        let format = status.and_then(|status| status.storage.format).unwrap_or(ReplicaFormat::Qcow2);
-        if order.storage.converts && format < order.storage.format {
+        let mut file = status.map(|status| status.storage).unwrap_or_default();
+        file.format.get_or_insert(ReplicaFormat::Qcow2);
+        if order.storage.converts && order.storage.is_unmet_by(file) {
             self.native.conversions.start(self, order);
         } else {
             self.native.conversions.cancel(order.volume);

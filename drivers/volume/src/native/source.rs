@@ -23,6 +23,8 @@ pub(super) struct Source<'a> {
     process: Vec<u8>,
     /// The number of rounds that have started.
     rounds: u64,
+    /// What the first round copies.
+    pub(super) first_round: map::Selection<'static>,
 }
 
 fn bitmap(round: u64) -> String {
@@ -31,7 +33,13 @@ fn bitmap(round: u64) -> String {
 
 impl<'a> Source<'a> {
     pub(super) fn new(paths: &'a Paths, volume: ResourceId) -> io::Result<Self> {
-        Ok(Self { paths, volume, process: fs::read(paths.running(volume).join("copy.pid"))?, rounds: 0 })
+        Ok(Self {
+            paths,
+            volume,
+            process: fs::read(paths.running(volume).join("copy.pid"))?,
+            rounds: 0,
+            first_round: map::Selection::Own,
+        })
     }
 
     /// Under the replica's lock.
@@ -66,16 +74,12 @@ impl<'a> Source<'a> {
         monitor.order("block-export-add", export).await.map(drop)
     }
 
-    /// What has to be copied: in the first round everything that is not the image's, and then what the previous round changed.
+    /// What has to be copied: in the first round [`Self::first_round`], and then what the previous round changed.
     pub(super) async fn blocks(&self) -> io::Result<Blocks> {
         let mut stream = UnixStream::connect(self.paths.copy_socket(self.volume)).await?;
         let changes = self.rounds.checked_sub(2).map(|round| format!("qemu:dirty-bitmap:{}", bitmap(round)));
-        map::blocks(
-            &mut stream,
-            EXPORT,
-            changes.as_deref().map_or(map::Selection::Own, map::Selection::Changed),
-        )
-        .await
+        map::blocks(&mut stream, EXPORT, changes.as_deref().map_or(self.first_round, map::Selection::Changed))
+            .await
     }
 
     /// A connection for [`map::read`], and the replica's size.

@@ -137,7 +137,8 @@ async fn a_crash_during_a_conversion_leaves_a_complete_replica() {
         server.ensure(order(3, 5)).await.expect("a replica");
         assert!(server.as_head(5, "write -P 1 4k 4k") && server.as_head(5, "write -z -u 512k 64k"));
         server.shell("ln $D/disk.qcow2 old; cp $D/stamp old-stamp");
-        let (store, storage) = (server.store(), StorageOrder { format, converts: true, check: 0 });
+        let (store, storage) =
+            (server.store(), StorageOrder { format, converts: true, ..StorageOrder::default() });
         store.ensure(&EnsureReplica { storage, ..order(3, 5) }).await.expect("the conversion starts");
         let fact = || store.facts(VOLUME, &[].into()).expect("facts").pop();
         eventually(async || {

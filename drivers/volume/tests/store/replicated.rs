@@ -251,7 +251,7 @@ async fn replicas_are_converted_and_encrypted_while_the_guest_writes() {
     for (node, format) in
         [(0, ReplicaFormat::Plain), (1, ReplicaFormat::Encrypted), (0, ReplicaFormat::Encrypted)]
     {
-        city.order_replica(node, StorageOrder { format, converts: true, check: 0 }).await;
+        city.order_replica(node, StorageOrder { format, converts: true, ..StorageOrder::default() }).await;
         loop {
             // The guest blocks this thread, on which the conversion is started.
             tokio::task::yield_now().await;

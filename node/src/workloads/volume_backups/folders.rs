@@ -1,12 +1,14 @@
 //! Accesses backup folders on any server, by querying the servers that can see them.
 
-use std::{io, time::Duration};
+use std::{io, sync::Arc, time::Duration};
 
 use futures::{StreamExt, TryStreamExt, future::join_all};
 use scp_api::{
     cluster::{ByteStream, ClusterError, OpenFolder, OpenedFolder, SavedVolume},
     requests::Request,
 };
+use scp_host::keys::Keyring;
+use scp_keys::Custody;
 use scp_mesh::{Duplex, MeshError, Refusal, RefusalKind};
 use scp_model::{Digest, Name, NodeId, ResourceId, backup::BackupSchedule};
 use scp_state::State;
@@ -21,6 +23,7 @@ use super::{
     repository::{self, FolderError, Repository},
 };
 use crate::{
+    encryption,
     proposer::Proposer,
     wire::{self, CallError, ListBackups, LookAtFolder, Opening, PrepareFolder},
 };
@@ -48,25 +51,36 @@ pub async fn prepare_here(request: &PrepareFolder) -> Result<Digest, String> {
 }
 
 /// The backups in the folder of a schedule, if this server has it.
-pub async fn list_here(state: &State, schedule: ResourceId) -> Result<Vec<SavedVolume>, Refusal> {
-    let listed = here(state, schedule).await?.list().await;
+pub async fn list_here(
+    state: &State,
+    keyring: &Keyring,
+    schedule: ResourceId,
+) -> Result<Vec<SavedVolume>, Refusal> {
+    let listed = here(state, keyring, schedule).await?.list().await;
     listed.map_err(|error| Refusal::new(RefusalKind::Failed, error.to_string()))
 }
 
 /// That of a schedule, if this server sees it.
-async fn here(state: &State, schedule: ResourceId) -> Result<Repository, Refusal> {
+async fn here(state: &State, keyring: &Keyring, schedule: ResourceId) -> Result<Repository, Refusal> {
     let not_here = || Refusal::new(RefusalKind::NotHere, "its folder is not on this server");
-    let schedule = state.spec_of::<BackupSchedule>(schedule).ok_or_else(not_here)?;
-    match look_here(&schedule.folder).await.flatten() == Some(schedule.repository) {
-        true => Ok(Repository::new(&schedule.folder, &schedule.key).await),
-        false => Err(not_here()),
+    let (resource, schedule) = super::find(state, schedule).ok_or_else(not_here)?;
+    if look_here(&schedule.folder).await.flatten() != Some(schedule.repository) {
+        return Err(not_here());
     }
+    let key = keys::of_schedule(keyring, resource, schedule);
+    let key = key.map_err(|error| Refusal::new(RefusalKind::Failed, error.to_string()))?;
+    Ok(Repository::new(&schedule.folder, &key).await)
 }
 
 /// Sends a backup to whoever asked for it: its length first, so that a missing end is noticed.
-pub async fn send(state: &State, schedule: ResourceId, backup: SavedVolume) -> Result<Sender, Refusal> {
+pub async fn send(
+    state: &State,
+    keyring: &Keyring,
+    schedule: ResourceId,
+    backup: SavedVolume,
+) -> Result<Sender, Refusal> {
     let failed = |error: FolderError| Refusal::new(RefusalKind::Failed, error.to_string());
-    let contents = Box::pin(here(state, schedule).await?.read(&backup).map_err(failed)?);
+    let contents = Box::pin(here(state, keyring, schedule).await?.read(&backup).map_err(failed)?);
     Ok(Sender { length: backup.size_bytes, contents })
 }
 
@@ -119,8 +133,34 @@ fn refused(Refusal { kind, why, .. }: Refusal) -> ClusterError {
     }
 }
 
-/// Finds the folder, and makes it one that takes backups.
-pub async fn open(proposer: &Proposer, order: OpenFolder) -> Result<OpenedFolder, ClusterError> {
+/// Finds the folder, and makes it one that takes backups. In a city with encryption its key is returned wrapped.
+pub async fn open(
+    proposer: &Proposer,
+    custody: Option<Arc<Custody>>,
+    order: OpenFolder,
+) -> Result<OpenedFolder, ClusterError> {
+    let Some(custody) = custody.filter(|_| proposer.published.state().keys.is_enabled()) else {
+        let (repository, key) = find_and_prepare(proposer, &Keyring::default(), order).await?;
+        return Ok(OpenedFolder { repository, key, wrapped_key: None });
+    };
+    let (name, keyring) = (order.schedule, custody.keyring());
+    encryption::await_project_key(proposer, &custody, name.project).await;
+    let wrap = |key: &str| {
+        let wrapped = keyring.wrap(name, key.as_bytes());
+        wrapped.map_err(|locked| ClusterError::refused(keys::Unavailable::from(locked).to_string()))
+    };
+    // A locked server refuses before it writes to the folder.
+    wrap("")?;
+    let (repository, key) = find_and_prepare(proposer, &keyring, order).await?;
+    Ok(OpenedFolder { repository, key: String::new(), wrapped_key: Some(wrap(&key)?) })
+}
+
+/// Returns the folder's repository and the key that opens it.
+async fn find_and_prepare(
+    proposer: &Proposer,
+    keyring: &Keyring,
+    order: OpenFolder,
+) -> Result<(Digest, String), ClusterError> {
     let refused = |why: String| ClusterError::Refused { why };
     let folder = order.folder;
     let servers = servers(proposer, &proposer.published.state());
@@ -133,9 +173,14 @@ pub async fn open(proposer: &Proposer, order: OpenFolder) -> Result<OpenedFolder
     });
     let seen = join_all(looks).await.into_iter().filter_map(|(node, looked)| Some((node, looked?)));
     let seen: Vec<(NodeId, Option<Digest>)> = seen.collect();
-    let known = seen.iter().find_map(|(_, found)| order.known.iter().find(|(it, _)| Some(*it) == *found));
-    if let Some((repository, key)) = known {
-        return Ok(OpenedFolder { repository: *repository, key: key.clone() });
+    let state = proposer.published.state();
+    let known = seen.iter().find_map(|(_, found)| {
+        let mut sharing = state.each::<BackupSchedule>().filter(|(_, it)| Some(it.repository) == *found);
+        sharing
+            .find_map(|(resource, it)| Some((it.repository, keys::of_schedule(keyring, resource, it).ok()?)))
+    });
+    if let Some(known) = known {
+        return Ok(known);
     }
     let with_backups = seen.iter().find(|(_, found)| found.is_some());
     let (node, _) = *with_backups.or(seen.first()).ok_or_else(|| {
@@ -157,16 +202,20 @@ pub async fn open(proposer: &Proposer, order: OpenFolder) -> Result<OpenedFolder
         true => prepare_here(&request).await,
         false => ask(proposer, node, request, KEYS_TIMEOUT).await?,
     };
-    Ok(OpenedFolder { repository: prepared.map_err(refused)?, key })
+    Ok((prepared.map_err(refused)?, key))
 }
 
 /// Asks servers until one sees the folder of the schedule.
-pub async fn list(proposer: &Proposer, schedule: ResourceId) -> Result<Vec<SavedVolume>, ClusterError> {
+pub async fn list(
+    proposer: &Proposer,
+    keyring: &Keyring,
+    schedule: ResourceId,
+) -> Result<Vec<SavedVolume>, ClusterError> {
     let state = proposer.published.state();
     let mut failure = unseen(&state, schedule);
     for node in servers(proposer, &state) {
         let listed = match node == proposer.me() {
-            true => list_here(&state, schedule).await.map_err(refused),
+            true => list_here(&state, keyring, schedule).await.map_err(refused),
             false => ask(proposer, node, ListBackups { schedule }, OPEN_TIMEOUT).await,
         };
         match listed {
@@ -188,12 +237,13 @@ fn unseen(state: &State, schedule: ResourceId) -> ClusterError {
 /// The bytes of a backup, from a server that sees it.
 pub async fn read(
     proposer: &Proposer,
+    keyring: &Keyring,
     schedule: ResourceId,
     backup: SavedVolume,
 ) -> Result<(u64, ByteStream), ClusterError> {
     let state = proposer.published.state();
     let length = backup.size_bytes;
-    if let Ok(repository) = here(&state, schedule).await {
+    if let Ok(repository) = here(&state, keyring, schedule).await {
         let contents = repository.read(&backup);
         let contents = contents.map_err(|error| ClusterError::Refused { why: error.to_string() })?;
         return Ok((length, Box::pin(contents)));

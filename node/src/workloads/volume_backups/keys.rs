@@ -10,7 +10,8 @@ use std::{
 };
 
 use argon2::Argon2;
-use scp_model::CityId;
+use scp_host::keys::{Keyring, Locked};
+use scp_model::{CityId, backup::BackupSchedule, keys::KeyName, resource::Resource};
 use tokio::process::Command;
 
 /// Up to this number of keys, restic's own search is cheaper than finding a hint.
@@ -25,6 +26,30 @@ pub fn derive(city: CityId, passphrase: &str) -> String {
     let derived = Argon2::default().hash_password_into(passphrase.as_bytes(), salt.as_bytes(), &mut key);
     derived.expect("the lengths are within Argon2's limits");
     data_encoding::HEXLOWER.encode(&key)
+}
+
+/// Why the key of a schedule cannot be unwrapped.
+#[derive(Debug, thiserror::Error)]
+pub enum Unavailable {
+    #[error("the backup folder cannot be opened: {0}")]
+    Locked(#[from] Locked),
+    #[error(
+        "the key of the backup folder was lost with the city's recovery code. Delete the schedule, and create it again with the \
+         folder's passphrase: scpctl backup delete {0}"
+    )]
+    Lost(scp_model::Name),
+}
+
+/// The key that opens the repository of a schedule.
+pub fn of_schedule(
+    keys: &Keyring,
+    resource: &Resource,
+    schedule: &BackupSchedule,
+) -> Result<String, Unavailable> {
+    let Some(wrapped) = &schedule.wrapped_key else { return Ok(schedule.key.clone()) };
+    let name = KeyName { project: resource.project.unwrap_or_default(), resource: resource.id };
+    let key = keys.open(name, wrapped)?.and_then(|key| String::from_utf8(key).ok());
+    key.ok_or_else(|| Unavailable::Lost(resource.name.clone()))
 }
 
 #[derive(Debug, Clone, PartialEq, Eq)]

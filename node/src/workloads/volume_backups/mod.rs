@@ -21,6 +21,7 @@ use std::{
 };
 
 use scp_api::cluster::{BackupSet, CapturedDisk, Cluster, ClusterError, SavedVolume};
+use scp_host::keys::Keyring;
 use scp_model::{
     Actor, Command, Digest, Kind, Level, NodeId, ProjectId, Rejection, ResourceId, ResourceKey, Timestamp,
     VmId,
@@ -48,6 +49,7 @@ const UNFREEZE_PAUSE: Duration = Duration::from_secs(2);
 pub struct VolumeBackups {
     pub proposer: Proposer,
     pub cluster: Arc<dyn Cluster>,
+    pub keys: Keyring,
 }
 
 /// A volume that is to be saved.
@@ -122,11 +124,16 @@ impl VolumeBackups {
     }
 
     async fn run(&self, id: ResourceId) {
-        let Some(schedule) = self.proposer.published.state().spec_of::<BackupSchedule>(id).cloned() else {
+        let Some((resource, schedule)) =
+            find(&self.proposer.published.state(), id).map(|(a, b)| (a.clone(), b.clone()))
+        else {
             return;
         };
+        // Another server that sees the folder may be unlocked.
+        let is_locked =
+            matches!(keys::of_schedule(&self.keys, &resource, &schedule), Err(keys::Unavailable::Locked(_)));
         let is_here = repository::look(&schedule.folder).await.flatten() == Some(schedule.repository);
-        if !is_here || self.is_used_elsewhere(schedule.repository) {
+        if !is_here || is_locked || self.is_used_elsewhere(schedule.repository) {
             // A claim from before a restart would keep the other servers out of the folder.
             if schedule.run.is_some_and(|run| run.node == self.me()) {
                 self.note(id, |schedule| schedule.run = None).await;
@@ -143,19 +150,29 @@ impl VolumeBackups {
         self.note(id, |schedule| schedule.run = None).await;
     }
 
+    /// The repository of a schedule, without the locks that ended runs have left.
+    async fn open(&self, resource: &Resource, schedule: &BackupSchedule) -> Result<Repository, String> {
+        let key = keys::of_schedule(&self.keys, resource, schedule).map_err(|error| error.to_string())?;
+        let repository = Repository::new(&schedule.folder, &key).await;
+        match repository.unlock().await {
+            Err(FolderError::Failed(why)) => Err(why),
+            Ok(_) | Err(FolderError::Busy) => Ok(repository),
+        }
+    }
+
     async fn save_all(&self, id: ResourceId) -> Result<(), FolderError> {
         let state = self.proposer.published.state();
-        let key = ResourceKey { kind: Kind::BackupSchedule, id };
-        let Some(resource) = state.resources.get(&key) else { return Ok(()) };
-        let schedule = BackupSchedule::of(&resource.spec).expect("it was looked for among its kind");
-        let repository = Repository::new(&schedule.folder, &schedule.key).await;
+        let Some((resource, schedule)) = find(&state, id) else { return Ok(()) };
         let now = self.proposer.clock.now();
-        if let Err(FolderError::Failed(why)) = repository.unlock().await {
-            let due = state.backups_due(resource, schedule, now);
-            let due: Vec<ResourceId> = due.iter().map(|due| due.resource.id).collect();
-            self.note_failure(id, &due, failure(now, &why)).await;
-            return Err(FolderError::Failed(why));
-        }
+        let repository = match self.open(resource, schedule).await {
+            Ok(repository) => repository,
+            Err(why) => {
+                let due = state.backups_due(resource, schedule, now);
+                let due: Vec<ResourceId> = due.iter().map(|due| due.resource.id).collect();
+                self.note_failure(id, &due, failure(now, &why)).await;
+                return Err(FolderError::Failed(why));
+            }
+        };
         let mut by_vm = BTreeMap::<Option<VmId>, Vec<Due>>::new();
         for DueBackup { resource, volume } in state.backups_due(resource, schedule, now) {
             let due = to_save(resource, volume, now).map(|volume| Due { volume, captured: None });
@@ -326,6 +343,11 @@ impl VolumeBackups {
         }
         false
     }
+}
+
+fn find(state: &State, id: ResourceId) -> Option<(&Resource, &BackupSchedule)> {
+    let resource = state.resources.get(&ResourceKey { kind: Kind::BackupSchedule, id })?;
+    Some((&**resource, BackupSchedule::of(&resource.spec)?))
 }
 
 fn is_up(state: &State, node: NodeId) -> bool {

@@ -5,6 +5,7 @@ use scp_model::{
     Command, Kind, ProjectId, Rejection, ResourceId, ResourceKey, Subject,
     backup::{BackupSchedule, Every},
     command::{Access, ChangeResource, CreateResource},
+    keys::KeyName,
     resource::{Of, Resource, Spec},
 };
 use scp_state::State;
@@ -149,8 +150,8 @@ pub(super) async fn create(mut call: Call, Body(body): Body<v1::BackupScheduleCr
         }
         return call.ok(&shown_as::<BackupSchedule>(&call.state, there));
     }
-    let known = call.state.each::<BackupSchedule>().map(|(_, it)| (it.repository, it.key.clone())).collect();
-    let order = OpenFolder { folder: body.folder.clone(), passphrase: body.passphrase.clone(), known };
+    let schedule = KeyName { project, resource: id };
+    let order = OpenFolder { folder: body.folder.clone(), passphrase: body.passphrase.clone(), schedule };
     let opened = call.cluster().open_backup_folder(order).await?;
     let every = every(body.every);
     let spec = BackupSchedule {
@@ -161,6 +162,7 @@ pub(super) async fn create(mut call: Call, Body(body): Body<v1::BackupScheduleCr
         folder: body.folder,
         repository: opened.repository,
         key: opened.key,
+        wrapped_key: opened.wrapped_key,
         // The first ones are made at once.
         asked_at: Some(call.state.time.max(call.cluster().now())),
         run: None,

@@ -6,7 +6,7 @@ use scp_model::{
     command::{AcceptReplica, Access},
     resource::{Resource, Spec},
     vm_snapshot::SnapshotPart,
-    volume::{IoLimits, REPLICAS, ReplicaFormat, Share, VmDisk, Volume},
+    volume::{Flattening, IoLimits, REPLICAS, ReplicaFormat, Share, VmDisk, Volume},
 };
 use scp_state::State;
 
@@ -47,14 +47,9 @@ impl Served for Volume {
                 checked: replica.storage.checked,
             }
         });
-        let image = self.image.map(|id| v1::Reference {
-            id: id.to_string(),
-            name: state
-                .compute
-                .images
-                .get(&id)
-                .map_or_else(|| id.to_string(), |image| image.name.to_string()),
-        });
+        // A flattened volume outlives its image.
+        let image = self.image.and_then(|id| state.compute.images.get(&id));
+        let image = image.map(|it| v1::Reference { id: it.id.to_string(), name: it.name.to_string() });
         v1::Volume {
             size_mib: self.size_mib,
             wanted_replicas: self.replicas,
@@ -68,6 +63,7 @@ impl Served for Volume {
             written_on: status.and_then(|status| status.head).map(|head| node_reference(state, head.node)),
             share: self.share.map(|share| share_view(state, resource, share)),
             encryption: encryption::of_volume(state, resource.id, self),
+            flattened: self.flattening == Flattening::Done,
         }
     }
 
@@ -96,18 +92,12 @@ impl Served for Volume {
             iops: body.iops_limit.unwrap_or(self.limits.iops),
             mib_per_s: body.mib_per_s_limit.unwrap_or(self.limits.mib_per_s),
         };
-        Some(Spec::Volume(Self {
-            size_mib,
-            replicas,
-            vm,
-            image,
-            reverts,
-            checks,
-            limits,
-            share,
-            is_encrypted,
-            ..*self
-        }))
+        let mut changed =
+            Self { size_mib, replicas, vm, image, reverts, checks, limits, share, is_encrypted, ..*self };
+        if body.encrypt && self.flattening == Flattening::Off && self.image.is_some() {
+            changed.flattening = Flattening::InProgress;
+        }
+        Some(Spec::Volume(changed))
     }
 
     /// A revert discards the replicas first. The state does not check this, because release 0.2 applies the same command.
@@ -213,6 +203,7 @@ impl Made for Volume {
             limits: Default::default(),
             share: body.share.then_some(Share { network, address: None }),
             is_encrypted: body.encrypted.unwrap_or(look.state.keys.is_enabled()),
+            flattening: Flattening::Off,
         }))
     }
 

@@ -4,7 +4,7 @@ use scp_model::{
     Actor, Command, Digest, ProjectId, PublicKey,
     command::{AddProjectKey, DealSecret, SetRecoveryKey},
     database::Encryption,
-    keys::{Dealing, ProjectKey, Wrapped},
+    keys::{Dealing, ProjectKey, Wrapped, WrappedSecret},
 };
 
 use super::{Line, World};
@@ -17,11 +17,12 @@ fn recovery_key(word: &str) -> PublicKey {
     PublicKey([word.as_bytes()[0]; 32])
 }
 
-/// `encrypted=yes` or `encrypted=converted`.
+/// `encrypted=yes`, `encrypted=converted` or `encrypted=wrapped`.
 pub fn encryption(line: &Line<'_>) -> Encryption {
     match line.setting("encrypted") {
         None => Encryption::Off,
         Some("converted") => Encryption::Converted,
+        Some("wrapped") => Encryption::Wrapped(WrappedSecret::new(&Wrapped(vec![7; 60])).expect("60 bytes")),
         Some(_) => Encryption::FromCreation,
     }
 }

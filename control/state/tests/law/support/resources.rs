@@ -214,6 +214,7 @@ pub fn report(world: &mut World, line: &Line<'_>) -> Option<Report> {
             let storage = scp_model::volume::ReplicaStorage {
                 format: Some(scp_model::volume::ReplicaFormat::Plain),
                 damaged_blocks: line.number("damaged").unwrap_or(0),
+                is_standalone: line.setting("standalone").is_some(),
                 ..Default::default()
             };
             Report::ReplicaStorage { volume, epoch: replica.map_or(Epoch(0), |it| it.epoch), storage }
@@ -291,7 +292,7 @@ fn database_spec(line: &Line<'_>) -> Database {
         users: BTreeMap::new(),
         schemas: BTreeSet::new(),
         extensions: list(line, "extensions").into_iter().map(words::name).collect(),
-        secret: Digest([7; 32]),
+        secret: Digest([if line.setting("encrypted") == Some("wrapped") { 0 } else { 7 }; 32]),
         restarts: 0,
         outside: None,
         full_after: Timestamp(0),
@@ -398,6 +399,11 @@ fn volume(world: &mut World, line: &Line<'_>) -> Volume {
         limits: scp_model::volume::IoLimits { iops: line.number("iops").unwrap_or(0) as u32, mib_per_s: 0 },
         share: line.setting("share").map(|_| Share::default()),
         is_encrypted: line.setting("encrypted").is_some(),
+        flattening: match line.setting("flatten") {
+            None => scp_model::volume::Flattening::Off,
+            Some("done") => scp_model::volume::Flattening::Done,
+            Some(_) => scp_model::volume::Flattening::InProgress,
+        },
     }
 }
 
@@ -417,7 +423,8 @@ fn backup_schedule(world: &mut World, line: &Line<'_>) -> BackupSchedule {
         keep: u16::try_from(line.number("keep").unwrap_or(7)).expect("a few"),
         folder: line.setting("folder").unwrap_or("/mnt/backup").into(),
         repository: Digest([8; 32]),
-        key: "key".into(),
+        key: if line.setting("wrapped").is_some() { String::new() } else { "key".into() },
+        wrapped_key: line.setting("wrapped").map(|_| scp_model::keys::Wrapped(vec![7; 60])),
         asked_at: None,
         run: run.map(|node| BackupRun { node, since: at }),
         volumes: saved.into_iter().collect(),

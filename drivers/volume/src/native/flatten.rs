@@ -1,0 +1,55 @@
+//! What a [conversion](super::convert) does in addition when it copies the data of the image into the replica's file.
+//!
+//! The file's header says whether it needs an image. The links to the image are removed when a file that needs none is started,
+//! which is after the switch is durable.
+
+use std::{fs, io, path::Path};
+
+use scp_drivers::disk::sync_dir;
+use scp_model::op::EnsureReplica;
+use sha2::{Digest as _, Sha256};
+
+use super::{file_in, header_of, image, is_native};
+use crate::{
+    copy::BASE,
+    paths::Paths,
+    stamp::{BASE_LENGTH, found},
+};
+
+/// Fails if the image under the replica is damaged: its data would get valid checksums. This blocks while it reads.
+pub(super) fn verify_image(dir: &Path, order: &EnsureReplica) -> io::Result<()> {
+    let Some((_, digest)) = order.base else { return Ok(()) };
+    let mut hash = Sha256::new();
+    io::copy(&mut io::BufReader::with_capacity(1 << 20, fs::File::open(dir.join(BASE))?), &mut hash)?;
+    match hash.finalize()[..] == digest.0 {
+        true => Ok(()),
+        false => Err(io::Error::other("the image under the replica does not match its digest")),
+    }
+}
+
+/// None: the replica has no file in the platform's format that can be read.
+fn image_bytes(dir: &Path) -> Option<u64> {
+    let file = Some(file_in(dir)).filter(|file| is_native(file))?;
+    header_of(&file).ok().map(|header| header.image_bytes)
+}
+
+/// Whether the file needs an image that its volume has released: it is from before the volume was flattened.
+pub(crate) fn lacks_image(dir: &Path, order: &EnsureReplica) -> bool {
+    order.base.is_none() && image_bytes(dir).is_some_and(|bytes| bytes > 0)
+}
+
+/// Removes the links to the image if the replica's file needs none. Returns whether that is so.
+pub(crate) fn unlink_unused_image(paths: &Paths, dir: &Path) -> io::Result<bool> {
+    if image_bytes(dir) != Some(0) {
+        return Ok(false);
+    }
+    // First: with it, a missing image is a defect.
+    if found(fs::remove_file(dir.join(BASE_LENGTH)))?.is_some() {
+        sync_dir(dir)?;
+    }
+    found(fs::remove_file(dir.join(BASE)))?;
+    if found(fs::remove_file(dir.join(image::UNPACKED)))?.is_some() {
+        image::remove_unused(paths)?;
+    }
+    Ok(true)
+}
